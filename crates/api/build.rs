@@ -404,7 +404,7 @@ fn annotate(field: &mut Value, annotations: &FieldOverlay) {
             field["x-kubernetes-patch-merge-key"] = json!(key.trim_end_matches(')'));
         }
     }
-    // A `null` default only mirrors how Go serialises an absent field, so it is not published.
+    // A `null` default only mirrors how Go serializes an absent field, so it is not published.
     if let Some(default) = annotations.default.as_ref().filter(|default| !default.is_null()) {
         field["default"] = default.clone();
     }

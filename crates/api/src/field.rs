@@ -174,7 +174,7 @@ impl FieldError {
     }
 }
 
-/// Serialises a value with the HTML escaping of Go's JSON encoder.
+/// Serializes a value with the HTML escaping of Go's JSON encoder.
 fn go_json(value: &Value) -> String {
     let text = value.to_string();
     if !text.contains(['<', '>', '&']) {

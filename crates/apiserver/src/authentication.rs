@@ -144,7 +144,7 @@ impl Authenticator {
         self.authenticate_token(token).await.map_err(|why| {
             tracing::debug!(%why, "rejected bearer token");
             match why {
-                // A brief storage outage must not sign everybody out.
+                // A brief storage outage must not sign all users out.
                 TokenError::Session(status) => status,
                 _ => Status::unauthorized(),
             }

@@ -82,10 +82,10 @@ impl Authorizer {
             return Ok(());
         }
         let (attrs, selectors) = (attributes(user, info), RawSelectors::of(info));
-        let refused = self.decide(&attrs, selectors);
+        let outcome = self.decide(&attrs, selectors);
         let is_granted =
-            refused.is_err() && self.is_allowed_by_webhook(user, &attrs, selectors, &info.version).await;
-        if is_granted { Ok(()) } else { refused }
+            outcome.is_err() && self.is_allowed_by_webhook(user, &attrs, selectors, &info.version).await;
+        if is_granted { Ok(()) } else { outcome }
     }
 
     /// Checks an additional permission that a request needs, such as `bind` or `escalate`.
@@ -99,10 +99,10 @@ impl Authorizer {
         target: Target<'_>,
     ) -> Result<(), Status> {
         let attrs = Attributes { user: &user.name, groups: &user.groups, verb, target };
-        let refused = self.decide(&attrs, RawSelectors::default());
+        let outcome = self.decide(&attrs, RawSelectors::default());
         let is_granted =
-            refused.is_err() && self.is_allowed_by_webhook(user, &attrs, RawSelectors::default(), "*").await;
-        if is_granted { Ok(()) } else { refused }
+            outcome.is_err() && self.is_allowed_by_webhook(user, &attrs, RawSelectors::default(), "*").await;
+        if is_granted { Ok(()) } else { outcome }
     }
 
     /// Whether the webhook allows a request; `false` if there is none or the call fails. Unlike RBAC, it also
@@ -189,9 +189,9 @@ impl Authorizer {
         attrs: &Attributes<'_>,
         selectors: RawSelectors<'_>,
     ) -> AccessDecision {
-        let refused = |reason| AccessDecision { is_allowed: false, reason };
+        let rejected = |reason| AccessDecision { is_allowed: false, reason };
         let Some(node) = node_access::node_of(attrs.user, attrs.groups) else {
-            return refused(String::new());
+            return rejected(String::new());
         };
         let is_related = || match (&self.relations, attrs.target) {
             (
@@ -206,16 +206,16 @@ impl Authorizer {
             }
             _ => false,
         };
-        let answer = node_access::decide(node, attrs, |part| selectors.exact_match(part));
-        if let NodeDecision::NotAllowed(why) = answer {
-            return refused(why);
+        let response = node_access::decide(node, attrs, |part| selectors.exact_match(part));
+        if let NodeDecision::NotAllowed(why) = response {
+            return rejected(why);
         }
         let mut rules = NODE_ROLES.into_iter().filter_map(|role| index.role(None, role)).flatten();
         if !rules.any(|rule| rule.allows(attrs.verb, &attrs.target)) {
-            return refused(String::new());
+            return rejected(String::new());
         }
-        if answer == NodeDecision::IfRelated && !is_related() {
-            return refused(format!("no relationship found between node '{node}' and this object"));
+        if response == NodeDecision::IfRelated && !is_related() {
+            return rejected(format!("no relationship found between node '{node}' and this object"));
         }
         AccessDecision { is_allowed: true, reason: String::new() }
     }
@@ -294,7 +294,7 @@ mod tests {
     use futures::FutureExt;
     use http::Method;
 
-    fn refusal(method: Method, path: &str) -> String {
+    fn rejection(method: Method, path: &str) -> String {
         let info = RequestInfo::parse(&method, path, None);
         let (authorizer, user) = (Authorizer::default(), UserInfo::new("x", ["g"]));
         authorizer.authorize(&user, &info).now_or_never().unwrap().unwrap_err().message
@@ -303,19 +303,19 @@ mod tests {
     #[test]
     fn denial_messages_match_upstream() {
         assert_eq!(
-            refusal(Method::GET, "/api/v1/namespaces/y/pods"),
+            rejection(Method::GET, "/api/v1/namespaces/y/pods"),
             "pods is forbidden: User \"x\" cannot list resource \"pods\" in API group \"\" in the namespace \"y\""
         );
         assert_eq!(
-            refusal(Method::DELETE, "/apis/apps/v1/namespaces/y/deployments/d"),
+            rejection(Method::DELETE, "/apis/apps/v1/namespaces/y/deployments/d"),
             "deployments.apps \"d\" is forbidden: User \"x\" cannot delete resource \"deployments\" \
              in API group \"apps\" in the namespace \"y\""
         );
         assert_eq!(
-            refusal(Method::GET, "/api/v1/nodes"),
+            rejection(Method::GET, "/api/v1/nodes"),
             "nodes is forbidden: User \"x\" cannot list resource \"nodes\" in API group \"\" at the cluster scope"
         );
-        assert_eq!(refusal(Method::GET, "/metrics"), "forbidden: User \"x\" cannot get path \"/metrics\"");
+        assert_eq!(rejection(Method::GET, "/metrics"), "forbidden: User \"x\" cannot get path \"/metrics\"");
     }
 
     #[test]

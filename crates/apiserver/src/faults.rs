@@ -110,7 +110,7 @@ impl Faults {
         Ok(())
     }
 
-    /// Ends matching watches with 410 and returns their number.
+    /// Closes matching watches with 410 and returns their number.
     pub fn expire_watches(&self, matching: &RequestMatch) -> usize {
         let mut watches = self.0.watches.lock();
         let expired = watches
@@ -197,13 +197,13 @@ impl WebhookFaults {
 impl RequestMatch {
     fn matches(&self, plural: &str, subresource: Option<&str>, namespace: Option<&str>, user: &str) -> bool {
         let names = |resource: &String| match resource.split_once('/') {
-            Some((wanted, part)) => wanted == plural && Some(part) == subresource,
+            Some((desired, part)) => desired == plural && Some(part) == subresource,
             None => resource == plural,
         };
         (self.resources.is_empty() || self.resources.iter().any(names))
             && (self.namespace.is_none() || self.namespace.as_deref() == namespace)
             && match &self.user {
-                Some(wanted) => wanted == user,
+                Some(desired) => desired == user,
                 None => !COMPONENT_USER_PREFIXES.iter().any(|prefix| user.starts_with(prefix)),
             }
     }

@@ -404,7 +404,7 @@ impl Encoding {
     }
 }
 
-/// What a Table row carries beside its cells (`includeObject`).
+/// What a Table row carries in addition to its cells (`includeObject`).
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub enum Include {
     /// Nothing.
@@ -437,7 +437,7 @@ impl MetaVersion {
     }
 }
 
-/// Which view of an object is asked for.
+/// The requested representation of an object.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub enum Shape {
     /// The object itself.
@@ -483,7 +483,7 @@ pub struct Call {
     pub field_manager: String,
     /// `fieldValidation` of writes; `Warn` when not sent.
     pub field_validation: FieldValidation,
-    /// `dryRun=All` in the query of a create, update or patch. A deletion has options of its own.
+    /// `dryRun=All` in the query of a create, update or patch. Deletions use `DeleteOptions` instead.
     pub dry_run: bool,
     /// The error if the user is not authorized to create the object. Set only for a PUT or apply, which may
     /// create it.

@@ -25,9 +25,9 @@ pub(crate) async fn outbound() -> Outbound {
     Registry::new(store, registry::Config::default()).outbound().clone()
 }
 
-/// Serves JSON over TLS until the test ends. `answer` receives the server's URL, the path and the body.
+/// Serves JSON over TLS until the test ends. `handler` receives the server's URL, the path and the body.
 /// Returns the URL and the CA certificate as PEM.
-pub(crate) async fn serve(answer: fn(&str, &str, &Value) -> Value) -> (String, String) {
+pub(crate) async fn serve(handler: fn(&str, &str, &Value) -> Value) -> (String, String) {
     let pki = Pki::load_or_create(None).unwrap();
     let request = CertRequest {
         usage: Usage::Server,
@@ -49,8 +49,8 @@ pub(crate) async fn serve(answer: fn(&str, &str, &Value) -> Value) -> (String, S
                 async move {
                     let path = request.uri().path().to_owned();
                     let body = request.into_body().collect().await.unwrap().to_bytes();
-                    let answer = answer(&url, &path, &serde_json::from_slice(&body).unwrap_or_default());
-                    Ok::<_, Infallible>(Response::new(Full::new(Bytes::from(answer.to_string()))))
+                    let response = handler(&url, &path, &serde_json::from_slice(&body).unwrap_or_default());
+                    Ok::<_, Infallible>(Response::new(Full::new(Bytes::from(response.to_string()))))
                 }
             });
             let connection =

@@ -1,8 +1,8 @@
 //! The API servers of one cluster, in the order in which they are tried.
 //!
 //! The first is the active one. A server that fails moves to the end, so all clients that share the list fail
-//! over together. Watches on the previous server are then ended: one that lost its quorum keeps them open but
-//! sends nothing.
+//! over together. Watches on the previous server are then closed: one that lost its quorum keeps them open
+//! but sends nothing.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -23,7 +23,7 @@ const PORT_DEFAULT: u16 = 6443;
 const CONNECT_TIMEOUT_MIN: Duration = Duration::from_secs(2);
 /// Connect timeout for a single server, or after all have failed: the link may be slow.
 const CONNECT_TIMEOUT_MAX: Duration = Duration::from_secs(10);
-/// Connect timeout through an uplink, which itself fails its streams when its server is gone.
+/// Connect timeout through an uplink, which itself fails its streams when its server is unreachable.
 const CONNECT_TIMEOUT_UPLINK: Duration = Duration::from_secs(60);
 
 /// A cluster's API servers. Cheap to clone; clones share the list.
@@ -34,7 +34,7 @@ pub struct ApiServers(Arc<Mutex<State>>);
 struct State {
     /// The first is active; the most recently failed is last. Never empty.
     servers: Vec<Authority>,
-    /// Cancelled when the active server changes.
+    /// Canceled when the active server changes.
     failover: CancellationToken,
     /// Failures since the last response.
     failures: usize,
@@ -90,7 +90,7 @@ impl ApiServers {
     }
 
     /// Adds the servers that the cluster advertises, as `HOST:PORT`, and returns whether any was new.
-    /// Unlisted ones stay while there is room: a client that was long offline may reach only those.
+    /// Unlisted ones are retained up to the size limit: a client that was long offline may reach only those.
     pub fn add_discovered<'a>(&self, listed: impl IntoIterator<Item = &'a str>) -> bool {
         let listed: Vec<Authority> = listed.into_iter().filter_map(|server| server.parse().ok()).collect();
         let mut state = self.0.lock();
@@ -112,7 +112,7 @@ impl ApiServers {
         self.0.lock().servers.clone()
     }
 
-    /// A token that is cancelled once `server` is no longer active.
+    /// A token that is canceled once `server` is no longer active.
     pub(crate) fn failover_token(&self, server: &Authority) -> CancellationToken {
         let state = self.0.lock();
         if state.servers.first() == Some(server) {
@@ -214,7 +214,7 @@ mod tests {
         assert_eq!((order(&servers).as_str(), term.is_cancelled()), ("acb", false));
         servers.record_failure(&at("a:1"));
         assert_eq!((order(&servers).as_str(), term.is_cancelled()), ("cba", true));
-        // The token for the previous server is already cancelled.
+        // The token for the previous server is already canceled.
         assert!(servers.failover_token(&at("a:1")).is_cancelled());
         assert!(!servers.failover_token(&at("c:3")).is_cancelled());
     }

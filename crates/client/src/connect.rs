@@ -44,7 +44,7 @@ pub enum Error {
         /// The invalid URL.
         url: String,
     },
-    /// The TLS or HTTP stack refused the configuration.
+    /// The TLS or HTTP stack rejected the configuration.
     #[error("failed to create a client for {server}")]
     Client {
         /// The server's address.

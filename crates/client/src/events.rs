@@ -5,7 +5,7 @@
 //! burst it writes at a steady rate, so that events do not slow down a hundred pods starting at once, and in
 //! batches, which the store commits together. Warnings go first, as they explain why something is stuck.
 //! Delivery is best effort: events that overflow the queue or fail a few retries are dropped and counted.
-//! With a spool, they are instead kept during an API server outage and written later, oldest first.
+//! With a spool, they are instead persisted during an API server outage and written later, oldest first.
 
 mod spool;
 
@@ -58,7 +58,7 @@ const MESSAGE_BYTES_MAX: usize = 1024;
 /// The type of an Event.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub enum Type {
-    /// Expected behaviour.
+    /// Expected behavior.
     Normal,
     /// A problem that may need a user's attention.
     Warning,
@@ -105,9 +105,9 @@ pub struct Recorder {
 }
 
 impl Recorder {
-    /// A recorder for `component` (`kubelet`, `deployment-controller`, …) running at `instance`
-    /// (the node's name for a kubelet). Its task ends when the last clone is dropped. Must be
-    /// called inside a tokio runtime.
+    /// A recorder for `component` (`kubelet`, `deployment-controller`, …) running at `instance` (the node's
+    /// name for a kubelet). Its task exits when the last clone is dropped. Must be called inside a tokio
+    /// runtime.
     #[must_use]
     pub fn new(client: kube::Client, component: &str, instance: &str) -> Self {
         Self::with_spool(client, component, instance, None)

@@ -1,10 +1,10 @@
 //! Leader election on a Lease (coordination.k8s.io/v1).
 //!
-//! The rules are client-go's: a candidate takes a lease that nobody holds, that is its own, or
-//! whose record has not changed for a lease duration by the candidate's own clock (clocks of
-//! different machines are never compared). A leader renews; one that could not renew for the
-//! renew deadline stops its work before anyone else can start. On shutdown the work is ended
-//! first, then the lease is given up so that a successor need not wait.
+//! The rules are client-go's: a candidate acquires a lease that is unheld, that it already holds, or whose
+//! record has not changed for a lease duration by the candidate's own clock (clocks of different machines are
+//! never compared). A leader renews; one that could not renew for the renew deadline stops its work before
+//! anyone else can start. On shutdown the work is stopped first, then the lease is released so that a
+//! successor need not wait.
 
 use std::future::Future;
 use std::time::Duration;
@@ -101,7 +101,7 @@ impl Elector {
     }
 
     /// Acquires the lease, runs `work` while leading, and releases the lease after `shutdown`. The token
-    /// passed to `work` is cancelled when it must stop; renewal continues until it returns or the renew
+    /// passed to `work` is canceled when it must stop; renewal continues until it returns or the renew
     /// deadline passes.
     ///
     /// # Errors

@@ -79,8 +79,8 @@ pub fn send(client: &kube::Client, request: http::Request<Vec<u8>>) -> BoxFuture
 mod tests {
     #[test]
     fn connection_error_reports_root_cause() {
-        let refused = std::io::Error::from(std::io::ErrorKind::ConnectionRefused);
-        let error = kube::Error::Service(Box::new(kube::Error::Service(Box::new(refused))));
+        let rejected = std::io::Error::from(std::io::ErrorKind::ConnectionRefused);
+        let error = kube::Error::Service(Box::new(kube::Error::Service(Box::new(rejected))));
         assert_eq!(super::api_message(&error), "no response from the API server: connection refused");
     }
 

@@ -231,7 +231,7 @@ impl Writer {
                     tracing::warn!(%error, "failed to report load; traffic on this node cannot scale workloads up from zero");
                 }
                 sleep(RETRY_DELAY).await;
-                // The last report expires by itself.
+                // The last report expires automatically.
                 if !load.is_empty() {
                     continue;
                 }
@@ -305,7 +305,7 @@ mod tests {
         (Reporter::new(kube::Client::new(server, "default"), "test", "node"), written)
     }
 
-    /// The next report, and after how many whole seconds it came.
+    /// The next report and its delay in whole seconds.
     async fn next(written: &mut UnboundedReceiver<String>) -> Option<(String, u64)> {
         let started_at = Instant::now();
         let load = timeout(REPORT_TTL, written.recv()).await.ok()??;

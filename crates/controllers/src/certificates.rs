@@ -70,7 +70,7 @@ impl Certificates {
     }
 }
 
-/// Asks whether a request's author may create `subresource` of CertificateSigningRequests.
+/// Checks whether the requester may create `subresource` of CertificateSigningRequests.
 fn access_review(request: &CertificateSigningRequest, subresource: &str) -> SubjectAccessReview {
     let spec = &request.spec;
     SubjectAccessReview {

@@ -66,8 +66,8 @@ impl Discovered {
         known.versions.push(version);
     }
 
-    /// Records a group from aggregated discovery. Stale versions count as failures: their resources may be
-    /// long gone.
+    /// Records a group from aggregated discovery. Stale versions count as failures: their resources may no
+    /// longer exist.
     fn add_group(&mut self, group: APIGroupDiscovery) {
         let name = group.metadata.and_then(|meta| meta.name).unwrap_or_default();
         for version in group.versions {

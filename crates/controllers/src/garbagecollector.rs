@@ -317,8 +317,8 @@ impl Shared {
         let knows_owners = present.is_empty();
         let CollectionPlan { plan, enqueue } = {
             let state = self.state.lock();
-            let answers = OwnerLookups { absent: &state.absent, present: &present };
-            garbagecollector::plan(&state.graph, uid, answers)
+            let responses = OwnerLookups { absent: &state.absent, present: &present };
+            garbagecollector::plan(&state.graph, uid, responses)
         };
         self.enqueue(enqueue);
         if plan.actions.is_empty() {

@@ -43,7 +43,7 @@ pub(crate) struct Stages {
     pub(crate) informers: Informers,
     /// The certificates that the objects need; `None` while that is not known.
     pub(crate) desired: watch::Sender<Option<BTreeSet<Reference>>>,
-    /// Cancelled once a gateway exists and installation has been attempted. Watching the kinds earlier would
+    /// Canceled once a gateway exists and installation has been attempted. Watching the kinds earlier would
     /// fail.
     pub(crate) installed: CancellationToken,
     pub(crate) handle: crate::Handle,
@@ -127,7 +127,7 @@ pub(crate) fn class_driver(client: &kube::Client, informers: &Informers) -> Driv
         .watch(&classes, |change, queue| queue.add(ObjectKey::of(&**change.object())))
 }
 
-/// Waits for the informers to sync. Returns the driver, and the event handler that must run beside it.
+/// Waits for the informers to sync. Returns the driver, and the event handler that must run alongside it.
 pub(crate) async fn status_driver(
     client: &kube::Client,
     informers: &Informers,

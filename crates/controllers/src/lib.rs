@@ -1,7 +1,7 @@
 //! The controller manager: every controller's watches and keys. What each decides is in
 //! `coracle_plan::controllers`; the loop that they all run in is `coracle_client::driver`.
 //!
-//! One file per controller says which informers it needs and how a change of one becomes a key.
+//! One file per controller declares which informers it needs and how a change of one becomes a key.
 //! Architecture invariant: no decision is made here, and nothing here knows the API server's code.
 #![cfg_attr(test, allow(clippy::unwrap_used))]
 
@@ -327,7 +327,7 @@ impl ControllerGroup {
         });
     }
 
-    /// Spawns a controller that is not a [`Driver`]. On shutdown it is cancelled by dropping it.
+    /// Spawns a controller that is not a [`Driver`]. On shutdown it is canceled by dropping it.
     fn spawn(&mut self, controller: impl Future<Output = ()> + Send + 'static) {
         let stopped = self.stop.clone().run_until_cancelled_owned(controller.boxed());
         self.tasks.spawn(stopped.map(drop).boxed());

@@ -130,14 +130,14 @@ impl Controller for Namespaces {
     }
 
     fn on_outcome(&self, key: &ObjectKey, outcome: &PlanOutcome) {
-        let mut refusals = self.delete_failures.lock();
+        let mut rejections = self.delete_failures.lock();
         match &outcome.failure {
             Some(failure) if failure.verb == "delete" => {
-                refusals.entry(key.clone()).or_default().insert(failure.kind.clone(), failure.message());
+                rejections.entry(key.clone()).or_default().insert(failure.kind.clone(), failure.message());
             }
             Some(_) => {}
             None => {
-                refusals.remove(key);
+                rejections.remove(key);
             }
         }
     }

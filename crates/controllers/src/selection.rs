@@ -1,5 +1,5 @@
-//! Which controllers run, in the syntax of kube-controller-manager's `--controllers`: `*` is all, `name` adds one,
-//! `-name` takes one away.
+//! Which controllers run, in the syntax of kube-controller-manager's `--controllers`: `*` is all, `name` adds
+//! one, `-name` removes one.
 //!
 //! Dashes and the suffix `controller` are ignored, so that Kubernetes' old and new names both match:
 //! `garbagecollector` is `garbage-collector-controller`.

@@ -484,13 +484,13 @@ async fn cluster_wide_objects() {
     let steps: [(Step, &[&str]); 1] = [(Put("validatingadmissionpolicies", named("rule")), &["rule"])];
     assert_enqueues(validatingadmissionpolicystatus::driver, &[], steps).await;
 
-    let answers =
+    let responses =
         object("one", json!({ "status": { "daemonEndpoints": { "kubeletEndpoint": { "Port": 10250 } } } }));
     let api_service = || named("v1beta1.metrics.k8s.io");
     let steps: [(Step, &[&str]); 5] = [
         (Put("nodes", named("one")), &[]),
-        (Put("nodes", answers.clone()), &["v1beta1.metrics.k8s.io"]),
-        (Put("nodes", answers), &[]),
+        (Put("nodes", responses.clone()), &["v1beta1.metrics.k8s.io"]),
+        (Put("nodes", responses), &[]),
         (Put("apiservices", api_service()), &[]),
         (Delete("apiservices", api_service()), &["v1beta1.metrics.k8s.io"]),
     ];

@@ -115,7 +115,7 @@ impl ClusterConfig {
     pub fn ephemeral() -> Self {
         let mut node = Settings::default();
         node.image_gc.high_percent = 100;
-        node.eviction.thresholds.retain(|threshold| threshold.signal == eviction::Signal::Memory);
+        node.eviction.thresholds.retain(|threshold| threshold.signal == eviction::Signal::MemoryAvailable);
         Self { ephemeral: true, node, ..Self::default() }
     }
 }

@@ -95,8 +95,8 @@ impl EvictionManager {
     fn observe_signals(&self, image_dir: Option<&Path>) -> BTreeMap<Signal, Level> {
         let memory = memory();
         let mut levels = BTreeMap::from([
-            (Signal::Memory, Level { capacity: memory.total, available: memory.available }),
-            (Signal::Processes, pid_availability()),
+            (Signal::MemoryAvailable, Level { capacity: memory.total, available: memory.available }),
+            (Signal::PidAvailable, pid_availability()),
         ]);
         let mut add = |dir: &Path, bytes: Signal, files: Signal| {
             let disk = disk(dir);
@@ -106,9 +106,9 @@ impl EvictionManager {
                 levels.insert(files, Level { capacity: disk.inodes, available: disk.inodes_free });
             }
         };
-        add(&self.config.state_dir, Signal::Disk, Signal::Files);
+        add(&self.config.state_dir, Signal::NodeFsAvailable, Signal::NodeFsInodesFree);
         if let Some(dir) = image_dir {
-            add(dir, Signal::ImageDisk, Signal::ImageFiles);
+            add(dir, Signal::ImageFsAvailable, Signal::ImageFsInodesFree);
         }
         levels
     }
@@ -143,7 +143,7 @@ impl EvictionManager {
             let memory =
                 usage.iter().flat_map(|usage| &usage.containers).filter(|one| one.uid == entry.id.uid);
             let usage: u64 = match signal {
-                Signal::Memory => memory.map(|one| one.memory_bytes).sum(),
+                Signal::MemoryAvailable => memory.map(|one| one.memory_bytes).sum(),
                 _ if signal.is_disk() => disk_bytes(&observed.pod, &self.empty_dir_usage(entry).await),
                 _ => 0,
             };
@@ -187,8 +187,8 @@ fn candidate(entry: &PodEntry, pod: &Pod, signal: Signal, usage: u64) -> Candida
     let spec = pod.spec.as_ref();
     let requests = spec.map(pod_requests).unwrap_or_default();
     let request = match signal {
-        Signal::Memory => requests.memory,
-        Signal::Disk | Signal::ImageDisk => requests.ephemeral_storage,
+        Signal::MemoryAvailable => requests.memory,
+        Signal::NodeFsAvailable | Signal::ImageFsAvailable => requests.ephemeral_storage,
         _ => 0,
     };
     Candidate {

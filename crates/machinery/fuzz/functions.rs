@@ -95,9 +95,9 @@ pub fn strategic_patch(data: &[u8]) {
 
 fn is_contradictory(patch: &Value, schema: Option<&Schema>) -> bool {
     let deleted = |(name, gone): (&String, &Value)| {
-        let wanted = name.strip_prefix("$deleteFromPrimitiveList/").and_then(|name| patch.get(name));
-        let (wanted, gone) = (wanted.and_then(Value::as_array), gone.as_array());
-        wanted.into_iter().flatten().any(|one| gone.is_some_and(|gone| gone.contains(one)))
+        let desired = name.strip_prefix("$deleteFromPrimitiveList/").and_then(|name| patch.get(name));
+        let (desired, gone) = (desired.and_then(Value::as_array), gone.as_array());
+        desired.into_iter().flatten().any(|one| gone.is_some_and(|gone| gone.contains(one)))
     };
     let repeated = |(name, items): (&String, &Value)| {
         let key = schema.and_then(|s| s.field(name)).map(|field| &*field.merge_key).unwrap_or_default();
@@ -216,7 +216,7 @@ impl Kind {
         }
     }
 
-    /// Normalises an object to its stored form, as the server does after a patch.
+    /// Normalizes an object to its stored form, as the server does after a patch.
     fn normalize(&self, object: &mut Value) -> Option<()> {
         let managers = object.get_mut("metadata")?.as_object_mut()?.remove("managedFields");
         decode::check_merged(object, self.schema).ok()?;
@@ -309,8 +309,8 @@ fn assert_fields_exist(fields: &Value, value: &Value, schema: Option<&Schema>, p
         let found = match form {
             "f" => value.get(text),
             "v" => {
-                let wanted: Value = serde_json::from_str(text).expect("path element should be valid JSON");
-                value.as_array().and_then(|items| items.iter().find(|item| **item == wanted))
+                let desired: Value = serde_json::from_str(text).expect("path element should be valid JSON");
+                value.as_array().and_then(|items| items.iter().find(|item| **item == desired))
             }
             "k" => {
                 let keys: Map<String, Value> = serde_json::from_str(text).expect("keys");

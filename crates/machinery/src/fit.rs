@@ -1,5 +1,5 @@
 //! Fits a parsed value to its schema in one pass: checks types, prunes unknown fields and values that mean
-//! "unset", and canonicalises scalars.
+//! "unset", and canonicalizes scalars.
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
@@ -40,10 +40,10 @@ pub(crate) fn check_and_prune(value: &mut Value, schema: &Schema) -> Result<Vec<
     Ok(walk.unknown)
 }
 
-/// The largest integer that an `f64` distinguishes from its neighbours: 2^53 - 1.
+/// The largest integer that an `f64` distinguishes from its neighbors: 2^53 - 1.
 const EXACT_MAX: f64 = 9_007_199_254_740_991.0;
 
-/// Turns whole floats into integers at every depth, as Go serialises them.
+/// Turns whole floats into integers at every depth, as Go serializes them.
 pub fn normalize_numbers(value: &mut Value) {
     match value {
         Value::Object(members) => members.values_mut().for_each(normalize_numbers),
@@ -298,7 +298,7 @@ fn zero(schema: &Schema) -> Value {
     }
 }
 
-/// Whether Go omits this field value when serialising. Never for custom resources: only Go structs have zero
+/// Whether Go omits this field value when serializing. Never for custom resources: only Go structs have zero
 /// values.
 fn is_omitted(value: &Value, field: &Field) -> bool {
     let schema = field.schema();

@@ -1,4 +1,4 @@
-//! Metadata-only forms: what clients get that ask for `PartialObjectMetadata`.
+//! Metadata-only responses for clients that request `PartialObjectMetadata`.
 
 use serde_json::{Value, json};
 

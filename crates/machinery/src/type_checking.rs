@@ -52,7 +52,7 @@ fn matched_kinds(spec: &Value) -> Vec<&'static Resource> {
 
 fn rule_matches(rule: &Value, kind: &Resource) -> bool {
     let named = |field: &str| list(rule, field).iter().filter_map(Value::as_str);
-    let has = |field: &str, wanted: &str| named(field).any(|name| name == wanted);
+    let has = |field: &str, desired: &str| named(field).any(|name| name == desired);
     !named("apiGroups").chain(named("apiVersions")).any(|name| name.contains('*'))
         && has("apiGroups", &kind.group)
         && has("apiVersions", &kind.version)
@@ -82,16 +82,16 @@ mod tests {
             json!({"spec": {"matchConstraints": {"resourceRules": rules}, "variables": [{"name": "v", "expression": "1"}],
                 "validations": [{"expression": "true"}, {"expression": expression}]}})
         };
-        let told = |group: &str, expression: &str| warnings(&policy(group, expression));
+        let reported = |group: &str, expression: &str| warnings(&policy(group, expression));
         let sound = "object.spec.replicas < 5 && object.metadata.name != '' && variables.v == 1";
-        assert!(told("apps", sound).is_empty());
-        let found = told("apps", "object.spec.replica < 5");
+        assert!(reported("apps", sound).is_empty());
+        let found = reported("apps", "object.spec.replica < 5");
         assert_eq!((found.len(), found[0].field.as_str()), (1, "spec.validations[1].expression"));
         let text = &found[0].text;
         assert!(text.starts_with("apps/v1, Kind=Deployment: ERROR: "), "{text}");
         assert_eq!(text.matches("undefined field 'replica'").count(), 2, "{text}");
-        assert!(told("*", "object.spec.replica < 5").is_empty(), "unresolved kinds are not type checked");
-        let strategy = told("apps", "object.spec.strategy.type == 'Recreate'");
+        assert!(reported("*", "object.spec.replica < 5").is_empty(), "unresolved kinds are not type checked");
+        let strategy = reported("apps", "object.spec.strategy.type == 'Recreate'");
         assert!(strategy[0].text.starts_with("apps/v1, Kind=StatefulSet: "), "Deployments have one");
     }
 }

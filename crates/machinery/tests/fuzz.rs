@@ -24,7 +24,7 @@ fn corrupt(data: &mut Vec<u8>, random: &mut Random) {
     }
 }
 
-/// The pointer of every value within, its own included.
+/// The JSON pointers of this value and all nested values.
 fn pointers(value: &Value, at: &str, out: &mut Vec<String>) {
     out.push(at.to_owned());
     match value {

@@ -1,8 +1,8 @@
 //! A controller's decision as data: the types that every controller's `plan` returns.
 //!
-//! A [`Plan`] leaves execution no meaningful choices: actions run in order, the first failure
-//! ends the plan, and each write carries the preconditions (resourceVersion, uid) under which it
-//! was decided, so a plan made from stale facts is refused by the API instead of doing harm.
+//! A [`Plan`] leaves execution no meaningful choices: actions run in order, the first failure ends the plan,
+//! and each write carries the preconditions (resourceVersion, uid) under which it was decided, so a plan
+//! based on stale state is rejected by the API instead of doing harm.
 
 use std::borrow::Cow;
 
@@ -23,7 +23,7 @@ pub struct Plan {
     pub requeue_at: Option<Timestamp>,
     /// Why it acts or waits, for logs and tests.
     pub report: Vec<Reason>,
-    /// The first thing that it waits for. If the wait lasts, an Event tells the user.
+    /// The first condition that the plan waits for. A prolonged wait is reported as an Event.
     pub wait: Option<Box<Wait>>,
 }
 
@@ -277,7 +277,7 @@ pub enum Patch {
 pub enum Propagation {
     /// The owner is deleted immediately, its dependents later.
     Background,
-    /// The owner stays until its blocking dependents are gone.
+    /// The owner stays until its blocking dependents are deleted.
     Foreground,
     /// Dependents stay and lose the reference.
     Orphan,
@@ -421,8 +421,8 @@ impl Write {
     }
 }
 
-/// A typed object as JSON. Kubernetes' types have string keys only, so this cannot fail; were it
-/// to, the API would refuse the null.
+/// A typed object as JSON. Kubernetes' types have string keys only, so this cannot fail; if it did, the API
+/// would reject the null.
 fn to_json<K: Serialize>(object: &K) -> Value {
     serde_json::to_value(object).unwrap_or_default()
 }

@@ -208,7 +208,7 @@ impl Rule {
 
 impl Subject {
     fn matches(&self, request: &Attributes<'_>) -> bool {
-        let is = |wanted: &str, name: &str| wanted == ANY || wanted == name;
+        let is = |desired: &str, name: &str| desired == ANY || desired == name;
         self.user.as_ref().is_some_and(|user| is(&user.name, request.user))
             || self.group.as_ref().is_some_and(|group| request.groups.iter().any(|g| is(&group.name, g)))
             || self.service_account.as_ref().is_some_and(|account| {
@@ -225,10 +225,10 @@ impl ResourceRule {
         let Target::Resource { group, plural, subresource, namespace, .. } = request.target else {
             return false;
         };
-        let resource = self.resources.iter().any(|wanted| match (wanted.split_once('/'), subresource) {
-            _ if wanted == ANY => true,
+        let resource = self.resources.iter().any(|desired| match (desired.split_once('/'), subresource) {
+            _ if desired == ANY => true,
             (Some((of, part)), Some(sub)) => of == plural && part == sub,
-            (None, None) => wanted == plural,
+            (None, None) => desired == plural,
             _ => false,
         });
         let scope = match namespace.filter(|namespace| !namespace.is_empty()) {
@@ -239,8 +239,8 @@ impl ResourceRule {
     }
 }
 
-fn list_matches(list: &[String], wanted: &str) -> bool {
-    list.iter().any(|one| one == ANY || one == wanted)
+fn list_matches(list: &[String], desired: &str) -> bool {
+    list.iter().any(|one| one == ANY || one == desired)
 }
 
 /// Whether a rule's URL matches `path`; a trailing `*` matches any suffix.

@@ -2,8 +2,8 @@
 //! selector resolved to addresses. A pure function of policies, namespaces and pods.
 //!
 //! A pod is isolated for a direction if a policy of its namespace selects it for that direction, and then
-//! only what one of these policies allows may pass; policies add up, and none takes anything away. Pods in
-//! the host's network are neither isolated nor selected as peers: theirs are addresses of nodes.
+//! only what one of these policies allows may pass; policies are additive. Pods in the host's network are
+//! neither isolated nor selected as peers: theirs are addresses of nodes.
 //!
 //! Traffic that is always allowed has no rules: replies, a pod's traffic to itself, and traffic from its own
 //! node. SCTP rules are passed on, although no node's network carries SCTP.

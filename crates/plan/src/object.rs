@@ -23,7 +23,7 @@ pub type Labels = BTreeMap<String, String>;
 /// compile the visitors of a pod and of all its parts again.
 pub(crate) fn from_value<T: DeserializeOwned>(value: &Value) -> serde_json::Result<T> {
     serde_json::from_str(&value.to_string()).map_err(|error| {
-        // Nobody sees the text that the position refers to.
+        // The position refers to intermediate text that users never see.
         let position = format!(" at line {} column {}", error.line(), error.column());
         serde::de::Error::custom(error.to_string().trim_end_matches(&position))
     })
@@ -219,7 +219,7 @@ pub fn is_finished(pod: &Pod) -> bool {
     matches!(phase(pod), "Succeeded" | "Failed")
 }
 
-/// Whether the pod counts towards a controller's replicas: neither ended nor being deleted.
+/// Whether the pod counts towards a controller's replicas: neither terminated nor being deleted.
 #[must_use]
 pub fn is_active(pod: &Pod) -> bool {
     !is_finished(pod) && !is_deleting(&pod.metadata)

@@ -14,7 +14,7 @@ use std::fmt;
 use serde::{Deserialize, Deserializer, Serialize};
 use serde_json::Value;
 
-/// The group whose members may do everything, whatever the roles say.
+/// The group whose members may do everything, regardless of roles.
 pub const MASTERS: &str = "system:masters";
 /// API group of roles and bindings.
 pub const GROUP: &str = "rbac.authorization.k8s.io";
@@ -59,7 +59,7 @@ where
 #[derive(Debug, Clone, Default, PartialEq, Eq, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 pub struct Subject {
-    /// `User`, `Group` or `ServiceAccount`; anything else matches nobody.
+    /// `User`, `Group` or `ServiceAccount`; anything else matches no user.
     pub kind: String,
     /// The name.
     pub name: String,
@@ -136,7 +136,7 @@ pub struct Attributes<'a> {
     pub target: Target<'a>,
 }
 
-/// "User … cannot …", as kube-apiserver words a refusal.
+/// Formats kube-apiserver's denial message: "User … cannot …".
 impl fmt::Display for Attributes<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "User {:?} cannot {} ", self.user, self.verb)?;
@@ -268,7 +268,7 @@ pub struct Index {
 }
 
 impl Index {
-    /// An index that grants nothing (but to [`MASTERS`]).
+    /// An index that grants nothing (except to [`MASTERS`]).
     #[must_use]
     pub fn new() -> Self {
         Self::default()

@@ -24,7 +24,7 @@ use load_balancer::LoadBalancer;
 
 /// On a Node: where its network accepts tunnels from other nodes, as `host:port`.
 pub const TUNNEL_ADDRESS: &str = "network.coracle.dev/tunnel-address";
-/// Annotation of a Node whose kubelet is reached through the connection that it has dialled to a server.
+/// Annotation of a Node whose kubelet is reached through the connection that it has dialed to a server.
 pub const UPLINK: &str = "network.coracle.dev/uplink";
 /// Annotation on the `default/kubernetes` EndpointSlice: the comma-separated host sockets (`ip:port`) that
 /// its addresses map to, in order.

@@ -40,7 +40,7 @@ pub(crate) struct Scheduler {
 }
 
 /// The informers have been shut down.
-struct InformersEnded;
+struct InformersStopped;
 
 /// The event that woke the loop.
 enum Wakeup {
@@ -173,16 +173,16 @@ impl Scheduler {
         self.binder.has_capacity() && self.queue.is_ready(self.now())
     }
 
-    async fn sleep(&mut self, changes: &mut Changes) -> Result<(), InformersEnded> {
+    async fn sleep(&mut self, changes: &mut Changes) -> Result<(), InformersStopped> {
         let queue = self.queue.next_deadline().filter(|_| self.binder.has_capacity());
         let deadline = [queue, self.cluster.next_deadline()].into_iter().flatten().min();
         let deadline = deadline.map(|due| tokio::time::Instant::from_std(self.started + due));
         let wakeup = tokio::select! {
-            change = changes.pods.next() => Wakeup::Pod(change.ok_or(InformersEnded)?),
-            change = changes.nodes.next() => Wakeup::Node(change.ok_or(InformersEnded)?),
-            change = changes.claims.next() => Wakeup::Claim(change.ok_or(InformersEnded)?),
-            change = changes.volumes.next() => Wakeup::Volume(change.ok_or(InformersEnded)?),
-            change = changes.classes.next() => Wakeup::Class(change.ok_or(InformersEnded)?),
+            change = changes.pods.next() => Wakeup::Pod(change.ok_or(InformersStopped)?),
+            change = changes.nodes.next() => Wakeup::Node(change.ok_or(InformersStopped)?),
+            change = changes.claims.next() => Wakeup::Claim(change.ok_or(InformersStopped)?),
+            change = changes.volumes.next() => Wakeup::Volume(change.ok_or(InformersStopped)?),
+            change = changes.classes.next() => Wakeup::Class(change.ok_or(InformersStopped)?),
             outcome = self.binder.next() => Wakeup::Bound(outcome),
             () = sleep_until(deadline) => Wakeup::Deadline,
         };

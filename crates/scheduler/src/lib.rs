@@ -41,12 +41,12 @@ impl Default for Config {
     }
 }
 
-/// Why a scheduler ended before its shutdown.
+/// Why the scheduler exited before shutdown was requested.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
     /// The informers stopped, so changes would go unnoticed.
     #[error("informers stopped while the scheduler was still running")]
-    InformersEnded,
+    InformersStopped,
 }
 
 /// A scheduler. Cheap to clone: each leadership term runs a fresh copy.
@@ -66,7 +66,7 @@ impl Service {
     /// Schedules until `shutdown`.
     ///
     /// # Errors
-    /// [`Error::InformersEnded`].
+    /// [`Error::InformersStopped`].
     pub fn run(self, shutdown: CancellationToken) -> BoxFuture<'static, Result<(), Error>> {
         // Compiled here, not in each crate that awaits it.
         Box::pin(self.serve(shutdown))
@@ -83,7 +83,7 @@ impl Service {
             Scheduler::new(scheduler_name, binder, reporter, &self.informers).run(&sources).await;
         };
         match shutdown.run_until_cancelled(work).await {
-            Some(()) if !shutdown.is_cancelled() => Err(Error::InformersEnded),
+            Some(()) if !shutdown.is_cancelled() => Err(Error::InformersStopped),
             _ => Ok(()),
         }
     }

@@ -34,7 +34,7 @@ struct Update {
 }
 
 impl Reporter {
-    /// Its task ends when the reporter is dropped.
+    /// Its task exits when the reporter is dropped.
     pub(crate) fn new(client: kube::Client, recorder: Recorder) -> Self {
         let (conditions, waiting) = mpsc::channel(WAITING_MAX);
         tokio::spawn(write(client, waiting));

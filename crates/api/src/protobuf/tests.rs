@@ -5,8 +5,8 @@ use std::collections::BTreeMap;
 use super::*;
 use crate::schema::{self, Format, Schema};
 
-/// Fields of 1.36 whose numbers are not known to us. Each is behind an alpha feature gate that is
-/// off by default, so kube-apiserver drops them unless told otherwise.
+/// Fields of 1.36 whose numbers are not known to us. Each is behind an alpha feature gate that is off by
+/// default, so kube-apiserver drops them by default.
 const UNNUMBERED: [&str; 10] = [
     "core.v1.PodSpec schedulingGroup",
     "core.v1.ResourceHealth message",
@@ -20,7 +20,7 @@ const UNNUMBERED: [&str; 10] = [
     "storage.v1.CSIDriverSpec preventPodSchedulingIfMissing",
 ];
 
-/// The fields of a message by JSON name, those of inlined messages among them.
+/// The fields of a message by JSON name, including those of inlined messages.
 fn fields(message: &'static Message) -> BTreeMap<&'static str, &'static Field> {
     let mut out = BTreeMap::new();
     for field in &message.fields {

@@ -119,7 +119,7 @@ pub struct Subresource {
     pub version: Str,
     /// The kind that it accepts or returns.
     pub kind: Str,
-    /// The name of the built-in schema of its request body; `None` unless the body has a kind of its own.
+    /// The name of the built-in schema of its request body; `None` unless the body has a different kind.
     pub body_schema: Option<&'static str>,
     /// The supported verbs.
     pub verbs: Vec<Str>,

@@ -1,9 +1,9 @@
 //! Schemas: what an object of a kind looks like, and how its parts merge.
 //!
-//! One model serves built-in kinds and custom resources. Decoding, pruning, defaulting, patches
-//! and server-side apply all walk a [`Schema`]; none of them knows where it came from. Built-in
-//! schemas are a table made at build time ([`builtin`]) that is decoded once, at first use; those
-//! of CustomResourceDefinitions are read by [`from_crd`].
+//! One model serves built-in kinds and custom resources. Decoding, pruning, defaulting, patches and
+//! server-side apply all walk a [`Schema`]; none of them knows where it came from. Built-in schemas are a
+//! table generated at build time ([`builtin`]) that is decoded once, at first use; those of
+//! CustomResourceDefinitions are read by [`from_crd`].
 
 use serde_json::Value;
 
@@ -107,7 +107,7 @@ pub struct Schema {
     pub map_type: MapType,
     /// Whether `null` is an allowed value.
     pub nullable: bool,
-    /// Whether unknown fields are kept.
+    /// Whether unknown fields are preserved.
     pub preserve_unknown: bool,
     /// Whether the value is a whole object with `apiVersion`, `kind` and `metadata`.
     pub embedded: bool,
@@ -132,9 +132,9 @@ pub struct Rules {
     pub minimum: Option<f64>,
     /// The greatest number allowed.
     pub maximum: Option<f64>,
-    /// Whether `minimum` itself is refused.
+    /// Whether `minimum` is exclusive.
     pub exclusive_minimum: bool,
-    /// Whether `maximum` itself is refused.
+    /// Whether `maximum` is exclusive.
     pub exclusive_maximum: bool,
     /// What a number must be a multiple of.
     pub multiple_of: Option<f64>,
@@ -189,7 +189,7 @@ impl Default for Target {
 }
 
 impl Subschema {
-    /// A node with a schema of its own.
+    /// A node with an inline schema.
     pub fn inline(schema: Schema) -> Self {
         Self { target: Target::Inline(Box::new(schema)), default: None }
     }
@@ -209,7 +209,7 @@ impl Subschema {
 pub struct PatchStrategy {
     /// A list merges by key (or as a set, if its items are scalars).
     pub merge: bool,
-    /// Fields that the patch does not name are removed if it says so with `$retainKeys`.
+    /// Fields not listed in the patch's `$retainKeys` directive are removed.
     pub retain_keys: bool,
     /// An object is replaced, not merged.
     pub replace: bool,

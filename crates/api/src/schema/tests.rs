@@ -1,4 +1,4 @@
-//! What the built-in table holds, and how schemas of CRDs are read.
+//! Tests of the built-in schema table and CRD schema parsing.
 
 use super::*;
 use serde_json::json;

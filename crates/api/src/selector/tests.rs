@@ -1,4 +1,4 @@
-//! Tables of selectors, what they match and how they are refused.
+//! Table tests of selector matching and parse errors.
 
 use super::*;
 use serde_json::json;

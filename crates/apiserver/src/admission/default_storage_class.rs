@@ -1,5 +1,5 @@
 //! DefaultStorageClass: a claim with no class set gets the default class. An explicitly empty class is left
-//! alone.
+//! unchanged.
 
 use async_trait::async_trait;
 use coracle_api::meta;

@@ -120,8 +120,8 @@ fn apply_defaults(pod: &mut Value, range: &Value) {
     let annotations =
         get_or_insert(pod, "metadata", json!({})).and_then(|m| get_or_insert(m, "annotations", json!({})));
     if let Some(annotations) = annotations.and_then(Value::as_object_mut) {
-        let told = format!("LimitRanger plugin set: {}", applied.join("; "));
-        annotations.insert(ANNOTATION.to_owned(), told.into());
+        let reported = format!("LimitRanger plugin set: {}", applied.join("; "));
+        annotations.insert(ANNOTATION.to_owned(), reported.into());
     }
 }
 
@@ -195,8 +195,8 @@ impl Violations {
 
     /// Returns the messages in order, without duplicates.
     fn into_unique(mut self) -> Vec<String> {
-        let mut told = HashSet::new();
-        self.0.retain(|violation| told.insert(violation.clone()));
+        let mut reported = HashSet::new();
+        self.0.retain(|violation| reported.insert(violation.clone()));
         self.0
     }
 

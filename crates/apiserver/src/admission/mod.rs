@@ -121,9 +121,9 @@ impl AdmissionOutput {
     }
 
     /// Replaces the object with a policy's or webhook's result. Any change triggers the reinvocation pass.
-    pub(super) fn apply_mutation(&self, object: &mut Value, made: Value) {
-        if *object != made {
-            *object = made;
+    pub(super) fn apply_mutation(&self, object: &mut Value, mutated: Value) {
+        if *object != mutated {
+            *object = mutated;
             self.0.lock().is_mutated = true;
         }
     }
@@ -352,7 +352,7 @@ pub(crate) fn items<'a>(object: &'a Value, key: &str) -> &'a [Value] {
     object.get(key).and_then(Value::as_array).map(Vec::as_slice).unwrap_or_default()
 }
 
-/// Canonicalises and defaults an object that a policy or webhook mutated. Also returns the decoder's
+/// Canonicalizes and defaults an object that a policy or webhook mutated. Also returns the decoder's
 /// warnings, such as pruned unknown fields.
 fn normalize_mutated(attributes: &Attributes<'_>, mut object: Value) -> Result<(Value, Vec<String>), Status> {
     let (schema, _) = attributes.internal_type()?;
@@ -387,8 +387,9 @@ async fn default_class(
 
 fn newest_default<'a>(classes: &'a [Value], annotation: &str) -> Option<&'a str> {
     let marked = classes.iter().filter(|class| meta::annotation(class, annotation) == Some("true"));
-    let made = |class: &Value| meta::creation_timestamp(class).unwrap_or_default().to_owned();
-    let newest = marked.max_by(|a, b| made(a).cmp(&made(b)).then_with(|| meta::name(b).cmp(meta::name(a))));
+    let created = |class: &Value| meta::creation_timestamp(class).unwrap_or_default().to_owned();
+    let newest =
+        marked.max_by(|a, b| created(a).cmp(&created(b)).then_with(|| meta::name(b).cmp(meta::name(a))));
     newest.map(meta::name)
 }
 

@@ -1,4 +1,4 @@
-//! The interface through which the embedding program runs WebAssembly admission policies.
+//! The interface through which the embedding application runs WebAssembly admission policies.
 
 use std::time::Duration;
 

@@ -13,7 +13,7 @@ use crate::admission::{Attributes, Handles, Operation, Plugin};
 
 const GROUP: &str = "scheduling.k8s.io";
 const PLURAL: &str = "priorityclasses";
-/// Finds the `globalDefault` flag in serialised JSON.
+/// Finds the `globalDefault` flag in serialized JSON.
 static GLOBAL_DEFAULT_FINDER: LazyLock<Finder<'static>> =
     LazyLock::new(|| Finder::new("\"globalDefault\":true"));
 /// The default preemption policy.

@@ -59,14 +59,14 @@ impl Plugin for RuntimeClass {
 
 /// The class that a pod's spec names; `Null` when it names none.
 async fn class_of(attributes: &Attributes<'_>, spec: &Value, handles: &Handles) -> Result<Value, Status> {
-    let wanted = text(spec, "runtimeClassName");
-    if wanted.is_empty() {
+    let desired = text(spec, "runtimeClassName");
+    if desired.is_empty() {
         return Ok(Value::Null);
     }
-    let found = handles.lister.get_cached_or_latest("node.k8s.io", "runtimeclasses", "", wanted).await?;
+    let found = handles.lister.get_cached_or_latest("node.k8s.io", "runtimeclasses", "", desired).await?;
     found
         .and_then(|class| class.value())
-        .ok_or_else(|| attributes.forbidden(format!("pod rejected: RuntimeClass {wanted:?} not found")))
+        .ok_or_else(|| attributes.forbidden(format!("pod rejected: RuntimeClass {desired:?} not found")))
 }
 
 /// The class's `overhead.podFixed`.
@@ -85,10 +85,10 @@ fn apply(spec: &mut Value, class: &Value) -> Result<(), ClassError> {
         _ => {}
     }
     let Some(scheduling) = class.get("scheduling") else { return Ok(()) };
-    if let Some(wanted) =
+    if let Some(desired) =
         scheduling.get("nodeSelector").and_then(Value::as_object).filter(|all| !all.is_empty())
     {
-        merge_selector(spec, wanted)?;
+        merge_selector(spec, desired)?;
     }
     let new: Vec<Value> = items(scheduling, "tolerations")
         .iter()
@@ -107,11 +107,11 @@ fn is_non_empty(value: &Value) -> bool {
     value.as_object().is_some_and(|map| !map.is_empty())
 }
 
-fn merge_selector(spec: &mut Value, wanted: &Map<String, Value>) -> Result<(), ClassError> {
+fn merge_selector(spec: &mut Value, desired: &Map<String, Value>) -> Result<(), ClassError> {
     let Some(selector) = get_or_insert(spec, "nodeSelector", json!({})).and_then(Value::as_object_mut) else {
         return Ok(());
     };
-    for (key, value) in wanted {
+    for (key, value) in desired {
         match selector.get(key) {
             Some(given) if given != value => {
                 let text = |value: &Value| value.as_str().unwrap_or_default().to_owned();
@@ -140,8 +140,8 @@ mod tests {
         assert_eq!(spec["overhead"], json!({"cpu": "250m"}));
         assert_eq!(spec["nodeSelector"], json!({"deck": "two", "wood": "oak"}));
         assert_eq!(items(&spec, "tolerations").len(), 2);
-        for refused in [json!({"nodeSelector": {"wood": "pine"}}), json!({"overhead": {"cpu": "1"}})] {
-            assert!(apply(&mut refused.clone(), &class).is_err(), "{refused}");
+        for rejected in [json!({"nodeSelector": {"wood": "pine"}}), json!({"overhead": {"cpu": "1"}})] {
+            assert!(apply(&mut rejected.clone(), &class).is_err(), "{rejected}");
         }
         assert!(apply(&mut json!({}), &Value::Null).is_ok());
     }

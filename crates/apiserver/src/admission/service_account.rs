@@ -31,7 +31,7 @@ const DEFAULT_RETRY_DELAY_MS: u64 = 100;
 
 /// The annotation of accounts whose pods may use no secrets but those that the account lists.
 const ENFORCE: &str = "kubernetes.io/enforce-mountable-secrets";
-/// Finds the annotation in serialised JSON. It is rare, so most accounts need not be parsed.
+/// Finds the annotation in serialized JSON. It is rare, so most accounts need not be parsed.
 static ENFORCE_FINDER: LazyLock<Finder<'static>> = LazyLock::new(|| Finder::new(ENFORCE));
 /// Likewise for the account fields that affect pods.
 static POD_FIELD_FINDERS: LazyLock<[Finder<'static>; 2]> =

@@ -187,13 +187,13 @@ fn plan(mut desired: BTreeMap<String, Value>, stored: &[Value], is_start: bool) 
 mod tests {
     use super::*;
 
-    fn wanted_of_builtin() -> BTreeMap<String, Value> {
+    fn desired_builtin() -> BTreeMap<String, Value> {
         desired_services(&ResourceIndex::builtin())
     }
 
     #[test]
     fn registers_each_group_version_once() {
-        let desired = wanted_of_builtin();
+        let desired = desired_builtin();
         let names = ["v1.", "v1.apps", "v2.autoscaling", "v1.apiregistration.k8s.io"];
         assert!(names.iter().take(3).all(|name| desired.contains_key(*name)), "{:?}", desired.keys());
         let core = &desired["v1."];

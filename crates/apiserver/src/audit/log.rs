@@ -18,9 +18,9 @@ pub struct LogConfig {
     pub path: PathBuf,
     /// The size at which the file is rotated.
     pub max_bytes: u64,
-    /// Old files that are kept; 0 keeps all.
+    /// Number of rotated files to retain; 0 retains all.
     pub max_backups: usize,
-    /// How long old files are kept; zero is for ever.
+    /// How long to retain rotated files; zero means forever.
     pub max_age: Duration,
 }
 

@@ -187,7 +187,7 @@ impl Drop for PendingCompletion {
 }
 
 impl AuditState {
-    /// Serialises the event for a stage; `None` if the policy omits it.
+    /// Serializes the event for a stage; `None` if the policy omits it.
     fn line(&self, stage: Stage, code: Option<StatusCode>) -> Option<Vec<u8>> {
         if self.config.level == Level::None || self.config.omit_stages.contains(&stage) {
             return None;

@@ -19,7 +19,7 @@ const GROUP: &str = "system:bootstrappers";
 /// Longest name of a group that a Secret may add, in bytes.
 const GROUP_BYTES_MAX: usize = 256 + GROUP.len();
 
-/// Why a bootstrap token is refused.
+/// Why a bootstrap token is rejected.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum BootstrapTokenError {
     /// The Secret does not exist or cannot be read.
@@ -51,7 +51,7 @@ pub(super) fn parse(token: &str) -> Option<(&str, &str)> {
 /// Checks a token against its Secret and returns its user.
 ///
 /// # Errors
-/// Why it is refused, for the log.
+/// Why it is rejected, for the log.
 pub(super) async fn authenticate(
     lister: &Lister,
     id: &str,
@@ -160,7 +160,7 @@ mod tests {
     #[test]
     fn rejects_invalid_tokens() {
         let now = at("2025-12-31T23:59:59Z");
-        let refused: &[&[(&str, Option<&str>)]] = &[
+        let rejected: &[&[(&str, Option<&str>)]] = &[
             &[("token-secret", Some("0123456789abcdee"))],
             &[("token-secret", None)],
             &[("token-id", Some("abcdee"))],
@@ -170,7 +170,7 @@ mod tests {
             &[("auth-extra-groups", Some("system:masters"))],
             &[("auth-extra-groups", Some("system:bootstrappers:"))],
         ];
-        for changes in refused {
+        for changes in rejected {
             assert!(check(&secret(changes), "abcdef", "0123456789abcdef", now).is_err(), "{changes:?}");
         }
         let mut other_type = secret(&[]);

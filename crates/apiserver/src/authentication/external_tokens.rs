@@ -63,7 +63,7 @@ impl StaticTokens {
     }
 }
 
-/// Splits a CSV line, honouring double quotes.
+/// Splits a CSV line, honoring double quotes.
 fn split_csv(line: &str) -> Vec<String> {
     let (mut all, mut quoted) = (vec![String::new()], false);
     for c in line.trim().chars() {

@@ -73,7 +73,7 @@ pub struct IssuerConfig {
     pub url: String,
     #[serde(default, rename = "discoveryURL")]
     discovery_url: String,
-    /// The authorities of its certificate, as PEM; empty for the system's.
+    /// The CA bundle for the issuer's certificate, as PEM; empty to use the system roots.
     #[serde(default)]
     pub certificate_authority: String,
     /// The accepted `aud` claims.
@@ -165,7 +165,7 @@ pub enum ConfigurationError {
     },
 }
 
-/// Why the token of an issuer is refused.
+/// Why an OIDC token is rejected.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum IssuerTokenError {
     /// The discovery or JWKS request failed.
@@ -198,7 +198,7 @@ impl Configuration {
     ///
     /// # Errors
     /// If it is malformed or of the wrong kind.
-    // Inline, so that the caller compiles the large YAML deserialiser, and does not optimise it (decision 14).
+    // Inline, so that the caller compiles the large YAML deserializer, and does not optimize it (decision 14).
     #[inline]
     pub fn parse(text: &str) -> Result<Self, ConfigurationError> {
         let configuration: Self = serde_saphyr::from_str(text).map_err(ConfigurationError::Yaml)?;
@@ -265,7 +265,7 @@ impl Issuer {
     /// Verifies a token and maps its claims to a user.
     ///
     /// # Errors
-    /// Why it is refused, for the log.
+    /// Why it is rejected, for the log.
     pub(super) async fn authenticate(
         &self,
         token: &str,
@@ -411,7 +411,7 @@ mod tests {
     /// A key for tests only.
     const KEY: &str = include_str!("../../../pki/testdata/rsa.pem");
 
-    fn answer(url: &str, path: &str, _: &Value) -> Value {
+    fn response(url: &str, path: &str, _: &Value) -> Value {
         match path {
             DISCOVERY => json!({"issuer": url, "jwks_uri": format!("{url}/keys")}),
             _ => Verifier::new([KEY], url).unwrap().key_set(),
@@ -436,7 +436,7 @@ mod tests {
 
     #[tokio::test]
     async fn maps_claims_to_users_and_groups() {
-        let (url, ca_pem) = crate::testing::serve(answer).await;
+        let (url, ca_pem) = crate::testing::serve(response).await;
         let text = json!({"apiVersion": "apiserver.config.k8s.io/v1", "kind": "AuthenticationConfiguration", "jwt": [{
             "issuer": {"url": url, "audiences": ["coracle"], "certificateAuthority": ca_pem},
             "claimValidationRules": [{"expression": "claims.exp - claims.iat <= 86400", "message": "too long"}],

@@ -17,14 +17,13 @@ pub struct Authentication {
     pub tokens: Option<String>,
     /// An `AuthenticationConfiguration` of `apiserver.config.k8s.io/v1` (`--authentication-config`).
     pub configuration: Option<Configuration>,
-    /// The kubeconfig of a server that answers TokenReviews
-    /// (`--authentication-token-webhook-config-file`).
+    /// The kubeconfig of a server that handles TokenReviews (`--authentication-token-webhook-config-file`).
     pub webhook: Option<ConfigFile>,
     /// Authenticates the console's session tokens.
     pub sessions: Option<Arc<dyn TokenAuthenticator>>,
 }
 
-/// Authenticates bearer tokens issued by the embedding program.
+/// Authenticates bearer tokens issued by the embedding application.
 pub trait TokenAuthenticator: Send + Sync {
     /// Authenticates a token; `None` if it is of another type. The result is not cached.
     fn user_of<'a>(&'a self, token: &'a str) -> Option<BoxFuture<'a, Result<UserInfo, Status>>>;

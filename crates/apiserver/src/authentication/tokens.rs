@@ -22,7 +22,7 @@ const LAST_USED: &str = "kubernetes.io/legacy-token-last-used";
 /// The label of a Secret whose token is no longer accepted.
 const INVALID_SINCE: &str = "kubernetes.io/legacy-token-invalid-since";
 
-/// Why the token of a ServiceAccount is refused; safe to show.
+/// Why a ServiceAccount token is rejected; safe to show to clients.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum AccountTokenError {
     /// The signature, expiry or audience check failed.
@@ -94,7 +94,7 @@ impl ServiceAccountTokens {
     /// Authenticates a token whose audience is this server.
     ///
     /// # Errors
-    /// Why it is refused, for the log.
+    /// Why it is rejected, for the log.
     pub(super) async fn authenticate(&self, token: &str) -> Result<UserInfo, AccountTokenError> {
         if unverified_issuer(token).as_deref() == Some(LEGACY_ISSUER) {
             return self.authenticate_legacy(token).await;
@@ -107,7 +107,7 @@ impl ServiceAccountTokens {
     /// ServiceAccount and bound object exist.
     ///
     /// # Errors
-    /// Why it is refused; safe to show.
+    /// Why it is rejected; safe to show.
     pub(crate) async fn verify(&self, token: &str, audiences: &[&str]) -> Result<Claims, AccountTokenError> {
         let now_s = Timestamp::now().as_second();
         let claims = self.verifier.verify(token, audiences, now_s)?;
@@ -288,8 +288,8 @@ mod tests {
             ("abc", secret.clone(), with(&account, "deletionTimestamp", deleted()), "has been deleted"),
             ("abc", secret.clone(), with(&account, "uid", json!("later")), "does not match claim"),
         ] {
-            let refused = validate_legacy(token, &claims, &secret, &account).unwrap_err().to_string();
-            assert!(refused.contains(reason), "{refused}");
+            let rejected = validate_legacy(token, &claims, &secret, &account).unwrap_err().to_string();
+            assert!(rejected.contains(reason), "{rejected}");
         }
     }
 

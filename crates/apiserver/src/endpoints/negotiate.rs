@@ -330,8 +330,8 @@ mod tests {
         for (accept, uri, has_details) in rows {
             let (path, query) = uri.split_once('?').map_or((uri, None), |(p, q)| (p, Some(q)));
             let info = RequestInfo::parse(&Method::GET, path, query);
-            let refused = resource_format(&headers(accept), &info, Representations::All).unwrap_err();
-            assert_eq!(refused.details.is_some(), has_details, "{accept}: {refused}");
+            let rejected = resource_format(&headers(accept), &info, Representations::All).unwrap_err();
+            assert_eq!(rejected.details.is_some(), has_details, "{accept}: {rejected}");
         }
     }
 

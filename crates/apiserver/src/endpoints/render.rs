@@ -41,7 +41,7 @@ pub(super) fn cached_object(row: &ResourceRow, object: &Arc<Object>, shape: Shap
 /// Renders the Scale of an object of `row`.
 ///
 /// # Errors
-/// 500 if serialisation fails, which should not happen.
+/// 500 if serialization fails, which should not happen.
 pub(super) fn scale(row: &ResourceRow, scale: &Value, shape: Shape) -> Result<Bytes, Status> {
     let (version, include) = match shape {
         Shape::Object => return value(scale),
@@ -62,7 +62,7 @@ pub(super) fn scale(row: &ResourceRow, scale: &Value, shape: Shape) -> Result<By
 /// Renders an arbitrary value, such as a Status.
 ///
 /// # Errors
-/// 500 if serialisation fails, which should not happen.
+/// 500 if serialization fails, which should not happen.
 pub(super) fn value(value: &Value) -> Result<Bytes, Status> {
     Ok(serde_json::to_vec(value).map_err(Status::internal)?.into())
 }
@@ -70,7 +70,7 @@ pub(super) fn value(value: &Value) -> Result<Bytes, Status> {
 /// Renders a computed object that is not stored.
 ///
 /// # Errors
-/// 500 if serialisation fails, which should not happen.
+/// 500 if serialization fails, which should not happen.
 pub(super) fn virtual_object(row: &ResourceRow, mut object: Value, shape: Shape) -> Result<Bytes, Status> {
     coracle_api::meta::set_type(&mut object, &row.api_version, &row.resource.kind);
     let served = match shape {
@@ -84,7 +84,7 @@ pub(super) fn virtual_object(row: &ResourceRow, mut object: Value, shape: Shape)
 /// As [`virtual_object`], for a list.
 ///
 /// # Errors
-/// 500 if serialisation fails, which should not happen.
+/// 500 if serialization fails, which should not happen.
 pub(super) fn virtual_list(row: &ResourceRow, objects: &[Value], shape: Shape) -> Result<Bytes, Status> {
     let (kind, api_version, items) = match shape {
         Shape::Object => (&*row.resource.list_kind, row.api_version.as_str(), json!(objects)),

@@ -57,7 +57,7 @@ pub(crate) fn with_body(code: StatusCode, media_type: &'static str, body: Bytes)
     response
 }
 
-/// Serialises `value` into a response in the negotiated encoding.
+/// Serializes `value` into a response in the negotiated encoding.
 pub(crate) fn object(code: StatusCode, value: &impl Serialize, format: ObjectFormat) -> Response<Body> {
     let bytes = match format.encoding {
         Encoding::Json if format.pretty => serde_json::to_vec_pretty(value).map_err(|e| e.to_string()),
@@ -207,24 +207,24 @@ mod tests {
         let text = "abcdefgh".repeat(GZIP_BYTES_MIN / 4);
         let mut body = ChunkedDocument::default();
         body.push(text.as_bytes());
-        let answer =
+        let respond =
             |compress| reply(document(Encoding::Json, body.clone()), ObjectFormat::default(), compress);
-        let packed = answer(Compress::Gzip);
+        let packed = respond(Compress::Gzip);
         assert_eq!(packed.headers()[CONTENT_ENCODING], "gzip");
         let bytes = packed.into_body().collect().await.unwrap().to_bytes();
         let mut unpacked = String::new();
         GzDecoder::new(&bytes[..]).read_to_string(&mut unpacked).unwrap();
         assert_eq!(unpacked, text);
-        assert!(!answer(Compress::No).headers().contains_key(CONTENT_ENCODING));
+        assert!(!respond(Compress::No).headers().contains_key(CONTENT_ENCODING));
     }
 
     #[tokio::test]
     async fn converts_json_to_yaml() {
         let format = ObjectFormat { encoding: Encoding::Yaml, ..ObjectFormat::default() };
-        let answer =
+        let respond =
             reply(document(Encoding::Json, Bytes::from_static(b"{\"a\":{\"b\":1}}")), format, Compress::No);
-        assert_eq!(answer.headers()[CONTENT_TYPE], "application/yaml");
-        let bytes = answer.into_body().collect().await.unwrap().to_bytes();
+        assert_eq!(respond.headers()[CONTENT_TYPE], "application/yaml");
+        let bytes = respond.into_body().collect().await.unwrap().to_bytes();
         assert_eq!(bytes.as_ref(), b"a:\n  b: 1\n");
     }
 
@@ -233,16 +233,16 @@ mod tests {
         let format = ObjectFormat { encoding: Encoding::Protobuf, ..ObjectFormat::default() };
         let map =
             Bytes::from_static(b"{\"apiVersion\":\"v1\",\"kind\":\"ConfigMap\",\"data\":{\"a\":\"b\"}}");
-        let made = reply(document(Encoding::Json, map.clone()), format, Compress::No);
-        assert_eq!(made.headers()[CONTENT_TYPE], "application/vnd.kubernetes.protobuf");
-        let bytes = made.into_body().collect().await.unwrap().to_bytes();
+        let created = reply(document(Encoding::Json, map.clone()), format, Compress::No);
+        assert_eq!(created.headers()[CONTENT_TYPE], "application/vnd.kubernetes.protobuf");
+        let bytes = created.into_body().collect().await.unwrap().to_bytes();
         assert_eq!(bytes, protobuf::encode_object(&serde_json::from_slice(&map).unwrap()).unwrap());
         let there = document(Encoding::Protobuf, ChunkedDocument::from(bytes.clone()));
         let sent = reply(there, format, Compress::No).into_body().collect().await.unwrap().to_bytes();
         assert_eq!(sent, bytes);
-        let refused = status(&Status::not_found("", "pods", "p"), format);
-        assert_eq!(refused.headers()[CONTENT_TYPE], "application/vnd.kubernetes.protobuf");
-        assert!(refused.into_body().collect().await.unwrap().to_bytes().starts_with(b"k8s\0"));
+        let rejected = status(&Status::not_found("", "pods", "p"), format);
+        assert_eq!(rejected.headers()[CONTENT_TYPE], "application/vnd.kubernetes.protobuf");
+        assert!(rejected.into_body().collect().await.unwrap().to_bytes().starts_with(b"k8s\0"));
     }
 
     #[test]

@@ -27,7 +27,7 @@ impl WatchEncoder {
         Self { format, columns_sent: false }
     }
 
-    /// Renders a frame for this client alone.
+    /// Renders a frame for this client only.
     fn render_frame(
         &mut self,
         row: &ResourceRow,

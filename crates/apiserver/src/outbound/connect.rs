@@ -135,8 +135,8 @@ impl Service<Uri> for Connector {
         let this = self.clone();
         Box::pin(async move {
             let stream = open(&this.resolver, &this.location).await;
-            // Flatten to a string: only the innermost cause is reported, and this error says more than its
-            // source.
+            // Flatten to a string: only the innermost cause is reported, and this error is more informative
+            // than its source.
             let stream = stream.map_err(|error| io::Error::other(error.to_string()))?;
             let stream = TlsConnector::from(this.tls).connect(this.name, stream).await?;
             Ok(TokioIo::new(Dialed(Box::new(stream))))

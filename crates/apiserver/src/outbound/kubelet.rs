@@ -202,7 +202,7 @@ pub(crate) async fn connect(
 /// Opens a verified TLS connection to a kubelet.
 ///
 /// # Errors
-/// If dialling or the handshake fails.
+/// If dialing or the handshake fails.
 pub(super) async fn open(kubelets: &Kubelets, endpoint: &Endpoint) -> Result<BoxIo, Error> {
     let stream = dial(&kubelets.hub, endpoint).await?;
     let name = ServerName::try_from(endpoint.node.clone())

@@ -151,7 +151,7 @@ impl Outbound {
     /// Opens a connection to a server, without TLS.
     ///
     /// # Errors
-    /// If resolving or dialling fails.
+    /// If resolving or dialing fails.
     pub(crate) async fn connect(&self, location: &ServerLocation) -> Result<Box<dyn Io>, ConnectError> {
         connect::open(self.transport.resolver(), location).await
     }

@@ -92,7 +92,7 @@ impl ApplyObject<'_> {
         let mut object =
             managed::apply(stored, &self.configuration.value, self.schema, &self.gvk, &writer, self.force)?;
         let managers = managed_fields::take(&mut object);
-        // Unknown fields were refused; this drops nulls and makes values canonical.
+        // Unknown fields were rejected; this drops nulls and makes values canonical.
         decode::check_merged(&mut object, self.schema)
             .map_err(|message| managed::conversion_failure(&object, &message))?;
         self.configuration.check_strict()?;

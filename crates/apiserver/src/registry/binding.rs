@@ -149,7 +149,7 @@ mod tests {
         };
         let pod = json!({"metadata": {"name": "p"}, "spec": {},
             "status": {"phase": "Pending", "nominatedNodeName": "m"}});
-        let bound = bind.apply(&pod).map(|wanted| wanted.object).unwrap();
+        let bound = bind.apply(&pod).map(|desired| desired.object).unwrap();
         assert_eq!(
             (&bound["spec"]["nodeName"], &bound["metadata"]["annotations"]["by"]),
             (&json!("n"), &json!("me"))
@@ -176,9 +176,9 @@ mod tests {
             ),
         ];
         for (target, message) in rows {
-            let refused = check_target(&json!({ "target": target })).err();
-            assert_eq!(refused.as_ref().map(|status| status.message.as_str()), message);
-            assert!(refused.is_none_or(|status| status.code == 500 && status.reason.is_empty()));
+            let rejected = check_target(&json!({ "target": target })).err();
+            assert_eq!(rejected.as_ref().map(|status| status.message.as_str()), message);
+            assert!(rejected.is_none_or(|status| status.code == 500 && status.reason.is_empty()));
         }
     }
 }

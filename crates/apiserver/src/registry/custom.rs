@@ -46,7 +46,7 @@ const STATUS_ATTEMPTS_MAX: usize = 10;
 
 #[derive(Default)]
 pub(super) struct DefinitionStrategy {
-    /// Serialises syncs, each of which reads the resource index and replaces it.
+    /// Serializes syncs, each of which reads the resource index and replaces it.
     sync_lock: tokio::sync::Mutex<()>,
     /// The last synced revision of each CRD.
     revisions: parking_lot::Mutex<HashMap<String, i64>>,

@@ -28,7 +28,7 @@ use step::plan_delete;
 pub(super) struct Deleted {
     /// The object's last state, with its resourceVersion.
     pub(super) body: Bytes,
-    /// Whether it is gone from the store.
+    /// Whether the object was removed from the store.
     pub(super) is_removed: bool,
     /// Warnings for the client.
     pub(super) warnings: Vec<String>,
@@ -62,7 +62,7 @@ impl Registry {
     /// Deletes one object.
     ///
     /// # Errors
-    /// 404, 409 for preconditions that do not hold, and refusals of admission.
+    /// 404, 409 for failed preconditions, or an admission denial.
     pub(super) async fn delete_object(
         &self,
         row: &Arc<ResourceRow>,

@@ -1,4 +1,4 @@
-//! Jobs: their pods outlive them unless a deletion says otherwise, which surprises many.
+//! Jobs: deletion orphans their pods unless it sets a propagation policy, so clients get a warning.
 
 use crate::registry::options::DeleteOptions;
 use crate::registry::strategy::Strategy;

@@ -3,7 +3,7 @@
 //!
 //! A [`Registry`] owns the watch caches, the admission plugins and the strategies of the kinds, and is the
 //! only writer below `/coracle/registry/` in the store. It is independent of HTTP: it takes a [`Call`] and
-//! returns a [`Reply`] or a `Status`. The caller must have authenticated and authorised the call.
+//! returns a [`Reply`] or a `Status`. The caller must have authenticated and authorized the call.
 
 mod allocate;
 mod apply;
@@ -89,7 +89,7 @@ pub struct Config {
     pub service_cidr: Ipv4Net,
     /// The range of node ports.
     pub node_ports: RangeInclusive<u16>,
-    /// How long an Event is kept, in seconds.
+    /// The Event TTL, in seconds.
     pub event_ttl_s: i64,
     /// Bytes of past events that one kind's watch cache keeps for watches that resume.
     pub history_bytes_per_kind: usize,
@@ -117,7 +117,7 @@ impl std::fmt::Debug for Config {
     }
 }
 
-/// How long an Event is kept unless configured, in seconds.
+/// The default Event TTL, in seconds.
 pub const EVENT_TTL_S: i64 = 3600;
 
 impl Default for Config {

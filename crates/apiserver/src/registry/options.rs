@@ -228,7 +228,7 @@ impl DeleteOptions {
         self.orphan_dependents == Some(false)
     }
 
-    /// Serialises the options for admission.
+    /// Serializes the options for admission.
     pub(super) fn to_value(&self) -> Value {
         let policy =
             self.propagation.filter(|_| self.orphan_dependents.is_none()).map(|policy| match policy {
@@ -300,9 +300,9 @@ mod tests {
         }
     }
 
-    /// Reason and field of each cause of a refusal.
-    fn causes<T: std::fmt::Debug>(refused: Result<T, Status>) -> Vec<String> {
-        let status = refused.unwrap_err();
+    /// The reason and field of each cause in an error status.
+    fn causes<T: std::fmt::Debug>(rejected: Result<T, Status>) -> Vec<String> {
+        let status = rejected.unwrap_err();
         assert_eq!(status.code, 422);
         status.details.unwrap().causes.iter().map(|one| format!("{} {}", one.reason, one.field)).collect()
     }

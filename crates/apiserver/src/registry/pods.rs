@@ -204,9 +204,9 @@ async fn evict(
         .and_then(|pod| pod.value());
     let pod = pod.ok_or_else(|| failure::object_not_found(row, key.name()))?;
     if counts_for_budgets(&pod)
-        && let Some(refusal) = count_disruption(registry, &key, &pod, &call.user, options.dry_run).await?
+        && let Some(rejection) = count_disruption(registry, &key, &pod, &call.user, options.dry_run).await?
     {
-        return Ok(Reply::status(201, &refusal));
+        return Ok(Reply::status(201, &rejection));
     }
     let options = mark_evicted(registry, row, &key, &call.user, options).await?;
     registry.delete_object(row, &key, &call.user, &options).await?;
@@ -304,8 +304,8 @@ mod tests {
         let used = count_disruption.apply(&budget).map(|desired| desired.object).unwrap();
         assert!(used["status"]["disruptedPods"]["p"].is_string());
         let retry = |budget: &Value| {
-            let refusal = count_disruption.apply(budget).err().unwrap();
-            (refusal.code, refusal.details.unwrap().retry_after_seconds)
+            let rejection = count_disruption.apply(budget).err().unwrap();
+            (rejection.code, rejection.details.unwrap().retry_after_seconds)
         };
         assert_eq!(retry(&used), (429, 0));
         let unseen = json!({"metadata": {"name": "b", "generation": 2}, "status": {"observedGeneration": 1}});

@@ -30,7 +30,7 @@ const ATTEMPTS_MAX: usize = 10;
 /// then, since none waits this long for the store.
 const RESYNC_DELAY: Duration = Duration::from_secs(10);
 
-/// Serialises quota-charging writes per namespace, so that one server's writes never conflict in the store.
+/// Serializes quota-charging writes per namespace, so that one server's writes never conflict in the store.
 struct NamespaceLocks([Mutex<()>; LOCK_STRIPES]);
 
 impl Default for NamespaceLocks {
@@ -204,7 +204,7 @@ fn quota_changed(registry: &Registry, quota: &Value) {
     });
 }
 
-/// Calculates the usage of quotas that a stopped server left uninitialised.
+/// Calculates the usage of quotas that a stopped server left uninitialized.
 async fn sync_new_quotas(registry: &Registry) {
     match registry.0.lister.list("", "resourcequotas").await {
         Ok(quotas) => {

@@ -108,9 +108,9 @@ const MAPS: &str = "/api/v1/namespaces/ns/configmaps";
 #[tokio::test]
 async fn objects_are_created_read_changed_and_deleted() {
     let (registry, _shutdown) = registry().await;
-    let made = send(&registry, Method::POST, MAPS, map("a", "1")).await.unwrap();
-    assert!(made["metadata"]["uid"].is_string() && made["metadata"]["resourceVersion"].is_string());
-    assert_eq!(get(&registry, &format!("{MAPS}/a")).await.unwrap(), made);
+    let created = send(&registry, Method::POST, MAPS, map("a", "1")).await.unwrap();
+    assert!(created["metadata"]["uid"].is_string() && created["metadata"]["resourceVersion"].is_string());
+    assert_eq!(get(&registry, &format!("{MAPS}/a")).await.unwrap(), created);
     assert_eq!(send(&registry, Method::POST, MAPS, map("a", "1")).await.unwrap_err().reason, "AlreadyExists");
 
     let patch = json!({"data": {"k": "2"}});
@@ -120,9 +120,9 @@ async fn objects_are_created_read_changed_and_deleted() {
     assert_eq!(again, patched, "a write that changes nothing keeps the version");
 
     let mut stale = map("a", "3");
-    stale["metadata"]["resourceVersion"] = made["metadata"]["resourceVersion"].clone();
-    let refused = send(&registry, Method::PUT, &format!("{MAPS}/a"), stale).await.unwrap_err();
-    assert_eq!((refused.code, refused.reason.as_str()), (409, "Conflict"));
+    stale["metadata"]["resourceVersion"] = created["metadata"]["resourceVersion"].clone();
+    let rejected = send(&registry, Method::PUT, &format!("{MAPS}/a"), stale).await.unwrap_err();
+    assert_eq!((rejected.code, rejected.reason.as_str()), (409, "Conflict"));
 
     let gone = send(&registry, Method::DELETE, &format!("{MAPS}/a"), Value::Null).await.unwrap();
     assert_eq!((&gone["status"], &gone["details"]["kind"]), (&json!("Success"), &json!("configmaps")));
@@ -173,8 +173,8 @@ async fn protobuf_and_json_responses_agree() {
     let mut sent = map("a", "1");
     coracle_api::meta::set_type(&mut sent, "v1", "ConfigMap");
     registry.handle(&protobuf_call(Method::POST, MAPS, &sent)).await.unwrap();
-    let made = get(&registry, &format!("{MAPS}/a")).await.unwrap();
-    assert_eq!(made["data"], sent["data"]);
+    let created = get(&registry, &format!("{MAPS}/a")).await.unwrap();
+    assert_eq!(created["data"], sent["data"]);
 
     let listed = rendered(&registry, &protobuf_call(Method::GET, MAPS, &Value::Null)).await.unwrap();
     let Rendered::Object { encoding, body, .. } = listed else { panic!("unexpected watch response") };
@@ -183,10 +183,10 @@ async fn protobuf_and_json_responses_agree() {
     assert_eq!(body.into_bytes(), protobuf::encode_object(&as_json).unwrap());
 
     for (shape, object) in [
-        (Shape::Object, made.clone()),
+        (Shape::Object, created.clone()),
         (
             Shape::Metadata { version: Default::default() },
-            json!({"apiVersion": "meta.k8s.io/v1", "kind": "PartialObjectMetadata", "metadata": made["metadata"]}),
+            json!({"apiVersion": "meta.k8s.io/v1", "kind": "PartialObjectMetadata", "metadata": created["metadata"]}),
         ),
     ] {
         let mut watching = protobuf_call(Method::GET, &format!("{MAPS}?watch=1"), &Value::Null);
@@ -199,8 +199,8 @@ async fn protobuf_and_json_responses_agree() {
     }
 
     let options = json!({"apiVersion": "v1", "kind": "DeleteOptions", "preconditions": {"uid": "another"}});
-    let refused = registry.handle(&protobuf_call(Method::DELETE, &format!("{MAPS}/a"), &options)).await;
-    assert_eq!(refused.err().unwrap().code, 409);
+    let rejected = registry.handle(&protobuf_call(Method::DELETE, &format!("{MAPS}/a"), &options)).await;
+    assert_eq!(rejected.err().unwrap().code, 409);
 }
 
 #[tokio::test]
@@ -220,9 +220,9 @@ async fn rejects_missing_or_terminating_namespace() {
     assert_eq!(ns["status"]["phase"], "Terminating");
     // Admission reads the namespace from the cache; a consistent read makes sure that it has the deletion.
     get(&registry, "/api/v1/namespaces/ns").await.unwrap();
-    let refused = send(&registry, Method::POST, MAPS, map("a", "1")).await.unwrap_err();
+    let rejected = send(&registry, Method::POST, MAPS, map("a", "1")).await.unwrap_err();
     assert_eq!(
-        (refused.code, refused.details.unwrap().causes[0].reason.as_str()),
+        (rejected.code, rejected.details.unwrap().causes[0].reason.as_str()),
         (403, "NamespaceTerminating")
     );
     let finalized = json!({"metadata": {"name": "ns"}, "spec": {"finalizers": []}});
@@ -238,8 +238,8 @@ async fn finalizers_block_deletion() {
     send(&registry, Method::POST, MAPS, held).await.unwrap();
     let marked = send(&registry, Method::DELETE, &format!("{MAPS}/a"), Value::Null).await.unwrap();
     assert_eq!(marked["metadata"]["deletionGracePeriodSeconds"], 0);
-    let refused = send(&registry, Method::POST, MAPS, map("a", "2")).await.unwrap_err();
-    assert_eq!(refused.message, "object is being deleted: configmaps \"a\" already exists");
+    let rejected = send(&registry, Method::POST, MAPS, map("a", "2")).await.unwrap_err();
+    assert_eq!(rejected.message, "object is being deleted: configmaps \"a\" already exists");
     let release = json!({"metadata": {"finalizers": null}});
     send(&registry, Method::PATCH, &format!("{MAPS}/a"), release).await.unwrap();
     assert_eq!(get(&registry, &format!("{MAPS}/a")).await.unwrap_err().code, 404);
@@ -260,8 +260,8 @@ async fn invalid_delete_options_delete_nothing() {
         ("", json!({"kind": "Pod"}), 500),
     ];
     for (query, body, code) in rows {
-        let refused = send(&registry, Method::DELETE, &format!("{uri}{query}"), body).await.unwrap_err();
-        assert_eq!(refused.code, code, "{query}: {refused}");
+        let rejected = send(&registry, Method::DELETE, &format!("{uri}{query}"), body).await.unwrap_err();
+        assert_eq!(rejected.code, code, "{query}: {rejected}");
     }
     let hold = json!({"metadata": {"finalizers": ["example.com/hold"]}});
     send(&registry, Method::PATCH, &uri, hold).await.unwrap();
@@ -277,8 +277,8 @@ async fn a_collection_is_deleted_up_to_its_limit() {
         send(&registry, Method::POST, MAPS, map(name, name)).await.unwrap();
     }
     let everywhere = "/api/v1/namespaces//configmaps";
-    let refused = send(&registry, Method::DELETE, everywhere, Value::Null).await.unwrap_err();
-    assert_eq!((refused.code, &*refused.message), (400, "Namespace parameter required."));
+    let rejected = send(&registry, Method::DELETE, everywhere, Value::Null).await.unwrap_err();
+    assert_eq!((rejected.code, &*rejected.message), (400, "Namespace parameter required."));
     let gone = send(&registry, Method::DELETE, &format!("{MAPS}?limit=1"), Value::Null).await.unwrap();
     assert_eq!(
         (gone["items"].as_array().unwrap().len(), &gone["metadata"]["remainingItemCount"]),
@@ -372,8 +372,8 @@ async fn services_get_addresses_that_deletion_frees() {
     let uri = "/api/v1/namespaces/ns/services";
     let fixed = |name: &str| json!({"metadata": {"name": name}, "spec": {"clusterIP": "10.0.0.77", "ports": [{"port": 80}]}});
     send(&registry, Method::POST, uri, fixed("one")).await.unwrap();
-    let refused = send(&registry, Method::POST, uri, fixed("two")).await.unwrap_err();
-    assert_eq!(refused.details.unwrap().causes[0].field, "spec.clusterIPs");
+    let rejected = send(&registry, Method::POST, uri, fixed("two")).await.unwrap_err();
+    assert_eq!(rejected.details.unwrap().causes[0].field, "spec.clusterIPs");
     send(&registry, Method::DELETE, &format!("{uri}/one"), Value::Null).await.unwrap();
     send(&registry, Method::POST, uri, fixed("two")).await.unwrap();
 }
@@ -392,9 +392,9 @@ async fn a_custom_resource_is_served_as_soon_as_it_is_created() {
     assert_eq!(get(&registry, lamps).await.unwrap()["kind"], "LampList");
     let lamp = json!({"apiVersion": "gold.test/v1", "kind": "Lamp", "metadata": {"name": "desk"}, "spec": {"watts": 5},
         "status": {"lit": true}});
-    let made = send(&registry, Method::POST, lamps, lamp.clone()).await.unwrap();
-    assert_eq!((&made["kind"], &made["metadata"]["generation"]), (&json!("Lamp"), &json!(1)));
-    assert_eq!(made["status"], json!({"lit": false}), "the status sent by the client is ignored");
+    let created = send(&registry, Method::POST, lamps, lamp.clone()).await.unwrap();
+    assert_eq!((&created["kind"], &created["metadata"]["generation"]), (&json!("Lamp"), &json!(1)));
+    assert_eq!(created["status"], json!({"lit": false}), "the status sent by the client is ignored");
     let unconditional = send(&registry, Method::PUT, &format!("{lamps}/desk"), lamp).await.unwrap_err();
     assert_eq!(unconditional.code, 422);
     let more = send(&registry, Method::PATCH, &format!("{lamps}/desk"), json!({"spec": {"watts": 6}}))
@@ -414,8 +414,8 @@ async fn checks_component_status_on_request() {
     let one = get(&registry, &format!("{uri}?fieldSelector=metadata.name%3Detcd-0")).await.unwrap();
     assert_eq!(one["items"].as_array().unwrap().len(), 1);
     assert_eq!(get(&registry, &format!("{uri}/etcd-0")).await.unwrap()["kind"], "ComponentStatus");
-    let refused = get(&registry, &format!("{uri}/etcd-9")).await.unwrap_err();
-    assert_eq!((refused.code, refused.details.unwrap().name.as_str()), (404, "etcd-9"));
+    let rejected = get(&registry, &format!("{uri}/etcd-9")).await.unwrap_err();
+    assert_eq!((rejected.code, rejected.details.unwrap().name.as_str()), (404, "etcd-9"));
     assert_eq!(
         get(&registry, &format!("{uri}?watch=1")).await.unwrap_err().details.unwrap().kind,
         "componentstatuses"

@@ -1,8 +1,8 @@
 //! A running [`Watch`]: optional initial events, then every change until the watch ends.
 //!
 //! The client pulls the stream, and undelivered events wait in a bounded queue. When that overflows, the feed
-//! drops the subscription. The watch then resumes from the cache's history, or ends with 410 if that is gone.
-//! So a slow client uses bounded memory and never delays others.
+//! drops the subscription. The watch then resumes from the cache's history, or ends with 410 if those events
+//! were evicted. So a slow client uses bounded memory and never delays others.
 
 use std::collections::VecDeque;
 use std::pin::Pin;

@@ -138,8 +138,12 @@ mod tests {
             ),
         ];
         for (object, want) in rows {
-            let told = paths.validate(&object, None);
-            assert_eq!(told.iter().map(|error| error.path.as_str()).collect::<Vec<_>>(), want, "{object}");
+            let reported = paths.validate(&object, None);
+            assert_eq!(
+                reported.iter().map(|error| error.path.as_str()).collect::<Vec<_>>(),
+                want,
+                "{object}"
+            );
             assert!(paths.validate(&object, Some(&object)).is_empty());
         }
     }

@@ -69,8 +69,8 @@ pub(crate) fn internal_without_reason(message: impl Into<String>) -> Status {
     Status::failure(500, "", message)
 }
 
-/// Unavailability maps to 503 and timeouts to 504. Store errors without a status of their own are a 500 with
-/// the store's message, as in kube-apiserver.
+/// Unavailability maps to 503 and timeouts to 504. Store errors without a dedicated status are a 500 with the
+/// store's message, as in kube-apiserver.
 impl From<StorageError> for Status {
     fn from(error: StorageError) -> Self {
         use coracle_store::Error;

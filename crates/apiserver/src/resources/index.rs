@@ -27,8 +27,8 @@ use crate::storage::{Codec, Encryption, EnvelopeError, Keyring, SelectionAttribu
 /// Watchers are indexed by it, since every node watches its own objects.
 pub(crate) const NODE_NAME_FIELD: &str = "spec.nodeName";
 
-/// Version of the built-in schemas that is written beside objects. Raise it when a default
-/// is added that older objects must get when they are read.
+/// Version of the built-in schemas that is stored with objects. Raise it when a default is added that older
+/// objects must get when they are read.
 const BUILTIN_SCHEMA_VERSION: u32 = 3;
 
 /// How a kind's objects are stored; shared by all rows that serve them.
@@ -155,7 +155,7 @@ impl StoredKind {
             && self.custom_fields == other.custom_fields
     }
 
-    /// Serialises an object for storage.
+    /// Serializes an object for storage.
     pub(crate) fn encode(&self, value: &Value) -> Stored {
         let stored = Stored::from_value(value, self.schema_version);
         self.recent.put(&stored.json, || self.attributes(value));

@@ -152,7 +152,7 @@ impl ResourceRow {
         Some((schema::builtin(definition)?, gvk))
     }
 
-    /// Whether status is written through a subresource of its own.
+    /// Whether status is written through a separate subresource.
     pub(crate) fn has_status_subresource(&self) -> bool {
         self.resource.subresource("status").is_some()
     }

@@ -2,7 +2,7 @@
 //! the API's Service and endpoints, the DNS Service, the ServiceCIDR, and the CAs that extension servers
 //! trust.
 //!
-//! Runs at every start, before serving. Existing objects are left alone, except that the API's endpoints
+//! Runs at every start, before serving. Existing objects are left unchanged, except that the API's endpoints
 //! track its address and, unless annotated otherwise, default roles gain new rules and flow control is reset
 //! to this version's. Writes are concurrent, so a new cluster needs a few disk syncs rather than seventy.
 //! Afterwards the [`Reconciler`] maintains the essential objects.

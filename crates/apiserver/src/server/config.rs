@@ -28,9 +28,9 @@ pub use crate::registry::EVENT_TTL_S;
 pub use crate::server::embedding::{Access, AuthenticationMethod, Backend};
 pub use crate::storage::{Encryption, EncryptionError};
 
-/// A JSON endpoint outside the Kubernetes API, handled by the embedding program.
+/// A JSON endpoint outside the Kubernetes API, handled by the embedding application.
 ///
-/// It is authenticated and authorised like any non-resource path: roles list it under `nonResourceURLs`, with
+/// It is authenticated and authorized like any non-resource path: roles list it under `nonResourceURLs`, with
 /// the lower-case method as the verb.
 pub trait Extension: Send + Sync {
     /// The path, without a trailing slash.
@@ -48,7 +48,7 @@ pub trait Extension: Send + Sync {
     ) -> BoxFuture<'_, Result<(StatusCode, Value), Status>>;
 }
 
-/// A handler from the embedding program with its own paths and protocol, such as an image registry. Bodies
+/// A handler from the embedding application with its own paths and protocol, such as an image registry. Bodies
 /// are streamed both ways, and there is no deadline.
 pub trait Mount: Send + Sync {
     /// Whether it handles `path`. Must be `false` for Kubernetes API paths.
@@ -61,7 +61,7 @@ pub trait Mount: Send + Sync {
     fn unauthorized(&self) -> Response<Body>;
 }
 
-/// The embedding program's handler for browsers: the web console. Requests reach it unauthenticated. With one
+/// The embedding application's handler for browsers: the web console. Requests reach it unauthenticated. With one
 /// configured, the server also accepts token-authenticated plain HTTP on loopback.
 pub trait Frontend: Send + Sync {
     /// Whether it handles this request.
@@ -77,10 +77,10 @@ pub struct Config {
     /// Where to accept TLS connections. Port 0 lets the system choose; see
     /// [`crate::Handle::local_addr`].
     pub listen: SocketAddr,
-    /// TLS settings: server certificate, and verification of optional client certificates
-    /// against the cluster's authority (`coracle_pki::tls::server`).
+    /// TLS settings: server certificate, and verification of optional client certificates against the cluster
+    /// CA (`coracle_pki::tls::server`).
     pub tls: Arc<rustls::ServerConfig>,
-    /// The authority of client certificates, PEM. Published to pods and extension servers.
+    /// The client CA certificate, as PEM. Published to pods and extension servers.
     pub ca_pem: String,
     /// Signs the tokens of `serviceaccounts/token`; its issuer is also the default audience.
     pub token_signer: Signer,
@@ -99,11 +99,11 @@ pub struct Config {
     pub service_cidr: Ipv4Net,
     /// Whether to create `kube-system/kube-dns`, on which Coracle nodes serve DNS.
     pub has_name_server: bool,
-    /// How long an Event is kept, in seconds.
+    /// The Event TTL, in seconds.
     pub event_ttl_s: i64,
     /// Those of [`admission_plugins`] that do not run.
     pub disabled_admission_plugins: Vec<String>,
-    /// Everybody who is authenticated may do everything (`--authorization-mode=AlwaysAllow`); for tests.
+    /// Allows all authenticated requests (`--authorization-mode=AlwaysAllow`); for tests.
     pub always_allow: bool,
     /// The range of node ports.
     pub node_ports: RangeInclusive<u16>,
@@ -140,7 +140,7 @@ pub struct Config {
 /// The client certificate that makes extension servers trust this server's `X-Remote-*` headers.
 #[derive(Clone)]
 pub struct FrontProxy {
-    /// The authority that signed its certificate, PEM. Published to extension servers.
+    /// The CA that signed its certificate, as PEM. Published to extension servers.
     pub ca_pem: String,
     /// Its certificate, whose common name is [`FrontProxy::NAME`].
     pub identity: Arc<Identity>,
@@ -161,7 +161,7 @@ impl std::fmt::Debug for Config {
     }
 }
 
-/// Connection and request limits. Each field says what happens when it is exceeded.
+/// Connection and request limits. Each field documents what happens when it is exceeded.
 #[derive(Debug, Clone)]
 pub struct Limits {
     /// Open connections. Beyond it no connection is accepted until one closes; clients wait

@@ -1,4 +1,4 @@
-//! What the embedding program's handlers may ask of the server. The router implements it.
+//! The server operations available to the embedding application's handlers. Implemented by the router.
 
 use async_trait::async_trait;
 use axum::body::Body;
@@ -55,7 +55,7 @@ pub trait Backend: Send + Sync {
     /// prefix means that the page has its own host, and so needs no sandbox.
     async fn proxy(&self, user: UserInfo, prefix: String, request: Request<Body>) -> Response<Body>;
 
-    /// Cancelled when the server stops.
+    /// Canceled when the server stops.
     fn shutdown_token(&self) -> CancellationToken;
 }
 

@@ -12,7 +12,7 @@ pub enum Error {
     /// The address cannot be listened on.
     #[error("failed to listen on {address} (choose another port or stop the process using it)")]
     Listen {
-        /// The address asked for.
+        /// The requested address.
         address: SocketAddr,
         /// The I/O error.
         #[source]

@@ -1,4 +1,4 @@
-//! API Priority and Fairness: which requests run, which wait, and which are refused.
+//! API Priority and Fairness: which requests run, which wait, and which are rejected.
 //!
 //! `coracle_plan::flow` classifies requests into priority levels and flows. This module holds each level's
 //! seats ([`queue`]) and watches the `FlowSchema` and `PriorityLevelConfiguration` objects. Nothing is
@@ -27,7 +27,7 @@ use queue::{PriorityLevelQueue, QueueFull};
 
 /// The `Retry-After` of a rejected request.
 const RETRY_AFTER_S: u32 = 1;
-/// The delay before reopening ended watches.
+/// The delay before reopening closed watches.
 const REWATCH_DELAY: Duration = Duration::from_millis(100);
 /// The watched resources.
 const KINDS: [&str; 2] = ["flowschemas", "prioritylevelconfigurations"];

@@ -15,7 +15,7 @@ use crate::endpoints::respond;
 use crate::request::Query;
 use crate::storage::Encryption;
 
-/// How long the store may take to answer a check before it counts as failed.
+/// How long the store may take to respond to a check before it counts as failed.
 const STORE_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Startup and shutdown progress, shared by the service, the router and its callers.
@@ -54,7 +54,7 @@ impl Readiness {
         self.0.ready.send_replace(true);
     }
 
-    /// Cancelled when shutdown begins; ends watches and other streams.
+    /// Canceled when shutdown begins; ends watches and other streams.
     pub(crate) fn shutdown_token(&self) -> CancellationToken {
         self.0.stopping.clone()
     }
@@ -207,8 +207,8 @@ mod tests {
         let (readiness, encryption) = (Readiness::new(), Encryption::default());
         let sources = Sources { readiness: &readiness, encryption: &encryption, kv: &*kv };
         for path in paths(&encryption) {
-            let answer = handle(&path, &Query::parse(""), &sources).await;
-            assert_ne!(answer.status().as_u16(), 404, "{path}");
+            let response = handle(&path, &Query::parse(""), &sources).await;
+            assert_ne!(response.status().as_u16(), 404, "{path}");
         }
         let rows = [
             ("/livez", "", 200, "ok"),
@@ -225,9 +225,9 @@ mod tests {
             ),
         ];
         for (path, query, code, want) in rows {
-            let answer = handle(path, &Query::parse(query), &sources).await;
-            assert_eq!(answer.status().as_u16(), code, "{path}");
-            let body = answer.into_body().collect().await.unwrap().to_bytes();
+            let response = handle(path, &Query::parse(query), &sources).await;
+            assert_eq!(response.status().as_u16(), code, "{path}");
+            let body = response.into_body().collect().await.unwrap().to_bytes();
             assert_eq!(body.as_ref(), want.as_bytes(), "{path}?{query}");
         }
     }

@@ -1,11 +1,10 @@
 //! The TLS accept loop.
 //!
-//! One task accepts; every connection is a task of its own: TLS handshake, identity of the
-//! client certificate (already verified against the cluster's authority by rustls), then
-//! HTTP/1.1 or HTTP/2. The identity travels as a typed request extension ([`Peer`]).
-//! A connection that asks to be a node's uplink goes to the hub, and its streams to the API are served
-//! like connections.
-//! Owns the count of open connections; never looks into a request.
+//! One task accepts; each connection runs in a separate task: TLS handshake, identity of the client
+//! certificate (already verified against the cluster CA by rustls), then HTTP/1.1 or HTTP/2. The identity
+//! travels as a typed request extension ([`Peer`]). A connection that negotiates the node uplink protocol
+//! goes to the hub, and its streams to the API are served like connections. Owns the count of open
+//! connections; never looks into a request.
 
 use std::collections::HashMap;
 use std::collections::hash_map::Entry;
@@ -44,7 +43,7 @@ use crate::server::router::Router;
 /// Pause after an accept that failed for want of file descriptors, so that the loop does
 /// not spin until some are free again.
 const ACCEPT_RETRY: Duration = Duration::from_millis(50);
-/// Largest head of an HTTP/1 request, in bytes; beyond it: 431. Room for long selectors.
+/// Maximum size of an HTTP/1 request head, in bytes; larger ones get 431. Sized for long selectors.
 const HEAD_BYTES_MAX: usize = 64 * 1024;
 /// Largest header list of an HTTP/2 request, in bytes; beyond it: 431.
 const HEADER_LIST_BYTES_MAX: u32 = 64 * 1024;

@@ -3,7 +3,7 @@
 //! | concern | module |
 //! |---|---|
 //! | settings | [`config`] |
-//! | what the embedding program's handlers may call | [`embedding`] |
+//! | what the embedding application's handlers may call | [`embedding`] |
 //! | startup and shutdown | [`service`] |
 //! | TCP accept, TLS, client certificate, connection limits | [`listener`] |
 //! | the request filter chain | [`router`] |

@@ -16,7 +16,7 @@ use tokio_util::sync::CancellationToken;
 use crate::loopback::{self, ResourcePath};
 use crate::registry::{Frames, Registry};
 
-/// The delay before reopening an ended watch.
+/// The delay before reopening a closed watch.
 const REWATCH_DELAY: Duration = Duration::from_millis(100);
 /// The annotation on the bookmark that ends the initial events (KEP-3157).
 const INITIAL_EVENTS_END: &str = "k8s.io/initial-events-end";

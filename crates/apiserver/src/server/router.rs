@@ -532,17 +532,17 @@ mod tests {
 
     #[test]
     fn streams_require_same_origin() {
-        let refused = |origin: &str, upgrade: bool| {
+        let rejected = |origin: &str, upgrade: bool| {
             let mut request = Request::get("/").header(HOST, "api.example:6443").header(ORIGIN, origin);
             if upgrade {
                 request = request.header(UPGRADE, "websocket");
             }
             check_origin(&request.body(()).unwrap().into_parts().0).is_err()
         };
-        assert!(refused("https://evil.example", true) && refused("null", true));
-        assert!(refused("https://api.example", true), "a different port is a different origin");
-        assert!(!refused("https://evil.example", false));
-        assert!(!refused("https://api.example:6443", true) && !refused("http://localhost:8001", true));
+        assert!(rejected("https://evil.example", true) && rejected("null", true));
+        assert!(rejected("https://api.example", true), "a different port is a different origin");
+        assert!(!rejected("https://evil.example", false));
+        assert!(!rejected("https://api.example:6443", true) && !rejected("http://localhost:8001", true));
     }
 
     #[test]

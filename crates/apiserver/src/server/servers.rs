@@ -42,7 +42,7 @@ pub(crate) struct Server {
 }
 
 impl Server {
-    /// The server of `config` that listens on `address`.
+    /// Describes this API server, given its `config` and listen `address`.
     pub(crate) fn new(config: &Config, address: SocketAddr) -> Self {
         let host = SocketAddr::new(config.advertise_address, address.port());
         Self { fabric_ip: config.server_fabric_ip, host }

@@ -177,7 +177,7 @@ impl Handle {
         self.router.clone()
     }
 
-    /// The uplinks that nodes have dialled to this server.
+    /// The uplinks that nodes have dialed to this server.
     #[must_use]
     pub fn uplink_hub(&self) -> &coracle_uplink::Hub {
         &self.config.kubelets.hub
@@ -195,8 +195,8 @@ impl Handle {
         self.mount_addr
     }
 
-    /// Serves the API on a further listener, with TLS settings of its own, from when the server is ready until it
-    /// stops.
+    /// Serves the API on an additional listener with separate TLS settings, from when the server is ready
+    /// until it stops.
     pub fn serve_on(&self, listener: TcpListener, tls: Arc<rustls::ServerConfig>) -> BoxFuture<'static, ()> {
         let Self { config, router, readiness, .. } = self.clone();
         Box::pin(async move {

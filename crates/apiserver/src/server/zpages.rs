@@ -44,10 +44,10 @@ enum PageFormat {
 impl Page {
     /// Builds `/statusz`: version, uptime and debugging paths.
     pub(crate) fn status(started: Timestamp, now: Timestamp, paths: &[String]) -> Self {
-        let folders = paths.iter().filter_map(|path| path.split('/').nth(1));
-        let folders = folders.filter(|folder| !folder.is_empty() && !NOT_FOR_DEBUGGING.contains(folder));
-        let folders: BTreeSet<String> = folders.map(|folder| format!("/{folder}")).collect();
-        let folders: Vec<String> = folders.into_iter().collect();
+        let dirs = paths.iter().filter_map(|path| path.split('/').nth(1));
+        let dirs = dirs.filter(|dir| !dir.is_empty() && !NOT_FOR_DEBUGGING.contains(dir));
+        let dirs: BTreeSet<String> = dirs.map(|dir| format!("/{dir}")).collect();
+        let dirs: Vec<String> = dirs.into_iter().collect();
         let up_s = now.as_second().saturating_sub(started.as_second()).max(0);
         let binary = VERSION.trim_start_matches('v');
         let text = format!(
@@ -57,7 +57,7 @@ impl Page {
             up_s / 3600,
             up_s / 60 % 60,
             up_s % 60,
-            folders.join(" "),
+            dirs.join(" "),
         );
         let fields = json!({
             "startTime": time::format_seconds(started),
@@ -65,7 +65,7 @@ impl Page {
             "goVersion": "none",
             "binaryVersion": binary,
             "emulationVersion": EMULATED,
-            "paths": folders,
+            "paths": dirs,
         });
         Self { kind: "Statusz", fields, text }
     }

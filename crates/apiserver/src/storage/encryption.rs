@@ -1,8 +1,8 @@
-//! Encryption at rest: an `EncryptionConfiguration` (`apiserver.config.k8s.io/v1`), and the keys that
-//! it names.
+//! Encryption at rest: an `EncryptionConfiguration` (`apiserver.config.k8s.io/v1`), and the keys that it
+//! names.
 //!
-//! The store's key and the envelope's header are authenticated with every value, so that nobody who can
-//! write the store can pass one object off as another.
+//! The store's key and the envelope's header are authenticated with every value, so that an attacker with
+//! write access to the store cannot substitute one object for another.
 
 mod key;
 pub(crate) mod kms;
@@ -131,7 +131,7 @@ impl Encryption {
     ///
     /// # Errors
     /// If it is invalid or uses an unsupported feature.
-    // Inline, so that the caller compiles the large YAML deserialiser, and does not optimise it (decision 14).
+    // Inline, so that the caller compiles the large YAML deserializer, and does not optimize it (decision 14).
     #[inline]
     pub fn parse(text: &str) -> Result<Self, EncryptionError> {
         let config: Configuration = serde_saphyr::from_str(text)?;
@@ -312,7 +312,7 @@ mod tests {
     fn old_keys_still_decrypt() {
         let old = keyring(&provider("aescbc", 1)).unwrap();
         let sealed = writer(&old).seal(b"secret", b"head", b"/place").unwrap();
-        // The same secret is another key for another provider.
+        // The same secret yields a different key with a different provider.
         for newer in [provider("aesgcm", 2), provider("secretbox", 1)] {
             let rotated = keyring(&format!("{newer}, {}", provider("aescbc", 1))).unwrap();
             assert_ne!(writer(&rotated).id(), writer(&old).id());

@@ -54,7 +54,7 @@ pub(crate) struct Stored {
 }
 
 impl Stored {
-    /// Serialises an object in canonical order, without its resourceVersion.
+    /// Serializes an object in canonical order, without its resourceVersion.
     pub(crate) fn from_value(value: &Value, schema_version: u32) -> Self {
         let mut out = Vec::with_capacity(1024);
         let splice_at = write_object(value, &mut out);
@@ -219,7 +219,7 @@ fn write_key(key: &str, out: &mut Vec<u8>) {
 }
 
 /// Appends a value, byte for byte like serde_json. That makes a separate write for every brace, comma and
-/// quote, which dominates serialisation time.
+/// quote, which dominates serialization time.
 fn write_value(value: &Value, out: &mut Vec<u8>) {
     match value {
         Value::Object(members) => {
@@ -273,7 +273,7 @@ fn are_plain(bytes: &[u8; 8]) -> bool {
     !has_below(bytes, u64::from(b' ')) && !has(b'"') && !has(b'\\')
 }
 
-/// Appends JSON, or `null`: values and strings cannot fail to serialise into memory.
+/// Appends JSON, or `null`: values and strings cannot fail to serialize into memory.
 pub(crate) fn write_json<T: serde::Serialize + ?Sized>(value: &T, out: &mut Vec<u8>) {
     let before = out.len();
     if serde_json::to_writer(&mut *out, value).is_err() {

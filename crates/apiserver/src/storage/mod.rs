@@ -1,4 +1,4 @@
-//! Storage: serialised objects with their selection attributes, in the store and in the watch cache.
+//! Storage: serialized objects with their selection attributes, in the store and in the watch cache.
 //!
 //! | concern | module |
 //! |---|---|

@@ -305,8 +305,8 @@ fn expectation_for(write: &Write, response: &WriteResponse) -> Option<Expectatio
     }
 }
 
-/// Whether an error leaves nothing to do: the object to delete is gone or replaced, or the namespace to
-/// create in is terminating.
+/// Whether an error leaves nothing to do: the object to delete was already deleted or replaced, or the
+/// namespace to create in is terminating.
 fn is_ignorable(write: &Write, error: &kube::Error) -> bool {
     let kube::Error::Api(status) = error else { return false };
     match write {

@@ -67,7 +67,7 @@ const ROWS: [Row; 6] = [
     ("busy_microseconds", "Time spent on keys", |all| &all.busy_us),
 ];
 
-/// Appends the counters of all controllers in the OpenMetrics text format, labelled by name.
+/// Appends the counters of all controllers in the OpenMetrics text format, labeled by name.
 pub fn render(controllers: &[(&str, Arc<Metrics>)], into: &mut String) {
     for (name, help, counter) in ROWS {
         // Writing to a String cannot fail.

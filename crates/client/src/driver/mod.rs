@@ -265,7 +265,7 @@ impl DriverTasks {
     }
 }
 
-/// Waits until one of the tasks panics; for ever if none does.
+/// Waits until one of the tasks panics; forever if none does.
 async fn first_panic(tasks: &mut JoinSet<()>) -> JoinError {
     loop {
         match tasks.join_next().await {
@@ -291,7 +291,7 @@ enum Planned {
     Nothing,
     /// The snapshot predates a clock jump.
     Stale,
-    /// A plan, and the time for which it was made.
+    /// A plan and the time at which it was computed.
     Ready(Plan, Timestamp),
 }
 

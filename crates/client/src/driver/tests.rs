@@ -55,7 +55,7 @@ impl Controller for Copier {
     }
 }
 
-/// Runs the controller until the returned token is cancelled.
+/// Runs the controller until the returned token is canceled.
 fn run(api: &FakeApi) -> (CancellationToken, Arc<Metrics>) {
     let stop = CancellationToken::new();
     let maps = Informers::new(api.client("informers"), stop.clone()).get::<ConfigMap>();
@@ -74,8 +74,8 @@ fn map(name: &str) -> serde_json::Value {
 async fn copies(api: &FakeApi, of: &str, count: usize) {
     let limit = Instant::now() + Duration::from_secs(300);
     let prefix = format!("{of}-");
-    let made = || api.names("configmaps").iter().filter(|name| name.starts_with(&prefix)).count();
-    while made() != count {
+    let created = || api.names("configmaps").iter().filter(|name| name.starts_with(&prefix)).count();
+    while created() != count {
         assert!(Instant::now() < limit, "{:?}", api.names("configmaps"));
         tokio::time::sleep(Duration::from_millis(50)).await;
     }
@@ -101,7 +101,7 @@ async fn reconcile_panic_does_not_affect_other_objects() {
     let api = FakeApi::default();
     api.put("configmaps", map("poison"));
     let (stop, metrics) = run(&api);
-    // More often than there are workers.
+    // Repeat more times than there are workers.
     tokio::time::sleep(Duration::from_secs(60)).await;
     api.put("configmaps", map("a"));
     copies(&api, "a", 1).await;

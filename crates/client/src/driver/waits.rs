@@ -1,4 +1,4 @@
-//! Turns waits that last into Events, so that `kubectl describe` says why an object makes no progress. Brief
+//! Reports prolonged waits as Events, so that `kubectl describe` shows why an object makes no progress. Brief
 //! waits are part of every rollout, and cost no write.
 
 use std::collections::HashMap;

@@ -80,7 +80,7 @@ impl Spool {
     }
 }
 
-/// Serialises timestamps with full precision, since Event names derive from them.
+/// Serializes timestamps with full precision, since Event names derive from them.
 pub(super) mod nanoseconds {
     use jiff::Timestamp;
     use serde::de::Error as _;

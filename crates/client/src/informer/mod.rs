@@ -194,8 +194,8 @@ impl<K: Object> Clone for Informer<K> {
 }
 
 impl<K: Object> Informer<K> {
-    /// An informer of a kind that is known only at run time. It is not shared, and ends with `shutdown`. Must be called
-    /// inside a tokio runtime.
+    /// An informer of a kind that is known only at run time. It is not shared, and stops on `shutdown`. Must
+    /// be called inside a tokio runtime.
     #[must_use]
     pub fn for_resource(client: &kube::Client, resource: ApiResource, shutdown: CancellationToken) -> Self {
         Self::start(client, resource, Selection::default(), shutdown)
@@ -294,8 +294,8 @@ impl<K: Object> Informer<K> {
         self.len() == 0
     }
 
-    /// Adds an index: `keys` names the buckets an object belongs to. A second index of the same
-    /// name is ignored, so that independent users may each ask for it.
+    /// Adds an index: `keys` names the buckets an object belongs to. A second index of the same name is
+    /// ignored, so that independent users may each register it.
     pub fn add_index(&self, name: &'static str, keys: impl Fn(&K) -> Vec<String> + Send + Sync + 'static) {
         let keys = move |any: &dyn Any| any.downcast_ref().map(&keys).unwrap_or_default();
         self.store.add_index(name, Box::new(keys));

@@ -52,7 +52,7 @@ pub(super) fn downcast_filtered<K: Object>(erased: ErasedObject, filter: &Filter
 /// Decodes an object from JSON.
 pub(super) type Decode = fn(&str) -> Result<ErasedObject, serde_json::Error>;
 
-/// The [`Decode`] of `K`. Never inlined, or fully optimised crates would not use the ones in [`SHARED`].
+/// The [`Decode`] of `K`. Never inlined, or fully optimized crates would not use the ones in [`SHARED`].
 #[inline(never)]
 pub(super) fn decode<K: Object>(json: &str) -> Result<ErasedObject, serde_json::Error> {
     Ok(Arc::new(serde_json::from_str::<K>(json)?))
@@ -424,7 +424,7 @@ mod tests {
         object
     }
 
-    fn told(subscription: &mut Subscription<ConfigMap>) -> Vec<String> {
+    fn reported(subscription: &mut Subscription<ConfigMap>) -> Vec<String> {
         let name = |object: &ConfigMap| object.metadata.name.clone().unwrap();
         std::iter::from_fn(|| subscription.try_next())
             .map(|change| match change {
@@ -445,13 +445,13 @@ mod tests {
         }
         assert!(store.has_synced());
         let mut subscription = follow(&store);
-        assert_eq!(told(&mut subscription), ["+a", "+b"]);
+        assert_eq!(reported(&mut subscription), ["+a", "+b"]);
         for event in
             [Event::Init, Event::InitApply(object("b", 2)), Event::InitApply(object("c", 4)), Event::InitDone]
         {
             take(&store, event);
         }
-        assert_eq!(told(&mut subscription), ["+c", "-a"]);
+        assert_eq!(reported(&mut subscription), ["+c", "-a"]);
         assert_eq!(store.list().len(), 2);
         assert_eq!(*store.revision().borrow(), 4);
     }
@@ -462,12 +462,12 @@ mod tests {
         take(&store, Event::Apply(object("a", 1)));
         let mut subscription = follow(&store);
         take(&store, Event::Apply(object("a", 2)));
-        assert_eq!(told(&mut subscription), ["+a"]);
+        assert_eq!(reported(&mut subscription), ["+a"]);
         take(&store, Event::Apply(object("a", 3)));
         take(&store, Event::Delete(object("a", 4)));
         take(&store, Event::Apply(object("b", 5)));
         take(&store, Event::Delete(object("b", 6)));
-        assert_eq!(told(&mut subscription), ["-a"]);
+        assert_eq!(reported(&mut subscription), ["-a"]);
     }
 
     #[test]
@@ -475,12 +475,12 @@ mod tests {
         let store = store();
         take(&store, Event::Apply(object("a", 1)));
         let mut subscription = follow(&store);
-        assert_eq!(told(&mut subscription), ["+a"]);
+        assert_eq!(reported(&mut subscription), ["+a"]);
         let mut again = object("a", 3);
         again.metadata.uid = Some("other".into());
         take(&store, Event::Delete(object("a", 2)));
         take(&store, Event::Apply(again));
-        assert_eq!(told(&mut subscription), ["-a", "+a"]);
+        assert_eq!(reported(&mut subscription), ["-a", "+a"]);
     }
 
     #[test]

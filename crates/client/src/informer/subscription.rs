@@ -92,8 +92,8 @@ impl DeltaQueue {
         self.wake.notify_one();
     }
 
-    /// Pops the next `(old, new)` pair, of which at least one is set. If the queue is empty, the error says
-    /// whether it is closed.
+    /// Pops the next `(old, new)` pair, of which at least one is set. If the queue is empty, the error
+    /// indicates whether it is closed.
     fn pop(&self) -> Result<(Option<ErasedObject>, Option<ErasedObject>), bool> {
         let mut state = self.state.lock();
         while let Some(key) = state.order.pop_front() {
@@ -124,8 +124,8 @@ impl<K: Object> Subscription<K> {
         Subscription { pending, filter }
     }
 
-    /// Pops the next change that passes the filter. If there is none, the error says whether the informer has
-    /// stopped.
+    /// Pops the next change that passes the filter. If there is none, the error indicates whether the
+    /// informer has stopped.
     fn pop(&self) -> Result<Delta<K>, bool> {
         loop {
             let (old, new) = self.pending.pop()?;

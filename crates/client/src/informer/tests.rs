@@ -75,16 +75,16 @@ async fn filtered_subscriber_sees_only_matching_objects() {
     assert_eq!((all.len(), some.len()), (2, 1));
     assert!(some.get(Some("default"), "a").is_none() && some.get(Some("default"), "b").is_some());
     let mut changes = some.subscribe();
-    let mut told = async || match changes.next().await.unwrap() {
+    let mut reported = async || match changes.next().await.unwrap() {
         Delta::Added(map) => format!("+{}", map.metadata.name.as_deref().unwrap()),
         Delta::Updated { new, .. } => format!("~{}", new.metadata.name.as_deref().unwrap()),
         Delta::Deleted(map) => format!("-{}", map.metadata.name.as_deref().unwrap()),
     };
-    assert_eq!(told().await, "+b");
+    assert_eq!(reported().await, "+b");
     api.put("configmaps", map("a", json!({ "is": "shown" })));
-    assert_eq!(told().await, "+a");
+    assert_eq!(reported().await, "+a");
     api.put("configmaps", map("b", json!({})));
-    assert_eq!(told().await, "-b");
+    assert_eq!(reported().await, "-b");
     stop.cancel();
 }
 

@@ -26,7 +26,7 @@ impl EventLog {
     }
 }
 
-/// Starts a candidate that campaigns until the returned token is cancelled.
+/// Starts a candidate that campaigns until the returned token is canceled.
 fn spawn_candidate(api: &FakeApi, identity: &'static str, log: &EventLog) -> CancellationToken {
     let client = api.client(identity);
     let (stop, log) = (CancellationToken::new(), log.clone());
@@ -53,7 +53,7 @@ async fn elects_one_leader_and_hands_over_on_shutdown() {
     let first = spawn_candidate(&api, "a", &log);
     log.has(&["a leads"]).await;
     let _second = spawn_candidate(&api, "b", &log);
-    // Longer than any lease: a leader that renews stays.
+    // Wait longer than the lease duration: a leader that renews retains the lease.
     tokio::time::sleep(Duration::from_secs(60)).await;
     log.has(&["a leads"]).await;
     let started_at = Instant::now();

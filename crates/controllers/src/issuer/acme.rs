@@ -191,8 +191,8 @@ impl AcmeIssuer {
                 Some(None) => true,
                 None => false,
             };
-            let answers = join_all(nodes.iter().filter_map(|node| GatewayNode::of(node)).map(has_it)).await;
-            if !answers.is_empty() && answers.iter().all(|has_it| *has_it) {
+            let responses = join_all(nodes.iter().filter_map(|node| GatewayNode::of(node)).map(has_it)).await;
+            if !responses.is_empty() && responses.iter().all(|has_it| *has_it) {
                 return;
             }
             tokio::time::sleep(PROPAGATION_POLL).await;

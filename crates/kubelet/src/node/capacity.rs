@@ -64,8 +64,8 @@ impl Capacity {
         let Reserved { cpu_milli, memory_bytes, disk_bytes } = settings.reserved;
         Self {
             cpu_milli: self.cpu_milli.saturating_sub(cpu_milli),
-            memory_bytes: left(self.memory_bytes, memory_bytes, Signal::Memory),
-            disk_bytes: left(self.disk_bytes, disk_bytes, Signal::Disk),
+            memory_bytes: left(self.memory_bytes, memory_bytes, Signal::MemoryAvailable),
+            disk_bytes: left(self.disk_bytes, disk_bytes, Signal::NodeFsAvailable),
             pods: self.pods,
         }
     }

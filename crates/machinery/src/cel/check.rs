@@ -357,8 +357,8 @@ mod tests {
         let of = |source: &str| match Program::compile(source, &[("self", Type::from_schema(&schema))]) {
             Ok(program) => format!("{:?}", program.result),
             Err(error) => {
-                let told = error.lines().next().unwrap_or_default();
-                told.rsplit(": ").next().unwrap_or_default().to_owned()
+                let reported = error.lines().next().unwrap_or_default();
+                reported.rsplit(": ").next().unwrap_or_default().to_owned()
             }
         };
         let rows = [

@@ -1,6 +1,6 @@
 //! `autoscaling/v1 HorizontalPodAutoscaler`, which is stored as `autoscaling/v2`.
 //!
-//! v1 has a single metric, CPU utilisation. All other v2 fields are carried in annotations that exist only in
+//! v1 has a single metric, CPU utilization. All other v2 fields are carried in annotations that exist only in
 //! v1. Their names and JSON, down to the field order, match kube-apiserver's.
 
 use coracle_api::schema::{self, Schema};
@@ -22,7 +22,7 @@ const METRICS: &str = "autoscaling.alpha.kubernetes.io/metrics";
 const CURRENT: &str = "autoscaling.alpha.kubernetes.io/current-metrics";
 const CONDITIONS: &str = "autoscaling.alpha.kubernetes.io/conditions";
 const BEHAVIOR: &str = "autoscaling.alpha.kubernetes.io/behavior";
-/// The target CPU utilisation of an autoscaler without metrics, in percent.
+/// The target CPU utilization of an autoscaler without metrics, in percent.
 const DEFAULT_CPU_PERCENT: i64 = 80;
 /// The schema definitions that values read from annotations must match.
 const METRIC_SPEC: &str = "io.k8s.api.autoscaling.v2.MetricSpec";
@@ -70,7 +70,7 @@ impl Conversion for Autoscaler {
             metrics.push(cpu_metric_spec(DEFAULT_CPU_PERCENT));
         }
         let mut current = read(CURRENT, metric::status_from_v1, METRIC_STATUS);
-        // The annotation also has the CPU utilisation, in more detail.
+        // The annotation also has the CPU utilization, in more detail.
         if current.is_empty() {
             current.extend(int(&status, "currentCPUUtilizationPercentage").map(cpu_metric_status));
         }
@@ -124,7 +124,7 @@ fn convert_list(found: &Value, convert: fn(&Value) -> Value, schema: Option<&Sch
     found.as_array()?.iter().map(fit).collect()
 }
 
-/// Splits metrics into the target CPU utilisation and all others.
+/// Splits metrics into the target CPU utilization and all others.
 fn split_cpu_target(metrics: &[Value]) -> (Option<i64>, Vec<&Value>) {
     let (mut cpu_target, mut others) = (None, Vec::new());
     for metric in metrics {
@@ -206,12 +206,12 @@ fn condition_text(condition: &Value) -> String {
     ])
 }
 
-/// Serialises a value; `None` for `null`.
+/// Serializes a value; `None` for `null`.
 fn json_if_set(value: &Value) -> Option<String> {
     (!value.is_null()).then(|| value.to_string())
 }
 
-/// Serialises the members that are set as a JSON object, in the given order.
+/// Serializes the members that are set as a JSON object, in the given order.
 fn ordered_object(members: &[(&str, Option<String>)]) -> String {
     let there = members.iter().filter_map(|(name, json)| Some(format!("{name:?}:{}", json.as_ref()?)));
     format!("{{{}}}", there.collect::<Vec<_>>().join(","))

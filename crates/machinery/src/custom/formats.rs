@@ -55,10 +55,10 @@ fn is_match(pattern: &LazyLock<Option<Regex>>, text: &str) -> bool {
 const HOSTNAME_BYTES_MAX: usize = 255;
 /// The longest label of a host name.
 const LABEL_BYTES_MAX: usize = 63;
-/// Formats that are recognised but not validated.
+/// Formats that are recognized but not validated.
 const UNCHECKED: [&str; 5] = ["int32", "int64", "float", "double", "password"];
 
-/// Whether a format is recognised; a CRD with an unknown one gets a warning.
+/// Whether a format is recognized; a CRD with an unknown one gets a warning.
 #[must_use]
 pub fn is_known(format: &str) -> bool {
     UNCHECKED.contains(&format) || check(format, "").is_some()

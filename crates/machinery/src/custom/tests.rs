@@ -226,7 +226,7 @@ fn new_rules_only_warn_on_unchanged_values() {
 fn validates_embedded_resources() {
     let schema = json!({"type": "object", "properties": {"template": {"type": "object",
         "x-kubernetes-embedded-resource": true, "x-kubernetes-preserve-unknown-fields": true}}});
-    let told = |template: Value| -> Vec<String> {
+    let reported = |template: Value| -> Vec<String> {
         let found = spec_errors(schema.clone(), json!({"template": template}), None);
         found.iter().map(|error| error.split(" value").next().unwrap_or_default().to_owned()).collect()
     };
@@ -253,7 +253,7 @@ fn validates_embedded_resources() {
         ),
     ];
     for (template, want) in rows {
-        assert_eq!(told(template.clone()), want, "{template}");
+        assert_eq!(reported(template.clone()), want, "{template}");
     }
 }
 
@@ -328,6 +328,7 @@ fn rejects_crd_with_expensive_rules() {
     let fields: serde_json::Map<String, Value> =
         (0..200).map(|n| (format!("f{n}"), filled.clone())).collect();
     let found = complaints(json!({"type": "object", "properties": fields}));
-    let told = "validation failed due to running out of cost budget, no further validation rules will be run";
-    assert!(found.len() == 1 && found[0].ends_with(told), "{found:?}");
+    let reported =
+        "validation failed due to running out of cost budget, no further validation rules will be run";
+    assert!(found.len() == 1 && found[0].ends_with(reported), "{found:?}");
 }

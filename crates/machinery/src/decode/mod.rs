@@ -3,7 +3,7 @@
 //! A value of the wrong type is rejected. Unknown fields are pruned; they and duplicate fields are errors
 //! (`Strict`), warnings (`Warn`) or ignored (`Ignore`). `null` means unset, and what Go would omit (empty
 //! lists and maps, zero values of non-pointer fields) is dropped, so stored objects have one form. Quantities
-//! are canonicalised and times are validated.
+//! are canonicalized and times are validated.
 
 mod kind;
 mod parse;
@@ -47,7 +47,7 @@ pub enum FieldValidation {
     /// They are dropped and reported as warnings.
     #[default]
     Warn,
-    /// The request is refused.
+    /// The request is rejected.
     Strict,
 }
 
@@ -90,15 +90,15 @@ pub fn object(
         Format::Protobuf => parse::Parsed { value: from_protobuf(bytes, schema)?, has_duplicates: false },
     };
     let mut value = require_object(parsed.value).map_err(|error| unrecognized(expected, &error, bytes))?;
-    let refuse = |value: &Value, error: &str| cannot_handle(value, schema, error);
-    let unknown = fit::check_and_prune(&mut value, schema).map_err(|error| refuse(&value, &error))?;
+    let reject = |value: &Value, error: &str| cannot_handle(value, schema, error);
+    let unknown = fit::check_and_prune(&mut value, schema).map_err(|error| reject(&value, &error))?;
     drop_nulls(&mut value, schema);
     if validation == FieldValidation::Ignore {
         return Ok(Decoded { value, warnings: Vec::new() });
     }
     let errors = StrictErrors::for_object(bytes, format, schema, parsed.has_duplicates, unknown);
     if validation == FieldValidation::Strict && !errors.is_empty() {
-        return Err(refuse(&value, &format!("strict decoding error: {errors}")));
+        return Err(reject(&value, &format!("strict decoding error: {errors}")));
     }
     Ok(Decoded { value, warnings: errors.into_warnings() })
 }

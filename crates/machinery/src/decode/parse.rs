@@ -11,7 +11,7 @@ use serde_json::de::{Deserializer, Read};
 use serde_json::map::Entry;
 use serde_json::{Map, Number, Value};
 
-/// How deep YAML may nest; JSON's parser has the same bound of its own.
+/// The maximum YAML nesting depth; the JSON parser enforces the same limit.
 const DEPTH_MAX: usize = 128;
 
 /// A parsed body.

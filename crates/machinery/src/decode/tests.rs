@@ -144,11 +144,11 @@ fn distinguishes_options_from_other_bodies() {
     assert_eq!(read("null"), Ok(json!({})));
     let empty = json!({"propagationPolicy": "", "preconditions": {"uid": ""}});
     assert_eq!(read(&empty.to_string()), Ok(empty), "an empty string differs from an absent field");
-    let refused = |body: &str| read(body).unwrap_err();
-    assert_eq!(refused("{"), "couldn't get version/kind; json parse error: unexpected end of JSON input");
-    assert_eq!(refused("[]"), "json: cannot unmarshal array into Go value");
+    let rejected = |body: &str| read(body).unwrap_err();
+    assert_eq!(rejected("{"), "couldn't get version/kind; json parse error: unexpected end of JSON input");
+    assert_eq!(rejected("[]"), "json: cannot unmarshal array into Go value");
     assert_eq!(
-        refused(r#"{"dryRun": "All"}"#),
+        rejected(r#"{"dryRun": "All"}"#),
         "json: cannot unmarshal string into Go struct field DeleteOptions.dryRun of type []string"
     );
 }
@@ -182,9 +182,9 @@ fn kind_must_match_request_path() {
     ];
     for (api_version, kind, why) in rows {
         let mut body = json!({"apiVersion": api_version, "kind": kind});
-        let refused = check_type(&mut body, &gvk).unwrap_err();
-        assert_eq!(refused.code, 400);
-        assert!(refused.message.contains(why), "{}", refused.message);
+        let rejected = check_type(&mut body, &gvk).unwrap_err();
+        assert_eq!(rejected.code, 400);
+        assert!(rejected.message.contains(why), "{}", rejected.message);
         assert_eq!(check_patched_type(&mut body, &gvk).is_ok(), api_version == "apps/v1beta2");
     }
 }
@@ -211,10 +211,10 @@ fn nested_schemas_must_be_valid() {
         (json!({"additionalProperties": 5}), Some("boolean or JSON schema expected")),
     ];
     for (mut schema, why) in rows {
-        let told = check_patched(&mut schema, keywords);
-        assert_eq!(told.as_ref().err().map(String::as_str), why, "{schema}");
+        let reported = check_patched(&mut schema, keywords);
+        assert_eq!(reported.as_ref().err().map(String::as_str), why, "{schema}");
         assert!(
-            told.is_ok_and(|told| told.is_empty()) || why.is_some(),
+            reported.is_ok_and(|reported| reported.is_empty()) || why.is_some(),
             "unknown fields are pruned silently"
         );
     }
@@ -261,12 +261,12 @@ fn normalizes_patched_objects_like_request_bodies() {
     check_patched(&mut merged_pod, schema).unwrap_err();
     check_merged(&mut merged_pod, schema).unwrap();
     assert_eq!(merged_pod["spec"]["priority"], json!(3));
-    let mut told_of = merged_pod.clone();
-    told_of["status"] = json!({"colour": 1, "observedGeneration": 2.0});
-    let unknown = check_merged_changes(&mut told_of, &merged_pod, schema).unwrap();
+    let mut with_status = merged_pod.clone();
+    with_status["status"] = json!({"colour": 1, "observedGeneration": 2.0});
+    let unknown = check_merged_changes(&mut with_status, &merged_pod, schema).unwrap();
     assert_eq!(unknown, [r#"unknown field "status.colour""#]);
     merged_pod["status"] = json!({"observedGeneration": 2});
-    assert_eq!(told_of, merged_pod);
+    assert_eq!(with_status, merged_pod);
 }
 
 #[test]

@@ -1,4 +1,4 @@
-//! `ConfigMap`: data that is kept as given.
+//! `ConfigMap`: data that is stored as given.
 
 use coracle_api::{FieldError, FieldErrors, FieldPath, names};
 use serde_json::Value;

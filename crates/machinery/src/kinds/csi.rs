@@ -381,11 +381,11 @@ mod tests {
             object["spec"].as_object_mut().unwrap().extend(spec.as_object().unwrap().clone());
             object
         };
-        let asking = driver(json!({"tokenRequests": [{"audience": "x"}]}));
+        let requesting = driver(json!({"tokenRequests": [{"audience": "x"}]}));
         let settled =
             driver(json!({"tokenRequests": [{"audience": "x"}], "serviceAccountTokenInSecrets": true}));
-        assert_eq!((CsiDriver.warnings(&asking).len(), CsiDriver.warnings(&settled).len()), (1, 0));
-        assert_eq!(CsiDriver.warnings_on_update(&asking, &asking).len(), 0);
+        assert_eq!((CsiDriver.warnings(&requesting).len(), CsiDriver.warnings(&settled).len()), (1, 0));
+        assert_eq!(CsiDriver.warnings_on_update(&requesting, &requesting).len(), 0);
         assert_eq!(paths(&CsiDriver, settled), [""; 0]);
         let alone = driver(json!({"serviceAccountTokenInSecrets": false}));
         assert_eq!(paths(&CsiDriver, alone), ["spec.serviceAccountTokenInSecrets"]);

@@ -133,7 +133,7 @@ fn rolling_update(rolling: &Value, path: &FieldPath<'_>, errors: &mut FieldError
     }
 }
 
-/// How often the template changed, as the annotation says.
+/// The template generation, read from the annotation.
 fn generation(object: &Value) -> Option<i64> {
     meta::annotation(object, GENERATION)?.parse().ok()
 }

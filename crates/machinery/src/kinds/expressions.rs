@@ -142,9 +142,9 @@ mod tests {
             ("[JSONPatch{op: 'add', foo: 'x'}]", ResultType::Patches, "undefined field 'foo'"),
             ("'x'", ResultType::Patches, "must evaluate to list(JSONPatch) but got string"),
         ];
-        for (source, wanted, expected) in rows {
+        for (source, desired, expected) in rows {
             let mut errors = FieldErrors::new();
-            DeclaredVariables::request(false).check(source, wanted, &FieldPath::new("x"), &mut errors);
+            DeclaredVariables::request(false).check(source, desired, &FieldPath::new("x"), &mut errors);
             let found: String = errors.into_iter().map(|error| error.detail).collect();
             assert!(found.contains(expected) && found.is_empty() == expected.is_empty(), "{source}: {found}");
         }

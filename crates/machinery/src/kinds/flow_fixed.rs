@@ -66,7 +66,7 @@ mod tests {
 
     #[test]
     fn catch_all_configuration_is_immutable() {
-        let told = |kind: &str, name: &str, change: fn(&mut Value)| {
+        let reported = |kind: &str, name: &str, change: fn(&mut Value)| {
             let mut spec = fixed_flow_spec(kind, name).unwrap();
             change(&mut spec);
             let mut errors = FieldErrors::new();
@@ -75,13 +75,13 @@ mod tests {
         };
         for (kind, name) in [("FlowSchema", "exempt"), ("PriorityLevelConfiguration", "catch-all")] {
             assert_eq!(
-                (told(kind, name, |_| {}), told(kind, name, |spec| spec["x"] = json!(1))),
+                (reported(kind, name, |_| {}), reported(kind, name, |spec| spec["x"] = json!(1))),
                 (0, 1),
                 "{name}"
             );
         }
         let level = "PriorityLevelConfiguration";
-        assert_eq!(told(level, "exempt", |spec| spec["exempt"]["lendablePercent"] = json!(9)), 0);
-        assert_eq!(told(level, "exempt", |spec| spec["limited"] = json!({})), 1);
+        assert_eq!(reported(level, "exempt", |spec| spec["exempt"]["lendablePercent"] = json!(9)), 0);
+        assert_eq!(reported(level, "exempt", |spec| spec["limited"] = json!({})), 1);
     }
 }

@@ -5,7 +5,7 @@ use serde_json::Value;
 
 use super::Kind;
 
-/// A kind with only the default behaviour.
+/// A kind with only the default behavior.
 pub(super) struct Generic {
     status: bool,
     generation: bool,

@@ -157,11 +157,11 @@ fn ratio(
     let given = at(limit, "maxLimitRequestRatio").get(name).and_then(|v| Quantity::from_value(v).ok());
     let Some(ratio) = given else { return };
     let at_field = path.child("maxLimitRequestRatio");
-    let mut refuse = |detail: String| {
+    let mut reject = |detail: String| {
         errors.push(FieldError::invalid(at_field.key(name), json!(ratio.to_string()), detail))
     };
     if ratio < Quantity::from_units(1, Format::Decimal) {
-        refuse(format!("ratio {ratio} is less than 1"));
+        reject(format!("ratio {ratio} is less than 1"));
     }
     if let (Some(min), Some(max)) = (min, max)
         && !min.is_zero()
@@ -169,7 +169,7 @@ fn ratio(
         // Floats are precise enough for bounds of this size, and the message shows six decimals.
         let allowed = max.nano() as f64 / min.nano() as f64;
         if ratio.nano() as f64 / 1e9 > allowed {
-            refuse(format!("ratio {ratio} is greater than max/min = {allowed:.6}"));
+            reject(format!("ratio {ratio} is greater than max/min = {allowed:.6}"));
         }
     }
 }

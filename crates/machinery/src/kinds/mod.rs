@@ -1,4 +1,4 @@
-//! Per-kind behaviour that a schema cannot express: computed defaults, server-set fields and validation. One
+//! Per-kind behavior that a schema cannot express: computed defaults, server-set fields and validation. One
 //! file per kind; a kind without a file gets only the generic rules.
 //!
 //! The API server calls [`prepare_create`], [`prepare_update`] and [`prepare_status`] to prepare an object for storage, and
@@ -76,7 +76,7 @@ pub use priorityclass::is_system_class;
 pub use scale::{scale_of, set_scale, validate_scale};
 pub use service::init_ip_families;
 
-/// A kind's create and update strategy. The default methods suit a kind without rules of its own.
+/// A kind's create and update strategy. The default methods suit a kind without custom rules.
 pub trait Kind: Sync {
     /// Applies defaults that depend on other fields. Called on every write, and on reads of objects that an
     /// older version stored; must be idempotent.
@@ -154,7 +154,7 @@ pub trait Kind: Sync {
         new.get("spec") != old.get("spec")
     }
 
-    /// Validates a name. For a `generateName` prefix, a trailing dash is already gone.
+    /// Validates a name. For a `generateName` prefix, a trailing dash has already been removed.
     fn name_errors(&self, name: &str) -> Vec<String> {
         names::dns1123_subdomain(name)
     }

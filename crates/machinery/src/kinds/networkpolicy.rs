@@ -168,13 +168,13 @@ mod tests {
     #[test]
     fn validates_only_new_cidrs_strictly() {
         let policy = |cidr: &str| json!({"spec": {"ingress": [{"from": [{"ipBlock": {"cidr": cidr}}]}]}});
-        let told = |cidr: &str, old: &str| {
+        let reported = |cidr: &str, old: &str| {
             let mut errors = FieldErrors::new();
             NetworkPolicy.validate_changed(&policy(cidr), &policy(old), &mut errors);
             errors.iter().map(|e| e.path.clone()).collect::<Vec<_>>()
         };
-        assert!(told("192.0.2.0/24", "::/0").is_empty());
-        assert_eq!(told("192.0.2.5/24", "::/0"), ["spec.ingress[0].from[0].ipBlock.cidr"]);
-        assert!(told("192.0.2.5/24", "192.0.2.5/24").is_empty());
+        assert!(reported("192.0.2.0/24", "::/0").is_empty());
+        assert_eq!(reported("192.0.2.5/24", "::/0"), ["spec.ingress[0].from[0].ipBlock.cidr"]);
+        assert!(reported("192.0.2.5/24", "192.0.2.5/24").is_empty());
     }
 }

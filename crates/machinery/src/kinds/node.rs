@@ -77,12 +77,12 @@ impl Kind for Node {
         features(new, errors);
         addresses(new, errors);
         let (after, before) = (list(new, "spec.podCIDRs"), list(old, "spec.podCIDRs"));
-        let refused = "node updates may not change podCIDR except from \"\" to valid";
+        let rejected = "node updates may not change podCIDR except from \"\" to valid";
         if !before.is_empty() && before.len() != after.len() {
-            errors.push(FieldError::forbidden("spec.podCIDRs", refused));
+            errors.push(FieldError::forbidden("spec.podCIDRs", rejected));
         } else if !before.is_empty() {
             for _ in before.iter().zip(after).filter(|(before, after)| before != after) {
-                errors.push(FieldError::forbidden("spec.podCIDRs", refused));
+                errors.push(FieldError::forbidden("spec.podCIDRs", rejected));
             }
         }
         let provider = text(old, "spec.providerID");
@@ -333,13 +333,13 @@ mod tests {
     #[test]
     fn pod_cidrs_and_provider_id_are_immutable_once_set() {
         let old = json!({"spec": {"podCIDRs": ["10.0.0.0/24"], "providerID": "a"}});
-        let told = |new: Value, old: &Value| {
+        let reported = |new: Value, old: &Value| {
             let mut errors = FieldErrors::new();
             Node.validate_update(&new, old, &mut errors);
             errors.into_iter().map(|e| e.path).collect::<Vec<_>>()
         };
-        assert!(told(old.clone(), &json!({"spec": {}})).is_empty());
+        assert!(reported(old.clone(), &json!({"spec": {}})).is_empty());
         let other = json!({"spec": {"podCIDRs": ["10.0.1.0/24"], "providerID": "b"}});
-        assert_eq!(told(other, &old), ["spec.podCIDRs", "spec.providerID"]);
+        assert_eq!(reported(other, &old), ["spec.podCIDRs", "spec.providerID"]);
     }
 }

@@ -222,14 +222,14 @@ mod tests {
 
     #[test]
     fn mount_options_require_supporting_volume_type() {
-        let told = |source: &str| {
+        let reported = |source: &str| {
             let annotations = json!({ MOUNT_OPTIONS: "ro" });
             let mut errors = FieldErrors::new();
             let volume = json!({"metadata": {"annotations": annotations}, "spec": { source: {} }});
             PersistentVolume.validate_create(&volume, &mut errors);
             errors.len()
         };
-        assert_eq!((told("nfs"), told("hostPath"), told("csi")), (0, 1, 1));
+        assert_eq!((reported("nfs"), reported("hostPath"), reported("csi")), (0, 1, 1));
     }
 
     #[test]
@@ -239,13 +239,16 @@ mod tests {
             json!({"required": {"nodeSelectorTerms": [term]}})
         };
         let old = affinity("failure-domain.beta.kubernetes.io/zone", "a");
-        let told = |new: Value| {
+        let reported = |new: Value| {
             let mut errors = FieldErrors::new();
             node_affinity_update(&new, &old, &mut errors);
             errors.len()
         };
         let zone = "topology.kubernetes.io/zone";
-        assert_eq!((told(old.clone()), told(affinity(zone, "a")), told(affinity(zone, "b"))), (0, 0, 1));
+        assert_eq!(
+            (reported(old.clone()), reported(affinity(zone, "a")), reported(affinity(zone, "b"))),
+            (0, 0, 1)
+        );
     }
 
     #[test]

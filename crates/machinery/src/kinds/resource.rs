@@ -159,7 +159,7 @@ mod tests {
 
     #[test]
     fn validates_resource_names_by_context() {
-        let told = |rule: fn(&str, &FieldPath<'_>, &mut FieldErrors), name: &str| {
+        let reported = |rule: fn(&str, &FieldPath<'_>, &mut FieldErrors), name: &str| {
             let mut errors = FieldErrors::new();
             rule(name, &FieldPath::new("x"), &mut errors);
             errors.len()
@@ -175,9 +175,9 @@ mod tests {
             ("bad name", 1, 2, 2),
         ];
         for (name, any, container, quota) in rows {
-            assert_eq!(told(self::validate_name, name), any, "{name}");
-            assert_eq!(told(validate_container_name, name), container, "{name}");
-            assert_eq!(told(validate_quota_name, name), quota, "{name}");
+            assert_eq!(reported(self::validate_name, name), any, "{name}");
+            assert_eq!(reported(validate_container_name, name), container, "{name}");
+            assert_eq!(reported(validate_quota_name, name), quota, "{name}");
         }
         assert!(
             allows_overcommit("cpu")
@@ -188,14 +188,17 @@ mod tests {
 
     #[test]
     fn countable_resources_must_be_integers() {
-        let told = |name: &str, value: Value| {
+        let reported = |name: &str, value: Value| {
             let mut errors = FieldErrors::new();
             validate_quantity(name, &value, &FieldPath::new("x"), &mut errors);
             errors.len()
         };
-        assert_eq!((told("cpu", json!("1500m")), told("pods", json!("1500m"))), (0, 1));
-        assert_eq!((told("example.com/gpu", json!("1500m")), told("example.com/gpu", json!("2"))), (1, 0));
-        assert_eq!((told("cpu", json!("-1")), told("pods", json!("-1500m"))), (1, 2));
+        assert_eq!((reported("cpu", json!("1500m")), reported("pods", json!("1500m"))), (0, 1));
+        assert_eq!(
+            (reported("example.com/gpu", json!("1500m")), reported("example.com/gpu", json!("2"))),
+            (1, 0)
+        );
+        assert_eq!((reported("cpu", json!("-1")), reported("pods", json!("-1500m"))), (1, 2));
         let mut errors = FieldErrors::new();
         validate_huge_pages("hugepages-2Mi", "3Mi".parse().unwrap(), &FieldPath::new("x"), &mut errors);
         validate_huge_pages("hugepages-2Mi", "4Mi".parse().unwrap(), &FieldPath::new("x"), &mut errors);

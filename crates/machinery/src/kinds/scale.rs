@@ -66,13 +66,13 @@ mod tests {
                 "matchExpressions": [{"key": "crew", "operator": "Exists"}, {"key": "old", "operator": "DoesNotExist"}]}},
             "status": {"replicas": 2},
         });
-        let wanted = json!({
+        let desired = json!({
             "kind": "Scale", "apiVersion": "autoscaling/v1",
             "metadata": {"name": "a", "namespace": "n", "uid": "u"},
             "spec": {"replicas": 3},
             "status": {"replicas": 2, "selector": "crew=pump,crew,!old"},
         });
-        assert_eq!(scale_of(&deployment), wanted);
+        assert_eq!(scale_of(&deployment), desired);
     }
 
     #[test]

@@ -254,12 +254,12 @@ mod tests {
     fn validates_template_with_claim_volumes_and_ordinal_names() {
         let spec = json!({"volumeClaimTemplates": [{"metadata": {"name": "data"}}], "template": {"spec": {
             "hostname": "Bad_X", "volumes": [{"name": "tmp"}, {"name": "data"}]}}});
-        let made = effective_template(&spec);
+        let created = effective_template(&spec);
         let names: Vec<&str> =
-            list(&made, "spec.volumes").iter().map(|volume| text(volume, "name")).collect();
+            list(&created, "spec.volumes").iter().map(|volume| text(volume, "name")).collect();
         assert_eq!(names, ["data", "tmp"]);
-        assert!(made["spec"]["volumes"][0]["persistentVolumeClaim"].is_object());
-        assert!(made["spec"].get("hostname").is_none());
+        assert!(created["spec"]["volumes"][0]["persistentVolumeClaim"].is_object());
+        assert!(created["spec"].get("hostname").is_none());
         assert!(effective_template(&json!({"template": {"spec": {}}}))["spec"].get("volumes").is_none());
     }
 

@@ -409,7 +409,7 @@ fn terminating_objects_cannot_gain_finalizers() {
 fn updates_cannot_change_identity_or_deletion_timestamp() {
     let (config_map, schema) =
         (rules("", "ConfigMap"), schema::builtin("io.k8s.api.core.v1.ConfigMap").unwrap());
-    let told = |old: &Value, key: &str, value: Value| {
+    let reported = |old: &Value, key: &str, value: Value| {
         let mut new = old.clone();
         meta::set(&mut new, key, value);
         prepare_update(config_map, schema, &mut new, old);
@@ -420,13 +420,13 @@ fn updates_cannot_change_identity_or_deletion_timestamp() {
     let (late, seconds) = ("deletionTimestamp", "deletionGracePeriodSeconds");
     for (key, value) in [("uid", json!("x")), (late, json!("2001-01-01T00:00:00Z")), (seconds, json!(5))] {
         let path = format!("metadata.{key}");
-        assert_eq!(told(&object, key, value), [path.clone(), path]);
+        assert_eq!(reported(&object, key, value), [path.clone(), path]);
     }
-    assert_eq!(told(&object, "generateName", json!("a-")), [""; 0]);
-    assert_eq!(told(&object, "generateName", json!("a/b"))[0], "metadata.generateName");
+    assert_eq!(reported(&object, "generateName", json!("a-")), [""; 0]);
+    assert_eq!(reported(&object, "generateName", json!("a/b"))[0], "metadata.generateName");
     meta::set(&mut object, late, "2024-01-01T00:00:00Z");
     meta::set(&mut object, seconds, 0);
-    assert_eq!(told(&object, late, json!("2001-01-01T00:00:00Z")), [""; 0]);
-    assert_eq!(told(&object, seconds, Value::Null), [""; 0]);
-    assert_eq!(told(&object, seconds, json!(7)).len(), 2);
+    assert_eq!(reported(&object, late, json!("2001-01-01T00:00:00Z")), [""; 0]);
+    assert_eq!(reported(&object, seconds, Value::Null), [""; 0]);
+    assert_eq!(reported(&object, seconds, json!(7)).len(), 2);
 }

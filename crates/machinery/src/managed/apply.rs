@@ -1,8 +1,8 @@
 //! Server-side apply (KEP-555): a manager declares the fields that it cares about.
 //!
 //! The applied configuration is merged into the live object. Fields that the manager applied last time, now
-//! omits and nobody else owns are removed. Changing a field that another manager owns is a conflict, unless
-//! forced. Managers that apply the same value share ownership.
+//! omits and no other manager owns are removed. Changing a field that another manager owns is a conflict,
+//! unless forced. Managers that apply the same value share ownership.
 
 use coracle_api::schema::Schema;
 use coracle_api::{Gvk, Status, meta};
@@ -159,8 +159,8 @@ impl ApplyRequest<'_> {
         Ok((object, managers))
     }
 
-    /// Removes from `merged` the fields that the manager applied last time and nobody applies or owns now.
-    /// Those fields are in the API version of that apply.
+    /// Removes from `merged` the fields that the manager applied last time and no manager applies or owns
+    /// now. Those fields are in the API version of that apply.
     fn prune_last_applied(
         &self,
         merged: Value,

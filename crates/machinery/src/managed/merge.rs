@@ -1,7 +1,7 @@
 //! Merges an applied configuration into a live object.
 //!
 //! Where both set a value, the applied one wins; map and set lists merge item by item. Applied items keep
-//! their applied order, and other live items keep their position among their neighbours.
+//! their applied order, and other live items keep their position among their neighbors.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 

@@ -1,5 +1,4 @@
-//! Removal of what a manager applied last time and leaves out this time, unless somebody else owns
-//! it.
+//! Prunes fields that a manager applied previously and now omits, unless another manager owns them.
 
 use serde_json::Value;
 

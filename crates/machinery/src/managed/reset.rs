@@ -63,7 +63,7 @@ impl ResetFields {
             | ("admissionregistration.k8s.io", "validatingadmissionpolicies", "status") => {
                 Self::Except(&[&["spec"], &["metadata"]])
             }
-            // A CSR's spec is immutable, so nobody owns it.
+            // A CSR's spec is immutable, so no manager owns it.
             ("certificates.k8s.io", "certificatesigningrequests", "") => {
                 Self::Except(&[&["spec"], &["status"]])
             }
@@ -75,7 +75,7 @@ impl ResetFields {
             }
             (_, _, "status") => SPEC,
             (_, _, "finalize") => STATUS,
-            // A node may be created with its status; later writes leave it alone.
+            // A node may be created with its status; later writes leave it unchanged.
             _ if has_status => STATUS,
             _ => NOTHING,
         }

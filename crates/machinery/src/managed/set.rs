@@ -12,7 +12,7 @@ use serde_json::Value;
 
 use super::element::PathElement;
 
-/// The initial capacity for a serialised set; few are longer.
+/// The initial capacity for a serialized set; few are longer.
 const TEXT_BYTES: usize = 512;
 
 /// A set of paths.
@@ -164,7 +164,7 @@ impl FieldSet {
         });
     }
 
-    /// A cheap overlap test against a serialised set: `false` if `json` contains none of this set's top-level
+    /// A cheap overlap test against a serialized set: `false` if `json` contains none of this set's top-level
     /// keys.
     pub(super) fn may_intersect(&self, json: &str) -> bool {
         self.0.iter().any(|node| {
@@ -253,7 +253,7 @@ impl FieldSet {
         }
     }
 
-    /// Serialises the set as `FieldsV1` JSON.
+    /// Serializes the set as `FieldsV1` JSON.
     pub(super) fn to_json(&self) -> String {
         let mut out = String::with_capacity(TEXT_BYTES);
         self.write(false, &mut out);

@@ -50,7 +50,7 @@ static EMPTY_STRING: Value = Value::String(String::new());
 static EMPTY: std::sync::LazyLock<Value> = std::sync::LazyLock::new(|| Value::Object(Map::new()));
 static NULL: Value = Value::Null;
 
-/// Whether JSON maps keep insertion order. They do if any crate in the program enables serde_json's
+/// Whether JSON maps keep insertion order. They do if any crate in the binary enables serde_json's
 /// `preserve_order`, as tests that embed a cluster may; the map is then not a `BTreeMap`.
 const KEEPS_ORDER: bool = size_of::<Map<String, Value>>() != size_of::<BTreeMap<String, Value>>();
 
@@ -222,7 +222,7 @@ fn is_struct_value(schema: &Schema, field: &Field) -> bool {
             || STRUCT_FIELDS_BY_TYPE.contains(&(schema.short_definition(), &*field.name)))
 }
 
-/// Whether Go serialises the field even when it is zero, which is then its default.
+/// Whether Go serializes the field even when it is zero, which is then its default.
 fn is_always_serialized(field: &Field) -> bool {
     field.zero_is_absent && field.node.default.is_some()
 }

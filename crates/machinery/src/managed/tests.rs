@@ -22,7 +22,7 @@ fn writer(manager: &str, second: i64) -> Writer<'_> {
     }
 }
 
-/// A ConfigMap as the server has it: with uid.
+/// A stored ConfigMap, including its UID.
 fn map(data: Value) -> Value {
     json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": "m", "uid": "u"}, "data": data})
 }
@@ -90,10 +90,10 @@ fn appliers_share_conflict_and_force() {
         [r#"beta Apply - {"f:band":{}}"#, r#"alpha Apply 1 {"f:band":{},"f:gem":{}}"#]
     );
 
-    let refused = run_apply(Some(&first), "beta", 2, false, json!({"gem": "opal"})).unwrap_err();
-    assert_eq!(refused.message, "Apply failed with 1 conflict: conflict with \"alpha\": .data.gem");
+    let rejected = run_apply(Some(&first), "beta", 2, false, json!({"gem": "opal"})).unwrap_err();
+    assert_eq!(rejected.message, "Apply failed with 1 conflict: conflict with \"alpha\": .data.gem");
     assert_eq!(
-        (refused.code, refused.details.unwrap().causes[0].reason.as_str()),
+        (rejected.code, rejected.details.unwrap().causes[0].reason.as_str()),
         (409, "FieldManagerConflict")
     );
     let forced = run_apply(Some(&first), "beta", 2, true, json!({"gem": "opal"})).unwrap();
@@ -105,10 +105,10 @@ fn appliers_share_conflict_and_force() {
 fn applying_null_to_absent_field_is_a_change() {
     let mut first = run_apply(None, "alpha", 1, false, Value::Null).unwrap();
     assert_eq!(entries(&first), ["alpha Apply 1 {}"]);
-    // What is null is not stored.
+    // Null values are not stored.
     first.as_object_mut().unwrap().remove("data");
-    let refused = run_apply(Some(&first), "beta", 2, false, Value::Null).unwrap_err();
-    assert_eq!(refused.message, "Apply failed with 1 conflict: conflict with \"alpha\": .data");
+    let rejected = run_apply(Some(&first), "beta", 2, false, Value::Null).unwrap_err();
+    assert_eq!(rejected.message, "Apply failed with 1 conflict: conflict with \"alpha\": .data");
     let forced = run_apply(Some(&first), "beta", 2, true, Value::Null).unwrap();
     assert_eq!(entries(&forced), ["beta Apply 2 {}"]);
 }
@@ -206,19 +206,19 @@ fn kubectl_takes_over_last_applied_fields() {
 #[test]
 fn apply_requires_matching_kind_and_no_managed_fields() {
     let gvk = Gvk::new("", "v1", "ConfigMap");
-    let refused = |stated: Value| {
+    let rejected = |stated: Value| {
         apply(None, &stated, schema(), &gvk, &writer("m", 1), false).map(|_| ()).unwrap_err().message
     };
-    assert_eq!(refused(json!({})), "invalid object type: /, Kind=");
+    assert_eq!(rejected(json!({})), "invalid object type: /, Kind=");
     assert_eq!(
-        refused(json!({"apiVersion": "v1", "kind": "Secret"})),
+        rejected(json!({"apiVersion": "v1", "kind": "Secret"})),
         "invalid object type: /v1, Kind=Secret"
     );
     let managed = json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"managedFields": []}});
-    assert_eq!(refused(managed), "metadata.managedFields must be nil");
+    assert_eq!(rejected(managed), "metadata.managedFields must be nil");
     let unknown = json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": "n", "namespace": "s"}, "colour": 1});
     let want = "failed to create typed patch object (s/n; /v1, Kind=ConfigMap): .colour: field not declared in schema";
-    assert_eq!(refused(unknown), want);
+    assert_eq!(rejected(unknown), want);
 }
 
 #[test]
@@ -249,16 +249,16 @@ fn scale_manager_owns_replicas() {
     let managers = &scaled["metadata"]["managedFields"];
     assert_eq!(managers[0]["fieldsV1"], r#"{"f:spec":{"f:paused":{}}}"#);
     assert_eq!((&managers[1]["subresource"], managers[1].get("time")), (&json!("scale"), None));
-    let refused =
+    let rejected =
         apply(Some(&scaled), &deployment(0), schema, &gvk, &writer("alpha", ""), false).unwrap_err();
     let want = "Apply failed with 1 conflict: conflict with \"scaler\" with subresource \"scale\" using apps/v1: .spec.replicas";
-    assert_eq!(refused.message, want);
+    assert_eq!(rejected.message, want);
 
     let mut applied = live.clone();
     applied["spec"]["replicas"] = json!(4);
     let beta = writer("beta", "scale");
-    let refused = apply_scale(&live, &mut applied, &path, true, &beta, false).unwrap_err();
-    assert_eq!(refused.message, "Apply failed with 1 conflict: conflict with \"alpha\": .spec.replicas");
+    let rejected = apply_scale(&live, &mut applied, &path, true, &beta, false).unwrap_err();
+    assert_eq!(rejected.message, "Apply failed with 1 conflict: conflict with \"alpha\": .spec.replicas");
     apply_scale(&live, &mut applied, &path, true, &beta, true).unwrap();
     assert_eq!(applied["metadata"]["managedFields"][0]["manager"], "beta");
 }

@@ -7,7 +7,7 @@ use serde_json::Value;
 use super::{undecodable, unprocessable};
 use crate::decode::{Shape, field_errors, go_json_type, json_document};
 
-/// Operations that a patch may have; more are refused, as by kube-apiserver.
+/// Maximum operations in a patch, as in kube-apiserver; larger patches are rejected.
 const OPERATIONS_MAX: usize = 10_000;
 /// Bytes that `copy` operations may add in all, so that copies of copies stay small.
 const COPIED_BYTES_MAX: usize = 3 * 1024 * 1024;
@@ -125,16 +125,16 @@ fn depth_of(value: &Value) -> usize {
 
 /// The operations of a patch; `list` and `item` are the types into which Go reads them.
 fn operations<'a>(patch: &'a Value, list: &str, item: &str) -> Result<&'a [Value], String> {
-    let refuse = |value: &Value, of: &str| {
+    let reject = |value: &Value, of: &str| {
         format!("json: cannot unmarshal {} into Go value of type {of}", go_json_type(value))
     };
     let operations = match patch {
         Value::Null => return Ok(&[]),
         Value::Array(operations) => operations.as_slice(),
-        other => return Err(refuse(other, list)),
+        other => return Err(reject(other, list)),
     };
     match operations.iter().find(|operation| !operation.is_object() && !operation.is_null()) {
-        Some(other) => Err(refuse(other, item)),
+        Some(other) => Err(reject(other, item)),
         None => Ok(operations),
     }
 }

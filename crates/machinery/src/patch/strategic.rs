@@ -237,7 +237,7 @@ fn delete_items(items: &mut Vec<Value>, patch: &[Value], key: &str) -> Result<bo
     Ok(replace)
 }
 
-/// Refuses lists whose items are not of one type, and lists of lists.
+/// Rejects lists whose items are not of one type, and lists of lists.
 fn check_items(original: &[Value], patch: &[Value]) -> Result<(), Status> {
     let mut all = original.iter().chain(patch);
     let Some(first) = all.next() else {

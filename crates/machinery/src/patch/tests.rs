@@ -83,7 +83,7 @@ fn json_patch_behavior_matches_upstream() {
     for (patch, expected) in rows {
         assert_eq!(json(&object, patch.as_bytes()).unwrap(), expected, "{patch}");
     }
-    let refused = [
+    let rejected = [
         ("[1]", 400),
         ("[null]", 422),
         (r#"[{"op":1,"path":"/data/a"}]"#, 422),
@@ -95,7 +95,7 @@ fn json_patch_behavior_matches_upstream() {
         (r#"[{"op":"replace","path":"/list/2","value":3}]"#, 422),
         (r#"[{"op":"move","from":"/data/none","path":"/data/b"}]"#, 422),
     ];
-    for (patch, code) in refused {
+    for (patch, code) in rejected {
         assert_eq!(json(&object, patch.as_bytes()).unwrap_err().code, code, "{patch}");
     }
 }
@@ -103,12 +103,12 @@ fn json_patch_behavior_matches_upstream() {
 #[test]
 fn strict_mode_reports_unknown_operation_fields() {
     let patch = r#"[{"op":"add","path":"/a","foo":1},{"op":"add","path":"/a","value":1,"value":2,"Op":""}]"#;
-    let told = [
+    let reported = [
         r#"json patch unknown field "[0].foo""#,
         r#"json patch duplicate field "[1].value""#,
         r#"json patch unknown field "[1].Op""#,
     ];
-    assert_eq!(check_json(patch.as_bytes()).unwrap(), told);
+    assert_eq!(check_json(patch.as_bytes()).unwrap(), reported);
     assert_eq!(check_json(b"null").unwrap(), [""; 0]);
     let rows = [
         ("{}", "json: cannot unmarshal object into Go value of type []handlers.jsonPatchOp"),
@@ -117,8 +117,8 @@ fn strict_mode_reports_unknown_operation_fields() {
         ("[", "unexpected end of JSON input"),
     ];
     for (patch, why) in rows {
-        let refused = check_json(patch.as_bytes()).unwrap_err();
-        assert_eq!((refused.code, refused.message), (400, format!("error decoding patch: {why}")));
+        let rejected = check_json(patch.as_bytes()).unwrap_err();
+        assert_eq!((rejected.code, rejected.message), (400, format!("error decoding patch: {why}")));
     }
 }
 
@@ -170,8 +170,8 @@ fn merge_patches() {
     assert_eq!(merge(&object, &json!({"a": [{"x": null}]})).unwrap()["a"], json!([{"x": null}]));
     assert_eq!(merge(&object, &json!([])).unwrap_err().code, 400);
     assert_eq!(merge(&object, &Value::Null).unwrap_err().code, 400);
-    let (_, told) = parse(br#"{"a": {"b": 1, "b": 2}}"#).unwrap();
-    assert_eq!(told, [r#"duplicate field "a.b""#]);
+    let (_, reported) = parse(br#"{"a": {"b": 1, "b": 2}}"#).unwrap();
+    assert_eq!(reported, [r#"duplicate field "a.b""#]);
 }
 
 fn deployment(containers: Value) -> Value {
@@ -256,8 +256,8 @@ fn strategic_retain_keys_and_primitive_lists() {
     let out =
         apply(&live, &json!({"spec": {"strategy": {"$retainKeys": ["type"], "type": "Recreate"}}})).unwrap();
     assert_eq!(out["spec"]["strategy"], json!({"type": "Recreate"}));
-    let refused = apply(&live, &json!({"spec": {"strategy": {"$retainKeys": ["x"], "type": "Recreate"}}}));
-    assert_eq!(refused.unwrap_err().code, 400);
+    let rejected = apply(&live, &json!({"spec": {"strategy": {"$retainKeys": ["x"], "type": "Recreate"}}}));
+    assert_eq!(rejected.unwrap_err().code, 400);
     let held = json!({"metadata": {"finalizers": ["one", "two", "three"]}});
     let patch = json!({"metadata": {"$deleteFromPrimitiveList/finalizers": ["two", "absent"], "finalizers": ["four", "one"]}});
     assert_eq!(apply(&held, &patch).unwrap()["metadata"]["finalizers"], json!(["four", "one", "three"]));

@@ -33,7 +33,7 @@ pub(super) fn text(bytes: &[u8]) -> String {
     String::from_utf8_lossy(bytes).into_owned()
 }
 
-/// The error for a wrong wire type. The field name is capitalised, as in Go.
+/// The error for a wrong wire type. The field name is capitalized, as in Go.
 pub(super) fn wrong_wire_type(field: &str, wire: Wire<'_>) -> DecodeError {
     let mut letters = field.chars();
     let first = letters.next().map(|c| c.to_ascii_uppercase());

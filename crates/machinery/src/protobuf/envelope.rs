@@ -43,7 +43,7 @@ pub fn decode_envelope(bytes: &[u8]) -> Result<Envelope<'_>, DecodeError> {
             (2, Wire::Bytes(bytes)) => envelope.raw = bytes,
             (1, _) => return Err(decode::wrong_wire_type("typeMeta", wire)),
             (2, _) => return Err(decode::wrong_wire_type("raw", wire)),
-            // Content encoding and type: nobody uses them.
+            // Content encoding and content type are unused.
             _ => {}
         }
     }

@@ -155,13 +155,13 @@ mod tests {
 
     /// Returns the nested message at a path of field numbers.
     fn under<'a>(mut bytes: &'a [u8], path: &[u32]) -> &'a [u8] {
-        for wanted in path {
+        for desired in path {
             let mut reader = Reader::new(bytes, "Document");
             bytes = loop {
                 match reader.next().unwrap() {
-                    Some((number, Wire::Bytes(inner))) if number == *wanted => break inner,
+                    Some((number, Wire::Bytes(inner))) if number == *desired => break inner,
                     Some(_) => {}
-                    None => panic!("no {wanted} of {path:?}"),
+                    None => panic!("no {desired} of {path:?}"),
                 }
             };
         }

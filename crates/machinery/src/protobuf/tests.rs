@@ -134,9 +134,9 @@ fn encoding_matches_go_without_zero_values() {
 }
 
 /// A small xorshift generator, so that samples vary and failures are reproducible.
-struct Dice(u64);
+struct Xorshift(u64);
 
-impl Dice {
+impl Xorshift {
     fn roll(&mut self, sides: u64) -> u64 {
         self.0 ^= self.0 << 13;
         self.0 ^= self.0 >> 7;
@@ -150,51 +150,51 @@ impl Dice {
 }
 
 /// An object with about half of the fields of a message.
-fn sample(message: &'static Message, dice: &mut Dice, depth: usize) -> Map<String, Value> {
+fn sample(message: &'static Message, rng: &mut Xorshift, depth: usize) -> Map<String, Value> {
     let mut map = Map::new();
     for field in &message.fields {
         if field.shape == Shape::Inlined {
-            map.extend(sample(field.ty.message().unwrap(), dice, depth));
+            map.extend(sample(field.ty.message().unwrap(), rng, depth));
             continue;
         }
         let leaf = field.ty.message().is_none();
-        if dice.roll(2) == 0 || (!leaf && depth > 7) {
+        if rng.roll(2) == 0 || (!leaf && depth > 7) {
             continue;
         }
         let value = match field.shape {
-            Shape::List => (0..1 + dice.roll(3)).map(|_| one(field, dice, depth)).collect(),
+            Shape::List => (0..1 + rng.roll(3)).map(|_| one(field, rng, depth)).collect(),
             Shape::Map => {
-                let keys = (0..1 + dice.roll(3)).map(|n| format!("k{n}"));
-                keys.map(|key| (key, one(field, dice, depth))).collect::<Map<_, _>>().into()
+                let keys = (0..1 + rng.roll(3)).map(|n| format!("k{n}"));
+                keys.map(|key| (key, one(field, rng, depth))).collect::<Map<_, _>>().into()
             }
-            _ => one(field, dice, depth),
+            _ => one(field, rng, depth),
         };
         map.insert(field.name.to_owned(), value);
     }
     map
 }
 
-fn one(field: &Field, dice: &mut Dice, depth: usize) -> Value {
-    let schema = |dice: &mut Dice| Value::Object(sample(field.ty.message().unwrap(), dice, depth + 2));
+fn one(field: &Field, rng: &mut Xorshift, depth: usize) -> Value {
+    let schema = |rng: &mut Xorshift| Value::Object(sample(field.ty.message().unwrap(), rng, depth + 2));
     match field.ty {
-        Type::Bool => (dice.roll(2) == 1).into(),
-        Type::Int32 => (dice.roll(1 << 32) as i32).into(),
-        Type::Int64 => (dice.roll(u64::MAX) as i64).into(),
-        Type::Double => [json!(0.5), json!(3), json!(-7), json!(1e300)][dice.roll(4) as usize].clone(),
-        Type::String => dice.pick(&["a", "some text", "ünï ☃", "\u{0}\"\\"]).into(),
-        Type::Bytes => dice.pick(&["", "AA==", "b2xkCg=="]).into(),
-        Type::Time => dice.pick(&["1970-01-01T00:00:00Z", "2024-02-29T01:02:03Z"]).into(),
-        Type::MicroTime => dice.pick(&["1969-12-31T23:59:59.000001Z", "2024-02-29T01:02:03.456789Z"]).into(),
-        Type::Quantity => dice.pick(&["0", "100m", "1Gi", "-5", "1e3"]).into(),
-        Type::IntOrString => [json!(-3), json!(8080), json!("25%")][dice.roll(3) as usize].clone(),
+        Type::Bool => (rng.roll(2) == 1).into(),
+        Type::Int32 => (rng.roll(1 << 32) as i32).into(),
+        Type::Int64 => (rng.roll(u64::MAX) as i64).into(),
+        Type::Double => [json!(0.5), json!(3), json!(-7), json!(1e300)][rng.roll(4) as usize].clone(),
+        Type::String => rng.pick(&["a", "some text", "ünï ☃", "\u{0}\"\\"]).into(),
+        Type::Bytes => rng.pick(&["", "AA==", "b2xkCg=="]).into(),
+        Type::Time => rng.pick(&["1970-01-01T00:00:00Z", "2024-02-29T01:02:03Z"]).into(),
+        Type::MicroTime => rng.pick(&["1969-12-31T23:59:59.000001Z", "2024-02-29T01:02:03.456789Z"]).into(),
+        Type::Quantity => rng.pick(&["0", "100m", "1Gi", "-5", "1e3"]).into(),
+        Type::IntOrString => [json!(-3), json!(8080), json!("25%")][rng.roll(3) as usize].clone(),
         Type::Json => {
-            [json!({"a": [1, null, {"b": 1.5}]}), json!("text"), json!(false)][dice.roll(3) as usize].clone()
+            [json!({"a": [1, null, {"b": 1.5}]}), json!("text"), json!(false)][rng.roll(3) as usize].clone()
         }
         Type::Strings => json!(["x", "y"]),
-        Type::SchemaOrList if dice.roll(2) == 0 => json!([schema(dice), schema(dice)]),
-        Type::SchemaOrBool if dice.roll(2) == 0 => (dice.roll(2) == 1).into(),
-        Type::SchemaOrStrings if dice.roll(2) == 0 => json!(["one", "two"]),
-        _ => schema(dice),
+        Type::SchemaOrList if rng.roll(2) == 0 => json!([schema(rng), schema(rng)]),
+        Type::SchemaOrBool if rng.roll(2) == 0 => (rng.roll(2) == 1).into(),
+        Type::SchemaOrStrings if rng.roll(2) == 0 => json!(["one", "two"]),
+        _ => schema(rng),
     }
 }
 
@@ -255,12 +255,12 @@ fn tidy_schema(value: &mut Value, schema: &Schema) {
 
 #[test]
 fn all_kinds_round_trip() {
-    let mut dice = Dice(0x9e37_79b9_7f4a_7c15);
+    let mut rng = Xorshift(0x9e37_79b9_7f4a_7c15);
     for (api_version, kind) in kinds() {
         let message =
             protobuf::for_kind(&api_version, &kind).unwrap_or_else(|| panic!("{api_version} {kind}"));
         for _ in 0..12 {
-            let mut map = sample(message, &mut dice, 0);
+            let mut map = sample(message, &mut rng, 0);
             map.insert("apiVersion".to_owned(), api_version.clone().into());
             map.insert("kind".to_owned(), kind.clone().into());
             let mut object = Value::Object(map);
@@ -451,19 +451,19 @@ fn builtin_crd() -> &'static Schema {
 
 #[test]
 fn corrupt_bodies_never_panic() {
-    let mut dice = Dice(7);
+    let mut rng = Xorshift(7);
     for (text, definition, _) in bodies() {
         let (bytes, schema) = (unhex(text), builtin(definition));
         for cut in 0..bytes.len() {
             let _ = read(&bytes[..cut], Format::Protobuf, schema);
         }
         for _ in 0..2_000 {
-            let mut damaged = bytes.clone();
-            for _ in 0..=dice.roll(4) {
-                let at = 4 + dice.roll(damaged.len() as u64 - 4) as usize;
-                damaged[at] = dice.roll(256) as u8;
+            let mut corrupt = bytes.clone();
+            for _ in 0..=rng.roll(4) {
+                let at = 4 + rng.roll(corrupt.len() as u64 - 4) as usize;
+                corrupt[at] = rng.roll(256) as u8;
             }
-            if let Ok(value) = read(&damaged, Format::Protobuf, schema)
+            if let Ok(value) = read(&corrupt, Format::Protobuf, schema)
                 && protobuf::for_kind(meta::api_version(&value), meta::kind(&value)).is_some()
             {
                 encode_object(&value).unwrap();

@@ -72,7 +72,7 @@ impl<'a> Reader<'a> {
         Ok(Some((number, wire)))
     }
 
-    /// The next varint alone, as packed lists hold them. `None` at the end.
+    /// Reads an untagged varint, as found in packed lists. `None` at the end.
     ///
     /// # Errors
     /// If the varint is truncated or too long.

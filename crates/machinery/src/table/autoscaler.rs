@@ -7,7 +7,7 @@ use serde_json::{Value, json};
 use super::age::{UNKNOWN, age};
 use crate::view::{at, has, int, list, text};
 
-/// Metrics that a cell lists before it says how many more there are.
+/// Maximum metrics listed in a cell; the rest are shown as a count.
 const SHOWN_MAX: usize = 2;
 
 /// Name, Reference, Targets, MinPods, MaxPods, Replicas, Age.

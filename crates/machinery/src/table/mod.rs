@@ -51,7 +51,7 @@ pub struct Row {
     pub index: usize,
     /// One for each column.
     pub cells: Vec<Value>,
-    /// The `TableRowCondition` of a pod that has ended.
+    /// The `TableRowCondition` of a terminated pod.
     pub condition: Option<Value>,
 }
 

@@ -8,7 +8,7 @@ use super::age::age;
 use super::workload::{format_labels, format_selector, or_none};
 use crate::view::{at, has, int, list, text};
 
-/// Endpoints that a cell lists before it says how many more there are.
+/// Maximum endpoints listed in a cell; the rest are shown as a count.
 const SHOWN_MAX: usize = 3;
 
 /// Name, Type, Cluster-IP, External-IP, Port(s), Age, Selector.

@@ -122,7 +122,7 @@ fn summarize(object: &Value) -> Summary {
     }
     let (initializing, sidecars) = init_containers(object, &mut summary);
     if !initializing || text(condition(object, "Initialized"), "status") == "True" {
-        // Once the pod runs, only the restarts of its sidecars count beside its containers'.
+        // Once the pod is running, only restarts of sidecars and regular containers count.
         (summary.restarts, summary.last_restart) = sidecars;
         main_containers(object, &mut summary);
     }
@@ -136,7 +136,7 @@ fn summarize(object: &Value) -> Summary {
     summary
 }
 
-/// Adds the init containers to `summary`. Returns whether the pod is still initialising, and the sidecars'
+/// Adds the init containers to `summary`. Returns whether the pod is still initializing, and the sidecars'
 /// restart count and last restart time.
 fn init_containers(object: &Value, summary: &mut Summary) -> (bool, (i64, Option<Timestamp>)) {
     let specs = list(object, "spec.initContainers");

@@ -1,4 +1,4 @@
-//! Parses only those fields of an object that its cells are made of. For a pod that is a fifth of it.
+//! Parses only the fields needed for an object's table cells, about a fifth of a pod.
 
 use std::fmt;
 

@@ -41,8 +41,8 @@ pub fn matches_request(criteria: Option<&Value>, request: &Request<'_>) -> bool 
 }
 
 fn rule_matches(rule: &Value, request: &Request<'_>) -> bool {
-    let any = |key: &str, wanted: &str| {
-        list(rule, key).iter().filter_map(Value::as_str).any(|one| one == "*" || one == wanted)
+    let any = |key: &str, desired: &str| {
+        list(rule, key).iter().filter_map(Value::as_str).any(|one| one == "*" || one == desired)
     };
     let resource = match request.subresource {
         "" => request.plural.to_owned(),

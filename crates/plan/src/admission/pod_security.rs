@@ -241,10 +241,10 @@ mod tests {
                 Some("procMount (container \"c\" must not set securityContext.procMount to \"Unmasked\")"),
             ),
         ];
-        for (spec, container, told) in rows {
+        for (spec, container, reported) in rows {
             let pod = restricted_pod(spec, container);
             let found = violations(latest(Level::Restricted), &pod);
-            assert_eq!(found.first().map(String::as_str), told, "{pod}");
+            assert_eq!(found.first().map(String::as_str), reported, "{pod}");
             assert!(found.len() <= 1, "{found:?}");
         }
         let unmasked = restricted_pod(json!({"hostUsers": false}), json!({"procMount": "Unmasked"}));

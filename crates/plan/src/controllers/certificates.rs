@@ -1,7 +1,7 @@
 //! CertificateSigningRequests: auto-approves nodes' requests, signs approved ones and deletes old ones.
 //!
 //! The signers and their rules are those of Kubernetes. One approval is our own: a serving certificate for
-//! the node's name alone, by which the API server and other nodes verify it. A request with further names or
+//! only the node's name, by which the API server and other nodes verify it. A request with further names or
 //! addresses, like the upstream kubelet's, needs manual approval.
 //!
 //! A node's certificates are bound to its Node's uid and become invalid when that is deleted. A joining
@@ -34,11 +34,11 @@ const NODES_GROUP: &str = "system:nodes";
 const NODE_USER_PREFIX: &str = "system:node:";
 /// DNS names forbidden to nodes: the API server's, whose certificate comes from the same CA.
 const RESERVED: [&str; 2] = ["localhost", "kubernetes"];
-/// Lifetime of a certificate unless a shorter one is asked for, in seconds.
+/// Lifetime of a certificate unless a shorter one is requested, in seconds.
 pub const LIFETIME_S: i64 = 365 * 24 * 60 * 60;
 /// Annotation on a Node that was created for a request; holds the request's name.
 const CREATED_FOR: &str = "coracle.dev/created-for-request";
-/// How long a request is kept after it was decided.
+/// How long a request is retained after approval or denial.
 const DECIDED_TTL: SignedDuration = SignedDuration::from_hours(1);
 /// How long a request waits for a decision.
 const PENDING_TTL: SignedDuration = SignedDuration::from_hours(24);
@@ -78,12 +78,12 @@ pub fn auto_approval_subresource(request: &CertificateSigningRequest) -> Option<
     if is_decided(request) || node_errors(request, &identity).is_some() {
         return None;
     }
-    let is_named_alone =
+    let has_only_node_name =
         !identity.has_addresses && identity.dns_names == [identity.user.strip_prefix(NODE_USER_PREFIX)?];
     match request.spec.signer_name.as_str() {
         NODE_CLIENT if is_own => Some("selfnodeclient"),
         NODE_CLIENT => Some("nodeclient"),
-        NODE_SERVER if is_own && is_named_alone => Some("selfnodeserver"),
+        NODE_SERVER if is_own && has_only_node_name => Some("selfnodeserver"),
         _ => None,
     }
 }
@@ -288,8 +288,8 @@ mod tests {
     use super::*;
     use crate::controllers::testing::at;
 
-    /// Requests made with `openssl req`: O=system:nodes, CN=system:node:n1; the second with the DNS
-    /// name n1, the third with the address 10.0.0.1 as well.
+    /// Requests generated with `openssl req`: O=system:nodes, CN=system:node:n1; the second with the DNS name
+    /// n1, the third with the address 10.0.0.1 as well.
     const PLAIN: &str = include_str!("certificates/plain.b64");
     const NAMED: &str = include_str!("certificates/named.b64");
     const WIDE: &str = include_str!("certificates/wide.b64");

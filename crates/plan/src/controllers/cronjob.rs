@@ -25,8 +25,8 @@ const SCHEDULED_AT: &str = "batch.kubernetes.io/cronjob-scheduled-timestamp";
 /// More missed runs than this cause a warning event: the clock or the deadline is wrong.
 const MISSED_MAX: usize = 100;
 /// Kubernetes' defaults of the history limits.
-const SUCCESSFUL_KEPT: i32 = 3;
-const FAILED_KEPT: i32 = 1;
+const DEFAULT_SUCCESSFUL_HISTORY_LIMIT: i32 = 3;
+const DEFAULT_FAILED_HISTORY_LIMIT: i32 = 1;
 
 /// What a CronJob's decision depends on.
 #[derive(Clone, Debug, Default)]
@@ -59,7 +59,7 @@ pub fn plan(snapshot: &Snapshot, now: Timestamp) -> Plan {
         start_due_job(snapshot, spec, &running, &mut status, now, &mut writes, &mut plan);
     }
     // Create the Job before updating the status. A run recorded but not started would be lost, while one
-    // started but not recorded is recognised by its Job's name.
+    // started but not recorded is recognized by its Job's name.
     for write in writes {
         plan.write(write);
     }
@@ -81,7 +81,7 @@ fn is_same_status(a: &CronJobStatus, b: &CronJobStatus) -> bool {
         && uids(a) == uids(b)
 }
 
-/// How a Job ended, if it has: `Complete` or `Failed`.
+/// The terminal condition of a finished Job: `Complete` or `Failed`.
 fn outcome(job: &Job) -> Option<&str> {
     let conditions = job.status.as_ref()?.conditions.as_ref()?;
     let finished = |kind: &str| matches!(kind, "Complete" | "Failed");
@@ -123,8 +123,8 @@ fn record_finished_jobs(
 /// Deletes finished Jobs beyond the history limits.
 fn prune(snapshot: &Snapshot, spec: &CronJobSpec, plan: &mut Plan) {
     let limits = [
-        ("Complete", spec.successful_jobs_history_limit.unwrap_or(SUCCESSFUL_KEPT)),
-        ("Failed", spec.failed_jobs_history_limit.unwrap_or(FAILED_KEPT)),
+        ("Complete", spec.successful_jobs_history_limit.unwrap_or(DEFAULT_SUCCESSFUL_HISTORY_LIMIT)),
+        ("Failed", spec.failed_jobs_history_limit.unwrap_or(DEFAULT_FAILED_HISTORY_LIMIT)),
     ];
     for (kind, limit) in limits {
         let finished = snapshot.jobs.iter().filter(|job| outcome(job) == Some(kind));
@@ -193,7 +193,7 @@ fn start_due_job(
     }
     let policy = spec.concurrency_policy.as_deref().unwrap_or("Allow");
     if policy == "Forbid" && !running.is_empty() {
-        plan.add_reason(Reason::JobStillRuns);
+        plan.add_reason(Reason::JobStillActive);
         let message = "Not starting job because prior execution is running and concurrency policy is Forbid";
         plan.event(object::reference(cron_job), Severity::Normal, "JobAlreadyActive", message);
         return;

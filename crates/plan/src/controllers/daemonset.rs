@@ -112,7 +112,7 @@ pub fn plan(snapshot: &Snapshot, now: Timestamp) -> Plan {
         history.prune(&in_use, spec.revision_history_limit, &mut plan);
     }
     let mut writes = cx.writes(&changes, &pod_spec);
-    // Force-delete pods whose node is gone: no kubelet is left to confirm their termination.
+    // Force-delete pods whose node was deleted: no kubelet is left to confirm their termination.
     writes.extend(stranded.into_iter().map(|pod| {
         let mut delete = Write::delete(pod);
         if let Write::Delete { grace_s, .. } = &mut delete {

@@ -3,7 +3,7 @@
 //! A pod is healthy if it is ready, not terminating and not just evicted (the API server records each
 //! eviction in `status.disruptedPods` and decrements `disruptionsAllowed`). An integer `minAvailable` needs
 //! only the pods. A percentage, and any `maxUnavailable`, is relative to the scale of the pods' controllers.
-//! If that is unknown, no evictions are allowed and the condition says why.
+//! If that is unknown, no evictions are allowed and the condition explains why.
 
 #[cfg(test)]
 mod tests;

@@ -1,10 +1,10 @@
 //! EndpointSlice: publishes the pods that back a Service, in slices of at most 100 and in the legacy
 //! Endpoints object.
 //!
-//! Pods with an address that the Service's selector matches are endpoints, terminating ones too
-//! (routing decides what to do with them). Pods whose ports resolve alike (named target ports are
-//! looked up in each pod) share slices. Slices change as little as possible: an endpoint stays in
-//! the slice it is in, gaps are filled before a slice is made.
+//! Pods with an address that the Service's selector matches are endpoints, terminating ones too (routing
+//! decides what to do with them). Pods whose ports resolve alike (named target ports are looked up in each
+//! pod) share slices. Slices change as little as possible: an endpoint stays in the slice it is in, gaps are
+//! filled before a slice is created.
 //!
 //! It must never touch slices that others manage, nor Services without a selector.
 
@@ -41,7 +41,7 @@ pub const HEADLESS: &str = "service.kubernetes.io/headless";
 /// What a Service's endpoints depend on.
 #[derive(Clone, Debug, Default)]
 pub struct Snapshot {
-    /// The Service; `None` if it is gone.
+    /// The Service; `None` if it is deleted.
     pub service: Option<Arc<Service>>,
     /// Pods of its namespace; those that do not match are ignored.
     pub pods: Vec<Arc<Pod>>,
@@ -101,7 +101,7 @@ struct Backend<'a> {
     pod: &'a Pod,
     addresses: Vec<IpAddr>,
     ports: Vec<Port>,
-    /// Whether it is ready, or probably still serving on a node that is away.
+    /// Whether it is ready, or probably still serving on an offline autonomous node.
     serving: bool,
     terminating: bool,
     /// Whether it is to be published as ready.

@@ -2,7 +2,7 @@
 //! slices, which routing uses.
 //!
 //! Addresses with the same ports share one slice per address family. Services with a selector belong to the
-//! EndpointSlice controller. Leader election records and Endpoints labelled [`SKIP`] are not mirrored.
+//! EndpointSlice controller. Leader election records and Endpoints labeled [`SKIP`] are not mirrored.
 //!
 //! It must never touch slices that others manage.
 

@@ -85,8 +85,8 @@ mod tests {
             let claims = claims.into_iter().map(Arc::new).collect();
             plan(&Snapshot { pod: Arc::clone(&pod), claims }, at(1))
         };
-        let made = run(vec![]);
-        let Some(Write::Create { object, .. }) = made.writes().next() else { panic!("{made:?}") };
+        let created = run(vec![]);
+        let Some(Write::Create { object, .. }) = created.writes().next() else { panic!("{created:?}") };
         assert_eq!(object["metadata"]["name"], "p-scratch");
         assert_eq!(object["metadata"]["ownerReferences"][0]["uid"], "uid-p");
         let mut own = claim("p-scratch", json!({}));

@@ -108,7 +108,7 @@ pub fn plan(graph: &Graph, uid: &str, lookups: OwnerLookups<'_>) -> CollectionPl
         if !owners.waiting.is_empty() || !owners.dangling.is_empty() {
             let solid: HashSet<&str> = owners.solid.iter().map(|owner| owner.uid.as_str()).collect();
             let write = keep_owners(object, |owner| solid.contains(owner.uid.as_str()));
-            decision.plan.add_reason(Reason::OwnersAreGone);
+            decision.plan.add_reason(Reason::OwnersDeleted);
             decision.plan.write(write);
         }
         return decision;

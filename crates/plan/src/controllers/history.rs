@@ -1,9 +1,9 @@
 //! ControllerRevisions: the templates that a StatefulSet or a DaemonSet has had, by number.
 //!
-//! A revision is made for each new template; one that is rolled back to gets the next number
-//! again. `kubectl rollout history` lists them, and `rollout undo` sends one's data as a strategic
-//! merge patch, which is why it says `$patch: replace`. Those beyond the history limit that no pod
-//! has any more are deleted, the oldest first.
+//! A revision is created for each new template; one that is rolled back to gets the next number again.
+//! `kubectl rollout history` lists them, and `rollout undo` sends one's data as a strategic merge patch,
+//! which is why it contains `$patch: replace`. Those beyond the history limit that no pod has any more are
+//! deleted, the oldest first.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;

@@ -1,6 +1,6 @@
 //! Horizontal pod autoscaling: computes a workload's replica count from metrics.
 //!
-//! Each metric proposes a replica count ([`metrics`]), and the largest wins. Recent recommendations stabilise
+//! Each metric proposes a replica count ([`metrics`]), and the largest wins. Recent recommendations stabilize
 //! the result, and scaling policies limit its rate of change ([`behavior`]). Conditions, reasons and
 //! constants are kube-controller-manager's (autoscaling/v2, KEP-853, KEP-4951).
 

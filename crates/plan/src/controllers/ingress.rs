@@ -159,7 +159,7 @@ mod tests {
         serde_json::from_value(json!({"metadata": {"namespace": "n", "name": name}, "spec": spec})).unwrap()
     }
 
-    fn made(plan: &Plan) -> Value {
+    fn created(plan: &Plan) -> Value {
         match plan.writes().next() {
             Some(Write::Create { object, .. } | Write::Update { object, .. }) => object.clone(),
             _ => Value::Null,
@@ -173,7 +173,7 @@ mod tests {
         };
         Snapshot {
             ingress: Arc::new(ingress),
-            classes: vec![Arc::new(serde_json::from_value(made(&plan_class(&[], true))).unwrap())],
+            classes: vec![Arc::new(serde_json::from_value(created(&plan_class(&[], true))).unwrap())],
             nodes: vec![node("192.0.2.1", "80=8080,443="), node("192.0.2.2", "")],
             ..Snapshot::default()
         }
@@ -186,19 +186,19 @@ mod tests {
 
     #[test]
     fn status_lists_serving_nodes_until_class_changes() {
-        let written = made(&plan(&snapshot(ingress("a", CLASS))));
+        let written = created(&plan(&snapshot(ingress("a", CLASS))));
         let ports = json!([{"port": 8080, "protocol": "TCP"}, {"port": 443, "protocol": "TCP", "error": PORT_UNAVAILABLE}]);
         assert_eq!(
             written["status"]["loadBalancer"]["ingress"],
             json!([{"ip": "192.0.2.1", "ports": ports}])
         );
         let settled: Ingress = serde_json::from_value(written).unwrap();
-        assert_eq!(made(&plan(&snapshot(settled.clone()))), Value::Null);
+        assert_eq!(created(&plan(&snapshot(settled.clone()))), Value::Null);
         let mut moved = Ingress { status: settled.status, ..ingress("a", "other") };
-        assert_eq!(made(&plan(&snapshot(moved.clone())))["status"], json!({"loadBalancer": {}}));
+        assert_eq!(created(&plan(&snapshot(moved.clone())))["status"], json!({"loadBalancer": {}}));
         moved.status =
             serde_json::from_value(json!({"loadBalancer": {"ingress": [{"ip": "203.0.113.1"}]}})).unwrap();
-        assert_eq!(made(&plan(&snapshot(moved))), Value::Null, "owned by another controller");
+        assert_eq!(created(&plan(&snapshot(moved))), Value::Null, "owned by another controller");
     }
 
     #[test]
@@ -214,9 +214,9 @@ mod tests {
 
     #[test]
     fn creates_class_with_gateway_and_preserves_existing_default() {
-        assert_eq!(made(&plan_class(&[], false)), Value::Null);
+        assert_eq!(created(&plan_class(&[], false)), Value::Null);
         let other = json!({"metadata": {"name": "other", "annotations": {IS_DEFAULT_CLASS: "true"}}});
-        let beside = made(&plan_class(&[Arc::new(serde_json::from_value(other).unwrap())], true));
-        assert_eq!(beside["metadata"]["annotations"][IS_DEFAULT_CLASS], "false");
+        let combined = created(&plan_class(&[Arc::new(serde_json::from_value(other).unwrap())], true));
+        assert_eq!(combined["metadata"]["annotations"][IS_DEFAULT_CLASS], "false");
     }
 }

@@ -1,7 +1,7 @@
 //! Job: runs pods until enough of them have succeeded, or too many have failed.
 //!
 //! Each pod is counted exactly once: its finalizer is removed only after the status lists it as uncounted,
-//! and the counters increase only once the finalizer is gone. When the outcome is known, the Job gets
+//! and the counters increase only once the finalizer is removed. When the outcome is known, the Job gets
 //! `SuccessCriteriaMet` or `FailureTarget` and deletes its remaining pods. It becomes `Complete` or `Failed`
 //! once all have terminated and are counted.
 
@@ -72,7 +72,7 @@ pub fn plan(snapshot: &Snapshot, now: Timestamp) -> Plan {
 }
 
 /// Whether a tracked pod will never be counted because its Job was deleted or recreated. Its finalizer would
-/// block its own and its namespace's deletion for ever.
+/// block its own and its namespace's deletion forever.
 fn is_stray(job: Option<&Job>, pod: &Pod) -> bool {
     let Some(job) = job else { return true };
     match object::controller_of(&pod.metadata) {
@@ -190,7 +190,7 @@ fn expire(job: &Job, spec: &JobSpec, now: Timestamp, plan: &mut Plan) {
         plan.requeue(at);
         return;
     }
-    plan.add_reason(Reason::TimeToLiveIsOver);
+    plan.add_reason(Reason::TtlExpired);
     let mut delete = Write::delete(job);
     if let Write::Delete { propagation, .. } = &mut delete {
         *propagation = Some(Propagation::Foreground);
@@ -213,7 +213,10 @@ fn finish(
     set_condition(status, interim, "True", verdict.reason, &verdict.message, now);
     let done = tally.active.is_empty() && tally.terminating.is_empty() && tally.all_finished_counted();
     if !done {
-        plan.add_reason(Reason::EndsPodsFirst { condition: interim.to_string(), pods: tally.active.len() });
+        plan.add_reason(Reason::TerminatesPodsFirst {
+            condition: interim.to_string(),
+            pods: tally.active.len(),
+        });
         *pod_writes = pods::deletions(job, &tally.active);
         return;
     }

@@ -52,7 +52,7 @@ mod tests {
 
     #[test]
     fn class_is_default_unless_another_default_exists() {
-        let made = |classes: Vec<StorageClass>| {
+        let created = |classes: Vec<StorageClass>| {
             let classes = classes.into_iter().map(Arc::new).collect();
             let plan = plan(&Snapshot { classes }, at(1));
             plan.writes().next().map(|write| match write {
@@ -60,19 +60,19 @@ mod tests {
                 other => panic!("{other:?}"),
             })
         };
-        assert_eq!(made(vec![]), Some("true".into()));
+        assert_eq!(created(vec![]), Some("true".into()));
         let mut own = local_path::class(true);
-        assert_eq!(made(vec![own.clone()]), None);
+        assert_eq!(created(vec![own.clone()]), None);
         own.metadata.name = Some("other".into());
-        assert_eq!(made(vec![own]), Some("false".into()));
+        assert_eq!(created(vec![own]), Some("false".into()));
     }
 
     #[test]
     fn allows_expansion_unless_explicitly_disabled() {
-        for (said, writes) in [(Some(true), 0), (Some(false), 0), (None, 1)] {
-            let class = StorageClass { allow_volume_expansion: said, ..local_path::class(true) };
+        for (reported, writes) in [(Some(true), 0), (Some(false), 0), (None, 1)] {
+            let class = StorageClass { allow_volume_expansion: reported, ..local_path::class(true) };
             let plan = plan(&Snapshot { classes: vec![Arc::new(class)] }, at(1));
-            assert_eq!(plan.writes().count(), writes, "{said:?}");
+            assert_eq!(plan.writes().count(), writes, "{reported:?}");
         }
         assert_eq!(local_path::class(true).allow_volume_expansion, Some(true));
     }

@@ -1,7 +1,7 @@
 //! The APIService for `metrics.k8s.io` and the ClusterRole that lets viewers read it. Both are created once a
 //! node can be scraped, so a cluster without nodes has neither. They are recreated if deleted, so removing an
 //! add-on that served this API restores the built-in one. An APIService that points to another server is left
-//! alone.
+//! unchanged.
 
 use std::sync::Arc;
 

@@ -206,9 +206,9 @@ fn discovery_failure(failures: &[String]) -> Option<String> {
 /// The message for list and delete failures.
 fn deletion_failure(snapshot: &Snapshot) -> Option<String> {
     let remains = |kind: &str| snapshot.contents.iter().any(|(existing, _)| existing.kind == kind);
-    let refusals =
+    let rejections =
         snapshot.delete_failures.iter().filter(|(kind, _)| remains(kind)).map(|(_, message)| message);
-    let mut all: Vec<&str> = snapshot.list_failures.iter().chain(refusals).map(String::as_str).collect();
+    let mut all: Vec<&str> = snapshot.list_failures.iter().chain(rejections).map(String::as_str).collect();
     all.sort_unstable();
     let text = format!("Failed to delete all resource types, {} remaining: {}", all.len(), all.join(", "));
     (!all.is_empty()).then_some(text)
@@ -339,8 +339,8 @@ mod tests {
         let mut namespace = (*facts.namespace).clone();
         namespace.metadata.finalizers = Some(vec!["example.com/hold".into()]);
         facts.namespace = Arc::new(namespace.clone());
-        let told = plan(&facts, at(10));
-        assert_eq!(conditions(&told)["NamespaceContentRemaining"].0, "False");
+        let reported = plan(&facts, at(10));
+        assert_eq!(conditions(&reported)["NamespaceContentRemaining"].0, "False");
         namespace.status = Some(status(&facts, &[], at(10)));
         facts.namespace = Arc::new(namespace);
         let Some(Write::Update { part: WrittenPart::Finalize, .. }) =

@@ -196,12 +196,12 @@ mod tests {
 
     #[test]
     fn skips_nodes_without_kubelet() {
-        let made = Node { status: None, ..(*node("a", None)).clone() };
+        let created = Node { status: None, ..(*node("a", None)).clone() };
         let registered = Node {
             status: Some(NodeStatus { node_info: Some(NodeSystemInfo::default()), ..NodeStatus::default() }),
-            ..made.clone()
+            ..created.clone()
         };
-        let nodes = vec![Arc::new(made), Arc::new(registered)];
+        let nodes = vec![Arc::new(created), Arc::new(registered)];
         assert_eq!(given(nodes, "10.128.0.0/9", 18), (Vec::new(), 0));
     }
 

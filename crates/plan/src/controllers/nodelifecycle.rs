@@ -2,7 +2,7 @@
 //!
 //! A kubelet renews its Lease; one that has not for [`GRACE_S`] seconds (by this process' own
 //! clock) has its node's conditions set to `Unknown` and its pods to not ready. Conditions become
-//! taints: the scheduler honours `NoSchedule`, and pods that do not tolerate a `NoExecute` taint
+//! taints: the scheduler honors `NoSchedule`, and pods that do not tolerate a `NoExecute` taint
 //! are deleted, at once or after their tolerationSeconds. How soon a node that is not ready gets the latter
 //! depends on how the others are: see [`zones`]. An [autonomous](crate::autonomy) node never gets it.
 
@@ -84,7 +84,10 @@ pub fn plan(snapshot: &Snapshot, now: Timestamp) -> Plan {
     let deadline = object::after(snapshot.heartbeat_at, grace_s);
     if deadline <= now {
         if let Some(changed) = with_unknown_conditions(node, now) {
-            plan.add_reason(Reason::NodeIsSilent { node: name.to_string(), since: snapshot.heartbeat_at });
+            plan.add_reason(Reason::NodeUnresponsive {
+                node: name.to_string(),
+                since: snapshot.heartbeat_at,
+            });
             plan.write(Write::update_status(&changed));
             let message = format!("Node {name} status is now: NodeNotReady");
             plan.event(object::reference(node), Severity::Normal, "NodeNotReady", message);

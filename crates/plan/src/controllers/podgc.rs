@@ -1,4 +1,4 @@
-//! Pod GC: force-deletes pods whose node is gone or out of service, since no kubelet can terminate them.
+//! Pod GC: force-deletes pods whose node is deleted or out of service, since no kubelet can terminate them.
 
 use std::sync::Arc;
 

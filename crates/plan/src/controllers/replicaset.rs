@@ -1,11 +1,11 @@
-//! ReplicaSet: keeps as many pods of one template as the spec asks for.
+//! ReplicaSet: maintains the desired number of pods from one template.
 //!
 //! It adopts orphans that match its selector, releases pods that no longer match, creates missing pods in
-//! slow-start batches, and deletes excess ones in the order of
-//! [`ranking`]: the cheapest to lose first. The status is computed from the snapshot.
+//! slow-start batches, and deletes excess ones in the order of [`ranking`]: the cheapest to lose first. The
+//! status is computed from the snapshot.
 //!
-//! It must never count pods that have ended or are being deleted, and never act on pods that
-//! another controller manages.
+//! It must never count pods that have terminated or are being deleted, and never act on pods that another
+//! controller manages.
 
 mod ranking;
 mod status;
@@ -24,8 +24,7 @@ use crate::action::{Action, OutcomeEvents, Plan, TypedObject, Write};
 use crate::object;
 use crate::reason::Reason;
 
-/// Pods created or deleted by one plan at most (kube-controller-manager's burst); the next plan
-/// goes on from there.
+/// Maximum pods created or deleted by one plan (kube-controller-manager's burst); the next plan continues.
 pub const BURST_PODS_MAX: usize = 500;
 
 /// What a ReplicaSet's decision depends on.
@@ -35,8 +34,7 @@ pub struct Snapshot {
     pub replica_set: Arc<ReplicaSet>,
     /// The pods in its namespace that it controls or that are orphans; others are ignored.
     pub pods: Vec<Arc<Pod>>,
-    /// How many active pods of its own and its siblings (ReplicaSets of the same Deployment) each
-    /// node runs.
+    /// The number of active pods per node, across all ReplicaSets of the same Deployment.
     pub related_per_node: HashMap<String, usize>,
     /// Why the last plan's creations or deletions failed, if they did.
     pub failure: Option<ManageFailure>,

@@ -141,9 +141,9 @@ mod tests {
     fn updates_status_once() {
         let mut controller = controller(1);
         let pods = vec![MakePod::new("a").owned_by(&controller).ready(0).build()];
-        let told = plan(&snapshot(controller.clone(), pods.clone()), at(10));
-        let Some(Write::Update { target, object, .. }) = told.writes().next() else {
-            panic!("expected a status update: {told:?}")
+        let reported = plan(&snapshot(controller.clone(), pods.clone()), at(10));
+        let Some(Write::Update { target, object, .. }) = reported.writes().next() else {
+            panic!("expected a status update: {reported:?}")
         };
         assert_eq!(target.resource.plural, "replicationcontrollers");
         assert_eq!(object["status"]["availableReplicas"], 1);

@@ -25,7 +25,7 @@ const ROOT_CA: &str = "ca.crt";
 /// A Secret and its account.
 #[derive(Clone, Debug, Default)]
 pub struct Snapshot {
-    /// The Secret; `None` once it is gone.
+    /// The Secret; `None` once it is deleted.
     pub secret: Option<Arc<Secret>>,
     /// Its name.
     pub name: String,
@@ -43,7 +43,7 @@ pub fn account_of(secret: &Secret) -> &str {
     object::annotation(&secret.metadata, NAME).unwrap_or_default()
 }
 
-/// Whether an account is the one that a Secret was made for.
+/// Whether an account is the one that a Secret was created for.
 #[must_use]
 pub fn belongs_to(secret: &Secret, account: &ServiceAccount) -> bool {
     let uid = object::annotation(&secret.metadata, UID).unwrap_or_default();
@@ -68,7 +68,7 @@ pub fn plan(snapshot: &Snapshot, _now: Timestamp) -> Plan {
     let account = snapshot.account.as_deref();
     let Some(secret) = snapshot.secret.as_deref() else {
         if let Some(write) = account.and_then(|account| without_reference(account, &snapshot.name)) {
-            plan.add_reason(Reason::SecretIsGone);
+            plan.add_reason(Reason::SecretDeleted);
             plan.write(write);
         }
         return plan;
@@ -77,7 +77,7 @@ pub fn plan(snapshot: &Snapshot, _now: Timestamp) -> Plan {
         return plan;
     }
     let Some(account) = account.filter(|account| belongs_to(secret, account)) else {
-        plan.add_reason(Reason::ServiceAccountIsGone);
+        plan.add_reason(Reason::ServiceAccountDeleted);
         plan.write(Write::delete(secret));
         return plan;
     };

@@ -9,7 +9,7 @@
 //! A pod whose node is [away](crate::autonomy) keeps its name and its revision until the node is back. No other pod waits
 //! for it.
 //!
-//! Unlike kube-controller-manager, `OrderedReady` does not wait for ever for a stuck pod that a rolling
+//! Unlike kube-controller-manager, `OrderedReady` does not wait forever for a stuck pod that a rolling
 //! update has another revision for. The pod is replaced, so `kubectl rollout undo` alone recovers from a
 //! broken rollout.
 

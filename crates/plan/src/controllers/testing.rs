@@ -26,7 +26,7 @@ pub(crate) fn selector(pairs: &[(&str, &str)]) -> LabelSelector {
     LabelSelector { match_labels: Some(labels(pairs)), match_expressions: None }
 }
 
-/// Metadata in namespace `ns` with a uid made of the name.
+/// Metadata in namespace `ns` with a uid derived from the name.
 pub(crate) fn meta(name: &str) -> ObjectMeta {
     ObjectMeta {
         name: Some(name.into()),
@@ -77,7 +77,7 @@ impl From<Pod> for MakePod {
 }
 
 impl MakePod {
-    /// A pending pod labelled `app=web`.
+    /// A pending pod labeled `app=web`.
     pub(crate) fn new(name: &str) -> Self {
         let mut metadata = meta(name);
         metadata.labels = Some(labels(&[("app", "web")]));
@@ -160,7 +160,7 @@ pub(crate) struct World {
 }
 
 impl World {
-    /// Applies a plan and summarises its writes: `create web-0`, `delete web-1`.
+    /// Applies a plan and summarizes its writes: `create web-0`, `delete web-1`.
     pub(crate) fn apply(&mut self, plan: &Plan) -> Vec<String> {
         let mut summary = Vec::new();
         for write in plan.writes() {

@@ -144,8 +144,8 @@ mod tests {
     fn syncs_copy_while_referenced() {
         let reference =
             Reference { kind: ReferenceKind::Secret, namespace: "shop".into(), name: "tls".into() };
-        let made = Arc::new(copy(&reference, &material("a")));
-        assert_eq!(original(&made).as_ref(), Some(&reference));
+        let created = Arc::new(copy(&reference, &material("a")));
+        assert_eq!(original(&created).as_ref(), Some(&reference));
         let readable = json!({"metadata": {"name": NAMESPACE, "annotations": {IS_READABLE: "true"}}});
         let namespace: Option<Arc<Namespace>> = Some(Arc::new(serde_json::from_value(readable).unwrap()));
         for (is_referenced, original, has_copy, verbs) in [
@@ -160,7 +160,7 @@ mod tests {
                 reference: reference.clone(),
                 is_referenced,
                 material: original.map(material),
-                copy: has_copy.then(|| Arc::clone(&made)),
+                copy: has_copy.then(|| Arc::clone(&created)),
                 namespace: namespace.clone(),
             };
             assert_eq!(plan(&snapshot).writes().map(Write::verb).collect::<Vec<_>>(), verbs, "{snapshot:?}");

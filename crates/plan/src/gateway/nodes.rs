@@ -1,5 +1,5 @@
-//! Which nodes run a gateway, and at which ports. Each gateway says so in an annotation of its Node, and the
-//! statuses of Ingresses and Gateways are made from these.
+//! Which nodes run a gateway, and at which ports. Each gateway publishes this in an annotation on its Node,
+//! and the statuses of Ingresses and Gateways are derived from these.
 
 use std::collections::BTreeMap;
 use std::fmt;

@@ -20,7 +20,7 @@ pub struct Table {
     pub ingress_certificates: Vec<(Host, Reference)>,
 }
 
-/// A port and the host names that it answers for. A request belongs to the most specific listener whose host
+/// A port and the host names that it serves. A request belongs to the most specific listener whose host
 /// matches, and only that one's routes are tried (listener isolation, GEP-3567).
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Listener {

@@ -9,7 +9,7 @@ use crate::node_selector::matches_required;
 use crate::scheduler::pod_info::HostPort;
 use crate::scheduler::resources::Resources;
 
-/// Rejects a pod if `requested` does not fit beside `pods` other pods that request `others` in total.
+/// Rejects a pod if `requested` does not fit alongside `pods` other pods that request `others` in total.
 /// Resources whose allocatable amount is not known yet are not checked.
 #[must_use]
 pub fn resource_rejection(
@@ -94,7 +94,7 @@ pub fn non_root_violation(pod: &Pod, container: &Container) -> Option<String> {
     })
 }
 
-/// Normalises a sysctl name to dots. In the slash-separated form, dots and slashes are swapped.
+/// Normalizes a sysctl name to dots. In the slash-separated form, dots and slashes are swapped.
 #[must_use]
 pub fn dotted_sysctl(name: &str) -> String {
     if name.find('/').is_none_or(|slash| name.find('.').is_some_and(|dot| dot < slash)) {
@@ -152,7 +152,7 @@ mod tests {
         let node = NodeFacts { allocatable_cpu_milli: 1000, allocatable_memory: 100, ..NodeFacts::default() };
         let requested = |milli_cpu: i64, memory: i64| Resources { milli_cpu, memory, ..Resources::default() };
         let reason = |requested: Resources, others: Resources, pods: usize| {
-            resource_rejection(&requested, &others, pods, 5, &node).map(|refusal| refusal.reason)
+            resource_rejection(&requested, &others, pods, 5, &node).map(|denial| denial.reason)
         };
         assert_eq!(reason(requested(500, 50), requested(500, 50), 4), None);
         assert_eq!(reason(requested(501, 51), requested(500, 50), 4), Some("OutOfcpu"));
@@ -183,7 +183,7 @@ mod tests {
             let spec = serde_json::json!({"containers": [], "hostNetwork": host_network,
                 "securityContext": {"sysctls": [{"name": name, "value": "1"}]}});
             let message =
-                sysctl_rejection(&serde_json::from_value(spec).unwrap()).map(|refusal| refusal.message);
+                sysctl_rejection(&serde_json::from_value(spec).unwrap()).map(|denial| denial.message);
             let expected = expected.map(|why| format!("Pod was rejected: forbidden sysctl: {why}"));
             assert_eq!(message, expected, "{name}");
         }
@@ -191,17 +191,17 @@ mod tests {
 
     #[test]
     fn run_as_non_root_rejects_explicit_root_user() {
-        let refused = |pod_context: serde_json::Value, own: serde_json::Value| {
+        let rejected = |pod_context: serde_json::Value, own: serde_json::Value| {
             let spec = serde_json::json!({"securityContext": pod_context,
                 "containers": [{"name": "c", "securityContext": own}]});
             let pod: Pod = serde_json::from_value(serde_json::json!({"metadata": {}, "spec": spec})).unwrap();
             non_root_violation(&pod, &pod.spec.as_ref().unwrap().containers[0]).is_some()
         };
         let non_root = serde_json::json!({"runAsNonRoot": true, "runAsUser": 0});
-        assert!(refused(non_root.clone(), serde_json::json!({})));
-        assert!(!refused(non_root.clone(), serde_json::json!({"runAsUser": 1000})));
-        assert!(!refused(non_root, serde_json::json!({"runAsNonRoot": false})));
-        assert!(!refused(serde_json::json!({"runAsNonRoot": true}), serde_json::json!({})));
+        assert!(rejected(non_root.clone(), serde_json::json!({})));
+        assert!(!rejected(non_root.clone(), serde_json::json!({"runAsUser": 1000})));
+        assert!(!rejected(non_root, serde_json::json!({"runAsNonRoot": false})));
+        assert!(!rejected(serde_json::json!({"runAsNonRoot": true}), serde_json::json!({})));
     }
 
     #[test]
@@ -210,7 +210,7 @@ mod tests {
         let node = MakeNode::new("n").label("disk", "ssd").info();
         let node = NodeFacts { object: node.node().cloned().map(Arc::new), ..NodeFacts::default() };
         let reason = |pod: MakePod, ports: &[HostPort]| {
-            failed_predicate(&pod.obj(), ports, [port(80)].iter(), &node).map(|refusal| refusal.reason)
+            failed_predicate(&pod.obj(), ports, [port(80)].iter(), &node).map(|denial| denial.reason)
         };
         assert_eq!(reason(MakePod::new("p"), &[port(81)]), None);
         assert_eq!(reason(MakePod::new("p"), &[port(81), port(80)]), Some("NodePorts"));

@@ -26,7 +26,7 @@ pub const IMAGE_PULL: BackoffPolicy = BackoffPolicy { initial_s: 10, max_s: 300 
 pub const CONFIG: BackoffPolicy = BackoffPolicy { initial_s: 2, max_s: 20 };
 /// Containers that the runtime rejects: a broken image rarely recovers.
 pub const CREATE: BackoffPolicy = BackoffPolicy { initial_s: 5, max_s: 300 };
-/// Polls the runtime while it compiles a program; not a failure.
+/// Polls the runtime while it compiles a module; not a failure.
 pub const COMPILE: BackoffPolicy = BackoffPolicy { initial_s: 1, max_s: 1 };
 /// Volumes.
 pub const MOUNT: BackoffPolicy = BackoffPolicy { initial_s: 1, max_s: 120 };
@@ -116,7 +116,7 @@ pub struct CrashLoop {
 }
 
 impl CrashLoop {
-    /// The state after a restart at `now` of a container that had ended at `finished`.
+    /// The state after a restart at `now` of a container that exited at `finished`.
     pub fn restarted(previous: Option<&Self>, finished: Timestamp, now: Timestamp) -> Self {
         let delay_s = match previous {
             Some(p) => CRASH_LOOP.next_s(p.delay_s, p.restarted_at, finished),
@@ -125,7 +125,7 @@ impl CrashLoop {
         Self { delay_s, restarted_at: now }
     }
 
-    /// When a container that ended at `finished` may start again; `None` for at once.
+    /// When a container that exited at `finished` may start again; `None` means immediately.
     pub fn restart_at(&self, finished: Timestamp) -> Option<Timestamp> {
         let healthy_s = seconds_between(self.restarted_at, finished);
         (healthy_s <= CRASH_LOOP.max_s * 2).then(|| add_seconds(finished, self.delay_s))

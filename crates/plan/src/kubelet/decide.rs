@@ -10,7 +10,7 @@ use super::view::{ContainerKind, ContainerPhase, ContainerRecord, PodView, Sandb
 /// Why a pod is being terminated.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum TerminationCause {
-    /// Its object is gone already.
+    /// The Pod object was already removed from the API.
     Gone,
     /// Its object is marked for deletion.
     Deleted,

@@ -46,7 +46,7 @@ pub enum EnvError {
     },
     /// A secret's value is not text, which environments must be.
     #[error("key {key} in Secret {name} is not valid UTF-8 and cannot be an environment variable")]
-    NotText {
+    NotUtf8 {
         /// The secret's name.
         name: String,
         /// The key.
@@ -77,7 +77,7 @@ pub enum EnvError {
     Source(String),
 }
 
-/// What an environment is made from.
+/// The inputs used to build a container's environment.
 #[derive(Clone, Copy)]
 pub struct EnvInput<'a> {
     /// The pod.
@@ -315,7 +315,7 @@ fn secret_bytes<'a>(secret: &'a Secret, key: &str) -> Option<&'a [u8]> {
 fn text(name: &str, key: &str, bytes: &[u8]) -> Result<String, EnvError> {
     match std::str::from_utf8(bytes) {
         Ok(text) => Ok(text.to_owned()),
-        Err(_) => Err(EnvError::NotText { name: name.to_owned(), key: key.to_owned() }),
+        Err(_) => Err(EnvError::NotUtf8 { name: name.to_owned(), key: key.to_owned() }),
     }
 }
 
@@ -424,7 +424,7 @@ mod tests {
         }
         let binary = json!({"secretKeyRef": {"name": "s", "key": "bin"}});
         let error = run(json!({"name": "c", "env": [{"name": "X", "valueFrom": binary}]}));
-        assert!(matches!(error, Err(EnvError::NotText { .. })));
+        assert!(matches!(error, Err(EnvError::NotUtf8 { .. })));
     }
 
     #[test]

@@ -17,28 +17,28 @@ pub const CRITICAL_PRIORITY: i32 = 2_000_000_000;
 /// An eviction signal.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Signal {
-    /// Memory, in bytes.
-    Memory,
-    /// The disk with the kubelet's directory, in bytes.
-    Disk,
-    /// Its free inodes.
-    Files,
-    /// The disk with the images, in bytes.
-    ImageDisk,
+    /// Available memory, in bytes.
+    MemoryAvailable,
+    /// Free space on the kubelet's file system, in bytes.
+    NodeFsAvailable,
+    /// Free inodes on the kubelet's file system.
+    NodeFsInodesFree,
+    /// Free space on the image file system, in bytes.
+    ImageFsAvailable,
     /// The image file system's free inodes.
-    ImageFiles,
-    /// Processes and threads.
-    Processes,
+    ImageFsInodesFree,
+    /// Available process IDs.
+    PidAvailable,
 }
 
 impl Signal {
     const ALL: [(Self, &'static str); 6] = [
-        (Self::Memory, "memory.available"),
-        (Self::Disk, "nodefs.available"),
-        (Self::Files, "nodefs.inodesFree"),
-        (Self::ImageDisk, "imagefs.available"),
-        (Self::ImageFiles, "imagefs.inodesFree"),
-        (Self::Processes, "pid.available"),
+        (Self::MemoryAvailable, "memory.available"),
+        (Self::NodeFsAvailable, "nodefs.available"),
+        (Self::NodeFsInodesFree, "nodefs.inodesFree"),
+        (Self::ImageFsAvailable, "imagefs.available"),
+        (Self::ImageFsInodesFree, "imagefs.inodesFree"),
+        (Self::PidAvailable, "pid.available"),
     ];
 
     /// Its name in settings.
@@ -51,17 +51,17 @@ impl Signal {
     #[must_use]
     pub fn resource(self) -> &'static str {
         match self {
-            Self::Memory => "memory",
-            Self::Disk | Self::ImageDisk => "ephemeral-storage",
-            Self::Files | Self::ImageFiles => "inodes",
-            Self::Processes => "pids",
+            Self::MemoryAvailable => "memory",
+            Self::NodeFsAvailable | Self::ImageFsAvailable => "ephemeral-storage",
+            Self::NodeFsInodesFree | Self::ImageFsInodesFree => "inodes",
+            Self::PidAvailable => "pids",
         }
     }
 
     /// Whether removing images and exited containers may help.
     #[must_use]
     pub fn is_disk(self) -> bool {
-        !matches!(self, Self::Memory | Self::Processes)
+        !matches!(self, Self::MemoryAvailable | Self::PidAvailable)
     }
 }
 
@@ -103,7 +103,7 @@ pub struct Threshold {
 pub struct Policy {
     /// The hard and soft thresholds, in any order.
     pub thresholds: Vec<Threshold>,
-    /// Seconds for which a condition stays after its cause is gone.
+    /// The transition period: seconds for which a condition remains after the pressure has cleared.
     pub transition_s: i64,
     /// The termination grace period for soft evictions, in seconds.
     pub pod_grace_s: i64,
@@ -232,9 +232,14 @@ impl ThresholdTracker {
             last.any(|last| *last == now || seconds_between(*last, now) < policy.transition_s)
         };
         let pressures = Pressures {
-            memory: holds(&[Signal::Memory]),
-            disk: holds(&[Signal::Disk, Signal::Files, Signal::ImageDisk, Signal::ImageFiles]),
-            processes: holds(&[Signal::Processes]),
+            memory: holds(&[Signal::MemoryAvailable]),
+            disk: holds(&[
+                Signal::NodeFsAvailable,
+                Signal::NodeFsInodesFree,
+                Signal::ImageFsAvailable,
+                Signal::ImageFsInodesFree,
+            ]),
+            processes: holds(&[Signal::PidAvailable]),
         };
         // Memory first: it runs out fastest.
         (pressures, shortages.into_iter().min_by_key(|shortage| shortage.threshold.signal))
@@ -314,14 +319,17 @@ mod tests {
         let mut watch = ThresholdTracker::default();
         let mut look = |memory: u64, disk: u64, second: i64| {
             let level = |available| Level { capacity: 100, available };
-            let levels = BTreeMap::from([(Signal::Memory, level(memory)), (Signal::Disk, level(disk))]);
+            let levels = BTreeMap::from([
+                (Signal::MemoryAvailable, level(memory)),
+                (Signal::NodeFsAvailable, level(disk)),
+            ]);
             let (pressures, shortage) = watch.observe(&policy, &levels, at(second));
             (pressures.memory, pressures.disk, shortage.map(|short| short.threshold.signal))
         };
         assert_eq!(look(50, 50, 0), (false, false, None));
         assert_eq!(look(5, 50, 10), (true, false, None), "within the grace period");
-        assert_eq!(look(5, 5, 30), (true, true, Some(Signal::Memory)));
-        assert_eq!(look(50, 5, 50), (true, true, Some(Signal::Disk)));
+        assert_eq!(look(5, 5, 30), (true, true, Some(Signal::MemoryAvailable)));
+        assert_eq!(look(50, 5, 50), (true, true, Some(Signal::NodeFsAvailable)));
         assert_eq!(look(50, 50, 80), (true, true, None));
         assert_eq!(look(50, 50, 120), (false, false, None));
     }
@@ -341,10 +349,11 @@ mod tests {
         assert_eq!(select_victim(&all[..2]).unwrap().uid, "important");
         assert_eq!(select_victim(&all[..1]).unwrap().uid, "modest");
         assert_eq!(select_victim(&all[4..]), None);
-        let threshold = Threshold { signal: Signal::Memory, least: Amount::Units(100 << 20), grace_s: 0 };
-        let told = message(&Shortage { threshold, available: 7 }, &all[2]);
+        let threshold =
+            Threshold { signal: Signal::MemoryAvailable, least: Amount::Units(100 << 20), grace_s: 0 };
+        let reported = message(&Shortage { threshold, available: 7 }, &all[2]);
         assert_eq!(
-            told,
+            reported,
             "The node was low on resource: memory. Threshold quantity: 100Mi, available: 7. \
              The pod was using 200, request is 10, has larger consumption of memory."
         );

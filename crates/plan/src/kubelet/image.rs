@@ -49,7 +49,7 @@ impl PullPolicy {
         }
     }
 
-    /// What the policy asks for, given whether the node has the image.
+    /// The action that the policy requires, given whether the node has the image.
     pub fn step(self, present: bool) -> ImageStep {
         match (self, present) {
             (Self::Always, _) | (Self::IfNotPresent, false) => ImageStep::Pull,

@@ -14,7 +14,7 @@ pub struct Policy {
     pub high_percent: u8,
     /// Disk usage in percent at which removal stops.
     pub low_percent: u8,
-    /// Seconds for which a new image is left alone.
+    /// The minimum age in seconds before an image can be garbage collected.
     pub min_age_s: i64,
     /// Seconds after which an unused image is removed regardless of disk usage; 0 for never.
     pub max_age_s: i64,
@@ -133,7 +133,7 @@ mod tests {
         Disk { capacity: 1000, available }
     }
 
-    /// `old` was used first, then `new`; `now` is in use, `fresh` has just come.
+    /// `old` was used first, then `new`; `now` is in use, `fresh` was just pulled.
     fn ledger() -> ImageRecords {
         let mut ledger = ImageRecords::default();
         let images = || ["old", "new", "now", "pinned"].map(|id| listed(id, 40)).to_vec();

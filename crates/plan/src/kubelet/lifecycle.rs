@@ -25,9 +25,8 @@ use super::view::{
 
 /// The default of `terminationGracePeriodSeconds`.
 pub const GRACE_DEFAULT_S: i64 = 30;
-/// How many ended containers of each name are kept for logs and `lastState`, the newest
-/// included.
-const KEPT_PER_NAME: usize = 2;
+/// How many exited containers of each name are retained for logs and `lastState`, the newest included.
+const RETAINED_PER_NAME: usize = 2;
 /// How long a status waits for a first probe result before it is written without one, in
 /// milliseconds: a pod that becomes Ready at once costs one write.
 const STATUS_HOLD_MS: i64 = 150;
@@ -190,7 +189,7 @@ impl<'a> Cx<'a> {
             let mut records: Vec<_> = self.records(&container.name).collect();
             records.sort_by_key(|r| std::cmp::Reverse((r.attempt, r.created_at)));
             for (index, record) in records.into_iter().enumerate() {
-                if index < KEPT_PER_NAME || record.state != ContainerPhase::Exited {
+                if index < RETAINED_PER_NAME || record.state != ContainerPhase::Exited {
                     kept.push(record);
                 } else {
                     actions.push(Action::RemoveContainer { id: record.id.clone() });

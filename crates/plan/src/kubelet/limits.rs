@@ -55,8 +55,8 @@ mod tests {
                 .unwrap()
         };
         let usage = Usage { empty_dirs: [("v".to_owned(), 2048)].into() };
-        let told = exceeded_message(&pod(json!("1Ki")), &usage);
-        assert_eq!(told.as_deref(), Some("Usage of EmptyDir volume \"v\" exceeds the limit \"1Ki\". "));
+        let reported = exceeded_message(&pod(json!("1Ki")), &usage);
+        assert_eq!(reported.as_deref(), Some("Usage of EmptyDir volume \"v\" exceeds the limit \"1Ki\". "));
         assert_eq!(exceeded_message(&pod(json!("2Ki")), &usage), None);
         assert!(has_empty_dir_limit(&pod(json!("2Ki"))) && !has_empty_dir_limit(&pod(json!(null))));
     }

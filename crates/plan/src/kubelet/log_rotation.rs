@@ -64,7 +64,7 @@ mod tests {
         assert_eq!(cleanup.remove, ["0.log.20260101-000000.gz"]);
         assert_eq!(cleanup.compress, ["0.log.20260103-000000"]);
         assert_eq!(plan_cleanup(&rotated, policy(5)).remove, [""; 0]);
-        // Only the current log and the one that it becomes.
+        // Only the current log and its rotated copy remain.
         assert_eq!(plan_cleanup(&rotated, policy(2)).remove.len(), 3);
     }
 

@@ -29,7 +29,7 @@ struct Precondition {
 /// The patch from `stored` to `desired`, limited to the kubelet's fields; `None` if nothing differs.
 ///
 /// # Errors
-/// Only if a status cannot be serialised.
+/// Only if a status cannot be serialized.
 pub fn status_patch(
     uid: &str,
     stored: &PodStatus,
@@ -77,7 +77,7 @@ fn container_statuses(
     Ok(())
 }
 
-/// Normalises empty states to `None`: the API server returns absent states as empty ones.
+/// Normalizes empty states to `None`: the API server returns absent states as empty ones.
 fn without_empty_states(containers: &Option<Vec<ContainerStatus>>) -> Cow<'_, Option<Vec<ContainerStatus>>> {
     let empty = Some(ContainerState::default());
     let mut all = containers.iter().flatten();

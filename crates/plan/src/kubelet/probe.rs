@@ -17,7 +17,7 @@ pub const WARM_UP_MS: i64 = 1000;
 /// The initial and maximum retry delay during warm-up, in milliseconds.
 const WARM_UP_DELAY_MS: (i64, i64) = (4, 200);
 
-/// Which question a probe answers.
+/// The type of a probe.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub enum ProbeKind {
     /// Has the container come up?
@@ -133,7 +133,7 @@ pub struct ContainerProbes {
     pub liveness: Option<ProbeState>,
     /// Present when declared.
     pub readiness: Option<ProbeState>,
-    /// Set when a verdict asks for the container's restart.
+    /// Set when a probe result requires restarting the container.
     pub restart: Option<Restart>,
 }
 

@@ -13,13 +13,13 @@ pub const IMAGE_PULL_BACK_OFF: &str = "ImagePullBackOff";
 pub const INVALID_IMAGE_NAME: &str = "InvalidImageName";
 /// Waiting: the image is absent and the pull policy is Never.
 pub const ERR_IMAGE_NEVER_PULL: &str = "ErrImageNeverPull";
-/// Waiting: the runtime could not say whether it has the image.
+/// Waiting: the runtime failed to inspect the image.
 pub const IMAGE_INSPECT_ERROR: &str = "ImageInspectError";
-/// Waiting: environment or mounts cannot be made from the pod's configuration.
+/// Waiting: environment or mounts cannot be built from the pod's configuration.
 pub const CREATE_CONTAINER_CONFIG_ERROR: &str = "CreateContainerConfigError";
-/// Waiting: the runtime refused to create the container.
+/// Waiting: the runtime failed to create the container.
 pub const CREATE_CONTAINER_ERROR: &str = "CreateContainerError";
-/// Waiting: the runtime is compiling the container's program. Specific to Coracle.
+/// Waiting: the runtime is compiling the container's module. Specific to Coracle.
 pub const COMPILING: &str = "Compiling";
 /// Waiting: the runtime could not start the created container.
 pub const RUN_CONTAINER_ERROR: &str = "RunContainerError";

@@ -1,4 +1,4 @@
-//! The environment variables that tell containers about Services.
+//! The environment variables for Service discovery.
 
 use k8s_openapi::api::core::v1::{Service, ServicePort};
 

@@ -19,7 +19,7 @@ pub enum SourceRef {
     Secret(String),
 }
 
-/// A ServiceAccount token that a volume asks for.
+/// A ServiceAccount token that a volume requests.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct TokenRef {
     /// Its audience; empty for the API server's own.

@@ -1,5 +1,5 @@
-//! Stages: the simulated behaviour of containers on fake nodes. The kubelet is the real one, so a stage only
-//! describes what a program would do; restarts, backoff, conditions and phases follow from that.
+//! Stages: the simulated behavior of containers on fake nodes. The kubelet is the real one, so a stage only
+//! describes what a process would do; restarts, backoff, conditions and phases follow from that.
 //!
 //! The first stage that matches a run of a container decides. Without one a container starts at once and runs
 //! until it is stopped; init containers and those of Jobs exit with 0 at once.
@@ -66,10 +66,10 @@ pub fn select<'a>(stages: impl IntoIterator<Item = &'a Stage>, pod: &Pod, name: 
     let is_regular = pod.spec.iter().flat_map(|spec| &spec.containers).any(|it| it.name == name);
     let is_job_pod = pod.metadata.owner_references.iter().flatten().any(|owner| owner.kind == "Job");
     let found = stages.into_iter().find(|stage| {
-        stage.container.as_deref().map_or(!is_init, |wanted| wanted == name)
+        stage.container.as_deref().map_or(!is_init, |desired| desired == name)
             && stage.attempts.is_none_or(|attempts| attempt < attempts)
             && (stage.namespace.is_none() || stage.namespace == pod.metadata.namespace)
-            && stage.selector.as_ref().is_none_or(|wanted| selects(wanted, pod.metadata.labels.as_ref()))
+            && stage.selector.as_ref().is_none_or(|desired| selects(desired, pod.metadata.labels.as_ref()))
     });
     let stage = found.cloned().unwrap_or_default();
     let mut hasher = DefaultHasher::new();

@@ -134,11 +134,11 @@ mod tests {
 
     #[test]
     fn reports_invalid_manifests() {
-        let told = |value: Value| from_manifest(&value, "n").unwrap_err().to_string();
-        assert_eq!(told(json!({"apiVersion": "v1", "kind": "Node"})), "expected a v1 Pod, found v1 Node");
-        assert_eq!(told(json!({"apiVersion": "v1", "kind": "Pod"})), "the pod has no metadata.name");
+        let reported = |value: Value| from_manifest(&value, "n").unwrap_err().to_string();
+        assert_eq!(reported(json!({"apiVersion": "v1", "kind": "Node"})), "expected a v1 Pod, found v1 Node");
+        assert_eq!(reported(json!({"apiVersion": "v1", "kind": "Pod"})), "the pod has no metadata.name");
         let empty =
             json!({"apiVersion": "v1", "kind": "Pod", "metadata": {"name": "x"}, "spec": {"containers": []}});
-        assert_eq!(told(empty), "the pod has no containers");
+        assert_eq!(reported(empty), "the pod has no containers");
     }
 }

@@ -1,9 +1,9 @@
 //! Pod lifecycle scenarios: scripted events, with the plan after each step.
 //!
-//! Each file in `scenarios/` is a list of blocks: a command, `----`, what it prints, an empty
-//! line. The runner plays kubelet and runtime: `run` executes plans until nothing is left to
-//! do and prints the actions, the events and the status. With `REWRITE_SCENARIOS=1` in the
-//! environment the files are written anew from what was printed.
+//! Each file in `scenarios/` is a list of blocks: a command, `----`, what it prints, an empty line. The
+//! runner plays kubelet and runtime: `run` executes plans until nothing is left to do and prints the actions,
+//! the events and the status. With `REWRITE_SCENARIOS=1` in the environment the files are regenerated from
+//! the actual output.
 
 use std::fmt::Write as _;
 use std::path::PathBuf;
@@ -507,7 +507,7 @@ fn exit_codes_control_restarts() {
     play("restart_rules", json!({"restartPolicy": "Always", "containers": [web, job]}));
 }
 
-/// A pod whose container `web` restarts all when it ends with 42.
+/// A pod whose container `web` restarts all containers when it exits with code 42.
 fn restarting_all() -> Value {
     let web = with_rule(json!({"name": "web", "image": "web:1"}), "RestartAllContainers", "In", 42);
     json!({"restartPolicy": "Never",
@@ -562,12 +562,12 @@ fn status_reports_volume_mounts() {
         json!([{"name": "a", "mountPath": "/a", "readOnly": true}, {"name": "b", "mountPath": "/b"}]);
     let mut world = World::new(spec);
     world.command("run");
-    let told = &world.status.container_statuses.as_ref().unwrap()[0].volume_mounts;
+    let reported = &world.status.container_statuses.as_ref().unwrap()[0].volume_mounts;
     let expected = json!([
         {"name": "a", "mountPath": "/a", "readOnly": true, "recursiveReadOnly": "Disabled"},
         {"name": "b", "mountPath": "/b"},
     ]);
-    assert_eq!(serde_json::to_value(told).unwrap(), expected);
+    assert_eq!(serde_json::to_value(reported).unwrap(), expected);
 }
 
 #[test]

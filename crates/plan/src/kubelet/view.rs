@@ -86,7 +86,7 @@ pub enum ContainerPhase {
     Running,
     /// Exited.
     Exited,
-    /// The runtime cannot tell.
+    /// The runtime reports an unknown state.
     Unknown,
 }
 
@@ -119,7 +119,7 @@ pub struct ContainerRecord {
     pub image: String,
     /// The image's digest.
     pub image_id: String,
-    /// [`spec_hash`] of the specification that it was made from.
+    /// [`spec_hash`] of the specification that it was created from.
     pub hash: String,
 }
 
@@ -236,7 +236,8 @@ impl PodSyncState {
 pub enum ContainerKind {
     /// Runs to completion before later containers start.
     Init,
-    /// An init container with restartPolicy Always: started in order, then runs beside.
+    /// An init container with restartPolicy Always: started in order, then runs alongside the regular
+    /// containers.
     Sidecar,
     /// An ordinary container.
     Regular,

@@ -228,8 +228,8 @@ fn prevents_privilege_escalation() {
         ),
         (&[&all], json!({"verbs":["get"],"nonResourceURLs":["/metrics"]}), 1),
     ];
-    for (owned, wanted, missing) in table {
-        assert_eq!(uncovered_rules(owned, &[rule(wanted.clone())]).len(), *missing, "{wanted}");
+    for (owned, desired, missing) in table {
+        assert_eq!(uncovered_rules(owned, &[rule(desired.clone())]).len(), *missing, "{desired}");
     }
     let many: Vec<String> = (0..100).map(|number| format!("x{number}")).collect();
     let huge = [rule(json!({"verbs": many, "apiGroups": many, "resources": many}))];

@@ -143,7 +143,7 @@ impl Cluster {
         full
     }
 
-    /// Records the labels of a namespace; `None` when it is gone.
+    /// Records the labels of a namespace; `None` when it is deleted.
     pub fn set_namespace(&mut self, name: &str, labels: Option<Labels>) {
         let before = match labels {
             Some(labels) => self.namespaces.insert(name.to_owned(), labels),
@@ -180,7 +180,7 @@ impl Cluster {
         change
     }
 
-    /// A node's object is gone; pods that were on it remain until they are gone too.
+    /// Removes a deleted Node. Its pods remain until they are deleted too.
     pub fn remove_node(&mut self, name: &str) {
         let Some(&at) = self.index.get(name) else { return };
         let info = &mut self.nodes[at];

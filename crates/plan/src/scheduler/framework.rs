@@ -11,7 +11,7 @@
 //! | `Filter` | can this node run the pod? |
 //! | `PostFilter` | no node fits: what could make the pod schedulable? |
 //! | `PreScore` | what is computed once per pod for the feasible nodes? |
-//! | `Score`, normalisation | how good is the node? |
+//! | `Score`, normalization | how good is the node? |
 //! | `PreBind`, `Bind` | which API writes bind the pod? |
 
 use std::any::Any;

@@ -176,7 +176,7 @@ mod tests {
         assert_eq!(requests(two()), (1500, 150));
         assert_eq!(requests(two().init_req(&[("cpu", "2"), ("memory", "10")])), (2000, 150));
         assert_eq!(requests(two().sidecar_req(&[("cpu", "2")])), (3500, 150));
-        // The sidecar was started before the init container, and runs beside it.
+        // The sidecar was started before the init container, and runs alongside it.
         let both = two().sidecar_req(&[("cpu", "1")]).init_req(&[("cpu", "2")]);
         assert_eq!(requests(both), (3000, 150));
         assert_eq!(requests(pod().overhead(&[("cpu", "10m")])), (1010, 100));

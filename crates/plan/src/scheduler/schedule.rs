@@ -349,9 +349,9 @@ mod tests {
     #[test]
     fn failure_summary_matches_upstream() {
         let nodes = [small("a"), small("b").taint("role", "db", "NoSchedule")];
-        let told = run(&nodes, MakePod::new("p").req(&[("cpu", "2")])).unwrap_err();
+        let reported = run(&nodes, MakePod::new("p").req(&[("cpu", "2")])).unwrap_err();
         assert_eq!(
-            told,
+            reported,
             "0/2 nodes are available: 1 Insufficient cpu, 1 node(s) had untolerated taint(s). \
              no new claims to deallocate, preemption: 0/2 nodes are available: 2 Preemption is not helpful for scheduling."
         );
@@ -362,12 +362,16 @@ mod tests {
     fn reports_preemption_separately() {
         let full = small("a").pod(MakePod::new("x").req(&[("cpu", "1")]));
         let pod = MakePod::new("p").req(&[("cpu", "1")]);
-        let told = |pod: MakePod| run(std::slice::from_ref(&full), pod).unwrap_err();
+        let reported = |pod: MakePod| run(std::slice::from_ref(&full), pod).unwrap_err();
         let text = "0/1 nodes are available: 1 Insufficient cpu. no new claims to deallocate, preemption: ";
         let victims = "0/1 nodes are available: 1 No preemption victims found for incoming pod.";
-        assert_eq!(told(pod.clone()), format!("{text}{victims}"));
-        assert_eq!(told(pod.clone().priority(1)), format!("{text}{victims}"), "as far as this module knows");
-        let never = told(pod.preemption_policy("Never"));
+        assert_eq!(reported(pod.clone()), format!("{text}{victims}"));
+        assert_eq!(
+            reported(pod.clone().priority(1)),
+            format!("{text}{victims}"),
+            "as far as this module knows"
+        );
+        let never = reported(pod.preemption_policy("Never"));
         assert_eq!(never, format!("{text}not eligible due to preemptionPolicy=Never."));
     }
 
@@ -375,13 +379,13 @@ mod tests {
     fn daemon_pod_considers_only_its_target_node() {
         let nodes = [small("a"), small("b"), small("c").cordon()];
         assert_eq!(run(&nodes, MakePod::new("p").on_named_nodes(&["b"])), Ok("b".to_owned()));
-        let told = run(&nodes, MakePod::new("p").on_named_nodes(&["c"])).unwrap_err();
+        let reported = run(&nodes, MakePod::new("p").on_named_nodes(&["c"])).unwrap_err();
         assert!(
-            told.starts_with(
+            reported.starts_with(
                 "0/3 nodes are available: 1 node(s) were unschedulable, \
                  2 node(s) didn't satisfy plugin(s) [NodeAffinity]."
             ),
-            "{told}"
+            "{reported}"
         );
     }
 

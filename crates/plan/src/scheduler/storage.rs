@@ -59,7 +59,7 @@ impl Storage {
         sums
     }
 
-    /// Records a claim; `None` when it is gone.
+    /// Records a claim; `None` when it is deleted.
     pub fn set_claim(&mut self, namespace: &str, name: &str, claim: Option<Arc<PersistentVolumeClaim>>) {
         let key = (namespace.to_owned(), name.to_owned());
         match claim {
@@ -68,7 +68,7 @@ impl Storage {
         };
     }
 
-    /// Records a volume; `None` when it is gone.
+    /// Records a volume; `None` when it is deleted.
     pub fn set_volume(&mut self, name: &str, volume: Option<Arc<PersistentVolume>>) {
         match volume {
             Some(volume) => self.volumes.insert(name.to_owned(), volume),
@@ -76,7 +76,7 @@ impl Storage {
         };
     }
 
-    /// Records a class; `None` when it is gone.
+    /// Records a class; `None` when it is deleted.
     pub fn set_class(&mut self, name: &str, class: Option<Arc<StorageClass>>) {
         match class {
             Some(class) => self.classes.insert(name.to_owned(), class),

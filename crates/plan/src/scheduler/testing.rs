@@ -216,8 +216,8 @@ impl MakeNode {
     pub(crate) fn new(name: &str) -> Self {
         let mut node = Node::default();
         node.metadata.name = text(name);
-        let made = Self { node, pods: Vec::new() };
-        made.capacity(&[("cpu", "32"), ("memory", "64Gi"), ("pods", "110")])
+        let created = Self { node, pods: Vec::new() };
+        created.capacity(&[("cpu", "32"), ("memory", "64Gi"), ("pods", "110")])
     }
 
     pub(crate) fn capacity(mut self, amounts: &[(&str, &str)]) -> Self {

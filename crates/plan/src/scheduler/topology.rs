@@ -107,7 +107,7 @@ impl PodSelector {
         let by_labels = |selector| selects(selector, namespaces.get(namespace));
         (self.namespaces.iter().any(|one| one == namespace)
             || self.namespace_selector.as_ref().is_some_and(by_labels))
-            && self.labels.as_ref().is_some_and(|wanted| selects(wanted, pod.pod.metadata.labels.as_ref()))
+            && self.labels.as_ref().is_some_and(|desired| selects(desired, pod.pod.metadata.labels.as_ref()))
     }
 }
 
@@ -116,8 +116,8 @@ impl Query {
         let (mut counts, mut domains) = (DomainCounts::default(), HashSet::new());
         for node in nodes {
             let pods = node.pods().filter(|pod| self.matches(pod, namespaces)).count();
-            let is_wanted = pods > 0 || self.eligible.is_some();
-            let Some(domain) = is_wanted.then(|| self.domain(node)).flatten() else { continue };
+            let is_desired = pods > 0 || self.eligible.is_some();
+            let Some(domain) = is_desired.then(|| self.domain(node)).flatten() else { continue };
             counts.add(domain, isize::try_from(pods).unwrap_or(isize::MAX));
             if self.eligible.is_some() {
                 domains.insert(domain);
@@ -265,14 +265,14 @@ mod tests {
         vec![query(None), query(Some(eligible))]
     }
 
-    /// Applies a random change, chosen by `dice`.
-    fn change(cluster: &mut Cluster, mut dice: impl FnMut(u64) -> u64) {
-        let (node, pod) = (format!("n{}", dice(6)), format!("p{}", dice(20)));
-        match dice(12) {
+    /// Applies a random change, chosen by `rng`.
+    fn change(cluster: &mut Cluster, mut rng: impl FnMut(u64) -> u64) {
+        let (node, pod) = (format!("n{}", rng(6)), format!("p{}", rng(20)));
+        match rng(12) {
             0 => cluster.remove_node(&node),
             1 | 2 => {
-                let taints = (dice(4) == 0).then(|| json!([{"key": "k", "effect": "NoSchedule"}]));
-                let labels = json!({"zone": dice(3).to_string()});
+                let taints = (rng(4) == 0).then(|| json!([{"key": "k", "effect": "NoSchedule"}]));
+                let labels = json!({"zone": rng(3).to_string()});
                 let node = json!({"metadata": {"name": node, "labels": labels}, "spec": {"taints": taints}});
                 cluster.set_node(&Arc::new(serde_json::from_value(node).unwrap()));
             }
@@ -283,10 +283,10 @@ mod tests {
                     json!({"podAntiAffinity": {"requiredDuringSchedulingIgnoredDuringExecution": [term]}});
                 let pod = json!({
                     "metadata": {
-                        "uid": pod, "namespace": "default", "labels": {"app": dice(2).to_string()},
-                        "deletionTimestamp": (dice(5) == 0).then_some("2026-01-01T00:00:00Z"),
+                        "uid": pod, "namespace": "default", "labels": {"app": rng(2).to_string()},
+                        "deletionTimestamp": (rng(5) == 0).then_some("2026-01-01T00:00:00Z"),
                     },
-                    "spec": {"nodeName": node, "containers": [], "affinity": (dice(2) == 0).then_some(away)},
+                    "spec": {"nodeName": node, "containers": [], "affinity": (rng(2) == 0).then_some(away)},
                 });
                 cluster.set_pod(Arc::new(PodInfo::new(Arc::new(serde_json::from_value(pod).unwrap()))));
             }

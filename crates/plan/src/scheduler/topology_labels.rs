@@ -1,5 +1,6 @@
-//! The usual topology labels of a node, held inline. Topology spread and inter-pod affinity ask hundreds of nodes for one
-//! of them in every cycle, and in the object's own map each comparison of a key is a cache miss.
+//! The usual topology labels of a node, held inline. Topology spread and inter-pod affinity read one of them
+//! from hundreds of nodes in every cycle, and in the object's own map each comparison of a key is a cache
+//! miss.
 
 use crate::object::Labels;
 

@@ -34,7 +34,7 @@ pub struct LoadBalancer {
 }
 
 impl LoadBalancer {
-    /// `None` unless the Service is ours and has ports. Source ranges that cannot be parsed admit nobody.
+    /// `None` unless the Service is ours and has ports. Source ranges that cannot be parsed allow no clients.
     #[must_use]
     pub fn of(service: &Service) -> Option<Self> {
         if !is_ours(service) {

@@ -1,7 +1,7 @@
 //! The built-in provisioner `coracle.dev/local-path`: a volume is a directory on the node that its
 //! first pod runs on, below the node's data directory.
 //!
-//! A node that offers this names the directory in an annotation. Its volumes are labelled with its name, so
+//! A node that offers this names the directory in an annotation. Its volumes are labeled with its name, so
 //! that it can find them, and have a finalizer, so that a deleted volume stays until the node has removed the
 //! directory. Their capacities are reserved against the node's disk.
 
@@ -32,7 +32,7 @@ pub const FINALIZER: &str = "storage.coracle.dev/local-path";
 pub enum ProvisionError {
     /// The node has no local-path storage.
     #[error("node {0:?} does not provide local volumes")]
-    NotOffered(String),
+    NoLocalStorage(String),
     /// The node has too little unreserved disk space.
     #[error("insufficient volume capacity on node {node:?}: {free} available, {requested} requested")]
     NoSpace {
@@ -161,7 +161,7 @@ fn check_space<'a>(
 /// Checks that a volume's node has space to expand it by `extra_bytes`.
 ///
 /// # Errors
-/// [`ProvisionError::NotOffered`] if its node is gone, or [`ProvisionError::NoSpace`].
+/// [`ProvisionError::NoLocalStorage`] if its node was deleted, or [`ProvisionError::NoSpace`].
 pub fn check_expansion(
     volume: &PersistentVolume,
     nodes: &[Arc<Node>],
@@ -170,7 +170,7 @@ pub fn check_expansion(
 ) -> Result<(), ProvisionError> {
     let node_name = node_of(volume).unwrap_or_default();
     let node = nodes.iter().find(|node| name(&node.metadata) == node_name);
-    let node = node.ok_or_else(|| ProvisionError::NotOffered(node_name.to_owned()))?;
+    let node = node.ok_or_else(|| ProvisionError::NoLocalStorage(node_name.to_owned()))?;
     check_space(node, volumes.iter().map(|volume| &**volume), extra_bytes)
 }
 
@@ -186,7 +186,7 @@ pub fn provision<'a>(
 ) -> Result<PersistentVolume, ProvisionError> {
     check(claim)?;
     let node_name = name(&node.metadata);
-    let directory = directory(node).ok_or_else(|| ProvisionError::NotOffered(node_name.to_owned()))?;
+    let directory = directory(node).ok_or_else(|| ProvisionError::NoLocalStorage(node_name.to_owned()))?;
     check_space(node, volumes, requested_bytes(claim))?;
     let volume = format!("pvc-{}", uid(&claim.metadata));
     let spec = claim.spec.as_ref();
@@ -285,7 +285,7 @@ mod tests {
             assert_eq!(check(&claim("c", spec.clone())), expected, "{spec}");
         }
         let bare = MakeNode::new("m").arc();
-        let refused = provision(&claim("c", json!({})), &class(true), &bare, []).unwrap_err();
-        assert_eq!(refused, ProvisionError::NotOffered("m".into()));
+        let rejected = provision(&claim("c", json!({})), &class(true), &bare, []).unwrap_err();
+        assert_eq!(rejected, ProvisionError::NoLocalStorage("m".into()));
     }
 }

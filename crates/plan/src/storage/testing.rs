@@ -5,7 +5,7 @@ use serde_json::{Value, json};
 
 use crate::controllers::testing::meta;
 
-/// A claim of 1 GiB in namespace `ns`, with more in its spec.
+/// A claim of 1 GiB in namespace `ns`, with additional spec fields.
 pub(crate) fn claim(name: &str, more: Value) -> PersistentVolumeClaim {
     let mut spec = json!({"accessModes": ["ReadWriteOnce"], "resources": {"requests": {"storage": "1Gi"}}});
     extend(&mut spec, more);
@@ -14,7 +14,7 @@ pub(crate) fn claim(name: &str, more: Value) -> PersistentVolumeClaim {
     claim
 }
 
-/// A volume that is free, with more in its spec.
+/// An available volume, with additional spec fields.
 pub(crate) fn volume(name: &str, size: &str, more: Value) -> PersistentVolume {
     let mut spec = json!({"accessModes": ["ReadWriteOnce"], "capacity": {"storage": size},
         "persistentVolumeReclaimPolicy": "Retain", "hostPath": {"path": "/x"}});

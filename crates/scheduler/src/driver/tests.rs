@@ -26,7 +26,7 @@ impl Written {
     }
 }
 
-/// A client of an API that answers bindings with `code` and everything else with success.
+/// A client for a fake API that responds to bindings with `code` and to everything else with success.
 fn client(code: u16, written: &Written) -> kube::Client {
     let written = written.clone();
     let service = tower::service_fn(move |request: Request<Body>| {
@@ -40,7 +40,7 @@ fn client(code: u16, written: &Written) -> kube::Client {
                 written.0.lock().push((path, body.clone()));
             }
             let code = if binding { code } else { 200 };
-            let answer = match code {
+            let response = match code {
                 200..300 if binding => json!({ "kind": "Status", "apiVersion": "v1", "status": "Success" }),
                 200..300 => body,
                 _ => json!({
@@ -48,8 +48,8 @@ fn client(code: u16, written: &Written) -> kube::Client {
                     "code": code, "reason": "Conflict", "message": "no"
                 }),
             };
-            let answer = Full::new(Bytes::from(answer.to_string()));
-            Ok::<_, Infallible>(Response::builder().status(code).body(answer).unwrap())
+            let response = Full::new(Bytes::from(response.to_string()));
+            Ok::<_, Infallible>(Response::builder().status(code).body(response).unwrap())
         }
     });
     kube::Client::new(service, "default")
@@ -220,9 +220,9 @@ async fn higher_priority_pod_preempts_another() {
         tokio::task::yield_now().await;
     }
     assert_eq!(written.to("/pods/less")[0]["preconditions"]["uid"], "uid-less");
-    let told = &written.to("/pods/less/status")[0]["status"]["conditions"][0];
+    let reported = &written.to("/pods/less/status")[0]["status"]["conditions"][0];
     assert_eq!(
-        (&told["type"], &told["reason"]),
+        (&reported["type"], &reported["reason"]),
         (&json!("DisruptionTarget"), &json!("PreemptionByScheduler"))
     );
     assert_eq!(written.to("/pods/more/status")[0]["status"]["nominatedNodeName"], "a");

@@ -43,14 +43,14 @@ impl CelAuthorizer {
         let Some(reviewer) = self.authorizer.webhook() else { return };
         let user = self.subject(&check);
         // CEL checks carry no API version.
-        let answer = reviewer.authorize(&user, &attributes(&user, &check), selection(&check), "*").await;
-        let answer = match answer {
+        let response = reviewer.authorize(&user, &attributes(&user, &check), selection(&check), "*").await;
+        let response = match response {
             Ok(opinion) => {
                 Decision { is_allowed: opinion.is_allowed, reason: opinion.reason, ..Decision::default() }
             }
             Err(error) => Decision { error: error.to_string(), ..Decision::default() },
         };
-        self.decisions.lock().cached.insert(check, answer);
+        self.decisions.lock().cached.insert(check, response);
     }
 
     /// The user that a check is about.
@@ -72,11 +72,11 @@ impl CheckAuthorizer for CelAuthorizer {
         }
         let mut decisions = self.decisions.lock();
         match decisions.cached.get(check).cloned() {
-            Some(answer) if answer.is_allowed => return answer,
-            Some(answer) => {
-                let reasons = [decision.reason, answer.reason];
+            Some(response) if response.is_allowed => return response,
+            Some(response) => {
+                let reasons = [decision.reason, response.reason];
                 let given: Vec<String> = reasons.into_iter().filter(|reason| !reason.is_empty()).collect();
-                (decision.reason, decision.error) = (given.join("\n"), answer.error);
+                (decision.reason, decision.error) = (given.join("\n"), response.error);
             }
             None => {
                 decisions.pending.get_or_insert_with(|| check.clone());
@@ -135,8 +135,8 @@ mod tests {
             cel_authorizer.decide(&CheckAttributes { field_selector: selector.into(), ..check })
         };
         assert!(list("spec.nodeName=a").is_allowed);
-        let refused = list("spec.nodeName=b");
-        assert_eq!(refused.reason, "can only list/watch pods with spec.nodeName field selector");
-        assert!(!refused.is_allowed && cel_authorizer.take_pending().is_none());
+        let rejected = list("spec.nodeName=b");
+        assert_eq!(rejected.reason, "can only list/watch pods with spec.nodeName field selector");
+        assert!(!rejected.is_allowed && cel_authorizer.take_pending().is_none());
     }
 }

@@ -13,7 +13,7 @@ pub(in crate::admission) enum ParamsError {
     #[error("failed to find resource referenced by paramKind: '{api_version}, Kind={kind}'")]
     UnknownKind { api_version: String, kind: String },
     #[error("paramRef.namespace must not be provided for a cluster-scoped `paramKind`")]
-    UnwantedNamespace,
+    UnexpectedNamespace,
     #[error("cannot use namespaced paramRef in policy binding that matches cluster-scoped resources")]
     NoNamespace,
     #[error("paramRef.selector is invalid")]
@@ -50,7 +50,7 @@ pub(super) async fn resolve_params(
     let named = meta::text(reference, "namespace");
     let namespace = match (row.resource.is_namespaced(), named) {
         (false, "") => "",
-        (false, _) => return Err(ParamsError::UnwantedNamespace),
+        (false, _) => return Err(ParamsError::UnexpectedNamespace),
         (true, "") if attributes.namespace.is_empty() => return Err(ParamsError::NoNamespace),
         (true, "") => attributes.namespace,
         (true, named) => named,

@@ -69,7 +69,7 @@ impl<'a> Scope<'a> {
         scope.set("namespaceObject", invocation.namespace.clone());
         scope.set("params", params.clone());
         let resource = &attributes.row.resource;
-        let asked = CheckAttributes {
+        let requested = CheckAttributes {
             group: resource.group.to_string(),
             resource: resource.plural.to_string(),
             subresource: attributes.subresource.to_owned(),
@@ -78,7 +78,7 @@ impl<'a> Scope<'a> {
             ..CheckAttributes::default()
         };
         scope.values.push(("authorizer", authorizer(cel_authorizer.clone(), CheckAttributes::default())));
-        scope.values.push(("authorizer.requestResource", authorizer(cel_authorizer, asked)));
+        scope.values.push(("authorizer.requestResource", authorizer(cel_authorizer, requested)));
         scope
     }
 
@@ -152,17 +152,17 @@ impl<'a> Scope<'a> {
             Some(Err(error)) => return Err(ExpressionError::Compile(error.clone())),
             None => return Err(ExpressionError::Missing),
         };
-        let mut asked = 0;
+        let mut webhook_calls = 0;
         loop {
             let budget = self.budget.clone();
             let outcome = self.evaluate(source, program);
             let Some(check) = self.cel_authorizer.take_pending() else { return outcome };
-            if asked == WEBHOOK_CALLS_MAX {
+            if webhook_calls == WEBHOOK_CALLS_MAX {
                 let message = "operation cancelled: actual cost limit exceeded".to_owned();
                 return Err(ExpressionError::Evaluate { expression: source.to_owned(), message });
             }
             self.cel_authorizer.query_webhook(check).await;
-            asked += 1;
+            webhook_calls += 1;
             // Charge only the final evaluation.
             self.budget = budget;
         }

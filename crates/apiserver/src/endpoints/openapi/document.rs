@@ -282,8 +282,8 @@ struct Operations {
 impl Operations {
     fn new(resource: &Resource, strategic: bool, (namespaced, named): (bool, bool), noun: String) -> Self {
         let mut parameters = Vec::new();
-        for (wanted, name) in [(named, "name"), (namespaced, "namespace")] {
-            if wanted {
+        for (desired, name) in [(named, "name"), (namespaced, "namespace")] {
+            if desired {
                 parameters.push(json!({
                     "name": name, "in": "path", "required": true,
                     "schema": { "type": "string", "uniqueItems": true },

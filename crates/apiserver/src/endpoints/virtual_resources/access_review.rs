@@ -301,7 +301,7 @@ mod tests {
 
     #[test]
     fn converts_selectors_to_request_format() {
-        let told = |fields: Value, labels: Value| {
+        let reported = |fields: Value, labels: Value| {
             let requested = json!({ "fieldSelector": fields, "labelSelector": labels });
             selectors(&json!({ "spec": { "resourceAttributes": requested } }))
         };
@@ -314,8 +314,11 @@ mod tests {
             { "key": "tier", "operator": "In", "values": ["b", "a"] },
             { "key": "old", "operator": "DoesNotExist" },
         ] });
-        assert_eq!(told(fields, labels), ["spec.nodeName=a\\,b,status.phase!=Failed", "tier in (a,b),!old"]);
-        assert_eq!(told(json!({ "rawSelector": "a=b" }), Value::Null), ["a=b", ""]);
+        assert_eq!(
+            reported(fields, labels),
+            ["spec.nodeName=a\\,b,status.phase!=Failed", "tier in (a,b),!old"]
+        );
+        assert_eq!(reported(json!({ "rawSelector": "a=b" }), Value::Null), ["a=b", ""]);
     }
 
     #[test]
@@ -326,16 +329,16 @@ mod tests {
         };
         assert_eq!((ask("a"), ask("b")), (json!(true), json!(false)));
         let own = json!({"spec": {"resourceAttributes": pods("a")}});
-        let answer = review_self(&authorizer(), &UserInfo::new("eve", ["x"]), own).unwrap();
-        assert_eq!(answer["status"], json!({"allowed": false}));
+        let response = review_self(&authorizer(), &UserInfo::new("eve", ["x"]), own).unwrap();
+        assert_eq!(response["status"], json!({"allowed": false}));
         let servers = UserInfo::new("root", [UserInfo::MASTERS]);
         let path = json!({"spec": {"nonResourceAttributes": {"path": "/metrics", "verb": "get"}}});
         assert_eq!(review_self(&authorizer(), &servers, path).unwrap()["status"], json!({"allowed": true}));
         let other = json!({"verb": "get", "resource": "nodes", "name": "b"});
         let node = json!({"spec": {"user": "system:node:a", "groups": ["system:nodes"], "resourceAttributes": other}});
         let reason = "node 'a' cannot read 'b', only its own Node object";
-        let answer = review_subject(&authorizer(), node).unwrap();
-        assert_eq!(answer["status"], json!({"allowed": false, "reason": reason}));
+        let response = review_subject(&authorizer(), node).unwrap();
+        assert_eq!(response["status"], json!({"allowed": false, "reason": reason}));
     }
 
     #[test]
@@ -386,7 +389,7 @@ mod tests {
         );
         let local =
             json!({"metadata": {"namespace": "a"}, "spec": {"user": "u", "resourceAttributes": pods("b")}});
-        let refused = review_local(&authorizer(), "a", local).unwrap_err();
-        assert!(refused.message.ends_with("must match metadata.namespace"), "{}", refused.message);
+        let rejected = review_local(&authorizer(), "a", local).unwrap_err();
+        assert!(rejected.message.ends_with("must match metadata.namespace"), "{}", rejected.message);
     }
 }

@@ -1,5 +1,5 @@
-//! TokenRequest (`serviceaccounts/<name>/token`): a token for a ServiceAccount, bound to it
-//! and, if asked, to a pod, secret or node (KEP-1205).
+//! TokenRequest (`serviceaccounts/<name>/token`): a token for a ServiceAccount, bound to it and, if
+//! requested, to a pod, secret or node (KEP-1205).
 
 use coracle_api::field::FieldError;
 use coracle_api::meta;

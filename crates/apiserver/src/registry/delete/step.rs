@@ -46,7 +46,7 @@ pub(super) fn plan_delete(
 enum Grace {
     /// No grace period applies.
     None,
-    /// A deletion is under way already, and this one does not shorten it.
+    /// Deletion is already in progress, and this request does not shorten the grace period.
     Pending,
     /// The object was marked with this grace period.
     Seconds(i64),

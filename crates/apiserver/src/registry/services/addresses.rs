@@ -44,7 +44,7 @@ fn has_parent(object: &Value, service: &Value) -> bool {
         && parent("name") == Some(meta::name(service))
 }
 
-/// Has no state of its own: it claims and frees addresses in the allocators of Services.
+/// Stateless: allocates and frees addresses through the Service allocators.
 pub(crate) struct IpAddressStrategy;
 
 #[async_trait]
@@ -109,9 +109,9 @@ pub(super) fn add_ip_address_writes(
     for gone in held.difference(&desired) {
         transaction.add_delete(key_of(*gone).bytes());
     }
-    for made in desired.difference(&held) {
+    for created in desired.difference(&held) {
         let Some(service) = new else { continue };
-        transaction.add_put(key_of(*made).bytes(), address_object(registry, *made, service)?);
+        transaction.add_put(key_of(*created).bytes(), address_object(registry, *created, service)?);
     }
     Ok(())
 }
@@ -174,13 +174,13 @@ async fn repair_ip_addresses(registry: &Registry, allocators: &Allocators) -> Re
         }
     }
     for (address, service) in &owners {
-        let made = address_object(registry, *address, service);
-        let made = made.map_err(|e| StartError::Object { what: "Service", message: e.message })?;
+        let created = address_object(registry, *address, service);
+        let created = created.map_err(|e| StartError::Object { what: "Service", message: e.message })?;
         let key = key_of(*address).bytes();
         let found = storage::get(kv, key.clone()).await.map_err(store_error)?;
         let expected = found.map_or(0, |kv| kv.mod_revision);
         // Another server may do the same; one of them is enough.
-        storage::put(kv, key, expected, made).await.map_err(store_error)?;
+        storage::put(kv, key, expected, created).await.map_err(store_error)?;
     }
     Ok(())
 }

@@ -29,8 +29,8 @@ fn static_band(len: usize) -> usize {
 }
 
 impl Allocators {
-    /// Gives `new` the addresses and ports it needs and checks those it asks for. `old` is what is
-    /// stored now: what both have is kept, what only `old` has is freed on commit.
+    /// Allocates addresses and ports for `new` and checks those it requests. `old` is the stored Service:
+    /// allocations in both are retained, and those only in `old` are freed on commit.
     ///
     /// # Errors
     /// 422 if a requested value is unavailable, 500 if the range is full.
@@ -246,10 +246,10 @@ impl AllocationPass {
     fn requested_port(&mut self, requested: i64, index: usize) -> Result<i64, AllocationError> {
         let spec = FieldPath::new("spec");
         let ports = spec.child("ports");
-        let refused = |reason: PortError| {
+        let rejected = |reason: PortError| {
             FieldError::invalid(ports.index(index).child("nodePort"), requested, reason.to_string())
         };
-        self.take_port(requested).map_err(|reason| AllocationError::Field(refused(reason)))?;
+        self.take_port(requested).map_err(|reason| AllocationError::Field(rejected(reason)))?;
         Ok(requested)
     }
 
@@ -286,7 +286,7 @@ impl AllocationPass {
     }
 }
 
-/// Whether ports that ask for no node port get one.
+/// Whether to allocate node ports for ports that do not specify one.
 fn gets_node_ports(spec: &Value) -> bool {
     text(spec, "type") == "NodePort"
         || spec.get("allocateLoadBalancerNodePorts").and_then(Value::as_bool).unwrap_or(true)

@@ -13,7 +13,7 @@ fn service(spec: Value) -> Value {
     json!({ "spec": spec })
 }
 
-fn refused(all: &Allocators, spec: Value, old: Option<&Value>) -> Status {
+fn rejected(all: &Allocators, spec: Value, old: Option<&Value>) -> Status {
     all.reserve(&mut service(spec), old, false).err().unwrap()
 }
 
@@ -71,8 +71,7 @@ fn node_ports_follow_port_numbers() {
         let given = new["spec"]["ports"].as_array().unwrap().iter().map(|port| port["nodePort"].clone());
         reserved.map(|_| given.collect::<Vec<_>>())
     };
-    let port =
-        |port: u16, protocol: &str, wish: u16| json!({"port": port, "protocol": protocol, "nodePort": wish});
+    let port = |port: u16, protocol: &str, requested: u16| json!({"port": port, "protocol": protocol, "nodePort": requested});
     let both = ports(json!([port(53, "TCP", 0), port(53, "UDP", 0), port(54, "TCP", 0)])).unwrap();
     assert!(both[0] == both[1] && both[0] != both[2], "{both:?}");
     assert_eq!(ports(json!([port(53, "TCP", 0), port(53, "UDP", 30_001)])).unwrap(), [30_001, 30_001]);
@@ -88,10 +87,10 @@ fn update_retains_used_allocations_and_frees_the_rest() {
     let mut old = service(json!({"type": "LoadBalancer", "externalTrafficPolicy": "Local",
         "healthCheckNodePort": 30_002, "ports": [{"port": 1, "nodePort": 30_001}]}));
     Box::new(all.reserve(&mut old, None, false).unwrap()).commit();
-    assert_eq!(refused(&all, json!({"type": "NodePort", "ports": [{"nodePort": 30_002}]}), None).code, 422);
+    assert_eq!(rejected(&all, json!({"type": "NodePort", "ports": [{"nodePort": 30_002}]}), None).code, 422);
     let twice = json!({"type": "NodePort", "clusterIP": old["spec"]["clusterIP"], "clusterIPs": old["spec"]["clusterIPs"],
         "ports": [{"port": 1, "protocol": "TCP", "nodePort": 30_001}, {"port": 2, "protocol": "TCP", "nodePort": 30_001}]});
-    assert_eq!(refused(&all, twice, Some(&old)).message, "duplicate nodePort: {TCP 30001}");
+    assert_eq!(rejected(&all, twice, Some(&old)).message, "duplicate nodePort: {TCP 30001}");
     let mut plain = old.clone();
     plain["spec"]["type"] = json!("ClusterIP");
     Box::new(all.reserve(&mut plain, Some(&old), false).unwrap()).commit();
@@ -115,7 +114,7 @@ fn external_name_service_releases_its_cluster_ip() {
 fn reports_full_range() {
     let all = allocators();
     let ports: Vec<Value> = (0..33).map(|n| json!({"port": n + 1, "protocol": "TCP"})).collect();
-    let full = refused(&all, json!({"type": "NodePort", "ports": ports}), None);
+    let full = rejected(&all, json!({"type": "NodePort", "ports": ports}), None);
     assert_eq!(full.message, "Internal error occurred: failed to allocate a nodePort: range is full");
     let mut few = service(json!({"type": "NodePort", "ports": [{"port": 1}]}));
     assert!(all.reserve(&mut few, None, false).is_ok());

@@ -8,8 +8,8 @@ async fn reports_all_invalid_pod_security_labels() {
     let labels =
         json!({"pod-security.kubernetes.io/warn": "x", "pod-security.kubernetes.io/enforce-version": "1.2"});
     let wrong = json!({"metadata": {"name": "n", "labels": labels}});
-    let refused = send(&registry, Method::POST, "/api/v1/namespaces", wrong).await.unwrap_err();
-    let causes = refused.details.unwrap().causes;
+    let rejected = send(&registry, Method::POST, "/api/v1/namespaces", wrong).await.unwrap_err();
+    let causes = rejected.details.unwrap().causes;
     let fields: Vec<&str> = causes.iter().filter_map(|cause| cause.field.split('/').next_back()).collect();
     assert_eq!(fields, ["enforce-version]", "warn]"]);
 }
@@ -36,7 +36,7 @@ async fn escalation_check_precedes_other_errors() {
         call.user = UserInfo::new("ann", ["staff"]);
         registry.handle(&call).await
     };
-    let code = |refused: Result<Reply, Status>| refused.err().map(|status| status.code);
+    let code = |rejected: Result<Reply, Status>| rejected.err().map(|status| status.code);
     let pods = json!({"apiGroups": [""], "resources": ["pods"], "verbs": ["get"]});
     assert_eq!(code(write(Method::POST, "", json!([])).await), None);
     assert_eq!(code(write(Method::POST, "", json!([])).await), Some(409));
@@ -74,19 +74,19 @@ async fn failed_mutation_is_reported_without_affecting_others() {
         let binding = json!({"metadata": {"name": "b"}, "spec": {"policyName": name}});
         let bindings = format!("{group}/mutatingadmissionpolicybindings");
         send(&registry, Method::POST, &bindings, binding).await.unwrap();
-        let made = send(&registry, Method::POST, MAPS, map(name, "x")).await;
+        let created = send(&registry, Method::POST, MAPS, map(name, "x")).await;
         send(&registry, Method::DELETE, &format!("{bindings}/b"), Value::Null).await.unwrap();
-        let refused = match made {
-            Ok(made) => {
-                assert_eq!((name, &made["metadata"]["labels"]["seen"]), ("lax", &json!("yes")));
+        let rejected = match created {
+            Ok(created) => {
+                assert_eq!((name, &created["metadata"]["labels"]["seen"]), ("lax", &json!("yes")));
                 continue;
             }
-            Err(refused) => refused,
+            Err(rejected) => rejected,
         };
-        assert_eq!((name, refused.code, refused.reason.as_str()), ("strict", 403, "Invalid"));
-        let told = "policy 'strict' with binding 'b' denied request: expression ";
-        assert!(refused.message.starts_with(told), "{}", refused.message);
-        assert_eq!(refused.details.unwrap().causes.len(), 1);
+        assert_eq!((name, rejected.code, rejected.reason.as_str()), ("strict", 403, "Invalid"));
+        let reported = "policy 'strict' with binding 'b' denied request: expression ";
+        assert!(rejected.message.starts_with(reported), "{}", rejected.message);
+        assert_eq!(rejected.details.unwrap().causes.len(), 1);
     }
 }
 
@@ -106,12 +106,12 @@ async fn containers_that_a_policy_adds_get_the_token_of_their_pod() {
     let account = json!({"metadata": {"name": "default"}});
     send(&registry, Method::POST, "/api/v1/namespaces/ns/serviceaccounts", account).await.unwrap();
     let pod = json!({"metadata": {"name": "x"}, "spec": {"containers": [{"name": "c", "image": "i"}]}});
-    let made = send(&registry, Method::POST, "/api/v1/namespaces/ns/pods", pod).await.unwrap();
-    let containers = &made["spec"]["containers"];
+    let created = send(&registry, Method::POST, "/api/v1/namespaces/ns/pods", pod).await.unwrap();
+    let containers = &created["spec"]["containers"];
     assert_eq!(containers[1]["name"], "side");
     assert!(containers[0]["volumeMounts"].is_array());
     assert_eq!(containers[0]["volumeMounts"], containers[1]["volumeMounts"]);
-    assert_eq!(made["spec"]["volumes"].as_array().map(Vec::len), Some(1));
+    assert_eq!(created["spec"]["volumes"].as_array().map(Vec::len), Some(1));
 }
 
 #[tokio::test]
@@ -137,13 +137,13 @@ async fn a_policy_changes_objects_in_the_version_of_its_rules() {
     let old = json!({"maxReplicas": 5, "scaleTargetRef": target, "targetCPUUtilizationPercentage": 50});
     for (version, spec) in [("v2", new), ("v1", old)] {
         let uri = format!("/apis/autoscaling/{version}/namespaces/ns/horizontalpodautoscalers");
-        let made = json!({"metadata": {"name": version}, "spec": spec});
-        let made = send(&registry, Method::POST, &uri, made).await.unwrap();
-        assert_eq!(made["apiVersion"], format!("autoscaling/{version}"));
+        let created = json!({"metadata": {"name": version}, "spec": spec});
+        let created = send(&registry, Method::POST, &uri, created).await.unwrap();
+        assert_eq!(created["apiVersion"], format!("autoscaling/{version}"));
         let uri = format!("/apis/autoscaling/v2/namespaces/ns/horizontalpodautoscalers/{version}");
         let spec = get(&registry, &uri).await.unwrap()["spec"].take();
-        let wanted = &spec["metrics"][0]["resource"]["target"]["averageUtilization"];
-        assert_eq!((wanted, &spec["minReplicas"]), (&json!(70), &json!(2)), "{version}");
+        let desired = &spec["metrics"][0]["resource"]["target"]["averageUtilization"];
+        assert_eq!((desired, &spec["minReplicas"]), (&json!(70), &json!(2)), "{version}");
     }
 }
 
@@ -165,7 +165,7 @@ async fn terminating_crd_rejects_new_objects() {
     let uri = format!("{definitions}/lamps.gold.test");
     let ending = send(&registry, Method::DELETE, &uri, Value::Null).await.unwrap();
     assert_eq!(ending["status"]["conditions"][2]["type"], "Terminating");
-    let refused = send(&registry, Method::POST, lamps, lamp("hall")).await.unwrap_err();
-    let told = "lamps.gold.test \"hall\" is forbidden: create not allowed while custom resource definition is terminating";
-    assert_eq!((refused.code, refused.message.as_str()), (403, told));
+    let rejected = send(&registry, Method::POST, lamps, lamp("hall")).await.unwrap_err();
+    let reported = "lamps.gold.test \"hall\" is forbidden: create not allowed while custom resource definition is terminating";
+    assert_eq!((rejected.code, rejected.message.as_str()), (403, reported));
 }

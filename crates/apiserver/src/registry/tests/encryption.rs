@@ -85,8 +85,8 @@ impl KeyManagementService for Plugin {
     ) -> Result<tonic::Response<api::StatusResponse>, tonic::Status> {
         let key_id = (*self.key_id.lock()).to_owned();
         let healthz = if key_id.is_empty() { "no key" } else { "ok" };
-        let answer = api::StatusResponse { version: "v2".to_owned(), healthz: healthz.to_owned(), key_id };
-        Ok(tonic::Response::new(answer))
+        let response = api::StatusResponse { version: "v2".to_owned(), healthz: healthz.to_owned(), key_id };
+        Ok(tonic::Response::new(response))
     }
 
     async fn encrypt(
@@ -114,8 +114,8 @@ impl KeyManagementService for Plugin {
 
 #[tokio::test]
 async fn kms_plugin_protects_keys() {
-    let folder = tempfile::tempdir().unwrap();
-    let socket = folder.path().join("kms");
+    let dir = tempfile::tempdir().unwrap();
+    let socket = dir.path().join("kms");
     let key_id = Arc::new(parking_lot::Mutex::new("one"));
     let plugin = KeyManagementServiceServer::new(Plugin { key_id: key_id.clone() });
     let incoming = UnixListenerStream::new(tokio::net::UnixListener::bind(&socket).unwrap());

@@ -5,13 +5,13 @@ use super::*;
 #[tokio::test]
 async fn patch_cannot_change_object_kind() {
     let (registry, _shutdown) = registry().await;
-    let made = send(&registry, Method::POST, MAPS, map("a", "1")).await.unwrap();
+    let created = send(&registry, Method::POST, MAPS, map("a", "1")).await.unwrap();
     let uri = format!("{MAPS}/a");
     let another_name = json!({"metadata": {"name": "x"}, "data": []});
     for patch in [json!({"data": {"k": 1}}), json!({"kind": "Secret"}), another_name] {
-        let refused = send(&registry, Method::PATCH, &uri, patch).await.unwrap_err();
-        let details = refused.details.unwrap();
-        assert_eq!((refused.code, details.causes[0].field.as_str()), (422, "patch"));
+        let rejected = send(&registry, Method::PATCH, &uri, patch).await.unwrap_err();
+        let details = rejected.details.unwrap();
+        assert_eq!((rejected.code, details.causes[0].field.as_str()), (422, "patch"));
         assert_eq!((details.kind.as_str(), details.name.as_str()), ("", ""), "the error refers to the patch");
     }
     let mut strategic = call(Method::PATCH, &uri, &json!({"kind": "Secret"}));
@@ -19,7 +19,7 @@ async fn patch_cannot_change_object_kind() {
     let Rendered::Object { body, .. } = rendered(&registry, &strategic).await.unwrap() else {
         panic!("unexpected watch response")
     };
-    assert_eq!(serde_json::from_slice::<Value>(&body.into_bytes()).unwrap(), made);
+    assert_eq!(serde_json::from_slice::<Value>(&body.into_bytes()).unwrap(), created);
 }
 
 #[tokio::test]
@@ -35,14 +35,14 @@ async fn write_honors_uid_and_resource_version() {
     ];
     for (metadata, code, causes) in rows {
         let patch = json!({ "metadata": metadata });
-        let refused = send(&registry, Method::PATCH, &uri, patch).await.unwrap_err();
-        let told = refused.details.map_or(0, |details| details.causes.len());
-        assert_eq!((refused.code, told), (code, causes), "{metadata}");
+        let rejected = send(&registry, Method::PATCH, &uri, patch).await.unwrap_err();
+        let reported = rejected.details.map_or(0, |details| details.causes.len());
+        assert_eq!((rejected.code, reported), (code, causes), "{metadata}");
     }
     let mut missing = map("b", "1");
     missing["metadata"]["uid"] = json!("gone");
-    let refused = send(&registry, Method::PUT, &format!("{MAPS}/b"), missing).await.unwrap_err();
-    assert_eq!((refused.code, refused.reason.as_str()), (409, "Conflict"));
+    let rejected = send(&registry, Method::PUT, &format!("{MAPS}/b"), missing).await.unwrap_err();
+    assert_eq!((rejected.code, rejected.reason.as_str()), (409, "Conflict"));
 }
 
 #[tokio::test]
@@ -69,11 +69,11 @@ async fn apply_rejects_duplicate_keys() {
         registry.handle(&call).await
     };
     let twice = "line 6: key \"k\" already set in map";
-    let refused = apply(FieldValidation::Strict, "").await.err().unwrap();
+    let rejected = apply(FieldValidation::Strict, "").await.err().unwrap();
     let why = "error strict decoding YAML: error converting YAML to JSON: yaml: unmarshal errors:\n  ";
-    assert_eq!((refused.code, refused.message), (400, format!("{why}{twice}")));
-    let refused = apply(FieldValidation::Strict, "unknownField: 1\n").await.err().unwrap();
-    assert!(refused.message.contains(".unknownField: field not declared in schema"), "{}", refused.message);
+    assert_eq!((rejected.code, rejected.message), (400, format!("{why}{twice}")));
+    let rejected = apply(FieldValidation::Strict, "unknownField: 1\n").await.err().unwrap();
+    assert!(rejected.message.contains(".unknownField: field not declared in schema"), "{}", rejected.message);
     for (validation, want) in [(FieldValidation::Warn, &[twice][..]), (FieldValidation::Ignore, &[])] {
         let Reply { warnings, .. } = apply(validation, "").await.unwrap();
         assert_eq!(warnings, want);

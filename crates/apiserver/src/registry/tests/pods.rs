@@ -10,21 +10,21 @@ async fn with_pod() -> (Registry, CancellationToken, Value) {
     let account = json!({"metadata": {"name": "default"}, "automountServiceAccountToken": false});
     send(&registry, Method::POST, "/api/v1/namespaces/ns/serviceaccounts", account).await.unwrap();
     let pod = json!({"metadata": {"name": "p"}, "spec": {"containers": [{"name": "c", "image": "i:1"}]}});
-    let made = send(&registry, Method::POST, PODS, pod).await.unwrap();
-    (registry, shutdown, made)
+    let created = send(&registry, Method::POST, PODS, pod).await.unwrap();
+    (registry, shutdown, created)
 }
 
 #[tokio::test]
 async fn updates_may_omit_fields_set_by_admission() {
-    let (registry, _shutdown, made) = with_pod().await;
+    let (registry, _shutdown, created) = with_pod().await;
     let uri = format!("{PODS}/p");
     let nothing = json!({"spec": {"priority": null, "tolerations": null}});
     let same = send(&registry, Method::PATCH, &uri, nothing).await.unwrap();
-    assert_eq!((&same["spec"], &same["metadata"]["generation"]), (&made["spec"], &json!(1)));
+    assert_eq!((&same["spec"], &same["metadata"]["generation"]), (&created["spec"], &json!(1)));
     let manifest = json!({"metadata": {"name": "p"}, "spec": {"serviceAccountName": "default",
         "containers": [{"name": "c", "image": "i:2"}]}});
     let changed = send(&registry, Method::PUT, &uri, manifest).await.unwrap();
-    assert_eq!(changed["spec"]["tolerations"], made["spec"]["tolerations"]);
+    assert_eq!(changed["spec"]["tolerations"], created["spec"]["tolerations"]);
     assert_eq!(changed["metadata"]["generation"], 2);
 }
 

@@ -19,9 +19,9 @@ async fn quota_is_exact_under_concurrent_creates() {
     other.start(_shutdown.clone()).await.unwrap();
     send(&one, Method::POST, MAPS, map("before", "1")).await.unwrap();
     let uri = "/api/v1/namespaces/ns/resourcequotas";
-    let made =
+    let created =
         send(&one, Method::POST, uri, quota(json!({"configmaps": "6", "secrets": "1"}))).await.unwrap();
-    assert_eq!(made["status"], json!({}));
+    assert_eq!(created["status"], json!({}));
     // Make sure that the other server's cache has the quota.
     get(&other, QUOTA).await.unwrap();
 
@@ -30,26 +30,26 @@ async fn quota_is_exact_under_concurrent_creates() {
         let registry = if n % 2 == 0 { &one } else { &other };
         send(registry, Method::POST, MAPS, map(name, "1"))
     });
-    let (mut made, mut refused) = (Vec::new(), Vec::new());
+    let (mut created, mut rejected) = (Vec::new(), Vec::new());
     for outcome in join_all(creations).await {
         match outcome {
-            Ok(object) => made.push(object["metadata"]["name"].as_str().unwrap().to_owned()),
-            Err(status) => refused.push(status),
+            Ok(object) => created.push(object["metadata"]["name"].as_str().unwrap().to_owned()),
+            Err(status) => rejected.push(status),
         }
     }
-    assert_eq!((made.len(), refused.len()), (5, 35));
-    assert!(refused.iter().all(|status| status.code == 403), "{refused:?}");
+    assert_eq!((created.len(), rejected.len()), (5, 35));
+    assert!(rejected.iter().all(|status| status.code == 403), "{rejected:?}");
     let full = "exceeded quota: q, requested: configmaps=1, used: configmaps=6, limited: configmaps=6";
-    assert!(refused[0].message.ends_with(full), "{}", refused[0].message);
+    assert!(rejected[0].message.ends_with(full), "{}", rejected[0].message);
     let used = |quota: &Value| quota["status"]["used"].clone();
     assert_eq!(used(&get(&one, QUOTA).await.unwrap()), json!({"configmaps": "6", "secrets": "0"}));
 
-    send(&other, Method::DELETE, &format!("{MAPS}/{}", made[0]), Value::Null).await.unwrap();
+    send(&other, Method::DELETE, &format!("{MAPS}/{}", created[0]), Value::Null).await.unwrap();
     assert_eq!(used(&get(&one, QUOTA).await.unwrap())["configmaps"], "5");
     send(&one, Method::POST, &format!("{MAPS}?dryRun=All"), map("try", "1")).await.unwrap();
     send(&one, Method::POST, MAPS, map("again", "1")).await.unwrap();
-    let refused = send(&one, Method::POST, &format!("{MAPS}?dryRun=All"), map("try", "1")).await;
-    assert_eq!(refused.unwrap_err().code, 403);
+    let rejected = send(&one, Method::POST, &format!("{MAPS}?dryRun=All"), map("try", "1")).await;
+    assert_eq!(rejected.unwrap_err().code, 403);
 }
 
 #[tokio::test]

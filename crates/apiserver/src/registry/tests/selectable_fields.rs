@@ -1,4 +1,4 @@
-//! Each version of a custom resource has selectable fields of its own.
+//! Each version of a custom resource has separate selectable fields.
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
@@ -25,7 +25,7 @@ fn path(version: &str) -> String {
     format!("/apis/gold.test/{version}/namespaces/ns/berths")
 }
 
-/// v1 has in one field what v2 has in two.
+/// v2 splits one v1 field into two.
 fn convert(_: &str, _: &str, review: &Value) -> Value {
     let request = &review["request"];
     let convert = |object: &Value| {
@@ -51,7 +51,7 @@ async fn names(registry: &Registry, uri: &str) -> Vec<String> {
     items.map(|item| meta::name(item).to_owned()).collect()
 }
 
-async fn told(events: &mut Events) -> (String, String) {
+async fn reported(events: &mut Events) -> (String, String) {
     let (change, object) = event(events).await;
     (change, meta::name(&object).to_owned())
 }
@@ -98,10 +98,10 @@ async fn selects_on_fields_after_webhook_conversion() {
     for want in
         [event("ADDED", "one"), event("ADDED", "two"), event("DELETED", "one"), event("DELETED", "two")]
     {
-        assert_eq!(told(&mut on_host).await, want);
+        assert_eq!(reported(&mut on_host).await, want);
     }
     for want in [event("ADDED", "one"), event("DELETED", "one")] {
-        assert_eq!(told(&mut on_port).await, want);
+        assert_eq!(reported(&mut on_port).await, want);
     }
 }
 
@@ -121,7 +121,7 @@ async fn selects_on_fields_of_the_requested_version() {
     }
     assert_eq!(names(&registry, &format!("{v2}?fieldSelector=size%3D")).await, ["a", "b"]);
     for uri in [format!("{v1}?fieldSelector=size%3D1"), format!("{v1}?watch=1&fieldSelector=size%3D1")] {
-        let refused = registry.handle(&call(Method::GET, &uri, &Value::Null)).await.err().unwrap();
-        assert_eq!((refused.code, &*refused.message), (400, "field label not supported: size"), "{uri}");
+        let rejected = registry.handle(&call(Method::GET, &uri, &Value::Null)).await.err().unwrap();
+        assert_eq!((rejected.code, &*rejected.message), (400, "field label not supported: size"), "{uri}");
     }
 }

@@ -16,14 +16,17 @@ async fn an_event_is_read_and_watched_in_both_groups() {
     let (registry, _shutdown) = registry().await;
     let (new, old) = ("/apis/events.k8s.io/v1/namespaces/ns/events", "/api/v1/namespaces/ns/events");
     let mut watched = watch(&registry, &format!("{new}?watch=true")).await;
-    let made = send(&registry, Method::POST, new, event_of("e")).await.unwrap();
-    assert_eq!((&made["note"], &made["apiVersion"]), (&json!("at the quay"), &json!("events.k8s.io/v1")));
-    assert_eq!(made["metadata"]["managedFields"][0]["apiVersion"], "events.k8s.io/v1");
-    assert_eq!(event(&mut watched).await, ("ADDED".to_owned(), made.clone()));
+    let created = send(&registry, Method::POST, new, event_of("e")).await.unwrap();
+    assert_eq!(
+        (&created["note"], &created["apiVersion"]),
+        (&json!("at the quay"), &json!("events.k8s.io/v1"))
+    );
+    assert_eq!(created["metadata"]["managedFields"][0]["apiVersion"], "events.k8s.io/v1");
+    assert_eq!(event(&mut watched).await, ("ADDED".to_owned(), created.clone()));
 
     let read = get(&registry, &format!("{old}/e")).await.unwrap();
     assert_eq!((&read["message"], &read["involvedObject"]["name"]), (&json!("at the quay"), &json!("boat")));
-    assert_eq!(read["metadata"]["uid"], made["metadata"]["uid"]);
+    assert_eq!(read["metadata"]["uid"], created["metadata"]["uid"]);
     for query in ["regarding.name=boat", "reason=Docked", "metadata.name=e"] {
         let list = get(&registry, &format!("{new}?fieldSelector={query}")).await.unwrap();
         assert_eq!(list["items"][0]["note"], "at the quay", "{query}");
@@ -47,8 +50,8 @@ async fn events_group_validates_more_strictly() {
     let old = json!({"metadata": {"name": "old"}, "involvedObject": about, "message": "m"});
     send(&registry, Method::POST, "/api/v1/namespaces/ns/events", old).await.unwrap();
     let new = json!({"metadata": {"name": "new"}, "regarding": about, "note": "m"});
-    let refused = send(&registry, Method::POST, "/apis/events.k8s.io/v1/namespaces/ns/events", new).await;
-    assert_eq!(refused.unwrap_err().code, 422);
+    let rejected = send(&registry, Method::POST, "/apis/events.k8s.io/v1/namespaces/ns/events", new).await;
+    assert_eq!(rejected.unwrap_err().code, 422);
 }
 
 #[tokio::test]
@@ -58,13 +61,13 @@ async fn autoscaler_round_trips_through_v1() {
     let target = json!({"apiVersion": "apps/v1", "kind": "Deployment", "name": "d"});
     let memory = json!({"type": "Resource", "resource": {"name": "memory",
         "target": {"type": "Utilization", "averageUtilization": 60}}});
-    let made = json!({"metadata": {"name": "h"}, "spec": {"maxReplicas": 5, "scaleTargetRef": target,
+    let created = json!({"metadata": {"name": "h"}, "spec": {"maxReplicas": 5, "scaleTargetRef": target,
         "metrics": [memory]}});
-    let made = send(&registry, Method::POST, &v2, made).await.unwrap();
+    let created = send(&registry, Method::POST, &v2, created).await.unwrap();
     let read = get(&registry, &format!("{v1}/h")).await.unwrap();
     let annotations = read["metadata"]["annotations"].as_object().unwrap();
     assert!(annotations["autoscaling.alpha.kubernetes.io/metrics"].as_str().unwrap().contains("memory"));
-    assert!(made["metadata"].get("annotations").is_none());
+    assert!(created["metadata"].get("annotations").is_none());
 
     let patch = json!({"spec": {"maxReplicas": 7}});
     let patched = send(&registry, Method::PATCH, &format!("{v1}/h"), patch).await.unwrap();
@@ -88,9 +91,9 @@ async fn ip_address_object_shares_service_lifetime() {
     let (registry, _shutdown) = registry().await;
     let services = "/api/v1/namespaces/ns/services";
     let addresses = "/apis/networking.k8s.io/v1/ipaddresses";
-    let made = json!({"metadata": {"name": "buoy"}, "spec": {"ports": [{"port": 7}]}});
-    let made = send(&registry, Method::POST, services, made).await.unwrap();
-    let ip = made["spec"]["clusterIP"].as_str().unwrap().to_owned();
+    let created = json!({"metadata": {"name": "buoy"}, "spec": {"ports": [{"port": 7}]}});
+    let created = send(&registry, Method::POST, services, created).await.unwrap();
+    let ip = created["spec"]["clusterIP"].as_str().unwrap().to_owned();
     let object = get(&registry, &format!("{addresses}/{ip}")).await.unwrap();
     assert_eq!(
         object["spec"]["parentRef"],
@@ -102,10 +105,10 @@ async fn ip_address_object_shares_service_lifetime() {
 
     let held = json!({"metadata": {"name": ip}, "spec": {"parentRef": {"resource": "boats", "name": "b"}}});
     send(&registry, Method::POST, addresses, held).await.unwrap();
-    let wish = json!({"metadata": {"name": "next"}, "spec": {"clusterIP": ip, "ports": [{"port": 7}]}});
-    assert_eq!(send(&registry, Method::POST, services, wish.clone()).await.unwrap_err().code, 422);
+    let requested = json!({"metadata": {"name": "next"}, "spec": {"clusterIP": ip, "ports": [{"port": 7}]}});
+    assert_eq!(send(&registry, Method::POST, services, requested.clone()).await.unwrap_err().code, 422);
     send(&registry, Method::DELETE, &format!("{addresses}/{ip}"), Value::Null).await.unwrap();
-    send(&registry, Method::POST, services, wish).await.unwrap();
+    send(&registry, Method::POST, services, requested).await.unwrap();
 }
 
 #[tokio::test]
@@ -119,9 +122,9 @@ async fn reports_unknown_paths() {
         (Method::GET, "/apis/apps/v1/namespaces/ns/deployments/none/status/extra".to_owned(), 404),
     ];
     for (method, path, code) in rows {
-        let refused = send(&registry, method.clone(), &path, json!({})).await.unwrap_err();
-        assert_eq!(refused.code, code, "{method} {path}");
-        assert!(refused.details.is_none_or(|details| details.kind.is_empty()), "{method} {path}");
+        let rejected = send(&registry, method.clone(), &path, json!({})).await.unwrap_err();
+        assert_eq!(rejected.code, code, "{method} {path}");
+        assert!(rejected.details.is_none_or(|details| details.kind.is_empty()), "{method} {path}");
     }
 }
 
@@ -168,9 +171,10 @@ async fn custom_objects_outlive_the_version_that_they_were_stored_in() {
             "spec": {"watts": 5}})
     };
     for version in ["v1beta1", "v1"] {
-        let made = send(&registry, Method::POST, &path(version), lamp(version)).await.unwrap();
-        let same = send(&registry, Method::PUT, &format!("{}/{version}", path(version)), made.clone()).await;
-        assert_eq!(same.unwrap(), made, "an update that changes nothing");
+        let created = send(&registry, Method::POST, &path(version), lamp(version)).await.unwrap();
+        let same =
+            send(&registry, Method::PUT, &format!("{}/{version}", path(version)), created.clone()).await;
+        assert_eq!(same.unwrap(), created, "an update that changes nothing");
     }
 
     let changed = json!({"spec": {"versions": versions("v1")}});

@@ -1,4 +1,4 @@
-//! Webhooks on a server of their own, over TLS.
+//! Webhooks served over TLS by a separate test server.
 
 use std::path::Path;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -8,8 +8,8 @@ use base64::engine::general_purpose::STANDARD;
 
 use super::*;
 
-/// Denies objects labelled `bad` and adds a label to the rest.
-fn answer(review: &Value) -> Value {
+/// Denies objects labeled `bad` and adds a label to the rest.
+fn respond(review: &Value) -> Value {
     let request = &review["request"];
     let mut response = json!({"uid": request["uid"], "allowed": true, "warnings": ["looked at"]});
     if request["object"]["metadata"]["labels"]["v"] == "bad" {
@@ -26,7 +26,7 @@ fn answer(review: &Value) -> Value {
 
 /// Starts a webhook server and returns its `clientConfig`.
 async fn serve() -> Value {
-    let (url, ca_pem) = crate::testing::serve(|_, _, review| answer(review)).await;
+    let (url, ca_pem) = crate::testing::serve(|_, _, review| respond(review)).await;
     json!({"url": url, "caBundle": STANDARD.encode(ca_pem)})
 }
 
@@ -47,11 +47,14 @@ async fn webhooks_mutate_and_deny_writes() {
     let client = serve().await;
     let mutating = configuration("MutatingWebhookConfiguration", &client, json!({}));
     send(&registry, Method::POST, MUTATING, mutating).await.unwrap();
-    let made = send(&registry, Method::POST, MAPS, map("a", "good")).await.unwrap();
-    assert_eq!(made["metadata"]["labels"], json!({"v": "good", "seen": "tester"}));
-    let refused = send(&registry, Method::POST, MAPS, map("b", "bad")).await.unwrap_err();
+    let created = send(&registry, Method::POST, MAPS, map("a", "good")).await.unwrap();
+    assert_eq!(created["metadata"]["labels"], json!({"v": "good", "seen": "tester"}));
+    let rejected = send(&registry, Method::POST, MAPS, map("b", "bad")).await.unwrap_err();
     let echoed = "admission webhook \"a.example.com\" denied the request: no bad ones";
-    assert_eq!((refused.code, refused.reason.as_str(), refused.message.as_str()), (409, "Conflict", echoed));
+    assert_eq!(
+        (rejected.code, rejected.reason.as_str(), rejected.message.as_str()),
+        (409, "Conflict", echoed)
+    );
     send(&registry, Method::DELETE, &format!("{MUTATING}/w"), Value::Null).await.unwrap();
 
     let excepted = json!({"matchConditions": [{"name": "c", "expression": "object == null || object.metadata.name != 'free'"}]});
@@ -158,18 +161,18 @@ async fn webhooks_receive_request_attributes() {
             echoed(Value::Null, options("DeleteOptions", json!({})), Value::Null, true),
         ),
     ];
-    let said = |status: Status| -> Value {
-        let (_, said) = status.message.split_once("denied the request: ").unwrap();
-        serde_json::from_str(said).unwrap()
+    let reported = |status: Status| -> Value {
+        let (_, reported) = status.message.split_once("denied the request: ").unwrap();
+        serde_json::from_str(reported).unwrap()
     };
     for (method, uri, body, want) in rows {
-        let refused = send(&registry, method, &uri, body).await.unwrap_err();
-        assert_eq!(said(refused), want, "{uri}");
+        let rejected = send(&registry, method, &uri, body).await.unwrap_err();
+        assert_eq!(reported(rejected), want, "{uri}");
     }
     let mut request = json!({"apiVersion": "authentication.k8s.io/v1", "kind": "TokenRequest", "spec": {}});
     let call = call(Method::POST, "/api/v1/namespaces/ns/serviceaccounts/default/token", &request);
-    let refused = said(admit_posted(&registry, &call, &mut request).await.unwrap_err());
-    assert_eq!((&refused["name"], &refused["kind"]), (&json!("default"), &json!("TokenRequest")));
+    let rejected = reported(admit_posted(&registry, &call, &mut request).await.unwrap_err());
+    assert_eq!((&rejected["name"], &rejected["kind"]), (&json!("default"), &json!("TokenRequest")));
 }
 
 /// Denies everything, echoing the object's metadata.
@@ -191,8 +194,8 @@ async fn mutating_admission_sees_update_as_submitted() {
         (VALIDATING, "ValidatingWebhookConfiguration", true),
     ] {
         send(&registry, Method::POST, uri, configuration(kind, &client, json!({}))).await.unwrap();
-        let refused = send(&registry, Method::PUT, &format!("{MAPS}/a"), map("a", "2")).await.unwrap_err();
-        let (_, echoed) = refused.message.split_once("denied the request: ").unwrap();
+        let rejected = send(&registry, Method::PUT, &format!("{MAPS}/a"), map("a", "2")).await.unwrap_err();
+        let (_, echoed) = rejected.message.split_once("denied the request: ").unwrap();
         let metadata: Value = serde_json::from_str(echoed).unwrap();
         assert_eq!(metadata["labels"], json!({"v": "2"}));
         for name in ["uid", "creationTimestamp"] {
@@ -243,8 +246,8 @@ async fn webhooks_see_custom_objects_in_the_version_of_their_rules() {
         ),
         (Method::DELETE, desk, Value::Null, r#"[null,"gold.test/v2"]"#),
     ] {
-        let refused = send(&registry, method, uri, body).await.unwrap_err();
-        assert!(refused.message.ends_with(want), "{}", refused.message);
+        let rejected = send(&registry, method, uri, body).await.unwrap_err();
+        assert!(rejected.message.ends_with(want), "{}", rejected.message);
     }
 }
 
@@ -256,8 +259,8 @@ fn allow_escalate(_: &str, _: &str, review: &Value) -> Value {
 }
 
 /// A registry with an authorization webhook.
-async fn registry_with_reviewer(answer: fn(&str, &str, &Value) -> Value) -> (Registry, CancellationToken) {
-    let (url, ca_pem) = crate::testing::serve(answer).await;
+async fn registry_with_reviewer(respond: fn(&str, &str, &Value) -> Value) -> (Registry, CancellationToken) {
+    let (url, ca_pem) = crate::testing::serve(respond).await;
     let cluster = json!({"server": url, "certificate-authority-data": STANDARD.encode(ca_pem)});
     let kubeconfig = json!({"clusters": [{"name": "c", "cluster": cluster}]});
     let webhook = ReviewWebhook::from_kubeconfig(&kubeconfig.to_string(), Path::new("/")).unwrap();
@@ -275,8 +278,8 @@ async fn secondary_checks_use_authorization_webhook() {
     for (user, code) in [("eve", Some(403)), ("ann", None)] {
         let mut call = call(Method::POST, "/apis/rbac.authorization.k8s.io/v1/clusterroles", &role);
         call.user = UserInfo::new(user, ["weavers"]);
-        let refused = registry.handle(&call).await.err();
-        assert_eq!(refused.map(|status| status.code), code, "{user}");
+        let rejected = registry.handle(&call).await.err();
+        assert_eq!(rejected.map(|status| status.code), code, "{user}");
     }
     shutdown.cancel();
 }
@@ -303,7 +306,7 @@ async fn cel_authorizer_uses_authorization_webhook() {
         ),
         (format!("['a', 'b', 'c'].exists(verb, {}.allowed())", check("verb")), Some("cost limit exceeded")),
     ];
-    for (at, (expression, refusal)) in rows.into_iter().enumerate() {
+    for (at, (expression, rejection)) in rows.into_iter().enumerate() {
         let name = format!("p{at}");
         let policy = json!({"metadata": {"name": name}, "spec": {"validations": [{"expression": expression}],
             "matchConstraints": {"resourceRules": [{"apiGroups": [""], "apiVersions": ["v1"],
@@ -315,11 +318,11 @@ async fn cel_authorizer_uses_authorization_webhook() {
         let mut call = call(Method::POST, MAPS, &map(&name, "x"));
         call.user = UserInfo::new("ann", ["weavers"]);
         let echoed = registry.handle(&call).await.err().map(|status| status.message);
-        let is_told = match (&echoed, refusal) {
-            (Some(echoed), Some(refusal)) => echoed.contains(refusal),
-            (echoed, refusal) => echoed.is_none() && refusal.is_none(),
+        let is_reported = match (&echoed, rejection) {
+            (Some(echoed), Some(rejection)) => echoed.contains(rejection),
+            (echoed, rejection) => echoed.is_none() && rejection.is_none(),
         };
-        assert!(is_told, "{expression}: {echoed:?}");
+        assert!(is_reported, "{expression}: {echoed:?}");
         send(&registry, Method::DELETE, &format!("{bindings}/b"), Value::Null).await.unwrap();
     }
     shutdown.cancel();
@@ -331,13 +334,13 @@ async fn denials_identify_unnamed_objects() {
     for (metadata, want) in [(json!({"generateName": "web-"}), "web-"), (json!({}), "Unknown")] {
         let spec = json!({"serviceAccountName": "nobody", "containers": [{"name": "c", "image": "i"}]});
         let pod = json!({"metadata": metadata, "spec": spec});
-        let refused = send(&registry, Method::POST, "/api/v1/namespaces/ns/pods", pod).await.unwrap_err();
+        let rejected = send(&registry, Method::POST, "/api/v1/namespaces/ns/pods", pod).await.unwrap_err();
         let echoed = format!("pods {want:?} is forbidden: error looking up service account ns/nobody: ");
-        assert!(refused.message.starts_with(&echoed), "{}", refused.message);
+        assert!(rejected.message.starts_with(&echoed), "{}", rejected.message);
     }
 }
 
-/// The most objects that were converted in one call.
+/// The largest number of objects converted in one call.
 static CONVERTED_TOGETHER: AtomicUsize = AtomicUsize::new(0);
 
 /// Converts lamps: `spec.watts` of v1 is `spec.power` of v2.
@@ -425,8 +428,8 @@ async fn policies_validate_subresource_requests() {
     let scale = |replicas: u32| json!({"metadata": {"name": "d"}, "spec": {"replicas": replicas}});
     let uri = format!("{deployments}/d/scale");
     assert_eq!(send(&registry, Method::PUT, &uri, scale(3)).await.unwrap()["spec"]["replicas"], 3);
-    let refused = send(&registry, Method::PUT, &uri, scale(4)).await.unwrap_err();
-    assert!(refused.message.ends_with("no more than three"), "{}", refused.message);
+    let rejected = send(&registry, Method::PUT, &uri, scale(4)).await.unwrap_err();
+    assert!(rejected.message.ends_with("no more than three"), "{}", rejected.message);
 
     let pods = "/api/v1/namespaces/ns/pods";
     let account = json!({"metadata": {"name": "default"}});
@@ -434,8 +437,9 @@ async fn policies_validate_subresource_requests() {
     let pod = json!({"metadata": {"name": "x"}, "spec": {"containers": containers}});
     send(&registry, Method::POST, pods, pod).await.unwrap();
     let to = |node: &str| json!({"metadata": {"name": "x"}, "target": {"kind": "Node", "name": node}});
-    let refused = send(&registry, Method::POST, &format!("{pods}/x/binding"), to("there")).await.unwrap_err();
-    assert!(refused.message.ends_with("not there"), "{}", refused.message);
+    let rejected =
+        send(&registry, Method::POST, &format!("{pods}/x/binding"), to("there")).await.unwrap_err();
+    assert!(rejected.message.ends_with("not there"), "{}", rejected.message);
     send(&registry, Method::POST, &format!("{pods}/x/binding"), to("here")).await.unwrap();
 }
 
@@ -479,18 +483,18 @@ async fn policies_mutate_subresource_requests() {
 async fn update_stops_at_first_failing_step() {
     let (registry, _shutdown) = registry().await;
     let client = serve().await;
-    let made = send(&registry, Method::POST, MAPS, map("a", "good")).await.unwrap();
+    let created = send(&registry, Method::POST, MAPS, map("a", "good")).await.unwrap();
     let update = async |faults: &[&str]| {
-        let mut wanted = made.clone();
+        let mut desired = created.clone();
         for fault in faults {
             match *fault {
-                "stale" => wanted["metadata"]["resourceVersion"] = json!("1"),
-                "denied" => wanted["metadata"]["labels"]["v"] = json!("bad"),
-                _ => wanted["data"]["no key"] = json!("x"),
+                "stale" => desired["metadata"]["resourceVersion"] = json!("1"),
+                "denied" => desired["metadata"]["labels"]["v"] = json!("bad"),
+                _ => desired["data"]["no key"] = json!("x"),
             }
         }
-        let refused = send(&registry, Method::PUT, &format!("{MAPS}/a"), wanted).await.unwrap_err();
-        if refused.message.contains("no bad ones") { "denied".to_owned() } else { refused.reason }
+        let rejected = send(&registry, Method::PUT, &format!("{MAPS}/a"), desired).await.unwrap_err();
+        if rejected.message.contains("no bad ones") { "denied".to_owned() } else { rejected.reason }
     };
     let (mutating, validating) = ("MutatingWebhookConfiguration", "ValidatingWebhookConfiguration");
     for (uri, kind, faults, first) in [
@@ -533,10 +537,10 @@ async fn an_update_allocates_before_validation_and_charges_quota_last() {
         ("bad", free, "no bad ones"),
         ("good", free, "exceeded quota"),
     ] {
-        let refused = send(&registry, Method::PUT, &uri, service("a", label, node_port)).await.unwrap_err();
-        assert!(refused.message.contains(message), "{label}, {node_port}: {}", refused.message);
+        let rejected = send(&registry, Method::PUT, &uri, service("a", label, node_port)).await.unwrap_err();
+        assert!(rejected.message.contains(message), "{label}, {node_port}: {}", rejected.message);
     }
-    // No refused update has kept the port.
+    // None of the rejected updates leaked the port.
     send(&registry, Method::DELETE, &format!("{quotas}/q"), Value::Null).await.unwrap();
     send(&registry, Method::POST, services, service("b", "good", free)).await.unwrap();
 }

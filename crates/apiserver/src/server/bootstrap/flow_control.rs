@@ -18,7 +18,7 @@ const LEVELS: [(&str, u32, u32, u32, u32); 6] = [
 ];
 /// The field manager that kube-apiserver uses for these objects.
 const MANAGER: &str = "api-priority-and-fairness-config-producer-v1";
-/// The annotation that says whether the server or a user controls the spec.
+/// The annotation that specifies whether the server or a user controls the spec.
 const AUTOUPDATE: &str = "apf.kubernetes.io/autoupdate-spec";
 /// Requests that may wait in one queue.
 const QUEUE_LENGTH: u32 = 50;
@@ -195,7 +195,8 @@ mod tests {
         let stored = |annotation: Option<&str>, generation: i64| {
             let mut stored = suggested.value.clone();
             stored["spec"] = json!({ "type": "theirs" });
-            let annotations = annotation.map_or_else(|| json!({}), |said| json!({ AUTOUPDATE: said }));
+            let annotations =
+                annotation.map_or_else(|| json!({}), |reported| json!({ AUTOUPDATE: reported }));
             stored["metadata"] = json!({ "annotations": annotations, "generation": generation });
             stored
         };
@@ -211,8 +212,8 @@ mod tests {
         for (annotation, generation, expected) in table {
             let updated = (suggested.reconcile)(&stored(annotation, generation), &suggested.value);
             let facts = updated.as_ref().map(|updated| {
-                let said = meta::annotation(updated, AUTOUPDATE).unwrap_or_default();
-                (updated["spec"]["type"].as_str().unwrap_or_default(), said)
+                let reported = meta::annotation(updated, AUTOUPDATE).unwrap_or_default();
+                (updated["spec"]["type"].as_str().unwrap_or_default(), reported)
             });
             assert_eq!(facts, expected, "{annotation:?} {generation}");
         }

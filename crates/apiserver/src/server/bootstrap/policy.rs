@@ -1,7 +1,7 @@
 //! The default roles and bindings.
 //!
 //! [`roles`], [`controllers`], [`namespaced`] and [`bindings`] are the whole list. The roles for users
-//! (`admin`, `edit`, `view`) are aggregations: their rules are those of the roles labelled for them, joined
+//! (`admin`, `edit`, `view`) are aggregations: their rules are those of the roles labeled for them, joined
 //! here for a new cluster and by a controller later. Names, rules and subjects follow kube-apiserver's; what
 //! Coracle needs besides is called `system:coracle:…`.
 

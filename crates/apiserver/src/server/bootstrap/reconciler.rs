@@ -42,7 +42,7 @@ const WATCHED: [ResourcePath<'static>; 11] = [
 /// The maintained objects and their reconciliation state.
 pub(crate) struct Reconciler {
     objects: Vec<MaintainedObject>,
-    /// Those that depend on which servers serve.
+    /// The objects that depend on the set of live API servers.
     endpoints: Vec<MaintainedObject>,
     servers: ServerLeases,
     drift: DriftWatch,

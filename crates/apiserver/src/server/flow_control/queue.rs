@@ -113,7 +113,7 @@ impl State {
             if waiting.is_empty() {
                 self.waiting.remove(&queue);
             }
-            // Skip cancelled waiters.
+            // Skip canceled waiters.
             if let Some(waiter) = waiter.filter(|waiter| !waiter.is_closed()) {
                 return Some(waiter);
             }
@@ -134,7 +134,7 @@ impl Drop for Seat {
         }
         drop(state);
         for waiter in dispatched {
-            // If the waiter is gone, the seat is dropped and passes to the next one.
+            // If the waiter was canceled, the seat is dropped and passes to the next one.
             drop(waiter.send(Self(self.0.clone())));
         }
     }

@@ -92,7 +92,7 @@ fn user_agent(headers: &HeaderMap) -> &str {
     headers.get(USER_AGENT).and_then(|value| value.to_str().ok()).unwrap_or_default()
 }
 
-/// The part of a user agent that names the program.
+/// The product name in a user agent.
 fn default_field_manager(user_agent: &str) -> String {
     let program = user_agent.split('/').next().unwrap_or_default();
     let mut manager: String = program.chars().filter(|c| !c.is_control()).collect();

@@ -51,10 +51,10 @@ mod tests {
             if let Some(header) = header {
                 response = response.header(CONTENT_LENGTH, header);
             }
-            let answer = without_body(response.body(body).unwrap());
-            assert!(answer.body().is_end_stream());
-            assert_eq!(answer.body().size_hint().exact(), None);
-            answer.headers().get(CONTENT_LENGTH).map(|length| length.to_str().unwrap().to_owned())
+            let stripped = without_body(response.body(body).unwrap());
+            assert!(stripped.body().is_end_stream());
+            assert_eq!(stripped.body().size_hint().exact(), None);
+            stripped.headers().get(CONTENT_LENGTH).map(|length| length.to_str().unwrap().to_owned())
         };
         let stream = || Body::from_stream(futures::stream::pending::<Result<Bytes, axum::Error>>());
         assert_eq!(length(200, Body::from("four"), None).as_deref(), Some("4"));

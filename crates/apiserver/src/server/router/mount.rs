@@ -1,4 +1,4 @@
-//! Paths handled by another component of this program, with its own protocol. Authentication and RBAC are the
+//! Paths handled by another component of this binary, with its own protocol. Authentication and RBAC are the
 //! same as for API requests.
 
 use async_trait::async_trait;

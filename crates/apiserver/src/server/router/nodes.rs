@@ -123,7 +123,7 @@ fn redact_list(json: &[u8]) -> serde_json::Result<Vec<u8>> {
 fn redact_events(lines: &[u8]) -> serde_json::Result<Bytes> {
     #[derive(serde::Serialize, serde::Deserialize)]
     struct Event {
-        /// Serialised first, since informers need the type to decode the object.
+        /// Serialized first, since informers need the type to decode the object.
         #[serde(rename = "type")]
         kind: String,
         object: Value,

@@ -42,7 +42,7 @@ impl HandlerChain {
             }
             catch_up_definitions(&self.registry).await;
             let extensions = self.aggregation.current();
-            // Boxed, since it may ask other servers.
+            // Boxed, since it may query other servers.
             return Box::pin(self.openapi.handle(path, parts, info, &self.registry, &extensions)).await;
         }
         if path == "/api" || path == "/apis" || path.starts_with("/api/") || path.starts_with("/apis/") {

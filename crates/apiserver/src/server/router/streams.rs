@@ -151,7 +151,7 @@ mod tests {
 
     #[test]
     fn translates_options_to_kubelet_parameters() {
-        for (asked, expected) in [
+        for (requested, expected) in [
             (
                 "exec?command=sh&command=-c&command=a+b&stdin=true&stderr=false&container=c",
                 "/exec/a/p/c?input=1&output=1&command=sh&command=-c&command=a+b",
@@ -159,7 +159,7 @@ mod tests {
             ("attach?command=x&tty=true", "/attach/a/p/c?output=1&error=1&tty=1"),
             ("portforward?ports=80&ports=81", "/portForward/a/p?port=80%2C81"),
         ] {
-            assert_eq!(path_of(asked), expected);
+            assert_eq!(path_of(requested), expected);
         }
     }
 

@@ -14,7 +14,7 @@ pub(crate) enum EventType {
     Added,
     /// It changed.
     Modified,
-    /// It is gone, or gone from this watch.
+    /// The object was deleted or no longer matches this watch.
     Deleted,
 }
 

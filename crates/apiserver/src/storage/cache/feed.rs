@@ -1,7 +1,7 @@
 //! All caches, and the one watch of the store that feeds them.
 //!
-//! A single watch serves every kind, so one revision, the progress, says how current all caches are, even
-//! those of idle kinds. On our own store it covers the whole keyspace, so that unrelated revisions also
+//! A single watch serves every kind, so one revision, the progress, indicates how current all caches are,
+//! even those of idle kinds. On our own store it covers the whole keyspace, so that unrelated revisions also
 //! advance it. On a shared etcd it covers our keys and requests progress notifications when a reader needs
 //! them. Where those are unreliable, consistent reads go to the store unless the watch catches up promptly.
 
@@ -198,7 +198,7 @@ impl Caches {
         self.0.kv.watch(request).await
     }
 
-    /// Feeds the caches for ever. A failed watch resumes where it ended; if that is compacted, all caches are
+    /// Feeds the caches forever. A failed watch resumes where it ended; if that is compacted, all caches are
     /// reloaded.
     async fn run(&self, mut stream: WatchStream) {
         loop {

@@ -369,7 +369,7 @@ impl State {
     }
 }
 
-/// Resets the cache to `Cold` if its load fails or is cancelled.
+/// Resets the cache to `Cold` if its load fails or is canceled.
 struct LoadGuard<'a>(&'a KindCache);
 
 impl Drop for LoadGuard<'_> {

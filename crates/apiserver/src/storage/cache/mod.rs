@@ -1,4 +1,4 @@
-//! The watch cache: the current objects of every kind in use, pre-serialised, and a bounded ring of past
+//! The watch cache: the current objects of every kind in use, pre-serialized, and a bounded ring of past
 //! events for resuming watches.
 //!
 //! | concern | module |

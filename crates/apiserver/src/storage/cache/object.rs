@@ -136,7 +136,7 @@ impl Object {
 
 /// The bytes that open the metadata object.
 const METADATA_OPEN: &[u8] = b"\"metadata\":{";
-/// What ends a frame.
+/// The frame terminator.
 const FRAME_SUFFIX: &[u8] = b"}\n";
 /// Rough size of the structures around an object's bytes.
 const OBJECT_OVERHEAD_BYTES: usize = 256;

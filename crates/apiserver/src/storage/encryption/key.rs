@@ -58,7 +58,7 @@ pub enum KeyError {
         /// The accepted lengths.
         expected: &'static str,
     },
-    /// The cipher refuses it.
+    /// The cipher rejects it.
     #[error("failed to initialize the cipher")]
     Unusable,
 }

@@ -1,5 +1,6 @@
-//! Costs as the tests of their sources state them: cel-go's `checker/cost_test.go`, `pkg/cel/library/cost_test.go` of
-//! k8s.io/apiserver, and `pkg/apiserver/schema/cel/compilation_test.go` of k8s.io/apiextensions-apiserver.
+//! Expected costs come from the upstream tests: cel-go's `checker/cost_test.go`,
+//! `pkg/cel/library/cost_test.go` of k8s.io/apiserver, and `pkg/apiserver/schema/cel/compilation_test.go` of
+//! k8s.io/apiextensions-apiserver.
 
 use std::rc::Rc;
 
@@ -8,7 +9,7 @@ use serde_json::{Value, json};
 
 use super::super::{Program, Size, Type};
 
-/// The limit of a rule.
+/// The per-rule cost limit.
 const LIMIT: u64 = 10_000_000;
 
 fn cost(source: &str, variables: &[(&str, Size<'_>)]) -> u64 {

@@ -1,11 +1,11 @@
-//! The scaling behaviour annotation. It uses Go's field names, which are read case-insensitively.
+//! The scaling behavior annotation. It uses Go's field names, which are read case-insensitively.
 
 use serde_json::{Map, Value};
 
 use super::{array, ordered_object};
 use crate::view::{at, list};
 
-/// Serialises `spec.behavior` for the annotation.
+/// Serializes `spec.behavior` for the annotation.
 pub(super) fn to_annotation(behavior: &Value) -> String {
     ordered_object(&[
         ("ScaleUp", Some(rules_text(at(behavior, "scaleUp")))),

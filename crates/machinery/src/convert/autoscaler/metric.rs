@@ -18,7 +18,7 @@ fn field(metric: &Value) -> &'static str {
     }
 }
 
-/// Serialises a v2 `MetricSpec` in v1 form.
+/// Serializes a v2 `MetricSpec` in v1 form.
 pub(super) fn spec_to_v1(metric: &Value) -> String {
     let field = field(metric);
     let source = at(metric, field);
@@ -53,7 +53,7 @@ pub(super) fn spec_to_v1(metric: &Value) -> String {
     ordered_object(&[("type", json_if_set(at(metric, "type"))), (field, Some(body))])
 }
 
-/// Serialises a v2 `MetricStatus` in v1 form.
+/// Serializes a v2 `MetricStatus` in v1 form.
 pub(super) fn status_to_v1(metric: &Value) -> String {
     let field = field(metric);
     let source = at(metric, field);

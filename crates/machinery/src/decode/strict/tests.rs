@@ -11,10 +11,10 @@ fn builtin(name: &str) -> &'static Schema {
 /// Returns a body's warnings under `Warn` and its errors under `Strict`.
 fn warnings_and_error(body: &str, format: Format, schema: &Schema) -> (Vec<String>, String) {
     let decode = |validation| object(body.as_bytes(), format, schema, validation);
-    let refused = decode(FieldValidation::Strict).unwrap_err();
-    assert_eq!(refused.code, 400);
+    let rejected = decode(FieldValidation::Strict).unwrap_err();
+    assert_eq!(rejected.code, 400);
     assert!(decode(FieldValidation::Ignore).unwrap().warnings.is_empty());
-    let errors = refused.message.split_once(": strict decoding error: ").unwrap().1;
+    let errors = rejected.message.split_once(": strict decoding error: ").unwrap().1;
     (decode(FieldValidation::Warn).unwrap().warnings, errors.to_owned())
 }
 

@@ -1,4 +1,4 @@
-//! Unrecognised schema formats, which are stored but have no effect.
+//! Unrecognized schema formats, which are stored but have no effect.
 
 use std::collections::HashSet;
 
@@ -28,7 +28,7 @@ fn collect<'a>(schema: &'a Value, found: &mut Vec<&'a str>) {
     subschemas(schema).into_iter().for_each(|one| collect(one, found));
 }
 
-/// Whether a format is recognised for a type. Lists, objects and booleans have none.
+/// Whether a format is recognized for a type. Lists, objects and booleans have none.
 fn is_known(format: &str, ty: &str) -> bool {
     match (ty, format) {
         ("integer", "int32" | "int64") | ("number", "float" | "double") => true,

@@ -98,7 +98,7 @@ pub(super) fn any(schema: &Value, predicate: fn(&Value) -> bool) -> bool {
     predicate(schema) || subschemas(schema).into_iter().any(|one| any(one, predicate))
 }
 
-/// Normalises a schema for storage. A `null` default is removed.
+/// Normalizes a schema for storage. A `null` default is removed.
 pub(super) fn normalize(schema: &mut Value) {
     let Some(schema) = schema.as_object_mut() else { return };
     if schema.get("default") == Some(&Value::Null) {
@@ -115,7 +115,7 @@ pub(super) fn normalize(schema: &mut Value) {
     }
 }
 
-/// Normalises a schema that was decoded untyped, silently pruning unknown keywords.
+/// Normalizes a schema that was decoded untyped, silently pruning unknown keywords.
 fn normalize_untyped(schema: &mut Value) {
     if let Some(keywords) = builtin(SCHEMA_PROPS).filter(|_| schema.is_object()) {
         decode::prune(schema, keywords);
@@ -199,7 +199,7 @@ fn to_structural(schema: &Value, path: &FieldPath<'_>, errors: &mut FieldErrors)
                     return Some(structural);
                 }
             }
-            Err(refused) => found.extend(refused.into_iter().map(|mut error| {
+            Err(rejected) => found.extend(rejected.into_iter().map(|mut error| {
                 error.path = format!("{path}{}", error.path.trim_start_matches("openAPIV3Schema"));
                 error
             })),

@@ -12,7 +12,7 @@ const INT_OR_STRING: &str = "x-kubernetes-int-or-string";
 /// The size limit when compiling a pattern. One that exceeds it still counts as valid.
 const PATTERN_BYTES_MAX: usize = 1 << 16;
 
-/// Keywords that are forbidden inside junctors, with the state that the error message asks for.
+/// Keywords that are forbidden inside junctors, with the state that the error message requires.
 const FORBIDDEN_IN_JUNCTORS: [(&str, &str); 13] = [
     ("type", "empty"),
     ("title", "empty"),

@@ -35,7 +35,7 @@ fn errors_of(object: &Value) -> Vec<String> {
     causes(&errors)
 }
 
-fn told_of_update(new: &Value, old: &Value) -> Vec<String> {
+fn update_errors_of(new: &Value, old: &Value) -> Vec<String> {
     let mut errors = FieldErrors::new();
     CustomResourceDefinition.validate_update(new, old, &mut errors);
     causes(&errors)
@@ -330,7 +330,7 @@ fn protected_groups_require_approval() {
     assert_eq!(errors_of(&in_group("yes")), [format!("Invalid {at_annotation}")]);
     assert!(errors_of(&in_group("https://github.com/kubernetes/enhancements/pull/1")).is_empty());
     assert!(errors_of(&in_group("unapproved, a test")).is_empty());
-    assert!(told_of_update(&in_group("yes"), &in_group("no")).is_empty());
+    assert!(update_errors_of(&in_group("yes"), &in_group("no")).is_empty());
     let state = |object: &Value| api_approval_condition(object).map(|(status, reason, _)| (status, reason));
     assert_eq!(state(&in_group("unapproved")), Some(("False", "UnapprovedAnnotation")));
     assert_eq!(state(&lamp_crd(json!([]))), None);
@@ -374,14 +374,14 @@ fn update_tolerates_some_existing_errors() {
         with_field(json!({"type": "array", "items": {"type": "object"}, "x-kubernetes-list-type": "set"}));
     let old = lamp_crd(json!([version(faulty, json!({}))]));
     assert_eq!(errors_of(&old).len(), 1);
-    assert_eq!(told_of_update(&old, &old), Vec::<String>::new());
+    assert_eq!(update_errors_of(&old, &old), Vec::<String>::new());
     let mut new = old.clone();
     new["spec"]["scope"] = json!("Cluster");
     new["spec"]["group"] = json!("other.test");
-    assert_eq!(told_of_update(&new, &old), ["Invalid spec.group"]);
+    assert_eq!(update_errors_of(&new, &old), ["Invalid spec.group"]);
     let mut established = old;
     established["status"]["conditions"] = json!([{"type": "Established", "status": "True"}]);
-    assert_eq!(told_of_update(&new, &established), ["Invalid spec.scope", "Invalid spec.group"]);
+    assert_eq!(update_errors_of(&new, &established), ["Invalid spec.scope", "Invalid spec.group"]);
 }
 
 #[test]
@@ -393,7 +393,7 @@ fn tracks_stored_versions() {
     CustomResourceDefinition.prepare_update(&mut new, &old);
     assert_eq!(new["status"]["storedVersions"], json!(["v1", "v2"]));
     new["spec"]["versions"] = json!([version("v2", true)]);
-    assert_eq!(told_of_update(&new, &old), ["Invalid status.storedVersions[0]"]);
+    assert_eq!(update_errors_of(&new, &old), ["Invalid status.storedVersions[0]"]);
 }
 
 #[test]
@@ -404,9 +404,9 @@ fn preserves_item_schemas() {
         lamp_crd(json!([version(with_field(json!({"type": "array", "items": items})), json!({}))]));
     let kept =
         definition.pointer("/spec/versions/0/schema/openAPIV3Schema/properties/spec/properties/a/items");
-    let wanted =
+    let desired =
         json!({"type": "object", "properties": {"b": {"type": "array", "items": {"type": "string"}}}});
-    assert_eq!(kept, Some(&wanted));
+    assert_eq!(kept, Some(&desired));
 }
 
 #[test]

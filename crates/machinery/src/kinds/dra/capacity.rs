@@ -71,7 +71,7 @@ fn values(
 
 fn range(range: &Value, default: Quantity, total: Quantity, path: &FieldPath<'_>, errors: &mut FieldErrors) {
     let (at_min, at_max, at_step) = (path.child("min"), path.child("max"), path.child("step"));
-    let mut refuse = |at_field: FieldPath<'_>, shown: Quantity, detail: String| {
+    let mut reject = |at_field: FieldPath<'_>, shown: Quantity, detail: String| {
         errors.push(FieldError::invalid(at_field, shown.to_string(), detail));
     };
     let Some(min) = amount(range, "min") else {
@@ -79,35 +79,35 @@ fn range(range: &Value, default: Quantity, total: Quantity, path: &FieldPath<'_>
         return;
     };
     if min > total {
-        refuse(at_min, min, format!("min is larger than capacity value: {total}"));
+        reject(at_min, min, format!("min is larger than capacity value: {total}"));
     }
     if default < min {
-        refuse(at_min, default, format!("default is less than min: {min}"));
+        reject(at_min, default, format!("default is less than min: {min}"));
     }
     let max = amount(range, "max");
     if let Some(max) = max {
         if min > max {
-            refuse(at_max, min, format!("min is larger than max: {max}"));
+            reject(at_max, min, format!("min is larger than max: {max}"));
         }
         if max > total {
-            refuse(at_max, max, format!("max is larger than capacity value: {total}"));
+            reject(at_max, max, format!("max is larger than capacity value: {total}"));
         }
         if default > max {
-            refuse(at_max, default, format!("default is more than max: {max}"));
+            reject(at_max, default, format!("default is more than max: {max}"));
         }
     }
     let Some(step) = amount(range, "step") else { return };
     if step <= Quantity::ZERO {
-        refuse(at_step, step, "must be greater than zero".to_owned());
+        reject(at_step, step, "must be greater than zero".to_owned());
         return;
     }
     let first = min.plus(step);
     if first > total {
-        refuse(at_step, step, format!("one step {first} is larger than capacity value: {total}"));
+        reject(at_step, step, format!("one step {first} is larger than capacity value: {total}"));
     }
     for value in [Some(default), max].into_iter().flatten() {
         if (value.units() - min.units()) % step.units() != 0 {
-            refuse(at_step, value, format!("value is not a multiple of a given step ({step}) from ({min})"));
+            reject(at_step, value, format!("value is not a multiple of a given step ({step}) from ({min})"));
         }
     }
 }

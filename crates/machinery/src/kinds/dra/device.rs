@@ -188,8 +188,8 @@ fn node_selection(device: &Value, per_device_nodes: bool, path: &FieldPath<'_>, 
 
 /// Validates `bindingConditions` and `bindingFailureConditions`.
 pub(super) fn validate_binding_conditions(device: &Value, path: &FieldPath<'_>, errors: &mut FieldErrors) {
-    let [wanted, failed] = ["bindingConditions", "bindingFailureConditions"];
-    for name in [wanted, failed] {
+    let [desired, failed] = ["bindingConditions", "bindingFailureConditions"];
+    for name in [desired, failed] {
         let at_field = path.child(name);
         for (i, one) in limit_items(list(device, name), CONDITIONS_MAX, &at_field, errors).iter().enumerate()
         {
@@ -197,8 +197,8 @@ pub(super) fn validate_binding_conditions(device: &Value, path: &FieldPath<'_>, 
             check::report_invalid(one, names::qualified_name(one), &at_field.index(i), errors);
         }
     }
-    let (good, bad) = (list(device, wanted), list(device, failed));
-    let (at_good, at_bad) = (path.child(wanted), path.child(failed));
+    let (good, bad) = (list(device, desired), list(device, failed));
+    let (at_good, at_bad) = (path.child(desired), path.child(failed));
     for i in check::duplicate_indices(good) {
         errors.push(FieldError::duplicate(at_good.index(i), good[i].clone()));
     }

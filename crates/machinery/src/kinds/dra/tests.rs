@@ -135,11 +135,11 @@ fn empty_slice_list_counts_as_set() {
             json!({"devices": [{"name": "a"}], "sharedCounters": []}),
         ),
     ];
-    for (spec, wanted) in rows {
+    for (spec, desired) in rows {
         let mut slice = json!({ "spec": spec });
         crate::decode::check_patched(&mut slice, schema).unwrap();
         ResourceSlice.prepare_create(&mut slice);
-        assert_eq!(slice["spec"], wanted);
+        assert_eq!(slice["spec"], desired);
     }
 }
 
@@ -194,7 +194,7 @@ fn allocation(device: &str) -> Value {
 
 #[test]
 fn claim_status_must_match_allocation() {
-    let told = |new: Value, old: Value| {
+    let reported = |new: Value, old: Value| {
         let mut errors = FieldErrors::new();
         ResourceClaim.validate_status(&claim(new), &claim(old), &mut errors);
         paths(errors)
@@ -236,10 +236,10 @@ fn claim_status_must_match_allocation() {
         ),
     ];
     for (status, expected) in rows {
-        assert_eq!(told(status.clone(), json!({})), expected, "{status}");
+        assert_eq!(reported(status.clone(), json!({})), expected, "{status}");
     }
     let before = json!({"allocation": allocation("a")});
-    assert_eq!(told(json!({"allocation": allocation("b")}), before), ["status.allocation"]);
+    assert_eq!(reported(json!({"allocation": allocation("b")}), before), ["status.allocation"]);
 }
 
 #[test]

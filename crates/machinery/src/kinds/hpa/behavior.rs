@@ -6,7 +6,7 @@ use serde_json::Value;
 use super::super::check;
 use crate::view::{at, has, int, list, text};
 
-/// The maximum stabilisation window, in seconds.
+/// The maximum stabilization window, in seconds.
 const WINDOW_MAX_S: i64 = 3_600;
 /// The longest period of a policy, in seconds.
 const PERIOD_MAX_S: i64 = 1_800;

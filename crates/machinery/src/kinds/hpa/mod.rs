@@ -12,7 +12,7 @@ mod metric;
 
 /// The lowest allowed `minReplicas`.
 const REPLICAS_MIN: i64 = 1;
-/// The target CPU utilisation of an autoscaler without metrics, in percent.
+/// The target CPU utilization of an autoscaler without metrics, in percent.
 const DEFAULT_CPU_PERCENT: i64 = 80;
 
 /// `autoscaling HorizontalPodAutoscaler`.

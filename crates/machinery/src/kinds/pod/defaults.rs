@@ -169,12 +169,12 @@ pub(super) fn sum_container_resources<'a>(spec: &'a Value, kind: &str) -> HashMa
         let is_sidecar = text(container, "restartPolicy") == "Always";
         for (name, amount) in amounts(container, kind) {
             let [all, sidecars, peak] = sums.entry(name).or_insert([Quantity::ZERO; 3]);
-            let beside = sidecars.plus(amount);
+            let combined = sidecars.plus(amount);
             if is_sidecar {
                 *all = all.plus(amount);
-                *sidecars = beside;
+                *sidecars = combined;
             }
-            *peak = (*peak).max(beside);
+            *peak = (*peak).max(combined);
         }
     }
     sums.into_iter().map(|(name, [all, _, peak])| (name, all.max(peak))).collect()

@@ -28,7 +28,7 @@ const FIELDS: [&str; 9] = [
 /// The downward API fields available to volumes.
 pub(super) const VOLUME_FIELDS: [&str; 5] =
     ["metadata.annotations", "metadata.labels", "metadata.name", "metadata.namespace", "metadata.uid"];
-/// Field labels that are recognised but available to neither.
+/// Field labels that are recognized but available to neither.
 const OTHER_FIELDS: [&str; 3] = ["spec.restartPolicy", "spec.schedulerName", "status.phase"];
 const RESOURCES: [&str; 6] = [
     "limits.cpu",

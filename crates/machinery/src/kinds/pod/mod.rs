@@ -155,7 +155,7 @@ impl Kind for Pod {
     }
 
     fn warnings_on_update(&self, _new: &Value, _old: &Value) -> Vec<String> {
-        // Pods are mostly changed by programs, and often.
+        // Pods are updated frequently, mostly by controllers.
         Vec::new()
     }
 

@@ -205,21 +205,21 @@ mod tests {
 
     #[test]
     fn validates_profile_annotations_against_fields() {
-        let told = |annotations: Value, context: Value| {
+        let reported = |annotations: Value, context: Value| {
             let (pod, mut errors) = (pod(annotations, context), FieldErrors::new());
             validate(&pod["metadata"], &pod["spec"], &FieldPath::new("annotations"), &mut errors);
             validate_fields_match(&pod, &mut errors);
             errors.into_iter().map(|error| error.path).collect::<Vec<_>>()
         };
         let key = format!("annotations[{APP_ARMOR}d]");
-        assert_eq!(told(json!({"~d": "x"}), json!({})), [key.as_str(), key.as_str()]);
+        assert_eq!(reported(json!({"~d": "x"}), json!({})), [key.as_str(), key.as_str()]);
         assert_eq!(
-            told(json!({"seccomp.security.alpha.kubernetes.io/pod": "x"}), json!({})),
+            reported(json!({"seccomp.security.alpha.kubernetes.io/pod": "x"}), json!({})),
             [format!("annotations.{SECCOMP_POD}")]
         );
         let at_field = "spec.containers[0].securityContext.appArmorProfile.type";
         let context = json!({"appArmorProfile": {"type": "RuntimeDefault"}});
-        assert_eq!(told(json!({"~c": "unconfined"}), context.clone()), [at_field]);
-        assert!(told(json!({"~c": "runtime/default"}), context).is_empty());
+        assert_eq!(reported(json!({"~c": "unconfined"}), context.clone()), [at_field]);
+        assert!(reported(json!({"~c": "runtime/default"}), context).is_empty());
     }
 }

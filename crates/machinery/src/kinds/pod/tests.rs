@@ -18,7 +18,7 @@ fn pod_schema() -> &'static Schema {
     schema::builtin("io.k8s.api.core.v1.Pod").unwrap()
 }
 
-fn made(spec: Value) -> Value {
+fn prepared(spec: Value) -> Value {
     let mut pod = json!({"metadata": {"name": "p", "namespace": "d"}, "spec": spec});
     crate::defaults::apply(&mut pod, pod_schema());
     prepare_create(&Pod, pod_schema(), &mut pod);
@@ -26,17 +26,17 @@ fn made(spec: Value) -> Value {
 }
 
 fn errors(spec: Value) -> Vec<String> {
-    validate_create(&Pod, row(), &made(spec)).iter().map(ToString::to_string).collect()
+    validate_create(&Pod, row(), &prepared(spec)).iter().map(ToString::to_string).collect()
 }
 
 fn paths(spec: Value) -> Vec<String> {
-    validate_create(&Pod, row(), &made(spec)).into_iter().map(|e| e.path).collect()
+    validate_create(&Pod, row(), &prepared(spec)).into_iter().map(|e| e.path).collect()
 }
 
 #[test]
 fn a_minimal_pod_gets_its_defaults() {
     let pod =
-        made(json!({"containers": [{"name": "a", "image": "x"}, {"name": "b", "image": "r:5000/x:1"}]}));
+        prepared(json!({"containers": [{"name": "a", "image": "x"}, {"name": "b", "image": "r:5000/x:1"}]}));
     let rows = [
         ("/spec/containers/0/imagePullPolicy", json!("Always")),
         ("/spec/containers/1/imagePullPolicy", json!("IfNotPresent")),
@@ -54,7 +54,7 @@ fn a_minimal_pod_gets_its_defaults() {
 
 #[test]
 fn host_network_volumes_and_requests() {
-    let pod = made(
+    let pod = prepared(
         json!({"hostNetwork": true, "volumes": [{"name": "v"}], "containers": [{"name": "a", "image": "x:latest",
         "ports": [{"containerPort": 80}], "resources": {"limits": {"cpu": "1", "memory": "1Gi"}, "requests": {"cpu": "500m"}}}]}),
     );
@@ -170,7 +170,7 @@ fn reports_every_error_with_field_path() {
 
 #[test]
 fn most_fields_are_immutable() {
-    let old = made(
+    let old = prepared(
         json!({"containers": [{"name": "a", "image": "x:1"}], "activeDeadlineSeconds": 10, "tolerations": [{"key": "a", "operator": "Exists"}]}),
     );
     let change = |pointer: &str, value: Value| {
@@ -196,7 +196,7 @@ fn most_fields_are_immutable() {
 
 #[test]
 fn gated_pod_can_tighten_node_selection() {
-    let old = made(json!({"containers": [{"name": "a", "image": "x:1"}],
+    let old = prepared(json!({"containers": [{"name": "a", "image": "x:1"}],
         "schedulingGates": [{"name": "a/b"}], "nodeSelector": {"zone": "x"}}));
     assert_eq!(old["status"]["conditions"][0]["reason"], "SchedulingGated");
     let change = |name: &str, value: Value| {
@@ -213,7 +213,7 @@ fn gated_pod_can_tighten_node_selection() {
 
 #[test]
 fn ephemeral_containers_are_only_added() {
-    let old = made(json!({"containers": [{"name": "a", "image": "x:1"}]}));
+    let old = prepared(json!({"containers": [{"name": "a", "image": "x:1"}]}));
     let change = |old: &Value, list: Value| {
         let mut new = old.clone();
         new["spec"]["ephemeralContainers"] = list;
@@ -236,7 +236,7 @@ fn ephemeral_containers_are_only_added() {
 #[test]
 fn resize_preserves_qos_class_and_limits() {
     let given = json!({"requests": {"cpu": "1"}, "limits": {"cpu": "2"}});
-    let old = made(json!({"containers": [{"name": "a", "image": "x:1", "resources": given}]}));
+    let old = prepared(json!({"containers": [{"name": "a", "image": "x:1", "resources": given}]}));
     let change = |resources: Value| {
         let mut new = old.clone();
         new["spec"]["containers"][0]["resources"] = resources;
@@ -256,7 +256,7 @@ fn resize_preserves_qos_class_and_limits() {
 
 #[test]
 fn validates_status() {
-    let old = made(json!({"containers": [{"name": "a", "image": "x:1"}]}));
+    let old = prepared(json!({"containers": [{"name": "a", "image": "x:1"}]}));
     let change = |status: Value| {
         let mut new = old.clone();
         new["status"] = status;
@@ -280,8 +280,9 @@ fn validates_status() {
 
 #[test]
 fn terminated_containers_stay_terminated() {
-    let told = |policy: &str, code: i32, after: Value| {
-        let mut old = made(json!({"restartPolicy": policy, "containers": [{"name": "a", "image": "x:1"}]}));
+    let reported = |policy: &str, code: i32, after: Value| {
+        let mut old =
+            prepared(json!({"restartPolicy": policy, "containers": [{"name": "a", "image": "x:1"}]}));
         let container = |state: Value| json!([{"name": "a", "state": state}]);
         old["status"]["containerStatuses"] = container(json!({"terminated": {"exitCode": code}}));
         let mut new = old.clone();
@@ -290,11 +291,11 @@ fn terminated_containers_stay_terminated() {
         errors.into_iter().map(|e| e.path).collect::<Vec<_>>()
     };
     let running = json!({"running": {}});
-    assert_eq!(told("Never", 1, running.clone()), ["status.containerStatuses[0].state"]);
-    assert_eq!(told("OnFailure", 0, running.clone()), ["status.containerStatuses[0].state"]);
-    assert!(told("OnFailure", 1, running.clone()).is_empty());
-    assert!(told("Always", 0, running).is_empty());
-    assert!(told("Never", 0, json!({"terminated": {"exitCode": 0}})).is_empty());
+    assert_eq!(reported("Never", 1, running.clone()), ["status.containerStatuses[0].state"]);
+    assert_eq!(reported("OnFailure", 0, running.clone()), ["status.containerStatuses[0].state"]);
+    assert!(reported("OnFailure", 1, running.clone()).is_empty());
+    assert!(reported("Always", 0, running).is_empty());
+    assert!(reported("Never", 0, json!({"terminated": {"exitCode": 0}})).is_empty());
 }
 
 #[test]
@@ -304,7 +305,7 @@ fn restart_rules_allow_terminated_containers_to_restart() {
         let ruled =
             json!({"name": "a", "image": "x:1", "restartPolicy": "Never", "restartPolicyRules": [rule]});
         let mut old =
-            made(json!({"containers": [ruled, {"name": "b", "image": "x:1", "restartPolicy": "Never"}]}));
+            prepared(json!({"containers": [ruled, {"name": "b", "image": "x:1", "restartPolicy": "Never"}]}));
         let statuses = |state: Value| json!([{"name": "a", "state": state}, {"name": "b", "state": state}]);
         old["status"]["containerStatuses"] = statuses(json!({"terminated": {"exitCode": code}}));
         let mut new = old.clone();

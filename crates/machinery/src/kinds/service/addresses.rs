@@ -66,8 +66,8 @@ pub(super) fn is_unchanged(new: &Map<String, Value>, old: &Value, name: &str) ->
 /// Defaults and checks `ipFamilyPolicy` and `ipFamilies`; `old` is `Null` for a new Service.
 ///
 /// # Errors
-/// If the fields are inconsistent, or ask for a family that the cluster lacks. Stops after the first step
-/// with errors.
+/// If the fields are inconsistent, or request a family that the cluster lacks. Stops after the first
+/// step with errors.
 pub(super) fn init_ip_families(spec: &mut Value, old: &Value) -> Result<(), FieldErrors> {
     if is_external_name(spec) || is_unchanged_prefer_dual_stack(spec, old) {
         return Ok(());
@@ -124,20 +124,20 @@ fn infer_families(
     errors: &mut FieldErrors,
 ) {
     let at_policy = SPEC.child("ipFamilyPolicy");
-    let mut refuse = |detail: String| errors.push(FieldError::invalid(at_policy, policy, detail));
+    let mut reject = |detail: String| errors.push(FieldError::invalid(at_policy, policy, detail));
     let (ips, before) = (list(spec, "clusterIPs"), list(old, "ipFamilies"));
     if policy == "SingleStack" {
         if *families == before {
             families.truncate(1);
         }
         if ips.len() == 2 {
-            refuse(format!("{BOTH} cluster IPs are specified"));
+            reject(format!("{BOTH} cluster IPs are specified"));
         }
         if families.len() == 2 {
-            refuse(format!("{BOTH} IP families are specified"));
+            reject(format!("{BOTH} IP families are specified"));
         }
     } else if !families.is_empty() && families.len() < before.len() {
-        refuse("must be 'SingleStack' to release the secondary IP family".to_owned());
+        reject("must be 'SingleStack' to release the secondary IP family".to_owned());
     }
     let at_ips = SPEC.child("clusterIPs");
     for (i, ip) in ips.iter().enumerate().skip(families.len()).take_while(|(_, ip)| *ip != "None") {

@@ -154,7 +154,7 @@ fn is_exposed(spec: &Value) -> bool {
     has_node_ports(spec) || (text(spec, "type") == "ClusterIP" && !list(spec, "externalIPs").is_empty())
 }
 
-/// Whether load balancers ask each node if it has endpoints.
+/// Whether load balancers health-check each node for local endpoints.
 fn needs_health_check(spec: &Value) -> bool {
     is_load_balancer(spec) && text(spec, "externalTrafficPolicy") == "Local"
 }

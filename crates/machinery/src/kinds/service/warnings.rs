@@ -98,9 +98,12 @@ mod tests {
             ),
         ];
         for (spec, expected) in rows {
-            let told = for_spec(&json!({ "spec": spec }));
-            assert_eq!(told.len(), expected.len(), "{told:?}");
-            assert!(told.iter().zip(expected).all(|(told, start)| told.starts_with(start)), "{told:?}");
+            let reported = for_spec(&json!({ "spec": spec }));
+            assert_eq!(reported.len(), expected.len(), "{reported:?}");
+            assert!(
+                reported.iter().zip(expected).all(|(reported, start)| reported.starts_with(start)),
+                "{reported:?}"
+            );
         }
         let status = json!({"status": {"loadBalancer": {"ingress": [{"ip": "FD00::1"}, {"hostname": "a"}]}}});
         assert_eq!(for_status(&status).len(), 1);

@@ -93,13 +93,13 @@ fn containers_total(pod: &Value, field: &str) -> Amounts {
     }
     for container in list(pod, "/spec/initContainers") {
         let own = container_resources(pod, container, field);
-        let mut beside = sidecars.clone();
-        add_all(&mut beside, &own);
+        let mut combined = sidecars.clone();
+        add_all(&mut combined, &own);
         if text(container, "/restartPolicy") == "Always" {
             add_all(&mut sum, &own);
-            sidecars.clone_from(&beside);
+            sidecars.clone_from(&combined);
         }
-        merge_max(&mut peak, beside);
+        merge_max(&mut peak, combined);
     }
     merge_max(&mut sum, peak);
     sum
@@ -249,7 +249,7 @@ mod tests {
         let init = container("i", "requests", "9");
         let main = container("c", "requests", "5");
         let memory = |amount: &str| format!("memory={amount} requests.memory={amount}");
-        // An init container beside a sidecar that started before it, and one before there is any.
+        // One init container runs alongside an earlier sidecar, and one runs before any sidecar.
         let after = json!({ "containers": [main], "initContainers": [sidecar, init] });
         assert_eq!(pod(after, json!({})), memory("12"));
         let before = json!({ "containers": [main], "initContainers": [init, sidecar] });

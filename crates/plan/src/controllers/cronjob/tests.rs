@@ -76,16 +76,16 @@ fn creates_job_only_when_due() {
     let Some(Write::Create { object, .. }) = plan.writes().next() else { panic!() };
     assert_eq!(object["metadata"]["annotations"][SCHEDULED_AT], "2026-03-01T13:00:00Z");
     assert_eq!(object["metadata"]["ownerReferences"][0]["name"], "report");
-    let made = job(&hourly, &name, None, 60);
-    assert!(step(&mut hourly, &[made], "2026-03-01T13:10:00Z").1.is_empty());
+    let created = job(&hourly, &name, None, 60);
+    assert!(step(&mut hourly, &[created], "2026-03-01T13:10:00Z").1.is_empty());
     assert_eq!(hourly.status.as_ref().unwrap().active.as_ref().unwrap().len(), 1);
 }
 
 #[test]
 fn does_not_recreate_unrecorded_job() {
     let mut hourly = cron_job(|_| {});
-    let made = job(&hourly, &job_name("2026-03-01T13:00:00Z"), None, 60);
-    assert!(step(&mut hourly, &[made], "2026-03-01T13:00:01Z").1.is_empty());
+    let created = job(&hourly, &job_name("2026-03-01T13:00:00Z"), None, 60);
+    assert!(step(&mut hourly, &[created], "2026-03-01T13:00:01Z").1.is_empty());
     let noted = hourly.status.unwrap().last_schedule_time.unwrap();
     assert_eq!(noted.0, time("2026-03-01T13:00:00Z"));
 }

@@ -60,7 +60,7 @@ pub(super) fn check_eligibility(spec: &PodSpec, node: &Node) -> Eligibility {
             !tolerations.into_iter().any(|one| tolerates(one, taint))
         })
     };
-    // Skip nodes that are away even if all taints are tolerated: a rollout would wait for them.
+    // Skip offline autonomous nodes even if all taints are tolerated: a rollout would wait for them.
     let should_run = !has_untolerated(&["NoSchedule", "NoExecute"]) && !is_node_away(node);
     Eligibility { should_run, may_keep_running: !has_untolerated(&["NoExecute"]) }
 }

@@ -30,7 +30,7 @@ pub(super) fn trim(rollout: &Rollout<'_>, plan: &mut Plan) {
         let status = set.status.clone().unwrap_or_default();
         let observed = status.observed_generation >= set.metadata.generation;
         if size(set) == 0 && status.replicas == 0 && observed {
-            plan.add_reason(Reason::ForgetsRevision(object::name(&set.metadata).to_owned()));
+            plan.add_reason(Reason::PrunesRevision(object::name(&set.metadata).to_owned()));
             plan.write(Write::delete(set));
         }
     }

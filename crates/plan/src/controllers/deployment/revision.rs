@@ -40,7 +40,7 @@ fn bare_meta(template: &PodTemplateSpec) -> ObjectMeta {
 /// Hashes the template and the collision count.
 pub(super) fn hash(template: &PodTemplateSpec, collisions: i32) -> String {
     let bare = PodTemplateSpec { metadata: Some(bare_meta(template)), spec: template.spec.clone() };
-    // Serialising Kubernetes types cannot fail and is deterministic.
+    // Serializing Kubernetes types cannot fail and is deterministic.
     short_hash(&serde_json::to_vec(&bare).unwrap_or_default(), collisions)
 }
 

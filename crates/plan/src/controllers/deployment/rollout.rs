@@ -12,7 +12,7 @@ use crate::autonomy::is_pod_away;
 use crate::object;
 use crate::reason::Reason;
 
-/// A Deployment's ReplicaSets while a plan is being made.
+/// A Deployment's ReplicaSets while a plan is being computed.
 pub(super) struct Rollout<'a> {
     pub(super) snapshot: &'a Snapshot,
     pub(super) spec: &'a DeploymentSpec,
@@ -112,7 +112,7 @@ impl<'a> Rollout<'a> {
         let set = revision::new_replica_set(deployment, self.spec, &hash);
         let name = object::name(&set.metadata);
         if self.snapshot.taken_names.contains(name) {
-            self.report.push(Reason::NameIsTaken(name.to_string()));
+            self.report.push(Reason::NameCollision(name.to_string()));
             self.collisions += 1;
             return;
         }
@@ -255,7 +255,7 @@ impl<'a> Rollout<'a> {
         let to_add = limits.max_replicas() - self.total();
         let mut active: Vec<&mut PlannedSet> =
             self.old.iter_mut().chain(&mut self.new).filter(|planned| planned.size() > 0).collect();
-        // Scaling up favours larger and newer ReplicaSets, scaling down larger and older ones.
+        // Scaling up favors larger and newer ReplicaSets, scaling down larger and older ones.
         active.sort_by_key(|planned| {
             let age = age_key(&planned.set);
             (Reverse(planned.size()), if to_add > 0 { Err(Reverse(age)) } else { Ok(age) })

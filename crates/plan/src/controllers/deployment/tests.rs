@@ -1,4 +1,4 @@
-//! Tables of Deployment decisions.
+//! Table tests of Deployment decisions.
 
 use std::sync::Arc;
 
@@ -34,14 +34,15 @@ fn set(of: &Deployment, image: &str, number: i64, size: i32, available: i32) -> 
     let desired = spec.replicas.unwrap();
     spec.template = template(&[("app", "web")], image);
     let hash = revision::hash(&spec.template, 0);
-    let mut made = revision::new_replica_set(&of, of.spec.as_ref().unwrap(), &hash);
+    let mut created = revision::new_replica_set(&of, of.spec.as_ref().unwrap(), &hash);
     let known = meta(&format!("web-{image}"));
-    made.metadata.name = known.name;
-    made.metadata.uid = known.uid;
-    made.metadata.resource_version = known.resource_version;
-    made.metadata.generation = Some(1);
-    made.metadata.creation_timestamp = Some(k8s_openapi::apimachinery::pkg::apis::meta::v1::Time(at(number)));
-    let mut member = PlannedSet { set: made, old_size: None, changed: false };
+    created.metadata.name = known.name;
+    created.metadata.uid = known.uid;
+    created.metadata.resource_version = known.resource_version;
+    created.metadata.generation = Some(1);
+    created.metadata.creation_timestamp =
+        Some(k8s_openapi::apimachinery::pkg::apis::meta::v1::Time(at(number)));
+    let mut member = PlannedSet { set: created, old_size: None, changed: false };
     member.annotate(REVISION, &number.to_string());
     member.annotate(DESIRED_REPLICAS, &desired.to_string());
     member.annotate(MAX_REPLICAS, &(desired + (desired + 3) / 4).to_string());
@@ -61,7 +62,7 @@ fn snapshot(deployment: Deployment, replica_sets: Vec<Arc<ReplicaSet>>) -> Snaps
     Snapshot { deployment, replica_sets, ..Snapshot::default() }
 }
 
-/// The plan's changes of size: `name: size`.
+/// The plan's replica changes, as `name: size`.
 fn sizes(plan: &Plan) -> Vec<String> {
     plan.writes()
         .filter_map(|write| match write {
@@ -91,13 +92,13 @@ fn creates_first_revision_at_full_scale() {
     assert_eq!(sizes(&plan), ["new: 3"]);
     assert_eq!(condition(&plan, "Progressing").unwrap(), "True NewReplicaSetCreated");
     assert_eq!(condition(&plan, "Available").unwrap(), "False MinimumReplicasUnavailable");
-    let said = plan.actions.iter().find_map(|action| match action {
+    let reported = plan.actions.iter().find_map(|action| match action {
         Action::Event { reason, message, .. } => Some(format!("{reason}: {message}")),
         _ => None,
     });
-    let said = said.unwrap();
-    assert!(said.starts_with("ScalingReplicaSet: Scaled up replica set web-"), "{said}");
-    assert!(said.ends_with("from 0 to 3"), "{said}");
+    let reported = reported.unwrap();
+    assert!(reported.starts_with("ScalingReplicaSet: Scaled up replica set web-"), "{reported}");
+    assert!(reported.ends_with("from 0 to 3"), "{reported}");
     let Some(Write::Update { part, object, .. }) = plan.writes().last() else { panic!("{plan:?}") };
     assert_eq!(*part, WrittenPart::Status, "a main resource update would increment the generation");
     assert_eq!(object["metadata"]["annotations"][REVISION], "1");

@@ -1,4 +1,4 @@
-//! Tables of what budgets allow.
+//! Table tests of allowed disruptions.
 
 use k8s_openapi::api::apps::v1::ReplicaSet;
 
@@ -48,7 +48,7 @@ fn ready(name: &str) -> MakePod {
 
 #[test]
 fn allows_disruption_of_surplus_pods() {
-    // Budget, ready pods of four, then: wanted healthy, allowed.
+    // Budget, ready pods of four, then: desired healthy, allowed.
     let table = [
         ((Some("2"), None), 3, 2, 1),
         ((Some("50%"), None), 4, 2, 2),
@@ -59,11 +59,11 @@ fn allows_disruption_of_surplus_pods() {
         ((None, Some("0")), 4, 4, 0),
         ((Some("9"), None), 4, 9, 0),
     ];
-    for ((min, max), count, wanted, allowed) in table {
+    for ((min, max), count, desired, allowed) in table {
         let pods = (0..count).map(|at| ready(&format!("p{at}"))).collect();
         let (_, status) = status(budget(min, max), pods, 10);
         let found = (status.current_healthy, status.desired_healthy, status.disruptions_allowed);
-        assert_eq!(found, (Some(count), Some(wanted), Some(allowed)), "{min:?} {max:?}");
+        assert_eq!(found, (Some(count), Some(desired), Some(allowed)), "{min:?} {max:?}");
         assert_eq!(status.observed_generation, Some(1));
         let condition = &status.conditions.unwrap()[0];
         assert_eq!(condition.status == "True", allowed > 0);

@@ -8,7 +8,7 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use super::{Backend, ENDPOINTS_MANAGED_BY, ENDPOINTS_MANAGER, Port, Snapshot};
 use crate::action::{Plan, Write};
 
-/// Addresses in one Endpoints object at most; the rest are left out and an annotation says so.
+/// Maximum addresses in one Endpoints object. The rest are truncated, which an annotation records.
 const ADDRESSES_MAX: usize = 1000;
 /// Annotation on truncated Endpoints.
 const OVER_CAPACITY: &str = "endpoints.kubernetes.io/over-capacity";

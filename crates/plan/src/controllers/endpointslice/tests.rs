@@ -1,4 +1,4 @@
-//! Tables of endpoint decisions.
+//! Table tests of endpoint decisions.
 
 use k8s_openapi::api::core::v1::{ContainerPort, ServiceSpec};
 
@@ -26,7 +26,7 @@ fn snapshot(service: Service, pods: Vec<Arc<Pod>>) -> Snapshot {
     Snapshot { service: Some(Arc::new(service)), pods, ..Snapshot::default() }
 }
 
-fn made<'a>(plan: &'a Plan, kind: &str) -> Vec<&'a serde_json::Value> {
+fn created<'a>(plan: &'a Plan, kind: &str) -> Vec<&'a serde_json::Value> {
     let of_kind = plan.writes().filter(|write| write.resource().kind == kind);
     of_kind
         .filter_map(|write| match write {
@@ -76,11 +76,11 @@ fn conditions_follow_readiness_and_deletion() {
     ];
     let facts = snapshot(service(IntOrString::Int(8080)), pods);
     let plan = plan(&facts, at(0));
-    let slices = made(&plan, "EndpointSlice");
+    let slices = created(&plan, "EndpointSlice");
     assert_eq!(slices.len(), 1);
     assert_eq!(slices[0]["ports"][0]["port"], 8080);
     assert_eq!(slices[0]["metadata"]["labels"][SERVICE_NAME], "web");
-    let told: Vec<String> = slices[0]["endpoints"]
+    let reported: Vec<String> = slices[0]["endpoints"]
         .as_array()
         .unwrap()
         .iter()
@@ -89,8 +89,8 @@ fn conditions_follow_readiness_and_deletion() {
             format!("{} {} {}", endpoint["targetRef"]["name"], is["ready"], is["terminating"])
         })
         .collect();
-    assert_eq!(told, ["\"leaving\" false true", "\"ready\" true false", "\"starting\" false false"]);
-    let subset = &made(&plan, "Endpoints")[0]["subsets"][0];
+    assert_eq!(reported, ["\"leaving\" false true", "\"ready\" true false", "\"starting\" false false"]);
+    let subset = &created(&plan, "Endpoints")[0]["subsets"][0];
     assert_eq!(subset["addresses"][0]["ip"], "10.128.0.2");
     assert_eq!(subset["notReadyAddresses"][0]["ip"], "10.128.0.3");
     assert_eq!(subset["notReadyAddresses"].as_array().unwrap().len(), 1);
@@ -112,7 +112,7 @@ fn named_ports_are_looked_up_in_each_pod() {
     let pods = vec![pod("a", "10.128.0.2", 8080).build(), pod("b", "10.128.0.3", 9090).build()];
     let plan = plan(&snapshot(service(IntOrString::String("web".into())), pods), at(0));
     let ports: Vec<&serde_json::Value> =
-        made(&plan, "EndpointSlice").iter().map(|slice| &slice["ports"][0]["port"]).collect();
+        created(&plan, "EndpointSlice").iter().map(|slice| &slice["ports"][0]["port"]).collect();
     assert_eq!(ports, [8080, 9090]);
 }
 
@@ -123,7 +123,7 @@ fn slices_hold_100_endpoints_and_minimize_churn() {
         .collect();
     let mut facts = snapshot(service(IntOrString::Int(80)), pods);
     let first = plan(&facts, at(0));
-    let lengths: Vec<usize> = made(&first, "EndpointSlice")
+    let lengths: Vec<usize> = created(&first, "EndpointSlice")
         .iter()
         .map(|slice| slice["endpoints"].as_array().unwrap().len())
         .collect();
@@ -132,7 +132,7 @@ fn slices_hold_100_endpoints_and_minimize_churn() {
     facts.pods.remove(0);
     facts.pods.push(MakePod::new("late").ip("10.128.2.1").ready(1).build());
     let second = plan(&facts, at(1));
-    assert_eq!(made(&second, "EndpointSlice").len(), 1, "the gap is filled");
+    assert_eq!(created(&second, "EndpointSlice").len(), 1, "the gap is filled");
     facts = applied(facts, &second);
     facts.pods.clear();
     let third = plan(&facts, at(2));
@@ -166,7 +166,7 @@ fn headless_services_publish_hostnames() {
         spec.subdomain = Some("web".into());
     });
     let plan = plan(&snapshot(headless, vec![pod.build()]), at(0));
-    let slice = made(&plan, "EndpointSlice")[0];
+    let slice = created(&plan, "EndpointSlice")[0];
     assert_eq!(slice["endpoints"][0]["hostname"], "db-0");
     assert_eq!(slice["metadata"]["labels"][HEADLESS], "");
 }
@@ -177,5 +177,5 @@ fn publish_not_ready_addresses_keeps_terminating_pods() {
     publishing.spec.as_mut().unwrap().publish_not_ready_addresses = Some(true);
     let pod = MakePod::new("a").ip("10.128.0.2").deleting().build();
     let plan = plan(&snapshot(publishing, vec![pod]), at(0));
-    assert_eq!(made(&plan, "Endpoints")[0]["subsets"][0]["addresses"][0]["ip"], "10.128.0.2");
+    assert_eq!(created(&plan, "Endpoints")[0]["subsets"][0]["addresses"][0]["ip"], "10.128.0.2");
 }

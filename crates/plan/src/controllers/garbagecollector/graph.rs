@@ -72,7 +72,7 @@ impl Object {
     }
 }
 
-/// What is kept of any object.
+/// The data stored for every object.
 #[derive(Debug)]
 struct GraphNode {
     namespace: Option<Arc<str>>,

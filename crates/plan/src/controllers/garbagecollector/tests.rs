@@ -1,4 +1,4 @@
-//! Scenarios of ownership.
+//! Tests of owner and dependent scenarios.
 
 use std::sync::Arc;
 
@@ -129,7 +129,7 @@ fn messages(observed: &Observed) -> Vec<String> {
 
 #[test]
 fn cross_namespace_owner_is_treated_as_absent() {
-    let said =
+    let reported =
         "ownerRef [v1/Pod, namespace: ns, name: owner, uid: uid-owner] does not exist in namespace \"ns\"";
     let child = owned("child", &[("owner", false)]);
     let mut graph = Graph::default();
@@ -137,7 +137,7 @@ fn cross_namespace_owner_is_treated_as_absent() {
     let observed = graph.observe(&pods(), &child);
     assert_eq!(
         (observed.enqueue.as_slice(), messages(&observed)),
-        (&["uid-child".to_owned()][..], vec![said.into()])
+        (&["uid-child".to_owned()][..], vec![reported.into()])
     );
     assert!(messages(&graph.observe(&pods(), &child)).is_empty(), "reported once");
     assert_eq!(graph.unknown_owners("uid-child", &gone(&[])).len(), 1);
@@ -147,7 +147,7 @@ fn cross_namespace_owner_is_treated_as_absent() {
     let mut graph = Graph::default();
     graph.observe(&pods(), &child);
     let observed = graph.observe(&pods(), &elsewhere(meta("owner")));
-    assert_eq!(messages(&observed), [said], "also when the owner is seen later");
+    assert_eq!(messages(&observed), [reported], "also when the owner is seen later");
 
     let mut graph = Graph::default();
     graph.observe(&pods(), &of_cluster(meta("owner")));
@@ -202,8 +202,8 @@ fn removes_references_only_after_resolving_all_owners() {
     graph.observe(&pods(), &owned("child", &[("gone", false), ("unseen", false)]));
     assert!(writes(&decide(&graph, "uid-child", &gone(&["gone"]))).is_empty());
     let (absent, present) = (gone(&["gone"]), HashSet::from(["uid-unseen".to_owned()]));
-    let answers = OwnerLookups { absent: &absent, present: &present };
-    assert_eq!(writes(&plan(&graph, "uid-child", answers)), ["patch child"]);
+    let responses = OwnerLookups { absent: &absent, present: &present };
+    assert_eq!(writes(&plan(&graph, "uid-child", responses)), ["patch child"]);
 }
 
 #[test]

@@ -1,4 +1,4 @@
-//! `spec.behavior`: stabilisation windows and scaling rate limits.
+//! `spec.behavior`: stabilization windows and scaling rate limits.
 
 use jiff::Timestamp;
 use k8s_openapi::api::autoscaling::v2::{HPAScalingPolicy, HPAScalingRules, HorizontalPodAutoscalerSpec};
@@ -6,14 +6,14 @@ use k8s_openapi::api::autoscaling::v2::{HPAScalingPolicy, HPAScalingRules, Horiz
 use super::ScaleHistory;
 use crate::object;
 
-/// The default scale-down stabilisation window, in seconds.
+/// The default scale-down stabilization window, in seconds.
 const SCALE_DOWN_WINDOW_S: i32 = 300;
 /// The longest window that rules can have, in seconds. Older history is dropped.
 const HISTORY_TTL_S: i64 = 3_600;
 /// Without `spec.behavior`, one step may always scale up to this many replicas.
 const SCALE_UP_LIMIT_MIN: i32 = 4;
 
-/// A replica count after stabilisation and limits.
+/// A replica count after stabilization and limits.
 pub(super) struct NormalizedReplicas {
     pub(super) replicas: i32,
     /// Reason and message of the condition `AbleToScale`.
@@ -22,7 +22,7 @@ pub(super) struct NormalizedReplicas {
     pub(super) scaling_limited: (bool, &'static str, &'static str),
 }
 
-/// Applies stabilisation, rate limits and the replica bounds to `desired`.
+/// Applies stabilization, rate limits and the replica bounds to `desired`.
 pub(super) fn normalize(
     spec: &HorizontalPodAutoscalerSpec,
     history: &mut ScaleHistory,

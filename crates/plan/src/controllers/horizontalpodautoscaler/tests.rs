@@ -58,7 +58,7 @@ fn snapshot(autoscaler: HorizontalPodAutoscaler, used: &[Option<i64>]) -> Snapsh
     }
 }
 
-/// The size that a plan asks for, if it changes it.
+/// The replica count that a plan sets, if it rescales.
 fn size(plan: &Plan) -> Option<i64> {
     plan.writes().find_map(|write| match write {
         Write::Update { part: WrittenPart::Scale, object, .. } => object.pointer("/spec/replicas")?.as_i64(),

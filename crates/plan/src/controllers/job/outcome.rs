@@ -12,7 +12,7 @@ use crate::object;
 /// Kubernetes' default of `spec.backoffLimit`.
 const BACKOFF_LIMIT_DEFAULT: i32 = 6;
 
-/// How a Job ends.
+/// The outcome of a Job.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Verdict {
     pub(super) success: bool,
@@ -130,7 +130,7 @@ fn succeeded(spec: &JobSpec, tally: &Tally<'_>) -> Option<Verdict> {
     }
     let enough = match spec.completions {
         Some(completions) => tally.succeeded >= completions,
-        // Without a number of completions the first success decides, once all have ended.
+        // Without `completions`, one success completes the Job once all pods have terminated.
         None => tally.succeeded > 0 && tally.active.is_empty(),
     };
     let message = "Reached expected number of succeeded pods";
@@ -151,7 +151,7 @@ fn failed_by_policy(spec: &JobSpec, pods: &[&Pod]) -> Option<Verdict> {
     None
 }
 
-/// Whether the Job's failure policy says that this pod's failure does not count.
+/// Whether the Job's failure policy ignores this pod's failure.
 pub(super) fn is_failure_ignored(spec: &JobSpec, pod: &Pod) -> bool {
     object::phase(pod) == "Failed"
         && matching_rule(spec, pod).is_some_and(|(_, rule)| rule.action == "Ignore")

@@ -108,7 +108,8 @@ impl<'a> Tally<'a> {
         Self { completed_indexes: completed, failed_indexes, ..Self::default() }
     }
 
-    /// Lists an active or terminating pod. Returns whether the pod has ended and still has to be counted.
+    /// Lists an active or terminating pod. Returns whether the pod has terminated and still has to be
+    /// counted.
     fn classify(&mut self, spec: &JobSpec, pod: &'a Pod) -> bool {
         if object::is_active(pod) {
             self.active.push(pod);
@@ -144,7 +145,7 @@ impl<'a> Tally<'a> {
         }
     }
 
-    /// Whether every pod that has ended is in the counters.
+    /// Whether every terminated pod has been counted.
     pub(super) fn all_finished_counted(&self) -> bool {
         !self.has_uncounted
     }

@@ -1,4 +1,4 @@
-//! Tables of Job decisions.
+//! Table tests of Job decisions.
 
 use k8s_openapi::api::batch::v1::{
     PodFailurePolicy, PodFailurePolicyOnExitCodesRequirement, PodFailurePolicyRule,
@@ -80,8 +80,8 @@ fn creates_pods_up_to_parallelism_and_remaining_completions() {
         [(3, Some(5), 3), (3, Some(2), 2), (2, None, 2), (0, Some(1), 0)]
     {
         let (plan, writes) = step(&mut job(parallelism, completions), vec![], 10);
-        let made = writes.iter().filter(|write| *write == "create job-").count();
-        assert_eq!(made, expected);
+        let created = writes.iter().filter(|write| *write == "create job-").count();
+        assert_eq!(created, expected);
         assert!(writes.contains(&"update-status job".to_owned()));
         for write in plan.writes() {
             if let Write::Create { object, .. } = write {

@@ -1,4 +1,4 @@
-//! Tables of node decisions.
+//! Table tests of node decisions.
 
 use k8s_openapi::api::core::v1::{NodeSpec, NodeStatus, Toleration};
 
@@ -24,14 +24,14 @@ fn node(ready: &str, taints: &[(&str, &str)]) -> Node {
     }
 }
 
-fn snapshot(node: Node, heard_at: i64, pods: Vec<Arc<Pod>>) -> Snapshot {
+fn snapshot(node: Node, last_heartbeat: i64, pods: Vec<Arc<Pod>>) -> Snapshot {
     let node = Arc::new(node);
     let permit = EvictionPermit::Granted;
     Snapshot {
         node,
         is_new: false,
         is_deleted: false,
-        heartbeat_at: at(heard_at),
+        heartbeat_at: at(last_heartbeat),
         tainted_at: at(100),
         permit,
         pods,

@@ -324,7 +324,8 @@ mod tests {
             (10, 2, &[100, 110]),
             (5, 2, &[100, 110]),
             (10, 5, &[100, 110, 120, 130, 140]),
-            // From 55 percent on, and at least three: a small zone waits, a large one is slow.
+            // With at least 55% and three nodes unready, evictions stop in a small zone and slow down in a
+            // large one.
             (5, 3, &[]),
             (50, 28, &[]),
             (51, 29, &[100, 200]),
@@ -370,7 +371,7 @@ mod tests {
         assert_eq!(zones.update_eviction_rates(&dead, at(105)), DisruptionChange::Steady);
         assert!(admitted(&mut zones, &dead, 100, 1000).is_empty());
 
-        // They come back one by one.
+        // The nodes recover one by one.
         assert_eq!(zones.update_eviction_rates(&zone("a", 4, 3), at(1000)), DisruptionChange::Resumed);
         assert!(admitted(&mut zones, &zone("a", 4, 3), 1000, 1100).is_empty());
         assert_eq!(zones.update_eviction_rates(&zone("a", 4, 1), at(1100)), DisruptionChange::Steady);

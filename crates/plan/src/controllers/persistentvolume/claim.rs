@@ -71,7 +71,7 @@ fn sync_unbound(view: &ClaimView, plan: &mut Plan) {
         return bind_named(view, plan);
     }
     if let (false, Some(class)) = (has_explicit_class(claim), &view.default_class) {
-        plan.add_reason(Reason::TakesDefaultClass);
+        plan.add_reason(Reason::AssignsDefaultClass);
         let mut chosen = claim.clone();
         chosen.spec.get_or_insert_default().storage_class_name = Some(class.clone());
         return plan.write(Write::update(&chosen));
@@ -174,9 +174,9 @@ fn provision(view: &ClaimView, class: &StorageClass, plan: &mut Plan) {
     let volumes = || view.volumes.iter().map(|volume| &**volume);
     let provisioned = match target_node(view) {
         Some(node) => local_path::provision(claim, class, node, volumes()),
-        None => {
-            Err(local_path::ProvisionError::NotOffered(selected_node(claim).unwrap_or_default().to_owned()))
-        }
+        None => Err(local_path::ProvisionError::NoLocalStorage(
+            selected_node(claim).unwrap_or_default().to_owned(),
+        )),
     };
     match provisioned {
         Ok(volume) => {

@@ -1,4 +1,4 @@
-//! Claims and volumes in each of their states, and what is done about them.
+//! Tests of reconciling claims and volumes in each state.
 
 use std::sync::Arc;
 
@@ -11,7 +11,7 @@ use crate::scheduler::testing::MakeNode;
 use crate::storage::testing::{claim, volume};
 use crate::storage::{BIND_COMPLETED, PROVISIONED_BY, SELECTED_NODE, local_path};
 
-/// What a plan does, in words: `update PersistentVolume v`, `event Reason`.
+/// Summarizes a plan: `update PersistentVolume v`, `event Reason`.
 fn summarize(plan: &Plan) -> Vec<String> {
     let one = |action: &Action| match action {
         Action::Write(write) => format!("{} {} {}", write.verb(), write.resource().kind, write.name()),
@@ -89,14 +89,14 @@ fn storage_class_selects_provisioner() {
     let with = |class, claim| ClaimView { class, ..view(claim, vec![]) };
     let fast = || claim("c", json!({"storageClassName": "fast"}));
     assert_eq!(of_claim(with(None, fast())), ["event ProvisioningFailed"]);
-    let asked = ["update PersistentVolumeClaim c", "event ExternalProvisioning"];
-    assert_eq!(of_claim(with(class("a/b", "Immediate"), fast())), asked);
+    let requested = ["update PersistentVolumeClaim c", "event ExternalProvisioning"];
+    assert_eq!(of_claim(with(class("a/b", "Immediate"), fast())), requested);
     let waiting = with(class("a/b", "WaitForFirstConsumer"), fast());
     assert_eq!(of_claim(waiting.clone()), ["event WaitForFirstConsumer"]);
     let pod = ClaimView { waiting_pod: Some("web-0".into()), ..waiting };
     assert_eq!(of_claim(pod), ["event WaitForPodScheduled"]);
     let placed = annotated(fast(), SELECTED_NODE, "n");
-    assert_eq!(of_claim(with(class("a/b", "WaitForFirstConsumer"), placed)), asked);
+    assert_eq!(of_claim(with(class("a/b", "WaitForFirstConsumer"), placed)), requested);
     let late = ClaimView { default_class: Some("fast".into()), ..view(claim("c", json!({})), vec![]) };
     assert_eq!(
         of_claim(late),
@@ -139,7 +139,7 @@ fn provisions_local_volume_on_selected_node() {
     assert_eq!(of_claim(at_once)[0], "create PersistentVolume pvc-uid-c");
 }
 
-/// A claim that was bound with 1 GiB on a node of 3 GiB, and asks for `size` now.
+/// A claim that was bound with 1 GiB on a node of 3 GiB, and now requests `size`.
 fn growing(size: &str, status: Value) -> ClaimView {
     let mut node = (*MakeNode::new("n").arc()).clone();
     node.status.as_mut().unwrap().capacity =
@@ -204,10 +204,10 @@ fn a_local_volume_grows_with_its_claim() {
 
 #[test]
 fn claim_recovers_from_infeasible_expansion() {
-    let refused = plan(&Snapshot::Claim(growing("4Gi", json!({}))), at(1));
-    assert_eq!(summarize(&refused), ["patch PersistentVolumeClaim c", "event VolumeResizeFailed"]);
-    assert_eq!(refused.requeue_at, Some(at(61)));
-    let status = patches(&refused)[0]["status"].clone();
+    let rejected = plan(&Snapshot::Claim(growing("4Gi", json!({}))), at(1));
+    assert_eq!(summarize(&rejected), ["patch PersistentVolumeClaim c", "event VolumeResizeFailed"]);
+    assert_eq!(rejected.requeue_at, Some(at(61)));
+    let status = patches(&rejected)[0]["status"].clone();
     assert_eq!(status["allocatedResourceStatuses"]["storage"], "ControllerResizeInfeasible");
     let message = status["conditions"][0]["message"].as_str().unwrap();
     assert!(message.ends_with("2048Mi available, 3072Mi requested"), "{message}");

@@ -21,7 +21,7 @@ pub(super) fn plan(volume: &PersistentVolume, claim: Option<&PersistentVolumeCla
             name if name == object::name(&volume.metadata) => set_phase(volume, "Bound", None, plan),
             "" => plan.add_reason(Reason::ClaimIsAboutToBind),
             _ if object::annotation(&volume.metadata, PROVISIONED_BY).is_some() => {
-                plan.add_reason(Reason::VolumeIsOfAnotherClaim);
+                plan.add_reason(Reason::ClaimBoundElsewhere);
                 reclaim(volume, plan);
             }
             _ => plan.write(unbind(volume)),

@@ -1,4 +1,4 @@
-//! Tables of ReplicaSet decisions.
+//! Table tests of ReplicaSet decisions.
 
 use std::sync::Arc;
 
@@ -10,7 +10,7 @@ fn snapshot(set: ReplicaSet, pods: Vec<Arc<Pod>>) -> Snapshot {
     Snapshot { replica_set: Arc::new(set), pods, ..Snapshot::default() }
 }
 
-/// The writes in short: verb and name.
+/// Summarizes each write as verb and name.
 fn writes(plan: &Plan) -> Vec<String> {
     plan.writes().map(|write| format!("{} {}", write.verb(), write.name())).collect()
 }

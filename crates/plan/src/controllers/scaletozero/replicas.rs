@@ -1,4 +1,4 @@
-//! A workload's replica count. It scales up immediately, down to the peak demand within the stabilisation
+//! A workload's replica count. It scales up immediately, down to the peak demand within the stabilization
 //! window, and to zero after the idle time. With a HorizontalPodAutoscaler, this only scales to zero and back
 //! to `minReplicas`.
 
@@ -107,7 +107,7 @@ impl History {
     }
 }
 
-/// The desired replica count. Requeues for when the idle time or stabilisation window expires.
+/// The desired replica count. Requeues for when the idle time or stabilization window expires.
 fn desired_replicas(snapshot: &WorkloadSnapshot, history: &History, now: Timestamp, plan: &mut Plan) -> i32 {
     let Workload { replicas, ref settings, is_rolling_out, .. } = snapshot.workload;
     let mut has_passed = |since: Timestamp, time: Duration| {

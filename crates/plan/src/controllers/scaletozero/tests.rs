@@ -112,9 +112,9 @@ fn a_rollout_is_not_scaled_down() {
 #[test]
 fn does_not_scale_down_workload_without_service() {
     let mut snapshot = WorkloadSnapshot { concurrency: None, ..snapshot(workload(1, &[], json!([]))) };
-    for (now, told) in [(0, 0), (300, 1), (301, 0)] {
+    for (now, reported) in [(0, 0), (300, 1), (301, 0)] {
         let WorkloadPlan { plan, history } = plan_workload(&snapshot, at(now));
-        assert_eq!((patch(&plan), warnings(&plan).len()), (None, told), "{now}");
+        assert_eq!((patch(&plan), warnings(&plan).len()), (None, reported), "{now}");
         snapshot.history = history;
     }
 }

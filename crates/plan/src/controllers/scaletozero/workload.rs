@@ -10,7 +10,7 @@ use super::settings::Settings;
 use crate::action::{ResourceType, TargetObject};
 use crate::object::{self, Labels};
 
-/// The condition of a workload whose pods are refused, as by a quota.
+/// The condition of a workload whose pods are rejected, for example by a quota.
 const REPLICA_FAILURE: &str = "ReplicaFailure";
 
 /// An object with a scale subresource that opted in to scale to zero.

@@ -71,7 +71,7 @@ impl Rollout<'_> {
             }
             let name = object::name(&pod.metadata);
             if object::is_deleting(&pod.metadata) {
-                plan.add_wait(object::reference(self.set), Reason::WaitsForEnd(name.to_string()));
+                plan.add_wait(object::reference(self.set), Reason::WaitsForTermination(name.to_string()));
             } else if object::is_finished(pod) {
                 let (reason, word) = match object::phase(pod) {
                     "Failed" => ("RecreatingFailedPod", "failed"),
@@ -91,7 +91,7 @@ impl Rollout<'_> {
             } else {
                 plan.add_wait(object::reference(self.set), Reason::WaitsForAvailable(name.to_string()));
                 if object::phase(pod) == "Pending" {
-                    // It may wait for a claim that somebody deleted.
+                    // The pod may be waiting for a claim that was deleted.
                     writes.extend(self.missing_claims(ordinal, plan).unwrap_or_default());
                 }
             }

@@ -13,7 +13,7 @@ use super::references::{Purpose, Reasons, Referrer, Resolver};
 use crate::gateway::table::{BackendTls, ServicePort, Trust};
 
 const AUTHORITY: Reasons = Reasons { wrong_kind: "InvalidKind", invalid: "InvalidCACertificateRef" };
-/// Values of `appProtocol` that ask for HTTP/2: the standard one, and those that Istio has made common.
+/// Values of `appProtocol` that select HTTP/2: the standard one, and those that Istio has made common.
 const HTTP2: [&str; 3] = ["kubernetes.io/h2c", "grpc", "http2"];
 
 /// All BackendTLSPolicies, the oldest first.

@@ -1,5 +1,5 @@
-//! The CustomResourceDefinitions of the Gateway API's standard channel, and when they are written. A definition
-//! that somebody else has installed or replaced is never touched.
+//! The CustomResourceDefinitions of the Gateway API's standard channel, and when they are written. A
+//! definition that a user or another controller has installed or replaced is never touched.
 
 use k8s_openapi::apiextensions_apiserver::pkg::apis::apiextensions::v1::CustomResourceDefinition;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
@@ -41,7 +41,7 @@ const CLASS_COLUMNS: &[Column] = &[("Controller", ".spec.controllerName"), ACCEP
 const GATEWAY_COLUMNS: &[Column] =
     &[("Class", ".spec.gatewayClassName"), ("Address", ".status.addresses[*].value"), PROGRAMMED, AGE];
 
-/// In the order of their installation. Gateway is the last, so whoever sees a Gateway finds the other kinds.
+/// In installation order. Gateway is last, so the other kinds exist by the time a client sees a Gateway.
 const DEFINITIONS: [Definition; 8] = [
     Definition::new("GatewayClass", "gatewayclasses", &["gc"], &["v1", "v1beta1"], CLASS_COLUMNS),
     Definition::new("ReferenceGrant", "referencegrants", &["refgrant"], &["v1beta1", "v1"], &[AGE]),

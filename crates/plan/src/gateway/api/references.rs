@@ -87,7 +87,7 @@ impl Resolver<'_> {
         Err(Fault::new(reasons.invalid, format!("{} {}/{} {problem}", to.kind, reference.namespace, to.name)))
     }
 
-    /// Refuses a reference into another namespace that has no ReferenceGrant for it.
+    /// Rejects a reference into another namespace that has no ReferenceGrant for it.
     pub(super) fn check_reference_grant(&self, from: Referrer<'_>, to: &ObjectRef) -> Result<(), Fault> {
         let namespace = to.namespace_or(from.namespace);
         let is_source = |it: &ObjectRef| it.is(GROUP, from.kind) && it.namespace_or("") == from.namespace;

@@ -44,7 +44,7 @@ fn translate(objects: &Objects) -> Translation<'_> {
     })
 }
 
-/// Objects, each younger than those before it.
+/// Objects in creation order.
 struct World(Vec<Value>);
 
 impl World {
@@ -65,7 +65,7 @@ impl World {
         self.with("Gateway", key, spec)
     }
 
-    /// A route that attaches to `a/g`, unless it says otherwise.
+    /// A route that attaches to `a/g`, unless overridden.
     fn route(self, kind: &str, key: &str, mut spec: Value) -> Self {
         spec.as_object_mut().unwrap().entry("parentRefs").or_insert(json!([{"name": "g", "namespace": "a"}]));
         self.with(kind, key, spec)
@@ -287,9 +287,9 @@ fn a_rule_with_an_unusable_value_is_dropped() {
     ] {
         let alone = World::new().route("HTTPRoute", "a/r", json!({"rules": [rule]}));
         assert_eq!(alone.faults("r", "/parents/0"), "!Accepted:UnsupportedValue", "{rule}");
-        let beside = World::new().route("HTTPRoute", "a/r", json!({"rules": [rule, {}]}));
-        assert_eq!(beside.faults("r", "/parents/0"), "PartiallyInvalid:UnsupportedValue", "{rule}");
-        assert_eq!((alone.routes().len(), beside.routes().len()), (0, 1));
+        let combined = World::new().route("HTTPRoute", "a/r", json!({"rules": [rule, {}]}));
+        assert_eq!(combined.faults("r", "/parents/0"), "PartiallyInvalid:UnsupportedValue", "{rule}");
+        assert_eq!((alone.routes().len(), combined.routes().len()), (0, 1));
     }
 }
 
@@ -407,11 +407,11 @@ fn gateways_get_stable_unique_addresses_from_class_range() {
     let mut addresses_in = |range: &str| {
         world.0[0]["metadata"]["annotations"] = json!({"gateway.coracle.dev/address-range": range});
         let (writes, listening) = (world.writes(0), world.listeners().len());
-        let told = |name: &str| match writes[name]["addresses"][0]["value"].as_str() {
+        let reported = |name: &str| match writes[name]["addresses"][0]["value"].as_str() {
             Some(address) => format!("{address}{}", world.faults(name, "")),
             None => world.faults(name, ""),
         };
-        (["g", "kept", "named", "copied"].map(told), listening)
+        (["g", "kept", "named", "copied"].map(reported), listening)
     };
     // The first is the node's.
     assert_eq!(

@@ -35,7 +35,7 @@ pub struct Ledger(Vec<Entry>);
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 struct Entry {
-    /// In Unix seconds: when it ended, or else when it began.
+    /// The order's completion time, or its start time if unfinished, in Unix seconds.
     at: i64,
     hosts: BTreeSet<String>,
     is_renewal: bool,
@@ -115,7 +115,7 @@ impl Ledger {
         }
     }
 
-    /// Serialises the ledger for storage.
+    /// Serializes the ledger for storage.
     #[must_use]
     pub fn to_json(&self) -> Vec<u8> {
         serde_json::to_vec(self).unwrap_or_default()

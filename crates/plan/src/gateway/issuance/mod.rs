@@ -26,14 +26,15 @@ pub use ledger::{Ledger, OrderDelay};
 pub const ISSUER: &str = "gateway.coracle.dev/issuer";
 /// On a Secret: who issued its certificate, as [`Authority::id`].
 const ISSUED_BY: &str = "gateway.coracle.dev/issued-by";
-/// On a Secret: the digest of the certificate that Coracle put there. Whoever replaces that takes the Secret over.
+/// On a Secret: the digest of the certificate that Coracle put there. If the certificate is replaced, Coracle
+/// stops managing the Secret.
 const DIGEST: &str = "gateway.coracle.dev/certificate-sha256";
 /// The reserved domains (RFC 6761) that the cluster CA signs for. Signing any other name would let the author
 /// of an Ingress impersonate the API server, a node or a webhook.
 const DEVELOPMENT_DOMAINS: [&str; 2] = [".localhost", ".test"];
-/// Names in one certificate (Let's Encrypt's limit); a request for more is refused.
+/// Maximum names in one certificate (Let's Encrypt's limit); a request for more is rejected.
 const HOSTS_MAX: usize = 100;
-/// How long a certificate of the cluster's authority is valid, in seconds.
+/// The lifetime of certificates issued by the cluster CA, in seconds.
 pub const CLUSTER_LIFETIME_S: i64 = 90 * 24 * 60 * 60;
 
 /// The type of issuer.
@@ -84,7 +85,7 @@ pub enum IssuanceDecision {
     Refuse(&'static str, String),
     /// Get a certificate.
     Issue {
-        /// Whether it replaces one of this authority for the same names.
+        /// Whether it replaces a certificate from this CA for the same names.
         is_renewal: bool,
     },
 }

@@ -59,7 +59,9 @@ mod tests {
         let mut pod = MakePod::new("p").obj();
         assert!(filter(pod.clone()).is_ok());
         pod.spec.get_or_insert_default().resource_claims = Some(vec![PodResourceClaim::default()]);
-        let told = filter(pod).unwrap_err().reasons.remove(0);
-        assert!(told.starts_with("cannot allocate all claims: ") && told.contains("spec.resourceClaims"));
+        let reported = filter(pod).unwrap_err().reasons.remove(0);
+        assert!(
+            reported.starts_with("cannot allocate all claims: ") && reported.contains("spec.resourceClaims")
+        );
     }
 }

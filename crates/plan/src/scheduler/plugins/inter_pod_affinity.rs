@@ -1,5 +1,5 @@
 //! InterPodAffinity: pod affinity and anti-affinity by topology domain, such as host or zone. The required
-//! anti-affinity of existing pods is honoured too.
+//! anti-affinity of existing pods is honored too.
 
 use std::sync::Arc;
 
@@ -231,7 +231,7 @@ mod tests {
         cluster
     }
 
-    /// The nodes that a pod may go to, or the reasons.
+    /// The feasible nodes for a pod, or the rejection reasons.
     fn fits(cluster: &Cluster, pod: MakePod) -> Vec<String> {
         let pod = pod.info();
         let mut state = CycleState::default();

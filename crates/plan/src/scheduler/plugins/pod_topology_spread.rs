@@ -186,7 +186,7 @@ mod tests {
     use crate::scheduler::schedule::schedule;
     use crate::scheduler::testing::{MakeNode, MakePod};
 
-    /// Nodes in zones, with so many pods of `app=web` each.
+    /// Nodes in zones, with the given number of `app=web` pods on each.
     fn cluster(nodes: &[(&str, &str, usize)]) -> Cluster {
         let mut cluster = Cluster::default();
         for (name, zone, pods) in nodes {

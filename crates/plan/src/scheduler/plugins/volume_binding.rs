@@ -284,7 +284,7 @@ mod tests {
             Self(cluster)
         }
 
-        /// The node and what is written before the binding, or why there is none.
+        /// The selected node and the pre-bind writes, or the reason the pod is unschedulable.
         fn run(&self) -> Result<(String, Vec<Action>), String> {
             let framework = Framework::new(ALL);
             let pod = MakePod::new("p").namespace("ns").claim("c").info();
@@ -333,8 +333,11 @@ mod tests {
         assert_eq!(volume["spec"]["claimRef"]["uid"], "uid-c");
         let uid: crate::scheduler::pod_info::Uid = "other".into();
         bench.0.storage_mut().assume_bindings(&uid, &actions);
-        let told = bench.run().unwrap_err();
-        assert!(told.contains("2 node(s) didn't find available persistent volumes to bind"), "{told}");
+        let reported = bench.run().unwrap_err();
+        assert!(
+            reported.contains("2 node(s) didn't find available persistent volumes to bind"),
+            "{reported}"
+        );
         bench.0.storage_mut().forget_assumed(&uid);
         assert!(bench.run().is_ok());
     }
@@ -343,10 +346,10 @@ mod tests {
     fn passes_selected_node_to_provisioner() {
         let bench = Fixture::new(waiting(), vec![], "x/y");
         let (node, actions) = bench.run().unwrap();
-        let [Action::SelectNode { node: told, .. }, Action::AwaitClaims { .. }] = &actions[..] else {
+        let [Action::SelectNode { node: reported, .. }, Action::AwaitClaims { .. }] = &actions[..] else {
             panic!("{actions:?}")
         };
-        assert_eq!(*told, node);
+        assert_eq!(*reported, node);
         let mut selected = waiting();
         selected.metadata.annotations = Some([(SELECTED_NODE.to_owned(), "b".to_owned())].into());
         assert_eq!(Fixture::new(selected, vec![], "x/y").run().unwrap().0, "b");

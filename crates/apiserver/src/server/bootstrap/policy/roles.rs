@@ -7,7 +7,7 @@
 
 use coracle_plan::rbac::{Rule, aggregate};
 
-/// A cluster role: name, which aggregated role it is labelled for, and its rules.
+/// A cluster role: name, which aggregated role it is labeled for, and its rules.
 type Role = (&'static str, Option<&'static str>, &'static str);
 
 /// What the line `events` stands for.

@@ -84,7 +84,7 @@ async fn repairs_endpoints_and_preserves_user_flow_schema() {
     let (registry, mut reconciler, servers) = cluster().await;
     let endpoints = ResourcePath::core("endpoints").in_namespace("default").named("kubernetes");
     let mut stored = loopback::get(&registry, endpoints).await.unwrap();
-    let wanted = stored["subsets"].clone();
+    let expected = stored["subsets"].clone();
     stored["subsets"][0]["ports"][0]["port"] = 1.into();
     loopback::update(&registry, endpoints, &stored).await.unwrap();
     let schema = ResourcePath::v1("flowcontrol.apiserver.k8s.io", "flowschemas").named("service-accounts");
@@ -94,7 +94,7 @@ async fn repairs_endpoints_and_preserves_user_flow_schema() {
     loopback::update(&registry, schema, &theirs).await.unwrap();
 
     reconciler.reconcile(&registry, &servers).await.unwrap();
-    assert_eq!(loopback::get(&registry, endpoints).await.unwrap()["subsets"], wanted);
+    assert_eq!(loopback::get(&registry, endpoints).await.unwrap()["subsets"], expected);
     assert_eq!(loopback::get(&registry, schema).await.unwrap()["spec"]["matchingPrecedence"], 77);
 }
 
@@ -103,12 +103,12 @@ fn detects_drift_in_all_managed_objects() {
     let servers = ServerLeases::new();
     let reconciler = Reconciler::with_objects(registry::Config::default().service_cidr, Vec::new());
     let endpoints = api_service::endpoints(&servers);
-    for wanted in reconciler.objects.iter().map(|maintained| &maintained.desired).chain(&endpoints) {
-        let at = wanted.path();
+    for expected in reconciler.objects.iter().map(|maintained| &maintained.desired).chain(&endpoints) {
+        let at = expected.path();
         let covers = |watched: &ResourcePath<'_>| {
             (watched.group, watched.plural, watched.namespace) == (at.group, at.plural, at.namespace)
-                && watched.name.is_none_or(|name| name == meta::name(&wanted.value))
+                && watched.name.is_none_or(|name| name == meta::name(&expected.value))
         };
-        assert!(WATCHED.iter().any(covers), "{}", wanted.describe());
+        assert!(WATCHED.iter().any(covers), "{}", expected.describe());
     }
 }

@@ -1,6 +1,6 @@
 //! Rewrites the links of an HTML page as it streams.
 //!
-//! A minimal tokenizer that recognises just enough to find attributes: tags, quotes, comments and raw text
+//! A minimal tokenizer that recognizes just enough to find attributes: tags, quotes, comments and raw text
 //! elements. It buffers at most the start of a link; all other bytes pass through unchanged.
 
 use super::links::Links;

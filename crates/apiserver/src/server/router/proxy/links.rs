@@ -1,6 +1,6 @@
 //! Rewrites a backend's links to itself so that they go through the proxy.
 
-/// The request details needed to recognise links to the backend.
+/// The request details needed to recognize links to the backend.
 #[derive(Debug, Clone, Default)]
 pub(super) struct Links {
     /// The proxy's path prefix, which the backend does not see.

@@ -63,13 +63,13 @@ fn validates_pod_level_resources() {
         (greedy, vec!["spec.resources.containers[0][cpu].limits"]),
         (windows, vec!["spec.resources"]),
     ]);
-    let pod = made(limited(json!({"cpu": "1", "memory": "1Gi"})));
+    let pod = prepared(limited(json!({"cpu": "1", "memory": "1Gi"})));
     assert_eq!(pod["spec"]["resources"]["requests"], json!({"cpu": "1", "memory": "1Gi"}));
     assert_eq!(pod["status"]["qosClass"], "Guaranteed");
     let pages = json!({"limits": {"cpu": "1", "memory": "1Gi", "hugepages-2Mi": "4Mi"}});
     let mut paged = container(json!({ "resources": pages }));
     paged["resources"] = json!({"requests": {"cpu": "1"}});
-    assert_eq!(made(paged)["spec"]["resources"]["limits"], json!({"hugepages-2Mi": "4Mi"}));
+    assert_eq!(prepared(paged)["spec"]["resources"]["limits"], json!({"hugepages-2Mi": "4Mi"}));
 }
 
 #[test]
@@ -189,7 +189,7 @@ fn validates_shared_namespaces_against_os() {
 fn drops_disabled_feature_fields() {
     let mut spec = container(json!({"lifecycle": {"stopSignal": "SIGUSR1"}}));
     spec["schedulingGroup"] = json!({});
-    let pod = made(spec);
+    let pod = prepared(spec);
     assert!(
         pod["spec"]["containers"][0].get("lifecycle").is_none()
             && pod["spec"].get("schedulingGroup").is_none()
@@ -198,23 +198,23 @@ fn drops_disabled_feature_fields() {
 
 #[test]
 fn validates_annotations_on_update() {
-    let old = made(with(json!({})));
-    let told = |key: &str, value: &str| {
+    let old = prepared(with(json!({})));
+    let reported = |key: &str, value: &str| {
         let mut new = old.clone();
         new["metadata"]["annotations"] = json!({ key: value });
         validate_update(&Pod, row(), &new, &old).into_iter().map(|e| e.path).collect::<Vec<_>>()
     };
     let at_field = |key: &str| format!("metadata.annotations[{key}]");
     let cost = "controller.kubernetes.io/pod-deletion-cost";
-    assert_eq!(told(cost, "much"), [at_field(cost), at_field(cost)]);
-    assert_eq!(told(MIRROR, "x"), [at_field(MIRROR), at_field(MIRROR), at_field(MIRROR)]);
+    assert_eq!(reported(cost, "much"), [at_field(cost), at_field(cost)]);
+    assert_eq!(reported(MIRROR, "x"), [at_field(MIRROR), at_field(MIRROR), at_field(MIRROR)]);
     let profile = "container.apparmor.security.beta.kubernetes.io/a";
-    assert_eq!(told(profile, "unconfined"), [at_field(profile)]);
+    assert_eq!(reported(profile, "unconfined"), [at_field(profile)]);
 }
 
 #[test]
 fn update_tolerates_legacy_invalid_values() {
-    let old = made(with(json!({"securityContext": {"seLinuxChangePolicy": "MountOption"}})));
+    let old = prepared(with(json!({"securityContext": {"seLinuxChangePolicy": "MountOption"}})));
     let mut new = old.clone();
     new["spec"]["containers"][0]["image"] = json!("x:2");
     assert!(validate_update(&Pod, row(), &new, &old).is_empty());
@@ -223,7 +223,7 @@ fn update_tolerates_legacy_invalid_values() {
 #[test]
 fn only_cpu_and_memory_are_resizable() {
     let resources = json!({"requests": {"cpu": "1"}});
-    let old = made(with(json!({"resources": resources,
+    let old = prepared(with(json!({"resources": resources,
         "initContainers": [{"name": "i", "image": "x:1", "resources": resources}]})));
     let change = |pointer: &str, value: Value| {
         let mut new = old.clone();
@@ -243,9 +243,9 @@ fn only_cpu_and_memory_are_resizable() {
 #[test]
 fn status_references_must_match_spec() {
     let mut old =
-        made(container(json!({"resources": {"requests": {"a.b/gpu": "1"}, "limits": {"a.b/gpu": "1"}}})));
+        prepared(container(json!({"resources": {"requests": {"a.b/gpu": "1"}, "limits": {"a.b/gpu": "1"}}})));
     old["spec"]["nodeName"] = json!("n");
-    let told = |status: Value| {
+    let reported = |status: Value| {
         let mut new = old.clone();
         new["status"] = status;
         prepare_status(&Pod, pod_schema(), &mut new, &old);
@@ -269,6 +269,6 @@ fn status_references_must_match_spec() {
         (devices("a.b/fpga"), vec!["status.containerStatuses[0].allocatedResourcesStatus[0].name"]),
     ];
     for (status, expected) in rows {
-        assert_eq!(told(status.clone()), expected, "{status}");
+        assert_eq!(reported(status.clone()), expected, "{status}");
     }
 }

@@ -51,7 +51,7 @@ impl StatusPatch {
     }
 
     /// The patch for a status list shared between controllers. Entries keep their positions, or two
-    /// controllers would reorder the list for ever.
+    /// controllers would reorder the list forever.
     pub(super) fn for_shared_list<S>(
         resource: ResourceType,
         object: &Object<S>,
