@@ -142,7 +142,7 @@ impl Authenticator {
             return if allows_anonymous { Ok(UserInfo::anonymous()) } else { Err(Status::unauthorized()) };
         };
         self.authenticate_token(token).await.map_err(|why| {
-            tracing::debug!(%why, "rejected bearer token");
+            tracing::debug!(reason = %why, "rejected bearer token");
             match why {
                 // A brief storage outage must not sign all users out.
                 TokenError::Session(status) => status,

@@ -156,23 +156,43 @@ impl Metrics {
             store_leader: Gauge::default(),
         };
         let r = &mut new.registry;
-        r.register("apiserver_request", "Requests answered", new.requests.clone());
-        r.register("apiserver_request_duration_seconds", "Time to answer a request", new.latency.clone());
-        r.register("apiserver_current_inflight_requests", "Requests under way", new.in_flight.clone());
+        r.register("apiserver_request", "Number of completed API requests", new.requests.clone());
+        r.register(
+            "apiserver_request_duration_seconds",
+            "API request latency in seconds",
+            new.latency.clone(),
+        );
+        r.register(
+            "apiserver_current_inflight_requests",
+            "Number of in-flight requests",
+            new.in_flight.clone(),
+        );
         r.register(
             "apiserver_longrunning_requests",
-            "Watches and streams under way",
+            "Number of active watches and streams",
             new.long_running.clone(),
         );
-        r.register("apiserver_dropped_requests", "Requests refused for load", new.dropped.clone());
+        r.register(
+            "apiserver_dropped_requests",
+            "Number of requests rejected due to overload",
+            new.dropped.clone(),
+        );
         let name = "authorization_duration_seconds";
-        r.register(name, "Time to decide whether a request may pass", decisions.authorization.clone());
+        r.register(name, "Authorization latency in seconds", decisions.authorization.clone());
         let name = "apiserver_admission_step_admission_duration_seconds";
-        r.register(name, "Time that all admission plugins take for a write", decisions.admission.clone());
-        r.register("coracle_store_revision", "Newest revision of the store", new.store_revision.clone());
-        r.register("coracle_store_compact_revision", "Oldest revision kept", new.store_compacted.clone());
+        r.register(name, "Total admission latency of a write in seconds", decisions.admission.clone());
+        r.register("coracle_store_revision", "Current store revision", new.store_revision.clone());
+        r.register(
+            "coracle_store_compact_revision",
+            "Oldest revision retained after compaction",
+            new.store_compacted.clone(),
+        );
         r.register("apiserver_storage_size_bytes", "Size of the store's state file", new.store_bytes.clone());
-        r.register("coracle_store_leader", "Whether this member leads", new.store_leader.clone());
+        r.register(
+            "coracle_store_leader",
+            "Whether this store member is the leader",
+            new.store_leader.clone(),
+        );
         new
     }
 

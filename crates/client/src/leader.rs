@@ -185,7 +185,7 @@ impl Elector {
                     self.time_to_expiry().min(self.durations.retry)
                 }
                 Attempt::Failed(reason) => {
-                    tracing::debug!(lease = %self.label(), why = %reason, "failed to acquire leader lease");
+                    tracing::debug!(lease = %self.label(), %reason, "failed to acquire leader lease");
                     self.durations.retry
                 }
             };

@@ -330,7 +330,7 @@ impl Shared {
             None => true,
             Some(failure) if is_not_found(&failure) => true,
             Some(failure) => {
-                tracing::debug!(error = %failure, why = %failure.message(), "failed to reconcile, retrying");
+                tracing::debug!(error = %failure, reason = %failure.message(), "failed to reconcile, retrying");
                 false
             }
         }

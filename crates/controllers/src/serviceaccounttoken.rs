@@ -115,7 +115,7 @@ impl Controller for ServiceAccountTokens {
                 match (self.signer)(secret, account) {
                     Ok(token) => Some(token),
                     Err(why) => {
-                        tracing::error!(%key, why, "failed to sign service account token");
+                        tracing::error!(%key, reason = why, "failed to sign service account token");
                         return Ok(None);
                     }
                 }

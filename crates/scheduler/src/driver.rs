@@ -371,7 +371,7 @@ impl Scheduler {
                 self.queue.mark_unschedulable(&pod.uid, failure.rejected_by(), now);
                 let nominated = self.preempt(pod, &mut failure);
                 let why = failure.to_string();
-                debug!(pod = pod.name(), attempt = attempt.number, why, "pod is unschedulable");
+                debug!(pod = pod.name(), attempt = attempt.number, reason = why, "pod is unschedulable");
                 self.reporter.unschedulable(pod, &why, nominated.as_deref());
             }
         }

@@ -109,7 +109,7 @@ async fn scrape(registry: &Registry, node: Value) -> Option<(String, Value)> {
     match registry.outbound().get_from_kubelet(&node, SUMMARY, SCRAPE_TIMEOUT).await {
         Ok(summary) => Some((name, summary)),
         Err(why) => {
-            tracing::debug!(%name, %why, "failed to scrape node resource metrics");
+            tracing::debug!(%name, reason = %why, "failed to scrape node resource metrics");
             None
         }
     }

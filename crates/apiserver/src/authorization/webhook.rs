@@ -54,8 +54,8 @@ impl WebhookAuthorizer {
             return Ok(decision.clone());
         }
         let response = self.remote.review(&self.outbound, &review).await;
-        let response =
-            response.inspect_err(|why| tracing::warn!(%why, "failed to call authorization webhook"))?;
+        let response = response
+            .inspect_err(|why| tracing::warn!(reason = %why, "failed to call authorization webhook"))?;
         let status = response.get("status").unwrap_or(&Value::Null);
         let decision = AccessDecision {
             is_allowed: status.get("allowed") == Some(&Value::Bool(true)),

@@ -80,7 +80,7 @@ impl Server {
                     Err(error) => tracing::warn!(%error, "failed to renew server record"),
                 }
                 if let Err(status) = self.reconcile(config, kv, registry, &mut reconciler).await {
-                    tracing::warn!(why = status.message, "failed to reconcile bootstrap objects");
+                    tracing::warn!(reason = status.message, "failed to reconcile bootstrap objects");
                 }
                 tokio::select! {
                     () = changed(kv) => {}

@@ -59,12 +59,12 @@ impl Metrics {
 type Row = (&'static str, &'static str, fn(&Metrics) -> &AtomicU64);
 
 const ROWS: [Row; 6] = [
-    ("reconciles", "Keys worked on", |all| &all.reconciles),
-    ("failures", "Keys whose work failed", |all| &all.failures),
-    ("conflicts", "Failures because of a stale view", |all| &all.conflicts),
-    ("writes", "Objects written", |all| &all.writes),
-    ("panics", "Keys whose work ended in a panic", |all| &all.panics),
-    ("busy_microseconds", "Time spent on keys", |all| &all.busy_us),
+    ("reconciles", "Number of reconciles", |all| &all.reconciles),
+    ("failures", "Number of failed reconciles", |all| &all.failures),
+    ("conflicts", "Number of reconciles that failed due to a stale cache", |all| &all.conflicts),
+    ("writes", "Number of API writes", |all| &all.writes),
+    ("panics", "Number of reconciles that panicked", |all| &all.panics),
+    ("busy_microseconds", "Time spent reconciling", |all| &all.busy_us),
 ];
 
 /// Appends the counters of all controllers in the OpenMetrics text format, labeled by name.

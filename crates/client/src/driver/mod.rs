@@ -408,7 +408,7 @@ impl<'a> Attempt<'a> {
         let text = panic.downcast_ref::<String>().map(String::as_str);
         let why = text.or_else(|| panic.downcast_ref::<&str>().copied()).unwrap_or("unknown panic payload");
         let Self { controller, key, .. } = self;
-        tracing::error!(controller, %key, why, "reconcile panicked, retrying");
+        tracing::error!(controller, %key, reason = why, "reconcile panicked, retrying");
         self.executor.metrics().record_panic();
         ReconcileResult { is_done: false, requeue_after: None }
     }
@@ -447,7 +447,7 @@ impl<'a> Attempt<'a> {
             tracing::debug!(controller, %key, %error, "informer cache is stale, retrying");
         } else {
             let why = error.message();
-            tracing::warn!(controller, %key, %error, %why, "failed to reconcile, retrying");
+            tracing::warn!(controller, %key, %error, reason = %why, "failed to reconcile, retrying");
         }
         false
     }

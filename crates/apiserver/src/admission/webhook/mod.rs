@@ -125,7 +125,7 @@ impl Webhook {
                 Err(Status::internal(format_args!("failed calling {} {name:?}: {why}", self.noun())))
             }
             Err(call::CallError::Failed(why)) => {
-                tracing::warn!(%name, %why, "failed to call admission {}, failing open", self.noun());
+                tracing::warn!(%name, reason = %why, "failed to call admission {}, failing open", self.noun());
                 Ok(None)
             }
         }

@@ -57,7 +57,7 @@ impl Registry {
             old: Some(old_scale.as_ref().unwrap_or(&old.0)),
             output: AdmissionOutput::default(),
         };
-        // Policies and webhooks see and change a Scale as one.
+        // Policies and webhooks see and mutate the Scale, not its parent object.
         let mut scale = (target.part == ObjectPart::Scale).then(|| scale_of(row, &new));
         self.0.admission.admit(&attributes, scale.as_mut().unwrap_or(&mut new.0)).await?;
         if let Some(scale) = scale.as_ref().filter(|scale| **scale != scale_of(row, &new)) {
