@@ -55,7 +55,10 @@ def main() -> None:
 
 def settings() -> str:
     text = (ROOT / "packaging/site.yml").read_text()
-    others = [page.name for page in sorted(DOCS.glob("*.md")) if f" {page.name}\n" not in text]
+    # A directory with a README.md lists its own pages.
+    pages = [page for page in sorted(DOCS.rglob("*.md")) if not page.with_name("README.md").exists()]
+    names = [page.relative_to(DOCS).as_posix() for page in pages]
+    others = [name for name in names if f" {name}\n" not in text]
     return text + (f"  - More: [{', '.join(others)}]\n" if others else "")
 
 

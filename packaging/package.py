@@ -2,7 +2,7 @@
 """Makes the files of a release from programs that are already built. It compiles nothing and publishes nothing.
 
 The same inputs and tools give the same bytes. Dates are $SOURCE_DATE_EPOCH, or that of the last commit.
-$CORACLE_SIGNING_KEY holds the text of a minisign secret key without a password. See docs/releasing.md.
+$CORACLE_SIGNING_KEY holds the text of a minisign secret key without a password. See docs/contributing/releasing.md.
 """
 
 import argparse

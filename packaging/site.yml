@@ -20,39 +20,39 @@ markdown_extensions:
 
 nav:
   - Overview: index.md
-  - Install: install.md
-  - When something is wrong: troubleshooting.md
-  - Troubleshooting: troubleshooting.md
+  - Install: getting-started/installation.md
+  - When something is wrong: operations/troubleshooting.md
+  - Troubleshooting: operations/troubleshooting.md
   - Testing:
-      - In CI: testing.md
+      - In CI: guides/ci/pipelines.md
       - With pytest: python.md
-      - With envtest: envtest.md
-      - With Testcontainers: testcontainers.md
-      - Fake nodes: fake-nodes.md
-      - Faults, clock, snapshots: test-controls.md
+      - With envtest: guides/ci/envtest.md
+      - With Testcontainers: guides/ci/testcontainers.md
+      - Fake nodes: guides/ci/fake-nodes.md
+      - Faults, clock, snapshots: guides/ci/test-controls.md
   - Applications:
-      - Languages: languages.md
-      - What a program finds: guests.md
-      - Images: images.md
-      - The console: console.md
-      - With curl alone: rest.md
-      - Scale to zero: scale-to-zero.md
-      - What is on a device: edge-devices.md
+      - Languages: guides/applications/languages.md
+      - What a program finds: concepts/runtime.md
+      - Images: guides/applications/images.md
+      - The console: guides/applications/console.md
+      - With curl alone: guides/applications/rest-api.md
+      - Scale to zero: guides/applications/scale-to-zero.md
+      - What is on a device: guides/edge/host-access.md
   - Traffic:
-      - Gateway: gateway.md
-      - Gateway API: gateway-api.md
-      - Certificates: certificates.md
-      - Load balancers: load-balancers.md
+      - Gateway: guides/applications/gateway.md
+      - Gateway API: guides/applications/gateway-api.md
+      - Certificates: guides/applications/certificates.md
+      - Load balancers: guides/applications/load-balancers.md
   - Operating:
-      - Devices: edge.md
-      - Devices without a link: edge-autonomy.md
-      - Upgrading: upgrading.md
+      - Devices: guides/edge/join-devices.md
+      - Devices without a link: guides/edge/offline-operation.md
+      - Upgrading: operations/upgrading.md
   - Project:
-      - Architecture: architecture.md
-      - Decisions: decisions/README.md
-      - Conformance: conformance.md
-      - Threat model: threat-model.md
+      - Architecture: concepts/architecture.md
+      - Decisions: contributing/decisions/README.md
+      - Conformance: concepts/conformance.md
+      - Threat model: concepts/threat-model.md
       - Security: security.md
       - Contributing: contributing.md
-      - Releasing: releasing.md
+      - Releasing: contributing/releasing.md
       - Changelog: changelog.md

@@ -15,7 +15,7 @@ export default defineConfig({
   // The server replaces this placeholder with a new nonce for each response.
   html: { cspNonce: "__CSP_NONCE__" },
   plugins: [{ ...optimizeLocales.vite({ locales: ["en-US"] }), enforce: "pre" }, precompress()],
-  // Use Preact as a drop-in replacement for React; see docs/decisions/0018-preact.md.
+  // Use Preact as a drop-in replacement for React; see docs/contributing/decisions/0018-preact.md.
   resolve: { alias: { "react-dom": "preact/compat", react: "preact/compat" } },
   build: {
     target: ["chrome123", "firefox128", "safari17.5"],

@@ -18,7 +18,7 @@ body:
     id: proposal
     attributes:
       label: Proposal
-      description: If you have one. The decisions in docs/decisions may say what was tried before.
+      description: If you have one. The decisions in docs/contributing/decisions may say what was tried before.
   - type: checkboxes
     id: help
     attributes:

@@ -5,7 +5,7 @@
 # - For macOS, Coracle has passed `cargo check`; it has never been linked or run there. Those jobs may fail without failing
 #   the rest, and a release then has no files for macOS.
 #
-# The programs for glibc are built twice, and optimised for what the first build counted under load (docs/releasing.md).
+# The programs for glibc are built twice, and optimised for what the first build counted under load (docs/contributing/releasing.md).
 name: Release
 
 on:

@@ -31,7 +31,7 @@ def note(message: str) -> None:
 def run(*command: str | Path, cwd: Path | None = None, env: Mapping[str, str] | None = None) -> str:
     """Runs a tool with further variables and returns its output."""
     if not shutil.which(command[0]):
-        raise ReleaseError(f"{command[0]} is not installed; docs/releasing.md lists what is needed")
+        raise ReleaseError(f"{command[0]} is not installed; docs/contributing/releasing.md lists what is needed")
     environment = {**os.environ, **(env or {})}
     done = subprocess.run(command, cwd=cwd, env=environment, stdin=subprocess.DEVNULL, capture_output=True, text=True)
     if done.returncode != 0:

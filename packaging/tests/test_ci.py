@@ -1,4 +1,4 @@
-"""`coracle-ci`, and the actions and snippets of docs/testing.md that call it."""
+"""`coracle-ci`, and the actions and snippets of docs/guides/ci/pipelines.md that call it."""
 
 import os
 import re
@@ -46,9 +46,9 @@ def assert_is_dump(folder):
 
 
 def test_gitlab_and_jenkins_run_the_tests_and_keep_a_dump_when_those_fail(checkout, scratch):
-    job = yaml.safe_load(example("docs/testing.md", "## GitLab CI"))["e2e"]
-    assert re.findall(r"sh '(.*)'", example("docs/testing.md", "## Jenkins")) == job["script"]
-    assert job["script"][1].endswith(example("docs/testing.md", "## Any job").strip())
+    job = yaml.safe_load(example("docs/guides/ci/pipelines.md", "## GitLab CI"))["e2e"]
+    assert re.findall(r"sh '(.*)'", example("docs/guides/ci/pipelines.md", "## Jenkins")) == job["script"]
+    assert job["script"][1].endswith(example("docs/guides/ci/pipelines.md", "## Any job").strip())
     [artifact] = map(Path, job["artifacts"]["paths"])
     assert "Hello from hello-" in sh("\n".join(job["script"]))
     assert not artifact.exists()
@@ -95,7 +95,7 @@ class Runner:
 def test_the_actions_start_a_cluster_for_later_steps_and_dump_it(checkout, scratch):
     runner = Runner(scratch)
     try:
-        for step in yaml.safe_load(example("docs/testing.md", "## GitHub Actions"))["jobs"]["e2e"]["steps"]:
+        for step in yaml.safe_load(example("docs/guides/ci/pipelines.md", "## GitHub Actions"))["jobs"]["e2e"]["steps"]:
             runner.step(step)
         assert_is_dump(scratch / "coracle-dump")
     finally:

@@ -23,7 +23,8 @@ def installed(home, monkeypatch):
 def test_the_site_has_every_page_in_its_search_index():
     run(sys.executable, ROOT / "packaging/build_site.py", "--out", "site")
     index = Path("site/search.json").read_text()
-    assert [page.name for page in ROOT.glob("docs/*.md") if f'"{page.stem}.html' not in index] == []
+    pages = [page.relative_to(ROOT / "docs") for page in ROOT.glob("docs/**/*.md") if page.name != "README.md"]
+    assert [page for page in pages if f'"{page.with_suffix(".html")}' not in index] == []
 
 
 @pytest.mark.parametrize(("target", "message"), [("no.rs", "no.rs, which"), ("install.md#no", "anchor does not")])
@@ -39,7 +40,7 @@ def test_a_broken_link_fails_the_site(target, message):
 
 
 def test_the_program_knows_every_command_and_flag_of_the_examples():
-    pages = [ROOT / "README.md", ROOT / "CONTRIBUTING.md", *ROOT.glob("docs/*.md")]
+    pages = [ROOT / "README.md", ROOT / "CONTRIBUTING.md", *ROOT.glob("docs/**/*.md")]
     blocks = [block for page in pages for block in page.read_text().split("```")[1::2]]
     lines = {line for block in blocks for line in re.findall(r"^coracle (.*)", block.replace("\\\n", ""), re.MULTILINE)}
     assert len(lines) > 20

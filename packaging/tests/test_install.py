@@ -47,7 +47,7 @@ def run_sample():
 
 
 def test_the_script(home):
-    assert commands("README.md", "## Install") == commands("docs/install.md", "## The script")
+    assert commands("README.md", "## Install") == commands("docs/getting-started/installation.md", "## The script")
     with timed("installed"):
         sh(example("README.md", "## Install"))
     assert sorted(os.listdir(home / ".local/bin")) == ["coracle", "coracle-ci"]
@@ -64,7 +64,7 @@ def test_the_wheel(home, monkeypatch):
     for folder in [installed, *installed.parent.glob("[pP]y[yY][aA][mM][lL]-*.dist-info")]:
         shutil.copytree(folder, site_packages / folder.name)
     with timed("installed"):
-        sh(example("docs/install.md", "## Python").replace("pip", f"{sys.executable} -m pip --python venv", 1))
+        sh(example("docs/getting-started/installation.md", "## Python").replace("pip", f"{sys.executable} -m pip --python venv", 1))
     # The environment is not activated, so the program is not on PATH.
     script = "from coracle_cluster import Cluster\nwith Cluster(agents=0) as cluster: print(cluster.get('/readyz'))"
     assert run("venv/bin/python", "-c", script) == "ok\n"
@@ -78,7 +78,7 @@ def test_the_npm_package(home, monkeypatch):
     need("npm")
     (home / "package.json").write_text("{}")
     with timed("installed"):
-        sh(example("docs/install.md", "## npm"), env={"npm_config_offline": "true"})
+        sh(example("docs/getting-started/installation.md", "## npm"), env={"npm_config_offline": "true"})
     monkeypatch.setenv("PATH", str(home / "node_modules/.bin"), prepend=os.pathsep)
     run_sample()
     assert "--no-such-flag" in sh("CORACLE_BIN=$(command -v coracle) coracle up --no-such-flag", status=2)

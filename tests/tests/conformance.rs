@@ -1,5 +1,5 @@
 //! Regression tests for findings of the Kubernetes conformance suite, using its images
-//! (`docs/conformance.md`).
+//! (`docs/concepts/conformance.md`).
 
 use std::path::Path;
 

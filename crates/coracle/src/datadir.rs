@@ -11,7 +11,7 @@
 //! | `images/` | `coracle-images` |
 //! | `image-pulls.json` | kubelets: the secrets that each image was pulled with |
 //! | `registry/` | `coracle-registry`; made when the first image is pushed |
-//! | `certs.d/`, `policy.json` | the user: see `docs/images.md` |
+//! | `certs.d/`, `policy.json` | the user: see `docs/guides/applications/images.md` |
 //! | `<node>/` | a node's runtime, kubelet and container logs; `runtime.sock` |
 //! | `releases/` | `upgrade`: binaries installed by `coracle upgrade`, and which one is active |
 //! | `release.pub` | the user: keys that releases may be signed with |

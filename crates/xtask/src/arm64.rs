@@ -1,4 +1,4 @@
-//! The pre-release arm64 check, which is too slow for regular CI. See `docs/releasing.md`.
+//! The pre-release arm64 check, which is too slow for regular CI. See `docs/contributing/releasing.md`.
 
 use std::path::Path;
 use std::process::Command;

@@ -1,5 +1,5 @@
 //! The files of a release: programs for each target, completions and man pages, which `packaging/package.py` packs.
-//! See `docs/releasing.md`.
+//! See `docs/contributing/releasing.md`.
 
 use std::fs;
 use std::path::{Path, PathBuf};

@@ -8,7 +8,7 @@ use anyhow::{Context as _, Result, bail};
 const FILE_LINES_MAX: usize = 800;
 
 /// The document that names a test, as `module::function`, for each of its guarantees.
-const THREAT_MODEL: &str = "docs/threat-model.md";
+const THREAT_MODEL: &str = "docs/concepts/threat-model.md";
 
 /// Checks every Rust file in the workspace, and that the tests named in [`THREAT_MODEL`] exist.
 ///

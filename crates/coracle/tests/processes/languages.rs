@@ -1,4 +1,4 @@
-//! Builds and runs the examples of `docs/languages.md` with that guide's sources and commands.
+//! Builds and runs the examples of `docs/guides/applications/languages.md` with that guide's sources and commands.
 
 use std::path::Path;
 use std::process::Command;
@@ -11,7 +11,7 @@ use serde_json::json;
 
 use crate::{coracle, output, spawn_until_line};
 
-const GUIDE: &str = include_str!("../../../../docs/languages.md");
+const GUIDE: &str = include_str!("../../../../docs/guides/applications/languages.md");
 /// Timeout for a program's first response; its interpreter has tens of megabytes to compile.
 const COMPILE_TIMEOUT: Duration = Duration::from_secs(600);
 

@@ -1,4 +1,4 @@
-//! Tests of `coracle run` and of the equivalent curl commands in `docs/rest.md`.
+//! Tests of `coracle run` and of the equivalent curl commands in `docs/guides/applications/rest-api.md`.
 
 use std::io::{BufRead as _, BufReader};
 use std::path::Path;
@@ -89,7 +89,7 @@ fn curl_and_a_token_do_the_same() {
     let data = dir.path().join("data");
     let _cluster = up(&data);
     std::fs::write(dir.path().join("app.wasm"), HELLO).unwrap();
-    let blocks = include_str!("../../../../docs/rest.md").split("```sh\n").skip(1);
+    let blocks = include_str!("../../../../docs/guides/applications/rest-api.md").split("```sh\n").skip(1);
     let script: String = blocks.map(|block| block.split_once("```").unwrap().0).collect();
     let script = script
         .replace("https://127.0.0.1:6443", &url_of(&data))
