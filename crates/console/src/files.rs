@@ -23,9 +23,12 @@ const CODINGS: [(&str, &str); 2] = [("br", "br"), ("gzip", "gz")];
 const POLICY: &str = "default-src 'none'; script-src 'self'; img-src 'self' data:; font-src 'self'; \
     connect-src 'self'; worker-src 'self'; manifest-src 'self'; base-uri 'none'; form-action 'none'; \
     frame-ancestors 'none'";
-const NOT_BUILT_MESSAGE: &str = "This coracle was built without its console.\n\n\
-    Every release has it. In a checkout, `cargo xtask ui` builds it (with Node.js and npm), and the next\n\
-    `cargo build` embeds it; or serve a built one with `coracle up --console-dir ui/dist`.\n";
+
+/// The console files in this binary, by path. Empty if the build script could not build the console.
+pub static EMBEDDED: &[(&str, &[u8])] = include!(concat!(env!("OUT_DIR"), "/console.rs"));
+/// Explains how to get the console when [`EMBEDDED`] is empty.
+pub const NOT_BUILT_MESSAGE: &str = "This binary was built without the web console.\n\
+    hint: install Node.js 20.19 or later with npm, run `touch ui/package.json` in the source tree, and rebuild\n";
 
 /// The source of the console's files.
 #[derive(Debug, Clone)]
@@ -182,6 +185,6 @@ mod tests {
     async fn a_program_without_the_console_says_how_to_get_it() {
         let (head, text) = get(&Files::Embedded(&[]), "", "").await;
         assert_eq!(head.status, 404);
-        assert!(String::from_utf8_lossy(&text).contains("cargo xtask ui"));
+        assert!(String::from_utf8_lossy(&text).contains("install Node.js"));
     }
 }

@@ -21,8 +21,6 @@ use tokio_util::sync::CancellationToken;
 
 use crate::cli::ConsoleArgs;
 
-/// The console files from `cargo xtask ui`, embedded at build time.
-static EMBEDDED: &[(&str, &[u8])] = include!(concat!(env!("OUT_DIR"), "/console.rs"));
 /// Default OIDC scopes, which claim mappings usually need.
 const SCOPES: [&str; 3] = ["profile", "email", "groups"];
 
@@ -49,7 +47,7 @@ impl Console {
             })
         });
         let console = Arc::new(Self(Service::new(Config {
-            files: arguments.console_dir.clone().map_or(Files::Embedded(EMBEDDED), Files::Dir),
+            files: arguments.console_dir.clone().map_or(Files::Embedded(coracle_console::EMBEDDED), Files::Dir),
             kv,
             oidc: oidc(arguments, api.authentication.configuration.as_ref())?,
             prometheus: prometheus.transpose()?,

@@ -54,11 +54,11 @@ fn the_address_of_coracle_ui_signs_in_once_and_its_port_lends_no_credentials() {
     }
 
     let page = send(&local, "GET /ui/", "");
-    if Path::new(env!("CORACLE_ROOT")).join("crates/coracle/console/index.html").exists() {
+    if !coracle_console::EMBEDDED.is_empty() {
         let script = page.split('"').find(|text| text.starts_with("/ui/assets/") && text.ends_with(".js"));
         assert!(send(&local, &format!("GET {}", script.unwrap()), "").starts_with("HTTP/1.1 200"));
     } else {
-        assert!(page.contains("cargo xtask ui"), "{page}");
+        assert!(page.contains("install Node.js"), "{page}");
     }
 }
 
