@@ -59,7 +59,8 @@ fn build(dir: &Path) -> Result<PathBuf> {
 }
 
 fn npm(dir: &Path, arguments: &[&str]) -> Result<()> {
-    let output = Command::new("npm").args(arguments).current_dir(dir).output().context("failed to run npm")?;
+    let output =
+        Command::new("npm").args(arguments).current_dir(dir).output().context("failed to run npm")?;
     let stderr = String::from_utf8_lossy(&output.stderr);
     ensure!(output.status.success(), "`npm {}` failed:\n{stderr}", arguments.join(" "));
     Ok(())

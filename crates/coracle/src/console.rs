@@ -47,7 +47,10 @@ impl Console {
             })
         });
         let console = Arc::new(Self(Service::new(Config {
-            files: arguments.console_dir.clone().map_or(Files::Embedded(coracle_console::EMBEDDED), Files::Dir),
+            files: arguments
+                .console_dir
+                .clone()
+                .map_or(Files::Embedded(coracle_console::EMBEDDED), Files::Dir),
             kv,
             oidc: oidc(arguments, api.authentication.configuration.as_ref())?,
             prometheus: prometheus.transpose()?,

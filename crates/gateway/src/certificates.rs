@@ -74,8 +74,7 @@ impl Certificates {
 /// The process-wide rustls crypto provider.
 pub(crate) fn provider() -> Arc<CryptoProvider> {
     coracle_pki::tls::install();
-    CryptoProvider::get_default()
-        .map_or_else(|| Arc::new(rustls::crypto::ring::default_provider()), Arc::clone)
+    CryptoProvider::get_default().map_or_else(|| Arc::new(coracle_pki::tls::ring_provider()), Arc::clone)
 }
 
 fn bytes<'a>(secret: &'a Secret, key: &str) -> Option<&'a [u8]> {

@@ -273,7 +273,7 @@ impl fmt::Debug for Config {
 }
 
 fn without_certificate() -> ServerConfig {
-    let provider = Arc::new(rustls::crypto::ring::default_provider());
+    let provider = Arc::new(coracle_pki::tls::ring_provider());
     ServerConfig::builder_with_provider(provider)
         .with_safe_default_protocol_versions()
         .expect("ring supports the default TLS protocol versions")

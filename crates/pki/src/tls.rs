@@ -402,7 +402,8 @@ pub(crate) fn provider() -> Arc<rustls::crypto::CryptoProvider> {
 
 /// ring's provider with X25519 as the preferred key exchange. rustls would start with P-384, which takes ring
 /// a millisecond on each side.
-fn ring_provider() -> rustls::crypto::CryptoProvider {
+#[expect(deprecated, reason = "the post-quantum provider needs aws-lc; see deny.toml")]
+pub fn ring_provider() -> rustls::crypto::CryptoProvider {
     let kx_groups = vec![X25519, SECP256R1, SECP384R1];
     rustls::crypto::CryptoProvider { kx_groups, ..rustls::crypto::ring::default_provider() }
 }

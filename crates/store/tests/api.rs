@@ -501,6 +501,7 @@ impl Pki {
         let (cert, key) = issue("localhost");
         let mut roots = rustls::RootCertStore::empty();
         roots.add(ca_cert.der().clone()).unwrap();
+        #[expect(deprecated, reason = "the post-quantum provider needs aws-lc; see deny.toml")]
         let provider = Arc::new(rustls::crypto::ring::default_provider());
         let clients =
             rustls::server::WebPkiClientVerifier::builder_with_provider(Arc::new(roots), provider.clone());

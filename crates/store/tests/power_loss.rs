@@ -17,7 +17,7 @@ use coracle_store::{
     Embedded, EmbeddedConfig, KeyRange, Kv, Storage, WatchMessage, WatchRequest, clock::ManualClock,
 };
 use futures::future::join_all;
-use rand::{Rng, SeedableRng, rngs::SmallRng, seq::IndexedRandom};
+use rand::{RngExt, SeedableRng, rngs::SmallRng, seq::IndexedRandom};
 
 use support::{
     check,

@@ -49,7 +49,7 @@ fn check_key_pair(chain: &[u8], key: &[u8]) -> Result<(), KeyPairError> {
         return Err(KeyPairError::NoCertificate);
     }
     let key = PrivateKeyDer::from_pem_slice(key).map_err(|_| KeyPairError::NoKey)?;
-    let provider = rustls::crypto::ring::default_provider();
+    let provider = coracle_pki::tls::ring_provider();
     match rustls::sign::CertifiedKey::from_der(chain, key, &provider) {
         Ok(_) => Ok(()),
         Err(Error::InconsistentKeys(InconsistentKeys::KeyMismatch)) => Err(KeyPairError::Mismatch),

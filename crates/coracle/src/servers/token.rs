@@ -10,7 +10,7 @@ use std::str::FromStr;
 use anyhow::{Context as _, Result, bail};
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
-use rand::Rng as _;
+use rand::RngExt as _;
 
 /// The group granted to server join tokens.
 pub(crate) const SERVERS_GROUP: &str = "system:bootstrappers:coracle:masters";

@@ -47,7 +47,7 @@ fn roots(ca: &Ca) -> Arc<RootCertStore> {
 }
 
 fn provider() -> Arc<CryptoProvider> {
-    Arc::new(rustls::crypto::ring::default_provider())
+    Arc::new(coracle_pki::tls::ring_provider())
 }
 
 fn client_config(ca: &Ca, (chain, key): Identity) -> rustls::ClientConfig {

@@ -1,6 +1,6 @@
 //! The standard devices in every container's `/dev`. A pod's mounts override them.
 
-use rand::RngCore as _;
+use rand::Rng as _;
 use wasmtime_wasi::p2::bindings::filesystem::types::{DescriptorStat, DescriptorType, ErrorCode};
 
 use super::node::{FileId, Result, stat};

@@ -1,6 +1,6 @@
 //! Arguments, environment, clocks, randomness and exit.
 
-use rand::RngCore as _;
+use rand::Rng as _;
 use wasmtime_wasi::I32Exit;
 use wasmtime_wasi::p2::bindings::cli::environment::Host as _;
 use wasmtime_wasi::p2::bindings::clocks::{monotonic_clock, wall_clock};

@@ -337,13 +337,12 @@ async fn secure_server(node: &Node) -> (std::net::IpAddr, String) {
     let rcgen::CertifiedKey { cert, signing_key } =
         rcgen::generate_simple_self_signed([net.ip().to_string()]).unwrap();
     let key = rustls::pki_types::PrivateKeyDer::try_from(signing_key.serialize_der()).unwrap();
-    let settings =
-        rustls::ServerConfig::builder_with_provider(rustls::crypto::ring::default_provider().into())
-            .with_safe_default_protocol_versions()
-            .unwrap()
-            .with_no_client_auth()
-            .with_single_cert(vec![cert.der().clone()], key)
-            .unwrap();
+    let settings = rustls::ServerConfig::builder_with_provider(coracle_pki::tls::ring_provider().into())
+        .with_safe_default_protocol_versions()
+        .unwrap()
+        .with_no_client_auth()
+        .with_single_cert(vec![cert.der().clone()], key)
+        .unwrap();
     let (ip, acceptor) = (net.ip(), tokio_rustls::TlsAcceptor::from(std::sync::Arc::new(settings)));
     tokio::spawn(async move {
         let mut listener = net.listen(None, 443).unwrap();

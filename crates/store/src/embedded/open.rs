@@ -380,6 +380,7 @@ fn raft_config(peers: Option<&PeerConfig>) -> Result<Config, OpenError> {
         cluster_name: "coracle".into(),
         // A member without peers needs neither heartbeats nor timeouts.
         enable_tick: peers.is_some(),
+        enable_elect: peers.is_some(),
         heartbeat_interval: millis(heartbeat),
         election_timeout_min: millis(election.0),
         election_timeout_max: millis(election.1).max(millis(election.0) + 1),

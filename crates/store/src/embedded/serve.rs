@@ -98,7 +98,8 @@ impl Embedded {
                 if self.is_non_member(from) {
                     return Err(Error::MemberRemoved.into());
                 }
-                let request = wire::decode_vote_request(payload).map_err(decode_failed)?;
+                let local_vote = self.raft.metrics().borrow_watched().vote;
+                let request = wire::decode_vote_request(payload, local_vote).map_err(decode_failed)?;
                 let response = match kind {
                     wire::VOTE => self.raft.vote(request).await,
                     _ => self.raft.pre_vote(request).await,
@@ -107,12 +108,7 @@ impl Embedded {
             }
             wire::APPEND => {
                 let request = wire::decode_append(payload).map_err(decode_failed)?;
-                let (prev, last) = (request.prev_log_id, request.entries.last().map(|entry| entry.log_id));
-                let response = map_fatal(self.raft.append_entries(request).await)?;
-                let result = match response {
-                    openraft::raft::AppendEntriesResponse::Conflict if prev.is_none() => Ok(None),
-                    response => response.into_stream_result(prev, last.or(prev)),
-                };
+                let result = map_fatal(self.raft.append_entries(request).await)?;
                 Ok(wire::encode_append_result(&result))
             }
             _ => {

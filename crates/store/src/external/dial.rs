@@ -103,6 +103,7 @@ fn tls_connector(config: &ExternalConfig) -> Result<Option<TlsConnector>, Extern
     if roots.is_empty() {
         return Err(failed("CA file", &"no certificate found"));
     }
+    #[expect(deprecated, reason = "the post-quantum provider needs aws-lc; see deny.toml")]
     let provider = Arc::new(rustls::crypto::ring::default_provider());
     let builder = ClientConfig::builder_with_provider(provider)
         .with_safe_default_protocol_versions()

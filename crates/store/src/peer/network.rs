@@ -14,8 +14,8 @@ use openraft::{
     errors::{NetworkError, RPCError, ReplicationClosed, StreamingError, Unreachable},
     network::{Backoff, RPCOption},
     raft::{
-        AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, StreamAppendResult,
-        TransferLeaderRequest, TransferLeaderResponse, VoteRequest, VoteResponse,
+        AppendEntriesRequest, SnapshotResponse, TransferLeaderRequest, TransferLeaderResponse, VoteRequest,
+        VoteResponse,
     },
     type_config::alias::SnapshotOf,
 };
@@ -65,7 +65,7 @@ pub(crate) struct Connection {
 }
 
 type Rpc<T> = Result<T, RPCError<TypeConfig>>;
-type AppendResult = Rpc<StreamAppendResult<TypeConfig>>;
+type AppendResult = Rpc<openraft::raft::AppendResult<TypeConfig>>;
 
 impl Network {
     fn connection(&self, target: u64, member: &Member, heartbeat: bool) -> Connection {
@@ -133,8 +133,8 @@ impl RaftNetworkV2<TypeConfig> for Connection {
         &mut self,
         rpc: AppendEntriesRequest<TypeConfig>,
         option: RPCOption,
-    ) -> Rpc<AppendEntriesResponse<TypeConfig>> {
-        Ok(self.append(&rpc, option.hard_ttl()).await?.into())
+    ) -> AppendResult {
+        self.append(&rpc, option.hard_ttl()).await
     }
 
     fn stream_append<'s, S>(

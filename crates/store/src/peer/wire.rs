@@ -2,15 +2,14 @@
 
 use bytes::Bytes;
 use openraft::raft::{
-    AppendEntriesRequest, StreamAppendError, StreamAppendResult, TransferLeaderRequest, VoteRequest,
-    VoteResponse,
+    AppendEntriesRequest, AppendError, AppendResult, TransferLeaderRequest, VoteRequest, VoteResponse,
 };
 
 use super::{COMMAND_LEVEL, PROTOCOL};
 use crate::{
     codec::{DecodeError, Reader, put_bytes, put_varint},
     raft::{
-        TypeConfig,
+        TypeConfig, Vote,
         codec::{self, log_id, put_log_id, put_vote, vote},
     },
 };
@@ -109,14 +108,23 @@ pub(crate) fn encode_vote_request(request: &VoteRequest<TypeConfig>) -> Vec<u8> 
     let mut out = Vec::new();
     put_vote(&mut out, &request.vote);
     put_log_id(&mut out, request.last_log_id.as_ref());
-    out.push(u8::from(request.leadership_transfer));
+    out.push(u8::from(request.leadership_transfer_from.is_some()));
     out
 }
 
-pub(crate) fn decode_vote_request(payload: Bytes) -> Result<VoteRequest<TypeConfig>, DecodeError> {
+/// Decodes a vote request for a voter whose current vote is `local_vote`.
+///
+/// The wire format flags a leadership transfer without naming the leader that authorized it. A transfer target
+/// campaigns in the next term and each term has one leader, so the voter's leader authorized the transfer only
+/// if the terms are consecutive. A delayed transfer from an earlier leader is an ordinary election.
+pub(crate) fn decode_vote_request(
+    payload: Bytes,
+    local_vote: Vote,
+) -> Result<VoteRequest<TypeConfig>, DecodeError> {
     let mut reader = Reader::new("vote request", payload);
-    let mut request = VoteRequest::new(vote(&mut reader)?, log_id(&mut reader)?);
-    request.leadership_transfer = reader.bool()?;
+    let mut request = VoteRequest::<TypeConfig>::new(vote(&mut reader)?, log_id(&mut reader)?);
+    let is_next_term = local_vote.leader_id.term.checked_add(1) == Some(request.vote.leader_id.term);
+    request.leadership_transfer_from = (reader.bool()? && is_next_term).then_some(local_vote);
     reader.expect_end()?;
     Ok(request)
 }
@@ -166,18 +174,18 @@ pub(crate) fn decode_append(payload: Bytes) -> Result<AppendEntriesRequest<TypeC
     Ok(AppendEntriesRequest { vote, prev_log_id, entries, leader_commit })
 }
 
-pub(crate) fn encode_append_result(result: &StreamAppendResult<TypeConfig>) -> Vec<u8> {
+pub(crate) fn encode_append_result(result: &AppendResult<TypeConfig>) -> Vec<u8> {
     let mut out = Vec::new();
     match result {
         Ok(matching) => {
             out.push(0);
             put_log_id(&mut out, matching.as_ref());
         }
-        Err(StreamAppendError::Conflict(id)) => {
+        Err(AppendError::Conflict { log_id: id, .. }) => {
             out.push(1);
             put_log_id(&mut out, Some(id));
         }
-        Err(StreamAppendError::HigherVote(vote)) => {
+        Err(AppendError::HigherVote(vote)) => {
             out.push(2);
             put_vote(&mut out, vote);
         }
@@ -185,15 +193,15 @@ pub(crate) fn encode_append_result(result: &StreamAppendResult<TypeConfig>) -> V
     out
 }
 
-pub(crate) fn decode_append_result(payload: Bytes) -> Result<StreamAppendResult<TypeConfig>, DecodeError> {
+pub(crate) fn decode_append_result(payload: Bytes) -> Result<AppendResult<TypeConfig>, DecodeError> {
     let mut reader = Reader::new("append response", payload);
     let result = match reader.u8()? {
         0 => Ok(log_id(&mut reader)?),
         1 => {
             let id = log_id(&mut reader)?.ok_or_else(|| reader.error("conflict without a log ID"))?;
-            Err(StreamAppendError::Conflict(id))
+            Err(AppendError::Conflict { log_id: id, hint: None })
         }
-        2 => Err(StreamAppendError::HigherVote(vote(&mut reader)?)),
+        2 => Err(AppendError::HigherVote(vote(&mut reader)?)),
         _ => return Err(reader.error("unknown result")),
     };
     reader.expect_end()?;
@@ -220,7 +228,7 @@ mod tests {
     use super::*;
     use crate::{
         command::{Command, Proposal},
-        raft::{Entry, LogId, Payload, Vote},
+        raft::{Entry, LogId, Payload},
     };
 
     #[test]
@@ -229,8 +237,16 @@ mod tests {
         assert_eq!(Hello::decode(hello.encode().into()).unwrap(), hello);
         let id = Some(LogId::new_term_index(3, 300));
         let mut request = VoteRequest::new(Vote::new(4, 2), id);
-        request.leadership_transfer = true;
-        assert_eq!(decode_vote_request(encode_vote_request(&request).into()).unwrap(), request);
+        let leader = Vote::new_committed(3, 1);
+        request.leadership_transfer_from = Some(leader);
+        let decode =
+            |local_vote| decode_vote_request(encode_vote_request(&request).into(), local_vote).unwrap();
+        assert_eq!(decode(leader), request);
+        assert_eq!(
+            decode(Vote::new_committed(4, 3)).leadership_transfer_from,
+            None,
+            "a newer leader keeps its lease"
+        );
         let response = VoteResponse::new(Vote::new_committed(4, 2), None, true);
         assert_eq!(decode_vote_response(encode_vote_response(&response).into()).unwrap(), response);
         let transfer = TransferLeaderRequest::new(Vote::new_committed(4, 2), 9, id);
@@ -238,8 +254,8 @@ mod tests {
         for result in [
             Ok(None),
             Ok(id),
-            Err(StreamAppendError::Conflict(LogId::new_term_index(1, 2))),
-            Err(StreamAppendError::HigherVote(Vote::new(9, 9))),
+            Err(AppendError::Conflict { log_id: LogId::new_term_index(1, 2), hint: None }),
+            Err(AppendError::HigherVote(Vote::new(9, 9))),
         ] {
             assert_eq!(decode_append_result(encode_append_result(&result).into()).unwrap(), result);
         }

@@ -133,6 +133,7 @@ impl Tls {
         let mut roots = rustls::RootCertStore::empty();
         roots.add(authority.der().clone()).unwrap();
         let roots = Arc::new(roots);
+        #[expect(deprecated, reason = "the post-quantum provider needs aws-lc; see deny.toml")]
         let provider = Arc::new(rustls::crypto::ring::default_provider());
         let verifier =
             rustls::server::WebPkiClientVerifier::builder_with_provider(roots.clone(), provider.clone())

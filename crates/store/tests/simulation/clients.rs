@@ -4,7 +4,7 @@
 use std::{rc::Rc, time::Duration};
 
 use coracle_store::{Error, KeyRange, WatchMessage, WatchStream};
-use rand::{Rng, SeedableRng, rngs::SmallRng, seq::IndexedRandom};
+use rand::{RngExt, SeedableRng, rngs::SmallRng, seq::IndexedRandom};
 use tokio::time::{sleep, timeout};
 
 use crate::{

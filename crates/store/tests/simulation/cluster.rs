@@ -3,7 +3,7 @@
 use std::{rc::Rc, time::Duration};
 
 use coracle_store::{Error, HashKv, Kv, MemberInfo};
-use rand::{Rng, SeedableRng, rngs::SmallRng, seq::IndexedRandom};
+use rand::{RngExt, SeedableRng, rngs::SmallRng, seq::IndexedRandom};
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::{

@@ -1,6 +1,6 @@
 //! Seeded fault injection: each run picks a few kinds of faults, which start and end repeatedly.
 
-use rand::{Rng, SeedableRng, rngs::SmallRng, seq::IndexedRandom};
+use rand::{RngExt, SeedableRng, rngs::SmallRng, seq::IndexedRandom};
 use turmoil::Sim;
 
 use crate::{

@@ -4,7 +4,10 @@
 //! which Kubernetes does not do so.
 
 use aes::cipher::block_padding::Pkcs7;
-use aes::cipher::{BlockCipher, BlockDecryptMut, BlockEncryptMut, KeyInit, KeyIvInit as _};
+use aes::cipher::{
+    BlockCipherDecrypt, BlockCipherEncrypt, BlockModeDecrypt as _, BlockModeEncrypt as _, KeyInit,
+    KeyIvInit as _,
+};
 use aes::{Aes128, Aes192, Aes256};
 use crypto_secretbox::XSalsa20Poly1305;
 use crypto_secretbox::aead::Aead as _;
@@ -200,14 +203,14 @@ fn open_gcm(key: &LessSafeKey, sealed: &[u8], aad: &[u8]) -> Option<Vec<u8>> {
 
 fn encrypt_cbc<C>(secret: &[u8], iv: &[u8], plaintext: &[u8]) -> Option<Vec<u8>>
 where
-    C: BlockCipher + BlockEncryptMut + KeyInit,
+    C: BlockCipherEncrypt + KeyInit,
 {
-    Some(cbc::Encryptor::<C>::new_from_slices(secret, iv).ok()?.encrypt_padded_vec_mut::<Pkcs7>(plaintext))
+    Some(cbc::Encryptor::<C>::new_from_slices(secret, iv).ok()?.encrypt_padded_vec::<Pkcs7>(plaintext))
 }
 
 fn decrypt_cbc<C>(secret: &[u8], iv: &[u8], body: &[u8]) -> Option<Vec<u8>>
 where
-    C: BlockCipher + BlockDecryptMut + KeyInit,
+    C: BlockCipherDecrypt + KeyInit,
 {
-    cbc::Decryptor::<C>::new_from_slices(secret, iv).ok()?.decrypt_padded_vec_mut::<Pkcs7>(body).ok()
+    cbc::Decryptor::<C>::new_from_slices(secret, iv).ok()?.decrypt_padded_vec::<Pkcs7>(body).ok()
 }
