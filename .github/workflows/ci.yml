@@ -1,10 +1,12 @@
-# The gate for every change: .ci/run, as on any Debian machine.
 name: CI
 
 on:
   push:
     branches: [main]
   pull_request:
+  # Catches new security advisories.
+  schedule:
+    - cron: "17 5 * * 1"
   workflow_dispatch:
 
 permissions:
@@ -15,13 +17,13 @@ concurrency:
   cancel-in-progress: true
 
 jobs:
-  gate:
+  test:
     runs-on: ubuntu-24.04
-    timeout-minutes: 60
+    timeout-minutes: 90
     container:
-      # The oldest Rust that Cargo.toml allows: newer ones have new lints.
+      # The minimum supported Rust version.
       image: rust:1.95-bookworm
-      # Some tests make network namespaces, which a container may not by default.
+      # Some tests create network namespaces.
       options: --privileged
     steps:
       - uses: actions/checkout@v5
@@ -34,14 +36,45 @@ jobs:
           path: |
             /usr/local/cargo/registry
             /var/cache/coracle-ci
-          key: gate-${{ runner.os }}-1.95-${{ hashFiles('Cargo.toml', 'Cargo.lock') }}
-          restore-keys: gate-${{ runner.os }}-1.95-
+          key: test-${{ runner.os }}-1.95-${{ hashFiles('Cargo.toml', 'Cargo.lock') }}
+          restore-keys: test-${{ runner.os }}-1.95-
+
+      - uses: actions/setup-node@v5
+        with:
+          node-version: 22
+
+      - uses: azure/setup-kubectl@v4
+        with:
+          version: v1.36.2
 
       - name: Prepare
         run: |
           rustup component add clippy rustfmt
-          # Ubuntu forbids ordinary users to make namespaces.
+          # Ubuntu restricts unprivileged user namespaces by default.
           echo 0 > /proc/sys/kernel/apparmor_restrict_unprivileged_userns
 
-      - name: Run the gate
+      - name: Run lints and tests
         run: .ci/run
+
+  deny:
+    runs-on: ubuntu-24.04
+    timeout-minutes: 15
+    steps:
+      - uses: actions/checkout@v5
+        with:
+          persist-credentials: false
+      - uses: EmbarkStudios/cargo-deny-action@v2
+        with:
+          rust-version: "1.95.0"
+          arguments: --workspace
+
+  macos:
+    runs-on: macos-15
+    timeout-minutes: 60
+    steps:
+      - uses: actions/checkout@v5
+        with:
+          persist-credentials: false
+      - run: rustup default 1.95
+      - run: cargo build --locked
+      - run: target/debug/coracle --version

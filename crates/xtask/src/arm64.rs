@@ -24,7 +24,7 @@ pub fn check(root: &Path) -> Result<()> {
         "this needs `apt install qemu-user-static libc6-arm64-cross` and `rustup target add {TARGET}`"
     );
     let agent = dist::build_agent(root, TARGET)?;
-    let arguments = ["test", "--release", "--workspace", "--test", "processes", "--", "--exact", TEST];
+    let arguments = ["test", "--workspace", "--test", "processes", "--", "--exact", TEST];
     let mut test = cargo_command(root, &arguments);
     test.env("CORACLE_DEVICE_PROGRAM", agent)
         .env("CORACLE_DEVICE_RUNNER", format!("{ADDRESS_SPACE} {}", QEMU.join(" ")));

@@ -38,11 +38,14 @@ impl Compiler {
     pub fn llvm_profdata(&self) -> Result<PathBuf> {
         let component = self.sysroot.join("lib/rustlib").join(&self.host).join("bin/llvm-profdata");
         let packaged = format!("llvm-profdata-{}", self.llvm);
-        let path = std::env::var_os("PATH").unwrap_or_default();
-        let on_path = std::env::split_paths(&path).map(|folder| folder.join(&packaged));
-        std::iter::once(component).chain(on_path).find(|program| program.is_file()).with_context(|| {
-            format!("no {packaged}: `rustup component add llvm-tools`, or your system's llvm-{}", self.llvm)
-        })
+        component.is_file().then_some(component).or_else(|| crate::find_on_path(&packaged)).with_context(
+            || {
+                format!(
+                    "no {packaged}: `rustup component add llvm-tools`, or your system's llvm-{}",
+                    self.llvm
+                )
+            },
+        )
     }
 }
 

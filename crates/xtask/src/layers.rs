@@ -79,17 +79,8 @@ const IMPURE: [&str; 8] = ["tokio", "hyper", "axum", "kube", "reqwest", "rand", 
 pub struct Metadata {
     /// Where builds go.
     pub target_directory: PathBuf,
-    /// Where intermediate files go; by default the same.
-    pub build_directory: PathBuf,
     packages: Vec<Package>,
     workspace_members: BTreeSet<String>,
-}
-
-impl Metadata {
-    /// The names of the workspace's packages.
-    pub fn package_names(&self) -> impl Iterator<Item = &str> {
-        self.packages.iter().map(|package| package.name.as_str())
-    }
 }
 
 #[derive(Deserialize)]

@@ -2,6 +2,7 @@
 
 mod arm64;
 mod compiler;
+mod conformance;
 mod dist;
 mod layers;
 mod modules;
@@ -13,20 +14,12 @@ mod ui;
 use std::ffi::OsString;
 use std::path::{Path, PathBuf};
 use std::process::Command;
-use std::time::Duration;
 
-use anyhow::{Context as _, Result, anyhow, bail, ensure};
+use anyhow::{Context as _, Result, bail};
 use clap::{Parser, Subcommand};
 
-use crate::test::Build;
-
-const LINT: [&str; 7] = ["clippy", "--release", "--workspace", "--all-targets", "--", "-D", "warnings"];
-/// Cargo holds the build lock while it checks that the tests are up to date. If clippy started first, the
-/// tests would wait for it.
-const TESTS_HEAD_START: Duration = Duration::from_secs(5);
-
 #[derive(Parser)]
-#[command(about = "Chores of the Coracle repository")]
+#[command(about = "Development tasks for the Coracle repository")]
 struct Cli {
     #[command(subcommand)]
     task: Task,
@@ -34,52 +27,41 @@ struct Cli {
 
 #[derive(Subcommand)]
 enum Task {
-    /// Checks everything that CI checks.
+    /// Run formatting checks, lints, architecture checks and all tests
     Verify {
-        /// Leave the tests and the console out: formatting, lints, module docs, dependency directions and circles only.
+        /// Run only the static checks of the Rust code
         #[arg(long)]
         no_tests: bool,
+        /// Fail if a test is skipped because a tool is missing
+        #[arg(long, conflicts_with = "no_tests")]
+        deny_skips: bool,
     },
-    /// Runs tests as the gate does: the program optimised, the tests themselves not.
-    #[command(disable_help_flag = true)]
-    Test {
-        /// Leave Coracle's own crates unoptimised too, and compile them incrementally. Must come first.
-        #[arg(short, long)]
-        incremental: bool,
-        /// Those of `cargo test`, such as `--test e2e NAME`.
-        #[arg(trailing_var_arg = true, allow_hyphen_values = true)]
-        arguments: Vec<String>,
-    },
-    /// Mends what can be mended by a program: formatting and machine-applicable lints.
+    /// Format the code and apply Clippy's automatic fixes
     Fix,
-    /// Builds the web console with npm; the next build of the program embeds it.
-    Ui,
-    /// Builds the program that ships, optimised for its work under load. Takes two builds.
+    /// Run the Kubernetes conformance suite with the `e2e.test` binary on PATH
+    Conformance(conformance::Conformance),
+    /// Build a binary with profile-guided optimization
     Dist {
-        /// Build it as `release` does for this target, so that it runs on old systems too.
+        /// Build a portable binary for this target, as `release` does
         #[arg(long, value_name = "TRIPLE")]
         target: Option<String>,
     },
-    /// Makes the files of a release: tarballs, packages for Debian, Python and npm, an image.
+    /// Build release artifacts: tarballs, a container image, and Debian, Python and npm packages
     Release(release::Release),
-    /// Builds the agent for arm64, and has it run a pod under qemu beside a node of this machine.
+    /// Build the arm64 agent and run a pod on it under QEMU
     Arm64,
-    /// Prints the layers and what each crate depends on.
+    /// Print the dependencies between the workspace's crates
     Map,
 }
 
 fn main() -> Result<()> {
-    test::compile_if_wrapper()?;
     let root = root()?;
     match Cli::parse().task {
-        Task::Verify { no_tests } => verify(&root, no_tests),
-        Task::Test { incremental, arguments } => {
-            let build = if incremental { Build::Incremental } else { Build::Optimised };
-            test::cargo_test(&root, build, &arguments.iter().map(String::as_str).collect::<Vec<_>>())
-        }
+        Task::Verify { no_tests: true, .. } => lint(&root),
+        Task::Verify { deny_skips, .. } => verify(&root, deny_skips),
         Task::Fix => fix(&root),
-        Task::Ui => ui::build(&root),
-        Task::Dist { target } => ui::build(&root).and_then(|()| dist::build(&root, target.as_deref())),
+        Task::Conformance(conformance) => conformance.run(&root),
+        Task::Dist { target } => dist::build(&root, target.as_deref()),
         Task::Release(release) => release.run(&root),
         Task::Arm64 => arm64::check(&root),
         Task::Map => {
@@ -89,55 +71,32 @@ fn main() -> Result<()> {
     }
 }
 
-fn verify(root: &Path, no_tests: bool) -> Result<()> {
+fn verify(root: &Path, deny_skips: bool) -> Result<()> {
+    lint(root)?;
+    // Otherwise the browser test reports the console as skipped.
+    if ui::has_toolchain() {
+        ui::build(root)?;
+        ui::check(root)?;
+    }
+    test::run_all(root, deny_skips)
+}
+
+fn lint(root: &Path) -> Result<()> {
     cargo(root, &["fmt", "--all", "--check"])?;
     tidy::check(root)?;
     layers::check(root)?;
     modules::check(root)?;
-    // Build the console first, so that the binary under test embeds it.
-    if !no_tests && installed("npm") {
-        ui::build(root)?;
-        ui::check(root)?;
-    } else if !no_tests {
-        println!("npm is not installed: the console was neither built nor checked");
-    }
-    if no_tests {
-        cargo(root, &LINT)?;
-    } else {
-        test_and_lint(root)?;
-    }
+    cargo(root, &["clippy", "--workspace", "--all-targets", "--locked", "--", "-D", "warnings"])?;
     if installed("cargo-deny") {
         cargo(root, &["deny", "check"])?;
     } else {
-        println!("cargo-deny is not installed: licences and advisories were not checked");
+        println!("cargo-deny is not installed, so licenses and advisories were not checked");
     }
-    println!("verify: all good");
     Ok(())
 }
 
-/// Runs the tests, which mostly wait, with clippy alongside at low priority.
-fn test_and_lint(root: &Path) -> Result<()> {
-    test::cargo_test(root, Build::Optimised, &["--no-run"])?;
-    std::thread::scope(|scope| {
-        let lints = scope.spawn(|| {
-            std::thread::sleep(TESTS_HEAD_START);
-            let mut nice = Command::new("nice");
-            nice.args(["-n", "19"]).arg(cargo_program());
-            with_arguments(nice, root, &LINT).output()
-        });
-        let tested = test::cargo_test(root, Build::Optimised, &["--no-fail-fast"]);
-        let linted = lints.join().map_err(|_| anyhow!("the thread of the lints panicked"))??;
-        println!("$ cargo {}\n{}", LINT.join(" "), String::from_utf8_lossy(&linted.stderr));
-        ensure!(linted.status.success(), "cargo clippy failed");
-        tested
-    })
-}
-
 fn fix(root: &Path) -> Result<()> {
-    cargo(
-        root,
-        &["clippy", "--release", "--workspace", "--all-targets", "--fix", "--allow-dirty", "--allow-staged"],
-    )?;
+    cargo(root, &["clippy", "--workspace", "--all-targets", "--fix", "--allow-dirty", "--allow-staged"])?;
     cargo(root, &["fmt", "--all"])
 }
 
@@ -145,16 +104,12 @@ fn cargo(root: &Path, arguments: &[&str]) -> Result<()> {
     run(&mut cargo_command(root, arguments), arguments)
 }
 
-fn cargo_command(root: &Path, arguments: &[&str]) -> Command {
-    with_arguments(Command::new(cargo_program()), root, arguments)
-}
-
 fn cargo_program() -> OsString {
     std::env::var_os("CARGO").unwrap_or_else(|| "cargo".into())
 }
 
-/// Sets the arguments, directory and environment of a Cargo command.
-fn with_arguments(mut command: Command, root: &Path, arguments: &[&str]) -> Command {
+fn cargo_command(root: &Path, arguments: &[&str]) -> Command {
+    let mut command = Command::new(cargo_program());
     command.args(arguments).current_dir(root);
     // Remove the variables that Cargo set for xtask. Build scripts (ring's) track them, so half the tree
     // would be rebuilt after each manual build.
@@ -176,9 +131,12 @@ fn run(command: &mut Command, arguments: &[&str]) -> Result<()> {
     Ok(())
 }
 
-fn installed(program: &str) -> bool {
-    std::env::var_os("PATH")
-        .is_some_and(|path| std::env::split_paths(&path).any(|folder| folder.join(program).is_file()))
+fn installed(tool: &str) -> bool {
+    find_on_path(tool).is_some()
+}
+
+fn find_on_path(tool: &str) -> Option<PathBuf> {
+    std::env::split_paths(&std::env::var_os("PATH")?).map(|dir| dir.join(tool)).find(|path| path.is_file())
 }
 
 fn root() -> Result<PathBuf> {

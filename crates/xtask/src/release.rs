@@ -89,7 +89,7 @@ fn check_console(root: &Path, program: &Path) -> Result<()> {
     let page = fs::read_to_string(root.join(ui::DIST).join("index.html"))?;
     ensure!(
         String::from_utf8_lossy(&fs::read(program)?).contains(&page),
-        "{} lacks this checkout's console: run `cargo xtask ui` before building it",
+        "{} does not embed this checkout's console\nhint: rebuild it with Node.js installed",
         program.display()
     );
     Ok(())

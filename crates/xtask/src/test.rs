@@ -1,89 +1,90 @@
-//! Runs tests against the libraries of the release profile, without optimising the tests themselves.
+//! Runs the workspace's tests and reports those that were skipped because a tool is missing.
 //!
-//! A crate's unit tests are a second build of the whole crate, and Cargo uses one optimisation level for
-//! both. So xtask acts as `RUSTC_WRAPPER` and lowers the level for test binaries only. The wrapper is not
-//! part of Cargo's fingerprint, so everything else is shared with `cargo build --release`.
+//! Rust's test harness cannot skip a test at run time and counts such a test as passed. Skipped tests therefore
+//! append a line, `TOOL TEST`, to the file that `CORACLE_SKIP_LOG` names.
 
-use std::env;
-use std::ffi::OsString;
-use std::os::unix::process::CommandExt as _;
+use std::collections::{BTreeMap, BTreeSet};
+use std::os::unix::fs::PermissionsExt as _;
 use std::path::Path;
-use std::process::Command;
+use std::{env, fs};
 
-use anyhow::{Context as _, Result};
+use anyhow::{Result, ensure};
 
 use crate::compiler::Compiler;
-use crate::layers::{Metadata, metadata};
 use crate::{cargo_command, run};
 
-/// Set when xtask runs as the rustc wrapper.
-const WRAPS: &str = "XTASK_WRAPS_RUSTC";
-/// Later flags override earlier ones. Debug assertions are disabled explicitly, since level 0 would enable
-/// them.
-const UNOPTIMISED: [&str; 2] = ["-Copt-level=0", "-Cdebug-assertions=off"];
-/// Per-crate overrides of the release profile for [`Build::Incremental`]. Many small codegen units keep
-/// rebuilds short.
-const INCREMENTAL: [&str; 3] = ["opt-level=0", "incremental=true", "codegen-units=256"];
-/// Workspace members that libraries depend on; overriding them would rebuild those.
-const PATCHED_DEPENDENCIES: [&str; 2] = ["base2histogram", "schemars"];
-
-/// How Coracle's own crates are compiled. Dependencies are always those of `cargo build --release`.
-#[derive(Clone, Copy)]
-pub enum Build {
-    /// As in the release binary.
-    Optimised,
-    /// Unoptimised and incremental. Cargo keeps these artefacts alongside the optimised ones.
-    Incremental,
-}
-
-/// Runs `cargo test` on the workspace with extra arguments. `CORACLE_TEST_RUNNER` sets a runner for the test
-/// binaries, which CI uses to run them as an ordinary user.
+/// Runs all tests and prints the skipped ones. `CORACLE_TEST_RUNNER` sets a runner for the test binaries, which
+/// CI uses to run them as an unprivileged user.
 ///
 /// # Errors
-/// When a test does not compile, or fails.
-pub fn cargo_test(root: &Path, build: Build, extra: &[&str]) -> Result<()> {
-    let arguments = [&["test", "--release", "--workspace"], extra].concat();
-    let mut command = cargo_command(root, &[]);
-    match build {
-        Build::Incremental => configure_incremental(&mut command, &metadata(root)?),
-        // Keep the user's own wrapper, such as a cache.
-        Build::Optimised if env::var_os("RUSTC_WRAPPER").is_some() => {}
-        Build::Optimised => _ = command.env("RUSTC_WRAPPER", env::current_exe()?).env(WRAPS, "1"),
-    }
-    command.args(&arguments);
+/// If a test fails, or if a test is skipped and `deny_skips` is set.
+pub fn run_all(root: &Path, deny_skips: bool) -> Result<()> {
+    let log = tempfile::NamedTempFile::new()?;
+    let arguments = ["test", "--workspace", "--locked", "--no-fail-fast"];
+    let mut command = cargo_command(root, &arguments);
     if let Some(runner) = env::var_os("CORACLE_TEST_RUNNER") {
         let host = Compiler::detect()?.host.to_ascii_uppercase().replace('-', "_");
         command.env(format!("CARGO_TARGET_{host}_RUNNER"), runner);
+        log.as_file().set_permissions(fs::Permissions::from_mode(0o666))?;
     }
-    run(&mut command, &arguments)
+    let result = run(command.env("CORACLE_SKIP_LOG", log.path()), &arguments);
+    let skipped = fs::read_to_string(log.path())?;
+    print!("\n{}", skip_report(&skipped));
+    result?;
+    ensure!(!deny_skips || skipped.is_empty(), "tests were skipped, which --deny-skips does not allow");
+    Ok(())
 }
 
-/// Uses per-package overrides, since a separate profile would rebuild all dependencies.
-fn configure_incremental(cargo: &mut Command, metadata: &Metadata) {
-    for name in metadata.package_names().filter(|name| !PATCHED_DEPENDENCIES.contains(name)) {
-        for setting in INCREMENTAL {
-            cargo.arg(format!("--config=profile.release.package.{name}.{setting}"));
+/// Groups the lines of the skip log by missing tool.
+fn skip_report(log: &str) -> String {
+    let mut by_tool = BTreeMap::<_, BTreeSet<_>>::new();
+    for (tool, test) in log.lines().filter_map(|line| line.split_once(' ')) {
+        by_tool.entry(tool).or_default().insert(test);
+    }
+    if by_tool.is_empty() {
+        return "No tests were skipped.\n".to_owned();
+    }
+    let mut report = "These tests were skipped, although the totals above count them as passed.\n".to_owned();
+    for (tool, tests) in by_tool {
+        report += &format!("\nMissing {tool}:\n");
+        report.extend(tests.iter().map(|test| format!("    {test}\n")));
+        report += &format!("hint: {}\n", install_hint(tool));
+    }
+    report
+}
+
+fn install_hint(tool: &str) -> String {
+    let apt = |package| format!("on Debian or Ubuntu, run `apt install {package}`");
+    match tool {
+        "client-go" => {
+            "set CORACLE_GOPATH to a GOPATH that contains k8s.io/client-go, as .ci/run does".into()
         }
+        "componentize-py" => "run `pip install componentize-py`".into(),
+        "console" | "node" | "npm" => "install Node.js 20.19 or later with npm".into(),
+        "jco" => "run `npm install -g @bytecodealliance/jco @bytecodealliance/componentize-js`".into(),
+        "kubectl" => "install kubectl from https://kubernetes.io/docs/tasks/tools/".into(),
+        "python" | "pytest" => "run `pip install kubernetes pyyaml -r packaging/requirements.txt`".into(),
+        "unshare" => "install util-linux and allow unprivileged user namespaces".into(),
+        "dpkg-deb" => apt("dpkg"),
+        "etcd" => apt("etcd-server"),
+        "etcdctl" => apt("etcd-client"),
+        "go" => apt("golang-go"),
+        "ip" => apt("iproute2"),
+        "nft" => apt("nftables"),
+        "systemd-analyze" => apt("systemd"),
+        _ => apt(tool),
     }
-    // The unoptimised binary must not replace `target/release/coracle`.
-    cargo.env("CARGO_BUILD_BUILD_DIR", &metadata.build_directory);
-    cargo.env("CARGO_TARGET_DIR", metadata.target_directory.join("incremental"));
 }
 
-/// Execs rustc if Cargo started xtask as its wrapper; otherwise returns.
-///
-/// # Errors
-/// When the compiler does not start.
-pub fn compile_if_wrapper() -> Result<()> {
-    if env::var_os(WRAPS).is_none() {
-        return Ok(());
+#[cfg(test)]
+mod tests {
+    use super::skip_report;
+
+    #[test]
+    fn report_groups_tests_by_tool_and_names_the_package() {
+        let report = skip_report("etcd b\nnft c\netcd a\netcd a\n");
+        let etcd = "Missing etcd:\n    a\n    b\nhint: on Debian or Ubuntu, run `apt install etcd-server`\n";
+        assert!(report.contains(etcd) && report.contains("Missing nft:\n    c\n"), "{report}");
+        assert_eq!(skip_report(""), "No tests were skipped.\n");
     }
-    let mut arguments = env::args_os().skip(1);
-    let mut rustc = Command::new(arguments.next().context("Cargo names no compiler")?);
-    let arguments: Vec<OsString> = arguments.collect();
-    rustc.args(&arguments);
-    if arguments.iter().any(|argument| argument == "--test") {
-        rustc.args(UNOPTIMISED);
-    }
-    Err(rustc.exec()).context("the compiler does not start")
 }

@@ -5,12 +5,13 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 /// Records that the current test was skipped. `missing` is one word naming the dependency (`kubectl`,
-/// `python`). The line goes to stderr and to the file in `CORACLE_SKIP_LOG`, which CI checks for unexpected
-/// skips.
+/// `python`). The line goes to stderr and to the file in `CORACLE_SKIP_LOG`, which `cargo xtask verify`
+/// summarizes.
 pub fn skip(missing: &str, reason: &str) {
     let test = std::thread::current().name().unwrap_or("?").to_owned();
     let line = format!("{missing} {test}: {reason}\n");
-    eprint!("SKIPPED {line}");
+    // Unlike `eprint!`, this bypasses the harness's output capture.
+    let _ = write!(std::io::stderr(), "SKIPPED {line}");
     let Some(log) = std::env::var_os("CORACLE_SKIP_LOG") else { return };
     let written = std::fs::OpenOptions::new()
         .append(true)
@@ -18,7 +19,7 @@ pub fn skip(missing: &str, reason: &str) {
         .open(&log)
         .and_then(|mut file| file.write_all(line.as_bytes()));
     if let Err(error) = written {
-        panic!("cannot note a skipped test in {}: {error}", Path::new(&log).display());
+        panic!("failed to record a skipped test in {}: {error}", Path::new(&log).display());
     }
 }
 
@@ -26,7 +27,7 @@ pub fn skip(missing: &str, reason: &str) {
 #[must_use]
 pub fn tool(program: &str) -> Option<PathBuf> {
     let path = std::env::var_os("PATH").unwrap_or_default();
-    let found = std::env::split_paths(&path).map(|folder| folder.join(program)).find(|p| p.is_file());
+    let found = std::env::split_paths(&path).map(|dir| dir.join(program)).find(|p| p.is_file());
     if found.is_none() {
         skip(program, &format!("{program} is not on PATH"));
     }

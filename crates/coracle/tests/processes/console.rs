@@ -78,7 +78,7 @@ fn the_tests_in_a_browser() {
     let playwright = ui.join("node_modules/@playwright/test/cli.js");
     let (Some(node), Some(_)) = (tool("node"), tool("chromium")) else { return };
     if !playwright.exists() || !ui.join("dist/index.html").exists() {
-        return skip("console", "`cargo xtask ui` has not built it");
+        return skip("console", "`npm ci && npm run build` has not been run in ui/");
     }
     let scratch = tempfile::tempdir().unwrap();
     let ran = Command::new(node)
