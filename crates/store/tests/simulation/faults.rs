@@ -75,7 +75,7 @@ impl Faults {
     pub(crate) fn new(seed: u64, kinds: &[FaultKind]) -> Self {
         let mut rng = SmallRng::seed_from_u64(mix(seed ^ 0xfa17));
         let count = rng.random_range(1..=kinds.len().min(4));
-        let kinds = kinds.choose_multiple(&mut rng, count).copied().collect();
+        let kinds = kinds.sample(&mut rng, count).copied().collect();
         Self { rng, kinds, next_ms: 0, active: Vec::new() }
     }
 
@@ -173,7 +173,7 @@ impl Faults {
     fn cut(&mut self, sim: &Sim<'_>, world: &World, kind: FaultKind, until: u64) {
         let hosts: Vec<&str> = world.nodes.iter().map(|node| node.host.as_str()).collect();
         let size = self.rng.random_range(1..hosts.len());
-        let group: Vec<&str> = hosts.choose_multiple(&mut self.rng, size).copied().collect();
+        let group: Vec<&str> = hosts.sample(&mut self.rng, size).copied().collect();
         let one_way = self.rng.random_bool(0.3);
         let to_group = self.rng.random_bool(0.5);
         let mut links = Vec::new();

@@ -9,6 +9,7 @@ use aes::cipher::{
     KeyIvInit as _,
 };
 use aes::{Aes128, Aes192, Aes256};
+use crypto_secretbox::KeyInit as _;
 use crypto_secretbox::XSalsa20Poly1305;
 use crypto_secretbox::aead::Aead as _;
 use ring::aead::{AES_128_GCM, AES_256_GCM, Aad, LessSafeKey, NONCE_LEN, Nonce, UnboundKey};
