@@ -64,8 +64,10 @@ def settings() -> str:
 
 def stage_pages(folder: Path) -> None:
     """Copies the pages, whose links are written for the repository, with links that fit the site."""
-    shutil.copytree(DOCS, folder, copy_function=shutil.copyfile)
+    shutil.copytree(DOCS, folder, ignore=shutil.ignore_patterns("*.md"), copy_function=shutil.copyfile)
     pages = {page: page.relative_to(DOCS).as_posix() for page in DOCS.rglob("*.md")}
+    # Zensical would treat docs/README.md as a second home page.
+    pages = {page: "contents.md" if name == "README.md" else name for page, name in pages.items()}
     pages |= {ROOT / source: name for source, name in ADOPTED.items()}
     for source, name in pages.items():
         (folder / name).write_text(relink(source, pages, folder), encoding="utf-8")

@@ -1,9 +1,9 @@
-# Zensical's settings for the site. build_site.py lists a page of docs/ that `nav` does not name under "More".
+# Zensical configuration for the documentation site. build_site.py adds pages missing from `nav` under "More".
 site_name: Coracle
 use_directory_urls: false
 
 theme:
-  # Readers' browsers ask nobody else for anything.
+  # Do not load third-party fonts.
   font: false
   icon: {logo: lucide/sailboat}
   features: [content.code.copy, navigation.sections, navigation.footer, search.highlight]
@@ -20,39 +20,64 @@ markdown_extensions:
 
 nav:
   - Overview: index.md
-  - Install: getting-started/installation.md
-  - When something is wrong: operations/troubleshooting.md
-  - Troubleshooting: operations/troubleshooting.md
-  - Testing:
-      - In CI: guides/ci/pipelines.md
-      - With pytest: python.md
-      - With envtest: guides/ci/envtest.md
-      - With Testcontainers: guides/ci/testcontainers.md
-      - Fake nodes: guides/ci/fake-nodes.md
-      - Faults, clock, snapshots: guides/ci/test-controls.md
-  - Applications:
-      - Languages: guides/applications/languages.md
-      - What a program finds: concepts/runtime.md
-      - Images: guides/applications/images.md
-      - The console: guides/applications/console.md
-      - With curl alone: guides/applications/rest-api.md
-      - Scale to zero: guides/applications/scale-to-zero.md
-      - What is on a device: guides/edge/host-access.md
-  - Traffic:
-      - Gateway: guides/applications/gateway.md
+  - Contents: contents.md
+  - Getting started:
+      - Quick start: getting-started/quick-start.md
+      - Installation: getting-started/installation.md
+  - Application guides:
+      - Build an application: guides/applications/languages.md
+      - Deploy an application: guides/applications/deploy.md
+      - Deploy with the REST API: guides/applications/rest-api.md
+      - Web console: guides/applications/console.md
+      - Images and registries: guides/applications/images.md
+      - Persistent volumes: guides/applications/volumes.md
+      - Ingress: guides/applications/gateway.md
       - Gateway API: guides/applications/gateway-api.md
-      - Certificates: guides/applications/certificates.md
-      - Load balancers: guides/applications/load-balancers.md
-  - Operating:
-      - Devices: guides/edge/join-devices.md
-      - Devices without a link: guides/edge/offline-operation.md
+      - TLS certificates: guides/applications/certificates.md
+      - LoadBalancer Services: guides/applications/load-balancers.md
+      - Scale to zero: guides/applications/scale-to-zero.md
+      - Debug with the toolbox: guides/applications/toolbox.md
+  - Edge guides:
+      - Join edge devices: guides/edge/join-devices.md
+      - NAT, firewalls, and proxies: guides/edge/networking.md
+      - Run the agent as a systemd service: guides/edge/systemd.md
+      - Offline operation: guides/edge/offline-operation.md
+      - Access hardware and host services: guides/edge/host-access.md
+      - Resource-constrained devices: guides/edge/small-devices.md
+  - CI guides:
+      - CI pipelines: guides/ci/pipelines.md
+      - Test with pytest: python.md
+      - Test operators with envtest: guides/ci/envtest.md
+      - Testcontainers: guides/ci/testcontainers.md
+      - Fake nodes: guides/ci/fake-nodes.md
+      - Fault injection and test controls: guides/ci/test-controls.md
+  - Operations:
+      - Configuration file: operations/configuration-file.md
+      - Node configuration: operations/node-configuration.md
+      - High availability: operations/high-availability.md
+      - Backup and restore: operations/backup-and-restore.md
+      - Authentication and authorization: operations/authentication-and-authorization.md
+      - Certificate and key rotation: operations/key-rotation.md
+      - Embedded store: operations/embedded-store.md
+      - External etcd: operations/external-etcd.md
+      - Monitoring: operations/monitoring.md
       - Upgrading: operations/upgrading.md
-  - Project:
+      - Troubleshooting: operations/troubleshooting.md
+  - Concepts:
       - Architecture: concepts/architecture.md
-      - Decisions: contributing/decisions/README.md
+      - Runtime environment: concepts/runtime.md
+      - Differences from Kubernetes: concepts/differences-from-kubernetes.md
       - Conformance: concepts/conformance.md
       - Threat model: concepts/threat-model.md
-      - Security: security.md
-      - Contributing: contributing.md
+  - Reference:
+      - CLI: reference/cli.md
+      - Annotations: reference/annotations.md
+      - Ports: reference/ports.md
+      - Limits: reference/limits.md
+      - Console API: reference/console-api.md
+  - Contributing:
+      - Contributing guide: contributing.md
       - Releasing: contributing/releasing.md
+      - Design decisions: contributing/decisions/README.md
+      - Security policy: security.md
       - Changelog: changelog.md

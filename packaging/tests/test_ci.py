@@ -48,7 +48,7 @@ def assert_is_dump(folder):
 def test_gitlab_and_jenkins_run_the_tests_and_keep_a_dump_when_those_fail(checkout, scratch):
     job = yaml.safe_load(example("docs/guides/ci/pipelines.md", "## GitLab CI"))["e2e"]
     assert re.findall(r"sh '(.*)'", example("docs/guides/ci/pipelines.md", "## Jenkins")) == job["script"]
-    assert job["script"][1].endswith(example("docs/guides/ci/pipelines.md", "## Any job").strip())
+    assert job["script"][1].endswith(example("docs/guides/ci/pipelines.md", "## Any CI system").strip())
     [artifact] = map(Path, job["artifacts"]["paths"])
     assert "Hello from hello-" in sh("\n".join(job["script"]))
     assert not artifact.exists()

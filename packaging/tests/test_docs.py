@@ -42,7 +42,9 @@ def test_a_broken_link_fails_the_site(target, message):
 def test_the_program_knows_every_command_and_flag_of_the_examples():
     pages = [ROOT / "README.md", ROOT / "CONTRIBUTING.md", *ROOT.glob("docs/**/*.md")]
     blocks = [block for page in pages for block in page.read_text().split("```")[1::2]]
-    lines = {line for block in blocks for line in re.findall(r"^coracle (.*)", block.replace("\\\n", ""), re.MULTILINE)}
+    lines = {
+        line for block in blocks for line in re.findall(r"^ *coracle (.*)", block.replace("\\\n", ""), re.MULTILINE)
+    }
     assert len(lines) > 20
     for line in sorted(lines):
         words = shlex.split(re.split(r" (?:[|>&#]|-- )", line)[0])
@@ -54,7 +56,9 @@ def test_the_program_knows_every_command_and_flag_of_the_examples():
 
 
 def test_first_steps_of_an_edge_device(installed):
-    server, token, agent = (line.replace("MASTER", "127.0.0.1") for line in commands("README.md", "**Run a worker"))
+    server, token, agent = (
+        line.replace("SERVER_IP", "127.0.0.1") for line in commands("README.md", "### Join an edge device")
+    )
     with background(f"exec {server} --port 0 --peer-port 0") as master:
         kubeconfig = Path(read_until(master, "kubeconfig: "))
         [port] = re.findall(r"server: https://127.0.0.1:(\d+)", kubeconfig.read_text())
@@ -66,7 +70,7 @@ def test_first_steps_of_an_edge_device(installed):
 
 def test_first_steps_in_ci(installed):
     need("kubectl")
-    [command] = commands("README.md", "**Test against a cluster in CI.**")
+    [command] = commands("README.md", "### Test in CI")
     assert re.search(r"node-1 +Ready", sh(command))
 
 

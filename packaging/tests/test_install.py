@@ -18,6 +18,7 @@ from support import background, commands, example, need, read_until, run, sh
 
 pytestmark = pytest.mark.usefixtures("user")
 
+GUIDE = "docs/getting-started/installation.md"
 FREE_PORTS = "--port 0 --gateway-http-port 0 --gateway-https-port 0"
 
 
@@ -29,16 +30,16 @@ def timed(what):
 
 
 def ask_sample(cluster, coracle="coracle"):
-    _, deploy, curl = commands("README.md", "**Deploy WebAssembly.**")
+    _, deploy, curl = commands("README.md", "### Deploy an application")
     with timed("the sample answers"):
         read_until(cluster, "kubeconfig: ")
-        [port] = re.findall(r"https://hello.localhost:(\d+)/", sh(deploy.replace("coracle", coracle, 1)))
-        assert "Hello from hello-" in sh(curl.replace("8443", port))
+        [port] = re.findall(r"https://demo.localhost:(\d+)/", sh(deploy.replace("coracle", coracle, 1)))
+        assert "Hello from demo-" in sh(curl.replace("8443", port))
 
 
 def run_sample():
     need("curl")
-    up, *_ = commands("README.md", "**Deploy WebAssembly.**")
+    up, *_ = commands("README.md", "### Deploy an application")
     with background(f"exec {up} {FREE_PORTS}") as cluster:
         ask_sample(cluster)
         cluster.send_signal(signal.SIGTERM)
@@ -47,9 +48,8 @@ def run_sample():
 
 
 def test_the_script(home):
-    assert commands("README.md", "## Install") == commands("docs/getting-started/installation.md", "## The script")
     with timed("installed"):
-        sh(example("README.md", "## Install"))
+        sh(example(GUIDE, "### Install script"))
     assert sorted(os.listdir(home / ".local/bin")) == ["coracle", "coracle-ci"]
     for file in ("man/man1/coracle.1", "bash-completion/completions/coracle", "doc/coracle/THIRD-PARTY-LICENSES.txt"):
         assert (home / ".local/share" / file).is_file()
@@ -64,7 +64,7 @@ def test_the_wheel(home, monkeypatch):
     for folder in [installed, *installed.parent.glob("[pP]y[yY][aA][mM][lL]-*.dist-info")]:
         shutil.copytree(folder, site_packages / folder.name)
     with timed("installed"):
-        sh(example("docs/getting-started/installation.md", "## Python").replace("pip", f"{sys.executable} -m pip --python venv", 1))
+        sh(example(GUIDE, "### Python").replace("pip", f"{sys.executable} -m pip --python venv", 1))
     # The environment is not activated, so the program is not on PATH.
     script = "from coracle_cluster import Cluster\nwith Cluster(agents=0) as cluster: print(cluster.get('/readyz'))"
     assert run("venv/bin/python", "-c", script) == "ok\n"
@@ -78,7 +78,7 @@ def test_the_npm_package(home, monkeypatch):
     need("npm")
     (home / "package.json").write_text("{}")
     with timed("installed"):
-        sh(example("docs/getting-started/installation.md", "## npm"), env={"npm_config_offline": "true"})
+        sh(example(GUIDE, "### npm"), env={"npm_config_offline": "true"})
     monkeypatch.setenv("PATH", str(home / "node_modules/.bin"), prepend=os.pathsep)
     run_sample()
     assert "--no-such-flag" in sh("CORACLE_BIN=$(command -v coracle) coracle up --no-such-flag", status=2)

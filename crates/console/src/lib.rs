@@ -1,4 +1,4 @@
-//! The backend of the web console, whose frontend is in `ui/`. `docs/guides/applications/console.md` describes the wire formats.
+//! The backend of the web console, whose frontend is in `ui/`. `docs/reference/console-api.md` describes the wire formats.
 //!
 //! - [`Service`] handles requests below `/ui/` and for the host names of proxied pod pages.
 //! - `files` serves the bundle under its Content-Security-Policy.
