@@ -248,3 +248,44 @@ async fn a_taken_node_port_is_an_event_and_no_failure() -> Result<()> {
     cluster.stop().await;
     Ok(())
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn service_proxy_cannot_reach_host_loopback() -> Result<()> {
+    let cluster = Cluster::start().agents(1).await?;
+    let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await?;
+    let port = listener.local_addr()?.port();
+    let service = |name: &str, spec: &str| {
+        format!("apiVersion: v1\nkind: Service\nmetadata: {{name: {name}}}\nspec: {{{spec}}}\n")
+    };
+    for (name, host) in [("named", "localhost"), ("literal", "127.0.0.1"), ("unspecified", "0.0.0.0")] {
+        cluster.apply(&service(name, &format!("type: ExternalName, externalName: '{host}'"))).await?;
+    }
+    for (name, node) in [("direct", "missing"), ("relayed", "node-1")] {
+        cluster.apply(&service(name, &format!("ports: [{{port: {port}}}]"))).await?;
+        let slice = format!(
+            "apiVersion: discovery.k8s.io/v1
+kind: EndpointSlice
+metadata: {{name: {name}, labels: {{kubernetes.io/service-name: {name}}}}}
+addressType: IPv4
+ports: [{{port: {port}}}]
+endpoints: [{{addresses: [127.0.0.1], nodeName: {node}, targetRef: {{kind: Pod, name: p}}}}]
+"
+        );
+        cluster.apply(&slice).await?;
+    }
+    for name in ["named", "literal", "unspecified", "direct", "relayed"] {
+        let path = format!("/api/v1/namespaces/default/services/{name}:{port}/proxy/");
+        let denied = eventually("the proxy to deny the connection", || async {
+            let response = cluster.client().request_text(http::Request::get(&path).body(Vec::new())?).await;
+            let error = response.err().context("the request succeeded")?.to_string();
+            ensure!(error.contains("address not allowed") || error.contains("loopback"), "{name}: {error}");
+            Ok(())
+        });
+        tokio::select! {
+        denied = denied => denied?,
+        _ = listener.accept() => anyhow::bail!("Service {name} reached the host's loopback"),
+        }
+    }
+    cluster.stop().await;
+    Ok(())
+}

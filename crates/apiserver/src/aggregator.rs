@@ -24,7 +24,7 @@ use serde_json::{Value, json};
 use tokio_util::sync::CancellationToken;
 
 use crate::loopback::{self, ResourcePath};
-use crate::outbound::{Server, ServerAuth, ServerLocation};
+use crate::outbound::{ChosenBy, Server, ServerAuth, ServerLocation};
 use crate::registry::Registry;
 
 const GROUP: &str = "apiregistration.k8s.io";
@@ -229,7 +229,7 @@ async fn discover(
     {
         return Err(("ServiceNotFound", format!("service/{name} in {namespace:?} is not present")));
     }
-    if let Err(error) = registry.outbound().connect(&server.location).await {
+    if let Err(error) = registry.outbound().connect(&server.location, ChosenBy::Administrator).await {
         return Err((
             "MissingEndpoints",
             format!("service/{name} in {namespace:?} cannot be reached: {error}"),

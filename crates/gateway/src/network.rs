@@ -45,19 +45,10 @@ impl Network {
                 match coracle_cri::dial(NodeNetworkClient::new(channel.clone()), open).await {
                     Ok(Some(stream)) => Ok(Box::new(stream)),
                     // Other runtimes' pod addresses are routable from the host.
-                    Ok(None) => connect_from_host(host, port).await,
+                    Ok(None) => Ok(Box::new(coracle_network::connect_untrusted(host, port).await?)),
                     Err(status) => Err(io::Error::other(status.message().to_owned())),
                 }
             }
         }
     }
-}
-
-/// Connects over the host network. An ExternalName must not reach services that trust the node: its loopback,
-/// or a cloud metadata service.
-async fn connect_from_host(host: &str, port: u16) -> io::Result<BoxIo> {
-    let is_allowed =
-        |address: &std::net::SocketAddr| coracle_network::forbidden_reason(address.ip()).is_none();
-    let allowed: Vec<_> = tokio::net::lookup_host((host, port)).await?.filter(is_allowed).collect();
-    Ok(Box::new(tokio::net::TcpStream::connect(&allowed[..]).await?))
 }

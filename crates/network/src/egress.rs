@@ -2,8 +2,9 @@
 //! loopback and link-local addresses are always denied, because services there trust local clients. Ports
 //! that the administrator exposes are reachable at [`HOST_ADDRESS`].
 
-use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
+use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 
+use coracle_uplink::forbidden_reason;
 use ipnet::IpNet;
 
 use crate::error::Error;
@@ -42,37 +43,6 @@ impl Egress {
     /// Whether names outside of the cluster are looked up.
     pub(crate) fn resolves_names(self) -> bool {
         self == Self::Allow
-    }
-}
-
-/// Returns the reason if `address` is forbidden to all guests.
-pub fn forbidden_reason(address: IpAddr) -> Option<&'static str> {
-    match address.to_canonical() {
-        IpAddr::V4(v4) => {
-            if v4.is_loopback() || v4.octets()[0] == 0 {
-                Some("host loopback address")
-            } else if v4.is_link_local() {
-                Some("link-local")
-            } else if v4.is_multicast() || v4.is_broadcast() {
-                Some("not a unicast address")
-            } else {
-                None
-            }
-        }
-        IpAddr::V6(v6) => forbidden_reason_v6(v6),
-    }
-}
-
-fn forbidden_reason_v6(v6: Ipv6Addr) -> Option<&'static str> {
-    // ::/96 holds the unspecified address, loopback and the IPv4-compatible forms.
-    if v6.segments()[..6] == [0; 6] {
-        Some("host loopback address")
-    } else if v6.is_unicast_link_local() {
-        Some("link-local")
-    } else if v6.is_multicast() {
-        Some("not a unicast address")
-    } else {
-        None
     }
 }
 

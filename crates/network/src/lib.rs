@@ -61,8 +61,9 @@ mod traffic;
 mod tunnel;
 
 pub use coracle_uplink::BoxIo;
+pub use coracle_uplink::connect_untrusted;
 pub use datagram::{DATAGRAM_BYTES_MAX, Datagram};
-pub use egress::{Egress, forbidden_reason};
+pub use egress::Egress;
 pub use error::Error;
 pub use fabric::{Config, DatagramSocket, Fabric, NodePortStates};
 pub use grpc::{SYNC_BYTES_MAX, node_network_routes};

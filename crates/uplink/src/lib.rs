@@ -43,6 +43,7 @@ mod stream;
 mod tcp;
 #[cfg(test)]
 mod tests;
+mod untrusted;
 mod wire;
 
 pub use agent::{Config, Incoming, Uplink};
@@ -53,4 +54,5 @@ pub use hub::{Caller, Hub};
 pub use read_ahead::ReadAhead;
 pub use stream::{BoxIo, Io};
 pub use tcp::{API_DEAD_PEER_TIMEOUT, DEAD_PEER_TIMEOUT, connect};
+pub use untrusted::{connect_untrusted, forbidden_reason};
 pub use wire::{ALPN, Port};

@@ -1,7 +1,7 @@
 //! Dials connections: directly to a host, or through a kubelet into the pod network.
 
 use std::io;
-use std::net::{IpAddr, SocketAddr};
+use std::net::IpAddr;
 use std::sync::Arc;
 use std::task::{Context, Poll};
 
@@ -20,6 +20,15 @@ use tower::Service;
 
 use super::{ConnectError, Server, ServerAuth, ServerLocation, ServiceResolver, kubelet};
 
+/// Who chose the destination of a connection.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum ChosenBy {
+    /// A cluster administrator, as for webhooks and APIServices. Any address is allowed.
+    Administrator,
+    /// A tenant, who must not reach the server's loopback or link-local addresses.
+    Tenant,
+}
+
 /// Opens a connection to a host or Service.
 ///
 /// # Errors
@@ -27,36 +36,37 @@ use super::{ConnectError, Server, ServerAuth, ServerLocation, ServiceResolver, k
 pub(super) async fn open(
     resolver: &ServiceResolver,
     location: &ServerLocation,
+    chosen_by: ChosenBy,
 ) -> Result<Box<dyn Io>, ConnectError> {
     match location {
         ServerLocation::Host(host, port) => {
             let host = host.trim_start_matches('[').trim_end_matches(']');
-            Ok(Box::new(dial((host, *port), format!("{host}:{port}")).await?))
+            Ok(Box::new(dial(host, *port, chosen_by).await?))
         }
         ServerLocation::Service(namespace, name, port) => {
             if let Some(host) = resolver.external_name(namespace, name).await? {
                 let number = port.parse().map_err(|_| ConnectError::Port { port: port.clone() })?;
-                return Ok(Box::new(dial((host.as_str(), number), format!("{host}:{port}")).await?));
+                return Ok(Box::new(dial(&host, number, chosen_by).await?));
             }
             let endpoint = resolver.endpoint(namespace, name, port).await?;
             match endpoint.node {
                 Some(node) => pod_connection(resolver, &node, endpoint.address, endpoint.port).await,
-                None => {
-                    let address = SocketAddr::new(endpoint.address, endpoint.port);
-                    Ok(Box::new(dial(address, address.to_string()).await?))
-                }
+                None => Ok(Box::new(dial(&endpoint.address.to_string(), endpoint.port, chosen_by).await?)),
             }
         }
     }
 }
 
-/// Opens a TCP connection. `display_address` is used in errors.
-async fn dial(
-    address: impl tokio::net::ToSocketAddrs,
-    display_address: String,
-) -> Result<TcpStream, ConnectError> {
-    let stream = TcpStream::connect(address).await;
-    let stream = stream.map_err(|source| ConnectError::Dial { address: display_address, source })?;
+/// Opens a TCP connection over the host network.
+async fn dial(host: &str, port: u16, chosen_by: ChosenBy) -> Result<TcpStream, ConnectError> {
+    let stream = match chosen_by {
+        ChosenBy::Administrator => TcpStream::connect((host, port)).await,
+        ChosenBy::Tenant => coracle_uplink::connect_untrusted(host, port).await,
+    };
+    let stream = stream.map_err(|source| {
+        let address = if host.contains(':') { format!("[{host}]:{port}") } else { format!("{host}:{port}") };
+        ConnectError::Dial { address, source }
+    })?;
     stream.set_nodelay(true)?;
     Ok(stream)
 }
@@ -134,7 +144,7 @@ impl Service<Uri> for Connector {
     fn call(&mut self, _: Uri) -> Self::Future {
         let this = self.clone();
         Box::pin(async move {
-            let stream = open(&this.resolver, &this.location).await;
+            let stream = open(&this.resolver, &this.location, ChosenBy::Administrator).await;
             // Flatten to a string: only the innermost cause is reported, and this error is more informative
             // than its source.
             let stream = stream.map_err(|error| io::Error::other(error.to_string()))?;

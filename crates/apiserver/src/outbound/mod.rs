@@ -32,7 +32,7 @@ use tokio_rustls::TlsConnector;
 
 use transport::{Clients, Transport};
 
-pub(crate) use connect::http1_client;
+pub(crate) use connect::{ChosenBy, http1_client};
 pub(crate) use coracle_uplink::Io;
 pub use error::AddressError;
 pub(crate) use error::{CallError, ConnectError, SendError};
@@ -152,8 +152,12 @@ impl Outbound {
     ///
     /// # Errors
     /// If resolving or dialing fails.
-    pub(crate) async fn connect(&self, location: &ServerLocation) -> Result<Box<dyn Io>, ConnectError> {
-        connect::open(self.transport.resolver(), location).await
+    pub(crate) async fn connect(
+        &self,
+        location: &ServerLocation,
+        chosen_by: ChosenBy,
+    ) -> Result<Box<dyn Io>, ConnectError> {
+        connect::open(self.transport.resolver(), location, chosen_by).await
     }
 
     /// A connection to an address of the pods' network, through the kubelet of a node.

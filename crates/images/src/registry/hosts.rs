@@ -283,7 +283,7 @@ fn certificate_and_key(client: &ClientFiles) -> Result<(&str, &str), String> {
 }
 
 /// Whether a registry is on loopback, where traffic cannot be intercepted.
-fn is_loopback(registry: &str) -> bool {
+pub(super) fn is_loopback(registry: &str) -> bool {
     let host = registry.rsplit_once(':').map_or(registry, |(host, _)| host);
     host == "localhost" || host.parse::<IpAddr>().is_ok_and(|ip| ip.is_loopback())
 }

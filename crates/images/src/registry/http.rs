@@ -117,7 +117,7 @@ impl HttpClient {
                 return Ok(response);
             };
             let next = resolve_location(&uri, location)?;
-            if uri.scheme_str() == Some("https") && next.scheme_str() != Some("https") {
+            if !super::referral::is_allowed(&uri, &next) {
                 return Err(format!("insecure redirect from {uri} to {next}"));
             }
             if next.authority() != uri.authority() {

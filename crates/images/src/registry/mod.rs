@@ -9,6 +9,7 @@
 pub(crate) mod auth;
 pub(crate) mod hosts;
 pub(crate) mod http;
+mod referral;
 
 use std::time::Duration;
 
@@ -285,6 +286,9 @@ impl Session {
             url.parse().map_err(|_| self.invalid(format!("invalid token server URL {realm:?}")))?;
         if !matches!(uri.scheme_str(), Some("http" | "https")) {
             return Err(self.invalid(format!("invalid token server URL {realm:?}")));
+        }
+        if !referral::is_allowed(&self.uri("")?, &uri) {
+            return Err(self.invalid(format!("token server {realm:?} must use HTTPS")));
         }
         let host = uri.host().unwrap_or_default().to_owned();
         let response = self.http.send(&method, &uri, &headers, &payload).await;

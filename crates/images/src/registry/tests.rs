@@ -176,3 +176,16 @@ async fn rejects_oversized_or_mismatched_content() {
     let nobody = pull("127.0.0.1:1", &Credentials::default()).await.unwrap_err();
     assert!(nobody.to_string().starts_with("failed to reach 127.0.0.1:1"), "{nobody}");
 }
+
+#[tokio::test]
+async fn rejects_plain_http_token_server_on_another_host() {
+    let (host, seen) = serve(|host, _| {
+        let mut response = status(StatusCode::UNAUTHORIZED);
+        let challenge = format!("Bearer realm=\"http://{}/token\"", host.replace("127.0.0.1", "0.0.0.0"));
+        response.headers_mut().insert(WWW_AUTHENTICATE, challenge.parse().unwrap());
+        Some(response)
+    })
+    .await;
+    pull(&host, &Credentials::default()).await.unwrap_err();
+    assert!(!seen.lock().iter().any(|line| line.starts_with("/token")));
+}

@@ -48,10 +48,30 @@ impl DialError {
 
 /// Connects to `host:port`.
 pub(crate) async fn dial(runtime: &Runtime, host: &str, port: u16) -> Result<Box<dyn Connection>, DialError> {
+    dial_or(runtime, host, port, TcpStream::connect((host, port))).await
+}
+
+/// Like [`dial`], for a stream that is relayed to a tenant. It never reaches the host's loopback or link-local
+/// addresses, whichever runtime the node uses.
+pub(crate) async fn dial_untrusted(
+    runtime: &Runtime,
+    host: &str,
+    port: u16,
+) -> Result<Box<dyn Connection>, DialError> {
+    dial_or(runtime, host, port, coracle_uplink::connect_untrusted(host, port)).await
+}
+
+/// Connects through the node network API, or with `from_host` if the runtime has none.
+async fn dial_or(
+    runtime: &Runtime,
+    host: &str,
+    port: u16,
+    from_host: impl Future<Output = io::Result<TcpStream>>,
+) -> Result<Box<dyn Connection>, DialError> {
     let open = network::DialOpen { address: host.to_owned(), port: u32::from(port), ..Default::default() };
     match coracle_cri::dial(runtime.network(), open).await {
         Ok(Some(stream)) => Ok(Box::new(stream)),
-        Ok(None) => match TcpStream::connect((host, port)).await {
+        Ok(None) => match from_host.await {
             Ok(stream) => Ok(Box::new(stream)),
             Err(error) if error.kind() == io::ErrorKind::ConnectionRefused => {
                 Err(DialError::Refused("connect: connection refused".to_owned()))

@@ -23,7 +23,7 @@ use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
 use parking_lot::Mutex;
 use tokio::sync::Semaphore;
 
-pub(crate) use dial::dial;
+pub(crate) use dial::dial_untrusted;
 pub(crate) use http::get as http_get;
 
 use crate::cri::Runtime;

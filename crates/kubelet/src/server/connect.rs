@@ -10,7 +10,7 @@ use axum::response::{IntoResponse, Response};
 use hyper_util::rt::TokioIo;
 
 use super::Host;
-use crate::probes::dial;
+use crate::probes::dial_untrusted;
 
 /// The required `Upgrade` protocol.
 const STREAM: HeaderValue = HeaderValue::from_static("coracle-stream");
@@ -24,7 +24,7 @@ pub(super) async fn serve(
     if request.headers().get(header::UPGRADE) != Some(&STREAM) {
         return (StatusCode::BAD_REQUEST, "the request must be upgraded to a stream\n").into_response();
     }
-    let mut stream = match dial(&host.runtime, &address.to_string(), port).await {
+    let mut stream = match dial_untrusted(&host.runtime, &address.to_string(), port).await {
         Ok(stream) => stream,
         Err(error) => {
             let text = format!("dial tcp {address}:{port}: {error}\n");

@@ -8,7 +8,7 @@ use std::time::Duration;
 use tokio_util::task::AbortOnDropHandle;
 
 use super::Fabric;
-use crate::egress::{HOST_ADDRESS, HOST_NAME, forbidden_reason};
+use crate::egress::{HOST_ADDRESS, HOST_NAME};
 use crate::error::Error;
 use crate::names::{Answer, Resolution};
 use crate::pod::Pod;
@@ -103,8 +103,10 @@ impl Fabric {
             Some(found.map(|address| address.ip()).collect::<Vec<_>>())
         };
         let found = AbortOnDropHandle::new(self.inner.runtime.spawn(lookup)).await.ok()??;
-        let usable: Vec<IpAddr> =
-            found.into_iter().filter(|address| forbidden_reason(*address).is_none()).collect();
+        let usable: Vec<IpAddr> = found
+            .into_iter()
+            .filter(|address| coracle_uplink::forbidden_reason(*address).is_none())
+            .collect();
         (!usable.is_empty()).then_some(usable)
     }
 }

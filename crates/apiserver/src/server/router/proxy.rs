@@ -26,7 +26,7 @@ use serde_json::{Value, json};
 use crate::aggregator::Extension;
 use crate::endpoints::respond;
 use crate::loopback::{self, ResourcePath};
-use crate::outbound::{Io, ServerLocation, http1_client};
+use crate::outbound::{ChosenBy, Io, ServerLocation, http1_client};
 use crate::registry::{Registry, admit_connection};
 use crate::request::{Peer, RequestInfo, Verb};
 use links::Links;
@@ -115,7 +115,7 @@ pub(super) async fn serve(
         "services" => {
             let namespace = info.namespace.clone().unwrap_or_default();
             let service = ServerLocation::Service(namespace, name.to_owned(), port.to_owned());
-            registry.outbound().connect(&service).await
+            registry.outbound().connect(&service, ChosenBy::Tenant).await
         }
         "pods" => {
             let (address, port) = address_of(&object, port)?;
