@@ -173,6 +173,11 @@ impl Cluster {
         self.inner.servers()[index].admin_client()
     }
 
+    /// The embedded store of the first server.
+    pub fn store(&self) -> Result<&dyn coracle_store::Kv> {
+        Ok(&**self.inner.servers()[0].store().context("the cluster uses an external datastore")?)
+    }
+
     /// URL of the `index`-th server (from 0).
     ///
     /// # Panics

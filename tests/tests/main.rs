@@ -11,6 +11,7 @@ mod conformance;
 mod console;
 mod controllers;
 mod conversations;
+mod corrupt_objects;
 mod exec;
 mod external;
 mod fake_nodes;

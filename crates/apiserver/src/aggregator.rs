@@ -142,7 +142,7 @@ impl Aggregation {
 /// Lists remote APIServices, highest priority first. The `bool` is whether the local resource metrics
 /// APIService exists.
 async fn remote_services(registry: &Registry) -> Result<(Vec<Value>, bool), Status> {
-    let stored = registry.lister().list(GROUP, PLURAL).await?;
+    let stored = registry.lister().list_readable(GROUP, PLURAL).await?;
     let mut services: Vec<Value> = stored.iter().filter_map(|object| object.value()).collect();
     let is_remote = |service: &Value| service.pointer("/spec/service").is_some_and(Value::is_object);
     let has_metrics =

@@ -17,6 +17,8 @@ pub(crate) use drift::DriftWatch;
 use crate::loopback::encoder::JsonEncoder;
 use crate::registry::{Frames, Payload, Registry};
 use crate::request::{Call, MANAGER, ObjectFormat, Query, RequestInfo, Verb, loopback_user};
+use crate::resources::failure;
+use crate::storage::OnCorrupt;
 
 /// A resource or one object of it.
 #[derive(Debug, Clone, Copy)]
@@ -177,8 +179,12 @@ pub(crate) async fn watch_from_now(registry: &Registry, path: ResourcePath<'_>) 
     open_watch(registry, path, query).await
 }
 
+/// Omits corrupt objects, so that the server starts and can be repaired. A corrupt role or binding grants nothing.
 async fn open_watch(registry: &Registry, path: ResourcePath<'_>, query: &str) -> Result<Frames, Status> {
-    let reply = registry.handle(&call(path.info(Verb::Watch, Method::GET, query), Bytes::new())).await?;
+    let index = registry.resources();
+    let row = index.find(path.group, path.version, path.plural).ok_or_else(failure::resource_not_found)?;
+    let call = call(path.info(Verb::Watch, Method::GET, query), Bytes::new());
+    let reply = registry.watch(row, &call, OnCorrupt::Skip).await?;
     match reply.payload {
         Payload::Watch(watch) => Ok(watch.into_frames(JsonEncoder)),
         _ => Err(Status::internal("unexpected response: expected a watch stream, got an object")),

@@ -60,6 +60,8 @@ struct CollectorState {
     graph: Graph,
     /// Owners known to be deleted; UIDs are never reused.
     absent: HashSet<AbsentOwner>,
+    /// Kinds that cannot be listed because of a corrupt object, by group and kind.
+    unreadable: HashSet<(String, String)>,
     /// Served kinds by group and kind.
     served: HashMap<(String, String), ServedResource>,
 }
@@ -107,6 +109,7 @@ async fn sync_watches(shared: Arc<Shared>, first: oneshot::Sender<()>) {
             let stays = served.get(key).is_some_and(is_watched);
             if !stays {
                 watch.abort();
+                shared.state.lock().unreadable.remove(key);
             }
             stays
         });
@@ -126,7 +129,8 @@ async fn sync_watches(shared: Arc<Shared>, first: oneshot::Sender<()>) {
         }
         shared.state.lock().served = served;
         if let Some(first) = first.take() {
-            join_all(lists).await;
+            // A kind that cannot be listed must not block rediscovery.
+            let _ = tokio::time::timeout(SYNC_TIMEOUT, join_all(lists)).await;
             // The receiver may have been dropped.
             let _ = first.send(());
         }
@@ -158,7 +162,8 @@ async fn watch_kind(shared: Arc<Shared>, served: ServedResource, listed: oneshot
     let defines_kinds = matches!(&*resource.plural, "customresourcedefinitions" | "apiservices");
     let api = Api::<OwnershipMetadata>::all_with(shared.client.clone(), &served.resource);
     let config = watcher::Config::default().streaming_lists();
-    let mut events = std::pin::pin!(watcher(api, config));
+    let mut events = std::pin::pin!(watcher(api.clone(), config.clone()));
+    let kind = (served.resource.group.clone(), served.resource.kind.clone());
     let mut listed = Some(listed);
     let mut known: HashSet<String> = HashSet::new();
     let mut fresh: HashSet<String> = HashSet::new();
@@ -184,6 +189,7 @@ async fn watch_kind(shared: Arc<Shared>, served: ServedResource, listed: oneshot
                 shared.forget(uid, Some((&*resource, &object.metadata)));
             }
             Ok(watcher::Event::InitDone) => {
+                shared.state.lock().unreadable.remove(&kind);
                 in_list = false;
                 let old = std::mem::replace(&mut known, std::mem::take(&mut fresh));
                 for uid in old.into_iter().filter(|uid| !known.contains(uid)) {
@@ -195,6 +201,12 @@ async fn watch_kind(shared: Arc<Shared>, served: ServedResource, listed: oneshot
                 }
             }
             Err(error) => {
+                if matches!(&error, watcher::Error::WatchError(status) if status.reason == "StorageReadError")
+                {
+                    shared.state.lock().unreadable.insert(kind.clone());
+                    // Only a new list shows that the kind is readable again.
+                    events.set(watcher(api.clone(), config.clone()));
+                }
                 tracing::debug!(plural = %resource.plural, %error, "metadata watch failed");
                 tokio::time::sleep(RETRY_DELAY).await;
                 continue;
@@ -294,6 +306,12 @@ impl Shared {
     async fn process(&self, uid: &str) -> bool {
         let (unknown, namespace) = {
             let state = self.state.lock();
+            // Dependents missing from the graph would keep their owner reference and be collected later.
+            let is_complete = state.unreadable.is_empty() && self.pods.has_synced();
+            if !is_complete && state.graph.object(uid).is_some_and(|object| object.deleting && object.orphan)
+            {
+                return false;
+            }
             let namespace = state.graph.object(uid).and_then(|object| object.namespace.clone());
             (state.graph.unknown_owners(uid, &state.absent), namespace)
         };
@@ -424,6 +442,20 @@ mod tests {
     fn dependent(name: &str, owner_uid: &str) -> Value {
         let owner = json!({ "apiVersion": "v1", "kind": "ConfigMap", "name": "owner", "uid": owner_uid });
         object(name, json!({ "metadata": { "ownerReferences": [owner] } }))
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn orphaning_waits_until_every_kind_is_readable() {
+        let fixture = Fixture::new(&[]);
+        let shared = Shared::new(fixture.client.clone(), fixture.informers.get());
+        shared.pods.synced().await;
+        let owner = json!({ "name": "owner", "namespace": "default", "uid": "u",
+            "deletionTimestamp": "2026-01-01T00:00:00Z", "finalizers": ["orphan"] });
+        shared.observe(&Arc::new(ResourceType::of::<ConfigMap>()), &serde_json::from_value(owner).unwrap());
+        shared.state.lock().unreadable.insert((String::new(), "Secret".to_owned()));
+        assert!(!shared.process("u").await);
+        shared.state.lock().unreadable.clear();
+        assert!(shared.process("u").await);
     }
 
     #[tokio::test(start_paused = true)]

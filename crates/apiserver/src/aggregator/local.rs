@@ -92,7 +92,7 @@ enum Step {
 }
 
 async fn reconcile(registry: &Registry, is_start: bool) -> Result<(), Status> {
-    let stored = registry.lister().list(GROUP, PLURAL).await?;
+    let stored = registry.lister().list_readable(GROUP, PLURAL).await?;
     let stored: Vec<Value> = stored.iter().filter_map(|object| object.value()).collect();
     let steps = plan(desired_services(&registry.resources()), &stored, is_start);
     let mut written = stream::iter(steps).map(|step| execute(registry, step)).buffer_unordered(WRITES_MAX);

@@ -10,7 +10,7 @@ use memchr::memmem;
 use serde_json::Value;
 
 use crate::resources::NODE_NAME_FIELD;
-use crate::storage::{Caches, KeyScope, Object, key};
+use crate::storage::{Caches, KeyScope, Object, OnCorrupt, key};
 
 /// A view of the watch caches; cheap to clone.
 #[derive(Clone)]
@@ -29,8 +29,7 @@ impl NodeRelations {
     }
 
     fn is_referred_to(&self, node: &str, namespace: &str, plural: &str, name: &str) -> bool {
-        let Some(pods) = self.0.get_if_ready(&key::kind_path("", "pods")) else { return false };
-        let pods = pods.snapshot(&KeyScope::Namespace(namespace.to_owned()), None).objects;
+        let pods = self.readable("", "pods", &KeyScope::Namespace(namespace.to_owned()));
         let mut own = pods.iter().filter(|pod| pod.attributes.field(NODE_NAME_FIELD) == Some(node));
         own.any(|pod| {
             // Avoid parsing most pods, since every pod start requests a token. Claims skip this filter: an
@@ -45,22 +44,20 @@ impl NodeRelations {
 
     /// Looks up a Node in the watch cache.
     pub(crate) fn node(&self, name: &str) -> Option<Arc<Object>> {
-        self.0.get_if_ready(&key::kind_path("", "nodes"))?.get(name)
+        self.0.get_if_ready(&key::kind_path("", "nodes"))?.get(name).ok()?
     }
 
     /// Whether a pod on `node` uses an image accepted by `is_match`. Mirror pods do not count, since nodes
     /// write them.
     pub(crate) fn has_image(&self, node: &str, is_match: &dyn Fn(&str) -> bool) -> bool {
-        let Some(pods) = self.0.get_if_ready(&key::kind_path("", "pods")) else { return false };
-        let pods = pods.snapshot(&KeyScope::All, None).objects;
+        let pods = self.readable("", "pods", &KeyScope::All);
         let own = pods.iter().filter(|pod| pod.attributes.field(NODE_NAME_FIELD) == Some(node));
         own.filter_map(|pod| pod.value()).any(|pod| scheduled_images(&pod).any(is_match))
     }
 
     /// Whether a cluster-scoped object's `spec.nodeName` is `node`.
     pub(crate) fn is_assigned_to(&self, node: &str, group: &str, plural: &str, name: &str) -> bool {
-        let Some(objects) = self.0.get_if_ready(&key::kind_path(group, plural)) else { return false };
-        let objects = objects.snapshot(&KeyScope::Object(name.to_owned()), None).objects;
+        let objects = self.readable(group, plural, &KeyScope::Object(name.to_owned()));
         let object = objects.first().and_then(|object| object.value());
         object.is_some_and(|object| object.pointer("/spec/nodeName").is_some_and(|own| own == node))
     }
@@ -90,7 +87,13 @@ impl NodeRelations {
     }
 
     fn volumes(&self, scope: &KeyScope) -> Vec<Arc<Object>> {
-        let volumes = self.0.get_if_ready(&key::kind_path("", "persistentvolumes"));
-        volumes.map(|volumes| volumes.snapshot(scope, None).objects).unwrap_or_default()
+        self.readable("", "persistentvolumes", scope)
+    }
+
+    /// The cached objects in `scope`. An object that cannot be read grants no access.
+    fn readable(&self, group: &str, plural: &str, scope: &KeyScope) -> Vec<Arc<Object>> {
+        let cache = self.0.get_if_ready(&key::kind_path(group, plural));
+        let snapshot = cache.and_then(|cache| cache.snapshot(scope, None, OnCorrupt::Skip).ok());
+        snapshot.map(|snapshot| snapshot.objects).unwrap_or_default()
     }
 }

@@ -25,7 +25,9 @@ use crate::registry::strategy::{DeleteAction, Strategy};
 use crate::registry::{Registry, StartError, managed_fields};
 use crate::request::{MANAGER, loopback_user};
 use crate::resources::{ResourceIndex, ResourceRow};
-use crate::storage::{self, Codec as _, KeyScope, ObjectKey, StorageError, Transaction, TxnOutcome};
+use crate::storage::{
+    self, Codec as _, KeyScope, ObjectKey, OnCorrupt, StorageError, Transaction, TxnOutcome,
+};
 use definition::rows_of;
 
 mod conversion;
@@ -160,10 +162,13 @@ async fn load_custom_resources(registry: &Registry, shutdown: CancellationToken)
     let index = registry.resources();
     let Some(row) = index.find(GROUP, "v1", PLURAL) else { return Ok(()) };
     let cache = registry.0.storage.caches.get_or_load(&row.stored).await;
-    let cache = cache.map_err(|source| StartError::Store { what: "CustomResourceDefinitions", source })?;
+    // Requests for the resources of a corrupt definition fail in the router.
+    let snapshot = cache.and_then(|cache| cache.snapshot(&KeyScope::All, None, OnCorrupt::Skip));
+    let snapshot =
+        snapshot.map_err(|source| StartError::Store { what: "CustomResourceDefinitions", source })?;
     let revisions = &DefinitionStrategy::of(registry).revisions;
     let (mut rows, mut pending) = (Vec::new(), Vec::new());
-    for object in cache.snapshot(&KeyScope::All, None).objects {
+    for object in snapshot.objects {
         match object.value().filter(|definition| is_synced(definition, &index)) {
             Some(definition) => {
                 rows.extend(rows_of(&definition, false, &registry.0.encryption, &registry.0.outbound));
@@ -283,6 +288,8 @@ async fn sync_crd(registry: &Registry, name: &str) {
             Ok(false) => {}
             // The server is stopping.
             Err(StorageError::Store(coracle_store::Error::Closed)) => return,
+            // The watch cache has logged it, and every request for an unknown resource retries.
+            Err(StorageError::Corrupt(_)) => return,
             Err(error) => {
                 tracing::error!(definition = name, %error, "failed to sync CustomResourceDefinition");
                 return;
@@ -302,16 +309,14 @@ async fn try_sync_crd(registry: &Registry, name: &str) -> Result<bool, StorageEr
     let Ok(key) = row.key("", name) else { return Ok(true) };
     let stored = storage::get(&*registry.0.storage.kv, key.bytes()).await?;
     let revisions = &DefinitionStrategy::of(registry).revisions;
-    match &stored {
-        Some(kv) => drop(revisions.lock().insert(name.to_owned(), kv.mod_revision)),
-        None => drop(revisions.lock().remove(name)),
-    }
-    let Some((kv, mut definition)) =
-        stored.and_then(|kv| Some((kv.mod_revision, row.stored.decode(&kv).ok()?.0.value().ok()?)))
-    else {
+    let Some(stored) = stored else {
+        revisions.lock().remove(name);
         replace_rows(registry, name, Vec::new());
         return Ok(true);
     };
+    // A corrupt definition keeps its rows, and is not recorded as synced.
+    let (kv, mut definition) = (stored.mod_revision, row.stored.decode(&stored)?.0.value()?);
+    revisions.lock().insert(name.to_owned(), kv);
     if meta::is_deleting(&definition) {
         let rows = rows_of(&definition, true, &registry.0.encryption, &registry.0.outbound);
         replace_rows(registry, name, rows);

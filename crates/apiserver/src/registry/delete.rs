@@ -1,6 +1,7 @@
 //! Delete: immediate, or deferred until the grace period has passed and finalizers are removed.
 
 mod collection;
+mod corrupt;
 mod step;
 
 use std::sync::Arc;
@@ -39,6 +40,9 @@ impl Registry {
     pub(super) async fn delete(&self, row: &Arc<ResourceRow>, call: &Call) -> Result<Reply, Status> {
         let key = object_key(row, call)?;
         let options = DeleteOptions::from_call(call)?;
+        if options.ignore_read_errors {
+            return self.delete_corrupt(row, &key, call, options.dry_run).await;
+        }
         let (settings, strategy) = (self.settings(row), self.strategy(row));
         strategy.check_delete(key.name())?;
         let deleted = self.delete_object(row, &key, &call.user, &options).await?;

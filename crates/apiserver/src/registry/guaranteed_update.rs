@@ -211,7 +211,7 @@ impl Registry {
             .storage
             .caches
             .get_if_ready(target.row.stored.path())
-            .and_then(|c| c.get(target.key.suffix()))
+            .and_then(|c| c.get(target.key.suffix()).ok().flatten())
         {
             let written = self.0.recent_writes.take(target.key, object.revision);
             let value = written.map_or_else(|| target.row.decode_for_update(object.json()), Ok)?;

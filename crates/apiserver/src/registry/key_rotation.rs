@@ -62,7 +62,9 @@ pub(super) async fn start_key_refresh(
 
 /// Refreshes the KMS keys once and returns whether the write key changed.
 pub(super) async fn refresh_keys(registry: &Registry, now: Timestamp) -> bool {
-    registry.0.encryption.refresh(&*registry.0.storage.kv, now).await
+    let is_changed = registry.0.encryption.refresh(&*registry.0.storage.kv, now).await;
+    registry.0.storage.caches.invalidate_recovered();
+    is_changed
 }
 
 /// Rewrites every value that is not under its kind's current write key. Conflicts are ignored, since a
@@ -98,7 +100,14 @@ async fn reencrypt_kind(registry: &Registry, kind: &StoredKind) -> Result<usize,
             if Stored::key_id(&kv.value) == kind.write_key_id() {
                 continue;
             }
-            let (stored, _) = kind.decode(&kv)?;
+            let stored = match kind.decode(&kv) {
+                Ok((stored, _)) => stored,
+                // The remaining objects must still move to the new key before the old one is retired.
+                Err(error) => {
+                    tracing::error!(%error, "failed to re-encrypt stored object");
+                    continue;
+                }
+            };
             let value = kind.seal(&kv.key, &stored)?;
             // Keep the lease. If it has expired, the key is deleted too, so the write is a conflict.
             let outcome = Transaction::default()

@@ -73,7 +73,7 @@ use crate::outbound::{Outbound, ReviewWebhook, ServiceResolver};
 use crate::registry::kind_settings::{KindSettings, KindTable};
 use crate::request::{Call, Verb};
 use crate::resources::{Lister, ResourceIndex, ResourceRow, failure};
-use crate::storage::{Encryption, Storage, StorageError};
+use crate::storage::{Encryption, OnCorrupt, Storage, StorageError};
 use strategy::{ObjectPart, Strategy};
 
 pub(crate) use custom::catch_up_definitions;
@@ -238,7 +238,7 @@ impl Registry {
     /// serves; its tasks end with `shutdown`.
     ///
     /// # Errors
-    /// [`StartError`] if the store fails or holds undecodable objects.
+    /// [`StartError`] if the store fails.
     pub async fn start(&self, shutdown: CancellationToken) -> Result<(), StartError> {
         key_rotation::start_key_refresh(self, shutdown.clone()).await?;
         let started = self.0.storage.caches.start(shutdown.clone()).await;
@@ -353,7 +353,7 @@ impl Registry {
             },
             Verb::List => self.list(row, call).await,
             Verb::Get => self.get(row, call).await,
-            Verb::Watch => Box::pin(self.watch(row, call)).await,
+            Verb::Watch => Box::pin(self.watch(row, call, OnCorrupt::Fail)).await,
             Verb::Create => Box::pin(self.create(row, call)).await,
             Verb::Update => Box::pin(self.update(row, call, ObjectPart::Object)).await,
             Verb::Patch => Box::pin(self.patch(row, call, ObjectPart::Object)).await,

@@ -1,15 +1,35 @@
 //! Namespaces: their phase, and `spec.finalizers`, which the `finalize` subresource removes.
 
+use async_trait::async_trait;
 use coracle_api::meta;
+use coracle_api::status::Status;
 use coracle_api::time;
 use jiff::Timestamp;
 use serde_json::{Value, json};
 
-use crate::registry::strategy::{DeleteAction, ObjectPart, Strategy};
+use crate::registry::Registry;
+use crate::registry::strategy::{DeleteAction, ObjectPart, Reservation, Strategy};
 
 pub(super) struct NamespaceStrategy;
 
+#[async_trait]
 impl Strategy for NamespaceStrategy {
+    /// Blocks the removal of a namespace while a corrupt definition hides a resource from discovery. Objects of
+    /// that resource would otherwise survive into the next namespace of the same name.
+    async fn reserve(
+        &self,
+        registry: &Registry,
+        _: Option<&Value>,
+        new: Option<&mut Value>,
+        _: bool,
+    ) -> Result<Option<Box<dyn Reservation>>, Status> {
+        if new.is_none() {
+            registry.lister().list("apiextensions.k8s.io", "customresourcedefinitions").await?;
+            registry.lister().list("apiregistration.k8s.io", "apiservices").await?;
+        }
+        Ok(None)
+    }
+
     fn prepare_for_update(&self, part: ObjectPart, new: &mut Value, old: &Value) {
         if part == ObjectPart::Subresource("finalize") {
             prepare_finalize(new, old);

@@ -15,6 +15,9 @@ use coracle_machinery::paging::Continue;
 /// The schema of the options of a deletion.
 const DEFINITION: &str = "io.k8s.apimachinery.pkg.apis.meta.v1.DeleteOptions";
 
+/// The delete option that removes a corrupt object (KEP-3926).
+pub(super) const IGNORE_READ_ERRORS: &str = "ignoreStoreReadErrorWithClusterBreakingPotential";
+
 /// The `resourceVersionMatch` option and its values.
 const MATCH: &str = "resourceVersionMatch";
 const EXACT: &str = "Exact";
@@ -166,6 +169,8 @@ pub(super) struct DeleteOptions {
     pub(super) resource_version: Option<String>,
     /// Whether this is a dry run.
     pub(super) dry_run: bool,
+    /// [`IGNORE_READ_ERRORS`].
+    pub(super) ignore_read_errors: bool,
     /// Skips admission, which has already run on the Eviction.
     pub(super) is_admitted: bool,
     /// Whether this is part of a deletecollection, so the request names no object.
@@ -197,6 +202,7 @@ impl DeleteOptions {
     fn from_query(query: &Query) -> Result<Self, Status> {
         let options = Self {
             grace_period_s: query.integer("gracePeriodSeconds")?,
+            ignore_read_errors: query.flag(IGNORE_READ_ERRORS) == Some(true),
             uid: query.non_empty("uid").map(str::to_owned),
             resource_version: query.non_empty("resourceVersion").map(str::to_owned),
             ..Self::default()
@@ -213,6 +219,7 @@ impl DeleteOptions {
         let text = |path: &str| body.pointer(path).and_then(Value::as_str);
         let options = Self {
             grace_period_s: body.get("gracePeriodSeconds").and_then(Value::as_i64),
+            ignore_read_errors: body.get(IGNORE_READ_ERRORS).and_then(Value::as_bool) == Some(true),
             uid: text("/preconditions/uid").map(str::to_owned),
             resource_version: text("/preconditions/resourceVersion").map(str::to_owned),
             ..Self::default()
@@ -221,6 +228,20 @@ impl DeleteOptions {
         let dry_run: Vec<&str> = dry_run.into_iter().flatten().filter_map(Value::as_str).collect();
         let orphan = body.get("orphanDependents").and_then(Value::as_bool);
         options.with_policy(text("/propagationPolicy"), orphan, &dry_run)
+    }
+
+    /// Rejects [`IGNORE_READ_ERRORS`] in a request that does not support it.
+    ///
+    /// # Errors
+    /// 422 with `detail` if the option is set.
+    pub(super) fn reject_ignore_read_errors(&self, detail: &str) -> Result<(), Status> {
+        if self.ignore_read_errors {
+            return Err(invalid(
+                "DeleteOptions",
+                vec![FieldError::invalid(IGNORE_READ_ERRORS, true, detail)],
+            ));
+        }
+        Ok(())
     }
 
     /// Whether `orphanDependents=false` was set. Such a request gets 202 if the deletion is deferred.
@@ -277,6 +298,21 @@ impl DeleteOptions {
         };
         if dry_run.iter().any(|value| *value != "All") {
             errors.push(FieldError::not_supported("dryRun", json!(dry_run), &["All"]));
+        }
+        if self.ignore_read_errors {
+            let conflicts = [
+                ("propagationPolicy", policy.is_some()),
+                ("orphanDependents", orphan.is_some()),
+                ("gracePeriodSeconds", self.grace_period_s.is_some()),
+                ("preconditions", self.uid.is_some() || self.resource_version.is_some()),
+            ];
+            for (field, _) in conflicts.into_iter().filter(|(_, is_set)| *is_set) {
+                errors.push(FieldError::invalid(
+                    IGNORE_READ_ERRORS,
+                    true,
+                    format!("cannot be set together with .{field}"),
+                ));
+            }
         }
         self.orphan_dependents = orphan;
         self.dry_run = !dry_run.is_empty();

@@ -194,6 +194,7 @@ async fn evict(
         Some(options) => DeleteOptions::from_body(options)?,
         None => DeleteOptions::default(),
     };
+    options.reject_ignore_read_errors("can not be set for pod eviction, try after removing the option")?;
     options.dry_run |= call.dry_run;
     options.is_admitted = true;
     let pod = registry

@@ -206,7 +206,7 @@ fn quota_changed(registry: &Registry, quota: &Value) {
 
 /// Calculates the usage of quotas that a stopped server left uninitialized.
 async fn sync_new_quotas(registry: &Registry) {
-    match registry.0.lister.list("", "resourcequotas").await {
+    match registry.0.lister.list_readable("", "resourcequotas").await {
         Ok(quotas) => {
             quotas.iter().filter_map(|one| one.value()).for_each(|one| quota_changed(registry, &one))
         }
@@ -214,6 +214,14 @@ async fn sync_new_quotas(registry: &Registry) {
             tracing::warn!(%status, "failed to list quotas, deferring usage calculation to next use")
         }
     }
+}
+
+/// Recalculates the usage of all quotas in a namespace.
+pub(super) async fn sync_namespace_quotas(registry: &Registry, namespace: &str) -> Result<(), Status> {
+    for quota in quotas(registry, namespace).await? {
+        sync_quota(registry, namespace, quota.name(), true).await?;
+    }
+    Ok(())
 }
 
 /// Recalculates and stores a quota's usage if it is outdated, or always with `force`.

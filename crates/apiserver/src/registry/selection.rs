@@ -7,7 +7,7 @@ use coracle_api::status::Status;
 
 use crate::request::ListOptions;
 use crate::resources::ResourceRow;
-use crate::storage::{Event, EventType, KeyScope, Object, SelectionPredicate};
+use crate::storage::{Event, EventType, KeyScope, Object, OnCorrupt, SelectionPredicate};
 
 /// Objects converted per batch when filtering on the served version.
 const CONVERSION_BATCH: usize = 200;
@@ -110,7 +110,7 @@ pub(super) fn from_options(
         return Err(Status::bad_request("fieldSelector metadata.name doesn't match requested name"));
     }
     let scope = scope(row, namespace, name, &fields);
-    Ok(Selection::new(row, SelectionPredicate { labels, fields, scope }))
+    Ok(Selection::new(row, SelectionPredicate { labels, fields, scope, on_corrupt: OnCorrupt::Fail }))
 }
 
 /// Rejects unsupported field selectors. Kinds without selectable fields support name and namespace; other

@@ -24,7 +24,7 @@ use tokio_util::sync::CancellationToken;
 use crate::registry::allocate::Bitmap;
 use crate::registry::strategy::{Reservation, Strategy};
 use crate::registry::{Config, Registry, StartError};
-use crate::storage::{Codec as _, StorageError, Transaction};
+use crate::storage::{Codec as _, KeyScope, ObjectKey, OnCorrupt, StorageError, Transaction};
 
 mod addresses;
 mod reserve;
@@ -101,6 +101,19 @@ impl Strategy for ServiceStrategy {
         Ok(Some(reservation))
     }
 
+    async fn release_corrupt(
+        &self,
+        registry: &Registry,
+        key: &ObjectKey,
+        transaction: &mut Transaction,
+    ) -> Result<Option<Box<dyn Reservation>>, Status> {
+        let claimed = Allocation::claimed_by(&*registry.0.storage.kv, key).await?;
+        for address in &claimed.addresses {
+            transaction.add_delete(addresses::key_of(*address).bytes());
+        }
+        Ok(Some(self.allocators.free(claimed)))
+    }
+
     fn extend_transaction(
         &self,
         registry: &Registry,
@@ -153,6 +166,18 @@ impl Allocation {
     fn claims(&self) -> impl Iterator<Item = Bytes> {
         let addresses = self.addresses.iter().map(|address| format!("{CLAIMS}address/{address}"));
         addresses.chain(self.ports.iter().map(|port| format!("{CLAIMS}port/{port}"))).map(Bytes::from)
+    }
+
+    /// Reads the IPs and ports that the object at `owner` has claimed.
+    async fn claimed_by(kv: &dyn Kv, owner: &ObjectKey) -> Result<Self, StorageError> {
+        let claims = kv.range(RangeRequest::new(KeyRange::prefix(CLAIMS))).await?.kvs;
+        let mut all = Self::default();
+        for claim in claims.iter().filter(|claim| claim.value == owner.bytes()) {
+            let one = Self::from_claim_key(&claim.key);
+            all.addresses.extend(one.addresses);
+            all.ports.extend(one.ports);
+        }
+        Ok(all)
     }
 
     /// Parses a claim key.
@@ -336,9 +361,11 @@ async fn start_service_allocators(
     let index = registry.resources();
     let Some(row) = index.find("", "v1", "services") else { return Ok(()) };
     let cache = registry.0.storage.caches.get_or_load(&row.stored).await;
-    let cache = cache.map_err(|source| StartError::Store { what: "Services", source })?;
+    // A corrupt Service keeps its stored claims.
+    let snapshot = cache.and_then(|cache| cache.snapshot(&KeyScope::All, None, OnCorrupt::Skip));
+    let snapshot = snapshot.map_err(|source| StartError::Store { what: "Services", source })?;
     let mut missing: Vec<Op> = Vec::new();
-    for object in cache.snapshot(&crate::storage::KeyScope::All, None).objects {
+    for object in snapshot.objects {
         let service = object.value().ok_or_else(|| StartError::Object {
             what: "Service",
             message: object.key_suffix().to_string(),

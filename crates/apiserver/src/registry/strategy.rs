@@ -96,6 +96,19 @@ pub(crate) trait Strategy: Any + Send + Sync {
         Ok(())
     }
 
+    /// Adds the writes that release the allocations of a corrupt object, of which only the key is known.
+    ///
+    /// # Errors
+    /// If the store cannot be read.
+    async fn release_corrupt(
+        &self,
+        _registry: &Registry,
+        _key: &ObjectKey,
+        _transaction: &mut Transaction,
+    ) -> Result<Option<Box<dyn Reservation>>, Status> {
+        Ok(None)
+    }
+
     /// Runs after a committed write; `new` is `None` after a deletion.
     async fn after_write(&self, _registry: &Registry, _key: &ObjectKey, _new: Option<&Value>) {}
 

@@ -11,6 +11,7 @@ use futures::StreamExt;
 use http::Method;
 use serde_json::{Value, json};
 
+mod corrupt;
 mod encryption;
 mod paging;
 mod patches;

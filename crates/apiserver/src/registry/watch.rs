@@ -8,7 +8,7 @@ use crate::registry::watcher::Watch;
 use crate::registry::{Payload, Registry, Reply, options, read, selection};
 use crate::request::{Call, ListOptions};
 use crate::resources::ResourceRow;
-use crate::storage::{ReadSource, VersionMatch};
+use crate::storage::{OnCorrupt, ReadSource, VersionMatch};
 
 /// Where a watch begins.
 enum WatchStart {
@@ -22,7 +22,12 @@ enum WatchStart {
 
 impl Registry {
     /// A watch of a collection or of one object.
-    pub(super) async fn watch(&self, row: &Arc<ResourceRow>, call: &Call) -> Result<Reply, Status> {
+    pub(crate) async fn watch(
+        &self,
+        row: &Arc<ResourceRow>,
+        call: &Call,
+        on_corrupt: OnCorrupt,
+    ) -> Result<Reply, Status> {
         let mut options = call.info.list_options()?;
         options::set_watch_defaults(&mut options);
         options::check_watch(&options)?;
@@ -31,7 +36,8 @@ impl Registry {
         }
         let namespace = read::namespace_of(row, call);
         let name = call.info.name.as_deref();
-        let selection = selection::from_options(row, namespace, name, &options)?;
+        let mut selection = selection::from_options(row, namespace, name, &options)?;
+        selection.stored.on_corrupt = on_corrupt;
         let start = watch_start(&options)?;
         let cache = self.0.storage.caches.get_or_load(&row.stored).await?;
         let mut watch = Watch::new(self.0.storage.caches.clone(), cache, row.clone(), selection, &options);

@@ -19,7 +19,9 @@ use tokio::time::{Duration, Instant, Sleep, sleep_until};
 use crate::registry::selection::Selection;
 use crate::request::ListOptions;
 use crate::resources::ResourceRow;
-use crate::storage::{Attached, Caches, Event, EventType, KindCache, Object, Resume, Subscription};
+use crate::storage::{
+    Attached, Caches, Event, EventType, KindCache, Object, OnCorrupt, Resume, Subscription,
+};
 
 /// The minimum default timeout. The actual one is up to twice this, so that clients do not all reconnect at
 /// once.
@@ -125,7 +127,7 @@ impl Watch {
     pub(super) fn begin_with_cached(&mut self) -> Result<(), Status> {
         let reached = self.caches.synced_revision();
         let stored = &self.selection.stored;
-        let snapshot = self.cache.snapshot(&stored.scope, None);
+        let snapshot = self.cache.snapshot(&stored.scope, None, stored.on_corrupt)?;
         let objects = snapshot.objects.into_iter().filter(|object| stored.matches(object)).collect();
         self.resume = Resume::AfterRevision(snapshot.changed_at);
         self.progress = snapshot.changed_at.max(reached);
@@ -266,6 +268,10 @@ impl Watch {
             self.next_bookmark = now + Duration::from_millis(BOOKMARK_RETRY_MS);
             return None;
         }
+        if self.subscription.take_if(|subscription| subscription.is_closed()).is_some() {
+            // Changes up to `reached` may not have been queued.
+            return None;
+        }
         self.progress = self.progress.max(reached);
         self.schedule_bookmark(now);
         Some(self.bookmark(false, encoder))
@@ -276,6 +282,12 @@ impl Watch {
         match self.cache.attach(&scope, self.resume) {
             Attached::Closed => self.ended = true,
             Attached::TooOld { floor } => {
+                let stored = &self.selection.stored;
+                if stored.on_corrupt == OnCorrupt::Fail
+                    && let Err(error) = self.cache.check_readable(&stored.scope)
+                {
+                    return self.fail(error.into());
+                }
                 let from = match self.resume {
                     Resume::AfterRevision(revision) => revision,
                     Resume::AfterSequence(_) => self.progress,

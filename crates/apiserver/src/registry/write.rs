@@ -62,12 +62,20 @@ impl<'a> Write<'a> {
     /// Collects what must commit with the object: claims, quota usage, and the strategy's own keys.
     ///
     /// # Errors
-    /// 403 if a quota forbids the write.
+    /// 403 if a quota forbids the write, or 400 if the object could not be read back.
     pub(super) async fn prepare(
         self,
         registry: &'a Registry,
         reservation: Option<Box<dyn Reservation>>,
     ) -> Result<PreparedWrite<'a>, Status> {
+        // `managedFields` repeats a custom object's structure a few levels down. If that exceeded the parser's
+        // limit, one tenant's object would make lists of the resource fail for everyone.
+        if let WriteOp::Put(_, stored) = &self.op
+            && self.row.is_custom()
+            && stored.is_nested_too_deeply()
+        {
+            return Err(Status::bad_request("invalid object: nested too deeply"));
+        }
         let (mut transaction, mut quota_lock) = (Transaction::default(), None);
         if let Some(reservation) = &reservation {
             reservation.add_to(&mut transaction, &self.key.bytes());

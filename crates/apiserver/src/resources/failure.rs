@@ -1,10 +1,10 @@
 //! Error statuses for resource requests.
 
-use coracle_api::status::Status;
+use coracle_api::status::{Details, Status};
 
 use crate::request::Verb;
 use crate::resources::ResourceRow;
-use crate::storage::{EnvelopeError, StorageError};
+use crate::storage::{CORRUPT_OBJECTS_MAX, CorruptObject, EnvelopeError, StorageError, key};
 
 /// The `Retry-After` of a transient failure.
 const RETRY_AFTER_S: u32 = 1;
@@ -69,8 +69,38 @@ pub(crate) fn internal_without_reason(message: impl Into<String>) -> Status {
     Status::failure(500, "", message)
 }
 
-/// Unavailability maps to 503 and timeouts to 504. Store errors without a dedicated status are a 500 with the
-/// store's message, as in kube-apiserver.
+/// Whether a request failed because it had to read a corrupt object.
+pub(crate) fn is_corrupt_object(status: &Status) -> bool {
+    status.message.contains(CorruptObject::MESSAGE_PREFIX)
+}
+
+/// 500 for a list that covers corrupt objects, with one cause per object (KEP-3926).
+fn storage_read_error(prefix: &str, objects: &[CorruptObject]) -> Status {
+    let path = prefix.strip_prefix(key::ROOT).and_then(|path| path.trim_end_matches('/').split_once('/'));
+    let (group, plural) = path.unwrap_or_default();
+    let (group, resource) =
+        if group == "core" { ("", plural.to_owned()) } else { (group, format!("{plural}.{group}")) };
+    let first = objects.first().map(ToString::to_string).unwrap_or_default();
+    let more = if objects.len() > 1 { format!(" (and {} more)", objects.len() - 1) } else { String::new() };
+    let message = format!("failed to read one or more {resource} from the storage: {first}{more}");
+    let mut status = Status::failure(500, "StorageReadError", message);
+    status.details = Some(Box::new(Details {
+        name: prefix.to_owned(),
+        group: group.to_owned(),
+        kind: plural.to_owned(),
+        ..Details::default()
+    }));
+    for object in objects {
+        status = status.with_cause("UnexpectedServerResponse", object.to_string(), &object.key);
+    }
+    if objects.len() == CORRUPT_OBJECTS_MAX {
+        status = status.with_cause("FieldValueTooMany", "too many errors, the list is truncated", "");
+    }
+    status
+}
+
+/// Unavailability maps to 503 and timeouts to 504. Store errors without a dedicated status are a 500 with
+/// the store's message, as in kube-apiserver.
 impl From<StorageError> for Status {
     fn from(error: StorageError) -> Self {
         use coracle_store::Error;
@@ -91,12 +121,20 @@ impl From<StorageError> for Status {
                 _ => Self::failure(500, "", source.to_string()),
             },
             StorageError::Envelope(source) => Self::internal(source),
+            StorageError::Corrupt(source) => Self::internal(source),
+            StorageError::CorruptList { prefix, objects } => storage_read_error(prefix, objects),
             StorageError::TooLargeResourceVersion { .. } => Self::timeout(&error, RETRY_AFTER_S).with_cause(
                 "ResourceVersionTooLarge",
                 "Too large resource version",
                 "",
             ),
         }
+    }
+}
+
+impl From<CorruptObject> for Status {
+    fn from(error: CorruptObject) -> Self {
+        Self::internal(error)
     }
 }
 

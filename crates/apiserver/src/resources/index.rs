@@ -21,7 +21,7 @@ use crate::resources::recent::RecentAttributes;
 use crate::resources::schema::{CustomSchema, SchemaRef};
 use crate::resources::{ResourceRow, SelectableFields, outline};
 use crate::storage::envelope::{Stored, write_type_meta};
-use crate::storage::{Codec, Encryption, EnvelopeError, Keyring, SelectionAttributes, key};
+use crate::storage::{Codec, CorruptObject, Encryption, EnvelopeError, Keyring, SelectionAttributes, key};
 
 /// The selectable field that assigns an object to a node, in any kind that has it, custom resources included.
 /// Watchers are indexed by it, since every node watches its own objects.
@@ -167,6 +167,41 @@ impl StoredKind {
         json.starts_with(&self.json_prefix)
     }
 
+    /// Decodes a stored value into the defaulted object and its selection attributes. Objects at the current
+    /// schema version are only partially parsed. Objects in an old storage version that need a webhook are
+    /// left for the rows to convert.
+    ///
+    /// # Errors
+    /// [`EnvelopeError`].
+    fn decode_value(&self, kv: &KeyValue) -> Result<(Stored, SelectionAttributes), EnvelopeError> {
+        let stored = Stored::decode(&kv.value, self.keys.as_deref(), &kv.key)?;
+        let is_current = self.is_in_storage_version(&stored.json);
+        if !is_current && !self.converts_by_rename {
+            let attributes = self.attributes(&check_name(stored.value()?, kv)?);
+            return Ok((stored, attributes));
+        }
+        if is_current && stored.schema_version == self.schema_version {
+            if let Some(attributes) = self.recent.take(&stored.json) {
+                return Ok((stored, attributes));
+            }
+            let partial = outline::parse_selectable(&stored.json, self.field_names, &self.custom_fields);
+            let partial = partial.map_err(|e| EnvelopeError::Json(e.to_string()))?;
+            let attributes = self.attributes(&check_name(partial, kv)?);
+            return Ok((stored, attributes));
+        }
+        let mut object = check_name(stored.value()?, kv)?;
+        if let Ok(schema) = self.schema.get() {
+            if !is_current {
+                meta::set_type(&mut object, &self.api_version, &self.kind);
+                decode::prune(&mut object, schema);
+            }
+            defaults::apply(&mut object, schema);
+        }
+        self.rules.default(&mut object);
+        let attributes = self.attributes(&object);
+        Ok((Stored::from_value(&object, self.schema_version), attributes))
+    }
+
     fn attributes(&self, object: &Value) -> SelectionAttributes {
         let mut fields: Vec<(Cow<'static, str>, String)> = self
             .rules
@@ -192,38 +227,17 @@ impl Codec for StoredKind {
         NODE_NAME_FIELD
     }
 
-    /// Decodes a stored value into the defaulted object and its selection attributes. Objects at the current
-    /// schema version are only partially parsed. Objects in an old storage version that need a webhook are
-    /// left for the rows to convert.
-    ///
-    /// # Errors
-    /// [`EnvelopeError`].
-    fn decode(&self, kv: &KeyValue) -> Result<(Stored, SelectionAttributes), EnvelopeError> {
-        let stored = Stored::decode(&kv.value, self.keys.as_deref(), &kv.key)?;
-        let is_current = self.is_in_storage_version(&stored.json);
-        if !is_current && !self.converts_by_rename {
-            let attributes = self.attributes(&stored.value()?);
-            return Ok((stored, attributes));
-        }
-        if is_current && stored.schema_version == self.schema_version {
-            if let Some(attributes) = self.recent.take(&stored.json) {
-                return Ok((stored, attributes));
-            }
-            let partial = outline::parse_selectable(&stored.json, self.field_names, &self.custom_fields);
-            let attributes = self.attributes(&partial.map_err(|e| EnvelopeError::Json(e.to_string()))?);
-            return Ok((stored, attributes));
-        }
-        let mut object = stored.value()?;
-        if let Ok(schema) = self.schema.get() {
-            if !is_current {
-                meta::set_type(&mut object, &self.api_version, &self.kind);
-                decode::prune(&mut object, schema);
-            }
-            defaults::apply(&mut object, schema);
-        }
-        self.rules.default(&mut object);
-        let attributes = self.attributes(&object);
-        Ok((Stored::from_value(&object, self.schema_version), attributes))
+    fn decode(&self, kv: &KeyValue) -> Result<(Stored, SelectionAttributes), CorruptObject> {
+        self.decode_value(kv).map_err(|cause| CorruptObject::new(kv, cause))
+    }
+}
+
+/// Rejects an object whose name differs from its key, since lists would show the original as deleted.
+fn check_name(object: Value, kv: &KeyValue) -> Result<Value, EnvelopeError> {
+    if kv.key.rsplit(|byte| *byte == b'/').next() == Some(meta::name(&object).as_bytes()) {
+        Ok(object)
+    } else {
+        Err(EnvelopeError::Json("metadata.name does not match the storage key".to_owned()))
     }
 }
 

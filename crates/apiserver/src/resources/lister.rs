@@ -7,7 +7,7 @@ use coracle_api::status::Status;
 use serde_json::Value;
 
 use crate::resources::{ResourceIndex, ResourceRow, failure};
-use crate::storage::{KeyScope, Object, SelectionPredicate, Storage, VersionMatch};
+use crate::storage::{KeyScope, Object, OnCorrupt, SelectionPredicate, Storage, VersionMatch};
 
 /// Read-only access to stored objects of any served kind; cheap to clone.
 #[derive(Clone)]
@@ -41,7 +41,7 @@ impl Lister {
         let index = self.resources();
         let Some(row) = index.find_storage_version(group, plural) else { return Ok(None) };
         let Ok(key) = row.key(namespace, name) else { return Ok(None) };
-        if let Some(object) = self.storage.caches.get_or_load(&row.stored).await?.get(key.suffix()) {
+        if let Some(object) = self.storage.caches.get_or_load(&row.stored).await?.get(key.suffix())? {
             return Ok(Some(object));
         }
         // Boxed, since most lookups hit the cache.
@@ -88,7 +88,7 @@ impl Lister {
     /// Lists all objects of a kind from the watch cache.
     ///
     /// # Errors
-    /// If the cache cannot be loaded.
+    /// If the cache cannot be loaded or an object is corrupt.
     pub(crate) async fn list(&self, group: &str, plural: &str) -> Result<Vec<Arc<Object>>, Status> {
         self.list_scope(group, plural, &KeyScope::All).await
     }
@@ -97,7 +97,7 @@ impl Lister {
     /// this server's writes.
     ///
     /// # Errors
-    /// If the cache cannot be loaded.
+    /// If the cache cannot be loaded or an object is corrupt.
     pub(crate) async fn list_in(
         &self,
         group: &str,
@@ -139,15 +139,49 @@ impl Lister {
     /// Lists the objects in `scope` from the watch cache; empty if the kind is not served.
     ///
     /// # Errors
-    /// If the cache cannot be loaded.
+    /// If the cache cannot be loaded or an object is corrupt.
     pub(crate) async fn list_scope(
         &self,
         group: &str,
         plural: &str,
         scope: &KeyScope,
     ) -> Result<Vec<Arc<Object>>, Status> {
+        self.list_cached(group, plural, scope, OnCorrupt::Fail).await
+    }
+
+    /// Like [`Self::list`], but omits corrupt objects. See [`OnCorrupt::Skip`] for when that is safe.
+    ///
+    /// # Errors
+    /// If the cache cannot be loaded.
+    pub(crate) async fn list_readable(&self, group: &str, plural: &str) -> Result<Vec<Arc<Object>>, Status> {
+        self.list_cached(group, plural, &KeyScope::All, OnCorrupt::Skip).await
+    }
+
+    /// Checks that a resource is not merely unserved because its CustomResourceDefinition or APIService is corrupt.
+    ///
+    /// # Errors
+    /// 500 if it is.
+    pub(crate) async fn check_definition_readable(
+        &self,
+        group: &str,
+        version: &str,
+        plural: &str,
+    ) -> Result<(), Status> {
+        let definition = KeyScope::Object(format!("{plural}.{group}"));
+        self.list_scope("apiextensions.k8s.io", "customresourcedefinitions", &definition).await?;
+        let service = KeyScope::Object(format!("{version}.{group}"));
+        self.list_scope("apiregistration.k8s.io", "apiservices", &service).await.map(drop)
+    }
+
+    async fn list_cached(
+        &self,
+        group: &str,
+        plural: &str,
+        scope: &KeyScope,
+        on_corrupt: OnCorrupt,
+    ) -> Result<Vec<Arc<Object>>, Status> {
         let index = self.resources();
         let Some(row) = index.find_storage_version(group, plural) else { return Ok(Vec::new()) };
-        Ok(self.storage.caches.get_or_load(&row.stored).await?.snapshot(scope, None).objects)
+        Ok(self.storage.caches.get_or_load(&row.stored).await?.snapshot(scope, None, on_corrupt)?.objects)
     }
 }

@@ -21,8 +21,12 @@ pub(super) fn parse_selectable(
     names: &[&str],
     custom: &SelectableFields,
 ) -> Result<Value, serde_json::Error> {
-    let mut source = serde_json::Deserializer::from_slice(json);
-    OutlineLevel::Root { names, custom }.deserialize(&mut source)
+    // The parser does not validate the encoding of strings that it skips.
+    let json = std::str::from_utf8(json).map_err(<serde_json::Error as serde::de::Error>::custom)?;
+    let mut source = serde_json::Deserializer::from_str(json);
+    let outline = OutlineLevel::Root { names, custom }.deserialize(&mut source)?;
+    source.end()?;
+    Ok(outline)
 }
 
 /// The position in the object, which determines what is kept.

@@ -26,6 +26,7 @@ use serde_json::Value;
 use crate::loopback::{self, ResourcePath};
 use crate::registry::Registry;
 use crate::request::MANAGER;
+use crate::resources::failure;
 use crate::server::config::Config;
 use crate::server::error::Error;
 
@@ -86,7 +87,7 @@ pub(crate) async fn run(config: &Config, registry: &Registry, servers: &ServerLe
     let rest = try_join_all(rest.map(|desired| ensure(registry, desired)));
     let (written, ()) = tokio::join!(rest, ensure_name_server(config, registry));
     written?;
-    service_range::mark_ready(registry).await.map_err(|status| Error::Bootstrap {
+    service_range::mark_ready(registry).await.or_else(skip_corrupt).map_err(|status| Error::Bootstrap {
         what: "the default ServiceCIDR".to_owned(),
         message: status.message,
     })
@@ -105,7 +106,17 @@ async fn ensure_name_server(config: &Config, registry: &Registry) {
 async fn ensure(registry: &Registry, desired: RequiredObject) -> Result<(), Error> {
     ensure_with_retry(registry, &desired)
         .await
+        .or_else(skip_corrupt)
         .map_err(|status| Error::Bootstrap { what: desired.describe(), message: status.message })
+}
+
+/// Ignores a failure caused by a corrupt object, which an administrator can only delete once the server runs.
+fn skip_corrupt(status: Status) -> Result<(), Status> {
+    if !failure::is_corrupt_object(&status) {
+        return Err(status);
+    }
+    tracing::error!(%status, "failed to reconcile default object");
+    Ok(())
 }
 
 async fn ensure_with_retry(registry: &Registry, desired: &RequiredObject) -> Result<(), Status> {

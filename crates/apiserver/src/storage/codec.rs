@@ -5,7 +5,8 @@ use std::borrow::Cow;
 use coracle_store::KeyValue;
 use serde_json::{Map, Value};
 
-use crate::storage::envelope::{EnvelopeError, Stored};
+use crate::storage::envelope::Stored;
+use crate::storage::error::CorruptObject;
 
 /// The objects of one kind, as storage sees them.
 pub(crate) trait Codec: Send + Sync + 'static {
@@ -21,8 +22,8 @@ pub(crate) trait Codec: Send + Sync + 'static {
     /// Decodes a stored value into the object, upgraded to the current schema, and its selection attributes.
     ///
     /// # Errors
-    /// [`EnvelopeError`] when it cannot be read.
-    fn decode(&self, kv: &KeyValue) -> Result<(Stored, SelectionAttributes), EnvelopeError>;
+    /// [`CorruptObject`] when it cannot be read.
+    fn decode(&self, kv: &KeyValue) -> Result<(Stored, SelectionAttributes), CorruptObject>;
 }
 
 /// The labels and fields that selectors match, parsed once per version.

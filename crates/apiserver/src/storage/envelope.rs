@@ -21,6 +21,8 @@ use crate::storage::encryption::WriteKey;
 const FORMAT_JSON: u8 = 1;
 /// Bytes before the JSON.
 const HEADER_BYTES: usize = 13;
+/// The deepest nesting that serde_json parses.
+const DEPTH_MAX: usize = 127;
 
 /// Why a stored value could not be read.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -40,6 +42,9 @@ pub enum EnvelopeError {
     /// The JSON does not parse.
     #[error("stored value is not a valid JSON object: {0}")]
     Json(String),
+    /// The key is not valid UTF-8.
+    #[error("invalid storage key: expected UTF-8")]
+    StorageKey,
 }
 
 /// An object as bytes, without resourceVersion.
@@ -114,6 +119,11 @@ impl Stored {
             return Err(EnvelopeError::Truncated);
         }
         Ok(Self { schema_version: number(1), splice_at, json })
+    }
+
+    /// Whether [`Self::value`] would fail on a newly serialized object. Small objects are not parsed.
+    pub(crate) fn is_nested_too_deeply(&self) -> bool {
+        memchr::memchr2_iter(b'{', b'[', &self.json).nth(DEPTH_MAX).is_some() && self.value().is_err()
     }
 
     /// Parses the JSON.
@@ -286,6 +296,13 @@ pub(crate) fn write_json<T: serde::Serialize + ?Sized>(value: &T, out: &mut Vec<
 mod tests {
     use super::*;
     use serde_json::json;
+
+    #[test]
+    fn detects_nesting_that_cannot_be_parsed_again() {
+        let nested = |depth| (0..depth).fold(Value::Null, |inner, _| serde_json::json!({"a": inner}));
+        assert!(!Stored::from_value(&nested(DEPTH_MAX), 1).is_nested_too_deeply());
+        assert!(Stored::from_value(&nested(DEPTH_MAX + 1), 1).is_nested_too_deeply());
+    }
 
     #[test]
     fn value_round_trips_and_gains_resource_version() {

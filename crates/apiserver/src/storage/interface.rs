@@ -7,9 +7,9 @@ use std::time::Duration;
 use bytes::Bytes;
 use coracle_store::{Error, KeyRange, Kv, RangeRequest};
 
-use crate::storage::cache::{Caches, KeyScope, KindCache, Object};
+use crate::storage::cache::{Caches, KeyScope, KindCache, Object, OnCorrupt};
 use crate::storage::codec::Codec;
-use crate::storage::error::StorageError;
+use crate::storage::error::{CORRUPT_OBJECTS_MAX, StorageError};
 use crate::storage::key::{self, ObjectKey};
 use crate::storage::predicate::SelectionPredicate;
 use crate::storage::transaction;
@@ -82,10 +82,10 @@ impl Storage {
     ) -> Result<Option<Arc<Object>>, StorageError> {
         let cache = self.caches.get_or_load(kind).await?;
         if self.choose_source(&cache, at).await? == ReadSource::Cache {
-            return Ok(cache.get(key.suffix()));
+            return cache.get(key.suffix());
         }
         let found = transaction::get(&*self.kv, key.bytes()).await?;
-        Ok(found.and_then(|kv| cache.decode(&kv)).map(Arc::new))
+        Ok(found.map(|kv| cache.decode(&kv)).transpose()?.map(Arc::new))
     }
 
     /// Lists at most `limit` matching objects, starting at the key suffix `start`.
@@ -103,14 +103,14 @@ impl Storage {
         let cache = self.caches.get_or_load(kind).await?;
         let at_least = self.caches.synced_revision();
         let source = match at {
-            VersionMatch::Any => return Ok(list_from_cache(&cache, predicate, start, limit, at_least)),
+            VersionMatch::Any => return list_from_cache(&cache, predicate, start, limit, at_least),
             _ => self.choose_source(&cache, at).await?,
         };
         match (at, source) {
             (VersionMatch::Exact(version), source) => {
                 // The kind has not changed since, so the cache holds exactly that state.
                 if source == ReadSource::Cache && cache.last_changed_revision() <= version {
-                    let page = list_from_cache(&cache, predicate, start, limit, version);
+                    let page = list_from_cache(&cache, predicate, start, limit, version)?;
                     if page.revision == version {
                         return Ok(page);
                     }
@@ -118,7 +118,7 @@ impl Storage {
                 self.list_from_store(&cache, predicate, version, start, limit).await
             }
             (_, ReadSource::Cache) => {
-                Ok(list_from_cache(&cache, predicate, start, limit, self.caches.synced_revision()))
+                list_from_cache(&cache, predicate, start, limit, self.caches.synced_revision())
             }
             (_, ReadSource::Store) => self.list_from_store(&cache, predicate, 0, start, limit).await,
         }
@@ -190,7 +190,8 @@ impl Storage {
             return Ok(page);
         };
         let limit = limit.unwrap_or(usize::MAX);
-        loop {
+        let mut corrupt = Vec::new();
+        'pages: loop {
             let mut request = RangeRequest::new(KeyRange::Range(from, end.clone()));
             request.revision = page.revision;
             request.limit = if predicate.is_everything() {
@@ -210,22 +211,29 @@ impl Storage {
             }
             let total = page.objects.len() + usize::try_from(response.count).unwrap_or_default();
             let next = response.kvs.last().map(|kv| key::successor(&kv.key));
-            for object in response.kvs.iter().filter_map(|kv| cache.decode(kv)) {
+            for kv in &response.kvs {
                 // Any remaining object, matching or not, means another page.
                 if page.objects.len() == limit {
                     page.more = true;
                     page.remaining = predicate.is_everything().then(|| total.saturating_sub(limit));
-                    return Ok(page);
+                    break 'pages;
                 }
-                if predicate.matches(&object) {
-                    page.objects.push(Arc::new(object));
+                match cache.decode(kv) {
+                    Ok(object) if predicate.matches(&object) => page.objects.push(Arc::new(object)),
+                    Err(error) if predicate.on_corrupt == OnCorrupt::Fail => corrupt.push(error),
+                    Ok(_) | Err(_) => {}
+                }
+                if corrupt.len() == CORRUPT_OBJECTS_MAX {
+                    break 'pages;
                 }
             }
             match next.filter(|_| response.more) {
                 Some(next) => from = next,
-                None => return Ok(page),
+                None => break,
             }
         }
+        StorageError::check_list(cache.prefix(), corrupt)?;
+        Ok(page)
     }
 }
 
@@ -235,22 +243,22 @@ fn list_from_cache(
     start: Option<&str>,
     limit: Option<usize>,
     at_least: i64,
-) -> Page {
+) -> Result<Page, StorageError> {
     // `at_least` was read before the snapshot, so the snapshot includes all of it.
-    let snapshot = cache.snapshot(&predicate.scope, start);
+    let snapshot = cache.snapshot(&predicate.scope, start, predicate.on_corrupt)?;
     let revision = snapshot.changed_at.max(at_least);
     let limit = limit.unwrap_or(usize::MAX);
     if predicate.is_everything() {
         let mut objects = snapshot.objects;
         let remaining = objects.len().saturating_sub(limit);
         objects.truncate(limit);
-        return Page { objects, revision, more: remaining > 0, remaining: Some(remaining) };
+        return Ok(Page { objects, revision, more: remaining > 0, remaining: Some(remaining) });
     }
     let mut rest = snapshot.objects.into_iter();
     let objects: Vec<Arc<Object>> =
         rest.by_ref().filter(|object| predicate.matches(object)).take(limit).collect();
     let more = rest.next().is_some();
-    Page { objects, revision, more, remaining: None }
+    Ok(Page { objects, revision, more, remaining: None })
 }
 
 /// The store's key range for `scope`, from `start` on; `None` if it is empty.

@@ -24,15 +24,16 @@ mod predicate;
 mod transaction;
 
 pub(crate) use cache::{
-    Attached, Caches, Event, EventType, KeyScope, KindCache, Object, Resume, Subscription, frame_of,
-    protobuf_frame_of,
+    Attached, Caches, Event, EventType, KeyScope, KindCache, Object, OnCorrupt, Resume, Subscription,
+    frame_of, protobuf_frame_of,
 };
 pub(crate) use codec::{Codec, SelectionAttributes};
 pub(crate) use encryption::Keyring;
 pub use encryption::{Encryption, EncryptionError};
 pub use envelope::EnvelopeError;
 pub(crate) use envelope::Stored;
-pub use error::StorageError;
+pub(crate) use error::CORRUPT_OBJECTS_MAX;
+pub use error::{CorruptObject, StorageError};
 pub(crate) use interface::{ReadSource, Storage, VersionMatch};
 pub(crate) use key::ObjectKey;
 pub(crate) use names::{generated_name, random_suffix};

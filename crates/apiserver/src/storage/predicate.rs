@@ -2,7 +2,7 @@
 
 use coracle_api::selector::{FieldSelector, LabelSelector};
 
-use crate::storage::cache::{KeyScope, Object, WatcherScope};
+use crate::storage::cache::{KeyScope, Object, OnCorrupt, WatcherScope};
 
 /// A key scope with label and field selectors: `SelectionPredicate` of `k8s.io/apiserver/pkg/storage`.
 #[derive(Debug, Clone)]
@@ -10,12 +10,19 @@ pub(crate) struct SelectionPredicate {
     pub(crate) labels: LabelSelector,
     pub(crate) fields: FieldSelector,
     pub(crate) scope: KeyScope,
+    /// Applies to the whole scope, since selectors cannot be evaluated on a corrupt object.
+    pub(crate) on_corrupt: OnCorrupt,
 }
 
 impl SelectionPredicate {
     /// Selects everything in `scope`.
     pub(crate) fn everything(scope: KeyScope) -> Self {
-        Self { labels: LabelSelector::everything(), fields: FieldSelector::default(), scope }
+        Self {
+            labels: LabelSelector::everything(),
+            fields: FieldSelector::default(),
+            scope,
+            on_corrupt: OnCorrupt::Fail,
+        }
     }
 
     /// Whether it selects every object in its scope.

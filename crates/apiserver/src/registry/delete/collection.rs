@@ -34,6 +34,9 @@ impl Registry {
         options::check_list(&list_options)?;
         let selection = selection::from_options(row, namespace_of(row, call), None, &list_options)?;
         let options = DeleteOptions { is_collection: true, ..DeleteOptions::from_call(call)? };
+        options.reject_ignore_read_errors(
+            "is not allowed with DELETECOLLECTION, try again after removing the option",
+        )?;
         let (objects, meta) = self.list_page(row, &selection, &list_options).await?;
         for batch in objects.chunks(CONCURRENCY_MAX) {
             let mut deletions = Vec::with_capacity(batch.len());

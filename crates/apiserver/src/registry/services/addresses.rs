@@ -14,13 +14,13 @@ use coracle_machinery::kinds;
 use serde_json::{Value, json};
 use tokio_util::sync::CancellationToken;
 
-use super::{Allocators, ServiceStrategy};
+use super::{Allocation, Allocators, ServiceStrategy};
 use crate::registry::strategy::{Reservation, Strategy};
 use crate::registry::{Registry, StartError, managed_fields, metadata};
 use crate::request;
 use crate::resources::InternalObject;
 use crate::storage::key::prefix;
-use crate::storage::{self, KeyScope, Object, ObjectKey, Transaction};
+use crate::storage::{self, KeyScope, Object, ObjectKey, OnCorrupt, StorageError, Transaction};
 
 const GROUP: &str = "networking.k8s.io";
 const PLURAL: &str = "ipaddresses";
@@ -29,7 +29,8 @@ const MANAGER_LABEL: &str = "ipaddress.kubernetes.io/managed-by";
 /// The `managed-by` label value on the IPAddresses of Services.
 const MANAGER: &str = "ipallocator.k8s.io";
 
-fn key_of(address: Ipv4Addr) -> ObjectKey {
+/// The storage key of an IPAddress.
+pub(super) fn key_of(address: Ipv4Addr) -> ObjectKey {
     ObjectKey::new(&prefix(GROUP, PLURAL), "", &address.to_string())
 }
 
@@ -50,7 +51,24 @@ pub(crate) struct IpAddressStrategy;
 #[async_trait]
 impl Strategy for IpAddressStrategy {
     async fn start(&self, registry: &Registry, _: CancellationToken) -> Result<(), StartError> {
-        repair_ip_addresses(registry, &ServiceStrategy::of(registry).allocators).await
+        match repair_ip_addresses(registry, &ServiceStrategy::of(registry).allocators).await {
+            // The IPAddress of a corrupt Service would look like an orphan.
+            Err(StartError::Store { source: error @ StorageError::CorruptList { .. }, .. }) => {
+                tracing::warn!(%error, "skipped repair of IPAddresses");
+                Ok(())
+            }
+            other => other,
+        }
+    }
+
+    async fn release_corrupt(
+        &self,
+        registry: &Registry,
+        key: &ObjectKey,
+        _: &mut Transaction,
+    ) -> Result<Option<Box<dyn Reservation>>, Status> {
+        let claimed = Allocation::claimed_by(&*registry.0.storage.kv, key).await?;
+        Ok(Some(ServiceStrategy::of(registry).allocators.free(claimed)))
     }
 
     /// Deleting an IPAddress frees its address, unless a Service still uses it.
@@ -190,6 +208,7 @@ async fn load_cached(registry: &Registry, group: &str, plural: &str) -> Result<V
     let index = registry.resources();
     let Some(row) = index.find_storage_version(group, plural) else { return Ok(Vec::new()) };
     let cache = registry.0.storage.caches.get_or_load(&row.stored).await;
-    let cache = cache.map_err(|source| StartError::Store { what: "addresses", source })?;
-    Ok(cache.snapshot(&KeyScope::All, None).objects)
+    let snapshot = cache.and_then(|cache| cache.snapshot(&KeyScope::All, None, OnCorrupt::Fail));
+    let snapshot = snapshot.map_err(|source| StartError::Store { what: "addresses", source })?;
+    Ok(snapshot.objects)
 }

@@ -70,6 +70,26 @@ async fn encrypts_secrets_at_rest_and_rotates_keys() {
     );
 }
 
+#[tokio::test]
+async fn secret_with_a_missing_key_fails_until_the_key_returns() {
+    let kv = Embedded::open(EmbeddedConfig::default()).await.unwrap();
+    let uri = "/api/v1/namespaces/ns/secrets";
+    registry_over(kv.clone()).await.1.cancel();
+    for (name, key) in [("a", 1), ("b", 2)] {
+        let (registry, shutdown) = start(&kv, keys(&[key])).await;
+        send(&registry, Method::POST, uri, json!({"metadata": {"name": name}})).await.unwrap();
+        shutdown.cancel();
+    }
+    let (registry, shutdown) = start(&kv, keys(&[3, 2])).await;
+    assert_eq!(get(&registry, &format!("{uri}/a")).await.unwrap_err().code, 500);
+    assert_eq!(get(&registry, uri).await.unwrap_err().reason, "StorageReadError");
+    // Rotation continues past `a`, so key 2 can be retired.
+    key_rotation::reencrypt_all(&registry).await;
+    shutdown.cancel();
+    let (registry, _shutdown) = start(&kv, keys(&[3, 1])).await;
+    assert_eq!(get(&registry, uri).await.unwrap()["items"].as_array().unwrap().len(), 2);
+}
+
 /// A fake KMS plugin that encrypts by XOR and expects its annotation back.
 struct Plugin {
     key_id: Arc<parking_lot::Mutex<&'static str>>,
@@ -139,6 +159,7 @@ async fn kms_plugin_protects_keys() {
     // Another server reads it. After a key rotation, both load the new seed before either uses it.
     let (second, _shutdown) = start(&kv, served()).await;
     assert_eq!(get(&second, &format!("{uri}/s")).await.unwrap()["data"]["k"], "dg==");
+    let (lagging, _shutdown) = start(&kv, served()).await;
     *key_id.lock() = "two";
     let now = Timestamp::now();
     let later = now + SignedDuration::from_mins(3);
@@ -149,6 +170,11 @@ async fn kms_plugin_protects_keys() {
     let after = stored(&kv).await;
     assert!(id(&after) != 0 && id(&after) != id(&before));
     assert_eq!(get(&second, &format!("{uri}/s")).await.unwrap()["data"]["k"], "dg==");
+
+    // A server that missed the new seed cannot read the Secret until its next refresh.
+    assert_eq!(get(&lagging, &format!("{uri}/s")).await.unwrap_err().code, 500);
+    key_rotation::refresh_keys(&lagging, later).await;
+    assert_eq!(get(&lagging, &format!("{uri}/s")).await.unwrap()["data"]["k"], "dg==");
 
     // An unhealthy plugin is reported, and its cached keys keep working.
     *key_id.lock() = "";

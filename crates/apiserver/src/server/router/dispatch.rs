@@ -59,6 +59,8 @@ impl HandlerChain {
         if index.find(&info.group, &info.version, &info.plural).is_none() {
             // Another server may have written the definition just now.
             catch_up_definitions(&self.registry).await;
+            let lister = self.registry.lister();
+            Box::pin(lister.check_definition_readable(&info.group, &info.version, &info.plural)).await?;
             index = self.registry.resources();
         }
         if !index.serves(&info.group, &info.version) {

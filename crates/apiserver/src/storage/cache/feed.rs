@@ -129,6 +129,16 @@ impl Caches {
         }
     }
 
+    /// Drops the caches that hold corrupt objects which the current encryption keys can read.
+    pub(crate) fn invalidate_recovered(&self) {
+        let kinds = self.0.kinds.read().clone();
+        for (path, cache) in kinds {
+            if cache.has_recovered_objects() {
+                self.invalidate(&path);
+            }
+        }
+    }
+
     /// Every cache is complete up to this revision.
     pub(crate) fn synced_revision(&self) -> i64 {
         *self.0.progress.borrow()

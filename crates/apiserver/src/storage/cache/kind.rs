@@ -13,6 +13,8 @@ use crate::storage::cache::object::Object;
 use crate::storage::cache::ring::{Resume, Ring};
 use crate::storage::cache::watchers::{WatcherScope, Watchers};
 use crate::storage::codec::Codec;
+use crate::storage::envelope::EnvelopeError;
+use crate::storage::error::{CORRUPT_OBJECTS_MAX, CorruptObject, StorageError};
 use crate::storage::key;
 
 /// Keys per range request during a load, which bounds the response size.
@@ -34,6 +36,15 @@ pub(crate) enum KeyScope {
     Object(String),
 }
 
+/// How a read handles objects that cannot be decrypted or decoded.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum OnCorrupt {
+    /// The read fails.
+    Fail,
+    /// They are omitted. Only for internal readers that grant and delete nothing because an object is missing.
+    Skip,
+}
+
 /// The newest state of one kind.
 pub(crate) struct KindCache {
     kind: Arc<dyn Codec>,
@@ -46,6 +57,8 @@ pub(crate) struct KindCache {
 struct State {
     phase: Phase,
     objects: BTreeMap<Arc<str>, Arc<Object>>,
+    /// The keys that exist but cannot be read. Disjoint from `objects`.
+    corrupt: BTreeMap<Arc<str>, CorruptEntry>,
     ring: Ring,
     watchers: Watchers,
     sequence: u64,
@@ -53,6 +66,13 @@ struct State {
     changed_at: i64,
     /// The revision of the load. The feed may lag behind it, so events up to it are skipped.
     loaded_at: i64,
+}
+
+#[derive(Debug)]
+struct CorruptEntry {
+    error: CorruptObject,
+    /// Retained to detect when its encryption key becomes available.
+    stored: KeyValue,
 }
 
 #[derive(Debug)]
@@ -105,6 +125,11 @@ impl Subscription {
         self.queue.recv().await
     }
 
+    /// Whether the cache has stopped delivering events to this subscription.
+    pub(crate) fn is_closed(&self) -> bool {
+        self.queue.is_closed()
+    }
+
     /// The next event, if one is already queued.
     pub(crate) fn try_recv(&mut self) -> Option<Arc<Event>> {
         self.queue.try_recv().ok()
@@ -123,6 +148,7 @@ impl KindCache {
         let state = State {
             phase: Phase::Cold,
             objects: BTreeMap::new(),
+            corrupt: BTreeMap::new(),
             ring: Ring::new(0, history_bytes_max),
             watchers: Watchers::new(kind.indexed_field()),
             sequence: 0,
@@ -147,9 +173,17 @@ impl KindCache {
         matches!(self.state.read().phase, Phase::Ready)
     }
 
-    /// One object.
-    pub(crate) fn get(&self, tail: &str) -> Option<Arc<Object>> {
-        self.state.read().objects.get(tail).cloned()
+    /// One object; `None` only if it does not exist.
+    ///
+    /// # Errors
+    /// If the object is corrupt or the cache is closed.
+    pub(crate) fn get(&self, tail: &str) -> Result<Option<Arc<Object>>, StorageError> {
+        let state = self.state.read();
+        state.check_open()?;
+        match state.corrupt.get(tail) {
+            Some(entry) => Err(entry.error.clone().into()),
+            None => Ok(state.objects.get(tail).cloned()),
+        }
     }
 
     /// The newest revision that changed the kind.
@@ -159,27 +193,45 @@ impl KindCache {
 
     /// The objects of `scope` from the tail `start` on, under a short read lock: only
     /// reference counts are touched.
-    pub(crate) fn snapshot(&self, scope: &KeyScope, start: Option<&str>) -> Snapshot {
+    ///
+    /// # Errors
+    /// If the cache is closed, or as `on_corrupt` specifies.
+    pub(crate) fn snapshot(
+        &self,
+        scope: &KeyScope,
+        start: Option<&str>,
+        on_corrupt: OnCorrupt,
+    ) -> Result<Snapshot, StorageError> {
         let state = self.state.read();
-        let changed_at = state.changed_at;
-        let objects = match scope {
-            // The usual case for kinds that every write lists, such as policies and quotas.
-            _ if state.objects.is_empty() => Vec::new(),
-            KeyScope::Object(tail) => state
-                .objects
-                .get(tail.as_str())
-                .filter(|_| start.is_none_or(|start| start <= tail.as_str()))
-                .cloned()
-                .into_iter()
-                .collect(),
-            KeyScope::All => collect(&state.objects, start.unwrap_or_default(), |_| true),
-            KeyScope::Namespace(namespace) => {
-                let prefix = format!("{namespace}/");
-                let from = start.filter(|start| *start > prefix.as_str()).unwrap_or(&prefix);
-                collect(&state.objects, from, |tail| tail.starts_with(&prefix))
-            }
-        };
-        Snapshot { objects, changed_at }
+        state.check_open()?;
+        if on_corrupt == OnCorrupt::Fail {
+            self.check_readable_in(&state, scope, start)?;
+        }
+        let objects = values_in(&state.objects, scope, start).cloned().collect();
+        Ok(Snapshot { objects, changed_at: state.changed_at })
+    }
+
+    /// Checks that every object of `scope` can be read.
+    ///
+    /// # Errors
+    /// [`StorageError::CorruptList`].
+    pub(crate) fn check_readable(&self, scope: &KeyScope) -> Result<(), StorageError> {
+        self.check_readable_in(&self.state.read(), scope, None)
+    }
+
+    fn check_readable_in(
+        &self,
+        state: &State,
+        scope: &KeyScope,
+        start: Option<&str>,
+    ) -> Result<(), StorageError> {
+        let corrupt = values_in(&state.corrupt, scope, start).take(CORRUPT_OBJECTS_MAX);
+        StorageError::check_list(self.prefix(), corrupt.map(|entry| entry.error.clone()).collect())
+    }
+
+    /// Whether an object that was recorded as corrupt can be read with the current encryption keys.
+    pub(crate) fn has_recovered_objects(&self) -> bool {
+        self.state.read().corrupt.values().any(|entry| self.kind.decode(&entry.stored).is_ok())
     }
 
     /// Attaches a watch that has seen everything up to `resume`.
@@ -239,6 +291,7 @@ impl KindCache {
         let mut state = self.state.write();
         state.phase = Phase::Closed;
         state.objects.clear();
+        state.corrupt.clear();
         state.watchers.clear();
     }
 
@@ -253,7 +306,7 @@ impl KindCache {
     async fn fill(&self, kv: &dyn Kv) -> Result<(), coracle_store::Error> {
         self.begin_load()?;
         let guard = LoadGuard(self);
-        let mut objects = BTreeMap::new();
+        let mut entries = Vec::new();
         let mut range = KeyRange::prefix(self.kind.prefix().to_owned());
         let mut revision = 0;
         loop {
@@ -265,11 +318,7 @@ impl KindCache {
                 revision = page.revision;
             }
             let next = page.kvs.last().map(|kv| key::successor(&kv.key));
-            for kv in page.kvs {
-                if let Some(object) = self.decode(&kv) {
-                    objects.insert(object.key_suffix().clone(), Arc::new(object));
-                }
-            }
+            entries.extend(page.kvs.into_iter().filter_map(|kv| self.decode_put(kv)));
             let rest = match &range {
                 KeyRange::Range(_, end) if page.more => next.map(|next| KeyRange::Range(next, end.clone())),
                 _ => None,
@@ -278,7 +327,7 @@ impl KindCache {
             range = rest;
         }
         std::mem::forget(guard);
-        self.finish_load(objects, revision)
+        self.finish_load(entries, revision)
     }
 
     fn begin_load(&self) -> Result<(), coracle_store::Error> {
@@ -290,18 +339,16 @@ impl KindCache {
         Ok(())
     }
 
-    fn finish_load(
-        &self,
-        objects: BTreeMap<Arc<str>, Arc<Object>>,
-        revision: i64,
-    ) -> Result<(), coracle_store::Error> {
+    fn finish_load(&self, entries: Vec<Decoded>, revision: i64) -> Result<(), coracle_store::Error> {
         let mut state = self.state.write();
         let Phase::Loading(pending) = &mut state.phase else {
             // Closed during the load, or the buffer overflowed.
             return Err(coracle_store::Error::WatchLagging);
         };
         let pending = std::mem::take(pending);
-        state.objects = objects;
+        for entry in entries {
+            state.store(entry);
+        }
         state.ring = Ring::new(revision, self.history_bytes_max);
         state.changed_at = revision;
         state.loaded_at = revision;
@@ -316,11 +363,24 @@ impl KindCache {
     }
 
     fn decode_event(&self, event: coracle_store::Event) -> Option<Decoded> {
-        let tail = self.tail(&event.kv.key)?;
         match event.kind {
-            EventKind::Delete => Some(Decoded { tail, object: None }),
-            // An undecodable object is logged and treated as absent.
-            EventKind::Put => Some(Decoded { tail, object: self.decode(&event.kv).map(Arc::new) }),
+            EventKind::Delete => Some(Decoded { tail: self.tail(&event.kv.key)?, object: Ok(None) }),
+            EventKind::Put => self.decode_put(event.kv),
+        }
+    }
+
+    fn decode_put(&self, stored: KeyValue) -> Option<Decoded> {
+        match self.decode(&stored) {
+            Ok(object) => {
+                Some(Decoded { tail: object.key_suffix().clone(), object: Ok(Some(Arc::new(object))) })
+            }
+            Err(error) => {
+                tracing::error!(%error, "failed to read stored object");
+                Some(Decoded {
+                    tail: self.tail(&stored.key)?,
+                    object: Err(Box::new(CorruptEntry { error, stored })),
+                })
+            }
         }
     }
 
@@ -329,34 +389,56 @@ impl KindCache {
         std::str::from_utf8(tail).ok().map(Arc::from)
     }
 
-    /// Decodes a stored key-value; logs and returns `None` on failure.
-    pub(crate) fn decode(&self, kv: &KeyValue) -> Option<Object> {
-        let tail = self.tail(&kv.key)?;
-        match self.kind.decode(kv) {
-            Ok((stored, attributes)) => {
-                let event_type = if kv.version == 1 { EventType::Added } else { EventType::Modified };
-                Some(Object::new(tail, event_type, &stored, kv.mod_revision, attributes))
-            }
-            Err(error) => {
-                tracing::error!(key = %String::from_utf8_lossy(&kv.key), %error, "failed to decode stored object");
-                None
-            }
-        }
+    /// Decodes a stored key-value.
+    ///
+    /// # Errors
+    /// If it cannot be decrypted or decoded.
+    pub(crate) fn decode(&self, kv: &KeyValue) -> Result<Object, CorruptObject> {
+        let tail = self.tail(&kv.key).ok_or_else(|| CorruptObject::new(kv, EnvelopeError::StorageKey))?;
+        let (stored, attributes) = self.kind.decode(kv)?;
+        let event_type = if kv.version == 1 { EventType::Added } else { EventType::Modified };
+        Ok(Object::new(tail, event_type, &stored, kv.mod_revision, attributes))
     }
 }
 
+/// The new state of one key.
 struct Decoded {
     tail: Arc<str>,
-    object: Option<Arc<Object>>,
+    /// `None` if the key was deleted.
+    object: Result<Option<Arc<Object>>, Box<CorruptEntry>>,
 }
 
 impl State {
+    /// A closed cache is empty, which a reader that still holds it must not mistake for the stored state.
+    fn check_open(&self) -> Result<(), coracle_store::Error> {
+        if matches!(self.phase, Phase::Closed) { Err(coracle_store::Error::WatchLagging) } else { Ok(()) }
+    }
+
+    /// Records the new state of a key and returns the readable object that it replaces.
+    fn store(&mut self, Decoded { tail, object }: Decoded) -> Option<Arc<Object>> {
+        self.corrupt.remove(&tail);
+        match object {
+            Ok(Some(new)) => self.objects.insert(tail, new),
+            Ok(None) => self.objects.remove(&tail),
+            Err(entry) => {
+                self.corrupt.insert(tail.clone(), *entry);
+                self.objects.remove(&tail)
+            }
+        }
+    }
+
     fn apply(&mut self, revision: i64, changes: Vec<Decoded>) {
-        for Decoded { tail, object } in changes {
-            let old = match &object {
-                Some(new) => self.objects.insert(new.key_suffix().clone(), new.clone()),
-                None => self.objects.remove(&tail),
-            };
+        for change in changes {
+            let involves_corrupt = change.object.is_err() || self.corrupt.contains_key(&change.tail);
+            let object = change.object.as_ref().ok().cloned().flatten();
+            let old = self.store(change);
+            if involves_corrupt {
+                // No event can describe this change, so every watcher has to list again.
+                self.sequence += 1;
+                self.ring.restart_after(revision, self.sequence);
+                self.watchers.clear();
+                continue;
+            }
             if object.is_none() && old.is_none() {
                 continue;
             }
@@ -381,16 +463,27 @@ impl Drop for LoadGuard<'_> {
     }
 }
 
-fn collect(
-    objects: &BTreeMap<Arc<str>, Arc<Object>>,
-    from: &str,
-    within: impl Fn(&str) -> bool,
-) -> Vec<Arc<Object>> {
-    objects
-        .range::<str, _>((Bound::Included(from), Bound::Unbounded))
-        .take_while(|(tail, _)| within(tail))
-        .map(|(_, object)| object.clone())
-        .collect()
+/// The values of `scope` from the tail `start` on, in key order.
+fn values_in<'a, V>(
+    map: &'a BTreeMap<Arc<str>, V>,
+    scope: &'a KeyScope,
+    start: Option<&str>,
+) -> impl Iterator<Item = &'a V> {
+    let first = match scope {
+        // The usual case for kinds that every write lists, such as policies and quotas.
+        _ if map.is_empty() => String::new(),
+        KeyScope::All => String::new(),
+        KeyScope::Namespace(namespace) => format!("{namespace}/"),
+        KeyScope::Object(tail) => tail.clone(),
+    };
+    let from = start.unwrap_or_default().max(first.as_str());
+    map.range::<str, _>((Bound::Included(from), Bound::Unbounded))
+        .take_while(move |(tail, _)| match scope {
+            KeyScope::All => true,
+            KeyScope::Namespace(_) => tail.starts_with(&first),
+            KeyScope::Object(_) => ***tail == *first,
+        })
+        .map(|(_, value)| value)
 }
 
 fn is_in_scope(event: &Event, scope: &WatcherScope, indexed_field: &str) -> bool {

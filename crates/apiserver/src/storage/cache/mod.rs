@@ -14,6 +14,8 @@
 //! The feed never waits for a reader. No reader sees a state older than one it has seen
 //! before from the same server, and events of one kind reach a watch in store order,
 //! without gaps or repeats. Nothing here writes to the store.
+//!
+//! An object that cannot be read is never reported as absent or deleted: reads that cover it fail.
 
 pub(crate) mod event;
 pub(crate) mod feed;
@@ -27,7 +29,7 @@ mod tests;
 
 pub(crate) use event::{Event, EventType};
 pub(crate) use feed::Caches;
-pub(crate) use kind::{Attached, KeyScope, KindCache, Subscription};
+pub(crate) use kind::{Attached, KeyScope, KindCache, OnCorrupt, Subscription};
 pub(crate) use object::{Object, frame_of, protobuf_frame_of};
 pub(crate) use ring::Resume;
 pub(crate) use watchers::WatcherScope;

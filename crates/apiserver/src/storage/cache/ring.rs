@@ -49,6 +49,11 @@ impl Ring {
         }
     }
 
+    /// Discards the history, so that no watch can resume from before this change.
+    pub(crate) fn restart_after(&mut self, revision: i64, sequence: u64) {
+        *self = Self { floor_sequence: sequence, ..Self::new(revision, self.bytes_max) };
+    }
+
     /// The events after `resume`, oldest first; `None` if some were evicted.
     pub(crate) fn events_after(&self, resume: Resume) -> Option<impl Iterator<Item = &Arc<Event>>> {
         let at = match resume {
