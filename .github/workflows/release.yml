@@ -76,7 +76,7 @@ jobs:
         run: |
           CORACLE_BUILD_DATE=$(TZ=UTC git log -1 --date=format-local:%FT%TZ --format=%cd)
           export CORACLE_GIT_COMMIT=$GITHUB_SHA CORACLE_BUILD_DATE
-          cargo zigbuild --locked -p coracle --features agent-only --profile agent --target "$TARGET$GLIBC"
+          cargo zigbuild --locked -p coracle --no-default-features --profile agent --target "$TARGET$GLIBC"
 
       - uses: actions/upload-artifact@v5
         if: runner.os == 'Linux'

@@ -34,7 +34,7 @@ class Binary:
     #: The oldest glibc or macOS that runs it; `None` for a static program.
     needs: tuple[int, int] | None
     libraries: tuple[str, ...] = ()
-    #: Built with the feature `agent-only`.
+    #: Built with `--no-default-features`.
     is_agent: bool = False
 
     @property

@@ -110,9 +110,11 @@ impl Fixture {
         let (directory, webhook) =
             (format!("https://localhost:{}/dir", acme.port()), dns_webhook(dns_management).await?);
         let cluster = Cluster::start()
-            .acme(|flags| {
-                (flags.acme_directory, flags.acme_ca_file) = (Some(directory.clone()), Some(ca_file));
-                (flags.acme_email, flags.acme_dns_webhook) = (Some("ann@example.com".into()), Some(webhook));
+            .acme(coracle_controllers::AcmeConfig {
+                directory: directory.clone(),
+                email: Some("ann@example.com".into()),
+                ca_pem: std::fs::read_to_string(ca_file)?,
+                dns_webhook: Some(webhook),
             })
             .await?;
         // This Ingress keeps the gateway's ports open, since Pebble needs their numbers.

@@ -9,12 +9,10 @@ use std::process::Output;
 use std::sync::atomic::{AtomicU32, Ordering};
 
 use anyhow::{Context as _, Result, bail};
-use coracle::cli::SecurityArgs;
-use coracle::cluster::{Cluster as Inner, ClusterConfig};
-use coracle::progress::Progress;
-use coracle::store::Datastore;
+use coracle_cluster::{Cluster as Inner, ClusterConfig};
 use coracle_kubelet::Settings;
 use coracle_plan::kubelet::image_gc::Policy;
+use coracle_server::{Datastore, Progress, SecurityConfig};
 use coracle_testkit::{eventually, pod_is_ready};
 use k8s_openapi::api::core::v1::{Event, Pod, Service};
 use kube::Api;
@@ -82,7 +80,7 @@ impl Builder {
 
     /// Configures the security flags of `coracle up`.
     #[must_use]
-    pub fn security(mut self, change: impl FnOnce(&mut SecurityArgs)) -> Self {
+    pub fn security(mut self, change: impl FnOnce(&mut SecurityConfig)) -> Self {
         change(&mut self.config.security);
         self
     }
@@ -104,14 +102,14 @@ impl Builder {
 
     /// Configures the ACME flags of `coracle up`.
     #[must_use]
-    pub fn acme(mut self, change: impl FnOnce(&mut coracle::cli::AcmeArgs)) -> Self {
-        change(&mut self.config.acme);
+    pub fn acme(mut self, acme: coracle_controllers::AcmeConfig) -> Self {
+        self.config.acme = Some(acme);
         self
     }
 
     /// Configures the console, as the flags of `coracle up` do.
     #[must_use]
-    pub fn console(mut self, console: coracle::cli::ConsoleArgs) -> Self {
+    pub fn console(mut self, console: coracle_server::ConsoleConfig) -> Self {
         self.config.console = console;
         self
     }
@@ -160,8 +158,8 @@ impl Cluster {
 
     /// Injects faults, moves the clock, resets namespaces and takes snapshots.
     #[must_use]
-    pub fn controls(&self) -> coracle::controls::Controls {
-        coracle::controls::Controls::new(self.client())
+    pub fn controls(&self) -> coracle_client::controls::Controls {
+        coracle_client::controls::Controls::new(self.client())
     }
 
     /// An administrator's client for the server at `index`.
@@ -225,8 +223,8 @@ impl Cluster {
     pub async fn apply(&self, manifest: &str) -> Result<()> {
         let file = tempfile::NamedTempFile::new()?;
         std::fs::write(file.path(), manifest)?;
-        for document in coracle::manifest::read(file.path())? {
-            coracle::manifest::apply(&self.client(), &document).await?;
+        for document in coracle_client::manifest::read(file.path())? {
+            coracle_client::manifest::apply(&self.client(), &document).await?;
         }
         Ok(())
     }

@@ -327,11 +327,11 @@ async fn the_server_asks_the_issuer_and_prometheus_for_the_page() -> Result<()> 
         "jwt": [{"issuer": issuer, "claimMappings": {"username": {"claim": "sub", "prefix": "oidc:"}}}],
     });
     let authentication = file("authentication", &authentication.to_string())?;
-    let console = coracle::cli::ConsoleArgs {
-        console_oidc_client_id: Some("console".into()),
-        console_oidc_client_secret_file: Some(file("secret", "s3cret\n")?),
-        console_prometheus_url: Some(url.clone()),
-        console_prometheus_ca_file: Some(file("ca", pki.ca_pem())?),
+    let console = coracle_server::ConsoleConfig {
+        oidc_client_id: Some("console".into()),
+        oidc_client_secret_file: Some(file("secret", "s3cret\n")?),
+        prometheus_url: Some(url.clone()),
+        prometheus_ca_file: Some(file("ca", pki.ca_pem())?),
         ..Default::default()
     };
     let cluster = Cluster::start().agents(0).console(console);

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use anyhow::{Result, ensure};
-use coracle::controls::{ActiveFaults, Fault, RequestFault, RequestMatch};
+use coracle_client::controls::{ActiveFaults, Fault, RequestFault, RequestMatch};
 use coracle_testkit::eventually;
 use futures::{StreamExt as _, TryStreamExt as _};
 use k8s_openapi::api::core::v1::{ConfigMap, Secret};

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use anyhow::{Context as _, Result, ensure};
-use coracle::controls::{Fault, RequestFault, RequestMatch};
+use coracle_client::controls::{Fault, RequestFault, RequestMatch};
 use coracle_pki::{CertRequest, Pki, Usage};
 use coracle_testkit::eventually;
 use futures::future::try_join_all;

@@ -12,7 +12,6 @@ use coracle_images::{
     ClusterRegistry, Credentials, Digest, Progress, PullError, Puller, RegistryError, Store,
 };
 use coracle_testkit::eventually;
-use docker::{DockerRegistry, USER};
 use futures::future::join_all;
 use k8s_openapi::api::core::v1::{Event, Pod};
 use kube::Api;
@@ -20,6 +19,7 @@ use kube::api::{ListParams, LogParams};
 use serde_json::{Value, json};
 
 use crate::cluster::Cluster;
+use docker::{DockerRegistry, USER};
 
 const CLI: &[u8] = include_bytes!("../../wasm-samples/prebuilt/cli.wasm");
 const HELLO: &[u8] = include_bytes!("../../wasm-samples/prebuilt/hello.wasm");
@@ -389,7 +389,7 @@ async fn pulls_share_work_go_on_where_they_broke_off_and_believe_nothing() -> Re
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_clusters_own_registry_takes_what_a_user_pushes_and_every_node_runs_it() -> Result<()> {
     let cluster = Cluster::start().agents(2).await?;
-    let (own, credentials) = coracle::images::registry_from_kubeconfig(&cluster.kubeconfig())?;
+    let (own, credentials) = coracle_bootstrap::registry::registry_from_kubeconfig(&cluster.kubeconfig())?;
     let puller = puller_of(&own)?;
     let image = "coracle.local/team/app:v1";
     puller.push_module(CLI.into(), image, &credentials, &Progress::default()).await?;
@@ -460,7 +460,7 @@ subjects: [{kind: ServiceAccount, name: ci, namespace: team}]
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_server_fetches_blobs_that_another_has() -> Result<()> {
     let cluster = Cluster::start().servers(2).agents(0).await?;
-    let (first, credentials) = coracle::images::registry_from_kubeconfig(&cluster.kubeconfig())?;
+    let (first, credentials) = coracle_bootstrap::registry::registry_from_kubeconfig(&cluster.kubeconfig())?;
     let second = ClusterRegistry { url: cluster.url_of(1).to_owned(), tls: first.tls.clone() };
     let image = "coracle.local/app:v1";
     puller_of(&first)?.push_module(CLI.into(), image, &credentials, &Progress::default()).await?;
@@ -500,7 +500,7 @@ async fn mirrors_and_signatures_are_configured_by_files() -> Result<()> {
     std::fs::write(hosts.join("hosts.toml"), mirror)?;
     let policy = dir.path().join("policy.json");
     let pull = async || {
-        let puller = coracle::images::puller(Store::open(None)?, dir.path());
+        let puller = coracle_images::local::puller(Store::open(None)?, dir.path());
         let pulled = puller.pull("tool:v1", &Credentials::default()).await;
         pulled.map(|image| image.repo_tags).map_err(|error| anyhow::Error::msg(error.with_causes()))
     };
@@ -550,7 +550,7 @@ async fn mirrors_and_signatures_are_configured_by_files() -> Result<()> {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn images_go_when_nobody_uses_them_and_the_disk_is_full() -> Result<()> {
     let cluster = Cluster::start().aggressive_image_gc().await?;
-    let (own, credentials) = coracle::images::registry_from_kubeconfig(&cluster.kubeconfig())?;
+    let (own, credentials) = coracle_bootstrap::registry::registry_from_kubeconfig(&cluster.kubeconfig())?;
     let puller = puller_of(&own)?;
     for name in ["used", "idle"] {
         let image = format!("coracle.local/{name}:v1");

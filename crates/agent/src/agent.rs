@@ -1,30 +1,27 @@
 //! A worker: network fabric, runtime, kubelet, proxy and gateway of one node, in this process.
 
-use std::net::{IpAddr, SocketAddr};
+use std::net::IpAddr;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use anyhow::{Context as _, Result};
+use anyhow::Result;
+use coracle_bootstrap::credentials::NodeIdentity;
 use coracle_client::{ApiServers, Informers};
 use coracle_gateway::Network;
 use coracle_images::Puller;
 use coracle_kubelet::{ImagePulls, NodeInformers, Settings};
-use coracle_network::{Egress, Fabric, NodePortStates, TunnelConfig};
-use coracle_pki::tls::TlsPolicy;
-use coracle_pki::{CertRequest, Credential, Pki, Usage, tls};
+use coracle_network::{Fabric, NodePortStates};
+use coracle_pki::tls::{self, TlsPolicy};
+use coracle_plan::cluster_defaults::{CLUSTER_DOMAIN, SERVICE_CIDR, name_server_ip};
 use coracle_plan::controllers::nodeipam::SMALL_NODE_PODS;
 use coracle_uplink::Uplink;
 use coracle_util::clock::Clock;
+use coracle_util::tasks::Tasks;
 use tokio::sync::watch;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
-use crate::joining::NodeIdentity;
-use crate::server::SERVICE_CIDR;
-use crate::tasks::Tasks;
-
-/// DNS suffix of the cluster.
-pub(crate) const CLUSTER_DOMAIN: &str = "cluster.local";
+use crate::runtime::{JoinedCluster, RuntimeConfig};
 
 /// Configuration of a worker.
 #[derive(Debug, Clone)]
@@ -66,7 +63,7 @@ pub struct AgentClients {
     /// Informers for the proxy and the gateway.
     pub proxy_informers: Informers,
     /// The source of other nodes, if `proxy_informers` cache only this one.
-    pub directory: Option<coracle_proxy::NodeDirectory>,
+    pub node_routes: Option<coracle_proxy::NodeDirectory>,
     /// Shared informers for the kubelet. With `None` it opens its own watches.
     pub kubelet_informers: Option<NodeInformers>,
 }
@@ -94,14 +91,14 @@ impl Agent {
     }
 
     /// Like [`Agent::start`], with a custom clock.
-    pub(crate) async fn start_with_clock(
+    pub async fn start_with_clock(
         config: AgentConfig,
         clients: AgentClients,
         images: Puller,
         clock: Clock,
     ) -> Result<Self> {
         check_device_names(&config.settings)?;
-        crate::datadir::create_private_dir(&config.dir)?;
+        coracle_util::datadir::create_private_dir(&config.dir)?;
         let (stop, runtime_stop) = (CancellationToken::new(), CancellationToken::new());
         let (mut tasks, mut runtime_tasks) = (Tasks::default(), Tasks::default());
 
@@ -143,16 +140,10 @@ impl Agent {
             cluster_domain: CLUSTER_DOMAIN.into(),
         };
         let proxy = coracle_proxy::Service::new(proxy, clients.proxy, clients.proxy_informers)
-            .with_directory(clients.directory);
+            .with_directory(clients.node_routes);
         tasks.spawn("proxy", proxy.run(stop.clone()));
         let node_name = config.node_name;
         Ok(Self { node_name, kubelet: handle, fabric, tasks, runtime_tasks, stop, runtime_stop })
-    }
-
-    /// Name of the Node.
-    #[must_use]
-    pub fn node_name(&self) -> &str {
-        &self.node_name
     }
 
     /// Waits until the kubelet has reported the node Ready.
@@ -172,15 +163,15 @@ impl Agent {
             error = self.tasks.first_exit() => error,
             error = self.runtime_tasks.first_exit() => error,
         };
-        error.context(format!("node {}", self.node_name))
+        anyhow::Error::new(error).context(format!("node {}", self.node_name))
     }
 
     /// Simulates a power loss. Aborts the kubelet first, so that it does not report the shutdown.
-    pub(crate) async fn kill(self) {
+    pub async fn kill(self) {
         self.tasks.abort().await;
         self.stop.cancel();
         self.runtime_stop.cancel();
-        self.runtime_tasks.join_or_abort(crate::tasks::stop_deadline()).await;
+        self.runtime_tasks.join_or_abort(coracle_util::tasks::stop_deadline()).await;
     }
 
     /// Stops kubelet, proxy and gateway, then the guests. Tasks still running at `deadline` are aborted.
@@ -216,99 +207,6 @@ fn runtime_config(config: &AgentConfig) -> RuntimeConfig<'_> {
             listens: config.listens,
             uplink: config.uplink.as_ref(),
         }),
-    }
-}
-
-/// Issues a node's certificate, used both as a client and to serve its API and tunnels.
-///
-/// # Errors
-/// If `node_name` is not a valid host name.
-pub fn node_credential(pki: &Pki, node_name: &str, node_ip: IpAddr) -> Result<Credential> {
-    let request = CertRequest {
-        cn: format!("system:node:{node_name}"),
-        org: Some("system:nodes".into()),
-        sans: vec![node_name.to_owned(), node_ip.to_string()],
-        usage: Usage::Both,
-    };
-    Ok(pki.issue(&request)?)
-}
-
-/// Configuration of a node's network and runtime.
-pub(crate) struct RuntimeConfig<'a> {
-    pub(crate) node_name: &'a str,
-    pub(crate) node_ip: IpAddr,
-    /// The node's directory, already restricted to its owner.
-    pub(crate) dir: &'a Path,
-    /// Whether `hostNetwork` pods are allowed.
-    pub(crate) allow_host_network: bool,
-    /// Ports of this machine's loopback that pods may reach.
-    pub(crate) exposed_host_ports: &'a [u16],
-    /// Whether to accept privileged containers. Pods with `hostPath` volumes often request this.
-    pub(crate) allow_privileged: bool,
-    /// `None` disables cross-node pod traffic and pulls from the cluster's registry.
-    pub(crate) joined: Option<JoinedCluster<'a>>,
-}
-
-/// The cluster that a node belongs to.
-#[derive(Clone, Copy)]
-pub(crate) struct JoinedCluster<'a> {
-    pub(crate) identity: &'a NodeIdentity,
-    pub(crate) ca_pem: &'a str,
-    /// The servers.
-    pub(crate) servers: &'a ApiServers,
-    /// Whether other nodes can dial this one.
-    pub(crate) listens: bool,
-    pub(crate) uplink: Option<&'a Uplink>,
-}
-
-impl RuntimeConfig<'_> {
-    /// The path of the CRI socket.
-    pub(crate) fn socket(&self) -> PathBuf {
-        self.dir.join("runtime.sock")
-    }
-
-    /// Starts the network and the runtime.
-    ///
-    /// # Errors
-    /// If a component fails to start; the error names it.
-    pub(crate) fn start(
-        &self,
-        images: Puller,
-        tasks: &mut Tasks,
-        stop: &CancellationToken,
-    ) -> Result<(Fabric, coracle_cri::Services)> {
-        let client = |to: JoinedCluster<'_>| tls::rotating_client(Some(&to.identity.client), to.ca_pem);
-        let tunnel = |to: JoinedCluster<'_>| -> Result<TunnelConfig> {
-            Ok(TunnelConfig {
-                listen: to.listens.then(|| SocketAddr::new(self.node_ip, 0)),
-                uplink: to.uplink.cloned(),
-                server: Arc::new(tls::rotating_mutual_server(&to.identity.serving, to.ca_pem)?),
-                client: Arc::new(client(to)?),
-            })
-        };
-        let fabric = Fabric::new(coracle_network::Config {
-            tunnel: self.joined.map(tunnel).transpose()?,
-            egress: Egress::Allow,
-            allow_host_network: self.allow_host_network,
-            exposed_host_ports: self.exposed_host_ports.to_vec(),
-            ..coracle_network::Config::new(self.node_name, self.node_ip)
-        })
-        .with_context(|| format!("the network of node {} cannot start", self.node_name))?;
-        tasks.spawn("network", fabric.clone().run(stop.clone()));
-
-        if let Some(to) = self.joined {
-            let servers = to.servers.clone();
-            images.set_cluster_registry(servers.dialer(), client(to)?, move || servers.urls());
-        }
-        let runtime = coracle_runtime::Config {
-            socket: self.socket(),
-            state_dir: self.dir.join("runtime"),
-            allow_privileged: self.allow_privileged,
-        };
-        let runtime = coracle_runtime::Service::new(runtime, images, fabric.clone())?;
-        let services = runtime.services();
-        tasks.spawn("runtime", runtime.run(stop.clone()));
-        Ok((fabric, services))
     }
 }
 
@@ -352,9 +250,15 @@ fn kubelet_config(
             &TlsPolicy::default(),
         )?),
         cluster_domain: CLUSTER_DOMAIN.into(),
-        cluster_dns: vec![coracle_apiserver::name_server_ip(SERVICE_CIDR).into()],
+        cluster_dns: vec![name_server_ip(SERVICE_CIDR).into()],
         image_pulls: config.image_pulls.clone(),
         settings: config.settings.clone(),
         ..defaults
     })
+}
+
+/// Opens a data directory's record of which pull secrets each image was pulled with.
+#[must_use]
+pub fn open_image_pulls(data_dir: &Path) -> ImagePulls {
+    ImagePulls::open(data_dir.join("image-pulls.json"))
 }

@@ -15,7 +15,7 @@ const DEVICE_HEARTBEAT: Duration = Duration::from_secs(8);
 
 /// How a worker is reached.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Reachability {
+pub enum Connectivity {
     /// Only through its outbound uplink.
     Uplink,
     /// Through its uplink, and directly at this address.
@@ -24,9 +24,9 @@ pub(crate) enum Reachability {
     Port(IpAddr),
 }
 
-impl Reachability {
+impl Connectivity {
     /// The reachability of an agent with this `--node-ip`.
-    pub(crate) fn for_agent(node_ip: Option<IpAddr>) -> Self {
+    pub fn for_agent(node_ip: Option<IpAddr>) -> Self {
         node_ip.map_or(Self::Uplink, Self::UplinkAndPort)
     }
 

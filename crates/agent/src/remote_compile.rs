@@ -6,13 +6,11 @@ use std::time::Duration;
 use anyhow::{Context as _, Result, anyhow, bail, ensure};
 use coracle_images::{Digest, Store};
 use coracle_pki::code::CompiledCode;
-use coracle_runtime::remote::RemoteCompiler;
+use coracle_runtime::remote::{PATH_PREFIX, RemoteCompiler, SIGNATURE_HEADER};
 use futures::FutureExt as _;
 use futures::future::BoxFuture;
 use http::{Request, Response, StatusCode};
 use http_body_util::{BodyExt as _, Limited};
-
-use super::{PREFIX, SIGNATURE};
 
 /// Overall timeout, including time spent queued behind other devices.
 const WAIT_MAX: Duration = Duration::from_secs(10 * 60);
@@ -46,7 +44,7 @@ impl RemoteCompiler for ServerCompiler {
 
 impl ServerCompiler {
     async fn fetch(&self, images: &Store, module: Digest, target: &str) -> Result<Vec<u8>> {
-        let (path, mut is_sent) = (format!("{PREFIX}{module}/{target}"), false);
+        let (path, mut is_sent) = (format!("{PATH_PREFIX}{module}/{target}"), false);
         loop {
             let mut response = self.send(Request::get(&path).body(Vec::new())?).await?;
             if response.status() == StatusCode::NOT_FOUND && !is_sent {
@@ -73,7 +71,8 @@ impl ServerCompiler {
     }
 
     fn verify(&self, response: Response<Vec<u8>>, module: Digest, target: &str) -> Result<Vec<u8>> {
-        let signature = hex::decode(response.headers().get(SIGNATURE).context("the code is not signed")?)?;
+        let signature =
+            hex::decode(response.headers().get(SIGNATURE_HEADER).context("the code is not signed")?)?;
         let compiled = CompiledCode { module: module.as_bytes(), target, code: response.body() };
         ensure!(
             compiled.is_signature_valid(&signature, &self.ca_pem),
@@ -99,7 +98,7 @@ mod tests {
             let signature = hex::encode(compiled.sign(signer).unwrap());
             let server = tower::service_fn(move |_| {
                 let code = kube::client::Body::from(b"code".to_vec());
-                std::future::ready(Response::builder().header(SIGNATURE, &signature).body(code))
+                std::future::ready(Response::builder().header(SIGNATURE_HEADER, &signature).body(code))
             });
             let server = ServerCompiler {
                 client: kube::Client::new(server, "default"),

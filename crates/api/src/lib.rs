@@ -8,6 +8,7 @@
 
 pub mod cron;
 pub mod csr;
+pub mod faults;
 pub mod field;
 pub mod meta;
 pub mod names;
@@ -27,3 +28,6 @@ pub use user::UserInfo;
 
 /// The Kubernetes version that every component reports, with Coracle's build suffix.
 pub const VERSION: &str = "v1.36.0+coracle";
+
+/// The endpoint that resets a namespace, on a server with [`faults`] enabled.
+pub const RESET_PATH: &str = "/coracle/v1/reset";

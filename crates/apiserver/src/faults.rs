@@ -7,17 +7,15 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
+use coracle_api::faults::{RequestFault, RequestMatch};
 use coracle_api::status::Status;
 use parking_lot::Mutex;
-use serde::{Deserialize, Serialize};
 use tokio::sync::{oneshot, watch};
 
 use crate::request::RequestInfo;
 
 /// Maximum number of active faults of each kind.
 const FAULTS_MAX: usize = 256;
-/// User name prefixes of cluster components.
-const COMPONENT_USER_PREFIXES: [&str; 3] = ["system:kube-", "system:node:", "system:apiserver"];
 /// The verbs of requests for resources.
 const VERBS: [&str; 8] = ["get", "list", "watch", "create", "update", "patch", "delete", "deletecollection"];
 
@@ -40,35 +38,6 @@ struct OpenWatch {
     namespace: Option<String>,
     user: String,
     expire: oneshot::Sender<()>,
-}
-
-/// Selects requests. An unset field matches everything.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(default, deny_unknown_fields)]
-pub struct RequestMatch {
-    /// Plurals such as `pods`, which includes its subresources, or `pods/status`.
-    pub resources: Vec<String>,
-    /// The namespace that the request names.
-    pub namespace: Option<String>,
-    /// The requesting user.
-    pub user: Option<String>,
-}
-
-/// Delays requests, or fails them before they have any effect.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(default, deny_unknown_fields, rename_all = "camelCase")]
-pub struct RequestFault {
-    /// The requests affected.
-    #[serde(rename = "match")]
-    pub matching: RequestMatch,
-    /// RBAC verbs; empty matches all.
-    pub verbs: Vec<String>,
-    /// The delay before the request proceeds or fails.
-    pub delay_ms: u64,
-    /// The HTTP status that they fail with.
-    pub status: Option<u16>,
-    /// The number of requests to affect; `None` until faults are cleared.
-    pub times: Option<u32>,
 }
 
 impl Faults {
@@ -191,21 +160,6 @@ impl WebhookFaults {
     pub(crate) async fn wait_for_webhook(&self, name: &str, timeout: Duration) -> bool {
         let mut hanging = self.0.webhooks.subscribe();
         tokio::time::timeout(timeout, hanging.wait_for(|names| !names.contains(name))).await.is_ok()
-    }
-}
-
-impl RequestMatch {
-    fn matches(&self, plural: &str, subresource: Option<&str>, namespace: Option<&str>, user: &str) -> bool {
-        let names = |resource: &String| match resource.split_once('/') {
-            Some((desired, part)) => desired == plural && Some(part) == subresource,
-            None => resource == plural,
-        };
-        (self.resources.is_empty() || self.resources.iter().any(names))
-            && (self.namespace.is_none() || self.namespace.as_deref() == namespace)
-            && match &self.user {
-                Some(desired) => desired == user,
-                None => !COMPONENT_USER_PREFIXES.iter().any(|prefix| user.starts_with(prefix)),
-            }
     }
 }
 

@@ -45,10 +45,7 @@ mod storage;
 #[cfg(test)]
 mod testing;
 
-pub use server::{Config, Error, Extension, Handle, Service, config, name_server_ip, servers};
-
-/// The endpoint that resets a namespace, on a server with [`faults`] enabled.
-pub const RESET_PATH: &str = "/coracle/v1/reset";
+pub use server::{Config, Error, Extension, Handle, Service, config, servers};
 
 /// The prefix of the store's keys for the objects of a resource.
 #[must_use]

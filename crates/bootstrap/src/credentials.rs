@@ -8,27 +8,27 @@
 //! with its key ([`crate::expired_certs`]); once it is deleted, the worker needs a new token.
 
 use std::fs::read_to_string;
+use std::net::IpAddr;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, bail};
-use coracle_client::{ApiServers, ObjectKey, api_message, await_condition, remote_with_tls};
+use coracle_client::{ApiServers, ObjectKey, api_message, await_condition, remote_with_tls, user_agent};
 use coracle_pki::tls::{self, Identity};
-use coracle_pki::{CertRequest, Credential, Usage};
-use http::uri::Uri;
+use coracle_pki::{CertRequest, Credential, Pki, Usage};
+use coracle_util::datadir::{create_private_dir, write_private};
 use k8s_openapi::ByteString;
 use k8s_openapi::api::certificates::v1::{CertificateSigningRequest, CertificateSigningRequestSpec};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use kube::Api;
 use kube::api::PostParams;
 
-use crate::api_servers;
-use crate::datadir::{create_private_dir, write_private};
-use crate::expired_certs;
-use crate::renewals::Renewals;
-use crate::server::user_agent;
-use crate::servers::{self, JoinToken};
+use crate::discovery::discover_ca;
+use crate::kubeconfig::CurrentContext;
+use crate::renewal::CertRenewer;
+use crate::token::JoinToken;
+use crate::{expired_certs, server_list};
 
 /// Timeout for a single request to a server.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(15);
@@ -43,7 +43,7 @@ const SIGNING_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// A worker's cluster credentials and known servers, as stored in its directory.
 #[derive(Clone, Debug)]
-pub struct Membership {
+pub struct NodeCredentials {
     node_name: String,
     dir: PathBuf,
     /// The cluster's servers.
@@ -63,8 +63,8 @@ pub struct NodeIdentity {
     pub serving: Arc<Identity>,
 }
 
-impl Membership {
-    /// Loads the membership saved in `dir`; `None` if the node has not joined. The servers at `urls` are
+impl NodeCredentials {
+    /// Loads the credentials saved in `dir`; `None` if the node has not joined. The servers at `urls` are
     /// tried before the saved ones.
     ///
     /// # Errors
@@ -84,7 +84,7 @@ impl Membership {
         Ok(Some(Self {
             node_name: node_name.to_owned(),
             dir: dir.to_owned(),
-            servers: api_servers::load(dir, &urls)?,
+            servers: server_list::load(dir, &urls)?,
             ca_pem: read("ca.crt")?,
             client: pair("client")?,
             serving: pair("serving")?,
@@ -185,17 +185,61 @@ impl Membership {
         Ok(joined)
     }
 
-    /// Creates a membership from one credential, used as both client and serving certificate.
-    #[must_use]
-    pub fn from_credential(
+    /// Reads the credentials from a node's kubeconfig, whose certificate is used both as a client and for
+    /// serving. The servers at `urls` are tried before the kubeconfig's.
+    ///
+    /// # Errors
+    /// If the kubeconfig cannot be read or has no client certificate, or a URL is invalid.
+    pub fn from_kubeconfig(path: &Path, dir: &Path, node_name: &str, urls: &[String]) -> Result<Self> {
+        let context = CurrentContext::read(path)?;
+        let client = context
+            .credential()?
+            .with_context(|| format!("kubeconfig {} has no client certificate", path.display()))?;
+        let ca_pem = context.ca_pem()?;
+        let urls = [urls, &[context.server]].concat();
+        let servers = server_list::load(dir, &urls).with_context(|| path.display().to_string())?;
+        Ok(Self {
+            node_name: node_name.to_owned(),
+            dir: dir.to_owned(),
+            servers,
+            ca_pem,
+            serving: client.clone(),
+            client,
+        })
+    }
+
+    /// Loads the credentials saved in `dir`. Joins with `token` if there are none, or if the token is new and
+    /// the cluster rejects them. Returns `None` if the node has not joined and `token` or `urls` is missing.
+    ///
+    /// # Errors
+    /// If the saved credentials cannot be read, or joining fails.
+    pub async fn load_or_join(
         dir: &Path,
         node_name: &str,
-        servers: ApiServers,
-        ca_pem: String,
-        credential: Credential,
-    ) -> Self {
-        let (client, serving) = (credential.clone(), credential);
-        Self { node_name: node_name.to_owned(), dir: dir.to_owned(), servers, ca_pem, client, serving }
+        urls: &[String],
+        token: Option<&str>,
+    ) -> Result<Option<Self>> {
+        match (Self::load(dir, node_name, urls)?, token) {
+            (Some(saved), Some(token)) if saved.should_rejoin(token).await? => {
+                Self::join(dir, node_name, &saved.servers.urls(), token).await.map(Some)
+            }
+            (None, Some(token)) if !urls.is_empty() => {
+                Self::join(dir, node_name, urls, token).await.map(Some)
+            }
+            (saved, _) => Ok(saved),
+        }
+    }
+
+    /// The name of the node that the credentials identify.
+    #[must_use]
+    pub fn node_name(&self) -> &str {
+        &self.node_name
+    }
+
+    /// The directory in which the credentials are saved.
+    #[must_use]
+    pub fn dir(&self) -> &Path {
+        &self.dir
     }
 
     fn save(&self) -> Result<()> {
@@ -219,7 +263,7 @@ impl Membership {
     ///
     /// # Errors
     /// If a certificate is malformed.
-    pub fn identity(&self, renewals: &mut Renewals) -> Result<NodeIdentity> {
+    pub fn identity(&self, renewals: &mut CertRenewer) -> Result<NodeIdentity> {
         // Both renewals authenticate with the current client certificate.
         let current = tokio::sync::watch::Sender::new(self.client.clone());
         let renewer = |usage: Usage| {
@@ -241,6 +285,20 @@ impl Membership {
             serving: renewals.register(&self.serving, renewer(Usage::Server))?,
         })
     }
+}
+
+/// Issues a node's certificate, used both as a client and to serve its API and tunnels.
+///
+/// # Errors
+/// If `node_name` is not a valid host name.
+pub fn node_credential(pki: &Pki, node_name: &str, node_ip: IpAddr) -> Result<Credential> {
+    let request = CertRequest {
+        cn: format!("system:node:{node_name}"),
+        org: Some("system:nodes".into()),
+        sans: vec![node_name.to_owned(), node_ip.to_string()],
+        usage: Usage::Both,
+    };
+    Ok(pki.issue(&request)?)
 }
 
 fn has_expired(credential: &Credential) -> bool {
@@ -281,31 +339,6 @@ fn client_request(node_name: &str) -> CertRequest {
 
 fn serving_request(node_name: &str) -> CertRequest {
     CertRequest { sans: vec![node_name.to_owned()], usage: Usage::Server, ..client_request(node_name) }
-}
-
-/// Returns the URL and CA of the first server that responds.
-async fn discover_ca(servers: &ApiServers, token: &JoinToken) -> Result<(String, String)> {
-    let mut problem = None;
-    for url in servers.urls() {
-        let presented = tokio::time::timeout(REQUEST_TIMEOUT, fetch_ca(&url, token)).await;
-        let presented =
-            presented.unwrap_or_else(|_| bail!("no answer within {} s", REQUEST_TIMEOUT.as_secs()));
-        match presented.with_context(|| format!("joining by {url}")) {
-            Ok(ca_pem) => return Ok((url, ca_pem)),
-            Err(error) => problem = Some(error),
-        }
-    }
-    Err(problem.unwrap_or_else(|| anyhow::anyhow!("no server to join by was told")))
-}
-
-/// Returns the CA that the server presents, if it matches the token's fingerprint.
-async fn fetch_ca(url: &str, token: &JoinToken) -> Result<String> {
-    let server: Uri = url.parse()?;
-    let host = server.host().unwrap_or_default();
-    let port = server.port_u16().with_context(|| format!("{url} has no port"))?;
-    let stream = servers::connect(host, port, token).await?;
-    let chain = stream.get_ref().1.peer_certificates().unwrap_or_default();
-    tls::find_pinned_ca(chain, token.ca_fingerprint).context("it does not show its authority")
 }
 
 /// Submits a CSR and waits until it is signed.

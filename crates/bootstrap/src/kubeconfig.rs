@@ -1,79 +1,119 @@
-//! Locates a command's kubeconfig and reads its current context.
+//! Reads the current context of a kubeconfig, and renders kubeconfigs for this cluster.
 
 use std::path::{Path, PathBuf};
 
-use anyhow::{Context as _, Result, ensure};
 use base64::Engine as _;
-use coracle_pki::{Credential, tls};
+use coracle_pki::{Credential, Kubeconfig, kubeconfig, tls};
 use kube::config::{AuthInfo, Cluster};
 use secrecy::ExposeSecret as _;
 
-/// Returns the value of `--kubeconfig` or `KUBECONFIG`, which may be a list. `None` if unset or empty.
-pub(crate) fn explicit_path(argument: Option<&Path>) -> Option<&Path> {
-    argument.filter(|path| !path.as_os_str().is_empty())
-}
-
-/// Returns the explicit kubeconfig, falling back to the data directory's.
-pub(crate) fn path(argument: Option<&Path>, data_dir: &Path) -> PathBuf {
-    explicit_path(argument).map_or_else(|| data_dir.join("kubeconfig"), Path::to_owned)
+/// Why a kubeconfig cannot be used.
+#[derive(Debug, thiserror::Error)]
+pub enum Error {
+    /// The file cannot be read or parsed.
+    #[error(transparent)]
+    Load(#[from] coracle_client::connect::Error),
+    /// `current-context` is unset or refers to a missing context.
+    #[error("{} has no current context", .0.display())]
+    NoContext(PathBuf),
+    /// The cluster has no server URL.
+    #[error("{} names no server", .0.display())]
+    NoServer(PathBuf),
+    /// The cluster has no CA.
+    #[error("the kubeconfig has no certificate authority")]
+    NoCa,
+    /// The user has no supported credentials.
+    #[error("the kubeconfig has neither a client certificate nor a token")]
+    NoCredentials,
+    /// An inline certificate or key cannot be decoded.
+    #[error("invalid certificate or key in the kubeconfig: expected base64-encoded PEM")]
+    InvalidData,
+    /// A certificate or key file cannot be read.
+    #[error("failed to read {0}")]
+    Read(String, #[source] std::io::Error),
+    /// A certificate or key is malformed.
+    #[error(transparent)]
+    Tls(#[from] coracle_pki::Error),
 }
 
 /// The cluster and the user of a current context, for connections that are not a `kube::Client`'s.
-pub(crate) struct CurrentContext {
-    pub(crate) server: String,
+pub struct CurrentContext {
+    /// The API server's URL.
+    pub server: String,
     cluster: Cluster,
     user: AuthInfo,
 }
 
 impl CurrentContext {
-    /// Fails when the file cannot be read, or names no server.
-    pub(crate) fn read(path: &Path) -> Result<Self> {
+    /// Reads the current context of the kubeconfig at `path`, which may be a list of files.
+    ///
+    /// # Errors
+    /// If the file cannot be read, or names no server.
+    pub fn read(path: &Path) -> Result<Self, Error> {
         let config = coracle_client::read_kubeconfig(path)?;
         let current =
             config.contexts.into_iter().find(|it| Some(&it.name) == config.current_context.as_ref());
         let context = current.and_then(|it| it.context);
-        let context = context.with_context(|| format!("{} has no current context", path.display()))?;
+        let context = context.ok_or_else(|| Error::NoContext(path.to_owned()))?;
         let cluster = config.clusters.into_iter().find(|it| it.name == context.cluster);
         let cluster = cluster.and_then(|it| it.cluster).unwrap_or_default();
         let user = config.auth_infos.into_iter().find(|it| Some(&it.name) == context.user.as_ref());
         Ok(Self {
-            server: cluster.server.clone().with_context(|| format!("{} names no server", path.display()))?,
+            server: cluster.server.clone().ok_or_else(|| Error::NoServer(path.to_owned()))?,
             cluster,
             user: user.and_then(|it| it.auth_info).unwrap_or_default(),
         })
     }
 
     /// The user's bearer token; empty without one.
-    pub(crate) fn token(&self) -> &str {
+    pub fn token(&self) -> &str {
         self.user.token.as_ref().map_or("", |token| token.expose_secret())
     }
 
     /// Builds a TLS configuration with the cluster CA and the user's client certificate. Fails if there is no
     /// CA, or the user has neither a certificate nor a token.
-    pub(crate) fn tls(&self) -> Result<rustls::ClientConfig> {
-        let Self { cluster, user, .. } = self;
+    pub fn tls(&self) -> Result<rustls::ClientConfig, Error> {
+        let identity = self.credential()?;
+        if identity.is_none() && self.token().is_empty() {
+            return Err(Error::NoCredentials);
+        }
+        Ok(tls::client(identity.as_ref(), &self.ca_pem()?)?)
+    }
+
+    /// Returns the user's client certificate and key, if both are set.
+    ///
+    /// # Errors
+    /// If either cannot be read.
+    pub fn credential(&self) -> Result<Option<Credential>, Error> {
+        let user = &self.user;
         let cert_pem = pem(user.client_certificate_data.as_deref(), user.client_certificate.as_deref())?;
         let key_data = user.client_key_data.as_ref().map(|key| key.expose_secret());
         let pair = cert_pem.zip(pem(key_data, user.client_key.as_deref())?);
-        let identity = pair.map(|(cert_pem, key_pem)| Credential { cert_pem, key_pem });
-        ensure!(
-            identity.is_some() || !self.token().is_empty(),
-            "the kubeconfig has neither a client certificate nor a token"
-        );
-        let authority =
-            pem(cluster.certificate_authority_data.as_deref(), cluster.certificate_authority.as_deref())?;
-        Ok(tls::client(
-            identity.as_ref(),
-            &authority.context("the kubeconfig names no authority of the server")?,
-        )?)
+        Ok(pair.map(|(cert_pem, key_pem)| Credential { cert_pem, key_pem }))
+    }
+
+    /// Returns the cluster CA as PEM.
+    ///
+    /// # Errors
+    /// If the CA is not set or cannot be read.
+    pub fn ca_pem(&self) -> Result<String, Error> {
+        let Cluster { certificate_authority_data: data, certificate_authority: file, .. } = &self.cluster;
+        pem(data.as_deref(), file.as_deref())?.ok_or(Error::NoCa)
     }
 }
 
 /// Returns the PEM from an inline `NAME-data` field, or else from the file in `NAME`.
-fn pem(data: Option<&str>, file: Option<&str>) -> Result<Option<String>> {
+fn pem(data: Option<&str>, file: Option<&str>) -> Result<Option<String>, Error> {
     if let Some(data) = data {
-        let bytes = base64::engine::general_purpose::STANDARD.decode(data);
-        return Ok(Some(String::from_utf8(bytes.context("a certificate or key in the kubeconfig")?)?));
+        let bytes = base64::engine::general_purpose::STANDARD.decode(data).ok();
+        return bytes.and_then(|bytes| String::from_utf8(bytes).ok()).map(Some).ok_or(Error::InvalidData);
     }
-    file.map(|file| std::fs::read_to_string(file).with_context(|| file.to_owned())).transpose()
+    file.map(|file| std::fs::read_to_string(file).map_err(|source| Error::Read(file.to_owned(), source)))
+        .transpose()
+}
+
+/// A kubeconfig of this cluster for `credential`.
+#[must_use]
+pub fn kubeconfig_text(ca_pem: &str, url: &str, credential: &Credential, user: &str) -> String {
+    kubeconfig(&Kubeconfig { server: url, ca_pem, credential, cluster: "coracle", user })
 }

@@ -22,7 +22,7 @@ type IssueFn = Box<dyn Fn() -> BoxFuture<'static, Result<Credential>> + Send + S
 
 /// TLS identities, each with a function that issues its next certificate.
 #[derive(Default)]
-pub struct Renewals(Vec<Renewal>);
+pub struct CertRenewer(Vec<Renewal>);
 
 struct Renewal {
     identity: Arc<Identity>,
@@ -31,13 +31,13 @@ struct Renewal {
     issue: IssueFn,
 }
 
-impl std::fmt::Debug for Renewals {
+impl std::fmt::Debug for CertRenewer {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_tuple("Renewals").field(&self.0.len()).finish()
+        f.debug_tuple("CertRenewer").field(&self.0.len()).finish()
     }
 }
 
-impl Renewals {
+impl CertRenewer {
     /// Registers an identity that starts with `credential` and is renewed by calling `issue`.
     ///
     /// # Errors
@@ -152,7 +152,7 @@ mod tests {
     async fn a_certificate_is_exchanged_while_it_is_shown() {
         let pki = Arc::new(Pki::load_or_create(None).unwrap());
         let (sender, mut issued) = tokio::sync::mpsc::unbounded_channel();
-        let mut renewals = Renewals::default();
+        let mut renewals = CertRenewer::default();
         let request = CertRequest::client("c", None);
         let issue = move |pki: &Pki| {
             let (request, key_pem) = request.to_pkcs10()?;

@@ -6,10 +6,9 @@ use std::path::{Path, PathBuf};
 use anyhow::{Context as _, Result};
 use coracle_client::{ApiServers, Delta, Informers, ObjectKey};
 use coracle_plan::services::HOST_ADDRESS;
+use coracle_util::datadir::{create_private_dir, write_private};
 use k8s_openapi::api::discovery::v1::EndpointSlice;
 use tokio_util::sync::CancellationToken;
-
-use crate::datadir::{create_private_dir, write_private};
 
 /// One URL per line, most recently used first.
 const FILE: &str = "servers";
@@ -20,7 +19,7 @@ const SELECTOR: &str = "kubernetes.io/service-name=kubernetes";
 ///
 /// # Errors
 /// If one of `urls` is not a valid API server URL. An unreadable file is ignored.
-pub fn load<T: AsRef<str>>(dir: &Path, urls: &[T]) -> Result<ApiServers> {
+pub fn load<T: AsRef<str>>(dir: &Path, urls: &[T]) -> Result<ApiServers, coracle_client::connect::Error> {
     let servers = ApiServers::new(urls)?;
     let saved = std::fs::read_to_string(dir.join(FILE)).unwrap_or_default();
     servers.add_discovered(saved.lines().filter_map(|url| url.strip_prefix("https://")));

@@ -7,13 +7,20 @@
 use std::fmt;
 use std::str::FromStr;
 
-use anyhow::{Context as _, Result, bail};
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
+use k8s_openapi::api::core::v1::Secret;
+use k8s_openapi::jiff::Timestamp;
+use kube::api::ObjectMeta;
 use rand::RngExt as _;
 
 /// The group granted to server join tokens.
-pub(crate) const SERVERS_GROUP: &str = "system:bootstrappers:coracle:masters";
+pub const SERVERS_GROUP: &str = "system:bootstrappers:coracle:masters";
+/// The group granted to agent join tokens.
+pub const AGENTS_GROUP: &str = "system:bootstrappers:coracle:agents";
+/// The type of the Secret that backs a token.
+pub const SECRET_TYPE: &str = "bootstrap.kubernetes.io/token";
+
 const VERSION: &str = "c1";
 const ALPHABET: &[u8; 36] = b"abcdefghijklmnopqrstuvwxyz0123456789";
 const ID_CHARS: usize = 6;
@@ -23,21 +30,55 @@ const SECRET_CHARS: usize = 16;
 #[derive(Clone, PartialEq, Eq)]
 pub struct JoinToken {
     /// SHA-256 of the cluster's CA certificate.
-    pub(crate) ca_fingerprint: [u8; 32],
+    pub ca_fingerprint: [u8; 32],
     /// The public token ID.
-    pub(crate) id: String,
+    pub id: String,
     /// The token secret.
-    pub(crate) secret: String,
+    secret: String,
+}
+
+/// Why a string is not a valid join token.
+#[derive(Debug, thiserror::Error)]
+pub enum InvalidToken {
+    /// The version prefix or the number of parts is wrong.
+    #[error("this is no token for joining; `coracle token` on a server prints one")]
+    Format,
+    /// A part is truncated or has invalid characters.
+    #[error("the token is not whole")]
+    Incomplete,
 }
 
 impl JoinToken {
     /// Generates a token without storing it.
-    pub(crate) fn random(ca_fingerprint: [u8; 32]) -> Self {
+    pub fn random(ca_fingerprint: [u8; 32]) -> Self {
         Self { ca_fingerprint, id: random_text(ID_CHARS), secret: random_text(SECRET_CHARS) }
     }
 
+    /// Builds the bootstrap token Secret that authenticates this token's holders as members of `group`.
+    #[must_use]
+    pub fn to_secret(&self, group: &str, description: &str, expires_at: Timestamp) -> Secret {
+        let expiration = coracle_api::time::format_seconds(expires_at);
+        let data = [
+            ("token-id", self.id.as_str()),
+            ("token-secret", &self.secret),
+            ("usage-bootstrap-authentication", "true"),
+            ("auth-extra-groups", group),
+            ("description", description),
+            ("expiration", &expiration),
+        ];
+        Secret {
+            metadata: ObjectMeta {
+                name: Some(format!("bootstrap-token-{}", self.id)),
+                ..ObjectMeta::default()
+            },
+            type_: Some(SECRET_TYPE.to_owned()),
+            string_data: Some(data.map(|(key, value)| (key.to_owned(), value.to_owned())).into()),
+            ..Secret::default()
+        }
+    }
+
     /// The bearer token to send to the API server.
-    pub(crate) fn bearer(&self) -> String {
+    pub fn bearer(&self) -> String {
         format!("{}.{}", self.id, self.secret)
     }
 }
@@ -60,21 +101,19 @@ impl fmt::Debug for JoinToken {
 }
 
 impl FromStr for JoinToken {
-    type Err = anyhow::Error;
+    type Err = InvalidToken;
 
-    fn from_str(text: &str) -> Result<Self> {
+    fn from_str(text: &str) -> Result<Self, InvalidToken> {
         let parts: Vec<&str> = text.trim().split('.').collect();
-        let [VERSION, ca_fingerprint, id, secret] = parts[..] else {
-            bail!("this is no token for joining; `coracle token` on a server prints one")
-        };
+        let [VERSION, ca_fingerprint, id, secret] = parts[..] else { return Err(InvalidToken::Format) };
         let ca_fingerprint =
             URL_SAFE_NO_PAD.decode(ca_fingerprint).ok().and_then(|bytes| bytes.try_into().ok());
         let plain = |text: &str| text.bytes().all(|b| ALPHABET.contains(&b));
         if id.len() != ID_CHARS || secret.len() != SECRET_CHARS || !plain(id) || !plain(secret) {
-            bail!("the token is not whole");
+            return Err(InvalidToken::Incomplete);
         }
         Ok(Self {
-            ca_fingerprint: ca_fingerprint.context("the token is not whole")?,
+            ca_fingerprint: ca_fingerprint.ok_or(InvalidToken::Incomplete)?,
             id: id.to_owned(),
             secret: secret.to_owned(),
         })

@@ -182,6 +182,18 @@ fn agent_value(user_agent: &str) -> HeaderValue {
     HeaderValue::from_str(user_agent).unwrap_or_else(|_| HeaderValue::from_static("coracle"))
 }
 
+/// Returns a component's user agent; the part before the slash becomes its field manager. Standard components
+/// use the upstream names, which tools rely on to recognise field owners.
+#[must_use]
+pub fn user_agent(component: &str) -> String {
+    let program = match component {
+        "kubelet" => "kubelet".to_owned(),
+        "controller-manager" | "proxy" | "scheduler" => format!("kube-{component}"),
+        own => format!("coracle-{own}"),
+    };
+    format!("{program}/{}", coracle_api::VERSION)
+}
+
 #[cfg(test)]
 mod tests {
     #[test]

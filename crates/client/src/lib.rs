@@ -6,6 +6,8 @@
 //! - [`driver`]: the loop that every controller runs in: watch, de-duplicate, plan, apply;
 //! - [`events`]: a recorder of Kubernetes Events that never blocks its caller;
 //! - [`leader`]: leader election on Leases;
+//! - [`manifest`]: reading and applying manifest files;
+//! - [`controls`]: the client for an ephemeral cluster's test controls;
 //! - [`load`]: how nodes report the load of Services that scale to zero.
 //!
 //! Architecture invariant: nothing here knows the API server's or the store's code. All of it
@@ -15,6 +17,7 @@
 mod api_servers;
 pub mod connect;
 mod connections;
+pub mod controls;
 pub mod driver;
 pub mod events;
 mod failover;
@@ -22,13 +25,14 @@ pub mod gateway_api;
 pub mod informer;
 pub mod leader;
 pub mod load;
+pub mod manifest;
 
 use std::error::Error;
 
 use futures::future::BoxFuture;
 
 pub use api_servers::ApiServers;
-pub use connect::{in_process, read_kubeconfig, remote, remote_impersonating, remote_with_tls};
+pub use connect::{in_process, read_kubeconfig, remote, remote_impersonating, remote_with_tls, user_agent};
 pub use informer::{Delta, Informer, Informers, Object, ObjectKey, Subscription, await_condition};
 
 /// Formats an error and its causes on one line, omitting the API client's wrapper errors.

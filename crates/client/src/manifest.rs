@@ -153,7 +153,7 @@ pub async fn apply(client: &kube::Client, document: &Document) -> Result<Dynamic
         file: document.file.clone(),
         number: document.number,
         what: format!("{} {name}", document.gvk.kind),
-        message: coracle_client::api_message(&e),
+        message: crate::api_message(&e),
     };
     let (resource, capabilities) = discover(client, &document.gvk).await.map_err(refused)?;
     let api = api_of(client, document, &resource, &capabilities.scope);

@@ -6,7 +6,7 @@ use std::convert::Infallible;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime};
 
-use crate::manifest;
+use coracle_client::manifest;
 
 /// How often the folder is read.
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
@@ -14,7 +14,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(500);
 const DEPTH_MAX: usize = 8;
 
 /// The manifest directory and the last outcome for each file.
-pub(super) struct Manifests {
+pub struct AutoDeployer {
     client: kube::Client,
     dir: PathBuf,
     /// Names of files and directories to skip, without extensions.
@@ -30,13 +30,14 @@ enum Outcome {
     Failed(String),
 }
 
-impl Manifests {
-    pub(super) fn new(client: kube::Client, dir: PathBuf, disabled: Vec<String>) -> Self {
+impl AutoDeployer {
+    /// Creates a deployer for `dir` that skips the files and directories named in `disabled`.
+    pub fn new(client: kube::Client, dir: PathBuf, disabled: Vec<String>) -> Self {
         Self { client, dir, disabled, outcomes: HashMap::new() }
     }
 
     /// Polls the directory forever, applying changes.
-    pub(super) async fn watch(&mut self) -> Infallible {
+    pub async fn watch(&mut self) -> Infallible {
         loop {
             tokio::time::sleep(POLL_INTERVAL).await;
             self.apply_changed().await;
@@ -44,7 +45,7 @@ impl Manifests {
     }
 
     /// Applies new, changed and previously failed files in name order.
-    pub(super) async fn apply_changed(&mut self) {
+    pub async fn apply_changed(&mut self) {
         let mut before = std::mem::take(&mut self.outcomes);
         for file in self.files(&self.dir, DEPTH_MAX) {
             let Ok(metadata) = file.metadata() else { continue };

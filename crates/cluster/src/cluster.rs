@@ -5,120 +5,33 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use anyhow::{Context as _, Result, bail};
+use coracle_agent::{Agent, AgentClients, AgentConfig, open_image_pulls};
 use coracle_api::user::UserInfo;
-use coracle_client::{ApiServers, ObjectKey, await_condition};
-use coracle_kubelet::{FAKE_NODES_MAX, FakeNodes, FakeSpec, ImagePulls, NodeInformers, Settings};
+use coracle_bootstrap::credentials::{NodeIdentity, node_credential};
+use coracle_bootstrap::renewal::CertRenewer;
+use coracle_client::{ApiServers, ObjectKey, await_condition, user_agent};
+use coracle_images::local::{open_ephemeral_images, open_images, puller};
+use coracle_kubelet::{FAKE_NODES_MAX, FakeNodes, ImagePulls, NodeInformers, Settings};
 use coracle_network::NodePortStates;
-use coracle_plan::kubelet::eviction;
+use coracle_server::membership::{JoinTarget, MemberRecord, PeerAddress, Peering};
+use coracle_server::test_controls::{ClusterFiles, NodePower, NodePowerStates, Snapshot, TestControls};
+use coracle_server::{Progress, RegistryConfig, Server, ServerConfig};
 use coracle_util::clock::Clock;
+use coracle_util::datadir::{DataDir, create_private_dir};
+use coracle_util::host::host_name;
+use coracle_util::tasks::{Tasks, stop_deadline};
 use futures::StreamExt as _;
 use futures::future::{BoxFuture, join_all, select_all};
-use ipnet::Ipv4Net;
 use k8s_openapi::api::core::v1::ServiceAccount;
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
-use crate::agent::{Agent, AgentClients, AgentConfig, node_credential};
-use crate::cli::{AcmeArgs, ConsoleArgs, RegistryArgs, SecurityArgs};
-use crate::controls::TestTools;
-use crate::datadir::{DataDir, create_private_dir};
-use crate::images::{open_ephemeral_images, open_image_pulls, open_images, puller};
-use crate::joining::NodeIdentity;
+use crate::config::ClusterConfig;
 use crate::nodes::{RealNode, run_fake, run_real};
-use crate::overrides::Overrides;
-use crate::progress::Progress;
-use crate::renewals::Renewals;
-use crate::server::{Server, ServerConfig, user_agent};
-use crate::servers::{JoinTarget, MemberRecord, PeerAddress, Peering};
-use crate::snapshot::{Files, Snapshot};
-use crate::store::Datastore;
-use crate::switches::{Switch, Switches};
-use crate::tasks::{Tasks, stop_deadline};
 
 /// Maximum number of fake nodes starting concurrently. More would only queue in the API server and use
 /// memory.
 const FAKE_STARTS_MAX: usize = 64;
-
-/// Configuration of an in-process cluster.
-#[derive(Debug, Clone)]
-pub struct ClusterConfig {
-    /// The data directory; `None` uses a temporary one that is removed on shutdown.
-    pub data_dir: Option<PathBuf>,
-    /// Keep the store in memory, without fsync.
-    pub ephemeral: bool,
-    /// Address of the API server.
-    pub bind: IpAddr,
-    /// Its port; 0 chooses one.
-    pub port: u16,
-    /// Number of servers, each with its API server and its copy of the state.
-    pub servers: u16,
-    /// Number of workers.
-    pub agents: u16,
-    /// Number of nodes with a fake runtime.
-    pub fake_nodes: u16,
-    /// Configuration of the fake nodes.
-    pub fake_spec: FakeSpec,
-    /// The snapshot that an ephemeral cluster starts from.
-    pub snapshot: Option<PathBuf>,
-    /// Address of the first worker; the others take the following ones.
-    pub node_ip: Ipv4Addr,
-    /// The external etcd to use in place of the embedded store.
-    pub datastore: Option<Datastore>,
-    /// Authentication, authorization, audit and TLS settings.
-    pub security: SecurityArgs,
-    /// Settings of the cluster's image registry.
-    pub registry: RegistryArgs,
-    /// The web console.
-    pub console: ConsoleArgs,
-    /// The address pool for LoadBalancer Services; `None` uses the nodes' addresses.
-    pub load_balancer_range: Option<Ipv4Net>,
-    /// ACME settings for Ingress and Gateway certificates.
-    pub acme: AcmeArgs,
-    /// Server settings that differ from the defaults of `coracle up`.
-    pub overrides: Overrides,
-    /// Kubelet settings for all nodes.
-    pub node: Settings,
-    /// Gateway settings for all nodes.
-    pub gateway: coracle_gateway::Settings,
-}
-
-impl Default for ClusterConfig {
-    fn default() -> Self {
-        Self {
-            data_dir: None,
-            ephemeral: false,
-            bind: IpAddr::V4(Ipv4Addr::LOCALHOST),
-            port: 6443,
-            servers: 1,
-            agents: 1,
-            fake_nodes: 0,
-            fake_spec: FakeSpec::default(),
-            snapshot: None,
-            node_ip: Ipv4Addr::LOCALHOST,
-            datastore: None,
-            security: SecurityArgs::default(),
-            registry: RegistryArgs::default(),
-            console: ConsoleArgs::default(),
-            load_balancer_range: None,
-            acme: AcmeArgs::default(),
-            overrides: Overrides::default(),
-            node: Settings::default(),
-            gateway: coracle_gateway::Settings::default(),
-        }
-    }
-}
-
-impl ClusterConfig {
-    /// Defaults for an ephemeral cluster. Image GC and disk eviction are off: CI disks are often nearly full,
-    /// and a loaded image cannot be pulled again.
-    #[must_use]
-    pub fn ephemeral() -> Self {
-        let mut node = Settings::default();
-        node.image_gc.high_percent = 100;
-        node.eviction.thresholds.retain(|threshold| threshold.signal == eviction::Signal::MemoryAvailable);
-        Self { ephemeral: true, node, ..Self::default() }
-    }
-}
 
 /// A running cluster.
 #[derive(Debug)]
@@ -127,7 +40,7 @@ pub struct Cluster {
     servers: Vec<Server>,
     nodes: Tasks,
     nodes_stop: CancellationToken,
-    switches: Switches,
+    power_states: NodePowerStates,
     clock: Clock,
     /// Node port states of the first node, from its initial start.
     node_ports: Option<watch::Receiver<NodePortStates>>,
@@ -169,17 +82,18 @@ impl Cluster {
         } else {
             open_images(Some(&images_dir))?
         };
-        let files = Files { dir: dir.path().to_owned(), images: images.clone() };
-        let tools = config.ephemeral.then(|| TestTools::new(files, origin, config.fake_nodes)).transpose()?;
-        let (clock, switches) =
-            tools.as_ref().map(|it| (it.clock.clone(), it.switches.clone())).unwrap_or_default();
+        let files = ClusterFiles { dir: dir.path().to_owned(), images: images.clone() };
+        let controls =
+            config.ephemeral.then(|| TestControls::new(files, origin, config.fake_nodes)).transpose()?;
+        let (clock, power_states) =
+            controls.as_ref().map(|it| (it.clock.clone(), it.power_states.clone())).unwrap_or_default();
         let images = puller(images, dir.path());
-        let servers = start_servers(&config, &dir, tools, progress).await?;
+        let servers = start_servers(&config, &dir, controls, progress).await?;
         let mut cluster = Self {
             servers,
             nodes: Tasks::default(),
             nodes_stop: CancellationToken::new(),
-            switches,
+            power_states,
             clock,
             node_ports: None,
             renewals_stop: CancellationToken::new(),
@@ -261,7 +175,7 @@ impl Cluster {
     /// Waits until a component exits unexpectedly.
     pub async fn wait_for_failure(&mut self) -> anyhow::Error {
         let servers = self.servers.iter_mut().map(|s| Box::pin(s.wait_for_failure()) as BoxFuture<'_, _>);
-        let nodes = [Box::pin(self.nodes.first_exit()) as BoxFuture<'_, _>];
+        let nodes = [Box::pin(async { self.nodes.first_exit().await.into() }) as BoxFuture<'_, _>];
         let (error, ..) = select_all(servers.chain(nodes)).await;
         error
     }
@@ -282,14 +196,14 @@ impl Cluster {
         let no_groups: [&str; 0] = [];
         let user = UserInfo::new("system:kube-proxy", no_groups);
         let proxy = self.server().client(user, &user_agent("proxy"));
-        let (mut renewals, mut switches) = (Renewals::default(), Vec::new());
+        let (mut renewals, mut power_states) = (CertRenewer::default(), Vec::new());
         for index in 0..u32::from(config.agents) {
-            switches.push(self.start_agent(index, proxy.clone(), &mut renewals).await?);
+            power_states.push(self.start_agent(index, proxy.clone(), &mut renewals).await?);
         }
         tokio::spawn(renewals.run(self.renewals_stop.clone()));
         progress.report_phase("nodes are started");
         // Wait on the nodes themselves: their status in the API server may be from an earlier run.
-        let ready = join_all(switches.iter().map(Switch::started));
+        let ready = join_all(power_states.iter().map(NodePower::started));
         self.unless_failed(async { Ok(ready.await) }).await?;
         if config.fake_nodes > 0 {
             self.start_fake_nodes(config).await?;
@@ -318,10 +232,10 @@ impl Cluster {
             if starting.len() >= FAKE_STARTS_MAX {
                 self.unless_failed(async { Ok(starting.next().await) }).await?;
             }
-            let switch = self.switches.add(FakeNodes::name(index));
+            let power = self.power_states.add(FakeNodes::name(index));
             let lifecycle = (self.clock.clone(), self.nodes_stop.child_token());
-            self.nodes.spawn("a fake node", run_fake(Arc::clone(&nodes), index, switch.clone(), lifecycle));
-            starting.push(async move { switch.started().await });
+            self.nodes.spawn("a fake node", run_fake(Arc::clone(&nodes), index, power.clone(), lifecycle));
+            starting.push(async move { power.started().await });
         }
         self.unless_failed(async { Ok(starting.count().await) }).await
     }
@@ -330,8 +244,8 @@ impl Cluster {
         &mut self,
         index: u32,
         proxy: kube::Client,
-        renewals: &mut Renewals,
-    ) -> Result<Switch> {
+        renewals: &mut CertRenewer,
+    ) -> Result<NodePower> {
         let node_name = format!("node-{}", index + 1);
         let node_ip = IpAddr::V4(self.node_ip(index));
         let node = UserInfo::new(format!("system:node:{node_name}"), ["system:nodes"]);
@@ -357,11 +271,11 @@ impl Cluster {
             node: self.server().client(node, &user_agent("kubelet")),
             proxy,
             proxy_informers: informers.clone(),
-            directory: None,
+            node_routes: None,
             kubelet_informers: Some(NodeInformers::shared(informers, &config.node_name)),
         };
-        let (switch, images, clock) =
-            (self.switches.add(config.node_name.clone()), self.images.clone(), self.clock.clone());
+        let (power, images, clock) =
+            (self.power_states.add(config.node_name.clone()), self.images.clone(), self.clock.clone());
         let node = RealNode {
             start: Box::new(move || {
                 Box::pin(Agent::start_with_clock(
@@ -376,8 +290,8 @@ impl Cluster {
         let started = (node.start)().await?;
         self.node_ports = self.node_ports.take().or_else(|| started.node_port_states());
         let lifecycle = (self.clock.clone(), self.nodes_stop.clone());
-        self.nodes.spawn("a node", run_real(started, node, switch.clone(), lifecycle));
-        Ok(switch)
+        self.nodes.spawn("a node", run_real(started, node, power.clone(), lifecycle));
+        Ok(power)
     }
 
     /// Waits for `condition`, failing early if a component exits.
@@ -394,7 +308,7 @@ impl Cluster {
 async fn start_servers(
     config: &ClusterConfig,
     dir: &DataDir,
-    tools: Option<TestTools>,
+    controls: Option<TestControls>,
     progress: Progress,
 ) -> Result<Vec<Server>> {
     let peers = PeerAddress { listen: SocketAddr::new(config.bind, 0), advertise: config.bind };
@@ -406,7 +320,7 @@ async fn start_servers(
         advertise: None,
         controllers: true,
         datastore: config.datastore.clone(),
-        name: if index == 0 { crate::host_name() } else { format!("{}-{}", crate::host_name(), index + 1) },
+        name: if index == 0 { host_name() } else { format!("{}-{}", host_name(), index + 1) },
         peering,
         etcd_listen: None,
         quota_bytes: 0,
@@ -414,16 +328,13 @@ async fn start_servers(
         load_balancer_range: config.load_balancer_range,
         acme: config.acme.clone(),
         console: config.console.clone(),
-        test_tools: tools.clone(),
+        test_controls: controls.clone(),
         overrides: config.overrides.clone(),
         // Only one server can bind the registry port. All of them serve images on their API port.
-        registry: RegistryArgs {
-            registry_port: config.registry.registry_port.filter(|_| index == 0),
-            ..config.registry
-        },
+        registry: RegistryConfig { port: config.registry.port.filter(|_| index == 0), ..config.registry },
     };
     if config.servers <= 1 {
-        return Ok(vec![Server::start(server(0, Peering::Alone), progress).await?]);
+        return Ok(vec![Server::start(server(0, Peering::Standalone), progress).await?]);
     }
     let mut existing = Vec::new();
     for index in 0..config.servers {

@@ -4,14 +4,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::Result;
+use coracle_agent::Agent;
 use coracle_kubelet::FakeNodes;
+use coracle_server::test_controls::NodePower;
 use coracle_util::clock::Clock;
+use coracle_util::tasks::stop_deadline;
 use futures::future::BoxFuture;
 use tokio_util::sync::CancellationToken;
-
-use crate::agent::Agent;
-use crate::switches::Switch;
-use crate::tasks::stop_deadline;
 
 /// The part of the shutdown timeout reserved for the servers.
 const SERVERS_STOP_RESERVE: Duration = Duration::from_secs(1);
@@ -26,7 +25,7 @@ pub(crate) struct RealNode {
 pub(crate) async fn run_real(
     mut agent: Agent,
     node: RealNode,
-    switch: Switch,
+    power: NodePower,
     (clock, stop): (Clock, CancellationToken),
 ) -> Result<()> {
     loop {
@@ -41,9 +40,9 @@ pub(crate) async fn run_real(
                 agent.stop(stop_deadline() + node.shutdown_grace - SERVERS_STOP_RESERVE).await;
                 return Ok(());
             }
-            () = switch.run_until_turned_off(ready) => agent.kill().await,
+            () = power.run_until_turned_off(ready) => agent.kill().await,
         }
-        if !switch.wait_for_restart(&clock, &stop).await {
+        if !power.wait_for_restart(&clock, &stop).await {
             return Ok(());
         }
         agent = (node.start)().await?;
@@ -54,7 +53,7 @@ pub(crate) async fn run_real(
 pub(crate) async fn run_fake(
     nodes: Arc<FakeNodes>,
     index: u16,
-    switch: Switch,
+    power: NodePower,
     (clock, stop): (Clock, CancellationToken),
 ) -> Result<()> {
     loop {
@@ -64,9 +63,9 @@ pub(crate) async fn run_fake(
         };
         tokio::select! {
             ended = running => return Ok(ended?),
-            () = switch.run_until_turned_off(ready) => {}
+            () = power.run_until_turned_off(ready) => {}
         }
-        if !switch.wait_for_restart(&clock, &stop).await {
+        if !power.wait_for_restart(&clock, &stop).await {
             return Ok(());
         }
     }

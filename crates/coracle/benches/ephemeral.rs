@@ -10,7 +10,7 @@ mod up;
 use std::path::Path;
 use std::time::Instant;
 
-use coracle::controls::Controls;
+use coracle_client::controls::Controls;
 use kube::Client;
 use serde_json::{Value, json};
 

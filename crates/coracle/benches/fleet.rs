@@ -116,7 +116,8 @@ fn server(dir: &Path, index: usize) -> (Server, String) {
 }
 
 async fn agent(pki: &Pki, name: String, servers: Vec<String>) -> (Uplink, kube::Client) {
-    let credential = coracle::agent::node_credential(pki, &name, [127, 0, 0, 1].into()).unwrap();
+    let credential =
+        coracle_bootstrap::credentials::node_credential(pki, &name, [127, 0, 0, 1].into()).unwrap();
     let (tls, never) = (tls::client(Some(&credential), pki.ca_pem()).unwrap(), CancellationToken::new());
     let config = coracle_uplink::Config {
         name: name.clone(),

@@ -13,14 +13,7 @@ fn main() -> ExitCode {
         return code;
     }
     coracle_pki::tls::install();
-    let arguments: Vec<_> = std::env::args_os().collect();
-    let drop_in_outcome =
-        if cfg!(feature = "agent-only") { None } else { commands::drop_in::run(&arguments) };
-    let outcome = drop_in_outcome.unwrap_or_else(|| {
-        let cli = Cli::parse();
-        logs::init(cli.verbose, cli.log_format);
-        commands::run(cli.command)
-    });
+    let outcome = run();
     match outcome {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
@@ -29,4 +22,14 @@ fn main() -> ExitCode {
             ExitCode::FAILURE
         }
     }
+}
+
+fn run() -> anyhow::Result<()> {
+    #[cfg(feature = "server")]
+    if let Some(outcome) = commands::drop_in::run(&std::env::args_os().collect::<Vec<_>>()) {
+        return outcome;
+    }
+    let cli = Cli::parse();
+    logs::init(cli.verbose, cli.log_format);
+    commands::run(cli.command)
 }

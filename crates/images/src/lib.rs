@@ -44,6 +44,7 @@ mod form;
 mod fuzz;
 mod index;
 mod inspect;
+pub mod local;
 mod oci;
 mod program;
 mod pull;
@@ -76,3 +77,6 @@ pub use registry::auth::Credentials;
 pub use registry::hosts::HostsError;
 pub use store::{Builtin, Image, ImageInfo, LoadError, Module, ReadError, RemoveError, Root, Store, Usage};
 pub use unpack::{MODULE_BYTES_MAX, UnpackError};
+
+/// Default disk quota of the cluster registry on each server: 10 GiB.
+pub const REGISTRY_QUOTA_BYTES: u64 = 10 << 30;

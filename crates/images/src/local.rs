@@ -1,21 +1,28 @@
-//! Image sources of this process: the local store, registry configuration, and the cluster's registry.
+//! This machine's image store and registry configuration, at their standard locations.
 
 use std::path::{Path, PathBuf};
 
-use anyhow::{Context as _, Result};
-use coracle_images::{ClusterRegistry, Credentials, PullConfig, Puller, Store};
-use coracle_kubelet::ImagePulls;
-
-use crate::kubeconfig::CurrentContext;
+use crate::{PullConfig, Puller, Store};
 
 /// The system-wide registry configuration directory.
 const SYSTEM_CONFIG_DIR: &str = "/etc/coracle";
+
+/// Why the local image store is unavailable.
+#[derive(Debug, thiserror::Error)]
+pub enum Error {
+    /// The store directory cannot be used.
+    #[error("the image store cannot be opened")]
+    Open(#[from] crate::OpenError),
+    /// A built-in image has an invalid name.
+    #[error(transparent)]
+    Samples(#[from] crate::InvalidReference),
+}
 
 /// Opens the image store of this process: in `dir`, or in memory. The samples are part of it.
 ///
 /// # Errors
 /// When the directory cannot be used.
-pub fn open_images(dir: Option<&Path>) -> Result<Store> {
+pub fn open_images(dir: Option<&Path>) -> Result<Store, Error> {
     with_samples(match dir {
         Some(_) => Store::open(dir),
         None => Store::ephemeral(None, shared_code_dir().as_deref()),
@@ -26,13 +33,13 @@ pub fn open_images(dir: Option<&Path>) -> Result<Store> {
 ///
 /// # Errors
 /// When the directory cannot be used.
-pub fn open_ephemeral_images(dir: &Path) -> Result<Store> {
+pub fn open_ephemeral_images(dir: &Path) -> Result<Store, Error> {
     with_samples(Store::ephemeral(Some(dir), shared_code_dir().as_deref()))
 }
 
-fn with_samples(store: Result<Store, coracle_images::OpenError>) -> Result<Store> {
-    let store = store.context("the image store cannot be opened")?;
-    coracle_images::samples::register(&store)?;
+fn with_samples(store: Result<Store, crate::OpenError>) -> Result<Store, Error> {
+    let store = store?;
+    crate::samples::register(&store)?;
     Ok(store)
 }
 
@@ -54,31 +61,4 @@ pub fn puller(store: Store, data_dir: &Path) -> Puller {
         policies: folders.map(|folder| folder.join("policy.json")).to_vec(),
     };
     Puller::new(store, config)
-}
-
-/// Opens a data directory's record of which pull secrets each image was pulled with.
-#[must_use]
-pub fn open_image_pulls(data_dir: &Path) -> ImagePulls {
-    ImagePulls::open(data_dir.join("image-pulls.json"))
-}
-
-/// Points `puller` at the registry of the kubeconfig's cluster and returns the user's credentials.
-///
-/// # Errors
-/// If the file cannot be read, or lacks a server or a CA.
-pub(crate) fn use_cluster_registry(puller: &Puller, kubeconfig: &Path) -> Result<Credentials> {
-    let (ClusterRegistry { url, tls }, credentials) = registry_from_kubeconfig(kubeconfig)
-        .context("images of the cluster need its kubeconfig: tell it with --kubeconfig or KUBECONFIG")?;
-    puller.set_cluster_registry(coracle_uplink::Dialer::default(), tls, move || vec![url.clone()]);
-    Ok(credentials)
-}
-
-/// Reads the cluster registry's endpoint and the user's credentials from a kubeconfig.
-///
-/// # Errors
-/// When the file cannot be read, or names no server.
-pub fn registry_from_kubeconfig(path: &Path) -> Result<(ClusterRegistry, Credentials)> {
-    let context = CurrentContext::read(path)?;
-    let credentials = Credentials { registry_token: context.token().to_owned(), ..Credentials::default() };
-    Ok((ClusterRegistry { tls: context.tls()?, url: context.server }, credentials))
 }

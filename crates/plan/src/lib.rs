@@ -6,6 +6,7 @@
 pub mod action;
 pub mod admission;
 pub mod autonomy;
+pub mod cluster_defaults;
 pub mod controllers;
 pub mod flow;
 pub mod gateway;

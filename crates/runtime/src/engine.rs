@@ -17,7 +17,7 @@ use wasmtime::{
 /// Maximum concurrent instances, if the system allows enough address space (about 4 GiB each, of 128 TiB) and
 /// mappings. Further instances fail to start with an error. Each slot costs 330 bytes of bookkeeping up
 /// front, which matters on small devices.
-const SLOTS: u32 = if cfg!(feature = "small-pool") { 1_000 } else { 10_000 };
+const SLOTS: u32 = if cfg!(feature = "large-pool") { 10_000 } else { 1_000 };
 /// Mappings per slot: the stack and its guard; linear memory before, in and after the initial image; and the
 /// rest of the reservation.
 const MAPS_PER_SLOT: u32 = 6;

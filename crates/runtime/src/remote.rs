@@ -9,6 +9,11 @@ use wasmtime::Engine;
 
 use crate::{compiler, engine};
 
+/// The path below which a server compiles modules for agents.
+pub const PATH_PREFIX: &str = "/coracle/v1/code/";
+/// The response header that carries the signature of compiled code, in hexadecimal.
+pub const SIGNATURE_HEADER: &str = "coracle-signature";
+
 static COMPILER: OnceLock<Box<dyn RemoteCompiler>> = OnceLock::new();
 
 /// Compiles modules on another machine.

@@ -1,7 +1,7 @@
 //! The web console, served by the API server: the same port, the same credentials, the same roles.
 
 use std::net::SocketAddr;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use anyhow::{Context as _, Result, ensure};
@@ -19,10 +19,29 @@ use http::request::Parts;
 use http::{Method, Request, Response};
 use tokio_util::sync::CancellationToken;
 
-use crate::cli::ConsoleArgs;
-
 /// Default OIDC scopes, which claim mappings usually need.
 const SCOPES: [&str; 3] = ["profile", "email", "groups"];
+
+/// Settings of the web console.
+#[derive(Debug, Clone, Default)]
+pub struct ConsoleConfig {
+    /// Whether the console is turned off.
+    pub is_disabled: bool,
+    /// A directory to serve instead of the embedded files.
+    pub dir: Option<PathBuf>,
+    /// The audience whose issuer users sign in with; `None` selects the first.
+    pub oidc_client_id: Option<String>,
+    /// The file with the OIDC client secret.
+    pub oidc_client_secret_file: Option<PathBuf>,
+    /// OIDC scopes to request in addition to `openid`; empty uses the defaults.
+    pub oidc_scopes: Vec<String>,
+    /// A Prometheus server to query for metrics history.
+    pub prometheus_url: Option<String>,
+    /// The CA bundle for Prometheus; `None` uses the system's.
+    pub prometheus_ca_file: Option<PathBuf>,
+    /// The file with a bearer token for Prometheus.
+    pub prometheus_token_file: Option<PathBuf>,
+}
 
 /// The console of a server.
 #[derive(Debug)]
@@ -31,28 +50,21 @@ pub(crate) struct Console(Service);
 impl Console {
     /// Adds the console to an API server's configuration. Returns `None` with `--no-console`.
     pub(crate) fn install(
-        arguments: &ConsoleArgs,
+        config: &ConsoleConfig,
         api: &mut coracle_apiserver::Config,
         kv: Arc<dyn Kv>,
     ) -> Result<Option<Arc<Self>>> {
-        if arguments.no_console {
+        if config.is_disabled {
             return Ok(None);
         }
-        let prometheus = arguments.console_prometheus_url.clone().map(|url| {
-            let ca_pem = read(arguments.console_prometheus_ca_file.as_deref())?.unwrap_or_default();
-            anyhow::Ok(Prometheus {
-                url,
-                ca_pem,
-                token: read(arguments.console_prometheus_token_file.as_deref())?,
-            })
+        let prometheus = config.prometheus_url.clone().map(|url| {
+            let ca_pem = read(config.prometheus_ca_file.as_deref())?.unwrap_or_default();
+            anyhow::Ok(Prometheus { url, ca_pem, token: read(config.prometheus_token_file.as_deref())? })
         });
         let console = Arc::new(Self(Service::new(Config {
-            files: arguments
-                .console_dir
-                .clone()
-                .map_or(Files::Embedded(coracle_console::EMBEDDED), Files::Dir),
+            files: config.dir.clone().map_or(Files::Embedded(coracle_console::EMBEDDED), Files::Dir),
             kv,
-            oidc: oidc(arguments, api.authentication.configuration.as_ref())?,
+            oidc: oidc(config, api.authentication.configuration.as_ref())?,
             prometheus: prometheus.transpose()?,
         })));
         api.frontend = Some(console.clone());
@@ -72,26 +84,23 @@ pub(crate) fn url(server: SocketAddr) -> String {
 }
 
 /// Finds the issuer in the `AuthenticationConfiguration` whose audiences include the console's client ID.
-fn oidc(
-    arguments: &ConsoleArgs,
-    configuration: Option<&AuthenticationConfiguration>,
-) -> Result<Option<Oidc>> {
+fn oidc(config: &ConsoleConfig, configuration: Option<&AuthenticationConfiguration>) -> Result<Option<Oidc>> {
     let issuers = configuration.into_iter().flat_map(AuthenticationConfiguration::issuer_configs);
     let mut clients = issuers.flat_map(|issuer| issuer.audiences.iter().map(move |id| (issuer, id.as_str())));
-    let requested = arguments.console_oidc_client_id.as_deref();
+    let requested = config.oidc_client_id.as_deref();
     let Some((issuer, client_id)) =
         clients.find(|(_, id)| requested.is_none_or(|requested| requested == *id))
     else {
         ensure!(requested.is_none(), "--console-oidc-client-id is no audience in --authentication-config");
         return Ok(None);
     };
-    let scopes = &arguments.console_oidc_scopes;
+    let scopes = &config.oidc_scopes;
     Ok(Some(Oidc {
         issuer: issuer.url.clone(),
         discovery_url: issuer.discovery_url(),
         ca_pem: issuer.certificate_authority.clone(),
         client_id: client_id.to_owned(),
-        client_secret: read(arguments.console_oidc_client_secret_file.as_deref())?,
+        client_secret: read(config.oidc_client_secret_file.as_deref())?,
         scopes: if scopes.is_empty() { SCOPES.map(str::to_owned).to_vec() } else { scopes.clone() },
     }))
 }

@@ -5,14 +5,19 @@
 //! node or component holds. `coracle store credential` issues one.
 
 use std::net::SocketAddr;
+use std::path::Path;
 use std::str::FromStr;
 use std::sync::Arc;
 
-use anyhow::{Context as _, Result, bail};
+use anyhow::{Context as _, Result};
+use coracle_bootstrap::renewal::CertRenewer;
 use coracle_pki::{CertRequest, Credential, Pki, Usage, tls};
-use coracle_store::{Embedded, etcd};
+use coracle_store::{Embedded, EmbeddedConfig, etcd};
+use coracle_util::host::host_name;
+use coracle_util::tasks::{Tasks, stop_deadline};
+use tokio_util::sync::CancellationToken;
 
-use crate::renewals::Renewals;
+use crate::membership::MemberRecord;
 
 /// Where the API is served.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -23,21 +28,33 @@ pub struct EtcdListen {
     pub tls: bool,
 }
 
-impl FromStr for EtcdListen {
-    type Err = anyhow::Error;
+/// Why a listen address for the etcd API is invalid.
+#[derive(Debug, thiserror::Error)]
+pub enum InvalidEtcdListen {
+    /// The value is not an IP address with a port.
+    #[error("invalid address {0:?}: expected IP:PORT, such as 127.0.0.1:2379")]
+    Address(String),
+    /// Plain HTTP was requested on an address other than loopback.
+    #[error("{0} is not a loopback address: the etcd API there needs https")]
+    Plaintext(SocketAddr),
+    /// The URL scheme is unsupported.
+    #[error("invalid scheme {0:?}: expected http or https")]
+    Scheme(String),
+}
 
-    fn from_str(text: &str) -> Result<Self> {
+impl FromStr for EtcdListen {
+    type Err = InvalidEtcdListen;
+
+    fn from_str(text: &str) -> Result<Self, Self::Err> {
         let (scheme, address) = text.split_once("://").map_or((None, text), |(s, rest)| (Some(s), rest));
-        let address: SocketAddr = address
-            .trim_end_matches('/')
-            .parse()
-            .with_context(|| format!("{text:?} is no address of the form 127.0.0.1:2379"))?;
+        let address: SocketAddr =
+            address.trim_end_matches('/').parse().map_err(|_| InvalidEtcdListen::Address(text.to_owned()))?;
         let tls = match scheme {
             None => !address.ip().is_loopback(),
             Some("https") => true,
             Some("http") if address.ip().is_loopback() => false,
-            Some("http") => bail!("{address} is not a loopback address: the etcd API there needs https"),
-            Some(other) => bail!("{other:?} is neither http nor https"),
+            Some("http") => return Err(InvalidEtcdListen::Plaintext(address)),
+            Some(other) => return Err(InvalidEtcdListen::Scheme(other.to_owned())),
         };
         Ok(Self { address, tls })
     }
@@ -52,19 +69,84 @@ impl EtcdListen {
     }
 }
 
-/// Binds the listener; nothing is served until the server runs.
+/// An embedded store and its etcd API, running without an API server.
+pub struct StandaloneStore {
+    store: Arc<Embedded>,
+    address: SocketAddr,
+    tasks: Tasks,
+    stop: CancellationToken,
+}
+
+impl StandaloneStore {
+    /// Opens the store and starts serving. `renewals` renews the certificate in `api`, if there is one.
+    ///
+    /// # Errors
+    /// If the store cannot be opened or the address is in use.
+    pub async fn start(store: EmbeddedConfig, api: etcd::Config, renewals: CertRenewer) -> Result<Self> {
+        let store = Embedded::open(store).await.context("the store cannot be opened")?;
+        let server = match etcd::Server::new(store.clone(), api).await {
+            Ok(server) => server,
+            Err(error) => {
+                store.shutdown().await;
+                return Err(error.into());
+            }
+        };
+        let address = server.local_addr();
+        let (mut tasks, stop) = (Tasks::default(), CancellationToken::new());
+        tasks.spawn("etcd API", server.run(stop.clone()));
+        tasks.spawn("certificates", renewals.run(stop.clone()));
+        Ok(Self { store, address, tasks, stop })
+    }
+
+    /// The address of the etcd API.
+    #[must_use]
+    pub fn local_addr(&self) -> SocketAddr {
+        self.address
+    }
+
+    /// Waits until a component exits unexpectedly.
+    pub async fn wait_for_failure(&mut self) -> anyhow::Error {
+        self.tasks.first_exit().await.into()
+    }
+
+    /// Stops serving and flushes the store.
+    pub async fn stop(self) {
+        self.stop.cancel();
+        self.tasks.join_or_abort(stop_deadline()).await;
+        self.store.shutdown().await;
+    }
+}
+
+/// Returns the store configuration for a data directory, with its recorded member ID.
 ///
 /// # Errors
-/// If the address is in use or the certificate cannot be issued.
+/// If the member record cannot be read.
+pub fn member_config(dir: &Path) -> Result<EmbeddedConfig> {
+    let mut config = EmbeddedConfig::new(dir.join("store"));
+    if let Some(record) = MemberRecord::load(dir)? {
+        config.node_id = record.member_id;
+    }
+    Ok(config)
+}
+
+/// Binds the listener; nothing is served until the server runs.
 pub(crate) async fn bind_server(
     store: &Arc<Embedded>,
     pki: &Arc<Pki>,
     listen: EtcdListen,
-    renewals: &mut Renewals,
+    renewals: &mut CertRenewer,
 ) -> Result<etcd::Server> {
+    Ok(etcd::Server::new(store.clone(), api_config(pki, listen, renewals)?).await?)
+}
+
+/// Configures the API, issuing a serving certificate if `listen` requires TLS.
+///
+/// # Errors
+/// If the certificate cannot be issued.
+pub fn api_config(pki: &Arc<Pki>, listen: EtcdListen, renewals: &mut CertRenewer) -> Result<etcd::Config> {
     let tls = if listen.tls {
         let ip = listen.address.ip();
-        let mut sans = vec!["localhost".to_owned(), "127.0.0.1".to_owned(), crate::host_name()];
+        let mut sans = vec!["localhost".to_owned(), "127.0.0.1".to_owned(), host_name()];
         if !ip.is_unspecified() {
             sans.push(ip.to_string());
         }
@@ -74,15 +156,14 @@ pub(crate) async fn bind_server(
     } else {
         None
     };
-    let config = etcd::Config { listen: listen.address, tls, client_urls: Vec::new() };
-    Ok(etcd::Server::new(store.clone(), config).await?)
+    Ok(etcd::Config { listen: listen.address, tls, client_urls: Vec::new() })
 }
 
 /// Issues a client certificate for the API.
 ///
 /// # Errors
 /// If the certificate cannot be issued.
-pub(crate) fn issue_client_credential(pki: &Pki) -> Result<Credential> {
+pub fn issue_client_credential(pki: &Pki) -> Result<Credential> {
     Ok(pki.issue_peer(&CertRequest::client("system:coracle:etcd-client", None))?)
 }
 

@@ -9,6 +9,7 @@ use std::sync::{Arc, OnceLock, Weak};
 use coracle_api::status::Status;
 use coracle_api::user::UserInfo;
 use coracle_apiserver::Extension;
+use coracle_bootstrap::expired_certs::{PATH, RenewalRequest};
 use coracle_pki::nodes::validate_renewal;
 use coracle_pki::{Pki, Usage};
 use coracle_plan::controllers::certificates::LIFETIME_S;
@@ -17,42 +18,16 @@ use futures::future::BoxFuture;
 use http::{Method, StatusCode};
 use k8s_openapi::api::core::v1::Node;
 use kube::Api;
-use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
-const PATH: &str = "/coracle/v1/node-certificates";
-
-/// The request body: the expired certificate and the CSR, both PEM.
-#[derive(Serialize, Deserialize)]
-struct RenewalRequest {
-    certificate: String,
-    request: String,
-}
-
-/// Sends a renewal request and returns the new certificate as PEM.
-pub(crate) async fn request_certificate(
-    client: &kube::Client,
-    cert_pem: &str,
-    request: String,
-) -> Result<String, kube::Error> {
-    #[derive(Deserialize)]
-    struct RenewalResponse {
-        certificate: String,
-    }
-    let body = serde_json::to_vec(&RenewalRequest { certificate: cert_pem.to_owned(), request });
-    let request = http::Request::post(PATH).header(http::header::CONTENT_TYPE, "application/json");
-    let request = request.body(body.map_err(kube::Error::SerdeError)?).map_err(kube::Error::HttpError)?;
-    Ok(client.request::<RenewalResponse>(request).await?.certificate)
-}
-
 /// The server's endpoint for renewing expired node certificates.
-pub(crate) struct NodeCertRenewer {
+pub(crate) struct ExpiredCertApi {
     pki: Arc<Pki>,
     /// Weak, since the API server that it calls holds this.
     client: OnceLock<Weak<kube::Client>>,
 }
 
-impl NodeCertRenewer {
+impl ExpiredCertApi {
     pub(crate) fn new(pki: Arc<Pki>) -> Self {
         Self { pki, client: OnceLock::new() }
     }
@@ -85,7 +60,7 @@ impl NodeCertRenewer {
     }
 }
 
-impl Extension for NodeCertRenewer {
+impl Extension for ExpiredCertApi {
     fn path(&self) -> &str {
         PATH
     }

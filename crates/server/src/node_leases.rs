@@ -7,14 +7,12 @@ use std::time::Duration;
 
 use anyhow::Result;
 use coracle_api::user::UserInfo;
-use coracle_client::{Informer, Informers, api_message};
+use coracle_client::{Informer, Informers, api_message, user_agent};
 use coracle_util::clock::Clock;
 use futures::StreamExt as _;
 use k8s_openapi::api::core::v1::Node;
 use tokio::time::MissedTickBehavior;
 use tokio_util::sync::CancellationToken;
-
-use crate::server::user_agent;
 
 /// Seconds between renewals of a node's Lease, as for a kubelet. Nodes are spread evenly over one-second
 /// slots.
@@ -29,13 +27,13 @@ const RENEWALS_MAX: usize = 64;
 const SLOT_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Renews the Leases of one server's nodes.
-pub(crate) struct Heartbeats {
+pub(crate) struct NodeLeaseRenewer {
     pub(crate) api: coracle_apiserver::Handle,
     pub(crate) informers: Informers,
     pub(crate) clock: Clock,
 }
 
-impl Heartbeats {
+impl NodeLeaseRenewer {
     /// Renews Leases until `stop`. Sleeps until the first node connects.
     pub(crate) async fn run(self, stop: CancellationToken) -> Result<()> {
         let renewing = async {

@@ -5,9 +5,8 @@ use std::ops::RangeInclusive;
 use coracle_apiserver::Config;
 use coracle_apiserver::config::{AuthenticationConfiguration, EVENT_TTL_S, Limits};
 use coracle_controllers::Selection;
+use coracle_plan::cluster_defaults::{NODE_PORTS, SERVICE_CIDR};
 use ipnet::Ipv4Net;
-
-use crate::server::{NODE_PORTS, SERVICE_CIDR};
 
 /// Settings that `coracle up` and `coracle server` do not offer; the default changes nothing.
 #[derive(Debug, Clone)]

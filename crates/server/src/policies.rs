@@ -7,11 +7,10 @@ use anyhow::Result;
 use bytes::Bytes;
 use coracle_apiserver::config::{PolicyRuntime, PolicyRuntimeError};
 use coracle_images::Store;
+use coracle_images::local::open_images;
 use coracle_runtime::{Functions, Limits};
 use futures::future::BoxFuture;
 use tokio::sync::OnceCell;
-
-use crate::images::open_images;
 
 /// Runs policies from a server's image store. Initialised on the first call.
 pub(crate) struct Policies {
@@ -38,7 +37,7 @@ impl Policies {
 
     fn image_store(&self) -> Result<Store> {
         match &self.images {
-            PolicyImages::Directory(dir) => open_images(Some(dir.as_path())),
+            PolicyImages::Directory(dir) => Ok(open_images(Some(dir.as_path()))?),
             PolicyImages::Shared(store) => Ok(store.clone()),
         }
     }

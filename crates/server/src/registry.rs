@@ -13,8 +13,7 @@ use futures::FutureExt as _;
 use futures::future::BoxFuture;
 use http::{Request, Response};
 
-use crate::server::ServerConfig;
-use crate::upgrade::transfer;
+use crate::config::ServerConfig;
 
 /// The API group and resource that represent a repository in RBAC rules.
 const RESOURCE: (&str, &str) = ("registry.coracle.dev", "repositories");
@@ -29,7 +28,7 @@ pub(crate) fn mount(
     Arc::new(RegistryMount(Service::new(Config {
         dir: config.dir.join("registry"),
         durable: !config.ephemeral,
-        quota_bytes: config.registry.registry_quota_bytes,
+        quota_bytes: config.registry.quota_bytes,
         kv,
         peers,
     })))
@@ -65,7 +64,9 @@ impl Authorizer<'_> {
         // Certificates not bound to a Node were issued on a server; its in-process nodes pull with one of
         // them.
         user.in_group("system:nodes")
-            && (user.uid.is_empty() || path == transfer::REPOSITORY || self.0.runs_image(&is_in_repository))
+            && (user.uid.is_empty()
+                || path == coracle_upgrade::REPOSITORY
+                || self.0.runs_image(&is_in_repository))
     }
 }
 

@@ -1,4 +1,14 @@
 //! The server side of remote compilation: compiles one module at a time and caches the result.
+//!
+//! Below `/coracle/v1/code/{digest of the module}/{target}`, for nodes only:
+//!
+//! | request | response |
+//! |---|---|
+//! | `GET` | 200 with the code, and the signature in a header; 202 while compiling; 404 if the module is missing |
+//! | `PUT` of the module | 202 |
+//!
+//! 429 means that the server is busy; 422 explains why the module cannot be compiled. The first device
+//! uploads the module, whichever registry it came from, and the others only download.
 
 use std::collections::HashMap;
 use std::path::PathBuf;
@@ -11,15 +21,13 @@ use coracle_apiserver::config::{Access, Mount};
 use coracle_images::{CodeCache, Digest};
 use coracle_pki::Pki;
 use coracle_pki::code::CompiledCode;
-use coracle_runtime::remote::ForeignTarget;
+use coracle_runtime::remote::{ForeignTarget, PATH_PREFIX, SIGNATURE_HEADER};
 use futures::FutureExt as _;
 use futures::future::{BoxFuture, Shared};
 use http::{Method, Request, Response, StatusCode};
 use tokio::sync::Semaphore;
 use tokio::task::spawn_blocking;
 use tokio::time::timeout;
-
-use super::{PREFIX, SIGNATURE};
 
 /// Maximum number of modules being uploaded, queued or compiled, each held in memory. Further uploads
 /// get 429.
@@ -123,7 +131,7 @@ impl Compiler {
 
 impl Mount for Compiler {
     fn serves(&self, path: &str) -> bool {
-        path.starts_with(PREFIX)
+        path.starts_with(PATH_PREFIX)
     }
 
     fn handle<'a>(&'a self, access: &'a dyn Access, request: Request<Body>) -> BoxFuture<'a, Response<Body>> {
@@ -138,7 +146,7 @@ impl Mount for Compiler {
 impl CompileRequest {
     fn parse(node: &str, path: &str) -> Result<Self, String> {
         let (module, target) =
-            path.strip_prefix(PREFIX).and_then(|rest| rest.split_once('/')).unwrap_or_default();
+            path.strip_prefix(PATH_PREFIX).and_then(|rest| rest.split_once('/')).unwrap_or_default();
         let module = module.parse().map_err(|_| format!("{module:?} is no digest"))?;
         Ok(Self {
             node: node.to_owned(),
@@ -175,7 +183,10 @@ impl Inner {
                 code: &code,
             };
             let signature = compiled.sign(&self.pki).map_err(|error| error.to_string())?;
-            Ok(([(SIGNATURE, hex::encode(signature))], Bytes::from_owner(Download { code, _permit: permit }))
+            Ok((
+                [(SIGNATURE_HEADER, hex::encode(signature))],
+                Bytes::from_owner(Download { code, _permit: permit }),
+            )
                 .into_response())
         };
         blocking(signed).await.map_err(|why| (StatusCode::INTERNAL_SERVER_ERROR, why))

@@ -14,31 +14,53 @@ use coracle_pki::tls::TlsPolicy;
 use coracle_pki::tokens::{Signer, Verifier};
 use coracle_pki::{Keys, Pki};
 
-use crate::cli::SecurityArgs;
-
 const MEGABYTE: u64 = 1024 * 1024;
 const DAY: Duration = Duration::from_secs(24 * 60 * 60);
 
-fn read(path: &Path) -> Result<String> {
-    read_to_string(path).with_context(|| format!("cannot read {}", path.display()))
+/// Authentication, authorization, audit and TLS settings, named after kube-apiserver's flags.
+#[derive(Debug, Clone, Default)]
+pub struct SecurityConfig {
+    /// An `AuthenticationConfiguration` file.
+    pub authentication_config: Option<PathBuf>,
+    /// A static token file.
+    pub token_auth_file: Option<PathBuf>,
+    /// The kubeconfig of the TokenReview webhook.
+    pub authentication_token_webhook_config_file: Option<PathBuf>,
+    /// The kubeconfig of the SubjectAccessReview webhook.
+    pub authorization_webhook_config_file: Option<PathBuf>,
+    /// The audit policy.
+    pub audit_policy_file: Option<PathBuf>,
+    /// The audit log; `-` is stdout.
+    pub audit_log_path: Option<PathBuf>,
+    /// The size in megabytes at which the audit log is rotated.
+    pub audit_log_maxsize: u64,
+    /// The number of rotated audit logs to retain; 0 retains all.
+    pub audit_log_maxbackup: usize,
+    /// The number of days to retain rotated audit logs; 0 is unlimited.
+    pub audit_log_maxage: u64,
+    /// An `EncryptionConfiguration` file that replaces the generated one.
+    pub encryption_provider_config: Option<PathBuf>,
+    /// The issuer of ServiceAccount tokens.
+    pub service_account_issuer: Option<String>,
+    /// The key that signs ServiceAccount tokens, instead of the generated one.
+    pub service_account_signing_key_file: Option<PathBuf>,
+    /// Additional keys that verify ServiceAccount tokens.
+    pub service_account_key_files: Vec<PathBuf>,
+    /// `VersionTLS12` or `VersionTLS13`.
+    pub tls_min_version: Option<String>,
+    /// The IANA names of the allowed cipher suites; empty uses the defaults.
+    pub tls_cipher_suites: Vec<String>,
+    /// Additional names and addresses for the serving certificate.
+    pub tls_sans: Vec<String>,
+    /// Whether to reject server names that the serving certificate does not cover.
+    pub strict_sni: bool,
+    /// The connection limit per client address.
+    pub max_connections_per_client: Option<u32>,
 }
 
-fn text(path: Option<&PathBuf>) -> Result<Option<String>> {
-    path.map(|path| read(path)).transpose()
-}
-
-fn file(path: Option<&PathBuf>) -> Result<Option<ConfigFile>> {
-    let folder = |path: &Path| path.parent().map(Path::to_owned).unwrap_or_default();
-    path.map(|path| Ok(ConfigFile { text: read(path)?, folder: folder(path) })).transpose()
-}
-
-pub(crate) fn parse_authentication(text: &str) -> Result<AuthenticationConfiguration> {
-    AuthenticationConfiguration::parse(text).context("the authentication configuration")
-}
-
-impl SecurityArgs {
+impl SecurityConfig {
     /// The API server's TLS policy.
-    pub(crate) fn tls(&self) -> TlsPolicy {
+    pub fn tls(&self) -> TlsPolicy {
         TlsPolicy {
             only_tls13: self.tls_min_version.as_deref() == Some("VersionTLS13"),
             cipher_suites: self.tls_cipher_suites.clone(),
@@ -100,4 +122,22 @@ impl SecurityArgs {
             Verifier::new(trusted, issuer).context("the keys of ServiceAccount tokens")?;
         Ok(())
     }
+}
+
+/// Parses an `AuthenticationConfiguration` from YAML or JSON.
+pub fn parse_authentication(text: &str) -> Result<AuthenticationConfiguration> {
+    AuthenticationConfiguration::parse(text).context("the authentication configuration")
+}
+
+fn read(path: &Path) -> Result<String> {
+    read_to_string(path).with_context(|| format!("cannot read {}", path.display()))
+}
+
+fn text(path: Option<&PathBuf>) -> Result<Option<String>> {
+    path.map(|path| read(path)).transpose()
+}
+
+fn file(path: Option<&PathBuf>) -> Result<Option<ConfigFile>> {
+    let folder = |path: &Path| path.parent().map(Path::to_owned).unwrap_or_default();
+    path.map(|path| Ok(ConfigFile { text: read(path)?, folder: folder(path) })).transpose()
 }

@@ -5,14 +5,15 @@ use std::fs::{self, File};
 use std::io;
 use std::path::{Path, PathBuf};
 
-use super::state::Releases;
-use crate::datadir::write_private;
+use coracle_util::datadir::write_private;
+
+use crate::state::Releases;
 
 const BACKUP_DIR: &str = "data-before";
 const VERSION: &str = "VERSION";
 
 /// Takes a new backup, which replaces the old one only once it is complete.
-pub(super) fn save(releases: &Releases) -> io::Result<()> {
+pub(crate) fn save(releases: &Releases) -> io::Result<()> {
     let (data, fresh) = (releases.data_dir(), releases.path("data-before.new"));
     remove(&fresh)?;
     fs::create_dir_all(&fresh)?;
@@ -25,7 +26,7 @@ pub(super) fn save(releases: &Releases) -> io::Result<()> {
 }
 
 /// Restores the backup. The top-level `VERSION` is written last, so that an interrupted restore is repeated.
-pub(super) fn restore(releases: &Releases) -> io::Result<()> {
+pub(crate) fn restore(releases: &Releases) -> io::Result<()> {
     let (data, copy) = (releases.data_dir(), releases.path(BACKUP_DIR));
     let version = fs::read_to_string(copy.join(VERSION))?;
     for folder in versioned_dirs(&copy)? {
@@ -36,7 +37,7 @@ pub(super) fn restore(releases: &Releases) -> io::Result<()> {
 }
 
 /// Removes the backup, once no retained binary can need it.
-pub(super) fn discard(releases: &Releases) -> io::Result<()> {
+pub(crate) fn discard(releases: &Releases) -> io::Result<()> {
     remove(&releases.path(BACKUP_DIR))
 }
 

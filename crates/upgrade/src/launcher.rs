@@ -12,13 +12,13 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, bail};
+use coracle_util::datadir;
 use rustix::process::{Pid, Signal, kill_process};
 use tokio::signal::unix::{SignalKind, signal};
 
-use super::backup;
-use super::release::Version;
-use super::state::{Program, Releases, State, Trial};
-use crate::datadir;
+use crate::backup;
+use crate::release::{BuildVariant, Version};
+use crate::state::{Program, Releases, State, Trial};
 
 /// Set in a process started by the launcher, to the path of the installed binary.
 const LAUNCHER: &str = "CORACLE_LAUNCHER";
@@ -29,8 +29,9 @@ const RESTART_CODE: i32 = 75;
 
 /// How this process was launched.
 #[derive(Debug, Clone)]
-pub(crate) struct Launch {
-    pub(super) releases: Releases,
+pub struct Launch {
+    pub(crate) releases: Releases,
+    pub(crate) variant: BuildVariant,
     installed: PathBuf,
     is_supervised: bool,
     wants_restart: Arc<AtomicBool>,
@@ -41,10 +42,11 @@ pub(crate) struct Launch {
 ///
 /// # Errors
 /// When the state cannot be read or written, or the data directory is in use.
-pub(crate) fn launch(data_dir: &Path) -> Result<Launch> {
+pub fn launch(data_dir: &Path, variant: BuildVariant) -> Result<Launch> {
     let launcher = std::env::var_os(LAUNCHER).map(PathBuf::from);
     let launch = Launch {
         releases: Releases::new(data_dir),
+        variant,
         installed: launcher
             .clone()
             .map_or_else(std::env::current_exe, Ok)
@@ -64,12 +66,12 @@ pub(crate) fn launch(data_dir: &Path) -> Result<Launch> {
 
 impl Launch {
     /// Makes [`Launch::restart_if_requested`] start the next binary.
-    pub(super) fn request_restart(&self) {
+    pub(crate) fn request_restart(&self) {
         self.wants_restart.store(true, Ordering::Relaxed);
     }
 
     /// Call after shutdown. Does not return if a restart was requested.
-    pub(crate) fn restart_if_requested(self) -> Result<()> {
+    pub fn restart_if_requested(self) -> Result<()> {
         if !self.wants_restart.load(Ordering::Relaxed) {
             return Ok(());
         }

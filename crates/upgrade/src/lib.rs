@@ -6,7 +6,9 @@
 //!
 //! | module | what it does |
 //! |---|---|
-//! | `follower` | in a running server or agent: executes upgrade orders and reports status |
+//! | `reconciler` | in a running server or agent: executes upgrade orders and reports status |
+//! | [`rollout`] | sends upgrade orders to a cluster in waves |
+//! | [`local`] | upgrades one machine without a cluster |
 //! | `launcher` | before either starts: selects the binary, and supervises a trial run |
 //! | `staging` | stages a release or a rollback as the next trial |
 //! | `transfer` | pushes releases to the cluster's registry and pulls them from it |
@@ -14,14 +16,23 @@
 //! | `backup` | backs up the data that a release will migrate |
 //! | `state`, `wire` | the formats of the state file and of the API annotations |
 
-mod backup;
-mod follower;
-mod launcher;
-pub(crate) mod release;
-pub(crate) mod staging;
-pub(crate) mod state;
-pub(crate) mod transfer;
-pub(crate) mod wire;
+#![cfg_attr(test, allow(clippy::unwrap_used))]
 
-pub(crate) use follower::{watch_node_upgrades, watch_server_upgrades};
-pub(crate) use launcher::{Launch, launch};
+mod backup;
+mod launcher;
+pub mod local;
+mod reconciler;
+mod release;
+pub mod rollout;
+mod staging;
+mod state;
+mod transfer;
+mod wire;
+
+pub use launcher::{Launch, launch};
+pub use reconciler::{watch_node_upgrades, watch_server_upgrades};
+pub use release::BuildVariant;
+pub use staging::Target;
+pub use state::Program;
+pub use transfer::REPOSITORY;
+pub use wire::{Phase, Report, TrialCriteria};

@@ -6,6 +6,7 @@ use std::time::Duration;
 use anyhow::Result;
 use coracle_client::{Delta, Informer, Informers, Object};
 use coracle_plan::object::annotation;
+use coracle_util::datadir::create_private_dir;
 use futures::future::BoxFuture;
 use k8s_openapi::api::core::v1::{ConfigMap, Node};
 use kube::Api;
@@ -15,12 +16,11 @@ use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
-use super::launcher::Launch;
-use super::staging::{self, TrialRequest};
-use super::state::{State, Trial};
-use super::wire::{self, Action, Order, Phase, Report};
-use super::{backup, release, transfer};
-use crate::datadir::create_private_dir;
+use crate::launcher::Launch;
+use crate::staging::{self, TrialRequest};
+use crate::state::{State, Trial};
+use crate::wire::{self, Action, Order, Phase, Report};
+use crate::{backup, release, transfer};
 
 /// Initial and maximum backoff before rewriting a report that has not been observed.
 const REPORT_BACKOFF: (Duration, Duration) = (Duration::from_secs(1), Duration::from_secs(60));
@@ -37,7 +37,7 @@ type ReportWriter = Box<dyn Fn(String) -> BoxFuture<'static, Result<(), kube::Er
 
 /// Runs the upgrade loop on the Node `name`, reading from `nodes` and writing through `client`. `ready`
 /// completes once the node has reported Ready.
-pub(crate) async fn watch_node_upgrades(
+pub async fn watch_node_upgrades(
     launch: &Launch,
     (client, nodes): (kube::Client, Informer<Node>),
     name: &str,
@@ -54,7 +54,7 @@ pub(crate) async fn watch_node_upgrades(
 }
 
 /// Runs the upgrade loop on the ConfigMap of the server `name`, creating it if needed.
-pub(crate) async fn watch_server_upgrades(launch: &Launch, client: kube::Client, name: &str) -> Result<()> {
+pub async fn watch_server_upgrades(launch: &Launch, client: kube::Client, name: &str) -> Result<()> {
     let plain = name.to_ascii_lowercase().replace(|letter: char| !letter.is_ascii_alphanumeric(), "-");
     let name = format!("{}{}", wire::SERVER_PREFIX, plain.trim_end_matches('-'));
     let stop = CancellationToken::new();
@@ -212,7 +212,8 @@ impl Upgrader<'_> {
             Action::Install { checksums, signature } => (checksums, signature),
         };
         let checksums = transfer::fetch_checksums(&self.client, *checksums).await?;
-        let tarball = release::verified_tarball(releases.data_dir(), &checksums, signature)?;
+        let tarball =
+            release::verified_tarball(releases.data_dir(), &checksums, signature, self.launch.variant)?;
         if !staging::is_needed(releases, &tarball)? {
             return Ok(false);
         }

@@ -20,6 +20,15 @@ pub(crate) const CHECKSUMS_BYTES_MAX: usize = 1 << 20;
 /// Maximum size of a tarball and of the binary in it, to avoid filling the disk.
 pub(crate) const FILE_BYTES_MAX: u64 = 1 << 30;
 
+/// Which components a binary includes.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum BuildVariant {
+    /// The control plane and the agent.
+    Full,
+    /// Only the agent.
+    AgentOnly,
+}
+
 /// One target's tarball of a release.
 #[derive(Debug, Clone, PartialEq)]
 pub(crate) struct Tarball {
@@ -93,27 +102,33 @@ pub(crate) fn parse_tarballs(checksums: &[u8]) -> Vec<Tarball> {
 }
 
 /// Verifies the signature of `checksums` and returns the tarball for this machine.
-pub(crate) fn verified_tarball(data_dir: &Path, checksums: &[u8], signature: &str) -> Result<Tarball> {
+pub(crate) fn verified_tarball(
+    data_dir: &Path,
+    checksums: &[u8],
+    signature: &str,
+    variant: BuildVariant,
+) -> Result<Tarball> {
     let signature =
         Signature::decode(signature).map_err(|error| anyhow!("the signature is none: {error}"))?;
     let is_signed =
         trusted_keys(data_dir)?.iter().any(|key| key.verify(checksums, &signature, false).is_ok());
     ensure!(is_signed, "{CHECKSUMS} is not signed by a key that this machine trusts");
-    let (all, targets) = (parse_tarballs(checksums), compatible_targets(cfg!(feature = "agent-only")));
+    let (all, targets) = (parse_tarballs(checksums), compatible_targets(variant));
     let own = targets.iter().find_map(|target| all.iter().find(|one| one.target == *target));
     own.cloned().with_context(|| format!("the release has no program for {}", targets.join(" or ")))
 }
 
 /// Returns the targets that can run on this machine, best first. An agent-only build prefers agent-only
 /// targets.
-fn compatible_targets(is_agent_only: bool) -> Vec<String> {
+fn compatible_targets(variant: BuildVariant) -> Vec<String> {
     let systems: &[&str] = match (cfg!(target_os = "macos"), cfg!(target_env = "musl")) {
         (true, _) => &["apple-darwin"],
         (_, true) => &["unknown-linux-musl"],
         _ => &["unknown-linux-gnu", "unknown-linux-musl"],
     };
     let full = systems.iter().map(|system| format!("{}-{system}", std::env::consts::ARCH));
-    let agents = full.clone().filter(|_| is_agent_only).map(|target| format!("{target}-agent"));
+    let agents =
+        full.clone().filter(|_| variant == BuildVariant::AgentOnly).map(|target| format!("{target}-agent"));
     agents.chain(full).collect()
 }
 
@@ -172,6 +187,15 @@ pub(crate) fn unpack(tarball: &Tarball, file: &Path, to: &Path) -> Result<()> {
     bail!("{} has no {requested}", tarball.name)
 }
 
+/// Reads the checksum file of the release in `folder`, and its signature.
+pub(crate) fn read_release(folder: &Path) -> Result<(Vec<u8>, String)> {
+    let read = |name: &str| {
+        std::fs::read(folder.join(name))
+            .with_context(|| format!("{} is no signed release: {name}", folder.display()))
+    };
+    Ok((read(CHECKSUMS)?, String::from_utf8(read(&format!("{CHECKSUMS}.sig"))?)?))
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -207,7 +231,8 @@ mod tests {
 
     #[test]
     fn only_a_program_without_the_control_plane_is_replaced_by_such_a_one() {
-        let (full, small) = (compatible_targets(false), compatible_targets(true));
+        let (full, small) =
+            (compatible_targets(BuildVariant::Full), compatible_targets(BuildVariant::AgentOnly));
         assert!(!full.iter().any(|target| target.ends_with("-agent")));
         assert_eq!(small[0], format!("{}-agent", full[0]));
         assert!(small.ends_with(&full));

@@ -2,7 +2,9 @@
 //! does nodes first. The first failure stops it. Offline nodes get their order last and execute it when they
 //! reconnect.
 
+use std::num::NonZeroUsize;
 use std::path::Path;
+use std::time::Duration;
 
 use anyhow::{Context as _, Result, bail, ensure};
 use coracle_images::Digest;
@@ -14,25 +16,63 @@ use kube::Api;
 use kube::api::{ListParams, Patch, PatchParams};
 use serde_json::json;
 
-use super::{POLL_INTERVAL, read_release};
-use crate::cli::UpgradeArgs;
-use crate::upgrade::release::{self, Version};
-use crate::upgrade::staging::TrialRequest;
-use crate::upgrade::transfer;
-use crate::upgrade::wire::{self, Action, Order, Phase, Report};
+use crate::release::{self, Version, read_release};
+use crate::staging::Target;
+use crate::transfer;
+use crate::wire::{self, Action, Order, Phase, Report, TrialCriteria};
 
 /// Maximum number of concurrent API requests within a wave.
 const REQUESTS_MAX: usize = 16;
+/// How often to poll for an outcome.
+const POLL_INTERVAL: Duration = Duration::from_millis(250);
+
+/// Selects the machines to upgrade.
+#[derive(Debug, Clone, Default)]
+pub struct Selection {
+    /// Node names; empty selects all.
+    pub nodes: Vec<String>,
+    /// A label selector for nodes.
+    pub selector: Option<String>,
+    /// Whether to skip all nodes.
+    pub servers_only: bool,
+    /// Whether to skip all servers.
+    pub nodes_only: bool,
+}
+
+/// Options of a rolling upgrade.
+#[derive(Debug, Clone, Copy)]
+pub struct Options {
+    /// What the new binary must achieve on each machine.
+    pub criteria: TrialCriteria,
+    /// The number of nodes upgraded concurrently, after the canary.
+    pub wave_size: NonZeroUsize,
+    /// The timeout for each wave.
+    pub wait: Duration,
+}
+
+/// Progress of a rolling upgrade.
+#[derive(Debug, Clone, Copy)]
+pub enum Event<'a> {
+    /// This many selected nodes are skipped because they report no version.
+    Skipped(usize),
+    /// A machine now runs this version.
+    Upgraded(&'a Machine, &'a str),
+    /// A machine is offline and will execute its order when it reconnects.
+    Deferred(&'a Machine),
+}
 
 /// A server or a node that takes part in upgrades.
 #[derive(Debug, Clone)]
-struct Machine {
+pub struct Machine {
     /// The name of its Node, or of its ConfigMap for a server.
     name: String,
     is_server: bool,
-    is_offline: bool,
-    is_selected: bool,
-    report: Report,
+    /// Whether its Ready condition is Unknown.
+    pub is_offline: bool,
+    /// Whether it matches the [`Selection`].
+    pub is_selected: bool,
+    /// Its latest status report.
+    pub report: Report,
 }
 
 impl std::fmt::Display for Machine {
@@ -44,48 +84,138 @@ impl std::fmt::Display for Machine {
     }
 }
 
-pub(super) async fn run(arguments: &UpgradeArgs, request: TrialRequest) -> Result<()> {
-    let client =
-        coracle_client::remote(&arguments.cluster.kubeconfig_path(), &crate::server::user_agent("upgrade"))
-            .await?;
-    let cluster = Cluster {
-        nodes: Api::all(client.clone()),
-        servers: Api::namespaced(client.clone(), wire::SERVERS_NAMESPACE),
-    };
-    let machines = cluster.machines(arguments).await?;
-    let action = match (&arguments.from, &arguments.rollback) {
-        (Some(folder), _) => publish(&client, folder, &machines).await?,
-        (None, Some(from)) => Action::RollBack { from: from.clone() },
-        (None, None) => {
-            print_status(&machines);
-            return Ok(());
-        }
-    };
-    let order = Order { id: request.order, action, terms: request.criteria };
-    let selected = machines.iter().filter(|one| one.is_selected);
-    let selected =
-        selected.filter(|one| arguments.rollback.as_ref().is_none_or(|from| one.report.version == *from));
-    let (offline, online): (Vec<&Machine>, Vec<&Machine>) = selected.partition(|one| one.is_offline);
-    ensure!(!offline.is_empty() || !online.is_empty(), "no server or node is concerned");
-    for wave in waves(&online, arguments.wave_size.get(), arguments.rollback.is_some()) {
-        cluster.send_order(&order, &wave).await?;
-        let done = tokio::time::timeout(arguments.wait, cluster.wait_for_outcomes(&order, wave)).await;
-        done.context("the wave has not ended within --wait; its orders stand, and `coracle upgrade` shows how far they are")??;
-    }
-    cluster.send_order(&order, &offline).await?;
-    offline.iter().for_each(|machine| println!("{machine} is away, and follows when it returns"));
-    Ok(())
+/// Drives a rolling upgrade through the API server.
+pub struct Rollout {
+    client: kube::Client,
+    nodes: Api<Node>,
+    servers: Api<ConfigMap>,
+    on_event: fn(Event<'_>),
 }
 
-fn print_status(machines: &[Machine]) {
-    println!("{:<32} {:<12} STATE", "MACHINE", "VERSION");
-    for machine in machines.iter().filter(|one| one.is_selected) {
-        let Report { version, phase, message, .. } = &machine.report;
-        let offline = if machine.is_offline { " (away)" } else { "" };
-        println!(
-            "{}",
-            format!("{:<32} {version:<12} {phase:?}{offline} {message}", machine.to_string()).trim_end()
+impl Rollout {
+    /// Creates a rollout that reports its progress to `on_event`.
+    #[must_use]
+    pub fn new(client: kube::Client, on_event: fn(Event<'_>)) -> Self {
+        Self {
+            nodes: Api::all(client.clone()),
+            servers: Api::namespaced(client.clone(), wire::SERVERS_NAMESPACE),
+            client,
+            on_event,
+        }
+    }
+
+    /// Switches the selected `machines` to `target`.
+    ///
+    /// # Errors
+    /// If the release is invalid or violates the version skew policy, or a wave fails or times out.
+    pub async fn run(&self, machines: &[Machine], target: Target<'_>, options: Options) -> Result<()> {
+        let (action, rollback) = match target {
+            Target::Release(folder) => (publish(&self.client, folder, machines).await?, None),
+            Target::RollbackFrom(from) => (Action::RollBack { from: from.to_owned() }, Some(from)),
+        };
+        let order = Order { id: wire::new_order_id(), action, terms: options.criteria };
+        let selected = machines.iter().filter(|one| one.is_selected);
+        let selected = selected.filter(|one| rollback.is_none_or(|from| one.report.version == from));
+        let (offline, online): (Vec<&Machine>, Vec<&Machine>) = selected.partition(|one| one.is_offline);
+        ensure!(!offline.is_empty() || !online.is_empty(), "no server or node is concerned");
+        for wave in waves(&online, options.wave_size.get(), rollback.is_some()) {
+            self.send_order(&order, &wave).await?;
+            let done = tokio::time::timeout(options.wait, self.wait_for_outcomes(&order, wave)).await;
+            done.context("the wave has not ended within --wait; its orders stand, and `coracle upgrade` shows how far they are")??;
+        }
+        self.send_order(&order, &offline).await?;
+        offline.iter().for_each(|machine| (self.on_event)(Event::Deferred(machine)));
+        Ok(())
+    }
+
+    /// Lists all servers and nodes that report a version.
+    pub async fn machines(&self, selection: &Selection) -> Result<Vec<Machine>> {
+        let mut all = Vec::new();
+        for server in self.servers.list_metadata(&ListParams::default().labels(wire::SERVER_LABEL)).await? {
+            let Some(report) = parse_report(&server.metadata) else { continue };
+            let name = server.metadata.name.unwrap_or_default();
+            all.push(Machine {
+                name,
+                is_server: true,
+                is_offline: false,
+                is_selected: !selection.nodes_only,
+                report,
+            });
+        }
+        let selected = ListParams { label_selector: selection.selector.clone(), ..ListParams::default() };
+        let selected =
+            self.nodes.list_metadata(&selected).await?.into_iter().filter_map(|node| node.metadata.name);
+        let selected: std::collections::HashSet<String> = selected.collect();
+        let mut unreported = 0;
+        for node in self.nodes.list(&ListParams::default()).await? {
+            let name = object::name(&node.metadata).to_owned();
+            let is_named = selection.nodes.is_empty() || selection.nodes.contains(&name);
+            let is_selected = !selection.servers_only && is_named && selected.contains(&name);
+            let mut conditions = node.status.iter().flat_map(|status| status.conditions.iter().flatten());
+            let is_offline = conditions.any(|one| one.type_ == "Ready" && one.status == "Unknown");
+            match parse_report(&node.metadata) {
+                Some(report) => all.push(Machine { name, is_server: false, is_offline, is_selected, report }),
+                None => unreported += usize::from(is_selected),
+            }
+        }
+        let is_known = |name: &&String| all.iter().any(|one| !one.is_server && one.name == **name);
+        if let Some(name) = selection.nodes.iter().find(|name| !is_known(name)) {
+            bail!("there is no node {name} that `coracle agent` runs");
+        }
+        if unreported > 0 {
+            (self.on_event)(Event::Skipped(unreported));
+        }
+        Ok(all)
+    }
+
+    async fn send_order(&self, order: &Order, machines: &[&Machine]) -> Result<()> {
+        let patch =
+            Patch::Merge(json!({"metadata": {"annotations": {wire::ORDER: serde_json::to_string(order)?}}}));
+        let (params, patch) = (&PatchParams::default(), &patch);
+        let writes = machines.iter().map(|machine| async move {
+            match machine.is_server {
+                true => self.servers.patch_metadata(&machine.name, params, patch).await.map(drop),
+                false => self.nodes.patch_metadata(&machine.name, params, patch).await.map(drop),
+            }
+            .with_context(|| machine.to_string())
+        });
+        stream::iter(writes).buffer_unordered(REQUESTS_MAX).try_collect().await
+    }
+
+    /// Waits until every machine has completed or failed the order, and reports the results.
+    async fn wait_for_outcomes(&self, order: &Order, mut waiting: Vec<&Machine>) -> Result<()> {
+        let mut failures = Vec::new();
+        while !waiting.is_empty() {
+            tokio::time::sleep(POLL_INTERVAL).await;
+            let reads = waiting.iter().map(|machine| self.fetch_report(machine));
+            let reports: Vec<_> = stream::iter(reads).buffered(REQUESTS_MAX).collect().await;
+            for (machine, report) in std::mem::take(&mut waiting).into_iter().zip(reports) {
+                match report.filter(|report| report.order == order.id) {
+                    Some(Report { phase: Phase::Done, version, .. }) => {
+                        (self.on_event)(Event::Upgraded(machine, &version))
+                    }
+                    Some(Report { phase: Phase::Failed, message, .. }) => {
+                        failures.push(format!("{machine}: {message}"))
+                    }
+                    _ => waiting.push(machine),
+                }
+            }
+        }
+        ensure!(
+            failures.is_empty(),
+            "the upgrade has stopped, and later waves are untouched\n{}",
+            failures.join("\n")
         );
+        Ok(())
+    }
+
+    /// Fetches a machine's report. Also `None` if the request fails, as it does while a server restarts.
+    async fn fetch_report(&self, machine: &Machine) -> Option<Report> {
+        let meta = match machine.is_server {
+            true => self.servers.get_metadata(&machine.name).await.ok()?.metadata,
+            false => self.nodes.get_metadata(&machine.name).await.ok()?.metadata,
+        };
+        parse_report(&meta)
     }
 }
 
@@ -134,103 +264,6 @@ fn waves<'a>(machines: &[&'a Machine], size: usize, nodes_first: bool) -> Vec<Ve
 
 fn parse_report(meta: &ObjectMeta) -> Option<Report> {
     serde_json::from_str(object::annotation(meta, wire::REPORT)?).ok()
-}
-
-struct Cluster {
-    nodes: Api<Node>,
-    servers: Api<ConfigMap>,
-}
-
-impl Cluster {
-    /// Lists all servers and nodes that report a version.
-    async fn machines(&self, arguments: &UpgradeArgs) -> Result<Vec<Machine>> {
-        let mut all = Vec::new();
-        for server in self.servers.list_metadata(&ListParams::default().labels(wire::SERVER_LABEL)).await? {
-            let Some(report) = parse_report(&server.metadata) else { continue };
-            let name = server.metadata.name.unwrap_or_default();
-            all.push(Machine {
-                name,
-                is_server: true,
-                is_offline: false,
-                is_selected: !arguments.nodes_only,
-                report,
-            });
-        }
-        let selected = ListParams { label_selector: arguments.selector.clone(), ..ListParams::default() };
-        let selected =
-            self.nodes.list_metadata(&selected).await?.into_iter().filter_map(|node| node.metadata.name);
-        let selected: std::collections::HashSet<String> = selected.collect();
-        let mut unreported = 0;
-        for node in self.nodes.list(&ListParams::default()).await? {
-            let name = object::name(&node.metadata).to_owned();
-            let is_named = arguments.nodes.is_empty() || arguments.nodes.contains(&name);
-            let is_selected = !arguments.servers_only && is_named && selected.contains(&name);
-            let mut conditions = node.status.iter().flat_map(|status| status.conditions.iter().flatten());
-            let is_offline = conditions.any(|one| one.type_ == "Ready" && one.status == "Unknown");
-            match parse_report(&node.metadata) {
-                Some(report) => all.push(Machine { name, is_server: false, is_offline, is_selected, report }),
-                None => unreported += usize::from(is_selected),
-            }
-        }
-        let is_known = |name: &&String| all.iter().any(|one| !one.is_server && one.name == **name);
-        if let Some(name) = arguments.nodes.iter().find(|name| !is_known(name)) {
-            bail!("there is no node {name} that `coracle agent` runs");
-        }
-        if unreported > 0 {
-            eprintln!(
-                "{unreported} nodes report no version and are left out: they are not run by `coracle agent`"
-            );
-        }
-        Ok(all)
-    }
-
-    async fn send_order(&self, order: &Order, machines: &[&Machine]) -> Result<()> {
-        let patch =
-            Patch::Merge(json!({"metadata": {"annotations": {wire::ORDER: serde_json::to_string(order)?}}}));
-        let (params, patch) = (&PatchParams::default(), &patch);
-        let writes = machines.iter().map(|machine| async move {
-            match machine.is_server {
-                true => self.servers.patch_metadata(&machine.name, params, patch).await.map(drop),
-                false => self.nodes.patch_metadata(&machine.name, params, patch).await.map(drop),
-            }
-            .with_context(|| machine.to_string())
-        });
-        stream::iter(writes).buffer_unordered(REQUESTS_MAX).try_collect().await
-    }
-
-    /// Waits until every machine has completed or failed the order, and reports the results.
-    async fn wait_for_outcomes(&self, order: &Order, mut waiting: Vec<&Machine>) -> Result<()> {
-        let mut failures = Vec::new();
-        while !waiting.is_empty() {
-            tokio::time::sleep(POLL_INTERVAL).await;
-            let reads = waiting.iter().map(|machine| self.fetch_report(machine));
-            let reports: Vec<_> = stream::iter(reads).buffered(REQUESTS_MAX).collect().await;
-            for (machine, report) in std::mem::take(&mut waiting).into_iter().zip(reports) {
-                match report.filter(|report| report.order == order.id) {
-                    Some(Report { phase: Phase::Done, version, .. }) => println!("{machine} runs {version}"),
-                    Some(Report { phase: Phase::Failed, message, .. }) => {
-                        failures.push(format!("{machine}: {message}"))
-                    }
-                    _ => waiting.push(machine),
-                }
-            }
-        }
-        ensure!(
-            failures.is_empty(),
-            "the upgrade has stopped, and later waves are untouched\n{}",
-            failures.join("\n")
-        );
-        Ok(())
-    }
-
-    /// Fetches a machine's report. Also `None` if the request fails, as it does while a server restarts.
-    async fn fetch_report(&self, machine: &Machine) -> Option<Report> {
-        let meta = match machine.is_server {
-            true => self.servers.get_metadata(&machine.name).await.ok()?.metadata,
-            false => self.nodes.get_metadata(&machine.name).await.ok()?.metadata,
-        };
-        parse_report(&meta)
-    }
 }
 
 #[cfg(test)]

@@ -5,14 +5,23 @@ use std::process::Stdio;
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, ensure};
+use coracle_util::datadir::{self, create_private_dir};
 
-use super::release::{self, Tarball};
-use super::state::{Program, Releases, State, Trial};
-use super::wire::TrialCriteria;
-use crate::datadir::{self, create_private_dir};
+use crate::release::{self, Tarball};
+use crate::state::{Program, Releases, State, Trial};
+use crate::wire::TrialCriteria;
 
 /// Timeout for running the new binary's `version` command.
 const VERSION_TIMEOUT: Duration = Duration::from_secs(30);
+
+/// The binary to switch to.
+#[derive(Debug, Clone, Copy)]
+pub enum Target<'a> {
+    /// The signed release in this directory.
+    Release(&'a Path),
+    /// The previous binary, on machines that run this version.
+    RollbackFrom(&'a str),
+}
 
 /// The order that a trial belongs to, and its success criteria.
 #[derive(Debug, Clone)]

@@ -8,11 +8,11 @@ use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, Result};
+use coracle_util::datadir::{self, create_private_dir, write_private};
 use rustix::fs::{FlockOperation, flock};
 use serde::{Deserialize, Serialize};
 
-use super::wire::TrialCriteria;
-use crate::datadir::{self, create_private_dir, write_private};
+use crate::wire::TrialCriteria;
 
 /// Number of recent outcomes kept, so that no order is executed twice.
 const OUTCOMES_MAX: usize = 16;
@@ -20,7 +20,7 @@ const OUTCOMES_MAX: usize = 16;
 /// A program, as `coracle version --json` describes it.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
-pub(crate) struct Program {
+pub struct Program {
     pub(crate) version: String,
     /// The format of data directories that it writes.
     pub(crate) data_format: u32,

@@ -14,10 +14,10 @@ use kube::client::Body;
 use serde_json::json;
 use tokio::io::AsyncWriteExt as _;
 
-use super::release::{CHECKSUMS_BYTES_MAX, FILE_BYTES_MAX, Tarball};
+use crate::release::{CHECKSUMS_BYTES_MAX, FILE_BYTES_MAX, Tarball};
 
 /// The repository; every node may read it.
-pub(crate) const REPOSITORY: &str = "kube-system/coracle-releases";
+pub const REPOSITORY: &str = "kube-system/coracle-releases";
 /// Upload chunk size, small enough to finish within the client's timeout on a slow link.
 const CHUNK_BYTES: u64 = 1 << 20;
 /// A download that stalls this long is resumed from its current offset.

@@ -34,34 +34,46 @@ pub(crate) enum Action {
 /// What a new program must achieve, or it is rolled back.
 #[derive(Debug, Clone, Copy, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
-pub(crate) struct TrialCriteria {
+pub struct TrialCriteria {
     /// How long the program must run after it has become ready.
-    pub(crate) min_ready_seconds: u64,
+    pub min_ready_seconds: u64,
     /// Timeout for the whole trial, from the binary's start.
-    pub(crate) timeout_seconds: u64,
+    pub timeout_seconds: u64,
 }
 
 /// A machine's running version and the status of its order.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
-pub(crate) struct Report {
-    pub(crate) version: String,
+pub struct Report {
+    /// The running version.
+    pub version: String,
     /// The id of the order that `phase` is about; empty if there is none.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub(crate) order: String,
-    pub(crate) phase: Phase,
+    /// The progress of the order.
+    pub phase: Phase,
     /// The error message, if the order failed.
     #[serde(default, skip_serializing_if = "String::is_empty")]
-    pub(crate) message: String,
+    pub message: String,
 }
 
 /// The progress of an order.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) enum Phase {
+pub enum Phase {
+    /// There is no order.
     Idle,
+    /// The release is being downloaded.
     Fetching,
+    /// The new binary is running on trial.
     Trying,
+    /// The order succeeded.
     Done,
+    /// The order failed, and the previous binary is running.
     Failed,
+}
+
+/// Generates a unique order ID.
+pub(crate) fn new_order_id() -> String {
+    format!("{:016x}", rand::random::<u64>())
 }
 
 #[cfg(test)]

@@ -1,10 +1,10 @@
 //! TCP to a server or a registry: directly, or through the proxy that the environment names.
 
 use std::io;
-use std::net::IpAddr;
 use std::sync::LazyLock;
 use std::time::Duration;
 
+use coracle_util::host::is_loopback;
 use futures::future::BoxFuture;
 use http::Uri;
 use hyper_util::client::legacy::connect::HttpConnector;
@@ -48,7 +48,9 @@ async fn dial(url: Uri, dead_peer_timeout: Duration) -> io::Result<TcpStream> {
     tcp.set_keepalive_retries(Some(KEEPALIVE_PROBES));
     #[cfg(target_os = "linux")]
     tcp.set_tcp_user_timeout(Some(dead_peer_timeout));
-    let proxy = PROXIES.intercept(&url).filter(|_| url.scheme_str() == Some("https") && !is_loopback(&url));
+    let proxy = PROXIES
+        .intercept(&url)
+        .filter(|_| url.scheme_str() == Some("https") && !is_loopback(bare_host(&url)));
     let Some(proxy) = proxy else {
         return tcp
             .call(url)
@@ -62,11 +64,6 @@ async fn dial(url: Uri, dead_peer_timeout: Duration) -> io::Result<TcpStream> {
     }
     let failed = |error| io::Error::other(format!("proxy {}: {}", proxy.uri(), root_cause(&error)));
     tunnel.call(url).await.map(TokioIo::into_inner).map_err(failed)
-}
-
-fn is_loopback(url: &Uri) -> bool {
-    let host = bare_host(url);
-    host == "localhost" || host.parse().is_ok_and(|ip: IpAddr| ip.is_loopback())
 }
 
 /// The host without the brackets of an IPv6 address.

@@ -30,7 +30,7 @@ use rustix::fs::{FlockOperation, flock};
 pub const FORMAT: u32 = 1;
 /// The oldest format whose programs can read what this one writes. Raise it whenever that of a subdirectory
 /// rises, since upgrades rely on it.
-pub(crate) const OLDEST_READER: u32 = 1;
+pub const OLDEST_READER: u32 = 1;
 
 /// How long startup waits for an exiting process to release the lock.
 const LOCK_TIMEOUT: Duration = Duration::from_secs(1);
@@ -129,7 +129,7 @@ impl DataDir {
 }
 
 /// Locks a data directory of any format, until the file is dropped.
-pub(crate) fn lock(path: &Path) -> Result<File, Error> {
+pub fn lock(path: &Path) -> Result<File, Error> {
     let io = |what| move |source| Error::Io { dir: path.to_owned(), what, source };
     let mut lock = OpenOptions::new()
         .read(true)
@@ -150,7 +150,7 @@ pub(crate) fn lock(path: &Path) -> Result<File, Error> {
 }
 
 /// Whether a program of `format` may open a data directory, as far as its `VERSION` tells.
-pub(crate) fn is_readable_by(path: &Path, format: u32) -> bool {
+pub fn is_readable_by(path: &Path, format: u32) -> bool {
     let text = fs::read_to_string(path.join("VERSION")).unwrap_or_default();
     field(&text, "oldest-reader").is_none_or(|oldest| oldest <= format)
 }
@@ -213,6 +213,13 @@ fn check_version(path: &Path) -> Result<(), Error> {
     // Write the new version before migrating anything, so that an older binary never sees a partial
     // migration.
     if found < FORMAT { stamp() } else { Ok(()) }
+}
+
+/// Whether a process holds the data directory's lock.
+#[must_use]
+pub fn is_locked(dir: &Path) -> bool {
+    File::open(dir.join("LOCK"))
+        .is_ok_and(|lock| flock(&lock, FlockOperation::NonBlockingLockShared).is_err())
 }
 
 #[cfg(test)]

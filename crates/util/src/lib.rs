@@ -4,3 +4,7 @@
 
 pub mod clock;
 pub mod coalesce;
+pub mod datadir;
+pub mod fs;
+pub mod host;
+pub mod tasks;

@@ -4,12 +4,29 @@ use std::future::Future;
 use std::time::Duration;
 
 use futures::FutureExt as _;
-use tokio::task::JoinSet;
+use tokio::task::{JoinError, JoinSet};
 use tokio::time::Instant;
 
 /// Shutdown timeout for everything except the store's final flush, so that the process exits within five
 /// seconds of SIGTERM.
 const STOP_TIMEOUT: Duration = Duration::from_secs(4);
+
+/// The error of any component.
+pub type BoxError = Box<dyn std::error::Error + Send + Sync>;
+
+/// Why a component exited before shutdown.
+#[derive(Debug, thiserror::Error)]
+pub enum TaskError {
+    /// The named component returned without an error.
+    #[error("{0} stopped unexpectedly")]
+    Stopped(&'static str),
+    /// The named component returned an error.
+    #[error("{0} failed")]
+    Failed(&'static str, #[source] BoxError),
+    /// A component panicked.
+    #[error("a component panicked: {0}")]
+    Panicked(JoinError),
+}
 
 /// Returns the deadline for a shutdown that starts now. Components that stop in sequence share one deadline.
 #[must_use]
@@ -20,7 +37,7 @@ pub fn stop_deadline() -> Instant {
 /// A set of component tasks, none of which should exit before shutdown.
 #[derive(Debug, Default)]
 pub struct Tasks {
-    set: JoinSet<(&'static str, anyhow::Result<()>)>,
+    set: JoinSet<(&'static str, Result<(), BoxError>)>,
 }
 
 impl Tasks {
@@ -28,19 +45,19 @@ impl Tasks {
     pub fn spawn<F, E>(&mut self, name: &'static str, task: F)
     where
         F: Future<Output = Result<(), E>> + Send + 'static,
-        E: Into<anyhow::Error>,
+        E: Into<BoxError>,
     {
-        // An async block would store `task` twice. Boxed, so that tokio's task code is compiled once.
-        self.set.spawn(task.map(move |result| (name, result.map_err(Into::into))).boxed());
+        // An async block would store `task` twice.
+        self.set.spawn(task.map(move |result| (name, result.map_err(Into::into))));
     }
 
     /// Waits until a component exits and returns an error naming it. Never completes if the set is empty.
-    pub async fn first_exit(&mut self) -> anyhow::Error {
+    pub async fn first_exit(&mut self) -> TaskError {
         match self.set.join_next().await {
             None => std::future::pending().await,
-            Some(Ok((name, Ok(())))) => anyhow::anyhow!("{name} stopped unexpectedly"),
-            Some(Ok((name, Err(error)))) => error.context(format!("{name} failed")),
-            Some(Err(join)) => anyhow::anyhow!("a component panicked: {join}"),
+            Some(Ok((name, Ok(())))) => TaskError::Stopped(name),
+            Some(Ok((name, Err(error)))) => TaskError::Failed(name, error),
+            Some(Err(join)) => TaskError::Panicked(join),
         }
     }
 
@@ -55,7 +72,7 @@ impl Tasks {
             while let Some(result) = self.set.join_next().await {
                 match result {
                     Ok((_, Ok(()))) => {}
-                    Ok((name, Err(error))) => tracing::warn!("{name} while stopping: {error:#}"),
+                    Ok((name, Err(error))) => tracing::warn!(error = &*error, "{name} failed while stopping"),
                     Err(join) => tracing::warn!("a component panicked while stopping: {join}"),
                 }
             }
@@ -73,16 +90,16 @@ mod tests {
     #[tokio::test]
     async fn the_first_end_names_the_component_and_the_cause() {
         let mut tasks = Tasks::default();
-        tasks.spawn("steady", std::future::pending::<anyhow::Result<()>>());
-        tasks.spawn("weak", async { Err(anyhow::anyhow!("no disk")) });
+        tasks.spawn("steady", std::future::pending::<Result<(), BoxError>>());
+        tasks.spawn("weak", async { Err("no disk") });
         let error = tasks.first_exit().await;
-        assert_eq!(format!("{error:#}"), "weak failed: no disk");
+        assert!(matches!(error, TaskError::Failed("weak", cause) if cause.to_string() == "no disk"));
     }
 
     #[tokio::test]
     async fn finish_drops_what_does_not_stop() {
         let mut tasks = Tasks::default();
-        tasks.spawn("stuck", std::future::pending::<anyhow::Result<()>>());
+        tasks.spawn("stuck", std::future::pending::<Result<(), BoxError>>());
         tasks.join_or_abort(Instant::now() + Duration::from_millis(10)).await;
     }
 }

@@ -147,7 +147,7 @@ fn compile(root: &Path, subcommand: &str, target: &str, profile: Profile, flag: 
     let named = if is_versioned { format!("{target}.{GLIBC}") } else { target.to_owned() };
     let (profile, features): (_, &[&str]) = match profile {
         Profile::Dist => ("dist", &[]),
-        Profile::Agent => ("agent", &["--features", "agent-only"]),
+        Profile::Agent => ("agent", &["--no-default-features"]),
     };
     let settings: &[&str] = if flag.is_empty() { &[] } else { &SAME_SYMBOLS };
     let arguments =

@@ -23,8 +23,8 @@ const ALLOWED: &[(&str, &[&str])] = &[
     ("coracle-pki", &[]),
     ("coracle-acme", &["coracle-pki"]),
     ("coracle-cri", &[]),
-    ("coracle-uplink", &[]),
-    ("coracle-images", &["coracle-pki", "coracle-uplink"]),
+    ("coracle-uplink", &["coracle-util"]),
+    ("coracle-images", &["coracle-util", "coracle-pki", "coracle-uplink"]),
     ("coracle-registry", &["coracle-images", "coracle-store"]),
     ("coracle-console", &["coracle-api", "coracle-images", "coracle-pki", "coracle-store"]),
     ("coracle-network", &["coracle-cri", "coracle-pki", "coracle-uplink"]),
@@ -62,6 +62,78 @@ const ALLOWED: &[(&str, &[&str])] = &[
     ("coracle-proxy", &["coracle-api", "coracle-plan", "coracle-client", "coracle-cri"]),
     ("coracle-gateway", &["coracle-plan", "coracle-client", "coracle-cri", "coracle-network", "coracle-pki"]),
     ("coracle-runtime", &["coracle-cri", "coracle-network", "coracle-images", "coracle-pki"]),
+    // Assembly.
+    (
+        "coracle-bootstrap",
+        &[
+            "coracle-api",
+            "coracle-client",
+            "coracle-images",
+            "coracle-pki",
+            "coracle-plan",
+            "coracle-uplink",
+            "coracle-util",
+        ],
+    ),
+    ("coracle-upgrade", &["coracle-client", "coracle-images", "coracle-plan", "coracle-util"]),
+    (
+        "coracle-agent",
+        &[
+            "coracle-bootstrap",
+            "coracle-client",
+            "coracle-cri",
+            "coracle-gateway",
+            "coracle-images",
+            "coracle-kubelet",
+            "coracle-network",
+            "coracle-pki",
+            "coracle-plan",
+            "coracle-proxy",
+            "coracle-runtime",
+            "coracle-uplink",
+            "coracle-util",
+        ],
+    ),
+    (
+        "coracle-server",
+        &[
+            "coracle-api",
+            "coracle-apiserver",
+            "coracle-bootstrap",
+            "coracle-client",
+            "coracle-console",
+            "coracle-controllers",
+            "coracle-images",
+            "coracle-kubelet",
+            "coracle-pki",
+            "coracle-plan",
+            "coracle-registry",
+            "coracle-runtime",
+            "coracle-scheduler",
+            "coracle-store",
+            "coracle-upgrade",
+            "coracle-uplink",
+            "coracle-util",
+        ],
+    ),
+    (
+        "coracle-cluster",
+        &[
+            "coracle-agent",
+            "coracle-api",
+            "coracle-bootstrap",
+            "coracle-client",
+            "coracle-controllers",
+            "coracle-gateway",
+            "coracle-images",
+            "coracle-kubelet",
+            "coracle-network",
+            "coracle-plan",
+            "coracle-runtime",
+            "coracle-server",
+            "coracle-util",
+        ],
+    ),
     // Edges.
     ("coracle-test-support", &[]),
     ("coracle", &["*"]),
@@ -73,6 +145,11 @@ const ALLOWED: &[(&str, &[&str])] = &[
 /// Crates that do no I/O and must not depend on any of the `IMPURE` libraries.
 const CORES: [&str; 3] = ["coracle-api", "coracle-machinery", "coracle-plan"];
 const IMPURE: [&str; 8] = ["tokio", "hyper", "axum", "kube", "reqwest", "rand", "redb", "tonic"];
+
+/// The only crates that may depend on clap. Libraries accept plain configuration types.
+const COMMAND_LINES: [&str; 2] = ["coracle", "xtask"];
+/// Crates that the agent-only build must not depend on, even indirectly.
+const CONTROL_PLANE: [&str; 3] = ["coracle-apiserver", "openraft", "redb"];
 
 /// The fields used from `cargo metadata`.
 #[derive(Deserialize)]
@@ -103,7 +180,8 @@ struct Dependency {
 pub fn check(root: &Path) -> Result<()> {
     let metadata = metadata(root)?;
     let graph = graph(&metadata);
-    let violations = check_graph(&graph);
+    let mut violations = check_graph(&graph);
+    violations.extend(check_agent_tree(&agent_tree(root)?));
     if !violations.is_empty() {
         bail!("{}", violations.join("\n"));
     }
@@ -140,12 +218,35 @@ fn check_graph(graph: &BTreeMap<String, BTreeSet<String>>) -> Vec<String> {
             if ours && !allowed.contains(&"*") && !allowed.contains(&dependency.as_str()) {
                 violations.push(format!("{name} must not know {dependency}"));
             }
+            if dependency.starts_with("clap") && !COMMAND_LINES.contains(&name.as_str()) {
+                violations.push(format!("{name} is a library and must not depend on {dependency}"));
+            }
             if CORES.contains(&name.as_str()) && IMPURE.contains(&dependency.as_str()) {
                 violations.push(format!("{name} is a pure core and must not use {dependency}"));
             }
         }
     }
     violations
+}
+
+/// Lists the packages of the agent-only build, one per line.
+fn agent_tree(root: &Path) -> Result<String> {
+    let output = Command::new(crate::cargo_program())
+        .args(["tree", "--locked", "--package=coracle", "--no-default-features"])
+        .args(["--edges=no-dev", "--prefix=none", "--color=never"])
+        .current_dir(root)
+        .output()
+        .context("failed to run cargo tree")?;
+    if !output.status.success() {
+        bail!("cargo tree failed: {}", String::from_utf8_lossy(&output.stderr));
+    }
+    Ok(String::from_utf8(output.stdout)?)
+}
+
+fn check_agent_tree(tree: &str) -> Vec<String> {
+    let packages: BTreeSet<&str> = tree.lines().filter_map(|line| line.split(' ').next()).collect();
+    let forbidden = CONTROL_PLANE.into_iter().filter(|name| packages.contains(name));
+    forbidden.map(|name| format!("the agent-only build must not depend on {name}")).collect()
 }
 
 /// Runs `cargo metadata` for the workspace.
@@ -177,7 +278,7 @@ fn graph(metadata: &Metadata) -> BTreeMap<String, BTreeSet<String>> {
 
 #[cfg(test)]
 mod tests {
-    use super::check_graph;
+    use super::{check_agent_tree, check_graph};
     use std::collections::{BTreeMap, BTreeSet};
 
     fn graph(edges: &[(&str, &[&str])]) -> BTreeMap<String, BTreeSet<String>> {
@@ -201,5 +302,17 @@ mod tests {
     #[test]
     fn a_new_crate_needs_a_place() {
         assert_eq!(check_graph(&graph(&[("coracle-new", &[])])).len(), 1);
+    }
+
+    #[test]
+    fn rejects_clap_in_libraries() {
+        let graph = graph(&[("coracle-server", &["clap"]), ("coracle", &["clap"])]);
+        assert_eq!(check_graph(&graph), ["coracle-server is a library and must not depend on clap"]);
+    }
+
+    #[test]
+    fn rejects_control_plane_in_agent_only_build() {
+        let tree = "coracle v0.1.0\ncoracle-api v0.1.0\nredb v5.0.0\nredb v5.0.0 (*)\n";
+        assert_eq!(check_agent_tree(tree), ["the agent-only build must not depend on redb"]);
     }
 }

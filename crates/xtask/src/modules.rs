@@ -8,6 +8,10 @@ use std::path::Path;
 
 use anyhow::{Context as _, Result, bail};
 
+/// Crates whose top-level files must not form a cycle either. They assemble other crates, so each file is a
+/// separate component.
+const STRICT_CRATES: [&str; 6] = ["agent", "bootstrap", "cluster", "coracle", "server", "upgrade"];
+
 /// A module's path from the crate root.
 type ModulePath = Vec<String>;
 /// Each file of a crate, and the paths that it references.
@@ -18,7 +22,7 @@ type Uses = BTreeMap<String, BTreeSet<String>>;
 /// Checks every crate of the workspace.
 ///
 /// # Errors
-/// Lists every cycle that includes a directory module.
+/// Lists every cycle that includes a directory module, or a top-level module of one of the [`STRICT_CRATES`].
 pub fn check(root: &Path) -> Result<()> {
     let mut violations = Vec::new();
     for entry in std::fs::read_dir(root.join("crates")).context("crates")? {
@@ -29,7 +33,10 @@ pub fn check(root: &Path) -> Result<()> {
         }
         let mut references = References::new();
         read(&source, &[], &mut references)?;
-        violations.extend(cycles(&references).map(|cycle| format!("a cycle of modules: {name}::{cycle}")));
+        let is_strict = STRICT_CRATES.contains(&name.as_str());
+        violations.extend(
+            cycles(&references, is_strict).map(|cycle| format!("a cycle of modules: {name}::{cycle}")),
+        );
     }
     if !violations.is_empty() {
         bail!("{}", violations.join("\n"));
@@ -96,11 +103,14 @@ fn expand_use_tree<'a>(text: &'a str, mut path: ModulePath, found: &mut Vec<Modu
 }
 
 /// Returns a crate's cycles in the form `parent::{a, b}`.
-fn cycles(references: &References) -> impl Iterator<Item = String> {
+fn cycles(references: &References, is_strict: bool) -> impl Iterator<Item = String> {
     let parents: BTreeSet<&[String]> =
         references.keys().filter_map(|path| Some(path.split_last()?.1)).collect();
-    parents.into_iter().flat_map(|parent| {
-        let (uses, folders) = children(references, parent);
+    parents.into_iter().flat_map(move |parent| {
+        let (uses, mut folders) = children(references, parent);
+        if is_strict && parent.is_empty() {
+            folders.extend(uses.keys().cloned());
+        }
         let groups = find_cycles(&uses, &folders).into_iter();
         groups.map(move |group| [parent, &[format!("{{{group}}}")]].concat().join("::"))
     })
@@ -168,7 +178,14 @@ mod tests {
     fn a_cycle_below_the_top_level_is_found() {
         let edges = [("m", "m::a"), ("m::a::x", "m::b::B"), ("m::b", "m::a::A"), ("m::c", "m::Item")];
         let references = edges.map(|(from, to)| (path(from), vec![path(to)])).into();
-        assert_eq!(Vec::from_iter(cycles(&references)), ["m::{a, b}"]);
+        assert_eq!(Vec::from_iter(cycles(&references, false)), ["m::{a, b}"]);
+    }
+
+    #[test]
+    fn strict_crates_reject_cycles_between_files() {
+        let references = [("a", "b::B"), ("b", "a::A")].map(|(from, to)| (path(from), vec![path(to)])).into();
+        assert_eq!(Vec::from_iter(cycles(&references, true)), ["{a, b}"]);
+        assert_eq!(cycles(&references, false).count(), 0);
     }
 
     #[test]

@@ -30,7 +30,6 @@ use crate::resources::failure;
 use crate::server::config::Config;
 use crate::server::error::Error;
 
-pub use dns_service::name_server_ip;
 pub(crate) use reconciler::Reconciler;
 
 /// Maximum attempts of a write that conflicts with another server's.

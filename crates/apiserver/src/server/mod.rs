@@ -31,7 +31,6 @@ mod service;
 mod token_use;
 mod zpages;
 
-pub use bootstrap::name_server_ip;
 pub use config::{Config, Extension};
 pub use error::Error;
 pub use servers::servers;

@@ -15,7 +15,7 @@ pub(super) struct NamespaceReset(pub(super) Registry);
 
 impl Extension for NamespaceReset {
     fn path(&self) -> &str {
-        crate::RESET_PATH
+        coracle_api::RESET_PATH
     }
 
     fn handle(

@@ -473,9 +473,9 @@ fn check_origin(parts: &Parts) -> Result<(), Status> {
     let origin: Option<Uri> = origin.to_str().ok().and_then(|origin| origin.parse().ok());
     let site = origin.as_ref().and_then(Uri::authority);
     let own = parts.headers.get(HOST).and_then(|host| host.to_str().ok());
-    let is_local = |host: &str| matches!(host, "localhost" | "127.0.0.1" | "[::1]");
+
     match site {
-        Some(site) if Some(site.as_str()) == own || is_local(site.host()) => Ok(()),
+        Some(site) if Some(site.as_str()) == own || coracle_util::host::is_localhost(site.host()) => Ok(()),
         _ => Err(Status::failure(403, "Forbidden", "cross-origin streaming requests are not allowed")),
     }
 }

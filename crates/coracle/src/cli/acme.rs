@@ -2,9 +2,8 @@
 
 use std::path::PathBuf;
 
-use anyhow::{Context as _, Result};
+use anyhow::Result;
 use clap::Args;
-use coracle_controllers::AcmeConfig;
 
 /// Where Ingresses and Gateways that ask for it get their certificates.
 #[derive(Debug, Clone, Default, Args)]
@@ -23,26 +22,6 @@ pub struct AcmeArgs {
     /// Sets the TXT records that wildcards need, when it is called at URL/present and URL/cleanup.
     #[arg(long, value_name = "URL", requires = "acme_directory", value_parser = url)]
     pub acme_dns_webhook: Option<String>,
-}
-
-impl AcmeArgs {
-    /// Builds the ACME configuration; `None` without `--acme-directory`.
-    ///
-    /// # Errors
-    /// If the CA file cannot be read.
-    pub(crate) fn config(&self) -> Result<Option<AcmeConfig>> {
-        let Some(directory) = self.acme_directory.clone() else { return Ok(None) };
-        let read = |path: &PathBuf| {
-            std::fs::read_to_string(path).with_context(|| format!("cannot read {}", path.display()))
-        };
-        let ca_pem = self.acme_ca_file.as_ref().map(read).transpose()?.unwrap_or_default();
-        Ok(Some(AcmeConfig {
-            directory,
-            email: self.acme_email.clone(),
-            ca_pem,
-            dns_webhook: self.acme_dns_webhook.clone(),
-        }))
-    }
 }
 
 fn url(text: &str) -> Result<String, &'static str> {

@@ -5,13 +5,7 @@ use std::time::Duration;
 
 use clap::{Args, Subcommand};
 
-/// Which cluster.
-#[derive(Debug, Args)]
-pub struct TargetCluster {
-    /// The kubeconfig that `coracle up --ephemeral` has printed.
-    #[arg(long, global = true, env = "KUBECONFIG", value_name = "FILE", value_parser = super::path_or_empty())]
-    pub kubeconfig: Option<PathBuf>,
-}
+use super::KubeconfigFlag;
 
 /// The commands for ephemeral clusters.
 #[derive(Debug, Subcommand)]
@@ -20,7 +14,7 @@ pub enum ControlCommand {
     Fault {
         /// Which cluster.
         #[command(flatten)]
-        cluster: TargetCluster,
+        cluster: KubeconfigFlag,
         /// What.
         #[command(subcommand)]
         command: FaultCommand,
@@ -29,7 +23,7 @@ pub enum ControlCommand {
     Clock {
         /// Which cluster.
         #[command(flatten)]
-        cluster: TargetCluster,
+        cluster: KubeconfigFlag,
         /// Skip so much time first, such as 90s or 24h.
         #[arg(long, value_name = "DURATION", value_parser = duration)]
         advance: Option<Duration>,
@@ -38,7 +32,7 @@ pub enum ControlCommand {
     Reset {
         /// Which cluster.
         #[command(flatten)]
-        cluster: TargetCluster,
+        cluster: KubeconfigFlag,
         /// The namespace.
         namespace: String,
     },
@@ -46,7 +40,7 @@ pub enum ControlCommand {
     Snapshot {
         /// Which cluster.
         #[command(flatten)]
-        cluster: TargetCluster,
+        cluster: KubeconfigFlag,
         /// A directory that does not exist yet.
         directory: PathBuf,
     },

@@ -5,7 +5,7 @@ use std::path::PathBuf;
 
 use clap::{Args, Subcommand};
 
-use super::DataDirArg;
+use super::{DataDirArg, KubeconfigFlag};
 
 /// `coracle doctor`.
 #[derive(Debug, Args)]
@@ -39,8 +39,8 @@ pub enum DebugCommand {
 #[derive(Debug, Args)]
 pub struct ClusterArgs {
     /// The cluster; default: that of the data directory.
-    #[arg(long, env = "KUBECONFIG", value_parser = super::path_or_empty())]
-    pub kubeconfig: Option<PathBuf>,
+    #[command(flatten)]
+    pub kubeconfig: KubeconfigFlag,
     /// Where the cluster's state lives.
     #[command(flatten)]
     pub dir: DataDirArg,
@@ -50,6 +50,6 @@ impl ClusterArgs {
     /// Returns the kubeconfig path. The file need not exist.
     #[must_use]
     pub fn kubeconfig_path(&self) -> PathBuf {
-        crate::kubeconfig::path(self.kubeconfig.as_deref(), &self.dir.data_dir)
+        self.kubeconfig.path(&self.dir.data_dir)
     }
 }

@@ -4,7 +4,7 @@ use std::path::PathBuf;
 
 use clap::{Args, Subcommand};
 
-use super::DataDirArg;
+use super::{DataDirArg, KubeconfigFlag};
 
 /// `coracle image`.
 #[derive(Debug, Args)]
@@ -41,8 +41,8 @@ pub enum ImageCommand {
         #[command(flatten)]
         login: LoginArgs,
         /// Kubeconfig of the cluster that `coracle.local` is; default: that of the data directory.
-        #[arg(long, env = "KUBECONFIG", value_parser = super::path_or_empty())]
-        kubeconfig: Option<PathBuf>,
+        #[command(flatten)]
+        kubeconfig: KubeconfigFlag,
     },
     /// Import a .wasm file, or an archive as `save`, docker and podman write them.
     Load {

@@ -10,6 +10,7 @@ mod envtest;
 mod gateway;
 mod image;
 mod install;
+mod kubeconfig;
 mod nodes;
 mod run;
 mod secrets;
@@ -24,20 +25,21 @@ mod volume;
 
 use std::path::PathBuf;
 
-use crate::process::logs::Format;
-use clap::builder::{OsStringValueParser, TypedValueParser};
 use clap::{Args, Parser, Subcommand};
 use clap_complete::Shell;
+
+use crate::process::logs::Format;
 
 pub use acme::AcmeArgs;
 pub use certs::{CertsArgs, CertsCommand};
 pub use console::{ConsoleArgs, UiArgs};
-pub use controls::{ControlCommand, FaultCommand, MatchArgs, TargetCluster};
+pub use controls::{ControlCommand, FaultCommand, MatchArgs};
 pub use diagnosis::{ClusterArgs, DebugCommand, DoctorArgs};
 pub use envtest::{EnvtestArgs, EnvtestCommand};
 pub use gateway::{GatewayArgs, StandaloneGateway};
 pub use image::{ImageArgs, ImageCommand, LoginArgs};
 pub use install::{AgentAction, AgentCommand, InstallArgs};
+pub use kubeconfig::KubeconfigFlag;
 pub use nodes::{Agent, ImageGcArgs, KubeconfigArgs, NodeArgs, StandaloneKubelet};
 pub use run::{DryRun, Issuer, Output, RunArgs};
 pub use secrets::{SecretsArgs, SecretsCommand};
@@ -49,6 +51,12 @@ pub use token::{TokenArgs, TokenCommand};
 pub use up::{NodeIp, ReadyOutput, Up};
 pub use upgrade::UpgradeArgs;
 pub use volume::{VolumeArgs, VolumeCommand};
+
+#[cfg(feature = "server")]
+type EtcdListen = coracle_server::etcd::EtcdListen;
+/// The agent-only binary parses server commands only to report that they need the full binary.
+#[cfg(not(feature = "server"))]
+type EtcdListen = String;
 
 /// A Kubernetes cluster in one unprivileged binary; its containers are WebAssembly sandboxes.
 #[derive(Debug, Parser)]
@@ -153,11 +161,6 @@ pub(crate) fn default_data_dir() -> PathBuf {
     set("XDG_DATA_HOME")
         .or_else(|| set("HOME").map(|home| home.join(".local/share")))
         .map_or_else(|| PathBuf::from("coracle-data"), |base| base.join("coracle"))
-}
-
-/// A path parser that also accepts the empty string, which in `KUBECONFIG` means unset.
-fn path_or_empty() -> impl TypedValueParser<Value = PathBuf> {
-    OsStringValueParser::new().map(PathBuf::from)
 }
 
 #[cfg(test)]

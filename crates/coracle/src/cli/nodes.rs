@@ -54,8 +54,8 @@ pub struct StandaloneKubelet {
     #[command(flatten)]
     pub dir: DataDirArg,
     /// A node's kubeconfig.
-    #[arg(long, env = "KUBECONFIG")]
-    pub kubeconfig: PathBuf,
+    #[command(flatten)]
+    pub remote: super::Remote,
     /// Name of the node; default: the host name.
     #[arg(long)]
     pub node_name: Option<String>,
@@ -224,12 +224,13 @@ fn bytes(text: &str) -> Result<u64, String> {
 }
 
 #[cfg(test)]
+#[cfg(feature = "server")]
 mod tests {
     use clap::Parser as _;
 
     use super::*;
     use crate::cli::{Cli, Command};
-    use crate::cluster::ClusterConfig;
+    use coracle_cluster::ClusterConfig;
 
     #[test]
     fn an_ephemeral_cluster_takes_the_usual_thresholds_when_they_are_written_out() {

@@ -4,10 +4,10 @@ use std::net::{IpAddr, Ipv4Addr};
 use std::path::PathBuf;
 
 use clap::Args;
+use coracle_images::REGISTRY_QUOTA_BYTES;
 use ipnet::Ipv4Net;
 
-use super::{AcmeArgs, DataDirArg, SecurityArgs};
-use crate::etcd::EtcdListen;
+use super::{AcmeArgs, DataDirArg, EtcdListen, SecurityArgs};
 
 /// `coracle server` and `coracle apiserver`.
 #[derive(Debug, Args)]
@@ -99,12 +99,3 @@ pub struct RegistryArgs {
     #[arg(long, value_name = "BYTES", default_value_t = REGISTRY_QUOTA_BYTES)]
     pub registry_quota_bytes: u64,
 }
-
-impl Default for RegistryArgs {
-    fn default() -> Self {
-        Self { registry_port: None, registry_quota_bytes: REGISTRY_QUOTA_BYTES }
-    }
-}
-
-/// Default disk quota of the registry on each server: 10 GiB.
-const REGISTRY_QUOTA_BYTES: u64 = 10 << 30;

@@ -4,8 +4,7 @@ use std::path::PathBuf;
 
 use clap::{Args, Subcommand};
 
-use super::DataDirArg;
-use crate::etcd::EtcdListen;
+use super::{DataDirArg, EtcdListen};
 
 /// `coracle store`.
 #[derive(Debug, Args)]

@@ -1,18 +1,20 @@
 //! `coracle fault`, `clock`, `reset` and `snapshot`.
 
 use anyhow::{Context as _, Result};
+use coracle_client::controls::{Controls, Fault, RequestFault, RequestMatch};
+use coracle_client::user_agent;
 
-use crate::cli::{ControlCommand, FaultCommand, MatchArgs, TargetCluster};
-use crate::controls::{Controls, Fault, RequestFault, RequestMatch};
-use crate::server::user_agent;
+use crate::cli::{ControlCommand, FaultCommand, KubeconfigFlag, MatchArgs};
 
 pub(super) async fn run(command: ControlCommand) -> Result<()> {
     match command {
         ControlCommand::Fault { cluster, command } => fault(&connect(cluster).await?, command).await,
         ControlCommand::Reset { cluster, namespace } => {
-            connect(cluster).await?.reset_namespace(&namespace).await
+            Ok(connect(cluster).await?.reset_namespace(&namespace).await?)
         }
-        ControlCommand::Snapshot { cluster, directory } => connect(cluster).await?.snapshot(&directory).await,
+        ControlCommand::Snapshot { cluster, directory } => {
+            Ok(connect(cluster).await?.snapshot(&directory).await?)
+        }
         ControlCommand::Clock { cluster, advance } => {
             let controls = connect(cluster).await?;
             let now = match advance {
@@ -25,8 +27,8 @@ pub(super) async fn run(command: ControlCommand) -> Result<()> {
     }
 }
 
-async fn connect(cluster: TargetCluster) -> Result<Controls> {
-    let path = crate::kubeconfig::explicit_path(cluster.kubeconfig.as_deref());
+async fn connect(cluster: KubeconfigFlag) -> Result<Controls> {
+    let path = cluster.explicit_path();
     let path = path.context("name the cluster with --kubeconfig or KUBECONFIG")?;
     Ok(Controls::new(coracle_client::remote(path, &user_agent("controls")).await?))
 }
@@ -54,9 +56,10 @@ async fn fault(controls: &Controls, command: FaultCommand) -> Result<()> {
             println!("{}", serde_json::to_string_pretty(&controls.faults().await?)?);
             return Ok(());
         }
-        FaultCommand::Clear => return controls.clear_faults().await,
+        FaultCommand::Clear => return Ok(controls.clear_faults().await?),
     };
-    controls.inject(fault).await.map(drop)
+    controls.inject(fault).await?;
+    Ok(())
 }
 
 /// Resolves any kubectl-style name (`deploy`, `Deployment`, `deployments.apps/status`) to the plural used in

@@ -10,12 +10,12 @@ use std::time::Duration;
 
 use anyhow::{Context as _, Result, ensure};
 use coracle_api::meta::{self, text};
+use coracle_util::datadir::create_private_dir;
 use kube::api::ListParams;
 use kube::core::Request;
 use serde_json::Value;
 
 use crate::cli::DebugCommand;
-use crate::datadir::create_private_dir;
 
 /// Page size of list requests.
 const PAGE_SIZE: u32 = 500;
@@ -30,7 +30,7 @@ const RAW_ENDPOINTS: [(&str, &str); 3] =
 
 pub(super) async fn run(DebugCommand::Dump { cluster, output }: DebugCommand) -> Result<()> {
     let client =
-        coracle_client::remote(&cluster.kubeconfig_path(), &crate::server::user_agent("debug")).await;
+        coracle_client::remote(&cluster.kubeconfig_path(), &coracle_client::user_agent("debug")).await;
     let client = client.context("no cluster: name one with --kubeconfig")?;
     let is_new = fs::read_dir(&output).map_or(true, |mut entries| entries.next().is_none());
     ensure!(is_new, "{} is not empty: choose another with --output", output.display());

@@ -6,14 +6,15 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, bail};
+use coracle_bootstrap::registry::use_cluster_registry;
+use coracle_images::local::{open_images, puller};
 use coracle_images::{CLUSTER_REGISTRY, Credentials, ModuleReport, Progress, Puller, Reference};
 use coracle_plan::kubelet::credentials;
 use k8s_openapi::ByteString;
 use k8s_openapi::api::core::v1::Secret;
 use serde_json::{Value, json};
 
-use crate::cli::{ImageArgs, ImageCommand, LoginArgs};
-use crate::images::{open_images, puller, use_cluster_registry};
+use crate::cli::{ImageArgs, ImageCommand, KubeconfigFlag, LoginArgs};
 
 /// How often progress is shown.
 const PROGRESS_INTERVAL: Duration = Duration::from_millis(200);
@@ -28,7 +29,8 @@ pub(super) async fn run(arguments: ImageArgs) -> Result<()> {
     match arguments.command {
         ImageCommand::Ls => list(&puller),
         ImageCommand::Pull { reference, login } => {
-            let credentials = registry_credentials(&puller, &reference, &login, None, &data_dir)?;
+            let credentials =
+                registry_credentials(&puller, &reference, &login, &KubeconfigFlag::default(), &data_dir)?;
             let pull = puller.start(&reference, &credentials);
             let progress = pull.progress.clone();
             let image = with_progress(&progress, pull.wait()).await;
@@ -37,7 +39,7 @@ pub(super) async fn run(arguments: ImageArgs) -> Result<()> {
             Ok(())
         }
         ImageCommand::Push { source, reference, login, kubeconfig } => {
-            push(&puller, &source, reference, &login, kubeconfig, &data_dir).await
+            push(&puller, &source, reference, &login, &kubeconfig, &data_dir).await
         }
         ImageCommand::Load { file, reference } => load(&puller, &file, reference).await,
         ImageCommand::Save { output, references } => {
@@ -56,8 +58,13 @@ pub(super) async fn run(arguments: ImageArgs) -> Result<()> {
         ImageCommand::Compile { references } => {
             for reference in references {
                 if puller.store().resolve(&reference).is_none() {
-                    let credentials =
-                        registry_credentials(&puller, &reference, &LoginArgs::default(), None, &data_dir)?;
+                    let credentials = registry_credentials(
+                        &puller,
+                        &reference,
+                        &LoginArgs::default(),
+                        &KubeconfigFlag::default(),
+                        &data_dir,
+                    )?;
                     let pulled = puller.start(&reference, &credentials).wait().await;
                     pulled.map_err(|error| anyhow::anyhow!("{reference}: {}", error.with_causes()))?;
                 }
@@ -117,7 +124,7 @@ async fn push(
     source: &str,
     reference: Option<String>,
     login: &LoginArgs,
-    kubeconfig: Option<PathBuf>,
+    kubeconfig: &KubeconfigFlag,
     data_dir: &Path,
 ) -> Result<()> {
     let file = Path::new(source).is_file();
@@ -153,7 +160,7 @@ fn registry_credentials(
     puller: &Puller,
     image: &str,
     login: &LoginArgs,
-    kubeconfig: Option<PathBuf>,
+    kubeconfig: &KubeconfigFlag,
     data_dir: &Path,
 ) -> Result<Credentials> {
     if let Some(username) = &login.username {
@@ -162,7 +169,7 @@ fn registry_credentials(
         return Ok(Credentials::basic(username, password.trim_end_matches(['\r', '\n'])));
     }
     if image.starts_with(&format!("{CLUSTER_REGISTRY}/")) {
-        return use_cluster_registry(puller, &crate::kubeconfig::path(kubeconfig.as_deref(), data_dir));
+        return use_cluster_registry(puller, &kubeconfig.path(data_dir));
     }
     Ok(stored_credentials(image))
 }

@@ -1,22 +1,33 @@
 //! Implementations of the subcommands.
 
 mod certs;
+#[cfg(feature = "server")]
+mod config;
+#[cfg(feature = "server")]
+mod control_plane;
 mod controls;
 mod debug;
 mod doctor;
+#[cfg(feature = "server")]
 pub mod drop_in;
+#[cfg(feature = "server")]
 mod envtest;
 mod image;
 mod install;
+mod lifecycle;
 mod nodes;
 mod run;
 mod runtime;
+#[cfg(feature = "server")]
 mod secrets;
+#[cfg(feature = "server")]
 mod server;
 mod standalone;
+#[cfg(feature = "server")]
 mod store;
 mod token;
 mod ui;
+#[cfg(feature = "server")]
 mod up;
 mod upgrade;
 mod volume;
@@ -25,17 +36,18 @@ use std::future::Future;
 use std::path::Path;
 use std::time::Duration;
 
-use crate::process::{footprint, heap};
 use anyhow::{Context as _, Result};
 use clap::CommandFactory as _;
-use futures::future::LocalBoxFuture;
+use coracle_upgrade::{BuildVariant, Launch, Program};
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use tokio::signal::unix::{SignalKind, signal};
 
 use crate::cli::{AgentAction, AgentCommand, Cli, Command};
-use crate::upgrade::Launch;
-use crate::upgrade::state::Program;
+use crate::process::{footprint, heap};
 
+/// Which components this binary includes.
+const BUILD_VARIANT: BuildVariant =
+    if cfg!(feature = "server") { BuildVariant::Full } else { BuildVariant::AgentOnly };
 /// Stack size of control plane threads, which recurse through deeply nested objects and expressions.
 const STACK_BYTES: usize = 8 * 1024 * 1024;
 /// How long an exiting command waits for its threads. A stuck blocking call must not keep it alive.
@@ -47,7 +59,7 @@ const JOIN_TIMEOUT: Duration = Duration::from_millis(250);
 /// A user-facing error; the process then exits with status 1.
 pub fn run(command: Command) -> Result<()> {
     match command {
-        // In agent-only builds this makes the matching arms below unreachable, so their code is not linked.
+        #[cfg(not(feature = "server"))]
         Command::Up(_)
         | Command::Server(_)
         | Command::Apiserver(_)
@@ -55,17 +67,19 @@ pub fn run(command: Command) -> Result<()> {
         | Command::Scheduler(_)
         | Command::Store(_)
         | Command::Secrets(_)
-        | Command::Envtest(_)
-            if cfg!(feature = "agent-only") =>
-        {
-            anyhow::bail!("this build of coracle is for agents: it has no control plane")
-        }
+        | Command::Envtest(_) => anyhow::bail!(
+            "this command requires the control plane, which the agent-only binary does not include\n\
+             hint: install the full coracle binary"
+        ),
+        #[cfg(feature = "server")]
         Command::Up(arguments) => block_on(up::run(arguments)),
         Command::Run(arguments) => block_on(run::run(arguments)),
         Command::Ui(arguments) => block_on(ui::run(arguments)),
+        #[cfg(feature = "server")]
         Command::Server(arguments) => {
             run_upgradable(&arguments.dir.data_dir.clone(), |launch| server::run(arguments, true, launch))
         }
+        #[cfg(feature = "server")]
         Command::Apiserver(arguments) => {
             run_upgradable(&arguments.dir.data_dir.clone(), |launch| server::run(arguments, false, launch))
         }
@@ -76,16 +90,20 @@ pub fn run(command: Command) -> Result<()> {
             run_upgradable(&arguments.dir.data_dir.clone(), |launch| nodes::run_agent(arguments, launch))
         }
         Command::Kubelet(arguments) => block_on(nodes::run_kubelet(arguments)),
-        Command::ControllerManager(arguments) => block_on(standalone::run_controller_manager(arguments)),
-        Command::Scheduler(arguments) => block_on(standalone::run_scheduler(arguments)),
+        #[cfg(feature = "server")]
+        Command::ControllerManager(arguments) => block_on(control_plane::run_controller_manager(arguments)),
+        #[cfg(feature = "server")]
+        Command::Scheduler(arguments) => block_on(control_plane::run_scheduler(arguments)),
         Command::Proxy(arguments) => block_on(standalone::run_proxy(arguments)),
         Command::Gateway(arguments) => block_on(standalone::run_gateway(arguments)),
         Command::Runtime(arguments) => block_on(runtime::run(arguments)),
         Command::Kubeconfig(arguments) => nodes::run_kubeconfig(&arguments),
         Command::Certs(arguments) => block_on(certs::run(arguments)),
         Command::Upgrade(arguments) => block_on(upgrade::run(arguments)),
+        #[cfg(feature = "server")]
         Command::Secrets(arguments) => secrets::run(&arguments),
         Command::Image(arguments) => block_on(image::run(arguments)),
+        #[cfg(feature = "server")]
         Command::Store(arguments) => block_on(store::run(arguments)),
         Command::Token(arguments) => block_on(token::run(arguments)),
         Command::Volume(command) => block_on(volume::run(command)),
@@ -95,6 +113,7 @@ pub fn run(command: Command) -> Result<()> {
         Command::Man { dir } => std::fs::create_dir_all(&dir)
             .and_then(|()| clap_mangen::generate_to(Cli::command(), &dir))
             .with_context(|| dir.display().to_string()),
+        #[cfg(feature = "server")]
         Command::Envtest(arguments) => envtest::run(arguments),
         Command::Version { json: true } => {
             println!("{}", serde_json::to_string(&Program::default())?);
@@ -117,18 +136,13 @@ fn run_upgradable<F: Future<Output = Result<()>>>(
     data_dir: &Path,
     task: impl FnOnce(Launch) -> F,
 ) -> Result<()> {
-    let launch = crate::upgrade::launch(data_dir)?;
+    let launch = coracle_upgrade::launch(data_dir, BUILD_VARIANT)?;
     block_on(task(launch.clone()))?;
     launch.restart_if_requested()
 }
 
 /// Runs `task` on the control plane's runtime; guests have their own threads.
 fn block_on(task: impl Future<Output = Result<()>>) -> Result<()> {
-    block_on_boxed(Box::pin(task))
-}
-
-/// Not generic, or tokio's schedulers would be compiled again for each command.
-fn block_on_boxed(task: LocalBoxFuture<'_, Result<()>>) -> Result<()> {
     raise_file_limit();
     let runtime = tokio::runtime::Builder::new_multi_thread()
         .thread_name("control")
@@ -137,7 +151,7 @@ fn block_on_boxed(task: LocalBoxFuture<'_, Result<()>>) -> Result<()> {
         .enable_all()
         .build()
         .context("cannot start threads")?;
-    runtime.spawn(footprint::release_startup_memory(cfg!(feature = "agent-only")));
+    runtime.spawn(footprint::release_startup_memory(BUILD_VARIANT == BuildVariant::AgentOnly));
     let outcome = runtime.block_on(task);
     // Not `shutdown_background`, which detaches threads as they exit: `pthread_detach` may then read a stack
     // that is already unmapped (glibc bug 19951).

@@ -4,22 +4,22 @@ use std::fs::OpenOptions;
 use std::io::Write as _;
 use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::Path;
-
 use std::sync::Arc;
 
 use anyhow::{Context as _, Result, bail};
+use coracle_bootstrap::renewal::CertRenewer;
+use coracle_client::user_agent;
 use coracle_pki::{Pki, tls};
-use coracle_store::{AutoCompaction, Embedded, EmbeddedConfig, snapshot};
+use coracle_server::etcd::{StandaloneStore, api_config, member_config};
+use coracle_server::membership::PATH;
+use coracle_store::{AutoCompaction, Embedded, snapshot};
+use coracle_util::datadir::{DataDir, create_private_dir};
+use coracle_util::host::host_name;
 use serde_json::{Value, json};
-use tokio_util::sync::CancellationToken;
 
+use super::lifecycle::Foreground;
 use super::shutdown_signal;
 use crate::cli::{AutoCompactionMode, MemberCommand, SnapshotCommand, StoreArgs, StoreCommand, StoreRun};
-use crate::datadir::{DataDir, create_private_dir};
-use crate::renewals::Renewals;
-use crate::server::user_agent;
-use crate::servers::{MemberRecord, PATH};
-use crate::tasks::{Tasks, stop_deadline};
 
 pub(super) async fn run(arguments: StoreArgs) -> Result<()> {
     let data_dir = &arguments.dir.data_dir;
@@ -36,43 +36,18 @@ async fn serve(data_dir: &Path, arguments: StoreRun) -> Result<()> {
     let dir = DataDir::open(data_dir)?;
     let pki = Arc::new(Pki::load_or_create(Some(&dir.path().join("pki")))?);
     let mut config = member_config(dir.path())?;
-    config.name = crate::host_name();
+    config.name = host_name();
     config.client_urls = arguments.etcd_listen.url().into_iter().collect();
     config.quota_bytes = arguments.quota_backend_bytes;
     config.auto_compaction = auto_compaction(&arguments)?;
-    let store = Embedded::open(config).await.context("the store cannot be opened")?;
-    let mut renewals = Renewals::default();
-    let server = match crate::etcd::bind_server(&store, &pki, arguments.etcd_listen, &mut renewals).await {
-        Ok(server) => server,
-        Err(error) => {
-            store.shutdown().await;
-            return Err(error);
-        }
-    };
+    let mut renewals = CertRenewer::default();
+    let api = api_config(&pki, arguments.etcd_listen, &mut renewals)?;
     let scheme = if arguments.etcd_listen.tls { "https" } else { "http" };
-    let shutdown = shutdown_signal();
-    println!("etcd API: {scheme}://{}", server.local_addr());
-    let stop = CancellationToken::new();
-    let mut tasks = Tasks::default();
-    tasks.spawn("etcd API", server.run(stop.clone()));
-    tasks.spawn("certificates", renewals.run(stop.clone()));
-    let result = tokio::select! {
-        error = tasks.first_exit() => Err(error),
-        signalled = shutdown => signalled,
+    let on_ready = |store: &StandaloneStore| {
+        println!("etcd API: {scheme}://{}", store.local_addr());
+        Ok(std::future::pending())
     };
-    stop.cancel();
-    tasks.join_or_abort(stop_deadline()).await;
-    store.shutdown().await;
-    result
-}
-
-/// Returns the store configuration for a data directory, with its recorded member ID.
-fn member_config(dir: &Path) -> Result<EmbeddedConfig> {
-    let mut config = EmbeddedConfig::new(dir.join("store"));
-    if let Some(record) = MemberRecord::load(dir)? {
-        config.node_id = record.member_id;
-    }
-    Ok(config)
+    Foreground::until(shutdown_signal()).run(StandaloneStore::start(config, api, renewals), on_ready).await
 }
 
 fn auto_compaction(arguments: &StoreRun) -> Result<Option<AutoCompaction>> {
@@ -173,7 +148,7 @@ fn write_credential(data_dir: &Path, out: &Path) -> Result<()> {
     }
     tls::install();
     let pki = Pki::load_or_create(Some(&pki_dir))?;
-    let credential = crate::etcd::issue_client_credential(&pki)?;
+    let credential = coracle_server::etcd::issue_client_credential(&pki)?;
     create_private_dir(out)?;
     for (name, text) in [
         ("ca.crt", pki.peer_ca_pem()),

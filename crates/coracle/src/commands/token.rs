@@ -3,23 +3,18 @@
 use std::path::Path;
 
 use anyhow::{Context as _, Result, bail};
-use base64::Engine as _;
-use base64::engine::general_purpose::STANDARD;
+use coracle_bootstrap::kubeconfig::CurrentContext;
+use coracle_bootstrap::token::{AGENTS_GROUP, JoinToken, SECRET_TYPE, SERVERS_GROUP};
+use coracle_client::user_agent;
 use coracle_pki::tls;
 use k8s_openapi::api::core::v1::Secret;
 use k8s_openapi::jiff::{Timestamp, ToSpan as _};
 use kube::Api;
 use kube::api::{DeleteParams, ListParams, PostParams};
-use serde_json::json;
 
 use crate::cli::{TokenArgs, TokenCommand};
-use crate::server::user_agent;
-use crate::servers::{JoinToken, SERVERS_GROUP};
 
-/// The group granted to agent join tokens.
-const AGENTS_GROUP: &str = "system:bootstrappers:coracle:agents";
 const NAMESPACE: &str = "kube-system";
-const SECRET_TYPE: &str = "bootstrap.kubernetes.io/token";
 const TTL_HOURS_DEFAULT: u32 = 24;
 
 pub(super) async fn run(arguments: TokenArgs) -> Result<()> {
@@ -51,24 +46,10 @@ async fn create(
     (group, description): (&str, &str),
 ) -> Result<()> {
     // Read the CA from the kubeconfig, since an ephemeral cluster has no `pki` directory.
-    let clusters = kube::config::Kubeconfig::read_from(kubeconfig)?.clusters;
-    let authority = clusters.into_iter().find_map(|named| named.cluster?.certificate_authority_data);
-    let authority = authority.with_context(|| format!("{} holds no authority", kubeconfig.display()))?;
-    let pem = String::from_utf8(STANDARD.decode(authority)?)?;
+    let pem = CurrentContext::read(kubeconfig)?.ca_pem()?;
     let token = JoinToken::random(tls::fingerprint(&pem)?);
     let expires_at = Timestamp::now().checked_add(i64::from(ttl_hours).hours())?;
-    let secret: Secret = serde_json::from_value(json!({
-        "metadata": { "name": format!("bootstrap-token-{}", token.id) },
-        "type": SECRET_TYPE,
-        "stringData": {
-            "token-id": token.id,
-            "token-secret": token.secret,
-            "usage-bootstrap-authentication": "true",
-            "auth-extra-groups": group,
-            "description": description,
-            "expiration": expires_at.strftime("%Y-%m-%dT%H:%M:%SZ").to_string(),
-        },
-    }))?;
+    let secret = token.to_secret(group, description, expires_at);
     secrets.create(&PostParams::default(), &secret).await.context("the token cannot be stored")?;
     println!("{token}");
     Ok(())

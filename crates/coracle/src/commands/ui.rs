@@ -6,7 +6,7 @@
 //! users gain nothing from the port.
 
 use std::io::{self, Write as _};
-use std::net::{IpAddr, Ipv4Addr, SocketAddr};
+use std::net::{Ipv4Addr, SocketAddr};
 use std::os::unix::process::CommandExt as _;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
@@ -14,6 +14,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, anyhow, ensure};
+use coracle_util::host::{is_localhost, loopback_ip};
 use kube::config::KubeConfigOptions;
 use rustls::pki_types::ServerName;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
@@ -37,7 +38,7 @@ const MISDIRECTED: &[u8] =
 
 pub(super) async fn run(arguments: UiArgs) -> Result<()> {
     let kubeconfig = arguments.cluster.kubeconfig_path();
-    let client = coracle_client::remote(&kubeconfig, &crate::server::user_agent("ui")).await;
+    let client = coracle_client::remote(&kubeconfig, &coracle_client::user_agent("ui")).await;
     let client = client.context("no cluster: start one with `coracle up`, or name one with --kubeconfig")?;
     let response = client.request_text(http::Request::post("/ui/api/codes").body(Vec::new())?).await;
     let response =
@@ -52,12 +53,12 @@ pub(super) async fn run(arguments: UiArgs) -> Result<()> {
         return show(format!("{}/ui/", server.url.trim_end_matches('/')));
     }
     if let Some(address) = server.plain_address().await.filter(|_| arguments.port.is_none()) {
-        return show(crate::console::url(address));
+        return show(format!("http://{address}/ui/"));
     }
     let address = SocketAddr::from((Ipv4Addr::LOCALHOST, arguments.port.unwrap_or(0)));
     let listener = TcpListener::bind(address).await.with_context(|| format!("cannot listen on {address}"))?;
     let shutdown = shutdown_signal();
-    show(crate::console::url(listener.local_addr()?))?;
+    show(format!("http://{}/ui/", listener.local_addr()?))?;
     eprintln!("forwarding to {}; the console works until this command is stopped", server.url);
     tokio::select! {
         failed = Arc::new(server).forward(listener) => failed,
@@ -129,9 +130,7 @@ impl Upstream {
     /// Returns the server's loopback address if it accepts plain HTTP there. A port forwarded into a
     /// container does not.
     async fn plain_address(&self) -> Option<SocketAddr> {
-        let ip: IpAddr =
-            if self.host == "localhost" { Ipv4Addr::LOCALHOST.into() } else { self.host.parse().ok()? };
-        let address = Some(SocketAddr::new(ip, self.port)).filter(|_| ip.is_loopback())?;
+        let address = SocketAddr::new(loopback_ip(&self.host)?, self.port);
         let probe = async {
             let (mut stream, mut status) = (TcpStream::connect(address).await?, [0; 12]);
             stream.write_all(b"GET /ui/api/config HTTP/1.1\r\nHost: localhost\r\n\r\n").await?;
@@ -191,7 +190,7 @@ async fn read_local_request(browser: &mut TcpStream) -> Option<Vec<u8>> {
             let authority = http::uri::Authority::try_from(host.value).ok()?;
             let host = authority.host();
             // Proxied pod pages use subdomains of `localhost`.
-            return (host == "127.0.0.1" || host.rsplit('.').next() == Some("localhost")).then_some(bytes);
+            return (is_localhost(host) || host.ends_with(".localhost")).then_some(bytes);
         }
     }
     None

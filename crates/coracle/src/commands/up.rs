@@ -7,7 +7,10 @@ use std::time::Duration;
 
 use anyhow::{Result, bail};
 use coracle_client::Informers;
+use coracle_client::manifest::{self, Document};
+use coracle_cluster::{Cluster, ClusterConfig, LoopbackBlock};
 use coracle_network::NodePortStates;
+use coracle_server::{Overrides, Progress, Server};
 use futures::future::try_join_all;
 use k8s_openapi::api::core::v1::Service;
 use k8s_openapi::api::discovery::v1::EndpointSlice;
@@ -16,15 +19,9 @@ use kube::api::DynamicObject;
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
+use super::lifecycle::Foreground;
 use super::shutdown_signal;
 use crate::cli::{NodeIp, ReadyOutput, Up};
-use crate::cluster::{Cluster, ClusterConfig};
-use crate::loopback::LoopbackBlock;
-use crate::manifest::{self, Document};
-use crate::overrides::Overrides;
-use crate::progress::Progress;
-use crate::server::Server;
-use crate::store::Datastore;
 
 /// How long an ephemeral cluster may keep starting after a shutdown signal before it is dropped.
 const START_GRACE: Duration = Duration::from_secs(10);
@@ -57,45 +54,33 @@ pub(super) async fn run(arguments: Up) -> Result<()> {
             .unwrap_or_default(),
         snapshot: arguments.from,
         node_ip,
-        datastore: Datastore::from_arguments(&arguments.datastore),
-        security: arguments.security,
-        registry: arguments.registry,
-        console: arguments.console,
+        datastore: arguments.datastore.config(),
+        security: arguments.security.into(),
+        registry: arguments.registry.into(),
+        console: arguments.console.into(),
         load_balancer_range: arguments.controllers.load_balancer_range,
-        acme: arguments.acme,
+        acme: arguments.acme.config()?,
         node: arguments.node.settings(&defaults.node),
         gateway: arguments.node.gateway.settings(),
         overrides: Overrides::default(),
     };
-    let mut stop = std::pin::pin!(async {
+    let shutdown = async {
         tokio::select! {
             told = shutdown_signal() => told,
             ended = end_of_stdin(), if arguments.exit_with_stdin => ended,
         }
-    });
-    let mut start = Box::pin(Cluster::start(config, progress));
-    let mut cluster = tokio::select! {
-        started = &mut start => started?,
-        told = &mut stop => {
-            // Stop cleanly: running nodes would write to the temporary directory while it is being removed.
-            if arguments.ephemeral && let Ok(Ok(cluster)) = tokio::time::timeout(START_GRACE, start).await {
-                cluster.stop().await;
-            }
-            return told;
-        }
     };
-    let (client, node_ports) = (cluster.admin_client(), cluster.node_ports());
-    let ready = match arguments.output {
-        ReadyOutput::Text => ready_text(&cluster, progress),
-        ReadyOutput::Json => ready_json(&cluster, arguments.agents),
+    // Stop cleanly: running nodes would write to the temporary directory while it is being removed.
+    let start_grace = if arguments.ephemeral { START_GRACE } else { Duration::ZERO };
+    let on_ready = |cluster: &Cluster| {
+        let (client, node_ports) = (cluster.admin_client(), cluster.node_ports());
+        let ready = match arguments.output {
+            ReadyOutput::Text => ready_text(cluster, progress),
+            ReadyOutput::Json => ready_json(cluster, arguments.agents),
+        };
+        Ok(async move { apply_and_report(&client, &documents, node_ports, arguments.output, &ready).await })
     };
-    let served = tokio::select! {
-        applied = apply_and_report(&client, &documents, node_ports, arguments.output, &ready) => applied,
-        error = cluster.wait_for_failure() => Err(error),
-        told = stop => told,
-    };
-    cluster.stop().await;
-    served
+    Foreground { shutdown, start_grace }.run(Cluster::start(config, progress), on_ready).await
 }
 
 fn read_manifests(files: &[PathBuf]) -> Result<Vec<Document>> {

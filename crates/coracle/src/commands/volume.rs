@@ -55,7 +55,7 @@ struct Claim<'a> {
 impl<'a> Claim<'a> {
     async fn open(arguments: &'a VolumeArgs) -> Result<Self> {
         let path = arguments.cluster.kubeconfig_path();
-        let client = coracle_client::remote(&path, &crate::server::user_agent("volume")).await?;
+        let client = coracle_client::remote(&path, &coracle_client::user_agent("volume")).await?;
         let options = KubeConfigOptions::default();
         let config =
             kube::Config::from_custom_kubeconfig(coracle_client::read_kubeconfig(&path)?, &options).await?;

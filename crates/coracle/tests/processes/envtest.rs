@@ -278,8 +278,8 @@ async fn nodes_run_the_pods_of_a_deployment() {
     let admin = environment.user(&plane, "admin", "system:masters").await;
     assert_eq!(names(&get(&admin, "/api/v1/nodes").await.unwrap()), ["node-1", "node-2"]);
     let manifest = Path::new(env!("CORACLE_ROOT")).join("wasm-samples/hello.yaml");
-    for document in coracle::manifest::read(&manifest).unwrap() {
-        coracle::manifest::apply(&admin, &document).await.unwrap();
+    for document in coracle_client::manifest::read(&manifest).unwrap() {
+        coracle_client::manifest::apply(&admin, &document).await.unwrap();
     }
     // As controller-runtime applies it: without a name.
     let scale =

@@ -7,7 +7,7 @@ use std::path::Path;
 use std::process::Command;
 
 use anyhow::ensure;
-use coracle::loopback::LoopbackBlock;
+use coracle_cluster::LoopbackBlock;
 use coracle_testkit::{eventually, pod_is_ready};
 use k8s_openapi::api::core::v1::{ConfigMap, Pod};
 use kube::Api;

@@ -85,10 +85,10 @@ impl Site {
     pub(crate) async fn apply(&self, manifest: &str) -> Result<()> {
         let (file, client) = (self.dir.path().join("manifest.yaml"), self.admin().await);
         std::fs::write(&file, manifest)?;
-        for document in coracle::manifest::read(&file)? {
+        for document in coracle_client::manifest::read(&file)? {
             // A pod waits for the ServiceAccount of its namespace.
             eventually("an object to be taken", || async {
-                Ok(coracle::manifest::apply(&client, &document).await?)
+                Ok(coracle_client::manifest::apply(&client, &document).await?)
             })
             .await?;
         }

@@ -33,7 +33,7 @@ async fn serve(release: &Path) -> Result<()> {
         .await?;
 
     let pki = Pki::load_or_create(Some(&data.join("pki")))?;
-    let credential = coracle::agent::node_credential(&pki, "old", site.ip(1).parse()?)?;
+    let credential = coracle_bootstrap::credentials::node_credential(&pki, "old", site.ip(1).parse()?)?;
     for line in fs::read_to_string(release.join("agent.jsonl"))?.lines() {
         let recorded: Value = serde_json::from_str(line)?;
         let text = |field: &str| recorded[field].as_str().unwrap_or_default();

@@ -25,7 +25,6 @@
 use std::collections::BTreeMap;
 use std::fs;
 use std::io;
-use std::net::IpAddr;
 use std::path::{Path, PathBuf};
 
 use http::{HeaderMap, HeaderName, HeaderValue, Uri};
@@ -285,7 +284,7 @@ fn certificate_and_key(client: &ClientFiles) -> Result<(&str, &str), String> {
 /// Whether a registry is on loopback, where traffic cannot be intercepted.
 pub(super) fn is_loopback(registry: &str) -> bool {
     let host = registry.rsplit_once(':').map_or(registry, |(host, _)| host);
-    host == "localhost" || host.parse::<IpAddr>().is_ok_and(|ip| ip.is_loopback())
+    coracle_util::host::is_loopback(host)
 }
 
 #[cfg(test)]

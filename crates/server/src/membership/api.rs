@@ -126,7 +126,7 @@ impl MembershipApi {
 
 impl fmt::Debug for MembershipApi {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Admission").finish_non_exhaustive()
+        f.debug_struct("MembershipApi").finish_non_exhaustive()
     }
 }
 

@@ -5,15 +5,15 @@ use std::path::Path;
 use std::sync::Arc;
 
 use anyhow::{Context as _, Result};
+use coracle_bootstrap::renewal::CertRenewer;
 use coracle_pki::{Keys, Pki};
 use coracle_store::PeerConfig;
 
-use super::admission::JoinRequest;
+use super::api::JoinRequest;
 use super::join::{JoinTarget, join};
 use super::peers::PeerListener;
 use super::record::MemberRecord;
 use crate::progress::Progress;
-use crate::renewals::Renewals;
 
 /// Where a server's peers reach it.
 #[derive(Debug, Clone, Copy)]
@@ -29,7 +29,7 @@ pub struct PeerAddress {
 pub enum Peering {
     /// It does not listen for peers.
     #[default]
-    Alone,
+    Standalone,
     /// It listens for peers.
     Peers(PeerAddress),
     /// It listens for peers and, on its first start, joins an existing cluster.
@@ -39,7 +39,7 @@ pub enum Peering {
 impl std::fmt::Debug for Peering {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         match self {
-            Self::Alone => f.write_str("Alone"),
+            Self::Standalone => f.write_str("Standalone"),
             Self::Peers(address) => f.debug_tuple("Peers").field(address).finish(),
             Self::Join(address, _) => f.debug_tuple("Join").field(address).finish_non_exhaustive(),
         }
@@ -47,16 +47,16 @@ impl std::fmt::Debug for Peering {
 }
 
 /// A server's keys, member record and peer configuration.
-pub(crate) struct Membership {
+pub(crate) struct MemberIdentity {
     pub(crate) pki: Arc<Pki>,
     /// `None` for a server that has never had peers or shared a store.
     pub(crate) record: Option<MemberRecord>,
     pub(crate) peers: Option<PeerConfig>,
     /// Renews its peer certificate.
-    pub(crate) renewals: Renewals,
+    pub(crate) renewals: CertRenewer,
 }
 
-impl Membership {
+impl MemberIdentity {
     /// Loads this server's identity from the data directory `dir`, or creates one. Nothing is saved if
     /// `ephemeral`. With `shares_store` (an external etcd) it needs an ID that is unique among the servers
     /// using it. `snapshot_keys` replaces the keys on disk.
@@ -82,8 +82,8 @@ impl Membership {
         let peers = match (peering, &saved) {
             (Peering::Peers(address) | Peering::Join(address, _), _) => Some(bind(*address, saved.as_ref())?),
             // A server that has had peers must listen regardless of its flags, since its store needs them.
-            (Peering::Alone, Some(record)) if !record.peer_address.is_empty() => Some(rebind(record)?),
-            (Peering::Alone, _) => None,
+            (Peering::Standalone, Some(record)) if !record.peer_address.is_empty() => Some(rebind(record)?),
+            (Peering::Standalone, _) => None,
         };
         let Some(peers) = peers else {
             let pki = load()?;
@@ -94,7 +94,7 @@ impl Membership {
                     new.save(dir)?;
                 }
             }
-            return Ok(Self { pki, record, peers: None, renewals: Renewals::default() });
+            return Ok(Self { pki, record, peers: None, renewals: CertRenewer::default() });
         };
         let address = peers.address()?;
         let (pki, record) = match (peering, saved) {
@@ -120,7 +120,7 @@ impl Membership {
         if !ephemeral {
             record.save(dir)?;
         }
-        let mut renewals = Renewals::default();
+        let mut renewals = CertRenewer::default();
         let peers = peers.into_config(&pki, record.member_id, &mut renewals)?;
         Ok(Self { pki, record: Some(record), peers: Some(peers), renewals })
     }
@@ -159,7 +159,7 @@ mod tests {
         let listen = SocketAddr::from(([127, 0, 0, 1], 0));
         let peering = Peering::Peers(PeerAddress { listen, advertise: listen.ip() });
         let membership =
-            Membership::load_or_create(dir, false, "m", &peering, false, None, Progress::quiet())
+            MemberIdentity::load_or_create(dir, false, "m", &peering, false, None, Progress::quiet())
                 .await
                 .unwrap();
         let peer_address = membership.peers.unwrap().address;

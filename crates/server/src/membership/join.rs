@@ -5,19 +5,15 @@ use std::time::Duration;
 
 use anyhow::{Context as _, Result, bail};
 use coracle_api::status::Status;
-use coracle_pki::tls;
+use coracle_bootstrap::discovery::connect;
+use coracle_bootstrap::token::JoinToken;
 use http::header::{AUTHORIZATION, CONTENT_TYPE, HOST};
 use http::uri::{Authority, Scheme, Uri};
 use http_body_util::{BodyExt as _, Full, Limited};
 use hyper::body::Bytes;
 use hyper_util::rt::TokioIo;
-use rustls::pki_types::ServerName;
-use tokio::net::TcpStream;
-use tokio_rustls::TlsConnector;
-use tokio_rustls::client::TlsStream;
 
-use super::admission::{JoinRequest, JoinResponse, MembershipApi, PATH};
-use super::token::JoinToken;
+use super::api::{JoinRequest, JoinResponse, MembershipApi, PATH};
 
 const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(15);
 /// Attempts while the cluster has no leader or another server is being added.
@@ -99,20 +95,4 @@ async fn send_join_request(
     }
     let status = serde_json::from_slice(&body);
     Ok(Err(status.unwrap_or_else(|_| Status::failure(code.as_u16(), "Unknown", code.to_string()))))
-}
-
-/// Opens a TLS connection to a server, verified against the CA that the token pins.
-///
-/// # Errors
-/// If the server is unreachable or belongs to another cluster.
-pub(crate) async fn connect(host: &str, port: u16, token: &JoinToken) -> Result<TlsStream<TcpStream>> {
-    let url = format!("https://{host}:{port}").parse().context("its address")?;
-    let stream = coracle_uplink::connect(url, coracle_uplink::DEAD_PEER_TIMEOUT)
-        .await
-        .context("it cannot be reached")?;
-    let host = host.trim_start_matches('[').trim_end_matches(']');
-    let connector = TlsConnector::from(Arc::new(tls::pinned_client(token.ca_fingerprint)?));
-    let name = ServerName::try_from(host.to_owned()).context("its name")?;
-    let connected = connector.connect(name, stream).await;
-    connected.context("it is not the server that the token was made by (or not a Coracle server)")
 }

@@ -7,10 +7,9 @@ use std::ops::Range;
 use std::sync::Arc;
 
 use anyhow::{Context as _, Result};
+use coracle_bootstrap::renewal::CertRenewer;
 use coracle_pki::{CertRequest, Pki, Usage, tls};
 use coracle_store::{PeerConfig, TlsPeerNet};
-
-use crate::renewals::Renewals;
 
 /// The range for automatically chosen peer ports, which persist across restarts. It lies below node ports
 /// (from 30000) and the OS's ephemeral ports (from 32768).
@@ -56,7 +55,7 @@ impl PeerListener {
         self,
         pki: &Arc<Pki>,
         member_id: u64,
-        renewals: &mut Renewals,
+        renewals: &mut CertRenewer,
     ) -> Result<PeerConfig> {
         let address = self.address()?;
         let request = CertRequest {

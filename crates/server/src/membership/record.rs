@@ -3,15 +3,14 @@
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, Result, bail};
+use coracle_util::datadir::write_private;
 use serde::{Deserialize, Serialize};
-
-use crate::datadir::write_private;
 
 const FILE: &str = "master.json";
 /// This server's identity. Created before the store is first opened; only the peer address changes.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
-pub(crate) struct MemberRecord {
+pub struct MemberRecord {
     /// Its id in the store.
     pub(crate) member_id: u64,
     /// Its human-readable name.
@@ -45,7 +44,7 @@ impl MemberRecord {
     ///
     /// # Errors
     /// If the file cannot be read or is corrupt.
-    pub(crate) fn load(dir: &Path) -> Result<Option<Self>> {
+    pub fn load(dir: &Path) -> Result<Option<Self>> {
         let path = path(dir);
         let text = match std::fs::read_to_string(&path) {
             Ok(text) => text,

@@ -8,6 +8,9 @@ use coracle_api::user::UserInfo;
 use coracle_apiserver::Extension;
 use coracle_apiserver::config::COMPACT_EVERY;
 use coracle_apiserver::faults::Faults;
+use coracle_client::controls::{
+    ActiveFaults, CLOCK, FAULTS, Fault, FaultOutcome, SNAPSHOT, SnapshotLocation, Time,
+};
 use coracle_pki::Pki;
 use coracle_store::Kv;
 use coracle_util::clock::Clock;
@@ -15,9 +18,8 @@ use futures::future::{BoxFuture, join_all};
 use http::{Method, StatusCode};
 use serde_json::{Value, json};
 
-use super::{ActiveFaults, CLOCK, FAULTS, Fault, FaultOutcome, SNAPSHOT, SnapshotLocation, Time};
-use crate::snapshot::{self, Snapshot};
-use crate::switches::{Switch, Switches};
+use super::power::{NodePower, NodePowerStates};
+use super::snapshot::{self, Snapshot};
 
 /// With at least this many fake nodes, the store keeps only [`SHORT_HISTORY`]. Five minutes of their Lease
 /// revisions would use more memory than the nodes themselves.
@@ -27,29 +29,31 @@ const SHORT_HISTORY: Duration = Duration::from_secs(20);
 
 /// Test controls shared by the servers and nodes of an ephemeral cluster.
 #[derive(Debug, Clone)]
-pub struct TestTools {
-    pub(crate) clock: Clock,
+pub struct TestControls {
+    /// The cluster's adjustable clock.
+    pub clock: Clock,
     pub(crate) faults: Faults,
-    pub(crate) switches: Switches,
+    /// The simulated power state of each node.
+    pub power_states: NodePowerStates,
     /// For how long the store keeps past revisions.
     pub(crate) history: Duration,
     /// The cluster's files that go into a snapshot.
-    pub(crate) files: snapshot::Files,
+    pub(crate) files: snapshot::ClusterFiles,
     /// The snapshot that the cluster starts from.
     pub(crate) origin: Option<Arc<Snapshot>>,
 }
 
 struct Endpoint {
     path: &'static str,
-    tools: TestTools,
+    controls: TestControls,
     kv: Arc<dyn Kv>,
     pki: Arc<Pki>,
 }
 
-impl TestTools {
+impl TestControls {
     /// Creates the controls, restoring the clock offset and compiled code from `origin` if set.
-    pub(crate) fn new(
-        files: snapshot::Files,
+    pub fn new(
+        files: snapshot::ClusterFiles,
         origin: Option<Snapshot>,
         fake_nodes: u16,
     ) -> anyhow::Result<Self> {
@@ -61,7 +65,7 @@ impl TestTools {
         Ok(Self {
             clock,
             faults: Faults::default(),
-            switches: Switches::default(),
+            power_states: NodePowerStates::default(),
             history: if fake_nodes < MANY_NODES { COMPACT_EVERY } else { SHORT_HISTORY },
             files,
             origin: origin.map(Arc::new),
@@ -70,22 +74,23 @@ impl TestTools {
 
     /// Returns the API server extensions that serve the controls.
     pub(crate) fn extensions(&self, kv: &Arc<dyn Kv>, pki: &Arc<Pki>) -> [Arc<dyn Extension>; 3] {
-        let tools = Self { origin: None, ..self.clone() };
+        let controls = Self { origin: None, ..self.clone() };
         [FAULTS, CLOCK, SNAPSHOT].map(|path| {
-            Arc::new(Endpoint { path, tools: tools.clone(), kv: Arc::clone(kv), pki: Arc::clone(pki) }) as _
+            Arc::new(Endpoint { path, controls: controls.clone(), kv: Arc::clone(kv), pki: Arc::clone(pki) })
+                as _
         })
     }
 
     /// Returns the last-heartbeat hook for the node lifecycle controller.
     pub(crate) fn last_heartbeat(&self) -> coracle_controllers::LastHeartbeat {
-        let (switches, clock) = (self.switches.clone(), self.clock.clone());
-        Arc::new(move |name, heard_at| switches.last_heartbeat(name, heard_at, &clock))
+        let (power_states, clock) = (self.power_states.clone(), self.clock.clone());
+        Arc::new(move |name, heard_at| power_states.last_heartbeat(name, heard_at, &clock))
     }
 
     async fn inject(&self, fault: Fault) -> Result<FaultOutcome, Status> {
         match fault {
-            Fault::NodeDown(name) => self.switch(&name)?.turn_off().await,
-            Fault::NodeUp(name) => self.switch(&name)?.turn_on().await,
+            Fault::NodeDown(name) => self.power(&name)?.turn_off().await,
+            Fault::NodeUp(name) => self.power(&name)?.turn_on().await,
             Fault::Api(fault) => self.faults.add(fault)?,
             Fault::Webhook(name) => self.faults.hang_webhook(name)?,
             Fault::ExpireWatches(matching) => {
@@ -95,21 +100,21 @@ impl TestTools {
         Ok(FaultOutcome::default())
     }
 
-    fn switch(&self, name: &str) -> Result<Switch, Status> {
-        let switch = self.switches.get(name);
-        switch.ok_or_else(|| Status::bad_request(format!("this cluster's process runs no node {name:?}")))
+    fn power(&self, name: &str) -> Result<NodePower, Status> {
+        let power = self.power_states.get(name);
+        power.ok_or_else(|| Status::bad_request(format!("this cluster's process runs no node {name:?}")))
     }
 
     fn active(&self) -> ActiveFaults {
         let (api, webhooks) = self.faults.list();
-        ActiveFaults { nodes_down: self.switches.powered_off(), api, webhooks }
+        ActiveFaults { nodes_down: self.power_states.powered_off(), api, webhooks }
     }
 
     async fn clear(&self) -> ActiveFaults {
         self.faults.clear();
-        let off: Vec<Switch> =
-            self.switches.powered_off().iter().filter_map(|name| self.switches.get(name)).collect();
-        join_all(off.iter().map(Switch::turn_on)).await;
+        let off: Vec<NodePower> =
+            self.power_states.powered_off().iter().filter_map(|name| self.power_states.get(name)).collect();
+        join_all(off.iter().map(NodePower::turn_on)).await;
         self.active()
     }
 
@@ -135,24 +140,24 @@ impl Extension for Endpoint {
         _: UserInfo,
         body: Value,
     ) -> BoxFuture<'_, Result<(StatusCode, Value), Status>> {
-        let tools = &self.tools;
+        let controls = &self.controls;
         Box::pin(async move {
             let response = match (self.path, method) {
-                (FAULTS, Method::GET) => json!(tools.active()),
+                (FAULTS, Method::GET) => json!(controls.active()),
                 (FAULTS, Method::POST) => {
                     let fault = serde_json::from_value(body)
                         .map_err(|error| Status::bad_request(error.to_string()))?;
-                    json!(tools.inject(fault).await?)
+                    json!(controls.inject(fault).await?)
                 }
-                (FAULTS, Method::DELETE) => json!(tools.clear().await),
-                (CLOCK, Method::GET) => json!(Time { now: tools.clock.now() }),
-                (CLOCK, Method::POST) => json!(tools.advance(&body)?),
+                (FAULTS, Method::DELETE) => json!(controls.clear().await),
+                (CLOCK, Method::GET) => json!(Time { now: controls.clock.now() }),
+                (CLOCK, Method::POST) => json!(controls.advance(&body)?),
                 (SNAPSHOT, Method::POST) => {
                     let taken = snapshot::take(
                         &*self.kv,
                         self.pki.export_keys(),
-                        tools.clock.offset(),
-                        tools.files.clone(),
+                        controls.clock.offset(),
+                        controls.files.clone(),
                     );
                     let path = taken.await.map_err(|error| Status::internal(format_args!("{error:#}")))?;
                     serde_json::to_value(SnapshotLocation { path }).map_err(Status::internal)?

@@ -10,14 +10,14 @@ use tokio_util::sync::CancellationToken;
 
 /// The power switches of all nodes, by name. Clones share them.
 #[derive(Debug, Clone, Default)]
-pub(crate) struct Switches(Arc<Mutex<HashMap<String, Switch>>>);
+pub struct NodePowerStates(Arc<Mutex<HashMap<String, NodePower>>>);
 
 /// One node's power state, shared between its task and the test controls.
 #[derive(Debug, Clone)]
-pub(crate) struct Switch(Arc<watch::Sender<Power>>);
+pub struct NodePower(Arc<watch::Sender<PowerState>>);
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Power {
+enum PowerState {
     Starting,
     /// Its kubelet has reported the node Ready.
     On,
@@ -27,15 +27,15 @@ enum Power {
     },
 }
 
-impl Switches {
+impl NodePowerStates {
     /// Registers a switch for a node that is about to start.
-    pub(crate) fn add(&self, name: String) -> Switch {
-        let switch = Switch(Arc::new(watch::Sender::new(Power::Starting)));
-        self.lock().insert(name, switch.clone());
-        switch
+    pub fn add(&self, name: String) -> NodePower {
+        let power = NodePower(Arc::new(watch::Sender::new(PowerState::Starting)));
+        self.lock().insert(name, power.clone());
+        power
     }
 
-    pub(crate) fn get(&self, name: &str) -> Option<Switch> {
+    pub(crate) fn get(&self, name: &str) -> Option<NodePower> {
         self.lock().get(name).cloned()
     }
 
@@ -44,7 +44,7 @@ impl Switches {
         let all = self.lock();
         let off = all
             .iter()
-            .filter(|(_, switch)| matches!(*switch.0.borrow(), Power::Stopping | Power::Off { .. }));
+            .filter(|(_, power)| matches!(*power.0.borrow(), PowerState::Stopping | PowerState::Off { .. }));
         let mut names: Vec<String> = off.map(|(name, _)| name.clone()).collect();
         names.sort_unstable();
         names
@@ -53,62 +53,62 @@ impl Switches {
     /// Returns a node's last heartbeat time, corrected for clock jumps: a node that is on would have kept
     /// renewing its Lease.
     pub(crate) fn last_heartbeat(&self, name: &str, heard_at: Timestamp, clock: &Clock) -> Timestamp {
-        match self.get(name).map(|switch| *switch.0.borrow()) {
+        match self.get(name).map(|power| *power.0.borrow()) {
             None => heard_at,
-            Some(Power::Off { since }) => since,
+            Some(PowerState::Off { since }) => since,
             Some(_) => clock.last_jump().map_or(heard_at, |jump| heard_at.max(jump)),
         }
     }
 
-    fn lock(&self) -> MutexGuard<'_, HashMap<String, Switch>> {
+    fn lock(&self) -> MutexGuard<'_, HashMap<String, NodePower>> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
-impl Switch {
+impl NodePower {
     /// Powers the node off and waits until it has stopped.
     pub(crate) async fn turn_off(&self) {
-        self.transition(|power| matches!(power, Power::Starting | Power::On), Power::Stopping);
-        self.until(|power| power != Power::Stopping).await;
+        self.transition(|state| matches!(state, PowerState::Starting | PowerState::On), PowerState::Stopping);
+        self.until(|state| state != PowerState::Stopping).await;
     }
 
     /// Powers the node on and waits until it is Ready or turned off again.
     pub(crate) async fn turn_on(&self) {
-        self.until(|power| power != Power::Stopping).await;
-        self.transition(|power| matches!(power, Power::Off { .. }), Power::Starting);
+        self.until(|state| state != PowerState::Stopping).await;
+        self.transition(|state| matches!(state, PowerState::Off { .. }), PowerState::Starting);
         self.started().await;
     }
 
     /// Waits until the node is no longer starting.
-    pub(crate) async fn started(&self) {
-        self.until(|power| power != Power::Starting).await;
+    pub async fn started(&self) {
+        self.until(|state| state != PowerState::Starting).await;
     }
 
     /// Marks the node as on once `ready` completes, and returns when it is turned off.
-    pub(crate) async fn run_until_turned_off(&self, ready: impl Future<Output = ()>) {
+    pub async fn run_until_turned_off(&self, ready: impl Future<Output = ()>) {
         let mark_ready = async {
             ready.await;
-            self.transition(|power| power == Power::Starting, Power::On);
+            self.transition(|state| state == PowerState::Starting, PowerState::On);
             std::future::pending::<()>().await;
         };
         tokio::select! {
             () = mark_ready => {}
-            () = self.until(|power| power == Power::Stopping) => {}
+            () = self.until(|state| state == PowerState::Stopping) => {}
         }
     }
 
     /// Marks the node as off and waits. Returns `true` if it is turned on before `stop`.
-    pub(crate) async fn wait_for_restart(&self, clock: &Clock, stop: &CancellationToken) -> bool {
-        self.0.send_replace(Power::Off { since: clock.now() });
-        stop.run_until_cancelled(self.until(|power| !matches!(power, Power::Off { .. }))).await.is_some()
+    pub async fn wait_for_restart(&self, clock: &Clock, stop: &CancellationToken) -> bool {
+        self.0.send_replace(PowerState::Off { since: clock.now() });
+        stop.run_until_cancelled(self.until(|state| !matches!(state, PowerState::Off { .. }))).await.is_some()
     }
 
-    fn transition(&self, from: impl Fn(Power) -> bool, to: Power) {
-        self.0.send_if_modified(|power| from(*power) && std::mem::replace(power, to) != to);
+    fn transition(&self, from: impl Fn(PowerState) -> bool, to: PowerState) {
+        self.0.send_if_modified(|state| from(*state) && std::mem::replace(state, to) != to);
     }
 
-    async fn until(&self, condition: impl Fn(Power) -> bool) {
+    async fn until(&self, condition: impl Fn(PowerState) -> bool) {
         // The sender lives as long as `self`.
-        let _ = self.0.subscribe().wait_for(|power| condition(*power)).await;
+        let _ = self.0.subscribe().wait_for(|state| condition(*state)).await;
     }
 }

@@ -9,34 +9,31 @@
 //! Runtime state is omitted: Nodes, Pods, Events and Leases. Restoring must never modify a snapshot.
 
 use std::collections::HashSet;
+use std::fs;
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
-use std::{fs, io};
 
 use anyhow::{Context as _, Result, ensure};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use coracle_apiserver::key_prefix;
+use coracle_client::controls::{SNAPSHOT_DIR_PREFIX, SNAPSHOT_STATE_FILE};
 use coracle_images::CodeCache;
 use coracle_pki::Keys;
 use coracle_store::{KeyRange, Kv, Op, PutRequest, REQUEST_BYTES_MAX, RangeRequest, TXN_OPS_MAX, TxnRequest};
+use coracle_util::datadir::write_private;
+use coracle_util::fs::copy_tree;
 use futures::future::try_join_all;
 use serde::{Deserialize, Serialize};
 
-use crate::datadir::write_private;
-
 const VERSION: u32 = 1;
-const STATE: &str = "state.json";
 const CODE: &str = "code";
 /// Entries copied verbatim from the cluster's directory.
 const FILES: [&str; 3] = ["images", "registry", "image-pulls.json"];
 /// The resources that are left out.
 const TRANSIENT: [(&str, &str); 4] =
     [("", "nodes"), ("", "pods"), ("", "events"), ("coordination.k8s.io", "leases")];
-/// Files of at least this size are hard-linked if possible. They are blobs, which are never modified in
-/// place.
-const LINKED_BYTES_MIN: u64 = 64 << 10;
 /// Number of concurrent restore transactions, which the store commits as a batch.
 const RESTORES_MAX: usize = 32;
 
@@ -59,9 +56,11 @@ struct State {
 
 /// The directory and the images of a cluster.
 #[derive(Debug, Clone)]
-pub(crate) struct Files {
-    pub(crate) dir: PathBuf,
-    pub(crate) images: coracle_images::Store,
+pub struct ClusterFiles {
+    /// The data directory.
+    pub dir: PathBuf,
+    /// The image store.
+    pub images: coracle_images::Store,
 }
 
 impl Snapshot {
@@ -75,7 +74,7 @@ impl Snapshot {
             version: u32,
         }
         let not_a_snapshot = || format!("{} is no snapshot of `coracle snapshot`", dir.display());
-        let text = fs::read_to_string(dir.join(STATE)).with_context(not_a_snapshot)?;
+        let text = fs::read_to_string(dir.join(SNAPSHOT_STATE_FILE)).with_context(not_a_snapshot)?;
         let state = serde_json::from_str::<State>(&text);
         let version = match &state {
             Ok(state) => state.version,
@@ -98,7 +97,7 @@ impl Snapshot {
     }
 
     /// Copies the snapshot's images into a new cluster's directory.
-    pub(crate) fn restore_files(&self, to: &Path) -> Result<()> {
+    pub fn restore_files(&self, to: &Path) -> Result<()> {
         copy_files(&self.dir, to)
     }
 
@@ -135,7 +134,12 @@ impl Snapshot {
 }
 
 /// Writes a snapshot inside the cluster's directory and returns its path.
-pub(crate) async fn take(kv: &dyn Kv, keys: Keys, clock_offset: Duration, files: Files) -> Result<PathBuf> {
+pub(crate) async fn take(
+    kv: &dyn Kv,
+    keys: Keys,
+    clock_offset: Duration,
+    files: ClusterFiles,
+) -> Result<PathBuf> {
     // Read the objects first, so that the images they reference exist when the files are copied.
     let stored = kv.range(RangeRequest::new(KeyRange::prefix("/coracle/"))).await?.kvs;
     let transient = TRANSIENT.map(|(group, plural)| key_prefix(group, plural));
@@ -160,9 +164,9 @@ pub(crate) async fn take(kv: &dyn Kv, keys: Keys, clock_offset: Duration, files:
     tokio::task::spawn_blocking(move || write(&state, &files)).await?
 }
 
-fn write(state: &State, Files { dir, images }: &Files) -> Result<PathBuf> {
+fn write(state: &State, ClusterFiles { dir, images }: &ClusterFiles) -> Result<PathBuf> {
     let private = fs::Permissions::from_mode(0o700);
-    let to = tempfile::Builder::new().prefix("snapshot-").permissions(private).tempdir_in(dir)?;
+    let to = tempfile::Builder::new().prefix(SNAPSHOT_DIR_PREFIX).permissions(private).tempdir_in(dir)?;
     copy_files(dir, to.path())?;
     let modules: HashSet<_> = images
         .list()
@@ -174,56 +178,14 @@ fn write(state: &State, Files { dir, images }: &Files) -> Result<PathBuf> {
     images
         .code_cache()
         .copy_to(&CodeCache::open(Some(&to.path().join(CODE)))?, |module| modules.contains(module))?;
-    write_private(&to.path().join(STATE), &serde_json::to_string(state)?)?;
+    write_private(&to.path().join(SNAPSHOT_STATE_FILE), &serde_json::to_string(state)?)?;
     Ok(to.keep())
-}
-
-/// Moves a snapshot, across file systems if needed. It appears at `to` atomically.
-pub(crate) fn relocate(from: &Path, to: &Path) -> io::Result<()> {
-    // The path comes from the server, so check that it is a snapshot before moving it.
-    let is_named = from.file_name().is_some_and(|name| name.as_encoded_bytes().starts_with(b"snapshot-"));
-    if !is_named || !from.join(STATE).is_file() {
-        return Err(io::Error::other("the cluster does not run on this machine, as this user"));
-    }
-    let to = std::path::absolute(to)?;
-    let parent = to.parent().unwrap_or(&to);
-    fs::create_dir_all(parent)?;
-    if fs::rename(from, &to).is_ok() {
-        return Ok(());
-    }
-    let partial = tempfile::tempdir_in(parent)?;
-    copy(from, &partial.path().join("snapshot"))?;
-    fs::rename(partial.path().join("snapshot"), &to)?;
-    fs::remove_dir_all(from)
 }
 
 fn copy_files(from: &Path, to: &Path) -> Result<()> {
     for name in FILES.iter().filter(|name| from.join(name).exists()) {
-        copy(&from.join(name), &to.join(name))
+        copy_tree(&from.join(name), &to.join(name))
             .with_context(|| format!("cannot copy {}", from.join(name).display()))?;
     }
     Ok(())
-}
-
-/// Copies a file, symlink or tree. Copies are owner-writable even if the snapshot is read-only.
-fn copy(from: &Path, to: &Path) -> io::Result<()> {
-    let metadata = match from.symlink_metadata() {
-        // A running cluster's temporary file may have vanished.
-        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
-        metadata => metadata?,
-    };
-    let mode = metadata.permissions().mode();
-    if metadata.is_symlink() {
-        std::os::unix::fs::symlink(fs::read_link(from)?, to)
-    } else if metadata.is_dir() {
-        fs::create_dir(to)?;
-        fs::set_permissions(to, fs::Permissions::from_mode(mode | 0o700))?;
-        fs::read_dir(from)?
-            .try_for_each(|entry| entry.and_then(|it| copy(&it.path(), &to.join(it.file_name()))))
-    } else if metadata.len() >= LINKED_BYTES_MIN && fs::hard_link(from, to).is_ok() {
-        Ok(())
-    } else {
-        fs::copy(from, to)?;
-        fs::set_permissions(to, fs::Permissions::from_mode(mode | 0o600))
-    }
 }

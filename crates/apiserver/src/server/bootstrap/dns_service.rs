@@ -4,21 +4,11 @@
 //! a selector. It looks like kubeadm's, so that NetworkPolicies, monitoring and people find it. Like an
 //! add-on, it is created only at startup, so users can replace it.
 
-use std::net::Ipv4Addr;
-
+use coracle_plan::cluster_defaults::name_server_ip;
 use ipnet::Ipv4Net;
 use serde_json::json;
 
 use super::RequiredObject;
-
-/// Its offset in the service range, by convention.
-const OFFSET: u32 = 10;
-
-/// The address of the cluster's name server.
-#[must_use]
-pub fn name_server_ip(service_cidr: Ipv4Net) -> Ipv4Addr {
-    Ipv4Addr::from(u32::from(service_cidr.network()).saturating_add(OFFSET))
-}
 
 /// The Service; `None` if the range is too small for its address.
 pub(super) fn service(service_cidr: Ipv4Net) -> Option<RequiredObject> {

@@ -4,12 +4,11 @@ use std::io::{self, ErrorKind};
 use std::path::Path;
 
 use coracle_api::meta::{self, text};
+use coracle_bootstrap::certificates::Certificate;
 use coracle_client::error_chain;
 use hyper_util::client::proxy::matcher::Matcher;
 use jiff::Timestamp;
 use serde_json::Value;
-
-use crate::commands::certs::Certificate;
 
 /// Default free-disk percentages below which nodes evict pods and garbage-collect images.
 const EVICTION_PERCENT: u64 = 5;

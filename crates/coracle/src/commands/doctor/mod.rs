@@ -3,24 +3,25 @@
 
 mod findings;
 
-use std::fs::{self, File};
+use std::fs;
 use std::net::{SocketAddr, TcpListener};
 use std::path::Path;
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, ensure};
 use coracle_api::meta::text;
+use coracle_bootstrap::certificates::certificates;
+use coracle_bootstrap::kubeconfig::CurrentContext;
+use coracle_util::datadir::is_locked;
 use hyper_util::client::proxy::matcher::Matcher;
 use jiff::Timestamp;
 use jiff::fmt::rfc2822::DateTimeParser;
-use rustix::fs::{Access, FlockOperation, access, flock, statvfs};
+use rustix::fs::{Access, access, statvfs};
 use rustix::process::{Resource, getrlimit};
 use serde_json::Value;
 
 use self::findings::{Disk, Finding, Level, Limits, PortUse};
-use super::certs::certificates;
 use crate::cli::{DoctorArgs, default_data_dir};
-use crate::kubeconfig::CurrentContext;
 
 /// Overall timeout for querying the cluster.
 const CLUSTER_TIMEOUT: Duration = Duration::from_secs(5);
@@ -53,7 +54,7 @@ pub(super) async fn run(arguments: DoctorArgs) -> Result<()> {
         None => {}
     }
     let mut server_time = None;
-    if (is_running && kubeconfig.exists()) || arguments.cluster.kubeconfig.as_ref() == Some(&kubeconfig) {
+    if (is_running && kubeconfig.exists()) || arguments.cluster.kubeconfig.explicit_path().is_some() {
         let nodes = tokio::time::timeout(CLUSTER_TIMEOUT, list_nodes(&kubeconfig, &mut server_time)).await;
         all.extend(findings::check_nodes(&server, nodes.context("no answer").flatten()));
     }
@@ -77,12 +78,6 @@ fn report(all: &[Finding]) -> Result<()> {
 /// the kubeconfig, which is the only way to find an ephemeral cluster.
 fn data_dir<'a>(configured: &'a Path, kubeconfig: &'a Path) -> &'a Path {
     kubeconfig.parent().filter(|dir| configured == default_data_dir() && is_locked(dir)).unwrap_or(configured)
-}
-
-/// Whether a process holds the data directory's lock.
-fn is_locked(dir: &Path) -> bool {
-    File::open(dir.join("LOCK"))
-        .is_ok_and(|lock| flock(&lock, FlockOperation::NonBlockingLockShared).is_err())
 }
 
 /// Returns the file system capacity for `dir`, or for its nearest existing ancestor.
@@ -114,7 +109,7 @@ fn limits() -> Limits {
 
 /// Lists the Nodes. Sets `server_time` from the `Date` header, even on an error response.
 async fn list_nodes(kubeconfig: &Path, server_time: &mut Option<Timestamp>) -> Result<Value> {
-    let client = coracle_client::remote(kubeconfig, &crate::server::user_agent("doctor")).await?;
+    let client = coracle_client::remote(kubeconfig, &coracle_client::user_agent("doctor")).await?;
     let request = http::Request::get("/api/v1/nodes").body(kube::client::Body::empty())?;
     let response = client.send(request).await?;
     let date = response.headers().get(http::header::DATE).and_then(|date| date.to_str().ok());

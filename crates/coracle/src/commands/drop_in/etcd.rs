@@ -4,17 +4,18 @@ use std::ffi::OsString;
 use std::net::{SocketAddr, ToSocketAddrs as _};
 use std::path::PathBuf;
 
-use crate::process::logs;
 use anyhow::{Context as _, Result};
 use clap::Parser;
 use clap::builder::BoolishValueParser;
-use coracle_store::{Embedded, EmbeddedConfig, Storage, etcd};
-use tokio_util::sync::CancellationToken;
+use coracle_bootstrap::renewal::CertRenewer;
+use coracle_server::etcd::StandaloneStore;
+use coracle_store::{EmbeddedConfig, Storage, etcd};
 
 use super::flags::IgnoredFlags;
 use super::shutdown_signal_or_orphaned;
 use crate::commands::block_on;
-use crate::tasks::{Tasks, stop_deadline};
+use crate::commands::lifecycle::Foreground;
+use crate::process::logs;
 
 /// Tuning flags and peer flags, which a single member does not need. TLS flags are rejected instead, so that
 /// a request for TLS is never silently ignored.
@@ -66,34 +67,18 @@ async fn serve(flags: Flags, shutdown: impl Future<Output = Result<()>>) -> Resu
     config.name = flags.name;
     config.client_urls.clone_from(&flags.advertise_client_urls);
     config.quota_bytes = flags.quota_backend_bytes;
-    let mut shutdown = std::pin::pin!(shutdown);
-    let store = tokio::select! {
-        biased;
-        signalled = &mut shutdown => return signalled,
-        opened = Embedded::open(config) => opened.context("the store cannot be opened")?,
+    let api = etcd::Config {
+        listen: flags.listen_client_urls,
+        tls: None,
+        client_urls: flags.advertise_client_urls,
     };
-    let served = async {
-        let config = etcd::Config {
-            listen: flags.listen_client_urls,
-            tls: None,
-            client_urls: flags.advertise_client_urls,
-        };
-        let server = etcd::Server::new(store.clone(), config).await?;
-        println!("etcd API: http://{}", server.local_addr());
-        let (stop, mut tasks) = (CancellationToken::new(), Tasks::default());
-        tasks.spawn("etcd API", server.run(stop.clone()));
-        let result = tokio::select! {
-            biased;
-            signalled = shutdown => signalled,
-            error = tasks.first_exit() => Err(error),
-        };
-        stop.cancel();
-        tasks.join_or_abort(stop_deadline()).await;
-        result
+    let on_ready = |store: &StandaloneStore| {
+        println!("etcd API: http://{}", store.local_addr());
+        Ok(std::future::pending())
     };
-    let served = served.await;
-    store.shutdown().await;
-    served
+    Foreground::until(shutdown)
+        .run(StandaloneStore::start(config, api, CertRenewer::default()), on_ready)
+        .await
 }
 
 /// Resolves a URL to a socket address, preferring IPv4 as etcd does.

@@ -13,9 +13,9 @@ use std::process::Command;
 use anyhow::{Context as _, Result, ensure};
 use clap::parser::ValueSource;
 use clap::{ArgMatches, Args as _, CommandFactory as _};
+use coracle_util::datadir::write_private;
 
 use crate::cli::{Agent, Cli, InstallArgs};
-use crate::datadir::write_private;
 use unit::{ACCOUNT, Sandbox, Unit};
 
 const UNIT: &str = "coracle-agent.service";
@@ -64,7 +64,7 @@ impl Installation<'_> {
             "this node belongs to no cluster yet: give --server and --token, or --kubeconfig"
         );
         if let Some(token) = &agent.token {
-            token.parse::<crate::servers::JoinToken>()?;
+            token.parse::<coracle_bootstrap::token::JoinToken>()?;
         }
         let config = if self.is_system { "/etc".into() } else { user_config()? };
         let units = config.join(if self.is_system { "systemd/system" } else { "systemd/user" });

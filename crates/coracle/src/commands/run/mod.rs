@@ -9,7 +9,9 @@ use std::path::Path;
 use std::time::{Duration, SystemTime};
 
 use anyhow::{Context as _, Result, bail};
+use coracle_bootstrap::registry::use_cluster_registry;
 use coracle_client::{ObjectKey, api_message};
+use coracle_images::local::{open_images, puller};
 use coracle_images::{CLUSTER_REGISTRY, Credentials, ModuleReport, Progress, Puller};
 use k8s_openapi::api::networking::v1::Ingress;
 use kube::Api;
@@ -19,7 +21,6 @@ use serde_json::{Value, json};
 use self::objects::{Application, MANAGED_BY};
 use super::shutdown_signal;
 use crate::cli::{DryRun, Output, RunArgs};
-use crate::images::{open_images, puller, use_cluster_registry};
 
 /// Poll interval for a watched file. It must be unchanged across two polls, to avoid reading a partial write.
 const WATCH_PERIOD: Duration = Duration::from_millis(50);
@@ -38,7 +39,7 @@ pub(super) async fn run(arguments: RunArgs) -> Result<()> {
         return print(&application.objects(&image), arguments.output);
     }
     let kubeconfig = arguments.cluster.kubeconfig_path();
-    let client = coracle_client::remote(&kubeconfig, &crate::server::user_agent("run")).await;
+    let client = coracle_client::remote(&kubeconfig, &coracle_client::user_agent("run")).await;
     let client = client.context("no cluster: start one with `coracle up`, or name one with --kubeconfig")?;
     let registry = puller(open_images(None)?, &arguments.cluster.dir.data_dir);
     let credentials =

@@ -2,7 +2,6 @@
 //! `CORACLE_K3S_ROOT` replaces `/` as the root directory.
 
 pub(super) mod ctr;
-mod manifests;
 
 use std::ffi::OsString;
 use std::fs::{self, Permissions};
@@ -10,18 +9,17 @@ use std::net::{IpAddr, Ipv4Addr, UdpSocket};
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
 
-use crate::process::logs;
 use anyhow::{Context as _, Result};
 use clap::{Args, Parser};
+use coracle_cluster::{AutoDeployer, Cluster, ClusterConfig};
 use coracle_pki::{CertRequest, Kubeconfig};
+use coracle_server::{Progress, Server};
+use coracle_util::datadir::write_private;
 
 use super::flags::IgnoredFlags;
-use crate::cluster::{Cluster, ClusterConfig};
+use crate::commands::lifecycle::Foreground;
 use crate::commands::{block_on, shutdown_signal};
-use crate::datadir::write_private;
-use crate::progress::Progress;
-use crate::server::Server;
-use manifests::Manifests;
+use crate::process::logs;
 
 /// The log line that all Testcontainers implementations wait for.
 const READY_LINE: &str = "Node controller sync successful";
@@ -111,29 +109,17 @@ pub(super) fn cat(files: &[OsString]) -> Result<()> {
 }
 
 async fn serve(flags: ServerFlags) -> Result<()> {
-    let mut stop = std::pin::pin!(shutdown_signal());
-    let mut cluster = tokio::select! {
-        biased;
-        signalled = &mut stop => return signalled,
-        started = Cluster::start(cluster_config(&flags)?, Progress::quiet()) => started?,
-    };
-    let served = async {
+    let start = Cluster::start(cluster_config(&flags)?, Progress::quiet());
+    let on_ready = |cluster: &Cluster| {
         write_kubeconfig(&flags, cluster.servers().first().context("the cluster has no server")?)?;
-        let mut manifests = Manifests::new(cluster.admin_client(), rooted(MANIFESTS), flags.disable);
-        let watch = async {
+        let mut manifests = AutoDeployer::new(cluster.admin_client(), rooted(MANIFESTS), flags.disable);
+        Ok(async move {
             manifests.apply_changed().await;
             println!("{READY_LINE}");
-            manifests.watch().await
-        };
-        tokio::select! {
-            never = watch => match never {},
-            error = cluster.wait_for_failure() => Err(error),
-            signalled = stop => signalled,
-        }
+            match manifests.watch().await {}
+        })
     };
-    let served = served.await;
-    cluster.stop().await;
-    served
+    Foreground::until(shutdown_signal()).run(start, on_ready).await
 }
 
 fn cluster_config(flags: &ServerFlags) -> Result<ClusterConfig> {

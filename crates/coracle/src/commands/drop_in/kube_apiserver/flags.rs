@@ -5,20 +5,18 @@ use std::net::{IpAddr, Ipv4Addr};
 use std::ops::RangeInclusive;
 use std::path::PathBuf;
 
-use crate::process::logs;
 use anyhow::{Context as _, Result, bail, ensure};
 use clap::builder::BoolishValueParser;
 use clap::{Parser, ValueEnum};
 use coracle_apiserver::config::{Limits, admission_plugins};
+use coracle_server::{Datastore, Overrides, parse_authentication};
 use ipnet::{IpNet, Ipv4Net};
 use jiff::SignedDuration;
 
 use super::authentication::{self, OidcFlags};
 use super::read;
 use crate::cli::SecurityArgs;
-use crate::overrides::Overrides;
-use crate::security::parse_authentication;
-use crate::store::Datastore;
+use crate::process::logs;
 
 /// Enabled by default in Coracle, but opt-in in kube-apiserver.
 const NODE_RESTRICTION: &str = "NodeRestriction";

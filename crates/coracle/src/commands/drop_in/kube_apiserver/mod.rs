@@ -14,17 +14,17 @@ use std::path::Path;
 use std::sync::Arc;
 
 use anyhow::{Context as _, Result, ensure};
+use coracle_cluster::{Cluster, ClusterConfig, LoopbackBlock};
 use coracle_pki::tls::{self, Identity};
 use coracle_pki::{CertRequest, Credential, Pki, Usage};
+use coracle_plan::cluster_defaults::SERVICE_CIDR;
+use coracle_server::Progress;
+use coracle_util::datadir::{create_private_dir, write_private};
 use tokio::net::TcpListener;
 
 use super::shutdown_signal_or_orphaned;
-use crate::cluster::{Cluster, ClusterConfig};
 use crate::commands::block_on;
-use crate::datadir::{create_private_dir, write_private};
-use crate::loopback::LoopbackBlock;
-use crate::progress::Progress;
-use crate::server::SERVICE_CIDR;
+use crate::commands::lifecycle::Foreground;
 use flags::Flags;
 
 /// Maximum number of nodes, as for `coracle up`.
@@ -52,13 +52,7 @@ async fn serve(flags: Flags, stop: impl Future<Output = Result<()>>) -> Result<(
     let listener = TcpListener::bind((flags.bind_address, flags.secure_port))
         .await
         .with_context(|| format!("cannot listen on port {} of {}", flags.secure_port, flags.bind_address))?;
-    let mut stop = std::pin::pin!(stop);
-    let mut cluster = tokio::select! {
-        biased;
-        signalled = &mut stop => return signalled,
-        started = Cluster::start(config, Progress::quiet()) => started?,
-    };
-    let served = async {
+    let on_ready = |cluster: &Cluster| {
         let server = cluster.servers().first().context("the cluster has no server")?;
         let identity =
             Identity::new(&serving_credential(&flags, server.pki())?).context("the serving certificate")?;
@@ -68,14 +62,9 @@ async fn serve(flags: Flags, stop: impl Future<Output = Result<()>>) -> Result<(
         println!("API server: https://{}", listener.local_addr()?);
         // The task stops with the API server.
         tokio::spawn(server.api().serve_on(listener, Arc::new(tls)));
-        tokio::select! {
-            error = cluster.wait_for_failure() => Err(error),
-            signalled = stop => signalled,
-        }
+        Ok(std::future::pending())
     };
-    let served = served.await;
-    cluster.stop().await;
-    served
+    Foreground::until(stop).run(Cluster::start(config, Progress::quiet()), on_ready).await
 }
 
 fn cluster_config(flags: &Flags) -> Result<ClusterConfig> {
@@ -92,12 +81,12 @@ fn cluster_config(flags: &Flags) -> Result<ClusterConfig> {
         port: 0,
         agents: nodes,
         datastore: Some(flags.datastore()),
-        security: flags.security()?,
+        security: flags.security()?.into(),
         overrides: flags.overrides()?,
         ..ClusterConfig::ephemeral()
     };
     config.overrides.controllers = controllers.parse().context("CORACLE_CONTROLLERS")?;
-    config.console.no_console = true;
+    config.console.is_disabled = true;
     config.overrides.has_nodes = nodes > 0;
     // The gateway would install the Gateway API CRDs, and a test may bring a different version.
     config.gateway.is_disabled = true;

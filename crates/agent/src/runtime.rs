@@ -1,0 +1,94 @@
+//! Starts a node's pod network and built-in container runtime.
+
+use std::net::{IpAddr, SocketAddr};
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use anyhow::{Context as _, Result};
+use coracle_bootstrap::credentials::NodeIdentity;
+use coracle_client::ApiServers;
+use coracle_images::Puller;
+use coracle_network::{Egress, Fabric, TunnelConfig};
+use coracle_pki::tls;
+use coracle_uplink::Uplink;
+use coracle_util::tasks::Tasks;
+use tokio_util::sync::CancellationToken;
+
+/// Configuration of a node's network and runtime.
+pub(crate) struct RuntimeConfig<'a> {
+    pub(crate) node_name: &'a str,
+    pub(crate) node_ip: IpAddr,
+    /// The node's directory, already restricted to its owner.
+    pub(crate) dir: &'a Path,
+    /// Whether `hostNetwork` pods are allowed.
+    pub(crate) allow_host_network: bool,
+    /// Ports of this machine's loopback that pods may reach.
+    pub(crate) exposed_host_ports: &'a [u16],
+    /// Whether to accept privileged containers. Pods with `hostPath` volumes often request this.
+    pub(crate) allow_privileged: bool,
+    /// `None` disables cross-node pod traffic and pulls from the cluster's registry.
+    pub(crate) joined: Option<JoinedCluster<'a>>,
+}
+
+/// The cluster that a node belongs to.
+#[derive(Clone, Copy)]
+pub(crate) struct JoinedCluster<'a> {
+    pub(crate) identity: &'a NodeIdentity,
+    pub(crate) ca_pem: &'a str,
+    /// The servers.
+    pub(crate) servers: &'a ApiServers,
+    /// Whether other nodes can dial this one.
+    pub(crate) listens: bool,
+    pub(crate) uplink: Option<&'a Uplink>,
+}
+
+impl RuntimeConfig<'_> {
+    /// The path of the CRI socket.
+    pub(crate) fn socket(&self) -> PathBuf {
+        self.dir.join("runtime.sock")
+    }
+
+    /// Starts the network and the runtime.
+    ///
+    /// # Errors
+    /// If a component fails to start; the error names it.
+    pub(crate) fn start(
+        &self,
+        images: Puller,
+        tasks: &mut Tasks,
+        stop: &CancellationToken,
+    ) -> Result<(Fabric, coracle_cri::Services)> {
+        let client = |to: JoinedCluster<'_>| tls::rotating_client(Some(&to.identity.client), to.ca_pem);
+        let tunnel = |to: JoinedCluster<'_>| -> Result<TunnelConfig> {
+            Ok(TunnelConfig {
+                listen: to.listens.then(|| SocketAddr::new(self.node_ip, 0)),
+                uplink: to.uplink.cloned(),
+                server: Arc::new(tls::rotating_mutual_server(&to.identity.serving, to.ca_pem)?),
+                client: Arc::new(client(to)?),
+            })
+        };
+        let fabric = Fabric::new(coracle_network::Config {
+            tunnel: self.joined.map(tunnel).transpose()?,
+            egress: Egress::Allow,
+            allow_host_network: self.allow_host_network,
+            exposed_host_ports: self.exposed_host_ports.to_vec(),
+            ..coracle_network::Config::new(self.node_name, self.node_ip)
+        })
+        .with_context(|| format!("the network of node {} cannot start", self.node_name))?;
+        tasks.spawn("network", fabric.clone().run(stop.clone()));
+
+        if let Some(to) = self.joined {
+            let servers = to.servers.clone();
+            images.set_cluster_registry(servers.dialer(), client(to)?, move || servers.urls());
+        }
+        let runtime = coracle_runtime::Config {
+            socket: self.socket(),
+            state_dir: self.dir.join("runtime"),
+            allow_privileged: self.allow_privileged,
+        };
+        let runtime = coracle_runtime::Service::new(runtime, images, fabric.clone())?;
+        let services = runtime.services();
+        tasks.spawn("runtime", runtime.run(stop.clone()));
+        Ok((fabric, services))
+    }
+}

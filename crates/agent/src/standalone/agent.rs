@@ -1,0 +1,170 @@
+//! A node that connects to its servers over the network: `coracle agent` and `coracle kubelet`.
+
+use std::path::{Path, PathBuf};
+use std::time::{Duration, Instant};
+
+use anyhow::Result;
+use coracle_bootstrap::credentials::{NodeCredentials, NodeIdentity};
+use coracle_bootstrap::renewal::CertRenewer;
+use coracle_bootstrap::server_list;
+use coracle_client::{ApiServers, Informer, Informers, user_agent};
+use coracle_images::local::{open_images, puller};
+use coracle_pki::tls;
+use coracle_uplink::{Port, Uplink};
+use coracle_util::tasks::stop_deadline;
+use k8s_openapi::api::core::v1::Node;
+use tokio_util::sync::CancellationToken;
+
+use crate::agent::{Agent, AgentClients, AgentConfig, open_image_pulls};
+use crate::connectivity::Connectivity;
+
+/// Shorter disconnections are not logged: they occur at startup and when switching servers.
+const OUTAGE_MIN: Duration = Duration::from_secs(2);
+
+/// Configuration of a [`StandaloneAgent`].
+#[derive(Debug, Clone)]
+pub struct StandaloneAgentConfig {
+    /// How servers and other nodes connect to this node.
+    pub connectivity: Connectivity,
+    /// A CRI socket to use instead of the built-in runtime.
+    pub runtime_endpoint: Option<PathBuf>,
+    /// Whether to send modules to a server for compilation.
+    pub compiles_on_server: bool,
+    /// Kubelet settings.
+    pub settings: coracle_kubelet::Settings,
+    /// Gateway settings.
+    pub gateway: coracle_gateway::Settings,
+}
+
+/// A running [`Agent`] with its uplink, server list and certificate renewal.
+pub struct StandaloneAgent {
+    agent: Agent,
+    client: kube::Client,
+    nodes: Informer<Node>,
+    shutdown_grace: Duration,
+    stop: CancellationToken,
+}
+
+impl StandaloneAgent {
+    /// Starts the node in `data_dir`, which the caller has locked. Does not wait for a server to respond.
+    ///
+    /// # Errors
+    /// If a component fails to start; the error names it.
+    pub async fn start(
+        data_dir: &Path,
+        credentials: &NodeCredentials,
+        config: StandaloneAgentConfig,
+    ) -> Result<Self> {
+        let StandaloneAgentConfig { connectivity, runtime_endpoint, compiles_on_server, settings, gateway } =
+            config;
+        let node_name = credentials.node_name().to_owned();
+        let shutdown_grace = settings.shutdown_grace;
+        let mut renewals = CertRenewer::default();
+        let identity = credentials.identity(&mut renewals)?;
+        let tls = tls::rotating_client(Some(&identity.client), &credentials.ca_pem)?;
+        let stop = CancellationToken::new();
+        let ports =
+            if runtime_endpoint.is_some() { &[Port::Kubelet][..] } else { &[Port::Kubelet, Port::Network] };
+        let uplink = connectivity.start_uplink(&node_name, &credentials.servers, &tls, ports, &stop);
+        if let Some(uplink) = &uplink {
+            tokio::spawn(stop.clone().run_until_cancelled_owned(log_reconnects(uplink.clone())));
+        }
+        let servers = uplink.clone().map_or_else(|| credentials.servers.clone(), ApiServers::via_uplink);
+        let node = coracle_client::remote_with_tls(&servers, tls, None, &user_agent("kubelet"))?;
+        if compiles_on_server {
+            use_server_compiler(&node, credentials);
+        }
+        let proxy = kube_proxy_client(&servers, credentials, &identity)?;
+        let proxy_informers = Informers::new(proxy.clone(), stop.clone());
+        let node_routes = uplink.clone().map(|uplink| {
+            proxy_informers.restrict::<Node>(&format!("metadata.name={node_name}"));
+            crate::node_routes::subscribe(uplink, proxy.clone(), stop.clone())
+        });
+        let watch_servers = server_list::watch(
+            credentials.servers.clone(),
+            proxy_informers.clone(),
+            credentials.dir().to_owned(),
+            stop.clone(),
+        );
+        let (client, nodes) = (node.clone(), proxy_informers.get());
+        let clients = AgentClients { node, proxy, proxy_informers, node_routes, kubelet_informers: None };
+        let images = puller(open_images(Some(&data_dir.join("images")))?, data_dir);
+        let config = AgentConfig {
+            dir: data_dir.join(&node_name),
+            node_name,
+            node_ip: connectivity.node_ip(),
+            listens: connectivity != Connectivity::Uplink,
+            uplink,
+            runtime_endpoint,
+            identity,
+            ca_pem: credentials.ca_pem.clone(),
+            servers,
+            image_pulls: open_image_pulls(data_dir),
+            settings,
+            gateway,
+        };
+        let agent = Agent::start(config, clients, images).await?;
+        tokio::spawn(renewals.run(stop.clone()));
+        tokio::spawn(watch_servers);
+        Ok(Self { agent, client, nodes, shutdown_grace, stop })
+    }
+
+    /// A client that authenticates as the node.
+    #[must_use]
+    pub fn client(&self) -> kube::Client {
+        self.client.clone()
+    }
+
+    /// An informer that includes this node's Node object.
+    #[must_use]
+    pub fn nodes(&self) -> Informer<Node> {
+        self.nodes.clone()
+    }
+
+    /// Waits until the kubelet has reported the node Ready.
+    pub fn ready(&self) -> impl Future<Output = ()> + use<> {
+        self.agent.ready()
+    }
+
+    /// Waits until a component exits unexpectedly.
+    pub async fn wait_for_failure(&mut self) -> anyhow::Error {
+        self.agent.wait_for_failure().await
+    }
+
+    /// Stops the node, giving its pods their shutdown grace period, and then disconnects.
+    pub async fn stop(self) {
+        self.agent.stop(stop_deadline() + self.shutdown_grace).await;
+        self.stop.cancel();
+    }
+}
+
+/// Makes the runtime of this process send modules to a server for compilation.
+fn use_server_compiler(node: &kube::Client, credentials: &NodeCredentials) {
+    let server =
+        crate::remote_compile::ServerCompiler { client: node.clone(), ca_pem: credentials.ca_pem.clone() };
+    coracle_runtime::remote::use_compiler(server);
+}
+
+/// Logs when the uplink reconnects, to mark the end of an outage's warnings.
+async fn log_reconnects(uplink: Uplink) {
+    loop {
+        uplink.wait_for_connection_state(false).await;
+        let lost_at = Instant::now();
+        uplink.wait_for_connection_state(true).await;
+        if lost_at.elapsed() > OUTAGE_MIN {
+            let seconds = lost_at.elapsed().as_secs();
+            tracing::warn!(server = uplink.server(), seconds, "the uplink is back");
+        }
+    }
+}
+
+/// Returns a client that impersonates `system:kube-proxy`, for cluster-wide reads that a node may not make.
+pub(super) fn kube_proxy_client(
+    servers: &ApiServers,
+    credentials: &NodeCredentials,
+    identity: &NodeIdentity,
+) -> Result<kube::Client> {
+    let tls = tls::rotating_client(Some(&identity.client), &credentials.ca_pem)?;
+    let agent = user_agent("proxy");
+    Ok(coracle_client::remote_impersonating(servers, tls, "system:kube-proxy", &agent)?)
+}

@@ -1,0 +1,153 @@
+//! A node's container runtime and network, for a kubelet in another process: `coracle runtime`.
+
+use std::net::{IpAddr, SocketAddr};
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use anyhow::{Context as _, Result};
+use coracle_bootstrap::credentials::NodeCredentials;
+use coracle_bootstrap::renewal::CertRenewer;
+use coracle_bootstrap::server_list;
+use coracle_client::{Delta, Informers, api_message, user_agent};
+use coracle_cri::runtime::v1 as cri;
+use coracle_images::local::{open_images, puller};
+use coracle_pki::tls;
+use coracle_plan::services::TUNNEL_ADDRESS;
+use coracle_uplink::Port;
+use coracle_util::tasks::Tasks;
+use ipnet::IpNet;
+use k8s_openapi::api::core::v1::Node;
+use kube::Api;
+use kube::api::{Patch, PatchParams};
+use serde_json::json;
+use tokio_util::sync::CancellationToken;
+
+use super::agent::kube_proxy_client;
+use crate::connectivity::Connectivity;
+use crate::runtime::{JoinedCluster, RuntimeConfig};
+
+/// Delay before retrying a failed Node patch.
+const RETRY_DELAY: Duration = Duration::from_secs(1);
+
+/// Configuration of a standalone runtime.
+#[derive(Debug, Clone)]
+pub struct StandaloneRuntimeConfig {
+    /// Name of the Node.
+    pub node_name: String,
+    /// The address that node ports and tunnels listen on.
+    pub node_ip: IpAddr,
+    /// The node's kubeconfig. `None` disables cross-node pod traffic and pulls from the cluster registry.
+    pub kubeconfig: Option<PathBuf>,
+    /// The pod CIDR, for use without a kubelet.
+    pub pod_cidr: Option<IpNet>,
+    /// Whether privileged containers are allowed.
+    pub allow_privileged: bool,
+    /// Whether `hostNetwork` pods are allowed.
+    pub allow_host_network: bool,
+    /// Ports on this machine's loopback that pods may connect to.
+    pub exposed_host_ports: Vec<u16>,
+}
+
+/// Starts the runtime in `data_dir`, which the caller has locked, and returns the path of its CRI socket.
+///
+/// # Errors
+/// If a component fails to start; the error names it.
+pub async fn start_runtime(
+    data_dir: &Path,
+    config: StandaloneRuntimeConfig,
+    tasks: &mut Tasks,
+    stop: &CancellationToken,
+) -> Result<PathBuf> {
+    let node_name = config.node_name;
+    let node_dir = data_dir.join(&node_name);
+    coracle_util::datadir::create_private_dir(&node_dir)?;
+    let mut renewals = CertRenewer::default();
+    let pki_dir = node_dir.join("pki");
+    let joined = match &config.kubeconfig {
+        Some(kubeconfig) => {
+            let credentials = NodeCredentials::from_kubeconfig(kubeconfig, &pki_dir, &node_name, &[])?;
+            let identity = credentials.identity(&mut renewals)?;
+            let tls = tls::rotating_client(Some(&identity.client), &credentials.ca_pem)?;
+            let connectivity = Connectivity::UplinkAndPort(config.node_ip);
+            let uplink =
+                connectivity.start_uplink(&node_name, &credentials.servers, &tls, &[Port::Network], stop);
+            Some((credentials, identity, uplink))
+        }
+        None => None,
+    };
+    let runtime = RuntimeConfig {
+        node_name: &node_name,
+        node_ip: config.node_ip,
+        dir: &node_dir,
+        allow_host_network: config.allow_host_network,
+        exposed_host_ports: &config.exposed_host_ports,
+        allow_privileged: config.allow_privileged,
+        joined: joined.as_ref().map(|(credentials, identity, uplink)| JoinedCluster {
+            identity,
+            ca_pem: &credentials.ca_pem,
+            servers: &credentials.servers,
+            listens: true,
+            uplink: uplink.as_ref(),
+        }),
+    };
+    let images = puller(open_images(Some(&data_dir.join("images")))?, data_dir);
+    let (fabric, services) = runtime.start(images, tasks, stop)?;
+    if let Some(cidr) = config.pod_cidr {
+        let network_config = Some(cri::NetworkConfig { pod_cidr: cidr.to_string() });
+        let request =
+            cri::UpdateRuntimeConfigRequest { runtime_config: Some(cri::RuntimeConfig { network_config }) };
+        services.runtime.update_runtime_config(tonic::Request::new(request)).await.context("--pod-cidr")?;
+    }
+    let socket = runtime.socket();
+    if let (Some((credentials, identity, _)), Some(address)) = (&joined, fabric.tunnel_address()) {
+        let tls = tls::rotating_client(Some(&identity.client), &credentials.ca_pem)?;
+        let client =
+            coracle_client::remote_with_tls(&credentials.servers, tls, None, &user_agent("runtime"))?;
+        tasks.spawn("tunnel address", advertise_tunnel_address(client, node_name, address, stop.clone()));
+        let informers =
+            Informers::new(kube_proxy_client(&credentials.servers, credentials, identity)?, stop.clone());
+        let servers = credentials.servers.clone();
+        tasks.spawn("list of servers", server_list::watch(servers, informers, pki_dir, stop.clone()));
+        tasks.spawn("renewals", renewals.run(stop.clone()));
+    }
+    Ok(socket)
+}
+
+/// Keeps the Node's tunnel address annotation up to date until `stop`. An external kubelet does not know that
+/// address.
+async fn advertise_tunnel_address(
+    client: kube::Client,
+    node_name: String,
+    address: SocketAddr,
+    stop: CancellationToken,
+) -> Result<()> {
+    let address = address.to_string();
+    let informers = Informers::new(client.clone(), stop.clone());
+    let selector = format!("metadata.name={node_name}");
+    let mut changes = informers.get_filtered::<Node>(None, Some(&selector)).subscribe();
+    let nodes: Api<Node> = Api::all(client);
+    let patch = Patch::Merge(json!({ "metadata": { "annotations": { TUNNEL_ADDRESS: address } } }));
+    let reconcile = async {
+        while let Some(change) = changes.next().await {
+            let advertised =
+                change.object().metadata.annotations.as_ref().and_then(|all| all.get(TUNNEL_ADDRESS));
+            if matches!(change, Delta::Deleted(_)) || advertised == Some(&address) {
+                continue;
+            }
+            while let Err(error) = nodes.patch(&node_name, &PatchParams::default(), &patch).await {
+                // The kubelet will recreate the Node.
+                if matches!(&error, kube::Error::Api(status) if status.is_not_found()) {
+                    break;
+                }
+                let message = api_message(&error);
+                tracing::warn!(%message, "other nodes cannot be told where the pods of this one are");
+                tokio::time::sleep(RETRY_DELAY).await;
+            }
+        }
+    };
+    tokio::select! {
+        () = stop.cancelled() => {}
+        () = reconcile => {}
+    }
+    Ok(())
+}

@@ -1,0 +1,59 @@
+//! Discovers the cluster CA from a server and verifies it against the fingerprint in a join token.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use anyhow::{Context as _, Result, bail};
+use coracle_client::ApiServers;
+use coracle_pki::tls;
+use http::uri::Uri;
+use rustls::pki_types::ServerName;
+use tokio::net::TcpStream;
+use tokio_rustls::TlsConnector;
+use tokio_rustls::client::TlsStream;
+
+use crate::token::JoinToken;
+
+/// Timeout for fetching the CA from one server.
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(15);
+
+/// Returns the URL and CA of the first server that responds.
+pub(crate) async fn discover_ca(servers: &ApiServers, token: &JoinToken) -> Result<(String, String)> {
+    let mut problem = None;
+    for url in servers.urls() {
+        let presented = tokio::time::timeout(REQUEST_TIMEOUT, fetch_ca(&url, token)).await;
+        let presented =
+            presented.unwrap_or_else(|_| bail!("no answer within {} s", REQUEST_TIMEOUT.as_secs()));
+        match presented.with_context(|| format!("joining by {url}")) {
+            Ok(ca_pem) => return Ok((url, ca_pem)),
+            Err(error) => problem = Some(error),
+        }
+    }
+    Err(problem.unwrap_or_else(|| anyhow::anyhow!("no server to join by was told")))
+}
+
+/// Returns the CA that the server presents, if it matches the token's fingerprint.
+async fn fetch_ca(url: &str, token: &JoinToken) -> Result<String> {
+    let server: Uri = url.parse()?;
+    let host = server.host().unwrap_or_default();
+    let port = server.port_u16().with_context(|| format!("{url} has no port"))?;
+    let stream = connect(host, port, token).await?;
+    let chain = stream.get_ref().1.peer_certificates().unwrap_or_default();
+    tls::find_pinned_ca(chain, token.ca_fingerprint).context("it does not show its authority")
+}
+
+/// Opens a TLS connection to a server, verified against the CA that the token pins.
+///
+/// # Errors
+/// If the server is unreachable or belongs to another cluster.
+pub async fn connect(host: &str, port: u16, token: &JoinToken) -> Result<TlsStream<TcpStream>> {
+    let url = format!("https://{host}:{port}").parse().context("its address")?;
+    let stream = coracle_uplink::connect(url, coracle_uplink::DEAD_PEER_TIMEOUT)
+        .await
+        .context("it cannot be reached")?;
+    let host = host.trim_start_matches('[').trim_end_matches(']');
+    let connector = TlsConnector::from(Arc::new(tls::pinned_client(token.ca_fingerprint)?));
+    let name = ServerName::try_from(host.to_owned()).context("its name")?;
+    let connected = connector.connect(name, stream).await;
+    connected.context("it is not the server that the token was made by (or not a Coracle server)")
+}

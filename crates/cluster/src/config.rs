@@ -1,0 +1,90 @@
+//! The configuration of an in-process cluster.
+
+use std::net::{IpAddr, Ipv4Addr};
+use std::path::PathBuf;
+
+use coracle_kubelet::{FakeSpec, Settings};
+use coracle_plan::kubelet::eviction;
+use coracle_server::{ConsoleConfig, Datastore, Overrides, RegistryConfig, SecurityConfig};
+use ipnet::Ipv4Net;
+
+/// Configuration of an in-process cluster.
+#[derive(Debug, Clone)]
+pub struct ClusterConfig {
+    /// The data directory; `None` uses a temporary one that is removed on shutdown.
+    pub data_dir: Option<PathBuf>,
+    /// Keep the store in memory, without fsync.
+    pub ephemeral: bool,
+    /// Address of the API server.
+    pub bind: IpAddr,
+    /// Its port; 0 chooses one.
+    pub port: u16,
+    /// Number of servers, each with its API server and its copy of the state.
+    pub servers: u16,
+    /// Number of workers.
+    pub agents: u16,
+    /// Number of nodes with a fake runtime.
+    pub fake_nodes: u16,
+    /// Configuration of the fake nodes.
+    pub fake_spec: FakeSpec,
+    /// The snapshot that an ephemeral cluster starts from.
+    pub snapshot: Option<PathBuf>,
+    /// Address of the first worker; the others take the following ones.
+    pub node_ip: Ipv4Addr,
+    /// The external etcd to use in place of the embedded store.
+    pub datastore: Option<Datastore>,
+    /// Authentication, authorization, audit and TLS settings.
+    pub security: SecurityConfig,
+    /// Settings of the cluster's image registry.
+    pub registry: RegistryConfig,
+    /// The web console.
+    pub console: ConsoleConfig,
+    /// The address pool for LoadBalancer Services; `None` uses the nodes' addresses.
+    pub load_balancer_range: Option<Ipv4Net>,
+    /// ACME settings for Ingress and Gateway certificates.
+    pub acme: Option<coracle_controllers::AcmeConfig>,
+    /// Server settings that differ from the defaults of `coracle up`.
+    pub overrides: Overrides,
+    /// Kubelet settings for all nodes.
+    pub node: Settings,
+    /// Gateway settings for all nodes.
+    pub gateway: coracle_gateway::Settings,
+}
+
+impl Default for ClusterConfig {
+    fn default() -> Self {
+        Self {
+            data_dir: None,
+            ephemeral: false,
+            bind: IpAddr::V4(Ipv4Addr::LOCALHOST),
+            port: 6443,
+            servers: 1,
+            agents: 1,
+            fake_nodes: 0,
+            fake_spec: FakeSpec::default(),
+            snapshot: None,
+            node_ip: Ipv4Addr::LOCALHOST,
+            datastore: None,
+            security: SecurityConfig::default(),
+            registry: RegistryConfig::default(),
+            console: ConsoleConfig::default(),
+            load_balancer_range: None,
+            acme: None,
+            overrides: Overrides::default(),
+            node: Settings::default(),
+            gateway: coracle_gateway::Settings::default(),
+        }
+    }
+}
+
+impl ClusterConfig {
+    /// Defaults for an ephemeral cluster. Image GC and disk eviction are off: CI disks are often nearly full,
+    /// and a loaded image cannot be pulled again.
+    #[must_use]
+    pub fn ephemeral() -> Self {
+        let mut node = Settings::default();
+        node.image_gc.high_percent = 100;
+        node.eviction.thresholds.retain(|threshold| threshold.signal == eviction::Signal::MemoryAvailable);
+        Self { ephemeral: true, node, ..Self::default() }
+    }
+}

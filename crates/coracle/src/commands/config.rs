@@ -1,0 +1,83 @@
+//! Converts control-plane flags to library configuration.
+
+use std::path::PathBuf;
+
+use anyhow::{Context as _, Result};
+use coracle_controllers::AcmeConfig;
+use coracle_server::{ConsoleConfig, Datastore, RegistryConfig, SecurityConfig};
+
+use crate::cli::{AcmeArgs, ConsoleArgs, DatastoreArgs, RegistryArgs, SecurityArgs};
+
+impl From<SecurityArgs> for SecurityConfig {
+    fn from(arguments: SecurityArgs) -> Self {
+        Self {
+            authentication_config: arguments.authentication_config,
+            token_auth_file: arguments.token_auth_file,
+            authentication_token_webhook_config_file: arguments.authentication_token_webhook_config_file,
+            authorization_webhook_config_file: arguments.authorization_webhook_config_file,
+            audit_policy_file: arguments.audit_policy_file,
+            audit_log_path: arguments.audit_log_path,
+            audit_log_maxsize: arguments.audit_log_maxsize,
+            audit_log_maxbackup: arguments.audit_log_maxbackup,
+            audit_log_maxage: arguments.audit_log_maxage,
+            encryption_provider_config: arguments.encryption_provider_config,
+            service_account_issuer: arguments.service_account_issuer,
+            service_account_signing_key_file: arguments.service_account_signing_key_file,
+            service_account_key_files: arguments.service_account_key_files,
+            tls_min_version: arguments.tls_min_version,
+            tls_cipher_suites: arguments.tls_cipher_suites,
+            tls_sans: arguments.tls_sans,
+            strict_sni: arguments.strict_sni,
+            max_connections_per_client: arguments.max_connections_per_client,
+        }
+    }
+}
+
+impl From<ConsoleArgs> for ConsoleConfig {
+    fn from(arguments: ConsoleArgs) -> Self {
+        Self {
+            is_disabled: arguments.no_console,
+            dir: arguments.console_dir,
+            oidc_client_id: arguments.console_oidc_client_id,
+            oidc_client_secret_file: arguments.console_oidc_client_secret_file,
+            oidc_scopes: arguments.console_oidc_scopes,
+            prometheus_url: arguments.console_prometheus_url,
+            prometheus_ca_file: arguments.console_prometheus_ca_file,
+            prometheus_token_file: arguments.console_prometheus_token_file,
+        }
+    }
+}
+
+impl From<RegistryArgs> for RegistryConfig {
+    fn from(arguments: RegistryArgs) -> Self {
+        Self { port: arguments.registry_port, quota_bytes: arguments.registry_quota_bytes }
+    }
+}
+
+impl DatastoreArgs {
+    /// Returns the external etcd settings; `None` selects the embedded store.
+    pub(crate) fn config(&self) -> Option<Datastore> {
+        let Self { endpoints, ca_file, cert_file, key_file } = self.clone();
+        (!endpoints.is_empty()).then_some(Datastore { endpoints, ca_file, cert_file, key_file })
+    }
+}
+
+impl AcmeArgs {
+    /// Builds the ACME configuration; `None` without `--acme-directory`.
+    ///
+    /// # Errors
+    /// If the CA file cannot be read.
+    pub(crate) fn config(&self) -> Result<Option<AcmeConfig>> {
+        let Some(directory) = self.acme_directory.clone() else { return Ok(None) };
+        let read = |path: &PathBuf| {
+            std::fs::read_to_string(path).with_context(|| format!("cannot read {}", path.display()))
+        };
+        let ca_pem = self.acme_ca_file.as_ref().map(read).transpose()?.unwrap_or_default();
+        Ok(Some(AcmeConfig {
+            directory,
+            email: self.acme_email.clone(),
+            ca_pem,
+            dns_webhook: self.acme_dns_webhook.clone(),
+        }))
+    }
+}

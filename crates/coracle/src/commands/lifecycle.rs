@@ -1,0 +1,166 @@
+//! The start, serve and stop sequence of every command that runs components in the foreground.
+
+use std::future::{pending, ready};
+use std::pin::pin;
+use std::time::Duration;
+
+use anyhow::Result;
+use coracle_util::tasks::{Tasks, stop_deadline};
+use tokio_util::sync::CancellationToken;
+
+use super::shutdown_signal;
+
+/// A running component that needs an orderly shutdown.
+pub(super) trait Component {
+    /// Waits until the component fails.
+    async fn failure(&mut self) -> anyhow::Error;
+    /// Stops the component and waits for it.
+    async fn shut_down(self);
+}
+
+/// Runs a component until shutdown is requested.
+pub(super) struct Foreground<S> {
+    /// Completes when shutdown is requested.
+    pub(super) shutdown: S,
+    /// How long startup may continue after a shutdown request, so that the component can be stopped in order.
+    /// After that, startup is canceled.
+    pub(super) start_grace: Duration,
+}
+
+impl<S: Future<Output = Result<()>>> Foreground<S> {
+    /// Runs until `shutdown` completes, without a grace period for startup.
+    pub(super) fn until(shutdown: S) -> Self {
+        Self { shutdown, start_grace: Duration::ZERO }
+    }
+
+    /// Starts a component and calls `on_ready`, which returns a task to run alongside it. Stops the component
+    /// when shutdown is requested, the task completes, or anything fails.
+    pub(super) async fn run<C: Component, T: Future<Output = Result<()>>>(
+        self,
+        start: impl Future<Output = Result<C>>,
+        on_ready: impl FnOnce(&C) -> Result<T>,
+    ) -> Result<()> {
+        let (mut shutdown, mut start) = (pin!(self.shutdown), pin!(start));
+        let mut component = tokio::select! {
+            biased;
+            requested = &mut shutdown => {
+                if let Ok(Ok(component)) = tokio::time::timeout(self.start_grace, start).await {
+                    component.shut_down().await;
+                }
+                return requested;
+            }
+            started = &mut start => started?,
+        };
+        let result = match on_ready(&component) {
+            Ok(task) => tokio::select! {
+                biased;
+                requested = shutdown => requested,
+                error = component.failure() => Err(error),
+                completed = task => completed,
+            },
+            Err(error) => Err(error),
+        };
+        component.shut_down().await;
+        result
+    }
+}
+
+/// Waits for a shutdown signal or for a task to exit, then stops the tasks. Signals are handled from this call on.
+pub(super) fn until_stopped(tasks: Tasks, stop: CancellationToken) -> impl Future<Output = Result<()>> {
+    Foreground::until(shutdown_signal()).run(ready(Ok(TaskGroup { tasks, stop })), |_| Ok(pending()))
+}
+
+/// Tasks and the token that stops them.
+struct TaskGroup {
+    tasks: Tasks,
+    stop: CancellationToken,
+}
+
+impl Component for TaskGroup {
+    async fn failure(&mut self) -> anyhow::Error {
+        self.tasks.first_exit().await.into()
+    }
+
+    async fn shut_down(self) {
+        self.stop.cancel();
+        self.tasks.join_or_abort(stop_deadline()).await;
+    }
+}
+
+impl Component for coracle_agent::standalone::StandaloneAgent {
+    async fn failure(&mut self) -> anyhow::Error {
+        self.wait_for_failure().await
+    }
+
+    async fn shut_down(self) {
+        self.stop().await;
+    }
+}
+
+#[cfg(feature = "server")]
+impl Component for coracle_server::Server {
+    async fn failure(&mut self) -> anyhow::Error {
+        self.wait_for_failure().await
+    }
+
+    async fn shut_down(self) {
+        self.stop(stop_deadline()).await;
+    }
+}
+
+#[cfg(feature = "server")]
+impl Component for coracle_server::etcd::StandaloneStore {
+    async fn failure(&mut self) -> anyhow::Error {
+        self.wait_for_failure().await
+    }
+
+    async fn shut_down(self) {
+        self.stop().await;
+    }
+}
+
+#[cfg(feature = "server")]
+impl Component for coracle_cluster::Cluster {
+    async fn failure(&mut self) -> anyhow::Error {
+        self.wait_for_failure().await
+    }
+
+    async fn shut_down(self) {
+        self.stop().await;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::future::Pending;
+
+    use super::*;
+
+    fn idle(stop: &CancellationToken) -> TaskGroup {
+        TaskGroup { tasks: Tasks::default(), stop: stop.clone() }
+    }
+
+    #[tokio::test]
+    async fn stops_component_when_ready_callback_fails() {
+        let stop = CancellationToken::new();
+        let on_ready = |_: &TaskGroup| -> Result<Pending<_>> { anyhow::bail!("disk full") };
+        let result = Foreground::until(pending()).run(ready(Ok(idle(&stop))), on_ready).await;
+        assert_eq!(result.unwrap_err().to_string(), "disk full");
+        assert!(stop.is_cancelled());
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn shutdown_waits_for_startup_only_during_grace_period() {
+        for (grace_s, is_stopped) in [(0, false), (10, true)] {
+            let stop = CancellationToken::new();
+            let start = async {
+                tokio::time::sleep(Duration::from_secs(5)).await;
+                Ok(idle(&stop))
+            };
+            let foreground =
+                Foreground { shutdown: ready(Ok(())), start_grace: Duration::from_secs(grace_s) };
+            foreground.run(start, |_| Ok(pending())).await.unwrap();
+            assert_eq!(stop.is_cancelled(), is_stopped);
+        }
+    }
+}

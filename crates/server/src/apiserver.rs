@@ -1,0 +1,149 @@
+//! Builds the API server with its certificates and extensions.
+
+use std::net::{Ipv4Addr, SocketAddr};
+use std::sync::Arc;
+
+use anyhow::Result;
+use coracle_apiserver::Extension;
+use coracle_apiserver::config::{
+    Authentication, COMPACT_EVERY, Encryption, FrontProxy, Kubelets, TOKEN_ISSUER,
+};
+use coracle_bootstrap::renewal::CertRenewer;
+use coracle_controllers::TokenSigner;
+use coracle_pki::{CertRequest, Pki, Usage, tls};
+use coracle_uplink::Hub;
+
+use crate::config::ServerConfig;
+use crate::console::Console;
+use crate::controllers::legacy_token_signer;
+use crate::expired_certs::ExpiredCertApi;
+use crate::membership::{MemberIdentity, MembershipApi, claim_fabric_ip};
+use crate::policies::Policies;
+use crate::remote_compile::Compiler;
+use crate::store::Store;
+
+/// An API server that is not running yet, and the components that it shares with the rest of the server.
+pub(crate) struct ApiServerParts {
+    pub(crate) service: coracle_apiserver::Service,
+    pub(crate) token_signer: TokenSigner,
+    pub(crate) console: Option<Arc<Console>>,
+    pub(crate) membership_api: Option<Arc<MembershipApi>>,
+    pub(crate) expired_certs: Arc<ExpiredCertApi>,
+    pub(crate) controllers: coracle_controllers::Handle,
+}
+
+/// Restores the snapshot, if there is one, and builds the API server with its extensions.
+pub(crate) async fn build_api_server(
+    config: &ServerConfig,
+    store: &Store,
+    membership: &mut MemberIdentity,
+    has_peers: bool,
+) -> Result<ApiServerParts> {
+    let pki = membership.pki.clone();
+    let membership_api =
+        store.embedded().map(|store| Arc::new(MembershipApi::new(store.clone(), pki.clone(), has_peers)));
+    let controllers = coracle_controllers::Handle::default();
+    let expired_certs = Arc::new(ExpiredCertApi::new(pki.clone()));
+    if let Some(snapshot) = config.origin() {
+        snapshot.restore_store(&*store.kv()).await?;
+    }
+    let fabric_ip = claim_fabric_ip(&*store.kv(), &membership.claim_owner()).await?;
+    let mut api =
+        api_config(config, &pki, fabric_ip, store, membership_api.clone(), &mut membership.renewals)?;
+    api.extensions.push(expired_certs.clone());
+    let shown = controllers.clone();
+    api.other_metrics = Some(Arc::new(move |out| shown.render_metrics(out)));
+    let console = Console::install(&config.console, &mut api, store.kv())?;
+    let token_signer = legacy_token_signer(api.token_signer.clone());
+    let service = coracle_apiserver::Service::new(api, store.kv())?;
+    Ok(ApiServerParts { service, token_signer, console, membership_api, expired_certs, controllers })
+}
+
+fn api_config(
+    config: &ServerConfig,
+    pki: &Arc<Pki>,
+    fabric_ip: Ipv4Addr,
+    store: &Store,
+    membership_api: Option<Arc<MembershipApi>>,
+    renewals: &mut CertRenewer,
+) -> Result<coracle_apiserver::Config> {
+    let request = serving_cert_request(config, fabric_ip);
+    let shown = renewals.issue_with(pki, move |pki| {
+        let mut shown = pki.issue(&request)?;
+        // Append the CA, since a joining client knows only its fingerprint.
+        shown.cert_pem.push_str(pki.ca_pem());
+        Ok(shown)
+    })?;
+    let kubelet_client = CertRequest::client("system:apiserver-kubelet-client", Some("system:masters"));
+    let kubelet_client = renewals.issue(pki, kubelet_client)?;
+    let front_proxy = CertRequest::client(FrontProxy::NAME, None);
+    let front_proxy = renewals.issue_with(pki, move |pki| Ok(pki.issue_front_proxy(&front_proxy)?))?;
+    let kubelet_tls = Arc::new(tls::rotating_client(Some(&kubelet_client), pki.ca_pem())?);
+    let mount = crate::registry::mount(config, store.kv(), kubelet_tls.clone());
+    let overrides = &config.overrides;
+    let mut tls = tls::rotating_server(&shown, Some(pki.ca_pem()), &config.security.tls())?;
+    tls.alpn_protocols.insert(0, coracle_uplink::ALPN.to_vec());
+    let mut api = coracle_apiserver::Config {
+        listen: config.listen,
+        tls: Arc::new(tls),
+        ca_pem: pki.ca_pem().to_owned(),
+        token_signer: pki.token_signer(TOKEN_ISSUER)?,
+        token_verifier: pki.token_verifier(TOKEN_ISSUER)?,
+        kubelets: Kubelets { hub: Hub::new((*kubelet_tls).clone()), tls: kubelet_tls },
+        front_proxy: FrontProxy { ca_pem: pki.front_proxy_ca_pem().to_owned(), identity: front_proxy },
+        server_fabric_ip: fabric_ip,
+        advertise_address: config.advertise(),
+        service_cidr: overrides.service_cidr,
+        node_ports: overrides.node_ports.clone(),
+        has_name_server: overrides.has_nodes,
+        event_ttl_s: overrides.event_ttl_s,
+        disabled_admission_plugins: overrides.disabled_admission_plugins.clone(),
+        always_allow: overrides.always_allow,
+        compact_every: store.is_external().then_some(COMPACT_EVERY),
+        limits: overrides.limits.clone(),
+        extensions: membership_api
+            .map(|membership_api| membership_api as Arc<dyn Extension>)
+            .into_iter()
+            .collect(),
+        clock: Default::default(),
+        faults: None,
+        mounts: vec![mount, Arc::new(Compiler::new(pki.clone(), config.dir.join("compiled")))],
+        mount_listen: config.registry.port.map(|port| SocketAddr::new(config.listen.ip(), port)),
+        frontend: None,
+        other_metrics: None,
+        policies: Some(Arc::new(Policies::new(config.policy_images()))),
+        authentication: Authentication::default(),
+        authorization_webhook: None,
+        encryption: Encryption::default(),
+        audit: None,
+    };
+    if let Some(controls) = &config.test_controls {
+        (api.clock, api.faults) = (controls.clock.clone(), Some(controls.faults.clone()));
+        api.extensions.extend(controls.extensions(&store.kv(), pki));
+    }
+    config.security.apply(&mut api, pki, store.is_external())?;
+    overrides.apply_authentication(&mut api);
+    Ok(api)
+}
+
+/// The request for the API server's certificate, with every name and address that clients use.
+fn serving_cert_request(config: &ServerConfig, fabric_ip: Ipv4Addr) -> CertRequest {
+    let mut sans: Vec<String> = [
+        "localhost",
+        coracle_images::CLUSTER_REGISTRY,
+        "kubernetes",
+        "kubernetes.default",
+        "kubernetes.default.svc",
+        "kubernetes.default.svc.cluster.local",
+        "127.0.0.1",
+        "::1",
+        "10.0.0.1",
+    ]
+    .map(str::to_owned)
+    .to_vec();
+    sans.push(fabric_ip.to_string());
+    sans.push(config.advertise().to_string());
+    sans.push(config.listen.ip().to_string());
+    sans.extend(config.security.tls_sans.iter().cloned());
+    CertRequest { cn: "kube-apiserver".into(), org: None, sans, usage: Usage::Server }
+}

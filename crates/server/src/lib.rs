@@ -1,0 +1,36 @@
+//! Assembles a control-plane node from the store, API server, controllers and scheduler.
+//!
+//! [`Server::start`] shows the startup order. The other modules configure those components and connect the
+//! console, image registry, admission policies and [`membership`] API to the API server.
+//!
+//! Architecture invariant: no module depends on `server`, and nothing here parses command-line flags.
+
+#![cfg_attr(test, allow(clippy::unwrap_used))]
+
+mod apiserver;
+mod config;
+mod console;
+pub mod controllers;
+mod datastore;
+pub mod etcd;
+mod expired_certs;
+pub mod membership;
+mod node_leases;
+mod node_routes;
+mod overrides;
+mod policies;
+mod progress;
+mod registry;
+mod remote_compile;
+mod security;
+mod server;
+mod store;
+pub mod test_controls;
+
+pub use config::{RegistryConfig, ServerConfig};
+pub use console::ConsoleConfig;
+pub use datastore::Datastore;
+pub use overrides::Overrides;
+pub use progress::Progress;
+pub use security::{SecurityConfig, parse_authentication};
+pub use server::Server;

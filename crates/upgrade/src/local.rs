@@ -1,0 +1,93 @@
+//! Upgrades or rolls back the server or agent of one data directory, without contacting the cluster.
+
+use std::path::Path;
+use std::time::Duration;
+
+use anyhow::{Context as _, Result, bail, ensure};
+use coracle_util::datadir;
+use rustix::process::{Pid, Signal, kill_process};
+
+use crate::release::{self, BuildVariant, read_release};
+use crate::staging::{self, Target, TrialRequest};
+use crate::state::Releases;
+use crate::wire::{TrialCriteria, new_order_id};
+
+/// How often to poll for an outcome.
+const POLL_INTERVAL: Duration = Duration::from_millis(250);
+
+/// Options of a local upgrade.
+#[derive(Debug, Clone, Copy)]
+pub struct Options {
+    /// The variant of the installed binary.
+    pub variant: BuildVariant,
+    /// What the new binary must achieve.
+    pub criteria: TrialCriteria,
+    /// Whether a rollback may restore the data from before the upgrade.
+    pub restore_data: bool,
+    /// How long to wait for the outcome.
+    pub wait: Duration,
+}
+
+/// The result of a local upgrade.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Outcome {
+    /// No process is running; the binary is tried at the next start.
+    Staged,
+    /// This version is now the current one.
+    Current(String),
+}
+
+/// Stages `target` and restarts the running process. Without a target, only returns the current version.
+///
+/// # Errors
+/// If the release is rejected, or its trial fails or times out.
+pub async fn upgrade(data_dir: &Path, target: Option<Target<'_>>, options: Options) -> Result<Outcome> {
+    ensure!(data_dir.join("VERSION").is_file(), "no server or agent has run on {}", data_dir.display());
+    let (releases, order) = (Releases::new(data_dir), new_order_id());
+    let request = TrialRequest { order: order.clone(), criteria: options.criteria, is_local: true };
+    let is_staged = match target {
+        Some(Target::Release(folder)) => {
+            let (checksums, signature) = read_release(folder)?;
+            let tarball = release::verified_tarball(data_dir, &checksums, &signature, options.variant)?;
+            let is_needed = staging::is_needed(&releases, &tarball)?;
+            if is_needed {
+                staging::install(&releases, &tarball, &folder.join(&tarball.name), request).await?;
+            }
+            is_needed
+        }
+        Some(Target::RollbackFrom(from)) => {
+            staging::roll_back(&releases, from, request, options.restore_data)?
+        }
+        None => false,
+    };
+    if is_staged {
+        let Some(pid) = lock_holder(data_dir)? else {
+            return Ok(Outcome::Staged);
+        };
+        kill_process(pid, Signal::URG).context("the running program cannot be told")?;
+        let waited = tokio::time::timeout(options.wait, wait_for_outcome(&releases, &order)).await;
+        waited.context("the running program has not restarted; the next start tries the new one")??;
+    }
+    Ok(Outcome::Current(releases.load()?.current.version))
+}
+
+/// Returns the process that holds the data directory's lock, if any.
+fn lock_holder(data_dir: &Path) -> Result<Option<Pid>> {
+    match datadir::lock(data_dir) {
+        Ok(_) => Ok(None),
+        Err(datadir::Error::Locked { pid, .. }) => {
+            Ok(Some(pid.parse().ok().and_then(Pid::from_raw).context("LOCK names no process")?))
+        }
+        Err(error) => Err(error.into()),
+    }
+}
+
+async fn wait_for_outcome(releases: &Releases, order: &str) -> Result<()> {
+    loop {
+        match releases.load()?.outcome(order).map(|outcome| outcome.error.clone()) {
+            Some(Some(error)) => bail!(error),
+            Some(None) => return Ok(()),
+            None => tokio::time::sleep(POLL_INTERVAL).await,
+        }
+    }
+}
