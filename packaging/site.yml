@@ -77,6 +77,11 @@ nav:
       - Console API: reference/console-api.md
   - Contributing:
       - Contributing guide: contributing.md
+      - Testing: contributing/testing.md
+      - Debugging: contributing/debugging.md
+      - Benchmarks and profiling: contributing/benchmarks.md
+      - Extending Coracle: contributing/extending.md
+      - Code style: contributing/code-style.md
       - Releasing: contributing/releasing.md
       - Design decisions: contributing/decisions/README.md
       - Security policy: security.md
