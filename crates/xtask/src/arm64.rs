@@ -17,11 +17,11 @@ const TEST: &str = "compiling::a_server_compiles_for_a_device";
 /// Builds the arm64 agent and runs a pod on it under qemu.
 ///
 /// # Errors
-/// When a tool is missing, the build fails, or the pod does not answer.
+/// If a tool is missing, the build fails, or the pod does not respond.
 pub fn check(root: &Path) -> Result<()> {
     ensure!(
         Command::new(QEMU[0]).arg("--version").output().is_ok(),
-        "this needs `apt install qemu-user-static libc6-arm64-cross` and `rustup target add {TARGET}`"
+        "QEMU is not installed\nhint: run `apt install qemu-user-static libc6-arm64-cross` and `rustup target add {TARGET}`"
     );
     let agent = dist::build_agent(root, TARGET)?;
     let arguments = ["test", "--workspace", "--test", "processes", "--", "--exact", TEST];

@@ -8,10 +8,10 @@ use anyhow::{Context as _, Result};
 
 /// Properties reported by `rustc`.
 pub struct Compiler {
-    /// Its target triple.
+    /// The host target triple.
     pub host: String,
     sysroot: PathBuf,
-    /// Its LLVM major version, which determines the profile data format.
+    /// The LLVM major version, which determines the profile data format.
     llvm: String,
 }
 
@@ -24,24 +24,24 @@ impl Compiler {
         let facts = rustc(&["-vV"])?;
         let fact = |name: &str| {
             let line = facts.lines().find_map(|line| line.strip_prefix(name));
-            line.with_context(|| format!("rustc -vV does not tell its {name}"))
+            line.with_context(|| format!("failed to find {name:?} in the output of `rustc -vV`"))
         };
         let llvm = fact("LLVM version: ")?.split('.').next().unwrap_or_default().to_owned();
         let host = fact("host: ")?.to_owned();
         Ok(Self { host, sysroot: rustc(&["--print", "sysroot"])?.trim().into(), llvm })
     }
 
-    /// `llvm-profdata`: rustup's component, or the system's package of the same version.
+    /// Locates `llvm-profdata` in rustup's component or in the system's matching LLVM package.
     ///
     /// # Errors
-    /// If it is not found; the error says what to install.
+    /// If the tool is not installed.
     pub fn llvm_profdata(&self) -> Result<PathBuf> {
         let component = self.sysroot.join("lib/rustlib").join(&self.host).join("bin/llvm-profdata");
         let packaged = format!("llvm-profdata-{}", self.llvm);
         component.is_file().then_some(component).or_else(|| crate::find_on_path(&packaged)).with_context(
             || {
                 format!(
-                    "no {packaged}: `rustup component add llvm-tools`, or your system's llvm-{}",
+                    "failed to find {packaged}\nhint: run `rustup component add llvm-tools` or install llvm-{}",
                     self.llvm
                 )
             },
@@ -51,6 +51,6 @@ impl Compiler {
 
 fn rustc(arguments: &[&str]) -> Result<String> {
     let program = std::env::var_os("RUSTC").unwrap_or_else(|| OsStr::new("rustc").to_owned());
-    let output = Command::new(program).args(arguments).output().context("rustc does not start")?;
-    String::from_utf8(output.stdout).context("rustc's answer")
+    let output = Command::new(program).args(arguments).output().context("failed to run rustc")?;
+    String::from_utf8(output.stdout).context("invalid rustc output: expected UTF-8")
 }

@@ -1,4 +1,4 @@
-//! Builds the release binary, fully optimised and with profile-guided optimisation (PGO).
+//! Builds the release binary, fully optimized and with profile-guided optimization (PGO).
 
 use std::ffi::{OsStr, OsString};
 use std::path::{Path, PathBuf};
@@ -14,7 +14,7 @@ use crate::{cargo_command, run};
 const BENCHMARKS: [&str; 3] = ["cluster", "api", "scale"];
 /// The gateway training workload and the tools that it needs.
 const GATEWAY_BENCHMARK: (&str, [&str; 5]) = ("gateway", ["nginx", "wrk", "ip", "openssl", "unshare"]);
-/// Modules from `wasm-samples/prebuilt` to compile in training, since code that never runs there is optimised
+/// Modules from `wasm-samples/prebuilt` to compile in training, since code that never runs there is optimized
 /// for size.
 const MODULES: [&str; 2] = ["toolbox", "coreutils"];
 /// The oldest supported glibc: that of CentOS 7 and manylinux2014.
@@ -32,8 +32,8 @@ enum Profile {
     Agent,
 }
 
-/// Builds the binary and prints its path. With a `target` it also runs on old systems; without, only on this
-/// one and newer.
+/// Builds the binary and prints its path. With a `target`, the binary is portable to older systems.
+/// Otherwise it links against the host's C library.
 ///
 /// # Errors
 /// If a build or benchmark fails, no matching `llvm-profdata` is installed, or `cargo-zigbuild` is missing
@@ -41,29 +41,29 @@ enum Profile {
 pub fn build(root: &Path, target: Option<&str>) -> Result<()> {
     let compiler = Compiler::detect()?;
     let subcommand = target.map_or(Ok("build"), portable_build)?;
-    println!("{}", optimise(root, &compiler, subcommand, target.unwrap_or(&compiler.host))?.display());
+    println!("{}", optimize(root, &compiler, subcommand, target.unwrap_or(&compiler.host))?.display());
     Ok(())
 }
 
 /// Builds a portable binary for each target. Returns the targets with their paths.
 ///
 /// # Errors
-/// As [`build`].
+/// See [`build`].
 pub fn build_portable(
     root: &Path,
     compiler: &Compiler,
     targets: &[String],
 ) -> Result<Vec<(String, PathBuf)>> {
     let build =
-        |target: &String| Ok((target.clone(), optimise(root, compiler, portable_build(target)?, target)?));
-    // Check the tools before spending an hour on training.
+        |target: &String| Ok((target.clone(), optimize(root, compiler, portable_build(target)?, target)?));
+    // Check the tools before the slow training run.
     targets.iter().try_for_each(|target| portable_build(target).map(drop))?;
     targets.iter().map(build).collect()
 }
 
 /// Builds with PGO. Profiles are target-specific and the workload reads `/proc`, so cross builds and
 /// non-Linux hosts build once without it.
-fn optimise(root: &Path, compiler: &Compiler, subcommand: &str, target: &str) -> Result<PathBuf> {
+fn optimize(root: &Path, compiler: &Compiler, subcommand: &str, target: &str) -> Result<PathBuf> {
     if !cfg!(target_os = "linux") || target != compiler.host {
         return compile(root, subcommand, target, Profile::Dist, OsStr::new(""));
     }
@@ -78,10 +78,10 @@ fn optimise(root: &Path, compiler: &Compiler, subcommand: &str, target: &str) ->
 fn check_profile_applied(compiler: &Compiler, profile_data: &Path, library: &Path) -> Result<()> {
     let mut show = Command::new(compiler.llvm_profdata()?);
     let listing = show.args(["show", "--function", MANGLED_PATH]).arg(profile_data).output()?.stdout;
-    let code = std::fs::read(library).with_context(|| library.display().to_string())?;
+    let code = std::fs::read(library).with_context(|| format!("failed to read {}", library.display()))?;
     ensure!(
         has_profiled_symbol(&String::from_utf8_lossy(&listing), &String::from_utf8_lossy(&code)),
-        "the counts were not used: the two builds have different symbols; compare their `-C metadata`"
+        "failed to apply the PGO profile: the builds have different symbols\nhint: compare their `-C metadata`"
     );
     Ok(())
 }
@@ -107,7 +107,7 @@ fn portable_build(target: &str) -> Result<&'static str> {
     }
     ensure!(
         crate::installed("cargo-zigbuild"),
-        "programs for Linux are linked by Zig: `pip install cargo-zigbuild ziglang`"
+        "portable Linux builds require cargo-zigbuild\nhint: run `pip install cargo-zigbuild ziglang`"
     );
     Ok("zigbuild")
 }
@@ -116,7 +116,7 @@ fn portable_build(target: &str) -> Result<&'static str> {
 fn train(root: &Path, compiler: &Compiler) -> Result<PathBuf> {
     let profdata = compiler.llvm_profdata()?;
     let target = metadata(root)?.target_directory;
-    let profile_data = target.join("dist-counts");
+    let profile_data = target.join("dist-profiles");
     remove_dir(&profile_data)?;
 
     let program =
@@ -124,7 +124,7 @@ fn train(root: &Path, compiler: &Compiler) -> Result<PathBuf> {
     let (gateway, tools) = GATEWAY_BENCHMARK;
     let has_tools = tools.into_iter().all(crate::installed);
     if !has_tools {
-        println!("the gateway will be optimised for size, not speed: its load needs {}", tools.join(", "));
+        println!("warning: skipping PGO training for the gateway, which requires {}", tools.join(", "));
     }
     for benchmark in BENCHMARKS.into_iter().chain(has_tools.then_some(gateway)) {
         let arguments = ["bench", "-p", "coracle", "--bench", benchmark];
@@ -134,7 +134,7 @@ fn train(root: &Path, compiler: &Compiler) -> Result<PathBuf> {
     compile_modules(root, &program, &target.join("dist-images"))?;
     let merged = profile_data.join("merged.profdata");
     let status = Command::new(&profdata).arg("merge").arg("-o").arg(&merged).arg(&profile_data).status();
-    if !status.with_context(|| profdata.display().to_string())?.success() {
+    if !status.with_context(|| format!("failed to run {}", profdata.display()))?.success() {
         bail!("{} failed", profdata.display());
     }
     Ok(merged)
@@ -166,7 +166,7 @@ fn compile_modules(root: &Path, program: &Path, data_dir: &Path) -> Result<()> {
     let image = |arguments: &[&str]| {
         let mut command = Command::new(program);
         command.current_dir(root).args(["image", "--data-dir"]).arg(data_dir).args(arguments);
-        let status = command.status().with_context(|| program.display().to_string())?;
+        let status = command.status().with_context(|| format!("failed to run {}", program.display()))?;
         ensure!(status.success(), "coracle image {} failed", arguments.join(" "));
         Ok(())
     };
@@ -184,7 +184,7 @@ fn compile_modules(root: &Path, program: &Path, data_dir: &Path) -> Result<()> {
 pub fn remove_dir(dir: &Path) -> Result<()> {
     match std::fs::remove_dir_all(dir) {
         Err(error) if error.kind() != std::io::ErrorKind::NotFound => {
-            Err(error).with_context(|| dir.display().to_string())
+            Err(error).with_context(|| format!("failed to remove {}", dir.display()))
         }
         _ => Ok(()),
     }
@@ -195,7 +195,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn counts_fit_only_code_with_the_same_symbol_hashes() {
+    fn profile_matches_only_identical_symbol_hashes() {
         let symbol = |hash: &str| format!("{MANGLED_PATH}17h{hash}E");
         let listing = format!("Counters:\n  {}:\n    Hash: 0x1\nFunctions shown: 1\n", symbol("aa"));
         assert!(has_profiled_symbol(&listing, &format!("\0{}\0", symbol("aa"))));

@@ -1,5 +1,5 @@
-//! Checks crate dependency directions (edges → drivers → cores → vocabulary) and which drivers may depend on
-//! each other.
+//! Checks crate dependency directions (entry points → assembly → components → pure logic → types) and
+//! which components may depend on each other.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write as _;
@@ -12,12 +12,12 @@ use serde::Deserialize;
 /// The workspace crates that each crate may depend on. An unlisted crate fails the check, so new ones must be
 /// added here.
 const ALLOWED: &[(&str, &[&str])] = &[
-    // Vocabulary.
+    // Types.
     ("coracle-api", &[]),
-    // Pure cores.
+    // Pure logic.
     ("coracle-machinery", &["coracle-api"]),
     ("coracle-plan", &["coracle-api", "coracle-machinery"]),
-    // Drivers.
+    // Components.
     ("coracle-util", &[]),
     ("coracle-store", &["coracle-util"]),
     ("coracle-pki", &[]),
@@ -134,7 +134,7 @@ const ALLOWED: &[(&str, &[&str])] = &[
             "coracle-util",
         ],
     ),
-    // Edges.
+    // Entry points and test support.
     ("coracle-test-support", &[]),
     ("coracle", &["*"]),
     ("coracle-testkit", &[]),
@@ -154,7 +154,7 @@ const CONTROL_PLANE: [&str; 3] = ["coracle-apiserver", "openraft", "redb"];
 /// The fields used from `cargo metadata`.
 #[derive(Deserialize)]
 pub struct Metadata {
-    /// Where builds go.
+    /// The build output directory.
     pub target_directory: PathBuf,
     packages: Vec<Package>,
     workspace_members: BTreeSet<String>,
@@ -189,7 +189,7 @@ pub fn check(root: &Path) -> Result<()> {
     Ok(())
 }
 
-/// The dependency map, a line per crate.
+/// Returns the dependency map, with one line per crate.
 ///
 /// # Errors
 /// If `cargo metadata` fails.
@@ -210,19 +210,19 @@ fn check_graph(graph: &BTreeMap<String, BTreeSet<String>>) -> Vec<String> {
     let mut violations = Vec::new();
     for (name, dependencies) in graph {
         let Some((_, allowed)) = ALLOWED.iter().find(|(n, _)| n == name) else {
-            violations.push(format!("{name}: has no place in xtask's table of layers"));
+            violations.push(format!("{name} is missing from ALLOWED in crates/xtask/src/layers.rs"));
             continue;
         };
         for dependency in dependencies {
             let ours = graph.contains_key(dependency);
             if ours && !allowed.contains(&"*") && !allowed.contains(&dependency.as_str()) {
-                violations.push(format!("{name} must not know {dependency}"));
+                violations.push(format!("{name} must not depend on {dependency}"));
             }
             if dependency.starts_with("clap") && !COMMAND_LINES.contains(&name.as_str()) {
                 violations.push(format!("{name} is a library and must not depend on {dependency}"));
             }
             if CORES.contains(&name.as_str()) && IMPURE.contains(&dependency.as_str()) {
-                violations.push(format!("{name} is a pure core and must not use {dependency}"));
+                violations.push(format!("{name} is a pure crate and must not depend on {dependency}"));
             }
         }
     }
@@ -258,11 +258,11 @@ pub fn metadata(root: &Path) -> Result<Metadata> {
         .args(["metadata", "--no-deps", "--format-version", "1", "--locked"])
         .current_dir(root)
         .output()
-        .context("cargo metadata does not start")?;
+        .context("failed to run cargo metadata")?;
     if !output.status.success() {
-        bail!("cargo metadata: {}", String::from_utf8_lossy(&output.stderr));
+        bail!("cargo metadata failed: {}", String::from_utf8_lossy(&output.stderr));
     }
-    serde_json::from_slice(&output.stdout).context("cargo metadata")
+    serde_json::from_slice(&output.stdout).context("failed to parse the output of cargo metadata")
 }
 
 fn graph(metadata: &Metadata) -> BTreeMap<String, BTreeSet<String>> {
@@ -286,21 +286,21 @@ mod tests {
     }
 
     #[test]
-    fn edges_that_point_up_are_named() {
+    fn rejects_forbidden_workspace_dependencies() {
         let bad = graph(&[("coracle-kubelet", &["coracle-runtime"]), ("coracle-runtime", &[])]);
-        assert_eq!(check_graph(&bad), ["coracle-kubelet must not know coracle-runtime"]);
+        assert_eq!(check_graph(&bad), ["coracle-kubelet must not depend on coracle-runtime"]);
         let good = graph(&[("coracle-runtime", &["coracle-images", "tokio"]), ("coracle-images", &[])]);
         assert!(check_graph(&good).is_empty());
     }
 
     #[test]
-    fn cores_stay_pure() {
+    fn rejects_io_libraries_in_pure_crates() {
         let bad = graph(&[("coracle-plan", &["tokio"])]);
-        assert_eq!(check_graph(&bad), ["coracle-plan is a pure core and must not use tokio"]);
+        assert_eq!(check_graph(&bad), ["coracle-plan is a pure crate and must not depend on tokio"]);
     }
 
     #[test]
-    fn a_new_crate_needs_a_place() {
+    fn rejects_unlisted_crates() {
         assert_eq!(check_graph(&graph(&[("coracle-new", &[])])).len(), 1);
     }
 

@@ -124,7 +124,7 @@ fn cargo_command(root: &Path, arguments: &[&str]) -> Command {
 
 fn run(command: &mut Command, arguments: &[&str]) -> Result<()> {
     println!("$ cargo {}", arguments.join(" "));
-    let status = command.status().context("cargo does not start")?;
+    let status = command.status().context("failed to run cargo")?;
     if !status.success() {
         bail!("cargo {} failed", arguments.join(" "));
     }
@@ -144,5 +144,5 @@ fn root() -> Result<PathBuf> {
     let manifest =
         std::env::var_os("CARGO_MANIFEST_DIR").unwrap_or_else(|| env!("CARGO_MANIFEST_DIR").into());
     let manifest = PathBuf::from(manifest);
-    manifest.ancestors().nth(2).map(Path::to_owned).context("xtask lies in crates/xtask")
+    manifest.ancestors().nth(2).map(Path::to_owned).context("failed to locate the workspace root")
 }

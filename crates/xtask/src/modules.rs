@@ -25,7 +25,7 @@ type Uses = BTreeMap<String, BTreeSet<String>>;
 /// Lists every cycle that includes a directory module, or a top-level module of one of the [`STRICT_CRATES`].
 pub fn check(root: &Path) -> Result<()> {
     let mut violations = Vec::new();
-    for entry in std::fs::read_dir(root.join("crates")).context("crates")? {
+    for entry in std::fs::read_dir(root.join("crates")).context("failed to list the crates directory")? {
         let entry = entry?;
         let (name, source) = (entry.file_name().to_string_lossy().into_owned(), entry.path().join("src"));
         if !source.is_dir() {
@@ -35,19 +35,21 @@ pub fn check(root: &Path) -> Result<()> {
         read(&source, &[], &mut references)?;
         let is_strict = STRICT_CRATES.contains(&name.as_str());
         violations.extend(
-            cycles(&references, is_strict).map(|cycle| format!("a cycle of modules: {name}::{cycle}")),
+            cycles(&references, is_strict).map(|cycle| format!("module dependency cycle: {name}::{cycle}")),
         );
     }
     if !violations.is_empty() {
         bail!("{}", violations.join("\n"));
     }
-    println!("modules: no circles");
+    println!("modules: no cycles");
     Ok(())
 }
 
 /// Reads the files below `directory`, which holds the children of `parent`, except for tests.
 fn read(directory: &Path, parent: &[String], references: &mut References) -> Result<()> {
-    for entry in std::fs::read_dir(directory).with_context(|| directory.display().to_string())? {
+    for entry in
+        std::fs::read_dir(directory).with_context(|| format!("failed to read {}", directory.display()))?
+    {
         let path = entry?.path();
         let module = match &*path.file_stem().unwrap_or_default().to_string_lossy() {
             name if name.ends_with("tests") || name == "testing" => continue,
@@ -57,7 +59,8 @@ fn read(directory: &Path, parent: &[String], references: &mut References) -> Res
         if path.is_dir() {
             read(&path, &module, references)?;
         } else if path.extension().is_some_and(|extension| extension == "rs") {
-            let text = std::fs::read_to_string(&path).with_context(|| path.display().to_string())?;
+            let text = std::fs::read_to_string(&path)
+                .with_context(|| format!("failed to read {}", path.display()))?;
             references.insert(module.clone(), referenced_paths(&text, &module));
         }
     }
@@ -107,31 +110,31 @@ fn cycles(references: &References, is_strict: bool) -> impl Iterator<Item = Stri
     let parents: BTreeSet<&[String]> =
         references.keys().filter_map(|path| Some(path.split_last()?.1)).collect();
     parents.into_iter().flat_map(move |parent| {
-        let (uses, mut folders) = children(references, parent);
+        let (uses, mut directories) = children(references, parent);
         if is_strict && parent.is_empty() {
-            folders.extend(uses.keys().cloned());
+            directories.extend(uses.keys().cloned());
         }
-        let groups = find_cycles(&uses, &folders).into_iter();
+        let groups = find_cycles(&uses, &directories).into_iter();
         groups.map(move |group| [parent, &[format!("{{{group}}}")]].concat().join("::"))
     })
 }
 
 /// Returns the graph of `parent`'s children, and those of them that are directories.
 fn children(references: &References, parent: &[String]) -> (Uses, BTreeSet<String>) {
-    let (mut uses, mut folders) = (Uses::new(), BTreeSet::new());
+    let (mut uses, mut directories) = (Uses::new(), BTreeSet::new());
     for (module, paths) in references {
         let Some([child, below @ ..]) = module.strip_prefix(parent) else { continue };
         if !below.is_empty() {
-            folders.insert(child.clone());
+            directories.insert(child.clone());
         }
         let siblings = paths.iter().filter_map(|path| path.strip_prefix(parent)?.first());
         uses.entry(child.clone()).or_default().extend(siblings.cloned());
     }
-    (uses, folders)
+    (uses, directories)
 }
 
 /// Returns the strongly connected groups of modules that include a directory.
-fn find_cycles(uses: &Uses, folders: &BTreeSet<String>) -> Vec<String> {
+fn find_cycles(uses: &Uses, directories: &BTreeSet<String>) -> Vec<String> {
     let reached: BTreeMap<&String, BTreeSet<&String>> =
         uses.keys().map(|from| (from, reachable(uses, from))).collect();
     let mut groups = BTreeSet::new();
@@ -139,7 +142,7 @@ fn find_cycles(uses: &Uses, folders: &BTreeSet<String>) -> Vec<String> {
         let mutual =
             others.iter().copied().filter(|other| reached.get(other).is_some_and(|it| it.contains(module)));
         let group: BTreeSet<&str> = mutual.map(String::as_str).collect();
-        if group.len() > 1 && group.iter().any(|one| folders.contains(*one)) {
+        if group.len() > 1 && group.iter().any(|one| directories.contains(*one)) {
             groups.insert(group.into_iter().collect::<Vec<_>>().join(", "));
         }
     }
@@ -168,14 +171,14 @@ mod tests {
     }
 
     #[test]
-    fn paths_are_found_in_every_form() {
+    fn resolves_nested_and_relative_paths() {
         let text = "use crate::{a::{x as z, self}, b::*};\n// crate::no\nfn f() { super::c::g(super::super::D) }\n\
                     #[cfg(test)]\nmod tests {use crate::no;}";
         assert_eq!(referenced_paths(text, &path("m::n")), ["a::x", "a", "b", "m::c::g", "D"].map(path));
     }
 
     #[test]
-    fn a_cycle_below_the_top_level_is_found() {
+    fn detects_cycles_in_nested_modules() {
         let edges = [("m", "m::a"), ("m::a::x", "m::b::B"), ("m::b", "m::a::A"), ("m::c", "m::Item")];
         let references = edges.map(|(from, to)| (path(from), vec![path(to)])).into();
         assert_eq!(Vec::from_iter(cycles(&references, false)), ["m::{a, b}"]);
@@ -189,7 +192,7 @@ mod tests {
     }
 
     #[test]
-    fn circles_with_a_folder_are_told() {
+    fn reports_only_cycles_that_include_a_directory() {
         let set = |names: &[&str]| names.iter().map(|name| (*name).to_owned()).collect::<BTreeSet<_>>();
         let uses: Uses = [("a", &["b"][..]), ("b", &["c"]), ("c", &["a"]), ("d", &["a"])]
             .map(|(name, used)| (name.to_owned(), set(used)))

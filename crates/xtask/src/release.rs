@@ -1,4 +1,4 @@
-//! The files of a release: programs for each target, completions and man pages, which `packaging/package.py` packs.
+//! Builds release binaries, shell completions and man pages, and packages them with `packaging/package.py`.
 //! See `docs/contributing/releasing.md`.
 
 use std::fs;
@@ -15,28 +15,28 @@ use crate::{dist, ui};
 /// The target suffix of agent-only binaries.
 const AGENT_SUFFIX: &str = "-agent";
 
-/// `cargo xtask release`.
+/// Arguments of `cargo xtask release`.
 #[derive(Args)]
 pub struct Release {
-    /// Build for this target, by `cargo zigbuild` if it is Linux; default: this machine's, unless --binary is given.
+    /// Target to build. Linux targets require cargo-zigbuild [default: the host, unless --binary is set]
     #[arg(long = "target", value_name = "TRIPLE")]
     targets: Vec<String>,
-    /// Build only the small programs for devices, which every target of Linux gets too.
+    /// Build only the agent-only binaries (Linux targets)
     #[arg(long)]
     agents_only: bool,
-    /// Take a program that was built elsewhere; TRIPLE-agent=PATH for a small one.
+    /// Package an existing binary. Use TRIPLE-agent=PATH for an agent-only binary
     #[arg(long = "binary", value_name = "TRIPLE=PATH", value_parser = binary)]
     binaries: Vec<(String, PathBuf)>,
-    /// Where the files go; default: `release-VERSION` in the target directory.
+    /// Output directory [default: `release-VERSION` in the target directory]
     #[arg(long, value_name = "DIR")]
     out: Option<PathBuf>,
 }
 
 impl Release {
-    /// Builds and packs.
+    /// Builds and packages the release.
     ///
     /// # Errors
-    /// When a tool is missing or fails, or none of the programs runs on this machine.
+    /// If a tool is missing or fails, or none of the binaries runs on this machine.
     pub fn run(self, root: &Path) -> Result<()> {
         let Self { mut targets, agents_only, mut binaries, out } = self;
         let (compiler, version) = (Compiler::detect()?, env!("CARGO_PKG_VERSION"));
@@ -47,7 +47,7 @@ impl Release {
         let mut all = targets.iter().chain(binaries.iter().map(|(target, _)| target));
         ensure!(
             all.any(|target| runs_here(target)),
-            "one of the programs must run here: it writes completions and man pages"
+            "generating completions and man pages requires a binary for the host platform"
         );
         ui::build(root)?;
         if !agents_only {
@@ -56,13 +56,13 @@ impl Release {
         for target in targets.iter().filter(|target| target.contains("-linux-")) {
             binaries.push((format!("{target}{AGENT_SUFFIX}"), dist::build_agent(root, target)?));
         }
-        let mut whole = binaries.iter().filter(|(target, _)| !target.ends_with(AGENT_SUFFIX));
-        whole.try_for_each(|(_, program)| check_console(root, program))?;
+        let mut full = binaries.iter().filter(|(target, _)| !target.ends_with(AGENT_SUFFIX));
+        full.try_for_each(|(_, program)| check_console(root, program))?;
 
         let target_dir = metadata(root)?.target_directory;
         let share = target_dir.join("release-share");
         let native = binaries.iter().find(|(target, _)| runs_here(target));
-        write_share(&native.context("there is no program for this machine")?.1, &share)?;
+        write_share(&native.context("no binary matches the host platform")?.1, &share)?;
         fs::copy(root.join(ui::DIST).join("licenses.txt"), share.join("console-licenses.txt"))?;
         let mut package = Command::new(root.join("packaging/package.py"));
         package.args(["--version", version, "--share"]).arg(share);
@@ -71,7 +71,7 @@ impl Release {
             package.arg("--binary").arg(format!("{triple}={}", program.display()));
         }
         ensure!(
-            package.status().context("packaging/package.py does not start")?.success(),
+            package.status().context("failed to run packaging/package.py")?.success(),
             "packaging failed"
         );
         Ok(())
@@ -83,7 +83,7 @@ fn platform(target: &str) -> &str {
     target.trim_end_matches(AGENT_SUFFIX).trim_end_matches("-gnu").trim_end_matches("-musl")
 }
 
-/// Checks that a binary embeds the console whose licences ship with it. Comparing `index.html` suffices,
+/// Checks that a binary embeds the console whose licenses ship with it. Comparing `index.html` suffices,
 /// since it names the other files by hash.
 fn check_console(root: &Path, program: &Path) -> Result<()> {
     let page = fs::read_to_string(root.join(ui::DIST).join("index.html"))?;
@@ -97,7 +97,7 @@ fn check_console(root: &Path, program: &Path) -> Result<()> {
 
 fn write_share(program: &Path, share: &Path) -> Result<()> {
     let printed = |command: &mut Command| {
-        let output = command.output().with_context(|| program.display().to_string())?;
+        let output = command.output().with_context(|| format!("failed to run {}", program.display()))?;
         ensure!(output.status.success(), "{command:?}: {}", String::from_utf8_lossy(&output.stderr));
         Ok(output.stdout)
     };

@@ -4,7 +4,7 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, Result, bail};
 
-/// Maximum lines per source file, excluding tests (CONTRIBUTING.md, "How the code reads").
+/// Maximum lines per source file, excluding tests (see `docs/contributing/code-style.md`).
 const FILE_LINES_MAX: usize = 800;
 
 /// The document that names a test, as `module::function`, for each of its guarantees.
@@ -16,12 +16,13 @@ const THREAT_MODEL: &str = "docs/concepts/threat-model.md";
 /// Lists every file that breaks a rule.
 pub fn check(root: &Path) -> Result<()> {
     let mut files = Vec::new();
-    for folder in ["crates", "tests"] {
-        collect(&root.join(folder), &mut files)?;
+    for directory in ["crates", "tests"] {
+        collect(&root.join(directory), &mut files)?;
     }
     let (mut violations, mut sources) = (Vec::new(), Vec::new());
     for file in &files {
-        let text = std::fs::read_to_string(file).with_context(|| file.display().to_string())?;
+        let text =
+            std::fs::read_to_string(file).with_context(|| format!("failed to read {}", file.display()))?;
         let name = file.strip_prefix(root).unwrap_or(file).display().to_string();
         violations.extend(check_file(&name, &text));
         // A `mod.rs` takes the name of its directory.
@@ -30,7 +31,8 @@ pub fn check(root: &Path) -> Result<()> {
         sources.push((module, text));
     }
     let threat_model = root.join(THREAT_MODEL);
-    let text = std::fs::read_to_string(&threat_model).with_context(|| threat_model.display().to_string())?;
+    let text = std::fs::read_to_string(&threat_model)
+        .with_context(|| format!("failed to read {}", threat_model.display()))?;
     violations.extend(missing_tests(&text, &sources));
     if !violations.is_empty() {
         bail!("{}", violations.join("\n"));
@@ -42,12 +44,12 @@ pub fn check(root: &Path) -> Result<()> {
 fn check_file(name: &str, text: &str) -> Vec<String> {
     let mut violations = Vec::new();
     if !text.starts_with("//!") {
-        violations.push(format!("{name}: does not open with a //! contract"));
+        violations.push(format!("{name}: missing module documentation (//!) on the first line"));
     }
     let lines = text.lines().take_while(|l| l.trim() != "#[cfg(test)]").count();
     let is_test = name.ends_with("tests.rs") || name.contains("/tests/");
     if lines > FILE_LINES_MAX && !is_test {
-        violations.push(format!("{name}: {lines} lines, at most {FILE_LINES_MAX} make a file"));
+        violations.push(format!("{name}: file has {lines} lines, but the limit is {FILE_LINES_MAX}"));
     }
     violations
 }
@@ -60,12 +62,14 @@ fn missing_tests(page: &str, sources: &[(String, String)]) -> Vec<String> {
         !sources.iter().any(|(name, text)| name == module && text.contains(&start))
     });
     missing
-        .map(|(module, function)| format!("{THREAT_MODEL}: there is no test {module}::{function}"))
+        .map(|(module, function)| format!("{THREAT_MODEL}: test {module}::{function} does not exist"))
         .collect()
 }
 
-fn collect(folder: &Path, files: &mut Vec<PathBuf>) -> Result<()> {
-    for entry in std::fs::read_dir(folder).with_context(|| folder.display().to_string())? {
+fn collect(directory: &Path, files: &mut Vec<PathBuf>) -> Result<()> {
+    for entry in
+        std::fs::read_dir(directory).with_context(|| format!("failed to read {}", directory.display()))?
+    {
         let path = entry?.path();
         if path.is_dir() && !path.ends_with("target") {
             collect(&path, files)?;
@@ -81,20 +85,20 @@ mod tests {
     use super::{check_file, missing_tests};
 
     #[test]
-    fn promises_need_tests() {
+    fn reports_cited_tests_that_do_not_exist() {
         let sources = [("a".to_owned(), "fn it_holds() {}".to_owned())];
         assert!(missing_tests("- kept, see `a::it_holds` and `--flag`", &sources).is_empty());
         assert_eq!(missing_tests("`a::it_holds` `b::it_holds`", &sources).len(), 1);
     }
 
     #[test]
-    fn a_module_without_contract_is_named() {
+    fn requires_module_documentation() {
         assert_eq!(check_file("a.rs", "fn f() {}\n").len(), 1);
         assert!(check_file("a.rs", "//! Does a thing.\nfn f() {}\n").is_empty());
     }
 
     #[test]
-    fn long_files_are_named_but_their_tests_do_not_count() {
+    fn limits_file_length_excluding_tests() {
         let long = format!("//! x\n{}", "// line\n".repeat(800));
         assert_eq!(check_file("a.rs", &long).len(), 1);
         let tested = format!("//! x\n#[cfg(test)]\n{}", "// line\n".repeat(900));

@@ -35,7 +35,7 @@ pub fn build(root: &Path) -> Result<()> {
 /// Checks types, lints and formatting, and runs the unit tests. Browser tests run with the binary's tests.
 ///
 /// # Errors
-/// When one fails.
+/// If a check or test fails.
 pub fn check(root: &Path) -> Result<()> {
     npm(root, &["run", "check"])?;
     npm(root, &["test"])
@@ -55,6 +55,6 @@ fn install(root: &Path) -> Result<()> {
 fn npm(root: &Path, arguments: &[&str]) -> Result<()> {
     println!("$ npm {}", arguments.join(" "));
     let status = Command::new("npm").args(arguments).current_dir(root.join("ui")).status();
-    ensure!(status.context("npm does not start")?.success(), "npm {} failed", arguments.join(" "));
+    ensure!(status.context("failed to run npm")?.success(), "npm {} failed", arguments.join(" "));
     Ok(())
 }
