@@ -108,7 +108,8 @@ jobs:
           mkdir -p target/share/completions target/share/man
           for shell in bash zsh fish; do "$coracle" completion $shell > target/share/completions/coracle.$shell; done
           "$coracle" man target/share/man
-          cargo xtask ui
+          npm --prefix ui ci --ignore-scripts
+          npm --prefix ui run build
           cp ui/dist/licenses.txt target/share/console-licenses.txt
           version=$("$coracle" version | cut -d' ' -f2)
           if [ "$GITHUB_REF_TYPE" = tag ] && [ "$GITHUB_REF_NAME" != "v$version" ]; then
