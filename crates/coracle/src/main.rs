@@ -1,4 +1,4 @@
-//! The `coracle` program.
+//! The `coracle` binary.
 
 use std::io::Write as _;
 use std::process::ExitCode;

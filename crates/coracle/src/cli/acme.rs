@@ -5,21 +5,26 @@ use std::path::PathBuf;
 use anyhow::Result;
 use clap::Args;
 
-/// Where Ingresses and Gateways that ask for it get their certificates.
+/// Flags for issuing Ingress and Gateway certificates with ACME.
 #[derive(Debug, Clone, Default, Args)]
-#[command(next_help_heading = "Certificates by ACME")]
+#[command(next_help_heading = "ACME certificates")]
 pub struct AcmeArgs {
-    /// Directory of the ACME server, such as <https://acme-v02.api.letsencrypt.org/directory>. Naming one accepts its
-    /// terms of service.
+    /// Directory URL of the ACME server that issues Ingress and Gateway certificates.
+    ///
+    /// For Let's Encrypt, use `https://acme-v02.api.letsencrypt.org/directory`.
+    ///
+    /// Setting this flag accepts the ACME server's terms of service.
     #[arg(long, value_name = "URL", value_parser = url)]
     pub acme_directory: Option<String>,
-    /// The contact that a new account is registered with.
+    /// Contact email address for the ACME account.
     #[arg(long, value_name = "ADDRESS", requires = "acme_directory")]
     pub acme_email: Option<String>,
-    /// Authorities that the ACME server and the DNS webhook are trusted by, beside the machine's; PEM.
+    /// Additional CA certificates (PEM) to trust for the ACME server and the DNS webhook.
     #[arg(long, value_name = "FILE", requires = "acme_directory")]
     pub acme_ca_file: Option<PathBuf>,
-    /// Sets the TXT records that wildcards need, when it is called at URL/present and URL/cleanup.
+    /// Webhook that solves DNS-01 challenges, which wildcard certificates require.
+    ///
+    /// Coracle calls `URL/present` to create a TXT record and `URL/cleanup` to delete it.
     #[arg(long, value_name = "URL", requires = "acme_directory", value_parser = url)]
     pub acme_dns_webhook: Option<String>,
 }
@@ -27,5 +32,5 @@ pub struct AcmeArgs {
 fn url(text: &str) -> Result<String, &'static str> {
     let is_url =
         text.parse::<http::Uri>().is_ok_and(|uri| matches!(uri.scheme_str(), Some("http" | "https")));
-    is_url.then(|| text.to_owned()).ok_or("not a URL that begins with https:// or http://")
+    is_url.then(|| text.to_owned()).ok_or("expected an http:// or https:// URL")
 }

@@ -7,19 +7,21 @@ use super::DataDirArg;
 /// `coracle certs`.
 #[derive(Debug, Args)]
 pub struct CertsArgs {
-    /// Where the state of the server or agent lives.
+    /// The data directory.
     #[command(flatten)]
     pub dir: DataDirArg,
-    /// What to do; without, they are listed.
+    /// The subcommand; defaults to `ls`.
     #[command(subcommand)]
     pub command: Option<CertsCommand>,
 }
 
-/// What can be done with certificates.
+/// Subcommands of `coracle certs`.
 #[derive(Debug, Subcommand)]
 pub enum CertsCommand {
-    /// List them.
+    /// List certificates and their expiry dates (default).
     Ls,
-    /// Get new ones for the nodes of this directory, which they show from their next start on.
+    /// Rotate the node certificates in the data directory.
+    ///
+    /// Restart the agent to use the new certificates. Servers renew their certificates automatically.
     Rotate,
 }

@@ -7,41 +7,45 @@ use clap::{Args, Subcommand};
 
 use super::KubeconfigFlag;
 
-/// The commands for ephemeral clusters.
+/// Commands that control an ephemeral cluster.
 #[derive(Debug, Subcommand)]
 pub enum ControlCommand {
-    /// Make something go wrong in an ephemeral cluster.
+    /// Inject faults into an ephemeral cluster.
     Fault {
-        /// Which cluster.
+        /// The target cluster.
         #[command(flatten)]
         cluster: KubeconfigFlag,
-        /// What.
+        /// The subcommand.
         #[command(subcommand)]
         command: FaultCommand,
     },
-    /// Print the time of an ephemeral cluster, or move it forward.
+    /// Print or advance the clock of an ephemeral cluster.
     Clock {
-        /// Which cluster.
+        /// The target cluster.
         #[command(flatten)]
         cluster: KubeconfigFlag,
-        /// Skip so much time first, such as 90s or 24h.
+        /// Advance the clock by this duration, e.g. `90s` or `24h`.
         #[arg(long, value_name = "DURATION", value_parser = duration)]
         advance: Option<Duration>,
     },
-    /// Empty a namespace of an ephemeral cluster at once, without waiting for finalizers or pods.
+    /// Delete all objects in a namespace of an ephemeral cluster.
+    ///
+    /// Objects are deleted immediately, without waiting for finalizers or pod termination.
     Reset {
-        /// Which cluster.
+        /// The target cluster.
         #[command(flatten)]
         cluster: KubeconfigFlag,
-        /// The namespace.
+        /// Namespace to reset.
         namespace: String,
     },
-    /// Save the objects, images and compiled code of an ephemeral cluster, for `coracle up --from`.
+    /// Save an ephemeral cluster for `coracle up --from`.
+    ///
+    /// The snapshot contains the cluster's objects, images and compiled code.
     Snapshot {
-        /// Which cluster.
+        /// The target cluster.
         #[command(flatten)]
         cluster: KubeconfigFlag,
-        /// A directory that does not exist yet.
+        /// Output directory, which must not exist yet.
         directory: PathBuf,
     },
 }
@@ -49,65 +53,67 @@ pub enum ControlCommand {
 /// `coracle fault`.
 #[derive(Debug, Subcommand)]
 pub enum FaultCommand {
-    /// A node loses power.
+    /// Simulate a power failure on a node.
     NodeDown {
-        /// Its name.
+        /// Node name.
         name: String,
     },
-    /// It starts again.
+    /// Restart a node that was stopped with `node-down`.
     NodeUp {
-        /// Its name.
+        /// Node name.
         name: String,
     },
-    /// Requests to the API are slow, or fail without any effect.
+    /// Delay or fail API requests.
+    ///
+    /// Failed requests do not change any objects.
     #[command(group = clap::ArgGroup::new("effect").required(true).multiple(true))]
     Api {
-        /// Which requests.
+        /// The requests to affect.
         #[command(flatten)]
         matching: MatchArgs,
-        /// Only these verbs, such as create,patch.
+        /// Match only these verbs, e.g. `create,patch`.
         #[arg(long = "verb", value_delimiter = ',')]
         verbs: Vec<String>,
-        /// They wait so long, such as 500ms.
+        /// Delay matching requests by this duration, e.g. `500ms`.
         #[arg(long, group = "effect", value_name = "DURATION", value_parser = duration)]
         delay: Option<Duration>,
-        /// They fail with this HTTP status, such as 409, 429 or 503.
+        /// Fail matching requests with this HTTP status, e.g. 409, 429 or 503.
         #[arg(long, group = "effect")]
         status: Option<u16>,
-        /// Only so many requests.
+        /// Remove the fault after this many requests.
         #[arg(long)]
         times: Option<u32>,
     },
-    /// Open watches end with 410 Gone.
+    /// Close open watches with 410 Gone.
     ExpireWatches(MatchArgs),
-    /// Calls of an admission webhook hang until they time out.
+    /// Make calls to an admission webhook time out.
     Webhook {
-        /// Its name within its configuration.
+        /// Webhook name, as listed in its webhook configuration.
         name: String,
     },
-    /// Print the faults that are in force, as JSON.
+    /// List the active faults as JSON.
     Ls,
-    /// End all faults, and start the nodes that are down.
+    /// Remove all faults and restart stopped nodes.
     Clear,
 }
 
 /// Selects requests.
 #[derive(Debug, Args)]
 pub struct MatchArgs {
-    /// Only these resources, such as pods,deployments/status.
+    /// Match only these resources, e.g. `pods,deployments/status`.
     #[arg(long = "resource", value_delimiter = ',')]
     pub resources: Vec<String>,
-    /// Only requests that name this namespace.
+    /// Match only requests in this namespace.
     #[arg(short, long)]
     pub namespace: Option<String>,
-    /// Only this user's. Without it: everybody's but those of the cluster's own components.
+    /// Match only requests from this user [default: all users except cluster components].
     #[arg(long)]
     pub user: Option<String>,
 }
 
 fn duration(text: &str) -> Result<Duration, String> {
     if text.starts_with('-') {
-        return Err("it must not be negative".to_owned());
+        return Err("duration must not be negative".to_owned());
     }
     coracle_api::time::parse_duration(text)
         .map_err(|error| format!("{error}; valid units are ns, us, ms, s, m and h"))
@@ -116,7 +122,7 @@ fn duration(text: &str) -> Result<Duration, String> {
 #[cfg(test)]
 mod tests {
     #[test]
-    fn an_invalid_duration_lists_the_units() {
+    fn invalid_duration_error_lists_units() {
         let error = super::duration("1d").unwrap_err();
         assert!(error.ends_with("valid units are ns, us, ms, s, m and h"), "{error}");
     }

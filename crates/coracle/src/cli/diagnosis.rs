@@ -10,13 +10,13 @@ use super::{DataDirArg, KubeconfigFlag};
 /// `coracle doctor`.
 #[derive(Debug, Args)]
 pub struct DoctorArgs {
-    /// The cluster that is looked at, if one runs.
+    /// The target cluster.
     #[command(flatten)]
     pub cluster: ClusterArgs,
-    /// Address that a cluster would listen on.
-    #[arg(long, default_value_t = IpAddr::V4(Ipv4Addr::LOCALHOST))]
+    /// IP address on which to check for available ports.
+    #[arg(long, default_value_t = IpAddr::V4(Ipv4Addr::LOCALHOST), value_name = "ADDRESS")]
     pub bind_address: IpAddr,
-    /// Port that its API server would have.
+    /// API server port to check.
     #[arg(long, default_value_t = 6443)]
     pub port: u16,
 }
@@ -24,24 +24,24 @@ pub struct DoctorArgs {
 /// `coracle debug`.
 #[derive(Debug, Subcommand)]
 pub enum DebugCommand {
-    /// Write a cluster's objects, events, logs and metrics into a folder. Secrets are left out.
+    /// Write a cluster's objects (except Secrets), events, logs and metrics to a directory.
     Dump {
-        /// Which cluster.
+        /// The target cluster.
         #[command(flatten)]
         cluster: ClusterArgs,
-        /// The folder; it must be new or empty.
+        /// Output directory, which must be new or empty.
         #[arg(short, long, value_name = "DIR", default_value = "coracle-dump")]
         output: PathBuf,
     },
 }
 
-/// Names a running cluster.
+/// Selects a running cluster.
 #[derive(Debug, Args)]
 pub struct ClusterArgs {
-    /// The cluster; default: that of the data directory.
+    /// The kubeconfig; defaults to the one in the data directory.
     #[command(flatten)]
     pub kubeconfig: KubeconfigFlag,
-    /// Where the cluster's state lives.
+    /// The data directory.
     #[command(flatten)]
     pub dir: DataDirArg,
 }

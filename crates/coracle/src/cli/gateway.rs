@@ -11,22 +11,22 @@ use ipnet::IpNet;
 /// `coracle gateway`.
 #[derive(Debug, Args)]
 pub struct StandaloneGateway {
-    /// The API server.
+    /// The API server connection.
     #[command(flatten)]
     pub remote: super::Remote,
-    /// Name of the node; default: the host name.
-    #[arg(long)]
+    /// Node name [default: the host name].
+    #[arg(long, value_name = "NAME")]
     pub node_name: Option<String>,
-    /// Address of the node.
-    #[arg(long, default_value_t = IpAddr::V4(Ipv4Addr::LOCALHOST))]
+    /// IP address of the node.
+    #[arg(long, default_value_t = IpAddr::V4(Ipv4Addr::LOCALHOST), value_name = "ADDRESS")]
     pub node_ip: IpAddr,
-    /// The runtime through whose network endpoints are reached.
-    #[arg(long, value_name = "unix:///…")]
+    /// Socket of the `coracle runtime` that provides the node's pod network.
+    #[arg(long, value_name = "unix:///PATH")]
     pub network_endpoint: String,
-    /// Serve /metrics here, without TLS and to everybody.
+    /// Serve `/metrics` at this address, without TLS or authentication.
     #[arg(long, value_name = "ADDRESS:PORT")]
     pub metrics_bind_address: Option<SocketAddr>,
-    /// How it serves.
+    /// Gateway flags.
     #[command(flatten)]
     pub gateway: GatewayArgs,
 }
@@ -35,32 +35,32 @@ pub struct StandaloneGateway {
 #[derive(Debug, Clone, Args)]
 #[command(next_help_heading = "Gateway")]
 pub struct GatewayArgs {
-    /// Serve no Ingresses and no Gateways on this node.
+    /// Disable the built-in Ingress and Gateway API controller on this node.
     #[arg(long)]
     pub disable_gateway: bool,
-    /// Where the gateway listens; default: the node's address.
+    /// IP address that the gateway listens on [default: the node IP].
     #[arg(long, value_name = "ADDRESS")]
     pub gateway_bind_address: Option<IpAddr>,
-    /// The port that serves port 80; 0 chooses one. Default: 80, or 8080 where that cannot be opened.
+    /// HTTP port; 0 picks a free port [default: 80, falling back to 8080].
     #[arg(long, value_name = "PORT")]
     pub gateway_http_port: Option<u16>,
-    /// The port that serves port 443; 0 chooses one. Default: 443, or 8443 where that cannot be opened.
+    /// HTTPS port; 0 picks a free port [default: 443, falling back to 8443].
     #[arg(long, value_name = "PORT")]
     pub gateway_https_port: Option<u16>,
-    /// Load balancers before the gateway, whose X-Forwarded-* headers are kept.
-    #[arg(long, value_name = "CIDR,…", value_delimiter = ',', value_parser = cidr)]
+    /// Addresses of load balancers whose `X-Forwarded-*` headers are trusted.
+    #[arg(long, value_name = "CIDR,...", value_delimiter = ',', value_parser = cidr)]
     pub gateway_trusted_proxies: Vec<IpNet>,
-    /// Connections of the trusted proxies begin with a header of the PROXY protocol.
+    /// Require a PROXY protocol header on connections from trusted proxies.
     #[arg(long, requires = "gateway_trusted_proxies")]
     pub gateway_proxy_protocol: bool,
-    /// Append a line of JSON for each request to this file; - is the standard output.
+    /// Append a JSON access log to this file; `-` means stdout.
     #[arg(long, value_name = "FILE")]
     pub gateway_access_log: Option<PathBuf>,
-    /// Post spans to this collector (OTLP over HTTP), such as http://127.0.0.1:4318.
+    /// Export traces to this OTLP/HTTP collector, e.g. `http://127.0.0.1:4318`.
     #[arg(long, value_name = "URL", value_parser = http_url)]
     pub gateway_otlp_endpoint: Option<Uri>,
-    /// Of a million requests that belong to no trace, how many begin one.
-    #[arg(long, value_name = "NUMBER", default_value_t = 1_000_000, requires = "gateway_otlp_endpoint")]
+    /// Sampling rate, per million, for requests that are not already part of a trace.
+    #[arg(long, value_name = "N", default_value_t = 1_000_000, requires = "gateway_otlp_endpoint")]
     #[arg(value_parser = clap::value_parser!(u32).range(..=1_000_000))]
     pub gateway_traces_per_million: u32,
 }
@@ -85,10 +85,10 @@ impl GatewayArgs {
 
 fn http_url(text: &str) -> Result<Uri, String> {
     let url = text.parse::<Uri>().ok().filter(|url| matches!(url.scheme_str(), Some("http" | "https")));
-    url.ok_or_else(|| format!("{text:?} is no URL that begins with http:// or https://"))
+    url.ok_or_else(|| format!("expected an http:// or https:// URL, got {text:?}"))
 }
 
 fn cidr(text: &str) -> Result<IpNet, String> {
     let range = text.parse().or_else(|_| text.parse::<IpAddr>().map(IpNet::from));
-    range.map_err(|_| format!("{text:?} is no address, and no range such as 10.0.0.0/8"))
+    range.map_err(|_| format!("expected an IP address or a CIDR such as 10.0.0.0/8, got {text:?}"))
 }

@@ -9,84 +9,92 @@ use super::{DataDirArg, KubeconfigFlag};
 /// `coracle image`.
 #[derive(Debug, Args)]
 pub struct ImageArgs {
-    /// Where the node's state lives.
+    /// The data directory.
     #[command(flatten)]
     pub dir: DataDirArg,
-    /// What to do.
+    /// The subcommand.
     #[command(subcommand)]
     pub command: ImageCommand,
 }
 
-/// What can be done with images.
+/// Subcommands of `coracle image`.
 #[derive(Debug, Subcommand)]
 pub enum ImageCommand {
-    /// List images.
+    /// List the images in the local image store.
     Ls,
-    /// Pull an image from a registry, as the node itself would.
+    /// Pull an image from a registry into the local image store.
     Pull {
-        /// Its name.
+        /// Image to pull.
         reference: String,
-        /// Who pulls.
+        /// Registry credentials.
         #[command(flatten)]
         login: LoginArgs,
     },
-    /// Push a .wasm file or an image of this node to a registry.
+    /// Push a .wasm file or a local image to the cluster registry or another registry.
     Push {
-        /// The file, or the image's name.
+        /// Path to a .wasm file, or the name of a local image.
         source: String,
-        /// The name to push it under. One without a registry, such as team/app:v1, belongs to the
-        /// cluster's own, where every node finds it as coracle.local/team/app:v1.
+        /// Target image name; required when pushing a file.
+        ///
+        /// A name without a registry host, such as `team/app:v1`, is pushed to the cluster registry.
+        ///
+        /// Pods on any node can then use it as `coracle.local/team/app:v1`.
         reference: Option<String>,
-        /// Who pushes.
+        /// Registry credentials.
         #[command(flatten)]
         login: LoginArgs,
         /// Kubeconfig of the cluster that `coracle.local` is; default: that of the data directory.
         #[command(flatten)]
         kubeconfig: KubeconfigFlag,
     },
-    /// Import a .wasm file, or an archive as `save`, docker and podman write them.
+    /// Import a .wasm file or an image archive into the local image store.
+    ///
+    /// Accepts archives from `coracle image save`, `docker save` and `podman save`.
+    ///
+    /// To make an image available to nodes on other machines, use `coracle image push`.
     Load {
-        /// The file.
+        /// Path to a .wasm file or an image archive.
         file: PathBuf,
-        /// Its name, for example `app:v1`. Archives name their images themselves.
+        /// Image name, e.g. `app:v1`; required for a .wasm file.
         reference: Option<String>,
     },
-    /// Write images into an archive (an OCI layout in a tar).
+    /// Export images to a tar archive in the OCI image layout.
     Save {
-        /// The archive.
+        /// Path of the archive to write.
         #[arg(short, long, value_name = "FILE")]
         output: PathBuf,
-        /// Their names.
+        /// Images to export.
         #[arg(required = true)]
         references: Vec<String>,
     },
-    /// Remove images.
+    /// Remove images from the local image store.
     Rm {
-        /// Their names or ids.
+        /// Names or IDs of the images to remove.
         #[arg(required = true)]
         references: Vec<String>,
     },
-    /// Compile images ahead of their first containers, which large ones take minutes for. Those that
-    /// are not on this node are pulled.
+    /// Compile images ahead of time, so that their first containers start quickly.
+    ///
+    /// Missing images are pulled first. Large modules can take minutes to compile.
     Compile {
-        /// Their names.
+        /// Images to compile.
         #[arg(required = true)]
         references: Vec<String>,
     },
-    /// Show what an image or a .wasm file is: what it needs and offers, and who made it.
+    /// Show the imports, exports and metadata of an image or a .wasm file.
     Inspect {
-        /// A name, an id or a file.
+        /// Image name, image ID or path to a .wasm file.
         reference: String,
     },
 }
 
-/// Credentials for a registry; without, those of `docker login` and `podman login` are used.
+/// Registry credentials. Defaults to those stored by `docker login` or `podman login`.
 #[derive(Debug, Clone, Default, Args)]
 pub struct LoginArgs {
-    /// Name.
+    /// Registry user name [default: from `docker login` or `podman login`].
     #[arg(long, short, requires = "password_stdin")]
     pub username: Option<String>,
-    /// Read the password from the standard input.
+    /// Read the registry password from stdin.
     #[arg(long, requires = "username")]
     pub password_stdin: bool,
 }

@@ -1,4 +1,4 @@
-//! `coracle agent`, and `coracle agent install`, which takes the same flags.
+//! `coracle agent`, and `coracle agent install`, which accepts the same flags.
 
 use std::path::PathBuf;
 
@@ -6,45 +6,50 @@ use clap::{Args, Subcommand};
 
 use super::Agent;
 
-/// `coracle agent`: it runs, unless it is to be installed.
+/// `coracle agent`.
 #[derive(Debug, Args)]
 #[command(args_conflicts_with_subcommands = true)]
 pub struct AgentCommand {
-    /// What to do in place of running.
+    /// The subcommand. Without one, the agent runs in the foreground.
     #[command(subcommand)]
     pub action: Option<AgentAction>,
-    /// How it runs.
+    /// Agent flags.
     #[command(flatten)]
     pub agent: Agent,
 }
 
-/// What can be done with an agent.
+/// Subcommands of `coracle agent`.
 #[derive(Debug, Subcommand)]
 pub enum AgentAction {
-    /// Make an agent with these flags a systemd service that starts with the machine.
+    /// Install and start the agent as a systemd service.
+    ///
+    /// Agent flags and `--config` settings are copied into the unit. To change them, install again.
     Install(Box<InstallArgs>),
 }
 
 /// `coracle agent install`.
 #[derive(Debug, Args)]
 pub struct InstallArgs {
-    /// A service of this user; the default for all but root.
+    /// Install a user service (default for non-root users).
     #[arg(long)]
     pub user: bool,
-    /// A service of the system, which runs as the user `coracle`; the default for root.
+    /// Install a system service that runs as the `coracle` user (default for root).
     #[arg(long, conflicts_with = "user")]
     pub system: bool,
-    /// Write the files below this folder, as into an image of a system, and start nothing.
+    /// Write the files under this root directory, e.g. an OS image, without starting the service.
     #[arg(long, value_name = "DIR")]
     pub root: Option<PathBuf>,
-    /// The program that the service runs; default: this one, which for the system is copied to /usr/local/bin unless it
-    /// lies below /usr or /opt.
+    /// Binary that the service runs [default: this binary].
+    ///
+    /// For a system service, this binary is copied to `/usr/local/bin` unless it is in `/usr` or `/opt`.
     #[arg(long, value_name = "FILE")]
     pub program: Option<PathBuf>,
-    /// A directory that hostPath volumes may write to; to a service of the system all else is read-only.
+    /// Directory that hostPath volumes can write to (repeatable).
+    ///
+    /// Other host directories are read-only for a system service.
     #[arg(long, value_name = "DIR", requires = "allow_host_path")]
     pub writable: Vec<PathBuf>,
-    /// How the agent runs.
-    #[command(flatten, next_help_heading = "Agent")]
+    /// Agent flags.
+    #[command(flatten)]
     pub agent: Agent,
 }

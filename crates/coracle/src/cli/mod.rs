@@ -58,99 +58,124 @@ type EtcdListen = coracle_server::etcd::EtcdListen;
 #[cfg(not(feature = "server"))]
 type EtcdListen = String;
 
-/// A Kubernetes cluster in one unprivileged binary; its containers are WebAssembly sandboxes.
+/// A Kubernetes cluster in one unprivileged binary, with WebAssembly containers.
 #[derive(Debug, Parser)]
 #[command(name = "coracle", version = coracle_api::VERSION, propagate_version = true)]
 pub struct Cli {
-    /// Log more: -v info, -vv debug. RUST_LOG wins.
-    #[arg(short, global = true, action = clap::ArgAction::Count)]
+    /// Increase log verbosity: `-v` for info, `-vv` for debug.
+    ///
+    /// The `RUST_LOG` environment variable overrides this flag.
+    #[arg(short, long, global = true, action = clap::ArgAction::Count, help_heading = "Global options")]
     pub verbose: u8,
-    /// How log lines on stderr look.
-    #[arg(long, global = true, value_enum, default_value = "text")]
+    /// Format of the logs on stderr.
+    #[arg(long, global = true, value_enum, default_value = "text", value_name = "FORMAT")]
+    #[arg(help_heading = "Global options")]
     pub log_format: Format,
-    /// What to do.
+    /// The subcommand.
     #[command(subcommand)]
     pub command: Command,
 }
 
-/// Everything that `coracle` can do.
+/// The top-level commands. [`help`] assigns each one to a group.
 #[derive(Debug, Subcommand)]
-#[expect(clippy::large_enum_variant, reason = "a process has one")]
+#[expect(clippy::large_enum_variant, reason = "only one value exists per process")]
 pub enum Command {
-    /// Bring up a whole cluster in this process and stay in the foreground.
+    /// Run a complete cluster in the foreground.
     Up(Up),
-    /// Deploy a .wasm file or an image behind a host name, and say where it answers.
+    /// Deploy a .wasm file or an image and print its URL.
+    ///
+    /// Creates or updates a Deployment, a Service and an Ingress, and waits for the application to respond.
     Run(RunArgs),
-    /// Open the web console, signed in as the user of the kubeconfig.
+    /// Open the web console, signed in as the kubeconfig user.
     Ui(UiArgs),
-    /// Run a server: store, API server, controllers and scheduler.
+    /// Run a server (control-plane node).
+    ///
+    /// A server runs the datastore, API server, controllers and scheduler.
     Server(Server),
-    /// Run a worker: kubelet, runtime, proxy and gateway.
+    /// Run an agent (worker node).
+    ///
+    /// An agent runs the kubelet, container runtime, service proxy and gateway.
     Agent(AgentCommand),
-    /// Run the store alone, with etcd's API; or its snapshots and members.
+    /// Back up, restore or run the etcd-compatible datastore.
+    ///
+    /// Without a subcommand, runs a standalone datastore that serves the etcd v3 API.
     Store(StoreArgs),
-    /// Run the API server with its store, without controllers and scheduler.
+    /// Run only the API server and its datastore.
     Apiserver(Server),
-    /// Run the controllers alone, against any Kubernetes API server.
+    /// Run only the controllers, against any Kubernetes API server.
     ControllerManager(StandaloneControllerManager),
-    /// Run the scheduler alone, against any Kubernetes API server.
+    /// Run only the scheduler, against any Kubernetes API server.
     Scheduler(Remote),
-    /// Run the kubelet alone, against any CRI runtime.
+    /// Run only the kubelet, against any CRI runtime.
     Kubelet(StandaloneKubelet),
-    /// Run the proxy alone; it programs the network of a running runtime.
+    /// Run only the service proxy, against `coracle runtime`.
     Proxy(StandaloneProxy),
-    /// Run the gateway alone; it reaches endpoints through the network of a running runtime.
+    /// Run only the gateway, against `coracle runtime`.
     Gateway(StandaloneGateway),
-    /// Run the CRI runtime alone.
+    /// Run only the WebAssembly container runtime (CRI).
     Runtime(StandaloneRuntime),
-    /// Print the administrator's kubeconfig, or make a node's.
+    /// Print the admin kubeconfig or generate a node kubeconfig.
     Kubeconfig(KubeconfigArgs),
-    /// Make, list and revoke the tokens with which servers and agents join.
+    /// Create, list and revoke join tokens.
+    ///
+    /// Without a subcommand, creates a server token. For agents, use `coracle token create --agent`.
     Token(TokenArgs),
-    /// Show when certificates end, or exchange a node's now.
+    /// Check certificate expiry or rotate node certificates.
     Certs(CertsArgs),
-    /// Bring a signed release to servers and nodes in waves, go back from one, or show what runs.
+    /// Upgrade or roll back servers and agents.
+    ///
+    /// Without `--from` or `--rollback`, shows the version of each server and agent.
     Upgrade(UpgradeArgs),
-    /// Change the keys that Secrets are encrypted with.
+    /// Manage the encryption of Secrets at rest.
     Secrets(SecretsArgs),
-    /// Work with the images of a node.
+    /// Push, pull, load and inspect images.
+    ///
+    /// The local image store is in the data directory.
+    ///
+    /// Unless `--data-dir` is set, Coracle prefers the data directory that contains the current kubeconfig.
     Image(ImageArgs),
-    /// Save a local-path volume to a file, or restore it.
+    /// Back up or restore a local-path volume.
     #[command(subcommand)]
     Volume(VolumeCommand),
     /// Control an ephemeral cluster.
     #[command(flatten)]
     Control(ControlCommand),
-    /// Look at ports, disk, limits, clock, proxies, certificates and the cluster, and say what to do.
+    /// Check this machine and the cluster for common problems.
+    ///
+    /// Checks ports, disk space, resource limits, proxies, certificates, node conditions and the clock.
     Doctor(DoctorArgs),
-    /// Keep the state of a cluster for later.
+    /// Collect diagnostics for a bug report.
     #[command(subcommand)]
     Debug(DebugCommand),
-    /// Write man pages.
+    /// Generate man pages.
     Man {
-        /// Into which folder.
+        /// Output directory.
         dir: PathBuf,
     },
-    /// Stand in for etcd and kube-apiserver in tests that use controller-runtime's envtest.
+    /// Replace etcd and kube-apiserver in controller-runtime's envtest.
     Envtest(EnvtestArgs),
     /// Print the version.
     Version {
-        /// As JSON, with the format of data directories.
+        /// Print JSON that includes the data directory format version.
         #[arg(long)]
         json: bool,
     },
-    /// Print a completion script.
+    /// Generate a shell completion script.
     Completion {
-        /// For which shell.
+        /// Shell to generate the script for.
         shell: Shell,
     },
 }
 
-/// Where state lives.
+/// The `--data-dir` flag.
 #[derive(Debug, Clone, Args)]
 pub struct DataDirArg {
-    /// Directory that holds all state.
+    /// Directory for all state [default: ~/.local/share/coracle].
+    ///
+    /// If `XDG_DATA_HOME` is set, the default is `$XDG_DATA_HOME/coracle`.
     #[arg(long, global = true, env = "CORACLE_DATA_DIR", default_value_os_t = default_data_dir())]
+    #[arg(hide_default_value = true)]
+    #[arg(value_name = "DIR")]
     pub data_dir: PathBuf,
 }
 
@@ -169,12 +194,12 @@ mod tests {
     use clap::CommandFactory as _;
 
     #[test]
-    fn the_command_line_is_consistent() {
+    fn clap_definition_is_valid() {
         Cli::command().debug_assert();
     }
 
     #[test]
-    fn scripts_may_rely_on_these() {
+    fn accepts_stable_command_lines() {
         for line in [
             "coracle up --data-dir /tmp/x --port 0 --servers 1 --agents 2 -f a.yaml -f b.yaml --ephemeral",
             "coracle server --data-dir /tmp/x --port 1 --join https://a:6443 --token t",
@@ -204,6 +229,8 @@ mod tests {
             "coracle server --peer-port 0 --advertise-address 192.0.2.1 --name m1",
             "coracle upgrade --from r --nodes a,b --wave-size 5",
             "coracle upgrade --local --rollback 0.2.0 --restore-data",
+            "coracle upgrade --masters-only",
+            "coracle agent --compile-on-master",
             "coracle version --json",
             "coracle version",
             "coracle completion bash",
@@ -213,7 +240,7 @@ mod tests {
     }
 
     #[test]
-    fn the_data_directory_may_be_named_before_and_after_what_to_do() {
+    fn accepts_data_dir_before_or_after_subcommand() {
         for line in
             ["coracle token --data-dir /x create --agent", "coracle token create --agent --data-dir /x"]
         {
@@ -225,7 +252,7 @@ mod tests {
     }
 
     #[test]
-    fn an_external_etcd_is_one_choice_among_others() {
+    fn rejects_invalid_external_etcd_flag_combinations() {
         for line in [
             "coracle up --datastore-endpoints http://a:2379 --ephemeral",
             "coracle server --datastore-endpoints http://a:2379 --join https://a:6443 --token t",

@@ -15,34 +15,41 @@ use super::{DataDirArg, GatewayArgs};
 /// `coracle agent`.
 #[derive(Debug, Args)]
 pub struct Agent {
-    /// Where state lives.
+    /// The data directory.
     #[command(flatten)]
     pub dir: DataDirArg,
-    /// A server of the cluster; give it once for each server that is known. The others are learned from it.
-    #[arg(long, value_name = "URL")]
+    /// URL of a server to connect to (repeatable).
+    ///
+    /// Other servers are discovered automatically. List several so the agent can start while one is down.
+    #[arg(long, value_name = "URL", help_heading = "Cluster")]
     pub server: Vec<String>,
-    /// Token for joining.
-    #[arg(long, env = "CORACLE_TOKEN", hide_env_values = true)]
+    /// Join token from `coracle token create --agent`.
+    #[arg(long, env = "CORACLE_TOKEN", hide_env_values = true, help_heading = "Cluster")]
     pub token: Option<String>,
-    /// A node's kubeconfig (`coracle kubeconfig --node NAME`), instead of --server and --token.
-    #[arg(long)]
+    /// Node kubeconfig from `coracle kubeconfig --node`, instead of `--server` and `--token`.
+    #[arg(long, value_name = "FILE", help_heading = "Cluster")]
     pub kubeconfig: Option<PathBuf>,
-    /// Name of the node; default: the host name.
-    #[arg(long)]
+    /// Node name [default: the host name].
+    #[arg(long, value_name = "NAME", help_heading = "Node")]
     pub node_name: Option<String>,
-    /// An address of this machine at which node ports, the gateway, the node API and tunnels listen. Without it the
-    /// agent only dials out: servers and other nodes reach it through that connection, and node ports are at 127.0.0.1.
-    /// Such a node takes 250 pods.
-    #[arg(long)]
+    /// IP address for node ports, the gateway, the kubelet API and pod traffic.
+    ///
+    /// Without this flag, the agent needs only outbound connectivity, so it works behind NAT.
+    ///
+    /// Node ports then listen on 127.0.0.1, and the node runs at most 250 pods.
+    #[arg(long, value_name = "ADDRESS", help_heading = "Node")]
     pub node_ip: Option<IpAddr>,
-    /// Have a server compile modules for this machine's processor, and take its signed code. What no server compiles
-    /// is compiled here.
-    #[arg(long, conflicts_with = "container_runtime_endpoint")]
+    /// Compile WebAssembly modules on a server, falling back to local compilation.
+    ///
+    /// Warning: with this flag, a compromised server can execute native code on this machine.
+    #[arg(long, conflicts_with = "container_runtime_endpoint", help_heading = "Node")]
+    // Installed systemd units may use the former name.
+    #[arg(alias = "compile-on-master")]
     pub compile_on_server: bool,
-    /// Drive this CRI runtime instead of the built-in one.
-    #[arg(long, value_name = "unix:///…")]
+    /// Socket of an external CRI runtime to use instead of the built-in runtime.
+    #[arg(long, value_name = "unix:///PATH", help_heading = "Node")]
     pub container_runtime_endpoint: Option<String>,
-    /// What pods may do here.
+    /// Kubelet and gateway flags.
     #[command(flatten)]
     pub node: NodeArgs,
 }
@@ -50,22 +57,22 @@ pub struct Agent {
 /// `coracle kubelet`.
 #[derive(Debug, Args)]
 pub struct StandaloneKubelet {
-    /// Where state lives.
+    /// The data directory.
     #[command(flatten)]
     pub dir: DataDirArg,
-    /// A node's kubeconfig.
+    /// The API server connection.
     #[command(flatten)]
     pub remote: super::Remote,
-    /// Name of the node; default: the host name.
-    #[arg(long)]
+    /// Node name [default: the host name].
+    #[arg(long, value_name = "NAME")]
     pub node_name: Option<String>,
-    /// Address of the node.
-    #[arg(long, default_value_t = IpAddr::V4(Ipv4Addr::LOCALHOST))]
+    /// IP address of the node.
+    #[arg(long, default_value_t = IpAddr::V4(Ipv4Addr::LOCALHOST), value_name = "ADDRESS")]
     pub node_ip: IpAddr,
-    /// The CRI runtime.
-    #[arg(long, value_name = "unix:///…")]
+    /// Socket of the CRI runtime.
+    #[arg(long, value_name = "unix:///PATH")]
     pub container_runtime_endpoint: String,
-    /// What pods may do here.
+    /// Kubelet and gateway flags.
     #[command(flatten)]
     pub node: NodeArgs,
 }
@@ -73,80 +80,100 @@ pub struct StandaloneKubelet {
 /// `coracle kubeconfig`.
 #[derive(Debug, Args)]
 pub struct KubeconfigArgs {
-    /// Where the cluster's state lives.
+    /// The data directory.
     #[command(flatten)]
     pub dir: DataDirArg,
-    /// Make the kubeconfig of the agent that runs this node.
+    /// Generate a kubeconfig for the node with this name.
     #[arg(long, value_name = "NAME")]
     pub node: Option<String>,
-    /// Address of that node.
+    /// IP address to include in the node certificate.
     #[arg(long, default_value_t = IpAddr::V4(Ipv4Addr::LOCALHOST), requires = "node")]
+    #[arg(value_name = "ADDRESS")]
     pub node_ip: IpAddr,
 }
 
-/// What the administrator of a machine decides about its node: flags of the kubelet, as far as it has them.
+/// Node settings. Flags that also exist in the Kubernetes kubelet have the same names.
 #[derive(Debug, Clone, Args)]
 #[command(next_help_heading = "Node")]
 pub struct NodeArgs {
-    /// Let pods mount directories of this machine (hostPath, and persistent volumes that are). Containers may
-    /// say `privileged: true` then, which grants nothing more.
-    #[arg(long)]
+    /// Allow pods to mount host directories (hostPath volumes and PersistentVolumes).
+    ///
+    /// Also allows `privileged: true`, which grants no additional access.
+    #[arg(long, help_heading = "Host access")]
     pub allow_host_path: bool,
-    /// Let pods listen and connect as this machine does (hostNetwork).
-    #[arg(long)]
+    /// Allow pods to use the host's network (`hostNetwork`).
+    #[arg(long, help_heading = "Host access")]
     pub allow_host_network: bool,
-    /// This node may lose its link for long: its pods are not evicted, rollouts do not wait for it, and Services lead to
-    /// its own pods first. Sets the label coracle.dev/autonomous=true.
+    /// Do not evict this node's pods while it is offline.
+    ///
+    /// Rollouts do not wait for the offline node, and its Service traffic prefers local pods.
+    ///
+    /// Sets the node label `coracle.dev/autonomous=true`.
     #[arg(long)]
     pub autonomous: bool,
-    /// TCP ports of this machine's 127.0.0.1 that pods reach at host.coracle.internal.
-    #[arg(long, value_name = "PORT,PORT…", value_delimiter = ',', value_parser = clap::value_parser!(u16).range(1..))]
+    /// TCP ports on the host's 127.0.0.1 that pods can reach at `host.coracle.internal`.
+    #[arg(long, value_name = "PORT,...", value_delimiter = ',', value_parser = clap::value_parser!(u16).range(1..))]
+    #[arg(help_heading = "Host access")]
     pub expose_host_ports: Vec<u16>,
-    /// Offer a character device as the resource devices.coracle.dev/NAME, which containers find at /dev/NAME; may be
-    /// given several times.
-    #[arg(long = "device", value_name = "NAME=PATH[,readonly][,shares=N]")]
+    /// Advertise a character device as the resource `devices.coracle.dev/NAME` (repeatable).
+    ///
+    /// Containers that request the resource can open the device at `/dev/NAME`.
+    #[arg(long = "device", value_name = "NAME=PATH[,readonly][,shares=N]", help_heading = "Host access")]
     pub devices: Vec<Device>,
-    /// Run the pods that the files of this directory describe, whatever the API server says.
+    /// Directory of static pod manifests.
     #[arg(long, value_name = "DIR")]
     pub pod_manifest_path: Option<PathBuf>,
-    /// What must be left of the machine; pods end where it is less [default: memory.available<100Mi, and unless the
-    /// cluster is ephemeral nodefs.available<5%,nodefs.inodesFree<5%].
-    #[arg(long, value_name = "LIST")]
+    /// Hard eviction thresholds. Pods are evicted as soon as a threshold is crossed.
+    ///
+    /// Defaults to `memory.available<100Mi,nodefs.available<5%,nodefs.inodesFree<5%`.
+    ///
+    /// Ephemeral clusters default to the memory threshold only.
+    #[arg(long, value_name = "LIST", help_heading = "Eviction and reserved resources")]
     pub eviction_hard: Option<Thresholds>,
-    /// The same, with time for it to pass.
-    #[arg(long, value_name = "LIST", default_value = "")]
+    /// Soft eviction thresholds, e.g. `memory.available<500Mi`.
+    ///
+    /// Pods are evicted once a threshold has been crossed for the grace period.
+    #[arg(long, value_name = "LIST", default_value = "", hide_default_value = true)]
+    #[arg(help_heading = "Eviction and reserved resources")]
     pub eviction_soft: Thresholds,
-    /// How long the machine may have less than --eviction-soft says.
+    /// How long a soft eviction threshold must be crossed before pods are evicted.
     #[arg(long, value_name = "DURATION", default_value = "1m30s", value_parser = parse_duration)]
+    #[arg(help_heading = "Eviction and reserved resources")]
     pub eviction_soft_grace_period: Duration,
-    /// How long pods that end for --eviction-soft have.
+    /// Maximum termination grace period for pods evicted by a soft threshold.
     #[arg(long, value_name = "SECONDS", default_value_t = 30)]
+    #[arg(help_heading = "Eviction and reserved resources")]
     pub eviction_max_pod_grace_period: u32,
-    /// How long the node's conditions say so after it has passed.
+    /// How long to wait before clearing a node pressure condition.
     #[arg(long, value_name = "DURATION", default_value = "5m", value_parser = parse_duration)]
+    #[arg(help_heading = "Eviction and reserved resources")]
     pub eviction_pressure_transition_period: Duration,
-    /// What pods do not get of the machine, since Coracle needs it, as cpu=100m,memory=200Mi.
-    #[arg(long, value_name = "LIST", default_value = "")]
+    /// Resources reserved for Coracle itself, e.g. `cpu=100m,memory=200Mi`.
+    #[arg(long, value_name = "LIST", default_value = "", hide_default_value = true)]
+    #[arg(help_heading = "Eviction and reserved resources")]
     pub kube_reserved: Reserved,
-    /// What pods do not get of the machine, since others need it.
-    #[arg(long, value_name = "LIST", default_value = "")]
+    /// Resources reserved for the OS and other processes, e.g. `cpu=100m,memory=200Mi`.
+    #[arg(long, value_name = "LIST", default_value = "", hide_default_value = true)]
+    #[arg(help_heading = "Eviction and reserved resources")]
     pub system_reserved: Reserved,
-    /// How long pods have to end when this program is told to; 0 leaves them for the next start.
+    /// Time that pods have to terminate when the node shuts down.
+    ///
+    /// With 0, graceful node shutdown is disabled and the pods restart with the node.
     #[arg(long, value_name = "DURATION", default_value = "0s", value_parser = parse_duration)]
     pub shutdown_grace_period: Duration,
-    /// How much of that is for critical pods, which end last.
+    /// Part of `--shutdown-grace-period` reserved for critical pods, which terminate last.
     #[arg(long, value_name = "DURATION", default_value = "0s", value_parser = parse_duration)]
     pub shutdown_grace_period_critical_pods: Duration,
-    /// Size from which a container's log is rotated.
+    /// Maximum size of a container log file before it is rotated.
     #[arg(long, value_name = "QUANTITY", default_value = "10Mi", value_parser = bytes)]
     pub container_log_max_size: u64,
-    /// Log files that are kept of each container, the current one included.
-    #[arg(long, value_name = "NUMBER", default_value_t = 5, value_parser = clap::value_parser!(u16).range(2..))]
+    /// Maximum number of log files per container, including the current file.
+    #[arg(long, value_name = "N", default_value_t = 5, value_parser = clap::value_parser!(u16).range(2..))]
     pub container_log_max_files: u16,
-    /// Images that nobody uses.
+    /// Image garbage collection flags.
     #[command(flatten)]
     pub image_gc: ImageGcArgs,
-    /// The node's gateway.
+    /// Gateway flags.
     #[command(flatten)]
     pub gateway: GatewayArgs,
 }
@@ -187,15 +214,16 @@ impl NodeArgs {
     }
 }
 
-/// When a node removes images that no container uses: the flags of the kubelet.
+/// The kubelet's image garbage collection flags.
 #[derive(Debug, Clone, Copy, Args)]
 #[command(next_help_heading = "Images")]
 pub struct ImageGcArgs {
-    /// Disk usage in percent from which unused images are removed; 100 for never [default: 85, and 100 in an ephemeral
-    /// cluster].
+    /// Disk usage that triggers image garbage collection; 100 disables it.
+    ///
+    /// Defaults to 85, or to 100 in an ephemeral cluster.
     #[arg(long, value_name = "PERCENT", value_parser = clap::value_parser!(u8).range(0..=100))]
     pub image_gc_high_threshold: Option<u8>,
-    /// Disk usage in percent down to which they are.
+    /// Disk usage at which image garbage collection stops.
     #[arg(long, value_name = "PERCENT", default_value_t = 80, value_parser = clap::value_parser!(u8).range(0..=100))]
     pub image_gc_low_threshold: u8,
 }
@@ -213,14 +241,15 @@ impl ImageGcArgs {
 /// Parses a duration such as `30s` or `1m30s`.
 pub(super) fn parse_duration(text: &str) -> Result<Duration, String> {
     let parsed = text.parse::<jiff::SignedDuration>().map_err(|e| e.to_string())?;
-    Duration::try_from(parsed).map_err(|_| format!("{text:?} is less than nothing"))
+    Duration::try_from(parsed).map_err(|_| format!("duration {text:?} must not be negative"))
 }
 
 /// Parses a quantity such as `10Mi` into bytes. The result must be positive.
 fn bytes(text: &str) -> Result<u64, String> {
-    let parsed = text.parse::<Quantity>().map_err(|_| format!("{text:?} is no quantity such as 10Mi"))?;
+    let parsed =
+        text.parse::<Quantity>().map_err(|_| format!("expected a quantity such as 10Mi, got {text:?}"))?;
     let bytes = u64::try_from(parsed.units()).ok().filter(|bytes| *bytes > 0);
-    bytes.ok_or_else(|| format!("{text:?} is no size of a file"))
+    bytes.ok_or_else(|| format!("size {text:?} must be greater than zero"))
 }
 
 #[cfg(test)]
@@ -233,7 +262,7 @@ mod tests {
     use coracle_cluster::ClusterConfig;
 
     #[test]
-    fn an_ephemeral_cluster_takes_the_usual_thresholds_when_they_are_written_out() {
+    fn explicit_thresholds_override_ephemeral_defaults() {
         let of = |flags: &[&str]| {
             let Command::Up(up) = Cli::parse_from([&["coracle", "up"], flags].concat()).command else {
                 panic!()

@@ -9,77 +9,78 @@ use super::nodes::parse_duration;
 /// `coracle run`.
 #[derive(Debug, Args)]
 pub struct RunArgs {
-    /// A .wasm file, which is pushed to the cluster's registry, or the name of an image.
+    /// Image name, or a .wasm file to push to the cluster registry.
     #[arg(value_name = "FILE|IMAGE")]
     pub source: String,
-    /// Name of the Deployment, the Service and the Ingress; default: that of the file or the image.
+    /// Application name [default: the file or image name].
     #[arg(long)]
     pub name: Option<String>,
-    /// Their namespace; default: that of the kubeconfig.
+    /// Namespace to deploy to [default: from the kubeconfig].
     #[arg(long, short)]
     pub namespace: Option<String>,
-    /// Host name at which it answers; may be given several times. Default: NAME.localhost.
+    /// Host name to serve (repeatable) [default: NAME.localhost].
     #[arg(long = "host", value_name = "HOST", value_parser = host)]
     pub hosts: Vec<String>,
-    /// The port at which the program listens.
+    /// Port that the application listens on.
     #[arg(long, default_value_t = 8080, value_parser = clap::value_parser!(u16).range(1..))]
     pub port: u16,
-    /// A variable of its environment; may be given several times.
+    /// Set an environment variable in the container (repeatable).
     #[arg(long, short, value_name = "NAME=VALUE", value_parser = variable)]
     pub env: Vec<(String, String)>,
-    /// Number of pods; default: one, or as many as there are.
+    /// Number of pods [default: 1, or the current number when updating].
     #[arg(long, conflicts_with = "scale_to_zero", value_parser = clap::value_parser!(u16).range(1..))]
     pub replicas: Option<u16>,
-    /// Run as many pods as requests need, and none after this long without any, such as 5m.
+    /// Autoscale on requests, down to zero after this idle time, e.g. `5m`.
     #[arg(long, value_name = "DURATION", value_parser = idle_time)]
     pub scale_to_zero: Option<Duration>,
-    /// Who signs a certificate for the hosts. Without one, HTTPS has a self-signed one.
+    /// Issuer of the TLS certificate [default: self-signed].
     #[arg(long, value_enum)]
     pub issuer: Option<Issuer>,
-    /// With `client`, print the objects and change nothing.
+    /// Print the objects instead of applying them.
     #[arg(long, value_enum, default_value = "none", num_args = 0..=1, require_equals = true, default_missing_value = "client")]
+    #[arg(value_name = "MODE")]
     pub dry_run: DryRun,
-    /// How --dry-run prints them.
-    #[arg(long, short, value_enum, default_value = "yaml", requires = "dry_run")]
+    /// Output format for `--dry-run`.
+    #[arg(long, short, value_enum, default_value = "yaml", requires = "dry_run", value_name = "FORMAT")]
     pub output: Output,
-    /// Stay, and put the file in place whenever it changes.
+    /// Redeploy whenever the file changes.
     #[arg(long)]
     pub watch: bool,
-    /// How long to wait for the application to answer.
+    /// How long to wait for the application to respond.
     #[arg(long, value_name = "DURATION", default_value = "5m", value_parser = parse_duration)]
     pub timeout: Duration,
-    /// Which cluster.
+    /// The target cluster.
     #[command(flatten)]
     pub cluster: super::ClusterArgs,
-    /// Arguments of the program.
+    /// Arguments to pass to the application.
     #[arg(last = true)]
     pub arguments: Vec<String>,
 }
 
-/// Who signs certificates.
+/// The issuer of an application's TLS certificate.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
 pub enum Issuer {
-    /// The cluster's authority, for names below .localhost and .test.
+    /// The cluster's CA, for `.localhost` and `.test` host names.
     Cluster,
-    /// The authority of --acme-directory on the servers.
+    /// The ACME server configured with `--acme-directory`.
     Acme,
 }
 
-/// `--dry-run`, as kubectl has it.
+/// The `--dry-run` mode, as in kubectl.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
 pub enum DryRun {
-    /// The objects are applied.
+    /// Apply the objects.
     None,
-    /// The objects are printed; no cluster is needed.
+    /// Print the objects without contacting a cluster.
     Client,
 }
 
-/// Forms of objects.
+/// The output format of a dry run.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
 pub enum Output {
-    /// One document for each.
+    /// One YAML document per object.
     Yaml,
-    /// A List.
+    /// A JSON `List` object.
     Json,
 }
 
@@ -98,6 +99,7 @@ fn variable(text: &str) -> Result<(String, String), String> {
 }
 
 fn idle_time(text: &str) -> Result<Duration, String> {
-    parse_duration(text)
-        .and_then(|time| if time.as_secs() > 0 { Ok(time) } else { Err("it must be 1s or more".to_owned()) })
+    parse_duration(text).and_then(|time| {
+        if time.as_secs() > 0 { Ok(time) } else { Err("idle time must be at least 1s".to_owned()) }
+    })
 }

@@ -7,17 +7,19 @@ use super::DataDirArg;
 /// `coracle secrets`.
 #[derive(Debug, Args)]
 pub struct SecretsArgs {
-    /// What to do.
+    /// The subcommand.
     #[command(subcommand)]
     pub command: SecretsCommand,
 }
 
-/// What can be done with the encryption of Secrets.
+/// Subcommands of `coracle secrets`.
 #[derive(Debug, Subcommand)]
 pub enum SecretsCommand {
-    /// Make a new key; a server that starts writes all Secrets anew with it.
+    /// Generate a new encryption key.
+    ///
+    /// The server re-encrypts all Secrets with the new key when it restarts.
     RotateKeys {
-        /// Where the state of the server lives.
+        /// The data directory.
         #[command(flatten)]
         dir: DataDirArg,
     },

@@ -4,62 +4,66 @@ use std::path::PathBuf;
 
 use clap::Args;
 
-/// Who is let in, what is written down, and how: the flags of kube-apiserver.
+/// Authentication, authorization, audit and TLS flags, named as in kube-apiserver.
 #[derive(Debug, Clone, Default, Args)]
-#[command(next_help_heading = "Security")]
+#[command(next_help_heading = "Authentication and authorization")]
 pub struct SecurityArgs {
-    /// An AuthenticationConfiguration: issuers of tokens (OpenID Connect), and anonymous requests.
+    /// AuthenticationConfiguration file for OIDC issuers and anonymous access.
     #[arg(long, value_name = "FILE")]
     pub authentication_config: Option<PathBuf>,
-    /// Tokens, one in a line: token,user,uid,"group1,group2".
+    /// Static token file, with lines of the form `token,user,uid,"group1,group2"`.
     #[arg(long, value_name = "FILE")]
     pub token_auth_file: Option<PathBuf>,
-    /// Kubeconfig of a server that says whose a token is.
+    /// Kubeconfig for the token authentication (TokenReview) webhook.
     #[arg(long, value_name = "FILE")]
     pub authentication_token_webhook_config_file: Option<PathBuf>,
-    /// Kubeconfig of a server that is asked where roles do not allow something.
+    /// Kubeconfig for the authorization (SubjectAccessReview) webhook, consulted after RBAC.
     #[arg(long, value_name = "FILE")]
     pub authorization_webhook_config_file: Option<PathBuf>,
-    /// Which requests are recorded, and how much of them.
-    #[arg(long, value_name = "FILE", requires = "audit_log_path")]
+    /// Audit policy file that defines which requests are logged, and at which level.
+    #[arg(long, value_name = "FILE", requires = "audit_log_path", help_heading = "Audit logging")]
     pub audit_policy_file: Option<PathBuf>,
-    /// The audit log; `-` is the standard output.
-    #[arg(long, value_name = "FILE", requires = "audit_policy_file")]
+    /// Path of the audit log; `-` means stdout.
+    #[arg(long, value_name = "FILE", requires = "audit_policy_file", help_heading = "Audit logging")]
     pub audit_log_path: Option<PathBuf>,
-    /// Size at which the audit log is turned over, in megabytes.
+    /// Maximum size of the audit log in megabytes before it is rotated.
     #[arg(long, value_name = "MB", default_value_t = 100, value_parser = clap::value_parser!(u64).range(1..))]
+    #[arg(help_heading = "Audit logging")]
     pub audit_log_maxsize: u64,
-    /// Old audit logs that are kept; 0 keeps all.
-    #[arg(long, value_name = "N", default_value_t = 0)]
+    /// Maximum number of rotated audit logs to retain; 0 means unlimited.
+    #[arg(long, value_name = "N", default_value_t = 0, help_heading = "Audit logging")]
     pub audit_log_maxbackup: usize,
-    /// Days for which old audit logs are kept; 0 is for ever.
-    #[arg(long, value_name = "DAYS", default_value_t = 0)]
+    /// Maximum number of days to retain rotated audit logs; 0 means unlimited.
+    #[arg(long, value_name = "DAYS", default_value_t = 0, help_heading = "Audit logging")]
     pub audit_log_maxage: u64,
-    /// An EncryptionConfiguration in place of that of the data directory (pki/encryption.yaml).
-    #[arg(long, value_name = "FILE")]
+    /// EncryptionConfiguration file [default: pki/encryption.yaml in the data directory].
+    #[arg(long, value_name = "FILE", help_heading = "Datastore")]
     pub encryption_provider_config: Option<PathBuf>,
-    /// Issuer of ServiceAccount tokens.
+    /// Issuer (`iss` claim) of ServiceAccount tokens.
     #[arg(long, value_name = "URL")]
     pub service_account_issuer: Option<String>,
-    /// PEM file with the key that signs ServiceAccount tokens (P-256 or RSA), in place of ours.
+    /// P-256 or RSA private key (PEM) for signing ServiceAccount tokens [default: generated].
     #[arg(long, value_name = "FILE")]
     pub service_account_signing_key_file: Option<PathBuf>,
-    /// PEM file with further keys by which ServiceAccount tokens are believed.
+    /// Additional keys (PEM) for verifying ServiceAccount tokens (repeatable).
     #[arg(long = "service-account-key-file", value_name = "FILE")]
     pub service_account_key_files: Vec<PathBuf>,
-    /// The oldest TLS that clients may speak: VersionTLS12 or VersionTLS13.
+    /// Minimum TLS version that the API server accepts.
     #[arg(long, value_name = "VERSION", value_parser = ["VersionTLS12", "VersionTLS13"])]
+    #[arg(help_heading = "API server")]
     pub tls_min_version: Option<String>,
-    /// Cipher suites that the API server offers, by their IANA names.
-    #[arg(long, value_name = "NAME,NAME…", value_delimiter = ',')]
+    /// TLS cipher suites that the API server accepts, as IANA names.
+    #[arg(long, value_name = "NAME,...", value_delimiter = ',', help_heading = "API server")]
     pub tls_cipher_suites: Vec<String>,
-    /// Further names and addresses by which the API server is reached.
-    #[arg(long = "tls-san", value_name = "NAME,NAME…", value_delimiter = ',')]
+    /// Additional host names and IP addresses for the API server certificate.
+    #[arg(long = "tls-san", value_name = "NAME,...", value_delimiter = ',')]
+    #[arg(help_heading = "API server")]
     pub tls_sans: Vec<String>,
-    /// Refuse clients that ask for a host name which the API server does not have.
-    #[arg(long)]
+    /// Reject TLS connections whose server name (SNI) is not one of the API server's names.
+    #[arg(long, help_heading = "API server")]
     pub strict_sni: bool,
-    /// Connections that one address may have open [default: 2000].
+    /// Maximum number of open connections per client IP address [default: 2000].
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..))]
+    #[arg(help_heading = "API server")]
     pub max_connections_per_client: Option<u32>,
 }

@@ -12,90 +12,99 @@ use super::{AcmeArgs, DataDirArg, EtcdListen, SecurityArgs};
 /// `coracle server` and `coracle apiserver`.
 #[derive(Debug, Args)]
 pub struct Server {
-    /// Where state lives.
+    /// The data directory.
     #[command(flatten)]
     pub dir: DataDirArg,
-    /// Port of the API server; 0 chooses one.
-    #[arg(long, default_value_t = 6443)]
+    /// API server port; 0 picks a free port.
+    #[arg(long, default_value_t = 6443, help_heading = "API server")]
     pub port: u16,
-    /// Address of the API server.
-    #[arg(long, default_value_t = IpAddr::V4(Ipv4Addr::LOCALHOST))]
+    /// IP address that the API server listens on.
+    #[arg(long, default_value_t = IpAddr::V4(Ipv4Addr::LOCALHOST), value_name = "ADDRESS")]
+    #[arg(help_heading = "API server")]
     pub bind_address: IpAddr,
-    /// Join the cluster of this server.
+    /// URL of an existing server whose cluster to join.
     #[arg(long, value_name = "URL", requires = "token", conflicts_with = "endpoints")]
+    #[arg(help_heading = "High availability")]
     pub join: Option<String>,
-    /// Token for joining.
-    #[arg(long)]
+    /// Server join token from `coracle token create`.
+    #[arg(long, help_heading = "High availability")]
     pub token: Option<String>,
-    /// Where the cluster's objects live, if not here.
+    /// External etcd flags.
     #[command(flatten)]
     pub datastore: DatastoreArgs,
-    /// Port at which other servers reach this one; 0 chooses one, which it then keeps.
-    #[arg(long, default_value_t = 2380, value_name = "PORT")]
+    /// Port for traffic between servers; 0 picks a free port and reuses it after restarts.
+    #[arg(long, default_value_t = 2380, value_name = "PORT", help_heading = "High availability")]
     pub peer_port: u16,
-    /// Address that other servers and clients are told, if it is not the bind address.
-    #[arg(long, value_name = "ADDRESS")]
+    /// IP address advertised to clients and servers [default: the bind address].
+    #[arg(long, value_name = "ADDRESS", help_heading = "API server")]
     pub advertise_address: Option<IpAddr>,
-    /// Name of this server; default: the host name.
-    #[arg(long)]
+    /// Server name [default: the host name].
+    #[arg(long, help_heading = "High availability")]
     pub name: Option<String>,
-    /// Also serve the etcd v3 API here.
-    #[arg(long, value_name = "ADDRESS", conflicts_with = "endpoints")]
+    /// Serve the etcd v3 API of the embedded datastore at this address.
+    #[arg(long, value_name = "ADDRESS", conflicts_with = "endpoints", help_heading = "Datastore")]
     pub etcd_listen: Option<EtcdListen>,
-    /// Most bytes of disk for the store before writes are refused; 0 is without bound.
+    /// Reject writes once the datastore exceeds this size; 0 means unlimited.
     #[arg(long, default_value_t = 0, value_name = "BYTES", conflicts_with = "endpoints")]
+    #[arg(help_heading = "Datastore")]
     pub quota_backend_bytes: u64,
-    /// Who is let in.
+    /// Authentication, authorization, audit and TLS flags.
     #[command(flatten)]
     pub security: SecurityArgs,
-    /// The cluster's own images.
+    /// Cluster registry flags.
     #[command(flatten)]
     pub registry: RegistryArgs,
-    /// The web console.
+    /// Web console flags.
     #[command(flatten)]
     pub console: super::ConsoleArgs,
-    /// What the controllers hand out.
+    /// Controller flags.
     #[command(flatten)]
     pub controllers: ControllerArgs,
-    /// Where certificates for routes come from.
+    /// ACME flags.
     #[command(flatten)]
     pub acme: AcmeArgs,
 }
 
-/// What the controllers hand out.
+/// Controller flags.
 #[derive(Debug, Clone, Copy, Default, Args)]
 #[command(next_help_heading = "Controllers")]
 pub struct ControllerArgs {
-    /// Give each LoadBalancer Service an address of this range, and not those of the nodes.
+    /// Allocate LoadBalancer Service IPs from this range instead of using node IPs.
     #[arg(long, value_name = "CIDR")]
     pub load_balancer_range: Option<Ipv4Net>,
 }
 
-/// An external etcd in place of the embedded store.
+/// Flags for using an external etcd instead of the embedded datastore.
 #[derive(Debug, Clone, Default, Args)]
 pub struct DatastoreArgs {
-    /// Keep state in this external etcd (3.4 or newer), below the prefix /coracle.
-    #[arg(long = "datastore-endpoints", value_name = "URL,URL…", value_delimiter = ',')]
+    /// Use an external etcd (3.4 or later) instead of the embedded datastore.
+    ///
+    /// Keys are stored under the prefix `/coracle`.
+    #[arg(long = "datastore-endpoints", value_name = "URL,...", value_delimiter = ',')]
+    #[arg(help_heading = "Datastore")]
     pub endpoints: Vec<String>,
-    /// PEM file with the authority of its certificates, for https:// endpoints.
+    /// CA certificates (PEM) for verifying the external etcd.
     #[arg(long = "datastore-cafile", value_name = "FILE", requires = "endpoints")]
+    #[arg(help_heading = "Datastore")]
     pub ca_file: Option<PathBuf>,
-    /// PEM file with the certificate to show to it.
+    /// Client certificate (PEM) for the external etcd.
     #[arg(long = "datastore-certfile", value_name = "FILE", requires_all = ["endpoints", "key_file"])]
+    #[arg(help_heading = "Datastore")]
     pub cert_file: Option<PathBuf>,
-    /// PEM file with the key of that certificate.
+    /// Client private key (PEM) for the external etcd.
     #[arg(long = "datastore-keyfile", value_name = "FILE", requires_all = ["endpoints", "cert_file"])]
+    #[arg(help_heading = "Datastore")]
     pub key_file: Option<PathBuf>,
 }
 
-/// The registry of the cluster's own images, which the API server's port serves too.
+/// Flags for the cluster registry, which is served on the API server port.
 #[derive(Debug, Clone, Copy, Args)]
 #[command(next_help_heading = "Images")]
 pub struct RegistryArgs {
-    /// Serve the cluster's images at a port of their own as well; 0 chooses one.
+    /// Also serve the cluster's image registry on a dedicated port; 0 picks a free port.
     #[arg(long, value_name = "PORT")]
     pub registry_port: Option<u16>,
-    /// Most bytes of images on a server's disk; pushing more is refused.
+    /// Disk quota of the image registry on each server; pushes that exceed it are rejected.
     #[arg(long, value_name = "BYTES", default_value_t = REGISTRY_QUOTA_BYTES)]
     pub registry_quota_bytes: u64,
 }

@@ -11,25 +11,26 @@ use super::DataDirArg;
 /// A component that needs only an API server.
 #[derive(Debug, Args)]
 pub struct Remote {
-    /// How to reach the API server.
-    #[arg(long, env = "KUBECONFIG")]
+    /// Path to the kubeconfig for connecting to the API server.
+    #[arg(long, env = "KUBECONFIG", value_name = "FILE")]
     pub kubeconfig: PathBuf,
 }
 
 /// `coracle controller-manager`.
 #[derive(Debug, Args)]
 pub struct StandaloneControllerManager {
-    /// The API server.
+    /// The API server connection.
     #[command(flatten)]
     pub remote: Remote,
-    /// Private key that signs the tokens of Secrets, PEM: one that the API server knows. Without it such Secrets
-    /// stay empty.
+    /// Private key (PEM) for signing the tokens in ServiceAccount token Secrets.
+    ///
+    /// The API server must trust this key. Without it, token Secrets are not populated.
     #[arg(long, value_name = "FILE")]
     pub service_account_private_key_file: Option<PathBuf>,
-    /// What the controllers hand out.
+    /// Controller flags.
     #[command(flatten)]
     pub controllers: super::ControllerArgs,
-    /// Where certificates for routes come from.
+    /// ACME flags.
     #[command(flatten)]
     pub acme: super::AcmeArgs,
 }
@@ -37,43 +38,44 @@ pub struct StandaloneControllerManager {
 /// `coracle proxy`.
 #[derive(Debug, Args)]
 pub struct StandaloneProxy {
-    /// The API server.
+    /// The API server connection.
     #[command(flatten)]
     pub remote: Remote,
-    /// Name of the node; default: the host name.
-    #[arg(long)]
+    /// Node name [default: the host name].
+    #[arg(long, value_name = "NAME")]
     pub node_name: Option<String>,
-    /// The runtime whose network is programmed.
-    #[arg(long, value_name = "unix:///…")]
+    /// Socket of the `coracle runtime` that provides the node's pod network.
+    #[arg(long, value_name = "unix:///PATH")]
     pub network_endpoint: String,
 }
 
 /// `coracle runtime`.
 #[derive(Debug, Args)]
 pub struct StandaloneRuntime {
-    /// Where state lives.
+    /// The data directory.
     #[command(flatten)]
     pub dir: DataDirArg,
-    /// Name of the node; default: the host name.
-    #[arg(long)]
+    /// Node name [default: the host name].
+    #[arg(long, value_name = "NAME")]
     pub node_name: Option<String>,
-    /// Address of the node, for node ports.
-    #[arg(long, default_value_t = IpAddr::V4(Ipv4Addr::LOCALHOST))]
+    /// IP address that node ports listen on.
+    #[arg(long, default_value_t = IpAddr::V4(Ipv4Addr::LOCALHOST), value_name = "ADDRESS")]
     pub node_ip: IpAddr,
-    /// A node's kubeconfig (`coracle kubeconfig --node NAME`). Without it pods do not reach those of other
-    /// nodes, and there are no images of the cluster's own registry.
-    #[arg(long)]
+    /// Node kubeconfig from `coracle kubeconfig --node`.
+    ///
+    /// Required for pod traffic between nodes and for pulling from the cluster registry.
+    #[arg(long, value_name = "FILE")]
     pub kubeconfig: Option<PathBuf>,
-    /// Addresses of pods, for use without a kubelet, which tells those of its Node: with crictl, say.
+    /// Pod IP range, for use without a kubelet (e.g. with crictl).
     #[arg(long, value_name = "CIDR")]
     pub pod_cidr: Option<IpNet>,
-    /// Accept privileged containers, as a kubelet with this flag sends them for hostPath volumes.
+    /// Accept privileged containers; set this if the kubelet runs with `--allow-host-path`.
     #[arg(long)]
     pub allow_host_path: bool,
-    /// Let pods listen and connect as this machine does (hostNetwork).
+    /// Allow pods to use the host's network (`hostNetwork`).
     #[arg(long)]
     pub allow_host_network: bool,
-    /// TCP ports of this machine's 127.0.0.1 that pods reach at host.coracle.internal.
-    #[arg(long, value_name = "PORT,PORT…", value_delimiter = ',', value_parser = clap::value_parser!(u16).range(1..))]
+    /// TCP ports on the host's 127.0.0.1 that pods can reach at `host.coracle.internal`.
+    #[arg(long, value_name = "PORT,...", value_delimiter = ',', value_parser = clap::value_parser!(u16).range(1..))]
     pub expose_host_ports: Vec<u16>,
 }

@@ -9,100 +9,103 @@ use super::{DataDirArg, EtcdListen};
 /// `coracle store`.
 #[derive(Debug, Args)]
 pub struct StoreArgs {
-    /// Where state lives.
+    /// The data directory.
     #[command(flatten)]
     pub dir: DataDirArg,
-    /// How it runs alone.
+    /// Flags for the standalone datastore.
     #[command(flatten)]
     pub run: StoreRun,
-    /// What else to do.
+    /// The subcommand. Without one, the datastore runs in the foreground.
     #[command(subcommand)]
     pub command: Option<StoreCommand>,
 }
 
-/// How the store runs alone.
+/// Flags for the standalone datastore.
 #[derive(Debug, Args)]
 pub struct StoreRun {
-    /// Where the etcd v3 API is served: plain on loopback, with client certificates elsewhere
-    /// and for https://.
+    /// Address to serve the etcd v3 API on.
+    ///
+    /// Non-loopback and `https://` addresses require TLS client certificates.
     #[arg(long, default_value = "127.0.0.1:2379", value_name = "ADDRESS")]
     pub etcd_listen: EtcdListen,
-    /// Most bytes of disk before writes are refused; 0 is without bound.
+    /// Reject writes once the datastore exceeds this size; 0 means unlimited.
     #[arg(long, default_value_t = 0, value_name = "BYTES")]
     pub quota_backend_bytes: u64,
-    /// What automatic compaction keeps.
-    #[arg(long, value_enum, default_value = "periodic")]
+    /// How to interpret `--auto-compaction-retention`.
+    #[arg(long, value_enum, default_value = "periodic", value_name = "MODE")]
     pub auto_compaction_mode: AutoCompactionMode,
-    /// How much it keeps: revisions, or a time such as 5m (hours without a unit). Without,
-    /// nothing is compacted automatically.
+    /// History to retain during automatic compaction [default: no compaction].
+    ///
+    /// A number of revisions, or a duration such as `5m`. A duration without a unit is in hours.
     #[arg(long, value_name = "RETENTION")]
     pub auto_compaction_retention: Option<String>,
 }
 
-/// What automatic compaction keeps.
+/// The unit of `--auto-compaction-retention`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, clap::ValueEnum)]
 pub enum AutoCompactionMode {
-    /// The revisions of a time.
+    /// Retain history for a duration.
     Periodic,
-    /// A number of revisions.
+    /// Retain a number of revisions.
     Revision,
 }
 
-/// What can be done with a store besides running it.
+/// Subcommands of `coracle store`.
 #[derive(Debug, Subcommand)]
 pub enum StoreCommand {
-    /// Save, inspect and restore snapshots.
+    /// Save, inspect and restore datastore snapshots.
     Snapshot {
-        /// What to do.
+        /// The subcommand.
         #[command(subcommand)]
         command: SnapshotCommand,
     },
-    /// List and remove servers, through one that runs.
+    /// List or remove datastore members; requires a running server.
     Member {
-        /// What to do.
+        /// The subcommand.
         #[command(subcommand)]
         command: MemberCommand,
     },
-    /// Make a client certificate for the etcd API.
+    /// Generate a client certificate for the etcd API.
     Credential {
-        /// Directory for ca.crt, client.crt and client.key.
+        /// Output directory for `ca.crt`, `client.crt` and `client.key`.
         #[arg(long, value_name = "DIR")]
         out: PathBuf,
     },
 }
 
-/// What can be done with snapshots.
+/// Subcommands of `coracle store snapshot`.
 #[derive(Debug, Subcommand)]
 pub enum SnapshotCommand {
-    /// Save a snapshot of a store that does not run.
+    /// Save a snapshot of a stopped server's datastore.
+    ///
+    /// For a running server, use `etcdctl snapshot save` with the server's `--etcd-listen` address.
     Save {
-        /// The new file.
+        /// Path of the snapshot to write.
         file: PathBuf,
     },
-    /// Check a snapshot and say what it holds.
+    /// Verify a snapshot and print its hash, revision, key count and size.
     Status {
-        /// The file.
+        /// Path to the snapshot.
         file: PathBuf,
     },
-    /// Make the store of a new cluster of one server from a snapshot.
+    /// Restore a snapshot into a new data directory, as a single-server cluster.
     Restore {
-        /// The file.
+        /// Path to the snapshot.
         file: PathBuf,
-        /// Added to the revision, so that none is given twice that was given after the
-        /// snapshot was taken.
+        /// Increase the revision by this amount, so that clients never see it go backward.
         #[arg(long, default_value_t = 0, value_parser = clap::value_parser!(i64).range(0..), value_name = "N")]
         bump_revision: i64,
     },
 }
 
-/// What can be done with members.
+/// Subcommands of `coracle store member`.
 #[derive(Debug, Subcommand)]
 pub enum MemberCommand {
-    /// List the servers.
+    /// List the servers that are datastore members.
     Ls,
-    /// Remove a server that is gone for good.
+    /// Permanently remove a server from the cluster.
     Rm {
-        /// Its id, as listed.
+        /// Member ID from `coracle store member ls`.
         id: String,
     },
 }

@@ -7,23 +7,25 @@ use super::DataDirArg;
 /// `coracle token`.
 #[derive(Debug, Args)]
 pub struct TokenArgs {
-    /// Where the state of a running server lives.
+    /// The data directory.
     #[command(flatten)]
     pub dir: DataDirArg,
-    /// What to do; without, a token is made.
+    /// The subcommand; defaults to `create`.
     #[command(subcommand)]
     pub command: Option<TokenCommand>,
 }
 
-/// What can be done with tokens.
+/// Subcommands of `coracle token`.
 #[derive(Debug, Subcommand)]
 pub enum TokenCommand {
-    /// Make a token with which servers or agents may join, and print it.
+    /// Create a join token for servers, or for agents with `--agent`.
+    ///
+    /// A server token grants full control of the cluster. Never copy one to an agent.
     Create {
-        /// How long it is good for, in hours.
+        /// Token lifetime in hours.
         #[arg(long, default_value_t = 24, value_parser = clap::value_parser!(u32).range(1..=8760), value_name = "HOURS")]
         ttl: u32,
-        /// Let agents join with it, not servers.
+        /// Create an agent token instead of a server token.
         #[arg(long)]
         agent: bool,
     },
@@ -31,7 +33,7 @@ pub enum TokenCommand {
     Ls,
     /// Revoke a token.
     Rm {
-        /// Its id, as listed.
+        /// Token ID from `coracle token ls`.
         id: String,
     },
 }

@@ -1,4 +1,4 @@
-//! `coracle up`: servers and workers in one process.
+//! `coracle up`: servers and agents in one process.
 
 use std::net::{IpAddr, Ipv4Addr};
 use std::path::PathBuf;
@@ -11,65 +11,75 @@ use super::{AcmeArgs, ControllerArgs, DataDirArg, DatastoreArgs, NodeArgs, Regis
 /// `coracle up`.
 #[derive(Debug, Args)]
 pub struct Up {
-    /// Where state lives.
+    /// The data directory.
     #[command(flatten)]
     pub dir: DataDirArg,
-    /// Port of the API server; 0 chooses one.
-    #[arg(long, default_value_t = 6443)]
-    pub port: u16,
-    /// Servers in this process.
+    /// Number of servers (control-plane nodes).
     #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u16).range(1..=5))]
+    #[arg(value_name = "N", help_heading = "Cluster")]
     pub servers: u16,
-    /// Workers in this process; 0 runs a control plane alone, and is the default beside --fake-nodes.
+    /// Number of agents (worker nodes).
+    ///
+    /// Use 0 to run only the control plane. With `--fake-nodes`, the default is 0.
     #[arg(long, default_value_t = 1, default_value_if("fake_nodes", ArgPredicate::IsPresent, "0"), value_parser = clap::value_parser!(u16).range(0..=100))]
+    #[arg(value_name = "N", help_heading = "Cluster")]
     pub agents: u16,
-    /// Nodes whose containers only pretend to run, whatever their images; thousands fit.
+    /// API server port; 0 picks a free port.
+    #[arg(long, default_value_t = 6443, help_heading = "API server")]
+    pub port: u16,
+    /// Number of simulated nodes, which report pods as running without executing them.
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u16).range(..=i64::from(coracle_kubelet::FAKE_NODES_MAX)))]
+    #[arg(help_heading = "Testing")]
     pub fake_nodes: Option<u16>,
-    /// YAML with the sizes, zones, labels and taints of fake nodes, and the stages of their containers.
-    #[arg(long, value_name = "FILE", requires = "fake_nodes")]
+    /// YAML file with the capacity, zones, labels, taints and container stages of fake nodes.
+    #[arg(long, value_name = "FILE", requires = "fake_nodes", help_heading = "Testing")]
     pub fake_nodes_config: Option<PathBuf>,
-    /// Start with the objects, images and compiled code that `coracle snapshot` has saved.
-    #[arg(long, value_name = "SNAPSHOT", requires = "ephemeral")]
+    /// Start from a snapshot saved by `coracle snapshot`; requires `--ephemeral`.
+    #[arg(long, value_name = "SNAPSHOT", requires = "ephemeral", help_heading = "Testing")]
     pub from: Option<PathBuf>,
-    /// Manifest to apply once the cluster is ready; may be given several times.
+    /// Manifest to apply once the cluster is ready (repeatable).
     #[arg(short = 'f', long = "filename", value_name = "MANIFEST")]
     pub manifests: Vec<PathBuf>,
-    /// Keep state in memory and in a temporary directory that goes away at exit; no fsync.
-    #[arg(long, conflicts_with = "endpoints")]
+    /// Discard all state on exit.
+    ///
+    /// State is stored in memory and in a temporary directory, without fsync. Enables the test controls.
+    #[arg(long, conflicts_with = "endpoints", help_heading = "Cluster")]
     pub ephemeral: bool,
-    /// Where the cluster's objects live, if not here.
+    /// External etcd flags.
     #[command(flatten)]
     pub datastore: DatastoreArgs,
-    /// Address of the API server.
-    #[arg(long, default_value_t = IpAddr::V4(Ipv4Addr::LOCALHOST))]
+    /// IP address that the API server listens on.
+    #[arg(long, default_value_t = IpAddr::V4(Ipv4Addr::LOCALHOST), value_name = "ADDRESS")]
+    #[arg(help_heading = "API server")]
     pub bind_address: IpAddr,
-    /// Address of the first node, for node ports and the node API; further nodes take the
-    /// following ones. `auto` chooses one of loopback that no other cluster has.
-    #[arg(long, default_value = "127.0.0.1", value_parser = node_ip)]
+    /// IP address of the first node; additional nodes use consecutive addresses.
+    ///
+    /// `auto` picks loopback addresses that no other cluster on this machine uses.
+    #[arg(long, default_value = "127.0.0.1", value_parser = node_ip, value_name = "ADDRESS")]
+    #[arg(help_heading = "Cluster")]
     pub node_ip: NodeIp,
-    /// Stop at the end of the standard input: a cluster then ends with the program that started it, however that ends.
-    #[arg(long)]
+    /// Exit when stdin is closed, so that the cluster stops with its parent process.
+    #[arg(long, help_heading = "Testing")]
     pub exit_with_stdin: bool,
-    /// How to report that the cluster is ready.
-    #[arg(short, long, value_enum, default_value = "text")]
+    /// Format of the message printed when the cluster is ready.
+    #[arg(short, long, value_enum, default_value = "text", value_name = "FORMAT")]
     pub output: ReadyOutput,
-    /// Who is let in.
+    /// Authentication, authorization, audit and TLS flags.
     #[command(flatten)]
     pub security: SecurityArgs,
-    /// The cluster's own images.
+    /// Cluster registry flags.
     #[command(flatten)]
     pub registry: RegistryArgs,
-    /// The web console.
+    /// Web console flags.
     #[command(flatten)]
     pub console: super::ConsoleArgs,
-    /// What the controllers hand out.
+    /// Controller flags.
     #[command(flatten)]
     pub controllers: ControllerArgs,
-    /// Where certificates for routes come from.
+    /// ACME flags.
     #[command(flatten)]
     pub acme: AcmeArgs,
-    /// What pods may do here.
+    /// Kubelet and gateway flags.
     #[command(flatten)]
     pub node: NodeArgs,
 }
@@ -86,9 +96,10 @@ pub enum NodeIp {
 /// How `coracle up` reports that it is ready.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
 pub enum ReadyOutput {
-    /// Lines for people.
+    /// Human-readable text.
     Text,
-    /// One line after the manifests are applied, with kubeconfig, server, dataDir, nodeIPs and pid.
+    /// One line of JSON with `kubeconfig`, `server`, `console`, `dataDir`, `nodeIPs` and `pid`, printed after
+    /// the manifests are applied.
     Json,
 }
 

@@ -13,45 +13,50 @@ use super::nodes::parse_duration;
 #[derive(Debug, Args)]
 #[command(group(ArgGroup::new("action").args(["from", "rollback"])))]
 pub struct UpgradeArgs {
-    /// The folder of a release: SHA256SUMS, SHA256SUMS.sig, and the tarballs of the targets that are needed. Without
-    /// this or --rollback, the versions that run are shown.
+    /// Upgrade to the signed release in this directory.
+    ///
+    /// The directory must contain `SHA256SUMS`, `SHA256SUMS.sig` and a tarball for each platform in use.
     #[arg(long, value_name = "DIR")]
     pub from: Option<PathBuf>,
-    /// Where this version runs, go back to the program before it.
+    /// Roll back machines that run this version to their previous version.
     #[arg(long, value_name = "VERSION")]
     pub rollback: Option<String>,
-    /// Only the server or agent of this data directory; it needs no cluster.
+    /// Act only on the server or agent in the data directory, without contacting the cluster.
     #[arg(long, conflicts_with_all = ["nodes", "selector", "servers_only", "nodes_only", "wave_size"])]
     pub local: bool,
-    /// With --local and --rollback: where the upgrade has converted the data, go back to the data from before it. What
-    /// was written since is lost.
+    /// Restore the pre-upgrade data if the upgrade changed the data format.
+    ///
+    /// All changes since the upgrade are lost. Requires `--local` and `--rollback`.
     #[arg(long, requires_all = ["local", "rollback"])]
     pub restore_data: bool,
-    /// Of the nodes, only these.
-    #[arg(long, value_name = "NAME,…", value_delimiter = ',')]
+    /// Select agents by node name.
+    #[arg(long, value_name = "NAME,...", value_delimiter = ',')]
     pub nodes: Vec<String>,
-    /// Of the nodes, only those with these labels.
+    /// Select agents by node label.
     #[arg(short = 'l', long, value_name = "SELECTOR")]
     pub selector: Option<String>,
-    /// No nodes.
+    /// Act only on servers.
     #[arg(long, conflicts_with_all = ["nodes", "selector", "nodes_only"])]
+    #[arg(alias = "masters-only")]
     pub servers_only: bool,
-    /// No servers.
+    /// Act only on agents.
     #[arg(long)]
     pub nodes_only: bool,
-    /// Nodes at a time, after a first one alone. Servers always go one by one.
-    #[arg(long, value_name = "NUMBER", default_value = "10")]
+    /// Number of agents to upgrade at a time, after a single canary.
+    ///
+    /// Servers are always upgraded one at a time.
+    #[arg(long, value_name = "N", default_value = "10")]
     pub wave_size: NonZeroUsize,
-    /// How long the new program must run after it has reported in, before it is kept.
+    /// How long the new version must run after becoming ready to count as successful.
     #[arg(long, value_name = "DURATION", default_value = "5s", value_parser = parse_duration)]
     pub min_ready: Duration,
-    /// How long it has for that from its start; then the machine returns to the old one by itself.
+    /// Roll back a machine if the new version has not succeeded this long after starting.
     #[arg(long, value_name = "DURATION", default_value = "2m", value_parser = parse_duration)]
     pub timeout: Duration,
-    /// How long to wait for one wave, downloads included.
+    /// Maximum time to wait for each wave, including downloads.
     #[arg(long, value_name = "DURATION", default_value = "30m", value_parser = parse_duration)]
     pub wait: Duration,
-    /// Which cluster.
+    /// The target cluster.
     #[command(flatten)]
     pub cluster: ClusterArgs,
 }

@@ -6,20 +6,22 @@ use clap::{Args, Subcommand};
 
 use super::ClusterArgs;
 
-/// What can be done with a local-path volume.
+/// Subcommands of `coracle volume`.
 #[derive(Debug, Subcommand)]
 pub enum VolumeCommand {
-    /// Write what a claim's volume holds to a .tar.gz file.
+    /// Back up the contents of a PersistentVolumeClaim to a .tar.gz file.
     Save(VolumeArgs),
-    /// Fill the volume of a claim that no pod uses from a .tar.gz file.
+    /// Restore a PersistentVolumeClaim from a .tar.gz file.
+    ///
+    /// The claim must not be in use by a pod.
     Restore {
-        /// Which, and from where.
+        /// The claim and the archive.
         #[command(flatten)]
         volume: VolumeArgs,
-        /// The node on which the volume is made, for a claim that has none yet.
+        /// Node to provision the volume on, if the claim is not bound yet.
         #[arg(long)]
         node: Option<String>,
-        /// Replace what the volume holds.
+        /// Replace the existing contents of the volume.
         #[arg(long)]
         overwrite: bool,
     },
@@ -30,12 +32,12 @@ pub enum VolumeCommand {
 pub struct VolumeArgs {
     /// Name of the PersistentVolumeClaim.
     pub claim: String,
-    /// The archive.
+    /// Path of the .tar.gz archive.
     pub file: PathBuf,
-    /// The claim's namespace; default: that of the kubeconfig.
+    /// Namespace of the claim [default: from the kubeconfig].
     #[arg(long, short)]
     pub namespace: Option<String>,
-    /// The cluster.
+    /// The target cluster.
     #[command(flatten)]
     pub cluster: ClusterArgs,
 }

@@ -19,14 +19,19 @@ pub(super) async fn run(arguments: CertsArgs) -> Result<()> {
             for keys in pki_dirs(dir)? {
                 let node = keys.parent().and_then(Path::file_name).unwrap_or_default().to_string_lossy();
                 if let Some(credentials) = NodeCredentials::load(&keys, &node, &[])? {
-                    credentials.renew().await.with_context(|| format!("node {node}"))?;
-                    println!("node {node} has new certificates; it shows them from its next start on");
+                    credentials
+                        .renew()
+                        .await
+                        .with_context(|| format!("failed to rotate the certificates of node {node}"))?;
+                    println!("rotated the certificates of node {node}; restart the agent to use them");
                     rotated_any = true;
                 }
             }
             if !rotated_any {
                 bail!(
-                    "{} holds no node that joined by token; servers renew theirs by themselves",
+                    "no node certificates to rotate in {}\n\
+                     hint: run this command on an agent that joined with a token; servers renew their \
+                     certificates automatically",
                     dir.display()
                 );
             }
@@ -36,7 +41,7 @@ pub(super) async fn run(arguments: CertsArgs) -> Result<()> {
 }
 
 fn list(dir: &Path) -> Result<()> {
-    println!("{:<12} {:<6} CERTIFICATE", "ENDS", "DAYS");
+    println!("{:<12} {:<6} CERTIFICATE", "EXPIRES", "DAYS");
     let now = Timestamp::now();
     for Certificate { path, not_after, .. } in certificates(dir)? {
         let days = not_after.duration_since(now).as_hours() / 24;

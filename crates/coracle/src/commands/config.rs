@@ -70,7 +70,7 @@ impl AcmeArgs {
     pub(crate) fn config(&self) -> Result<Option<AcmeConfig>> {
         let Some(directory) = self.acme_directory.clone() else { return Ok(None) };
         let read = |path: &PathBuf| {
-            std::fs::read_to_string(path).with_context(|| format!("cannot read {}", path.display()))
+            std::fs::read_to_string(path).with_context(|| format!("failed to read {}", path.display()))
         };
         let ca_pem = self.acme_ca_file.as_ref().map(read).transpose()?.unwrap_or_default();
         Ok(Some(AcmeConfig {

@@ -21,8 +21,10 @@ pub(super) async fn run_controller_manager(arguments: StandaloneControllerManage
     config.load_balancer_range = controllers.load_balancer_range;
     config.acme = acme.config()?;
     if let Some(key) = key {
-        let pem = std::fs::read_to_string(&key).with_context(|| key.display().to_string())?;
-        let signer = Signer::new(&pem, LEGACY_ISSUER).context("the key of ServiceAccount tokens")?;
+        let pem =
+            std::fs::read_to_string(&key).with_context(|| format!("failed to read {}", key.display()))?;
+        let signer =
+            Signer::new(&pem, LEGACY_ISSUER).context("invalid --service-account-private-key-file")?;
         config.token_signer = Some(legacy_token_signer(signer));
     }
     run_with_leader_election("kube-controller-manager", client, move |client, informers, stop| {

@@ -29,7 +29,10 @@ pub(super) async fn run(command: ControlCommand) -> Result<()> {
 
 async fn connect(cluster: KubeconfigFlag) -> Result<Controls> {
     let path = cluster.explicit_path();
-    let path = path.context("name the cluster with --kubeconfig or KUBECONFIG")?;
+    let path = path.context(
+        "no cluster specified\n\
+         hint: set --kubeconfig or KUBECONFIG to the path printed by `coracle up --ephemeral`",
+    )?;
     Ok(Controls::new(coracle_client::remote(path, &user_agent("controls")).await?))
 }
 
@@ -78,7 +81,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn resources_are_named_as_for_kubectl() {
+    fn resolves_kubectl_resource_names() {
         for (name, expected) in [
             ("deploy", "deployments"),
             ("Deployment", "deployments"),

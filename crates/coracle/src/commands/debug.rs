@@ -31,11 +31,18 @@ const RAW_ENDPOINTS: [(&str, &str); 3] =
 pub(super) async fn run(DebugCommand::Dump { cluster, output }: DebugCommand) -> Result<()> {
     let client =
         coracle_client::remote(&cluster.kubeconfig_path(), &coracle_client::user_agent("debug")).await;
-    let client = client.context("no cluster: name one with --kubeconfig")?;
+    let client = client.context(
+        "failed to load the cluster configuration\n\
+         hint: start a cluster with `coracle up`, or select one with --kubeconfig",
+    )?;
     let is_new = fs::read_dir(&output).map_or(true, |mut entries| entries.next().is_none());
-    ensure!(is_new, "{} is not empty: choose another with --output", output.display());
+    ensure!(
+        is_new,
+        "output directory {} is not empty\nhint: choose another directory with --output",
+        output.display()
+    );
     let mut dump = Dump { client, dir: output, events: Vec::new(), logs: Vec::new(), errors: String::new() };
-    let groups = dump.get_json("/apis").await.context("the cluster does not answer")?;
+    let groups = dump.get_json("/apis").await.context("failed to query the API server")?;
     create_private_dir(&dump.dir)?;
     let preferred = items(&groups["groups"]).map(|group| text(&group["preferredVersion"], "groupVersion"));
     for root in ["/api/v1".to_owned()].into_iter().chain(preferred.map(|version| format!("/apis/{version}")))
@@ -52,7 +59,7 @@ pub(super) async fn run(DebugCommand::Dump { cluster, output }: DebugCommand) ->
     dump.write("events.txt".as_ref(), &dump.events.concat())?;
     if !dump.errors.is_empty() {
         dump.write("errors.txt".as_ref(), &dump.errors)?;
-        eprintln!("{} things could not be read; errors.txt says why", dump.errors.lines().count());
+        eprintln!("warning: {} requests failed; see errors.txt for details", dump.errors.lines().count());
     }
     println!("{}", dump.dir.display());
     Ok(())
@@ -128,23 +135,25 @@ impl Dump {
             ensure!(head.status.is_success(), "{}: {}", head.status, body.replace('\n', " "));
             Ok(body)
         };
-        tokio::time::timeout(REQUEST_TIMEOUT, exchange).await.context("no answer")?
+        tokio::time::timeout(REQUEST_TIMEOUT, exchange).await.context("request timed out")?
     }
 
     async fn get_json(&self, path: &str) -> Result<Value> {
         let value: Value = serde_json::from_str(&self.get(path).await?)?;
-        ensure!(value.is_object(), "the answer is no object");
+        ensure!(value.is_object(), "invalid response: expected a JSON object");
         Ok(value)
     }
 
     fn write(&self, file: &Path, text: &str) -> Result<()> {
-        self.create(file)?.write_all(text.as_bytes()).with_context(|| file.display().to_string())
+        self.create(file)?
+            .write_all(text.as_bytes())
+            .with_context(|| format!("failed to create {}", file.display()))
     }
 
     fn create(&self, file: &Path) -> Result<File> {
         let path = self.dir.join(file);
         let created = path.parent().map_or(Ok(()), fs::create_dir_all).and_then(|()| File::create(&path));
-        created.with_context(|| path.display().to_string())
+        created.with_context(|| format!("failed to create {}", path.display()))
     }
 
     fn record_error(&mut self, path: &str, outcome: Result<()>) {
@@ -185,7 +194,7 @@ fn event_line(event: &Value) -> String {
     format!("{time} {type_} {reason} {kind} {namespace}/{name}: {}\n", message.replace('\n', " "))
 }
 
-/// Builds a path from server-supplied names, sanitised so that it stays inside the dump.
+/// Builds a path from server-supplied names, sanitized so that it stays inside the dump.
 fn safe_path(names: &[&str], extension: &str) -> PathBuf {
     let safe =
         |name: &&str| format!("{}{}", if name.starts_with('.') { "_" } else { "" }, name.replace('/', "_"));
@@ -201,7 +210,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn no_name_leads_out_of_the_dump() {
+    fn prevents_path_traversal_in_dump() {
         assert_eq!(safe_path(&["logs", "..", "/etc", "a.b"], "log"), Path::new("logs/_../_etc/a.b.log"));
     }
 }

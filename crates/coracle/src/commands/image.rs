@@ -49,7 +49,7 @@ pub(super) async fn run(arguments: ImageArgs) -> Result<()> {
         ImageCommand::Rm { references } => {
             for reference in references {
                 if !puller.store().untag(&reference)? && !puller.store().remove(&reference)? {
-                    bail!("no image {reference}");
+                    bail!("image {reference} not found");
                 }
                 println!("removed {reference}");
             }
@@ -101,19 +101,25 @@ fn list(puller: &Puller) -> Result<()> {
 async fn load(puller: &Puller, file: &Path, reference: Option<String>) -> Result<()> {
     let mut magic = [0; 4];
     let opened = std::fs::File::open(file).and_then(|mut file| file.read(&mut magic));
-    opened.with_context(|| file.display().to_string())?;
+    opened.with_context(|| format!("failed to read {}", file.display()))?;
     if &magic == b"\0asm" {
         let Some(reference) = reference else {
-            bail!("a module has no name of its own: give one with a tag")
+            bail!(
+                "an image name is required to load a .wasm file\n\
+                 hint: add a name after the file, such as app:v1"
+            )
         };
-        let wasm = std::fs::read(file).with_context(|| file.display().to_string())?;
-        let image = puller.store().load(&wasm, &reference).with_context(|| file.display().to_string())?;
+        let wasm = std::fs::read(file).with_context(|| format!("failed to read {}", file.display()))?;
+        let image = puller
+            .store()
+            .load(&wasm, &reference)
+            .with_context(|| format!("failed to load {}", file.display()))?;
         println!("{reference} {}", image.id);
         return Ok(());
     }
     let name: Option<Reference> = reference.map(|reference| reference.parse()).transpose()?;
     let loaded = puller.load_archive(file, name.as_ref()).await;
-    for (name, image) in loaded.with_context(|| file.display().to_string())? {
+    for (name, image) in loaded.with_context(|| format!("failed to load {}", file.display()))? {
         println!("{name} {}", image.id);
     }
     Ok(())
@@ -130,13 +136,16 @@ async fn push(
     let file = Path::new(source).is_file();
     let target = match reference {
         Some(reference) => with_default_registry(&reference),
-        None if file => bail!("{source} is a file: give the name to push it under, such as team/app:v1"),
+        None if file => bail!(
+            "an image name is required to push {source}\n\
+             hint: add a name after the file, such as team/app:v1"
+        ),
         None => with_default_registry(source),
     };
     let credentials = registry_credentials(puller, &target, login, kubeconfig, data_dir)?;
     let progress = Progress::default();
     let digest = if file {
-        let module = std::fs::read(source).with_context(|| source.to_owned())?;
+        let module = std::fs::read(source).with_context(|| format!("failed to read {source}"))?;
         if let Err(error) = ModuleReport::of(&module) {
             bail!("{source} is not a WebAssembly module: {error}");
         }
@@ -144,7 +153,7 @@ async fn push(
     } else {
         with_progress(&progress, puller.push(source, &target, &credentials, &progress)).await
     };
-    println!("{target} {}", digest.with_context(|| format!("pushing {target}"))?);
+    println!("{target} {}", digest.with_context(|| format!("failed to push {target}"))?);
     Ok(())
 }
 
@@ -165,7 +174,7 @@ fn registry_credentials(
 ) -> Result<Credentials> {
     if let Some(username) = &login.username {
         let mut password = String::new();
-        std::io::stdin().read_to_string(&mut password).context("cannot read the password")?;
+        std::io::stdin().read_to_string(&mut password).context("failed to read the password from stdin")?;
         return Ok(Credentials::basic(username, password.trim_end_matches(['\r', '\n'])));
     }
     if image.starts_with(&format!("{CLUSTER_REGISTRY}/")) {
@@ -245,16 +254,16 @@ fn inspect(puller: &Puller, reference: &str) -> Result<()> {
             })
         }
         None if Path::new(reference).is_file() => {
-            module_report(&std::fs::read(reference).with_context(|| reference.to_owned())?)?
+            module_report(&std::fs::read(reference).with_context(|| format!("failed to read {reference}"))?)?
         }
-        None => bail!("there is no image and no file {reference}"),
+        None => bail!("no image or file named {reference}"),
     };
     print_line(&serde_json::to_string_pretty(&details)?)
 }
 
 fn module_report(module: &[u8]) -> Result<Value> {
-    let report = ModuleReport::of(module)
-        .map_err(|error| anyhow::anyhow!("it is not a WebAssembly module: {error}"))?;
+    let report =
+        ModuleReport::of(module).map_err(|error| anyhow::anyhow!("invalid WebAssembly module: {error}"))?;
     Ok(serde_json::to_value(report)?)
 }
 
@@ -263,7 +272,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn names_without_a_registry_are_the_clusters() {
+    fn defaults_to_cluster_registry() {
         for (given, full) in [
             ("team/app:v1", "coracle.local/team/app:v1"),
             ("app:v1", "coracle.local/app:v1"),

@@ -112,7 +112,7 @@ pub fn run(command: Command) -> Result<()> {
         Command::Debug(command) => block_on(debug::run(command)),
         Command::Man { dir } => std::fs::create_dir_all(&dir)
             .and_then(|()| clap_mangen::generate_to(Cli::command(), &dir))
-            .with_context(|| dir.display().to_string()),
+            .with_context(|| format!("failed to write man pages to {}", dir.display())),
         #[cfg(feature = "server")]
         Command::Envtest(arguments) => envtest::run(arguments),
         Command::Version { json: true } => {
@@ -150,7 +150,7 @@ fn block_on(task: impl Future<Output = Result<()>>) -> Result<()> {
         .on_thread_park(heap::purge_if_requested)
         .enable_all()
         .build()
-        .context("cannot start threads")?;
+        .context("failed to start the async runtime")?;
     runtime.spawn(footprint::release_startup_memory(BUILD_VARIANT == BuildVariant::AgentOnly));
     let outcome = runtime.block_on(task);
     // Not `shutdown_background`, which detaches threads as they exit: `pthread_detach` may then read a stack
@@ -167,10 +167,10 @@ fn raise_file_limit() {
 }
 
 /// Waits for SIGINT or SIGTERM. The handlers are installed by this call, not by the first poll: a command calls it
-/// before it prints that it is ready, since whoever reads that may stop it at once.
+/// before it prints that it is ready, since a script may signal it immediately afterward.
 fn shutdown_signal() -> impl Future<Output = Result<()>> {
-    let terminate = signal(SignalKind::terminate()).context("cannot listen for SIGTERM");
-    let interrupt = signal(SignalKind::interrupt()).context("cannot listen for SIGINT");
+    let terminate = signal(SignalKind::terminate()).context("failed to listen for SIGTERM");
+    let interrupt = signal(SignalKind::interrupt()).context("failed to listen for SIGINT");
     async move {
         let (mut terminate, mut interrupt) = (terminate?, interrupt?);
         tokio::select! {

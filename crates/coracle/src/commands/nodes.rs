@@ -28,9 +28,9 @@ pub(super) async fn run_agent(arguments: cli::Agent, launch: Launch) -> Result<(
             let saved = NodeCredentials::load_or_join(&pki_dir, &node_name, urls, arguments.token.as_deref());
             let Some(credentials) = saved.await? else {
                 bail!(
-                    "this node belongs to no cluster yet: tell the server and a token with --server and --token \
-                     (`coracle token create --agent` on the server prints one), or a credential with \
-                     --kubeconfig"
+                    "this node has not joined a cluster\n\
+                     hint: pass --server and --token, or --kubeconfig\n\
+                     hint: run `coracle token create --agent` on a server to create an agent token"
                 )
             };
             credentials
@@ -88,15 +88,23 @@ async fn run(
 
 pub(super) fn run_kubeconfig(arguments: &cli::KubeconfigArgs) -> Result<()> {
     let path = arguments.dir.data_dir.join("kubeconfig");
-    let text = std::fs::read_to_string(&path)
-        .with_context(|| format!("no cluster has run on {}", arguments.dir.data_dir.display()))?;
+    let text = std::fs::read_to_string(&path).with_context(|| {
+        format!(
+            "failed to read the kubeconfig in {}\n\
+             hint: start a cluster with `coracle up`, or select another --data-dir",
+            arguments.dir.data_dir.display()
+        )
+    })?;
     let Some(node) = &arguments.node else {
         print!("{text}");
         return Ok(());
     };
     let pki_dir = arguments.dir.data_dir.join("pki");
     if !pki_dir.join("ca.key").is_file() {
-        bail!("{} holds no authority; this must run on a server that keeps its state", pki_dir.display());
+        bail!(
+            "no CA key found in {}\nhint: run this command on a server of a cluster that is not ephemeral",
+            pki_dir.display()
+        );
     }
     let pki = Pki::load_or_create(Some(&pki_dir))?;
     let server = CurrentContext::read(&path)?.server;
@@ -109,6 +117,6 @@ pub(super) fn run_kubeconfig(arguments: &cli::KubeconfigArgs) -> Result<()> {
 pub(super) fn unix_path(endpoint: &str) -> Result<PathBuf> {
     match endpoint.strip_prefix("unix://") {
         Some(path) if path.starts_with('/') => Ok(PathBuf::from(path)),
-        _ => bail!("{endpoint:?} is no endpoint of the form unix:///path"),
+        _ => bail!("invalid endpoint {endpoint:?}: expected unix:///path"),
     }
 }

@@ -9,8 +9,8 @@ pub(super) fn run(arguments: &SecretsArgs) -> Result<()> {
     let SecretsCommand::RotateKeys { dir } = &arguments.command;
     let keys = dir.data_dir.join("pki");
     Pki::rotate_encryption_key(&keys)?;
-    println!("a new key is in {}", keys.join("encryption.yaml").display());
-    println!("restart the server: it encrypts all Secrets anew");
-    println!("of several servers, give each the same file before the first one is restarted");
+    println!("added a new encryption key to {}", keys.join("encryption.yaml").display());
+    println!("restart the server to re-encrypt all Secrets");
+    println!("if the cluster has several servers, copy this file to all of them before restarting any");
     Ok(())
 }

@@ -16,12 +16,14 @@ use crate::cli;
 pub(super) async fn run(arguments: cli::Server, controllers: bool, launch: Launch) -> Result<()> {
     anyhow::ensure!(
         controllers || arguments.controllers.load_balancer_range.is_none(),
-        "--load-balancer-range is for the controllers: give it to `coracle controller-manager`"
+        "`coracle apiserver` does not support --load-balancer-range\n\
+         hint: pass the flag to `coracle controller-manager`"
     );
     // The other ACME flags require this one.
     anyhow::ensure!(
         controllers || arguments.acme.acme_directory.is_none(),
-        "--acme-directory is for the controllers: give it to `coracle controller-manager`"
+        "`coracle apiserver` does not support --acme-directory\n\
+         hint: pass the flag to `coracle controller-manager`"
     );
     let peering = peering_mode(&arguments)?;
     let progress = Progress::on_terminal();
@@ -73,11 +75,12 @@ fn peering_mode(arguments: &cli::Server) -> Result<Peering> {
     let advertise = arguments.advertise_address.unwrap_or(bind);
     if advertise.is_unspecified() {
         bail!(
-            "--bind-address {bind} is no address that other servers can dial: tell one with --advertise-address"
+            "cannot advertise {advertise} to other servers\n\
+             hint: set --advertise-address to a reachable IP address of this machine"
         );
     }
     let peers = PeerAddress { listen: SocketAddr::new(bind, arguments.peer_port), advertise };
     let Some(url) = &arguments.join else { return Ok(Peering::Peers(peers)) };
-    let token = arguments.token.as_deref().context("--join needs --token")?;
+    let token = arguments.token.as_deref().context("--join requires --token")?;
     Ok(Peering::Join(peers, JoinTarget::Url(url.clone(), token.parse()?)))
 }

@@ -42,8 +42,9 @@ pub(super) async fn run_gateway(arguments: StandaloneGateway) -> Result<()> {
     )?;
     let mut tasks = Tasks::default();
     if let Some(address) = arguments.metrics_bind_address {
-        let listener =
-            tokio::net::TcpListener::bind(address).await.with_context(|| format!("metrics at {address}"))?;
+        let listener = tokio::net::TcpListener::bind(address)
+            .await
+            .with_context(|| format!("failed to listen for metrics requests on {address}"))?;
         let handle = gateway.handle();
         let metrics = axum::routing::get(async move || {
             let mut text = String::new();

@@ -52,7 +52,7 @@ async fn serve(data_dir: &Path, arguments: StoreRun) -> Result<()> {
 
 fn auto_compaction(arguments: &StoreRun) -> Result<Option<AutoCompaction>> {
     let Some(retention) = &arguments.auto_compaction_retention else { return Ok(None) };
-    let context = || format!("--auto-compaction-retention {retention:?}");
+    let context = || format!("invalid --auto-compaction-retention {retention:?}");
     Ok(Some(match arguments.auto_compaction_mode {
         AutoCompactionMode::Revision => AutoCompaction::Revisions(retention.parse().with_context(context)?),
         AutoCompactionMode::Periodic => AutoCompaction::Period(period(retention).with_context(context)?),
@@ -67,9 +67,10 @@ fn period(text: &str) -> Result<std::time::Duration> {
         Some(number) if text.ends_with('m') => (number, 60),
         Some(number) => (number, 1),
     };
-    let number: u32 = number.parse().context("it is no number of hours, or of h, m or s")?;
+    let number: u32 =
+        number.parse().context("expected a number of hours, or a duration such as 2h, 5m or 10s")?;
     if number == 0 {
-        bail!("it has to be more than nothing");
+        bail!("retention must be greater than zero");
     }
     Ok(std::time::Duration::from_secs(u64::from(number) * seconds))
 }
@@ -78,13 +79,14 @@ async fn snapshots(data_dir: &Path, command: SnapshotCommand) -> Result<()> {
     match command {
         SnapshotCommand::Save { file } => {
             let dir = DataDir::open(data_dir).context(
-                "saving a snapshot here needs a store that nothing runs on; of one that runs, `etcdctl snapshot save` takes one",
+                "failed to open the data directory\n\
+                 hint: if the server is running, stop it first or use `etcdctl snapshot save`",
             )?;
             if !dir.path().join("store").is_dir() {
-                bail!("{} holds no store", data_dir.display());
+                bail!("no datastore found in {}", data_dir.display());
             }
             let store =
-                Embedded::open(member_config(dir.path())?).await.context("the store cannot be opened")?;
+                Embedded::open(member_config(dir.path())?).await.context("failed to open the datastore")?;
             let saved = store.save_snapshot(&file).await;
             store.shutdown().await;
             let info = saved?;
@@ -101,7 +103,10 @@ async fn snapshots(data_dir: &Path, command: SnapshotCommand) -> Result<()> {
             let dir = DataDir::open(data_dir)?;
             let (path, record) = (dir.path().join("store"), dir.path().join("master.json"));
             if record.exists() {
-                bail!("{} belongs to a server already; restore into a new directory", data_dir.display());
+                bail!(
+                    "{} already contains server data\nhint: restore into a new directory with --data-dir",
+                    data_dir.display()
+                );
             }
             let options = snapshot::RestoreOptions { bump_revision };
             let restored = tokio::task::spawn_blocking(move || snapshot::restore(&file, &path, options));
@@ -115,7 +120,10 @@ async fn snapshots(data_dir: &Path, command: SnapshotCommand) -> Result<()> {
 async fn members(data_dir: &Path, command: MemberCommand) -> Result<()> {
     let kubeconfig = data_dir.join("kubeconfig");
     if !kubeconfig.is_file() {
-        bail!("no server has run on {}", data_dir.display());
+        bail!(
+            "no server data found in {}\nhint: run this command on a server, with the same --data-dir",
+            data_dir.display()
+        );
     }
     let client = coracle_client::remote(&kubeconfig, &user_agent("store")).await?;
     match command {
@@ -144,7 +152,10 @@ async fn members(data_dir: &Path, command: MemberCommand) -> Result<()> {
 fn write_credential(data_dir: &Path, out: &Path) -> Result<()> {
     let pki_dir = data_dir.join("pki");
     if !pki_dir.join("peer-ca.key").is_file() {
-        bail!("{} holds no authority; this must run on a server that keeps its state", pki_dir.display());
+        bail!(
+            "no CA key found in {}\nhint: run this command on a server of a cluster that is not ephemeral",
+            pki_dir.display()
+        );
     }
     tls::install();
     let pki = Pki::load_or_create(Some(&pki_dir))?;
@@ -158,7 +169,7 @@ fn write_credential(data_dir: &Path, out: &Path) -> Result<()> {
         let path = out.join(name);
         let file = OpenOptions::new().write(true).create(true).truncate(true).mode(0o600).open(&path);
         let written = file.and_then(|mut file| file.write_all(text.as_bytes()));
-        written.with_context(|| format!("cannot write {}", path.display()))?;
+        written.with_context(|| format!("failed to write {}", path.display()))?;
     }
     println!(
         "etcdctl --cacert {0}/ca.crt --cert {0}/client.crt --key {0}/client.key --endpoints https://…",
@@ -172,7 +183,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn periods_are_etcds() {
+    fn parses_etcd_retention_periods() {
         let seconds = |text: &str| period(text).map(|p| p.as_secs()).ok();
         assert_eq!(seconds("1"), Some(3600));
         assert_eq!(seconds("2h"), Some(7200));

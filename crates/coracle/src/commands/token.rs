@@ -20,7 +20,10 @@ const TTL_HOURS_DEFAULT: u32 = 24;
 pub(super) async fn run(arguments: TokenArgs) -> Result<()> {
     let kubeconfig = arguments.dir.data_dir.join("kubeconfig");
     if !kubeconfig.is_file() {
-        bail!("no server has run on {}", arguments.dir.data_dir.display());
+        bail!(
+            "no server data found in {}\nhint: run this command on a server, with the same --data-dir",
+            arguments.dir.data_dir.display()
+        );
     }
     let client = coracle_client::remote(&kubeconfig, &user_agent("token")).await?;
     let secrets: Api<Secret> = Api::namespaced(client, NAMESPACE);
@@ -33,7 +36,10 @@ pub(super) async fn run(arguments: TokenArgs) -> Result<()> {
         TokenCommand::Ls => list(&secrets).await,
         TokenCommand::Rm { id } => {
             let name = format!("bootstrap-token-{id}");
-            secrets.delete(&name, &DeleteParams::default()).await.with_context(|| format!("token {id}"))?;
+            secrets
+                .delete(&name, &DeleteParams::default())
+                .await
+                .with_context(|| format!("failed to revoke token {id}"))?;
             Ok(())
         }
     }
@@ -50,7 +56,7 @@ async fn create(
     let token = JoinToken::random(tls::fingerprint(&pem)?);
     let expires_at = Timestamp::now().checked_add(i64::from(ttl_hours).hours())?;
     let secret = token.to_secret(group, description, expires_at);
-    secrets.create(&PostParams::default(), &secret).await.context("the token cannot be stored")?;
+    secrets.create(&PostParams::default(), &secret).await.context("failed to create the token")?;
     println!("{token}");
     Ok(())
 }

@@ -39,13 +39,21 @@ const MISDIRECTED: &[u8] =
 pub(super) async fn run(arguments: UiArgs) -> Result<()> {
     let kubeconfig = arguments.cluster.kubeconfig_path();
     let client = coracle_client::remote(&kubeconfig, &coracle_client::user_agent("ui")).await;
-    let client = client.context("no cluster: start one with `coracle up`, or name one with --kubeconfig")?;
+    let client = client.context(
+        "failed to load the cluster configuration\n\
+         hint: start a cluster with `coracle up`, or select one with --kubeconfig",
+    )?;
     let response = client.request_text(http::Request::post("/ui/api/codes").body(Vec::new())?).await;
-    let response =
-        response.map_err(|error| anyhow!("no console: {}", coracle_client::api_message(&error)))?;
+    let response = response.map_err(|error| {
+        anyhow!(
+            "failed to sign in to the web console: {}\n\
+             hint: check that the server is running and was started without --no-console",
+            coracle_client::api_message(&error)
+        )
+    })?;
     let response: serde_json::Value = serde_json::from_str(&response)?;
     let code = response["code"].as_str().filter(|code| code.bytes().all(|byte| byte.is_ascii_hexdigit()));
-    let code = code.context("the server answers with no code")?;
+    let code = code.context("the server's response has no valid sign-in code")?;
 
     let server = Upstream::from_kubeconfig(&kubeconfig).await?;
     let show = |console: String| show(&format!("{console}#code={code}"), !arguments.no_open);
@@ -56,13 +64,14 @@ pub(super) async fn run(arguments: UiArgs) -> Result<()> {
         return show(format!("http://{address}/ui/"));
     }
     let address = SocketAddr::from((Ipv4Addr::LOCALHOST, arguments.port.unwrap_or(0)));
-    let listener = TcpListener::bind(address).await.with_context(|| format!("cannot listen on {address}"))?;
+    let listener =
+        TcpListener::bind(address).await.with_context(|| format!("failed to listen on {address}"))?;
     let shutdown = shutdown_signal();
     show(format!("http://{}/ui/", listener.local_addr()?))?;
     eprintln!("forwarding to {}; the console works until this command is stopped", server.url);
     tokio::select! {
         failed = Arc::new(server).forward(listener) => failed,
-        signalled = shutdown => signalled,
+        signaled = shutdown => signaled,
     }
 }
 
@@ -83,7 +92,10 @@ fn show(url: &str, open: bool) -> Result<()> {
         .stderr(Stdio::null())
         .process_group(0);
     if let Err(error) = browser.spawn() {
-        eprintln!("open this address within two minutes; {}: {error}", browser.get_program().display());
+        eprintln!(
+            "warning: failed to run {}: {error}\nhint: open the URL in a browser within two minutes",
+            browser.get_program().display()
+        );
     }
     Ok(())
 }
@@ -115,7 +127,11 @@ impl Upstream {
                 .await?;
         config.auth_info = Default::default();
         let url = &config.cluster_url;
-        let host = url.host().context("the kubeconfig names no host")?.trim_matches(['[', ']']).to_owned();
+        let host = url
+            .host()
+            .context("the server URL in the kubeconfig has no host")?
+            .trim_matches(['[', ']'])
+            .to_owned();
         let mut tls = kube::client::ConfigExt::rustls_client_config(&config)?;
         tls.alpn_protocols = vec![b"http/1.1".to_vec()];
         Ok(Self {
@@ -149,7 +165,7 @@ impl Upstream {
             let server = Arc::clone(&self);
             tokio::spawn(async move {
                 if let Err(error) = server.relay(browser).await {
-                    eprintln!("{}: {error}", server.url);
+                    eprintln!("warning: failed to connect to {}: {error}", server.url);
                 }
                 drop(permit);
             });

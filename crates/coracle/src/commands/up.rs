@@ -28,7 +28,7 @@ const START_GRACE: Duration = Duration::from_secs(10);
 
 pub(super) async fn run(arguments: Up) -> Result<()> {
     if arguments.servers > 1 && !arguments.datastore.endpoints.is_empty() {
-        bail!("--servers is about servers that hold the state: leave it out with --datastore-endpoints");
+        bail!("--servers cannot be greater than 1 with --datastore-endpoints");
     }
     // Report manifest errors before starting anything.
     let documents = read_manifests(&arguments.manifests)?;
@@ -66,8 +66,8 @@ pub(super) async fn run(arguments: Up) -> Result<()> {
     };
     let shutdown = async {
         tokio::select! {
-            told = shutdown_signal() => told,
-            ended = end_of_stdin(), if arguments.exit_with_stdin => ended,
+            result = shutdown_signal() => result,
+            result = end_of_stdin(), if arguments.exit_with_stdin => result,
         }
     };
     // Stop cleanly: running nodes would write to the temporary directory while it is being removed.
@@ -119,7 +119,7 @@ fn ready_text(cluster: &Cluster, progress: Progress) -> String {
 
 fn read_fake_spec(file: &std::path::Path) -> Result<coracle_kubelet::FakeSpec> {
     let read = || anyhow::Ok(std::fs::read_to_string(file)?.parse()?);
-    read().map_err(|error| error.context(file.display().to_string()))
+    read().map_err(|error| error.context(format!("failed to read {}", file.display())))
 }
 
 /// A node's address and the state of its node ports.
@@ -181,14 +181,14 @@ async fn wait_for_node_port(
     port: u16,
     service: &str,
 ) -> Result<()> {
-    let mut told = false;
+    let mut is_reported = false;
     loop {
         let state = states.borrow_and_update().get(&port).cloned();
         match state {
             Some(None) => return Ok(()),
-            Some(Some(problem)) if !told => {
-                print_line(&format!("service {service} does not answer yet: {problem}"))?;
-                told = true;
+            Some(Some(problem)) if !is_reported => {
+                print_line(&format!("service {service} is not reachable yet: {problem}"))?;
+                is_reported = true;
             }
             _ => {}
         }

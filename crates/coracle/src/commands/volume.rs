@@ -67,15 +67,14 @@ impl<'a> Claim<'a> {
     async fn save(&self, file: &Path) -> Result<()> {
         let (node, path) = self.volume().await?;
         if let Some(pod) = self.mounting_pod().await? {
-            eprintln!(
-                "warning: pod {pod} uses the volume; files that it changes meanwhile may not fit together"
-            );
+            eprintln!("warning: the volume is in use by pod {pod}, so the backup may be inconsistent");
         }
-        let folder = file.parent().filter(|folder| *folder != Path::new("")).unwrap_or(Path::new("."));
-        let mut partial =
-            tempfile::NamedTempFile::new_in(folder).with_context(|| folder.display().to_string())?;
+        let directory =
+            file.parent().filter(|directory| *directory != Path::new("")).unwrap_or(Path::new("."));
+        let mut partial = tempfile::NamedTempFile::new_in(directory)
+            .with_context(|| format!("failed to create a file in {}", directory.display()))?;
         let mut body = self.send(Request::get(path).body(Body::empty())?).await?.into_body();
-        let interrupted = || format!("the archive broke off; the log of node {node} may say why");
+        let interrupted = || format!("failed to download the archive\nhint: check the logs of node {node}");
         while let Some(frame) =
             tokio::time::timeout(STALL_TIMEOUT, body.frame()).await.with_context(interrupted)?
         {
@@ -83,9 +82,9 @@ impl<'a> Claim<'a> {
         }
         let bytes = verify_gzip(partial.path()).with_context(interrupted)?;
         partial.as_file().sync_all()?;
-        partial.persist(file).with_context(|| file.display().to_string())?;
+        partial.persist(file).with_context(|| format!("failed to write {}", file.display()))?;
         println!(
-            "saved {}/{} of node {node}: {bytes} bytes in {}",
+            "saved {}/{} from node {node}: wrote {bytes} bytes to {}",
             self.namespace,
             self.name,
             file.display()
@@ -94,9 +93,9 @@ impl<'a> Claim<'a> {
     }
 
     async fn restore(&self, file: &Path, requested_node: Option<&str>, overwrite: bool) -> Result<()> {
-        verify_gzip(file).with_context(|| format!("{} is no whole .tar.gz", file.display()))?;
+        verify_gzip(file).with_context(|| format!("failed to verify .tar.gz archive {}", file.display()))?;
         if let Some(pod) = self.mounting_pod().await? {
-            bail!("pod {pod} uses the volume: delete it, or scale its owner to zero");
+            bail!("the volume is in use by pod {pod}\nhint: delete the pod, or scale its workload to zero");
         }
         if let Some(node) = requested_node {
             self.bind(node).await?;
@@ -104,7 +103,7 @@ impl<'a> Claim<'a> {
         let (node, path) = self.volume().await?;
         ensure!(
             requested_node.is_none_or(|requested| requested == node),
-            "the claim has its volume on node {node} already"
+            "the claim is already bound to a volume on node {node}"
         );
         let path = format!("{path}?overwrite={overwrite}");
         self.send(Request::put(format!("{path}&dryRun=All")).body(Body::empty())?).await?;
@@ -121,9 +120,12 @@ impl<'a> Claim<'a> {
     /// Returns the volume's node and the API path of its archive.
     async fn volume(&self) -> Result<(String, String)> {
         let name = volume_name(&self.claims().get(self.name).await?);
-        let name = name.context("the claim has no volume yet; `restore --node NODE` makes one")?;
+        let name = name.context(
+            "the claim is not bound to a volume\nhint: to provision one when restoring, pass --node",
+        )?;
         let volume = Api::<PersistentVolume>::all(self.client.clone()).get(&name).await?;
-        let node = local_path::node_of(&volume).with_context(|| format!("{name} is no local-path volume"))?;
+        let node =
+            local_path::node_of(&volume).with_context(|| format!("{name} is not a local-path volume"))?;
         Ok((node.to_owned(), format!("/api/v1/nodes/{node}/proxy/volumes/{name}")))
     }
 
@@ -140,7 +142,11 @@ impl<'a> Claim<'a> {
         let bound =
             tokio::time::timeout(BINDING_TIMEOUT, await_condition(self.client.clone(), key, is_bound)).await;
         bound.with_context(|| {
-            format!("the claim gets no volume: see `kubectl describe pvc {}`", self.name)
+            format!(
+                "timed out waiting for the claim to be bound\n\
+                 hint: run `kubectl describe pvc {}` for details",
+                self.name
+            )
         })??;
         Ok(())
     }
@@ -179,9 +185,12 @@ impl<'a> Claim<'a> {
         let text = Limited::new(response.into_body(), ERROR_BYTES_MAX).collect().await;
         let text = String::from_utf8_lossy(&text.unwrap_or_default().to_bytes()).into_owned();
         let api_status = serde_json::from_str::<Value>(&text).unwrap_or_default();
-        let advice =
-            if status == http::StatusCode::CONFLICT { "; --overwrite replaces what it holds" } else { "" };
-        bail!("{}{advice}", api_status["message"].as_str().unwrap_or(text.trim()))
+        let hint = if status == http::StatusCode::CONFLICT {
+            "\nhint: use --overwrite to replace the contents of the volume"
+        } else {
+            ""
+        };
+        bail!("{}{hint}", api_status["message"].as_str().unwrap_or(text.trim()))
     }
 }
 

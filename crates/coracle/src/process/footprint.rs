@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use rustix::mm::{Advice, madvise};
 
-/// `MADV_DONTNEED`. POSIX's advice of that name does nothing on Linux.
+/// `MADV_DONTNEED`. POSIX's hint of that name does nothing on Linux.
 #[cfg(target_os = "linux")]
 const DISCARD: Advice = Advice::LinuxDontNeed;
 #[cfg(not(target_os = "linux"))]

@@ -1,4 +1,4 @@
-//! Logging: to stderr, as text or JSON lines. Text has colours where stderr is a terminal.
+//! Logging: to stderr, as text or JSON lines. Text has colors where stderr is a terminal.
 
 use std::ffi::OsStr;
 use std::io::IsTerminal;
@@ -6,16 +6,16 @@ use std::io::IsTerminal;
 use clap::ValueEnum;
 use tracing_subscriber::EnvFilter;
 
-/// How a log line looks.
+/// The log format.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
 pub enum Format {
-    /// For people.
+    /// Human-readable text.
     Text,
     /// One JSON object per line.
     Json,
 }
 
-/// Initialises logging. `RUST_LOG` overrides `verbosity` (0 warn, 1 info, 2 debug, for Coracle's own crates;
+/// Initializes logging. `RUST_LOG` overrides `verbosity` (0 warn, 1 info, 2 debug, for Coracle's own crates;
 /// trace exists only in debug builds). Only the first call in a process has an effect.
 pub fn init(verbosity: u8, format: Format) {
     let level = match verbosity {
@@ -28,9 +28,9 @@ pub fn init(verbosity: u8, format: Format) {
     // Targets match by prefix, so `coracle` selects every Coracle crate.
     let default = format!("warn,openraft=error,rustls::msgs=error,coracle={level}");
     let filter = EnvFilter::try_from_default_env().unwrap_or_else(|_| EnvFilter::new(default));
-    let has_colours = has_colours(std::io::stderr().is_terminal(), std::env::var_os("NO_COLOR").as_deref());
+    let has_colors = has_colors(std::io::stderr().is_terminal(), std::env::var_os("NO_COLOR").as_deref());
     let builder =
-        tracing_subscriber::fmt().with_env_filter(filter).with_writer(std::io::stderr).with_ansi(has_colours);
+        tracing_subscriber::fmt().with_env_filter(filter).with_writer(std::io::stderr).with_ansi(has_colors);
     // An error means that a subscriber is already set, as when tests start several clusters.
     let _ = match format {
         Format::Text => builder.with_target(true).try_init(),
@@ -38,8 +38,8 @@ pub fn init(verbosity: u8, format: Format) {
     };
 }
 
-/// Whether to colour output: on a terminal, unless `NO_COLOR` is set (<https://no-color.org>).
-fn has_colours(is_terminal: bool, no_color: Option<&OsStr>) -> bool {
+/// Whether to color output: on a terminal, unless `NO_COLOR` is set (<https://no-color.org>).
+fn has_colors(is_terminal: bool, no_color: Option<&OsStr>) -> bool {
     is_terminal && no_color.is_none_or(OsStr::is_empty)
 }
 
@@ -48,8 +48,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn colours_are_for_terminals_whose_users_want_them() {
-        let with = |is_terminal, no_color: Option<&str>| has_colours(is_terminal, no_color.map(OsStr::new));
+    fn uses_color_on_terminals_unless_no_color_is_set() {
+        let with = |is_terminal, no_color: Option<&str>| has_colors(is_terminal, no_color.map(OsStr::new));
         assert!(with(true, None) && with(true, Some("")));
         assert!(!with(true, Some("1")) && !with(false, None));
     }

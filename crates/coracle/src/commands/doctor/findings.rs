@@ -21,9 +21,9 @@ const MEMORY_MAPS_MIN: u64 = 65_530;
 const OVERCOMMIT_NEVER: u64 = 2;
 /// Clock skew in seconds beyond which tokens and Leases misbehave.
 const SKEW_S_MAX: u64 = 30;
-/// 2026-01-01. A machine without an RTC battery reports an earlier time until it synchronises.
+/// 2026-01-01. A machine without an RTC battery reports an earlier time until it synchronizes.
 const EARLIEST_TIME_S: i64 = 1_767_225_600;
-const SET_CLOCK: &str = "Set the clock: `timedatectl set-ntp true`.";
+const SET_CLOCK: &str = "Synchronize the clock with `timedatectl set-ntp true`.";
 
 /// The severity of a finding.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -41,7 +41,7 @@ pub(super) struct Finding {
     pub(super) subject: &'static str,
     pub(super) text: String,
     /// The suggested fix; empty if none is needed.
-    pub(super) advice: String,
+    pub(super) hint: String,
 }
 
 #[derive(Debug, Clone, Copy)]
@@ -74,32 +74,33 @@ pub(super) fn check_port(
     purpose: PortUse,
     bind: &dyn Fn(u16) -> Result<(), ErrorKind>,
 ) -> Finding {
-    let Err(error) = bind(port) else { return ok("ports", format!("{port} is free")) };
-    let text = format!("{port} cannot be opened: {error}");
-    let stop = format!("Stop what has it (`ss -ltnp sport = :{port}`), or");
+    let Err(error) = bind(port) else { return ok("ports", format!("port {port} is available")) };
+    let text = format!("cannot bind port {port}: {error}");
+    let stop = format!("Stop the process that uses the port (see `ss -ltnp sport = :{port}`), or");
     match purpose {
         _ if error == ErrorKind::AddrNotAvailable => {
-            finding(Level::Problem, "ports", text, "Give --bind-address an address of this machine.")
+            finding(Level::Problem, "ports", text, "Set --bind-address to an IP address of this machine.")
         }
         PortUse::ApiServer => {
-            finding(Level::Problem, "ports", text, format!("{stop} choose another with --port."))
+            finding(Level::Problem, "ports", text, format!("{stop} choose another port with --port."))
         }
         PortUse::Peers => {
-            finding(Level::Warning, "ports", text, format!("{stop} give `coracle server` a --peer-port."))
+            finding(Level::Warning, "ports", text, format!("{stop} set --peer-port on `coracle server`."))
         }
         PortUse::Gateway { fallback } if error == ErrorKind::PermissionDenied => {
             let (level, instead) = match bind(fallback) {
-                Ok(()) => (Level::Ok, format!("the gateway will use {fallback}")),
-                Err(error) => (Level::Warning, format!("nor can {fallback}: {error}")),
+                Ok(()) => (Level::Ok, format!("the gateway will use port {fallback}")),
+                Err(error) => (Level::Warning, format!("cannot bind fallback port {fallback}: {error}")),
             };
-            let advice = "To allow it: `sudo setcap cap_net_bind_service=+ep $(which coracle)`.";
-            finding(level, "ports", format!("{text}; {instead}"), advice)
+            let hint =
+                "To allow privileged ports, run `sudo setcap cap_net_bind_service=+ep $(which coracle)`.";
+            finding(level, "ports", format!("{text}; {instead}"), hint)
         }
         PortUse::Gateway { .. } => finding(
             Level::Warning,
             "ports",
             text,
-            format!("{stop} see --gateway-http-port and --gateway-https-port."),
+            format!("{stop} set --gateway-http-port and --gateway-https-port."),
         ),
     }
 }
@@ -108,57 +109,63 @@ pub(super) fn check_disk(dir: &Path, disk: io::Result<Disk>) -> Finding {
     let disk = match disk {
         Ok(disk) => disk,
         Err(error) => {
-            let text = format!("{} cannot be written: {error}", dir.display());
+            let text = format!("{} is not writable: {error}", dir.display());
             return finding(
                 Level::Problem,
                 "disk",
                 text,
-                "Choose another with --data-dir, or use --ephemeral.",
+                "Choose another directory with --data-dir, or use --ephemeral.",
             );
         }
     };
     let percent = |free: u64, all: u64| free.saturating_mul(100).checked_div(all).unwrap_or(100);
     let (bytes, inodes) = (percent(disk.free_bytes, disk.bytes), percent(disk.free_inodes, disk.inodes));
     let text = format!(
-        "{} has {} MiB free ({bytes}%), and {inodes}% of its inodes",
+        "{} has {} MiB ({bytes}%) of space and {inodes}% of inodes free",
         dir.display(),
         disk.free_bytes >> 20
     );
     if bytes.min(inodes) < EVICTION_PERCENT {
-        let advice =
-            format!("Below {EVICTION_PERCENT}% pods are evicted. Make room, or lower --eviction-hard.");
-        finding(Level::Problem, "disk", text, advice)
+        let hint = format!(
+            "Pods are evicted below {EVICTION_PERCENT}%. Free up disk space, or lower \
+                 --eviction-hard."
+        );
+        finding(Level::Problem, "disk", text, hint)
     } else if bytes < IMAGE_GC_PERCENT {
-        let advice =
-            "Unused images are removed, loaded ones too. Make room, or raise --image-gc-high-threshold.";
-        finding(Level::Warning, "disk", text, advice)
+        let hint = "Unused images, including loaded ones, will be deleted. Free up disk space, or raise \
+             --image-gc-high-threshold.";
+        finding(Level::Warning, "disk", text, hint)
     } else {
         ok("disk", text)
     }
 }
 
 pub(super) fn check_limits(limits: &Limits) -> Vec<Finding> {
-    let warning = |text: String, advice: &str| finding(Level::Warning, "limits", text, advice);
+    let warning = |text: String, hint: &str| finding(Level::Warning, "limits", text, hint);
     let files = limits.files.filter(|files| *files < FILES_MIN).map(|files| {
         warning(
-            format!("only {files} files may be open"),
-            "Raise `ulimit -Hn`, or LimitNOFILE of the systemd unit.",
+            format!("the open file limit is only {files}"),
+            "Raise `ulimit -Hn`, or LimitNOFILE in the systemd unit.",
         )
     });
     let space = limits.address_space_bytes.map(|bytes| {
-        let text = format!("address space is limited to {} GiB, and each container reserves 4", bytes >> 30);
-        warning(text, "Remove `ulimit -v` or LimitAS: reserved addresses are not memory.")
+        let text =
+            format!("address space is limited to {} GiB, but each container reserves 4 GiB", bytes >> 30);
+        warning(text, "Remove the `ulimit -v` or LimitAS limit. Reserved address space uses no memory.")
     });
     let maps = limits.memory_maps.filter(|maps| *maps < MEMORY_MAPS_MIN).map(|maps| {
-        let advice = format!("Run `sysctl vm.max_map_count={MEMORY_MAPS_MIN}`.");
-        warning(format!("only {maps} memory maps are allowed, and each container needs 6"), &advice)
+        let hint = format!("Run `sysctl vm.max_map_count={MEMORY_MAPS_MIN}`.");
+        warning(format!("only {maps} memory maps are allowed, and each container needs 6"), &hint)
     });
     let overcommit = (limits.overcommit_mode == Some(OVERCOMMIT_NEVER)).then(|| {
-        warning("reserved stacks count as memory in use".to_owned(), "Run `sysctl vm.overcommit_memory=0`.")
+        warning(
+            "memory overcommit is disabled, so reserved stacks count as used memory".to_owned(),
+            "Run `sysctl vm.overcommit_memory=0`.",
+        )
     });
     or_ok(
         [files, space, maps, overcommit].into_iter().flatten(),
-        ok("limits", "open files and address space suffice"),
+        ok("limits", "open file and address space limits are sufficient"),
     )
 }
 
@@ -167,28 +174,31 @@ pub(super) fn check_proxy(server: &str, proxies: &Matcher) -> Finding {
     let is_proxied = |url: &str| url.parse().is_ok_and(|url| proxies.intercept(&url).is_some());
     if is_proxied(server) {
         let host = server.parse::<http::Uri>().ok().and_then(|url| url.host().map(str::to_owned));
-        let advice = format!("Add {} to NO_PROXY.", host.unwrap_or_default());
+        let hint = format!("Add {} to NO_PROXY.", host.unwrap_or_default());
         finding(
             Level::Warning,
             "proxies",
             format!("clients may send requests for {server} to HTTPS_PROXY"),
-            advice,
+            hint,
         )
     } else if is_proxied("https://registry.invalid") {
-        ok("proxies", "images are pulled through HTTPS_PROXY; the cluster is reached without it")
+        ok("proxies", "image pulls use HTTPS_PROXY; API requests bypass it")
     } else {
-        ok("proxies", "none is set")
+        ok("proxies", "no HTTPS proxy is configured")
     }
 }
 
 pub(super) fn check_clock_skew(now: Timestamp, server: Option<Timestamp>) -> Finding {
-    let text = format!("it is {}", now.strftime("%F %T UTC"));
+    let text = format!("system time is {}", now.strftime("%F %T UTC"));
     match server.map(|server| now.as_second().abs_diff(server.as_second())) {
         _ if now.as_second() < EARLIEST_TIME_S => finding(Level::Problem, "clock", text, SET_CLOCK),
-        Some(skew) if skew > SKEW_S_MAX => {
-            finding(Level::Problem, "clock", format!("{text}, {skew} s off the API server's time"), SET_CLOCK)
-        }
-        Some(_) => ok("clock", format!("{text}, as at the API server")),
+        Some(skew) if skew > SKEW_S_MAX => finding(
+            Level::Problem,
+            "clock",
+            format!("{text}, which differs from the API server by {skew}s"),
+            SET_CLOCK,
+        ),
+        Some(_) => ok("clock", format!("{text}, in sync with the API server")),
         None => ok("clock", text),
     }
 }
@@ -198,26 +208,26 @@ pub(super) fn check_clock_skew(now: Timestamp, server: Option<Timestamp>) -> Fin
 pub(super) fn check_certificates(certificates: &[Certificate], now: Timestamp) -> Vec<Finding> {
     let check = |Certificate { path, not_before, not_after }: &Certificate| {
         let (path, date) = (path.display(), |time: &Timestamp| time.strftime("%F %T UTC"));
-        let (level, text, advice) = if now < *not_before {
-            (Level::Problem, format!("{path} begins only at {}", date(not_before)), SET_CLOCK)
+        let (level, text, hint) = if now < *not_before {
+            (Level::Problem, format!("{path} is not valid until {}", date(not_before)), SET_CLOCK)
         } else if now > *not_after {
-            let advice = "A node joins again with a token from `coracle token create --agent`.";
-            (Level::Problem, format!("{path} has ended at {}", date(not_after)), advice)
+            let hint = "Rejoin the node with a token from `coracle token create --agent`.";
+            (Level::Problem, format!("{path} expired at {}", date(not_after)), hint)
         } else if not_after.duration_since(now) < not_after.duration_since(*not_before) / 10 {
             (
                 Level::Warning,
-                format!("{path} ends at {}", date(not_after)),
+                format!("{path} expires at {}", date(not_after)),
                 "On a node, run `coracle certs rotate`.",
             )
         } else {
             return None;
         };
-        Some(finding(level, "certificates", text, advice))
+        Some(finding(level, "certificates", text, hint))
     };
     let summary = match certificates.len() {
-        0 => "none on disk".to_owned(),
-        1 => "1 is valid".to_owned(),
-        count => format!("{count} are valid"),
+        0 => "no certificates found".to_owned(),
+        1 => "1 certificate is valid".to_owned(),
+        count => format!("{count} certificates are valid"),
     };
     or_ok(certificates.iter().filter_map(check), ok("certificates", summary))
 }
@@ -236,9 +246,9 @@ pub(super) fn check_nodes(server: &str, nodes: anyhow::Result<Value>) -> Vec<Fin
     let nodes = match nodes {
         Ok(list) => list["items"].as_array().cloned().unwrap_or_default(),
         Err(error) => {
-            let advice = "Start it with `coracle up`, or point KUBECONFIG at one that runs.";
+            let hint = "Start the cluster with `coracle up`, or point KUBECONFIG at a running cluster.";
             let text = format!("{server}: {}", error_chain(&*error));
-            return vec![finding(Level::Problem, "cluster", text, advice)];
+            return vec![finding(Level::Problem, "cluster", text, hint)];
         }
     };
     let problems = nodes.iter().flat_map(|node| {
@@ -246,15 +256,16 @@ pub(super) fn check_nodes(server: &str, nodes: anyhow::Result<Value>) -> Vec<Fin
         conditions.filter(|it| (it["type"] == "Ready") != (it["status"] == "True")).map(|condition| {
             let [type_, status, message] = ["type", "status", "message"].map(|key| text(condition, key));
             let name = meta::name(node);
-            let advice = format!("See `kubectl describe node {name}`, and run this there.");
-            finding(Level::Problem, "cluster", format!("node {name} has {type_}={status}: {message}"), advice)
+            let hint =
+                format!("Check `kubectl describe node {name}`, and run `coracle doctor` on that node.");
+            finding(Level::Problem, "cluster", format!("node {name} has {type_}={status}: {message}"), hint)
         })
     });
-    or_ok(problems, ok("cluster", format!("{server} answers; nodes that are Ready: {}", nodes.len())))
+    or_ok(problems, ok("cluster", format!("{server} is reachable; ready nodes: {}", nodes.len())))
 }
 
-fn finding(level: Level, subject: &'static str, text: String, advice: impl Into<String>) -> Finding {
-    Finding { level, subject, text, advice: advice.into() }
+fn finding(level: Level, subject: &'static str, text: String, hint: impl Into<String>) -> Finding {
+    Finding { level, subject, text, hint: hint.into() }
 }
 
 fn ok(subject: &'static str, text: impl Into<String>) -> Finding {
@@ -273,7 +284,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn each_trouble_has_its_level_and_its_advice() {
+    fn findings_have_expected_level_and_hint() {
         let at = |second: i64| Timestamp::from_second(EARLIEST_TIME_S + second).unwrap();
         let space = |free_bytes, free_inodes, inodes| {
             check_disk("/d".as_ref(), Ok(Disk { free_bytes, bytes: 100, free_inodes, inodes }))
@@ -323,9 +334,9 @@ mod tests {
             (node("Ready", "Unknown"), Level::Problem, "describe node n"),
             (node("DiskPressure", "True"), Level::Problem, "describe node n"),
         ];
-        for (finding, level, advice) in table {
+        for (finding, level, hint) in table {
             assert_eq!(finding.level, level, "{finding:?}");
-            assert!(finding.advice.contains(advice), "{finding:?}");
+            assert!(finding.hint.contains(hint), "{finding:?}");
         }
     }
 
@@ -338,6 +349,6 @@ mod tests {
 
     #[test]
     fn no_certificates_are_not_reported_as_valid() {
-        assert_eq!(check_certificates(&[], Timestamp::UNIX_EPOCH)[0].text, "none on disk");
+        assert_eq!(check_certificates(&[], Timestamp::UNIX_EPOCH)[0].text, "no certificates found");
     }
 }

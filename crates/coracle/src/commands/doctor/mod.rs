@@ -56,17 +56,17 @@ pub(super) async fn run(arguments: DoctorArgs) -> Result<()> {
     let mut server_time = None;
     if (is_running && kubeconfig.exists()) || arguments.cluster.kubeconfig.explicit_path().is_some() {
         let nodes = tokio::time::timeout(CLUSTER_TIMEOUT, list_nodes(&kubeconfig, &mut server_time)).await;
-        all.extend(findings::check_nodes(&server, nodes.context("no answer").flatten()));
+        all.extend(findings::check_nodes(&server, nodes.context("request timed out").flatten()));
     }
     all.push(findings::check_clock_skew(Timestamp::now(), server_time));
     report(&all)
 }
 
 fn report(all: &[Finding]) -> Result<()> {
-    for Finding { level, subject, text, advice } in all {
+    for Finding { level, subject, text, hint } in all {
         println!("{:<8} {subject:<13} {text}", format!("{level:?}").to_lowercase());
-        if !advice.is_empty() {
-            println!("{:<22} {advice}", "");
+        if !hint.is_empty() {
+            println!("{:<22} {hint}", "");
         }
     }
     let problems = all.iter().filter(|finding| finding.level == Level::Problem).count();

@@ -28,26 +28,26 @@ const IGNORED: IgnoredFlags = IgnoredFlags {
         metrics snapshot-count watch-progress-notify-interval",
 };
 
-/// Coracle's store in the place of etcd, for envtest.
+/// Coracle's drop-in replacement for etcd, for envtest.
 #[derive(Debug, Parser)]
-#[command(name = "etcd", version = concat!("of Coracle ", env!("CARGO_PKG_VERSION")))]
+#[command(name = "etcd", version = concat!("(Coracle) ", env!("CARGO_PKG_VERSION")))]
 struct Flags {
     /// Name of this member.
     #[arg(long, default_value = "default")]
     name: String,
-    /// Directory of the store.
+    /// Path to the data directory.
     #[arg(long, value_name = "DIR", default_value = "default.etcd")]
     data_dir: PathBuf,
-    /// Where clients are served: one http:// URL on loopback.
+    /// URL to listen on for client traffic; must be a single `http://` loopback URL.
     #[arg(long, value_name = "URL", default_value = "http://localhost:2379", value_parser = address)]
     listen_client_urls: SocketAddr,
-    /// What member lists tell clients.
-    #[arg(long, value_name = "URL,URL…", value_delimiter = ',')]
+    /// Client URLs to advertise in the member list.
+    #[arg(long, value_name = "URL,...", value_delimiter = ',')]
     advertise_client_urls: Vec<String>,
-    /// Most bytes of disk before writes are refused; 0 is without bound.
+    /// Reject writes once the datastore exceeds this size; 0 means unlimited.
     #[arg(long, value_name = "BYTES", default_value_t = 0)]
     quota_backend_bytes: u64,
-    /// Do not wait for the disk: a crash of the machine loses data.
+    /// Disable fsync. Data can be lost if the machine crashes.
     #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_missing_value = "true")]
     #[arg(value_parser = BoolishValueParser::new())]
     unsafe_no_fsync: Option<bool>,
@@ -86,7 +86,7 @@ fn address(url: &str) -> Result<SocketAddr> {
     let host = url
         .strip_prefix("http://")
         .filter(|host| !host.contains(','))
-        .context("only one http:// URL is served")?;
+        .context("expected a single http:// URL")?;
     let addresses = host.trim_end_matches('/').to_socket_addrs()?;
-    addresses.min_by_key(SocketAddr::is_ipv6).context("the name has no address")
+    addresses.min_by_key(SocketAddr::is_ipv6).context("the host name did not resolve to an IP address")
 }

@@ -24,7 +24,7 @@ impl IgnoredFlags {
         let (rest, given) = self.remove(arguments);
         let all: BTreeSet<&str> =
             self.switches.split_whitespace().chain(self.with_value.split_whitespace()).collect();
-        let help = format!("Accepted, and without effect: {}", format_flags(&all));
+        let help = format!("These flags are accepted for compatibility but ignored: {}", format_flags(&all));
         let command = T::command().after_help(help).args_override_self(true);
         let name = OsString::from(command.get_name());
         let matches = command.get_matches_from(std::iter::once(name).chain(rest));
@@ -62,7 +62,7 @@ impl GivenFlags {
     /// Logs the flags in a single warning.
     pub(super) fn log(&self) {
         if !self.0.is_empty() {
-            tracing::warn!("these flags have no effect in Coracle: {}", format_flags(&self.0));
+            tracing::warn!("ignoring unsupported flags: {}", format_flags(&self.0));
         }
     }
 }
@@ -76,7 +76,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn ignored_flags_take_their_values_with_them() {
+    fn strips_ignored_flags_and_their_values() {
         let ignored = IgnoredFlags { switches: "on off", with_value: "a b" };
         let line = "--on x --a 1 --a=2 --kept 3 --off=false --b= --ab -a";
         let (rest, given) = ignored.remove(&line.split(' ').map(OsString::from).collect::<Vec<_>>());

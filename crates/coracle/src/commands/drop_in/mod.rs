@@ -44,7 +44,7 @@ fn shutdown_signal_or_orphaned() -> impl Future<Output = Result<()>> {
             }
         };
         tokio::select! {
-            signalled = shutdown_signal() => signalled,
+            signaled = shutdown_signal() => signaled,
             () = orphaned => Ok(()),
         }
     }

@@ -17,7 +17,7 @@ type Asset = (&'static str, PathBuf);
 pub(super) fn run(arguments: EnvtestArgs) -> Result<()> {
     match arguments.command {
         EnvtestCommand::Assets { dir } => {
-            fs::create_dir_all(&dir).with_context(|| format!("cannot make {}", dir.display()))?;
+            fs::create_dir_all(&dir).with_context(|| format!("failed to create {}", dir.display()))?;
             let dir = dir.canonicalize()?;
             for (name, program) in assets(arguments.kubectl, Some(&dir))? {
                 link(&program, &dir.join(name))?;
@@ -33,18 +33,18 @@ pub(super) fn run(arguments: EnvtestArgs) -> Result<()> {
 
 /// The servers, and kubectl if there is one outside `dir`.
 fn assets(kubectl: Option<PathBuf>, dir: Option<&Path>) -> Result<Vec<Asset>> {
-    let exe = std::env::current_exe().context("this program cannot find its own file")?;
+    let exe = std::env::current_exe().context("failed to locate the coracle binary")?;
     let mut assets = vec![("etcd", exe.clone()), ("kube-apiserver", exe)];
     let path = std::env::var_os("PATH").unwrap_or_default();
     let on_path = std::env::split_paths(&path)
-        .filter(|folder| dir.is_none() || folder.canonicalize().ok().as_deref() != dir);
-    match kubectl.or_else(|| on_path.map(|folder| folder.join("kubectl")).find(|file| file.is_file())) {
+        .filter(|directory| dir.is_none() || directory.canonicalize().ok().as_deref() != dir);
+    match kubectl.or_else(|| on_path.map(|directory| directory.join("kubectl")).find(|file| file.is_file())) {
         Some(kubectl) => {
-            ensure!(kubectl.is_file(), "{} is no file", kubectl.display());
+            ensure!(kubectl.is_file(), "invalid --kubectl: {} is not a file", kubectl.display());
             // Do not resolve symlinks: version managers dispatch on the program name.
             assets.push(("kubectl", std::path::absolute(kubectl)?));
         }
-        None => tracing::warn!("there is no kubectl on PATH; only tests that run it miss it"),
+        None => tracing::warn!("kubectl not found on PATH; tests that run kubectl will fail"),
     }
     Ok(assets)
 }
@@ -55,9 +55,12 @@ fn link(program: &Path, link: &Path) -> Result<()> {
         return Ok(());
     }
     if link.exists() && !link.is_symlink() {
-        bail!("{} is there and is no link; remove it or choose another directory", link.display());
+        bail!(
+            "{} already exists and is not a symlink\nhint: remove it, or choose another directory",
+            link.display()
+        );
     }
     let new = link.with_extension(std::process::id().to_string());
     let linked = std::os::unix::fs::symlink(program, &new).and_then(|()| fs::rename(&new, link));
-    linked.with_context(|| format!("cannot make {}", link.display()))
+    linked.with_context(|| format!("failed to create {}", link.display()))
 }

@@ -1,6 +1,6 @@
 //! The index and the archive that `setup-envtest` and envtest's `DownloadBinaryAssets` fetch, on loopback.
 //!
-//! Both unpack regular files only, so the archive has this program twice. It is not compressed beyond gzip's
+//! Both unpack regular files only, so the archive contains this binary twice. It is not compressed beyond gzip's
 //! framing: it never leaves the machine.
 
 use std::fs::File;
@@ -27,9 +27,9 @@ const CHUNK_BYTES: usize = 256 * 1024;
 
 pub(super) async fn run(assets: &[Asset], port: u16, mut versions: Vec<String>) -> Result<()> {
     let listener = tokio::net::TcpListener::bind((Ipv4Addr::LOCALHOST, port)).await;
-    let listener = listener.with_context(|| format!("cannot listen on port {port}"))?;
+    let listener = listener.with_context(|| format!("failed to listen on port {port}"))?;
     let base = format!("http://{}", listener.local_addr()?);
-    let mut archive = pack(assets).context("the archive cannot be made")?;
+    let mut archive = pack(assets).context("failed to create the assets archive")?;
     let hash = sha512(&mut archive)?;
     versions.extend(coracle_api::VERSION.split('+').next().map(str::to_owned));
     let index = index(&versions, &hash, &format!("{base}{ARCHIVE_PATH}")).to_string();
@@ -41,7 +41,7 @@ pub(super) async fn run(assets: &[Asset], port: u16, mut versions: Vec<String>) 
     println!("{base}{INDEX_PATH}");
     tokio::select! {
         served = axum::serve(listener, routes) => Ok(served?),
-        signalled = shutdown => signalled,
+        signaled = shutdown => signaled,
     }
 }
 
@@ -53,7 +53,7 @@ fn pack(assets: &[Asset]) -> Result<File> {
     archive.sparse(false);
     for (name, program) in assets {
         let added = archive.append_path_with_name(program, format!("controller-tools/envtest/{name}"));
-        added.with_context(|| program.display().to_string())?;
+        added.with_context(|| format!("failed to archive {}", program.display()))?;
     }
     Ok(archive.into_inner()?.finish()?)
 }

@@ -31,10 +31,15 @@ pub(super) fn run(arguments: &InstallArgs) -> Result<()> {
     let is_root = rustix::process::geteuid().is_root();
     let is_system = arguments.system || (is_root && !arguments.user);
     if arguments.root.is_none() {
-        ensure!(is_root || !is_system, "only root installs a service of the system: use sudo, or --user");
+        ensure!(
+            is_root || !is_system,
+            "installing a system service requires root\n\
+             hint: use sudo, or install a user service with --user"
+        );
         ensure!(
             Path::new("/run/systemd/system").is_dir(),
-            "systemd does not run here; --root DIR only writes the files"
+            "systemd is not running on this machine\n\
+             hint: use --root DIR to write the files without starting the service"
         );
     }
     let matches = Cli::command().get_matches();
@@ -61,7 +66,9 @@ impl Installation<'_> {
         ensure!(
             can_join
                 || fs::read_dir(self.rooted(&data_dir)).is_ok_and(|mut entries| entries.next().is_some()),
-            "this node belongs to no cluster yet: give --server and --token, or --kubeconfig"
+            "this node has not joined a cluster\n\
+             hint: pass --server and --token, or --kubeconfig\n\
+             hint: run `coracle token create --agent` on a server to create an agent token"
         );
         if let Some(token) = &agent.token {
             token.parse::<coracle_bootstrap::token::JoinToken>()?;
@@ -101,7 +108,7 @@ impl Installation<'_> {
             fs::write(self.prepare(Path::new("/etc/sysusers.d/coracle.conf"))?, account)?;
         }
         let path = self.prepare(&units.join(UNIT))?;
-        fs::write(&path, text).with_context(|| path.display().to_string())?;
+        fs::write(&path, text).with_context(|| format!("failed to write {}", path.display()))?;
         // Create the symlink directly, since `systemctl enable` cannot always run.
         let link = self.prepare(&units.join(format!("{}.wants/{UNIT}", unit.target())))?;
         if !link.is_symlink() {
@@ -152,7 +159,8 @@ impl Installation<'_> {
         // Replace by renaming, since the old binary may be running.
         let copy = self.prepare(Path::new(SYSTEM_PROGRAM))?;
         let partial = copy.with_extension("new");
-        fs::copy(&exe, &partial).with_context(|| partial.display().to_string())?;
+        fs::copy(&exe, &partial)
+            .with_context(|| format!("failed to copy the binary to {}", partial.display()))?;
         fs::set_permissions(&partial, fs::Permissions::from_mode(0o755))?;
         fs::rename(partial, copy)?;
         Ok(SYSTEM_PROGRAM.into())
@@ -169,8 +177,8 @@ impl Installation<'_> {
     /// Like `rooted`, and creates the parent directory.
     fn prepare(&self, path: &Path) -> Result<PathBuf> {
         let target = self.rooted(path);
-        let folder = target.parent().unwrap_or(&target);
-        fs::create_dir_all(folder).with_context(|| folder.display().to_string())?;
+        let directory = target.parent().unwrap_or(&target);
+        fs::create_dir_all(directory).with_context(|| format!("failed to create {}", directory.display()))?;
         Ok(target)
     }
 }
@@ -193,15 +201,20 @@ fn device_group(device: &Path) -> Option<String> {
     let found = device.metadata();
     let group = found.as_ref().ok().filter(|data| data.gid() != 0).map(|data| data.gid().to_string());
     if group.is_none() && !found.is_ok_and(|data| data.mode() & 0o004 != 0) {
-        eprintln!("warning: {} is not there, or only root may open it; the service cannot", device.display());
+        eprintln!(
+            "warning: the service cannot open device {}: it is missing or accessible only to root",
+            device.display()
+        );
     }
     group
 }
 
 fn start(is_system: bool) -> Result<()> {
     let run = |words: &[&str]| {
-        let status =
-            Command::new(words[0]).args(&words[1..]).status().with_context(|| words[0].to_owned())?;
+        let status = Command::new(words[0])
+            .args(&words[1..])
+            .status()
+            .with_context(|| format!("failed to run {}", words[0]))?;
         ensure!(status.success(), "`{}` failed", words.join(" "));
         Ok(())
     };
@@ -210,11 +223,12 @@ fn start(is_system: bool) -> Result<()> {
         run(&["systemd-sysusers", "coracle.conf"])?;
     } else if run(&["loginctl", "enable-linger"]).is_err() {
         eprintln!(
-            "warning: the agent runs only while you are logged in, until root runs `loginctl enable-linger $USER`"
+            "warning: the agent will stop when you log out\n\
+             hint: run `sudo loginctl enable-linger $USER` to keep it running"
         );
     }
     run(&["systemctl", scope, "daemon-reload"])?;
     run(&["systemctl", scope, "restart", UNIT])?;
-    println!("started; `journalctl {scope} -fu {UNIT}` shows its log");
+    println!("started {UNIT}; follow its logs with `journalctl {scope} -fu {UNIT}`");
     Ok(())
 }

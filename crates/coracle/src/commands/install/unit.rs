@@ -31,8 +31,8 @@ SystemCallArchitectures=native
 SystemCallFilter=@system-service
 SystemCallFilter=~@privileged
 SystemCallErrorNumber=EPERM
-# Not MemoryDenyWriteExecute: WebAssembly is compiled to code in memory.
-# Not RestrictSUIDSGID: it takes openat2 away, which keeps guests inside their volumes.
+# MemoryDenyWriteExecute is not set: WebAssembly is compiled to native code at run time.
+# RestrictSUIDSGID is not set: it blocks openat2, which confines containers to their volumes.
 ";
 
 /// Hardening for the system service. The single capability lets the gateway bind ports 80 and 443.
@@ -150,7 +150,10 @@ impl Sandbox<'_> {
 
 /// Quotes one word of a setting (systemd.syntax(7)) and escapes `%` specifiers.
 fn quote(word: &str) -> Result<String> {
-    ensure!(!word.contains(char::is_control), "{word:?} cannot be written into a unit");
+    ensure!(
+        !word.contains(char::is_control),
+        "invalid systemd unit value {word:?}: control characters are not allowed"
+    );
     let word = word.replace('%', "%%");
     let is_plain =
         !word.is_empty() && word.chars().all(|it| it.is_alphanumeric() || "/-_=.,:%@+".contains(it));
@@ -166,7 +169,7 @@ fn unquoted_path(path: &Path) -> Result<String> {
     let text = path.to_string_lossy();
     ensure!(
         !text.contains(|it: char| it.is_control() || it == '\\'),
-        "{text:?} cannot be written into a unit"
+        "invalid systemd unit path {text:?}: control characters and backslashes are not allowed"
     );
     Ok(text.replace('%', "%%"))
 }

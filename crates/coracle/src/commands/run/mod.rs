@@ -30,7 +30,7 @@ pub(super) async fn run(arguments: RunArgs) -> Result<()> {
     let is_file =
         file.is_file() || arguments.source.ends_with(".wasm") || arguments.source.starts_with(['.', '/']);
     if arguments.watch && (!is_file || arguments.dry_run == DryRun::Client) {
-        bail!("--watch needs a file, and cannot be a dry run");
+        bail!("--watch requires a .wasm file and cannot be used with --dry-run");
     }
     let file = is_file.then_some(file);
     if arguments.dry_run == DryRun::Client {
@@ -40,7 +40,10 @@ pub(super) async fn run(arguments: RunArgs) -> Result<()> {
     }
     let kubeconfig = arguments.cluster.kubeconfig_path();
     let client = coracle_client::remote(&kubeconfig, &coracle_client::user_agent("run")).await;
-    let client = client.context("no cluster: start one with `coracle up`, or name one with --kubeconfig")?;
+    let client = client.context(
+        "failed to load the cluster configuration\n\
+         hint: start a cluster with `coracle up`, or select one with --kubeconfig",
+    )?;
     let registry = puller(open_images(None)?, &arguments.cluster.dir.data_dir);
     let credentials =
         if is_file { use_cluster_registry(&registry, &kubeconfig)? } else { Credentials::default() };
@@ -50,7 +53,7 @@ pub(super) async fn run(arguments: RunArgs) -> Result<()> {
         None => deployer.deploy(file).await,
         Some(file) => tokio::select! {
             () = deployer.watch(file) => Ok(()),
-            signalled = shutdown_signal() => signalled,
+            signaled = shutdown_signal() => signaled,
         },
     }
 }
@@ -93,7 +96,7 @@ impl Deployer<'_> {
         if let Some(module) = module {
             let progress = Progress::default();
             let pushed = self.registry.push_module(module.into(), &image, &self.credentials, &progress).await;
-            pushed.with_context(|| format!("pushing {image}"))?;
+            pushed.with_context(|| format!("failed to push {image}"))?;
         }
         // Dry-run all objects first, so that an invalid one does not leave the others behind.
         for options in ["&dryRun=All", ""] {
@@ -104,7 +107,7 @@ impl Deployer<'_> {
         let urls =
             wait::until_serving(&self.client, &self.application, &image, self.arguments.timeout).await?;
         let mut out = std::io::stdout().lock();
-        writeln!(out, "{} answers at {}", self.application.name, urls.join(" "))?;
+        writeln!(out, "{} is available at {}", self.application.name, urls.join(" "))?;
         Ok(out.flush()?)
     }
 
@@ -120,7 +123,11 @@ impl Deployer<'_> {
             let mut roots = coracle_plan::gateway::ingress::paths(other)
                 .filter(|(_, it)| it.path.as_deref().unwrap_or("/") == "/");
             if let Some((host, _)) = roots.find(|(host, _)| hosts.iter().any(|own| own == host)) {
-                bail!("{host} belongs to the Ingress {}: choose another with --host", ObjectKey::of(other));
+                bail!(
+                    "host {host} is already used by Ingress {}\n\
+                     hint: choose another host name with --host",
+                    ObjectKey::of(other)
+                );
             }
         }
         Ok(())
@@ -135,7 +142,8 @@ impl Deployer<'_> {
         };
         if serde_json::from_str::<Value>(&existing)?["metadata"]["labels"][MANAGED_BY.0] != MANAGED_BY.1 {
             bail!(
-                "there is a {} {} that `coracle run` did not make: choose another --name",
+                "{} {} already exists and was not created by `coracle run`\n\
+                 hint: choose another name with --name",
                 kind(object),
                 self.application.name
             );
@@ -149,7 +157,9 @@ impl Deployer<'_> {
             http::Request::patch(path).header(http::header::CONTENT_TYPE, "application/apply-patch+yaml");
         match self.client.request_text(request.body(object.to_string().into_bytes())?).await {
             Ok(_) => Ok(()),
-            Err(error) => bail!("{} {}: {}", kind(object), self.application.name, api_message(&error)),
+            Err(error) => {
+                bail!("failed to apply {} {}: {}", kind(object), self.application.name, api_message(&error))
+            }
         }
     }
 
@@ -175,7 +185,7 @@ fn image(application: &Application<'_>, arguments: &RunArgs, module: Option<&[u8
 }
 
 fn read_module(file: &Path) -> Result<Vec<u8>> {
-    let module = std::fs::read(file).with_context(|| file.display().to_string())?;
+    let module = std::fs::read(file).with_context(|| format!("failed to read {}", file.display()))?;
     if !module.starts_with(b"\0asm") {
         bail!("{} is not a WebAssembly module", file.display());
     }

@@ -27,9 +27,13 @@ impl<'a> Application<'a> {
         let is_label = |text: &str| !text.is_empty() && text == dns_label(text);
         ensure!(
             is_label(&name),
-            "{name:?} is no name of lower-case letters, digits and dashes: give one with --name"
+            "invalid application name {name:?}: expected lowercase letters, digits and dashes\n\
+             hint: set a name with --name"
         );
-        ensure!(is_label(&namespace), "{namespace:?} is no name of a namespace");
+        ensure!(
+            is_label(&namespace),
+            "invalid namespace {namespace:?}: expected lowercase letters, digits and dashes"
+        );
         let hosts = if arguments.hosts.is_empty() {
             vec![format!("{name}.localhost")]
         } else {
@@ -123,7 +127,7 @@ mod tests {
     use super::default_name;
 
     #[test]
-    fn names_are_made_of_files_and_images() {
+    fn derives_name_from_file_or_image() {
         for (source, name) in [
             ("target/wasm32-wasip2/release/My_App.wasm", "my-app"),
             ("registry.example:5000/team/shop:v1.2", "shop"),

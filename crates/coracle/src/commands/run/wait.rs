@@ -57,14 +57,17 @@ pub(super) async fn until_serving(
                 Stage::Stuck(message)
                     if message == last_reported && last_change.elapsed() > STUCK_TIMEOUT =>
                 {
-                    bail!("{} waits in vain for {message}", application.name)
+                    bail!("failed to deploy {}: gave up waiting for {message}", application.name)
                 }
                 Stage::Waiting(message) | Stage::Stuck(message) => message,
             },
-            Err(_) => "an answer".to_owned(),
+            Err(_) => "a response".to_owned(),
         };
         if started_at.elapsed() >= wait_timeout {
-            bail!("{} does not answer after {wait_timeout:?}, and waits for {message}", application.name);
+            bail!(
+                "failed to deploy {}: timed out after {wait_timeout:?} waiting for {message}",
+                application.name
+            );
         }
         if started_at.elapsed() > QUIET_PERIOD && last_reported != message {
             eprintln!("waiting for {message}");
@@ -85,14 +88,14 @@ async fn current_stage(client: &kube::Client, application: &Application<'_>, ima
     let ingress = Api::<Ingress>::namespaced(client.clone(), namespace).get(name).await?;
     let Some((http, https_port)) = gateway_ports(&ingress) else {
         return Ok(Stage::Stuck(
-            "a gateway: no node runs one, or its ports are taken (`kubectl get events` tells)".to_owned(),
+            "a gateway: none is running, or its ports are in use (see `kubectl get events`)".to_owned(),
         ));
     };
     if let Some(stage) = certificate_stage(client, application, &ingress).await? {
         return Ok(stage);
     }
-    if let Some(refusal) = probe_gateway(http, &hosts[0].replace('*', "any")).await? {
-        return Ok(Stage::Waiting(format!("the gateway, which says: {refusal}")));
+    if let Some(response) = probe_gateway(http, &hosts[0].replace('*', "any")).await? {
+        return Ok(Stage::Waiting(format!("the gateway to route requests: {response}")));
     }
     let url = |scheme: &str, host: &str, port: u16, default_port: u16| {
         if port == default_port {
@@ -147,7 +150,7 @@ fn rollout_blocker(deployment: &Deployment, pods: &[Pod], image: &str) -> Result
     if let Some(failure) =
         conditions.into_iter().find(|it| it.type_ == "ReplicaFailure" && it.status == "True")
     {
-        return Ok(format!("a pod to be made: {}", failure.message.as_deref().unwrap_or_default()));
+        return Ok(format!("a pod to be created: {}", failure.message.as_deref().unwrap_or_default()));
     }
     let has_image = |pod: &&Pod| {
         pod.spec.iter().flat_map(|spec| &spec.containers).any(|it| it.image.as_deref() == Some(image))
@@ -166,11 +169,14 @@ fn rollout_blocker(deployment: &Deployment, pods: &[Pod], image: &str) -> Result
     let namespace = pod.metadata.namespace.as_deref().unwrap_or_default();
     match status.container_statuses.iter().flatten().find_map(waiting_reason) {
         Some((reason, message)) if FATAL_REASONS.contains(&reason) => {
-            bail!("{reason}: {message} (`kubectl logs -n {namespace} {name}` may tell more)")
+            bail!(
+                "pod {name} failed to start: {reason}: {message}\n\
+                 hint: check `kubectl logs -n {namespace} {name}`"
+            )
         }
         Some((reason, message)) => Ok(format!("the pod: {reason} {message}").trim_end().to_owned()),
         None if status.container_statuses.is_none() => Ok("the pod to start".to_owned()),
-        None => Ok("the program to listen at its port (--port)".to_owned()),
+        None => Ok("the application to listen on its port (see --port)".to_owned()),
     }
 }
 
@@ -178,7 +184,7 @@ fn rollout_blocker(deployment: &Deployment, pods: &[Pod], image: &str) -> Result
 fn waiting_reason(container: &ContainerStatus) -> Option<(&str, String)> {
     let waiting = container.state.as_ref()?.waiting.as_ref()?;
     let message = match container.last_state.as_ref().and_then(|state| state.terminated.as_ref()) {
-        Some(end) => format!("the program has ended with exit code {} instead of serving", end.exit_code),
+        Some(end) => format!("the container exited with exit code {}", end.exit_code),
         None => waiting.message.clone().unwrap_or_default(),
     };
     Some((waiting.reason.as_deref()?, message))
@@ -201,15 +207,15 @@ fn gateway_ports(ingress: &Ingress) -> Option<(SocketAddr, u16)> {
 /// application responded or the gateway is unreachable from here.
 async fn probe_gateway(gateway: SocketAddr, host: &str) -> Result<Option<String>> {
     let Ok(Ok(mut stream)) = timeout(CONNECT_TIMEOUT, TcpStream::connect(gateway)).await else {
-        eprintln!("the pods are ready, but the gateway at {gateway} cannot be reached from this machine");
+        eprintln!("the pods are ready, but the gateway at {gateway} is not reachable from this machine");
         return Ok(None);
     };
     let request =
         format!("GET / HTTP/1.1\r\nhost: {host}\r\nuser-agent: coracle-run\r\nconnection: close\r\n\r\n");
-    stream.write_all(request.as_bytes()).await.context("asking the gateway")?;
+    stream.write_all(request.as_bytes()).await.context("failed to probe the gateway")?;
     // The gateway's own responses are short and arrive in one read.
     let mut response = Vec::with_capacity(4096);
-    stream.read_buf(&mut response).await.context("asking the gateway")?;
+    stream.read_buf(&mut response).await.context("failed to probe the gateway")?;
     let response = String::from_utf8_lossy(&response);
     let (head, body) = response.split_once("\r\n\r\n").unwrap_or((&response, ""));
     let is_own = head.lines().any(|line| line.strip_prefix("server: ") == Some(coracle_gateway::SERVER));
@@ -223,7 +229,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_port_is_suspected_only_once_the_program_runs() {
+    fn mentions_port_only_when_container_is_running() {
         let waits_for = |status: Value| {
             let pod = json!({"spec": {"containers": [{"name": "a", "image": "a"}]}, "status": status});
             rollout_blocker(&Deployment::default(), &[serde_json::from_value(pod).unwrap()], "a").unwrap()

@@ -25,7 +25,10 @@ pub(super) async fn run(arguments: UpgradeArgs) -> Result<()> {
         let options = local::Options { variant: super::BUILD_VARIANT, criteria, restore_data, wait };
         match local::upgrade(data_dir, target, options).await? {
             local::Outcome::Staged => {
-                println!("nothing runs on {}: the next start tries the program", data_dir.display())
+                println!(
+                    "no server or agent is running in {}; the change takes effect at the next start",
+                    data_dir.display()
+                )
             }
             local::Outcome::Current(version) => println!("this machine runs {version}"),
         }
@@ -46,18 +49,19 @@ pub(super) async fn run(arguments: UpgradeArgs) -> Result<()> {
 fn print_event(event: Event<'_>) {
     match event {
         Event::Skipped(unreported) => eprintln!(
-            "{unreported} nodes report no version and are left out: they are not run by `coracle agent`"
+            "warning: skipping {unreported} nodes that are not run by `coracle agent` and report no \
+             version"
         ),
         Event::Upgraded(machine, version) => println!("{machine} runs {version}"),
-        Event::Deferred(machine) => println!("{machine} is away, and follows when it returns"),
+        Event::Deferred(machine) => println!("{machine} is offline and will be updated when it reconnects"),
     }
 }
 
 fn print_status(machines: &[Machine]) {
     println!("{:<32} {:<12} STATE", "MACHINE", "VERSION");
-    for machine in machines.iter().filter(|one| one.is_selected) {
+    for machine in machines.iter().filter(|machine| machine.is_selected) {
         let Report { version, phase, message, .. } = &machine.report;
-        let offline = if machine.is_offline { " (away)" } else { "" };
+        let offline = if machine.is_offline { " (offline)" } else { "" };
         println!(
             "{}",
             format!("{:<32} {version:<12} {phase:?}{offline} {message}", machine.to_string()).trim_end()

@@ -18,11 +18,11 @@ const IGNORED: IgnoredFlags = IgnoredFlags {
     with_value: "address platform snapshotter",
 };
 
-/// The images of Coracle in the place of k3s.
+/// Coracle's drop-in replacement for the image commands of `k3s ctr`.
 #[derive(Debug, Parser)]
 #[command(name = "ctr")]
 struct Ctr {
-    /// The namespace of Kubernetes' images, the only one.
+    /// containerd namespace; only `k8s.io` is supported.
     #[arg(long, short, value_parser = ["k8s.io"])]
     namespace: Option<String>,
     #[command(subcommand)]
@@ -31,14 +31,14 @@ struct Ctr {
 
 #[derive(Debug, Subcommand)]
 enum Command {
-    /// Work with images.
+    /// Manage images.
     #[command(subcommand, aliases = ["image", "i"])]
     Images(Images),
 }
 
 #[derive(Debug, Subcommand)]
 enum Images {
-    /// Import an archive of images; - is the standard input.
+    /// Import an image archive; `-` reads from stdin.
     Import { file: PathBuf },
     /// List the images.
     #[command(alias = "list")]
@@ -53,7 +53,8 @@ pub(in crate::commands::drop_in) fn run(arguments: &[OsString]) -> Result<()> {
     let command = match command {
         Images::Import { file } if file == Path::new("-") => {
             // Reading an archive requires seeking, so spool stdin to a file.
-            let file = spooled.insert(tempfile::NamedTempFile::new().context("no room for the archive")?);
+            let file =
+                spooled.insert(tempfile::NamedTempFile::new().context("failed to create a temporary file")?);
             std::io::copy(&mut std::io::stdin(), file)?;
             ImageCommand::Load { file: file.path().to_owned(), reference: None }
         }

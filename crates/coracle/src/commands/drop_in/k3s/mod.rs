@@ -41,39 +41,40 @@ const IGNORED: IgnoredFlags = IgnoredFlags {
         kube-scheduler-arg kubelet-arg node-name snapshotter token",
 };
 
-/// Coracle in the place of k3s, for Testcontainers.
+/// Coracle's drop-in replacement for k3s, for Testcontainers.
 #[derive(Debug, Parser)]
 #[command(name = "k3s", version = coracle_api::VERSION)]
 enum Command {
-    /// Run a cluster of one node.
+    /// Run a single-node cluster.
     Server(ServerFlags),
 }
 
 #[derive(Debug, Args)]
 struct ServerFlags {
-    /// Do without traefik (the gateway), servicelb, local-storage, metrics-server, or the manifest of this name.
-    #[arg(long, alias = "no-deploy", value_name = "NAME,NAME…", value_delimiter = ',')]
+    /// Components to disable: traefik (the gateway), servicelb, local-storage, metrics-server or a manifest
+    /// name.
+    #[arg(long, alias = "no-deploy", value_name = "NAME,...", value_delimiter = ',')]
     disable: Vec<String>,
-    /// Further names and addresses by which the API server is reached.
-    #[arg(long, value_name = "NAME,NAME…", value_delimiter = ',')]
+    /// Additional host names and IP addresses for the API server certificate.
+    #[arg(long, value_name = "NAME,...", value_delimiter = ',')]
     tls_san: Vec<String>,
-    /// Address of the API server.
+    /// IP address that the API server listens on.
     #[arg(long, value_name = "ADDRESS", default_value_t = IpAddr::V4(Ipv4Addr::UNSPECIFIED))]
     bind_address: IpAddr,
-    /// Its port; 0 chooses one.
+    /// API server port; 0 picks a free port.
     #[arg(long, value_name = "PORT", default_value_t = 6443)]
     https_listen_port: u16,
-    /// Address of the node, where node ports are; default: that of the default route.
+    /// IP address that node ports listen on [default: the source address of the default route].
     #[arg(long, value_name = "ADDRESS")]
     node_ip: Option<Ipv4Addr>,
-    /// Where the kubeconfig is written [default: /etc/rancher/k3s/k3s.yaml].
+    /// Write the admin kubeconfig to this file [default: /etc/rancher/k3s/k3s.yaml].
     #[arg(long, short = 'o', env = "K3S_KUBECONFIG_OUTPUT", value_name = "FILE")]
     write_kubeconfig: Option<PathBuf>,
-    /// Its mode, in octal.
+    /// File mode of the kubeconfig, in octal.
     #[arg(long, env = "K3S_KUBECONFIG_MODE", value_name = "MODE", default_value = "600")]
     #[arg(value_parser = |text: &str| u32::from_str_radix(text, 8))]
     write_kubeconfig_mode: u32,
-    /// Log more.
+    /// Enable debug logs.
     #[arg(long)]
     debug: bool,
 }
@@ -103,7 +104,7 @@ pub(super) fn cat(files: &[OsString]) -> Result<()> {
     for file in files {
         let copied =
             fs::File::open(file).and_then(|mut file| std::io::copy(&mut file, &mut std::io::stdout()));
-        copied.with_context(|| file.display().to_string())?;
+        copied.with_context(|| format!("failed to read {}", file.display()))?;
     }
     Ok(())
 }
@@ -164,7 +165,7 @@ fn write_kubeconfig(flags: &ServerFlags, server: &Server) -> Result<()> {
     let written = fs::create_dir_all(path.parent().unwrap_or(Path::new("/")))
         .and_then(|()| write_private(&path, &text))
         .and_then(|()| fs::set_permissions(&path, Permissions::from_mode(flags.write_kubeconfig_mode)));
-    written.with_context(|| format!("cannot write {}", path.display()))
+    written.with_context(|| format!("failed to write {}", path.display()))
 }
 
 fn rooted(path: &str) -> PathBuf {
@@ -177,7 +178,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn testcontainers_means_k3s_and_nobody_else_does() {
+    fn detects_only_testcontainers_command_lines() {
         let rows = [
             ("server --disable=traefik --tls-san=localhost", true),
             ("server --disable traefik --tls-san=localhost", true),

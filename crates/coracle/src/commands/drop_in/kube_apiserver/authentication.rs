@@ -8,33 +8,33 @@ use serde_json::{Value, json};
 
 use super::read;
 
-/// An issuer of tokens.
+/// Flags that configure an OIDC issuer.
 #[derive(Debug, Default, Args)]
 #[command(next_help_heading = "OpenID Connect")]
 pub(super) struct OidcFlags {
-    /// The issuer.
+    /// URL of the OIDC issuer.
     #[arg(long = "oidc-issuer-url", value_name = "URL", requires = "client_id")]
     #[arg(conflicts_with = "authentication_config")]
     issuer_url: Option<String>,
-    /// The audience that its tokens must have.
+    /// Client ID that tokens must have as their audience.
     #[arg(long = "oidc-client-id", value_name = "ID", requires = "issuer_url")]
     client_id: Option<String>,
-    /// Authority of its certificate.
+    /// CA certificates (PEM) for verifying the OIDC issuer.
     #[arg(long = "oidc-ca-file", value_name = "FILE", requires = "issuer_url")]
     ca_file: Option<PathBuf>,
-    /// The claim with the user's name [default: sub].
+    /// Claim to use as the user name [default: sub].
     #[arg(long = "oidc-username-claim", value_name = "CLAIM", requires = "issuer_url")]
     username_claim: Option<String>,
-    /// What is put before it; - is nothing [default: the issuer and #, except before an email].
+    /// Prefix for user names; `-` disables it [default: `ISSUER#`, or none for the email claim].
     #[arg(long = "oidc-username-prefix", value_name = "TEXT", requires = "issuer_url")]
     username_prefix: Option<String>,
-    /// The claim with the user's groups.
+    /// Claim to use as the user's groups.
     #[arg(long = "oidc-groups-claim", value_name = "CLAIM", requires = "issuer_url")]
     groups_claim: Option<String>,
-    /// What is put before each.
+    /// Prefix for group names.
     #[arg(long = "oidc-groups-prefix", value_name = "TEXT", requires = "issuer_url")]
     groups_prefix: Option<String>,
-    /// A claim that tokens must have.
+    /// Claim and value that tokens must contain (repeatable).
     #[arg(long = "oidc-required-claim", value_name = "CLAIM=VALUE", requires = "issuer_url")]
     required_claims: Vec<String>,
 }
@@ -47,10 +47,10 @@ pub(super) fn configuration(
     allows_anonymous: bool,
 ) -> Result<String> {
     let mut configuration: Value = match configured {
-        Some(text) => serde_saphyr::from_str(text).context("--authentication-config")?,
+        Some(text) => serde_saphyr::from_str(text).context("invalid --authentication-config")?,
         None => json!({"apiVersion": "apiserver.config.k8s.io/v1", "kind": "AuthenticationConfiguration"}),
     };
-    ensure!(configuration.is_object(), "--authentication-config holds no object");
+    ensure!(configuration.is_object(), "invalid --authentication-config: expected a YAML mapping");
     if let Some(url) = &oidc.issuer_url {
         configuration["jwt"] = json!([oidc.authenticator(url)?]);
     }
@@ -76,12 +76,12 @@ impl OidcFlags {
         }
         let rule = |required: &String| {
             let (claim, value) =
-                required.split_once('=').context("--oidc-required-claim is not CLAIM=VALUE")?;
+                required.split_once('=').context("invalid --oidc-required-claim: expected CLAIM=VALUE")?;
             Ok(json!({"claim": claim, "requiredValue": value}))
         };
-        let authority = self.ca_file.as_deref().map(read).transpose()?.unwrap_or_default();
+        let ca_pem = self.ca_file.as_deref().map(read).transpose()?.unwrap_or_default();
         Ok(json!({
-            "issuer": {"url": url, "audiences": [self.client_id], "certificateAuthority": authority},
+            "issuer": {"url": url, "audiences": [self.client_id], "certificateAuthority": ca_pem},
             "claimMappings": mappings,
             "claimValidationRules": self.required_claims.iter().map(rule).collect::<Result<Vec<_>>>()?,
         }))
@@ -93,7 +93,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn names_get_the_prefix_that_kube_apiserver_gives_them() {
+    fn username_prefix_matches_kube_apiserver() {
         let rows = [
             (None, None, "https://i#"),
             (Some("email"), None, ""),
@@ -111,7 +111,7 @@ mod tests {
     }
 
     #[test]
-    fn a_file_decides_about_anonymous_requests() {
+    fn config_file_overrides_anonymous_auth_flag() {
         let anonymous = |file, allows| {
             let text = configuration(file, &OidcFlags::default(), allows).unwrap();
             serde_json::from_str::<Value>(&text).unwrap()["anonymous"].take()

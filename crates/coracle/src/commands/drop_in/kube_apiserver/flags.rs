@@ -23,88 +23,88 @@ const NODE_RESTRICTION: &str = "NodeRestriction";
 /// The in-flight limit used for "unlimited"; the connection limit is reached first.
 const IN_FLIGHT_UNLIMITED: usize = 1_000_000;
 
-/// Coracle's API server in the place of kube-apiserver, for envtest.
+/// Coracle's drop-in replacement for kube-apiserver, for envtest.
 ///
-/// No controllers run, unless CORACLE_CONTROLLERS is * or a list such as garbage-collector,namespace.
-/// CORACLE_NODES=N adds nodes that run pods.
+/// To run controllers, set `CORACLE_CONTROLLERS` to `*` or a list such as `garbage-collector,namespace`.
+/// To run pods, set `CORACLE_NODES` to the number of nodes.
 #[derive(Debug, Parser)]
 #[command(name = "kube-apiserver", display_name = "Kubernetes", version = coracle_api::VERSION)]
 pub(super) struct Flags {
-    /// Address of the API server.
+    /// IP address that the API server listens on.
     #[arg(long, value_name = "ADDRESS", default_value_t = IpAddr::V4(Ipv4Addr::LOCALHOST))]
     pub(super) bind_address: IpAddr,
-    /// Its port; 0 chooses one.
+    /// HTTPS port of the API server; 0 picks a free port.
     #[arg(long, value_name = "PORT", default_value_t = 6443)]
     pub(super) secure_port: u16,
-    /// Where apiserver.crt and apiserver.key are; they are made if they are not there.
+    /// Directory containing `apiserver.crt` and `apiserver.key`, which are generated if missing.
     #[arg(long, value_name = "DIR", default_value = "/var/run/kubernetes")]
     pub(super) cert_dir: PathBuf,
-    /// The certificate to serve, in place of that of --cert-dir.
+    /// Serving certificate (PEM); overrides `--cert-dir`.
     #[arg(long, value_name = "FILE", requires = "tls_private_key_file")]
     pub(super) tls_cert_file: Option<PathBuf>,
-    /// Its key.
+    /// Private key (PEM) for `--tls-cert-file`.
     #[arg(long, value_name = "FILE", requires = "tls_cert_file")]
     pub(super) tls_private_key_file: Option<PathBuf>,
-    /// Authorities of client certificates.
+    /// CA certificates (PEM) for verifying client certificates.
     #[arg(long, value_name = "FILE")]
     client_ca_file: Option<PathBuf>,
-    /// The etcd that holds the objects, below /coracle.
-    #[arg(long, value_name = "URL,URL…", value_delimiter = ',', required = true)]
+    /// URLs of the etcd servers. Keys are stored under the prefix `/coracle`.
+    #[arg(long, value_name = "URL,...", value_delimiter = ',', required = true)]
     etcd_servers: Vec<String>,
-    /// Authority of its certificates.
+    /// CA certificates (PEM) for verifying etcd.
     #[arg(long, value_name = "FILE")]
     etcd_cafile: Option<PathBuf>,
-    /// The certificate to show to it.
+    /// Client certificate (PEM) for etcd.
     #[arg(long, value_name = "FILE", requires = "etcd_keyfile")]
     etcd_certfile: Option<PathBuf>,
-    /// The key of that certificate.
+    /// Client private key (PEM) for etcd.
     #[arg(long, value_name = "FILE", requires = "etcd_certfile")]
     etcd_keyfile: Option<PathBuf>,
-    /// Who decides what is allowed.
-    #[arg(long, value_name = "MODE,MODE…", value_delimiter = ',', default_value = "AlwaysAllow")]
+    /// Authorization modes; must include RBAC or AlwaysAllow.
+    #[arg(long, value_name = "MODE,...", value_delimiter = ',', default_value = "AlwaysAllow")]
     authorization_mode: Vec<Mode>,
-    /// Refused: say it with --authorization-mode.
+    /// Not supported; use `--authorization-mode` instead.
     #[arg(long, value_name = "FILE")]
     authorization_config: Option<PathBuf>,
-    /// Whether requests without credentials are those of system:anonymous; health is answered to all.
+    /// Treat unauthenticated requests as `system:anonymous`. Health endpoints are always open.
     #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_missing_value = "true")]
     #[arg(value_parser = BoolishValueParser::new())]
     anonymous_auth: Option<bool>,
-    /// Privileged containers are admitted; false has no effect.
+    /// Allow privileged containers. They are always allowed, so `false` is ignored.
     #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_missing_value = "true")]
     #[arg(value_parser = BoolishValueParser::new())]
     pub(super) allow_privileged: Option<bool>,
-    /// Admission plugins that run besides the default ones: NodeRestriction.
-    #[arg(long, value_name = "NAME,NAME…", value_delimiter = ',')]
+    /// Admission plugins to enable in addition to the defaults, e.g. NodeRestriction.
+    #[arg(long, value_name = "NAME,...", value_delimiter = ',')]
     enable_admission_plugins: Vec<String>,
-    /// Admission plugins that do not run.
-    #[arg(long, value_name = "NAME,NAME…", value_delimiter = ',')]
+    /// Admission plugins to disable.
+    #[arg(long, value_name = "NAME,...", value_delimiter = ',')]
     disable_admission_plugins: Vec<String>,
-    /// Where cluster IPs come from; of two ranges that of IPv4.
+    /// Range to allocate Service cluster IPs from. Only the IPv4 range of a dual-stack pair is used.
     #[arg(long, value_name = "CIDR", default_value = "10.0.0.0/24", value_parser = ipv4_range)]
     service_cluster_ip_range: Ipv4Net,
-    /// Where node ports come from.
+    /// Port range for NodePort Services.
     #[arg(long, value_name = "FIRST-LAST", default_value = "30000-32767", value_parser = port_range)]
     service_node_port_range: RangeInclusive<u16>,
-    /// How long Events are kept.
+    /// How long to retain Events.
     #[arg(long, value_name = "DURATION", default_value = "1h")]
     event_ttl: SignedDuration,
-    /// How long a request may take that is no watch.
+    /// Timeout for requests other than watches.
     #[arg(long, value_name = "DURATION", default_value = "1m")]
     request_timeout: SignedDuration,
-    /// Requests at a time, together with --max-mutating-requests-inflight.
+    /// Added to `--max-mutating-requests-inflight` to set the total concurrency limit.
     #[arg(long, value_name = "N", default_value_t = 400)]
     max_requests_inflight: u32,
-    /// Requests at a time, together with --max-requests-inflight.
+    /// Added to `--max-requests-inflight` to set the total concurrency limit.
     #[arg(long, value_name = "N", default_value_t = 200)]
     max_mutating_requests_inflight: u32,
-    /// Requests of one connection at a time; 0 is the default.
+    /// Maximum number of concurrent streams per HTTP/2 connection; 0 uses the built-in limit.
     #[arg(long, value_name = "N", default_value_t = 0)]
     http2_max_streams_per_connection: u32,
-    /// Log more: from 1 on info, from 4 on debug.
+    /// Log verbosity: 1 to 3 for info, 4 or higher for debug.
     #[arg(short, long = "v", value_name = "LEVEL", default_value_t = 0)]
     verbosity: u8,
-    /// How log lines look.
+    /// Log format.
     #[arg(long, value_enum, default_value = "text")]
     logging_format: logs::Format,
     #[command(flatten)]
@@ -113,7 +113,7 @@ pub(super) struct Flags {
     security: SecurityArgs,
 }
 
-/// The modes of authorization that there are.
+/// The supported authorization modes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
 #[value(rename_all = "verbatim")]
 enum Mode {
@@ -125,7 +125,7 @@ enum Mode {
 }
 
 impl Flags {
-    /// Initialises logging from the flags.
+    /// Initializes logging from the flags.
     pub(super) fn start_logging(&self) {
         logs::init(if self.verbosity >= 4 { 2 } else { self.verbosity.min(1) }, self.logging_format);
     }
@@ -145,7 +145,7 @@ impl Flags {
         ensure!(
             self.authorization_mode.contains(&Mode::Webhook)
                 == self.security.authorization_webhook_config_file.is_some(),
-            "--authorization-mode=Webhook and --authorization-webhook-config-file need each other"
+            "--authorization-mode=Webhook and --authorization-webhook-config-file must be used together"
         );
         Ok(self.security.clone())
     }
@@ -153,12 +153,12 @@ impl Flags {
     /// Converts the remaining flags to overrides for a server without controllers or nodes.
     pub(super) fn overrides(&self) -> Result<Overrides> {
         if self.authorization_config.is_some() {
-            bail!("--authorization-config is not supported: use --authorization-mode");
+            bail!("--authorization-config is not supported\nhint: use --authorization-mode instead");
         }
         let always_allow = self.authorization_mode.contains(&Mode::AlwaysAllow);
         ensure!(
             always_allow || self.authorization_mode.contains(&Mode::Rbac),
-            "--authorization-mode needs RBAC or AlwaysAllow among its modes"
+            "--authorization-mode must include RBAC or AlwaysAllow"
         );
         // With `AlwaysAllow`, anonymous access would make anyone who reaches the port an administrator.
         let allows_anonymous = self.anonymous_auth != Some(false) && !always_allow;
@@ -185,7 +185,7 @@ impl Flags {
         let named = enabled.iter().chain(&disabled).map(String::as_str);
         let missing: Vec<&str> = named.filter(|name| !name.is_empty() && !known.contains(name)).collect();
         if !missing.is_empty() {
-            tracing::warn!("Coracle does not have these admission plugins: {}", missing.join(", "));
+            tracing::warn!("ignoring unsupported admission plugins: {}", missing.join(", "));
         }
         if !enabled.iter().any(|name| name == NODE_RESTRICTION) {
             disabled.push(NODE_RESTRICTION.to_owned());
@@ -195,7 +195,7 @@ impl Flags {
 
     fn limits(&self) -> Result<Limits> {
         let mut limits = Limits {
-            request_timeout: self.request_timeout.try_into().context("--request-timeout")?,
+            request_timeout: self.request_timeout.try_into().context("invalid --request-timeout")?,
             requests_in_flight: match (self.max_requests_inflight, self.max_mutating_requests_inflight) {
                 (0, 0) => IN_FLIGHT_UNLIMITED,
                 (reads, writes) => reads.saturating_add(writes) as usize,
@@ -215,7 +215,7 @@ fn ipv4_range(ranges: &str) -> Result<Ipv4Net> {
             return Ok(range.trunc());
         }
     }
-    bail!("cluster IPs of IPv6 are not supported")
+    bail!("IPv6 cluster IPs are not supported")
 }
 
 /// `30000-32767`, or `30000+2767`.
@@ -223,7 +223,7 @@ fn port_range(text: &str) -> Result<RangeInclusive<u16>> {
     let (first, second) = text.split_once(['-', '+']).unwrap_or((text, text));
     let (first, second): (u16, u16) = (first.parse()?, second.parse()?);
     let last = if text.contains('+') { first.checked_add(second) } else { Some(second) };
-    Ok(first..=last.filter(|last| first <= *last).context("it is no range of ports")?)
+    Ok(first..=last.filter(|last| first <= *last).context("expected a port range such as 30000-32767")?)
 }
 
 #[cfg(test)]
@@ -248,7 +248,7 @@ mod tests {
     }
 
     #[test]
-    fn values_are_written_as_for_kube_apiserver() {
+    fn parses_kube_apiserver_value_formats() {
         let parsed = overrides(
             "--service-cluster-ip-range=fd00::/108,10.96.0.1/12 --service-node-port-range 20000+10 --event-ttl=1h30m0s \
              --request-timeout=500ms --max-requests-inflight=5 -v=4 --enable-admission-plugins=NodeRestriction \
@@ -263,7 +263,7 @@ mod tests {
     }
 
     #[test]
-    fn authorization_that_cannot_be_had_is_refused() {
+    fn rejects_unsupported_authorization_modes() {
         assert!(overrides("").unwrap().always_allow);
         assert!(!overrides("--authorization-mode=Node,RBAC").unwrap().always_allow);
         for line in ["--authorization-mode=ABAC", "--authorization-mode=Node", "--authorization-config=f"] {

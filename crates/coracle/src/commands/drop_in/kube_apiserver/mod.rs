@@ -49,16 +49,16 @@ async fn serve(flags: Flags, stop: impl Future<Output = Result<()>>) -> Result<(
     config.node_ip = addresses.as_ref().map_or(config.node_ip, LoopbackBlock::first);
     let (client_ca_pem, tls_policy) = (config.overrides.client_ca_pem.clone(), config.security.tls());
     // Bind now but accept last, so that envtest's probe waits in the backlog until the cluster is ready.
-    let listener = TcpListener::bind((flags.bind_address, flags.secure_port))
-        .await
-        .with_context(|| format!("cannot listen on port {} of {}", flags.secure_port, flags.bind_address))?;
+    let listener = TcpListener::bind((flags.bind_address, flags.secure_port)).await.with_context(|| {
+        format!("failed to listen on port {} of {}", flags.secure_port, flags.bind_address)
+    })?;
     let on_ready = |cluster: &Cluster| {
         let server = cluster.servers().first().context("the cluster has no server")?;
-        let identity =
-            Identity::new(&serving_credential(&flags, server.pki())?).context("the serving certificate")?;
-        let authorities = format!("{}{client_ca_pem}", server.pki().ca_pem());
-        let tls =
-            tls::rotating_server(&identity, Some(&authorities), &tls_policy).context("--client-ca-file")?;
+        let identity = Identity::new(&serving_credential(&flags, server.pki())?)
+            .context("invalid serving certificate")?;
+        let ca_bundle = format!("{}{client_ca_pem}", server.pki().ca_pem());
+        let tls = tls::rotating_server(&identity, Some(&ca_bundle), &tls_policy)
+            .context("invalid --client-ca-file")?;
         println!("API server: https://{}", listener.local_addr()?);
         // The task stops with the API server.
         tokio::spawn(server.api().serve_on(listener, Arc::new(tls)));
@@ -71,7 +71,8 @@ fn cluster_config(flags: &Flags) -> Result<ClusterConfig> {
     let variable = |name| std::env::var(name).ok().filter(|value| !value.is_empty());
     let nodes = variable("CORACLE_NODES").map_or(Some(0), |number| number.parse().ok());
     let nodes = nodes.filter(|nodes| *nodes <= NODES_MAX);
-    let nodes = nodes.with_context(|| format!("CORACLE_NODES is no number from 0 to {NODES_MAX}"))?;
+    let nodes =
+        nodes.with_context(|| format!("invalid CORACLE_NODES: expected a number from 0 to {NODES_MAX}"))?;
     let controllers = match (variable("CORACLE_CONTROLLERS"), nodes) {
         (list, 0) => list.unwrap_or_default(),
         (None, _) => "*".to_owned(),
@@ -85,7 +86,7 @@ fn cluster_config(flags: &Flags) -> Result<ClusterConfig> {
         overrides: flags.overrides()?,
         ..ClusterConfig::ephemeral()
     };
-    config.overrides.controllers = controllers.parse().context("CORACLE_CONTROLLERS")?;
+    config.overrides.controllers = controllers.parse().context("invalid CORACLE_CONTROLLERS")?;
     config.console.is_disabled = true;
     config.overrides.has_nodes = nodes > 0;
     // The gateway would install the Gateway API CRDs, and a test may bring a different version.
@@ -112,13 +113,13 @@ fn serving_credential(flags: &Flags, pki: &Pki) -> Result<Credential> {
     let mut issued =
         pki.issue(&CertRequest { cn: "kube-apiserver".into(), org: None, sans, usage: Usage::Server })?;
     issued.cert_pem.push_str(pki.ca_pem());
-    create_private_dir(&flags.cert_dir).context("--cert-dir")?;
+    create_private_dir(&flags.cert_dir).context("failed to create --cert-dir")?;
     for (path, text) in [(&key, &issued.key_pem), (&cert, &issued.cert_pem)] {
-        write_private(path, text).with_context(|| format!("cannot write {}", path.display()))?;
+        write_private(path, text).with_context(|| format!("failed to write {}", path.display()))?;
     }
     Ok(issued)
 }
 
 fn read(path: &Path) -> Result<String> {
-    std::fs::read_to_string(path).with_context(|| format!("cannot read {}", path.display()))
+    std::fs::read_to_string(path).with_context(|| format!("failed to read {}", path.display()))
 }
