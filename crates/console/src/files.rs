@@ -27,7 +27,7 @@ const POLICY: &str = "default-src 'none'; script-src 'self'; img-src 'self' data
 /// The console files in this binary, by path. Empty if the build script could not build the console.
 pub static EMBEDDED: &[(&str, &[u8])] = include!(concat!(env!("OUT_DIR"), "/console.rs"));
 /// Explains how to get the console when [`EMBEDDED`] is empty.
-pub const NOT_BUILT_MESSAGE: &str = "This binary was built without the web console.\n\
+pub const NOT_BUILT_MESSAGE: &str = "this binary was built without the web console\n\
     hint: install Node.js 20.19 or later with npm, run `touch ui/package.json` in the source tree, and rebuild\n";
 
 /// The source of the console's files.

@@ -1,7 +1,8 @@
 //! The `coracle` command line.
 //!
 //! [`cli`] defines the arguments. [`commands`] converts them to library configuration, calls the library crates
-//! and prints the results. [`process`] sets up the allocator and logging.
+//! and prints the results. [`process`] sets up the allocator and logging. [`terminal`] prints errors, hints and
+//! progress.
 //!
 //! The default `server` feature includes the control plane. Without it, the binary runs agents and client commands.
 
@@ -10,3 +11,4 @@
 pub mod cli;
 pub mod commands;
 pub mod process;
+pub mod terminal;

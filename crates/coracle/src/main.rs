@@ -1,24 +1,19 @@
 //! The `coracle` binary.
 
-use std::io::Write as _;
 use std::process::ExitCode;
 
-use clap::Parser as _;
-use coracle::cli::Cli;
-use coracle::commands;
 use coracle::process::logs;
+use coracle::{cli, commands, terminal};
 
 fn main() -> ExitCode {
     if let Some(code) = coracle_runtime::compile_if_child() {
         return code;
     }
     coracle_pki::tls::install();
-    let outcome = run();
-    match outcome {
+    match run() {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
-            // If stderr is closed, there is nowhere to report the error.
-            let _ = writeln!(std::io::stderr(), "error: {}", coracle_client::error_chain(&*error));
+            terminal::error(&error);
             ExitCode::FAILURE
         }
     }
@@ -29,7 +24,7 @@ fn run() -> anyhow::Result<()> {
     if let Some(outcome) = commands::drop_in::run(&std::env::args_os().collect::<Vec<_>>()) {
         return outcome;
     }
-    let cli = Cli::parse();
+    let (cli, matches) = cli::parse();
     logs::init(cli.verbose, cli.log_format);
-    commands::run(cli.command)
+    commands::run(cli.command, &matches)
 }

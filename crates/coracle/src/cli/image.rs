@@ -4,14 +4,14 @@ use std::path::PathBuf;
 
 use clap::{Args, Subcommand};
 
-use super::{DataDirArg, KubeconfigFlag};
+use super::ClusterArgs;
 
 /// `coracle image`.
 #[derive(Debug, Args)]
 pub struct ImageArgs {
-    /// The data directory.
+    /// The target cluster.
     #[command(flatten)]
-    pub dir: DataDirArg,
+    pub cluster: ClusterArgs,
     /// The subcommand.
     #[command(subcommand)]
     pub command: ImageCommand,
@@ -43,9 +43,6 @@ pub enum ImageCommand {
         /// Registry credentials.
         #[command(flatten)]
         login: LoginArgs,
-        /// Kubeconfig of the cluster that `coracle.local` is; default: that of the data directory.
-        #[command(flatten)]
-        kubeconfig: KubeconfigFlag,
     },
     /// Import a .wasm file or an image archive into the local image store.
     ///

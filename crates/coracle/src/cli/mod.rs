@@ -3,15 +3,19 @@
 
 mod acme;
 mod certs;
+mod config_file;
 mod console;
 mod controls;
 mod diagnosis;
 mod envtest;
 mod gateway;
+mod help;
 mod image;
 mod install;
 mod kubeconfig;
 mod nodes;
+#[cfg(test)]
+mod reference;
 mod run;
 mod secrets;
 mod security;
@@ -25,13 +29,16 @@ mod volume;
 
 use std::path::PathBuf;
 
-use clap::{Args, Parser, Subcommand};
+use clap::parser::ValueSource;
+use clap::{ArgMatches, Args, CommandFactory as _, FromArgMatches as _, Parser, Subcommand};
 use clap_complete::Shell;
 
 use crate::process::logs::Format;
+use crate::terminal;
 
 pub use acme::AcmeArgs;
 pub use certs::{CertsArgs, CertsCommand};
+pub use config_file::ConfigFileArg;
 pub use console::{ConsoleArgs, UiArgs};
 pub use controls::{ControlCommand, FaultCommand, MatchArgs};
 pub use diagnosis::{ClusterArgs, DebugCommand, DoctorArgs};
@@ -58,6 +65,49 @@ type EtcdListen = coracle_server::etcd::EtcdListen;
 #[cfg(not(feature = "server"))]
 type EtcdListen = String;
 
+/// The exit status for usage errors, as in clap.
+const USAGE_EXIT_CODE: i32 = 2;
+
+/// Parses the process's arguments and the `--config` file. The matches record where each value came from.
+///
+/// Exits the process after printing help or a usage error.
+#[must_use]
+pub fn parse() -> (Cli, ArgMatches) {
+    let command = command();
+    let mut arguments: Vec<_> = std::env::args_os().collect();
+    let file_flags = config_file::flags(&command, &arguments).unwrap_or_else(|error| {
+        terminal::error(&error);
+        std::process::exit(USAGE_EXIT_CODE)
+    });
+    arguments.extend(file_flags.iter().map(Into::into));
+    let parsed = command.try_get_matches_from(arguments);
+    parsed.and_then(|matches| Ok((Cli::from_arg_matches(&matches)?, matches))).unwrap_or_else(|error| {
+        // If the output is closed, there is nowhere to report that.
+        let _ = error.print();
+        if error.use_stderr() && !file_flags.is_empty() {
+            let mut names: Vec<_> = file_flags.iter().filter_map(|flag| flag.split('=').next()).collect();
+            names.dedup();
+            terminal::hint(format!("the config file sets {}", names.join(", ")));
+        }
+        std::process::exit(error.exit_code())
+    })
+}
+
+/// Returns the definition of the command line, with the help layout applied.
+fn command() -> clap::Command {
+    help::apply(Cli::command())
+}
+
+/// Returns the matches of the most deeply nested subcommand.
+pub(crate) fn innermost(matches: &ArgMatches) -> &ArgMatches {
+    matches.subcommand().map_or(matches, |(_, inner)| innermost(inner))
+}
+
+/// Whether the user set an argument, even if to its default value.
+pub(crate) fn is_explicit(matches: &ArgMatches, id: &str) -> bool {
+    matches.value_source(id).is_some_and(|source| source != ValueSource::DefaultValue)
+}
+
 /// A Kubernetes cluster in one unprivileged binary, with WebAssembly containers.
 #[derive(Debug, Parser)]
 #[command(name = "coracle", version = coracle_api::VERSION, propagate_version = true)]
@@ -76,7 +126,7 @@ pub struct Cli {
     pub command: Command,
 }
 
-/// The top-level commands. [`help`] assigns each one to a group.
+/// The top-level commands. The `help` module assigns each one to a group.
 #[derive(Debug, Subcommand)]
 #[expect(clippy::large_enum_variant, reason = "only one value exists per process")]
 pub enum Command {
@@ -181,7 +231,7 @@ pub struct DataDirArg {
 
 /// `$XDG_DATA_HOME/coracle`, `~/.local/share/coracle`, or `./coracle-data` for users without
 /// a home.
-pub(crate) fn default_data_dir() -> PathBuf {
+fn default_data_dir() -> PathBuf {
     let set = |name: &str| std::env::var_os(name).filter(|v| !v.is_empty()).map(PathBuf::from);
     set("XDG_DATA_HOME")
         .or_else(|| set("HOME").map(|home| home.join(".local/share")))
@@ -191,11 +241,10 @@ pub(crate) fn default_data_dir() -> PathBuf {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use clap::CommandFactory as _;
 
     #[test]
     fn clap_definition_is_valid() {
-        Cli::command().debug_assert();
+        command().debug_assert();
     }
 
     #[test]

@@ -10,11 +10,14 @@ use coracle_kubelet::{Device, Reserved, Settings};
 use coracle_plan::kubelet::eviction::{self, Threshold, Thresholds};
 use coracle_plan::kubelet::{image_gc, log_rotation};
 
-use super::{DataDirArg, GatewayArgs};
+use super::{ConfigFileArg, DataDirArg, GatewayArgs};
 
 /// `coracle agent`.
 #[derive(Debug, Args)]
 pub struct Agent {
+    /// The config file.
+    #[command(flatten)]
+    pub config: ConfigFileArg,
     /// The data directory.
     #[command(flatten)]
     pub dir: DataDirArg,

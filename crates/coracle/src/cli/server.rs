@@ -7,11 +7,14 @@ use clap::Args;
 use coracle_images::REGISTRY_QUOTA_BYTES;
 use ipnet::Ipv4Net;
 
-use super::{AcmeArgs, DataDirArg, EtcdListen, SecurityArgs};
+use super::{AcmeArgs, ConfigFileArg, DataDirArg, EtcdListen, SecurityArgs};
 
 /// `coracle server` and `coracle apiserver`.
 #[derive(Debug, Args)]
 pub struct Server {
+    /// The config file.
+    #[command(flatten)]
+    pub config: ConfigFileArg,
     /// The data directory.
     #[command(flatten)]
     pub dir: DataDirArg,

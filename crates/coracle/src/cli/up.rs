@@ -6,11 +6,16 @@ use std::path::PathBuf;
 use clap::builder::ArgPredicate;
 use clap::{Args, ValueEnum};
 
-use super::{AcmeArgs, ControllerArgs, DataDirArg, DatastoreArgs, NodeArgs, RegistryArgs, SecurityArgs};
+use super::{
+    AcmeArgs, ConfigFileArg, ControllerArgs, DataDirArg, DatastoreArgs, NodeArgs, RegistryArgs, SecurityArgs,
+};
 
 /// `coracle up`.
 #[derive(Debug, Args)]
 pub struct Up {
+    /// The config file.
+    #[command(flatten)]
+    pub config: ConfigFileArg,
     /// The data directory.
     #[command(flatten)]
     pub dir: DataDirArg,

@@ -16,6 +16,7 @@ use kube::core::Request;
 use serde_json::Value;
 
 use crate::cli::DebugCommand;
+use crate::terminal;
 
 /// Page size of list requests.
 const PAGE_SIZE: u32 = 500;
@@ -59,7 +60,10 @@ pub(super) async fn run(DebugCommand::Dump { cluster, output }: DebugCommand) ->
     dump.write("events.txt".as_ref(), &dump.events.concat())?;
     if !dump.errors.is_empty() {
         dump.write("errors.txt".as_ref(), &dump.errors)?;
-        eprintln!("warning: {} requests failed; see errors.txt for details", dump.errors.lines().count());
+        terminal::warning(format!(
+            "{} requests failed; see errors.txt for details",
+            dump.errors.lines().count()
+        ));
     }
     println!("{}", dump.dir.display());
     Ok(())
@@ -147,7 +151,7 @@ impl Dump {
     fn write(&self, file: &Path, text: &str) -> Result<()> {
         self.create(file)?
             .write_all(text.as_bytes())
-            .with_context(|| format!("failed to create {}", file.display()))
+            .with_context(|| format!("failed to write {}", file.display()))
     }
 
     fn create(&self, file: &Path) -> Result<File> {

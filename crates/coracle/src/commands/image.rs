@@ -1,47 +1,48 @@
-//! `coracle image`: the images of a node. Works beside a running cluster: the image store's
-//! index is shared between processes.
+//! `coracle image`: manages the local image store and pushes to registries. The store's index is shared
+//! between processes, so these commands work while a cluster is running.
 
-use std::io::{IsTerminal as _, Read as _, Write as _};
+use std::io::{Read as _, Write as _};
 use std::path::{Path, PathBuf};
-use std::time::Duration;
 
 use anyhow::{Context as _, Result, bail};
+use coracle_bootstrap::kubeconfig::CurrentContext;
 use coracle_bootstrap::registry::use_cluster_registry;
 use coracle_images::local::{open_images, puller};
-use coracle_images::{CLUSTER_REGISTRY, Credentials, ModuleReport, Progress, Puller, Reference};
+use coracle_images::{CLUSTER_REGISTRY, Credentials, ImageInfo, ModuleReport, Progress, Puller, Reference};
 use coracle_plan::kubelet::credentials;
 use k8s_openapi::ByteString;
 use k8s_openapi::api::core::v1::Secret;
 use serde_json::{Value, json};
 
-use crate::cli::{ImageArgs, ImageCommand, KubeconfigFlag, LoginArgs};
-
-/// How often progress is shown.
-const PROGRESS_INTERVAL: Duration = Duration::from_millis(200);
+use crate::cli::{ClusterArgs, ImageArgs, ImageCommand, LoginArgs};
+use crate::terminal;
 
 pub(super) async fn run(arguments: ImageArgs) -> Result<()> {
-    let data_dir = arguments.dir.data_dir;
+    let cluster = &arguments.cluster;
+    let data_dir = &cluster.dir.data_dir;
     let images = data_dir.join("images");
     // Pushing a file does not require a local image store.
     let is_file_push =
         matches!(&arguments.command, ImageCommand::Push { source, .. } if Path::new(source).is_file());
-    let puller = puller(open_images((!is_file_push).then_some(images.as_path()))?, &data_dir);
+    let puller = puller(open_images((!is_file_push).then_some(images.as_path()))?, data_dir);
     match arguments.command {
         ImageCommand::Ls => list(&puller),
         ImageCommand::Pull { reference, login } => {
-            let credentials =
-                registry_credentials(&puller, &reference, &login, &KubeconfigFlag::default(), &data_dir)?;
-            let pull = puller.start(&reference, &credentials);
-            let progress = pull.progress.clone();
-            let image = with_progress(&progress, pull.wait()).await;
-            let image = image.map_err(|error| anyhow::anyhow!("{reference}: {}", error.with_causes()))?;
+            let image = pull(&puller, &reference, &login, cluster).await?;
             println!("{reference} {}", image.id);
+            report_store(&images, cluster);
             Ok(())
         }
-        ImageCommand::Push { source, reference, login, kubeconfig } => {
-            push(&puller, &source, reference, &login, &kubeconfig, &data_dir).await
+        ImageCommand::Push { source, reference, login } => {
+            push(&puller, &source, reference, &login, cluster).await
         }
-        ImageCommand::Load { file, reference } => load(&puller, &file, reference).await,
+        ImageCommand::Load { file, reference } => {
+            for (name, image) in load(&puller, &file, reference).await? {
+                println!("{name} {}", image.id);
+            }
+            report_store(&images, cluster);
+            Ok(())
+        }
         ImageCommand::Save { output, references } => {
             coracle_images::save(puller.store(), &references, &output)?;
             Ok(())
@@ -58,17 +59,9 @@ pub(super) async fn run(arguments: ImageArgs) -> Result<()> {
         ImageCommand::Compile { references } => {
             for reference in references {
                 if puller.store().resolve(&reference).is_none() {
-                    let credentials = registry_credentials(
-                        &puller,
-                        &reference,
-                        &LoginArgs::default(),
-                        &KubeconfigFlag::default(),
-                        &data_dir,
-                    )?;
-                    let pulled = puller.start(&reference, &credentials).wait().await;
-                    pulled.map_err(|error| anyhow::anyhow!("{reference}: {}", error.with_causes()))?;
+                    pull(&puller, &reference, &LoginArgs::default(), cluster).await?;
                 }
-                coracle_runtime::compile(puller.store(), &reference).await.context(reference.clone())?;
+                compile(&puller, &reference).await?;
                 println!("compiled {reference}");
             }
             Ok(())
@@ -98,7 +91,38 @@ fn list(puller: &Puller) -> Result<()> {
     rows.iter().try_for_each(|row| print_line(row))
 }
 
-async fn load(puller: &Puller, file: &Path, reference: Option<String>) -> Result<()> {
+/// Reports where images were stored, and warns if the kubeconfig is not from that data directory.
+fn report_store(images: &Path, cluster: &ClusterArgs) {
+    terminal::note(format!("stored in {}, for nodes that use this data directory", images.display()));
+    if let Some(kubeconfig) = cluster.kubeconfig.explicit_path()
+        && cluster.kubeconfig_data_dir() != cluster.dir.data_dir.canonicalize().ok()
+    {
+        terminal::warning(format!("the cluster in {} may not use this data directory", kubeconfig.display()));
+        terminal::hint("use `coracle image push` to make an image available to every node of that cluster");
+    }
+}
+
+async fn pull(
+    puller: &Puller,
+    reference: &str,
+    login: &LoginArgs,
+    cluster: &ClusterArgs,
+) -> Result<ImageInfo> {
+    let pull = puller.start(reference, &registry_credentials(puller, reference, login, cluster)?);
+    let progress = pull.progress.clone();
+    let image = terminal::with_progress(format!("Pulling {reference}"), &progress, pull.wait()).await;
+    image.map_err(|error| anyhow::anyhow!("failed to pull {reference}: {}", error.with_causes()))
+}
+
+async fn compile(puller: &Puller, reference: &str) -> Result<()> {
+    let _spinner = terminal::spinner(format!("Compiling {reference}"));
+    let compiled = coracle_runtime::compile(puller.store(), reference).await;
+    compiled.with_context(|| format!("failed to compile {reference}"))
+}
+
+/// Imports a module or an archive. Returns the imported images and their names.
+async fn load(puller: &Puller, file: &Path, reference: Option<String>) -> Result<Vec<(String, ImageInfo)>> {
+    let _spinner = terminal::spinner(format!("Loading {}", file.display()));
     let mut magic = [0; 4];
     let opened = std::fs::File::open(file).and_then(|mut file| file.read(&mut magic));
     opened.with_context(|| format!("failed to read {}", file.display()))?;
@@ -114,15 +138,12 @@ async fn load(puller: &Puller, file: &Path, reference: Option<String>) -> Result
             .store()
             .load(&wasm, &reference)
             .with_context(|| format!("failed to load {}", file.display()))?;
-        println!("{reference} {}", image.id);
-        return Ok(());
+        return Ok(vec![(reference, image)]);
     }
     let name: Option<Reference> = reference.map(|reference| reference.parse()).transpose()?;
     let loaded = puller.load_archive(file, name.as_ref()).await;
-    for (name, image) in loaded.with_context(|| format!("failed to load {}", file.display()))? {
-        println!("{name} {}", image.id);
-    }
-    Ok(())
+    let loaded = loaded.with_context(|| format!("failed to load {}", file.display()))?;
+    Ok(loaded.into_iter().map(|(name, image)| (name.to_string(), image)).collect())
 }
 
 async fn push(
@@ -130,8 +151,7 @@ async fn push(
     source: &str,
     reference: Option<String>,
     login: &LoginArgs,
-    kubeconfig: &KubeconfigFlag,
-    data_dir: &Path,
+    cluster: &ClusterArgs,
 ) -> Result<()> {
     let file = Path::new(source).is_file();
     let target = match reference {
@@ -142,19 +162,29 @@ async fn push(
         ),
         None => with_default_registry(source),
     };
-    let credentials = registry_credentials(puller, &target, login, kubeconfig, data_dir)?;
-    let progress = Progress::default();
+    let credentials = registry_credentials(puller, &target, login, cluster)?;
+    let (message, progress) = (format!("Pushing {target}"), Progress::default());
     let digest = if file {
         let module = std::fs::read(source).with_context(|| format!("failed to read {source}"))?;
         if let Err(error) = ModuleReport::of(&module) {
             bail!("{source} is not a WebAssembly module: {error}");
         }
-        with_progress(&progress, puller.push_module(module.into(), &target, &credentials, &progress)).await
+        let push = puller.push_module(module.into(), &target, &credentials, &progress);
+        terminal::with_progress(message, &progress, push).await
     } else {
-        with_progress(&progress, puller.push(source, &target, &credentials, &progress)).await
+        let push = puller.push(source, &target, &credentials, &progress);
+        terminal::with_progress(message, &progress, push).await
     };
     println!("{target} {}", digest.with_context(|| format!("failed to push {target}"))?);
+    if is_in_cluster_registry(&target) {
+        let server = CurrentContext::read(&cluster.kubeconfig_path())?.server;
+        terminal::note(format!("pushed to the cluster registry at {server}"));
+    }
     Ok(())
+}
+
+fn is_in_cluster_registry(image: &str) -> bool {
+    image.starts_with(&format!("{CLUSTER_REGISTRY}/"))
 }
 
 /// Prefixes the cluster's registry to a name that has no registry host.
@@ -169,16 +199,15 @@ fn registry_credentials(
     puller: &Puller,
     image: &str,
     login: &LoginArgs,
-    kubeconfig: &KubeconfigFlag,
-    data_dir: &Path,
+    cluster: &ClusterArgs,
 ) -> Result<Credentials> {
     if let Some(username) = &login.username {
         let mut password = String::new();
         std::io::stdin().read_to_string(&mut password).context("failed to read the password from stdin")?;
         return Ok(Credentials::basic(username, password.trim_end_matches(['\r', '\n'])));
     }
-    if image.starts_with(&format!("{CLUSTER_REGISTRY}/")) {
-        return use_cluster_registry(puller, &kubeconfig.path(data_dir));
+    if is_in_cluster_registry(image) {
+        return use_cluster_registry(puller, &cluster.kubeconfig_path());
     }
     Ok(stored_credentials(image))
 }
@@ -206,28 +235,6 @@ fn stored_credentials(image: &str) -> Credentials {
         password: found.password,
         identity_token: found.identity_token,
         registry_token: found.registry_token,
-    }
-}
-
-/// Awaits `transfer`, showing its progress if stderr is a terminal.
-async fn with_progress<T>(progress: &Progress, transfer: impl Future<Output = T>) -> T {
-    let mut transfer = std::pin::pin!(transfer);
-    let is_terminal = std::io::stderr().is_terminal();
-    loop {
-        match tokio::time::timeout(PROGRESS_INTERVAL, &mut transfer).await {
-            Ok(done) => {
-                if is_terminal {
-                    eprint!("\r\x1b[K");
-                }
-                return done;
-            }
-            Err(_) if is_terminal => {
-                let (done, total) = progress.done_and_total_bytes();
-                eprint!("\r\x1b[K{:.1} of {:.1} MB", done as f64 / 1e6, total as f64 / 1e6);
-                let _ = std::io::stderr().flush();
-            }
-            Err(_) => {}
-        }
     }
 }
 

@@ -37,12 +37,12 @@ use std::path::Path;
 use std::time::Duration;
 
 use anyhow::{Context as _, Result};
-use clap::CommandFactory as _;
+use clap::{ArgMatches, CommandFactory as _};
 use coracle_upgrade::{BuildVariant, Launch, Program};
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use tokio::signal::unix::{SignalKind, signal};
 
-use crate::cli::{AgentAction, AgentCommand, Cli, Command};
+use crate::cli::{self, AgentAction, AgentCommand, Cli, Command};
 use crate::process::{footprint, heap};
 
 /// Which components this binary includes.
@@ -57,7 +57,8 @@ const JOIN_TIMEOUT: Duration = Duration::from_millis(250);
 ///
 /// # Errors
 /// A user-facing error; the process then exits with status 1.
-pub fn run(command: Command) -> Result<()> {
+pub fn run(command: Command, matches: &ArgMatches) -> Result<()> {
+    let matches = cli::innermost(matches);
     match command {
         #[cfg(not(feature = "server"))]
         Command::Up(_)
@@ -84,7 +85,7 @@ pub fn run(command: Command) -> Result<()> {
             run_upgradable(&arguments.dir.data_dir.clone(), |launch| server::run(arguments, false, launch))
         }
         Command::Agent(AgentCommand { action: Some(AgentAction::Install(arguments)), .. }) => {
-            install::run(&arguments)
+            install::run(&arguments, matches)
         }
         Command::Agent(AgentCommand { agent: arguments, .. }) => {
             run_upgradable(&arguments.dir.data_dir.clone(), |launch| nodes::run_agent(arguments, launch))
@@ -102,13 +103,19 @@ pub fn run(command: Command) -> Result<()> {
         Command::Upgrade(arguments) => block_on(upgrade::run(arguments)),
         #[cfg(feature = "server")]
         Command::Secrets(arguments) => secrets::run(&arguments),
-        Command::Image(arguments) => block_on(image::run(arguments)),
+        Command::Image(mut arguments) => {
+            arguments.cluster.infer_data_dir(matches);
+            block_on(image::run(arguments))
+        }
         #[cfg(feature = "server")]
         Command::Store(arguments) => block_on(store::run(arguments)),
         Command::Token(arguments) => block_on(token::run(arguments)),
         Command::Volume(command) => block_on(volume::run(command)),
         Command::Control(command) => block_on(controls::run(command)),
-        Command::Doctor(arguments) => block_on(doctor::run(arguments)),
+        Command::Doctor(mut arguments) => {
+            arguments.cluster.infer_data_dir(matches);
+            block_on(doctor::run(arguments))
+        }
         Command::Debug(command) => block_on(debug::run(command)),
         Command::Man { dir } => std::fs::create_dir_all(&dir)
             .and_then(|()| clap_mangen::generate_to(Cli::command(), &dir))

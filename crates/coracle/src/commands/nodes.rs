@@ -14,6 +14,7 @@ use coracle_util::host::host_name;
 
 use super::lifecycle::Foreground;
 use super::shutdown_signal;
+use super::token::TokenKind;
 use crate::cli;
 
 pub(super) async fn run_agent(arguments: cli::Agent, launch: Launch) -> Result<()> {
@@ -25,6 +26,9 @@ pub(super) async fn run_agent(arguments: cli::Agent, launch: Launch) -> Result<(
     let credentials = match &arguments.kubeconfig {
         Some(kubeconfig) => NodeCredentials::from_kubeconfig(kubeconfig, &pki_dir, &node_name, urls)?,
         None => {
+            if let Some(token) = &arguments.token {
+                TokenKind::Agent.parse(token)?;
+            }
             let saved = NodeCredentials::load_or_join(&pki_dir, &node_name, urls, arguments.token.as_deref());
             let Some(credentials) = saved.await? else {
                 bail!(

@@ -11,7 +11,8 @@ use coracle_util::host::host_name;
 
 use super::lifecycle::Foreground;
 use super::shutdown_signal;
-use crate::cli;
+use super::token::TokenKind;
+use crate::{cli, terminal};
 
 pub(super) async fn run(arguments: cli::Server, controllers: bool, launch: Launch) -> Result<()> {
     anyhow::ensure!(
@@ -26,6 +27,7 @@ pub(super) async fn run(arguments: cli::Server, controllers: bool, launch: Launc
          hint: pass the flag to `coracle controller-manager`"
     );
     let peering = peering_mode(&arguments)?;
+    let has_console = check_console(&arguments.console);
     let progress = Progress::on_terminal();
     let dir = DataDir::open(&arguments.dir.data_dir)?;
     let config = ServerConfig {
@@ -58,12 +60,24 @@ pub(super) async fn run(arguments: cli::Server, controllers: bool, launch: Launc
         if let Some(address) = server.registry_address() {
             println!("images: {address}");
         }
-        if let Some(line) = server.console_banner() {
+        if let Some(line) = server.console_banner().filter(|_| has_console) {
             println!("{line}");
         }
         Ok(watch_server_upgrades(&launch, server.admin_client(), &name))
     };
     Foreground::until(shutdown_signal()).run(Server::start(config, progress), on_ready).await
+}
+
+/// Returns whether there is a console to link to. Warns if the console is enabled but missing from this binary.
+pub(super) fn check_console(arguments: &cli::ConsoleArgs) -> bool {
+    if arguments.no_console {
+        return false;
+    }
+    let has_files = arguments.console_dir.is_some() || !coracle_console::EMBEDDED.is_empty();
+    if !has_files {
+        terminal::warning(coracle_console::NOT_BUILT_MESSAGE);
+    }
+    has_files
 }
 
 /// Determines the peering mode. A server listens for peers unless it uses an external etcd.
@@ -82,5 +96,5 @@ fn peering_mode(arguments: &cli::Server) -> Result<Peering> {
     let peers = PeerAddress { listen: SocketAddr::new(bind, arguments.peer_port), advertise };
     let Some(url) = &arguments.join else { return Ok(Peering::Peers(peers)) };
     let token = arguments.token.as_deref().context("--join requires --token")?;
-    Ok(Peering::Join(peers, JoinTarget::Url(url.clone(), token.parse()?)))
+    Ok(Peering::Join(peers, JoinTarget::Url(url.clone(), TokenKind::Server.parse(token)?)))
 }

@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-use anyhow::{Context as _, Result, bail};
+use anyhow::{Context as _, Result, anyhow, bail};
 use coracle_bootstrap::kubeconfig::CurrentContext;
 use coracle_bootstrap::token::{AGENTS_GROUP, JoinToken, SECRET_TYPE, SERVERS_GROUP};
 use coracle_client::user_agent;
@@ -13,9 +13,28 @@ use kube::Api;
 use kube::api::{DeleteParams, ListParams, PostParams};
 
 use crate::cli::{TokenArgs, TokenCommand};
+use crate::terminal;
 
 const NAMESPACE: &str = "kube-system";
 const TTL_HOURS_DEFAULT: u32 = 24;
+
+/// The role in which a token allows a machine to join.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum TokenKind {
+    Agent,
+    Server,
+}
+
+impl TokenKind {
+    /// Parses a `--token` value. The error explains how to create a token of this kind.
+    pub(super) fn parse(self, text: &str) -> Result<JoinToken> {
+        let hint = match self {
+            Self::Agent => "run `coracle token create --agent` on a server to create an agent token",
+            Self::Server => "run `coracle token create` on an existing server to create a server token",
+        };
+        text.parse().map_err(|error| anyhow!("{error}\nhint: {hint}"))
+    }
+}
 
 pub(super) async fn run(arguments: TokenArgs) -> Result<()> {
     let kubeconfig = arguments.dir.data_dir.join("kubeconfig");
@@ -29,9 +48,7 @@ pub(super) async fn run(arguments: TokenArgs) -> Result<()> {
     let secrets: Api<Secret> = Api::namespaced(client, NAMESPACE);
     match arguments.command.unwrap_or(TokenCommand::Create { ttl: TTL_HOURS_DEFAULT, agent: false }) {
         TokenCommand::Create { ttl, agent } => {
-            let role =
-                if agent { (AGENTS_GROUP, "lets agents join") } else { (SERVERS_GROUP, "lets servers join") };
-            create(&secrets, &kubeconfig, ttl, role).await
+            create(&secrets, &kubeconfig, ttl, if agent { TokenKind::Agent } else { TokenKind::Server }).await
         }
         TokenCommand::Ls => list(&secrets).await,
         TokenCommand::Rm { id } => {
@@ -45,18 +62,26 @@ pub(super) async fn run(arguments: TokenArgs) -> Result<()> {
     }
 }
 
-async fn create(
-    secrets: &Api<Secret>,
-    kubeconfig: &Path,
-    ttl_hours: u32,
-    (group, description): (&str, &str),
-) -> Result<()> {
+async fn create(secrets: &Api<Secret>, kubeconfig: &Path, ttl_hours: u32, kind: TokenKind) -> Result<()> {
+    let (name, group, description) = match kind {
+        TokenKind::Agent => ("agent", AGENTS_GROUP, "allows machines to join the cluster as agents"),
+        TokenKind::Server => (
+            "server",
+            SERVERS_GROUP,
+            "allows machines to join as servers, which grants full control of the cluster, including its CA \
+             keys and all Secrets",
+        ),
+    };
     // Read the CA from the kubeconfig, since an ephemeral cluster has no `pki` directory.
     let pem = CurrentContext::read(kubeconfig)?.ca_pem()?;
     let token = JoinToken::random(tls::fingerprint(&pem)?);
     let expires_at = Timestamp::now().checked_add(i64::from(ttl_hours).hours())?;
     let secret = token.to_secret(group, description, expires_at);
     secrets.create(&PostParams::default(), &secret).await.context("failed to create the token")?;
+    terminal::note(format!("created {name} token {} (expires {expires_at:.0}): it {description}", token.id));
+    if kind == TokenKind::Server {
+        terminal::hint("to join an agent, use `coracle token create --agent` instead");
+    }
     println!("{token}");
     Ok(())
 }

@@ -13,8 +13,9 @@ use std::process::{Command, Stdio};
 use std::sync::Arc;
 use std::time::Duration;
 
-use anyhow::{Context as _, Result, anyhow, ensure};
+use anyhow::{Context as _, Result, anyhow, bail, ensure};
 use coracle_util::host::{is_localhost, loopback_ip};
+use http_body_util::{BodyExt as _, Limited};
 use kube::config::KubeConfigOptions;
 use rustls::pki_types::ServerName;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
@@ -25,6 +26,7 @@ use tokio_rustls::TlsConnector;
 
 use super::shutdown_signal;
 use crate::cli::UiArgs;
+use crate::terminal;
 
 /// Timeout for connecting to the server.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
@@ -33,6 +35,8 @@ const CONNECTIONS_MAX: usize = 512;
 /// Time and size limits for the head of a browser's first request.
 const HEAD_TIMEOUT: Duration = Duration::from_secs(60);
 const HEAD_BYTES_MAX: usize = 64 << 10;
+/// Maximum size of an error response body.
+const ERROR_BYTES_MAX: usize = 64 << 10;
 const MISDIRECTED: &[u8] =
     b"HTTP/1.1 421 Misdirected Request\r\nconnection: close\r\ncontent-length: 0\r\n\r\n";
 
@@ -54,6 +58,7 @@ pub(super) async fn run(arguments: UiArgs) -> Result<()> {
     let response: serde_json::Value = serde_json::from_str(&response)?;
     let code = response["code"].as_str().filter(|code| code.bytes().all(|byte| byte.is_ascii_hexdigit()));
     let code = code.context("the server's response has no valid sign-in code")?;
+    check_console_files(&client).await?;
 
     let server = Upstream::from_kubeconfig(&kubeconfig).await?;
     let show = |console: String| show(&format!("{console}#code={code}"), !arguments.no_open);
@@ -68,11 +73,23 @@ pub(super) async fn run(arguments: UiArgs) -> Result<()> {
         TcpListener::bind(address).await.with_context(|| format!("failed to listen on {address}"))?;
     let shutdown = shutdown_signal();
     show(format!("http://{}/ui/", listener.local_addr()?))?;
-    eprintln!("forwarding to {}; the console works until this command is stopped", server.url);
+    terminal::note(format!("forwarding to {}; the console works until this command is stopped", server.url));
     tokio::select! {
         failed = Arc::new(server).forward(listener) => failed,
         signaled = shutdown => signaled,
     }
+}
+
+/// Fails with the server's explanation if it has no console files. The server may run a different build.
+async fn check_console_files(client: &kube::Client) -> Result<()> {
+    let request = http::Request::get("/ui/").body(kube::client::Body::empty())?;
+    let response = client.send(request).await.context("failed to load the web console")?;
+    if response.status() != http::StatusCode::NOT_FOUND {
+        return Ok(());
+    }
+    let body = Limited::new(response.into_body(), ERROR_BYTES_MAX).collect().await;
+    let body = body.map_err(anyhow::Error::from_boxed)?.to_bytes();
+    bail!("the web console is unavailable on the server: {}", String::from_utf8_lossy(&body).trim_end())
 }
 
 /// Prints the URL and, if `open` is set, opens it in a browser.
@@ -92,10 +109,10 @@ fn show(url: &str, open: bool) -> Result<()> {
         .stderr(Stdio::null())
         .process_group(0);
     if let Err(error) = browser.spawn() {
-        eprintln!(
-            "warning: failed to run {}: {error}\nhint: open the URL in a browser within two minutes",
+        terminal::warning(format!(
+            "failed to run {}: {error}\nhint: open the URL in a browser within two minutes",
             browser.get_program().display()
-        );
+        ));
     }
     Ok(())
 }
@@ -165,7 +182,7 @@ impl Upstream {
             let server = Arc::clone(&self);
             tokio::spawn(async move {
                 if let Err(error) = server.relay(browser).await {
-                    eprintln!("warning: failed to connect to {}: {error}", server.url);
+                    terminal::warning(format!("failed to connect to {}: {error}", server.url));
                 }
                 drop(permit);
             });

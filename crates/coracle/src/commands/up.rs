@@ -32,6 +32,7 @@ pub(super) async fn run(arguments: Up) -> Result<()> {
     }
     // Report manifest errors before starting anything.
     let documents = read_manifests(&arguments.manifests)?;
+    let has_console = super::server::check_console(&arguments.console);
     let progress = Progress::on_terminal();
     let (node_ip, _block) = match arguments.node_ip {
         NodeIp::Fixed(address) => (address, None),
@@ -75,8 +76,8 @@ pub(super) async fn run(arguments: Up) -> Result<()> {
     let on_ready = |cluster: &Cluster| {
         let (client, node_ports) = (cluster.admin_client(), cluster.node_ports());
         let ready = match arguments.output {
-            ReadyOutput::Text => ready_text(cluster, progress),
-            ReadyOutput::Json => ready_json(cluster, arguments.agents),
+            ReadyOutput::Text => ready_text(cluster, progress, has_console),
+            ReadyOutput::Json => ready_json(cluster, arguments.agents, has_console),
         };
         Ok(async move { apply_and_report(&client, &documents, node_ports, arguments.output, &ready).await })
     };
@@ -96,11 +97,11 @@ async fn end_of_stdin() -> Result<()> {
     Ok(())
 }
 
-fn ready_json(cluster: &Cluster, agents: u16) -> String {
+fn ready_json(cluster: &Cluster, agents: u16, has_console: bool) -> String {
     let ready = serde_json::json!({
         "kubeconfig": cluster.kubeconfig_path().to_string_lossy(),
         "server": cluster.servers().first().map(Server::url),
-        "console": cluster.servers().first().and_then(Server::console_url),
+        "console": cluster.servers().first().and_then(Server::console_url).filter(|_| has_console),
         "dataDir": cluster.data_dir().to_string_lossy(),
         "nodeIPs": (0..agents).map(|index| cluster.node_ip(index.into())).collect::<Vec<_>>(),
         "pid": std::process::id(),
@@ -108,12 +109,12 @@ fn ready_json(cluster: &Cluster, agents: u16) -> String {
     ready.to_string()
 }
 
-fn ready_text(cluster: &Cluster, progress: Progress) -> String {
+fn ready_text(cluster: &Cluster, progress: Progress, has_console: bool) -> String {
     let (kubeconfig, elapsed_ms) = (cluster.kubeconfig_path().display(), progress.elapsed_ms());
     let text = format!("ready in {elapsed_ms} ms\nkubeconfig: {kubeconfig}\nexport KUBECONFIG={kubeconfig}");
     let first = cluster.servers().first();
     let images = first.and_then(Server::registry_address).map(|address| format!("images: {address}"));
-    let lines = [Some(text), images, first.and_then(Server::console_banner)];
+    let lines = [Some(text), images, first.and_then(Server::console_banner).filter(|_| has_console)];
     lines.into_iter().flatten().collect::<Vec<_>>().join("\n")
 }
 

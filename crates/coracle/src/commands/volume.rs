@@ -24,6 +24,7 @@ use tokio_util::io::ReaderStream;
 use tower::{BoxError, ServiceBuilder, ServiceExt as _};
 
 use crate::cli::{VolumeArgs, VolumeCommand};
+use crate::terminal;
 
 /// How long to wait for a claim to be bound.
 const BINDING_TIMEOUT: Duration = Duration::from_secs(60);
@@ -67,7 +68,9 @@ impl<'a> Claim<'a> {
     async fn save(&self, file: &Path) -> Result<()> {
         let (node, path) = self.volume().await?;
         if let Some(pod) = self.mounting_pod().await? {
-            eprintln!("warning: the volume is in use by pod {pod}, so the backup may be inconsistent");
+            terminal::warning(format!(
+                "the volume is in use by pod {pod}, so the backup may be inconsistent"
+            ));
         }
         let directory =
             file.parent().filter(|directory| *directory != Path::new("")).unwrap_or(Path::new("."));

@@ -17,7 +17,7 @@ const DISCARD: Advice = Advice::DontNeed;
 /// Successive delays before releasing memory. There are two because a node's first work follows its startup.
 const RELEASE_DELAYS: [Duration; 2] = [Duration::from_secs(2), Duration::from_secs(8)];
 
-/// How often the agent-only build repeats this, since each rare task faults in its code and neighbouring
+/// How often the agent-only build repeats this, since each rare task faults in its code and neighboring
 /// pages.
 const DEVICE_PERIOD: Duration = Duration::from_secs(30);
 
@@ -32,7 +32,7 @@ pub async fn release_startup_memory(is_device: bool) {
         // Without `/proc`, the pages stay resident.
         let mappings = mappings.get_or_insert_with(|| program_mappings().unwrap_or_default());
         if let Err(error) = mappings.iter().try_for_each(discard_pages) {
-            tracing::debug!(%error, "what the start needed stays mapped");
+            tracing::debug!(%error, "failed to release startup memory");
         }
     }
 }
@@ -48,7 +48,7 @@ fn program_mappings() -> io::Result<Vec<(usize, usize)>> {
 }
 
 /// Discards the pages of one of [`program_mappings`], which stay mapped for the life of the process.
-#[expect(unsafe_code, reason = "the system is told of addresses")]
+#[expect(unsafe_code, reason = "madvise takes raw addresses")]
 fn discard_pages(&(start, length): &(usize, usize)) -> io::Result<()> {
     // SAFETY: a read-only private file mapping holds the file's contents, which are faulted back in
     // unchanged.

@@ -27,7 +27,7 @@ struct Allocator;
 
 // SAFETY: all blocks are mimalloc's, which frees and resizes them whichever of its functions made them. The plain ones are
 // called only for alignments that every block has.
-#[expect(unsafe_code, reason = "an allocator is an unsafe trait")]
+#[expect(unsafe_code, reason = "`GlobalAlloc` is an unsafe trait")]
 unsafe impl GlobalAlloc for Allocator {
     #[inline]
     unsafe fn alloc(&self, layout: Layout) -> *mut u8 {
@@ -64,7 +64,7 @@ pub(crate) fn purge() {
 }
 
 /// Returns this thread's free memory to the OS if a purge was requested. Call it before a thread parks.
-#[expect(unsafe_code, reason = "the allocator has no safe way to ask for this")]
+#[expect(unsafe_code, reason = "mimalloc has no safe API for purging")]
 pub fn purge_if_requested() {
     let requested = PURGES.load(Ordering::Relaxed);
     if PURGES_SEEN.replace(requested) != requested {
@@ -78,7 +78,7 @@ mod tests {
     use super::*;
 
     #[test]
-    #[expect(unsafe_code, reason = "an allocator is called")]
+    #[expect(unsafe_code, reason = "calls the allocator directly")]
     fn blocks_keep_alignment_and_contents_when_they_grow() {
         for align in [1, 8, 16, 64, 4096] {
             let layout = |size| Layout::from_size_align(size, align).unwrap();

@@ -39,7 +39,7 @@ pub fn init(verbosity: u8, format: Format) {
 }
 
 /// Whether to color output: on a terminal, unless `NO_COLOR` is set (<https://no-color.org>).
-fn has_colors(is_terminal: bool, no_color: Option<&OsStr>) -> bool {
+pub(crate) fn has_colors(is_terminal: bool, no_color: Option<&OsStr>) -> bool {
     is_terminal && no_color.is_none_or(OsStr::is_empty)
 }
 

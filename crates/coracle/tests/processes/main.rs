@@ -3,6 +3,7 @@
 
 mod agents;
 mod autonomy;
+mod cli;
 mod compiling;
 mod console;
 mod controls;

@@ -5,10 +5,11 @@ use std::path::Path;
 
 use coracle_api::meta::{self, text};
 use coracle_bootstrap::certificates::Certificate;
-use coracle_client::error_chain;
 use hyper_util::client::proxy::matcher::Matcher;
 use jiff::Timestamp;
 use serde_json::Value;
+
+use crate::terminal;
 
 /// Default free-disk percentages below which nodes evict pods and garbage-collect images.
 const EVICTION_PERCENT: u64 = 5;
@@ -236,7 +237,7 @@ pub(super) fn unreadable_certificates(error: &anyhow::Error) -> Finding {
     finding(
         Level::Problem,
         "certificates",
-        error_chain(&**error),
+        terminal::describe(error).0,
         "Run as the directory's owner, or restore the file.",
     )
 }
@@ -247,7 +248,7 @@ pub(super) fn check_nodes(server: &str, nodes: anyhow::Result<Value>) -> Vec<Fin
         Ok(list) => list["items"].as_array().cloned().unwrap_or_default(),
         Err(error) => {
             let hint = "Start the cluster with `coracle up`, or point KUBECONFIG at a running cluster.";
-            let text = format!("{server}: {}", error_chain(&*error));
+            let text = format!("{server}: {}", terminal::describe(&error).0);
             return vec![finding(Level::Problem, "cluster", text, hint)];
         }
     };

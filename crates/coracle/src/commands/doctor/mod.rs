@@ -21,14 +21,14 @@ use rustix::process::{Resource, getrlimit};
 use serde_json::Value;
 
 use self::findings::{Disk, Finding, Level, Limits, PortUse};
-use crate::cli::{DoctorArgs, default_data_dir};
+use crate::cli::DoctorArgs;
 
 /// Overall timeout for querying the cluster.
 const CLUSTER_TIMEOUT: Duration = Duration::from_secs(5);
 
 pub(super) async fn run(arguments: DoctorArgs) -> Result<()> {
     let kubeconfig = arguments.cluster.kubeconfig_path();
-    let (dir, now) = (data_dir(&arguments.cluster.dir.data_dir, &kubeconfig), Timestamp::now());
+    let (dir, now) = (&arguments.cluster.dir.data_dir, Timestamp::now());
     let is_running = is_locked(dir);
     let mut all = Vec::new();
     if !is_running {
@@ -72,12 +72,6 @@ fn report(all: &[Finding]) -> Result<()> {
     let problems = all.iter().filter(|finding| finding.level == Level::Problem).count();
     ensure!(problems == 0, "problems found: {problems}");
     Ok(())
-}
-
-/// Returns the data directory to check. Unless one was given, prefers that of the running cluster that wrote
-/// the kubeconfig, which is the only way to find an ephemeral cluster.
-fn data_dir<'a>(configured: &'a Path, kubeconfig: &'a Path) -> &'a Path {
-    kubeconfig.parent().filter(|dir| configured == default_data_dir() && is_locked(dir)).unwrap_or(configured)
 }
 
 /// Returns the file system capacity for `dir`, or for its nearest existing ancestor.

@@ -1,7 +1,8 @@
 //! `coracle agent install`: writes a systemd unit for an agent with the given flags, and starts it.
 //!
 //! The agent joins on its first start, so installing needs no network. The token and proxy variables, which
-//! may contain passwords, go in an owner-only file instead of the unit.
+//! may contain passwords, go in an owner-only file instead of the unit. Settings from `--config` are copied into
+//! the unit, because its sandbox depends on them and the service account may be unable to read the file.
 
 mod unit;
 
@@ -11,11 +12,12 @@ use std::path::{Path, PathBuf, absolute};
 use std::process::Command;
 
 use anyhow::{Context as _, Result, ensure};
-use clap::parser::ValueSource;
-use clap::{ArgMatches, Args as _, CommandFactory as _};
+use clap::{ArgMatches, Args as _};
 use coracle_util::datadir::write_private;
 
-use crate::cli::{Agent, Cli, InstallArgs};
+use super::token::TokenKind;
+use crate::cli::{Agent, InstallArgs, is_explicit};
+use crate::terminal;
 use unit::{ACCOUNT, Sandbox, Unit};
 
 const UNIT: &str = "coracle-agent.service";
@@ -27,7 +29,7 @@ const INHERITED: [&str; 6] =
 /// Seconds an agent has to stop, on top of its pods' shutdown grace period.
 const STOP_MARGIN_S: u64 = 30;
 
-pub(super) fn run(arguments: &InstallArgs) -> Result<()> {
+pub(super) fn run(arguments: &InstallArgs, matches: &ArgMatches) -> Result<()> {
     let is_root = rustix::process::geteuid().is_root();
     let is_system = arguments.system || (is_root && !arguments.user);
     if arguments.root.is_none() {
@@ -42,10 +44,12 @@ pub(super) fn run(arguments: &InstallArgs) -> Result<()> {
              hint: use --root DIR to write the files without starting the service"
         );
     }
-    let matches = Cli::command().get_matches();
-    let matches = matches.subcommand().and_then(|(_, agent)| agent.subcommand()).context("no command")?.1;
     let unit = Installation { arguments, matches, is_system }.write()?;
     println!("wrote {}", unit.display());
+    if let Some(file) = &arguments.agent.config.config {
+        terminal::note(format!("copied the settings from {} into the unit", file.display()));
+        terminal::hint("run `coracle agent install` again after changing that file");
+    }
     if arguments.root.is_some() { Ok(()) } else { start(is_system) }
 }
 
@@ -59,8 +63,7 @@ impl Installation<'_> {
     /// Writes all files and returns the unit's path.
     fn write(&self) -> Result<PathBuf> {
         let agent = &self.arguments.agent;
-        let has_own_dir =
-            !self.is_system || self.matches.value_source("data_dir") != Some(ValueSource::DefaultValue);
+        let has_own_dir = !self.is_system || is_explicit(self.matches, "data_dir");
         let data_dir = if has_own_dir { absolute(&agent.dir.data_dir)? } else { SYSTEM_DATA_DIR.into() };
         let can_join = agent.kubeconfig.is_some() || (agent.token.is_some() && !agent.server.is_empty());
         ensure!(
@@ -71,7 +74,7 @@ impl Installation<'_> {
              hint: run `coracle token create --agent` on a server to create an agent token"
         );
         if let Some(token) = &agent.token {
-            token.parse::<coracle_bootstrap::token::JoinToken>()?;
+            TokenKind::Agent.parse(token)?;
         }
         let config = if self.is_system { "/etc".into() } else { user_config()? };
         let units = config.join(if self.is_system { "systemd/system" } else { "systemd/user" });
@@ -123,10 +126,8 @@ impl Installation<'_> {
         for flag in Agent::augment_args(clap::Command::new("agent")).get_arguments() {
             let (id, Some(name)) = (flag.get_id().as_str(), flag.get_long()) else { continue };
             let is_passed_separately =
-                matches!(id, "data_dir" | "token") || (id == "kubeconfig" && self.is_system);
-            if is_passed_separately
-                || self.matches.value_source(id).is_none_or(|source| source == ValueSource::DefaultValue)
-            {
+                matches!(id, "config" | "data_dir" | "token") || (id == "kubeconfig" && self.is_system);
+            if is_passed_separately || !is_explicit(self.matches, id) {
                 continue;
             }
             if !flag.get_action().takes_values() {
@@ -201,10 +202,10 @@ fn device_group(device: &Path) -> Option<String> {
     let found = device.metadata();
     let group = found.as_ref().ok().filter(|data| data.gid() != 0).map(|data| data.gid().to_string());
     if group.is_none() && !found.is_ok_and(|data| data.mode() & 0o004 != 0) {
-        eprintln!(
-            "warning: the service cannot open device {}: it is missing or accessible only to root",
+        terminal::warning(format!(
+            "the service cannot open device {}: it is missing or accessible only to root",
             device.display()
-        );
+        ));
     }
     group
 }
@@ -222,9 +223,9 @@ fn start(is_system: bool) -> Result<()> {
     if is_system {
         run(&["systemd-sysusers", "coracle.conf"])?;
     } else if run(&["loginctl", "enable-linger"]).is_err() {
-        eprintln!(
-            "warning: the agent will stop when you log out\n\
-             hint: run `sudo loginctl enable-linger $USER` to keep it running"
+        terminal::warning(
+            "the agent will stop when you log out\n\
+             hint: run `sudo loginctl enable-linger $USER` to keep it running",
         );
     }
     run(&["systemctl", scope, "daemon-reload"])?;

@@ -21,6 +21,7 @@ use serde_json::{Value, json};
 use self::objects::{Application, MANAGED_BY};
 use super::shutdown_signal;
 use crate::cli::{DryRun, Output, RunArgs};
+use crate::terminal;
 
 /// Poll interval for a watched file. It must be unchanged across two polls, to avoid reading a partial write.
 const WATCH_PERIOD: Duration = Duration::from_millis(50);
@@ -74,7 +75,7 @@ impl Deployer<'_> {
         loop {
             let deploy = async {
                 if let Err(error) = self.deploy(Some(file)).await {
-                    eprintln!("error: {}", coracle_client::error_chain(&*error));
+                    terminal::error(&error);
                 }
                 std::future::pending::<()>().await;
             };
@@ -95,7 +96,8 @@ impl Deployer<'_> {
         }
         if let Some(module) = module {
             let progress = Progress::default();
-            let pushed = self.registry.push_module(module.into(), &image, &self.credentials, &progress).await;
+            let push = self.registry.push_module(module.into(), &image, &self.credentials, &progress);
+            let pushed = terminal::with_progress(format!("Pushing {image}"), &progress, push).await;
             pushed.with_context(|| format!("failed to push {image}"))?;
         }
         // Dry-run all objects first, so that an invalid one does not leave the others behind.

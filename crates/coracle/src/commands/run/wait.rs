@@ -14,6 +14,7 @@ use tokio::net::TcpStream;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::objects::{Application, NAME_LABEL};
+use crate::terminal;
 
 /// The poll interval is a tenth of the elapsed time, clamped to this range.
 const POLL_INTERVAL_MIN: Duration = Duration::from_millis(10);
@@ -49,6 +50,7 @@ pub(super) async fn until_serving(
     image: &str,
     wait_timeout: Duration,
 ) -> Result<Vec<String>> {
+    let _spinner = terminal::spinner(format!("Deploying {}", application.name));
     let (started_at, mut last_reported, mut last_change) = (Instant::now(), String::new(), Instant::now());
     loop {
         let message = match timeout(wait_timeout, current_stage(client, application, image)).await {
@@ -70,7 +72,7 @@ pub(super) async fn until_serving(
             );
         }
         if started_at.elapsed() > QUIET_PERIOD && last_reported != message {
-            eprintln!("waiting for {message}");
+            terminal::note(format!("waiting for {message}"));
             (last_reported, last_change) = (message, Instant::now());
         }
         sleep((started_at.elapsed() / 10).clamp(POLL_INTERVAL_MIN, POLL_INTERVAL_MAX)).await;
@@ -207,7 +209,9 @@ fn gateway_ports(ingress: &Ingress) -> Option<(SocketAddr, u16)> {
 /// application responded or the gateway is unreachable from here.
 async fn probe_gateway(gateway: SocketAddr, host: &str) -> Result<Option<String>> {
     let Ok(Ok(mut stream)) = timeout(CONNECT_TIMEOUT, TcpStream::connect(gateway)).await else {
-        eprintln!("the pods are ready, but the gateway at {gateway} is not reachable from this machine");
+        terminal::warning(format!(
+            "the pods are ready, but the gateway at {gateway} is not reachable from this machine"
+        ));
         return Ok(None);
     };
     let request =

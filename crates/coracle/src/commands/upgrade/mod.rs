@@ -6,6 +6,7 @@ use coracle_upgrade::rollout::{Event, Machine, Options, Rollout, Selection};
 use coracle_upgrade::{Report, Target, TrialCriteria, local};
 
 use crate::cli::UpgradeArgs;
+use crate::terminal;
 
 pub(super) async fn run(arguments: UpgradeArgs) -> Result<()> {
     let criteria = TrialCriteria {
@@ -48,10 +49,10 @@ pub(super) async fn run(arguments: UpgradeArgs) -> Result<()> {
 
 fn print_event(event: Event<'_>) {
     match event {
-        Event::Skipped(unreported) => eprintln!(
-            "warning: skipping {unreported} nodes that are not run by `coracle agent` and report no \
+        Event::Skipped(unreported) => terminal::warning(format!(
+            "skipping {unreported} nodes that are not run by `coracle agent` and report no \
              version"
-        ),
+        )),
         Event::Upgraded(machine, version) => println!("{machine} runs {version}"),
         Event::Deferred(machine) => println!("{machine} is offline and will be updated when it reconnects"),
     }

@@ -8,7 +8,7 @@ use anyhow::{Context as _, Result};
 use clap::{Parser, Subcommand};
 
 use super::{DATA_DIR, rooted};
-use crate::cli::{DataDirArg, ImageArgs, ImageCommand};
+use crate::cli::{ClusterArgs, DataDirArg, ImageArgs, ImageCommand, KubeconfigFlag};
 use crate::commands::drop_in::flags::IgnoredFlags;
 use crate::commands::{block_on, image};
 
@@ -61,5 +61,7 @@ pub(in crate::commands::drop_in) fn run(arguments: &[OsString]) -> Result<()> {
         Images::Import { file } => ImageCommand::Load { file, reference: None },
         Images::Ls => ImageCommand::Ls,
     };
-    block_on(image::run(ImageArgs { dir: DataDirArg { data_dir: rooted(DATA_DIR) }, command }))
+    let dir = DataDirArg { data_dir: rooted(DATA_DIR) };
+    let cluster = ClusterArgs { dir, kubeconfig: KubeconfigFlag::default() };
+    block_on(image::run(ImageArgs { cluster, command }))
 }

@@ -1,0 +1,165 @@
+//! Help layout: command groups, examples, and the commands and flags that `-h` shows.
+
+use clap::Command;
+
+/// The top-level commands by heading. Clap supports only one heading for subcommands.
+pub(super) const GROUPS: &[(&str, &[&str])] = &[
+    ("Cluster commands", &["up", "server", "agent"]),
+    ("Application commands", &["run", "ui", "image", "volume"]),
+    ("Administration commands", &["kubeconfig", "token", "certs", "secrets", "store", "upgrade"]),
+    ("Troubleshooting commands", &["doctor", "debug"]),
+    ("Testing commands", &["fault", "clock", "reset", "snapshot", "envtest"]),
+    (
+        "Standalone components",
+        &["apiserver", "controller-manager", "scheduler", "kubelet", "runtime", "proxy", "gateway"],
+    ),
+    ("Other commands", &["version", "completion", "man"]),
+];
+
+/// The commands that `coracle -h` shows.
+const COMMON_COMMANDS: &[&str] = &["up", "run", "ui", "image", "server", "agent", "token", "doctor"];
+
+/// The flags that `-h` shows, for commands that have too many for one screen.
+const COMMON_FLAGS: &[(&str, &str)] = &[
+    ("coracle up", "config data-dir filename servers agents ephemeral port bind-address"),
+    ("coracle server", "config data-dir port bind-address advertise-address tls-san join token"),
+    ("coracle apiserver", "config data-dir port bind-address datastore-endpoints"),
+    ("coracle agent", "config data-dir server token node-name node-ip autonomous"),
+    ("coracle agent install", "config user system server token node-name node-ip autonomous"),
+    ("coracle kubelet", "data-dir kubeconfig node-name node-ip container-runtime-endpoint"),
+];
+
+/// Each example's command, description and arguments.
+const EXAMPLES: &[(&str, &str, &str)] = &[
+    ("coracle", "Start a local cluster", "up"),
+    ("coracle", "In another terminal, deploy a sample application", "run coracle.local/samples/hello"),
+    ("coracle up", "Start a cluster and apply a manifest", "-f app.yaml"),
+    ("coracle up", "Start a temporary three-node cluster on a free port", "--ephemeral --agents 3 --port 0"),
+    ("coracle server", "Start the first server", "--bind-address 192.0.2.1"),
+    (
+        "coracle server",
+        "Add a server for high availability",
+        "--bind-address 192.0.2.2 --join https://192.0.2.1:6443 --token $TOKEN",
+    ),
+    ("coracle agent", "Join a cluster", "--server https://192.0.2.1:6443 --token $TOKEN"),
+    ("coracle agent", "Read flags from a file", "--config agent.yaml"),
+    (
+        "coracle agent install",
+        "Join a cluster and start at boot",
+        "--server https://192.0.2.1:6443 --token $TOKEN",
+    ),
+    ("coracle run", "Deploy a module and redeploy it after every build", "app.wasm --watch"),
+    ("coracle run", "Deploy an image that scales to zero", "registry.example/app:v1 --scale-to-zero 5m"),
+    ("coracle image", "Publish a module as coracle.local/team/app:v1", "push app.wasm team/app:v1"),
+    ("coracle volume", "Back up the claim named data", "save data backup.tar.gz"),
+    ("coracle token", "Create an agent token that expires in one hour", "create --agent --ttl 1"),
+    ("coracle store", "Back up a stopped server", "snapshot save backup.db"),
+    ("coracle upgrade", "Upgrade the servers, then the agents", "--from ./release"),
+    (
+        "coracle fault",
+        "Fail the next three pod creations",
+        "api --resource pods --verb create --status 503 --times 3",
+    ),
+];
+
+/// The command list goes in `before-help`, which can differ between `-h` and `--help`.
+const ROOT_TEMPLATE: &str = "{about}\n\n{usage-heading} {usage}\n\n{before-help}";
+
+/// Applies the layout to the top-level command and its subcommands.
+pub(super) fn apply(root: Command) -> Command {
+    let common = command_list(&root, "Common commands", COMMON_COMMANDS);
+    let groups: Vec<_> = GROUPS.iter().map(|(title, names)| command_list(&root, title, names)).collect();
+    let template = format!("{ROOT_TEMPLATE}{}\n{{options}}{{after-help}}", heading(&root, "Global options"));
+    let root = root.help_template(template).before_help(common).before_long_help(groups.join("\n\n"));
+    apply_recursively(root, "coracle")
+}
+
+/// Returns the examples of a command such as `coracle up` as a shell script; empty if it has none.
+pub(super) fn examples(path: &str) -> String {
+    let matching = EXAMPLES.iter().filter(|(command, ..)| *command == path);
+    let scripts = matching.map(|(_, description, arguments)| format!("# {description}\n{path} {arguments}"));
+    scripts.collect::<Vec<_>>().join("\n\n")
+}
+
+fn apply_recursively(mut command: Command, path: &str) -> Command {
+    let mut footer = Vec::new();
+    let examples = examples(path);
+    if !examples.is_empty() {
+        let lines: Vec<_> = examples.lines().map(|line| format!("  {line}").trim_end().to_owned()).collect();
+        footer.push(format!("{}\n{}", heading(&command, "Examples"), lines.join("\n")));
+    }
+    let long_footer = footer.concat();
+    if let Some((_, common)) = COMMON_FLAGS.iter().find(|(command, _)| *command == path) {
+        command = command.mut_args(|arg| {
+            let is_common = common.split(' ').any(|name| arg.get_long() == Some(name));
+            arg.hide_short_help(!is_common)
+        });
+        footer.push(format!("Use `{path} --help` to list all options."));
+    } else if path == "coracle" {
+        footer.push(
+            "Use `coracle --help` to list all commands, or `coracle COMMAND -h` for details.".to_owned(),
+        );
+    }
+    if !footer.is_empty() {
+        command = command.after_help(footer.join("\n\n")).after_long_help(long_footer);
+    }
+    command.mut_subcommands(|subcommand| {
+        let path = format!("{path} {}", subcommand.get_name());
+        apply_recursively(subcommand, &path)
+    })
+}
+
+fn command_list(root: &Command, title: &str, names: &[&str]) -> String {
+    let style = root.get_styles().get_literal();
+    let width = root.get_subcommands().map(|command| command.get_name().len()).max().unwrap_or(0);
+    let rows = names.iter().filter_map(|name| {
+        let about = root.find_subcommand(name)?.get_about()?;
+        Some(format!("\n  {style}{name:width$}{style:#}  {about}"))
+    });
+    format!("{}{}", heading(root, title), rows.collect::<String>())
+}
+
+fn heading(command: &Command, title: &str) -> String {
+    let style = command.get_styles().get_header();
+    format!("{style}{title}:{style:#}")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::cli::command;
+
+    fn help(path: &str, flag: &str) -> String {
+        command().try_get_matches_from(path.split(' ').chain([flag])).unwrap_err().to_string()
+    }
+
+    #[test]
+    fn long_help_lists_every_command_once() {
+        let help = help("coracle", "--help");
+        for name in command().get_subcommands().map(Command::get_name) {
+            assert_eq!(help.matches(&format!("\n  {name} ")).count(), 1, "{name}");
+        }
+    }
+
+    #[test]
+    fn short_help_shows_only_common_flags() {
+        for (path, common) in COMMON_FLAGS {
+            let (short, long) = (help(path, "-h"), help(path, "--help"));
+            for name in common.split(' ') {
+                assert!(short.contains(&format!(" --{name}")), "{path}: {name}");
+            }
+            let has_rare_flag =
+                |help: &str| help.contains("--eviction-soft") || help.contains("--strict-sni");
+            assert!(has_rare_flag(&long) && !has_rare_flag(&short), "{path}");
+        }
+    }
+
+    #[test]
+    fn examples_are_shown_and_parse() {
+        for (path, _, arguments) in EXAMPLES {
+            let line = format!("{path} {arguments}");
+            assert!(help(path, "-h").contains(&line), "{line}");
+            command().try_get_matches_from(line.split(' ')).unwrap();
+        }
+    }
+}

@@ -1,0 +1,130 @@
+//! Messages and progress indicators on stderr. Stdout is reserved for results that scripts parse.
+//!
+//! Any error in a chain may contain lines that start with `hint: `. They are printed after the whole chain.
+//! Progress is drawn only if stderr is a terminal.
+
+use std::fmt::Display;
+use std::io::{IsTerminal as _, Write as _};
+use std::sync::LazyLock;
+use std::time::Duration;
+
+use clap::builder::styling::{AnsiColor, Style};
+use coracle_images::Progress;
+use indicatif::{MultiProgress, ProgressBar, ProgressFinish, ProgressStyle};
+
+use crate::process::logs;
+
+const REDRAW_INTERVAL: Duration = Duration::from_millis(100);
+const SPINNER: &str = "{spinner:.cyan} {msg} ({elapsed})";
+const TRANSFER: &str = "{spinner:.cyan} {msg} {wide_bar} {bytes}/{total_bytes} ({elapsed})";
+
+/// The visible indicators, which are suspended while a message is printed.
+static INDICATORS: LazyLock<MultiProgress> = LazyLock::new(MultiProgress::new);
+
+/// Prints an error and its causes, followed by their hints.
+pub fn error(error: &anyhow::Error) {
+    let (message, hints) = describe(error);
+    labeled("error", AnsiColor::Red, message);
+    hints.into_iter().for_each(hint);
+}
+
+/// Prints a warning, followed by the hints that it contains.
+pub(crate) fn warning(text: impl Display) {
+    let (message, hints) = split_hints(&text.to_string());
+    labeled("warning", AnsiColor::Yellow, message);
+    hints.into_iter().for_each(hint);
+}
+
+/// Prints a suggested next step.
+pub(crate) fn hint(text: impl Display) {
+    labeled("hint", AnsiColor::Cyan, text);
+}
+
+/// Prints an informational line.
+pub(crate) fn note(text: impl Display) {
+    // If stderr is closed, there is nowhere to report that.
+    let _ = INDICATORS.suspend(|| writeln!(std::io::stderr(), "{text}"));
+}
+
+/// Shows a spinner until the returned value is dropped.
+#[must_use]
+pub(crate) fn spinner(message: String) -> ProgressBar {
+    indicator(SPINNER, message)
+}
+
+/// Awaits an image pull or push while showing its progress.
+pub(crate) async fn with_progress<T>(
+    message: String,
+    progress: &Progress,
+    transfer: impl Future<Output = T>,
+) -> T {
+    let bar = indicator(TRANSFER, message);
+    let mut transfer = std::pin::pin!(transfer);
+    loop {
+        if let Ok(output) = tokio::time::timeout(REDRAW_INTERVAL, &mut transfer).await {
+            return output;
+        }
+        let (done, total) = progress.done_and_total_bytes();
+        if total > 0 {
+            bar.set_length(total);
+            bar.set_position(done);
+        }
+    }
+}
+
+/// Returns the message of an error chain without its hints, and the distinct hints, outermost first.
+pub(crate) fn describe(error: &anyhow::Error) -> (String, Vec<String>) {
+    let mut message = coracle_client::error_chain(&**error);
+    let mut hints = Vec::new();
+    // In the joined message, nothing marks where a hint ends and the next cause begins.
+    for hint in error.chain().flat_map(|cause| split_hints(&cause.to_string()).1) {
+        message = message.replacen(&format!("\nhint: {hint}"), "", 1);
+        if !hints.contains(&hint) {
+            hints.push(hint);
+        }
+    }
+    (message, hints)
+}
+
+fn split_hints(text: &str) -> (String, Vec<String>) {
+    let mut parts = text.trim_end().split("\nhint: ").map(str::to_owned);
+    (parts.next().unwrap_or_default(), parts.collect())
+}
+
+fn labeled(label: &str, color: AnsiColor, text: impl Display) {
+    let has_colors =
+        logs::has_colors(std::io::stderr().is_terminal(), std::env::var_os("NO_COLOR").as_deref());
+    let style = if has_colors { color.on_default().bold() } else { Style::new() };
+    note(format_args!("{style}{label}:{style:#} {text}"));
+}
+
+fn indicator(template: &str, message: String) -> ProgressBar {
+    let style = ProgressStyle::with_template(template).expect("the templates are valid constants");
+    let bar = ProgressBar::no_length().with_style(style).with_message(message);
+    let bar = INDICATORS.add(bar.with_finish(ProgressFinish::AndClear));
+    if !bar.is_hidden() {
+        bar.tick();
+        bar.enable_steady_tick(REDRAW_INTERVAL);
+    }
+    bar
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn moves_hints_after_all_causes() {
+        let error = anyhow::anyhow!("denied\nhint: retry\nhint: see: docs")
+            .context("failed to open a")
+            .context("failed to start\nhint: retry");
+        let (message, hints) = describe(&error);
+        assert_eq!(message, "failed to start: failed to open a: denied");
+        assert_eq!(hints, ["retry", "see: docs"]);
+    }
+
+    #[test]
+    fn preserves_other_line_breaks() {
+        assert_eq!(describe(&anyhow::anyhow!("a\nb")), ("a\nb".to_owned(), Vec::new()));
+    }
+}
