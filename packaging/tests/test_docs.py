@@ -65,7 +65,7 @@ def test_first_steps_of_an_edge_device(installed):
         agent = agent.replace("6443", port)
         agent = agent.replace("TOKEN", sh(token, stderr=None).strip())
         with background(f"exec {agent} --data-dir device --gateway-http-port 0 --gateway-https-port 0"):
-            assert "hello answers at" in sh("coracle run coracle.local/samples/hello")
+            assert "hello is available at" in sh("coracle run coracle.local/samples/hello")
 
 
 def test_first_steps_in_ci(installed):

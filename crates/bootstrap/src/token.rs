@@ -41,10 +41,10 @@ pub struct JoinToken {
 #[derive(Debug, thiserror::Error)]
 pub enum InvalidToken {
     /// The version prefix or the number of parts is wrong.
-    #[error("this is no token for joining; `coracle token` on a server prints one")]
+    #[error("invalid join token: expected the format c1.<CA hash>.<id>.<secret>")]
     Format,
     /// A part is truncated or has invalid characters.
-    #[error("the token is not whole")]
+    #[error("invalid join token: truncated or contains invalid characters")]
     Incomplete,
 }
 

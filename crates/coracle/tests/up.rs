@@ -159,7 +159,12 @@ fn phases_are_told_on_a_terminal_and_nowhere_else() {
     );
 
     let file = dir.path().join("stderr");
-    let mut up = Up::start_with_stderr(File::create(&file).unwrap().into(), unique_ip(), dir.path(), &[]);
+    let mut up = Up::start_with_stderr(
+        File::create(&file).unwrap().into(),
+        unique_ip(),
+        dir.path(),
+        &["--no-console"],
+    );
     assert_eq!(up.signal(Signal::TERM).code(), Some(0));
     assert_eq!(std::fs::read_to_string(&file).unwrap(), "");
 }
@@ -200,7 +205,7 @@ fn two_clusters_at_one_address_do_not_speak_for_each_other() {
     assert_eq!(first.read_until("service default/hello: "), format!("http://{ip}:30080/"));
     let mut second = start("b");
     let why = second.read_until("service default/hello ");
-    assert!(why.starts_with("does not answer yet: ") && why.contains("30080"), "{why}");
+    assert!(why.starts_with("is not reachable yet: ") && why.contains("30080"), "{why}");
     // The second cluster takes over the port once it is free.
     assert_eq!(first.signal(Signal::TERM).code(), Some(0));
     assert_eq!(second.read_until("service default/hello: "), format!("http://{ip}:30080/"));
@@ -349,5 +354,5 @@ fn apiserver_rejects_acme_flags() {
     let mut command = coracle(&["apiserver", "--port", "0", "--datastore-endpoints", "127.0.0.1:1"]);
     command.args(["--acme-directory", "https://acme.test/directory"]);
     let printed = failure(command.env("CORACLE_DATA_DIR", dir.path()));
-    assert!(printed.contains("--acme-directory is for the controllers"), "{printed}");
+    assert!(printed.contains("does not support --acme-directory"), "{printed}");
 }

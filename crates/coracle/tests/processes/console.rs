@@ -33,7 +33,14 @@ fn signs_in(url: &str) -> bool {
 #[test]
 fn the_address_of_coracle_ui_signs_in_once_and_its_port_lends_no_credentials() {
     let data = tempfile::tempdir().unwrap();
-    let (_server, server) = start_server(data.path());
+    let files = tempfile::tempdir().unwrap();
+    let mut command = coracle(data.path(), &["server", "--port", "0", "--peer-port", "0", "--console-dir"]);
+    command.arg(files.path());
+    let _server = spawn_until_line(command, "console: ");
+    assert!(failure(data.path(), &["ui", "--no-open"]).contains("the web console is unavailable"));
+    std::fs::write(files.path().join("index.html"), "<!doctype html>").unwrap();
+
+    let server = crate::url_of(data.path());
     let local = output(data.path(), &["ui", "--no-open"]);
     assert!(local.starts_with(&server.replace("https:", "http:")), "{local}");
     assert!(signs_in(&local) && !signs_in(&local));
@@ -52,7 +59,13 @@ fn the_address_of_coracle_ui_signs_in_once_and_its_port_lends_no_credentials() {
         let response = send_with_host(port, host, "GET /ui/api/config", "");
         assert!(response.starts_with(&format!("HTTP/1.1 {status}")), "{host}: {response}");
     }
+}
 
+#[test]
+fn serves_embedded_console_or_build_instructions() {
+    let data = tempfile::tempdir().unwrap();
+    let (_server, url) = start_server(data.path());
+    let local = url.replace("https:", "http:");
     let page = send(&local, "GET /ui/", "");
     if !coracle_console::EMBEDDED.is_empty() {
         let script = page.split('"').find(|text| text.starts_with("/ui/assets/") && text.ends_with(".js"));
@@ -67,7 +80,7 @@ fn without_a_console_there_is_no_plain_http() {
     let data = tempfile::tempdir().unwrap();
     let server = coracle(data.path(), &["server", "--port", "0", "--peer-port", "0", "--no-console"]);
     let _server = spawn_until_line(server, "kubeconfig: ");
-    assert!(failure(data.path(), &["ui", "--no-open"]).contains("no console"));
+    assert!(failure(data.path(), &["ui", "--no-open"]).contains("failed to sign in to the web console"));
     let url = crate::url_of(data.path()).replace("https:", "http:");
     assert!(!send(&url, "GET /ui/api/config", "").starts_with("HTTP"));
 }

@@ -162,6 +162,6 @@ async fn a_saved_volume_is_restored_on_another_node() -> Result<()> {
 
     create(&cluster, with(pod("user", "sleep 600"), "new", "node-2")).await?;
     wait_for_status(&cluster, "user", "\"running\"").await?;
-    ensure!(failure(data, &["volume", "restore", "new", file, "--overwrite"]).contains("pod user uses"));
+    ensure!(failure(data, &["volume", "restore", "new", file, "--overwrite"]).contains("in use by pod user"));
     Ok(())
 }

@@ -39,8 +39,8 @@ fn the_doctor_names_a_taken_port_and_a_directory_that_is_none() {
     let port = taken.local_addr().unwrap().port().to_string();
     let (is_well, report) = doctor(&file.path().join("data"), &["--port", &port]);
     assert!(!is_well, "{report}");
-    assert!(report.contains(&format!("{port} cannot be opened: address in use")), "{report}");
-    assert!(report.contains("Choose another with --data-dir"), "{report}");
+    assert!(report.contains(&format!("cannot bind port {port}: address in use")), "{report}");
+    assert!(report.contains("Choose another directory with --data-dir"), "{report}");
 }
 
 #[tokio::test]
@@ -52,14 +52,11 @@ async fn a_broken_cluster_is_dumped_without_its_secrets() {
     up.arg(manifest);
     let _cluster = spawn_until_line(up, "{");
     let report = doctor(&data, &[]).1;
-    assert!(
-        report.contains("nodes that are Ready: 1") && report.contains("as at the API server"),
-        "{report}"
-    );
+    assert!(report.contains("ready nodes: 1") && report.contains("in sync with the API server"), "{report}");
     let mut by_kubeconfig = coracle(&data, &["doctor"]);
     by_kubeconfig.env_remove("CORACLE_DATA_DIR").env("KUBECONFIG", data.join("kubeconfig"));
     let report = String::from_utf8(by_kubeconfig.output().unwrap().stdout).unwrap();
-    assert!(report.contains("nodes that are Ready: 1") && !report.contains(" ports "), "{report}");
+    assert!(report.contains("ready nodes: 1") && !report.contains(" ports "), "{report}");
 
     let dump = dir.path().join("dump");
     let arguments = ["debug", "dump", "--output", dump.to_str().unwrap()];

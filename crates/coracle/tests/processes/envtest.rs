@@ -213,7 +213,11 @@ async fn the_servers_take_envtests_command_lines_and_keys() {
     let admin = environment.user(&plane, "admin", "system:masters").await;
     assert_eq!(names(&get(&admin, "/api/v1/serviceaccounts").await.unwrap()), ["robot"]);
     assert_eq!(names(&get(&admin, "/api/v1/services").await.unwrap()), ["kubernetes"]);
-    assert!(!fs::read_to_string(environment.dir.path().join("log")).unwrap().contains("no effect"));
+    assert!(
+        !fs::read_to_string(environment.dir.path().join("log"))
+            .unwrap()
+            .contains("ignoring unsupported flags")
+    );
     plane.stop();
 }
 
@@ -227,7 +231,7 @@ async fn further_flags_are_honoured_or_named_once() {
     environment.serving_ca_pem =
         fs::read_to_string(environment.dir.path().join("new/apiserver.crt")).unwrap();
     let log = fs::read_to_string(environment.dir.path().join("log")).unwrap();
-    assert!(log.contains("no effect in Coracle: --feature-gates, --profiling\n"), "{log}");
+    assert!(log.contains("ignoring unsupported flags: --feature-gates, --profiling\n"), "{log}");
     assert_eq!(log.matches("--feature-gates").count(), 1, "{log}");
 
     // Without an authorization mode everything is allowed, except to anonymous users.
@@ -328,7 +332,7 @@ fn assets_replace_links_and_never_files() {
     assert_eq!(fs::read_link(bin.join("kubectl")).unwrap(), kubectl);
     fs::remove_file(bin.join("etcd")).unwrap();
     fs::write(bin.join("etcd"), "the real one").unwrap();
-    assert!(failure(dir.path(), &arguments).contains("is no link"));
+    assert!(failure(dir.path(), &arguments).contains("is not a symlink"));
     assert_eq!(fs::read_to_string(bin.join("etcd")).unwrap(), "the real one");
 }
 

@@ -31,7 +31,7 @@ fn a_file_answers_at_its_host_and_is_replaced_when_it_changes() {
     let (data, file) = (dir.path().join("data"), dir.path().join("My_App.wasm"));
     std::fs::write(&file, HELLO).unwrap();
     let path = file.to_str().unwrap();
-    assert!(failure(&data, &["run", path]).contains("no cluster"));
+    assert!(failure(&data, &["run", path]).contains("hint: start a cluster"));
     let printed = output(&data, &["run", path, "--dry-run=client", "-o", "yaml"]);
     assert!(
         printed.contains("host: my-app.localhost") && printed.matches("\n---\n").count() == 2,
@@ -48,7 +48,7 @@ fn a_file_answers_at_its_host_and_is_replaced_when_it_changes() {
     let mut lines = BufReader::new(watching.0.stdout.take().unwrap()).lines();
     let mut next_answer = || {
         let line = lines.next().unwrap().unwrap();
-        let urls: Vec<&str> = line.strip_prefix("my-app answers at ").unwrap().split(' ').collect();
+        let urls: Vec<&str> = line.strip_prefix("my-app is available at ").unwrap().split(' ').collect();
         assert!(
             urls[0].starts_with("https://hello.localhost:") && curl(&program, urls[1]).starts_with("Hello"),
             "{line}"
@@ -70,11 +70,11 @@ fn what_cannot_serve_is_told_so() {
     for (content, flags, expected) in [
         (&b"text"[..], &[][..], "is not a WebAssembly module"),
         (HELLO, &["--host", "Not A Host"], "Ingress app:"),
-        (HELLO, &["--kubeconfig", "/no/such"], "no cluster"),
-        (HELLO, &["--name", "kubernetes"], "did not make"),
-        (CLI, &[], "instead of serving"),
-        (HELLO, &["--name", "other", "--host", "app.localhost"], "belongs to the Ingress default/app"),
-        (HELLO, &["--issuer", "acme"], "waits in vain for a certificate"),
+        (HELLO, &["--kubeconfig", "/no/such"], "hint: start a cluster"),
+        (HELLO, &["--name", "kubernetes"], "was not created by"),
+        (CLI, &[], "the container exited with exit code"),
+        (HELLO, &["--name", "other", "--host", "app.localhost"], "already used by Ingress default/app"),
+        (HELLO, &["--issuer", "acme"], "gave up waiting for a certificate"),
     ] {
         std::fs::write(&file, content).unwrap();
         let said = failure(&data, &[&["run", path], flags].concat());

@@ -176,7 +176,7 @@ fn who_may_not_join_is_told_why() {
     let with = |url: &str, token: &str| {
         failure(&new, &["server", "--port", "0", "--peer-port", "0", "--join", url, "--token", token])
     };
-    assert!(with(&server.url, "abc").contains("no token for joining"));
+    assert!(with(&server.url, "abc").contains("invalid join token"));
     assert!(with("http://127.0.0.1:1", &token).contains("https://"));
     assert!(with("https://127.0.0.1:1", &token).contains("cannot be reached"));
     assert!(with(&server.url, &foreign).contains("not the server that the token was made by"));
