@@ -135,6 +135,7 @@ async fn tricks_with_paths_and_headers_open_nothing() -> Result<()> {
     );
     stream.write_all(first.as_bytes()).await?;
     let mut responses = Vec::new();
+    responses.push(tokio::time::timeout(Duration::from_secs(120), stream.read_u8()).await??);
     // The server may close the connection abruptly.
     let _ = tokio::time::timeout(Duration::from_secs(5), stream.read_to_end(&mut responses)).await;
     let responses = String::from_utf8_lossy(&responses);

@@ -287,7 +287,7 @@ impl Cluster {
             stream.read_to_end(&mut response).await?;
             anyhow::Ok(String::from_utf8_lossy(&response).into_owned())
         };
-        let response = tokio::time::timeout(std::time::Duration::from_secs(10), exchange).await??;
+        let response = tokio::time::timeout(std::time::Duration::from_secs(60), exchange).await??;
         let (head, body) = response.split_once("\r\n\r\n").context("no HTTP answer")?;
         let code = head.split(' ').nth(1).and_then(|c| c.parse().ok()).context("no status code")?;
         Ok((code, body.to_owned()))

@@ -46,8 +46,8 @@ async fn a_users_first_session() -> Result<()> {
     );
     let again = run(format!("apply -f {HELLO}")).await?;
     ensure!(again.contains("deployment.apps/hello unchanged"), "{again}");
-    run("rollout status deployment/hello --timeout=60s".into()).await?;
-    run("wait --for=condition=Available deployment/hello --timeout=60s".into()).await?;
+    run("rollout status deployment/hello --timeout=120s".into()).await?;
+    run("wait --for=condition=Available deployment/hello --timeout=120s".into()).await?;
 
     let pods = run("get pods -A -o wide".into()).await?;
     let header = pods.lines().next().unwrap_or_default();
@@ -83,12 +83,12 @@ async fn a_users_first_session() -> Result<()> {
     run("label deployment hello tier=front".into()).await?;
     run("annotate deployment hello note=x".into()).await?;
     run("set env deployment/hello GREETING=hi".into()).await?;
-    run("rollout status deployment/hello --timeout=60s".into()).await?;
+    run("rollout status deployment/hello --timeout=120s".into()).await?;
     ensure!(run("rollout history deployment/hello".into()).await?.contains('2'));
     let environment = "get deployment hello -o jsonpath={.spec.template.spec.containers[0].env}";
     ensure!(run(environment.into()).await?.contains("GREETING"));
     run("rollout undo deployment/hello".into()).await?;
-    run("rollout status deployment/hello --timeout=60s".into()).await?;
+    run("rollout status deployment/hello --timeout=120s".into()).await?;
     ensure!(run(environment.into()).await?.is_empty(), "the template before is back");
     ensure!(run("get events".into()).await?.contains("Scheduled"));
     run(format!("delete -f {HELLO}")).await?;
@@ -150,7 +150,12 @@ spec:
 ",
         )
         .await?;
-    cluster.ready_pod("default", "talker").await?;
+    // The pod is ready only briefly, so wait for its first log line instead.
+    eventually("the first log line", || async {
+        ensure!(kubectl(&cluster, &program, "logs talker").await?.starts_with("first"));
+        Ok(())
+    })
+    .await?;
     let all = kubectl(&cluster, &program, "logs -f talker").await?;
     ensure!(all == "first\nlast\n", "{all:?}");
     ensure!(kubectl(&cluster, &program, "logs --tail=1 talker").await? == "last\n");
@@ -192,10 +197,29 @@ fn words(line: &str) -> Vec<String> {
     words
 }
 
-/// The expected text that is missing, if any is.
+/// Collapses each run of spaces into one, because column widths depend on values such as ages.
+fn collapse_spaces(line: &str) -> String {
+    let mut chars: Vec<char> = line.chars().collect();
+    chars.dedup_by(|a, b| *a == ' ' && *b == ' ');
+    chars.into_iter().collect()
+}
+
+/// Returns the first expected fragment that `printed` does not contain in order.
 fn missing<'a>(printed: &str, expected: &[&'a str]) -> Option<&'a str> {
-    let mut lines = printed.lines();
-    expected.iter().find(|text| !lines.any(|line| line.contains(**text))).copied()
+    let mut lines = printed.lines().map(collapse_spaces);
+    expected.iter().find(|text| !lines.any(|line| line.contains(&collapse_spaces(text)))).copied()
+}
+
+#[test]
+fn session_comparison_ignores_column_widths() {
+    let expected = ["NAME   READY   AGE   APP", "shop   2/2"];
+    for age in ["9s", "110s", "2m3s", "2m13s"] {
+        let width = age.len().max(3);
+        let table = format!("NAME   READY   {:width$}   APP\nshop   2/2     {age:width$}   shop", "AGE");
+        assert_eq!(missing(&table, &expected), None, "{table}");
+        assert_eq!(missing(&table.replace("2/2", "1/2"), &expected), Some(expected[1]));
+        assert_eq!(missing(&table.replace(' ', ""), &expected), Some(expected[0]));
+    }
 }
 
 /// Held by the session that changes the node's taints.

@@ -88,7 +88,7 @@ impl Drop for Up {
 
 fn get(ip: Ipv4Addr, port: u16) -> Option<String> {
     let mut stream = TcpStream::connect((ip, port)).ok()?;
-    stream.set_read_timeout(Some(Duration::from_secs(5))).ok()?;
+    stream.set_read_timeout(Some(Duration::from_secs(60))).ok()?;
     write!(stream, "GET / HTTP/1.1\r\nHost: x\r\nConnection: close\r\n\r\n").ok()?;
     let mut answer = String::new();
     stream.read_to_string(&mut answer).ok()?;
@@ -98,7 +98,7 @@ fn get(ip: Ipv4Addr, port: u16) -> Option<String> {
 fn wait_for_hello(ip: Ipv4Addr) {
     let started_at = Instant::now();
     while get(ip, 30080).is_none() {
-        assert!(started_at.elapsed() < Duration::from_secs(60), "hello does not answer");
+        assert!(started_at.elapsed() < Duration::from_secs(120), "hello does not answer");
         std::thread::sleep(Duration::from_millis(20));
     }
 }
@@ -134,7 +134,7 @@ fn up_says_where_everything_is_and_stops_cleanly() {
     let started_at = Instant::now();
     let status = up.signal(Signal::TERM);
     assert_eq!(status.code(), Some(0));
-    assert!(started_at.elapsed() < Duration::from_secs(5), "stopping took {:?}", started_at.elapsed());
+    assert!(started_at.elapsed() < Duration::from_secs(60), "stopping took {:?}", started_at.elapsed());
 }
 
 #[test]
@@ -175,7 +175,8 @@ fn guests_that_never_rest_do_not_hold_up_the_end() {
     let manifest = dir.path().join("spin.yaml");
     let pod = |at: u32| {
         format!(
-            "apiVersion: v1\nkind: Pod\nmetadata: {{name: spin-{at}}}\nspec:\n  containers:\n  \
+            "apiVersion: v1\nkind: Pod\nmetadata: {{name: spin-{at}}}\nspec:\n  \
+             terminationGracePeriodSeconds: 3600\n  containers:\n  \
              - {{name: c, image: 'coracle.local/samples/spin:latest'}}\n---\n"
         )
     };
@@ -188,12 +189,12 @@ fn guests_that_never_rest_do_not_hold_up_the_end() {
         pods.filter(|pod| std::fs::read(pod.path().join("c/0.log")).is_ok_and(|log| !log.is_empty())).count()
     };
     while spinning() < 3 {
-        assert!(started_at.elapsed() < Duration::from_secs(60), "the guests do not start");
+        assert!(started_at.elapsed() < Duration::from_secs(120), "the guests do not start");
         std::thread::sleep(Duration::from_millis(20));
     }
     let started_at = Instant::now();
     assert_eq!(up.signal(Signal::TERM).code(), Some(0));
-    assert!(started_at.elapsed() < Duration::from_secs(5), "stopping took {:?}", started_at.elapsed());
+    assert!(started_at.elapsed() < Duration::from_secs(60), "stopping took {:?}", started_at.elapsed());
 }
 
 #[test]

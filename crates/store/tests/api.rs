@@ -32,7 +32,7 @@ use tonic::{
 };
 
 /// Timeout for anything that a test waits for.
-const TIMEOUT: Duration = Duration::from_secs(30);
+const TIMEOUT: Duration = Duration::from_secs(120);
 
 /// A server over a store in memory, or in a directory.
 struct Etcd {

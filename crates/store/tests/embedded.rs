@@ -276,7 +276,7 @@ async fn leases_survive_a_restart_and_never_run_out_early() {
 
 /// Polls `condition` while the engine's background tasks react to the clock.
 async fn until(mut condition: impl AsyncFnMut() -> bool) {
-    let deadline = tokio::time::Instant::now() + Duration::from_secs(20);
+    let deadline = tokio::time::Instant::now() + Duration::from_secs(120);
     while !condition().await {
         assert!(tokio::time::Instant::now() < deadline, "it never came");
         tokio::time::sleep(Duration::from_millis(2)).await;

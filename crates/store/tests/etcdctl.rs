@@ -24,7 +24,7 @@ use coracle_store::{
 use tokio_util::sync::CancellationToken;
 
 /// Timeout for anything that a test waits for.
-const TIMEOUT: Duration = Duration::from_secs(20);
+const TIMEOUT: Duration = Duration::from_secs(120);
 
 /// Finds `etcdctl`, or records a skip.
 fn etcdctl() -> Option<PathBuf> {

@@ -22,7 +22,7 @@ use suite::{CASES, Subject};
 use tokio_util::sync::CancellationToken;
 
 /// Timeout for anything that a test waits for.
-const TIMEOUT: Duration = Duration::from_secs(30);
+const TIMEOUT: Duration = Duration::from_secs(120);
 
 async fn connect(etcd: &Etcd) -> Arc<External> {
     External::connect(ExternalConfig::new(etcd.endpoints())).await.unwrap()

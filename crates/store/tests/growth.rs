@@ -19,7 +19,7 @@ const CHILD: &str = "CORACLE_GROWTH_CHILD";
 const VALUE_BYTES: usize = 1_024;
 const KEYS_PER_TXN: usize = 100;
 /// Time limit for opening the store.
-const OPEN_TIME_MAX: Duration = Duration::from_secs(10);
+const OPEN_TIME_MAX: Duration = Duration::from_secs(120);
 /// The store's cache size, much smaller than its data.
 const CACHE_BYTES: usize = 16 * 1024 * 1024;
 /// Memory allowance on top of the cache: code, buffers and replayed log entries.

@@ -7,13 +7,13 @@ use anyhow::{Result, bail};
 use k8s_openapi::api::core::v1::Pod;
 
 /// Long enough for all but the slowest machines.
-const TIMEOUT: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(120);
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 /// Polls `check` until it returns `Ok`, and returns that value.
 ///
 /// # Errors
-/// After a minute, with `what` and the last error from `check`.
+/// Fails after two minutes, reporting `what` and the last error from `check`.
 pub async fn eventually<T, F, Fut>(what: &str, mut check: F) -> Result<T>
 where
     F: FnMut() -> Fut,

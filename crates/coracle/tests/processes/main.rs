@@ -33,7 +33,7 @@ use std::process::{Child, Command, Stdio};
 use std::time::Duration;
 
 /// Default timeout for these tests.
-const TIMEOUT: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(120);
 
 /// A child process, killed on drop.
 struct Process(Child);

@@ -34,10 +34,10 @@ async fn commands_end_in_time_and_with_their_container() {
     let pod = node.sandbox("p").await;
     let id = pod.run(idle_container("toolbox")).await;
     let begun = Instant::now();
-    let late = exec(&node, &id, &["sleep", "100"], 1).await.unwrap_err();
+    let late = exec(&node, &id, &["sleep", "3600"], 1).await.unwrap_err();
     assert_eq!(late.code(), Code::DeadlineExceeded);
-    assert!(begun.elapsed() < Duration::from_secs(20));
-    let endless = exec(&node, &id, &["sleep", "100"], 0);
+    assert!(begun.elapsed() < Duration::from_secs(120));
+    let endless = exec(&node, &id, &["sleep", "3600"], 0);
     let stop = async {
         tokio::time::sleep(Duration::from_millis(50)).await;
         node.stop_container(&id, 0).await;

@@ -21,7 +21,7 @@ use tokio::{
 };
 
 /// Timeout for anything that a test waits for.
-pub const TIMEOUT: Duration = Duration::from_secs(20);
+pub const TIMEOUT: Duration = Duration::from_secs(120);
 
 type Incoming = mpsc::Sender<Box<dyn PeerStream>>;
 /// Pairs of members that are partitioned from each other.

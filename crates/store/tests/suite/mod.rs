@@ -20,7 +20,7 @@ use coracle_store::{
 };
 
 /// Timeout for anything that a case waits for.
-const TIMEOUT: Duration = Duration::from_secs(20);
+const TIMEOUT: Duration = Duration::from_secs(120);
 
 /// An engine under test.
 pub struct Subject {

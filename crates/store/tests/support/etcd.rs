@@ -14,7 +14,7 @@ use std::{
 };
 
 /// Timeout for etcd to start listening.
-const START_TIMEOUT: Duration = Duration::from_secs(30);
+const START_TIMEOUT: Duration = Duration::from_secs(120);
 
 /// Finds the etcd binary, or records a skip and returns `None`.
 pub fn program() -> Option<PathBuf> {
