@@ -30,7 +30,7 @@ async fn kubectl(cluster: &Cluster, program: &Path, line: &str) -> Result<String
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_users_first_session() -> Result<()> {
+async fn deploys_scales_and_rolls_back() -> Result<()> {
     let Some(program) = tool("kubectl") else { return Ok(()) };
     let cluster = Cluster::start().await?;
     let run = |line: String| {
@@ -103,7 +103,7 @@ async fn a_users_first_session() -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn mistakes_are_told_in_kubernetes_words() -> Result<()> {
+async fn errors_match_kubernetes() -> Result<()> {
     let Some(program) = tool("kubectl") else { return Ok(()) };
     let cluster = Cluster::start().agents(0).await?;
     for (line, wanted) in [

@@ -1,9 +1,9 @@
-name: Keep Coracle's state
-description: Uploads logs, events and objects (no Secrets) of the cluster that the action `start` has started.
+name: Upload Coracle diagnostics
+description: Uploads logs, events and objects (excluding Secrets) from the cluster created by the `start` action.
 
 inputs:
   name:
-    description: The name of the artifact. Jobs of a matrix need one each.
+    description: Artifact name. Must be unique for each job in a matrix.
     default: coracle-dump
 
 runs:
@@ -14,7 +14,7 @@ runs:
       shell: bash
       run: coracle-ci dump --dump "$RUNNER_TEMP/coracle-dump"
 
-    # A dump that fails still has the cluster's log.
+    # Even a failed dump contains the cluster log.
     - name: Upload the dump
       if: always() && env.CORACLE_CI_DIR != ''
       uses: actions/upload-artifact@v5

@@ -1,32 +1,32 @@
 name: Start Coracle
-description: Installs Coracle and starts a Kubernetes cluster that the following steps find in KUBECONFIG.
+description: Installs Coracle, starts a Kubernetes cluster and sets KUBECONFIG for later steps.
 
 inputs:
   version:
-    description: The release to install, such as 0.1.0. By default the latest of the repository that has this action.
+    description: The release to install, such as 0.1.0. Defaults to the latest release in this action's repository.
   download-url:
-    description: Where the files of a release are, a URL or a folder, in place of that repository's releases.
+    description: URL or directory to download release files from, instead of GitHub releases.
   public-key:
-    description: A minisign public key whose signature the release must have. The runner needs minisign for it.
+    description: Public key used to verify the release signature. Requires minisign on the runner.
   agents:
     description: Number of nodes.
     default: "1"
   images:
-    description: Images to load, one in a line, as FILE.wasm=NAME or as an archive.
+    description: Images to load, one per line, as FILE.wasm=NAME or as an archive.
   manifests:
-    description: Files, folders or URLs to apply with kubectl, one in a line. The action waits for their workloads.
+    description: Files, directories or URLs to apply with kubectl, one per line. The action waits for their workloads.
   timeout:
-    description: Seconds that each workload may take.
+    description: Seconds to wait for each workload.
     default: "120"
   up-flags:
-    description: Further arguments of `coracle up`, one in a line.
+    description: Extra arguments for `coracle up`, one per line.
 
 outputs:
   kubeconfig:
     description: The path of the administrator's kubeconfig.
     value: ${{ steps.start.outputs.KUBECONFIG }}
   node-ip:
-    description: The address at which node ports answer.
+    description: The address that serves NodePort Services.
     value: ${{ steps.start.outputs.CORACLE_NODE_IP }}
 
 runs:
@@ -53,7 +53,7 @@ runs:
         MANIFESTS: ${{ inputs.manifests }}
         TIMEOUT: ${{ inputs.timeout }}
         UP_FLAGS: ${{ inputs.up-flags }}
-      # The runner ends the cluster with the job, and empties its temporary directory.
+      # When the job finishes, the runner stops the cluster and clears the temporary directory.
       run: |
         TMPDIR=$RUNNER_TEMP coracle-ci start --agents "$AGENTS" --image "$IMAGES" --manifest "$MANIFESTS" \
           --timeout "$TIMEOUT" --up-flag "$UP_FLAGS" | tee -a "$GITHUB_ENV" "$GITHUB_OUTPUT"
