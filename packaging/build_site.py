@@ -1,5 +1,5 @@
 #!/usr/bin/env python3
-"""Builds README.md and docs/ into a site with search, and fails on a link to a file or heading that does not exist.
+"""Builds the documentation site from README.md and docs/. Fails on broken links.
 
 Links to source files lead to $CORACLE_SOURCE_URL/PATH. Without that variable the site has copies of those files.
 To read it: python3 -m http.server --bind 127.0.0.1 --directory OUT
@@ -63,7 +63,7 @@ def settings() -> str:
 
 
 def stage_pages(folder: Path) -> None:
-    """Copies the pages, whose links are written for the repository, with links that fit the site."""
+    """Copies the pages, rewriting repository-relative links for the site."""
     shutil.copytree(DOCS, folder, ignore=shutil.ignore_patterns("*.md"), copy_function=shutil.copyfile)
     pages = {page: page.relative_to(DOCS).as_posix() for page in DOCS.rglob("*.md")}
     # Zensical would treat docs/README.md as a second home page.
@@ -94,7 +94,7 @@ def relink(source: Path, pages: dict[Path, str], folder: Path) -> str:
 
 
 def copy_source(source: Path, folder: Path) -> str:
-    """Copies a file, or the listing of a folder, as text that a browser shows. Returns its name in the site."""
+    """Copies a file or directory listing as plain text and returns its path in the site."""
     # Servers hide names that begin with a dot.
     name = f"source/{source.relative_to(ROOT).as_posix()}.txt".replace("/.", "/_")
     content = "\n".join(sorted(os.listdir(source))).encode() if source.is_dir() else source.read_bytes()

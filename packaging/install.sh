@@ -1,8 +1,8 @@
 #!/bin/sh
-# Installs Coracle from the files of a release, after checking them. It needs no root.
+# Verifies and installs a Coracle release. Does not require root.
 set -eu
 
-# A release's own copy of this script has these two filled in.
+# These two values are filled in when a release is packaged.
 release_url=''
 release_key=''
 
@@ -52,7 +52,7 @@ sha256() {
     if have sha256sum; then sha256sum; else shasum -a 256; fi < "$1" | cut -d' ' -f1
 }
 
-# The targets whose programs may run here, the best first.
+# Prints the candidate targets for this machine in order of preference.
 targets() {
     case $(uname -m) in
         x86_64 | amd64) arch=x86_64 ;;
@@ -65,7 +65,7 @@ targets() {
     esac
 }
 
-# Unpacks the first tarball whose program runs here, and sets $unpacked to its folder.
+# Unpacks the first tarball whose binary runs on this machine and sets $unpacked to its directory.
 unpack() {
     for target in $(targets); do
         target=$target$variant
@@ -82,7 +82,7 @@ unpack() {
 }
 
 main() {
-    # Run as a file of a release's folder, and not from a pipe, it installs from there.
+    # When run from a release directory rather than a pipe, install from that directory.
     if [ "${0##*/}" = install.sh ] && [ -f "$(dirname "$0")/SHA256SUMS" ]; then release_url=$(dirname "$0"); fi
     from=${CORACLE_DOWNLOAD_URL:-$release_url} prefix=${CORACLE_PREFIX:-} key=${CORACLE_PUBLIC_KEY:-} variant=''
     while [ $# -gt 0 ]; do
@@ -102,7 +102,7 @@ main() {
         if [ "$(id -u)" = 0 ]; then prefix=/usr/local; else prefix=$HOME/.local; fi
     fi
 
-    # Beside the destination: /tmp may forbid executing, and a rename replaces a program even while it runs.
+    # Stage next to the destination: /tmp may be noexec, and a rename can replace a running binary.
     mkdir -p "$prefix/bin" "$prefix/share"
     work=$(mktemp -d "$prefix/bin/.coracle.XXXXXX")
     trap 'rm -rf "$work"' EXIT
@@ -113,7 +113,7 @@ main() {
 
     mkdir -p "$prefix/share/doc/coracle"
     cp "$unpacked/LICENSE" "$unpacked/THIRD-PARTY-LICENSES.txt" "$unpacked/sbom.cdx.json" "$prefix/share/doc/coracle"
-    # File by file: folders such as /usr/local/share/man are links on some systems.
+    # Install files individually: directories such as /usr/local/share/man may be symlinks.
     (cd "$unpacked/share" && find . -type f) | while read -r file; do
         mkdir -p "$prefix/share/${file%/*}"
         cp "$unpacked/share/$file" "$prefix/share/$file"
@@ -123,5 +123,5 @@ main() {
     case :$PATH: in *:"$prefix/bin":*) ;; *) say "note: $prefix/bin is not on PATH" ;; esac
 }
 
-# Last, so that half a download of this script does nothing.
+# Keep this call last so that a partially downloaded script does nothing.
 main "$@"

@@ -1,5 +1,5 @@
 #!/usr/bin/env python3
-"""Makes the files of a release from programs that are already built. It compiles nothing and publishes nothing.
+"""Packages prebuilt binaries as release artifacts.
 
 The same inputs and tools give the same bytes. Dates are $SOURCE_DATE_EPOCH, or that of the last commit.
 $CORACLE_SIGNING_KEY holds the text of a minisign secret key without a password. See docs/contributing/releasing.md.
@@ -57,7 +57,7 @@ def main() -> None:
     toolenv.enter()
     import release
 
-    # Modes in packages must not depend on who makes them.
+    # File modes in packages must not depend on the caller's umask.
     os.umask(0o022)
     try:
         with tempfile.TemporaryDirectory(prefix="coracle-package-") as work:

@@ -1,4 +1,4 @@
-"""Gives the scripts of this folder the tools of `requirements.txt`, without touching the system's Python."""
+"""Provides the dependencies in `requirements.txt` without modifying the system Python."""
 
 import os
 import re
@@ -13,7 +13,7 @@ TARGET_DIR = Path(os.environ.get("CARGO_TARGET_DIR") or ROOT / "target").absolut
 
 
 def enter() -> None:
-    """Returns if this Python has the tools. Otherwise runs the script again in a virtual environment that has them."""
+    """Re-executes the script in a virtual environment unless the dependencies are already installed."""
     if sys.version_info < (3, 11):  # noqa: UP036 - this is what tells the user
         sys.exit("error: Python 3.11 or newer is needed")
     if _has_tools():

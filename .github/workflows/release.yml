@@ -1,11 +1,11 @@
-# Builds the files of a release, installs them on every platform, and keeps them as an artifact. It publishes nothing.
+# Builds release artifacts and tests their installation on every platform. Does not publish them.
 #
-# What nobody has tried:
+# Untested:
 # - This workflow has never run; it has only passed actionlint.
 # - For macOS, Coracle has passed `cargo check`; it has never been linked or run there. Those jobs may fail without failing
 #   the rest, and a release then has no files for macOS.
 #
-# The programs for glibc are built twice, and optimised for what the first build counted under load (docs/contributing/releasing.md).
+# The glibc binaries use profile-guided optimization (see docs/contributing/releasing.md).
 name: Release
 
 on:
@@ -54,7 +54,7 @@ jobs:
           echo "$RUNNER_TEMP/zig/bin" >> "$GITHUB_PATH"
           sudo apt-get update
           sudo apt-get install -y nginx wrk
-          # The gateway's load runs in a user namespace.
+          # The gateway benchmark runs in a user namespace.
           sudo sysctl kernel.apparmor_restrict_unprivileged_userns=0
 
       - name: Build

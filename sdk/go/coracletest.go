@@ -1,4 +1,4 @@
-// Package coracletest gives a test a Kubernetes cluster of its own, with controllers and with nodes that run
+// Package coracletest starts isolated Kubernetes clusters for tests, with controllers and nodes that run
 // WebAssembly pods.
 //
 //	func TestOperator(t *testing.T) {
@@ -8,8 +8,8 @@
 //		...
 //	}
 //
-// A cluster is one process of the program coracle, which is found by $CORACLE_BIN or on PATH. It has ports and
-// loopback addresses of its own, and ends with the test's process even if that is killed.
+// Each cluster is one coracle process, located through $CORACLE_BIN or PATH. It uses separate ports and
+// loopback addresses, and exits with the test process even if that process is killed.
 package coracletest
 
 import (
@@ -41,9 +41,9 @@ const (
 
 // Cluster is a running cluster.
 type Cluster struct {
-	// Config has all rights, and no limit on requests per second.
+	// Config has administrator credentials and no client-side rate limit.
 	Config *rest.Config `json:"-"`
-	// Kubeconfig is the path of a file that says the same, for kubectl and Helm.
+	// Kubeconfig is the path to an equivalent kubeconfig file, for kubectl and Helm.
 	Kubeconfig string `json:"kubeconfig"`
 	// DataDir is the cluster's temporary directory.
 	DataDir string `json:"dataDir"`
@@ -51,22 +51,22 @@ type Cluster struct {
 	NodeIPs []string `json:"nodeIPs"`
 
 	process *exec.Cmd
-	// stdin is never written: the cluster ends when it is closed, which the system does for a killed test.
+	// stdin is never written. The cluster exits when it closes, including when the test is killed.
 	stdin    io.Closer
 	log      tail
 	stopOnce sync.Once
 	stopErr  error
 }
 
-// Option changes what cluster is started.
+// Option configures a cluster.
 type Option func(arguments []string) []string
 
-// WithAgents sets the number of nodes: 1 by default, 0 for a control plane alone.
+// WithAgents sets the number of nodes (default 1). Use 0 to run only the control plane.
 func WithAgents(agents int) Option {
 	return WithArgs("--agents", strconv.Itoa(agents))
 }
 
-// WithManifests applies files before the cluster is handed over.
+// WithManifests applies manifest files during startup.
 func WithManifests(paths ...string) Option {
 	return func(arguments []string) []string {
 		for _, path := range paths {
@@ -76,7 +76,7 @@ func WithManifests(paths ...string) Option {
 	}
 }
 
-// WithArgs adds flags of "coracle up".
+// WithArgs passes extra flags to "coracle up".
 func WithArgs(flags ...string) Option {
 	return func(arguments []string) []string { return append(arguments, flags...) }
 }
@@ -116,14 +116,14 @@ func New(ctx context.Context, options ...Option) (*Cluster, error) {
 		return nil, fmt.Errorf("coracle does not start (install it, or name it by CORACLE_BIN): %w", err)
 	}
 	if err := cluster.awaitReady(ctx, stdout); err != nil {
-		// Why it stopped is in the log, which is whole only after this.
+		// Stop first so that the log is complete and includes the cause.
 		_ = cluster.Stop()
 		return nil, fmt.Errorf("the cluster did not become ready: %w\n%s", err, cluster.Log())
 	}
 	return cluster, nil
 }
 
-// LoadImage makes a .wasm file an image that every node has. An archive of images needs no name.
+// LoadImage loads a .wasm file or image archive onto every node. The name is optional for archives.
 func (c *Cluster) LoadImage(path, name string) error {
 	arguments := []string{"image", "--data-dir", c.DataDir, "load", "--", path}
 	if name != "" {
@@ -135,12 +135,12 @@ func (c *Cluster) LoadImage(path, name string) error {
 	return nil
 }
 
-// Log returns the end of what the cluster has logged.
+// Log returns the tail of the cluster log.
 func (c *Cluster) Log() string {
 	return c.log.String()
 }
 
-// Stop returns when the cluster's process and directory are gone. It may be called again.
+// Stop terminates the cluster and waits until its directory is removed. It is idempotent.
 func (c *Cluster) Stop() error {
 	c.stopOnce.Do(func() {
 		_ = c.stdin.Close()
@@ -148,7 +148,7 @@ func (c *Cluster) Stop() error {
 		defer kill.Stop()
 		if err := c.process.Wait(); err != nil {
 			c.stopErr = fmt.Errorf("the cluster ended badly: %w\n%s", err, c.Log())
-			// One that was killed could not do it.
+			// A killed process cannot remove its own directory.
 			_ = os.RemoveAll(c.DataDir)
 		}
 	})
@@ -156,7 +156,7 @@ func (c *Cluster) Stop() error {
 }
 
 func (c *Cluster) spawn() (stdout io.Reader, err error) {
-	// A signal for the test's process group must leave the cluster time to remove its directory.
+	// Use a separate process group so that the cluster can clean up when the test's group is signaled.
 	c.process.SysProcAttr = &syscall.SysProcAttr{Setpgid: true}
 	c.process.Stderr = &c.log
 	if c.stdin, err = c.process.StdinPipe(); err != nil {
@@ -194,7 +194,7 @@ func (c *Cluster) awaitReady(ctx context.Context, stdout io.Reader) error {
 	if err != nil {
 		return err
 	}
-	// client-go's default of five requests a second would be most of a test's time.
+	// client-go's default limit of 5 QPS would dominate test time.
 	config.QPS = -1
 	c.Config = config
 	return nil

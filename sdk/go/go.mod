@@ -2,5 +2,5 @@ module coracle.dev/coracletest
 
 go 1.19
 
-// The oldest that is tested. A project's own, newer version is the one that gets used.
+// The oldest tested version. Projects that require a newer version use that instead.
 require k8s.io/client-go v0.20.2

@@ -1,5 +1,5 @@
 #!/usr/bin/env node
-// The command `coracle`: runs the program with our streams, passes signals on, and ends as it ends.
+// Runs the `coracle` binary, forwarding standard streams, signals and the exit status.
 "use strict";
 
 const { spawn } = require("node:child_process");
@@ -13,7 +13,7 @@ function fail(error) {
 }
 
 function main() {
-  // `CORACLE_BIN=$(which coracle)` names this very script, which must not start itself for ever.
+  // Avoid infinite recursion when `CORACLE_BIN=$(which coracle)` points to this script.
   if (realpathSync(binaryPath()) === __filename) delete process.env.CORACLE_BIN;
   for (const signal of ["SIGINT", "SIGTERM", "SIGHUP"]) process.on(signal, () => child.kill(signal));
   const child = spawn(binaryPath(), process.argv.slice(2), { stdio: "inherit" });

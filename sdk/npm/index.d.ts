@@ -1,2 +1,2 @@
-/** The program that `$CORACLE_BIN` names, else the one that was installed with this package. Throws if there is none. */
+/** Returns `$CORACLE_BIN` if set, otherwise the path to the bundled binary. Throws if neither is available. */
 export function binaryPath(): string;

@@ -1,7 +1,7 @@
-// Where the program `coracle` is. npm installs the one optional dependency that fits the machine.
+// Locates the `coracle` binary, which npm installs as a platform-specific optional dependency.
 "use strict";
 
-/** The program that `$CORACLE_BIN` names, else the one that was installed with this package. */
+/** Returns `$CORACLE_BIN` if set, otherwise the path to the bundled binary. */
 function binaryPath() {
   if (process.env.CORACLE_BIN) return process.env.CORACLE_BIN;
   const name = `coracle-cluster-${process.platform}-${process.arch}`;

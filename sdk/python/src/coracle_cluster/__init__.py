@@ -1,4 +1,4 @@
-"""A Coracle cluster for tests: `Cluster` starts one, and pytest finds the fixtures of `plugin`."""
+"""Coracle clusters for tests. Use `Cluster` directly or through the pytest fixtures in `plugin`."""
 
 from ._binary import find_binary
 from ._cluster import Cluster

@@ -1,4 +1,4 @@
-"""As much of a Kubernetes client as fixtures need, so that tests may bring any client they like."""
+"""A minimal Kubernetes client, so that the fixtures do not depend on a client library."""
 
 import base64
 import http.client
@@ -18,7 +18,7 @@ REQUEST_SECONDS_MAX = 60
 
 
 class Api:
-    """Requests as the administrator. Each has a connection of its own, so threads and forks share nothing."""
+    """Sends requests as the administrator. Opens one connection per request for thread and fork safety."""
 
     def __init__(self, kubeconfig: Path):
         config = yaml.safe_load(kubeconfig.read_text())
@@ -26,14 +26,14 @@ class Api:
         self._address = urlsplit(cluster["server"]).netloc
         self._tls = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
         self._tls.load_verify_locations(cadata=base64.b64decode(cluster["certificate-authority-data"]).decode())
-        # `ssl` reads keys from files only. This one goes with the cluster's private directory.
+        # `ssl` loads keys only from files. This file is deleted with the cluster's private directory.
         identity = kubeconfig.with_name("python-client.pem")
         identity.touch(0o600)
         identity.write_bytes(b"\n".join(base64.b64decode(user[f"client-{k}-data"]) for k in ("certificate", "key")))
         self._tls.load_cert_chain(identity)
 
     def request(self, method: str, path: str, body: Any, content_type: str) -> Any:
-        """The decoded answer, or its text if it is not JSON."""
+        """Returns the decoded JSON response, or the raw text for other content types."""
         connection = http.client.HTTPSConnection(self._address, context=self._tls, timeout=REQUEST_SECONDS_MAX)
         try:
             encoded = None if body is None else json.dumps(body, ensure_ascii=False).encode()
@@ -50,7 +50,7 @@ class Api:
         return answer
 
     def path_of(self, obj: Mapping, namespace: str) -> str:
-        """Where an object lives, by discovery. `namespace` counts if it needs one and names none."""
+        """Resolves an object's API path through discovery. `namespace` is the default namespace."""
         version, kind, metadata = obj["apiVersion"], obj["kind"], obj["metadata"]
         prefix = f"/apis/{version}" if "/" in version else f"/api/{version}"
         for resource in self.request("GET", prefix, None, "application/json")["resources"]:

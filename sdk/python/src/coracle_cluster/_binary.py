@@ -1,4 +1,4 @@
-"""Where the program `coracle` is."""
+"""Locates the `coracle` binary."""
 
 import os
 import shutil
@@ -8,7 +8,7 @@ from ._errors import CoracleError
 
 
 def find_binary() -> Path:
-    """The program that `$CORACLE_BIN` names, else the one of this package's wheel, else the one on PATH."""
+    """Returns the binary from `$CORACLE_BIN`, this package's wheel or PATH, in that order."""
     if named := os.environ.get("CORACLE_BIN"):
         if found := shutil.which(named):
             return Path(found).absolute()
@@ -22,7 +22,7 @@ def find_binary() -> Path:
 
 
 def _from_wheel() -> Path | None:
-    """The installer has noted where it put the program, which need not be on PATH."""
+    """Finds the binary through the wheel's RECORD file, since it may not be on PATH."""
     from importlib import metadata
 
     try:
@@ -31,7 +31,7 @@ def _from_wheel() -> Path | None:
         return None
     for file in files:
         if file.name == "coracle" and file.parent.name == "bin":
-            # `pip install --target` moves the program without correcting its note.
+            # `pip install --target` moves the binary without updating RECORD.
             candidates = [Path(__file__).parent.parent / "bin/coracle", Path(file.locate())]
             return next((path.resolve() for path in candidates if path.is_file()), None)
     return None

@@ -1,4 +1,4 @@
-"""A cluster in a child process, and what tests do with one."""
+"""The `Cluster` class, which manages a cluster in a child process."""
 
 import os
 import subprocess
@@ -49,7 +49,7 @@ class Cluster:
         self.stop()
 
     def start(self) -> "Cluster":
-        """Returns when the cluster is ready. If it cannot start, the error has its log."""
+        """Starts the cluster and waits until it is ready. Startup errors include the cluster log."""
         if self._ready:
             raise CoracleError("the cluster is already running")
         isolated = ["--ephemeral", "--port", "0", "--node-ip", "auto", "--exit-with-stdin", "-o", "json"]
@@ -63,7 +63,7 @@ class Cluster:
         return self
 
     def stop(self) -> None:
-        """Returns when the process, its ports and its files are gone. A second call does nothing."""
+        """Stops the cluster and waits for cleanup to finish. Idempotent."""
         self._ready = None
         if self._process:
             self._process.stop()
@@ -85,7 +85,7 @@ class Cluster:
 
     @property
     def pid(self) -> int:
-        """The id of the cluster's process."""
+        """The cluster's process ID."""
         return self._running()["pid"]
 
     @property
@@ -95,21 +95,21 @@ class Cluster:
 
     @property
     def node_ip(self) -> str:
-        """The address of the first node, where node ports answer."""
+        """The address of the first node, for reaching NodePort Services."""
         if not self.node_ips:
             raise CoracleError("the cluster has no nodes")
         return self.node_ips[0]
 
     def logs(self) -> str:
-        """The end of the cluster's own log, also after it has stopped."""
+        """Returns the tail of the cluster log. Also available after the cluster stops."""
         return self._process.logs() if self._process else ""
 
     def get(self, path: str) -> Any:
-        """What the API has at a path such as `/api/v1/nodes`."""
+        """Sends a GET request to an API path such as `/api/v1/nodes`."""
         return self.request("GET", path)
 
     def request(self, method: str, path: str, body: Any = None, content_type: str = "application/json") -> Any:
-        """Sends `body` as JSON. Returns the decoded answer, or its text if it is not JSON. Raises `ApiError`."""
+        """Sends `body` as JSON and returns the decoded response (or raw text). Raises `ApiError` on failure."""
         self._running()
         return self._api.request(method, path, body, content_type)
 
@@ -130,7 +130,7 @@ class Cluster:
         return applied
 
     def wait(self, obj: Mapping, condition: str | Callable[[dict], object], *, timeout: float | None = None) -> dict:
-        """Returns the object's current state once it has a condition such as `Ready`, or a function of it is true.
+        """Waits until a condition such as `Ready`, or a predicate, is true and returns the current object.
 
         `obj` needs `apiVersion`, `kind` and `metadata`, and need not exist yet. A named condition counts only if the
         status is of the object's latest generation. Raises `TimeoutError` with the last status.
@@ -148,7 +148,7 @@ class Cluster:
             time.sleep(POLL_SECONDS)
 
     def load_image(self, file: str | os.PathLike, name: str | None = None) -> None:
-        """Gives the nodes a `.wasm` file as the image `name`, or the images that an archive names."""
+        """Loads a `.wasm` file as the image `name`, or the images in an archive, onto every node."""
         command = [self._binary, "image", "--data-dir", self.data_dir, "load", "--", file, *([name] if name else [])]
         loaded = subprocess.run(command, stdin=subprocess.DEVNULL, capture_output=True, text=True)
         if loaded.returncode != 0:

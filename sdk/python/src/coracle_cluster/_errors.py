@@ -1,12 +1,12 @@
-"""What this package raises."""
+"""Exception types."""
 
 
 class CoracleError(Exception):
-    """The cluster cannot do what was asked. The message says why."""
+    """A cluster operation failed."""
 
 
 class ApiError(CoracleError):
-    """The API server refused a request. `code` and `reason` are those of its Status."""
+    """The API server rejected a request. `code` and `reason` come from the returned Status."""
 
     def __init__(self, message: str, code: int = 0, reason: str = ""):
         super().__init__(message)

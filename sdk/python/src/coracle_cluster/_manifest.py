@@ -1,4 +1,4 @@
-"""Manifests as lists of objects, read as Kubernetes reads YAML."""
+"""Parses manifests using Kubernetes' YAML conventions."""
 
 import os
 from collections.abc import Iterable, Mapping
@@ -12,7 +12,7 @@ Manifest = str | os.PathLike | Mapping | Iterable[Mapping]
 
 
 class _Loader(getattr(yaml, "CSafeLoader", yaml.SafeLoader)):
-    """Keeps dates and a lone `=` as strings. PyYAML makes a `date` of one and refuses the other."""
+    """Parses dates and a bare `=` as strings. By default, PyYAML converts dates and rejects `=`."""
 
 
 for _tag in ("timestamp", "value"):
@@ -20,7 +20,7 @@ for _tag in ("timestamp", "value"):
 
 
 def objects_of(manifest: Manifest) -> list[Mapping]:
-    """The objects of a manifest in their order, with the items of a `List` in its place."""
+    """Returns a manifest's objects in order, flattening any `List`."""
     if isinstance(manifest, os.PathLike):
         manifest = Path(manifest).read_text(encoding="utf-8")
     if isinstance(manifest, str):

@@ -1,4 +1,4 @@
-"""The process of `coracle up`, which never outlives ours.
+"""Manages the `coracle up` child process, which exits with its parent.
 
 It stops and removes its files when its standard input ends. Only this process may hold the other end of that pipe,
 so that the kernel closes it however we die.
@@ -26,7 +26,7 @@ _lifelines_lock = threading.RLock()
 
 
 def _close_lifelines_in_child() -> None:
-    # Close-on-exec does not help against `multiprocessing` and other forks that execute nothing.
+    # Close-on-exec does not cover forks without exec, as used by `multiprocessing`.
     while _lifelines:
         os.close(_lifelines.pop())
     _lifelines_lock.release()
@@ -40,7 +40,7 @@ os.register_at_fork(
 
 
 class Process:
-    """A running command with a pipe as its standard input and a nameless file as its log."""
+    """A child process with piped stdin that logs to an anonymous temporary file."""
 
     def __init__(self, command: Sequence[str]):
         self._owner = os.getpid()
@@ -50,7 +50,7 @@ class Process:
             stdin, self._lifeline = os.pipe()
             _lifelines.add(self._lifeline)
         try:
-            # In a session of its own, it survives a kill of our process group for long enough to clean up.
+            # A separate session lets the cluster clean up if the parent's process group is killed.
             self._child = subprocess.Popen(
                 command, stdin=stdin, stdout=subprocess.PIPE, stderr=self._log, start_new_session=True
             )
@@ -62,9 +62,9 @@ class Process:
             os.close(stdin)
 
     def read_ready_line(self, timeout: float) -> dict:
-        """Waits for the line of JSON that says where the cluster is."""
+        """Waits for the JSON line with the cluster's connection details."""
         deadline, line = time.monotonic() + timeout, b""
-        # `select` cannot take the high descriptors of a large test suite.
+        # `select` does not support the high file descriptor numbers of a large test suite.
         with selectors.PollSelector() as selector:
             selector.register(self._child.stdout, selectors.EVENT_READ)
             while not line.endswith(b"\n"):
@@ -80,14 +80,14 @@ class Process:
             raise CoracleError(f"{self._child.args[0]} is not Coracle: it printed {line[:200]!r}") from None
 
     def logs(self) -> str:
-        """The end of what the process has written to its standard error."""
+        """Returns the tail of the process's stderr."""
         if self._log.closed:
             return self._last_log
         size = os.fstat(self._log.fileno()).st_size
         return os.pread(self._log.fileno(), LOG_BYTES_MAX, max(0, size - LOG_BYTES_MAX)).decode(errors="replace")
 
     def stop(self) -> None:
-        """Ends the process and waits for that. In a forked child it does nothing: the cluster is the parent's."""
+        """Stops the process and waits for it. Does nothing in a forked child, since the parent owns the cluster."""
         if os.getpid() != self._owner or self._log.closed:
             return
         self._close_lifeline()

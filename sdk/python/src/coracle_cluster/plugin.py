@@ -1,4 +1,4 @@
-"""The pytest plugin: fixtures `cluster`, `namespace` and `kubeconfig`. It starts nothing until a test asks."""
+"""The pytest fixtures `cluster`, `namespace` and `kubeconfig`. Clusters start on first use."""
 
 from collections.abc import Iterator
 from pathlib import Path
@@ -36,7 +36,7 @@ def pytest_runtest_makereport(item: pytest.Item):
 
 @pytest.fixture(scope=lambda fixture_name, config: config.getini("coracle_scope"))
 def cluster(pytestconfig: pytest.Config) -> Iterator[Cluster]:
-    """A running cluster. Tests share it as `coracle_scope` says; workers of pytest-xdist never do."""
+    """A running cluster, shared according to `coracle_scope`. Each pytest-xdist worker gets a separate one."""
     agents, manifests = pytestconfig.getini("coracle_agents"), pytestconfig.getini("coracle_manifests")
     with Cluster(agents=int(agents), manifests=manifests) as running:
         yield running
@@ -44,7 +44,7 @@ def cluster(pytestconfig: pytest.Config) -> Iterator[Cluster]:
 
 @pytest.fixture
 def namespace(cluster: Cluster) -> Iterator[str]:
-    """The name of a new namespace in which pods can be made at once. Its deletion begins after the test."""
+    """The name of a new namespace that is ready for pods. It is deleted asynchronously after the test."""
     name = cluster.request("POST", "/api/v1/namespaces", {"metadata": {"generateName": "test-"}})["metadata"]["name"]
     account = {"apiVersion": "v1", "kind": "ServiceAccount", "metadata": {"name": "default", "namespace": name}}
     cluster.wait(account, bool)
@@ -59,11 +59,11 @@ def namespace(cluster: Cluster) -> Iterator[str]:
 
 @pytest.fixture
 def kubeconfig(cluster: Cluster, namespace: str, monkeypatch: pytest.MonkeyPatch) -> Iterator[Path]:
-    """A kubeconfig whose default namespace is the test's. `$KUBECONFIG` names it during the test."""
+    """A kubeconfig that defaults to the test's namespace. Exported as `$KUBECONFIG` during the test."""
     config = yaml.safe_load(cluster.kubeconfig.read_text())
     for context in config["contexts"]:
         context["context"]["namespace"] = namespace
-    # In the cluster's directory, it is removed even if the tests are killed.
+    # Store it in the cluster directory so that it is removed even if the tests are killed.
     path = cluster.data_dir / f"kubeconfig-{namespace}"
     path.touch(0o600)
     path.write_text(yaml.safe_dump(config))
