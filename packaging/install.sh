@@ -10,12 +10,12 @@ usage() {
     cat <<'END'
 usage: install.sh [--from URL|DIR] [--prefix DIR] [--public-key KEY] [--agent]
 
-  --from        where the release's files are        [$CORACLE_DOWNLOAD_URL; this script's release]
-  --prefix      installs into its bin/ and share/    [$CORACLE_PREFIX; ~/.local, or /usr/local for root]
-  --public-key  insist on this minisign signature    [$CORACLE_PUBLIC_KEY]
-  --agent       the small program for devices, without the control plane
+  --from        release URL or directory             [$CORACLE_DOWNLOAD_URL; this script's release]
+  --prefix      installation prefix                  [$CORACLE_PREFIX; ~/.local, or /usr/local for root]
+  --public-key  require this minisign signing key    [$CORACLE_PUBLIC_KEY]
+  --agent       install the agent-only binary, without the control plane
 
-The tarball is always checked against SHA256SUMS. The signature of that is checked where minisign is installed.
+The tarball is always checked against SHA256SUMS. The signature of SHA256SUMS is verified if minisign is installed.
 END
 }
 
@@ -96,7 +96,7 @@ main() {
         esac
         shift 2
     done
-    [ -n "$from" ] || fail "say where the files of the release are: --from URL or --from DIR"
+    [ -n "$from" ] || fail "no release location specified: pass --from URL or --from DIR"
     from=${from%/}
     if [ -z "$prefix" ]; then
         if [ "$(id -u)" = 0 ]; then prefix=/usr/local; else prefix=$HOME/.local; fi

@@ -26,11 +26,11 @@ def parse_arguments() -> argparse.Namespace:
         action="extend",
         nargs="+",
         metavar="TRIPLE=PATH",
-        help="the program for a target; TRIPLE-agent=PATH for one without the control plane",
+        help="binary for a target; use TRIPLE-agent=PATH for an agent-only binary",
     )
     add("--share", required=True, type=Path, metavar="DIR", help="has completions/, man/, console-licenses.txt")
-    add("--out", required=True, type=Path, metavar="DIR", help="where the files go; must be new or empty")
-    add("--format", action="append", choices=FORMATS, help="make only these; default: all")
+    add("--out", required=True, type=Path, metavar="DIR", help="output directory; must be new or empty")
+    add("--format", action="append", choices=FORMATS, help="formats to build; default: all")
     add(
         "--download-url",
         default=os.environ.get("CORACLE_DOWNLOAD_URL", ""),
@@ -47,7 +47,7 @@ def parse_arguments() -> argparse.Namespace:
         action="append",
         type=Path,
         metavar="FILE",
-        help="kept output of `cargo metadata`, one file for each workspace, in place of running cargo",
+        help="saved output of `cargo metadata`, one file for each workspace, in place of running cargo",
     )
     return parser.parse_args()
 

@@ -1,4 +1,4 @@
-"""The steps of a release. Each format has a module with one function `build(release)`."""
+"""Release packaging. Each format is a module with a `build(release)` function."""
 
 import argparse
 import shutil
@@ -15,7 +15,7 @@ BUILDERS = {"tarball": tarball, "deb": deb, "image": image, "wheel": wheel, "npm
 
 
 def make(arguments: argparse.Namespace, formats: Sequence[str], work: Path) -> list[Path]:
-    """Builds in `work`. The output folder gets its files only when all of them have been made."""
+    """Builds in `work` and populates the output directory only after every format succeeds."""
     if arguments.out.exists() and any(arguments.out.iterdir()):
         raise ReleaseError(f"{arguments.out} is not empty; the checksums would not cover what is there")
     release = Release.from_arguments(arguments, work)

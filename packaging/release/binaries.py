@@ -1,4 +1,4 @@
-"""What a built program needs of a machine. It is read from the file, so that no package can promise more."""
+"""Reads platform requirements from binaries so that package metadata matches them."""
 
 import re
 import struct
@@ -25,7 +25,7 @@ GLIBC_MIN = (2, 17)
 
 @dataclass(frozen=True)
 class Binary:
-    """The program for one target."""
+    """The binary for one target."""
 
     triple: str
     path: Path
@@ -39,7 +39,7 @@ class Binary:
 
     @property
     def target(self) -> str:
-        """What the names of its files end with."""
+        """The suffix of this binary's artifact names."""
         return self.triple + AGENT * self.is_agent
 
     @property
@@ -53,7 +53,7 @@ class Binary:
 
 
 def inspect(argument: str) -> Binary:
-    """Reads `TRIPLE=PATH` or `TRIPLE-agent=PATH`, and checks that the file is a program for that target."""
+    """Parses `TRIPLE=PATH` or `TRIPLE-agent=PATH` and checks that the binary matches the target."""
     target, _, name = argument.partition("=")
     triple = target.removesuffix(AGENT)
     if not (match := TRIPLE.fullmatch(triple)) or not name:

@@ -1,4 +1,4 @@
-"""`SHA256SUMS` of all files, and minisign signatures of it and of the tarballs, which `cargo binstall` checks."""
+"""Writes `SHA256SUMS` and signs it with minisign. Also signs the tarballs, for `cargo binstall`."""
 
 import hashlib
 import os
@@ -21,7 +21,7 @@ class SigningKey:
 
 
 def signing_key(release: Release) -> SigningKey | None:
-    """The key of `$CORACLE_SIGNING_KEY`. It leaves the environment, so that no tool inherits it."""
+    """Reads `$CORACLE_SIGNING_KEY` and unsets it so that child processes do not inherit it."""
     secret = os.environ.pop("CORACLE_SIGNING_KEY", "").strip()
     if not secret:
         note("nothing is signed: set CORACLE_SIGNING_KEY to the text of a key from `minisign -G -W`")
@@ -50,6 +50,6 @@ def build(release: Release, key: SigningKey | None) -> None:
     if not key:
         return
     for path in [sums, *release.out.glob("*.tar.gz")]:
-        # The default comment has the time of day.
+        # The default comment contains a timestamp, which is not reproducible.
         comment = f"coracle {release.version} {path.name}"
         run("minisign", "-S", "-s", key.secret_file, "-t", comment, "-m", path, "-x", f"{path}.sig")

@@ -1,4 +1,4 @@
-"""A Debian package for each architecture of Linux, made by `dpkg-deb`. It installs files and starts nothing."""
+"""Builds a Debian package per Linux architecture with `dpkg-deb`. The package starts no services."""
 
 import gzip
 import math
@@ -38,7 +38,7 @@ def build(release: Release) -> None:
         # dpkg-deb only lowers dates to the epoch.
         for path in [folder, *folder.rglob("*")]:
             os.utime(path, (release.epoch, release.epoch))
-        # Not the tilde: hosting sites rename files that have one.
+        # Avoid a tilde in the file name, because hosting sites rename such files.
         package = release.out / f"coracle_{release.version}_{binary.go_arch}.deb"
         dated = {"SOURCE_DATE_EPOCH": str(release.epoch)}
         run("dpkg-deb", "--root-owner-group", "-Zgzip", "-z6", "--build", folder, package, env=dated)

@@ -1,4 +1,4 @@
-"""An image from scratch for each static program, made by `umoci`, in an archive that Docker and Podman both load."""
+"""Builds a scratch image per static binary with `umoci`, as an archive for Docker and Podman."""
 
 import json
 from importlib import metadata
@@ -21,7 +21,7 @@ ALIASES = ("k3s", "ctr", "cat")
 CONFIG = {
     "entrypoint": ["/bin/coracle"],
     "cmd": ["up", "--bind-address=0.0.0.0", "--gateway-bind-address=0.0.0.0"],
-    # The folder is the user's own, which the volume is not.
+    # Use a subdirectory, because the user does not own the volume itself.
     "env": ["PATH=/bin", "CORACLE_DATA_DIR=/var/lib/coracle/data"],
     "exposedports": ["6443/tcp"],
     "volume": VOLUMES,

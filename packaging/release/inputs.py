@@ -1,4 +1,4 @@
-"""What a release is made of, checked before any work begins."""
+"""Release inputs, validated before packaging starts."""
 
 import argparse
 import os
@@ -53,7 +53,7 @@ class Release:
 
     @property
     def binaries(self) -> list[Binary]:
-        """The whole programs."""
+        """The full binaries, excluding agent-only builds."""
         return [binary for binary in self.all_binaries if not binary.is_agent]
 
     @property
@@ -65,7 +65,7 @@ class Release:
         return datetime.fromtimestamp(self.epoch, UTC)
 
     def stem(self, binary: Binary) -> str:
-        """The name of a target's tarball and of the folder in it. `install.sh` and `cargo binstall` rely on it."""
+        """The name of a target's tarball and its root directory. Used by `install.sh` and `cargo binstall`."""
         return f"coracle-{self.version}-{binary.target}"
 
     def one_per_platform(self, *, prefer_static: bool) -> list[Binary]:
@@ -77,7 +77,7 @@ class Release:
         return {"coracle": binary.path, "coracle-ci": ROOT / "sdk/ci/coracle-ci"}
 
     def notices(self, binary: Binary) -> Files:
-        """What goes with every copy of a program. `inventory` writes the last two."""
+        """The notices shipped with every binary. `inventory` generates the last two."""
         return {
             "LICENSE": ROOT / "LICENSE",
             "THIRD-PARTY-LICENSES.txt": self.out / f"{self.stem(binary)}.licenses.txt",

@@ -1,4 +1,4 @@
-"""The `install.sh` of a release, which knows where the release is served and who signs it."""
+"""Generates `install.sh` with the release's download URL and public key."""
 
 from toolenv import ROOT
 

@@ -1,4 +1,4 @@
-"""What is in a program, by `cargo metadata`: a CycloneDX SBOM, and the licence texts of other people's crates.
+"""Generates a CycloneDX SBOM and third-party license notices from `cargo metadata`.
 
 The samples count, since their modules are embedded. Cargo unifies features across a workspace, so the list may name a
 crate that only tests switch on; it leaves none out. What the console bundles is read from the licences that Vite lists.
@@ -37,7 +37,7 @@ Coracle contains the following crates, as well as Rust's standard library (MIT O
 
 @dataclass
 class Crate:
-    """A package of cargo's, and the crates that it needs at run time."""
+    """A Cargo package and its runtime dependencies."""
 
     package: dict
     checksum: str | None
@@ -98,7 +98,7 @@ def _sbom(release: Release, binary: Binary, crates: dict[str, Crate], console: s
             bom_ref=key,
             name=crate.package["name"],
             version=crate.package["version"],
-            # Our own crates are in no registry, where their names may be somebody else's.
+            # Workspace crates are unpublished, so their names may refer to unrelated crates in a registry.
             purl=crate.package["source"] and PackageURL("cargo", None, *key.split("@")),
             licenses=[LicenseExpression(crate.license)] if crate.license else [],
             hashes=[HashType(alg=HashAlgorithm.SHA_256, content=crate.checksum)] if crate.checksum else [],
@@ -129,7 +129,7 @@ def _sbom(release: Release, binary: Binary, crates: dict[str, Crate], console: s
 
 
 def _licenses(crates: dict[str, Crate]) -> str:
-    """The list of crates, then each distinct text once with those that have it."""
+    """Lists the crates, then each distinct license text with the crates that use it."""
     lines, users = [], defaultdict(list)
     for key, crate in crates.items():
         if not crate.package["source"]:
@@ -147,7 +147,7 @@ def _licenses(crates: dict[str, Crate]) -> str:
 
 
 def _license_files(package: dict) -> list[Path]:
-    """Also those in subfolders, where crates keep the C libraries that they carry."""
+    """Includes license files in subdirectories, where crates vendor C libraries."""
     folder = Path(package["manifest_path"]).parent
     files = {path for path in folder.rglob("*") if LICENSE_NAME.match(path.name) or path.parent.name == "LICENSES"}
     if package["license_file"]:

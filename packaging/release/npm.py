@@ -1,4 +1,4 @@
-"""The npm packages, made by `npm pack`: `sdk/npm`, and for each platform an optional one with the program."""
+"""Builds `sdk/npm` and one optional binary package per platform with `npm pack`."""
 
 import json
 
@@ -14,7 +14,7 @@ def build(release: Release) -> None:
     if not release.binaries:
         return
     main = json.loads((SDK / "package.json").read_text())
-    # Only a package with a version and its programs is fit to be published.
+    # The package is publishable only once its version and binaries are set.
     del main["private"]
     main |= {"version": release.version, "optionalDependencies": {}}
     for binary in release.one_per_platform(prefer_static=True):

@@ -1,4 +1,4 @@
-"""What all formats share: errors, running tools, and folders and archives that have the same bytes every time."""
+"""Shared helpers for errors, subprocesses and reproducible archives."""
 
 import gzip
 import os
@@ -20,16 +20,16 @@ GZIP_LEVEL = 6
 
 
 class ReleaseError(Exception):
-    """The release cannot be made. The message says what to do."""
+    """Packaging failed."""
 
 
 def note(message: str) -> None:
-    """Tells of something that the release lacks."""
+    """Reports an omission from the release."""
     print(f"note: {message}", file=sys.stderr)
 
 
 def run(*command: str | Path, cwd: Path | None = None, env: Mapping[str, str] | None = None) -> str:
-    """Runs a tool with further variables and returns its output."""
+    """Runs a tool with extra environment variables and returns its output."""
     if not shutil.which(command[0]):
         raise ReleaseError(f"{command[0]} is not installed; docs/contributing/releasing.md lists what is needed")
     environment = {**os.environ, **(env or {})}
@@ -40,7 +40,7 @@ def run(*command: str | Path, cwd: Path | None = None, env: Mapping[str, str] | 
 
 
 def stage(folder: Path, files: Files) -> Path:
-    """Writes files into a folder, with modes that depend on their names alone."""
+    """Writes files to a directory, deriving their modes from their names."""
     for name, content in files.items():
         path = folder / name
         path.parent.mkdir(parents=True, exist_ok=True)
@@ -53,18 +53,18 @@ def stage(folder: Path, files: Files) -> Path:
 
 
 def below(prefix: str, files: Files) -> Files:
-    """The same files in a subfolder."""
+    """Prefixes each path with a subdirectory."""
     return {f"{prefix}/{name}": content for name, content in files.items()}
 
 
 def files_of(folder: Path) -> Files:
-    """All files below a folder."""
+    """Returns all files under a directory."""
     found = (path for path in sorted(folder.rglob("*")) if path.is_file() and "__pycache__" not in path.parts)
     return {path.relative_to(folder).as_posix(): path for path in found}
 
 
 def write_tar(archive: Path, folder: Path, epoch: int) -> None:
-    """Packs what is in a folder: sorted, owned by root, of one date. A name in `.gz` compresses."""
+    """Creates a reproducible tar archive of a directory, compressed if the name ends in `.gz`."""
 
     def normalize(member: tarfile.TarInfo) -> tarfile.TarInfo:
         member.uid, member.gid, member.uname, member.gname = 0, 0, "root", "root"

@@ -1,4 +1,4 @@
-"""A tarball for each target: one folder with the programs, their notices, and `share`."""
+"""Builds a tarball per target with the binaries, license notices and `share`."""
 
 from toolenv import ROOT
 

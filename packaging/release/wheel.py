@@ -1,4 +1,4 @@
-"""A wheel for each target, made by hatchling: `sdk/python` with the programs as its scripts."""
+"""Builds a wheel of `sdk/python` per target with hatchling, including the binaries as scripts."""
 
 import sys
 import tomllib
@@ -12,7 +12,7 @@ from .support import below, files_of, run, stage
 
 SDK = ROOT / "sdk/python"
 
-# Only a hook can give a wheel of hatchling its tag.
+# hatchling requires a build hook to set the wheel tag.
 HOOK = """
 from hatchling.builders.hooks.plugin.interface import BuildHookInterface
 
@@ -49,7 +49,7 @@ def build(release: Release) -> None:
 
 
 def platform_tag(release: Release, binary: Binary) -> str:
-    """The platforms on which pip may choose this program (PEP 600, PEP 656)."""
+    """Returns the platform tags that this binary supports (PEP 600, PEP 656)."""
     if binary.os == "darwin":
         major, minor = binary.needs
         # From macOS 11 on pip knows major versions only.
@@ -58,7 +58,7 @@ def platform_tag(release: Release, binary: Binary) -> str:
     if not binary.static:
         return "manylinux_{}_{}_{}".format(*binary.needs, binary.arch)
     musl = f"musllinux_1_1_{binary.arch}"
-    # A static program also serves glibc, unless another wheel already does so for every version.
+    # A static binary also runs on glibc systems. Tag it so unless another wheel covers every version.
     if any((other.os, other.arch, other.needs) == ("linux", binary.arch, GLIBC_MIN) for other in release.binaries):
         return musl
     return "manylinux_{}_{}_{}.{}".format(*GLIBC_MIN, binary.arch, musl)

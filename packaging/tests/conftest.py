@@ -1,4 +1,4 @@
-"""Makes a release and gives each test a fresh user. `CORACLE_BIN` names the program.
+"""Builds a release and gives each test an empty home directory. `CORACLE_BIN` selects the binary.
 
 Compressing the real program takes minutes, so by default the packages carry small programs of the system in its place.
 `CORACLE_PACKAGE_REAL=1` packages the real one, and `CORACLE_RELEASE=DIR` tests a release that exists.
@@ -24,7 +24,7 @@ IS_REAL = bool(os.environ.get("CORACLE_RELEASE") or os.environ.get("CORACLE_PACK
 
 @pytest.fixture(autouse=True)
 def home(monkeypatch):
-    """An empty home that is also the working directory. Its path is short, as those of unix sockets must be."""
+    """An empty home and working directory, with a path short enough for Unix sockets."""
     with tempfile.TemporaryDirectory() as directory:
         for name in [name for name in os.environ if name.startswith(("CORACLE_", "XDG_")) or name == "KUBECONFIG"]:
             if name != "CORACLE_SKIP_LOG":
@@ -37,7 +37,7 @@ def home(monkeypatch):
 
 @pytest.fixture(scope="session")
 def inputs(tmp_path_factory):
-    """A folder with `share`, a key pair, and the metadata of a small workspace."""
+    """A directory with `share`, a key pair and the metadata of a small workspace."""
     need("minisign")
     folder = tmp_path_factory.mktemp("inputs")
     (folder / "share/completions").mkdir(parents=True)
@@ -52,7 +52,7 @@ def inputs(tmp_path_factory):
 
 
 def write_metadata(folder):
-    """As cargo describes `coracle`, which needs `direct` and so `indirect`, and has `tester` for its tests."""
+    """Cargo metadata for `coracle` -> `direct` -> `indirect`, with the dev-dependency `tester`."""
     edges = {"coracle": {"direct": None, "tester": "dev"}, "direct": {"indirect": None}, "indirect": {}, "tester": {}}
     packages, nodes, lock = [], [], ""
     for name, dependencies in edges.items():
@@ -84,7 +84,7 @@ def package(inputs):
 
 @pytest.fixture(scope="session")
 def release(request, tmp_path_factory):
-    """The folder of a release for this machine."""
+    """The directory of a release built for this machine."""
     if existing := os.environ.get("CORACLE_RELEASE"):
         return request.config.invocation_params.dir / existing
     need("dpkg-deb", "npm")
@@ -103,5 +103,5 @@ def user(home, release, monkeypatch):
     path = [folder for folder in os.get_exec_path() if not shutil.which("coracle", path=folder)]
     monkeypatch.setenv("PATH", os.pathsep.join([str(home / ".local/bin"), *path]))
     monkeypatch.setenv("RELEASE", str(release))
-    # Root's default is not in its home.
+    # The default prefix for root is outside the home directory.
     monkeypatch.setenv("CORACLE_PREFIX", str(home / ".local"))

@@ -1,4 +1,4 @@
-"""What the tests of this folder share."""
+"""Shared test helpers."""
 
 import contextlib
 import os
@@ -16,7 +16,7 @@ SECONDS_MAX = 900
 
 
 def need(*programs):
-    """Skips the test unless these are installed, and notes that where the gate looks."""
+    """Skips the test and records the skip unless these tools are installed."""
     for program in programs:
         if not shutil.which(program):
             if log := os.environ.get("CORACLE_SKIP_LOG"):
@@ -26,7 +26,7 @@ def need(*programs):
 
 
 def run(*command, status=0, env=None, **options):
-    """Runs a command with further variables, checks its status (`None`: any failure), and returns all it printed."""
+    """Runs a command, checks its exit status (`None` expects any failure) and returns its output."""
     options = {"stdout": subprocess.PIPE, "stderr": subprocess.STDOUT, "input": "", **options}
     environment = {**os.environ, **{name: str(value) for name, value in (env or {}).items()}}
     done = subprocess.run(command, env=environment, text=True, timeout=SECONDS_MAX, **options)
@@ -40,7 +40,7 @@ def sh(script, **options):
 
 @contextlib.contextmanager
 def background(script):
-    """A shell command that ends with the block, together with all that it has started."""
+    """Runs a shell command and terminates it and its children when the block exits."""
     with subprocess.Popen(
         ["sh", "-c", script], stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True, start_new_session=True
     ) as process:
@@ -52,7 +52,7 @@ def background(script):
 
 
 def read_until(process, beginning):
-    """The rest of the first line that begins so."""
+    """Returns the rest of the first line with the given prefix."""
     line = next((line for line in process.stdout if line.startswith(beginning)), None)
     assert line, f"{process.args} ended without printing {beginning!r}"
     return line.removeprefix(beginning).strip()

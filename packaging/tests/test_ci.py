@@ -58,7 +58,7 @@ def test_gitlab_and_jenkins_run_the_tests_and_keep_a_dump_when_those_fail(checko
 
 
 class Runner:
-    """As much of GitHub's runner as our composite actions need."""
+    """A minimal GitHub Actions runner for the composite actions."""
 
     def __init__(self, temp):
         self.files = {name: Path(name).absolute() for name in ("GITHUB_ENV", "GITHUB_PATH", "GITHUB_OUTPUT")}

@@ -1,4 +1,4 @@
-"""The site builds, the documentation's commands are ones that the program knows, and our scripts are tidy."""
+"""Tests the site build and documented commands, and lints the scripts."""
 
 import os
 import re

@@ -1,4 +1,4 @@
-"""What `package.py` makes and refuses, and what `install.sh` refuses."""
+"""Tests the output of `package.py` and input validation in `package.py` and `install.sh`."""
 
 import json
 import os
@@ -21,7 +21,7 @@ GO_ARCH = {"x86_64": "amd64", "aarch64": "arm64"}[ARCH]
 
 @pytest.fixture(scope="module")
 def flags(tmp_path_factory):
-    """Three targets. That for macOS is the header of a program for arm64 and version 11."""
+    """Three targets. The macOS binary is only a Mach-O header for arm64 and macOS 11."""
     need("dpkg-deb", "npm", "umoci")
     mach_o = tmp_path_factory.mktemp("macos") / "coracle"
     header = struct.pack("<8I", 0xFEEDFACF, 0x0100000C, 0, 2, 1, 24, 0, 0)

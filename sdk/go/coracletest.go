@@ -113,7 +113,7 @@ func New(ctx context.Context, options ...Option) (*Cluster, error) {
 	cluster := &Cluster{process: exec.Command(program, arguments...)}
 	stdout, err := cluster.spawn()
 	if err != nil {
-		return nil, fmt.Errorf("coracle does not start (install it, or name it by CORACLE_BIN): %w", err)
+		return nil, fmt.Errorf("failed to run coracle (install it or set CORACLE_BIN): %w", err)
 	}
 	if err := cluster.awaitReady(ctx, stdout); err != nil {
 		// Stop first so that the log is complete and includes the cause.
@@ -147,7 +147,7 @@ func (c *Cluster) Stop() error {
 		kill := time.AfterFunc(stopTimeout, func() { _ = c.process.Process.Kill() })
 		defer kill.Stop()
 		if err := c.process.Wait(); err != nil {
-			c.stopErr = fmt.Errorf("the cluster ended badly: %w\n%s", err, c.Log())
+			c.stopErr = fmt.Errorf("the cluster exited with an error: %w\n%s", err, c.Log())
 			// A killed process cannot remove its own directory.
 			_ = os.RemoveAll(c.DataDir)
 		}

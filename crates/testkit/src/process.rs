@@ -66,7 +66,7 @@ impl Builder {
         let spawned = Process::spawn(command.args(&self.arguments));
         let (mut process, line) = spawned.with_context(|| {
             format!(
-                "{} does not start: install Coracle, or name the program by CORACLE_BIN",
+                "failed to run {}\nhint: install Coracle, or set CORACLE_BIN to the binary's path",
                 self.program.display()
             )
         })?;
@@ -198,7 +198,7 @@ impl Process {
         command.process_group(0);
         let mut child =
             command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped()).spawn()?;
-        let (stdout, stderr) = child.stdout.take().zip(child.stderr.take()).context("it has no output")?;
+        let (stdout, stderr) = child.stdout.take().zip(child.stderr.take()).context("failed to capture output")?;
         let ((first, line), (alive, ended)) = (tokio::sync::oneshot::channel(), mpsc::channel());
         let log = Log::default();
         let (stdout_log, stderr_log) = (log.clone(), log.clone());

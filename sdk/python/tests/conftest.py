@@ -1,4 +1,4 @@
-"""Tests of the package as it lies in `src`. `CORACLE_BIN` names the program; see `pytest.ini` for the rest."""
+"""Tests the package in `src`. `CORACLE_BIN` selects the binary; see also `pytest.ini`."""
 
 import os
 import sys
@@ -11,7 +11,7 @@ SOURCES = Path(__file__).parent.parent / "src"
 
 @pytest.fixture
 def project(tmp_path, monkeypatch):
-    """Makes a user's project of files, and returns the command that runs its tests in it."""
+    """Creates a project from the given files and returns the command that runs its tests."""
     monkeypatch.setenv("PYTHONPATH", str(SOURCES), prepend=os.pathsep)
     monkeypatch.setenv("PYTEST_DISABLE_PLUGIN_AUTOLOAD", "1")
     monkeypatch.chdir(tmp_path)

@@ -1,4 +1,4 @@
-"""What `Cluster` does, against the real program."""
+"""Tests `Cluster` against the real binary."""
 
 import http.client
 import time

@@ -1,4 +1,4 @@
-"""However tests end, no process, port or file of their clusters stays.
+"""Checks that clusters leak no processes, ports or files, however the tests exit.
 
 `CORACLE_PARALLEL` is the number of tests that run at once, each with a cluster. 50 need some gigabytes.
 """
@@ -59,7 +59,7 @@ def until(what, check):
 
 
 def has_ended(process):
-    """An orphan stays a zombie where the first process of a container reaps nobody."""
+    """An orphan remains a zombie if the container's init process does not reap it."""
     try:
         return not process.is_running() or (process.status() == psutil.STATUS_ZOMBIE and process.num_threads() <= 1)
     except psutil.NoSuchProcess:

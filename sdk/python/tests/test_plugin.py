@@ -1,4 +1,4 @@
-"""The fixtures, as a user's project meets them."""
+"""Tests the pytest fixtures from a sample project."""
 
 import re
 import subprocess
