@@ -37,7 +37,7 @@ def out(package, flags, tmp_path_factory):
     return out
 
 
-def test_another_run_gives_the_same_bytes(package, flags, out):
+def test_output_is_reproducible(package, flags, out):
     package("again", *flags, umask=0o077)
     for name in ("SHA256SUMS", "SHA256SUMS.sig"):
         assert Path("again", name).read_text() == (out / name).read_text()
@@ -45,7 +45,7 @@ def test_another_run_gives_the_same_bytes(package, flags, out):
     assert listed == {file.name for file in out.iterdir() if file.suffix != ".sig"} - {"SHA256SUMS"}
 
 
-def test_packages_promise_what_their_programs_need(out):
+def test_metadata_matches_binary_requirements(out):
     glibc = run("dpkg-deb", "--field", out / f"coracle_{VERSION}_{GO_ARCH}.deb", "Depends").strip()
     minor = int(glibc.removeprefix("libc6 (>= 2.").removesuffix(")"))
     assert minor > 17 and f"GLIBC_2.{minor}\0".encode() in Path(SHELL).read_bytes()
@@ -92,7 +92,7 @@ def test_the_image_is_read_as_oci_and_as_dockers_archive(out):
     assert all((root / volume[1:]).stat().st_mode & 0o7777 == 0o1777 for volume in config["config"]["Volumes"])
 
 
-def test_a_program_for_agents_has_a_tarball_and_nothing_else(package):
+def test_agent_binary_ships_only_as_tarball(package):
     package("out", f"--binary={GNU}-agent={SHELL}", signed=False)
     stem = f"coracle-{VERSION}-{GNU}-agent"
     assert {name.removeprefix(stem) for name in os.listdir("out")} == {
@@ -103,7 +103,7 @@ def test_a_program_for_agents_has_a_tarball_and_nothing_else(package):
     assert f"{GNU}-agent does not run" in sh("sh out/install.sh --agent --prefix prefix", status=1)
 
 
-def test_what_is_left_out_is_said(package):
+def test_reports_omissions(package):
     printed = package("out", f"--binary={GNU}={SHELL}", "--format=image", signed=False)
     assert "needs a static program" in printed and "nothing is signed" in printed
 
@@ -117,12 +117,12 @@ def test_what_is_left_out_is_said(package):
         ([f"--binary={GNU}={SHELL}", "--version=1.0"], "expected X.Y.Z"),
     ],
 )
-def test_wrong_inputs_are_refused(package, flags, message):
+def test_rejects_invalid_inputs(package, flags, message):
     assert message in package("out", *flags, status=1)
     assert not Path("out").exists()
 
 
-def test_the_script_installs_nothing_that_was_changed(out):
+def test_installer_rejects_tampered_files(out):
     need("curl")
     copy = Path(shutil.copytree(out, "copy")).absolute()
     piped = f"sh -s -- --prefix prefix < {out}/install.sh"

@@ -38,7 +38,7 @@ fn respond(request: &Parts, _: &Value) -> Value {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn an_extension_server_is_found_and_told_who_asks() -> Result<()> {
+async fn extension_server_is_discovered_and_receives_user_identity() -> Result<()> {
     let cluster = Cluster::start().agents(0).await?;
     let maps: Api<ConfigMap> = Api::namespaced(cluster.client(), "kube-system");
     let whom = maps.get("extension-apiserver-authentication").await?.data.unwrap_or_default();
@@ -118,7 +118,7 @@ spec:
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_namespace_stays_while_an_extension_server_is_away() -> Result<()> {
+async fn unavailable_extension_server_blocks_namespace_deletion() -> Result<()> {
     let cluster = Cluster::start().agents(0).await?;
     cluster
         .apply(

@@ -92,7 +92,7 @@ impl Target {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn tricks_with_paths_and_headers_open_nothing() -> Result<()> {
+async fn crafted_paths_and_headers_grant_no_access() -> Result<()> {
     let target = Target::start(0).await?;
     for path in [
         "/version/../api/v1/namespaces/kube-system/secrets",
@@ -146,7 +146,7 @@ async fn tricks_with_paths_and_headers_open_nothing() -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn floods_and_slow_clients_hurt_nobody_else() -> Result<()> {
+async fn floods_and_slow_clients_do_not_affect_others() -> Result<()> {
     let target = Target::start(0).await?;
     let long = "x".repeat(100 * 1024);
     let response = target.get(None, "/version", &[(HeaderName::from_static("x-long"), &long)]).await;
@@ -187,7 +187,7 @@ async fn floods_and_slow_clients_hurt_nobody_else() -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn tokens_and_certificates_of_others_prove_nothing() -> Result<()> {
+async fn rejects_foreign_tokens_and_certificates() -> Result<()> {
     let target = Target::start(0).await?;
     let path = "/apis/authentication.k8s.io/v1";
     let good = target.token(json!({})).await?;
@@ -245,7 +245,7 @@ async fn tokens_and_certificates_of_others_prove_nothing() -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn pods_and_nodes_reach_only_what_is_theirs() -> Result<()> {
+async fn pods_and_nodes_access_only_their_resources() -> Result<()> {
     let target = Target::start(1).await?;
     let manifest = "\
 apiVersion: v1

@@ -60,7 +60,7 @@ async fn wait_for_pods(cluster: &Cluster, node: &str, image: &str, count: usize)
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn pods_of_a_node_that_is_away_stay_and_rollouts_pass_them() -> Result<()> {
+async fn offline_node_retains_pods_without_blocking_rollouts() -> Result<()> {
     let cluster = Cluster::start().agents(0).fake_nodes(2, "{}")?.await?;
     cluster.apply(&workloads("old")).await?;
     wait_for_pods(&cluster, "fake-1", "old", 4).await?;

@@ -34,7 +34,7 @@ spec:
 ";
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_busy_workload_grows_to_its_most() -> Result<()> {
+async fn busy_workload_scales_to_max_replicas() -> Result<()> {
     let cluster = Cluster::start().await?;
     cluster.apply(BUSY).await?;
     let deployments: Api<Deployment> = Api::default_namespaced(cluster.client());

@@ -41,7 +41,7 @@ fn text(secret: &Secret, key: &str) -> Result<String> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn the_clusters_authority_signs_only_for_development() -> Result<()> {
+async fn cluster_ca_signs_only_for_development() -> Result<()> {
     let cluster = Cluster::start().await?;
     let asks = || json!({"gateway.coracle.dev/issuer": "cluster"});
     let manifests = [

@@ -17,7 +17,7 @@ use crate::fake_nodes::{wait_for_fields, wait_for_pod_fields};
 const DAY: Duration = Duration::from_secs(24 * 3600);
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_cron_job_runs_when_its_day_has_come_and_its_job_expires() -> Result<()> {
+async fn cron_job_runs_on_schedule_and_job_expires() -> Result<()> {
     let (cluster, other) = tokio::try_join!(
         Cluster::start().agents(0).fake_nodes(1, "{}")?.into_future(),
         Cluster::start().agents(0).into_future()

@@ -148,7 +148,7 @@ async fn a_pod_resolves_its_full_name_without_a_service() -> Result<()> {
 
 /// The cases share one cluster, to compile the images only once.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn the_programs_of_the_suite_tell_what_they_observe() -> Result<()> {
+async fn conformance_images_report_observed_state() -> Result<()> {
     let dir = tempfile::tempdir()?;
     let Some(cluster) = cluster_with_images(dir.path()).await? else { return Ok(()) };
     mounttest_tells_modes_and_types(&cluster).await?;

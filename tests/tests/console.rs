@@ -144,7 +144,7 @@ async fn deploy(cluster: &Cluster, namespace: &str, image: &str) -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_code_works_at_every_server_once_and_gives_no_more_than_its_maker_has() -> Result<()> {
+async fn login_code_is_single_use_across_servers_and_cannot_escalate() -> Result<()> {
     let cluster = Cluster::start().servers(2).agents(0).await?;
     let (anonymous, admin) = (Browser::at(&cluster, 1, ""), Browser::admin(&cluster, 1).await?);
     let at_first = Browser::at(&cluster, 0, &admin.token);
@@ -219,7 +219,7 @@ async fn a_user_of_one_namespace_deploys_a_file_and_sees_nothing_of_others() -> 
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn requests_through_the_gateway_become_a_route_of_the_history() -> Result<()> {
+async fn gateway_requests_appear_in_route_history() -> Result<()> {
     let cluster = Cluster::start()
         .gateway(|gateway| (gateway.http_port, gateway.https_port) = (Some(0), Some(0)))
         .await?;
@@ -244,7 +244,7 @@ async fn requests_through_the_gateway_become_a_route_of_the_history() -> Result<
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn what_a_pod_serves_never_has_the_origin_of_the_console() -> Result<()> {
+async fn pod_content_never_shares_console_origin() -> Result<()> {
     let cluster = Cluster::start().await?;
     let (admin, ann) = (Browser::admin(&cluster, 0).await?, Browser::ann(&cluster).await?);
     deploy(&cluster, "default", "coracle.local/samples/hello").await?;
@@ -310,7 +310,7 @@ fn fake_upstreams(parts: &Parts, body: &Value) -> Value {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn the_server_asks_the_issuer_and_prometheus_for_the_page() -> Result<()> {
+async fn server_queries_issuer_and_prometheus_for_console() -> Result<()> {
     let (dir, pki) = (tempfile::tempdir()?, Pki::load_or_create(None)?);
     let request =
         CertRequest { cn: "others".into(), org: None, sans: vec!["127.0.0.1".into()], usage: Usage::Server };

@@ -75,7 +75,7 @@ async fn a_deployment_rolls_and_keeps_its_history() -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn deleting_a_deployment_takes_its_pods_along() -> Result<()> {
+async fn deployment_deletion_cascades_to_pods() -> Result<()> {
     let cluster = Cluster::start().await?;
     cluster.apply(&deployment(2, "x")).await?;
     available(&cluster, 2).await?;
@@ -133,7 +133,7 @@ spec:
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_namespace_is_furnished_and_emptied() -> Result<()> {
+async fn namespace_is_initialized_and_cleaned_up() -> Result<()> {
     let cluster = Cluster::start().agents(0).await?;
     cluster.apply("apiVersion: v1\nkind: Namespace\nmetadata: {name: team}\n").await?;
     let accounts: Api<ServiceAccount> = Api::namespaced(cluster.client(), "team");
@@ -156,7 +156,7 @@ async fn a_namespace_is_furnished_and_emptied() -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn an_orphan_stays_when_asked() -> Result<()> {
+async fn orphan_deletion_preserves_dependents() -> Result<()> {
     let cluster = Cluster::start().agents(0).await?;
     cluster.apply(&deployment(1, "x")).await?;
     let sets: Api<ReplicaSet> = Api::default_namespaced(cluster.client());
@@ -195,7 +195,7 @@ async fn scaling_through_the_subresource() -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn what_lies_in_no_namespace_outlives_an_owner_in_one() -> Result<()> {
+async fn cluster_scoped_object_outlives_namespaced_owner() -> Result<()> {
     let cluster = Cluster::start().agents(0).await?;
     let maps: Api<ConfigMap> = Api::default_namespaced(cluster.client());
     let roles: Api<ClusterRole> = Api::all(cluster.client());

@@ -161,7 +161,7 @@ async fn files_are_copied_both_ways() -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_programs_own_input_and_output() -> Result<()> {
+async fn attaches_to_stdin_and_stdout() -> Result<()> {
     let Some(program) = tool("kubectl") else { return Ok(()) };
     let cluster = Cluster::start().await?;
     for (index, program) in versions(&program)?.iter().enumerate() {
@@ -262,7 +262,7 @@ async fn the_python_clients_streams() -> Result<()> {
 
 /// As in kube-apiserver, read access does not allow exec, however the stream is opened.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn reading_is_not_enough_to_execute() -> Result<()> {
+async fn read_permission_does_not_allow_exec() -> Result<()> {
     let Some(program) = tool("kubectl") else { return Ok(()) };
     let cluster = toolbox().await?;
     let role = |verbs: &str| {
@@ -307,7 +307,7 @@ subjects: [{apiGroup: rbac.authorization.k8s.io, kind: User, name: ann}]
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn policies_judge_commands() -> Result<()> {
+async fn admission_policies_apply_to_exec() -> Result<()> {
     let Some(program) = tool("kubectl") else { return Ok(()) };
     let cluster = toolbox().await?;
     cluster

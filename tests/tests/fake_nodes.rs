@@ -125,7 +125,7 @@ spec:
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn containers_live_as_their_stages_say() -> Result<()> {
+async fn containers_follow_configured_stages() -> Result<()> {
     let spec = "stages: [{selector: {matchLabels: {app: missing}}, pullError: no such image}]";
     let cluster = Cluster::start().agents(0).fake_nodes(1, spec)?.await?;
     let probe = "readinessProbe: {tcpSocket: {port: 80}}";

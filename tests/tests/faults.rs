@@ -66,7 +66,7 @@ spec:
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn requests_fail_or_wait_but_the_clusters_own() -> Result<()> {
+async fn injected_faults_exempt_internal_requests() -> Result<()> {
     let cluster = Cluster::start().agents(0).await?;
     let (controls, maps) = (cluster.controls(), Api::<ConfigMap>::default_namespaced(cluster.client()));
     let all = ListParams::default();
@@ -144,7 +144,7 @@ webhooks:
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_cluster_that_keeps_its_state_has_no_controls() -> Result<()> {
+async fn persistent_cluster_has_no_test_controls() -> Result<()> {
     let dir = tempfile::tempdir()?;
     let cluster = Cluster::start().agents(0).data_dir(&dir.path().join("data")).await?;
     let controls = cluster.controls();

@@ -29,7 +29,7 @@ async fn cluster(dir: &std::path::Path) -> Result<Cluster> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_root_over_the_images_files() -> Result<()> {
+async fn root_filesystem_overlays_image() -> Result<()> {
     let Some(kubectl) = tool("kubectl") else { return Ok(()) };
     let dir = tempfile::tempdir()?;
     let cluster = cluster(dir.path()).await?;

@@ -25,7 +25,7 @@ async fn send(cluster: &Cluster, method: &str, path: &str) -> Result<(StatusCode
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn answers_to_head_have_no_body() -> Result<()> {
+async fn head_responses_have_no_body() -> Result<()> {
     let cluster = Cluster::start().agents(0).await?;
     for path in ["/healthz", "/version", "/apis", "/openapi/v2", "/nowhere", "/api/v1/namespaces/default"] {
         let (status, headers, body) = send(&cluster, "HEAD", path).await?;

@@ -138,7 +138,7 @@ async fn routes_lead_to_pods_and_across_namespaces_only_with_a_grant() -> Result
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn gateways_of_a_class_with_a_range_do_not_meet() -> Result<()> {
+async fn gateways_with_address_range_are_isolated() -> Result<()> {
     let cluster = Cluster::start().await?;
     let class = "name: own, annotations: {gateway.coracle.dev/address-range: 127.0.2.0/24}";
     apply(&cluster, "GatewayClass", class, "controllerName: coracle.dev/gateway").await?;
@@ -167,7 +167,7 @@ async fn gateways_of_a_class_with_a_range_do_not_meet() -> Result<()> {
 
 /// The API server serves as the TLS backend.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn tls_is_terminated_passed_through_and_spoken_to_backends() -> Result<()> {
+async fn tls_termination_passthrough_and_backend_tls() -> Result<()> {
     let cluster = Cluster::start().await?;
     let gateway = "gatewayClassName: coracle,
         tls: {frontend: {default: {validation: {caCertificateRefs: [{group: '', kind: ConfigMap, name: clients}]}}}},
@@ -224,7 +224,7 @@ async fn tls_is_terminated_passed_through_and_spoken_to_backends() -> Result<()>
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn definitions_refuse_what_the_specification_forbids() -> Result<()> {
+async fn crds_reject_invalid_specs() -> Result<()> {
     let cluster = Cluster::start().await?;
     let http =
         |more: &str| format!("gatewayClassName: c, listeners: [{{name: a, port: 80, protocol: HTTP{more}}}]");

@@ -50,7 +50,7 @@ async fn a_loaded_image_runs_without_a_pull_even_as_latest() -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_module_with_foreign_imports_is_refused_by_name() -> Result<()> {
+async fn rejects_and_reports_unsupported_imports() -> Result<()> {
     let cluster = Cluster::start().await?;
     cluster.load_image(ALIEN, "alien:v1")?;
     cluster.apply(&pod("alien", "alien:v1")).await?;
@@ -80,7 +80,7 @@ async fn a_module_with_foreign_imports_is_refused_by_name() -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn bytes_that_are_no_wasm_are_refused() -> Result<()> {
+async fn rejects_invalid_wasm() -> Result<()> {
     let cluster = Cluster::start().await?;
     let refused = cluster.load_image(b"\x7fELF and so on", "elf:v1");
     ensure!(refused.is_err(), "a file that is not wasm was taken");

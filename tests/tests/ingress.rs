@@ -127,7 +127,7 @@ async fn every_node_serves_an_ingress_until_it_is_deleted() -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_new_certificate_counts_at_once_and_nodes_get_nothing_else() -> Result<()> {
+async fn new_certificate_applies_immediately_without_exposing_other_secrets() -> Result<()> {
     let (cluster, nodes) = start(1, &application(1, 1, "")).await?;
     ensure!(cluster.event("hello", "CertificateNotUsable").await?.contains("hello-tls does not exist"));
     answers_with(nodes[0][0], 200).await?;
@@ -238,7 +238,7 @@ async fn the_death_of_a_node_with_most_pods_loses_no_request() -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn network_policies_judge_the_client() -> Result<()> {
+async fn network_policies_apply_to_client() -> Result<()> {
     let (cluster, nodes) = start(2, &application(1, 1, "")).await?;
     let all_answer =
         async |status| try_join_all(nodes.iter().map(|[http, _]| answers_with(*http, status))).await;
@@ -278,7 +278,7 @@ async fn requests_wake_an_application_at_zero_and_probes_do_not() -> Result<()> 
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_request_for_which_no_pod_comes_is_told_why() -> Result<()> {
+async fn request_reports_activation_failure() -> Result<()> {
     let annotations = "scale.coracle.dev/idle-time: 1m, scale.coracle.dev/activation-timeout: 1s";
     let nowhere = application(1, 1, annotations)
         .replace("      containers:", "      nodeSelector: {zone: none}\n      containers:");

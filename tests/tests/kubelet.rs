@@ -127,7 +127,7 @@ async fn a_service_account_token_is_mounted_and_works() -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn ends_have_the_reasons_that_users_know() -> Result<()> {
+async fn termination_reasons_match_kubernetes() -> Result<()> {
     let cluster = Cluster::start().await?;
     cluster.apply(&cli("ok", "'exit:0'", "")).await?;
     cluster.apply(&cli("err", "'exit:3'", "")).await?;
@@ -162,7 +162,7 @@ async fn ends_have_the_reasons_that_users_know() -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_container_leaves_a_message() -> Result<()> {
+async fn reports_termination_message() -> Result<()> {
     let cluster = Cluster::start().await?;
     for (name, command, expected) in [
         ("says", "echo -n done > /dev/termination-log; echo more", (0, "done")),
@@ -210,7 +210,7 @@ async fn a_crashing_container_is_restarted_with_back_off() -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_spinning_guest_is_killed_and_disturbs_nobody() -> Result<()> {
+async fn kills_spinning_guest_without_affecting_others() -> Result<()> {
     let cluster = Cluster::start().await?;
     let spin = cli("spin", "", "  terminationGracePeriodSeconds: 1\n").replace("samples/cli", "samples/spin");
     cluster.apply(&spin).await?;
@@ -229,7 +229,7 @@ async fn a_spinning_guest_is_killed_and_disturbs_nobody() -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn probes_gate_readiness_and_restart_the_sick() -> Result<()> {
+async fn probes_gate_readiness_and_restart_unhealthy_containers() -> Result<()> {
     let cluster = Cluster::start().await?;
     cluster
         .apply(
@@ -334,7 +334,7 @@ async fn an_exit_code_restarts_all_containers_in_place() -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn missing_things_are_named() -> Result<()> {
+async fn reports_missing_pod_dependencies() -> Result<()> {
     let cluster = Cluster::start().await?;
     let missing_map = "    env:\n    - {name: X, valueFrom: {configMapKeyRef: {name: nowhere, key: k}}}\n";
     cluster.apply(&cli("nomap", "'exit:0'", missing_map)).await?;
@@ -358,7 +358,7 @@ async fn missing_things_are_named() -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_pod_that_names_a_full_node_is_turned_away() -> Result<()> {
+async fn rejects_pod_bound_to_full_node() -> Result<()> {
     let cluster = Cluster::start().await?;
     let pod = |name: &str, cpu: &str| {
         format!(

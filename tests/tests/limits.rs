@@ -21,7 +21,7 @@ fn http_request(path: &str, body: Vec<u8>) -> Result<http::Request<Vec<u8>>> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn nonsense_gets_a_status_and_harms_nothing() -> Result<()> {
+async fn malformed_requests_return_status() -> Result<()> {
     let cluster = Cluster::start().agents(0).await?;
     let client = cluster.client();
     let maps = "/api/v1/namespaces/default/configmaps";
@@ -74,7 +74,7 @@ async fn server_side_apply_shares_fields_and_refuses_conflicts() -> Result<()> {
 
 /// A quadratic algorithm would stall the server for minutes here.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn long_lists_are_no_way_to_stop_the_server() -> Result<()> {
+async fn long_lists_do_not_stall_server() -> Result<()> {
     const ITEMS: usize = 40_000;
     let cluster = Cluster::start().agents(0).await?;
     let client = cluster.client();
@@ -109,7 +109,7 @@ async fn long_lists_are_no_way_to_stop_the_server() -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_priority_level_without_room_refuses_and_others_go_on() -> Result<()> {
+async fn saturated_priority_level_does_not_block_others() -> Result<()> {
     let cluster = Cluster::start().agents(0).await?;
     cluster
         .apply(

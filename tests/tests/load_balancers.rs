@@ -79,7 +79,7 @@ async fn the_nodes_serve_a_port_for_one_service_at_a_time() -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_port_that_another_program_has_is_told() -> Result<()> {
+async fn reports_port_used_by_another_process() -> Result<()> {
     let cluster = Cluster::start().await?;
     let _taken = TcpListener::bind((cluster.node_ip(0), PORT)).await?;
     cluster.apply(&service("web", "")).await?;

@@ -53,7 +53,7 @@ async fn applying_again_changes_nothing() -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_node_registers_with_true_facts() -> Result<()> {
+async fn node_registers_accurate_status() -> Result<()> {
     let cluster = Cluster::start().await?;
     let nodes: Api<Node> = Api::all(cluster.client());
     let node = nodes.list(&Default::default()).await?.items.remove(0);

@@ -78,7 +78,7 @@ subsets: [{{addresses: [{{ip: {ip}}}], ports: [{{port: 8080}}]}}]
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn the_api_server_hands_requests_on_to_pods_and_services() -> Result<()> {
+async fn api_server_proxies_to_pods_and_services() -> Result<()> {
     let cluster = Cluster::start().agents(1).await?;
     cluster.apply(WEB).await?;
     cluster.ready_pod("default", "web").await?;
@@ -173,7 +173,7 @@ spec:
 "#;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_guest_asks_the_name_server_by_packets() -> Result<()> {
+async fn guest_sends_raw_dns_queries() -> Result<()> {
     let cluster = Cluster::start().await?;
     cluster.apply(DNS_CLIENT).await?;
     cluster.ready_pod("default", "asker").await?;
@@ -229,7 +229,7 @@ spec:
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_taken_node_port_is_an_event_and_no_failure() -> Result<()> {
+async fn node_port_conflict_emits_event() -> Result<()> {
     let cluster = Cluster::start().await?;
     let taken = tokio::net::TcpListener::bind((cluster.node_ip(0), 30123)).await?;
     cluster.apply(&WEB.replace("targetPort: 8080}", "targetPort: 8080, nodePort: 30123}")).await?;

@@ -80,7 +80,7 @@ async fn only(cluster: &Cluster, address: &str, allowed: &[&str]) -> Result<()> 
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn policies_say_who_reaches_whom() -> Result<()> {
+async fn policies_control_pod_connectivity() -> Result<()> {
     let cluster = Cluster::start().agents(2).await?;
     cluster.apply(WEB).await?;
     for (name, namespace, node) in CALLERS {

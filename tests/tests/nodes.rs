@@ -19,7 +19,7 @@ fn ready(node: &Node) -> Option<(String, String)> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn ready_is_this_kubelets_own_word() -> Result<()> {
+async fn readiness_comes_from_current_kubelet() -> Result<()> {
     let dir = tempfile::tempdir()?;
     let data = dir.path().join("data");
     let start = || Cluster::start().data_dir(&data);
@@ -38,7 +38,7 @@ async fn ready_is_this_kubelets_own_word() -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn events_tell_how_a_node_came_up() -> Result<()> {
+async fn emits_node_startup_events() -> Result<()> {
     let cluster = Cluster::start().await?;
     for (reason, message) in [
         ("Starting", "Starting kubelet."),
@@ -73,7 +73,7 @@ async fn a_deleted_node_comes_back_with_its_lease() -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_silent_node_is_noticed_and_its_pods_leave() -> Result<()> {
+async fn evicts_pods_from_unresponsive_node() -> Result<()> {
     // Keep one Ready node: if all were unreachable, nothing would be evicted.
     let cluster = Cluster::start().await?;
     let nodes: Api<Node> = Api::all(cluster.client());
@@ -115,7 +115,7 @@ spec:
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_host_port_answers_and_logs_go_with_their_pod() -> Result<()> {
+async fn serves_host_port_and_deletes_logs_with_pod() -> Result<()> {
     let cluster = Cluster::start().await?;
     cluster
         .apply(
@@ -149,7 +149,7 @@ spec:
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn the_hosts_network_is_for_nodes_that_allow_it() -> Result<()> {
+async fn host_network_requires_node_opt_in() -> Result<()> {
     let pod = |name: &str, also: &str| {
         format!(
             "apiVersion: v1

@@ -16,7 +16,7 @@ fn pod(image: &str) -> Result<Pod> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_component_judges_pods_and_its_failures_follow_the_policy() -> Result<()> {
+async fn component_admits_pods_and_honors_failure_policy() -> Result<()> {
     let cluster = Cluster::start().agents(0).await?;
     let manifest = include_str!("../../wasm-samples/policy.yaml");
     let (definition, policy) = manifest.split_once("\n---\n").unwrap_or_default();

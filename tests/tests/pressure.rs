@@ -31,7 +31,7 @@ fn state(pod: &Pod) -> (Option<&str>, Option<&str>) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_more_important_pod_takes_the_room_of_another() -> Result<()> {
+async fn higher_priority_pod_preempts_another() -> Result<()> {
     let cluster = Cluster::start().await?;
     let nodes: Api<Node> = Api::all(cluster.client());
     let status = nodes.get("node-1").await?.status.context("no status")?;
@@ -52,7 +52,7 @@ async fn a_more_important_pod_takes_the_room_of_another() -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_node_short_of_memory_says_so_and_ends_a_pod() -> Result<()> {
+async fn memory_pressure_is_reported_and_evicts_pod() -> Result<()> {
     let short = "memory.available<1000Ti".parse::<coracle_plan::kubelet::eviction::Thresholds>();
     let short = short.map_err(anyhow::Error::msg)?.0;
     let cluster = Cluster::start().node(|node| node.eviction.thresholds = short).await?;
@@ -82,7 +82,7 @@ async fn a_node_short_of_memory_says_so_and_ends_a_pod() -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn pods_end_in_good_time_before_the_machine_does() -> Result<()> {
+async fn pods_terminate_before_node_shutdown() -> Result<()> {
     let dir = tempfile::tempdir()?;
     let data = dir.path().join("data");
     let grace = Duration::from_secs(5);
@@ -103,7 +103,7 @@ async fn pods_end_in_good_time_before_the_machine_does() -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_running_pod_is_resized_and_looked_into() -> Result<()> {
+async fn resizes_and_debugs_running_pod() -> Result<()> {
     let cluster = Cluster::start().await?;
     cluster.apply(&pod("web", "", "requests: {memory: 32Mi}, limits: {memory: 64Mi}")).await?;
     let before = cluster.ready_pod("default", "web").await?;

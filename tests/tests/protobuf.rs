@@ -112,7 +112,7 @@ async fn get(client: &kube::Client, path: &str, accept: &str) -> Result<(u16, St
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn answers_are_protobuf_where_there_is_such_a_form() -> Result<()> {
+async fn responds_with_protobuf_where_supported() -> Result<()> {
     let cluster = Cluster::start().agents(0).await?;
     let client = cluster.client();
     cluster.apply(KITES).await?;

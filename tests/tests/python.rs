@@ -29,6 +29,6 @@ async fn typed_calls_for_every_kind() -> Result<()> {
 
 /// Sends Helm's requests; the client library makes no difference to the server.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn releases_as_helm_makes_them() -> Result<()> {
+async fn helm_style_releases() -> Result<()> {
     run("helm.py").await
 }

@@ -323,7 +323,7 @@ async fn http(host: &str, method: &str, path: &str, kind: Option<&str>, body: &[
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn pulls_share_work_go_on_where_they_broke_off_and_believe_nothing() -> Result<()> {
+async fn pulls_are_deduplicated_resumed_and_verified() -> Result<()> {
     let Some(registry) = DockerRegistry::start().await? else { return Ok(()) };
     let image = registry.image("big:v1");
     // A module with a custom section of some megabytes.
@@ -387,7 +387,7 @@ async fn pulls_share_work_go_on_where_they_broke_off_and_believe_nothing() -> Re
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn the_clusters_own_registry_takes_what_a_user_pushes_and_every_node_runs_it() -> Result<()> {
+async fn image_pushed_to_builtin_registry_runs_on_every_node() -> Result<()> {
     let cluster = Cluster::start().agents(2).await?;
     let (own, credentials) = coracle_bootstrap::registry::registry_from_kubeconfig(&cluster.kubeconfig())?;
     let puller = puller_of(&own)?;
@@ -548,7 +548,7 @@ async fn mirrors_and_signatures_are_configured_by_files() -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn images_go_when_nobody_uses_them_and_the_disk_is_full() -> Result<()> {
+async fn collects_unused_images_when_disk_is_full() -> Result<()> {
     let cluster = Cluster::start().aggressive_image_gc().await?;
     let (own, credentials) = coracle_bootstrap::registry::registry_from_kubeconfig(&cluster.kubeconfig())?;
     let puller = puller_of(&own)?;

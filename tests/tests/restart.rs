@@ -12,7 +12,7 @@ use crate::cluster::Cluster;
 const HELLO: &str = include_str!("../../wasm-samples/hello.yaml");
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_restarted_cluster_is_as_it_was() -> Result<()> {
+async fn state_survives_cluster_restart() -> Result<()> {
     let dir = tempfile::tempdir()?;
     let data = dir.path().join("data");
     let cluster = Cluster::start().data_dir(&data).await?;

@@ -136,7 +136,7 @@ async fn open_connections_set_the_size_of_a_stateful_set() -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn beside_an_autoscaler_a_workload_wakes_to_its_minimum() -> Result<()> {
+async fn workload_with_hpa_wakes_to_min_replicas() -> Result<()> {
     let cluster = Cluster::start().await?;
     let autoscaler = "apiVersion: autoscaling/v2
 kind: HorizontalPodAutoscaler
@@ -155,7 +155,7 @@ spec: {scaleTargetRef: {apiVersion: apps/v1, kind: ReplicaSet, name: web}, minRe
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn when_no_pod_comes_the_reason_is_told() -> Result<()> {
+async fn reports_why_activation_failed() -> Result<()> {
     let cluster = Cluster::start().await?;
     cluster
         .apply("apiVersion: v1\nkind: ResourceQuota\nmetadata: {name: none}\nspec: {hard: {pods: '0'}}\n")

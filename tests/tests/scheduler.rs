@@ -41,7 +41,7 @@ async fn pods_spread_over_two_nodes() -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn an_unschedulable_pod_says_why_and_goes_when_it_can() -> Result<()> {
+async fn unschedulable_pod_reports_reason_and_is_retried() -> Result<()> {
     let cluster = Cluster::start().await?;
     cluster.apply(&pod("picky", "nodeSelector: {disk: fast}")).await?;
     let events: Api<Event> = Api::default_namespaced(cluster.client());
@@ -82,7 +82,7 @@ async fn an_unschedulable_pod_says_why_and_goes_when_it_can() -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn who_claims_devices_is_told_that_there_are_none() -> Result<()> {
+async fn device_claims_are_reported_as_unavailable() -> Result<()> {
     let cluster = Cluster::start().await?;
     cluster.apply(&pod("claims", "resourceClaims: [{name: gpu, resourceClaimName: gpu}]")).await?;
     let pods: Api<Pod> = Api::default_namespaced(cluster.client());

@@ -35,7 +35,7 @@ fn server(cluster: &Cluster) -> Result<String> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_stranger_reads_health_and_version_only() -> Result<()> {
+async fn anonymous_user_reads_only_health_and_version() -> Result<()> {
     let cluster = Cluster::start().agents(0).await?;
     let server = server(&cluster)?;
     for (path, wanted) in [
@@ -111,7 +111,7 @@ fn auth_webhook(request: &Parts, review: &Value) -> Value {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn webhooks_say_who_somebody_is_and_what_they_may() -> Result<()> {
+async fn webhooks_authenticate_and_authorize() -> Result<()> {
     let pki = Pki::load_or_create(None)?;
     let certificate = CertRequest {
         usage: Usage::Server,

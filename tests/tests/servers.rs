@@ -36,7 +36,7 @@ async fn servers_in_endpoints(client: &Client, expected: usize) -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn what_one_server_does_all_know() -> Result<()> {
+async fn writes_are_visible_on_all_servers() -> Result<()> {
     let mut cluster = Cluster::start().servers(3).agents(0).await?;
     let maps = |n: usize| Api::<ConfigMap>::default_namespaced(cluster.client_of(n));
     servers_in_endpoints(&cluster.client_of(1), 3).await?;
@@ -81,7 +81,7 @@ async fn what_one_server_does_all_know() -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn servers_never_give_an_address_twice() -> Result<()> {
+async fn servers_never_allocate_duplicate_addresses() -> Result<()> {
     let cluster = Cluster::start().servers(3).agents(0).await?;
     let services = |n: usize| Api::<Service>::default_namespaced(cluster.client_of(n));
     let making = (0..60).map(|n| {

@@ -29,7 +29,7 @@ fn container_id(pod: &Pod) -> Option<String> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_file_runs_and_is_mirrored() -> Result<()> {
+async fn static_pod_runs_and_is_mirrored() -> Result<()> {
     let dir = tempfile::tempdir()?;
     let file = dir.path().join("web.yaml");
     std::fs::write(&file, manifest("one"))?;

@@ -8,7 +8,7 @@ use serde_json::Value;
 use crate::cluster::Cluster;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn what_the_cluster_keeps_comes_back() -> Result<()> {
+async fn recreates_system_objects() -> Result<()> {
     let cluster = Cluster::start().agents(1).await?;
     let client = cluster.client();
     let get = |path: &'static str| {

@@ -25,7 +25,7 @@ async fn json(cluster: &Cluster, path: &str) -> Result<Value> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn usage_is_told_by_kubelets_and_by_the_api() -> Result<()> {
+async fn kubelet_and_api_report_usage() -> Result<()> {
     let cluster = Cluster::start().await?;
     cluster.apply(SPIN).await?;
     cluster.ready_pod("default", "spin").await?;

@@ -102,7 +102,7 @@ async fn a_claim_is_provisioned_kept_over_a_restart_and_removed() -> Result<()> 
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_claim_grows() -> Result<()> {
+async fn expands_claim() -> Result<()> {
     let cluster = Cluster::start().await?;
     let volume = "persistentVolumeClaim: {claimName: grows}";
     cluster.apply(&format!("{}{}", claim("grows", ""), pod("user", "'write:/data/a=x'", volume))).await?;
@@ -130,7 +130,7 @@ async fn a_claim_grows() -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_stateful_set_keeps_its_data_and_gives_it_up_when_told() -> Result<()> {
+async fn stateful_set_honors_claim_retention_policy() -> Result<()> {
     let cluster = Cluster::start().agents(2).await?;
     let set = "apiVersion: apps/v1
 kind: StatefulSet
@@ -187,7 +187,7 @@ spec:
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn directories_of_the_host_are_for_nodes_that_allow_them() -> Result<()> {
+async fn host_path_requires_node_opt_in() -> Result<()> {
     let host = tempfile::tempdir()?;
     std::fs::write(host.path().join("a"), "of the host")?;
     let path = host.path().display();
@@ -230,7 +230,7 @@ spec: {{capacity: {{storage: 5Gi}}, accessModes: [ReadWriteOnce], storageClassNa
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn ephemeral_volumes_go_with_their_pod_and_hold_what_they_may() -> Result<()> {
+async fn ephemeral_volumes_are_limited_and_deleted_with_pod() -> Result<()> {
     let cluster = Cluster::start().await?;
     let template = "ephemeral: {volumeClaimTemplate: {spec: {accessModes: [ReadWriteOnce], resources: {requests: {storage: 1Mi}}}}}";
     cluster.apply(&pod("own", "'write:/data/a=x', 'cat:/data/a'", template)).await?;
@@ -269,7 +269,7 @@ async fn ephemeral_volumes_go_with_their_pod_and_hold_what_they_may() -> Result<
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_control_plane_alone_has_no_class() -> Result<()> {
+async fn control_plane_without_nodes_has_no_storage_class() -> Result<()> {
     let cluster = Cluster::start().agents(0).await?;
     cluster.apply(&claim("c", "")).await?;
     cluster.event("c", "FailedBinding").await?;

@@ -46,7 +46,7 @@ async fn a_watch_from_a_version_misses_and_repeats_nothing() -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_selector_turns_changes_into_arrivals_and_departures() -> Result<()> {
+async fn selector_transitions_emit_added_and_deleted() -> Result<()> {
     let cluster = Cluster::start().agents(0).await?;
     let api: Api<ConfigMap> = Api::default_namespaced(cluster.client());
     let start = api

@@ -147,7 +147,7 @@ spec:
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_budget_lets_pods_go_one_by_one() -> Result<()> {
+async fn disruption_budget_limits_evictions() -> Result<()> {
     let cluster = Cluster::start().await?;
     cluster.apply(&hello("Deployment", "  replicas: 2", "x")).await?;
     cluster
@@ -262,7 +262,7 @@ async fn controllers_are_counted_in_the_metrics() -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn claims_go_when_nobody_uses_them_and_so_does_their_namespace() -> Result<()> {
+async fn deletes_unused_claims_and_their_namespace() -> Result<()> {
     let cluster = Cluster::start().agents(0).await?;
     cluster
         .apply(

@@ -120,7 +120,7 @@ fn failure(command: &mut Command) -> String {
 }
 
 #[test]
-fn up_says_where_everything_is_and_stops_cleanly() {
+fn up_prints_endpoints_and_stops_cleanly() {
     let dir = tempfile::tempdir().unwrap();
     let mut up = Up::start(dir.path(), &["-f", HELLO]);
     let ready = up.lines.iter().find(|l| l.starts_with("ready in ")).unwrap();
@@ -138,7 +138,7 @@ fn up_says_where_everything_is_and_stops_cleanly() {
 }
 
 #[test]
-fn phases_are_told_on_a_terminal_and_nowhere_else() {
+fn prints_phases_only_on_terminal() {
     let dir = tempfile::tempdir().unwrap();
     let screen = openpt(OpenptFlags::RDWR | OpenptFlags::NOCTTY).unwrap();
     grantpt(&screen).unwrap();
@@ -170,7 +170,7 @@ fn phases_are_told_on_a_terminal_and_nowhere_else() {
 }
 
 #[test]
-fn guests_that_never_rest_do_not_hold_up_the_end() {
+fn spinning_guests_do_not_delay_shutdown() {
     let dir = tempfile::tempdir().unwrap();
     let manifest = dir.path().join("spin.yaml");
     let pod = |at: u32| {
@@ -198,7 +198,7 @@ fn guests_that_never_rest_do_not_hold_up_the_end() {
 }
 
 #[test]
-fn two_clusters_at_one_address_do_not_speak_for_each_other() {
+fn clusters_sharing_an_address_are_not_confused() {
     let ip = unique_ip();
     let dir = tempfile::tempdir().unwrap();
     let start = |name: &str| Up::start_at(ip, &dir.path().join(name), &["--ephemeral", "-f", HELLO]);
@@ -214,7 +214,7 @@ fn two_clusters_at_one_address_do_not_speak_for_each_other() {
 }
 
 #[test]
-fn killed_and_started_again_everything_is_as_it_was() {
+fn state_survives_kill_and_restart() {
     let dir = tempfile::tempdir().unwrap();
     let ip = unique_ip();
     for round in 0..3 {
@@ -247,7 +247,7 @@ fn ephemeral_leaves_nothing_behind() {
 }
 
 #[test]
-fn a_taken_port_is_named() {
+fn reports_port_in_use() {
     let taken = TcpListener::bind("127.0.0.1:0").unwrap();
     let port = taken.local_addr().unwrap().port().to_string();
     let dir = tempfile::tempdir().unwrap();
@@ -256,7 +256,7 @@ fn a_taken_port_is_named() {
 }
 
 #[test]
-fn a_data_directory_in_use_is_named_with_its_owner() {
+fn reports_owner_of_locked_data_directory() {
     let dir = tempfile::tempdir().unwrap();
     let up = Up::start(dir.path(), &["--agents", "0"]);
     let printed = failure(coracle(&["up", "--port", "0"]).arg("--data-dir").arg(dir.path()));
@@ -264,7 +264,7 @@ fn a_data_directory_in_use_is_named_with_its_owner() {
 }
 
 #[test]
-fn a_data_directory_that_cannot_be_written_is_named() {
+fn reports_unwritable_data_directory() {
     let dir = tempfile::tempdir().unwrap();
     let file = dir.path().join("file");
     std::fs::write(&file, "").unwrap();
@@ -276,7 +276,7 @@ fn a_data_directory_that_cannot_be_written_is_named() {
 }
 
 #[test]
-fn a_newer_format_is_refused() {
+fn rejects_newer_format() {
     let dir = tempfile::tempdir().unwrap();
     std::fs::write(dir.path().join("VERSION"), "format=99\noldest-reader=98\n").unwrap();
     let printed = failure(coracle(&["up", "--port", "0"]).arg("--data-dir").arg(dir.path()));
@@ -307,7 +307,7 @@ fn a_broken_manifest_names_file_document_and_field() {
 }
 
 #[test]
-fn an_external_etcd_that_cannot_be_used_is_named() {
+fn reports_unusable_external_etcd() {
     let dir = tempfile::tempdir().unwrap();
     let missing = dir.path().join("missing.pem");
     let missing = missing.to_str().unwrap();
@@ -330,7 +330,7 @@ fn an_external_etcd_that_cannot_be_used_is_named() {
 }
 
 #[test]
-fn an_image_is_loaded_beside_a_running_cluster() {
+fn loads_image_while_cluster_runs() {
     let dir = tempfile::tempdir().unwrap();
     let wasm = concat!(env!("CORACLE_ROOT"), "wasm-samples/prebuilt/cli.wasm");
     let image = |arguments: &[&str]| {

@@ -118,7 +118,7 @@ async fn raw(channel: &Channel, path: &'static str, message: &[u8]) -> Result<By
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn malformed_messages_are_refused() {
+async fn rejects_malformed_messages() {
     let etcd = Etcd::start(EmbeddedConfig::default()).await;
     let channel = etcd.connect().await;
     let nonsense: [&[u8]; 5] =
@@ -171,7 +171,7 @@ fn refused<T: std::fmt::Debug>(answer: Result<T, Status>, code: Code, message: &
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn absurd_requests_are_refused_as_etcd_does() {
+async fn rejects_invalid_requests_like_etcd() {
     let etcd = Etcd::start(EmbeddedConfig::default()).await;
     let channel = etcd.connect().await;
     let mut kv = KvClient::new(channel.clone());
@@ -318,7 +318,7 @@ async fn watches_of_a_stream() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn quiet_watches_are_told_how_far_they_are() {
+async fn idle_watch_streams_receive_progress() {
     let clock = ManualClock::default();
     let etcd =
         Etcd::start(EmbeddedConfig { clock: Arc::new(clock.clone()), ..EmbeddedConfig::default() }).await;
@@ -333,7 +333,7 @@ async fn quiet_watches_are_told_how_far_they_are() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn the_hash_is_that_of_everything() {
+async fn hash_covers_all_data() {
     let etcd = Etcd::start(EmbeddedConfig::default()).await;
     let mut maintenance = MaintenanceClient::new(etcd.connect().await);
     let mut hash = async || maintenance.hash(pb::HashRequest {}).await.unwrap().into_inner().hash;
@@ -378,7 +378,7 @@ async fn large_revisions_come_in_fragments() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_slow_watcher_misses_nothing_and_holds_little() {
+async fn slow_watcher_gets_all_events_with_bounded_memory() {
     const WRITES: usize = 6_000;
     let dir = tempfile::tempdir().unwrap();
     let etcd = Etcd::start(EmbeddedConfig::new(Some(dir.path().join("store")))).await;
@@ -461,7 +461,7 @@ async fn health_and_reflection_are_served() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn plain_text_stays_on_the_machine() {
+async fn plaintext_is_local_only() {
     let store = Embedded::open(EmbeddedConfig::default()).await.unwrap();
     let config = Config { listen: "0.0.0.0:0".parse().unwrap(), tls: None, client_urls: vec![] };
     let outside = Server::new(store.clone(), config).await;

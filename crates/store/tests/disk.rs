@@ -91,7 +91,7 @@ async fn all(kv: &Embedded) -> Vec<(String, String)> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_log_that_cannot_be_written_refuses_and_goes_on() {
+async fn recovers_from_log_write_errors() {
     let (log, state) = (FaultyStorage::default(), FaultyStorage::default());
     let kv = open(&log, &state).await;
     let mut expected = Vec::new();
@@ -146,7 +146,7 @@ async fn check(kv: &Embedded, expected: &[(String, String)]) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_state_file_that_cannot_be_written_refuses_and_goes_on() {
+async fn recovers_from_state_file_write_errors() {
     for fault in [FULL, BROKEN, UNSYNCED] {
         let (log, state) = (FaultyStorage::default(), FaultyStorage::default());
         let kv = open(&log, &state).await;
@@ -207,7 +207,7 @@ async fn a_store_on_a_full_disk_can_be_closed() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_state_that_cannot_be_read_ends_the_store_and_loses_nothing() {
+async fn state_read_error_stops_store_without_data_loss() {
     let (log, state) = (FaultyStorage::default(), FaultyStorage::default());
     let open = async || {
         let storage = Storage::Backends { log: Box::new(log.clone()), state: Box::new(state.clone()) };

@@ -75,7 +75,7 @@ async fn a_restart_changes_nothing() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn leaving_without_shutdown_loses_nothing() {
+async fn unclean_shutdown_loses_no_data() {
     let scratch = Scratch::new();
     for round in 0..3 {
         let kv = scratch.open().await;
@@ -101,7 +101,7 @@ fn copy_dir(from: &Path, to: &Path) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn the_directory_is_ours_alone() {
+async fn data_directory_is_exclusive() {
     let scratch = Scratch::new();
     let kv = scratch.open().await;
     assert_eq!(fs::metadata(&scratch.path).unwrap().permissions().mode() & 0o777, 0o700);
@@ -121,7 +121,7 @@ async fn the_directory_is_ours_alone() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn the_log_does_not_grow_for_ever() {
+async fn log_growth_is_bounded() {
     let scratch = Scratch::new();
     let kv = scratch.open().await;
     let value = "x".repeat(64 * 1024);
@@ -145,7 +145,7 @@ async fn the_log_does_not_grow_for_ever() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_lagging_watcher_is_dropped_and_delays_nobody() {
+async fn drops_lagging_watcher_without_blocking_others() {
     let kv = Embedded::open(EmbeddedConfig::default()).await.unwrap();
     let mut slow = kv.watch(watch("/", 0)).await.unwrap();
     let mut quick = kv.watch(watch("/", 0)).await.unwrap();
@@ -193,7 +193,7 @@ async fn watches_end_when_the_store_does() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn quiet_watches_hear_how_far_they_are() {
+async fn idle_watches_receive_progress() {
     let scratch = Scratch::new();
     let kv = scratch.open().await;
     let mut stream = kv.watch(WatchRequest { progress_notify: true, ..watch("/mine", 0) }).await.unwrap();
@@ -220,7 +220,7 @@ async fn a_linearizable_read_writes_no_log_entry() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn history_is_forgotten_without_being_asked() {
+async fn compacts_history_automatically() {
     let scratch = Scratch::new();
     let config = EmbeddedConfig { auto_compaction: Some(AutoCompaction::Revisions(10)), ..scratch.config() };
     let kv = Embedded::open(config).await.unwrap();
@@ -238,7 +238,7 @@ async fn history_is_forgotten_without_being_asked() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_state_without_its_log_is_refused() {
+async fn rejects_state_without_its_log() {
     let scratch = Scratch::new();
     let kv = scratch.open().await;
     put(&kv, "/a", "1").await;
@@ -325,7 +325,7 @@ async fn a_store_that_was_dropped_can_be_opened_again() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn in_memory_stores_do_not_meet() {
+async fn in_memory_stores_are_isolated() {
     let (one, two) =
         tokio::join!(Embedded::open(EmbeddedConfig::default()), Embedded::open(EmbeddedConfig::default()));
     let (one, two) = (one.unwrap(), two.unwrap());

@@ -59,7 +59,7 @@ async fn watch(kv: &External, prefix: &'static str, start_revision: i64) -> Resu
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn the_suite_of_all_engines() {
+async fn engine_suite_against_etcd() {
     let Some(etcd) = Etcd::start() else { return };
     let kv = connect(&etcd).await;
     let subject = Subject::new(kv, |by| Box::pin(tokio::time::sleep(by))).refusing_compacted_start();
@@ -71,7 +71,7 @@ async fn the_suite_of_all_engines() {
 
 /// Our own server stands in for newer etcd versions with reliable progress notifications.
 #[tokio::test(flavor = "multi_thread")]
-async fn the_suite_over_our_own_server() {
+async fn engine_suite_against_coracle() {
     let clock = ManualClock::default();
     let config = EmbeddedConfig { clock: Arc::new(clock.clone()), ..EmbeddedConfig::default() };
     let store = Embedded::open(config).await.unwrap();
@@ -226,7 +226,7 @@ impl Proxy {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn what_happens_behind_a_cut_cable() {
+async fn network_partition_behavior() {
     let Some(etcd) = Etcd::start() else { return };
     let proxy = Proxy::to(&etcd).await;
     let (near, far) = (
@@ -257,7 +257,7 @@ async fn what_happens_behind_a_cut_cable() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_slow_watcher_is_told_and_dropped() {
+async fn slow_watcher_is_notified_and_dropped() {
     let Some(etcd) = Etcd::start() else { return };
     let kv = connect(&etcd).await;
     let mut slow = watch(&kv, "/s/", 0).await.unwrap();
@@ -278,7 +278,7 @@ async fn a_slow_watcher_is_told_and_dropped() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn large_revisions_come_whole() {
+async fn large_revisions_arrive_intact() {
     let Some(etcd) = Etcd::start() else { return };
     let kv = connect(&etcd).await;
     let value = "x".repeat(400_000);

@@ -35,22 +35,22 @@ const TTL_S_MAX: i64 = 20;
 const KEYS: usize = 12;
 
 #[test]
-fn lives_with_power_losses() {
-    sweep::sweep("power_loss", "one_life", 0..400);
+fn seeds_with_power_loss() {
+    sweep::sweep("power_loss", "single_seed_with_power_loss", 0..400);
 }
 
 #[test]
-fn one_life() {
+fn single_seed_with_power_loss() {
     sweep::isolated(sweep::seed_or(0), |seed| Scenario::new(seed).run(false));
 }
 
 #[test]
-fn lives_with_full_and_broken_disks() {
-    sweep::sweep("power_loss", "one_troubled_life", 0..200);
+fn seeds_with_disk_faults() {
+    sweep::sweep("power_loss", "single_seed_with_disk_faults", 0..200);
 }
 
 #[test]
-fn one_troubled_life() {
+fn single_seed_with_disk_faults() {
     sweep::isolated(sweep::seed_or(0), |seed| Scenario::new(seed).run(true));
 }
 
@@ -359,7 +359,7 @@ async fn off(power: &Power) {
 }
 
 #[test]
-fn keys_of_a_life_are_checked_as_registers() {
+fn keys_are_checked_as_registers() {
     // The checker of linearizability looks only at keys of its prefix.
     assert!(Bytes::from(Scenario::new(0).key()).starts_with(b"r/"));
 }

@@ -198,7 +198,8 @@ impl Process {
         command.process_group(0);
         let mut child =
             command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped()).spawn()?;
-        let (stdout, stderr) = child.stdout.take().zip(child.stderr.take()).context("failed to capture output")?;
+        let (stdout, stderr) =
+            child.stdout.take().zip(child.stderr.take()).context("failed to capture output")?;
         let ((first, line), (alive, ended)) = (tokio::sync::oneshot::channel(), mpsc::channel());
         let log = Log::default();
         let (stdout_log, stderr_log) = (log.clone(), log.clone());

@@ -67,7 +67,7 @@ def test_a_loaded_image_runs_on_every_node(cluster, namespace):
         cluster.wait(pod, "Ready")
 
 
-def test_what_is_no_image_is_refused(cluster):
+def test_rejects_invalid_image(cluster):
     with pytest.raises(CoracleError, match=r"cannot load .*hello.yaml: error"):
         cluster.load_image(SAMPLES / "hello.yaml", "mine:v2")
 
@@ -91,14 +91,14 @@ def test_a_bad_manifest_is_explained(cluster, manifest, message):
         cluster.apply(manifest)
 
 
-def test_a_refusal_has_its_status(cluster):
+def test_api_error_includes_status(cluster):
     with pytest.raises(ApiError) as refused:
         cluster.get("/api/v1/namespaces/none")
     assert (refused.value.code, refused.value.reason) == (404, "NotFound")
     assert cluster.get("/readyz") == "ok"
 
 
-def test_a_wait_in_vain_shows_the_status(cluster):
+def test_wait_timeout_shows_status(cluster):
     with pytest.raises(TimeoutError, match="phase: Active"):
         cluster.wait({"apiVersion": "v1", "kind": "Namespace", "metadata": {"name": "default"}}, "Ready", timeout=0)
 
@@ -112,7 +112,7 @@ def test_a_condition_of_an_older_generation_does_not_count(cluster):
         cluster.wait(cluster.apply({**widget, "spec": {"count": 1}})[0], "Ready", timeout=0)
 
 
-def test_a_start_that_fails_says_why():
+def test_startup_failure_reports_cause():
     broken = Cluster(manifests=["/no/such.yaml"])
     with pytest.raises(CoracleError, match="/no/such.yaml"):
         broken.start()
@@ -120,7 +120,7 @@ def test_a_start_that_fails_says_why():
         broken.get("/")
 
 
-def test_a_start_that_hangs_is_given_up(tmp_path):
+def test_startup_times_out(tmp_path):
     silent = tmp_path / "silent"
     silent.write_text("#!/bin/sh\nread -r _\n")
     silent.chmod(0o755)
@@ -128,7 +128,7 @@ def test_a_start_that_hangs_is_given_up(tmp_path):
         Cluster(binary=silent, timeout=0.05).start()
 
 
-def test_the_variable_comes_before_path(tmp_path, monkeypatch):
+def test_coracle_bin_overrides_path(tmp_path, monkeypatch):
     for name in ("coracle", "other"):
         (tmp_path / name).touch(0o755)
     monkeypatch.setenv("PATH", str(tmp_path))

@@ -142,7 +142,7 @@ def test_a_kill_during_the_start_leaves_nothing(scratch):
     assert list(scratch.iterdir()) == []
 
 
-def test_stop_returns_when_all_is_gone():
+def test_stop_waits_for_cleanup():
     descriptors = psutil.Process().num_fds()
     with Cluster(agents=0) as cluster:
         process, directory = psutil.Process(cluster.pid), cluster.data_dir

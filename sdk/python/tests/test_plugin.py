@@ -44,5 +44,5 @@ def test_tests_share_a_cluster_but_no_namespace_and_failures_show_the_log(projec
     assert "1 failed, 2 passed" in printed and "Coracle's log" in printed, printed
 
 
-def test_a_bad_setting_is_named(project):
+def test_reports_invalid_setting(project):
     assert "coracle_scope must be one of" in run(project("", "coracle_scope = day"))

@@ -36,7 +36,7 @@ pub(crate) fn wait_until_ready(server: &Path, since: k8s_openapi::jiff::Timestam
 }
 
 #[test]
-fn an_agent_joins_by_token_and_needs_none_later() {
+fn agent_needs_token_only_for_first_join() {
     let dir = tempfile::tempdir().unwrap();
     let (server, worker) = (dir.path().join("server"), dir.path().join("worker"));
     let (_server, url) = start_server(&server);

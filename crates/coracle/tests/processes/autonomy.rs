@@ -106,7 +106,7 @@ pub(crate) fn expire_certificates(site: &Site, node: &str, uid: &Value) -> Resul
 }
 
 #[tokio::test]
-async fn a_device_reboots_alone_with_an_expired_certificate_and_returns_by_its_key() -> Result<()> {
+async fn offline_device_reboots_and_renews_expired_certificate() -> Result<()> {
     let site = Site::new();
     let server = site.start_server();
     let token = site.token();

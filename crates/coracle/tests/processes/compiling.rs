@@ -65,7 +65,7 @@ fn is_compiling(pod: &Pod) -> bool {
 }
 
 #[test]
-fn a_large_module_holds_up_nobody() {
+fn large_module_does_not_block_other_pods() {
     let dir = tempfile::tempdir().unwrap();
     let (data, file) = (dir.path().join("data"), dir.path().join("large.wasm"));
     std::fs::write(&file, large_module()).unwrap();

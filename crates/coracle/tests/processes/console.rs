@@ -31,7 +31,7 @@ fn signs_in(url: &str) -> bool {
 }
 
 #[test]
-fn the_address_of_coracle_ui_signs_in_once_and_its_port_lends_no_credentials() {
+fn ui_login_url_is_single_use_and_port_requires_credentials() {
     let data = tempfile::tempdir().unwrap();
     let files = tempfile::tempdir().unwrap();
     let mut command = coracle(data.path(), &["server", "--port", "0", "--peer-port", "0", "--console-dir"]);
@@ -86,7 +86,7 @@ fn without_a_console_there_is_no_plain_http() {
 }
 
 #[test]
-fn the_tests_in_a_browser() {
+fn browser_tests() {
     let ui = Path::new(env!("CORACLE_ROOT")).join("ui");
     let playwright = ui.join("node_modules/@playwright/test/cli.js");
     let (Some(node), Some(_)) = (tool("node"), tool("chromium")) else { return };

@@ -106,7 +106,7 @@ async fn clusters_start_from_a_snapshot_with_its_objects_images_and_code() {
 }
 
 #[tokio::test]
-async fn faults_come_and_go_by_the_command_line() {
+async fn cli_injects_and_clears_faults() {
     let temp = tempfile::tempdir().unwrap();
     let config = temp.path().join("nodes.yaml");
     std::fs::write(&config, "nodes: [{labels: {pool: blue}}]").unwrap();

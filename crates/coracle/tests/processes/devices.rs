@@ -51,7 +51,7 @@ async fn run(cluster: &Cluster, pod: Value) -> Result<String> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_pod_has_the_device_that_it_requests_and_nobody_else_has() -> Result<()> {
+async fn device_is_exclusive_to_requesting_pod() -> Result<()> {
     let line = File::from(openpt(OpenptFlags::RDWR | OpenptFlags::NOCTTY)?);
     grantpt(&line).and_then(|()| unlockpt(&line))?;
     let path = ptsname(&line, Vec::new())?.into_string()?;

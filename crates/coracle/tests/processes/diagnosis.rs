@@ -34,7 +34,7 @@ fn doctor(data: &Path, arguments: &[&str]) -> (bool, String) {
 }
 
 #[test]
-fn the_doctor_names_a_taken_port_and_a_directory_that_is_none() {
+fn doctor_reports_port_in_use_and_invalid_directory() {
     let (taken, file) = (TcpListener::bind("127.0.0.1:0").unwrap(), tempfile::NamedTempFile::new().unwrap());
     let port = taken.local_addr().unwrap().port().to_string();
     let (is_well, report) = doctor(&file.path().join("data"), &["--port", &port]);

@@ -177,7 +177,7 @@ fn help_lists_the_flags_that_envtest_looks_for() {
 }
 
 #[tokio::test]
-async fn the_servers_take_envtests_command_lines_and_keys() {
+async fn accepts_envtest_arguments_and_keys() {
     let environment = Environment::new();
     let plane = environment.start(API_SERVER, &[]);
     let mut probe = std::net::TcpStream::connect(plane.etcd_url.trim_start_matches("http://")).unwrap();
@@ -222,7 +222,7 @@ async fn the_servers_take_envtests_command_lines_and_keys() {
 }
 
 #[tokio::test]
-async fn further_flags_are_honoured_or_named_once() {
+async fn extra_flags_are_applied_or_reported_once() {
     let mut environment = Environment::new();
     let line = "--etcd-servers ETCD --secure-port=0 --cert-dir=DIR/new --client-ca-file=DIR/client-cert-auth-ca.crt \
         --service-cluster-ip-range=10.96.0.0/12 --disable-admission-plugins=StorageObjectInUseProtection,ResourceQuota \
@@ -253,7 +253,7 @@ async fn further_flags_are_honoured_or_named_once() {
 }
 
 #[tokio::test]
-async fn the_controllers_of_a_list_run_and_no_others() {
+async fn runs_only_listed_controllers() {
     let environment = Environment::new();
     let plane =
         environment.start(API_SERVER, &[("CORACLE_CONTROLLERS", "garbagecollector,namespace-controller")]);
@@ -301,7 +301,7 @@ async fn nodes_run_the_pods_of_a_deployment() {
 }
 
 #[test]
-fn a_server_ends_when_the_test_that_started_it_is_killed() {
+fn server_exits_when_parent_test_is_killed() {
     let environment = Environment::new();
     let (_etcd, url) = spawn_until_line(environment.command("etcd", ETCD), "etcd API: ");
     let other_etcd = ETCD.replace("DIR/etcd", "DIR/other");

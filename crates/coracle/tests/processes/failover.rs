@@ -140,8 +140,8 @@ fn connections_that_go_dead_are_replaced() {
 
 /// If all nodes appear dead, the server's own link is the more likely cause.
 #[test]
-fn a_server_that_is_cut_off_evicts_nobody() {
-    if !in_own_network("failover::a_server_that_is_cut_off_evicts_nobody") {
+fn partitioned_server_evicts_no_pods() {
+    if !in_own_network("failover::partitioned_server_evicts_no_pods") {
         return;
     }
     let dir = tempfile::tempdir().unwrap();
@@ -254,7 +254,7 @@ async fn wait_for_heartbeat(data: &Path, node: &str) {
 }
 
 #[test]
-fn each_server_may_die_in_turn() {
+fn survives_failure_of_each_server() {
     let dir = tempfile::tempdir().unwrap();
     let servers = [1, 2, 3].map(|n| dir.path().join(format!("m{n}")));
     // Use unique addresses, so that a restarted server can rebind its ports.

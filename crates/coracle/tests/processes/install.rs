@@ -28,7 +28,7 @@ fn analyze(root: &Path, arguments: &[&str], unit: &str) {
 }
 
 #[test]
-fn a_service_of_the_system_is_hardened_and_keeps_its_token_to_itself() {
+fn system_service_is_hardened_and_protects_token() {
     let (data, root) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
     let (root, (_server, url)) = (root.path(), start_server(data.path()));
     let token = output(data.path(), &["token", "create", "--agent"]);
@@ -61,7 +61,7 @@ fn a_service_of_the_system_is_hardened_and_keeps_its_token_to_itself() {
 }
 
 #[test]
-fn the_command_of_a_users_service_joins_the_cluster() {
+fn user_service_joins_cluster() {
     let (data, root) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
     let (root, (_server, url)) = (root.path(), start_server(data.path()));
     let token = output(data.path(), &["token", "create", "--agent"]);

@@ -33,7 +33,7 @@ async fn serving() -> Cluster {
 }
 
 #[tokio::test]
-async fn rust_clusters_run_pods_side_by_side_and_are_gone_when_dropped() {
+async fn rust_clusters_run_concurrently_and_stop_on_drop() {
     let (one, other) = tokio::join!(serving(), serving());
     assert_ne!(one.node_ips(), other.node_ips());
     let refused = one.load_image("missing.wasm", Some("a:v1")).await.unwrap_err();
@@ -45,7 +45,7 @@ async fn rust_clusters_run_pods_side_by_side_and_are_gone_when_dropped() {
 }
 
 #[tokio::test]
-async fn rust_clusters_say_why_they_do_not_start() {
+async fn rust_clusters_report_startup_errors() {
     let refused = Cluster::start().program(PROGRAM).manifest("missing.yaml").await.unwrap_err();
     assert!(refused.to_string().contains("missing.yaml"), "{refused}");
     let refused = Cluster::start().program("/no/such/program").await.unwrap_err();

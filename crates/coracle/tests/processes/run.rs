@@ -25,7 +25,7 @@ fn curl(curl: &Path, url: &str) -> String {
 }
 
 #[test]
-fn a_file_answers_at_its_host_and_is_replaced_when_it_changes() {
+fn serves_file_and_redeploys_on_change() {
     let Some(program) = tool("curl") else { return };
     let dir = tempfile::tempdir().unwrap();
     let (data, file) = (dir.path().join("data"), dir.path().join("My_App.wasm"));
@@ -63,7 +63,7 @@ fn a_file_answers_at_its_host_and_is_replaced_when_it_changes() {
 }
 
 #[test]
-fn what_cannot_serve_is_told_so() {
+fn reports_module_that_cannot_serve() {
     let dir = tempfile::tempdir().unwrap();
     let (data, file) = (dir.path().join("data"), dir.path().join("app.wasm"));
     let (_cluster, path) = (up(&data), file.to_str().unwrap());
@@ -83,7 +83,7 @@ fn what_cannot_serve_is_told_so() {
 }
 
 #[test]
-fn curl_and_a_token_do_the_same() {
+fn deploys_with_curl_and_token() {
     let (Some(_), Some(kubectl)) = (tool("curl"), tool("kubectl")) else { return };
     let dir = tempfile::tempdir().unwrap();
     let data = dir.path().join("data");

@@ -48,7 +48,7 @@ async fn without_events(listener: UnixListener, socket: &Path) {
 }
 
 #[test]
-fn a_runtime_that_tells_no_events_is_asked() {
+fn polls_runtime_without_event_support() {
     let dir = tempfile::tempdir().unwrap();
     let (server, worker) = (dir.path().join("server"), dir.path().join("worker"));
     let (_server, url) = start_server(&server);

@@ -166,7 +166,7 @@ fn three_servers_join_lose_one_and_get_another() {
 }
 
 #[test]
-fn who_may_not_join_is_told_why() {
+fn rejected_join_reports_reason() {
     let dir = tempfile::tempdir().unwrap();
     let (one, other, new) = (dir.path().join("a"), dir.path().join("b"), dir.path().join("c"));
     let server = Server::start(&one, &[]);

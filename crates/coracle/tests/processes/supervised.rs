@@ -9,7 +9,7 @@ use serde_json::Value;
 use crate::{Process, coracle, output};
 
 #[tokio::test]
-async fn a_cluster_reports_as_json_takes_images_and_ends_with_its_input() {
+async fn supervised_cluster_prints_json_loads_images_and_exits_on_eof() {
     let (home, root) = (tempfile::tempdir().unwrap(), env!("CORACLE_ROOT"));
     let line = "up --ephemeral --port 0 --node-ip auto --exit-with-stdin -o json -f";
     let mut up = coracle(home.path(), &line.split(' ').collect::<Vec<_>>());

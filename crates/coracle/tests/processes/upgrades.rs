@@ -133,7 +133,7 @@ async fn a_cluster_is_upgraded_in_waves_and_rolled_back() -> Result<()> {
 }
 
 #[tokio::test]
-async fn a_machine_alone_takes_a_file_and_gets_its_data_back() -> Result<()> {
+async fn standalone_machine_upgrades_from_file_and_restores_data() -> Result<()> {
     let Some(_) = tool("minisign") else { return Ok(()) };
     let site = Site::new();
     let (signer, data) = (Signer::new(site.data("signer"))?, site.data("server"));

@@ -8,7 +8,7 @@ use coracle_network::{AttachSpec, Config, Error, HostPort};
 use crate::fixtures::{attach, endpoint, fabric, fabric_with, ip, pod, web};
 
 #[tokio::test]
-async fn pods_talk() {
+async fn pods_exchange_datagrams() {
     let fabric = fabric();
     let (one, other) = (attach(&fabric, "one"), attach(&fabric, "other"));
     let mut server = other.bind_datagrams(ip("0.0.0.0"), 53).unwrap();
@@ -88,7 +88,7 @@ async fn a_service_answers_from_its_own_address() {
 }
 
 #[tokio::test]
-async fn the_host_asks_at_node_ports_and_host_ports() {
+async fn host_reaches_node_ports_and_host_ports() {
     let fabric = fabric_with(Config::new("node-a", ip("127.93.0.2")));
     let free = [(), ()].map(|()| std::net::UdpSocket::bind("127.93.0.2:0").unwrap());
     let [port, host_port] = free.map(|socket| socket.local_addr().unwrap().port());

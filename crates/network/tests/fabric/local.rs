@@ -31,7 +31,7 @@ async fn pods_talk_and_half_close() {
 }
 
 #[tokio::test]
-async fn refusals_are_told_apart() {
+async fn connection_errors_are_distinguishable() {
     let fabric = fabric();
     let (server, client) = (attach(&fabric, "server"), attach(&fabric, "client"));
     let connect = |to: &str| {
@@ -66,7 +66,7 @@ async fn each_pod_has_its_own_loopback() {
 }
 
 #[tokio::test]
-async fn ports_are_taken_and_freed() {
+async fn ports_are_bound_and_released() {
     let fabric = fabric();
     let pod = attach(&fabric, "pod");
     let listener = pod.listen(None, 80).unwrap();
@@ -101,7 +101,7 @@ async fn a_full_backlog_waits_and_a_closed_listener_resets() {
 }
 
 #[tokio::test]
-async fn leaving_frees_the_address_and_ends_listeners() {
+async fn detach_releases_address_and_closes_listeners() {
     let fabric = fabric();
     let (server, client) = (attach(&fabric, "server"), attach(&fabric, "client"));
     let mut listener = server.listen(None, 80).unwrap();
@@ -153,13 +153,13 @@ async fn a_pod_may_have_the_hosts_network() {
 }
 
 #[tokio::test]
-async fn a_node_without_a_pod_range_attaches_nobody() {
+async fn attach_fails_without_pod_cidr() {
     let fabric = Fabric::new(Config::new("node-a", ip("127.0.0.1"))).unwrap();
     assert!(matches!(fabric.attach(AttachSpec::default()), Err(Error::NoPodCidr)));
 }
 
 #[tokio::test]
-async fn aliases_are_the_pods_alone() {
+async fn host_aliases_are_per_pod() {
     let fabric = fabric();
     let aliases = vec![("db".to_owned(), ip("10.1.2.3")), ("localhost".to_owned(), ip("10.1.2.4"))];
     let pod = fabric.attach(AttachSpec { aliases, ..pod("aliased") }).unwrap();
@@ -170,7 +170,7 @@ async fn aliases_are_the_pods_alone() {
 }
 
 #[tokio::test]
-async fn a_pod_knows_itself_by_name() {
+async fn pod_resolves_own_hostname() {
     let fabric = fabric();
     let pod = attach(&fabric, "pod");
     assert_eq!(pod.lookup("pod").await.unwrap(), [pod.ip()]);

@@ -64,7 +64,7 @@ async fn ask(socket: &mut DatagramSocket, id: u8, name: &str) -> (u8, Option<[u8
 }
 
 #[tokio::test]
-async fn every_node_answers() {
+async fn every_node_serves_dns() {
     let fabric = fabric();
     let pod = attach(&fabric, "pod");
     fabric.sync(&request(1, &[])).unwrap();
@@ -94,7 +94,7 @@ async fn every_node_answers() {
 }
 
 #[tokio::test]
-async fn pods_in_the_nodes_network_ask_there_too() {
+async fn host_network_pods_use_cluster_dns() {
     let fabric = fabric_with(Config { allow_host_network: true, ..Config::new("node-a", ip("127.0.0.1")) });
     let sharing = AttachSpec { host_network: true, ..fixtures::pod("host") };
     let pod = fabric.attach(sharing).unwrap();
@@ -104,7 +104,7 @@ async fn pods_in_the_nodes_network_ask_there_too() {
 }
 
 #[tokio::test]
-async fn name_servers_of_users_come_first() {
+async fn custom_nameservers_take_precedence() {
     let fabric = fabric();
     let [pod, own] = ["pod", "own"].map(|name| attach(&fabric, name));
     fabric.sync(&request(1, &[endpoint((own.ip(), 53).into())])).unwrap();
@@ -126,7 +126,7 @@ async fn with_upstream() -> (Fabric, UdpSocket) {
 }
 
 #[tokio::test]
-async fn other_names_are_those_of_the_nodes_name_servers() {
+async fn forwards_external_names_to_node_nameservers() {
     let (fabric, upstream) = with_upstream().await;
     fabric.sync(&request(1, &[])).unwrap();
     let mut socket = socket(&attach(&fabric, "pod"));
@@ -148,7 +148,7 @@ async fn other_names_are_those_of_the_nodes_name_servers() {
 }
 
 #[tokio::test]
-async fn a_pod_that_asks_too_much_leaves_room_for_others() {
+async fn dns_flood_does_not_starve_other_pods() {
     let (fabric, upstream) = with_upstream().await;
     fabric.sync(&request(1, &[])).unwrap();
     let [mut greedy, mut modest] = ["greedy", "modest"].map(|name| socket(&attach(&fabric, name)));
@@ -165,7 +165,7 @@ async fn a_pod_that_asks_too_much_leaves_room_for_others() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn policies_are_asked_as_for_a_pod_at_its_address() {
+async fn policies_are_evaluated_by_pod_address() {
     let (fabric, upstream) = with_upstream().await;
     let [free, silent] = ["free", "silent"].map(|name| attach(&fabric, name));
     let held = [("free", None, Some(1)), ("silent", None, Some(0))];

@@ -51,7 +51,7 @@ async fn connections_obey_both_sides_and_the_newest_policies() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn the_endpoint_of_a_service_is_judged() {
+async fn policies_apply_to_service_endpoint() {
     let fabric = fabric();
     let [web, friend] = ["web", "friend"].map(|name| attach(&fabric, name));
     let _listener = web.listen(None, 8080).unwrap();
@@ -93,7 +93,7 @@ async fn a_pod_that_is_newer_than_the_policies_waits_for_them() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn answers_to_datagrams_pass() {
+async fn allows_datagram_replies() {
     let fabric = fabric();
     let [server, client] = ["server", "client"].map(|name| attach(&fabric, name));
     // The client may only initiate flows; the server may only accept them.

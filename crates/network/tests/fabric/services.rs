@@ -39,7 +39,7 @@ async fn ask(pod: &PodNet, to: &str) -> Result<String, Error> {
 }
 
 #[tokio::test]
-async fn a_cluster_address_leads_to_every_ready_endpoint() {
+async fn cluster_ip_routes_to_every_ready_endpoint() {
     let fabric = fabric();
     let (one, two) = (attach(&fabric, "one"), attach(&fabric, "two"));
     let client = attach(&fabric, "client");
@@ -62,7 +62,7 @@ async fn a_cluster_address_leads_to_every_ready_endpoint() {
 }
 
 #[tokio::test]
-async fn syncs_replace_and_never_go_back() {
+async fn sync_replaces_state_and_ignores_stale_updates() {
     let fabric = fabric();
     assert_eq!(fabric.sync(&request(5, 0, &[])).unwrap().generation, 5);
     assert_eq!(fabric.sync(&request(5, 0, &[])).unwrap().generation, 5);
@@ -123,7 +123,7 @@ async fn pods_reach_the_ports_of_their_node() {
 }
 
 #[tokio::test]
-async fn addresses_outside_lead_to_the_service_that_claims_them() {
+async fn external_ips_route_to_their_service() {
     let fabric = fabric_with(Config::new("node-a", ip("127.0.0.9")));
     let (web, client) = (attach(&fabric, "web"), attach(&fabric, "client"));
     serve(web.listen(None, 8080).unwrap(), "web");
@@ -197,7 +197,7 @@ async fn names_follow_the_sync() {
 }
 
 #[tokio::test]
-async fn a_host_route_is_the_way_to_the_server() {
+async fn host_route_reaches_server() {
     let fabric = fabric();
     let pod = attach(&fabric, "pod");
     let server = TcpListener::bind("127.0.0.1:0").await.unwrap();

@@ -241,7 +241,7 @@ async fn exchange_datagrams(a: &TestNode, b: &TestNode) {
 }
 
 #[tokio::test]
-async fn a_pods_own_node_judges_who_comes_from_another() {
+async fn destination_node_enforces_ingress_policy() {
     let ca = authority();
     let a = node(&ca, "node-a", "10.128.0.0/18");
     let b = node(&ca, "node-b", "10.128.64.0/18");
@@ -297,7 +297,7 @@ async fn refusals_and_resets_cross_the_tunnel() {
 }
 
 #[tokio::test]
-async fn a_node_that_returns_elsewhere_is_found_again() {
+async fn reconnects_after_node_address_changes() {
     let ca = authority();
     let a = node(&ca, "node-a", "10.128.0.0/18");
     let b = node(&ca, "node-b", "10.128.64.0/18");
@@ -321,7 +321,7 @@ async fn a_node_that_returns_elsewhere_is_found_again() {
 }
 
 #[tokio::test]
-async fn only_the_node_of_that_name_is_dialled() {
+async fn dial_verifies_node_name() {
     let ca = authority();
     let a = node(&ca, "node-a", "10.128.0.0/18");
     let other = node_as(tunnel(&ca, "system:node:node-c", "node-b"), "node-b", "10.128.64.0/18");
@@ -332,7 +332,7 @@ async fn only_the_node_of_that_name_is_dialled() {
 }
 
 #[tokio::test]
-async fn a_deleted_nodes_key_does_not_pass_for_the_next_node_of_its_name() {
+async fn rejects_deleted_node_key_after_name_reuse() {
     let ca = authority();
     let a = node(&ca, "node-a", "10.128.0.0/18");
     let device = |uid| node_as(tunnel(&ca, &format!("system:node:b/{uid}"), "b"), "b", "10.128.64.0/18");
@@ -365,7 +365,7 @@ async fn a_deleted_nodes_key_does_not_pass_for_the_next_node_of_its_name() {
 }
 
 #[tokio::test]
-async fn clients_that_are_no_nodes_are_not_let_in() {
+async fn rejects_non_node_clients() {
     let (ca, stranger) = (authority(), authority());
     let b = node(&ca, "node-b", "10.128.64.0/18");
     for (issuer, common_name) in [(&ca, "someone"), (&stranger, "system:node:node-a")] {

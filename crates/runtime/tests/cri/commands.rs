@@ -70,7 +70,7 @@ async fn files_of_mounted_directories() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn the_rest_of_the_host_is_not_there() {
+async fn unmounted_host_paths_are_hidden() {
     let node = Node::start().await;
     let pod = node.sandbox("p").await;
     let data = node.path("data");
@@ -113,7 +113,7 @@ async fn single_files() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn traps_have_names_and_places() {
+async fn traps_report_kind_and_location() {
     let node = Node::start().await;
     let pod = node.sandbox("p").await;
     let cases = [
@@ -134,7 +134,7 @@ async fn traps_have_names_and_places() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_log_goes_on_after_it_was_rotated() {
+async fn logging_continues_after_rotation() {
     let node = Node::start().await;
     let pod = node.sandbox("p").await;
     let id = pod.run(container("cli", &["echo:before", "sleep:600", "echo:after"])).await;
@@ -210,7 +210,7 @@ const TWO_FUNCTIONS: &[u8] = br#"(module
     (func (export "greet") (call $say (i32.const 25) (i32.const 10))))"#;
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_function_can_be_named() {
+async fn invokes_named_export() {
     let node = Node::start().await;
     let module = wat::parse_bytes(TWO_FUNCTIONS).unwrap();
     node.store.load(&module, "two:v1").unwrap();
@@ -234,7 +234,7 @@ const WITHIN: [(&str, &[u8]); 2] =
     [("p1", include_bytes!("within-p1.wasm")), ("p2", include_bytes!("within-p2.wasm"))];
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_guest_finds_everything_in_order() {
+async fn guest_self_checks_pass() {
     let node = Node::start().await;
     let pod = node.sandbox("p").await;
     for (name, module) in WITHIN {

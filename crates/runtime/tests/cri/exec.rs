@@ -10,7 +10,7 @@ use tonic::Code;
 use crate::support::{Node, Pod, container, exec, idle_container, with_memory_limit, with_mount};
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_command_has_what_its_container_has() {
+async fn exec_inherits_container_environment() {
     let node = Node::start().await;
     let pod = node.sandbox("pod-1").await;
     let data = node.path("data");
@@ -29,7 +29,7 @@ async fn a_command_has_what_its_container_has() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn commands_end_in_time_and_with_their_container() {
+async fn exec_stops_on_timeout_and_container_exit() {
     let node = Node::start().await;
     let pod = node.sandbox("p").await;
     let id = pod.run(idle_container("toolbox")).await;
@@ -50,7 +50,7 @@ async fn commands_end_in_time_and_with_their_container() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn what_cannot_be_executed_says_why() {
+async fn exec_failure_reports_reason() {
     let node = Node::start().await;
     let pod = node.sandbox("p").await;
     let id = pod.run(container("hello", &[])).await;
@@ -62,7 +62,7 @@ async fn what_cannot_be_executed_says_why() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn limits_are_the_containers() {
+async fn exec_shares_container_limits() {
     let node = Node::start().await;
     let pod = node.sandbox("p").await;
     let id = pod.run(with_memory_limit(idle_container("toolbox"), 24 << 20)).await;
@@ -95,7 +95,7 @@ async fn exec_url(pod: &Pod<'_>, id: &str) -> String {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn an_address_is_good_for_one_connection() {
+async fn streaming_url_is_single_use() {
     let node = Node::start().await;
     let pod = node.sandbox("p").await;
     let id = pod.run(idle_container("toolbox")).await;

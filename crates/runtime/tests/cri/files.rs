@@ -20,7 +20,7 @@ async fn written(node: &Node, id: &str) -> u64 {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_container_has_a_root_of_its_own() {
+async fn root_filesystem_is_per_container() {
     let node = Node::start().await;
     let pod = node.sandbox("p").await;
     let ids = [pod.run(idle_container("toolbox")).await, {
@@ -44,7 +44,7 @@ async fn a_container_has_a_root_of_its_own() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_read_only_root_and_a_full_one() {
+async fn read_only_and_full_root_filesystems() {
     let node = Node::start().await;
     let pod = node.sandbox("p").await;
     let data = node.path("data");
@@ -69,7 +69,7 @@ async fn a_read_only_root_and_a_full_one() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn memory_that_a_pod_shares() {
+async fn pod_shared_memory() {
     let node = Node::start().await;
     let pod = node.sandbox("p").await;
     let mut ids = Vec::new();
@@ -108,7 +108,7 @@ async fn nothing_is_left_behind() {
 
 /// A malicious guest tries to reach the host and other containers through links.
 #[tokio::test(flavor = "multi_thread")]
-async fn there_is_no_way_out() {
+async fn guest_cannot_escape_filesystem() {
     let node = Node::start().await;
     let pod = node.sandbox("p").await;
     let data = node.path("data");

@@ -9,7 +9,7 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use crate::support::{Node, Pod, TIMEOUT, container, with_memory_limit, with_mount};
 
 #[tokio::test(flavor = "multi_thread")]
-async fn hello_says_which_pod_answered() {
+async fn hello_reports_pod_name() {
     let node = Node::start().await;
     let pod = node.sandbox("hello-1").await;
     let id = pod.run(container("hello", &[])).await;
@@ -25,7 +25,7 @@ async fn hello_says_which_pod_answered() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_component_that_is_both_runs_as_the_pod_says() {
+async fn pod_selects_mode_of_dual_mode_component() {
     let node = Node::start().await;
     let served = node.sandbox("served").await;
     served.run(container("either", &[])).await;
@@ -68,7 +68,7 @@ async fn a_trap_ends_its_request_and_no_other() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn instances_answer_as_many_requests_as_the_pod_wants() {
+async fn instance_reuse_is_configurable() {
     let node = Node::start().await;
     let pod = node.annotated("p", &[("http.coracle.dev/requests-per-instance", "2")]).await;
     pod.run(container("hello", &[])).await;
@@ -87,7 +87,7 @@ async fn instances_answer_as_many_requests_as_the_pod_wants() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn requests_beyond_the_backlog_are_refused() {
+async fn rejects_requests_beyond_the_backlog() {
     let node = Node::start().await;
     let settings = [("http.coracle.dev/concurrency", "1"), ("http.coracle.dev/backlog", "0")];
     let pod = node.annotated("p", &settings).await;
@@ -177,7 +177,7 @@ async fn head_has_no_body() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn an_answer_that_breaks_off_does_not_look_whole() {
+async fn truncated_response_is_detectable() {
     let node = Node::start().await;
     let pod = node.sandbox("p").await;
     pod.run(container("hello", &[])).await;
@@ -191,7 +191,7 @@ async fn an_answer_that_breaks_off_does_not_look_whole() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_request_beyond_the_memory_limit_fails_alone() {
+async fn memory_limit_fails_only_offending_request() {
     let node = Node::start().await;
     let pod = node.sandbox("p").await;
     let id = pod.run(with_memory_limit(container("hello", &[]), 32 << 20)).await;
@@ -204,7 +204,7 @@ async fn a_request_beyond_the_memory_limit_fails_alone() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_container_that_can_serve_nobody_ends() {
+async fn container_exits_when_unable_to_serve() {
     let node = Node::start().await;
     let pod = node.sandbox("p").await;
     let id = pod.run(with_memory_limit(container("hello", &[]), 1000)).await;
@@ -213,7 +213,7 @@ async fn a_container_that_can_serve_nobody_ends() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_request_that_takes_too_long_is_ended() {
+async fn slow_request_times_out() {
     let node = Node::start().await;
     let pod = node.annotated("p", &[("http.coracle.dev/timeout-seconds", "1")]).await;
     pod.run(container("hello", &[])).await;
@@ -235,7 +235,7 @@ async fn many_requests_at_once() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_malformed_request_is_refused() {
+async fn rejects_malformed_request() {
     let node = Node::start().await;
     let pod = node.sandbox("p").await;
     pod.run(container("hello", &[])).await;

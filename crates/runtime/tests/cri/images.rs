@@ -11,7 +11,7 @@ fn spec(image: &str) -> Option<ImageSpec> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn pulling_what_is_here_and_what_is_not() {
+async fn pulls_present_and_missing_images() {
     let node = Node::start().await;
     let mut images = node.images.clone();
     let pull = |image: &str| PullImageRequest { image: spec(image), ..Default::default() };
@@ -33,7 +33,7 @@ async fn pulling_what_is_here_and_what_is_not() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_loaded_image_runs_and_goes() {
+async fn loads_runs_and_removes_image() {
     let node = Node::start().await;
     let mut images = node.images.clone();
     let module = node.store.module(&node.store.resolve("coracle.local/samples/cli").unwrap().id).unwrap();
@@ -56,7 +56,7 @@ async fn a_loaded_image_runs_and_goes() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn what_cannot_run_is_refused_by_name() {
+async fn rejects_unrunnable_images_with_reason() {
     let node = Node::start().await;
     let pod = node.sandbox("p").await;
     // (import "env" "missing" (func)), a core module.

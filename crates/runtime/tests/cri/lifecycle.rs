@@ -33,7 +33,7 @@ async fn a_node_without_addresses_is_not_ready() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn sandboxes_stop_and_go_as_often_as_asked() {
+async fn sandbox_stop_and_remove_are_idempotent() {
     let node = Node::start().await;
     let mut runtime = node.runtime.clone();
     let pod = node.sandbox("p").await;
@@ -60,7 +60,7 @@ async fn sandboxes_stop_and_go_as_often_as_asked() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn containers_go_forward_only() {
+async fn container_state_transitions_are_one_way() {
     let node = Node::start().await;
     let mut runtime = node.runtime.clone();
     let pod = node.sandbox("p").await;
@@ -156,7 +156,7 @@ async fn lists_and_their_filters() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn events_tell_what_happens() {
+async fn emits_lifecycle_events() {
     use ContainerEventType::*;
     let node = Node::start().await;
     let mut events =
@@ -191,7 +191,7 @@ async fn events_tell_what_happens() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn who_starts_containers_may_be_told_of_their_ends_alone() {
+async fn subscriber_can_request_only_exit_events() {
     let node = Node::start().await;
     let mut request = Request::new(GetEventsRequest {});
     request.metadata_mut().insert(TERMINATION_EVENTS_ONLY, "true".parse().unwrap());
@@ -207,7 +207,7 @@ async fn who_starts_containers_may_be_told_of_their_ends_alone() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn near_and_far_it_is_called_alike() {
+async fn local_and_remote_calls_behave_alike() {
     let node = Node::start().await;
     let socket = coracle_cri::connect(node.path("runtime.sock")).await.unwrap();
     for (place, services) in [("near", node.services.clone()), ("far", Services::remote(socket))] {
@@ -225,7 +225,7 @@ async fn near_and_far_it_is_called_alike() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn what_is_not_here_says_so() {
+async fn unavailable_operations_return_errors() {
     let node = Node::start().await;
     let mut runtime = node.runtime.clone();
     let status = runtime.checkpoint_container(CheckpointContainerRequest::default()).await.unwrap_err();
@@ -248,7 +248,7 @@ async fn what_is_not_here_says_so() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_guest_that_listens_ends_by_itself() {
+async fn guest_handles_stop_signal() {
     let node = Node::start().await;
     let pod = node.sandbox("p").await;
     for (attempt, (ms, grace, code, last)) in

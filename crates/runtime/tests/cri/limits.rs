@@ -52,7 +52,7 @@ async fn a_shell_that_ends_with_its_command_is_oom_killed_too() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_limit_below_what_it_begins_with_is_oom_killed_too() {
+async fn limit_below_initial_memory_causes_oom_kill() {
     let node = Node::start().await;
     let pod = node.sandbox("p").await;
     let status = pod.complete(with_memory_limit(container("cli", &["args"]), 1000)).await;
@@ -79,7 +79,7 @@ async fn a_pods_containers_share_its_limit() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn within_the_limit_nothing_happens() {
+async fn guest_within_limit_succeeds() {
     let node = Node::start().await;
     let pod = node.sandbox("p").await;
     let status = pod.complete(with_memory_limit(container("memhog", &["16"]), 64 * MEBIBYTE)).await;
@@ -126,7 +126,7 @@ async fn a_guest_that_never_yields_is_stopped() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn spinning_guests_starve_nobody() {
+async fn spinning_guests_do_not_starve_others() {
     let _alone = PROCESSORS.lock().await;
     let node = Node::start().await;
     let spinners = node.sandbox("spinners").await;
@@ -237,7 +237,7 @@ async fn a_pods_containers_share_its_quota() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn busy_neighbours_run_by_their_shares() {
+async fn cpu_is_divided_by_shares() {
     let _alone = PROCESSORS.lock().await;
     let node = Node::start().await;
     let pod = node.sandbox("p").await;

@@ -22,7 +22,7 @@ async fn says(node: &Node, id: &str, script: &str) -> String {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_user_may_do_what_the_modes_say() {
+async fn enforces_file_modes() {
     use std::os::unix::fs::PermissionsExt as _;
     let node = Node::start().await;
     let pod = node.sandbox("p").await;
@@ -60,7 +60,7 @@ async fn a_user_may_do_what_the_modes_say() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn who_is_not_to_be_root_is_not() {
+async fn enforces_non_root_user() {
     let node = Node::start().await;
     let pod = node.sandbox("p").await;
     let mut config = idle_container("toolbox");
@@ -70,7 +70,7 @@ async fn who_is_not_to_be_root_is_not() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn limits_are_files_that_follow_them() {
+async fn limit_files_reflect_current_limits() {
     let node = Node::start().await;
     let pod = node.sandbox("p").await;
     let id = pod.run(with_memory_limit(idle_container("toolbox"), 64 << 20)).await;
@@ -93,7 +93,7 @@ fn secured(mut config: ContainerConfig, security: LinuxContainerSecurityContext)
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_group_without_a_user_is_refused() {
+async fn rejects_group_without_a_user() {
     let node = Node::start().await;
     let run_as_group = Some(Int64Value { value: 50 });
     let config = secured(

@@ -161,7 +161,7 @@ const SCRIPTS: [(&str, &str); 71] = [
 ];
 
 #[tokio::test(flavor = "multi_thread")]
-async fn scripts_do_what_they_do_elsewhere() {
+async fn scripts_match_standard_shell_behavior() {
     let node = Node::start().await;
     let pod = node.sandbox("p").await;
     let id = pod.run(idle_container("toolbox")).await;
@@ -179,7 +179,7 @@ async fn scripts_do_what_they_do_elsewhere() {
 
 /// The graceful shutdown idiom used in manifests.
 #[tokio::test(flavor = "multi_thread")]
-async fn a_shell_hears_that_its_container_is_to_stop() {
+async fn shell_receives_stop_signal() {
     let node = Node::start().await;
     let pod = node.sandbox("p").await;
     let script = "trap 'echo stopping; exit 3' TERM; echo ready; while :; do sleep 0.01; done";
@@ -193,7 +193,7 @@ async fn a_shell_hears_that_its_container_is_to_stop() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn what_a_command_has_started_ends_with_it() {
+async fn child_processes_exit_with_command() {
     let node = Node::start().await;
     let pod = node.sandbox("p").await;
     let id = pod.run(idle_container("toolbox")).await;

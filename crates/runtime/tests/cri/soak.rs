@@ -76,7 +76,7 @@ fn resource_usage() -> (usize, u64) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn hostile_guests_disturb_nobody() {
+async fn hostile_guests_do_not_affect_others() {
     let lasts =
         std::env::var("SOAK_SECONDS").ok().and_then(|text| text.parse().ok()).map(Duration::from_secs);
     let node = Node::start().await;

@@ -55,7 +55,7 @@ async fn a_guest_connects_by_name() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn what_is_refused_has_a_reason() {
+async fn socket_errors_report_reason() {
     let node = Node::start().await;
     let pod = node.sandbox("p").await;
     let cases: [(&[&str], &str); 3] = [
@@ -89,7 +89,7 @@ async fn datagrams_reach_other_pods() {
 
 /// The guest's source is in `../sockets-within`.
 #[tokio::test(flavor = "multi_thread")]
-async fn a_guest_finds_its_sockets_in_order() {
+async fn guest_socket_checks_pass() {
     let node = Node::start().await;
     let pod = node.sandbox("p").await;
     node.store.load(include_bytes!("sockets-within.wasm"), "within:sockets").unwrap();

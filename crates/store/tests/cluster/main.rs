@@ -124,7 +124,7 @@ async fn a_clean_stop_of_the_leader_fails_no_write() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn leadership_moves_when_told_to() {
+async fn transfers_leadership_on_request() {
     let mut cluster = Cluster::start(3, Disk::Memory).await;
     for to in [2, 3, 1, 1] {
         cluster.any().move_leader(to).await.unwrap();
@@ -187,7 +187,7 @@ async fn five_servers_survive_the_loss_of_two() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_restart_of_all_recovers_by_itself() {
+async fn recovers_after_all_members_restart() {
     let mut cluster = Cluster::start(3, Disk::Files).await;
     let mut last = 0;
     for round in 0..3 {
@@ -214,7 +214,7 @@ async fn a_restart_of_all_recovers_by_itself() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_member_that_was_away_catches_up_from_the_log() {
+async fn offline_member_catches_up_from_log() {
     let mut cluster = Cluster::start(3, Disk::Files).await;
     let away = cluster.follower().await;
     cluster.kill(away).await;
@@ -290,7 +290,7 @@ async fn a_member_that_is_far_behind_gets_a_snapshot() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn members_come_and_go() {
+async fn adds_and_removes_members() {
     let mut cluster = Cluster::start(3, Disk::Files).await;
     let first = cluster.any();
     assert_eq!(first.member_add(Some(2), "again", "new:1").await, Err(Error::MemberExists));
@@ -354,7 +354,7 @@ async fn until_refused(kv: &Embedded, id: u64) -> Error {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_member_that_was_removed_while_away_finds_out() {
+async fn offline_member_detects_its_removal() {
     let mut cluster = Cluster::start(3, Disk::Files).await;
     let away = cluster.follower().await;
     cluster.kill(away).await;
@@ -368,7 +368,7 @@ async fn a_member_that_was_removed_while_away_finds_out() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn members_of_another_cluster_are_refused() {
+async fn rejects_members_of_another_cluster() {
     let mut one = Cluster::start(1, Disk::Memory).await;
     let mut other = Cluster::start_beside(&one, 4).await;
     // Member 5 of the second cluster is where the first thinks that its member 5 is.
@@ -385,7 +385,7 @@ async fn members_of_another_cluster_are_refused() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn leases_keep_their_time_when_the_leader_changes() {
+async fn lease_ttl_survives_leader_change() {
     let mut cluster = Cluster::start(3, Disk::Memory).await;
     let kv = cluster.members[&cluster.follower().await].clone();
     let lease = kv.lease_grant(0, 100).await.unwrap().id;
@@ -413,7 +413,7 @@ async fn leases_keep_their_time_when_the_leader_changes() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_lease_forgets_little_when_the_leader_dies() {
+async fn lease_ttl_drift_is_bounded_after_leader_failure() {
     let mut cluster = Cluster::start(3, Disk::Memory).await;
     let leader = cluster.leader().await;
     let kv = cluster.members[&cluster.follower().await].clone();

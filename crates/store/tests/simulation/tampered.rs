@@ -181,12 +181,12 @@ fn left(history: &History, revision: i64) -> KeyValue {
 }
 
 #[test]
-fn an_honest_history_is_accepted() {
+fn accepts_valid_history() {
     assert_eq!(verdict(|_, _| {}), BTreeSet::new());
 }
 
 #[test]
-fn a_lost_write_is_refused() {
+fn rejects_lost_write() {
     let lost = verdict(|history, calls| {
         // The write's revision holds a different change.
         let reported = history.revisions.get_mut(&3).unwrap();
@@ -199,7 +199,7 @@ fn a_lost_write_is_refused() {
 }
 
 #[test]
-fn half_a_transaction_is_refused() {
+fn rejects_half_a_transaction() {
     let half = verdict(|history, calls| {
         drop(history.revisions.get_mut(&6).unwrap().events.pop());
         assert_eq!(history.calls[calls.both].written_revision(), Some(6));
@@ -208,7 +208,7 @@ fn half_a_transaction_is_refused() {
 }
 
 #[test]
-fn a_stale_read_is_refused() {
+fn rejects_stale_read() {
     let stale = verdict(|history, calls| {
         let old = left(history, 2);
         answer(history, calls.late_read, 3, false, vec![old]);
@@ -218,7 +218,7 @@ fn a_stale_read_is_refused() {
 }
 
 #[test]
-fn a_member_that_goes_back_is_refused() {
+fn rejects_member_revision_regression() {
     let back = verdict(|history, calls| {
         assert_eq!(history.calls[calls.local_read].revision(), Some(6));
         answer(history, calls.local_read, 3, false, Vec::new());
@@ -227,7 +227,7 @@ fn a_member_that_goes_back_is_refused() {
 }
 
 #[test]
-fn a_read_of_what_never_was_is_refused() {
+fn rejects_read_of_unwritten_value() {
     let wrong = verdict(|history, calls| {
         let mut kv = left(history, 4);
         kv.value = Bytes::from_static(b"invented");
@@ -240,7 +240,7 @@ fn a_read_of_what_never_was_is_refused() {
 }
 
 #[test]
-fn a_comparison_that_did_not_hold_is_refused() {
+fn rejects_comparison_that_did_not_hold() {
     let wrong = verdict(|history, calls| {
         let Act::Swap { expect, .. } = &mut history.calls[calls.swap].act else { unreachable!() };
         *expect = Some("zero".into());
@@ -252,7 +252,7 @@ fn a_comparison_that_did_not_hold_is_refused() {
 }
 
 #[test]
-fn a_repeated_revision_is_refused() {
+fn rejects_repeated_revision() {
     let twice = verdict(|history, calls| answer(history, calls.second, 2, true, Vec::new()));
     assert!(twice.contains(&ViolationKind::RepeatedRevision), "{twice:?}");
     let two = verdict(|history, calls| {
@@ -268,7 +268,7 @@ fn a_repeated_revision_is_refused() {
 }
 
 #[test]
-fn a_write_before_its_time_is_refused() {
+fn rejects_premature_write() {
     let early = verdict(|history, calls| {
         // The write was invoked after the next revision had been observed.
         let late = history.ticks;
@@ -279,7 +279,7 @@ fn a_write_before_its_time_is_refused() {
 }
 
 #[test]
-fn what_was_refused_or_never_asked_for_must_not_happen() {
+fn rejects_effects_of_failed_or_unrequested_writes() {
     let refused = verdict(|history, calls| {
         history.calls[calls.happened].outcome = CallOutcome::Refused(Error::NoLeader);
     });
@@ -292,7 +292,7 @@ fn what_was_refused_or_never_asked_for_must_not_happen() {
 }
 
 #[test]
-fn a_watch_out_of_order_is_refused() {
+fn rejects_watch_out_of_order() {
     let swapped = verdict(|history, _| history.watches[0].items.swap(0, 1));
     assert!(
         swapped.contains(&ViolationKind::WatchMissed) || swapped.contains(&ViolationKind::WatchDisorder),
@@ -311,7 +311,7 @@ fn a_watch_out_of_order_is_refused() {
 }
 
 #[test]
-fn a_watch_with_a_gap_is_refused() {
+fn rejects_watch_with_a_gap() {
     for at in 0..4 {
         let gap = verdict(|history, _| drop(history.watches[0].items.remove(at)));
         assert_eq!(gap, BTreeSet::from([ViolationKind::WatchMissed]), "item {at}");
@@ -323,7 +323,7 @@ fn a_watch_with_a_gap_is_refused() {
 }
 
 #[test]
-fn an_early_end_of_a_lease_is_refused() {
+fn rejects_early_lease_expiry() {
     let early = verdict(|history, _| history.revisions.get_mut(&9).unwrap().clocks = vec![18_999]);
     assert_eq!(early, BTreeSet::from([ViolationKind::EarlyLeaseEnd]));
     let not_renewed = verdict(|history, calls| {
@@ -337,7 +337,7 @@ fn an_early_end_of_a_lease_is_refused() {
 }
 
 #[test]
-fn half_an_end_of_a_lease_is_refused() {
+fn rejects_partial_lease_expiry() {
     let half = verdict(|history, _| drop(history.revisions.get_mut(&9).unwrap().events.pop()));
     assert!(
         half.contains(&ViolationKind::Unasked) && half.contains(&ViolationKind::HalfLeaseEnd),
@@ -348,7 +348,7 @@ fn half_an_end_of_a_lease_is_refused() {
 }
 
 #[test]
-fn members_that_differ_are_refused() {
+fn rejects_members_that_differ() {
     let diverged = verdict(|history, _| {
         let mut events = history.revisions[&3].events.clone();
         events[0].kv.value = Bytes::from_static(b"elsewhere");
@@ -364,7 +364,7 @@ fn members_that_differ_are_refused() {
 }
 
 #[test]
-fn a_gap_in_the_revisions_is_refused() {
+fn rejects_gap_in_the_revisions() {
     let gap = verdict(|history, _| drop(history.revisions.remove(&5)));
     assert!(gap.contains(&ViolationKind::Incoherent), "{gap:?}");
     let marks = verdict(|history, _| history.revisions.get_mut(&6).unwrap().events[0].kv.version = 9);
@@ -372,7 +372,7 @@ fn a_gap_in_the_revisions_is_refused() {
 }
 
 #[test]
-fn a_refusal_without_reason_is_refused() {
+fn rejects_unjustified_error() {
     let refusal = verdict(|history, calls| {
         let Act::Read { revision, .. } = &mut history.calls[calls.late_read].act else { unreachable!() };
         *revision = 4;

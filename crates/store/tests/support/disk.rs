@@ -366,7 +366,7 @@ mod tests {
     }
 
     #[test]
-    fn the_power_goes_in_the_middle_of_a_commit() {
+    fn power_loss_during_commit() {
         let power = Power::default();
         let (log, state) = (Disk::new(&power), Disk::new(&power));
         let (log, state) = (log.open(), state.open());

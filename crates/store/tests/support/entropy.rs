@@ -47,7 +47,7 @@ pub unsafe extern "C" fn getrandom(buffer: *mut u8, bytes: usize, _flags: u32) -
 }
 
 #[test]
-fn a_seed_fixes_what_a_thread_draws() {
+fn seed_determines_thread_randomness() {
     use std::hash::BuildHasher;
 
     let drawn = |n: u64| {

@@ -144,8 +144,8 @@ fn servers(dir: &Path, addresses: &[&str], first_url: &str) -> (Vec<(Process, Ku
 }
 
 #[test]
-fn devices_behind_routers_are_nodes_like_others() {
-    if !may_run("devices_behind_routers_are_nodes_like_others") {
+fn devices_behind_nat_work_as_nodes() {
+    if !may_run("devices_behind_nat_work_as_nodes") {
         return;
     }
     sh("for host in 1 2 3 10; do ip address add 192.0.2.$host/32 dev lo; done");
@@ -262,8 +262,8 @@ fn links_go_bad(kubectl: &Kubectl, homes: &mut [Home; 2]) {
 
 /// The cluster is `coracle up`, whose own node is in the server's process.
 #[test]
-fn a_device_is_back_after_an_hour_without_its_link() {
-    if !may_run("a_device_is_back_after_an_hour_without_its_link") {
+fn device_reconnects_after_an_hour_offline() {
+    if !may_run("device_reconnects_after_an_hour_offline") {
         return;
     }
     sh("ip address add 192.0.2.1/32 dev lo");
