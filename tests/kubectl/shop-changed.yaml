@@ -1,4 +1,4 @@
-# What `shop.yaml` becomes: another price, one fewer, and no Service.
+# `shop.yaml` with one price changed, one removed, and no Service.
 apiVersion: v1
 kind: ConfigMap
 metadata: {name: prices, labels: {app: shop}}

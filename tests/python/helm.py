@@ -169,7 +169,7 @@ def main():
     helm.install(chart(1))
     assert helm.release("status=deployed")["version"] == 1
 
-    # Somebody adds a variable by hand: a merge leaves it alone.
+    # A merge preserves a manually added variable.
     theirs = {"spec": {"template": {"spec": {"containers": [{"name": "web", "env": [{"name": "HAND", "value": "1"}]}]}}}}
     deployments.patch(body=theirs, name="boat", namespace=NAMESPACE, content_type=STRATEGIC, field_manager="hand")
     helm.upgrade(2, chart(2, extra=True), merge)
@@ -182,7 +182,7 @@ def main():
     managers = {(m.manager, m.operation) for m in maps.get(name="boat", namespace=NAMESPACE).metadata.managedFields}
     assert ("helm", "Apply") in managers, managers
 
-    # A rollback is an upgrade to what an older release says.
+    # A rollback is an upgrade to an older release's manifest.
     helm.upgrade(4, helm.release("version=1")["manifest"], apply)
     assert maps.get(name="boat", namespace=NAMESPACE).data.revision == "1"
 

@@ -42,7 +42,7 @@ async fn extension_server_is_discovered_and_receives_user_identity() -> Result<(
     let cluster = Cluster::start().agents(0).await?;
     let maps: Api<ConfigMap> = Api::namespaced(cluster.client(), "kube-system");
     let whom = maps.get("extension-apiserver-authentication").await?.data.unwrap_or_default();
-    let front_proxy_ca = whom.get("requestheader-client-ca-file").context("no authority is published")?;
+    let front_proxy_ca = whom.get("requestheader-client-ca-file").context("no CA is published")?;
     let pki = Pki::load_or_create(None)?;
     let certificate = CertRequest {
         usage: Usage::Server,
@@ -62,7 +62,7 @@ async fn extension_server_is_discovered_and_receives_user_identity() -> Result<(
     cluster.apply(&manifest).await?;
 
     let client = cluster.client();
-    eventually("discovery to tell of boats", || async {
+    eventually("discovery to list boats", || async {
         let found = client.list_api_group_resources("boats.example/v1").await?;
         ensure!(found.resources.iter().any(|one| one.kind == "Boat"), "{found:?}");
         let groups = client.list_api_groups().await?;
@@ -108,7 +108,7 @@ spec:
     found("v1.gold.test").await?;
     let path = "/apis/apiextensions.k8s.io/v1/customresourcedefinitions/boats.gold.test";
     cluster.client().request_text(Request::delete(path).body(Vec::new())?).await?;
-    eventually("its APIService to go with it", || async {
+    eventually("the APIService to be deleted", || async {
         ensure!(services.get_opt("v1.gold.test").await?.is_none());
         Ok(())
     })
@@ -144,7 +144,7 @@ metadata: {name: parent, namespace: shore}
         )
         .await?;
     let client = cluster.client();
-    eventually("discovery to tell of the group", || async {
+    eventually("discovery to list the group", || async {
         let groups = client.list_api_groups().await?.groups;
         ensure!(groups.iter().any(|group| group.name == "tides.example.com"));
         Ok(())
@@ -164,7 +164,7 @@ metadata:
         ))
         .await?;
     maps.delete("parent", &DeleteParams::default()).await?;
-    eventually("garbage of the groups that are there to go", || async {
+    eventually("garbage collection in the available groups", || async {
         ensure!(maps.get_opt("child").await?.is_none());
         Ok(())
     })
@@ -172,7 +172,7 @@ metadata:
 
     let namespaces: Api<Namespace> = Api::all(client.clone());
     namespaces.delete("shore", &DeleteParams::default()).await?;
-    let told = eventually("the namespace to tell why it stays", || async {
+    let told = eventually("the namespace to report what blocks deletion", || async {
         let status = namespaces.get("shore").await?.status.unwrap_or_default();
         let mut conditions = status.conditions.unwrap_or_default().into_iter();
         let failure = conditions.find(|one| one.type_ == "NamespaceDeletionDiscoveryFailure");
@@ -188,7 +188,7 @@ metadata:
 
     let path = "/apis/apiregistration.k8s.io/v1/apiservices/v1beta1.tides.example.com";
     client.request_text(Request::delete(path).body(Vec::new())?).await?;
-    eventually("the namespace to go", || async {
+    eventually("the namespace to be removed", || async {
         ensure!(namespaces.get_opt("shore").await?.is_none());
         Ok(())
     })

@@ -1,4 +1,4 @@
-//! Certificates for routes: from the cluster's authority, and by ACME from Pebble, which validates every challenge.
+//! Certificates for routes: from the cluster CA, and by ACME from Pebble, which validates every challenge.
 
 use std::net::{SocketAddr, TcpListener};
 use std::path::Path;

@@ -150,7 +150,7 @@ impl Cluster {
         Builder { config }
     }
 
-    /// An in-process client with administrator rights.
+    /// An in-process client with administrator permissions.
     #[must_use]
     pub fn client(&self) -> kube::Client {
         self.inner.admin_client()
@@ -256,7 +256,7 @@ impl Cluster {
             let mut found = all.into_iter().filter(|event| {
                 event.reason.as_deref() == Some(reason) && event.involved_object.name.as_deref() == Some(name)
             });
-            found.next().and_then(|event| event.message).context("not told yet")
+            found.next().and_then(|event| event.message).context("not reported yet")
         })
         .await
     }
@@ -288,7 +288,7 @@ impl Cluster {
             anyhow::Ok(String::from_utf8_lossy(&response).into_owned())
         };
         let response = tokio::time::timeout(std::time::Duration::from_secs(60), exchange).await??;
-        let (head, body) = response.split_once("\r\n\r\n").context("no HTTP answer")?;
+        let (head, body) = response.split_once("\r\n\r\n").context("no HTTP response")?;
         let code = head.split(' ').nth(1).and_then(|c| c.parse().ok()).context("no status code")?;
         Ok((code, body.to_owned()))
     }

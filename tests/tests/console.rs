@@ -226,7 +226,7 @@ async fn gateway_requests_appear_in_route_history() -> Result<()> {
     deploy(&cluster, "default", "coracle.local/samples/hello").await?;
     let admin = Browser::admin(&cluster, 0).await?;
     admin.history("kinds=node", |line| line["time"].is_i64()).await?;
-    eventually("the route to answer", || async {
+    eventually("the route to respond", || async {
         let ingress = Request::get("/apis/networking.k8s.io/v1/namespaces/default/ingresses/web");
         let port = &admin.ok(ingress, json!(null)).await?["status"]["loadBalancer"]["ingress"][0]["ports"][0]
             ["port"];

@@ -31,7 +31,7 @@ spec:
 ";
     cluster.apply(pod).await?;
     let answer = || cluster.http_get(cluster.node_ip(0), 18082, "/");
-    eventually("the pod to answer", answer).await?;
+    eventually("the pod to respond", answer).await?;
     cluster.ready_pod("default", "door").await?;
 
     let controls = cluster.controls();
@@ -58,7 +58,7 @@ spec:
     );
 
     controls.clear_faults().await?;
-    eventually("the pod to answer again", answer).await?;
+    eventually("the pod to respond again", answer).await?;
     let unknown = controls.inject(Fault::NodeDown("node-9".to_owned())).await;
     ensure!(unknown.is_err_and(|error| error.to_string().contains("runs no node")));
     cluster.stop().await;

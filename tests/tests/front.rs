@@ -52,7 +52,7 @@ async fn a_proxy_is_a_directory() -> Result<()> {
         ensure!(status == StatusCode::MOVED_PERMANENTLY, "{proxy}: {status}");
         ensure!(headers["location"] == format!("{proxy}/?a=b"), "{headers:?}");
     }
-    eventually("the pod to answer", || async {
+    eventually("the pod to respond", || async {
         let (status, _, body) = send(&cluster, "GET", &format!("{pod}/")).await?;
         ensure!(status == StatusCode::OK && !body.is_empty(), "{status}");
         Ok(())

@@ -47,7 +47,7 @@ pub async fn fetch(address: SocketAddr, url: &str, tls: Option<&ClientConfig>) -
         io.write_all(request.as_bytes()).await?;
         let mut response = Vec::new();
         let end = io.read_to_end(&mut response).await;
-        ensure!(!response.is_empty(), "no answer: {end:?}");
+        ensure!(!response.is_empty(), "no response: {end:?}");
         Ok(String::from_utf8(response)?)
     }
     let (host, path) = url.split_once('/').context("no path")?;

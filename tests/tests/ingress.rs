@@ -84,7 +84,7 @@ async fn ask(mut stream: impl AsyncRead + AsyncWrite + Unpin, path: &str) -> Res
         .await?;
     let mut response = String::new();
     stream.read_to_string(&mut response).await?;
-    let (head, body) = response.split_once("\r\n\r\n").context("no answer")?;
+    let (head, body) = response.split_once("\r\n\r\n").context("no response")?;
     Ok((head[9..12].parse()?, body.to_owned()))
 }
 
@@ -141,7 +141,7 @@ async fn new_certificate_applies_immediately_without_exposing_other_secrets() ->
         cluster.apply(&secret.to_string()).await?;
         let connector =
             tokio_rustls::TlsConnector::from(Arc::new(coracle_pki::tls::client(None, authority.ca_pem())?));
-        let response = eventually("the certificate of this authority", || async {
+        let response = eventually("the certificate from this CA", || async {
             ask(connector.connect(HOST.try_into()?, TcpStream::connect(nodes[0][1]).await?).await?, "/").await
         });
         ensure!(response.await?.0 == 200);
@@ -152,7 +152,7 @@ async fn new_certificate_applies_immediately_without_exposing_other_secrets() ->
         copied.iter().flat_map(|copy| copy.data.iter().flatten()).map(|it| it.0).eq(["tls.crt", "tls.key"])
     );
     Api::<Ingress>::default_namespaced(cluster.client()).delete("hello", &DeleteParams::default()).await?;
-    eventually("the copy to go", || async {
+    eventually("the copy to be removed", || async {
         copies.list(&ListParams::default()).await?.items.is_empty().then_some(()).context("it is there")
     })
     .await?;
@@ -221,7 +221,7 @@ async fn the_death_of_a_node_with_most_pods_loses_no_request() -> Result<()> {
         .context("no node-1")?;
     let burst = async || try_join_all((0..50).map(|_| get(survivor, "/"))).await;
     // This also fills the pools with connections that are about to break.
-    eventually("answers of all pods", || async {
+    eventually("responses from all pods", || async {
         let responses: BTreeSet<_> =
             burst().await?.into_iter().filter(|response| response.0 == 200).collect();
         ensure!(responses.len() == 7, "{responses:?}");

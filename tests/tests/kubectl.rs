@@ -13,12 +13,12 @@ const HELLO: &str = concat!(env!("CORACLE_ROOT"), "wasm-samples/hello.yaml");
 /// The directory of the session script and its manifests.
 const SESSION_DIR: &str = concat!(env!("CORACLE_ROOT"), "tests/kubectl");
 const SESSION: &str = include_str!("../kubectl/session.txt");
-/// Older and newer versions, which some machines have beside their kubectl.
+/// Older and newer versions, which some machines install alongside kubectl.
 const VERSIONS: [&str; 3] = ["kubectl.1.27", "kubectl.1.30", "kubectl.1.33"];
 
 /// Returns the versioned kubectl binaries next to `program`, or just `program` if there are none.
 pub(crate) fn versions(program: &Path) -> Result<Vec<PathBuf>> {
-    let folder = program.canonicalize()?.parent().context("kubectl is in no folder")?.to_owned();
+    let folder = program.canonicalize()?.parent().context("kubectl has no parent directory")?.to_owned();
     let programs: Vec<PathBuf> =
         VERSIONS.iter().map(|version| folder.join(version)).filter(|path| path.is_file()).collect();
     Ok(if programs.is_empty() { vec![program.to_owned()] } else { programs })
@@ -72,7 +72,7 @@ async fn deploys_scales_and_rolls_back() -> Result<()> {
     .await?;
     // The proxy may not have synced yet when the other pods terminate.
     let (code, _) =
-        eventually("the node port to lead to it", || cluster.http_get(cluster.node_ip(0), 30080, "/"))
+        eventually("the node port to route to the pod", || cluster.http_get(cluster.node_ip(0), 30080, "/"))
             .await?;
     ensure!(code == 200);
     run("logs deployment/hello".into()).await?;

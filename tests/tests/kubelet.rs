@@ -1,4 +1,4 @@
-//! What a node does with a pod: environment, volumes, probes, restarts, statuses, logs.
+//! Kubelet behavior: environment, volumes, probes, restarts, statuses, logs.
 
 use anyhow::{Context as _, Result, bail, ensure};
 use coracle_testkit::eventually;

@@ -14,7 +14,7 @@ async fn a_sample_answers_on_its_node_port() -> Result<()> {
     let port = cluster.node_port("default", "hello").await?;
     ensure!(port == 30080);
     let mut pods = std::collections::BTreeSet::new();
-    eventually("all three pods to answer", || async {
+    eventually("all three pods to respond", || async {
         let (code, body) = cluster.http_get(cluster.node_ip(0), port, "/greet").await?;
         ensure!(code == 200, "{code} {body}");
         Ok(body)
@@ -76,7 +76,7 @@ async fn two_clusters_of_one_machine_do_not_collide() -> Result<()> {
     a.apply(HELLO).await?;
     b.apply(HELLO).await?;
     for cluster in [&a, &b] {
-        eventually("hello to answer", || async {
+        eventually("hello to respond", || async {
             let (code, _) = cluster.http_get(cluster.node_ip(0), 30080, "/").await?;
             ensure!(code == 200);
             Ok(())

@@ -66,7 +66,7 @@ subsets: [{{addresses: [{{ip: {ip}}}], ports: [{{port: 8080}}]}}]
         ))
         .await?;
     let port = cluster.node_port("default", "kept").await?;
-    let body = eventually("the endpoint to answer", || async {
+    let body = eventually("the endpoint to respond", || async {
         let (code, body) = cluster.http_get(cluster.node_ip(0), port, "/").await?;
         ensure!(code == 200);
         Ok(body)
@@ -178,7 +178,7 @@ async fn guest_sends_raw_dns_queries() -> Result<()> {
     cluster.apply(DNS_CLIENT).await?;
     cluster.ready_pod("default", "asker").await?;
     let pods: Api<Pod> = Api::default_namespaced(cluster.client());
-    let log = eventually("the answers", || async {
+    let log = eventually("the responses", || async {
         let log = pods.logs("asker", &LogParams::default()).await?;
         for transport in ["udp", "tcp"] {
             ensure!(log.contains(&format!("{transport}\n00000000  0a 00 00 0a ")), "{log}");

@@ -52,7 +52,7 @@ metadata: {name: stay}
 spec: {podSelector: {matchLabels: {role: stranger}}, policyTypes: [Egress]}
 ";
 
-/// Whether a caller gets an answer from the web server at an address.
+/// Whether a caller gets a response from the web server at an address.
 async fn reaches(cluster: &Cluster, caller: &str, namespace: &str, address: &str) -> Result<bool> {
     let path = format!("/api/v1/namespaces/{namespace}/pods/{caller}:8080/proxy/?url=http://{address}:8080/");
     match cluster.client().request_text(http::Request::get(&path).body(Vec::new())?).await {

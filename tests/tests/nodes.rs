@@ -31,7 +31,7 @@ async fn readiness_comes_from_current_kubelet() -> Result<()> {
         // Each start picks a new port, so the previous run's would be stale.
         let port = status.daemon_endpoints.and_then(|all| all.kubelet_endpoint).context("no port")?.port;
         let dialled = tokio::net::TcpStream::connect((cluster.node_ip(0), u16::try_from(port)?)).await;
-        ensure!(dialled.is_ok(), "nobody listens at {port}: {dialled:?}");
+        ensure!(dialled.is_ok(), "no listener on port {port}: {dialled:?}");
         cluster.stop().await;
     }
     Ok(())
@@ -103,7 +103,7 @@ spec:
     })
     .await?;
     let pods: Api<Pod> = Api::default_namespaced(cluster.client());
-    eventually("the pod to be told to leave", || async {
+    eventually("the pod to be marked for deletion", || async {
         cluster.controls().advance_clock(Duration::from_secs(1)).await?;
         let pod = pods.get_opt("haunted").await?;
         ensure!(pod.is_none_or(|pod| pod.metadata.deletion_timestamp.is_some()));

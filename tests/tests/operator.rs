@@ -90,7 +90,10 @@ async fn an_operator_reconciles_and_cleans_up() -> Result<()> {
 
     maps.delete("boat", &DeleteParams::default()).await?;
     eventually("the wish to be cleaned up", || async {
-        ensure!(maps.get_opt("boat").await?.is_none() && reader.state().is_empty(), "it is still there");
+        ensure!(
+            maps.get_opt("boat").await?.is_none() && reader.state().is_empty(),
+            "the object still exists"
+        );
         Ok(())
     })
     .await?;

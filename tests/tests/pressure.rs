@@ -67,7 +67,7 @@ async fn memory_pressure_is_reported_and_evicts_pod() -> Result<()> {
     })
     .await?;
     ensure!(cluster.event("hungry", "Evicted").await?.contains("low on resource: memory"));
-    eventually("the node to say so", || async {
+    eventually("the node to report the condition", || async {
         let node = nodes.get("node-1").await?;
         let conditions = node.status.and_then(|status| status.conditions).unwrap_or_default();
         let memory = conditions.iter().find(|one| one.type_ == "MemoryPressure").context("no condition")?;

@@ -107,7 +107,7 @@ fn puller_of(server: &ClusterRegistry) -> Result<Puller> {
 
 /// Returns the error of an operation that is expected to fail.
 fn expect_error<T, E>(outcome: std::result::Result<T, E>) -> Result<E> {
-    outcome.err().context("it was not refused")
+    outcome.err().context("expected a rejection")
 }
 
 async fn wait_for_log(cluster: &Cluster, pod: &str, text: &str) -> Result<()> {
@@ -423,7 +423,7 @@ rules: [{apiGroups: [registry.coracle.dev], resources: [repositories], verbs: [g
     // No client certificate; the token is sent as a password, as registry tools do.
     let ca_pem = std::fs::read_to_string(cluster.kubeconfig())?;
     let ca_pem = ca_pem.lines().find_map(|line| line.trim().strip_prefix("certificate-authority-data: "));
-    let ca_pem = String::from_utf8(STANDARD.decode(ca_pem.context("an authority")?.trim_matches('"'))?)?;
+    let ca_pem = String::from_utf8(STANDARD.decode(ca_pem.context("a CA")?.trim_matches('"'))?)?;
     let tls = coracle_pki::tls::client(None, &ca_pem)?;
     let as_account = || puller_of(&ClusterRegistry { url: own.url.clone(), tls: tls.clone() });
     let login = Credentials::basic("any", &token);
@@ -580,7 +580,7 @@ async fn collects_unused_images_when_disk_is_full() -> Result<()> {
         pods.delete(&probe, &kube::api::DeleteParams::default().grace_period(0)).await?;
         Ok(found)
     };
-    eventually("the idle image to go", || async {
+    eventually("the idle image to be removed", || async {
         ensure!(!left("idle").await?);
         Ok(())
     })

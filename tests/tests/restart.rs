@@ -20,7 +20,7 @@ async fn state_survives_cluster_restart() -> Result<()> {
     let api: Api<ConfigMap> = Api::default_namespaced(cluster.client());
     let map: ConfigMap = serde_json::from_value(json!({"metadata": {"name": "kept"}, "data": {"k": "v"}}))?;
     let before = api.create(&PostParams::default(), &map).await?;
-    eventually("hello to answer", || async {
+    eventually("hello to respond", || async {
         let (code, _) = cluster.http_get(cluster.node_ip(0), 30080, "/").await?;
         ensure!(code == 200);
         Ok(())
@@ -31,7 +31,7 @@ async fn state_survives_cluster_restart() -> Result<()> {
     let cluster = Cluster::start().data_dir(&data).await?;
     let api: Api<ConfigMap> = Api::default_namespaced(cluster.client());
     ensure!(api.get("kept").await? == before);
-    eventually("hello to answer again", || async {
+    eventually("hello to respond again", || async {
         let (code, _) = cluster.http_get(cluster.node_ip(0), 30080, "/").await?;
         ensure!(code == 200);
         Ok(())

@@ -50,7 +50,7 @@ async fn activation(cluster: &Cluster) -> Result<Option<Activation>> {
 /// not count as load.
 async fn fetch(cluster: &Cluster) -> Result<String> {
     let port = cluster.node_port("default", "web").await?;
-    eventually("an answer", || async { Ok(cluster.http_get(cluster.node_ip(0), port, "/").await?.1) }).await
+    eventually("a response", || async { Ok(cluster.http_get(cluster.node_ip(0), port, "/").await?.1) }).await
 }
 
 /// Opens a connection and confirms through the wake-up event that the node is holding it.
@@ -108,7 +108,7 @@ spec:
     .await?;
 
     Api::<Deployment>::default_namespaced(cluster.client()).delete("web", &Default::default()).await?;
-    eventually("the mark to go", || async {
+    eventually("the mark to be removed", || async {
         activation(&cluster).await?.is_none().then_some(()).context("it is there")
     })
     .await?;

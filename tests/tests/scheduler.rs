@@ -86,7 +86,7 @@ async fn device_claims_are_reported_as_unavailable() -> Result<()> {
     let cluster = Cluster::start().await?;
     cluster.apply(&pod("claims", "resourceClaims: [{name: gpu, resourceClaimName: gpu}]")).await?;
     let pods: Api<Pod> = Api::default_namespaced(cluster.client());
-    eventually("a condition that says what can be done", || async {
+    eventually("a condition with a remedy", || async {
         let status = pods.get("claims").await?.status.unwrap_or_default();
         let told = status.conditions.into_iter().flatten().filter_map(|condition| condition.message);
         let told: Vec<String> = told.collect();

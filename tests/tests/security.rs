@@ -205,7 +205,7 @@ type: kubernetes.io/service-account-token
 
     let accounts: Api<ServiceAccount> = Api::default_namespaced(cluster.client());
     accounts.delete("deployer", &DeleteParams::default()).await?;
-    eventually("the other Secret to go with its account", || async {
+    eventually("the other Secret to be deleted with its ServiceAccount", || async {
         ensure!(secrets.get_opt("second").await?.is_none());
         Ok(())
     })

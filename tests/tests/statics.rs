@@ -40,7 +40,7 @@ async fn static_pod_runs_and_is_mirrored() -> Result<()> {
     ensure!(owner.kind == "Node", "{owner:?}");
 
     pods.delete("web-node-1", &DeleteParams::default()).await?;
-    eventually("the mirror to come back", || async {
+    eventually("the mirror pod to be recreated", || async {
         let again = pods.get("web-node-1").await?;
         ensure!(again.metadata.uid != first.metadata.uid, "it is the old one");
         ensure!(container_id(&again).is_some_and(|id| Some(id) == container_id(&first)), "it was restarted");
@@ -59,7 +59,7 @@ async fn static_pod_runs_and_is_mirrored() -> Result<()> {
     .await?;
 
     std::fs::remove_file(&file)?;
-    eventually("the mirror to go with its file", || async {
+    eventually("the mirror pod to be deleted with its manifest", || async {
         ensure!(pods.get_opt("web-node-1").await?.is_none());
         Ok(())
     })

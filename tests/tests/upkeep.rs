@@ -38,7 +38,7 @@ async fn recreates_system_objects() -> Result<()> {
     for (path, before) in kept.into_iter().zip(before) {
         eventually(path, || async {
             let back = get(path).await?;
-            ensure!(back["metadata"]["uid"] != before["metadata"]["uid"], "it is not gone yet");
+            ensure!(back["metadata"]["uid"] != before["metadata"]["uid"], "not deleted yet");
             ensure!(back["spec"] == before["spec"] && back["rules"] == before["rules"], "{back}");
             Ok(())
         })

@@ -158,7 +158,7 @@ spec:
     let pods: Api<Pod> = Api::default_namespaced(cluster.client());
     let before = pods.get("db-1").await?;
     pods.delete("db-1", &DeleteParams::default()).await?;
-    eventually("db-1 to come back to its data", || async {
+    eventually("db-1 to restart with its data", || async {
         let pod = pods.get("db-1").await?;
         ensure!(pod.metadata.uid != before.metadata.uid, "not yet another");
         let log = pods.logs("db-1", &LogParams::default()).await?;

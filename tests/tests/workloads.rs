@@ -280,7 +280,7 @@ spec: {accessModes: [ReadWriteOnce], resources: {requests: {storage: 1Gi}}}
     let namespaces: Api<Namespace> = Api::all(cluster.client());
     namespaces.delete("claims", &DeleteParams::default()).await?;
     eventually("the namespace is gone", || async {
-        ensure!(namespaces.get_opt("claims").await?.is_none(), "it is still there");
+        ensure!(namespaces.get_opt("claims").await?.is_none(), "the object still exists");
         Ok(())
     })
     .await?;

@@ -239,7 +239,7 @@ fn get(host: &str) -> Option<u16> {
 fn until(is_so: impl Fn() -> bool) {
     let started_at = Instant::now();
     while !is_so() {
-        assert!(started_at.elapsed() < Duration::from_secs(300), "it does not come about");
+        assert!(started_at.elapsed() < Duration::from_secs(300), "timed out waiting for the condition");
         std::thread::sleep(Duration::from_millis(20));
     }
 }

@@ -98,7 +98,7 @@ fn get(ip: Ipv4Addr, port: u16) -> Option<String> {
 fn wait_for_hello(ip: Ipv4Addr) {
     let started_at = Instant::now();
     while get(ip, 30080).is_none() {
-        assert!(started_at.elapsed() < Duration::from_secs(120), "hello does not answer");
+        assert!(started_at.elapsed() < Duration::from_secs(120), "hello did not respond");
         std::thread::sleep(Duration::from_millis(20));
     }
 }

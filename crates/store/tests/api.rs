@@ -152,7 +152,7 @@ async fn rejects_malformed_messages() {
         deep.extend_from_slice(&outer);
     }
     assert!(raw(&channel, "/etcdserverpb.KV/Txn", &deep).await.is_err());
-    assert!(KvClient::new(channel).put(put("k", b"v".to_vec())).await.is_ok(), "it goes on serving");
+    assert!(KvClient::new(channel).put(put("k", b"v".to_vec())).await.is_ok(), "should continue serving");
     etcd.stop().await;
 }
 
@@ -245,7 +245,7 @@ impl WatchSession {
 
     async fn next(&mut self) -> pb::WatchResponse {
         let answer = tokio::time::timeout(TIMEOUT, self.responses.message()).await;
-        answer.expect("an answer must come").unwrap().unwrap()
+        answer.expect("expected a response").unwrap().unwrap()
     }
 
     async fn create(&mut self, create: pb::WatchCreateRequest) -> pb::WatchResponse {
@@ -550,7 +550,7 @@ async fn tls_needs_a_client_certificate() {
     };
     let (cert, key) = (pki.file("client.pem"), pki.file("client.key"));
     assert!(run(vec!["--cert".into(), cert, "--key".into(), key]).await);
-    assert!(!run(vec![]).await, "without a certificate nobody is served");
+    assert!(!run(vec![]).await, "clients without a certificate should be rejected");
     shutdown.cancel();
     served.await.unwrap().unwrap();
     store.shutdown().await;

@@ -1,5 +1,5 @@
 //! A temporarily full or failing disk: no data is lost, writes are rejected with a reason, reads still work,
-//! and the store recovers by itself.
+//! and the store recovers automatically.
 #![allow(clippy::unwrap_used)]
 
 use std::{
@@ -123,7 +123,7 @@ async fn recovers_from_log_write_errors() {
         }
         assert!(started_at.elapsed() < Duration::from_secs(60), "writes blocked instead of failing");
         let others = round + usize::from(round > 0);
-        assert_eq!(all(&kv).await.len(), expected.len() + others, "reads go on");
+        assert_eq!(all(&kv).await.len(), expected.len() + others, "reads should still work");
         log.set(FINE);
         while put(&kv, "/0", "back").await.is_err() {
             assert!(started_at.elapsed() < Duration::from_secs(120), "writes did not resume");
@@ -197,7 +197,7 @@ async fn a_store_on_a_full_disk_can_be_closed() {
     state.set(FULL);
     put(&kv, "/b", "1").await.unwrap_err();
     let closed = tokio::time::timeout(Duration::from_secs(120), kv.shutdown()).await;
-    closed.expect("it does not wait for room");
+    closed.expect("should not wait for capacity");
     drop(kv);
     log.set(FINE);
     state.set(FINE);
@@ -230,8 +230,9 @@ async fn state_read_error_stops_store_without_data_loss() {
         written += 1;
         assert!(written < 10, "something is read");
     }
-    let reason =
-        tokio::time::timeout(Duration::from_secs(120), kv.wait_until_stopped()).await.expect("it tells");
+    let reason = tokio::time::timeout(Duration::from_secs(120), kv.wait_until_stopped())
+        .await
+        .expect("the store should report that it stopped");
     assert!(matches!(reason, Error::Io(_)), "{reason:?}");
     assert!(matches!(watch.recv().await, Some(Err(Error::Io(_)))), "nobody waits for what cannot come");
     kv.shutdown().await;

@@ -264,7 +264,7 @@ async fn leases_survive_a_restart_and_never_run_out_early() {
     kv.shutdown().await;
     let kv = scratch.open().await;
     scratch.clock.advance(Duration::from_secs(50));
-    assert!(kv.lease_keep_alive(ids[0]).await.is_ok(), "it has its full time again");
+    assert!(kv.lease_keep_alive(ids[0]).await.is_ok(), "the full TTL should be restored");
     ids.push(granted(&kv, "/other", 60).await);
     assert_ne!(ids[0], ids[1]);
     let mut stream = kv.watch(watch("/short", 0)).await.unwrap();

@@ -31,7 +31,7 @@ fn etcdctl() -> Option<PathBuf> {
     coracle_test_support::tool("etcdctl")
 }
 
-/// A server over a store in a directory, in a runtime of its own.
+/// A server over a store in a directory, in a dedicated runtime.
 struct Etcd {
     tool: PathBuf,
     endpoint: String,
@@ -138,7 +138,7 @@ struct Background {
 impl Background {
     #[track_caller]
     fn line(&self) -> String {
-        self.lines.recv_timeout(TIMEOUT).expect("a line must come")
+        self.lines.recv_timeout(TIMEOUT).expect("timed out waiting for a line")
     }
 
     #[track_caller]
@@ -242,7 +242,7 @@ fn watch() {
     many.say("progress\n");
     let progress = many.line();
     assert!(progress.starts_with("progress notify: "), "{progress}");
-    // What is compacted cannot be watched.
+    // Compacted revisions cannot be watched.
     etcd.ok(&["compact", "4"]);
     etcd.fails(&["watch", "--rev=2", "w/a"], "mvcc: required revision has been compacted");
 }
@@ -374,8 +374,8 @@ fn quota() {
     etcd.fails(&["put", "small", "1"], "etcdserver: mvcc: database space exceeded");
     etcd.fails(&["lease", "grant", "60"], "etcdserver: mvcc: database space exceeded");
     assert!(etcd.ok(&["endpoint", "status", "-w", "fields"]).contains("NOSPACE"));
-    assert_eq!(etcd.lines(&["get", "q/0", "--keys-only"]), ["q/0", ""], "reads go on");
-    assert_eq!(etcd.lines(&["del", "--prefix", "q/"]), [written.to_string()], "deleting goes on");
+    assert_eq!(etcd.lines(&["get", "q/0", "--keys-only"]), ["q/0", ""], "reads should still work");
+    assert_eq!(etcd.lines(&["del", "--prefix", "q/"]), [written.to_string()], "deletes should still work");
     let revision = written + 2;
     etcd.ok(&["compact", "--physical", &revision.to_string()]);
     etcd.ok(&["defrag"]);

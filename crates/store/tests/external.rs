@@ -45,12 +45,13 @@ async fn put_with_retries(kv: &External, key: &str, value: &str) -> i64 {
 }
 
 async fn next(stream: &mut WatchStream) -> Result<(i64, String), Error> {
-    let message = tokio::time::timeout(TIMEOUT, stream.recv()).await.expect("a message must come");
+    let message =
+        tokio::time::timeout(TIMEOUT, stream.recv()).await.expect("timed out waiting for a message");
     match message.expect("a watch ends with a reason")? {
         WatchMessage::Events { revision, events } => {
             Ok((revision, String::from_utf8(events[0].kv.value.to_vec()).unwrap()))
         }
-        WatchMessage::Progress { .. } => panic!("progress that nobody asked for"),
+        WatchMessage::Progress { .. } => panic!("unrequested progress notification"),
     }
 }
 

@@ -246,7 +246,7 @@ impl Scenario {
         }
     }
 
-    /// Keeps the fault for a while, then clears it. The store must recover by itself.
+    /// Keeps the fault for a while, then clears it. The store must recover automatically.
     async fn recover(&mut self, kv: &dyn Kv) -> Result<(), PowerLost> {
         for _ in 0..self.rng.random_range(0..3) {
             self.pass_time().await;

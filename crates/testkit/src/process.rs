@@ -127,7 +127,7 @@ impl Cluster {
         Builder { program: program.unwrap_or_else(|| "coracle".into()).into(), arguments: Vec::new() }
     }
 
-    /// A client with administrator rights.
+    /// A client with administrator permissions.
     #[must_use]
     pub fn client(&self) -> kube::Client {
         self.client.clone()

@@ -90,7 +90,7 @@ impl Server {
             }
         }
         let answer = sender.send_request(request.body(body.unwrap_or_default())?);
-        Ok(tokio::time::timeout(TIMEOUT, answer).await.context("no answer in time")??)
+        Ok(tokio::time::timeout(TIMEOUT, answer).await.context("timed out waiting for a response")??)
     }
 
     /// Sends a request and reads the whole response.

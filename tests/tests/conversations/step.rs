@@ -203,7 +203,8 @@ async fn watch(server: &Server, step: &Value, variables: &mut Variables, trail: 
     });
     let mut found = run_all(server, steps(step, "during"), variables, &format!("{trail}.")).await?;
     let patience = Duration::from_secs_f64(step["wait"].as_f64().unwrap_or(EVENTS_WAIT_S));
-    let events = tokio::time::timeout(patience, reading).await.context("the watch told too little")??;
+    let events =
+        tokio::time::timeout(patience, reading).await.context("the watch returned too few events")??;
     let seen = events.iter().map(
         |event| json!({"type": event["type"], "object": comparable_body(step, &event["object"], variables)}),
     );

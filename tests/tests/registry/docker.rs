@@ -49,7 +49,7 @@ impl DockerRegistry {
             .stderr(log)
             .spawn()?;
         let registry = Self { host, process, dir };
-        eventually("docker-registry to answer", || async {
+        eventually("docker-registry to respond", || async {
             tokio::net::TcpStream::connect(&registry.host).await?;
             Ok(())
         })

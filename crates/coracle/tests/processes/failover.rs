@@ -80,7 +80,7 @@ fn drop_connections_to(port: &str) {
         is_open.then(|| own_port(fields[1]).unwrap().to_string())
     });
     let ports = open.collect::<Vec<_>>().join(", ");
-    assert!(!ports.is_empty(), "nobody is connected to {port}");
+    assert!(!ports.is_empty(), "no connection to port {port}");
     let rules = format!(
         "add table ip lost; add chain ip lost in {{ type filter hook input priority 0; }}; \
          add rule ip lost in tcp dport {port} tcp sport {{ {ports} }} drop; \

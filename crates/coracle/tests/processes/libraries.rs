@@ -60,7 +60,7 @@ fn the_go_module_passes_its_tests() {
         return skip("client-go", "CORACLE_GOPATH is not set");
     };
     let mut test = Command::new(go);
-    // One compiler at a time: other tests run beside it.
+    // One compiler at a time: other tests run concurrently.
     test.args(["test", "-count=1", "-p=1", "-vet=off", "."]).current_dir(format!("{ROOT}/sdk/go"));
     test.env("GOPATH", path).env("GO111MODULE", "off").env("CGO_ENABLED", "0").env("CORACLE_BIN", PROGRAM);
     let output = test.output().unwrap();

@@ -84,5 +84,5 @@ fn spawn_until_line(mut command: Command, prefix: &str) -> (Process, String) {
     let mut lines = BufReader::new(process.0.stdout.take().unwrap()).lines();
     let line = lines.find_map(|line| line.unwrap().strip_prefix(prefix).map(str::to_owned));
     std::thread::spawn(move || lines.for_each(drop));
-    (process, line.expect("it does not start"))
+    (process, line.expect("the process failed to start"))
 }

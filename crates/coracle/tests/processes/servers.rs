@@ -105,7 +105,9 @@ fn assert_controllers_run(data: &Path) {
             tokio::time::sleep(Duration::from_millis(50)).await;
         }
     };
-    runtime.block_on(async { tokio::time::timeout(TIMEOUT, work).await }).expect("nobody runs controllers");
+    runtime
+        .block_on(async { tokio::time::timeout(TIMEOUT, work).await })
+        .expect("no server runs controllers");
 }
 
 #[test]

@@ -1,6 +1,6 @@
 //! A server of this version takes over from one of an earlier release, and serves that release's agents.
 //!
-//! Each folder of `fixtures/` has what a release wrote: `master.tar.gz` is a data directory without its
+//! Each directory of `fixtures/` has what a release wrote: `master.tar.gz` is a data directory without its
 //! authorities, with the node `old` and its pod `web`; `agent.jsonl` has the requests of that node's agent.
 //! `docs/contributing/releasing.md` says how to add one.
 

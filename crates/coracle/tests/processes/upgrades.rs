@@ -107,7 +107,7 @@ async fn a_cluster_is_upgraded_in_waves_and_rolled_back() -> Result<()> {
     ensure!(failure(&data, &upgrade(&["--from", &good, "--nodes-only"])).contains("servers first"));
     ensure!(output(&data, &upgrade(&["--from", &good, "--servers-only"])) == format!("server/m runs {new}"));
 
-    // The first node rolls back by itself, and the second never gets the order.
+    // The first node rolls back automatically, and the second never gets the order.
     let printed = failure(&data, &upgrade(&["--from", &signer.release(&new, 1, "exit 3")?, "--nodes-only"]));
     ensure!(printed.contains(&format!("node/a: {new} failed, and {old} runs again")), "{printed}");
     ensure!(!site.data("b").join("releases").exists());

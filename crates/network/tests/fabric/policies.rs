@@ -38,10 +38,10 @@ async fn connections_obey_both_sides_and_the_newest_policies() {
     assert!(fabric.dial_sandbox("web", 80).await.is_ok());
 
     sync(&fabric, 2, &[], &[("web", None, None), ("friend", None, Some(0)), ("stranger", None, None)]);
-    assert!(is_refused(&friend.connect(to).await), "it may go nowhere");
+    assert!(is_refused(&friend.connect(to).await), "all egress should be denied");
     assert!(stranger.connect(to).await.is_ok());
     kept.write_all(b"x").await.unwrap();
-    assert_eq!(accepted.read(&mut [0]).await.unwrap(), 1, "what is connected goes on");
+    assert_eq!(accepted.read(&mut [0]).await.unwrap(), 1, "established connections should stay open");
 
     fabric.sync(&SyncRequest { generation: 3, ..SyncRequest::default() }).unwrap();
     assert!(is_refused(&friend.connect(to).await), "nobody has said that there are none");
@@ -62,7 +62,7 @@ async fn policies_apply_to_service_endpoint() {
         let services = vec![service.clone()];
         fabric.sync(&SyncRequest { generation, services, policies, ..SyncRequest::default() }).unwrap();
         assert_eq!(friend.connect(to).await.is_ok(), allowed == web.ip());
-        assert!(web.connect(to).await.is_ok(), "a Service may lead a pod to itself");
+        assert!(web.connect(to).await.is_ok(), "a Service may route a pod to itself");
     }
 }
 

@@ -47,7 +47,7 @@ fn count_panics() {
     });
 }
 
-/// Runs a fuzz function with a node of its own.
+/// Runs a fuzz function with a dedicated node.
 fn run(
     name: &str,
     seeds: &[Vec<u8>],
@@ -85,7 +85,7 @@ fn mutate_message(data: &mut Vec<u8>, seeds: &[Vec<u8>], random: &mut Random) {
 
 /// Awaits a response, and panics on a timeout or transport error.
 async fn expect_response<T>(call: impl Future<Output = Result<T, Status>>) -> Result<T, Status> {
-    let response = timeout(TIMEOUT, call).await.expect("no answer");
+    let response = timeout(TIMEOUT, call).await.expect("no response");
     if let Err(status) = &response {
         let is_refusal = !matches!(status.code(), Code::Unknown | Code::Unavailable | Code::Cancelled);
         assert!(is_refusal, "{status}");

@@ -270,7 +270,7 @@ impl Pod<'_> {
         self.node.fabric.dial(to.ip(), to.port()).await.unwrap()
     }
 
-    /// One HTTP/1.1 request on a connection of its own; the whole response as text.
+    /// One HTTP/1.1 request on a dedicated connection; the whole response as text.
     pub(crate) async fn http(&self, port: u16, request: &str) -> String {
         let mut stream = self.dial(port).await;
         stream.write_all(request.as_bytes()).await.unwrap();

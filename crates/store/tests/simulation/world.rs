@@ -1,4 +1,4 @@
-//! What everything in a simulation shares: time, the trace, the history, and the members.
+//! Shared simulation state: time, the trace, the history, and the members.
 
 use std::{
     cell::{Cell, RefCell},

@@ -1,6 +1,6 @@
 //! The conformance suite for implementations of [`Kv`]. A failing case panics.
 //!
-//! Each case works below a prefix of its own, so that one engine serves the whole suite;
+//! Each case works below a dedicated prefix, so that one engine serves the whole suite;
 //! only [`CASES`] that compact may disturb others, so run them in order, one at a time.
 
 mod compaction;
@@ -119,9 +119,10 @@ fn compare(range: KeyRange, result: CompareResult, target: CompareTarget) -> Com
 
 /// The next revision's events.
 async fn next(stream: &mut WatchStream) -> Result<(i64, Vec<Event>), Error> {
-    let message = tokio::time::timeout(TIMEOUT, stream.recv()).await.expect("a message must come");
+    let message =
+        tokio::time::timeout(TIMEOUT, stream.recv()).await.expect("timed out waiting for a message");
     match message.expect("a watch ends with a reason")? {
         WatchMessage::Events { revision, events } => Ok((revision, events)),
-        WatchMessage::Progress { .. } => panic!("progress that nobody asked for"),
+        WatchMessage::Progress { .. } => panic!("unrequested progress notification"),
     }
 }

@@ -77,7 +77,7 @@ pub(super) async fn past_and_future_revisions(s: &Subject) {
         let kvs: Vec<_> = response.kvs.iter().map(|kv| (kv.key.as_ref(), kv.value.as_ref())).collect();
         let expected: Vec<_> = expected.iter().map(|(k, v)| (k.as_bytes(), v.as_bytes())).collect();
         assert_eq!(kvs, expected, "at revision {}", revision - begin);
-        assert_eq!(response.revision, end, "the header tells the present");
+        assert_eq!(response.revision, end, "the header should report the current revision");
     }
     let future = RangeRequest { revision: end + 1, ..RangeRequest::new(prefix("/pf/")) };
     assert_eq!(s.kv.range(future).await, Err(Error::FutureRevision));

@@ -170,5 +170,5 @@ pub(super) async fn progress_on_demand(s: &Subject) {
     }
     let next_one = s.put("/pod/b", "").await;
     assert_eq!(next(&mut other).await.unwrap().0, written);
-    assert_eq!(next(&mut other).await.unwrap().0, next_one, "who did not ask is told nothing");
+    assert_eq!(next(&mut other).await.unwrap().0, next_one, "unrequested notification");
 }

@@ -1,6 +1,6 @@
 //! Randomness of the whole process, from a seed.
 //!
-//! Hash maps, tokio's `select!` and every generator that nobody seeded ask the operating
+//! Hash maps, tokio's `select!` and unseeded generators ask the operating
 //! system for their first bytes, through libc's `getrandom`. The test program defines that
 //! function itself, so that two processes that run the same seed draw the same numbers:
 //! what iterates over a hash map, or polls in random order, repeats exactly.

@@ -40,7 +40,7 @@ pub struct TlsFiles {
     pub key: PathBuf,
 }
 
-/// What one member is started with.
+/// Startup options for one member.
 struct Member {
     name: String,
     client: u16,

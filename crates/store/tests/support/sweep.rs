@@ -55,7 +55,7 @@ pub(crate) fn isolated<T: Send + 'static>(seed: u64, run: impl FnOnce(u64) -> T 
     }
 }
 
-/// Runs the test `name` of this program with a seed, in a process of its own.
+/// Runs the test `name` of this program with a seed, in a dedicated process.
 pub(crate) fn run_in_subprocess(name: &str, seed: u64) -> Output {
     let program = env::current_exe().expect("this program's path");
     let mut command = Command::new(program);
@@ -86,9 +86,7 @@ fn wait_with_timeout(child: Child) -> Output {
 
 /// The command that reproduces a seed.
 pub(crate) fn replay(program: &str, name: &str, seed: u64) -> String {
-    format!(
-        "{SEED}={seed} cargo test --release -p coracle-store --test {program} -- --exact {name} --nocapture"
-    )
+    format!("{SEED}={seed} cargo test -p coracle-store --test {program} -- --exact {name} --nocapture")
 }
 
 /// Runs the test `name` of the test program `program` with every seed, on all cores.

@@ -58,7 +58,7 @@ impl Namespace {
     }
 }
 
-/// A device behind a router of its own.
+/// A device behind a dedicated router.
 pub(super) struct Home {
     number: u8,
     pub(super) device: Namespace,
