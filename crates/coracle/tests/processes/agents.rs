@@ -14,10 +14,10 @@ use crate::failover::wait_for_pod;
 use crate::{Process, TIMEOUT, coracle, failure, output, spawn_until_line, start_server};
 
 /// Waits until the node `edge` has reported Ready at or after `since`, to the second.
-pub(crate) fn wait_until_ready(server: &Path, since: k8s_openapi::jiff::Timestamp) {
+pub(crate) fn wait_until_ready(server_dir: &Path, since: k8s_openapi::jiff::Timestamp) {
     let runtime = tokio::runtime::Runtime::new().unwrap();
     let ready = async {
-        let client = coracle_client::remote(&server.join("kubeconfig"), "test").await.unwrap();
+        let client = coracle_client::remote(&server_dir.join("kubeconfig"), "test").await.unwrap();
         let nodes = Api::<Node>::all(client);
         loop {
             let node = nodes.get_opt("edge").await.unwrap();
@@ -38,8 +38,8 @@ pub(crate) fn wait_until_ready(server: &Path, since: k8s_openapi::jiff::Timestam
 #[test]
 fn agent_needs_token_only_for_first_join() {
     let dir = tempfile::tempdir().unwrap();
-    let (server, worker) = (dir.path().join("server"), dir.path().join("worker"));
-    let (_server, url) = start_server(&server);
+    let (server_dir, worker) = (dir.path().join("server"), dir.path().join("worker"));
+    let (_server, url) = start_server(&server_dir);
     let url = url.as_str();
 
     let own = ["agent", "--node-name", "edge", "--node-ip", "127.0.0.9"];
@@ -49,15 +49,15 @@ fn agent_needs_token_only_for_first_join() {
         failure(&dir.path().join("stranger"), &all.split(' ').collect::<Vec<_>>())
     };
     // An agent is rejected with a server token or a wrong secret.
-    assert!(refused(&output(&server, &["token"])).contains("not let in"));
-    let token = output(&server, &["token", "create", "--agent"]);
+    assert!(refused(&output(&server_dir, &["token"])).contains("not let in"));
+    let token = output(&server_dir, &["token", "create", "--agent"]);
     let (start, _) = token.rsplit_once('.').unwrap();
     assert!(refused(&format!("{start}.0123456789abcdef")).contains("not let in"));
 
     let started = k8s_openapi::jiff::Timestamp::now();
     let all = join(&token);
     let mut agent = Process(coracle(&worker, &all.split(' ').collect::<Vec<_>>()).spawn().unwrap());
-    wait_until_ready(&server, started);
+    wait_until_ready(&server_dir, started);
     let listed = output(&worker, &["certs"]);
     assert!(listed.contains("serving.crt") && listed.contains("client.crt"), "{listed}");
 
@@ -68,7 +68,7 @@ fn agent_needs_token_only_for_first_join() {
     let again = k8s_openapi::jiff::Timestamp::now();
     agent.0 = coracle(&worker, &own).spawn().unwrap();
     let started_at = Instant::now();
-    wait_until_ready(&server, again);
+    wait_until_ready(&server_dir, again);
     assert!(started_at.elapsed() < TIMEOUT);
 }
 
@@ -96,14 +96,14 @@ fn wait_for_response(address: &str, text: &str) {
 #[test]
 fn a_node_starts_its_pods_again_without_a_server() {
     let dir = tempfile::tempdir().unwrap();
-    let (server, worker) = (dir.path().join("server"), dir.path().join("worker"));
-    let (process, url) = start_server(&server);
-    let token = output(&server, &["token", "create", "--agent"]);
+    let (server_dir, worker) = (dir.path().join("server"), dir.path().join("worker"));
+    let (process, url) = start_server(&server_dir);
+    let token = output(&server_dir, &["token", "create", "--agent"]);
     let own = ["agent", "--node-name", "edge", "--node-ip", "127.0.0.10"];
     let started_at = k8s_openapi::jiff::Timestamp::now();
     let join = [&own[..], &["--server", &url, "--token", &token]].concat();
     let mut agent = Process(coracle(&worker, &join).spawn().unwrap());
-    wait_until_ready(&server, started_at);
+    wait_until_ready(&server_dir, started_at);
 
     let map = json!({"metadata": {"name": "words"}, "data": {"greeting": "still here"}});
     let message =
@@ -112,7 +112,7 @@ fn a_node_starts_its_pods_again_without_a_server() {
         "name": "c", "image": "coracle.local/samples/hello:latest", "env": [message],
         "ports": [{"containerPort": 8080, "hostPort": 18082}]}]}});
     tokio::runtime::Runtime::new().unwrap().block_on(async {
-        let client = coracle_client::remote(&server.join("kubeconfig"), "test").await.unwrap();
+        let client = coracle_client::remote(&server_dir.join("kubeconfig"), "test").await.unwrap();
         let params = PostParams::default();
         let maps: Api<ConfigMap> = Api::default_namespaced(client.clone());
         maps.create(&params, &serde_json::from_value(map).unwrap()).await.unwrap();
@@ -120,7 +120,7 @@ fn a_node_starts_its_pods_again_without_a_server() {
         pods.create(&params, &serde_json::from_value(pod).unwrap()).await.unwrap();
     });
     wait_for_response("127.0.0.10:18082", "still here");
-    tokio::runtime::Runtime::new().unwrap().block_on(wait_for_pod(&server, "door"));
+    tokio::runtime::Runtime::new().unwrap().block_on(wait_for_pod(&server_dir, "door"));
 
     // Lose the server first, then simulate a power loss.
     drop(process);
@@ -132,9 +132,9 @@ fn a_node_starts_its_pods_again_without_a_server() {
 }
 
 /// Waits for the tunnel address on the Node `edge` and returns it.
-fn tunnel_address(server: &Path) -> String {
+fn tunnel_address(server_dir: &Path) -> String {
     let advertised = async {
-        let client = coracle_client::remote(&server.join("kubeconfig"), "test").await.unwrap();
+        let client = coracle_client::remote(&server_dir.join("kubeconfig"), "test").await.unwrap();
         let nodes = Api::<Node>::all(client);
         loop {
             let mut advertised = nodes.get("edge").await.unwrap().metadata.annotations.unwrap_or_default();
@@ -153,11 +153,11 @@ fn tunnel_address(server: &Path) -> String {
 #[test]
 fn a_hung_runtime_shows_in_the_node() {
     let dir = tempfile::tempdir().unwrap();
-    let (server, worker) = (dir.path().join("server"), dir.path().join("worker"));
-    let (_server, url) = start_server(&server);
-    let token = output(&server, &["token", "create", "--agent"]);
+    let (server_dir, worker) = (dir.path().join("server"), dir.path().join("worker"));
+    let (_server, url) = start_server(&server_dir);
+    let token = output(&server_dir, &["token", "create", "--agent"]);
     let kubeconfig = dir.path().join("edge.kubeconfig");
-    let text = output(&server, &["kubeconfig", "--node", "edge", "--node-ip", "127.0.0.11"]);
+    let text = output(&server_dir, &["kubeconfig", "--node", "edge", "--node-ip", "127.0.0.11"]);
     std::fs::write(&kubeconfig, text).unwrap();
     let alone = ["runtime", "--node-name", "edge", "--node-ip", "127.0.0.11", "--kubeconfig"];
     let alone = [&alone[..], &[kubeconfig.to_str().unwrap()]].concat();
@@ -166,13 +166,13 @@ fn a_hung_runtime_shows_in_the_node() {
     let own = ["agent", "--node-name", "edge", "--node-ip", "127.0.0.11", "--container-runtime-endpoint"];
     let join = [&own[..], &[&socket, "--server", &url, "--token", &token]].concat();
     let _agent = Process(coracle(&worker, &join).spawn().unwrap());
-    wait_until_ready(&server, started_at);
-    assert!(tunnel_address(&server).starts_with("127.0.0.11:"));
+    wait_until_ready(&server_dir, started_at);
+    assert!(tunnel_address(&server_dir).starts_with("127.0.0.11:"));
 
     let id = rustix::process::Pid::from_child(&runtime.0);
     rustix::process::kill_process(id, rustix::process::Signal::STOP).unwrap();
     let hung = tokio::runtime::Runtime::new().unwrap().block_on(async {
-        let client = coracle_client::remote(&server.join("kubeconfig"), "test").await.unwrap();
+        let client = coracle_client::remote(&server_dir.join("kubeconfig"), "test").await.unwrap();
         let nodes = Api::<Node>::all(client);
         tokio::time::timeout(TIMEOUT, async {
             loop {
@@ -190,5 +190,5 @@ fn a_hung_runtime_shows_in_the_node() {
     rustix::process::kill_process(id, rustix::process::Signal::CONT).unwrap();
     let message = hung.expect("the node stays Ready");
     assert!(message.contains("container runtime is down: no answer within 5 s"), "{message}");
-    wait_until_ready(&server, k8s_openapi::jiff::Timestamp::now());
+    wait_until_ready(&server_dir, k8s_openapi::jiff::Timestamp::now());
 }

@@ -104,31 +104,40 @@ fn large_module_does_not_block_other_pods() {
 #[tokio::test]
 async fn a_server_compiles_for_a_device() {
     let dir = tempfile::tempdir().unwrap();
-    let (server, log) = (dir.path().join("server"), dir.path().join("device.log"));
-    let _up = spawn_until_line(coracle(&server, &["up", "--port", "0", "--node-ip", "auto"]), "kubeconfig: ");
+    let (server_dir, log) = (dir.path().join("server"), dir.path().join("device.log"));
+    let _up =
+        spawn_until_line(coracle(&server_dir, &["up", "--port", "0", "--node-ip", "auto"]), "kubeconfig: ");
     let setting = |name: &str, default: &str| std::env::var(name).unwrap_or_else(|_| default.to_owned());
     let mut agent = std::process::Command::new("env");
     agent.args(setting("CORACLE_DEVICE_RUNNER", "").split_whitespace());
     agent.arg(setting("CORACLE_DEVICE_PROGRAM", env!("CARGO_BIN_EXE_coracle")));
-    agent.args(["agent", "-v", "--node-name", "device", "--compile-on-server", "--server", &url_of(&server)]);
-    agent.args(["--disable-gateway", "--token", &output(&server, &["token", "create", "--agent"])]);
+    agent.args([
+        "agent",
+        "-v",
+        "--node-name",
+        "device",
+        "--compile-on-server",
+        "--server",
+        &url_of(&server_dir),
+    ]);
+    agent.args(["--disable-gateway", "--token", &output(&server_dir, &["token", "create", "--agent"])]);
     agent.env("CORACLE_DATA_DIR", dir.path().join("device")).env_remove("RUST_LOG");
     agent.stderr(std::fs::File::create(&log).unwrap());
     let _agent = spawn_until_line(agent, "node ");
 
-    let client = coracle_client::remote(&server.join("kubeconfig"), "test").await.unwrap();
+    let client = coracle_client::remote(&server_dir.join("kubeconfig"), "test").await.unwrap();
     for node in ["device", "node-1"] {
         let container = json!({"name": "c", "image": "coracle.local/samples/hello:latest"});
         let pod = json!({"metadata": {"name": node}, "spec": {"nodeName": node, "containers": [container]}});
         let pods: Api<Pod> = Api::default_namespaced(client.clone());
         pods.create(&PostParams::default(), &serde_json::from_value(pod).unwrap()).await.unwrap();
-        wait_for_pod(&server, node).await;
+        wait_for_pod(&server_dir, node).await;
         let request = http::Request::get(format!("/api/v1/namespaces/default/pods/{node}:8080/proxy/"));
         assert!(client.request_text(request.body(Vec::new()).unwrap()).await.unwrap().contains(node));
     }
     let log = std::fs::read_to_string(log).unwrap();
     assert!(log.contains("a server has compiled this") && !log.contains("compiling locally"), "{log}");
     let processor = format!("-{}", setting("CORACLE_DEVICE_PROCESSOR", std::env::consts::ARCH));
-    let mut kept = std::fs::read_dir(server.join("compiled")).unwrap();
+    let mut kept = std::fs::read_dir(server_dir.join("compiled")).unwrap();
     assert!(kept.any(|file| file.unwrap().file_name().to_string_lossy().contains(&processor)));
 }

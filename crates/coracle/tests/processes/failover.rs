@@ -97,8 +97,8 @@ fn connections_that_go_dead_are_replaced() {
         return;
     }
     let dir = tempfile::tempdir().unwrap();
-    let (server, worker) = (dir.path().join("server"), dir.path().join("worker"));
-    let command = coracle(&server, &["apiserver", "--port", "0", "--peer-port", "0"]);
+    let (server_dir, worker) = (dir.path().join("server"), dir.path().join("worker"));
+    let command = coracle(&server_dir, &["apiserver", "--port", "0", "--peer-port", "0"]);
     let _server = spawn_until_line(command, "kubeconfig: ");
     let kubeconfig = server.join("kubeconfig");
     let alone = |part: &str| {
@@ -109,7 +109,7 @@ fn connections_that_go_dead_are_replaced() {
     let _controllers = alone("controller-manager");
     let _scheduler = alone("scheduler");
     let credential = dir.path().join("edge.kubeconfig");
-    std::fs::write(&credential, output(&server, &["kubeconfig", "--node", "edge"])).unwrap();
+    std::fs::write(&credential, output(&server_dir, &["kubeconfig", "--node", "edge"])).unwrap();
     let agent = ["agent", "--node-name", "edge", "--kubeconfig", credential.to_str().unwrap()];
     let _agent = Process(coracle(&worker, &agent).spawn().unwrap());
 
@@ -123,7 +123,7 @@ fn connections_that_go_dead_are_replaced() {
             "spec": {"selector": {"matchLabels": labels}, "template": template},
         }))
         .unwrap();
-        let deployments: Api<Deployment> = Api::default_namespaced(client(&server).await);
+        let deployments: Api<Deployment> = Api::default_namespaced(client(&server_dir).await);
         deployments.create(&PostParams::default(), &deployment).await.unwrap();
         eventually(&format!("{name} to be available"), || async {
             let status = deployments.get(name).await?.status.unwrap_or_default();
@@ -134,7 +134,7 @@ fn connections_that_go_dead_are_replaced() {
         .unwrap();
     };
     runtime.block_on(deploy("before"));
-    drop_connections_to(url_of(&server).rsplit_once(':').unwrap().1);
+    drop_connections_to(url_of(&server_dir).rsplit_once(':').unwrap().1);
     runtime.block_on(deploy("after"));
 }
 
@@ -145,9 +145,9 @@ fn partitioned_server_evicts_no_pods() {
         return;
     }
     let dir = tempfile::tempdir().unwrap();
-    let server = dir.path().join("server");
-    let (_server, url) = start_server(&server);
-    let token = output(&server, &["token", "create", "--agent"]);
+    let server_dir = dir.path().join("server");
+    let (_server, url) = start_server(&server_dir);
+    let token = output(&server_dir, &["token", "create", "--agent"]);
     let _agents = ["a", "b"].map(|name| {
         let ip = if name == "a" { "127.0.0.21" } else { "127.0.0.22" };
         let own = ["agent", "--node-name", name, "--node-ip", ip, "--server", &url, "--token", &token];
@@ -155,7 +155,7 @@ fn partitioned_server_evicts_no_pods() {
     });
     let runtime = tokio::runtime::Runtime::new().unwrap();
     let before = runtime.block_on(async {
-        let pods: Api<Pod> = Api::default_namespaced(client(&server).await);
+        let pods: Api<Pod> = Api::default_namespaced(client(&server_dir).await);
         for node in ["a", "b"] {
             let mut pod = pod(&format!("on-{node}"), node);
             // With this toleration the pod is evicted as soon as its node is tainted unreachable.
@@ -163,9 +163,9 @@ fn partitioned_server_evicts_no_pods() {
                 "effect": "NoExecute", "tolerationSeconds": 0}]);
             pod.spec.as_mut().unwrap().tolerations = serde_json::from_value(toleration).unwrap();
             pods.create(&PostParams::default(), &pod).await.unwrap();
-            wait_for_pod(&server, &format!("on-{node}")).await;
+            wait_for_pod(&server_dir, &format!("on-{node}")).await;
         }
-        pod_restarts(&server).await.unwrap()
+        pod_restarts(&server_dir).await.unwrap()
     });
     let port = url.rsplit_once(':').unwrap().1;
     let rules = format!(
@@ -176,12 +176,12 @@ fn partitioned_server_evicts_no_pods() {
     std::thread::sleep(PARTITION_DURATION);
     assert!(Command::new("nft").arg("delete table ip cut").status().unwrap().success());
     runtime.block_on(async {
-        tokio::join!(wait_for_heartbeat(&server, "a"), wait_for_heartbeat(&server, "b"));
-        let events: Api<Event> = Api::default_namespaced(client(&server).await);
+        tokio::join!(wait_for_heartbeat(&server_dir, "a"), wait_for_heartbeat(&server_dir, "b"));
+        let events: Api<Event> = Api::default_namespaced(client(&server_dir).await);
         let events = events.list(&ListParams::default()).await.unwrap();
         let reasons: BTreeSet<_> = events.into_iter().filter_map(|event| event.reason).collect();
         assert!(reasons.contains("EvictionsStopped"), "{reasons:?}");
-        assert_eq!(pod_restarts(&server).await.unwrap(), before);
+        assert_eq!(pod_restarts(&server_dir).await.unwrap(), before);
     });
 }
 

@@ -50,11 +50,11 @@ async fn without_events(listener: UnixListener, socket: &Path) {
 #[test]
 fn polls_runtime_without_event_support() {
     let dir = tempfile::tempdir().unwrap();
-    let (server, worker) = (dir.path().join("server"), dir.path().join("worker"));
-    let (_server, url) = start_server(&server);
-    let token = output(&server, &["token", "create", "--agent"]);
+    let (server_dir, worker) = (dir.path().join("server"), dir.path().join("worker"));
+    let (_server, url) = start_server(&server_dir);
+    let token = output(&server_dir, &["token", "create", "--agent"]);
     let kubeconfig = dir.path().join("edge.kubeconfig");
-    let text = output(&server, &["kubeconfig", "--node", "edge", "--node-ip", "127.0.0.12"]);
+    let text = output(&server_dir, &["kubeconfig", "--node", "edge", "--node-ip", "127.0.0.12"]);
     std::fs::write(&kubeconfig, text).unwrap();
     let alone = ["runtime", "--node-name", "edge", "--node-ip", "127.0.0.12", "--kubeconfig"];
     let alone = [&alone[..], &[kubeconfig.to_str().unwrap()]].concat();
@@ -70,12 +70,12 @@ fn polls_runtime_without_event_support() {
     let join = [&own[..], &[&endpoint, "--server", &url, "--token", &token]].concat();
     let began = Timestamp::now();
     let _agent = Process(coracle(&worker, &join).spawn().unwrap());
-    wait_until_ready(&server, began);
+    wait_until_ready(&server_dir, began);
 
     let pod = json!({"metadata": {"name": "brief"}, "spec": {"restartPolicy": "Never", "containers": [{
         "name": "c", "image": "coracle.local/samples/toolbox:latest", "command": ["sleep", "2"]}]}});
     let ended = async {
-        let client = coracle_client::remote(&server.join("kubeconfig"), "test").await.unwrap();
+        let client = coracle_client::remote(&server_dir.join("kubeconfig"), "test").await.unwrap();
         let pods: Api<Pod> = Api::default_namespaced(client);
         pods.create(&PostParams::default(), &serde_json::from_value(pod).unwrap()).await.unwrap();
         while pods.get("brief").await.unwrap().status.unwrap().phase.as_deref() != Some("Succeeded") {
