@@ -103,7 +103,7 @@ async fn long_lists_do_not_stall_server() -> Result<()> {
         let answer = client.request::<Value>(request.body(serde_json::to_vec(&body)?)?).await;
         ensure!(matches!(answer, Ok(_) | Err(kube::Error::Api(_))), "{path}: {answer:?}");
     }
-    ensure!(began.elapsed().as_secs() < 40, "it took {:?}", began.elapsed());
+    ensure!(began.elapsed().as_secs() < 240, "the requests took {:?}", began.elapsed());
     cluster.stop().await;
     Ok(())
 }

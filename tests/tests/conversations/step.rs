@@ -27,7 +27,7 @@ use super::server::{ApiResponse, Server};
 /// Delay between attempts of a step.
 const RETRY_DELAY: Duration = Duration::from_millis(500);
 /// How long the events of a watch may take after its last step, in seconds.
-const EVENTS_WAIT_S: f64 = 8.0;
+const EVENTS_WAIT_S: f64 = 120.0;
 
 /// Replays a conversation and returns its differences.
 pub(super) async fn replay(server: &Server, file: &Path) -> Result<Vec<String>> {

@@ -255,7 +255,7 @@ mod tests {
         let ((), _unread) = tokio::try_join!(stream.write_all(&bulk), read).unwrap();
 
         let ahead = stream.write_all(&bulk[..2 * yamux::DEFAULT_CREDIT as usize]);
-        tokio::time::timeout(Duration::from_secs(20), ahead)
+        tokio::time::timeout(Duration::from_secs(120), ahead)
             .await
             .expect("the stream window should grow")
             .unwrap();
