@@ -62,7 +62,7 @@ impl Account {
 }
 
 impl Order {
-    /// Returns one challenge for each name that is not yet authorised: the first of `preferred` that the CA
+    /// Returns one challenge for each name that is not yet authorized: the first of `preferred` that the CA
     /// offers, or DNS-01 for a wildcard.
     ///
     /// # Errors

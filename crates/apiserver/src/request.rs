@@ -292,7 +292,7 @@ impl RequestInfo {
         };
     }
 
-    /// `<group>/<version>`, or the version alone for the core group.
+    /// `<group>/<version>`, or only the version for the core group.
     #[must_use]
     pub fn api_version(&self) -> String {
         if self.group.is_empty() { self.version.clone() } else { format!("{}/{}", self.group, self.version) }

@@ -183,7 +183,7 @@ fn agent_value(user_agent: &str) -> HeaderValue {
 }
 
 /// Returns a component's user agent; the part before the slash becomes its field manager. Standard components
-/// use the upstream names, which tools rely on to recognise field owners.
+/// use the upstream names, which tools rely on to recognize field owners.
 #[must_use]
 pub fn user_agent(component: &str) -> String {
     let program = match component {

@@ -145,7 +145,7 @@ impl Controls {
         Ok(self.call::<Time>(Method::GET, CLOCK, Value::Null).await?.now)
     }
 
-    /// Advances the cluster's clock and returns the new time. Timers that are now due fire right afterwards.
+    /// Advances the cluster's clock and returns the new time. Timers that are now due fire right afterward.
     ///
     /// # Errors
     /// If the total offset would exceed five years.

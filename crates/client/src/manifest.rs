@@ -72,7 +72,7 @@ pub enum Error {
         /// What is wrong with it.
         problem: String,
     },
-    /// The API server refused it.
+    /// The API server rejected the object.
     #[error("{}, document {number} ({what}): {message}", file.display())]
     Refused {
         /// The file.

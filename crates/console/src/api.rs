@@ -37,7 +37,7 @@ pub trait ApiServer: Send + Sync {
     /// means that the page has its own origin; otherwise it is sandboxed.
     fn proxy(&self, user: UserInfo, prefix: String, request: Request<Body>) -> BoxFuture<'_, Response<Body>>;
 
-    /// Cancelled when the server stops.
+    /// Canceled when the server stops.
     fn stopping(&self) -> CancellationToken;
 }
 

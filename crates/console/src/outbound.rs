@@ -22,10 +22,10 @@ use crate::wire;
 const CALL_TIMEOUT: Duration = Duration::from_secs(30);
 /// Maximum response size; larger ones yield 502.
 const RESPONSE_BYTES_MAX: usize = 8 << 20;
-/// Maximum number of concurrent calls. Waiting counts towards the timeout.
+/// Maximum number of concurrent calls. Waiting counts toward the timeout.
 const CALLS_MAX: usize = 16;
 
-/// A lazily initialised HTTP client.
+/// A lazily initialized HTTP client.
 #[derive(Debug)]
 pub(crate) struct Outbound {
     /// The server's name, for error messages.

@@ -3,7 +3,7 @@
 //! `cargo bench -p coracle --bench api` starts the real binary without nodes, five times
 //! (`CORACLE_BENCH_RUNS`), and generates load on the same cores. `CORACLE_BENCH_OBJECTS=100000` first creates
 //! that many 1 KiB ConfigMaps, to measure their memory use and their effect on request cost.
-#![allow(clippy::unwrap_used, reason = "a benchmark that cannot go on has failed")]
+#![allow(clippy::unwrap_used, reason = "benchmarks panic on failure")]
 
 mod up;
 

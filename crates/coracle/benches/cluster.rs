@@ -6,7 +6,7 @@
 //!
 //! `CORACLE_BENCH_PODS` (200) sets the number of pods, and `CORACLE_BENCH_IN_FLIGHT` (16) how many start
 //! concurrently. A tenth of them are probed every ten seconds.
-#![allow(clippy::unwrap_used, reason = "a benchmark that cannot go on has failed")]
+#![allow(clippy::unwrap_used, reason = "benchmarks panic on failure")]
 
 mod up;
 

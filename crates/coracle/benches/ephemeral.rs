@@ -3,7 +3,7 @@
 //!
 //! The snapshot has `CORACLE_BENCH_DEFINITIONS` (50) CustomResourceDefinitions with ten objects each. The namespace
 //! has a Service and thirty other objects. `CORACLE_BENCH_CLUSTERS` (100) clusters start together.
-#![allow(clippy::unwrap_used, reason = "a benchmark that cannot go on has failed")]
+#![allow(clippy::unwrap_used, reason = "benchmarks panic on failure")]
 
 mod up;
 

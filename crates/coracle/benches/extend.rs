@@ -4,7 +4,7 @@
 //! `cargo bench -p coracle --bench extend` runs five times (`CORACLE_BENCH_RUNS`) against the real binary
 //! without nodes. `CORACLE_BENCH_DEFINITIONS=5000` changes the number of CRDs. Authorization and admission
 //! times come from the server's metrics.
-#![allow(clippy::unwrap_used, reason = "a benchmark that cannot go on has failed")]
+#![allow(clippy::unwrap_used, reason = "benchmarks panic on failure")]
 
 mod up;
 
@@ -121,7 +121,7 @@ fn definitions(data: &Path, figures: &mut Figures) {
     figures.push((format!("{count} definitions: more memory (MB)"), after_mb - before_mb));
 }
 
-/// Returns the time to ready in milliseconds, memory shortly afterwards in MB, and the process.
+/// Returns the time to ready in milliseconds, memory shortly afterward in MB, and the process.
 fn measure_startup(data: &Path) -> (f64, f64, Up) {
     let mut times: Vec<f64> = (0..4)
         .map(|_| {

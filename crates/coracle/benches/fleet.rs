@@ -3,7 +3,7 @@
 //! `CORACLE_BENCH_AGENTS` (5,000) simulated agents run in this process. Each loads the servers like a real
 //! one, with its own certificate and uplink, the node directory, two clients and five watches. None has a
 //! kubelet.
-#![allow(clippy::unwrap_used, reason = "a benchmark that cannot go on has failed")]
+#![allow(clippy::unwrap_used, reason = "benchmarks panic on failure")]
 
 mod up;
 

@@ -4,7 +4,7 @@
 //! its own network namespace, with a second nginx as the backend of both proxies. Each run loads one proxy
 //! and then the other. `CORACLE_BENCH_APPLICATIONS=10000` keeps that many applications scaled to zero while
 //! one is woken.
-#![allow(clippy::unwrap_used, reason = "a benchmark that cannot go on has failed")]
+#![allow(clippy::unwrap_used, reason = "benchmarks panic on failure")]
 
 mod up;
 

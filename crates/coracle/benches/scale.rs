@@ -5,7 +5,7 @@
 //! `CORACLE_BENCH_GROUP` (1,000). Throughput is measured from the first create to the last binding, while the
 //! server also starts the pods and this process creates them. The idle cluster is measured for
 //! `CORACLE_BENCH_IDLE_S` (30).
-#![allow(clippy::unwrap_used, reason = "a benchmark that cannot go on has failed")]
+#![allow(clippy::unwrap_used, reason = "benchmarks panic on failure")]
 
 mod up;
 

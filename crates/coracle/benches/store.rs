@@ -5,7 +5,7 @@
 //! between the two, and prints the medians: operations per second, p50 and p99 latency, and server CPU time
 //! per operation. The load generator runs on the same cores. `CORACLE_BENCH_ONLY=put` selects workloads by
 //! name prefix. Needs Debian's `etcd` on PATH.
-#![allow(clippy::unwrap_used, reason = "a benchmark that cannot go on has failed")]
+#![allow(clippy::unwrap_used, reason = "benchmarks panic on failure")]
 
 mod up;
 

@@ -14,10 +14,10 @@ use crate::network::v1::node_network_client::NodeNetworkClient;
 
 /// Bytes in flight in each direction of a stream.
 const BUFFER_BYTES: usize = 16 << 10;
-/// Frames queued towards the runtime.
+/// Frames queued toward the runtime.
 const FRAMES_MAX: usize = 4;
 
-/// Connects; `None` when the runtime has no network of its own. The stream ends when either side has finished.
+/// Connects; `None` when the runtime does not provide a network. The stream ends when either side has finished.
 ///
 /// # Errors
 /// The status returned by the network service.

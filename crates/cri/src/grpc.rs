@@ -64,7 +64,7 @@ pub(crate) trait Methods: Send + Sync + 'static {
     fn handler(path: &str) -> Option<Handler<Self>>;
 }
 
-/// Serves the methods of `S`, and answers UNIMPLEMENTED for any other.
+/// Serves the methods of `S`, and returns UNIMPLEMENTED for any other.
 pub(crate) struct Server<S: ?Sized>(pub(crate) Arc<S>);
 
 impl<S: ?Sized> Clone for Server<S> {

@@ -93,7 +93,7 @@ where
 
 /// Returns a channel that connects on its first call and reconnects after the runtime restarts.
 pub fn connect_lazy(endpoint: &Path) -> Channel {
-    // Not generic, or each caller's crate would compile an HTTP/2 client of its own.
+    // Not generic, or each caller's crate would compile a separate HTTP/2 client.
     let connector = Connector::new(socket_path(endpoint));
     channel_options().connect_with_connector_lazy(tower::service_fn(move |_: Uri| connector.clone().open()))
 }

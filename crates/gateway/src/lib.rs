@@ -68,7 +68,7 @@ pub struct Clients {
     pub client: kube::Client,
     /// Informers backed by that client, or shared with other components.
     pub informers: Informers,
-    /// A client authorised to annotate the Node.
+    /// A client authorized to annotate the Node.
     pub node: kube::Client,
 }
 

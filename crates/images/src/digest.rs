@@ -24,7 +24,7 @@ impl Digest {
         Self(Sha256::digest(bytes).into())
     }
 
-    /// The hex digits alone, as in file names.
+    /// Only the hex digits, as in file names.
     pub fn to_hex(&self) -> String {
         hex::encode(self.0)
     }

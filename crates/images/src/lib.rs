@@ -10,7 +10,7 @@
 //! - [`ModuleReport`] is a module's metadata.
 //! - [`CodeCache`] keeps compiled code by module and engine, and hands it out only when
 //!   its authentication code proves that this node wrote it.
-//! - [`samples`] lists the guest programs that every Coracle carries.
+//! - [`samples`] lists the sample modules embedded in the binary.
 //!
 //! All nodes of a process share one [`Store`] and one [`CodeCache`]. Nothing here runs or
 //! compiles a module.

@@ -264,7 +264,7 @@ impl ImageConfig {
     }
 }
 
-/// Deserialises `null` as the default, since Go encodes nil slices and maps that way.
+/// Deserializes `null` as the default, since Go encodes nil slices and maps that way.
 fn or_default<'de, D, T>(deserializer: D) -> Result<T, D::Error>
 where
     D: serde::Deserializer<'de>,

@@ -1,4 +1,4 @@
-//! The guest programs of `wasm-samples/`, carried in every binary under
+//! The modules from `wasm-samples/`, embedded in every binary under
 //! `coracle.local/samples/<name>:latest`.
 
 use crate::store::Builtin;

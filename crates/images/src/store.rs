@@ -53,7 +53,7 @@ pub struct Builtin {
 }
 
 impl Builtin {
-    /// An image of this module alone.
+    /// An image that contains only this module.
     #[must_use]
     pub fn new(module: &'static [u8]) -> Self {
         Self { digest: Digest::of(module), module, cmd: &[], companion: None }

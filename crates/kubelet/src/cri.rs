@@ -98,7 +98,7 @@ impl Runtime {
         }
     }
 
-    /// Whether its containers can be dialled; those of a fake node cannot.
+    /// Whether its containers can be dialed; those of a fake node cannot.
     pub(crate) fn is_real_node(&self) -> bool {
         self.has_machine
     }

@@ -143,7 +143,7 @@ impl NodeNetworkService {
     }
 }
 
-/// Relays a dialled stream until both sides finish, one fails, or the client disconnects.
+/// Relays a dialed stream until both sides finish, one fails, or the client disconnects.
 async fn relay(stream: Stream, requests: Streaming<DialRequest>, frames: Frames) {
     let opened = DialResponse { frame: Some(ResponseFrame::Opened(true)) };
     if frames.send(Ok(opened)).await.is_err() {

@@ -203,7 +203,7 @@ impl Names {
     fn relative_entry(&self, name: &str) -> Entry<'_> {
         let labels: Vec<&str> = name.split('.').collect();
         let (selector, service, namespace) = match labels.as_slice() {
-            // These have no records of their own, except the TXT record that `dns` adds.
+            // These have no records, except the TXT record that `dns` adds.
             ["svc" | "pod" | "dns-version"] | [_, "pod"] => return Entry::Answer(Answer::Hosts(Vec::new())),
             [namespace, "svc"] if self.namespaces.contains_key(*namespace) => {
                 return Entry::Answer(Answer::Hosts(Vec::new()));

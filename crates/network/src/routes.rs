@@ -29,7 +29,7 @@ pub(crate) struct Routes {
     pub(crate) datagram_node_ports: BTreeMap<u16, Arc<PortRoute>>,
     /// Node ports with an unsupported protocol.
     pub(crate) unsupported_node_ports: Vec<wire::PortProblem>,
-    /// Where load balancers listen on the host network: at this node's address, or at one of their own.
+    /// Where load balancers listen on the host network: at this node's address, or at a dedicated one.
     pub(crate) load_balancers: BTreeMap<(Protocol, SocketAddr), Arc<PortRoute>>,
     pub(crate) policies: Arc<Policies>,
     /// Services that scale to zero, by namespace and name.

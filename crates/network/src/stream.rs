@@ -26,9 +26,9 @@ pub struct Stream {
     traffic: Option<Arc<Traffic>>,
     /// Frees the source port on drop.
     _lease: Option<PortLease<Box<Stream>>>,
-    /// Counts towards the limit on connections from the host network.
+    /// Counts toward the limit on connections from the host network.
     _permit: Option<OwnedSemaphorePermit>,
-    /// Counts towards the load of a scale-to-zero Service.
+    /// Counts toward the load of a scale-to-zero Service.
     _load: Option<ConnectionGuard>,
 }
 
@@ -83,7 +83,7 @@ impl Stream {
         self.local
     }
 
-    /// The address that was dialled, or that the connection came from.
+    /// The address that was dialed, or that the connection came from.
     pub fn peer_addr(&self) -> SocketAddr {
         self.peer
     }

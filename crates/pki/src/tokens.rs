@@ -272,7 +272,7 @@ impl Verifier {
         // Take the algorithm from the key, never from the token.
         let mut validation = Validation::new(key.algorithm);
         validation.set_issuer(&[issuer]);
-        // Deserialising `T` enforces the other required claims.
+        // Deserializing `T` enforces the other required claims.
         validation.set_required_spec_claims(&["iss"]);
         validation.validate_aud = false;
         validation.validate_exp = false;

@@ -191,7 +191,7 @@ impl ResourceType {
         }
     }
 
-    /// `group/version`, or the version alone in the core group.
+    /// `group/version`, or only the version in the core group.
     #[must_use]
     pub fn api_version(&self) -> String {
         if self.group.is_empty() {

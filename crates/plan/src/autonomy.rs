@@ -13,7 +13,7 @@ pub const LABEL: &str = "coracle.dev/autonomous";
 /// Node label, `true` or `false`: whether the node's gateway gets the certificates and keys that routes
 /// reference. Nodes cannot set it.
 pub const GATEWAY_CERTIFICATES: &str = "node-restriction.kubernetes.io/gateway-certificates";
-/// Reason of the `Ready` condition of a pod whose node is away.
+/// Reason of the `Ready` condition of a pod whose node is offline.
 pub const AWAY: &str = "NodeAway";
 
 /// Whether a node has the [`LABEL`].
@@ -29,14 +29,14 @@ pub fn is_node_away(node: &Node) -> bool {
     is_autonomous(node) && conditions.any(|one| one.type_ == "Ready" && one.status == "Unknown")
 }
 
-/// Whether a pod is marked as being on a node that is away.
+/// Whether a pod is marked as being on a node that is offline.
 #[must_use]
 pub fn is_pod_away(pod: &Pod) -> bool {
     object::pod_condition(pod, "Ready")
         .is_some_and(|one| one.status != "True" && one.reason.as_deref() == Some(AWAY))
 }
 
-/// Whether a pod is away and its containers were last reported ready, so that it probably still serves local
+/// Whether a pod's node is offline and its containers were last reported ready, so that it probably still serves local
 /// traffic.
 #[must_use]
 pub fn is_serving_offline(pod: &Pod) -> bool {

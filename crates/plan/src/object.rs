@@ -219,7 +219,7 @@ pub fn is_finished(pod: &Pod) -> bool {
     matches!(phase(pod), "Succeeded" | "Failed")
 }
 
-/// Whether the pod counts towards a controller's replicas: neither terminated nor being deleted.
+/// Whether the pod counts toward a controller's replicas: neither terminated nor being deleted.
 #[must_use]
 pub fn is_active(pod: &Pod) -> bool {
     !is_finished(pod) && !is_deleting(&pod.metadata)

@@ -1,4 +1,4 @@
-//! Blobs and in-progress uploads on this server's disk. Both count towards the quota.
+//! Blobs and in-progress uploads on this server's disk. Both count toward the quota.
 
 use std::fs::{self, DirBuilder, File, OpenOptions};
 use std::io::{self, Read};

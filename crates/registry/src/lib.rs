@@ -1,7 +1,7 @@
 //! The cluster's own image registry: the OCI distribution API 1.1, which Docker, podman, oras, crane and
 //! `coracle image push` speak.
 //!
-//! - [`Service`] handles requests under `/v2/`, which [`Access`] authorises.
+//! - [`Service`] handles requests under `/v2/`, which [`Access`] authorizes.
 //! - `route` parses requests; `pulls`, `uploads` and `manifests` handle them.
 //! - `metadata` keeps tags, manifests and repository-to-blob links in the cluster's store, so every server
 //!   sees them immediately.

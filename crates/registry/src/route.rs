@@ -97,7 +97,7 @@ impl Route {
         })
     }
 
-    /// The RBAC verb and repository to authorise; `None` for the version check.
+    /// The RBAC verb and repository to authorize; `None` for the version check.
     pub(crate) fn required_access(&self, method: &Method) -> Option<(&'static str, Option<&Repository>)> {
         let verb = match *method {
             Method::GET | Method::HEAD => "get",
@@ -110,7 +110,7 @@ impl Route {
             Self::Tags(repository) | Self::Manifest(repository, _) | Self::Blob(repository, _) => {
                 Some((verb, Some(repository)))
             }
-            // Cancelling an upload and querying its status are both part of pushing.
+            // Canceling an upload and querying its status are both part of pushing.
             Self::Uploads(repository) | Self::Upload(repository, _) => Some(("update", Some(repository))),
         }
     }

@@ -1,4 +1,4 @@
-//! The registry service: configuration, authorisation and request dispatch.
+//! The registry service: configuration, authorization and request dispatch.
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -24,7 +24,7 @@ const GC_INTERVAL_MIN: Duration = Duration::from_secs(600);
 
 /// The caller's identity and permissions, provided by the server that authenticated the request.
 pub trait Access: Send + Sync {
-    /// Authorises `verb` on the repository `name` in `namespace`, or on all repositories if there is no name.
+    /// Authorizes `verb` on the repository `name` in `namespace`, or on all repositories if there is no name.
     fn authorize<'a>(
         &'a self,
         verb: &'static str,
@@ -179,7 +179,7 @@ impl Service {
     }
 }
 
-/// Authorises a request. A denial is a 401 challenge for anonymous callers, and 403 otherwise.
+/// Authorizes a request. A denial is a 401 challenge for anonymous callers, and 403 otherwise.
 pub(crate) async fn check_access(
     access: &dyn Access,
     verb: &'static str,

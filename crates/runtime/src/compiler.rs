@@ -2,7 +2,7 @@
 //! but a child can be killed when the module is no longer needed or it uses too much memory.
 //!
 //! The child is this executable with a different `argv[0]`. It reads the module from stdin, which stays open
-//! while the parent waits, and writes the compiled code to stdout. Its optional argument is the processor to
+//! while the parent waits, and writes the compiled code to stdout. Its optional argument is the CPU type to
 //! cross-compile for.
 
 use std::ffi::OsStr;

@@ -12,7 +12,7 @@ use wasmparser::{
 const FUNCTION_MAX: u64 = 8 << 20;
 /// Maximum total cost of a module's expensive functions.
 const MODULE_MAX: u64 = 4 * FUNCTION_MAX;
-/// Cheaper functions do not count towards the total: a large program has tens of thousands.
+/// Cheaper functions do not count toward the total: a large program has tens of thousands.
 const EXPENSIVE: u64 = 1 << 20;
 /// Base cost of a branch, in live values.
 const BRANCH_COST: u64 = 64;

@@ -139,7 +139,7 @@ pub(crate) fn compile_config() -> Config {
     config(None)
 }
 
-/// Like [`compile_config`], but targets Linux on a processor named as in [`CompilationTarget::processor`].
+/// Like [`compile_config`], but targets Linux on a CPU type named as in [`CompilationTarget::processor`].
 ///
 /// # Errors
 /// If the architecture is unsupported or a feature is unknown.
@@ -162,7 +162,7 @@ pub(crate) fn cross_compile_config(processor: &str) -> wasmtime::Result<Config> 
                 unsafe_code,
                 reason = "wasmtime has no safe API to enable CPU features for another target"
             )]
-            // SAFETY: these flags only allow instructions, and wasmtime loads no code whose flags the processor lacks.
+            // SAFETY: these flags only allow instructions, and wasmtime loads no code whose flags the CPU lacks.
             unsafe {
                 config.cranelift_flag_enable(&format!("has_{flag}"));
             }

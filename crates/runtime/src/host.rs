@@ -286,7 +286,7 @@ async fn in_thread<T: Send + 'static>(
 ) -> Result<T, ProgramError> {
     let (sender, receiver) = oneshot::channel();
     let thread = thread::Builder::new().name("compile".to_owned()).spawn(move || {
-        // The caller may have been cancelled; the code is cached regardless.
+        // The caller may have been canceled; the code is cached regardless.
         let _ = sender.send(work());
     });
     thread.map_err(|error| compile_error(&error))?;

@@ -161,7 +161,7 @@ fn mount_path(path: &str) -> Result<String, SpecError> {
     if clean.is_empty() { Err(invalid()) } else { Ok(clean) }
 }
 
-/// Canonicalises a host path and reports whether it is a directory. Creates a directory if it is missing.
+/// Canonicalizes a host path and reports whether it is a directory. Creates a directory if it is missing.
 fn resolve_or_create(path: &Path, is_guest_writable: &dyn Fn(&Path) -> bool) -> io::Result<(PathBuf, bool)> {
     // Fast path: few paths contain symlinks.
     if let Some(found) = files::stat_without_links(path) {
@@ -178,7 +178,7 @@ fn resolve_or_create(path: &Path, is_guest_writable: &dyn Fn(&Path) -> bool) -> 
     }
 }
 
-/// Canonicalises a host path. Rejects symlinks in guest-writable directories: a guest could replace a
+/// Canonicalizes a host path. Rejects symlinks in guest-writable directories: a guest could replace a
 /// directory that another container mounts with a link to anywhere.
 fn real_path(path: &Path, is_guest_writable: &dyn Fn(&Path) -> bool) -> io::Result<PathBuf> {
     let mut real = PathBuf::from("/");

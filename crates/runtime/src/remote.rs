@@ -54,7 +54,7 @@ impl ForeignTarget {
     /// Parses the target name passed to a [`RemoteCompiler`].
     ///
     /// # Errors
-    /// If this build cannot compile for that processor, or has a different code format.
+    /// If this build cannot compile for that CPU type, or has a different code format.
     pub fn parse(name: &str) -> Result<Self, String> {
         let Some((engine::FORMAT, processor)) = name.split_once('+') else {
             return Err(format!("this server compiles to format {}, not {name}", engine::FORMAT));

@@ -246,7 +246,7 @@ fn decode_range(reader: &mut Reader) -> Result<KeyRange, DecodeError> {
         0 => KeyRange::Key(reader.bytes()?),
         1 => KeyRange::Range(reader.bytes()?, reader.bytes()?),
         2 => KeyRange::From(reader.bytes()?),
-        _ => return Err(reader.error("unknown kind of range")),
+        _ => return Err(reader.error("unknown key range type")),
     })
 }
 
@@ -361,7 +361,7 @@ fn decode_sort(reader: &mut Reader) -> Result<Option<Sort>, DecodeError> {
         2 => SortTarget::CreateRevision,
         3 => SortTarget::ModRevision,
         4 => SortTarget::Value,
-        _ => return Err(reader.error("unknown order")),
+        _ => return Err(reader.error("unknown sort order")),
     };
     Ok(Some(Sort { target, order: if n % 2 == 0 { SortOrder::Ascend } else { SortOrder::Descend } }))
 }

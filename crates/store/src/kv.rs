@@ -567,7 +567,7 @@ pub enum RevisionTracking {
 /// The store. Cheap to share as `Arc<dyn Kv>`; every method may be called concurrently.
 ///
 /// A write that returned `Ok` survives `kill -9` and power loss (unless the engine was
-/// opened as ephemeral). Reads are linearizable unless asked to be serializable.
+/// opened as ephemeral). Reads are linearizable unless the request is serializable.
 pub trait Kv: Send + Sync + 'static {
     /// Reads a range.
     ///

@@ -41,7 +41,7 @@
 //!
 //! # Layers
 //!
-//! A module uses those of its own row and of the rows below, never the other way round.
+//! A module depends only on modules in the same row or a lower row.
 //!
 //! | layer | modules |
 //! |---|---|
@@ -76,7 +76,7 @@
 //! | Space is reused after compaction, and released by defragmentation, concurrently with reads and writes. | `mvcc::upkeep` |
 //! | A large store opens in seconds, with memory use proportional to its cache. | `tests/growth.rs` |
 //! | After a leader failure, a lease keeps its remaining TTL and gains at most five minutes, up to its full TTL, as in etcd. | `tests/cluster` |
-//! | Beyond the quota writes are refused; reads, deletions and compactions are not. | `tests/etcdctl.rs` |
+//! | Beyond the quota writes are rejected; reads, deletions and compactions are not. | `tests/etcdctl.rs` |
 //! | An incomplete snapshot is rejected; a restored store has the same contents. | `mvcc::snapshot`, `tests/etcdctl.rs` |
 //! | `etcdctl` works, with etcd's messages. | `tests/etcdctl.rs`, `tests/api.rs` |
 //! | Bad input is an error, never a panic, and takes bounded memory. | `tests/api.rs`, `fuzz::tests` |

@@ -112,7 +112,7 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
         }
     }
 
-    /// An unforced snapshot, as taken after each flush, needs no flush of its own: it only tells openraft how
+    /// An unforced snapshot, as taken after each flush, needs no additional flush: it only tells openraft how
     /// far it may purge the log.
     async fn try_create_snapshot_builder(&mut self, force: bool) -> Option<SnapshotBuilder> {
         Some(SnapshotBuilder { machine: self.clone(), flush: force })

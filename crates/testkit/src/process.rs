@@ -48,7 +48,7 @@ impl Builder {
         self
     }
 
-    /// The program to start, in place of `$CORACLE_BIN` or `coracle` on `PATH`.
+    /// The binary to run instead of `$CORACLE_BIN` or `coracle` on `PATH`.
     pub fn program(self, path: impl Into<PathBuf>) -> Self {
         Self { program: path.into(), ..self }
     }
@@ -221,7 +221,7 @@ impl Process {
     fn stop(&mut self) {
         drop(self.child.stdin.take());
         let ended = self.ended.get_mut().unwrap_or_else(PoisonError::into_inner);
-        // Both fail only for a process that is gone.
+        // Both fail only for a process that has exited.
         if ended.recv_timeout(STOP_TIMEOUT) == Err(mpsc::RecvTimeoutError::Timeout) {
             let _ = self.child.kill();
         }

@@ -7,7 +7,7 @@
 //!
 //! - `wire`: paths, control messages and flow control windows;
 //! - `agent`: server selection, failure detection and failover;
-//! - `hub`: stream authorisation, and finding the server that has a node's uplink;
+//! - `hub`: stream authorization, and finding the server that has a node's uplink;
 //! - [`Directory`]: where the other nodes are;
 //! - [`Dialer`]: TCP, through a proxy if the environment sets one, or a stream over an uplink.
 //!

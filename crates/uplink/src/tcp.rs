@@ -21,7 +21,7 @@ const KEEPALIVE_PROBES: u32 = 2;
 /// How long a peer on a possibly poor link may go without acknowledging anything. The keepalive interval
 /// exceeds any heartbeat interval, so an uplink never sends probes.
 pub const DEAD_PEER_TIMEOUT: Duration = Duration::from_secs(60);
-/// The same for an API server that is dialled directly; shorter, since another one can take over.
+/// The same for an API server that is dialed directly; shorter, since another one can take over.
 pub const API_DEAD_PEER_TIMEOUT: Duration = Duration::from_secs(6);
 
 static PROXIES: LazyLock<Matcher> = LazyLock::new(Matcher::from_env);

@@ -13,7 +13,7 @@ export function isSkippedByDrain({ metadata }: Stored<Pod>): boolean {
   return isDaemon === true || metadata.annotations?.["kubernetes.io/config.mirror"] !== undefined;
 }
 
-/** Returns a warning if eviction loses the pod or its data. kubectl requires an extra flag in these cases. */
+/** Returns a warning if the evicted pod would not be recreated or would lose its emptyDir data. */
 export function evictionWarning({ metadata, spec, status }: Stored<Pod>): string | undefined {
   if (status?.phase === "Succeeded" || status?.phase === "Failed") return undefined;
   if (!metadata.ownerReferences?.some(({ controller }) => controller)) return "Will not be recreated";

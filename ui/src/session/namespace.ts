@@ -1,7 +1,7 @@
 /** The selected namespace, shared by all views. */
 import { persistedStore, useStore } from "../store";
 
-/** Empty for all namespaces. */
+/** The selected namespace, or an empty string for all namespaces. */
 export const namespace = persistedStore("sessionStorage", "coracle.namespace");
 
 /** Returns the selected namespace, or an empty string for all namespaces. */

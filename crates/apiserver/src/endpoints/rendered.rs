@@ -10,7 +10,7 @@ use crate::request::Encoding;
 const CHUNK_BYTES: usize = 256 * 1024;
 
 /// A reply in the negotiated shape (object, Table or partial metadata), as the audit log records it. It is
-/// transcoded and compressed afterwards.
+/// transcoded and compressed afterward.
 pub enum Rendered {
     /// An object, list, Table or Status.
     Object {

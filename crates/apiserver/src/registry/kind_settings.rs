@@ -9,7 +9,7 @@ use crate::resources::StoredKind;
 /// The default propagation policy of a kind.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum GarbageCollection {
-    /// They are deleted afterwards.
+    /// They are deleted afterward.
     DeleteDependents,
     /// They stay, without owner.
     OrphanDependents,

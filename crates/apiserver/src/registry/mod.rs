@@ -177,7 +177,7 @@ struct Inner {
     storage: Storage,
     lister: Lister,
     index: Arc<ArcSwap<ResourceIndex>>,
-    /// Signalled whenever the index is replaced.
+    /// Signaled whenever the index is replaced.
     index_changes: tokio::sync::watch::Sender<()>,
     admission: Admission,
     authorizer: Authorizer,

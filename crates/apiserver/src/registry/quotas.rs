@@ -3,7 +3,7 @@
 //! `status.used` is therefore exact under concurrent writes on any number of servers. Usage is fully
 //! recalculated when a quota is created, when its limits change, and before it rejects a request, since some
 //! objects, such as expired events, disappear without a registry write. Concurrent writers may not see a new
-//! quota yet, so it is recalculated again shortly afterwards.
+//! quota yet, so it is recalculated again shortly afterward.
 
 use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
 use std::sync::Arc;

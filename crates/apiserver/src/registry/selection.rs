@@ -17,7 +17,7 @@ const CONVERSION_BATCH: usize = 200;
 pub(super) struct Selection {
     /// Evaluated by storage, on the stored form.
     pub(super) stored: SelectionPredicate,
-    /// Evaluated afterwards on the served form, if the selectors require that.
+    /// Evaluated afterward on the served form, if the selectors require that.
     served: Option<SelectionPredicate>,
 }
 
@@ -31,7 +31,7 @@ impl Selection {
         Self { stored: SelectionPredicate::everything(predicate.scope.clone()), served: Some(predicate) }
     }
 
-    /// Whether storage alone evaluates the whole selection.
+    /// Whether storage evaluates the whole selection.
     pub(super) fn is_storage_only(&self) -> bool {
         self.served.is_none()
     }

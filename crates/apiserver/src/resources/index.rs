@@ -46,7 +46,7 @@ pub(crate) struct StoredKind {
     /// The JSON prefix of objects in the storage version. Empty for built-in kinds, which are never stored in
     /// another.
     json_prefix: Vec<u8>,
-    /// Whether versions convert by rewriting `apiVersion` alone (strategy `None`).
+    /// Whether versions convert by rewriting only `apiVersion` (strategy `None`).
     pub(crate) converts_by_rename: bool,
     schema: SchemaRef,
     schema_version: u32,

@@ -5,7 +5,7 @@
 //! Runs at every start, before serving. Existing objects are left unchanged, except that the API's endpoints
 //! track its address and, unless annotated otherwise, default roles gain new rules and flow control is reset
 //! to this version's. Writes are concurrent, so a new cluster needs a few disk syncs rather than seventy.
-//! Afterwards the [`Reconciler`] maintains the essential objects.
+//! Afterward the [`Reconciler`] maintains the essential objects.
 
 mod api_service;
 mod dns_service;

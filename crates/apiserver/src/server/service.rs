@@ -90,7 +90,7 @@ impl Service {
     /// callers are served from the same moment on.
     ///
     /// # Errors
-    /// [`Error::Registry`] and [`Error::Bootstrap`] at start; afterwards none.
+    /// [`Error::Registry`] and [`Error::Bootstrap`] at start; afterward none.
     pub fn run(self, shutdown: CancellationToken) -> BoxFuture<'static, Result<(), Error>> {
         // Compiled here, not in each crate that awaits it.
         Box::pin(self.serve(shutdown))

@@ -1,6 +1,6 @@
 //! A de-duplicating work queue with delays and back-off, like client-go's `workqueue`.
 //!
-//! A key added while it is being processed is processed again afterwards, and never by two workers at once.
+//! A key added while it is being processed is processed again afterward, and never by two workers at once.
 //! The queue is bounded by the number of distinct keys.
 
 use std::collections::{BTreeMap, HashMap, HashSet, VecDeque};

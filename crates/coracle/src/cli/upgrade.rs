@@ -18,7 +18,7 @@ pub struct UpgradeArgs {
     /// The directory must contain `SHA256SUMS`, `SHA256SUMS.sig` and a tarball for each platform in use.
     #[arg(long, value_name = "DIR")]
     pub from: Option<PathBuf>,
-    /// Roll back machines that run this version to their previous version.
+    /// Roll back machines that run the given version to their previous version.
     #[arg(long, value_name = "VERSION")]
     pub rollback: Option<String>,
     /// Act only on the server or agent in the data directory, without contacting the cluster.
@@ -50,7 +50,7 @@ pub struct UpgradeArgs {
     /// How long the new version must run after becoming ready to count as successful.
     #[arg(long, value_name = "DURATION", default_value = "5s", value_parser = parse_duration)]
     pub min_ready: Duration,
-    /// Roll back a machine if the new version has not succeeded this long after starting.
+    /// Time allowed for the new version to become ready and pass `--min-ready` before it is rolled back.
     #[arg(long, value_name = "DURATION", default_value = "2m", value_parser = parse_duration)]
     pub timeout: Duration,
     /// Maximum time to wait for each wave, including downloads.

@@ -71,7 +71,7 @@ pub(crate) struct Connection {
     pub(super) client_text: HeaderValue,
     /// Whether `client` is a proxy whose forwarding headers are trusted.
     pub(super) is_trusted: bool,
-    /// Counts towards the gateway's connection limit, also after an upgrade.
+    /// Counts toward the gateway's connection limit, also after an upgrade.
     _permit: OwnedSemaphorePermit,
 }
 

@@ -66,7 +66,7 @@ pub(super) fn prepare_request(
     let protocol =
         headers.get(UPGRADE).filter(|it| !is_h2c(it) && has_token(headers, &CONNECTION, "upgrade")).cloned();
     let wants_trailers = has_token(headers, &TE, "trailers");
-    // hyper answers `Expect` when the body is first read.
+    // hyper responds to `Expect` when the body is first read.
     remove_hop_by_hop(headers, |name| {
         *name == EXPECT || (!connection.is_trusted && is_forwarding_header(name))
     });

@@ -187,7 +187,7 @@ impl Collector {
         }
     }
 
-    /// Service names are dialled through the cluster network, all others through the host's.
+    /// Service names are dialed through the cluster network, all others through the host's.
     async fn connect(&self) -> io::Result<BoxIo> {
         let (host, has_tls) = (self.url.host().unwrap_or_default(), self.url.scheme_str() == Some("https"));
         let port = self.url.port_u16().unwrap_or(if has_tls { 443 } else { 80 });

@@ -68,7 +68,7 @@ pub enum PullError {
     /// It was removed while it was pulled.
     #[error("image content was removed during the pull; pull the image again")]
     Removed,
-    /// The pull's task was cancelled at shutdown, or panicked.
+    /// The pull's task was canceled at shutdown, or panicked.
     #[error("image pull aborted: {0}")]
     Aborted(String),
 }

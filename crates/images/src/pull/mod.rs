@@ -1,7 +1,7 @@
 //! Pulling: from a name to an image in the store.
 //!
 //! [`blobs`] downloads, resumes and verifies; [`assemble`] builds the image. Concurrent requests for the same
-//! image with the same credentials share one pull, which is cancelled when all of them are dropped.
+//! image with the same credentials share one pull, which is canceled when all of them are dropped.
 
 pub(crate) mod assemble;
 pub(crate) mod blobs;
@@ -120,7 +120,7 @@ pub struct Pull {
 }
 
 impl Pull {
-    /// Waits for the result. The pull is cancelled when all waiters are dropped.
+    /// Waits for the result. The pull is canceled when all waiters are dropped.
     ///
     /// # Errors
     /// See [`PullError`].

@@ -32,7 +32,7 @@ use crate::probes::{ProbeKey, Prober};
 /// Maximum consecutive plans in one sync: more than any pod needs, and few enough that a plan that never
 /// converges cannot spin.
 const ROUNDS_MAX: usize = 32;
-/// Retry delay after a failed action that has no back-off of its own.
+/// Retry delay after a failed action that has no dedicated back-off.
 const RETRY_DELAY_S: i64 = 2;
 /// How long actions may take before the status is written without their outcome.
 const INTERIM_DELAY: Duration = Duration::from_secs(1);
@@ -241,7 +241,7 @@ async fn execute_plan(
         }
     };
     if outcome.is_none() {
-        // A call was cancelled midway, so only the runtime knows what it created.
+        // A call was canceled midway, so only the runtime knows what it created.
         state.complete = false;
     }
     outcome.unwrap_or(true)

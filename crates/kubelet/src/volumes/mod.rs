@@ -3,7 +3,7 @@
 //! A volume stored elsewhere (in memory, or a claim's) is a symlink there, so that a restarted kubelet finds
 //! it without the API server.
 //!
-//! No pod spec can escape the pod's directory: volume names are sanitised, and `subPath` is resolved
+//! No pod spec can escape the pod's directory: volume names are sanitized, and `subPath` is resolved
 //! component by component, rejecting symlinks that leave the volume.
 
 pub(crate) mod archive;

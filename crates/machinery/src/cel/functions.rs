@@ -1,6 +1,6 @@
 //! Declarations of the functions and operators available to expressions.
 //!
-//! Behaviour and names are those of CEL's standard definitions and of Kubernetes' libraries. `A`
+//! Behavior and names are those of CEL's standard definitions and of Kubernetes' libraries. `A`
 //! and `B` stand for any type, the same one within an overload.
 
 use std::collections::HashMap;

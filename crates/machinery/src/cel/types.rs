@@ -176,7 +176,7 @@ pub(super) fn escape(name: &str) -> String {
     if RESERVED.contains(&name) {
         return format!("__{name}__");
     }
-    // The order matters: later replacements insert underscores of their own.
+    // The order matters: later replacements insert more underscores.
     name.replace("__", "__underscores__")
         .replace('.', "__dot__")
         .replace('-', "__dash__")

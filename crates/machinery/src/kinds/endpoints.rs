@@ -15,7 +15,7 @@ impl Kind for Endpoints {
     }
 
     fn validate_update(&self, new: &Value, old: &Value, errors: &mut FieldErrors) {
-        // Endpoints that predate a rule can still be relabelled.
+        // Endpoints that predate a rule can still be relabeled.
         if new.get("subsets") != old.get("subsets") {
             subsets(new, errors);
         }

@@ -32,7 +32,7 @@ const RETRY_DELAY_MIN: Duration = Duration::from_millis(2);
 pub(super) struct ServiceConnection {
     pub(super) origin: Origin,
     pub(super) client: IpAddr,
-    /// The address that the client dialled.
+    /// The address that the client dialed.
     pub(super) to: SocketAddr,
 }
 

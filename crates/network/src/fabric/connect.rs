@@ -387,7 +387,7 @@ impl Fabric {
         Some((Arc::clone(pod), SocketAddr::new(pod.ip, to.port())))
     }
 
-    /// Translates the destination of tunnelled traffic: the node's own address maps to `hostNetwork` pods and
+    /// Translates the destination of tunneled traffic: the node's own address maps to `hostNetwork` pods and
     /// host ports. UDP host ports are excluded, because replies would come from a different address.
     pub(crate) fn translate_destination(&self, to: SocketAddr, is_udp: bool) -> SocketAddr {
         if let Some((_, at)) = self.host_network_pod(to, is_udp) {
@@ -439,7 +439,7 @@ impl Fabric {
                     _ => Error::Unreachable { to, reason: error.to_string() },
                 }
             })?;
-        // Best effort: it only keeps small writes from waiting for acknowledgements.
+        // Best effort: it only keeps small writes from waiting for acknowledgments.
         let _ = socket.set_nodelay(true);
         Ok(Io::Host(socket))
     }
@@ -461,7 +461,7 @@ impl Fabric {
                     }
                 }
                 Err(error) => {
-                    // The caller may have been cancelled.
+                    // The caller may have been canceled.
                     let _ = reply.send(Err(error));
                 }
             }

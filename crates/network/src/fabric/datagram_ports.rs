@@ -71,9 +71,9 @@ async fn serve(fabric: Weak<Inner>, socket: Arc<UdpSocket>, target: ForwardTarge
 struct UdpSession {
     fabric: Fabric,
     target: ForwardTarget,
-    /// The node's socket, towards the pod.
+    /// The node's socket, toward the pod.
     pod_socket: DatagramSocket,
-    /// The host's socket, towards the client.
+    /// The host's socket, toward the client.
     client_socket: Arc<UdpSocket>,
     client: SocketAddr,
 }

@@ -1,4 +1,4 @@
-//! Handles tunnelled traffic from other nodes. A peer may not use the addresses of another node's pods as its
+//! Handles tunneled traffic from other nodes. A peer may not use the addresses of another node's pods as its
 //! source, and can reach only this node's pods.
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};

@@ -1,7 +1,7 @@
 //! The cluster's name server, at the Service `kube-system/kube-dns`. Each node answers locally: UDP inline in
 //! the send call, TCP in one task per connection. Nothing runs while it is idle.
 //!
-//! NetworkPolicies apply as for any Service, as if a pod labelled `k8s-app=kube-dns` had its address. A pod
+//! NetworkPolicies apply as for any Service, as if a pod labeled `k8s-app=kube-dns` had its address. A pod
 //! that may reach it may also resolve external names, provided that egress is enabled.
 
 use std::net::SocketAddr;

@@ -258,7 +258,7 @@ async fn forward_connection(
         }
     };
     if routed.is_ok() {
-        // Best effort: it only keeps small writes from waiting for acknowledgements.
+        // Best effort: it only keeps small writes from waiting for acknowledgments.
         let _ = client.set_nodelay(true);
     }
     match routed {

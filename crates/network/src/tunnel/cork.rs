@@ -11,7 +11,7 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 const BUFFER_BYTES_MAX: usize = 4 * 1024;
 
 /// Holds small writes back, as `TCP_CORK` does, and sends them in one call with the next large one. A `BufWriter`
-/// would send them in a call of their own. Reads pass through.
+/// would send them in a separate call. Reads pass through.
 pub(super) struct Cork<T> {
     socket: T,
     buffer: Vec<u8>,

@@ -147,7 +147,7 @@ impl<T: AsyncRead + AsyncWrite + Send + Unpin + 'static> Driver<T> {
                 }
                 Some(Event::Opened(request, stream)) => {
                     self.used = true;
-                    // The requester may have been cancelled; the stream is then dropped.
+                    // The requester may have been canceled; the stream is then dropped.
                     let _ = request.send(stream);
                 }
                 Some(Event::IdleCheck) if self.is_used() => {

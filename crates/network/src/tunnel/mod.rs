@@ -1,6 +1,6 @@
 //! Node-to-node tunnels: one mutual-TLS connection per peer carries pod streams in both directions, whichever
-//! side dialled. It is direct or relayed by the servers (`path`), and closed when idle. Peers are
-//! authenticated in `identity`; the fabric authorises their streams.
+//! side dialed. It is direct or relayed by the servers (`path`), and closed when idle. Peers are
+//! authenticated in `identity`; the fabric authorizes their streams.
 
 mod cork;
 mod datagrams;
@@ -39,7 +39,7 @@ use crate::routes::{NodeRoute, Routes};
 const HANDSHAKES_MAX: usize = 64;
 /// How long a direct handshake, or the header of a stream, may take.
 pub(crate) const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);
-/// A peer that has not answered a header by then may have moved to another server. Longer than a
+/// A peer that has not responded to a header by then may have moved to another server. Longer than a
 /// NetworkPolicy denial takes.
 const VERDICT_OVERDUE: Duration = Duration::from_secs(4);
 /// TCP keepalive: idle time, probe interval and probe count.
@@ -65,7 +65,7 @@ pub struct TunnelConfig {
     pub uplink: Option<Uplink>,
     /// For accepted connections.
     pub server: Arc<rustls::ServerConfig>,
-    /// For dialled connections.
+    /// For dialed connections.
     pub client: Arc<rustls::ClientConfig>,
 }
 

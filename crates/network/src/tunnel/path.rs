@@ -1,6 +1,6 @@
 //! Chooses between a direct and a relayed tunnel to a peer.
 //!
-//! The peer's address is dialled first, and the servers' relay a moment later. While a tunnel is relayed,
+//! The peer's address is dialed first, and the servers' relay a moment later. While a tunnel is relayed,
 //! each node that knows the other's address probes it periodically, so a direct tunnel forms even if only one
 //! of them is reachable. Existing streams stay on their tunnel. TLS is end to end either way.
 
@@ -21,7 +21,7 @@ use super::link::{Link, Mode};
 use super::{HANDSHAKE_TIMEOUT, Tunnels, tune_socket};
 use crate::routes::NodeRoute;
 
-/// How long the direct dial runs before the relay is dialled in parallel.
+/// How long the direct dial runs before the relay is dialed in parallel.
 const HEAD_START: Duration = Duration::from_millis(300);
 /// Timeout for a relayed handshake, which crosses two possibly poor links. A connect times out earlier, but
 /// the next one can use the tunnel.
@@ -47,7 +47,7 @@ pub(super) type Peer = watch::Sender<PeerState>;
 pub(super) struct PeerState {
     link: Option<(Link, Path)>,
     is_dialling: bool,
-    /// The link is relayed and unresponsive: a new one is dialled and, on success, replaces it.
+    /// The link is relayed and unresponsive: a new one is dialed and, on success, replaces it.
     is_suspect: bool,
     /// When a direct dial was last attempted.
     probed_at: Option<Instant>,
@@ -90,7 +90,7 @@ impl PeerState {
 }
 
 impl Tunnels {
-    /// A live link to the node, dialled if there is none.
+    /// A live link to the node, dialed if there is none.
     pub(super) async fn get_or_dial_link(self: &Arc<Self>, node: &NodeRoute) -> Result<Link, String> {
         let peer = self.peer(&node.name);
         self.dial_if_due(&peer, node);
@@ -140,7 +140,7 @@ impl Tunnels {
         self.peers.lock().entry(name.to_owned()).or_default().clone()
     }
 
-    /// Dials in a separate task, which continues if the caller is cancelled.
+    /// Dials in a separate task, which continues if the caller is canceled.
     fn dial_if_due(self: &Arc<Self>, peer: &Peer, node: &NodeRoute) {
         let is_due = peer.send_if_modified(|state| {
             let now = Instant::now();

@@ -9,7 +9,7 @@
 //! | 1, 4 or 16, 2 | the destination, likewise |
 //! | 1, 4 or 16 | version 3 only: the address of the client that connected to a port of the source node |
 //!
-//! The other side answers with one byte, a [`Verdict`]. Then both send frames: a length of
+//! The other side responds with one byte, a [`Verdict`]. Then both send frames: a length of
 //! two bytes, big endian, and as many bytes; a length of 0 is a half-close. A stream that
 //! ends without one was reset.
 
@@ -36,7 +36,7 @@ const LENGTH_BYTES: usize = 2;
 const BATCH_BYTES_MIN: usize = 2 * 1024;
 pub(super) const BATCH_BYTES_MAX: usize = 7 * (LENGTH_BYTES + FRAME_BYTES_MAX);
 
-/// The addresses of a tunnelled connection or datagram.
+/// The addresses of a tunneled connection or datagram.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Header {
     pub(crate) source: SocketAddr,
@@ -110,7 +110,7 @@ fn push_ip(bytes: &mut Vec<u8>, ip: IpAddr) {
 async fn read_ip<R: AsyncRead + Unpin>(reader: &mut R) -> io::Result<IpAddr> {
     match reader.read_u8().await? {
         4 => Ok(Ipv4Addr::from(reader.read_u32().await?).into()),
-        // Canonicalise: an IPv4-mapped address would not match any known address.
+        // Canonicalize: an IPv4-mapped address would not match any known address.
         6 => Ok(Ipv6Addr::from(reader.read_u128().await?).to_canonical()),
         _ => Err(io::ErrorKind::InvalidData.into()),
     }

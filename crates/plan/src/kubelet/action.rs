@@ -5,7 +5,7 @@ use std::fmt;
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::PodStatus;
 
-/// One step towards the pod's desired state.
+/// One step toward the pod's desired state.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Action {
     /// Set up every volume.

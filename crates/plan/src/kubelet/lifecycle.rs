@@ -1,7 +1,7 @@
 //! The pod state machine: from a [`PodView`] to the next [`Action`]s and the status.
 //!
 //! A pod is either running or terminating. Running: volumes and a sandbox, init containers in order, then the
-//! regular ones, restarted as their policy says. Terminating ([`TerminationCause`]): containers stop
+//! regular ones, restarted per their restart policy. Terminating ([`TerminationCause`]): containers stop
 //! (sidecars last, in reverse order), the sandbox stops, the final status is stored, and a deleted pod's
 //! object and resources are removed.
 //!
@@ -120,7 +120,7 @@ impl<'a> Cx<'a> {
         })
     }
 
-    /// Plans the volumes and the sandbox. Returns whether containers may be started afterwards.
+    /// Plans the volumes and the sandbox. Returns whether containers may be started afterward.
     fn prepare(&self, decisions: &[ContainerDecision<'a>], plan: &mut Plan) -> bool {
         let needs_sandbox = decisions.iter().any(|(_, _, d)| !matches!(d, ContainerAction::Done));
         let mut ready = true;

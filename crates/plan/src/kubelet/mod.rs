@@ -2,7 +2,7 @@
 //!
 //! [`plan`] is the pod state machine: from what the API server wants, what the container
 //! runtime reports and what the kubelet remembers ([`PodView`]) it derives the next actions
-//! and the pod's status. The other modules answer the smaller questions on the way:
+//! and the pod's status. The other modules make the supporting decisions:
 //!
 //! | module | question |
 //! |---|---|

@@ -1,5 +1,5 @@
 //! Resource amounts and a pod's effective requests: the sum of its containers or its largest init container,
-//! whichever is greater, plus overhead. Sidecars count towards both, since they keep running.
+//! whichever is greater, plus overhead. Sidecars count toward both, since they keep running.
 
 use std::collections::BTreeMap;
 

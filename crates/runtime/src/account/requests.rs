@@ -33,7 +33,7 @@ impl RequestStats {
         self.by_bucket[bucket.unwrap_or(BUCKETS.len() - 1)].fetch_add(1, Ordering::Relaxed);
     }
 
-    /// Counts a request that the runtime had to answer itself, or whose response was aborted.
+    /// Counts a request that the runtime had to respond to itself, or whose response was aborted.
     pub(crate) fn count_failure(&self) {
         self.failed.fetch_add(1, Ordering::Relaxed);
     }

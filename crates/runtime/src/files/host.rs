@@ -1,7 +1,7 @@
 //! Host directories and files mounted into a container. Nothing is cached, since others modify them too.
 //!
 //! Each path component is looked up in an open directory without following host symlinks; `path` resolves
-//! their targets inside the container. So no symlink escapes the mount, whoever creates it and whenever.
+//! their targets inside the container. So no symlink escapes the mount, regardless of how or when it is created.
 //! Renames and hard links stay within one mount, so a read-only mount cannot be written through another.
 
 use std::fs;

@@ -13,7 +13,7 @@
 //! resolves paths and symlinks, always within the guest's root. A container that writes nothing has no files
 //! on the host, and an idle one has none open.
 //!
-//! A container's writable layer is deleted when it exits, since nothing can read it afterwards. Leftovers of
+//! A container's writable layer is deleted when it exits, since nothing can read it afterward. Leftovers of
 //! a killed runtime are deleted at the next start.
 
 mod bucket;

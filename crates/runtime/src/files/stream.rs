@@ -148,7 +148,7 @@ impl Writer {
         Self { file, offset, state: WriteState::Idle }
     }
 
-    /// Reports a failed write once; the stream is closed afterwards.
+    /// Reports a failed write once; the stream is closed afterward.
     fn check(&mut self) -> StreamResult<()> {
         match self.state {
             WriteState::Idle | WriteState::Waiting(_) => Ok(()),

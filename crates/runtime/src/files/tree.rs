@@ -148,7 +148,7 @@ struct DirectoryState {
     nodes: BTreeMap<Arc<str>, TreeInode>,
     modified: SystemTime,
     permissions: Permissions,
-    /// Set once the directory is removed; no entries can be added afterwards.
+    /// Set once the directory is removed; no entries can be added afterward.
     removed: bool,
 }
 

@@ -255,7 +255,7 @@ impl NodeRuntime {
     }
 }
 
-/// Guard for a start in progress. Reverts the container to `Created` if the start fails or is cancelled.
+/// Guard for a start in progress. Reverts the container to `Created` if the start fails or is canceled.
 struct StartGuard<'a>(&'a Container);
 
 impl Drop for StartGuard<'_> {

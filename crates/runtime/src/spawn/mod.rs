@@ -64,7 +64,7 @@ pub(crate) struct Spawner {
 }
 
 impl Spawner {
-    /// Starts a program; it is compiled first, if need be.
+    /// Starts a process, compiling its module first if necessary.
     ///
     /// # Errors
     /// [`SpawnError`].

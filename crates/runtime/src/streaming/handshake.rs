@@ -6,7 +6,7 @@
 //! | `channel.k8s.io`, `v2.` to `v5.channel.k8s.io` | exec and attach; v4 adds the exit code, and v5 lets a WebSocket client close stdin |
 //! | `base64.channel.k8s.io`, `v4.base64.channel.k8s.io` | the same in text messages |
 //! | `portforward.k8s.io` | port forwarding over SPDY |
-//! | `SPDY/3.1+portforward.k8s.io` | the same, tunnelled in binary WebSocket messages |
+//! | `SPDY/3.1+portforward.k8s.io` | the same, tunneled in binary WebSocket messages |
 //! | `v4.channel.k8s.io`, `v4.base64.channel.k8s.io` | port forwarding over a WebSocket, with two channels for each port |
 
 use http::header::{CONNECTION, HeaderMap, HeaderName, HeaderValue, UPGRADE};

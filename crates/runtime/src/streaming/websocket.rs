@@ -98,7 +98,7 @@ async fn write<T: AsyncRead + AsyncWrite + Unpin>(
     mut chunks: mpsc::Receiver<ChannelChunk>,
 ) -> Result<(), Error> {
     while let Some(ChannelChunk { channel, bytes, is_last }) = chunks.recv().await {
-        // There is no per-channel close towards the client; closing the connection suffices.
+        // There is no per-channel close toward the client; closing the connection suffices.
         if is_last && bytes.is_empty() {
             continue;
         }

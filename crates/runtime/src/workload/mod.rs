@@ -49,7 +49,7 @@ pub(crate) struct Workload {
     /// The main process.
     process: Arc<Process>,
     processes: ProcessTable,
-    /// Cancelled when the main process exits.
+    /// Canceled when the main process exits.
     ended: CancellationToken,
 }
 

@@ -14,7 +14,7 @@ use crate::{
 pub const CACHE_BYTES_DEFAULT: usize = 64 * 1024 * 1024;
 /// Default Raft heartbeat interval.
 pub const HEARTBEAT_DEFAULT: Duration = Duration::from_millis(100);
-/// Default minimum and maximum of the randomised election timeout. A dead leader is detected within twice the
+/// Default minimum and maximum of the randomized election timeout. A dead leader is detected within twice the
 /// maximum.
 pub const ELECTION_TIMEOUT_DEFAULT: (Duration, Duration) =
     (Duration::from_millis(300), Duration::from_millis(500));
@@ -58,7 +58,7 @@ pub struct PeerConfig {
     pub net: Arc<dyn PeerNet>,
     /// The Raft heartbeat interval.
     pub heartbeat: Duration,
-    /// Minimum and maximum of the randomised election timeout.
+    /// Minimum and maximum of the randomized election timeout.
     pub election_timeout: (Duration, Duration),
 }
 

@@ -97,7 +97,7 @@ pub(crate) struct Settings {
     pub(crate) inline: bool,
     /// Nothing is persisted.
     pub(crate) ephemeral: bool,
-    /// For how long after a quorum acknowledgement no other leader can exist.
+    /// For how long after a quorum acknowledgment no other leader can exist.
     pub(crate) leader_lease: Duration,
     pub(crate) quota_bytes: u64,
 }

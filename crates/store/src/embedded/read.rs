@@ -156,5 +156,5 @@ pub(super) fn fatal_error(fatal: Fatal<TypeConfig>) -> Error {
 }
 
 pub(super) fn unexpected_response() -> Error {
-    Error::Io("unexpected response type".into())
+    Error::Io("unexpected response type for a datastore request".into())
 }

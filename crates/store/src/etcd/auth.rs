@@ -37,7 +37,7 @@ impl Service<Request<Body>> for AuthService {
     fn call(&mut self, request: Request<Body>) -> Self::Future {
         let mut body = Limited::new(request.into_body(), REQUEST_BYTES_MAX);
         Box::pin(async move {
-            // Answering before the request has ended would reset its stream.
+            // Responding before the request is complete would reset its stream.
             while let Some(Ok(_)) = body.frame().await {}
             Ok(Status::unimplemented(UNSUPPORTED).into_http())
         })

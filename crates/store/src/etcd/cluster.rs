@@ -91,7 +91,7 @@ fn peer_address(urls: &[String]) -> Result<&str, Error> {
 #[async_trait]
 impl Service for ClusterService {
     /// A voter is added as a learner and promoted once it has caught up, so that an unstarted member does not
-    /// count towards the quorum.
+    /// count toward the quorum.
     async fn member_add(
         &self,
         request: Request<MemberAddRequest>,

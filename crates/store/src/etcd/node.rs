@@ -23,7 +23,7 @@ static REQUIRE_LEADER: HeaderName = HeaderName::from_static("hasleader");
 pub(super) struct EtcdMember {
     pub(super) store: Arc<Embedded>,
     pub(super) client_urls: Arc<[String]>,
-    /// Streams end when this is cancelled.
+    /// Streams end when this is canceled.
     pub(super) stopping: CancellationToken,
     next_group: Arc<AtomicU64>,
     /// 0 until it is known; it never changes.

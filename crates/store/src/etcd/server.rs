@@ -45,7 +45,7 @@ const STREAMS_PER_CONNECTION_MAX: u32 = 8_192;
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
 /// Idle time after which a connection is pinged.
 const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(60);
-/// Timeout for the ping's acknowledgement.
+/// Timeout for the ping's acknowledgment.
 const KEEPALIVE_TIMEOUT: Duration = Duration::from_secs(20);
 /// Allowance for encoding overhead on top of keys and values, as in etcd. Larger messages are rejected
 /// unread.
@@ -131,7 +131,7 @@ impl Server {
         self.address
     }
 
-    /// Serves until `shutdown` is cancelled, then ends streams and drains in-flight calls.
+    /// Serves until `shutdown` is canceled, then ends streams and drains in-flight calls.
     ///
     /// # Errors
     /// [`ServeError::Reflection`].
@@ -149,7 +149,7 @@ impl Server {
         let _abort = abort.clone().drop_guard();
         let accept = accept(listener, tls, (dispatcher, &node), &connections, &shutdown, &abort);
         shutdown.run_until_cancelled(accept).await;
-        // Watches and other streams would never finish by themselves.
+        // Watches and other streams never finish unless they are closed.
         node.stopping.cancel();
         connections.close();
         let _ = tokio::time::timeout(STOP_TIMEOUT, connections.wait()).await;

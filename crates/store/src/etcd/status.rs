@@ -59,7 +59,7 @@ pub fn to_status(error: &Error) -> Status {
 }
 
 /// Converts a status from etcd to an error. The status carries no compact revision, so it is set to 0.
-/// Unrecognised errors become [`Error::Io`]. A stopped server or lost connection becomes
+/// Unrecognized errors become [`Error::Io`]. A stopped server or lost connection becomes
 /// [`Error::LeaderChanged`], because the request's outcome is unknown.
 #[must_use]
 pub fn from_status(status: &Status) -> Error {

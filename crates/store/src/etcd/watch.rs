@@ -139,7 +139,7 @@ struct PendingProgress {
     revision: i64,
 }
 
-/// The end of a session: the status to send, or `None` if the client is gone.
+/// The end of a session: the status to send, or `None` if the client disconnected.
 struct SessionEnd(Option<Status>);
 
 impl From<Status> for SessionEnd {
@@ -214,7 +214,7 @@ impl Session {
                 },
                 Some(received) = self.live.next(), if is_live => match received {
                     Ok(received) => self.deliver(received).await,
-                    // The watch was cancelled.
+                    // The watch was canceled.
                     Err(_) => Ok(()),
                 },
                 () = std::future::ready(()), if is_behind => self.read_history().await,

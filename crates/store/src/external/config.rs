@@ -28,7 +28,7 @@ pub struct ExternalConfig {
 }
 
 impl ExternalConfig {
-    /// A configuration without TLS and with timeouts suited to a data centre.
+    /// A configuration without TLS and with timeouts suited to a data center.
     #[must_use]
     pub fn new(endpoints: Vec<String>) -> Self {
         Self {

@@ -180,7 +180,9 @@ fn read_branch<'t, 'a>(
                 .resolve_revision(request.revision)
                 .map(|at| Read::Range(state.scan(&request.range, at), request)),
             Op::Txn(nested) => read_branch(state, nested, branches)?.map(Read::Txn),
-            Op::Put(_) | Op::Delete(_) => return Err(Fault::corrupted("a write in a read-only transaction")),
+            Op::Put(_) | Op::Delete(_) => {
+                return Err(Fault::corrupted("unexpected write in a read-only transaction"));
+            }
         };
         match read {
             Ok(read) => reads.push(read),

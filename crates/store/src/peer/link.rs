@@ -148,7 +148,7 @@ fn closed_error() -> CallError {
     CallError::NotSent("the connection is closed".into())
 }
 
-/// Unregisters a request on drop, so that cancelled ones do not leak.
+/// Unregisters a request on drop, so that canceled ones do not leak.
 struct RequestGuard<'a> {
     shared: &'a Shared,
     id: u64,

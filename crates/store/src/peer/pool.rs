@@ -42,10 +42,10 @@ struct Shared {
     levels: RwLock<BTreeMap<u64, u64>>,
     slots: Mutex<BTreeMap<(u64, Lane), Slot>>,
     removed: watch::Sender<bool>,
-    /// When cancelled, incoming connections drain and send `GOODBYE`.
+    /// When canceled, incoming connections drain and send `GOODBYE`.
     draining: CancellationToken,
     connections: TaskTracker,
-    /// When cancelled, all connections are aborted.
+    /// When canceled, all connections are aborted.
     closing: CancellationToken,
 }
 
@@ -171,7 +171,7 @@ impl Peers {
         link.request(kind, payload.into(), timeout).await
     }
 
-    /// Returns the connection to a member, dialling if needed. The dial continues if the caller is cancelled.
+    /// Returns the connection to a member, dialing if needed. The dial continues if the caller is canceled.
     pub(crate) async fn link(&self, member: u64, lane: Lane) -> Result<Arc<Link>, CallError> {
         let mut state = self.slot(member, lane)?;
         let state = state.wait_for(|state| !matches!(state, State::Dialling)).await;
@@ -270,7 +270,7 @@ impl Peers {
         }
     }
 
-    /// Validates a hello and returns the reply, or the refusal as `Err`. `is_non_member` returns whether an
+    /// Validates a hello and returns the reply, or the rejection as `Err`. `is_non_member` returns whether an
     /// id is known not to be in the cluster.
     pub(super) fn accept_hello(
         &self,

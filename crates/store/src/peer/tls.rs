@@ -23,7 +23,7 @@ type Handshake = BoxFuture<'static, io::Result<Box<dyn PeerStream>>>;
 /// A [`PeerNet`] over TCP and TLS.
 ///
 /// The server configuration must require client certificates: any client that it accepts is trusted as a
-/// member. Server certificates are verified against the dialled host.
+/// member. Server certificates are verified against the dialed host.
 pub struct TlsPeerNet {
     acceptor: TlsAcceptor,
     connector: TlsConnector,

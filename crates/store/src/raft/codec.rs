@@ -178,7 +178,7 @@ pub(crate) fn decode_entry(index: u64, bytes: &[u8]) -> Result<Entry, DecodeErro
         COMMAND => Payload::Normal(Proposal::new(Command::decode(&mut reader)?)),
         MEMBERSHIP_V1 => Payload::Membership(membership(&mut reader, true)?),
         MEMBERSHIP => Payload::Membership(membership(&mut reader, false)?),
-        _ => return Err(reader.error("unknown kind of entry")),
+        _ => return Err(reader.error("unknown Raft log entry type")),
     };
     reader.expect_end()?;
     Ok(Entry { log_id: LogId::new_term_index(term, index), payload })

@@ -165,7 +165,7 @@ impl Log {
     pub(crate) fn is_new(&self) -> bool {
         let state = self.shared.state.read();
         // Bootstrap writes a term 0 vote before the first entry. After a power loss between the two, the
-        // store is still uninitialised.
+        // store is still uninitialized.
         state.last.is_none() && state.vote.is_none_or(|vote| vote.leader_id.term == 0)
     }
 

@@ -1,4 +1,4 @@
-//! Consensus: openraft behind types of our own. The rest of the crate sees [`Proposal`]s
+//! Consensus: openraft behind wrapper types. The rest of the crate sees [`Proposal`]s
 //! go in and [`Reply`]s come out; no openraft type leaves the crate.
 //!
 //! [`log`] is the log storage, [`wal`] its file, and [`codec`] encodes votes, entries and membership. Entries

@@ -21,7 +21,7 @@ use crate::{
     fault::Fault,
 };
 
-/// The start of each header. It has no zero byte: a file that starts with zero is uninitialised.
+/// The start of each header. It has no zero byte: a file that starts with zero is uninitialized.
 pub(super) const MAGIC: [u8; 8] = *b"CORALOG1";
 /// Size of a header slot. The file starts with two, which are written alternately.
 pub(super) const HEADER_BYTES: u64 = 4_096;
@@ -172,13 +172,14 @@ impl WalReader {
         let mut found = Vec::new();
         let mut buffer = Vec::new();
         for n in from.max(index.first)..to {
-            let position =
-                index.position(n).ok_or_else(|| Fault::corrupted(format!("entry {n} is missing")))?;
+            let position = index
+                .position(n)
+                .ok_or_else(|| Fault::corrupted(format!("Raft log entry {n} is missing")))?;
             buffer.resize(RECORD_HEAD + position.bytes as usize, 0);
             index.ring.read(&self.backend, position.at, &mut buffer)?;
             let (head, payload) = buffer.split_at(RECORD_HEAD);
             if head[4..] != checksum(position.chain, position.at, payload).to_le_bytes() {
-                return Err(Fault::corrupted(format!("entry {n} is corrupt")));
+                return Err(Fault::corrupted(format!("Raft log entry {n} is corrupt")));
             }
             found.push(super::replay::decode_entry(payload)?.1);
         }

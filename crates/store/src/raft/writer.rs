@@ -1,7 +1,7 @@
 //! The log's writer thread. It group-commits everything that was queued during its previous commit, with one
 //! fsync.
 //!
-//! The queue has no limit of its own, because the store limits in-flight writes (see `embedded::call`). While
+//! The queue is unbounded, because the store limits in-flight writes (see `embedded::call`). While
 //! the disk is full or failing, the commit is retried and nothing is acknowledged. Any other error makes the
 //! log read-only, since it must not have gaps: later jobs fail with the same message.
 

@@ -1,6 +1,6 @@
 //! Server selection, failover and rebalancing for an uplink.
 //!
-//! Failover is make-before-break: while the server is unresponsive or unready, others are dialled, and the
+//! Failover is make-before-break: while the server is unresponsive or unready, others are dialed, and the
 //! old connection stays if it recovers first. So a flaky link loses no streams, and a dead one costs a few
 //! seconds. Each node ranks the servers by rendezvous hashing, which spreads a fleet evenly.
 
@@ -21,7 +21,7 @@ use super::{Config, NodeEndpoint, State};
 use crate::error::Error;
 use crate::wire::ALPN;
 
-/// How long to wait for one server before dialling the next in parallel.
+/// How long to wait for one server before dialing the next in parallel.
 const HEAD_START: Duration = Duration::from_millis(750);
 /// Timeout for TCP and TLS, and again for the control stream. Enough for a link that loses a third of its
 /// packets.
@@ -47,7 +47,7 @@ struct ConnectionManager<'a> {
     tls: TlsConnector,
     endpoint: &'a NodeEndpoint,
     /// Set while a new connection registers as the uplink. The server may already have closed the old one, so
-    /// the attempt must not be cancelled.
+    /// the attempt must not be canceled.
     is_committed: AtomicBool,
 }
 
@@ -213,7 +213,7 @@ fn rank(node: &str, mut servers: Vec<String>) -> Vec<String> {
     servers
 }
 
-/// The servers that are worth dialling while the connection to `current` has this health.
+/// The servers that are worth dialing while the connection to `current` has this health.
 fn candidates(ranked: Vec<String>, current: &str, health: Health) -> Vec<String> {
     let is_other = |server: &String| server != current;
     match health {

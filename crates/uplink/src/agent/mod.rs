@@ -32,7 +32,7 @@ const FALLBACK_TIMEOUT: Duration = Duration::from_secs(5);
 /// Delay before reopening a failed directory stream on a live connection.
 const DIRECTORY_RETRY: Duration = Duration::from_secs(5);
 
-/// How an uplink is dialled.
+/// How an uplink is dialed.
 #[derive(Clone)]
 pub struct Config {
     /// The node's name. It decides which server is preferred, so that a fleet spreads over all of them.

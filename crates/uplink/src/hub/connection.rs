@@ -1,4 +1,4 @@
-//! One inbound uplink connection: authorises its streams and tracks its pending offers.
+//! One inbound uplink connection: authorizes its streams and tracks its pending offers.
 //!
 //! HTTP/2 lets only the client open streams. So a stream to a node is offered on the control stream, and the node
 //! opens it.
@@ -183,7 +183,7 @@ impl Connection {
         }
     }
 
-    /// Answers heartbeats and sends offers. The connection ends with this stream.
+    /// Responds to heartbeats and sends offers. The connection ends with this stream.
     async fn control(&self, ports: &[Port], pending: PendingStream<'_>) -> Result<(), Error> {
         let mut notices =
             self.notices.lock().take().ok_or_else(|| refused("a control stream is already open"))?;

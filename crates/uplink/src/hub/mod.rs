@@ -53,7 +53,7 @@ pub struct Hub(Arc<Inner>);
 
 struct Inner {
     nodes: watch::Sender<HashMap<(String, Port), Attached>>,
-    /// The other servers. The uplink to one is dialled when it is first needed.
+    /// The other servers. The uplink to one is dialed when it is first needed.
     peers: Mutex<HashMap<SocketAddr, Option<(Uplink, DropGuard)>>>,
     peer_tls: rustls::ClientConfig,
     ready: watch::Sender<bool>,

@@ -77,7 +77,7 @@ enum PluginError {
     Unhealthy { healthz: String },
     #[error("KMS key ID changed during encryption")]
     KeyChanged,
-    #[error("failed to decrypt any stored key seed")]
+    #[error("failed to decrypt any stored DEK seed")]
     NoSeeds,
     #[error(transparent)]
     Storage(#[from] StorageError),
@@ -199,7 +199,7 @@ impl KmsProvider {
             let value = serde_json::to_vec(&record)?;
             let written = storage::put(kv, storage_key.clone().into(), 0, value.into()).await?;
             if let TxnOutcome::Conflict(_) = written {
-                tracing::debug!(provider = self.name, "another server already created the key seed");
+                tracing::debug!(provider = self.name, "another server already created the DEK seed");
             }
             records = self.records(kv, &prefix).await?;
         }
@@ -276,7 +276,7 @@ impl KmsProvider {
                         provider = self.name,
                         key = record.key_id,
                         why,
-                        "failed to decrypt key seed"
+                        "failed to decrypt DEK seed with the KMS plugin"
                     );
                 }
                 None

@@ -37,7 +37,7 @@ const FATAL_REASONS: [&str; 5] = [
 enum Stage {
     /// Waiting for the described condition.
     Waiting(String),
-    /// Blocked on something that will not resolve by itself, unless the report is from an earlier run.
+    /// Blocked on something that will not resolve automatically, unless the report is from an earlier run.
     Stuck(String),
     /// Serving at these URLs.
     Serving(Vec<String>),

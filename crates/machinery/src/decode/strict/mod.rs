@@ -37,7 +37,7 @@ impl StrictErrors {
             Format::Json if !schema.from_crd => {
                 Self { keys: Vec::new(), fields: field_errors(bytes, Shape::Typed(schema)) }
             }
-            // A custom resource is decoded untyped and pruned afterwards.
+            // A custom resource is decoded untyped and pruned afterward.
             Format::Json => {
                 let mut fields =
                     if has_duplicates { field_errors(bytes, Shape::Untyped) } else { Vec::new() };

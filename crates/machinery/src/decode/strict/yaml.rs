@@ -33,7 +33,7 @@ struct DuplicateKey {
 }
 
 impl DuplicateKey {
-    /// The line that Go reports for the value. A block scalar starts at its header, beside the key.
+    /// The line that Go reports for the value. A block scalar starts at its header, next to the key.
     fn line(&self, document: &str) -> u64 {
         let rest = |key: Location| document.get(usize::try_from(key.span().byte_offset()?).ok()?..);
         let key = self.text_key_at.filter(|key| key.line() < self.value_at.line());

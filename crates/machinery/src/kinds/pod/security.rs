@@ -54,7 +54,7 @@ pub(super) fn validate_host_users(spec: &Value, path: &FieldPath<'_>, errors: &m
         return;
     }
     let detail = "when `hostUsers` is false";
-    // So spelt by kube-apiserver.
+    // So spelled by kube-apiserver.
     for (name, reported) in [("hostNetwork", "hostNetwork"), ("hostPID", "HostPID"), ("hostIPC", "HostIPC")] {
         if flag(spec, name) {
             errors.push(FieldError::forbidden(path.child(reported), detail));

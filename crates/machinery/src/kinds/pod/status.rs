@@ -91,7 +91,7 @@ fn conditions(status: &Value, path: &FieldPath<'_>, errors: &mut FieldErrors) {
     for (i, condition) in list(status, "conditions").iter().enumerate() {
         let (item, ty) = (path.index(i), text(condition, "type"));
         observed_generation(condition, &item, errors);
-        // So spelt by kube-apiserver.
+        // So spelled by kube-apiserver.
         check::report_invalid(ty, names::qualified_name(ty), &item.child("Type"), errors);
     }
 }

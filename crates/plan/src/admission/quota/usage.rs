@@ -24,7 +24,7 @@ pub(super) fn usage(group: &str, plural: &str, object: &Value, now: Timestamp) -
         if group.is_empty() { format!("count/{plural}") } else { format!("count/{plural}.{group}") };
     add(&mut amounts, counted, one());
     match (group, plural) {
-        // A finished pod counts only towards `count/pods`.
+        // A finished pod counts only toward `count/pods`.
         ("", "pods") if is_terminal(object) || is_stuck_terminating(object, now) => return amounts,
         ("", "pods") => pod(object, &mut amounts),
         ("", "services") => service(object, &mut amounts),

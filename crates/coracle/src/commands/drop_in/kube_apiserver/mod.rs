@@ -49,9 +49,9 @@ async fn serve(flags: Flags, stop: impl Future<Output = Result<()>>) -> Result<(
     config.node_ip = addresses.as_ref().map_or(config.node_ip, LoopbackBlock::first);
     let (client_ca_pem, tls_policy) = (config.overrides.client_ca_pem.clone(), config.security.tls());
     // Bind now but accept last, so that envtest's probe waits in the backlog until the cluster is ready.
-    let listener = TcpListener::bind((flags.bind_address, flags.secure_port)).await.with_context(|| {
-        format!("failed to listen on port {} of {}", flags.secure_port, flags.bind_address)
-    })?;
+    let listener = TcpListener::bind((flags.bind_address, flags.secure_port))
+        .await
+        .with_context(|| format!("failed to listen on {} port {}", flags.bind_address, flags.secure_port))?;
     let on_ready = |cluster: &Cluster| {
         let server = cluster.servers().first().context("the cluster has no server")?;
         let identity = Identity::new(&serving_credential(&flags, server.pki())?)
