@@ -60,7 +60,7 @@ spec:
     controls.clear_faults().await?;
     eventually("the pod to respond again", answer).await?;
     let unknown = controls.inject(Fault::NodeDown("node-9".to_owned())).await;
-    ensure!(unknown.is_err_and(|error| error.to_string().contains("runs no node")));
+    ensure!(unknown.is_err_and(|error| error.to_string().contains("does not run in the cluster process")));
     cluster.stop().await;
     Ok(())
 }

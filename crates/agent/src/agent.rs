@@ -1,4 +1,4 @@
-//! A worker: network fabric, runtime, kubelet, proxy and gateway of one node, in this process.
+//! An agent: network fabric, runtime, kubelet, proxy and gateway of one node, in this process.
 
 use std::net::IpAddr;
 use std::path::{Path, PathBuf};
@@ -23,7 +23,7 @@ use tokio_util::sync::CancellationToken;
 
 use crate::runtime::{JoinedCluster, RuntimeConfig};
 
-/// Configuration of a worker.
+/// Configuration of an agent.
 #[derive(Debug, Clone)]
 pub struct AgentConfig {
     /// Name of the Node.
@@ -53,7 +53,7 @@ pub struct AgentConfig {
     pub gateway: coracle_gateway::Settings,
 }
 
-/// A worker's API clients and informers.
+/// An agent's API clients and informers.
 #[derive(Clone)]
 pub struct AgentClients {
     /// Authenticates as `system:node:<name>`.
@@ -68,7 +68,7 @@ pub struct AgentClients {
     pub kubelet_informers: Option<NodeInformers>,
 }
 
-/// A running worker.
+/// A running agent.
 #[derive(Debug)]
 pub struct Agent {
     node_name: String,
@@ -82,7 +82,7 @@ pub struct Agent {
 }
 
 impl Agent {
-    /// Starts a worker; it registers its Node by itself.
+    /// Starts an agent and registers its Node.
     ///
     /// # Errors
     /// If a component fails to start; the error names it.
@@ -104,7 +104,9 @@ impl Agent {
 
         let (socket, own) = match &config.runtime_endpoint {
             Some(_) if !config.settings.exposed_host_ports.is_empty() => {
-                anyhow::bail!("--expose-host-ports is for the runtime, which has the pods' network")
+                anyhow::bail!(
+                    "--expose-host-ports cannot be used with an external runtime\nhint: pass the flag to `coracle runtime`"
+                )
             }
             Some(endpoint) => (endpoint.clone(), None),
             None => {
@@ -186,7 +188,7 @@ impl Agent {
 fn check_device_names(settings: &Settings) -> Result<()> {
     let mut names = std::collections::HashSet::new();
     if let Some(duplicate) = settings.devices.iter().find(|device| !names.insert(&device.name)) {
-        anyhow::bail!("--device names {} twice: each device needs a name of its own", duplicate.name);
+        anyhow::bail!("invalid --device: duplicate device name {}", duplicate.name);
     }
     Ok(())
 }

@@ -1,4 +1,4 @@
-//! How servers and other nodes reach a worker that runs as a separate process.
+//! How servers and other nodes reach an agent that runs as a separate process.
 
 use std::net::{IpAddr, Ipv4Addr};
 use std::sync::Arc;
@@ -13,7 +13,7 @@ const HEARTBEAT: Duration = Duration::from_secs(2);
 /// Heartbeat interval for a dial-out node, whose link may be metered: about 300 bit/s.
 const DEVICE_HEARTBEAT: Duration = Duration::from_secs(8);
 
-/// How a worker is reached.
+/// How an agent is reached.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Connectivity {
     /// Only through its outbound uplink.

@@ -72,13 +72,13 @@ impl ServerCompiler {
 
     fn verify(&self, response: Response<Vec<u8>>, module: Digest, target: &str) -> Result<Vec<u8>> {
         let signature =
-            hex::decode(response.headers().get(SIGNATURE_HEADER).context("the code is not signed")?)?;
+            hex::decode(response.headers().get(SIGNATURE_HEADER).context("compiled code is not signed")?)?;
         let compiled = CompiledCode { module: module.as_bytes(), target, code: response.body() };
         ensure!(
             compiled.is_signature_valid(&signature, &self.ca_pem),
-            "the code is not signed by this cluster"
+            "compiled code is not signed by this cluster"
         );
-        tracing::info!(%module, "a server has compiled this");
+        tracing::info!(%module, "downloaded compiled module from server");
         Ok(response.into_body())
     }
 }
@@ -90,11 +90,11 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn code_is_taken_only_with_the_signature_of_the_cluster() {
+    async fn accepts_only_code_signed_by_cluster() {
         let (own, other) = (Pki::load_or_create(None).unwrap(), Pki::load_or_create(None).unwrap());
         let (images, module) = (Store::open(None).unwrap(), Digest::of(b"module"));
         let compiled = CompiledCode { module: module.as_bytes(), target: "t", code: b"code" };
-        for (signer, is_taken) in [(&own, true), (&other, false)] {
+        for (signer, is_accepted) in [(&own, true), (&other, false)] {
             let signature = hex::encode(compiled.sign(signer).unwrap());
             let server = tower::service_fn(move |_| {
                 let code = kube::client::Body::from(b"code".to_vec());
@@ -104,7 +104,7 @@ mod tests {
                 client: kube::Client::new(server, "default"),
                 ca_pem: own.ca_pem().to_owned(),
             };
-            assert_eq!(server.compile(&images, module, "t").await.is_ok(), is_taken);
+            assert_eq!(server.compile(&images, module, "t").await.is_ok(), is_accepted);
         }
     }
 }

@@ -74,7 +74,7 @@ impl RuntimeConfig<'_> {
             exposed_host_ports: self.exposed_host_ports.to_vec(),
             ..coracle_network::Config::new(self.node_name, self.node_ip)
         })
-        .with_context(|| format!("the network of node {} cannot start", self.node_name))?;
+        .with_context(|| format!("failed to start the pod network on node {}", self.node_name))?;
         tasks.spawn("network", fabric.clone().run(stop.clone()));
 
         if let Some(to) = self.joined {

@@ -19,13 +19,16 @@ pub struct Certificate {
 /// Reads all certificates in a data directory.
 pub fn certificates(dir: &Path) -> Result<Vec<Certificate>> {
     let mut found = Vec::new();
-    for folder in pki_dirs(dir)? {
-        for entry in std::fs::read_dir(&folder).with_context(|| folder.display().to_string())? {
+    for pki_dir in pki_dirs(dir)? {
+        for entry in
+            std::fs::read_dir(&pki_dir).with_context(|| format!("failed to read {}", pki_dir.display()))?
+        {
             let path = entry?.path();
             if path.extension().is_none_or(|end| end != "crt") {
                 continue;
             }
-            let text = std::fs::read_to_string(&path).with_context(|| path.display().to_string())?;
+            let text = std::fs::read_to_string(&path)
+                .with_context(|| format!("failed to read {}", path.display()))?;
             let (not_before, not_after) = validity(&text).with_context(|| path.display().to_string())?;
             found.push(Certificate {
                 path,
@@ -40,7 +43,7 @@ pub fn certificates(dir: &Path) -> Result<Vec<Certificate>> {
 /// Returns the `pki` directories of the server and of all nodes in a data directory.
 pub fn pki_dirs(dir: &Path) -> Result<Vec<PathBuf>> {
     let mut found = vec![dir.join("pki")];
-    for entry in std::fs::read_dir(dir).with_context(|| dir.display().to_string())? {
+    for entry in std::fs::read_dir(dir).with_context(|| format!("failed to read {}", dir.display()))? {
         found.push(entry?.path().join("pki"));
     }
     found.retain(|path| path.is_dir());

@@ -1,11 +1,11 @@
-//! TLS bootstrapping for workers: authenticate with a join token, request a node client certificate, then use
+//! TLS bootstrapping for agents: authenticate with a join token, request a node client certificate, then use
 //! that to request a serving certificate.
 //!
 //! The requests are `CertificateSigningRequest`s, so any Kubernetes API server with the standard signers
 //! works. Without auto-approval, use `kubectl certificate approve`.
 //!
-//! Coracle binds the certificates to the Node. While it exists, a worker can renew an expired certificate
-//! with its key ([`crate::expired_certs`]); once it is deleted, the worker needs a new token.
+//! Coracle binds the certificates to the Node. While it exists, an agent can renew an expired certificate
+//! with its key ([`crate::expired_certs`]); once it is deleted, the agent needs a new token.
 
 use std::fs::read_to_string;
 use std::net::IpAddr;
@@ -41,7 +41,7 @@ const WATCH_RETRY_DELAY: Duration = Duration::from_secs(1);
 /// How long to wait for a CSR to be approved and signed.
 const SIGNING_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// A worker's cluster credentials and known servers, as stored in its directory.
+/// An agent's cluster credentials and known servers, as stored in its directory.
 #[derive(Clone, Debug)]
 pub struct NodeCredentials {
     node_name: String,
@@ -54,7 +54,7 @@ pub struct NodeCredentials {
     serving: Credential,
 }
 
-/// A worker's TLS identities, renewed automatically.
+/// An agent's TLS identities, renewed automatically.
 #[derive(Clone, Debug)]
 pub struct NodeIdentity {
     /// For outgoing connections to servers and nodes.
@@ -73,8 +73,10 @@ impl NodeCredentials {
         if !dir.join("server").exists() {
             return Ok(None);
         }
-        let read =
-            |file: &str| read_to_string(dir.join(file)).with_context(|| dir.join(file).display().to_string());
+        let read = |file: &str| {
+            read_to_string(dir.join(file))
+                .with_context(|| format!("failed to read {}", dir.join(file).display()))
+        };
         let pair = |name: &str| -> Result<Credential> {
             finish_saving(dir, name)?;
             Ok(Credential { cert_pem: read(&format!("{name}.crt"))?, key_pem: read(&format!("{name}.key"))? })
@@ -130,7 +132,7 @@ impl NodeCredentials {
         let renewed = if is_client && has_expired(presented) {
             let response = tokio::time::timeout(REQUEST_TIMEOUT, self.renew_expired(presented)).await;
             response
-                .context("no server answers")??
+                .context("timed out waiting for a server to respond")??
                 .map_err(|error| anyhow::Error::msg(api_message(&error)))?
         } else {
             let node_client = remote_with_tls(
@@ -170,7 +172,7 @@ impl NodeCredentials {
         )?;
         let client =
             submit_csr(&bootstrap_client, &client_request(node_name), CLIENT_SIGNER, "client auth").await;
-        let client = client.context("not let in (`coracle token create --agent` makes tokens for agents)")?;
+        let client = client.context("failed to join the cluster\nhint: run `coracle token create --agent` on a server to create an agent token")?;
         let node_client =
             remote_with_tls(&servers, tls::client(Some(&client), &ca_pem)?, None, &user_agent("join"))?;
         let serving =
@@ -178,10 +180,11 @@ impl NodeCredentials {
         let joined =
             Self { node_name: node_name.to_owned(), dir: dir.to_owned(), servers, ca_pem, client, serving };
         joined.save()?;
-        write_private(&dir.join(TOKEN_ID_FILE), &token.id).with_context(|| dir.display().to_string())?;
+        write_private(&dir.join(TOKEN_ID_FILE), &token.id)
+            .with_context(|| format!("failed to write to {}", dir.display()))?;
         let path = dir.join("server");
         // Written last: this file marks the join as complete.
-        write_private(&path, &server).with_context(|| path.display().to_string())?;
+        write_private(&path, &server).with_context(|| format!("failed to write to {}", path.display()))?;
         Ok(joined)
     }
 
@@ -312,7 +315,7 @@ fn save_pair(dir: &Path, name: &str, credential: &Credential) -> Result<()> {
     create_private_dir(dir)?;
     let next = dir.join(format!("{name}.next"));
     let both = serde_json::to_string(&[&credential.key_pem, &credential.cert_pem])?;
-    write_private(&next, &both).with_context(|| next.display().to_string())?;
+    write_private(&next, &both).with_context(|| format!("failed to write to {}", next.display()))?;
     finish_saving(dir, name)
 }
 
@@ -362,25 +365,26 @@ async fn submit_csr(
     let requests: Api<CertificateSigningRequest> = Api::all(client.clone());
     let params = PostParams::default();
     let csr = tokio::time::timeout(REQUEST_TIMEOUT, requests.create(&params, &csr)).await;
-    let csr = csr.context("no server answers")?.map_err(|error| match error {
+    let csr = csr.context("timed out waiting for a server to respond")?.map_err(|error| match error {
         // Keep only the human-readable message.
         kube::Error::Api(_) => anyhow::Error::msg(api_message(&error)),
         other => other.into(),
     });
-    let name =
-        csr.context("the server takes no request for a certificate")?.metadata.name.unwrap_or_default();
+    let name = csr.context("failed to create certificate signing request")?.metadata.name.unwrap_or_default();
     let is_decided = |request: Option<&CertificateSigningRequest>| {
         let Some(request) = request else { return true };
         let Some(status) = &request.status else { return false };
-        let is_refused = |kind: &str| matches!(kind, "Denied" | "Failed");
-        status.certificate.is_some() || status.conditions.iter().flatten().any(|one| is_refused(&one.type_))
+        let is_rejected = |kind: &str| matches!(kind, "Denied" | "Failed");
+        status.certificate.is_some() || status.conditions.iter().flatten().any(|one| is_rejected(&one.type_))
     };
     let waiting = async {
         loop {
             match await_condition(client.clone(), ObjectKey::new("", &name), is_decided).await {
                 Ok(request) => return request,
                 // The CSR still exists and may already be signed, so do not abandon it over a flaky link.
-                Err(error) => tracing::warn!(%error, "waiting for request {name} again"),
+                Err(error) => {
+                    tracing::warn!(%error, "failed to watch certificate signing request {name}; retrying")
+                }
             }
             tokio::time::sleep(WATCH_RETRY_DELAY).await;
         }
@@ -388,14 +392,15 @@ async fn submit_csr(
     let decided = tokio::time::timeout(SIGNING_TIMEOUT, waiting).await;
     let Ok(decided) = decided else {
         bail!(
-            "request {name} is not approved. If a Node of this name is left from before, delete it; or let \
-             somebody run `kubectl certificate approve {name}`, and start the agent again"
+            "certificate signing request {name} is not approved; delete any stale Node with the same name \
+             or run `kubectl certificate approve {name}`, then restart the agent"
         )
     };
-    let status = decided.and_then(|request| request.status).context("the request was deleted")?;
+    let status =
+        decided.and_then(|request| request.status).context("certificate signing request was deleted")?;
     let reason = status.conditions.iter().flatten().filter_map(|one| one.message.clone()).next_back();
     let Some(certificate) = status.certificate else {
-        bail!("request {name} was refused: {}", reason.unwrap_or_default())
+        bail!("certificate signing request {name} was rejected: {}", reason.unwrap_or_default())
     };
     Ok(Credential { cert_pem: String::from_utf8(certificate.0)?, key_pem })
 }

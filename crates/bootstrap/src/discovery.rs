@@ -22,24 +22,24 @@ pub(crate) async fn discover_ca(servers: &ApiServers, token: &JoinToken) -> Resu
     let mut problem = None;
     for url in servers.urls() {
         let presented = tokio::time::timeout(REQUEST_TIMEOUT, fetch_ca(&url, token)).await;
-        let presented =
-            presented.unwrap_or_else(|_| bail!("no answer within {} s", REQUEST_TIMEOUT.as_secs()));
-        match presented.with_context(|| format!("joining by {url}")) {
+        let presented = presented.unwrap_or_else(|_| bail!("timed out after {}s", REQUEST_TIMEOUT.as_secs()));
+        match presented.with_context(|| format!("failed to join through {url}")) {
             Ok(ca_pem) => return Ok((url, ca_pem)),
             Err(error) => problem = Some(error),
         }
     }
-    Err(problem.unwrap_or_else(|| anyhow::anyhow!("no server to join by was told")))
+    Err(problem.unwrap_or_else(|| anyhow::anyhow!("no server URL specified")))
 }
 
 /// Returns the CA that the server presents, if it matches the token's fingerprint.
 async fn fetch_ca(url: &str, token: &JoinToken) -> Result<String> {
     let server: Uri = url.parse()?;
     let host = server.host().unwrap_or_default();
-    let port = server.port_u16().with_context(|| format!("{url} has no port"))?;
+    let port = server.port_u16().with_context(|| format!("invalid server URL {url}: missing port"))?;
     let stream = connect(host, port, token).await?;
     let chain = stream.get_ref().1.peer_certificates().unwrap_or_default();
-    tls::find_pinned_ca(chain, token.ca_fingerprint).context("it does not show its authority")
+    tls::find_pinned_ca(chain, token.ca_fingerprint)
+        .context("the server's certificate chain does not contain the CA pinned by the join token")
 }
 
 /// Opens a TLS connection to a server, verified against the CA that the token pins.
@@ -47,13 +47,13 @@ async fn fetch_ca(url: &str, token: &JoinToken) -> Result<String> {
 /// # Errors
 /// If the server is unreachable or belongs to another cluster.
 pub async fn connect(host: &str, port: u16, token: &JoinToken) -> Result<TlsStream<TcpStream>> {
-    let url = format!("https://{host}:{port}").parse().context("its address")?;
+    let url = format!("https://{host}:{port}").parse().context("invalid server address")?;
     let stream = coracle_uplink::connect(url, coracle_uplink::DEAD_PEER_TIMEOUT)
         .await
-        .context("it cannot be reached")?;
+        .context("failed to connect to the server")?;
     let host = host.trim_start_matches('[').trim_end_matches(']');
     let connector = TlsConnector::from(Arc::new(tls::pinned_client(token.ca_fingerprint)?));
-    let name = ServerName::try_from(host.to_owned()).context("its name")?;
+    let name = ServerName::try_from(host.to_owned()).context("invalid server host name")?;
     let connected = connector.connect(name, stream).await;
-    connected.context("it is not the server that the token was made by (or not a Coracle server)")
+    connected.context("failed to verify the server against the CA pinned by the join token")
 }

@@ -14,10 +14,10 @@ pub enum Error {
     #[error(transparent)]
     Load(#[from] coracle_client::connect::Error),
     /// `current-context` is unset or refers to a missing context.
-    #[error("{} has no current context", .0.display())]
+    #[error("kubeconfig {} has no current context", .0.display())]
     NoContext(PathBuf),
     /// The cluster has no server URL.
-    #[error("{} names no server", .0.display())]
+    #[error("kubeconfig {} has no server URL", .0.display())]
     NoServer(PathBuf),
     /// The cluster has no CA.
     #[error("the kubeconfig has no certificate authority")]
@@ -48,7 +48,7 @@ impl CurrentContext {
     /// Reads the current context of the kubeconfig at `path`, which may be a list of files.
     ///
     /// # Errors
-    /// If the file cannot be read, or names no server.
+    /// If the file cannot be read, or has no server URL.
     pub fn read(path: &Path) -> Result<Self, Error> {
         let config = coracle_client::read_kubeconfig(path)?;
         let current =

@@ -13,7 +13,7 @@ use crate::kubeconfig::CurrentContext;
 /// If the file cannot be read, or lacks a server or a CA.
 pub fn use_cluster_registry(puller: &Puller, kubeconfig: &Path) -> Result<Credentials> {
     let (ClusterRegistry { url, tls }, credentials) = registry_from_kubeconfig(kubeconfig)
-        .context("images of the cluster need its kubeconfig: tell it with --kubeconfig or KUBECONFIG")?;
+        .context("failed to load cluster registry credentials from --kubeconfig or KUBECONFIG")?;
     puller.set_cluster_registry(coracle_uplink::Dialer::default(), tls, move || vec![url.clone()]);
     Ok(credentials)
 }
@@ -21,7 +21,7 @@ pub fn use_cluster_registry(puller: &Puller, kubeconfig: &Path) -> Result<Creden
 /// Reads the cluster registry's endpoint and the user's credentials from a kubeconfig.
 ///
 /// # Errors
-/// When the file cannot be read, or names no server.
+/// When the file cannot be read, or has no server URL.
 pub fn registry_from_kubeconfig(
     path: &Path,
 ) -> Result<(ClusterRegistry, Credentials), crate::kubeconfig::Error> {

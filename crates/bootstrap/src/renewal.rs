@@ -118,10 +118,7 @@ impl Renewal {
                     tokio::time::sleep(CLOCK_CHECK).await;
                 }
                 Err(error) => {
-                    tracing::warn!(
-                        error = format!("{error:#}"),
-                        "a certificate could not be renewed; trying again"
-                    );
+                    tracing::warn!(error = format!("{error:#}"), "failed to renew certificate; retrying");
                     tokio::time::sleep(backoff).await;
                     backoff = (backoff * 2).min(BACKOFF_MAX);
                 }
@@ -149,7 +146,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_certificate_is_exchanged_while_it_is_shown() {
+    async fn renews_certificate_in_use() {
         let pki = Arc::new(Pki::load_or_create(None).unwrap());
         let (sender, mut issued) = tokio::sync::mpsc::unbounded_channel();
         let mut renewals = CertRenewer::default();

@@ -1,4 +1,4 @@
-//! A worker's list of API servers, persisted in its directory and updated from the `default/kubernetes`
+//! An agent's list of API servers, persisted in its directory and updated from the `default/kubernetes`
 //! EndpointSlice.
 
 use std::path::{Path, PathBuf};
@@ -54,7 +54,7 @@ pub async fn watch(
         if servers.add_discovered(server_addresses(&slice).iter().map(String::as_str))
             && let Err(error) = save(&servers, &dir)
         {
-            tracing::warn!(error = format!("{error:#}"), "the list of servers is not kept");
+            tracing::warn!(error = format!("{error:#}"), "failed to save server list");
         }
     }
 }
@@ -62,7 +62,8 @@ pub async fn watch(
 fn save(servers: &ApiServers, dir: &Path) -> Result<()> {
     create_private_dir(dir)?;
     let path = dir.join(FILE);
-    write_private(&path, &(servers.urls().join("\n") + "\n")).with_context(|| path.display().to_string())
+    write_private(&path, &(servers.urls().join("\n") + "\n"))
+        .with_context(|| format!("failed to write to {}", path.display()))
 }
 
 /// Returns `HOST:PORT` for each server. Other Kubernetes distributions run API servers on the host network
@@ -95,7 +96,7 @@ mod tests {
     }
 
     #[test]
-    fn servers_are_where_their_hosts_are() {
+    fn prefers_host_address_annotation() {
         let ours = slice(json!({ HOST_ADDRESS: "192.0.2.1:6443,192.0.2.2:7443" }), "10.127.255.1");
         assert_eq!(server_addresses(&ours), ["192.0.2.1:6443", "192.0.2.2:7443"]);
         assert_eq!(server_addresses(&slice(json!(null), "192.0.2.7")), ["192.0.2.7:6443"]);
@@ -103,7 +104,7 @@ mod tests {
     }
 
     #[test]
-    fn those_of_an_earlier_run_are_found_again() {
+    fn loads_saved_servers() {
         let dir = tempfile::tempdir().unwrap();
         let servers = load(dir.path(), &["https://a:1"]).unwrap();
         servers.add_discovered(["b:2"]);

@@ -1,6 +1,6 @@
-//! Join tokens: `c1.<authority>.<id>.<secret>`.
+//! Join tokens: `c1.<CA hash>.<id>.<secret>`.
 //!
-//! `authority` is the SHA-256 of the cluster's CA certificate (base64url, no padding), so that the client can
+//! The CA hash is the SHA-256 of the cluster's CA certificate (base64url, no padding), so that the client can
 //! authenticate the server before sending the secret. The rest is a Kubernetes bootstrap token, backed by a
 //! Secret in `kube-system`.
 
@@ -125,14 +125,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_token_is_read_as_it_was_written() {
+    fn token_round_trips_and_debug_hides_secret() {
         let token = JoinToken::random([7; 32]);
         assert_eq!(token.to_string().parse::<JoinToken>().unwrap(), token);
         assert!(!format!("{token:?}").contains(&token.secret));
     }
 
     #[test]
-    fn what_is_no_token_says_so() {
+    fn rejects_malformed_tokens() {
         let token = JoinToken::random([7; 32]).to_string();
         for broken in ["", "abcdef.0123456789abcdef", &token[..token.len() - 1], &token.replace("c1.", "c2.")]
         {

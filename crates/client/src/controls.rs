@@ -38,7 +38,7 @@ pub enum Fault {
     NodeUp(String),
     /// Requests are slow, or fail.
     Api(RequestFault),
-    /// Watches that are open end with 410.
+    /// Open watches fail with 410.
     ExpireWatches(RequestMatch),
     /// Calls of the admission webhook of this name hang until they time out.
     Webhook(String),
@@ -60,7 +60,7 @@ pub struct ActiveFaults {
 #[derive(Debug, Clone, Copy, Default, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct FaultOutcome {
-    /// How many watches were ended.
+    /// How many watches were expired.
     pub expired_watches: usize,
 }
 
@@ -82,7 +82,7 @@ pub struct SnapshotLocation {
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
     /// The cluster does not serve test controls.
-    #[error("only a cluster of `coracle up --ephemeral` can do this")]
+    #[error("this operation requires a cluster started with `coracle up --ephemeral`")]
     NotEphemeral,
     /// The API request failed.
     #[error("{}", crate::api_message(.0))]
@@ -94,10 +94,10 @@ pub enum Error {
     #[error(transparent)]
     Response(#[from] serde_json::Error),
     /// The snapshot destination already exists.
-    #[error("{} exists already", .0.display())]
+    #[error("{} already exists", .0.display())]
     SnapshotExists(PathBuf),
     /// The snapshot could not be moved from the first path to the second.
-    #[error("cannot move {} to {}", .0.display(), .1.display())]
+    #[error("failed to move snapshot {} to {}", .0.display(), .1.display())]
     MoveSnapshot(PathBuf, PathBuf, #[source] io::Error),
 }
 
@@ -129,7 +129,7 @@ impl Controls {
         self.call(Method::GET, FAULTS, Value::Null).await
     }
 
-    /// Ends all faults, and returns when the nodes that were down are Ready.
+    /// Clears all faults, and returns when the nodes that were down are Ready.
     ///
     /// # Errors
     /// If the request fails.
@@ -154,7 +154,7 @@ impl Controls {
         Ok(self.call::<Time>(Method::POST, CLOCK, body).await?.now)
     }
 
-    /// Removes all objects of a namespace at once, whatever finalizers they have.
+    /// Removes all objects of a namespace at once, ignoring finalizers.
     ///
     /// # Errors
     /// If the namespace does not exist or is a system namespace.
@@ -199,7 +199,7 @@ fn relocate(from: &Path, to: &Path) -> io::Result<()> {
         .file_name()
         .is_some_and(|name| name.as_encoded_bytes().starts_with(SNAPSHOT_DIR_PREFIX.as_bytes()));
     if !is_named || !from.join(SNAPSHOT_STATE_FILE).is_file() {
-        return Err(io::Error::other("the cluster does not run on this machine, as this user"));
+        return Err(io::Error::other("the cluster must run on this machine as the current user"));
     }
     let to = std::path::absolute(to)?;
     let parent = to.parent().unwrap_or(&to);

@@ -39,7 +39,7 @@ pub struct Document {
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
     /// The file cannot be read.
-    #[error("{}: {source}", file.display())]
+    #[error("failed to read {}: {source}", file.display())]
     Read {
         /// The file.
         file: PathBuf,
@@ -47,7 +47,7 @@ pub enum Error {
         source: std::io::Error,
     },
     /// The file is larger than [`FILE_BYTES_MAX`].
-    #[error("{}: larger than {FILE_BYTES_MAX} bytes", file.display())]
+    #[error("manifest {} is larger than {FILE_BYTES_MAX} bytes", file.display())]
     TooLarge {
         /// The file.
         file: PathBuf,
@@ -108,7 +108,7 @@ fn parse(file: &Path, text: &str) -> Result<Vec<Document>, Error> {
             Value::Null => {}
             Value::Object(mut map) if map.get("kind").is_some_and(|k| k == "List") => {
                 let Some(Value::Array(items)) = map.remove("items") else {
-                    return Err(object_error(file, number, "items", "a List needs items"));
+                    return Err(object_error(file, number, "items", "is required for a List"));
                 };
                 for item in items {
                     documents.push(document(file, number, item)?);
@@ -200,7 +200,7 @@ mod tests {
     }
 
     #[test]
-    fn documents_are_counted_but_empty_ones_are_not() {
+    fn numbering_skips_empty_documents() {
         let text = "apiVersion: v1\nkind: ConfigMap\nmetadata: {name: a}\n---\n---\napiVersion: apps/v1\nkind: Deployment\nmetadata: {name: b}\n";
         let documents = read_text(text).unwrap();
         let seen: Vec<_> =
@@ -209,7 +209,7 @@ mod tests {
     }
 
     #[test]
-    fn mistakes_name_file_document_and_field() {
+    fn errors_name_file_document_and_field() {
         let good = "apiVersion: v1\nkind: ConfigMap\nmetadata: {name: a}\n---\n";
         for (text, wanted) in [
             ("kind: ConfigMap\nmetadata: {name: a}", "app.yaml, document 2: apiVersion: is required"),
@@ -225,7 +225,7 @@ mod tests {
     }
 
     #[test]
-    fn a_list_stands_for_its_items() {
+    fn expands_list_items() {
         let text =
             "apiVersion: v1\nkind: List\nitems:\n- {apiVersion: v1, kind: Secret, metadata: {name: s}}\n";
         assert_eq!(read_text(text).unwrap()[0].gvk.kind, "Secret");

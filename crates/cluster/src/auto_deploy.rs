@@ -8,7 +8,7 @@ use std::time::{Duration, SystemTime};
 
 use coracle_client::manifest;
 
-/// How often the folder is read.
+/// How often the directory is read.
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 /// Maximum subdirectory depth; deeper files are ignored.
 const DEPTH_MAX: usize = 8;
@@ -60,7 +60,7 @@ impl AutoDeployer {
             if let Outcome::Failed(why) = &outcome
                 && before.as_ref() != Some(&outcome)
             {
-                tracing::warn!("{why}; it is tried again");
+                tracing::warn!("failed to apply manifest, retrying: {why}");
             }
             self.outcomes.insert(file, outcome);
         }

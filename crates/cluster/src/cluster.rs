@@ -1,4 +1,4 @@
-//! A whole cluster in this process: servers and any number of workers.
+//! A whole cluster in this process: servers and any number of agents.
 
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::path::{Path, PathBuf};
@@ -36,7 +36,7 @@ const FAKE_STARTS_MAX: usize = 64;
 /// A running cluster.
 #[derive(Debug)]
 pub struct Cluster {
-    /// Never empty; workers connect to the first.
+    /// Never empty; agents connect to the first.
     servers: Vec<Server>,
     nodes: Tasks,
     nodes_stop: CancellationToken,
@@ -66,13 +66,13 @@ impl Cluster {
         let dir = match (&config.data_dir, config.ephemeral) {
             (Some(path), _) => DataDir::open(path)?,
             (None, true) => DataDir::temporary()?,
-            (None, false) => bail!("a cluster that keeps its state needs a data directory"),
+            (None, false) => bail!("a persistent cluster requires a data directory"),
         };
         if config.snapshot.is_some() && (!config.ephemeral || config.datastore.is_some()) {
-            bail!("only an ephemeral cluster with a store of its own starts from a snapshot");
+            bail!("restoring a snapshot requires an ephemeral cluster with the embedded store");
         }
         if config.fake_nodes > FAKE_NODES_MAX {
-            bail!("a cluster has at most {FAKE_NODES_MAX} fake nodes");
+            bail!("too many fake nodes: expected at most {FAKE_NODES_MAX}");
         }
         let origin = config.snapshot.as_deref().map(Snapshot::open).transpose()?;
         origin.iter().try_for_each(|snapshot| snapshot.restore_files(dir.path()))?;
@@ -113,7 +113,7 @@ impl Cluster {
         }
     }
 
-    /// The server that workers connect to.
+    /// The server that agents connect to.
     fn server(&self) -> &Server {
         &self.servers[0]
     }
@@ -133,7 +133,7 @@ impl Cluster {
         true
     }
 
-    /// An in-process client with administrator rights.
+    /// An in-process client with administrator permissions.
     #[must_use]
     pub fn admin_client(&self) -> kube::Client {
         self.server().admin_client()
@@ -201,7 +201,7 @@ impl Cluster {
             power_states.push(self.start_agent(index, proxy.clone(), &mut renewals).await?);
         }
         tokio::spawn(renewals.run(self.renewals_stop.clone()));
-        progress.report_phase("nodes are started");
+        progress.report_phase("started nodes");
         // Wait on the nodes themselves: their status in the API server may be from an earlier run.
         let ready = join_all(power_states.iter().map(NodePower::started));
         self.unless_failed(async { Ok(ready.await) }).await?;
@@ -214,7 +214,7 @@ impl Cluster {
             let account_created =
                 await_condition::<ServiceAccount>(self.admin_client(), key, |account| account.is_some());
             self.unless_failed(async {
-                account_created.await.context("waiting for the default ServiceAccount")
+                account_created.await.context("failed to wait for the default ServiceAccount")
             })
             .await?;
         }
@@ -234,7 +234,7 @@ impl Cluster {
             }
             let power = self.power_states.add(FakeNodes::name(index));
             let lifecycle = (self.clock.clone(), self.nodes_stop.child_token());
-            self.nodes.spawn("a fake node", run_fake(Arc::clone(&nodes), index, power.clone(), lifecycle));
+            self.nodes.spawn("fake node", run_fake(Arc::clone(&nodes), index, power.clone(), lifecycle));
             starting.push(async move { power.started().await });
         }
         self.unless_failed(async { Ok(starting.count().await) }).await
@@ -290,7 +290,7 @@ impl Cluster {
         let started = (node.start)().await?;
         self.node_ports = self.node_ports.take().or_else(|| started.node_port_states());
         let lifecycle = (self.clock.clone(), self.nodes_stop.clone());
-        self.nodes.spawn("a node", run_real(started, node, power.clone(), lifecycle));
+        self.nodes.spawn("node", run_real(started, node, power.clone(), lifecycle));
         Ok(power)
     }
 
@@ -362,7 +362,7 @@ async fn start_servers(
         let peering = Peering::Join(peers, JoinTarget::InProcess(membership_api));
         match Server::start(server(index, peering), progress).await {
             Ok(server) => servers.push(server),
-            Err(error) => failure = Some(error.context(format!("server {}", index + 1))),
+            Err(error) => failure = Some(error.context(format!("failed to start server {}", index + 1))),
         }
     }
     let Some(error) = failure else { return Ok(servers) };

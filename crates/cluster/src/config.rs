@@ -17,11 +17,11 @@ pub struct ClusterConfig {
     pub ephemeral: bool,
     /// Address of the API server.
     pub bind: IpAddr,
-    /// Its port; 0 chooses one.
+    /// The API server port; 0 chooses one.
     pub port: u16,
     /// Number of servers, each with its API server and its copy of the state.
     pub servers: u16,
-    /// Number of workers.
+    /// Number of agents.
     pub agents: u16,
     /// Number of nodes with a fake runtime.
     pub fake_nodes: u16,
@@ -29,7 +29,7 @@ pub struct ClusterConfig {
     pub fake_spec: FakeSpec,
     /// The snapshot that an ephemeral cluster starts from.
     pub snapshot: Option<PathBuf>,
-    /// Address of the first worker; the others take the following ones.
+    /// Address of the first agent; the others take the following ones.
     pub node_ip: Ipv4Addr,
     /// The external etcd to use in place of the embedded store.
     pub datastore: Option<Datastore>,

@@ -19,7 +19,7 @@ pub enum ReserveError {
     Exhausted,
 }
 
-/// A /24 of 127.0.0.0/8 that no other process reserves until this is dropped, or the process ends.
+/// A /24 of 127.0.0.0/8 that no other process reserves until this is dropped, or the process exits.
 #[derive(Debug)]
 pub struct LoopbackBlock {
     first: Ipv4Addr,
@@ -46,7 +46,7 @@ impl LoopbackBlock {
         Err(ReserveError::Exhausted)
     }
 
-    /// Its first address.
+    /// The first address of the block.
     #[must_use]
     pub fn first(&self) -> Ipv4Addr {
         self.first

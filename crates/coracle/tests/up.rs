@@ -154,7 +154,7 @@ fn prints_phases_only_on_terminal() {
     let phases: Vec<&str> = printed.lines().filter_map(|line| Some(line.split_once(" ms  ")?.1)).collect();
     assert_eq!(
         phases,
-        ["store is open", "API server answers", "nodes are started", "nodes are Ready"],
+        ["opened store", "API server is ready", "started nodes", "nodes are Ready"],
         "{printed}"
     );
 

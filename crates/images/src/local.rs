@@ -11,14 +11,14 @@ const SYSTEM_CONFIG_DIR: &str = "/etc/coracle";
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
     /// The store directory cannot be used.
-    #[error("the image store cannot be opened")]
+    #[error("failed to open the image store")]
     Open(#[from] crate::OpenError),
     /// A built-in image has an invalid name.
     #[error(transparent)]
     Samples(#[from] crate::InvalidReference),
 }
 
-/// Opens the image store of this process: in `dir`, or in memory. The samples are part of it.
+/// Opens the image store of this process: in `dir`, or in memory. Includes the built-in images.
 ///
 /// # Errors
 /// When the directory cannot be used.
@@ -55,10 +55,10 @@ fn shared_code_dir() -> Option<PathBuf> {
 /// mirrors and other host settings, `policy.json` for required signatures.
 #[must_use]
 pub fn puller(store: Store, data_dir: &Path) -> Puller {
-    let folders = [data_dir, Path::new(SYSTEM_CONFIG_DIR)];
+    let dirs = [data_dir, Path::new(SYSTEM_CONFIG_DIR)];
     let config = PullConfig {
-        hosts: folders.map(|folder| folder.join("certs.d")).to_vec(),
-        policies: folders.map(|folder| folder.join("policy.json")).to_vec(),
+        hosts: dirs.map(|dir| dir.join("certs.d")).to_vec(),
+        policies: dirs.map(|dir| dir.join("policy.json")).to_vec(),
     };
     Puller::new(store, config)
 }

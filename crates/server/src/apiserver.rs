@@ -51,8 +51,8 @@ pub(crate) async fn build_api_server(
     let mut api =
         api_config(config, &pki, fabric_ip, store, membership_api.clone(), &mut membership.renewals)?;
     api.extensions.push(expired_certs.clone());
-    let shown = controllers.clone();
-    api.other_metrics = Some(Arc::new(move |out| shown.render_metrics(out)));
+    let metrics = controllers.clone();
+    api.other_metrics = Some(Arc::new(move |out| metrics.render_metrics(out)));
     let console = Console::install(&config.console, &mut api, store.kv())?;
     let token_signer = legacy_token_signer(api.token_signer.clone());
     let service = coracle_apiserver::Service::new(api, store.kv())?;
@@ -68,11 +68,11 @@ fn api_config(
     renewals: &mut CertRenewer,
 ) -> Result<coracle_apiserver::Config> {
     let request = serving_cert_request(config, fabric_ip);
-    let shown = renewals.issue_with(pki, move |pki| {
-        let mut shown = pki.issue(&request)?;
+    let serving = renewals.issue_with(pki, move |pki| {
+        let mut serving = pki.issue(&request)?;
         // Append the CA, since a joining client knows only its fingerprint.
-        shown.cert_pem.push_str(pki.ca_pem());
-        Ok(shown)
+        serving.cert_pem.push_str(pki.ca_pem());
+        Ok(serving)
     })?;
     let kubelet_client = CertRequest::client("system:apiserver-kubelet-client", Some("system:masters"));
     let kubelet_client = renewals.issue(pki, kubelet_client)?;
@@ -81,7 +81,7 @@ fn api_config(
     let kubelet_tls = Arc::new(tls::rotating_client(Some(&kubelet_client), pki.ca_pem())?);
     let mount = crate::registry::mount(config, store.kv(), kubelet_tls.clone());
     let overrides = &config.overrides;
-    let mut tls = tls::rotating_server(&shown, Some(pki.ca_pem()), &config.security.tls())?;
+    let mut tls = tls::rotating_server(&serving, Some(pki.ca_pem()), &config.security.tls())?;
     tls.alpn_protocols.insert(0, coracle_uplink::ALPN.to_vec());
     let mut api = coracle_apiserver::Config {
         listen: config.listen,

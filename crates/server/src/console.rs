@@ -91,7 +91,10 @@ fn oidc(config: &ConsoleConfig, configuration: Option<&AuthenticationConfigurati
     let Some((issuer, client_id)) =
         clients.find(|(_, id)| requested.is_none_or(|requested| requested == *id))
     else {
-        ensure!(requested.is_none(), "--console-oidc-client-id is no audience in --authentication-config");
+        ensure!(
+            requested.is_none(),
+            "invalid --console-oidc-client-id: expected an audience listed in --authentication-config"
+        );
         return Ok(None);
     };
     let scopes = &config.oidc_scopes;
@@ -106,7 +109,9 @@ fn oidc(config: &ConsoleConfig, configuration: Option<&AuthenticationConfigurati
 }
 
 fn read(file: Option<&Path>) -> Result<Option<String>> {
-    let read = |file: &Path| std::fs::read_to_string(file).with_context(|| file.display().to_string());
+    let read = |file: &Path| {
+        std::fs::read_to_string(file).with_context(|| format!("failed to read {}", file.display()))
+    };
     Ok(file.map(read).transpose()?.map(|text| text.trim().to_owned()))
 }
 

@@ -99,13 +99,13 @@ pub(crate) fn election_identity(dir: Option<&Path>) -> Result<String> {
     let saved = match std::fs::read_to_string(&path) {
         Ok(text) => Some(text.trim().to_owned()).filter(|text| !text.is_empty()),
         Err(error) if error.kind() == std::io::ErrorKind::NotFound => None,
-        Err(error) => return Err(error).with_context(|| format!("cannot read {}", path.display())),
+        Err(error) => return Err(error).with_context(|| format!("failed to read {}", path.display())),
     };
     if let Some(saved) = saved {
         return Ok(saved);
     }
     let identity = format!("{}_{}", host_name(), random());
-    write_private(&path, &identity).with_context(|| format!("cannot write {}", path.display()))?;
+    write_private(&path, &identity).with_context(|| format!("failed to write {}", path.display()))?;
     Ok(identity)
 }
 
@@ -114,7 +114,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn servers_of_one_host_name_are_not_taken_for_each_other() {
+    fn election_identity_is_stable_and_unique() {
         let (one, other) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
         let first = election_identity(Some(one.path())).unwrap();
         assert_eq!(election_identity(Some(one.path())).unwrap(), first);

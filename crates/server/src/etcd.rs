@@ -35,7 +35,7 @@ pub enum InvalidEtcdListen {
     #[error("invalid address {0:?}: expected IP:PORT, such as 127.0.0.1:2379")]
     Address(String),
     /// Plain HTTP was requested on an address other than loopback.
-    #[error("{0} is not a loopback address: the etcd API there needs https")]
+    #[error("{0} is not a loopback address, so the etcd API requires https")]
     Plaintext(SocketAddr),
     /// The URL scheme is unsupported.
     #[error("invalid scheme {0:?}: expected http or https")]
@@ -83,7 +83,7 @@ impl StandaloneStore {
     /// # Errors
     /// If the store cannot be opened or the address is in use.
     pub async fn start(store: EmbeddedConfig, api: etcd::Config, renewals: CertRenewer) -> Result<Self> {
-        let store = Embedded::open(store).await.context("the store cannot be opened")?;
+        let store = Embedded::open(store).await.context("failed to open the store")?;
         let server = match etcd::Server::new(store.clone(), api).await {
             Ok(server) => server,
             Err(error) => {
@@ -94,7 +94,7 @@ impl StandaloneStore {
         let address = server.local_addr();
         let (mut tasks, stop) = (Tasks::default(), CancellationToken::new());
         tasks.spawn("etcd API", server.run(stop.clone()));
-        tasks.spawn("certificates", renewals.run(stop.clone()));
+        tasks.spawn("certificate renewal", renewals.run(stop.clone()));
         Ok(Self { store, address, tasks, stop })
     }
 
@@ -172,7 +172,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn plain_text_stays_on_this_machine() {
+    fn allows_plaintext_only_on_loopback() {
         let parse = |text: &str| text.parse::<EtcdListen>();
         assert!(!parse("127.0.0.1:2379").unwrap().tls);
         assert!(parse("https://127.0.0.1:2379").unwrap().tls);

@@ -43,7 +43,7 @@ impl ExpiredCertApi {
         let subject = subject.map_err(|error| unauthorized(error.to_string()))?;
         let Some((name, uid)) = node_of(&subject.user, &subject.groups).zip(subject.uid.as_deref()) else {
             return Err(unauthorized(
-                "the certificate is bound to no Node: join with a new token".to_owned(),
+                "the certificate is not bound to a Node: join with a new token".to_owned(),
             ));
         };
         let client = self.client.get().and_then(Weak::upgrade);
@@ -55,7 +55,7 @@ impl ExpiredCertApi {
         }
         let signed = self.pki.sign_with_uid(&renewal.request, Usage::Client, LIFETIME_S, Some(uid));
         let signed = signed.map_err(|error| unauthorized(error.to_string()))?;
-        tracing::info!(node = name, "a node has returned by its key");
+        tracing::info!(node = name, "renewed expired node certificate");
         Ok(signed)
     }
 }

@@ -54,7 +54,7 @@ impl NodeLeaseRenewer {
                 let renewals = futures::stream::iter(due)
                     .for_each_concurrent(RENEWALS_MAX, |node| self.renew(&nodes, node));
                 if tokio::time::timeout(SLOT_TIMEOUT, renewals).await.is_err() {
-                    tracing::debug!("some nodes' leases were not renewed in their turn");
+                    tracing::debug!("timed out renewing node leases");
                 }
             }
         };
@@ -68,7 +68,7 @@ impl NodeLeaseRenewer {
         let node = UserInfo::new(format!("system:node:{name}"), ["system:nodes"]);
         let client = coracle_client::in_process(self.api.router().into_fn(), node, &user_agent("kubelet"));
         if let Err(error) = coracle_kubelet::renew_lease(&client, &name, &uid, self.clock.now()).await {
-            tracing::debug!(node = name, message = api_message(&error), "a node's lease cannot be renewed");
+            tracing::debug!(node = name, message = api_message(&error), "failed to renew node lease");
         }
     }
 }

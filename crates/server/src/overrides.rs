@@ -1,4 +1,4 @@
-//! Server settings that the drop-in commands override to honour another program's flags.
+//! Server settings that the drop-in commands override to honor k3s and kube-apiserver flags.
 
 use std::ops::RangeInclusive;
 

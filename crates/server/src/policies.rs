@@ -12,7 +12,7 @@ use coracle_runtime::{Functions, Limits};
 use futures::future::BoxFuture;
 use tokio::sync::OnceCell;
 
-/// Runs policies from a server's image store. Initialised on the first call.
+/// Runs policies from a server's image store. Initialized on the first call.
 pub(crate) struct Policies {
     images: PolicyImages,
     functions: OnceCell<Functions>,

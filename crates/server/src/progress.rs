@@ -27,7 +27,7 @@ impl Progress {
     pub fn report_phase(&self, what: &str) {
         tracing::info!(elapsed_ms = self.elapsed_ms(), "{what}");
         if self.is_visible {
-            // A closed terminal is no reason to stop a cluster.
+            // A closed terminal must not stop the cluster.
             let _ = writeln!(std::io::stderr(), "{:>6} ms  {what}", self.elapsed_ms());
         }
     }

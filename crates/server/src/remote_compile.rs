@@ -117,7 +117,7 @@ impl Compiler {
 
     async fn route(&self, access: &dyn Access, request: Request<Body>) -> HandlerResult {
         if !access.user().in_group("system:nodes") {
-            return Err((StatusCode::FORBIDDEN, "code is compiled for nodes only".to_owned()));
+            return Err((StatusCode::FORBIDDEN, "only nodes may request compilation".to_owned()));
         }
         let compilation =
             CompileRequest::parse(&access.user().name, request.uri().path()).map_err(unprocessable)?;
@@ -147,7 +147,7 @@ impl CompileRequest {
     fn parse(node: &str, path: &str) -> Result<Self, String> {
         let (module, target) =
             path.strip_prefix(PATH_PREFIX).and_then(|rest| rest.split_once('/')).unwrap_or_default();
-        let module = module.parse().map_err(|_| format!("{module:?} is no digest"))?;
+        let module = module.parse().map_err(|_| format!("invalid module digest {module:?}"))?;
         Ok(Self {
             node: node.to_owned(),
             module,
@@ -200,7 +200,7 @@ impl Inner {
         let wasm = wasm.map_err(unprocessable)?.map_err(unprocessable)?;
         let hashed = wasm.clone();
         if blocking(move || Ok(Digest::of(&hashed))).await != Ok(compilation.module) {
-            return Err(unprocessable("this is not the module of that digest"));
+            return Err(unprocessable("uploaded module does not match the digest"));
         }
         let this = Arc::clone(&self);
         self.jobs().entry(compilation.key()).or_insert_with(|| {
@@ -221,7 +221,7 @@ impl Inner {
             let _slot = self.compile_slot.acquire().await;
             timeout(COMPILE_TIMEOUT, compilation.target.compile(&wasm))
                 .await
-                .map_err(|_| "it takes too long to compile")??
+                .map_err(|_| "compilation timed out")??
         };
         blocking(move || {
             self.cache()?

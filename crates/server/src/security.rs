@@ -92,14 +92,14 @@ impl SecurityConfig {
                 max_backups: self.audit_log_maxbackup,
                 max_age: DAY.saturating_mul(u32::try_from(self.audit_log_maxage).unwrap_or(u32::MAX)),
             };
-            let policy = AuditPolicy::parse(&read(policy)?).context("the audit policy is invalid")?;
+            let policy = AuditPolicy::parse(&read(policy)?).context("invalid audit policy")?;
             config.audit = Some(AuditConfig { policy, log });
         }
         let configured = text(self.encryption_provider_config.as_ref())?;
         let own = pki.encryption_config().filter(|_| !shares_store).map(str::to_owned);
         if let Some(encryption) = configured.or(own) {
             config.encryption = Encryption::parse(&encryption)
-                .map_err(|error| anyhow!("the encryption configuration cannot be used: {error}"))?;
+                .map_err(|error| anyhow!("invalid encryption configuration: {error}"))?;
         }
         self.apply_tokens(config, &pki.export_keys())
     }
@@ -117,20 +117,20 @@ impl SecurityConfig {
         if signing != &keys.token_key {
             trusted.push(&keys.token_key);
         }
-        config.token_signer = Signer::new(signing, issuer).context("the key of ServiceAccount tokens")?;
+        config.token_signer = Signer::new(signing, issuer).context("invalid ServiceAccount signing key")?;
         config.token_verifier =
-            Verifier::new(trusted, issuer).context("the keys of ServiceAccount tokens")?;
+            Verifier::new(trusted, issuer).context("invalid ServiceAccount verification key")?;
         Ok(())
     }
 }
 
 /// Parses an `AuthenticationConfiguration` from YAML or JSON.
 pub fn parse_authentication(text: &str) -> Result<AuthenticationConfiguration> {
-    AuthenticationConfiguration::parse(text).context("the authentication configuration")
+    AuthenticationConfiguration::parse(text).context("invalid authentication configuration")
 }
 
 fn read(path: &Path) -> Result<String> {
-    read_to_string(path).with_context(|| format!("cannot read {}", path.display()))
+    read_to_string(path).with_context(|| format!("failed to read {}", path.display()))
 }
 
 fn text(path: Option<&PathBuf>) -> Result<Option<String>> {

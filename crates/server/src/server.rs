@@ -69,7 +69,7 @@ impl Server {
         let has_peers = membership.peers.is_some();
         let store = open_store(&config, &mut membership, progress).await?;
         let pki = membership.pki.clone();
-        progress.report_phase("store is open");
+        progress.report_phase("opened store");
 
         let etcd = bind_etcd(&config, &store, &mut membership).await?;
         let ApiServerParts { service, token_signer, console, membership_api, expired_certs, controllers } =
@@ -100,10 +100,10 @@ impl Server {
                 return Err(error.into());
             }
         }
-        progress.report_phase("API server answers");
+        progress.report_phase("API server is ready");
 
         let (stop, mut tasks) = (CancellationToken::new(), Tasks::default());
-        tasks.spawn("certificates", renewals.run(stop.clone()));
+        tasks.spawn("certificate renewal", renewals.run(stop.clone()));
         let user = controller_manager_user();
         let watcher =
             Arc::new(coracle_client::in_process(api.router().into_fn(), user, &user_agent("informers")));
@@ -138,7 +138,7 @@ impl Server {
         let Self { api, informers, tasks, stop, .. } = self;
         let clock = config.test_controls.as_ref().map(|controls| controls.clock.clone()).unwrap_or_default();
         let heartbeats = NodeLeaseRenewer { api: api.clone(), informers: informers.clone(), clock };
-        tasks.spawn("heartbeats", heartbeats.run(stop.clone()));
+        tasks.spawn("node lease renewal", heartbeats.run(stop.clone()));
         tasks.spawn(
             "node routes",
             crate::node_routes::publish(api.uplink_hub().clone(), informers.clone(), stop.clone()),
@@ -151,7 +151,7 @@ impl Server {
         coracle_client::in_process(self.api.router().into_fn(), user, user_agent)
     }
 
-    /// An in-process client with administrator rights.
+    /// An in-process client with administrator permissions.
     #[must_use]
     pub fn admin_client(&self) -> kube::Client {
         self.client(admin(), &user_agent("up"))
@@ -175,7 +175,7 @@ impl Server {
         })
     }
 
-    /// The shared informers, which run with the controller manager's rights until the server stops.
+    /// The shared informers, which run with the controller manager's permissions until the server stops.
     /// In-process components can use them instead of opening their own watches.
     #[must_use]
     pub fn informers(&self) -> &Informers {
@@ -235,9 +235,8 @@ impl Server {
         let store = self.store.clone();
         let store = async {
             match store.embedded() {
-                Some(store) => {
-                    anyhow::Error::from(store.wait_until_stopped().await).context("the store cannot go on")
-                }
+                Some(store) => anyhow::Error::from(store.wait_until_stopped().await)
+                    .context("the store stopped unexpectedly"),
                 None => std::future::pending().await,
             }
         };
@@ -368,5 +367,5 @@ fn controller_manager_user() -> UserInfo {
 fn write_kubeconfig(pki: &Pki, url: &str, path: &Path) -> Result<()> {
     let credential = pki.issue(&CertRequest::client("kubernetes-admin", Some("system:masters")))?;
     let text = kubeconfig_text(pki.ca_pem(), url, &credential, "admin");
-    write_private(path, &text).with_context(|| format!("cannot write {}", path.display()))
+    write_private(path, &text).with_context(|| format!("failed to write {}", path.display()))
 }

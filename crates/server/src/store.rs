@@ -31,7 +31,7 @@ impl Store {
     /// If a TLS file cannot be read or etcd is unreachable.
     pub async fn connect(datastore: &Datastore) -> Result<Self> {
         let connected = External::connect(datastore.config()?).await;
-        Ok(Self::External(connected.context("the external etcd cannot be used")?))
+        Ok(Self::External(connected.context("failed to connect to external etcd")?))
     }
 
     /// Opens the embedded store below `dir` (`None`: in memory) and waits until it is a
@@ -63,7 +63,7 @@ impl Store {
             address = Some(peers.address.clone());
             config.peers = Some(peers);
         }
-        let store = Embedded::open(config).await.context("the store cannot be opened")?;
+        let store = Embedded::open(config).await.context("failed to open the store")?;
         if let Some(address) = address
             && let Err(error) = wait_until_voter(&store, &address, progress).await
         {

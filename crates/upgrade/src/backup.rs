@@ -17,8 +17,8 @@ pub(crate) fn save(releases: &Releases) -> io::Result<()> {
     let (data, fresh) = (releases.data_dir(), releases.path("data-before.new"));
     remove(&fresh)?;
     fs::create_dir_all(&fresh)?;
-    for folder in versioned_dirs(data)? {
-        copy_all(&data.join(&folder), &fresh.join(&folder))?;
+    for dir in versioned_dirs(data)? {
+        copy_all(&data.join(&dir), &fresh.join(&dir))?;
     }
     copy_all(&data.join(VERSION), &fresh.join(VERSION))?;
     remove(&releases.path(BACKUP_DIR))?;
@@ -29,9 +29,9 @@ pub(crate) fn save(releases: &Releases) -> io::Result<()> {
 pub(crate) fn restore(releases: &Releases) -> io::Result<()> {
     let (data, copy) = (releases.data_dir(), releases.path(BACKUP_DIR));
     let version = fs::read_to_string(copy.join(VERSION))?;
-    for folder in versioned_dirs(&copy)? {
-        remove(&data.join(&folder))?;
-        copy_all(&copy.join(&folder), &data.join(&folder))?;
+    for dir in versioned_dirs(&copy)? {
+        remove(&data.join(&dir))?;
+        copy_all(&copy.join(&dir), &data.join(&dir))?;
     }
     write_private(&data.join(VERSION), &version)
 }
@@ -41,17 +41,15 @@ pub(crate) fn discard(releases: &Releases) -> io::Result<()> {
     remove(&releases.path(BACKUP_DIR))
 }
 
-/// The folders with a `VERSION`, relative to `root`: `store`, `images`, `<node>/runtime`.
+/// The directories with a `VERSION`, relative to `root`: `store`, `images`, `<node>/runtime`.
 fn versioned_dirs(root: &Path) -> io::Result<Vec<PathBuf>> {
     let below = |parent: &Path| -> io::Result<Vec<PathBuf>> {
         let entries = fs::read_dir(root.join(parent))?.collect::<io::Result<Vec<_>>>()?;
         Ok(entries.iter().filter(|one| one.path().is_dir()).map(|one| parent.join(one.file_name())).collect())
     };
-    let has_version = |folder: &PathBuf| root.join(folder).join(VERSION).is_file();
+    let has_version = |dir: &PathBuf| root.join(dir).join(VERSION).is_file();
     let (mut found, others): (Vec<_>, Vec<_>) = below(Path::new(""))?.into_iter().partition(has_version);
-    for parent in
-        others.iter().filter(|folder| !folder.ends_with("releases") && !folder.ends_with("lost+found"))
-    {
+    for parent in others.iter().filter(|dir| !dir.ends_with("releases") && !dir.ends_with("lost+found")) {
         found.extend(below(parent)?.into_iter().filter(has_version));
     }
     Ok(found)
@@ -78,8 +76,8 @@ fn copy_all(from: &Path, to: &Path) -> io::Result<()> {
     File::open(to)?.sync_all()
 }
 
-fn remove(folder: &Path) -> io::Result<()> {
-    match fs::remove_dir_all(folder) {
+fn remove(dir: &Path) -> io::Result<()> {
+    match fs::remove_dir_all(dir) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
         removed => removed,
     }

@@ -50,7 +50,7 @@ pub fn launch(data_dir: &Path, variant: BuildVariant) -> Result<Launch> {
         installed: launcher
             .clone()
             .map_or_else(std::env::current_exe, Ok)
-            .context("where this program is")?,
+            .context("failed to locate the current executable")?,
         is_supervised: std::env::var_os(SUPERVISED).is_some(),
         wants_restart: Arc::default(),
     };
@@ -79,7 +79,7 @@ impl Launch {
             std::process::exit(RESTART_CODE);
         }
         let error = self.command(&self.installed).env_remove(LAUNCHER).exec();
-        Err(error).with_context(|| format!("cannot start {}", self.installed.display()))
+        Err(error).with_context(|| format!("failed to start {}", self.installed.display()))
     }
 
     fn exec_current(&self) -> Result<()> {
@@ -88,7 +88,7 @@ impl Launch {
         }
         while let Some(trial) = self.releases.load()?.trial {
             let verdict = match trial.has_started {
-                true => Err(anyhow::anyhow!("the machine or the service stopped during its trial")),
+                true => Err(anyhow::anyhow!("the machine or the service stopped during the trial run")),
                 false => self.prepare(&trial).and_then(|()| self.supervise(&trial)),
             };
             if let Err(cause) = verdict {
@@ -97,8 +97,8 @@ impl Launch {
         }
         let state = self.releases.load()?;
         let Some(digest) = &state.current.digest else { return Ok(()) };
-        let program = self.releases.program_path(digest);
-        Err(self.command(&program).exec()).with_context(|| format!("cannot start {}", program.display()))
+        let program = self.releases.binary_path(digest);
+        Err(self.command(&program).exec()).with_context(|| format!("failed to start {}", program.display()))
     }
 
     /// Builds a command that runs `program` with this process's arguments.
@@ -115,10 +115,10 @@ impl Launch {
         self.releases.update(|state| {
             if trial.is_rollback {
                 if !datadir::is_readable_by(data_dir, trial.program.data_format) {
-                    backup::restore(&self.releases).context("the data cannot be restored")?;
+                    backup::restore(&self.releases).context("failed to restore the data backup")?;
                 }
             } else if trial.program.oldest_reader > state.current.data_format {
-                backup::save(&self.releases).context("the data cannot be copied")?;
+                backup::save(&self.releases).context("failed to back up the data directory")?;
             }
             state.trial = Some(Trial { has_started: true, ..trial.clone() });
             Ok(())
@@ -130,15 +130,15 @@ impl Launch {
     fn supervise(&self, trial: &Trial) -> Result<()> {
         let digest = trial.program.digest.as_deref();
         let program =
-            digest.map_or_else(|| self.installed.clone(), |digest| self.releases.program_path(digest));
-        tracing::warn!(version = trial.program.version, "trying another program");
+            digest.map_or_else(|| self.installed.clone(), |digest| self.releases.binary_path(digest));
+        tracing::warn!(version = trial.program.version, "starting trial run of staged binary");
         let is_on_trial = || self.releases.load().map(|state| state.outcome(&trial.order).is_none());
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
         let timeout = Duration::from_secs(trial.terms.timeout_seconds);
         let (status, was_stopped) =
             runtime.block_on(run_child(self.command(&program), timeout, is_on_trial))?;
         if !was_stopped && is_on_trial()? {
-            bail!("it ended before it had reported in ({status})");
+            bail!("the new binary exited during the trial run ({status})");
         }
         if was_stopped || status.code() != Some(RESTART_CODE) {
             std::process::exit(status.code().unwrap_or(1));
@@ -156,10 +156,10 @@ impl Launch {
                 return Ok(());
             }
             if !datadir::is_readable_by(data_dir, state.current.data_format) {
-                backup::restore(&self.releases).context("the data cannot be restored")?;
+                backup::restore(&self.releases).context("failed to restore the data backup")?;
             }
             let error = format!(
-                "{} failed, and {} runs again: {cause:#}",
+                "{} failed and was rolled back to {}: {cause:#}",
                 trial.program.version, state.current.version
             );
             tracing::error!("{error}");
@@ -192,7 +192,10 @@ async fn run_child(
 ) -> Result<(ExitStatus, bool)> {
     let (mut terminate, mut interrupt) = (signal(SignalKind::terminate())?, signal(SignalKind::interrupt())?);
     let mut child = tokio::process::Command::from(command).env(SUPERVISED, "1").kill_on_drop(true).spawn()?;
-    let pid = child.id().and_then(|id| Pid::from_raw(id.try_into().ok()?)).context("the child has no id")?;
+    let pid = child
+        .id()
+        .and_then(|id| Pid::from_raw(id.try_into().ok()?))
+        .context("failed to get the child process ID")?;
     let mut deadline = std::pin::pin!(tokio::time::sleep(timeout));
     let (mut is_confirmed, mut was_stopped) = (false, false);
     loop {
@@ -208,7 +211,7 @@ async fn run_child(
                 }
                 child.kill().await?;
                 if !was_stopped {
-                    bail!("it did not report in within {} s", timeout.as_secs());
+                    bail!("the new binary did not become ready within {}s", timeout.as_secs());
                 }
                 continue;
             }
@@ -223,7 +226,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_newly_installed_program_runs_unless_a_release_is_newer() {
+    fn adopts_installed_binary_unless_release_is_newer() {
         for (release, is_replaced) in [("0.0.1", true), ("999.0.0", false)] {
             let current = Program { version: release.into(), digest: Some("d".into()), ..Program::default() };
             let mut state = State { installed: "0.0.0".into(), current, ..State::default() };

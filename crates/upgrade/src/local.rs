@@ -42,16 +42,20 @@ pub enum Outcome {
 /// # Errors
 /// If the release is rejected, or its trial fails or times out.
 pub async fn upgrade(data_dir: &Path, target: Option<Target<'_>>, options: Options) -> Result<Outcome> {
-    ensure!(data_dir.join("VERSION").is_file(), "no server or agent has run on {}", data_dir.display());
+    ensure!(
+        data_dir.join("VERSION").is_file(),
+        "{} is not a server or agent data directory",
+        data_dir.display()
+    );
     let (releases, order) = (Releases::new(data_dir), new_order_id());
     let request = TrialRequest { order: order.clone(), criteria: options.criteria, is_local: true };
     let is_staged = match target {
-        Some(Target::Release(folder)) => {
-            let (checksums, signature) = read_release(folder)?;
+        Some(Target::Release(dir)) => {
+            let (checksums, signature) = read_release(dir)?;
             let tarball = release::verified_tarball(data_dir, &checksums, &signature, options.variant)?;
             let is_needed = staging::is_needed(&releases, &tarball)?;
             if is_needed {
-                staging::install(&releases, &tarball, &folder.join(&tarball.name), request).await?;
+                staging::install(&releases, &tarball, &dir.join(&tarball.name), request).await?;
             }
             is_needed
         }
@@ -64,9 +68,10 @@ pub async fn upgrade(data_dir: &Path, target: Option<Target<'_>>, options: Optio
         let Some(pid) = lock_holder(data_dir)? else {
             return Ok(Outcome::Staged);
         };
-        kill_process(pid, Signal::URG).context("the running program cannot be told")?;
+        kill_process(pid, Signal::URG).context("failed to signal the running process")?;
         let waited = tokio::time::timeout(options.wait, wait_for_outcome(&releases, &order)).await;
-        waited.context("the running program has not restarted; the next start tries the new one")??;
+        waited
+            .context("timed out waiting for a restart\nhint: the new binary is tried at the next start")??;
     }
     Ok(Outcome::Current(releases.load()?.current.version))
 }
@@ -76,7 +81,7 @@ fn lock_holder(data_dir: &Path) -> Result<Option<Pid>> {
     match datadir::lock(data_dir) {
         Ok(_) => Ok(None),
         Err(datadir::Error::Locked { pid, .. }) => {
-            Ok(Some(pid.parse().ok().and_then(Pid::from_raw).context("LOCK names no process")?))
+            Ok(Some(pid.parse().ok().and_then(Pid::from_raw).context("invalid process ID in the LOCK file")?))
         }
         Err(error) => Err(error.into()),
     }

@@ -166,7 +166,7 @@ impl Upgrader<'_> {
         if state.previous.is_none_or(|previous| previous.data_format >= state.current.oldest_reader)
             && let Err(error) = backup::discard(releases)
         {
-            tracing::warn!(%error, "the copy of the data from an earlier upgrade stays");
+            tracing::warn!(%error, "failed to remove old upgrade backup");
         }
         Ok(())
     }
@@ -217,9 +217,9 @@ impl Upgrader<'_> {
         if !staging::is_needed(releases, &tarball)? {
             return Ok(false);
         }
-        let folder = releases.path(&tarball.digest.to_hex());
-        create_private_dir(&folder)?;
-        let file = folder.join("download");
+        let dir = releases.path(&tarball.digest.to_hex());
+        create_private_dir(&dir)?;
+        let file = dir.join("download");
         transfer::fetch(&self.client, tarball.digest, &file).await?;
         let installed = staging::install(releases, &tarball, &file, request).await;
         std::fs::remove_file(file)?;
@@ -243,7 +243,7 @@ impl Upgrader<'_> {
                 let written =
                     tokio::time::timeout(REPORT_BACKOFF.1, write(serde_json::to_string(report)?)).await;
                 if let Ok(Err(error)) = written {
-                    tracing::debug!(%error, "the version is not reported yet");
+                    tracing::debug!(%error, "failed to report upgrade status");
                 }
             }
             tokio::select! {

@@ -46,7 +46,7 @@ impl std::str::FromStr for Version {
     type Err = anyhow::Error;
 
     fn from_str(text: &str) -> Result<Self> {
-        let version = text.parse().with_context(|| format!("{text:?} is no version"))?;
+        let version = text.parse().with_context(|| format!("invalid version {text:?}"))?;
         Ok(Self(semver::Version { build: semver::BuildMetadata::EMPTY, ..version }))
     }
 }
@@ -74,11 +74,11 @@ pub(crate) fn check_upgrade_path(running: &str, requested: &str) -> Result<()> {
     let (from, to): (Version, Version) = (running.parse()?, requested.parse()?);
     ensure!(
         to >= from,
-        "{requested} is older than {running}, which runs; `coracle upgrade --rollback` goes back"
+        "{requested} is older than the running version {running}; use `coracle upgrade --rollback` to downgrade"
     );
     ensure!(
         !to.skips_minor_from(&from),
-        "{requested} is more than one minor version ahead of {running}, which runs"
+        "{requested} is more than one minor version ahead of the running version {running}"
     );
     Ok(())
 }
@@ -109,13 +109,13 @@ pub(crate) fn verified_tarball(
     variant: BuildVariant,
 ) -> Result<Tarball> {
     let signature =
-        Signature::decode(signature).map_err(|error| anyhow!("the signature is none: {error}"))?;
+        Signature::decode(signature).map_err(|error| anyhow!("invalid release signature: {error}"))?;
     let is_signed =
         trusted_keys(data_dir)?.iter().any(|key| key.verify(checksums, &signature, false).is_ok());
     ensure!(is_signed, "{CHECKSUMS} is not signed by a key that this machine trusts");
     let (all, targets) = (parse_tarballs(checksums), compatible_targets(variant));
     let own = targets.iter().find_map(|target| all.iter().find(|one| one.target == *target));
-    own.cloned().with_context(|| format!("the release has no program for {}", targets.join(" or ")))
+    own.cloned().with_context(|| format!("the release has no binary for {}", targets.join(" or ")))
 }
 
 /// Returns the targets that can run on this machine, best first. An agent-only build prefers agent-only
@@ -143,10 +143,10 @@ fn trusted_keys(data_dir: &Path) -> Result<Vec<PublicKey>> {
     let lines = text.lines().chain(option_env!("CORACLE_RELEASE_KEY")).map(str::trim);
     let lines = lines.filter(|line| !line.is_empty() && !line.starts_with("untrusted comment:"));
     let keys: Result<Vec<_>, _> = lines.map(PublicKey::from_base64).collect();
-    let keys = keys.map_err(|error| anyhow!("{} has a line that is no key: {error}", path.display()))?;
+    let keys = keys.map_err(|error| anyhow!("invalid public key in {}: {error}", path.display()))?;
     ensure!(
         !keys.is_empty(),
-        "this machine trusts no key: copy the release's minisign.pub to {}",
+        "no trusted release keys: copy the release's minisign.pub to {}",
         path.display()
     );
     Ok(keys)
@@ -155,13 +155,13 @@ fn trusted_keys(data_dir: &Path) -> Result<Vec<PublicKey>> {
 /// Checks that `file` has the tarball's digest.
 pub(crate) fn check_digest(tarball: &Tarball, file: &Path) -> Result<()> {
     let (mut source, mut hasher) =
-        (File::open(file).with_context(|| file.display().to_string())?, Sha256::new());
+        (File::open(file).with_context(|| format!("failed to read {}", file.display()))?, Sha256::new());
     let mut buffer = vec![0; 64 << 10];
     while let length @ 1.. = source.read(&mut buffer)? {
         hasher.update(&buffer[..length]);
     }
     let is_same = hasher.finalize()[..] == tarball.digest.as_bytes()[..];
-    ensure!(is_same, "{} does not have the digest that {CHECKSUMS} names", tarball.name);
+    ensure!(is_same, "{} does not match its digest in {CHECKSUMS}", tarball.name);
     Ok(())
 }
 
@@ -184,14 +184,14 @@ pub(crate) fn unpack(tarball: &Tarball, file: &Path, to: &Path) -> Result<()> {
         fs::rename(fresh, to)?;
         return Ok(File::open(to.parent().unwrap_or(to))?.sync_all()?);
     }
-    bail!("{} has no {requested}", tarball.name)
+    bail!("{} does not contain {requested}", tarball.name)
 }
 
-/// Reads the checksum file of the release in `folder`, and its signature.
-pub(crate) fn read_release(folder: &Path) -> Result<(Vec<u8>, String)> {
+/// Reads the checksum file of the release in `dir`, and its signature.
+pub(crate) fn read_release(dir: &Path) -> Result<(Vec<u8>, String)> {
     let read = |name: &str| {
-        std::fs::read(folder.join(name))
-            .with_context(|| format!("{} is no signed release: {name}", folder.display()))
+        std::fs::read(dir.join(name))
+            .with_context(|| format!("invalid release directory {}: failed to read {name}", dir.display()))
     };
     Ok((read(CHECKSUMS)?, String::from_utf8(read(&format!("{CHECKSUMS}.sig"))?)?))
 }
@@ -201,7 +201,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_upgrade_is_one_step_forwards() {
+    fn rejects_downgrades_and_skipped_minor_versions() {
         for (running, requested, is_allowed) in [
             ("0.1.0", "0.1.0", true),
             ("0.1.3", "0.2.0-rc.1", true),
@@ -220,7 +220,7 @@ mod tests {
     }
 
     #[test]
-    fn tarballs_are_known_by_their_names() {
+    fn parses_tarball_names() {
         let hex = Digest::of(b"").to_hex();
         let names =
             ["coracle-0.2.0-rc.1-aarch64-apple-darwin.tar.gz", "install.sh", "coracle-1-x86_64-/../x.tar.gz"];
@@ -230,7 +230,7 @@ mod tests {
     }
 
     #[test]
-    fn only_a_program_without_the_control_plane_is_replaced_by_such_a_one() {
+    fn only_agent_builds_accept_agent_tarballs() {
         let (full, small) =
             (compatible_targets(BuildVariant::Full), compatible_targets(BuildVariant::AgentOnly));
         assert!(!full.iter().any(|target| target.ends_with("-agent")));

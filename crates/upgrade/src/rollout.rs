@@ -110,18 +110,18 @@ impl Rollout {
     /// If the release is invalid or violates the version skew policy, or a wave fails or times out.
     pub async fn run(&self, machines: &[Machine], target: Target<'_>, options: Options) -> Result<()> {
         let (action, rollback) = match target {
-            Target::Release(folder) => (publish(&self.client, folder, machines).await?, None),
+            Target::Release(dir) => (publish(&self.client, dir, machines).await?, None),
             Target::RollbackFrom(from) => (Action::RollBack { from: from.to_owned() }, Some(from)),
         };
         let order = Order { id: wire::new_order_id(), action, terms: options.criteria };
         let selected = machines.iter().filter(|one| one.is_selected);
         let selected = selected.filter(|one| rollback.is_none_or(|from| one.report.version == from));
         let (offline, online): (Vec<&Machine>, Vec<&Machine>) = selected.partition(|one| one.is_offline);
-        ensure!(!offline.is_empty() || !online.is_empty(), "no server or node is concerned");
+        ensure!(!offline.is_empty() || !online.is_empty(), "no matching servers or nodes");
         for wave in waves(&online, options.wave_size.get(), rollback.is_some()) {
             self.send_order(&order, &wave).await?;
             let done = tokio::time::timeout(options.wait, self.wait_for_outcomes(&order, wave)).await;
-            done.context("the wave has not ended within --wait; its orders stand, and `coracle upgrade` shows how far they are")??;
+            done.context("timed out waiting for the current wave (--wait)\nhint: the wave continues; run `coracle upgrade` to check its progress")??;
         }
         self.send_order(&order, &offline).await?;
         offline.iter().for_each(|machine| (self.on_event)(Event::Deferred(machine)));
@@ -160,7 +160,7 @@ impl Rollout {
         }
         let is_known = |name: &&String| all.iter().any(|one| !one.is_server && one.name == **name);
         if let Some(name) = selection.nodes.iter().find(|name| !is_known(name)) {
-            bail!("there is no node {name} that `coracle agent` runs");
+            bail!("node {name} does not exist or is not run by `coracle agent`");
         }
         if unreported > 0 {
             (self.on_event)(Event::Skipped(unreported));
@@ -203,7 +203,7 @@ impl Rollout {
         }
         ensure!(
             failures.is_empty(),
-            "the upgrade has stopped, and later waves are untouched\n{}",
+            "upgrade failed; the remaining waves were not started\n{}",
             failures.join("\n")
         );
         Ok(())
@@ -219,20 +219,19 @@ impl Rollout {
     }
 }
 
-/// Checks the release in `folder`, except for its signature, and pushes it to the registry.
-async fn publish(client: &kube::Client, folder: &Path, machines: &[Machine]) -> Result<Action> {
-    let (checksums, signature) = read_release(folder)?;
+/// Checks the release in `dir`, except for its signature, and pushes it to the registry.
+async fn publish(client: &kube::Client, dir: &Path, machines: &[Machine]) -> Result<Action> {
+    let (checksums, signature) = read_release(dir)?;
     let mut tarballs = release::parse_tarballs(&checksums);
-    tarballs.retain(|one| folder.join(&one.name).is_file());
-    let first =
-        tarballs.first().with_context(|| format!("{} has no tarball of its release", folder.display()))?;
+    tarballs.retain(|one| dir.join(&one.name).is_file());
+    let first = tarballs.first().with_context(|| format!("no release tarball found in {}", dir.display()))?;
     check_skew(machines, &first.version)?;
-    tarballs.iter().try_for_each(|one| release::check_digest(one, &folder.join(&one.name)))?;
-    transfer::push(client, folder, &checksums, &tarballs).await.context("the release cannot be pushed")?;
+    tarballs.iter().try_for_each(|one| release::check_digest(one, &dir.join(&one.name)))?;
+    transfer::push(client, dir, &checksums, &tarballs).await.context("failed to push the release")?;
     Ok(Action::Install { checksums: Digest::of(&checksums), signature })
 }
 
-/// Refuses an upgrade after which a node would be ahead of a server, or more than one minor version behind.
+/// Rejects an upgrade after which a node would be ahead of a server, or more than one minor version behind.
 fn check_skew(machines: &[Machine], version: &str) -> Result<()> {
     let target: Version = version.parse()?;
     let selects = |is_server| machines.iter().any(|one| one.is_selected && one.is_server == is_server);
@@ -242,10 +241,12 @@ fn check_skew(machines: &[Machine], version: &str) -> Result<()> {
         if machine.is_selected {
             release::check_upgrade_path(current, version).with_context(|| machine.to_string())?;
         } else if machine.is_server && selects_nodes && target.is_later_minor_than(&current.parse()?) {
-            bail!("{machine} runs {current}: upgrade the servers first");
+            bail!(
+                "{machine} runs {current}, and nodes must not be newer than servers\nhint: upgrade the servers first"
+            );
         } else if !machine.is_server && selects_servers && target.skips_minor_from(&current.parse()?) {
             bail!(
-                "{machine} runs {current}, more than one minor version behind {version}: upgrade it first, or delete it"
+                "{machine} runs {current}, more than one minor version behind {version}\nhint: upgrade or delete that node first"
             );
         }
     }
@@ -288,7 +289,7 @@ mod tests {
     }
 
     #[test]
-    fn servers_go_alone_and_one_node_goes_first() {
+    fn waves_use_single_servers_and_canary_node() {
         let all = ["m1", "m2", "a", "b", "c", "d"].map(|name| machine(name, "0.1.0", true));
         let names = |nodes_first| {
             let waves = waves(&all.each_ref(), 2, nodes_first).into_iter();
@@ -299,7 +300,7 @@ mod tests {
     }
 
     #[test]
-    fn nodes_are_never_ahead_of_servers_nor_far_behind() {
+    fn enforces_version_skew_policy() {
         for (server, node, is_allowed) in [
             (("0.2.0", true), ("0.2.0", true), true),
             (("0.2.0", true), ("0.2.0", false), true),

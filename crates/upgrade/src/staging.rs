@@ -47,11 +47,16 @@ pub(crate) async fn install(
 ) -> Result<()> {
     let digest = tarball.digest.to_hex();
     create_private_dir(&releases.path(&digest))?;
-    let path = releases.program_path(&digest);
+    let path = releases.binary_path(&digest);
     let unpacked = (tarball.clone(), file.to_owned(), path.clone());
     tokio::task::spawn_blocking(move || release::unpack(&unpacked.0, &unpacked.1, &unpacked.2)).await??;
-    let program = describe(&path).await.context("the new program does not run on this machine")?;
-    ensure!(program.version == tarball.version, "the program in {} is {}", tarball.name, program.version);
+    let program = describe(&path).await.context("failed to run the new binary")?;
+    ensure!(
+        program.version == tarball.version,
+        "the binary in {} reports unexpected version {}",
+        tarball.name,
+        program.version
+    );
     releases.update(|state| stage_trial(state, Program { digest: Some(digest), ..program }, request, false))
 }
 
@@ -67,11 +72,11 @@ pub(crate) fn roll_back(
         if state.current.version != from || state.current.digest.is_none() {
             return Ok(false);
         }
-        let previous = state.previous.clone().context("no earlier program is kept here")?;
+        let previous = state.previous.clone().context("no previous binary to roll back to")?;
         ensure!(
             may_restore || datadir::is_readable_by(releases.data_dir(), previous.data_format),
-            "{from} has converted the data, which {} cannot read; `coracle upgrade --local --rollback {from} \
-             --restore-data` on this machine goes back to the data from before the upgrade",
+            "{from} migrated the data to a format that {} cannot read; run `coracle upgrade --local --rollback {from} \
+             --restore-data` on this machine to restore the pre-upgrade backup",
             previous.version
         );
         stage_trial(state, previous, request, true).map(|()| true)
@@ -79,7 +84,7 @@ pub(crate) fn roll_back(
 }
 
 fn stage_trial(state: &mut State, program: Program, request: TrialRequest, is_rollback: bool) -> Result<()> {
-    ensure!(state.trial.as_ref().is_none_or(|trial| !trial.has_started), "another upgrade is under way here");
+    ensure!(state.trial.as_ref().is_none_or(|trial| !trial.has_started), "another upgrade is in progress");
     let TrialRequest { order, criteria, is_local } = request;
     state.trial = Some(Trial { order, program, terms: criteria, is_local, is_rollback, has_started: false });
     Ok(())
@@ -99,7 +104,8 @@ async fn describe(program: &Path) -> Result<Program> {
             }
         }
     };
-    let output = tokio::time::timeout(VERSION_TIMEOUT, run).await.context("it does not answer")??;
+    let output =
+        tokio::time::timeout(VERSION_TIMEOUT, run).await.context("`coracle version` timed out")??;
     let stderr: String = String::from_utf8_lossy(&output.stderr).chars().take(200).collect();
     ensure!(output.status.success(), "{}: {}", output.status, stderr.trim());
     Ok(serde_json::from_slice(&output.stdout)?)

@@ -1,4 +1,4 @@
-//! `releases/` of a data directory: `state.json`, and `<digest of its tarball>/coracle` for each program.
+//! `releases/` of a data directory: `state.json`, and `<digest of its tarball>/coracle` for each binary.
 //!
 //! The installed binary reads state written by later releases, so fields may only be added. The launcher, the
 //! running binary and the CLI modify it under a lock.
@@ -17,7 +17,7 @@ use crate::wire::TrialCriteria;
 /// Number of recent outcomes kept, so that no order is executed twice.
 const OUTCOMES_MAX: usize = 16;
 
-/// A program, as `coracle version --json` describes it.
+/// A binary, as `coracle version --json` describes it.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Program {
@@ -26,7 +26,7 @@ pub struct Program {
     pub(crate) data_format: u32,
     /// The oldest format whose binaries can read that data.
     pub(crate) oldest_reader: u32,
-    /// The digest of its tarball, in hexadecimal; none for the installed program.
+    /// The digest of its tarball, in hexadecimal; none for the installed binary.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) digest: Option<String>,
 }
@@ -43,7 +43,7 @@ impl Default for Program {
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
 pub(crate) struct State {
-    /// The version of the installed program when it last started.
+    /// The version of the installed binary when it last started.
     pub(crate) installed: String,
     /// The binary to run when there is no trial.
     pub(crate) current: Program,
@@ -85,7 +85,7 @@ impl State {
         self.outcomes.drain(..self.outcomes.len().saturating_sub(OUTCOMES_MAX));
     }
 
-    /// Makes the program on trial the current one.
+    /// Makes the binary on trial the current one.
     pub(crate) fn confirm_trial(&mut self) {
         let Some(trial) = self.trial.take() else { return };
         let before = std::mem::replace(&mut self.current, trial.program);
@@ -114,7 +114,7 @@ impl Releases {
     }
 
     /// The path of the binary from the tarball with this digest.
-    pub(crate) fn program_path(&self, digest: &str) -> PathBuf {
+    pub(crate) fn binary_path(&self, digest: &str) -> PathBuf {
         self.path(digest).join("coracle")
     }
 
@@ -133,14 +133,14 @@ impl Releases {
     /// Changes the state; it is on disk when this returns. Nothing is written if `change` fails.
     pub(crate) fn update<T>(&self, change: impl FnOnce(&mut State) -> Result<T>) -> Result<T> {
         create_private_dir(&self.path(""))?;
-        let folder = File::open(self.path(""))?;
-        flock(&folder, FlockOperation::LockExclusive)?;
+        let dir = File::open(self.path(""))?;
+        flock(&dir, FlockOperation::LockExclusive)?;
         let mut state = self.load()?;
         let outcome = change(&mut state)?;
         let path = self.path("state.json");
         write_private(&path, &serde_json::to_string_pretty(&state)?)
             .with_context(|| path.display().to_string())?;
-        folder.sync_all()?;
+        dir.sync_all()?;
         Ok(outcome)
     }
 

@@ -32,11 +32,11 @@ const ERROR_BYTES_MAX: usize = 4096;
 #[error("{0}")]
 struct PermanentError(String);
 
-/// Pushes a release's checksum file and the given tarballs from `folder`. The previous release is untagged
+/// Pushes a release's checksum file and the given tarballs from `dir`. The previous release is untagged
 /// and eventually garbage-collected.
 pub(crate) async fn push(
     client: &kube::Client,
-    folder: &Path,
+    dir: &Path,
     checksums: &[u8],
     tarballs: &[Tarball],
 ) -> Result<()> {
@@ -44,7 +44,7 @@ pub(crate) async fn push(
     push_blob(client, Digest::of(checksums), checksums).await?;
     let mut layers = Vec::new();
     for tarball in tarballs {
-        let file = std::fs::File::open(folder.join(&tarball.name))?;
+        let file = std::fs::File::open(dir.join(&tarball.name))?;
         layers.push(descriptor(tarball.digest, file.metadata()?.len()));
         push_blob(client, tarball.digest, file).await.with_context(|| tarball.name.clone())?;
     }
@@ -61,7 +61,8 @@ async fn push_blob(client: &kube::Client, digest: Digest, mut source: impl std::
         return Ok(());
     }
     let started = send(client, Request::post(format!("/v2/{REPOSITORY}/blobs/uploads/")), Vec::new()).await?;
-    let upload = started.headers().get(LOCATION).context("the registry names no upload")?.to_str()?;
+    let upload =
+        started.headers().get(LOCATION).context("registry response has no upload location")?.to_str()?;
     loop {
         let mut chunk = Vec::new();
         if source.by_ref().take(CHUNK_BYTES).read_to_end(&mut chunk)? == 0 {
@@ -112,7 +113,7 @@ async fn retry<T, F: Future<Output = Result<T>>>(attempt: impl Fn() -> F) -> Res
     loop {
         match attempt().await {
             Err(error) if !error.is::<PermanentError>() => {
-                tracing::warn!(error = format!("{error:#}"), "the download of a release has broken off");
+                tracing::warn!(error = format!("{error:#}"), "failed to download release; retrying");
             }
             outcome => return outcome,
         }
@@ -132,7 +133,7 @@ async fn send(
         return Ok(response);
     }
     let text = read(response.into_body(), ERROR_BYTES_MAX).await.unwrap_or_default();
-    let message = format!("the registry answers {code}: {}", String::from_utf8_lossy(&text));
+    let message = format!("registry returned {code}: {}", String::from_utf8_lossy(&text));
     if code.is_client_error() && code != StatusCode::TOO_MANY_REQUESTS {
         bail!(PermanentError(message));
     }

@@ -31,11 +31,11 @@ pub(crate) enum Action {
     RollBack { from: String },
 }
 
-/// What a new program must achieve, or it is rolled back.
+/// What a new binary must achieve, or it is rolled back.
 #[derive(Debug, Clone, Copy, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct TrialCriteria {
-    /// How long the program must run after it has become ready.
+    /// How long the binary must run after it has become ready.
     pub min_ready_seconds: u64,
     /// Timeout for the whole trial, from the binary's start.
     pub timeout_seconds: u64,
@@ -82,7 +82,7 @@ mod tests {
 
     /// The formats that version 0.1 writes, each with an extra field from a later version.
     #[test]
-    fn the_forms_of_the_first_release_are_read() {
+    fn parses_first_release_formats() {
         let digest = coracle_images::Digest::of(b"");
         let terms = r#""terms":{"minReadySeconds":5,"timeoutSeconds":120},"later":1"#;
         let install = format!(

@@ -10,7 +10,7 @@
 //! | `store/` | `coracle-store` |
 //! | `images/` | `coracle-images` |
 //! | `image-pulls.json` | kubelets: the secrets that each image was pulled with |
-//! | `registry/` | `coracle-registry`; made when the first image is pushed |
+//! | `registry/` | `coracle-registry`; created when the first image is pushed |
 //! | `certs.d/`, `policy.json` | the user: see `docs/guides/applications/images.md` |
 //! | `<node>/` | a node's runtime, kubelet and container logs; `runtime.sock` |
 //! | `releases/` | `upgrade`: binaries installed by `coracle upgrade`, and which one is active |
@@ -26,9 +26,9 @@ use std::time::{Duration, Instant};
 
 use rustix::fs::{FlockOperation, flock};
 
-/// Format that this program writes.
+/// Format that this binary writes.
 pub const FORMAT: u32 = 1;
-/// The oldest format whose programs can read what this one writes. Raise it whenever that of a subdirectory
+/// The oldest format whose binaries can read what this one writes. Raise it whenever that of a subdirectory
 /// rises, since upgrades rely on it.
 pub const OLDEST_READER: u32 = 1;
 
@@ -40,7 +40,7 @@ const LOCK_RETRY_INTERVAL: Duration = Duration::from_millis(5);
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
     /// It cannot be created or written.
-    #[error("data directory {} is not usable: {what}: {source}; choose another with --data-dir", dir.display())]
+    #[error("data directory {} is not usable: failed to {what}: {source}\nhint: choose another directory with --data-dir", dir.display())]
     Io {
         /// The directory.
         dir: PathBuf,
@@ -50,7 +50,7 @@ pub enum Error {
         source: std::io::Error,
     },
     /// Another process holds the lock.
-    #[error("data directory {} is in use by process {pid}; stop it or choose another with --data-dir", dir.display())]
+    #[error("data directory {} is in use by process {pid}\nhint: stop that process or choose another directory with --data-dir", dir.display())]
     Locked {
         /// The directory.
         dir: PathBuf,
@@ -59,7 +59,7 @@ pub enum Error {
     },
     /// A newer Coracle wrote it.
     #[error(
-        "data directory {} has format {found}, which needs a program that reads format {oldest} or newer; this one writes format {FORMAT}; use a newer coracle",
+        "data directory {} has format {found}, which requires support for format {oldest} or newer, but this binary supports format {FORMAT}\nhint: use a newer coracle",
         dir.display()
     )]
     TooNew {
@@ -70,8 +70,8 @@ pub enum Error {
         /// The `oldest-reader` value found.
         oldest: u32,
     },
-    /// The version file is damaged.
-    #[error("{} does not say which format the directory has: {text:?}", file.display())]
+    /// The version file is corrupt.
+    #[error("invalid version file {}: expected format and oldest-reader fields, found {text:?}", file.display())]
     BadVersion {
         /// The file.
         file: PathBuf,
@@ -92,20 +92,20 @@ impl DataDir {
     /// Opens and locks `path`, creating it if needed.
     ///
     /// # Errors
-    /// See [`Error`]; nothing is changed in a directory that is refused.
+    /// See [`Error`]; nothing is changed in a directory that is rejected.
     pub fn open(path: &Path) -> Result<Self, Error> {
         let io = |what| move |source| Error::Io { dir: path.to_owned(), what, source };
-        DirBuilder::new().recursive(true).mode(0o700).create(path).map_err(io("creating it"))?;
+        DirBuilder::new().recursive(true).mode(0o700).create(path).map_err(io("create it"))?;
         let mut lock = lock(path)?;
         check_version(path)?;
-        lock.set_len(0).map_err(io("writing LOCK"))?;
-        lock.rewind().map_err(io("writing LOCK"))?;
-        write!(lock, "{}", std::process::id()).map_err(io("writing LOCK"))?;
-        let path = path.canonicalize().map_err(io("resolving its path"))?;
+        lock.set_len(0).map_err(io("write LOCK"))?;
+        lock.rewind().map_err(io("write LOCK"))?;
+        write!(lock, "{}", std::process::id()).map_err(io("write LOCK"))?;
+        let path = path.canonicalize().map_err(io("resolve its path"))?;
         Ok(Self { path, _lock: lock, _temporary: None })
     }
 
-    /// A directory in the system's temporary folder that is removed when dropped.
+    /// A directory in the system's temporary directory that is removed when dropped.
     ///
     /// # Errors
     /// If the directory cannot be created.
@@ -115,7 +115,7 @@ impl DataDir {
             .prefix("coracle-")
             .permissions(fs::Permissions::from_mode(0o700))
             .tempdir_in(&base)
-            .map_err(|source| Error::Io { dir: base, what: "making a temporary directory", source })?;
+            .map_err(|source| Error::Io { dir: base, what: "create a temporary directory", source })?;
         let mut opened = Self::open(temporary.path())?;
         opened._temporary = Some(temporary);
         Ok(opened)
@@ -138,7 +138,7 @@ pub fn lock(path: &Path) -> Result<File, Error> {
         .truncate(false)
         .mode(0o600)
         .open(path.join("LOCK"))
-        .map_err(io("opening LOCK"))?;
+        .map_err(io("open LOCK"))?;
     if !lock_with_timeout(&lock) {
         let mut pid = String::new();
         // Only for the message: an unreadable pid is shown as `?`.
@@ -149,7 +149,7 @@ pub fn lock(path: &Path) -> Result<File, Error> {
     Ok(lock)
 }
 
-/// Whether a program of `format` may open a data directory, as far as its `VERSION` tells.
+/// Whether a binary that supports `format` may open a data directory, according to its `VERSION`.
 pub fn is_readable_by(path: &Path, format: u32) -> bool {
     let text = fs::read_to_string(path.join("VERSION")).unwrap_or_default();
     field(&text, "oldest-reader").is_none_or(|oldest| oldest <= format)
@@ -176,7 +176,7 @@ pub fn write_private(path: &Path, text: &str) -> std::io::Result<()> {
 /// # Errors
 /// [`Error::Io`] with the path.
 pub fn create_private_dir(path: &Path) -> Result<(), Error> {
-    let failed = |source| Error::Io { dir: path.to_owned(), what: "creating it", source };
+    let failed = |source| Error::Io { dir: path.to_owned(), what: "create it", source };
     DirBuilder::new().recursive(true).mode(0o700).create(path).map_err(failed)
 }
 
@@ -197,12 +197,12 @@ fn check_version(path: &Path) -> Result<(), Error> {
     let io = |what| move |source| Error::Io { dir: path.to_owned(), what, source };
     let stamp = || {
         let text = format!("format={FORMAT}\noldest-reader={OLDEST_READER}\n");
-        write_private(&file, &text).map_err(io("writing VERSION"))
+        write_private(&file, &text).map_err(io("write VERSION"))
     };
     let text = match fs::read_to_string(&file) {
         Ok(text) => text,
         Err(e) if e.kind() == std::io::ErrorKind::NotFound => return stamp(),
-        Err(e) => return Err(io("reading VERSION")(e)),
+        Err(e) => return Err(io("read VERSION")(e)),
     };
     let (Some(found), Some(oldest)) = (field(&text, "format"), field(&text, "oldest-reader")) else {
         return Err(Error::BadVersion { file, text: text.chars().take(80).collect() });
@@ -227,11 +227,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn one_process_at_a_time() {
+    fn lock_is_exclusive() {
         let dir = tempfile::tempdir().unwrap();
         let first = DataDir::open(dir.path()).unwrap();
-        let refused = DataDir::open(dir.path()).unwrap_err();
-        assert!(matches!(&refused, Error::Locked { pid, .. } if *pid == std::process::id().to_string()));
+        let error = DataDir::open(dir.path()).unwrap_err();
+        assert!(matches!(&error, Error::Locked { pid, .. } if *pid == std::process::id().to_string()));
         // A holder that exits within the timeout is waited for.
         let ending = std::thread::spawn(move || {
             std::thread::sleep(LOCK_TIMEOUT / 10);
@@ -242,24 +242,24 @@ mod tests {
     }
 
     #[test]
-    fn a_newer_format_is_refused_and_left_alone() {
+    fn rejects_newer_format_without_modifying_it() {
         let dir = tempfile::tempdir().unwrap();
         let text = "format=9\noldest-reader=7\n";
         fs::write(dir.path().join("VERSION"), text).unwrap();
-        let refused = DataDir::open(dir.path()).unwrap_err();
-        assert!(matches!(refused, Error::TooNew { found: 9, oldest: 7, .. }), "{refused}");
+        let error = DataDir::open(dir.path()).unwrap_err();
+        assert!(matches!(error, Error::TooNew { found: 9, oldest: 7, .. }), "{error}");
         assert_eq!(fs::read_to_string(dir.path().join("VERSION")).unwrap(), text);
     }
 
     #[test]
-    fn a_newer_format_that_names_us_as_reader_is_opened() {
+    fn opens_compatible_newer_format() {
         let dir = tempfile::tempdir().unwrap();
         fs::write(dir.path().join("VERSION"), "format=2\noldest-reader=1\n").unwrap();
         DataDir::open(dir.path()).unwrap();
     }
 
     #[test]
-    fn an_older_format_is_closed_to_its_programs() {
+    fn upgraded_directory_rejects_older_binaries() {
         let dir = tempfile::tempdir().unwrap();
         fs::write(dir.path().join("VERSION"), "format=0\noldest-reader=0\n").unwrap();
         assert!(is_readable_by(dir.path(), 0));
@@ -268,14 +268,14 @@ mod tests {
     }
 
     #[test]
-    fn a_damaged_version_is_refused() {
+    fn rejects_corrupt_version_file() {
         let dir = tempfile::tempdir().unwrap();
         fs::write(dir.path().join("VERSION"), "hello").unwrap();
         assert!(matches!(DataDir::open(dir.path()), Err(Error::BadVersion { .. })));
     }
 
     #[test]
-    fn a_temporary_directory_goes_away() {
+    fn removes_temporary_directory_on_drop() {
         let dir = DataDir::temporary().unwrap();
         let path = dir.path().to_owned();
         assert!(path.exists());

@@ -88,7 +88,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn the_first_end_names_the_component_and_the_cause() {
+    async fn first_exit_reports_component_and_cause() {
         let mut tasks = Tasks::default();
         tasks.spawn("steady", std::future::pending::<Result<(), BoxError>>());
         tasks.spawn("weak", async { Err("no disk") });
@@ -97,7 +97,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn finish_drops_what_does_not_stop() {
+    async fn aborts_tasks_after_deadline() {
         let mut tasks = Tasks::default();
         tasks.spawn("stuck", std::future::pending::<Result<(), BoxError>>());
         tasks.join_or_abort(Instant::now() + Duration::from_millis(10)).await;

@@ -45,7 +45,7 @@ pub fn run(
     let mut files: Vec<_> = fs::read_dir(path).unwrap().map(|entry| entry.unwrap().path()).collect();
     files.sort();
     let corpus: Vec<Vec<u8>> = files.iter().map(|file| fs::read(file).unwrap()).collect();
-    assert!(corpus.len() >= files_min, "the corpus is there");
+    assert!(corpus.len() >= files_min, "expected at least {files_min} corpus files in {directory}");
     run_over(directory, &corpus, mutate, fuzz);
 }
 
@@ -61,7 +61,7 @@ pub fn run_over(
 ) {
     let check = |data: &[u8]| {
         let found = catch_unwind(AssertUnwindSafe(|| fuzz(data)));
-        assert!(found.is_ok(), "what {name} is for fails on {}", data.escape_ascii());
+        assert!(found.is_ok(), "fuzz target {name} failed on {}", data.escape_ascii());
     };
     corpus.iter().for_each(|data| check(data));
     let duration = env::var("FUZZ_SECONDS").ok().and_then(|text| text.parse().ok()).map(Duration::from_secs);

@@ -47,7 +47,7 @@ struct State {
     watchers: Vec<(String, mpsc::UnboundedSender<Value>)>,
     unavailable: HashSet<&'static str>,
     watches: usize,
-    breaks_lists: bool,
+    lists_expire: bool,
 }
 
 impl FakeApi {
@@ -94,8 +94,8 @@ impl FakeApi {
     }
 
     /// Sets whether streaming lists fail with 410 before they complete.
-    pub fn set_lists_expire(&self, breaks: bool) {
-        self.state.lock().breaks_lists = breaks;
+    pub fn set_lists_expire(&self, expire: bool) {
+        self.state.lock().lists_expire = expire;
     }
 
     /// The number of watches started so far.
@@ -191,7 +191,7 @@ impl State {
         for (_, object) in self.objects.iter().filter(|(key, _)| key.0 == plural) {
             let _ = sender.send(json!({ "type": "ADDED", "object": object }));
         }
-        if self.breaks_lists {
+        if self.lists_expire {
             let _ = sender.send(json!({ "type": "ERROR", "object": {
                 "kind": "Status", "apiVersion": "v1", "status": "Failure",
                 "code": 410, "reason": "Expired", "message": "too old",

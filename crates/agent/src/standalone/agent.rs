@@ -153,7 +153,7 @@ async fn log_reconnects(uplink: Uplink) {
         uplink.wait_for_connection_state(true).await;
         if lost_at.elapsed() > OUTAGE_MIN {
             let seconds = lost_at.elapsed().as_secs();
-            tracing::warn!(server = uplink.server(), seconds, "the uplink is back");
+            tracing::warn!(server = uplink.server(), seconds, "reconnected to server");
         }
     }
 }

@@ -96,7 +96,11 @@ pub async fn start_runtime(
         let network_config = Some(cri::NetworkConfig { pod_cidr: cidr.to_string() });
         let request =
             cri::UpdateRuntimeConfigRequest { runtime_config: Some(cri::RuntimeConfig { network_config }) };
-        services.runtime.update_runtime_config(tonic::Request::new(request)).await.context("--pod-cidr")?;
+        services
+            .runtime
+            .update_runtime_config(tonic::Request::new(request))
+            .await
+            .context("failed to apply --pod-cidr")?;
     }
     let socket = runtime.socket();
     if let (Some((credentials, identity, _)), Some(address)) = (&joined, fabric.tunnel_address()) {
@@ -107,8 +111,8 @@ pub async fn start_runtime(
         let informers =
             Informers::new(kube_proxy_client(&credentials.servers, credentials, identity)?, stop.clone());
         let servers = credentials.servers.clone();
-        tasks.spawn("list of servers", server_list::watch(servers, informers, pki_dir, stop.clone()));
-        tasks.spawn("renewals", renewals.run(stop.clone()));
+        tasks.spawn("server list watcher", server_list::watch(servers, informers, pki_dir, stop.clone()));
+        tasks.spawn("certificate renewal", renewals.run(stop.clone()));
     }
     Ok(socket)
 }
@@ -140,7 +144,7 @@ async fn advertise_tunnel_address(
                     break;
                 }
                 let message = api_message(&error);
-                tracing::warn!(%message, "other nodes cannot be told where the pods of this one are");
+                tracing::warn!(%message, "failed to publish node tunnel address");
                 tokio::time::sleep(RETRY_DELAY).await;
             }
         }

@@ -30,7 +30,7 @@ pub async fn release_startup_memory(is_device: bool) {
         tokio::time::sleep(delay).await;
         super::heap::purge();
         // Without `/proc`, the pages stay resident.
-        let mappings = mappings.get_or_insert_with(|| program_mappings().unwrap_or_default());
+        let mappings = mappings.get_or_insert_with(|| binary_mappings().unwrap_or_default());
         if let Err(error) = mappings.iter().try_for_each(discard_pages) {
             tracing::debug!(%error, "failed to release startup memory");
         }
@@ -38,7 +38,7 @@ pub async fn release_startup_memory(is_device: bool) {
 }
 
 /// Returns all mappings accepted by [`clean_mapping`].
-fn program_mappings() -> io::Result<Vec<(usize, usize)>> {
+fn binary_mappings() -> io::Result<Vec<(usize, usize)>> {
     let program = fs::read_link("/proc/self/exe")?;
     // Stream the lines: with the instance pool, the file is about a megabyte.
     let lines = BufReader::new(File::open("/proc/self/maps")?).lines();
@@ -47,7 +47,7 @@ fn program_mappings() -> io::Result<Vec<(usize, usize)>> {
         .collect()
 }
 
-/// Discards the pages of one of [`program_mappings`], which stay mapped for the life of the process.
+/// Discards the pages of one of [`binary_mappings`], which stay mapped for the life of the process.
 #[expect(unsafe_code, reason = "madvise takes raw addresses")]
 fn discard_pages(&(start, length): &(usize, usize)) -> io::Result<()> {
     // SAFETY: a read-only private file mapping holds the file's contents, which are faulted back in
@@ -75,13 +75,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_what_nobody_has_written_to_goes() {
+    fn discards_only_clean_mappings() {
         let of = |line: &str| clean_mapping(line, "/bin/coracle");
         assert_eq!(of("1000-3000 r-xp 00001000 fe:00 12 /bin/coracle"), Some((0x1000, 0x2000)));
         assert_eq!(of("1000-3000 r--p 00000000 fe:00 12 /bin/coracle"), Some((0x1000, 0x2000)));
         assert_eq!(of("1000-3000 r--p 00001000 fe:00 12 /bin/coracle"), None);
         assert_eq!(of("1000-3000 r-xp 00001000 fe:00 12 /lib/libc.so"), None);
         assert_eq!(of("1000-3000 rw-p 00000000 00:00 0 "), None);
-        program_mappings().unwrap().iter().try_for_each(discard_pages).unwrap();
+        binary_mappings().unwrap().iter().try_for_each(discard_pages).unwrap();
     }
 }

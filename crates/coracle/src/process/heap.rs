@@ -25,7 +25,7 @@ thread_local! {
 /// mimalloc. Unlike [`MiMalloc`], takes the slower aligned path only when the layout requires it.
 struct Allocator;
 
-// SAFETY: all blocks are mimalloc's, which frees and resizes them whichever of its functions made them. The plain ones are
+// SAFETY: mimalloc can free or resize a block from any of its allocation functions. The unaligned ones are
 // called only for alignments that every block has.
 #[expect(unsafe_code, reason = "`GlobalAlloc` is an unsafe trait")]
 unsafe impl GlobalAlloc for Allocator {
@@ -82,7 +82,7 @@ mod tests {
     fn blocks_keep_alignment_and_contents_when_they_grow() {
         for align in [1, 8, 16, 64, 4096] {
             let layout = |size| Layout::from_size_align(size, align).unwrap();
-            // SAFETY: no size is zero, and each block is given back once, with its layout.
+            // SAFETY: no size is zero, and each block is freed once, with its layout.
             unsafe {
                 let blocks: Vec<_> = (1..200).map(|size| (Allocator.alloc(layout(size)), size)).collect();
                 for (block, size) in blocks {

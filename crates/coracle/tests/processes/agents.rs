@@ -49,10 +49,10 @@ fn agent_needs_token_only_for_first_join() {
         failure(&dir.path().join("stranger"), &all.split(' ').collect::<Vec<_>>())
     };
     // An agent is rejected with a server token or a wrong secret.
-    assert!(refused(&output(&server_dir, &["token"])).contains("not let in"));
+    assert!(refused(&output(&server_dir, &["token"])).contains("failed to join the cluster"));
     let token = output(&server_dir, &["token", "create", "--agent"]);
     let (start, _) = token.rsplit_once('.').unwrap();
-    assert!(refused(&format!("{start}.0123456789abcdef")).contains("not let in"));
+    assert!(refused(&format!("{start}.0123456789abcdef")).contains("failed to join the cluster"));
 
     let started = k8s_openapi::jiff::Timestamp::now();
     let all = join(&token);

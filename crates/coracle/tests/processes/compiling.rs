@@ -136,7 +136,10 @@ async fn a_server_compiles_for_a_device() {
         assert!(client.request_text(request.body(Vec::new()).unwrap()).await.unwrap().contains(node));
     }
     let log = std::fs::read_to_string(log).unwrap();
-    assert!(log.contains("a server has compiled this") && !log.contains("compiling locally"), "{log}");
+    assert!(
+        log.contains("downloaded compiled module from server") && !log.contains("compiling locally"),
+        "{log}"
+    );
     let processor = format!("-{}", setting("CORACLE_DEVICE_PROCESSOR", std::env::consts::ARCH));
     let mut kept = std::fs::read_dir(server_dir.join("compiled")).unwrap();
     assert!(kept.any(|file| file.unwrap().file_name().to_string_lossy().contains(&processor)));

@@ -82,7 +82,7 @@ async fn clusters_start_from_a_snapshot_with_its_objects_images_and_code() {
     output(&data, &["clock", "--advance", "240h", &kubeconfig(&data)]);
     let pod = running_pod(&data).await;
     output(&data, &["snapshot", &at("snapshot"), &kubeconfig(&data)]);
-    assert!(failure(&data, &["snapshot", &at("snapshot"), &kubeconfig(&data)]).contains("exists already"));
+    assert!(failure(&data, &["snapshot", &at("snapshot"), &kubeconfig(&data)]).contains("already exists"));
     let time = output(&data, &["clock", &kubeconfig(&data)]);
     drop(first);
 
@@ -101,7 +101,7 @@ async fn clusters_start_from_a_snapshot_with_its_objects_images_and_code() {
     );
     assert_ne!(running_pod(&data).await, pod);
     assert!(
-        failure(&data, &["up", "--ephemeral", "--port=0", "--from", &at("b")]).contains("is no snapshot")
+        failure(&data, &["up", "--ephemeral", "--port=0", "--from", &at("b")]).contains("invalid snapshot")
     );
 }
 

@@ -180,8 +180,8 @@ fn rejected_join_reports_reason() {
     };
     assert!(with(&server.url, "abc").contains("invalid join token"));
     assert!(with("http://127.0.0.1:1", &token).contains("https://"));
-    assert!(with("https://127.0.0.1:1", &token).contains("cannot be reached"));
-    assert!(with(&server.url, &foreign).contains("not the server that the token was made by"));
+    assert!(with("https://127.0.0.1:1", &token).contains("failed to connect to the server"));
+    assert!(with(&server.url, &foreign).contains("CA pinned by the join token"));
     let id = token.split('.').nth(2).unwrap().to_owned();
     assert!(with(&server.url, &token.replace(&id, "aaaaaa")).contains("Unauthorized"));
     eventually(&one, &["token", "rm", &id]);

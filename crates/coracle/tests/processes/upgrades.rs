@@ -109,7 +109,7 @@ async fn a_cluster_is_upgraded_in_waves_and_rolled_back() -> Result<()> {
 
     // The first node rolls back automatically, and the second never gets the order.
     let printed = failure(&data, &upgrade(&["--from", &signer.release(&new, 1, "exit 3")?, "--nodes-only"]));
-    ensure!(printed.contains(&format!("node/a: {new} failed, and {old} runs again")), "{printed}");
+    ensure!(printed.contains(&format!("node/a: {new} failed and was rolled back to {old}")), "{printed}");
     ensure!(!site.data("b").join("releases").exists());
 
     site.ready("/api/v1/nodes/a").await?;
@@ -145,19 +145,22 @@ async fn standalone_machine_upgrades_from_file_and_restores_data() -> Result<()>
     };
 
     let good = signer.release(&new, 2, RUN)?;
-    ensure!(refusal(&good, &[]).contains("trusts no key"));
+    ensure!(refusal(&good, &[]).contains("no trusted release keys"));
     signer.be_trusted_by(&data)?;
     ensure!(refusal(&signer.release(&version(2), 1, RUN)?, &[]).contains("more than one minor version"));
     let changed = signer.release(&new, 1, "exit 1")?;
     let name = format!("coracle-{new}-{}-unknown-linux-musl.tar.gz", std::env::consts::ARCH);
     fs::copy(Path::new(&good).join(&name), Path::new(&changed).join(&name))?;
-    ensure!(refusal(&changed, &[]).contains("does not have the digest"));
+    ensure!(refusal(&changed, &[]).contains("does not match its digest"));
 
     // This release migrates the data and then hangs.
     let converted = "format=2\noldest-reader=2\n";
     let script = format!("cd $CORACLE_DATA_DIR; printf '{converted}' > VERSION; rm -r store; exec sleep 600");
     let printed = refusal(&signer.release(&new, 2, &script)?, &["--timeout", "2s"]);
-    ensure!(printed.contains(&format!("{old} runs again: it did not report in")), "{printed}");
+    ensure!(
+        printed.contains(&format!("rolled back to {old}: the new binary did not become ready")),
+        "{printed}"
+    );
     let kept = "/api/v1/namespaces/default/configmaps/kept";
     site.until(kept, |_| true).await?;
 

@@ -21,7 +21,7 @@ const PREFIX: &str = "/coracle/fabric/";
 /// # Errors
 /// If the store fails, or every address is claimed.
 pub(crate) async fn claim_address(kv: &dyn Kv, owner: &str) -> Result<Ipv4Addr> {
-    let what = "the server's address in the cluster's network";
+    let what = "failed to allocate a cluster network address for this server";
     let found = kv.range(RangeRequest::new(KeyRange::prefix(PREFIX))).await.context(what)?;
     let mine = found.kvs.iter().find(|claim| claim.value == owner.as_bytes());
     if let Some(ip) = mine.and_then(|claim| ip_of(&claim.key)) {
@@ -43,7 +43,7 @@ pub(crate) async fn claim_address(kv: &dyn Kv, owner: &str) -> Result<Ipv4Addr> 
             return Ok(ip);
         }
     }
-    bail!("every address for servers is claimed; delete keys of servers that are gone below {PREFIX}")
+    bail!("all server addresses are allocated\nhint: delete the store keys of removed servers under {PREFIX}")
 }
 
 fn ip_of(key: &[u8]) -> Option<Ipv4Addr> {
@@ -56,7 +56,7 @@ mod tests {
     use coracle_store::{Embedded, EmbeddedConfig};
 
     #[tokio::test]
-    async fn servers_keep_addresses_of_their_own() {
+    async fn server_addresses_are_stable_and_unique() {
         let store = Embedded::open(EmbeddedConfig::default()).await.unwrap();
         let first = claim_address(&*store, "a").await.unwrap();
         assert_eq!(first, Ipv4Addr::new(10, 127, 255, 1));

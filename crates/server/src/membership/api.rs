@@ -26,7 +26,7 @@ pub const PATH: &str = "/coracle/v1/masters";
 #[derive(Debug, Clone, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub(crate) struct JoinRequest {
-    /// Its human-readable name.
+    /// The server name.
     pub(crate) name: String,
     /// `ip:port` where its peers reach it.
     pub(crate) peer_address: String,
@@ -36,7 +36,7 @@ pub(crate) struct JoinRequest {
 #[derive(Debug, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub(crate) struct JoinResponse {
-    /// Its id in the store, hexadecimal.
+    /// The store member ID, hexadecimal.
     pub(crate) member_id: String,
     /// The cluster's keys.
     pub(crate) keys: Keys,
@@ -61,16 +61,16 @@ impl MembershipApi {
     /// If the request is invalid, or the store rejects the change.
     pub(crate) async fn add_learner(&self, request: &JoinRequest) -> Result<JoinResponse, Status> {
         if !self.has_peers {
-            let message = "this server does not listen for others: start it with `coracle server`";
+            let message = "this server does not accept peers: start it with `coracle server`";
             return Err(Status::bad_request(message));
         }
         if let Some(message) = names::dns1123_subdomain(&request.name).first() {
-            return Err(Status::bad_request(format!("name {:?}: {message}", request.name)));
+            return Err(Status::bad_request(format!("invalid name {:?}: {message}", request.name)));
         }
         let address: Option<SocketAddr> = request.peer_address.parse().ok();
         if address.is_none_or(|a| a.port() == 0 || a.ip().is_unspecified()) {
             let message =
-                format!("peerAddress {:?} is no address that others can dial", request.peer_address);
+                format!("invalid peerAddress {:?}: expected a reachable IP:PORT", request.peer_address);
             return Err(Status::bad_request(message));
         }
         let members = self.store.members();
@@ -78,7 +78,10 @@ impl MembershipApi {
         let id = match existing {
             Some(member) if member.name == request.name && member.is_learner => member.id,
             Some(member) => {
-                let message = format!("{} is the address of server {:?}", member.peer_address, member.name);
+                let message = format!(
+                    "peer address {} is already used by server {:?}",
+                    member.peer_address, member.name
+                );
                 return Err(Status::failure(409, "AlreadyExists", message));
             }
             None => {
@@ -86,7 +89,7 @@ impl MembershipApi {
                 added.map_err(|error| to_status(&error))?.id
             }
         };
-        tracing::info!(name = request.name, address = request.peer_address, "a server joins");
+        tracing::info!(name = request.name, address = request.peer_address, "added server as a learner");
         Ok(JoinResponse { member_id: format!("{id:x}"), keys: self.pki.export_keys() })
     }
 }
@@ -119,7 +122,8 @@ impl MembershipApi {
     async fn remove(&self, body: &Value) -> Result<(), Status> {
         let id = body.get("memberId").and_then(Value::as_str);
         let id = id.and_then(|id| u64::from_str_radix(id, 16).ok());
-        let id = id.ok_or_else(|| Status::bad_request("memberId is no id of a server"))?;
+        let id =
+            id.ok_or_else(|| Status::bad_request("invalid memberId: expected a hexadecimal member ID"))?;
         self.store.member_remove(id).await.map_err(|error| to_status(&error))
     }
 }

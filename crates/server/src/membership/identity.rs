@@ -102,9 +102,9 @@ impl MemberIdentity {
             (Peering::Join(_, join_target), None) => {
                 let request = JoinRequest { name: name.to_owned(), peer_address: address };
                 let response = join(join_target, &request).await?;
-                progress.report_phase("admitted by a server");
-                let member_id =
-                    u64::from_str_radix(&response.member_id, 16).context("the member id is none")?;
+                progress.report_phase("joined the cluster");
+                let member_id = u64::from_str_radix(&response.member_id, 16)
+                    .context("invalid member ID in join response")?;
                 let pki = match &pki_dir {
                     Some(pki_dir) => {
                         Pki::import(pki_dir, &response.keys)?;
@@ -142,7 +142,7 @@ fn bind(address: PeerAddress, saved: Option<&MemberRecord>) -> Result<PeerListen
 
 /// Binds the recorded peer address.
 fn rebind(record: &MemberRecord) -> Result<PeerListener> {
-    let address: SocketAddr = record.peer_address.parse().context("the record of this server is damaged")?;
+    let address: SocketAddr = record.peer_address.parse().context("invalid peer address in master.json")?;
     PeerListener::bind(address, address.ip())
 }
 
@@ -151,7 +151,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn a_new_peer_address_is_recorded() {
+    async fn records_changed_peer_address() {
         let temporary = tempfile::tempdir().unwrap();
         let dir = temporary.path();
         let old = MemberRecord { peer_address: "192.0.2.1:0".to_owned(), ..MemberRecord::new("m") };

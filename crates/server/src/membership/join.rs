@@ -44,28 +44,29 @@ pub(crate) async fn join(join_target: &JoinTarget, request: &JoinRequest) -> Res
         }
         JoinTarget::Url(url, token) => (url, token),
     };
-    let target: Uri = url.parse().with_context(|| format!("{url:?} is no URL"))?;
+    let target: Uri = url.parse().with_context(|| format!("invalid server URL {url:?}"))?;
     if target.scheme() != Some(&Scheme::HTTPS) {
-        bail!("{url:?} is no URL of a server: it begins with https://");
+        bail!("invalid server URL {url:?}: expected https://HOST:PORT");
     }
-    let authority = target.authority().with_context(|| format!("{url:?} names no host"))?.clone();
+    let authority =
+        target.authority().with_context(|| format!("invalid server URL {url:?}: missing host"))?.clone();
     let mut last_error = None;
     for _ in 0..ATTEMPTS_MAX {
         let attempt =
             tokio::time::timeout(ATTEMPT_TIMEOUT, send_join_request(&authority, token, request)).await;
-        match attempt.unwrap_or_else(|_| bail!("no answer within {} s", ATTEMPT_TIMEOUT.as_secs())) {
+        match attempt.unwrap_or_else(|_| bail!("timed out after {}s", ATTEMPT_TIMEOUT.as_secs())) {
             Ok(Ok(response)) => return Ok(response),
             Ok(Err(status)) if status.code != 503 => {
-                bail!("{url} does not admit this server: {}", status.message)
+                bail!("{url} rejected the join request: {}", status.message)
             }
             Ok(Err(status)) => last_error = Some(anyhow::anyhow!(status.message)),
-            Err(error) => return Err(error.context(format!("joining by {url}"))),
+            Err(error) => return Err(error.context(format!("failed to join through {url}"))),
         }
         tokio::time::sleep(RETRY_DELAY).await;
     }
     Err(last_error
-        .unwrap_or_else(|| anyhow::anyhow!("no attempt was made"))
-        .context(format!("joining by {url}")))
+        .unwrap_or_else(|| anyhow::anyhow!("no join request was sent"))
+        .context(format!("failed to join through {url}")))
 }
 
 async fn send_join_request(
@@ -78,7 +79,7 @@ async fn send_join_request(
     let (mut sender, connection) = hyper::client::conn::http1::handshake(TokioIo::new(stream)).await?;
     tokio::spawn(async move {
         if let Err(error) = connection.await {
-            tracing::debug!(%error, "the connection for joining ended");
+            tracing::debug!(%error, "join connection failed");
         }
     });
     let http_request = http::Request::post(PATH)
@@ -89,9 +90,9 @@ async fn send_join_request(
     let response = sender.send_request(http_request).await?;
     let code = response.status();
     let body = Limited::new(response.into_body(), RESPONSE_BYTES_MAX).collect().await;
-    let body = body.map_err(|e| anyhow::anyhow!("its answer cannot be read: {e}"))?.to_bytes();
+    let body = body.map_err(|e| anyhow::anyhow!("failed to read join response: {e}"))?.to_bytes();
     if code.is_success() {
-        return Ok(Ok(serde_json::from_slice(&body).context("its answer is not understood")?));
+        return Ok(Ok(serde_json::from_slice(&body).context("invalid join response")?));
     }
     let status = serde_json::from_slice(&body);
     Ok(Err(status.unwrap_or_else(|_| Status::failure(code.as_u16(), "Unknown", code.to_string()))))

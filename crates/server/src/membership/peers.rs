@@ -32,9 +32,9 @@ impl PeerListener {
     pub(crate) fn bind(listen: SocketAddr, advertise: IpAddr) -> Result<Self> {
         let chosen = if listen.port() == 0 { bind_stable_port(listen.ip()) } else { None };
         let listener = chosen.map_or_else(|| TcpListener::bind(listen), Ok).with_context(|| {
-            format!("cannot listen for other servers on {listen}: choose another with --peer-port, or stop what uses it")
+            format!("failed to listen for peers on {listen}\nhint: choose another port with --peer-port")
         })?;
-        listener.set_nonblocking(true).context("cannot listen for other servers")?;
+        listener.set_nonblocking(true).context("failed to listen for peers")?;
         Ok(Self { listener, advertise })
     }
 
@@ -43,7 +43,7 @@ impl PeerListener {
     /// # Errors
     /// If the local address cannot be read.
     pub(crate) fn address(&self) -> Result<String> {
-        let port = self.listener.local_addr().context("cannot learn the port for other servers")?.port();
+        let port = self.listener.local_addr().context("failed to get the peer listener address")?.port();
         Ok(SocketAddr::new(self.advertise, port).to_string())
     }
 
@@ -68,7 +68,7 @@ impl PeerListener {
         let server = Arc::new(tls::rotating_mutual_server(&identity, pki.peer_ca_pem())?);
         let client = Arc::new(tls::rotating_client(Some(&identity), pki.peer_ca_pem())?);
         let listener =
-            tokio::net::TcpListener::from_std(self.listener).context("cannot listen for other servers")?;
+            tokio::net::TcpListener::from_std(self.listener).context("failed to listen for peers")?;
         Ok(PeerConfig::new(address, Arc::new(TlsPeerNet::new(listener, server, client))))
     }
 }
@@ -86,12 +86,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_chosen_port_is_one_that_can_be_kept() {
+    fn chooses_port_from_stable_range() {
         let here = IpAddr::from(Ipv4Addr::LOCALHOST);
         let peers = PeerListener::bind((here, 0).into(), here).unwrap();
         let address: SocketAddr = peers.address().unwrap().parse().unwrap();
         assert!(STABLE_PORTS.contains(&address.port()), "{address}");
-        // It is free again as soon as the server has ended.
+        // It is free again as soon as the server has stopped.
         drop(peers);
         PeerListener::bind(address, here).unwrap();
     }

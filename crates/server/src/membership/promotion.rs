@@ -25,16 +25,16 @@ pub(crate) async fn wait_until_voter(store: &Embedded, peer_address: &str, progr
         match store.ready(QUORUM_WAIT).await {
             Ok(()) => break,
             Err(Error::NoLeader | Error::LeaderChanged | Error::Timeout) => {
-                progress.report_phase("waiting for a majority of the servers");
+                progress.report_phase("waiting for a quorum of servers");
             }
-            Err(error) => return Err(error).context("this server cannot take part"),
+            Err(error) => return Err(error).context("failed to wait for the store to become ready"),
         }
     }
     let members = store.members();
     let stale = |member: &MemberInfo| member.id == store.member_id() && member.peer_address != peer_address;
     if members.iter().any(stale) {
         let updated = store.member_update(store.member_id(), peer_address).await;
-        updated.context("the other servers are not told this server's new address")?;
+        updated.context("failed to update this server's peer address")?;
     }
     Ok(())
 }
@@ -46,7 +46,7 @@ async fn promote(store: &Embedded, progress: Progress) -> Result<()> {
         match current.role {
             Role::Voter | Role::Leader => return Ok(()),
             Role::Removed => {
-                bail!("this server was removed from its cluster; start it on a new data directory")
+                bail!("this server was removed from its cluster\nhint: rejoin with a new data directory")
             }
             Role::Waiting | Role::Learner => {}
         }
@@ -57,7 +57,7 @@ async fn promote(store: &Embedded, progress: Progress) -> Result<()> {
             match store.member_promote(store.member_id()).await {
                 Ok(())
                 | Err(Error::LearnerNotReady | Error::NoLeader | Error::LeaderChanged | Error::Timeout) => {}
-                Err(error) => return Err(error).context("this server does not get a vote"),
+                Err(error) => return Err(error).context("failed to promote this server to a voting member"),
             }
         }
         tokio::time::sleep(PROMOTE_INTERVAL).await;

@@ -11,9 +11,9 @@ const FILE: &str = "master.json";
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct MemberRecord {
-    /// Its id in the store.
+    /// The store member ID.
     pub(crate) member_id: u64,
-    /// Its human-readable name.
+    /// The server name.
     pub(crate) name: String,
     /// `host:port` where its peers reach it.
     pub(crate) peer_address: String,
@@ -52,9 +52,9 @@ impl MemberRecord {
             Err(e) => return Err(e).with_context(|| path.display().to_string()),
         };
         let record: Self =
-            serde_json::from_str(&text).with_context(|| format!("{} is damaged", path.display()))?;
+            serde_json::from_str(&text).with_context(|| format!("{} is corrupt", path.display()))?;
         if record.member_id == 0 {
-            bail!("{} is damaged: no member has id 0", path.display());
+            bail!("{} is corrupt: member ID must not be 0", path.display());
         }
         Ok(Some(record))
     }
@@ -66,7 +66,7 @@ impl MemberRecord {
     pub(crate) fn save(&self, dir: &Path) -> Result<()> {
         let path = path(dir);
         let text = serde_json::to_string_pretty(self)?;
-        write_private(&path, &text).with_context(|| format!("cannot write {}", path.display()))
+        write_private(&path, &text).with_context(|| format!("failed to write {}", path.display()))
     }
 
     /// The port of the peer address; 0 when it has none.
@@ -84,7 +84,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_record_is_found_again() {
+    fn record_round_trips() {
         let dir = tempfile::tempdir().unwrap();
         assert_eq!(MemberRecord::load(dir.path()).unwrap(), None);
         let record = MemberRecord::bootstrap(&dir.path().join("store"), "m", "127.0.0.1:2380".into());
@@ -95,7 +95,7 @@ mod tests {
     }
 
     #[test]
-    fn a_store_without_a_record_keeps_its_member() {
+    fn existing_store_retains_first_member_id() {
         let dir = tempfile::tempdir().unwrap();
         assert_eq!(
             MemberRecord::bootstrap(dir.path(), "m", String::new()).member_id,
@@ -104,7 +104,7 @@ mod tests {
     }
 
     #[test]
-    fn a_damaged_record_names_its_file() {
+    fn corrupt_record_error_names_file() {
         let dir = tempfile::tempdir().unwrap();
         for text in ["", "{}", r#"{"memberId":0,"name":"","peerAddress":"","joined":false}"#] {
             std::fs::write(dir.path().join(FILE), text).unwrap();

@@ -102,7 +102,7 @@ impl TestControls {
 
     fn power(&self, name: &str) -> Result<NodePower, Status> {
         let power = self.power_states.get(name);
-        power.ok_or_else(|| Status::bad_request(format!("this cluster's process runs no node {name:?}")))
+        power.ok_or_else(|| Status::bad_request(format!("node {name:?} does not run in the cluster process")))
     }
 
     fn active(&self) -> ActiveFaults {
@@ -121,7 +121,7 @@ impl TestControls {
     fn advance(&self, body: &Value) -> Result<Time, Status> {
         let text = coracle_api::meta::text(body, "advance");
         if text.starts_with('-') {
-            return Err(Status::bad_request("a clock only moves forward"));
+            return Err(Status::bad_request("invalid duration: the clock only moves forward"));
         }
         let by = coracle_api::time::parse_duration(text).map_err(Status::bad_request)?;
         self.clock.advance(by).map_err(|error| Status::bad_request(error.to_string()))?;

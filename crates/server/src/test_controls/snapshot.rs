@@ -73,7 +73,9 @@ impl Snapshot {
         struct Versioned {
             version: u32,
         }
-        let not_a_snapshot = || format!("{} is no snapshot of `coracle snapshot`", dir.display());
+        let not_a_snapshot = || {
+            format!("invalid snapshot {}: expected a directory created by `coracle snapshot`", dir.display())
+        };
         let text = fs::read_to_string(dir.join(SNAPSHOT_STATE_FILE)).with_context(not_a_snapshot)?;
         let state = serde_json::from_str::<State>(&text);
         let version = match &state {
@@ -82,7 +84,7 @@ impl Snapshot {
         };
         ensure!(
             version == VERSION,
-            "{} is a snapshot of another version of Coracle: take it again",
+            "snapshot {} was created by another version of Coracle\nhint: recreate it with `coracle snapshot`",
             dir.display()
         );
         Ok(Self { dir: dir.to_owned(), state: state.with_context(not_a_snapshot)? })
@@ -110,7 +112,7 @@ impl Snapshot {
     pub(crate) async fn restore_store(&self, kv: &dyn Kv) -> Result<()> {
         let (mut requests, mut bytes) = (Vec::<TxnRequest>::new(), 0);
         for (key, value) in &self.state.entries {
-            let value = STANDARD.decode(value).with_context(|| format!("the snapshot's {key} is damaged"))?;
+            let value = STANDARD.decode(value).with_context(|| format!("snapshot entry {key} is corrupt"))?;
             let size = key.len() + value.len();
             // Use half the limit, to leave room for per-operation overhead.
             if bytes + size > REQUEST_BYTES_MAX / 2
@@ -127,7 +129,7 @@ impl Snapshot {
         for batch in requests.chunks(RESTORES_MAX) {
             try_join_all(batch.iter().map(|request| kv.txn(request.clone())))
                 .await
-                .context("restoring the snapshot")?;
+                .context("failed to restore the snapshot")?;
         }
         Ok(())
     }
@@ -152,7 +154,7 @@ pub(crate) async fn take(
             let is_local = String::from_utf8_lossy(&entry.value).contains(provisioner);
             ensure!(
                 !is_local,
-                "PersistentVolume {name} has its files on a node, which a snapshot does not keep"
+                "PersistentVolume {name} uses node-local storage, which snapshots do not support"
             );
         }
         if !transient.iter().any(|prefix| key.starts_with(prefix)) {
@@ -185,7 +187,7 @@ fn write(state: &State, ClusterFiles { dir, images }: &ClusterFiles) -> Result<P
 fn copy_files(from: &Path, to: &Path) -> Result<()> {
     for name in FILES.iter().filter(|name| from.join(name).exists()) {
         copy_tree(&from.join(name), &to.join(name))
-            .with_context(|| format!("cannot copy {}", from.join(name).display()))?;
+            .with_context(|| format!("failed to copy {}", from.join(name).display()))?;
     }
     Ok(())
 }
