@@ -189,6 +189,6 @@ fn a_hung_runtime_shows_in_the_node() {
     });
     rustix::process::kill_process(id, rustix::process::Signal::CONT).unwrap();
     let message = hung.expect("the node stays Ready");
-    assert!(message.contains("container runtime is down: no answer within 5 s"), "{message}");
+    assert!(message.contains("container runtime is down: no response within 5s"), "{message}");
     wait_until_ready(&server_dir, k8s_openapi::jiff::Timestamp::now());
 }
