@@ -35,7 +35,7 @@ const (
 	startTimeout = time.Minute
 	// stopTimeout is how long a cluster may take to stop before it is killed.
 	stopTimeout = 30 * time.Second
-	// logBytesMax is how much of a cluster's log is kept; older lines are dropped.
+	// logBytesMax is the size limit of the log buffer; older lines are dropped.
 	logBytesMax = 64 << 10
 )
 
@@ -47,7 +47,7 @@ type Cluster struct {
 	Kubeconfig string `json:"kubeconfig"`
 	// DataDir is the cluster's temporary directory.
 	DataDir string `json:"dataDir"`
-	// NodeIPs are the addresses at which node ports are open.
+	// NodeIPs are the addresses that serve NodePort Services.
 	NodeIPs []string `json:"nodeIPs"`
 
 	process *exec.Cmd
@@ -94,23 +94,23 @@ func Start(t testing.TB, options ...Option) *Cluster {
 		if err := cluster.Stop(); err != nil {
 			t.Error(err)
 		} else if log := cluster.Log(); t.Failed() && log != "" {
-			t.Logf("log of the cluster:\n%s", log)
+			t.Logf("cluster log:\n%s", log)
 		}
 	})
 	return cluster
 }
 
-// New starts a cluster that the caller stops, such as one that TestMain shares. ctx bounds only the start.
+// New starts a cluster that the caller must stop, for example in TestMain. ctx applies only to startup.
 func New(ctx context.Context, options ...Option) (*Cluster, error) {
 	arguments := []string{"up", "--ephemeral", "--port=0", "--node-ip=auto", "--exit-with-stdin", "--output=json"}
 	for _, option := range options {
 		arguments = option(arguments)
 	}
-	program := os.Getenv("CORACLE_BIN")
-	if program == "" {
-		program = "coracle"
+	binary := os.Getenv("CORACLE_BIN")
+	if binary == "" {
+		binary = "coracle"
 	}
-	cluster := &Cluster{process: exec.Command(program, arguments...)}
+	cluster := &Cluster{process: exec.Command(binary, arguments...)}
 	stdout, err := cluster.spawn()
 	if err != nil {
 		return nil, fmt.Errorf("failed to run coracle (install it or set CORACLE_BIN): %w", err)
@@ -130,7 +130,7 @@ func (c *Cluster) LoadImage(path, name string) error {
 		arguments = append(arguments, name)
 	}
 	if output, err := exec.Command(c.process.Path, arguments...).CombinedOutput(); err != nil {
-		return fmt.Errorf("loading %s: %w\n%s", path, err, output)
+		return fmt.Errorf("failed to load image %s: %w\n%s", path, err, output)
 	}
 	return nil
 }
@@ -175,7 +175,7 @@ func (c *Cluster) awaitReady(ctx context.Context, stdout io.Reader) error {
 		reader := bufio.NewReader(stdout)
 		line, _ := reader.ReadBytes('\n')
 		lines <- line
-		// Flags such as --audit-log-path=- print more.
+		// Flags such as --audit-log-path=- continue writing to stdout.
 		_, _ = io.Copy(&c.log, reader)
 	}()
 	var line []byte
@@ -185,10 +185,10 @@ func (c *Cluster) awaitReady(ctx context.Context, stdout io.Reader) error {
 		return ctx.Err()
 	}
 	if len(line) == 0 {
-		return fmt.Errorf("%s ended", c.process.Path)
+		return fmt.Errorf("%s exited during startup", c.process.Path)
 	}
 	if err := json.Unmarshal(line, c); err != nil {
-		return fmt.Errorf("%s printed %q: %w", c.process.Path, line, err)
+		return fmt.Errorf("invalid output from %s: %q: %w", c.process.Path, line, err)
 	}
 	config, err := clientcmd.BuildConfigFromFlags("", c.Kubeconfig)
 	if err != nil {

@@ -29,9 +29,9 @@ func eventually(t *testing.T, check func() error) {
 	}
 }
 
-func gone(path string) error {
+func checkRemoved(path string) error {
 	if _, err := os.Stat(path); !os.IsNotExist(err) {
-		return fmt.Errorf("%s is still there", path)
+		return fmt.Errorf("%s still exists", path)
 	}
 	return nil
 }
@@ -47,15 +47,15 @@ func succeeded(response *http.Response, err error) error {
 	return nil
 }
 
-func TestParallelClustersRunPodsAndLeaveNothing(t *testing.T) {
+func TestParallelClustersRunPodsAndCleanUp(t *testing.T) {
 	for _, name := range []string{"one", "other"} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
 			var cluster *Cluster
-			// Registered first, so it runs after the cleanup of Start.
+			// Registered first, so it runs after the cleanup registered by Start.
 			t.Cleanup(func() {
-				if cluster != nil && gone(cluster.DataDir) != nil {
-					t.Error("the directory is left")
+				if cluster != nil && checkRemoved(cluster.DataDir) != nil {
+					t.Error("data directory was not removed")
 				}
 			})
 			cluster = Start(t, WithAgents(2), WithManifests("testdata/service.yaml"))
@@ -76,38 +76,38 @@ func TestParallelClustersRunPodsAndLeaveNothing(t *testing.T) {
 	}
 }
 
-func TestErrorsSayWhy(t *testing.T) {
+func TestStartupErrorsIncludeCause(t *testing.T) {
 	_, err := New(context.Background(), WithManifests("missing.yaml"))
 	if err == nil || !strings.Contains(err.Error(), "missing.yaml") {
-		t.Errorf("of a missing manifest: %v", err)
+		t.Errorf("unexpected error for a missing manifest: %v", err)
 	}
-	t.Setenv("CORACLE_BIN", "/no/such/program")
+	t.Setenv("CORACLE_BIN", "/no/such/binary")
 	if _, err = New(context.Background()); err == nil || !strings.Contains(err.Error(), "CORACLE_BIN") {
-		t.Errorf("of a missing program: %v", err)
+		t.Errorf("unexpected error for a missing binary: %v", err)
 	}
 }
 
-func TestAKilledTestLeavesNothing(t *testing.T) {
-	if os.Getenv("CORACLETEST_VICTIM") != "" {
+func TestClusterCleansUpWhenTestIsKilled(t *testing.T) {
+	if os.Getenv("CORACLETEST_CHILD") != "" {
 		fmt.Println(Start(t).DataDir)
 		_, _ = os.Stdin.Read(make([]byte, 1))
 		return
 	}
-	victim := exec.Command(os.Args[0], "-test.run=^"+t.Name()+"$")
-	victim.Env = append(os.Environ(), "CORACLETEST_VICTIM=1")
-	victim.SysProcAttr = &syscall.SysProcAttr{Setpgid: true}
-	stdin, _ := victim.StdinPipe()
+	child := exec.Command(os.Args[0], "-test.run=^"+t.Name()+"$")
+	child.Env = append(os.Environ(), "CORACLETEST_CHILD=1")
+	child.SysProcAttr = &syscall.SysProcAttr{Setpgid: true}
+	stdin, _ := child.StdinPipe()
 	defer stdin.Close()
-	stdout, _ := victim.StdoutPipe()
-	if err := victim.Start(); err != nil {
+	stdout, _ := child.StdoutPipe()
+	if err := child.Start(); err != nil {
 		t.Fatal(err)
 	}
 	line, _ := bufio.NewReader(stdout).ReadString('\n')
 	dir := strings.TrimSpace(line)
-	if gone(dir) == nil {
+	if checkRemoved(dir) == nil {
 		t.Errorf("no cluster was started: %q", line)
 	}
-	_ = syscall.Kill(-victim.Process.Pid, syscall.SIGKILL)
-	_ = victim.Wait()
-	eventually(t, func() error { return gone(dir) })
+	_ = syscall.Kill(-child.Process.Pid, syscall.SIGKILL)
+	_ = child.Wait()
+	eventually(t, func() error { return checkRemoved(dir) })
 }

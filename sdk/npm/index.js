@@ -8,8 +8,8 @@ function binaryPath() {
   try {
     return require.resolve(`${name}/bin/coracle`);
   } catch (cause) {
-    const advice = "install with optional dependencies, or set CORACLE_BIN";
-    throw new Error(`the package ${name} is not installed, or there is none for this platform: ${advice}`, { cause });
+    const hint = "install with optional dependencies, or set CORACLE_BIN";
+    throw new Error(`package ${name} is not installed, or this platform is unsupported\nhint: ${hint}`, { cause });
   }
 }
 

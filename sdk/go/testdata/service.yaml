@@ -1,4 +1,4 @@
-# The same node port in every cluster.
+# Uses a fixed node port to check that parallel clusters do not conflict.
 apiVersion: v1
 kind: Service
 metadata: {name: app}

@@ -33,7 +33,7 @@ items:
 
 
 def fetch(host, port):
-    """A node port opens a moment after its pods are ready."""
+    """Retries a GET request, since a node port opens shortly after its pods become ready."""
     deadline = time.monotonic() + 120
     while True:
         connection = http.client.HTTPConnection(host, port, timeout=60)
@@ -48,13 +48,13 @@ def fetch(host, port):
             connection.close()
 
 
-def test_a_file_is_applied_and_answers_at_the_node_address(cluster, namespace):
+def test_applied_manifest_serves_on_node_port(cluster, namespace):
     deployment, _service = cluster.apply(SAMPLES / "hello.yaml", namespace=namespace)
     assert cluster.wait(deployment, "Available")["metadata"]["namespace"] == namespace
     assert fetch(cluster.node_ip, 30080).startswith("Hello")
 
 
-def test_a_loaded_image_runs_on_every_node(cluster, namespace):
+def test_loaded_image_runs_on_every_node(cluster, namespace):
     cluster.load_image(SAMPLES / "prebuilt/hello.wasm", "mine:v1")
     nodes = [node["metadata"]["name"] for node in cluster.get("/api/v1/nodes")["items"]]
     assert len(nodes) == len(set(cluster.node_ips)) == 2
@@ -68,11 +68,11 @@ def test_a_loaded_image_runs_on_every_node(cluster, namespace):
 
 
 def test_rejects_invalid_image(cluster):
-    with pytest.raises(CoracleError, match=r"cannot load .*hello.yaml: error"):
+    with pytest.raises(CoracleError, match=r"failed to load image .*hello.yaml: error"):
         cluster.load_image(SAMPLES / "hello.yaml", "mine:v2")
 
 
-def test_custom_resources_follow_their_definition_and_keep_their_scalars(cluster):
+def test_applies_crd_with_custom_resource_and_preserves_scalars(cluster):
     _definition, widget = cluster.apply(WIDGETS)
     assert widget["spec"] == {"day": "2024-01-02", "operator": "=", "count": 3, "text": "ünï 🛶"}
 
@@ -81,20 +81,20 @@ def test_custom_resources_follow_their_definition_and_keep_their_scalars(cluster
     ("manifest", "message"),
     [
         ("app.yaml", "pathlib.Path"),
-        ("kind: Pod", "needs apiVersion"),
+        ("kind: Pod", "expected apiVersion"),
         ("{apiVersion: v1, kind: Boat, metadata: {name: a}}", "no kind Boat"),
         ("{apiVersion: v1, kind: ConfigMap, metadata: {name: a}, dta: {}}", "dta"),
     ],
 )
-def test_a_bad_manifest_is_explained(cluster, manifest, message):
+def test_rejects_invalid_manifest(cluster, manifest, message):
     with pytest.raises(CoracleError, match=message):
         cluster.apply(manifest)
 
 
 def test_api_error_includes_status(cluster):
-    with pytest.raises(ApiError) as refused:
+    with pytest.raises(ApiError) as error:
         cluster.get("/api/v1/namespaces/none")
-    assert (refused.value.code, refused.value.reason) == (404, "NotFound")
+    assert (error.value.code, error.value.reason) == (404, "NotFound")
     assert cluster.get("/readyz") == "ok"
 
 
@@ -103,7 +103,7 @@ def test_wait_timeout_shows_status(cluster):
         cluster.wait({"apiVersion": "v1", "kind": "Namespace", "metadata": {"name": "default"}}, "Ready", timeout=0)
 
 
-def test_a_condition_of_an_older_generation_does_not_count(cluster):
+def test_wait_ignores_stale_condition(cluster):
     cluster.apply(WIDGETS)
     widget = {"apiVersion": "example.com/v1", "kind": "Widget", "metadata": {"name": "stale"}}
     widget["status"] = {"observedGeneration": 1, "conditions": [{"type": "Ready", "status": "True"}]}

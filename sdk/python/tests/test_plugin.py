@@ -31,17 +31,17 @@ def run(command):
     return subprocess.run(command, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True, timeout=600).stdout
 
 
-def test_the_examples_of_the_readme_work(project):
+def test_readme_examples(project):
     printed = run([*project(EXAMPLES), "-s"])
     assert " 2 passed" in printed and "['node-1', 'node-2']" in printed, printed
 
 
-def test_tests_share_a_cluster_but_no_namespace_and_failures_show_the_log(project, monkeypatch):
+def test_fixtures_share_cluster_isolate_namespaces_and_report_log(project, monkeypatch):
     monkeypatch.setenv("RUST_LOG", "info")
     command = project(NAMESPACES, "coracle_agents = 0\ncoracle_manifests = prepared.yaml")
     Path("prepared.yaml").write_text("{apiVersion: v1, kind: Namespace, metadata: {name: prepared}}")
     printed = run(command)
-    assert "1 failed, 2 passed" in printed and "Coracle's log" in printed, printed
+    assert "1 failed, 2 passed" in printed and "Captured Coracle log" in printed, printed
 
 
 def test_reports_invalid_setting(project):

@@ -13,8 +13,8 @@ import yaml
 
 from ._errors import ApiError
 
-#: Longest silence of the server within one request.
-REQUEST_SECONDS_MAX = 60
+#: Socket timeout for API requests.
+REQUEST_TIMEOUT_SECONDS = 60
 
 
 class Api:
@@ -34,20 +34,20 @@ class Api:
 
     def request(self, method: str, path: str, body: Any, content_type: str) -> Any:
         """Returns the decoded JSON response, or the raw text for other content types."""
-        connection = http.client.HTTPSConnection(self._address, context=self._tls, timeout=REQUEST_SECONDS_MAX)
+        connection = http.client.HTTPSConnection(self._address, context=self._tls, timeout=REQUEST_TIMEOUT_SECONDS)
         try:
             encoded = None if body is None else json.dumps(body, ensure_ascii=False).encode()
             connection.request(method, path, encoded, {"Content-Type": content_type})
             response = connection.getresponse()
-            answer = response.read().decode(errors="replace")
+            content = response.read().decode(errors="replace")
         finally:
             connection.close()
         if response.headers.get_content_type() == "application/json":
-            answer = json.loads(answer)
+            content = json.loads(content)
         if response.status >= 400:
-            status = answer if isinstance(answer, dict) else {"message": answer}
+            status = content if isinstance(content, dict) else {"message": content}
             raise ApiError(f"{method} {path}: {status.get('message')}", response.status, status.get("reason", ""))
-        return answer
+        return content
 
     def path_of(self, obj: Mapping, namespace: str) -> str:
         """Resolves an object's API path through discovery. `namespace` is the default namespace."""

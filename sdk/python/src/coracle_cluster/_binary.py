@@ -16,7 +16,7 @@ def find_binary() -> Path:
     if found := _from_wheel() or shutil.which("coracle"):
         return Path(found).absolute()
     raise CoracleError(
-        "cannot find the program coracle: install a wheel of coracle-cluster for this platform, "
+        "failed to find the coracle binary: install a wheel of coracle-cluster for this platform, "
         "put coracle on PATH, or set CORACLE_BIN"
     )
 

@@ -15,15 +15,19 @@ from ._errors import ApiError, CoracleError
 from ._manifest import Manifest, objects_of
 from ._process import Process
 
-#: Pause between two looks at something that is awaited.
+#: Polling interval for `Cluster.wait`.
 POLL_SECONDS = 0.02
 
 
 class Cluster:
     """An ephemeral cluster. Use it as a context manager, or call `start` and `stop`.
 
-    It has `agents` nodes and starts with the files `manifests` applied. `args` are further flags of `coracle up`.
-    `timeout` is the number of seconds that the start, and by default each wait, may take.
+    Args:
+        agents: Number of nodes.
+        manifests: Manifest files to apply at startup.
+        args: Extra flags for `coracle up`.
+        binary: Path to the binary. Defaults to the result of `find_binary`.
+        timeout: Startup timeout in seconds, and the default timeout for `wait`.
     """
 
     def __init__(
@@ -114,9 +118,9 @@ class Cluster:
         return self._api.request(method, path, body, content_type)
 
     def apply(self, manifest: Manifest, *, namespace: str = "default") -> list[dict]:
-        """Applies YAML text, a `Path`, a dict or a list of dicts on the server, and returns the stored objects.
+        """Applies YAML text, a `Path`, a dict or a list of dicts with server-side apply and returns the stored objects.
 
-        `namespace` is for objects that name none. Custom resources may follow their definition.
+        `namespace` is the default namespace. A manifest can contain a CRD followed by its custom resources.
         """
         self._running()
         applied = []
@@ -133,7 +137,7 @@ class Cluster:
         """Waits until a condition such as `Ready`, or a predicate, is true and returns the current object.
 
         `obj` needs `apiVersion`, `kind` and `metadata`, and need not exist yet. A named condition counts only if the
-        status is of the object's latest generation. Raises `TimeoutError` with the last status.
+        status reflects the object's latest generation. Raises `TimeoutError` with the last status.
         """
         self._running()
         path = self._api.path_of(obj, "default")
@@ -143,8 +147,10 @@ class Cluster:
             if current and (condition(current) if callable(condition) else _has_condition(current, condition)):
                 return current
             if time.monotonic() >= deadline:
-                state = yaml.safe_dump({"status": current.get("status")}) if current else "it does not exist"
-                raise TimeoutError(f"{path} did not reach {getattr(condition, '__name__', condition)}:\n{state}")
+                state = yaml.safe_dump({"status": current.get("status")}) if current else "object not found"
+                raise TimeoutError(
+                    f"timed out waiting for {path} to satisfy {getattr(condition, '__name__', condition)}:\n{state}"
+                )
             time.sleep(POLL_SECONDS)
 
     def load_image(self, file: str | os.PathLike, name: str | None = None) -> None:
@@ -152,7 +158,7 @@ class Cluster:
         command = [self._binary, "image", "--data-dir", self.data_dir, "load", "--", file, *([name] if name else [])]
         loaded = subprocess.run(command, stdin=subprocess.DEVNULL, capture_output=True, text=True)
         if loaded.returncode != 0:
-            raise CoracleError(f"cannot load {os.fspath(file)}: {loaded.stderr.strip()}")
+            raise CoracleError(f"failed to load image {os.fspath(file)}: {loaded.stderr.strip()}")
 
     def _running(self) -> dict:
         if not self._ready:
@@ -168,7 +174,7 @@ class Cluster:
             return None
 
     def _serves(self, definition: dict) -> bool:
-        """Whether discovery lists a CustomResourceDefinition, which it may do a moment after `Established`."""
+        """Whether discovery lists a CustomResourceDefinition. Discovery can lag behind `Established`."""
         spec = definition["spec"]
         served = [version["name"] for version in spec["versions"] if version["served"]]
         lists = [self._get_if_exists(f"/apis/{spec['group']}/{version}") or {} for version in served]

@@ -28,11 +28,11 @@ def objects_of(manifest: Manifest) -> list[Mapping]:
     objects = []
     for document in [manifest] if isinstance(manifest, Mapping) else manifest:
         if not isinstance(document, Mapping):
-            raise CoracleError(f"{document!r:.200} is not an object; give a file as a pathlib.Path")
+            raise CoracleError(f"invalid manifest {document!r:.200}: expected an object (pass files as pathlib.Path)")
         if document.get("kind") == "List":
             objects += objects_of(document.get("items") or [])
         elif document.get("apiVersion") and document.get("kind") and (document.get("metadata") or {}).get("name"):
             objects.append(document)
         else:
-            raise CoracleError(f"an object needs apiVersion, kind and metadata.name: {document!r:.200}")
+            raise CoracleError(f"invalid manifest: expected apiVersion, kind and metadata.name: {document!r:.200}")
     return objects

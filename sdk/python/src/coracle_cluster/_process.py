@@ -1,7 +1,7 @@
 """Manages the `coracle up` child process, which exits with its parent.
 
-It stops and removes its files when its standard input ends. Only this process may hold the other end of that pipe,
-so that the kernel closes it however we die.
+The child stops and removes its files when its stdin closes. Only the parent may hold the write end of that pipe,
+so that the kernel closes it even if the parent is killed.
 """
 
 import json
@@ -15,27 +15,27 @@ from collections.abc import Sequence
 
 from ._errors import CoracleError
 
-#: Longest time that a cluster may take to stop; then it is killed.
-STOP_SECONDS_MAX = 60
-#: How much of the end of the log is shown; a cluster that logs a lot must not flood a test report.
+#: Time to wait for a cluster to stop before killing it.
+STOP_TIMEOUT_SECONDS = 60
+#: Maximum size of the log tail, to keep test reports readable.
 LOG_BYTES_MAX = 64 * 1024
 
-_lifelines: set[int] = set()
+_stdin_pipes: set[int] = set()
 # Held during a fork, so that no child gets a pipe that is not yet in the set.
-_lifelines_lock = threading.RLock()
+_stdin_pipes_lock = threading.RLock()
 
 
-def _close_lifelines_in_child() -> None:
+def _close_stdin_pipes_in_child() -> None:
     # Close-on-exec does not cover forks without exec, as used by `multiprocessing`.
-    while _lifelines:
-        os.close(_lifelines.pop())
-    _lifelines_lock.release()
+    while _stdin_pipes:
+        os.close(_stdin_pipes.pop())
+    _stdin_pipes_lock.release()
 
 
 os.register_at_fork(
-    before=_lifelines_lock.acquire,
-    after_in_parent=_lifelines_lock.release,
-    after_in_child=_close_lifelines_in_child,
+    before=_stdin_pipes_lock.acquire,
+    after_in_parent=_stdin_pipes_lock.release,
+    after_in_child=_close_stdin_pipes_in_child,
 )
 
 
@@ -46,18 +46,18 @@ class Process:
         self._owner = os.getpid()
         self._log = tempfile.TemporaryFile("a+b")  # noqa: SIM115 - `stop` closes it
         self._last_log = ""
-        with _lifelines_lock:
-            stdin, self._lifeline = os.pipe()
-            _lifelines.add(self._lifeline)
+        with _stdin_pipes_lock:
+            stdin, self._stdin_pipe = os.pipe()
+            _stdin_pipes.add(self._stdin_pipe)
         try:
             # A separate session lets the cluster clean up if the parent's process group is killed.
             self._child = subprocess.Popen(
                 command, stdin=stdin, stdout=subprocess.PIPE, stderr=self._log, start_new_session=True
             )
         except OSError as error:
-            self._close_lifeline()
+            self._close_stdin_pipe()
             self._log.close()
-            raise CoracleError(f"cannot run {command[0]}: {error}") from error
+            raise CoracleError(f"failed to run {command[0]}: {error}") from error
         finally:
             os.close(stdin)
 
@@ -72,12 +72,14 @@ class Process:
                     raise CoracleError(f"the cluster was not ready within {timeout} s\n{self.logs()}")
                 chunk = os.read(self._child.stdout.fileno(), 4096)
                 if not chunk:
-                    raise CoracleError(f"the cluster did not start\n{self.logs()}")
+                    raise CoracleError(f"failed to start the cluster\n{self.logs()}")
                 line += chunk
         try:
             return json.loads(line)
         except ValueError:
-            raise CoracleError(f"{self._child.args[0]} is not Coracle: it printed {line[:200]!r}") from None
+            raise CoracleError(
+                f"invalid output from {self._child.args[0]}: expected JSON, got {line[:200]!r}"
+            ) from None
 
     def logs(self) -> str:
         """Returns the tail of the process's stderr."""
@@ -90,19 +92,19 @@ class Process:
         """Stops the process and waits for it. Does nothing in a forked child, since the parent owns the cluster."""
         if os.getpid() != self._owner or self._log.closed:
             return
-        self._close_lifeline()
+        self._close_stdin_pipe()
         try:
-            self._child.wait(STOP_SECONDS_MAX)
+            self._child.wait(STOP_TIMEOUT_SECONDS)
         except subprocess.TimeoutExpired:
             self._child.kill()
             self._child.wait()
-            raise CoracleError(f"the cluster did not stop in {STOP_SECONDS_MAX} s and was killed") from None
+            raise CoracleError(f"the cluster did not stop in {STOP_TIMEOUT_SECONDS} s and was killed") from None
         finally:
             self._last_log = self.logs()
             self._child.stdout.close()
             self._log.close()
 
-    def _close_lifeline(self) -> None:
-        with _lifelines_lock:
-            _lifelines.remove(self._lifeline)
-            os.close(self._lifeline)
+    def _close_stdin_pipe(self) -> None:
+        with _stdin_pipes_lock:
+            _stdin_pipes.remove(self._stdin_pipe)
+            os.close(self._stdin_pipe)

@@ -13,9 +13,9 @@ _SCOPES = ("session", "module", "class", "function")
 
 
 def pytest_addoption(parser: pytest.Parser) -> None:
-    parser.addini("coracle_scope", f"how long a cluster lives: {', '.join(_SCOPES)}", default="session")
-    parser.addini("coracle_agents", "number of nodes of a cluster", default="1")
-    parser.addini("coracle_manifests", "files that every cluster starts with", type="paths", default=[])
+    parser.addini("coracle_scope", f"scope of the cluster fixture: {', '.join(_SCOPES)}", default="session")
+    parser.addini("coracle_agents", "number of nodes per cluster", default="1")
+    parser.addini("coracle_manifests", "manifests to apply at cluster startup", type="paths", default=[])
 
 
 def pytest_configure(config: pytest.Config) -> None:
@@ -31,7 +31,7 @@ def pytest_runtest_makereport(item: pytest.Item):
     report = (yield).get_result()
     used = (getattr(item, "funcargs", None) or {}).get("cluster")
     if report.failed and isinstance(used, Cluster) and (log := used.logs()):
-        report.sections.append(("Coracle's log", log))
+        report.sections.append(("Captured Coracle log", log))
 
 
 @pytest.fixture(scope=lambda fixture_name, config: config.getini("coracle_scope"))

@@ -1,6 +1,6 @@
 """Checks that clusters leak no processes, ports or files, however the tests exit.
 
-`CORACLE_PARALLEL` is the number of tests that run at once, each with a cluster. 50 need some gigabytes.
+`CORACLE_PARALLEL` sets the number of concurrent clusters. Running 50 requires several gigabytes of memory.
 """
 
 import contextlib
@@ -18,9 +18,9 @@ import pytest
 from coracle_cluster import Cluster
 
 PARALLEL = int(os.environ.get("CORACLE_PARALLEL", "3"))
-SECONDS_MAX = 120 + 10 * PARALLEL
+TIMEOUT_SECONDS = 120 + 10 * PARALLEL
 
-# Every test takes the same node port, reports, and stays until it is released: all of them are running at once.
+# Each test uses the same node port, writes a report and blocks until released, so all clusters run concurrently.
 TESTS = """
 import json, os, pathlib, time, pytest
 
@@ -41,7 +41,7 @@ from coracle_cluster import Cluster
 
 with Cluster(agents=0) as cluster:
     if os.fork() == 0:
-        sys.exit()  # through `__exit__`, which must leave the parent's cluster alone
+        sys.exit()  # calls `__exit__`, which must not stop the parent's cluster
     os.wait()
     assert cluster.get("/readyz") == "ok"
     pid = cluster.pid
@@ -52,13 +52,13 @@ with Cluster(agents=0) as cluster:
 
 
 def until(what, check):
-    deadline = time.monotonic() + SECONDS_MAX
+    deadline = time.monotonic() + TIMEOUT_SECONDS
     while not check():
-        assert time.monotonic() < deadline, f"waited in vain until {what}"
+        assert time.monotonic() < deadline, f"timed out waiting until {what}"
         time.sleep(0.05)
 
 
-def has_ended(process):
+def has_exited(process):
     """An orphan remains a zombie if the container's init process does not reap it."""
     try:
         return not process.is_running() or (process.status() == psutil.STATUS_ZOMBIE and process.num_threads() <= 1)
@@ -68,7 +68,7 @@ def has_ended(process):
 
 @pytest.fixture
 def scratch(monkeypatch):
-    """The temporary directory of child processes. Its path is short, as those of unix sockets must be."""
+    """A temporary directory for child processes, with a path short enough for Unix sockets."""
     with tempfile.TemporaryDirectory() as directory:
         monkeypatch.setenv("TMPDIR", directory)
         yield Path(directory)
@@ -84,28 +84,28 @@ def process_group(command, **options):
                 os.killpg(leader.pid, signal.SIGKILL)
 
 
-@pytest.mark.parametrize("ending", ["pass", "kill the runner", "kill its process group"])
-def test_parallel_tests_leave_nothing(project, scratch, ending):
+@pytest.mark.parametrize("termination", ["pass", "kill the runner", "kill its process group"])
+def test_parallel_tests_clean_up(project, scratch, termination):
     command = project(TESTS.format(count=PARALLEL), "coracle_scope = function")
     with process_group([*command, "-q", "-n", str(PARALLEL)]) as runner:
         until("all tests run", lambda: runner.poll() is not None or len(list(Path().glob("*.json"))) == PARALLEL)
         reports = [json.loads(file.read_text()) for file in Path().glob("*.json")]
         assert len({report["node"] for report in reports}) == len(list(scratch.iterdir())) == PARALLEL
         clusters = [psutil.Process(report["pid"]) for report in reports]
-        # By inode: another test may get the same port number as soon as it is free.
+        # Compare inodes: another test may get the same port number as soon as it is free.
         sockets = {inode for cluster in clusters for inode in socket_inodes(cluster.pid)} & listening_inodes()
         assert len(sockets) >= PARALLEL
         processes = psutil.Process(runner.pid).children(recursive=True)
 
-        if ending == "pass":
+        if termination == "pass":
             Path("release").touch()
-            assert runner.wait(SECONDS_MAX) == 0
-            assert all(map(has_ended, clusters))
-        elif ending == "kill the runner":
+            assert runner.wait(TIMEOUT_SECONDS) == 0
+            assert all(map(has_exited, clusters))
+        elif termination == "kill the runner":
             runner.kill()
         else:
             os.killpg(runner.pid, signal.SIGKILL)
-        until("all processes have ended", lambda: all(map(has_ended, processes)))
+        until("all processes have exited", lambda: all(map(has_exited, processes)))
     assert list(scratch.iterdir()) == []
     until("all ports are closed", lambda: not sockets & listening_inodes())
 
@@ -122,23 +122,23 @@ def listening_inodes():
 
 
 @pytest.mark.usefixtures("project")
-def test_a_forked_child_neither_stops_the_cluster_nor_keeps_it_alive(scratch):
+def test_forked_child_neither_stops_the_cluster_nor_keeps_it_alive(scratch):
     with process_group([sys.executable, "-c", FORKS], stdin=subprocess.PIPE, stdout=subprocess.PIPE) as parent:
         cluster = psutil.Process(int(parent.stdout.readline()))
         [forked] = [child for child in psutil.Process(parent.pid).children() if child != cluster]
         parent.kill()
-        until("the cluster has ended", lambda: has_ended(cluster))
-        assert not has_ended(forked)
+        until("the cluster has exited", lambda: has_exited(cluster))
+        assert not has_exited(forked)
     assert list(scratch.iterdir()) == []
 
 
 @pytest.mark.usefixtures("project")
-def test_a_kill_during_the_start_leaves_nothing(scratch):
+def test_cleans_up_when_killed_during_startup(scratch):
     script = "import coracle_cluster, sys; coracle_cluster.Cluster().start(); sys.stdin.read()"
     with process_group([sys.executable, "-c", script], stdin=subprocess.PIPE) as parent:
         until("the cluster has a directory", lambda: any(path.is_dir() for path in scratch.iterdir()))
         [cluster] = psutil.Process(parent.pid).children()
-    until("the cluster has ended", lambda: has_ended(cluster))
+    until("the cluster has exited", lambda: has_exited(cluster))
     assert list(scratch.iterdir()) == []
 
 
