@@ -1,8 +1,8 @@
 #!/usr/bin/env python3
 """Builds the documentation site from README.md and docs/. Fails on broken links.
 
-Links to source files lead to $CORACLE_SOURCE_URL/PATH. Without that variable the site has copies of those files.
-To read it: python3 -m http.server --bind 127.0.0.1 --directory OUT
+Links to source files point to $CORACLE_SOURCE_URL/PATH. If it is unset, the files are copied into the site.
+To preview the site: python3 -m http.server --bind 127.0.0.1 --directory OUT
 """
 
 import argparse
@@ -21,35 +21,35 @@ from toolenv import ROOT
 
 DOCS = ROOT / "docs"
 #: Pages from outside docs/, and their names in the site.
-ADOPTED = {
+EXTRA_PAGES = {
     "README.md": "index.md",
     "CHANGELOG.md": "changelog.md",
     "CONTRIBUTING.md": "contributing.md",
     "SECURITY.md": "security.md",
     "sdk/python/README.md": "python.md",
 }
-#: Code, which is left alone, or the target of a link into the repository.
+#: Matches code (left unchanged) or the target of a repository-relative link.
 CODE_OR_LINK = re.compile(r"```.*?```|`[^`]*`|(?<=\]\()(?P<path>[^):#\s]+)(?P<anchor>#[^)\s]*)?(?=\))", re.DOTALL)
-#: Marks a folder that this script may replace.
-MARK = ".coracle-site"
+#: Marks a directory that this script may replace.
+MARKER_FILE = ".coracle-site"
 
 
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("--out", type=Path, default=toolenv.TARGET_DIR / "site", help="default: %(default)s")
     out = parser.parse_args().out
-    if any(out.glob("*")) and not (out / MARK).exists():
-        sys.exit(f"error: {out} has files, and they are not an earlier build of the site")
+    if any(out.glob("*")) and not (out / MARKER_FILE).exists():
+        sys.exit(f"error: {out} is not empty and does not contain a previous site build")
     toolenv.enter()
     with tempfile.TemporaryDirectory(prefix="coracle-site-") as directory:
         work = Path(directory)
         stage_pages(work / "docs")
         (work / "mkdocs.yml").write_text(settings())
         if subprocess.run([sys.executable, "-m", "zensical", "build", "--strict"], cwd=work).returncode:
-            sys.exit("error: the site was not built")
+            sys.exit("error: failed to build the site")
         shutil.rmtree(out, ignore_errors=True)
         shutil.copytree(work / "site", out, dirs_exist_ok=True)
-    (out / MARK).touch()
+    (out / MARKER_FILE).touch()
     print(out / "index.html")
 
 
@@ -62,18 +62,18 @@ def settings() -> str:
     return text + (f"  - More: [{', '.join(others)}]\n" if others else "")
 
 
-def stage_pages(folder: Path) -> None:
+def stage_pages(directory: Path) -> None:
     """Copies the pages, rewriting repository-relative links for the site."""
-    shutil.copytree(DOCS, folder, ignore=shutil.ignore_patterns("*.md"), copy_function=shutil.copyfile)
+    shutil.copytree(DOCS, directory, ignore=shutil.ignore_patterns("*.md"), copy_function=shutil.copyfile)
     pages = {page: page.relative_to(DOCS).as_posix() for page in DOCS.rglob("*.md")}
     # Zensical would treat docs/README.md as a second home page.
     pages = {page: "contents.md" if name == "README.md" else name for page, name in pages.items()}
-    pages |= {ROOT / source: name for source, name in ADOPTED.items()}
+    pages |= {ROOT / source: name for source, name in EXTRA_PAGES.items()}
     for source, name in pages.items():
-        (folder / name).write_text(relink(source, pages, folder), encoding="utf-8")
+        (directory / name).write_text(relink(source, pages, directory), encoding="utf-8")
 
 
-def relink(source: Path, pages: dict[Path, str], folder: Path) -> str:
+def relink(source: Path, pages: dict[Path, str], directory: Path) -> str:
     def replace(match: re.Match) -> str:
         if not match["path"]:
             return match[0]
@@ -87,19 +87,19 @@ def relink(source: Path, pages: dict[Path, str], folder: Path) -> str:
         elif base := os.environ.get("CORACLE_SOURCE_URL"):
             return f"{base.rstrip('/')}/{target.relative_to(ROOT).as_posix()}{anchor}"
         else:
-            name = copy_source(target, folder)
+            name = copy_source(target, directory)
         return posixpath.relpath(name, posixpath.dirname(pages[source]) or ".")
 
     return CODE_OR_LINK.sub(replace, source.read_text(encoding="utf-8"))
 
 
-def copy_source(source: Path, folder: Path) -> str:
+def copy_source(source: Path, directory: Path) -> str:
     """Copies a file or directory listing as plain text and returns its path in the site."""
     # Servers hide names that begin with a dot.
     name = f"source/{source.relative_to(ROOT).as_posix()}.txt".replace("/.", "/_")
     content = "\n".join(sorted(os.listdir(source))).encode() if source.is_dir() else source.read_bytes()
-    (folder / name).parent.mkdir(parents=True, exist_ok=True)
-    (folder / name).write_bytes(codecs.BOM_UTF8 + content)
+    (directory / name).parent.mkdir(parents=True, exist_ok=True)
+    (directory / name).write_bytes(codecs.BOM_UTF8 + content)
     return name
 
 

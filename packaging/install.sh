@@ -19,8 +19,8 @@ The tarball is always checked against SHA256SUMS. The signature of SHA256SUMS is
 END
 }
 
-say() { printf '%s\n' "$*" >&2; }
-fail() { say "error: $*"; exit 1; }
+log() { printf '%s\n' "$*" >&2; }
+fail() { log "error: $*"; exit 1; }
 have() { command -v "$1" >/dev/null 2>&1; }
 
 fetch() {
@@ -28,23 +28,23 @@ fetch() {
         *://*)
             if have curl; then curl -fsSL --retry 3 -o "$work/$1" "$from/$1"
             elif have wget; then wget -q -O "$work/$1" "$from/$1"
-            else fail "curl or wget is needed"
+            else fail "curl or wget is required"
             fi ;;
         *) cp "$from/$1" "$work/$1" ;;
-    esac || fail "cannot get $from/$1"
+    esac || fail "failed to fetch $from/$1"
 }
 
 check_signature() {
     if [ -z "$key$release_key" ]; then
-        say "note: no public key is known, so only the checksum is checked"
+        log "note: skipping signature verification: no public key is configured"
     elif have minisign; then
         fetch SHA256SUMS.sig
         minisign -V -q -P "${key:-$release_key}" -m "$work/SHA256SUMS" -x "$work/SHA256SUMS.sig" ||
-            fail "SHA256SUMS does not have the signature of ${key:-$release_key}"
+            fail "failed to verify the signature of SHA256SUMS with key ${key:-$release_key}"
     elif [ -n "$key" ]; then
-        fail "minisign is needed to check a signature"
+        fail "minisign is required to verify the signature"
     else
-        say "note: minisign is not installed, so only the checksum is checked"
+        log "note: skipping signature verification: minisign is not installed"
     fi
 }
 
@@ -72,13 +72,13 @@ unpack() {
         line=$(grep "^[0-9a-f]*  coracle-[0-9a-z.-]*-$target\\.tar\\.gz\$" "$work/SHA256SUMS") || continue
         name=${line##* }
         fetch "$name"
-        [ "$(sha256 "$work/$name")" = "${line%% *}" ] || fail "$name does not have the checksum of SHA256SUMS"
+        [ "$(sha256 "$work/$name")" = "${line%% *}" ] || fail "checksum mismatch for $name"
         tar -xzof "$work/$name" -C "$work"
         unpacked=$work/${name%.tar.gz}
         "$unpacked/coracle" version >/dev/null </dev/null && return
-        say "note: the program for $target does not run here"
+        log "note: the binary for $target does not run on this machine"
     done
-    fail "$from has no ${variant:+small }program for this machine ($(uname -sm))"
+    fail "$from has no ${variant:+agent-only }binary for this machine ($(uname -sm))"
 }
 
 main() {
@@ -87,9 +87,9 @@ main() {
     from=${CORACLE_DOWNLOAD_URL:-$release_url} prefix=${CORACLE_PREFIX:-} key=${CORACLE_PUBLIC_KEY:-} variant=''
     while [ $# -gt 0 ]; do
         case $1 in
-            --from) from=${2:?--from needs a value} ;;
-            --prefix) prefix=${2:?--prefix needs a value} ;;
-            --public-key) key=${2:?--public-key needs a value} ;;
+            --from) from=${2:?--from requires a value} ;;
+            --prefix) prefix=${2:?--prefix requires a value} ;;
+            --public-key) key=${2:?--public-key requires a value} ;;
             --agent) variant=-agent; shift; continue ;;
             -h | --help) usage; exit ;;
             *) usage >&2; fail "unknown argument $1" ;;
@@ -119,8 +119,8 @@ main() {
         cp "$unpacked/share/$file" "$prefix/share/$file"
     done
     mv -f "$unpacked/coracle" "$unpacked/coracle-ci" "$prefix/bin"
-    say "installed ${unpacked##*/} as $prefix/bin/coracle"
-    case :$PATH: in *:"$prefix/bin":*) ;; *) say "note: $prefix/bin is not on PATH" ;; esac
+    log "installed ${unpacked##*/} as $prefix/bin/coracle"
+    case :$PATH: in *:"$prefix/bin":*) ;; *) log "note: $prefix/bin is not on PATH" ;; esac
 }
 
 # Keep this call last so that a partially downloaded script does nothing.

@@ -1,8 +1,8 @@
 #!/usr/bin/env python3
 """Packages prebuilt binaries as release artifacts.
 
-The same inputs and tools give the same bytes. Dates are $SOURCE_DATE_EPOCH, or that of the last commit.
-$CORACLE_SIGNING_KEY holds the text of a minisign secret key without a password. See docs/contributing/releasing.md.
+Output is reproducible. Timestamps come from $SOURCE_DATE_EPOCH, or from the last commit if it is unset.
+To sign, set $CORACLE_SIGNING_KEY to an unencrypted minisign secret key. See docs/contributing/releasing.md.
 """
 
 import argparse
@@ -19,7 +19,7 @@ FORMATS = ("tarball", "deb", "image", "wheel", "npm")
 def parse_arguments() -> argparse.Namespace:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     add = parser.add_argument
-    add("--version", required=True, help="such as 1.2.3 or 1.2.3-rc.1")
+    add("--version", required=True, help="release version, such as 1.2.3 or 1.2.3-rc.1")
     add(
         "--binary",
         required=True,
@@ -28,26 +28,32 @@ def parse_arguments() -> argparse.Namespace:
         metavar="TRIPLE=PATH",
         help="binary for a target; use TRIPLE-agent=PATH for an agent-only binary",
     )
-    add("--share", required=True, type=Path, metavar="DIR", help="has completions/, man/, console-licenses.txt")
+    add(
+        "--share",
+        required=True,
+        type=Path,
+        metavar="DIR",
+        help="directory containing completions/, man/ and console-licenses.txt",
+    )
     add("--out", required=True, type=Path, metavar="DIR", help="output directory; must be new or empty")
     add("--format", action="append", choices=FORMATS, help="formats to build; default: all")
     add(
         "--download-url",
         default=os.environ.get("CORACLE_DOWNLOAD_URL", ""),
         metavar="URL",
-        help="where the files of --out will be served, for install.sh; default: $CORACLE_DOWNLOAD_URL",
+        help="base URL that install.sh downloads the release from; default: $CORACLE_DOWNLOAD_URL",
     )
     add(
         "--maintainer",
         default=os.environ.get("CORACLE_MAINTAINER") or "The Coracle maintainers <maintainers@coracle.invalid>",
-        help="'Name <address>' for the .deb; default: $CORACLE_MAINTAINER, or an address that does not exist",
+        help="'Name <address>' for the .deb; default: $CORACLE_MAINTAINER, or a placeholder",
     )
     add(
         "--cargo-metadata",
         action="append",
         type=Path,
         metavar="FILE",
-        help="saved output of `cargo metadata`, one file for each workspace, in place of running cargo",
+        help="read saved `cargo metadata` output instead of running Cargo; repeat for each workspace",
     )
     return parser.parse_args()
 
@@ -61,7 +67,7 @@ def main() -> None:
     os.umask(0o022)
     try:
         with tempfile.TemporaryDirectory(prefix="coracle-package-") as work:
-            files = release.make(arguments, arguments.format or FORMATS, Path(work))
+            files = release.build(arguments, arguments.format or FORMATS, Path(work))
     except (release.ReleaseError, OSError) as error:
         sys.exit(f"error: {error}")
     for file in files:

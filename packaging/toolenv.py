@@ -14,8 +14,8 @@ TARGET_DIR = Path(os.environ.get("CARGO_TARGET_DIR") or ROOT / "target").absolut
 
 def enter() -> None:
     """Re-executes the script in a virtual environment unless the dependencies are already installed."""
-    if sys.version_info < (3, 11):  # noqa: UP036 - this is what tells the user
-        sys.exit("error: Python 3.11 or newer is needed")
+    if sys.version_info < (3, 11):  # noqa: UP036 - reports unsupported versions
+        sys.exit("error: Python 3.11 or later is required")
     if _has_tools():
         return
     venv = TARGET_DIR / "packaging-venv"
@@ -23,9 +23,9 @@ def enter() -> None:
     if Path(sys.prefix).resolve() == venv.resolve():
         print(f"installing {REQUIREMENTS.name} into {venv}", file=sys.stderr)
         if subprocess.run([python, "-m", "pip", "install", "-q", "-r", REQUIREMENTS]).returncode or not _has_tools():
-            sys.exit(f"error: cannot install {REQUIREMENTS}")
+            sys.exit(f"error: failed to install {REQUIREMENTS}")
     elif not (venv / "bin/pip").exists() and subprocess.run([sys.executable, "-m", "venv", venv]).returncode:
-        sys.exit(f"error: cannot create {venv}; on Debian, install python3-venv")
+        sys.exit(f"error: failed to create {venv}; on Debian, install python3-venv")
     os.execv(python, [python, *sys.argv])
 
 

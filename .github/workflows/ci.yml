@@ -30,7 +30,7 @@ jobs:
         with:
           persist-credentials: false
 
-      - name: Restore cargo's registry and the build directory
+      - name: Restore the Cargo registry and build directory
         uses: actions/cache@v5
         with:
           path: |

@@ -3,7 +3,7 @@
 # Untested:
 # - This workflow has never run; it has only passed actionlint.
 # - For macOS, Coracle has passed `cargo check`; it has never been linked or run there. Those jobs may fail without failing
-#   the rest, and a release then has no files for macOS.
+#   the workflow, in which case the release has no macOS artifacts.
 #
 # The glibc binaries use profile-guided optimization (see docs/contributing/releasing.md).
 name: Release
@@ -46,7 +46,7 @@ jobs:
         with:
           persist-credentials: false
 
-      - name: Install the linker, and what the load needs
+      - name: Install the linker and profiling tools
         if: runner.os == 'Linux'
         run: |
           python3 -m venv "$RUNNER_TEMP/zig"
@@ -68,10 +68,10 @@ jobs:
 
       - uses: actions/upload-artifact@v5
         with:
-          name: program-${{ matrix.target }}
+          name: binary-${{ matrix.target }}
           path: target/${{ matrix.target }}/dist/coracle
 
-      - name: Build the small program for devices
+      - name: Build the agent-only binary
         if: runner.os == 'Linux'
         run: |
           CORACLE_BUILD_DATE=$(TZ=UTC git log -1 --date=format-local:%FT%TZ --format=%cd)
@@ -81,7 +81,7 @@ jobs:
       - uses: actions/upload-artifact@v5
         if: runner.os == 'Linux'
         with:
-          name: program-${{ matrix.target }}-agent
+          name: binary-${{ matrix.target }}-agent
           path: target/${{ matrix.target }}/agent/coracle
 
   package:
@@ -95,15 +95,15 @@ jobs:
 
       - uses: actions/download-artifact@v5
         with:
-          pattern: program-*
-          path: target/programs
+          pattern: binary-*
+          path: target/binaries
 
-      - name: Install the tools, and write completions and man pages
+      - name: Install tools and generate completions and man pages
         run: |
           sudo apt-get update
           sudo apt-get install -y minisign umoci
           rustup toolchain install "$RUSTUP_TOOLCHAIN" --profile minimal
-          coracle=target/programs/program-x86_64-unknown-linux-gnu/coracle
+          coracle=target/binaries/binary-x86_64-unknown-linux-gnu/coracle
           chmod +x "$coracle"
           mkdir -p target/share/completions target/share/man
           for shell in bash zsh fish; do "$coracle" completion $shell > target/share/completions/coracle.$shell; done
@@ -113,7 +113,7 @@ jobs:
           cp ui/dist/licenses.txt target/share/console-licenses.txt
           version=$("$coracle" version | cut -d' ' -f2)
           if [ "$GITHUB_REF_TYPE" = tag ] && [ "$GITHUB_REF_NAME" != "v$version" ]; then
-            echo "the tag is $GITHUB_REF_NAME, but the program is $version"
+            echo "error: tag $GITHUB_REF_NAME does not match binary version $version"
             exit 1
           fi
           echo "VERSION=$version" >> "$GITHUB_ENV"
@@ -124,7 +124,7 @@ jobs:
           CORACLE_MAINTAINER: ${{ vars.CORACLE_MAINTAINER }}
         run: |
           binaries=()
-          for folder in target/programs/program-*; do binaries+=("${folder##*/program-}=$folder/coracle"); done
+          for dir in target/binaries/binary-*; do binaries+=("${dir##*/binary-}=$dir/coracle"); done
           packaging/package.py --version "$VERSION" --share target/share --out target/files --binary "${binaries[@]}" \
             --download-url "$GITHUB_SERVER_URL/$GITHUB_REPOSITORY/releases/download/v$VERSION"
 
@@ -160,13 +160,13 @@ jobs:
           name: release
           path: target/files
 
-      - name: Install each package and run the README's sample
+      - name: Install each package and run the README example
         run: |
           python3 -m venv target/venv
           target/venv/bin/pip install -r packaging/requirements.txt
           CORACLE_RELEASE=target/files target/venv/bin/python -m pytest -rP packaging/tests/test_install.py
 
-      - name: Run the image as some user, with a read-only root
+      - name: Run the image as a non-root user with a read-only root filesystem
         if: runner.os == 'Linux'
         run: |
           image=$(docker load -q -i target/files/coracle-*-"$(dpkg --print-architecture)".oci.tar | sed 's/.*: //')
@@ -179,7 +179,7 @@ jobs:
           download-url: target/files
           manifests: wasm-samples/hello.yaml
 
-      - name: Ask the action's cluster
+      - name: Send a request to the sample application
         if: runner.os == 'Linux'
         run: curl -fsS --retry 10 --retry-all-errors "http://$CORACLE_NODE_IP:30080/"
 

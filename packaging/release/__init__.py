@@ -9,15 +9,15 @@ from . import checksums, deb, image, installer, inventory, npm, tarball, wheel
 from .inputs import Release
 from .support import ReleaseError
 
-__all__ = ["ReleaseError", "make"]
+__all__ = ["ReleaseError", "build"]
 
 BUILDERS = {"tarball": tarball, "deb": deb, "image": image, "wheel": wheel, "npm": npm}
 
 
-def make(arguments: argparse.Namespace, formats: Sequence[str], work: Path) -> list[Path]:
+def build(arguments: argparse.Namespace, formats: Sequence[str], work: Path) -> list[Path]:
     """Builds in `work` and populates the output directory only after every format succeeds."""
     if arguments.out.exists() and any(arguments.out.iterdir()):
-        raise ReleaseError(f"{arguments.out} is not empty; the checksums would not cover what is there")
+        raise ReleaseError(f"output directory {arguments.out} is not empty")
     release = Release.from_arguments(arguments, work)
     key = checksums.signing_key(release)
     inventory.build(release, arguments.cargo_metadata)

@@ -13,13 +13,13 @@ from macholib.MachO import MachO
 from .support import ReleaseError
 
 TRIPLE = re.compile(r"(x86_64|aarch64)-(?:unknown-(linux)-(gnu|musl)|apple-(darwin))")
-#: After a triple: the program has no control plane.
+#: Target suffix for agent-only binaries.
 AGENT = "-agent"
 ELF_MACHINES = {"x86_64": "EM_X86_64", "aarch64": "EM_AARCH64"}
 MACH_CPU_TYPES = {"x86_64": 0x01000007, "aarch64": 0x0100000C}
-#: The libraries that every Linux with glibc has, as manylinux lists them.
+#: Libraries available on every glibc system, according to manylinux.
 SYSTEM_LIBRARY = re.compile(r"(lib(c|m|dl|rt|util|pthread|gcc_s)|ld-linux-[\w-]+)\.so\.\d")
-#: No program of Rust runs on an older one.
+#: The oldest glibc version that Rust supports.
 GLIBC_MIN = (2, 17)
 
 
@@ -31,8 +31,8 @@ class Binary:
     path: Path
     arch: str
     os: str
-    #: The oldest glibc or macOS that runs it; `None` for a static program.
-    needs: tuple[int, int] | None
+    #: The minimum glibc or macOS version; `None` for a static binary.
+    min_version: tuple[int, int] | None
     libraries: tuple[str, ...] = ()
     #: Built with `--no-default-features`.
     is_agent: bool = False
@@ -44,11 +44,11 @@ class Binary:
 
     @property
     def static(self) -> bool:
-        return self.needs is None
+        return self.min_version is None
 
     @property
     def go_arch(self) -> str:
-        """The architecture as Debian and OCI call it."""
+        """The architecture name used by Debian and OCI."""
         return {"x86_64": "amd64", "aarch64": "arm64"}[self.arch]
 
 
@@ -57,14 +57,14 @@ def inspect(argument: str) -> Binary:
     target, _, name = argument.partition("=")
     triple = target.removesuffix(AGENT)
     if not (match := TRIPLE.fullmatch(triple)) or not name:
-        raise ReleaseError(f"--binary {argument}: expected TRIPLE=PATH with a triple like {TRIPLE.pattern}")
+        raise ReleaseError(f"invalid --binary {argument}: expected TRIPLE=PATH with a triple matching {TRIPLE.pattern}")
     path = Path(name).absolute()
     try:
         binary = _inspect_elf(triple, path, match[1]) if match[2] else _inspect_mach_o(triple, path, match[1])
     except (ELFError, ValueError, struct.error) as error:
-        raise ReleaseError(f"{path} is not a program for {triple}: {error}") from error
+        raise ReleaseError(f"{path} is not a valid binary for {triple}: {error}") from error
     if match[3] == "musl" and not binary.static:
-        raise ReleaseError(f"{path} is not static, as a program for {triple} must be")
+        raise ReleaseError(f"{path} is not statically linked, which {triple} requires")
     return replace(binary, is_agent=target != triple)
 
 
@@ -72,14 +72,14 @@ def _inspect_elf(triple: str, path: Path, arch: str) -> Binary:
     with path.open("rb") as file:
         elf = ELFFile(file)
         if elf["e_machine"] != ELF_MACHINES[arch]:
-            raise ValueError(f"it is for {elf['e_machine']}")
+            raise ValueError(f"unexpected architecture {elf['e_machine']}")
         if not any(elf.iter_segments("PT_INTERP")):
             return Binary(triple, path, arch, "linux", None)
         libraries = [tag.needed for s in elf.iter_segments("PT_DYNAMIC") for tag in s.iter_tags("DT_NEEDED")]
         sections = elf.iter_sections("SHT_GNU_verneed")
         names = [version.name for s in sections for _, versions in s.iter_versions() for version in versions]
     if foreign := [name for name in libraries if not SYSTEM_LIBRARY.fullmatch(name)]:
-        raise ValueError(f"it needs {', '.join(foreign)}, which not every machine has")
+        raise ValueError(f"depends on non-system libraries: {', '.join(foreign)}")
     glibc = [(int(m[1]), int(m[2])) for name in names if (m := re.match(r"GLIBC_(\d+)\.(\d+)", name))]
     return Binary(triple, path, arch, "linux", max([GLIBC_MIN, *glibc]), tuple(libraries))
 
@@ -92,4 +92,4 @@ def _inspect_mach_o(triple: str, path: Path, arch: str) -> Binary:
             if command.cmd in (mach_o.LC_BUILD_VERSION, mach_o.LC_VERSION_MIN_MACOSX):
                 version = fields.minos if command.cmd == mach_o.LC_BUILD_VERSION else fields.version
                 return Binary(triple, path, arch, "darwin", (version >> 16, version >> 8 & 0xFF))
-    raise ValueError("it is for another processor, or names no version of macOS")
+    raise ValueError("unexpected architecture or missing minimum macOS version")

@@ -8,12 +8,12 @@ from toolenv import ROOT
 
 from .binaries import Binary
 from .inputs import SUMMARY, Release
-from .support import below, files_of, run, stage
+from .support import files_of, prefixed, run, stage
 
-COPYRIGHT = b"""Coracle. Copyright: its authors.
+COPYRIGHT = b"""Copyright the Coracle authors.
 
 Licensed under the Apache License, Version 2.0: /usr/share/common-licenses/Apache-2.0
-The libraries in the program have their own licences: THIRD-PARTY-LICENSES.txt
+For the licenses of bundled libraries, see THIRD-PARTY-LICENSES.txt
 """
 
 
@@ -23,25 +23,25 @@ def build(release: Release) -> None:
     for binary in release.one_per_platform(prefer_static=False):
         if binary.os != "linux":
             continue
-        share = release.share(zsh_folder="vendor-completions")
+        share = release.share(zsh_directory="vendor-completions")
         documents = {name: file for name, file in release.notices(binary).items() if name != "LICENSE"}
         documents |= {"copyright": COPYRIGHT, "changelog.gz": _compress(ROOT / "CHANGELOG.md")}
         files = {
-            **below("usr/bin", release.programs(binary)),
-            **below("usr/share/doc/coracle", documents),
+            **prefixed("usr/bin", release.executables(binary)),
+            **prefixed("usr/share/doc/coracle", documents),
             **{f"usr/share/{name}": file for name, file in share.items() if not name.startswith("man/")},
             **{f"usr/share/{name}.gz": _compress(file) for name, file in share.items() if name.startswith("man/")},
         }
-        folder = stage(release.work / f"deb-{binary.triple}", files)
-        size_kib = sum(math.ceil(file.stat().st_size / 1024) for file in files_of(folder).values())
-        stage(folder, {"DEBIAN/control": _control(release, binary, version, size_kib).encode()})
-        # dpkg-deb only lowers dates to the epoch.
-        for path in [folder, *folder.rglob("*")]:
+        directory = stage(release.work / f"deb-{binary.triple}", files)
+        size_kib = sum(math.ceil(file.stat().st_size / 1024) for file in files_of(directory).values())
+        stage(directory, {"DEBIAN/control": _control(release, binary, version, size_kib).encode()})
+        # dpkg-deb only clamps timestamps that are later than SOURCE_DATE_EPOCH.
+        for path in [directory, *directory.rglob("*")]:
             os.utime(path, (release.epoch, release.epoch))
         # Avoid a tilde in the file name, because hosting sites rename such files.
         package = release.out / f"coracle_{release.version}_{binary.go_arch}.deb"
-        dated = {"SOURCE_DATE_EPOCH": str(release.epoch)}
-        run("dpkg-deb", "--root-owner-group", "-Zgzip", "-z6", "--build", folder, package, env=dated)
+        env = {"SOURCE_DATE_EPOCH": str(release.epoch)}
+        run("dpkg-deb", "--root-owner-group", "-Zgzip", "-z6", "--build", directory, package, env=env)
 
 
 def _compress(file) -> bytes:
@@ -49,7 +49,7 @@ def _compress(file) -> bytes:
 
 
 def _control(release: Release, binary: Binary, version: str, size_kib: int) -> str:
-    depends = [] if binary.static else ["libc6 (>= {}.{})".format(*binary.needs)]
+    depends = [] if binary.static else ["libc6 (>= {}.{})".format(*binary.min_version)]
     if "libgcc_s.so.1" in binary.libraries:
         depends.append("libgcc-s1 | libgcc1")
     fields = {
@@ -63,7 +63,7 @@ def _control(release: Release, binary: Binary, version: str, size_kib: int) -> s
         "Suggests": "kubectl | kubernetes-client",
         "Section": "admin",
         "Priority": "optional",
-        "Description": f"{SUMMARY}\n One program is the API server, the controllers, the scheduler and the nodes.\n"
+        "Description": f"{SUMMARY}\n Coracle runs the API server, controllers, scheduler and nodes in one binary.\n"
         " It needs neither root nor a container engine: every container is a WASI\n sandbox.",
     }
     return "".join(f"{name}: {value}\n" for name, value in fields.items() if value)

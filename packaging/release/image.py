@@ -8,16 +8,16 @@ import certifi
 
 from .binaries import Binary
 from .inputs import SUMMARY, Release
-from .support import below, note, run, stage, write_tar
+from .support import note, prefixed, run, stage, write_tar
 
-#: Any user may write here. With a read-only root, the volumes are all that `coracle up` needs.
+#: World-writable volumes. `coracle up` writes nowhere else, so the root filesystem can be read-only.
 VOLUMES = ("/tmp", "/var/lib/coracle")
-#: Where Testcontainers' modules for k3s read and write.
-K3S_FOLDERS = ("/etc/rancher/k3s", "/var/lib/rancher/k3s", "/var/lib/rancher/k3s/server/manifests")
-#: The program acts as these when it is called by their names.
+#: Directories used by the Testcontainers k3s modules.
+K3S_DIRS = ("/etc/rancher/k3s", "/var/lib/rancher/k3s", "/var/lib/rancher/k3s/server/manifests")
+#: Commands that the binary emulates when invoked through a symlink.
 ALIASES = ("k3s", "ctr", "cat")
 
-# No user is set. Any will do, but only root can read the manifests that Testcontainers for Go copies in with mode 0.
+# The image defaults to root because Testcontainers for Go copies manifests in with mode 0. Other users also work.
 CONFIG = {
     "entrypoint": ["/bin/coracle"],
     "cmd": ["up", "--bind-address=0.0.0.0", "--gateway-bind-address=0.0.0.0"],
@@ -33,7 +33,7 @@ def build(release: Release) -> None:
         if binary.static:
             _build_one(release, binary)
         elif binary.os == "linux":
-            note(f"no image for {binary.go_arch}: it needs a static program, as for {binary.arch}-unknown-linux-musl")
+            note(f"skipping the {binary.go_arch} image: requires a static binary for {binary.arch}-unknown-linux-musl")
 
 
 def _build_one(release: Release, binary: Binary) -> None:
@@ -49,7 +49,7 @@ def _build_one(release: Release, binary: Binary) -> None:
     platform = ["--os=linux", f"--architecture={binary.go_arch}"]
     run("umoci", "config", image, "--no-history", f"--created={date}", "--author=", *platform, *flags)
     run("umoci", "gc", f"--layout={layout}")
-    _name(layout, release.version)
+    _tag(layout, release.version)
     write_tar(release.out / f"coracle-{release.version}-{binary.go_arch}.oci.tar", layout, release.epoch)
 
 
@@ -60,18 +60,18 @@ def _root(release: Release, binary: Binary) -> Path:
         "bin/coracle": binary.path,
         # For registries and ACME.
         "etc/ssl/certs/ca-certificates.crt": Path(certifi.where()),
-        **below("usr/share/doc/coracle", documents),
+        **prefixed("usr/share/doc/coracle", documents),
     }
     root = stage(release.work / f"root-{binary.triple}", files)
     for alias in ALIASES:
         (root / "bin" / alias).symlink_to("coracle")
-    for name in (*VOLUMES, *K3S_FOLDERS):
+    for name in (*VOLUMES, *K3S_DIRS):
         (root / name[1:]).mkdir(parents=True, exist_ok=True)
         (root / name[1:]).chmod(0o1777)
     return root
 
 
-def _name(layout: Path, tag: str) -> None:
+def _tag(layout: Path, tag: str) -> None:
     """Names the image `coracle:TAG` for containerd, and for Docker, whose classic store reads `manifest.json` only."""
 
     def blob(descriptor: dict) -> str:

@@ -13,16 +13,16 @@ from .binaries import Binary, inspect
 from .support import Files, ReleaseError, files_of, run
 
 SUMMARY = "Kubernetes cluster in one unprivileged binary, with WebAssembly containers"
-#: The versions that cargo, npm, Python and Debian all order alike.
+#: Version formats that sort identically in Cargo, npm, Python and Debian.
 VERSION = re.compile(r"(0|[1-9]\d*)(\.(0|[1-9]\d*)){2}(-(alpha|beta|rc)\.(0|[1-9]\d*))?")
 
 
 @dataclass(frozen=True)
 class Release:
-    """The inputs. `work` is scratch space, and `out` within it collects the finished files."""
+    """Validated inputs. `work` is a temporary directory; finished artifacts go in its `out` subdirectory."""
 
     version: str
-    #: With those for agents, which only tarballs carry.
+    #: Includes agent-only binaries, which ship only as tarballs.
     all_binaries: tuple[Binary, ...]
     completions: dict[str, Path]
     man_pages: Files
@@ -35,15 +35,15 @@ class Release:
     @classmethod
     def from_arguments(cls, arguments: argparse.Namespace, work: Path) -> "Release":
         if not VERSION.fullmatch(arguments.version):
-            raise ReleaseError(f"--version {arguments.version}: expected X.Y.Z, or with -alpha.N, -beta.N or -rc.N")
+            raise ReleaseError(f"invalid --version {arguments.version}: expected X.Y.Z or X.Y.Z-(alpha|beta|rc).N")
         if not re.fullmatch(r"((https?|file)://[\w./:%@+~-]+)?", arguments.download_url):
-            raise ReleaseError(f"--download-url {arguments.download_url}: expected the plain URL of a folder")
+            raise ReleaseError(f"invalid --download-url {arguments.download_url}: expected a URL without a query")
         binaries = tuple(map(inspect, sorted(arguments.binary)))
         if len({binary.target for binary in binaries}) < len(binaries):
-            raise ReleaseError("--binary names a target twice")
+            raise ReleaseError("invalid --binary: duplicate target")
         man_pages = files_of(arguments.share / "man")
         if "coracle.1" not in man_pages:
-            raise ReleaseError(f"{arguments.share}/man has no coracle.1; `coracle man DIR` writes it")
+            raise ReleaseError(f"{arguments.share}/man/coracle.1 not found\nhint: run `coracle man DIR`")
         epoch = os.environ.get("SOURCE_DATE_EPOCH") or run("git", "log", "-1", "--format=%ct", cwd=ROOT)
         completions = {shell: _completion(arguments.share / "completions", shell) for shell in ("bash", "zsh", "fish")}
         console = (arguments.share / "console-licenses.txt").read_text("utf-8")
@@ -69,11 +69,11 @@ class Release:
         return f"coracle-{self.version}-{binary.target}"
 
     def one_per_platform(self, *, prefer_static: bool) -> list[Binary]:
-        """For formats that cannot tell the programs for glibc and for musl apart."""
+        """Selects one binary per platform, for formats that do not distinguish glibc from musl."""
         ordered = sorted(self.binaries, key=lambda binary: binary.static == prefer_static)
         return list({(binary.os, binary.arch): binary for binary in ordered}.values())
 
-    def programs(self, binary: Binary) -> Files:
+    def executables(self, binary: Binary) -> Files:
         return {"coracle": binary.path, "coracle-ci": ROOT / "sdk/ci/coracle-ci"}
 
     def notices(self, binary: Binary) -> Files:
@@ -84,18 +84,18 @@ class Release:
             "sbom.cdx.json": self.out / f"{self.stem(binary)}.cdx.json",
         }
 
-    def share(self, zsh_folder: str = "site-functions") -> Files:
-        """Completions and man pages, where shells and `man` look for them below a `share`."""
+    def share(self, zsh_directory: str = "site-functions") -> Files:
+        """Completions and man pages, keyed by their standard paths under `share`."""
         return {
             "bash-completion/completions/coracle": self.completions["bash"],
-            f"zsh/{zsh_folder}/_coracle": self.completions["zsh"],
+            f"zsh/{zsh_directory}/_coracle": self.completions["zsh"],
             "fish/vendor_completions.d/coracle.fish": self.completions["fish"],
             **{f"man/man1/{name}": page for name, page in self.man_pages.items()},
         }
 
 
-def _completion(folder: Path, shell: str) -> Path:
+def _completion(directory: Path, shell: str) -> Path:
     for name in [f"coracle.{shell}", *(["_coracle"] if shell == "zsh" else [])]:
-        if (folder / name).is_file():
-            return folder / name
-    raise ReleaseError(f"{folder} has no coracle.{shell}; `coracle completion {shell}` prints it")
+        if (directory / name).is_file():
+            return directory / name
+    raise ReleaseError(f"{directory}/coracle.{shell} not found\nhint: run `coracle completion {shell}`")

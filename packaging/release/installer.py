@@ -11,7 +11,7 @@ def build(release: Release, key: SigningKey | None) -> None:
     if not any(release.out.glob("*.tar.gz")):
         return
     if not release.download_url:
-        note("without --download-url, users must tell install.sh where the files are")
+        note("--download-url is not set, so users must pass --from to install.sh")
     script = (ROOT / "packaging/install.sh").read_text()
     for name, value in {"release_url": release.download_url, "release_key": key.public if key else ""}.items():
         script = script.replace(f"\n{name}=''\n", f"\n{name}='{value}'\n")

@@ -1,7 +1,7 @@
 """Generates a CycloneDX SBOM and third-party license notices from `cargo metadata`.
 
-The samples count, since their modules are embedded. Cargo unifies features across a workspace, so the list may name a
-crate that only tests switch on; it leaves none out. What the console bundles is read from the licences that Vite lists.
+Sample dependencies are included because the binary embeds the samples. The list is a superset: it can include
+crates enabled only by tests or, for agent-only binaries, by the server. Vite reports the console's dependencies.
 """
 
 import json
@@ -31,7 +31,7 @@ SOURCE_SUFFIXES = (".rs", ".py", ".sh", ".toml", ".json", ".yml", ".yaml")
 
 PREFACE = """\
 Coracle contains the following crates, as well as Rust's standard library (MIT OR Apache-2.0).
-`cargo info NAME@VERSION` fetches the source of each. Their licence texts follow the list.
+`cargo info NAME@VERSION` fetches the source of each. Their license texts follow the list.
 """
 
 
@@ -50,11 +50,11 @@ class Crate:
         return self.package["license"] and re.sub(r"\s*/\s*", " OR ", self.package["license"])
 
 
-def build(release: Release, kept_metadata: list[Path] | None) -> None:
+def build(release: Release, saved_metadata: list[Path] | None) -> None:
     console = release.console_licenses
     for binary in release.all_binaries:
-        if kept_metadata:
-            workspaces = [json.loads(file.read_text()) for file in kept_metadata]
+        if saved_metadata:
+            workspaces = [json.loads(file.read_text()) for file in saved_metadata]
         else:
             samples = _cargo_metadata(ROOT / "wasm-samples", "wasm32-wasip1", "wasm32-wasip2")
             workspaces = [_cargo_metadata(ROOT, binary.triple), samples]
@@ -74,7 +74,7 @@ def _cargo_metadata(workspace: Path, *triples: str) -> dict:
 
 
 def _collect(workspace: dict, crates: dict[str, Crate]) -> None:
-    """Adds what the default members need at run time. Keys are `name@version`: cargo's ids have local paths."""
+    """Adds the default members' runtime dependencies, keyed by `name@version` since Cargo IDs contain paths."""
     packages = {package["id"]: package for package in workspace["packages"]}
     nodes = {node["id"]: node for node in workspace["resolve"]["nodes"]}
     keys = {identifier: f"{package['name']}@{package['version']}" for identifier, package in packages.items()}
@@ -116,13 +116,13 @@ def _sbom(release: Release, binary: Binary, crates: dict[str, Crate], console: s
         for name, version, expression in BUNDLED.findall(console)
     ]
     stem = release.stem(binary)
-    program = Component(bom_ref=stem, name="coracle", version=release.version, type=ComponentType.APPLICATION)
+    application = Component(bom_ref=stem, name="coracle", version=release.version, type=ComponentType.APPLICATION)
     bom = Bom(
         serial_number=uuid.uuid5(uuid.NAMESPACE_OID, f"{stem} {release.epoch}"),
-        metadata=BomMetaData(component=program, timestamp=release.date),
+        metadata=BomMetaData(component=application, timestamp=release.date),
         components=[*components.values(), *bundled],
     )
-    bom.register_dependency(program, [components[key] for key, crate in crates.items() if crate.is_root] + bundled)
+    bom.register_dependency(application, [components[key] for key, crate in crates.items() if crate.is_root] + bundled)
     for key, crate in crates.items():
         bom.register_dependency(components[key], [components[name] for name in crate.dependencies])
     return JsonV1Dot5(bom).output_as_string(indent=1) + "\n"
@@ -136,10 +136,10 @@ def _licenses(crates: dict[str, Crate]) -> str:
             continue
         texts = dict.fromkeys(file.read_text("utf-8", "replace").strip() for file in _license_files(crate.package))
         if not texts and not crate.license:
-            raise ReleaseError(f"{key} has no licence")
+            raise ReleaseError(f"{key} has no license")
         authors = ", ".join(crate.package["authors"]) or "its authors"
-        remark = "" if texts else f" (the crate has no licence file; by {authors})"
-        lines.append(f"{key}: {crate.license or 'see its text'}{remark}\n")
+        remark = "" if texts else f" (the crate has no license file; by {authors})"
+        lines.append(f"{key}: {crate.license or 'see the license text'}{remark}\n")
         for text in texts:
             users[text].append(key)
     sections = [f"\n{'=' * 80}\n{', '.join(keys)}\n{'-' * 80}\n{text}\n" for text, keys in users.items()]
@@ -148,8 +148,8 @@ def _licenses(crates: dict[str, Crate]) -> str:
 
 def _license_files(package: dict) -> list[Path]:
     """Includes license files in subdirectories, where crates vendor C libraries."""
-    folder = Path(package["manifest_path"]).parent
-    files = {path for path in folder.rglob("*") if LICENSE_NAME.match(path.name) or path.parent.name == "LICENSES"}
+    directory = Path(package["manifest_path"]).parent
+    files = {path for path in directory.rglob("*") if LICENSE_NAME.match(path.name) or path.parent.name == "LICENSES"}
     if package["license_file"]:
-        files.add(folder / package["license_file"])
+        files.add(directory / package["license_file"])
     return sorted(path for path in files if path.is_file() and path.suffix not in SOURCE_SUFFIXES)

@@ -22,12 +22,12 @@ def build(release: Release) -> None:
         manifest = {
             "name": f"{main['name']}-{binary.os}-{cpu}",
             "version": release.version,
-            "description": f"The program of {main['name']} for {binary.triple}.",
+            "description": f"The {main['name']} binary for {binary.triple}.",
             "license": main["license"],
             "os": [binary.os],
             "cpu": [cpu],
             **({"libc": ["glibc"]} if binary.os == "linux" and not binary.static else {}),
-            # Yarn keeps other packages in archives, from which nothing can be executed.
+            # Yarn must extract the package, because binaries cannot run from its zip archives.
             "preferUnplugged": True,
         }
         _pack(release, manifest, {"bin/coracle": binary.path, **release.notices(binary)})
@@ -38,6 +38,6 @@ def build(release: Release) -> None:
 
 def _pack(release: Release, manifest: dict, files: Files) -> None:
     files = {**files, "package.json": f"{json.dumps(manifest, indent=2)}\n".encode()}
-    folder = stage(release.work / f"npm-{manifest['name']}", files)
+    directory = stage(release.work / f"npm-{manifest['name']}", files)
     cache = f"--cache={release.work / 'npm-cache'}"
-    run("npm", "pack", "--offline", "--no-update-notifier", cache, f"--pack-destination={release.out}", cwd=folder)
+    run("npm", "pack", "--offline", "--no-update-notifier", cache, f"--pack-destination={release.out}", cwd=directory)

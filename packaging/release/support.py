@@ -9,13 +9,13 @@ import tarfile
 from collections.abc import Mapping
 from pathlib import Path
 
-#: Names below a folder, and their content: a file to copy, or bytes.
+#: Maps relative paths to their content: a file to copy, or bytes.
 Files = Mapping[str, Path | bytes]
 
-#: The files that are executable, wherever a package has them.
-PROGRAMS = ("coracle", "coracle-ci", "cli.js")
+#: File names that are marked executable in every package.
+EXECUTABLES = ("coracle", "coracle-ci", "cli.js")
 
-#: Level 9 takes three times as long for one percent.
+#: Level 9 takes three times as long and saves only 1%.
 GZIP_LEVEL = 6
 
 
@@ -31,39 +31,39 @@ def note(message: str) -> None:
 def run(*command: str | Path, cwd: Path | None = None, env: Mapping[str, str] | None = None) -> str:
     """Runs a tool with extra environment variables and returns its output."""
     if not shutil.which(command[0]):
-        raise ReleaseError(f"{command[0]} is not installed; docs/contributing/releasing.md lists what is needed")
+        raise ReleaseError(f"{command[0]} is not installed\nhint: see docs/contributing/releasing.md")
     environment = {**os.environ, **(env or {})}
-    done = subprocess.run(command, cwd=cwd, env=environment, stdin=subprocess.DEVNULL, capture_output=True, text=True)
-    if done.returncode != 0:
-        raise ReleaseError(f"`{' '.join(map(str, command))}` failed:\n{done.stdout[-2000:]}{done.stderr}")
-    return done.stdout
+    result = subprocess.run(command, cwd=cwd, env=environment, stdin=subprocess.DEVNULL, capture_output=True, text=True)
+    if result.returncode != 0:
+        raise ReleaseError(f"`{' '.join(map(str, command))}` failed:\n{result.stdout[-2000:]}{result.stderr}")
+    return result.stdout
 
 
-def stage(folder: Path, files: Files) -> Path:
+def stage(directory: Path, files: Files) -> Path:
     """Writes files to a directory, deriving their modes from their names."""
     for name, content in files.items():
-        path = folder / name
+        path = directory / name
         path.parent.mkdir(parents=True, exist_ok=True)
         if isinstance(content, bytes):
             path.write_bytes(content)
         else:
             shutil.copyfile(content, path)
-        path.chmod(0o755 if path.name in PROGRAMS and "completions" not in name else 0o644)
-    return folder
+        path.chmod(0o755 if path.name in EXECUTABLES and "completions" not in name else 0o644)
+    return directory
 
 
-def below(prefix: str, files: Files) -> Files:
+def prefixed(prefix: str, files: Files) -> Files:
     """Prefixes each path with a subdirectory."""
     return {f"{prefix}/{name}": content for name, content in files.items()}
 
 
-def files_of(folder: Path) -> Files:
+def files_of(directory: Path) -> Files:
     """Returns all files under a directory."""
-    found = (path for path in sorted(folder.rglob("*")) if path.is_file() and "__pycache__" not in path.parts)
-    return {path.relative_to(folder).as_posix(): path for path in found}
+    found = (path for path in sorted(directory.rglob("*")) if path.is_file() and "__pycache__" not in path.parts)
+    return {path.relative_to(directory).as_posix(): path for path in found}
 
 
-def write_tar(archive: Path, folder: Path, epoch: int) -> None:
+def write_tar(archive: Path, directory: Path, epoch: int) -> None:
     """Creates a reproducible tar archive of a directory, compressed if the name ends in `.gz`."""
 
     def normalize(member: tarfile.TarInfo) -> tarfile.TarInfo:
@@ -74,5 +74,5 @@ def write_tar(archive: Path, folder: Path, epoch: int) -> None:
     with archive.open("wb") as file:
         stream = gzip.GzipFile("", "wb", GZIP_LEVEL, file, mtime=0) if archive.suffix == ".gz" else file
         with stream, tarfile.open(fileobj=stream, mode="w", format=tarfile.GNU_FORMAT) as tar:
-            for path in sorted(folder.iterdir()):
+            for path in sorted(directory.iterdir()):
                 tar.add(path, path.name, filter=normalize)

@@ -3,18 +3,18 @@
 from toolenv import ROOT
 
 from .inputs import Release
-from .support import below, stage, write_tar
+from .support import prefixed, stage, write_tar
 
 
 def build(release: Release) -> None:
     for binary in release.all_binaries:
         stem = release.stem(binary)
         files = {
-            **release.programs(binary),
+            **release.executables(binary),
             **release.notices(binary),
-            **below("share", release.share()),
+            **prefixed("share", release.share()),
             "README.md": ROOT / "README.md",
             "CHANGELOG.md": ROOT / "CHANGELOG.md",
         }
-        folder = stage(release.work / f"tarball-{binary.target}", below(stem, files))
-        write_tar(release.out / f"{stem}.tar.gz", folder, release.epoch)
+        directory = stage(release.work / f"tarball-{binary.target}", prefixed(stem, files))
+        write_tar(release.out / f"{stem}.tar.gz", directory, release.epoch)

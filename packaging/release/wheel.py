@@ -8,7 +8,7 @@ from toolenv import ROOT
 
 from .binaries import GLIBC_MIN, Binary
 from .inputs import Release
-from .support import below, files_of, run, stage
+from .support import files_of, prefixed, run, stage
 
 SDK = ROOT / "sdk/python"
 
@@ -28,7 +28,7 @@ def build(release: Release) -> None:
         del project["project"]["dynamic"]
         project["project"] |= {"version": release.version, "license-files": ["LICENSE", "THIRD-PARTY-LICENSES.txt"]}
         target = {
-            "shared-scripts": {f"scripts/{name}": name for name in release.programs(binary)},
+            "shared-scripts": {f"scripts/{name}": name for name in release.executables(binary)},
             "shared-data": {"share": "share"},
             "sbom-files": ["sbom.cdx.json"],
             "hooks": {"custom": {"platform": platform_tag(release, binary)}},
@@ -39,26 +39,28 @@ def build(release: Release) -> None:
             "hatch_build.py": HOOK.encode(),
             "README.md": SDK / "README.md",
             **release.notices(binary),
-            **below("src", files_of(SDK / "src")),
-            **below("scripts", release.programs(binary)),
-            **below("share", release.share()),
+            **prefixed("src", files_of(SDK / "src")),
+            **prefixed("scripts", release.executables(binary)),
+            **prefixed("share", release.share()),
         }
-        folder = stage(release.work / f"wheel-{binary.triple}", files)
-        dated = {"SOURCE_DATE_EPOCH": str(release.epoch)}
-        run(sys.executable, "-m", "hatchling", "build", "-t", "wheel", "-d", release.out, cwd=folder, env=dated)
+        directory = stage(release.work / f"wheel-{binary.triple}", files)
+        env = {"SOURCE_DATE_EPOCH": str(release.epoch)}
+        run(sys.executable, "-m", "hatchling", "build", "-t", "wheel", "-d", release.out, cwd=directory, env=env)
 
 
 def platform_tag(release: Release, binary: Binary) -> str:
     """Returns the platform tags that this binary supports (PEP 600, PEP 656)."""
     if binary.os == "darwin":
-        major, minor = binary.needs
-        # From macOS 11 on pip knows major versions only.
+        major, minor = binary.min_version
+        # For macOS 11 and later, pip recognizes only major versions.
         version = f"10_{minor}" if major == 10 else f"{major + (minor > 0)}_0"
         return f"macosx_{version}_{'arm64' if binary.arch == 'aarch64' else binary.arch}"
     if not binary.static:
-        return "manylinux_{}_{}_{}".format(*binary.needs, binary.arch)
+        return "manylinux_{}_{}_{}".format(*binary.min_version, binary.arch)
     musl = f"musllinux_1_1_{binary.arch}"
-    # A static binary also runs on glibc systems. Tag it so unless another wheel covers every version.
-    if any((other.os, other.arch, other.needs) == ("linux", binary.arch, GLIBC_MIN) for other in release.binaries):
+    # A static binary also runs on glibc systems. Tag it manylinux unless another wheel covers every version.
+    if any(
+        (other.os, other.arch, other.min_version) == ("linux", binary.arch, GLIBC_MIN) for other in release.binaries
+    ):
         return musl
     return "manylinux_{}_{}_{}.{}".format(*GLIBC_MIN, binary.arch, musl)

@@ -1,7 +1,7 @@
 """Builds a release and gives each test an empty home directory. `CORACLE_BIN` selects the binary.
 
-Compressing the real program takes minutes, so by default the packages carry small programs of the system in its place.
-`CORACLE_PACKAGE_REAL=1` packages the real one, and `CORACLE_RELEASE=DIR` tests a release that exists.
+Compressing the real binary takes minutes, so by default the packages contain small system binaries as stubs.
+`CORACLE_PACKAGE_REAL=1` packages the real binary, and `CORACLE_RELEASE=DIR` tests an existing release.
 """
 
 import json
@@ -13,12 +13,12 @@ import tempfile
 from pathlib import Path
 
 import pytest
-from support import ROOT, need, run
+from support import ROOT, require_tools, run
 
 ARCH = platform.machine().replace("arm64", "aarch64")
-#: Programs that every Linux with glibc has: one that is linked dynamically and one that is static.
+#: Stub binaries available on every glibc system: one dynamically linked and one static.
 SHELL, STATIC = "/bin/sh", "/sbin/ldconfig"
-CORACLE = Path(os.environ.get("CORACLE_BIN") or ROOT / "target/release/coracle").absolute()
+CORACLE = Path(os.environ.get("CORACLE_BIN") or ROOT / "target/debug/coracle").absolute()
 IS_REAL = bool(os.environ.get("CORACLE_RELEASE") or os.environ.get("CORACLE_PACKAGE_REAL"))
 
 
@@ -38,41 +38,43 @@ def home(monkeypatch):
 @pytest.fixture(scope="session")
 def inputs(tmp_path_factory):
     """A directory with `share`, a key pair and the metadata of a small workspace."""
-    need("minisign")
-    folder = tmp_path_factory.mktemp("inputs")
-    (folder / "share/completions").mkdir(parents=True)
+    require_tools("minisign")
+    directory = tmp_path_factory.mktemp("inputs")
+    (directory / "share/completions").mkdir(parents=True)
     for shell in ("bash", "zsh", "fish"):
-        (folder / f"share/completions/coracle.{shell}").write_text(run(CORACLE, "completion", shell))
-    (folder / "share/console-licenses.txt").write_text("## @ui/list - 2.0.0 (MIT)\n\nCopyright list\n")
-    (folder / "share/man").mkdir()
-    run(CORACLE, "man", folder / "share/man")
-    run("minisign", "-G", "-W", "-p", "key.pub", "-s", "key", cwd=folder)
-    write_metadata(folder)
-    return folder
+        (directory / f"share/completions/coracle.{shell}").write_text(run(CORACLE, "completion", shell))
+    (directory / "share/console-licenses.txt").write_text("## @ui/list - 2.0.0 (MIT)\n\nCopyright list\n")
+    (directory / "share/man").mkdir()
+    run(CORACLE, "man", directory / "share/man")
+    run("minisign", "-G", "-W", "-p", "key.pub", "-s", "key", cwd=directory)
+    write_metadata(directory)
+    return directory
 
 
-def write_metadata(folder):
+def write_metadata(directory):
     """Cargo metadata for `coracle` -> `direct` -> `indirect`, with the dev-dependency `tester`."""
     edges = {"coracle": {"direct": None, "tester": "dev"}, "direct": {"indirect": None}, "indirect": {}, "tester": {}}
     packages, nodes, lock = [], [], ""
     for name, dependencies in edges.items():
-        (folder / name / "vendored").mkdir(parents=True)
-        (folder / name / "vendored/LICENSE-MIT").write_text(f"Copyright {name}")
+        (directory / name / "vendored").mkdir(parents=True)
+        (directory / name / "vendored/LICENSE-MIT").write_text(f"Copyright {name}")
         source = None if name == "coracle" else "registry+https://example.com"
         packages.append(
             {"id": name, "name": name, "version": "1.0.0", "license": "MIT/Apache-2.0", "license_file": None}
-            | {"authors": [], "source": source, "manifest_path": str(folder / name / "Cargo.toml")}
+            | {"authors": [], "source": source, "manifest_path": str(directory / name / "Cargo.toml")}
         )
         nodes.append({"id": name, "deps": [{"pkg": d, "dep_kinds": [{"kind": k}]} for d, k in dependencies.items()]})
         lock += f'[[package]]\nname = "{name}"\nversion = "1.0.0"\n' + (f'checksum = "{"ab" * 32}"\n' * bool(source))
-    (folder / "Cargo.lock").write_text(lock)
-    workspace = {"workspace_root": str(folder), "workspace_default_members": ["coracle"]}
-    (folder / "metadata.json").write_text(json.dumps({"packages": packages, "resolve": {"nodes": nodes}, **workspace}))
+    (directory / "Cargo.lock").write_text(lock)
+    workspace = {"workspace_root": str(directory), "workspace_default_members": ["coracle"]}
+    (directory / "metadata.json").write_text(
+        json.dumps({"packages": packages, "resolve": {"nodes": nodes}, **workspace})
+    )
 
 
 @pytest.fixture(scope="session")
 def package(inputs):
-    """Runs `package.py` and returns what it printed."""
+    """Runs `package.py` and returns its output."""
 
     def package(out, *flags, signed=True, **options):
         common = ["--version=1.2.3-rc.1", "--share", inputs / "share", "--cargo-metadata", inputs / "metadata.json"]
@@ -87,7 +89,7 @@ def release(request, tmp_path_factory):
     """The directory of a release built for this machine."""
     if existing := os.environ.get("CORACLE_RELEASE"):
         return request.config.invocation_params.dir / existing
-    need("dpkg-deb", "npm")
+    require_tools("dpkg-deb", "npm")
     out = tmp_path_factory.mktemp("release")
     request.getfixturevalue("package")(out, f"--binary={ARCH}-unknown-linux-gnu={CORACLE if IS_REAL else SHELL}")
     return out
@@ -95,12 +97,12 @@ def release(request, tmp_path_factory):
 
 @pytest.fixture
 def user(home, release, monkeypatch):
-    """A user who has `$RELEASE`, and whose `PATH` has `~/.local/bin` but no other `coracle`."""
+    """Sets `$RELEASE`, adds `~/.local/bin` to `PATH` and removes any other `coracle` from it."""
     if not IS_REAL:
-        # The installed program is a shell, so `coracle up` runs the script `up` of the working directory.
+        # The stub binary is a shell, so `coracle up` runs a script named `up` in the working directory.
         for command in ("up", "run", "image", "debug", "version"):
             (home / command).write_text(f'exec "{CORACLE}" {command} "$@"\n')
-    path = [folder for folder in os.get_exec_path() if not shutil.which("coracle", path=folder)]
+    path = [directory for directory in os.get_exec_path() if not shutil.which("coracle", path=directory)]
     monkeypatch.setenv("PATH", os.pathsep.join([str(home / ".local/bin"), *path]))
     monkeypatch.setenv("RELEASE", str(release))
     # The default prefix for root is outside the home directory.

@@ -11,27 +11,27 @@ from pathlib import Path
 import pytest
 
 ROOT = Path(__file__).resolve().parents[2]
-#: Longest time that a command may take.
-SECONDS_MAX = 900
+#: Timeout for each command.
+TIMEOUT_SECONDS = 900
 
 
-def need(*programs):
+def require_tools(*tools):
     """Skips the test and records the skip unless these tools are installed."""
-    for program in programs:
-        if not shutil.which(program):
+    for tool in tools:
+        if not shutil.which(tool):
             if log := os.environ.get("CORACLE_SKIP_LOG"):
                 with open(log, "a") as file:
-                    file.write(f"{program} {os.environ.get('PYTEST_CURRENT_TEST')}: not on PATH\n")
-            pytest.skip(f"{program} is not on PATH")
+                    file.write(f"{tool} {os.environ.get('PYTEST_CURRENT_TEST')}: not on PATH\n")
+            pytest.skip(f"{tool} is not on PATH")
 
 
 def run(*command, status=0, env=None, **options):
     """Runs a command, checks its exit status (`None` expects any failure) and returns its output."""
     options = {"stdout": subprocess.PIPE, "stderr": subprocess.STDOUT, "input": "", **options}
     environment = {**os.environ, **{name: str(value) for name, value in (env or {}).items()}}
-    done = subprocess.run(command, env=environment, text=True, timeout=SECONDS_MAX, **options)
-    assert done.returncode != 0 if status is None else done.returncode == status, f"{command}:\n{done.stdout}"
-    return done.stdout
+    result = subprocess.run(command, env=environment, text=True, timeout=TIMEOUT_SECONDS, **options)
+    assert result.returncode != 0 if status is None else result.returncode == status, f"{command}:\n{result.stdout}"
+    return result.stdout
 
 
 def sh(script, **options):
@@ -51,19 +51,19 @@ def background(script):
                 os.killpg(process.pid, signal.SIGKILL)
 
 
-def read_until(process, beginning):
+def read_until(process, prefix):
     """Returns the rest of the first line with the given prefix."""
-    line = next((line for line in process.stdout if line.startswith(beginning)), None)
-    assert line, f"{process.args} ended without printing {beginning!r}"
-    return line.removeprefix(beginning).strip()
+    line = next((line for line in process.stdout if line.startswith(prefix)), None)
+    assert line, f"{process.args} exited without printing {prefix!r}"
+    return line.removeprefix(prefix).strip()
 
 
 def example(page, after):
-    """The first code block of a page that follows some text."""
+    """Returns the first code block in `page` that follows the text `after`."""
     text = (ROOT / page).read_text()
     return re.search(r"^```\w*\n(.*?)^```", text[text.index(after) :], re.DOTALL | re.MULTILINE)[1]
 
 
 def commands(page, after):
-    """The lines of that block without their comments."""
+    """Returns the lines of an example without comments."""
     return [line.split(" #")[0].strip() for line in example(page, after).splitlines()]

@@ -1,4 +1,4 @@
-"""`coracle-ci`, and the actions and snippets of docs/guides/ci/pipelines.md that call it."""
+"""Tests `coracle-ci`, the GitHub Actions and the examples in docs/guides/ci/pipelines.md."""
 
 import os
 import re
@@ -10,7 +10,7 @@ from pathlib import Path
 import pytest
 import yaml
 from conftest import CORACLE
-from support import ROOT, SECONDS_MAX, background, example, need, read_until, run, sh
+from support import ROOT, TIMEOUT_SECONDS, background, example, read_until, require_tools, run, sh
 
 SCRIPT = ROOT / "sdk/ci/coracle-ci"
 E2E = """#!/bin/sh -e
@@ -22,7 +22,7 @@ exit "${E2E_STATUS:-0}"
 
 @pytest.fixture
 def scratch(monkeypatch):
-    """The temporary directory of the job."""
+    """The job's temporary directory."""
     with tempfile.TemporaryDirectory() as directory:
         monkeypatch.setenv("TMPDIR", directory)
         yield Path(directory)
@@ -30,8 +30,8 @@ def scratch(monkeypatch):
 
 @pytest.fixture
 def checkout(user, release, scratch, monkeypatch):
-    """The project that the snippets are written for."""
-    need("kubectl", "curl")
+    """Creates the project files that the examples use."""
+    require_tools("kubectl", "curl")
     shutil.copy(ROOT / "wasm-samples/prebuilt/hello.wasm", "app.wasm")
     manifest = (ROOT / "wasm-samples/hello.yaml").read_text().replace("coracle.local/samples/hello:latest", "app:v1")
     Path("deploy.yaml").write_text(manifest)
@@ -40,12 +40,12 @@ def checkout(user, release, scratch, monkeypatch):
     monkeypatch.setenv("CORACLE_DOWNLOAD_URL", release.as_uri())
 
 
-def assert_is_dump(folder):
-    texts = [file.read_text(errors="replace") for file in folder.rglob("*") if file.is_file()]
-    assert (folder / "coracle.log").exists() and any("app:v1" in text for text in texts)
+def assert_is_dump(directory):
+    texts = [file.read_text(errors="replace") for file in directory.rglob("*") if file.is_file()]
+    assert (directory / "coracle.log").exists() and any("app:v1" in text for text in texts)
 
 
-def test_gitlab_and_jenkins_run_the_tests_and_keep_a_dump_when_those_fail(checkout, scratch):
+def test_gitlab_and_jenkins_examples_dump_on_failure(checkout, scratch):
     job = yaml.safe_load(example("docs/guides/ci/pipelines.md", "## GitLab CI"))["e2e"]
     assert re.findall(r"sh '(.*)'", example("docs/guides/ci/pipelines.md", "## Jenkins")) == job["script"]
     assert job["script"][1].endswith(example("docs/guides/ci/pipelines.md", "## Any CI system").strip())
@@ -71,28 +71,28 @@ class Runner:
         path = os.pathsep.join([*self.files["GITHUB_PATH"].read_text().splitlines(), os.environ["PATH"]])
         return {**self.files, **exported, "PATH": path, "RUNNER_TEMP": self.temp}
 
-    def step(self, step, inputs=None, folder=""):
+    def step(self, step, inputs=None, directory=""):
         if "run" in step:
             context = {f"inputs.{name}": value for name, value in (inputs or {}).items()}
             env = {name: self.expand(value, context) for name, value in step.get("env", {}).items()}
-            env |= {**self.env(), "GITHUB_ACTION_PATH": folder}
+            env |= {**self.env(), "GITHUB_ACTION_PATH": directory}
             run("bash", "-eo", "pipefail", "-c", step["run"], env=env)
         elif step["uses"].startswith("OWNER/coracle/"):
-            folder = ROOT / step["uses"].removeprefix("OWNER/coracle/").partition("@")[0]
-            action = yaml.safe_load((folder / "action.yml").read_text())
+            directory = ROOT / step["uses"].removeprefix("OWNER/coracle/").partition("@")[0]
+            action = yaml.safe_load((directory / "action.yml").read_text())
             defaults = {name: spec.get("default", "") for name, spec in action["inputs"].items()}
             variables = {"vars.CORACLE_DOWNLOAD_URL": os.environ["CORACLE_DOWNLOAD_URL"]}
             given = {name: self.expand(value, variables) for name, value in step.get("with", {}).items()}
             assert given.keys() <= defaults.keys()
             for inner in action["runs"]["steps"]:
-                self.step(inner, defaults | given, folder)
+                self.step(inner, defaults | given, directory)
 
     @staticmethod
     def expand(text, context):
         return re.sub(r"\$\{\{ (.*?) }}", lambda m: "" if m[1].startswith("github.") else context[m[1]], text)
 
 
-def test_the_actions_start_a_cluster_for_later_steps_and_dump_it(checkout, scratch):
+def test_github_actions_start_and_dump_cluster(checkout, scratch):
     runner = Runner(scratch)
     try:
         for step in yaml.safe_load(example("docs/guides/ci/pipelines.md", "## GitHub Actions"))["jobs"]["e2e"]["steps"]:
@@ -106,28 +106,31 @@ def test_the_actions_start_a_cluster_for_later_steps_and_dump_it(checkout, scrat
 
 @pytest.mark.parametrize(
     ("flags", "message"),
-    [(["--up-flag", "--no-such-flag"], "did not start"), (["--image", "no such.wasm=a:v1"], "no such.wasm")],
+    [
+        (["--up-flag", "--no-such-flag"], "failed to start the cluster"),
+        (["--image", "no such.wasm=a:v1"], "no such.wasm"),
+    ],
 )
-def test_the_command_does_not_run_without_its_cluster(scratch, flags, message):
+def test_setup_failure_skips_command(scratch, flags, message):
     assert message in run(SCRIPT, "run", *flags, "--", "touch", "ran", env={"CORACLE_BIN": CORACLE}, status=1)
     assert not Path("ran").exists() and os.listdir(scratch) == []
 
 
-def test_a_workload_that_never_comes_up_fails_the_job(scratch):
-    need("kubectl")
+def test_rollout_timeout_fails_job(scratch):
+    require_tools("kubectl")
     flags = ["--agents", "0", "--timeout", "1", "--manifest", ROOT / "wasm-samples/hello.yaml"]
     Path("coracle-dump/earlier").mkdir(parents=True)
     assert "timed out" in run(SCRIPT, "run", *flags, "--", "touch", "ran", env={"CORACLE_BIN": CORACLE}, status=1)
     assert not Path("ran").exists() and len(list(Path().glob("coracle-dump/*/events.txt"))) == 1
 
 
-def test_the_cluster_ends_when_the_script_is_killed(scratch):
+def test_cluster_exits_when_script_is_killed(scratch):
     command = """sh -c 'echo "at $CORACLE_DATA_DIR"; exec cat'"""
     with background(f"CORACLE_BIN={CORACLE} exec {SCRIPT} run --agents 0 -- {command}") as job:
         data_dir = Path(read_until(job, "at "))
         assert data_dir.is_dir()
         job.kill()
-        deadline = time.monotonic() + SECONDS_MAX
+        deadline = time.monotonic() + TIMEOUT_SECONDS
         while data_dir.exists():
             assert time.monotonic() < deadline
             time.sleep(0.05)

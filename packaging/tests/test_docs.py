@@ -9,7 +9,7 @@ from pathlib import Path
 
 import pytest
 from conftest import CORACLE
-from support import ROOT, background, commands, need, read_until, run, sh
+from support import ROOT, background, commands, read_until, require_tools, run, sh
 
 
 @pytest.fixture
@@ -20,7 +20,7 @@ def installed(home, monkeypatch):
     monkeypatch.setenv("PATH", str(home / "bin"), prepend=os.pathsep)
 
 
-def test_the_site_has_every_page_in_its_search_index():
+def test_search_index_includes_every_page():
     run(sys.executable, ROOT / "packaging/build_site.py", "--out", "site")
     index = Path("site/search.json").read_text()
     pages = [page.relative_to(ROOT / "docs") for page in ROOT.glob("docs/**/*.md") if page.name != "README.md"]
@@ -28,7 +28,7 @@ def test_the_site_has_every_page_in_its_search_index():
 
 
 @pytest.mark.parametrize(("target", "message"), [("no.rs", "no.rs, which"), ("install.md#no", "anchor does not")])
-def test_a_broken_link_fails_the_site(target, message):
+def test_broken_link_fails_site_build(target, message):
     for name in ("packaging/build_site.py", "packaging/toolenv.py", "packaging/requirements.txt"):
         Path(name).parent.mkdir(exist_ok=True)
         shutil.copy(ROOT / name, name)
@@ -39,7 +39,7 @@ def test_a_broken_link_fails_the_site(target, message):
     assert message in run(sys.executable, "packaging/build_site.py", "--out", "site", status=1)
 
 
-def test_the_program_knows_every_command_and_flag_of_the_examples():
+def test_documented_commands_and_flags_exist():
     pages = [ROOT / "README.md", ROOT / "CONTRIBUTING.md", *ROOT.glob("docs/**/*.md")]
     blocks = [block for page in pages for block in page.read_text().split("```")[1::2]]
     lines = {
@@ -48,19 +48,19 @@ def test_the_program_knows_every_command_and_flag_of_the_examples():
     assert len(lines) > 20
     for line in sorted(lines):
         words = shlex.split(re.split(r" (?:[|>&#]|-- )", line)[0])
-        # Values may be placeholders, at which the parser would stop: ask for the help of the words before any flag.
+        # Flag values may be invalid placeholders, so request help using only the words before the first flag.
         first_flag = next((at for at, word in enumerate(words) if word.startswith("-")), len(words))
         help_text = run(CORACLE, *words[:first_flag], "--help")
         for flag in (word.partition("=")[0] for word in words if re.match(r"--\w", word)):
             assert re.search(rf"{flag}(?![\w-])", help_text), f"coracle {line}"
 
 
-def test_first_steps_of_an_edge_device(installed):
+def test_readme_edge_example(installed):
     server, token, agent = (
         line.replace("SERVER_IP", "127.0.0.1") for line in commands("README.md", "### Join an edge device")
     )
-    with background(f"exec {server} --port 0 --peer-port 0") as master:
-        kubeconfig = Path(read_until(master, "kubeconfig: "))
+    with background(f"exec {server} --port 0 --peer-port 0") as process:
+        kubeconfig = Path(read_until(process, "kubeconfig: "))
         [port] = re.findall(r"server: https://127.0.0.1:(\d+)", kubeconfig.read_text())
         agent = agent.replace("6443", port)
         agent = agent.replace("TOKEN", sh(token, stderr=None).strip())
@@ -68,8 +68,8 @@ def test_first_steps_of_an_edge_device(installed):
             assert "hello is available at" in sh("coracle run coracle.local/samples/hello")
 
 
-def test_first_steps_in_ci(installed):
-    need("kubectl")
+def test_readme_ci_example(installed):
+    require_tools("kubectl")
     [command] = commands("README.md", "### Test in CI")
     assert re.search(r"node-1 +Ready", sh(command))
 
@@ -80,5 +80,5 @@ def test_python_is_formatted_and_has_no_lints():
 
 
 def test_shell_scripts_have_no_lints():
-    need("shellcheck")
+    require_tools("shellcheck")
     run("shellcheck", "packaging/install.sh", "sdk/ci/coracle-ci", cwd=ROOT)

@@ -1,4 +1,4 @@
-"""Each package is installed as the documentation says, and runs the README's sample. `pytest -rP` shows the times."""
+"""Installs each package as documented and runs the README example. `pytest -rP` shows timings."""
 
 import contextlib
 import json
@@ -14,7 +14,7 @@ from pathlib import Path
 import pytest
 import yaml
 from conftest import ARCH
-from support import background, commands, example, need, read_until, run, sh
+from support import background, commands, example, read_until, require_tools, run, sh
 
 pytestmark = pytest.mark.usefixtures("user")
 
@@ -24,30 +24,30 @@ FREE_PORTS = "--port 0 --gateway-http-port 0 --gateway-https-port 0"
 
 @contextlib.contextmanager
 def timed(what):
-    began = time.monotonic()
+    start = time.monotonic()
     yield
-    print(f"{what}: {time.monotonic() - began:.2f} s")
+    print(f"{what}: {time.monotonic() - start:.2f} s")
 
 
-def ask_sample(cluster, coracle="coracle"):
+def deploy_and_check_sample(cluster, coracle="coracle"):
     _, deploy, curl = commands("README.md", "### Deploy an application")
-    with timed("the sample answers"):
+    with timed("first response"):
         read_until(cluster, "kubeconfig: ")
         [port] = re.findall(r"https://demo.localhost:(\d+)/", sh(deploy.replace("coracle", coracle, 1)))
         assert "Hello from demo-" in sh(curl.replace("8443", port))
 
 
 def run_sample():
-    need("curl")
+    require_tools("curl")
     up, *_ = commands("README.md", "### Deploy an application")
     with background(f"exec {up} {FREE_PORTS}") as cluster:
-        ask_sample(cluster)
+        deploy_and_check_sample(cluster)
         cluster.send_signal(signal.SIGTERM)
         assert cluster.wait() == 0
     assert sh("coracle-ci run -- printenv CORACLE_NODE_IP").startswith("127.")
 
 
-def test_the_script(home):
+def test_install_script(home):
     with timed("installed"):
         sh(example(GUIDE, "### Install script"))
     assert sorted(os.listdir(home / ".local/bin")) == ["coracle", "coracle-ci"]
@@ -56,16 +56,16 @@ def test_the_script(home):
     run_sample()
 
 
-def test_the_wheel(home, monkeypatch):
+def test_install_wheel(home, monkeypatch):
     run(sys.executable, "-m", "venv", "--without-pip", "venv")
-    # What installing PyYAML would do, without a network.
+    # Copy PyYAML into the environment to avoid network access.
     [site_packages] = home.glob("venv/lib/python*/site-packages")
     installed = Path(yaml.__file__).parent
-    for folder in [installed, *installed.parent.glob("[pP]y[yY][aA][mM][lL]-*.dist-info")]:
-        shutil.copytree(folder, site_packages / folder.name)
+    for directory in [installed, *installed.parent.glob("[pP]y[yY][aA][mM][lL]-*.dist-info")]:
+        shutil.copytree(directory, site_packages / directory.name)
     with timed("installed"):
         sh(example(GUIDE, "### Python").replace("pip", f"{sys.executable} -m pip --python venv", 1))
-    # The environment is not activated, so the program is not on PATH.
+    # The environment is not activated, so the binary is not on PATH.
     script = "from coracle_cluster import Cluster\nwith Cluster(agents=0) as cluster: print(cluster.get('/readyz'))"
     assert run("venv/bin/python", "-c", script) == "ok\n"
     [entry_points] = site_packages.glob("coracle_cluster-*/entry_points.txt")
@@ -74,8 +74,8 @@ def test_the_wheel(home, monkeypatch):
     run_sample()
 
 
-def test_the_npm_package(home, monkeypatch):
-    need("npm")
+def test_install_npm_package(home, monkeypatch):
+    require_tools("npm")
     (home / "package.json").write_text("{}")
     with timed("installed"):
         sh(example(GUIDE, "### npm"), env={"npm_config_offline": "true"})
@@ -86,8 +86,8 @@ def test_the_npm_package(home, monkeypatch):
     assert "is not installed" in sh("coracle version", status=1)
 
 
-def test_the_deb(home, release, monkeypatch):
-    need("dpkg-deb")
+def test_install_deb(home, release, monkeypatch):
+    require_tools("dpkg-deb")
     [deb] = release.glob(f"coracle_*_{sh('dpkg --print-architecture').strip()}.deb")
     with timed("unpacked"):
         run("dpkg-deb", "--extract", deb, "root")
@@ -96,16 +96,16 @@ def test_the_deb(home, release, monkeypatch):
     run_sample()
 
 
-def test_the_image_as_some_user_with_a_read_only_root(home, release):
+def test_image_runs_as_non_root_with_read_only_filesystem(home, release):
     archives = list(release.glob(f"coracle-*-{'amd64' if ARCH == 'x86_64' else 'arm64'}.oci.tar"))
     if not archives:
-        pytest.skip("this release has no static program, and so no image")
-    need("skopeo", "umoci", "bwrap", "curl")
+        pytest.skip("this release has no image because it has no static binary")
+    require_tools("skopeo", "umoci", "bwrap", "curl")
     run("skopeo", "copy", f"oci-archive:{archives[0]}", "oci:layout:image")
     run("umoci", "raw", "unpack", "--rootless", "--image=layout:image", "root")
     config = json.loads(run("skopeo", "inspect", "--config", "oci:layout:image"))["config"]
     sandbox = shlex.split("bwrap --unshare-user --uid 4711 --gid 4711 --ro-bind root / --clearenv")
-    # The mount points that an engine adds.
+    # Add the mounts that a container engine would provide.
     for name in ("proc", "dev"):
         (home / "root" / name).mkdir()
         sandbox += [f"--{name}", f"/{name}"]
@@ -115,6 +115,6 @@ def test_the_image_as_some_user_with_a_read_only_root(home, release):
     for variable in config["Env"]:
         sandbox += ["--setenv", *variable.split("=", 1)]
     coracle = shlex.join(sandbox + config["Entrypoint"])
-    # Not the image's own arguments, which listen on every address.
+    # Override the image's default arguments, which listen on all interfaces.
     with background(f"exec {coracle} up {FREE_PORTS}") as cluster:
-        ask_sample(cluster, coracle)
+        deploy_and_check_sample(cluster, coracle)

@@ -12,7 +12,7 @@ import pytest
 from conftest import ARCH, SHELL, STATIC
 from cyclonedx.schema import SchemaVersion
 from cyclonedx.validation.json import JsonStrictValidator
-from support import ROOT, need, run, sh
+from support import ROOT, require_tools, run, sh
 
 VERSION = "1.2.3-rc.1"
 GNU, MUSL = f"{ARCH}-unknown-linux-gnu", f"{ARCH}-unknown-linux-musl"
@@ -22,7 +22,7 @@ GO_ARCH = {"x86_64": "amd64", "aarch64": "arm64"}[ARCH]
 @pytest.fixture(scope="module")
 def flags(tmp_path_factory):
     """Three targets. The macOS binary is only a Mach-O header for arm64 and macOS 11."""
-    need("dpkg-deb", "npm", "umoci")
+    require_tools("dpkg-deb", "npm", "umoci")
     mach_o = tmp_path_factory.mktemp("macos") / "coracle"
     header = struct.pack("<8I", 0xFEEDFACF, 0x0100000C, 0, 2, 1, 24, 0, 0)
     mach_o.write_bytes(header + struct.pack("<6I", 0x32, 24, 1, 11 << 16, 14 << 16, 0))
@@ -56,7 +56,7 @@ def test_metadata_matches_binary_requirements(out):
     assert len(optional) == 2 and all((out / f"{name}-{v}.tgz").exists() for name, v in optional.items())
 
 
-def test_cargo_binstall_finds_a_signed_program(out):
+def test_cargo_binstall_finds_signed_binary(out):
     binstall = tomllib.loads((ROOT / "crates/coracle/Cargo.toml").read_text())["package"]["metadata"]["binstall"]
 
     def fill(template):
@@ -68,7 +68,7 @@ def test_cargo_binstall_finds_a_signed_program(out):
     run("minisign", "-V", "-H", "-p", out / "minisign.pub", "-m", tarball, "-x", f"{tarball}.sig")
 
 
-def test_the_inventory_has_what_is_needed_at_run_time(out):
+def test_inventory_lists_runtime_dependencies(out):
     text = (out / f"coracle-{VERSION}-{GNU}.cdx.json").read_text()
     assert JsonStrictValidator(SchemaVersion.V1_5).validate_str(text) is None
     purls = {component["name"]: component.get("purl") for component in json.loads(text)["components"]}
@@ -79,16 +79,16 @@ def test_the_inventory_has_what_is_needed_at_run_time(out):
     assert "Copyright list" in licenses and "tester" not in licenses
 
 
-def test_the_image_is_read_as_oci_and_as_dockers_archive(out):
-    need("skopeo")
+def test_image_is_valid_oci_and_docker_archive(out):
+    require_tools("skopeo")
     archive = out / f"coracle-{VERSION}-{GO_ARCH}.oci.tar"
     for source in (f"oci-archive:{archive}:{VERSION}", f"docker-archive:{archive}:coracle:{VERSION}"):
         config = json.loads(run("skopeo", "--tmpdir=.", "inspect", "--config", source, stderr=None))
         assert (config["os"], config["architecture"]) == ("linux", GO_ARCH)
     sh(f"mkdir layout && tar -xf {archive} -C layout && umoci unpack --rootless --image layout:{VERSION} bundle")
     root = Path("bundle/rootfs")
-    for program in (config["config"]["Entrypoint"][0], "/bin/k3s", "/bin/ctr", "/bin/cat"):
-        assert (root / program[1:]).read_bytes() == Path(STATIC).read_bytes()
+    for binary in (config["config"]["Entrypoint"][0], "/bin/k3s", "/bin/ctr", "/bin/cat"):
+        assert (root / binary[1:]).read_bytes() == Path(STATIC).read_bytes()
     assert all((root / volume[1:]).stat().st_mode & 0o7777 == 0o1777 for volume in config["config"]["Volumes"])
 
 
@@ -99,21 +99,24 @@ def test_agent_binary_ships_only_as_tarball(package):
         *(".tar.gz", ".cdx.json", ".licenses.txt", "SHA256SUMS", "install.sh")
     }
     assert "does not run" not in sh("sh out/install.sh --prefix prefix", status=1)
-    # The stand-in does not know the argument `version`.
+    # The stub binary fails on `version`.
     assert f"{GNU}-agent does not run" in sh("sh out/install.sh --agent --prefix prefix", status=1)
 
 
 def test_reports_omissions(package):
     printed = package("out", f"--binary={GNU}={SHELL}", "--format=image", signed=False)
-    assert "needs a static program" in printed and "nothing is signed" in printed
+    assert "requires a static binary" in printed and "the release is unsigned" in printed
 
 
 @pytest.mark.parametrize(
     ("flags", "message"),
     [
         ([f"--binary={MUSL}={SHELL}"], "is not static"),
-        ([f"--binary=aarch64-apple-darwin={SHELL}"], "is not a program for"),
-        ([f"--binary={'aarch64' if ARCH == 'x86_64' else 'x86_64'}-unknown-linux-gnu={SHELL}"], "it is for EM_"),
+        ([f"--binary=aarch64-apple-darwin={SHELL}"], "is not a valid binary for"),
+        (
+            [f"--binary={'aarch64' if ARCH == 'x86_64' else 'x86_64'}-unknown-linux-gnu={SHELL}"],
+            "unexpected architecture EM_",
+        ),
         ([f"--binary={GNU}={SHELL}", "--version=1.0"], "expected X.Y.Z"),
     ],
 )
@@ -123,20 +126,20 @@ def test_rejects_invalid_inputs(package, flags, message):
 
 
 def test_installer_rejects_tampered_files(out):
-    need("curl")
+    require_tools("curl")
     copy = Path(shutil.copytree(out, "copy")).absolute()
     piped = f"sh -s -- --prefix prefix < {out}/install.sh"
-    assert "cannot get file:///srv/coracle/SHA256SUMS" in sh(piped, status=1)
+    assert "failed to fetch file:///srv/coracle/SHA256SUMS" in sh(piped, status=1)
     served = {"CORACLE_DOWNLOAD_URL": copy.as_uri()}
     with (copy / f"coracle-{VERSION}-{GNU}.tar.gz").open("ab") as tarball:
         tarball.write(b"\0")
-    assert "does not have the checksum" in sh(piped, status=1, env=served)
+    assert "checksum mismatch" in sh(piped, status=1, env=served)
     sh("sha256sum *.tar.gz > SHA256SUMS", cwd=copy)
-    assert "does not have the signature" in sh(piped, status=1, env=served)
+    assert "failed to verify the signature" in sh(piped, status=1, env=served)
     assert os.listdir("prefix/bin") == []
 
 
-def test_the_script_tries_the_static_program_when_the_other_does_not_run(out):
-    # Neither stand-in knows the argument `version`.
+def test_installer_falls_back_to_static_binary(out):
+    # Both stub binaries fail on `version`.
     printed = sh(f"sh {out}/install.sh --prefix prefix", status=1)
     assert printed.index(f"{GNU} does not run") < printed.index(f"{MUSL} does not run") < printed.index("error")
