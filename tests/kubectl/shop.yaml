@@ -1,4 +1,4 @@
-# Two objects that the session applies, changes and prunes.
+# Objects that session.txt applies, changes and prunes.
 apiVersion: v1
 kind: ConfigMap
 metadata: {name: prices, labels: {app: shop}}

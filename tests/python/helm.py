@@ -1,8 +1,8 @@
-"""What Helm asks of an API server, request by request: install with hooks, --wait and a release
+"""Simulates Helm's API requests: install with hooks, --wait and a release
 Secret, upgrade by three-way merge (Helm 3) and by server-side apply (Helm 4), rollback, `lookup`
 and uninstall.
 
-Reads the cluster from KUBECONFIG; exits with 0 only if everything was as Helm needs it.
+Uses the cluster in KUBECONFIG and exits with a nonzero status on failure.
 """
 import base64
 import copy
@@ -17,7 +17,7 @@ STRATEGIC = "application/strategic-merge-patch+json"
 
 
 def chart(revision, image="coracle.local/samples/hello:latest", extra=False):
-    """The manifests of a revision, labelled as Helm wants its own."""
+    """Returns a revision's manifests with Helm's ownership labels and annotations."""
     labels = {"app.kubernetes.io/managed-by": "Helm"}
     owned = {"meta.helm.sh/release-name": "boat", "meta.helm.sh/release-namespace": NAMESPACE}
     meta = {"name": "boat", "namespace": NAMESPACE, "labels": labels, "annotations": owned}
@@ -41,7 +41,7 @@ class Helm:
     def api(self, version, kind):
         return self.cluster.resources.get(api_version=version, kind=kind)
 
-    def of(self, manifest):
+    def api_for(self, manifest):
         return self.api(manifest["apiVersion"], manifest["kind"])
 
     # Releases are Secrets that are found by their labels.
@@ -67,12 +67,12 @@ class Helm:
 
     def exists(self, manifest):
         try:
-            return self.of(manifest).get(name=manifest["metadata"]["name"], namespace=NAMESPACE)
+            return self.api_for(manifest).get(name=manifest["metadata"]["name"], namespace=NAMESPACE)
         except NotFoundError:
             return None
 
     def hook(self, name):
-        """A Job that must complete before the rest comes; an old one goes first."""
+        """Runs a hook Job to completion, deleting any previous Job first."""
         jobs = self.api("batch/v1", "Job")
         container = {"name": "c", "image": "coracle.local/samples/cli:latest", "args": ["echo:hook"]}
         job = {
@@ -84,14 +84,14 @@ class Helm:
         if old := self.exists(job):
             jobs.delete(name=name, namespace=NAMESPACE, body={"propagationPolicy": "Background"})
             self.until(jobs, name, lambda kind, _: kind == "DELETED", old.metadata.resourceVersion)
-        made = jobs.create(body=job, namespace=NAMESPACE)
+        created = jobs.create(body=job, namespace=NAMESPACE)
         done = lambda _, job: any(c.type == "Complete" and c.status == "True" for c in job.status.conditions or [])
-        self.until(jobs, name, done, made.metadata.resourceVersion)
+        self.until(jobs, name, done, created.metadata.resourceVersion)
 
     def until(self, api, name, condition, version):
-        """Waits as Helm does: a watch of one object."""
+        """Waits for a condition by watching a single object, as Helm does."""
         events = api.watch(namespace=NAMESPACE, field_selector=f"metadata.name={name}", resource_version=version, timeout=60)
-        assert any(condition(event["type"], event["object"]) for event in events), f"{name} is not as awaited"
+        assert any(condition(event["type"], event["object"]) for event in events), f"timed out waiting for {name}"
 
     def wait(self):
         """--wait: the Deployment's newest ReplicaSet is ready."""
@@ -109,16 +109,16 @@ class Helm:
         assert any(s.metadata.ownerReferences[0].uid == live.metadata.uid for s in sets), sets
 
     def install(self, manifests):
-        assert not any(self.exists(manifest) for manifest in manifests), "the names are free"
+        assert not any(self.exists(manifest) for manifest in manifests), "release objects already exist"
         self.record(1, "pending-install", manifests)
         self.hook("boat-hook")
         for manifest in manifests:
-            self.of(manifest).create(body=manifest, namespace=NAMESPACE, field_manager="helm")
+            self.api_for(manifest).create(body=manifest, namespace=NAMESPACE, field_manager="helm")
         self.wait()
         self.record(1, "deployed", manifests)
 
     def upgrade(self, revision, manifests, update):
-        """Updates what both have, creates what is new, and deletes what is gone."""
+        """Updates existing objects, creates new ones and deletes those removed from the chart."""
         last = self.release("status=deployed")
         self.record(revision, "pending-upgrade", manifests)
         self.hook("boat-hook")
@@ -128,32 +128,32 @@ class Helm:
             if self.exists(manifest):
                 update(self, before.get(key), manifest)
             else:
-                self.of(manifest).create(body=manifest, namespace=NAMESPACE, field_manager="helm")
+                self.api_for(manifest).create(body=manifest, namespace=NAMESPACE, field_manager="helm")
         for key in before.keys() - after.keys():
-            gone = before[key]
-            self.of(gone).delete(name=key[1], namespace=NAMESPACE, body={"propagationPolicy": "Background"})
-            assert not self.exists(gone), gone
+            removed = before[key]
+            self.api_for(removed).delete(name=key[1], namespace=NAMESPACE, body={"propagationPolicy": "Background"})
+            assert not self.exists(removed), removed
         self.wait()
         self.record(last["version"], "superseded", last["manifest"])
         self.record(revision, "deployed", manifests)
 
 
 def merge(helm, before, after):
-    """Helm 3: the strategic patch between two revisions, over whatever is live."""
+    """Helm 3: applies the strategic merge patch between two revisions to the live object."""
     patch = {"metadata": {"labels": after["metadata"]["labels"]}}
     if after["kind"] == "ConfigMap":
-        gone = {key: None for key in before["data"].keys() - after["data"].keys()}
-        patch["data"] = {**after["data"], **gone}
+        removed = {key: None for key in before["data"].keys() - after["data"].keys()}
+        patch["data"] = {**after["data"], **removed}
     if after["kind"] == "Deployment":
         container = after["spec"]["template"]["spec"]["containers"][0]
         patch["spec"] = {"template": {"spec": {"$setElementOrder/containers": [{"name": "web"}], "containers": [container]}}}
-    api = helm.of(after)
+    api = helm.api_for(after)
     api.patch(body=patch, name="boat", namespace=NAMESPACE, content_type=STRATEGIC, field_manager="helm")
 
 
 def apply(helm, _, after):
     """Helm 4: server-side apply."""
-    helm.of(after).server_side_apply(body=after, name="boat", namespace=NAMESPACE, field_manager="helm", force_conflicts=True)
+    helm.api_for(after).server_side_apply(body=after, name="boat", namespace=NAMESPACE, field_manager="helm", force_conflicts=True)
 
 
 def main():
@@ -170,14 +170,14 @@ def main():
     assert helm.release("status=deployed")["version"] == 1
 
     # A merge preserves a manually added variable.
-    theirs = {"spec": {"template": {"spec": {"containers": [{"name": "web", "env": [{"name": "HAND", "value": "1"}]}]}}}}
-    deployments.patch(body=theirs, name="boat", namespace=NAMESPACE, content_type=STRATEGIC, field_manager="hand")
+    manual = {"spec": {"template": {"spec": {"containers": [{"name": "web", "env": [{"name": "MANUAL", "value": "1"}]}]}}}}
+    deployments.patch(body=manual, name="boat", namespace=NAMESPACE, content_type=STRATEGIC, field_manager="manual")
     helm.upgrade(2, chart(2, extra=True), merge)
-    assert environment() == {"HAND": "1", "REVISION": "2"}, environment()
+    assert environment() == {"MANUAL": "1", "REVISION": "2"}, environment()
 
-    # Helm 4 takes over what Helm 3 wrote, and drops what the chart no longer has.
+    # Helm 4 takes ownership of Helm 3's fields and deletes objects removed from the chart.
     helm.upgrade(3, chart(3), apply)
-    assert environment() == {"HAND": "1", "REVISION": "3"}, environment()
+    assert environment() == {"MANUAL": "1", "REVISION": "3"}, environment()
     assert helm.release("status=superseded")["version"] == 2
     managers = {(m.manager, m.operation) for m in maps.get(name="boat", namespace=NAMESPACE).metadata.managedFields}
     assert ("helm", "Apply") in managers, managers
@@ -191,13 +191,13 @@ def main():
     assert helm.exists({"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": "nowhere"}}) is None
 
     for manifest in helm.release("status=deployed")["manifest"]:
-        api = helm.of(manifest)
+        api = helm.api_for(manifest)
         live = api.get(name="boat", namespace=NAMESPACE)
         api.delete(name="boat", namespace=NAMESPACE, body={"propagationPolicy": "Foreground"})
         if helm.exists(manifest):
             helm.until(api, "boat", lambda kind, _: kind == "DELETED", live.metadata.resourceVersion)
     pods = client.CoreV1Api().list_namespaced_pod(NAMESPACE, label_selector="app=boat").items
-    assert all(pod.metadata.deletion_timestamp for pod in pods), "dependents went first"
+    assert all(pod.metadata.deletion_timestamp for pod in pods), "foreground deletion did not delete the pods first"
     helm.secrets.delete(namespace=NAMESPACE, label_selector="owner=helm")
     assert not helm.secrets.get(namespace=NAMESPACE, label_selector="owner=helm").items
     print("ok")

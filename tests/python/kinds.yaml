@@ -1,4 +1,4 @@
-# An object of every kind that users create, for the typed calls of the Python client.
+# One object of each user-creatable kind, used by typed.py.
 - {apiVersion: v1, kind: ConfigMap, data: {a: b}}
 - {apiVersion: v1, kind: Secret, stringData: {a: b}}
 - {apiVersion: v1, kind: ServiceAccount}

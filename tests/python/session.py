@@ -1,6 +1,6 @@
-"""A user's session with the official Python client: list, create, watch, read, patch, delete.
+"""Tests basic operations with the official Python client: list, create, watch, read, patch, delete.
 
-Reads the cluster from KUBECONFIG; exits with 0 only if everything was as expected.
+Uses the cluster in KUBECONFIG and exits with a nonzero status on failure.
 """
 import threading
 import time
@@ -66,7 +66,7 @@ def main():
     except client.ApiException as error:
         assert error.status == 404 and error.reason == "Not Found", error
     else:
-        raise AssertionError("the pod is still there")
+        raise AssertionError("the pod was not deleted")
 
     assert apps.list_deployment_for_all_namespaces().items == []
     print("ok")

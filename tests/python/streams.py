@@ -1,6 +1,6 @@
-"""The official Python client's streams: exec with input and exit codes, and a forwarded port.
+"""Tests exec (stdin and exit codes) and port forwarding with the official Python client.
 
-Reads the cluster from KUBECONFIG; exits with 0 only if everything was as expected.
+Uses the cluster in KUBECONFIG and exits with a nonzero status on failure.
 """
 from kubernetes import client, config
 from kubernetes.stream import portforward, stream
@@ -31,10 +31,10 @@ def main():
     http = ports.socket(8080)
     http.setblocking(True)
     http.sendall(b"GET / HTTP/1.1\r\nHost: web\r\nConnection: close\r\n\r\n")
-    answer = b""
-    while piece := http.recv(4096):
-        answer += piece
-    assert answer.startswith(b"HTTP/1.1 200"), answer
+    response = b""
+    while chunk := http.recv(4096):
+        response += chunk
+    assert response.startswith(b"HTTP/1.1 200"), response
     assert ports.error(8080) is None, ports.error(8080)
     while ports.connected and ports.error(81) is None:
         pass

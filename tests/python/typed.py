@@ -1,7 +1,7 @@
-"""The official Python client's typed calls for every kind: create, read, list, patch, watch, delete.
+"""Tests the official Python client's typed calls for every kind: create, read, list, patch, watch, delete.
 
-Then what builds on them: `create_from_yaml`, the dynamic client, and an informer's list and watch
-with resync. Reads the cluster from KUBECONFIG; exits with 0 only if everything was as expected.
+Also covers `create_from_yaml`, the dynamic client, and an informer's list and watch
+with resync. Uses the cluster in KUBECONFIG and exits with a nonzero status on failure.
 """
 import pathlib
 import re
@@ -13,7 +13,7 @@ import yaml
 from kubernetes import client, config, dynamic, utils, watch
 
 NAMESPACE = "typed"
-FOLDER = pathlib.Path(__file__).parent
+DIRECTORY = pathlib.Path(__file__).parent
 
 
 def snake(kind):
@@ -55,14 +55,14 @@ def round_trip(body):
         try:
             replaced = call("replace", name, *scope, read)
         except client.ApiException as error:
-            if error.status != 409:  # Else a controller has told its status in between.
+            if error.status != 409:  # Retry conflicts with a controller's status update.
                 raise
-    assert replaced.metadata.resource_version == read.metadata.resource_version, "nothing changed"
+    assert replaced.metadata.resource_version == read.metadata.resource_version, "no-op update was stored"
     deleted = call("delete", name, *scope)
     if body["kind"].startswith("PersistentVolume"):
-        assert deleted.metadata.finalizers, "protected until nothing uses it"
+        assert deleted.metadata.finalizers, "missing protection finalizer"
     if body["kind"] == "ResourceClaim":
-        return  # The client's watch does not find its own model of this kind.
+        return  # The client's watch cannot resolve the model class for this kind.
     seen = watch.Watch().stream(
         getattr(api, f"list_{infix}{kind}"),
         *scope,
@@ -79,19 +79,19 @@ def round_trip(body):
     assert events[0] == "MODIFIED" and events[-1] == "DELETED", events
 
 
-def every_kind():
+def check_every_kind():
     failed = []
-    kinds = yaml.safe_load((FOLDER / "kinds.yaml").read_text())
+    kinds = yaml.safe_load((DIRECTORY / "kinds.yaml").read_text())
     for body in kinds:
         try:
             round_trip(yaml.safe_load(yaml.safe_dump(body)))
-        except Exception as error:  # All that fail are told together.
+        except Exception as error:  # Report all failures together.
             failed.append(f"{body['apiVersion']} {body['kind']}: {type(error).__name__} {str(error)[:600]}")
     assert not failed, "\n".join(failed)
     return len(kinds)
 
 
-def from_yaml():
+def check_create_from_yaml():
     text = """
 apiVersion: v1
 kind: ConfigMap
@@ -111,10 +111,10 @@ items:
         except utils.FailToCreateError as error:
             assert all(e.status == 409 for e in error.api_exceptions), error
         else:
-            raise AssertionError("created twice")
+            raise AssertionError("duplicate create succeeded")
 
 
-def dynamically():
+def check_dynamic_client():
     cluster = dynamic.DynamicClient(client.ApiClient())
     for version, kind in [("v1", "ConfigMap"), ("apps/v1", "Deployment"), ("autoscaling/v2", "HorizontalPodAutoscaler")]:
         assert cluster.resources.get(api_version=version, kind=kind).kind == kind
@@ -138,29 +138,29 @@ def dynamically():
 
 
 class Informer:
-    """List, watch from there, and list again when told that the past is gone."""
+    """Lists and watches ConfigMaps, relisting when the watch closes or returns 410 Gone."""
 
     def __init__(self, core):
         self.core, self.store, self.lists, self.changed = core, {}, 0, threading.Condition()
-        self.ended = threading.Event()
+        self.stopped = threading.Event()
         self.thread = threading.Thread(target=self.run, daemon=True)
         self.thread.start()
 
     def stop(self):
-        """Waits for the thread: an interpreter that ends during its TLS calls can crash."""
-        self.ended.set()
+        """Joins the thread, because Python can crash if it exits during a TLS call."""
+        self.stopped.set()
         self.thread.join(30)
         assert not self.thread.is_alive()
 
     def run(self):
-        while not self.ended.is_set():
+        while not self.stopped.is_set():
             found = self.core.list_namespaced_config_map(NAMESPACE, limit=2)
             items = found.items
             while found.metadata._continue:
                 found = self.core.list_namespaced_config_map(NAMESPACE, limit=2, _continue=found.metadata._continue)
                 items += found.items
             self.put({item.metadata.name: item for item in items})
-            # The first round watches a past that is gone, as after a long sleep.
+            # Start the first watch from a stale resource version, as after a long disconnection.
             version = "1" if self.lists == 1 else found.metadata.resource_version
             try:
                 self.follow(version)
@@ -188,7 +188,7 @@ class Informer:
             assert self.changed.wait_for(lambda: condition(self), 30), (self.lists, list(self.store))
 
 
-def informed():
+def check_informer():
     core = client.CoreV1Api()
     informer = Informer(core)
     for i in range(5):
@@ -205,10 +205,10 @@ def informed():
 def main():
     config.load_kube_config()
     client.CoreV1Api().create_namespace({"metadata": {"name": NAMESPACE}})
-    count = every_kind()
-    from_yaml()
-    dynamically()
-    informed()
+    count = check_every_kind()
+    check_create_from_yaml()
+    check_dynamic_client()
+    check_informer()
     print(f"{count} kinds")
 
 

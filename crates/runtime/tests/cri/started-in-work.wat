@@ -12,7 +12,7 @@
     (import "memory" "memory" (memory 1))
     (func (export "run") (result i32)
       (call $cwd (i32.const 0))
-      ;; Some, five bytes long, and beginning with "/wor".
+      ;; Expect a five-byte path that starts with "/wor".
       (i32.eqz (i32.and
         (i32.and
           (i32.eq (i32.load8_u (i32.const 0)) (i32.const 1))

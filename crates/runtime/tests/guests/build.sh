@@ -1,6 +1,6 @@
 #!/bin/sh
-# Builds the guests that compilers other than Rust's make, into this folder: tests read them there.
-# Needs `go`, `zig` and `npm`.
+# Builds the non-Rust test guests into this directory.
+# Requires `go`, `zig` and `npm`.
 set -eu
 cd "$(dirname "$0")"
 work=$(mktemp -d)

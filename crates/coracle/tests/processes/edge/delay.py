@@ -1,6 +1,6 @@
-"""Carries the frames of two interfaces to each other, late: what netem does, where the kernel has none.
+"""Forwards frames between two interfaces with a delay, for kernels without netem.
 
-usage: delay.py INTERFACE INTERFACE. Each line of standard input is the delay from now on, in seconds.
+usage: delay.py INTERFACE INTERFACE. Each line of standard input sets the delay in seconds.
 """
 import collections
 import select
@@ -13,7 +13,7 @@ ETH_P_ALL, SOL_PACKET, PACKET_VNET_HDR = 3, 263, 15
 
 def attach(interface):
     port = socket.socket(socket.AF_PACKET, socket.SOCK_RAW, 0)
-    # With this header a frame keeps the checksum and the segmentation that the kernel has left to the device.
+    # This header preserves each frame's checksum and segmentation offload metadata.
     port.setsockopt(SOL_PACKET, PACKET_VNET_HDR, 1)
     port.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, 1 << 22)
     port.bind((interface, ETH_P_ALL))

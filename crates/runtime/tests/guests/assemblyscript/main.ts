@@ -1,4 +1,4 @@
-// Does what programs in AssemblyScript do: see ../go/main.go. Its heap is its own, and so are its calls of the system.
+// AssemblyScript counterpart of ../go/main.go. Uses AssemblyScript's allocator and WASI bindings.
 let size = 0;
 const names = process.env.keys();
 for (let i = 0; i < names.length; i++) size += names[i].length + process.env.get(names[i]).length + 2;

@@ -1,4 +1,4 @@
-// Does what programs in C do: see ../go/main.go. Its heap is that of wasi-libc.
+// C counterpart of ../go/main.go. Uses the wasi-libc allocator.
 #include <dirent.h>
 #include <errno.h>
 #include <fcntl.h>

@@ -1,5 +1,5 @@
-// Starts other programs of its container, and looks at modes and users, by the functions that core modules have for
-// that (`src/preview1/processes.rs` and `permissions.rs`). Called with an argument, it is such a program itself.
+// Tests the host functions that let core modules spawn processes and inspect file modes and users
+// (`src/preview1/processes.rs` and `permissions.rs`). With an argument, it runs as the child process.
 #include <errno.h>
 #include <fcntl.h>
 #include <stdint.h>
@@ -50,7 +50,7 @@ int main(int argc, char **argv) {
     check(process_pipe(&first[0], &first[1]) == 0 && process_pipe(&second[0], &second[1]) == 0, "pipe");
     static const char echo[] = "me\0child";
     int child = start(echo, sizeof echo, first[0], second[1]);
-    // The end of a pipe comes when nobody else has it.
+    // Close unused pipe ends so that readers see EOF.
     close(first[0]);
     close(second[1]);
     check(write(first[1], "hello\n", 6) == 6, "write");

@@ -1,6 +1,6 @@
-// Does what programs in Go do: grows its heap between calls of the system, reads its arguments and environment,
-// works with files and waits. With the argument "serve" it answers HTTP at the first port of its pod, with "get" it
-// asks for the URL that follows.
+// Exercises the Go runtime: grows its heap between system calls, reads its arguments and environment,
+// accesses files and sleeps. With the argument "serve", it serves HTTP on the pod's first port. With "get URL", it
+// fetches the URL.
 package main
 
 import (
@@ -27,7 +27,7 @@ func must(err error) {
 }
 
 func main() {
-	// As servers do. No signal ever comes, and waiting for one must hold up neither the network nor the end.
+	// Register a signal handler, as servers do. Waiting for a signal must not block network I/O or exit.
 	_, stop := signal.NotifyContext(context.Background(), os.Interrupt)
 	defer stop()
 	if len(os.Args) > 1 && os.Args[1] == "serve" {
@@ -105,7 +105,7 @@ func files() {
 }
 
 func serve() {
-	// The ports that a container declares are open from descriptor 3 on, as systemd has it.
+	// Declared container ports are preopened starting at descriptor 3, as in systemd socket activation.
 	listener, err := net.FileListener(os.NewFile(3, "port"))
 	must(err)
 	http.HandleFunc("/", func(answer http.ResponseWriter, request *http.Request) {

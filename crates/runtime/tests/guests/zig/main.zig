@@ -1,4 +1,4 @@
-//! Does what programs in Zig do: see ../go/main.go. Its heap grows by `memory.grow` alone.
+//! Zig counterpart of ../go/main.go. Grows its heap directly with `memory.grow`.
 const std = @import("std");
 const wasi = std.os.wasi;
 
