@@ -14,7 +14,7 @@ use kube::core::{ApiResource, GroupVersionKind};
 use serde_json::{Value, json};
 
 use crate::cluster::Cluster;
-use crate::outside::serve;
+use crate::stub_server::serve;
 
 /// The extension server's handler: serves discovery and echoes the caller's identity.
 fn respond(request: &Parts, _: &Value) -> Value {
@@ -24,7 +24,7 @@ fn respond(request: &Parts, _: &Value) -> Value {
         return json!({"kind": "APIResourceList", "apiVersion": "v1", "groupVersion": "boats.example/v1",
             "resources": [boats]});
     }
-    let told = |name: &str| {
+    let reported = |name: &str| {
         request
             .headers
             .get_all(name)
@@ -34,7 +34,7 @@ fn respond(request: &Parts, _: &Value) -> Value {
             .join(",")
     };
     json!({"kind": "Boat", "apiVersion": "boats.example/v1", "metadata": {"name": "coracle", "namespace": "default"},
-        "user": told("x-remote-user"), "groups": told("x-remote-group")})
+        "user": reported("x-remote-user"), "groups": reported("x-remote-group")})
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -172,19 +172,22 @@ metadata:
 
     let namespaces: Api<Namespace> = Api::all(client.clone());
     namespaces.delete("shore", &DeleteParams::default()).await?;
-    let told = eventually("the namespace to report what blocks deletion", || async {
+    let reported = eventually("the namespace to report what blocks deletion", || async {
         let status = namespaces.get("shore").await?.status.unwrap_or_default();
         let mut conditions = status.conditions.unwrap_or_default().into_iter();
         let failure = conditions.find(|one| one.type_ == "NamespaceDeletionDiscoveryFailure");
-        failure.filter(|one| one.status == "True").and_then(|one| one.message).context("not yet")
+        failure.filter(|one| one.status == "True").and_then(|one| one.message).context("not reported yet")
     })
     .await?;
     let why = "tides.example.com/v1beta1: stale GroupVersion discovery: tides.example.com/v1beta1";
     ensure!(
-        told.starts_with("Discovery failed for some groups, 1 failing: ") && told.ends_with(why),
-        "{told}"
+        reported.starts_with("Discovery failed for some groups, 1 failing: ") && reported.ends_with(why),
+        "{reported}"
     );
-    ensure!(maps.list(&ListParams::default()).await?.items.is_empty(), "what is known of it goes");
+    ensure!(
+        maps.list(&ListParams::default()).await?.items.is_empty(),
+        "resources in available groups should be deleted"
+    );
 
     let path = "/apis/apiregistration.k8s.io/v1/apiservices/v1beta1.tides.example.com";
     client.request_text(Request::delete(path).body(Vec::new())?).await?;

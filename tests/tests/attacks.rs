@@ -178,7 +178,7 @@ async fn floods_and_slow_clients_do_not_affect_others() -> Result<()> {
         let left = Duration::from_secs(20).saturating_sub(started_at.elapsed());
         let mut rest = Vec::new();
         if tokio::time::timeout(left, stream.read_to_end(&mut rest)).await.is_err() {
-            bail!("a slow client still has its connection");
+            bail!("a slow client was not disconnected");
         }
     }
     target.ensure_healthy().await?;
@@ -197,13 +197,16 @@ async fn rejects_foreign_tokens_and_certificates() -> Result<()> {
     let issuer = "https://kubernetes.default.svc.cluster.local";
     let now = k8s_openapi::jiff::Timestamp::now().as_second();
     let [head, claims, signature] = good.split('.').collect::<Vec<_>>()[..] else { bail!("{good}") };
-    let told: Claims = serde_json::from_slice(&URL_SAFE_NO_PAD.decode(claims)?)?;
+    let reported: Claims = serde_json::from_slice(&URL_SAFE_NO_PAD.decode(claims)?)?;
     let signed = |pki: &Pki, now: i64| {
-        let (kubernetes, audiences) = (told.kubernetes.clone(), vec![issuer.to_owned()]);
+        let (kubernetes, audiences) = (reported.kubernetes.clone(), vec![issuer.to_owned()]);
         let spec = TokenSpec { kubernetes, audiences, ttl_s: 3600, id: "forged".to_owned() };
         anyhow::Ok(pki.token_signer(issuer)?.issue(spec, now)?.0)
     };
-    ensure!(target.get_as(&signed(&target.pki, now)?, path).await? == 200, "the forger's tools work");
+    ensure!(
+        target.get_as(&signed(&target.pki, now)?, path).await? == 200,
+        "a correctly signed token should be accepted"
+    );
     let none = "eyJhbGciOiJub25lIiwidHlwIjoiSldUIn0";
     let cut = &signature[..signature.len() - 4];
     let node = Request::post("/api/v1/nodes").body(br#"{"metadata": {"name": "gone"}}"#.to_vec())?;
@@ -216,10 +219,10 @@ async fn rejects_foreign_tokens_and_certificates() -> Result<()> {
     for (what, token) in [
         ("no signature", format!("{none}.{claims}.")),
         ("no algorithm", format!("{none}.{claims}.{signature}")),
-        ("a damaged signature", format!("{head}.{claims}.{cut}AAAA")),
+        ("a corrupt signature", format!("{head}.{claims}.{cut}AAAA")),
         ("another cluster's key", signed(&foreign, now)?),
-        ("an expired one", signed(&target.pki, now - 24 * 60 * 60)?),
-        ("one of a node that is gone", of_node),
+        ("expired", signed(&target.pki, now - 24 * 60 * 60)?),
+        ("a token bound to a deleted node", of_node),
         ("another audience", target.token(json!({"audiences": ["vault"]})).await?),
     ] {
         let code = target.get_as(&token, path).await?;
@@ -231,11 +234,11 @@ async fn rejects_foreign_tokens_and_certificates() -> Result<()> {
     let (request, key_pem) = admin.to_pkcs10()?;
     let expired = Credential { cert_pem: target.pki.sign(&request, Usage::Client, -60)?, key_pem };
     for (what, credential) in [
-        ("another authority", foreign.issue(&admin)?),
-        ("the authority of servers", target.pki.issue_peer(&admin)?),
-        ("the authority of the front proxy", target.pki.issue_front_proxy(&admin)?),
+        ("another CA", foreign.issue(&admin)?),
+        ("the peer CA", target.pki.issue_peer(&admin)?),
+        ("the front proxy CA", target.pki.issue_front_proxy(&admin)?),
         ("a server's certificate", target.pki.issue(&CertRequest { usage: Usage::Server, ..admin.clone() })?),
-        ("an expired one", expired),
+        ("expired", expired),
     ] {
         let response = target.get(Some(&credential), SECRETS, &[]).await;
         ensure!(response.is_err(), "{what}: {response:?}");
@@ -302,7 +305,7 @@ spec:
     let deletion =
         Request::delete("/api/v1/namespaces/default/pods/web?gracePeriodSeconds=0").body(Vec::new())?;
     target.cluster.client().request::<Value>(deletion).await?;
-    eventually("the pod's token to end with it", || async {
+    eventually("the deleted pod's token to be rejected", || async {
         let code = target.get_as(&token, "/apis").await?;
         ensure!(code == 401, "{code}");
         Ok(())

@@ -47,8 +47,11 @@ async fn busy_workload_scales_to_max_replicas() -> Result<()> {
     })
     .await?;
     if let Some(kubectl) = tool("kubectl") {
-        let told = cluster.run(&kubectl, &["describe", "hpa", "busy"]).await?;
-        ensure!(told.contains("SuccessfulRescale") && told.contains("ValidMetricFound"), "{told}");
+        let reported = cluster.run(&kubectl, &["describe", "hpa", "busy"]).await?;
+        ensure!(
+            reported.contains("SuccessfulRescale") && reported.contains("ValidMetricFound"),
+            "{reported}"
+        );
     }
     cluster.stop().await;
     Ok(())

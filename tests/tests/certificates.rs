@@ -78,7 +78,7 @@ async fn cluster_ca_signs_only_for_development() -> Result<()> {
 struct Fixture {
     cluster: Cluster,
     directory: String,
-    /// Trusts what Pebble issues.
+    /// Trusts certificates issued by Pebble.
     client_tls: ClientConfig,
     _programs: [Child; 2],
     _dir: tempfile::TempDir,
@@ -184,7 +184,7 @@ async fn dns_webhook(name_server: SocketAddr) -> Result<String> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn acme_proves_names_by_http_and_wildcards_by_dns() -> Result<()> {
+async fn acme_uses_http01_and_dns01_for_wildcards() -> Result<()> {
     let Some(fixture) = Fixture::start(true).await? else { return Ok(()) };
     let (cluster, client_tls) = (&fixture.cluster, Some(&fixture.client_tls));
     cluster
@@ -206,11 +206,11 @@ async fn acme_proves_names_by_http_and_wildcards_by_dns() -> Result<()> {
     wait_for_response(cluster, "any.example.org/", client_tls, "Hello from").await?;
     wait_for_response(cluster, "example.org/", client_tls, "Hello from").await?;
 
-    let handed =
+    let distributed =
         Api::<Secret>::namespaced(cluster.client(), "coracle-gateway").list(&ListParams::default()).await?;
     ensure!(
-        handed.items.len() == 2,
-        "gateways have the two certificates, and no challenge or account: {handed:?}"
+        distributed.items.len() == 2,
+        "gateways should get both certificates, but no challenge or account: {distributed:?}"
     );
     fixture.cluster.stop().await;
     Ok(())

@@ -62,7 +62,7 @@ spec:
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn deadlines_of_real_pods_pass_and_certificates_are_renewed_once() -> Result<()> {
+async fn advancing_clock_expires_pod_deadlines_and_renews_certificates_once() -> Result<()> {
     let cluster = Cluster::start().await?;
     let manifest = "apiVersion: v1
 kind: Pod
@@ -84,7 +84,7 @@ spec:
     let first = wait_for_fields(&cluster, "/api/v1/namespaces/default/secrets/shop", &[]).await?;
     cluster.controls().advance_clock(DAY * 1000).await?;
     let secrets: Api<Secret> = Api::default_namespaced(cluster.client());
-    let renewed = eventually("another certificate", || async {
+    let renewed = eventually("a renewed certificate", || async {
         let data = secrets.get("shop").await?.data;
         ensure!(json!(data) != first["data"]);
         Ok(data)

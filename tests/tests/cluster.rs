@@ -25,7 +25,7 @@ pub struct Builder {
 }
 
 impl Builder {
-    /// Sets the number of workers: 1 by default, 0 for only a control plane.
+    /// Sets the number of agents: 1 by default, 0 for only a control plane.
     #[must_use]
     pub fn agents(mut self, agents: u16) -> Self {
         self.config.agents = agents;
@@ -92,8 +92,7 @@ impl Builder {
         self
     }
 
-    /// Keeps the cluster's objects in the etcd at `endpoints` (`http://…`) instead of a store
-    /// of its own.
+    /// Uses the etcd at `endpoints` (`http://…`) instead of the embedded store.
     #[must_use]
     pub fn datastore(mut self, endpoints: Vec<String>) -> Self {
         self.config.datastore = Some(Datastore::plain(endpoints));
@@ -114,7 +113,7 @@ impl Builder {
         self
     }
 
-    /// Keeps state in `dir`, durably, instead of in a temporary directory and memory.
+    /// Persists state in `dir` instead of in memory and a temporary directory.
     #[must_use]
     pub fn data_dir(mut self, dir: &Path) -> Self {
         self.config.data_dir = Some(dir.to_owned());
@@ -143,7 +142,7 @@ pub struct Cluster {
 }
 
 impl Cluster {
-    /// Returns a builder for an ephemeral single-worker cluster; await it to start the cluster.
+    /// Returns a builder for an ephemeral single-node cluster; await it to start the cluster.
     #[must_use]
     pub fn start() -> Builder {
         let config = ClusterConfig { port: 0, node_ip: unique_address(), ..ClusterConfig::ephemeral() };
@@ -229,10 +228,10 @@ impl Cluster {
         Ok(())
     }
 
-    /// Waits until the pod of that name is Ready, and returns it.
+    /// Waits until the pod is Ready and returns it.
     ///
     /// # Errors
-    /// After a minute, with the pod's status.
+    /// On timeout. The error includes the pod's status.
     pub async fn ready_pod(&self, namespace: &str, name: &str) -> Result<Pod> {
         let pods: Api<Pod> = Api::namespaced(self.client(), namespace);
         eventually(&format!("pod {namespace}/{name} to be Ready"), || async {
@@ -272,7 +271,7 @@ impl Cluster {
         port.and_then(|p| u16::try_from(p).ok()).context("the Service has no node port")
     }
 
-    /// One HTTP GET through a socket of the host, as a user outside the cluster makes it.
+    /// Sends an HTTP GET from the host, like a client outside the cluster.
     ///
     /// # Errors
     /// If the connection fails or the response is not HTTP.
@@ -330,8 +329,7 @@ impl Cluster {
     }
 }
 
-/// A block of 127.0.0.0/8 that no other cluster of this machine uses: chosen by process and
-/// by a counter.
+/// Picks a unique block of 127.0.0.0/8, based on the process ID and a counter.
 fn unique_address() -> Ipv4Addr {
     static COUNTER: AtomicU32 = AtomicU32::new(0);
     let block = std::process::id().wrapping_mul(31).wrapping_add(COUNTER.fetch_add(1, Ordering::Relaxed));

@@ -27,8 +27,9 @@ async fn cluster_with_images(dir: &Path) -> Result<Option<Cluster>> {
     }
     let (archive, data) = (dir.join("images.tar"), dir.join("data"));
     let script = Path::new(env!("CORACLE_ROOT")).join("wasm-samples/conformance/images.sh");
-    let made = std::process::Command::new(script).arg(&archive).args([AGNHOST, SAMPLE_APISERVER]).output()?;
-    ensure!(made.status.success(), "{}", String::from_utf8_lossy(&made.stderr));
+    let created =
+        std::process::Command::new(script).arg(&archive).args([AGNHOST, SAMPLE_APISERVER]).output()?;
+    ensure!(created.status.success(), "{}", String::from_utf8_lossy(&created.stderr));
     Puller::from(Store::open(Some(&data.join("images")))?).load_archive(&archive, None).await?;
     Ok(Some(Cluster::start().data_dir(&data).await?))
 }
@@ -92,8 +93,8 @@ async fn privileged_containers_run_where_host_paths_are_allowed() -> Result<()> 
     open.stop().await;
     let closed = Cluster::start().await?;
     create(&closed, "privileged", json!({}), container).await?;
-    let refusal = closed.event("privileged", "Failed").await?;
-    ensure!(refusal.contains("--allow-host-path"), "{refusal}");
+    let rejection = closed.event("privileged", "Failed").await?;
+    ensure!(rejection.contains("--allow-host-path"), "{rejection}");
     closed.stop().await;
     Ok(())
 }
@@ -139,7 +140,7 @@ async fn a_pod_resolves_its_full_name_without_a_service() -> Result<()> {
         create(&cluster, name, spec, shell("getent hosts h.sub.default.svc.cluster.local h")).await?;
         let log = output(&cluster, name).await?;
         let pod: Pod = Api::default_namespaced(cluster.client()).get(name).await?;
-        let ip = pod.status.and_then(|status| status.pod_ip).context("an address")?;
+        let ip = pod.status.and_then(|status| status.pod_ip).context("no address")?;
         assert_eq!(log, format!("{ip:<15} h.sub.default.svc.cluster.local\n{ip:<15} h\n"));
     }
     cluster.stop().await;
@@ -151,14 +152,14 @@ async fn a_pod_resolves_its_full_name_without_a_service() -> Result<()> {
 async fn conformance_images_report_observed_state() -> Result<()> {
     let dir = tempfile::tempdir()?;
     let Some(cluster) = cluster_with_images(dir.path()).await? else { return Ok(()) };
-    mounttest_tells_modes_and_types(&cluster).await?;
-    links_of_a_proxied_page_lead_through_the_proxy(&cluster).await?;
+    mounttest_reports_modes_and_types(&cluster).await?;
+    proxy_rewrites_page_links(&cluster).await?;
     an_extension_server_runs_in_a_pod(&cluster).await?;
     cluster.stop().await;
     Ok(())
 }
 
-async fn mounttest_tells_modes_and_types(cluster: &Cluster) -> Result<()> {
+async fn mounttest_reports_modes_and_types(cluster: &Cluster) -> Result<()> {
     for (name, medium, kind) in [("memory", "Memory", "tmpfs"), ("disk", "", "hostfs")] {
         let spec = json!({"securityContext": {"runAsUser": 1001}, "volumes": [{"name": "v", "emptyDir": {"medium": medium}}]});
         let args = ["mounttest", "-v=4", "--fs_type=/v", "--new_file_0660=/v/f", "--file_perm=/v/f"];
@@ -172,7 +173,7 @@ async fn mounttest_tells_modes_and_types(cluster: &Cluster) -> Result<()> {
     Ok(())
 }
 
-async fn links_of_a_proxied_page_lead_through_the_proxy(cluster: &Cluster) -> Result<()> {
+async fn proxy_rewrites_page_links(cluster: &Cluster) -> Result<()> {
     let env = json!([{"name": "SERVE_PORT_80", "value": "<a href=\"/next\">on</a>"}]);
     create(cluster, "porter", json!({}), json!({"image": AGNHOST, "args": ["porter"], "env": env})).await?;
     let proxy = "/api/v1/namespaces/default/pods/porter:80/proxy/";
@@ -198,7 +199,7 @@ spec:
 ";
 
 async fn an_extension_server_runs_in_a_pod(cluster: &Cluster) -> Result<()> {
-    // The certificate is that of agnhost's image.
+    // The certificate comes from the agnhost image.
     let spec = json!({"volumes": [{"name": "v", "image": {"reference": AGNHOST}}]});
     let args = ["--tls-cert-file=/v/localhost.crt", "--tls-private-key-file=/v/localhost.key"];
     let container =

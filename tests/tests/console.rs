@@ -14,7 +14,7 @@ use serde_json::{Value, json};
 use tokio::net::TcpStream;
 
 use crate::cluster::Cluster;
-use crate::outside;
+use crate::stub_server;
 
 const HELLO: &[u8] = include_bytes!("../../wasm-samples/prebuilt/hello.wasm");
 const WHOAMI: &str = "/apis/authentication.k8s.io/v1/selfsubjectreviews";
@@ -62,8 +62,10 @@ impl Browser {
         let request = request.header("content-type", "application/json").body(b"{\"spec\": {}}".to_vec())?;
         let response: Value = cluster.client().request(request).await?;
         let ann = Self::at(cluster, 0, response["status"]["token"].as_str().context("no token")?);
-        eventually("the role to hold", || ann.ok(Request::get("/api/v1/namespaces/team/pods"), json!(null)))
-            .await?;
+        eventually("the role to take effect", || {
+            ann.ok(Request::get("/api/v1/namespaces/team/pods"), json!(null))
+        })
+        .await?;
         Ok(ann)
     }
 
@@ -139,7 +141,7 @@ async fn deploy(cluster: &Cluster, namespace: &str, image: &str) -> Result<()> {
   spec: {{ingressClassName: {}, rules: [{{host: {namespace}.example, http: {{paths: [{backend}]}}}}]}}}}",
         coracle_plan::gateway::CLASS
     );
-    eventually("the namespace to take pods", || cluster.apply(&manifest)).await?;
+    eventually("the namespace to accept pods", || cluster.apply(&manifest)).await?;
     cluster.ready_pod(namespace, "web").await.map(drop)
 }
 
@@ -183,7 +185,7 @@ async fn login_code_is_single_use_across_servers_and_cannot_escalate() -> Result
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_user_of_one_namespace_deploys_a_file_and_sees_nothing_of_others() -> Result<()> {
+async fn namespace_user_deploys_file_without_access_to_other_namespaces() -> Result<()> {
     let cluster = Cluster::start().await?;
     let (admin, ann) = (Browser::admin(&cluster, 0).await?, Browser::ann(&cluster).await?);
     let put = |namespace: &str| Request::put(format!("/ui/api/namespaces/{namespace}/modules/web"));
@@ -281,7 +283,7 @@ async fn pod_content_never_shares_console_origin() -> Result<()> {
     }
 
     admin.status(Request::delete("/ui/api/session"), json!({})).await?;
-    ensure!(anonymous.status(at_host("/"), json!({})).await? == 410, "a page ends with its session");
+    ensure!(anonymous.status(at_host("/"), json!({})).await? == 410, "a page should expire with its session");
     cluster.stop().await;
     Ok(())
 }
@@ -316,7 +318,7 @@ async fn server_queries_issuer_and_prometheus_for_console() -> Result<()> {
         CertRequest { cn: "others".into(), org: None, sans: vec!["127.0.0.1".into()], usage: Usage::Server };
     let url = format!(
         "https://127.0.0.1:{}",
-        outside::serve(tls::server(&pki.issue(&request)?, None)?, fake_upstreams).await?
+        stub_server::serve(tls::server(&pki.issue(&request)?, None)?, fake_upstreams).await?
     );
     let file =
         |name: &str, text: &str| std::fs::write(dir.path().join(name), text).map(|()| dir.path().join(name));
@@ -348,10 +350,10 @@ async fn server_queries_issuer_and_prometheus_for_console() -> Result<()> {
     ensure!(parts.iter().all(|part| go.contains(part)), "{go}");
     let token = || Request::post("/ui/api/oidc/token");
     let second = |back: &str, code: &str| json!({"redirectUri": back, "code": code, "codeVerifier": "v"});
-    let asked = anonymous.ok(token(), second(&back, "good")).await?["token"].to_string();
+    let requested = anonymous.ok(token(), second(&back, "good")).await?["token"].to_string();
     ensure!(
-        asked.contains(&STANDARD.encode("console:s3cret")) && asked.contains("code_verifier=v"),
-        "{asked}"
+        requested.contains(&STANDARD.encode("console:s3cret")) && requested.contains("code_verifier=v"),
+        "{requested}"
     );
     ensure!(anonymous.status(token(), second(&back, "bad")).await? == 401);
     ensure!(anonymous.status(token(), second("https://evil.example/ui/oidc/callback", "good")).await? == 400);

@@ -83,7 +83,7 @@ async fn deployment_deletion_cascades_to_pods() -> Result<()> {
     api.delete("web", &DeleteParams::background()).await?;
     let pods: Api<Pod> = Api::default_namespaced(cluster.client());
     let sets: Api<ReplicaSet> = Api::default_namespaced(cluster.client());
-    eventually("everything to be gone", || async {
+    eventually("all dependents to be deleted", || async {
         let (p, s) = (pods.list(&ListParams::default()).await?, sets.list(&ListParams::default()).await?);
         ensure!(p.items.is_empty() && s.items.is_empty(), "{} pods, {} sets", p.items.len(), s.items.len());
         Ok(())
@@ -94,7 +94,7 @@ async fn deployment_deletion_cascades_to_pods() -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_job_runs_to_completion_and_another_to_its_limit() -> Result<()> {
+async fn jobs_complete_or_reach_backoff_limit() -> Result<()> {
     let cluster = Cluster::start().await?;
     let job = |name: &str, code: u8| {
         format!(
@@ -145,7 +145,7 @@ async fn namespace_is_initialized_and_cleaned_up() -> Result<()> {
     cluster.apply("apiVersion: v1\nkind: ConfigMap\nmetadata: {name: a, namespace: team}\n").await?;
     let namespaces: Api<Namespace> = Api::all(cluster.client());
     namespaces.delete("team", &DeleteParams::default()).await?;
-    eventually("the namespace to be gone", || async {
+    eventually("the namespace to be deleted", || async {
         ensure!(namespaces.get_opt("team").await?.is_none());
         Ok(())
     })
@@ -170,7 +170,7 @@ async fn orphan_deletion_preserves_dependents() -> Result<()> {
     let name = set.metadata.name.unwrap_or_default();
     let api: Api<Deployment> = Api::default_namespaced(cluster.client());
     api.delete("web", &DeleteParams::orphan()).await?;
-    eventually("the deployment to be gone", || async {
+    eventually("the deployment to be deleted", || async {
         ensure!(api.get_opt("web").await?.is_none());
         Ok(())
     })
@@ -222,7 +222,7 @@ metadata: {{name: child, {owners}}}
         let who = format!("[v1/ConfigMap, namespace: , name: parent, uid: {uid}]");
         ensure!(message == format!("ownerRef {who} does not exist in namespace \"\""), "{message}");
         maps.delete("parent", &policy).await?;
-        eventually("the owner to be gone, and its dependent to be settled", || async {
+        eventually("the owner to be deleted and its dependent to be processed", || async {
             ensure!(maps.get_opt("parent").await?.is_none());
             let child = maps.get_opt("child").await?;
             ensure!(child.is_none_or(|child| child.metadata.owner_references.is_none()));

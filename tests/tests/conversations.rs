@@ -22,7 +22,7 @@ const CONVERSATIONS: &str = concat!(env!("CORACLE_ROOT"), "tests/conversations")
 const CONCURRENCY: usize = 4;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn every_recorded_conversation_agrees() -> Result<()> {
+async fn responses_match_recorded_conversations() -> Result<()> {
     let files = files(Path::new(CONVERSATIONS))?;
     ensure!(!files.is_empty(), "there are no conversations in {CONVERSATIONS}");
     let cluster = Cluster::start().agents(0).await?;

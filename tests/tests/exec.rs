@@ -182,7 +182,7 @@ spec:
         let output = with_input(&cluster, program, &["attach", "-i", &name], b"one\ntwo\n").await?;
         ensure!(output.status.success() && output.stdout == b"one\ntwo\n", "{output:?}");
         let pods: Api<Pod> = Api::default_namespaced(cluster.client());
-        eventually("the program to end with its input", || async {
+        eventually("the process to exit at EOF", || async {
             let phase = pods.get(&name).await?.status.and_then(|status| status.phase);
             ensure!(phase.as_deref() == Some("Succeeded"), "{phase:?}");
             Ok(())
@@ -197,7 +197,7 @@ spec:
     for (line, all) in [("one\n", "one\n"), ("two\n", "one\ntwo\n")] {
         let output = with_input(&cluster, &program, &["attach", "-i", "reader"], line.as_bytes()).await?;
         ensure!(output.status.success(), "{output:?}");
-        eventually("the program to have read it", || async {
+        eventually("the process to read the input", || async {
             let log = pods.logs("reader", &LogParams::default()).await?;
             ensure!(log == all, "{log}");
             Ok(())
@@ -224,7 +224,7 @@ async fn forward(cluster: &Cluster, program: &Path, to: &str) -> Result<Forwarde
         .kill_on_drop(true)
         .spawn()?;
     let mut lines = BufReader::new(child.stdout.take().context("no output")?).lines();
-    let line = lines.next_line().await?.context("kubectl forwards nothing")?;
+    let line = lines.next_line().await?.context("kubectl did not report a forwarded port")?;
     let port = line.split(" -> ").next().and_then(|from| from.rsplit(':').next()?.parse().ok());
     Ok(Forwarder { _kubectl: child, _stdout: lines, port: port.context(line)? })
 }
@@ -291,12 +291,15 @@ subjects: [{apiGroup: rbac.authorization.k8s.io, kind: User, name: ann}]
     let exec = ["exec", "--as=ann", "toolbox", "--", "echo", "in"];
     for program in &programs {
         let output = cluster.run_raw(program, &exec).await?;
-        let said = text(&output.stderr);
-        ensure!(!output.status.success() && said.contains("cannot create resource \"pods/exec\""), "{said}");
+        let messages = text(&output.stderr);
+        ensure!(
+            !output.status.success() && messages.contains("cannot create resource \"pods/exec\""),
+            "{messages}"
+        );
     }
     cluster.apply(&role("get, create")).await?;
     for program in &programs {
-        eventually("the role to be known", || async {
+        eventually("the role to take effect", || async {
             ensure!(cluster.run(program, &exec).await? == "in\n");
             Ok(())
         })
@@ -328,10 +331,10 @@ spec: {policyName: no-rm, validationActions: [Deny]}
         )
         .await?;
     for program in versions(&program)? {
-        eventually("the policy to be taken", || async {
+        eventually("the policy to be accepted", || async {
             let output = cluster.run_raw(&program, &["exec", "toolbox", "--", "rm", "/data/x"]).await?;
-            let said = text(&output.stderr);
-            ensure!(!output.status.success() && said.contains("nothing is removed here"), "{said}");
+            let messages = text(&output.stderr);
+            ensure!(!output.status.success() && messages.contains("nothing is removed here"), "{messages}");
             Ok(())
         })
         .await?;
@@ -375,13 +378,16 @@ spec:
             pods.get("hooked").await?.status.and_then(|s| s.container_statuses).unwrap_or_default();
         let [c, sick] = statuses.as_slice() else { bail!("{statuses:?}") };
         ensure!(c.ready && sick.restart_count > 0, "{statuses:?}");
-        let said = events.list(&ListParams::default()).await?.items;
-        let said: Vec<String> = said.into_iter().filter_map(|event| event.message).collect();
-        ensure!(said.iter().any(|text| text.contains("Liveness probe failed: I am unwell")), "{said:?}");
+        let messages = events.list(&ListParams::default()).await?.items;
+        let messages: Vec<String> = messages.into_iter().filter_map(|event| event.message).collect();
+        ensure!(
+            messages.iter().any(|text| text.contains("Liveness probe failed: I am unwell")),
+            "{messages:?}"
+        );
         Ok(())
     })
     .await?;
-    let begun = std::time::Instant::now();
+    let started_at = std::time::Instant::now();
     pods.delete("hooked", &DeleteParams::default()).await?;
     let mut last = String::new();
     while let Ok(log) =
@@ -391,12 +397,12 @@ spec:
     }
     // The hook told the container to stop, and the hook's sleep ended with the container.
     ensure!(last.is_empty() || last == "asked to stop\n", "{last}");
-    eventually("the pod to be gone", || async {
+    eventually("the pod to be deleted", || async {
         ensure!(pods.get_opt("hooked").await?.is_none());
         Ok(())
     })
     .await?;
-    ensure!(begun.elapsed().as_secs() < 15, "the hook held the pod up: {:?}", begun.elapsed());
+    ensure!(started_at.elapsed().as_secs() < 15, "the hook delayed pod deletion: {:?}", started_at.elapsed());
     cluster.stop().await;
     Ok(())
 }

@@ -51,7 +51,7 @@ spec:
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn workloads_spread_and_run_without_a_file() -> Result<()> {
+async fn workloads_spread_and_run_without_disk_files() -> Result<()> {
     let spec = "nodes: [{weight: 3}, {capacity: {cpu: 2, example.com/gpu: 1}, taints: [{key: gpu, effect: NoSchedule}]}]";
     let cluster = Cluster::start().agents(0).fake_nodes(12, spec)?.await?;
     cluster

@@ -19,7 +19,7 @@ fn only(resource: &str) -> RequestMatch {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_node_dies_with_its_guests_and_comes_back() -> Result<()> {
+async fn killed_node_stops_guests_and_recovers() -> Result<()> {
     let cluster = Cluster::start().fake_nodes(1, "{}")?.await?;
     let pod = "apiVersion: v1
 kind: Pod
@@ -30,15 +30,15 @@ spec:
   - {name: c, image: coracle.local/samples/hello:latest, ports: [{containerPort: 8080, hostPort: 18082}]}
 ";
     cluster.apply(pod).await?;
-    let answer = || cluster.http_get(cluster.node_ip(0), 18082, "/");
-    eventually("the pod to respond", answer).await?;
+    let response = || cluster.http_get(cluster.node_ip(0), 18082, "/");
+    eventually("the pod to respond", response).await?;
     cluster.ready_pod("default", "door").await?;
 
     let controls = cluster.controls();
     controls.inject(Fault::NodeDown("node-1".to_owned())).await?;
     ensure!(controls.faults().await?.nodes_down == ["node-1"]);
-    eventually("the pod to be silent", || async {
-        ensure!(answer().await.is_err());
+    eventually("the pod to stop responding", || async {
+        ensure!(response().await.is_err());
         Ok(())
     })
     .await?;
@@ -54,11 +54,11 @@ spec:
     let other = wait_for_fields(&cluster, "/api/v1/nodes/fake-1", &[]).await?;
     ensure!(
         !other.to_string().contains("Unknown"),
-        "a node that runs is not silent in the time that is skipped"
+        "advancing the clock should not make a running node unreachable"
     );
 
     controls.clear_faults().await?;
-    eventually("the pod to respond again", answer).await?;
+    eventually("the pod to respond again", response).await?;
     let unknown = controls.inject(Fault::NodeDown("node-9".to_owned())).await;
     ensure!(unknown.is_err_and(|error| error.to_string().contains("does not run in the cluster process")));
     cluster.stop().await;
@@ -87,7 +87,10 @@ async fn injected_faults_exempt_internal_requests() -> Result<()> {
 
     let writes =
         RequestFault { matching: only("configmaps"), verbs: vec!["create".to_owned()], ..Default::default() };
-    ensure!(controls.inject(Fault::Api(writes.clone())).await.is_err(), "it would do nothing");
+    ensure!(
+        controls.inject(Fault::Api(writes.clone())).await.is_err(),
+        "a fault with no effect should be rejected"
+    );
     controls.inject(Fault::Api(RequestFault { status: Some(500), ..writes })).await?;
     cluster.apply("{apiVersion: v1, kind: Namespace, metadata: {name: new}}").await?;
     wait_for_fields(&cluster, "/api/v1/namespaces/new/configmaps/kube-root-ca.crt", &[]).await?;
@@ -131,8 +134,8 @@ webhooks:
     let refused = |why: &'static str| {
         let (secrets, secret) = (&secrets, &secret);
         eventually(why, move || async move {
-            let answer = secrets.create(&PostParams::default(), secret).await;
-            ensure!(answer.as_ref().is_err_and(|error| error.to_string().contains(why)), "{answer:?}");
+            let response = secrets.create(&PostParams::default(), secret).await;
+            ensure!(response.as_ref().is_err_and(|error| error.to_string().contains(why)), "{response:?}");
             Ok(())
         })
     };

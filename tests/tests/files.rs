@@ -75,16 +75,16 @@ spec:
         ("c", "echo hello > /cache/x", ""),
         ("d", "cat /cache/x", "hello"),
     ] {
-        let said = sh(container, script).await?;
-        ensure!(said == expected, "{container}: {script}: {said}");
+        let messages = sh(container, script).await?;
+        ensure!(messages == expected, "{container}: {script}: {messages}");
     }
     for (container, script, problem) in [
         ("d", "echo x > /tmp/x", "read-only file system"),
         ("c", "seq 10000 > /cache/y", "no space left"),
         ("c", "seq 300000 > /tmp/y", "no space left"),
     ] {
-        let said = sh(container, script).await?.to_lowercase();
-        ensure!(said.contains(problem), "{container}: {script}: {said}");
+        let messages = sh(container, script).await?.to_lowercase();
+        ensure!(messages.contains(problem), "{container}: {script}: {messages}");
     }
     cluster.stop().await;
     Ok(())

@@ -66,7 +66,7 @@ pub async fn wait_for_response(
     tls: Option<&ClientConfig>,
     text: &str,
 ) -> Result<()> {
-    eventually(&format!("{url} to answer {text:?}"), || async {
+    eventually(&format!("{url} to respond with {text:?}"), || async {
         let response = fetch(address(cluster, if tls.is_some() { 443 } else { 80 }).await?, url, tls).await?;
         ensure!(response.contains(text), "{response}");
         Ok(())
@@ -93,15 +93,15 @@ async fn wait_for_condition(cluster: &Cluster, object: &str, pointer: &str, cond
         let object = get(cluster, format!("{GROUP}/namespaces/default/{object}")).await?;
         let conditions = object.pointer(&format!("/status{pointer}/conditions")).and_then(Value::as_array);
         let is_current = |it: &Value| it["observedGeneration"] == object["metadata"]["generation"];
-        let is_it = |it: &Value| it["type"] == type_ && it["reason"] == reason && is_current(it);
-        ensure!(conditions.is_some_and(|all| all.iter().any(is_it)), "{}", object["status"]);
+        let is_match = |it: &Value| it["type"] == type_ && it["reason"] == reason && is_current(it);
+        ensure!(conditions.is_some_and(|all| all.iter().any(is_match)), "{}", object["status"]);
         Ok(())
     })
     .await
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn routes_lead_to_pods_and_across_namespaces_only_with_a_grant() -> Result<()> {
+async fn routes_reach_pods_and_require_grant_across_namespaces() -> Result<()> {
     let cluster = Cluster::start().await?;
     cluster.apply(&format!("{}\n---\n{}", web("default"), web("shop"))).await?;
     let listeners = "listeners: [{name: http, port: 80, protocol: HTTP, hostname: '*.a.test'}]";
@@ -151,7 +151,7 @@ async fn gateways_with_address_range_are_isolated() -> Result<()> {
         apply(&cluster, "HTTPRoute", &metadata, &route).await?;
     }
     for name in ["a", "b"] {
-        eventually(&format!("Gateway {name} to answer at its address"), || async {
+        eventually(&format!("Gateway {name} to respond at its address"), || async {
             let gateway = get(&cluster, format!("{GROUP}/namespaces/default/gateways/{name}")).await?;
             let ip = gateway["status"]["addresses"][0]["value"].as_str().context("no address")?.parse()?;
             let response =
@@ -185,11 +185,11 @@ async fn tls_termination_passthrough_and_backend_tls() -> Result<()> {
         )
     };
     apply(&cluster, "BackendTLSPolicy", "name: p", &policy("kubernetes.default.svc")).await?;
-    let root = eventually("the root", || {
+    let root = eventually("the root CA", || {
         get(&cluster, "/api/v1/namespaces/default/configmaps/kube-root-ca.crt".into())
     })
     .await?;
-    let of_cluster = tls::client(None, root["data"]["ca.crt"].as_str().context("no root")?)?;
+    let of_cluster = tls::client(None, root["data"]["ca.crt"].as_str().context("no root CA")?)?;
     wait_for_response(&cluster, "kubernetes.default.svc/version", Some(&of_cluster), "gitVersion").await?;
 
     let pki = Pki::load_or_create(None)?;
@@ -256,11 +256,11 @@ async fn crds_reject_invalid_specs() -> Result<()> {
             "exactly one of",
         ),
     ] {
-        let refusal = apply(&cluster, kind, "name: bad", &spec)
+        let rejection = apply(&cluster, kind, "name: bad", &spec)
             .await
             .err()
-            .with_context(|| format!("{spec} was taken"))?;
-        ensure!(format!("{refusal:#}").contains(complaint), "{spec}: {refusal:#}");
+            .with_context(|| format!("{spec} was accepted"))?;
+        ensure!(format!("{rejection:#}").contains(complaint), "{spec}: {rejection:#}");
     }
     cluster.stop().await;
     Ok(())

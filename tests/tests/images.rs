@@ -55,7 +55,7 @@ async fn rejects_and_reports_unsupported_imports() -> Result<()> {
     cluster.load_image(ALIEN, "alien:v1")?;
     cluster.apply(&pod("alien", "alien:v1")).await?;
     let pods: Api<Pod> = Api::default_namespaced(cluster.client());
-    let message = eventually("the container to be refused", || async {
+    let message = eventually("the container to be rejected", || async {
         let pod = pods.get("alien").await?;
         let statuses = pod.status.clone().and_then(|s| s.container_statuses).unwrap_or_default();
         let state = statuses.first().and_then(|c| c.state.clone()).unwrap_or_default();
@@ -83,7 +83,7 @@ async fn rejects_and_reports_unsupported_imports() -> Result<()> {
 async fn rejects_invalid_wasm() -> Result<()> {
     let cluster = Cluster::start().await?;
     let refused = cluster.load_image(b"\x7fELF and so on", "elf:v1");
-    ensure!(refused.is_err(), "a file that is not wasm was taken");
+    ensure!(refused.is_err(), "a non-WebAssembly file was accepted");
     cluster.stop().await;
     Ok(())
 }

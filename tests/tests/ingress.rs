@@ -78,7 +78,7 @@ async fn start(agents: u16, manifest: &str) -> Result<(Cluster, Vec<[SocketAddr;
     Ok((cluster, addresses))
 }
 
-async fn ask(mut stream: impl AsyncRead + AsyncWrite + Unpin, path: &str) -> Result<(u16, String)> {
+async fn send_request(mut stream: impl AsyncRead + AsyncWrite + Unpin, path: &str) -> Result<(u16, String)> {
     stream
         .write_all(format!("GET {path} HTTP/1.1\r\nhost: {HOST}\r\nconnection: close\r\n\r\n").as_bytes())
         .await?;
@@ -89,10 +89,10 @@ async fn ask(mut stream: impl AsyncRead + AsyncWrite + Unpin, path: &str) -> Res
 }
 
 async fn get(address: SocketAddr, path: &str) -> Result<(u16, String)> {
-    ask(TcpStream::connect(address).await?, path).await
+    send_request(TcpStream::connect(address).await?, path).await
 }
 
-async fn answers_with(address: SocketAddr, status: u16) -> Result<String> {
+async fn wait_for_http_status(address: SocketAddr, status: u16) -> Result<String> {
     eventually(&format!("status {status}"), || async {
         let response = get(address, "/").await?;
         ensure!(response.0 == status, "{response:?}");
@@ -109,7 +109,7 @@ async fn pods(cluster: &Cluster, labels: &str) -> Result<Vec<Pod>> {
 async fn every_node_serves_an_ingress_until_it_is_deleted() -> Result<()> {
     let (cluster, nodes) = start(2, &application(1, 1, "")).await?;
     for [http, _] in &nodes {
-        ensure!(answers_with(*http, 200).await?.starts_with("Hello from hello-"));
+        ensure!(wait_for_http_status(*http, 200).await?.starts_with("Hello from hello-"));
     }
     let request = http::Request::get("/api/v1/nodes/node-1/proxy/metrics").body(Vec::new())?;
     let metrics = cluster.client().request_text(request).await?;
@@ -119,7 +119,7 @@ async fn every_node_serves_an_ingress_until_it_is_deleted() -> Result<()> {
     );
     Api::<Ingress>::default_namespaced(cluster.client()).delete("hello", &DeleteParams::default()).await?;
     eventually("the port to close", || async {
-        TcpStream::connect(nodes[0][0]).await.err().context("it is open")
+        TcpStream::connect(nodes[0][0]).await.err().context("the port is still open")
     })
     .await?;
     cluster.stop().await;
@@ -130,7 +130,7 @@ async fn every_node_serves_an_ingress_until_it_is_deleted() -> Result<()> {
 async fn new_certificate_applies_immediately_without_exposing_other_secrets() -> Result<()> {
     let (cluster, nodes) = start(1, &application(1, 1, "")).await?;
     ensure!(cluster.event("hello", "CertificateNotUsable").await?.contains("hello-tls does not exist"));
-    answers_with(nodes[0][0], 200).await?;
+    wait_for_http_status(nodes[0][0], 200).await?;
     for _ in 0..2 {
         let authority = Pki::load_or_create(None)?;
         let request =
@@ -142,7 +142,11 @@ async fn new_certificate_applies_immediately_without_exposing_other_secrets() ->
         let connector =
             tokio_rustls::TlsConnector::from(Arc::new(coracle_pki::tls::client(None, authority.ca_pem())?));
         let response = eventually("the certificate from this CA", || async {
-            ask(connector.connect(HOST.try_into()?, TcpStream::connect(nodes[0][1]).await?).await?, "/").await
+            send_request(
+                connector.connect(HOST.try_into()?, TcpStream::connect(nodes[0][1]).await?).await?,
+                "/",
+            )
+            .await
         });
         ensure!(response.await?.0 == 200);
     }
@@ -153,7 +157,13 @@ async fn new_certificate_applies_immediately_without_exposing_other_secrets() ->
     );
     Api::<Ingress>::default_namespaced(cluster.client()).delete("hello", &DeleteParams::default()).await?;
     eventually("the copy to be removed", || async {
-        copies.list(&ListParams::default()).await?.items.is_empty().then_some(()).context("it is there")
+        copies
+            .list(&ListParams::default())
+            .await?
+            .items
+            .is_empty()
+            .then_some(())
+            .context("the copy still exists")
     })
     .await?;
     cluster.stop().await;
@@ -181,7 +191,7 @@ async fn rollouts_and_evictions_lose_no_request() -> Result<()> {
         .await
     };
     settled(0).await?;
-    try_join_all(nodes.iter().map(|[http, _]| answers_with(*http, 200))).await?;
+    try_join_all(nodes.iter().map(|[http, _]| wait_for_http_status(*http, 200))).await?;
     let is_done = AtomicBool::new(false);
     let load = try_join_all(nodes.iter().cycle().take(4).map(async |[http, _]| {
         while !is_done.load(Ordering::Relaxed) {
@@ -207,7 +217,7 @@ async fn rollouts_and_evictions_lose_no_request() -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn the_death_of_a_node_with_most_pods_loses_no_request() -> Result<()> {
+async fn node_failure_loses_no_requests() -> Result<()> {
     let on = |node: &str, replicas| {
         let placed = format!("      nodeName: {node}\n      containers:");
         let pinned = application(replicas, 1, "").replace("      containers:", &placed);
@@ -241,7 +251,7 @@ async fn the_death_of_a_node_with_most_pods_loses_no_request() -> Result<()> {
 async fn network_policies_apply_to_client() -> Result<()> {
     let (cluster, nodes) = start(2, &application(1, 1, "")).await?;
     let all_answer =
-        async |status| try_join_all(nodes.iter().map(|[http, _]| answers_with(*http, status))).await;
+        async |status| try_join_all(nodes.iter().map(|[http, _]| wait_for_http_status(*http, status))).await;
     all_answer(200).await?;
     for (range, status) in [("192.0.2.0/24", 502), ("127.0.0.0/8", 200)] {
         let spec = json!({"podSelector": {}, "ingress": [{"from": [{"ipBlock": {"cidr": range}}]}]});
@@ -265,8 +275,8 @@ async fn requests_wake_an_application_at_zero_and_probes_do_not() -> Result<()> 
         ))
         .await?;
     let http = nodes[0][0];
-    answers_with(http, 200).await?;
-    eventually("zero, although it is probed", || async {
+    wait_for_http_status(http, 200).await?;
+    eventually("the workload to scale to zero despite probes", || async {
         ensure!(get(http, "/healthz").await?.0 == 503 && pods(&cluster, "app").await?.is_empty());
         Ok(())
     })
@@ -283,8 +293,8 @@ async fn request_reports_activation_failure() -> Result<()> {
     let nowhere = application(1, 1, annotations)
         .replace("      containers:", "      nodeSelector: {zone: none}\n      containers:");
     let (cluster, nodes) = start(1, &nowhere).await?;
-    eventually("the reason", || async {
-        let why = answers_with(nodes[0][0], 503).await?;
+    eventually("the activation failure to be reported", || async {
+        let why = wait_for_http_status(nodes[0][0], 503).await?;
         ensure!(
             why.contains("no pod became ready in time") && why.contains("node affinity/selector"),
             "{why}"
@@ -293,16 +303,16 @@ async fn request_reports_activation_failure() -> Result<()> {
     })
     .await?;
     let matching = RequestMatch { user: Some("system:kube-proxy".to_owned()), ..RequestMatch::default() };
-    let refusal = RequestFault {
+    let rejection = RequestFault {
         matching,
         verbs: vec!["patch".to_owned()],
         status: Some(500),
         ..RequestFault::default()
     };
-    cluster.controls().inject(Fault::Api(refusal)).await?;
-    eventually("the other reason", || async {
+    cluster.controls().inject(Fault::Api(rejection)).await?;
+    eventually("the API server failure to be reported", || async {
         // Two, so that the load changes and is reported.
-        let reasons = try_join_all([(); 2].map(|()| answers_with(nodes[0][0], 503))).await?;
+        let reasons = try_join_all([(); 2].map(|()| wait_for_http_status(nodes[0][0], 503))).await?;
         ensure!(reasons[0].contains("cannot write to the API server"), "{reasons:?}");
         Ok(())
     })

@@ -1,4 +1,4 @@
-//! The real kubectl, unmodified.
+//! Tests with an unmodified kubectl.
 
 use std::path::{Path, PathBuf};
 
@@ -89,10 +89,10 @@ async fn deploys_scales_and_rolls_back() -> Result<()> {
     ensure!(run(environment.into()).await?.contains("GREETING"));
     run("rollout undo deployment/hello".into()).await?;
     run("rollout status deployment/hello --timeout=120s".into()).await?;
-    ensure!(run(environment.into()).await?.is_empty(), "the template before is back");
+    ensure!(run(environment.into()).await?.is_empty(), "the previous template should be restored");
     ensure!(run("get events".into()).await?.contains("Scheduled"));
     run(format!("delete -f {HELLO}")).await?;
-    eventually("nothing to be left", || async {
+    eventually("all objects to be deleted", || async {
         let left = run("get pods -o name".into()).await?;
         ensure!(left.is_empty(), "{left}");
         Ok(())
@@ -114,8 +114,8 @@ async fn errors_match_kubernetes() -> Result<()> {
     ] {
         let arguments: Vec<&str> = line.split(' ').collect();
         let output = cluster.run_raw(&program, &arguments).await?;
-        let said = String::from_utf8_lossy(&output.stderr);
-        ensure!(!output.status.success() && said.contains(wanted), "{line}: {said}");
+        let messages = String::from_utf8_lossy(&output.stderr);
+        ensure!(!output.status.success() && messages.contains(wanted), "{line}: {messages}");
     }
     let file = tempfile::NamedTempFile::new()?;
     let path = file.path().display().to_string();
@@ -128,8 +128,8 @@ async fn errors_match_kubernetes() -> Result<()> {
     ] {
         std::fs::write(file.path(), text)?;
         let output = cluster.run_raw(&program, &["apply", "-f", &path]).await?;
-        let said = String::from_utf8_lossy(&output.stderr);
-        ensure!(!output.status.success() && said.contains(wanted), "{text}: {said}");
+        let messages = String::from_utf8_lossy(&output.stderr);
+        ensure!(!output.status.success() && messages.contains(wanted), "{text}: {messages}");
     }
     cluster.stop().await;
     Ok(())

@@ -27,10 +27,10 @@ fn container(pod: &Pod) -> Option<&ContainerStatus> {
     pod.status.as_ref()?.container_statuses.as_ref()?.first()
 }
 
-/// Waits for the pod's container to end, and returns exit code and reason.
+/// Waits for the pod's container to exit, and returns the exit code and reason.
 async fn wait_for_exit(cluster: &Cluster, name: &str) -> Result<(i32, String, String)> {
     let pods: Api<Pod> = Api::default_namespaced(cluster.client());
-    eventually(&format!("{name} to end"), || async {
+    eventually(&format!("{name} to exit"), || async {
         let pod = pods.get(name).await?;
         let state = container(&pod).and_then(|c| c.state.as_ref()?.terminated.clone());
         match state {
@@ -155,7 +155,7 @@ async fn termination_reasons_match_kubernetes() -> Result<()> {
     .await?;
     for name in ["ok", "err"] {
         let address = pods.get(name).await?.status.and_then(|status| status.pod_ip);
-        ensure!(address.is_some(), "{name} ended without an address");
+        ensure!(address.is_some(), "{name} exited without a pod IP");
     }
     cluster.stop().await;
     Ok(())
@@ -219,7 +219,7 @@ async fn kills_spinning_guest_without_affecting_others() -> Result<()> {
     ensure!(wait_for_exit(&cluster, "beside").await?.0 == 0);
     let pods: Api<Pod> = Api::default_namespaced(cluster.client());
     pods.delete("spin", &DeleteParams::default()).await?;
-    eventually("the spinning pod to be gone", || async {
+    eventually("the spinning pod to be deleted", || async {
         ensure!(pods.get_opt("spin").await?.is_none());
         Ok(())
     })
@@ -262,7 +262,7 @@ spec:
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn init_containers_come_first() -> Result<()> {
+async fn init_containers_run_first() -> Result<()> {
     let cluster = Cluster::start().await?;
     cluster
         .apply(
@@ -324,8 +324,8 @@ async fn an_exit_code_restarts_all_containers_in_place() -> Result<()> {
             let own = all.iter().find(|one| one.name == name)?;
             own.last_state.as_ref()?.terminated.as_ref()?.reason.clone()
         };
-        let told = (before("web"), before("other"));
-        ensure!(told == (Some("Error".into()), Some("RestartingAllContainers".into())), "{told:?}");
+        let reported = (before("web"), before("other"));
+        ensure!(reported == (Some("Error".into()), Some("RestartingAllContainers".into())), "{reported:?}");
         Ok(())
     })
     .await?;

@@ -35,10 +35,10 @@ async fn malformed_requests_return_status() -> Result<()> {
     refused(&client, maps, serde_json::to_vec(&wrong)?, 422).await?;
     let quantity = json!({"apiVersion": "v1", "kind": "Pod", "metadata": {"name": "p"},
         "spec": {"containers": [{"name": "c", "image": "i", "resources": {"requests": {"cpu": "1e9999999999"}}}]}});
-    let began = std::time::Instant::now();
+    let started_at = std::time::Instant::now();
     let request = http_request("/api/v1/namespaces/default/pods", serde_json::to_vec(&quantity)?)?;
     ensure!(client.request::<Value>(request).await.is_err());
-    ensure!(began.elapsed().as_secs() < 5, "a quantity took {:?}", began.elapsed());
+    ensure!(started_at.elapsed().as_secs() < 5, "a quantity took {:?}", started_at.elapsed());
     let api: Api<ConfigMap> = Api::default_namespaced(client);
     let good: ConfigMap = serde_json::from_value(json!({"metadata": {"name": "still-alive"}}))?;
     api.create(&PostParams::default(), &good).await?;
@@ -57,8 +57,8 @@ async fn server_side_apply_shares_fields_and_refuses_conflicts() -> Result<()> {
         maps.patch("tug", &params, &Patch::Apply(&body)).await
     };
     apply(PatchParams::apply("alpha"), json!({"rope": "long", "flag": "red"})).await?;
-    let answer = apply(PatchParams::apply("beta"), json!({"rope": "short"})).await;
-    ensure!(matches!(&answer, Err(kube::Error::Api(s)) if s.code == 409), "{answer:?}");
+    let response = apply(PatchParams::apply("beta"), json!({"rope": "short"})).await;
+    ensure!(matches!(&response, Err(kube::Error::Api(s)) if s.code == 409), "{response:?}");
     apply(PatchParams::apply("beta").force(), json!({"rope": "short", "own": "b"})).await?;
     // alpha no longer owns `rope` and drops `flag`; beta's fields remain.
     let left = apply(PatchParams::apply("alpha"), json!({})).await?;
@@ -86,7 +86,7 @@ async fn long_lists_do_not_stall_server() -> Result<()> {
     let map = json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": "m"}});
     let pods = "/api/v1/namespaces/default/pods";
     let maps = "/api/v1/namespaces/default/configmaps";
-    let began = std::time::Instant::now();
+    let started_at = std::time::Instant::now();
     for (method, path, kind, body) in [
         ("POST", maps.to_owned(), "application/json", map),
         ("POST", format!("{pods}?dryRun=All"), "application/json", long.clone()),
@@ -100,10 +100,10 @@ async fn long_lists_do_not_stall_server() -> Result<()> {
         ),
     ] {
         let request = http::Request::builder().method(method).uri(&path).header("content-type", kind);
-        let answer = client.request::<Value>(request.body(serde_json::to_vec(&body)?)?).await;
-        ensure!(matches!(answer, Ok(_) | Err(kube::Error::Api(_))), "{path}: {answer:?}");
+        let response = client.request::<Value>(request.body(serde_json::to_vec(&body)?)?).await;
+        ensure!(matches!(response, Ok(_) | Err(kube::Error::Api(_))), "{path}: {response:?}");
     }
-    ensure!(began.elapsed().as_secs() < 240, "the requests took {:?}", began.elapsed());
+    ensure!(started_at.elapsed().as_secs() < 240, "the requests took {:?}", started_at.elapsed());
     cluster.stop().await;
     Ok(())
 }
@@ -141,9 +141,9 @@ spec:
             other => anyhow::bail!("{user}: {other:?}"),
         }
     };
-    coracle_testkit::eventually("eve to be refused for load", || async {
-        let answer = ask("eve").await?;
-        ensure!(answer == (429, 1), "{answer:?}");
+    coracle_testkit::eventually("eve to be throttled", || async {
+        let response = ask("eve").await?;
+        ensure!(response == (429, 1), "{response:?}");
         Ok(())
     })
     .await?;

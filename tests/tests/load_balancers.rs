@@ -1,4 +1,4 @@
-//! LoadBalancer Services: at the nodes' addresses, or at one of a range.
+//! LoadBalancer Services, exposed at node addresses or at an address from a configured range.
 
 use std::net::Ipv4Addr;
 
@@ -32,20 +32,20 @@ spec: {{type: LoadBalancer, selector: {{app: web}}, ports: [{{port: {PORT}, targ
 
 async fn has_addresses(cluster: &Cluster, name: &str, expected: &[Ipv4Addr]) -> Result<()> {
     let services: Api<Service> = Api::default_namespaced(cluster.client());
-    eventually(&format!("{name} to be at {expected:?}"), || async {
+    eventually(&format!("{name} to have the addresses {expected:?}"), || async {
         let ingress = services.get(name).await?.status.and_then(|status| status.load_balancer?.ingress);
         let found: Vec<Ipv4Addr> =
             ingress.iter().flatten().filter_map(|it| it.ip.as_ref()?.parse().ok()).collect();
-        ensure!(found == expected, "it is at {found:?}");
+        ensure!(found == expected, "found addresses {found:?}");
         Ok(())
     })
     .await
 }
 
-async fn answers(cluster: &Cluster, address: Ipv4Addr, expected: bool) -> Result<()> {
-    eventually(&format!("answers at {address}: {expected}"), || async {
-        let answer = cluster.http_get(address, PORT, "/").await;
-        ensure!(answer.is_ok() == expected, "{answer:?}");
+async fn wait_for_response(cluster: &Cluster, address: Ipv4Addr, expected: bool) -> Result<()> {
+    eventually(&format!("reachability of {address} to be {expected}"), || async {
+        let response = cluster.http_get(address, PORT, "/").await;
+        ensure!(response.is_ok() == expected, "{response:?}");
         Ok(())
     })
     .await
@@ -60,19 +60,19 @@ async fn the_nodes_serve_a_port_for_one_service_at_a_time() -> Result<()> {
     cluster.apply(&service("first", "")).await?;
     has_addresses(&cluster, "first", &nodes).await?;
     for node in nodes {
-        answers(&cluster, node, true).await?;
+        wait_for_response(&cluster, node, true).await?;
     }
     cluster.apply(&service("second", "externalTrafficPolicy: Local")).await?;
     ensure!(
         cluster.event("second", "SyncLoadBalancerFailed").await?.contains("in use by Service default/first")
     );
     cluster.apply(&service("first", "loadBalancerSourceRanges: [192.0.2.0/24]")).await?;
-    answers(&cluster, nodes[0], false).await?;
+    wait_for_response(&cluster, nodes[0], false).await?;
 
     Api::<Service>::default_namespaced(cluster.client()).delete("first", &Default::default()).await?;
     has_addresses(&cluster, "second", &nodes[..1]).await?;
-    answers(&cluster, nodes[0], true).await?;
-    answers(&cluster, nodes[1], false).await?;
+    wait_for_response(&cluster, nodes[0], true).await?;
+    wait_for_response(&cluster, nodes[1], false).await?;
     has_addresses(&cluster, "foreign", &[]).await?;
     cluster.stop().await;
     Ok(())
@@ -98,7 +98,7 @@ async fn each_service_gets_an_address_of_the_range_for_tcp_and_udp() -> Result<(
     cluster.apply(&service("chosen", &format!("loadBalancerIP: {}", address(9)))).await?;
     for (name, last) in [("any", 1), ("chosen", 9)] {
         has_addresses(&cluster, name, &[address(last)]).await?;
-        answers(&cluster, address(last), true).await?;
+        wait_for_response(&cluster, address(last), true).await?;
     }
     let echo = "apiVersion: v1
 kind: Pod
@@ -117,7 +117,11 @@ spec: {type: LoadBalancer, selector: {app: echo}, ports: [{port: 5300, protocol:
     let socket = UdpSocket::bind("127.0.0.1:0").await?;
     eventually("a datagram to arrive", || async {
         socket.send_to(b"ping\n", (address(2), 5300)).await?;
-        pods.logs("echo", &Default::default()).await?.contains("ping").then_some(()).context("none has")
+        pods.logs("echo", &Default::default())
+            .await?
+            .contains("ping")
+            .then_some(())
+            .context("no datagram received")
     })
     .await?;
     cluster.stop().await;

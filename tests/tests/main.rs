@@ -1,4 +1,4 @@
-//! End-to-end tests of a whole cluster, one module per behaviour.
+//! End-to-end tests of a whole cluster, one module per behavior.
 
 mod aggregation;
 mod attacks;
@@ -13,24 +13,22 @@ mod controllers;
 mod conversations;
 mod corrupt_objects;
 mod exec;
-mod external;
+mod external_etcd;
 mod fake_nodes;
 mod faults;
 mod files;
-mod front;
 mod gateway_api;
+mod http_frontend;
 mod images;
 mod ingress;
 mod kubectl;
 mod kubelet;
 mod limits;
 mod load_balancers;
-mod main_job;
 mod network;
 mod networkpolicies;
 mod nodes;
 mod operator;
-mod outside;
 mod policies;
 mod pressure;
 mod protobuf;
@@ -42,8 +40,10 @@ mod scale_to_zero;
 mod scheduler;
 mod security;
 mod servers;
-mod statics;
-mod upkeep;
+mod smoke;
+mod static_pods;
+mod stub_server;
+mod system_objects;
 mod usage;
 mod volumes;
 mod watch;

@@ -26,13 +26,13 @@ spec:
 ";
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_service_answers_from_either_node() -> Result<()> {
+async fn service_is_reachable_from_either_node() -> Result<()> {
     let cluster = Cluster::start().agents(2).await?;
     cluster.apply(WEB).await?;
     cluster.ready_pod("default", "web").await?;
     let port = cluster.node_port("default", "web").await?;
     for node in 0..2 {
-        let body = eventually(&format!("node {node} to answer"), || async {
+        let body = eventually(&format!("node {node} to respond"), || async {
             let (code, body) = cluster.http_get(cluster.node_ip(node), port, "/").await?;
             ensure!(code == 200);
             Ok(body)
@@ -45,7 +45,7 @@ async fn a_service_answers_from_either_node() -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_service_without_a_selector_leads_to_its_endpoints() -> Result<()> {
+async fn selectorless_service_routes_to_its_endpoints() -> Result<()> {
     let cluster = Cluster::start().agents(1).await?;
     cluster.apply(WEB).await?;
     cluster.ready_pod("default", "web").await?;
@@ -84,7 +84,7 @@ async fn api_server_proxies_to_pods_and_services() -> Result<()> {
     cluster.ready_pod("default", "web").await?;
     for target in ["pods/web:8080", "pods/web", "services/web:80", "services/http:web:"] {
         let path = format!("/api/v1/namespaces/default/{target}/proxy/some/where?x=1");
-        let body = eventually(&format!("{target} to answer"), || async {
+        let body = eventually(&format!("{target} to respond"), || async {
             Ok(cluster.client().request_text(http::Request::get(&path).body(Vec::new())?).await?)
         })
         .await?;
@@ -215,15 +215,15 @@ spec:
         .await?;
     cluster.ready_pod("default", "echo").await?;
     let port = cluster.node_port("default", "echo").await?;
-    let said = eventually("the echo", || async {
+    let output = eventually("the echo", || async {
         let mut stream = tokio::net::TcpStream::connect((cluster.node_ip(0), port)).await?;
         stream.write_all(b"ahoy\n").await?;
-        let mut answer = [0; 5];
-        stream.read_exact(&mut answer).await?;
-        Ok(answer)
+        let mut reply = [0; 5];
+        stream.read_exact(&mut reply).await?;
+        Ok(reply)
     })
     .await?;
-    ensure!(&said == b"ahoy\n");
+    ensure!(&output == b"ahoy\n");
     cluster.stop().await;
     Ok(())
 }

@@ -30,8 +30,8 @@ async fn readiness_comes_from_current_kubelet() -> Result<()> {
         let status = nodes.get("node-1").await?.status.context("no status")?;
         // Each start picks a new port, so the previous run's would be stale.
         let port = status.daemon_endpoints.and_then(|all| all.kubelet_endpoint).context("no port")?.port;
-        let dialled = tokio::net::TcpStream::connect((cluster.node_ip(0), u16::try_from(port)?)).await;
-        ensure!(dialled.is_ok(), "no listener on port {port}: {dialled:?}");
+        let dialed = tokio::net::TcpStream::connect((cluster.node_ip(0), u16::try_from(port)?)).await;
+        ensure!(dialed.is_ok(), "no listener on port {port}: {dialed:?}");
         cluster.stop().await;
     }
     Ok(())
@@ -46,21 +46,21 @@ async fn emits_node_startup_events() -> Result<()> {
         ("NodeReady", "Node node-1 status is now: NodeReady"),
         ("RegisteredNode", "Node node-1 event: Registered Node node-1 in Controller"),
     ] {
-        let told = cluster.event("node-1", reason).await?;
-        ensure!(told == message, "{reason}: {told}");
+        let reported = cluster.event("node-1", reason).await?;
+        ensure!(reported == message, "{reason}: {reported}");
     }
     cluster.stop().await;
     Ok(())
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_deleted_node_comes_back_with_its_lease() -> Result<()> {
+async fn deleted_node_reregisters_with_lease() -> Result<()> {
     let cluster = Cluster::start().await?;
     let nodes: Api<Node> = Api::all(cluster.client());
     let leases: Api<Lease> = Api::namespaced(cluster.client(), "kube-node-lease");
     let before = nodes.get("node-1").await?.metadata.uid;
     nodes.delete("node-1", &DeleteParams::default()).await?;
-    eventually("another node of the same name, and its lease", || async {
+    eventually("the Node and its Lease to be recreated", || async {
         let node = nodes.get("node-1").await?;
         ensure!(node.metadata.uid != before && ready(&node).is_some_and(|(status, _)| status == "True"));
         let owners = leases.get("node-1").await?.metadata.owner_references.unwrap_or_default();
@@ -139,7 +139,7 @@ spec:
     ensure!(logs.is_dir());
     let pods: Api<Pod> = Api::default_namespaced(cluster.client());
     pods.delete("door", &DeleteParams::default()).await?;
-    eventually("the logs to be gone", || async {
+    eventually("the logs to be deleted", || async {
         ensure!(!logs.exists());
         Ok(())
     })

@@ -77,12 +77,12 @@ async fn an_operator_reconciles_and_cleans_up() -> Result<()> {
     eventually("the Secret", || colour("red")).await?;
     let change = Patch::Merge(json!({"data": {"colour": "blue"}}));
     maps.patch("boat", &PatchParams::default(), &change).await?;
-    eventually("the change", || colour("blue")).await?;
+    eventually("the change to be reconciled", || colour("blue")).await?;
     // A deleted owned object is recreated.
     secrets.delete("boat", &DeleteParams::default()).await?;
-    eventually("the Secret to be back", || colour("blue")).await?;
-    eventually("the reflector to know", || async {
-        let known = reader.get(&ObjectRef::new("boat").within("default")).context("not there")?;
+    eventually("the Secret to be recreated", || colour("blue")).await?;
+    eventually("the reflector to observe the object", || async {
+        let known = reader.get(&ObjectRef::new("boat").within("default")).context("not found")?;
         ensure!(known.finalizers() == [FINALIZER] && known.data == maps.get("boat").await?.data);
         Ok(())
     })
@@ -98,7 +98,7 @@ async fn an_operator_reconciles_and_cleans_up() -> Result<()> {
     })
     .await?;
     ensure!(maps.get("gone").await?.data.unwrap_or_default()["boat"] == "cleaned");
-    eventually("the garbage collector", || async {
+    eventually("the Secret to be garbage collected", || async {
         ensure!(secrets.get_opt("boat").await?.is_none(), "the Secret is still there");
         Ok(())
     })

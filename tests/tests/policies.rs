@@ -21,16 +21,16 @@ async fn component_admits_pods_and_honors_failure_policy() -> Result<()> {
     let manifest = include_str!("../../wasm-samples/policy.yaml");
     let (definition, policy) = manifest.split_once("\n---\n").unwrap_or_default();
     cluster.apply(definition).await?;
-    eventually("the policy to be taken", || cluster.apply(policy)).await?;
+    eventually("the policy to be accepted", || cluster.apply(policy)).await?;
 
     let pods: Api<Pod> = Api::default_namespaced(cluster.client());
-    let made = async |image: &str| match pods.create(&PostParams::default(), &pod(image)?).await {
+    let created = async |image: &str| match pods.create(&PostParams::default(), &pod(image)?).await {
         Ok(_) => Ok(None),
         Err(kube::Error::Api(status)) => Ok(Some((status.code, status.message))),
         Err(error) => bail!(error),
     };
-    ensure!(made("coracle.local/samples/hello:latest").await?.is_none());
-    let refused = made("docker.io/library/nginx").await?;
+    ensure!(created("coracle.local/samples/hello:latest").await?.is_none());
+    let refused = created("docker.io/library/nginx").await?;
     ensure!(refused.as_ref().is_some_and(|(code, why)| *code == 403 && why.contains("nginx")), "{refused:?}");
 
     let kind = GroupVersionKind::gvk("admission.coracle.dev", "v1alpha1", "WasmAdmissionPolicy");
@@ -46,7 +46,7 @@ async fn component_admits_pods_and_honors_failure_policy() -> Result<()> {
             let spec = json!({"spec": {"image": format!("coracle.local/samples/{component}:latest"),
                 "failurePolicy": failure_policy, "timeoutMilliseconds": 500, "memoryMebibytes": 16}});
             policies.patch("known-images", &PatchParams::default(), &Patch::Merge(spec)).await?;
-            let outcome = made("docker.io/library/nginx").await?;
+            let outcome = created("docker.io/library/nginx").await?;
             let is_right = match &outcome {
                 None => failure_policy == "Ignore",
                 Some((code, why)) => failure_policy == "Fail" && *code == 500 && why.contains(wanted),
@@ -75,10 +75,10 @@ async fn check_loaded_policy(cluster: Cluster, server: usize) -> Result<()> {
     let manifest = include_str!("../../wasm-samples/policy.yaml").replace("coracle.local/samples/", "mine/");
     let (definition, policy) = manifest.split_once("\n---\n").unwrap_or_default();
     cluster.apply(definition).await?;
-    eventually("the policy to be taken", || cluster.apply(policy)).await?;
+    eventually("the policy to be accepted", || cluster.apply(policy)).await?;
 
     let pods: Api<Pod> = Api::default_namespaced(cluster.client_of(server));
-    eventually("the policy to refuse a pod", || async {
+    eventually("the policy to reject a pod", || async {
         match pods.create(&PostParams::default(), &pod("nginx")?).await {
             Err(kube::Error::Api(status)) if status.code == 403 && status.message.contains("nginx") => Ok(()),
             other => bail!("{other:?}"),

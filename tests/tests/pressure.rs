@@ -45,7 +45,7 @@ async fn higher_priority_pod_preempts_another() -> Result<()> {
     cluster.apply(&pod("more", "  priorityClassName: high\n", &all)).await?;
     cluster.ready_pod("default", "more").await?;
     let pods: Api<Pod> = Api::default_namespaced(cluster.client());
-    ensure!(pods.get_opt("less").await?.is_none(), "both run");
+    ensure!(pods.get_opt("less").await?.is_none(), "both pods are running");
     ensure!(cluster.event("less", "Preempted").await?.contains("on node node-1"));
     cluster.stop().await;
     Ok(())
@@ -117,14 +117,14 @@ async fn resizes_and_debugs_running_pod() -> Result<()> {
         let has = status[0].resources.as_ref().and_then(|r| r.limits.as_ref()?.get("memory").cloned());
         ensure!(has.is_some_and(|memory| memory.0 == "96Mi"), "{status:?}");
         let was = before.status.as_ref().and_then(|s| s.container_statuses.clone()).context("no status")?;
-        ensure!(status[0].container_id == was[0].container_id, "it was restarted");
+        ensure!(status[0].container_id == was[0].container_id, "the container was restarted");
         Ok(())
     })
     .await?;
     let huge = json!({"requests": {"memory": "900Ti"}, "limits": {"memory": "900Ti"}});
     let patch = json!({"spec": {"containers": [{"name": "c", "resources": huge}]}});
     pods.patch_subresource("resize", "web", &params, &Patch::Strategic(patch)).await?;
-    eventually("the node to refuse", || async {
+    eventually("the node to reject the resize", || async {
         let status = pods.get("web").await?.status.unwrap_or_default();
         let pending = status.conditions.iter().flatten().find(|one| one.type_ == "PodResizePending");
         ensure!(pending.is_some_and(|one| one.reason.as_deref() == Some("Infeasible")), "{status:?}");
@@ -135,10 +135,10 @@ async fn resizes_and_debugs_running_pod() -> Result<()> {
     let look = json!({"name": "look", "image": "coracle.local/samples/cli:latest", "args": ["echo:looking"]});
     let patch = json!({"spec": {"ephemeralContainers": [look]}});
     pods.patch_subresource("ephemeralcontainers", "web", &params, &Patch::Strategic(patch)).await?;
-    eventually("the ephemeral container to have looked", || async {
+    eventually("the ephemeral container to exit", || async {
         let status = pods.get("web").await?.status.unwrap_or_default();
         let look = status.ephemeral_container_statuses.and_then(|all| all.into_iter().next());
-        let end = look.and_then(|look| look.state?.terminated).context("it has not ended")?;
+        let end = look.and_then(|look| look.state?.terminated).context("the container has not exited")?;
         ensure!(end.exit_code == 0, "{end:?}");
         Ok(())
     })

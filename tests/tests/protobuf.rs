@@ -1,4 +1,4 @@
-//! Protobuf bodies, as client-go sends and asks for them.
+//! Protobuf requests and responses, as used by client-go.
 
 use std::path::Path;
 
@@ -11,8 +11,8 @@ use serde_json::Value;
 use crate::cluster::Cluster;
 
 const PROTOBUF: &str = "application/vnd.kubernetes.protobuf";
-const OPENAPI_ASKED: &str = "application/com.github.proto-openapi.spec.v2@v1.0+protobuf";
-const OPENAPI_SENT: &str = "application/com.github.proto-openapi.spec.v2.v1.0+protobuf";
+const OPENAPI_ACCEPT: &str = "application/com.github.proto-openapi.spec.v2@v1.0+protobuf";
+const OPENAPI_CONTENT_TYPE: &str = "application/com.github.proto-openapi.spec.v2.v1.0+protobuf";
 const KITES: &str = "apiVersion: apiextensions.k8s.io/v1
 kind: CustomResourceDefinition
 metadata: {name: kites.gold.test}
@@ -27,7 +27,7 @@ spec:
     schema: {openAPIV3Schema: {type: object, x-kubernetes-preserve-unknown-fields: true}}
 ";
 
-/// Commands of kubectl that send protobuf and ask for it, and what they print.
+/// kubectl commands that use protobuf, with their expected output.
 const CREATED: &[(&str, &str)] = &[
     ("create namespace harbour", "namespace/harbour created"),
     ("create configmap chart -n harbour --from-literal=depth=4", "configmap/chart created"),
@@ -70,8 +70,8 @@ async fn kubectls_imperative_commands_work() -> Result<()> {
     let cluster = Cluster::start().agents(0).await?;
     let run = |line: &'static str| kubectl(&cluster, &program, line);
     for (line, wanted) in CREATED {
-        let said = run(line).await?;
-        ensure!(said.contains(wanted), "{line}: {said}");
+        let output = run(line).await?;
+        ensure!(output.contains(wanted), "{line}: {output}");
     }
     ensure!(run("get configmap chart -n harbour -o jsonpath={.data.depth}").await? == "4");
     ensure!(run("get secret key -n harbour -o jsonpath={.data.tide}").await? == "bG93");
@@ -85,10 +85,10 @@ async fn kubectls_imperative_commands_work() -> Result<()> {
     ensure!(!spec.contains_key("paused") && !spec.contains_key("minReadySeconds"), "{deployment}");
     ensure!(deployment["metadata"].get("selfLink").is_none(), "{deployment}");
 
-    eventually("the role to count", || async {
-        let asked = "auth can-i get configmaps -n harbour --as=system:serviceaccount:harbour:pilot";
-        let said = run(asked).await?;
-        ensure!(said.contains("yes"), "{said}");
+    eventually("the role to take effect", || async {
+        let requested = "auth can-i get configmaps -n harbour --as=system:serviceaccount:harbour:pilot";
+        let output = run(requested).await?;
+        ensure!(output.contains("yes"), "{output}");
         Ok(())
     })
     .await?;
@@ -96,8 +96,8 @@ async fn kubectls_imperative_commands_work() -> Result<()> {
     ensure!(token.split('.').count() == 3, "{token}");
 
     let again = cluster.run_raw(&program, &["create", "namespace", "harbour"]).await?;
-    let said = String::from_utf8_lossy(&again.stderr);
-    ensure!(!again.status.success() && said.contains("namespaces \"harbour\" already exists"), "{said}");
+    let output = String::from_utf8_lossy(&again.stderr);
+    ensure!(!again.status.success() && output.contains("namespaces \"harbour\" already exists"), "{output}");
     cluster.stop().await;
     Ok(())
 }
@@ -134,7 +134,7 @@ async fn responds_with_protobuf_where_supported() -> Result<()> {
         ("/api/v1/namespaces", partial.as_str(), 200, PROTOBUF),
         ("/apis", PROTOBUF, 200, PROTOBUF),
         ("/version", PROTOBUF, 200, "application/json"),
-        ("/openapi/v2", OPENAPI_ASKED, 200, OPENAPI_SENT),
+        ("/openapi/v2", OPENAPI_ACCEPT, 200, OPENAPI_CONTENT_TYPE),
         (kites, either.as_str(), 200, "application/json"),
         (kites, PROTOBUF, 406, PROTOBUF),
         (kites, partial.as_str(), 200, PROTOBUF),

@@ -1,4 +1,4 @@
-//! The Python client of Kubernetes, unmodified.
+//! Tests with the unmodified Kubernetes Python client.
 
 use std::path::Path;
 

@@ -1,4 +1,4 @@
-//! Images from registries: Debian's `docker-registry` with a password, and the cluster's own.
+//! Image pulls from a password-protected `docker-registry` and from the built-in registry.
 
 mod docker;
 
@@ -112,7 +112,7 @@ fn expect_error<T, E>(outcome: std::result::Result<T, E>) -> Result<E> {
 
 async fn wait_for_log(cluster: &Cluster, pod: &str, text: &str) -> Result<()> {
     let pods: Api<Pod> = Api::default_namespaced(cluster.client());
-    eventually(&format!("{pod} to say {text}"), || async {
+    eventually(&format!("{pod} to log {text}"), || async {
         let log = pods.logs(pod, &LogParams::default()).await?;
         ensure!(log.contains(text), "{log}");
         Ok(())
@@ -148,7 +148,7 @@ async fn waits_for(cluster: &Cluster, pod: &str, reason: &str) -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_private_registry_is_pulled_from_with_the_pods_secret() -> Result<()> {
+async fn pulls_from_private_registry_with_pull_secret() -> Result<()> {
     let Some(registry) = DockerRegistry::start().await? else { return Ok(()) };
     let image = registry.image("team/tool:v1");
     let outside = Puller::from(Store::open(None)?);
@@ -201,7 +201,7 @@ async fn a_private_registry_is_pulled_from_with_the_pods_secret() -> Result<()> 
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn ordinary_images_run_with_their_files_and_linux_images_are_refused_by_name() -> Result<()> {
+async fn runs_layered_images_and_rejects_linux_images() -> Result<()> {
     let Some(registry) = DockerRegistry::start().await? else { return Ok(()) };
     let dir = tempfile::tempdir()?;
     let mut archive = Archive::new();
@@ -228,11 +228,11 @@ async fn ordinary_images_run_with_their_files_and_linux_images_are_refused_by_na
     foreign.write(&bad)?;
 
     let outside = Puller::from(Store::open(None)?);
-    let refused = outside.load_archive(&bad, None).await.err().context("a Linux image was taken")?;
+    let refused = outside.load_archive(&bad, None).await.err().context("a Linux image was accepted")?;
     ensure!(refused.to_string().contains("linux/amd64"), "{refused}");
     let loaded = outside.load_archive(&good, None).await?;
     let image = outside.store().image(&loaded[0].1)?;
-    let root = image.root.as_ref().context("it has files")?.path().to_owned();
+    let root = image.root.as_ref().context("the image should have files")?.path().to_owned();
     ensure!(root.join("etc/new").exists() && !root.join("etc/old").exists());
     outside.push(&wasm, &wasm, &registry.login(), &Progress::default()).await?;
 
@@ -252,7 +252,7 @@ async fn ordinary_images_run_with_their_files_and_linux_images_are_refused_by_na
 
 /// An image volume exposes the image's files, regardless of its platform.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn an_image_is_a_volume() -> Result<()> {
+async fn mounts_image_volume() -> Result<()> {
     let Some(registry) = DockerRegistry::start().await? else { return Ok(()) };
     let data = registry.image("data:v1");
     let mut archive = Archive::new();
@@ -288,13 +288,14 @@ async fn an_image_is_a_volume() -> Result<()> {
 
 /// Pushes through the registry API as `docker push` does, for images that Coracle would reject.
 async fn push_raw(registry: &DockerRegistry, repository: &str, tag: &str, archive: &Archive) -> Result<()> {
-    let manifest = archive.manifests[0]["digest"].as_str().context("a digest")?.trim_start_matches("sha256:");
+    let manifest =
+        archive.manifests[0]["digest"].as_str().context("no digest")?.trim_start_matches("sha256:");
     for (hex, bytes) in archive.blobs.iter().filter(|(hex, _)| *hex != manifest) {
-        let begun =
+        let started_at =
             http(&registry.host, "POST", &format!("/v2/{repository}/blobs/uploads/"), None, b"").await?;
         let location =
-            begun.lines().find_map(|line| line.strip_prefix("Location: ")).context("a location")?;
-        let path = location.trim().splitn(4, '/').last().context("a path")?;
+            started_at.lines().find_map(|line| line.strip_prefix("Location: ")).context("no location")?;
+        let path = location.trim().splitn(4, '/').last().context("no path")?;
         let put = http(&registry.host, "PUT", &format!("/{path}&digest=sha256:{hex}"), None, bytes).await?;
         ensure!(put.starts_with("HTTP/1.1 201"), "{put}");
     }
@@ -317,9 +318,9 @@ async fn http(host: &str, method: &str, path: &str, kind: Option<&str>, body: &[
     let mut stream = tokio::net::TcpStream::connect(host).await?;
     stream.write_all(head.as_bytes()).await?;
     stream.write_all(body).await?;
-    let mut answer = String::new();
-    stream.read_to_string(&mut answer).await?;
-    Ok(answer)
+    let mut response = String::new();
+    stream.read_to_string(&mut response).await?;
+    Ok(response)
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -362,9 +363,9 @@ async fn pulls_are_deduplicated_resumed_and_verified() -> Result<()> {
     }
     ensure!(
         registry.requests("GET", &format!("blobs/{digest}"))? == 1,
-        "five pulls fetched it more than once"
+        "concurrent pulls fetched the blob more than once"
     );
-    ensure!(registry.requests("GET", "206")? >= 1, "it was fetched from the beginning");
+    ensure!(registry.requests("GET", "206")? >= 1, "the download was not resumed");
     let (done, total) = progress.done_and_total_bytes();
     ensure!(done == total && total > 3_000_000, "{done} of {total}");
 
@@ -379,7 +380,7 @@ async fn pulls_are_deduplicated_resumed_and_verified() -> Result<()> {
     let hex = digest.to_hex();
     let blob = registry.data().join(format!("docker/registry/v2/blobs/sha256/{}/{hex}/data", &hex[..2]));
     let mut changed = std::fs::read(&blob)?;
-    *changed.last_mut().context("it is not empty")? ^= 1;
+    *changed.last_mut().context("the blob is empty")? ^= 1;
     std::fs::write(&blob, changed)?;
     let corrupt = expect_error(Puller::from(Store::open(None)?).pull(&image, &registry.login()).await)?;
     ensure!(matches!(&*corrupt, PullError::Corrupt { .. }), "{corrupt}");
@@ -419,7 +420,7 @@ rules: [{apiGroups: [registry.coracle.dev], resources: [repositories], verbs: [g
     let accounts: Api<k8s_openapi::api::core::v1::ServiceAccount> = Api::namespaced(cluster.client(), "team");
     let request = serde_json::from_value(json!({"spec": {"audiences": []}}))?;
     let token = accounts.create_token_request("ci", &Default::default(), &request).await?;
-    let token = token.status.and_then(|status| status.token).context("a token")?;
+    let token = token.status.and_then(|status| status.token).context("no token")?;
     // No client certificate; the token is sent as a password, as registry tools do.
     let ca_pem = std::fs::read_to_string(cluster.kubeconfig())?;
     let ca_pem = ca_pem.lines().find_map(|line| line.trim().strip_prefix("certificate-authority-data: "));
@@ -452,20 +453,20 @@ subjects: [{kind: ServiceAccount, name: ci, namespace: team}]
     account.push_module(HELLO.into(), "coracle.local/team/new:v1", &login, &Progress::default()).await?;
     let elsewhere = "coracle.local/other/new:v1";
     let pushed = account.push_module(HELLO.into(), elsewhere, &login, &Progress::default()).await;
-    ensure!(pushed.is_err(), "a role in one namespace let into another");
+    ensure!(pushed.is_err(), "a role granted access to another namespace");
     cluster.stop().await;
     Ok(())
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_server_fetches_blobs_that_another_has() -> Result<()> {
+async fn server_fetches_blobs_from_peer() -> Result<()> {
     let cluster = Cluster::start().servers(2).agents(0).await?;
     let (first, credentials) = coracle_bootstrap::registry::registry_from_kubeconfig(&cluster.kubeconfig())?;
     let second = ClusterRegistry { url: cluster.url_of(1).to_owned(), tls: first.tls.clone() };
     let image = "coracle.local/app:v1";
     puller_of(&first)?.push_module(CLI.into(), image, &credentials, &Progress::default()).await?;
     let pulled = puller_of(&second)?;
-    let found = eventually("the second server to have it", || async {
+    let found = eventually("the second server to serve the image", || async {
         pulled.pull(image, &credentials).await.map_err(|error| anyhow::Error::msg(error.with_causes()))
     })
     .await?;
@@ -543,7 +544,7 @@ async fn mirrors_and_signatures_are_configured_by_files() -> Result<()> {
     let entry = beside.blob("application/vnd.oci.image.manifest.v1+json", manifest.as_bytes());
     beside.manifests.push(entry);
     push_raw(&registry, "library/tool", &format!("sha256-{}.sig", digest.to_hex()), &beside).await?;
-    pull().await.context("with its signature")?;
+    pull().await.context("failed to pull the signed image")?;
     Ok(())
 }
 
@@ -566,7 +567,7 @@ async fn collects_unused_images_when_disk_is_full() -> Result<()> {
         let probe = format!("{name}-probe");
         let image = format!("coracle.local/{name}:v1");
         cluster.apply(&pod(&probe, &image, "").replace("args:", "imagePullPolicy: Never, args:")).await?;
-        let found = eventually("the image to be there or not", || async {
+        let found = eventually("the pod to reveal whether the image is present", || async {
             let status = pods.get(&probe).await?.status.unwrap_or_default();
             let state = status.container_statuses.into_iter().flatten().find_map(|c| c.state);
             let state = state.context("no state")?;
@@ -585,7 +586,7 @@ async fn collects_unused_images_when_disk_is_full() -> Result<()> {
         Ok(())
     })
     .await?;
-    ensure!(left("used").await?, "an image went although a container has it");
+    ensure!(left("used").await?, "an image in use was removed");
     cluster.stop().await;
     Ok(())
 }

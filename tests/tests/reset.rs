@@ -1,4 +1,4 @@
-//! The reset of a namespace.
+//! Namespace reset.
 
 use anyhow::{Result, ensure};
 use coracle_testkit::eventually;
@@ -47,7 +47,7 @@ spec:
     wait_for_fields(&cluster, "/api/v1/namespaces/default/configmaps/kube-root-ca.crt", &[]).await?;
     // The second round needs the Service's address and port again.
     for _ in 0..2 {
-        eventually("the content to be taken", || cluster.apply(CONTENT)).await?;
+        eventually("the objects to be created", || cluster.apply(CONTENT)).await?;
         wait_for_pod_fields(&cluster, "stubborn", &[("/status/phase", json!("Running"))]).await?;
         cluster.controls().reset_namespace("default").await?;
         for (path, left) in [

@@ -1,4 +1,4 @@
-//! State on disk: what was acknowledged is there after a restart, and pods run again.
+//! Persistence: acknowledged writes survive a restart, and pods run again.
 
 use anyhow::{Result, ensure};
 use coracle_testkit::eventually;

@@ -71,14 +71,14 @@ async fn has_pods(cluster: &Cluster, count: usize) -> Result<()> {
     let pods: Api<Pod> = Api::default_namespaced(cluster.client());
     eventually(&format!("{count} pods"), || async {
         let found = pods.list(&ListParams::default().labels("app=web")).await?.items.len();
-        ensure!(found == count, "there are {found}");
+        ensure!(found == count, "found {found} pods");
         Ok(())
     })
     .await
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn connections_from_outside_and_from_pods_wake_a_deployment_and_probes_do_not_keep_it() -> Result<()> {
+async fn connections_wake_deployment_and_probes_do_not_prevent_idling() -> Result<()> {
     let cluster = Cluster::start().agents(2).await?;
     cluster.apply(&web("Deployment", "")).await?;
     ensure!(fetch(&cluster).await?.contains("web-"));
@@ -100,7 +100,7 @@ spec:
 ";
     cluster.apply(client).await?;
     let pods: Api<Pod> = Api::default_namespaced(cluster.client());
-    eventually("the pod's only attempt to be answered", || async {
+    eventually("the pod's single request to succeed", || async {
         let log = pods.logs("client", &LogParams::default()).await?;
         ensure!(log.contains("web-"), "{log}");
         Ok(())
@@ -108,8 +108,8 @@ spec:
     .await?;
 
     Api::<Deployment>::default_namespaced(cluster.client()).delete("web", &Default::default()).await?;
-    eventually("the mark to be removed", || async {
-        activation(&cluster).await?.is_none().then_some(()).context("it is there")
+    eventually("the activation annotation to be removed", || async {
+        activation(&cluster).await?.is_none().then_some(()).context("still present")
     })
     .await?;
     cluster.stop().await;
@@ -117,7 +117,7 @@ spec:
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn open_connections_set_the_size_of_a_stateful_set() -> Result<()> {
+async fn stateful_set_scales_with_open_connections() -> Result<()> {
     let cluster = Cluster::start().await?;
     let annotations = "scale.coracle.dev/target-concurrency: '2', scale.coracle.dev/max-replicas: '3'";
     cluster.apply(&web("StatefulSet", annotations)).await?;
@@ -196,7 +196,7 @@ spec: {size: 0, selector: app=web}
     cluster.apply(definition).await?;
     cluster.apply(SERVICE).await?;
     eventually("the kind to be served", || cluster.apply(site)).await?;
-    // No operator makes pods, so the connection times out, and the load ends.
+    // No operator creates pods, so the connection times out and the load drops to zero.
     let _connection = hold(&cluster, "site").await?;
     cluster.event("site", "ScaledToZero").await?;
     let resource = ApiResource::from_gvk(&GroupVersionKind::gvk("example.com", "v1", "Site"));

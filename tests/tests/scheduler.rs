@@ -88,11 +88,11 @@ async fn device_claims_are_reported_as_unavailable() -> Result<()> {
     let pods: Api<Pod> = Api::default_namespaced(cluster.client());
     eventually("a condition with a remedy", || async {
         let status = pods.get("claims").await?.status.unwrap_or_default();
-        let told = status.conditions.into_iter().flatten().filter_map(|condition| condition.message);
-        let told: Vec<String> = told.collect();
+        let reported = status.conditions.into_iter().flatten().filter_map(|condition| condition.message);
+        let reported: Vec<String> = reported.collect();
         ensure!(
-            told.iter().any(|message| message.contains("remove spec.resourceClaims from the pod")),
-            "{told:?}"
+            reported.iter().any(|message| message.contains("remove spec.resourceClaims from the pod")),
+            "{reported:?}"
         );
         Ok(())
     })
@@ -102,7 +102,7 @@ async fn device_claims_are_reported_as_unavailable() -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_cordoned_node_takes_no_pods() -> Result<()> {
+async fn scheduler_skips_cordoned_node() -> Result<()> {
     let cluster = Cluster::start().agents(2).await?;
     let nodes: Api<Node> = Api::all(cluster.client());
     let names: Vec<String> =
@@ -111,7 +111,7 @@ async fn a_cordoned_node_takes_no_pods() -> Result<()> {
         .patch(&names[0], &PatchParams::default(), &Patch::Merge(json!({"spec": {"unschedulable": true}})))
         .await?;
     // Nodes and pods have separate watches, so a new pod may be observed before an earlier node update.
-    eventually("others to have seen it", || async {
+    eventually("the node update to be observed", || async {
         let taints = nodes.get(&names[0]).await?.spec.and_then(|spec| spec.taints).unwrap_or_default();
         ensure!(taints.iter().any(|taint| taint.key == "node.kubernetes.io/unschedulable"), "{taints:?}");
         Ok(())

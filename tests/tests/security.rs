@@ -17,7 +17,7 @@ use kube::api::DeleteParams;
 use serde_json::{Value, json};
 
 use crate::cluster::Cluster;
-use crate::outside::serve;
+use crate::stub_server::serve;
 
 async fn curl(cluster: &Cluster, arguments: &[&str]) -> Result<Option<(u16, String)>> {
     let Some(program) = tool("curl") else { return Ok(None) };
@@ -57,7 +57,7 @@ async fn anonymous_user_reads_only_health_and_version() -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn bad_tokens_are_refused_and_identity_headers_ignored() -> Result<()> {
+async fn rejects_invalid_tokens_and_ignores_identity_headers() -> Result<()> {
     let cluster = Cluster::start().agents(0).await?;
     let url = format!("{}/api/v1/namespaces", server(&cluster)?);
     for header in [
@@ -76,7 +76,7 @@ async fn bad_tokens_are_refused_and_identity_headers_ignored() -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn files_are_for_their_owner_only() -> Result<()> {
+async fn files_have_owner_only_permissions() -> Result<()> {
     use std::os::unix::fs::PermissionsExt as _;
     let cluster = Cluster::start().agents(0).await?;
     let mode = std::fs::metadata(cluster.kubeconfig())?.permissions().mode();
@@ -163,7 +163,7 @@ async fn webhooks_authenticate_and_authorize() -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_secret_holds_a_token_of_its_account() -> Result<()> {
+async fn populates_service_account_token_secret() -> Result<()> {
     let cluster = Cluster::start().agents(0).await?;
     let secrets: Api<Secret> = Api::default_namespaced(cluster.client());
     let secret = |name: &str| {
@@ -177,7 +177,7 @@ type: kubernetes.io/service-account-token
     };
     let account = "{apiVersion: v1, kind: ServiceAccount, metadata: {name: deployer}}";
     cluster.apply(&format!("{account}\n---\n{}---\n{}", secret("first"), secret("second"))).await?;
-    let data = eventually("the Secret to be filled", || async {
+    let data = eventually("the Secret to be populated", || async {
         let data = secrets.get("first").await?.data.unwrap_or_default();
         ensure!(data.len() == 3, "{:?}", data.keys());
         Ok(data)
@@ -196,7 +196,7 @@ type: kubernetes.io/service-account-token
     let status = ask().await?;
     ensure!(status["user"]["username"] == "system:serviceaccount:default:deployer", "{status}");
     secrets.delete("first", &DeleteParams::default()).await?;
-    eventually("the token to be refused", || async {
+    eventually("the token to be rejected", || async {
         let status = ask().await?;
         ensure!(status["authenticated"] != true, "{status}");
         Ok(())

@@ -29,7 +29,7 @@ async fn servers_in_endpoints(client: &Client, expected: usize) -> Result<()> {
     eventually(&format!("{expected} servers behind default/kubernetes"), || async {
         let subsets = endpoints.get("kubernetes").await?.subsets.unwrap_or_default();
         let addresses: usize = subsets.iter().map(|s| s.addresses.as_ref().map_or(0, Vec::len)).sum();
-        ensure!(addresses == expected, "there are {addresses}");
+        ensure!(addresses == expected, "found {addresses} addresses");
         Ok(())
     })
     .await
@@ -57,11 +57,11 @@ async fn writes_are_visible_on_all_servers() -> Result<()> {
     for name in &expected {
         let event = seen.try_next().await?.context("the watch ended")?;
         let WatchEvent::Added(added) = event else { anyhow::bail!("{event:?}") };
-        ensure!(added.metadata.name.as_ref() == Some(name), "{:?} in place of {name}", added.metadata.name);
+        ensure!(added.metadata.name.as_ref() == Some(name), "got {:?}, expected {name}", added.metadata.name);
     }
     drop(seen);
 
-    // A stale write is refused wherever it comes from.
+    // Every server rejects a stale write.
     let with = |mut map: ConfigMap, value: &str| {
         map.data = Some([("k".to_owned(), value.to_owned())].into());
         map
@@ -84,11 +84,11 @@ async fn writes_are_visible_on_all_servers() -> Result<()> {
 async fn servers_never_allocate_duplicate_addresses() -> Result<()> {
     let cluster = Cluster::start().servers(3).agents(0).await?;
     let services = |n: usize| Api::<Service>::default_namespaced(cluster.client_of(n));
-    let making = (0..60).map(|n| {
+    let creating = (0..60).map(|n| {
         let at = services(n % 3);
         async move { anyhow::Ok(at.create(&PostParams::default(), &service(&format!("s{n}"))?).await?) }
     });
-    let created = try_join_all(making).await?;
+    let created = try_join_all(creating).await?;
     let addresses: BTreeSet<String> =
         created.iter().filter_map(|s| s.spec.as_ref()?.cluster_ip.clone()).collect();
     let ports: BTreeSet<i32> =
@@ -97,16 +97,16 @@ async fn servers_never_allocate_duplicate_addresses() -> Result<()> {
 
     // An address freed on one server can be requested on another; an allocated one cannot.
     let taken = created[0].spec.as_ref().and_then(|s| s.cluster_ip.clone()).context("no address")?;
-    let asking = |name: &str| -> Result<Service> {
+    let requesting = |name: &str| -> Result<Service> {
         let spec = json!({"clusterIP": taken, "ports": [{"port": 80}]});
         Ok(serde_json::from_value(json!({"metadata": {"name": name}, "spec": spec}))?)
     };
-    let refused = services(1).create(&PostParams::default(), &asking("again")?).await.err();
-    let refused = refused.context("an address was given twice")?.to_string();
+    let refused = services(1).create(&PostParams::default(), &requesting("again")?).await.err();
+    let refused = refused.context("an address was allocated twice")?.to_string();
     ensure!(refused.contains("already allocated"), "{refused}");
     services(2).delete("s0", &DeleteParams::default()).await?;
     eventually("the address to be free", || async {
-        services(1).create(&PostParams::default(), &asking("again")?).await?;
+        services(1).create(&PostParams::default(), &requesting("again")?).await?;
         Ok(())
     })
     .await?;
@@ -143,7 +143,7 @@ async fn a_custom_resource_is_served_by_every_server() -> Result<()> {
     ensure!(found.data["spec"]["oars"] == 2, "{:?}", found.data);
     definitions(1).delete("boats.example.com", &DeleteParams::default()).await?;
     for n in 0..3 {
-        eventually("boats to be gone", || async {
+        eventually("boats to be deleted", || async {
             ensure!(boats(n).list(&ListParams::default()).await.is_err());
             Ok(())
         })
@@ -154,7 +154,7 @@ async fn a_custom_resource_is_served_by_every_server() -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn servers_of_one_process_start_again() -> Result<()> {
+async fn in_process_servers_restart() -> Result<()> {
     let dir = tempfile::tempdir()?;
     let data = dir.path().join("data");
     let start = || Cluster::start().servers(3).agents(1).data_dir(&data);

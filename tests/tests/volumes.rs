@@ -1,4 +1,4 @@
-//! Volumes that outlive pods: provisioned ones, those of StatefulSets, and the host's own directories.
+//! Persistent storage: provisioned volumes, StatefulSet claims, and host paths.
 
 use std::path::Path;
 
@@ -12,7 +12,7 @@ use serde_json::json;
 
 use crate::cluster::Cluster;
 
-/// A pod that does `steps` with the volume mounted at `/data`, once.
+/// A pod that runs `steps` once with the volume mounted at `/data`.
 fn pod(name: &str, steps: &str, volume: &str) -> String {
     format!(
         "apiVersion: v1
@@ -55,11 +55,11 @@ async fn printed(cluster: &Cluster, name: &str) -> Result<String> {
     Ok(pods.logs(name, &LogParams::default()).await?.trim_end().to_owned())
 }
 
-async fn gone<K>(api: &Api<K>, name: &str) -> Result<()>
+async fn wait_for_deletion<K>(api: &Api<K>, name: &str) -> Result<()>
 where
     K: Clone + std::fmt::Debug + serde::de::DeserializeOwned,
 {
-    eventually(&format!("{name} to be gone"), || async {
+    eventually(&format!("{name} to be deleted"), || async {
         ensure!(api.get_opt(name).await?.is_none());
         Ok(())
     })
@@ -67,7 +67,7 @@ where
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_claim_is_provisioned_kept_over_a_restart_and_removed() -> Result<()> {
+async fn claim_is_provisioned_survives_restart_and_is_deleted() -> Result<()> {
     let dir = tempfile::tempdir()?;
     let data = dir.path().join("data");
     let cluster = Cluster::start().data_dir(&data).await?;
@@ -93,8 +93,8 @@ async fn a_claim_is_provisioned_kept_over_a_restart_and_removed() -> Result<()> 
     let claims: Api<PersistentVolumeClaim> = Api::default_namespaced(cluster.client());
     let volumes: Api<PersistentVolume> = Api::all(cluster.client());
     claims.delete("kept", &DeleteParams::default()).await?;
-    gone(&claims, "kept").await?;
-    gone(&volumes, &name).await?;
+    wait_for_deletion(&claims, "kept").await?;
+    wait_for_deletion(&volumes, &name).await?;
     ensure!(!Path::new(&path).exists(), "{path} is still there");
     pods.delete("reader", &DeleteParams::default()).await?;
     cluster.stop().await;
@@ -110,7 +110,7 @@ async fn expands_claim() -> Result<()> {
     let claims: Api<PersistentVolumeClaim> = Api::default_namespaced(cluster.client());
     let more = Patch::Merge(json!({"spec": {"resources": {"requests": {"storage": "2Mi"}}}}));
     claims.patch("grows", &PatchParams::default(), &more).await?;
-    let claim = eventually("the claim to have grown", || async {
+    let claim = eventually("the claim to be expanded", || async {
         let claim = claims.get("grows").await?;
         let status = claim.status.clone().unwrap_or_default();
         let size = status.capacity.as_ref().and_then(|capacity| capacity.get("storage"));
@@ -160,7 +160,7 @@ spec:
     pods.delete("db-1", &DeleteParams::default()).await?;
     eventually("db-1 to restart with its data", || async {
         let pod = pods.get("db-1").await?;
-        ensure!(pod.metadata.uid != before.metadata.uid, "not yet another");
+        ensure!(pod.metadata.uid != before.metadata.uid, "the pod has not been replaced");
         let log = pods.logs("db-1", &LogParams::default()).await?;
         ensure!(log.trim_end() == "started started", "{log:?}");
         ensure!(pod.spec.map(|s| s.node_name) == before.spec.as_ref().map(|s| s.node_name.clone()));
@@ -171,12 +171,12 @@ spec:
     let claims: Api<PersistentVolumeClaim> = Api::default_namespaced(cluster.client());
     let one = Patch::Merge(json!({"spec": {"replicas": 1}}));
     sets.patch("db", &PatchParams::default(), &one).await?;
-    gone(&claims, "data-db-1").await?;
-    ensure!(claims.get_opt("data-db-0").await?.is_some(), "the claim of a pod that stays went");
+    wait_for_deletion(&claims, "data-db-1").await?;
+    ensure!(claims.get_opt("data-db-0").await?.is_some(), "the claim of a remaining pod was deleted");
     sets.delete("db", &DeleteParams::default()).await?;
-    gone(&claims, "data-db-0").await?;
+    wait_for_deletion(&claims, "data-db-0").await?;
     let volumes: Api<PersistentVolume> = Api::all(cluster.client());
-    eventually("all volumes to be gone", || async {
+    eventually("all volumes to be deleted", || async {
         let left = volumes.list(&ListParams::default()).await?.items.len();
         ensure!(left == 0, "{left} are left");
         Ok(())
@@ -209,16 +209,16 @@ spec: {{capacity: {{storage: 5Gi}}, accessModes: [ReadWriteOnce], storageClassNa
 ---
 "
     );
-    let wanted = claim("mine", ", storageClassName: '', selector: {matchLabels: {tier: gold}}");
+    let expected = claim("mine", ", storageClassName: '', selector: {matchLabels: {tier: gold}}");
     let through = pod("through", "'cat:/data/a'", "persistentVolumeClaim: {claimName: mine, readOnly: true}");
-    cluster.apply(&format!("{volume}{wanted}{through}")).await?;
+    cluster.apply(&format!("{volume}{expected}{through}")).await?;
     ensure!(printed(&cluster, "through").await? == "of the host");
     let pods: Api<Pod> = Api::default_namespaced(cluster.client());
     let claims: Api<PersistentVolumeClaim> = Api::default_namespaced(cluster.client());
     pods.delete("through", &DeleteParams::default()).await?;
     claims.delete("mine", &DeleteParams::default()).await?;
     let volumes: Api<PersistentVolume> = Api::all(cluster.client());
-    eventually("the volume to be released and kept", || async {
+    eventually("the volume to be released and retained", || async {
         let phase = volumes.get("manual").await?.status.and_then(|status| status.phase);
         ensure!(phase.as_deref() == Some("Released"), "{phase:?}");
         Ok(())
@@ -239,12 +239,12 @@ async fn ephemeral_volumes_are_limited_and_deleted_with_pod() -> Result<()> {
     let claims: Api<PersistentVolumeClaim> = Api::default_namespaced(cluster.client());
     ensure!(claims.get_opt("own-data").await?.is_some());
     pods.delete("own", &DeleteParams::default()).await?;
-    gone(&claims, "own-data").await?;
+    wait_for_deletion(&claims, "own-data").await?;
 
     let text = "x".repeat(9000);
     let steps = format!("'write:/data/a={text}', 'sleep:3600000'");
     cluster.apply(&pod("full", &steps, "emptyDir: {medium: Memory, sizeLimit: 4Ki}")).await?;
-    eventually("full to have ended for want of room", || async {
+    eventually("pod full to run out of space", || async {
         let log = pods.logs("full", &LogParams::default()).await?;
         ensure!(log.contains("No space left on device"), "{log}");
         Ok(())
@@ -253,10 +253,10 @@ async fn ephemeral_volumes_are_limited_and_deleted_with_pod() -> Result<()> {
     cluster.apply(&pod("hog", &steps, "emptyDir: {sizeLimit: 4Ki}")).await?;
     let message = cluster.event("hog", "Evicted").await?;
     ensure!(message.contains("Usage of EmptyDir volume \"data\" exceeds the limit \"4Ki\""), "{message}");
-    eventually("hog to have failed", || async {
+    eventually("pod hog to fail", || async {
         let status = pods.get("hog").await?.status.unwrap_or_default();
-        let told = (status.phase.as_deref(), status.reason.as_deref());
-        if told != (Some("Failed"), Some("Evicted")) {
+        let reported = (status.phase.as_deref(), status.reason.as_deref());
+        if reported != (Some("Failed"), Some("Evicted")) {
             bail!("{}", serde_json::to_string(&status)?);
         }
         let target = status.conditions.iter().flatten().find(|one| one.type_ == "DisruptionTarget");

@@ -1,4 +1,4 @@
-//! Reads and watches as clients rely on them.
+//! List and watch guarantees that clients rely on.
 
 use anyhow::{Context as _, Result, ensure};
 use futures::{StreamExt as _, TryStreamExt as _};
@@ -39,8 +39,8 @@ async fn a_watch_from_a_version_misses_and_repeats_nothing() -> Result<()> {
             other => anyhow::bail!("{other:?}"),
         }
     }
-    let wanted: Vec<String> = (0..50).map(|i| i.to_string()).collect();
-    ensure!(seen == wanted, "{seen:?}");
+    let expected: Vec<String> = (0..50).map(|i| i.to_string()).collect();
+    ensure!(seen == expected, "{seen:?}");
     cluster.stop().await;
     Ok(())
 }
@@ -91,7 +91,7 @@ async fn a_streamed_list_ends_with_its_bookmark() -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_list_in_pages_is_one_consistent_list() -> Result<()> {
+async fn paginated_list_is_consistent() -> Result<()> {
     let cluster = Cluster::start().agents(0).await?;
     let api: Api<ConfigMap> = Api::default_namespaced(cluster.client());
     for i in 0..25 {
@@ -107,8 +107,8 @@ async fn a_list_in_pages_is_one_consistent_list() -> Result<()> {
         names.extend(page.items.iter().filter_map(|m| m.metadata.name.clone()));
         token = page.metadata.continue_;
     }
-    let wanted: Vec<String> = (0..25).map(|i| format!("m{i:02}")).collect();
-    ensure!(names == wanted, "{names:?}");
+    let expected: Vec<String> = (0..25).map(|i| format!("m{i:02}")).collect();
+    ensure!(names == expected, "{names:?}");
     cluster.stop().await;
     Ok(())
 }

@@ -1,5 +1,4 @@
-//! StatefulSets, DaemonSets, CronJobs and disruption budgets with real pods, as kubectl's users
-//! meet them.
+//! StatefulSets, DaemonSets, CronJobs and disruption budgets, tested with kubectl and real pods.
 
 use std::path::Path;
 
@@ -38,7 +37,7 @@ spec:
     )
 }
 
-/// The pods of `app=web`: name, and the message that they were made with.
+/// Returns the name and configured message of each `app=web` pod.
 async fn messages(cluster: &Cluster) -> Result<Vec<(String, String)>> {
     let pods: Api<Pod> = Api::default_namespaced(cluster.client());
     let all = pods.list(&ListParams::default().labels("app=web")).await?;
@@ -58,8 +57,8 @@ async fn a_stateful_set_rolls_in_order_and_back() -> Result<()> {
     let run = async |line: &str| kubectl(&cluster, &program, line).await;
     let set = |message: &str| hello("StatefulSet", "  replicas: 3\n  serviceName: web", message);
     cluster.apply(&set("one")).await?;
-    let said = run("rollout status statefulset/web --timeout=60s").await?;
-    ensure!(said.contains("complete"), "{said}");
+    let output = run("rollout status statefulset/web --timeout=60s").await?;
+    ensure!(output.contains("complete"), "{output}");
     let names: Vec<String> = messages(&cluster).await?.into_iter().map(|(name, _)| name).collect();
     ensure!(names == ["web-0", "web-1", "web-2"], "{names:?}");
 
@@ -88,8 +87,8 @@ async fn a_daemon_set_is_on_every_node_and_rolls_back() -> Result<()> {
     let cluster = Cluster::start().agents(2).await?;
     let run = async |line: &str| kubectl(&cluster, &program, line).await;
     cluster.apply(&hello("DaemonSet", "  minReadySeconds: 0", "one")).await?;
-    let said = run("rollout status daemonset/web --timeout=60s").await?;
-    ensure!(said.contains("successfully rolled out"), "{said}");
+    let output = run("rollout status daemonset/web --timeout=60s").await?;
+    ensure!(output.contains("successfully rolled out"), "{output}");
     let nodes = run("get pods -l app=web -o jsonpath={.items[*].spec.nodeName}").await?;
     let mut nodes: Vec<&str> = nodes.split(' ').collect();
     nodes.sort_unstable();
@@ -106,7 +105,7 @@ async fn a_daemon_set_is_on_every_node_and_rolls_back() -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_cron_job_makes_jobs_that_complete() -> Result<()> {
+async fn cron_job_creates_jobs_that_complete() -> Result<()> {
     let cluster = Cluster::start().await?;
     cluster
         .apply(
@@ -126,17 +125,17 @@ spec:
         .await?;
     let cron_jobs: Api<CronJob> = Api::default_namespaced(cluster.client());
     let jobs: Api<Job> = Api::default_namespaced(cluster.client());
-    eventually("a run that has succeeded", || async {
+    eventually("a successful Job", || async {
         let status = cron_jobs.get("report").await?.status.unwrap_or_default();
         ensure!(status.last_schedule_time.is_some() && status.last_successful_time.is_some(), "{status:?}");
         Ok(())
     })
     .await?;
-    let made = jobs.list(&ListParams::default()).await?.items;
-    let owners = made[0].metadata.owner_references.clone().unwrap_or_default();
+    let created = jobs.list(&ListParams::default()).await?.items;
+    let owners = created[0].metadata.owner_references.clone().unwrap_or_default();
     ensure!(owners[0].kind == "CronJob" && owners[0].name == "report");
     cron_jobs.delete("report", &DeleteParams::background()).await?;
-    eventually("its jobs to be gone", || async {
+    eventually("its jobs to be deleted", || async {
         let left = jobs.list(&ListParams::default()).await?.items.len();
         ensure!(left == 0, "{left} jobs");
         Ok(())
@@ -162,7 +161,7 @@ spec: {minAvailable: 1, selector: {matchLabels: {app: web}}}
     let budgets: Api<PodDisruptionBudget> = Api::default_namespaced(cluster.client());
     let allowed = |wanted: i32| {
         let budgets = budgets.clone();
-        eventually("the budget to allow that", move || {
+        eventually("the budget to allow an eviction", move || {
             let budgets = budgets.clone();
             async move {
                 let status = budgets.get("web").await?.status.unwrap_or_default();
@@ -181,7 +180,7 @@ spec: {minAvailable: 1, selector: {matchLabels: {app: web}}}
     allowed(1).await?;
     pods.evict(&names[1], &EvictParams::default()).await?;
     let deployments: Api<Deployment> = Api::default_namespaced(cluster.client());
-    eventually("two others", || async {
+    eventually("two replacement pods", || async {
         let ready = deployments.get("web").await?.status.unwrap_or_default().ready_replicas;
         let now = messages(&cluster).await?;
         ensure!(ready == Some(2) && now.iter().all(|(name, _)| !names.contains(name)), "{now:?}");
@@ -193,7 +192,7 @@ spec: {minAvailable: 1, selector: {matchLabels: {app: web}}}
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_job_that_runs_can_be_deleted_and_so_can_its_namespace() -> Result<()> {
+async fn deletes_running_job_and_its_namespace() -> Result<()> {
     let cluster = Cluster::start().await?;
     cluster.apply("apiVersion: v1\nkind: Namespace\nmetadata: {name: work}\n").await?;
     let pods: Api<Pod> = Api::namespaced(cluster.client(), "work");
@@ -221,7 +220,7 @@ spec:
         if name == "first" {
             let jobs: Api<Job> = Api::namespaced(cluster.client(), "work");
             jobs.delete(name, &DeleteParams::background()).await?;
-            eventually("its pod to be gone", || async {
+            eventually("its pod to be deleted", || async {
                 let left = pods.list(&ListParams::default()).await?.items.len();
                 ensure!(left == 0, "{left} pods");
                 Ok(())
@@ -231,7 +230,7 @@ spec:
     }
     let namespaces: Api<k8s_openapi::api::core::v1::Namespace> = Api::all(cluster.client());
     namespaces.delete("work", &DeleteParams::default()).await?;
-    eventually("the namespace to be gone", || async {
+    eventually("the namespace to be deleted", || async {
         let left = namespaces.get_opt("work").await?;
         match left {
             None => Ok(()),
@@ -279,7 +278,7 @@ spec: {accessModes: [ReadWriteOnce], resources: {requests: {storage: 1Gi}}}
         .await?;
     let namespaces: Api<Namespace> = Api::all(cluster.client());
     namespaces.delete("claims", &DeleteParams::default()).await?;
-    eventually("the namespace is gone", || async {
+    eventually("the namespace to be deleted", || async {
         ensure!(namespaces.get_opt("claims").await?.is_none(), "the object still exists");
         Ok(())
     })

@@ -19,7 +19,7 @@ use kube::client::Body;
 use serde_json::{Value, json};
 use tokio::task::JoinSet;
 
-use up::{Figures, Up, medians};
+use up::{Measurements, Up, medians};
 
 /// Number of concurrent requests.
 const IN_FLIGHT: usize = 32;
@@ -37,21 +37,21 @@ fn main() {
         let data = dir.path().join("data");
         let (_, up) = Up::start(&data, &["--agents", "0"]);
         let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build().unwrap();
-        let figures = runtime.block_on(Bench::new(up, &data.join("kubeconfig")).run());
+        let measurements = runtime.block_on(Bench::new(up, &data.join("kubeconfig")).run());
         drop(runtime);
-        figures
+        measurements
     });
 }
 
 struct Bench {
     up: Up,
     kubeconfig: std::path::PathBuf,
-    figures: Figures,
+    measurements: Measurements,
 }
 
 impl Bench {
     fn new(up: Up, kubeconfig: &Path) -> Self {
-        Self { up, kubeconfig: kubeconfig.to_owned(), figures: Figures::new() }
+        Self { up, kubeconfig: kubeconfig.to_owned(), measurements: Measurements::new() }
     }
 
     async fn client(&self) -> Client {
@@ -59,7 +59,7 @@ impl Bench {
         coracle_client::remote(&self.kubeconfig, "bench").await.unwrap()
     }
 
-    async fn run(mut self) -> Figures {
+    async fn run(mut self) -> Measurements {
         let client = self.client().await;
         let objects = std::env::var("CORACLE_BENCH_OBJECTS").map_or(0, |n| n.parse().unwrap());
         if objects > 0 {
@@ -70,7 +70,7 @@ impl Bench {
             .await;
             tokio::time::sleep(Duration::from_secs(10)).await;
             let more = self.up.rss_mb() - before;
-            self.figures.push((format!("memory for {objects} ConfigMaps of 1 KiB (MB)"), more));
+            self.measurements.push((format!("memory for {objects} ConfigMaps of 1 KiB (MB)"), more));
         }
         self.measure("create ConfigMap", CREATES, &client, |n| {
             post(CONFIG_MAPS, &config_map(&format!("c-{n}"), 600))
@@ -91,7 +91,7 @@ impl Bench {
         }
         self.watches().await;
         self.up.stop();
-        self.figures
+        self.measurements
     }
 
     /// Measures server CPU time and latency per request.
@@ -105,7 +105,7 @@ impl Bench {
         let (cpu, started_at) = (self.up.cpu_s(), Instant::now());
         let times = send_concurrently(client, count, make).await;
         let (cpu, elapsed) = (self.up.cpu_s() - cpu, started_at.elapsed().as_secs_f64());
-        let mut add = |what: &str, value: f64| self.figures.push((format!("{name}: {what}"), value));
+        let mut add = |what: &str, value: f64| self.measurements.push((format!("{name}: {what}"), value));
         add("server CPU (us)", cpu * 1e6 / count as f64);
         add("per second", count as f64 / elapsed);
         add("p50 (ms)", times[times.len() / 2]);
@@ -119,7 +119,8 @@ impl Bench {
             client.request_text(request("GET", CONFIG_MAPS, "", "")).await.unwrap();
         }
         let megabytes = (size * LISTS) as f64 / 1e6;
-        self.figures.push(("list: server CPU per MB (us)".into(), (self.up.cpu_s() - cpu) * 1e6 / megabytes));
+        self.measurements
+            .push(("list: server CPU per MB (us)".into(), (self.up.cpu_s() - cpu) * 1e6 / megabytes));
     }
 
     /// Measures watch fan-out: updates one object that has many watchers.
@@ -165,7 +166,7 @@ impl Bench {
         while watchers.join_next().await.is_some() {}
         let cpu = self.up.cpu_s() - cpu - alone;
         let name = format!("event to each of {WATCHERS} watchers: server CPU (us)");
-        self.figures.push((name, cpu * 1e6 / (CHANGES * WATCHERS) as f64));
+        self.measurements.push((name, cpu * 1e6 / (CHANGES * WATCHERS) as f64));
     }
 }
 

@@ -21,7 +21,7 @@ use kube::{Api, Client};
 use serde_json::json;
 use tokio::sync::Semaphore;
 
-use up::{Figures, Up, fsync_ms, medians, number};
+use up::{Measurements, Up, fsync_ms, medians, number};
 
 /// How long the idle cluster is measured.
 const IDLE: Duration = Duration::from_secs(10);
@@ -30,44 +30,44 @@ fn main() {
     medians(one_run);
 }
 
-fn one_run() -> Figures {
+fn one_run() -> Measurements {
     let dir = tempfile::tempdir().unwrap();
     let data = dir.path().join("data");
-    let mut figures = vec![("disk: fsync of 4 KiB (ms)".to_owned(), fsync_ms(dir.path()))];
+    let mut measurements = vec![("disk: fsync of 4 KiB (ms)".to_owned(), fsync_ms(dir.path()))];
 
     let (cold, up) = Up::start(&data, &["--node-ip", "127.93.7.1"]);
-    figures.push(("ready, fresh data directory (ms)".into(), cold));
+    measurements.push(("ready, fresh data directory (ms)".into(), cold));
     std::thread::sleep(Duration::from_secs(2));
     let cpu = up.cpu_s();
     std::thread::sleep(IDLE);
-    figures.push(("idle CPU (% of a core)".into(), (up.cpu_s() - cpu) / IDLE.as_secs_f64() * 100.0));
-    figures.push(("idle RSS (MB)".into(), up.rss_mb()));
+    measurements.push(("idle CPU (% of a core)".into(), (up.cpu_s() - cpu) / IDLE.as_secs_f64() * 100.0));
+    measurements.push(("idle RSS (MB)".into(), up.rss_mb()));
 
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
     let before = up.cpu_s();
-    let begun = Instant::now();
+    let started_at = Instant::now();
     let mut ready = runtime.block_on(create_pods(&data.join("kubeconfig")));
-    figures.push((
+    measurements.push((
         "create to Ready, pods per second".into(),
-        ready.len() as f64 / begun.elapsed().as_secs_f64(),
+        ready.len() as f64 / started_at.elapsed().as_secs_f64(),
     ));
     ready.sort_by(f64::total_cmp);
-    figures.push(("create to Ready, p50 (ms)".into(), ready[ready.len() / 2]));
-    figures.push(("create to Ready, p99 (ms)".into(), ready[ready.len() * 99 / 100]));
-    figures
+    measurements.push(("create to Ready, p50 (ms)".into(), ready[ready.len() / 2]));
+    measurements.push(("create to Ready, p99 (ms)".into(), ready[ready.len() * 99 / 100]));
+    measurements
         .push(("create to Ready, CPU per pod (ms)".into(), (up.cpu_s() - before) * 1e3 / ready.len() as f64));
-    figures.push((format!("RSS with {} pods (MB)", ready.len()), up.rss_mb()));
+    measurements.push((format!("RSS with {} pods (MB)", ready.len()), up.rss_mb()));
     std::thread::sleep(Duration::from_secs(2));
     let cpu = up.cpu_s();
     std::thread::sleep(IDLE);
     let idle = (up.cpu_s() - cpu) / IDLE.as_secs_f64() * 100.0;
-    figures.push((format!("idle CPU with {} pods (% of a core)", ready.len()), idle));
+    measurements.push((format!("idle CPU with {} pods (% of a core)", ready.len()), idle));
     up.stop();
 
     let (again, up) = Up::start(&data, &["--node-ip", "127.93.7.1"]);
-    figures.push(("ready, existing data directory (ms)".into(), again));
+    measurements.push(("ready, existing data directory (ms)".into(), again));
     up.stop();
-    figures
+    measurements
 }
 
 /// Returns each pod's create-to-Ready latency in milliseconds. Excludes the first pod, whose module has to be

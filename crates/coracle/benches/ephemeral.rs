@@ -14,7 +14,7 @@ use coracle_client::controls::Controls;
 use kube::Client;
 use serde_json::{Value, json};
 
-use up::{Figures, Up, median, medians, number};
+use up::{Measurements, Up, median, medians, number};
 
 /// Starts and resets per run; the median is reported.
 const REPEATS: usize = 9;
@@ -24,12 +24,12 @@ fn main() {
     medians(one_run);
 }
 
-fn one_run() -> Figures {
+fn one_run() -> Measurements {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
     let dir = tempfile::tempdir().unwrap();
     let snapshot = dir.path().join("snapshot");
     let (_, up, kubeconfig) = Up::ephemeral(&[]);
-    let mut figures = runtime.block_on(prepare(&kubeconfig, &snapshot));
+    let mut measurements = runtime.block_on(prepare(&kubeconfig, &snapshot));
     up.stop();
     for (name, arguments) in [
         ("ready (ms)", &[][..]),
@@ -41,19 +41,19 @@ fn one_run() -> Figures {
             up.stop();
             ms
         };
-        figures.push((name.to_owned(), median((0..REPEATS).map(start))));
+        measurements.push((name.to_owned(), median((0..REPEATS).map(start))));
     }
     let (count, started_at) = (number("CORACLE_BENCH_CLUSTERS", 100), Instant::now());
     let starting: Vec<_> = (0..count).map(|_| std::thread::spawn(|| Up::ephemeral(&[]).1)).collect();
     let all: Vec<Up> = starting.into_iter().map(|thread| thread.join().unwrap()).collect();
-    figures.push((format!("{count} at once: all ready (ms)"), started_at.elapsed().as_secs_f64() * 1e3));
-    figures.push((format!("{count} at once: PSS of each (MB)"), median(all.iter().map(Up::pss_mb))));
+    measurements.push((format!("{count} at once: all ready (ms)"), started_at.elapsed().as_secs_f64() * 1e3));
+    measurements.push((format!("{count} at once: PSS of each (MB)"), median(all.iter().map(Up::pss_mb))));
     all.into_iter().for_each(Up::stop);
-    figures
+    measurements
 }
 
 /// Times resets, then fills the cluster and takes its snapshot.
-async fn prepare(kubeconfig: &Path, snapshot: &Path) -> Figures {
+async fn prepare(kubeconfig: &Path, snapshot: &Path) -> Measurements {
     let client = coracle_client::remote(kubeconfig, "bench").await.unwrap();
     let (controls, mut resets) = (Controls::new(client.clone()), Vec::new());
     for _ in 0..REPEATS {

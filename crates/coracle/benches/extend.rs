@@ -16,7 +16,7 @@ use http::Request;
 use kube::Client;
 use serde_json::{Value, json};
 
-use up::{Figures, Up, medians};
+use up::{Measurements, Up, medians};
 
 const ROLES: usize = 1_000;
 const REQUESTS: usize = 2_000;
@@ -27,15 +27,15 @@ const DEFINITIONS: &str = "/apis/apiextensions.k8s.io/v1/customresourcedefinitio
 fn main() {
     medians(|| {
         let dir = tempfile::tempdir().unwrap();
-        let mut figures = Figures::new();
-        decisions(&dir.path().join("roles"), &mut figures);
-        definitions(&dir.path().join("definitions"), &mut figures);
-        figures
+        let mut measurements = Measurements::new();
+        decisions(&dir.path().join("roles"), &mut measurements);
+        definitions(&dir.path().join("definitions"), &mut measurements);
+        measurements
     });
 }
 
 /// Measures requests from a user bound to one of the roles.
-fn decisions(data: &Path, figures: &mut Figures) {
+fn decisions(data: &Path, measurements: &mut Measurements) {
     let (_, up) = Up::start(data, &["--agents", "0"]);
     let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build().unwrap();
     runtime.block_on(async {
@@ -70,8 +70,8 @@ fn decisions(data: &Path, figures: &mut Figures) {
             many(&user, REQUESTS, |n| post(&path, &make(n))).await;
             let after = DecisionTimes::now(&admin).await;
             let each = |took: f64| took * 1e6 / REQUESTS as f64;
-            figures.push((format!("create {what}: authorization (us)"), each(after.authorization - before.authorization)));
-            figures.push((format!("create {what}: admission (us)"), each(after.admission - before.admission)));
+            measurements.push((format!("create {what}: authorization (us)"), each(after.authorization - before.authorization)));
+            measurements.push((format!("create {what}: admission (us)"), each(after.admission - before.admission)));
         }
     });
     drop(runtime);
@@ -99,17 +99,20 @@ impl DecisionTimes {
 }
 
 /// Measures startup on the same data directory before and after creating the CRDs.
-fn definitions(data: &Path, figures: &mut Figures) {
+fn definitions(data: &Path, measurements: &mut Measurements) {
     let count = std::env::var("CORACLE_BENCH_DEFINITIONS").map_or(100, |n| n.parse().unwrap());
     let (_, up) = Up::start(data, &["--agents", "0"]);
     up.stop();
     let (before_ms, before_mb, up) = measure_startup(data);
     let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build().unwrap();
-    let began = Instant::now();
+    let started_at = Instant::now();
     runtime.block_on(async {
         let admin = client(&data.join("kubeconfig")).await;
         many(&admin, count, |n| post(DEFINITIONS, &definition(n))).await;
-        figures.push((format!("{count} definitions: created in (ms)"), began.elapsed().as_secs_f64() * 1e3));
+        measurements.push((
+            format!("{count} definitions: created in (ms)"),
+            started_at.elapsed().as_secs_f64() * 1e3,
+        ));
         let last = format!("/apis/bench-{}.example/v1/widgets", (count - 1) % 10);
         admin.request_text(get(&last)).await.unwrap();
     });
@@ -117,8 +120,8 @@ fn definitions(data: &Path, figures: &mut Figures) {
     up.stop();
     let (after_ms, after_mb, up) = measure_startup(data);
     up.stop();
-    figures.push((format!("{count} definitions: more time to ready (ms)"), after_ms - before_ms));
-    figures.push((format!("{count} definitions: more memory (MB)"), after_mb - before_mb));
+    measurements.push((format!("{count} definitions: more time to ready (ms)"), after_ms - before_ms));
+    measurements.push((format!("{count} definitions: more memory (MB)"), after_mb - before_mb));
 }
 
 /// Returns the time to ready in milliseconds, memory shortly afterward in MB, and the process.

@@ -64,7 +64,7 @@ async fn main() {
     let cpu_s = |servers: &[Server]| servers.iter().map(|server| up::cpu_s(server.0.id())).sum::<f64>();
     let before = cpu_s(&servers);
     tokio::time::sleep(Duration::from_secs(20)).await;
-    println!("idle: all servers together take {:.0} % of a core", (cpu_s(&servers) - before) * 5.0);
+    println!("idle CPU of all servers: {:.0} % of a core", (cpu_s(&servers) - before) * 5.0);
 
     let homes: Vec<_> = agents.iter().map(|(uplink, _)| uplink.server()).collect();
     let (lost, others): (Vec<_>, Vec<_>) =
@@ -77,17 +77,17 @@ async fn main() {
         }
     };
     tokio::select! {
-        () = tokio::time::sleep(Duration::from_secs(300)) => panic!("some agents are not back after five minutes"),
+        () = tokio::time::sleep(Duration::from_secs(300)) => panic!("some agents did not reconnect within five minutes"),
         _ = futures::future::join_all(lost.iter().map(|(agent, _)| is_back(agent))) => {}
         () = write_steadily(admin, &mut writes) => {}
     }
-    println!("{} agents lost their server and were back after {:.1?}", lost.len(), started_at.elapsed());
+    println!("{} agents lost their server and reconnected in {:.1?}", lost.len(), started_at.elapsed());
     let moved = others.iter().filter(|((uplink, _), home)| uplink.server() != **home).count();
-    println!("{moved} others left a server that lives");
+    println!("{moved} other agents disconnected from a healthy server");
     let Some((first, later)) = writes.split_first() else { return };
     let longest = later.iter().copied().fold(0.0, f64::max);
     println!(
-        "the first write, which waits for an election, took {first:.0} ms; later ones: median {:.1} ms, longest {longest:.0} ms",
+        "first write (includes the election): {first:.0} ms; later writes: median {:.1} ms, max {longest:.0} ms",
         up::median(later.to_vec())
     );
 }

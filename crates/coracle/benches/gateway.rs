@@ -18,7 +18,7 @@ use futures::{StreamExt as _, stream};
 use rustix::process::{Pid, Resource, Rlimit, Signal, getrlimit, kill_process, setrlimit};
 use serde_json::{Value, json};
 
-use up::{Figures, Up, cpu_s, medians};
+use up::{Measurements, Up, cpu_s, medians};
 
 /// Set when running inside the network namespace.
 const INSIDE: &str = "CORACLE_BENCH_INSIDE";
@@ -83,7 +83,7 @@ fn proxy_config() -> String {
     )
 }
 
-fn proxying(nginx: &Nginx) -> Figures {
+fn proxying(nginx: &Nginx) -> Measurements {
     let cluster = Cluster::start(&[]);
     let ports = json!([{"name": "http", "port": 9000}]);
     let mut slice = object(
@@ -105,15 +105,15 @@ fn proxying(nginx: &Nginx) -> Figures {
         ingress,
     ]);
     until(|| get("a") == Some(200));
-    let mut figures = Figures::new();
+    let mut measurements = Measurements::new();
     for (scheme, ours, theirs) in [("http", 80, 7080), ("https", 443, 7443)] {
         let ours = load(&format!("{scheme}://127.0.0.1:{ours}/"), || cluster.up.cpu_s());
         let theirs = load(&format!("{scheme}://127.0.0.1:{theirs}/"), || nginx.cpu_s());
         for (name, [cpu_us, p99_ms]) in [("gateway", ours), ("nginx", theirs)] {
-            figures.push((format!("{scheme}: CPU per request, {name} (us)"), cpu_us));
-            figures.push((format!("{scheme}: p99, {name} (ms)"), p99_ms));
+            measurements.push((format!("{scheme}: CPU per request, {name} (us)"), cpu_us));
+            measurements.push((format!("{scheme}: p99, {name} (ms)"), p99_ms));
         }
-        figures.push((format!("{scheme}: CPU per request, gateway / nginx"), ours[0] / theirs[0]));
+        measurements.push((format!("{scheme}: CPU per request, gateway / nginx"), ours[0] / theirs[0]));
     }
     let before = cluster.up.rss_mb();
     // The gateway uses at most half of its open-file limit.
@@ -121,11 +121,11 @@ fn proxying(nginx: &Nginx) -> Figures {
         .min(getrlimit(Resource::Nofile).current.map_or(usize::MAX, |files| files as usize / 2 - 10));
     let idle: Vec<TcpStream> = (0..count).map(|_| send_request("a").unwrap().1).collect();
     std::thread::sleep(Duration::from_secs(4));
-    figures.push((format!("{} idle connections (MB)", idle.len()), cluster.up.rss_mb() - before));
+    measurements.push((format!("{} idle connections (MB)", idle.len()), cluster.up.rss_mb() - before));
     drop(idle);
     // A killed process writes no PGO profile for `cargo xtask dist`.
     cluster.up.stop();
-    figures
+    measurements
 }
 
 /// Microseconds of CPU per request, and the 99th percentile in milliseconds.
@@ -146,7 +146,7 @@ fn load(url: &str, cpu_s: impl Fn() -> f64) -> [f64; 2] {
     [cpu_s * 1e6 / requests, number.parse::<f64>().unwrap() * ms_per_unit]
 }
 
-fn waking() -> Figures {
+fn waking() -> Measurements {
     let count =
         WAKES + 2 + std::env::var("CORACLE_BENCH_APPLICATIONS").map_or(0, |count| count.parse().unwrap());
     let applications = || (0..count).flat_map(|number| application(&format!("app-{number}")));
@@ -158,11 +158,11 @@ fn waking() -> Figures {
     let objects_kb = Cluster::start(&["--disable-gateway"]).cost_kb(inert.collect()) / count as f64;
     let cluster = Cluster::start(&[]);
     let all_kb = cluster.cost_kb(applications().collect()) / count as f64;
-    let mut figures = vec![("at zero: CPU (% of a core)".to_owned(), cluster.cpu_percent())];
+    let mut measurements = vec![("at zero: CPU (% of a core)".to_owned(), cluster.cpu_percent())];
     // With fewer applications, the memory freed after startup outweighs their cost.
     if count >= 1000 {
-        figures.push(("at zero: RSS per application, with its objects (KB)".into(), all_kb));
-        figures.push(("at zero: RSS per application, beyond them (KB)".into(), all_kb - objects_kb));
+        measurements.push(("at zero: RSS per application, with its objects (KB)".into(), all_kb));
+        measurements.push(("at zero: RSS per application, beyond them (KB)".into(), all_kb - objects_kb));
     }
     // Warm up: the first pod compiles the module.
     until(|| get(&format!("app-{}", count - 1)) == Some(200));
@@ -175,12 +175,12 @@ fn waking() -> Figures {
     };
     let mut times: Vec<f64> = (0..WAKES).map(wake).collect();
     times.sort_by(f64::total_cmp);
-    figures.push(("from zero to the answer, p50 (ms)".into(), times[WAKES / 2]));
-    figures.push((format!("from zero to the answer, worst of {WAKES} (ms)"), times[WAKES - 1]));
+    measurements.push(("from zero to the answer, p50 (ms)".into(), times[WAKES / 2]));
+    measurements.push((format!("from zero to the answer, worst of {WAKES} (ms)"), times[WAKES - 1]));
     let burst: Vec<TcpStream> = (0..1000).map(|_| send(&format!("app-{WAKES}")).unwrap()).collect();
-    let answered = burst.into_iter().filter_map(status).filter(|(status, _)| *status == 200).count();
-    figures.push(("1,000 requests at once to zero: answered".into(), answered as f64));
-    figures
+    let responded = burst.into_iter().filter_map(status).filter(|(status, _)| *status == 200).count();
+    measurements.push(("1,000 requests at once to zero: answered".into(), responded as f64));
+    measurements
 }
 
 /// The objects of an application that is scaled to zero.
@@ -223,9 +223,9 @@ fn send(host: &str) -> Option<TcpStream> {
 }
 
 fn status(mut stream: TcpStream) -> Option<(u16, TcpStream)> {
-    let mut answer = [0; 1024];
-    let length = stream.read(&mut answer).ok()?;
-    Some((str::from_utf8(answer[..length].get(9..12)?).ok()?.parse().ok()?, stream))
+    let mut response = [0; 1024];
+    let length = stream.read(&mut response).ok()?;
+    Some((str::from_utf8(response[..length].get(9..12)?).ok()?.parse().ok()?, stream))
 }
 
 fn send_request(host: &str) -> Option<(u16, TcpStream)> {

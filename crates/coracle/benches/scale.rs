@@ -17,7 +17,7 @@ use http::Request;
 use kube::Client;
 use serde_json::{Value, json};
 
-use up::{Figures, Up, medians, number};
+use up::{Measurements, Up, medians, number};
 
 /// Number of concurrent creates.
 const IN_FLIGHT: usize = 64;
@@ -30,38 +30,39 @@ fn main() {
     medians(one_run);
 }
 
-fn one_run() -> Figures {
+fn one_run() -> Measurements {
     let (nodes, pods) = (number("CORACLE_BENCH_NODES", 5000), number("CORACLE_BENCH_PODS", 10_000));
-    let mut figures = idle(nodes);
+    let mut measurements = idle(nodes);
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
     for workload in ["plain", "topology spread", "anti-affinity"] {
         let (_, up, kubeconfig) = Up::ephemeral(&["--fake-nodes", &nodes.to_string()]);
         std::thread::sleep(SETTLE);
         let before = up.cpu_s();
         let (bound_s, running_s) = runtime.block_on(schedule_pods(&kubeconfig, workload, pods, nodes));
-        figures.push((format!("{workload}: bound (pods/s)"), pods as f64 / bound_s));
-        figures.push((format!("{workload}: Running (pods/s)"), pods as f64 / running_s));
-        figures.push((format!("{workload}: CPU per pod (ms)"), (up.cpu_s() - before) * 1e3 / pods as f64));
-        figures.push((format!("{workload}: RSS (MB)"), up.rss_mb()));
+        measurements.push((format!("{workload}: bound (pods/s)"), pods as f64 / bound_s));
+        measurements.push((format!("{workload}: Running (pods/s)"), pods as f64 / running_s));
+        measurements
+            .push((format!("{workload}: CPU per pod (ms)"), (up.cpu_s() - before) * 1e3 / pods as f64));
+        measurements.push((format!("{workload}: RSS (MB)"), up.rss_mb()));
         up.stop();
     }
-    figures
+    measurements
 }
 
-fn idle(nodes: usize) -> Figures {
+fn idle(nodes: usize) -> Measurements {
     let (_, empty, _) = Up::ephemeral(&["--fake-nodes", "1"]);
     let (ready_ms, up, _) = Up::ephemeral(&["--fake-nodes", &nodes.to_string()]);
     std::thread::sleep(SETTLE);
     let (watched, before) = (Duration::from_secs(number("CORACLE_BENCH_IDLE_S", 30) as u64), up.cpu_s());
     std::thread::sleep(watched);
-    let figures = vec![
+    let measurements = vec![
         ("all nodes Ready (ms)".to_owned(), ready_ms),
         ("idle: CPU (% of a core)".to_owned(), (up.cpu_s() - before) / watched.as_secs_f64() * 100.0),
         ("idle: RSS per node (KB)".to_owned(), (up.rss_mb() - empty.rss_mb()) * 1e3 / nodes as f64),
     ];
     up.stop();
     empty.stop();
-    figures
+    measurements
 }
 
 /// Seconds until all pods are bound, and until all are Running.

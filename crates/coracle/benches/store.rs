@@ -28,7 +28,7 @@ use prost::Message;
 use tonic::transport::{Channel, Endpoint};
 use up::fsync_ms;
 
-// Its allocator keeps the load generator cheap, which shares cores with both servers.
+// A fast allocator reduces the CPU that the load generator takes from the servers.
 use coracle as _;
 
 /// How long one workload runs.
@@ -68,7 +68,7 @@ const WORKLOADS: [(&str, Workload, usize); 12] = [
 
 fn main() {
     if Command::new("etcd").arg("--version").output().is_err() {
-        println!("etcd is not on PATH: there is nothing to compare with");
+        println!("skipping the benchmark: etcd is not on PATH");
         return;
     }
     let runs: usize = std::env::var("CORACLE_BENCH_RUNS").ok().and_then(|r| r.parse().ok()).unwrap_or(5);
@@ -76,7 +76,7 @@ fn main() {
     let dir = tempfile::tempdir().unwrap();
     println!("fsync of 4 KiB on this disk: {:.3} ms", fsync_ms(dir.path()));
     let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build().unwrap();
-    let mut table: BTreeMap<(usize, &str), Vec<Figures>> = BTreeMap::new();
+    let mut table: BTreeMap<(usize, &str), Vec<Measurements>> = BTreeMap::new();
     for run in 0..runs {
         let servers = [
             Server::coracle(&dir.path().join(format!("c{run}"))),
@@ -87,30 +87,30 @@ fn main() {
                 continue;
             }
             for server in &servers {
-                let figures = runtime.block_on(measure(server, *workload, *clients));
-                println!("run {}: {name}: {}: {figures}", run + 1, server.name);
-                table.entry((at, server.name)).or_default().push(figures);
+                let measurements = runtime.block_on(measure(server, *workload, *clients));
+                println!("run {}: {name}: {}: {measurements}", run + 1, server.name);
+                table.entry((at, server.name)).or_default().push(measurements);
             }
         }
     }
     println!("\nmedians of {runs} runs");
-    for ((at, server), figures) in table {
-        let median = |of: fn(&Figures) -> f64| {
-            let mut all: Vec<f64> = figures.iter().map(of).collect();
+    for ((at, server), measurements) in table {
+        let median = |of: fn(&Measurements) -> f64| {
+            let mut all: Vec<f64> = measurements.iter().map(of).collect();
             all.sort_by(f64::total_cmp);
             all[all.len() / 2]
         };
-        let figures = Figures {
+        let measurements = Measurements {
             per_second: median(|f| f.per_second),
             p50_ms: median(|f| f.p50_ms),
             p99_ms: median(|f| f.p99_ms),
             cpu_us: median(|f| f.cpu_us),
         };
-        println!("{:<34} {server:<8} {figures}", WORKLOADS[at].0);
+        println!("{:<34} {server:<8} {measurements}", WORKLOADS[at].0);
     }
 }
 
-struct Figures {
+struct Measurements {
     per_second: f64,
     p50_ms: f64,
     p99_ms: f64,
@@ -118,7 +118,7 @@ struct Figures {
     cpu_us: f64,
 }
 
-impl std::fmt::Display for Figures {
+impl std::fmt::Display for Measurements {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         let Self { per_second, p50_ms, p99_ms, cpu_us } = self;
         write!(
@@ -164,7 +164,7 @@ impl Server {
         let address = url.trim_start_matches("http://").to_owned();
         let started_at = Instant::now();
         while std::net::TcpStream::connect(&address).is_err() {
-            assert!(started_at.elapsed() < Duration::from_secs(30), "etcd does not start");
+            assert!(started_at.elapsed() < Duration::from_secs(30), "etcd did not start");
             std::thread::sleep(Duration::from_millis(20));
         }
         std::thread::sleep(Duration::from_secs(1));
@@ -187,7 +187,7 @@ impl Drop for Server {
     }
 }
 
-async fn measure(server: &Server, workload: Workload, clients: usize) -> Figures {
+async fn measure(server: &Server, workload: Workload, clients: usize) -> Measurements {
     let connecting = (0..clients.div_ceil(CLIENTS_PER_CONNECTION)).map(|_| GrpcClient::connect(&server.url));
     let callers = join_all(connecting).await;
     let watchers = match workload {
@@ -206,7 +206,7 @@ async fn measure(server: &Server, workload: Workload, clients: usize) -> Figures
     watchers.into_iter().for_each(|watcher| watcher.abort());
     times.sort_by(f64::total_cmp);
     let count = times.len();
-    Figures {
+    Measurements {
         per_second: count as f64 / elapsed,
         p50_ms: times[count / 2],
         p99_ms: times[count * 99 / 100],
@@ -243,13 +243,13 @@ impl GrpcClient {
             .body(())
             .unwrap();
         let mut requests = self.requests.clone().ready().await.unwrap();
-        let (answer, mut body) = requests.send_request(request, false).unwrap();
+        let (response, mut body) = requests.send_request(request, false).unwrap();
         body.send_data(frame.freeze(), true).unwrap();
-        let mut answer = answer.await.unwrap().into_body();
-        while let Some(data) = answer.data().await {
-            answer.flow_control().release_capacity(data.unwrap().len()).unwrap();
+        let mut response = response.await.unwrap().into_body();
+        while let Some(data) = response.data().await {
+            response.flow_control().release_capacity(data.unwrap().len()).unwrap();
         }
-        let trailers = answer.trailers().await.unwrap();
+        let trailers = response.trailers().await.unwrap();
         assert_eq!(trailers.unwrap()["grpc-status"], "0");
     }
 }

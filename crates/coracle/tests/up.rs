@@ -1,5 +1,5 @@
 //! End-to-end tests of `coracle up`: startup, failures and shutdown.
-#![allow(clippy::unwrap_used, reason = "a test that cannot go on has failed")]
+#![allow(clippy::unwrap_used, reason = "tests panic on failure")]
 
 use std::fs::File;
 use std::io::{BufRead as _, BufReader, Read as _, Write as _};
@@ -90,9 +90,9 @@ fn get(ip: Ipv4Addr, port: u16) -> Option<String> {
     let mut stream = TcpStream::connect((ip, port)).ok()?;
     stream.set_read_timeout(Some(Duration::from_secs(60))).ok()?;
     write!(stream, "GET / HTTP/1.1\r\nHost: x\r\nConnection: close\r\n\r\n").ok()?;
-    let mut answer = String::new();
-    stream.read_to_string(&mut answer).ok()?;
-    answer.starts_with("HTTP/1.1 200").then_some(answer)
+    let mut response = String::new();
+    stream.read_to_string(&mut response).ok()?;
+    response.starts_with("HTTP/1.1 200").then_some(response)
 }
 
 fn wait_for_hello(ip: Ipv4Addr) {
@@ -110,7 +110,7 @@ fn failure(command: &mut Command) -> String {
     while child.try_wait().unwrap().is_none() {
         if started_at.elapsed() > Duration::from_secs(60) {
             let _ = child.kill();
-            panic!("{command:?} did not end");
+            panic!("{command:?} did not exit");
         }
         std::thread::sleep(Duration::from_millis(10));
     }
@@ -189,7 +189,7 @@ fn spinning_guests_do_not_delay_shutdown() {
         pods.filter(|pod| std::fs::read(pod.path().join("c/0.log")).is_ok_and(|log| !log.is_empty())).count()
     };
     while spinning() < 3 {
-        assert!(started_at.elapsed() < Duration::from_secs(120), "the guests do not start");
+        assert!(started_at.elapsed() < Duration::from_secs(120), "the guests did not start");
         std::thread::sleep(Duration::from_millis(20));
     }
     let started_at = Instant::now();
@@ -326,7 +326,7 @@ fn reports_unusable_external_etcd() {
         let printed = failure(coracle(arguments).args(["--port", "0"]).env("CORACLE_DATA_DIR", dir.path()));
         assert!(printed.contains(wanted), "{arguments:?}: {wanted:?} is not in {printed}");
     }
-    assert!(!dir.path().join("store").exists(), "the embedded store is left alone");
+    assert!(!dir.path().join("store").exists(), "the embedded store should not be created");
 }
 
 #[test]

@@ -66,18 +66,18 @@ async fn measure((mut near, mut far): (BoxIo, BoxIo)) -> (f64, f64) {
     });
     let mut times = Vec::new();
     for _ in 0..ROUND_TRIPS {
-        let began = Instant::now();
+        let started_at = Instant::now();
         near.write_u8(1).await.unwrap();
         near.read_u8().await.unwrap();
-        times.push(began.elapsed().as_secs_f64() * 1e3);
+        times.push(started_at.elapsed().as_secs_f64() * 1e3);
     }
-    let (began, block) = (Instant::now(), vec![7; WRITE_BYTES]);
+    let (started_at, block) = (Instant::now(), vec![7; WRITE_BYTES]);
     for _ in 0..TRANSFER_BYTES / WRITE_BYTES {
         near.write_all(&block).await.unwrap();
     }
     near.flush().await.unwrap();
     receiving.await.unwrap();
-    (TRANSFER_BYTES as f64 / 1e6 / began.elapsed().as_secs_f64(), median(times))
+    (TRANSFER_BYTES as f64 / 1e6 / started_at.elapsed().as_secs_f64(), median(times))
 }
 
 fn settings(pki: &Pki, name: &str) -> (rustls::ServerConfig, rustls::ClientConfig) {

@@ -98,7 +98,7 @@ fn plain(module: &Module) -> Duration {
     }
     let instance = Instance::new(&mut store, module, &[]).unwrap();
     let start = instance.get_typed_func::<(), ()>(&mut store, "_start").unwrap();
-    let begun = Instant::now();
+    let started_at = Instant::now();
     start.call(&mut store, ()).unwrap();
-    begun.elapsed()
+    started_at.elapsed()
 }

@@ -115,7 +115,7 @@ impl Drop for Server {
     }
 }
 
-fn tell(port: u16) {
+fn report_port(port: u16) {
     println!("{port}");
     std::io::stdout().flush().unwrap();
 }
@@ -137,7 +137,7 @@ async fn coracle(role: &str) {
     }
     let pod = node.sandbox_with("hello", config).await;
     node.run(&pod, "hello").await;
-    tell(free);
+    report_port(free);
     std::future::pending::<()>().await;
 }
 
@@ -186,7 +186,7 @@ async fn plain() {
     wasmtime_wasi_http::p2::add_only_http_to_linker_async(&mut linker).unwrap();
     let component = ProxyPre::new(linker.instantiate_pre(&component).unwrap()).unwrap();
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-    tell(listener.local_addr().unwrap().port());
+    report_port(listener.local_addr().unwrap().port());
     loop {
         let (stream, _) = listener.accept().await.unwrap();
         let component = component.clone();

@@ -52,7 +52,7 @@ async fn starts(node: &mut Node, sample: &str, count: usize) {
     println!("{sample:<9} create to running p50    {:>9.2} ms", ms(times[count / 2]));
     println!("{sample:<9} create to running p99    {:>9.2} ms", ms(times[count * 99 / 100]));
     println!("{sample:<9} sandbox+container rate   {:>9.0} /s", count as f64 / total.as_secs_f64());
-    println!("{sample:<9} each costs               {:>9} KiB", (memory_kib() - before) / count as i64);
+    println!("{sample:<9} memory per container     {:>9} KiB", (memory_kib() - before) / count as i64);
 }
 
 async fn idle(what: &str) {

@@ -113,8 +113,8 @@ async fn raw(channel: &Channel, path: &'static str, message: &[u8]) -> Result<By
     let mut grpc = Grpc::new(channel.clone());
     grpc.ready().await.unwrap();
     let request = tonic::Request::new(Bytes::copy_from_slice(message));
-    let answered = grpc.unary(request, path.parse().unwrap(), Raw).await;
-    answered.map(tonic::Response::into_inner)
+    let responded = grpc.unary(request, path.parse().unwrap(), Raw).await;
+    responded.map(tonic::Response::into_inner)
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -165,8 +165,8 @@ fn range(key: &str) -> pb::RangeRequest {
 }
 
 #[track_caller]
-fn refused<T: std::fmt::Debug>(answer: Result<T, Status>, code: Code, message: &str) {
-    let status = answer.unwrap_err();
+fn refused<T: std::fmt::Debug>(reply: Result<T, Status>, code: Code, message: &str) {
+    let status = reply.unwrap_err();
     assert_eq!((status.code(), status.message()), (code, message));
 }
 
@@ -239,17 +239,17 @@ impl WatchSession {
         Self { requests, responses }
     }
 
-    async fn say(&self, request: RequestUnion) {
+    async fn send_input(&self, request: RequestUnion) {
         self.requests.send(pb::WatchRequest { request_union: Some(request) }).await.unwrap();
     }
 
     async fn next(&mut self) -> pb::WatchResponse {
-        let answer = tokio::time::timeout(TIMEOUT, self.responses.message()).await;
-        answer.expect("expected a response").unwrap().unwrap()
+        let reply = tokio::time::timeout(TIMEOUT, self.responses.message()).await;
+        reply.expect("expected a response").unwrap().unwrap()
     }
 
     async fn create(&mut self, create: pb::WatchCreateRequest) -> pb::WatchResponse {
-        self.say(RequestUnion::CreateRequest(create)).await;
+        self.send_input(RequestUnion::CreateRequest(create)).await;
         self.next().await
     }
 }
@@ -263,7 +263,7 @@ fn watch(key: &str, end: &str) -> pb::WatchCreateRequest {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn watches_of_a_stream() {
+async fn multiplexes_watches_on_one_stream() {
     let etcd = Etcd::start(EmbeddedConfig::default()).await;
     let mut stream = WatchSession::new(&etcd.connect().await).await;
     let first = stream.create(watch("a", "")).await;
@@ -286,27 +286,27 @@ async fn watches_of_a_stream() {
     assert_eq!(stream.create(no_put).await.watch_id, 2);
 
     let revision = etcd.put("a", "1".into()).await;
-    let mut told = [stream.next().await, stream.next().await];
-    told.sort_by_key(|response| response.watch_id);
-    assert_eq!(told.each_ref().map(|response| response.watch_id), [0, 1]);
-    for response in &told {
+    let mut reported = [stream.next().await, stream.next().await];
+    reported.sort_by_key(|response| response.watch_id);
+    assert_eq!(reported.each_ref().map(|response| response.watch_id), [0, 1]);
+    for response in &reported {
         assert_eq!(response.header.unwrap().revision, revision);
         assert_eq!(response.events.len(), 1);
     }
-    stream.say(RequestUnion::ProgressRequest(pb::WatchProgressRequest {})).await;
+    stream.send_input(RequestUnion::ProgressRequest(pb::WatchProgressRequest {})).await;
     let progress = stream.next().await;
     assert_eq!(
         (progress.watch_id, progress.events.len(), progress.header.unwrap().revision),
         (-1, 0, revision)
     );
-    stream.say(RequestUnion::CancelRequest(pb::WatchCancelRequest { watch_id: 0 })).await;
+    stream.send_input(RequestUnion::CancelRequest(pb::WatchCancelRequest { watch_id: 0 })).await;
     let cancelled = stream.next().await;
     assert_eq!((cancelled.watch_id, cancelled.canceled, cancelled.compact_revision), (0, true, 0));
-    stream.say(RequestUnion::CancelRequest(pb::WatchCancelRequest { watch_id: 99 })).await;
+    stream.send_input(RequestUnion::CancelRequest(pb::WatchCancelRequest { watch_id: 99 })).await;
     etcd.put("b", "2".into()).await;
     let mut ids = [stream.next().await.watch_id, stream.next().await.watch_id];
     ids.sort_unstable();
-    assert_eq!(ids, [1, 5], "an unknown watch is not cancelled, a cancelled one is silent");
+    assert_eq!(ids, [1, 5], "unknown and canceled watches should get no responses");
 
     etcd.store.compact(3).await.unwrap();
     let compacted = stream.create(pb::WatchCreateRequest { start_revision: 2, ..watch("a", "") }).await;
@@ -327,8 +327,11 @@ async fn idle_watch_streams_receive_progress() {
     assert!(stream.create(quiet).await.created);
     let revision = etcd.put("other", "1".into()).await;
     clock.advance(Duration::from_secs(11));
-    let told = stream.next().await;
-    assert_eq!((told.watch_id, told.events.len(), told.header.unwrap().revision), (0, 0, revision));
+    let reported = stream.next().await;
+    assert_eq!(
+        (reported.watch_id, reported.events.len(), reported.header.unwrap().revision),
+        (0, 0, revision)
+    );
     etcd.stop().await;
 }
 
@@ -343,7 +346,7 @@ async fn hash_covers_all_data() {
     let one = hash().await;
     assert_ne!(one, empty);
     etcd.store.lease_grant(7, 60).await.unwrap();
-    assert_ne!(hash().await, one, "leases count");
+    assert_ne!(hash().await, one, "the hash should cover leases");
     etcd.stop().await;
 }
 
@@ -414,7 +417,11 @@ async fn slow_watcher_gets_all_events_with_bounded_memory() {
         assert!(!response.canceled);
         for event in &response.events {
             let expected = &mut next[response.watch_id as usize];
-            assert_eq!(event.kv.as_ref().unwrap().mod_revision, *expected, "nothing missed, nothing twice");
+            assert_eq!(
+                event.kv.as_ref().unwrap().mod_revision,
+                *expected,
+                "each event should arrive exactly once"
+            );
             *expected += 1;
         }
     }

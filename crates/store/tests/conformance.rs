@@ -1,4 +1,4 @@
-//! The embedded engine passes the suite that all engines must pass.
+//! Runs the engine conformance suite against the embedded engine.
 #![allow(clippy::unwrap_used)]
 
 mod suite;

@@ -1,7 +1,7 @@
 //! `kill -9` in a loop: every acknowledged write survives at its revision, and no revision is reused.
 //!
-//! The writer is this very test program, started again with [`CHILD`] set. Rounds:
-//! `CORACLE_CRASH_ROUNDS` (default 50).
+//! The writer is this test binary, re-executed with [`CHILD`] set. `CORACLE_CRASH_ROUNDS` sets the number of
+//! rounds (default 50).
 #![allow(clippy::unwrap_used)]
 
 use std::{
@@ -73,7 +73,7 @@ fn round(dir: &Path, run: usize, life: Duration, from_first: bool) -> Acknowledg
         let fields: Vec<&str> = line.split(' ').collect();
         if let ["ack", revision, key, value] = fields[..] {
             let before = acknowledged.insert(revision.parse().unwrap(), (key.to_owned(), value.to_owned()));
-            assert_eq!(before, None, "revision {revision} given twice");
+            assert_eq!(before, None, "revision {revision} was assigned twice");
         }
     };
     if from_first {
@@ -172,10 +172,10 @@ async fn acknowledged_writes_survive_kill_9() {
         let acknowledged = round(&dir, run, life, from_first);
         println!("round {run}: killed after {life:?}, {} writes acknowledged", acknowledged.len());
         for (revision, write) in &acknowledged {
-            assert!(!all.contains_key(revision), "revision {revision} was given in an earlier round");
+            assert!(!all.contains_key(revision), "revision {revision} was assigned in an earlier round");
             assert!(
                 all.last_key_value().is_none_or(|(last, _)| last < revision),
-                "{write:?} went back in time"
+                "the revision of {write:?} went backward"
             );
         }
         all.extend(acknowledged);
@@ -184,5 +184,5 @@ async fn acknowledged_writes_survive_kill_9() {
             verify(&dir, &all, random.is_multiple_of(3)).await;
         }
     }
-    assert!(all.len() > rounds, "the rounds wrote something");
+    assert!(all.len() > rounds, "too few writes were acknowledged");
 }

@@ -17,7 +17,7 @@ use coracle_store::{
 };
 use redb::{StorageBackend, backends::InMemoryBackend};
 
-const FINE: u8 = 0;
+const HEALTHY: u8 = 0;
 const FULL: u8 = 1;
 const BROKEN: u8 = 2;
 /// Writes work, syncs do not.
@@ -37,7 +37,7 @@ impl FaultyStorage {
         self.fault.store(fault, Ordering::SeqCst);
     }
 
-    fn may(&self, is_sync: bool) -> io::Result<()> {
+    fn check_fault(&self, is_sync: bool) -> io::Result<()> {
         match self.fault.load(Ordering::SeqCst) {
             FULL => Err(io::Error::from_raw_os_error(28)),
             BROKEN => Err(io::Error::from_raw_os_error(5)),
@@ -60,16 +60,16 @@ impl StorageBackend for FaultyStorage {
     }
 
     fn set_len(&self, len: u64) -> io::Result<()> {
-        self.may(false)?;
+        self.check_fault(false)?;
         self.storage.set_len(len)
     }
 
     fn sync_data(&self) -> io::Result<()> {
-        self.may(true)
+        self.check_fault(true)
     }
 
     fn write(&self, offset: u64, data: &[u8]) -> io::Result<()> {
-        self.may(false)?;
+        self.check_fault(false)?;
         self.storage.write(offset, data)
     }
 }
@@ -124,7 +124,7 @@ async fn recovers_from_log_write_errors() {
         assert!(started_at.elapsed() < Duration::from_secs(60), "writes blocked instead of failing");
         let others = round + usize::from(round > 0);
         assert_eq!(all(&kv).await.len(), expected.len() + others, "reads should still work");
-        log.set(FINE);
+        log.set(HEALTHY);
         while put(&kv, "/0", "back").await.is_err() {
             assert!(started_at.elapsed() < Duration::from_secs(120), "writes did not resume");
             tokio::time::sleep(Duration::from_millis(5)).await;
@@ -140,7 +140,7 @@ async fn recovers_from_log_write_errors() {
 async fn check(kv: &Embedded, expected: &[(String, String)]) {
     let mut found = all(kv).await;
     assert!(found.iter().any(|(key, _)| key == "/0"));
-    assert!(found.iter().all(|(key, _)| key != "/refused"), "what was refused was not done");
+    assert!(found.iter().all(|(key, _)| key != "/refused"), "a rejected write should not be applied");
     found.retain(|(key, _)| key != "/0" && !key.starts_with("/doubt"));
     assert_eq!(found, expected);
 }
@@ -172,10 +172,10 @@ async fn recovers_from_state_file_write_errors() {
         let found =
             kv.range(RangeRequest { count_only: true, ..RangeRequest::new(KeyRange::prefix("/")) }).await;
         assert!(found.unwrap().count >= written as i64);
-        state.set(FINE);
-        let patience = std::time::Instant::now();
+        state.set(HEALTHY);
+        let recovery_started_at = std::time::Instant::now();
         while put(&kv, "/last", "").await.is_err() {
-            assert!(patience.elapsed() < Duration::from_secs(120), "writes did not resume");
+            assert!(recovery_started_at.elapsed() < Duration::from_secs(120), "writes did not resume");
             tokio::time::sleep(Duration::from_millis(5)).await;
         }
         kv.shutdown().await;
@@ -199,8 +199,8 @@ async fn a_store_on_a_full_disk_can_be_closed() {
     let closed = tokio::time::timeout(Duration::from_secs(120), kv.shutdown()).await;
     closed.expect("should not wait for capacity");
     drop(kv);
-    log.set(FINE);
-    state.set(FINE);
+    log.set(HEALTHY);
+    state.set(HEALTHY);
     let kv = open(&log, &state).await;
     assert_eq!(all(&kv).await[0], ("/a".to_owned(), "1".to_owned()));
     kv.shutdown().await;
@@ -228,16 +228,16 @@ async fn state_read_error_stops_store_without_data_loss() {
     let mut written = 0;
     while put(&kv, &key(written * 50), "new").await.is_ok() {
         written += 1;
-        assert!(written < 10, "something is read");
+        assert!(written < 10, "a put should hit the read fault");
     }
     let reason = tokio::time::timeout(Duration::from_secs(120), kv.wait_until_stopped())
         .await
         .expect("the store should report that it stopped");
     assert!(matches!(reason, Error::Io(_)), "{reason:?}");
-    assert!(matches!(watch.recv().await, Some(Err(Error::Io(_)))), "nobody waits for what cannot come");
+    assert!(matches!(watch.recv().await, Some(Err(Error::Io(_)))), "open watches should fail");
     kv.shutdown().await;
 
-    state.set(FINE);
+    state.set(HEALTHY);
     let kv = open().await;
     let found = all(&kv).await;
     assert_eq!(found.len(), 500);

@@ -53,10 +53,10 @@ fn watch(prefix: &str, start_revision: i64) -> WatchRequest {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_restart_changes_nothing() {
+async fn restart_preserves_state() {
     let scratch = Scratch::new();
     let kv = scratch.open().await;
-    assert_eq!(kv.status().await.unwrap().revision, 1, "as a new etcd");
+    assert_eq!(kv.status().await.unwrap().revision, 1, "a new store should start at revision 1, like etcd");
     let first = put(&kv, "/a", "1").await;
     put(&kv, "/a", "2").await;
     kv.shutdown().await;
@@ -137,9 +137,13 @@ async fn log_growth_is_bounded() {
     let entries = kv.status().await.unwrap().applied_index;
     kv.shutdown().await;
     let kv = scratch.open().await;
-    assert_eq!(kv.status().await.unwrap().applied_index, entries + 1, "nothing but the new term's entry");
+    assert_eq!(
+        kv.status().await.unwrap().applied_index,
+        entries + 1,
+        "only the new term's entry should be appended"
+    );
     kv.shutdown().await;
-    // 50 MiB went through it.
+    // 50 MiB were written to the log.
     let log = fs::metadata(scratch.path.join("log.wal")).unwrap().len();
     assert!(log <= 33 * 1024 * 1024, "log of {log} bytes");
 }
@@ -178,12 +182,12 @@ async fn drops_lagging_watcher_without_blocking_others() {
     let message = again.recv().await.unwrap().unwrap();
     assert!(
         matches!(message, WatchMessage::Events { revision, .. } if revision == last + 1),
-        "it goes on from there"
+        "the watch should resume at the next revision"
     );
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn watches_end_when_the_store_does() {
+async fn shutdown_closes_watches() {
     let kv = Embedded::open(EmbeddedConfig::default()).await.unwrap();
     let mut stream = kv.watch(watch("/", 0)).await.unwrap();
     kv.shutdown().await;
@@ -256,7 +260,7 @@ async fn granted(kv: &Embedded, key: &str, ttl_s: i64) -> i64 {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn leases_survive_a_restart_and_never_run_out_early() {
+async fn leases_survive_restart_and_never_expire_early() {
     let scratch = Scratch::new();
     let kv = scratch.open().await;
     let mut ids = vec![granted(&kv, "/short", 60).await];
@@ -269,7 +273,7 @@ async fn leases_survive_a_restart_and_never_run_out_early() {
     assert_ne!(ids[0], ids[1]);
     let mut stream = kv.watch(watch("/short", 0)).await.unwrap();
     scratch.clock.advance(Duration::from_secs(61));
-    assert!(matches!(stream.recv().await, Some(Ok(WatchMessage::Events { .. }))), "and then it ends");
+    assert!(matches!(stream.recv().await, Some(Ok(WatchMessage::Events { .. }))), "the lease should expire");
     assert_eq!(get(&kv, "/short").await, None);
     kv.shutdown().await;
 }
@@ -295,13 +299,13 @@ async fn long_leases_are_checkpointed() {
     until(async || applied().await > before).await;
     let before = applied().await;
     kv.lease_keep_alive(kept).await.unwrap();
-    assert!(applied().await > before, "a renewal takes back the checkpoint");
+    assert!(applied().await > before, "a renewal should clear the checkpoint");
     kv.shutdown().await;
     let kv = scratch.open().await;
     let mut stream = kv.watch(watch("/", 0)).await.unwrap();
     scratch.clock.advance(Duration::from_secs(500));
     let Some(Ok(WatchMessage::Events { events, .. })) = stream.recv().await else { panic!("no event") };
-    assert_eq!(events[0].kv.key, "/left", "400 s were left of 1000");
+    assert_eq!(events[0].kv.key, "/left", "the lease had 400 of 1000 seconds remaining");
     assert_eq!(kv.lease_keep_alive(left).await, Err(Error::LeaseNotFound));
     assert!(kv.lease_keep_alive(kept).await.is_ok());
     kv.shutdown().await;

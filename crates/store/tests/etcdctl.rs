@@ -5,8 +5,8 @@
 #![allow(clippy::unwrap_used)]
 
 #[expect(dead_code, reason = "another test uses the rest")]
-#[path = "cluster/kit.rs"]
-mod kit;
+#[path = "cluster/harness.rs"]
+mod harness;
 
 use std::{
     io::{BufRead, BufReader, Write},
@@ -96,7 +96,7 @@ impl Etcd {
 
     #[track_caller]
     fn fails(&self, args: &[&str], with: &str) {
-        let error = self.run(args, "").expect_err("it must fail");
+        let error = self.run(args, "").expect_err("the command should fail");
         assert!(error.contains(with), "etcdctl {args:?}: {error}");
     }
 
@@ -148,7 +148,7 @@ impl Background {
         }
     }
 
-    fn say(&mut self, text: &str) {
+    fn send_input(&mut self, text: &str) {
         self.child.stdin.as_mut().unwrap().write_all(text.as_bytes()).unwrap();
     }
 }
@@ -225,7 +225,7 @@ fn watch() {
     prev.expect(&["DELETE", "w/a", "2", "w/a", ""]);
     // Several watches, and progress, on one stream.
     let mut many = etcd.background(&["watch", "-i"]);
-    many.say("watch w/x\nwatch w/y\n");
+    many.send_input("watch w/x\nwatch w/y\n");
     let mut seen = Vec::new();
     for n in 0.. {
         // `etcdctl` does not report when a watch is established.
@@ -239,7 +239,7 @@ fn watch() {
         }
         assert!(n < 100, "{seen:?}");
     }
-    many.say("progress\n");
+    many.send_input("progress\n");
     let progress = many.line();
     assert!(progress.starts_with("progress notify: "), "{progress}");
     // Compacted revisions cannot be watched.
@@ -304,7 +304,7 @@ fn cluster_and_maintenance() {
     let before = hash("0");
     assert!(etcd.ok(&["defrag"]).contains("Finished defragmenting"));
     assert_eq!(etcd.lines(&["get", "m/a"]), ["m/a", "49"]);
-    assert_eq!(hash("0"), before, "defragmenting changes nothing");
+    assert_eq!(hash("0"), before, "defragmentation should not change the data");
     assert_eq!(etcd.ok(&["alarm", "list"]), "");
     assert_eq!(etcd.ok(&["alarm", "disarm"]), "");
     etcd.fails(&["move-leader", "1234"], "etcdserver: bad leader transferee");
@@ -396,11 +396,11 @@ fn elect_and_lock() {
     assert_eq!(observer.line(), "one");
     interrupt(&leader);
     assert!(second.line().starts_with("e/"));
-    assert_eq!(second.line(), "two", "leadership goes on");
+    assert_eq!(second.line(), "two", "the next candidate should be elected");
     let held = etcd.background(&["lock", "l"]);
     assert!(held.line().starts_with("l/"));
     let waiting = etcd.background(&["lock", "l", "echo", "mine"]);
-    assert!(waiting.lines.recv_timeout(Duration::from_millis(500)).is_err(), "it is locked");
+    assert!(waiting.lines.recv_timeout(Duration::from_millis(500)).is_err(), "the lock should still be held");
     interrupt(&held);
     assert_eq!(waiting.line(), "mine");
 }
@@ -413,7 +413,7 @@ fn interrupt(background: &Background) {
 }
 
 #[test]
-fn a_stop_ends_streams() {
+fn shutdown_closes_open_streams() {
     let Some(mut etcd) = Etcd::start() else { return };
     etcd.ok(&["put", "x", "1"]);
     let watching = etcd.background(&["watch", "--rev=1", "x"]);
@@ -421,7 +421,7 @@ fn a_stop_ends_streams() {
     etcd.shutdown.cancel();
     let served = etcd.served.take().unwrap();
     let stopped = etcd.runtime.block_on(async { tokio::time::timeout(TIMEOUT, served).await });
-    stopped.expect("open watches must not keep it").unwrap();
+    stopped.expect("open watches should not block shutdown").unwrap();
 }
 
 /// Three servers that each serve the API.
@@ -431,10 +431,10 @@ fn several_servers() {
     let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().worker_threads(2).build().unwrap();
     let shutdown = CancellationToken::new();
     let (mut cluster, endpoints) = runtime.block_on(async {
-        let cluster = kit::Cluster::start(3, kit::Disk::Files).await;
+        let cluster = harness::Cluster::start(3, harness::Disk::Files).await;
         let mut endpoints = Vec::new();
         for member in cluster.members.values() {
-            kit::until(async || member.members().iter().all(|m| !m.client_urls.is_empty())).await;
+            harness::until(async || member.members().iter().all(|m| !m.client_urls.is_empty())).await;
             let config = Config { listen: "127.0.0.1:0".parse().unwrap(), tls: None, client_urls: vec![] };
             let server = Server::new(member.clone(), config).await.unwrap();
             endpoints.push(server.local_addr().to_string());
@@ -465,7 +465,7 @@ fn several_servers() {
     assert!(
         run(&endpoints[2], &["lease", "timetolive", &lease, "--keys"]).contains("attached keys([leased])")
     );
-    // The same data, the same hash.
+    // Members with the same data report the same hash.
     let revision = run(&endpoints[0], &["get", "k", "-w", "fields"]);
     assert!(revision.contains("\"Revision\" : 5"), "{revision}");
     for endpoint in &endpoints {
@@ -498,7 +498,7 @@ fn several_servers() {
     let started = format!(", started, m{number}, https://m4:1, http://m{number}:2379, false");
     runtime.block_on(async {
         cluster.open_added(number, "m4:1").await;
-        kit::until(async || run(at, &["member", "list"]).contains(&started)).await;
+        harness::until(async || run(at, &["member", "list"]).contains(&started)).await;
     });
     // An unstarted member's address can be updated, but it cannot be promoted.
     let id = id_of(&run(at, &["member", "add", "m5", "--learner", "--peer-urls=https://m5:1"]));

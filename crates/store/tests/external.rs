@@ -1,5 +1,5 @@
-//! The client of an external etcd against Debian's etcd and our own server: the suite that all engines must
-//! pass, and what happens when etcd goes away, compacts, or asks for certificates.
+//! Tests the external etcd client against etcd and Coracle's own server: the engine conformance suite, outages,
+//! compaction, and client certificates.
 #![allow(clippy::unwrap_used)]
 
 #[path = "support/etcd.rs"]
@@ -47,7 +47,7 @@ async fn put_with_retries(kv: &External, key: &str, value: &str) -> i64 {
 async fn next(stream: &mut WatchStream) -> Result<(i64, String), Error> {
     let message =
         tokio::time::timeout(TIMEOUT, stream.recv()).await.expect("timed out waiting for a message");
-    match message.expect("a watch ends with a reason")? {
+    match message.expect("the watch closed without an error")? {
         WatchMessage::Events { revision, events } => {
             Ok((revision, String::from_utf8(events[0].kv.value.to_vec()).unwrap()))
         }
@@ -63,7 +63,7 @@ async fn watch(kv: &External, prefix: &'static str, start_revision: i64) -> Resu
 async fn engine_suite_against_etcd() {
     let Some(etcd) = Etcd::start() else { return };
     let kv = connect(&etcd).await;
-    let subject = Subject::new(kv, |by| Box::pin(tokio::time::sleep(by))).refusing_compacted_start();
+    let subject = Subject::new(kv, |by| Box::pin(tokio::time::sleep(by))).rejecting_compacted_start();
     for (name, case) in CASES {
         println!("{name}");
         case(&subject).await;
@@ -87,7 +87,7 @@ async fn engine_suite_against_coracle() {
         clock.advance(by);
         Box::pin(std::future::ready(()))
     })
-    .refusing_compacted_start();
+    .rejecting_compacted_start();
     for (name, case) in CASES {
         println!("{name}");
         case(&subject).await;
@@ -118,13 +118,13 @@ async fn a_watch_survives_a_killed_etcd() {
         revisions.push((writer.await.unwrap(), format!("{round}-back")));
     }
     let (last, _) = revisions.last().unwrap().clone();
-    let mut told = Vec::new();
-    while told.last().is_none_or(|(revision, _)| *revision < last) {
-        told.push(next(&mut stream).await.unwrap());
+    let mut reported = Vec::new();
+    while reported.last().is_none_or(|(revision, _)| *revision < last) {
+        reported.push(next(&mut stream).await.unwrap());
     }
-    assert!(told.is_sorted_by(|a, b| a.0 < b.0), "each revision once, in order: {told:?}");
+    assert!(reported.is_sorted_by(|a, b| a.0 < b.0), "each revision once, in order: {reported:?}");
     for acknowledged in &revisions {
-        assert!(told.contains(acknowledged), "{acknowledged:?} was lost");
+        assert!(reported.contains(acknowledged), "{acknowledged:?} was lost");
     }
 }
 
@@ -244,7 +244,11 @@ async fn network_partition_behavior() {
     }
     proxy.restore();
     for i in 1..5 {
-        assert_eq!(next(&mut stream).await, Ok((begin + i, i.to_string())), "nothing lost, nothing twice");
+        assert_eq!(
+            next(&mut stream).await,
+            Ok((begin + i, i.to_string())),
+            "each event should arrive exactly once"
+        );
     }
 
     proxy.cut().await;
@@ -253,8 +257,8 @@ async fn network_partition_behavior() {
     near.compact(end).await.unwrap();
     proxy.restore();
     let compacted = Err(Error::Compacted { compact_revision: end });
-    assert_eq!(next(&mut stream).await, compacted, "a gap is never silent");
-    assert_eq!(next(&mut quiet).await, compacted, "not even where nobody knows whether there is one");
+    assert_eq!(next(&mut stream).await, compacted, "a gap should be reported");
+    assert_eq!(next(&mut quiet).await, compacted, "a possible gap should be reported");
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -266,16 +270,16 @@ async fn slow_watcher_is_notified_and_dropped() {
     for _ in 0..80 {
         kv.txn(put("/s/a", &value)).await.unwrap();
     }
-    let mut told = 0;
+    let mut reported = 0;
     let end = loop {
         match next(&mut slow).await {
-            Ok(_) => told += 1,
+            Ok(_) => reported += 1,
             Err(error) => break error,
         }
     };
     assert_eq!(end, Error::WatchLagging);
-    assert!((32..80).contains(&told), "{told} megabytes waited");
-    assert!(slow.recv().await.is_none(), "the reason is the last word");
+    assert!((32..80).contains(&reported), "{reported} MB were buffered");
+    assert!(slow.recv().await.is_none(), "the stream should close after the error");
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -292,18 +296,18 @@ async fn large_revisions_arrive_intact() {
     let delete = TxnRequest { success: vec![Op::Delete(delete)], ..TxnRequest::default() };
     let revision = kv.txn(delete).await.unwrap().revision;
     let message = tokio::time::timeout(TIMEOUT, stream.recv()).await.unwrap().unwrap().unwrap();
-    let WatchMessage::Events { revision: told, events } = message else { panic!("{message:?}") };
-    assert_eq!((told, events.len()), (revision, 20), "eight megabytes in one message");
+    let WatchMessage::Events { revision: reported, events } = message else { panic!("{message:?}") };
+    assert_eq!((reported, events.len()), (revision, 20), "8 MB should arrive in one message");
     assert!(events.iter().all(|event| event.prev.as_ref().is_some_and(|kv| kv.value.len() == 400_000)));
 }
 
 /// A test CA and its certificate as PEM.
-struct Authority {
+struct TestCa {
     issuer: Issuer<'static, KeyPair>,
     pem: String,
 }
 
-impl Authority {
+impl TestCa {
     fn new() -> Self {
         let mut params = CertificateParams::new(Vec::new()).unwrap();
         params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
@@ -336,7 +340,7 @@ impl Authority {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn client_certificates() {
-    let authority = Authority::new();
+    let authority = TestCa::new();
     let dir = tempfile::tempdir().unwrap();
     let Some(etcd) = Etcd::cluster(1, Some(authority.files(dir.path())), &[]) else { return };
     let (cert, key) = authority.issue("coracle");
@@ -352,10 +356,10 @@ async fn client_certificates() {
     assert_eq!(next(&mut stream).await, Ok((revision, "secret".into())));
 
     let short = |config: ExternalConfig| ExternalConfig { request_timeout: Duration::from_secs(3), ..config };
-    let (cert, key) = Authority::new().issue("stranger");
+    let (cert, key) = TestCa::new().issue("stranger");
     let stranger = ExternalConfig { cert_pem: Some(cert), key_pem: Some(key), ..known.clone() };
     let nobody = ExternalConfig { cert_pem: None, key_pem: None, ..known.clone() };
-    let other = ExternalConfig { ca_pem: Some(Authority::new().pem), ..known.clone() };
+    let other = ExternalConfig { ca_pem: Some(TestCa::new().pem), ..known.clone() };
     let plain = ExternalConfig::new(vec![etcd.endpoint(0).replace("https", "http")]);
     for config in [stranger, nobody, other, plain] {
         let refused = External::connect(short(config.clone())).await.map(drop).unwrap_err().to_string();

@@ -1,9 +1,9 @@
-//! Stores written by older versions open, with everything that was in them.
+//! Stores written by older versions open with all their data.
 //!
-//! `tests/fixtures/v1` (with the log in redb) and `v2` are directories of a running store, as
-//! a crash would leave it: part in the state file, part in the log. `CORACLE_WRITE_FIXTURE=DIR cargo test -p
-//! coracle-store --test fixture` writes one of the present format; a new format gets a new
-//! directory and keeps the old ones.
+//! `tests/fixtures/v1` (with the log in redb) and `v2` are copies of a running store's directory, as after a
+//! crash: some data is in the state file and some only in the log. To record a fixture in the current format, run
+//! `CORACLE_WRITE_FIXTURE=DIR cargo test -p coracle-store --test fixture`.
+//! Add a directory for each new format, and keep the old ones.
 #![allow(clippy::unwrap_used)]
 
 use std::{fs, path::Path};
@@ -99,7 +99,7 @@ async fn check(fixture: &Path) {
         assert!(matches!(message, WatchMessage::Events { revision, .. } if revision == expected));
     }
     kv.lease_revoke(77).await.unwrap();
-    assert_eq!(kv.range(read(0)).await.unwrap().count, 2, "its lease knew its keys");
+    assert_eq!(kv.range(read(0)).await.unwrap().count, 2, "the lease should retain its keys");
     kv.shutdown().await;
 }
 

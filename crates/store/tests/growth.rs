@@ -23,8 +23,8 @@ const OPEN_TIME_MAX: Duration = Duration::from_secs(120);
 /// The store's cache size, much smaller than its data.
 const CACHE_BYTES: usize = 16 * 1024 * 1024;
 /// Memory allowance on top of the cache: code, buffers and replayed log entries.
-const MEMORY_BESIDE_CACHE: usize = 112 * 1024 * 1024;
-/// Keys that are read at once.
+const MEMORY_OVERHEAD_MAX: usize = 112 * 1024 * 1024;
+/// The number of keys per read.
 const PAGE: usize = 500;
 
 fn keys() -> usize {
@@ -41,7 +41,7 @@ async fn write_all(store: &Arc<Embedded>, keys: usize, seed: u8) {
     for batch in firsts.chunks(16) {
         let txns = batch.iter().map(|first| {
             let puts = (*first..(*first + KEYS_PER_TXN).min(keys)).map(|n| {
-                // Not compressible, in case something tries.
+                // Use incompressible values.
                 let value: Vec<u8> = (0..VALUE_BYTES).map(|i| (n * 31 + i * 7) as u8 ^ seed).collect();
                 Op::Put(PutRequest::new(format!("/growth/{n:07}"), value))
             });
@@ -77,9 +77,9 @@ async fn child() {
     }
     store.shutdown().await;
     let peak = peak_memory();
-    println!("opened in {opened:?}, {} MiB at most", peak >> 20);
+    println!("opened in {opened:?}, peak memory {} MiB", peak >> 20);
     assert!(opened < OPEN_TIME_MAX, "{opened:?}");
-    assert!(peak < CACHE_BYTES + MEMORY_BESIDE_CACHE, "{} MiB", peak >> 20);
+    assert!(peak < CACHE_BYTES + MEMORY_OVERHEAD_MAX, "{} MiB", peak >> 20);
 }
 
 fn open_again(dir: &Path) {
@@ -114,7 +114,7 @@ async fn a_large_store_stays_small_in_memory_and_on_disk() {
         store.compact_physically(newest).await.unwrap();
     }
     let often = store.db_bytes();
-    assert!(often < once * 5 / 2, "{once} bytes became {often}");
+    assert!(often < once * 5 / 2, "the file grew from {once} to {often} bytes");
     store.defragment().await.unwrap();
     let after = store.db_bytes();
     assert!(after < once * 5 / 4, "{once} bytes, {after} after compaction and defragmentation");

@@ -22,7 +22,7 @@ use rand::{RngExt, SeedableRng, rngs::SmallRng, seq::IndexedRandom};
 use support::{
     check,
     disk::{Disk, DiskFault, Power},
-    history::{Act, CallOutcome, Ending, History, Incarnation, Item, Survivor},
+    history::{CallOutcome, ClientOp, FinalState, History, Incarnation, Item, WatchEnd},
     perform::perform,
     sweep,
 };
@@ -112,7 +112,7 @@ impl Scenario {
             tokio::select! {
                 biased;
                 () = self.open_and_serve(&mut store, with_faults, last) => {}
-                // Without power, a store may wait for its disk for ever.
+                // Without power, a store may wait for its disk forever.
                 () = off(&power) => {}
             }
         });
@@ -154,22 +154,22 @@ impl Scenario {
         match Embedded::open(config).await {
             Ok(store) => Some(store),
             Err(e) => {
-                assert!(self.power.is_off(), "start {} does not open: {e}", self.site.start);
+                assert!(self.power.is_off(), "failed to open the store at start {}: {e}", self.site.start);
                 None
             }
         }
     }
 
     /// Performs an operation and records it in the history.
-    async fn call(&self, kv: &dyn Kv, act: Act) -> CallOutcome {
+    async fn call(&self, kv: &dyn Kv, act: ClientOp) -> CallOutcome {
         let call = self.history.lock().unwrap().begin(self.site, act.clone(), vec![self.clock_ms]);
         let outcome = perform(kv, &act).await;
         self.history.lock().unwrap().end(call, outcome.clone(), vec![self.clock_ms]);
         outcome
     }
 
-    fn everything(revision: i64) -> Act {
-        Act::Read { range: KeyRange::prefix(""), revision, serializable: false }
+    fn everything(revision: i64) -> ClientOp {
+        ClientOp::Read { range: KeyRange::prefix(""), revision, serializable: false }
     }
 
     /// Reads back the store's full history and current state.
@@ -207,19 +207,19 @@ impl Scenario {
                 WatchMessage::Progress { revision } => history.item(watch, Item::Progress { revision }),
             }
         }
-        self.history.lock().unwrap().watches[watch].ending = Ending::Gone;
+        self.history.lock().unwrap().watches[watch].ending = WatchEnd::Gone;
         Ok(())
     }
 
     /// Runs the workload until it is done or the power is lost.
     async fn run_workload(&mut self, kv: &dyn Kv, with_faults: bool) -> Result<(), PowerLost> {
         for _ in 0..self.rng.random_range(1..25) {
-            let trouble = with_faults && self.rng.random_bool(0.15);
-            if trouble {
+            let fault = with_faults && self.rng.random_bool(0.15);
+            if fault {
                 self.inject_fault();
             }
             self.batch(kv).await;
-            if trouble {
+            if fault {
                 self.recover(kv).await?;
             }
             self.pass_time().await;
@@ -236,13 +236,13 @@ impl Scenario {
     }
 
     fn inject_fault(&mut self) {
-        let trouble = *DiskFault::ALL.choose(&mut self.rng).unwrap_or(&DiskFault::Full);
+        let fault = *DiskFault::ALL.choose(&mut self.rng).unwrap_or(&DiskFault::Full);
         let (log, state) = [(true, true), (true, false), (false, true)][self.rng.random_range(0..3)];
         if log {
-            self.log.set_fault(trouble);
+            self.log.set_fault(fault);
         }
         if state {
-            self.state.set_fault(trouble);
+            self.state.set_fault(fault);
         }
     }
 
@@ -256,23 +256,26 @@ impl Scenario {
         self.state.set_fault(DiskFault::None);
         let deadline = tokio::time::Instant::now() + RECOVERY_TIMEOUT;
         loop {
-            let put = Act::Put { key: self.key(), value: self.value(), lease: 0 };
+            let put = ClientOp::Put { key: self.key(), value: self.value(), lease: 0 };
             if let CallOutcome::Done { .. } = self.call(kv, put).await {
                 return Ok(());
             }
             if self.power.is_off() {
                 return Err(PowerLost);
             }
-            assert!(tokio::time::Instant::now() < deadline, "writes are refused long after the trouble");
+            assert!(
+                tokio::time::Instant::now() < deadline,
+                "writes did not resume after the fault was cleared"
+            );
             tokio::time::sleep(Duration::from_millis(200)).await;
         }
     }
 
     /// Runs several operations concurrently.
     async fn batch(&mut self, kv: &dyn Kv) {
-        let acts: Vec<Act> = (0..self.rng.random_range(1..8)).map(|_| self.act()).collect();
+        let acts: Vec<ClientOp> = (0..self.rng.random_range(1..8)).map(|_| self.act()).collect();
         for act in &acts {
-            if let Act::Grant { id, .. } = act {
+            if let ClientOp::Grant { id, .. } = act {
                 self.leases.push(*id);
             }
         }
@@ -297,33 +300,33 @@ impl Scenario {
         format!("{}{}", self.values, "x".repeat(padding))
     }
 
-    fn act(&mut self) -> Act {
+    fn act(&mut self) -> ClientOp {
         let known = self.history.lock().unwrap().known();
         match self.rng.random_range(0..20) {
-            0..8 => Act::Put { key: self.key(), value: self.value(), lease: 0 },
+            0..8 => ClientOp::Put { key: self.key(), value: self.value(), lease: 0 },
             8..10 => {
                 let first = self.rng.random_range(0..KEYS);
                 let second = (first + self.rng.random_range(1..KEYS)) % KEYS;
-                Act::PutBoth { keys: [first, second].map(|key| format!("r/{key}")), value: self.value() }
+                ClientOp::PutBoth { keys: [first, second].map(|key| format!("r/{key}")), value: self.value() }
             }
-            10..12 => Act::Delete { key: self.key() },
-            12 => Act::Swap { key: self.key(), expect: None, value: self.value() },
-            13 => Act::Read { range: KeyRange::prefix("r/"), revision: 0, serializable: true },
-            14 => Act::Compact { revision: self.rng.random_range(1..=known) },
+            10..12 => ClientOp::Delete { key: self.key() },
+            12 => ClientOp::Swap { key: self.key(), expect: None, value: self.value() },
+            13 => ClientOp::Read { range: KeyRange::prefix("r/"), revision: 0, serializable: true },
+            14 => ClientOp::Compact { revision: self.rng.random_range(1..=known) },
             15 => {
                 self.values += 1;
-                Act::Grant { id: self.values as i64, ttl_s: self.rng.random_range(1..=TTL_S_MAX) }
+                ClientOp::Grant { id: self.values as i64, ttl_s: self.rng.random_range(1..=TTL_S_MAX) }
             }
             lease_act => {
                 let Some(id) = self.leases.choose(&mut self.rng).copied() else {
-                    return Act::Put { key: self.key(), value: self.value(), lease: 0 };
+                    return ClientOp::Put { key: self.key(), value: self.value(), lease: 0 };
                 };
                 match lease_act {
-                    16 => Act::Revoke { id },
-                    17 => Act::KeepAlive { id },
+                    16 => ClientOp::Revoke { id },
+                    17 => ClientOp::KeepAlive { id },
                     _ => {
                         let key = format!("l/{id}/{}", self.rng.random_range(0..3));
-                        Act::Put { key, value: self.value(), lease: id }
+                        ClientOp::Put { key, value: self.value(), lease: id }
                     }
                 }
             }
@@ -338,11 +341,11 @@ impl Scenario {
         // Virtual time advances only once the pending revocations are done.
         tokio::time::sleep(Duration::from_secs(1)).await;
         let known = self.history.lock().unwrap().known();
-        let answer = self.call(kv, Self::everything(0)).await;
-        let CallOutcome::Done { revision, seen, .. } = answer else { return Err(PowerLost) };
+        let response = self.call(kv, Self::everything(0)).await;
+        let CallOutcome::Done { revision, seen, .. } = response else { return Err(PowerLost) };
         self.read_changes(kv, known + 1, revision).await?;
-        let survivor = Survivor { member: 1, revision, kvs: seen, hash: 0 };
-        self.history.lock().unwrap().survivors.push(survivor);
+        let final_state = FinalState { member: 1, revision, kvs: seen, hash: 0 };
+        self.history.lock().unwrap().final_states.push(final_state);
         Ok(())
     }
 }
@@ -360,6 +363,6 @@ async fn off(power: &Power) {
 
 #[test]
 fn keys_are_checked_as_registers() {
-    // The checker of linearizability looks only at keys of its prefix.
+    // The linearizability checker only covers keys under its prefix.
     assert!(Bytes::from(Scenario::new(0).key()).starts_with(b"r/"));
 }

@@ -1,5 +1,4 @@
-//! The library for tests in Rust.
-//!
+//! Starts Coracle clusters for Rust tests.
 #![doc = include_str!("../README.md")]
 
 mod process;

@@ -94,8 +94,10 @@ impl IntoFuture for Builder {
     }
 }
 
-/// A running cluster. Dropping it stops it, and blocks until its process and directory are gone; in a test that
-/// panics it prints the cluster's log.
+/// A running cluster.
+///
+/// Dropping it stops the cluster and blocks until the process has exited and its directory is deleted. If the
+/// test is panicking, the cluster's log is printed.
 pub struct Cluster {
     client: kube::Client,
     config: kube::Config,
@@ -163,10 +165,10 @@ impl Cluster {
         self.process.log.text()
     }
 
-    /// Loads a `.wasm` file or an image archive for all nodes. An archive needs no `name`.
+    /// Loads a `.wasm` file or an image archive on all nodes. `name` is optional for an archive.
     ///
     /// # Errors
-    /// When the file is neither, or the name is malformed.
+    /// Fails if the file has another format or the name is invalid.
     pub async fn load_image(&self, file: impl AsRef<Path>, name: Option<&str>) -> Result<()> {
         let mut command = tokio::process::Command::new(&self.program);
         command
@@ -186,7 +188,7 @@ impl Cluster {
 struct Process {
     child: Child,
     log: Log,
-    /// Nothing is sent; it is disconnected when the process has closed its output.
+    /// Disconnects when the process closes its output. No message is ever sent.
     ended: Mutex<mpsc::Receiver<()>>,
 }
 

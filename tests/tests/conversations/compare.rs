@@ -1,4 +1,4 @@
-//! Normalises responses and diffs them against the recording.
+//! Normalizes responses and diffs them against the recording.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -122,7 +122,7 @@ fn mask_generated(text: &str, variables: &Variables) -> String {
     })
 }
 
-/// Whether a text is a time as Kubernetes writes it: `2026-01-01T00:00:00Z`, perhaps with a fraction.
+/// Whether a string is a Kubernetes timestamp such as `2026-01-01T00:00:00Z`, with optional fractional seconds.
 fn is_time(text: &str) -> bool {
     let Some(text) = text.strip_suffix('Z') else { return false };
     let (seconds, fraction) = text.split_once('.').unwrap_or((text, "0"));

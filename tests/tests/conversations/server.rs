@@ -89,8 +89,8 @@ impl Server {
                 request = request.header(name, value);
             }
         }
-        let answer = sender.send_request(request.body(body.unwrap_or_default())?);
-        Ok(tokio::time::timeout(TIMEOUT, answer).await.context("timed out waiting for a response")??)
+        let response = sender.send_request(request.body(body.unwrap_or_default())?);
+        Ok(tokio::time::timeout(TIMEOUT, response).await.context("timed out waiting for a response")??)
     }
 
     /// Sends a request and reads the whole response.
@@ -101,9 +101,10 @@ impl Server {
         headers: &Map<String, Value>,
         body: Option<String>,
     ) -> Result<ApiResponse> {
-        let answer = self.send(method, path, headers, body).await?;
-        let (code, warnings) = (answer.status().as_u16(), answer.headers().get_all(WARNING).iter().count());
-        let body = tokio::time::timeout(TIMEOUT, answer.into_body().collect()).await??.to_bytes();
+        let response = self.send(method, path, headers, body).await?;
+        let (code, warnings) =
+            (response.status().as_u16(), response.headers().get_all(WARNING).iter().count());
+        let body = tokio::time::timeout(TIMEOUT, response.into_body().collect()).await??.to_bytes();
         let text = || Value::String(String::from_utf8_lossy(&body).into_owned());
         Ok(ApiResponse { code, body: serde_json::from_slice(&body).unwrap_or_else(|_| text()), warnings })
     }

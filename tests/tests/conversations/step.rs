@@ -1,11 +1,11 @@
 //! One conversation: its steps, in order.
 //!
 //! ```json
-//! {"do": "POST /api/v1/namespaces/${ns}/configmaps", "headers": {}, "body": {},   or "text": a body that is no JSON
-//!  "save": {"rv": "/metadata/resourceVersion"},      pointers into the answer, later ${rv}
+//! {"do": "POST /api/v1/namespaces/${ns}/configmaps", "headers": {}, "body": {},   or "text": a non-JSON body
+//!  "save": {"rv": "/metadata/resourceVersion"},      response fields to reuse as ${rv}
 //!  "ignore": ["/status", "/items/*/spec/x"],         left out of the comparison
-//!  "only": ["/status/reason"],                       nothing but these is compared, and the code
-//!  "message_contains": ["field is immutable"],       fragments that the Status's message must have
+//!  "only": ["/status/reason"],                       compare only these and the status code
+//!  "message_contains": ["field is immutable"],       fragments that the Status message must contain
 //!  "retry": 10,                                      so often, half a second apart, until it agrees
 //!  "expect": {"code": 201, "body": {}, "warnings": 1}}
 //! {"watch": "/api/v1/…", "during": [steps], "count": 3, "expect": {"events": []}}
@@ -40,8 +40,8 @@ pub(super) async fn replay(server: &Server, file: &Path) -> Result<Vec<String>> 
     let namespace = substitute_text("${ns}", &variables);
     let body = json!({"apiVersion": "v1", "kind": "Namespace", "metadata": {"name": namespace}});
     let none = Map::new();
-    let made = server.call("POST", "/api/v1/namespaces", &none, Some(body.to_string())).await?;
-    ensure!(made.code == 201, "no namespace: {}", made.body);
+    let created = server.call("POST", "/api/v1/namespaces", &none, Some(body.to_string())).await?;
+    ensure!(created.code == 201, "failed to create the namespace: {}", created.body);
     if conversation["needs_service_account"] != false {
         let path = format!("/api/v1/namespaces/{namespace}/serviceaccounts/default");
         for _ in 0..60 {
@@ -202,9 +202,9 @@ async fn watch(server: &Server, step: &Value, variables: &mut Variables, trail: 
         events
     });
     let mut found = run_all(server, steps(step, "during"), variables, &format!("{trail}.")).await?;
-    let patience = Duration::from_secs_f64(step["wait"].as_f64().unwrap_or(EVENTS_WAIT_S));
+    let wait_limit = Duration::from_secs_f64(step["wait"].as_f64().unwrap_or(EVENTS_WAIT_S));
     let events =
-        tokio::time::timeout(patience, reading).await.context("the watch returned too few events")??;
+        tokio::time::timeout(wait_limit, reading).await.context("the watch returned too few events")??;
     let seen = events.iter().map(
         |event| json!({"type": event["type"], "object": comparable_body(step, &event["object"], variables)}),
     );

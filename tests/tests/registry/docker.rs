@@ -75,7 +75,7 @@ impl DockerRegistry {
     pub fn requests(&self, method: &str, text: &str) -> Result<usize> {
         let log = std::fs::read_to_string(self.dir.path().join("log"))?;
         let lines = log.lines().filter(|line| line.contains(&format!("\"{method} ")) && line.contains(text));
-        ensure!(!log.is_empty(), "it logs nothing");
+        ensure!(!log.is_empty(), "the registry log is empty");
         Ok(lines.count())
     }
 }

@@ -1,5 +1,5 @@
 //! Helpers for whole-binary benchmarks: starting it, reading its memory and CPU time, and medians.
-#![allow(dead_code, reason = "not every benchmark needs all of it")]
+#![allow(dead_code, reason = "each benchmark uses only some of these helpers")]
 
 use std::collections::BTreeMap;
 use std::io::{BufRead as _, BufReader, Write as _};
@@ -9,11 +9,11 @@ use std::time::Instant;
 
 use rustix::process::{Pid, Signal, kill_process};
 
-/// Figures of one run, by name.
-pub type Figures = Vec<(String, f64)>;
+/// The measurements of one run, by name.
+pub type Measurements = Vec<(String, f64)>;
 
 /// Runs the benchmark `CORACLE_BENCH_RUNS` times (default 5) and prints each figure and the medians.
-pub fn medians(one_run: impl Fn() -> Figures) {
+pub fn medians(one_run: impl Fn() -> Measurements) {
     let runs = std::env::var("CORACLE_BENCH_RUNS").ok().and_then(|r| r.parse().ok()).unwrap_or(5);
     let mut table: BTreeMap<String, Vec<f64>> = BTreeMap::new();
     for run in 1..=runs {

@@ -94,7 +94,7 @@ fn wait_for_response(address: &str, text: &str) {
 }
 
 #[test]
-fn a_node_starts_its_pods_again_without_a_server() {
+fn node_restarts_pods_without_server() {
     let dir = tempfile::tempdir().unwrap();
     let (server_dir, worker) = (dir.path().join("server"), dir.path().join("worker"));
     let (process, url) = start_server(&server_dir);
@@ -147,11 +147,11 @@ fn tunnel_address(server_dir: &Path) -> String {
     let runtime = tokio::runtime::Runtime::new().unwrap();
     runtime
         .block_on(async { tokio::time::timeout(TIMEOUT, advertised).await })
-        .expect("the node does not tell")
+        .expect("the node did not advertise a tunnel address")
 }
 
 #[test]
-fn a_hung_runtime_shows_in_the_node() {
+fn node_status_reports_hung_runtime() {
     let dir = tempfile::tempdir().unwrap();
     let (server_dir, worker) = (dir.path().join("server"), dir.path().join("worker"));
     let (_server, url) = start_server(&server_dir);
@@ -188,7 +188,7 @@ fn a_hung_runtime_shows_in_the_node() {
         .await
     });
     rustix::process::kill_process(id, rustix::process::Signal::CONT).unwrap();
-    let message = hung.expect("the node stays Ready");
+    let message = hung.expect("the node should become NotReady");
     assert!(message.contains("container runtime is down: no response within 5s"), "{message}");
     wait_until_ready(&server_dir, k8s_openapi::jiff::Timestamp::now());
 }

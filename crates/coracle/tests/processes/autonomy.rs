@@ -8,7 +8,7 @@ use coracle_testkit::eventually;
 use serde_json::Value;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 
-use crate::site::{Site, send_json};
+use crate::testbed::{Testbed, send_json};
 
 const PODS: &str = "/api/v1/namespaces/default/pods";
 const STARTS: &str = "/api/v1/events?fieldSelector=involvedObject.name=reader,reason=Started";
@@ -58,8 +58,8 @@ spec:
 "#;
 
 /// Has the pod at this host port fetch the Service `web` by name, and returns the response.
-async fn fetch_via_pod(site: &Site, port: u16) -> Result<String> {
-    let mut stream = tokio::net::TcpStream::connect((site.ip(1), port)).await?;
+async fn fetch_via_pod(testbed: &Testbed, port: u16) -> Result<String> {
+    let mut stream = tokio::net::TcpStream::connect((testbed.ip(1), port)).await?;
     stream.write_all(b"GET /?url=http://web/ HTTP/1.1\r\nHost: a\r\nConnection: close\r\n\r\n").await?;
     let mut response = String::new();
     stream.read_to_string(&mut response).await?;
@@ -74,15 +74,15 @@ fn has_expected_output(log: &str) -> bool {
 }
 
 /// Waits until the shop works in container attempt `run`.
-async fn wait_for_shop(site: &Site, reader: &Value, run: u32) -> Result<()> {
+async fn wait_for_shop(testbed: &Testbed, reader: &Value, run: u32) -> Result<()> {
     let uid = reader["metadata"]["uid"].as_str().context("no uid")?;
-    let log = site.data("edge").join(format!("edge/logs/default_reader_{uid}/c/{run}.log"));
+    let log = testbed.data("edge").join(format!("edge/logs/default_reader_{uid}/c/{run}.log"));
     eventually("the shop to work", || async {
         let output = fs::read_to_string(&log)?;
         ensure!(has_expected_output(&output), "{output}");
-        let friend = fetch_via_pod(site, 18081).await?;
+        let friend = fetch_via_pod(testbed, 18081).await?;
         ensure!(friend.starts_with("HTTP/1.1 200") && friend.contains("web"), "{friend}");
-        let stranger = fetch_via_pod(site, 18082).await?;
+        let stranger = fetch_via_pod(testbed, 18082).await?;
         ensure!(stranger.contains("cannot fetch"), "{stranger}");
         Ok(())
     })
@@ -90,15 +90,15 @@ async fn wait_for_shop(site: &Site, reader: &Value, run: u32) -> Result<()> {
 }
 
 /// Replaces the certificates of `node` with expired ones.
-pub(crate) fn expire_certificates(site: &Site, node: &str, uid: &Value) -> Result<()> {
-    let pki = Pki::load_or_create(Some(&site.data("server").join("pki")))?;
+pub(crate) fn expire_certificates(testbed: &Testbed, node: &str, uid: &Value) -> Result<()> {
+    let pki = Pki::load_or_create(Some(&testbed.data("server").join("pki")))?;
     let client = CertRequest::client(&format!("system:node:{node}"), Some("system:nodes"));
     let serving = CertRequest { sans: vec![node.to_owned()], ..client.clone() };
     for (name, request, usage) in [("client", client, Usage::Client), ("serving", serving, Usage::Server)] {
         let request =
-            request.to_pkcs10_with(&fs::read_to_string(site.key_file(node, &format!("{name}.key")))?)?;
+            request.to_pkcs10_with(&fs::read_to_string(testbed.key_file(node, &format!("{name}.key")))?)?;
         fs::write(
-            site.key_file(node, &format!("{name}.crt")),
+            testbed.key_file(node, &format!("{name}.crt")),
             pki.sign_with_uid(&request, usage, -60, uid.as_str())?,
         )?;
     }
@@ -107,30 +107,30 @@ pub(crate) fn expire_certificates(site: &Site, node: &str, uid: &Value) -> Resul
 
 #[tokio::test]
 async fn offline_device_reboots_and_renews_expired_certificate() -> Result<()> {
-    let site = Site::new();
-    let server = site.start_server();
-    let token = site.token();
-    let start = || site.start_agent("edge", 1, &token, &["--autonomous"]);
+    let testbed = Testbed::new();
+    let server = testbed.start_server();
+    let token = testbed.token();
+    let start = || testbed.start_agent("edge", 1, &token, &["--autonomous"]);
     let agent = start();
-    let node = site.ready("/api/v1/nodes/edge").await?;
+    let node = testbed.ready("/api/v1/nodes/edge").await?;
     let hello = concat!(env!("CARGO_MANIFEST_DIR"), "/../../wasm-samples/prebuilt/hello.wasm");
-    crate::output(&site.data("server"), &["image", "push", hello, "default/web:latest"]);
-    site.apply(SHOP).await?;
-    let reader = site.ready(&format!("{PODS}/reader")).await?;
-    wait_for_shop(&site, &reader, 0).await?;
+    crate::output(&testbed.data("server"), &["image", "push", hello, "default/web:latest"]);
+    testbed.apply(SHOP).await?;
+    let reader = testbed.ready(&format!("{PODS}/reader")).await?;
+    wait_for_shop(&testbed, &reader, 0).await?;
     for pod in ["web", "friend", "stranger"] {
-        site.ready(&format!("{PODS}/{pod}")).await?;
+        testbed.ready(&format!("{PODS}/{pod}")).await?;
     }
-    site.until(STARTS, |list| list["items"][0].is_object()).await?;
+    testbed.until(STARTS, |list| list["items"][0].is_object()).await?;
 
     // A clean shutdown saves the routing checkpoint immediately; a running agent takes a second or two.
     drop(server);
     stop(agent)?;
-    expire_certificates(&site, "edge", &node["metadata"]["uid"])?;
+    expire_certificates(&testbed, "edge", &node["metadata"]["uid"])?;
     let agent = start();
-    wait_for_shop(&site, &reader, 1).await?;
-    let spool = site.data("edge").join("edge/kubelet/events.jsonl");
-    eventually("events to be kept", || async {
+    wait_for_shop(&testbed, &reader, 1).await?;
+    let spool = testbed.data("edge").join("edge/kubelet/events.jsonl");
+    eventually("events to be persisted", || async {
         let kept = fs::read_to_string(&spool)?;
         ensure!(kept.lines().any(|line| line.contains("reader") && line.contains("Started")), "{kept}");
         Ok(())
@@ -138,22 +138,23 @@ async fn offline_device_reboots_and_renews_expired_certificate() -> Result<()> {
     .await?;
     drop(agent);
 
-    let _server = site.start_server();
+    let _server = testbed.start_server();
     let returned = k8s_openapi::jiff::Timestamp::now();
     let _agent = start();
     let restarts = |pod: &Value| pod["status"]["containerStatuses"][0]["restartCount"] == 2;
-    site.until(&format!("{PODS}/reader"), restarts).await?;
-    ensure!(tls::validity(&site.credential("edge").cert_pem)?.1 > returned.as_second());
+    testbed.until(&format!("{PODS}/reader"), restarts).await?;
+    ensure!(tls::validity(&testbed.credential("edge").cert_pem)?.1 > returned.as_second());
     // The event from the offline start has been delivered, along with the other two.
-    site.until(STARTS, |list| {
-        let counts =
-            list["items"].as_array().into_iter().flatten().filter_map(|event| event["count"].as_u64());
-        counts.sum::<u64>() >= 3
-    })
-    .await?;
+    testbed
+        .until(STARTS, |list| {
+            let counts =
+                list["items"].as_array().into_iter().flatten().filter_map(|event| event["count"].as_u64());
+            counts.sum::<u64>() >= 3
+        })
+        .await?;
     // Reading logs also needs the renewed serving certificate.
-    let admin = site.admin().await;
-    eventually("the log of the run without a server", || async {
+    let admin = testbed.admin().await;
+    eventually("the log of the offline run", || async {
         let (_, log) =
             send_json(&admin, "GET", &format!("{PODS}/reader/log?previous=true"), &Value::Null).await?;
         ensure!(has_expected_output(&log), "{log}");

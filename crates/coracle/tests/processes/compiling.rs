@@ -21,7 +21,7 @@ fn leb128(mut number: usize) -> Vec<u8> {
     bytes
 }
 
-/// A module of some 50 MB, whose many functions are never called.
+/// Builds a module of about 50 MB whose functions are never called.
 fn large_module() -> Vec<u8> {
     const FUNCTIONS: usize = 15_000;
     let section = |id: u8, content: Vec<u8>| [vec![id], leb128(content.len()), content].concat();
@@ -54,7 +54,7 @@ async fn wait_for(pods: &Api<Pod>, name: &str, holds: impl Fn(&Pod) -> bool) {
             tokio::time::sleep(Duration::from_millis(50)).await;
         }
     });
-    waited.await.unwrap_or_else(|_| panic!("{name} is not what it should be"));
+    waited.await.unwrap_or_else(|_| panic!("timed out waiting for {name} to reach the expected state"));
 }
 
 fn is_compiling(pod: &Pod) -> bool {
@@ -96,7 +96,7 @@ fn large_module_does_not_block_other_pods() {
                 tokio::time::sleep(Duration::from_millis(20)).await;
             }
         });
-        ended.await.expect("it is compiled all the same");
+        ended.await.expect("the compilation should be canceled");
     });
 }
 

@@ -76,7 +76,7 @@ fn serves_embedded_console_or_build_instructions() {
 }
 
 #[test]
-fn without_a_console_there_is_no_plain_http() {
+fn disabling_console_disables_plain_http() {
     let data = tempfile::tempdir().unwrap();
     let server = coracle(data.path(), &["server", "--port", "0", "--peer-port", "0", "--no-console"]);
     let _server = spawn_until_line(server, "kubeconfig: ");

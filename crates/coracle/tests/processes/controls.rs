@@ -86,7 +86,7 @@ async fn clusters_start_from_a_snapshot_with_its_objects_images_and_code() {
     let time = output(&data, &["clock", &kubeconfig(&data)]);
     drop(first);
 
-    // Without a node nothing is compiled, so the code can only be the snapshot's.
+    // Without a node nothing is compiled, so the code must come from the snapshot.
     let (_second, data) = up(&temp.path().join("b"), &["--from", &at("snapshot"), "--agents", "0"]);
     assert!(compiled(&temp.path().join("b")) > 0);
     assert!(output(&data, &["clock", &kubeconfig(&data)]) >= time);

@@ -25,7 +25,7 @@ fn pod(name: &str, script: &str) -> Value {
 
 async fn create(cluster: &Cluster, pod: Value) -> Result<()> {
     let (pods, pod) = (Api::<Pod>::default_namespaced(cluster.client()), serde_json::from_value(pod)?);
-    eventually("the pod to be taken", || async {
+    eventually("the pod to be created", || async {
         Ok(pods.create(&Default::default(), &pod).await.map(drop)?)
     })
     .await
@@ -88,10 +88,12 @@ async fn device_is_exclusive_to_requesting_pod() -> Result<()> {
     create(&cluster, intruder).await?;
     wait_for_status(&cluster, "intruder", "UnexpectedAdmissionError").await?;
     let script = "head -c 3 /dev/zeros | wc -c; echo x > /dev/zeros || echo refused; test -e /dev/serial || echo absent";
-    let said = run(&cluster, with(pod("reader", script), "zeros")).await?;
+    let messages = run(&cluster, with(pod("reader", script), "zeros")).await?;
     ensure!(
-        said.trim_start().starts_with("3\n") && said.contains("refused\n") && said.ends_with("absent\n"),
-        "{said}"
+        messages.trim_start().starts_with("3\n")
+            && messages.contains("refused\n")
+            && messages.ends_with("absent\n"),
+        "{messages}"
     );
 
     // The pod is blocked on the device, which must not prevent its termination.
@@ -107,7 +109,7 @@ async fn device_is_exclusive_to_requesting_pod() -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn pods_reach_the_listed_ports_of_their_host_and_no_others() -> Result<()> {
+async fn pods_reach_only_exposed_host_ports() -> Result<()> {
     let (listed, other) = (TcpListener::bind("127.0.0.1:0")?, TcpListener::bind("127.0.0.1:0")?);
     let (port, other_port) = (listed.local_addr()?.port(), other.local_addr()?.port());
     std::thread::spawn(move || {
@@ -118,8 +120,11 @@ async fn pods_reach_the_listed_ports_of_their_host_and_no_others() -> Result<()>
         "nc host.coracle.internal {port}; nc host.coracle.internal {other_port} || echo refused
          nslookup host.coracle.internal."
     );
-    let said = run(&cluster, pod("client", &script)).await?;
-    ensure!(["database\n", "refused\n", "169.254.1.2"].iter().all(|text| said.contains(text)), "{said}");
+    let messages = run(&cluster, pod("client", &script)).await?;
+    ensure!(
+        ["database\n", "refused\n", "169.254.1.2"].iter().all(|text| messages.contains(text)),
+        "{messages}"
+    );
 
     let policy =
         json!({"metadata": {"name": "none"}, "spec": {"podSelector": {}, "policyTypes": ["Egress"]}});

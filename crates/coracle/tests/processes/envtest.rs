@@ -1,5 +1,5 @@
-//! The program as `etcd` and `kube-apiserver`, with the files and command lines of controller-runtime's envtest
-//! (v0.24). Only the ports differ: envtest guesses free ones, these tests let the system choose.
+//! Tests the binary as `etcd` and `kube-apiserver`, with the files and arguments of controller-runtime's envtest
+//! (v0.24). Only the ports differ: envtest picks free ones, while these tests let the OS assign them.
 
 use std::fs::{self, File};
 use std::io::{BufRead as _, BufReader, Read as _, Write as _};
@@ -98,7 +98,7 @@ impl Environment {
         coracle_client::remote(&file, "test").await.unwrap()
     }
 
-    /// As envtest's `AddUser`.
+    /// Equivalent to envtest's `AddUser`.
     async fn user(&self, plane: &ControlPlane, name: &str, group: &str) -> kube::Client {
         let issued = self.clients.issue(&CertRequest::client(name, Some(group))).unwrap();
         let user = json!({"client-certificate-data": base64(&issued.cert_pem), "client-key-data": base64(&issued.key_pem)});
@@ -140,7 +140,7 @@ async fn post(client: &kube::Client, path: &str, object: Value) -> Value {
     send(client, Method::POST, path, object).await.unwrap()
 }
 
-async fn gone(client: &kube::Client, path: &str) {
+async fn wait_for_deletion(client: &kube::Client, path: &str) {
     let is_gone = || async {
         ensure!(get(client, path).await == Err(404));
         Ok(())
@@ -264,9 +264,9 @@ async fn runs_only_listed_controllers() {
     let owner = json!({"apiVersion": "v1", "kind": "ConfigMap", "name": "owner", "uid": uid});
     post(&admin, maps, json!({"metadata": {"name": "owned", "ownerReferences": [owner]}})).await;
     send(&admin, Method::DELETE, &format!("{maps}/owner"), Value::Null).await.unwrap();
-    gone(&admin, &format!("{maps}/owned")).await;
+    wait_for_deletion(&admin, &format!("{maps}/owned")).await;
     send(&admin, Method::DELETE, "/api/v1/namespaces/n", Value::Null).await.unwrap();
-    gone(&admin, "/api/v1/namespaces/n").await;
+    wait_for_deletion(&admin, "/api/v1/namespaces/n").await;
     assert_eq!(get(&admin, &format!("{DEFAULT}/serviceaccounts/default")).await, Err(404));
     plane.stop();
 
@@ -285,7 +285,7 @@ async fn nodes_run_the_pods_of_a_deployment() {
     for document in coracle_client::manifest::read(&manifest).unwrap() {
         coracle_client::manifest::apply(&admin, &document).await.unwrap();
     }
-    // As controller-runtime applies it: without a name.
+    // Omit the name, as controller-runtime does.
     let scale =
         Patch::Apply(json!({"apiVersion": "autoscaling/v1", "kind": "Scale", "spec": {"replicas": 4}}));
     let deployments = kube::Api::<Deployment>::default_namespaced(admin.clone());
@@ -337,7 +337,7 @@ fn assets_replace_links_and_never_files() {
 }
 
 #[test]
-fn the_index_leads_to_an_archive_of_regular_files_with_its_hash() {
+fn index_references_valid_archive_and_hash() {
     let Some(curl) = tool("curl") else { return };
     let dir = tempfile::tempdir().unwrap();
     let fetch =

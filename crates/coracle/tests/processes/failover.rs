@@ -58,7 +58,7 @@ pub(crate) fn in_own_network(name: &str) -> bool {
     }
     let (Some(unshare), Some(_), Some(_)) = (tool("unshare"), tool("ip"), tool("nft")) else { return false };
     if !Command::new(&unshare).args(["-Urn", "true"]).status().is_ok_and(|status| status.success()) {
-        coracle_test_support::skip("unshare", "this user may not make network namespaces");
+        coracle_test_support::skip("unshare", "this user cannot create network namespaces");
         return false;
     }
     let program = std::env::current_exe().unwrap();
@@ -92,8 +92,8 @@ fn drop_connections_to(port: &str) {
 /// Controllers, scheduler and node run as separate processes whose API connections go dead. Without
 /// keepalives, detecting that would take minutes.
 #[test]
-fn connections_that_go_dead_are_replaced() {
-    if !in_own_network("failover::connections_that_go_dead_are_replaced") {
+fn replaces_dead_connections() {
+    if !in_own_network("failover::replaces_dead_connections") {
         return;
     }
     let dir = tempfile::tempdir().unwrap();

@@ -39,7 +39,7 @@ fn config_map(namespace: &str, name: &str, value: &str) -> String {
 }
 
 #[tokio::test]
-async fn a_container_is_started_read_and_given_images_and_manifests() {
+async fn supports_testcontainers_workflow() {
     let (root, addresses) = (tempfile::tempdir().unwrap(), LoopbackBlock::reserve().unwrap());
     let root = root.path();
     let manifests = root.join("var/lib/rancher/k3s/server/manifests");

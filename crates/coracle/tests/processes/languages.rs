@@ -24,12 +24,12 @@ fn source(name: &str) -> &'static str {
 }
 
 fn run(program: &Path, dir: &Path, arguments: &[&str]) {
-    let made = Command::new(program).args(arguments).current_dir(dir).output().unwrap();
-    assert!(made.status.success(), "{arguments:?}: {made:?}");
+    let created = Command::new(program).args(arguments).current_dir(dir).output().unwrap();
+    assert!(created.status.success(), "{arguments:?}: {created:?}");
 }
 
 #[test]
-fn javascript_and_python_answer_requests() {
+fn javascript_and_python_serve_requests() {
     let (Some(jco), Some(componentize_py)) = (tool("jco"), tool("componentize-py")) else { return };
     let dir = tempfile::tempdir().unwrap();
     let (work, data) = (dir.path(), dir.path().join("data"));
@@ -59,7 +59,7 @@ fn javascript_and_python_answer_requests() {
                 "spec": {"containers": [{"name": "c", "image": format!("{name}:v1")}]}});
             pods.create(&PostParams::default(), &serde_json::from_value(pod).unwrap()).await.unwrap();
             let path = format!("/api/v1/namespaces/default/pods/{name}:8080/proxy/");
-            let answered = tokio::time::timeout(COMPILE_TIMEOUT, async {
+            let responded = tokio::time::timeout(COMPILE_TIMEOUT, async {
                 loop {
                     let request = http::Request::get(&path).body(Vec::new()).unwrap();
                     match client.request_text(request).await {
@@ -68,7 +68,7 @@ fn javascript_and_python_answer_requests() {
                     }
                 }
             });
-            assert_eq!(answered.await.unwrap(), greeting);
+            assert_eq!(responded.await.unwrap(), greeting);
         }
     });
 }

@@ -52,7 +52,7 @@ async fn rust_clusters_report_startup_errors() {
     assert!(refused.to_string().contains("CORACLE_BIN"), "{refused}");
 }
 
-/// `CORACLE_GOPATH` is a GOPATH with client-go, so that no module is downloaded; `.ci/run` makes one.
+/// `CORACLE_GOPATH` is a GOPATH containing client-go, so no module is downloaded. `.ci/run` creates one.
 #[test]
 fn the_go_module_passes_its_tests() {
     let Some(go) = tool("go") else { return };

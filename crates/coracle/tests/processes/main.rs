@@ -1,5 +1,5 @@
 //! Tests with servers and agents as separate processes, as on several machines.
-#![allow(clippy::unwrap_used, reason = "a test that cannot go on has failed")]
+#![allow(clippy::unwrap_used, reason = "tests panic on failure")]
 
 mod agents;
 mod autonomy;
@@ -8,7 +8,7 @@ mod compiling;
 mod console;
 mod controls;
 mod devices;
-mod diagnosis;
+mod diagnostics;
 mod edge;
 mod envtest;
 mod failover;
@@ -21,10 +21,10 @@ mod run;
 mod runtimes;
 mod servers;
 mod signals;
-mod site;
 mod skew;
-mod stolen;
+mod stolen_credentials;
 mod supervised;
+mod testbed;
 mod upgrades;
 
 use std::io::{BufRead as _, BufReader};
@@ -70,7 +70,7 @@ fn start_server(data: &Path) -> (Process, String) {
     (server, url_of(data))
 }
 
-/// The URL of the server that keeps its state in `data`.
+/// Returns the URL of the server whose data directory is `data`.
 fn url_of(data: &Path) -> String {
     let kubeconfig = std::fs::read_to_string(data.join("kubeconfig")).unwrap();
     let url = kubeconfig.lines().find_map(|line| line.trim().strip_prefix("server: ")).unwrap();

@@ -1,4 +1,4 @@
-//! The test suites that are written in Python, against this build of the program.
+//! Runs the Python test suites against the built binary.
 
 use std::process::Command;
 

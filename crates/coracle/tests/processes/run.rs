@@ -77,8 +77,8 @@ fn reports_module_that_cannot_serve() {
         (HELLO, &["--issuer", "acme"], "gave up waiting for a certificate"),
     ] {
         std::fs::write(&file, content).unwrap();
-        let said = failure(&data, &[&["run", path], flags].concat());
-        assert!(said.contains(expected), "{said}");
+        let messages = failure(&data, &[&["run", path], flags].concat());
+        assert!(messages.contains(expected), "{messages}");
     }
 }
 

@@ -35,9 +35,9 @@ async fn without_events(listener: UnixListener, socket: &Path) {
             let mut sender = sender.clone();
             async move {
                 if request.uri().path().ends_with("/GetContainerEvents") {
-                    let refusal = Response::builder().header("content-type", "application/grpc");
-                    let refusal = refusal.header("grpc-status", UNIMPLEMENTED);
-                    return Ok::<_, Infallible>(refusal.body(Either::Left(Empty::<Bytes>::new())).unwrap());
+                    let rejection = Response::builder().header("content-type", "application/grpc");
+                    let rejection = rejection.header("grpc-status", UNIMPLEMENTED);
+                    return Ok::<_, Infallible>(rejection.body(Either::Left(Empty::<Bytes>::new())).unwrap());
                 }
                 Ok(sender.send_request(request).await.unwrap().map(Either::Right))
             }
@@ -68,9 +68,9 @@ fn polls_runtime_without_event_support() {
     let endpoint = format!("unix://{}", less.display());
     let own = ["agent", "--node-name", "edge", "--node-ip", "127.0.0.12", "--container-runtime-endpoint"];
     let join = [&own[..], &[&endpoint, "--server", &url, "--token", &token]].concat();
-    let began = Timestamp::now();
+    let started_at = Timestamp::now();
     let _agent = Process(coracle(&worker, &join).spawn().unwrap());
-    wait_until_ready(&server_dir, began);
+    wait_until_ready(&server_dir, started_at);
 
     let pod = json!({"metadata": {"name": "brief"}, "spec": {"restartPolicy": "Never", "containers": [{
         "name": "c", "image": "coracle.local/samples/toolbox:latest", "command": ["sleep", "2"]}]}});
@@ -84,5 +84,5 @@ fn polls_runtime_without_event_support() {
     };
     // Stay below the full relist, which happens every minute anyway.
     let ended = tokio.block_on(async { tokio::time::timeout(TIMEOUT / 3, ended).await });
-    ended.expect("nobody sees that the container has ended");
+    ended.expect("the kubelet did not detect the container's exit");
 }

@@ -18,7 +18,7 @@ fn run(data: &Path, arguments: &[&str]) -> Output {
     coracle(data, arguments).output().unwrap()
 }
 
-/// Runs a command until it succeeds, and gives its output.
+/// Retries a command until it succeeds and returns its output.
 fn eventually(data: &Path, arguments: &[&str]) -> String {
     let started_at = Instant::now();
     loop {
@@ -26,8 +26,8 @@ fn eventually(data: &Path, arguments: &[&str]) -> String {
         if output.status.success() {
             return String::from_utf8(output.stdout).unwrap();
         }
-        let said = String::from_utf8_lossy(&output.stderr).into_owned();
-        assert!(started_at.elapsed() < TIMEOUT, "{arguments:?}: {said}");
+        let messages = String::from_utf8_lossy(&output.stderr).into_owned();
+        assert!(started_at.elapsed() < TIMEOUT, "{arguments:?}: {messages}");
         std::thread::sleep(Duration::from_millis(50));
     }
 }
@@ -46,7 +46,7 @@ impl Server {
             .unwrap();
         let mut lines = BufReader::new(child.stdout.take().unwrap()).lines();
         let ready = lines.find(|line| line.as_ref().unwrap().starts_with("kubeconfig: "));
-        assert!(ready.is_some(), "server on {} does not start", data.display());
+        assert!(ready.is_some(), "server on {} did not start", data.display());
         std::thread::spawn(move || lines.for_each(drop));
         Self { child, url: url_of(data) }
     }
@@ -111,7 +111,7 @@ fn assert_controllers_run(data: &Path) {
 }
 
 #[test]
-fn three_servers_join_lose_one_and_get_another() {
+fn three_servers_survive_member_loss_and_replacement() {
     let dir = tempfile::tempdir().unwrap();
     let at = |n: usize| dir.path().join(format!("m{n}"));
     let mut first = Server::start(&at(1), &["--name", "m1"]);
@@ -186,7 +186,7 @@ fn rejected_join_reports_reason() {
     assert!(with(&server.url, &token.replace(&id, "aaaaaa")).contains("Unauthorized"));
     eventually(&one, &["token", "rm", &id]);
     assert!(with(&server.url, &token).contains("Unauthorized"));
-    assert!(!new.join("store").exists(), "nothing is left of an attempt");
+    assert!(!new.join("store").exists(), "a failed join should leave no files");
     drop((server, stranger));
 }
 

@@ -10,7 +10,7 @@ use coracle_images::Digest;
 use coracle_test_support::tool;
 use serde_json::Value;
 
-use crate::site::Site;
+use crate::testbed::Testbed;
 use crate::{failure, output};
 
 const RUN: &str = concat!("exec '", env!("CARGO_BIN_EXE_coracle"), "' \"$@\"");
@@ -29,7 +29,7 @@ impl Signer {
         Ok(Self(folder))
     }
 
-    fn be_trusted_by(&self, data: &Path) -> Result<()> {
+    fn install_public_key(&self, data: &Path) -> Result<()> {
         fs::create_dir_all(data)?;
         Ok(fs::copy(self.0.join("pub"), data.join("release.pub")).map(drop)?)
     }
@@ -70,55 +70,55 @@ fn upgrade<'a>(arguments: &[&'a str]) -> Vec<&'a str> {
     [&["upgrade", "--min-ready", "0s", "--wait", "2m"], arguments].concat()
 }
 
-async fn reports(site: &Site, path: &str, text: &str) -> Result<()> {
+async fn reports(testbed: &Testbed, path: &str, text: &str) -> Result<()> {
     let has = |it: &Value| {
         it["metadata"]["annotations"]["upgrade.coracle.dev/report"]
             .as_str()
             .is_some_and(|it| it.contains(text))
     };
-    site.until(path, has).await.map(drop)
+    testbed.until(path, has).await.map(drop)
 }
 
 #[tokio::test]
 async fn a_cluster_is_upgraded_in_waves_and_rolled_back() -> Result<()> {
     let Some(_) = tool("minisign") else { return Ok(()) };
-    let site = Site::new();
-    let (signer, data) = (Signer::new(site.data("signer"))?, site.data("server"));
-    ["server", "a", "b"].into_iter().try_for_each(|name| signer.be_trusted_by(&site.data(name)))?;
-    let _server = site.start_server();
-    let token = site.token();
-    let (_a, b) = (site.start_agent("a", 1, &token, &[]), site.start_agent("b", 2, &token, &[]));
+    let testbed = Testbed::new();
+    let (signer, data) = (Signer::new(testbed.data("signer"))?, testbed.data("server"));
+    ["server", "a", "b"].into_iter().try_for_each(|name| signer.install_public_key(&testbed.data(name)))?;
+    let _server = testbed.start_server();
+    let token = testbed.token();
+    let (_a, b) = (testbed.start_agent("a", 1, &token, &[]), testbed.start_agent("b", 2, &token, &[]));
     for node in ["/api/v1/nodes/a", "/api/v1/nodes/b"] {
-        site.ready(node).await?;
-        reports(&site, node, "Idle").await?;
+        testbed.ready(node).await?;
+        reports(&testbed, node, "Idle").await?;
     }
-    reports(&site, "/api/v1/namespaces/kube-system/configmaps/coracle-master-m", "Idle").await?;
+    reports(&testbed, "/api/v1/namespaces/kube-system/configmaps/coracle-master-m", "Idle").await?;
     let pod = "{apiVersion: v1, kind: Pod, metadata: {name: web},
         spec: {nodeName: a, containers: [{name: c, image: coracle.local/samples/hello}]}}";
-    site.apply(pod).await?;
-    let pod = site.ready(POD).await?;
+    testbed.apply(pod).await?;
+    let pod = testbed.ready(POD).await?;
     let (old, new) = (version(0), version(1));
 
-    let forged = Signer::new(site.data("forger"))?.release(&new, 1, RUN)?;
+    let forged = Signer::new(testbed.data("forger"))?.release(&new, 1, RUN)?;
     let printed = failure(&data, &upgrade(&["--from", &forged]));
     ensure!(printed.contains("server/m: SHA256SUMS is not signed by a key"), "{printed}");
     let good =
-        signer.release(&new, 1, &format!("echo $1 >> {}/started; {RUN}", site.dir.path().display()))?;
+        signer.release(&new, 1, &format!("echo $1 >> {}/started; {RUN}", testbed.dir.path().display()))?;
     ensure!(failure(&data, &upgrade(&["--from", &good, "--nodes-only"])).contains("servers first"));
     ensure!(output(&data, &upgrade(&["--from", &good, "--servers-only"])) == format!("server/m runs {new}"));
 
-    // The first node rolls back automatically, and the second never gets the order.
+    // The first node rolls back automatically, and the second is never upgraded.
     let printed = failure(&data, &upgrade(&["--from", &signer.release(&new, 1, "exit 3")?, "--nodes-only"]));
     ensure!(printed.contains(&format!("node/a: {new} failed and was rolled back to {old}")), "{printed}");
-    ensure!(!site.data("b").join("releases").exists());
+    ensure!(!testbed.data("b").join("releases").exists());
 
-    site.ready("/api/v1/nodes/a").await?;
+    testbed.ready("/api/v1/nodes/a").await?;
     let printed = output(&data, &upgrade(&["--from", &good]));
     ensure!(printed == format!("server/m runs {new}\nnode/a runs {new}\nnode/b runs {new}"), "{printed}");
     // The installed binary also launches the release after a reboot.
     drop(b);
-    let _b = site.start_agent("b", 2, &token, &[]);
-    ensure!(fs::read_to_string(site.data("started"))? == "server\nagent\nagent\nagent\n");
+    let _b = testbed.start_agent("b", 2, &token, &[]);
+    ensure!(fs::read_to_string(testbed.data("started"))? == "server\nagent\nagent\nagent\n");
 
     let printed = output(&data, &upgrade(&["--rollback", &new, "--nodes", "a", "--nodes-only"]));
     ensure!(printed == format!("node/a runs {old}"), "{printed}");
@@ -129,47 +129,47 @@ async fn a_cluster_is_upgraded_in_waves_and_rolled_back() -> Result<()> {
             && container["restartCount"] != 0
             && container["ready"] == true
     };
-    site.until(POD, is_back).await.map(drop)
+    testbed.until(POD, is_back).await.map(drop)
 }
 
 #[tokio::test]
 async fn standalone_machine_upgrades_from_file_and_restores_data() -> Result<()> {
     let Some(_) = tool("minisign") else { return Ok(()) };
-    let site = Site::new();
-    let (signer, data) = (Signer::new(site.data("signer"))?, site.data("server"));
-    let _server = site.start_server();
-    site.apply("{apiVersion: v1, kind: ConfigMap, metadata: {name: kept}}").await?;
+    let testbed = Testbed::new();
+    let (signer, data) = (Signer::new(testbed.data("signer"))?, testbed.data("server"));
+    let _server = testbed.start_server();
+    testbed.apply("{apiVersion: v1, kind: ConfigMap, metadata: {name: kept}}").await?;
     let (old, new) = (version(0), version(1));
-    let refusal = |release: &str, more: &[&str]| {
+    let rejection = |release: &str, more: &[&str]| {
         failure(&data, &upgrade(&[&["--local", "--from", release], more].concat()))
     };
 
     let good = signer.release(&new, 2, RUN)?;
-    ensure!(refusal(&good, &[]).contains("no trusted release keys"));
-    signer.be_trusted_by(&data)?;
-    ensure!(refusal(&signer.release(&version(2), 1, RUN)?, &[]).contains("more than one minor version"));
+    ensure!(rejection(&good, &[]).contains("no trusted release keys"));
+    signer.install_public_key(&data)?;
+    ensure!(rejection(&signer.release(&version(2), 1, RUN)?, &[]).contains("more than one minor version"));
     let changed = signer.release(&new, 1, "exit 1")?;
     let name = format!("coracle-{new}-{}-unknown-linux-musl.tar.gz", std::env::consts::ARCH);
     fs::copy(Path::new(&good).join(&name), Path::new(&changed).join(&name))?;
-    ensure!(refusal(&changed, &[]).contains("does not match its digest"));
+    ensure!(rejection(&changed, &[]).contains("does not match its digest"));
 
     // This release migrates the data and then hangs.
     let converted = "format=2\noldest-reader=2\n";
     let script = format!("cd $CORACLE_DATA_DIR; printf '{converted}' > VERSION; rm -r store; exec sleep 600");
-    let printed = refusal(&signer.release(&new, 2, &script)?, &["--timeout", "2s"]);
+    let printed = rejection(&signer.release(&new, 2, &script)?, &["--timeout", "2s"]);
     ensure!(
         printed.contains(&format!("rolled back to {old}: the new binary did not become ready")),
         "{printed}"
     );
     let kept = "/api/v1/namespaces/default/configmaps/kept";
-    site.until(kept, |_| true).await?;
+    testbed.until(kept, |_| true).await?;
 
     ensure!(output(&data, &upgrade(&["--local", "--from", &good])) == format!("this machine runs {new}"));
     fs::write(data.join("VERSION"), converted)?;
-    site.apply("{apiVersion: v1, kind: ConfigMap, metadata: {name: lost}}").await?;
+    testbed.apply("{apiVersion: v1, kind: ConfigMap, metadata: {name: lost}}").await?;
     ensure!(failure(&data, &upgrade(&["--local", "--rollback", &new])).contains("--restore-data"));
     let printed = output(&data, &upgrade(&["--local", "--rollback", &new, "--restore-data"]));
     ensure!(printed == format!("this machine runs {old}"), "{printed}");
-    let is_as_before = |list: &Value| list.to_string().contains("kept") && !list.to_string().contains("lost");
-    site.until("/api/v1/namespaces/default/configmaps", is_as_before).await.map(drop)
+    let is_unchanged = |list: &Value| list.to_string().contains("kept") && !list.to_string().contains("lost");
+    testbed.until("/api/v1/namespaces/default/configmaps", is_unchanged).await.map(drop)
 }

@@ -34,17 +34,17 @@ async fn a_connection_waits_for_an_endpoint_and_counts_until_it_is_closed() {
     let _listener = server.listen(None, 8080).unwrap();
     assert!(!fabric.sync_endpoints(&web(&[])).unwrap());
     sync(&fabric, vec![web(&[])]);
-    let (mut watch, began) = (fabric.watch_load(), Instant::now());
+    let (mut watch, started_at) = (fabric.watch_load(), Instant::now());
     let (stream, ()) = tokio::join!(client.connect(WEB.parse().unwrap()), async {
         assert_eq!(connections(&mut watch).await, 1);
         assert!(fabric.sync_endpoints(&web(&[&server])).unwrap());
     });
     let stream = stream.unwrap();
-    assert_eq!(began.elapsed(), Duration::ZERO, "no timer is on the way");
+    assert_eq!(started_at.elapsed(), Duration::ZERO, "activation should not wait for a timer");
 
     sync(&fabric, vec![web(&[&server])]);
     let _probe = fabric.dial(server.ip(), 8080).await.unwrap();
-    assert!(tokio::time::timeout(TIMEOUT, watch.next()).await.is_err(), "the load is still one");
+    assert!(tokio::time::timeout(TIMEOUT, watch.next()).await.is_err(), "the load should still be one");
     drop(stream);
     assert_eq!(connections(&mut watch).await, 0);
     let _next = fabric.watch_load();
@@ -52,7 +52,7 @@ async fn a_connection_waits_for_an_endpoint_and_counts_until_it_is_closed() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_pod_that_does_not_listen_yet_is_tried_again() {
+async fn retries_pod_that_is_not_listening_yet() {
     let fabric = fabric();
     let (client, server) = (attach(&fabric, "client"), attach(&fabric, "server"));
     sync(&fabric, vec![web(&[&server])]);
@@ -62,36 +62,36 @@ async fn a_pod_that_does_not_listen_yet_is_tried_again() {
     connecting.await.unwrap();
 
     drop(listener);
-    let began = Instant::now();
+    let started_at = Instant::now();
     assert!(client.connect(WEB.parse().unwrap()).await.is_err());
-    assert!(began.elapsed() < TIMEOUT / 2);
+    assert!(started_at.elapsed() < TIMEOUT / 2);
 }
 
 #[tokio::test(start_paused = true)]
-async fn waiting_is_bounded_in_number_and_time() {
+async fn pending_connections_are_limited_and_time_out() {
     let fabric = fabric();
     let client = attach(&fabric, "client");
     sync(&fabric, vec![web(&[])]);
-    let began = Instant::now();
+    let started_at = Instant::now();
     let attempts = (0..1025).map(|_| Box::pin(client.connect(WEB.parse().unwrap())));
     let (refused, index, held) = select_all(attempts).await;
     assert!(matches!(refused, Err(Error::ConnectionRefused(_))));
-    assert_eq!((index, began.elapsed()), (1024, Duration::ZERO));
+    assert_eq!((index, started_at.elapsed()), (1024, Duration::ZERO));
     assert!(join_all(held).await.iter().all(Result::is_err));
-    assert_eq!(began.elapsed().as_secs(), TIMEOUT.as_secs());
+    assert_eq!(started_at.elapsed().as_secs(), TIMEOUT.as_secs());
 }
 
 #[tokio::test(start_paused = true)]
-async fn waiting_ends_with_the_service() {
+async fn service_deletion_fails_pending_connections() {
     let fabric = fabric();
     let client = attach(&fabric, "client");
     sync(&fabric, vec![web(&[])]);
-    let (mut watch, began) = (fabric.watch_load(), Instant::now());
+    let (mut watch, started_at) = (fabric.watch_load(), Instant::now());
     let (refused, ()) = tokio::join!(client.connect(WEB.parse().unwrap()), async {
         connections(&mut watch).await;
         sync(&fabric, Vec::new());
     });
-    assert!(refused.is_err() && began.elapsed().is_zero());
+    assert!(refused.is_err() && started_at.elapsed().is_zero());
 }
 
 #[tokio::test]

@@ -13,7 +13,7 @@ async fn pods_exchange_datagrams() {
     let (one, other) = (attach(&fabric, "one"), attach(&fabric, "other"));
     let mut server = other.bind_datagrams(ip("0.0.0.0"), 53).unwrap();
     assert!(matches!(other.bind_datagrams(other.ip(), 53), Err(Error::AddressInUse(_))));
-    assert!(other.bind(other.ip(), 53).is_ok(), "streams have ports of their own");
+    assert!(other.bind(other.ip(), 53).is_ok(), "TCP and UDP ports should be independent");
     let mut client = one.bind_datagrams(ip("0.0.0.0"), 0).unwrap();
     let to = SocketAddr::new(other.ip(), 53);
     client.send("question".into(), to).unwrap();
@@ -37,7 +37,7 @@ async fn pods_exchange_datagrams() {
 }
 
 #[tokio::test]
-async fn a_service_answers_from_its_own_address() {
+async fn replies_come_from_service_address() {
     let fabric = fabric();
     let client = attach(&fabric, "client");
     let servers = [attach(&fabric, "a"), attach(&fabric, "b")];
@@ -69,12 +69,12 @@ async fn a_service_answers_from_its_own_address() {
     let mut answers = Vec::new();
     for _ in 0..10 {
         socket.send("who?".into(), to).unwrap();
-        let answer = socket.receive().await.unwrap();
-        assert_eq!(answer.from, to);
-        answers.push(answer.bytes);
+        let response = socket.receive().await.unwrap();
+        assert_eq!(response.from, to);
+        answers.push(response.bytes);
     }
     answers.dedup();
-    assert_eq!(answers.len(), 1, "a conversation stays with one endpoint");
+    assert_eq!(answers.len(), 1, "a flow should stick to one endpoint");
     let error = socket.send("x".into(), "10.128.64.5:53".parse().unwrap()).unwrap_err().to_string();
     assert!(error.contains("no tunnel to node node-b"), "{error}");
     assert!(matches!(
@@ -126,7 +126,7 @@ async fn host_reaches_node_ports_and_host_ports() {
 }
 
 #[tokio::test]
-async fn a_pod_that_shares_the_hosts_network_has_its_ports() {
+async fn host_network_pod_binds_host_udp_ports() {
     let fabric = fabric_with(Config { allow_host_network: true, ..Config::new("node-a", ip("127.93.0.1")) });
     let sharing = fabric.attach(AttachSpec { host_network: true, ..pod("host") }).unwrap();
     let taken = std::net::UdpSocket::bind("127.93.0.1:0").unwrap();
@@ -146,7 +146,7 @@ async fn a_pod_that_shares_the_hosts_network_has_its_ports() {
     let (length, from) = stranger.recv_from(&mut buffer).unwrap();
     assert_eq!((&buffer[..length], from), (&b"answer"[..], to));
 
-    // From another pod by way of a Service.
+    // From another pod through a Service.
     let services = vec![web(Protocol::Udp, 53, vec![endpoint(to)])];
     fabric.sync(&SyncRequest { generation: 1, services, ..SyncRequest::default() }).unwrap();
     let mut guest = attach(&fabric, "guest").bind_datagrams(ip("0.0.0.0"), 0).unwrap();
@@ -156,7 +156,7 @@ async fn a_pod_that_shares_the_hosts_network_has_its_ports() {
     server.send("hello yourself".into(), hello.from).unwrap();
     assert_eq!(guest.receive().await.unwrap().from, service);
 
-    // And by the address of its node.
+    // From another pod through the node's address.
     let mut other = attach(&fabric, "other").bind_datagrams(ip("0.0.0.0"), 0).unwrap();
     other.send("hello".into(), to).unwrap();
     let hello = server.receive().await.unwrap();

@@ -1,4 +1,4 @@
-//! Load balancers: a Service's own ports on the host, for the clients that it admits.
+//! Load balancers: Service ports on the host, restricted to the allowed source ranges.
 
 use std::net::SocketAddr;
 
@@ -43,7 +43,7 @@ async fn is_answered(from: &str, to: &str, port: u16) -> bool {
 }
 
 #[tokio::test]
-async fn a_node_listens_at_its_own_address_for_the_source_ranges() {
+async fn node_address_enforces_source_ranges() {
     let (fabric, port) = (fabric(), free_port());
     let (node_addresses, source_ranges) = (texts("127.0.0.1 127.0.0.2"), texts("127.0.7.0/24"));
     let balancer = LoadBalancer { node_addresses, source_ranges, ..Default::default() };
@@ -51,16 +51,19 @@ async fn a_node_listens_at_its_own_address_for_the_source_ranges() {
     assert_eq!(sync(&fabric, &server, port, balancer), []);
     assert!(is_answered("127.0.7.1", "127.0.0.1", port).await);
     assert!(!is_answered("127.0.8.1", "127.0.0.1", port).await);
-    assert!(!is_answered("127.0.7.1", "127.0.0.2", port).await, "that is another node's");
+    assert!(
+        !is_answered("127.0.7.1", "127.0.0.2", port).await,
+        "another node's address should not be served"
+    );
     let client = attach(&fabric, "client");
     client
         .connect(SocketAddr::new(ip("10.0.0.9"), port))
         .await
-        .expect("the cluster address admits everybody");
+        .expect("source ranges should not apply to the cluster IP");
 }
 
 #[tokio::test]
-async fn a_virtual_address_leads_pods_to_the_service_even_if_the_host_lacks_it() {
+async fn pods_reach_virtual_address_not_assigned_to_host() {
     let (fabric, port) = (fabric(), free_port());
     let (server, admitted, other) = (server(&fabric), attach(&fabric, "admitted"), attach(&fabric, "other"));
     let balancer = LoadBalancer {
@@ -79,7 +82,7 @@ async fn a_virtual_address_leads_pods_to_the_service_even_if_the_host_lacks_it()
 }
 
 #[tokio::test]
-async fn a_port_that_is_taken_is_reported_and_tried_again() {
+async fn port_in_use_is_reported_and_retried() {
     let fabric = fabric();
     let taken = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let (server, port) = (server(&fabric), taken.local_addr().unwrap().port());

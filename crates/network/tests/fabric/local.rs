@@ -1,4 +1,4 @@
-//! Pods of one node: addresses, ports, streams, names, and the node's own dials.
+//! Pod networking on one node: addresses, ports, streams, DNS, and connections from the node.
 
 use std::net::SocketAddr;
 
@@ -130,7 +130,7 @@ async fn the_node_dials_pods_and_their_loopback() {
 }
 
 #[tokio::test]
-async fn a_pod_may_have_the_hosts_network() {
+async fn supports_host_network_pods() {
     let spec = AttachSpec { host_network: true, ..pod("host") };
     assert!(matches!(fabric().attach(spec.clone()), Err(Error::HostNetwork)));
     let sharing = fabric_with(Config { allow_host_network: true, ..Config::new("node-a", ip("127.0.0.1")) });

@@ -56,7 +56,7 @@ fn socket(pod: &PodNet) -> DatagramSocket {
     pod.bind_datagrams(ip("0.0.0.0"), 0).unwrap()
 }
 
-async fn ask(socket: &mut DatagramSocket, id: u8, name: &str) -> (u8, Option<[u8; 4]>) {
+async fn query_dns(socket: &mut DatagramSocket, id: u8, name: &str) -> (u8, Option<[u8; 4]>) {
     socket.send(question(id, name).into(), SERVER.parse().unwrap()).unwrap();
     let answer = socket.receive().await.unwrap();
     assert_eq!((answer.from, answer.bytes[1]), (SERVER.parse().unwrap(), id));
@@ -69,9 +69,13 @@ async fn every_node_serves_dns() {
     let pod = attach(&fabric, "pod");
     fabric.sync(&request(1, &[])).unwrap();
     let mut socket = socket(&pod);
-    assert_eq!(ask(&mut socket, 1, "web.default.svc.cluster.local").await, (0, Some([10, 0, 0, 9])));
-    assert_eq!(ask(&mut socket, 2, "nope.default.svc.cluster.local").await, (3, None));
-    assert_eq!(ask(&mut socket, 3, "example.org").await, (2, None), "guests stay within the cluster");
+    assert_eq!(query_dns(&mut socket, 1, "web.default.svc.cluster.local").await, (0, Some([10, 0, 0, 9])));
+    assert_eq!(query_dns(&mut socket, 2, "nope.default.svc.cluster.local").await, (3, None));
+    assert_eq!(
+        query_dns(&mut socket, 3, "example.org").await,
+        (2, None),
+        "external names should not resolve"
+    );
     let other_port = socket.send("x".into(), "10.0.0.10:9153".parse().unwrap());
     assert!(matches!(other_port, Err(Error::ConnectionRefused(_))));
 
@@ -99,7 +103,7 @@ async fn host_network_pods_use_cluster_dns() {
     let sharing = AttachSpec { host_network: true, ..fixtures::pod("host") };
     let pod = fabric.attach(sharing).unwrap();
     fabric.sync(&request(1, &[])).unwrap();
-    assert_eq!(ask(&mut socket(&pod), 1, "web.default.svc.cluster.local").await.0, 0);
+    assert_eq!(query_dns(&mut socket(&pod), 1, "web.default.svc.cluster.local").await.0, 0);
     assert!(pod.connect(SERVER.parse().unwrap()).await.is_ok());
 }
 
@@ -143,7 +147,7 @@ async fn forwards_external_names_to_node_nameservers() {
             upstream.send_to(&message, client).await.unwrap();
         }
     };
-    let (answer, ()) = tokio::join!(ask(&mut socket, 7, "example.org"), serve);
+    let (answer, ()) = tokio::join!(query_dns(&mut socket, 7, "example.org"), serve);
     assert_eq!(answer, (0, Some([192, 0, 2, 1])));
 }
 
@@ -172,13 +176,13 @@ async fn policies_are_evaluated_by_pod_address() {
     let request = SyncRequest { policies: Some(policies(&[ip("10.0.0.10")], &held)), ..request(1, &[]) };
     fabric.sync(&request).unwrap();
     let web = "web.default.svc.cluster.local";
-    assert_eq!(ask(&mut socket(&free), 1, web).await.0, 0);
+    assert_eq!(query_dns(&mut socket(&free), 1, web).await.0, 0);
     let refused = socket(&silent).send(question(1, web).into(), SERVER.parse().unwrap());
     assert!(matches!(refused, Err(Error::ConnectionRefused(_))));
     assert!(free.connect(SERVER.parse().unwrap()).await.is_ok());
     assert!(matches!(silent.connect(SERVER.parse().unwrap()).await, Err(Error::ConnectionRefused(_))));
-    // The same goes for lookups, though not for names of the cluster.
+    // The same applies to lookups, except for cluster names.
     assert_eq!(silent.lookup("web").await.unwrap(), [ip("10.0.0.9")]);
     assert!(matches!(silent.lookup("example.org").await, Err(Error::NameNotFound(_))));
-    assert!(upstream.try_recv(&mut [0]).is_err(), "nobody was asked");
+    assert!(upstream.try_recv(&mut [0]).is_err(), "the upstream server should not be queried");
 }

@@ -19,7 +19,7 @@ fn is_refused<T>(outcome: &Result<T, Error>) -> bool {
 }
 
 #[tokio::test(start_paused = true)]
-async fn connections_obey_both_sides_and_the_newest_policies() {
+async fn enforces_latest_ingress_and_egress_policies() {
     let fabric = fabric();
     let [web, friend, stranger] = ["web", "friend", "stranger"].map(|name| attach(&fabric, name));
     let to = SocketAddr::new(web.ip(), 80);
@@ -33,8 +33,8 @@ async fn connections_obey_both_sides_and_the_newest_policies() {
     let mut kept = friend.connect(to).await.unwrap();
     let mut accepted = listener.accept().await.unwrap();
     assert!(is_refused(&stranger.connect(to).await));
-    assert!(web.connect(to).await.is_ok(), "a pod reaches itself");
-    assert!(fabric.dial(web.ip(), 80).await.is_ok(), "and its node reaches it");
+    assert!(web.connect(to).await.is_ok(), "a pod should reach itself");
+    assert!(fabric.dial(web.ip(), 80).await.is_ok(), "a node should reach its pods");
     assert!(fabric.dial_sandbox("web", 80).await.is_ok());
 
     sync(&fabric, 2, &[], &[("web", None, None), ("friend", None, Some(0)), ("stranger", None, None)]);
@@ -44,7 +44,7 @@ async fn connections_obey_both_sides_and_the_newest_policies() {
     assert_eq!(accepted.read(&mut [0]).await.unwrap(), 1, "established connections should stay open");
 
     fabric.sync(&SyncRequest { generation: 3, ..SyncRequest::default() }).unwrap();
-    assert!(is_refused(&friend.connect(to).await), "nobody has said that there are none");
+    assert!(is_refused(&friend.connect(to).await), "traffic should be denied until policies are synced");
     let none = Some(Policies::default());
     fabric.sync(&SyncRequest { generation: 4, policies: none, ..SyncRequest::default() }).unwrap();
     assert!(friend.connect(to).await.is_ok());
@@ -67,7 +67,7 @@ async fn policies_apply_to_service_endpoint() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_pod_that_is_newer_than_the_policies_waits_for_them() {
+async fn new_pod_waits_for_policy_sync() {
     let fabric = fabric();
     let web = attach(&fabric, "web");
     let _listener = web.listen(None, 80).unwrap();
@@ -99,30 +99,30 @@ async fn allows_datagram_replies() {
     // The client may only initiate flows; the server may only accept them.
     let held = [("server", Some(1), Some(0)), ("client", Some(0), Some(2))];
     sync(&fabric, 1, &[client.ip(), server.ip()], &held);
-    let mut asked = server.bind_datagrams(server.ip(), 53).unwrap();
-    let mut asking = client.bind_datagrams(client.ip(), 5000).unwrap();
-    assert!(is_refused(&asked.send("unasked".into(), asking.local_addr())));
+    let mut requested = server.bind_datagrams(server.ip(), 53).unwrap();
+    let mut requesting = client.bind_datagrams(client.ip(), 5000).unwrap();
+    assert!(is_refused(&requested.send("unasked".into(), requesting.local_addr())));
     for question in ["one", "two"] {
-        asking.send(question.into(), asked.local_addr()).unwrap();
-        let datagram = asked.receive().await.unwrap();
-        asked.send(datagram.bytes, datagram.from).unwrap();
-        assert_eq!(&asking.receive().await.unwrap().bytes[..], question.as_bytes());
+        requesting.send(question.into(), requested.local_addr()).unwrap();
+        let datagram = requested.receive().await.unwrap();
+        requested.send(datagram.bytes, datagram.from).unwrap();
+        assert_eq!(&requesting.receive().await.unwrap().bytes[..], question.as_bytes());
     }
     let mut other = client.bind_datagrams(client.ip(), 5001).unwrap();
-    assert!(is_refused(&asked.send("unasked".into(), other.local_addr())));
+    assert!(is_refused(&requested.send("unasked".into(), other.local_addr())));
     let stranger = attach(&fabric, "stranger");
     let mut stranger = stranger.bind_datagrams(stranger.ip(), 0).unwrap();
     // No sync has listed this pod yet.
-    stranger.send("lost".into(), asked.local_addr()).unwrap();
-    other.send("heard".into(), asked.local_addr()).unwrap();
-    assert_eq!(&asked.receive().await.unwrap().bytes[..], b"heard");
+    stranger.send("lost".into(), requested.local_addr()).unwrap();
+    other.send("heard".into(), requested.local_addr()).unwrap();
+    assert_eq!(&requested.receive().await.unwrap().bytes[..], b"heard");
 
     // A datagram from an address that the server's node does not know yet waits for the next sync.
     let address = stranger.local_addr().ip();
     let held = [("server", Some(1), Some(0)), ("stranger", None, None)];
     sync(&fabric, 2, &[client.ip()], &held);
-    stranger.send("early".into(), asked.local_addr()).unwrap();
+    stranger.send("early".into(), requested.local_addr()).unwrap();
     tokio::task::yield_now().await;
     sync(&fabric, 3, &[address], &held);
-    assert_eq!(&asked.receive().await.unwrap().bytes[..], b"early");
+    assert_eq!(&requested.receive().await.unwrap().bytes[..], b"early");
 }

@@ -1,4 +1,4 @@
-//! Services: cluster addresses, node ports over the real loopback, names, host routes.
+//! Services: cluster IPs, node ports on the host's loopback, DNS names, and host routes.
 
 use std::net::SocketAddr;
 
@@ -31,7 +31,7 @@ fn serve(mut listener: Listener, name: &'static str) {
     });
 }
 
-async fn ask(pod: &PodNet, to: &str) -> Result<String, Error> {
+async fn send_request(pod: &PodNet, to: &str) -> Result<String, Error> {
     let mut stream = pod.connect(to.parse().unwrap()).await?;
     let mut text = String::new();
     stream.read_to_string(&mut text).await.unwrap();
@@ -48,16 +48,16 @@ async fn cluster_ip_routes_to_every_ready_endpoint() {
     fabric.sync(&request(1, 0, &[&one, &two])).unwrap();
     let mut answers = Vec::new();
     for _ in 0..4 {
-        answers.push(ask(&client, "10.0.0.9:80").await.unwrap());
+        answers.push(send_request(&client, "10.0.0.9:80").await.unwrap());
     }
     answers.sort();
     assert_eq!(answers, ["one", "one", "two", "two"]);
-    assert_eq!(ask(&one, "10.0.0.9:80").await.unwrap().len(), 3, "an endpoint may call itself");
-    let refused = ask(&client, "10.0.0.9:81").await;
+    assert_eq!(send_request(&one, "10.0.0.9:80").await.unwrap().len(), 3, "an endpoint may call itself");
+    let refused = send_request(&client, "10.0.0.9:81").await;
     assert!(matches!(refused, Err(Error::ConnectionRefused(_))));
 
     fabric.sync(&request(2, 0, &[])).unwrap();
-    let refused = ask(&client, "10.0.0.9:80").await;
+    let refused = send_request(&client, "10.0.0.9:80").await;
     assert!(matches!(refused, Err(Error::ConnectionRefused(_))));
 }
 
@@ -114,12 +114,12 @@ async fn pods_reach_the_ports_of_their_node() {
     serve(web.listen(None, 8080).unwrap(), "web");
     fabric.sync(&request(1, port, &[&web])).unwrap();
     for to in [format!("127.0.0.9:{port}"), format!("127.0.0.1:{port}"), format!("127.0.0.9:{host_port}")] {
-        assert_eq!(ask(&client, &to).await.unwrap(), "web", "{to}");
+        assert_eq!(send_request(&client, &to).await.unwrap(), "web", "{to}");
     }
-    let neighbours = ask(&client, &format!("127.0.0.1:{host_port}")).await;
+    let neighbours = send_request(&client, &format!("127.0.0.1:{host_port}")).await;
     assert!(matches!(neighbours, Err(Error::ConnectionRefused(_))));
     serve(client.listen(None, port).unwrap(), "own");
-    assert_eq!(ask(&client, &format!("127.0.0.9:{port}")).await.unwrap(), "own");
+    assert_eq!(send_request(&client, &format!("127.0.0.9:{port}")).await.unwrap(), "own");
 }
 
 #[tokio::test]
@@ -133,7 +133,7 @@ async fn external_ips_route_to_their_service() {
     request.services[0].external_ips = vec!["192.0.2.7".to_owned(), "127.0.0.9".to_owned()];
     let synced = fabric.sync(&request).unwrap();
     assert!(synced.problems.is_empty(), "{:?}", synced.problems);
-    assert_eq!(ask(&client, &format!("192.0.2.7:{port}")).await.unwrap(), "web");
+    assert_eq!(send_request(&client, &format!("192.0.2.7:{port}")).await.unwrap(), "web");
     // An external IP equal to the node's address is also reachable from the host.
     let mut text = String::new();
     TcpStream::connect(("127.0.0.9", port)).await.unwrap().read_to_string(&mut text).await.unwrap();
@@ -163,7 +163,7 @@ async fn a_taken_node_port_is_reported_and_retried() {
 }
 
 #[tokio::test]
-async fn names_follow_the_sync() {
+async fn sync_updates_dns_records() {
     let fabric = fabric();
     let pod = attach(&fabric, "pod");
     fabric.sync(&request(1, 0, &[])).unwrap();
@@ -229,7 +229,7 @@ async fn host_route_reaches_server() {
 }
 
 #[tokio::test]
-async fn a_host_port_leads_to_its_pod_while_that_is_attached() {
+async fn host_port_routes_to_attached_pod() {
     let fabric = fabric();
     let port = free_port();
     let spec = |name: &str| AttachSpec {
@@ -238,12 +238,12 @@ async fn a_host_port_leads_to_its_pod_while_that_is_attached() {
     };
     let pod = fabric.attach(spec("one")).unwrap();
     serve(pod.listen(None, 8080).unwrap(), "one");
-    let ask = async || {
+    let send_request = async || {
         let mut text = String::new();
         TcpStream::connect(("127.0.0.1", port)).await?.read_to_string(&mut text).await?;
         std::io::Result::Ok(text)
     };
-    assert_eq!(ask().await.unwrap(), "one");
+    assert_eq!(send_request().await.unwrap(), "one");
     let taken = fabric.attach(spec("two")).unwrap_err();
     assert!(matches!(&taken, Error::HostPort { address, .. } if address.port() == port), "{taken}");
     pod.detach();
@@ -253,5 +253,5 @@ async fn a_host_port_leads_to_its_pod_while_that_is_attached() {
     }
     let again = fabric.attach(spec("two")).unwrap();
     serve(again.listen(None, 8080).unwrap(), "two");
-    assert_eq!(ask().await.unwrap(), "two");
+    assert_eq!(send_request().await.unwrap(), "two");
 }

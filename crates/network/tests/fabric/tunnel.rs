@@ -27,7 +27,7 @@ fn authority() -> Ca {
 
 type Identity = (Vec<CertificateDer<'static>>, PrivateKeyDer<'static>);
 
-/// A `subject` is a common name, and after a slash the uid of a Node.
+/// `subject` is a common name, optionally followed by a slash and a Node UID.
 fn issue(ca: &Ca, subject: &str, dns: &str) -> Identity {
     let key = KeyPair::generate().unwrap();
     let mut params = CertificateParams::new(vec![dns.to_owned()]).unwrap();
@@ -156,7 +156,7 @@ fn web(to: SocketAddr) -> Service {
 }
 
 #[tokio::test]
-async fn pods_reach_those_in_the_network_of_another_node_of_the_machine() {
+async fn pods_reach_host_network_pods_of_colocated_node() {
     let ca = authority();
     let a = node(&ca, "node-a", "10.128.0.0/18");
     let mut tunnel = tunnel(&ca, "system:node:node-b", "node-b");
@@ -179,19 +179,19 @@ async fn pods_reach_those_in_the_network_of_another_node_of_the_machine() {
     assert!(a.pod.connect("10.0.0.9:80".parse().unwrap()).await.is_ok());
 
     // UDP works in both directions.
-    let mut asked = host.bind_datagrams(host.ip(), 0).unwrap();
-    let mut asking = a.pod.bind_datagrams(a.pod.ip(), 0).unwrap();
-    let socket = SocketAddr::new(to.ip(), asked.local_addr().port());
-    asking.send("question".into(), socket).unwrap();
-    let question = asked.receive().await.unwrap();
-    assert_eq!(question.from, asking.local_addr());
-    asked.send(question.bytes, question.from).unwrap();
-    assert_eq!(asking.receive().await.unwrap().from, socket);
+    let mut requested = host.bind_datagrams(host.ip(), 0).unwrap();
+    let mut requesting = a.pod.bind_datagrams(a.pod.ip(), 0).unwrap();
+    let socket = SocketAddr::new(to.ip(), requested.local_addr().port());
+    requesting.send("question".into(), socket).unwrap();
+    let question = requested.receive().await.unwrap();
+    assert_eq!(question.from, requesting.local_addr());
+    requested.send(question.bytes, question.from).unwrap();
+    assert_eq!(requesting.receive().await.unwrap().from, socket);
     // Also when the `hostNetwork` pod sends first.
-    asked.send("question".into(), asking.local_addr()).unwrap();
-    let question = asking.receive().await.unwrap();
-    asking.send(question.bytes, question.from).unwrap();
-    assert_eq!(asked.receive().await.unwrap().from, asking.local_addr());
+    requested.send("question".into(), requesting.local_addr()).unwrap();
+    let question = requesting.receive().await.unwrap();
+    requesting.send(question.bytes, question.from).unwrap();
+    assert_eq!(requested.receive().await.unwrap().from, requesting.local_addr());
 
     // Host ports are reachable as well.
     let port = std::net::TcpListener::bind("127.0.0.7:0").unwrap().local_addr().unwrap().port();
@@ -229,15 +229,15 @@ async fn datagrams_cross_a_relay() {
 
 async fn exchange_datagrams(a: &TestNode, b: &TestNode) {
     introduce(1, &[a, b]);
-    let mut asking = a.pod.bind_datagrams(a.pod.ip(), 0).unwrap();
-    let mut asked = b.pod.bind_datagrams(b.pod.ip(), 53).unwrap();
-    asking.send("question".into(), asked.local_addr()).unwrap();
-    let question = asked.receive().await.unwrap();
-    assert_eq!((question.from, &question.bytes[..]), (asking.local_addr(), &b"question"[..]));
+    let mut requesting = a.pod.bind_datagrams(a.pod.ip(), 0).unwrap();
+    let mut requested = b.pod.bind_datagrams(b.pod.ip(), 53).unwrap();
+    requesting.send("question".into(), requested.local_addr()).unwrap();
+    let question = requested.receive().await.unwrap();
+    assert_eq!((question.from, &question.bytes[..]), (requesting.local_addr(), &b"question"[..]));
     let long = vec![7; 60_000];
-    asked.send(long.clone().into(), question.from).unwrap();
-    let answer = asking.receive().await.unwrap();
-    assert_eq!((answer.from, answer.bytes), (asked.local_addr(), long.into()));
+    requested.send(long.clone().into(), question.from).unwrap();
+    let response = requesting.receive().await.unwrap();
+    assert_eq!((response.from, response.bytes), (requested.local_addr(), long.into()));
 }
 
 #[tokio::test]
@@ -307,13 +307,13 @@ async fn reconnects_after_node_address_changes() {
     let mut out = a.pod.connect(to).await.unwrap();
     drop(listener.accept().await.unwrap());
     drop(b);
-    // The stream ends with its node, one way or the other.
+    // The stream is closed or reset when its node stops.
     let _ = out.read(&mut [0]).await;
 
     let b = node(&ca, "node-b", "10.128.64.0/18");
     introduce(2, &[&a, &b]);
     let mut listener = b.pod.listen(None, 80).unwrap();
-    // The old connection may still be thought alive by the first attempt.
+    // The first attempt may still use the stale connection.
     while a.pod.connect(to).await.is_err() {
         tokio::task::yield_now().await;
     }
@@ -356,7 +356,7 @@ async fn rejects_deleted_node_key_after_name_reuse() {
     let refused = a.pod.connect(to_b).await;
     assert!(matches!(refused, Err(Error::Unreachable { .. })), "{refused:?}");
 
-    // Nor does a tunnel that it dials replace the successor's.
+    // A tunnel from the deleted node does not replace the new node's tunnel.
     tell(3, &successor, "2e3");
     let _first = a.pod.connect(to_b).await.unwrap();
     assert!(stolen.pod.connect(to_a).await.is_err());

@@ -34,7 +34,7 @@ async fn arguments_environment_and_exit_code() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn success_is_completed() {
+async fn successful_exit_has_reason_completed() {
     let node = Node::start().await;
     let pod = node.sandbox("p").await;
     let status = pod.complete(container("cli", &["lines:1000"])).await;
@@ -46,7 +46,7 @@ async fn success_is_completed() {
         metadata: Some(ContainerMetadata { name: "cli".to_owned(), attempt: 1 }),
         ..container("cli", &["stdin", "exit:3"])
     });
-    assert_eq!(stdin.await.exit_code, 3, "standard input is at its end");
+    assert_eq!(stdin.await.exit_code, 3, "stdin should be at EOF");
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -106,7 +106,7 @@ async fn single_files() {
     let config = with_mount(container("cli", &steps), &node.path("hosts"), "/etc/hosts", true);
     let config = with_mount(config, &node.path("message"), "/dev/termination-log", false);
     let status = pod.complete(config).await;
-    assert_eq!(status.exit_code, 1, "the last step may not succeed");
+    assert_eq!(status.exit_code, 1, "the last step should fail");
     assert_eq!(pod.log("cli")[0], "stdout F 127.0.0.1 localhost");
     assert_eq!(std::fs::read_to_string(node.path("message")).unwrap(), "all well");
     assert_eq!(std::fs::read_to_string(node.path("hosts")).unwrap(), "127.0.0.1 localhost\n");
@@ -168,7 +168,7 @@ async fn the_working_directory_of_wasi_0_2() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn keys_and_values_stay_with_the_pod_or_a_volume() {
+async fn key_value_store_persists_in_pod_or_volume() {
     let node = Node::start().await;
     let data = node.path("data");
     std::fs::create_dir(&data).unwrap();
@@ -250,7 +250,7 @@ async fn guest_self_checks_pass() {
 
 /// Proposals that the wasmtime CLI enables by default: `gc`, `memory64`, `tail-call`, `multi-memory`.
 #[tokio::test(flavor = "multi_thread")]
-async fn proposals_that_wasmtime_runs() {
+async fn supports_default_wasmtime_proposals() {
     let node = Node::start().await;
     let pod = node.sandbox("p").await;
     let exit = r#"(import "wasi_snapshot_preview1" "proc_exit" (func $exit (param i32)))"#;

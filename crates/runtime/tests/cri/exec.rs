@@ -25,7 +25,7 @@ async fn exec_inherits_container_environment() {
         (&b"blue pod-1\n"[..], &b"oops\n"[..], 3)
     );
     assert_eq!(std::fs::read_to_string(data.join("out")).unwrap(), "blue pod-1\n");
-    assert!(pod.log("toolbox").is_empty(), "it is not the container's own output");
+    assert!(pod.log("toolbox").is_empty(), "exec output should not appear in the container log");
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -33,10 +33,10 @@ async fn exec_stops_on_timeout_and_container_exit() {
     let node = Node::start().await;
     let pod = node.sandbox("p").await;
     let id = pod.run(idle_container("toolbox")).await;
-    let begun = Instant::now();
+    let started_at = Instant::now();
     let late = exec(&node, &id, &["sleep", "3600"], 1).await.unwrap_err();
     assert_eq!(late.code(), Code::DeadlineExceeded);
-    assert!(begun.elapsed() < Duration::from_secs(120));
+    assert!(started_at.elapsed() < Duration::from_secs(120));
     let endless = exec(&node, &id, &["sleep", "3600"], 0);
     let stop = async {
         tokio::time::sleep(Duration::from_millis(50)).await;
@@ -70,18 +70,22 @@ async fn exec_shares_container_limits() {
     let done = exec(&node, &id, &["sh", "-c", script], 0).await.unwrap();
     assert_eq!(done.exit_code, 137);
     assert!(String::from_utf8_lossy(&done.stderr).contains("memory limit"), "{done:?}");
-    assert_eq!(exec(&node, &id, &["true"], 0).await.unwrap().exit_code, 0, "the container runs on");
+    assert_eq!(
+        exec(&node, &id, &["true"], 0).await.unwrap().exit_code,
+        0,
+        "the container should keep running"
+    );
 }
 
-async fn ask(url: &str, headers: &str) -> String {
+async fn send_request(url: &str, headers: &str) -> String {
     let (host, path) = url.strip_prefix("http://").unwrap().split_once('/').unwrap();
     assert!(host.starts_with("127.0.0.1:"), "{host}");
     let mut stream = TcpStream::connect(host).await.unwrap();
     let request = format!("POST /{path} HTTP/1.1\r\nHost: {host}\r\n{headers}\r\n");
     stream.write_all(request.as_bytes()).await.unwrap();
-    let mut answer = vec![0; 1024];
-    let count = stream.read(&mut answer).await.unwrap();
-    String::from_utf8_lossy(&answer[..count]).into_owned()
+    let mut response = vec![0; 1024];
+    let count = stream.read(&mut response).await.unwrap();
+    String::from_utf8_lossy(&response[..count]).into_owned()
 }
 
 async fn exec_url(pod: &Pod<'_>, id: &str) -> String {
@@ -102,10 +106,10 @@ async fn streaming_url_is_single_use() {
     let upgrade =
         "Connection: Upgrade\r\nUpgrade: SPDY/3.1\r\nX-Stream-Protocol-Version: v4.channel.k8s.io\r\n";
     let url = exec_url(&pod, &id).await;
-    let answer = ask(&url, upgrade).await;
-    assert!(answer.starts_with("HTTP/1.1 101 ") && answer.contains("v4.channel.k8s.io"), "{answer}");
-    assert!(ask(&url, upgrade).await.starts_with("HTTP/1.1 404 "));
-    assert!(ask(&exec_url(&pod, &id).await, "").await.starts_with("HTTP/1.1 400 "));
+    let response = send_request(&url, upgrade).await;
+    assert!(response.starts_with("HTTP/1.1 101 ") && response.contains("v4.channel.k8s.io"), "{response}");
+    assert!(send_request(&url, upgrade).await.starts_with("HTTP/1.1 404 "));
+    assert!(send_request(&exec_url(&pod, &id).await, "").await.starts_with("HTTP/1.1 400 "));
     let guessed = format!("{}0", exec_url(&pod, &id).await);
-    assert!(ask(&guessed, upgrade).await.starts_with("HTTP/1.1 404 "));
+    assert!(send_request(&guessed, upgrade).await.starts_with("HTTP/1.1 404 "));
 }

@@ -89,14 +89,14 @@ async fn pod_shared_memory() {
 
 /// After a runtime is killed, the next one cleans up the files of exited containers.
 #[tokio::test(flavor = "multi_thread")]
-async fn nothing_is_left_behind() {
+async fn cleans_up_container_files() {
     let node = Node::start().await;
     let pod = node.sandbox("p").await;
     let id = pod.run(idle_container("toolbox")).await;
     sh(&node, &id, "echo x > /tmp/x").await;
     let folder = node.path("state/files");
     std::fs::create_dir_all(folder.join("of-nobody/deep")).unwrap();
-    std::fs::write(folder.join("of-nobody.mount-1"), "a file that it mounted").unwrap();
+    std::fs::write(folder.join("of-nobody.mount-1"), "mounted file").unwrap();
     let kept = folder.join(&id).join("1000");
     let (dir, store) = node.stop().await;
     std::fs::create_dir_all(kept.parent().unwrap()).unwrap();

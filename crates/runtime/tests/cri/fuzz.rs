@@ -32,8 +32,8 @@ const RUN_TIME: Duration = Duration::from_millis(20);
 /// See [`count_panics`].
 static PANICS: AtomicUsize = AtomicUsize::new(0);
 
-/// Counts the panics of nodes' threads, which no test would notice. A test's own thread has the test's path as its name,
-/// and its panic is that test's failure alone.
+/// Counts panics on the nodes' threads, which would otherwise go unnoticed. Panics on test threads, which are
+/// named after their test, are not counted.
 fn count_panics() {
     static HOOK: Once = Once::new();
     HOOK.call_once(|| {
@@ -60,7 +60,7 @@ fn run(
     coracle_test_support::corpus::run_over(name, seeds, change, |data| {
         let panics = PANICS.load(Ordering::Relaxed);
         runtime.block_on(fuzz(&node, data));
-        assert_eq!(PANICS.load(Ordering::Relaxed), panics, "something has panicked");
+        assert_eq!(PANICS.load(Ordering::Relaxed), panics, "a runtime thread panicked");
     });
     runtime.block_on(node.stop());
 }
@@ -102,7 +102,7 @@ fn confine(path: &mut String, within: &Path) {
 /// Asserts that an unmodified valid seed succeeds.
 fn must_succeed(sound: &[Vec<u8>], data: &[u8], outcome: Result<(), Status>) {
     if sound.iter().any(|seed| seed == data) {
-        outcome.expect("it is sound");
+        outcome.expect("a valid seed should succeed");
     }
 }
 
@@ -110,10 +110,10 @@ async fn remove(node: &Node, pod_sandbox_id: String) {
     let request = RemovePodSandboxRequest { pod_sandbox_id };
     expect_response(node.runtime.clone().remove_pod_sandbox(request))
         .await
-        .expect("every sandbox can be removed");
+        .expect("failed to remove the sandbox");
 }
 
-/// Creates a container, starts it and stops it, unless it is refused.
+/// Creates, starts and stops a container, unless it is rejected.
 async fn run_lifecycle(pod: &Pod<'_>, config: ContainerConfig) -> Result<(), Status> {
     let (runtime, node) = (|| pod.node.runtime.clone(), pod.node);
     let container_id = expect_response(pod.create(config)).await?;
@@ -125,7 +125,7 @@ async fn run_lifecycle(pod: &Pod<'_>, config: ContainerConfig) -> Result<(), Sta
         node.exited(&container_id).await;
     }
     let remove = RemoveContainerRequest { container_id };
-    expect_response(runtime().remove_container(remove)).await.expect("every container can be removed");
+    expect_response(runtime().remove_container(remove)).await.expect("failed to remove the container");
     started.map(drop)
 }
 
@@ -556,7 +556,7 @@ fn calls() {
         // Import only what is used: each signature needs a trampoline compiled.
         let start = imports(|name| body.contains(&format!("${name})")));
         let text = format!(r#"(module {start} {memory} (func (export "_start") {body}))"#);
-        try_run(node, &wat::parse_str(text).unwrap()).await.expect("a valid module is refused");
+        try_run(node, &wat::parse_str(text).unwrap()).await.expect("a valid module was rejected");
     });
 }
 
@@ -579,7 +579,7 @@ fn module() {
             ..Config::default()
         };
         if let Ok(module) = Module::new(config, &mut Unstructured::new(data)) {
-            try_run(node, &module.to_bytes()).await.expect("a valid module is refused");
+            try_run(node, &module.to_bytes()).await.expect("a valid module was rejected");
         }
     });
 }

@@ -53,7 +53,7 @@ async fn the_declared_port_is_served() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_trap_ends_its_request_and_no_other() {
+async fn trap_fails_only_its_request() {
     let node = Node::start().await;
     let pod = node.sandbox("p").await;
     let id = pod.run(container("hello", &[])).await;
@@ -182,7 +182,7 @@ async fn truncated_response_is_detectable() {
     let pod = node.sandbox("p").await;
     pod.run(container("hello", &[])).await;
     let response = pod.get(8080, "/cut").await;
-    assert!(!response.ends_with("0\r\n\r\n"), "the last chunk is there: {response}");
+    assert!(!response.ends_with("0\r\n\r\n"), "unexpected final chunk: {response}");
     let response = http2(&pod, http::Method::GET, "/cut").await;
     assert!(response.is_err(), "{response:?}");
     while node.metric("container_http_requests_failed_total").await < 2 {
@@ -225,8 +225,7 @@ async fn slow_request_times_out() {
 async fn many_requests_at_once() {
     let node = Node::start().await;
     let pod = node.sandbox("p").await;
-    // Room for some ten instances: the others wait their turn or are shed, and none of
-    // that ends the container.
+    // The limit fits about ten instances. Other requests are queued or shed, and the container keeps running.
     let id = pod.run(with_memory_limit(container("hello", &[]), 16 << 20)).await;
     let responses = futures::future::join_all((0..200).map(|_| pod.get(8080, "/"))).await;
     let ok = responses.iter().filter(|response| response.starts_with("HTTP/1.1 200")).count();
@@ -294,7 +293,7 @@ async fn caller_reaches_a_service_by_name() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_stop_lets_requests_finish() {
+async fn stop_drains_requests() {
     let node = Node::start().await;
     let pod = node.sandbox("p").await;
     let id = pod.run(container("hello", &[])).await;
@@ -316,7 +315,7 @@ async fn a_stop_lets_requests_finish() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_stop_does_not_wait_beyond_its_grace() {
+async fn stop_honors_grace_period() {
     let node = Node::start().await;
     let pod = node.sandbox("p").await;
     let id = pod.run(container("hello", &[])).await;

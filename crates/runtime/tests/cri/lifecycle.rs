@@ -87,9 +87,9 @@ async fn lists_and_their_filters() {
     let first = node.sandbox("first").await;
     let second = node.sandbox("second").await;
     let running = first.run(container("spin", &[])).await;
-    let mut labelled = container("cli", &[]);
-    labelled.labels.insert("tier".to_owned(), "back".to_owned());
-    let created = second.create(labelled).await.unwrap();
+    let mut labeled = container("cli", &[]);
+    labeled.labels.insert("tier".to_owned(), "back".to_owned());
+    let created = second.create(labeled).await.unwrap();
 
     let cases = [
         (ContainerFilter::default(), vec![&running, &created]),
@@ -135,7 +135,7 @@ async fn lists_and_their_filters() {
     assert_eq!(items.iter().map(|item| &item.id).collect::<Vec<_>>(), [&second.id]);
 
     let stats = runtime.list_container_stats(ListContainerStatsRequest::default()).await.unwrap();
-    assert_eq!(stats.into_inner().stats.len(), 1, "of what runs");
+    assert_eq!(stats.into_inner().stats.len(), 1, "only running containers should be reported");
     let request = PodSandboxStatsRequest { pod_sandbox_id: first.id.clone() };
     let stats = runtime.pod_sandbox_stats(request).await.unwrap().into_inner().stats.unwrap();
     assert_eq!(stats.linux.unwrap().containers.len(), 1);

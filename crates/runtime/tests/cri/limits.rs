@@ -18,11 +18,11 @@ const OVERRUN_MAX: Duration = Duration::from_millis(50);
 /// One-second windows to try, until other processes leave the guest enough CPU in one.
 const WINDOWS_MAX: usize = 30;
 
-/// Serialises tests with CPU-bound guests, which would otherwise skew each other.
-static PROCESSORS: tokio::sync::Mutex<()> = tokio::sync::Mutex::const_new(());
+/// Serializes tests with CPU-bound guests, which would otherwise skew each other.
+static CPU_LOCK: tokio::sync::Mutex<()> = tokio::sync::Mutex::const_new(());
 
 #[tokio::test(flavor = "multi_thread")]
-async fn too_much_memory_is_oom_killed() {
+async fn exceeding_memory_limit_causes_oom_kill() {
     let node = Node::start().await;
     let pod = node.sandbox("p").await;
     let status = pod.complete(with_memory_limit(container("memhog", &[]), 64 * MEBIBYTE)).await;
@@ -32,7 +32,7 @@ async fn too_much_memory_is_oom_killed() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_shell_that_ends_with_its_command_is_oom_killed_too() {
+async fn shell_propagates_oom_kill_of_last_command() {
     let node = Node::start().await;
     let hog = "dd if=/dev/zero of=/dev/null bs=20M";
     let survivor = format!("{hog}; cat /sys/fs/cgroup/memory.events; exit 1");
@@ -87,7 +87,7 @@ async fn guest_within_limit_succeeds() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_limit_can_be_changed_while_it_runs() {
+async fn memory_limit_can_be_updated() {
     let node = Node::start().await;
     let pod = node.sandbox("p").await;
     let config = with_memory_limit(container("memhog", &["200"]), 32 * MEBIBYTE);
@@ -108,7 +108,7 @@ async fn a_limit_can_be_changed_while_it_runs() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_guest_that_never_yields_is_stopped() {
-    let _alone = PROCESSORS.lock().await;
+    let _guard = CPU_LOCK.lock().await;
     let node = Node::start().await;
     let pod = node.sandbox("p").await;
     for (attempt, (grace, code)) in [(0, 137), (3600, 143)].into_iter().enumerate() {
@@ -127,7 +127,7 @@ async fn a_guest_that_never_yields_is_stopped() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn spinning_guests_do_not_starve_others() {
-    let _alone = PROCESSORS.lock().await;
+    let _guard = CPU_LOCK.lock().await;
     let node = Node::start().await;
     let spinners = node.sandbox("spinners").await;
     let cores = std::thread::available_parallelism().unwrap().get();
@@ -189,12 +189,12 @@ async fn assert_quota(node: &Node, ids: &[String], cpus: f64) {
             return;
         }
     }
-    panic!("a quota of {cpus} is never used");
+    panic!("the guests never used their quota of {cpus} CPUs");
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_cpu_quota_holds_and_can_be_changed() {
-    let _alone = PROCESSORS.lock().await;
+async fn cpu_quota_is_enforced_and_can_be_updated() {
+    let _guard = CPU_LOCK.lock().await;
     let node = Node::start().await;
     let pod = node.sandbox("p").await;
     let quota =
@@ -220,7 +220,7 @@ async fn a_cpu_quota_holds_and_can_be_changed() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_pods_containers_share_its_quota() {
-    let _alone = PROCESSORS.lock().await;
+    let _guard = CPU_LOCK.lock().await;
     let node = Node::start().await;
     let unified = [("cpu.max".to_owned(), "30000 100000".to_owned())].into();
     let resources = Some(LinuxContainerResources { unified, ..Default::default() });
@@ -238,7 +238,7 @@ async fn a_pods_containers_share_its_quota() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn cpu_is_divided_by_shares() {
-    let _alone = PROCESSORS.lock().await;
+    let _guard = CPU_LOCK.lock().await;
     let node = Node::start().await;
     let pod = node.sandbox("p").await;
     let cores = std::thread::available_parallelism().unwrap().get();
@@ -253,7 +253,7 @@ async fn cpu_is_divided_by_shares() {
         if (3.0..5.0).contains(&ratio) {
             break;
         }
-        assert!(window < WINDOWS_MAX, "{ratio} for 4: {spent:?}");
+        assert!(window < WINDOWS_MAX, "expected a ratio of 4, got {ratio}: {spent:?}");
     }
     for id in ids {
         node.stop_container(&id, 0).await;

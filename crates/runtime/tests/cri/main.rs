@@ -6,7 +6,6 @@
 mod commands;
 mod exec;
 mod files;
-mod foreign;
 mod fuzz;
 mod http;
 mod images;
@@ -18,3 +17,4 @@ mod shell;
 mod soak;
 mod sockets;
 mod support;
+mod toolchains;

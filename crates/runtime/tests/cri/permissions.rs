@@ -16,7 +16,7 @@ fn as_user(mut config: ContainerConfig, user: i64) -> ContainerConfig {
     config
 }
 
-async fn says(node: &Node, id: &str, script: &str) -> String {
+async fn script_output(node: &Node, id: &str, script: &str) -> String {
     let done = exec(node, id, &["sh", "-c", script], 0).await.unwrap();
     format!("{}{}", String::from_utf8(done.stdout).unwrap(), String::from_utf8(done.stderr).unwrap())
 }
@@ -53,7 +53,7 @@ async fn enforces_file_modes() {
         ("chmod 777 /tmp", "chmod: /tmp: Operation not permitted\n"),
         ("rm /tmp/a; mkdir /tmp/d; rmdir /tmp/d; ls /tmp", ""),
     ] {
-        assert_eq!(says(&node, &id, script).await, expected, "{script}");
+        assert_eq!(script_output(&node, &id, script).await, expected, "{script}");
     }
     let mode = std::fs::metadata(data.join("a")).unwrap().permissions().mode();
     assert_eq!(mode & 0o777, 0o600);
@@ -66,7 +66,7 @@ async fn enforces_non_root_user() {
     let mut config = idle_container("toolbox");
     config.annotations.insert(NON_ROOT.to_owned(), "true".to_owned());
     let id = pod.run(config).await;
-    assert_eq!(says(&node, &id, "id -u").await, "65534\n");
+    assert_eq!(script_output(&node, &id, "id -u").await, "65534\n");
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -75,7 +75,7 @@ async fn limit_files_reflect_current_limits() {
     let pod = node.sandbox("p").await;
     let id = pod.run(with_memory_limit(idle_container("toolbox"), 64 << 20)).await;
     let script = "cd /sys/fs/cgroup; cat memory.max cpu.max";
-    assert_eq!(says(&node, &id, script).await, "67108864\nmax 100000\n");
+    assert_eq!(script_output(&node, &id, script).await, "67108864\nmax 100000\n");
     let linux = Some(LinuxContainerResources {
         memory_limit_in_bytes: 128 << 20,
         cpu_quota: 50_000,
@@ -84,7 +84,7 @@ async fn limit_files_reflect_current_limits() {
     });
     let request = UpdateContainerResourcesRequest { container_id: id.clone(), linux, ..Default::default() };
     node.runtime.clone().update_container_resources(request).await.unwrap();
-    assert_eq!(says(&node, &id, script).await, "134217728\n50000 100000\n");
+    assert_eq!(script_output(&node, &id, script).await, "134217728\n50000 100000\n");
 }
 
 fn secured(mut config: ContainerConfig, security: LinuxContainerSecurityContext) -> ContainerConfig {
@@ -132,7 +132,7 @@ async fn paths_are_masked_and_read_only() {
         ("touch /data/kept/a", "touch: /data/kept/a: Read-only file system\n"),
         ("cp /data/kept/file /data/fixed 2>&1 | grep -c Read-only", "1\n"),
     ] {
-        assert_eq!(says(&node, &id, script).await, expected, "{script}");
+        assert_eq!(script_output(&node, &id, script).await, expected, "{script}");
     }
     let refused = exec(&node, &id, &["/usr/bin/coreutils"], 0).await.unwrap_err();
     assert!(refused.message().contains("masked"), "{refused}");

@@ -35,7 +35,7 @@ async fn containers_are_exited_and_sandboxes_keep_their_addresses() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn compiled_code_is_taken_from_the_cache() {
+async fn reuses_cached_compiled_code() {
     let images = tempfile::tempdir().unwrap();
     let store = Store::open(Some(images.path())).unwrap();
     samples::register(&store).unwrap();

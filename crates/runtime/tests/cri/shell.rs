@@ -1,4 +1,4 @@
-//! The toolbox: scripts as people write them for busybox, and what they expect.
+//! Runs typical BusyBox scripts in the toolbox image and checks their output.
 
 use std::time::Duration;
 
@@ -168,10 +168,10 @@ async fn scripts_match_standard_shell_behavior() {
     let mut wrong = Vec::new();
     for (script, expected) in SCRIPTS {
         let done = exec(&node, &id, &["sh", "-c", &format!("{{ {script}\n}} 2>&1")], 60).await;
-        let said =
+        let output =
             done.map_or_else(|error| error.to_string(), |done| String::from_utf8(done.stdout).unwrap());
-        if said != expected {
-            wrong.push(format!("{script}\n  expected {expected:?}\n  was      {said:?}"));
+        if output != expected {
+            wrong.push(format!("{script}\n  expected {expected:?}\n  was      {output:?}"));
         }
     }
     assert!(wrong.is_empty(), "{} scripts:\n{}", wrong.len(), wrong.join("\n"));

@@ -11,7 +11,7 @@ use futures::future::join_all;
 
 use crate::support::{Node, container, with_memory_limit};
 
-/// Rounds of an ordinary run.
+/// The default number of rounds.
 const ROUNDS: usize = 3;
 /// Tolerated memory variation between rounds, in 4 KiB pages.
 const PAGES_MAX: u64 = 16_384;
@@ -47,7 +47,7 @@ const SCENARIOS: [Scenario; 12] = [
     ("tcp-echo", &["call", "127.0.0.1", "1", "x"], Outcome::Code(1)),
 ];
 
-async fn commit(node: &Node, round: usize, number: usize, (sample, args, end): Scenario) {
+async fn run_scenario(node: &Node, round: usize, number: usize, (sample, args, end): Scenario) {
     let pod = node.sandbox(&format!("{sample}-{round}-{number}")).await;
     let mut config = with_memory_limit(container(sample, args), 64 << 20);
     config.annotations.insert("runtime.coracle.dev/ephemeral-storage-bytes".to_owned(), "100000".to_owned());
@@ -77,26 +77,26 @@ fn resource_usage() -> (usize, u64) {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn hostile_guests_do_not_affect_others() {
-    let lasts =
+    let duration =
         std::env::var("SOAK_SECONDS").ok().and_then(|text| text.parse().ok()).map(Duration::from_secs);
     let node = Node::start().await;
-    let neighbour = node.sandbox("neighbour").await;
-    neighbour.run(container("hello", &[])).await;
+    let neighbor = node.sandbox("neighbour").await;
+    neighbor.run(container("hello", &[])).await;
     let over = AtomicBool::new(false);
-    let asking = async {
+    let requesting = async {
         let mut answers = 0;
         while !over.load(Ordering::Relaxed) {
-            let answer = neighbour.get(8080, "/").await;
-            assert!(answer.contains("Hello from neighbour"), "{answer}");
+            let response = neighbor.get(8080, "/").await;
+            assert!(response.contains("Hello from neighbour"), "{response}");
             answers += 1;
         }
         answers
     };
     let harming = async {
         let (begun, mut round, mut before) = (Instant::now(), 0, None);
-        while lasts.map_or(round < ROUNDS, |lasts| begun.elapsed() < lasts) {
-            let deeds = SCENARIOS.into_iter().enumerate();
-            join_all(deeds.map(|(number, scenario)| commit(&node, round, number, scenario))).await;
+        while duration.map_or(round < ROUNDS, |duration| begun.elapsed() < duration) {
+            let actions = SCENARIOS.into_iter().enumerate();
+            join_all(actions.map(|(number, scenario)| run_scenario(&node, round, number, scenario))).await;
             round += 1;
             if round == ROUNDS {
                 before = Some(resource_usage());
@@ -105,15 +105,18 @@ async fn hostile_guests_do_not_affect_others() {
         over.store(true, Ordering::Relaxed);
         (round, before)
     };
-    let (answers, (rounds, before)) = tokio::join!(asking, harming);
-    assert!(answers >= rounds, "{answers} answers in {rounds} rounds");
+    let (answers, (rounds, before)) = tokio::join!(requesting, harming);
+    assert!(answers >= rounds, "{answers} responses in {rounds} rounds");
     let left = node.runtime.clone().list_containers(ListContainersRequest::default()).await.unwrap();
     assert_eq!(left.into_inner().containers.len(), 1);
-    if let (Some(_), Some((files, pages))) = (lasts, before) {
+    if let (Some(_), Some((files, pages))) = (duration, before) {
         let (files_now, pages_now) = resource_usage();
         println!(
-            "{rounds} rounds, {answers} answers, files {files} -> {files_now}, pages {pages} -> {pages_now}"
+            "{rounds} rounds, {answers} responses, files {files} -> {files_now}, pages {pages} -> {pages_now}"
         );
-        assert!(files_now <= files + 8 && pages_now <= pages + PAGES_MAX, "something has stayed");
+        assert!(
+            files_now <= files + 8 && pages_now <= pages + PAGES_MAX,
+            "file descriptors or memory leaked"
+        );
     }
 }

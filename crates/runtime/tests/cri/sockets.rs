@@ -20,9 +20,9 @@ async fn tcp_echo_serves_many_connections() {
     for (number, stream) in streams.iter_mut().enumerate().rev() {
         let text = format!("connection {number}");
         stream.write_all(text.as_bytes()).await.unwrap();
-        let mut answer = vec![0; text.len()];
-        tokio::time::timeout(TIMEOUT, stream.read_exact(&mut answer)).await.unwrap().unwrap();
-        assert_eq!(answer, text.as_bytes());
+        let mut response = vec![0; text.len()];
+        tokio::time::timeout(TIMEOUT, stream.read_exact(&mut response)).await.unwrap().unwrap();
+        assert_eq!(response, text.as_bytes());
     }
     // More than any buffer holds, and half-closed at the end.
     let sent: Vec<u8> = (0..1_000_000_u32).map(|n| n.to_le_bytes()[0]).collect();
@@ -31,10 +31,10 @@ async fn tcp_echo_serves_many_connections() {
         writing.write_all(&sent).await.unwrap();
         writing.shutdown().await.unwrap();
     };
-    let mut answer = Vec::new();
-    let both = async { tokio::join!(write, reading.read_to_end(&mut answer)).1.unwrap() };
+    let mut response = Vec::new();
+    let both = async { tokio::join!(write, reading.read_to_end(&mut response)).1.unwrap() };
     tokio::time::timeout(TIMEOUT, both).await.unwrap();
-    assert!(answer == sent, "{} of {} bytes", answer.len(), sent.len());
+    assert!(response == sent, "{} of {} bytes", response.len(), sent.len());
     node.stop_container(&id, 0).await;
     assert!(node.fabric.dial(pod.ip().await, 7).await.is_err());
 }

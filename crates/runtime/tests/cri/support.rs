@@ -38,7 +38,7 @@ impl Node {
         let store = Store::open(None).unwrap();
         samples::register(&store).unwrap();
         let node = Self::start_in(tempfile::tempdir().unwrap(), store).await;
-        node.give_addresses().await;
+        node.assign_pod_cidr().await;
         node
     }
 
@@ -75,7 +75,7 @@ impl Node {
         }
     }
 
-    async fn give_addresses(&self) {
+    async fn assign_pod_cidr(&self) {
         let network_config = Some(NetworkConfig { pod_cidr: "10.128.0.0/18".to_owned() });
         let runtime_config = Some(RuntimeConfig { network_config });
         let request = UpdateRuntimeConfigRequest { runtime_config };
@@ -148,7 +148,7 @@ impl Node {
             }
         })
         .await
-        .expect("the container does not exit")
+        .expect("the container did not exit")
     }
 
     pub(crate) async fn stop_container(&self, id: &str, timeout: i64) {
@@ -164,7 +164,7 @@ pub(crate) struct Pod<'a> {
     pub(crate) config: PodSandboxConfig,
 }
 
-/// A container's configuration, to be changed before it is created.
+/// Returns a default container configuration.
 pub(crate) fn container(sample: &str, args: &[&str]) -> ContainerConfig {
     ContainerConfig {
         metadata: Some(ContainerMetadata { name: sample.to_owned(), attempt: 0 }),
@@ -178,7 +178,7 @@ pub(crate) fn container(sample: &str, args: &[&str]) -> ContainerConfig {
     }
 }
 
-/// A container that does nothing, to execute commands in.
+/// An idle container for exec tests.
 pub(crate) fn idle_container(sample: &str) -> ContainerConfig {
     let mut config = container(sample, &["infinity"]);
     config.command = vec!["sleep".to_owned()];
@@ -252,7 +252,7 @@ impl Pod<'_> {
         self.node.exited(&id).await
     }
 
-    /// The container's log lines without their times.
+    /// Returns the container's log lines without timestamps.
     pub(crate) fn log(&self, sample: &str) -> Vec<String> {
         let path = Path::new(&self.config.log_directory).join(sample).join("0.log");
         let text = std::fs::read_to_string(path).unwrap_or_default();
@@ -270,7 +270,7 @@ impl Pod<'_> {
         self.node.fabric.dial(to.ip(), to.port()).await.unwrap()
     }
 
-    /// One HTTP/1.1 request on a dedicated connection; the whole response as text.
+    /// Sends an HTTP/1.1 request on a new connection and returns the raw response.
     pub(crate) async fn http(&self, port: u16, request: &str) -> String {
         let mut stream = self.dial(port).await;
         stream.write_all(request.as_bytes()).await.unwrap();

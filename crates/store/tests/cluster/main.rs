@@ -1,7 +1,7 @@
 //! Multi-server tests: elections, forwarding, failures and membership changes.
 #![allow(clippy::unwrap_used)]
 
-mod kit;
+mod harness;
 
 use std::{
     sync::{
@@ -14,7 +14,7 @@ use std::{
 use coracle_store::{
     Embedded, Error, KeyRange, Kv, PutRequest, RangeRequest, Role, WatchMessage, WatchRequest, WatchStream,
 };
-use kit::{Cluster, Disk, get, only, put, until};
+use harness::{Cluster, Disk, get, only, put, until};
 use tokio::time::Instant;
 
 fn watch(from: i64) -> WatchRequest {
@@ -25,14 +25,14 @@ fn watch(from: i64) -> WatchRequest {
 /// Reads revisions `from..=to` from a watch: each once, in order.
 async fn expect_revisions(stream: &mut WatchStream, from: i64, to: i64) {
     for expected in from..=to {
-        let message = tokio::time::timeout(kit::TIMEOUT, stream.recv()).await.unwrap();
+        let message = tokio::time::timeout(harness::TIMEOUT, stream.recv()).await.unwrap();
         let Some(Ok(WatchMessage::Events { revision, .. })) = message else { panic!("{message:?}") };
         assert_eq!(revision, expected);
     }
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn three_servers_over_tls_are_one_store() {
+async fn three_servers_replicate_over_tls() {
     let mut cluster = Cluster::start_tls(3).await;
     cluster.leader().await;
     let mut last = 1;
@@ -47,7 +47,7 @@ async fn three_servers_over_tls_are_one_store() {
             last = revision;
             for reader in cluster.members.values() {
                 let read = get(reader, &format!("/{id}")).await.unwrap();
-                assert_eq!(read.unwrap(), round.to_string(), "what was written is read anywhere");
+                assert_eq!(read.unwrap(), round.to_string(), "a write should be visible on every member");
             }
         }
     }
@@ -77,11 +77,11 @@ async fn writes_resume_after_the_leader_is_killed() {
         let writer = cluster.any();
         // A write in flight when the leader died may have an unknown outcome, so retry.
         while put(&writer, "/after", &round.to_string()).await.is_err() {
-            assert!(killed.elapsed() < kit::TIMEOUT, "writes did not resume");
+            assert!(killed.elapsed() < harness::TIMEOUT, "writes did not resume");
         }
         assert_eq!(get(&writer, "/before").await.unwrap().unwrap(), round.to_string());
         let back = cluster.reopen(leader).await;
-        back.ready(kit::TIMEOUT).await.unwrap();
+        back.ready(harness::TIMEOUT).await.unwrap();
         assert_eq!(get(&back, "/after").await.unwrap().unwrap(), round.to_string());
     }
     cluster.stop().await;
@@ -136,7 +136,7 @@ async fn transfers_leadership_on_request() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_minority_refuses_and_rejoins() {
+async fn minority_rejects_requests_and_rejoins() {
     let mut cluster = Cluster::start(3, Disk::Memory).await;
     let leader = cluster.leader().await;
     put(&cluster.any(), "/a", "1").await.unwrap();
@@ -146,15 +146,15 @@ async fn a_minority_refuses_and_rejoins() {
     let (written, read) = tokio::join!(put(&alone, "/lost", "1"), get(&alone, "/a"));
     assert!(matches!(written, Err(Error::NoLeader | Error::Timeout | Error::LeaderChanged)), "{written:?}");
     assert!(matches!(read, Err(Error::NoLeader | Error::Timeout)), "{read:?}");
-    assert_eq!(put(&alone, "/lost", "2").await, Err(Error::NoLeader), "by now it knows");
+    assert_eq!(put(&alone, "/lost", "2").await, Err(Error::NoLeader), "the member should have stepped down");
     let serializable = RangeRequest { serializable: true, ..RangeRequest::new(KeyRange::prefix("/a")) };
-    assert_eq!(alone.range(serializable).await.unwrap().kvs.len(), 1, "what it has can be read");
+    assert_eq!(alone.range(serializable).await.unwrap().kvs.len(), 1, "serializable reads should still work");
     let majority = cluster.members[&others[0]].clone();
     put(&majority, "/a", "2").await.unwrap();
     cluster.fabric.heal();
-    alone.ready(kit::TIMEOUT).await.unwrap();
+    alone.ready(harness::TIMEOUT).await.unwrap();
     assert_eq!(get(&alone, "/a").await.unwrap().unwrap(), "2");
-    assert_eq!(get(&alone, "/lost").await.unwrap(), None, "what was refused did not happen");
+    assert_eq!(get(&alone, "/lost").await.unwrap(), None, "a rejected write should not be applied");
     put(&alone, "/a", "3").await.unwrap();
     assert_eq!(get(&majority, "/a").await.unwrap().unwrap(), "3");
     let term = majority.term();
@@ -166,7 +166,7 @@ async fn a_minority_refuses_and_rejoins() {
     cluster.fabric.partition(&[follower], &rest);
     tokio::time::sleep(Duration::from_secs(2)).await;
     cluster.fabric.heal();
-    cluster.members[&follower].ready(kit::TIMEOUT).await.unwrap();
+    cluster.members[&follower].ready(harness::TIMEOUT).await.unwrap();
     assert_eq!((cluster.leader().await, cluster.members[&leader].term()), (leader, term));
     cluster.stop().await;
 }
@@ -205,7 +205,7 @@ async fn recovers_after_all_members_restart() {
             cluster.reopen(id).await;
         }
         for member in cluster.members.values() {
-            member.ready(kit::TIMEOUT).await.unwrap();
+            member.ready(harness::TIMEOUT).await.unwrap();
             assert_eq!(member.status().await.unwrap().revision, last);
             assert_eq!(get(member, "/49").await.unwrap().unwrap(), round.to_string());
         }
@@ -216,17 +216,17 @@ async fn recovers_after_all_members_restart() {
 #[tokio::test(flavor = "multi_thread")]
 async fn offline_member_catches_up_from_log() {
     let mut cluster = Cluster::start(3, Disk::Files).await;
-    let away = cluster.follower().await;
-    cluster.kill(away).await;
+    let offline = cluster.follower().await;
+    cluster.kill(offline).await;
     let begin = put(&cluster.any(), "/", "").await.unwrap();
     let puts = (0..2_000).map(|i| {
         let kv = cluster.any();
         async move { put(&kv, &format!("/{i}"), "v").await.unwrap() }
     });
     let last = futures::future::join_all(puts).await.into_iter().max().unwrap();
-    let back = cluster.reopen(away).await;
+    let back = cluster.reopen(offline).await;
     let mut stream = back.watch(watch(begin)).await.unwrap();
-    back.ready(kit::TIMEOUT).await.unwrap();
+    back.ready(harness::TIMEOUT).await.unwrap();
     assert_eq!(back.status().await.unwrap().revision, last);
     // A snapshot would have ended the watch.
     expect_revisions(&mut stream, begin, last).await;
@@ -238,15 +238,15 @@ async fn offline_member_catches_up_from_log() {
 async fn a_member_that_is_far_behind_gets_a_snapshot() {
     for disk in [Disk::Memory, Disk::Files] {
         let mut cluster = Cluster::start(3, disk).await;
-        let away = cluster.follower().await;
+        let offline = cluster.follower().await;
         let lease = cluster.any().lease_grant(0, 600).await.unwrap().id;
         let mut rest: Vec<u64> = cluster.members.keys().copied().collect();
-        rest.retain(|id| *id != away);
-        cluster.fabric.partition(&[away], &rest);
+        rest.retain(|id| *id != offline);
+        cluster.fabric.partition(&[offline], &rest);
         let writer = cluster.members[&rest[0]].clone();
         let leased = PutRequest { lease, ..PutRequest::new("/leased", "v") };
         writer.txn(only(leased)).await.unwrap();
-        // More than the log keeps.
+        // Write more than the log retains.
         let value = "x".repeat(1024 * 1024);
         for batch in 0..12 {
             let puts = (0..10).map(|i| put(&writer, if i == 9 { "/same" } else { "/big" }, &value[batch..]));
@@ -257,15 +257,15 @@ async fn a_member_that_is_far_behind_gets_a_snapshot() {
         let revision = writer.status().await.unwrap().revision;
         // The log is retained while the connection may still recover.
         tokio::time::sleep(Duration::from_secs(4)).await;
-        let mut progress = cluster.members[&away].watch_member_progress();
+        let mut progress = cluster.members[&offline].watch_member_progress();
         let mut arriving =
             tokio::spawn(
                 async move { progress.wait_for(|progress| progress.snapshot_bytes > 0).await.is_ok() },
             );
         cluster.fabric.heal();
-        assert!(tokio::time::timeout(kit::TIMEOUT, &mut arriving).await.unwrap().unwrap());
-        let behind = cluster.members[&away].clone();
-        behind.ready(kit::TIMEOUT).await.unwrap();
+        assert!(tokio::time::timeout(harness::TIMEOUT, &mut arriving).await.unwrap().unwrap());
+        let behind = cluster.members[&offline].clone();
+        behind.ready(harness::TIMEOUT).await.unwrap();
         assert_eq!(behind.status().await.unwrap().revision, revision);
         let range = |serializable| RangeRequest { serializable, ..RangeRequest::new(KeyRange::prefix("/")) };
         let (here, there) =
@@ -274,15 +274,15 @@ async fn a_member_that_is_far_behind_gets_a_snapshot() {
         let mut stream = behind.watch(watch(revision - 20)).await.unwrap();
         expect_revisions(&mut stream, revision - 20, revision).await;
         // It can become the leader with the restored state.
-        writer.move_leader(away).await.unwrap();
+        writer.move_leader(offline).await.unwrap();
         put(&writer, "/after", "1").await.unwrap();
         writer.lease_revoke(lease).await.unwrap();
         assert_eq!(get(&behind, "/leased").await.unwrap(), None);
         drop((writer, behind));
         if disk == Disk::Files {
-            cluster.kill(away).await;
-            let back = cluster.reopen(away).await;
-            back.ready(kit::TIMEOUT).await.unwrap();
+            cluster.kill(offline).await;
+            let back = cluster.reopen(offline).await;
+            back.ready(harness::TIMEOUT).await.unwrap();
             assert_eq!(get(&back, "/after").await.unwrap().unwrap(), "1");
         }
         cluster.stop().await;
@@ -341,14 +341,14 @@ async fn adds_and_removes_members() {
     let follower = cluster.follower().await;
     let leader = cluster.leader().await;
     cluster.kill(follower).await;
-    let refused = until_refused(&cluster.members[&leader], leader).await;
+    let refused = removal_error(&cluster.members[&leader], leader).await;
     assert!(matches!(refused, Error::NotEnoughStarted | Error::NoLeader), "{refused}");
-    cluster.reopen(follower).await.ready(kit::TIMEOUT).await.unwrap();
+    cluster.reopen(follower).await.ready(harness::TIMEOUT).await.unwrap();
     cluster.stop().await;
 }
 
 /// Tries to remove the last healthy member and returns the error.
-async fn until_refused(kv: &Embedded, id: u64) -> Error {
+async fn removal_error(kv: &Embedded, id: u64) -> Error {
     tokio::time::sleep(Duration::from_secs(4)).await;
     kv.member_remove(id).await.unwrap_err()
 }
@@ -356,12 +356,12 @@ async fn until_refused(kv: &Embedded, id: u64) -> Error {
 #[tokio::test(flavor = "multi_thread")]
 async fn offline_member_detects_its_removal() {
     let mut cluster = Cluster::start(3, Disk::Files).await;
-    let away = cluster.follower().await;
-    cluster.kill(away).await;
-    cluster.any().member_remove(away).await.unwrap();
-    let back = cluster.reopen(away).await;
+    let offline = cluster.follower().await;
+    cluster.kill(offline).await;
+    cluster.any().member_remove(offline).await.unwrap();
+    let back = cluster.reopen(offline).await;
     until(async || put(&back, "/a", "1").await == Err(Error::MemberRemoved)).await;
-    cluster.members.remove(&away);
+    cluster.members.remove(&offline);
     back.shutdown().await;
     put(&cluster.any(), "/a", "1").await.unwrap();
     cluster.stop().await;
@@ -370,8 +370,8 @@ async fn offline_member_detects_its_removal() {
 #[tokio::test(flavor = "multi_thread")]
 async fn rejects_members_of_another_cluster() {
     let mut one = Cluster::start(1, Disk::Memory).await;
-    let mut other = Cluster::start_beside(&one, 4).await;
-    // Member 5 of the second cluster is where the first thinks that its member 5 is.
+    let mut other = Cluster::start_on_same_network(&one, 4).await;
+    // Member 5 of the second cluster listens at the address that the first cluster has for its own member 5.
     other.join(5).await;
     other.promote(5).await;
     put(&other.any(), "/theirs", "1").await.unwrap();
@@ -403,7 +403,7 @@ async fn lease_ttl_survives_leader_change() {
     assert_eq!(kv.lease_keep_alive(kept).await.unwrap().ttl_s, 100);
     let mut stream = kv.watch(watch(0)).await.unwrap();
     cluster.clock.advance(Duration::from_secs(42));
-    let message = tokio::time::timeout(kit::TIMEOUT, stream.recv()).await.unwrap();
+    let message = tokio::time::timeout(harness::TIMEOUT, stream.recv()).await.unwrap();
     let Some(Ok(WatchMessage::Events { events, .. })) = message else { panic!("{message:?}") };
     assert_eq!(events[0].kv.key, "/lease");
     assert_eq!(kv.lease_keep_alive(lease).await, Err(Error::LeaseNotFound));
@@ -445,7 +445,7 @@ async fn run_scenario(seed: u64) -> Vec<String> {
         while put(&writer, "/a", &round.to_string()).await.is_err() {}
         trace.push(format!("{:?} written", begin.elapsed()));
         cluster.fabric.heal();
-        cluster.members[&leader].ready(kit::TIMEOUT).await.unwrap();
+        cluster.members[&leader].ready(harness::TIMEOUT).await.unwrap();
         trace.push(format!("{:?} healed", begin.elapsed()));
     }
     cluster.stop().await;
@@ -460,9 +460,12 @@ fn a_seed_replays_exactly() {
         let runtime = runtime.enable_all().start_paused(true).build().unwrap();
         runtime.block_on(run_scenario(seed))
     };
-    let stories: Vec<_> = (1..=4).map(|seed| (run(seed), run(seed))).collect();
-    for (one, again) in &stories {
+    let traces: Vec<_> = (1..=4).map(|seed| (run(seed), run(seed))).collect();
+    for (one, again) in &traces {
         assert_eq!(one, again);
     }
-    assert!(stories.iter().any(|(story, _)| *story != stories[0].0), "seeds differ: {stories:?}");
+    assert!(
+        traces.iter().any(|(story, _)| *story != traces[0].0),
+        "different seeds should produce different traces: {traces:?}"
+    );
 }

@@ -11,7 +11,7 @@ use crate::{
     node::Node,
     support::{
         entropy::mix,
-        history::{Act, CallOutcome, Ending, Item},
+        history::{CallOutcome, ClientOp, Item, WatchEnd},
         perform::perform,
     },
     world::{Phase, World},
@@ -81,20 +81,20 @@ impl Client {
         }
     }
 
-    fn act(&mut self) -> Act {
+    fn act(&mut self) -> ClientOp {
         let known = self.world.known();
         match self.rng.random_range(0..100) {
-            0..30 => Act::Put { key: self.key(), value: self.value(), lease: 0 },
+            0..30 => ClientOp::Put { key: self.key(), value: self.value(), lease: 0 },
             30..40 => {
                 let keys = [self.key(), self.key()];
                 if keys[0] == keys[1] {
                     let [key, _] = keys;
-                    return Act::Put { key, value: self.value(), lease: 0 };
+                    return ClientOp::Put { key, value: self.value(), lease: 0 };
                 }
-                Act::PutBoth { keys, value: self.value() }
+                ClientOp::PutBoth { keys, value: self.value() }
             }
             40..52 => self.swap(),
-            52..60 => Act::Delete { key: self.key() },
+            52..60 => ClientOp::Delete { key: self.key() },
             60..80 => read(KeyRange::Key(self.key().into()), 0, false),
             80..86 => read(KeyRange::prefix("r/"), 0, false),
             86..92 => {
@@ -102,12 +102,12 @@ impl Client {
                 read(KeyRange::prefix("r/"), revision, false)
             }
             92..98 => read(KeyRange::prefix(""), 0, true),
-            _ => Act::Compact { revision: self.rng.random_range(1..=known) },
+            _ => ClientOp::Compact { revision: self.rng.random_range(1..=known) },
         }
     }
 
     /// A compare-and-swap against the key's last observed value, which is often still current.
-    fn swap(&mut self) -> Act {
+    fn swap(&mut self) -> ClientOp {
         let key = self.key();
         let expect = self.world.with_history(|history| {
             let mut reported = history.revisions.values().rev().flat_map(|reported| &reported.events);
@@ -115,7 +115,7 @@ impl Client {
             last.filter(|event| !event.kv.value.is_empty())
                 .map(|event| String::from_utf8_lossy(&event.kv.value).into_owned())
         });
-        Act::Swap { key, expect, value: self.value() }
+        ClientOp::Swap { key, expect, value: self.value() }
     }
 
     /// Grants leases, renews them for a while, then revokes them or lets them expire.
@@ -127,7 +127,7 @@ impl Client {
                 self.pause(100).await;
                 continue;
             };
-            let granted = invoke(&self.world, &node, Act::Grant { id, ttl_s }).await;
+            let granted = invoke(&self.world, &node, ClientOp::Grant { id, ttl_s }).await;
             if !matches!(granted, CallOutcome::Done { .. }) {
                 continue;
             }
@@ -137,10 +137,10 @@ impl Client {
                 }
                 let Some(node) = self.pick() else { break };
                 let act = if self.rng.random_bool(0.5) {
-                    Act::KeepAlive { id }
+                    ClientOp::KeepAlive { id }
                 } else {
                     let key = format!("l/{id}/{}", self.rng.random_range(0..3));
-                    Act::Put { key, value: self.value(), lease: id }
+                    ClientOp::Put { key, value: self.value(), lease: id }
                 };
                 invoke(&self.world, &node, act).await;
                 self.pause(500).await;
@@ -148,7 +148,7 @@ impl Client {
             if self.rng.random_bool(0.3)
                 && let Some(node) = self.pick()
             {
-                invoke(&self.world, &node, Act::Revoke { id }).await;
+                invoke(&self.world, &node, ClientOp::Revoke { id }).await;
             }
             self.pause(200).await;
         }
@@ -186,7 +186,7 @@ impl Client {
         for _ in 0..messages {
             let Some(message) = next(&self.world, &mut stream).await else {
                 let is_open = self.world.phase.get() == Phase::Done && node.is_up() && site == node.site();
-                return self.world.watch_ended(watch, if is_open { Ending::Open } else { Ending::Gone });
+                return self.world.watch_ended(watch, if is_open { WatchEnd::Open } else { WatchEnd::Gone });
             };
             match message {
                 Ok(WatchMessage::Events { revision, events }) => {
@@ -195,14 +195,14 @@ impl Client {
                 Ok(WatchMessage::Progress { revision }) => {
                     self.world.item(watch, Item::Progress { revision })
                 }
-                Err(e) => return self.world.watch_ended(watch, Ending::Error(e)),
+                Err(e) => return self.world.watch_ended(watch, WatchEnd::Error(e)),
             }
         }
     }
 }
 
-fn read(range: KeyRange, revision: i64, serializable: bool) -> Act {
-    Act::Read { range, revision, serializable }
+fn read(range: KeyRange, revision: i64, serializable: bool) -> ClientOp {
+    ClientOp::Read { range, revision, serializable }
 }
 
 /// The next message; `None` if the stream has ended, or is drained after the run is over.
@@ -217,9 +217,9 @@ async fn next(world: &World, stream: &mut WatchStream) -> Option<Result<WatchMes
 }
 
 /// Performs an operation on a member and records it in the history.
-pub(crate) async fn invoke(world: &World, node: &Node, act: Act) -> CallOutcome {
+pub(crate) async fn invoke(world: &World, node: &Node, act: ClientOp) -> CallOutcome {
     let call = world.begin(node.site(), act.clone());
-    let is_read = matches!(act, Act::Read { .. });
+    let is_read = matches!(act, ClientOp::Read { .. });
     let request = node.with_store(move |store| Box::pin(async move { perform(&*store, &act).await }));
     let outcome = match timeout(REQUEST_TIMEOUT, request).await {
         Ok(Some(outcome)) => outcome,

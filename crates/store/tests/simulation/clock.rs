@@ -14,7 +14,7 @@ use futures::future::BoxFuture;
 /// How often a sleeper checks whether its clock has jumped.
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
-/// The simulation's own time, which it moves step by step.
+/// The simulation's reference time, advanced in steps.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct TrueTime {
     ms: Arc<AtomicU64>,
@@ -33,15 +33,15 @@ impl TrueTime {
 /// A member's clock, shared by its clones. It survives restarts.
 #[derive(Debug, Clone)]
 pub(crate) struct SimClock {
-    truth: TrueTime,
-    /// Speed, in thousandths of the true one.
+    model: TrueTime,
+    /// The clock rate, in thousandths of the reference rate.
     permille: u64,
     ahead_ms: Arc<AtomicU64>,
 }
 
 impl SimClock {
-    pub(crate) fn new(truth: &TrueTime, permille: u64) -> Self {
-        Self { truth: truth.clone(), permille, ahead_ms: Arc::default() }
+    pub(crate) fn new(model: &TrueTime, permille: u64) -> Self {
+        Self { model: model.clone(), permille, ahead_ms: Arc::default() }
     }
 
     /// Jumps forward by `ms`.
@@ -50,7 +50,7 @@ impl SimClock {
     }
 
     pub(crate) fn ms(&self) -> u64 {
-        self.truth.ms() * self.permille / 1_000 + self.ahead_ms.load(Ordering::Relaxed)
+        self.model.ms() * self.permille / 1_000 + self.ahead_ms.load(Ordering::Relaxed)
     }
 }
 

@@ -11,9 +11,9 @@ use crate::{
     node::Node,
     support::{
         entropy::mix,
-        history::{Act, CallOutcome, Survivor},
+        history::{CallOutcome, ClientOp, FinalState},
     },
-    world::{Order, Phase, World},
+    world::{HostCommand, Phase, World},
 };
 
 /// Timeout for one membership request.
@@ -22,14 +22,14 @@ const RETRY_DELAY: Duration = Duration::from_millis(100);
 /// Timeout for bootstrap, and for each step of recovery.
 const RECOVERY_TIMEOUT: Duration = Duration::from_secs(40);
 
-/// Makes a cluster of the first `servers` machines.
+/// Bootstraps a cluster from the first `servers` machines.
 pub(crate) async fn assemble(world: &Rc<World>, servers: usize) {
     let first = world.nodes[0].clone();
     for node in &world.nodes[1..servers] {
         if !add(world, &first, node, RECOVERY_TIMEOUT).await
             || !promote(world, &first, node, RECOVERY_TIMEOUT).await
         {
-            return world.fail(format!("{} does not become a server", node.host));
+            return world.fail(format!("{} failed to join the cluster", node.host));
         }
     }
 }
@@ -112,7 +112,7 @@ pub(crate) async fn replace_members(world: Rc<World>) {
             continue;
         }
         fresh += 1;
-        world.orders.borrow_mut().push_back(Order::Replace { node: node.index, member: fresh });
+        world.host_commands.borrow_mut().push_back(HostCommand::Replace { node: node.index, member: fresh });
         while node.member.get() != fresh {
             sleep(RETRY_DELAY).await;
         }
@@ -160,7 +160,7 @@ async fn rejoin(world: &World, rng: &mut SmallRng, node: &Node) {
         }
         sleep(RETRY_DELAY).await;
     }
-    world.fail(format!("{} does not become a member again", node.host));
+    world.fail(format!("{} failed to rejoin the cluster", node.host));
 }
 
 /// After all faults have healed, waits until every member serves, all leases have expired and all members
@@ -168,11 +168,11 @@ async fn rejoin(world: &World, rng: &mut SmallRng, node: &Node) {
 pub(crate) async fn recover(world: &Rc<World>) {
     for node in &world.nodes {
         if !serves(world, node).await {
-            return world.fail(format!("{} does not serve after everything healed", node.host));
+            return world.fail(format!("{} is not serving after all faults healed", node.host));
         }
     }
     let Some(end) = await_lease_expiry(world).await else {
-        return world.fail("the cluster does not come to rest after everything healed".into());
+        return world.fail("the cluster did not converge after all faults healed".into());
     };
     for node in &world.nodes {
         let deadline = Instant::now() + RECOVERY_TIMEOUT;
@@ -180,16 +180,16 @@ pub(crate) async fn recover(world: &Rc<World>) {
             sleep(RETRY_DELAY).await;
         }
         let everything =
-            Act::Read { range: coracle_store::KeyRange::prefix(""), revision: 0, serializable: true };
+            ClientOp::Read { range: coracle_store::KeyRange::prefix(""), revision: 0, serializable: true };
         let CallOutcome::Done { revision, seen, .. } = invoke(world, node, everything).await else {
-            return world.fail(format!("{} does not tell what it holds", node.host));
+            return world.fail(format!("failed to read the state of {}", node.host));
         };
         let hashed = node.with_store(move |store| Box::pin(async move { store.hash_kv(revision).await }));
         let Some(Ok(HashKv { hash, .. })) = hashed.await else {
-            return world.fail(format!("{} cannot hash what it holds", node.host));
+            return world.fail(format!("failed to hash the state of {}", node.host));
         };
-        let survivor = Survivor { member: node.member.get(), revision, kvs: seen, hash };
-        world.with_history(|history| history.survivors.push(survivor));
+        let final_state = FinalState { member: node.member.get(), revision, kvs: seen, hash };
+        world.with_history(|history| history.final_states.push(final_state));
     }
 }
 
@@ -201,7 +201,7 @@ async fn serves(world: &World, node: &Node) -> bool {
         if node.is_up() {
             tries += 1;
             let value = format!("healed-{}-{tries}", node.host);
-            let put = Act::Put { key: format!("healed/{}", node.host), value, lease: 0 };
+            let put = ClientOp::Put { key: format!("healed/{}", node.host), value, lease: 0 };
             if let CallOutcome::Done { .. } = invoke(world, node, put).await {
                 return true;
             }
@@ -216,9 +216,9 @@ async fn await_lease_expiry(world: &World) -> Option<i64> {
     let deadline = Instant::now() + RECOVERY_TIMEOUT;
     while Instant::now() < deadline {
         let everything =
-            Act::Read { range: coracle_store::KeyRange::prefix(""), revision: 0, serializable: false };
-        let answer = invoke(world, &world.nodes[0], everything).await;
-        if let CallOutcome::Done { revision, seen, .. } = answer
+            ClientOp::Read { range: coracle_store::KeyRange::prefix(""), revision: 0, serializable: false };
+        let response = invoke(world, &world.nodes[0], everything).await;
+        if let CallOutcome::Done { revision, seen, .. } = response
             && seen.iter().all(|kv| kv.lease == 0)
         {
             return Some(revision);

@@ -6,7 +6,7 @@ use turmoil::Sim;
 use crate::{
     node::{Node, State},
     support::{disk::DiskFault, entropy::mix},
-    world::{Order, World},
+    world::{HostCommand, World},
 };
 
 /// A kind of fault.
@@ -53,7 +53,7 @@ const DURATION_MS: (u64, u64) = (100, 2_500);
 /// Time between two faults.
 const PAUSE_MS: (u64, u64) = (50, 900);
 
-/// Faults that end by themselves.
+/// Faults that expire automatically.
 enum Active {
     Links(Vec<(String, String)>),
     Delay,
@@ -82,7 +82,7 @@ impl Faults {
     /// Ends expired faults and starts those that are due.
     pub(crate) fn step(&mut self, sim: &mut Sim<'_>, world: &World) {
         let now = world.time.ms();
-        self.orders(sim, world);
+        self.host_commands(sim, world);
         self.notice_crashes(sim, world, now);
         self.end(sim, world, |until| until <= now);
         if now >= self.next_ms {
@@ -94,15 +94,15 @@ impl Faults {
         }
     }
 
-    /// Handles orders and crashes and ends all faults, without starting new ones.
+    /// Handles host commands and crashes, and clears all faults without starting new ones.
     pub(crate) fn heal(&mut self, sim: &mut Sim<'_>, world: &World) {
-        self.orders(sim, world);
+        self.host_commands(sim, world);
         self.notice_crashes(sim, world, world.time.ms());
         self.end(sim, world, |_| true);
     }
 
-    fn orders(&mut self, sim: &mut Sim<'_>, world: &World) {
-        while let Some(Order::Replace { node, member }) = world.orders.borrow_mut().pop_front() {
+    fn host_commands(&mut self, sim: &mut Sim<'_>, world: &World) {
+        while let Some(HostCommand::Replace { node, member }) = world.host_commands.borrow_mut().pop_front() {
             let node = &world.nodes[node];
             self.crash(sim, world, node);
             node.wipe(member);
@@ -111,7 +111,7 @@ impl Faults {
         }
     }
 
-    /// Keeps a machine that lost power by itself down for a while.
+    /// Delays the restart of machines that lost power during a write.
     fn notice_crashes(&mut self, sim: &mut Sim<'_>, world: &World, now: u64) {
         for node in &world.nodes {
             if node.power.is_off() && node.state.get() != State::Down {

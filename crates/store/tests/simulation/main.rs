@@ -23,10 +23,10 @@ mod world;
 use run::{Scenario, run};
 use support::sweep;
 
-/// Seeds of the ordinary test run.
+/// The default seeds.
 const SEEDS: std::ops::Range<u64> = 0..200;
 
-/// Line that a run prints, with the hash of everything that happened.
+/// The prefix of the output line that contains the trace hash.
 const TRACE_LINE: &str = "trace ";
 
 #[test]
@@ -44,7 +44,7 @@ fn one_seed() {
     }
     assert!(
         report.failures.is_empty(),
-        "{} things are wrong, the first: {}",
+        "{} failures, the first: {}",
         report.failures.len(),
         report.failures[0]
     );
@@ -63,5 +63,5 @@ fn two_runs_of_a_seed_are_the_same() {
     for (seed, first) in (0..).zip(&traces) {
         assert_eq!(*first, trace(seed), "seed {seed}");
     }
-    assert_ne!(traces[0], traces[1], "another seed is another run");
+    assert_ne!(traces[0], traces[1], "different seeds should produce different traces");
 }

@@ -20,7 +20,7 @@ use crate::{
     support::{
         disk::{Disk, Power},
         entropy::mix,
-        history::{Ending, Incarnation, Item},
+        history::{Incarnation, Item, WatchEnd},
     },
     world::World,
 };
@@ -39,11 +39,11 @@ type Job = Box<dyn FnOnce(Arc<Embedded>) -> LocalBoxFuture<'static, ()>>;
 /// A machine's state.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum State {
-    /// Off.
+    /// Powered off.
     Down,
-    /// Opens its store.
+    /// Opening its store.
     Starting,
-    /// Serves.
+    /// Serving requests.
     Up,
     /// Its store was closed.
     Closed,
@@ -138,7 +138,7 @@ impl Node {
         self.seen.get()
     }
 
-    /// Begins a watch; its stream can be read anywhere.
+    /// Starts a watch whose stream can be read from any host.
     pub(crate) async fn watch(&self, range: KeyRange, start: i64) -> Option<Result<WatchStream, Error>> {
         self.with_store(move |store| {
             Box::pin(async move {
@@ -165,7 +165,7 @@ pub(crate) async fn run(world: Rc<World>, index: usize) -> turmoil::Result {
                 // The fault injector will restart the machine.
                 node.power.off();
             } else if !node.power.is_off() {
-                world.fail(format!("{} does not open its store: {e}", node.host));
+                world.fail(format!("{} failed to open its store: {e}", node.host));
             }
             return std::future::pending().await;
         }
@@ -222,9 +222,9 @@ async fn observe(world: Rc<World>, node: Rc<Node>, store: Arc<Embedded>) {
                             world.item(watch, Item::Progress { revision });
                         }
                         Err(e @ (Error::Closed | Error::MemberRemoved)) => {
-                            return world.watch_ended(watch, Ending::Error(e));
+                            return world.watch_ended(watch, WatchEnd::Error(e));
                         }
-                        Err(e) => world.watch_ended(watch, Ending::Error(e)),
+                        Err(e) => world.watch_ended(watch, WatchEnd::Error(e)),
                     }
                 }
             }
@@ -233,7 +233,7 @@ async fn observe(world: Rc<World>, node: Rc<Node>, store: Arc<Embedded>) {
                 node.seen.set(compact_revision.max(node.seen.get() + 1) - 1);
             }
             Err(Error::Closed | Error::MemberRemoved) => return,
-            Err(e) => world.fail(format!("{} refuses a watch: {e}", node.host)),
+            Err(e) => world.fail(format!("{} rejected a watch: {e}", node.host)),
         }
         tokio::time::sleep(REWATCH_DELAY).await;
     }

@@ -1,4 +1,4 @@
-//! One run: a seed, a cluster, clients, faults, recovery, verdict.
+//! A simulation run: bootstraps a cluster, runs clients under faults, recovers, and checks the history.
 
 use std::{
     rc::Rc,
@@ -20,7 +20,7 @@ use crate::{
 
 /// Steps of simulated time.
 const TICK: Duration = Duration::from_millis(1);
-/// Longest run, in simulated time. A healthy one takes a tenth of it.
+/// The limit on simulated time. A healthy run needs about a tenth of it.
 const DURATION_MAX: Duration = Duration::from_secs(300);
 /// Bounds on the duration of the fault phase.
 const FAULTS_MS: (u64, u64) = (3_000, 8_000);
@@ -124,7 +124,7 @@ fn report(world: &World, trace: String, elapsed: Duration, panics: &[String]) ->
         failures.extend(check::check(history).iter().map(ToString::to_string));
         let done = history.calls.iter().filter(|call| call.revision().is_some()).count();
         format!(
-            "{} calls, {done} with an answer, {} revisions, {} watches, {} s",
+            "{} calls, {done} completed, {} revisions, {} watches, {} s",
             history.calls.len(),
             history.revisions.len(),
             history.watches.len(),
@@ -146,7 +146,7 @@ fn record_panics() -> Arc<Mutex<Vec<String>>> {
     panics
 }
 
-/// All clients, from the cluster's assembly to its recovery.
+/// Drives all clients, from bootstrap to recovery.
 async fn clients(world: Rc<World>, scenario: Scenario) -> turmoil::Result {
     cluster::assemble(&world, scenario.servers).await;
     if !world.failures.borrow().is_empty() {

@@ -7,7 +7,7 @@ use coracle_store::{Error, Event, EventKind, KeyRange, KeyValue};
 
 use crate::support::{
     check::{ViolationKind, check},
-    history::{Act, CallOutcome, Ending, History, Incarnation, Item, Survivor, Tick},
+    history::{CallOutcome, ClientOp, FinalState, History, Incarnation, Item, Tick, WatchEnd},
 };
 
 const SITE: Incarnation = Incarnation { member: 1, start: 1 };
@@ -16,14 +16,14 @@ const LEASE_TTL_S: i64 = 10;
 
 /// A correct store model that records its own history.
 #[derive(Default)]
-struct Honest {
+struct ValidHistory {
     history: History,
     held: BTreeMap<Bytes, KeyValue>,
     revision: i64,
     clock_ms: u64,
 }
 
-impl Honest {
+impl ValidHistory {
     fn new() -> Self {
         Self { revision: 1, ..Self::default() }
     }
@@ -57,7 +57,7 @@ impl Honest {
         self.revision
     }
 
-    fn begin(&mut self, act: Act) -> usize {
+    fn begin(&mut self, act: ClientOp) -> usize {
         self.history.begin(SITE, act, vec![self.clock_ms])
     }
 
@@ -67,7 +67,7 @@ impl Honest {
     }
 
     fn put(&mut self, key: &str, value: &str, lease: i64) -> usize {
-        let call = self.begin(Act::Put { key: key.into(), value: value.into(), lease });
+        let call = self.begin(ClientOp::Put { key: key.into(), value: value.into(), lease });
         self.write(&[(key, Some((value, lease)))]);
         self.end(call, true, Vec::new());
         call
@@ -75,13 +75,13 @@ impl Honest {
 
     fn read(&mut self, key: &str, serializable: bool) -> usize {
         let range = KeyRange::Key(Bytes::copy_from_slice(key.as_bytes()));
-        let call = self.begin(Act::Read { range, revision: 0, serializable });
+        let call = self.begin(ClientOp::Read { range, revision: 0, serializable });
         let seen = self.held.get(key.as_bytes()).cloned().into_iter().collect();
         self.end(call, false, seen);
         call
     }
 
-    fn plain(&mut self, act: Act) -> usize {
+    fn plain(&mut self, act: ClientOp) -> usize {
         let call = self.begin(act);
         let done = CallOutcome::Done { revision: 0, changed: false, seen: Vec::new() };
         self.history.end(call, done, vec![self.clock_ms]);
@@ -92,7 +92,7 @@ impl Honest {
     fn watched(&mut self, range: KeyRange, start: i64, created: Tick) {
         let watch = self.history.watch(SITE, range.clone(), start);
         self.history.watches[watch].created = created;
-        self.history.watches[watch].ending = Ending::Open;
+        self.history.watches[watch].ending = WatchEnd::Open;
         for (revision, reported) in self.history.revisions.clone().range(start..) {
             let events: Vec<Event> =
                 reported.events.iter().filter(|event| range.contains(&event.kv.key)).cloned().collect();
@@ -104,7 +104,7 @@ impl Honest {
     }
 }
 
-/// Indices of the calls in [`honest`].
+/// Indices of the calls in [`valid_history`].
 struct Calls {
     first: usize,
     second: usize,
@@ -117,36 +117,36 @@ struct Calls {
 }
 
 /// A correct history with a mix of operations.
-fn honest() -> (History, Calls) {
-    let mut store = Honest::new();
+fn valid_history() -> (History, Calls) {
+    let mut store = ValidHistory::new();
     let first = store.put("r/a", "one", 0);
     let second = store.put("r/b", "two", 0);
     let swap =
-        store.begin(Act::Swap { key: "r/a".into(), expect: Some("one".into()), value: "three".into() });
+        store.begin(ClientOp::Swap { key: "r/a".into(), expect: Some("one".into()), value: "three".into() });
     store.write(&[("r/a", Some(("three", 0)))]);
     store.end(swap, true, Vec::new());
     let late_read = store.read("r/a", false);
-    let delete = store.begin(Act::Delete { key: "r/b".into() });
+    let delete = store.begin(ClientOp::Delete { key: "r/b".into() });
     let gone = store.held.get("r/b".as_bytes()).cloned().into_iter().collect();
     store.write(&[("r/b", None)]);
     store.end(delete, true, gone);
-    let both = store.begin(Act::PutBoth { keys: ["r/a".into(), "r/c".into()], value: "four".into() });
+    let both = store.begin(ClientOp::PutBoth { keys: ["r/a".into(), "r/c".into()], value: "four".into() });
     store.write(&[("r/a", Some(("four", 0))), ("r/c", Some(("four", 0)))]);
     store.end(both, true, Vec::new());
     let local_read = store.read("r/c", true);
 
-    store.plain(Act::Grant { id: LEASE, ttl_s: LEASE_TTL_S });
+    store.plain(ClientOp::Grant { id: LEASE, ttl_s: LEASE_TTL_S });
     store.put("l/x", "five", LEASE);
     store.put("l/y", "six", LEASE);
     store.clock_ms += 9_000;
-    let renewal = store.plain(Act::KeepAlive { id: LEASE });
+    let renewal = store.plain(ClientOp::KeepAlive { id: LEASE });
     store.clock_ms += 10_000;
     store.write(&[("l/x", None), ("l/y", None)]);
 
-    let happened = store.begin(Act::Put { key: "r/d".into(), value: "seven".into(), lease: 0 });
+    let happened = store.begin(ClientOp::Put { key: "r/d".into(), value: "seven".into(), lease: 0 });
     store.write(&[("r/d", Some(("seven", 0)))]);
-    store.begin(Act::Put { key: "r/d".into(), value: "eight".into(), lease: 0 });
-    let refused = store.begin(Act::Put { key: "r/d".into(), value: "nine".into(), lease: 99 });
+    store.begin(ClientOp::Put { key: "r/d".into(), value: "eight".into(), lease: 0 });
+    let refused = store.begin(ClientOp::Put { key: "r/d".into(), value: "nine".into(), lease: 99 });
     store.history.end(refused, CallOutcome::Refused(Error::LeaseNotFound), vec![store.clock_ms]);
     store.read("r/d", false);
 
@@ -154,7 +154,7 @@ fn honest() -> (History, Calls) {
     store.watched(KeyRange::prefix(""), 0, 0);
     let kvs: Vec<KeyValue> = store.held.values().cloned().collect();
     for member in [1, 2] {
-        store.history.survivors.push(Survivor {
+        store.history.final_states.push(FinalState {
             member,
             revision: store.revision,
             kvs: kvs.clone(),
@@ -166,7 +166,7 @@ fn honest() -> (History, Calls) {
 
 /// The violations found in the correct history after `tamper` has changed it.
 fn verdict(tamper: impl FnOnce(&mut History, &Calls)) -> BTreeSet<ViolationKind> {
-    let (mut history, calls) = honest();
+    let (mut history, calls) = valid_history();
     tamper(&mut history, &calls);
     check(&history).into_iter().map(|violation| violation.kind).collect()
 }
@@ -199,7 +199,7 @@ fn rejects_lost_write() {
 }
 
 #[test]
-fn rejects_half_a_transaction() {
+fn rejects_partial_transaction() {
     let half = verdict(|history, calls| {
         drop(history.revisions.get_mut(&6).unwrap().events.pop());
         assert_eq!(history.calls[calls.both].written_revision(), Some(6));
@@ -214,7 +214,10 @@ fn rejects_stale_read() {
         answer(history, calls.late_read, 3, false, vec![old]);
     });
     assert!(stale.contains(&ViolationKind::StaleRead), "{stale:?}");
-    assert!(stale.contains(&ViolationKind::NotLinearizable), "without revisions, too: {stale:?}");
+    assert!(
+        stale.contains(&ViolationKind::NotLinearizable),
+        "the linearizability check should also fail: {stale:?}"
+    );
 }
 
 #[test]
@@ -242,7 +245,7 @@ fn rejects_read_of_unwritten_value() {
 #[test]
 fn rejects_comparison_that_did_not_hold() {
     let wrong = verdict(|history, calls| {
-        let Act::Swap { expect, .. } = &mut history.calls[calls.swap].act else { unreachable!() };
+        let ClientOp::Swap { expect, .. } = &mut history.calls[calls.swap].act else { unreachable!() };
         *expect = Some("zero".into());
     });
     assert!(
@@ -283,31 +286,31 @@ fn rejects_effects_of_failed_or_unrequested_writes() {
     let refused = verdict(|history, calls| {
         history.calls[calls.happened].outcome = CallOutcome::Refused(Error::NoLeader);
     });
-    assert!(refused.contains(&ViolationKind::Unasked), "{refused:?}");
+    assert!(refused.contains(&ViolationKind::Unrequested), "{refused:?}");
     let invented = verdict(|history, calls| {
-        let Act::Put { value, .. } = &mut history.calls[calls.happened].act else { unreachable!() };
+        let ClientOp::Put { value, .. } = &mut history.calls[calls.happened].act else { unreachable!() };
         *value = "other".into();
     });
-    assert!(invented.contains(&ViolationKind::Unasked), "{invented:?}");
+    assert!(invented.contains(&ViolationKind::Unrequested), "{invented:?}");
 }
 
 #[test]
 fn rejects_watch_out_of_order() {
     let swapped = verdict(|history, _| history.watches[0].items.swap(0, 1));
     assert!(
-        swapped.contains(&ViolationKind::WatchMissed) || swapped.contains(&ViolationKind::WatchDisorder),
+        swapped.contains(&ViolationKind::WatchMissed) || swapped.contains(&ViolationKind::WatchOutOfOrder),
         "{swapped:?}"
     );
     let repeated = verdict(|history, _| {
         let item = history.watches[0].items[1].clone();
         history.watches[0].items.insert(1, item);
     });
-    assert_eq!(repeated, BTreeSet::from([ViolationKind::WatchDisorder]));
+    assert_eq!(repeated, BTreeSet::from([ViolationKind::WatchOutOfOrder]));
     let altered = verdict(|history, _| {
         let Item::Events { events, .. } = &mut history.watches[0].items[0].1 else { unreachable!() };
         events[0].kv.value = Bytes::from_static(b"altered");
     });
-    assert_eq!(altered, BTreeSet::from([ViolationKind::WatchDisorder]));
+    assert_eq!(altered, BTreeSet::from([ViolationKind::WatchOutOfOrder]));
 }
 
 #[test]
@@ -325,26 +328,26 @@ fn rejects_watch_with_a_gap() {
 #[test]
 fn rejects_early_lease_expiry() {
     let early = verdict(|history, _| history.revisions.get_mut(&9).unwrap().clocks = vec![18_999]);
-    assert_eq!(early, BTreeSet::from([ViolationKind::EarlyLeaseEnd]));
+    assert_eq!(early, BTreeSet::from([ViolationKind::EarlyLeaseExpiry]));
     let not_renewed = verdict(|history, calls| {
         history.calls[calls.renewal].clocks_at_begin = vec![9_500];
     });
-    assert_eq!(not_renewed, BTreeSet::from([ViolationKind::EarlyLeaseEnd]));
+    assert_eq!(not_renewed, BTreeSet::from([ViolationKind::EarlyLeaseExpiry]));
     let denied = verdict(|history, calls| {
         history.calls[calls.renewal].outcome = CallOutcome::Refused(Error::LeaseNotFound);
     });
-    assert_eq!(denied, BTreeSet::from([ViolationKind::EarlyLeaseEnd]));
+    assert_eq!(denied, BTreeSet::from([ViolationKind::EarlyLeaseExpiry]));
 }
 
 #[test]
 fn rejects_partial_lease_expiry() {
     let half = verdict(|history, _| drop(history.revisions.get_mut(&9).unwrap().events.pop()));
     assert!(
-        half.contains(&ViolationKind::Unasked) && half.contains(&ViolationKind::HalfLeaseEnd),
+        half.contains(&ViolationKind::Unrequested) && half.contains(&ViolationKind::PartialLeaseExpiry),
         "{half:?}"
     );
     let never = verdict(|history, _| history.leases_left.push(LEASE));
-    assert_eq!(never, BTreeSet::from([ViolationKind::HalfLeaseEnd]));
+    assert_eq!(never, BTreeSet::from([ViolationKind::PartialLeaseExpiry]));
 }
 
 #[test]
@@ -355,11 +358,11 @@ fn rejects_members_that_differ() {
         history.observe(3, events, vec![0]);
     });
     assert_eq!(diverged, BTreeSet::from([ViolationKind::Diverged]));
-    let behind = verdict(|history, _| history.survivors[1].revision -= 1);
+    let behind = verdict(|history, _| history.final_states[1].revision -= 1);
     assert_eq!(behind, BTreeSet::from([ViolationKind::NotConverged]));
-    let poorer = verdict(|history, _| drop(history.survivors[1].kvs.pop()));
+    let poorer = verdict(|history, _| drop(history.final_states[1].kvs.pop()));
     assert_eq!(poorer, BTreeSet::from([ViolationKind::NotConverged]));
-    let other_past = verdict(|history, _| history.survivors[1].hash += 1);
+    let other_past = verdict(|history, _| history.final_states[1].hash += 1);
     assert_eq!(other_past, BTreeSet::from([ViolationKind::NotConverged]));
 }
 
@@ -373,10 +376,10 @@ fn rejects_gap_in_the_revisions() {
 
 #[test]
 fn rejects_unjustified_error() {
-    let refusal = verdict(|history, calls| {
-        let Act::Read { revision, .. } = &mut history.calls[calls.late_read].act else { unreachable!() };
+    let rejection = verdict(|history, calls| {
+        let ClientOp::Read { revision, .. } = &mut history.calls[calls.late_read].act else { unreachable!() };
         *revision = 4;
         history.calls[calls.late_read].outcome = CallOutcome::Refused(Error::FutureRevision);
     });
-    assert_eq!(refusal, BTreeSet::from([ViolationKind::WrongRefusal]));
+    assert_eq!(rejection, BTreeSet::from([ViolationKind::UnjustifiedRejection]));
 }

@@ -17,7 +17,7 @@ pub(crate) struct Trace {
 
 #[derive(Default)]
 struct Inner {
-    // Its keys are fixed, unlike those of a hash map's.
+    // This hasher has fixed keys, unlike a `HashMap`'s.
     hasher: DefaultHasher,
     events: u64,
     bytes: u64,

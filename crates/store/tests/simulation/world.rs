@@ -11,7 +11,9 @@ use coracle_store::{Event, KeyRange};
 use crate::{
     clock::TrueTime,
     node::Node,
-    support::history::{Act, CallId, CallOutcome, Clocks, Ending, History, Incarnation, Item, WatchId},
+    support::history::{
+        CallId, CallOutcome, ClientOp, Clocks, History, Incarnation, Item, WatchEnd, WatchId,
+    },
     trace::Trace,
 };
 
@@ -30,7 +32,7 @@ pub(crate) enum Phase {
 
 /// A host operation that only the simulation's driver can perform.
 #[derive(Debug, Clone, Copy)]
-pub(crate) enum Order {
+pub(crate) enum HostCommand {
     /// Restarts a node with empty disks, as a new member that waits to be added.
     Replace { node: usize, member: u64 },
 }
@@ -42,7 +44,7 @@ pub(crate) struct World {
     pub(crate) trace: Trace,
     pub(crate) nodes: Vec<Rc<Node>>,
     pub(crate) phase: Cell<Phase>,
-    pub(crate) orders: RefCell<VecDeque<Order>>,
+    pub(crate) host_commands: RefCell<VecDeque<HostCommand>>,
     /// Failures other than violations in the history.
     pub(crate) failures: RefCell<Vec<String>>,
     history: RefCell<History>,
@@ -56,7 +58,7 @@ impl World {
             trace: Trace::new(),
             nodes,
             phase: Cell::new(Phase::Assembly),
-            orders: RefCell::default(),
+            host_commands: RefCell::default(),
             failures: RefCell::default(),
             history: RefCell::default(),
         }
@@ -82,7 +84,7 @@ impl World {
         self.nodes.iter().map(|node| node.clock.ms()).collect()
     }
 
-    pub(crate) fn begin(&self, site: Incarnation, act: Act) -> CallId {
+    pub(crate) fn begin(&self, site: Incarnation, act: ClientOp) -> CallId {
         let clocks = self.clocks();
         let id = self.history.borrow_mut().begin(site, act.clone(), clocks);
         self.note(format_args!("call {id} at {}.{}: {act:?}", site.member, site.start));
@@ -106,7 +108,7 @@ impl World {
         self.history.borrow_mut().item(watch, item);
     }
 
-    pub(crate) fn watch_ended(&self, watch: WatchId, ending: Ending) {
+    pub(crate) fn watch_ended(&self, watch: WatchId, ending: WatchEnd) {
         self.note(format_args!("watch {watch} ended: {ending:?}"));
         self.history.borrow_mut().watches[watch].ending = ending;
     }

@@ -3,7 +3,7 @@
 use super::{Error, Subject, key, next, prefix};
 use coracle_store::{RangeRequest, TxnRequest};
 
-pub(super) async fn forgets_what_was_overwritten(s: &Subject) {
+pub(super) async fn discards_overwritten_versions(s: &Subject) {
     let begin = s.put("/com/a", "1").await;
     s.put("/com/b", "1").await;
     s.put("/com/a", "2").await;
@@ -16,16 +16,20 @@ pub(super) async fn forgets_what_was_overwritten(s: &Subject) {
     let compacted = Error::Compacted { compact_revision: at };
     assert_eq!(s.kv.range(read(at - 1)).await, Err(compacted.clone()));
     let then = s.kv.range(read(at)).await.unwrap();
-    assert_eq!((then.kvs.len(), then.kvs[0].value.as_ref()), (1, &b"2"[..]), "the state as of then is kept");
+    assert_eq!(
+        (then.kvs.len(), then.kvs[0].value.as_ref()),
+        (1, &b"2"[..]),
+        "the state at the compact revision should be retained"
+    );
     assert_eq!(s.kv.range(read(end)).await.unwrap().kvs[0].version, 3);
     let past = TxnRequest { success: vec![super::Op::Range(read(at - 1))], ..TxnRequest::default() };
     assert_eq!(s.kv.txn(past).await, Err(compacted.clone()));
     assert_eq!(s.watch(prefix("/com/"), at - 1, false).await.map(drop), Err(compacted.clone()));
-    if s.refuses_compacted_start {
+    if s.rejects_compacted_start {
         assert_eq!(s.watch(prefix("/com/"), at, false).await.map(drop), Err(compacted.clone()));
     } else {
         let mut stream = s.watch(prefix("/com/"), at, false).await.unwrap();
-        assert_eq!(next(&mut stream).await.unwrap().0, at, "the revision compacted at can still be watched");
+        assert_eq!(next(&mut stream).await.unwrap().0, at, "the compact revision should be watchable");
         assert_eq!(next(&mut stream).await.unwrap().0, end);
     }
     let mut stream = s.watch(prefix("/com/"), at + 1, false).await.unwrap();

@@ -32,7 +32,7 @@ pub(super) async fn keep_alive(s: &Subject) {
         (s.advance)(Duration::from_secs(2)).await;
         assert_eq!(s.kv.lease_keep_alive(lease.id).await, Ok(lease));
     }
-    assert!(s.get("/ka/a").await.is_some(), "it would have run out long ago");
+    assert!(s.get("/ka/a").await.is_some(), "renewals should prevent expiry");
     assert_eq!(s.kv.lease_keep_alive(123_456_789).await, Err(Error::LeaseNotFound));
     s.kv.lease_revoke(lease.id).await.unwrap();
 }
@@ -63,7 +63,7 @@ pub(super) async fn revocation(s: &Subject) {
     s.delete(key("/rev/a")).await;
     s.put("/rev/a", "not leased").await;
     s.kv.lease_revoke(lease).await.unwrap();
-    assert_eq!(s.revision().await, begin + 2, "nothing to delete, so no revision");
+    assert_eq!(s.revision().await, begin + 2, "revoking an empty lease should not create a revision");
     assert_eq!(s.kv.lease_revoke(lease).await, Err(Error::LeaseNotFound));
     let late = only(Op::Put(PutRequest { lease, ..PutRequest::new("/rev/b", "") }));
     assert_eq!(s.kv.txn(late).await, Err(Error::LeaseNotFound));

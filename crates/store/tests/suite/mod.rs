@@ -26,7 +26,7 @@ const TIMEOUT: Duration = Duration::from_secs(120);
 pub struct Subject {
     kv: Arc<dyn Kv>,
     advance: Box<dyn Fn(Duration) -> BoxFuture<'static, ()> + Send + Sync>,
-    refuses_compacted_start: bool,
+    rejects_compacted_start: bool,
 }
 
 /// A case of the suite.
@@ -46,7 +46,7 @@ cases! {
     txn: compares, one_revision_per_transaction, nesting, refusals, ignoring_value_and_lease, deletions;
     watch: live, from_the_past, joins_without_gap, from_the_future, previous_values, several_watchers, filters, progress_on_demand;
     leases: expiry, keep_alive, attachment, revocation, time_to_live_and_list;
-    compaction: forgets_what_was_overwritten;
+    compaction: discards_overwritten_versions;
 }
 
 impl Subject {
@@ -55,13 +55,13 @@ impl Subject {
         kv: Arc<dyn Kv>,
         advance: impl Fn(Duration) -> BoxFuture<'static, ()> + Send + Sync + 'static,
     ) -> Self {
-        Self { kv, advance: Box::new(advance), refuses_compacted_start: false }
+        Self { kv, advance: Box::new(advance), rejects_compacted_start: false }
     }
 
     /// Expects the engine to reject watches that start exactly at the compact revision.
     #[allow(dead_code, reason = "only for an external etcd")]
-    pub fn refusing_compacted_start(mut self) -> Self {
-        self.refuses_compacted_start = true;
+    pub fn rejecting_compacted_start(mut self) -> Self {
+        self.rejects_compacted_start = true;
         self
     }
 
@@ -121,7 +121,7 @@ fn compare(range: KeyRange, result: CompareResult, target: CompareTarget) -> Com
 async fn next(stream: &mut WatchStream) -> Result<(i64, Vec<Event>), Error> {
     let message =
         tokio::time::timeout(TIMEOUT, stream.recv()).await.expect("timed out waiting for a message");
-    match message.expect("a watch ends with a reason")? {
+    match message.expect("the watch closed without an error")? {
         WatchMessage::Events { revision, events } => Ok((revision, events)),
         WatchMessage::Progress { .. } => panic!("unrequested progress notification"),
     }

@@ -9,7 +9,7 @@ pub(super) async fn put_and_get(s: &Subject) {
     assert_eq!(s.get("/pg/a").await, None);
     let first = s.put("/pg/a", "1").await;
     let second = s.put("/pg/a", "2").await;
-    assert_eq!(second, first + 1, "each put takes one revision");
+    assert_eq!(second, first + 1, "each put should create one revision");
     let kv = s.get("/pg/a").await.unwrap();
     assert_eq!(
         (kv.value.as_ref(), kv.create_revision, kv.mod_revision, kv.version, kv.lease),
@@ -19,9 +19,9 @@ pub(super) async fn put_and_get(s: &Subject) {
     assert_eq!(s.get("/pg/a").await, None);
     let again = s.put("/pg/a", "3").await;
     let kv = s.get("/pg/a").await.unwrap();
-    assert_eq!((kv.create_revision, kv.version), (again, 1), "deleting begins a new life");
+    assert_eq!((kv.create_revision, kv.version), (again, 1), "a recreated key should start at version 1");
     let empty = s.put("/pg/empty", "").await;
-    assert_eq!(s.get("/pg/empty").await.unwrap().mod_revision, empty, "an empty value is a value");
+    assert_eq!(s.get("/pg/empty").await.unwrap().mod_revision, empty, "an empty value should be stored");
 }
 
 async fn range(s: &Subject, request: RangeRequest) -> RangeResponse {
@@ -142,7 +142,7 @@ pub(super) async fn bounds_of_revisions(s: &Subject) {
     for (request, expected) in cases {
         let found = range(s, request.clone()).await;
         assert_eq!(names(&found.kvs), expected, "{request:?}");
-        assert_eq!((found.count, found.more), (3, false), "the count knows no bounds");
+        assert_eq!((found.count, found.more), (3, false), "the count should ignore revision bounds");
         let limited = range(s, RangeRequest { limit: 1, ..request }).await;
         assert_eq!((limited.kvs.len(), limited.more), (expected.len().min(1), expected.len() > 1));
     }

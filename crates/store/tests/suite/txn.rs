@@ -53,7 +53,10 @@ pub(super) async fn compares(s: &Subject) {
     let both = vec![compare(key("/cmp/a"), Equal, Version(1)), compare(key("/cmp/b"), Equal, Version(1))];
     let response =
         s.txn(TxnRequest { compare: both, success: vec![], failure: vec![put("/cmp/c", "else")] }).await;
-    assert!(!response.succeeded && response.responses == [OpResponse::Put(None)], "all must hold");
+    assert!(
+        !response.succeeded && response.responses == [OpResponse::Put(None)],
+        "all comparisons must succeed"
+    );
     assert!(s.get("/cmp/c").await.is_some());
 }
 
@@ -77,10 +80,10 @@ pub(super) async fn one_revision_per_transaction(s: &Subject) {
         ..Default::default()
     };
     let response = s.txn(nothing).await;
-    assert_eq!(response.revision, begin + 1, "changing nothing takes no revision");
+    assert_eq!(response.revision, begin + 1, "a no-op should not create a revision");
     assert_eq!(response.responses, [OpResponse::Delete(0, vec![])]);
     assert_eq!(s.txn(TxnRequest::default()).await.revision, begin + 1);
-    assert!(s.txn(TxnRequest::default()).await.succeeded, "no condition always holds");
+    assert!(s.txn(TxnRequest::default()).await.succeeded, "an empty comparison list should succeed");
 }
 
 pub(super) async fn nesting(s: &Subject) {
@@ -143,7 +146,7 @@ pub(super) async fn refusals(s: &Subject) {
     for (success, error) in cases {
         assert_eq!(s.kv.txn(TxnRequest { success, ..TxnRequest::default() }).await, Err(error));
     }
-    assert_eq!(s.revision().await, begin, "what is refused changes nothing");
+    assert_eq!(s.revision().await, begin, "a rejected transaction should change nothing");
     assert_eq!(s.get("/ref/b").await, None);
 }
 

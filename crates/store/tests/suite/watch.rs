@@ -66,7 +66,11 @@ pub(super) async fn joins_without_gap(s: &Subject) {
     for stream in &mut streams {
         for expected in begin..begin + WRITES {
             let (revision, events) = next(stream).await.unwrap();
-            assert_eq!((revision, events.len()), (expected, 1), "nothing missed, nothing twice, in order");
+            assert_eq!(
+                (revision, events.len()),
+                (expected, 1),
+                "each event should arrive exactly once, in order"
+            );
         }
     }
     writer.await.unwrap();
@@ -145,7 +149,7 @@ pub(super) async fn filters(s: &Subject) {
 pub(super) async fn progress_on_demand(s: &Subject) {
     const GROUP: u64 = 4_711;
     if s.kv.tracking() == RevisionTracking::Reads {
-        println!("progress on demand: an etcd of this version cannot be relied on for it");
+        println!("skipping progress on demand: unreliable in this etcd version");
         return;
     }
     let watch = |range| WatchRequest { group: GROUP, ..WatchRequest::new(range) };
@@ -153,7 +157,7 @@ pub(super) async fn progress_on_demand(s: &Subject) {
     let mut idle = s.kv.watch(watch(key("/pod-idle"))).await.unwrap();
     let mut other = s.watch(prefix("/pod/"), 0, false).await.unwrap();
     let written = s.put("/pod/a", "").await;
-    assert_eq!(next(&mut busy).await.unwrap().0, written, "first what happened");
+    assert_eq!(next(&mut busy).await.unwrap().0, written, "events should precede progress notifications");
     for stream in [&mut busy, &mut idle] {
         // The watch may still be catching up, so retry until progress is reported.
         let reported = loop {

@@ -93,9 +93,9 @@ fn gone() -> io::Error {
 pub(crate) enum DiskFault {
     #[default]
     None,
-    /// No room to grow: existing bytes can be overwritten.
+    /// The file cannot grow, but existing bytes can be overwritten.
     Full,
-    /// Nothing can be written, as on a full disk that copies on write.
+    /// All writes fail, as on a full copy-on-write file system.
     FullCopyOnWrite,
     /// Writes and syncs fail with EIO.
     Broken,
@@ -246,7 +246,7 @@ fn put(bytes: &mut Vec<u8>, offset: u64, data: &[u8]) {
     bytes[begin..end].copy_from_slice(data);
 }
 
-/// A disk that is open.
+/// An open handle to a disk.
 #[derive(Debug)]
 pub(crate) struct Handle {
     disk: Disk,
@@ -344,19 +344,19 @@ mod tests {
         assert!(handle.sync_data().is_err());
         disk.crash(&mut SmallRng::seed_from_u64(seed));
         power.on();
-        assert!(handle.len().is_err(), "a handle of before the crash");
+        assert!(handle.len().is_err(), "a crash should invalidate open handles");
         let mut now = vec![0; 4 * SECTOR as usize];
         disk.open().read(0, &mut now).unwrap();
         now.chunks(SECTOR as usize)
             .map(|sector| {
-                assert!(sector.iter().all(|byte| *byte == sector[0]), "sectors are whole");
+                assert!(sector.iter().all(|byte| *byte == sector[0]), "sector writes should be atomic");
                 sector[0]
             })
             .collect()
     }
 
     #[test]
-    fn a_crash_keeps_what_was_synced_and_any_part_of_the_rest() {
+    fn crash_preserves_synced_writes_and_may_tear_others() {
         let outcomes: std::collections::BTreeSet<Vec<u8>> = (0..200).map(written).collect();
         assert!(outcomes.iter().all(|sectors| sectors[0] == 1));
         assert!(outcomes.contains([1, 1, 0, 0].as_slice()), "all dropped");
@@ -374,6 +374,6 @@ mod tests {
         power.off_after(1);
         state.set_len(SECTOR).unwrap();
         assert!(log.write(0, &[1]).is_err());
-        assert!(state.len().is_err(), "all disks at once");
+        assert!(state.len().is_err(), "all disks should lose power together");
     }
 }

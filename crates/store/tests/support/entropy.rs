@@ -1,9 +1,8 @@
-//! Randomness of the whole process, from a seed.
+//! Seeded randomness for the whole process.
 //!
-//! Hash maps, tokio's `select!` and unseeded generators ask the operating
-//! system for their first bytes, through libc's `getrandom`. The test program defines that
-//! function itself, so that two processes that run the same seed draw the same numbers:
-//! what iterates over a hash map, or polls in random order, repeats exactly.
+//! Hash maps, tokio's `select!` and unseeded generators get their entropy from libc's `getrandom`. The test
+//! binary overrides that function, so hash map iteration and polling order are identical in two runs of the same
+//! seed.
 
 use std::cell::Cell;
 
@@ -36,7 +35,7 @@ fn next() -> u64 {
 ///
 /// # Safety
 /// `buffer` must be valid for writing `bytes` bytes.
-#[expect(unsafe_code, reason = "the only way to fix what the standard library draws")]
+#[expect(unsafe_code, reason = "overriding getrandom is the only way to seed the standard library")]
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn getrandom(buffer: *mut u8, bytes: usize, _flags: u32) -> isize {
     for at in 0..bytes {

@@ -1,9 +1,7 @@
-//! A real etcd for a test: Debian's program, with its data in a temporary directory, on ports
-//! of its own.
+//! Runs a real etcd with a temporary data directory and dedicated ports.
 //!
-//! Without it on PATH a test is skipped, which is noted in the file that `CORACLE_SKIP_LOG`
-//! names.
-#![allow(dead_code, clippy::unwrap_used, reason = "shared by test programs that use parts of it")]
+//! If `etcd` is not on PATH, the test is skipped and recorded in the `CORACLE_SKIP_LOG` file.
+#![allow(dead_code, clippy::unwrap_used, reason = "each test binary uses only some of these helpers")]
 
 use std::{
     net::TcpStream,
@@ -100,7 +98,7 @@ impl Etcd {
         }
     }
 
-    /// Starts a member that was killed, with the data it had.
+    /// Restarts a killed member with its existing data.
     pub fn restart(&mut self, index: usize) {
         self.kill(index);
         self.spawn(index);

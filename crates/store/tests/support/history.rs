@@ -13,7 +13,7 @@ pub(crate) type Clocks = Vec<u64>;
 
 /// A client operation. Values are unique to their call.
 #[derive(Debug, Clone, PartialEq)]
-pub(crate) enum Act {
+pub(crate) enum ClientOp {
     /// Writes a key, attached to a lease unless that is 0.
     Put { key: String, value: String, lease: i64 },
     /// Writes the same value to two keys in one transaction.
@@ -45,8 +45,7 @@ pub(crate) enum CallOutcome {
     Done {
         /// The store's revision afterwards.
         revision: i64,
-        /// Whether it changed anything: not for reads, comparisons that did not hold, and
-        /// deletions of nothing.
+        /// Whether the call changed any data. False for reads, failed comparisons, and deletions of missing keys.
         changed: bool,
         /// What was read or replaced.
         seen: Vec<KeyValue>,
@@ -64,7 +63,7 @@ pub(crate) struct Incarnation {
 #[derive(Debug, Clone)]
 pub(crate) struct Call {
     pub(crate) site: Incarnation,
-    pub(crate) act: Act,
+    pub(crate) act: ClientOp,
     pub(crate) begin: Tick,
     pub(crate) clocks_at_begin: Clocks,
     /// When the call completed; the maximum tick for [`CallOutcome::Unknown`].
@@ -93,7 +92,9 @@ impl Call {
     /// The value that it wrote or may have written.
     pub(crate) fn value(&self) -> Option<&str> {
         match &self.act {
-            Act::Put { value, .. } | Act::PutBoth { value, .. } | Act::Swap { value, .. } => Some(value),
+            ClientOp::Put { value, .. } | ClientOp::PutBoth { value, .. } | ClientOp::Swap { value, .. } => {
+                Some(value)
+            }
             _ => None,
         }
     }
@@ -116,12 +117,12 @@ pub(crate) enum Item {
 
 /// How a watch ended.
 #[derive(Debug, Clone, PartialEq)]
-pub(crate) enum Ending {
-    /// It was still open when everything had healed and every write was answered.
+pub(crate) enum WatchEnd {
+    /// Still open after all faults healed and all writes completed.
     Open,
-    /// Its client or its member went away.
+    /// The client disconnected or the member stopped.
     Gone,
-    /// The store ended it.
+    /// Closed by the store.
     Error(Error),
 }
 
@@ -130,26 +131,26 @@ pub(crate) enum Ending {
 pub(crate) struct Watch {
     pub(crate) site: Incarnation,
     pub(crate) range: KeyRange,
-    /// First revision asked for; 0 is from now on.
+    /// The requested start revision; 0 means the current one.
     pub(crate) start: i64,
     /// When the store confirmed the watch.
     pub(crate) created: Tick,
     pub(crate) items: Vec<(Tick, Item)>,
-    pub(crate) ending: Ending,
+    pub(crate) ending: WatchEnd,
 }
 
-/// A member after everything healed.
+/// A member's state after all faults have healed.
 #[derive(Debug, Clone)]
-pub(crate) struct Survivor {
+pub(crate) struct FinalState {
     pub(crate) member: u64,
     pub(crate) revision: i64,
-    /// Everything that it holds.
+    /// All of the member's keys.
     pub(crate) kvs: Vec<KeyValue>,
     /// Its hash of all revisions.
     pub(crate) hash: u32,
 }
 
-/// A run.
+/// The recorded history of a run.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct History {
     pub(crate) calls: Vec<Call>,
@@ -157,7 +158,7 @@ pub(crate) struct History {
     /// Revisions that two watches reported differently: number, first and second report.
     pub(crate) conflicts: Vec<(i64, Vec<Event>, Vec<Event>)>,
     pub(crate) watches: Vec<Watch>,
-    pub(crate) survivors: Vec<Survivor>,
+    pub(crate) final_states: Vec<FinalState>,
     /// Leases that still exist after recovery, when all should have expired.
     pub(crate) leases_left: Vec<i64>,
     pub(crate) ticks: Tick,
@@ -175,7 +176,7 @@ impl History {
         self.ticks
     }
 
-    pub(crate) fn begin(&mut self, site: Incarnation, act: Act, clocks: Clocks) -> CallId {
+    pub(crate) fn begin(&mut self, site: Incarnation, act: ClientOp, clocks: Clocks) -> CallId {
         let begin = self.tick();
         self.calls.push(Call {
             site,
@@ -199,7 +200,7 @@ impl History {
 
     pub(crate) fn watch(&mut self, site: Incarnation, range: KeyRange, start: i64) -> WatchId {
         let created = self.tick();
-        let ending = Ending::Gone;
+        let ending = WatchEnd::Gone;
         self.watches.push(Watch { site, range, start, created, items: Vec::new(), ending });
         self.watches.len() - 1
     }

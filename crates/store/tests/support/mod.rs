@@ -1,6 +1,6 @@
 //! Support for the fault tests: disks that lose power, seeded randomness, seed sweeps, and histories with
 //! their checkers.
-#![allow(dead_code, reason = "each test program uses its part")]
+#![allow(dead_code, reason = "each test binary uses only some of these helpers")]
 
 pub(crate) mod check;
 pub(crate) mod disk;

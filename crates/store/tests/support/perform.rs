@@ -1,4 +1,4 @@
-//! Executes an [`Act`] and classifies its outcome from the client's point of view.
+//! Executes an [`ClientOp`] and classifies its outcome from the client's point of view.
 
 use bytes::Bytes;
 use coracle_store::{
@@ -6,25 +6,25 @@ use coracle_store::{
     PutRequest, RangeRequest, TxnRequest, TxnResponse,
 };
 
-use super::history::{Act, CallOutcome};
+use super::history::{CallOutcome, ClientOp};
 
 /// Sends the request and returns its outcome.
-pub(crate) async fn perform(kv: &dyn Kv, act: &Act) -> CallOutcome {
+pub(crate) async fn perform(kv: &dyn Kv, act: &ClientOp) -> CallOutcome {
     match act {
-        Act::Put { key, value, lease } => {
+        ClientOp::Put { key, value, lease } => {
             let put = PutRequest { lease: *lease, ..PutRequest::new(key.clone(), value.clone()) };
             wrote(kv.txn(all(vec![Op::Put(put)])).await)
         }
-        Act::PutBoth { keys, value } => {
+        ClientOp::PutBoth { keys, value } => {
             let puts = keys.iter().map(|key| Op::Put(PutRequest::new(key.clone(), value.clone())));
             wrote(kv.txn(all(puts.collect())).await)
         }
-        Act::Swap { key, expect, value } => wrote(kv.txn(swap(key, expect.as_deref(), value)).await),
-        Act::Delete { key } => {
+        ClientOp::Swap { key, expect, value } => wrote(kv.txn(swap(key, expect.as_deref(), value)).await),
+        ClientOp::Delete { key } => {
             let range = KeyRange::Key(Bytes::from(key.clone()));
             wrote(kv.txn(all(vec![Op::Delete(DeleteRequest { range, prev_kv: true })])).await)
         }
-        Act::Read { range, revision, serializable } => {
+        ClientOp::Read { range, revision, serializable } => {
             let request = RangeRequest {
                 revision: *revision,
                 serializable: *serializable,
@@ -36,10 +36,10 @@ pub(crate) async fn perform(kv: &dyn Kv, act: &Act) -> CallOutcome {
                 Err(e) => CallOutcome::Refused(e),
             }
         }
-        Act::Compact { revision } => plain(kv.compact(*revision).await),
-        Act::Grant { id, ttl_s } => plain(kv.lease_grant(*id, *ttl_s).await),
-        Act::KeepAlive { id } => plain(kv.lease_keep_alive(*id).await),
-        Act::Revoke { id } => plain(kv.lease_revoke(*id).await),
+        ClientOp::Compact { revision } => plain(kv.compact(*revision).await),
+        ClientOp::Grant { id, ttl_s } => plain(kv.lease_grant(*id, *ttl_s).await),
+        ClientOp::KeepAlive { id } => plain(kv.lease_keep_alive(*id).await),
+        ClientOp::Revoke { id } => plain(kv.lease_revoke(*id).await),
     }
 }
 
@@ -60,14 +60,14 @@ fn swap(key: &str, expect: Option<&str>, value: &str) -> TxnRequest {
     }
 }
 
-fn wrote(answer: Result<TxnResponse, Error>) -> CallOutcome {
-    let answer = match answer {
-        Ok(answer) => answer,
+fn wrote(reply: Result<TxnResponse, Error>) -> CallOutcome {
+    let reply = match reply {
+        Ok(reply) => reply,
         Err(e) => return failed(e),
     };
-    let mut changed = answer.succeeded;
+    let mut changed = reply.succeeded;
     let mut seen: Vec<KeyValue> = Vec::new();
-    for response in answer.responses {
+    for response in reply.responses {
         match response {
             OpResponse::Range(read) => seen.extend(read.kvs),
             OpResponse::Delete(count, gone) => {
@@ -77,11 +77,11 @@ fn wrote(answer: Result<TxnResponse, Error>) -> CallOutcome {
             OpResponse::Put(_) | OpResponse::Txn(_) => {}
         }
     }
-    CallOutcome::Done { revision: answer.revision, changed, seen }
+    CallOutcome::Done { revision: reply.revision, changed, seen }
 }
 
-fn plain<T>(answer: Result<T, Error>) -> CallOutcome {
-    match answer {
+fn plain<T>(reply: Result<T, Error>) -> CallOutcome {
+    match reply {
         Ok(_) => CallOutcome::Done { revision: 0, changed: false, seen: Vec::new() },
         Err(e) => failed(e),
     }

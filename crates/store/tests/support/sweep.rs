@@ -16,7 +16,7 @@ use std::{
 
 use super::entropy;
 
-/// The seed to run alone.
+/// The environment variable that selects a single seed.
 pub(crate) const SEED: &str = "CORACLE_SIM_SEED";
 /// The seeds to run, as `from..to`.
 pub(crate) const SEEDS: &str = "CORACLE_SIM_SEEDS";
@@ -29,18 +29,18 @@ const FAILURES_SHOWN_MAX: usize = 3;
 
 /// The seed that [`SEED`] names, or `default`.
 pub(crate) fn seed_or(default: u64) -> u64 {
-    env::var(SEED).ok().map_or(default, |seed| seed.parse().expect("CORACLE_SIM_SEED is a number"))
+    env::var(SEED).ok().map_or(default, |seed| seed.parse().expect("CORACLE_SIM_SEED must be a number"))
 }
 
-/// What to sweep: [`SEED`] alone, [`SEEDS`], or `default`.
+/// Returns the seeds selected by [`SEED`] or [`SEEDS`], or else `default`.
 fn chosen(default: Range<u64>) -> Range<u64> {
     if env::var(SEED).is_ok() {
         let seed = seed_or(0);
         return seed..seed + 1;
     }
     let Ok(range) = env::var(SEEDS) else { return default };
-    let (from, to) = range.split_once("..").expect("CORACLE_SIM_SEEDS is from..to");
-    from.parse().expect("a number")..to.parse().expect("a number")
+    let (from, to) = range.split_once("..").expect("CORACLE_SIM_SEEDS must have the form from..to");
+    from.parse().expect("a seed must be a number")..to.parse().expect("a seed must be a number")
 }
 
 /// Runs a seed in this process, on a thread with seeded randomness.
@@ -49,20 +49,20 @@ pub(crate) fn isolated<T: Send + 'static>(seed: u64, run: impl FnOnce(u64) -> T 
         entropy::seed(seed);
         run(seed)
     });
-    match thread.expect("a thread").join() {
+    match thread.expect("failed to spawn a thread").join() {
         Ok(done) => done,
         Err(panic) => std::panic::resume_unwind(panic),
     }
 }
 
-/// Runs the test `name` of this program with a seed, in a dedicated process.
+/// Runs the test `name` with a seed in a subprocess.
 pub(crate) fn run_in_subprocess(name: &str, seed: u64) -> Output {
-    let program = env::current_exe().expect("this program's path");
+    let program = env::current_exe().expect("failed to locate the test binary");
     let mut command = Command::new(program);
     command.args(["--exact", name, "--nocapture", "--test-threads=1"]);
     command.env(SEED, seed.to_string()).env_remove(SEEDS);
     command.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::piped());
-    let child = command.spawn().expect("this program starts");
+    let child = command.spawn().expect("failed to start the test binary");
     wait_with_timeout(child)
 }
 
@@ -74,13 +74,13 @@ fn wait_with_timeout(child: Child) -> Output {
         scope.spawn(move || {
             if let (Err(mpsc::RecvTimeoutError::Timeout), Some(id)) = (is_done.recv_timeout(SEED_TIMEOUT), id)
             {
-                // It may have ended just now.
+                // The process may have just exited.
                 let _ = rustix::process::kill_process(id, rustix::process::Signal::KILL);
             }
         });
         let output = child.wait_with_output();
         drop(done);
-        output.expect("the process can be waited for")
+        output.expect("failed to wait for the process")
     })
 }
 
@@ -89,7 +89,7 @@ pub(crate) fn replay(program: &str, name: &str, seed: u64) -> String {
     format!("{SEED}={seed} cargo test -p coracle-store --test {program} -- --exact {name} --nocapture")
 }
 
-/// Runs the test `name` of the test program `program` with every seed, on all cores.
+/// Runs the test `name` of the test binary `program` with every seed, on all cores.
 ///
 /// # Panics
 /// If a seed fails. The message shows how to reproduce it.

@@ -77,7 +77,7 @@ impl Kubectl {
         until("apply", || run(self.command("apply --validate=false -f").arg(&path)));
     }
 
-    /// On each node a server `web-NODE` behind a Service of that name, and a toolbox `box-NODE`.
+    /// Deploys a web server and Service `web-NODE` and a toolbox `box-NODE` on each node.
     fn deploy(&self, nodes: &[&str]) {
         let module = Path::new(env!("CORACLE_ROOT")).join("wasm-samples/prebuilt/hello.wasm");
         output(&self.0, &["image", "push", module.to_str().unwrap(), "default/web:1"]);
@@ -165,32 +165,33 @@ fn devices_behind_nat_work_as_nodes() {
     kubectl.deploy(&["a", "b", "near"]);
     let pods = kubectl.pods();
 
-    kubelets_answer(kubectl, dir.path());
+    assert_kubelets_reachable(kubectl, dir.path());
     pods_reach_each_other(kubectl, &homes);
-    policies_hold(kubectl);
-    links_go_bad(kubectl, &mut homes);
+    assert_policies_enforced(kubectl);
+    assert_survives_link_faults(kubectl, &mut homes);
 
     let is_used = |host: usize| {
         homes[0].sockets("established").iter().any(|(_, peer)| *peer == format!("192.0.2.{}:443", host + 1))
     };
-    let used = until("the server of a", || (0..3).find(|host| is_used(*host)).ok_or_else(String::new));
+    let used =
+        until("node a to connect to a server", || (0..3).find(|host| is_used(*host)).ok_or_else(String::new));
     drop(servers.remove(used));
     let kubectl = &servers[0].1;
     kubectl.connects("a", "b");
     kubectl.connects("b", "a");
     assert_eq!(kubectl.pods(), pods);
 
-    // Deleting a device's Node cuts off both its relay and the direct tunnel that it dialled.
+    // Deleting a device's Node cuts off both its relay and the direct tunnel that it dialed.
     kubectl.connects("b", "near");
     let own_port = |port: u16| {
         run(homes[1].device.command("curl").args(["-fsS", "-m", "3", &format!("http://127.0.0.1:{port}/")]))
     };
     own_port(30_001).and(own_port(30_003)).unwrap();
     kubectl.run("delete node b").unwrap();
-    until("b to be cut off", || own_port(30_001).or(own_port(30_003)).map_or(Ok(()), Err));
+    until("node b to be disconnected", || own_port(30_001).or(own_port(30_003)).map_or(Ok(()), Err));
 }
 
-fn kubelets_answer(kubectl: &Kubectl, dir: &Path) {
+fn assert_kubelets_reachable(kubectl: &Kubectl, dir: &Path) {
     kubectl.prints("logs box-a", "begun");
     kubectl.prints("exec box-b -- echo inside", "inside");
     kubectl.prints("top pod web-a", "web-a");
@@ -218,7 +219,7 @@ fn pods_reach_each_other(kubectl: &Kubectl, homes: &[Home; 2]) {
     }
     let has_direct_tunnel =
         |home: &Home| containing(format!("{:?}", home.sockets("established")), "192.0.2.10:");
-    // The first device was contacted through a server and dialled back.
+    // The first device was contacted through a server and dialed back.
     until("direct tunnels", || homes.iter().try_for_each(has_direct_tunnel));
 
     let curl = |url| ["-fsS", "-m", "10", url];
@@ -230,19 +231,19 @@ fn pods_reach_each_other(kubectl: &Kubectl, homes: &[Home; 2]) {
     kubectl.run("exec box-a -- nc -z -w 10 kubernetes.default 443").unwrap();
 }
 
-fn policies_hold(kubectl: &Kubectl) {
+fn assert_policies_enforced(kubectl: &Kubectl) {
     let spec = json!({"podSelector": {"matchLabels": {"app": "web-b"}},
         "ingress": [{"from": [{"podSelector": {"matchLabels": {"app": "box-a"}}}]}]});
     kubectl.apply(&[json!({"apiVersion": "networking.k8s.io/v1", "kind": "NetworkPolicy",
         "metadata": {"name": "only-a"}, "spec": spec})]);
-    let asked = || {
+    let requested = || {
         run(kubectl.command("exec box-near -- sh -c").arg("wget -q -T 3 -O - http://web-b/ || echo refused"))
     };
-    until("the policy to hold", || containing(asked()?, "refused"));
+    until("the policy to be enforced", || containing(requested()?, "refused"));
     kubectl.connects("a", "b");
 }
 
-fn links_go_bad(kubectl: &Kubectl, homes: &mut [Home; 2]) {
+fn assert_survives_link_faults(kubectl: &Kubectl, homes: &mut [Home; 2]) {
     homes.iter().for_each(Home::drop_mappings);
     kubectl.connects("a", "b");
     kubectl.connects("near", "a");
@@ -282,7 +283,7 @@ fn device_reconnects_after_an_hour_offline() {
 
     home.set_loss(100);
     let advance = |time| output(&kubectl.0, &["clock", "--advance", time, "--kubeconfig", &kubeconfig]);
-    until("the node to be missed", || {
+    until("the node to become NotReady", || {
         advance("5m");
         containing(kubectl.run("get node a -o jsonpath={.spec.taints}")?, "unreachable")
     });

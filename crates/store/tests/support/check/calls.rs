@@ -5,27 +5,27 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use coracle_store::{Event, EventKind, KeyValue};
 
-use super::{Findings, Truth, ViolationKind};
-use crate::support::history::{Act, Call, CallOutcome, History};
+use super::{Findings, StateModel, ViolationKind};
+use crate::support::history::{Call, CallOutcome, ClientOp, History};
 
-pub(crate) fn check(history: &History, truth: &Truth, findings: &mut Findings) {
-    let owners = owners(history, truth, findings);
+pub(crate) fn check(history: &History, model: &StateModel, findings: &mut Findings) {
+    let owners = owners(history, model, findings);
     for call in &history.calls {
         if let CallOutcome::Done { revision, changed, seen } = &call.outcome {
-            check_response(call, *revision, *changed, seen, truth, findings);
+            check_response(call, *revision, *changed, seen, model, findings);
         }
         if let Some(revision) = call.written_revision()
-            && truth.has(revision)
+            && model.has(revision)
             && !matches_call(call, &events(history, revision))
         {
             let found = events(history, revision);
             findings.add(
                 ViolationKind::LostWrite,
-                format!("{call:?} is not what revision {revision} did: {found:?}"),
+                format!("{call:?} does not match revision {revision}: {found:?}"),
             );
         }
     }
-    explain(history, truth, &owners, findings);
+    explain(history, model, &owners, findings);
 }
 
 fn events(history: &History, revision: i64) -> Vec<Event> {
@@ -33,11 +33,11 @@ fn events(history: &History, revision: i64) -> Vec<Event> {
 }
 
 /// Maps revisions to the acknowledged calls that created them.
-fn owners<'a>(history: &'a History, truth: &Truth, findings: &mut Findings) -> BTreeMap<i64, &'a Call> {
+fn owners<'a>(history: &'a History, model: &StateModel, findings: &mut Findings) -> BTreeMap<i64, &'a Call> {
     let mut owners: BTreeMap<i64, &Call> = BTreeMap::new();
     for call in &history.calls {
         let Some(revision) = call.written_revision() else { continue };
-        if !truth.has(revision) {
+        if !model.has(revision) {
             findings.add(ViolationKind::LostWrite, format!("no revision {revision}: {call:?}"));
         }
         if let Some(other) = owners.insert(revision, call) {
@@ -54,32 +54,32 @@ fn check_response(
     revision: i64,
     changed: bool,
     seen: &[KeyValue],
-    truth: &Truth,
+    model: &StateModel,
     findings: &mut Findings,
 ) {
     let mut wrong = |reason: &str| findings.add(ViolationKind::WrongRead, format!("{reason}: {call:?}"));
-    if !changed && revision > 0 && !truth.has(revision) {
+    if !changed && revision > 0 && !model.has(revision) {
         return wrong("no such revision");
     }
     match &call.act {
-        Act::Read { range, revision: at, .. } => {
+        ClientOp::Read { range, revision: at, .. } => {
             let at = if *at > 0 { *at } else { revision };
-            if !truth.has(at) || truth.read(at, range) != seen {
-                wrong(&format!("at {at} there was {:?}", truth.read(at, range)));
+            if !model.has(at) || model.read(at, range) != seen {
+                wrong(&format!("the state at revision {at} was {:?}", model.read(at, range)));
             }
         }
-        Act::Swap { key, expect, .. } => {
+        ClientOp::Swap { key, expect, .. } => {
             // A successful comparison saw the state just before its own write.
-            let held = truth.at(if changed { revision - 1 } else { revision }).get(key.as_bytes());
+            let held = model.at(if changed { revision - 1 } else { revision }).get(key.as_bytes());
             let holds = held.map(|kv| kv.value.as_ref()) == expect.as_ref().map(|value| value.as_bytes());
             if holds != changed || (!changed && held != seen.first()) {
-                wrong(&format!("there was {held:?}"));
+                wrong(&format!("the stored value was {held:?}"));
             }
         }
-        Act::Delete { key } => {
-            let held = truth.at(if changed { revision - 1 } else { revision }).get(key.as_bytes());
+        ClientOp::Delete { key } => {
+            let held = model.at(if changed { revision - 1 } else { revision }).get(key.as_bytes());
             if held != seen.first() || held.is_some() != changed {
-                wrong(&format!("there was {held:?}"));
+                wrong(&format!("the stored value was {held:?}"));
             }
         }
         _ => {}
@@ -95,19 +95,21 @@ fn matches_call(call: &Call, events: &[Event]) -> bool {
             && event.kv.lease == lease
     };
     match (&call.act, events) {
-        (Act::Put { key, value, lease }, [event]) => put(event, key, value, *lease),
-        (Act::Swap { key, value, .. }, [event]) => put(event, key, value, 0),
-        (Act::PutBoth { keys, value }, [first, second]) => {
+        (ClientOp::Put { key, value, lease }, [event]) => put(event, key, value, *lease),
+        (ClientOp::Swap { key, value, .. }, [event]) => put(event, key, value, 0),
+        (ClientOp::PutBoth { keys, value }, [first, second]) => {
             put(first, &keys[0], value, 0) && put(second, &keys[1], value, 0)
         }
-        (Act::Delete { key }, [event]) => event.kind == EventKind::Delete && event.kv.key == key.as_bytes(),
+        (ClientOp::Delete { key }, [event]) => {
+            event.kind == EventKind::Delete && event.kv.key == key.as_bytes()
+        }
         _ => false,
     }
 }
 
 /// Returns a lease's id if the revision deletes exactly that lease's keys.
-pub(super) fn ends_lease(events: &[Event], truth: &Truth, revision: i64) -> Option<i64> {
-    let before = truth.at(revision - 1);
+pub(super) fn ends_lease(events: &[Event], model: &StateModel, revision: i64) -> Option<i64> {
+    let before = model.at(revision - 1);
     let lease = before.get(&events.first()?.kv.key)?.lease;
     let attached: BTreeSet<_> = before.values().filter(|kv| kv.lease == lease).map(|kv| &kv.key).collect();
     let deleted: BTreeSet<_> =
@@ -117,14 +119,14 @@ pub(super) fn ends_lease(events: &[Event], truth: &Truth, revision: i64) -> Opti
 
 /// A revision without an acknowledged call must come from a lease's end, or from a call with an unknown
 /// outcome that explains no other revision.
-fn explain(history: &History, truth: &Truth, owners: &BTreeMap<i64, &Call>, findings: &mut Findings) {
+fn explain(history: &History, model: &StateModel, owners: &BTreeMap<i64, &Call>, findings: &mut Findings) {
     let by_value: BTreeMap<&str, &Call> =
         history.calls.iter().filter_map(|call| Some((call.value()?, call))).collect();
     let mut used: BTreeSet<u64> = BTreeSet::new();
     for (revision, reported) in
         history.revisions.iter().filter(|(revision, _)| !owners.contains_key(revision))
     {
-        if !truth.has(*revision) || ends_lease(&reported.events, truth, *revision).is_some() {
+        if !model.has(*revision) || ends_lease(&reported.events, model, *revision).is_some() {
             continue;
         }
         let value =
@@ -139,7 +141,7 @@ fn explain(history: &History, truth: &Truth, owners: &BTreeMap<i64, &Call>, find
             }),
         };
         let Some(call) = call else {
-            findings.add(ViolationKind::Unasked, format!("revision {revision}: {:?}", reported.events));
+            findings.add(ViolationKind::Unrequested, format!("revision {revision}: {:?}", reported.events));
             continue;
         };
         if let Some(other) = call.written_revision() {
@@ -147,17 +149,19 @@ fn explain(history: &History, truth: &Truth, owners: &BTreeMap<i64, &Call>, find
             findings.add(ViolationKind::RepeatedRevision, what);
         } else if call.outcome != CallOutcome::Unknown || call.begin > reported.seen {
             findings.add(
-                ViolationKind::Unasked,
-                format!("revision {revision}, refused or before it was asked for: {call:?}"),
+                ViolationKind::Unrequested,
+                format!("revision {revision} applied a call that was rejected or not yet invoked: {call:?}"),
             );
         } else if !matches_call(call, &reported.events) {
             findings.add(
-                ViolationKind::Unasked,
-                format!("revision {revision} did half of it: {call:?}, {:?}", reported.events),
+                ViolationKind::Unrequested,
+                format!("revision {revision} applied a call partially: {call:?}, {:?}", reported.events),
             );
         } else if !used.insert(call.begin) {
-            findings
-                .add(ViolationKind::RepeatedRevision, format!("revision {revision} did it again: {call:?}"));
+            findings.add(
+                ViolationKind::RepeatedRevision,
+                format!("revision {revision} applied a call twice: {call:?}"),
+            );
         }
     }
 }

@@ -8,8 +8,8 @@ use std::collections::BTreeMap;
 
 use coracle_store::Error;
 
-use super::{Findings, Truth, ViolationKind, calls::ends_lease};
-use crate::support::history::{Act, Call, CallOutcome, Clocks, History, Tick};
+use super::{Findings, StateModel, ViolationKind, calls::ends_lease};
+use crate::support::history::{Call, CallOutcome, ClientOp, Clocks, History, Tick};
 
 /// The recorded calls of a lease.
 struct Lease<'a> {
@@ -21,16 +21,16 @@ struct Lease<'a> {
     revoked: Option<Tick>,
 }
 
-pub(crate) fn check(history: &History, truth: &Truth, findings: &mut Findings) {
+pub(crate) fn check(history: &History, model: &StateModel, findings: &mut Findings) {
     let leases = leases(history);
     for (revision, reported) in &history.revisions {
-        if let Some(id) = ends_lease(&reported.events, truth, *revision)
+        if let Some(id) = ends_lease(&reported.events, model, *revision)
             && let Some(lease) = leases.get(&id)
-            && !asked_to_delete(history, &reported.events, reported.seen)
+            && !deletion_requested(history, &reported.events, reported.seen)
             && is_early(lease, reported.seen, &reported.clocks)
         {
             findings.add(
-                ViolationKind::EarlyLeaseEnd,
+                ViolationKind::EarlyLeaseExpiry,
                 format!("lease {id} at revision {revision}, {:?}", reported.clocks),
             );
         }
@@ -39,19 +39,24 @@ pub(crate) fn check(history: &History, truth: &Truth, findings: &mut Findings) {
         if call.outcome != CallOutcome::Refused(Error::LeaseNotFound) {
             continue;
         }
-        let (Act::Put { lease: id, .. } | Act::KeepAlive { id } | Act::Revoke { id }) = &call.act else {
+        let (ClientOp::Put { lease: id, .. } | ClientOp::KeepAlive { id } | ClientOp::Revoke { id }) =
+            &call.act
+        else {
             continue;
         };
         if let Some(lease) = leases.get(id)
             && lease.granted.end < call.begin
             && is_early(lease, call.end, &call.clocks_at_end)
         {
-            findings.add(ViolationKind::EarlyLeaseEnd, format!("lease {id} is said to be over: {call:?}"));
+            findings.add(
+                ViolationKind::EarlyLeaseExpiry,
+                format!("lease {id} was reported as expired: {call:?}"),
+            );
         }
     }
-    check_no_leftovers(history, truth, findings);
+    check_no_leftovers(history, model, findings);
     for id in &history.leases_left {
-        findings.add(ViolationKind::HalfLeaseEnd, format!("lease {id} never ended"));
+        findings.add(ViolationKind::PartialLeaseExpiry, format!("lease {id} never expired"));
     }
 }
 
@@ -59,19 +64,19 @@ pub(crate) fn check(history: &History, truth: &Truth, findings: &mut Findings) {
 fn leases(history: &History) -> BTreeMap<i64, Lease<'_>> {
     let mut leases = BTreeMap::new();
     for call in &history.calls {
-        if let (Act::Grant { id, ttl_s }, CallOutcome::Done { .. }) = (&call.act, &call.outcome) {
+        if let (ClientOp::Grant { id, ttl_s }, CallOutcome::Done { .. }) = (&call.act, &call.outcome) {
             let ttl_ms = *ttl_s as u64 * 1_000;
             leases.insert(*id, Lease { ttl_ms, granted: call, renewals: Vec::new(), revoked: None });
         }
     }
     for call in &history.calls {
         match (&call.act, &call.outcome) {
-            (Act::KeepAlive { id }, CallOutcome::Done { .. }) => {
+            (ClientOp::KeepAlive { id }, CallOutcome::Done { .. }) => {
                 if let Some(lease) = leases.get_mut(id) {
                     lease.renewals.push(call);
                 }
             }
-            (Act::Revoke { id }, _) => {
+            (ClientOp::Revoke { id }, _) => {
                 if let Some(lease) = leases.get_mut(id) {
                     lease.revoked = Some(lease.revoked.map_or(call.begin, |tick| tick.min(call.begin)));
                 }
@@ -93,21 +98,21 @@ fn is_early(lease: &Lease<'_>, tick: Tick, clocks: &Clocks) -> bool {
 }
 
 /// Deleting a lease's only key is indistinguishable from the lease's end.
-fn asked_to_delete(history: &History, events: &[coracle_store::Event], seen: Tick) -> bool {
+fn deletion_requested(history: &History, events: &[coracle_store::Event], seen: Tick) -> bool {
     let [event] = events else { return false };
     history.calls.iter().any(|call| {
-        matches!(&call.act, Act::Delete { key } if event.kv.key == key.as_bytes())
+        matches!(&call.act, ClientOp::Delete { key } if event.kv.key == key.as_bytes())
             && call.begin < seen
             && !matches!(call.outcome, CallOutcome::Refused(_))
     })
 }
 
 /// Checks that no leased key remains after all leases have expired.
-fn check_no_leftovers(history: &History, truth: &Truth, findings: &mut Findings) {
-    if history.survivors.is_empty() {
+fn check_no_leftovers(history: &History, model: &StateModel, findings: &mut Findings) {
+    if history.final_states.is_empty() {
         return;
     }
-    for kv in truth.at(truth.newest()).values().filter(|kv| kv.lease != 0) {
-        findings.add(ViolationKind::HalfLeaseEnd, format!("a key outlives its lease: {kv:?}"));
+    for kv in model.at(model.newest()).values().filter(|kv| kv.lease != 0) {
+        findings.add(ViolationKind::PartialLeaseExpiry, format!("a key outlives its lease: {kv:?}"));
     }
 }

@@ -5,18 +5,18 @@
 //! and runs the Wing-Gong-Lowe linearizability checker per key.
 
 mod calls;
+mod final_states;
 mod leases;
+mod model;
 mod order;
 mod registers;
-mod survivors;
-mod truth;
 mod watches;
 
 use std::fmt;
 
 use crate::support::history::History;
 
-pub(crate) use truth::Truth;
+pub(crate) use model::StateModel;
 
 /// Which guarantee was violated.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord)]
@@ -30,7 +30,7 @@ pub(crate) enum ViolationKind {
     /// A revision was given to two writes, or a write has two.
     RepeatedRevision,
     /// A change was applied that was not requested, or was rejected.
-    Unasked,
+    Unrequested,
     /// A response does not match the state at its revision.
     WrongRead,
     /// A response is older than a revision observed before the request, or from the future.
@@ -42,13 +42,13 @@ pub(crate) enum ViolationKind {
     /// A watch missed an event.
     WatchMissed,
     /// A watch reported something twice, out of order, or differently.
-    WatchDisorder,
+    WatchOutOfOrder,
     /// A lease expired early.
-    EarlyLeaseEnd,
+    EarlyLeaseExpiry,
     /// A lease ended without all of its keys at once, or did not end.
-    HalfLeaseEnd,
+    PartialLeaseExpiry,
     /// A rejection that the state does not justify.
-    WrongRefusal,
+    UnjustifiedRejection,
     /// A member has the wrong state after all faults have healed.
     NotConverged,
 }
@@ -81,12 +81,12 @@ impl Findings {
 /// Runs all checks and returns the violations.
 pub(crate) fn check(history: &History) -> Vec<Violation> {
     let mut findings = Findings::default();
-    let truth = Truth::new(history, &mut findings);
-    calls::check(history, &truth, &mut findings);
-    order::check(history, &truth, &mut findings);
+    let model = StateModel::new(history, &mut findings);
+    calls::check(history, &model, &mut findings);
+    order::check(history, &model, &mut findings);
     registers::check(history, &mut findings);
     watches::check(history, &mut findings);
-    leases::check(history, &truth, &mut findings);
-    survivors::check(history, &truth, &mut findings);
+    leases::check(history, &model, &mut findings);
+    final_states::check(history, &model, &mut findings);
     findings.violations
 }

@@ -3,24 +3,27 @@
 
 use std::collections::BTreeMap;
 
-use super::{Findings, Truth, ViolationKind};
-use crate::support::history::{Act, Call, CallOutcome, History, Incarnation, Item, Tick};
+use super::{Findings, StateModel, ViolationKind};
+use crate::support::history::{Call, CallOutcome, ClientOp, History, Incarnation, Item, Tick};
 
-pub(crate) fn check(history: &History, truth: &Truth, findings: &mut Findings) {
+pub(crate) fn check(history: &History, model: &StateModel, findings: &mut Findings) {
     let observed = ObservedRevisions::new(history);
     let wrote = write_start_ticks(history);
     for call in &history.calls {
         let floor = observed.before(call.begin);
-        check_rejection(call, floor, truth, findings);
+        check_rejection(call, floor, model, findings);
         let Some(revision) = call.revision() else { continue };
-        let serializable = matches!(call.act, Act::Read { serializable: true, .. });
+        let serializable = matches!(call.act, ClientOp::Read { serializable: true, .. });
         if let Some(revision) = call.written_revision() {
             if revision <= floor {
-                let what = format!("{call:?}, though {floor} was known before");
+                let what = format!("{call:?}, but revision {floor} was already observed");
                 findings.add(ViolationKind::OutOfOrder, what);
             }
         } else if !serializable && revision < floor {
-            findings.add(ViolationKind::StaleRead, format!("{call:?}, though {floor} was known before"));
+            findings.add(
+                ViolationKind::StaleRead,
+                format!("{call:?}, but revision {floor} was already observed"),
+            );
         }
         if wrote.get(&revision).is_some_and(|begin| *begin > call.end) {
             findings.add(ViolationKind::StaleRead, format!("read from the future: {call:?}"));
@@ -83,18 +86,21 @@ fn unknown_writes(history: &History, observed: &ObservedRevisions, findings: &mu
 }
 
 /// Checks rejections that depend on revisions.
-fn check_rejection(call: &Call, floor: i64, truth: &Truth, findings: &mut Findings) {
+fn check_rejection(call: &Call, floor: i64, model: &StateModel, findings: &mut Findings) {
     let CallOutcome::Refused(error) = &call.outcome else { return };
-    let (Act::Read { revision, .. } | Act::Compact { revision }) = call.act else { return };
-    let linearizable = !matches!(call.act, Act::Read { serializable: true, .. });
+    let (ClientOp::Read { revision, .. } | ClientOp::Compact { revision }) = call.act else { return };
+    let linearizable = !matches!(call.act, ClientOp::Read { serializable: true, .. });
     match error {
         coracle_store::Error::FutureRevision if linearizable && revision <= floor => {
-            findings.add(ViolationKind::WrongRefusal, format!("{floor} was known: {call:?}"));
+            findings.add(
+                ViolationKind::UnjustifiedRejection,
+                format!("revision {floor} was already observed: {call:?}"),
+            );
         }
         coracle_store::Error::Compacted { compact_revision }
-            if revision > *compact_revision || *compact_revision > truth.newest() =>
+            if revision > *compact_revision || *compact_revision > model.newest() =>
         {
-            findings.add(ViolationKind::WrongRefusal, format!("{call:?}"));
+            findings.add(ViolationKind::UnjustifiedRejection, format!("{call:?}"));
         }
         _ => {}
     }
@@ -104,7 +110,7 @@ fn check_rejection(call: &Call, floor: i64, truth: &Truth, findings: &mut Findin
 fn monotonic(history: &History, findings: &mut Findings) {
     let mut by_site: BTreeMap<Incarnation, Vec<&Call>> = BTreeMap::new();
     for call in &history.calls {
-        let local = matches!(call.act, Act::Read { .. });
+        let local = matches!(call.act, ClientOp::Read { .. });
         if local && call.revision().is_some() {
             by_site.entry(call.site).or_default().push(call);
         }
@@ -119,7 +125,7 @@ fn monotonic(history: &History, findings: &mut Findings) {
             if revision < floor {
                 findings.add(
                     ViolationKind::StaleRead,
-                    format!("the member had answered from {floor} already: {call:?}"),
+                    format!("the member had already served revision {floor}: {call:?}"),
                 );
             }
             newest.push((call.end, revision.max(newest.last().map_or(0, |(_, newest)| *newest))));

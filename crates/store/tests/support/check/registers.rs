@@ -13,7 +13,7 @@ use todc_utils::{
 };
 
 use super::{Findings, ViolationKind};
-use crate::support::history::{Act, Call, CallOutcome, History, Tick};
+use crate::support::history::{Call, CallOutcome, ClientOp, History, Tick};
 
 /// The prefix of the checked keys.
 pub(crate) const PREFIX: &str = "r/";
@@ -117,19 +117,19 @@ fn operations(call: &Call) -> Vec<(&str, Operation)> {
     }
     let known = call.outcome != CallOutcome::Unknown;
     let operations = match &call.act {
-        Act::Put { key, value, .. } => vec![(key.as_str(), Operation::Write(value.clone()))],
-        Act::PutBoth { keys, value } => {
+        ClientOp::Put { key, value, .. } => vec![(key.as_str(), Operation::Write(value.clone()))],
+        ClientOp::PutBoth { keys, value } => {
             keys.iter().map(|key| (key.as_str(), Operation::Write(value.clone()))).collect()
         }
-        Act::Swap { key, expect, value } => {
+        ClientOp::Swap { key, expect, value } => {
             let result =
                 known.then(|| if call.written_revision().is_some() { Ok(()) } else { Err(seen(call)) });
             vec![(key.as_str(), Operation::Swap { expect: expect.clone(), value: value.clone(), result })]
         }
-        Act::Delete { key } => {
+        ClientOp::Delete { key } => {
             vec![(key.as_str(), Operation::Delete { result: known.then(|| seen(call)) })]
         }
-        Act::Read { range: KeyRange::Key(key), revision: 0, serializable: false } if known => {
+        ClientOp::Read { range: KeyRange::Key(key), revision: 0, serializable: false } if known => {
             std::str::from_utf8(key).map(|key| (key, Operation::Read(seen(call)))).into_iter().collect()
         }
         _ => Vec::new(),

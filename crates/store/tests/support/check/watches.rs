@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use coracle_store::{Error, Event};
 
 use super::{Findings, ViolationKind};
-use crate::support::history::{Act, Ending, History, Item, Tick, Watch};
+use crate::support::history::{ClientOp, History, Item, Tick, Watch, WatchEnd};
 
 pub(crate) fn check(history: &History, findings: &mut Findings) {
     let begins: BTreeMap<i64, Tick> =
@@ -14,11 +14,13 @@ pub(crate) fn check(history: &History, findings: &mut Findings) {
         if let Err((kind, reason)) = check_watch(watch, &expected(history, watch), &begins) {
             findings.add(kind, format!("{reason}: {} from {}, {:?}", shown(watch), watch.start, watch.site));
         }
-        if let Ending::Error(Error::Compacted { compact_revision }) = &watch.ending {
-            let asked = |act: &Act| matches!(act, Act::Compact { revision } if revision == compact_revision);
-            if !history.calls.iter().any(|call| asked(&call.act)) {
-                findings
-                    .add(ViolationKind::WrongRefusal, format!("nobody compacted up to {compact_revision}"));
+        if let WatchEnd::Error(Error::Compacted { compact_revision }) = &watch.ending {
+            let requested = |act: &ClientOp| matches!(act, ClientOp::Compact { revision } if revision == compact_revision);
+            if !history.calls.iter().any(|call| requested(&call.act)) {
+                findings.add(
+                    ViolationKind::UnjustifiedRejection,
+                    format!("no compaction was requested at revision {compact_revision}"),
+                );
             }
         }
     }
@@ -61,7 +63,7 @@ fn check_watch(
         let is_events = matches!(item, Item::Events { .. });
         if next.is_some_and(|next| *revision < next && (is_events || *revision + 1 < next)) {
             return Err((
-                ViolationKind::WatchDisorder,
+                ViolationKind::WatchOutOfOrder,
                 format!("{revision} after {}", next.unwrap_or_default() - 1),
             ));
         }
@@ -73,7 +75,7 @@ fn check_watch(
             && expected.get(revision) != Some(events)
         {
             return Err((
-                ViolationKind::WatchDisorder,
+                ViolationKind::WatchOutOfOrder,
                 format!("{revision} should be {:?}", expected.get(revision)),
             ));
         }
@@ -84,7 +86,7 @@ fn check_watch(
         None => first_due(watch, expected, begins),
     };
     match (&watch.ending, due) {
-        (Ending::Open, Some(due)) => Err((ViolationKind::WatchMissed, format!("{due} at the end"))),
+        (WatchEnd::Open, Some(due)) => Err((ViolationKind::WatchMissed, format!("{due} at the end"))),
         _ => Ok(()),
     }
 }

@@ -8,7 +8,7 @@ use kube::Api;
 const HELLO: &str = include_str!("../../wasm-samples/hello.yaml");
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_sample_answers_on_its_node_port() -> Result<()> {
+async fn sample_responds_on_node_port() -> Result<()> {
     let cluster = Cluster::start().await?;
     cluster.apply(HELLO).await?;
     let port = cluster.node_port("default", "hello").await?;
@@ -34,7 +34,7 @@ async fn a_sample_answers_on_its_node_port() -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn applying_again_changes_nothing() -> Result<()> {
+async fn reapplying_manifest_is_idempotent() -> Result<()> {
     let cluster = Cluster::start().await?;
     cluster.apply(HELLO).await?;
     let api: Api<k8s_openapi::api::apps::v1::Deployment> = Api::default_namespaced(cluster.client());
@@ -45,7 +45,7 @@ async fn applying_again_changes_nothing() -> Result<()> {
         Ok(metadata.generation)
     };
     let before = eventually("the Deployment to have its revision", revision).await?;
-    ensure!(before == Some(1), "the controller's own writes counted: {before:?}");
+    ensure!(before == Some(1), "the controller's writes should not increment the generation: {before:?}");
     cluster.apply(HELLO).await?;
     ensure!(api.get("hello").await?.metadata.generation == before);
     cluster.stop().await;

@@ -42,14 +42,14 @@ async fn static_pod_runs_and_is_mirrored() -> Result<()> {
     pods.delete("web-node-1", &DeleteParams::default()).await?;
     eventually("the mirror pod to be recreated", || async {
         let again = pods.get("web-node-1").await?;
-        ensure!(again.metadata.uid != first.metadata.uid, "it is the old one");
+        ensure!(again.metadata.uid != first.metadata.uid, "the mirror pod has not been replaced");
         ensure!(container_id(&again).is_some_and(|id| Some(id) == container_id(&first)), "it was restarted");
         Ok(())
     })
     .await?;
 
     std::fs::write(&file, manifest("two"))?;
-    eventually("the new file to run", || async {
+    eventually("the updated manifest to take effect", || async {
         let pod = pods.get("web-node-1").await?;
         let env = pod.spec.as_ref().and_then(|spec| spec.containers[0].env.clone()).context("no env")?;
         ensure!(env[0].value.as_deref() == Some("two") && coracle_testkit::pod_is_ready(&pod));

@@ -1,4 +1,4 @@
-//! A server outside of the cluster, which the API server calls: an extension server or a webhook.
+//! A stub extension server or webhook that runs outside the cluster.
 
 use std::net::Ipv4Addr;
 use std::sync::Arc;
@@ -14,9 +14,9 @@ use serde_json::Value;
 use tokio::net::TcpListener;
 use tokio_rustls::TlsAcceptor;
 
-/// Serves JSON until the test ends and returns the port. `answer` gets the request head and JSON body; other
+/// Serves JSON until the test ends and returns the port. `response` gets the request head and JSON body; other
 /// bodies are passed as strings.
-pub async fn serve(tls: rustls::ServerConfig, answer: fn(&Parts, &Value) -> Value) -> Result<u16> {
+pub async fn serve(tls: rustls::ServerConfig, response: fn(&Parts, &Value) -> Value) -> Result<u16> {
     let acceptor = TlsAcceptor::from(Arc::new(tls));
     let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).await?;
     let port = listener.local_addr()?.port();
@@ -28,8 +28,8 @@ pub async fn serve(tls: rustls::ServerConfig, answer: fn(&Parts, &Value) -> Valu
                     let (parts, body) = request.into_parts();
                     let body = body.collect().await?.to_bytes();
                     let text = |_| Value::from(String::from_utf8_lossy(&body));
-                    let answer = answer(&parts, &serde_json::from_slice(&body).unwrap_or_else(text));
-                    Ok::<_, hyper::Error>(Response::new(answer.to_string()))
+                    let response = response(&parts, &serde_json::from_slice(&body).unwrap_or_else(text));
+                    Ok::<_, hyper::Error>(Response::new(response.to_string()))
                 });
                 // Ignore failed handshakes and dropped connections.
                 if let Ok(stream) = acceptor.accept(stream).await {

@@ -11,13 +11,13 @@ use serde_json::Value;
 
 use crate::{Process, coracle, output, spawn_until_line};
 
-pub(crate) struct Site {
+pub(crate) struct Testbed {
     pub(crate) dir: tempfile::TempDir,
-    /// The first of eight addresses, which is the server's.
+    /// The first of eight addresses, used by the server.
     first: u8,
 }
 
-impl Site {
+impl Testbed {
     pub(crate) fn new() -> Self {
         static NEXT: AtomicU8 = AtomicU8::new(8);
         tls::install();
@@ -87,7 +87,7 @@ impl Site {
         std::fs::write(&file, manifest)?;
         for document in coracle_client::manifest::read(&file)? {
             // A pod waits for the ServiceAccount of its namespace.
-            eventually("an object to be taken", || async {
+            eventually("the object to be created", || async {
                 Ok(coracle_client::manifest::apply(&client, &document).await?)
             })
             .await?;

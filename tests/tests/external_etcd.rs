@@ -21,7 +21,7 @@ fn map(name: &str, value: &str) -> Result<ConfigMap> {
     Ok(serde_json::from_value(json!({"metadata": {"name": name}, "data": {"k": value}}))?)
 }
 
-async fn answers(cluster: &Cluster, what: &str) -> Result<()> {
+async fn wait_for_response(cluster: &Cluster, what: &str) -> Result<()> {
     eventually(what, || async {
         let (code, _) = cluster.http_get(cluster.node_ip(0), 30080, "/").await?;
         ensure!(code == 200, "status {code}");
@@ -53,8 +53,8 @@ async fn a_cluster_on_an_external_etcd_survives_restarts() -> Result<()> {
     let data = dir.path().join("data");
     let cluster = Cluster::start().data_dir(&data).datastore(etcd.endpoints()).await?;
     cluster.apply(HELLO).await?;
-    answers(&cluster, "hello to answer").await?;
-    ensure!(!data.join("store").exists(), "no embedded store beside the external one");
+    wait_for_response(&cluster, "hello to respond").await?;
+    ensure!(!data.join("store").exists(), "the embedded store should not be created");
 
     // Kill etcd. A watch opened before must still deliver later changes.
     let maps: Api<ConfigMap> = Api::default_namespaced(cluster.client());
@@ -89,7 +89,7 @@ async fn a_cluster_on_an_external_etcd_survives_restarts() -> Result<()> {
     let cluster = Cluster::start().data_dir(&data).datastore(etcd.endpoints()).await?;
     let maps: Api<ConfigMap> = Api::default_namespaced(cluster.client());
     ensure!(maps.get("before").await? == before);
-    answers(&cluster, "hello to answer again").await?;
+    wait_for_response(&cluster, "hello to respond again").await?;
     three_ready_pods(&cluster.client(), "the pods to be Ready again").await?;
     cluster.stop().await;
     Ok(())

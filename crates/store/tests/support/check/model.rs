@@ -13,39 +13,39 @@ use crate::support::history::History;
 pub(crate) type Keyspace = BTreeMap<Bytes, KeyValue>;
 
 /// The reconstructed state at each revision.
-pub(crate) struct Truth {
+pub(crate) struct StateModel {
     /// At index `n`, the state at revision `n + 1`.
     states: Vec<Keyspace>,
 }
 
-impl Truth {
+impl StateModel {
     /// Replays the revisions.
     pub(crate) fn new(history: &History, findings: &mut Findings) -> Self {
         for (revision, first, second) in &history.conflicts {
             findings
                 .add(ViolationKind::Diverged, format!("revision {revision}: {first:?}, but also {second:?}"));
         }
-        let mut truth = Self { states: vec![Keyspace::new()] };
+        let mut model = Self { states: vec![Keyspace::new()] };
         for (revision, reported) in &history.revisions {
-            if *revision != truth.newest() + 1 {
+            if *revision != model.newest() + 1 {
                 findings.add(
                     ViolationKind::Incoherent,
-                    format!("no revision between {} and {revision}", truth.newest()),
+                    format!("no revision between {} and {revision}", model.newest()),
                 );
-                return truth;
+                return model;
             }
             if reported.events.is_empty() {
                 findings.add(ViolationKind::Incoherent, format!("revision {revision} changes nothing"));
             }
-            let mut state = truth.at(truth.newest()).clone();
+            let mut state = model.at(model.newest()).clone();
             for event in &reported.events {
                 if let Err(why) = apply(&mut state, *revision, event) {
                     findings.add(ViolationKind::Incoherent, format!("revision {revision}: {why}: {event:?}"));
                 }
             }
-            truth.states.push(state);
+            model.states.push(state);
         }
-        truth
+        model
     }
 
     /// The last revision.
@@ -72,18 +72,18 @@ impl Truth {
 fn apply(state: &mut Keyspace, revision: i64, event: &Event) -> Result<(), &'static str> {
     let kv = &event.kv;
     if kv.mod_revision != revision {
-        return Err("another revision's change");
+        return Err("event belongs to another revision");
     }
     let before = state.get(&kv.key);
     let as_told = match event.kind {
-        EventKind::Delete if before.is_none() => Err("deletes what was not there"),
+        EventKind::Delete if before.is_none() => Err("deletion of a missing key"),
         EventKind::Delete => Ok(()),
         EventKind::Put => {
             let (create, version) = before.map_or((revision, 1), |kv| (kv.create_revision, kv.version + 1));
             if (kv.create_revision, kv.version) == (create, version) {
                 Ok(())
             } else {
-                Err("marks do not follow from what was before")
+                Err("key metadata is inconsistent with the previous version")
             }
         }
     };

@@ -60,7 +60,7 @@ async fn a_broken_cluster_is_dumped_without_its_secrets() {
 
     let dump = dir.path().join("dump");
     let arguments = ["debug", "dump", "--output", dump.to_str().unwrap()];
-    let dumped = eventually("a dump with all that has happened", || async {
+    let dumped = eventually("a complete dump", || async {
         let _ = std::fs::remove_dir_all(&dump);
         output(&data, &arguments);
         for (file, expected) in [

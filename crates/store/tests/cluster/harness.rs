@@ -167,7 +167,7 @@ pub struct Cluster {
     pub fabric: Fabric,
     pub clock: ManualClock,
     pub members: BTreeMap<u64, Arc<Embedded>>,
-    /// Makes elections the same in every run.
+    /// Makes elections deterministic.
     pub seed: Option<u64>,
     tls: Option<Tls>,
     addresses: BTreeMap<u64, String>,
@@ -203,8 +203,8 @@ impl Cluster {
         cluster
     }
 
-    /// A cluster of one, member `id`, on another cluster's network.
-    pub async fn start_beside(other: &Self, id: u64) -> Self {
+    /// Starts a single-member cluster on another cluster's network.
+    pub async fn start_on_same_network(other: &Self, id: u64) -> Self {
         let mut cluster = Self { fabric: other.fabric.clone(), ..Self::empty(Disk::Memory) };
         cluster.open(id, false).await;
         cluster
@@ -233,7 +233,7 @@ impl Cluster {
         self.open(id, true).await;
     }
 
-    /// Makes a learner a voter, as soon as it has caught up.
+    /// Promotes a learner once it has caught up.
     pub async fn promote(&self, id: u64) {
         until(async || match self.any().member_promote(id).await {
             Ok(()) => true,
@@ -259,7 +259,7 @@ impl Cluster {
     }
 
     /// Opens a member that was already added with `address`.
-    #[allow(dead_code, reason = "not every test program adds members in another way")]
+    #[allow(dead_code, reason = "not used by every test binary")]
     pub async fn open_added(&mut self, id: u64, address: &str) -> Arc<Embedded> {
         self.addresses.insert(id, address.to_owned());
         self.open(id, true).await
@@ -361,7 +361,7 @@ pub async fn get(kv: &Embedded, key: &str) -> Result<Option<String>, Error> {
 pub async fn until(mut condition: impl AsyncFnMut() -> bool) {
     let deadline = Instant::now() + TIMEOUT;
     while !condition().await {
-        assert!(Instant::now() < deadline, "it never came");
+        assert!(Instant::now() < deadline, "timed out waiting for the condition");
         tokio::time::sleep(Duration::from_millis(5)).await;
     }
 }

@@ -24,9 +24,9 @@ fn guest(name: &str, args: &[&str]) -> ContainerConfig {
     ContainerConfig { image, ..container(name, args) }
 }
 
-/// Each runs with a megabyte of environment, as a namespace with thousands of Services gives.
+/// Each guest gets a 1 MB environment, as in a namespace with thousands of Services.
 #[tokio::test(flavor = "multi_thread")]
-async fn programs_of_other_compilers_run() {
+async fn runs_modules_from_other_toolchains() {
     let node = Node::start().await;
     let guests = [
         ("go", go(), 0, &["heap ok", "files ok", "time ok"][..]),
@@ -35,7 +35,7 @@ async fn programs_of_other_compilers_run() {
         ("assemblyscript", include_bytes!("../guests/assemblyscript.wasm").to_vec(), 4, &["heap ok"]),
     ];
     let pod = node.sandbox("p").await;
-    for (name, module, code, says) in guests {
+    for (name, module, code, expected_output) in guests {
         node.store.load(&module, &format!("guests/{name}")).unwrap();
         let mut config = guest(name, &["3"]);
         config.envs = (0..64)
@@ -44,16 +44,16 @@ async fn programs_of_other_compilers_run() {
         let status = pod.complete(config).await;
         let log = pod.log(name);
         assert_eq!(status.exit_code, code, "{name}: {status:?} {log:?}");
-        for line in says {
+        for line in expected_output {
             assert!(log.contains(&format!("stdout F {line}")), "{name}: {log:?}");
         }
-        let told = log.iter().find_map(|line| line.strip_prefix("stdout F arguments 2 environment "));
-        assert!(name == "zig" || told.unwrap().parse::<usize>().unwrap() > 1 << 20, "{name}: {log:?}");
+        let reported = log.iter().find_map(|line| line.strip_prefix("stdout F arguments 2 environment "));
+        assert!(name == "zig" || reported.unwrap().parse::<usize>().unwrap() > 1 << 20, "{name}: {log:?}");
     }
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn core_modules_start_others_and_see_modes() {
+async fn core_modules_spawn_processes_and_read_file_modes() {
     let node = Node::start().await;
     node.store.load(include_bytes!("../guests/processes.wasm"), "guests/processes").unwrap();
     let pod = node.sandbox("p").await;
@@ -66,12 +66,12 @@ async fn core_modules_start_others_and_see_modes() {
     let status = pod.complete(ContainerConfig { linux: Some(linux), ..guest("processes", &[]) }).await;
     let log = pod.log("processes");
     assert_eq!(status.exit_code, 0, "{log:?}");
-    let says = [
+    let expected_output = [
         "stdout F child said child green hello",
         "stdout F processes ok",
         "stdout F user 1000 group 0 other 7 mode 640 owner 1000",
     ];
-    assert_eq!(log, says);
+    assert_eq!(log, expected_output);
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -92,10 +92,10 @@ async fn go_serves_http_at_its_containers_port() {
     };
     tokio::time::timeout(TIMEOUT, serves).await.unwrap();
     for _ in 0..3 {
-        let answer = pod.get(8080, "/some/path").await;
+        let response = pod.get(8080, "/some/path").await;
         assert!(
-            answer.starts_with("HTTP/1.1 200 ") && answer.ends_with("GET /some/path, answered by Go\n"),
-            "{answer}"
+            response.starts_with("HTTP/1.1 200 ") && response.ends_with("GET /some/path, answered by Go\n"),
+            "{response}"
         );
     }
 }

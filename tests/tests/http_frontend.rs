@@ -42,7 +42,7 @@ async fn head_responses_have_no_body() -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_proxy_is_a_directory() -> Result<()> {
+async fn proxy_root_redirects_to_trailing_slash() -> Result<()> {
     let cluster = Cluster::start().agents(1).await?;
     cluster.apply(WEB).await?;
     cluster.ready_pod("default", "web").await?;

@@ -9,7 +9,7 @@ use http::Request;
 use serde_json::{Value, json};
 
 use crate::autonomy::expire_certificates;
-use crate::site::{Site, send, send_json};
+use crate::testbed::{Testbed, send, send_json};
 
 const NODE: &str = "/api/v1/nodes/edge";
 const PODS: &str = "/api/v1/namespaces/default/pods";
@@ -43,14 +43,14 @@ spec:
 ";
 
 /// Sets up a site whose device `edge` was stolen. Also returns the server, the join token and the Node's UID.
-async fn site_with_stolen_device() -> Result<(Site, crate::Process, String, Value)> {
-    let site = Site::new();
-    let server = site.start_server();
-    let token = site.token();
-    let agent = site.start_agent("edge", 1, &token, &["--autonomous"]);
-    let node = site.ready(NODE).await?;
+async fn testbed_with_stolen_device() -> Result<(Testbed, crate::Process, String, Value)> {
+    let testbed = Testbed::new();
+    let server = testbed.start_server();
+    let token = testbed.token();
+    let agent = testbed.start_agent("edge", 1, &token, &["--autonomous"]);
+    let node = testbed.ready(NODE).await?;
     drop(agent);
-    Ok((site, server, token, node["metadata"]["uid"].clone()))
+    Ok((testbed, server, token, node["metadata"]["uid"].clone()))
 }
 
 async fn code(client: &kube::Client, path: &str) -> Result<u16> {
@@ -76,16 +76,16 @@ fn mirror_pod(node_uid: &Value) -> Value {
 
 #[tokio::test]
 async fn a_stolen_key_reaches_only_what_its_pods_need() -> Result<()> {
-    let (site, _server, _, uid) = site_with_stolen_device().await?;
-    site.apply(OBJECTS).await?;
-    let (admin, key) = (site.admin().await, site.credential("edge"));
-    let (node, proxy) = (site.client(Some(&key), None), site.client(Some(&key), PROXY));
+    let (testbed, _server, _, uid) = testbed_with_stolen_device().await?;
+    testbed.apply(OBJECTS).await?;
+    let (admin, key) = (testbed.admin().await, testbed.credential("edge"));
+    let (node, proxy) = (testbed.client(Some(&key), None), testbed.client(Some(&key), PROXY));
     let blob = |repository: &str| format!("/v2/default/{repository}/blobs/{}", Digest::of(b"1"));
     for repository in ["own", "other"] {
         let upload = format!("/v2/default/{repository}/blobs/uploads/?digest={}", Digest::of(b"1"));
         ensure!(send_json(&admin, "POST", &upload, &json!(1)).await?.0 == 201);
     }
-    site.until(GATEWAY_SECRETS, |list| list["items"][0].is_object()).await?;
+    testbed.until(GATEWAY_SECRETS, |list| list["items"][0].is_object()).await?;
     until_code(&node, "/api/v1/namespaces/default/secrets/own", 200).await?;
     until_code(&node, &blob("own"), 200).await?;
 
@@ -123,7 +123,7 @@ async fn a_stolen_key_reaches_only_what_its_pods_need() -> Result<()> {
             ensure!(code == 403, "{method} {path}: {code} {answer}");
         }
     }
-    ensure!(code(&site.client(Some(&key), Some("system:node:other")), "/version").await? == 403);
+    ensure!(code(&testbed.client(Some(&key), Some("system:node:other")), "/version").await? == 403);
 
     sees_only_labels_of_others(&proxy).await?;
     ensure!(send_json(&admin, "PATCH", NODE, &grant).await?.0 == 200);
@@ -140,7 +140,7 @@ async fn sees_only_labels_of_others(proxy: &kube::Client) -> Result<()> {
         ("application/json;as=Table;v=v1;g=meta.k8s.io", "includeObject=Object"),
         ("application/json;as=PartialObjectMetadataList;v=v1;g=meta.k8s.io", ""),
     ] {
-        let seen = eventually("the other pod to be shown", || async {
+        let seen = eventually("the other pod to be listed", || async {
             let request = Request::get(format!("/api/v1/pods?{query}")).header("accept", form);
             let seen = send(proxy, request.body(Vec::new())?).await?.1;
             ensure!(seen.contains("bank"), "{form} {query}: {seen}");
@@ -152,15 +152,15 @@ async fn sees_only_labels_of_others(proxy: &kube::Client) -> Result<()> {
 }
 
 /// Requests a renewal with an old certificate's key and returns the status code.
-async fn renew_by_key(site: &Site, old: &Credential) -> Result<u16> {
+async fn renew_by_key(testbed: &Testbed, old: &Credential) -> Result<u16> {
     let request =
         CertRequest::client("system:node:edge", Some("system:nodes")).to_pkcs10_with(&old.key_pem)?;
     let body = json!({"certificate": old.cert_pem, "request": request});
-    Ok(send_json(&site.client(None, None), "POST", "/coracle/v1/node-certificates", &body).await?.0)
+    Ok(send_json(&testbed.client(None, None), "POST", "/coracle/v1/node-certificates", &body).await?.0)
 }
 
 /// Obtains a certificate for the attacker's own key through a normal renewal.
-async fn spare_key(site: &Site, node: &kube::Client) -> Result<Credential> {
+async fn spare_key(testbed: &Testbed, node: &kube::Client) -> Result<Credential> {
     let base64 = base64::engine::general_purpose::STANDARD;
     let (request, key_pem) = CertRequest::client("system:node:edge", Some("system:nodes")).to_pkcs10()?;
     let spec = json!({"signerName": "kubernetes.io/kube-apiserver-client-kubelet", "request": base64.encode(request),
@@ -170,44 +170,45 @@ async fn spare_key(site: &Site, node: &kube::Client) -> Result<Credential> {
             == 201
     );
     let signed =
-        site.until(&format!("{REQUESTS}/spare"), |it| it["status"]["certificate"].is_string()).await?;
+        testbed.until(&format!("{REQUESTS}/spare"), |it| it["status"]["certificate"].is_string()).await?;
     let cert_pem = base64.decode(signed["status"]["certificate"].as_str().context("no certificate")?)?;
     Ok(Credential { cert_pem: String::from_utf8(cert_pem)?, key_pem })
 }
 
 #[tokio::test]
 async fn deleting_a_node_revokes_its_keys_until_it_joins_with_a_new_token() -> Result<()> {
-    let (site, _server, token, uid) = site_with_stolen_device().await?;
-    let key = site.credential("edge");
-    let (node, proxy) = (site.client(Some(&key), None), site.client(Some(&key), PROXY));
-    let spare = site.client(Some(&spare_key(&site, &node).await?), None);
-    ensure!(code(&spare, NODE).await? == 200 && renew_by_key(&site, &key).await? == 201);
+    let (testbed, _server, token, uid) = testbed_with_stolen_device().await?;
+    let key = testbed.credential("edge");
+    let (node, proxy) = (testbed.client(Some(&key), None), testbed.client(Some(&key), PROXY));
+    let spare = testbed.client(Some(&spare_key(&testbed, &node).await?), None);
+    ensure!(code(&spare, NODE).await? == 200 && renew_by_key(&testbed, &key).await? == 201);
     let watch = Request::get("/api/v1/services?watch=true").body(Vec::new().into())?;
     let watch = proxy.send(watch).await?;
 
-    ensure!(send_json(&site.admin().await, "DELETE", NODE, &Value::Null).await?.0 == 200);
+    ensure!(send_json(&testbed.admin().await, "DELETE", NODE, &Value::Null).await?.0 == 200);
     until_code(&node, "/version", 401).await?;
-    site.apply("{apiVersion: v1, kind: Service, metadata: {name: later}, spec: {ports: [{port: 80}]}}")
+    testbed
+        .apply("{apiVersion: v1, kind: Service, metadata: {name: later}, spec: {ports: [{port: 80}]}}")
         .await?;
     let seen = tokio::time::timeout(crate::TIMEOUT, watch.into_body().collect_bytes()).await??;
     ensure!(!String::from_utf8_lossy(&seen).contains("later"));
-    let is_shut_out = || async {
+    let is_denied = || async {
         for client in [&node, &proxy, &spare] {
             ensure!(code(client, "/api/v1/services").await? == 401 && code(client, "/v2/").await? == 401);
         }
         ensure!(
             send_json(&node, "POST", "/api/v1/nodes", &json!({"metadata": {"name": "edge"}})).await?.0 == 401
         );
-        ensure!(renew_by_key(&site, &key).await? == 401);
+        ensure!(renew_by_key(&testbed, &key).await? == 401);
         Ok(())
     };
-    is_shut_out().await?;
+    is_denied().await?;
 
     // The device must not reuse the token on its command line; a join would have finished by now.
-    drop(site.start_agent("edge", 1, &token, &[]));
-    ensure!(code(&site.admin().await, NODE).await? == 404);
-    expire_certificates(&site, "edge", &uid)?;
-    let _agent = site.start_agent("edge", 1, &site.token(), &[]);
-    site.ready(NODE).await?;
-    is_shut_out().await
+    drop(testbed.start_agent("edge", 1, &token, &[]));
+    ensure!(code(&testbed.admin().await, NODE).await? == 404);
+    expire_certificates(&testbed, "edge", &uid)?;
+    let _agent = testbed.start_agent("edge", 1, &testbed.token(), &[]);
+    testbed.ready(NODE).await?;
+    is_denied().await
 }
