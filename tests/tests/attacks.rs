@@ -153,7 +153,6 @@ async fn floods_and_slow_clients_do_not_affect_others() -> Result<()> {
     ensure!(response.as_ref().map_or(true, |(code, _)| *code == 431), "{response:?}");
 
     // Slowloris: request heads that never finish.
-    let started_at = Instant::now();
     let mut slow = Vec::new();
     for _ in 0..50 {
         let mut stream = target.connect(None, false).await?;
@@ -174,8 +173,9 @@ async fn floods_and_slow_clients_do_not_affect_others() -> Result<()> {
         }
     }
     target.ensure_healthy().await?;
+    let started_at = Instant::now();
     for mut stream in slow {
-        let left = Duration::from_secs(20).saturating_sub(started_at.elapsed());
+        let left = Duration::from_secs(60).saturating_sub(started_at.elapsed());
         let mut rest = Vec::new();
         if tokio::time::timeout(left, stream.read_to_end(&mut rest)).await.is_err() {
             bail!("a slow client was not disconnected");

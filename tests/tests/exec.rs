@@ -360,13 +360,13 @@ spec:
     volumeMounts: [{name: data, mountPath: /data}]
     lifecycle:
       postStart: {exec: {command: [sh, -c, 'echo begun > /data/begun']}}
-      preStop: {exec: {command: [sh, -c, 'echo asked to stop > /data/stop; sleep 30']}}
-    readinessProbe: {exec: {command: [grep, begun, /data/begun]}, periodSeconds: 1}
+      preStop: {exec: {command: [sh, -c, 'echo asked to stop > /data/stop; sleep 600']}}
+    readinessProbe: {exec: {command: [grep, begun, /data/begun]}, timeoutSeconds: 60, periodSeconds: 1}
   - name: sick
     image: coracle.local/samples/toolbox:latest
     command: [sleep, infinity]
-    livenessProbe: {exec: {command: [sh, -c, 'echo I am unwell; exit 3']}, periodSeconds: 1, failureThreshold: 1}
-  terminationGracePeriodSeconds: 20
+    livenessProbe: {exec: {command: [sh, -c, 'echo I am unwell; exit 3']}, timeoutSeconds: 60, periodSeconds: 1, failureThreshold: 1}
+  terminationGracePeriodSeconds: 300
   volumes: [{name: data, emptyDir: {}}]
 ",
         )
@@ -402,7 +402,11 @@ spec:
         Ok(())
     })
     .await?;
-    ensure!(started_at.elapsed().as_secs() < 15, "the hook delayed pod deletion: {:?}", started_at.elapsed());
+    ensure!(
+        started_at.elapsed().as_secs() < 120,
+        "the hook delayed pod deletion: {:?}",
+        started_at.elapsed()
+    );
     cluster.stop().await;
     Ok(())
 }

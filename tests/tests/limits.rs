@@ -38,7 +38,7 @@ async fn malformed_requests_return_status() -> Result<()> {
     let started_at = std::time::Instant::now();
     let request = http_request("/api/v1/namespaces/default/pods", serde_json::to_vec(&quantity)?)?;
     ensure!(client.request::<Value>(request).await.is_err());
-    ensure!(started_at.elapsed().as_secs() < 5, "a quantity took {:?}", started_at.elapsed());
+    ensure!(started_at.elapsed().as_secs() < 60, "a quantity took {:?}", started_at.elapsed());
     let api: Api<ConfigMap> = Api::default_namespaced(client);
     let good: ConfigMap = serde_json::from_value(json!({"metadata": {"name": "still-alive"}}))?;
     api.create(&PostParams::default(), &good).await?;

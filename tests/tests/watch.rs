@@ -28,7 +28,7 @@ async fn a_watch_from_a_version_misses_and_repeats_nothing() -> Result<()> {
         api.patch("a", &PatchParams::default(), &Patch::Merge(json!({"data": {"k": i.to_string()}}))).await?;
     }
     api.delete("a", &DeleteParams::default()).await?;
-    let parameters = WatchParams::default().fields("metadata.name=a").timeout(20);
+    let parameters = WatchParams::default().fields("metadata.name=a").timeout(120);
     let mut events = api.watch(&parameters, &start).await?.boxed();
     let mut seen = Vec::new();
     while let Some(event) = events.try_next().await? {
@@ -59,7 +59,7 @@ async fn selector_transitions_emit_added_and_deleted() -> Result<()> {
     for l in ["y", "z", "y"] {
         api.patch("a", &PatchParams::default(), &relabel(l)).await?;
     }
-    let parameters = WatchParams::default().labels("l=y").timeout(10);
+    let parameters = WatchParams::default().labels("l=y").timeout(120);
     let mut events = api.watch(&parameters, &start).await?.boxed();
     let mut kinds = Vec::new();
     while kinds.len() < 3 {

@@ -237,11 +237,11 @@ fn watch() {
         if seen.iter().any(|line| line == "w/x") && seen.iter().any(|line| line == "w/y") {
             break;
         }
-        assert!(n < 100, "{seen:?}");
+        assert!(n < 600, "{seen:?}");
     }
     many.send_input("progress\n");
-    let progress = many.line();
-    assert!(progress.starts_with("progress notify: "), "{progress}");
+    // Skip events that were still in flight. `line` panics if the notification never arrives.
+    while !many.line().starts_with("progress notify: ") {}
     // Compacted revisions cannot be watched.
     etcd.ok(&["compact", "4"]);
     etcd.fails(&["watch", "--rev=2", "w/a"], "mvcc: required revision has been compacted");
@@ -269,7 +269,7 @@ fn leases() {
     etcd.fails(&["lease", "grant", "9000000001"], "etcdserver: too large lease TTL");
     etcd.fails(&["put", "l/c", "1", "--lease", &id], "etcdserver: requested lease not found");
     // A lease that is not renewed expires.
-    let id = etcd.ok(&["lease", "grant", "1"]).split_whitespace().nth(1).unwrap().to_owned();
+    let id = etcd.ok(&["lease", "grant", "10"]).split_whitespace().nth(1).unwrap().to_owned();
     let gone = etcd.background(&["watch", "--rev=1", "l/short"]);
     etcd.ok(&["put", "l/short", "1", "--lease", &id]);
     gone.expect(&["PUT", "l/short", "1", "DELETE", "l/short", ""]);

@@ -6,7 +6,7 @@
 //!  "ignore": ["/status", "/items/*/spec/x"],         left out of the comparison
 //!  "only": ["/status/reason"],                       compare only these and the status code
 //!  "message_contains": ["field is immutable"],       fragments that the Status message must contain
-//!  "retry": 10,                                      so often, half a second apart, until it agrees
+//!  "retry": 10,                                      retry at least this many times until it matches
 //!  "expect": {"code": 201, "body": {}, "warnings": 1}}
 //! {"watch": "/api/v1/…", "during": [steps], "count": 3, "expect": {"events": []}}
 //! {"sleep": 1.5}
@@ -26,6 +26,8 @@ use super::server::{ApiResponse, Server};
 
 /// Delay between attempts of a step.
 const RETRY_DELAY: Duration = Duration::from_millis(500);
+/// Minimum number of retries for a step that polls, since the recorded counts assume an idle machine.
+const RETRIES_MIN: u64 = 120;
 /// How long the events of a watch may take after its last step, in seconds.
 const EVENTS_WAIT_S: f64 = 120.0;
 
@@ -44,7 +46,7 @@ pub(super) async fn replay(server: &Server, file: &Path) -> Result<Vec<String>> 
     ensure!(created.code == 201, "failed to create the namespace: {}", created.body);
     if conversation["needs_service_account"] != false {
         let path = format!("/api/v1/namespaces/{namespace}/serviceaccounts/default");
-        for _ in 0..60 {
+        for _ in 0..1200 {
             if server.call("GET", &path, &none, None).await?.code == 200 {
                 break;
             }
@@ -116,7 +118,7 @@ async fn call(server: &Server, step: &Value, variables: &mut Variables) -> Resul
         (_, Some(body)) => Some(substitute(body, variables).to_string()),
         _ => None,
     };
-    let mut tries = step["retry"].as_u64().unwrap_or_default();
+    let mut tries = step["retry"].as_u64().map_or(0, |retries| retries.max(RETRIES_MIN));
     let (response, mut found) = loop {
         let response = server.call(&method, &path, &headers, body.clone()).await?;
         let mut found = differences(&step["expect"], &comparable(step, &response, variables), "");

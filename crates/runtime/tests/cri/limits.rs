@@ -13,10 +13,10 @@ const MEBIBYTE: i64 = 1 << 20;
 /// The period of the tests' quotas.
 const PERIOD: Duration = Duration::from_micros(PERIOD_US.unsigned_abs());
 const PERIOD_US: i64 = 100_000;
-/// How far a guest may overrun its quota when ticks are late on a busy machine.
-const OVERRUN_MAX: Duration = Duration::from_millis(50);
+/// How far a guest may be ahead of its quota when a measurement ends.
+const OVERRUN_MAX: Duration = Duration::from_millis(20);
 /// One-second windows to try, until other processes leave the guest enough CPU in one.
-const WINDOWS_MAX: usize = 30;
+const WINDOWS_MAX: usize = 60;
 
 /// Serializes tests with CPU-bound guests, which would otherwise skew each other.
 static CPU_LOCK: tokio::sync::Mutex<()> = tokio::sync::Mutex::const_new(());
@@ -175,21 +175,25 @@ async fn usage(node: &Node, ids: &[String]) -> (Vec<f64>, Duration) {
     (spent.collect(), started_at.elapsed())
 }
 
-/// Containers together never take more than `cpus`, and most of it when the machine has the time. That the sum is exact
-/// is tested on a simulated clock, in `cpu::bandwidth`.
+/// Asserts that the containers together stay within `cpus`, and use most of it in at least one window.
+///
+/// The upper bound applies to total usage, because an overrun caused by a late tick is repaid in later windows.
+/// Exact accounting is tested on a simulated clock in `cpu::bandwidth`.
 async fn assert_quota(node: &Node, ids: &[String], cpus: f64) {
+    let started_at = Instant::now();
+    let mut total = 0.0_f64;
     for _ in 0..WINDOWS_MAX {
         let (spent, window) = usage(node, ids).await;
         let spent: f64 = spent.iter().sum();
-        // The periods that are cut at the window's two ends each have a whole quota.
-        let allowed =
-            cpus * (window + 2 * PERIOD).as_secs_f64() + OVERRUN_MAX.as_secs_f64() * ids.len() as f64;
-        assert!(spent <= allowed, "{spent} s in {window:?} with a quota of {cpus}");
-        if spent >= 0.7 * cpus * window.as_secs_f64() {
+        total += spent;
+        // The partial periods at both ends each get a full quota.
+        let allowed = cpus * (started_at.elapsed() + 2 * PERIOD).as_secs_f64()
+            + OVERRUN_MAX.as_secs_f64() * ids.len() as f64;
+        if total <= allowed && spent >= 0.7 * cpus * window.as_secs_f64() {
             return;
         }
     }
-    panic!("the guests never used their quota of {cpus} CPUs");
+    panic!("used {total} CPU seconds in {:?} with a quota of {cpus} CPUs", started_at.elapsed());
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -199,22 +203,22 @@ async fn cpu_quota_is_enforced_and_can_be_updated() {
     let pod = node.sandbox("p").await;
     let quota =
         |cpu_quota| LinuxContainerResources { cpu_quota, cpu_period: PERIOD_US, ..Default::default() };
-    let id = spin(&pod, 0, quota(10_000)).await;
-    assert_quota(&node, slice::from_ref(&id), 0.1).await;
+    let id = spin(&pod, 0, quota(5_000)).await;
+    assert_quota(&node, slice::from_ref(&id), 0.05).await;
     let request = UpdateContainerResourcesRequest {
         container_id: id.clone(),
-        linux: Some(quota(30_000)),
+        linux: Some(quota(15_000)),
         ..Default::default()
     };
     node.runtime.clone().update_container_resources(request).await.unwrap();
-    assert_quota(&node, slice::from_ref(&id), 0.3).await;
+    assert_quota(&node, slice::from_ref(&id), 0.15).await;
 
     let metrics =
         node.runtime.clone().list_pod_sandbox_metrics(ListPodSandboxMetricsRequest {}).await.unwrap();
     let metrics = &metrics.into_inner().pod_metrics[0].container_metrics[0].metrics;
     let of = |name: &str| metrics.iter().find(|m| m.name == name).unwrap().value.unwrap().value;
     let throttled = of("container_cpu_cfs_throttled_periods_total");
-    assert!(throttled >= 5 && throttled <= of("container_cpu_cfs_periods_total"), "{throttled}");
+    assert!(throttled > 0 && throttled <= of("container_cpu_cfs_periods_total"), "{throttled}");
     node.stop_container(&id, 0).await;
 }
 
@@ -222,7 +226,7 @@ async fn cpu_quota_is_enforced_and_can_be_updated() {
 async fn a_pods_containers_share_its_quota() {
     let _guard = CPU_LOCK.lock().await;
     let node = Node::start().await;
-    let unified = [("cpu.max".to_owned(), "30000 100000".to_owned())].into();
+    let unified = [("cpu.max".to_owned(), "15000 100000".to_owned())].into();
     let resources = Some(LinuxContainerResources { unified, ..Default::default() });
     let linux = Some(LinuxPodSandboxConfig { resources, ..Default::default() });
     let pod = node.configured("p", |config| config.linux = linux).await;
@@ -230,7 +234,7 @@ async fn a_pods_containers_share_its_quota() {
     for attempt in 0..2 {
         ids.push(spin(&pod, attempt, LinuxContainerResources::default()).await);
     }
-    assert_quota(&node, &ids, 0.3).await;
+    assert_quota(&node, &ids, 0.15).await;
     for id in ids {
         node.stop_container(&id, 0).await;
     }

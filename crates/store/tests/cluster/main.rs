@@ -135,9 +135,10 @@ async fn transfers_leadership_on_request() {
     cluster.stop().await;
 }
 
-#[tokio::test(flavor = "multi_thread")]
+/// Runs in virtual time, because a stalled machine could trigger an election and change the term.
+#[tokio::test(start_paused = true)]
 async fn minority_rejects_requests_and_rejoins() {
-    let mut cluster = Cluster::start(3, Disk::Memory).await;
+    let mut cluster = Cluster::start_seeded(3, 1).await;
     let leader = cluster.leader().await;
     put(&cluster.any(), "/a", "1").await.unwrap();
     let others: Vec<u64> = cluster.members.keys().copied().filter(|id| *id != leader).collect();
@@ -249,9 +250,10 @@ async fn a_member_that_is_far_behind_gets_a_snapshot() {
         // Write more than the log retains.
         let value = "x".repeat(1024 * 1024);
         for batch in 0..12 {
-            let puts = (0..10).map(|i| put(&writer, if i == 9 { "/same" } else { "/big" }, &value[batch..]));
-            for put in futures::future::join_all(puts).await {
-                put.unwrap();
+            for i in 0..10 {
+                let key = if i == 9 { "/same" } else { "/big" };
+                // A large write can delay heartbeats enough to trigger an election, so retry.
+                until(async || put(&writer, key, &value[batch..]).await.is_ok()).await;
             }
         }
         let revision = writer.status().await.unwrap().revision;

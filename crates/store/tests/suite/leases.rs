@@ -10,8 +10,8 @@ async fn leased(s: &Subject, name: &str, lease: i64) -> i64 {
 }
 
 pub(super) async fn expiry(s: &Subject) {
-    let lease = s.kv.lease_grant(0, 2).await.unwrap();
-    assert!(lease.id != 0 && lease.ttl_s >= 2);
+    let lease = s.kv.lease_grant(0, 10).await.unwrap();
+    assert!(lease.id != 0 && lease.ttl_s >= 10);
     leased(s, "/exp/b", lease.id).await;
     leased(s, "/exp/a", lease.id).await;
     let begin = s.put("/exp/c", "").await;
@@ -26,9 +26,9 @@ pub(super) async fn expiry(s: &Subject) {
 }
 
 pub(super) async fn keep_alive(s: &Subject) {
-    let lease = s.kv.lease_grant(0, 3).await.unwrap();
+    let lease = s.kv.lease_grant(0, 10).await.unwrap();
     leased(s, "/ka/a", lease.id).await;
-    for _ in 0..3 {
+    for _ in 0..6 {
         (s.advance)(Duration::from_secs(2)).await;
         assert_eq!(s.kv.lease_keep_alive(lease.id).await, Ok(lease));
     }
