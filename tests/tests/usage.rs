@@ -31,11 +31,15 @@ async fn kubelet_and_api_report_usage() -> Result<()> {
     cluster.ready_pod("default", "spin").await?;
 
     let node = "/api/v1/nodes/node-1/proxy";
-    let summary = json(&cluster, &format!("{node}/stats/summary")).await?;
-    let pods = summary["pods"].as_array().context("no pods")?;
-    let spin = pods.iter().find(|pod| pod["podRef"]["name"] == "spin").context("no stats for spin")?;
-    let cores = spin["containers"][0]["cpu"]["usageNanoCores"].as_u64().unwrap_or(0);
-    ensure!(cores > 50_000_000, "a spinning guest uses {cores} nanocores");
+    let summary = eventually("the spinning guest to use CPU", || async {
+        let summary = json(&cluster, &format!("{node}/stats/summary")).await?;
+        let pods = summary["pods"].as_array().context("no pods")?;
+        let spin = pods.iter().find(|pod| pod["podRef"]["name"] == "spin").context("no stats for spin")?;
+        let cores = spin["containers"][0]["cpu"]["usageNanoCores"].as_u64().unwrap_or(0);
+        ensure!(cores > 50_000_000, "a spinning guest uses {cores} nanocores");
+        Ok(summary)
+    })
+    .await?;
     ensure!(summary["node"]["fs"]["capacityBytes"].as_u64().is_some_and(|bytes| bytes > 0), "{summary}");
     let resource = text(&cluster, &format!("{node}/metrics/resource")).await?;
     let series = "container_cpu_usage_seconds_total{container=\"c\",namespace=\"default\",pod=\"spin\"}";
