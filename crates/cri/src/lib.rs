@@ -17,7 +17,6 @@
 
 mod channel;
 mod dial;
-mod grpc;
 mod services;
 mod socket;
 

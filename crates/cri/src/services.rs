@@ -5,13 +5,14 @@ use std::sync::Arc;
 
 use tonic::codegen::BoxStream;
 use tonic::service::Routes;
-use tonic::{Request, transport};
+use tonic::{Request, Response, Status, transport};
 
-use crate::Channel;
-use crate::grpc::{self, Client, Handler, Methods, Reply, Server};
 use crate::runtime::v1 as cri;
-use crate::runtime::v1::image_service_server::ImageService;
-use crate::runtime::v1::runtime_service_server::RuntimeService;
+use crate::runtime::v1::image_service_client::ImageServiceClient;
+use crate::runtime::v1::image_service_server::{ImageService, ImageServiceServer};
+use crate::runtime::v1::runtime_service_client::RuntimeServiceClient;
+use crate::runtime::v1::runtime_service_server::{RuntimeService, RuntimeServiceServer};
+use crate::{Channel, MESSAGE_BYTES_MAX};
 
 /// Any implementation of `runtime.v1.RuntimeService`.
 pub type Runtime = dyn RuntimeService<
@@ -41,181 +42,153 @@ impl Services {
     /// The services of a runtime behind a socket.
     #[must_use]
     pub fn remote(channel: transport::Channel) -> Self {
-        let client = Arc::new(Client::new(channel.clone()));
-        Self { runtime: client.clone(), images: client, network: Channel::Socket(channel) }
+        let runtime = RuntimeServiceClient::new(channel.clone()).max_decoding_message_size(MESSAGE_BYTES_MAX);
+        let images = ImageServiceClient::new(channel.clone()).max_decoding_message_size(MESSAGE_BYTES_MAX);
+        Self {
+            runtime: Arc::new(Remote(runtime)),
+            images: Arc::new(Remote(images)),
+            network: Channel::Socket(channel),
+        }
     }
 }
 
 /// Adds the gRPC servers of a runtime's two services to `routes`.
 #[must_use]
 pub fn add_routes(routes: Routes, runtime: Arc<Runtime>, images: Arc<Images>) -> Routes {
-    routes.add_service(Server(runtime)).add_service(Server(images))
+    let runtime = RuntimeServiceServer::new(Local(runtime))
+        .max_decoding_message_size(MESSAGE_BYTES_MAX)
+        .max_encoding_message_size(MESSAGE_BYTES_MAX);
+    let images = ImageServiceServer::new(Local(images))
+        .max_decoding_message_size(MESSAGE_BYTES_MAX)
+        .max_encoding_message_size(MESSAGE_BYTES_MAX);
+    routes.add_service(runtime).add_service(images)
 }
 
-/// The HTTP path of a method.
-macro_rules! path {
-    ($service:ident, $rpc:ident) => {
-        concat!("/runtime.v1.", stringify!($service), "/", stringify!($rpc))
-    };
-}
+/// Adapts a gRPC client to its service trait.
+struct Remote<C>(C);
 
-/// Implements a service for [`Client`], and [`Methods`] for its trait object. Lists unary methods first, then
-/// server-streaming ones, each with its name in the protocol and in Rust.
-macro_rules! service {
+/// Adapts a trait object to tonic's servers, which need a sized type.
+struct Local<S: ?Sized>(Arc<S>);
+
+type Reply<T> = Result<Response<T>, Status>;
+
+/// Implements a service by forwarding to its client, and to its trait object. Lists unary methods first, then
+/// server-streaming ones.
+macro_rules! forward_service {
     (
-        $service:ident as $object:ident
-        { $($rpc:ident: $method:ident($request:ident) -> $reply:ident,)* }
-        { $($list_rpc:ident: $list:ident($list_request:ident) -> $item:ident as $stream:ident,)* }
+        $service:ident by $client:ident and $object:ident
+        { $($method:ident($request:ident) -> $reply:ident,)* }
+        { $($list:ident($list_request:ident) -> $item:ident as $stream:ident,)* }
     ) => {
         #[tonic::async_trait]
-        impl $service for Client {
+        impl $service for Remote<$client<transport::Channel>> {
             $(type $stream = BoxStream<cri::$item>;)*
 
             $(async fn $method(&self, request: Request<cri::$request>) -> Reply<cri::$reply> {
-                let request = grpc::encode_request(request);
-                grpc::decode_response(self.unary(path!($service, $rpc), request).await?)
+                self.0.clone().$method(request).await
             })*
 
             $(async fn $list(&self, request: Request<cri::$list_request>) -> Reply<Self::$stream> {
-                let request = grpc::encode_request(request);
-                let response = self.server_streaming(path!($service, $list_rpc), request).await?;
-                Ok(response.map(grpc::decode_stream))
+                Ok(self.0.clone().$list(request).await?.map(|items| Box::pin(items) as _))
             })*
         }
 
-        impl Methods for $object {
-            const NAME: &'static str = concat!("runtime.v1.", stringify!($service));
+        #[tonic::async_trait]
+        impl $service for Local<$object> {
+            $(type $stream = BoxStream<cri::$item>;)*
 
-            fn handler(path: &str) -> Option<Handler<Self>> {
-                Some(match path {
-                    $(path!($service, $rpc) => |service, request| Box::pin(async move {
-                        service.$method(grpc::decode_request(request)?).await.map(grpc::encode_response)
-                    }),)*
-                    $(path!($service, $list_rpc) => |service, request| Box::pin(async move {
-                        Ok(service.$list(grpc::decode_request(request)?).await?.map(grpc::encode_stream))
-                    }),)*
-                    _ => return None,
-                })
-            }
+            $(async fn $method(&self, request: Request<cri::$request>) -> Reply<cri::$reply> {
+                self.0.$method(request).await
+            })*
+
+            $(async fn $list(&self, request: Request<cri::$list_request>) -> Reply<Self::$stream> {
+                self.0.$list(request).await
+            })*
         }
     };
 }
 
-service! {
-    RuntimeService as Runtime
+forward_service! {
+    RuntimeService by RuntimeServiceClient and Runtime
     {
-        Version: version(VersionRequest) -> VersionResponse,
-        Status: status(StatusRequest) -> StatusResponse,
-        RuntimeConfig: runtime_config(RuntimeConfigRequest) -> RuntimeConfigResponse,
-        UpdateRuntimeConfig: update_runtime_config(UpdateRuntimeConfigRequest) -> UpdateRuntimeConfigResponse,
-        RunPodSandbox: run_pod_sandbox(RunPodSandboxRequest) -> RunPodSandboxResponse,
-        StopPodSandbox: stop_pod_sandbox(StopPodSandboxRequest) -> StopPodSandboxResponse,
-        RemovePodSandbox: remove_pod_sandbox(RemovePodSandboxRequest) -> RemovePodSandboxResponse,
-        PodSandboxStatus: pod_sandbox_status(PodSandboxStatusRequest) -> PodSandboxStatusResponse,
-        ListPodSandbox: list_pod_sandbox(ListPodSandboxRequest) -> ListPodSandboxResponse,
-        UpdatePodSandboxResources: update_pod_sandbox_resources(UpdatePodSandboxResourcesRequest)
-            -> UpdatePodSandboxResourcesResponse,
-        CreateContainer: create_container(CreateContainerRequest) -> CreateContainerResponse,
-        StartContainer: start_container(StartContainerRequest) -> StartContainerResponse,
-        StopContainer: stop_container(StopContainerRequest) -> StopContainerResponse,
-        RemoveContainer: remove_container(RemoveContainerRequest) -> RemoveContainerResponse,
-        ListContainers: list_containers(ListContainersRequest) -> ListContainersResponse,
-        ContainerStatus: container_status(ContainerStatusRequest) -> ContainerStatusResponse,
-        UpdateContainerResources: update_container_resources(UpdateContainerResourcesRequest)
-            -> UpdateContainerResourcesResponse,
-        ReopenContainerLog: reopen_container_log(ReopenContainerLogRequest) -> ReopenContainerLogResponse,
-        CheckpointContainer: checkpoint_container(CheckpointContainerRequest) -> CheckpointContainerResponse,
-        ExecSync: exec_sync(ExecSyncRequest) -> ExecSyncResponse,
-        Exec: exec(ExecRequest) -> ExecResponse,
-        Attach: attach(AttachRequest) -> AttachResponse,
-        PortForward: port_forward(PortForwardRequest) -> PortForwardResponse,
-        ContainerStats: container_stats(ContainerStatsRequest) -> ContainerStatsResponse,
-        ListContainerStats: list_container_stats(ListContainerStatsRequest) -> ListContainerStatsResponse,
-        PodSandboxStats: pod_sandbox_stats(PodSandboxStatsRequest) -> PodSandboxStatsResponse,
-        ListPodSandboxStats: list_pod_sandbox_stats(ListPodSandboxStatsRequest)
-            -> ListPodSandboxStatsResponse,
-        ListMetricDescriptors: list_metric_descriptors(ListMetricDescriptorsRequest)
-            -> ListMetricDescriptorsResponse,
-        ListPodSandboxMetrics: list_pod_sandbox_metrics(ListPodSandboxMetricsRequest)
-            -> ListPodSandboxMetricsResponse,
+        version(VersionRequest) -> VersionResponse,
+        status(StatusRequest) -> StatusResponse,
+        runtime_config(RuntimeConfigRequest) -> RuntimeConfigResponse,
+        update_runtime_config(UpdateRuntimeConfigRequest) -> UpdateRuntimeConfigResponse,
+        run_pod_sandbox(RunPodSandboxRequest) -> RunPodSandboxResponse,
+        stop_pod_sandbox(StopPodSandboxRequest) -> StopPodSandboxResponse,
+        remove_pod_sandbox(RemovePodSandboxRequest) -> RemovePodSandboxResponse,
+        pod_sandbox_status(PodSandboxStatusRequest) -> PodSandboxStatusResponse,
+        list_pod_sandbox(ListPodSandboxRequest) -> ListPodSandboxResponse,
+        update_pod_sandbox_resources(UpdatePodSandboxResourcesRequest) -> UpdatePodSandboxResourcesResponse,
+        create_container(CreateContainerRequest) -> CreateContainerResponse,
+        start_container(StartContainerRequest) -> StartContainerResponse,
+        stop_container(StopContainerRequest) -> StopContainerResponse,
+        remove_container(RemoveContainerRequest) -> RemoveContainerResponse,
+        list_containers(ListContainersRequest) -> ListContainersResponse,
+        container_status(ContainerStatusRequest) -> ContainerStatusResponse,
+        update_container_resources(UpdateContainerResourcesRequest) -> UpdateContainerResourcesResponse,
+        reopen_container_log(ReopenContainerLogRequest) -> ReopenContainerLogResponse,
+        checkpoint_container(CheckpointContainerRequest) -> CheckpointContainerResponse,
+        exec_sync(ExecSyncRequest) -> ExecSyncResponse,
+        exec(ExecRequest) -> ExecResponse,
+        attach(AttachRequest) -> AttachResponse,
+        port_forward(PortForwardRequest) -> PortForwardResponse,
+        container_stats(ContainerStatsRequest) -> ContainerStatsResponse,
+        list_container_stats(ListContainerStatsRequest) -> ListContainerStatsResponse,
+        pod_sandbox_stats(PodSandboxStatsRequest) -> PodSandboxStatsResponse,
+        list_pod_sandbox_stats(ListPodSandboxStatsRequest) -> ListPodSandboxStatsResponse,
+        list_metric_descriptors(ListMetricDescriptorsRequest) -> ListMetricDescriptorsResponse,
+        list_pod_sandbox_metrics(ListPodSandboxMetricsRequest) -> ListPodSandboxMetricsResponse,
     }
     {
-        StreamPodSandboxes: stream_pod_sandboxes(StreamPodSandboxesRequest)
+        stream_pod_sandboxes(StreamPodSandboxesRequest)
             -> StreamPodSandboxesResponse as StreamPodSandboxesStream,
-        StreamContainers: stream_containers(StreamContainersRequest)
-            -> StreamContainersResponse as StreamContainersStream,
-        StreamContainerStats: stream_container_stats(StreamContainerStatsRequest)
+        stream_containers(StreamContainersRequest) -> StreamContainersResponse as StreamContainersStream,
+        stream_container_stats(StreamContainerStatsRequest)
             -> StreamContainerStatsResponse as StreamContainerStatsStream,
-        StreamPodSandboxStats: stream_pod_sandbox_stats(StreamPodSandboxStatsRequest)
+        stream_pod_sandbox_stats(StreamPodSandboxStatsRequest)
             -> StreamPodSandboxStatsResponse as StreamPodSandboxStatsStream,
-        GetContainerEvents: get_container_events(GetEventsRequest)
-            -> ContainerEventResponse as GetContainerEventsStream,
-        StreamPodSandboxMetrics: stream_pod_sandbox_metrics(StreamPodSandboxMetricsRequest)
+        get_container_events(GetEventsRequest) -> ContainerEventResponse as GetContainerEventsStream,
+        stream_pod_sandbox_metrics(StreamPodSandboxMetricsRequest)
             -> StreamPodSandboxMetricsResponse as StreamPodSandboxMetricsStream,
     }
 }
 
-service! {
-    ImageService as Images
+forward_service! {
+    ImageService by ImageServiceClient and Images
     {
-        ListImages: list_images(ListImagesRequest) -> ListImagesResponse,
-        ImageStatus: image_status(ImageStatusRequest) -> ImageStatusResponse,
-        PullImage: pull_image(PullImageRequest) -> PullImageResponse,
-        RemoveImage: remove_image(RemoveImageRequest) -> RemoveImageResponse,
-        ImageFsInfo: image_fs_info(ImageFsInfoRequest) -> ImageFsInfoResponse,
+        list_images(ListImagesRequest) -> ListImagesResponse,
+        image_status(ImageStatusRequest) -> ImageStatusResponse,
+        pull_image(PullImageRequest) -> PullImageResponse,
+        remove_image(RemoveImageRequest) -> RemoveImageResponse,
+        image_fs_info(ImageFsInfoRequest) -> ImageFsInfoResponse,
     }
     {
-        StreamImages: stream_images(StreamImagesRequest) -> StreamImagesResponse as StreamImagesStream,
+        stream_images(StreamImagesRequest) -> StreamImagesResponse as StreamImagesStream,
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use bytes::Bytes;
     use tonic::Code;
 
     use super::*;
 
-    /// Serves both services on a socket in `directory`. They forward to a runtime that does not exist.
-    async fn connect_to_server(directory: &std::path::Path) -> Client {
-        let absent = Services::remote(crate::connect_lazy(&directory.join("absent.sock")));
-        let routes = add_routes(Routes::default(), absent.runtime, absent.images);
-        let incoming = crate::bind(directory.join("cri.sock")).await.unwrap();
-        tokio::spawn(incoming.serve(routes, Box::pin(std::future::pending())));
-        Client::new(crate::connect(directory.join("cri.sock")).await.unwrap())
-    }
-
-    #[test]
-    fn every_method_of_the_protocol_has_a_handler() {
-        let (mut service, mut methods) = ("", 0);
-        for line in include_str!("../../../proto/runtime/v1/api.proto").lines() {
-            match line.trim().split([' ', '(']).collect::<Vec<_>>()[..] {
-                ["service", name, ..] => service = name,
-                ["rpc", name, ..] => {
-                    let path = format!("/runtime.v1.{service}/{name}");
-                    assert!(Runtime::handler(&path).is_some() != Images::handler(&path).is_some(), "{path}");
-                    methods += 1;
-                }
-                _ => {}
-            }
-        }
-        assert!(methods > 0);
-    }
-
     #[tokio::test]
-    async fn a_failed_call_has_the_code_that_grpc_specifies() {
+    async fn server_enforces_message_size_limit() {
         let directory = tempfile::tempdir().unwrap();
-        let client = connect_to_server(directory.path()).await;
-        let too_large = vec![0; crate::MESSAGE_BYTES_MAX + 1];
-        for (path, message, code) in [
-            ("/runtime.v1.RuntimeService/Version", Vec::new(), Code::Unavailable),
-            ("/runtime.v1.ImageService/StreamImages", Vec::new(), Code::Unavailable),
-            ("/runtime.v1.RuntimeService/Reboot", Vec::new(), Code::Unimplemented),
-            ("/runtime.v1.RuntimeService/Version", vec![0xff], Code::Internal),
-            ("/runtime.v1.RuntimeService/Version", too_large, Code::OutOfRange),
-        ] {
-            let status = client.unary(path, Request::new(Bytes::from(message))).await.unwrap_err();
-            assert_eq!(status.code(), code, "{path}: {status}");
+        let socket = directory.path().join("cri.sock");
+        // Accepted calls are forwarded to a runtime that does not exist.
+        let absent = Services::remote(crate::connect_lazy(&directory.path().join("absent.sock")));
+        let routes = add_routes(Routes::default(), absent.runtime, absent.images);
+        tokio::spawn(crate::bind(&socket).await.unwrap().serve(routes, std::future::pending()));
+        let client = Services::remote(crate::connect(&socket).await.unwrap());
+        for (bytes, code) in
+            [(MESSAGE_BYTES_MAX / 2, Code::Unavailable), (MESSAGE_BYTES_MAX, Code::OutOfRange)]
+        {
+            let request = Request::new(cri::VersionRequest { version: "v".repeat(bytes) });
+            assert_eq!(client.runtime.version(request).await.unwrap_err().code(), code);
         }
     }
 }

@@ -15,7 +15,6 @@ use hyper_util::rt::TokioIo;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::{UnixListener, UnixStream};
 use tokio_stream::Stream;
-use tonic::codegen::BoxFuture;
 use tonic::service::Routes;
 use tonic::transport::{Channel, Endpoint, Server, Uri};
 
@@ -93,7 +92,6 @@ where
 
 /// Returns a channel that connects on its first call and reconnects after the runtime restarts.
 pub fn connect_lazy(endpoint: &Path) -> Channel {
-    // Not generic, or each caller's crate would compile a separate HTTP/2 client.
     let connector = Connector::new(socket_path(endpoint));
     channel_options().connect_with_connector_lazy(tower::service_fn(move |_: Uri| connector.clone().open()))
 }
@@ -134,13 +132,12 @@ impl Incoming {
     ///
     /// # Errors
     /// When the gRPC server fails.
-    pub fn serve(
+    pub async fn serve(
         self,
         routes: Routes,
-        shutdown: Pin<Box<dyn Future<Output = ()> + Send>>,
-    ) -> BoxFuture<(), tonic::transport::Error> {
-        // Not generic, so that the server is compiled here, where it shares HTTP/2 with the client.
-        Box::pin(Server::builder().add_routes(routes).serve_with_incoming_shutdown(self, shutdown))
+        shutdown: impl Future<Output = ()>,
+    ) -> Result<(), tonic::transport::Error> {
+        Server::builder().add_routes(routes).serve_with_incoming_shutdown(self, shutdown).await
     }
 }
 

@@ -110,7 +110,7 @@ impl Service {
             shutdown.cancelled().await;
             stop_streams.cancel();
         };
-        let serving = incoming.serve(self.routes, Box::pin(stopping));
+        let serving = incoming.serve(self.routes, stopping);
         // Do not wait indefinitely for clients to disconnect.
         let drain_deadline = async {
             stop.cancelled().await;
