@@ -10,7 +10,6 @@ use coracle_plan::gateway::api::objects::{
     BackendTlsPolicy, GROUP, Gateway, GatewayClass, GrpcRoute, HttpRoute, ListenerSet, Objects,
     ReferenceGrant, TlsRoute,
 };
-use futures::future::BoxFuture;
 use futures::stream::{BoxStream, StreamExt as _, select_all};
 use k8s_openapi::api::core::v1::{Namespace, Node, NodeAddress, Service};
 
@@ -52,11 +51,7 @@ pub async fn is_used(client: &kube::Client, informers: &Informers) -> bool {
 }
 
 /// Waits until [`is_used`]; never returns if the informers have shut down.
-pub fn wait_until_used<'a>(client: &'a kube::Client, informers: &'a Informers) -> BoxFuture<'a, ()> {
-    Box::pin(watch_until_used(client, informers))
-}
-
-async fn watch_until_used(client: &kube::Client, informers: &Informers) {
+pub async fn wait_until_used(client: &kube::Client, informers: &Informers) {
     let mut gateways = changes(&informers.get::<Gateway>(), |_| true);
     if gateways.next().await.is_some() {
         let mut both = select_all([gateways, changes(&informers.get::<GatewayClass>(), |_| true)]);
@@ -81,7 +76,7 @@ pub fn watch_when_used(client: kube::Client, informers: Informers) -> BoxStream<
 
 impl GatewayApi {
     /// Starts the informers and waits for them to sync.
-    pub fn start<'a>(client: &'a kube::Client, informers: &Informers) -> BoxFuture<'a, Self> {
+    pub async fn start(client: &kube::Client, informers: &Informers) -> Self {
         let api = Self {
             classes: informers.get(),
             gateways: informers.get(),
@@ -95,20 +90,18 @@ impl GatewayApi {
             namespaces: informers.get(),
             nodes: informers.get(),
         };
-        Box::pin(async move {
-            tokio::join!(
-                synced_or_absent(client, &api.listener_sets),
-                synced_or_absent(client, &api.http_routes),
-                synced_or_absent(client, &api.grpc_routes),
-                synced_or_absent(client, &api.tls_routes),
-                synced_or_absent(client, &api.grants),
-                synced_or_absent(client, &api.policies),
-                api.services.synced(),
-                api.namespaces.synced(),
-                api.nodes.synced(),
-            );
-            api
-        })
+        tokio::join!(
+            synced_or_absent(client, &api.listener_sets),
+            synced_or_absent(client, &api.http_routes),
+            synced_or_absent(client, &api.grpc_routes),
+            synced_or_absent(client, &api.tls_routes),
+            synced_or_absent(client, &api.grants),
+            synced_or_absent(client, &api.policies),
+            api.services.synced(),
+            api.namespaces.synced(),
+            api.nodes.synced(),
+        );
+        api
     }
 
     /// A snapshot of the cached objects.

@@ -70,8 +70,8 @@ pub fn api_message(error: &kube::Error) -> String {
     }
 }
 
-/// Sends a request and discards the body of the response. Unlike kube's methods, it is compiled once and not in
-/// every crate that calls it.
+/// Sends a request and discards the body of the response. The future is boxed so that long-lived callers, such
+/// as each node's lease loop, stay small between requests.
 ///
 /// # Errors
 /// If there is no response, or its status is an error.

@@ -86,20 +86,16 @@ impl Service {
     }
 
     /// Handles a request for which [`Service::serves`] is true.
-    pub fn handle(&self, api: Arc<dyn ApiServer>, request: Request<Body>) -> BoxFuture<'_, Response<Body>> {
-        // Boxed, so that the future is compiled here and not in the crate that awaits it.
-        Box::pin(async move {
-            let (parts, body) = request.into_parts();
-            if TicketedRequest::parse(&parts).is_some() {
-                let result =
-                    pages::serve(&*api, &self.sessions.vault, Request::from_parts(parts, body)).await;
-                return result.unwrap_or_else(|status| wire::failure(&status));
-            }
-            let result = self.route(api, parts, body).await;
-            let mut response = result.unwrap_or_else(|status| wire::failure(&status));
-            wire::set_header(&mut response, header::X_CONTENT_TYPE_OPTIONS, "nosniff");
-            response
-        })
+    pub async fn handle(&self, api: Arc<dyn ApiServer>, request: Request<Body>) -> Response<Body> {
+        let (parts, body) = request.into_parts();
+        if TicketedRequest::parse(&parts).is_some() {
+            let result = pages::serve(&*api, &self.sessions.vault, Request::from_parts(parts, body)).await;
+            return result.unwrap_or_else(|status| wire::failure(&status));
+        }
+        let result = self.route(api, parts, body).await;
+        let mut response = result.unwrap_or_else(|status| wire::failure(&status));
+        wire::set_header(&mut response, header::X_CONTENT_TYPE_OPTIONS, "nosniff");
+        response
     }
 
     async fn route(&self, api: Arc<dyn ApiServer>, parts: Parts, body: Body) -> HandlerResult {

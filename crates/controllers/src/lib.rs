@@ -54,7 +54,6 @@ use coracle_plan::controllers::nodeipam::Range;
 use coracle_plan::controllers::nodelifecycle::Zones;
 use coracle_util::clock::Clock;
 use futures::FutureExt as _;
-use futures::future::BoxFuture;
 use ipnet::Ipv4Net;
 use k8s_openapi::api::core::v1::Namespace;
 use k8s_openapi::api::networking::v1::Ingress;
@@ -170,12 +169,7 @@ impl Service {
     ///
     /// # Errors
     /// If the configuration is inconsistent or a controller panicked.
-    pub fn run(self, shutdown: CancellationToken) -> BoxFuture<'static, Result<(), Error>> {
-        // Compiled here, not in each crate that awaits it.
-        Box::pin(self.serve(shutdown))
-    }
-
-    async fn serve(self, shutdown: CancellationToken) -> Result<(), Error> {
+    pub async fn run(self, shutdown: CancellationToken) -> Result<(), Error> {
         let Config { cluster_cidr, node_mask, root_ca_pem, token_signer, acme, clock, .. } = self.config;
         let signer = self.config.signer.map(|signer| certificates::with_cluster_clock(signer, clock.clone()));
         if node_mask < cluster_cidr.prefix_len() || node_mask > 32 {

@@ -3,7 +3,6 @@
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _, DuplexStream};
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
-use tonic::codegen::BoxFuture;
 use tonic::{Code, Status, Streaming};
 
 use crate::Channel;
@@ -21,15 +20,7 @@ const FRAMES_MAX: usize = 4;
 ///
 /// # Errors
 /// The status returned by the network service.
-pub fn dial(
-    network: NodeNetworkClient<Channel>,
-    open: network::DialOpen,
-) -> BoxFuture<Option<DuplexStream>, Status> {
-    // Boxed so that the future is compiled here, not in each crate that awaits it.
-    Box::pin(open_stream(network, open))
-}
-
-async fn open_stream(
+pub async fn dial(
     mut network: NodeNetworkClient<Channel>,
     open: network::DialOpen,
 ) -> Result<Option<DuplexStream>, Status> {

@@ -36,7 +36,6 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use coracle_client::Informers;
-use futures::future::BoxFuture;
 use tokio_util::sync::CancellationToken;
 
 pub use crate::network::Network;
@@ -109,12 +108,9 @@ impl Service {
     ///
     /// # Errors
     /// [`Error::InformersEnded`].
-    pub fn run(self, shutdown: CancellationToken) -> BoxFuture<'static, Result<(), Error>> {
-        // Boxed so that it is compiled here, not in each crate that awaits it.
-        Box::pin(async move {
-            sync::run(self.config, self.clients, self.telemetry, &shutdown).await;
-            if shutdown.is_cancelled() { Ok(()) } else { Err(Error::InformersEnded) }
-        })
+    pub async fn run(self, shutdown: CancellationToken) -> Result<(), Error> {
+        sync::run(self.config, self.clients, self.telemetry, &shutdown).await;
+        if shutdown.is_cancelled() { Ok(()) } else { Err(Error::InformersEnded) }
     }
 }
 

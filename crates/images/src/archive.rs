@@ -6,7 +6,6 @@ use std::fs::File;
 use std::io::{self, Read, Write};
 use std::path::Path;
 
-use futures::future::BoxFuture;
 use serde_json::json;
 use tar::{Builder, EntryType, Header};
 
@@ -149,29 +148,21 @@ impl Puller {
         }
     }
 
-    /// Boxed, so that callers in other crates do not compile the assembly of an image again.
-    fn import_image<'a>(
-        &'a self,
-        entry: &'a Descriptor,
-        name: &'a Reference,
-    ) -> BoxFuture<'a, Result<ImageInfo, PullError>> {
-        Box::pin(async move {
-            let (mut id, mut body) = (entry.digest, self.read_document(&entry.digest)?);
-            if let Document::Index(index) = Document::parse(&body)? {
-                id = form::select_manifest(&index)?.digest;
-                body = self.read_document(&id)?;
-            }
-            let progress = Progress::default();
-            let fetcher =
-                Fetcher { inner: self.inner(), session: None, progress: &progress, purpose: Purpose::Run };
-            let image =
-                assemble(&fetcher, body.into(), id, references_to_store(name, entry.digest, id)).await?;
-            let ingest = self.store().ingest_dir()?;
-            for digest in [entry.digest, id] {
-                disk::remove(&ingest.join(digest.to_hex()))?;
-            }
-            Ok(image)
-        })
+    async fn import_image(&self, entry: &Descriptor, name: &Reference) -> Result<ImageInfo, PullError> {
+        let (mut id, mut body) = (entry.digest, self.read_document(&entry.digest)?);
+        if let Document::Index(index) = Document::parse(&body)? {
+            id = form::select_manifest(&index)?.digest;
+            body = self.read_document(&id)?;
+        }
+        let progress = Progress::default();
+        let fetcher =
+            Fetcher { inner: self.inner(), session: None, progress: &progress, purpose: Purpose::Run };
+        let image = assemble(&fetcher, body.into(), id, references_to_store(name, entry.digest, id)).await?;
+        let ingest = self.store().ingest_dir()?;
+        for digest in [entry.digest, id] {
+            disk::remove(&ingest.join(digest.to_hex()))?;
+        }
+        Ok(image)
     }
 
     fn read_document(&self, digest: &Digest) -> Result<Vec<u8>, PullError> {

@@ -4,7 +4,6 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use futures::future::BoxFuture;
 use serde_json::json;
 
 use crate::inspect::ModuleReport;
@@ -164,32 +163,29 @@ impl Puller {
         self.push_image(OciImage::of_module(module), target, credentials, progress).await
     }
 
-    /// Boxed, so that callers in other crates do not compile the registry client again.
-    fn push_image<'a>(
-        &'a self,
+    async fn push_image(
+        &self,
         parts: OciImage,
-        target: &'a str,
-        credentials: &'a Credentials,
-        progress: &'a Progress,
-    ) -> BoxFuture<'a, Result<Digest, PushError>> {
-        Box::pin(async move {
-            let name: Reference = target.parse().map_err(PullError::from)?;
-            let Some(tag) = name.tag().filter(|_| name.digest().is_none()) else {
-                return Err(PushError::ByDigest(name));
-            };
-            // Push only to the first server with the push capability.
-            let mut sessions = self.inner().sessions(&name, credentials, Capability::Push)?;
-            let session = sessions.swap_remove(0);
-            progress.add_total(parts.blobs.iter().map(|(_, payload)| payload.len()).sum());
-            for (digest, payload) in &parts.blobs {
-                if !session.has_blob(digest).await.map_err(PullError::from)? {
-                    session.upload(digest, payload).await.map_err(PullError::from)?;
-                }
-                progress.add_done(payload.len());
+        target: &str,
+        credentials: &Credentials,
+        progress: &Progress,
+    ) -> Result<Digest, PushError> {
+        let name: Reference = target.parse().map_err(PullError::from)?;
+        let Some(tag) = name.tag().filter(|_| name.digest().is_none()) else {
+            return Err(PushError::ByDigest(name));
+        };
+        // Push only to the first server with the push capability.
+        let mut sessions = self.inner().sessions(&name, credentials, Capability::Push)?;
+        let session = sessions.swap_remove(0);
+        progress.add_total(parts.blobs.iter().map(|(_, payload)| payload.len()).sum());
+        for (digest, payload) in &parts.blobs {
+            if !session.has_blob(digest).await.map_err(PullError::from)? {
+                session.upload(digest, payload).await.map_err(PullError::from)?;
             }
-            session.put_manifest(tag, &parts.media_type, parts.manifest).await.map_err(PullError::from)?;
-            Ok(parts.digest)
-        })
+            progress.add_done(payload.len());
+        }
+        session.put_manifest(tag, &parts.media_type, parts.manifest).await.map_err(PullError::from)?;
+        Ok(parts.digest)
     }
 }
 

@@ -78,7 +78,7 @@ impl Service {
     /// If the node API cannot listen. Later failures show in the Node's and the pods' statuses and are
     /// retried.
     pub fn run(self, shutdown: CancellationToken) -> BoxFuture<'static, Result<(), Error>> {
-        // Compiled here, not in each crate that awaits it.
+        // Boxed because each wrapping future would store another copy of this large one, for every node.
         Box::pin(serve(Box::new(self), shutdown))
     }
 }

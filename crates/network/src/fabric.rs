@@ -21,7 +21,6 @@ use std::time::Duration;
 
 use arc_swap::ArcSwap;
 use coracle_cri::network::v1::{Service, SyncRequest, SyncResponse};
-use futures::future::BoxFuture;
 use ipnet::{IpNet, Ipv4Net};
 use parking_lot::{Mutex, RwLock};
 use tokio::runtime::Handle;
@@ -180,12 +179,7 @@ impl Fabric {
     ///
     /// # Errors
     /// [`Error::Listen`] when the tunnel's socket cannot be used.
-    pub fn run(self, shutdown: CancellationToken) -> BoxFuture<'static, Result<(), Error>> {
-        // Boxed so that it is compiled here, not in each crate that awaits it.
-        Box::pin(self.serve(shutdown))
-    }
-
-    async fn serve(self, shutdown: CancellationToken) -> Result<(), Error> {
+    pub async fn run(self, shutdown: CancellationToken) -> Result<(), Error> {
         let served = match &self.inner.tunnels {
             Some(tunnels) => tunnels.accept(&shutdown).await,
             None => {
@@ -282,21 +276,12 @@ impl Fabric {
     ///
     /// # Errors
     /// As [`PodNet::connect`](crate::PodNet::connect), and [`Error::NameNotFound`].
-    pub fn dial_for_client<'a>(
-        &'a self,
-        client: IpAddr,
-        host: &'a str,
-        port: u16,
-    ) -> BoxFuture<'a, Result<Stream, Error>> {
-        Box::pin(async move {
-            let (from, to) =
-                (self.node_source(), SocketAddr::new(self.lookup_for_node(host).await?.to_canonical(), port));
-            let (io, load) = self.open_connection(Originator::Remote(client), from, to).await?;
-            let stream = Stream::new(io, from, to, None).with_load_guard(load);
-            stream
-                .into_current_runtime()
-                .map_err(|error| Error::Unreachable { to, reason: error.to_string() })
-        })
+    pub async fn dial_for_client(&self, client: IpAddr, host: &str, port: u16) -> Result<Stream, Error> {
+        let (from, to) =
+            (self.node_source(), SocketAddr::new(self.lookup_for_node(host).await?.to_canonical(), port));
+        let (io, load) = self.open_connection(Originator::Remote(client), from, to).await?;
+        let stream = Stream::new(io, from, to, None).with_load_guard(load);
+        stream.into_current_runtime().map_err(|error| Error::Unreachable { to, reason: error.to_string() })
     }
 
     /// Connects to a sandbox's own loopback, as `kubectl port-forward` does.

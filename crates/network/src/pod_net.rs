@@ -1,14 +1,11 @@
 //! A pod's side of the fabric. [`PodNet`] is what the runtime gives to the guests of a
 //! sandbox; everything they may do to the network goes through it.
-//!
-//! Large futures are boxed, or the runtime would compile the routing and the tunnels again.
 
 use std::fmt;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 
-use futures::future::BoxFuture;
 use tokio::sync::mpsc;
 use tokio_util::sync::DropGuard;
 
@@ -136,11 +133,9 @@ impl PodNet {
     /// # Errors
     /// [`Error::ConnectionRefused`], [`Error::TimedOut`], [`Error::Unreachable`],
     /// [`Error::AccessDenied`], [`Error::PortsExhausted`], [`Error::Detached`].
-    pub fn connect(&self, to: SocketAddr) -> BoxFuture<'_, Result<Stream, Error>> {
-        Box::pin(async move {
-            let stream = self.fabric.connect_from(&self.pod, to, None).await?;
-            Ok(stream.with_traffic_counter(self.traffic.as_ref()))
-        })
+    pub async fn connect(&self, to: SocketAddr) -> Result<Stream, Error> {
+        let stream = self.fabric.connect_from(&self.pod, to, None).await?;
+        Ok(stream.with_traffic_counter(self.traffic.as_ref()))
     }
 
     /// Resolves a name as this pod's resolver would: addresses as text, `localhost`, the
@@ -148,8 +143,8 @@ impl PodNet {
     ///
     /// # Errors
     /// [`Error::NameNotFound`], [`Error::Detached`].
-    pub fn lookup<'a>(&'a self, name: &'a str) -> BoxFuture<'a, Result<Vec<IpAddr>, Error>> {
-        Box::pin(self.fabric.lookup_from(&self.pod, name))
+    pub async fn lookup(&self, name: &str) -> Result<Vec<IpAddr>, Error> {
+        self.fabric.lookup_from(&self.pod, name).await
     }
 
     /// Detaches the pod: its address is released, listeners close, and further binds and connects fail.
@@ -194,12 +189,10 @@ impl BoundSocket {
     ///
     /// # Errors
     /// As [`PodNet::connect`].
-    pub fn connect(self, to: SocketAddr) -> BoxFuture<'static, Result<Stream, Error>> {
-        Box::pin(async move {
-            let Self { net, lease } = self;
-            let stream = net.fabric.connect_from(&net.pod, to, Some(lease)).await?;
-            Ok(stream.with_traffic_counter(net.traffic.as_ref()))
-        })
+    pub async fn connect(self, to: SocketAddr) -> Result<Stream, Error> {
+        let Self { net, lease } = self;
+        let stream = net.fabric.connect_from(&net.pod, to, Some(lease)).await?;
+        Ok(stream.with_traffic_counter(net.traffic.as_ref()))
     }
 }
 

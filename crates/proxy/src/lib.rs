@@ -36,7 +36,7 @@ use coracle_plan::networkpolicy::Rules;
 use coracle_plan::object;
 use coracle_plan::scale_to_zero::ACTIVATION;
 use coracle_plan::services::{self, Routing, SERVICE_NAME, affects_routing, routing};
-use futures::future::{BoxFuture, OptionFuture};
+use futures::future::OptionFuture;
 use k8s_openapi::api::core::v1::{Node, Service as KubeService};
 use k8s_openapi::api::discovery::v1::EndpointSlice;
 use tokio::sync::watch;
@@ -120,16 +120,12 @@ impl Service {
     ///
     /// # Errors
     /// [`Error::InformersEnded`].
-    pub fn run(self, shutdown: CancellationToken) -> BoxFuture<'static, Result<(), Error>> {
-        // Compiled here, not in each crate that awaits it.
-        Box::pin(self.serve(shutdown))
-    }
-
-    async fn serve(self, shutdown: CancellationToken) -> Result<(), Error> {
+    pub async fn run(self, shutdown: CancellationToken) -> Result<(), Error> {
         let cluster = Cluster::new(&self.informers, self.directory);
         let policies = Policies::new(&self.informers);
         let checkpoint = self.config.checkpoint.clone().map(|path| Arc::new(Checkpoint::new(path)));
-        let work = async {
+        // Boxed to keep this large future off the stack.
+        let work = Box::pin(async {
             let proxy = Proxy::new(self.config, cluster, policies, self.client, checkpoint.clone());
             tokio::select! {
                 biased;
@@ -137,7 +133,7 @@ impl Service {
                 () = proxy.restore() => {}
             }
             proxy.run().await;
-        };
+        });
         let saving = async {
             match &checkpoint {
                 Some(checkpoint) => checkpoint.save_loop().await,

@@ -7,7 +7,6 @@ use std::time::Duration;
 use coracle_cri::{Channel, Services};
 use coracle_images::Puller;
 use coracle_network::{Fabric, node_network_routes};
-use futures::future::BoxFuture;
 use tokio_util::sync::CancellationToken;
 use tonic::service::Routes;
 
@@ -95,12 +94,7 @@ impl Service {
     ///
     /// # Errors
     /// When the socket cannot be served.
-    pub fn run(self, shutdown: CancellationToken) -> BoxFuture<'static, Result<(), Error>> {
-        // Boxed so that the future is compiled here, not in each crate that awaits it.
-        Box::pin(self.serve(shutdown))
-    }
-
-    async fn serve(self, shutdown: CancellationToken) -> Result<(), Error> {
+    pub async fn run(self, shutdown: CancellationToken) -> Result<(), Error> {
         let stop = self.stop;
         // End all streams on any exit, or in-process clients would wait forever.
         let _stop_guard = stop.clone().drop_guard();

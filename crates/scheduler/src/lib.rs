@@ -14,7 +14,6 @@ mod reporter;
 
 use coracle_client::Informers;
 use coracle_client::events::Recorder;
-use futures::future::BoxFuture;
 use tokio_util::sync::CancellationToken;
 
 use crate::binder::Binder;
@@ -67,12 +66,7 @@ impl Service {
     ///
     /// # Errors
     /// [`Error::InformersStopped`].
-    pub fn run(self, shutdown: CancellationToken) -> BoxFuture<'static, Result<(), Error>> {
-        // Compiled here, not in each crate that awaits it.
-        Box::pin(self.serve(shutdown))
-    }
-
-    async fn serve(self, shutdown: CancellationToken) -> Result<(), Error> {
+    pub async fn run(self, shutdown: CancellationToken) -> Result<(), Error> {
         let sources = Sources::new(&self.informers);
         let work = async {
             sources.synced().await;

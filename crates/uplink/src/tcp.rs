@@ -5,7 +5,6 @@ use std::sync::LazyLock;
 use std::time::Duration;
 
 use coracle_util::host::is_loopback;
-use futures::future::BoxFuture;
 use http::Uri;
 use hyper_util::client::legacy::connect::HttpConnector;
 use hyper_util::client::legacy::connect::proxy::Tunnel;
@@ -33,11 +32,7 @@ static PROXIES: LazyLock<Matcher> = LazyLock::new(Matcher::from_env);
 ///
 /// # Errors
 /// If connecting fails. The message names the proxy if one was used.
-pub fn connect(url: Uri, dead_peer_timeout: Duration) -> BoxFuture<'static, io::Result<TcpStream>> {
-    Box::pin(dial(url, dead_peer_timeout))
-}
-
-async fn dial(url: Uri, dead_peer_timeout: Duration) -> io::Result<TcpStream> {
+pub async fn connect(url: Uri, dead_peer_timeout: Duration) -> io::Result<TcpStream> {
     let keepalive = dead_peer_timeout / (KEEPALIVE_PROBES + 1);
     let mut tcp = HttpConnector::new();
     tcp.enforce_http(false);

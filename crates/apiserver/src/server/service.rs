@@ -91,12 +91,7 @@ impl Service {
     ///
     /// # Errors
     /// [`Error::Registry`] and [`Error::Bootstrap`] at start; afterward none.
-    pub fn run(self, shutdown: CancellationToken) -> BoxFuture<'static, Result<(), Error>> {
-        // Compiled here, not in each crate that awaits it.
-        Box::pin(self.serve(shutdown))
-    }
-
-    async fn serve(self, shutdown: CancellationToken) -> Result<(), Error> {
+    pub async fn run(self, shutdown: CancellationToken) -> Result<(), Error> {
         let Self { config, kv, listener, mount_listener, registry, handle } = self;
         let address = handle.local_addr;
         let listener = TcpListener::from_std(listener).map_err(|source| Error::Listen { address, source })?;

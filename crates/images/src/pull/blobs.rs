@@ -9,7 +9,6 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
-use futures::future::BoxFuture;
 use http::StatusCode;
 use http::header::CONTENT_RANGE;
 use http_body_util::BodyExt;
@@ -183,21 +182,17 @@ async fn receive(
 }
 
 /// Downloads a blob into an existing file, without retries or digest verification.
-pub(crate) fn download_to<'a>(
-    session: &'a Session,
-    descriptor: &'a Descriptor,
-    to: &'a Path,
-) -> BoxFuture<'a, Result<(), PullError>> {
-    // Boxed, so that callers in other crates do not compile the registry client again.
-    Box::pin(async move {
-        let opened = OpenOptions::new().write(true).truncate(true).open(to);
-        let mut file = tokio::fs::File::from_std(opened.map_err(DiskError::new("write", to))?);
-        let (mut hasher, mut received) = (Hasher::default(), 0);
-        receive(session, descriptor, (&mut file, to), (&mut hasher, &mut received), &Progress::default())
-            .await?;
-        file.flush().await.map_err(DiskError::new("write", to))?;
-        Ok(())
-    })
+pub(crate) async fn download_to(
+    session: &Session,
+    descriptor: &Descriptor,
+    to: &Path,
+) -> Result<(), PullError> {
+    let opened = OpenOptions::new().write(true).truncate(true).open(to);
+    let mut file = tokio::fs::File::from_std(opened.map_err(DiskError::new("write", to))?);
+    let (mut hasher, mut received) = (Hasher::default(), 0);
+    receive(session, descriptor, (&mut file, to), (&mut hasher, &mut received), &Progress::default()).await?;
+    file.flush().await.map_err(DiskError::new("write", to))?;
+    Ok(())
 }
 
 /// Opens a fetched blob in the ingest directory or the store, where a concurrent pull may have moved it.

@@ -207,7 +207,7 @@ impl Fabric {
         from: SocketAddr,
         to: SocketAddr,
     ) -> BoxFuture<'a, Result<(Io, Option<ConnectionGuard>), Error>> {
-        // Boxed so that it is compiled here, not in each crate that awaits it.
+        // Boxed so that this large future does not inflate the future of every request that might connect.
         Box::pin(self.connect_service_or_address(originator, from, to))
     }
 

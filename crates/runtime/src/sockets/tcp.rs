@@ -235,7 +235,7 @@ impl HostTcpSocket for Sockets<'_> {
         }
         let connecting: Connecting = match std::mem::replace(&mut socket.state, State::Closed) {
             State::Unbound => Box::pin(async move { net.connect(peer).await }),
-            State::Bound(bound) => bound.connect(peer),
+            State::Bound(bound) => Box::pin(bound.connect(peer)),
             other => {
                 socket.state = other;
                 return Err(ErrorCode::InvalidState.into());

@@ -189,12 +189,7 @@ pub(super) const NOT_LEADER: u8 = 2;
 
 impl Embedded {
     /// Runs a call on the leader. If there is none, waits up to [`LEADER_WAIT`] for one.
-    pub(crate) fn call(&self, call: Call) -> BoxFuture<'_, Result<CallResponse, Error>> {
-        // Boxed, so that the future is compiled here and not in every crate that awaits it.
-        Box::pin(self.call_leader(call))
-    }
-
-    pub(super) async fn call_leader(&self, call: Call) -> Result<CallResponse, Error> {
+    pub(crate) async fn call(&self, call: Call) -> Result<CallResponse, Error> {
         let started_at = Instant::now();
         let deadline = started_at + REQUEST_TIMEOUT;
         let mut encoded: Option<(u8, Bytes)> = None;

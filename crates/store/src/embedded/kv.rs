@@ -42,7 +42,7 @@ impl Embedded {
             return Box::pin(self.read_txn(request)).await;
         }
         self.check_quota(&request).await?;
-        match self.call_leader(Call::Propose(Proposal::new(Command::Txn(request)))).await? {
+        match self.call(Call::Propose(Proposal::new(Command::Txn(request)))).await? {
             CallResponse::Reply(Reply::Txn(result)) => result,
             _ => Err(unexpected_response()),
         }

@@ -13,7 +13,6 @@ use std::{
     time::Duration,
 };
 
-use futures::future::BoxFuture;
 use openraft::{Config, Raft, ServerState, SnapshotPolicy, metrics::Metric};
 use tokio::{
     sync::{Semaphore, watch},
@@ -59,11 +58,13 @@ impl Embedded {
     ///
     /// # Errors
     /// When the directory is not writable, in use, of a newer version, or corrupt.
-    pub fn open(config: EmbeddedConfig) -> BoxFuture<'static, Result<Arc<Self>, OpenError>> {
-        // Boxed, so that the future is compiled here and not in every crate that awaits it.
-        match config.seed {
-            Some(seed) => Box::pin(runtime::seeded(seed, Self::open_inner(config))),
-            None => Box::pin(Self::open_inner(config)),
+    pub async fn open(config: EmbeddedConfig) -> Result<Arc<Self>, OpenError> {
+        let seed = config.seed;
+        // Boxed to keep this large future off the caller's stack.
+        let opening = Box::pin(Self::open_inner(config));
+        match seed {
+            Some(seed) => runtime::seeded(seed, opening).await,
+            None => opening.await,
         }
     }
 
@@ -192,11 +193,6 @@ impl Embedded {
     }
 
     pub(crate) fn spawn(&self, task: impl Future<Output = ()> + Send + 'static) {
-        self.spawn_boxed(Box::pin(task));
-    }
-
-    /// Not generic, so that it is compiled once for all tasks.
-    fn spawn_boxed(&self, task: BoxFuture<'static, ()>) {
         let closing = self.closing.clone();
         self.tasks.spawn(async move {
             tokio::select! {
@@ -210,12 +206,7 @@ impl Embedded {
     /// Stops serving, flushes the memtable, and releases the directory and the peer port. A leader first
     /// transfers leadership, if it can, and drains its in-flight writes. Watches end with
     /// [`Error::Closed`](crate::Error::Closed). May be called more than once.
-    pub fn shutdown(&self) -> BoxFuture<'_, ()> {
-        // Boxed, so that the future is compiled here and not in every crate that awaits it.
-        Box::pin(self.shutdown_inner())
-    }
-
-    async fn shutdown_inner(&self) {
+    pub async fn shutdown(&self) {
         self.stopping.store(true, Ordering::Release);
         if let Some(peers) = self.peers.clone().filter(|_| !self.closing.is_cancelled()) {
             self.step_down().await;

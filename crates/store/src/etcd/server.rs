@@ -4,7 +4,6 @@
 use std::{io, net::SocketAddr, sync::Arc, time::Duration};
 
 use coracle_util::coalesce::Coalescing;
-use futures::future::BoxFuture;
 use hyper::server::conn::http2;
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
 use rustls::ServerConfig;
@@ -135,12 +134,7 @@ impl Server {
     ///
     /// # Errors
     /// [`ServeError::Reflection`].
-    pub fn run(self, shutdown: CancellationToken) -> BoxFuture<'static, Result<(), ServeError>> {
-        // Boxed, so that the future is compiled here and not in every crate that awaits it.
-        Box::pin(self.serve(shutdown))
-    }
-
-    async fn serve(self, shutdown: CancellationToken) -> Result<(), ServeError> {
+    pub async fn run(self, shutdown: CancellationToken) -> Result<(), ServeError> {
         let Self { listener, tls, node, .. } = self;
         let dispatcher = build_dispatcher(&node).await?;
         let connections = TaskTracker::new();

@@ -5,7 +5,7 @@
 
 use std::{cell::Cell, fmt, future::Future, io, time::Duration};
 
-use futures::{FutureExt, future::BoxFuture};
+use futures::FutureExt;
 use openraft::{AsyncRuntime, OptionalSend, rt::deterministic_rng::DeterministicRng};
 
 /// openraft's tokio runtime. Only this path to it is deprecated, not the type.
@@ -66,12 +66,10 @@ impl AsyncRuntime for Runtime {
         T: Future + OptionalSend + 'static,
         T::Output: OptionalSend + 'static,
     {
-        // Boxed, so that tokio's task code is instantiated per output type and not per future.
-        let future: BoxFuture<'static, T::Output> = match next_seeded() {
-            Some(seed) => Box::pin(SEED.scope(Cell::new(seed), future)),
-            None => Box::pin(future),
-        };
-        Tokio::spawn(future)
+        match next_seeded() {
+            Some(seed) => Tokio::spawn(SEED.scope(Cell::new(seed), future)),
+            None => Tokio::spawn(future),
+        }
     }
 
     fn sleep(duration: Duration) -> Self::Sleep {

@@ -1,7 +1,6 @@
 //! The client side of an uplink: a handle that opens and accepts streams over the current connection.
 //!
 //! `session` is one connection, and `connection_manager` decides when to replace it.
-//! The futures that open streams are boxed, so that they are compiled here and not in each crate that awaits them.
 
 mod connection_manager;
 mod session;
@@ -11,7 +10,6 @@ use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures::future::BoxFuture;
 use parking_lot::Mutex;
 use tokio::sync::{mpsc, watch};
 use tokio_util::sync::CancellationToken;
@@ -156,29 +154,24 @@ impl Uplink {
     ///
     /// # Errors
     /// [`Error::Offline`], [`Error::Refused`]; [`Error::Unsupported`] in a server's own process.
-    pub fn open_api(&self) -> BoxFuture<'_, Result<BoxIo, Error>> {
-        Box::pin(async move {
-            match self.settled_state().await {
-                State::Unsupported(servers) => connect_any(&servers).await,
-                state => Ok(Box::new(state.opener()?.open(&StreamTarget::Api).await?) as BoxIo),
-            }
-        })
+    pub async fn open_api(&self) -> Result<BoxIo, Error> {
+        match self.settled_state().await {
+            State::Unsupported(servers) => connect_any(&servers).await,
+            state => Ok(Box::new(state.opener()?.open(&StreamTarget::Api).await?) as BoxIo),
+        }
     }
 
     /// A stream to a port of another node, relayed by one or two servers.
     ///
     /// # Errors
     /// Every kind of [`Error`].
-    pub fn open<'a>(&'a self, node: &'a str, port: Port) -> BoxFuture<'a, Result<BoxIo, Error>> {
-        Box::pin(async move {
-            match self.settled_state().await {
-                State::Local(open) => open(node.to_owned(), port).await,
-                state => {
-                    Ok(Box::new(state.opener()?.open(&StreamTarget::Node(node.to_owned(), port)).await?)
-                        as BoxIo)
-                }
+    pub async fn open(&self, node: &str, port: Port) -> Result<BoxIo, Error> {
+        match self.settled_state().await {
+            State::Local(open) => open(node.to_owned(), port).await,
+            state => {
+                Ok(Box::new(state.opener()?.open(&StreamTarget::Node(node.to_owned(), port)).await?) as BoxIo)
             }
-        })
+        }
     }
 
     /// Calls `updated` with the directory, and again after each change, across reconnects. Returns only if

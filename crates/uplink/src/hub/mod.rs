@@ -118,11 +118,7 @@ impl Hub {
     ///
     /// # Errors
     /// [`Error::NotConnected`], [`Error::Unresponsive`]; [`Error::Refused`] if a server is at its relay limit.
-    pub fn open<'a>(&'a self, node: &'a str, port: Port) -> BoxFuture<'a, Result<BoxIo, Error>> {
-        Box::pin(self.open_anywhere(node, port))
-    }
-
-    async fn open_anywhere(&self, node: &str, port: Port) -> Result<BoxIo, Error> {
+    pub async fn open(&self, node: &str, port: Port) -> Result<BoxIo, Error> {
         let mut here = Box::pin(self.open_here(node, port));
         let mut failure = Error::NotConnected { node: node.to_owned() };
         let mut attempts = FuturesUnordered::<BoxFuture<'_, _>>::new();
