@@ -1,4 +1,4 @@
-//! Byte streams. They are boxed, so that hyper and rustls are compiled for one type only.
+//! Byte streams. They are boxed, so that TCP, TLS and cluster network connections have one type.
 
 use std::io::{self, IoSlice, Write as _};
 use std::pin::Pin;

@@ -112,7 +112,7 @@ pub(crate) fn parse_stages(text: &str) -> Result<Vec<Stage>, InvalidSpec> {
     Ok(stages)
 }
 
-/// Parses via `Value`, for which the YAML parser is instantiated anyway.
+/// Parses YAML by converting it to JSON first, as Kubernetes does.
 fn parse<T: serde::de::DeserializeOwned>(text: &str) -> Result<T, InvalidSpec> {
     let value: Value =
         serde_saphyr::from_str(text).map_err(|error| InvalidSpec::Syntax(error.to_string()))?;

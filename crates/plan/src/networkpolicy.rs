@@ -26,7 +26,7 @@ use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
 use serde_json::Value;
 
 use crate::kubelet::static_pod::MIRROR;
-use crate::object::{Labels, annotation, from_value, selects};
+use crate::object::{Labels, annotation, selects};
 use crate::services::{Protocol, port_number, protocol};
 
 /// The rules that a node enforces for its pods.
@@ -347,7 +347,7 @@ impl From<&core::Pod> for Pod {
 /// # Errors
 /// If the JSON is not a pod.
 pub fn redact_pod(pod: &mut Value) -> serde_json::Result<()> {
-    *pod = serde_json::to_value(redacted(from_value(&pod.take())?))?;
+    *pod = serde_json::to_value(redacted(serde_json::from_value(pod.take())?))?;
     Ok(())
 }
 

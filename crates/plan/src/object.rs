@@ -10,7 +10,6 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::{
     LabelSelector, LabelSelectorRequirement, ObjectMeta, OwnerReference, Time,
 };
 use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
-use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 
 use crate::action::{Plan, TypedObject, Write};
@@ -18,16 +17,6 @@ use crate::reason::Reason;
 
 /// Labels as objects hold them.
 pub type Labels = BTreeMap<String, String>;
-
-/// Like [`serde_json::from_value`], but by way of text, as informers decode. Each further deserializer would
-/// compile the visitors of a pod and of all its parts again.
-pub(crate) fn from_value<T: DeserializeOwned>(value: &Value) -> serde_json::Result<T> {
-    serde_json::from_str(&value.to_string()).map_err(|error| {
-        // The position refers to intermediate text that users never see.
-        let position = format!(" at line {} column {}", error.line(), error.column());
-        serde::de::Error::custom(error.to_string().trim_end_matches(&position))
-    })
-}
 
 /// The object's controller reference.
 #[must_use]

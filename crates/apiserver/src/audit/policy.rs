@@ -116,8 +116,6 @@ impl Policy {
     ///
     /// # Errors
     /// If it is malformed, of the wrong kind, or has no rules.
-    // Inline, so that the caller compiles the large YAML deserializer, and does not optimize it (decision 14).
-    #[inline]
     pub fn parse(text: &str) -> Result<Self, PolicyError> {
         let policy: Self = serde_saphyr::from_str(text).map_err(PolicyError::Yaml)?;
         if (policy.api_version.as_str(), policy.kind.as_str()) != ("audit.k8s.io/v1", "Policy") {

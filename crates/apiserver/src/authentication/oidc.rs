@@ -198,8 +198,6 @@ impl Configuration {
     ///
     /// # Errors
     /// If it is malformed or of the wrong kind.
-    // Inline, so that the caller compiles the large YAML deserializer, and does not optimize it (decision 14).
-    #[inline]
     pub fn parse(text: &str) -> Result<Self, ConfigurationError> {
         let configuration: Self = serde_saphyr::from_str(text).map_err(ConfigurationError::Yaml)?;
         let version = configuration.api_version.strip_prefix("apiserver.config.k8s.io/");

@@ -131,8 +131,6 @@ impl Encryption {
     ///
     /// # Errors
     /// If it is invalid or uses an unsupported feature.
-    // Inline, so that the caller compiles the large YAML deserializer, and does not optimize it (decision 14).
-    #[inline]
     pub fn parse(text: &str) -> Result<Self, EncryptionError> {
         let config: Configuration = serde_saphyr::from_str(text)?;
         let is_known = matches!(config.api_version.as_str(), "apiserver.config.k8s.io/v1");

@@ -230,7 +230,7 @@ fn flush_on_jumps<Key: QueueKey>(clock: &Clock, queue: Queue<Key>) -> BoxFuture<
     })
 }
 
-/// A controller's type-erased tasks, so that this code is compiled only once.
+/// A controller's type-erased tasks.
 struct DriverTasks {
     name: &'static str,
     synced: Vec<BoxFuture<'static, ()>>,

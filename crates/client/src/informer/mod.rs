@@ -341,7 +341,7 @@ fn store_synced(store: Arc<Store>) -> BoxFuture<'static, ()> {
     Box::pin(async move { store.synced().await })
 }
 
-/// Not generic, so that the watch is compiled here and not in each crate that starts one.
+/// Starts the watch that keeps `store` up to date until `shutdown`.
 fn spawn_reflector(
     client: &kube::Client,
     selection: Selection,

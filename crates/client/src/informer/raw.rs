@@ -1,7 +1,7 @@
 //! Raw watch objects, parsed only as far as watching requires.
 //!
-//! The reflector, store and subscriptions are type-erased, so they are compiled once rather than per kind and
-//! crate; only the decode function differs.
+//! The reflector, store and subscriptions are type-erased, so one implementation serves every kind; only the
+//! decode function differs.
 
 use std::borrow::Cow;
 use std::fmt;

@@ -9,13 +9,6 @@ use std::any::Any;
 use std::collections::{BTreeMap, HashMap, HashSet};
 use std::sync::{Arc, Weak};
 
-use k8s_openapi::api::coordination::v1::Lease;
-use k8s_openapi::api::core::v1::{
-    ConfigMap, Endpoints, Namespace, Node, PersistentVolume, PersistentVolumeClaim, Pod, Secret, Service,
-};
-use k8s_openapi::api::discovery::v1::EndpointSlice;
-use k8s_openapi::api::networking::v1::{Ingress, IngressClass, NetworkPolicy};
-use k8s_openapi::api::storage::v1::StorageClass;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use kube::runtime::watcher::Event;
 use parking_lot::RwLock;
@@ -52,8 +45,7 @@ pub(super) fn downcast_filtered<K: Object>(erased: ErasedObject, filter: &Filter
 /// Decodes an object from JSON.
 pub(super) type Decode = fn(&str) -> Result<ErasedObject, serde_json::Error>;
 
-/// The [`Decode`] of `K`. Never inlined, or fully optimized crates would not use the ones in [`SHARED`].
-#[inline(never)]
+/// The [`Decode`] of `K`.
 pub(super) fn decode<K: Object>(json: &str) -> Result<ErasedObject, serde_json::Error> {
     Ok(Arc::new(serde_json::from_str::<K>(json)?))
 }
@@ -71,27 +63,6 @@ fn with_transition_times(json: &str) -> Result<String, serde_json::Error> {
     }
     Ok(object.to_string())
 }
-
-/// Instantiates the decoders that several components use. Dependent crates reuse these instances instead of
-/// each compiling their own.
-#[used]
-static SHARED: [Decode; 15] = [
-    decode::<ConfigMap>,
-    decode::<Endpoints>,
-    decode::<EndpointSlice>,
-    decode::<Ingress>,
-    decode::<IngressClass>,
-    decode::<Lease>,
-    decode::<Namespace>,
-    decode::<NetworkPolicy>,
-    decode::<Node>,
-    decode::<PersistentVolume>,
-    decode::<PersistentVolumeClaim>,
-    decode::<Pod>,
-    decode::<Secret>,
-    decode::<Service>,
-    decode::<StorageClass>,
-];
 
 /// An index function: returns the buckets that an object belongs to.
 pub(super) type IndexKeys = Box<dyn Fn(&dyn Any) -> Vec<String> + Send + Sync>;

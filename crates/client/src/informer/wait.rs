@@ -1,6 +1,4 @@
 //! Waits for a condition on one object, without a store.
-//!
-//! Use this instead of `kube::runtime::wait`, which compiles another watcher for each kind.
 
 use futures::StreamExt as _;
 use futures::stream::BoxStream;

@@ -127,7 +127,7 @@ impl History {
 /// The template that a revision holds.
 pub(super) fn template_of(revision: &ControllerRevision) -> Option<PodTemplateSpec> {
     let template = revision.data.as_ref()?.0.pointer("/spec/template")?;
-    object::from_value(template).ok()
+    serde::Deserialize::deserialize(template).ok()
 }
 
 /// The short hash in a revision's name.

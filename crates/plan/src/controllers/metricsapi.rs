@@ -12,7 +12,6 @@ use k8s_openapi::kube_aggregator::pkg::apis::apiregistration::v1::APIService;
 use serde_json::json;
 
 use crate::action::{Plan, Write};
-use crate::object::from_value;
 
 /// Name of the APIService.
 pub const API_SERVICE: &str = "v1beta1.metrics.k8s.io";
@@ -60,7 +59,7 @@ pub fn plan(snapshot: &Snapshot, _now: Timestamp) -> Plan {
                 "groupPriorityMinimum": 100, "versionPriority": 100,
             },
         });
-        plan.write(Write::create::<APIService>(&from_value(&service).unwrap_or_default()));
+        plan.write(Write::create::<APIService>(&serde_json::from_value(service).unwrap_or_default()));
     }
     plan
 }
@@ -75,7 +74,7 @@ fn reader() -> ClusterRole {
         }},
     });
     let rules = Some(vec![rule(&["get", "list", "watch"])]);
-    ClusterRole { rules, ..from_value(&role).unwrap_or_default() }
+    ClusterRole { rules, ..serde_json::from_value(role).unwrap_or_default() }
 }
 
 fn rule(verbs: &[&str]) -> PolicyRule {

@@ -38,7 +38,7 @@ pub fn from_manifest(manifest: &Value, node: &str) -> Result<Pod, ManifestError>
         return Err(ManifestError::Kind(format!("{} {}", text("apiVersion"), text("kind"))));
     }
     let mut pod: Pod =
-        crate::object::from_value(manifest).map_err(|e| ManifestError::Content(e.to_string()))?;
+        serde::Deserialize::deserialize(manifest).map_err(|e| ManifestError::Content(e.to_string()))?;
     let given = pod.metadata.name.take().filter(|name| !name.is_empty()).ok_or(ManifestError::Name)?;
     let Some(spec) = pod.spec.as_mut().filter(|spec| !spec.containers.is_empty()) else {
         return Err(ManifestError::Content("the pod has no containers".to_owned()));

@@ -13,7 +13,7 @@ use serde_json::{Value, json};
 
 use super::claim::{capacity_bytes, reference, requested_bytes};
 use super::{BOUND_BY_CONTROLLER, DEFAULT_CLASS, PROVISIONED_BY};
-use crate::object::{annotation, from_value, is_deleting, name, uid};
+use crate::object::{annotation, is_deleting, name, uid};
 use coracle_api::quantity::Quantity;
 
 /// The provisioner's name in StorageClasses.
@@ -67,7 +67,7 @@ pub fn class(is_default: bool) -> StorageClass {
         "volumeBindingMode": "WaitForFirstConsumer",
         "allowVolumeExpansion": true,
     });
-    from_value(&class).unwrap_or_default()
+    serde_json::from_value(class).unwrap_or_default()
 }
 
 /// Where a node keeps volumes, if it does.
@@ -213,7 +213,7 @@ pub fn provision<'a>(
         },
     });
     // Cannot fail: every value has its field's type.
-    Ok(from_value(&object).unwrap_or_default())
+    Ok(serde_json::from_value(object).unwrap_or_default())
 }
 
 /// The node label that a volume's node affinity matches.

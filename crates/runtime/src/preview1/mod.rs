@@ -134,30 +134,22 @@ fn to_errno(outcome: Result<()>) -> wasmtime::Result<i32> {
     }
 }
 
-type AsyncFunction<T, Arguments> =
-    Box<dyn for<'a> Fn(Caller<'a, T>, Arguments) -> PendingErrno<'a> + Send + Sync>;
-type PendingErrno<'a> = Box<dyn Future<Output = wasmtime::Result<i32>> + Send + 'a>;
-
-/// Defines synchronous (`now`) and asynchronous (`later`) host functions. They are boxed so that wasmtime's
-/// trampolines are compiled once per signature, not once per function.
+/// Defines synchronous (`now`) and asynchronous (`later`) host functions.
 macro_rules! define {
     ($linker:ident, $module:expr, $version:expr; $($how:ident $name:ident: $function:path, ($($argument:ident: $kind:ty),*);)*) => {
         $(define!(@$how $linker, $module, $version, $name, $function, ($($argument: $kind),*));)*
     };
     (@now $linker:ident, $module:expr, $version:expr, $name:ident, $function:path, ($($argument:ident: $kind:ty),*)) => {
-        let function: Box<dyn Fn(Caller<'_, T>, $($kind),*) -> wasmtime::Result<i32> + Send + Sync> =
-            Box::new(move |mut caller: Caller<'_, T>, $($argument: $kind),*| -> wasmtime::Result<i32> {
-                to_errno($function(&mut Call::new(&mut caller, $version)?, $($argument),*))
-            });
-        $linker.func_wrap($module, stringify!($name), function)?;
+        $linker.func_wrap($module, stringify!($name), move |mut caller: Caller<'_, T>, $($argument: $kind),*| {
+            to_errno($function(&mut Call::new(&mut caller, $version)?, $($argument),*))
+        })?;
     };
     (@later $linker:ident, $module:expr, $version:expr, $name:ident, $function:path, ($($argument:ident: $kind:ty),*)) => {
-        let function: AsyncFunction<T, ($($kind,)*)> = Box::new(move |mut caller, ($($argument,)*)| {
+        $linker.func_wrap_async($module, stringify!($name), move |mut caller, ($($argument,)*): ($($kind,)*)| {
             Box::new(async move {
                 to_errno($function(&mut Call::new(&mut caller, $version)?, $($argument),*).await)
             })
-        });
-        $linker.func_wrap_async($module, stringify!($name), function)?;
+        })?;
     };
 }
 

@@ -17,7 +17,7 @@ use crate::kv::REQUEST_BYTES_MAX;
 /// The error message of every call.
 const UNSUPPORTED: &str = "users and roles are not supported; use client certificates to authenticate";
 
-/// Replaces the generated server, which would compile a codec for each method only to reject the call.
+/// Rejects all methods in one place; the generated server would need a stub for each.
 #[derive(Clone)]
 pub(super) struct AuthService;
 

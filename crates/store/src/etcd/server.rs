@@ -280,5 +280,5 @@ enum Io {
     Http2(MaybeTlsStream),
 }
 
-/// One type for both, so that the HTTP/2 server is compiled once.
+/// A connection with or without TLS.
 type MaybeTlsStream = Either<TcpStream, Box<TlsStream<TcpStream>>>;

@@ -80,7 +80,6 @@ fn channel(url: &str, config: &ExternalConfig, tls: &Option<TlsConnector>) -> Re
         .keep_alive_timeout(config.keepalive_timeout)
         .initial_stream_window_size(STREAM_WINDOW_BYTES)
         .initial_connection_window_size(CONNECTION_WINDOW_BYTES);
-    // `connect_with_connector_lazy` would compile a second HTTP/2 client, for its own connect timeout.
     Ok(Channel::new(dialer, endpoint))
 }
 

@@ -115,9 +115,7 @@ struct Seed {
 pub(crate) struct KmsProvider {
     name: String,
     timeout: Duration,
-    /// Returns a handle of the one connection. A closure hides tonic's deep types, which the compiler would
-    /// otherwise prove `Sync` again for every boxed future that can reach a stored kind.
-    client: Box<dyn Fn() -> KeyManagementServiceClient<Channel> + Send + Sync>,
+    client: KeyManagementServiceClient<Channel>,
     /// The first is the write key.
     seeds: ArcSwap<Vec<Seed>>,
     /// Seeds that failed to decrypt, so that each is logged once.
@@ -148,7 +146,7 @@ impl KmsProvider {
         let client = KeyManagementServiceClient::new(channel).max_decoding_message_size(RESPONSE_BYTES_MAX);
         Ok(Self {
             timeout,
-            client: Box::new(move || client.clone()),
+            client,
             seeds: ArcSwap::default(),
             undecryptable: Mutex::default(),
             last_error: Mutex::new(Some(PluginError::NotPolled)),
@@ -183,7 +181,7 @@ impl KmsProvider {
     }
 
     async fn sync_seeds(&self, kv: &dyn Kv, now: Timestamp) -> Result<bool, PluginError> {
-        let mut client = (self.client)();
+        let mut client = self.client.clone();
         let status = self.with_timeout(client.status(StatusRequest {})).await?;
         if !matches!(status.version.as_str(), "v2" | "v2beta1") {
             return Err(PluginError::Version { version: status.version });
@@ -242,7 +240,7 @@ impl KmsProvider {
     ) -> Result<Record, PluginError> {
         let seed: [u8; SEED_BYTES] = rand::random();
         let request = EncryptRequest { plaintext: seed.to_vec(), uid: uuid::Uuid::new_v4().to_string() };
-        let mut client = (self.client)();
+        let mut client = self.client.clone();
         let sealed = self.with_timeout(client.encrypt(request)).await?;
         if sealed.key_id != key_id {
             return Err(PluginError::KeyChanged);
@@ -293,7 +291,7 @@ impl KmsProvider {
             key_id: record.key_id.clone(),
             annotations: annotations.collect::<Result<_, base64::DecodeError>>()?,
         };
-        let mut client = (self.client)();
+        let mut client = self.client.clone();
         Ok(self.with_timeout(client.decrypt(request)).await?.plaintext)
     }
 
