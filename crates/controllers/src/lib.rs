@@ -130,8 +130,11 @@ impl Handle {
     pub fn render_metrics(&self, into: &mut String) {
         let controllers = self.metrics.lock();
         if !controllers.is_empty() {
-            coracle_client::driver::render(&controllers, into);
-            self.zones.lock().render_metrics(into);
+            let mut registry = prometheus_client::registry::Registry::default();
+            coracle_client::driver::register_metrics(&controllers, &mut registry);
+            self.zones.lock().register_metrics(&mut registry);
+            // Writing to a String cannot fail.
+            let _ = prometheus_client::encoding::text::encode_registry(into, &registry);
         }
     }
 }

@@ -30,7 +30,7 @@ use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
 pub use execute::{Executor, Failure, PlanOutcome, path};
-pub use metrics::{Metrics, render};
+pub use metrics::{Metrics, register_metrics};
 pub use queue::{BACKOFF_MAX, BACKOFF_MIN, Queue};
 use waits::Waits;
 

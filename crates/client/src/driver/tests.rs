@@ -106,8 +106,10 @@ async fn reconcile_panic_does_not_affect_other_objects() {
     api.put("configmaps", map("a"));
     copies(&api, "a", 1).await;
     assert!(metrics.panics() > 2);
+    let mut registry = prometheus_client::registry::Registry::default();
+    register_metrics(&[("copier", metrics)], &mut registry);
     let mut text = String::new();
-    render(&[("copier", metrics)], &mut text);
+    prometheus_client::encoding::text::encode(&mut text, &registry).unwrap();
     assert!(text.contains("coracle_controller_writes_total{controller=\"copier\"} 1\n"), "{text}");
     stop.cancel();
 }

@@ -2,13 +2,17 @@
 //! existing dashboards and alerts work. Only the status label depends on the request, so clients cannot
 //! inflate cardinality.
 
-use std::collections::BTreeMap;
-use std::fmt::{self, Write as _};
+use std::collections::{HashMap, HashSet};
+use std::fmt;
 use std::sync::Arc;
 
 use coracle_plan::gateway::table::RuleSource;
 use coracle_plan::gateway::{CONTROLLER, NAMESPACE};
 use parking_lot::Mutex;
+use prometheus_client::collector::Collector;
+use prometheus_client::encoding::{DescriptorEncoder, EncodeLabelSet, NoLabelSet, prometheus_text};
+use prometheus_client::metrics::MetricType;
+use prometheus_client::registry::Registry;
 
 use super::RequestOutcome;
 
@@ -19,10 +23,9 @@ const BUCKETS_S: [f64; 13] = [0.001, 0.0025, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25
 /// The metrics of one gateway.
 #[derive(Debug)]
 pub(crate) struct Metrics {
-    /// The labels common to all series.
-    node_labels: String,
-    /// Keyed by the remaining labels.
-    routes: Mutex<BTreeMap<String, Arc<RouteMetrics>>>,
+    node_name: String,
+    /// Keyed by route object and Service name.
+    routes: Mutex<HashMap<(RuleSource, String), Arc<RouteMetrics>>>,
     /// For requests that match no route.
     pub(crate) unrouted: Arc<RouteMetrics>,
 }
@@ -31,6 +34,7 @@ pub(crate) struct Metrics {
 #[derive(Debug, Default)]
 pub(crate) struct RouteMetrics(Mutex<Vec<(u16, Series)>>);
 
+/// Plain numbers, so that recording a request takes one lock instead of one for each metric.
 #[derive(Debug, Clone, Default)]
 struct Series {
     count: u64,
@@ -43,40 +47,44 @@ struct Series {
 
 impl Metrics {
     pub(super) fn new(node_name: &str) -> Self {
-        let node_labels = format!(
-            r#"controller_class="{CONTROLLER}",controller_namespace="{NAMESPACE}",controller_pod="{node_name}""#
-        );
         let unrouted = Arc::default();
-        let routes = Mutex::new([(labels(&RuleSource::default(), ""), Arc::clone(&unrouted))].into());
-        Self { node_labels, routes, unrouted }
+        let routes = Mutex::new([(Default::default(), Arc::clone(&unrouted))].into());
+        Self { node_name: node_name.to_owned(), routes, unrouted }
     }
 
     pub(crate) fn for_route(&self, source: &RuleSource, service: &str) -> Arc<RouteMetrics> {
-        Arc::clone(self.routes.lock().entry(labels(source, service)).or_default())
+        Arc::clone(self.routes.lock().entry((source.clone(), service.to_owned())).or_default())
     }
 
     /// Drops the series of all objects except `sources`.
     pub(crate) fn retain(&self, sources: &mut dyn Iterator<Item = &RuleSource>) {
-        let mut routes = self.routes.lock();
-        let mut before = std::mem::take(&mut *routes);
-        for start in sources.map(source_labels).chain([source_labels(&RuleSource::default())]) {
-            let matching = before.range(start.clone()..).take_while(|(labels, _)| labels.starts_with(&start));
-            let keys: Vec<String> = matching.map(|(labels, _)| labels.clone()).collect();
-            routes.extend(keys.iter().filter_map(|labels| before.remove_entry(labels)));
-        }
+        let sources: HashSet<_> = sources.collect();
+        self.routes
+            .lock()
+            .retain(|(source, _), _| sources.contains(source) || *source == RuleSource::default());
     }
 
+    /// Appends all series in the Prometheus text format.
     pub(crate) fn render(&self, into: &mut String) {
         let mut all = Vec::new();
-        for (labels, route) in self.routes.lock().iter() {
-            let labelled = |(status, series): &(u16, Series)| {
-                (format!(r#"{},{labels},status="{status}""#, self.node_labels), series.clone())
+        for ((source, service), route) in self.routes.lock().iter() {
+            let labels = |status| Labels {
+                controller_class: CONTROLLER,
+                controller_namespace: NAMESPACE,
+                controller_pod: self.node_name.clone(),
+                kind: source.kind,
+                namespace: source.namespace.clone(),
+                ingress: source.name.clone(),
+                service: service.clone(),
+                status,
             };
-            all.extend(route.0.lock().iter().map(labelled));
+            all.extend(route.0.lock().iter().map(|(status, series)| (labels(*status), series.clone())));
         }
         if !all.is_empty() {
+            let mut registry = Registry::with_prefix(PREFIX);
+            registry.register_collector(Box::new(Snapshot(all)));
             // Writing to a String cannot fail.
-            let _ = render(&all, into);
+            let _ = prometheus_text::encode(into, &registry);
         }
     }
 }
@@ -100,42 +108,50 @@ impl RouteMetrics {
     }
 }
 
-/// Names of objects need no escaping.
-fn source_labels(source: &RuleSource) -> String {
-    format!(r#"kind="{}",namespace="{}",ingress="{}""#, source.kind, source.namespace, source.name)
+#[derive(Debug, EncodeLabelSet)]
+struct Labels {
+    controller_class: &'static str,
+    controller_namespace: &'static str,
+    controller_pod: String,
+    kind: &'static str,
+    namespace: String,
+    ingress: String,
+    service: String,
+    status: u16,
 }
 
-fn labels(source: &RuleSource, service: &str) -> String {
-    format!(r#"{},service="{service}""#, source_labels(source))
-}
+/// All series at the time of a scrape.
+#[derive(Debug)]
+struct Snapshot(Vec<(Labels, Series)>);
 
-fn render(all: &[(String, Series)], into: &mut String) -> fmt::Result {
-    writeln!(into, "# HELP {PREFIX}_requests Requests that have ended.\n# TYPE {PREFIX}_requests counter")?;
-    for (labels, series) in all {
-        writeln!(into, "{PREFIX}_requests{{{labels}}} {}", series.count)?;
-    }
-    let name = format!("{PREFIX}_request_duration_seconds");
-    writeln!(into, "# HELP {name} From a request's head to the end of its answer.\n# TYPE {name} histogram")?;
-    for (labels, series) in all {
-        let mut cumulative = 0;
-        for (bound, count) in BUCKETS_S.iter().zip(series.buckets) {
-            cumulative += count;
-            writeln!(into, r#"{name}_bucket{{{labels},le="{bound}"}} {cumulative}"#)?;
+impl Collector for Snapshot {
+    fn encode(&self, mut encoder: DescriptorEncoder<'_>) -> fmt::Result {
+        // Untyped, because a counter would get a `_total` suffix, which the ingress-nginx name lacks.
+        let help = "Number of completed requests.";
+        let mut family = encoder.encode_descriptor("requests", help, None, MetricType::Unknown)?;
+        for (labels, series) in &self.0 {
+            family.encode_family(labels)?.encode_gauge(&series.count)?;
         }
-        writeln!(into, r#"{name}_bucket{{{labels},le="+Inf"}} {}"#, series.count)?;
-        writeln!(
-            into,
-            "{name}_sum{{{labels}}} {}\n{name}_count{{{labels}}} {}",
-            series.seconds, series.count
-        )?;
+        let mut histogram = |name, help, sum_and_buckets: fn(&Series) -> (f64, Vec<_>)| {
+            let mut family = encoder.encode_descriptor(name, help, None, MetricType::Histogram)?;
+            self.0.iter().try_for_each(|(labels, series)| {
+                let (sum, buckets) = sum_and_buckets(series);
+                family.encode_family(labels)?.encode_histogram::<NoLabelSet>(
+                    sum,
+                    series.count,
+                    &buckets,
+                    None,
+                )
+            })
+        };
+        histogram("request_duration_seconds", "Time until the response is complete.", |series| {
+            (series.seconds, BUCKETS_S.into_iter().zip(series.buckets).collect())
+        })?;
+        histogram("request_size", "Request body size in bytes.", |series| {
+            (series.bytes_received as f64, Vec::new())
+        })?;
+        histogram("response_size", "Response body size in bytes.", |series| {
+            (series.bytes_sent as f64, Vec::new())
+        })
     }
-    for what in ["request", "response"] {
-        let name = format!("{PREFIX}_{what}_size");
-        writeln!(into, "# HELP {name} Bytes of the bodies of {what}s.\n# TYPE {name} summary")?;
-        for (labels, series) in all {
-            let bytes = if what == "request" { series.bytes_received } else { series.bytes_sent };
-            writeln!(into, "{name}_sum{{{labels}}} {bytes}\n{name}_count{{{labels}}} {}", series.count)?;
-        }
-    }
-    Ok(())
 }

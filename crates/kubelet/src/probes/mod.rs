@@ -21,6 +21,10 @@ use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{Container, Probe};
 use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
 use parking_lot::Mutex;
+use prometheus_client::encoding::prometheus_text;
+use prometheus_client::metrics::counter::Counter;
+use prometheus_client::metrics::family::Family;
+use prometheus_client::registry::Registry;
 use tokio::sync::Semaphore;
 
 pub(crate) use dial::dial_untrusted;
@@ -139,9 +143,7 @@ impl Prober {
 
     /// Renders the probe counters of running containers in Prometheus' text format.
     pub(crate) fn render_metrics(&self) -> String {
-        let name = "prober_probe_total";
-        let help = "Cumulative number of a liveness, readiness or startup probe for a container by result.";
-        let mut out = format!("# HELP {name} [BETA] {help}\n# TYPE {name} counter\n");
+        let probes = Family::<_, Counter>::default();
         for ((key, result), count) in self.counts.lock().iter() {
             let Some(entry) = self.pods.get(&key.uid) else { continue };
             let observed = entry.observed();
@@ -149,13 +151,24 @@ impl Prober {
                 continue;
             };
             let PodId { uid, namespace, name: pod } = &entry.id;
-            let (container, kind) = (&record.name, key.kind.title());
-            out.push_str(&format!(
-                "{name}{{container=\"{container}\",namespace=\"{namespace}\",pod=\"{pod}\",\
-                 pod_uid=\"{uid}\",probe_type=\"{kind}\",result=\"{result}\"}} {count}\n"
-            ));
+            let labels = [
+                ("container", record.name.clone()),
+                ("namespace", namespace.clone()),
+                ("pod", pod.clone()),
+                ("pod_uid", uid.clone()),
+                ("probe_type", key.kind.title().to_owned()),
+                ("result", (*result).to_owned()),
+            ];
+            probes.get_or_create(&labels).inc_by(*count);
         }
-        out
+        let mut registry = Registry::default();
+        let help =
+            "[BETA] Cumulative number of a liveness, readiness or startup probe for a container by result";
+        registry.register("prober_probe", help, probes);
+        let mut text = String::new();
+        // Writing to a String cannot fail.
+        let _ = prometheus_text::encode(&mut text, &registry);
+        text
     }
 
     /// The retry delay after a refused connection; `None` once the warm-up is over.

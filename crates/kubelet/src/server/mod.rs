@@ -27,6 +27,9 @@ use coracle_uplink::{BoxIo, Incoming, Port};
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
 use hyper_util::server::conn::auto;
 use hyper_util::service::TowerToHyperService;
+use prometheus_client::encoding::prometheus_text;
+use prometheus_client::metrics::gauge::ConstGauge;
+use prometheus_client::registry::Registry;
 use serde_json::{Value, json};
 use tokio::net::TcpListener;
 use tokio::sync::Semaphore;
@@ -214,19 +217,17 @@ async fn metrics(State(host): State<Arc<Host>>) -> Response {
             observed.containers.iter().filter(|c| c.state == ContainerPhase::Running).count()
         })
         .sum::<usize>();
-    let mut text = format!(
-        "# HELP kubelet_active_pods Pods bound to this node.\n\
-         # TYPE kubelet_active_pods gauge\n\
-         kubelet_active_pods {}\n\
-         # HELP kubelet_running_containers Containers that run.\n\
-         # TYPE kubelet_running_containers gauge\n\
-         kubelet_running_containers{{container_state=\"running\"}} {running}\n",
-        entries.len()
-    );
+    let mut registry = Registry::with_prefix("kubelet");
+    registry.register("active_pods", "Number of pods bound to this node", ConstGauge::new(entries.len()));
+    let labeled = registry.sub_registry_with_label(("container_state".into(), "running".into()));
+    labeled.register("running_containers", "Number of running containers", ConstGauge::new(running));
+    let mut text = String::new();
+    // Writing to a String cannot fail.
+    let _ = prometheus_text::encode(&mut text, &registry);
     if let Some(render) = &host.config.other_metrics {
         render(&mut text);
     }
-    ([(header::CONTENT_TYPE, "text/plain; version=0.0.4")], text).into_response()
+    ([(header::CONTENT_TYPE, prometheus_text::CONTENT_TYPE)], text).into_response()
 }
 
 #[cfg(test)]

@@ -8,14 +8,12 @@ use axum::Json;
 use axum::extract::{Query, State};
 use axum::http::{StatusCode, header};
 use axum::response::{IntoResponse, Response};
+use prometheus_client::encoding::prometheus_text;
 use serde_json::{Value, json};
 
 use super::Host;
 use crate::cri::CallError;
 use crate::stats;
-
-/// The media type of Prometheus' text format.
-const PROMETHEUS: &str = "text/plain; version=0.0.4";
 
 pub(super) async fn summary(
     State(host): State<Arc<Host>>,
@@ -33,14 +31,15 @@ pub(super) async fn resource_metrics(State(host): State<Arc<Host>>) -> Response 
         host.pods.all().iter().map(|entry| (entry.id.uid.clone(), entry.id.clone())).collect();
     match host.stats.usage().await {
         Ok(usage) => {
-            ([(header::CONTENT_TYPE, PROMETHEUS)], stats::resource_metrics(&usage, &pods)).into_response()
+            ([(header::CONTENT_TYPE, prometheus_text::CONTENT_TYPE)], stats::resource_metrics(&usage, &pods))
+                .into_response()
         }
         Err(error) => failed(&error),
     }
 }
 
 pub(super) async fn probe_metrics(State(host): State<Arc<Host>>) -> Response {
-    ([(header::CONTENT_TYPE, PROMETHEUS)], host.prober.render_metrics()).into_response()
+    ([(header::CONTENT_TYPE, prometheus_text::CONTENT_TYPE)], host.prober.render_metrics()).into_response()
 }
 
 pub(super) async fn configz(State(host): State<Arc<Host>>) -> Json<Value> {

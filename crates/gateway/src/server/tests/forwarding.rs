@@ -237,10 +237,13 @@ async fn requests_are_counted_logged_and_traced() {
     );
     let mut metrics = String::new();
     gateway.server.gateway.telemetry.metrics.render(&mut metrics);
-    assert!(
-        metrics.contains(r#"namespace="n",ingress="shop",service="web",status="200",le="+Inf"} 1"#),
-        "{metrics}"
-    );
+    for (name, bound) in
+        [("requests", ""), ("request_duration_seconds_bucket", r#",le="+Inf""#), ("response_size_count", "")]
+    {
+        let start = format!("nginx_ingress_controller_{name}{{");
+        let end = format!(r#"namespace="n",ingress="shop",service="web",status="200"{bound}}} 1"#);
+        assert!(metrics.lines().any(|line| line.starts_with(&start) && line.ends_with(&end)), "{metrics}");
+    }
 }
 
 async fn soon<T>(look: impl Fn() -> Option<T>) -> T {

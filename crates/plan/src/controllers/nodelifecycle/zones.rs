@@ -8,11 +8,14 @@
 //! `--large-cluster-size-threshold` and `--unhealthy-zone-threshold`.
 
 use std::collections::{BTreeMap, HashMap};
-use std::fmt::Write as _;
 use std::sync::Arc;
 
 use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::api::core::v1::Node;
+use prometheus_client::metrics::counter::Counter;
+use prometheus_client::metrics::family::Family;
+use prometheus_client::metrics::gauge::Gauge;
+use prometheus_client::registry::Registry;
 
 use super::condition;
 use crate::autonomy::is_autonomous;
@@ -222,31 +225,23 @@ impl Zones {
         }
     }
 
-    /// Appends the gauges and counters that kube-controller-manager has of zones, in the OpenMetrics text format.
-    pub fn render_metrics(&self, into: &mut String) {
-        type Row = (&'static str, &'static str, &'static str, &'static str, fn(&Zone) -> u64);
-        let health = |zone: &Zone| match zone.size {
-            0 => 100,
-            size => (100 * (size - zone.unready) / size) as u64,
-        };
-        let rows: [Row; 4] = [
-            ("zone_health", "gauge", "", "Percentage of ready nodes per zone", health),
-            ("zone_size", "gauge", "", "Number of registered nodes per zone", |zone| zone.size as u64),
-            ("unhealthy_nodes_in_zone", "gauge", "", "Number of not ready nodes per zone", |zone| {
-                zone.unready as u64
-            }),
-            ("evictions", "counter", "_total", "Number of nodes whose pods were evicted, per zone", |zone| {
-                zone.evictions
-            }),
-        ];
-        for (name, kind, suffix, help, value) in rows {
-            // Writing to a String cannot fail.
-            let _ = writeln!(into, "# HELP node_collector_{name} {help}.");
-            let _ = writeln!(into, "# TYPE node_collector_{name} {kind}");
-            for (key, zone) in &self.zones {
-                let _ = writeln!(into, "node_collector_{name}{suffix}{{zone=\"{key}\"}} {}", value(zone));
-            }
+    /// Registers a snapshot of the zone metrics, under kube-controller-manager's names.
+    pub fn register_metrics(&self, registry: &mut Registry) {
+        let [health, size, unready]: [Family<_, Gauge>; 3] = Default::default();
+        let evictions = Family::<_, Counter>::default();
+        for (key, zone) in &self.zones {
+            let labels = [("zone", key.clone())];
+            let ready_percent = (100 * (zone.size - zone.unready)).checked_div(zone.size).unwrap_or(100);
+            health.get_or_create(&labels).set(ready_percent as i64);
+            size.get_or_create(&labels).set(zone.size as i64);
+            unready.get_or_create(&labels).set(zone.unready as i64);
+            evictions.get_or_create(&labels).inc_by(zone.evictions);
         }
+        let registry = registry.sub_registry_with_prefix("node_collector");
+        registry.register("zone_health", "Percentage of ready nodes per zone", health);
+        registry.register("zone_size", "Number of registered nodes per zone", size);
+        registry.register("unhealthy_nodes_in_zone", "Number of not ready nodes per zone", unready);
+        registry.register("evictions", "Number of nodes whose pods were evicted, per zone", evictions);
     }
 }
 
@@ -407,8 +402,10 @@ mod tests {
         let nodes = zone("a", 4, 1);
         zones.update_eviction_rates(&nodes, at(0));
         zones.request_permit(&nodes[0], at(0));
+        let mut registry = Registry::default();
+        zones.register_metrics(&mut registry);
         let mut text = String::new();
-        zones.render_metrics(&mut text);
+        prometheus_client::encoding::text::encode(&mut text, &registry).unwrap();
         for line in [
             "node_collector_zone_health{zone=\":\0:a\"} 75",
             "node_collector_zone_size{zone=\":\0:a\"} 4",
