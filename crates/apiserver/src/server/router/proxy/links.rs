@@ -13,7 +13,7 @@ pub(super) struct Links {
 
 impl Links {
     /// Rewrites a link. `None` if it needs no change: it points to another host, is page-relative, or already
-    /// goes through the proxy. `link` may be truncated after the start of its path.
+    /// goes through the proxy.
     pub(super) fn through_proxy(&self, link: &str) -> Option<String> {
         let scheme = link.split_once(':').map(|(scheme, _)| scheme).filter(|scheme| is_scheme(scheme));
         let rest = scheme.map_or(link, |scheme| &link[scheme.len() + 1..]);

@@ -199,7 +199,7 @@ mod tests {
     use std::io::Read;
 
     const PAGE: &str = "<a href=/x>x</a>";
-    const THROUGH: &str = "<a href=/P/x>x</a>";
+    const THROUGH: &str = "<a href=\"/P/x\">x</a>";
 
     fn links() -> Links {
         Links { prefix: "/P".into(), ..Links::default() }
