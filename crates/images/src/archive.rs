@@ -1,16 +1,17 @@
 //! Saves and loads image archives: an OCI image layout in a tar file, as used by `docker load`, `podman`,
 //! `skopeo` and `ctr`.
 
-use std::collections::{BTreeMap, HashSet};
+use std::collections::HashSet;
 use std::fs::File;
 use std::io::{self, Read, Write};
 use std::path::Path;
 
+use oci_spec::image::{ANNOTATION_REF_NAME, Descriptor, ImageIndex, MediaType};
 use serde_json::json;
 use tar::{Builder, EntryType, Header};
 
 use crate::form::{self, Purpose};
-use crate::oci::{DOCUMENT_BYTES_MAX, Descriptor, Document, ImageIndex, media};
+use crate::oci::{DOCUMENT_BYTES_MAX, Document, annotation, digest_of};
 use crate::pull::assemble::assemble;
 use crate::pull::blobs::{Fetcher, open};
 use crate::pull::{Progress, PullError, Puller, references_to_store};
@@ -21,8 +22,6 @@ use crate::{Digest, DiskError, ImageInfo, Reference, Store, disk};
 
 /// The annotation in which containerd and Docker store an image's full name.
 const IMAGE_NAME: &str = "io.containerd.image.name";
-/// The OCI layout's annotation for a name or tag.
-const REF_NAME: &str = "org.opencontainers.image.ref.name";
 /// Most bytes that an archive may unpack to; more is an error.
 const ARCHIVE_BYTES_MAX: u64 = 8 << 30;
 
@@ -68,7 +67,8 @@ pub fn save(store: &Store, images: &[String], out: &Path) -> Result<(), PushErro
         }
         manifests.push(index_entry(name, parts));
     }
-    let index = ImageIndex { schema_version: 2, media_type: media::INDEX.to_owned(), manifests };
+    let mut index = ImageIndex::default();
+    index.set_media_type(Some(MediaType::ImageIndex)).set_manifests(manifests);
     add(&mut tar, "index.json", json!(index).to_string().as_bytes()).map_err(failed)?;
     let done = tar.into_inner().and_then(|mut buffer| buffer.flush());
     done.map_err(failed).map_err(Into::into)
@@ -76,18 +76,14 @@ pub fn save(store: &Store, images: &[String], out: &Path) -> Result<(), PushErro
 
 /// The descriptor of an image in `index.json`, annotated with its name unless that has a digest.
 fn index_entry(name: &str, parts: OciImage) -> Descriptor {
-    let mut annotations = BTreeMap::new();
+    let mut entry =
+        Descriptor::new(parts.media_type.as_str().into(), parts.manifest.len() as u64, parts.digest);
     if let Some(full) = name.parse::<Reference>().ok().filter(|name| name.digest().is_none()) {
-        annotations.insert(IMAGE_NAME.to_owned(), full.to_string());
-        annotations.insert(REF_NAME.to_owned(), full.tag().unwrap_or_default().to_owned());
+        let name = (IMAGE_NAME.to_owned(), full.to_string());
+        let tag = (ANNOTATION_REF_NAME.to_owned(), full.tag().unwrap_or_default().to_owned());
+        entry.set_annotations(Some([name, tag].into()));
     }
-    Descriptor {
-        media_type: parts.media_type,
-        digest: parts.digest,
-        size: parts.manifest.len() as u64,
-        platform: None,
-        annotations,
-    }
+    entry
 }
 
 fn add(tar: &mut Builder<impl Write>, name: &str, content: &[u8]) -> io::Result<()> {
@@ -125,7 +121,7 @@ impl Puller {
         let read = tokio::task::spawn_blocking(move || stage(&file, &ingest)).await;
         let index = read.map_err(|error| PullError::Aborted(error.to_string()))??;
         let entries = match Document::parse(&index).map_err(PullError::from)? {
-            Document::Index(index) => index.manifests,
+            Document::Index(index) => index.manifests().clone(),
             Document::Image(_) => return Err(ArchiveError::NoImage("index.json is not an image index")),
         };
         if name.is_some() && entries.len() != 1 {
@@ -149,17 +145,18 @@ impl Puller {
     }
 
     async fn import_image(&self, entry: &Descriptor, name: &Reference) -> Result<ImageInfo, PullError> {
-        let (mut id, mut body) = (entry.digest, self.read_document(&entry.digest)?);
+        let top_digest = digest_of(entry)?;
+        let (mut id, mut body) = (top_digest, self.read_document(&top_digest)?);
         if let Document::Index(index) = Document::parse(&body)? {
-            id = form::select_manifest(&index)?.digest;
+            id = digest_of(form::select_manifest(&index)?)?;
             body = self.read_document(&id)?;
         }
         let progress = Progress::default();
         let fetcher =
             Fetcher { inner: self.inner(), session: None, progress: &progress, purpose: Purpose::Run };
-        let image = assemble(&fetcher, body.into(), id, references_to_store(name, entry.digest, id)).await?;
+        let image = assemble(&fetcher, body.into(), id, references_to_store(name, top_digest, id)).await?;
         let ingest = self.store().ingest_dir()?;
-        for digest in [entry.digest, id] {
+        for digest in [top_digest, id] {
             disk::remove(&ingest.join(digest.to_hex()))?;
         }
         Ok(image)
@@ -176,7 +173,7 @@ impl Puller {
 
 /// The full image name in an index entry's annotations, if any.
 fn name_of(entry: &Descriptor) -> Option<Reference> {
-    let named = [IMAGE_NAME, REF_NAME].into_iter().filter_map(|key| entry.annotations.get(key));
+    let named = [IMAGE_NAME, ANNOTATION_REF_NAME].into_iter().filter_map(|key| annotation(entry, key));
     // Skip a bare tag, which would parse as a name.
     named.filter(|name| name.contains(['/', ':'])).find_map(|name| name.parse().ok())
 }

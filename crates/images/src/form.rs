@@ -13,7 +13,9 @@
 //! declare `linux/…` anyway; they are accepted and searched if their configuration mentions wasm. This module
 //! does no I/O.
 
-use crate::oci::{Descriptor, ImageConfig, ImageIndex, Manifest, Platform};
+use oci_spec::image::{Arch, Descriptor, ImageConfiguration, ImageIndex, ImageManifest, Platform};
+
+use crate::oci::{annotation, parse_config};
 
 /// Why an image is pulled.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
@@ -41,13 +43,19 @@ pub enum FormatError {
         "unsupported image platform {0}: this node runs WebAssembly only; build and push an image for \
          wasm32-wasip1 or wasm32-wasip2"
     )]
-    NativePlatform(Platform),
+    NativePlatform(String),
     /// The index lists no image.
     #[error("the image index is empty")]
     EmptyIndex,
     /// Another kind of artifact, such as a Helm chart.
     #[error("the image has no WebAssembly or tar layers; found: {0}")]
     NoProgram(String),
+}
+
+impl FormatError {
+    pub(crate) fn native_platform(config: &ImageConfiguration) -> Self {
+        Self::NativePlatform(format!("{}/{}", config.os(), config.architecture()))
+    }
 }
 
 /// The usable layers of an image.
@@ -63,13 +71,18 @@ impl<'a> ImageFormat<'a> {
     ///
     /// # Errors
     /// See [`FormatError`].
-    pub(crate) fn of(manifest: &'a Manifest, config: &[u8], purpose: Purpose) -> Result<Self, FormatError> {
-        let known = manifest.layers.iter().enumerate();
+    pub(crate) fn of(
+        manifest: &'a ImageManifest,
+        config: &[u8],
+        purpose: Purpose,
+    ) -> Result<Self, FormatError> {
+        let known = manifest.layers().iter().enumerate();
         let layers: Vec<_> = known
-            .filter_map(|(position, layer)| Some((position, layer, layer_kind(&layer.media_type)?)))
+            .filter_map(|(position, layer)| Some((position, layer, layer_kind(layer.media_type().as_ref())?)))
             .collect();
         if layers.is_empty() {
-            let types: Vec<&str> = manifest.layers.iter().map(|layer| layer.media_type.as_str()).collect();
+            let types: Vec<&str> =
+                manifest.layers().iter().map(|layer| layer.media_type().as_ref()).collect();
             return Err(FormatError::NoProgram(if types.is_empty() {
                 "none".into()
             } else {
@@ -77,11 +90,10 @@ impl<'a> ImageFormat<'a> {
             }));
         }
         let has_module = layers.iter().any(|(.., layer)| *layer == LayerKind::Module);
-        // An artifact's configuration may be anything; it then names no platform.
-        let platform = ImageConfig::parse(config).unwrap_or_default().platform;
+        let parsed = parse_config(config);
         let runs = purpose == Purpose::Run;
-        if runs && !has_module && is_native(&platform) && !mentions_wasm(config) {
-            return Err(FormatError::NativePlatform(platform));
+        if runs && !has_module && is_native(&parsed) && !mentions_wasm(config) {
+            return Err(FormatError::native_platform(&parsed));
         }
         Ok(Self { layers })
     }
@@ -92,42 +104,34 @@ impl<'a> ImageFormat<'a> {
 /// # Errors
 /// If the index is empty. With only native platforms, one of them is returned: it may contain WebAssembly.
 pub(crate) fn select_manifest(index: &ImageIndex) -> Result<&Descriptor, FormatError> {
-    let offered = index.manifests.iter().filter(|entry| !is_attestation(entry));
-    offered.min_by_key(|entry| rank(entry.platform.as_ref())).ok_or(FormatError::EmptyIndex)
+    let offered = index.manifests().iter().filter(|entry| !is_attestation(entry));
+    offered.min_by_key(|entry| rank(entry.platform().as_ref())).ok_or(FormatError::EmptyIndex)
 }
 
 /// Ranks a platform. Lower is better, and the first wins a tie.
 fn rank(platform: Option<&Platform>) -> u32 {
-    let Some(platform) = platform.filter(|platform| !platform.os.is_empty()) else { return 2 };
-    let is_wasm = platform.architecture.starts_with("wasm");
-    match (is_wasm, platform.os.starts_with("wasi")) {
+    let Some(platform) = platform else { return 2 };
+    let os = platform.os().to_string();
+    match (platform.architecture().to_string().starts_with("wasm"), os.starts_with("wasi")) {
+        _ if os.is_empty() => 2,
         (true, true) => 0,
         (true, false) | (false, true) => 1,
         // Prefer the host's architecture, which mixed images are built and tested for.
-        (false, false) if platform.os == "linux" && platform.architecture == host_architecture() => 3,
-        (false, false) if platform.os == "linux" => 4,
+        (false, false) if os == "linux" && *platform.architecture() == Arch::default() => 3,
+        (false, false) if os == "linux" => 4,
         (false, false) => 5,
-    }
-}
-
-/// This machine's architecture as a `GOARCH` name.
-fn host_architecture() -> &'static str {
-    match std::env::consts::ARCH {
-        "x86_64" => "amd64",
-        "aarch64" => "arm64",
-        other => other,
     }
 }
 
 /// Whether the entry is a BuildKit attestation rather than an image.
 fn is_attestation(entry: &Descriptor) -> bool {
-    entry.annotations.contains_key("vnd.docker.reference.type")
-        || entry.platform.as_ref().is_some_and(|platform| platform.os == "unknown")
+    annotation(entry, "vnd.docker.reference.type").is_some()
+        || entry.platform().as_ref().is_some_and(|platform| platform.os().to_string() == "unknown")
 }
 
-fn is_native(platform: &Platform) -> bool {
+fn is_native(config: &ImageConfiguration) -> bool {
     let names_other = |name: &str, ours: &str| !name.is_empty() && !name.starts_with(ours);
-    names_other(&platform.os, "wasi") && names_other(&platform.architecture, "wasm")
+    names_other(&config.os().to_string(), "wasi") && names_other(&config.architecture().to_string(), "wasm")
 }
 
 /// Whether the configuration mentions wasm anywhere: in the entry point, a build step or a label.
@@ -148,25 +152,17 @@ fn layer_kind(media_type: &str) -> Option<LayerKind> {
 mod tests {
     use super::*;
     use crate::Digest;
+    use serde_json::{Value, from_value, json};
 
-    fn descriptor(media_type: &str, platform: Option<(&str, &str)>) -> Descriptor {
-        Descriptor {
-            media_type: media_type.to_owned(),
-            digest: Digest::of(media_type.as_bytes()),
-            size: 1,
-            platform: platform.map(|(os, arch)| Platform { os: os.into(), architecture: arch.into() }),
-            annotations: Default::default(),
-        }
+    fn descriptor(media_type: &str, platform: Option<(&str, &str)>) -> Value {
+        let platform = platform.map(|(os, architecture)| json!({"os": os, "architecture": architecture}));
+        json!({"mediaType": media_type, "digest": Digest::of(b""), "size": 1, "platform": platform})
     }
 
-    fn manifest(layers: &[&str]) -> Manifest {
-        Manifest {
-            schema_version: 2,
-            media_type: String::new(),
-            config: descriptor("application/vnd.oci.image.config.v1+json", None),
-            layers: layers.iter().map(|layer| descriptor(layer, None)).collect(),
-            annotations: Default::default(),
-        }
+    fn manifest(layers: &[&str]) -> ImageManifest {
+        let config = descriptor("application/vnd.oci.image.config.v1+json", None);
+        let layers: Value = layers.iter().map(|layer| descriptor(layer, None)).collect();
+        from_value(json!({"schemaVersion": 2, "config": config, "layers": layers})).unwrap()
     }
 
     #[test]
@@ -180,7 +176,7 @@ mod tests {
         ] {
             let manifest = manifest(&["text/plain", layer]);
             let form = ImageFormat::of(&manifest, linux, Purpose::Run).unwrap();
-            assert_eq!(form.layers, [(1, &manifest.layers[1], kind)], "{layer}");
+            assert_eq!(form.layers, [(1, &manifest.layers()[1], kind)], "{layer}");
         }
         for layer in [
             "application/vnd.oci.image.layer.v1.tar",
@@ -209,22 +205,23 @@ mod tests {
 
     #[test]
     fn selects_best_manifest_from_index() {
-        let index = |platforms: &[(&str, &str)]| ImageIndex {
-            schema_version: 2,
-            media_type: String::new(),
-            manifests: platforms
-                .iter()
-                .enumerate()
-                .map(|(n, platform)| descriptor(&n.to_string(), Some(*platform)))
-                .collect(),
+        let index = |platforms: &[(&str, &str)]| -> ImageIndex {
+            let entries =
+                platforms.iter().enumerate().map(|(n, platform)| descriptor(&n.to_string(), Some(*platform)));
+            from_value(json!({"schemaVersion": 2, "manifests": entries.collect::<Value>()})).unwrap()
         };
+        let host = Arch::default().to_string();
         for (platforms, chosen) in [
             (&[("linux", "amd64"), ("wasi", "wasm")][..], "1"),
-            (&[("unknown", "unknown"), ("linux", "s390x"), ("linux", host_architecture())], "2"),
+            (&[("unknown", "unknown"), ("linux", "s390x"), ("linux", host.as_str())], "2"),
             (&[("linux", "amd64"), ("wasip1", "wasm"), ("wasip2", "wasm")], "1"),
             (&[("windows", "amd64"), ("linux", "wasm32")], "1"),
         ] {
-            assert_eq!(select_manifest(&index(platforms)).unwrap().media_type, chosen, "{platforms:?}");
+            assert_eq!(
+                select_manifest(&index(platforms)).unwrap().media_type().as_ref(),
+                chosen,
+                "{platforms:?}"
+            );
         }
         assert_eq!(select_manifest(&index(&[("unknown", "unknown")])), Err(FormatError::EmptyIndex));
     }

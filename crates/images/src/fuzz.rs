@@ -9,7 +9,7 @@ use coracle_test_support::corpus::Random;
 use http::header::{HeaderMap, HeaderValue, WWW_AUTHENTICATE};
 
 use crate::form::{self, ImageFormat, Purpose};
-use crate::oci::{Document, ImageConfig};
+use crate::oci::{Document, parse_config};
 use crate::registry::auth::Challenge;
 use crate::unpack::{Limits, Unpacker};
 
@@ -58,10 +58,8 @@ fn run(name: &str, fuzz: fn(&[u8])) {
 #[test]
 fn manifest() {
     run("manifest", |data| {
-        if let Ok(config) = ImageConfig::parse(data) {
-            let text = serde_json::to_vec(&config).unwrap();
-            assert_eq!(ImageConfig::parse(&text).unwrap(), config);
-        }
+        let config = serde_json::json!(parse_config(data));
+        assert_eq!(serde_json::json!(parse_config(config.to_string().as_bytes())), config);
         match Document::parse(data) {
             Ok(Document::Image(manifest)) => {
                 let text = serde_json::to_vec(&manifest).unwrap();

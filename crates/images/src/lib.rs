@@ -62,10 +62,8 @@ pub use disk::DiskError;
 pub use form::{FormatError, Purpose};
 pub use index::OpenError;
 pub use inspect::{ModuleInfo, ModuleReport};
-pub use oci::{
-    Descriptor, Document, HistoryStep, ImageConfig, ImageIndex, Manifest, ManifestError, Platform, RootFs,
-    RunConfig, media,
-};
+pub use oci::{Document, ManifestError, media};
+pub use oci_spec::image::{Config as RunConfig, Platform};
 pub use program::{NoProgram, PATH_DEFAULT};
 pub use pull::{
     CLUSTER_REGISTRY, ClusterRegistry, Progress, Pull, PullConfig, PullError, Puller, SignatureError,

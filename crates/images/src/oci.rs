@@ -1,18 +1,22 @@
-//! Manifests, indexes and configurations of the OCI image specification 1.1 and Docker schema 2, which differ
-//! only in their media types.
+//! Parses OCI and Docker schema 2 manifests, indexes and configurations into the types of `oci-spec`.
 //!
-//! This is untrusted input. Sizes are bounded and values validated; unneeded fields are ignored, and harmless
-//! oddities are tolerated.
+//! This is untrusted input, so sizes are bounded and digests validated. `oci-spec` rejects documents that
+//! omit required fields, as the configurations of WebAssembly artifacts do. Such documents are normalized:
+//! missing fields get defaults, and unused fields are dropped.
 
-use std::collections::BTreeMap;
-
-use serde::{Deserialize, Serialize};
+use oci_spec::image::{Descriptor, ImageConfiguration, ImageIndex, ImageManifest, MediaType, Platform};
+use serde::Deserialize;
+use serde::de::DeserializeOwned;
+use serde_json::{Value, json};
 
 use crate::Digest;
 
 /// Maximum size of a manifest, index or configuration, in bytes, as in other registries and runtimes. Larger
 /// documents are rejected.
 pub(crate) const DOCUMENT_BYTES_MAX: usize = 4 << 20;
+/// Maximum size of a document that is normalized, because a JSON tree takes far more memory than its text.
+/// Larger documents must conform to the specification. This covers every manifest in the cluster registry.
+const NORMALIZED_BYTES_MAX: usize = 1 << 20;
 /// Maximum layers per image (Docker's limit is 127). Images with more are rejected.
 const LAYERS_MAX: usize = 128;
 /// Maximum manifests per index. Indexes with more are rejected.
@@ -60,82 +64,13 @@ pub enum ManifestError {
     },
 }
 
-/// An OCI content descriptor: a reference to one blob.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "camelCase")]
-pub struct Descriptor {
-    /// The blob's media type.
-    #[serde(default)]
-    pub media_type: String,
-    /// The SHA-256 of its bytes.
-    pub digest: Digest,
-    /// Its size in bytes.
-    pub size: u64,
-    /// The image's platform, in an index.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub platform: Option<Platform>,
-    /// Arbitrary metadata.
-    #[serde(default, deserialize_with = "or_default", skip_serializing_if = "BTreeMap::is_empty")]
-    pub annotations: BTreeMap<String, String>,
-}
-
-/// An image's operating system and architecture.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Platform {
-    /// `wasi`, `wasip1`, `linux`…
-    #[serde(default)]
-    pub os: String,
-    /// `wasm`, `amd64`…
-    #[serde(default)]
-    pub architecture: String,
-}
-
-impl std::fmt::Display for Platform {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        write!(f, "{}/{}", self.os, self.architecture)
-    }
-}
-
-/// An image's manifest.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "camelCase")]
-pub struct Manifest {
-    /// Always 2.
-    pub schema_version: u32,
-    /// The OCI or Docker media type; may be empty.
-    #[serde(default, skip_serializing_if = "String::is_empty")]
-    pub media_type: String,
-    /// The configuration.
-    pub config: Descriptor,
-    /// The layers, lowest first.
-    #[serde(default, deserialize_with = "or_default")]
-    pub layers: Vec<Descriptor>,
-    /// Arbitrary metadata.
-    #[serde(default, deserialize_with = "or_default", skip_serializing_if = "BTreeMap::is_empty")]
-    pub annotations: BTreeMap<String, String>,
-}
-
-/// Manifests of one image for several platforms.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "camelCase")]
-pub struct ImageIndex {
-    /// Always 2.
-    pub schema_version: u32,
-    /// The OCI or Docker media type; may be empty.
-    #[serde(default, skip_serializing_if = "String::is_empty")]
-    pub media_type: String,
-    /// The manifests.
-    #[serde(default, deserialize_with = "or_default")]
-    pub manifests: Vec<Descriptor>,
-}
-
 /// What a reference resolves to in a registry: a manifest or an index.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Document {
     /// One image.
-    Image(Manifest),
+    Image(Box<ImageManifest>),
     /// The same image for several platforms.
-    Index(ImageIndex),
+    Index(Box<ImageIndex>),
 }
 
 impl Document {
@@ -155,7 +90,6 @@ impl Document {
             layers: Option<serde::de::IgnoredAny>,
             manifests: Option<serde::de::IgnoredAny>,
         }
-        let malformed = |error: serde_json::Error| ManifestError::Malformed(error.to_string());
         let outline: Outline = serde_json::from_slice(body).map_err(malformed)?;
         if outline.schema_version == 1 {
             return Err(ManifestError::SchemaOne);
@@ -168,115 +102,147 @@ impl Document {
         if is_index && is_image || declares_index.is_some_and(|declared| declared != is_index) {
             return Err(ManifestError::Ambiguous);
         }
-        if is_index {
-            let index: ImageIndex = serde_json::from_slice(body).map_err(malformed)?;
-            check_count("manifests", index.manifests.len(), MANIFESTS_MAX)?;
-            return Ok(Self::Index(index));
-        }
-        let manifest: Manifest = serde_json::from_slice(body).map_err(malformed)?;
-        check_count("layers", manifest.layers.len(), LAYERS_MAX)?;
-        Ok(Self::Image(manifest))
+        let document = if is_index {
+            let index: Box<ImageIndex> = parse_lenient(body, normalize_document)?;
+            check_count("manifests", index.manifests().len(), MANIFESTS_MAX)?;
+            Self::Index(index)
+        } else {
+            let manifest: Box<ImageManifest> = parse_lenient(body, normalize_document)?;
+            check_count("layers", manifest.layers().len(), LAYERS_MAX)?;
+            Self::Image(manifest)
+        };
+        document.references()?;
+        Ok(document)
     }
+
+    /// The digests of an image's configuration and layers, or of an index's manifests.
+    ///
+    /// # Errors
+    /// If a digest is not SHA-256. [`Document::parse`] rejects such documents.
+    pub fn references(&self) -> Result<Vec<Digest>, ManifestError> {
+        match self {
+            Self::Image(manifest) => blobs(manifest).map(digest_of).collect(),
+            Self::Index(index) => index.manifests().iter().map(digest_of).collect(),
+        }
+    }
+
+    /// The media type that the document declares, if any.
+    #[must_use]
+    pub fn media_type(&self) -> Option<&str> {
+        let declared = match self {
+            Self::Image(manifest) => manifest.media_type(),
+            Self::Index(index) => index.media_type(),
+        };
+        declared.as_ref().map(MediaType::as_ref).filter(|name| !name.is_empty())
+    }
+}
+
+/// Parses an image configuration. An artifact's configuration can be anything, so invalid input yields an
+/// empty configuration.
+pub(crate) fn parse_config(body: &[u8]) -> ImageConfiguration {
+    parse_lenient(body, normalize_config).unwrap_or_else(|_| {
+        let mut config = ImageConfiguration::default();
+        config.set_os("".into()).set_architecture("".into());
+        config
+    })
+}
+
+/// The platform that a configuration declares.
+pub(crate) fn platform_of(config: &ImageConfiguration) -> Platform {
+    let mut platform = Platform::default();
+    platform.set_os(config.os().clone()).set_architecture(config.architecture().clone());
+    platform
+}
+
+/// The platform of an image that declares none. `Platform::default` is the host's platform.
+pub(crate) fn unspecified_platform() -> Platform {
+    let mut platform = Platform::default();
+    platform.set_os("".into()).set_architecture("".into());
+    platform
+}
+
+/// The configuration and layers of an image.
+pub(crate) fn blobs(manifest: &ImageManifest) -> impl Iterator<Item = &Descriptor> {
+    std::iter::once(manifest.config()).chain(manifest.layers())
+}
+
+/// A descriptor's digest. Only SHA-256 is supported.
+pub(crate) fn digest_of(descriptor: &Descriptor) -> Result<Digest, ManifestError> {
+    descriptor.digest().as_ref().parse().map_err(malformed)
+}
+
+/// The value of a descriptor's annotation.
+pub(crate) fn annotation<'a>(descriptor: &'a Descriptor, key: &str) -> Option<&'a str> {
+    descriptor.annotations().as_ref()?.get(key).map(String::as_str)
+}
+
+/// Parses `body`, normalizing it if it does not conform to the specification.
+fn parse_lenient<T: DeserializeOwned>(
+    body: &[u8],
+    normalize: fn(&Value) -> Value,
+) -> Result<T, ManifestError> {
+    let parsed = match serde_json::from_slice(body) {
+        Err(_) if body.len() <= NORMALIZED_BYTES_MAX => {
+            serde_json::from_slice(body).and_then(|value| serde_json::from_value(normalize(&value)))
+        }
+        parsed => parsed,
+    };
+    parsed.map_err(malformed)
+}
+
+fn normalize_document(document: &Value) -> Value {
+    let mut normalized = select(document, &["schemaVersion", "mediaType"], &Value::Null);
+    normalized["config"] = normalize_descriptor(&document["config"]);
+    for key in ["layers", "manifests"] {
+        normalized[key] = match &document[key] {
+            // Go encodes a nil slice as `null`.
+            Value::Null => json!([]),
+            // One entry beyond the limit is enough for the document to be rejected.
+            Value::Array(entries) => {
+                entries.iter().take(MANIFESTS_MAX + 1).map(normalize_descriptor).collect()
+            }
+            invalid => invalid.clone(),
+        };
+    }
+    normalized
+}
+
+fn normalize_descriptor(descriptor: &Value) -> Value {
+    let mut normalized = select(descriptor, &["digest", "size", "annotations"], &Value::Null);
+    normalized["mediaType"] = descriptor["mediaType"].as_str().unwrap_or_default().into();
+    if !descriptor["platform"].is_null() {
+        normalized["platform"] = select(&descriptor["platform"], &["os", "architecture"], &json!(""));
+    }
+    normalized
+}
+
+fn normalize_config(config: &Value) -> Value {
+    let mut normalized = select(config, &["os", "architecture"], &json!(""));
+    let used = ["User", "Env", "Entrypoint", "Cmd", "WorkingDir", "Labels"];
+    normalized["config"] = select(&config["config"], &used, &Value::Null);
+    normalized["rootfs"] = select(&config["rootfs"], &["diff_ids"], &json!([]));
+    normalized["rootfs"]["type"] = "layers".into();
+    normalized
+}
+
+/// Copies `keys` into a new object, using `default` for missing and null values.
+fn select(object: &Value, keys: &[&str], default: &Value) -> Value {
+    keys.iter()
+        .map(|&key| (key, if object[key].is_null() { default } else { &object[key] }.clone()))
+        .collect()
+}
+
+fn malformed(error: impl std::fmt::Display) -> ManifestError {
+    ManifestError::Malformed(error.to_string())
 }
 
 fn check_count(what: &'static str, count: usize, max: usize) -> Result<(), ManifestError> {
     if count > max { Err(ManifestError::TooMany { what, count, max }) } else { Ok(()) }
 }
 
-impl Manifest {
-    /// The configuration and the layers.
-    pub fn blobs(&self) -> impl Iterator<Item = &Descriptor> {
-        std::iter::once(&self.config).chain(&self.layers)
-    }
-
-    /// The declared media type, defaulting to OCI's.
-    #[must_use]
-    pub fn media_type(&self) -> &str {
-        if self.media_type.is_empty() { media::MANIFEST } else { &self.media_type }
-    }
-}
-
-/// The configuration of an image: for which platform it is and how its program starts.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct ImageConfig {
-    /// The image's platform.
-    #[serde(flatten)]
-    pub platform: Platform,
-    /// How its program starts.
-    #[serde(default, deserialize_with = "or_default")]
-    pub config: RunConfig,
-    /// The digests of the unpacked layers.
-    #[serde(default, deserialize_with = "or_default")]
-    pub rootfs: RootFs,
-    /// How the image was made.
-    #[serde(default, deserialize_with = "or_default", skip_serializing_if = "Vec::is_empty")]
-    pub history: Vec<HistoryStep>,
-}
-
-/// One step of making an image.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct HistoryStep {
-    /// The command.
-    #[serde(default, deserialize_with = "or_default")]
-    pub created_by: String,
-}
-
-/// See [`ImageConfig::rootfs`].
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct RootFs {
-    /// SHA-256 of each layer's tar, lowest first.
-    #[serde(default, deserialize_with = "or_default")]
-    pub diff_ids: Vec<String>,
-}
-
-/// How the program of an image starts.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "PascalCase")]
-pub struct RunConfig {
-    /// The user, and perhaps `:` and the group, that programs run as where the container names none. Names are
-    /// those of the image's own `/etc/passwd` and `/etc/group`.
-    #[serde(default, deserialize_with = "or_default", skip_serializing_if = "String::is_empty")]
-    pub user: String,
-    /// `NAME=value` each.
-    #[serde(default, deserialize_with = "or_default", skip_serializing_if = "Vec::is_empty")]
-    pub env: Vec<String>,
-    /// The program and its first arguments.
-    #[serde(default, deserialize_with = "or_default", skip_serializing_if = "Vec::is_empty")]
-    pub entrypoint: Vec<String>,
-    /// Default arguments, used if the container specifies none.
-    #[serde(default, deserialize_with = "or_default", skip_serializing_if = "Vec::is_empty")]
-    pub cmd: Vec<String>,
-    /// The working directory.
-    #[serde(default, deserialize_with = "or_default", skip_serializing_if = "String::is_empty")]
-    pub working_dir: String,
-    /// Arbitrary metadata.
-    #[serde(default, deserialize_with = "or_default", skip_serializing_if = "BTreeMap::is_empty")]
-    pub labels: BTreeMap<String, String>,
-}
-
-impl ImageConfig {
-    /// Reads an image's configuration.
-    ///
-    /// # Errors
-    /// When it is not JSON, or something in it has the wrong type.
-    pub fn parse(body: &[u8]) -> Result<Self, ManifestError> {
-        serde_json::from_slice(body).map_err(|error| ManifestError::Malformed(error.to_string()))
-    }
-}
-
-/// Deserializes `null` as the default, since Go encodes nil slices and maps that way.
-fn or_default<'de, D, T>(deserializer: D) -> Result<T, D::Error>
-where
-    D: serde::Deserializer<'de>,
-    T: Deserialize<'de> + Default,
-{
-    Ok(Option::deserialize(deserializer)?.unwrap_or_default())
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
-    use serde_json::json;
 
     fn blob() -> serde_json::Value {
         json!({"mediaType": "x", "digest": Digest::of(b""), "size": 0})
@@ -289,9 +255,9 @@ mod tests {
     #[test]
     fn distinguishes_images_from_indexes() {
         let image = json!({"schemaVersion": 2, "config": blob(), "layers": [blob()], "annotations": null});
-        assert!(matches!(parse(&image), Ok(Document::Image(m)) if m.layers.len() == 1));
+        assert!(matches!(parse(&image), Ok(Document::Image(m)) if m.layers().len() == 1));
         let index = json!({"schemaVersion": 2, "mediaType": media::DOCKER_LIST, "manifests": [blob()]});
-        assert!(matches!(parse(&index), Ok(Document::Index(i)) if i.manifests.len() == 1));
+        assert!(matches!(parse(&index), Ok(Document::Index(i)) if i.manifests().len() == 1));
     }
 
     #[test]
@@ -312,10 +278,46 @@ mod tests {
     fn parses_docker_image_config() {
         let text = br#"{"architecture":"wasm","os":"wasip1","config":{"Entrypoint":["/app.wasm"],"Cmd":null,
             "Env":["A=1"],"User":"65532"},"rootfs":{"type":"layers","diff_ids":["sha256:x"]}}"#;
-        let config = ImageConfig::parse(text).unwrap();
-        assert_eq!(config.platform.to_string(), "wasip1/wasm");
-        assert_eq!(config.config.entrypoint, ["/app.wasm"]);
-        assert_eq!(config.config.user, "65532");
-        assert_eq!(ImageConfig::parse(b"{}").unwrap(), ImageConfig::default());
+        let config = parse_config(text);
+        assert_eq!(json!(platform_of(&config)), json!({"os": "wasip1", "architecture": "wasm"}));
+        assert_eq!(
+            json!(config.config()),
+            json!({"Entrypoint": ["/app.wasm"], "Env": ["A=1"], "User": "65532"})
+        );
+    }
+
+    #[test]
+    fn accepts_nonconforming_documents() {
+        let digest = Digest::of(b"");
+        let entry = json!({"digest": digest, "size": 0, "platform": {"os": "wasi"}, "urls": 1});
+        for document in [
+            json!({"schemaVersion": 2, "config": entry, "layers": null, "subject": {}}),
+            json!({"schemaVersion": 2, "manifests": [entry]}),
+        ] {
+            assert_eq!(parse(&document).unwrap().references().unwrap(), [digest], "{document}");
+        }
+        let config = parse_config(br#"{"os":"wasip2","created":0,"config":{"User":"1","Volumes":["/v"]}}"#);
+        assert_eq!(json!(platform_of(&config)), json!({"os": "wasip2", "architecture": ""}));
+        assert_eq!(json!(config.config()), json!({"User": "1"}));
+        for empty in ["{}", "", "[1]"] {
+            assert_eq!(platform_of(&parse_config(empty.as_bytes())), unspecified_platform());
+        }
+    }
+
+    #[test]
+    fn rejects_unsupported_digest_algorithm() {
+        let entry = json!({"mediaType": "x", "digest": format!("sha512:{:0128}", 0), "size": 0});
+        let index = json!({"schemaVersion": 2, "manifests": [entry]});
+        assert!(matches!(parse(&index), Err(ManifestError::Malformed(_))));
+    }
+
+    #[test]
+    fn stored_record_format_is_stable() {
+        let stored = json!({
+            "mediaType": media::MANIFEST, "blobs": [], "modules": [], "hasRoot": false,
+            "platform": {"os": "", "architecture": "wasm32"},
+            "run": {"User": "1", "Cmd": ["a"], "WorkingDir": "/", "Labels": {"a": "b"}},
+        });
+        assert_eq!(json!(crate::store::Record::deserialize(&stored).unwrap()), stored);
     }
 }

@@ -1,13 +1,12 @@
 //! Pushing, and the OCI form of an image (manifest and blobs) shared with saving. A bare module is wrapped in
 //! a deterministic CNCF WebAssembly artifact.
 
-use std::collections::BTreeMap;
-
 use bytes::Bytes;
+use oci_spec::image::{Descriptor, ImageManifestBuilder, MediaType, SCHEMA_VERSION};
 use serde_json::json;
 
 use crate::inspect::ModuleReport;
-use crate::oci::{Descriptor, Manifest, media};
+use crate::oci::media;
 use crate::pull::{Progress, PullError, Puller};
 use crate::registry::hosts::Capability;
 use crate::registry::http::Payload;
@@ -94,25 +93,19 @@ impl ModuleArtifact {
     pub fn of(module: Bytes) -> Self {
         let digest = Digest::of(&module);
         let config = wasm_config(&module, digest);
-        let describe = |media_type: &str, bytes: &Bytes| Descriptor {
-            media_type: media_type.to_owned(),
-            digest: Digest::of(bytes),
-            size: bytes.len() as u64,
-            platform: None,
-            annotations: BTreeMap::new(),
-        };
-        let manifest = Manifest {
-            schema_version: 2,
-            media_type: media::MANIFEST.to_owned(),
-            config: describe(media::WASM_CONFIG, &config),
-            layers: vec![describe(media::WASM, &module)],
-            annotations: BTreeMap::new(),
-        };
-        let text = Bytes::from(json!(manifest).to_string());
+        let config_digest = Digest::of(&config);
+        let manifest = ImageManifestBuilder::default()
+            .schema_version(SCHEMA_VERSION)
+            .media_type(MediaType::ImageManifest)
+            .config(Descriptor::new(media::WASM_CONFIG.into(), config.len() as u64, config_digest))
+            .layers([Descriptor::new(media::WASM.into(), module.len() as u64, digest)])
+            .build()
+            .expect("all required fields are set");
         Self {
-            media_type: manifest.media_type,
-            manifest: text,
-            blobs: [(manifest.config.digest, config), (digest, module)],
+            media_type: media::MANIFEST.to_owned(),
+            // `json!` sorts the keys, so the digest does not depend on the field order in `oci-spec`.
+            manifest: json!(manifest).to_string().into(),
+            blobs: [(config_digest, config), (digest, module)],
         }
     }
 }
@@ -192,18 +185,21 @@ impl Puller {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::oci::Document;
+    use crate::oci::{Document, blobs, digest_of};
 
     #[test]
     fn module_artifact_is_deterministic() {
         let module = Bytes::from_static(b"\0asm\x01\0\0\0");
         let parts = OciImage::of_module(module.clone());
-        assert_eq!(parts.digest, OciImage::of_module(module.clone()).digest);
+        assert_eq!(
+            parts.digest.to_string(),
+            "sha256:c19c760538a32df51538bb5f8e73430246d95c9bcc70f07b0fb29ec72ab2e2f8"
+        );
         let Document::Image(manifest) = Document::parse(&parts.manifest).unwrap() else { panic!() };
-        assert_eq!(manifest.config.media_type, media::WASM_CONFIG);
-        assert_eq!(manifest.layers[0].digest, Digest::of(&module));
-        for ((digest, payload), blob) in parts.blobs.iter().zip(manifest.blobs()) {
-            assert_eq!((*digest, payload.len()), (blob.digest, blob.size));
+        assert_eq!(manifest.config().media_type().as_ref(), media::WASM_CONFIG);
+        assert_eq!(digest_of(&manifest.layers()[0]).unwrap(), Digest::of(&module));
+        for ((digest, payload), blob) in parts.blobs.iter().zip(blobs(&manifest)) {
+            assert_eq!((*digest, payload.len()), (digest_of(blob).unwrap(), blob.size()));
         }
     }
 }

@@ -201,7 +201,7 @@ mod tests {
         let busybox = store.resolve("busybox").unwrap();
         assert_eq!(busybox.id, store.resolve("coracle.local/samples/toolbox").unwrap().id);
         let image = store.image(&busybox).unwrap();
-        assert_eq!((image.run.cmd, image.modules.len()), (vec!["sh".to_owned()], 2));
+        assert_eq!((image.run.cmd().clone().unwrap(), image.modules.len()), (vec!["sh".to_owned()], 2));
         assert!(store.module(&image.modules[1].digest).is_ok());
     }
 }

@@ -16,11 +16,7 @@ pub(crate) const UNREFERENCED_S: i64 = 3600;
 
 /// The digests that a manifest references: an image's blobs, or an index's manifests.
 pub(crate) fn references(stored: &StoredManifest) -> Vec<Digest> {
-    match Document::parse(stored.text.as_bytes()) {
-        Ok(Document::Image(manifest)) => manifest.blobs().map(|blob| blob.digest).collect(),
-        Ok(Document::Index(index)) => index.manifests.iter().map(|entry| entry.digest).collect(),
-        Err(_) => Vec::new(),
-    }
+    Document::parse(stored.text.as_bytes()).and_then(|document| document.references()).unwrap_or_default()
 }
 
 /// Returns the store keys that can be deleted at `now`, keeping untagged manifests for `untagged_s`.

@@ -80,21 +80,18 @@ impl Service {
                 format!("{what} was not pushed to {}", repository.as_str()),
             )
         };
-        match document {
-            Document::Image(manifest) => {
-                for blob in manifest.blobs() {
-                    if self.0.metadata.get_link(repository, &blob.digest).await?.is_none() {
-                        return Err(missing(&blob.digest));
-                    }
+        let references = document
+            .references()
+            .map_err(|error| RegistryError::bad_request("MANIFEST_INVALID", error.to_string()))?;
+        for digest in references {
+            let exists = match document {
+                Document::Image(_) => self.0.metadata.get_link(repository, &digest).await?.is_some(),
+                Document::Index(_) => {
+                    self.0.metadata.manifest(repository, &ManifestReference::Digest(digest)).await.is_ok()
                 }
-            }
-            Document::Index(index) => {
-                for entry in &index.manifests {
-                    let reference = ManifestReference::Digest(entry.digest);
-                    if self.0.metadata.manifest(repository, &reference).await.is_err() {
-                        return Err(missing(&entry.digest));
-                    }
-                }
+            };
+            if !exists {
+                return Err(missing(&digest));
             }
         }
         Ok(())
@@ -118,12 +115,10 @@ impl Service {
 
 /// The manifest's own `mediaType`, else the request's `Content-Type`, else the default for its kind.
 fn media_type(document: &Document, content_type: Option<&str>) -> String {
-    let (own, default) = match document {
-        Document::Image(manifest) => (&manifest.media_type, media::MANIFEST),
-        Document::Index(index) => (&index.media_type, media::INDEX),
+    let default = match document {
+        Document::Image(_) => media::MANIFEST,
+        Document::Index(_) => media::INDEX,
     };
-    if !own.is_empty() {
-        return own.clone();
-    }
-    content_type.filter(|content_type| media::MANIFESTS.contains(content_type)).unwrap_or(default).to_owned()
+    let content_type = content_type.filter(|content_type| media::MANIFESTS.contains(content_type));
+    document.media_type().or(content_type).unwrap_or(default).to_owned()
 }

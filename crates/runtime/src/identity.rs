@@ -24,7 +24,7 @@ impl Identity {
     pub(crate) fn new(config: &ContainerConfig, image: &Image) -> Result<Self, SpecError> {
         let security = config.linux.as_ref().and_then(|linux| linux.security_context.as_ref());
         let number = |value: i64| u32::try_from(value).unwrap_or(NOBODY);
-        let image_owner = resolve_user(&image.run.user, image);
+        let image_owner = resolve_user(image.run.user().as_deref().unwrap_or_default(), image);
         let username =
             security.map(|security| security.run_as_username.as_str()).filter(|name| !name.is_empty());
         let (mut user, mut group) = username.map_or(image_owner, |name| resolve_user(name, image));
@@ -99,7 +99,7 @@ mod tests {
         let image = |user: &str| Image {
             id: Digest::of(b""),
             modules: Vec::new(),
-            run: RunConfig { user: user.to_owned(), ..RunConfig::default() },
+            run: RunConfig::default().set_user(Some(user.to_owned())).clone(),
             platform: Default::default(),
             root: None,
         };

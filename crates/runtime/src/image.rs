@@ -24,13 +24,13 @@ pub(crate) fn resolve_config(
 ) -> Result<ResolvedConfig, SpecError> {
     let run = &image.run;
     if config.working_dir.is_empty() {
-        config.working_dir.clone_from(&run.working_dir);
+        config.working_dir = run.working_dir().clone().unwrap_or_default();
     }
-    add_environment(&mut config.envs, &run.env);
+    add_environment(&mut config.envs, run.env().as_deref().unwrap_or_default());
     if config.command.is_empty() {
-        config.command.clone_from(&run.entrypoint);
+        config.command = run.entrypoint().clone().unwrap_or_default();
         if config.args.is_empty() {
-            config.args.clone_from(&run.cmd);
+            config.args = run.cmd().clone().unwrap_or_default();
         }
     }
     let path = config.envs.iter().rfind(|pair| pair.key == "PATH");
@@ -76,13 +76,11 @@ mod tests {
 
     #[test]
     fn container_command_overrides_image_entrypoint() {
-        let run = RunConfig {
-            entrypoint: vec!["/a.wasm".into(), "-e".into()],
-            cmd: vec!["cmd".into()],
-            env: vec!["A=image".into(), "B=image".into(), "odd".into()],
-            working_dir: "/srv".into(),
-            ..RunConfig::default()
-        };
+        let mut run = RunConfig::default();
+        run.set_entrypoint(Some(vec!["/a.wasm".into(), "-e".into()]))
+            .set_cmd(Some(vec!["cmd".into()]))
+            .set_env(Some(vec!["A=image".into(), "B=image".into(), "odd".into()]))
+            .set_working_dir(Some("/srv".into()));
         let image = image(&["/a.wasm", "/b.wasm"], run);
         let line = |command: &[&str], args: &[&str]| {
             let own = |words: &[&str]| words.iter().map(|word| (*word).to_owned()).collect();

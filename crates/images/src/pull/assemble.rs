@@ -5,11 +5,12 @@ use std::path::{Path, PathBuf};
 
 use bytes::Bytes;
 use futures::{FutureExt, StreamExt, TryStreamExt, stream};
+use oci_spec::image::{ANNOTATION_TITLE, Descriptor, ImageConfiguration, ImageManifest};
 
 use super::blobs::{self, Fetcher};
 use super::{Inner, PullError};
 use crate::form::{FormatError, ImageFormat, LayerKind, Purpose};
-use crate::oci::{DOCUMENT_BYTES_MAX, Descriptor, Document, ImageConfig, Manifest};
+use crate::oci::{self, DOCUMENT_BYTES_MAX, Document, digest_of, media};
 use crate::store::{Module, NewImage, Record, check_module};
 use crate::unpack::MODULE_BYTES_MAX;
 use crate::unpack::{Limits, UnpackError, Unpacker};
@@ -19,8 +20,6 @@ use crate::{Digest, DiskError, ImageInfo, Reference, disk};
 const IMAGE_BYTES_MAX: u64 = 2 << 30;
 /// Blobs of one image that are fetched at a time.
 const FETCHES_MAX: usize = 3;
-/// The annotation with the file name of a single-file layer.
-const TITLE: &str = "org.opencontainers.image.title";
 
 /// Fetches the blobs of the manifest `body`, and commits the image under `names`.
 pub(crate) async fn assemble(
@@ -30,32 +29,41 @@ pub(crate) async fn assemble(
     names: Vec<Reference>,
 ) -> Result<ImageInfo, PullError> {
     let inner = fetcher.inner;
-    let Document::Image(manifest) = Document::parse(&body)? else {
+    let document = Document::parse(&body)?;
+    let media_type = document.media_type().unwrap_or(media::MANIFEST).to_owned();
+    let Document::Image(manifest) = document else {
         return Err(FormatError::EmptyIndex.into());
     };
     blobs::remove_stale_downloads(&inner.store.ingest_dir()?);
     let size = check_sizes(&manifest)? + body.len() as u64;
-    fetcher.progress.add_total(manifest.blobs().map(|blob| blob.size).sum());
-    fetcher.fetch(&manifest.config).await?;
-    let config = read_blob(inner, &manifest.config.digest)?;
+    fetcher.progress.add_total(oci::blobs(&manifest).map(Descriptor::size).sum());
+    fetcher.fetch(manifest.config()).await?;
+    let config = read_blob(inner, &digest_of(manifest.config())?)?;
     let purpose = fetcher.purpose;
     ImageFormat::of(&manifest, &config, purpose)?;
-    let fetches: Vec<_> = manifest.layers.iter().map(|layer| fetcher.fetch(layer).boxed()).collect();
+    let fetches: Vec<_> = manifest.layers().iter().map(|layer| fetcher.fetch(layer).boxed()).collect();
     stream::iter(fetches).buffer_unordered(FETCHES_MAX).try_collect::<()>().await?;
 
     let scratch = inner.store.ingest_dir()?.join(format!("unpack-{:016x}", rand::random::<u64>()));
     let store = inner.store.clone();
-    let opened = manifest.layers.iter().map(|layer| Ok(blobs::open(inner, &layer.digest)?.1));
+    let opened = manifest.layers().iter().map(|layer| Ok(blobs::open(inner, &digest_of(layer)?)?.1));
     let paths: Vec<PathBuf> = opened.collect::<Result<_, PullError>>()?;
-    let staged: Vec<(Digest, PathBuf)> = manifest
-        .blobs()
-        .map(|blob| Ok((blob.digest, blobs::open(inner, &blob.digest)?.1)))
+    let staged: Vec<(Digest, PathBuf)> = oci::blobs(&manifest)
+        .map(|blob| Ok((digest_of(blob)?, blobs::open(inner, &digest_of(blob)?)?.1)))
         .collect::<Result<_, PullError>>()?;
     let ingest = inner.store.ingest_dir()?;
     let is_local = fetcher.session.is_none();
     let work = move || {
         let (manifest, config) = (&manifest, &config);
-        let work = Assembly { manifest, config, paths: &paths, scratch: &scratch, is_local, purpose };
+        let work = Assembly {
+            media_type: &media_type,
+            manifest,
+            config,
+            paths: &paths,
+            scratch: &scratch,
+            is_local,
+            purpose,
+        };
         let done = work.build(&body, id, names, size, staged).and_then(|(image, unpacker)| {
             let info = store.commit(image)?;
             drop(unpacker);
@@ -63,9 +71,9 @@ pub(crate) async fn assemble(
         });
         let _ = std::fs::remove_dir_all(&scratch);
         if done.is_ok() {
-            for blob in manifest.blobs() {
+            for blob in oci::blobs(manifest) {
                 // The blob is in the store now.
-                disk::remove(&ingest.join(blob.digest.to_hex()))?;
+                disk::remove(&ingest.join(digest_of(blob)?.to_hex()))?;
             }
         }
         done
@@ -73,14 +81,14 @@ pub(crate) async fn assemble(
     tokio::task::spawn_blocking(work).await.map_err(|error| PullError::Aborted(error.to_string()))?
 }
 
-fn check_sizes(manifest: &Manifest) -> Result<u64, PullError> {
+fn check_sizes(manifest: &ImageManifest) -> Result<u64, PullError> {
     let too_large = |what, bytes, max| Err(PullError::TooLarge { what, bytes, max });
-    let bytes = manifest.blobs().fold(0_u64, |sum, blob| sum.saturating_add(blob.size));
+    let bytes = oci::blobs(manifest).fold(0_u64, |sum, blob| sum.saturating_add(blob.size()));
     if bytes > IMAGE_BYTES_MAX {
         return too_large("layers", bytes, IMAGE_BYTES_MAX);
     }
-    if manifest.config.size > DOCUMENT_BYTES_MAX as u64 {
-        return too_large("configuration", manifest.config.size, DOCUMENT_BYTES_MAX as u64);
+    if manifest.config().size() > DOCUMENT_BYTES_MAX as u64 {
+        return too_large("configuration", manifest.config().size(), DOCUMENT_BYTES_MAX as u64);
     }
     Ok(bytes)
 }
@@ -94,7 +102,8 @@ fn read_blob(inner: &Inner, digest: &Digest) -> Result<Vec<u8>, PullError> {
 
 /// The inputs for building an image once all its blobs are fetched.
 struct Assembly<'a> {
-    manifest: &'a Manifest,
+    media_type: &'a str,
+    manifest: &'a ImageManifest,
     config: &'a [u8],
     /// The path of each layer's blob.
     paths: &'a [PathBuf],
@@ -118,8 +127,7 @@ impl Assembly<'_> {
         disk::replace(&manifest_path, &[body])?;
         staged.push((id, manifest_path));
         let form = ImageFormat::of(self.manifest, self.config, self.purpose)?;
-        // An artifact's configuration may be anything.
-        let config = ImageConfig::parse(self.config).unwrap_or_default();
+        let config = oci::parse_config(self.config);
         let mut modules = Vec::new();
         let mut files = Vec::new();
         for (index, layer, kind) in form.layers {
@@ -140,45 +148,45 @@ impl Assembly<'_> {
             (root, unpacker) = (Some(target), Some(unpacked));
         }
         if modules.is_empty() && self.purpose == Purpose::Run {
-            let platform = config.platform;
-            let is_native = !platform.os.is_empty() && !platform.os.starts_with("wasi");
+            let os = config.os().to_string();
+            let is_native = !os.is_empty() && !os.starts_with("wasi");
             return Err(if is_native {
-                FormatError::NativePlatform(platform).into()
+                FormatError::native_platform(&config).into()
             } else {
                 PullError::NoModule
             });
         }
         let record = Record {
-            media_type: self.manifest.media_type().to_owned(),
-            blobs: self.manifest.blobs().map(|blob| blob.digest).collect(),
+            media_type: self.media_type.to_owned(),
+            blobs: oci::blobs(self.manifest).map(digest_of).collect::<Result<_, _>>()?,
             modules,
             has_root: root.is_some(),
-            platform: config.platform,
-            run: config.config,
+            platform: oci::platform_of(&config),
+            run: config.config().clone().unwrap_or_default(),
         };
         let image = NewImage { id, record, size, names, is_local: self.is_local, staged, root };
         Ok((image, unpacker))
     }
 
     fn module(&self, layer: &Descriptor, path: &Path) -> Result<Module, PullError> {
-        if layer.size > MODULE_BYTES_MAX as u64 {
+        if layer.size() > MODULE_BYTES_MAX as u64 {
             let max = MODULE_BYTES_MAX as u64;
-            return Err(PullError::TooLarge { what: "modules", bytes: layer.size, max });
+            return Err(PullError::TooLarge { what: "modules", bytes: layer.size(), max });
         }
         let bytes = std::fs::read(path).map_err(DiskError::new("read", path))?;
         check_module(&bytes, "the layer").map_err(|error| PullError::NotWasm(error.to_string()))?;
-        let title = layer.annotations.get(TITLE).cloned().unwrap_or_default();
-        Ok(Module { path: title, digest: layer.digest })
+        let title = oci::annotation(layer, ANNOTATION_TITLE).unwrap_or_default().to_owned();
+        Ok(Module { path: title, digest: digest_of(layer)? })
     }
 
-    fn unpack(&self, layers: &[usize], config: &ImageConfig) -> Result<Unpacker, PullError> {
+    fn unpack(&self, layers: &[usize], config: &ImageConfiguration) -> Result<Unpacker, PullError> {
         let mut unpacker = Unpacker::new(self.scratch.join("contents"), Limits::default())?;
         for (order, index) in layers.iter().enumerate() {
             let path = &self.paths[*index];
             let tar = unpacker.apply_layer(crate::unpack::open(path)?)?;
             // Verify the diff id only if the configuration lists exactly one per tar layer.
-            let diff_id = config.rootfs.diff_ids.get(order);
-            if let Some(diff_id) = diff_id.filter(|_| config.rootfs.diff_ids.len() == layers.len())
+            let diff_id = config.rootfs().diff_ids().get(order);
+            if let Some(diff_id) = diff_id.filter(|_| config.rootfs().diff_ids().len() == layers.len())
                 && *diff_id != tar.to_string()
             {
                 let problem = format!("diff ID mismatch: expected {diff_id}, got {tar}");

@@ -12,6 +12,7 @@ use std::time::Duration;
 use http::StatusCode;
 use http::header::CONTENT_RANGE;
 use http_body_util::BodyExt;
+use oci_spec::image::Descriptor;
 use parking_lot::Mutex;
 use rustix::fs::{FlockOperation, flock};
 use tokio::io::{AsyncSeekExt, AsyncWriteExt};
@@ -19,7 +20,7 @@ use tokio::io::{AsyncSeekExt, AsyncWriteExt};
 use super::{Inner, Progress, PullError};
 use crate::digest::Hasher;
 use crate::form::Purpose;
-use crate::oci::Descriptor;
+use crate::oci::digest_of;
 use crate::registry::{RegistryError, Session};
 use crate::{Digest, DiskError};
 
@@ -31,6 +32,13 @@ const ATTEMPTS_MAX: u32 = 5;
 const RETRY_DELAY: Duration = Duration::from_millis(250);
 /// Partial downloads older than this are deleted.
 const LEFTOVER_AGE_MAX: Duration = Duration::from_secs(24 * 3600);
+
+/// The expected digest and size in bytes of a download.
+#[derive(Clone, Copy)]
+pub(crate) struct Blob {
+    pub(crate) digest: Digest,
+    pub(crate) size: u64,
+}
 
 /// Per-digest download locks.
 #[derive(Default)]
@@ -61,24 +69,25 @@ pub(crate) struct Fetcher<'a> {
 impl Fetcher<'_> {
     /// Downloads a blob unless it is already present; [`open`] then finds it.
     pub(crate) async fn fetch(&self, descriptor: &Descriptor) -> Result<(), PullError> {
+        let blob = Blob { digest: digest_of(descriptor)?, size: descriptor.size() };
         let store = &self.inner.store;
         let ingest = store.ingest_dir()?;
-        let lock = self.inner.blob_locks.for_digest(descriptor.digest);
+        let lock = self.inner.blob_locks.for_digest(blob.digest);
         let _guard = lock.lock().await;
-        let complete = ingest.join(descriptor.digest.to_hex());
-        if store.existing_blob_path(&descriptor.digest).is_some() || complete.exists() {
-            self.progress.add_done(descriptor.size);
+        let complete = ingest.join(blob.digest.to_hex());
+        if store.existing_blob_path(&blob.digest).is_some() || complete.exists() {
+            self.progress.add_done(blob.size);
             return Ok(());
         }
         let Some(session) = self.session else {
             return Err(PullError::Corrupt {
                 from: "the archive".to_owned(),
-                expected: descriptor.digest.to_string(),
+                expected: blob.digest.to_string(),
                 found: "nothing".to_owned(),
             });
         };
-        let (part, file) = open_partial(&ingest, &descriptor.digest)?;
-        let fetched = self.download(session, descriptor, &part, file).await;
+        let (part, file) = open_partial(&ingest, &blob.digest)?;
+        let fetched = self.download(session, blob, &part, file).await;
         if matches!(fetched, Ok(()) | Err(PullError::Corrupt { .. } | PullError::TooLarge { .. })) {
             let done = if fetched.is_ok() { fs::rename(&part, &complete) } else { fs::remove_file(&part) };
             done.map_err(DiskError::new("write", &part))?;
@@ -90,7 +99,7 @@ impl Fetcher<'_> {
     async fn download(
         &self,
         session: &Session,
-        descriptor: &Descriptor,
+        blob: Blob,
         path: &Path,
         file: File,
     ) -> Result<(), PullError> {
@@ -101,34 +110,29 @@ impl Fetcher<'_> {
         let mut file = tokio::fs::File::from_std(file);
         self.progress.add_done(received);
         let mut attempts = 0;
-        while received < descriptor.size {
+        while received < blob.size {
             let before = received;
-            let failed = match receive(
-                session,
-                descriptor,
-                (&mut file, path),
-                (&mut hasher, &mut received),
-                self.progress,
-            )
-            .await
-            {
-                Ok(()) => continue,
-                Err(PullError::Registry(error)) if error.is_transient() => error,
-                Err(error) => return Err(error),
-            };
+            let failed =
+                match receive(session, blob, (&mut file, path), (&mut hasher, &mut received), self.progress)
+                    .await
+                {
+                    Ok(()) => continue,
+                    Err(PullError::Registry(error)) if error.is_transient() => error,
+                    Err(error) => return Err(error),
+                };
             attempts = if received > before { 1 } else { attempts + 1 };
             if attempts >= ATTEMPTS_MAX {
                 return Err(failed.into());
             }
-            tracing::debug!(digest = %descriptor.digest, have = received, error = %failed, "resuming blob download");
+            tracing::debug!(digest = %blob.digest, have = received, error = %failed, "resuming blob download");
             tokio::time::sleep(RETRY_DELAY * 2_u32.pow(attempts - 1)).await;
         }
         file.flush().await.map_err(DiskError::new("write", path))?;
         let found = hasher.finish();
-        if received > descriptor.size || found != descriptor.digest {
+        if received > blob.size || found != blob.digest {
             return Err(PullError::Corrupt {
                 from: session.host(),
-                expected: descriptor.digest.to_string(),
+                expected: blob.digest.to_string(),
                 found: found.to_string(),
             });
         }
@@ -139,12 +143,12 @@ impl Fetcher<'_> {
 /// Makes one request for the remaining bytes.
 async fn receive(
     session: &Session,
-    descriptor: &Descriptor,
+    blob: Blob,
     (file, path): (&mut tokio::fs::File, &Path),
     (hasher, received): (&mut Hasher, &mut u64),
     progress: &Progress,
 ) -> Result<(), PullError> {
-    let response = session.blob(&descriptor.digest, *received).await?;
+    let response = session.blob(&blob.digest, *received).await?;
     let is_resumed = response.status() == StatusCode::PARTIAL_CONTENT
         && response
             .headers()
@@ -163,7 +167,7 @@ async fn receive(
     loop {
         let frame = match tokio::time::timeout(STALL_TIMEOUT, body.frame()).await {
             Ok(Some(Ok(frame))) => frame,
-            Ok(None) if *received < descriptor.size => {
+            Ok(None) if *received < blob.size => {
                 return Err(broken("unexpected end of blob".to_owned()).into());
             }
             Ok(None) => return Ok(()),
@@ -172,8 +176,8 @@ async fn receive(
         };
         let Ok(data) = frame.into_data() else { continue };
         *received += data.len() as u64;
-        if *received > descriptor.size {
-            return Err(PullError::TooLarge { what: "blobs", bytes: *received, max: descriptor.size });
+        if *received > blob.size {
+            return Err(PullError::TooLarge { what: "blobs", bytes: *received, max: blob.size });
         }
         hasher.update(&data);
         file.write_all(&data).await.map_err(DiskError::new("write", path))?;
@@ -182,15 +186,11 @@ async fn receive(
 }
 
 /// Downloads a blob into an existing file, without retries or digest verification.
-pub(crate) async fn download_to(
-    session: &Session,
-    descriptor: &Descriptor,
-    to: &Path,
-) -> Result<(), PullError> {
+pub(crate) async fn download_to(session: &Session, blob: Blob, to: &Path) -> Result<(), PullError> {
     let opened = OpenOptions::new().write(true).truncate(true).open(to);
     let mut file = tokio::fs::File::from_std(opened.map_err(DiskError::new("write", to))?);
     let (mut hasher, mut received) = (Hasher::default(), 0);
-    receive(session, descriptor, (&mut file, to), (&mut hasher, &mut received), &Progress::default()).await?;
+    receive(session, blob, (&mut file, to), (&mut hasher, &mut received), &Progress::default()).await?;
     file.flush().await.map_err(DiskError::new("write", to))?;
     Ok(())
 }

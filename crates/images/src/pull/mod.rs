@@ -20,7 +20,7 @@ use parking_lot::Mutex;
 use tokio_util::task::AbortOnDropHandle;
 
 use crate::form::{self, Purpose};
-use crate::oci::{Descriptor, Document};
+use crate::oci::Document;
 use crate::registry::hosts::{self, Capability, Endpoint, TlsSettings};
 use crate::registry::http::HttpClient;
 use crate::registry::{RegistryError, Session};
@@ -70,14 +70,7 @@ impl ClusterRegistry {
         endpoint.headers.insert(header, HeaderValue::from_static("1"));
         let http = HttpClient::with_tls(self.tls.clone());
         let session = Session::new(endpoint, http, Credentials::default(), repository, false);
-        let requested = Descriptor {
-            media_type: String::new(),
-            digest: *digest,
-            size,
-            platform: None,
-            annotations: Default::default(),
-        };
-        blobs::download_to(&session, &requested, to).await
+        blobs::download_to(&session, blobs::Blob { digest: *digest, size }, to).await
     }
 }
 
@@ -342,7 +335,7 @@ async fn pull_from(
     let mut id = top_digest;
     if let Document::Index(index) = Document::parse(&body)? {
         let chosen = form::select_manifest(&index)?;
-        (body, id) = session.manifest(&chosen.digest.to_string()).await?;
+        (body, id) = session.manifest(chosen.digest().as_ref()).await?;
     }
     let names = references_to_store(name, top_digest, id);
     if let Some(existing) = store.resolve(&id.to_string())

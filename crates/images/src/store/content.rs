@@ -16,9 +16,9 @@ use serde::{Deserialize, Serialize};
 use super::{ImageInfo, Inner, Loaded, OpenError, ReadError, Store};
 use crate::disk::{self, DiskError};
 use crate::index::IndexedImage;
-use crate::oci::{Platform, RunConfig};
+use crate::oci::unspecified_platform;
 use crate::unpack::link_or_copy;
-use crate::{Digest, Reference};
+use crate::{Digest, Platform, Reference, RunConfig};
 
 /// A module of an image.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -79,7 +79,7 @@ pub(crate) struct Record {
     pub(crate) blobs: Vec<Digest>,
     pub(crate) modules: Vec<Module>,
     pub(crate) has_root: bool,
-    #[serde(default)]
+    #[serde(default = "unspecified_platform")]
     pub(crate) platform: Platform,
     #[serde(default)]
     pub(crate) run: RunConfig,
@@ -143,13 +143,15 @@ impl Store {
         if !info.has_manifest {
             let builtins = self.inner.builtins.read();
             let builtin = builtins.values().find(|builtin| builtin.digest == *id);
-            let cmd = builtin.iter().flat_map(|builtin| builtin.cmd).map(|word| (*word).to_owned()).collect();
-            let run = RunConfig { cmd, ..RunConfig::default() };
+            let cmd: Vec<_> =
+                builtin.iter().flat_map(|builtin| builtin.cmd).map(|word| (*word).to_owned()).collect();
+            let mut run = RunConfig::default();
+            run.set_cmd((!cmd.is_empty()).then_some(cmd));
             let companion = builtin.and_then(|builtin| builtin.companion);
             let companion = companion.map(|(path, digest)| Module { path: path.to_owned(), digest });
             let modules =
                 std::iter::once(Module { path: String::new(), digest: *id }).chain(companion).collect();
-            return Ok(Image { id: *id, modules, run, platform: Platform::default(), root: None });
+            return Ok(Image { id: *id, modules, run, platform: unspecified_platform(), root: None });
         }
         let dir = self.inner.existing_dir().ok_or(ReadError::Absent(*id))?;
         let Record { modules, has_root, platform, run, .. } = read_record(&dir, id)?;

@@ -122,8 +122,10 @@ impl Cri {
     /// sandbox that the pull was for, if any.
     fn precompile(&self, image: &ImageInfo, sandbox: Option<&cri::PodSandboxConfig>) {
         let Ok(image) = self.node.images.image(image) else { return };
-        let command = image.run.entrypoint.first().or(image.run.cmd.first()).cloned().unwrap_or_default();
-        let program = image.resolve_command(&command, coracle_images::PATH_DEFAULT, &image.run.working_dir);
+        let mut words = image.run.entrypoint().iter().chain(image.run.cmd()).flatten();
+        let command = words.next().cloned().unwrap_or_default();
+        let working_dir = image.run.working_dir().as_deref().unwrap_or_default();
+        let program = image.resolve_command(&command, coracle_images::PATH_DEFAULT, working_dir);
         let Ok(source) = program.map(|module| ProgramSource::new(module.digest, &command)) else { return };
         // Kubelets pull the same image for pod after pod.
         if self.node.host.has_program(&source) {
@@ -139,7 +141,13 @@ impl Cri {
 
     /// Converts an image to its CRI message. A `USER` name is not resolved: that needs the image's files.
     fn to_cri_image(&self, image: ImageInfo) -> cri::Image {
-        let user = self.node.images.image(&image).map(|image| image.run.user).unwrap_or_default();
+        let user = self
+            .node
+            .images
+            .image(&image)
+            .ok()
+            .and_then(|image| image.run.user().clone())
+            .unwrap_or_default();
         let user = user.split(':').next().unwrap_or_default();
         let uid: Option<i64> = user.parse().ok();
         cri::Image {

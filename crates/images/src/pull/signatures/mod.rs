@@ -30,7 +30,7 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use serde::Deserialize;
 
-use crate::oci::{Document, Manifest};
+use crate::oci::{Document, annotation, digest_of};
 use crate::pull::{Inner, PullError};
 use crate::registry::{RegistryError, Session};
 use crate::{Digest, Reference};
@@ -113,12 +113,12 @@ async fn fetch(session: &Session, digest: Digest) -> Result<Vec<SignedPayload>, 
         Err(RegistryError::NotFound { .. }) => return Ok(Vec::new()),
         Err(error) => return Err(error),
     };
-    let Ok(Document::Image(Manifest { layers, .. })) = Document::parse(&body) else { return Ok(Vec::new()) };
+    let Ok(Document::Image(manifest)) = Document::parse(&body) else { return Ok(Vec::new()) };
     let mut found = Vec::new();
-    for layer in layers.iter().take(SIGNATURES_MAX) {
-        let signature = layer.annotations.get(SIGNATURE).and_then(|text| STANDARD.decode(text).ok());
-        if let Some(signature) = signature {
-            let payload = session.small_blob(&layer.digest).await?.to_vec();
+    for layer in manifest.layers().iter().take(SIGNATURES_MAX) {
+        let signature = annotation(layer, SIGNATURE).and_then(|text| STANDARD.decode(text).ok());
+        if let (Some(signature), Ok(digest)) = (signature, digest_of(layer)) {
+            let payload = session.small_blob(&digest).await?.to_vec();
             found.push(SignedPayload { payload, signature });
         }
     }
