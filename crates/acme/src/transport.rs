@@ -4,13 +4,10 @@ use std::pin::Pin;
 use std::time::Duration;
 
 use bytes::Bytes;
+use coracle_http::{Client, full, timeout};
 use http::header::{HeaderValue, RETRY_AFTER, USER_AGENT};
 use http::{Request, Response, StatusCode, request};
-use http_body_util::{BodyExt as _, Full, Limited};
-use hyper_rustls::{HttpsConnector, HttpsConnectorBuilder};
-use hyper_util::client::legacy::Client;
-use hyper_util::client::legacy::connect::HttpConnector;
-use hyper_util::rt::TokioExecutor;
+use http_body_util::{BodyExt as _, Full};
 use instant_acme::{BodyWrapper, BytesResponse, HttpClient, Problem};
 use jiff::Timestamp;
 use jiff::fmt::rfc2822::DateTimeParser;
@@ -26,7 +23,7 @@ const RETRY_AFTER_MAX: Duration = Duration::from_secs(30 * 24 * 3600);
 
 /// Sends requests, with or without TLS. Cheap to clone.
 #[derive(Clone)]
-pub struct Transport(Client<HttpsConnector<HttpConnector>, Full<Bytes>>);
+pub struct Transport(Client);
 
 impl Transport {
     /// Trusts the system's root certificates and those in `ca_pem`.
@@ -34,11 +31,7 @@ impl Transport {
     /// # Errors
     /// If there are no root certificates at all.
     pub fn new(ca_pem: &str) -> Result<Self, Error> {
-        let mut tls = coracle_pki::tls::public_client_with_ca(None, ca_pem)?;
-        tls.alpn_protocols.clear();
-        let connector =
-            HttpsConnectorBuilder::new().with_tls_config(tls).https_or_http().enable_http1().build();
-        Ok(Self(Client::builder(TokioExecutor::new()).build(connector)))
+        Ok(Self(Client::direct(coracle_pki::tls::public_client_with_ca(None, ca_pem)?)))
     }
 
     /// Sends a request and returns the response, whatever its status.
@@ -49,14 +42,10 @@ impl Transport {
         let url = request.uri_ref().map(ToString::to_string).unwrap_or_default();
         let request = request.header(USER_AGENT, concat!("coracle-acme/", env!("CARGO_PKG_VERSION")));
         let exchange = async {
-            let request: Request<Full<Bytes>> = request.body(body.into())?;
-            let (head, body) = self.0.request(request).await?.into_parts();
-            Ok(Response::from_parts(head, Limited::new(body, BODY_BYTES_MAX).collect().await?.to_bytes()))
+            let request = request.body(full(body))?;
+            Ok(timeout(REQUEST_TIMEOUT, self.0.fetch(request, BODY_BYTES_MAX)).await?)
         };
-        let response = tokio::time::timeout(REQUEST_TIMEOUT, exchange).await;
-        response
-            .unwrap_or_else(|elapsed| Err(elapsed.into()))
-            .map_err(|source| Error::Unreachable { url, source })
+        exchange.await.map_err(|source| Error::Unreachable { url, source })
     }
 }
 

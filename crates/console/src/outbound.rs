@@ -1,22 +1,13 @@
 //! Calls to servers that an administrator has configured: an issuer, a Prometheus. Redirects are not followed.
 
-use std::error::Error;
 use std::time::Duration;
 
-use axum::body::Body;
-use bytes::Bytes;
 use coracle_api::status::Status;
+use coracle_http::{Client, full, timeout};
 use coracle_pki::tls;
-use http::{Request, StatusCode, header};
-use hyper_rustls::{HttpsConnector, HttpsConnectorBuilder};
-use hyper_util::client::legacy::Client;
-use hyper_util::client::legacy::connect::HttpConnector;
-use hyper_util::rt::TokioExecutor;
-use rustls::ClientConfig;
+use http::{StatusCode, header};
 use serde::de::DeserializeOwned;
 use tokio::sync::{OnceCell, Semaphore};
-
-use crate::wire;
 
 /// Timeout for a call; 502 on expiry.
 const CALL_TIMEOUT: Duration = Duration::from_secs(30);
@@ -33,8 +24,7 @@ pub(crate) struct Outbound {
     /// Its CAs; empty to use the system's.
     ca_pem: String,
     permits: Semaphore,
-    /// The same type as in `coracle volume`, so that it is compiled once.
-    client: OnceCell<Client<HttpsConnector<HttpConnector>, Body>>,
+    client: OnceCell<Client>,
 }
 
 impl Outbound {
@@ -51,11 +41,15 @@ impl Outbound {
         if !form.is_empty() {
             request = request.header(header::CONTENT_TYPE, "application/x-www-form-urlencoded");
         }
-        let request = request.header(header::ACCEPT, "application/json").body(Body::from(form));
+        let request = request.header(header::ACCEPT, "application/json").body(full(form));
         let request = request.map_err(|error| self.bad_gateway(error))?;
-        let result = tokio::time::timeout(CALL_TIMEOUT, self.exchange(request)).await;
-        let (status, body) = result.map_err(|error| self.bad_gateway(error))??;
-        let value = serde_json::from_slice(&body);
+        let client = self.client.get_or_try_init(async || self.build_client()).await?;
+        let exchange = timeout(CALL_TIMEOUT, async {
+            let _permit = self.permits.acquire().await;
+            client.fetch(request, RESPONSE_BYTES_MAX).await
+        });
+        let response = exchange.await.map_err(|error| self.bad_gateway(error))?;
+        let (status, value) = (response.status(), serde_json::from_slice(response.body()));
         Ok((status, value.map_err(|error| self.bad_gateway(format_args!("it answers {status}: {error}")))?))
     }
 
@@ -64,26 +58,11 @@ impl Outbound {
         Status::failure(502, "BadGateway", format!("{}: {reason}", self.name))
     }
 
-    async fn exchange(&self, request: Request<Body>) -> Result<(StatusCode, Bytes), Status> {
-        let _permit = self.permits.acquire().await;
-        let client = self.client.get_or_try_init(async || {
-            let mut tls = match self.ca_pem.as_str() {
-                // An empty system trust store is not an error, since plain HTTP does not need one.
-                "" => {
-                    ClientConfig::builder().with_root_certificates(tls::system_roots()).with_no_client_auth()
-                }
-                ca_pem => tls::third_party_client(None, ca_pem).map_err(|error| self.bad_gateway(error))?,
-            };
-            tls.alpn_protocols.clear();
-            let connector = HttpsConnectorBuilder::new().with_tls_config(tls).https_or_http().enable_http1();
-            Ok::<_, Status>(Client::builder(TokioExecutor::new()).build(connector.build()))
-        });
-        let response = client.await?.request(request).await.map_err(|error| {
-            let causes = std::iter::successors(Some(&error as &dyn Error), |error| (*error).source());
-            self.bad_gateway(causes.map(ToString::to_string).collect::<Vec<_>>().join(": "))
-        })?;
-        let status = response.status();
-        let body = wire::read_body(Body::new(response.into_body()), RESPONSE_BYTES_MAX).await;
-        Ok((status, body.map_err(|status| self.bad_gateway(status.message))?))
+    fn build_client(&self) -> Result<Client, Status> {
+        let tls = match self.ca_pem.as_str() {
+            "" => tls::system_client(),
+            ca_pem => tls::third_party_client(None, ca_pem),
+        };
+        tls.map(Client::direct).map_err(|error| self.bad_gateway(error))
     }
 }

@@ -94,8 +94,6 @@ pub(crate) enum RequestBody {
     Client(Box<ClientBody>),
     /// `None` is the end; a channel that closes without it has lost frames.
     Mirror(mpsc::Receiver<Option<Bytes>>),
-    /// The gateway's own data; empty once sent. Boxed to keep forwarded requests small.
-    Full(Box<Bytes>),
 }
 
 /// A body that a client sends.
@@ -161,8 +159,6 @@ impl Body for RequestBody {
     ) -> Poll<Option<Result<Frame<Bytes>, BodyError>>> {
         match self.get_mut() {
             Self::Empty => Poll::Ready(None),
-            Self::Full(data) if data.is_empty() => Poll::Ready(None),
-            Self::Full(data) => Poll::Ready(Some(Ok(Frame::data(std::mem::take(&mut **data))))),
             Self::Client(body) => body.poll_frame(cx),
             Self::Mirror(frames) => Poll::Ready(match ready!(frames.poll_recv(cx)) {
                 Some(data) => data.map(|data| Ok(Frame::data(data))),
@@ -174,7 +170,6 @@ impl Body for RequestBody {
     fn is_end_stream(&self) -> bool {
         match self {
             Self::Empty => true,
-            Self::Full(data) => data.is_empty(),
             Self::Client(body) => body.received.incoming.is_end_stream(),
             Self::Mirror(_) => false,
         }
@@ -183,7 +178,6 @@ impl Body for RequestBody {
     fn size_hint(&self) -> SizeHint {
         match self {
             Self::Empty => SizeHint::with_exact(0),
-            Self::Full(data) => SizeHint::with_exact(data.len() as u64),
             Self::Client(body) => body.received.incoming.size_hint(),
             Self::Mirror(_) => SizeHint::new(),
         }

@@ -241,6 +241,15 @@ pub fn public_client_with_ca(identity: Option<&Arc<Identity>>, ca_pem: &str) -> 
     Ok(with_client_auth(builder.with_root_certificates(roots), identity))
 }
 
+/// Like [`public_client`], but accepts an empty system trust store, which plain HTTP does not need.
+///
+/// # Errors
+/// If rustls rejects the settings.
+pub fn system_client() -> Result<ClientConfig, Error> {
+    let builder = ClientConfig::builder_with_provider(provider()).with_safe_default_protocol_versions()?;
+    Ok(builder.with_root_certificates(system_roots()).with_no_client_auth())
+}
+
 /// The system's root CAs, reloaded on each call.
 #[must_use]
 pub fn system_roots() -> RootCertStore {

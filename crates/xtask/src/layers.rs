@@ -20,13 +20,14 @@ const ALLOWED: &[(&str, &[&str])] = &[
     // Components.
     ("coracle-util", &[]),
     ("coracle-store", &["coracle-util"]),
+    ("coracle-http", &[]),
     ("coracle-pki", &[]),
-    ("coracle-acme", &["coracle-pki"]),
+    ("coracle-acme", &["coracle-http", "coracle-pki"]),
     ("coracle-cri", &[]),
     ("coracle-uplink", &["coracle-util"]),
-    ("coracle-images", &["coracle-util", "coracle-pki", "coracle-uplink"]),
+    ("coracle-images", &["coracle-http", "coracle-util", "coracle-pki", "coracle-uplink"]),
     ("coracle-registry", &["coracle-images", "coracle-store"]),
-    ("coracle-console", &["coracle-api", "coracle-images", "coracle-pki", "coracle-store"]),
+    ("coracle-console", &["coracle-http", "coracle-api", "coracle-images", "coracle-pki", "coracle-store"]),
     ("coracle-network", &["coracle-cri", "coracle-pki", "coracle-uplink"]),
     ("coracle-client", &["coracle-api", "coracle-util", "coracle-plan", "coracle-uplink"]),
     (
@@ -60,7 +61,10 @@ const ALLOWED: &[(&str, &[&str])] = &[
         ],
     ),
     ("coracle-proxy", &["coracle-api", "coracle-plan", "coracle-client", "coracle-cri"]),
-    ("coracle-gateway", &["coracle-plan", "coracle-client", "coracle-cri", "coracle-network", "coracle-pki"]),
+    (
+        "coracle-gateway",
+        &["coracle-http", "coracle-plan", "coracle-client", "coracle-cri", "coracle-network", "coracle-pki"],
+    ),
     ("coracle-runtime", &["coracle-cri", "coracle-network", "coracle-images", "coracle-pki"]),
     // Assembly.
     (
@@ -289,7 +293,7 @@ mod tests {
     fn rejects_forbidden_workspace_dependencies() {
         let bad = graph(&[("coracle-kubelet", &["coracle-runtime"]), ("coracle-runtime", &[])]);
         assert_eq!(check_graph(&bad), ["coracle-kubelet must not depend on coracle-runtime"]);
-        let good = graph(&[("coracle-runtime", &["coracle-images", "tokio"]), ("coracle-images", &[])]);
+        let good = graph(&[("coracle-runtime", &["coracle-images", "tokio"]), ("coracle-images", &["coracle-http", ])]);
         assert!(check_graph(&good).is_empty());
     }
 

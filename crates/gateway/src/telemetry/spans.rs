@@ -6,7 +6,6 @@ use std::net::IpAddr;
 use std::sync::OnceLock;
 use std::time::{Duration, UNIX_EPOCH};
 
-use bytes::Bytes;
 use http::header::{CONTENT_TYPE, HOST};
 use http::{HeaderMap, Request, Uri};
 use rustls::pki_types::ServerName;
@@ -14,11 +13,9 @@ use serde_json::{Value, json};
 use tokio::sync::mpsc;
 
 use super::{RequestOutcome, RequestSummary, text};
-use crate::body::RequestBody;
 use crate::io::BoxIo;
 use crate::network::Network;
 use crate::settings::Config;
-use crate::upstream::Sender;
 
 const TRACEPARENT: &str = "traceparent";
 /// Maximum queued spans; further ones are dropped.
@@ -175,11 +172,10 @@ impl Collector {
         let request = Request::post(format!("{}/v1/traces", self.url.path().trim_end_matches('/')))
             .header(HOST, self.url.authority().map_or("", |authority| authority.as_str()))
             .header(CONTENT_TYPE, "application/json")
-            .body(RequestBody::Full(Box::new(Bytes::from(body.to_string()))))
+            .body(coracle_http::full(body.to_string()))
             .map_err(io::Error::other)?;
-        let mut sender = Sender::handshake(self.connect().await?, false).await?;
-        let status =
-            sender.send(request).await.map_err(|error| io::Error::other(error.into_error()))?.status();
+        let response = coracle_http::send_over(self.connect().await?, request).await;
+        let status = response.map_err(io::Error::other)?.status();
         if status.is_success() {
             Ok(())
         } else {

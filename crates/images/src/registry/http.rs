@@ -2,29 +2,23 @@
 //! and variants, for `https` only), and redirects.
 
 use std::io;
-use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use coracle_http::{Body, Client, Incoming, full};
 use coracle_pki::Credential;
 use coracle_pki::tls::{self, Identity};
 use coracle_uplink::Dialer;
-use http::header::{AUTHORIZATION, HOST, LOCATION, USER_AGENT};
+use http::header::{AUTHORIZATION, HOST, LOCATION};
 use http::{HeaderMap, HeaderValue, Method, Request, Response, Uri};
-use http_body_util::combinators::BoxBody;
-use http_body_util::{BodyExt, Full, StreamBody};
-use hyper::body::{Frame, Incoming};
-use hyper_rustls::{HttpsConnector, HttpsConnectorBuilder};
-use hyper_util::client::legacy::Client;
-use hyper_util::rt::{TokioExecutor, TokioTimer};
+use http_body::Frame;
+use http_body_util::StreamBody;
 use tokio_util::io::ReaderStream;
 
 use super::hosts::TlsSettings;
 
 /// Timeout for the response headers.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(60);
-/// How long an unused connection is kept.
-const IDLE_TIMEOUT: Duration = Duration::from_secs(30);
 /// Redirects that are followed for one request.
 const REDIRECTS_MAX: usize = 5;
 
@@ -38,16 +32,15 @@ pub(crate) enum Payload {
 }
 
 impl Payload {
-    async fn body(&self) -> io::Result<(BoxBody<Bytes, io::Error>, u64)> {
-        let whole = |bytes: Bytes| Full::new(bytes).map_err(|never| match never {}).boxed();
+    async fn body(&self) -> io::Result<(Body, u64)> {
         Ok(match self {
-            Self::Empty => (whole(Bytes::new()), 0),
-            Self::Bytes(bytes) => (whole(bytes.clone()), bytes.len() as u64),
+            Self::Empty => (full(Bytes::new()), 0),
+            Self::Bytes(bytes) => (full(bytes.clone()), bytes.len() as u64),
             Self::File(path, length) => {
                 use futures::TryStreamExt as _;
                 let file = tokio::fs::File::open(path).await?;
                 let frames = ReaderStream::with_capacity(file, 256 << 10).map_ok(Frame::data);
-                (BodyExt::boxed(StreamBody::new(frames)), *length)
+                (Body::new(StreamBody::new(frames)), *length)
             }
         })
     }
@@ -55,7 +48,7 @@ impl Payload {
 
 /// An HTTP client with one TLS configuration. Clones share connections.
 #[derive(Clone)]
-pub(crate) struct HttpClient(Client<HttpsConnector<Dialer>, BoxBody<Bytes, io::Error>>);
+pub(crate) struct HttpClient(Client<Dialer>);
 
 impl HttpClient {
     /// # Errors
@@ -72,15 +65,10 @@ impl HttpClient {
         let config = match (settings.skip_verify, settings.ca_pem.is_empty()) {
             (true, _) => tls::insecure_client(identity),
             (false, false) => tls::third_party_client(identity, &settings.ca_pem),
+            (false, true) if identity.is_none() => tls::system_client(),
             (false, true) => tls::public_client(identity),
         };
-        // Without system CAs, plain HTTP still works; only `https` requests fail.
-        match config {
-            Err(_) if settings.ca_pem.is_empty() && identity.is_none() => {
-                Ok(Self::with_tls(config_without_roots()?))
-            }
-            config => Ok(Self::with_tls(config.map_err(|error| error.to_string())?)),
-        }
+        config.map(Self::with_tls).map_err(|error| error.to_string())
     }
 
     /// Creates a client with the given TLS configuration.
@@ -89,12 +77,8 @@ impl HttpClient {
     }
 
     /// Creates a client with the given dialer and TLS configuration.
-    pub(crate) fn with_dialer(dialer: Dialer, mut config: rustls::ClientConfig) -> Self {
-        config.alpn_protocols.clear();
-        let https = HttpsConnectorBuilder::new().with_tls_config(config).https_or_http().enable_http1();
-        let mut builder = Client::builder(TokioExecutor::new());
-        builder.pool_timer(TokioTimer::new()).pool_idle_timeout(IDLE_TIMEOUT);
-        Self(builder.build(https.wrap_connector(dialer)))
+    pub(crate) fn with_dialer(dialer: Dialer, config: rustls::ClientConfig) -> Self {
+        Self(Client::new(dialer, config))
     }
 
     /// Sends a request and follows redirects. `Authorization` is not forwarded to other hosts.
@@ -139,7 +123,6 @@ impl HttpClient {
         let mut request = Request::builder().method(method).uri(uri);
         if let Some(all) = request.headers_mut() {
             all.extend(headers.clone());
-            all.insert(USER_AGENT, HeaderValue::from_static(concat!("coracle/", env!("CARGO_PKG_VERSION"))));
             if let Some(host) = uri.authority().and_then(|host| HeaderValue::from_str(host.as_str()).ok()) {
                 all.insert(HOST, host);
             }
@@ -148,21 +131,10 @@ impl HttpClient {
             }
         }
         let request = request.body(body).map_err(|error| error.to_string())?;
-        let sending = self.0.request(request);
         // Extend the timeout for uploads, by a second per 64 KiB.
         let timeout = RESPONSE_TIMEOUT + Duration::from_secs(length >> 16);
-        match tokio::time::timeout(timeout, sending).await {
-            Ok(response) => response.map_err(|error| root_cause(&error)),
-            Err(_) => Err(format!("timed out after {}s", timeout.as_secs())),
-        }
+        coracle_http::timeout(timeout, self.0.send(request)).await.map_err(|error| error.to_string())
     }
-}
-
-fn config_without_roots() -> Result<rustls::ClientConfig, String> {
-    let provider = Arc::new(coracle_pki::tls::ring_provider());
-    let builder = rustls::ClientConfig::builder_with_provider(provider).with_safe_default_protocol_versions();
-    let builder = builder.map_err(|error| error.to_string())?;
-    Ok(builder.with_root_certificates(rustls::RootCertStore::empty()).with_no_client_auth())
 }
 
 /// Resolves a `Location` header: an absolute URL, or a path on the same server.
@@ -178,15 +150,6 @@ pub(crate) fn resolve_location(base: &Uri, location: &str) -> Result<Uri, String
         Some("http" | "https") if uri.host().is_some() => Ok(uri),
         _ => Err(format!("invalid Location header {location:?}: expected an http:// or https:// URL")),
     }
-}
-
-/// The message of an error's innermost source.
-fn root_cause(error: &(dyn std::error::Error + 'static)) -> String {
-    let mut error = error;
-    while let Some(source) = error.source() {
-        error = source;
-    }
-    error.to_string()
 }
 
 #[cfg(test)]
