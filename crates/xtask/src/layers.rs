@@ -101,6 +101,7 @@ const ALLOWED: &[(&str, &[&str])] = &[
     (
         "coracle-server",
         &[
+            "coracle-http",
             "coracle-api",
             "coracle-apiserver",
             "coracle-bootstrap",
@@ -293,7 +294,10 @@ mod tests {
     fn rejects_forbidden_workspace_dependencies() {
         let bad = graph(&[("coracle-kubelet", &["coracle-runtime"]), ("coracle-runtime", &[])]);
         assert_eq!(check_graph(&bad), ["coracle-kubelet must not depend on coracle-runtime"]);
-        let good = graph(&[("coracle-runtime", &["coracle-images", "tokio"]), ("coracle-images", &["coracle-http", ])]);
+        let good = graph(&[
+            ("coracle-runtime", &["coracle-images", "tokio"]),
+            ("coracle-images", &["coracle-http"]),
+        ]);
         assert!(check_graph(&good).is_empty());
     }
 

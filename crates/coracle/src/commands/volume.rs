@@ -6,14 +6,13 @@ use std::path::Path;
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, anyhow, bail, ensure};
-use axum::body::Body;
 use coracle_client::{ObjectKey, api_message, await_condition};
+use coracle_http::{Body, Client, Incoming};
 use coracle_plan::storage::{SELECTED_NODE, local_path};
+use futures::TryStreamExt as _;
 use http::{Request, Response};
-use http_body_util::{BodyExt as _, Limited};
-use hyper::body::Incoming;
-use hyper_util::client::legacy;
-use hyper_util::rt::TokioExecutor;
+use http_body_util::{BodyExt as _, StreamBody};
+use hyper::body::Frame;
 use k8s_openapi::api::core::v1::{Node, PersistentVolume, PersistentVolumeClaim, Pod};
 use kube::Api;
 use kube::api::{ListParams, Patch, PatchParams};
@@ -76,7 +75,7 @@ impl<'a> Claim<'a> {
             file.parent().filter(|directory| *directory != Path::new("")).unwrap_or(Path::new("."));
         let mut partial = tempfile::NamedTempFile::new_in(directory)
             .with_context(|| format!("failed to create a file in {}", directory.display()))?;
-        let mut body = self.send(Request::get(path).body(Body::empty())?).await?.into_body();
+        let mut body = self.send(Request::get(path).body(Body::default())?).await?.into_body();
         let interrupted = || format!("failed to download the archive\nhint: check the logs of node {node}");
         while let Some(frame) =
             tokio::time::timeout(STALL_TIMEOUT, body.frame()).await.with_context(interrupted)?
@@ -109,9 +108,9 @@ impl<'a> Claim<'a> {
             "the claim is already bound to a volume on node {node}"
         );
         let path = format!("{path}?overwrite={overwrite}");
-        self.send(Request::put(format!("{path}&dryRun=All")).body(Body::empty())?).await?;
+        self.send(Request::put(format!("{path}&dryRun=All")).body(Body::default())?).await?;
         let archive = ReaderStream::with_capacity(tokio::fs::File::open(file).await?, CHUNK_BYTES);
-        self.send(Request::put(path).body(Body::from_stream(archive))?).await?;
+        self.send(Request::put(path).body(Body::new(StreamBody::new(archive.map_ok(Frame::data))))?).await?;
         println!("restored {}/{} on node {node}", self.namespace, self.name);
         Ok(())
     }
@@ -172,21 +171,20 @@ impl<'a> Claim<'a> {
     /// Sends a request with a streaming body, which `kube::Client` does not support. Fails on a non-2xx
     /// status.
     async fn send(&self, request: Request<Body>) -> Result<Response<Incoming>> {
-        let client =
-            legacy::Client::builder(TokioExecutor::new()).build(self.config.rustls_https_connector()?);
+        let client = Client::from_https_connector(self.config.rustls_https_connector()?);
         let service = ServiceBuilder::new()
             .layer(self.config.base_uri_layer())
             .layer(self.config.extra_headers_layer()?)
             .option_layer(self.config.auth_layer()?)
             .map_err(BoxError::from)
-            .service(client);
+            .service_fn(|request| client.send(request));
         let response = service.oneshot(request).await.map_err(anyhow::Error::from_boxed)?;
         let status = response.status();
         if status.is_success() {
             return Ok(response);
         }
-        let text = Limited::new(response.into_body(), ERROR_BYTES_MAX).collect().await;
-        let text = String::from_utf8_lossy(&text.unwrap_or_default().to_bytes()).into_owned();
+        let text = coracle_http::read_body(response.into_body(), ERROR_BYTES_MAX).await;
+        let text = String::from_utf8_lossy(&text.unwrap_or_default()).into_owned();
         let api_status = serde_json::from_str::<Value>(&text).unwrap_or_default();
         let hint = if status == http::StatusCode::CONFLICT {
             "\nhint: use --overwrite to replace the contents of the volume"

@@ -9,9 +9,6 @@ use coracle_bootstrap::discovery::connect;
 use coracle_bootstrap::token::JoinToken;
 use http::header::{AUTHORIZATION, CONTENT_TYPE, HOST};
 use http::uri::{Authority, Scheme, Uri};
-use http_body_util::{BodyExt as _, Full, Limited};
-use hyper::body::Bytes;
-use hyper_util::rt::TokioIo;
 
 use super::api::{JoinRequest, JoinResponse, MembershipApi, PATH};
 
@@ -76,21 +73,16 @@ async fn send_join_request(
 ) -> Result<std::result::Result<JoinResponse, Status>> {
     let (host, port) = (authority.host(), authority.port_u16().unwrap_or(PORT_DEFAULT));
     let stream = connect(host, port, token).await?;
-    let (mut sender, connection) = hyper::client::conn::http1::handshake(TokioIo::new(stream)).await?;
-    tokio::spawn(async move {
-        if let Err(error) = connection.await {
-            tracing::debug!(%error, "join connection failed");
-        }
-    });
     let http_request = http::Request::post(PATH)
         .header(HOST, authority.as_str())
         .header(AUTHORIZATION, format!("Bearer {}", token.bearer()))
         .header(CONTENT_TYPE, "application/json")
-        .body(Full::new(Bytes::from(serde_json::to_vec(request)?)))?;
-    let response = sender.send_request(http_request).await?;
+        .body(coracle_http::full(serde_json::to_vec(request)?))?;
+    let response = coracle_http::send_over(stream, http_request).await?;
     let code = response.status();
-    let body = Limited::new(response.into_body(), RESPONSE_BYTES_MAX).collect().await;
-    let body = body.map_err(|e| anyhow::anyhow!("failed to read join response: {e}"))?.to_bytes();
+    let body = coracle_http::read_body(response.into_body(), RESPONSE_BYTES_MAX)
+        .await
+        .context("failed to read join response")?;
     if code.is_success() {
         return Ok(Ok(serde_json::from_slice(&body).context("invalid join response")?));
     }
