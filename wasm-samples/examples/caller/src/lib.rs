@@ -1,8 +1,8 @@
-//! `caller`: a `wasi:http/proxy` component that fetches a URL, usually a Service by its
-//! DNS name, and answers with what it got: `<status> from <url>` and the body.
+//! `caller`: a `wasi:http/proxy` component that makes an outgoing request, usually to a Service by its DNS
+//! name. It responds with `<status> from <url>`, followed by the fetched body.
 //!
-//! The URL is the query parameter `url`, else the environment variable `TARGET_URL`,
-//! else `http://hello/`.
+//! The URL comes from the `url` query parameter or the `TARGET_URL` environment variable, and defaults to
+//! `http://hello/`.
 
 use wasip2::exports::http::incoming_handler::Guest;
 use wasip2::http::outgoing_handler;
@@ -12,7 +12,7 @@ use wasip2::http::types::{
 };
 use wasip2::io::streams::StreamError;
 
-/// Longest body passed on, in bytes; the rest is dropped.
+/// Maximum size of the fetched body. Longer bodies are truncated.
 const BODY_BYTES_MAX: usize = 1 << 20;
 
 wasip2::http::proxy::export!(Caller);
@@ -89,7 +89,7 @@ fn answer(out: ResponseOutparam, status: u16, text: &str) {
     let body = response.body().expect("taken once");
     ResponseOutparam::set(out, Ok(response));
     let stream = body.write().expect("taken once");
-    // A single blocking write takes at most 4096 bytes.
+    // WASI limits each blocking write to 4096 bytes.
     for chunk in text.as_bytes().chunks(4096) {
         if stream.blocking_write_and_flush(chunk).is_err() {
             return;

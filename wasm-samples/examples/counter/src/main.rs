@@ -1,8 +1,8 @@
-//! `counter`: counts how often it ran, with `wasi:keyvalue`, and says so in the words that `wasi:config`
-//! has for `GREETING`, a variable of the container's environment.
+//! `counter`: counts its runs with `wasi:keyvalue`. It prints the count after the container's `GREETING`
+//! environment variable, which it reads with `wasi:config`.
 //!
-//! Its argument is the bucket: without one the pod's own, which is gone with the pod; else a directory, best
-//! on a volume.
+//! The optional argument selects the bucket. The default bucket is deleted with the pod. To persist the
+//! count, pass a directory on a volume.
 
 use std::env;
 use std::process::exit;
@@ -24,7 +24,7 @@ fn run() -> Result<(), store::Error> {
     let bucket = store::open(&env::args().nth(1).unwrap_or_default())?;
     let count = atomics::increment(&bucket, "runs/so far", 1)?;
     println!("{} {count}", greeting.unwrap_or_default());
-    // What is written is read again, listed, and gone when it is deleted.
+    // Demonstrate the remaining operations: set, batch get, list and delete.
     bucket.set("é", b"value")?;
     let pairs = batch::get_many(&bucket, &["é".to_owned(), "none".to_owned()])?;
     let mut keys = bucket.list_keys(None)?.keys;

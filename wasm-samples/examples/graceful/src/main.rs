@@ -1,10 +1,9 @@
-//! `graceful`: works until its container is to stop, then puts things away and ends by itself, which
-//! `coracle:lifecycle` lets a guest do. Its argument is how many milliseconds that takes; without one it
-//! does not take any.
+//! `graceful`: graceful shutdown with `coracle:lifecycle`. It waits for a stop request, cleans up and exits.
+//! The optional argument is the simulated cleanup time in milliseconds (default 0).
 
 use std::{env, thread, time::Duration};
 
-// The interface is documented in crates/runtime/wit/lifecycle.wit, of which wit/ has a copy.
+// `wit/` contains a copy of the interface in crates/runtime/wit/lifecycle.wit.
 wit_bindgen::generate!({ path: "wit", world: "graceful", generate_all });
 
 fn main() {

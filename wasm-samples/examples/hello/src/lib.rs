@@ -1,13 +1,13 @@
-//! `hello`: a `wasi:http/proxy` component that says which pod answered.
+//! `hello`: a `wasi:http/proxy` component that responds with the name of its pod.
 //!
-//! | path | answer |
+//! | Path | Behavior |
 //! |---|---|
-//! | `/trap` | none: this request ends in a trap, and only this one |
-//! | `/cut` | the first half of one: then comes the trap |
-//! | `/hoard` | none: this request takes memory until there is no more |
-//! | `/wait` | `late`, after half a minute |
-//! | `/echo` | the request's body |
-//! | any other | `Hello from <HOSTNAME>`, with method and path |
+//! | `/trap` | Traps without affecting other requests |
+//! | `/cut` | Sends part of a response, then traps |
+//! | `/hoard` | Allocates until it reaches the memory limit |
+//! | `/wait` | Responds with `late` after 30 seconds |
+//! | `/echo` | Responds with the request body |
+//! | Any other | Responds with `Hello from <HOSTNAME>`, the method and the path |
 
 use std::time::Duration;
 
@@ -56,7 +56,7 @@ fn answer(out: ResponseOutparam, text: &str) {
     let _ = OutgoingBody::finish(body, None);
 }
 
-/// Sends a part of a body whose length nobody knows, and fails.
+/// Sends part of a body without a `Content-Length`, then traps.
 fn cut(out: ResponseOutparam) {
     let response = OutgoingResponse::new(Fields::new());
     let body = response.body().expect("taken once");
@@ -72,7 +72,7 @@ fn hoard() {
     }
 }
 
-/// Streams the request's body back, a chunk at a time, so that its size does not matter.
+/// Streams the request body back in chunks, using constant memory.
 fn echo(request: IncomingRequest, out: ResponseOutparam) {
     let incoming = request.consume().expect("taken once");
     let input = incoming.stream().expect("taken once");

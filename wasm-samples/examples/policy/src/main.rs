@@ -1,8 +1,8 @@
-//! `policy`: an admission policy. It reads an AdmissionReview of `admission.k8s.io/v1` from its
-//! standard input and writes the answer to its standard output.
+//! `policy`: an admission policy. It reads an `admission.k8s.io/v1` AdmissionReview from stdin and writes the
+//! response to stdout.
 //!
-//! Containers may only run images that begin with one of `settings.allowedImages`, which the
-//! policy object gives along. `policy.yaml` installs it.
+//! A pod is admitted only if each image starts with a prefix listed in the policy's `settings.allowedImages`.
+//! Install it with `wasm-samples/policy.yaml`.
 
 use std::io::{self, Read};
 
@@ -21,7 +21,7 @@ fn main() {
     print!("{}", json!({ "kind": review["kind"], "apiVersion": review["apiVersion"], "response": response }));
 }
 
-/// The images of a pod that do not begin as they should.
+/// Returns the pod's images that match none of the allowed prefixes.
 fn refused(pod: &Value, allowed: &Value) -> Vec<String> {
     let allowed: Vec<&str> = allowed.as_array().into_iter().flatten().filter_map(Value::as_str).collect();
     let lists = ["containers", "initContainers", "ephemeralContainers"].into_iter();

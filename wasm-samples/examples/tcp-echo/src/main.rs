@@ -1,11 +1,9 @@
-//! `tcp-echo`: plain TCP and UDP over `wasi:sockets` (WASI 0.2).
+//! `tcp-echo`: TCP and UDP with `wasi:sockets` (WASI 0.2).
 //!
-//! - `tcp-echo [PORT]` listens on every address of the pod and sends back what it gets,
-//!   any number of connections at a time. The port is the argument, else the environment
-//!   variable `PORT`, else 7.
-//! - `tcp-echo call HOST PORT TEXT` connects by name, sends the text and prints the answer.
-//! - `tcp-echo udp PORT` sends back the datagrams that it gets.
-//! - `tcp-echo ask HOST PORT TEXT` sends a datagram and prints the first answer, and whose it is.
+//! - `tcp-echo [PORT]` runs a concurrent TCP echo server. The port defaults to `$PORT`, or 7.
+//! - `tcp-echo call HOST PORT TEXT` sends the text over TCP and prints the reply.
+//! - `tcp-echo udp PORT` runs a UDP echo server.
+//! - `tcp-echo ask HOST PORT TEXT` sends a datagram and prints the first reply and its sender.
 
 use std::process::exit;
 
@@ -19,7 +17,7 @@ use wasip2::sockets::tcp_create_socket::create_tcp_socket;
 use wasip2::sockets::udp::{OutgoingDatagram, UdpSocket};
 use wasip2::sockets::udp_create_socket::create_udp_socket;
 
-/// Most connections served at a time; later ones wait in the listener's queue.
+/// Maximum number of concurrent connections. Additional connections wait in the listen backlog.
 const CONNECTIONS_MAX: usize = 64;
 
 fn main() {
@@ -83,7 +81,7 @@ fn accept(listener: &TcpSocket, connections: &mut Vec<Connection>) -> Result<(),
     }
 }
 
-/// Fields drop in order: children before the socket that they belong to.
+/// An accepted connection. Field order matters: WASI child resources must be dropped before their socket.
 struct Connection {
     readable: Pollable,
     input: InputStream,
@@ -92,7 +90,7 @@ struct Connection {
 }
 
 impl Connection {
-    /// Sends back what has arrived. False when the connection is over.
+    /// Echoes the available data. Returns `false` once the connection is closed.
     fn echo(&self) -> bool {
         match self.input.read(4096) {
             Ok(bytes) => bytes.is_empty() || self.output.blocking_write_and_flush(&bytes).is_ok(),

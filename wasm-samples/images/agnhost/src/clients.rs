@@ -1,4 +1,4 @@
-//! What asks others: `connect`, which tells in one word how a connection has failed, and `inclusterclient`.
+//! Client commands: `connect`, which classifies connection failures, and `inclusterclient`.
 
 use std::fs;
 use std::net::SocketAddr;
@@ -16,10 +16,10 @@ use crate::flags::Flags;
 use crate::log::log;
 use crate::net::{Connection, host_and_port, lookup, why};
 
-/// Where a pod finds its token.
+/// Path of the pod's service account token.
 const TOKEN: &str = "/var/run/secrets/kubernetes.io/serviceaccount/token";
 
-/// `connect [--timeout TIME] [--protocol tcp] HOST:PORT`. The first word of what it prints is for whoever reads it.
+/// `connect [--timeout TIME] [--protocol tcp] HOST:PORT`. Tests match on the first word of the output.
 pub async fn connect(args: &[String]) -> Outcome {
     let failed = |why: String| {
         eprintln!("{why}");
@@ -54,7 +54,7 @@ pub async fn connect(args: &[String]) -> Outcome {
     }
 }
 
-/// `inclusterclient [--poll-interval SECONDS]`: asks the API server whether it is well, with the pod's token.
+/// `inclusterclient [--poll-interval SECONDS]`: polls the API server's `/healthz` with the pod's token.
 pub async fn inclusterclient(args: &[String]) -> Outcome {
     let period =
         Duration::from_secs(Flags::parse(args, &["poll-interval"], &[])?.value("poll-interval", 30)?);
@@ -73,19 +73,19 @@ pub async fn inclusterclient(args: &[String]) -> Outcome {
 
 async fn check(url: &str) -> Result<(), String> {
     let token = own_token()?;
-    // A digest tells one token from another without giving it away.
+    // Log a digest, which shows token rotation without revealing the token.
     let digest = Sha256::digest(format!("salt|{token}"));
     log!("authz_header={}", digest.iter().map(|byte| format!("{byte:02x}")).collect::<String>());
     fetch(url, Some(&token)).await.map(drop)
 }
 
-/// The pod's token as it is now: it is replaced before it expires.
+/// Reads the current service account token. The kubelet rotates it before it expires.
 pub fn own_token() -> Result<String, String> {
     let token = fs::read_to_string(TOKEN).map_err(|error| format!("{TOKEN}: {error}"))?;
     Ok(token.trim().to_owned())
 }
 
-/// What a server answers, by `https` too: the host verifies who it is.
+/// Fetches a URL and returns the response body. For HTTPS, the host verifies the server certificate.
 pub async fn fetch(url: &str, bearer: Option<&str>) -> Result<String, String> {
     let mut request = Request::get(url);
     if let Some(token) = bearer {

@@ -1,5 +1,5 @@
-//! `curl`, which the tests run in the containers of this image to ask servers. Every request has a connection of its
-//! own, so that a Service may choose anew.
+//! A subset of `curl`. Each request opens a new connection, so a Service can pick a different endpoint each
+//! time.
 
 use std::fs;
 use std::io::Write as _;
@@ -14,12 +14,12 @@ use crate::Outcome;
 use crate::http::{Answer, Asked, Headers, ask};
 use crate::net::{Connection, host_and_port, lookup, why};
 
-/// How long a connection may take to begin, unless it is told.
+/// Default for `--connect-timeout`.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(300);
-/// Other places that an answer may lead to, one after another.
+/// Maximum number of redirects to follow.
 const REDIRECTS_MAX: usize = 50;
 
-/// An exit code of curl, and what it says with it.
+/// A curl exit code and its error message.
 type Failure = (u8, String);
 
 #[derive(Default)]
@@ -80,7 +80,8 @@ impl Options {
                 let mut value =
                     || args.next().cloned().ok_or_else(|| format!("option {arg}: requires parameter"));
                 match name.as_str() {
-                    // Nothing is configured, no URL is a pattern, and what is asked is told by `-i`.
+                    // These have no effect: there is no config file, URL globbing, progress meter or verbose
+                    // output.
                     "q" | "disable" | "g" | "globoff" | "v" | "verbose" | "http1.1" | "no-progress-meter" => {
                     }
                     "s" | "silent" => options.is_silent = true,
@@ -112,7 +113,7 @@ impl Options {
         if options.url.is_empty() { Err("no URL specified".to_owned()) } else { Ok(options) }
     }
 
-    /// What is sent for a URL's parts.
+    /// Builds the request for an authority and request target.
     fn asked(&self, authority: &str, target: &str) -> Asked {
         let has = |name: &str| self.headers.iter().any(|(own, _)| own.eq_ignore_ascii_case(name));
         let own = [("User-Agent", "curl"), ("Accept", "*/*")];
@@ -168,7 +169,7 @@ async fn run(options: &Options) -> Result<(), Failure> {
     Err((47, format!("Maximum ({REDIRECTS_MAX}) redirects followed")))
 }
 
-/// The host with its port, and the rest behind it.
+/// Splits a URL into its authority and request target.
 fn parts(url: &str) -> Result<(String, String), Failure> {
     let rest = match url.split_once("://") {
         Some(("http", rest)) => rest,

@@ -8,10 +8,11 @@ use crate::flags::Flags;
 use crate::http::{Request, Response, serve};
 use crate::log::log;
 
-/// What is served of a directory that has it.
+/// The index file served for a directory.
 const INDEX: &str = "index.html";
 
-/// `test-webserver [--port 80] [--root /]`. The tests' own has no `--root`; it is for images that stand for web servers.
+/// `test-webserver [--port 80] [--root /]`. `--root` is an extension for the nginx and httpd replacement
+/// images.
 pub async fn main(args: &[String]) -> Outcome {
     let flags = Flags::parse(args, &["port", "root"], &[])?;
     let root = PathBuf::from(flags.text("root").unwrap_or("/"));
@@ -21,7 +22,7 @@ pub async fn main(args: &[String]) -> Outcome {
 }
 
 fn answer(root: &Path, request: &Request) -> Response {
-    // Nothing above the root can be named.
+    // Drop `..` components so that requests cannot escape the root.
     let path = PathBuf::from(request.path());
     let inner = path.components().filter(|part| matches!(part, Component::Normal(_)));
     let mut path = root.join(inner.collect::<PathBuf>());

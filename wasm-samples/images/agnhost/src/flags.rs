@@ -1,19 +1,19 @@
-//! Flags as Go's programs take them: `--name=value` or `--name value`, and for switches `--name` or `--name=false`.
+//! Go-style flag parsing: `--name=value` or `--name value`, and `--name` or `--name=false` for Boolean flags.
 
 use std::str::FromStr;
 use std::time::Duration;
 
-/// The level of logs, which every command takes. All that there is to log is logged at any level.
+/// The log verbosity flag. Every command accepts it, but it has no effect.
 const VERBOSITY: &str = "v";
 
 pub struct Flags {
     given: Vec<(String, String)>,
-    /// What is no flag.
+    /// Positional arguments.
     pub rest: Vec<String>,
 }
 
 impl Flags {
-    /// Takes arguments apart; `valued` and `switches` are the flags that there are.
+    /// Parses `args`. `valued` lists the flags that take a value, and `switches` lists the Boolean flags.
     pub fn parse(args: &[String], valued: &[&str], switches: &[&str]) -> Result<Self, String> {
         let mut flags = Self { given: Vec::new(), rest: Vec::new() };
         let mut args = args.iter();
@@ -46,7 +46,7 @@ impl Flags {
         given.map(|(_, value)| value.as_str()).filter(|value| !value.is_empty())
     }
 
-    /// A number or a switch.
+    /// Parses a numeric or Boolean flag.
     pub fn value<T: FromStr>(&self, name: &str, default: T) -> Result<T, String> {
         let Some(text) = self.text(name) else { return Ok(default) };
         text.parse().map_err(|_| format!("invalid argument {text:?} for --{name}"))
@@ -58,7 +58,7 @@ impl Flags {
     }
 }
 
-/// `1m30s`, `200ms` or `0`.
+/// Parses a duration such as `1m30s`, `200ms` or `0`.
 pub fn duration(text: &str) -> Result<Duration, String> {
     humantime::parse_duration(text).map_err(|error| format!("{text:?}: {error}"))
 }

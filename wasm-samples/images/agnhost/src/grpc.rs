@@ -1,5 +1,5 @@
-//! `grpc-health-checking`: gRPC's health service, with as much of HTTP/2 as that takes. Its one method is the only thing
-//! that is asked of it, so that the headers of requests, which are compressed, need not be read.
+//! `grpc-health-checking`: the gRPC health service on a minimal HTTP/2 server. Every request is treated as a
+//! `Check` call, so request headers need no HPACK decoding.
 
 use std::cell::Cell;
 use std::collections::BTreeMap;
@@ -15,14 +15,14 @@ use crate::http::{Reader, Response, serve};
 use crate::log::log;
 use crate::net::{ANY, Connection, Listener};
 
-/// What a client begins with.
+/// The HTTP/2 client connection preface.
 const PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
-/// Bytes of a frame that every server takes.
+/// Maximum frame payload size (the HTTP/2 default).
 const FRAME_BYTES_MAX: usize = 16 << 10;
-/// Requests of a connection that have begun and not ended.
+/// Maximum number of open streams per connection.
 const STREAMS_MAX: usize = 128;
 
-// Types of frames and their flags, by RFC 9113.
+// Frame types and flags (RFC 9113).
 const DATA: u8 = 0;
 const HEADERS: u8 = 1;
 const RESET: u8 = 3;
@@ -35,13 +35,13 @@ const END_STREAM: u8 = 1;
 const END_HEADERS: u8 = 4;
 const PADDED: u8 = 8;
 
-/// `:status: 200` and `content-type: application/grpc`, by RFC 7541 and its table.
+/// `:status: 200` and `content-type: application/grpc`, encoded with HPACK (RFC 7541).
 const HEAD: &[u8] = b"\x88\x0f\x10\x10application/grpc";
 
 struct Health {
     service: String,
     is_serving: Cell<bool>,
-    /// From when on it is not, whatever it was told.
+    /// The time after which the service reports `NOT_SERVING`, regardless of `is_serving`.
     until: Option<Instant>,
 }
 
@@ -84,7 +84,7 @@ async fn listen(port: u16, health: Rc<Health>) -> Outcome {
     log!("gRPC server starting to listen on {port}");
     loop {
         let (connection, health) = (listener.accept().await?, Rc::clone(&health));
-        // Whoever breaks a connection off hears nothing more; there is nobody to tell.
+        // Connection errors affect only that client, so they are ignored.
         spawn(async move { drop(serve_connection(&connection, &health).await) }).detach();
     }
 }
@@ -117,7 +117,7 @@ async fn serve_connection(connection: &Connection, health: &Health) -> io::Resul
                 let body = bodies.entry(stream).or_default();
                 if kind == DATA && length > 0 {
                     body.extend_from_slice(without_padding(&payload, flags));
-                    // Makes room for as much again.
+                    // Replenish the flow control window.
                     connection.write(&frame(WINDOW_UPDATE, 0, 0, &(length as u32).to_be_bytes())).await?;
                 }
                 if body.len() > FRAME_BYTES_MAX {
@@ -149,13 +149,13 @@ fn without_padding(payload: &[u8], flags: u8) -> &[u8] {
     }
 }
 
-/// The frames that answer a request: `grpc.health.v1.HealthCheckResponse`, or that there is no such service.
+/// Builds the response frames: a `grpc.health.v1.HealthCheckResponse`, or `NOT_FOUND` for an unknown service.
 fn answer(stream: u32, body: &[u8], health: &Health) -> Vec<u8> {
     const SERVING: u8 = 1;
     const NOT_SERVING: u8 = 2;
     const OK: &[u8] = b"0";
     const NOT_FOUND: &[u8] = b"5";
-    // Five bytes before the message, and the tag and length of its only field, a name.
+    // Skip the five-byte gRPC prefix and the tag and length of the only field, the service name.
     let service = body.get(7..).unwrap_or_default();
     let is_known = service == health.service.as_bytes();
     let is_serving = health.is_serving.get() && health.until.is_none_or(|until| Instant::now() < until);

@@ -1,4 +1,4 @@
-//! `guestbook`: a primary that keeps values, replicas that it sends them to, and a front that asks both.
+//! `guestbook`: a key-value store with a primary, replicas and a frontend.
 
 use std::cell::RefCell;
 use std::net::{IpAddr, SocketAddr};
@@ -16,14 +16,14 @@ use crate::http::{Request, Response, get, serve};
 use crate::log::log;
 use crate::net::{Connection, lookup, why};
 
-/// How often a replica tries to reach its primary, a second apart.
+/// Maximum number of attempts to register with the primary.
 const TRIES_MAX: u32 = 15;
 const TRY_PERIOD: Duration = Duration::from_secs(1);
-/// Replicas that a primary knows.
+/// Maximum number of registered replicas.
 const REPLICAS_MAX: usize = 64;
 
 struct Guestbook {
-    /// Where primary and replicas listen.
+    /// The port that the primary and the replicas listen on.
     backend_port: u16,
     values: RefCell<Map<String, Value>>,
     replicas: RefCell<Vec<IpAddr>>,
@@ -48,7 +48,7 @@ pub async fn main(args: &[String]) -> Outcome {
     .await
 }
 
-/// Makes this program a replica.
+/// Registers this process as a replica of `primary`.
 async fn register(book: Rc<Guestbook>, primary: String) {
     for _ in 0..TRIES_MAX {
         match registered(&book, &primary).await {
@@ -67,7 +67,7 @@ async fn register(book: Rc<Guestbook>, primary: String) {
 async fn registered(book: &Guestbook, primary: &str) -> Result<Map<String, Value>, String> {
     let ip = lookup(primary).await.map_err(why)?;
     let address = SocketAddr::new(ip, book.backend_port);
-    // The address by which this pod reaches the primary is the one by which it is reached.
+    // Advertise the source address of a connection to the primary.
     let own = Connection::to(address).await.map_err(why)?.own();
     let own = own.ok_or("this end has no address")?.ip();
     let (_, text) = get(address, &format!("/register?host={own}")).await?;
@@ -88,7 +88,7 @@ async fn answer(book: &Guestbook, request: &Request) -> Response {
     done.map_or_else(|(status, why)| Response::new(status, why + "\n"), Response::ok)
 }
 
-/// What is answered, or a status and why.
+/// A response body, or an HTTP status and error message.
 type Answer = Result<String, (u16, String)>;
 
 fn add_replica(book: &Guestbook, host: &str) -> Answer {
@@ -104,7 +104,7 @@ fn add_replica(book: &Guestbook, host: &str) -> Answer {
     Ok(json!({ "data": *book.values.borrow() }).to_string())
 }
 
-/// A value, or all of them.
+/// Returns the value for `key`, or all values if `key` is empty.
 fn value(book: &Guestbook, key: &str) -> Value {
     let values = book.values.borrow();
     if key.is_empty() { json!(*values) } else { values.get(key).cloned().unwrap_or_else(|| json!("")) }
@@ -130,7 +130,7 @@ fn target(command: &str, key: &str, value: &str) -> String {
     format!("/{command}?{}", query.append_pair("key", key).append_pair("value", value).finish())
 }
 
-/// Asks the primary to keep a value, or a replica for one.
+/// Forwards writes to the primary and reads to a replica.
 async fn forward(book: &Guestbook, request: &Request) -> Answer {
     let (command, key) = (request.value("cmd").to_lowercase(), request.value("key"));
     let host = match command.as_str() {

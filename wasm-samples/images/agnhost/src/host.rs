@@ -1,5 +1,5 @@
-//! What Coracle tells programs beyond WASI: processes, modes and users, and that the container is to stop. The
-//! interfaces are documented in `crates/runtime/wit`, of which `wit/` has copies.
+//! Bindings for Coracle's WASI extensions: processes, file permissions and stop notifications. `wit/`
+//! contains copies of the interfaces in `crates/runtime/wit`.
 
 use wstd::runtime::AsyncPollable;
 use wstd::task::sleep;
@@ -8,7 +8,7 @@ use wstd::time::Duration;
 wit_bindgen::generate!({
     path: "wit",
     world: "agnhost",
-    // The same handles as everywhere, so that one loop waits for all of them.
+    // Reuse the `wasip2` resource types so that one event loop can poll all handles.
     with: {
         "wasi:io/error@0.2.0": wasip2::io::error,
         "wasi:io/poll@0.2.0": wasip2::io::poll,
@@ -20,12 +20,13 @@ wit_bindgen::generate!({
 pub use coracle::permissions::permissions;
 pub use coracle::process::processes;
 
-/// Waits until the container is to stop. From the first poll on, the container ends when this program does.
+/// Waits for a stop request. After the first poll, the runtime lets this process exit within the grace
+/// period.
 pub async fn stopped() {
     AsyncPollable::new(coracle::lifecycle::stop::subscribe()).wait_for().await;
 }
 
-/// Goes on until somebody else ends the program. A task that waited for nothing would be dropped.
+/// Never returns. Sleeps in a loop because the executor drops tasks that have no pending pollable.
 pub async fn forever() -> ! {
     loop {
         sleep(Duration::from_secs(24 * 60 * 60)).await;
@@ -37,7 +38,7 @@ pub fn hostname() -> String {
     std::env::var("HOSTNAME").unwrap_or_default()
 }
 
-/// Ends the program. `std::process::exit` would tell success and failure only.
+/// Exits with `code`. On WASI 0.2, `std::process::exit` reports only success or failure.
 pub fn exit(code: u8) -> ! {
     let _ = std::io::Write::flush(&mut std::io::stdout());
     wasip2::cli::exit::exit_with_code(code);

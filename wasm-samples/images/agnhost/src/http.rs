@@ -1,4 +1,5 @@
-//! HTTP/1.1, as much as tests and probes need: a server that keeps connections, and a client that does not.
+//! A minimal HTTP/1.1 implementation: a server with keep-alive, and a client that sends one request per
+//! connection.
 
 use std::io;
 use std::net::SocketAddr;
@@ -15,35 +16,35 @@ use wstd::time::Timer;
 use crate::log::log;
 use crate::net::{ANY, Connection, Listener, why};
 
-/// Bytes that the head of a message may have.
+/// Maximum size of the start line and headers.
 const HEAD_BYTES_MAX: usize = 64 << 10;
-/// Bytes that its body may have. It is held in memory.
+/// Maximum body size. Bodies are buffered in memory.
 const BODY_BYTES_MAX: usize = 32 << 20;
-/// Header lines of a message.
+/// Maximum number of headers in a message.
 const HEADERS_MAX: usize = 128;
-/// Connections that are served at a time. Further ones are closed.
+/// Maximum number of concurrent connections. Additional connections are closed.
 const CONNECTIONS_MAX: usize = 2048;
-/// How long a server may take to answer this program.
+/// Timeout for outgoing requests.
 pub const CLIENT_TIMEOUT: Duration = Duration::from_secs(5);
 
 pub type Headers = Vec<(String, String)>;
 
 pub struct Request {
     pub method: String,
-    /// Path and query as they were sent.
+    /// The raw path and query.
     pub target: String,
-    /// Their names are written as Go writes them: `User-Agent`.
+    /// Headers, with names in Go's canonical form, such as `User-Agent`.
     pub headers: Headers,
     pub body: Vec<u8>,
-    /// Who asks.
+    /// The client address.
     pub peer: Option<SocketAddr>,
 }
 
 impl Request {
-    /// The path without its escapes.
+    /// Returns the percent-decoded path.
     pub fn path(&self) -> String {
         let path = self.target.split('?').next().unwrap_or_default();
-        // A plus is a plus in a path.
+        // In a path, `+` is literal and must not decode to a space.
         let escaped = path.replace('+', "%2B");
         form_urlencoded::parse(format!("={escaped}").as_bytes())
             .next()
@@ -51,7 +52,7 @@ impl Request {
             .unwrap_or_default()
     }
 
-    /// A value of the form that was sent, or else of the query; empty where there is none.
+    /// Returns a form field, falling back to the query parameter and then to an empty string.
     pub fn value(&self, name: &str) -> String {
         let is_form = header(&self.headers, "Content-Type")
             .is_some_and(|kind| kind.starts_with("application/x-www-form-urlencoded"));
@@ -96,14 +97,14 @@ impl Response {
         let reason = StatusCode::from_u16(self.status).ok().and_then(|status| status.canonical_reason());
         let mut text = format!("HTTP/1.1 {} {}\r\n", self.status, reason.unwrap_or("status code"));
         for (name, value) in &self.headers {
-            // A value that somebody sent must not end its line.
+            // Replace line breaks to prevent header injection.
             text.push_str(&format!("{name}: {}\r\n", value.replace(['\r', '\n'], " ")));
         }
         if !self.headers.iter().any(|(name, _)| *name == "Content-Type") && !self.body.is_empty() {
             let kind = if looks_like_html(&self.body) { "html" } else { "plain" };
             text.push_str(&format!("Content-Type: text/{kind}; charset=utf-8\r\n"));
         }
-        // These have no body, nor its length.
+        // 1xx, 204 and 304 responses have no body or `Content-Length`.
         let has_body = self.status >= 200 && ![204, 304].contains(&self.status);
         if has_body {
             text.push_str(&format!("Content-Length: {}\r\n", self.body.len()));
@@ -117,7 +118,7 @@ impl Response {
     }
 }
 
-/// Whether a body begins with one of the tags by which the MIME Sniffing Standard knows HTML, as servers in Go do.
+/// Detects HTML by its first tag, following the MIME Sniffing Standard as Go servers do.
 fn looks_like_html(body: &[u8]) -> bool {
     const TAGS: [&str; 12] =
         ["!doctype", "html", "head", "script", "h1", "div", "table", "a", "title", "b", "body", "p"];
@@ -126,7 +127,7 @@ fn looks_like_html(body: &[u8]) -> bool {
     TAGS.iter().any(|known| known.as_bytes().eq_ignore_ascii_case(tag))
 }
 
-/// Answers requests at a port, many at a time, until the listener fails.
+/// Serves concurrent requests on `port` until the listener fails.
 pub async fn serve<F>(port: u16, answer: impl Fn(Request) -> F + 'static) -> Result<u8, String>
 where
     F: Future<Output = Response> + 'static,
@@ -134,7 +135,7 @@ where
     serve_with(port, None, answer).await
 }
 
-/// Does so with TLS where it is configured.
+/// Like [`serve`], with optional TLS.
 pub async fn serve_with<F>(
     port: u16,
     tls: Option<Arc<ServerConfig>>,
@@ -144,7 +145,7 @@ where
     F: Future<Output = Response> + 'static,
 {
     let listener = Listener::bind(ANY, port).await?;
-    // Every connection holds it.
+    // Each connection holds a reference, so the reference count tracks open connections.
     let answer = Rc::new(answer);
     loop {
         let mut connection = listener.accept().await?;
@@ -157,7 +158,7 @@ where
         }
         let answer = Rc::clone(&answer);
         spawn(async move {
-            // Clients come and go, but one that speaks TLS in another way may wonder.
+            // Disconnects are routine. Log only TLS errors, which help diagnose incompatible clients.
             if let Err(error) = serve_connection(connection, &*answer).await
                 && error.get_ref().is_some_and(|cause| cause.is::<rustls::Error>())
             {
@@ -180,7 +181,7 @@ where
             return connection.write(&Response::new(400, "400 Bad Request").bytes(false)).await;
         }
         let target = parsed.path.unwrap_or("/");
-        // A proxy may be asked with the whole URL.
+        // Proxy requests use the absolute form of the URL.
         let target = match target.split_once("://") {
             Some((_, rest)) if !target.starts_with('/') => rest.find('/').map_or("/", |slash| &rest[slash..]),
             _ => target,
@@ -206,7 +207,7 @@ where
     Ok(())
 }
 
-/// `user-agent` as `User-Agent`.
+/// Canonicalizes a header name: `user-agent` becomes `User-Agent`.
 fn canonical(name: &str) -> String {
     let words = name.split('-').map(|word| {
         let (first, rest) = word.split_at_checked(1).unwrap_or((word, ""));
@@ -224,10 +225,10 @@ fn malformed(what: &str) -> io::Error {
     io::Error::new(io::ErrorKind::InvalidData, what)
 }
 
-/// Takes messages off a connection.
+/// A buffered reader for the messages on a connection.
 pub struct Reader<'a> {
     connection: &'a Connection,
-    /// What was read and not taken yet.
+    /// Bytes received but not yet consumed.
     bytes: Vec<u8>,
 }
 
@@ -236,7 +237,7 @@ impl<'a> Reader<'a> {
         Self { connection, bytes: Vec::new() }
     }
 
-    /// Waits for more, or for the end.
+    /// Waits for data. Returns `false` at EOF.
     pub async fn has_more(&mut self) -> io::Result<bool> {
         Ok(!self.bytes.is_empty() || self.connection.read(&mut self.bytes).await?)
     }
@@ -249,7 +250,7 @@ impl<'a> Reader<'a> {
         }
     }
 
-    /// Everything up to and with `end`.
+    /// Reads up to and including `end`.
     async fn until(&mut self, end: &[u8]) -> io::Result<Vec<u8>> {
         let mut searched = 0;
         loop {
@@ -265,12 +266,12 @@ impl<'a> Reader<'a> {
         }
     }
 
-    /// The head of the next message, unless the connection ends before it.
+    /// Reads the next start line and headers. Returns `None` at EOF.
     async fn head(&mut self) -> io::Result<Option<Vec<u8>>> {
         if !self.has_more().await? {
             return Ok(None);
         }
-        // Who speaks something else waits for an answer after a line.
+        // Return early on a non-HTTP line, because that client may never send a blank line.
         let line = self.until(b"\n").await?;
         if !line.windows(5).any(|part| part == b"HTTP/") {
             return Ok(Some(line));
@@ -287,7 +288,7 @@ impl<'a> Reader<'a> {
         Ok(std::mem::replace(&mut self.bytes, rest))
     }
 
-    /// A body by what its headers say of it. Without a word about it, that of a response ends with the connection.
+    /// Reads a body using the framing in `headers`. A response without framing extends to EOF.
     async fn body(&mut self, headers: &Headers, is_response: bool) -> io::Result<Vec<u8>> {
         if header(headers, "Transfer-Encoding").is_some_and(|coding| coding.eq_ignore_ascii_case("chunked")) {
             return self.chunks().await;
@@ -311,7 +312,7 @@ impl<'a> Reader<'a> {
                 return Err(malformed("a chunk without a size"));
             };
             if size == 0 {
-                // Trailers, up to an empty line.
+                // Skip the trailers.
                 while self.until(b"\r\n").await? != b"\r\n" {}
                 return Ok(body);
             }
@@ -323,9 +324,9 @@ impl<'a> Reader<'a> {
     }
 }
 
-/// What a client asks for, over a connection of its own.
+/// An outgoing request.
 pub struct Asked {
-    /// The host as the URL has it.
+    /// The host and optional port from the URL.
     pub authority: String,
     pub method: String,
     pub target: String,
@@ -339,7 +340,7 @@ pub struct Answer {
     pub body: Vec<u8>,
 }
 
-/// Asks a server with GET, for `CLIENT_TIMEOUT` at most; the status and the body of its answer.
+/// Sends a GET request and returns the status and body. Times out after [`CLIENT_TIMEOUT`].
 pub async fn get(address: SocketAddr, target: &str) -> Result<(u16, String), String> {
     let asked = Asked {
         authority: address.to_string(),
@@ -359,7 +360,7 @@ pub async fn get(address: SocketAddr, target: &str) -> Result<(u16, String), Str
         .map_err(|why| format!("Get \"http://{address}{target}\": {why}"))
 }
 
-/// Sends a request and takes its answer.
+/// Sends a request and reads the response.
 pub async fn ask(connection: Connection, asked: &Asked) -> Result<Answer, String> {
     let failed = |error: io::Error| error.to_string().lines().next().unwrap_or_default().to_owned();
     let Asked { method, target, authority, .. } = asked;

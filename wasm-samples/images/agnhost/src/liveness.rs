@@ -1,4 +1,4 @@
-//! `liveness`: a server that is alive for ten seconds.
+//! `liveness`: a server whose health check starts failing after ten seconds.
 
 use std::time::{Duration, Instant};
 
@@ -6,7 +6,7 @@ use crate::Outcome;
 use crate::http::{Request, Response, serve};
 
 const PORT: u16 = 8080;
-/// How long it says that it is well.
+/// How long `/healthz` reports success.
 const ALIVE: Duration = Duration::from_secs(10);
 
 pub async fn main() -> Outcome {

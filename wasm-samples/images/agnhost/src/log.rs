@@ -1,6 +1,6 @@
-//! Lines with a time on the standard error.
+//! Timestamped logging to stderr.
 
-/// Writes a line with the time, as `println!` formats it.
+/// Like `eprintln!`, with a timestamp prefix.
 macro_rules! log {
     ($($text:tt)*) => {
         eprintln!(

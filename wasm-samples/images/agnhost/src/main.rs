@@ -1,16 +1,17 @@
-//! `agnhost`: what the image of this name does in Kubernetes' conformance tests, in a sandbox. The first argument
-//! names what to do. It prints what it finds, never what a test would like to read.
+//! A WebAssembly replacement for `agnhost`, the helper image of the Kubernetes conformance tests. The first
+//! argument selects the command. Commands report what they observe and never hard-code the results that tests
+//! expect.
 //!
-//! | module | has |
+//! | Module | Contents |
 //! |---|---|
-//! | [`netexec`], [`shell`] | the server that most tests use, and the commands and files that it takes |
-//! | [`servers`], [`guestbook`], [`liveness`], [`files`], [`grpc`] | smaller servers |
-//! | [`webhook`] | the webhooks of API servers |
-//! | [`sample_apiserver`] | an extension API server |
-//! | [`mounttest`] | modes, owners and contents of files |
-//! | [`clients`], [`curl`], [`oidc`] | what asks others, the API server among them |
-//! | [`print`] | what is printed and done with |
-//! | [`http`], [`net`], [`host`], [`flags`], [`log`], [`tls`] | what they share |
+//! | [`netexec`], [`shell`] | The server that most tests use, and its `/shell` and `/upload` endpoints |
+//! | [`servers`], [`guestbook`], [`liveness`], [`files`], [`grpc`] | Smaller servers |
+//! | [`webhook`] | Admission and conversion webhooks |
+//! | [`sample_apiserver`] | An extension API server |
+//! | [`mounttest`] | File mode, owner and content checks |
+//! | [`clients`], [`curl`], [`oidc`] | Network and API clients |
+//! | [`print`] | Commands that print information |
+//! | [`http`], [`net`], [`host`], [`flags`], [`log`], [`tls`] | Shared helpers |
 
 mod clients;
 mod curl;
@@ -35,10 +36,10 @@ mod webhook;
 
 use wstd::runtime::block_on;
 
-/// An exit code, or why there is nothing to do.
+/// A command's exit code, or an error message.
 type Outcome = Result<u8, String>;
 
-/// What can be asked for.
+/// The commands listed by `help`.
 const COMMANDS: [&str; 25] = [
     "connect",
     "crd-conversion-webhook",
@@ -108,7 +109,7 @@ async fn run(command: &str, args: &[String]) -> Outcome {
 
 fn main() {
     let words: Vec<String> = std::env::args().collect();
-    // The image has this program under names of others, too.
+    // Images also install this module as `curl`, `etcd` and `pause`.
     let own = words
         .first()
         .and_then(|word| word.rsplit('/').next())
@@ -123,7 +124,7 @@ fn main() {
             eprintln!("agnhost: {command}: {why}");
             1
         });
-        // Tasks that still wait for something would keep the loop going.
+        // Exit explicitly, because pending tasks would keep the event loop running.
         host::exit(code)
     })
 }

@@ -1,4 +1,4 @@
-//! `mounttest`: makes files, and tells modes, owners and contents of files.
+//! `mounttest`: creates files and reports their modes, owners and contents.
 
 use std::fs;
 use std::io;
@@ -11,13 +11,13 @@ use crate::Outcome;
 use crate::flags::Flags;
 use crate::host::permissions::{self, ErrorCode, FilePermissions};
 
-/// What new files have in them.
+/// The content of newly created files.
 const CONTENT: &str = "mount-tester new file\n";
-/// How long to wait between two looks at a file.
+/// Polling interval for `--file_content_in_loop`.
 const LOOK_PERIOD: Duration = Duration::from_secs(2);
 
-/// `mounttest`, with flags that each name a file. What they ask for is done in this order, whatever theirs is, so that
-/// a file can be made and looked at by one command.
+/// `mounttest`. Flags are processed in a fixed order, so one invocation can create a file and then inspect
+/// it.
 pub async fn main(args: &[String]) -> Outcome {
     let valued = [
         "fs_type",
@@ -63,7 +63,7 @@ pub async fn main(args: &[String]) -> Outcome {
     Ok(u8::from(results.contains(&false)))
 }
 
-/// Does something with the file that a flag names, if it does, and prints what comes of it. False if it fails.
+/// If `flag` is set, runs `act` on its path and prints the result. Returns `false` on failure.
 fn with(flags: &Flags, flag: &str, act: impl FnOnce(&str) -> Result<String, String>) -> bool {
     let Some(path) = flags.text(flag) else { return true };
     let result = act(path);
@@ -72,7 +72,7 @@ fn with(flags: &Flags, flag: &str, act: impl FnOnce(&str) -> Result<String, Stri
     is_done
 }
 
-/// The type of the innermost mount that has a path.
+/// Returns the file system type of the innermost mount that contains `path`.
 fn file_system(path: &str) -> Result<String, String> {
     of(path)?;
     let table = read("/proc/mounts")?;
@@ -96,7 +96,7 @@ fn of(path: &str) -> Result<FilePermissions, String> {
     })
 }
 
-/// A mode as Go writes it: `-rw-r--r--`, and `dtrwxrwxrwx` for a directory with the sticky bit.
+/// Formats a mode as Go does: `-rw-r--r--`, or `dtrwxrwxrwx` for a directory with the sticky bit.
 fn letters(is_dir: bool, mode: u32) -> String {
     let kinds =
         [('d', is_dir), ('u', mode & 0o4000 != 0), ('g', mode & 0o2000 != 0), ('t', mode & 0o1000 != 0)];
@@ -137,7 +137,7 @@ fn content(path: &str) -> Result<String, String> {
     Ok(format!("content of file {path:?}: {text}"))
 }
 
-/// Prints what a file has, again and again.
+/// Prints a file's content repeatedly until `limit` elapses.
 async fn watch(path: &str, limit: Duration, breaks: bool) -> bool {
     let (started, mut is_read) = (Instant::now(), true);
     while started.elapsed() < limit {

@@ -1,4 +1,4 @@
-//! Sockets that a task can wait for while others go on.
+//! Asynchronous TCP and UDP sockets.
 
 use std::cell::RefCell;
 use std::io::{self, Read as _, Write as _};
@@ -17,10 +17,10 @@ use wasip2::sockets::udp_create_socket::create_udp_socket;
 use wstd::io::{AsyncInputStream, AsyncOutputStream};
 use wstd::runtime::AsyncPollable;
 
-/// Bytes that are read at a time.
+/// Read buffer size.
 const CHUNK_BYTES: usize = 16 << 10;
 
-/// Every address of the pod.
+/// The wildcard address.
 pub const ANY: IpAddr = IpAddr::V4(Ipv4Addr::UNSPECIFIED);
 
 fn from_wasi(address: IpSocketAddress) -> SocketAddr {
@@ -64,7 +64,7 @@ fn family(address: &SocketAddr) -> IpAddressFamily {
     if address.is_ipv4() { IpAddressFamily::Ipv4 } else { IpAddressFamily::Ipv6 }
 }
 
-/// The first address of a name, or the one that it is.
+/// Parses an IP address, or resolves a host name to its first address.
 pub async fn lookup(name: &str) -> Result<IpAddr, ErrorCode> {
     if let Ok(address) = name.trim_matches(['[', ']']).parse() {
         return Ok(address);
@@ -77,12 +77,12 @@ pub async fn lookup(name: &str) -> Result<IpAddr, ErrorCode> {
     }
 }
 
-/// What has gone wrong, as people write it: `connection refused`.
+/// Formats a socket error, for example `connection refused`.
 pub fn why(code: ErrorCode) -> String {
     code.name().replace('-', " ")
 }
 
-/// `HOST:PORT`, taken apart.
+/// Splits `HOST:PORT`.
 pub fn host_and_port(text: &str) -> Result<(&str, u16), String> {
     let (host, port) =
         text.rsplit_once(':').ok_or_else(|| format!("address {text}: missing port in address"))?;
@@ -91,7 +91,7 @@ pub fn host_and_port(text: &str) -> Result<(&str, u16), String> {
 }
 
 pub struct Listener {
-    /// Dropped before its socket.
+    /// Must be dropped before `socket`.
     readable: AsyncPollable,
     socket: TcpSocket,
 }
@@ -131,7 +131,7 @@ impl Listener {
     }
 }
 
-/// A TCP connection, maybe with TLS. Its streams are dropped before its socket.
+/// A TCP connection with optional TLS. The streams must be dropped before the socket.
 pub struct Connection {
     input: AsyncInputStream,
     output: AsyncOutputStream,
@@ -144,7 +144,7 @@ impl Connection {
         Self::between(None, address).await
     }
 
-    /// Connects from one of the pod's addresses, if one is given.
+    /// Connects to `address`, binding to `source` first if it is set.
     pub async fn between(source: Option<IpAddr>, address: SocketAddr) -> Result<Self, ErrorCode> {
         let socket = create_tcp_socket(family(&address))?;
         if let Some(source) = source {
@@ -164,22 +164,22 @@ impl Connection {
         })
     }
 
-    /// Who is at the other end.
+    /// Returns the remote address.
     pub fn peer(&self) -> Option<SocketAddr> {
         self.socket.remote_address().ok().map(from_wasi)
     }
 
-    /// This end.
+    /// Returns the local address.
     pub fn own(&self) -> Option<SocketAddr> {
         self.socket.local_address().ok().map(from_wasi)
     }
 
-    /// Speaks TLS from now on.
+    /// Wraps the connection in server-side TLS.
     pub fn with_tls(self, tls: ServerConnection) -> Self {
         Self { tls: Some(RefCell::new(tls)), ..self }
     }
 
-    /// Reads what is there behind what `bytes` has. False at the end.
+    /// Appends received data to `bytes`. Returns `false` at EOF.
     pub async fn read(&self, bytes: &mut Vec<u8>) -> io::Result<bool> {
         let mut chunk = [0; CHUNK_BYTES];
         loop {
@@ -193,7 +193,7 @@ impl Connection {
             let count = self.input.read(&mut chunk).await?;
             let Some(tls) = &self.tls else { return Ok(add(bytes, &chunk[..count])) };
             let taken = take_records(&mut tls.borrow_mut(), &chunk[..count]);
-            // The other end hears why, too.
+            // Flush first so that the peer receives any TLS alert.
             self.send_records(tls).await?;
             taken?;
         }
@@ -223,24 +223,24 @@ impl Connection {
         self.output.flush().await
     }
 
-    /// Tells the other end that there is no more to come.
+    /// Shuts down the write half of the connection.
     pub async fn finish(&self) {
         if let Some(tls) = &self.tls {
             tls.borrow_mut().send_close_notify();
-            // Whoever has gone already needs not to hear it.
+            // The peer may have disconnected already.
             let _ = self.send_records(tls).await;
         }
         let _ = self.socket.shutdown(ShutdownType::Send);
     }
 }
 
-/// False for the end.
+/// Appends `more` to `bytes`. Returns `false` if `more` is empty (EOF).
 fn add(bytes: &mut Vec<u8>, more: &[u8]) -> bool {
     bytes.extend_from_slice(more);
     !more.is_empty()
 }
 
-/// Gives bytes of the other end to TLS; none are its end.
+/// Feeds received bytes to the TLS session. An empty slice signals EOF.
 fn take_records(tls: &mut ServerConnection, mut bytes: &[u8]) -> io::Result<()> {
     loop {
         tls.read_tls(&mut bytes)?;
@@ -251,7 +251,7 @@ fn take_records(tls: &mut ServerConnection, mut bytes: &[u8]) -> io::Result<()> 
     }
 }
 
-/// A UDP socket. Its parts are dropped in this order.
+/// A UDP socket. The fields must be dropped in declaration order.
 pub struct Datagrams {
     readable: AsyncPollable,
     writable: AsyncPollable,
@@ -261,7 +261,7 @@ pub struct Datagrams {
 }
 
 impl Datagrams {
-    /// For everybody at an address, or for `peer` alone.
+    /// Binds to `address`, and connects the socket to `peer` if it is set.
     pub async fn bind(address: SocketAddr, peer: Option<SocketAddr>) -> Result<Self, ErrorCode> {
         let socket = create_udp_socket(family(&address))?;
         socket.start_bind(&instance_network(), to_wasi(address))?;
@@ -282,7 +282,7 @@ impl Datagrams {
         }
     }
 
-    /// Sends a datagram; `to` is not said where the socket has one peer.
+    /// Sends a datagram. `to` is `None` for a connected socket.
     pub async fn send(&self, data: &[u8], to: Option<SocketAddr>) -> Result<(), ErrorCode> {
         while self.outgoing.check_send()? == 0 {
             self.writable.wait_for().await;
@@ -292,7 +292,7 @@ impl Datagrams {
     }
 }
 
-/// Answers datagrams, each by what `answer` makes of it and its sender, until the socket fails.
+/// Replies to each datagram with the result of `handler`, until the socket fails.
 pub async fn serve_datagrams(
     address: IpAddr,
     port: u16,

@@ -1,4 +1,4 @@
-//! `netexec`: the server that most tests of the network talk to, over HTTP and UDP.
+//! `netexec`: the HTTP and UDP server used by most networking tests.
 
 use std::cell::Cell;
 use std::collections::BTreeMap;
@@ -19,22 +19,22 @@ use crate::log::log;
 use crate::net::{ANY, Datagrams, lookup, serve_datagrams, why};
 use crate::{Outcome, shell, tls};
 
-/// How long an answer may take to leave before the program ends.
+/// Time allowed for sending the `/exit` response before the process exits.
 const LAST_ANSWER: Duration = Duration::from_millis(100);
-/// How often it is checked whether all requests have their answers.
+/// Polling interval while draining in-flight requests.
 const BUSY_PERIOD: Duration = Duration::from_millis(20);
-/// Requests that `/dial` may make for one.
+/// Maximum value of the `tries` parameter of `/dial`.
 const TRIES_MAX: u32 = 10_000;
 
 struct Server {
     port: u16,
-    /// What is answered whatever is asked.
+    /// The `--http-override` target, which replaces the target of every request.
     instead: Option<String>,
-    /// Whether the UDP server runs.
+    /// Whether the UDP server is running.
     is_ready: Cell<bool>,
-    /// Whether the container is to stop.
+    /// Whether a stop request has been received.
     is_stopping: Cell<bool>,
-    /// Requests that have no answer yet.
+    /// Number of in-flight requests.
     busy: Cell<usize>,
 }
 
@@ -86,7 +86,7 @@ fn udp_addresses(list: Option<&str>) -> Result<Vec<IpAddr>, String> {
     Ok(addresses)
 }
 
-/// Ends the program when the container is to stop, some time after it.
+/// Waits for a stop request, then exits after `delay`.
 async fn stop(server: Rc<Server>, delay: Duration) {
     stopped().await;
     server.is_stopping.set(true);
@@ -114,7 +114,7 @@ fn udp_answer(data: &[u8], from: SocketAddr) -> Option<Vec<u8>> {
     log!("UDP request from {from}: {text}");
     let answer = match command.to_ascii_lowercase().as_str() {
         "hostname" => hostname(),
-        // The tests' own server answers in small letters.
+        // Upstream agnhost replies in lower case.
         "echo" if text.contains(' ') => rest.to_lowercase(),
         "clientip" => from.to_string(),
         "envvar" => std::env::var(rest).unwrap_or_default(),
@@ -165,7 +165,7 @@ fn echo(request: &Request) -> Response {
     }
 }
 
-/// A status that somebody asks for.
+/// Parses the `code` parameter as an HTTP status.
 fn status(text: &str, default: u16) -> Result<u16, String> {
     if text.is_empty() {
         return Ok(default);
@@ -188,7 +188,7 @@ fn headers(request: &Request) -> Response {
         return Response::ok(header(&request.headers, &key).unwrap_or_default());
     }
     let mut all: BTreeMap<&str, Vec<&str>> = BTreeMap::new();
-    // As in Go, the host is not among them.
+    // Go omits `Host` from the header map.
     for (name, value) in request.headers.iter().filter(|(name, _)| name != "Host") {
         all.entry(name).or_default().push(value);
     }
@@ -202,8 +202,8 @@ fn redirect(request: &Request) -> Response {
     }
 }
 
-/// `/exit?code=0&wait=0s&timeout=0s`: ends the program after `wait`; with a `timeout`, once all requests have their
-/// answers, for which they have so long.
+/// `/exit?code=0&wait=0s&timeout=0s`: waits for `wait`, drains in-flight requests for up to `timeout`, and
+/// exits.
 async fn end(server: &Rc<Server>, request: &Request) -> Response {
     let time = |name: &str| match request.value(name) {
         text if text.is_empty() => Ok(Duration::ZERO),
@@ -243,7 +243,8 @@ async fn end(server: &Rc<Server>, request: &Request) -> Response {
     Response::ok("").with("Connection", "close")
 }
 
-/// `/dial?host=…&port=…&request=…&protocol=http&tries=1`: asks another server, and tells what it says.
+/// `/dial?host=…&port=…&request=…&protocol=http&tries=1`: sends requests to another server and returns its
+/// responses.
 async fn dial(request: &Request) -> Response {
     let invalid = |why: String| Response::new(400, why + "\n");
     let (host, port, asked) = (request.value("host"), request.value("port"), request.value("request"));

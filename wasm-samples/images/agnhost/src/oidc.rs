@@ -1,5 +1,5 @@
-//! `test-service-account-issuer-discovery`: verifies a token of a ServiceAccount as somebody would who knows nothing but
-//! OpenID Connect.
+//! `test-service-account-issuer-discovery`: verifies a service account token using only OpenID Connect
+//! discovery.
 
 use std::fs;
 use std::time::{SystemTime, UNIX_EPOCH};
@@ -53,7 +53,8 @@ fn json(part: &str) -> Result<Value, String> {
     serde_json::from_slice(&bytes(part)?).map_err(|error| format!("a part of the token: {error}"))
 }
 
-/// Whether a server is that of the cluster. Nobody else gets to see the pod's own token.
+/// Returns whether `url` points to the cluster's API server, the only server that may receive the pod's
+/// token.
 async fn is_cluster(url: &str) -> bool {
     let authority = url.strip_prefix("https://").and_then(|rest| rest.split('/').next()).unwrap_or_default();
     let host = authority.split(':').next().unwrap_or_default();
@@ -67,7 +68,7 @@ async fn document(url: &str) -> Result<Value, String> {
     serde_json::from_str(&text).map_err(|error| format!("{url}: {error}"))
 }
 
-/// Verifies a signature with the key that the header names.
+/// Verifies a JWT signature with the key identified by the header's `kid`.
 fn verify(header: &Value, keys: &Value, signed: &str, signature: &str) -> Result<(), String> {
     if header["alg"] != "ES256" {
         return Err(format!("signatures by {} cannot be verified here, only those by ES256", header["alg"]));

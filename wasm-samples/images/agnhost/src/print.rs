@@ -1,4 +1,4 @@
-//! What prints something and is done: arguments, files of the system, lines of a log.
+//! Commands that print arguments, system files or generated logs.
 
 use std::fs;
 use std::time::SystemTime;
@@ -14,7 +14,7 @@ fn read(path: &str) -> Result<String, String> {
     fs::read_to_string(path).map_err(|error| format!("{path}: {error}"))
 }
 
-/// `entrypoint-tester`: every argument, also the name by which this program was started.
+/// `entrypoint-tester`: prints all arguments, including `argv[0]`.
 pub fn arguments() -> Outcome {
     println!("[{}]", std::env::args().collect::<Vec<_>>().join(" "));
     Ok(0)
@@ -26,7 +26,7 @@ pub fn hosts() -> Outcome {
     Ok(0)
 }
 
-/// `dns-suffix` and `dns-server-list`: what the line of `/etc/resolv.conf` that begins with `key` has.
+/// `dns-suffix` and `dns-server-list`: prints the values of the `key` line in `/etc/resolv.conf`.
 pub fn resolver(key: &str) -> Outcome {
     const FILE: &str = "/etc/resolv.conf";
     let text = read(FILE)?;
@@ -41,16 +41,16 @@ pub fn user() -> Outcome {
     Ok(0)
 }
 
-/// `pause`: goes on until the container is to stop.
+/// `pause`: waits until the container is stopped.
 pub async fn pause() -> Outcome {
-    /// As on SIGTERM.
+    /// The exit code that upstream agnhost uses on SIGTERM.
     const TERMINATED: u8 = 2;
     println!("Paused");
     stopped().await;
     Ok(TERMINATED)
 }
 
-/// `logs-generator --log-lines-total N --run-duration TIME`: so many lines in that time.
+/// `logs-generator --log-lines-total N --run-duration TIME`: prints N lines evenly over TIME.
 pub async fn logs(args: &[String]) -> Outcome {
     let flags = Flags::parse(args, &["log-lines-total", "t", "run-duration", "d"], &[])?;
     let total: u32 = flags.value("t", flags.value("log-lines-total", 0)?)?;
@@ -65,7 +65,7 @@ pub async fn logs(args: &[String]) -> Outcome {
     Ok(0)
 }
 
-/// A line as an API server might write it.
+/// Generates a random line that resembles an API server access log.
 fn request() -> String {
     let mut random = [0; 8];
     get_insecure_random_bytes(&mut random);

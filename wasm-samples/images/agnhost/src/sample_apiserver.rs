@@ -1,5 +1,5 @@
-//! `sample-apiserver`: an extension API server for an APIService to lead to, with the resource `flunders` of
-//! `wardle.example.com/v1alpha1`. Its objects are in memory. It serves whoever reaches it, and has no watches.
+//! `sample-apiserver`: an extension API server that serves `flunders` in `wardle.example.com/v1alpha1`. It
+//! stores objects in memory and supports neither authentication nor watches.
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;
@@ -16,7 +16,7 @@ use crate::{Outcome, tls};
 const GROUP: &str = "wardle.example.com";
 const VERSION: &str = "v1alpha1";
 const API_VERSION: &str = "wardle.example.com/v1alpha1";
-/// Objects that are kept. The next one is refused.
+/// Maximum number of stored objects. Further creates are rejected.
 const OBJECTS_MAX: usize = 10_000;
 
 /// `sample-apiserver --tls-cert-file FILE --tls-private-key-file FILE [--secure-port 443]`
@@ -37,7 +37,7 @@ pub async fn main(args: &[String]) -> Outcome {
     serve_with(flags.value("secure-port", 443)?, Some(tls), answer).await
 }
 
-/// What runs in the place of the etcd that the server's pod has.
+/// A placeholder for the etcd sidecar in the sample API server's pod.
 pub async fn etcd() -> Outcome {
     log!("This is no etcd: the sample API server beside it keeps its objects in memory.");
     stopped().await;
@@ -77,9 +77,9 @@ fn route(flunders: &mut Flunders, request: &Request) -> Response {
 
 #[derive(Default)]
 struct Flunders {
-    /// By namespace and name.
+    /// Objects keyed by namespace and name.
     objects: BTreeMap<(String, String), Value>,
-    /// Counts the writes.
+    /// Incremented on every write.
     revision: u64,
 }
 

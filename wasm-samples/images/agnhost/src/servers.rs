@@ -1,4 +1,4 @@
-//! Servers that say one thing: `serve-hostname`, `porter`, `nettest`, `fake-gitserver` and `port-forward-tester`.
+//! Single-purpose servers: `serve-hostname`, `porter`, `nettest`, `fake-gitserver` and `port-forward-tester`.
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;
@@ -18,10 +18,10 @@ use crate::log::log;
 use crate::net::{ANY, Connection, Listener, lookup, serve_datagrams, why};
 use crate::{Outcome, tls};
 
-/// How long `port-forward-tester` leaves its client to see the end.
+/// How long `port-forward-tester` waits before exiting, so that the client receives EOF.
 const LINGER: Duration = Duration::from_millis(500);
 
-/// Ends the program when a server of it fails, or else lets it serve.
+/// Runs a server and exits the process if it fails.
 async fn or_exit(server: impl Future<Output = Outcome>) {
     if let Err(why) = server.await {
         eprintln!("agnhost: {why}");
@@ -76,7 +76,8 @@ async fn tcp_hostname(port: u16) -> Outcome {
     }
 }
 
-/// `porter [--json-response]`: serves the values of the variables `SERVE_PORT_<port>` and their like.
+/// `porter [--json-response]`: serves the value of each `SERVE_[TCP_|TLS_|UDP_]PORT_<port>` variable on that
+/// port.
 pub async fn porter(args: &[String]) -> Outcome {
     let is_json = Flags::parse(args, &[], &["json-response"])?.value("json-response", false)?;
     for (name, value) in std::env::vars() {
@@ -111,13 +112,14 @@ pub async fn porter(args: &[String]) -> Outcome {
     forever().await
 }
 
-/// With the certificate and the key that the environment names, or else those of the image.
+/// Loads `CERT_FILE` and `KEY_FILE`, defaulting to the image's self-signed certificate.
 fn porter_tls() -> Result<Arc<ServerConfig>, String> {
     let file = |variable: &str, default: &str| std::env::var(variable).unwrap_or_else(|_| default.to_owned());
     tls::config(&file("CERT_FILE", "/localhost.crt"), &file("KEY_FILE", "/localhost.key"))
 }
 
-/// `nettest [--port 8080]`: counts who has posted to `/write`, and tells it at `/read`. It looks for no peers itself.
+/// `nettest [--port 8080]`: counts posts to `/write` by source and reports the counts at `/read`. Peer
+/// discovery is not implemented.
 pub async fn nettest(args: &[String]) -> Outcome {
     let received = RefCell::new(BTreeMap::<String, u64>::new());
     let answer = move |request: Request| {
@@ -136,7 +138,7 @@ pub async fn nettest(args: &[String]) -> Outcome {
     serve(Flags::parse(args, &["port"], &[])?.value("port", 8080)?, answer).await
 }
 
-/// A server that could be one of git.
+/// `fake-gitserver`: serves a fixed response on port 8000.
 pub async fn fake_gitserver() -> Outcome {
     serve(8000, |_| std::future::ready(Response::ok("I am a fake git server"))).await
 }
@@ -146,7 +148,7 @@ fn number(name: &str) -> Result<usize, String> {
     text.parse().map_err(|_| format!("Error parsing {name} {text:?}: invalid syntax"))
 }
 
-/// `port-forward-tester`, which takes all that it is told from its environment, and serves one connection.
+/// `port-forward-tester`: serves one connection, configured by environment variables.
 pub async fn port_forward_tester() -> Outcome {
     let host = std::env::var("BIND_ADDRESS").ok().filter(|host| !host.is_empty());
     let host = host.unwrap_or_else(|| "localhost".to_owned());

@@ -1,4 +1,4 @@
-//! What `netexec` does in its container for others: commands in a shell, and files that are uploaded.
+//! The `/shell` and `/upload` endpoints of `netexec`.
 
 use std::fs;
 
@@ -11,14 +11,14 @@ use crate::host::processes::{self, Command, ErrorCode, Input, Output, Pipe};
 use crate::http::{Request, Response, header};
 use crate::log::log;
 
-/// Where the image has a shell: in the tests' own that of Alpine, here the toolbox by this name.
+/// The shell path. In this image it resolves to the toolbox.
 const SHELL: &str = "/bin/sh";
-/// Bytes that are read at a time.
+/// Read buffer size.
 const CHUNK_BYTES: usize = 16 << 10;
-/// Where uploaded files go.
+/// The directory for uploaded files.
 const UPLOADS: &str = "/uploads";
 
-/// `/shell?cmd=…`, also `shellCommand=…`: what a command prints, and how it has failed.
+/// `/shell?cmd=…` (or `shellCommand=…`): runs a command and returns its output and any error.
 pub async fn run(request: &Request) -> Response {
     let command = Some(request.value("shellCommand")).filter(|text| !text.is_empty());
     let command = command.unwrap_or_else(|| request.value("cmd"));
@@ -39,7 +39,7 @@ pub async fn run(request: &Request) -> Response {
     Response::ok(answer)
 }
 
-/// Runs a command; both of its outputs as they come, and its exit code.
+/// Runs a command and returns its combined stdout and stderr, and its exit code.
 async fn execute(command: &str) -> Result<(String, u8), String> {
     let pipe = Pipe::new();
     let output = AsyncInputStream::new(pipe.reader());
@@ -56,7 +56,7 @@ async fn execute(command: &str) -> Result<(String, u8), String> {
         ErrorCode::TooManyProcesses => "the container has too many processes".to_owned(),
         other => format!("{SHELL} cannot be started: {other:?}"),
     })?;
-    // The end comes when nobody can write any more.
+    // The reader sees EOF only after every write handle is dropped.
     drop(command);
     drop(pipe);
     let (mut written, mut chunk) = (Vec::new(), [0; CHUNK_BYTES]);
@@ -72,7 +72,7 @@ async fn execute(command: &str) -> Result<(String, u8), String> {
     Ok((String::from_utf8_lossy(&written).into_owned(), code))
 }
 
-/// `/upload`: keeps the part `file` of a form.
+/// `/upload`: stores the `file` part of a multipart form.
 pub fn upload(request: &Request) -> Response {
     let kept = file_of(request).ok_or("Unable to upload file.".to_owned()).and_then(keep);
     match kept {
@@ -94,7 +94,7 @@ fn keep(content: &[u8]) -> Result<String, String> {
     Ok(path)
 }
 
-/// The content of the part `file` of a multipart form.
+/// Returns the content of the `file` part of a multipart form.
 fn file_of(request: &Request) -> Option<&[u8]> {
     let kind = header(&request.headers, "Content-Type")?;
     let boundary = kind.split_once("boundary=")?.1.split(';').next()?.trim_matches('"');

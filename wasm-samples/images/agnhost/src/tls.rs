@@ -1,5 +1,4 @@
-//! How servers of this program speak TLS: version 1.3 with one cipher, one key exchange and keys of RSA, which every
-//! client of today knows and the tests have.
+//! Server-side TLS, limited to what the tests need: TLS 1.3, AES-128-GCM, X25519 and RSA keys.
 
 use std::sync::Arc;
 
@@ -16,7 +15,7 @@ use rustls_rustcrypto::{Provider, TLS13_AES_128_GCM_SHA256};
 use wstd::rand::get_random_bytes;
 use x25519_dalek::{PublicKey, StaticSecret};
 
-/// Takes a certificate, with those of its authorities behind it, and its key from PEM files.
+/// Loads a certificate chain and its private key from PEM files.
 pub fn config(certificates: &str, key: &str) -> Result<Arc<ServerConfig>, String> {
     let failed = |path: &str, error: pem::Error| format!("{path}: {error}");
     let chain = CertificateDer::pem_file_iter(certificates)
@@ -26,7 +25,7 @@ pub fn config(certificates: &str, key: &str) -> Result<Arc<ServerConfig>, String
     let provider = CryptoProvider {
         cipher_suites: vec![TLS13_AES_128_GCM_SHA256],
         kx_groups: vec![&X25519],
-        // No client has to prove who it is.
+        // Client certificates are not verified, so no algorithms are needed.
         signature_verification_algorithms: WebPkiSupportedAlgorithms { all: &[], mapping: &[] },
         secure_random: &Provider,
         key_provider: &RsaKeys,

@@ -1,5 +1,5 @@
-//! `webhook` and `crd-conversion-webhook`: what API servers ask before they store an object, or to convert one. What is
-//! denied, changed and said is agreed upon with the tests.
+//! `webhook` and `crd-conversion-webhook`: admission and conversion webhooks. The conformance tests depend on
+//! their exact rules, patches and messages.
 
 use std::time::Duration;
 
@@ -14,15 +14,15 @@ use crate::http::{Request, Response, serve_with};
 use crate::log::log;
 use crate::tls;
 
-/// How long `/always-allow-delay-5s` thinks.
+/// The delay of `/always-allow-delay-5s`.
 const DELAY: Duration = Duration::from_secs(5);
-/// The label, and the key of data, whose value says what the tests want of an object.
+/// The label or data key that tests set to select the webhook's behavior.
 const MARK: &str = "webhook-e2e-test";
 
-/// What becomes of an object.
+/// An admission decision.
 enum Verdict {
     Allowed,
-    /// Allowed with this operation of a JSON patch.
+    /// Allowed, with one JSON Patch operation.
     Patched(Value),
     Denied(String),
 }
@@ -91,13 +91,13 @@ async fn answer(request: &Request, sidecar: Option<&str>) -> Response {
     reviewed(&review, response)
 }
 
-/// A review of the version and kind that was asked for, with its response.
+/// Wraps `response` in a review with the request's `apiVersion` and `kind`.
 fn reviewed(review: &Value, response: Value) -> Response {
     let review = json!({ "apiVersion": review["apiVersion"], "kind": review["kind"], "response": response });
     Response::ok(review.to_string()).with("Content-Type", "application/json")
 }
 
-/// Decides by the path that was asked; nothing where there is none.
+/// Runs the webhook at `path`. Returns `None` for an unknown path.
 async fn decide(path: &str, asked: &Value, sidecar: Option<&str>) -> Option<Verdict> {
     let object = &asked["object"];
     Some(match path {
@@ -140,7 +140,7 @@ fn names(containers: &Value) -> impl Iterator<Item = &str> {
 async fn admit_pod(pod: &Value) -> Verdict {
     let mark = &pod["metadata"]["labels"][MARK];
     if mark == "wait-forever" {
-        // The API server has to give up by itself.
+        // Never respond, so that the API server's timeout applies.
         forever().await;
     }
     let mut reasons = Vec::new();
@@ -181,7 +181,7 @@ fn add_sidecar(pod: &Value, image: &str) -> Verdict {
     Verdict::add("/spec/containers/-", json!({ "name": name, "image": image, "resources": {} }))
 }
 
-/// Denies what the data of an object say should be denied, and the deletion of what they say should stay.
+/// Denies writes of objects marked `webhook-disallow` and deletion of objects marked `webhook-nondeletable`.
 fn admit_data(asked: &Value, kind: &str, unwanted: &str) -> Verdict {
     let is_deleted = asked["operation"] == "DELETE";
     let mark = &asked[if is_deleted { "oldObject" } else { "object" }]["data"][MARK];
@@ -196,7 +196,8 @@ fn admit_data(asked: &Value, kind: &str, unwanted: &str) -> Verdict {
     }
 }
 
-/// Each stage needs the one before it, so that two of these webhooks show their order.
+/// Adds the next mutation stage. Each stage requires the previous one, which lets tests check webhook
+/// ordering.
 fn next_stage(data: &Value) -> Verdict {
     match () {
         () if data["mutation-stage-1"] == "yes" => Verdict::add("/data/mutation-stage-2", json!("yes")),
@@ -236,7 +237,7 @@ fn convert_all(request: &Request) -> Response {
     reviewed(&review, response)
 }
 
-/// Converts between the two versions of the tests' kind: `hostPort` of the first is `host` and `port` of the second.
+/// Converts the test resource between v1 (`hostPort`) and v2 (`host` and `port`).
 fn convert(mut object: Value, version: &str) -> Result<Value, String> {
     let old = object["apiVersion"].as_str().unwrap_or_default().to_owned();
     let fields = object.as_object_mut().ok_or("an object is none")?;

@@ -1,4 +1,4 @@
-//! `diff [-abBiNqrsuw] [-U LINES] [-L NAME]… OLD NEW` over `similar`, which finds the changes.
+//! `diff [-abBiNqrsuw] [-U LINES] [-L NAME]… OLD NEW`, built on the `similar` crate.
 
 use std::fs;
 use std::io::{self, Read as _, Write as _};
@@ -6,17 +6,17 @@ use std::path::Path;
 
 use similar::{Algorithm, DiffOp, DiffTag, capture_diff_slices, group_diff_ops};
 
-/// Lines around a change.
+/// Default number of context lines.
 const CONTEXT: usize = 3;
 
 struct Options {
     letters: String,
-    /// Lines of context; without, the output is that of POSIX.
+    /// Context lines for unified output. `None` selects the normal POSIX format.
     context: Option<usize>,
     labels: Vec<String>,
 }
 
-/// The exit code: 1 where there are differences, 2 for errors.
+/// Runs `diff`. Returns 1 if the inputs differ and 2 on error.
 pub fn main(args: impl Iterator<Item = String>) -> i32 {
     run(args).unwrap_or_else(|why| {
         eprintln!("diff: {why}");
@@ -53,7 +53,7 @@ fn run(mut args: impl Iterator<Item = String>) -> Result<i32, String> {
         }
     }
     let [old, new] = paths.as_slice() else { return Err("two files are needed".to_owned()) };
-    // A directory stands for the file of that name in it.
+    // If only one operand is a directory, compare against the file of the same name inside it.
     let within = |dir: &str, file: &str| format!("{dir}/{}", file.rsplit('/').next().unwrap_or(file));
     let (old, new) = match (Path::new(old).is_dir(), Path::new(new).is_dir()) {
         (true, false) => (within(old, new), new.clone()),
@@ -84,7 +84,7 @@ impl Options {
         self.letters.contains(letter)
     }
 
-    /// Compares two files or directories; whether they differ.
+    /// Compares two files or directories and returns whether they differ.
     fn compare(&self, old: &str, new: &str, is_first: bool) -> Result<bool, String> {
         let (old_dir, new_dir) = (Path::new(old).is_dir(), Path::new(new).is_dir());
         if old_dir && new_dir {
@@ -169,7 +169,7 @@ impl Options {
         Ok(differ)
     }
 
-    /// What is compared of a line.
+    /// Normalizes a line for comparison according to `-i`, `-w` and `-b`.
     fn key(&self, line: &[u8]) -> Vec<u8> {
         let mut key = line.to_vec();
         if self.has('i') {
@@ -189,7 +189,7 @@ impl Options {
         key
     }
 
-    /// Takes changes of empty lines only for none.
+    /// Clears `changes` if they affect only blank lines.
     fn forget_blank(&self, changes: &mut Vec<DiffOp>, old: &[Vec<u8>], new: &[Vec<u8>]) {
         let is_blank = |lines: &[Vec<u8>]| lines.iter().all(|line| line.trim_ascii().is_empty());
         if changes.iter().all(|op| {
@@ -234,7 +234,7 @@ impl Options {
 
 fn say_normal(changes: &[DiffOp], old: &[&[u8]], new: &[&[u8]]) -> Result<(), String> {
     let shown = |range: std::ops::Range<usize>| match range.len() {
-        // After that line.
+        // An empty range is identified by the preceding line.
         0 => range.start.to_string(),
         1 => (range.start + 1).to_string(),
         _ => format!("{},{}", range.start + 1, range.end),

@@ -1,4 +1,4 @@
-//! `gzip`, `gunzip` and `zcat`: `[-cdfkt1-9] [FILE…]`, over `flate2`.
+//! `gzip`, `gunzip` and `zcat` (`[-cdfkt1-9] [FILE…]`), built on the `flate2` crate.
 
 use std::fs::{self, File};
 use std::io::{self, BufReader, BufWriter, Read, Write};
@@ -39,7 +39,7 @@ pub fn main(name: &str, args: impl Iterator<Item = String>) -> i32 {
     code
 }
 
-/// The name of what a file becomes; none where it is that already.
+/// Returns the output file name, or `None` if the suffix does not suit the operation.
 fn target(path: &str, unpacks: bool) -> Option<String> {
     if !unpacks {
         return (!path.ends_with(".gz")).then(|| format!("{path}.gz"));
@@ -79,7 +79,7 @@ fn pack(path: &str, letters: &str) -> Result<(), String> {
     if let Err(why) =
         convert(&mut input, &mut output, unpacks, level).and_then(|()| output.flush().map_err(failed))
     {
-        // Nobody takes a part for the whole.
+        // Do not leave a partial output file behind.
         let _ = fs::remove_file(&target);
         return Err(why);
     }

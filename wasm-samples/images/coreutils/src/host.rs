@@ -1,5 +1,4 @@
-//! What Coracle tells programs beyond WASI. The interfaces are documented in `crates/runtime/wit`, of which `wit/` has
-//! copies.
+//! Bindings for Coracle's WASI extensions. `wit/` contains copies of the interfaces in `crates/runtime/wit`.
 
 use std::io::{self, Read, Write};
 
@@ -10,20 +9,20 @@ use coracle::process::processes::{self, Command, ErrorCode};
 pub use coracle::process::processes::{Input, Output, Pipe, Process};
 use wasi::io::streams::{InputStream, OutputStream};
 
-/// The variable by which processes know what the module with the shell is called, and its usual name.
+/// The environment variable that holds the toolbox module's name, and its default value.
 const TOOLBOX: (&str, &str) = ("CORACLE_TOOLBOX", "toolbox");
-/// Bytes that a stream takes at a time, by WASI.
+/// Maximum size of one blocking WASI write.
 const WRITE_BYTES_MAX: usize = 4096;
 
-/// The end of a pipe from which this program reads.
+/// The read end of a pipe.
 pub struct PipeReader(pub InputStream);
 
-/// The end of a pipe to which it writes.
+/// The write end of a pipe.
 pub struct PipeWriter(pub OutputStream);
 
 impl Read for PipeReader {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
-        // Its end is told as an error.
+        // WASI reports EOF as an error.
         let bytes = self.0.blocking_read(buffer.len() as u64).unwrap_or_default();
         buffer[..bytes.len()].copy_from_slice(&bytes);
         Ok(bytes.len())
@@ -42,7 +41,7 @@ impl Write for PipeWriter {
     }
 }
 
-/// Starts a shell for a command.
+/// Spawns `sh -c command`.
 pub fn shell(command: &str, stdin: Input<'_>, stdout: Output<'_>) -> io::Result<Process> {
     let toolbox = std::env::var(TOOLBOX.0).unwrap_or_else(|_| TOOLBOX.1.to_owned());
     let command = Command {
@@ -59,7 +58,7 @@ pub fn shell(command: &str, stdin: Input<'_>, stdout: Output<'_>) -> io::Result<
     })
 }
 
-/// Waits for the end of a process; its exit code.
+/// Waits for a process to exit and returns its exit code.
 pub fn wait(process: &Process) -> u8 {
     loop {
         if let Some(code) = process.exit_code() {

@@ -1,8 +1,8 @@
-//! `coreutils`: tools that others keep well, in a module of their own since they are large: it is compiled when somebody
-//! first calls one of them. `toolbox` does so by `coreutils NAME ARGUMENT…`.
+//! `coreutils`: the larger toolbox commands. They live in a separate module so that it is compiled only on
+//! first use. The toolbox invokes it as `coreutils NAME ARGUMENT…`.
 //!
-//! Most are those of uutils (<https://uutils.org>), `sed` of the same project among them. `awk` is a program of its own;
-//! `diff`, `gzip` and `unzip` are thin around libraries.
+//! Most commands, including `sed`, come from [uutils](https://uutils.org). `awk` is implemented here, and
+//! `diff`, `gzip` and `unzip` are thin wrappers around libraries.
 
 mod awk;
 mod diff;
@@ -14,11 +14,11 @@ mod unzip;
 use std::ffi::OsString;
 
 fn main() {
-    // WASI has no working directory, and these tools believe that there is one.
+    // WASI has no working directory, so initialize the emulated one from `PWD`.
     if let Some(dir) = std::env::var_os("PWD") {
         let _ = std::env::set_current_dir(dir);
     }
-    // Their messages begin with the tool's name.
+    // Prefix error messages with the tool's name instead of `coreutils`.
     uucore::set_utility_is_second_arg();
     let args: Vec<OsString> = std::env::args_os().skip(1).collect();
     let name = args.first().map(|name| name.to_string_lossy().into_owned()).unwrap_or_default();
@@ -50,6 +50,6 @@ fn main() {
             127
         }
     };
-    // `std::process::exit` would tell success and failure only.
+    // On WASI 0.2, `std::process::exit` reports only success or failure.
     wasip2::cli::exit::exit_with_code(code as u8);
 }

@@ -1,5 +1,4 @@
-//! `unzip [-lnojpqt] ARCHIVE [FILE…] [-x FILE…] [-d DIRECTORY]` over `rawzip`, which reads the archive's structure, and
-//! `flate2`.
+//! `unzip [-lnojpqt] ARCHIVE [FILE…] [-x FILE…] [-d DIRECTORY]`, built on the `rawzip` and `flate2` crates.
 
 use std::fs::{self, File};
 use std::io::{self, Read, Write};
@@ -10,7 +9,7 @@ use rawzip::{CompressionMethod, ZipArchive, ZipArchiveEntryWayfinder, ZipSliceAr
 
 use crate::host::permissions;
 
-/// Links lead to paths, which are not longer than this, in bytes.
+/// Maximum length of a symlink target.
 const LINK_BYTES_MAX: u64 = 4096;
 
 struct Request {
@@ -62,7 +61,7 @@ impl Request {
         self.letters.contains(letter)
     }
 
-    /// Whether a file is one of those that were named; `*` stands for anything.
+    /// Returns whether the include and exclude patterns select `name`.
     fn is_wanted(&self, name: &str) -> bool {
         let fits =
             |patterns: &[String]| patterns.iter().any(|pattern| fits(pattern.as_bytes(), name.as_bytes()));
@@ -80,7 +79,7 @@ impl Request {
             println!("  Length      Date    Time    Name\n---------  ---------- -----   ----");
         }
         while let Some(entry) = entries.next_entry().map_err(failed)? {
-            // Paths that lead out of the directory are made harmless.
+            // Normalize the path so that `..` cannot escape the destination directory.
             let path = entry.file_path().try_normalize().map_err(failed)?.as_str().to_owned();
             if path.is_empty() || !self.is_wanted(&path) {
                 continue;

@@ -1,4 +1,4 @@
-//! Names of users and groups, as `/etc/passwd` and `/etc/group` of the image have them; `id` and `whoami`.
+//! User and group lookup in the image's `/etc/passwd` and `/etc/group`, and the `id` and `whoami` tools.
 
 use std::fs;
 
@@ -9,10 +9,10 @@ use crate::io::Io;
 
 const USERS: &str = "/etc/passwd";
 const GROUPS: &str = "/etc/group";
-/// Users, and groups, that are known without those files.
+/// Fallback users and groups for images without those files.
 const USUAL: [(&str, u32); 2] = [("root", 0), ("nobody", 65_534)];
 
-/// The fields of the line that fits.
+/// Returns the fields of the first matching line.
 fn entry(file: &str, fits: impl Fn(&[&str]) -> bool) -> Option<Vec<String>> {
     let text = fs::read_to_string(file).ok()?;
     let mut lines = text.lines().map(|line| line.split(':').collect::<Vec<_>>());
@@ -34,7 +34,7 @@ pub fn group_name(id: u32) -> String {
     name(GROUPS, id)
 }
 
-/// The number of a user or a group, which may be given as such.
+/// Resolves a user or group, given by name or numeric ID.
 fn id_of(file: &str, name: &str) -> Option<u32> {
     let known = entry(file, |fields| fields.first() == Some(&name));
     let known = known.and_then(|fields| fields.get(2)?.parse().ok());
@@ -50,7 +50,7 @@ pub fn group_id(name: &str) -> Result<u32, String> {
     id_of(GROUPS, name).ok_or(format!("unknown group {name}"))
 }
 
-/// The home directory of a user by name, or of the one that this program runs as.
+/// Returns the home directory of `user`, or of the current user.
 pub fn home(user: Option<&str>) -> Option<String> {
     let own = permissions::own_identity().user.to_string();
     let known = entry(USERS, |fields| match user {
@@ -60,7 +60,7 @@ pub fn home(user: Option<&str>) -> Option<String> {
     known.and_then(|fields| fields.get(5).cloned()).filter(|dir| !dir.is_empty())
 }
 
-/// The groups of a user: the one of `passwd`, and those that name it.
+/// Returns a user's primary group, followed by the supplementary groups.
 fn groups_of(name: &str, user: u32) -> Vec<u32> {
     let own =
         entry(USERS, |fields| fields.first() == Some(&name)).and_then(|fields| fields.get(3)?.parse().ok());

@@ -7,10 +7,10 @@ use crate::Outcome;
 use crate::io::Io;
 use crate::paths::{full, why};
 
-/// The largest block, in bytes: it is in memory as a whole.
+/// Maximum block size. Each block is buffered in memory.
 const BLOCK_BYTES_MAX: u64 = 64 << 20;
 
-/// What is asked for.
+/// Parsed `dd` operands.
 struct Operands {
     input: Option<String>,
     output: Option<String>,
@@ -66,7 +66,7 @@ impl Operands {
     }
 }
 
-/// A number, with `k`, `M` or `G` for powers of 1024.
+/// Parses a number with an optional binary suffix: `k`, `M` or `G`.
 fn number(text: &str) -> Result<u64, String> {
     let (digits, factor) = match text.strip_suffix(['k', 'K']) {
         Some(digits) => (digits, 1 << 10),
@@ -80,7 +80,7 @@ fn number(text: &str) -> Result<u64, String> {
     number.ok_or_else(|| format!("invalid number: '{text}'"))
 }
 
-/// Reads a whole block, as far as there is one: WASI gives less at a time.
+/// Reads until `block` is full or EOF, because WASI returns short reads.
 fn filled(input: &mut impl Read, block: &mut [u8]) -> std::io::Result<usize> {
     let mut filled = 0;
     while filled < block.len() {
@@ -105,7 +105,7 @@ pub fn dd(args: &[String], io: &mut Io) -> Outcome {
         Some(path) => {
             let mut file = File::open(path).map_err(told(path))?;
             if file.seek(SeekFrom::Start(skipped)).is_err() {
-                // A device.
+                // Devices are not seekable, so read and discard instead.
                 std::io::copy(&mut (&file).take(skipped), &mut std::io::sink()).map_err(told(path))?;
             }
             Box::new(file)

@@ -1,13 +1,13 @@
-//! `expr`: whole numbers, comparisons and parts of texts, for scripts from before `$((…))`.
+//! `expr`: integer arithmetic, comparisons and string operations.
 
 use crate::Outcome;
 use crate::io::Io;
 
-/// Operators of two operands, those that bind least first.
+/// Binary operators, from lowest to highest precedence.
 const LEVELS: [&[&str]; 5] =
     [&["|"], &["&"], &["<", "<=", "=", "==", "!=", ">=", ">"], &["+", "-"], &["*", "/", "%"]];
 
-/// `expr EXPRESSION`; the exit code is 1 for nothing and zero, and 2 where it is none.
+/// `expr EXPRESSION`. Exits with 1 if the result is empty or zero, and with 2 if the expression is invalid.
 pub fn expr(args: &[String], io: &mut Io) -> Outcome {
     let mut parser = Parser(args);
     let value = parser.level(0).and_then(|value| if parser.0.is_empty() { Ok(value) } else { Err(syntax()) });
@@ -128,7 +128,8 @@ fn calculated(operator: &str, one: String, other: String) -> Result<String, Stri
     Ok(u8::from(holds).to_string())
 }
 
-/// What is in the pattern's parentheses, or else how many characters fit it from the beginning.
+/// Matches at the start of `text`. Returns the first capture group, or the match length if the pattern has no
+/// group.
 fn fitting(text: &str, pattern: &str) -> Result<String, String> {
     let pattern = format!("^(?:{})", crate::text::of_basic(pattern));
     let pattern = regex_lite::Regex::new(&pattern).map_err(|error| error.to_string())?;

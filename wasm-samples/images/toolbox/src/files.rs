@@ -1,4 +1,4 @@
-//! Tools for files. Options are single letters, which may be joined.
+//! File management tools, and shared helpers for parsing short options.
 
 use std::fs::{self, File, FileTimes, OpenOptions};
 use std::io::{Read, Write};
@@ -10,10 +10,10 @@ use crate::io::{Input, Io};
 use crate::paths::{full, is_dir, list, resolve, told, why};
 use crate::{Outcome, modes};
 
-/// Bytes that are copied at a time.
+/// Copy buffer size.
 const CHUNK_BYTES: usize = 32 << 10;
 
-/// The letters of the options, of which all must be known, and the other arguments.
+/// Splits arguments into option letters and operands. Rejects letters that are not in `known`.
 pub fn options<'a>(args: &'a [String], known: &str) -> Result<(String, Vec<&'a str>), String> {
     let (mut letters, mut rest, mut over) = (String::new(), Vec::new(), false);
     for arg in args {
@@ -33,7 +33,7 @@ pub fn failed(path: &str) -> impl Fn(std::io::Error) -> String {
     move |error| format!("{path}: {}", why(&error))
 }
 
-/// The named files one after another, or the standard input where there are none.
+/// Opens each file, or stdin if `paths` is empty.
 pub fn inputs(paths: &[&str], io: &Io) -> Result<Vec<(String, Input)>, String> {
     let open = |path: &&str| match *path {
         "-" => Ok((String::new(), io.input.clone())),
@@ -49,7 +49,7 @@ pub fn inputs(paths: &[&str], io: &Io) -> Result<Vec<(String, Input)>, String> {
     if paths.is_empty() { Ok(vec![open(&"-")?]) } else { paths.iter().map(open).collect() }
 }
 
-/// Copies everything, piece by piece.
+/// Copies until EOF and returns the number of bytes copied.
 pub fn copy(from: &mut impl Read, to: &mut impl Write) -> Result<u64, String> {
     let mut chunk = vec![0; CHUNK_BYTES];
     let mut total = 0;
@@ -69,7 +69,7 @@ pub fn everything(mut input: Input) -> Result<Vec<u8>, String> {
     Ok(all)
 }
 
-/// Options with values, which may be joined to them, as `-m 755` and `-m755`; and everything else.
+/// Extracts options that take a value (`-m 755` or `-m755`). Returns them and the remaining arguments.
 pub fn values(args: &[String], letters: &str) -> Result<(Vec<(char, String)>, Vec<String>), String> {
     let (mut found, mut rest, mut args) = (Vec::new(), Vec::new(), args.iter());
     while let Some(arg) = args.next() {
@@ -96,15 +96,15 @@ pub fn values(args: &[String], letters: &str) -> Result<(Vec<(char, String)>, Ve
     Ok((found, rest))
 }
 
-/// A file, and where it goes.
+/// A source path and its destination.
 struct Pair {
-    /// As it was written.
+    /// The source as given on the command line.
     name: String,
     source: String,
     target: String,
 }
 
-/// The sources, and where each of them goes.
+/// Resolves `SOURCE… TARGET` operands into source and destination pairs.
 fn targets(paths: &[&str]) -> Result<Vec<Pair>, String> {
     let [sources @ .., target] = paths else { return Err("files are missing".to_owned()) };
     let whole = full(target);
@@ -124,13 +124,13 @@ fn targets(paths: &[&str]) -> Result<Vec<Pair>, String> {
     Ok(sources.iter().map(pair).collect())
 }
 
-/// How files are copied.
+/// Options for [`copy_tree`].
 #[derive(Clone, Copy)]
 struct Copying {
     recursive: bool,
-    /// Links are copied as such.
+    /// Copy symlinks instead of following them.
     keeps_links: bool,
-    /// Times and whole modes are copied.
+    /// Preserve modification times and modes.
     keeps_data: bool,
 }
 
@@ -146,7 +146,7 @@ pub fn cp(args: &[String], io: &mut Io) -> Outcome {
     each("cp", targets(&paths)?, &letters, io, |source, target| copy_tree(source, target, how))
 }
 
-/// Does something with each source and its target, and goes on after errors.
+/// Runs `act` on each pair, continuing after errors.
 fn each(
     tool: &str,
     pairs: Vec<Pair>,
@@ -208,7 +208,7 @@ fn copy_tree(source: &str, target: &str, how: Copying) -> Result<(), String> {
         }
     }
     if how.keeps_data {
-        // As far as that can be done.
+        // Preserving metadata is best effort.
         if let Ok(known) = permissions::get(source, true) {
             let _ = permissions::set_mode(target, known.mode & 0o1777);
         }
@@ -219,7 +219,7 @@ fn copy_tree(source: &str, target: &str, how: Copying) -> Result<(), String> {
     Ok(())
 }
 
-/// Sets when a file was written last.
+/// Sets a file's access and modification times.
 pub fn set_time(path: &str, time: SystemTime) -> std::io::Result<()> {
     let file = if is_dir(path) { File::open(path) } else { OpenOptions::new().append(true).open(path) };
     file?.set_times(FileTimes::new().set_accessed(time).set_modified(time))
@@ -233,7 +233,7 @@ pub fn mv(args: &[String], io: &mut Io) -> Outcome {
         if fs::rename(source, target).is_ok() {
             return Ok(());
         }
-        // Between two volumes.
+        // Renaming fails across volumes, so copy and delete.
         copy_tree(source, target, Copying { recursive: true, keeps_links: true, keeps_data: true })?;
         remove(source, true)
     })
@@ -292,7 +292,7 @@ pub fn mkdir(args: &[String], _: &mut Io) -> Outcome {
     Ok(0)
 }
 
-/// Makes a directory and those above it; what is there already is fine.
+/// Creates a directory and any missing parents.
 pub fn make_dirs(path: &str) -> Result<(), String> {
     if path == "/" || is_dir(path) {
         return Ok(());
@@ -403,7 +403,7 @@ pub fn install(args: &[String], io: &mut Io) -> Outcome {
         }
         let how = Copying { recursive: false, keeps_links: false, keeps_data: letters.contains('p') };
         for Pair { source, target, .. } in targets(&paths)? {
-            // Whoever runs the old program keeps it.
+            // Unlink first so that processes using the old file are unaffected.
             let _ = fs::remove_file(&target);
             copy_tree(&source, &target, how)?;
             made.push(target);

@@ -1,4 +1,4 @@
-//! `find`.
+//! `find`: searches directory trees.
 
 use std::fs::{self, Metadata};
 use std::io::Write as _;
@@ -14,20 +14,20 @@ use crate::shell::Pattern;
 use crate::xargs::Batches;
 use crate::{Outcome, process};
 
-/// What a file must be, or what is done with it.
+/// A test, action or operator in a `find` expression.
 enum Test {
     Name(Pattern, bool),
     Path(Pattern),
     Kind(char),
-    /// In units of so many bytes.
+    /// Comparison, amount and unit size in bytes.
     Size(std::cmp::Ordering, u64, u64),
-    /// In units of so many seconds, since it was written.
+    /// Time since modification: comparison, amount and unit length in seconds.
     Age(std::cmp::Ordering, u64, u64),
     Newer(SystemTime),
     Empty,
     User(u32),
     Group(u32),
-    /// Exactly these bits, all of them (`-`) or any of them (`/`).
+    /// Matches the mode exactly, all of its bits (`-`) or any of them (`/`).
     Mode(Option<char>, u32),
     Executable,
     Regex(regex_lite::Regex),
@@ -35,7 +35,7 @@ enum Test {
     Delete,
     Prune,
     Quit,
-    /// Whether all files are given to one command.
+    /// A command, and whether to batch paths (`-exec … +`).
     Exec(Vec<String>, bool),
     Not(Box<Test>),
     All(Vec<Test>),
@@ -45,9 +45,9 @@ enum Test {
 struct Search {
     depth: std::ops::RangeInclusive<usize>,
     contents_first: bool,
-    /// Links stand for what they lead to.
+    /// Whether to follow symlinks.
     follows: bool,
-    /// For `-exec … +`.
+    /// Commands and paths collected for `-exec … +`.
     gathered: Vec<(Vec<String>, Vec<String>)>,
     code: u8,
     is_over: bool,
@@ -64,7 +64,7 @@ impl Parser<'_> {
         self.words.next().cloned().ok_or(format!("{name} needs a value"))
     }
 
-    /// `+N` is more than that, `-N` less.
+    /// Parses `N`, `+N` (greater than) or `-N` (less than), with an optional unit suffix.
     fn amount(&mut self, name: &str) -> Result<(std::cmp::Ordering, u64, String), String> {
         let text = self.value(name)?;
         let (order, rest) = match text.split_at_checked(1) {
@@ -154,7 +154,7 @@ impl Parser<'_> {
                 self.search.follows = true;
                 return Ok(None);
             }
-            // All volumes look like one file system.
+            // No effect: all volumes appear as one file system.
             "-xdev" | "-mount" => return Ok(None),
             "-maxdepth" => {
                 let most = self.amount(word)?.1 as usize;

@@ -1,5 +1,5 @@
-//! What Coracle tells programs beyond WASI: processes, modes and users, and that the container is to stop. The
-//! interfaces are documented in `crates/runtime/wit`, of which `wit/` has copies.
+//! Bindings for Coracle's WASI extensions: processes, file permissions and stop notifications. `wit/`
+//! contains copies of the interfaces in `crates/runtime/wit`.
 
 wit_bindgen::generate!({ path: "wit", world: "toolbox", generate_all });
 

@@ -1,4 +1,5 @@
-//! Where tools read and write. A redirection is known by its path too, since another process opens it anew.
+//! Input and output streams. File redirections also store their path, because child processes must reopen the
+//! file.
 
 use std::collections::BTreeMap;
 use std::fs::File;
@@ -13,30 +14,30 @@ use wasip2::io::streams::StreamError;
 use crate::host::{InputStream, OutputStream, Pipe, processes};
 use crate::paths::told;
 
-/// The exit code of a program that writes to a pipe which nobody reads: Linux ends it by SIGPIPE.
+/// The exit code of a process killed by SIGPIPE.
 const UNREAD: u8 = 141;
-/// Bytes that a stream takes at a time, by WASI. More are written in parts, and where a later part fails, the next write
-/// finds a stream that is closed: nobody would hear of the full disk.
+/// Maximum size of one blocking WASI write. Larger writes are split, and a failure in a later chunk closes
+/// the stream, which would make a full disk look like a closed pipe.
 const STREAM_BYTES_MAX: usize = 4096;
 
-/// A tool's three streams, and those that a shell has opened beside them.
+/// A tool's standard streams, and any additional descriptors opened by the shell.
 #[derive(Clone)]
 pub struct Io {
     pub input: Input,
     pub output: Output,
     pub errors: Output,
-    /// By their numbers, from 3 on. Programs are not given them.
+    /// Descriptors 3 and above. External commands do not inherit them.
     pub others: BTreeMap<u32, Stream>,
 }
 
-/// What a number stands for in `>&3` and `<&3`.
+/// The target of a file descriptor, as used in `>&3` and `<&3`.
 #[derive(Clone, Default)]
 pub struct Stream {
     pub input: Option<Input>,
     pub output: Option<Output>,
 }
 
-/// What can be read.
+/// An input source.
 #[derive(Clone)]
 pub enum Input {
     Standard,
@@ -47,13 +48,13 @@ pub enum Input {
     },
     /// A here document.
     Text(Rc<std::cell::RefCell<Cursor<Vec<u8>>>>),
-    /// What another process writes; only for processes.
+    /// A pipe to pass to a child process.
     Pipe(Rc<Pipe>),
-    /// The same for this program.
+    /// A pipe that this process reads.
     Stream(Rc<InputStream>),
 }
 
-/// What can be written.
+/// An output destination.
 #[derive(Clone)]
 pub enum Output {
     Standard,
@@ -63,9 +64,9 @@ pub enum Output {
         path: Rc<str>,
     },
     Nowhere,
-    /// To another process; only for processes.
+    /// A pipe to pass to a child process.
     Pipe(Rc<Pipe>),
-    /// The same for this program.
+    /// A pipe that this process writes.
     Stream(Rc<OutputStream>),
 }
 
@@ -75,7 +76,7 @@ impl Io {
         Self { input: Input::Standard, output: Output::Standard, errors: Output::Errors, others }
     }
 
-    /// The stream of this number, if it is open.
+    /// Returns the stream for a descriptor, if it is open.
     pub fn stream(&self, number: u32) -> Option<Stream> {
         match number {
             0 => Some(Stream { input: Some(self.input.clone()), output: None }),
@@ -85,7 +86,8 @@ impl Io {
         }
     }
 
-    /// Gives a number to a stream; none closes it. Nothing if it cannot be used so.
+    /// Assigns a stream to a descriptor, or closes the descriptor if `stream` is `None`. Returns `None` if
+    /// the stream has the wrong direction.
     pub fn set_stream(&mut self, number: u32, stream: Option<Stream>) -> Option<()> {
         match (number, stream) {
             (0, stream) => self.input = stream.map_or(Some(Input::Empty), |stream| stream.input)?,
@@ -117,8 +119,8 @@ impl Input {
         Self::Text(Rc::new(std::cell::RefCell::new(Cursor::new(bytes))))
     }
 
-    /// Appends a line with its end; nothing at the end of the input. Byte by byte: the rest belongs to the commands
-    /// that the line starts.
+    /// Appends one line, including its newline, and returns its length (0 at EOF). Reads byte by byte to
+    /// leave the remaining input for later commands.
     pub fn read_line(&mut self, text: &mut String) -> usize {
         let (mut line, mut byte) = (Vec::new(), [0]);
         while line.last() != Some(&b'\n') && self.read(&mut byte).is_ok_and(|count| count > 0) {
@@ -128,7 +130,7 @@ impl Input {
         line.len()
     }
 
-    /// The same for a process. A here document has to be written to a pipe, which is given instead.
+    /// Converts to a child process's stdin. The caller must first replace a here document with a pipe.
     pub fn of_process(&self) -> processes::Input<'_> {
         match self {
             Self::Standard => processes::Input::Inherited,
@@ -143,7 +145,7 @@ impl Input {
 }
 
 impl Output {
-    /// The same for a process.
+    /// Converts to a child process's stdout or stderr.
     pub fn of_process(&self) -> processes::Output<'_> {
         match self {
             Self::Standard => processes::Output::Stdout,
@@ -155,9 +157,9 @@ impl Output {
     }
 }
 
-/// The program's own standard input. Nothing is read ahead, since it may be another program's next.
+/// Returns unbuffered stdin. Buffering would consume input meant for the next process.
 fn stdin() -> ManuallyDrop<File> {
-    // SAFETY: the descriptor is open as long as the program runs, and is not closed here.
+    // SAFETY: descriptor 0 stays open for the life of the process, and `ManuallyDrop` never closes it.
     ManuallyDrop::new(unsafe { File::from_raw_fd(0) })
 }
 
@@ -168,7 +170,7 @@ impl Read for Input {
             Self::Empty | Self::Pipe(_) => Ok(0),
             Self::File { file, .. } => (&**file).read(buffer),
             Self::Text(text) => text.borrow_mut().read(buffer),
-            // Its end is told as an error.
+            // WASI reports EOF as an error.
             Self::Stream(stream) => {
                 let bytes = stream.blocking_read(buffer.len() as u64).unwrap_or_default();
                 buffer[..bytes.len()].copy_from_slice(&bytes);
@@ -178,8 +180,8 @@ impl Read for Input {
     }
 }
 
-/// Ends this program if nobody reads what it writes to its standard output or error. A failed write does not tell that
-/// from a full disk, but the stream itself does.
+/// Emulates SIGPIPE: exits if a write failed because stdout or stderr is closed. A full disk produces the
+/// same error, so this checks the underlying stream.
 fn checked<T>(done: io::Result<T>, is_output: bool) -> io::Result<T> {
     if done.is_err() {
         let stream = if is_output { stdout::get_stdout() } else { stderr::get_stderr() };

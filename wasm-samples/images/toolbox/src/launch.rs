@@ -15,8 +15,8 @@ use crate::signal::signal;
 use crate::tools::millis;
 use crate::{Outcome, process};
 
-/// How often a process with a time limit is looked at. The two kinds of handles are of different bindings and cannot be
-/// waited for together.
+/// Polling interval for `timeout`. Process and timer pollables come from different bindings and cannot be
+/// polled together.
 const LOOK_PERIOD: Duration = Duration::from_millis(5);
 
 /// `env [-i] [-0] [-u NAME]… [NAME=VALUE]… [COMMAND…]`
@@ -53,7 +53,7 @@ pub fn env(args: &[String], io: &mut Io) -> Outcome {
     }
 }
 
-/// `nohup COMMAND…`: nobody hangs up here, so that all there is to do is to keep what the command would write to a terminal.
+/// `nohup COMMAND…`. SIGHUP does not exist here, so this only redirects terminal output to `nohup.out`.
 pub fn nohup(args: &[String], io: &mut Io) -> Outcome {
     const FILE: &str = "nohup.out";
     if args.is_empty() {
@@ -68,7 +68,7 @@ pub fn nohup(args: &[String], io: &mut Io) -> Outcome {
     Ok(process::run(args, std::env::vars().collect(), &full("."), io))
 }
 
-/// Waits for the end of a process, for so long at most; its exit code.
+/// Waits up to `limit_ms` for a process. Returns its exit code, or `None` on timeout.
 fn ended_within(process: &Process, limit_ms: u64) -> Option<u8> {
     let limit = subscribe_duration(limit_ms.saturating_mul(1_000_000));
     while process.exit_code().is_none() && !limit.ready() {
@@ -77,9 +77,9 @@ fn ended_within(process: &Process, limit_ms: u64) -> Option<u8> {
     process.exit_code()
 }
 
-/// `timeout [-s SIGNAL] [-k SECONDS] SECONDS COMMAND…`; the exit code is 124 when the time was over.
+/// `timeout [-s SIGNAL] [-k SECONDS] SECONDS COMMAND…`. Exits with 124 on timeout.
 pub fn timeout(args: &[String], io: &mut Io) -> Outcome {
-    // What follows the time belongs to the command.
+    // Arguments after the duration belong to the command.
     let mut count = 0;
     while args.get(count).is_some_and(|arg| arg.starts_with('-') && arg.len() > 1) {
         count += if args[count].len() == 2 { 2 } else { 1 };
@@ -101,7 +101,7 @@ pub fn timeout(args: &[String], io: &mut Io) -> Outcome {
             return Ok(code);
         }
     };
-    // No time is no limit.
+    // A duration of zero disables the timeout.
     if limit == 0 {
         return Ok(process::wait(&process));
     }

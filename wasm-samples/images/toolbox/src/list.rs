@@ -1,4 +1,4 @@
-//! What files are: `ls` and `stat`.
+//! File metadata tools: `ls` and `stat`.
 
 use std::fs::{self, Metadata};
 use std::io::IsTerminal as _;
@@ -13,10 +13,10 @@ use crate::paths::{full, is_dir, list, resolve};
 use crate::time::{YEAR_S, formatted, now_s};
 use crate::{Outcome, process};
 
-/// Columns of a terminal, which tells none.
+/// Assumed terminal width, because WASI does not report it.
 const TERMINAL_COLUMNS: usize = 80;
 
-/// `drwxr-xr-x`
+/// Formats a file type and mode, for example `drwxr-xr-x`.
 fn mode_text(data: &Metadata, mode: u32) -> String {
     let kind = match () {
         () if data.is_dir() => 'd',
@@ -34,7 +34,7 @@ fn seconds(data: &Metadata) -> u64 {
         .map_or(0, |since| since.as_secs())
 }
 
-/// Something that is listed.
+/// A file to list.
 struct Entry {
     path: String,
     name: String,
@@ -48,7 +48,7 @@ impl Entry {
         Self { path, name: name.to_owned(), data }
     }
 
-    /// The name, with what `-F` and `-p` show behind it.
+    /// Returns the name with its `-F` or `-p` type indicator.
     fn shown(&self, letters: &str) -> String {
         let mode = || permissions::get(&self.path, false).map_or(0, |known| known.mode);
         let sign = match &self.data {
@@ -63,7 +63,7 @@ impl Entry {
 
 /// `ls [-1aAdCFhHlLnprRSt] [PATH…]`
 pub fn ls(args: &[String], io: &mut Io) -> Outcome {
-    // There are no colours to choose.
+    // Accept `--color` for compatibility. Output is never colored.
     let args: Vec<String> = args.iter().filter(|arg| !arg.starts_with("--color")).cloned().collect();
     let (letters, mut paths) = options(&args, "1aAdCFhHlLnprRSt")?;
     if paths.is_empty() {
@@ -73,7 +73,7 @@ pub fn ls(args: &[String], io: &mut Io) -> Outcome {
     for path in &paths {
         let whole = full(path);
         match fs::symlink_metadata(&whole) {
-            // A link that is listed in full stands for itself.
+            // The long format lists a symlink itself, not its target.
             Ok(data)
                 if data.is_symlink()
                     && letters.contains('l')
@@ -129,7 +129,7 @@ pub fn ls(args: &[String], io: &mut Io) -> Outcome {
     Ok(code)
 }
 
-/// What is in a directory, as far as it is shown.
+/// Lists a directory, including hidden entries only with `-a` or `-A`.
 fn entries(path: &str, letters: &str) -> Result<Vec<Entry>, String> {
     let is_shown = |name: &String| letters.contains(['a', 'A']) || !name.starts_with('.');
     let mut names: Vec<String> = list(path)?.into_iter().filter(is_shown).collect();
@@ -139,14 +139,14 @@ fn entries(path: &str, letters: &str) -> Result<Vec<Entry>, String> {
     Ok(names.iter().map(|name| Entry::new(resolve(path, name), name, letters)).collect())
 }
 
-/// Directories that `-R` goes into, by their paths and how they are called.
+/// Returns the path and display name of each subdirectory, for `-R`.
 fn inner(entries: &[Entry], name: &str) -> Vec<(String, String)> {
     let inner = entries.iter().filter(|one| one.data.as_ref().is_some_and(Metadata::is_dir));
     let inner = inner.filter(|one| one.name != "." && one.name != "..");
     inner.map(|one| (one.path.clone(), format!("{}/{}", name.trim_end_matches('/'), one.name))).collect()
 }
 
-/// What a file takes, in whole blocks of 4 KiB.
+/// Estimates disk usage in KiB, assuming 4 KiB blocks.
 fn kibibytes(entry: &Entry) -> u64 {
     entry.data.as_ref().filter(|data| data.is_file()).map_or(0, |data| data.len().div_ceil(4096) * 4)
 }
@@ -179,7 +179,7 @@ fn show(mut entries: Vec<Entry>, letters: &str, io: &mut Io) -> Result<(), Strin
     Ok(())
 }
 
-/// An entry in full.
+/// Formats an entry in the long format.
 fn line(entry: &Entry, letters: &str) -> Result<String, String> {
     let Entry { path, data, .. } = entry;
     let Some(data) = data else { return Ok(entry.name.clone()) };
@@ -191,7 +191,7 @@ fn line(entry: &Entry, letters: &str) -> Result<String, String> {
     };
     let size = if letters.contains('h') { human(data.len()) } else { data.len().to_string() };
     let at = seconds(data);
-    // The year stands in place of the hour where it is another one.
+    // Show the year instead of the time for dates more than six months away.
     let format = if now_s().abs_diff(at) > YEAR_S / 2 { "%b %e  %Y" } else { "%b %e %H:%M" };
     let link = fs::read_link(path).ok().filter(|_| data.is_symlink());
     let link = link.map(|target| format!(" -> {}", target.display())).unwrap_or_default();
@@ -199,7 +199,7 @@ fn line(entry: &Entry, letters: &str) -> Result<String, String> {
     Ok(format!("{mode} {:>4} {user:<8} {group:<8} {size:>9} {time} {}{link}", 1, entry.shown(letters)))
 }
 
-/// A size with a unit.
+/// Formats a size in human-readable units.
 pub fn human(bytes: u64) -> String {
     let units = ["K", "M", "G", "T"];
     let mut size = bytes as f64;

@@ -50,10 +50,10 @@ mod xargs;
 
 use io::Io;
 
-/// What a tool gives back: its exit code, or what went wrong.
+/// A tool's exit code, or an error message.
 pub type Outcome = Result<u8, String>;
 
-/// A tool: its arguments without its name, and where it reads and writes.
+/// A tool's entry point. The arguments exclude the tool's name.
 pub type Tool = fn(&[String], &mut Io) -> Outcome;
 
 /// Every tool of this module, by name.
@@ -144,13 +144,14 @@ pub const TOOLS: &[(&str, Tool)] = &[
     ("yes", tools::yes),
 ];
 
-/// The tool of this name.
+/// Looks up a tool by name.
 pub fn find(name: &str) -> Option<Tool> {
     TOOLS.iter().find(|(known, _)| *known == name).map(|(_, tool)| *tool)
 }
 
-/// Whether a container was given no command, which with busybox's image means a shell. Its own name
-/// stands in for one then: after `kubectl run` and `kubectl debug` it can be told from a command.
+/// Returns whether the container has no command, in which case it runs a shell like the busybox image. The
+/// runtime then passes the container name as `argv[0]`, which is recognizable for `kubectl run` and
+/// `kubectl debug`.
 fn has_no_command() -> bool {
     let words: Vec<String> = std::env::args().collect();
     let is_own = |name: &String| {
@@ -163,20 +164,20 @@ fn main() {
     let mut words: Vec<String> = std::env::args().collect();
     let base = |word: &String| word.rsplit('/').next().unwrap_or(word).trim_end_matches(".wasm").to_owned();
     let is_known = |word: &String| find(&base(word)).is_some() || process::is_coreutil(&base(word));
-    // A script, as somebody executes it.
+    // If the command is a script, prepend its interpreter.
     if let Some(interpreter) =
         words.first().and_then(|word| process::interpreter(&paths::full(word)).filter(|_| word.contains('/')))
     {
         words.splice(0..0, interpreter);
     }
-    // Called by its own name, or by that of a container: the tool is the next word. Any other name is a command that
-    // there is not, whose arguments must not become one.
+    // When invoked by the module or container name, the next argument selects the tool. Any other name is an
+    // unknown command, and its arguments must not be executed.
     if words.first().is_some_and(|word| !is_known(word) && process::is_own_name(&base(word)))
         && words.len() > 1
     {
         process::called(&words.remove(0));
     }
-    // `busybox ls` is `ls`, also where the container is called so.
+    // `busybox ls` runs `ls`, even if the container is also named `busybox`.
     while words.first().is_some_and(|word| base(word) == "busybox")
         && words.get(1).is_some_and(|word| !word.starts_with('-'))
     {
@@ -191,7 +192,7 @@ fn main() {
             Ok(code) => code,
             Err(why) => {
                 io.complain(&format!("{name}: {why}"));
-                // Where 1 is an answer, an error is something else.
+                // These tools use exit code 1 for a negative result, so errors use 2.
                 if ["[", "test", "grep", "egrep", "fgrep", "cmp"].contains(&name.as_str()) { 2 } else { 1 }
             }
         },
@@ -206,6 +207,6 @@ fn main() {
         }
     };
     io.flush();
-    // `std::process::exit` would tell success and failure only.
+    // On WASI 0.2, `std::process::exit` reports only success or failure.
     wasip2::cli::exit::exit_with_code(code);
 }

@@ -1,6 +1,7 @@
-//! Modes and owners of files: `chmod`, `chown`, `chgrp`, and what a umask leaves to new files. WASI knows none and
-//! everything is made as with 022, so another one is applied when a file is there and still empty. Programs that are
-//! not of this module do not hear of it.
+//! File modes and ownership: `chmod`, `chown`, `chgrp` and the umask.
+//!
+//! WASI has no umask, and the runtime creates files as if it were 022. Other values are applied right after a
+//! file is created, and only by tools in this module.
 
 use std::cell::Cell;
 use std::fs::{self, File};
@@ -13,12 +14,12 @@ use crate::host::permissions::{self, ErrorCode};
 use crate::io::Io;
 use crate::paths::{full, is_dir, list};
 
-/// Bits that `chmod` can set: the others would change who a program runs as.
+/// The bits that `chmod` can set. Setuid and setgid are not supported.
 const SETTABLE: u32 = 0o1777;
 
-/// The variable by which a shell tells the tools that it starts.
+/// The environment variable that passes the umask to child processes.
 pub const UMASK: &str = "CORACLE_UMASK";
-/// What the runtime makes files with.
+/// The umask that the runtime applies.
 pub const UMASK_DEFAULT: u32 = 0o022;
 
 thread_local! {
@@ -30,7 +31,7 @@ fn inherited() -> u32 {
     text.and_then(|text| u32::from_str_radix(&text, 8).ok()).unwrap_or(UMASK_DEFAULT)
 }
 
-/// Bits that new files do not get.
+/// Returns the current umask.
 pub fn umask() -> u32 {
     OWN.get()
 }
@@ -39,7 +40,7 @@ pub fn set_umask(mask: u32) {
     OWN.set(mask);
 }
 
-/// Opens a file to write it anew.
+/// Creates or truncates a file, applying the umask if it is new.
 pub fn create(path: &str) -> io::Result<File> {
     let is_new = umask() != UMASK_DEFAULT && fs::symlink_metadata(path).is_err();
     let file = File::create(path)?;
@@ -57,12 +58,13 @@ pub fn create_dir(path: &str) -> io::Result<()> {
     Ok(())
 }
 
-/// On a volume without modes there is nothing to apply.
+/// Applies the umask. Errors are ignored because some volumes do not support modes.
 fn apply(path: &str, wanted: u32) {
     let _ = permissions::set_mode(path, wanted & !umask());
 }
 
-/// A mode after clauses such as `u+x,go-w` or `g=u`. Where nobody is named, `mask` keeps its bits.
+/// Applies symbolic mode clauses such as `u+x,go-w` or `g=u`. A clause without a class leaves the bits in
+/// `mask` unchanged.
 pub fn changed(before: u32, clauses: &str, is_directory: bool, mask: u32) -> Result<u32, String> {
     let invalid = || format!("invalid mode '{clauses}'");
     let mut mode = before;
@@ -94,7 +96,7 @@ pub fn changed(before: u32, clauses: &str, is_directory: bool, mask: u32) -> Res
     Ok(mode)
 }
 
-/// What letters stand for, in all classes.
+/// Converts permission letters to mode bits for all classes.
 fn bits(letters: &str, mode: u32, is_directory: bool) -> Option<u32> {
     let copied = |shift: u32| (mode >> shift & 7) * 0o111;
     letters.chars().try_fold(0, |bits, letter| {
@@ -116,9 +118,9 @@ fn bits(letters: &str, mode: u32, is_directory: bool) -> Option<u32> {
     })
 }
 
-/// `chmod [-Rcvf] MODE FILE…`, with a mode in octal or such as `u+x,go-w`.
+/// `chmod [-Rcvf] MODE FILE…`. The mode is octal or symbolic, such as `u+x,go-w`.
 pub fn chmod(args: &[String], io: &mut Io) -> Outcome {
-    // A mode may begin with a dash, too.
+    // A symbolic mode such as `-w` also starts with a dash.
     let is_options = |arg: &&String| {
         arg.strip_prefix('-').is_some_and(|letters| letters.chars().all(|c| "Rcvf".contains(c)))
     };
@@ -140,7 +142,8 @@ pub fn chmod(args: &[String], io: &mut Io) -> Outcome {
     })
 }
 
-/// `chown [-RhPf] USER[:GROUP] FILE…`. Files keep their owners here, so that all it can do is to find them right.
+/// `chown [-RhPf] USER[:GROUP] FILE…`. Ownership cannot be changed, so this succeeds only if it already
+/// matches.
 pub fn chown(args: &[String], io: &mut Io) -> Outcome {
     let (letters, words) = options(args, "RhPf")?;
     let [owner, ..] = words.as_slice() else { return Err("usage: chown USER[:GROUP] FILE…".to_owned()) };
@@ -158,7 +161,7 @@ pub fn chgrp(args: &[String], io: &mut Io) -> Outcome {
     check_owners("chgrp", &words[1..], &letters, (None, Some(group_id(group)?)), io)
 }
 
-/// A user and a group, where they matter.
+/// An optional user ID and an optional group ID.
 pub type Owner = (Option<u32>, Option<u32>);
 
 fn check_owners(tool: &str, paths: &[&str], letters: &str, owner: Owner, io: &mut Io) -> Outcome {
@@ -166,7 +169,7 @@ fn check_owners(tool: &str, paths: &[&str], letters: &str, owner: Owner, io: &mu
     each(tool, &paths, letters, io, &mut |path, name, _| check_owner(path, name, owner))
 }
 
-/// Owners cannot be changed here; one that is right needs not to be.
+/// Succeeds if the file already has the requested owner, since ownership cannot be changed.
 pub fn check_owner(path: &str, name: &str, (user, group): Owner) -> Result<(), String> {
     let known = permissions::get(path, false).map_err(|code| why(name, code))?;
     match user.is_none_or(|user| user == known.user) && group.is_none_or(|group| group == known.group) {
@@ -175,7 +178,7 @@ pub fn check_owner(path: &str, name: &str, (user, group): Owner) -> Result<(), S
     }
 }
 
-/// Sets a mode as it is written.
+/// Sets an octal or symbolic mode.
 pub fn set(path: &str, mode: &str) -> Result<(), String> {
     let before = permissions::get(path, true).map_err(|code| why(path, code))?.mode;
     let new = match u32::from_str_radix(mode, 8) {
@@ -190,7 +193,7 @@ pub fn set(path: &str, mode: &str) -> Result<(), String> {
 
 type Change<'a> = &'a mut dyn FnMut(&str, &str, &mut Io) -> Result<(), String>;
 
-/// Changes files, with `-R` what is in them too; goes on after errors, which `-f` hides.
+/// Applies `change` to each file, recursively with `-R`. Continues after errors, which `-f` silences.
 fn each(tool: &str, names: &[String], letters: &str, io: &mut Io, change: Change<'_>) -> Outcome {
     let mut code = 0;
     for name in names {
@@ -211,7 +214,7 @@ fn each(tool: &str, names: &[String], letters: &str, io: &mut Io, change: Change
     Ok(code)
 }
 
-/// `rwxr-xr-x`
+/// Formats permission bits, for example `rwxr-xr-x`.
 pub fn letters_of(mode: u32) -> String {
     let bits = (0..9).rev().zip("rwxrwxrwx".chars());
     let mut letters: Vec<char> =

@@ -1,6 +1,6 @@
-//! Paths as a program with a working directory has them, which WASI preview 1 does not know.
+//! Path helpers that emulate a working directory, which WASI lacks.
 
-/// `path` from `dir`, without `.` and `..`.
+/// Resolves `path` against `dir`, removing `.` and `..` components.
 pub fn resolve(dir: &str, path: &str) -> String {
     let mut parts: Vec<&str> = if path.starts_with('/') { vec![] } else { names(dir).collect() };
     for part in names(path) {
@@ -13,7 +13,7 @@ pub fn resolve(dir: &str, path: &str) -> String {
     format!("/{}", parts.join("/"))
 }
 
-/// `path` from this program's working directory.
+/// Resolves `path` against the working directory.
 pub fn full(path: &str) -> String {
     let dir = std::env::var("PWD").ok().filter(|dir| dir.starts_with('/'));
     resolve(dir.as_deref().unwrap_or("/"), path)
@@ -27,12 +27,12 @@ pub fn is_dir(path: &str) -> bool {
     std::fs::metadata(path).is_ok_and(|data| data.is_dir())
 }
 
-/// Whether there is something at a path; a link that leads nowhere is nothing.
+/// Returns whether `path` exists. A dangling symlink counts as missing.
 pub fn exists(path: &str) -> bool {
     std::fs::metadata(path).is_ok()
 }
 
-/// Names in a directory, sorted.
+/// Returns the sorted entry names of a directory.
 pub fn list(dir: &str) -> Result<Vec<String>, String> {
     let entries = std::fs::read_dir(dir).map_err(|error| format!("{dir}: {}", why(&error)))?;
     let names = entries.map(|entry| Ok(entry?.file_name().to_string_lossy().into_owned()));
@@ -42,7 +42,7 @@ pub fn list(dir: &str) -> Result<Vec<String>, String> {
     Ok(names)
 }
 
-/// An error in the words that people know.
+/// Formats an I/O error in the style of `strerror`.
 pub fn why(error: &std::io::Error) -> String {
     use std::io::ErrorKind as Kind;
     match error.kind() {
@@ -53,14 +53,14 @@ pub fn why(error: &std::io::Error) -> String {
         Kind::NotADirectory => "Not a directory".to_owned(),
         Kind::DirectoryNotEmpty => "Directory not empty".to_owned(),
         Kind::ReadOnlyFilesystem => "Read-only file system".to_owned(),
-        // What is outside of every directory that the container was given.
+        // ENOTCAPABLE: the path is outside every preopened directory.
         _ if error.raw_os_error() == Some(76) => "No such file or directory".to_owned(),
-        // Its number tells nobody anything.
+        // Strip the `(os error N)` suffix.
         _ => error.to_string().split(" (os error").next().unwrap_or_default().to_owned(),
     }
 }
 
-/// The same for an error that is told at once.
+/// Like [`describe_error`], but takes the error by value for use with `map_err`.
 pub fn told(error: std::io::Error) -> String {
     why(&error)
 }

@@ -1,4 +1,4 @@
-//! `echo` and `printf`, and the escape sequences that both know.
+//! `echo`, `printf` and their escape sequences.
 
 use std::ffi::{CStr, CString, c_char, c_int};
 use std::io::Write as _;
@@ -7,7 +7,7 @@ use crate::Outcome;
 use crate::io::Io;
 use crate::paths::told;
 
-/// The widest that one value is made, in characters: nobody reads more, and memory is for others.
+/// Maximum `printf` field width and precision, to bound memory use.
 const WIDTH_MAX: usize = 64 << 10;
 
 /// `echo [-neE] WORD…`
@@ -31,8 +31,8 @@ pub fn echo(args: &[String], io: &mut Io) -> Outcome {
     Ok(0)
 }
 
-/// `printf FORMAT [WORD…]`: the conversions of POSIX, `%b` among them. The format begins anew while there are words. What
-/// is no number counts as far as it is one, and is complained of.
+/// `printf FORMAT [WORD…]`, with the POSIX conversions including `%b`. The format is reused until all
+/// arguments are consumed. Invalid numbers are reported and treated as zero.
 pub fn printf(args: &[String], io: &mut Io) -> Outcome {
     let args = args.strip_prefix(&["--".to_owned()]).unwrap_or(args);
     let (format, words) = args.split_first().ok_or("usage: printf FORMAT [WORD…]")?;
@@ -53,13 +53,13 @@ pub fn printf(args: &[String], io: &mut Io) -> Outcome {
 struct Writer<'a> {
     words: &'a [String],
     text: Vec<u8>,
-    /// Words that are no numbers.
+    /// Arguments that failed to parse as numbers.
     wrong: Vec<&'a str>,
-    /// `\c` was there.
+    /// Set when `\c` stops the output.
     is_over: bool,
 }
 
-/// What stands between `%` and a conversion's letter, without `*`.
+/// The flags, width and precision of a conversion, with `*` resolved.
 struct Spec {
     flags: String,
     width: usize,
@@ -89,7 +89,7 @@ impl<'a> Writer<'a> {
         Ok(())
     }
 
-    /// Text of the format; whether it ends the output.
+    /// Appends literal format text. Returns `true` if it contains `\c`.
     fn push(&mut self, text: &str) -> bool {
         let (bytes, is_over) = escaped(text, false);
         self.text.extend(bytes);
@@ -162,7 +162,7 @@ impl<'a> Writer<'a> {
         Ok(())
     }
 
-    /// Nothing counts as zero; what is no number does, too.
+    /// Consumes an integer argument. Missing and invalid arguments are zero.
     fn integer(&mut self) -> i64 {
         self.number(integer)
     }
@@ -180,7 +180,7 @@ impl<'a> Writer<'a> {
     }
 }
 
-/// A whole number as C writes it; `'a` is the code of that letter.
+/// Parses a C-style integer literal. `'a` yields the character's code point.
 fn integer(word: &str) -> Option<i64> {
     let text = word.trim_start();
     if let Some(letter) = text.strip_prefix(['\'', '"']) {
@@ -201,7 +201,7 @@ fn integer(word: &str) -> Option<i64> {
         .map(|value| (value as i64).wrapping_mul(sign))
 }
 
-/// What C's own `printf` makes of a number, which knows every flag.
+/// A number that can be formatted with libc's `snprintf`.
 trait Number: Copy {
     const LENGTH: &str;
 
@@ -215,7 +215,8 @@ macro_rules! number {
 
             fn print(self, buffer: &mut [u8], format: &CStr, width: c_int, precision: c_int) -> c_int {
                 let start = buffer.as_mut_ptr().cast::<c_char>();
-                // SAFETY: the buffer is as long as said, and `format` has two `*` and one conversion of this type.
+                // SAFETY: the length matches the buffer, and `format` has two `*` and one conversion of this
+                // type.
                 unsafe { snprintf(start, buffer.len(), format.as_ptr(), width, precision, self) }
             }
         }
@@ -232,9 +233,9 @@ impl Spec {
     fn number<T: Number>(&self, conversion: char, value: T) -> Vec<u8> {
         let format = format!("%{}*.*{}{conversion}", self.flags, T::LENGTH);
         let format = CString::new(format).unwrap_or_default();
-        // A precision below zero is none.
+        // `snprintf` treats a negative precision as unspecified.
         let precision = self.precision.map_or(-1, |precision| precision as c_int);
-        // The largest number has 309 digits before its point.
+        // `f64::MAX` has 309 digits before the decimal point.
         let mut buffer = vec![0; self.width.max(self.precision.unwrap_or(0)) + 400];
         let length = value.print(&mut buffer, &format, self.width as c_int, precision);
         buffer.truncate(usize::try_from(length).unwrap_or(0));
@@ -242,13 +243,13 @@ impl Spec {
     }
 }
 
-/// The characters at the beginning that are such, and the rest.
+/// Splits off the longest prefix whose characters satisfy the predicate.
 fn split(text: &str, is_such: impl Fn(char) -> bool) -> (&str, &str) {
     text.split_at(text.find(|c| !is_such(c)).unwrap_or(text.len()))
 }
 
-/// A text with what its escape sequences stand for, and whether a `\c` has ended it. Codes in octal have three digits, in
-/// words of `echo -e` and `%b` behind a zero.
+/// Expands escape sequences and reports whether `\c` was found. Octal escapes have up to three digits, after
+/// an optional leading zero in `echo -e` and `%b` arguments.
 pub fn escaped(text: &str, in_word: bool) -> (Vec<u8>, bool) {
     let (mut bytes, mut rest) = (Vec::new(), text);
     while let Some((before, after)) = rest.split_once('\\') {

@@ -1,5 +1,4 @@
-//! Starting other programs: tools of this one too, each in a process of its own, so that the parts of a pipe run at the
-//! same time.
+//! Process spawning. Toolbox tools also run as separate processes, so pipeline stages run concurrently.
 
 use std::io::Read as _;
 use std::rc::Rc;
@@ -9,26 +8,26 @@ use crate::io::{Input, Io, Output};
 use crate::modes::{UMASK, UMASK_DEFAULT, umask};
 use crate::paths::{is_dir, resolve};
 
-/// Tools that are in a module of their own, made of uutils' coreutils and others' `sed` and `awk`.
+/// The tools provided by the `coreutils` module.
 const COREUTILS: [&str; 22] = [
     "awk", "base64", "cut", "diff", "expand", "fold", "gunzip", "gzip", "mktemp", "nl", "od", "paste",
     "readlink", "realpath", "sed", "split", "tr", "truncate", "unexpand", "uniq", "unzip", "zcat",
 ];
-/// That module.
+/// The name of the `coreutils` module.
 const COREUTILS_MODULE: &str = "coreutils";
-/// What this module is called, unless it was started by another name.
+/// The default name of this module.
 const MODULE: &str = "toolbox";
-/// The variable by which processes know that name.
+/// The environment variable that passes this module's name to child processes.
 const TOOLBOX: &str = "CORACLE_TOOLBOX";
-/// Bytes of a script that may name its interpreter, as in Linux.
+/// Maximum length of a shebang line, as on Linux.
 const INTERPRETER_BYTES_MAX: u64 = 256;
-/// Bytes that are read at a time.
+/// Read buffer size.
 const CHUNK_BYTES: u64 = 64 << 10;
 
-/// Where tools would be, were they files: whoever asks for one of them there is told that it exists.
+/// Directories in which tools appear to exist, although they are not files.
 const TOOL_DIRECTORIES: [&str; 2] = ["/bin", "/usr/bin"];
 
-/// The names of all tools, of both modules.
+/// Returns the names of all toolbox and coreutils tools.
 pub fn tools() -> Vec<&'static str> {
     let own = crate::TOOLS.iter().map(|(name, _)| *name).filter(|name| *name != ":");
     let mut names: Vec<&str> = own.chain(COREUTILS).collect();
@@ -36,7 +35,7 @@ pub fn tools() -> Vec<&'static str> {
     names
 }
 
-/// Whether a path is that of a tool. There is no such file.
+/// Returns whether `path` is the virtual path of a tool.
 pub fn is_tool_path(path: &str) -> bool {
     path.rsplit_once('/')
         .is_some_and(|(dir, name)| TOOL_DIRECTORIES.contains(&dir) && tools().contains(&name))
@@ -46,23 +45,23 @@ pub fn is_tool_directory(path: &str) -> bool {
     TOOL_DIRECTORIES.contains(&path)
 }
 
-/// Whether a name is one of a tool in the other module.
+/// Returns whether the `coreutils` module provides `name`.
 pub fn is_coreutil(name: &str) -> bool {
     COREUTILS.contains(&name)
 }
 
 thread_local! {
-    /// What this module was called by, if not by the name of a tool.
+    /// The name used to invoke this module, unless it was a tool name.
     static CALLED: std::cell::OnceCell<String> = const { std::cell::OnceCell::new() };
 }
 
-/// Keeps in mind what this module is called in its image.
+/// Records this module's name in its image.
 pub fn called(name: &str) {
     CALLED.with(|called| drop(called.set(name.to_owned())));
 }
 
-/// Whether this module may have been started by a name that is no command: its own, or that of its container, by which
-/// runtimes start what has arguments only.
+/// Returns whether `name` refers to this module rather than to a tool. That includes the container name,
+/// which the runtime passes as `argv[0]` when a container has arguments but no command.
 pub fn is_own_name(name: &str) -> bool {
     const MAIN: u32 = 1;
     let is_container =
@@ -75,8 +74,8 @@ fn toolbox() -> String {
     called.or_else(|| std::env::var(TOOLBOX).ok()).unwrap_or_else(|| MODULE.to_owned())
 }
 
-/// What runs the script at a path: the words after its `#!`, or else a shell. Nothing if there is no such file, or if it
-/// is a module.
+/// Returns a script's interpreter command from its shebang line, defaulting to `sh`. Returns `None` for a
+/// missing file or a WebAssembly module.
 pub fn interpreter(path: &str) -> Option<Vec<String>> {
     let mut begin = Vec::new();
     let file = std::fs::File::open(path).ok().filter(|_| path.contains('/') && !is_dir(path))?;
@@ -90,14 +89,14 @@ pub fn interpreter(path: &str) -> Option<Vec<String>> {
     Some(if words.is_empty() { vec!["sh".to_owned()] } else { words })
 }
 
-/// The words that start a command: those of tools name their module first.
+/// Builds the argument list for a command, prepending the interpreter of a script or the module of a tool.
 fn words(command: &[String], dir: &str) -> Vec<String> {
     let name = command.first().map(String::as_str).unwrap_or_default();
     let script = resolve(dir, name);
     if let Some(mut script_words) = name.contains('/').then(|| interpreter(&script)).flatten() {
         script_words.push(name.to_owned());
         script_words.extend(command.iter().skip(1).cloned());
-        // An interpreter that is a script itself is not looked into.
+        // Nested interpreter scripts are not resolved.
         return tool_words(&script_words);
     }
     tool_words(command)
@@ -115,10 +114,10 @@ fn tool_words(command: &[String]) -> Vec<String> {
     [module, base.to_owned()].into_iter().chain(rest).collect()
 }
 
-/// Starts a command.
+/// Spawns a command.
 ///
 /// # Errors
-/// The exit code that a shell has for it, and why.
+/// Returns the shell exit code and error message if the command cannot be started.
 pub fn spawn(
     command: &[String],
     environment: Vec<(String, String)>,
@@ -126,7 +125,7 @@ pub fn spawn(
     io: &Io,
 ) -> Result<Process, (u8, String)> {
     let name = command.first().cloned().unwrap_or_default();
-    // A here document comes through a pipe.
+    // Pass a here document through a pipe.
     let (input, document) = match &io.input {
         Input::Text(text) => {
             let pipe = Rc::new(Pipe::new());
@@ -141,7 +140,7 @@ pub fn spawn(
     let mut environment = environment;
     environment.retain(|(name, _)| ![TOOLBOX, UMASK, "PWD"].contains(&name.as_str()));
     environment.push(("PWD".to_owned(), dir.to_owned()));
-    // Where it is called as usual, nobody needs to be told.
+    // Set the variables only when they differ from the defaults.
     if toolbox() != MODULE {
         environment.push((TOOLBOX.to_owned(), toolbox()));
     }
@@ -166,7 +165,7 @@ pub fn spawn(
         let writer = pipe.writer();
         drop((input, pipe));
         for piece in document.chunks(4096) {
-            // Whoever does not read it all has read enough.
+            // The command may exit without reading the whole document.
             if writer.blocking_write_and_flush(piece).is_err() {
                 break;
             }
@@ -175,7 +174,7 @@ pub fn spawn(
     Ok(process)
 }
 
-/// Waits for the end of a process; its exit code.
+/// Waits for a process to exit and returns its exit code.
 pub fn wait(process: &Process) -> u8 {
     loop {
         if let Some(code) = process.exit_code() {
@@ -185,7 +184,7 @@ pub fn wait(process: &Process) -> u8 {
     }
 }
 
-/// Runs a command to its end.
+/// Runs a command to completion and returns its exit code.
 pub fn run(command: &[String], environment: Vec<(String, String)>, dir: &str, io: &mut Io) -> u8 {
     io.flush();
     match spawn(command, environment, dir, io) {
@@ -197,7 +196,7 @@ pub fn run(command: &[String], environment: Vec<(String, String)>, dir: &str, io
     }
 }
 
-/// Runs a command, and gives back what it writes.
+/// Runs a command and captures its stdout.
 pub fn output(
     command: &[String],
     environment: Vec<(String, String)>,
@@ -208,7 +207,7 @@ pub fn output(
     let reader = pipe.reader();
     let own = Io { output: Output::Pipe(pipe), ..io.clone() };
     let process = spawn(command, environment, dir, &own)?;
-    // The end comes when nobody can write any more.
+    // The reader sees EOF only after every write handle is dropped.
     drop(own);
     let mut written = Vec::new();
     while let Ok(bytes) = reader.blocking_read(CHUNK_BYTES) {
@@ -217,7 +216,7 @@ pub fn output(
     Ok((wait(&process), written))
 }
 
-/// Waits until a process has ended or something else happens, whichever is first; whether it has ended.
+/// Waits until the process exits or `other` is ready. Returns whether the process exited.
 pub fn wait_or(process: &Process, other: &Pollable) -> bool {
     process.exit_code().is_some() || crate::host::poll(&[&process.subscribe(), other]).contains(&0)
 }

@@ -1,4 +1,4 @@
-//! The processes of the container: `ps` and `top`.
+//! Process listing tools: `ps` and `top`.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
@@ -10,7 +10,7 @@ use crate::host::processes::{self, ProcessInfo};
 use crate::io::Io;
 use crate::list::human;
 
-/// A command without the module that has it.
+/// Returns a process's command line without the leading module name.
 pub fn command(process: &ProcessInfo) -> String {
     let words = process.arguments.as_slice();
     let is_module = |name: &String| name == "toolbox" || name == "coreutils";
@@ -18,7 +18,7 @@ pub fn command(process: &ProcessInfo) -> String {
     words.join(" ")
 }
 
-/// `ps`; its options, which say how much other systems show, change nothing: everything is shown.
+/// `ps`. Options are ignored, because all processes are always listed.
 pub fn ps(_: &[String], io: &mut Io) -> Outcome {
     let user = user_name(permissions::own_identity().user);
     io.say("PID   PPID  USER     TIME  COMMAND")?;
@@ -57,7 +57,7 @@ pub fn top(args: &[String], io: &mut Io) -> Outcome {
             std::thread::sleep(period);
         }
         let (now, all) = (Instant::now(), processes::processes());
-        // At the first look since they began, then since the last look.
+        // CPU usage since the previous sample, or since process start for the first sample.
         let share = |process: &ProcessInfo| {
             let since_1970 = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_secs();
             let (before, elapsed) = match &known {

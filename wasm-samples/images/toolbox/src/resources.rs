@@ -1,4 +1,4 @@
-//! What the container may use and does: `du`, `df`, `free` and `nproc`.
+//! Resource usage and limits: `du`, `df`, `free` and `nproc`.
 
 use std::fs;
 
@@ -8,7 +8,7 @@ use crate::io::Io;
 use crate::list::human;
 use crate::paths::{full, is_dir, list, resolve};
 
-/// Where limits are told.
+/// The directory that exposes the container's resource limits.
 const CGROUP: &str = "/sys/fs/cgroup";
 
 fn of_cgroup(name: &str) -> Result<String, String> {
@@ -60,13 +60,13 @@ fn say_usage(bytes: u64, path: &str, letters: &str, io: &mut Io) -> Result<(), S
     io.say(&format!("{size}\t{path}"))
 }
 
-/// `df`: WASI tells nothing about file systems.
+/// `df`: always fails, because WASI has no file system statistics.
 pub fn df(_: &[String], _: &mut Io) -> Outcome {
     Err("the size of file systems cannot be seen from a container here; 'du' shows what files take"
         .to_owned())
 }
 
-/// `free [-bkmgh]`: the container's memory. Without a limit its total is that of the node, which is not known.
+/// `free [-bkmgh]`: shows the container's memory usage. The total is unknown if there is no memory limit.
 pub fn free(args: &[String], io: &mut Io) -> Outcome {
     let (letters, _) = options(args, "bkmgh")?;
     let shown = |bytes: u64| match letters.chars().next_back() {
@@ -93,8 +93,8 @@ pub fn free(args: &[String], io: &mut Io) -> Outcome {
     Ok(0)
 }
 
-/// `nproc [--all] [--ignore=N]`: as many as the container's limit is worth, at least one. Without a limit it is one,
-/// too: a program runs on one processor at a time.
+/// `nproc [--all] [--ignore=N]`: prints the container's CPU limit, rounded up. Without a limit it prints 1,
+/// because guests are single-threaded.
 pub fn nproc(args: &[String], io: &mut Io) -> Outcome {
     let mut ignored = 0;
     for arg in args {

@@ -1,4 +1,4 @@
-//! Processes by their names, and signals to them: `kill`, `killall`, `pkill`, `pgrep` and `pidof`.
+//! Process lookup and signals: `kill`, `killall`, `pkill`, `pgrep` and `pidof`.
 
 use regex_lite::Regex;
 
@@ -9,7 +9,7 @@ use crate::host::processes::{self, ProcessInfo};
 use crate::io::Io;
 use crate::ps::command;
 
-/// A signal by its name or number; none only asks whether there is a process.
+/// Parses a signal name or number. Returns `None` for signal 0, which only checks that a process exists.
 pub fn signal(name: &str) -> Result<Option<Signal>, String> {
     Ok(Some(match name.trim_start_matches("SIG") {
         "TERM" | "15" => Signal::Terminate,
@@ -28,7 +28,7 @@ fn send(id: u32, signal: Option<Signal>) -> Result<(), String> {
     if is_there { Ok(()) } else { Err(format!("can't kill pid {id}: No such process")) }
 }
 
-/// `kill [-SIGNAL | -s SIGNAL] PROCESS…`, or `-l`, which lists signals; `job` knows the process of `%N`.
+/// `kill [-SIGNAL | -s SIGNAL] PROCESS…` or `kill -l`. `job` resolves `%N` to a process ID.
 pub fn kill(args: &[String], io: &mut Io, job: impl Fn(usize) -> Option<u32>) -> Outcome {
     if args.first().is_some_and(|arg| arg == "-l") {
         return io.say(" 2) INT\n 9) KILL\n15) TERM").map(|()| 0);
@@ -51,7 +51,7 @@ pub fn kill(args: &[String], io: &mut Io, job: impl Fn(usize) -> Option<u32>) ->
     Ok(code)
 }
 
-/// The signal that a command begins with, or TERM, and the rest.
+/// Splits off a leading signal option, defaulting to TERM.
 fn signal_first(args: &[String]) -> Result<(Option<Signal>, &[String]), String> {
     Ok(match args {
         [option, name, rest @ ..] if option == "-s" => (signal(name)?, rest),
@@ -63,27 +63,27 @@ fn signal_first(args: &[String]) -> Result<(Option<Signal>, &[String]), String> 
     })
 }
 
-/// The name of a process: the first word of its command without directories.
+/// Returns the base name of a process's command.
 fn name(process: &ProcessInfo) -> String {
     let command = command(process);
     let first = command.split(' ').next().unwrap_or_default();
     first.rsplit('/').next().unwrap_or_default().to_owned()
 }
 
-/// The process that has started this one.
+/// Returns the parent process ID.
 pub fn parent() -> u32 {
     let own = processes::own_id();
     processes::processes().iter().find(|process| process.id == own).map_or(0, |process| process.parent)
 }
 
-/// All but this process itself.
+/// Returns all processes except this one.
 fn others() -> impl Iterator<Item = ProcessInfo> {
     let own = processes::own_id();
     processes::processes().into_iter().filter(move |process| process.id != own)
 }
 
-/// Whether signals by name leave a process alone: as on Linux, the container's own program, if it does not listen to them.
-/// Tools do not, other than a shell.
+/// Returns whether `killall` and `pkill` skip a process. As on Linux, PID 1 ignores signals that it does not
+/// handle, and the shell is the only tool that handles them.
 fn is_spared(process: &ProcessInfo) -> bool {
     const MAIN: u32 = 1;
     let name = name(process);
@@ -121,7 +121,7 @@ pub fn pidof(args: &[String], io: &mut Io) -> Outcome {
     if ids.is_empty() { Ok(1) } else { io.say(&ids.join(" ")).map(|()| 0) }
 }
 
-/// The processes that `pgrep` and `pkill` mean: `[-fnovx] [-P PARENT] PATTERN`.
+/// Selects processes for `pgrep` and `pkill`: `[-fnovx] [-P PARENT] PATTERN`.
 fn chosen(letters: &str, given: &[(char, String)], patterns: &[&str]) -> Result<Vec<ProcessInfo>, String> {
     let parent = given
         .last()

@@ -1,4 +1,4 @@
-//! What `/proc` tells: `mount` and `sysctl`. Both only show; mounts and kernel parameters are the pod's to say.
+//! Read-only `mount` and `sysctl`, backed by `/proc`. Mounts and kernel parameters are set in the pod spec.
 
 use std::fs;
 
@@ -44,7 +44,7 @@ pub fn sysctl(args: &[String], io: &mut Io) -> Outcome {
     names.iter().try_for_each(|name| show(&name.replace('.', "/"), !letters.contains('n'), io)).map(|()| 0)
 }
 
-/// A parameter by its path below [`SYSCTLS`], or all in a directory.
+/// Prints the parameter or subtree at `path`, relative to [`SYSCTLS`].
 fn show(path: &str, with_name: bool, io: &mut Io) -> Result<(), String> {
     let (whole, name) = (format!("{SYSCTLS}/{path}"), path.trim_start_matches('/').replace('/', "."));
     if is_dir(&whole) {

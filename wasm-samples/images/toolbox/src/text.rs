@@ -1,4 +1,4 @@
-//! Lines and bytes: `grep`, `sort`, `hexdump`, checksums and a few more.
+//! Text and byte processing: `grep`, `sort`, `hexdump`, `cmp` and checksums.
 
 use std::io::{BufRead as _, BufReader, Read as _};
 
@@ -9,8 +9,8 @@ use crate::files::{everything, inputs, options, values};
 use crate::io::{Input, Io};
 use crate::paths::{full, is_dir, list, resolve, told};
 
-/// A basic regular expression of POSIX in the form that the library reads: what has a meaning there only with a
-/// backslash, has it there only without.
+/// Translates a POSIX basic regular expression to `regex_lite` syntax, which inverts the escaping of
+/// `(){}|+?`.
 pub fn of_basic(pattern: &str) -> String {
     let (mut text, mut rest) = (String::new(), pattern.chars().peekable());
     let mut is_first = true;
@@ -23,7 +23,7 @@ pub fn of_basic(pattern: &str) -> String {
                 None => text.push_str("\\\\"),
             },
             '[' => {
-                // A bracket in the first place is one of the characters.
+                // A leading `]` is literal.
                 text.push('[');
                 if rest.peek() == Some(&'^') {
                     text.extend(rest.next());
@@ -59,11 +59,11 @@ pub fn of_basic(pattern: &str) -> String {
     text
 }
 
-/// What `grep` is asked to do.
+/// Parsed `grep` options.
 struct Search {
     pattern: Regex,
     letters: String,
-    /// Lines to show of each file.
+    /// Maximum number of matching lines per file.
     most: usize,
     before: usize,
     after: usize,
@@ -80,7 +80,7 @@ pub fn grep(args: &[String], io: &mut Io) -> Outcome {
             rest.push(arg.as_str());
             continue;
         };
-        // There are no colours to choose.
+        // Accept `--color` for compatibility. Output is never colored.
         if options.starts_with("-color") {
             continue;
         }
@@ -185,7 +185,7 @@ fn add_files(whole: &str, path: &str, files: &mut Vec<String>) -> Result<(), Str
 }
 
 impl Search {
-    /// Whether there was a line that counts.
+    /// Searches one input and returns whether any line was selected.
     fn run(&self, name: &str, input: Input, io: &mut Io) -> Result<bool, String> {
         let has = |letter| self.letters.contains(letter);
         let prefix = if self.has_names { name } else { "" };
@@ -244,7 +244,7 @@ impl Search {
     }
 }
 
-/// What `sort` compares lines by.
+/// A sort key (`-k`).
 struct Key {
     first: usize,
     last: Option<usize>,
@@ -321,14 +321,14 @@ fn key(text: &str) -> Result<Key, String> {
     Ok(Key { first: number(first)?, last: last.map(number).transpose()?, letters })
 }
 
-/// The fields of a line that a key means.
+/// Returns the part of a line selected by `key`.
 fn field<'a>(line: &'a str, separator: Option<char>, key: &Key) -> &'a str {
     let mut starts = vec![0];
     match separator {
         Some(separator) => {
             starts.extend(line.match_indices(separator).map(|(at, found)| at + found.len()));
         }
-        // A field begins with the blanks before it.
+        // A field includes its leading whitespace.
         None => {
             let chars: Vec<(usize, char)> = line.char_indices().collect();
             let begins = chars.windows(2).filter(|two| !two[0].1.is_whitespace() && two[1].1.is_whitespace());
@@ -355,7 +355,7 @@ fn compared(one: &str, other: &str, letters: &str) -> std::cmp::Ordering {
     if letters.contains('r') { order.reverse() } else { order }
 }
 
-/// Numbers within texts count as such.
+/// Compares strings in version order, treating runs of digits as numbers.
 fn by_version(one: &str, other: &str) -> std::cmp::Ordering {
     let (mut one, mut other) = (one, other);
     loop {
@@ -374,7 +374,7 @@ fn by_version(one: &str, other: &str) -> std::cmp::Ordering {
     }
 }
 
-/// The number that a text begins with, in units if `human`.
+/// Parses the leading number, applying a size suffix if `human` is set.
 fn amount(text: &str, human: bool) -> f64 {
     let text = text.trim_start();
     let end = text.char_indices().find(|(at, c)| !(c.is_ascii_digit() || *c == '.' || *at == 0 && *c == '-'));
@@ -411,7 +411,7 @@ pub fn hexdump(args: &[String], io: &mut Io) -> Outcome {
     let mut last: Option<&[u8]> = None;
     let mut is_left_out = false;
     for (index, row) in all.chunks(16).enumerate() {
-        // Rows like the one before are left out.
+        // Collapse repeated rows.
         if last == Some(row) {
             if !std::mem::replace(&mut is_left_out, true) {
                 io.say("*")?;
@@ -440,7 +440,7 @@ pub fn hexdump(args: &[String], io: &mut Io) -> Outcome {
     io.say(&format!("{:0width$x}", begin + all.len())).map(|()| 0)
 }
 
-/// A checksum of everything in an input, in hexadecimal digits.
+/// Returns the hex digest of an input.
 fn sum(name: &str, mut input: Input) -> Result<String, String> {
     fn of<D: sha2::Digest>(input: &mut Input) -> std::io::Result<String> {
         let (mut digest, mut chunk) = (D::new(), vec![0; 32 << 10]);
@@ -500,7 +500,7 @@ pub fn sha512sum(args: &[String], io: &mut Io) -> Outcome {
     sums("sha512sum", args, io)
 }
 
-/// `cmp [-ls] [-n BYTES] FILE [FILE]`; the exit code is 1 where they differ.
+/// `cmp [-ls] [-n BYTES] FILE [FILE]`. Exits with 1 if the files differ.
 pub fn cmp(args: &[String], io: &mut Io) -> Outcome {
     let (given, rest) = values(args, "n")?;
     let (letters, paths) = options(&rest, "ls")?;

@@ -1,4 +1,4 @@
-//! Times: `date`, and how others show and read them. Containers have no other zone than UTC here.
+//! `date`, and shared date parsing and formatting. The time zone is always UTC.
 
 use std::time::{SystemTime, UNIX_EPOCH};
 
@@ -9,7 +9,7 @@ use crate::paths::{full, told};
 const DAY_S: u64 = 86_400;
 pub const YEAR_S: u64 = 365 * DAY_S;
 
-/// Seconds since 1970.
+/// Returns the current Unix timestamp.
 pub fn now_s() -> u64 {
     seconds_of(SystemTime::now())
 }
@@ -18,7 +18,7 @@ fn seconds_of(time: SystemTime) -> u64 {
     time.duration_since(UNIX_EPOCH).unwrap_or_default().as_secs()
 }
 
-/// `date [-uR] [-d TIME] [-r FILE] [-I[UNIT]] [+FORMAT]`; see [`parsed`] for the forms of a time.
+/// `date [-uR] [-d TIME] [-r FILE] [-I[UNIT]] [+FORMAT]`. See [`parse_time`] for the accepted time formats.
 pub fn date(args: &[String], io: &mut Io) -> Outcome {
     let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
     let (mut seconds, mut format) = (now.as_secs(), "%a %b %e %H:%M:%S %Z %Y".to_owned());
@@ -43,8 +43,8 @@ pub fn date(args: &[String], io: &mut Io) -> Outcome {
     io.say(&formatted(seconds, now.subsec_nanos(), &format)?).map(|()| 0)
 }
 
-/// A time as `@SECONDS`, `YYYY-MM-DD`, `YYYY-MM-DD hh:mm[:ss]`, `hh:mm[:ss]` or `[[YY]YY]MMDDhhmm[.ss]`, in seconds since
-/// 1970.
+/// Parses `@SECONDS`, `YYYY-MM-DD`, `YYYY-MM-DD hh:mm[:ss]`, `hh:mm[:ss]` or `[[YY]YY]MMDDhhmm[.ss]` into a
+/// Unix timestamp.
 pub fn parsed(text: &str) -> Result<u64, String> {
     let time = match text.strip_prefix('@') {
         Some(seconds) => seconds.parse().ok(),
@@ -85,7 +85,7 @@ fn parsed_digits(text: &str) -> Option<u64> {
     let (year, rest) = digits.split_at_checked(digits.len().checked_sub(8)?).filter(|_| is_fine)?;
     let year = match year.len() {
         0 => civil((now_s() / DAY_S) as i64).0.to_string(),
-        // As POSIX has it.
+        // POSIX maps two-digit years to 1969 through 2068.
         2 => format!("{}{year}", if year < "69" { "20" } else { "19" }),
         _ => year.to_owned(),
     };
@@ -93,15 +93,15 @@ fn parsed_digits(text: &str) -> Option<u64> {
     parsed_calendar(&format!("{year}-{month}-{day} {hour}:{minute}:{second}"))
 }
 
-/// The day of a date, counted from 1970.
+/// Converts a date to days since the Unix epoch.
 fn day_of(year: i64, month: i64, day: i64) -> i64 {
-    // Years that begin in March have their odd day at the end.
+    // Start the year in March so that the leap day comes last.
     let (year, month) = if month > 2 { (year, month - 3) } else { (year - 1, month + 9) };
     let days = year * 365 + year.div_euclid(4) - year.div_euclid(100) + year.div_euclid(400);
     days + (153 * month + 2) / 5 + day - 1 - 719_468
 }
 
-/// A time since 1970 as `strftime` writes it.
+/// Formats a Unix timestamp with a `strftime` format.
 pub fn formatted(seconds: u64, nanos: u32, format: &str) -> Result<String, String> {
     const DAYS: [&str; 7] = ["Thursday", "Friday", "Saturday", "Sunday", "Monday", "Tuesday", "Wednesday"];
     const MONTHS: [&str; 12] = [
@@ -168,7 +168,7 @@ pub fn formatted(seconds: u64, nanos: u32, format: &str) -> Result<String, Strin
     Ok(text)
 }
 
-/// Year, month and day of a day since 1970, counted from a year that begins in March.
+/// Converts days since the Unix epoch to a year, month and day.
 fn civil(days: i64) -> (i64, i64, i64) {
     let days = days + 719_468;
     let era = days / 146_097;

@@ -1,4 +1,4 @@
-//! Tools of a few lines each.
+//! Miscellaneous small tools.
 
 use std::fs::OpenOptions;
 use std::io::{Read as _, Write as _};
@@ -44,7 +44,7 @@ pub fn sleep(args: &[String], io: &mut Io) -> Outcome {
     Ok(0)
 }
 
-/// A time such as `1.5` or `2m` in milliseconds.
+/// Parses a duration such as `1.5` or `2m` into milliseconds.
 pub fn millis(text: &str) -> Result<u64, String> {
     let unit = match text.as_bytes().last() {
         Some(b'm') => 60,
@@ -59,7 +59,7 @@ pub fn millis(text: &str) -> Result<u64, String> {
     millis.map(|millis| millis.saturating_mul(unit)).map_err(|_| format!("invalid number '{text}'"))
 }
 
-/// `hostname [-sfdi]`, where `/etc/hosts` tells the address and the whole name.
+/// `hostname [-sfdi]`. The address and fully qualified name come from `/etc/hosts`.
 pub fn hostname(args: &[String], io: &mut Io) -> Outcome {
     let (letters, names) = options(args, "sfdi")?;
     if !names.is_empty() {
@@ -80,7 +80,7 @@ pub fn hostname(args: &[String], io: &mut Io) -> Outcome {
     io.say(text).map(|()| 0)
 }
 
-/// `seq [-w] [-s TEXT] [FIRST [STEP]] LAST`, also with decimals.
+/// `seq [-w] [-s TEXT] [FIRST [STEP]] LAST`. Accepts decimal numbers.
 pub fn seq(args: &[String], io: &mut Io) -> Outcome {
     let (mut wide, mut between, mut numbers, mut args) = (false, "\n".to_owned(), Vec::new(), args.iter());
     while let Some(arg) = args.next() {
@@ -96,7 +96,7 @@ pub fn seq(args: &[String], io: &mut Io) -> Outcome {
         [first, step, last] => (*first, *step, *last),
         _ => return Err("usage: seq [FIRST [STEP]] LAST".to_owned()),
     };
-    // Counted in the smallest part that is written, so that nothing is rounded.
+    // Use fixed-point arithmetic to avoid rounding errors.
     let decimals = |text: &str| text.split_once('.').map_or(0, |(_, part)| part.len());
     let places = decimals(first).max(decimals(step));
     let scaled = |text: &str| {
@@ -125,7 +125,7 @@ pub fn seq(args: &[String], io: &mut Io) -> Outcome {
     if is_first { Ok(0) } else { io.say("").map(|()| 0) }
 }
 
-/// `basename PATH [END]`
+/// `basename PATH [SUFFIX]`
 pub fn basename(args: &[String], io: &mut Io) -> Outcome {
     let path = args.first().ok_or("a path is missing")?.trim_end_matches('/');
     let name = path.rsplit('/').next().filter(|name| !name.is_empty()).unwrap_or("/");
@@ -165,12 +165,12 @@ pub fn uname(args: &[String], io: &mut Io) -> Outcome {
     io.say(&words.join(" ")).map(|()| 0)
 }
 
-/// Empties the terminal.
+/// Clears the terminal.
 pub fn clear(_: &[String], io: &mut Io) -> Outcome {
     io.output.write_all(b"\x1b[H\x1b[J").map(|()| 0).map_err(told)
 }
 
-/// `tee [-a] [FILE…]`; `-i` ignores interrupts, which reach no program that others wait for.
+/// `tee [-a] [FILE…]`. `-i` is accepted but has no effect.
 pub fn tee(args: &[String], io: &mut Io) -> Outcome {
     let (letters, paths) = options(args, "ai")?;
     let (mut files, mut code, mut chunk) = (Vec::new(), 0, vec![0; 32 << 10]);
@@ -198,7 +198,7 @@ pub fn tee(args: &[String], io: &mut Io) -> Outcome {
     }
 }
 
-/// `busybox [--list]`: what there is. `busybox COMMAND…` is that command, which the caller has seen to.
+/// `busybox [--list]`: lists the available tools. `main` handles `busybox COMMAND…`.
 pub fn busybox(args: &[String], io: &mut Io) -> Outcome {
     match args {
         [] => {

@@ -1,4 +1,4 @@
-//! Files as they are, from their beginning or end, or counted: `cat`, `head`, `tail`, `wc`, `more`, `less`, `tac` and `rev`.
+//! File viewing tools: `cat`, `head`, `tail`, `wc`, `more`, `less`, `tac` and `rev`.
 
 use std::collections::VecDeque;
 use std::fs::{self, File, Metadata};
@@ -11,13 +11,12 @@ use crate::files::{copy, everything, inputs, options, values};
 use crate::io::{Input, Io, Output};
 use crate::paths::{full, told};
 
-/// How often `tail -f` looks for more.
+/// Default polling interval for `tail -f`.
 const FOLLOW_PERIOD: Duration = Duration::from_millis(200);
-/// Lines that a terminal shows at a time, which tells no size.
+/// Lines per page. WASI does not report the terminal height.
 const PAGE_LINES: usize = 23;
 
-/// Does something with each file, or with the standard input where there are none; goes on after those that cannot be
-/// opened.
+/// Runs `act` on each file, or on stdin if `paths` is empty. Reports and skips files that cannot be opened.
 fn each(
     tool: &str,
     paths: &[&str],
@@ -37,7 +36,7 @@ fn each(
     Ok(code)
 }
 
-/// Calls `act` with every line and its end, until it has had enough.
+/// Calls `act` with each line, including its newline, until it returns `false`.
 fn lines(input: Input, mut act: impl FnMut(&[u8]) -> Result<bool, String>) -> Result<(), String> {
     let (mut reader, mut line) = (BufReader::new(input), Vec::new());
     loop {
@@ -85,7 +84,7 @@ pub fn cat(args: &[String], io: &mut Io) -> Outcome {
     })
 }
 
-/// `^A` and `M-a` for what no terminal shows.
+/// Formats non-printing bytes in `^A` and `M-a` notation.
 fn visible_byte(byte: u8) -> String {
     match byte {
         0x80.. => format!("M-{}", visible_byte(byte - 0x80)),
@@ -95,20 +94,20 @@ fn visible_byte(byte: u8) -> String {
     }
 }
 
-/// What `head` and `tail` are asked for.
+/// Parsed `head` or `tail` options.
 struct Range {
     letters: String,
     paths: Vec<String>,
-    /// Of bytes, else of lines.
+    /// Count bytes instead of lines.
     of_bytes: bool,
     sign: Option<char>,
     count: usize,
-    /// Seconds between two looks.
+    /// Polling interval in seconds (`-s`).
     period: Option<String>,
 }
 
 impl Range {
-    /// `-n N`, `-c N` and `-N`; `N` may have a sign, and a unit: `b`, `k` or `m`.
+    /// Parses `-n N`, `-c N` and `-N`. `N` accepts a sign and a `b`, `k` or `m` suffix.
     fn new(args: &[String], known: &str) -> Result<Self, String> {
         let (given, rest) = values(args, "ncs")?;
         let (letters, paths) = options(&rest, &format!("0123456789{known}"))?;
@@ -138,7 +137,7 @@ impl Range {
         })
     }
 
-    /// The name of a file above what is shown of it, where there are several.
+    /// Prints the file name header if there are several files or `-v` is set.
     fn title(&self, path: &str, is_first: &mut bool, io: &mut Io) -> Result<(), String> {
         if self.paths.len() > 1 && !self.letters.contains('q') || self.letters.contains('v') {
             let name = if path == "-" { "standard input" } else { path };
@@ -149,7 +148,7 @@ impl Range {
     }
 }
 
-/// `head [-n N | -c N | -N] [-qv] [FILE…]`; `-N` behind an option leaves out the last ones.
+/// `head [-n N | -c N | -N] [-qv] [FILE…]`. A negative count prints all but the last N lines or bytes.
 pub fn head(args: &[String], io: &mut Io) -> Outcome {
     let range = Range::new(args, "qv")?;
     if range.period.is_some() {
@@ -170,7 +169,7 @@ pub fn head(args: &[String], io: &mut Io) -> Outcome {
     })
 }
 
-/// Shows so many lines, and reads no further than the piece that has the last one.
+/// Prints the first `count` lines and stops reading after the chunk that contains the last one.
 fn first_lines(input: &mut Input, count: usize, io: &mut Io) -> Result<(), String> {
     let (mut left, mut chunk) = (count, vec![0; 32 << 10]);
     while left > 0 {
@@ -186,19 +185,19 @@ fn first_lines(input: &mut Input, count: usize, io: &mut Io) -> Result<(), Strin
     Ok(())
 }
 
-/// Where the last `count` lines or bytes begin.
+/// Returns the offset of the last `count` lines or bytes.
 fn last_units(all: &[u8], of_bytes: bool, count: usize) -> usize {
     if of_bytes || count == 0 {
         return all.len() - count.min(all.len());
     }
-    // The end of the last line begins none.
+    // A trailing newline does not start another line.
     let ends =
         all[..all.len().saturating_sub(1)].iter().enumerate().rev().filter(|(_, byte)| **byte == b'\n');
     ends.map(|(at, _)| at + 1).nth(count - 1).unwrap_or(0)
 }
 
-/// `tail [-f | -F] [-n N | -c N | -N] [-s SECONDS] [-qv] [FILE…]`; `+N` is from the Nth on. `-f` goes on with what others
-/// add, `-F` also waits for files and takes those that replace them.
+/// `tail [-f | -F] [-n N | -c N | -N] [-s SECONDS] [-qv] [FILE…]`. `+N` starts at line or byte N. `-f`
+/// follows appended data, and `-F` also follows files that are created or replaced.
 pub fn tail(args: &[String], io: &mut Io) -> Outcome {
     let range = Range::new(args, "fFqv")?;
     let retries = range.letters.contains('F');
@@ -250,19 +249,19 @@ pub fn tail(args: &[String], io: &mut Io) -> Outcome {
     }
 }
 
-/// Opens a file that has come, or one that has taken the place of another: what the path leads to is not what is open.
+/// Reopens `path` if the file was created or replaced, judging by its size and modification time.
 fn reopen(path: &str, file: &mut Option<Rc<File>>) {
     let state = |data: Metadata| Some((data.len(), data.modified().ok()?));
     let named = || fs::metadata(full(path)).ok().and_then(state);
     let (before, open, after) =
         (named(), file.as_ref().and_then(|file| file.metadata().ok().and_then(state)), named());
-    // Somebody may write to it at this moment.
+    // Check the path twice so that a concurrent write is not mistaken for a replacement.
     if before.is_some() && before == after && open != before {
         *file = File::open(full(path)).ok().map(Rc::new);
     }
 }
 
-/// Shows the end of an input, and holds no more of it than that.
+/// Prints the end of an input.
 fn last(input: &mut Input, range: &Range, io: &mut Io) -> Result<(), String> {
     let (count, from_start) = (range.count, range.sign == Some('+'));
     if let Input::File { file, .. } = &input
@@ -336,11 +335,11 @@ pub fn wc(args: &[String], io: &mut Io) -> Outcome {
     Ok(code)
 }
 
-/// `more [FILE…]` and `less [-EFNRX] [FILE…]`: at a terminal page by page, else all at once. They always end with the file,
-/// show what it has and leave it on the screen, as `-E`, `-F`, `-R` and `-X` ask for.
+/// `more [FILE…]` and `less [-EFNRX] [FILE…]`. Output is paged only on a terminal. `-E`, `-F`, `-R` and `-X`
+/// are always in effect.
 pub fn more(args: &[String], io: &mut Io) -> Outcome {
     let (letters, paths) = options(args, "EFNRX")?;
-    // Who types has to be asked for the next page.
+    // Paging requires a terminal for the prompt.
     let has_user = matches!((&io.input, &io.output), (Input::Standard, Output::Standard))
         && std::io::stdin().is_terminal()
         && std::io::stdout().is_terminal()

@@ -1,4 +1,4 @@
-//! `xargs`: commands with as many arguments as they can take, several at the same time if asked.
+//! `xargs`: runs a command on batches of arguments, optionally in parallel.
 
 use crate::files::{everything, inputs, options, values};
 use crate::host::{Process, poll};
@@ -6,19 +6,19 @@ use crate::io::{Input, Io};
 use crate::paths::full;
 use crate::{Outcome, process};
 
-/// Bytes of arguments that one command is given at a time.
+/// Default maximum size of the arguments in one batch.
 const ARGUMENT_BYTES_MAX: usize = 128 << 10;
 /// Exit code when a command has failed.
 const FAILED: u8 = 123;
 
-/// Starts a command again and again, each time with further arguments.
+/// Runs a command once per batch of arguments.
 pub struct Batches {
-    /// Arguments at a time.
+    /// Maximum number of arguments per batch.
     pub count_max: usize,
     bytes_max: usize,
-    /// Shows each command.
+    /// Print each command before running it.
     shows: bool,
-    /// Commands at the same time.
+    /// Maximum number of concurrent commands.
     parallel: usize,
     running: Vec<Process>,
     code: u8,
@@ -30,7 +30,7 @@ impl Batches {
         Self { count_max, bytes_max, shows: false, parallel, running: Vec::new(), code: 0 }
     }
 
-    /// Runs a command for all arguments, and waits for the end; the exit code for all.
+    /// Runs all batches to completion and returns the combined exit code.
     pub fn run(mut self, command: &[String], args: Vec<String>, io: &mut Io) -> u8 {
         let mut args = args.into_iter().peekable();
         while args.peek().is_some() && self.code <= FAILED {
@@ -64,10 +64,10 @@ impl Batches {
         }
     }
 
-    /// Waits until one has ended.
+    /// Waits until at least one command exits.
     fn wait(&mut self) {
         {
-            // Gone before their processes are.
+            // The pollables must be dropped before their processes.
             let events: Vec<_> = self.running.iter().map(Process::subscribe).collect();
             poll(&events.iter().collect::<Vec<_>>());
         }
@@ -90,7 +90,7 @@ impl Batches {
 
 /// `xargs [-0rt] [-a FILE] [-n N] [-L LINES] [-s BYTES] [-I TEXT] [-P N] [COMMAND…]`
 pub fn xargs(args: &[String], io: &mut Io) -> Outcome {
-    // What follows the first word that is no option belongs to the command.
+    // The command starts at the first non-option argument.
     let mut count = 0;
     while let Some(letters) = args.get(count).and_then(|arg| arg.strip_prefix('-')) {
         count += if letters.len() == 1 && "anLsIP".contains(letters) { 2 } else { 1 };
@@ -141,7 +141,7 @@ pub fn xargs(args: &[String], io: &mut Io) -> Outcome {
     Ok(batches.run(&command, items, io))
 }
 
-/// Words between blanks, with quotes and backslashes.
+/// Splits on whitespace, honoring quotes and backslashes.
 fn words(text: &str) -> Vec<String> {
     let (mut all, mut word, mut quote, mut chars) = (Vec::new(), None::<String>, None, text.chars());
     while let Some(next) = chars.next() {

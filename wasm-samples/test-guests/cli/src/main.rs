@@ -1,28 +1,28 @@
-//! `cli`: a WASI preview 1 command that shows what a container was given. Each argument
-//! is one step, done in order; without any it prints its arguments and environment.
+//! `cli`: a WASI preview 1 command for inspecting a container's arguments, environment and files. Each
+//! argument is a step, and steps run in order. The default steps are `args` and `env`.
 //!
-//! | argument | does |
+//! | Argument | Action |
 //! |---|---|
-//! | `args` | prints all arguments, one per line |
-//! | `env` | prints the environment, sorted |
-//! | `pwd` | prints the working directory |
-//! | `cat:PATH` | prints a file |
-//! | `ls:PATH` | prints a directory's names, sorted |
-//! | `write:PATH=TEXT` | writes a file |
-//! | `append:PATH=TEXT` | appends to a file |
-//! | `rm:PATH` | removes a file |
-//! | `rename:OLD=NEW` | renames a file or directory |
-//! | `link:OLD=NEW` | gives a file a second name |
-//! | `symlink:TARGET=PATH` | makes a symbolic link |
-//! | `raw:PATH` | prints a file whose path goes to the host as it is, from the first directory that it gave |
-//! | `echo:TEXT` | prints a line |
-//! | `err:TEXT` | prints a line on standard error |
-//! | `lines:N` | prints N numbered lines |
-//! | `sleep:MS` | sleeps |
-//! | `stdin` | copies standard input to standard output |
-//! | `exit:CODE` | exits at once with that code |
+//! | `args` | Prints all arguments, one per line |
+//! | `env` | Prints the environment, sorted |
+//! | `pwd` | Prints the working directory |
+//! | `cat:PATH` | Prints a file |
+//! | `ls:PATH` | Lists a directory, sorted |
+//! | `write:PATH=TEXT` | Writes a file |
+//! | `append:PATH=TEXT` | Appends to a file |
+//! | `rm:PATH` | Removes a file |
+//! | `rename:OLD=NEW` | Renames a file or directory |
+//! | `link:OLD=NEW` | Creates a hard link |
+//! | `symlink:TARGET=PATH` | Creates a symbolic link |
+//! | `raw:PATH` | Prints a file, passing the path to the host unmodified |
+//! | `echo:TEXT` | Prints a line |
+//! | `err:TEXT` | Prints a line to stderr |
+//! | `lines:N` | Prints N numbered lines |
+//! | `sleep:MS` | Sleeps |
+//! | `stdin` | Copies stdin to stdout |
+//! | `exit:CODE` | Exits immediately with CODE |
 //!
-//! A step that fails says why on standard error and ends the program with code 1.
+//! If a step fails, the command prints the error to stderr and exits with code 1.
 
 mod raw;
 

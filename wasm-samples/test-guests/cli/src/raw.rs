@@ -1,14 +1,14 @@
-//! Calls of WASI preview 1 that the standard library does not make, or not without looking at paths first.
+//! Direct WASI preview 1 calls that bypass the standard library's path handling.
 
 use std::fs::File;
 use std::io;
 use std::os::fd::FromRawFd;
 
-/// The first directory that the host gives.
+/// File descriptor of the first preopened directory.
 const FIRST: i32 = 3;
-/// Reading, seeking and looking at a file.
+/// The `fd_read`, `fd_seek` and `fd_filestat_get` rights.
 const READ: i64 = (1 << 1) | (1 << 2) | (1 << 21);
-/// Links at the end of a path are followed.
+/// The `symlink_follow` lookup flag.
 const FOLLOW: i32 = 1;
 
 #[link(wasm_import_module = "wasi_snapshot_preview1")]
@@ -32,17 +32,17 @@ fn checked(code: i32) -> io::Result<()> {
     if code == 0 { Ok(()) } else { Err(io::Error::from_raw_os_error(code)) }
 }
 
-/// Opens a file by a path from the first directory.
+/// Opens a file relative to the first preopened directory.
 pub fn open(path: &str) -> io::Result<File> {
     let mut opened = -1;
-    // SAFETY: the pointers are to what lives until the call returns.
+    // SAFETY: all pointers are valid for the duration of the call.
     checked(unsafe { path_open(FIRST, FOLLOW, path.as_ptr(), path.len(), 0, READ, 0, 0, &mut opened) })?;
-    // SAFETY: the descriptor is new, and nobody else has it.
+    // SAFETY: the descriptor was just opened and has no other owner.
     Ok(unsafe { File::from_raw_fd(opened) })
 }
 
-/// Makes a link at a path from the first directory.
+/// Creates a symbolic link relative to the first preopened directory.
 pub fn symlink(target: &str, path: &str) -> io::Result<()> {
-    // SAFETY: the pointers are to what lives until the call returns.
+    // SAFETY: all pointers are valid for the duration of the call.
     checked(unsafe { path_symlink(target.as_ptr(), target.len(), FIRST, path.as_ptr(), path.len()) })
 }

@@ -1,5 +1,5 @@
-//! `crash`: ends in the trap that its argument names: `unreachable` (when there is
-//! none), `stack` (overflow), `memory` (access out of bounds) or `panic`.
+//! `crash`: traps on purpose. The argument selects the trap: `unreachable` (the default), `stack` (overflow),
+//! `memory` (out-of-bounds access) or `panic`.
 
 use std::hint::black_box;
 
@@ -14,16 +14,16 @@ fn main() {
     }
 }
 
-/// Calls itself through a pointer that the compiler cannot see through, with next to
-/// nothing in linear memory, so that it is the call stack that runs out.
+/// Recurses through an opaque function pointer. It uses almost no linear memory, so the call stack overflows
+/// first.
 fn descend(depth: u64) -> u64 {
     let next: fn(u64) -> u64 = black_box(descend);
     next(depth + 1).wrapping_add(depth)
 }
 
-/// No safe code leaves its linear memory; this reads its last page's far side.
+/// Reads past the end of linear memory.
 fn read_far_away() -> u8 {
     let far = black_box(u32::MAX as usize - 16) as *const u8;
-    // SAFETY: none. The sandbox, not this program, is what makes this harmless.
+    // SAFETY: deliberately unsound. The sandbox turns the access into a trap.
     unsafe { far.read_volatile() }
 }

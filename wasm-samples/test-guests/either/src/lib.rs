@@ -1,6 +1,5 @@
-//! `either`: a component that can be run in two ways, as a web application whose image also has the
-//! command that prepares its data. It says which way was taken. The pod's annotation
-//! `runtime.coracle.dev/entry: command` starts the command.
+//! `either`: a component that exports both an HTTP handler and a command, and reports which one ran. The pod
+//! annotation `runtime.coracle.dev/entry: command` selects the command.
 
 use wasip2::exports::{cli, http};
 use wasip2::http::types::{Fields, IncomingRequest, OutgoingBody, OutgoingResponse, ResponseOutparam};

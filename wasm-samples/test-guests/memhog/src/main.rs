@@ -1,5 +1,5 @@
-//! `memhog`: allocates a mebibyte at a time and touches all of it, until it may not.
-//! With an argument it stops after that many mebibytes and exits with code 0.
+//! `memhog`: allocates and fills memory 1 MiB at a time until it reaches the limit. With an argument, it
+//! stops after that many MiB and exits with code 0.
 
 use std::hint::black_box;
 

@@ -1,4 +1,4 @@
-//! `spin`: burns CPU for ever and never calls the host again after its first line.
+//! `spin`: prints one line, then loops forever without calling the host.
 
 use std::hint::black_box;
 

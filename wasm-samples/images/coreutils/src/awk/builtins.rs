@@ -1,4 +1,4 @@
-//! The functions of awk.
+//! Built-in awk functions.
 
 use std::ffi::CString;
 use std::io::Write as _;
@@ -13,7 +13,7 @@ use super::syntax::{Expr, Variable};
 use super::value::{Value, formatted, formatted_whole};
 use crate::host::{self, Input, Output};
 
-/// The widest that `printf` makes one value, in characters: nobody reads more, and memory is for others.
+/// Maximum `printf` field width and precision, to bound memory use.
 const WIDTH_MAX: usize = 64 << 10;
 
 impl<'a> Interpreter<'a> {
@@ -52,7 +52,7 @@ impl<'a> Interpreter<'a> {
                     .map_or(0.0, |at| text[..at].chars().count() as f64 + 1.0)
             }
             "substr" => {
-                // Characters whose places lie between the rounded ends.
+                // Select the characters whose 1-based positions fall within the rounded range.
                 let (text, start) = (text(0), number(1).round_ties_even());
                 let end = if values.len() > 2 { start + number(2).round_ties_even() } else { f64::INFINITY };
                 let places = text
@@ -77,7 +77,7 @@ impl<'a> Interpreter<'a> {
             "lshift" => (whole(0) << (whole(1) & 63)) as f64,
             "rshift" => (whole(0) >> (whole(1) & 63)) as f64,
             "rand" => {
-                // The generator of Knuth's MMIX; its upper bits are the good ones.
+                // Knuth's MMIX linear congruential generator. Use the high bits, which are the most random.
                 self.random = self
                     .random
                     .wrapping_mul(6_364_136_223_846_793_005)
@@ -115,7 +115,7 @@ impl<'a> Interpreter<'a> {
         Ok(self.writers.values_mut().try_for_each(|writer| writer.flush())?)
     }
 
-    /// Closes a file or a command; its exit code, or -1 where there is none.
+    /// Closes a file or command. Returns its exit code, or -1 if it is not open.
     fn close(&mut self, name: &str) -> Done<f64> {
         let mut code = -1.0;
         if let Some(reader) = self.readers.remove(name) {
@@ -174,7 +174,7 @@ impl<'a> Interpreter<'a> {
         Ok(Value::Number(start as f64))
     }
 
-    /// `sub` and `gsub`: changes a place, which is the record if none is named; how often.
+    /// `sub` and `gsub`: substitutes in `place` (default `$0`) and returns the number of substitutions.
     fn replace(
         &mut self,
         pattern: &'a Expr,
@@ -203,7 +203,7 @@ impl<'a> Interpreter<'a> {
         Ok(Value::Number(count as f64))
     }
 
-    /// `gensub`: a text in which one place that fits is replaced, or all are; `\1` stands for a group.
+    /// `gensub`: returns the text with one or all matches replaced. `\1` refers to a capture group.
     fn replaced(
         &mut self,
         pattern: &'a Expr,
@@ -225,7 +225,7 @@ impl<'a> Interpreter<'a> {
         Ok(Value::Text(with_replaced(&text, &pattern, which, |found| replacement(&by, found, true)).0.into()))
     }
 
-    /// `sprintf` and `printf`: the format, and what it shows.
+    /// Formats the arguments of `sprintf` or `printf`. The first argument is the format.
     pub(super) fn sprintf(&mut self, args: &'a [Expr]) -> Done<String> {
         let values = args.iter().map(|arg| self.eval(arg)).collect::<Done<Vec<Value>>>()?;
         let mut values = values.into_iter();
@@ -284,7 +284,7 @@ fn text_of(interpreter: &Interpreter<'_>, value: &Value) -> Rc<str> {
     interpreter.text(value)
 }
 
-/// A text by the flags of `%s`.
+/// Applies the width and precision of a `%s` conversion.
 fn padded(text: &str, flags: &str) -> String {
     let (width, precision) =
         flags.split_once('.').map_or((flags, None), |(width, precision)| (width, Some(precision)));
@@ -294,7 +294,7 @@ fn padded(text: &str, flags: &str) -> String {
     if flags.starts_with('-') { format!("{text:<width$}") } else { format!("{text:>width$}") }
 }
 
-/// A text with the `which`th place that fits replaced, or all of them for 0, and how many were.
+/// Replaces match number `which`, or all matches if it is 0. Returns the result and the replacement count.
 fn with_replaced(
     text: &str,
     pattern: &Regex,
@@ -315,7 +315,7 @@ fn with_replaced(
     (changed + &text[at..], count)
 }
 
-/// What stands in place of something that fits: `&` is that itself, and `\&` the sign.
+/// Expands a replacement string: `&` is the matched text and `\&` is a literal ampersand.
 fn replacement(by: &str, found: &Captures<'_>, has_groups: bool) -> String {
     let (mut text, mut letters) = (String::new(), by.chars().peekable());
     while let Some(letter) = letters.next() {
@@ -343,11 +343,11 @@ fn now() -> f64 {
     SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_secs() as f64
 }
 
-/// A time since 1970 as C's `strftime` writes it, in UTC.
+/// Formats a Unix timestamp in UTC using `strftime`.
 fn time_text(format: &str, seconds: f64) -> String {
     let Ok(format) = CString::new(format) else { return String::new() };
     let (mut buffer, time) = (vec![0_u8; 512], seconds as libc::time_t);
-    // SAFETY: a `tm` of zeros is valid, the buffer is as long as said, and all outlives the calls.
+    // SAFETY: a zeroed `tm` is valid, the length matches the buffer, and all pointers outlive the calls.
     let length = unsafe {
         let mut parts: libc::tm = std::mem::zeroed();
         libc::gmtime_r(&time, &mut parts);
@@ -357,11 +357,11 @@ fn time_text(format: &str, seconds: f64) -> String {
     String::from_utf8_lossy(&buffer).into_owned()
 }
 
-/// `YYYY MM DD HH MM SS` in seconds since 1970, or -1.
+/// Converts `YYYY MM DD HH MM SS` to a Unix timestamp. Returns -1 for invalid input.
 fn seconds_of(text: &str) -> f64 {
     let numbers: Vec<i32> = text.split_whitespace().filter_map(|word| word.parse().ok()).collect();
     let [year, month, day, hour, minute, second, ..] = numbers[..] else { return -1.0 };
-    // SAFETY: a `tm` of zeros is valid.
+    // SAFETY: a zeroed `tm` is valid.
     unsafe {
         let mut parts: libc::tm = std::mem::zeroed();
         (parts.tm_year, parts.tm_mon, parts.tm_mday) = (year - 1900, month - 1, day);

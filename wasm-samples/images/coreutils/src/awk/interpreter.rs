@@ -1,4 +1,4 @@
-//! Runs programs of awk.
+//! The awk interpreter.
 
 use std::collections::HashMap;
 use std::io::{self, BufWriter, Write};
@@ -15,10 +15,10 @@ use super::syntax::{Block, Expr, Operator, Pattern, Place, Program, Source, Stat
 use super::value::{ArrayRef, Value};
 use super::why;
 
-/// Functions that call each other: more would need a stack that there is not.
+/// Maximum call depth, to prevent stack overflow.
 const CALLS_MAX: usize = 250;
 
-/// Why an expression has no value.
+/// An error or non-local jump that interrupts evaluation.
 pub enum Stop {
     Error(String),
     Exit,
@@ -40,7 +40,7 @@ impl From<io::Error> for Stop {
 
 pub type Done<T> = Result<T, Stop>;
 
-/// How a statement ends.
+/// Control flow after a statement.
 enum Flow {
     Normal,
     Break,
@@ -51,19 +51,19 @@ enum Flow {
 pub struct Interpreter<'a> {
     pub program: &'a Program,
     pub globals: Vec<Cell>,
-    /// The variables of the functions that run.
+    /// Local variables of each active function call.
     pub frames: Vec<Vec<Cell>>,
     pub record: Rc<str>,
     pub fields: Vec<Value>,
-    /// Whether the fields are those of the record.
+    /// Whether `fields` is up to date with `record`.
     pub is_split: bool,
-    /// Whether the record is that of the fields.
+    /// Whether `record` is up to date with `fields`.
     pub is_joined: bool,
-    /// For each rule with a range, whether it is in it.
+    /// Whether each rule's range pattern is currently active.
     ranges: Vec<bool>,
     pub regexes: HashMap<Rc<str>, Rc<Regex>>,
     pub input: Option<Reader>,
-    /// The argument that is read next.
+    /// Index of the next `ARGV` element to process.
     pub operand: usize,
     pub has_read_file: bool,
     pub output: BufWriter<io::Stdout>,
@@ -123,19 +123,19 @@ impl<'a> Interpreter<'a> {
         }
     }
 
-    /// Sets a variable by its name, as arguments do.
+    /// Applies a command-line variable assignment.
     pub fn assign(&mut self, name: &str, value: &str) {
-        // One that the program does not have is nobody's.
+        // Ignore variables that the program never references.
         if let Some(number) = self.program.globals.iter().position(|global| global == name) {
             let _ = self.set(Variable::Global(number), Value::input(&unescaped(value)));
         }
     }
 
-    /// Runs everything; the exit code.
+    /// Runs the program and returns its exit code.
     pub fn run(&mut self) -> Result<i32, String> {
         let mut done = self.begin();
         if !matches!(done, Err(Stop::Error(_))) {
-            // `exit` leaves the END rules to run, and one there ends them.
+            // END rules still run after `exit`. An `exit` inside one skips the rest.
             let ended = self.program.end.iter().try_for_each(|block| self.block(block).map(drop));
             done = if matches!(ended, Err(Stop::Error(_))) { ended } else { Ok(()) };
         }
@@ -143,7 +143,7 @@ impl<'a> Interpreter<'a> {
         for (_, writer) in self.writers.drain() {
             flushed = flushed.and(writer.close().map(drop));
         }
-        // The first error tells what the later ones are from.
+        // Report the first error, since later ones usually follow from it.
         match done {
             Err(Stop::Error(why)) => Err(why),
             _ => flushed.map(|()| self.code).map_err(|error| why(&error)),
@@ -197,7 +197,7 @@ impl<'a> Interpreter<'a> {
         Ok(Flow::Normal)
     }
 
-    /// Runs a loop's body; how the loop ends, if it does.
+    /// Runs one loop iteration. Returns `Some` if the loop must terminate.
     fn turn(&mut self, body: &'a Block) -> Done<Option<Flow>> {
         Ok(match self.block(body)? {
             Flow::Normal | Flow::Continue => None,
@@ -206,7 +206,7 @@ impl<'a> Interpreter<'a> {
         })
     }
 
-    /// As in [`Self::eval`], the rest is elsewhere.
+    /// Executes a statement. Like [`Self::eval`], it delegates most cases to keep its stack frame small.
     fn statement(&mut self, statement: &'a Statement) -> Done<Flow> {
         match statement {
             Statement::Expr(expr) => drop(self.eval(expr)?),
@@ -336,7 +336,7 @@ impl<'a> Interpreter<'a> {
             return Ok(self.output.write_all(text.as_bytes())?);
         }
         if !self.writers.contains_key(&name) {
-            // What comes from others stands behind what was printed before.
+            // Flush first so that earlier output appears before the command's output.
             self.output.flush()?;
             let writer = match target {
                 Target::File(_) => Writer::file(&name, false),
@@ -352,8 +352,8 @@ impl<'a> Interpreter<'a> {
         Ok(())
     }
 
-    /// What functions call each other through is here, and needs little of the stack; the rest is in
-    /// [`Self::operation`].
+    /// Evaluates an expression. This function is on the recursion path, so it delegates larger cases to
+    /// [`Self::operation`] to keep its stack frame small.
     pub fn eval(&mut self, expr: &'a Expr) -> Done<Value> {
         Ok(match expr {
             Expr::Number(number) => Value::Number(*number),
@@ -457,7 +457,7 @@ impl<'a> Interpreter<'a> {
         }
     }
 
-    /// The variables of a function, and those of its caller that may become arrays in it.
+    /// Builds a call frame. Also returns the caller's unset variables, which the callee may turn into arrays.
     #[inline(never)]
     fn arguments(&mut self, args: &'a [Expr], count: usize) -> Done<(Vec<Cell>, Vec<(usize, Variable)>)> {
         let (mut frame, mut unset) = (Vec::with_capacity(count), Vec::new());
@@ -478,7 +478,7 @@ impl<'a> Interpreter<'a> {
         Ok((frame, unset))
     }
 
-    /// `getline` in all its forms: 1 for a record, 0 at the end, -1 where there is nothing to read.
+    /// Implements all forms of `getline`. Returns 1 on success, 0 at EOF and -1 on error.
     fn get_line(&mut self, source: &'a Source, place: Option<&'a Place>) -> Done<f64> {
         let record = match source {
             Source::Input => self.next_record()?,

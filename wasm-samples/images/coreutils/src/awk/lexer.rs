@@ -1,12 +1,12 @@
-//! The words of an awk program.
+//! The awk lexer.
 
-/// One of them.
+/// A lexical token.
 #[derive(Debug, Clone, PartialEq)]
 pub enum Token {
     Number(f64),
     Text(String),
     Regex(String),
-    /// A name, and whether a parenthesis follows at once, as in a call.
+    /// An identifier, and whether it is immediately followed by `(`.
     Name(String, bool),
     /// An operator or a keyword.
     Sign(&'static str),
@@ -19,14 +19,14 @@ const KEYWORDS: [&str; 20] = [
     "nextfile", "exit", "return", "delete", "in", "getline", "print", "printf",
 ];
 
-/// Longer ones first.
+/// Operators, longest first so that the longest match wins.
 const OPERATORS: [&str; 44] = [
     "**=", "&&", "||", "++", "--", "+=", "-=", "*=", "/=", "%=", "^=", "**", "==", "<=", ">=", "!=", ">>",
     "!~", "{", "}", "(", ")", "[", "]", ";", ",", "+", "-", "*", "/", "%", "^", "!", ">", "<", "|", "?", ":",
     "~", "$", "=", "&", "@", ".",
 ];
 
-/// The words of a program, and the line of each.
+/// Splits a program into tokens with line numbers.
 pub fn tokens(text: &str) -> Result<Vec<(Token, usize)>, String> {
     let (mut tokens, mut rest, mut line) = (Vec::new(), text, 1);
     loop {
@@ -38,7 +38,7 @@ pub fn tokens(text: &str) -> Result<Vec<(Token, usize)>, String> {
                 rest = &rest[rest.find('\n').unwrap_or(rest.len())..];
                 continue;
             }
-            // A line that goes on in the next.
+            // Line continuation.
             '\\' if rest[1..].trim_start_matches('\r').starts_with('\n') => {
                 rest = &rest[rest.find('\n').unwrap_or(0) + 1..];
                 line += 1;
@@ -77,7 +77,7 @@ fn is_digit(text: &str, at: usize) -> bool {
     text.as_bytes().get(at).is_some_and(u8::is_ascii_digit)
 }
 
-/// Whether a slash behind this one divides, and does not begin a pattern.
+/// Returns whether a `/` after this token is a division operator rather than the start of a regex.
 fn ends_operand(last: Option<&(Token, usize)>) -> bool {
     match last {
         Some((Token::Number(_) | Token::Text(_) | Token::Regex(_) | Token::Name(..), _)) => true,
@@ -86,7 +86,7 @@ fn ends_operand(last: Option<&(Token, usize)>) -> bool {
     }
 }
 
-/// What comes before the next `end` without a backslash, outside of brackets in a pattern, and what follows it.
+/// Splits `text` at the first unescaped `end` delimiter, skipping bracket expressions in a regex.
 fn quoted(text: &str, end: char) -> Result<(&str, &str), String> {
     let (mut letters, mut in_brackets) = (text.char_indices(), false);
     while let Some((at, letter)) = letters.next() {
@@ -102,7 +102,8 @@ fn quoted(text: &str, end: char) -> Result<(&str, &str), String> {
     Err(format!("a text or pattern is not closed: {end}{}", text.lines().next().unwrap_or_default()))
 }
 
-/// A text with what its escape sequences stand for. Others keep their backslash, which a pattern may need.
+/// Expands escape sequences. Unknown sequences keep their backslash, because the string may be used as a
+/// regex.
 pub fn unescaped(text: &str) -> String {
     let (mut all, mut rest) = (String::new(), text);
     while let Some((before, after)) = rest.split_once('\\') {

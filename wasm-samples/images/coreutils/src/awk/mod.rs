@@ -1,4 +1,4 @@
-//! `awk`: the language of POSIX, with what busybox adds: `gensub`, `strftime`, bits and patterns in `RS`.
+//! POSIX `awk` with the BusyBox extensions: `gensub`, `strftime`, bitwise functions and a regex in `RS`.
 
 mod builtins;
 mod interpreter;
@@ -20,11 +20,11 @@ pub fn main(args: impl Iterator<Item = String>) -> i32 {
     })
 }
 
-/// An error in the words that people know.
+/// Formats an I/O error in the style of `strerror`.
 fn why(error: &std::io::Error) -> String {
     match error.kind() {
         std::io::ErrorKind::NotFound => "No such file or directory".to_owned(),
-        // Its number tells nobody anything.
+        // Strip the `(os error N)` suffix.
         _ => error.to_string().split(" (os error").next().unwrap_or_default().to_owned(),
     }
 }

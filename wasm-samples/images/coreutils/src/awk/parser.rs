@@ -1,4 +1,4 @@
-//! Reads awk's grammar, as POSIX has it.
+//! A recursive descent parser for the POSIX awk grammar.
 
 use std::rc::Rc;
 
@@ -7,29 +7,29 @@ use super::syntax::{
     Block, Expr, Function, Operator, Pattern, Place, Program, Rule, Source, Statement, Target, Variable,
 };
 
-/// Functions that there are anyway.
+/// Names of the built-in functions.
 const BUILTINS: [&str; 32] = [
     "and", "atan2", "close", "compl", "cos", "exp", "fflush", "gensub", "gsub", "index", "int", "length",
     "log", "lshift", "match", "mktime", "or", "rand", "rshift", "sin", "split", "sprintf", "sqrt", "srand",
     "strftime", "sub", "substr", "system", "systime", "tolower", "toupper", "xor",
 ];
-/// Expressions within each other: more would need a stack that there is not.
+/// Maximum nesting depth, to prevent stack overflow.
 const DEPTH_MAX: usize = 200;
 
 struct Parser {
     tokens: Vec<(Token, usize)>,
     at: usize,
     program: Program,
-    /// Names of the parameters of the function that is read.
+    /// Parameter names of the function being parsed.
     locals: Vec<String>,
-    /// `>` leads the output of `print` elsewhere, outside of parentheses.
+    /// Set in `print` arguments, where an unparenthesized `>` is a redirection.
     in_print: bool,
     depth: usize,
 }
 
 type Parsed<T> = Result<T, String>;
 
-/// Reads a program. The first variables are those in `globals`.
+/// Parses a program. The names in `globals` get the first variable indices.
 pub fn parse(text: &str, globals: &[&str]) -> Parsed<Program> {
     let program = Program {
         begin: Vec::new(),
@@ -189,7 +189,7 @@ impl Parser {
         Ok(statements)
     }
 
-    /// What a condition or a loop applies to.
+    /// Parses the body of a conditional or loop.
     fn body(&mut self) -> Parsed<Block> {
         self.skip_newlines();
         if self.take(";") {
@@ -316,12 +316,12 @@ impl Parser {
         Ok(Statement::Expr(self.expr()?))
     }
 
-    /// What is printed, and where to.
+    /// Parses the arguments and optional redirection of `print` or `printf`.
     fn printed(&mut self) -> Parsed<(Vec<Expr>, Option<Target>)> {
         let ends = |token: &Token| {
             matches!(token, Token::Newline | Token::End | Token::Sign(";" | "}" | ">" | ">>" | "|"))
         };
-        // Parentheses around the whole list are none of an expression.
+        // Try a parenthesized argument list first, and backtrack if the parentheses belong to an expression.
         let before = (self.at, self.in_print, self.depth);
         let mut words = None;
         if self.take("(") {
@@ -360,7 +360,7 @@ impl Parser {
         Ok((words, target))
     }
 
-    /// Expressions between commas, up to a bracket.
+    /// Parses comma-separated expressions up to the closing delimiter `end`.
     fn list(&mut self, end: &str) -> Parsed<Vec<Expr>> {
         let outer = std::mem::take(&mut self.in_print);
         let mut all = Vec::new();
@@ -527,7 +527,7 @@ impl Parser {
         if self.take_any(&["^", "**"]).is_none() {
             return Ok(value);
         }
-        // From the right, and with signs of its own.
+        // Exponentiation is right-associative, and the exponent may be negated.
         let exponent = if self.take("-") { Expr::Minus(self.power()?.into()) } else { self.power()? };
         Ok(Expr::Binary(Operator::Power, value.into(), exponent.into()))
     }
@@ -549,7 +549,7 @@ impl Parser {
         }
     }
 
-    /// A variable, an element or a field, if there is one.
+    /// Parses an optional lvalue: a variable, array element or field.
     fn place(&mut self) -> Parsed<Option<Place>> {
         if !matches!(self.peek(), Token::Name(_, false) | Token::Sign("$")) {
             return Ok(None);

@@ -1,14 +1,13 @@
-//! Patterns of POSIX for the library that knows those of Perl.
+//! Translates POSIX extended regular expressions to the syntax of the `regex` crate.
 
 use regex::Regex;
 
-/// Reads a pattern.
+/// Compiles a POSIX extended regular expression.
 pub fn compiled(pattern: &str) -> Result<Regex, String> {
     Regex::new(&translated(pattern)).map_err(|_| format!("/{pattern}/: invalid pattern"))
 }
 
-/// A pattern of POSIX in the form that the library reads: braces that are no count, and brackets within brackets, stand
-/// for themselves.
+/// Converts to `regex` syntax by escaping literal braces and nested brackets.
 fn translated(pattern: &str) -> String {
     let (mut text, mut rest) = (String::new(), pattern);
     while let Some(next) = rest.chars().next() {
@@ -20,7 +19,7 @@ fn translated(pattern: &str) -> String {
                     length += 1;
                 }
                 Some(escaped) => {
-                    // What has no meaning with a backslash is itself.
+                    // An unknown escape matches the character itself.
                     let is_plain = escaped.is_ascii_alphanumeric() && !"BsSwWntrfv".contains(escaped)
                         || !escaped.is_ascii();
                     text.extend((!is_plain).then_some('\\').into_iter().chain([escaped]));
@@ -48,7 +47,7 @@ fn translated(pattern: &str) -> String {
     text
 }
 
-/// The length of brackets, where the first character inside may be a closing one.
+/// Returns the length of a bracket expression. A leading `]` is literal.
 fn bracket_length(text: &str) -> usize {
     let first = 1 + usize::from(text[1..].starts_with('^'));
     let mut at = first + usize::from(text[first..].starts_with(']'));

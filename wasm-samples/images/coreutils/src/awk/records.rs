@@ -1,4 +1,4 @@
-//! Records, their fields, and variables: what a program reads and what it can set.
+//! Access to input records, fields and variables.
 
 use std::rc::Rc;
 
@@ -10,7 +10,7 @@ use super::syntax::{Expr, Place, Variable};
 use super::value::{ArrayRef, Value};
 use super::{pattern, why};
 
-/// Variables that awk itself knows, by their numbers.
+/// The built-in variables, in index order.
 pub const SPECIAL: [&str; 16] = [
     "NF", "NR", "FNR", "FS", "OFS", "ORS", "RS", "SUBSEP", "CONVFMT", "OFMT", "FILENAME", "RSTART",
     "RLENGTH", "ENVIRON", "ARGC", "ARGV",
@@ -32,10 +32,10 @@ pub const ENVIRON: usize = 13;
 pub const ARGC: usize = 14;
 pub const ARGV: usize = 15;
 
-/// Fields that a record may be given by setting one or `NF`.
+/// Maximum field count when a program assigns to a field or to `NF`.
 const FIELDS_MAX: usize = 1 << 20;
 
-/// What a variable holds.
+/// The storage of a variable.
 #[derive(Clone)]
 pub enum Cell {
     Value(Value),
@@ -43,7 +43,7 @@ pub enum Cell {
 }
 
 impl<'a> Interpreter<'a> {
-    /// The next record of the files that the arguments name, or of the standard input; counts it.
+    /// Reads the next record from the input files or stdin, and increments `NR` and `FNR`.
     pub fn next_record(&mut self) -> Done<Option<String>> {
         let separator = self.separator()?;
         loop {
@@ -67,7 +67,7 @@ impl<'a> Interpreter<'a> {
         }
     }
 
-    /// Opens what the next argument names; arguments may set variables, too.
+    /// Opens the next input file, applying any `NAME=VALUE` arguments before it.
     fn open_next(&mut self) -> Done<bool> {
         let count = self.get(Variable::Global(ARGC)).number() as usize;
         while self.operand < count {
@@ -120,7 +120,7 @@ impl<'a> Interpreter<'a> {
         }
     }
 
-    /// The text that a value has in expressions.
+    /// Converts a value to a string using `CONVFMT`.
     pub fn text(&self, value: &Value) -> Rc<str> {
         match value {
             Value::Number(_) => value.to_text(&self.setting(CONVFMT)),
@@ -148,13 +148,13 @@ impl<'a> Interpreter<'a> {
         Ok(())
     }
 
-    /// The parts of a text by a separator as in FS.
+    /// Splits `text` into fields, interpreting `separator` like `FS`.
     pub fn split(&mut self, text: &str, separator: &str) -> Done<Vec<String>> {
         if text.is_empty() {
             return Ok(Vec::new());
         }
         let owned = |parts: Vec<&str>| parts.into_iter().map(str::to_owned).collect();
-        // Without lines in records, their ends separate fields too.
+        // In paragraph mode, newlines also separate fields.
         let is_paragraph = self.setting(RS).is_empty();
         Ok(match separator {
             " " => owned(text.split_ascii_whitespace().collect()),
@@ -175,7 +175,7 @@ impl<'a> Interpreter<'a> {
         })
     }
 
-    /// A pattern, which is compiled once.
+    /// Compiles and caches a regex.
     pub fn regex(&mut self, text: &str) -> Done<Rc<Regex>> {
         if let Some(regex) = self.regexes.get(text) {
             return Ok(Rc::clone(regex));
@@ -186,7 +186,7 @@ impl<'a> Interpreter<'a> {
         Ok(regex)
     }
 
-    /// The pattern that an argument is.
+    /// Evaluates an argument as a regex.
     pub fn pattern(&mut self, expr: &'a Expr) -> Done<Rc<Regex>> {
         match expr {
             Expr::Regex(text) => self.regex(text),
@@ -224,7 +224,7 @@ impl<'a> Interpreter<'a> {
             return Ok(());
         }
         if variable == Variable::Global(FS) {
-            // What was read already is split by the old one.
+            // The current record must be split with the previous `FS`.
             self.split_record()?;
         }
         match self.cell(variable) {
@@ -255,7 +255,7 @@ impl<'a> Interpreter<'a> {
         }
     }
 
-    /// The array that an argument is.
+    /// Evaluates an argument as an array.
     pub fn array_of(&mut self, expr: &'a Expr) -> Done<ArrayRef> {
         match expr {
             Expr::Place(Place::Variable(variable)) => self.array(*variable),
@@ -263,7 +263,7 @@ impl<'a> Interpreter<'a> {
         }
     }
 
-    /// How many elements a variable has, if it is an array.
+    /// Returns the number of elements if `expr` is an array.
     pub fn array_length(&mut self, expr: &'a Expr) -> Option<usize> {
         let Expr::Place(Place::Variable(variable)) = expr else { return None };
         match self.cell(*variable) {

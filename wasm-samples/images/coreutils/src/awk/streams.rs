@@ -1,4 +1,4 @@
-//! What awk reads and writes: files, commands and its own streams.
+//! Input and output for awk: files, commands and the standard streams.
 
 use std::fs::{File, OpenOptions};
 use std::io::{self, BufWriter, Read, Write};
@@ -9,21 +9,21 @@ use crate::host::{self, Input, Output, Pipe, PipeReader, PipeWriter, Process};
 
 const CHUNK_BYTES: usize = 32 << 10;
 
-/// What ends a record.
+/// A record separator.
 pub enum Separator {
     Byte(u8),
-    /// Empty lines.
+    /// One or more blank lines.
     Paragraph,
     Pattern(Regex),
 }
 
-/// Records of one input.
+/// Reads records from a file or command.
 pub struct Reader {
     input: Box<dyn Read>,
     buffer: Vec<u8>,
     start: usize,
     is_over: bool,
-    /// The command that writes it.
+    /// The process that produces the input, if any.
     process: Option<Process>,
 }
 
@@ -32,7 +32,7 @@ impl Reader {
         Self { input, buffer: Vec::new(), start: 0, is_over: false, process }
     }
 
-    /// `-` is the standard input.
+    /// Opens a file, or stdin for `-`.
     pub fn file(name: &str) -> io::Result<Self> {
         let is_standard = ["-", "/dev/stdin"].contains(&name);
         Ok(Self::new(if is_standard { Box::new(io::stdin()) } else { Box::new(File::open(name)?) }, None))
@@ -45,7 +45,7 @@ impl Reader {
         Ok(Self::new(Box::new(reader), Some(process)))
     }
 
-    /// The next record; nothing at the end. `output` is flushed before this may have to wait.
+    /// Reads the next record, or `None` at EOF. Flushes `output` before blocking.
     pub fn record(&mut self, separator: &Separator, output: &mut impl Write) -> io::Result<Option<String>> {
         if matches!(separator, Separator::Paragraph) {
             while self.has_byte(output)? && self.buffer[self.start] == b'\n' {
@@ -75,7 +75,7 @@ impl Reader {
         }
     }
 
-    /// Where a record ends, and where the next one begins, if that is known already.
+    /// Returns the end of the current record and the start of the next, or `None` if more input is needed.
     fn end(&self, rest: &[u8], looked: usize, separator: &Separator) -> Option<(usize, usize)> {
         match separator {
             Separator::Byte(byte) => {
@@ -89,7 +89,7 @@ impl Reader {
             Separator::Pattern(pattern) => {
                 let text = String::from_utf8_lossy(rest);
                 let found = pattern.find(&text).filter(|found| !found.is_empty())?;
-                // More of it may follow.
+                // A match at the end of the buffer may continue in the next read.
                 (found.end() < text.len() || self.is_over).then_some((found.start(), found.end()))
             }
         }
@@ -113,14 +113,14 @@ impl Reader {
         Ok(())
     }
 
-    /// The exit code of a command, or zero.
+    /// Closes the input. Returns the command's exit code, or 0 for a file.
     pub fn close(self) -> u8 {
         drop(self.input);
         self.process.as_ref().map_or(0, host::wait)
     }
 }
 
-/// Something that `print` writes to.
+/// A destination for redirected `print` output.
 pub enum Writer {
     Errors,
     File(BufWriter<File>),
@@ -146,7 +146,7 @@ impl Writer {
         Ok(Self::Command(BufWriter::new(writer), process))
     }
 
-    /// Writes what is left, and waits for a command; its exit code.
+    /// Flushes and closes the output. Returns the command's exit code, or 0 for a file.
     pub fn close(mut self) -> io::Result<u8> {
         self.flush()?;
         match self {

@@ -1,4 +1,4 @@
-//! Programs of awk as trees. Variables have numbers in place of their names.
+//! The awk syntax tree. Variables are resolved to indices.
 
 use std::rc::Rc;
 
@@ -7,7 +7,7 @@ pub struct Program {
     pub rules: Vec<Rule>,
     pub end: Vec<Block>,
     pub functions: Vec<Function>,
-    /// The names of the variables, by their numbers.
+    /// Global variable names, by index.
     pub globals: Vec<String>,
 }
 
@@ -15,14 +15,14 @@ pub type Block = Vec<Statement>;
 
 pub struct Rule {
     pub pattern: Pattern,
-    /// None prints the record.
+    /// `None` is the default action, which prints the record.
     pub action: Option<Block>,
 }
 
 pub enum Pattern {
     Always,
     If(Expr),
-    /// From a record for which the first holds to one for which the second does.
+    /// Matches from a record that satisfies the first expression through one that satisfies the second.
     Range(Expr, Expr),
 }
 
@@ -30,7 +30,7 @@ pub enum Pattern {
 pub struct Function {
     pub name: String,
     pub parameters: usize,
-    /// None while it was only called.
+    /// `None` until the function's definition is parsed.
     pub body: Option<Rc<Block>>,
 }
 
@@ -50,11 +50,11 @@ pub enum Statement {
     NextFile,
     Exit(Option<Expr>),
     Return(Option<Expr>),
-    /// An element, or the whole array.
+    /// Deletes one element or the whole array.
     Delete(Variable, Option<Vec<Expr>>),
 }
 
-/// Where `print` writes to.
+/// An output redirection.
 pub enum Target {
     File(Expr),
     Append(Expr),
@@ -64,11 +64,11 @@ pub enum Target {
 #[derive(Clone, Copy, PartialEq, Debug)]
 pub enum Variable {
     Global(usize),
-    /// Of the function that runs.
+    /// An index into the current call frame.
     Local(usize),
 }
 
-/// What can be assigned to.
+/// An lvalue.
 pub enum Place {
     Variable(Variable),
     Element(Variable, Vec<Expr>),
@@ -78,13 +78,13 @@ pub enum Place {
 pub enum Expr {
     Number(f64),
     Text(Rc<str>),
-    /// Alone it asks whether the record fits.
+    /// A regex literal. As a standalone expression, it matches against `$0`.
     Regex(Rc<str>),
     Place(Place),
     Assign(Place, Box<Expr>),
-    /// `+=` and its like.
+    /// A compound assignment such as `+=`.
     Change(Place, Operator, Box<Expr>),
-    /// `++` and `--`; whether the value is that before.
+    /// `++` or `--`. The flag is set for the postfix form.
     Step(Place, f64, bool),
     Not(Box<Expr>),
     Minus(Box<Expr>),
@@ -95,13 +95,13 @@ pub enum Expr {
     And(Box<Expr>, Box<Expr>),
     Or(Box<Expr>, Box<Expr>),
     If(Box<Expr>, Box<Expr>, Box<Expr>),
-    /// Whether a text fits a pattern, or does not.
+    /// `~`, or `!~` if the flag is set.
     Match(Box<Expr>, Box<Expr>, bool),
     In(Vec<Expr>, Variable),
     Call(usize, Vec<Expr>),
     Builtin(&'static str, Vec<Expr>),
     GetLine(Source, Option<Place>),
-    /// What stood in parentheses.
+    /// A parenthesized expression.
     Group(Box<Expr>),
 }
 

@@ -1,4 +1,4 @@
-//! Values of awk: numbers, texts, and input that counts as the number that it looks like.
+//! Awk values: numbers, strings and numeric strings.
 
 use std::cell::RefCell;
 use std::cmp::Ordering;
@@ -8,7 +8,7 @@ use std::rc::Rc;
 
 #[derive(Debug, Clone, Default)]
 pub enum Value {
-    /// Of a variable that was never set: zero and nothing.
+    /// An uninitialized value, equal to both 0 and the empty string.
     #[default]
     None,
     Number(f64),
@@ -17,7 +17,7 @@ pub enum Value {
     Numeric(Rc<str>, f64),
 }
 
-/// An array. Its elements have the order in which they came.
+/// An associative array that iterates in insertion order.
 #[derive(Debug, Default)]
 pub struct Array {
     elements: HashMap<Rc<str>, (u64, Value)>,
@@ -26,7 +26,7 @@ pub struct Array {
 
 pub type ArrayRef = Rc<RefCell<Array>>;
 
-/// How long the number is that a text begins with.
+/// Returns the length of the numeric prefix of `text`.
 pub fn number_length(text: &str) -> usize {
     let bytes = text.as_bytes();
     let digits = |from: usize| bytes[from..].iter().take_while(|byte| byte.is_ascii_digit()).count();
@@ -51,7 +51,7 @@ pub fn number_length(text: &str) -> usize {
     end
 }
 
-/// The number that a text begins with, or zero.
+/// Parses the numeric prefix of `text`, or returns 0.
 fn number_of(text: &str) -> f64 {
     let text = text.trim_start();
     text[..number_length(text)].parse().unwrap_or(0.0)
@@ -62,7 +62,7 @@ impl Value {
         Self::Text(text.into())
     }
 
-    /// What comes from outside.
+    /// Creates a value from external input, detecting numeric strings.
     pub fn input(text: &str) -> Self {
         let inner = text.trim();
         match !inner.is_empty() && number_length(inner) == inner.len() {
@@ -79,7 +79,7 @@ impl Value {
         }
     }
 
-    /// The text; `format` is for numbers that are not whole.
+    /// Converts to a string, using `format` for non-integer numbers.
     pub fn to_text(&self, format: &str) -> Rc<str> {
         match self {
             Self::None => "".into(),
@@ -99,7 +99,7 @@ impl Value {
         }
     }
 
-    /// As numbers where both are some, else as texts.
+    /// Compares numerically if both values are numeric, and as strings otherwise.
     pub fn compare(&self, other: &Self, format: &str) -> Option<Ordering> {
         match (self, other) {
             (Self::Text(_), _) | (_, Self::Text(_)) => Some(self.to_text(format).cmp(&other.to_text(format))),
@@ -142,23 +142,23 @@ impl Array {
     }
 }
 
-/// A number by a single conversion of C for a `double`, such as `%.6g`.
+/// Formats a float with a single C conversion such as `%.6g`.
 pub fn formatted(format: &str, number: f64) -> String {
     if !is_conversion(format, "eEfFgGaA") {
         return number.to_string();
     }
-    // SAFETY: the format was checked: it takes one `double`.
+    // SAFETY: the format was validated to take exactly one `double`.
     print(format, |buffer, size, format| unsafe { libc::snprintf(buffer, size, format, number) })
 }
 
-/// The same for a whole number and `%d`, `%i`, `%o`, `%x`, `%X` or `%u`.
+/// Formats an integer with `%d`, `%i`, `%o`, `%x`, `%X` or `%u`.
 pub fn formatted_whole(format: &str, number: i64) -> String {
     let Some((flags, letter)) =
         format.split_at_checked(format.len() - 1).filter(|_| is_conversion(format, "dioxXu"))
     else {
         return number.to_string();
     };
-    // SAFETY: the format was checked: it takes one `long long`.
+    // SAFETY: the format was validated to take exactly one `long long`.
     print(&format!("{flags}ll{letter}"), |buffer, size, format| unsafe {
         libc::snprintf(buffer, size, format, number)
     })

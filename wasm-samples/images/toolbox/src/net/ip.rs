@@ -1,11 +1,11 @@
-//! `ip`: the pod's addresses, under the names that its devices would have on Linux. Nothing can be changed: no guest has
-//! the right to, whatever its pod says.
+//! `ip`: shows the pod's addresses with Linux device names. It is read-only, regardless of the pod's security
+//! context.
 
 use super::{dotted, lookup};
 use crate::Outcome;
 use crate::io::Io;
 
-/// `ip [-4] addr|link|route [show [[dev] DEVICE]]`; words may be cut short.
+/// `ip [-4] addr|link|route [show [[dev] DEVICE]]`. Keywords can be abbreviated.
 pub fn ip(args: &[String], io: &mut Io) -> Outcome {
     let words: Vec<&str> =
         args.iter().map(String::as_str).filter(|word| !["-4", "dev"].contains(word)).collect();

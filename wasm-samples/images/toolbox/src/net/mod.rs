@@ -1,10 +1,10 @@
-//! The network, and the sockets that its tools share.
+//! Network tools and shared socket helpers.
 //!
-//! | module | tools |
+//! | Module | Tools |
 //! |---|---|
-//! | [`wget`] | `wget`, over the host's HTTP and TLS |
+//! | [`wget`] | `wget`, using the host's HTTP client |
 //! | [`nc`] | `nc` |
-//! | [`names`] | `dig`, `nslookup`, `getent`, which ask by [`resolver`] |
+//! | [`names`] | `dig` and `nslookup`, using [`resolver`]; `getent` |
 //! | [`ip`] | `ip` |
 
 pub mod ip;
@@ -24,12 +24,12 @@ use wasip2::sockets::tcp_create_socket::create_tcp_socket;
 use wasip2::sockets::udp::{IncomingDatagramStream, OutgoingDatagram, OutgoingDatagramStream, UdpSocket};
 use wasip2::sockets::udp_create_socket::create_udp_socket;
 
-/// Bytes that are read at a time.
+/// Read buffer size.
 const CHUNK_BYTES: u64 = 32 << 10;
-/// Bytes that a stream takes in one call.
+/// Maximum size of one blocking WASI write.
 const WRITE_BYTES: usize = 4096;
 
-/// A connection. Its parts must be dropped before its socket.
+/// A TCP connection. The streams must be dropped before the socket.
 struct Connection {
     input: InputStream,
     output: OutputStream,
@@ -61,12 +61,12 @@ fn at(address: Address, port: u16) -> IpSocketAddress {
     IpSocketAddress::Ipv4(Ipv4SocketAddress { port, address })
 }
 
-/// Waits for something, for so many seconds at most if a limit is given.
+/// Waits for a pollable, with an optional timeout in seconds.
 fn wait(for_what: &Pollable, limit_s: Option<u64>) -> Result<(), String> {
     wait_for_any(&[for_what], limit_s).map(drop)
 }
 
-/// The same for several things; the indexes of those that are ready.
+/// Waits for any of several pollables and returns the indices of the ready ones.
 fn wait_for_any(all: &[&Pollable], limit_s: Option<u64>) -> Result<Vec<u32>, String> {
     let timer = limit_s.map(|limit_s| subscribe_duration(limit_s.saturating_mul(1_000_000_000)));
     let mut ready = poll(&all.iter().copied().chain(&timer).collect::<Vec<_>>());
@@ -99,7 +99,7 @@ impl Connection {
     }
 }
 
-/// A UDP socket. Its parts must be dropped before it.
+/// A UDP socket. The streams must be dropped before the socket.
 struct Datagrams {
     incoming: IncomingDatagramStream,
     outgoing: OutgoingDatagramStream,
@@ -107,7 +107,7 @@ struct Datagrams {
 }
 
 impl Datagrams {
-    /// At a port of the pod; 0 is any that is free.
+    /// Binds to `port`, or to an ephemeral port if it is 0.
     fn bind(port: u16) -> Result<Self, ErrorCode> {
         let socket = create_udp_socket(IpAddressFamily::Ipv4)?;
         socket.start_bind(&instance_network(), at((0, 0, 0, 0), port))?;

@@ -1,4 +1,4 @@
-//! Names: `dig` and `nslookup` ask a name server, `getent` asks as programs do.
+//! Name lookup tools. `dig` and `nslookup` query a DNS server directly, and `getent` uses the WASI resolver.
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
@@ -10,7 +10,7 @@ use super::{dotted, lookup, seconds};
 use crate::Outcome;
 use crate::io::Io;
 
-/// The types of records that can be asked for, by name (RFC 1035, 2782, 3596).
+/// Supported record types (RFC 1035, 2782, 3596).
 const TYPES: [(&str, TYPE); 9] = [
     ("A", TYPE::A),
     ("AAAA", TYPE::AAAA),
@@ -22,12 +22,12 @@ const TYPES: [(&str, TYPE); 9] = [
     ("SRV", TYPE::SRV),
     ("TXT", TYPE::TXT),
 ];
-/// The parts of an answer that `dig` shows, by the names of their options.
+/// The sections of `dig` output, by option name.
 const SECTIONS: [&str; 7] = ["cmd", "comments", "question", "answer", "authority", "additional", "stats"];
-/// With which `dig` ends when no server answers.
+/// The exit code of `dig` when no server responds.
 const NO_REPLY: u8 = 9;
 
-/// What `dig` is asked for.
+/// Parsed `dig` options.
 struct Dig {
     resolver: Resolver,
     name: Option<String>,
@@ -36,8 +36,10 @@ struct Dig {
     sections: Vec<&'static str>,
 }
 
-/// `dig [@SERVER] [-p PORT] [-t TYPE] NAME|-x ADDRESS [TYPE] [+OPTION…]`, with the options `tcp`, `search`, `short`, `all`
-/// and those of [`SECTIONS`], which `no` negates, and `time=SECONDS` and `tries=NUMBER`.
+/// `dig [@SERVER] [-p PORT] [-t TYPE] NAME|-x ADDRESS [TYPE] [+OPTION…]`
+///
+/// Supports `+time=SECONDS`, `+tries=NUMBER` and the flags `+tcp`, `+search`, `+short`, `+all` and
+/// [`SECTIONS`]. A `no` prefix negates a flag.
 pub fn dig(args: &[String], io: &mut Io) -> Outcome {
     let dig = Dig::new(args)?;
     let name = dig.name.as_deref().ok_or("a name is missing")?;
@@ -245,7 +247,7 @@ fn status(code: RCODE) -> &'static str {
     }
 }
 
-/// The name whose PTR record tells the name of an address.
+/// Returns the reverse lookup (PTR) name for an address.
 fn reverse_name(address: IpAddr) -> String {
     match address {
         IpAddr::V4(address) => format!("{}.in-addr.arpa.", Ipv4Addr::from(address.to_bits().swap_bytes())),
@@ -256,7 +258,7 @@ fn reverse_name(address: IpAddr) -> String {
     }
 }
 
-/// A record as zone files have it (RFC 1035, section 5.1).
+/// Formats a record in zone file syntax (RFC 1035, section 5.1).
 fn master_file_line(record: &ResourceRecord<'_>) -> String {
     let ResourceRecord { name, ttl, rdata, .. } = record;
     format!("{name}. {ttl}\tIN\t{}\t{}", type_name(rdata.type_code()), data(rdata))

@@ -1,4 +1,4 @@
-//! `nc`: the standard streams, joined to a connection or to datagrams.
+//! `nc`: connects stdin and stdout to a TCP or UDP socket.
 
 use std::io::{IsTerminal as _, Read as _, Write as _};
 
@@ -11,13 +11,13 @@ use super::{CHUNK_BYTES, Connection, Datagrams, at, connect, lookup, seconds, wa
 use crate::Outcome;
 use crate::io::{Input, Io};
 
-/// Bytes of a datagram that `nc -u` sends.
+/// Maximum size of a datagram sent by `nc -u`.
 const DATAGRAM_BYTES: usize = 1400;
 
-/// What `nc` is asked for.
+/// Parsed `nc` options.
 #[derive(Default)]
 struct Options<'a> {
-    /// Those that take no value.
+    /// Options without a value.
     letters: String,
     limit_s: Option<u64>,
     /// Host and port.
@@ -33,7 +33,7 @@ impl<'a> Options<'a> {
                 continue;
             };
             let (letters, valued) = flags.split_at(flags.find(['w', 'p']).unwrap_or(flags.len()));
-            // Names of addresses are never asked for, with `-n` or without.
+            // `-n` has no effect, because reverse lookups are never performed.
             if let Some(other) = letters.chars().find(|letter| !"lntuvz".contains(*letter)) {
                 return Err(format!("invalid option -- '{other}'"));
             }
@@ -81,7 +81,7 @@ pub fn nc(args: &[String], io: &mut Io) -> Outcome {
     Ok(0)
 }
 
-/// Sends the input as datagrams, and shows those that come: for `limit_s` seconds after the last, for ever without.
+/// Sends the input as datagrams and prints received ones. `limit_s` is an optional idle timeout.
 fn exchange(host: Option<&str>, port: u16, limit_s: Option<u64>, io: &mut Io) -> Result<(), String> {
     let failed = |code: ErrorCode| format!("port {port}: {code:?}");
     let socket = Datagrams::bind(if host.is_none() { port } else { 0 }).map_err(failed)?;
@@ -100,7 +100,7 @@ fn exchange(host: Option<&str>, port: u16, limit_s: Option<u64>, io: &mut Io) ->
         for datagram in socket.incoming.receive(16).map_err(failed)? {
             io.output.write_all(&datagram.data).map_err(|error| error.to_string())?;
             io.flush();
-            // Whoever listens, answers the first one who comes.
+            // In listen mode, reply to the first sender.
             if remote.is_none() {
                 remote = Some(datagram.remote_address);
                 let mut all = Vec::new();
@@ -114,7 +114,7 @@ fn exchange(host: Option<&str>, port: u16, limit_s: Option<u64>, io: &mut Io) ->
     Ok(())
 }
 
-/// One connection to a port of the pod.
+/// Listens on `port` and accepts one connection.
 fn accept(port: u16) -> Result<Connection, String> {
     let failed = |code: ErrorCode| format!("can't listen on port {port}: {code:?}");
     let listener = create_tcp_socket(IpAddressFamily::Ipv4).map_err(failed)?;
@@ -132,10 +132,9 @@ fn accept(port: u16) -> Result<Connection, String> {
     }
 }
 
-/// Sends the input and shows what comes, at the same time, until the other side is done or nothing has happened for
-/// `limit_s` seconds.
+/// Relays data in both directions until the peer closes the connection or it is idle for `limit_s` seconds.
 fn join(connection: &Connection, limit_s: Option<u64>, is_telnet: bool, io: &mut Io) -> Result<(), String> {
-    // Where that fails, the other side sees the end with the connection.
+    // If the shutdown fails, the peer still sees EOF when the connection closes.
     let half_close = || {
         let _ = connection.socket.shutdown(ShutdownType::Send);
     };
@@ -160,7 +159,7 @@ fn join(connection: &Connection, limit_s: Option<u64>, is_telnet: bool, io: &mut
         };
         if ready.contains(&0) {
             let Ok(bytes) = connection.input.read(CHUNK_BYTES) else {
-                // The other side may still listen. Who types is not kept waiting for that.
+                // The peer may have only half-closed. Send the remaining input, unless stdin is a terminal.
                 let rest = typed.filter(|_| !std::io::stdin().is_terminal());
                 while let Some((input, typing)) = &rest
                     && wait(typing, limit_s).is_ok()
@@ -170,7 +169,7 @@ fn join(connection: &Connection, limit_s: Option<u64>, is_telnet: bool, io: &mut
                 return Ok(());
             };
             if is_telnet {
-                // After the end of the input nobody can be answered.
+                // This fails harmlessly once the write half is shut down.
                 let _ = connection.send(&telnet_refusals(&bytes));
             }
             io.output.write_all(&bytes).map_err(|error| error.to_string())?;
@@ -190,7 +189,7 @@ fn join(connection: &Connection, limit_s: Option<u64>, is_telnet: bool, io: &mut
     }
 }
 
-/// The answers that refuse every option which a Telnet server offers or asks for in `bytes` (RFC 854).
+/// Builds replies that reject every Telnet option negotiated in `bytes` (RFC 854).
 fn telnet_refusals(bytes: &[u8]) -> Vec<u8> {
     const IAC: u8 = 255;
     const DONT: u8 = 254;

@@ -1,4 +1,4 @@
-//! A stub resolver: questions to one name server, by UDP or TCP, with the search list of `/etc/resolv.conf`.
+//! A stub resolver that queries one DNS server over UDP or TCP, using the search list in `/etc/resolv.conf`.
 
 use simple_dns::{CLASS, Name, Packet, PacketFlag, Question, RCODE, TYPE};
 use wasip2::random::random::get_random_u64;
@@ -6,27 +6,27 @@ use wasip2::sockets::network::ErrorCode;
 
 use super::{CHUNK_BYTES, Datagrams, at, connect, lookup, wait};
 
-/// Where name servers listen.
+/// The default DNS port.
 pub const PORT: u16 = 53;
 
-/// Whom to ask, and how.
+/// Resolver configuration.
 pub struct Resolver {
-    /// An address or a name.
+    /// The server's IP address or host name.
     pub server: String,
     pub port: u16,
     pub is_tcp: bool,
-    /// Whether names are completed by `domains`.
+    /// Whether to apply the search list in `domains`.
     pub searches: bool,
     pub domains: Vec<String>,
-    /// With so many dots a name is first tried as it is.
+    /// Names with at least this many dots are tried as absolute names first.
     pub ndots: usize,
-    /// How long one try may take.
+    /// Timeout per attempt, in seconds.
     pub limit_s: u64,
     pub tries: u64,
 }
 
 impl Resolver {
-    /// As resolv.conf(5) says.
+    /// Reads the configuration from `/etc/resolv.conf`.
     pub fn of_container() -> Self {
         let text = std::fs::read_to_string("/etc/resolv.conf").unwrap_or_default();
         let words = |key: &str| {
@@ -48,7 +48,7 @@ impl Resolver {
         }
     }
 
-    /// The server's message about the first completion of `name` that exists, else that about the last.
+    /// Queries each candidate name in turn. Returns the first successful response, or the last response.
     pub fn search(&self, name: &str, kind: TYPE) -> Result<Vec<u8>, String> {
         let mut message = Vec::new();
         for candidate in self.candidates(name) {
@@ -97,7 +97,7 @@ impl Resolver {
             socket.send(server, query).map_err(failed)?;
             while wait(&socket.incoming.subscribe(), Some(self.limit_s)).is_ok() {
                 let datagram = socket.incoming.receive(1).map_err(failed)?.pop();
-                // A message begins with the id of its question.
+                // Accept only a response whose ID matches the query.
                 if let Some(datagram) = datagram.filter(|datagram| datagram.data.starts_with(&query[..2])) {
                     return Ok(datagram.data);
                 }
@@ -106,7 +106,7 @@ impl Resolver {
         Err(format!("{}: timed out", self.server))
     }
 
-    /// Over TCP each message follows its length (RFC 1035, section 4.2.2).
+    /// Queries over TCP, where each message has a length prefix (RFC 1035, section 4.2.2).
     fn ask_by_tcp(&self, query: &[u8]) -> Result<Vec<u8>, String> {
         let connection = connect(&self.server, self.port, Some(self.limit_s))?;
         connection.send(&[&(query.len() as u16).to_be_bytes(), query].concat())?;

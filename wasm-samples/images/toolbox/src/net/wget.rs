@@ -1,4 +1,4 @@
-//! `wget`, over the host's HTTP and TLS.
+//! `wget`, using the host's HTTP client through `wasi:http`.
 
 use std::io::Write as _;
 
@@ -14,12 +14,12 @@ use crate::io::{Io, Output};
 use crate::paths::full;
 use crate::{Outcome, process};
 
-/// Other places that an answer may lead to, one after another.
+/// Maximum number of redirects to follow.
 const REDIRECTS_MAX: usize = 10;
-/// The variable that names the authorities that are believed.
+/// The environment variable that holds the path of the trusted CA bundle.
 const AUTHORITIES: &str = "SSL_CERT_FILE";
 
-/// What `wget` is asked for.
+/// Parsed `wget` options.
 #[derive(Default)]
 struct Options {
     url: String,
@@ -81,7 +81,7 @@ impl Options {
     }
 }
 
-/// Sends a request and waits for the head of its answer.
+/// Sends a request and waits for the response headers.
 fn fetch(options: &Options, url: &str) -> Result<IncomingResponse, String> {
     let (scheme, rest) = url.split_once("://").unwrap_or(("http", url));
     let scheme = match scheme {
@@ -98,7 +98,7 @@ fn fetch(options: &Options, url: &str) -> Result<IncomingResponse, String> {
     for (name, value) in
         own.iter().filter(|(name, _)| !has(name)).cloned().chain(form).chain(options.headers.clone())
     {
-        // The host is said by the URL.
+        // `wasi:http` derives the `Host` header from the URL.
         if !name.eq_ignore_ascii_case("host") {
             headers.append(&name, value.as_bytes()).map_err(|error| format!("{name}: {error}"))?;
         }
@@ -150,7 +150,7 @@ pub fn wget(args: &[String], io: &mut Io) -> Outcome {
     if let Some(file) =
         options.authorities.as_ref().filter(|file| std::env::var(AUTHORITIES).as_ref() != Ok(*file))
     {
-        // The host verifies servers, by what the environment of a program says.
+        // The host reads the CA bundle path from the process environment, so run again with it set.
         let mut environment: Vec<(String, String)> = std::env::vars().collect();
         environment.push((AUTHORITIES.to_owned(), file.clone()));
         let command: Vec<String> = std::iter::once("wget".to_owned()).chain(args.iter().cloned()).collect();
@@ -180,7 +180,7 @@ pub fn wget(args: &[String], io: &mut Io) -> Outcome {
     Err("too many redirections".to_owned())
 }
 
-/// Where a redirection leads.
+/// Resolves a redirect location against the current URL.
 fn joined(url: &str, location: &str) -> String {
     if location.contains("://") {
         return location.to_owned();

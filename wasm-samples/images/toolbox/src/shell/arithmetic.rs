@@ -1,4 +1,4 @@
-//! `$((…))`, `((…))` and `let`: whole numbers of 64 bits, which wrap around.
+//! Shell arithmetic (`$((…))`, `((…))` and `let`) on wrapping 64-bit integers.
 
 use brush_parser::arithmetic;
 use brush_parser::ast::{
@@ -9,11 +9,11 @@ use brush_parser::ast::{
 use super::Shell;
 use crate::io::Io;
 
-/// Values that lead to others: more are taken for a circle.
+/// Maximum depth of variable references. Deeper chains are treated as cycles.
 const DEPTH_MAX: usize = 32;
 
 impl Shell {
-    /// The value of an expression after its own expansion.
+    /// Expands and evaluates an arithmetic expression.
     pub(super) fn calculate(&mut self, source: &str, io: &mut Io) -> Result<i64, String> {
         let text = self.text(source, io)?;
         self.calculated(&text, 0)

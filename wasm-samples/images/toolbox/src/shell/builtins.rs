@@ -1,4 +1,4 @@
-//! Commands that change the shell itself, and some that are too small for a process.
+//! Shell builtins: commands that modify shell state or are too small to justify a process.
 
 use std::rc::Rc;
 
@@ -8,7 +8,7 @@ use crate::host::stop;
 use crate::io::Io;
 use crate::{paths, printf, process, signal};
 
-/// What a shell does itself.
+/// Names of the builtins.
 pub(super) const BUILTINS: [&str; 37] = [
     ".", ":", "[", "break", "cd", "command", "continue", "echo", "eval", "exec", "exit", "export", "false",
     "getopts", "hash", "help", "jobs", "kill", "let", "local", "printf", "pwd", "read", "readonly", "return",
@@ -19,7 +19,7 @@ pub fn is_builtin(name: &str) -> bool {
     BUILTINS.contains(&name)
 }
 
-/// The number that a command was given, if any.
+/// Parses an optional numeric argument.
 fn number(args: &[String]) -> Result<Option<i64>, String> {
     args.first().map(|arg| arg.parse().map_err(|_| format!("{arg}: no number"))).transpose()
 }
@@ -78,7 +78,7 @@ impl Shell {
             },
             "." | "source" => return self.read_file(args, io),
             "exec" => {
-                // Nothing is left to do afterwards.
+                // Emulate `exec` by running the command and then exiting without traps.
                 let code = process::run(args, self.environment(), &self.dir, io);
                 self.traps.exit = None;
                 self.exit = Some(code);
@@ -123,7 +123,7 @@ impl Shell {
         let dir = match args.iter().find(|arg| !matches!(arg.as_str(), "-P" | "-L" | "--")) {
             Some(_) if goes_back => self.get("OLDPWD").ok_or("OLDPWD is not set")?,
             Some(dir) => dir.clone(),
-            // Without a home there is nowhere to go.
+            // If `HOME` is unset, stay in the current directory.
             None => self.get("HOME").unwrap_or_default(),
         };
         let path = paths::resolve(&self.dir, &dir);
@@ -165,7 +165,7 @@ impl Shell {
         }
     }
 
-    /// What a name is, as far as that is known without starting it.
+    /// Describes command names for `type`, `which`, `hash` and `command -v`.
     fn tell(&self, how: &str, names: &[String], io: &mut Io) -> Outcome {
         let mut code = 0;
         for name in names.iter().filter(|name| !name.starts_with('-')) {
@@ -196,7 +196,7 @@ impl Shell {
         Ok(code)
     }
 
-    /// A file of the image that has this name.
+    /// Searches `PATH` for `name` or `name.wasm`.
     fn in_path(&self, name: &str) -> Option<String> {
         let search = self.get("PATH").unwrap_or_else(|| "/usr/local/bin:/usr/bin:/bin".to_owned());
         let dirs: Vec<&str> = if name.contains('/') { vec![""] } else { search.split(':').collect() };
@@ -266,7 +266,7 @@ impl Shell {
         Ok(())
     }
 
-    /// `trap COMMAND SIGNAL…`, of which there are `EXIT` and, when the container stops, `TERM`.
+    /// `trap COMMAND SIGNAL…`. Only `EXIT` and `TERM` (container stop) can fire.
     fn trap(&mut self, args: &[String], io: &mut Io) -> Result<(), String> {
         let args = args.strip_prefix(&["--".to_owned()]).unwrap_or(args);
         let Some((command, signals)) = args.split_first() else {
@@ -286,7 +286,7 @@ impl Shell {
                     self.traps.term =
                         command.clone().map(|command| (command, known.unwrap_or_else(is_stopping)));
                 }
-                // Nobody sends these to a program here.
+                // Accepted for compatibility. These traps never fire.
                 "INT" | "2" | "HUP" | "1" | "QUIT" | "3" | "PIPE" | "13" | "USR1" | "USR2" => {}
                 other => return Err(format!("{other}: invalid signal")),
             }
@@ -294,7 +294,7 @@ impl Shell {
         Ok(())
     }
 
-    /// `wait [PROCESS…]`; ends early when the container is to stop and somebody wants to know.
+    /// `wait [PROCESS…]`. Returns early if a `TERM` trap fires.
     fn wait_for(&mut self, ids: &[String], io: &mut Io) -> u8 {
         const STOPPED: u8 = 143;
         while ids.is_empty() && !self.jobs.is_empty() {
@@ -319,7 +319,7 @@ impl Shell {
         code
     }
 
-    /// Waits for a job and forgets it; its exit code, or nothing if the container is to stop first.
+    /// Waits for a job and removes it. Returns its exit code, or `None` if a `TERM` trap fires first.
     fn end_of(&mut self, place: usize, io: &mut Io) -> Option<u8> {
         if let Some((_, stop)) = &self.traps.term
             && !process::wait_or(&self.jobs[place].process, stop)
@@ -331,14 +331,14 @@ impl Shell {
         Some(process::wait(&self.jobs.remove(place).process))
     }
 
-    /// `%N` is a job for it.
+    /// `kill`, with support for `%N` job IDs.
     fn kill(&mut self, args: &[String], io: &mut Io) -> Outcome {
         let jobs: Vec<u32> = self.jobs.iter().map(|job| job.process.id()).collect();
         signal::kill(args, io, |number| jobs.get(number.checked_sub(1)?).copied())
     }
 }
 
-/// A text as a word of the shell's language.
+/// Quotes `text` as a single shell word.
 fn quoted(text: &str) -> String {
     format!("'{}'", text.replace('\'', "'\\''"))
 }

@@ -1,4 +1,4 @@
-//! What the words of a command stand for when it runs.
+//! Word expansion.
 
 use brush_parser::ParserOptions;
 use brush_parser::ast::Word;
@@ -13,12 +13,12 @@ use super::test::MATCHES;
 use crate::io::Io;
 use crate::{accounts, paths};
 
-/// A part of a word after its expansion.
+/// An expanded part of a word.
 struct Piece {
     text: String,
-    /// Outside of quotes it may be a pattern.
+    /// Quoted text is never treated as a pattern.
     quoted: bool,
-    /// Only what is expanded outside of quotes is split.
+    /// Whether field splitting applies, which is true only for unquoted expansions.
     splits: bool,
 }
 
@@ -36,14 +36,14 @@ impl Piece {
     }
 }
 
-/// A word that a command gets, as far as it is known.
+/// A command argument under construction.
 #[derive(Default)]
 struct Field {
     text: String,
     pattern: Pattern,
-    /// Whether there is one, though it may be empty.
+    /// Whether the field is kept, even if it is empty.
     exists: bool,
-    /// Whether it may stand for names of files.
+    /// Whether pathname expansion applies.
     is_pattern: bool,
 }
 
@@ -67,7 +67,7 @@ fn is_all_args(piece: &WordPiece) -> bool {
 }
 
 impl Shell {
-    /// The words that a command gets: each may become none or several.
+    /// Expands words into arguments. Each word yields zero or more fields.
     pub(super) fn expand(&mut self, words: &[&Word], io: &mut Io) -> Result<Vec<String>, String> {
         let mut all = Vec::new();
         for word in words {
@@ -92,7 +92,7 @@ impl Shell {
     }
 
     fn add(&mut self, piece: &WordPiece, fields: &mut Vec<Field>, io: &mut Io) -> Result<(), String> {
-        // "$@" is every argument by itself, with what stands before the first and behind the last.
+        // "$@" yields one field per argument. Surrounding text joins the first and last fields.
         if let WordPiece::DoubleQuotedSequence(inner) = piece
             && inner.iter().any(|one| is_all_args(&one.piece))
         {
@@ -141,7 +141,7 @@ impl Shell {
             }
             fields.last_mut().into_iter().for_each(|field| field.push(word, false));
             if let Some(last) = last {
-                // Of separators that are no blanks, each ends a word, also an empty one.
+                // Each non-whitespace separator terminates a field, even an empty one.
                 if !is_blank(last) {
                     fields.last_mut().into_iter().for_each(|field| field.exists = true);
                     fields.push(Field::default());
@@ -149,7 +149,7 @@ impl Shell {
                 was_separator = true;
             }
         }
-        // What follows is another word.
+        // Trailing whitespace starts a new field.
         if was_separator
             && text.ends_with(|c| separators.contains(c) && is_blank(c))
             && fields.last().is_some_and(|field| field.exists)
@@ -158,20 +158,20 @@ impl Shell {
         }
     }
 
-    /// A word that stays one, as a value or the name of a file.
+    /// Expands a word without field splitting, as in assignments and redirections.
     pub(super) fn text(&mut self, word: &str, io: &mut Io) -> Result<String, String> {
         let pieces = self.parsed(word)?;
         pieces.iter().map(|piece| Ok(self.piece(&piece.piece, false, io)?.text)).collect()
     }
 
-    /// A here document.
+    /// Expands a here document.
     pub(super) fn document(&mut self, text: &str, io: &mut Io) -> Result<String, String> {
         let pieces =
             word::parse_heredoc(text, &ParserOptions::default()).map_err(|error| error.to_string())?;
         pieces.iter().map(|piece| Ok(self.piece(&piece.piece, true, io)?.text)).collect()
     }
 
-    /// A word that texts are to fit.
+    /// Expands a word into a pattern.
     pub(super) fn pattern(&mut self, word: &str, io: &mut Io) -> Result<Pattern, String> {
         let mut pattern = Pattern::default();
         for piece in self.parsed(word)? {
@@ -220,13 +220,13 @@ impl Shell {
         })
     }
 
-    /// The name of a parameter, or for `${!NAME}` the one that its value is.
+    /// Returns a parameter's name, resolving `${!NAME}` indirection.
     fn named(&self, parameter: &Parameter, indirect: bool) -> Result<String, String> {
         let name = match parameter {
             Parameter::Positional(number) => number.to_string(),
             Parameter::Named(name) => name.clone(),
             Parameter::Special(special) => special.to_string(),
-            // What `=~` has found.
+            // The capture groups of `=~`.
             Parameter::NamedWithIndex { name, index } if name == MATCHES => format!("{name}[{index}]"),
             _ => return Err("arrays are not available".to_owned()),
         };
@@ -246,7 +246,7 @@ impl Shell {
         }
     }
 
-    /// Whether a parameter has a value that counts.
+    /// Returns a parameter's value, or `None` if it is unset (or empty, for the `:` forms).
     fn tested(&self, name: &str, test: &ParameterTestType) -> Option<String> {
         let counts = |value: &String| matches!(test, ParameterTestType::Unset) || !value.is_empty();
         self.get(name).filter(counts)
@@ -256,7 +256,7 @@ impl Shell {
         word.map_or(Ok(String::new()), |word| self.text(word, io))
     }
 
-    /// What `${…}` stands for.
+    /// Expands `${…}`.
     fn parameter(&mut self, expression: &ParameterExpr, io: &mut Io) -> Result<String, String> {
         use ParameterExpr as Expr;
         Ok(match expression {
@@ -283,7 +283,7 @@ impl Shell {
                 match self.tested(&name, test_type) {
                     Some(value) => value,
                     None => {
-                        // Who types commands may go on.
+                        // An interactive shell does not exit.
                         if !self.has_user {
                             self.exit = Some(2);
                         }
@@ -349,7 +349,7 @@ impl Shell {
         })
     }
 
-    /// A value without the shortest or longest beginning or end that fits a pattern.
+    /// Removes the shortest or longest prefix or suffix that matches a pattern.
     fn without(
         &mut self,
         parameter: &Parameter,
@@ -371,7 +371,7 @@ impl Shell {
         Ok(found.unwrap_or(value))
     }
 
-    /// The files that a pattern fits, each directory on the way by its own part of it.
+    /// Performs pathname expansion, one path component at a time.
     fn matching(&self, pattern: &Pattern) -> Vec<String> {
         let mut parts = pattern.parts();
         let is_absolute = parts.first().is_some_and(Pattern::is_empty) && parts.len() > 1;
@@ -402,7 +402,7 @@ impl Shell {
     }
 }
 
-/// Whether a change applies to all letters.
+/// Returns whether a case modification has no pattern and therefore applies to all characters.
 fn is_empty(pattern: &Option<String>) -> bool {
     pattern.as_ref().is_none_or(String::is_empty)
 }
@@ -416,7 +416,7 @@ fn replaced(value: &str, pattern: &Pattern, replacement: &str, kind: &SubstringM
             SubstringMatchKind::Suffix => pattern.fits(&value[at..]),
             _ => true,
         };
-        // The longest one.
+        // Use the longest match.
         let end = ends(at).filter(|end| *end > at && is_wanted && pattern.fits(&value[at..*end])).last();
         match end {
             Some(end) => {

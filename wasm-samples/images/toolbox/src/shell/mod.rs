@@ -1,8 +1,8 @@
-//! `sh`: the language of POSIX, and of bash what scripts for containers use: functions with `local`, `[[`, `((`, here
-//! strings, `$RANDOM`. Its grammar is `brush-parser`'s; what commands mean is here.
+//! `sh`: a POSIX shell with the bash extensions common in container scripts: `local`, `[[`, `((`, here
+//! strings and `$RANDOM`. `brush-parser` parses scripts, and this module executes them.
 //!
-//! There is no `fork`. Another process of this program does what a part of a pipe, `$(…)` or `&` needs a shell for:
-//! [`state`] hands it everything that this one knows.
+//! WASI has no `fork`. Pipeline stages, `$(…)` and background jobs run in a new shell process, which receives
+//! the serialized [`state`] of its parent.
 
 mod arithmetic;
 mod builtins;
@@ -30,62 +30,62 @@ use crate::{accounts, paths, signal};
 pub use pattern::Pattern;
 pub use settings::columns;
 
-/// Where commands are looked for if nobody says.
+/// The default `PATH`.
 const PATH_DEFAULT: &str = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin";
 
-/// What a shell knows.
+/// The state of a shell.
 pub struct Shell {
     /// The working directory.
     pub dir: String,
-    /// Set once the shell is to end.
+    /// The exit code, set when the shell must exit.
     pub exit: Option<u8>,
     variables: BTreeMap<String, Variable>,
     functions: BTreeMap<String, Function>,
-    /// What variables were before functions that run made them their own, the innermost last.
+    /// Variables shadowed by `local`, per function call. The innermost call is last.
     locals: Vec<BTreeMap<String, Option<Variable>>>,
     args: Vec<String>,
     name: String,
     status: u8,
     options: Options,
-    /// Commands around this one whose failure is a condition.
+    /// Number of enclosing conditions. `set -e` is suspended while it is nonzero.
     conditions: usize,
-    /// Whether somebody types the commands.
+    /// Whether commands are read from a terminal.
     has_user: bool,
     leaving: Option<Leaving>,
-    /// The text that commands are from.
+    /// The script being executed.
     source: Rc<Source>,
     jobs: Vec<Job>,
     last_job: Option<u32>,
     traps: Traps,
-    /// Streams that `exec` has led elsewhere, until everybody around it knows.
+    /// Redirections made by `exec`, held until they have propagated to all enclosing commands.
     lasting: Option<Io>,
     options_read: read::Progress,
     begun: Instant,
 }
 
-/// `set`
+/// Options controlled by `set`.
 #[derive(Clone, Copy, Default)]
 struct Options {
-    /// `-e`: ends with the first command that fails and is no condition.
+    /// `-e`: exit when a command fails outside a condition.
     errexit: bool,
-    /// `-x`: shows commands before they run.
+    /// `-x`: print commands before running them.
     xtrace: bool,
-    /// `-u`: variables that are not set are errors.
+    /// `-u`: treat unset variables as errors.
     nounset: bool,
-    /// `-f`: patterns are no names of files.
+    /// `-f`: disable pathname expansion.
     noglob: bool,
-    /// `-a`: variables are exported when they are set.
+    /// `-a`: export variables on assignment.
     allexport: bool,
-    /// `-o pipefail`: a pipe fails with any of its parts.
+    /// `-o pipefail`: fail a pipeline if any stage fails.
     pipefail: bool,
 }
 
-/// Why the commands that follow are left out.
+/// A pending `break`, `continue` or `return`.
 #[derive(Clone, Copy, PartialEq)]
 enum Leaving {
-    /// Loops to leave, and whether the last of them goes on.
+    /// The number of loops to unwind, and whether the outermost one continues.
     Loops { count: usize, goes_on: bool },
-    /// A function, or a file that was read.
+    /// A return from a function or sourced file.
     Function,
 }
 
@@ -98,36 +98,36 @@ struct Variable {
 
 #[derive(Clone)]
 struct Function {
-    /// The text that it is from, and the number of its definition there.
+    /// The script that defines the function. `number` is the definition's node index.
     source: Rc<Source>,
     number: usize,
 }
 
-/// A text, and the commands in it.
+/// A script and its syntax tree.
 struct Source {
     text: String,
     program: ast::Program,
 }
 
-/// A process in the background.
+/// A background process.
 struct Job {
     process: Process,
     command: String,
 }
 
-/// What happens when something else does.
+/// Handlers registered with `trap`.
 #[derive(Default)]
 struct Traps {
     exit: Option<String>,
-    /// When the container is to stop; with when that is. An empty command ignores it.
+    /// The `TERM` handler and the stop notification that triggers it. An empty command ignores the signal.
     term: Option<(String, Rc<Pollable>)>,
-    /// It has been asked to.
+    /// Whether a stop request is pending.
     is_stopped: bool,
 }
 
-/// Why text is no program.
+/// A failure to parse a script.
 enum Wrong {
-    /// More lines may make it one.
+    /// More input may complete the script.
     Incomplete(String),
     Syntax(String),
 }
@@ -153,7 +153,7 @@ impl Source {
     }
 }
 
-/// How this program was called, if it was as a shell.
+/// Returns `argv[0]` if it names a shell, and `sh` otherwise.
 fn own_name() -> String {
     let is_shell = |word: &String| matches!(word.rsplit('/').next(), Some("sh" | "ash" | "bash"));
     std::env::args().next().filter(is_shell).unwrap_or_else(|| "sh".to_owned())
@@ -165,13 +165,13 @@ impl Shell {
         let dir = std::env::var("PWD").ok().filter(|dir| dir.starts_with('/'));
         let mut variables: BTreeMap<_, _> =
             std::env::vars().map(|(name, value)| (name, variable(value))).collect();
-        // As container runtimes set it: what passwd says, else the root.
+        // Like container runtimes, default `HOME` to the passwd entry, or to `/`.
         variables.entry("HOME".to_owned()).or_insert_with(|| {
             let home = accounts::home(None).filter(|home| paths::is_dir(home));
             variable(home.unwrap_or_else(|| "/".to_owned()))
         });
         variables.entry("PATH".to_owned()).or_insert_with(|| variable(PATH_DEFAULT.to_owned()));
-        // Whoever changes these puts them back later.
+        // Always set these, because scripts save and restore them.
         for (name, value) in [("OPTIND", "1"), ("IFS", " \t\n")] {
             let own = Variable { value: value.to_owned(), exported: false, readonly: false };
             variables.insert(name.to_owned(), own);
@@ -199,7 +199,7 @@ impl Shell {
         }
     }
 
-    /// A subshell of the same process: it begins with what this one knows.
+    /// Creates an in-process subshell with a copy of this shell's state.
     fn copy(&self) -> Self {
         Self {
             dir: self.dir.clone(),
@@ -223,7 +223,7 @@ impl Shell {
             "?" => Some(self.status.to_string()),
             "#" => Some(self.args.len().to_string()),
             "@" => Some(self.args.join(" ")),
-            // By the first separator, if there is one.
+            // Join with the first character of `IFS`, if any.
             "*" => {
                 let separators = self.get("IFS").unwrap_or_else(|| " ".to_owned());
                 Some(self.args.join(&separators.chars().take(1).collect::<String>()))
@@ -258,18 +258,18 @@ impl Shell {
         self.variables.insert(name.to_owned(), variable);
     }
 
-    /// What commands are given.
+    /// Returns the exported variables.
     pub fn environment(&self) -> Vec<(String, String)> {
         let exported = self.variables.iter().filter(|(_, variable)| variable.exported);
         exported.map(|(name, variable)| (name.clone(), variable.value.clone())).collect()
     }
 
-    /// An error begins with `$0`: the script, or how the shell was called.
+    /// Prints an error prefixed with `$0`.
     fn complain(&self, why: &str, io: &mut Io) {
         io.complain(&format!("{}: {why}", self.name));
     }
 
-    /// Runs a text; its last exit code.
+    /// Runs a script and returns its last exit code.
     fn run(&mut self, text: &str, io: &mut Io) -> Result<u8, Wrong> {
         let source = Source::new(text)?;
         self.run_source(&source, io);
@@ -288,7 +288,7 @@ impl Shell {
         self.source = outer;
     }
 
-    /// Runs a text that must be complete; its last exit code.
+    /// Like [`Self::run`], but prints parse errors and returns 2 for them.
     fn run_whole(&mut self, text: &str, io: &mut Io) -> u8 {
         match self.run(text, io) {
             Ok(status) => status,
@@ -300,7 +300,7 @@ impl Shell {
         }
     }
 
-    /// Lines, until they end or the shell does.
+    /// Reads and runs commands until EOF or `exit`.
     fn interact(&mut self, io: &mut Io) -> u8 {
         let has_user = matches!(io.input, Input::Standard) && std::io::stdin().is_terminal();
         self.has_user = has_user;
@@ -317,7 +317,7 @@ impl Shell {
                 }
                 break;
             }
-            // A line that goes on in the next.
+            // Line continuation.
             if text.ends_with("\\\n") {
                 continue;
             }
@@ -338,7 +338,7 @@ impl Shell {
         self.exit.unwrap_or(self.status)
     }
 
-    /// What has to happen before the shell ends with `code`.
+    /// Runs the `EXIT` trap and returns the final exit code.
     fn end(&mut self, code: u8, io: &mut Io) -> u8 {
         let Some(trap) = self.traps.exit.take() else { return code };
         (self.exit, self.leaving, self.status) = (None, None, code);
@@ -394,7 +394,7 @@ pub fn main(args: &[String], io: &mut Io) -> Outcome {
             match letter {
                 'c' => is_text = true,
                 's' => reads_input = true,
-                // A login shell, an interactive one: there is no other.
+                // Accepted for compatibility. Interactive mode is detected from stdin.
                 'l' | 'i' => {}
                 'o' => {
                     let name = args.next().ok_or("-o needs a name")?;

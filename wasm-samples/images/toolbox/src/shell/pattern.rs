@@ -1,7 +1,6 @@
-//! Patterns for names of files, for `case`, and for what an expansion leaves out.
+//! Glob patterns for pathname expansion, `case` and parameter expansion.
 
-/// A pattern: `*` stands for anything, `?` for one character, `[a-z]` for one of these and `[!a-z]` for one
-/// of the others.
+/// A glob pattern with `*`, `?`, `[a-z]` and `[!a-z]`.
 #[derive(Default, Clone)]
 pub struct Pattern(Vec<Symbol>);
 
@@ -14,12 +13,12 @@ enum Symbol {
 }
 
 impl Pattern {
-    /// Whether a text outside of quotes is more than itself.
+    /// Returns whether `text` contains glob metacharacters.
     pub fn is_one(text: &str) -> bool {
         text.contains(['*', '?']) || text.contains('[') && text.contains(']')
     }
 
-    /// Goes on with a text; a quoted one stands for itself.
+    /// Appends `text` to the pattern. Quoted text is literal.
     pub fn push(&mut self, text: &str, quoted: bool) {
         let mut rest = text.chars();
         while let Some(next) = rest.next() {
@@ -43,12 +42,12 @@ impl Pattern {
         self.0.is_empty()
     }
 
-    /// The parts between slashes.
+    /// Splits the pattern into path components.
     pub fn parts(&self) -> Vec<Self> {
         self.0.split(|symbol| matches!(symbol, Symbol::Just('/'))).map(|part| Self(part.to_vec())).collect()
     }
 
-    /// The only text that fits, if there is just one.
+    /// Returns the pattern as a string if it has no wildcards.
     pub fn literal(&self) -> Option<String> {
         self.0.iter().map(|symbol| if let Symbol::Just(one) = symbol { Some(*one) } else { None }).collect()
     }
@@ -57,11 +56,11 @@ impl Pattern {
         matches!(self.0.first(), Some(Symbol::Just('.')))
     }
 
-    /// Whether the whole text fits.
+    /// Returns whether the pattern matches all of `text`.
     pub fn fits(&self, text: &str) -> bool {
         let text: Vec<char> = text.chars().collect();
         let (mut at, mut read) = (0, 0);
-        // The last `*`, and how much of the text was read before what follows it.
+        // The backtracking point: the pattern and text positions of the last `*`.
         let mut star = None;
         while let Some(next) = text.get(read) {
             match self.0.get(at) {
@@ -91,11 +90,12 @@ impl Symbol {
     }
 }
 
-/// What is in brackets that are open already, and what follows them; `None` when they are not closed.
+/// Parses a bracket expression after its `[`. Returns it and the remaining text, or `None` if it is
+/// unterminated.
 fn set(text: &str) -> Option<(Symbol, &str)> {
     let inner = text.strip_prefix(['!', '^']);
     let (negated, text) = (inner.is_some(), inner.unwrap_or(text));
-    // A bracket in the first place is one of the characters.
+    // A leading `]` is literal.
     let (end, _) = text.char_indices().skip(1).find(|(_, c)| *c == ']')?;
     let (mut ranges, mut rest) = (Vec::new(), text[..end].chars());
     while let Some(first) = rest.next() {

@@ -1,4 +1,4 @@
-//! `read` and `getopts`: commands that put what they find into variables.
+//! The `read` and `getopts` builtins.
 
 use std::io::Read as _;
 use std::time::Duration;
@@ -11,22 +11,22 @@ use super::Shell;
 use crate::Outcome;
 use crate::io::{Input, Io};
 
-/// What `read` was asked for.
+/// Parsed `read` options.
 struct Request<'a> {
     names: Vec<&'a str>,
-    /// Backslashes are characters as others.
+    /// Treat backslashes literally (`-r`).
     raw: bool,
-    /// Bytes to read at most.
+    /// Maximum number of bytes to read.
     most: usize,
     end: u8,
     limit: Option<Duration>,
     input: Input,
 }
 
-/// A byte of a line, and whether a backslash stood before it: then it separates nothing.
+/// An input byte and whether it was escaped. Escaped bytes never act as separators.
 type Letter = (u8, bool);
 
-/// Where `getopts` is: the value of OPTIND that it has set, and the letters of that argument which are done.
+/// The position of `getopts`: the last `OPTIND` it set, and the offset within the current argument.
 #[derive(Clone, Copy, Default)]
 pub(super) struct Progress {
     index: usize,
@@ -54,9 +54,9 @@ impl Shell {
         let [known, name, args @ ..] = args else { return Err("usage: getopts OPTIONS NAME".to_owned()) };
         let args = if args.is_empty() { self.args.clone() } else { args.to_vec() };
         let mut index = self.get("OPTIND").and_then(|text| text.parse().ok()).unwrap_or(1).max(1);
-        // Whoever sets OPTIND begins anew.
+        // Changing OPTIND resets the position.
         let mut done = if index == self.options_read.index { self.options_read.letters } else { 0 };
-        // Within an argument it is already the next one's.
+        // Within a group of options, OPTIND already points to the next argument.
         index -= usize::from(done > 0);
         self.variables.remove("OPTARG");
         let word = args.get(index - 1).map(String::as_str).unwrap_or_default();
@@ -161,8 +161,8 @@ impl Request<'_> {
         Ok(())
     }
 
-    /// What comes before the end, and whether that came; nothing when the time is over. Byte by byte: the rest belongs
-    /// to the commands that follow.
+    /// Reads a line and reports whether it is complete. Returns `None` on timeout. Reads byte by byte to
+    /// leave the remaining input for later commands.
     fn line(&mut self) -> Option<(Vec<Letter>, bool)> {
         let deadline = self.limit.map(|limit| {
             monotonic_clock::subscribe_duration(limit.as_nanos().try_into().unwrap_or(u64::MAX))
@@ -177,7 +177,7 @@ impl Request<'_> {
                 return Some((line, false));
             }
             match byte[0] {
-                // A line that goes on in the next.
+                // Line continuation.
                 b'\n' if is_escaped => {}
                 end if end == self.end && !is_escaped => return Some((line, true)),
                 b'\\' if !self.raw && !is_escaped => {
@@ -191,7 +191,7 @@ impl Request<'_> {
         Some((line, true))
     }
 
-    /// Waits for input; whether there is some before the time is over. Files have it at once.
+    /// Returns whether input becomes available before the deadline. Files are always readable.
     fn is_readable(&self, deadline: Option<&Pollable>) -> bool {
         match (deadline, &self.input) {
             (Some(deadline), Input::Standard) => {
@@ -206,7 +206,7 @@ fn text(letters: &[Letter]) -> String {
     String::from_utf8_lossy(&letters.iter().map(|(byte, _)| *byte).collect::<Vec<_>>()).into_owned()
 }
 
-/// The words of a line for so many variables, of which the last gets all that is left.
+/// Splits a line into `count` fields. The last field gets the remainder.
 fn fields(line: &[Letter], separators: &[u8], count: usize) -> Vec<String> {
     let is_separator = |letter: &Letter| !letter.1 && separators.contains(&letter.0);
     let is_blank = |letter: &Letter| is_separator(letter) && letter.0.is_ascii_whitespace();
@@ -214,7 +214,7 @@ fn fields(line: &[Letter], separators: &[u8], count: usize) -> Vec<String> {
     let (mut rest, mut words) = (&line[after_blanks(line)..], Vec::new());
     while words.len() < count {
         let end = rest.iter().position(is_separator).unwrap_or(rest.len());
-        // One separator that is no blank ends a word, with the blanks around it.
+        // A delimiter is at most one non-whitespace separator plus the surrounding whitespace.
         let mut next = end + after_blanks(&rest[end..]);
         if rest.get(next).is_some_and(|letter| is_separator(letter) && !is_blank(letter)) {
             next += 1;

@@ -1,5 +1,5 @@
-//! Redirections: files, copies of streams, here documents. Numbers from 3 on are the shell's own, as in
-//! `exec 3>log; echo a >&3`: programs are given the streams 0, 1 and 2 only.
+//! Redirections: files, descriptor duplication and here documents. Descriptors 3 and above work within the
+//! shell (`exec 3>log; echo a >&3`), but external commands inherit only 0, 1 and 2.
 
 use std::fs::{File, OpenOptions};
 
@@ -10,7 +10,7 @@ use crate::io::{Input, Io, Output, Stream};
 use crate::{modes, paths};
 
 impl Shell {
-    /// Opens what a command is to read and write; whether that is possible.
+    /// Applies redirections. Prints the error and returns `false` if one fails.
     pub(super) fn redirected(&mut self, redirects: Option<&RedirectList>, io: &mut Io) -> bool {
         for redirect in redirects.iter().flat_map(|redirects| &redirects.0) {
             if let Err(why) = self.redirect(redirect, io) {
@@ -21,8 +21,7 @@ impl Shell {
         true
     }
 
-    /// What `exec` has changed inside of a command stays, except for the streams that were led elsewhere for that command
-    /// only.
+    /// Undoes a command's temporary redirections while preserving those made by `exec` inside it.
     pub(super) fn restore<'a>(&mut self, redirects: impl Iterator<Item = &'a IoRedirect>, io: &Io) {
         let Some(lasting) = &mut self.lasting else { return };
         for redirect in redirects {
@@ -67,7 +66,7 @@ impl Shell {
         io.set_stream(u32::try_from(number).map_err(|_| bad())?, stream).ok_or_else(bad)
     }
 
-    /// The stream that stands behind an operator; none for `-`, which closes.
+    /// Opens the target of a redirection. Returns `None` for `-`, which closes the descriptor.
     fn target(
         &mut self,
         kind: &Kind,
@@ -125,7 +124,7 @@ impl Shell {
         if !appends || !paths::exists(&path) {
             modes::create(&path).map_err(failed)?;
         }
-        // Whoever writes to the file at the same time appends too.
+        // Always append, so that concurrent writers do not overwrite each other.
         let file = OpenOptions::new().append(true).open(&path).map_err(failed)?;
         Ok(Output::File { file: file.into(), path: path.into() })
     }
@@ -135,7 +134,7 @@ fn reading(input: Input) -> Stream {
     Stream { input: Some(input), output: None }
 }
 
-/// Whether an operator means the standard input if no number stands before it.
+/// Returns whether the operator applies to stdin by default.
 fn reads(kind: &Kind) -> bool {
     matches!(kind, Kind::Read | Kind::ReadAndWrite | Kind::DuplicateInput)
 }

@@ -14,7 +14,7 @@ use crate::host::{Pipe, Process};
 use crate::io::{Input, Io, Output};
 use crate::{modes, paths, process};
 
-/// What stands before a simple command's words, and those.
+/// The components of a simple command.
 struct Parts<'a> {
     assignments: Vec<(&'a str, &'a Word, bool)>,
     words: Vec<&'a Word>,
@@ -36,7 +36,7 @@ impl<'a> Parts<'a> {
         match item {
             CommandPrefixOrSuffixItem::IoRedirect(redirect) => self.redirects.push(redirect),
             CommandPrefixOrSuffixItem::Word(word) => self.words.push(word),
-            // `export A=b` is one too, behind its command.
+            // After the command name, an assignment is an ordinary argument, as in `export A=b`.
             CommandPrefixOrSuffixItem::AssignmentWord(_, word) if !is_before => self.words.push(word),
             CommandPrefixOrSuffixItem::AssignmentWord(assignment, _) => {
                 match (&assignment.name, &assignment.value) {
@@ -76,7 +76,7 @@ impl Shell {
     }
 
     fn background(&mut self, list: &AndOrList, io: &mut Io) {
-        // Without a terminal to take from others, it reads nothing.
+        // Without job control, background jobs get an empty stdin.
         let own = Io { input: Input::Empty, ..io.clone() };
         let (words, environment) = self.handed_over(&Task::List(list), &own);
         match process::spawn(&words, environment, &self.dir, &own) {
@@ -101,7 +101,7 @@ impl Shell {
             if index > 0 && (operator == PipelineOperator::And) != (self.status == 0) {
                 continue;
             }
-            // Only the last one's failure is nobody's condition.
+            // `set -e` applies only to the last pipeline, and only if it is not negated.
             let is_condition = pipelines.peek().is_some() || pipeline.bang;
             self.conditions += usize::from(is_condition);
             self.pipeline(pipeline, io);
@@ -131,7 +131,7 @@ impl Shell {
         }
     }
 
-    /// Runs commands at the same time, each with what the one before it writes; their exit code.
+    /// Runs the stages of a pipeline concurrently and returns its exit code.
     fn piped(&mut self, commands: &[Command], io: &mut Io) -> u8 {
         io.flush();
         let (mut processes, mut input) = (Vec::new(), io.input.clone());
@@ -158,14 +158,14 @@ impl Shell {
         failed.or(codes.last()).copied().unwrap_or(0)
     }
 
-    /// Starts a part of a pipe as a process.
+    /// Spawns a pipeline stage.
     fn start(&mut self, command: &Command, io: &mut Io) -> Result<Process, (u8, String)> {
         let failed = |why| (1, why);
         if let Command::Simple(simple) = command
             && let Ok(parts) = Parts::new(simple)
             && parts.assignments.is_empty()
         {
-            // What words change is this part's own.
+            // Expand in a subshell so that side effects do not reach this shell.
             let mut inner = self.copy();
             let words = inner.expand(&parts.words, io).map_err(failed)?;
             if words.first().is_some_and(|name| self.is_program(name)) {
@@ -177,12 +177,12 @@ impl Shell {
         process::spawn(&words, environment, &self.dir, io)
     }
 
-    /// Whether a command is another program and none of the shell's own.
+    /// Returns whether `name` is an external command rather than a function or builtin.
     fn is_program(&self, name: &str) -> bool {
         !self.functions.contains_key(name) && !super::builtins::is_builtin(name)
     }
 
-    /// Waits for a process. That the container is to stop is noticed, and told once it has ended.
+    /// Waits for a process. A stop request is recorded, and its trap runs after the process exits.
     pub(super) fn wait(&mut self, process: &Process) -> u8 {
         if let Some((_, stop)) = &self.traps.term
             && !self.traps.is_stopped
@@ -192,7 +192,7 @@ impl Shell {
         process::wait(process)
     }
 
-    /// Runs what is to happen when the container stops, if it does.
+    /// Runs the `TERM` trap if a stop request has been received.
     pub(super) fn run_traps(&mut self, io: &mut Io) {
         let Some((command, stop)) = &self.traps.term else { return };
         if !self.traps.is_stopped && !stop.ready() {
@@ -372,7 +372,7 @@ impl Shell {
         self.status == 0
     }
 
-    /// Whether a loop goes on after its body has run.
+    /// Handles a pending `break` or `continue`, and returns whether the loop continues.
     fn goes_on(&mut self) -> bool {
         match self.leaving {
             None => self.exit.is_none(),
@@ -399,9 +399,9 @@ impl Shell {
         for (name, value, appends) in &parts.assignments {
             let mut text = if *appends { self.get(name).unwrap_or_default() } else { String::new() };
             text.push_str(&self.text(&value.value, io)?);
-            // The next one may use it.
+            // Assign immediately, because later assignments may use the value.
             if command.is_empty() {
-                // What cannot be set ends a script.
+                // A failed assignment exits a non-interactive shell.
                 self.set(name, &text).inspect_err(|_| self.exit = (!self.has_user).then_some(2))?;
             }
             values.push((*name, text));
@@ -416,13 +416,13 @@ impl Shell {
             }
         }
         if command.as_slice() == ["exec"] {
-            // For all commands that follow.
+            // `exec` without a command makes its redirections permanent.
             self.lasting = Some(own);
             return Ok(());
         }
         let Some(name) = command.first() else { return Ok(()) };
         if !self.is_program(name) {
-            // For this command alone.
+            // The assignments apply only to this command.
             let kept: Vec<_> = values
                 .iter()
                 .map(|(name, _)| ((*name).to_owned(), self.variables.get(*name).cloned()))
@@ -456,7 +456,7 @@ impl Shell {
         Ok(())
     }
 
-    /// Calls a function or a command of the shell's own; its exit code.
+    /// Calls a function or builtin and returns its exit code.
     pub(super) fn call(&mut self, command: &[String], io: &mut Io) -> u8 {
         let Some((name, args)) = command.split_first() else { return 0 };
         let Some(function) = self.functions.get(name).cloned() else {
@@ -486,9 +486,9 @@ impl Shell {
         self.status
     }
 
-    /// What commands write, without the line ends at its end.
+    /// Performs command substitution, removing trailing newlines.
     pub(super) fn output_of(&mut self, text: &str, io: &mut Io) -> Result<String, String> {
-        // `$(<file)` is what the file has.
+        // `$(<file)` expands to the file's content.
         let file =
             text.trim().strip_prefix('<').filter(|rest| !rest.contains(['<', '(', '&', ';', '|', '\n']));
         if let Some(file) = file {
@@ -499,7 +499,7 @@ impl Shell {
             return Ok(String::from_utf8_lossy(&bytes).trim_end_matches('\n').to_owned());
         }
         io.flush();
-        // Its output is a new pipe, which no number stands for yet.
+        // The child's stdout is a new pipe, so no inherited descriptor may alias it.
         let captured = Io { output: Output::Nowhere, ..io.clone() };
         let (words, environment) = self.handed_over(&Task::Text(text), &captured);
         let (code, written) = process::output(&words, environment, &self.dir, io).map_err(|(_, why)| why)?;

@@ -1,4 +1,4 @@
-//! What a shell and its programs may do: `umask` and `ulimit`; and `help`.
+//! The `umask`, `ulimit` and `help` builtins.
 
 use std::fs;
 
@@ -7,14 +7,14 @@ use super::builtins::BUILTINS;
 use crate::io::Io;
 use crate::{Outcome, modes};
 
-/// Files that a container may have open at a time.
+/// The container's open file limit.
 const OPEN_FILES: &str = "1024";
-/// Where limits are told.
+/// The directory that exposes the container's resource limits.
 const CGROUP: &str = "/sys/fs/cgroup";
-/// The widest line of `help`.
+/// Maximum line width of `help` output.
 const COLUMNS: usize = 70;
 
-/// The limits by their letters. Those that there are not are unlimited.
+/// Limits by option letter. Unenforced limits are reported as unlimited.
 const LIMITS: [(char, &str); 9] = [
     ('c', "core file size (blocks)"),
     ('d', "data seg size (kb)"),
@@ -43,8 +43,8 @@ fn limit(letter: char) -> String {
 }
 
 impl Shell {
-    /// `ulimit [-HSacdfmnptuv] [LIMIT]`. The limits are the container's, so that none can be changed; one that is set to
-    /// what it is anyway is fine.
+    /// `ulimit [-HSacdfmnptuv] [LIMIT]`. Container limits are fixed, so setting a limit succeeds only if the
+    /// value is unchanged.
     pub(super) fn ulimit(&self, args: &[String], io: &mut Io) -> Outcome {
         let (letters, values) = crate::files::options(args, "HSacdfmnptuv")?;
         let letters = letters.trim_matches(['H', 'S']);
@@ -92,14 +92,14 @@ impl Shell {
     }
 }
 
-/// Lists the shell's own commands, and says how to see the others.
+/// Lists the builtins.
 pub(super) fn help(io: &mut Io) -> Outcome {
     io.say("Built-in commands:\n------------------")?;
     io.say(&columns(BUILTINS.iter().copied()))?;
     io.say("\n'busybox' lists the tools.").map(|()| 0)
 }
 
-/// Words in lines, separated by blanks.
+/// Wraps words into indented lines.
 pub fn columns<'a>(words: impl Iterator<Item = &'a str>) -> String {
     let (mut text, mut width) = ("\t".to_owned(), 0);
     for word in words {

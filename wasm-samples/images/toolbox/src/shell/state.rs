@@ -1,8 +1,7 @@
-//! Everything that a shell knows, as text for another process of this program that goes on in its place: with a part of
-//! a pipe, a command in the background, or the commands of `$(…)`.
+//! Serializes shell state for the child shells that run pipeline stages, background jobs and `$(…)`.
 //!
-//! Commands travel as the whole text that they are from and their number in it, since a command's own text is not
-//! always together: a here document stands after others.
+//! A command is passed as the whole script plus a node index, because here documents make its source text
+//! non-contiguous.
 
 use std::fs::{File, OpenOptions};
 use std::io::{Seek as _, SeekFrom};
@@ -13,27 +12,27 @@ use brush_parser::ast::{AndOrList, Command, CompoundCommand, CompoundList};
 use super::{Function, Options, Shell, Source, Variable};
 use crate::io::{Input, Io, Output, Stream};
 
-/// The variable that holds it.
+/// The environment variable that holds the serialized state.
 const STATE: &str = "CORACLE_SH_STATE";
 
-/// What another shell is to do.
+/// The work assigned to a child shell.
 pub enum Task<'a> {
-    /// A whole text.
+    /// A whole script.
     Text(&'a str),
-    /// A command of this shell's text.
+    /// A command in the current script.
     Command(&'a Command),
-    /// A list of it.
+    /// An AND-OR list in the current script.
     List(&'a AndOrList),
 }
 
-/// Something in a text that has a number.
+/// A syntax tree node that can be referenced by index.
 #[derive(Clone, Copy)]
 enum Node<'a> {
     List(&'a AndOrList),
     Command(&'a Command),
 }
 
-/// Everything in a text, in an order that depends on nothing else.
+/// Lists a script's nodes in a deterministic order.
 fn nodes(source: &Source) -> Vec<Node<'_>> {
     let mut all = Vec::new();
     source.program.complete_commands.iter().for_each(|list| add_list(list, &mut all));
@@ -84,7 +83,7 @@ fn add_compound<'a>(compound: &'a CompoundCommand, all: &mut Vec<Node<'a>>) {
 }
 
 impl Source {
-    /// The number of a command in this text.
+    /// Returns the node index of `command`.
     pub(super) fn number_of(&self, command: &Command) -> Option<usize> {
         nodes(self).iter().position(|node| matches!(node, Node::Command(one) if std::ptr::eq(*one, command)))
     }
@@ -101,7 +100,7 @@ impl Source {
     }
 }
 
-/// Texts one after another, each behind its length.
+/// Encodes a sequence of length-prefixed strings.
 #[derive(Default)]
 struct Writer(String);
 
@@ -130,8 +129,8 @@ impl<'a> Reader<'a> {
     }
 }
 
-/// What another process can open again, or has as one of its own streams: `0`, `1` and `2` are those, `-` is nothing,
-/// and the rest are paths. A pipe that it does not have is closed there.
+/// Encodes an output for a child shell: `1` or `2` for its standard streams, `-` for discarded output, or a
+/// file path. A pipe that the child does not inherit is encoded as closed (empty).
 fn output_name(output: Option<&Output>, io: &Io) -> String {
     let Some(output) = output else { return String::new() };
     let is_same = |other: &Output| match (output, other) {
@@ -148,7 +147,7 @@ fn output_name(output: Option<&Output>, io: &Io) -> String {
     }
 }
 
-/// As [`output_name`]; a file's path stands behind the byte from which it is read.
+/// Like [`output_name`], for an input. A file path is prefixed with the read offset.
 fn input_name(input: Option<&Input>, io: &Io) -> String {
     match (input, &io.input) {
         (Some(Input::Empty), _) => "-".to_owned(),
@@ -188,7 +187,7 @@ fn named_input(name: &str) -> Option<Input> {
 }
 
 impl Shell {
-    /// The words and the variables by which another process does a task of this shell, with `io` for its streams.
+    /// Returns the arguments and environment of a child shell that runs `task` with the streams in `io`.
     pub(super) fn handed_over(&self, task: &Task<'_>, io: &Io) -> (Vec<String>, Vec<(String, String)>) {
         let mut state = Writer::default();
         let (source, number) = match task {
@@ -217,7 +216,7 @@ impl Shell {
         for (name, function) in &self.functions {
             state.add(name);
             state.number(function.number);
-            // Most are from one text.
+            // Most functions come from the current script, so avoid repeating it.
             state.add(if function.source.text == source { "" } else { &function.source.text });
         }
         state.number(io.others.len());
@@ -231,7 +230,7 @@ impl Shell {
         (vec!["sh".to_owned()], environment)
     }
 
-    /// Does what another shell has handed over, if one has; the exit code.
+    /// If a parent shell passed a task, runs it and returns the exit code.
     pub(super) fn resume(&mut self, io: &mut Io) -> Option<u8> {
         let state = self.variables.remove(STATE)?.value;
         let done = self.take_over(&mut Reader(&state), io);
@@ -258,7 +257,7 @@ impl Shell {
             self.variables.insert(name, Variable { value, exported, readonly });
         }
         let Ok(source) = Source::new(text) else {
-            // `$(…)` is read only now.
+            // The body of `$(…)` is first parsed here, so report its syntax error.
             return Some(self.run_whole(text, io));
         };
         let mut sources = vec![Rc::clone(&source)];
@@ -272,7 +271,7 @@ impl Shell {
         for _ in 0..state.number()? {
             let number = u32::try_from(state.number()?).ok()?;
             let stream = Stream { input: named_input(state.next()?), output: named_output(state.next()?) };
-            // One that this process cannot have is closed.
+            // Descriptors that cannot be reopened stay closed.
             if stream.input.is_some() || stream.output.is_some() {
                 io.others.insert(number, stream);
             }

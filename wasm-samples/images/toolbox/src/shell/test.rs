@@ -1,4 +1,4 @@
-//! What `test`, `[` and `[[` ask.
+//! Conditional expressions: `test`, `[` and `[[`.
 
 use std::fs::{self, Metadata};
 use std::io::IsTerminal as _;
@@ -11,11 +11,11 @@ use crate::host::permissions::{self, FilePermissions};
 use crate::io::Io;
 use crate::{paths, process};
 
-/// The only array: the texts that the last `=~` has found.
+/// The only supported array, which holds the capture groups of the last `=~`.
 pub(super) const MATCHES: &str = "BASH_REMATCH";
 
 impl Shell {
-    /// The answer to the words of `test`.
+    /// Evaluates the arguments of `test`.
     pub(super) fn holds_test(&mut self, words: &[String]) -> Result<bool, String> {
         let expression =
             test_command::parse(words).map_err(|_| format!("'{}' is no test", words.join(" ")))?;
@@ -32,7 +32,7 @@ impl Shell {
             TestExpr::Parenthesized(inner) => self.answer(inner)?,
             TestExpr::UnaryTest(predicate, text) => self.one(predicate, text)?,
             TestExpr::BinaryTest(predicate, one, other) => match predicate {
-                // No patterns here.
+                // Unlike `[[`, `test` compares strings literally.
                 Binary::StringExactlyMatchesPattern | Binary::StringExactlyMatchesString => one == other,
                 Binary::StringDoesNotExactlyMatchPattern | Binary::StringDoesNotExactlyMatchString => {
                     one != other
@@ -42,7 +42,7 @@ impl Shell {
         })
     }
 
-    /// The answer to `[[ … ]]`.
+    /// Evaluates `[[ … ]]`.
     pub(super) fn holds_extended(
         &mut self,
         expression: &ExtendedTestExpr,
@@ -87,7 +87,7 @@ impl Shell {
         Ok(match predicate {
             Unary::StringHasZeroLength => text.is_empty(),
             Unary::StringHasNonZeroLength => !text.is_empty(),
-            // Tools are no files, but are where scripts look for them.
+            // Tools are not real files, but scripts expect to find them in `/bin`.
             Unary::FileExists
             | Unary::FileExistsAndIsRegularFile
             | Unary::FileExistsAndIsNotZeroLength
@@ -125,7 +125,7 @@ impl Shell {
             Unary::ShellOptionEnabled => {
                 Options::clone(&self.options).named(text).is_some_and(|is_set| *is_set)
             }
-            // There are none.
+            // Containers never have these file types.
             Unary::FileExistsAndIsBlockSpecialFile
             | Unary::FileExistsAndIsFifo
             | Unary::FileExistsAndIsSocket => false,
@@ -133,7 +133,7 @@ impl Shell {
         })
     }
 
-    /// `TEXT =~ PATTERN`; keeps what has fitted, and the groups in it.
+    /// Evaluates `TEXT =~ PATTERN` and stores the capture groups in `BASH_REMATCH`.
     fn fits_regex(&mut self, text: &str, pattern: &str) -> Result<bool, String> {
         let pattern = regex_lite::Regex::new(pattern).map_err(|error| error.to_string())?;
         let found = pattern.captures(text);
@@ -175,7 +175,7 @@ impl Shell {
     }
 }
 
-/// Whether this program may read (4), write (2) or execute (1) a file.
+/// Returns whether this process can read (4), write (2) or execute (1) a file.
 fn may(path: &str, bits: u32) -> bool {
     let Ok(file) = permissions::get(path, true) else { return false };
     let own = permissions::own_identity();
@@ -188,7 +188,7 @@ fn may(path: &str, bits: u32) -> bool {
     (file.mode >> shift) & bits == bits
 }
 
-/// `test` as a program of its own.
+/// Runs `test` as a standalone tool.
 pub fn main(args: &[String]) -> crate::Outcome {
     let words = args.strip_suffix(&["]".to_owned()]).unwrap_or(args);
     Ok(u8::from(!Shell::new().holds_test(words)?))

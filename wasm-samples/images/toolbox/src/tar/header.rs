@@ -1,44 +1,43 @@
-//! The head of an archive's entry: a block of 512 bytes with its name, numbers in octal, a checksum and a type (POSIX
-//! ustar). Longer names come before it in entries of their own, as GNU (types `L` and `K`) and POSIX (type `x`) have them.
+//! POSIX ustar headers. Long names are stored in preceding GNU (`L`, `K`) or pax (`x`) extension entries.
 
 use std::io::{Read, Write};
 
 use crate::paths::told;
 
 pub const BLOCK: usize = 512;
-/// Longest name that an entry of its own may hold, in bytes.
+/// Maximum size of an extension entry.
 const NAME_BYTES_MAX: u64 = 64 << 10;
-/// What a compressed archive begins with.
+/// The gzip magic number.
 pub const GZIP: &[u8] = &[0x1f, 0x8b];
-/// Longest name within a head.
+/// Maximum length of a name stored in the header itself.
 const SHORT_BYTES_MAX: usize = 100;
 
-/// What an entry is.
+/// The type of an entry.
 #[derive(Debug, Clone, Copy, PartialEq)]
 pub enum Kind {
     File,
     Directory,
     Symlink,
-    /// Another name of a file that came before.
+    /// A hard link to an earlier entry.
     Link,
-    /// A device or a pipe.
+    /// A device or FIFO.
     Other,
 }
 
 pub struct Entry {
     pub name: String,
     pub kind: Kind,
-    /// Where a link leads.
+    /// The link target.
     pub target: String,
     pub mode: u32,
     pub user: u32,
     pub group: u32,
     pub size: u64,
-    /// Since 1970.
+    /// Modification time as a Unix timestamp.
     pub modified_s: u64,
 }
 
-/// Bytes that fill the last block of a content.
+/// Returns the padding needed to reach a block boundary.
 pub fn padding(size: u64) -> u64 {
     size.next_multiple_of(BLOCK as u64) - size
 }
@@ -79,7 +78,7 @@ impl Entry {
         if size < 1 << 33 {
             put(124, format!("{size:011o}").as_bytes());
         } else {
-            // In binary, as GNU has it.
+            // Use the GNU base-256 encoding for sizes of 8 GiB and above.
             put(124, &[0x80]);
             put(128, &size.to_be_bytes());
         }
@@ -93,7 +92,7 @@ impl Entry {
         out.write_all(&head).map_err(told)
     }
 
-    /// The next entry, with what entries before it say of it; none at the archive's end.
+    /// Reads the next entry, applying any extension entries. Returns `None` at the end of the archive.
     pub fn read(input: &mut impl Read) -> Result<Option<Self>, String> {
         let (mut name, mut target, mut size) = (None, None, None);
         while let Some(head) = read_head(input)? {
@@ -131,7 +130,7 @@ impl Entry {
                 mode: number(&head[100..108])? as u32 & 0o7777,
                 user: number(&head[108..116])? as u32,
                 group: number(&head[116..124])? as u32,
-                // Only files have a content.
+                // Directories and links have no data.
                 size: if matches!(kind, Kind::File | Kind::Other) { size.unwrap_or(own_size) } else { 0 },
                 modified_s: number(&head[136..148])?,
             }));
@@ -140,14 +139,14 @@ impl Entry {
     }
 }
 
-/// Nothing at the archive's end.
+/// Reads and verifies a header block. Returns `None` at the end of the archive.
 fn read_head(input: &mut impl Read) -> Result<Option<[u8; BLOCK]>, String> {
     let mut head = [0; BLOCK];
     let mut filled = 0;
     while filled < BLOCK {
         match input.read(&mut head[filled..]).map_err(told)? {
             0 if filled == 0 => return Ok(None),
-            // Compressed ones may be this short.
+            // A compressed archive can be shorter than one block.
             0 if head.starts_with(GZIP) => break,
             0 => return Err("unexpected end of the archive".to_owned()),
             count => filled += count,
@@ -170,7 +169,7 @@ fn read_head(input: &mut impl Read) -> Result<Option<[u8; BLOCK]>, String> {
     Ok(Some(head))
 }
 
-/// The content of an entry that tells of another one.
+/// Reads the data of an extension entry.
 fn read_text(input: &mut impl Read, size: u64) -> Result<Vec<u8>, String> {
     if size > NAME_BYTES_MAX {
         return Err("a name is too long".to_owned());
@@ -181,7 +180,7 @@ fn read_text(input: &mut impl Read, size: u64) -> Result<Vec<u8>, String> {
     Ok(text)
 }
 
-/// Octal, or binary where the first bit is set.
+/// Parses a numeric field: octal, or base-256 if the high bit is set.
 fn number(field: &[u8]) -> Result<u64, String> {
     if field[0] & 0x80 != 0 {
         return Ok(field[1..].iter().fold(0, |value: u64, byte| value << 8 | u64::from(*byte)));
@@ -202,7 +201,7 @@ fn short_name(head: &[u8; BLOCK]) -> String {
     if prefix.is_empty() || !head[257..].starts_with(b"ustar\0") { name } else { format!("{prefix}/{name}") }
 }
 
-/// A value among records of the form `LENGTH KEY=VALUE\n`.
+/// Looks up `key` in pax records of the form `LENGTH KEY=VALUE\n`.
 fn record(records: &[u8], key: &str) -> Option<String> {
     let text = String::from_utf8_lossy(records);
     let mut values = text.lines().filter_map(|record| record.split_once(' ')?.1.split_once('='));

@@ -1,5 +1,5 @@
-//! `tar`, which `kubectl cp` needs in the container too. Archives are written and read piece by piece; `gzip` is a process
-//! of its own beside it. Owners are told by archives but cannot be restored here.
+//! `tar`, which `kubectl cp` also requires. Archives are streamed, with compression handled by a `gzip` child
+//! process. Ownership is recorded but cannot be restored.
 
 mod header;
 
@@ -17,20 +17,20 @@ use crate::paths::{full, list, resolve, told};
 use crate::shell::Pattern;
 use crate::{Outcome, modes, process};
 
-/// What a command line asks for.
+/// Parsed `tar` options.
 #[derive(Default)]
 struct Request {
     /// `c`, `x` or `t`.
     mode: Option<char>,
-    /// The other letters.
+    /// The remaining option letters.
     letters: String,
     archive: String,
     dir: String,
-    /// Files, each with the directory that it is in.
+    /// Operands, each paired with its `-C` directory.
     paths: Vec<(String, String)>,
     excluded: Vec<Pattern>,
     stripped: usize,
-    /// Modes are those of the archive, whatever the umask.
+    /// Restore modes without applying the umask.
     keeps_modes: bool,
 }
 
@@ -54,7 +54,7 @@ impl Request {
         };
         let (mut args, mut is_first) = (args.iter(), true);
         while let Some(arg) = args.next() {
-            // The first word may lack its dash.
+            // The first argument may omit the leading dash.
             let is_first = std::mem::take(&mut is_first);
             if let Some(long) = arg.strip_prefix("--") {
                 let (name, joined) =
@@ -77,7 +77,7 @@ impl Request {
             };
             for (at, letter) in letters.char_indices() {
                 let mut value = || match &letters[at + 1..] {
-                    // As in `tar -xfNAME`, but not in `tar xfC NAME DIR`.
+                    // The value is attached in `tar -xfNAME`, but separate in `tar xfC NAME DIR`.
                     joined if !joined.is_empty() && arg.starts_with('-') => Ok(joined.to_owned()),
                     _ => args.next().cloned().ok_or(format!("-{letter} needs a value")),
                 };
@@ -110,7 +110,7 @@ impl Request {
             }
             "no-same-permissions" => self.keeps_modes = false,
             "gzip" => self.letters.push('z'),
-            // Files are replaced, and belong to whoever extracts them.
+            // These match the default behavior.
             "no-same-owner" | "numeric-owner" | "overwrite" => {}
             other => return Err(format!("--{other}: invalid option")),
         }
@@ -145,7 +145,7 @@ impl Request {
             gzip = Some(start_gzip(&["-c"], &own)?);
             out = Output::Stream(Rc::new(pipe.writer()));
         }
-        // The names go where the archive does not.
+        // Print verbose output to stderr if the archive goes to stdout.
         let mut names = if self.archive == "-" { io.errors.clone() } else { io.output.clone() };
         let mut code = 0;
         for (dir, path) in &self.paths {
@@ -201,7 +201,7 @@ impl Request {
         let mut file = File::open(path).map_err(failed(path))?;
         entry.size = data.len();
         entry.write(out)?;
-        // A file that grows or shrinks meanwhile must not shift what follows.
+        // Write exactly the size in the header, even if the file changes while it is read.
         let written = copy(&mut (&mut file).take(entry.size), out)?;
         let missing = entry.size - written + padding(entry.size);
         copy(&mut std::io::repeat(0).take(missing), out).map(drop)
@@ -239,7 +239,7 @@ impl Request {
             };
             let is_wanted =
                 (self.paths.is_empty() || self.paths.iter().any(fits)) && !self.is_excluded(&entry.name);
-            // Names with `..` stay below the directory: see `resolve`.
+            // Resolving against `/` above prevents `..` from escaping the destination.
             let parts: Vec<&str> = inside.split('/').skip(1 + self.stripped).collect();
             if is_wanted && (self.has('v') || !extracts) {
                 let mut names = if self.has('O') { io.errors.clone() } else { io.output.clone() };
@@ -262,15 +262,15 @@ impl Request {
                 return Err("unexpected end of the archive".to_owned());
             }
         }
-        // Only now nothing more is made in them.
+        // Restore directory metadata last, after all children are extracted.
         for (path, mode, modified_s) in directories.into_iter().rev() {
             self.finish(&path, mode, modified_s);
         }
-        // What follows the end is read, so that whoever sends it can finish.
+        // Drain the input so that the sender can finish.
         copy(input, &mut Output::Nowhere).map(|_| code)
     }
 
-    /// An entry as `-t` shows it.
+    /// Formats an entry for `-t`.
     fn listed(&self, entry: &Entry) -> Result<String, String> {
         if !self.has('v') {
             return Ok(entry.name.clone());
@@ -300,7 +300,7 @@ impl Request {
             if self.has('k') {
                 return Ok(());
             }
-            // In place of the old file, whoever has that open.
+            // Unlink first so that processes using the old file are unaffected.
             fs::remove_file(path).map_err(failed(path))?;
         }
         match entry.kind {
@@ -321,7 +321,7 @@ impl Request {
         }
     }
 
-    /// Gives a file its mode and time, as far as that can be done.
+    /// Restores a file's mode and modification time, ignoring errors.
     fn finish(&self, path: &str, mode: u32, modified_s: u64) {
         if !self.has('m') {
             let _ = set_time(path, UNIX_EPOCH + Duration::from_secs(modified_s));
