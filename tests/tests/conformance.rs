@@ -77,7 +77,7 @@ async fn a_container_sees_its_mounts_and_kernel_parameters() -> Result<()> {
     let expected = "kernel.shm_rmid_forced = 1\n1\noverlay on / type overlay (ro)\n\
         cgroup2 on /sys/fs/cgroup type cgroup2 (ro)\ntmpfs on /cache type tmpfs (rw)\n\
         /bin/sh: can't create /file: Read-only file system\n\
-        ip: Operation not permitted: a pod's network is its node's to change\n1\n";
+        ip: Operation not permitted: the pod network is read-only\n1\n";
     assert_eq!(output(&cluster, "system").await?, expected);
     cluster.stop().await;
     Ok(())

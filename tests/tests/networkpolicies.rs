@@ -60,7 +60,7 @@ async fn reaches(cluster: &Cluster, caller: &str, namespace: &str, address: &str
             ensure!(body.contains("web"), "{body}");
             Ok(true)
         }
-        Err(error) if format!("{error:?}").contains("cannot fetch") => Ok(false),
+        Err(error) if format!("{error:?}").contains("failed to fetch") => Ok(false),
         Err(error) => bail!(error),
     }
 }

@@ -49,7 +49,7 @@ pictures() { # name, picture; a server of the file that names it
     mkdir -p "$work/pictures/etc"
     echo "{\"image\": \"$2\"}" > "$work/pictures/data.json"
     # The test of image volumes knows the image by these words.
-    echo 'PRETTY_NAME="In the place of an image that is built on Alpine Linux"' > "$work/pictures/etc/os-release"
+    echo 'PRETTY_NAME="Replacement for an image based on Alpine Linux"' > "$work/pictures/etc/os-release"
     image "$1" '"Entrypoint":["/agnhost"],"Cmd":["test-webserver"]' "$tools,$server,$(files "$work/pictures")"
 }
 
@@ -77,7 +77,7 @@ for name in "$@"; do
     nonroot:*) image "$name" '"User":"1234","Cmd":["sh"]' "$tools" ;;
     pause:*) image "$name" '"Entrypoint":["/pause"]' "$(module agnhost.wasm /pause)" ;;
     sample-apiserver:*) image "$name" '"Entrypoint":["/agnhost","sample-apiserver"]' "$server" ;;
-    *) echo "left out, since nothing stands for it: $name" >&2 ;;
+    *) echo "skipping image with no WebAssembly replacement: $name" >&2 ;;
     esac
 done
 

@@ -175,7 +175,7 @@ mod tests {
         let answer = functions().call("coracle.local/samples/policy", review.into(), LIMITS).await.unwrap();
         let answer: serde_json::Value = serde_json::from_slice(&answer).unwrap();
         assert_eq!(answer["response"]["allowed"], false);
-        assert_eq!(answer["response"]["status"]["message"], "these images come from elsewhere: b/y");
+        assert_eq!(answer["response"]["status"]["message"], "images are not allowed: b/y");
     }
 
     #[tokio::test]

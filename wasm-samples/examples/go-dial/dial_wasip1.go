@@ -36,7 +36,7 @@ func dialContext(ctx context.Context, network, address string) (net.Conn, error)
 	}
 	port, err := strconv.ParseUint(service, 10, 16)
 	if err != nil {
-		return failed(&net.AddrError{Err: "the port is no number", Addr: address})
+		return failed(&net.AddrError{Err: "invalid port", Addr: address})
 	}
 	bytes, fd := []byte(name), uint32(0)
 	errno := connect(unsafe.Pointer(unsafe.SliceData(bytes)), uint32(len(bytes)), uint32(port), unsafe.Pointer(&fd))

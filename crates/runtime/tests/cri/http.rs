@@ -289,7 +289,7 @@ async fn caller_reaches_a_service_by_name() {
     let response = caller.get(8080, "/?url=http://nobody/").await;
     assert!(response.starts_with("HTTP/1.1 502") && response.contains("DnsError"), "{response}");
     let response = caller.get(8080, "/?url=http://10.0.0.10:81/").await;
-    assert!(response.contains("cannot fetch"), "{response}");
+    assert!(response.contains("failed to fetch"), "{response}");
 }
 
 #[tokio::test(flavor = "multi_thread")]

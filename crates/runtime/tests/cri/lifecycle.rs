@@ -252,7 +252,7 @@ async fn guest_handles_stop_signal() {
     let node = Node::start().await;
     let pod = node.sandbox("p").await;
     for (attempt, (ms, grace, code, last)) in
-        [("0", 30, 0, "done"), ("60000", 1, 137, "putting things away")].into_iter().enumerate()
+        [("0", 30, 0, "done"), ("60000", 1, 137, "cleaning up")].into_iter().enumerate()
     {
         let mut config = container("graceful", &[ms]);
         config.metadata.as_mut().unwrap().attempt = u32::try_from(attempt).unwrap();

@@ -144,7 +144,7 @@ const SCRIPTS: [(&str, &str); 71] = [
     ),
     (
         "cd /tmp; touch o; chown root o; echo $?; chown 12 o; echo $?; chmod g=u,o= o; stat -c %a o; install -m 700 o p; ls -l p | cut -c1-10",
-        "0\nchown: o: Operation not permitted: files keep their owner here\n1\n660\n-rwx------\n",
+        "0\nchown: o: Operation not permitted: file ownership cannot be changed\n1\n660\n-rwx------\n",
     ),
     (
         "awk 'BEGIN { system(\"echo a; exit 3\"); \"echo b c\" | getline x; print x; print gensub(/(b)(c)/, \"\\\\2\\\\1\", \"g\", \"abc\") }'",

@@ -25,9 +25,9 @@ impl Guest for Caller {
         println!("fetching {url}");
         let (status, text) = match fetch(&url) {
             Ok((status, body)) => (200, format!("{status} from {url}\n{body}")),
-            Err(error) => (502, format!("cannot fetch {url}: {error}\n")),
+            Err(error) => (502, format!("failed to fetch {url}: {error}\n")),
         };
-        answer(out, status, &text);
+        respond(out, status, &text);
     }
 }
 
@@ -36,13 +36,13 @@ fn target(path_with_query: &str) -> String {
     query
         .split('&')
         .find_map(|pair| pair.strip_prefix("url="))
-        .map(percent_decoded)
+        .map(percent_decode)
         .or_else(|| std::env::var("TARGET_URL").ok())
         .unwrap_or_else(|| "http://hello/".into())
 }
 
 fn fetch(url: &str) -> Result<(u16, String), String> {
-    let (scheme, rest) = url.split_once("://").ok_or("the URL has no scheme")?;
+    let (scheme, rest) = url.split_once("://").ok_or("invalid URL: missing scheme")?;
     let scheme = match scheme {
         "http" => Scheme::Http,
         "https" => Scheme::Https,
@@ -53,7 +53,7 @@ fn fetch(url: &str) -> Result<(u16, String), String> {
         None => (rest, "/"),
     };
     let request = OutgoingRequest::new(Fields::new());
-    let invalid = |()| "the URL is not valid".to_owned();
+    let invalid = |()| "invalid URL".to_owned();
     request.set_scheme(Some(&scheme)).map_err(invalid)?;
     request.set_authority(Some(authority)).map_err(invalid)?;
     request.set_path_with_query(Some(path)).map_err(invalid)?;
@@ -61,15 +61,15 @@ fn fetch(url: &str) -> Result<(u16, String), String> {
     pending.subscribe().block();
     let response = pending
         .get()
-        .ok_or("no answer")?
-        .map_err(|()| "the answer was taken twice")?
+        .ok_or("response is not ready")?
+        .map_err(|()| "response was already consumed")?
         .map_err(|e| e.to_string())?;
     Ok((response.status(), read_body(&response)?))
 }
 
 fn read_body(response: &IncomingResponse) -> Result<String, String> {
-    let body = response.consume().map_err(|()| "the body was taken twice")?;
-    let stream = body.stream().map_err(|()| "the body was taken twice")?;
+    let body = response.consume().map_err(|()| "response body was already consumed")?;
+    let stream = body.stream().map_err(|()| "response body was already consumed")?;
     let mut bytes = Vec::new();
     while bytes.len() < BODY_BYTES_MAX {
         match stream.blocking_read(16 * 1024) {
@@ -81,14 +81,14 @@ fn read_body(response: &IncomingResponse) -> Result<String, String> {
     Ok(String::from_utf8_lossy(&bytes).into_owned())
 }
 
-fn answer(out: ResponseOutparam, status: u16, text: &str) {
+fn respond(out: ResponseOutparam, status: u16, text: &str) {
     let headers = Fields::new();
     let _ = headers.set("content-type", &[b"text/plain; charset=utf-8".to_vec()]);
     let response = OutgoingResponse::new(headers);
     let _ = response.set_status_code(status);
-    let body = response.body().expect("taken once");
+    let body = response.body().expect("handle is requested only once");
     ResponseOutparam::set(out, Ok(response));
-    let stream = body.write().expect("taken once");
+    let stream = body.write().expect("handle is requested only once");
     // WASI limits each blocking write to 4096 bytes.
     for chunk in text.as_bytes().chunks(4096) {
         if stream.blocking_write_and_flush(chunk).is_err() {
@@ -99,7 +99,7 @@ fn answer(out: ResponseOutparam, status: u16, text: &str) {
     let _ = OutgoingBody::finish(body, None);
 }
 
-fn percent_decoded(text: &str) -> String {
+fn percent_decode(text: &str) -> String {
     let mut bytes = Vec::with_capacity(text.len());
     let mut rest = text.as_bytes();
     while let [first, tail @ ..] = rest {

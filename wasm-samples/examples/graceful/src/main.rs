@@ -10,7 +10,7 @@ fn main() {
     let stop = coracle::lifecycle::stop::subscribe();
     println!("working");
     stop.block();
-    println!("putting things away");
+    println!("cleaning up");
     let ms = env::args().nth(1).and_then(|ms| ms.parse().ok());
     thread::sleep(Duration::from_millis(ms.unwrap_or(0)));
     println!("done");

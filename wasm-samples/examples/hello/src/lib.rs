@@ -28,44 +28,44 @@ impl Guest for Hello {
         println!("{method} {path}");
         match path.split('?').next() {
             Some("/trap") => std::process::abort(),
-            Some("/cut") => cut(out),
-            Some("/hoard") => hoard(),
+            Some("/cut") => trap_mid_response(out),
+            Some("/hoard") => exhaust_memory(),
             Some("/wait") => {
                 std::thread::sleep(Duration::from_secs(30));
-                answer(out, "late\n");
+                respond(out, "late\n");
             }
             Some("/echo") => echo(request, out),
             _ => {
                 let pod = std::env::var("HOSTNAME").unwrap_or_else(|_| "an unnamed pod".into());
-                answer(out, &format!("Hello from {pod}\n{method} {path}\n"));
+                respond(out, &format!("Hello from {pod}\n{method} {path}\n"));
             }
         }
     }
 }
 
-fn answer(out: ResponseOutparam, text: &str) {
+fn respond(out: ResponseOutparam, text: &str) {
     let headers = Fields::new();
     let _ = headers.set("content-type", &[b"text/plain; charset=utf-8".to_vec()]);
     let _ = headers.set("content-length", &[text.len().to_string().into_bytes()]);
     let response = OutgoingResponse::new(headers);
-    let body = response.body().expect("taken once");
+    let body = response.body().expect("handle is requested only once");
     ResponseOutparam::set(out, Ok(response));
-    let stream = body.write().expect("taken once");
+    let stream = body.write().expect("handle is requested only once");
     let _ = stream.blocking_write_and_flush(text.as_bytes());
     drop(stream);
     let _ = OutgoingBody::finish(body, None);
 }
 
 /// Sends part of a body without a `Content-Length`, then traps.
-fn cut(out: ResponseOutparam) {
+fn trap_mid_response(out: ResponseOutparam) {
     let response = OutgoingResponse::new(Fields::new());
-    let body = response.body().expect("taken once");
+    let body = response.body().expect("handle is requested only once");
     ResponseOutparam::set(out, Ok(response));
-    let _ = body.write().expect("taken once").blocking_write_and_flush(b"the first half");
+    let _ = body.write().expect("handle is requested only once").blocking_write_and_flush(b"the first half");
     std::process::abort();
 }
 
-fn hoard() {
+fn exhaust_memory() {
     let mut held = Vec::new();
     loop {
         held.push(std::hint::black_box(vec![1_u8; 1 << 20]));
@@ -74,12 +74,12 @@ fn hoard() {
 
 /// Streams the request body back in chunks, using constant memory.
 fn echo(request: IncomingRequest, out: ResponseOutparam) {
-    let incoming = request.consume().expect("taken once");
-    let input = incoming.stream().expect("taken once");
+    let incoming = request.consume().expect("handle is requested only once");
+    let input = incoming.stream().expect("handle is requested only once");
     let response = OutgoingResponse::new(Fields::new());
-    let body = response.body().expect("taken once");
+    let body = response.body().expect("handle is requested only once");
     ResponseOutparam::set(out, Ok(response));
-    let output = body.write().expect("taken once");
+    let output = body.write().expect("handle is requested only once");
     loop {
         match input.blocking_read(4096) {
             Ok(chunk) if output.blocking_write_and_flush(&chunk).is_ok() => {}

@@ -26,7 +26,7 @@ fn main() {
     let done = match words.as_slice() {
         ["call", host, port, text] => call(host, port.parse().unwrap_or(7), text),
         ["udp", port] => serve_datagrams(port.parse().unwrap_or(7)),
-        ["ask", host, port, text] => ask(host, port.parse().unwrap_or(7), text),
+        ["ask", host, port, text] => call_udp(host, port.parse().unwrap_or(7), text),
         rest => serve(port(rest.first().copied())),
     };
     if let Err(error) = done {
@@ -114,28 +114,28 @@ fn serve_datagrams(port: u16) -> Result<(), ErrorCode> {
     loop {
         readable.block();
         for datagram in incoming.receive(1)? {
-            let answer =
+            let reply =
                 OutgoingDatagram { data: datagram.data, remote_address: Some(datagram.remote_address) };
             outgoing.check_send()?;
-            outgoing.send(&[answer])?;
+            outgoing.send(&[reply])?;
         }
     }
 }
 
-fn ask(host: &str, port: u16, text: &str) -> Result<(), ErrorCode> {
+fn call_udp(host: &str, port: u16, text: &str) -> Result<(), ErrorCode> {
     let address = resolve(host)?;
     let socket = datagram_socket(0)?;
     let (incoming, outgoing) = socket.stream(Some(socket_address(address, port)))?;
     outgoing.check_send()?;
-    let question = OutgoingDatagram { data: text.as_bytes().to_vec(), remote_address: None };
-    outgoing.send(&[question])?;
+    let request = OutgoingDatagram { data: text.as_bytes().to_vec(), remote_address: None };
+    outgoing.send(&[request])?;
     incoming.subscribe().block();
-    for answer in incoming.receive(1)? {
-        let IpSocketAddress::Ipv4(from) = answer.remote_address else {
+    for reply in incoming.receive(1)? {
+        let IpSocketAddress::Ipv4(from) = reply.remote_address else {
             continue;
         };
         let (a, b, c, d) = from.address;
-        let text = String::from_utf8_lossy(&answer.data);
+        let text = String::from_utf8_lossy(&reply.data);
         println!("{text} from {a}.{b}.{c}.{d}:{}", from.port);
     }
     Ok(())
@@ -161,15 +161,15 @@ fn call(host: &str, port: u16, text: &str) -> Result<(), ErrorCode> {
     let broken = |_| ErrorCode::ConnectionReset;
     output.blocking_write_and_flush(text.as_bytes()).map_err(broken)?;
     socket.shutdown(ShutdownType::Send)?;
-    let mut answer = Vec::new();
+    let mut reply = Vec::new();
     loop {
         match input.blocking_read(4096) {
-            Ok(bytes) => answer.extend_from_slice(&bytes),
+            Ok(bytes) => reply.extend_from_slice(&bytes),
             Err(StreamError::Closed) => break,
             Err(error) => return Err(broken(error)),
         }
     }
-    println!("{}", String::from_utf8_lossy(&answer));
+    println!("{}", String::from_utf8_lossy(&reply));
     Ok(())
 }
 

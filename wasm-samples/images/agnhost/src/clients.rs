@@ -11,33 +11,35 @@ use wstd::http::{Client, Request};
 use wstd::task::sleep;
 use wstd::time::Timer;
 
-use crate::Outcome;
+use crate::CommandResult;
 use crate::flags::Flags;
 use crate::log::log;
-use crate::net::{Connection, host_and_port, lookup, why};
+use crate::net::{Connection, describe_error, host_and_port, lookup};
 
 /// Path of the pod's service account token.
 const TOKEN: &str = "/var/run/secrets/kubernetes.io/serviceaccount/token";
 
 /// `connect [--timeout TIME] [--protocol tcp] HOST:PORT`. Tests match on the first word of the output.
-pub async fn connect(args: &[String]) -> Outcome {
-    let failed = |why: String| {
-        eprintln!("{why}");
+pub async fn connect(args: &[String]) -> CommandResult {
+    let failed = |reason: String| {
+        eprintln!("{reason}");
         Ok(1)
     };
     let flags = Flags::parse(args, &["timeout", "protocol"], &[])?;
-    let [address] = flags.rest.as_slice() else { return failed("UNKNOWN: one address is needed".to_owned()) };
+    let [address] = flags.rest.as_slice() else {
+        return failed("UNKNOWN: expected exactly one address".to_owned());
+    };
     match flags.text("protocol").unwrap_or("tcp") {
         "tcp" => {}
-        other => return failed(format!("UNKNOWN: WASI cannot connect by {other}")),
+        other => return failed(format!("UNKNOWN: protocol {other} is not supported by WASI")),
     }
     let (host, port) = match host_and_port(address) {
         Ok(parts) => parts,
-        Err(why) => return failed(format!("UNKNOWN: {why}")),
+        Err(reason) => return failed(format!("UNKNOWN: {reason}")),
     };
     let ip = match lookup(host).await {
         Ok(ip) => ip,
-        Err(code) => return failed(format!("DNS: lookup {host}: {}", why(code))),
+        Err(code) => return failed(format!("DNS: lookup {host}: {}", describe_error(code))),
     };
     let connecting = Connection::to(SocketAddr::new(ip, port));
     let connected = match flags.duration("timeout")?.filter(|limit| !limit.is_zero()) {
@@ -50,29 +52,31 @@ pub async fn connect(args: &[String]) -> Outcome {
         Ok(_) => Ok(0),
         Err(ErrorCode::Timeout) => failed("TIMEOUT".to_owned()),
         Err(ErrorCode::ConnectionRefused) => failed("REFUSED".to_owned()),
-        Err(code) => failed(format!("OTHER: {}", why(code))),
+        Err(code) => failed(format!("OTHER: {}", describe_error(code))),
     }
 }
 
 /// `inclusterclient [--poll-interval SECONDS]`: polls the API server's `/healthz` with the pod's token.
-pub async fn inclusterclient(args: &[String]) -> Outcome {
+pub async fn inclusterclient(args: &[String]) -> CommandResult {
     let period =
         Duration::from_secs(Flags::parse(args, &["poll-interval"], &[])?.value("poll-interval", 30)?);
-    let server = |name: &str| std::env::var(name).map_err(|_| format!("{name} is not set: this is no pod"));
+    let server = |name: &str| {
+        std::env::var(name).map_err(|_| format!("{name} is not set: this command must run in a pod"))
+    };
     let (host, port) = (server("KUBERNETES_SERVICE_HOST")?, server("KUBERNETES_SERVICE_PORT")?);
     log!("started");
     loop {
         sleep(period.into()).await;
         log!("calling /healthz");
-        if let Err(why) = check(&format!("https://{host}:{port}/healthz")).await {
+        if let Err(reason) = check(&format!("https://{host}:{port}/healthz")).await {
             log!("status=failed");
-            log!("error checking /healthz: {why}");
+            log!("error checking /healthz: {reason}");
         }
     }
 }
 
 async fn check(url: &str) -> Result<(), String> {
-    let token = own_token()?;
+    let token = service_account_token()?;
     // Log a digest, which shows token rotation without revealing the token.
     let digest = Sha256::digest(format!("salt|{token}"));
     log!("authz_header={}", digest.iter().map(|byte| format!("{byte:02x}")).collect::<String>());
@@ -80,7 +84,7 @@ async fn check(url: &str) -> Result<(), String> {
 }
 
 /// Reads the current service account token. The kubelet rotates it before it expires.
-pub fn own_token() -> Result<String, String> {
+pub fn service_account_token() -> Result<String, String> {
     let token = fs::read_to_string(TOKEN).map_err(|error| format!("{TOKEN}: {error}"))?;
     Ok(token.trim().to_owned())
 }
@@ -99,6 +103,6 @@ pub async fn fetch(url: &str, bearer: Option<&str>) -> Result<String, String> {
     if status.is_success() {
         Ok(text.to_owned())
     } else {
-        Err(format!("the server answered {status}: {text}"))
+        Err(format!("server responded with {status}: {text}"))
     }
 }

@@ -10,9 +10,9 @@ use wasip2::sockets::network::ErrorCode;
 use wstd::future::FutureExt as _;
 use wstd::time::Timer;
 
-use crate::Outcome;
-use crate::http::{Answer, Asked, Headers, ask};
-use crate::net::{Connection, host_and_port, lookup, why};
+use crate::CommandResult;
+use crate::http::{ClientRequest, ClientResponse, Headers, send_request};
+use crate::net::{Connection, describe_error, host_and_port, lookup};
 
 /// Default for `--connect-timeout`.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(300);
@@ -31,19 +31,19 @@ struct Options {
     output: Option<String>,
     format: Option<String>,
     source: Option<IpAddr>,
-    connect_limit: Option<Duration>,
+    connect_timeout: Option<Duration>,
     limit: Option<Duration>,
-    shows_head: bool,
-    only_head: bool,
-    follows: bool,
-    fails: bool,
+    include_headers: bool,
+    head_only: bool,
+    follow_redirects: bool,
+    fail_on_error: bool,
     is_silent: bool,
-    shows_errors: bool,
+    show_errors: bool,
 }
 
 /// `curl [-fgiIkLqsSv] [-X METHOD] [-H HEADER]… [-d TEXT] [-o FILE] [-w FORMAT] [-m SECONDS] [--connect-timeout SECONDS]
 /// [--interface ADDRESS] URL`
-pub async fn main(args: &[String]) -> Outcome {
+pub async fn main(args: &[String]) -> CommandResult {
     let options = Options::new(args)?;
     let transfer = run(&options);
     let done = match options.limit {
@@ -53,9 +53,9 @@ pub async fn main(args: &[String]) -> Outcome {
         None => transfer.await,
     };
     Ok(done.map_or_else(
-        |(code, why)| {
-            if !options.is_silent || options.shows_errors {
-                eprintln!("curl: ({code}) {why}");
+        |(code, reason)| {
+            if !options.is_silent || options.show_errors {
+                eprintln!("curl: ({code}) {reason}");
             }
             code
         },
@@ -85,28 +85,30 @@ impl Options {
                     "q" | "disable" | "g" | "globoff" | "v" | "verbose" | "http1.1" | "no-progress-meter" => {
                     }
                     "s" | "silent" => options.is_silent = true,
-                    "S" | "show-error" => options.shows_errors = true,
-                    "f" | "fail" => options.fails = true,
-                    "i" | "include" => options.shows_head = true,
-                    "I" | "head" => options.only_head = true,
-                    "L" | "location" => options.follows = true,
+                    "S" | "show-error" => options.show_errors = true,
+                    "f" | "fail" => options.fail_on_error = true,
+                    "i" | "include" => options.include_headers = true,
+                    "I" | "head" => options.head_only = true,
+                    "L" | "location" => options.follow_redirects = true,
                     "X" | "request" => options.method = Some(value()?),
                     "H" | "header" => {
                         let text = value()?;
-                        let (name, value) =
-                            text.split_once(':').ok_or_else(|| format!("{text}: a header needs a colon"))?;
+                        let (name, value) = text
+                            .split_once(':')
+                            .ok_or_else(|| format!("invalid header '{text}': expected NAME: VALUE"))?;
                         options.headers.push((name.to_owned(), value.trim().to_owned()));
                     }
                     "d" | "data" | "data-raw" => options.body = value()?.into_bytes(),
                     "o" | "output" => options.output = Some(value()?),
                     "w" | "write-out" => options.format = Some(value()?),
                     "m" | "max-time" => options.limit = Some(seconds(&value()?)?),
-                    "connect-timeout" => options.connect_limit = Some(seconds(&value()?)?),
+                    "connect-timeout" => options.connect_timeout = Some(seconds(&value()?)?),
                     "interface" => {
-                        options.source = Some(value()?.parse().map_err(|_| "--interface needs an address")?)
+                        options.source =
+                            Some(value()?.parse().map_err(|_| "--interface requires an address")?)
                     }
                     "url" => options.url = value()?,
-                    other => return Err(format!("option {other}: is not available")),
+                    other => return Err(format!("option {other}: is not supported")),
                 }
             }
         }
@@ -114,14 +116,14 @@ impl Options {
     }
 
     /// Builds the request for an authority and request target.
-    fn asked(&self, authority: &str, target: &str) -> Asked {
-        let has = |name: &str| self.headers.iter().any(|(own, _)| own.eq_ignore_ascii_case(name));
-        let own = [("User-Agent", "curl"), ("Accept", "*/*")];
-        let own = own
+    fn build_request(&self, authority: &str, target: &str) -> ClientRequest {
+        let has = |name: &str| self.headers.iter().any(|(key, _)| key.eq_ignore_ascii_case(name));
+        let defaults = [("User-Agent", "curl"), ("Accept", "*/*")];
+        let defaults = defaults
             .into_iter()
             .filter(|(name, _)| !has(name))
             .map(|(name, value)| (name.to_owned(), value.to_owned()));
-        let mut headers: Headers = own.chain(self.headers.clone()).collect();
+        let mut headers: Headers = defaults.chain(self.headers.clone()).collect();
         let is_form = !self.body.is_empty() && !has("Content-Type");
         headers.extend(
             is_form.then(|| ("Content-Type".to_owned(), "application/x-www-form-urlencoded".to_owned())),
@@ -132,11 +134,11 @@ impl Options {
             .map_or(authority.to_owned(), |(_, host)| host);
         let method = match &self.method {
             Some(method) => method,
-            None if self.only_head => "HEAD",
+            None if self.head_only => "HEAD",
             None if !self.body.is_empty() => "POST",
             None => "GET",
         };
-        Asked {
+        ClientRequest {
             authority,
             method: method.to_owned(),
             target: target.to_owned(),
@@ -154,26 +156,28 @@ fn seconds(text: &str) -> Result<Duration, String> {
 async fn run(options: &Options) -> Result<(), Failure> {
     let mut url = options.url.clone();
     for _ in 0..=REDIRECTS_MAX {
-        let (authority, target) = parts(&url)?;
-        let answer = exchange(options, &authority, &target).await?;
+        let (authority, target) = split_url(&url)?;
+        let response = exchange(options, &authority, &target).await?;
         let location =
-            answer.headers.iter().find(|(name, _)| name == "Location").map(|(_, value)| value.clone());
+            response.headers.iter().find(|(name, _)| name == "Location").map(|(_, value)| value.clone());
         match location {
-            Some(location) if options.follows && (300..400).contains(&answer.status) => {
+            Some(location) if options.follow_redirects && (300..400).contains(&response.status) => {
                 url =
                     if location.contains("://") { location } else { format!("http://{authority}{location}") };
             }
-            _ => return show(options, &answer),
+            _ => return print_response(options, &response),
         }
     }
     Err((47, format!("Maximum ({REDIRECTS_MAX}) redirects followed")))
 }
 
 /// Splits a URL into its authority and request target.
-fn parts(url: &str) -> Result<(String, String), Failure> {
+fn split_url(url: &str) -> Result<(String, String), Failure> {
     let rest = match url.split_once("://") {
         Some(("http", rest)) => rest,
-        Some((other, _)) => return Err((1, format!("Protocol \"{other}\" not supported; wget has https"))),
+        Some((other, _)) => {
+            return Err((1, format!("Protocol \"{other}\" not supported; use wget for HTTPS")));
+        }
         None => url,
     };
     let end = rest.find(['/', '?']).unwrap_or(rest.len());
@@ -182,42 +186,44 @@ fn parts(url: &str) -> Result<(String, String), Failure> {
     Ok((authority.to_owned(), format!("{slash}{target}")))
 }
 
-async fn exchange(options: &Options, authority: &str, target: &str) -> Result<Answer, Failure> {
+async fn exchange(options: &Options, authority: &str, target: &str) -> Result<ClientResponse, Failure> {
     let has_port = authority.rsplit(']').next().is_some_and(|rest| rest.contains(':'));
     let address = if has_port { authority.to_owned() } else { format!("{authority}:80") };
-    let (host, port) = host_and_port(&address).map_err(|why| (3, why))?;
+    let (host, port) = host_and_port(&address).map_err(|reason| (3, reason))?;
     let ip = lookup(host).await.map_err(|_| (6, format!("Could not resolve host: {host}")))?;
     let address = SocketAddr::new(ip, port);
-    let limit = options.connect_limit.unwrap_or(CONNECT_TIMEOUT);
+    let limit = options.connect_timeout.unwrap_or(CONNECT_TIMEOUT);
     let connected =
-        Connection::between(options.source, address).timeout(Timer::after(limit.into()).wait()).await;
+        Connection::connect_from(options.source, address).timeout(Timer::after(limit.into()).wait()).await;
     let connection = connected.unwrap_or(Err(ErrorCode::Timeout)).map_err(|code| match code {
         ErrorCode::Timeout => (28, format!("Connection timed out after {} milliseconds", limit.as_millis())),
-        code => (7, format!("Failed to connect to {host} port {port}: {}", why(code))),
+        code => (7, format!("Failed to connect to {host} port {port}: {}", describe_error(code))),
     })?;
-    ask(connection, &options.asked(authority, target)).await.map_err(|why| match why.as_str() {
-        "EOF" => (52, "Empty reply from server".to_owned()),
-        _ => (56, format!("Recv failure: {why}")),
+    send_request(connection, &options.build_request(authority, target)).await.map_err(|reason| {
+        match reason.as_str() {
+            "EOF" => (52, "Empty reply from server".to_owned()),
+            _ => (56, format!("Recv failure: {reason}")),
+        }
     })
 }
 
-fn show(options: &Options, answer: &Answer) -> Result<(), Failure> {
-    if options.fails && answer.status >= 400 {
-        return Err((22, format!("The requested URL returned error: {}", answer.status)));
+fn print_response(options: &Options, response: &ClientResponse) -> Result<(), Failure> {
+    if options.fail_on_error && response.status >= 400 {
+        return Err((22, format!("The requested URL returned error: {}", response.status)));
     }
     let mut text = Vec::new();
-    if options.shows_head || options.only_head {
-        let lines = answer.headers.iter().map(|(name, value)| format!("{name}: {value}\r\n"));
-        text.extend(format!("HTTP/1.1 {}\r\n{}\r\n", answer.status, lines.collect::<String>()).bytes());
+    if options.include_headers || options.head_only {
+        let lines = response.headers.iter().map(|(name, value)| format!("{name}: {value}\r\n"));
+        text.extend(format!("HTTP/1.1 {}\r\n{}\r\n", response.status, lines.collect::<String>()).bytes());
     }
-    text.extend_from_slice(&answer.body);
+    text.extend_from_slice(&response.body);
     let failed = |error: std::io::Error| (23, format!("Failure writing output to destination: {error}"));
     match options.output.as_deref().filter(|path| *path != "-") {
         Some(path) => fs::write(path, text).map_err(failed)?,
         None => std::io::stdout().write_all(&text).map_err(failed)?,
     }
     if let Some(format) = &options.format {
-        let code = format!("{:03}", answer.status);
+        let code = format!("{:03}", response.status);
         print!(
             "{}",
             format.replace("%{http_code}", &code).replace("%{response_code}", &code).replace("\\n", "\n")

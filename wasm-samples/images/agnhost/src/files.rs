@@ -3,7 +3,7 @@
 use std::fs;
 use std::path::{Component, Path, PathBuf};
 
-use crate::Outcome;
+use crate::CommandResult;
 use crate::flags::Flags;
 use crate::http::{Request, Response, serve};
 use crate::log::log;
@@ -13,15 +13,15 @@ const INDEX: &str = "index.html";
 
 /// `test-webserver [--port 80] [--root /]`. `--root` is an extension for the nginx and httpd replacement
 /// images.
-pub async fn main(args: &[String]) -> Outcome {
+pub async fn main(args: &[String]) -> CommandResult {
     let flags = Flags::parse(args, &["port", "root"], &[])?;
     let root = PathBuf::from(flags.text("root").unwrap_or("/"));
     let port = flags.value("port", 80)?;
-    log!("{} serves {} at port {port}", std::env::args().next().unwrap_or_default(), root.display());
-    serve(port, move |request| std::future::ready(answer(&root, &request))).await
+    log!("{} is serving {} on port {port}", std::env::args().next().unwrap_or_default(), root.display());
+    serve(port, move |request| std::future::ready(handle_request(&root, &request))).await
 }
 
-fn answer(root: &Path, request: &Request) -> Response {
+fn handle_request(root: &Path, request: &Request) -> Response {
     // Drop `..` components so that requests cannot escape the root.
     let path = PathBuf::from(request.path());
     let inner = path.components().filter(|part| matches!(part, Component::Normal(_)));

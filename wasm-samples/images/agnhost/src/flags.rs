@@ -54,7 +54,7 @@ impl Flags {
 
     pub fn duration(&self, name: &str) -> Result<Option<Duration>, String> {
         let parsed = self.text(name).map(duration).transpose();
-        parsed.map_err(|why| format!("invalid argument for --{name}: {why}"))
+        parsed.map_err(|reason| format!("invalid argument for --{name}: {reason}"))
     }
 }
 

@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 
 use wstd::runtime::spawn;
 
-use crate::Outcome;
+use crate::CommandResult;
 use crate::flags::Flags;
 use crate::http::{Reader, Response, serve};
 use crate::log::log;
@@ -46,7 +46,7 @@ struct Health {
 }
 
 /// `grpc-health-checking [--port 5000] [--http-port 8080] [--service NAME] [--delay-unhealthy-sec N]`
-pub async fn main(args: &[String]) -> Outcome {
+pub async fn main(args: &[String]) -> CommandResult {
     let flags = Flags::parse(args, &["port", "http-port", "service", "delay-unhealthy-sec"], &[])?;
     let delay_s: i64 = flags.value("delay-unhealthy-sec", -1)?;
     let health = Rc::new(Health {
@@ -54,10 +54,10 @@ pub async fn main(args: &[String]) -> Outcome {
         is_serving: Cell::new(true),
         until: u64::try_from(delay_s).ok().map(|delay_s| Instant::now() + Duration::from_secs(delay_s)),
     });
-    let (port, own) = (flags.value("port", 5000)?, Rc::clone(&health));
+    let (port, shared) = (flags.value("port", 5000)?, Rc::clone(&health));
     spawn(async move {
-        if let Err(why) = listen(port, own).await {
-            eprintln!("agnhost: {why}");
+        if let Err(reason) = listen(port, shared).await {
+            eprintln!("agnhost: {reason}");
             crate::host::exit(1);
         }
     })
@@ -79,7 +79,7 @@ pub async fn main(args: &[String]) -> Outcome {
     .await
 }
 
-async fn listen(port: u16, health: Rc<Health>) -> Outcome {
+async fn listen(port: u16, health: Rc<Health>) -> CommandResult {
     let listener = Listener::bind(ANY, port).await?;
     log!("gRPC server starting to listen on {port}");
     loop {
@@ -92,7 +92,7 @@ async fn listen(port: u16, health: Rc<Health>) -> Outcome {
 async fn serve_connection(connection: &Connection, health: &Health) -> io::Result<()> {
     let mut reader = Reader::new(connection);
     if reader.exactly(PREFACE.len()).await? != PREFACE {
-        return Err(io::Error::new(io::ErrorKind::InvalidData, "this is not HTTP/2"));
+        return Err(io::Error::new(io::ErrorKind::InvalidData, "invalid HTTP/2 connection preface"));
     }
     connection.write(&frame(SETTINGS, 0, 0, &[])).await?;
     let mut bodies: BTreeMap<u32, Vec<u8>> = BTreeMap::new();
@@ -102,10 +102,7 @@ async fn serve_connection(connection: &Connection, health: &Health) -> io::Resul
         let (kind, flags) = (head[3], head[4]);
         let stream = u32::from_be_bytes([head[5] & 0x7f, head[6], head[7], head[8]]);
         if length > FRAME_BYTES_MAX || bodies.len() > STREAMS_MAX {
-            return Err(io::Error::new(
-                io::ErrorKind::InvalidData,
-                "a frame is too long, or there are too many requests",
-            ));
+            return Err(io::Error::new(io::ErrorKind::InvalidData, "frame size or stream limit exceeded"));
         }
         let payload = reader.exactly(length).await?;
         match kind {
@@ -121,11 +118,11 @@ async fn serve_connection(connection: &Connection, health: &Health) -> io::Resul
                     connection.write(&frame(WINDOW_UPDATE, 0, 0, &(length as u32).to_be_bytes())).await?;
                 }
                 if body.len() > FRAME_BYTES_MAX {
-                    return Err(io::Error::new(io::ErrorKind::InvalidData, "a request is too long"));
+                    return Err(io::Error::new(io::ErrorKind::InvalidData, "request body is too large"));
                 }
                 if flags & END_STREAM != 0 {
                     let body = bodies.remove(&stream).unwrap_or_default();
-                    connection.write(&answer(stream, &body, health)).await?;
+                    connection.write(&handle_request(stream, &body, health)).await?;
                 }
             }
             _ => {}
@@ -150,7 +147,7 @@ fn without_padding(payload: &[u8], flags: u8) -> &[u8] {
 }
 
 /// Builds the response frames: a `grpc.health.v1.HealthCheckResponse`, or `NOT_FOUND` for an unknown service.
-fn answer(stream: u32, body: &[u8], health: &Health) -> Vec<u8> {
+fn handle_request(stream: u32, body: &[u8], health: &Health) -> Vec<u8> {
     const SERVING: u8 = 1;
     const NOT_SERVING: u8 = 2;
     const OK: &[u8] = b"0";

@@ -9,16 +9,16 @@ use serde_json::{Map, Value, json};
 use wstd::runtime::spawn;
 use wstd::task::sleep;
 
-use crate::Outcome;
+use crate::CommandResult;
 use crate::flags::Flags;
 use crate::host::exit;
 use crate::http::{Request, Response, get, serve};
 use crate::log::log;
-use crate::net::{Connection, lookup, why};
+use crate::net::{Connection, describe_error, lookup};
 
 /// Maximum number of attempts to register with the primary.
 const TRIES_MAX: u32 = 15;
-const TRY_PERIOD: Duration = Duration::from_secs(1);
+const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 /// Maximum number of registered replicas.
 const REPLICAS_MAX: usize = 64;
 
@@ -30,7 +30,7 @@ struct Guestbook {
 }
 
 /// `guestbook [--http-port 80] [--backend-port 6379] [--replicaof HOST]`
-pub async fn main(args: &[String]) -> Outcome {
+pub async fn main(args: &[String]) -> CommandResult {
     let flags = Flags::parse(args, &["http-port", "backend-port", "replicaof"], &[])?;
     let book = Rc::new(Guestbook {
         backend_port: flags.value("backend-port", 6379)?,
@@ -43,7 +43,7 @@ pub async fn main(args: &[String]) -> Outcome {
     let port = flags.value("http-port", 80)?;
     serve(port, move |request| {
         let book = Rc::clone(&book);
-        async move { answer(&book, &request).await }
+        async move { handle_request(&book, &request).await }
     })
     .await
 }
@@ -51,31 +51,31 @@ pub async fn main(args: &[String]) -> Outcome {
 /// Registers this process as a replica of `primary`.
 async fn register(book: Rc<Guestbook>, primary: String) {
     for _ in 0..TRIES_MAX {
-        match registered(&book, &primary).await {
+        match try_register(&book, &primary).await {
             Ok(values) => {
                 book.values.borrow_mut().extend(values);
                 return log!("Registered to node: {primary}");
             }
-            Err(why) => log!("cannot register at {primary}: {why}; trying again"),
+            Err(reason) => log!("failed to register with {primary}, retrying: {reason}"),
         }
-        sleep(TRY_PERIOD.into()).await;
+        sleep(RETRY_INTERVAL.into()).await;
     }
     log!("Timed out while registering to primary.");
     exit(1)
 }
 
-async fn registered(book: &Guestbook, primary: &str) -> Result<Map<String, Value>, String> {
-    let ip = lookup(primary).await.map_err(why)?;
+async fn try_register(book: &Guestbook, primary: &str) -> Result<Map<String, Value>, String> {
+    let ip = lookup(primary).await.map_err(describe_error)?;
     let address = SocketAddr::new(ip, book.backend_port);
     // Advertise the source address of a connection to the primary.
-    let own = Connection::to(address).await.map_err(why)?.own();
-    let own = own.ok_or("this end has no address")?.ip();
-    let (_, text) = get(address, &format!("/register?host={own}")).await?;
-    let answer: Value = serde_json::from_str(&text).map_err(|error| format!("{text:?}: {error}"))?;
-    answer["data"].as_object().cloned().ok_or_else(|| format!("{text:?} has no data"))
+    let local = Connection::to(address).await.map_err(describe_error)?.local_addr();
+    let local = local.ok_or("failed to get the local address")?.ip();
+    let (_, text) = get(address, &format!("/register?host={local}")).await?;
+    let reply: Value = serde_json::from_str(&text).map_err(|error| format!("{text:?}: {error}"))?;
+    reply["data"].as_object().cloned().ok_or_else(|| format!("invalid response {text:?}: missing data field"))
 }
 
-async fn answer(book: &Guestbook, request: &Request) -> Response {
+async fn handle_request(book: &Guestbook, request: &Request) -> Response {
     log!("{} {}", request.method, request.target);
     let path = request.path();
     let done = match path.as_str() {
@@ -85,18 +85,18 @@ async fn answer(book: &Guestbook, request: &Request) -> Response {
         "/guestbook" => forward(book, request).await,
         _ => Err((404, "404 page not found".to_owned())),
     };
-    done.map_or_else(|(status, why)| Response::new(status, why + "\n"), Response::ok)
+    done.map_or_else(|(status, reason)| Response::new(status, reason + "\n"), Response::ok)
 }
 
 /// A response body, or an HTTP status and error message.
-type Answer = Result<String, (u16, String)>;
+type HandlerResult = Result<String, (u16, String)>;
 
-fn add_replica(book: &Guestbook, host: &str) -> Answer {
+fn add_replica(book: &Guestbook, host: &str) -> HandlerResult {
     let host = host.parse().map_err(|_| (400, format!("invalid host {host:?}")))?;
     let mut replicas = book.replicas.borrow_mut();
     if !replicas.contains(&host) {
         if replicas.len() >= REPLICAS_MAX {
-            return Err((417, "there are too many replicas".to_owned()));
+            return Err((417, "too many replicas".to_owned()));
         }
         replicas.push(host);
     }
@@ -110,7 +110,7 @@ fn value(book: &Guestbook, key: &str) -> Value {
     if key.is_empty() { json!(*values) } else { values.get(key).cloned().unwrap_or_else(|| json!("")) }
 }
 
-async fn set(book: &Guestbook, key: String, value: String) -> Answer {
+async fn set(book: &Guestbook, key: String, value: String) -> HandlerResult {
     if key.is_empty() {
         return Err((400, "cannot set with empty key.".to_owned()));
     }
@@ -118,8 +118,8 @@ async fn set(book: &Guestbook, key: String, value: String) -> Answer {
     book.values.borrow_mut().insert(key, json!(value));
     let replicas = book.replicas.borrow().clone();
     for replica in replicas {
-        get(SocketAddr::new(replica, book.backend_port), &target).await.map_err(|why| {
-            (417, format!("encountered error while propagating to replica '{replica}': {why}"))
+        get(SocketAddr::new(replica, book.backend_port), &target).await.map_err(|reason| {
+            (417, format!("encountered error while propagating to replica '{replica}': {reason}"))
         })?;
     }
     Ok(json!({ "message": "Updated" }).to_string())
@@ -131,7 +131,7 @@ fn target(command: &str, key: &str, value: &str) -> String {
 }
 
 /// Forwards writes to the primary and reads to a replica.
-async fn forward(book: &Guestbook, request: &Request) -> Answer {
+async fn forward(book: &Guestbook, request: &Request) -> HandlerResult {
     let (command, key) = (request.value("cmd").to_lowercase(), request.value("key"));
     let host = match command.as_str() {
         "set" if key.is_empty() => return Err((400, "cannot set with empty key.".to_owned())),
@@ -139,8 +139,8 @@ async fn forward(book: &Guestbook, request: &Request) -> Answer {
         "get" => "agnhost-replica",
         other => return Err((400, format!("unsupported cmd: '{other}'"))),
     };
-    let ip = lookup(host).await.map_err(|code| (400, format!("{host}: {}", why(code))))?;
+    let ip = lookup(host).await.map_err(|code| (400, format!("{host}: {}", describe_error(code))))?;
     let address = SocketAddr::new(ip, book.backend_port);
-    let answered = get(address, &target(&command, &key, &request.value("value"))).await;
-    answered.map(|(_, body)| body).map_err(|why| (417, format!("encountered error: {why}")))
+    let result = get(address, &target(&command, &key, &request.value("value"))).await;
+    result.map(|(_, body)| body).map_err(|reason| (417, format!("encountered error: {reason}")))
 }

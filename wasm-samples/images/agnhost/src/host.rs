@@ -42,5 +42,5 @@ pub fn hostname() -> String {
 pub fn exit(code: u8) -> ! {
     let _ = std::io::Write::flush(&mut std::io::stdout());
     wasip2::cli::exit::exit_with_code(code);
-    unreachable!("the host has ended the program")
+    unreachable!("exit_with_code does not return")
 }

@@ -14,7 +14,7 @@ use wstd::runtime::spawn;
 use wstd::time::Timer;
 
 use crate::log::log;
-use crate::net::{ANY, Connection, Listener, why};
+use crate::net::{ANY, Connection, Listener, describe_error};
 
 /// Maximum size of the start line and headers.
 const HEAD_BYTES_MAX: usize = 64 << 10;
@@ -64,7 +64,7 @@ impl Request {
 }
 
 pub fn header<'a>(headers: &'a Headers, name: &str) -> Option<&'a str> {
-    headers.iter().find(|(own, _)| own.eq_ignore_ascii_case(name)).map(|(_, value)| value.as_str())
+    headers.iter().find(|(key, _)| key.eq_ignore_ascii_case(name)).map(|(_, value)| value.as_str())
 }
 
 pub struct Response {
@@ -90,7 +90,7 @@ impl Response {
     fn has(&self, name: &str, value: &str) -> bool {
         self.headers
             .iter()
-            .any(|(own, given)| own.eq_ignore_ascii_case(name) && given.eq_ignore_ascii_case(value))
+            .any(|(key, given)| key.eq_ignore_ascii_case(name) && given.eq_ignore_ascii_case(value))
     }
 
     fn bytes(&self, is_head: bool) -> Vec<u8> {
@@ -128,38 +128,38 @@ fn looks_like_html(body: &[u8]) -> bool {
 }
 
 /// Serves concurrent requests on `port` until the listener fails.
-pub async fn serve<F>(port: u16, answer: impl Fn(Request) -> F + 'static) -> Result<u8, String>
+pub async fn serve<F>(port: u16, handler: impl Fn(Request) -> F + 'static) -> Result<u8, String>
 where
     F: Future<Output = Response> + 'static,
 {
-    serve_with(port, None, answer).await
+    serve_with(port, None, handler).await
 }
 
 /// Like [`serve`], with optional TLS.
 pub async fn serve_with<F>(
     port: u16,
     tls: Option<Arc<ServerConfig>>,
-    answer: impl Fn(Request) -> F + 'static,
+    handler: impl Fn(Request) -> F + 'static,
 ) -> Result<u8, String>
 where
     F: Future<Output = Response> + 'static,
 {
     let listener = Listener::bind(ANY, port).await?;
     // Each connection holds a reference, so the reference count tracks open connections.
-    let answer = Rc::new(answer);
+    let handler = Rc::new(handler);
     loop {
         let mut connection = listener.accept().await?;
-        if Rc::strong_count(&answer) > CONNECTIONS_MAX {
+        if Rc::strong_count(&handler) > CONNECTIONS_MAX {
             continue;
         }
         if let Some(config) = &tls {
             let tls = ServerConnection::new(Arc::clone(config)).map_err(|error| error.to_string())?;
             connection = connection.with_tls(tls);
         }
-        let answer = Rc::clone(&answer);
+        let handler = Rc::clone(&handler);
         spawn(async move {
             // Disconnects are routine. Log only TLS errors, which help diagnose incompatible clients.
-            if let Err(error) = serve_connection(connection, &*answer).await
+            if let Err(error) = serve_connection(connection, &*handler).await
                 && error.get_ref().is_some_and(|cause| cause.is::<rustls::Error>())
             {
                 log!("TLS: {error}");
@@ -169,7 +169,7 @@ where
     }
 }
 
-async fn serve_connection<F>(connection: Connection, answer: &impl Fn(Request) -> F) -> io::Result<()>
+async fn serve_connection<F>(connection: Connection, handler: &impl Fn(Request) -> F) -> io::Result<()>
 where
     F: Future<Output = Response>,
 {
@@ -187,16 +187,16 @@ where
             _ => target,
         };
         let (method, target) = (parsed.method.unwrap_or("GET").to_owned(), target.to_owned());
-        let (is_old, headers) = (parsed.version == Some(0), owned(parsed.headers));
+        let (is_http_1_0, headers) = (parsed.version == Some(0), owned(parsed.headers));
         if header(&headers, "Expect").is_some_and(|value| value.eq_ignore_ascii_case("100-continue")) {
             connection.write(b"HTTP/1.1 100 Continue\r\n\r\n").await?;
         }
         let body = reader.body(&headers, false).await?;
-        let asked = header(&headers, "Connection").unwrap_or_default().to_ascii_lowercase();
+        let options = header(&headers, "Connection").unwrap_or_default().to_ascii_lowercase();
         let is_head = method == "HEAD";
-        let response = answer(Request { method, target, headers, body, peer: connection.peer() }).await;
-        let is_last = asked.contains("close")
-            || is_old && !asked.contains("keep-alive")
+        let response = handler(Request { method, target, headers, body, peer: connection.peer() }).await;
+        let is_last = options.contains("close")
+            || is_http_1_0 && !options.contains("keep-alive")
             || response.has("Connection", "close");
         connection.write(&response.bytes(is_head)).await?;
         if is_last {
@@ -260,7 +260,7 @@ impl<'a> Reader<'a> {
             }
             searched = self.bytes.len().saturating_sub(end.len() - 1);
             if self.bytes.len() > HEAD_BYTES_MAX {
-                return Err(malformed("the head of a message is too long"));
+                return Err(malformed("HTTP headers are too large"));
             }
             self.more().await?;
         }
@@ -295,7 +295,7 @@ impl<'a> Reader<'a> {
         }
         if let Some(length) = header(headers, "Content-Length") {
             let length = length.trim().parse().ok().filter(|length| *length <= BODY_BYTES_MAX);
-            return self.exactly(length.ok_or_else(|| malformed("the length of a body"))?).await;
+            return self.exactly(length.ok_or_else(|| malformed("invalid Content-Length"))?).await;
         }
         while is_response
             && self.bytes.len() <= BODY_BYTES_MAX
@@ -309,7 +309,7 @@ impl<'a> Reader<'a> {
         loop {
             let line = self.until(b"\r\n").await?;
             let Ok(httparse::Status::Complete((_, size))) = httparse::parse_chunk_size(&line) else {
-                return Err(malformed("a chunk without a size"));
+                return Err(malformed("invalid chunk size"));
             };
             if size == 0 {
                 // Skip the trailers.
@@ -318,14 +318,14 @@ impl<'a> Reader<'a> {
             }
             let size =
                 usize::try_from(size).ok().filter(|size| body.len().saturating_add(*size) <= BODY_BYTES_MAX);
-            body.extend(self.exactly(size.ok_or_else(|| malformed("a body is too long"))?).await?);
+            body.extend(self.exactly(size.ok_or_else(|| malformed("HTTP body is too large"))?).await?);
             self.until(b"\r\n").await?;
         }
     }
 }
 
 /// An outgoing request.
-pub struct Asked {
+pub struct ClientRequest {
     /// The host and optional port from the URL.
     pub authority: String,
     pub method: String,
@@ -334,7 +334,7 @@ pub struct Asked {
     pub body: Vec<u8>,
 }
 
-pub struct Answer {
+pub struct ClientResponse {
     pub status: u16,
     pub headers: Headers,
     pub body: Vec<u8>,
@@ -342,7 +342,7 @@ pub struct Answer {
 
 /// Sends a GET request and returns the status and body. Times out after [`CLIENT_TIMEOUT`].
 pub async fn get(address: SocketAddr, target: &str) -> Result<(u16, String), String> {
-    let asked = Asked {
+    let outgoing = ClientRequest {
         authority: address.to_string(),
         method: "GET".to_owned(),
         target: target.to_owned(),
@@ -351,29 +351,36 @@ pub async fn get(address: SocketAddr, target: &str) -> Result<(u16, String), Str
     };
     let exchange = async {
         let connection = Connection::to(address).await;
-        ask(connection.map_err(|code| format!("dial tcp {address}: connect: {}", why(code)))?, &asked).await
+        send_request(
+            connection.map_err(|code| format!("dial tcp {address}: connect: {}", describe_error(code)))?,
+            &outgoing,
+        )
+        .await
     };
-    let answered = exchange.timeout(Timer::after(CLIENT_TIMEOUT.into()).wait()).await;
-    answered
-        .unwrap_or_else(|_| Err("timed out while waiting for the answer".to_owned()))
-        .map(|answer| (answer.status, String::from_utf8_lossy(&answer.body).into_owned()))
-        .map_err(|why| format!("Get \"http://{address}{target}\": {why}"))
+    let result = exchange.timeout(Timer::after(CLIENT_TIMEOUT.into()).wait()).await;
+    result
+        .unwrap_or_else(|_| Err("timed out waiting for the response".to_owned()))
+        .map(|response| (response.status, String::from_utf8_lossy(&response.body).into_owned()))
+        .map_err(|reason| format!("Get \"http://{address}{target}\": {reason}"))
 }
 
 /// Sends a request and reads the response.
-pub async fn ask(connection: Connection, asked: &Asked) -> Result<Answer, String> {
+pub async fn send_request(
+    connection: Connection,
+    outgoing: &ClientRequest,
+) -> Result<ClientResponse, String> {
     let failed = |error: io::Error| error.to_string().lines().next().unwrap_or_default().to_owned();
-    let Asked { method, target, authority, .. } = asked;
+    let ClientRequest { method, target, authority, .. } = outgoing;
     let mut request = format!("{method} {target} HTTP/1.1\r\nHost: {authority}\r\n");
-    for (name, value) in &asked.headers {
+    for (name, value) in &outgoing.headers {
         request.push_str(&format!("{name}: {value}\r\n"));
     }
-    if !asked.body.is_empty() {
-        request.push_str(&format!("Content-Length: {}\r\n", asked.body.len()));
+    if !outgoing.body.is_empty() {
+        request.push_str(&format!("Content-Length: {}\r\n", outgoing.body.len()));
     }
     request.push_str("\r\n");
     connection.write(request.as_bytes()).await.map_err(failed)?;
-    connection.write(&asked.body).await.map_err(failed)?;
+    connection.write(&outgoing.body).await.map_err(failed)?;
     let mut reader = Reader::new(&connection);
     let head = reader.head().await.map_err(failed)?.ok_or("EOF")?;
     let mut headers = [httparse::EMPTY_HEADER; HEADERS_MAX];
@@ -382,5 +389,5 @@ pub async fn ask(connection: Connection, asked: &Asked) -> Result<Answer, String
     let (status, headers) = (parsed.code.unwrap_or_default(), owned(parsed.headers));
     let has_body = method != "HEAD" && ![204, 304].contains(&status);
     let body = if has_body { reader.body(&headers, true).await.map_err(failed)? } else { Vec::new() };
-    Ok(Answer { status, headers, body })
+    Ok(ClientResponse { status, headers, body })
 }

@@ -37,7 +37,7 @@ mod webhook;
 use wstd::runtime::block_on;
 
 /// A command's exit code, or an error message.
-type Outcome = Result<u8, String>;
+type CommandResult = Result<u8, String>;
 
 /// The commands listed by `help`.
 const COMMANDS: [&str; 25] = [
@@ -68,7 +68,7 @@ const COMMANDS: [&str; 25] = [
     "webhook",
 ];
 
-async fn run(command: &str, args: &[String]) -> Outcome {
+async fn run(command: &str, args: &[String]) -> CommandResult {
     match command {
         "connect" => clients::connect(args).await,
         "crd-conversion-webhook" => webhook::conversion(args).await,
@@ -101,7 +101,7 @@ async fn run(command: &str, args: &[String]) -> Outcome {
             Ok(0)
         }
         other => Err(format!(
-            "{other:?} is unknown, or not available in a WebAssembly sandbox; there are: {}",
+            "command {other:?} is unknown or not available in a WebAssembly sandbox; available commands: {}",
             COMMANDS.join(", ")
         )),
     }
@@ -110,18 +110,18 @@ async fn run(command: &str, args: &[String]) -> Outcome {
 fn main() {
     let words: Vec<String> = std::env::args().collect();
     // Images also install this module as `curl`, `etcd` and `pause`.
-    let own = words
+    let alias = words
         .first()
         .and_then(|word| word.rsplit('/').next())
         .filter(|name| ["curl", "etcd", "pause"].contains(name));
-    let (command, args) = match (own, words.as_slice()) {
-        (Some(own), [_, args @ ..]) => (own, args),
+    let (command, args) = match (alias, words.as_slice()) {
+        (Some(alias), [_, args @ ..]) => (alias, args),
         (_, [_, command, args @ ..]) => (command.as_str(), args),
         _ => ("help", [].as_slice()),
     };
     block_on(async {
-        let code = run(command, args).await.unwrap_or_else(|why| {
-            eprintln!("agnhost: {command}: {why}");
+        let code = run(command, args).await.unwrap_or_else(|reason| {
+            eprintln!("agnhost: {command}: {reason}");
             1
         });
         // Exit explicitly, because pending tasks would keep the event loop running.

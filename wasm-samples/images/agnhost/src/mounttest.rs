@@ -7,18 +7,18 @@ use std::time::{Duration, Instant};
 
 use wstd::task::sleep;
 
-use crate::Outcome;
+use crate::CommandResult;
 use crate::flags::Flags;
 use crate::host::permissions::{self, ErrorCode, FilePermissions};
 
 /// The content of newly created files.
 const CONTENT: &str = "mount-tester new file\n";
 /// Polling interval for `--file_content_in_loop`.
-const LOOK_PERIOD: Duration = Duration::from_secs(2);
+const POLL_INTERVAL: Duration = Duration::from_secs(2);
 
 /// `mounttest`. Flags are processed in a fixed order, so one invocation can create a file and then inspect
 /// it.
-pub async fn main(args: &[String]) -> Outcome {
+pub async fn main(args: &[String]) -> CommandResult {
     let valued = [
         "fs_type",
         "new_file_0644",
@@ -35,28 +35,29 @@ pub async fn main(args: &[String]) -> Outcome {
     let flags = Flags::parse(args, &valued, &["break_on_expected_content"])?;
     let (retry_s, breaks) =
         (flags.value("retry_time", 180)?, flags.value("break_on_expected_content", true)?);
-    let mut results =
-        vec![with(&flags, "fs_type", |path| Ok(format!("mount type of {path:?}: {}", file_system(path)?)))];
+    let mut results = vec![run_flag(&flags, "fs_type", |path| {
+        Ok(format!("mount type of {path:?}: {}", file_system(path)?))
+    })];
     for (flag, mode) in [
         ("new_file_0644", 0o644),
         ("new_file_0666", 0o666),
         ("new_file_0660", 0o660),
         ("new_file_0777", 0o777),
     ] {
-        results.push(with(&flags, flag, |path| make(path, mode)));
+        results.push(run_flag(&flags, flag, |path| create_file(path, mode)));
     }
-    results.push(with(&flags, "file_mode", |path| {
-        let (is_dir, mode) = (fs::metadata(path).is_ok_and(|data| data.is_dir()), of(path)?.mode);
-        Ok(format!("mode of file {path:?}: {}", letters(is_dir, mode)))
+    results.push(run_flag(&flags, "file_mode", |path| {
+        let (is_dir, mode) = (fs::metadata(path).is_ok_and(|data| data.is_dir()), stat(path)?.mode);
+        Ok(format!("mode of file {path:?}: {}", format_mode(is_dir, mode)))
     }));
-    results.push(with(&flags, "file_perm", |path| {
-        Ok(format!("perms of file {path:?}: {}", letters(false, of(path)?.mode & 0o777)))
+    results.push(run_flag(&flags, "file_perm", |path| {
+        Ok(format!("perms of file {path:?}: {}", format_mode(false, stat(path)?.mode & 0o777)))
     }));
-    results.push(with(&flags, "file_owner", |path| {
-        let FilePermissions { user, group, .. } = of(path)?;
+    results.push(run_flag(&flags, "file_owner", |path| {
+        let FilePermissions { user, group, .. } = stat(path)?;
         Ok(format!("owner UID of {path:?}: {user}\nowner GID of {path:?}: {group}"))
     }));
-    results.push(with(&flags, "file_content", content));
+    results.push(run_flag(&flags, "file_content", content));
     if let Some(path) = flags.text("file_content_in_loop") {
         results.push(watch(path, Duration::from_secs(retry_s), breaks).await);
     }
@@ -64,40 +65,42 @@ pub async fn main(args: &[String]) -> Outcome {
 }
 
 /// If `flag` is set, runs `act` on its path and prints the result. Returns `false` on failure.
-fn with(flags: &Flags, flag: &str, act: impl FnOnce(&str) -> Result<String, String>) -> bool {
+fn run_flag(flags: &Flags, flag: &str, act: impl FnOnce(&str) -> Result<String, String>) -> bool {
     let Some(path) = flags.text(flag) else { return true };
     let result = act(path);
     let is_done = result.is_ok();
-    println!("{}", result.unwrap_or_else(|why| why));
+    println!("{}", result.unwrap_or_else(|reason| reason));
     is_done
 }
 
 /// Returns the file system type of the innermost mount that contains `path`.
 fn file_system(path: &str) -> Result<String, String> {
-    of(path)?;
+    stat(path)?;
     let table = read("/proc/mounts")?;
     let mounts = table.lines().filter_map(|line| {
         let mut fields = line.split(' ').skip(1);
         fields.next().zip(fields.next())
     });
     let innermost = mounts.filter(|(at, _)| Path::new(path).starts_with(at)).max_by_key(|(at, _)| at.len());
-    innermost.map(|(_, kind)| kind.to_owned()).ok_or_else(|| format!("{path}: no mount has it"))
+    innermost
+        .map(|(_, kind)| kind.to_owned())
+        .ok_or_else(|| format!("failed to find the mount that contains {path}"))
 }
 
-fn of(path: &str) -> Result<FilePermissions, String> {
+fn stat(path: &str) -> Result<FilePermissions, String> {
     let absolute = std::path::absolute(path).unwrap_or_else(|_| path.into());
     permissions::get(&absolute.to_string_lossy(), true).map_err(|code| {
-        let why = match code {
+        let reason = match code {
             ErrorCode::NoEntry => "no such file or directory",
             ErrorCode::Access => "permission denied",
             _ => "input/output error",
         };
-        format!("error from Stat({path:?}): stat {path}: {why}")
+        format!("error from Stat({path:?}): stat {path}: {reason}")
     })
 }
 
 /// Formats a mode as Go does: `-rw-r--r--`, or `dtrwxrwxrwx` for a directory with the sticky bit.
-fn letters(is_dir: bool, mode: u32) -> String {
+fn format_mode(is_dir: bool, mode: u32) -> String {
     let kinds =
         [('d', is_dir), ('u', mode & 0o4000 != 0), ('g', mode & 0o2000 != 0), ('t', mode & 0o1000 != 0)];
     let kinds: String = kinds.iter().filter(|(_, is_set)| *is_set).map(|(letter, _)| letter).collect();
@@ -106,7 +109,7 @@ fn letters(is_dir: bool, mode: u32) -> String {
     (if kinds.is_empty() { "-".to_owned() } else { kinds }) + &bits
 }
 
-fn why(error: &io::Error) -> String {
+fn describe_error(error: &io::Error) -> String {
     match error.kind() {
         io::ErrorKind::NotFound => "no such file or directory".to_owned(),
         io::ErrorKind::PermissionDenied => "permission denied".to_owned(),
@@ -115,10 +118,10 @@ fn why(error: &io::Error) -> String {
     }
 }
 
-fn make(path: &str, mode: u32) -> Result<String, String> {
-    let failed = |why: String| format!("error writing new file {path:?}: open {path}: {why}");
+fn create_file(path: &str, mode: u32) -> Result<String, String> {
+    let failed = |reason: String| format!("error writing new file {path:?}: open {path}: {reason}");
     let is_new = fs::symlink_metadata(path).is_err();
-    fs::write(path, CONTENT).map_err(|error| failed(why(&error)))?;
+    fs::write(path, CONTENT).map_err(|error| failed(describe_error(&error)))?;
     if is_new {
         let absolute = std::path::absolute(path).unwrap_or_else(|_| path.into());
         permissions::set_mode(&absolute.to_string_lossy(), mode)
@@ -128,12 +131,12 @@ fn make(path: &str, mode: u32) -> Result<String, String> {
 }
 
 fn read(path: &str) -> Result<String, String> {
-    let bytes = fs::read(path).map_err(|error| format!("open {path}: {}", why(&error)))?;
+    let bytes = fs::read(path).map_err(|error| format!("open {path}: {}", describe_error(&error)))?;
     Ok(String::from_utf8_lossy(&bytes).into_owned())
 }
 
 fn content(path: &str) -> Result<String, String> {
-    let text = read(path).map_err(|why| format!("error reading file content for {path:?}: {why}"))?;
+    let text = read(path).map_err(|reason| format!("error reading file content for {path:?}: {reason}"))?;
     Ok(format!("content of file {path:?}: {text}"))
 }
 
@@ -153,9 +156,9 @@ async fn watch(path: &str, limit: Duration, breaks: bool) -> bool {
                     println!("Unexpected content. Expected: {CONTENT}. Retrying");
                 }
             }
-            Err(why) => println!("Error reading file {path}: {why}, retrying"),
+            Err(reason) => println!("Error reading file {path}: {reason}, retrying"),
         }
-        sleep(LOOK_PERIOD.into()).await;
+        sleep(POLL_INTERVAL.into()).await;
     }
     is_read
 }

@@ -78,7 +78,7 @@ pub async fn lookup(name: &str) -> Result<IpAddr, ErrorCode> {
 }
 
 /// Formats a socket error, for example `connection refused`.
-pub fn why(code: ErrorCode) -> String {
+pub fn describe_error(code: ErrorCode) -> String {
     code.name().replace('-', " ")
 }
 
@@ -99,7 +99,7 @@ pub struct Listener {
 impl Listener {
     pub async fn bind(address: IpAddr, port: u16) -> Result<Self, String> {
         let address = SocketAddr::new(address, port);
-        let failed = |code: ErrorCode| format!("cannot listen on {address}: {}", why(code));
+        let failed = |code: ErrorCode| format!("failed to listen on {address}: {}", describe_error(code));
         let socket = create_tcp_socket(family(&address)).map_err(failed)?;
         let readable = AsyncPollable::new(socket.subscribe());
         let listener = Self { readable, socket };
@@ -125,7 +125,7 @@ impl Listener {
                     return Ok(Connection { input, output, socket, tls: None });
                 }
                 Err(ErrorCode::WouldBlock | ErrorCode::ConnectionAborted | ErrorCode::ConnectionReset) => {}
-                Err(code) => return Err(format!("cannot accept connections: {}", why(code))),
+                Err(code) => return Err(format!("failed to accept connection: {}", describe_error(code))),
             }
         }
     }
@@ -141,11 +141,11 @@ pub struct Connection {
 
 impl Connection {
     pub async fn to(address: SocketAddr) -> Result<Self, ErrorCode> {
-        Self::between(None, address).await
+        Self::connect_from(None, address).await
     }
 
     /// Connects to `address`, binding to `source` first if it is set.
-    pub async fn between(source: Option<IpAddr>, address: SocketAddr) -> Result<Self, ErrorCode> {
+    pub async fn connect_from(source: Option<IpAddr>, address: SocketAddr) -> Result<Self, ErrorCode> {
         let socket = create_tcp_socket(family(&address))?;
         if let Some(source) = source {
             socket.start_bind(&instance_network(), to_wasi(SocketAddr::new(source, 0)))?;
@@ -170,7 +170,7 @@ impl Connection {
     }
 
     /// Returns the local address.
-    pub fn own(&self) -> Option<SocketAddr> {
+    pub fn local_addr(&self) -> Option<SocketAddr> {
         self.socket.local_address().ok().map(from_wasi)
     }
 
@@ -192,7 +192,7 @@ impl Connection {
             }
             let count = self.input.read(&mut chunk).await?;
             let Some(tls) = &self.tls else { return Ok(add(bytes, &chunk[..count])) };
-            let taken = take_records(&mut tls.borrow_mut(), &chunk[..count]);
+            let taken = receive_records(&mut tls.borrow_mut(), &chunk[..count]);
             // Flush first so that the peer receives any TLS alert.
             self.send_records(tls).await?;
             taken?;
@@ -241,7 +241,7 @@ fn add(bytes: &mut Vec<u8>, more: &[u8]) -> bool {
 }
 
 /// Feeds received bytes to the TLS session. An empty slice signals EOF.
-fn take_records(tls: &mut ServerConnection, mut bytes: &[u8]) -> io::Result<()> {
+fn receive_records(tls: &mut ServerConnection, mut bytes: &[u8]) -> io::Result<()> {
     loop {
         tls.read_tls(&mut bytes)?;
         tls.process_new_packets().map_err(io::Error::other)?;
@@ -252,7 +252,7 @@ fn take_records(tls: &mut ServerConnection, mut bytes: &[u8]) -> io::Result<()> 
 }
 
 /// A UDP socket. The fields must be dropped in declaration order.
-pub struct Datagrams {
+pub struct DatagramSocket {
     readable: AsyncPollable,
     writable: AsyncPollable,
     incoming: IncomingDatagramStream,
@@ -260,7 +260,7 @@ pub struct Datagrams {
     _socket: UdpSocket,
 }
 
-impl Datagrams {
+impl DatagramSocket {
     /// Binds to `address`, and connects the socket to `peer` if it is set.
     pub async fn bind(address: SocketAddr, peer: Option<SocketAddr>) -> Result<Self, ErrorCode> {
         let socket = create_udp_socket(family(&address))?;
@@ -297,17 +297,17 @@ pub async fn serve_datagrams(
     address: IpAddr,
     port: u16,
     ready: impl FnOnce(),
-    mut answer: impl FnMut(&[u8], SocketAddr) -> Option<Vec<u8>>,
+    mut handler: impl FnMut(&[u8], SocketAddr) -> Option<Vec<u8>>,
 ) -> Result<u8, String> {
-    let failed = |code: ErrorCode| format!("UDP port {port}: {}", why(code));
-    let socket = Datagrams::bind(SocketAddr::new(address, port), None).await.map_err(failed)?;
+    let failed = |code: ErrorCode| format!("UDP port {port}: {}", describe_error(code));
+    let socket = DatagramSocket::bind(SocketAddr::new(address, port), None).await.map_err(failed)?;
     ready();
     loop {
         let (data, from) = socket.receive().await.map_err(failed)?;
-        if let Some(data) = answer(&data, from)
+        if let Some(data) = handler(&data, from)
             && let Err(code) = socket.send(&data, Some(from)).await
         {
-            crate::log::log!("cannot answer {from}: {}", why(code));
+            crate::log::log!("failed to reply to {from}: {}", describe_error(code));
         }
     }
 }

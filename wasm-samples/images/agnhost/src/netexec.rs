@@ -16,29 +16,29 @@ use crate::flags::{Flags, duration};
 use crate::host::{exit, hostname, stopped};
 use crate::http::{CLIENT_TIMEOUT, Request, Response, get, header, serve_with};
 use crate::log::log;
-use crate::net::{ANY, Datagrams, lookup, serve_datagrams, why};
-use crate::{Outcome, shell, tls};
+use crate::net::{ANY, DatagramSocket, describe_error, lookup, serve_datagrams};
+use crate::{CommandResult, shell, tls};
 
 /// Time allowed for sending the `/exit` response before the process exits.
-const LAST_ANSWER: Duration = Duration::from_millis(100);
+const EXIT_RESPONSE_DELAY: Duration = Duration::from_millis(100);
 /// Polling interval while draining in-flight requests.
-const BUSY_PERIOD: Duration = Duration::from_millis(20);
+const DRAIN_POLL_INTERVAL: Duration = Duration::from_millis(20);
 /// Maximum value of the `tries` parameter of `/dial`.
 const TRIES_MAX: u32 = 10_000;
 
 struct Server {
     port: u16,
     /// The `--http-override` target, which replaces the target of every request.
-    instead: Option<String>,
+    override_target: Option<String>,
     /// Whether the UDP server is running.
     is_ready: Cell<bool>,
     /// Whether a stop request has been received.
     is_stopping: Cell<bool>,
     /// Number of in-flight requests.
-    busy: Cell<usize>,
+    in_flight: Cell<usize>,
 }
 
-pub async fn main(args: &[String]) -> Outcome {
+pub async fn main(args: &[String]) -> CommandResult {
     let valued = [
         "http-port",
         "udp-port",
@@ -51,20 +51,20 @@ pub async fn main(args: &[String]) -> Outcome {
     ];
     let flags = Flags::parse(args, &valued, &[])?;
     if flags.value("sctp-port", -1)? != -1 {
-        return Err("--sctp-port: WASI has no SCTP".to_owned());
+        return Err("--sctp-port: SCTP is not supported by WASI".to_owned());
     }
     let delay = Duration::from_secs(flags.value("delay-shutdown", 0)?);
     let server = Rc::new(Server {
         port: flags.value("http-port", 8080)?,
-        instead: flags.text("http-override").map(str::to_owned),
+        override_target: flags.text("http-override").map(str::to_owned),
         is_ready: Cell::new(false),
         is_stopping: Cell::new(false),
-        busy: Cell::new(0),
+        in_flight: Cell::new(0),
     });
     spawn(stop(Rc::clone(&server), delay)).detach();
     let udp_port: i32 = flags.value("udp-port", 8081)?;
     if udp_port != -1 {
-        let port = u16::try_from(udp_port).map_err(|_| format!("--udp-port: there is no port {udp_port}"))?;
+        let port = u16::try_from(udp_port).map_err(|_| format!("--udp-port: invalid port {udp_port}"))?;
         for address in udp_addresses(flags.text("udp-listen-addresses"))? {
             spawn(udp(Rc::clone(&server), address, port)).detach();
         }
@@ -73,7 +73,8 @@ pub async fn main(args: &[String]) -> Outcome {
         tls::config(certificates, flags.text("tls-private-key-file").unwrap_or(certificates))
     });
     log!("Started HTTP server on port {}", server.port);
-    serve_with(server.port, tls.transpose()?, move |request| answer(Rc::clone(&server), request)).await
+    serve_with(server.port, tls.transpose()?, move |request| handle_request(Rc::clone(&server), request))
+        .await
 }
 
 fn udp_addresses(list: Option<&str>) -> Result<Vec<IpAddr>, String> {
@@ -102,17 +103,17 @@ async fn udp(server: Rc<Server>, address: IpAddr, port: u16) {
         log!("Started UDP server on port {address} {port}");
         server.is_ready.set(true);
     };
-    let ended = serve_datagrams(address, port, ready, udp_answer).await;
-    eprintln!("agnhost: netexec: {}", ended.err().unwrap_or_default());
+    let outcome = serve_datagrams(address, port, ready, handle_datagram).await;
+    eprintln!("agnhost: netexec: {}", outcome.err().unwrap_or_default());
     exit(1)
 }
 
-fn udp_answer(data: &[u8], from: SocketAddr) -> Option<Vec<u8>> {
+fn handle_datagram(data: &[u8], from: SocketAddr) -> Option<Vec<u8>> {
     let text = String::from_utf8_lossy(data);
     let text = text.trim();
     let (command, rest) = text.split_once(' ').unwrap_or((text, ""));
     log!("UDP request from {from}: {text}");
-    let answer = match command.to_ascii_lowercase().as_str() {
+    let reply = match command.to_ascii_lowercase().as_str() {
         "hostname" => hostname(),
         // Upstream agnhost replies in lower case.
         "echo" if text.contains(' ') => rest.to_lowercase(),
@@ -120,17 +121,17 @@ fn udp_answer(data: &[u8], from: SocketAddr) -> Option<Vec<u8>> {
         "envvar" => std::env::var(rest).unwrap_or_default(),
         _ => return None,
     };
-    Some(answer.into_bytes())
+    Some(reply.into_bytes())
 }
 
-async fn answer(server: Rc<Server>, mut request: Request) -> Response {
+async fn handle_request(server: Rc<Server>, mut request: Request) -> Response {
     log!("{} {}", request.method, request.target);
-    if let Some(target) = &server.instead {
+    if let Some(target) = &server.override_target {
         (request.method, request.target) = ("GET".to_owned(), format!("/{}", target.trim_start_matches('/')));
     }
-    server.busy.set(server.busy.get() + 1);
+    server.in_flight.set(server.in_flight.get() + 1);
     let response = route(&server, &request).await;
-    server.busy.set(server.busy.get() - 1);
+    server.in_flight.set(server.in_flight.get() - 1);
     response
 }
 
@@ -140,7 +141,7 @@ async fn route(server: &Rc<Server>, request: &Request) -> Response {
         "/dial" => dial(request).await,
         "/echo" => echo(request),
         "/envvar" => variable(&request.value("var")),
-        "/exit" => end(server, request).await,
+        "/exit" => handle_exit(server, request).await,
         "/header" => headers(request),
         "/healthz" if server.is_ready.get() => Response::ok(""),
         "/healthz" => Response::new(412, ""),
@@ -161,7 +162,7 @@ fn echo(request: &Request) -> Response {
     let (text, code) = (request.value("msg"), request.value("code"));
     match status(&code, 200) {
         Ok(status) => Response::new(status, text),
-        Err(why) => Response::ok(why),
+        Err(reason) => Response::ok(reason),
     }
 }
 
@@ -178,7 +179,7 @@ fn variable(name: &str) -> Response {
     match std::env::var(name) {
         _ if name.is_empty() => Response::new(400, "the parameter 'var' is missing\n"),
         Ok(value) => Response::ok(value),
-        Err(_) => Response::new(500, format!("there is no variable {name:?}\n")),
+        Err(_) => Response::new(500, format!("environment variable {name:?} is not set\n")),
     }
 }
 
@@ -198,13 +199,13 @@ fn headers(request: &Request) -> Response {
 fn redirect(request: &Request) -> Response {
     match status(&request.value("code"), 302) {
         Ok(status) => Response::new(status, "").with("Location", request.value("location")),
-        Err(why) => Response::ok(why),
+        Err(reason) => Response::ok(reason),
     }
 }
 
 /// `/exit?code=0&wait=0s&timeout=0s`: waits for `wait`, drains in-flight requests for up to `timeout`, and
 /// exits.
-async fn end(server: &Rc<Server>, request: &Request) -> Response {
+async fn handle_exit(server: &Rc<Server>, request: &Request) -> Response {
     let time = |name: &str| match request.value(name) {
         text if text.is_empty() => Ok(Duration::ZERO),
         text => duration(&text).map_err(|_| {
@@ -219,7 +220,7 @@ async fn end(server: &Rc<Server>, request: &Request) -> Response {
     };
     let (wait, timeout, code) = match (time("wait"), time("timeout"), code) {
         (Ok(wait), Ok(timeout), Ok(code)) => (wait, timeout, code),
-        (Err(why), ..) | (_, Err(why), _) | (.., Err(why)) => return Response::ok(why),
+        (Err(reason), ..) | (_, Err(reason), _) | (.., Err(reason)) => return Response::ok(reason),
     };
     log!(
         "Will begin shutdown in {wait:?}, allowing {timeout:?} for connections to close, then will exit with {code}"
@@ -229,14 +230,14 @@ async fn end(server: &Rc<Server>, request: &Request) -> Response {
         exit(code);
     }
     let server = Rc::clone(server);
-    let answered = async move {
-        sleep(LAST_ANSWER.into()).await;
-        while server.busy.get() > 0 {
-            sleep(BUSY_PERIOD.into()).await;
+    let drained = async move {
+        sleep(EXIT_RESPONSE_DELAY.into()).await;
+        while server.in_flight.get() > 0 {
+            sleep(DRAIN_POLL_INTERVAL.into()).await;
         }
     };
     spawn(async move {
-        let _ = answered.timeout(Timer::after(timeout.into()).wait()).await;
+        let _ = drained.timeout(Timer::after(timeout.into()).wait()).await;
         exit(code)
     })
     .detach();
@@ -246,14 +247,14 @@ async fn end(server: &Rc<Server>, request: &Request) -> Response {
 /// `/dial?host=…&port=…&request=…&protocol=http&tries=1`: sends requests to another server and returns its
 /// responses.
 async fn dial(request: &Request) -> Response {
-    let invalid = |why: String| Response::new(400, why + "\n");
-    let (host, port, asked) = (request.value("host"), request.value("port"), request.value("request"));
+    let invalid = |reason: String| Response::new(400, reason + "\n");
+    let (host, port, message) = (request.value("host"), request.value("port"), request.value("request"));
     let tries = match request.value("tries") {
         text if text.is_empty() => Some(1),
         text => text.parse().ok().filter(|tries| *tries <= TRIES_MAX),
     };
     let Some(tries) = tries else { return invalid("tries parameter is invalid.".to_owned()) };
-    if asked.is_empty() {
+    if message.is_empty() {
         return invalid("request parameter not specified.".to_owned());
     }
     let protocol = request.value("protocol").to_lowercase();
@@ -263,19 +264,22 @@ async fn dial(request: &Request) -> Response {
     let address = match (lookup(&host).await, port.parse()) {
         (Ok(ip), Ok(port)) => SocketAddr::new(ip, port),
         (Err(code), _) => {
-            return invalid(format!("host and/or port param are invalid. lookup {host}: {}", why(code)));
+            return invalid(format!(
+                "host and/or port param are invalid. lookup {host}: {}",
+                describe_error(code)
+            ));
         }
         (_, Err(_)) => return invalid(format!("host and/or port param are invalid. port {port:?}")),
     };
     let (mut responses, mut errors) = (Vec::new(), Vec::new());
     for _ in 0..tries {
-        let answered = match protocol.as_str() {
-            "udp" => dial_udp(address, &asked).await,
-            _ => get(address, &format!("/{asked}")).await.map(|(_, body)| body),
+        let result = match protocol.as_str() {
+            "udp" => dial_udp(address, &message).await,
+            _ => get(address, &format!("/{message}")).await.map(|(_, body)| body),
         };
-        match answered {
+        match result {
             Ok(text) => responses.push(text),
-            Err(why) => errors.push(why),
+            Err(reason) => errors.push(reason),
         }
     }
     let lists =
@@ -288,13 +292,13 @@ async fn dial(request: &Request) -> Response {
 async fn dial_udp(address: SocketAddr, text: &str) -> Result<String, String> {
     let any = if address.is_ipv4() { ANY } else { IpAddr::V6(std::net::Ipv6Addr::UNSPECIFIED) };
     let exchange = async {
-        let socket = Datagrams::bind(SocketAddr::new(any, 0), Some(address)).await?;
+        let socket = DatagramSocket::bind(SocketAddr::new(any, 0), Some(address)).await?;
         socket.send(text.as_bytes(), None).await?;
         socket.receive().await
     };
     match exchange.timeout(Timer::after(CLIENT_TIMEOUT.into()).wait()).await {
         Ok(Ok((data, _))) => Ok(String::from_utf8_lossy(&data).into_owned()),
-        Ok(Err(code)) => Err(format!("udp {address}: {}", why(code))),
+        Ok(Err(code)) => Err(format!("udp {address}: {}", describe_error(code))),
         Err(_) => Err(format!("reading from udp connection failed. err:'{address}: i/o timeout'")),
     }
 }

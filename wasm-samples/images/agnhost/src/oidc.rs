@@ -10,47 +10,47 @@ use p256::ecdsa::signature::Verifier as _;
 use p256::ecdsa::{Signature, VerifyingKey};
 use serde_json::Value;
 
-use crate::Outcome;
-use crate::clients::{fetch, own_token};
+use crate::CommandResult;
+use crate::clients::{fetch, service_account_token};
 use crate::flags::Flags;
 use crate::log::log;
 use crate::net::lookup;
 
 /// `test-service-account-issuer-discovery --token-path FILE --audience AUDIENCE`
-pub async fn main(args: &[String]) -> Outcome {
+pub async fn main(args: &[String]) -> CommandResult {
     let flags = Flags::parse(args, &["token-path", "audience"], &[])?;
-    let path = flags.text("token-path").ok_or("--token-path is needed")?;
+    let path = flags.text("token-path").ok_or("--token-path is required")?;
     let token = fs::read_to_string(path).map_err(|error| format!("{path}: {error}"))?;
     log!("OK: Got token");
     let token = token.trim();
     let [header, claims, signature] = token.split('.').collect::<Vec<_>>()[..] else {
-        return Err(format!("{path}: this is no signed token"));
+        return Err(format!("invalid token in {path}: expected a signed JWT"));
     };
-    let (header, unproven) = (json(header)?, json(claims)?);
-    let issuer = unproven["iss"].as_str().ok_or("the token does not name its issuer")?;
+    let (header, unverified_claims) = (json(header)?, json(claims)?);
+    let issuer = unverified_claims["iss"].as_str().ok_or("invalid token: missing iss claim")?;
     log!("OK: got issuer {issuer}");
-    let about = document(&format!("{issuer}/.well-known/openid-configuration")).await?;
-    if about["issuer"] != issuer {
-        return Err(format!("the issuer calls itself {}", about["issuer"]));
+    let discovery = document(&format!("{issuer}/.well-known/openid-configuration")).await?;
+    if discovery["issuer"] != issuer {
+        return Err(format!("issuer mismatch: the discovery document specifies {}", discovery["issuer"]));
     }
-    let keys = about["jwks_uri"].as_str().ok_or("the issuer does not say where its keys are")?;
+    let keys = discovery["jwks_uri"].as_str().ok_or("invalid discovery document: missing jwks_uri")?;
     let keys = document(keys).await?;
     log!("OK: Constructed OIDC provider for issuer {issuer}");
     let signed = token.rsplit_once('.').map_or("", |(signed, _)| signed);
     verify(&header, &keys, signed, signature)?;
     log!("OK: Validated signature on JWT");
-    check(&unproven, flags.text("audience").unwrap_or_default())?;
+    check(&unverified_claims, flags.text("audience").unwrap_or_default())?;
     log!("OK: Got valid claims from token!");
-    log!("{unproven}");
+    log!("{unverified_claims}");
     Ok(0)
 }
 
 fn bytes(text: &str) -> Result<Vec<u8>, String> {
-    Base64UrlUnpadded::decode_vec(text).map_err(|error| format!("a part of the token: {error}"))
+    Base64UrlUnpadded::decode_vec(text).map_err(|error| format!("failed to decode token: {error}"))
 }
 
 fn json(part: &str) -> Result<Value, String> {
-    serde_json::from_slice(&bytes(part)?).map_err(|error| format!("a part of the token: {error}"))
+    serde_json::from_slice(&bytes(part)?).map_err(|error| format!("failed to decode token: {error}"))
 }
 
 /// Returns whether `url` points to the cluster's API server, the only server that may receive the pod's
@@ -63,24 +63,24 @@ async fn is_cluster(url: &str) -> bool {
 }
 
 async fn document(url: &str) -> Result<Value, String> {
-    let bearer = if is_cluster(url).await { Some(own_token()?) } else { None };
-    let text = fetch(url, bearer.as_deref()).await.map_err(|why| format!("{url}: {why}"))?;
+    let bearer = if is_cluster(url).await { Some(service_account_token()?) } else { None };
+    let text = fetch(url, bearer.as_deref()).await.map_err(|reason| format!("{url}: {reason}"))?;
     serde_json::from_str(&text).map_err(|error| format!("{url}: {error}"))
 }
 
 /// Verifies a JWT signature with the key identified by the header's `kid`.
 fn verify(header: &Value, keys: &Value, signed: &str, signature: &str) -> Result<(), String> {
     if header["alg"] != "ES256" {
-        return Err(format!("signatures by {} cannot be verified here, only those by ES256", header["alg"]));
+        return Err(format!("unsupported signature algorithm {}: expected ES256", header["alg"]));
     }
     let keys = keys["keys"].as_array().into_iter().flatten();
     let key = keys
         .clone()
         .find(|key| key["kid"] == header["kid"])
-        .ok_or("the issuer does not have the token's key")?;
+        .ok_or("token signing key not found in the issuer's key set")?;
     let coordinate = |name: &str| {
         let bytes = bytes(key[name].as_str().unwrap_or_default())?;
-        <[u8; 32]>::try_from(bytes).map_err(|_| format!("the issuer's key has no {name}"))
+        <[u8; 32]>::try_from(bytes).map_err(|_| format!("invalid {name} coordinate in the issuer's key"))
     };
     let point =
         EncodedPoint::from_affine_coordinates(&coordinate("x")?.into(), &coordinate("y")?.into(), false);

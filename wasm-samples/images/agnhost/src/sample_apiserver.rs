@@ -11,7 +11,7 @@ use crate::flags::Flags;
 use crate::host::stopped;
 use crate::http::{Request, Response, serve_with};
 use crate::log::log;
-use crate::{Outcome, tls};
+use crate::{CommandResult, tls};
 
 const GROUP: &str = "wardle.example.com";
 const VERSION: &str = "v1alpha1";
@@ -20,7 +20,7 @@ const API_VERSION: &str = "wardle.example.com/v1alpha1";
 const OBJECTS_MAX: usize = 10_000;
 
 /// `sample-apiserver --tls-cert-file FILE --tls-private-key-file FILE [--secure-port 443]`
-pub async fn main(args: &[String]) -> Outcome {
+pub async fn main(args: &[String]) -> CommandResult {
     let unused = ["etcd-servers", "audit-log-path", "audit-log-maxage", "audit-log-maxbackup"];
     let flags = Flags::parse(
         args,
@@ -30,16 +30,16 @@ pub async fn main(args: &[String]) -> Outcome {
     for flag in unused.iter().filter(|flag| flags.text(flag).is_some()) {
         log!("--{flag} has no effect: objects are in memory, and there is no audit log");
     }
-    let file = |flag: &str| flags.text(flag).ok_or_else(|| format!("--{flag} is missing"));
+    let file = |flag: &str| flags.text(flag).ok_or_else(|| format!("--{flag} is required"));
     let tls = tls::config(file("tls-cert-file")?, file("tls-private-key-file")?)?;
     let flunders = RefCell::new(Flunders::default());
-    let answer = move |request| std::future::ready(route(&mut flunders.borrow_mut(), &request));
-    serve_with(flags.value("secure-port", 443)?, Some(tls), answer).await
+    let handler = move |request| std::future::ready(route(&mut flunders.borrow_mut(), &request));
+    serve_with(flags.value("secure-port", 443)?, Some(tls), handler).await
 }
 
 /// A placeholder for the etcd sidecar in the sample API server's pod.
-pub async fn etcd() -> Outcome {
-    log!("This is no etcd: the sample API server beside it keeps its objects in memory.");
+pub async fn etcd() -> CommandResult {
+    log!("started etcd placeholder; the sample API server stores objects in memory");
     stopped().await;
     Ok(0)
 }
@@ -60,7 +60,7 @@ fn route(flunders: &mut Flunders, request: &Request) -> Response {
         _ => return failure(404, "NotFound", "the server could not find the requested resource"),
     };
     if ["watch", "labelSelector", "fieldSelector"].iter().any(|option| !request.value(option).is_empty()) {
-        return failure(400, "BadRequest", "this sample has neither watches nor selectors");
+        return failure(400, "BadRequest", "watches and selectors are not supported");
     }
     match (request.method.as_str(), namespace, name) {
         ("GET", namespace, None) => reply(200, &flunders.list(namespace)),
@@ -85,8 +85,10 @@ struct Flunders {
 
 impl Flunders {
     fn list(&self, namespace: Option<&str>) -> Value {
-        let objects =
-            self.objects.iter().filter(|((own, _), _)| namespace.is_none_or(|wanted| wanted == own));
+        let objects = self
+            .objects
+            .iter()
+            .filter(|((object_namespace, _), _)| namespace.is_none_or(|wanted| wanted == object_namespace));
         let items: Vec<&Value> = objects.map(|(_, object)| object).collect();
         let metadata = json!({"resourceVersion": self.revision.to_string()});
         json!({"kind": "FlunderList", "apiVersion": API_VERSION, "metadata": metadata, "items": items})
@@ -96,13 +98,17 @@ impl Flunders {
         let mut object: Value = serde_json::from_slice(body).unwrap_or_default();
         let name = object["metadata"]["name"].as_str().unwrap_or_default().to_owned();
         if name.is_empty() || object["kind"] != "Flunder" || object["apiVersion"] != API_VERSION {
-            return failure(400, "BadRequest", "the body is no Flunder in JSON with a name");
+            return failure(
+                400,
+                "BadRequest",
+                "invalid request body: expected a JSON Flunder with metadata.name",
+            );
         }
         if self.objects.contains_key(&key(namespace, &name)) {
             return failure(409, "AlreadyExists", &format!("flunders.{GROUP} {name:?} already exists"));
         }
         if self.objects.len() >= OBJECTS_MAX {
-            return failure(403, "Forbidden", "this sample has no room for more objects");
+            return failure(403, "Forbidden", "object limit reached");
         }
         self.revision += 1;
         let metadata = &mut object["metadata"];

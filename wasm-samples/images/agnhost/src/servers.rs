@@ -15,22 +15,22 @@ use crate::flags::Flags;
 use crate::host::{exit, forever, hostname, stopped};
 use crate::http::{Request, Response, serve, serve_with};
 use crate::log::log;
-use crate::net::{ANY, Connection, Listener, lookup, serve_datagrams, why};
-use crate::{Outcome, tls};
+use crate::net::{ANY, Connection, Listener, describe_error, lookup, serve_datagrams};
+use crate::{CommandResult, tls};
 
 /// How long `port-forward-tester` waits before exiting, so that the client receives EOF.
 const LINGER: Duration = Duration::from_millis(500);
 
 /// Runs a server and exits the process if it fails.
-async fn or_exit(server: impl Future<Output = Outcome>) {
-    if let Err(why) = server.await {
-        eprintln!("agnhost: {why}");
+async fn or_exit(server: impl Future<Output = CommandResult>) {
+    if let Err(reason) = server.await {
+        eprintln!("agnhost: {reason}");
         exit(1);
     }
 }
 
 /// `serve-hostname [--port 9376] [--http=false] [--tcp] [--udp] [--close]`
-pub async fn serve_hostname(args: &[String]) -> Outcome {
+pub async fn serve_hostname(args: &[String]) -> CommandResult {
     let flags = Flags::parse(args, &["port"], &["http", "tcp", "udp", "close"])?;
     let (tcp, udp) = (flags.value("tcp", false)?, flags.value("udp", false)?);
     let (http, closes) = (flags.value("http", true)?, flags.value("close", false)?);
@@ -42,27 +42,27 @@ pub async fn serve_hostname(args: &[String]) -> Outcome {
         spawn(or_exit(tcp_hostname(port))).detach();
     }
     if udp {
-        let answer = |_: &[u8], from: SocketAddr| {
+        let handler = |_: &[u8], from: SocketAddr| {
             log!("UDP request from {from}");
             Some(hostname().into_bytes())
         };
-        spawn(or_exit(serve_datagrams(ANY, port, || {}, answer))).detach();
+        spawn(or_exit(serve_datagrams(ANY, port, || {}, handler))).detach();
     }
     if http {
-        let answer = move |request: Request| async move {
+        let handler = move |request: Request| async move {
             log!("HTTP request from {}", request.peer.map(|peer| peer.to_string()).unwrap_or_default());
             let response = Response::ok(hostname());
             if closes { response.with("Connection", "close") } else { response }
         };
-        spawn(or_exit(serve(port, answer))).detach();
+        spawn(or_exit(serve(port, handler))).detach();
     }
     log!("Serving on port {port}.");
     stopped().await;
-    log!("Shutting down: the container is to stop.");
+    log!("Shutting down after receiving a stop request.");
     Ok(0)
 }
 
-async fn tcp_hostname(port: u16) -> Outcome {
+async fn tcp_hostname(port: u16) -> CommandResult {
     let listener = Listener::bind(ANY, port).await?;
     loop {
         let connection = listener.accept().await?;
@@ -78,28 +78,28 @@ async fn tcp_hostname(port: u16) -> Outcome {
 
 /// `porter [--json-response]`: serves the value of each `SERVE_[TCP_|TLS_|UDP_]PORT_<port>` variable on that
 /// port.
-pub async fn porter(args: &[String]) -> Outcome {
+pub async fn porter(args: &[String]) -> CommandResult {
     let is_json = Flags::parse(args, &[], &["json-response"])?.value("json-response", false)?;
     for (name, value) in std::env::vars() {
         let Some((protocol, port)) = name.strip_prefix("SERVE_").and_then(|rest| rest.split_once("PORT_"))
         else {
             continue;
         };
-        let Ok(port) = port.parse() else { return Err(format!("{name}: there is no port {port}")) };
+        let Ok(port) = port.parse() else { return Err(format!("{name}: invalid port {port}")) };
         let tls = match protocol {
             "" | "TCP_" => None,
             "TLS_" => Some(porter_tls()?),
             "UDP_" => {
-                let answer = move |_: &[u8], _| Some(value.clone().into_bytes());
-                spawn(or_exit(serve_datagrams(ANY, port, || {}, answer))).detach();
+                let handler = move |_: &[u8], _| Some(value.clone().into_bytes());
+                spawn(or_exit(serve_datagrams(ANY, port, || {}, handler))).detach();
                 continue;
             }
             _ => {
-                log!("{name}: nobody listens at {port}: WASI has TCP and UDP only");
+                log!("{name}: skipping port {port}: WASI supports only TCP and UDP");
                 continue;
             }
         };
-        let answer = move |request: Request| {
+        let handler = move |request: Request| {
             std::future::ready(if is_json {
                 let body = json!({ "Method": request.method, "Body": value });
                 Response::ok(body.to_string()).with("Content-Type", "application/json")
@@ -107,7 +107,7 @@ pub async fn porter(args: &[String]) -> Outcome {
                 Response::ok(value.clone())
             })
         };
-        spawn(or_exit(serve_with(port, tls, answer))).detach();
+        spawn(or_exit(serve_with(port, tls, handler))).detach();
     }
     forever().await
 }
@@ -120,9 +120,9 @@ fn porter_tls() -> Result<Arc<ServerConfig>, String> {
 
 /// `nettest [--port 8080]`: counts posts to `/write` by source and reports the counts at `/read`. Peer
 /// discovery is not implemented.
-pub async fn nettest(args: &[String]) -> Outcome {
+pub async fn nettest(args: &[String]) -> CommandResult {
     let received = RefCell::new(BTreeMap::<String, u64>::new());
-    let answer = move |request: Request| {
+    let handler = move |request: Request| {
         let mut received = received.borrow_mut();
         let post: Value = serde_json::from_slice(&request.body).unwrap_or_default();
         std::future::ready(match (request.path().as_str(), post["Source"].as_str()) {
@@ -131,15 +131,15 @@ pub async fn nettest(args: &[String]) -> Outcome {
                 *received.entry(source.to_owned()).or_default() += 1;
                 Response::ok(json!({"Hostname": hostname()}).to_string())
             }
-            ("/write", None) => Response::new(400, "the body names no Source\n"),
+            ("/write", None) => Response::new(400, "invalid request body: missing Source\n"),
             _ => Response::new(404, "404 page not found\n"),
         })
     };
-    serve(Flags::parse(args, &["port"], &[])?.value("port", 8080)?, answer).await
+    serve(Flags::parse(args, &["port"], &[])?.value("port", 8080)?, handler).await
 }
 
 /// `fake-gitserver`: serves a fixed response on port 8000.
-pub async fn fake_gitserver() -> Outcome {
+pub async fn fake_gitserver() -> CommandResult {
     serve(8000, |_| std::future::ready(Response::ok("I am a fake git server"))).await
 }
 
@@ -149,11 +149,12 @@ fn number(name: &str) -> Result<usize, String> {
 }
 
 /// `port-forward-tester`: serves one connection, configured by environment variables.
-pub async fn port_forward_tester() -> Outcome {
+pub async fn port_forward_tester() -> CommandResult {
     let host = std::env::var("BIND_ADDRESS").ok().filter(|host| !host.is_empty());
     let host = host.unwrap_or_else(|| "localhost".to_owned());
-    let port = u16::try_from(number("BIND_PORT")?).map_err(|_| "BIND_PORT: there is no such port")?;
-    let address = lookup(&host).await.map_err(|code| format!("Error resolving: {host}: {}", why(code)))?;
+    let port = u16::try_from(number("BIND_PORT")?).map_err(|_| "BIND_PORT: port is out of range")?;
+    let address =
+        lookup(&host).await.map_err(|code| format!("Error resolving: {host}: {}", describe_error(code)))?;
     let connection = Listener::bind(address, port).await?.accept().await?;
     println!("Accepted client connection");
     let expected = std::env::var("EXPECTED_CLIENT_DATA").unwrap_or_default().into_bytes();
@@ -178,7 +179,7 @@ pub async fn port_forward_tester() -> Outcome {
     send_chunks(&connection).await
 }
 
-async fn send_chunks(connection: &Connection) -> Outcome {
+async fn send_chunks(connection: &Connection) -> CommandResult {
     let (count, size, pause_ms) = (number("CHUNKS")?, number("CHUNK_SIZE")?, number("CHUNK_INTERVAL")?);
     let chunk = vec![b'x'; size];
     for index in 0..count {

@@ -25,18 +25,18 @@ pub async fn run(request: &Request) -> Response {
     let (output, error) = match execute(&command).await {
         Ok((output, 0)) => (output, None),
         Ok((output, code)) => (output, Some(format!("exit status {code}"))),
-        Err(why) => (String::new(), Some(why)),
+        Err(reason) => (String::new(), Some(reason)),
     };
-    let mut answer = serde_json::Map::new();
+    let mut reply = serde_json::Map::new();
     if !output.is_empty() {
-        answer.insert("output".to_owned(), json!(output));
+        reply.insert("output".to_owned(), json!(output));
     }
     if let Some(error) = error {
-        answer.insert("error".to_owned(), json!(error));
+        reply.insert("error".to_owned(), json!(error));
     }
-    let answer = json!(answer).to_string();
-    log!("Output: {answer}");
-    Response::ok(answer)
+    let reply = json!(reply).to_string();
+    log!("Output: {reply}");
+    Response::ok(reply)
 }
 
 /// Runs a command and returns its combined stdout and stderr, and its exit code.
@@ -52,9 +52,9 @@ async fn execute(command: &str) -> Result<(String, u8), String> {
         stderr: Output::Pipe(&pipe),
     };
     let process = processes::spawn(&command).map_err(|code| match code {
-        ErrorCode::NotFound => format!("{SHELL}: the image has no such program"),
+        ErrorCode::NotFound => format!("{SHELL}: not found in the image"),
         ErrorCode::TooManyProcesses => "the container has too many processes".to_owned(),
-        other => format!("{SHELL} cannot be started: {other:?}"),
+        other => format!("failed to start {SHELL}: {other:?}"),
     })?;
     // The reader sees EOF only after every write handle is dropped.
     drop(command);
@@ -74,14 +74,14 @@ async fn execute(command: &str) -> Result<(String, u8), String> {
 
 /// `/upload`: stores the `file` part of a multipart form.
 pub fn upload(request: &Request) -> Response {
-    let kept = file_of(request).ok_or("Unable to upload file.".to_owned()).and_then(keep);
-    match kept {
+    let stored = file_part(request).ok_or("Unable to upload file.".to_owned()).and_then(store_upload);
+    match stored {
         Ok(path) => Response::new(201, json!({ "output": path }).to_string()),
-        Err(why) => Response::ok(json!({ "error": why }).to_string()),
+        Err(reason) => Response::ok(json!({ "error": reason }).to_string()),
     }
 }
 
-fn keep(content: &[u8]) -> Result<String, String> {
+fn store_upload(content: &[u8]) -> Result<String, String> {
     let failed = |error: std::io::Error| format!("Unable to write file: {error}");
     fs::create_dir_all(UPLOADS).map_err(failed)?;
     let free = (1..)
@@ -95,7 +95,7 @@ fn keep(content: &[u8]) -> Result<String, String> {
 }
 
 /// Returns the content of the `file` part of a multipart form.
-fn file_of(request: &Request) -> Option<&[u8]> {
+fn file_part(request: &Request) -> Option<&[u8]> {
     let kind = header(&request.headers, "Content-Type")?;
     let boundary = kind.split_once("boundary=")?.1.split(';').next()?.trim_matches('"');
     let (mark, body) = (format!("--{boundary}"), &request.body);

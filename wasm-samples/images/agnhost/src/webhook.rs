@@ -7,7 +7,7 @@ use base64ct::{Base64, Encoding as _};
 use serde_json::{Value, json};
 use wstd::task::sleep;
 
-use crate::Outcome;
+use crate::CommandResult;
 use crate::flags::Flags;
 use crate::host::forever;
 use crate::http::{Request, Response, serve_with};
@@ -17,7 +17,7 @@ use crate::tls;
 /// The delay of `/always-allow-delay-5s`.
 const DELAY: Duration = Duration::from_secs(5);
 /// The label or data key that tests set to select the webhook's behavior.
-const MARK: &str = "webhook-e2e-test";
+const TEST_MARKER: &str = "webhook-e2e-test";
 
 /// An admission decision.
 enum Verdict {
@@ -28,8 +28,8 @@ enum Verdict {
 }
 
 impl Verdict {
-    fn denied(why: impl Into<String>) -> Self {
-        Self::Denied(why.into())
+    fn denied(reason: impl Into<String>) -> Self {
+        Self::Denied(reason.into())
     }
 
     fn add(path: &str, value: Value) -> Self {
@@ -39,27 +39,27 @@ impl Verdict {
 
 const FLAGS: [&str; 4] = ["port", "tls-cert-file", "tls-private-key-file", "sidecar-image"];
 
-async fn serve<F>(flags: &Flags, answer: impl Fn(Request) -> F + 'static) -> Outcome
+async fn serve<F>(flags: &Flags, handler: impl Fn(Request) -> F + 'static) -> CommandResult
 where
     F: Future<Output = Response> + 'static,
 {
-    let file = |name: &str| flags.text(name).ok_or_else(|| format!("--{name} is needed"));
+    let file = |name: &str| flags.text(name).ok_or_else(|| format!("--{name} is required"));
     let tls = tls::config(file("tls-cert-file")?, file("tls-private-key-file")?)?;
-    serve_with(flags.value("port", 443)?, Some(tls), answer).await
+    serve_with(flags.value("port", 443)?, Some(tls), handler).await
 }
 
 /// `webhook --tls-cert-file FILE --tls-private-key-file FILE [--port 443] [--sidecar-image IMAGE]`
-pub async fn admission(args: &[String]) -> Outcome {
+pub async fn admission(args: &[String]) -> CommandResult {
     let flags = Flags::parse(args, &FLAGS, &[])?;
     let sidecar = flags.text("sidecar-image").map(str::to_owned);
     serve(&flags, move |request| {
         let sidecar = sidecar.clone();
-        async move { answer(&request, sidecar.as_deref()).await }
+        async move { handle_request(&request, sidecar.as_deref()).await }
     })
     .await
 }
 
-async fn answer(request: &Request, sidecar: Option<&str>) -> Response {
+async fn handle_request(request: &Request, sidecar: Option<&str>) -> Response {
     let path = request.path();
     if path == "/readyz" {
         return Response::ok("ok");
@@ -68,38 +68,39 @@ async fn answer(request: &Request, sidecar: Option<&str>) -> Response {
         Ok(review) => review,
         Err(error) => return Response::new(400, format!("Request could not be decoded: {error}\n")),
     };
-    let asked = &review["request"];
+    let review_request = &review["request"];
     log!(
         "{path}: {} {} {}/{}",
-        asked["operation"],
-        asked["resource"]["resource"],
-        asked["namespace"],
-        asked["name"]
+        review_request["operation"],
+        review_request["resource"]["resource"],
+        review_request["namespace"],
+        review_request["name"]
     );
-    let Some(verdict) = decide(&path, asked, sidecar).await else {
+    let Some(verdict) = decide(&path, review_request, sidecar).await else {
         return Response::new(404, "404 page not found\n");
     };
-    let mut response = json!({ "uid": asked["uid"], "allowed": !matches!(verdict, Verdict::Denied(_)) });
+    let mut response =
+        json!({ "uid": review_request["uid"], "allowed": !matches!(verdict, Verdict::Denied(_)) });
     match verdict {
         Verdict::Allowed => {}
         Verdict::Patched(operation) => {
             response["patchType"] = json!("JSONPatch");
             response["patch"] = json!(Base64::encode_string(json!([operation]).to_string().as_bytes()));
         }
-        Verdict::Denied(why) => response["status"] = json!({ "message": why }),
+        Verdict::Denied(reason) => response["status"] = json!({ "message": reason }),
     }
-    reviewed(&review, response)
+    review_response(&review, response)
 }
 
 /// Wraps `response` in a review with the request's `apiVersion` and `kind`.
-fn reviewed(review: &Value, response: Value) -> Response {
+fn review_response(review: &Value, response: Value) -> Response {
     let review = json!({ "apiVersion": review["apiVersion"], "kind": review["kind"], "response": response });
     Response::ok(review.to_string()).with("Content-Type", "application/json")
 }
 
 /// Runs the webhook at `path`. Returns `None` for an unknown path.
-async fn decide(path: &str, asked: &Value, sidecar: Option<&str>) -> Option<Verdict> {
-    let object = &asked["object"];
+async fn decide(path: &str, review_request: &Value, sidecar: Option<&str>) -> Option<Verdict> {
+    let object = &review_request["object"];
     Some(match path {
         "/always-allow-delay-5s" => {
             sleep(DELAY.into()).await;
@@ -108,16 +109,16 @@ async fn decide(path: &str, asked: &Value, sidecar: Option<&str>) -> Option<Verd
         "/always-deny" => Verdict::denied("this webhook denies all requests"),
         "/add-label" => add_label(&object["metadata"]["labels"]),
         "/pods" => admit_pod(object).await,
-        "/pods/attach" => admit_attachment(asked),
+        "/pods/attach" => admit_attachment(review_request),
         "/mutating-pods" => add_init_container(object),
         "/mutating-pods-sidecar" => match sidecar {
             Some(image) => add_sidecar(object, image),
             None => Verdict::denied("No image specified by the sidecar-image parameter"),
         },
-        "/configmaps" => admit_data(asked, "configmap", "key and value"),
-        "/custom-resource" => admit_data(asked, "custom resource", "data"),
+        "/configmaps" => admit_data(review_request, "configmap", "key and value"),
+        "/custom-resource" => admit_data(review_request, "custom resource", "data"),
         "/mutating-configmaps" | "/mutating-custom-resource" => next_stage(&object["data"]),
-        "/crd" if object["metadata"]["labels"][MARK] == "webhook-disallow" => {
+        "/crd" if object["metadata"]["labels"][TEST_MARKER] == "webhook-disallow" => {
             Verdict::denied("the crd contains unwanted label")
         }
         "/crd" => Verdict::Allowed,
@@ -138,7 +139,7 @@ fn names(containers: &Value) -> impl Iterator<Item = &str> {
 }
 
 async fn admit_pod(pod: &Value) -> Verdict {
-    let mark = &pod["metadata"]["labels"][MARK];
+    let mark = &pod["metadata"]["labels"][TEST_MARKER];
     if mark == "wait-forever" {
         // Never respond, so that the API server's timeout applies.
         forever().await;
@@ -153,9 +154,9 @@ async fn admit_pod(pod: &Value) -> Verdict {
     if reasons.is_empty() { Verdict::Allowed } else { Verdict::denied(reasons.join("; ")) }
 }
 
-fn admit_attachment(asked: &Value) -> Verdict {
-    let (name, options) = ("to-be-attached-pod", &asked["object"]);
-    if asked["name"] == name && options["stdin"] == true && options["container"] == "container1" {
+fn admit_attachment(review_request: &Value) -> Verdict {
+    let (name, options) = ("to-be-attached-pod", &review_request["object"]);
+    if review_request["name"] == name && options["stdin"] == true && options["container"] == "container1" {
         return Verdict::denied(format!("attaching to pod '{name}' is not allowed"));
     }
     Verdict::Allowed
@@ -163,8 +164,8 @@ fn admit_attachment(asked: &Value) -> Verdict {
 
 fn add_init_container(pod: &Value) -> Verdict {
     let name = "webhook-added-init-container";
-    let is_meant = pod["metadata"]["name"] == "webhook-to-be-mutated";
-    if !is_meant || names(&pod["spec"]["initContainers"]).any(|own| own == name) {
+    let is_target = pod["metadata"]["name"] == "webhook-to-be-mutated";
+    if !is_target || names(&pod["spec"]["initContainers"]).any(|existing| existing == name) {
         return Verdict::Allowed;
     }
     Verdict::add(
@@ -175,16 +176,16 @@ fn add_init_container(pod: &Value) -> Verdict {
 
 fn add_sidecar(pod: &Value, image: &str) -> Verdict {
     let name = "webhook-added-sidecar";
-    if names(&pod["spec"]["containers"]).any(|own| own == name) {
+    if names(&pod["spec"]["containers"]).any(|existing| existing == name) {
         return Verdict::Allowed;
     }
     Verdict::add("/spec/containers/-", json!({ "name": name, "image": image, "resources": {} }))
 }
 
 /// Denies writes of objects marked `webhook-disallow` and deletion of objects marked `webhook-nondeletable`.
-fn admit_data(asked: &Value, kind: &str, unwanted: &str) -> Verdict {
-    let is_deleted = asked["operation"] == "DELETE";
-    let mark = &asked[if is_deleted { "oldObject" } else { "object" }]["data"][MARK];
+fn admit_data(review_request: &Value, kind: &str, unwanted: &str) -> Verdict {
+    let is_deleted = review_request["operation"] == "DELETE";
+    let mark = &review_request[if is_deleted { "oldObject" } else { "object" }]["data"][TEST_MARKER];
     match is_deleted {
         false if mark == "webhook-disallow" => {
             Verdict::denied(format!("the {kind} contains unwanted {unwanted}"))
@@ -207,7 +208,7 @@ fn next_stage(data: &Value) -> Verdict {
 }
 
 /// `crd-conversion-webhook --tls-cert-file FILE --tls-private-key-file FILE [--port 443]`
-pub async fn conversion(args: &[String]) -> Outcome {
+pub async fn conversion(args: &[String]) -> CommandResult {
     let flags = Flags::parse(args, &FLAGS[..3], &[])?;
     serve(&flags, |request| std::future::ready(convert_all(&request))).await
 }
@@ -222,25 +223,27 @@ fn convert_all(request: &Request) -> Response {
         Ok(review) => review,
         Err(error) => return Response::new(400, format!("failed to deserialize body: {error}\n")),
     };
-    let asked = &review["request"];
-    let version = asked["desiredAPIVersion"].as_str().unwrap_or_default();
-    let objects = asked["objects"].as_array().into_iter().flatten();
+    let review_request = &review["request"];
+    let version = review_request["desiredAPIVersion"].as_str().unwrap_or_default();
+    let objects = review_request["objects"].as_array().into_iter().flatten();
     log!("/crdconvert: {} objects to {version}", objects.clone().count());
     let converted: Result<Vec<Value>, String> =
         objects.map(|object| convert(object.clone(), version)).collect();
     let response = match converted {
         Ok(objects) => {
-            json!({ "uid": asked["uid"], "convertedObjects": objects, "result": { "status": "Success" } })
+            json!({ "uid": review_request["uid"], "convertedObjects": objects, "result": { "status": "Success" } })
         }
-        Err(why) => json!({ "uid": asked["uid"], "result": { "status": "Failure", "message": why } }),
+        Err(reason) => {
+            json!({ "uid": review_request["uid"], "result": { "status": "Failure", "message": reason } })
+        }
     };
-    reviewed(&review, response)
+    review_response(&review, response)
 }
 
 /// Converts the test resource between v1 (`hostPort`) and v2 (`host` and `port`).
 fn convert(mut object: Value, version: &str) -> Result<Value, String> {
     let old = object["apiVersion"].as_str().unwrap_or_default().to_owned();
-    let fields = object.as_object_mut().ok_or("an object is none")?;
+    let fields = object.as_object_mut().ok_or("invalid object: expected a JSON object")?;
     let mut take =
         |name: &str| fields.remove(name).map(|value| value.as_str().unwrap_or_default().to_owned());
     match (old.as_str(), version) {

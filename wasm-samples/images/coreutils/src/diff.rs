@@ -10,7 +10,7 @@ use similar::{Algorithm, DiffOp, DiffTag, capture_diff_slices, group_diff_ops};
 const CONTEXT: usize = 3;
 
 struct Options {
-    letters: String,
+    flags: String,
     /// Context lines for unified output. `None` selects the normal POSIX format.
     context: Option<usize>,
     labels: Vec<String>,
@@ -18,27 +18,27 @@ struct Options {
 
 /// Runs `diff`. Returns 1 if the inputs differ and 2 on error.
 pub fn main(args: impl Iterator<Item = String>) -> i32 {
-    run(args).unwrap_or_else(|why| {
-        eprintln!("diff: {why}");
+    run(args).unwrap_or_else(|reason| {
+        eprintln!("diff: {reason}");
         2
     })
 }
 
 fn run(mut args: impl Iterator<Item = String>) -> Result<i32, String> {
     let (mut options, mut paths) =
-        (Options { letters: String::new(), context: None, labels: Vec::new() }, Vec::new());
+        (Options { flags: String::new(), context: None, labels: Vec::new() }, Vec::new());
     while let Some(arg) = args.next() {
-        let Some(letters) = arg.strip_prefix('-').filter(|letters| !letters.is_empty()) else {
+        let Some(flags) = arg.strip_prefix('-').filter(|flags| !flags.is_empty()) else {
             paths.push(arg);
             continue;
         };
-        for (at, letter) in letters.char_indices() {
+        for (at, letter) in flags.char_indices() {
             match letter {
                 'u' => options.context = options.context.or(Some(CONTEXT)),
                 'U' | 'L' => {
-                    let joined = letters[at + 1..].to_owned();
+                    let joined = flags[at + 1..].to_owned();
                     let value = if joined.is_empty() { args.next() } else { Some(joined) };
-                    let value = value.ok_or(format!("-{letter} needs a value"))?;
+                    let value = value.ok_or(format!("-{letter} requires a value"))?;
                     if letter == 'L' {
                         options.labels.push(value);
                     } else {
@@ -47,12 +47,12 @@ fn run(mut args: impl Iterator<Item = String>) -> Result<i32, String> {
                     }
                     break;
                 }
-                letter if "abBiNqrsw".contains(letter) => options.letters.push(letter),
+                letter if "abBiNqrsw".contains(letter) => options.flags.push(letter),
                 other => return Err(format!("invalid option -- '{other}'")),
             }
         }
     }
-    let [old, new] = paths.as_slice() else { return Err("two files are needed".to_owned()) };
+    let [old, new] = paths.as_slice() else { return Err("expected two file operands".to_owned()) };
     // If only one operand is a directory, compare against the file of the same name inside it.
     let within = |dir: &str, file: &str| format!("{dir}/{}", file.rsplit('/').next().unwrap_or(file));
     let (old, new) = match (Path::new(old).is_dir(), Path::new(new).is_dir()) {
@@ -75,13 +75,13 @@ fn bytes(path: &str) -> Result<Vec<u8>, String> {
     })
 }
 
-fn say(text: &str) -> Result<(), String> {
+fn print_line(text: &str) -> Result<(), String> {
     writeln!(io::stdout(), "{text}").map_err(|error| error.to_string())
 }
 
 impl Options {
     fn has(&self, letter: char) -> bool {
-        self.letters.contains(letter)
+        self.flags.contains(letter)
     }
 
     /// Compares two files or directories and returns whether they differ.
@@ -89,14 +89,18 @@ impl Options {
         let (old_dir, new_dir) = (Path::new(old).is_dir(), Path::new(new).is_dir());
         if old_dir && new_dir {
             if !is_first && !self.has('r') {
-                say(&format!("Common subdirectories: {old} and {new}"))?;
+                print_line(&format!("Common subdirectories: {old} and {new}"))?;
                 return Ok(false);
             }
             return self.compare_directories(old, new);
         }
         if old_dir != new_dir && !(self.has('N') && !(Path::new(old).exists() && Path::new(new).exists())) {
             let kind = |is_dir: bool| if is_dir { "directory" } else { "regular file" };
-            say(&format!("File {old} is a {} while file {new} is a {}", kind(old_dir), kind(new_dir)))?;
+            print_line(&format!(
+                "File {old} is a {} while file {new} is a {}",
+                kind(old_dir),
+                kind(new_dir)
+            ))?;
             return Ok(true);
         }
         let read = |path: &str| {
@@ -112,7 +116,7 @@ impl Options {
         let mut changes =
             if is_binary { Vec::new() } else { capture_diff_slices(Algorithm::Myers, &old_keys, &new_keys) };
         if self.has('B') {
-            self.forget_blank(&mut changes, &old_keys, &new_keys);
+            self.ignore_blank_changes(&mut changes, &old_keys, &new_keys);
         }
         let differ = if is_binary {
             old_bytes != new_bytes
@@ -120,22 +124,22 @@ impl Options {
             changes.iter().any(|op| op.tag() != DiffTag::Equal)
         };
         match differ {
-            false if self.has('s') => say(&format!("Files {old} and {new} are identical"))?,
+            false if self.has('s') => print_line(&format!("Files {old} and {new} are identical"))?,
             false => {}
-            true if self.has('q') || is_binary => say(&format!("Files {old} and {new} differ"))?,
+            true if self.has('q') || is_binary => print_line(&format!("Files {old} and {new} differ"))?,
             true => {
                 if !is_first {
-                    say(&format!(
+                    print_line(&format!(
                         "diff -{}{} {old} {new}",
-                        self.letters,
+                        self.flags,
                         if self.context.is_some() { "u" } else { "" }
                     ))?;
                 }
                 match self.context {
                     Some(context) => {
-                        self.say_unified(changes, context, (old, &old_lines), (new, &new_lines))?
+                        self.print_unified(changes, context, (old, &old_lines), (new, &new_lines))?
                     }
-                    None => say_normal(&changes, &old_lines, &new_lines)?,
+                    None => print_normal(&changes, &old_lines, &new_lines)?,
                 }
             }
         }
@@ -160,7 +164,7 @@ impl Options {
                 _ => None,
             };
             if let Some(dir) = only.filter(|_| !self.has('N')) {
-                say(&format!("Only in {dir}: {name}"))?;
+                print_line(&format!("Only in {dir}: {name}"))?;
                 differ = true;
                 continue;
             }
@@ -190,7 +194,7 @@ impl Options {
     }
 
     /// Clears `changes` if they affect only blank lines.
-    fn forget_blank(&self, changes: &mut Vec<DiffOp>, old: &[Vec<u8>], new: &[Vec<u8>]) {
+    fn ignore_blank_changes(&self, changes: &mut Vec<DiffOp>, old: &[Vec<u8>], new: &[Vec<u8>]) {
         let is_blank = |lines: &[Vec<u8>]| lines.iter().all(|line| line.trim_ascii().is_empty());
         if changes.iter().all(|op| {
             op.tag() == DiffTag::Equal || is_blank(&old[op.old_range()]) && is_blank(&new[op.new_range()])
@@ -199,7 +203,7 @@ impl Options {
         }
     }
 
-    fn say_unified(
+    fn print_unified(
         &self,
         changes: Vec<DiffOp>,
         context: usize,
@@ -208,32 +212,32 @@ impl Options {
     ) -> Result<(), String> {
         let label =
             |index: usize, path: &str| self.labels.get(index).cloned().unwrap_or_else(|| path.to_owned());
-        say(&format!("--- {}\n+++ {}", label(0, old), label(1, new)))?;
+        print_line(&format!("--- {}\n+++ {}", label(0, old), label(1, new)))?;
         for hunk in group_diff_ops(changes, context) {
             let (Some(first), Some(last)) = (hunk.first(), hunk.last()) else { continue };
-            let shown = |start: usize, end: usize| match end - start {
+            let format_range = |start: usize, end: usize| match end - start {
                 0 => format!("{start},0"),
                 1 => format!("{}", start + 1),
                 count => format!("{},{count}", start + 1),
             };
-            let old_range = shown(first.old_range().start, last.old_range().end);
-            let new_range = shown(first.new_range().start, last.new_range().end);
-            say(&format!("@@ -{old_range} +{new_range} @@"))?;
+            let old_range = format_range(first.old_range().start, last.old_range().end);
+            let new_range = format_range(first.new_range().start, last.new_range().end);
+            print_line(&format!("@@ -{old_range} +{new_range} @@"))?;
             for op in &hunk {
                 if op.tag() == DiffTag::Equal {
-                    say_lines(" ", &old_lines[op.old_range()])?;
+                    print_lines(" ", &old_lines[op.old_range()])?;
                     continue;
                 }
-                say_lines("-", &old_lines[op.old_range()])?;
-                say_lines("+", &new_lines[op.new_range()])?;
+                print_lines("-", &old_lines[op.old_range()])?;
+                print_lines("+", &new_lines[op.new_range()])?;
             }
         }
         Ok(())
     }
 }
 
-fn say_normal(changes: &[DiffOp], old: &[&[u8]], new: &[&[u8]]) -> Result<(), String> {
-    let shown = |range: std::ops::Range<usize>| match range.len() {
+fn print_normal(changes: &[DiffOp], old: &[&[u8]], new: &[&[u8]]) -> Result<(), String> {
+    let format_range = |range: std::ops::Range<usize>| match range.len() {
         // An empty range is identified by the preceding line.
         0 => range.start.to_string(),
         1 => (range.start + 1).to_string(),
@@ -246,17 +250,17 @@ fn say_normal(changes: &[DiffOp], old: &[&[u8]], new: &[&[u8]]) -> Result<(), St
             DiffTag::Insert => 'a',
             DiffTag::Replace => 'c',
         };
-        say(&format!("{}{sign}{}", shown(op.old_range()), shown(op.new_range())))?;
-        say_lines("< ", &old[op.old_range()])?;
+        print_line(&format!("{}{sign}{}", format_range(op.old_range()), format_range(op.new_range())))?;
+        print_lines("< ", &old[op.old_range()])?;
         if op.tag() == DiffTag::Replace {
-            say("---")?;
+            print_line("---")?;
         }
-        say_lines("> ", &new[op.new_range()])?;
+        print_lines("> ", &new[op.new_range()])?;
     }
     Ok(())
 }
 
-fn say_lines(sign: &str, lines: &[&[u8]]) -> Result<(), String> {
+fn print_lines(sign: &str, lines: &[&[u8]]) -> Result<(), String> {
     let mut text = Vec::new();
     for line in lines {
         text.extend(sign.as_bytes());

@@ -10,9 +10,9 @@ use flate2::write::GzEncoder;
 use crate::host::permissions;
 
 pub fn main(name: &str, args: impl Iterator<Item = String>) -> i32 {
-    let (mut letters, mut paths) = (if name == "gzip" { "" } else { "d" }.to_owned(), Vec::new());
+    let (mut flags, mut paths) = (if name == "gzip" { "" } else { "d" }.to_owned(), Vec::new());
     if name == "zcat" {
-        letters.push('c');
+        flags.push('c');
     }
     for arg in args {
         match arg.strip_prefix('-').filter(|more| !more.is_empty()) {
@@ -21,7 +21,7 @@ pub fn main(name: &str, args: impl Iterator<Item = String>) -> i32 {
                     eprintln!("{name}: invalid option -- '{letter}'");
                     return 1;
                 }
-                None => letters.push_str(more),
+                None => flags.push_str(more),
             },
             None => paths.push(arg),
         }
@@ -31,8 +31,8 @@ pub fn main(name: &str, args: impl Iterator<Item = String>) -> i32 {
     }
     let mut code = 0;
     for path in paths {
-        if let Err(why) = pack(&path, &letters) {
-            eprintln!("{name}: {path}: {why}");
+        if let Err(reason) = pack(&path, &flags) {
+            eprintln!("{name}: {path}: {reason}");
             code = 1;
         }
     }
@@ -40,16 +40,16 @@ pub fn main(name: &str, args: impl Iterator<Item = String>) -> i32 {
 }
 
 /// Returns the output file name, or `None` if the suffix does not suit the operation.
-fn target(path: &str, unpacks: bool) -> Option<String> {
-    if !unpacks {
+fn target(path: &str, decompress: bool) -> Option<String> {
+    if !decompress {
         return (!path.ends_with(".gz")).then(|| format!("{path}.gz"));
     }
     let archive = path.strip_suffix(".tgz").map(|stem| format!("{stem}.tar"));
     archive.or_else(|| path.strip_suffix(".gz").map(str::to_owned))
 }
 
-fn pack(path: &str, letters: &str) -> Result<(), String> {
-    let has = |letter| letters.contains(letter);
+fn pack(path: &str, flags: &str) -> Result<(), String> {
+    let has = |letter| flags.contains(letter);
     let failed = |error: io::Error| match error.kind() {
         io::ErrorKind::NotFound => "No such file or directory".to_owned(),
         _ => error.to_string(),
@@ -57,31 +57,31 @@ fn pack(path: &str, letters: &str) -> Result<(), String> {
     if std::path::Path::new(path).is_dir() {
         return Err("is a directory, ignored".to_owned());
     }
-    let unpacks = has('d') || has('t');
-    let level = letters.chars().filter_map(|letter| letter.to_digit(10)).next_back();
+    let decompress = has('d') || has('t');
+    let level = flags.chars().filter_map(|letter| letter.to_digit(10)).next_back();
     let level = level.map_or_else(Compression::default, Compression::new);
     let is_standard = path == "-";
     let mut input: Box<dyn Read> =
         if is_standard { Box::new(io::stdin()) } else { Box::new(File::open(path).map_err(failed)?) };
     if has('t') {
-        return convert(&mut input, &mut io::sink(), unpacks, level);
+        return convert(&mut input, &mut io::sink(), decompress, level);
     }
     if is_standard || has('c') {
         let mut output = BufWriter::new(io::stdout());
-        convert(&mut input, &mut output, unpacks, level)?;
+        convert(&mut input, &mut output, decompress, level)?;
         return output.flush().map_err(failed);
     }
-    let target = target(path, unpacks).ok_or("unknown suffix, ignored")?;
+    let target = target(path, decompress).ok_or("unknown suffix, ignored")?;
     if fs::symlink_metadata(&target).is_ok() && !has('f') {
         return Err(format!("{target} already exists"));
     }
     let mut output = BufWriter::new(File::create(&target).map_err(failed)?);
-    if let Err(why) =
-        convert(&mut input, &mut output, unpacks, level).and_then(|()| output.flush().map_err(failed))
+    if let Err(reason) =
+        convert(&mut input, &mut output, decompress, level).and_then(|()| output.flush().map_err(failed))
     {
         // Do not leave a partial output file behind.
         let _ = fs::remove_file(&target);
-        return Err(why);
+        return Err(reason);
     }
     let full = |path: &str| {
         std::path::absolute(path).map(|path| path.to_string_lossy().into_owned()).unwrap_or_default()
@@ -95,10 +95,10 @@ fn pack(path: &str, letters: &str) -> Result<(), String> {
 fn convert(
     input: &mut dyn Read,
     output: &mut dyn Write,
-    unpacks: bool,
+    decompress: bool,
     level: Compression,
 ) -> Result<(), String> {
-    if !unpacks {
+    if !decompress {
         let mut encoder = GzEncoder::new(output, level);
         return io::copy(input, &mut encoder)
             .and_then(|_| encoder.finish())

@@ -54,7 +54,7 @@ pub fn shell(command: &str, stdin: Input<'_>, stdout: Output<'_>) -> io::Result<
     };
     processes::spawn(&command).map_err(|code| match code {
         ErrorCode::TooManyProcesses => io::Error::other("the container has too many processes"),
-        _ => io::Error::other("a shell cannot be started"),
+        _ => io::Error::other("failed to start a shell"),
     })
 }
 

@@ -8,7 +8,7 @@ mod awk;
 mod diff;
 mod gzip;
 mod host;
-mod unread;
+mod sigpipe;
 mod unzip;
 
 use std::ffi::OsString;

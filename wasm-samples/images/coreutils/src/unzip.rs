@@ -12,41 +12,41 @@ use crate::host::permissions;
 /// Maximum length of a symlink target.
 const LINK_BYTES_MAX: u64 = 4096;
 
-struct Request {
-    letters: String,
+struct Options {
+    flags: String,
     directory: String,
-    wanted: Vec<String>,
-    unwanted: Vec<String>,
+    included: Vec<String>,
+    excluded: Vec<String>,
 }
 
 pub fn main(args: impl Iterator<Item = String>) -> i32 {
-    run(args).unwrap_or_else(|why| {
-        eprintln!("unzip: {why}");
+    run(args).unwrap_or_else(|reason| {
+        eprintln!("unzip: {reason}");
         1
     })
 }
 
 fn run(args: impl Iterator<Item = String>) -> Result<i32, String> {
     let (mut archive, mut args, mut excludes) = (None, args, false);
-    let mut request = Request {
-        letters: String::new(),
+    let mut request = Options {
+        flags: String::new(),
         directory: ".".to_owned(),
-        wanted: Vec::new(),
-        unwanted: Vec::new(),
+        included: Vec::new(),
+        excluded: Vec::new(),
     };
     while let Some(arg) = args.next() {
         match arg.as_str() {
-            "-d" => request.directory = args.next().ok_or("-d needs a directory")?,
+            "-d" => request.directory = args.next().ok_or("-d requires a directory")?,
             "-x" => excludes = true,
             option if option.starts_with('-') && option.len() > 1 => {
                 match option[1..].chars().find(|letter| !"lnojpqt".contains(*letter)) {
                     Some(letter) => return Err(format!("invalid option -- '{letter}'")),
-                    None => request.letters.push_str(&option[1..]),
+                    None => request.flags.push_str(&option[1..]),
                 }
             }
             _ if archive.is_none() => archive = Some(arg),
-            _ if excludes => request.unwanted.push(arg),
-            _ => request.wanted.push(arg),
+            _ if excludes => request.excluded.push(arg),
+            _ => request.included.push(arg),
         }
     }
     let name = archive.ok_or("usage: unzip [-lnojpqt] ARCHIVE [FILE…] [-x FILE…] [-d DIRECTORY]")?;
@@ -56,16 +56,16 @@ fn run(args: impl Iterator<Item = String>) -> Result<i32, String> {
     request.walk(&name, &archive)
 }
 
-impl Request {
+impl Options {
     fn has(&self, letter: char) -> bool {
-        self.letters.contains(letter)
+        self.flags.contains(letter)
     }
 
     /// Returns whether the include and exclude patterns select `name`.
-    fn is_wanted(&self, name: &str) -> bool {
-        let fits =
-            |patterns: &[String]| patterns.iter().any(|pattern| fits(pattern.as_bytes(), name.as_bytes()));
-        (self.wanted.is_empty() || fits(&self.wanted)) && !fits(&self.unwanted)
+    fn is_selected(&self, name: &str) -> bool {
+        let matches =
+            |patterns: &[String]| patterns.iter().any(|pattern| matches(pattern.as_bytes(), name.as_bytes()));
+        (self.included.is_empty() || matches(&self.included)) && !matches(&self.excluded)
     }
 
     fn walk(&self, name: &str, archive: &ZipSliceArchive<&Vec<u8>>) -> Result<i32, String> {
@@ -81,7 +81,7 @@ impl Request {
         while let Some(entry) = entries.next_entry().map_err(failed)? {
             // Normalize the path so that `..` cannot escape the destination directory.
             let path = entry.file_path().try_normalize().map_err(failed)?.as_str().to_owned();
-            if path.is_empty() || !self.is_wanted(&path) {
+            if path.is_empty() || !self.is_selected(&path) {
                 continue;
             }
             total += entry.uncompressed_size_hint();
@@ -97,13 +97,13 @@ impl Request {
             }
             let (method, mode) = (entry.compression_method(), entry.mode().value());
             self.take(archive, entry.wayfinder(), method, mode, &path)
-                .map_err(|why| format!("{path}: {why}"))?;
+                .map_err(|reason| format!("{path}: {reason}"))?;
         }
         if self.has('l') && !is_quiet {
             println!("---------                     -------\n{total:9}                     {count} files");
         }
-        if count == 0 && !self.wanted.is_empty() {
-            return Err("no file of the archive was named".to_owned());
+        if count == 0 && !self.included.is_empty() {
+            return Err("no matching files in the archive".to_owned());
         }
         Ok(0)
     }
@@ -123,7 +123,7 @@ impl Request {
         let data: Box<dyn Read> = match method {
             CompressionMethod::STORE => Box::new(entry.data()),
             CompressionMethod::DEFLATE => Box::new(DeflateDecoder::new(entry.data())),
-            other => return Err(format!("compressed by {other:?}, which is not available")),
+            other => return Err(format!("unsupported compression method {other:?}")),
         };
         let mut reader = entry.verifying_reader(data);
         let is_directory = path.ends_with('/');
@@ -148,7 +148,7 @@ impl Request {
             match () {
                 () if self.has('n') => return Ok(()),
                 () if self.has('o') => fs::remove_file(&target).map_err(failed)?,
-                () => return Err("exists already; -o replaces files and -n keeps them".to_owned()),
+                () => return Err("file exists; use -o to overwrite or -n to skip".to_owned()),
             }
         }
         if !self.has('q') {
@@ -157,7 +157,7 @@ impl Request {
         if mode & KIND == LINK {
             let mut link = String::new();
             reader.take(LINK_BYTES_MAX).read_to_string(&mut link).map_err(failed)?;
-            #[expect(deprecated, reason = "the one that is not is no part of stable Rust for WASI")]
+            #[expect(deprecated, reason = "the replacement is unstable on WASI")]
             return fs::soft_link(link, &target).map_err(failed);
         }
         let mut file = File::create(&target).map_err(failed)?;
@@ -171,11 +171,11 @@ impl Request {
     }
 }
 
-fn fits(pattern: &[u8], name: &[u8]) -> bool {
+fn matches(pattern: &[u8], name: &[u8]) -> bool {
     match (pattern, name) {
         ([], []) => true,
-        ([b'*', rest @ ..], _) => fits(rest, name) || !name.is_empty() && fits(pattern, &name[1..]),
-        ([one, rest @ ..], [other, name @ ..]) => (one == other || *one == b'?') && fits(rest, name),
+        ([b'*', rest @ ..], _) => matches(rest, name) || !name.is_empty() && matches(pattern, &name[1..]),
+        ([one, rest @ ..], [other, name @ ..]) => (one == other || *one == b'?') && matches(rest, name),
         _ => false,
     }
 }

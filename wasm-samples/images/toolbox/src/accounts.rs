@@ -2,7 +2,7 @@
 
 use std::fs;
 
-use crate::Outcome;
+use crate::CommandResult;
 use crate::files::options;
 use crate::host::permissions;
 use crate::io::Io;
@@ -10,20 +10,21 @@ use crate::io::Io;
 const USERS: &str = "/etc/passwd";
 const GROUPS: &str = "/etc/group";
 /// Fallback users and groups for images without those files.
-const USUAL: [(&str, u32); 2] = [("root", 0), ("nobody", 65_534)];
+const DEFAULT_ACCOUNTS: [(&str, u32); 2] = [("root", 0), ("nobody", 65_534)];
 
 /// Returns the fields of the first matching line.
-fn entry(file: &str, fits: impl Fn(&[&str]) -> bool) -> Option<Vec<String>> {
+fn entry(file: &str, matches: impl Fn(&[&str]) -> bool) -> Option<Vec<String>> {
     let text = fs::read_to_string(file).ok()?;
     let mut lines = text.lines().map(|line| line.split(':').collect::<Vec<_>>());
-    lines.find(|fields| fits(fields)).map(|fields| fields.into_iter().map(str::to_owned).collect())
+    lines.find(|fields| matches(fields)).map(|fields| fields.into_iter().map(str::to_owned).collect())
 }
 
 fn name(file: &str, id: u32) -> String {
     let known = entry(file, |fields| fields.get(2).is_some_and(|field| field.parse() == Ok(id)));
     let known = known.and_then(|fields| fields.into_iter().next());
-    let usual = USUAL.iter().find(|(_, usual)| *usual == id).map(|(name, _)| (*name).to_owned());
-    known.or(usual).unwrap_or_else(|| id.to_string())
+    let fallback =
+        DEFAULT_ACCOUNTS.iter().find(|(_, fallback)| *fallback == id).map(|(name, _)| (*name).to_owned());
+    known.or(fallback).unwrap_or_else(|| id.to_string())
 }
 
 pub fn user_name(id: u32) -> String {
@@ -38,8 +39,8 @@ pub fn group_name(id: u32) -> String {
 fn id_of(file: &str, name: &str) -> Option<u32> {
     let known = entry(file, |fields| fields.first() == Some(&name));
     let known = known.and_then(|fields| fields.get(2)?.parse().ok());
-    let usual = USUAL.iter().find(|(usual, _)| *usual == name).map(|(_, id)| *id);
-    known.or_else(|| name.parse().ok()).or(usual)
+    let fallback = DEFAULT_ACCOUNTS.iter().find(|(fallback, _)| *fallback == name).map(|(_, id)| *id);
+    known.or_else(|| name.parse().ok()).or(fallback)
 }
 
 pub fn user_id(name: &str) -> Result<u32, String> {
@@ -74,8 +75,8 @@ fn groups_of(name: &str, user: u32) -> Vec<u32> {
 }
 
 /// `id [-ugGnr] [USER]`
-pub fn id(args: &[String], io: &mut Io) -> Outcome {
-    let (letters, names) = options(args, "ugGnr")?;
+pub fn id(args: &[String], io: &mut Io) -> CommandResult {
+    let (flags, names) = options(args, "ugGnr")?;
     let (user, groups) = match names.first() {
         Some(name) => {
             let user = user_id(name)?;
@@ -87,11 +88,11 @@ pub fn id(args: &[String], io: &mut Io) -> Outcome {
         }
     };
     let named =
-        |id: u32, name: fn(u32) -> String| if letters.contains('n') { name(id) } else { id.to_string() };
+        |id: u32, name: fn(u32) -> String| if flags.contains('n') { name(id) } else { id.to_string() };
     let text = match () {
-        () if letters.contains('u') => named(user, user_name),
-        () if letters.contains('g') => named(groups[0], group_name),
-        () if letters.contains('G') => {
+        () if flags.contains('u') => named(user, user_name),
+        () if flags.contains('g') => named(groups[0], group_name),
+        () if flags.contains('G') => {
             groups.iter().map(|group| named(*group, group_name)).collect::<Vec<_>>().join(" ")
         }
         () => {
@@ -100,9 +101,9 @@ pub fn id(args: &[String], io: &mut Io) -> Outcome {
             format!("uid={user}({}) gid={} groups={all}", user_name(user), shown(&groups[0]))
         }
     };
-    io.say(&text).map(|()| 0)
+    io.println(&text).map(|()| 0)
 }
 
-pub fn whoami(_: &[String], io: &mut Io) -> Outcome {
-    io.say(&user_name(permissions::own_identity().user)).map(|()| 0)
+pub fn whoami(_: &[String], io: &mut Io) -> CommandResult {
+    io.println(&user_name(permissions::own_identity().user)).map(|()| 0)
 }

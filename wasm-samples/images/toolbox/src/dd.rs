@@ -3,9 +3,9 @@
 use std::fs::{File, OpenOptions};
 use std::io::{Read, Seek, SeekFrom, Write};
 
-use crate::Outcome;
+use crate::CommandResult;
 use crate::io::Io;
-use crate::paths::{full, why};
+use crate::paths::{absolute, describe_error};
 
 /// Maximum block size. Each block is buffered in memory.
 const BLOCK_BYTES_MAX: u64 = 64 << 20;
@@ -40,8 +40,8 @@ impl Operands {
             let unknown = || format!("unrecognized operand '{arg}'");
             let (name, value) = arg.split_once('=').ok_or_else(unknown)?;
             match name {
-                "if" => all.input = Some(full(value)),
-                "of" => all.output = Some(full(value)),
+                "if" => all.input = Some(absolute(value)),
+                "of" => all.output = Some(absolute(value)),
                 "bs" => all.block_bytes = number(value)?,
                 "count" => all.count = number(value)?,
                 "skip" => all.skip = number(value)?,
@@ -60,7 +60,7 @@ impl Operands {
             }
         }
         if !(1..=BLOCK_BYTES_MAX).contains(&all.block_bytes) {
-            return Err(format!("a block has 1 to {BLOCK_BYTES_MAX} bytes"));
+            return Err(format!("invalid block size: expected 1 to {BLOCK_BYTES_MAX} bytes"));
         }
         Ok(all)
     }
@@ -81,7 +81,7 @@ fn number(text: &str) -> Result<u64, String> {
 }
 
 /// Reads until `block` is full or EOF, because WASI returns short reads.
-fn filled(input: &mut impl Read, block: &mut [u8]) -> std::io::Result<usize> {
+fn read_block(input: &mut impl Read, block: &mut [u8]) -> std::io::Result<usize> {
     let mut filled = 0;
     while filled < block.len() {
         match input.read(&mut block[filled..])? {
@@ -92,46 +92,48 @@ fn filled(input: &mut impl Read, block: &mut [u8]) -> std::io::Result<usize> {
     Ok(filled)
 }
 
-pub fn dd(args: &[String], io: &mut Io) -> Outcome {
-    let asked = Operands::new(args)?;
-    let told = |path: &str| {
+pub fn dd(args: &[String], io: &mut Io) -> CommandResult {
+    let operands = Operands::new(args)?;
+    let path_error = |path: &str| {
         let path = path.to_owned();
-        move |error: std::io::Error| format!("{path}: {}", why(&error))
+        move |error: std::io::Error| format!("{path}: {}", describe_error(&error))
     };
-    let too_far = || "an offset is too large".to_owned();
-    let skipped = asked.skip.checked_mul(asked.block_bytes).ok_or_else(too_far)?;
-    let begin = asked.seek.checked_mul(asked.block_bytes).ok_or_else(too_far)?;
-    let mut input: Box<dyn Read> = match &asked.input {
+    let overflow = || "offset is too large".to_owned();
+    let skipped = operands.skip.checked_mul(operands.block_bytes).ok_or_else(overflow)?;
+    let begin = operands.seek.checked_mul(operands.block_bytes).ok_or_else(overflow)?;
+    let mut input: Box<dyn Read> = match &operands.input {
         Some(path) => {
-            let mut file = File::open(path).map_err(told(path))?;
+            let mut file = File::open(path).map_err(path_error(path))?;
             if file.seek(SeekFrom::Start(skipped)).is_err() {
                 // Devices are not seekable, so read and discard instead.
-                std::io::copy(&mut (&file).take(skipped), &mut std::io::sink()).map_err(told(path))?;
+                std::io::copy(&mut (&file).take(skipped), &mut std::io::sink()).map_err(path_error(path))?;
             }
             Box::new(file)
         }
         None => {
-            std::io::copy(&mut (&mut io.input).take(skipped), &mut std::io::sink()).map_err(told("stdin"))?;
+            std::io::copy(&mut (&mut io.input).take(skipped), &mut std::io::sink())
+                .map_err(path_error("stdin"))?;
             Box::new(io.input.clone())
         }
     };
     let mut file = None;
-    if let Some(path) = &asked.output {
+    if let Some(path) = &operands.output {
         let mut options = OpenOptions::new();
-        let opened = options.write(true).create(true).truncate(asked.truncates && begin == 0).open(path);
-        let mut opened = opened.map_err(told(path))?;
+        let opened = options.write(true).create(true).truncate(operands.truncates && begin == 0).open(path);
+        let mut opened = opened.map_err(path_error(path))?;
         if begin > 0 {
-            if asked.truncates {
-                opened.set_len(begin).map_err(told(path))?;
+            if operands.truncates {
+                opened.set_len(begin).map_err(path_error(path))?;
             }
-            opened.seek(SeekFrom::Start(begin)).map_err(told(path))?;
+            opened.seek(SeekFrom::Start(begin)).map_err(path_error(path))?;
         }
         file = Some(opened);
     }
-    let mut block = vec![0; asked.block_bytes as usize];
+    let mut block = vec![0; operands.block_bytes as usize];
     let (mut whole, mut partial, mut bytes) = (0_u64, 0_u64, 0_u64);
-    while whole + partial < asked.count {
-        let read = filled(&mut input, &mut block).map_err(told(asked.input.as_deref().unwrap_or("stdin")))?;
+    while whole + partial < operands.count {
+        let read = read_block(&mut input, &mut block)
+            .map_err(path_error(operands.input.as_deref().unwrap_or("stdin")))?;
         if read == 0 {
             break;
         }
@@ -139,15 +141,15 @@ pub fn dd(args: &[String], io: &mut Io) -> Outcome {
             Some(file) => file.write_all(&block[..read]),
             None => io.output.write_all(&block[..read]),
         };
-        written.map_err(told(asked.output.as_deref().unwrap_or("stdout")))?;
+        written.map_err(path_error(operands.output.as_deref().unwrap_or("stdout")))?;
         *(if read == block.len() { &mut whole } else { &mut partial }) += 1;
         bytes += read as u64;
     }
-    if let Some(file) = file.filter(|_| asked.syncs) {
-        file.sync_all().map_err(|error| why(&error))?;
+    if let Some(file) = file.filter(|_| operands.syncs) {
+        file.sync_all().map_err(|error| describe_error(&error))?;
     }
-    if asked.reports {
-        io.complain(&format!(
+    if operands.reports {
+        io.eprintln(&format!(
             "{whole}+{partial} records in\n{whole}+{partial} records out\n{bytes} bytes copied"
         ));
     }

@@ -1,6 +1,6 @@
 //! `expr`: integer arithmetic, comparisons and string operations.
 
-use crate::Outcome;
+use crate::CommandResult;
 use crate::io::Io;
 
 /// Binary operators, from lowest to highest precedence.
@@ -8,16 +8,16 @@ const LEVELS: [&[&str]; 5] =
     [&["|"], &["&"], &["<", "<=", "=", "==", "!=", ">=", ">"], &["+", "-"], &["*", "/", "%"]];
 
 /// `expr EXPRESSION`. Exits with 1 if the result is empty or zero, and with 2 if the expression is invalid.
-pub fn expr(args: &[String], io: &mut Io) -> Outcome {
+pub fn expr(args: &[String], io: &mut Io) -> CommandResult {
     let mut parser = Parser(args);
     let value = parser.level(0).and_then(|value| if parser.0.is_empty() { Ok(value) } else { Err(syntax()) });
     match value {
         Ok(value) => {
-            io.say(&value)?;
-            Ok(u8::from(!holds(&value)))
+            io.println(&value)?;
+            Ok(u8::from(!is_true(&value)))
         }
-        Err(why) => {
-            io.complain(&format!("expr: {why}"));
+        Err(reason) => {
+            io.eprintln(&format!("expr: {reason}"));
             Ok(2)
         }
     }
@@ -27,7 +27,7 @@ fn syntax() -> String {
     "syntax error".to_owned()
 }
 
-fn holds(value: &str) -> bool {
+fn is_true(value: &str) -> bool {
     !value.is_empty() && value.parse() != Ok(0_i64)
 }
 
@@ -47,8 +47,8 @@ impl Parser<'_> {
         let mut value = self.level(level + 1)?;
         while let Some(operator) = self.0.first().filter(|word| operators.contains(&word.as_str())) {
             self.0 = &self.0[1..];
-            let other = self.level(level + 1)?;
-            value = calculated(operator, value, other)?;
+            let right = self.level(level + 1)?;
+            value = apply_operator(operator, value, right)?;
         }
         Ok(value)
     }
@@ -58,7 +58,7 @@ impl Parser<'_> {
         let mut value = self.primary()?;
         while self.0.first().is_some_and(|word| word == ":") {
             self.0 = &self.0[1..];
-            value = fitting(&value, &self.primary()?)?;
+            value = match_prefix(&value, &self.primary()?)?;
         }
         Ok(value)
     }
@@ -77,7 +77,7 @@ impl Parser<'_> {
             "length" => self.primary()?.chars().count().to_string(),
             "match" => {
                 let text = self.primary()?;
-                fitting(&text, &self.primary()?)?
+                match_prefix(&text, &self.primary()?)?
             }
             "index" => {
                 let (text, wanted) = (self.primary()?, self.primary()?);
@@ -98,14 +98,14 @@ impl Parser<'_> {
     }
 }
 
-fn calculated(operator: &str, one: String, other: String) -> Result<String, String> {
-    let order = || match (one.parse::<i64>(), other.parse::<i64>()) {
-        (Ok(one), Ok(other)) => one.cmp(&other),
-        _ => one.cmp(&other),
+fn apply_operator(operator: &str, left: String, right: String) -> Result<String, String> {
+    let order = || match (left.parse::<i64>(), right.parse::<i64>()) {
+        (Ok(left), Ok(right)) => left.cmp(&right),
+        _ => left.cmp(&right),
     };
-    let holds = match operator {
-        "|" => return Ok(if holds(&one) { one } else { other }),
-        "&" => return Ok(if holds(&one) && holds(&other) { one } else { "0".to_owned() }),
+    let is_true = match operator {
+        "|" => return Ok(if is_true(&left) { left } else { right }),
+        "&" => return Ok(if is_true(&left) && is_true(&right) { left } else { "0".to_owned() }),
         "<" => order().is_lt(),
         "<=" => order().is_le(),
         "=" | "==" => order().is_eq(),
@@ -113,25 +113,25 @@ fn calculated(operator: &str, one: String, other: String) -> Result<String, Stri
         ">=" => order().is_ge(),
         ">" => order().is_gt(),
         operator => {
-            let (one, other) = (number(&one)?, number(&other)?);
+            let (left, right) = (number(&left)?, number(&right)?);
             let value = match operator {
-                "+" => one.checked_add(other),
-                "-" => one.checked_sub(other),
-                "*" => one.checked_mul(other),
-                _ if other == 0 => return Err("division by zero".to_owned()),
-                "/" => one.checked_div(other),
-                _ => one.checked_rem(other),
+                "+" => left.checked_add(right),
+                "-" => left.checked_sub(right),
+                "*" => left.checked_mul(right),
+                _ if right == 0 => return Err("division by zero".to_owned()),
+                "/" => left.checked_div(right),
+                _ => left.checked_rem(right),
             };
             return value.map(|value| value.to_string()).ok_or("the result is out of range".to_owned());
         }
     };
-    Ok(u8::from(holds).to_string())
+    Ok(u8::from(is_true).to_string())
 }
 
 /// Matches at the start of `text`. Returns the first capture group, or the match length if the pattern has no
 /// group.
-fn fitting(text: &str, pattern: &str) -> Result<String, String> {
-    let pattern = format!("^(?:{})", crate::text::of_basic(pattern));
+fn match_prefix(text: &str, pattern: &str) -> Result<String, String> {
+    let pattern = format!("^(?:{})", crate::text::translate_basic_regex(pattern));
     let pattern = regex_lite::Regex::new(&pattern).map_err(|error| error.to_string())?;
     let found = pattern.captures(text);
     Ok(match (pattern.captures_len(), found) {

@@ -7,30 +7,30 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use crate::accounts::{group_id, user_id};
 use crate::host::permissions;
 use crate::io::{Input, Io};
-use crate::paths::{full, is_dir, list, resolve, told, why};
-use crate::{Outcome, modes};
+use crate::paths::{absolute, describe_error, error_message, is_dir, list, resolve};
+use crate::{CommandResult, modes};
 
 /// Copy buffer size.
 const CHUNK_BYTES: usize = 32 << 10;
 
 /// Splits arguments into option letters and operands. Rejects letters that are not in `known`.
 pub fn options<'a>(args: &'a [String], known: &str) -> Result<(String, Vec<&'a str>), String> {
-    let (mut letters, mut rest, mut over) = (String::new(), Vec::new(), false);
+    let (mut flags, mut rest, mut over) = (String::new(), Vec::new(), false);
     for arg in args {
-        match arg.strip_prefix('-').filter(|letters| !over && !letters.is_empty()) {
+        match arg.strip_prefix('-').filter(|flags| !over && !flags.is_empty()) {
             Some("-") => over = true,
             Some(more) => match more.chars().find(|letter| !known.contains(*letter)) {
                 Some(letter) => return Err(format!("invalid option -- '{letter}'")),
-                None => letters.push_str(more),
+                None => flags.push_str(more),
             },
             None => rest.push(arg.as_str()),
         }
     }
-    Ok((letters, rest))
+    Ok((flags, rest))
 }
 
 pub fn failed(path: &str) -> impl Fn(std::io::Error) -> String {
-    move |error| format!("{path}: {}", why(&error))
+    move |error| format!("{path}: {}", describe_error(&error))
 }
 
 /// Opens each file, or stdin if `paths` is empty.
@@ -38,12 +38,12 @@ pub fn inputs(paths: &[&str], io: &Io) -> Result<Vec<(String, Input)>, String> {
     let open = |path: &&str| match *path {
         "-" => Ok((String::new(), io.input.clone())),
         path => {
-            let whole = full(path);
-            if is_dir(&whole) {
+            let full_path = absolute(path);
+            if is_dir(&full_path) {
                 return Err(format!("{path}: Is a directory"));
             }
-            let file = File::open(&whole).map_err(failed(path))?;
-            Ok((path.to_owned(), Input::File { file: file.into(), path: whole.into() }))
+            let file = File::open(&full_path).map_err(failed(path))?;
+            Ok((path.to_owned(), Input::File { file: file.into(), path: full_path.into() }))
         }
     };
     if paths.is_empty() { Ok(vec![open(&"-")?]) } else { paths.iter().map(open).collect() }
@@ -54,23 +54,23 @@ pub fn copy(from: &mut impl Read, to: &mut impl Write) -> Result<u64, String> {
     let mut chunk = vec![0; CHUNK_BYTES];
     let mut total = 0;
     loop {
-        let count = from.read(&mut chunk).map_err(told)?;
+        let count = from.read(&mut chunk).map_err(error_message)?;
         if count == 0 {
-            return to.flush().map(|()| total).map_err(told);
+            return to.flush().map(|()| total).map_err(error_message);
         }
-        to.write_all(&chunk[..count]).map_err(told)?;
+        to.write_all(&chunk[..count]).map_err(error_message)?;
         total += count as u64;
     }
 }
 
-pub fn everything(mut input: Input) -> Result<Vec<u8>, String> {
+pub fn read_all(mut input: Input) -> Result<Vec<u8>, String> {
     let mut all = Vec::new();
-    input.read_to_end(&mut all).map_err(told)?;
+    input.read_to_end(&mut all).map_err(error_message)?;
     Ok(all)
 }
 
 /// Extracts options that take a value (`-m 755` or `-m755`). Returns them and the remaining arguments.
-pub fn values(args: &[String], letters: &str) -> Result<(Vec<(char, String)>, Vec<String>), String> {
+pub fn values(args: &[String], flags: &str) -> Result<(Vec<(char, String)>, Vec<String>), String> {
     let (mut found, mut rest, mut args) = (Vec::new(), Vec::new(), args.iter());
     while let Some(arg) = args.next() {
         if arg == "--" {
@@ -78,7 +78,7 @@ pub fn values(args: &[String], letters: &str) -> Result<(Vec<(char, String)>, Ve
             rest.extend(args.by_ref().cloned());
         }
         let options = arg.strip_prefix('-').filter(|options| !options.starts_with('-')).unwrap_or_default();
-        match options.char_indices().find(|(_, letter)| letters.contains(*letter)) {
+        match options.char_indices().find(|(_, letter)| flags.contains(*letter)) {
             Some((at, letter)) => {
                 if at > 0 {
                     rest.push(format!("-{}", &options[..at]));
@@ -106,19 +106,19 @@ struct Pair {
 
 /// Resolves `SOURCE… TARGET` operands into source and destination pairs.
 fn targets(paths: &[&str]) -> Result<Vec<Pair>, String> {
-    let [sources @ .., target] = paths else { return Err("files are missing".to_owned()) };
-    let whole = full(target);
-    let into = is_dir(&whole);
+    let [sources @ .., target] = paths else { return Err("missing file operand".to_owned()) };
+    let full_path = absolute(target);
+    let into = is_dir(&full_path);
     if sources.is_empty() {
-        return Err("files are missing".to_owned());
+        return Err("missing file operand".to_owned());
     }
-    if sources.len() > 1 && !into || target.ends_with('/') && !into && !is_dir(&full(sources[0])) {
+    if sources.len() > 1 && !into || target.ends_with('/') && !into && !is_dir(&absolute(sources[0])) {
         return Err(format!("{target}: Not a directory"));
     }
     let pair = |name: &&str| {
-        let source = full(name);
+        let source = absolute(name);
         let last = source.rsplit('/').next().unwrap_or_default();
-        let target = if into { resolve(&whole, last) } else { whole.clone() };
+        let target = if into { resolve(&full_path, last) } else { full_path.clone() };
         Pair { name: (*name).to_owned(), source, target }
     };
     Ok(sources.iter().map(pair).collect())
@@ -126,48 +126,48 @@ fn targets(paths: &[&str]) -> Result<Vec<Pair>, String> {
 
 /// Options for [`copy_tree`].
 #[derive(Clone, Copy)]
-struct Copying {
+struct CopyOptions {
     recursive: bool,
     /// Copy symlinks instead of following them.
-    keeps_links: bool,
+    preserve_links: bool,
     /// Preserve modification times and modes.
-    keeps_data: bool,
+    preserve_metadata: bool,
 }
 
 /// `cp [-aRrpdPLfnuv] SOURCE… TARGET`
-pub fn cp(args: &[String], io: &mut Io) -> Outcome {
-    let (letters, paths) = options(args, "aRrpdPLfnuv")?;
-    let recursive = letters.contains(['r', 'R', 'a']);
-    let how = Copying {
+pub fn cp(args: &[String], io: &mut Io) -> CommandResult {
+    let (flags, paths) = options(args, "aRrpdPLfnuv")?;
+    let recursive = flags.contains(['r', 'R', 'a']);
+    let how = CopyOptions {
         recursive,
-        keeps_links: (recursive || letters.contains(['d', 'P'])) && !letters.contains('L'),
-        keeps_data: letters.contains(['a', 'p']),
+        preserve_links: (recursive || flags.contains(['d', 'P'])) && !flags.contains('L'),
+        preserve_metadata: flags.contains(['a', 'p']),
     };
-    each("cp", targets(&paths)?, &letters, io, |source, target| copy_tree(source, target, how))
+    each("cp", targets(&paths)?, &flags, io, |source, target| copy_tree(source, target, how))
 }
 
 /// Runs `act` on each pair, continuing after errors.
 fn each(
     tool: &str,
     pairs: Vec<Pair>,
-    letters: &str,
+    flags: &str,
     io: &mut Io,
     act: impl Fn(&str, &str) -> Result<(), String>,
-) -> Outcome {
+) -> CommandResult {
     let modified = |path: &str| fs::metadata(path).and_then(|data| data.modified()).ok();
     let mut code = 0;
     for Pair { name, source, target } in pairs {
-        let is_there = fs::symlink_metadata(&target).is_ok();
-        if is_there
-            && (letters.contains('n') || letters.contains('u') && modified(&target) >= modified(&source))
+        let is_present = fs::symlink_metadata(&target).is_ok();
+        if is_present
+            && (flags.contains('n') || flags.contains('u') && modified(&target) >= modified(&source))
         {
             continue;
         }
         match act(&source, &target) {
-            Ok(()) if letters.contains('v') => io.say(&format!("'{source}' -> '{target}'"))?,
+            Ok(()) if flags.contains('v') => io.println(&format!("'{source}' -> '{target}'"))?,
             Ok(()) => {}
-            Err(why) => {
-                io.complain(&format!("{tool}: {}", why.replace(&source, &name)));
+            Err(reason) => {
+                io.eprintln(&format!("{tool}: {}", reason.replace(&source, &name)));
                 code = 1;
             }
         }
@@ -175,13 +175,13 @@ fn each(
     Ok(code)
 }
 
-fn copy_tree(source: &str, target: &str, how: Copying) -> Result<(), String> {
-    let data = if how.keeps_links { fs::symlink_metadata(source) } else { fs::metadata(source) };
+fn copy_tree(source: &str, target: &str, how: CopyOptions) -> Result<(), String> {
+    let data = if how.preserve_links { fs::symlink_metadata(source) } else { fs::metadata(source) };
     let data = data.map_err(failed(source))?;
     if data.is_symlink() {
         let link = fs::read_link(source).map_err(failed(source))?;
         let _ = fs::remove_file(target);
-        return make_link(&link.to_string_lossy(), target);
+        return create_symlink(&link.to_string_lossy(), target);
     }
     if data.is_dir() {
         if !how.recursive {
@@ -207,7 +207,7 @@ fn copy_tree(source: &str, target: &str, how: Copying) -> Result<(), String> {
             let _ = permissions::set_mode(target, known.mode & 0o777 & !modes::umask());
         }
     }
-    if how.keeps_data {
+    if how.preserve_metadata {
         // Preserving metadata is best effort.
         if let Ok(known) = permissions::get(source, true) {
             let _ = permissions::set_mode(target, known.mode & 0o1777);
@@ -226,33 +226,37 @@ pub fn set_time(path: &str, time: SystemTime) -> std::io::Result<()> {
 }
 
 /// `mv [-fnv] SOURCE… TARGET`
-pub fn mv(args: &[String], io: &mut Io) -> Outcome {
-    let (letters, paths) = options(args, "fnv")?;
-    each("mv", targets(&paths)?, &letters, io, |source, target| {
+pub fn mv(args: &[String], io: &mut Io) -> CommandResult {
+    let (flags, paths) = options(args, "fnv")?;
+    each("mv", targets(&paths)?, &flags, io, |source, target| {
         fs::symlink_metadata(source).map_err(failed(source))?;
         if fs::rename(source, target).is_ok() {
             return Ok(());
         }
         // Renaming fails across volumes, so copy and delete.
-        copy_tree(source, target, Copying { recursive: true, keeps_links: true, keeps_data: true })?;
+        copy_tree(
+            source,
+            target,
+            CopyOptions { recursive: true, preserve_links: true, preserve_metadata: true },
+        )?;
         remove(source, true)
     })
 }
 
 /// `rm [-rRf] PATH…`
-pub fn rm(args: &[String], io: &mut Io) -> Outcome {
-    let (letters, paths) = options(args, "rRf")?;
-    if paths.is_empty() && !letters.contains('f') {
-        return Err("files are missing".to_owned());
+pub fn rm(args: &[String], io: &mut Io) -> CommandResult {
+    let (flags, paths) = options(args, "rRf")?;
+    if paths.is_empty() && !flags.contains('f') {
+        return Err("missing file operand".to_owned());
     }
     let mut code = 0;
     for path in paths {
-        let whole = full(path);
-        if letters.contains('f') && fs::symlink_metadata(&whole).is_err() {
+        let full_path = absolute(path);
+        if flags.contains('f') && fs::symlink_metadata(&full_path).is_err() {
             continue;
         }
-        if let Err(why) = remove(&whole, letters.contains(['r', 'R'])) {
-            io.complain(&format!("rm: {}", why.replace(&whole, path)));
+        if let Err(reason) = remove(&full_path, flags.contains(['r', 'R'])) {
+            io.eprintln(&format!("rm: {}", reason.replace(&full_path, path)));
             code = 1;
         }
     }
@@ -272,75 +276,75 @@ fn remove(path: &str, recursive: bool) -> Result<(), String> {
 }
 
 /// `mkdir [-p] [-m MODE] PATH…`
-pub fn mkdir(args: &[String], _: &mut Io) -> Outcome {
+pub fn mkdir(args: &[String], _: &mut Io) -> CommandResult {
     let (given, rest) = values(args, "m")?;
-    let (letters, paths) = options(&rest, "p")?;
+    let (flags, paths) = options(&rest, "p")?;
     if paths.is_empty() {
         return Err("usage: mkdir [-p] [-m MODE] PATH…".to_owned());
     }
     for path in paths {
-        let whole = full(path);
-        let is_new = !is_dir(&whole);
-        match letters.contains('p') {
-            true => make_dirs(&whole)?,
-            false => modes::create_dir(&whole).map_err(failed(path))?,
+        let full_path = absolute(path);
+        let is_new = !is_dir(&full_path);
+        match flags.contains('p') {
+            true => create_dirs(&full_path)?,
+            false => modes::create_dir(&full_path).map_err(failed(path))?,
         }
         if let Some((_, mode)) = given.last().filter(|_| is_new) {
-            modes::set(&whole, mode)?;
+            modes::set(&full_path, mode)?;
         }
     }
     Ok(0)
 }
 
 /// Creates a directory and any missing parents.
-pub fn make_dirs(path: &str) -> Result<(), String> {
+pub fn create_dirs(path: &str) -> Result<(), String> {
     if path == "/" || is_dir(path) {
         return Ok(());
     }
-    make_dirs(&resolve(path, ".."))?;
+    create_dirs(&resolve(path, ".."))?;
     modes::create_dir(path).map_err(failed(path))
 }
 
 /// `touch [-c] [-d TIME | -t TIME | -r FILE] FILE…`
-pub fn touch(args: &[String], _: &mut Io) -> Outcome {
+pub fn touch(args: &[String], _: &mut Io) -> CommandResult {
     let (given, rest) = values(args, "dtr")?;
-    let (letters, paths) = options(&rest, "cam")?;
-    if letters.contains(['a', 'm']) && !(letters.contains('a') && letters.contains('m')) {
-        return Err("-a and -m: both times are set at once here".to_owned());
+    let (flags, paths) = options(&rest, "cam")?;
+    if flags.contains(['a', 'm']) && !(flags.contains('a') && flags.contains('m')) {
+        return Err("setting only one of -a and -m is not supported".to_owned());
     }
     if paths.is_empty() {
         return Err("usage: touch [-c] [-d TIME | -t TIME | -r FILE] FILE…".to_owned());
     }
     let time = match given.last() {
         Some(('r', file)) => {
-            fs::metadata(full(file)).and_then(|data| data.modified()).map_err(failed(file))?
+            fs::metadata(absolute(file)).and_then(|data| data.modified()).map_err(failed(file))?
         }
-        Some((_, text)) => UNIX_EPOCH + Duration::from_secs(crate::time::parsed(text)?),
+        Some((_, text)) => UNIX_EPOCH + Duration::from_secs(crate::time::parse_time(text)?),
         None => SystemTime::now(),
     };
     for path in paths {
-        let whole = full(path);
-        if fs::metadata(&whole).is_err() {
-            if letters.contains('c') {
+        let full_path = absolute(path);
+        if fs::metadata(&full_path).is_err() {
+            if flags.contains('c') {
                 continue;
             }
-            modes::create(&whole).map_err(failed(path))?;
+            modes::create(&full_path).map_err(failed(path))?;
         }
-        set_time(&whole, time).map_err(failed(path))?;
+        set_time(&full_path, time).map_err(failed(path))?;
     }
     Ok(0)
 }
 
 /// `rmdir [-p] PATH…`
-pub fn rmdir(args: &[String], _: &mut Io) -> Outcome {
-    let (letters, paths) = options(args, "p")?;
+pub fn rmdir(args: &[String], _: &mut Io) -> CommandResult {
+    let (flags, paths) = options(args, "p")?;
     for path in paths {
-        fs::remove_dir(full(path)).map_err(failed(path))?;
+        fs::remove_dir(absolute(path)).map_err(failed(path))?;
         let mut rest = path.trim_end_matches('/');
-        while letters.contains('p')
+        while flags.contains('p')
             && let Some((above, _)) = rest.rsplit_once('/').filter(|(above, _)| !above.is_empty())
         {
-            fs::remove_dir(full(above)).map_err(failed(above))?;
+            fs::remove_dir(absolute(above)).map_err(failed(above))?;
             rest = above;
         }
     }
@@ -348,73 +352,75 @@ pub fn rmdir(args: &[String], _: &mut Io) -> Outcome {
 }
 
 /// `ln [-sfnv] TARGET… NAME`
-pub fn ln(args: &[String], io: &mut Io) -> Outcome {
-    let (letters, paths) = options(args, "sfnv")?;
+pub fn ln(args: &[String], io: &mut Io) -> CommandResult {
+    let (flags, paths) = options(args, "sfnv")?;
     let (targets, name) = match paths.as_slice() {
         [target] => (vec![*target], "."),
         [targets @ .., name] => (targets.to_vec(), *name),
         [] => return Err("usage: ln [-s] TARGET NAME".to_owned()),
     };
     for target in targets {
-        let mut place = full(name);
+        let mut place = absolute(name);
         let is_link = fs::symlink_metadata(&place).is_ok_and(|data| data.is_symlink());
-        if is_dir(&place) && !(is_link && letters.contains('n')) {
+        if is_dir(&place) && !(is_link && flags.contains('n')) {
             place = resolve(&place, target.trim_end_matches('/').rsplit('/').next().unwrap_or(target));
         }
-        if letters.contains('f') {
+        if flags.contains('f') {
             let _ = fs::remove_file(&place);
         }
-        match letters.contains('s') {
-            true => make_link(target, &place)?,
-            false => fs::hard_link(full(target), &place).map_err(failed(name))?,
+        match flags.contains('s') {
+            true => create_symlink(target, &place)?,
+            false => fs::hard_link(absolute(target), &place).map_err(failed(name))?,
         }
-        if letters.contains('v') {
-            io.say(&format!("'{place}' -> '{target}'"))?;
+        if flags.contains('v') {
+            io.println(&format!("'{place}' -> '{target}'"))?;
         }
     }
     Ok(0)
 }
 
-pub fn make_link(target: &str, path: &str) -> Result<(), String> {
-    #[expect(deprecated, reason = "the one that is not is no part of stable Rust for WASI")]
+pub fn create_symlink(target: &str, path: &str) -> Result<(), String> {
+    #[expect(deprecated, reason = "the replacement is unstable on WASI")]
     fs::soft_link(target, path).map_err(failed(path))
 }
 
 /// `install [-cdDpv] [-m MODE] [-o USER] [-g GROUP] [-t DIRECTORY] SOURCE… TARGET`
-pub fn install(args: &[String], io: &mut Io) -> Outcome {
+pub fn install(args: &[String], io: &mut Io) -> CommandResult {
     let (given, rest) = values(args, "mogt")?;
-    let (letters, paths) = options(&rest, "cdDpv")?;
+    let (flags, paths) = options(&rest, "cdDpv")?;
     let value = |letter: char| given.iter().rfind(|(one, _)| *one == letter).map(|(_, value)| value.as_str());
     let mode = value('m').unwrap_or("755");
-    let mut made = Vec::new();
-    if letters.contains('d') {
+    let mut installed = Vec::new();
+    if flags.contains('d') {
         for path in paths {
-            make_dirs(&full(path))?;
-            made.push(full(path));
+            create_dirs(&absolute(path))?;
+            installed.push(absolute(path));
         }
     } else {
         let mut paths = paths;
         if let Some(directory) = value('t') {
             paths.push(directory);
         }
-        if let Some(target) = paths.last().filter(|_| letters.contains('D')) {
-            let parent = if value('t').is_some() { full(target) } else { resolve(&full(target), "..") };
-            make_dirs(&parent)?;
+        if let Some(target) = paths.last().filter(|_| flags.contains('D')) {
+            let parent =
+                if value('t').is_some() { absolute(target) } else { resolve(&absolute(target), "..") };
+            create_dirs(&parent)?;
         }
-        let how = Copying { recursive: false, keeps_links: false, keeps_data: letters.contains('p') };
+        let how =
+            CopyOptions { recursive: false, preserve_links: false, preserve_metadata: flags.contains('p') };
         for Pair { source, target, .. } in targets(&paths)? {
             // Unlink first so that processes using the old file are unaffected.
             let _ = fs::remove_file(&target);
             copy_tree(&source, &target, how)?;
-            made.push(target);
+            installed.push(target);
         }
     }
     let owner = (value('o').map(user_id).transpose()?, value('g').map(group_id).transpose()?);
-    for path in made {
+    for path in installed {
         modes::set(&path, mode)?;
         modes::check_owner(&path, &path, owner)?;
-        if letters.contains('v') {
-            io.say(&format!("'{path}'"))?;
+        if flags.contains('v') {
+            io.println(&format!("'{path}'"))?;
         }
     }
     Ok(0)

@@ -8,11 +8,11 @@ use crate::accounts::{group_id, user_id};
 use crate::files::failed;
 use crate::host::permissions;
 use crate::io::Io;
-use crate::modes::changed;
-use crate::paths::{full, list, resolve};
+use crate::modes::apply_symbolic_mode;
+use crate::paths::{absolute, list, resolve};
 use crate::shell::Pattern;
 use crate::xargs::Batches;
-use crate::{Outcome, process};
+use crate::{CommandResult, process};
 
 /// A test, action or operator in a `find` expression.
 enum Test {
@@ -48,20 +48,20 @@ struct Search {
     /// Whether to follow symlinks.
     follows: bool,
     /// Commands and paths collected for `-exec … +`.
-    gathered: Vec<(Vec<String>, Vec<String>)>,
+    batched: Vec<(Vec<String>, Vec<String>)>,
     code: u8,
-    is_over: bool,
+    is_done: bool,
 }
 
 struct Parser<'a> {
     words: std::iter::Peekable<std::slice::Iter<'a, String>>,
     search: Search,
-    acts: bool,
+    has_action: bool,
 }
 
 impl Parser<'_> {
     fn value(&mut self, name: &str) -> Result<String, String> {
-        self.words.next().cloned().ok_or(format!("{name} needs a value"))
+        self.words.next().cloned().ok_or(format!("{name} requires a value"))
     }
 
     /// Parses `N`, `+N` (greater than) or `-N` (less than), with an optional unit suffix.
@@ -96,17 +96,17 @@ impl Parser<'_> {
     }
 
     fn test(&mut self) -> Result<Option<Test>, String> {
-        let Some(word) = self.words.next() else { return Err("a test is missing".to_owned()) };
+        let Some(word) = self.words.next() else { return Err("expected an expression".to_owned()) };
         let pattern = |text: &str| {
             let mut pattern = Pattern::default();
             pattern.push(text, false);
             pattern
         };
         let test = match word.as_str() {
-            "!" | "-not" => Test::Not(Box::new(self.test()?.ok_or("a test is missing behind !")?)),
+            "!" | "-not" => Test::Not(Box::new(self.test()?.ok_or("expected an expression after '!'")?)),
             "(" => {
                 let inner = self.any()?;
-                self.words.next_if(|word| *word == ")").ok_or("a parenthesis is not closed")?;
+                self.words.next_if(|word| *word == ")").ok_or("missing ')'")?;
                 inner
             }
             "-name" => Test::Name(pattern(&self.value(word)?), false),
@@ -132,7 +132,7 @@ impl Parser<'_> {
             "-newer" => {
                 let path = self.value(word)?;
                 let time =
-                    fs::metadata(full(&path)).and_then(|data| data.modified()).map_err(failed(&path))?;
+                    fs::metadata(absolute(&path)).and_then(|data| data.modified()).map_err(failed(&path))?;
                 Test::Newer(time)
             }
             "-empty" => Test::Empty,
@@ -142,12 +142,13 @@ impl Parser<'_> {
                 let text = self.value(word)?;
                 let sign = text.chars().next().filter(|sign| ['-', '/', '+'].contains(sign));
                 let mode = text.trim_start_matches(['-', '/', '+']);
-                let mode = u32::from_str_radix(mode, 8).or_else(|_| changed(0, mode, false, 0))?;
+                let mode =
+                    u32::from_str_radix(mode, 8).or_else(|_| apply_symbolic_mode(0, mode, false, 0))?;
                 Test::Mode(sign, mode)
             }
             "-executable" => Test::Executable,
             "-regex" => {
-                let pattern = format!("^(?:{})$", crate::text::of_basic(&self.value(word)?));
+                let pattern = format!("^(?:{})$", crate::text::translate_basic_regex(&self.value(word)?));
                 Test::Regex(regex_lite::Regex::new(&pattern).map_err(|error| error.to_string())?)
             }
             "-follow" | "-L" => {
@@ -157,13 +158,13 @@ impl Parser<'_> {
             // No effect: all volumes appear as one file system.
             "-xdev" | "-mount" => return Ok(None),
             "-maxdepth" => {
-                let most = self.amount(word)?.1 as usize;
-                self.search.depth = *self.search.depth.start()..=most;
+                let max_depth = self.amount(word)?.1 as usize;
+                self.search.depth = *self.search.depth.start()..=max_depth;
                 return Ok(None);
             }
             "-mindepth" => {
-                let least = self.amount(word)?.1 as usize;
-                self.search.depth = least..=*self.search.depth.end();
+                let min_depth = self.amount(word)?.1 as usize;
+                self.search.depth = min_depth..=*self.search.depth.end();
                 return Ok(None);
             }
             "-depth" => {
@@ -172,7 +173,7 @@ impl Parser<'_> {
             }
             "-prune" => Test::Prune,
             action => {
-                self.acts = true;
+                self.has_action = true;
                 match action {
                     "-print" => Test::Print("\n"),
                     "-print0" => Test::Print("\0"),
@@ -193,7 +194,7 @@ impl Parser<'_> {
                             }
                         }
                     }
-                    other => return Err(format!("{other}: not available")),
+                    other => return Err(format!("{other}: not supported")),
                 }
             }
         };
@@ -202,7 +203,7 @@ impl Parser<'_> {
 }
 
 /// `find [PATH…] [TEST…]`
-pub fn find(args: &[String], io: &mut Io) -> Outcome {
+pub fn find(args: &[String], io: &mut Io) -> CommandResult {
     let follows = args.first().is_some_and(|arg| arg == "-L");
     let args = &args[usize::from(follows)..];
     let count = args.iter().take_while(|arg| !arg.starts_with(['-', '(', '!'])).count();
@@ -211,24 +212,24 @@ pub fn find(args: &[String], io: &mut Io) -> Outcome {
         depth: 0..=usize::MAX,
         contents_first: false,
         follows,
-        gathered: Vec::new(),
+        batched: Vec::new(),
         code: 0,
-        is_over: false,
+        is_done: false,
     };
-    let mut parser = Parser { words: tests.iter().peekable(), search, acts: false };
+    let mut parser = Parser { words: tests.iter().peekable(), search, has_action: false };
     let mut test = parser.any()?;
     if let Some(word) = parser.words.next() {
         return Err(format!("unexpected {word}"));
     }
-    if !parser.acts {
+    if !parser.has_action {
         test = Test::All(vec![test, Test::Print("\n")]);
     }
     let mut search = parser.search;
     let here = [".".to_owned()];
     for path in if paths.is_empty() { &here } else { paths } {
-        search.visit(&full(path), path, 0, &test, io);
+        search.visit(&absolute(path), path, 0, &test, io);
     }
-    for (command, files) in std::mem::take(&mut search.gathered) {
+    for (command, files) in std::mem::take(&mut search.batched) {
         let before = &command[..command.len() - 1];
         search.code |= Batches::new(1).run(before, files, io);
     }
@@ -236,39 +237,39 @@ pub fn find(args: &[String], io: &mut Io) -> Outcome {
 }
 
 impl Search {
-    fn visit(&mut self, whole: &str, path: &str, depth: usize, test: &Test, io: &mut Io) {
-        let followed = fs::metadata(whole).ok().filter(|_| self.follows);
-        let data = match followed.map_or_else(|| fs::symlink_metadata(whole), Ok) {
+    fn visit(&mut self, full_path: &str, path: &str, depth: usize, test: &Test, io: &mut Io) {
+        let followed = fs::metadata(full_path).ok().filter(|_| self.follows);
+        let data = match followed.map_or_else(|| fs::symlink_metadata(full_path), Ok) {
             Ok(data) => data,
             Err(error) => {
-                io.complain(&format!("find: {}", failed(path)(error)));
+                io.eprintln(&format!("find: {}", failed(path)(error)));
                 self.code = 1;
                 return;
             }
         };
-        let is_wanted = self.depth.contains(&depth);
+        let is_selected = self.depth.contains(&depth);
         let mut enters = data.is_dir() && depth < *self.depth.end();
-        if is_wanted && !self.contents_first {
-            self.holds(test, whole, path, &data, &mut enters, io);
+        if is_selected && !self.contents_first {
+            self.evaluate(test, full_path, path, &data, &mut enters, io);
         }
-        if enters && !self.is_over {
+        if enters && !self.is_done {
             let before = path.trim_end_matches('/');
-            for name in list(whole).unwrap_or_default() {
-                if self.is_over {
+            for name in list(full_path).unwrap_or_default() {
+                if self.is_done {
                     return;
                 }
-                self.visit(&resolve(whole, &name), &format!("{before}/{name}"), depth + 1, test, io);
+                self.visit(&resolve(full_path, &name), &format!("{before}/{name}"), depth + 1, test, io);
             }
         }
-        if is_wanted && self.contents_first && !self.is_over {
-            self.holds(test, whole, path, &data, &mut enters, io);
+        if is_selected && self.contents_first && !self.is_done {
+            self.evaluate(test, full_path, path, &data, &mut enters, io);
         }
     }
 
-    fn holds(
+    fn evaluate(
         &mut self,
         test: &Test,
-        whole: &str,
+        full_path: &str,
         path: &str,
         data: &Metadata,
         enters: &mut bool,
@@ -276,9 +277,9 @@ impl Search {
     ) -> bool {
         let name = || path.trim_end_matches('/').rsplit('/').next().unwrap_or(path).to_owned();
         match test {
-            Test::Name(pattern, false) => pattern.fits(&name()),
-            Test::Name(pattern, true) => pattern.fits(&name().to_lowercase()),
-            Test::Path(pattern) => pattern.fits(path),
+            Test::Name(pattern, false) => pattern.matches(&name()),
+            Test::Name(pattern, true) => pattern.matches(&name().to_lowercase()),
+            Test::Path(pattern) => pattern.matches(path),
             Test::Kind(kind) => match kind {
                 'd' => data.is_dir(),
                 'l' => data.is_symlink(),
@@ -291,10 +292,10 @@ impl Search {
                 (age.as_secs() / unit).cmp(number) == *order
             }
             Test::Newer(than) => data.modified().is_ok_and(|time| time > *than),
-            Test::Empty if data.is_dir() => list(whole).is_ok_and(|names| names.is_empty()),
+            Test::Empty if data.is_dir() => list(full_path).is_ok_and(|names| names.is_empty()),
             Test::Empty => data.len() == 0,
             Test::User(_) | Test::Group(_) | Test::Mode(..) | Test::Executable => {
-                permissions::get(whole, self.follows).is_ok_and(|known| match test {
+                permissions::get(full_path, self.follows).is_ok_and(|known| match test {
                     Test::User(user) => known.user == *user,
                     Test::Group(group) => known.group == *group,
                     Test::Mode(None, mode) => known.mode == *mode,
@@ -310,31 +311,36 @@ impl Search {
                 true
             }
             Test::Quit => {
-                self.is_over = true;
+                self.is_done = true;
                 true
             }
             Test::Delete => {
-                let removed = if data.is_dir() { fs::remove_dir(whole) } else { fs::remove_file(whole) };
+                let removed =
+                    if data.is_dir() { fs::remove_dir(full_path) } else { fs::remove_file(full_path) };
                 if let Err(error) = &removed {
-                    io.complain(&format!("find: {}", failed(path)(std::io::Error::from(error.kind()))));
+                    io.eprintln(&format!("find: {}", failed(path)(std::io::Error::from(error.kind()))));
                     self.code = 1;
                 }
                 removed.is_ok()
             }
             Test::Exec(command, true) => {
-                match self.gathered.iter_mut().find(|(known, _)| known == command) {
+                match self.batched.iter_mut().find(|(known, _)| known == command) {
                     Some((_, files)) => files.push(path.to_owned()),
-                    None => self.gathered.push((command.clone(), vec![path.to_owned()])),
+                    None => self.batched.push((command.clone(), vec![path.to_owned()])),
                 }
                 true
             }
             Test::Exec(command, false) => {
                 let words: Vec<String> = command.iter().map(|word| word.replace("{}", path)).collect();
-                process::run(&words, std::env::vars().collect(), &full("."), io) == 0
+                process::run(&words, std::env::vars().collect(), &absolute("."), io) == 0
             }
-            Test::Not(inner) => !self.holds(inner, whole, path, data, enters, io),
-            Test::All(tests) => tests.iter().all(|test| self.holds(test, whole, path, data, enters, io)),
-            Test::Any(tests) => tests.iter().any(|test| self.holds(test, whole, path, data, enters, io)),
+            Test::Not(inner) => !self.evaluate(inner, full_path, path, data, enters, io),
+            Test::All(tests) => {
+                tests.iter().all(|test| self.evaluate(test, full_path, path, data, enters, io))
+            }
+            Test::Any(tests) => {
+                tests.iter().any(|test| self.evaluate(test, full_path, path, data, enters, io))
+            }
         }
     }
 }

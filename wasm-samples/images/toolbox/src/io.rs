@@ -12,10 +12,10 @@ use wasip2::cli::{stderr, stdout};
 use wasip2::io::streams::StreamError;
 
 use crate::host::{InputStream, OutputStream, Pipe, processes};
-use crate::paths::told;
+use crate::paths::error_message;
 
 /// The exit code of a process killed by SIGPIPE.
-const UNREAD: u8 = 141;
+const SIGPIPE_EXIT_CODE: u8 = 141;
 /// Maximum size of one blocking WASI write. Larger writes are split, and a failure in a later chunk closes
 /// the stream, which would make a full disk look like a closed pipe.
 const STREAM_BYTES_MAX: usize = 4096;
@@ -58,12 +58,12 @@ pub enum Input {
 #[derive(Clone)]
 pub enum Output {
     Standard,
-    Errors,
+    Stderr,
     File {
         file: Rc<File>,
         path: Rc<str>,
     },
-    Nowhere,
+    Null,
     /// A pipe to pass to a child process.
     Pipe(Rc<Pipe>),
     /// A pipe that this process writes.
@@ -73,7 +73,7 @@ pub enum Output {
 impl Io {
     pub fn standard() -> Self {
         let others = BTreeMap::new();
-        Self { input: Input::Standard, output: Output::Standard, errors: Output::Errors, others }
+        Self { input: Input::Standard, output: Output::Standard, errors: Output::Stderr, others }
     }
 
     /// Returns the stream for a descriptor, if it is open.
@@ -91,22 +91,23 @@ impl Io {
     pub fn set_stream(&mut self, number: u32, stream: Option<Stream>) -> Option<()> {
         match (number, stream) {
             (0, stream) => self.input = stream.map_or(Some(Input::Empty), |stream| stream.input)?,
-            (1, stream) => self.output = stream.map_or(Some(Output::Nowhere), |stream| stream.output)?,
-            (2, stream) => self.errors = stream.map_or(Some(Output::Nowhere), |stream| stream.output)?,
+            (1, stream) => self.output = stream.map_or(Some(Output::Null), |stream| stream.output)?,
+            (2, stream) => self.errors = stream.map_or(Some(Output::Null), |stream| stream.output)?,
             (other, Some(stream)) => drop(self.others.insert(other, stream)),
             (other, None) => drop(self.others.remove(&other)),
         }
         Some(())
     }
 
-    pub fn complain(&mut self, text: &str) {
+    /// Flushes stdout and prints a line to stderr.
+    pub fn eprintln(&mut self, text: &str) {
         self.flush();
         let _ = writeln!(self.errors, "{text}");
     }
 
     /// Prints a line.
-    pub fn say(&mut self, text: &str) -> Result<(), String> {
-        writeln!(self.output, "{text}").map_err(told)
+    pub fn println(&mut self, text: &str) -> Result<(), String> {
+        writeln!(self.output, "{text}").map_err(error_message)
     }
 
     pub fn flush(&mut self) {
@@ -131,7 +132,7 @@ impl Input {
     }
 
     /// Converts to a child process's stdin. The caller must first replace a here document with a pipe.
-    pub fn of_process(&self) -> processes::Input<'_> {
+    pub fn for_child(&self) -> processes::Input<'_> {
         match self {
             Self::Standard => processes::Input::Inherited,
             Self::Empty | Self::Text(_) | Self::Stream(_) => processes::Input::Empty,
@@ -146,12 +147,12 @@ impl Input {
 
 impl Output {
     /// Converts to a child process's stdout or stderr.
-    pub fn of_process(&self) -> processes::Output<'_> {
+    pub fn for_child(&self) -> processes::Output<'_> {
         match self {
             Self::Standard => processes::Output::Stdout,
-            Self::Errors => processes::Output::Stderr,
+            Self::Stderr => processes::Output::Stderr,
             Self::File { path, .. } => processes::Output::File(path.to_string()),
-            Self::Nowhere | Self::Stream(_) => processes::Output::Discarded,
+            Self::Null | Self::Stream(_) => processes::Output::Discarded,
             Self::Pipe(pipe) => processes::Output::Pipe(pipe),
         }
     }
@@ -186,7 +187,7 @@ fn checked<T>(done: io::Result<T>, is_output: bool) -> io::Result<T> {
     if done.is_err() {
         let stream = if is_output { stdout::get_stdout() } else { stderr::get_stderr() };
         if matches!(stream.check_write(), Err(StreamError::Closed)) {
-            wasip2::cli::exit::exit_with_code(UNREAD);
+            wasip2::cli::exit::exit_with_code(SIGPIPE_EXIT_CODE);
         }
     }
     done
@@ -197,9 +198,9 @@ impl Write for Output {
         let piece = &bytes[..bytes.len().min(STREAM_BYTES_MAX)];
         match self {
             Self::Standard => checked(io::stdout().write(piece), true),
-            Self::Errors => checked(io::stderr().write(piece), false),
+            Self::Stderr => checked(io::stderr().write(piece), false),
             Self::File { file, .. } => (&**file).write(bytes),
-            Self::Nowhere | Self::Pipe(_) => Ok(bytes.len()),
+            Self::Null | Self::Pipe(_) => Ok(bytes.len()),
             Self::Stream(stream) => {
                 stream.blocking_write_and_flush(piece).map_err(|_| io::ErrorKind::BrokenPipe)?;
                 Ok(piece.len())

@@ -10,17 +10,17 @@ use wasip2::clocks::monotonic_clock::subscribe_duration;
 use crate::files::{failed, values};
 use crate::host::{Process, Signal, processes};
 use crate::io::{Io, Output};
-use crate::paths::{full, told};
+use crate::paths::{absolute, error_message};
 use crate::signal::signal;
-use crate::tools::millis;
-use crate::{Outcome, process};
+use crate::tools::parse_millis;
+use crate::{CommandResult, process};
 
 /// Polling interval for `timeout`. Process and timer pollables come from different bindings and cannot be
 /// polled together.
-const LOOK_PERIOD: Duration = Duration::from_millis(5);
+const POLL_INTERVAL: Duration = Duration::from_millis(5);
 
 /// `env [-i] [-0] [-u NAME]… [NAME=VALUE]… [COMMAND…]`
-pub fn env(args: &[String], io: &mut Io) -> Outcome {
+pub fn env(args: &[String], io: &mut Io) -> CommandResult {
     let (mut all, mut end, mut args): (Vec<(String, String)>, _, _) =
         (std::env::vars().collect(), "\n", args);
     while let [option, rest @ ..] = args
@@ -31,7 +31,7 @@ pub fn env(args: &[String], io: &mut Io) -> Outcome {
             "-" | "-i" => all.clear(),
             "-0" => end = "\0",
             "-u" => {
-                let name = args.split_off_first().ok_or("-u needs a name")?;
+                let name = args.split_off_first().ok_or("-u requires a name")?;
                 all.retain(|(known, _)| known != name);
             }
             "--" => break,
@@ -46,39 +46,39 @@ pub fn env(args: &[String], io: &mut Io) -> Outcome {
     match args {
         [] => {
             let text: String = all.iter().map(|(name, value)| format!("{name}={value}{end}")).collect();
-            std::io::Write::write_all(&mut io.output, text.as_bytes()).map_err(told)?;
+            std::io::Write::write_all(&mut io.output, text.as_bytes()).map_err(error_message)?;
             Ok(0)
         }
-        command => Ok(process::run(command, all, &full("."), io)),
+        command => Ok(process::run(command, all, &absolute("."), io)),
     }
 }
 
 /// `nohup COMMAND…`. SIGHUP does not exist here, so this only redirects terminal output to `nohup.out`.
-pub fn nohup(args: &[String], io: &mut Io) -> Outcome {
+pub fn nohup(args: &[String], io: &mut Io) -> CommandResult {
     const FILE: &str = "nohup.out";
     if args.is_empty() {
         return Err("usage: nohup COMMAND…".to_owned());
     }
     if matches!(io.output, Output::Standard) && std::io::stdout().is_terminal() {
-        io.complain(&format!("nohup: appending output to {FILE}"));
-        let path = full(FILE);
+        io.eprintln(&format!("nohup: appending output to {FILE}"));
+        let path = absolute(FILE);
         let file = OpenOptions::new().append(true).create(true).open(&path).map_err(failed(FILE))?;
         io.output = Output::File { file: file.into(), path: path.into() };
     }
-    Ok(process::run(args, std::env::vars().collect(), &full("."), io))
+    Ok(process::run(args, std::env::vars().collect(), &absolute("."), io))
 }
 
 /// Waits up to `limit_ms` for a process. Returns its exit code, or `None` on timeout.
-fn ended_within(process: &Process, limit_ms: u64) -> Option<u8> {
+fn wait_timeout(process: &Process, limit_ms: u64) -> Option<u8> {
     let limit = subscribe_duration(limit_ms.saturating_mul(1_000_000));
     while process.exit_code().is_none() && !limit.ready() {
-        thread::sleep(LOOK_PERIOD);
+        thread::sleep(POLL_INTERVAL);
     }
     process.exit_code()
 }
 
 /// `timeout [-s SIGNAL] [-k SECONDS] SECONDS COMMAND…`. Exits with 124 on timeout.
-pub fn timeout(args: &[String], io: &mut Io) -> Outcome {
+pub fn timeout(args: &[String], io: &mut Io) -> CommandResult {
     // Arguments after the duration belong to the command.
     let mut count = 0;
     while args.get(count).is_some_and(|arg| arg.starts_with('-') && arg.len() > 1) {
@@ -90,14 +90,14 @@ pub fn timeout(args: &[String], io: &mut Io) -> Outcome {
         return Err(format!("invalid option '{option}'"));
     }
     let value = |letter: char| given.iter().rfind(|(one, _)| *one == letter).map(|(_, value)| value.as_str());
-    let ending = value('s').map_or(Ok(Some(Signal::Terminate)), signal)?;
-    let patience = value('k').map(millis).transpose()?;
+    let timeout_signal = value('s').map_or(Ok(Some(Signal::Terminate)), signal)?;
+    let kill_after = value('k').map(parse_millis).transpose()?;
     let [limit, command @ ..] = rest else { return Err("usage: timeout SECONDS COMMAND…".to_owned()) };
-    let limit = millis(limit)?;
-    let process = match process::spawn(command, std::env::vars().collect(), &full("."), io) {
+    let limit = parse_millis(limit)?;
+    let process = match process::spawn(command, std::env::vars().collect(), &absolute("."), io) {
         Ok(process) => process,
-        Err((code, why)) => {
-            io.complain(&why);
+        Err((code, reason)) => {
+            io.eprintln(&reason);
             return Ok(code);
         }
     };
@@ -105,14 +105,14 @@ pub fn timeout(args: &[String], io: &mut Io) -> Outcome {
     if limit == 0 {
         return Ok(process::wait(&process));
     }
-    if let Some(code) = ended_within(&process, limit) {
+    if let Some(code) = wait_timeout(&process, limit) {
         return Ok(code);
     }
-    if let Some(ending) = ending {
-        let _ = processes::send_signal(process.id(), ending);
+    if let Some(timeout_signal) = timeout_signal {
+        let _ = processes::send_signal(process.id(), timeout_signal);
     }
-    if let Some(patience) = patience
-        && ended_within(&process, patience).is_none()
+    if let Some(kill_after) = kill_after
+        && wait_timeout(&process, kill_after).is_none()
     {
         let _ = processes::send_signal(process.id(), Signal::Kill);
     }
@@ -121,15 +121,15 @@ pub fn timeout(args: &[String], io: &mut Io) -> Outcome {
 }
 
 /// `watch [-n SECONDS] [-t] COMMAND…`
-pub fn watch(args: &[String], io: &mut Io) -> Outcome {
+pub fn watch(args: &[String], io: &mut Io) -> CommandResult {
     let (mut period, mut has_title, mut args) = (2000, true, args);
     while let [option, rest @ ..] = args
-        && let Some(letters) = option.strip_prefix('-')
+        && let Some(flags) = option.strip_prefix('-')
     {
         args = rest;
-        match letters.split_at_checked(1) {
-            Some(("n", "")) => period = millis(args.split_off_first().ok_or("-n needs a number")?)?,
-            Some(("n", joined)) => period = millis(joined)?,
+        match flags.split_at_checked(1) {
+            Some(("n", "")) => period = parse_millis(args.split_off_first().ok_or("-n requires a number")?)?,
+            Some(("n", joined)) => period = parse_millis(joined)?,
             Some(("t", "")) => has_title = false,
             _ => return Err(format!("invalid option '{option}'")),
         }
@@ -140,12 +140,12 @@ pub fn watch(args: &[String], io: &mut Io) -> Outcome {
     let text = args.join(" ");
     let command = ["sh".to_owned(), "-c".to_owned(), text.clone()];
     loop {
-        std::io::Write::write_all(&mut io.output, b"\x1b[H\x1b[J").map_err(told)?;
+        std::io::Write::write_all(&mut io.output, b"\x1b[H\x1b[J").map_err(error_message)?;
         if has_title {
-            let time = crate::time::formatted(crate::time::now_s(), 0, "%F %T")?;
-            io.say(&format!("Every {}s: {text}  {time}\n", period as f64 / 1000.0))?;
+            let time = crate::time::format_time(crate::time::now_s(), 0, "%F %T")?;
+            io.println(&format!("Every {}s: {text}  {time}\n", period as f64 / 1000.0))?;
         }
-        process::run(&command, std::env::vars().collect(), &full("."), io);
+        process::run(&command, std::env::vars().collect(), &absolute("."), io);
         thread::sleep(Duration::from_millis(period));
     }
 }

@@ -8,10 +8,10 @@ use crate::accounts::{group_name, user_name};
 use crate::files::{failed, options};
 use crate::host::permissions::{self, FilePermissions};
 use crate::io::{Io, Output};
-use crate::modes::{letters_of, why};
-use crate::paths::{full, is_dir, list, resolve};
-use crate::time::{YEAR_S, formatted, now_s};
-use crate::{Outcome, process};
+use crate::modes::{describe_error, format_permissions};
+use crate::paths::{absolute, is_dir, list, resolve};
+use crate::time::{YEAR_S, format_time, now_s};
+use crate::{CommandResult, process};
 
 /// Assumed terminal width, because WASI does not report it.
 const TERMINAL_COLUMNS: usize = 80;
@@ -24,7 +24,7 @@ fn mode_text(data: &Metadata, mode: u32) -> String {
         () if data.is_file() => '-',
         () => 'c',
     };
-    format!("{kind}{}", letters_of(mode))
+    format!("{kind}{}", format_permissions(mode))
 }
 
 fn seconds(data: &Metadata) -> u64 {
@@ -42,19 +42,19 @@ struct Entry {
 }
 
 impl Entry {
-    fn new(path: String, name: &str, letters: &str) -> Self {
-        let followed = fs::metadata(&path).ok().filter(|_| letters.contains('L'));
+    fn new(path: String, name: &str, flags: &str) -> Self {
+        let followed = fs::metadata(&path).ok().filter(|_| flags.contains('L'));
         let data = followed.or_else(|| fs::symlink_metadata(&path).ok());
         Self { path, name: name.to_owned(), data }
     }
 
     /// Returns the name with its `-F` or `-p` type indicator.
-    fn shown(&self, letters: &str) -> String {
+    fn shown(&self, flags: &str) -> String {
         let mode = || permissions::get(&self.path, false).map_or(0, |known| known.mode);
         let sign = match &self.data {
-            Some(data) if data.is_dir() && letters.contains(['F', 'p']) => "/",
-            Some(data) if data.is_symlink() && letters.contains('F') => "@",
-            Some(data) if data.is_file() && letters.contains('F') && mode() & 0o111 != 0 => "*",
+            Some(data) if data.is_dir() && flags.contains(['F', 'p']) => "/",
+            Some(data) if data.is_symlink() && flags.contains('F') => "@",
+            Some(data) if data.is_file() && flags.contains('F') && mode() & 0o111 != 0 => "*",
             _ => "",
         };
         format!("{}{sign}", self.name)
@@ -62,81 +62,81 @@ impl Entry {
 }
 
 /// `ls [-1aAdCFhHlLnprRSt] [PATH…]`
-pub fn ls(args: &[String], io: &mut Io) -> Outcome {
+pub fn ls(args: &[String], io: &mut Io) -> CommandResult {
     // Accept `--color` for compatibility. Output is never colored.
     let args: Vec<String> = args.iter().filter(|arg| !arg.starts_with("--color")).cloned().collect();
-    let (letters, mut paths) = options(&args, "1aAdCFhHlLnprRSt")?;
+    let (flags, mut paths) = options(&args, "1aAdCFhHlLnprRSt")?;
     if paths.is_empty() {
         paths.push(".");
     }
     let (mut code, mut files, mut directories) = (0, Vec::new(), Vec::new());
     for path in &paths {
-        let whole = full(path);
-        match fs::symlink_metadata(&whole) {
+        let full_path = absolute(path);
+        match fs::symlink_metadata(&full_path) {
             // The long format lists a symlink itself, not its target.
             Ok(data)
                 if data.is_symlink()
-                    && letters.contains('l')
-                    && !letters.contains(['H', 'L'])
+                    && flags.contains('l')
+                    && !flags.contains(['H', 'L'])
                     && !path.ends_with('/') =>
             {
-                files.push(Entry::new(whole, path, &letters));
+                files.push(Entry::new(full_path, path, &flags));
             }
-            Ok(_) if is_dir(&whole) && !letters.contains('d') => {
-                directories.push((whole, (*path).to_owned()))
+            Ok(_) if is_dir(&full_path) && !flags.contains('d') => {
+                directories.push((full_path, (*path).to_owned()))
             }
-            Ok(_) => files.push(Entry::new(whole, path, &letters)),
-            Err(_) if process::is_tool_directory(&whole) => {
-                process::tools().iter().try_for_each(|name| io.say(name))?;
+            Ok(_) => files.push(Entry::new(full_path, path, &flags)),
+            Err(_) if process::is_tool_directory(&full_path) => {
+                process::tools().iter().try_for_each(|name| io.println(name))?;
             }
-            Err(_) if process::is_tool_path(&whole) => io.say(path)?,
+            Err(_) if process::is_tool_path(&full_path) => io.println(path)?,
             Err(error) => {
-                io.complain(&format!("ls: {}", failed(path)(error)));
+                io.eprintln(&format!("ls: {}", failed(path)(error)));
                 code = 1;
             }
         }
     }
-    let has_titles = paths.len() > 1 || letters.contains('R');
+    let has_titles = paths.len() > 1 || flags.contains('R');
     let has_files = !files.is_empty();
-    show(files, &letters, io)?;
+    show(files, &flags, io)?;
     if has_files && !directories.is_empty() {
-        io.say("")?;
+        io.println("")?;
     }
     while !directories.is_empty() {
-        let (whole, name) = directories.remove(0);
+        let (full_path, name) = directories.remove(0);
         if has_titles {
-            io.say(&format!("{name}:"))?;
+            io.println(&format!("{name}:"))?;
         }
-        match entries(&whole, &letters) {
+        match entries(&full_path, &flags) {
             Ok(entries) => {
-                if letters.contains('R') {
+                if flags.contains('R') {
                     directories.splice(0..0, inner(&entries, &name));
                 }
-                if letters.contains(['l', 'n']) {
-                    io.say(&format!("total {}", entries.iter().map(kibibytes).sum::<u64>()))?;
+                if flags.contains(['l', 'n']) {
+                    io.println(&format!("total {}", entries.iter().map(kibibytes).sum::<u64>()))?;
                 }
-                show(entries, &letters, io)?;
+                show(entries, &flags, io)?;
             }
-            Err(why) => {
-                io.complain(&format!("ls: {why}"));
+            Err(reason) => {
+                io.eprintln(&format!("ls: {reason}"));
                 code = 1;
             }
         }
         if has_titles && !directories.is_empty() {
-            io.say("")?;
+            io.println("")?;
         }
     }
     Ok(code)
 }
 
 /// Lists a directory, including hidden entries only with `-a` or `-A`.
-fn entries(path: &str, letters: &str) -> Result<Vec<Entry>, String> {
-    let is_shown = |name: &String| letters.contains(['a', 'A']) || !name.starts_with('.');
+fn entries(path: &str, flags: &str) -> Result<Vec<Entry>, String> {
+    let is_shown = |name: &String| flags.contains(['a', 'A']) || !name.starts_with('.');
     let mut names: Vec<String> = list(path)?.into_iter().filter(is_shown).collect();
-    if letters.contains('a') {
+    if flags.contains('a') {
         names.splice(0..0, [".".to_owned(), "..".to_owned()]);
     }
-    Ok(names.iter().map(|name| Entry::new(resolve(path, name), name, letters)).collect())
+    Ok(names.iter().map(|name| Entry::new(resolve(path, name), name, flags)).collect())
 }
 
 /// Returns the path and display name of each subdirectory, for `-R`.
@@ -151,56 +151,56 @@ fn kibibytes(entry: &Entry) -> u64 {
     entry.data.as_ref().filter(|data| data.is_file()).map_or(0, |data| data.len().div_ceil(4096) * 4)
 }
 
-fn show(mut entries: Vec<Entry>, letters: &str, io: &mut Io) -> Result<(), String> {
-    if letters.contains('t') {
+fn show(mut entries: Vec<Entry>, flags: &str, io: &mut Io) -> Result<(), String> {
+    if flags.contains('t') {
         entries.sort_by_key(|one| std::cmp::Reverse(one.data.as_ref().map(seconds)));
     }
-    if letters.contains('S') {
+    if flags.contains('S') {
         entries.sort_by_key(|one| std::cmp::Reverse(one.data.as_ref().map(Metadata::len)));
     }
-    if letters.contains('r') {
+    if flags.contains('r') {
         entries.reverse();
     }
-    if letters.contains(['l', 'n']) {
-        return entries.iter().try_for_each(|entry| io.say(&line(entry, letters)?));
+    if flags.contains(['l', 'n']) {
+        return entries.iter().try_for_each(|entry| io.println(&line(entry, flags)?));
     }
-    let names: Vec<String> = entries.iter().map(|entry| entry.shown(letters)).collect();
+    let names: Vec<String> = entries.iter().map(|entry| entry.shown(flags)).collect();
     let is_terminal = matches!(io.output, Output::Standard) && std::io::stdout().is_terminal();
-    if letters.contains('1') || !(is_terminal || letters.contains('C')) {
-        return names.iter().try_for_each(|name| io.say(name));
+    if flags.contains('1') || !(is_terminal || flags.contains('C')) {
+        return names.iter().try_for_each(|name| io.println(name));
     }
     let width = names.iter().map(|name| name.chars().count()).max().unwrap_or(0) + 2;
     let rows = names.len().div_ceil((TERMINAL_COLUMNS / width).max(1));
     for row in 0..rows {
         let words: Vec<&String> = names.iter().skip(row).step_by(rows).collect();
         let text: String = words.iter().map(|word| format!("{word:width$}")).collect();
-        io.say(text.trim_end())?;
+        io.println(text.trim_end())?;
     }
     Ok(())
 }
 
 /// Formats an entry in the long format.
-fn line(entry: &Entry, letters: &str) -> Result<String, String> {
+fn line(entry: &Entry, flags: &str) -> Result<String, String> {
     let Entry { path, data, .. } = entry;
     let Some(data) = data else { return Ok(entry.name.clone()) };
-    let follows = letters.contains('L');
+    let follows = flags.contains('L');
     let known = permissions::get(path, follows).unwrap_or(FilePermissions { mode: 0, user: 0, group: 0 });
-    let (user, group) = match letters.contains('n') {
+    let (user, group) = match flags.contains('n') {
         true => (known.user.to_string(), known.group.to_string()),
         false => (user_name(known.user), group_name(known.group)),
     };
-    let size = if letters.contains('h') { human(data.len()) } else { data.len().to_string() };
+    let size = if flags.contains('h') { format_size(data.len()) } else { data.len().to_string() };
     let at = seconds(data);
     // Show the year instead of the time for dates more than six months away.
     let format = if now_s().abs_diff(at) > YEAR_S / 2 { "%b %e  %Y" } else { "%b %e %H:%M" };
     let link = fs::read_link(path).ok().filter(|_| data.is_symlink());
     let link = link.map(|target| format!(" -> {}", target.display())).unwrap_or_default();
-    let (mode, time) = (mode_text(data, known.mode), formatted(at, 0, format)?);
-    Ok(format!("{mode} {:>4} {user:<8} {group:<8} {size:>9} {time} {}{link}", 1, entry.shown(letters)))
+    let (mode, time) = (mode_text(data, known.mode), format_time(at, 0, format)?);
+    Ok(format!("{mode} {:>4} {user:<8} {group:<8} {size:>9} {time} {}{link}", 1, entry.shown(flags)))
 }
 
 /// Formats a size in human-readable units.
-pub fn human(bytes: u64) -> String {
+pub fn format_size(bytes: u64) -> String {
     let units = ["K", "M", "G", "T"];
     let mut size = bytes as f64;
     let mut unit = "";
@@ -214,11 +214,11 @@ pub fn human(bytes: u64) -> String {
 }
 
 /// `stat [-L] [-c FORMAT] FILE…`
-pub fn stat(args: &[String], io: &mut Io) -> Outcome {
+pub fn stat(args: &[String], io: &mut Io) -> CommandResult {
     let (mut format, mut follow, mut paths, mut args) = (None, false, Vec::new(), args.iter());
     while let Some(arg) = args.next() {
         match arg.as_str() {
-            "-c" => format = Some(args.next().ok_or("-c needs a format")?.clone()),
+            "-c" => format = Some(args.next().ok_or("-c requires a format")?.clone()),
             "-L" => follow = true,
             option if option.starts_with('-') && option.len() > 1 => {
                 return Err(format!("{option}: invalid option"));
@@ -230,10 +230,10 @@ pub fn stat(args: &[String], io: &mut Io) -> Outcome {
         "  File: %n\n  Size: %s\t%F\nAccess: (%04a/%A)  Uid: (%u/%U)   Gid: (%g/%G)\nModify: %y".to_owned()
     });
     for path in paths {
-        let whole = full(path);
-        let data = if follow { fs::metadata(&whole) } else { fs::symlink_metadata(&whole) };
+        let full_path = absolute(path);
+        let data = if follow { fs::metadata(&full_path) } else { fs::symlink_metadata(&full_path) };
         let data = data.map_err(failed(path))?;
-        let known = permissions::get(&whole, follow).map_err(|code| why(path, code))?;
+        let known = permissions::get(&full_path, follow).map_err(|code| describe_error(path, code))?;
         let mut text = format.replace("%04a", &format!("{:04o}", known.mode));
         let kind = match () {
             () if data.is_dir() => "directory",
@@ -254,11 +254,11 @@ pub fn stat(args: &[String], io: &mut Io) -> Outcome {
             ("%g", known.group.to_string()),
             ("%G", group_name(known.group)),
             ("%Y", time.to_string()),
-            ("%y", formatted(time, 0, "%F %T +0000")?),
+            ("%y", format_time(time, 0, "%F %T +0000")?),
         ] {
             text = text.replace(name, &value);
         }
-        io.say(&text)?;
+        io.println(&text)?;
     }
     Ok(0)
 }

@@ -51,10 +51,10 @@ mod xargs;
 use io::Io;
 
 /// A tool's exit code, or an error message.
-pub type Outcome = Result<u8, String>;
+pub type CommandResult = Result<u8, String>;
 
 /// A tool's entry point. The arguments exclude the tool's name.
-pub type Tool = fn(&[String], &mut Io) -> Outcome;
+pub type Tool = fn(&[String], &mut Io) -> CommandResult;
 
 /// Every tool of this module, by name.
 pub const TOOLS: &[(&str, Tool)] = &[
@@ -165,8 +165,9 @@ fn main() {
     let base = |word: &String| word.rsplit('/').next().unwrap_or(word).trim_end_matches(".wasm").to_owned();
     let is_known = |word: &String| find(&base(word)).is_some() || process::is_coreutil(&base(word));
     // If the command is a script, prepend its interpreter.
-    if let Some(interpreter) =
-        words.first().and_then(|word| process::interpreter(&paths::full(word)).filter(|_| word.contains('/')))
+    if let Some(interpreter) = words
+        .first()
+        .and_then(|word| process::interpreter(&paths::absolute(word)).filter(|_| word.contains('/')))
     {
         words.splice(0..0, interpreter);
     }
@@ -175,13 +176,13 @@ fn main() {
     if words.first().is_some_and(|word| !is_known(word) && process::is_own_name(&base(word)))
         && words.len() > 1
     {
-        process::called(&words.remove(0));
+        process::set_module_name(&words.remove(0));
     }
     // `busybox ls` runs `ls`, even if the container is also named `busybox`.
     while words.first().is_some_and(|word| base(word) == "busybox")
         && words.get(1).is_some_and(|word| !word.starts_with('-'))
     {
-        process::called(&words.remove(0));
+        process::set_module_name(&words.remove(0));
     }
     let name =
         words.first().map(base).filter(|name| name != "busybox" || !has_no_command()).unwrap_or_default();
@@ -190,19 +191,19 @@ fn main() {
     let code = match find(&name) {
         Some(tool) => match tool(args, &mut io) {
             Ok(code) => code,
-            Err(why) => {
-                io.complain(&format!("{name}: {why}"));
+            Err(reason) => {
+                io.eprintln(&format!("{name}: {reason}"));
                 // These tools use exit code 1 for a negative result, so errors use 2.
                 if ["[", "test", "grep", "egrep", "fgrep", "cmp"].contains(&name.as_str()) { 2 } else { 1 }
             }
         },
         None if process::is_coreutil(&name) => {
             let command: Vec<String> = std::iter::once(name).chain(args.iter().cloned()).collect();
-            process::run(&command, std::env::vars().collect(), &paths::full("."), &mut io)
+            process::run(&command, std::env::vars().collect(), &paths::absolute("."), &mut io)
         }
         None if has_no_command() => shell::main(&[], &mut io).unwrap_or(1),
         None => {
-            io.complain(&format!("{name}: not found"));
+            io.eprintln(&format!("{name}: not found"));
             127
         }
     };

@@ -7,12 +7,12 @@ use std::cell::Cell;
 use std::fs::{self, File};
 use std::io;
 
-use crate::Outcome;
+use crate::CommandResult;
 use crate::accounts::{group_id, user_id};
 use crate::files::options;
 use crate::host::permissions::{self, ErrorCode};
 use crate::io::Io;
-use crate::paths::{full, is_dir, list};
+use crate::paths::{absolute, is_dir, list};
 
 /// The bits that `chmod` can set. Setuid and setgid are not supported.
 const SETTABLE: u32 = 0o1777;
@@ -23,7 +23,7 @@ pub const UMASK: &str = "CORACLE_UMASK";
 pub const UMASK_DEFAULT: u32 = 0o022;
 
 thread_local! {
-    static OWN: Cell<u32> = Cell::new(inherited());
+    static CURRENT_UMASK: Cell<u32> = Cell::new(inherited());
 }
 
 fn inherited() -> u32 {
@@ -33,11 +33,11 @@ fn inherited() -> u32 {
 
 /// Returns the current umask.
 pub fn umask() -> u32 {
-    OWN.get()
+    CURRENT_UMASK.get()
 }
 
 pub fn set_umask(mask: u32) {
-    OWN.set(mask);
+    CURRENT_UMASK.set(mask);
 }
 
 /// Creates or truncates a file, applying the umask if it is new.
@@ -65,7 +65,7 @@ fn apply(path: &str, wanted: u32) {
 
 /// Applies symbolic mode clauses such as `u+x,go-w` or `g=u`. A clause without a class leaves the bits in
 /// `mask` unchanged.
-pub fn changed(before: u32, clauses: &str, is_directory: bool, mask: u32) -> Result<u32, String> {
+pub fn apply_symbolic_mode(before: u32, clauses: &str, is_directory: bool, mask: u32) -> Result<u32, String> {
     let invalid = || format!("invalid mode '{clauses}'");
     let mut mode = before;
     for clause in clauses.split(',') {
@@ -119,7 +119,7 @@ fn bits(letters: &str, mode: u32, is_directory: bool) -> Option<u32> {
 }
 
 /// `chmod [-Rcvf] MODE FILE…`. The mode is octal or symbolic, such as `u+x,go-w`.
-pub fn chmod(args: &[String], io: &mut Io) -> Outcome {
+pub fn chmod(args: &[String], io: &mut Io) -> CommandResult {
     // A symbolic mode such as `-w` also starts with a dash.
     let is_options = |arg: &&String| {
         arg.strip_prefix('-').is_some_and(|letters| letters.chars().all(|c| "Rcvf".contains(c)))
@@ -132,11 +132,11 @@ pub fn chmod(args: &[String], io: &mut Io) -> Outcome {
         return Err("usage: chmod MODE FILE…".to_owned());
     }
     each("chmod", paths, &letters, io, &mut |path, name, io| {
-        let before = permissions::get(path, true).map_err(|code| why(name, code))?.mode;
+        let before = permissions::get(path, true).map_err(|code| describe_error(name, code))?.mode;
         set(path, mode)?;
-        let new = permissions::get(path, true).map_err(|code| why(name, code))?.mode;
+        let new = permissions::get(path, true).map_err(|code| describe_error(name, code))?.mode;
         if letters.contains('v') || letters.contains('c') && before != new {
-            io.say(&format!("mode of '{name}' changed to {new:04o} ({})", letters_of(new)))?;
+            io.println(&format!("mode of '{name}' changed to {new:04o} ({})", format_permissions(new)))?;
         }
         Ok(())
     })
@@ -144,7 +144,7 @@ pub fn chmod(args: &[String], io: &mut Io) -> Outcome {
 
 /// `chown [-RhPf] USER[:GROUP] FILE…`. Ownership cannot be changed, so this succeeds only if it already
 /// matches.
-pub fn chown(args: &[String], io: &mut Io) -> Outcome {
+pub fn chown(args: &[String], io: &mut Io) -> CommandResult {
     let (letters, words) = options(args, "RhPf")?;
     let [owner, ..] = words.as_slice() else { return Err("usage: chown USER[:GROUP] FILE…".to_owned()) };
     let (user, group) =
@@ -155,7 +155,7 @@ pub fn chown(args: &[String], io: &mut Io) -> Outcome {
 }
 
 /// `chgrp [-RhPf] GROUP FILE…`
-pub fn chgrp(args: &[String], io: &mut Io) -> Outcome {
+pub fn chgrp(args: &[String], io: &mut Io) -> CommandResult {
     let (letters, words) = options(args, "RhPf")?;
     let [group, ..] = words.as_slice() else { return Err("usage: chgrp GROUP FILE…".to_owned()) };
     check_owners("chgrp", &words[1..], &letters, (None, Some(group_id(group)?)), io)
@@ -164,44 +164,44 @@ pub fn chgrp(args: &[String], io: &mut Io) -> Outcome {
 /// An optional user ID and an optional group ID.
 pub type Owner = (Option<u32>, Option<u32>);
 
-fn check_owners(tool: &str, paths: &[&str], letters: &str, owner: Owner, io: &mut Io) -> Outcome {
+fn check_owners(tool: &str, paths: &[&str], letters: &str, owner: Owner, io: &mut Io) -> CommandResult {
     let paths: Vec<String> = paths.iter().map(|path| (*path).to_owned()).collect();
     each(tool, &paths, letters, io, &mut |path, name, _| check_owner(path, name, owner))
 }
 
 /// Succeeds if the file already has the requested owner, since ownership cannot be changed.
 pub fn check_owner(path: &str, name: &str, (user, group): Owner) -> Result<(), String> {
-    let known = permissions::get(path, false).map_err(|code| why(name, code))?;
+    let known = permissions::get(path, false).map_err(|code| describe_error(name, code))?;
     match user.is_none_or(|user| user == known.user) && group.is_none_or(|group| group == known.group) {
         true => Ok(()),
-        false => Err(format!("{name}: Operation not permitted: files keep their owner here")),
+        false => Err(format!("{name}: Operation not permitted: file ownership cannot be changed")),
     }
 }
 
 /// Sets an octal or symbolic mode.
 pub fn set(path: &str, mode: &str) -> Result<(), String> {
-    let before = permissions::get(path, true).map_err(|code| why(path, code))?.mode;
+    let before = permissions::get(path, true).map_err(|code| describe_error(path, code))?.mode;
     let new = match u32::from_str_radix(mode, 8) {
         Ok(new) => new,
-        Err(_) => changed(before, mode, is_dir(path), umask())?,
+        Err(_) => apply_symbolic_mode(before, mode, is_dir(path), umask())?,
     };
     if new & !SETTABLE & !before != 0 {
         return Err(format!("{mode}: set-user-ID and set-group-ID are not available"));
     }
-    permissions::set_mode(path, new & SETTABLE).map_err(|code| why(path, code))
+    permissions::set_mode(path, new & SETTABLE).map_err(|code| describe_error(path, code))
 }
 
 type Change<'a> = &'a mut dyn FnMut(&str, &str, &mut Io) -> Result<(), String>;
 
 /// Applies `change` to each file, recursively with `-R`. Continues after errors, which `-f` silences.
-fn each(tool: &str, names: &[String], letters: &str, io: &mut Io, change: Change<'_>) -> Outcome {
+fn each(tool: &str, names: &[String], letters: &str, io: &mut Io, change: Change<'_>) -> CommandResult {
     let mut code = 0;
     for name in names {
-        let path = full(name);
-        if let Err(why) = change(&path, name, io) {
+        let path = absolute(name);
+        if let Err(reason) = change(&path, name, io) {
             code = 1;
             if !letters.contains('f') {
-                io.complain(&format!("{tool}: {why}"));
+                io.eprintln(&format!("{tool}: {reason}"));
             }
         }
         let is_link = fs::symlink_metadata(&path).is_ok_and(|data| data.is_symlink());
@@ -215,7 +215,7 @@ fn each(tool: &str, names: &[String], letters: &str, io: &mut Io, change: Change
 }
 
 /// Formats permission bits, for example `rwxr-xr-x`.
-pub fn letters_of(mode: u32) -> String {
+pub fn format_permissions(mode: u32) -> String {
     let bits = (0..9).rev().zip("rwxrwxrwx".chars());
     let mut letters: Vec<char> =
         bits.map(|(bit, letter)| if mode >> bit & 1 == 1 { letter } else { '-' }).collect();
@@ -227,8 +227,8 @@ pub fn letters_of(mode: u32) -> String {
     letters.into_iter().collect()
 }
 
-pub fn why(path: &str, code: ErrorCode) -> String {
-    let why = match code {
+pub fn describe_error(path: &str, code: ErrorCode) -> String {
+    let reason = match code {
         ErrorCode::NoEntry => "No such file or directory",
         ErrorCode::Access => "Permission denied",
         ErrorCode::NotPermitted => "Operation not permitted",
@@ -236,5 +236,5 @@ pub fn why(path: &str, code: ErrorCode) -> String {
         ErrorCode::Invalid => "Invalid argument",
         ErrorCode::Other => "Input/output error",
     };
-    format!("{path}: {why}")
+    format!("{path}: {reason}")
 }

@@ -14,7 +14,7 @@ pub fn resolve(dir: &str, path: &str) -> String {
 }
 
 /// Resolves `path` against the working directory.
-pub fn full(path: &str) -> String {
+pub fn absolute(path: &str) -> String {
     let dir = std::env::var("PWD").ok().filter(|dir| dir.starts_with('/'));
     resolve(dir.as_deref().unwrap_or("/"), path)
 }
@@ -34,16 +34,17 @@ pub fn exists(path: &str) -> bool {
 
 /// Returns the sorted entry names of a directory.
 pub fn list(dir: &str) -> Result<Vec<String>, String> {
-    let entries = std::fs::read_dir(dir).map_err(|error| format!("{dir}: {}", why(&error)))?;
+    let entries = std::fs::read_dir(dir).map_err(|error| format!("{dir}: {}", describe_error(&error)))?;
     let names = entries.map(|entry| Ok(entry?.file_name().to_string_lossy().into_owned()));
-    let mut names =
-        names.collect::<std::io::Result<Vec<_>>>().map_err(|error| format!("{dir}: {}", why(&error)))?;
+    let mut names = names
+        .collect::<std::io::Result<Vec<_>>>()
+        .map_err(|error| format!("{dir}: {}", describe_error(&error)))?;
     names.sort();
     Ok(names)
 }
 
 /// Formats an I/O error in the style of `strerror`.
-pub fn why(error: &std::io::Error) -> String {
+pub fn describe_error(error: &std::io::Error) -> String {
     use std::io::ErrorKind as Kind;
     match error.kind() {
         Kind::NotFound => "No such file or directory".to_owned(),
@@ -61,6 +62,6 @@ pub fn why(error: &std::io::Error) -> String {
 }
 
 /// Like [`describe_error`], but takes the error by value for use with `map_err`.
-pub fn told(error: std::io::Error) -> String {
-    why(&error)
+pub fn error_message(error: std::io::Error) -> String {
+    describe_error(&error)
 }

@@ -3,15 +3,15 @@
 use std::ffi::{CStr, CString, c_char, c_int};
 use std::io::Write as _;
 
-use crate::Outcome;
+use crate::CommandResult;
 use crate::io::Io;
-use crate::paths::told;
+use crate::paths::error_message;
 
 /// Maximum `printf` field width and precision, to bound memory use.
 const WIDTH_MAX: usize = 64 << 10;
 
 /// `echo [-neE] WORD…`
-pub fn echo(args: &[String], io: &mut Io) -> Outcome {
+pub fn echo(args: &[String], io: &mut Io) -> CommandResult {
     let (mut newline, mut escapes, mut words) = (true, false, args);
     while let [first, rest @ ..] = words
         && let Some(letters) = first.strip_prefix('-').filter(|letters| !letters.is_empty())
@@ -23,40 +23,40 @@ pub fn echo(args: &[String], io: &mut Io) -> Outcome {
         words = rest;
     }
     let text = words.join(" ");
-    let (mut bytes, is_over) = if escapes { escaped(&text, true) } else { (text.into_bytes(), false) };
-    if newline && !is_over {
+    let (mut bytes, is_done) = if escapes { unescape(&text, true) } else { (text.into_bytes(), false) };
+    if newline && !is_done {
         bytes.push(b'\n');
     }
-    io.output.write_all(&bytes).map_err(told)?;
+    io.output.write_all(&bytes).map_err(error_message)?;
     Ok(0)
 }
 
 /// `printf FORMAT [WORD…]`, with the POSIX conversions including `%b`. The format is reused until all
 /// arguments are consumed. Invalid numbers are reported and treated as zero.
-pub fn printf(args: &[String], io: &mut Io) -> Outcome {
+pub fn printf(args: &[String], io: &mut Io) -> CommandResult {
     let args = args.strip_prefix(&["--".to_owned()]).unwrap_or(args);
     let (format, words) = args.split_first().ok_or("usage: printf FORMAT [WORD…]")?;
-    let mut writer = Writer { words, text: Vec::new(), wrong: Vec::new(), is_over: false };
+    let mut writer = Writer { words, text: Vec::new(), invalid: Vec::new(), is_done: false };
     loop {
         let before = writer.words.len();
         let done = writer.format(format);
-        io.output.write_all(&std::mem::take(&mut writer.text)).map_err(told)?;
+        io.output.write_all(&std::mem::take(&mut writer.text)).map_err(error_message)?;
         done?;
-        if writer.is_over || writer.words.is_empty() || writer.words.len() == before {
+        if writer.is_done || writer.words.is_empty() || writer.words.len() == before {
             break;
         }
     }
-    writer.wrong.iter().for_each(|word| io.complain(&format!("printf: invalid number '{word}'")));
-    Ok(u8::from(!writer.wrong.is_empty()))
+    writer.invalid.iter().for_each(|word| io.eprintln(&format!("printf: invalid number '{word}'")));
+    Ok(u8::from(!writer.invalid.is_empty()))
 }
 
 struct Writer<'a> {
     words: &'a [String],
     text: Vec<u8>,
     /// Arguments that failed to parse as numbers.
-    wrong: Vec<&'a str>,
+    invalid: Vec<&'a str>,
     /// Set when `\c` stops the output.
-    is_over: bool,
+    is_done: bool,
 }
 
 /// The flags, width and precision of a conversion, with `*` resolved.
@@ -81,7 +81,7 @@ impl<'a> Writer<'a> {
             let conversion = after.chars().next().ok_or("% at the end of the format")?;
             rest = &after[conversion.len_utf8()..];
             self.convert(&spec, conversion)?;
-            if self.is_over {
+            if self.is_done {
                 return Ok(());
             }
         }
@@ -91,10 +91,10 @@ impl<'a> Writer<'a> {
 
     /// Appends literal format text. Returns `true` if it contains `\c`.
     fn push(&mut self, text: &str) -> bool {
-        let (bytes, is_over) = escaped(text, false);
+        let (bytes, is_done) = unescape(text, false);
         self.text.extend(bytes);
-        self.is_over |= is_over;
-        is_over
+        self.is_done |= is_done;
+        is_done
     }
 
     fn spec<'b>(&mut self, text: &'b str) -> Result<(Spec, &'b str), String> {
@@ -113,7 +113,7 @@ impl<'a> Writer<'a> {
         };
         let width = usize::try_from(width.unsigned_abs()).unwrap_or(usize::MAX);
         if width.max(precision.unwrap_or(0)) > WIDTH_MAX {
-            return Err(format!("a value can have {WIDTH_MAX} characters"));
+            return Err(format!("width or precision exceeds {WIDTH_MAX}"));
         }
         Ok((Spec { flags, width, precision }, rest))
     }
@@ -135,8 +135,8 @@ impl<'a> Writer<'a> {
             's' => self.word().as_bytes().to_vec(),
             'c' => self.word().chars().take(1).collect::<String>().into_bytes(),
             'b' => {
-                let (bytes, is_over) = escaped(self.word(), true);
-                self.is_over |= is_over;
+                let (bytes, is_done) = unescape(self.word(), true);
+                self.is_done |= is_done;
                 bytes
             }
             'd' | 'i' | 'u' | 'o' | 'x' | 'X' => {
@@ -152,9 +152,9 @@ impl<'a> Writer<'a> {
             other => return Err(format!("%{other}: invalid format")),
         };
         let text = String::from_utf8_lossy(&value);
-        let most = spec.precision.filter(|_| conversion != 'c').unwrap_or(usize::MAX);
-        let end = text.char_indices().nth(most).map_or(value.len(), |(end, _)| end);
-        let missing = spec.width.saturating_sub(text.chars().take(most).count());
+        let max_count = spec.precision.filter(|_| conversion != 'c').unwrap_or(usize::MAX);
+        let end = text.char_indices().nth(max_count).map_or(value.len(), |(end, _)| end);
+        let missing = spec.width.saturating_sub(text.chars().take(max_count).count());
         let (before, after) = if spec.flags.contains('-') { (0, missing) } else { (missing, 0) };
         self.text.extend(std::iter::repeat_n(b' ', before));
         self.text.extend(&value[..end.min(value.len())]);
@@ -174,7 +174,7 @@ impl<'a> Writer<'a> {
     fn number<T: Default>(&mut self, read: impl Fn(&str) -> Option<T>) -> T {
         let Some(word) = self.words.split_off_first() else { return T::default() };
         read(word).unwrap_or_else(|| {
-            self.wrong.push(word);
+            self.invalid.push(word);
             T::default()
         })
     }
@@ -244,25 +244,25 @@ impl Spec {
 }
 
 /// Splits off the longest prefix whose characters satisfy the predicate.
-fn split(text: &str, is_such: impl Fn(char) -> bool) -> (&str, &str) {
-    text.split_at(text.find(|c| !is_such(c)).unwrap_or(text.len()))
+fn split(text: &str, predicate: impl Fn(char) -> bool) -> (&str, &str) {
+    text.split_at(text.find(|c| !predicate(c)).unwrap_or(text.len()))
 }
 
 /// Expands escape sequences and reports whether `\c` was found. Octal escapes have up to three digits, after
 /// an optional leading zero in `echo -e` and `%b` arguments.
-pub fn escaped(text: &str, in_word: bool) -> (Vec<u8>, bool) {
+pub fn unescape(text: &str, in_word: bool) -> (Vec<u8>, bool) {
     let (mut bytes, mut rest) = (Vec::new(), text);
     while let Some((before, after)) = rest.split_once('\\') {
         bytes.extend(before.as_bytes());
         rest = after;
-        let (digits, base, most) = match after.strip_prefix('x') {
+        let (digits, base, max_count) = match after.strip_prefix('x') {
             Some(after) => (split(after, |c| c.is_ascii_hexdigit()).0, 16, 2),
             None => {
                 let digits = split(after, |c| matches!(c, '0'..='7')).0;
                 (digits, 8, 3 + usize::from(in_word && digits.starts_with('0')))
             }
         };
-        let digits = &digits[..digits.len().min(most)];
+        let digits = &digits[..digits.len().min(max_count)];
         if let Ok(code) = u32::from_str_radix(digits, base) {
             bytes.push(code as u8);
             rest = &after[digits.len() + usize::from(base == 16)..];

@@ -52,12 +52,12 @@ pub fn is_coreutil(name: &str) -> bool {
 
 thread_local! {
     /// The name used to invoke this module, unless it was a tool name.
-    static CALLED: std::cell::OnceCell<String> = const { std::cell::OnceCell::new() };
+    static MODULE_NAME: std::cell::OnceCell<String> = const { std::cell::OnceCell::new() };
 }
 
 /// Records this module's name in its image.
-pub fn called(name: &str) {
-    CALLED.with(|called| drop(called.set(name.to_owned())));
+pub fn set_module_name(name: &str) {
+    MODULE_NAME.with(|recorded| drop(recorded.set(name.to_owned())));
 }
 
 /// Returns whether `name` refers to this module rather than to a tool. That includes the container name,
@@ -70,8 +70,8 @@ pub fn is_own_name(name: &str) -> bool {
 }
 
 fn toolbox() -> String {
-    let called = CALLED.with(|called| called.get().cloned());
-    called.or_else(|| std::env::var(TOOLBOX).ok()).unwrap_or_else(|| MODULE.to_owned())
+    let recorded = MODULE_NAME.with(|recorded| recorded.get().cloned());
+    recorded.or_else(|| std::env::var(TOOLBOX).ok()).unwrap_or_else(|| MODULE.to_owned())
 }
 
 /// Returns a script's interpreter command from its shebang line, defaulting to `sh`. Returns `None` for a
@@ -151,15 +151,15 @@ pub fn spawn(
         arguments: words(command, dir),
         environment,
         working_directory: dir.to_owned(),
-        stdin: input.of_process(),
-        stdout: io.output.of_process(),
-        stderr: io.errors.of_process(),
+        stdin: input.for_child(),
+        stdout: io.output.for_child(),
+        stderr: io.errors.for_child(),
     };
     let process = processes::spawn(&given).map_err(|code| match code {
         ErrorCode::NotFound => (127, format!("{name}: not found")),
         ErrorCode::NotExecutable => (126, format!("{name}: cannot be executed")),
         ErrorCode::TooManyProcesses => (126, format!("{name}: the container has too many processes")),
-        ErrorCode::NoFile => (1, format!("{name}: a redirection cannot be opened")),
+        ErrorCode::NoFile => (1, format!("{name}: failed to open redirected file")),
     })?;
     if let Some((pipe, document)) = document {
         let writer = pipe.writer();
@@ -189,8 +189,8 @@ pub fn run(command: &[String], environment: Vec<(String, String)>, dir: &str, io
     io.flush();
     match spawn(command, environment, dir, io) {
         Ok(process) => wait(&process),
-        Err((code, why)) => {
-            io.complain(&why);
+        Err((code, reason)) => {
+            io.eprintln(&reason);
             code
         }
     }

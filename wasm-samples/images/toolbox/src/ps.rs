@@ -3,12 +3,12 @@
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
-use crate::Outcome;
+use crate::CommandResult;
 use crate::accounts::user_name;
 use crate::host::permissions;
 use crate::host::processes::{self, ProcessInfo};
 use crate::io::Io;
-use crate::list::human;
+use crate::list::format_size;
 
 /// Returns a process's command line without the leading module name.
 pub fn command(process: &ProcessInfo) -> String {
@@ -19,13 +19,13 @@ pub fn command(process: &ProcessInfo) -> String {
 }
 
 /// `ps`. Options are ignored, because all processes are always listed.
-pub fn ps(_: &[String], io: &mut Io) -> Outcome {
+pub fn ps(_: &[String], io: &mut Io) -> CommandResult {
     let user = user_name(permissions::own_identity().user);
-    io.say("PID   PPID  USER     TIME  COMMAND")?;
+    io.println("PID   PPID  USER     TIME  COMMAND")?;
     for process in processes::processes() {
         let seconds = process.cpu_nanoseconds / 1_000_000_000;
         let time = format!("{}:{:02}", seconds / 60, seconds % 60);
-        io.say(&format!(
+        io.println(&format!(
             "{:<5} {:<5} {user:<8} {time:<5} {}",
             process.id,
             process.parent,
@@ -36,12 +36,13 @@ pub fn ps(_: &[String], io: &mut Io) -> Outcome {
 }
 
 /// `top [-b] [-d SECONDS] [-n TIMES]`
-pub fn top(args: &[String], io: &mut Io) -> Outcome {
+pub fn top(args: &[String], io: &mut Io) -> CommandResult {
     let (mut period, mut times, mut is_batch, mut args) =
         (Duration::from_secs(5), usize::MAX, false, args.iter());
     while let Some(arg) = args.next() {
-        let mut number =
-            || args.next().and_then(|text| text.parse::<f64>().ok()).ok_or(format!("{arg} needs a number"));
+        let mut number = || {
+            args.next().and_then(|text| text.parse::<f64>().ok()).ok_or(format!("{arg} requires a number"))
+        };
         match arg.as_str() {
             "-b" => is_batch = true,
             "-d" => period = Duration::try_from_secs_f64(number()?).map_err(|error| error.to_string())?,
@@ -59,12 +60,12 @@ pub fn top(args: &[String], io: &mut Io) -> Outcome {
         let (now, all) = (Instant::now(), processes::processes());
         // CPU usage since the previous sample, or since process start for the first sample.
         let share = |process: &ProcessInfo| {
-            let since_1970 = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_secs();
+            let now_s = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_secs();
             let (before, elapsed) = match &known {
                 Some((then, used)) => {
                     (used.get(&process.id).copied().unwrap_or(0), now.duration_since(*then).as_secs_f64())
                 }
-                None => (0, since_1970.saturating_sub(process.started_seconds).max(1) as f64),
+                None => (0, now_s.saturating_sub(process.started_seconds).max(1) as f64),
             };
             process.cpu_nanoseconds.saturating_sub(before) as f64 / 1e7 / elapsed
         };
@@ -72,14 +73,14 @@ pub fn top(args: &[String], io: &mut Io) -> Outcome {
             all.iter().map(|process| (share(process), process)).collect();
         rows.sort_by(|one, other| other.0.total_cmp(&one.0));
         if !is_batch {
-            io.say("\x1b[H\x1b[J")?;
+            io.println("\x1b[H\x1b[J")?;
         }
         let total: u64 = all.iter().map(|process| process.memory_bytes).sum();
-        io.say(&format!("Mem: {} used by {} processes", human(total), all.len()))?;
-        io.say("  PID  PPID    VSZ  %CPU COMMAND")?;
+        io.println(&format!("Mem: {} used by {} processes", format_size(total), all.len()))?;
+        io.println("  PID  PPID    VSZ  %CPU COMMAND")?;
         for (share, process) in rows {
-            let size = human(process.memory_bytes);
-            io.say(&format!(
+            let size = format_size(process.memory_bytes);
+            io.println(&format!(
                 "{:5} {:5} {size:>6} {share:5.1} {}",
                 process.id,
                 process.parent,

@@ -2,82 +2,81 @@
 
 use std::fs;
 
-use crate::Outcome;
+use crate::CommandResult;
 use crate::files::{failed, options};
 use crate::io::Io;
-use crate::list::human;
-use crate::paths::{full, is_dir, list, resolve};
+use crate::list::format_size;
+use crate::paths::{absolute, is_dir, list, resolve};
 
 /// The directory that exposes the container's resource limits.
 const CGROUP: &str = "/sys/fs/cgroup";
 
-fn of_cgroup(name: &str) -> Result<String, String> {
+fn read_cgroup(name: &str) -> Result<String, String> {
     let path = format!("{CGROUP}/{name}");
     fs::read_to_string(&path).map(|text| text.trim().to_owned()).map_err(failed(&path))
 }
 
 /// `du [-a] [-s] [-k] [-m] [-h] [PATH…]`, in KiB.
-pub fn du(args: &[String], io: &mut Io) -> Outcome {
-    let (letters, mut paths) = options(args, "ashkm")?;
+pub fn du(args: &[String], io: &mut Io) -> CommandResult {
+    let (flags, mut paths) = options(args, "ashkm")?;
     if paths.is_empty() {
         paths.push(".");
     }
     for path in paths {
-        let total = usage(&full(path), path, &letters, io)?;
-        if letters.contains('s') || !is_dir(&full(path)) {
-            say_usage(total, path, &letters, io)?;
+        let total = usage(&absolute(path), path, &flags, io)?;
+        if flags.contains('s') || !is_dir(&absolute(path)) {
+            print_usage(total, path, &flags, io)?;
         }
     }
     Ok(0)
 }
 
-fn usage(whole: &str, path: &str, letters: &str, io: &mut Io) -> Result<u64, String> {
-    let data = fs::symlink_metadata(whole).map_err(failed(path))?;
+fn usage(full_path: &str, path: &str, flags: &str, io: &mut Io) -> Result<u64, String> {
+    let data = fs::symlink_metadata(full_path).map_err(failed(path))?;
     if !data.is_dir() {
         return Ok(data.len());
     }
     let mut total = 0;
-    for name in list(whole)? {
-        let (inner, shown) = (resolve(whole, &name), format!("{}/{name}", path.trim_end_matches('/')));
-        let size = usage(&inner, &shown, letters, io)?;
-        if letters.contains('a') && !letters.contains('s') && !is_dir(&inner) {
-            say_usage(size, &shown, letters, io)?;
+    for name in list(full_path)? {
+        let (inner, shown) = (resolve(full_path, &name), format!("{}/{name}", path.trim_end_matches('/')));
+        let size = usage(&inner, &shown, flags, io)?;
+        if flags.contains('a') && !flags.contains('s') && !is_dir(&inner) {
+            print_usage(size, &shown, flags, io)?;
         }
         total += size;
     }
-    if !letters.contains('s') {
-        say_usage(total, path, letters, io)?;
+    if !flags.contains('s') {
+        print_usage(total, path, flags, io)?;
     }
     Ok(total)
 }
 
-fn say_usage(bytes: u64, path: &str, letters: &str, io: &mut Io) -> Result<(), String> {
+fn print_usage(bytes: u64, path: &str, flags: &str, io: &mut Io) -> Result<(), String> {
     let size = match () {
-        () if letters.contains('h') => human(bytes),
-        () if letters.contains('m') => bytes.div_ceil(1 << 20).to_string(),
+        () if flags.contains('h') => format_size(bytes),
+        () if flags.contains('m') => bytes.div_ceil(1 << 20).to_string(),
         () => bytes.div_ceil(1024).to_string(),
     };
-    io.say(&format!("{size}\t{path}"))
+    io.println(&format!("{size}\t{path}"))
 }
 
 /// `df`: always fails, because WASI has no file system statistics.
-pub fn df(_: &[String], _: &mut Io) -> Outcome {
-    Err("the size of file systems cannot be seen from a container here; 'du' shows what files take"
-        .to_owned())
+pub fn df(_: &[String], _: &mut Io) -> CommandResult {
+    Err("file system statistics are not available in WASI; use 'du' to show disk usage".to_owned())
 }
 
 /// `free [-bkmgh]`: shows the container's memory usage. The total is unknown if there is no memory limit.
-pub fn free(args: &[String], io: &mut Io) -> Outcome {
-    let (letters, _) = options(args, "bkmgh")?;
-    let shown = |bytes: u64| match letters.chars().next_back() {
+pub fn free(args: &[String], io: &mut Io) -> CommandResult {
+    let (flags, _) = options(args, "bkmgh")?;
+    let shown = |bytes: u64| match flags.chars().next_back() {
         Some('b') => bytes.to_string(),
         Some('m') => (bytes >> 20).to_string(),
         Some('g') => (bytes >> 30).to_string(),
-        Some('h') => human(bytes),
+        Some('h') => format_size(bytes),
         _ => (bytes >> 10).to_string(),
     };
-    let used: u64 = of_cgroup("memory.current")?.parse().unwrap_or(0);
-    let total: Option<u64> = of_cgroup("memory.max")?.parse().ok();
+    let used: u64 = read_cgroup("memory.current")?.parse().unwrap_or(0);
+    let total: Option<u64> = read_cgroup("memory.max")?.parse().ok();
     let left = total.map(|total| total.saturating_sub(used));
     let shown_or_none = |bytes: Option<u64>| bytes.map_or("-".to_owned(), shown);
     let row = |name: &str, cells: [String; 6]| {
@@ -85,9 +84,9 @@ pub fn free(args: &[String], io: &mut Io) -> Outcome {
     };
     let titles = ["total", "used", "free", "shared", "buff/cache", "available"].map(str::to_owned);
     let [total, left] = [total, left].map(shown_or_none);
-    io.say(&row("", titles))?;
-    io.say(&row("Mem:", [total, shown(used), left.clone(), shown(0), shown(0), left]))?;
-    io.say(
+    io.println(&row("", titles))?;
+    io.println(&row("Mem:", [total, shown(used), left.clone(), shown(0), shown(0), left]))?;
+    io.println(
         row("Swap:", [shown(0), shown(0), shown(0), String::new(), String::new(), String::new()]).trim_end(),
     )?;
     Ok(0)
@@ -95,7 +94,7 @@ pub fn free(args: &[String], io: &mut Io) -> Outcome {
 
 /// `nproc [--all] [--ignore=N]`: prints the container's CPU limit, rounded up. Without a limit it prints 1,
 /// because guests are single-threaded.
-pub fn nproc(args: &[String], io: &mut Io) -> Outcome {
+pub fn nproc(args: &[String], io: &mut Io) -> CommandResult {
     let mut ignored = 0;
     for arg in args {
         match arg.strip_prefix("--ignore=") {
@@ -104,11 +103,11 @@ pub fn nproc(args: &[String], io: &mut Io) -> Outcome {
             None => return Err(format!("{arg}: invalid option")),
         }
     }
-    let text = of_cgroup("cpu.max")?;
+    let text = read_cgroup("cpu.max")?;
     let mut numbers = text.split(' ').map(|word| word.parse::<u64>().ok());
     let count = match (numbers.next().flatten(), numbers.next().flatten()) {
         (Some(quota), Some(period)) => quota.div_ceil(period.max(1)),
         _ => 1,
     };
-    io.say(&count.saturating_sub(ignored).max(1).to_string()).map(|()| 0)
+    io.println(&count.saturating_sub(ignored).max(1).to_string()).map(|()| 0)
 }

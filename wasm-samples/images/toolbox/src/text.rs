@@ -4,14 +4,14 @@ use std::io::{BufRead as _, BufReader, Read as _};
 
 use regex_lite::{Regex, RegexBuilder};
 
-use crate::Outcome;
-use crate::files::{everything, inputs, options, values};
+use crate::CommandResult;
+use crate::files::{inputs, options, read_all, values};
 use crate::io::{Input, Io};
-use crate::paths::{full, is_dir, list, resolve, told};
+use crate::paths::{absolute, error_message, is_dir, list, resolve};
 
 /// Translates a POSIX basic regular expression to `regex_lite` syntax, which inverts the escaping of
 /// `(){}|+?`.
-pub fn of_basic(pattern: &str) -> String {
+pub fn translate_basic_regex(pattern: &str) -> String {
     let (mut text, mut rest) = (String::new(), pattern.chars().peekable());
     let mut is_first = true;
     while let Some(next) = rest.next() {
@@ -62,18 +62,18 @@ pub fn of_basic(pattern: &str) -> String {
 /// Parsed `grep` options.
 struct Search {
     pattern: Regex,
-    letters: String,
+    flags: String,
     /// Maximum number of matching lines per file.
-    most: usize,
+    max_count: usize,
     before: usize,
     after: usize,
     has_names: bool,
 }
 
 /// `grep [-EFGHLRacehilnoqrsvwx] [-A N] [-B N] [-C N] [-m N] [-e] PATTERN [FILE…]`
-pub fn grep(args: &[String], io: &mut Io) -> Outcome {
-    let (mut letters, mut patterns, mut rest) = (String::new(), Vec::new(), Vec::new());
-    let (mut most, mut before, mut after) = (usize::MAX, 0, 0);
+pub fn grep(args: &[String], io: &mut Io) -> CommandResult {
+    let (mut flags, mut patterns, mut rest) = (String::new(), Vec::new(), Vec::new());
+    let (mut max_count, mut before, mut after) = (usize::MAX, 0, 0);
     let mut args = args.iter();
     while let Some(arg) = args.next() {
         let Some(options) = arg.strip_prefix('-').filter(|options| !options.is_empty()) else {
@@ -93,38 +93,38 @@ pub fn grep(args: &[String], io: &mut Io) -> Outcome {
             let joined = &arg[1 + at + letter.len_utf8()..];
             if matches!(letter, 'e' | 'A' | 'B' | 'C' | 'm' | 'f') {
                 let value = if joined.is_empty() {
-                    args.next().ok_or(format!("-{letter} needs a value"))?
+                    args.next().ok_or(format!("-{letter} requires a value"))?
                 } else {
                     joined
                 };
                 let number = || value.parse::<usize>().map_err(|_| format!("{value}: invalid number"));
                 match letter {
                     'e' => patterns.push(value.to_owned()),
-                    'f' => patterns.extend(everything_of(value)?.lines().map(str::to_owned)),
+                    'f' => patterns.extend(read_file_to_string(value)?.lines().map(str::to_owned)),
                     'A' => after = number()?,
                     'B' => before = number()?,
                     'C' => (before, after) = (number()?, number()?),
-                    _ => most = number()?,
+                    _ => max_count = number()?,
                 }
                 break;
             }
             if !"EFGHLRachilnoqrsvwx".contains(letter) {
                 return Err(format!("invalid option -- '{letter}'"));
             }
-            letters.push(letter);
+            flags.push(letter);
         }
     }
     if patterns.is_empty() {
         if rest.is_empty() {
-            return Err("a pattern is missing".to_owned());
+            return Err("missing pattern".to_owned());
         }
         patterns.extend(rest.remove(0).lines().map(str::to_owned));
     }
-    let has = |letter| letters.contains(letter);
+    let has = |letter| flags.contains(letter);
     let translated = patterns.iter().map(|pattern| match () {
         () if has('F') => regex_lite::escape(pattern),
         () if has('E') => pattern.clone(),
-        () => of_basic(pattern),
+        () => translate_basic_regex(pattern),
     });
     let mut pattern = translated.map(|one| format!("(?:{one})")).collect::<Vec<_>>().join("|");
     if has('w') {
@@ -141,10 +141,10 @@ pub fn grep(args: &[String], io: &mut Io) -> Outcome {
     }
     let mut files = Vec::new();
     for path in &rest {
-        if recursive { add_files(&full(path), path, &mut files)? } else { files.push((*path).to_owned()) }
+        if recursive { add_files(&absolute(path), path, &mut files)? } else { files.push((*path).to_owned()) }
     }
     let has_names = (files.len() > 1 || recursive || has('H')) && !has('h');
-    let search = Search { pattern, letters: letters.clone(), most, before, after, has_names };
+    let search = Search { pattern, flags: flags.clone(), max_count, before, after, has_names };
     let (mut found, mut code) = (false, 1);
     let names: Vec<Option<&str>> =
         if files.is_empty() { vec![None] } else { files.iter().map(|name| Some(name.as_str())).collect() };
@@ -155,9 +155,9 @@ pub fn grep(args: &[String], io: &mut Io) -> Outcome {
                     found |= search.run(name.unwrap_or("(standard input)"), input, io)?;
                 }
             }
-            Err(why) => {
+            Err(reason) => {
                 if !has('s') {
-                    io.complain(&format!("grep: {why}"));
+                    io.eprintln(&format!("grep: {reason}"));
                 }
                 code = 2;
             }
@@ -169,64 +169,64 @@ pub fn grep(args: &[String], io: &mut Io) -> Outcome {
     Ok(if found && code != 2 { 0 } else { code })
 }
 
-fn everything_of(path: &str) -> Result<String, String> {
-    std::fs::read_to_string(full(path)).map_err(crate::files::failed(path))
+fn read_file_to_string(path: &str) -> Result<String, String> {
+    std::fs::read_to_string(absolute(path)).map_err(crate::files::failed(path))
 }
 
-fn add_files(whole: &str, path: &str, files: &mut Vec<String>) -> Result<(), String> {
-    if !is_dir(whole) {
+fn add_files(full_path: &str, path: &str, files: &mut Vec<String>) -> Result<(), String> {
+    if !is_dir(full_path) {
         files.push(path.to_owned());
         return Ok(());
     }
     let path = path.trim_end_matches('/');
-    list(whole)?
+    list(full_path)?
         .iter()
-        .try_for_each(|name| add_files(&resolve(whole, name), &format!("{path}/{name}"), files))
+        .try_for_each(|name| add_files(&resolve(full_path, name), &format!("{path}/{name}"), files))
 }
 
 impl Search {
     /// Searches one input and returns whether any line was selected.
     fn run(&self, name: &str, input: Input, io: &mut Io) -> Result<bool, String> {
-        let has = |letter| self.letters.contains(letter);
+        let has = |letter| self.flags.contains(letter);
         let prefix = if self.has_names { name } else { "" };
-        let (mut count, mut number, mut owed) = (0, 0, 0);
+        let (mut count, mut number, mut context_left) = (0, 0, 0);
         let mut last = std::collections::VecDeque::new();
         let mut reader = BufReader::new(input);
         let mut line = Vec::new();
-        while count < self.most || owed > 0 {
+        while count < self.max_count || context_left > 0 {
             line.clear();
-            if reader.read_until(b'\n', &mut line).map_err(told)? == 0 {
+            if reader.read_until(b'\n', &mut line).map_err(error_message)? == 0 {
                 break;
             }
             number += 1;
             let text = String::from_utf8_lossy(&line);
             let text = text.trim_end_matches('\n');
-            let say = |io: &mut Io, number: usize, sign: char, text: &str| {
+            let print_row = |io: &mut Io, number: usize, sign: char, text: &str| {
                 let name = if prefix.is_empty() { String::new() } else { format!("{prefix}{sign}") };
                 let number = if has('n') { format!("{number}{sign}") } else { String::new() };
-                io.say(&format!("{name}{number}{text}"))
+                io.println(&format!("{name}{number}{text}"))
             };
-            if count < self.most && self.pattern.is_match(text) != has('v') {
+            if count < self.max_count && self.pattern.is_match(text) != has('v') {
                 count += 1;
                 match () {
                     () if has('q') => return Ok(true),
                     () if has('c') || has('l') || has('L') => {}
                     () if has('o') => {
                         for part in self.pattern.find_iter(text).filter(|part| !part.is_empty()) {
-                            say(io, number, ':', part.as_str())?;
+                            print_row(io, number, ':', part.as_str())?;
                         }
                     }
                     () => {
                         for (number, text) in last.drain(..) {
-                            say(io, number, '-', &String::clone(&text))?;
+                            print_row(io, number, '-', &String::clone(&text))?;
                         }
-                        say(io, number, ':', text)?;
-                        owed = self.after;
+                        print_row(io, number, ':', text)?;
+                        context_left = self.after;
                     }
                 }
-            } else if owed > 0 {
-                say(io, number, '-', text)?;
-                owed -= 1;
+            } else if context_left > 0 {
+                print_row(io, number, '-', text)?;
+                context_left -= 1;
             } else if self.before > 0 {
                 last.push_back((number, text.to_owned()));
                 if last.len() > self.before {
@@ -235,10 +235,10 @@ impl Search {
             }
         }
         if has('c') {
-            io.say(&if prefix.is_empty() { count.to_string() } else { format!("{prefix}:{count}") })?;
+            io.println(&if prefix.is_empty() { count.to_string() } else { format!("{prefix}:{count}") })?;
         }
         if has('l') && count > 0 || has('L') && count == 0 {
-            io.say(name)?;
+            io.println(name)?;
         }
         Ok(count > 0)
     }
@@ -248,12 +248,12 @@ impl Search {
 struct Key {
     first: usize,
     last: Option<usize>,
-    letters: String,
+    flags: String,
 }
 
 /// `sort [-bfghnruV] [-t C] [-k N[,M][OPTIONS]] [-o FILE] [FILE…]`
-pub fn sort(args: &[String], io: &mut Io) -> Outcome {
-    let (mut letters, mut separator, mut keys, mut output, mut paths) =
+pub fn sort(args: &[String], io: &mut Io) -> CommandResult {
+    let (mut flags, mut separator, mut keys, mut output, mut paths) =
         (String::new(), None, Vec::new(), None, Vec::new());
     let mut args = args.iter();
     while let Some(arg) = args.next() {
@@ -264,7 +264,7 @@ pub fn sort(args: &[String], io: &mut Io) -> Outcome {
         match options.split_at(1) {
             (letter @ ("t" | "k" | "o"), joined) => {
                 let value = if joined.is_empty() {
-                    args.next().ok_or(format!("-{letter} needs a value"))?
+                    args.next().ok_or(format!("-{letter} requires a value"))?
                 } else {
                     joined
                 };
@@ -276,39 +276,38 @@ pub fn sort(args: &[String], io: &mut Io) -> Outcome {
             }
             _ => match options.chars().find(|letter| !"bfghnrusV".contains(*letter)) {
                 Some(letter) => return Err(format!("invalid option -- '{letter}'")),
-                None => letters.push_str(options),
+                None => flags.push_str(options),
             },
         }
     }
     let mut lines = Vec::new();
     for (_, input) in inputs(&paths, io)? {
-        let text = String::from_utf8_lossy(&everything(input)?).into_owned();
+        let text = String::from_utf8_lossy(&read_all(input)?).into_owned();
         lines.extend(text.lines().map(str::to_owned));
     }
     let order = |one: &String, other: &String| {
         for key in &keys {
-            let letters = if key.letters.is_empty() { &letters } else { &key.letters };
+            let flags = if key.flags.is_empty() { &flags } else { &key.flags };
             let of = |line| field(line, separator, key);
-            let order = compared(of(one), of(other), letters);
+            let order = compare(of(one), of(other), flags);
             if order.is_ne() {
                 return order;
             }
         }
-        if keys.is_empty() { compared(one, other, &letters) } else { std::cmp::Ordering::Equal }
+        if keys.is_empty() { compare(one, other, &flags) } else { std::cmp::Ordering::Equal }
     };
     lines.sort_by(|one, other| {
-        order(one, other).then_with(|| {
-            if letters.contains(['s', 'u']) { std::cmp::Ordering::Equal } else { one.cmp(other) }
-        })
+        order(one, other)
+            .then_with(|| if flags.contains(['s', 'u']) { std::cmp::Ordering::Equal } else { one.cmp(other) })
     });
-    if letters.contains('u') {
+    if flags.contains('u') {
         lines.dedup_by(|one, other| order(one, other).is_eq());
     }
     if let Some(path) = output {
         let text = lines.iter().fold(String::new(), |text, line| text + line + "\n");
-        return std::fs::write(full(&path), text).map_err(crate::files::failed(&path)).map(|()| 0);
+        return std::fs::write(absolute(&path), text).map_err(crate::files::failed(&path)).map(|()| 0);
     }
-    lines.iter().try_for_each(|line| io.say(line)).map(|()| 0)
+    lines.iter().try_for_each(|line| io.println(line)).map(|()| 0)
 }
 
 fn key(text: &str) -> Result<Key, String> {
@@ -317,8 +316,8 @@ fn key(text: &str) -> Result<Key, String> {
         let digits = text.split(|c: char| !c.is_ascii_digit()).next().unwrap_or_default();
         digits.parse::<usize>().ok().filter(|number| *number > 0).ok_or(format!("{text}: invalid field"))
     };
-    let letters = text.chars().filter(char::is_ascii_alphabetic).collect();
-    Ok(Key { first: number(first)?, last: last.map(number).transpose()?, letters })
+    let flags = text.chars().filter(char::is_ascii_alphabetic).collect();
+    Ok(Key { first: number(first)?, last: last.map(number).transpose()?, flags })
 }
 
 /// Returns the part of a line selected by `key`.
@@ -341,18 +340,18 @@ fn field<'a>(line: &'a str, separator: Option<char>, key: &Key) -> &'a str {
     separator.map_or(text, |separator| text.strip_suffix(separator).unwrap_or(text))
 }
 
-fn compared(one: &str, other: &str, letters: &str) -> std::cmp::Ordering {
+fn compare(one: &str, other: &str, flags: &str) -> std::cmp::Ordering {
     let order = match () {
-        () if letters.contains(['n', 'g', 'h']) => {
-            let human = letters.contains('h');
+        () if flags.contains(['n', 'g', 'h']) => {
+            let human = flags.contains('h');
             amount(one, human).total_cmp(&amount(other, human))
         }
-        () if letters.contains('V') => by_version(one, other),
-        () if letters.contains('f') => one.to_lowercase().cmp(&other.to_lowercase()),
-        () if letters.contains('b') => one.trim_start().cmp(other.trim_start()),
+        () if flags.contains('V') => by_version(one, other),
+        () if flags.contains('f') => one.to_lowercase().cmp(&other.to_lowercase()),
+        () if flags.contains('b') => one.trim_start().cmp(other.trim_start()),
         () => one.cmp(other),
     };
-    if letters.contains('r') { order.reverse() } else { order }
+    if flags.contains('r') { order.reverse() } else { order }
 }
 
 /// Compares strings in version order, treating runs of digits as numbers.
@@ -385,15 +384,15 @@ fn amount(text: &str, human: bool) -> f64 {
 }
 
 /// `hexdump [-C] [-n N] [-s N] [FILE…]`
-pub fn hexdump(args: &[String], io: &mut Io) -> Outcome {
-    let (mut canonical, mut most, mut skipped, mut paths, mut args) =
+pub fn hexdump(args: &[String], io: &mut Io) -> CommandResult {
+    let (mut canonical, mut max_count, mut skipped, mut paths, mut args) =
         (false, u64::MAX, 0, Vec::new(), args.iter());
     while let Some(arg) = args.next() {
         let mut number =
-            || args.next().and_then(|text| text.parse().ok()).ok_or(format!("{arg} needs a number"));
+            || args.next().and_then(|text| text.parse().ok()).ok_or(format!("{arg} requires a number"));
         match arg.as_str() {
             "-C" => canonical = true,
-            "-n" => most = number()?,
+            "-n" => max_count = number()?,
             "-s" => skipped = number()?,
             option if option.starts_with('-') && option.len() > 1 => {
                 return Err(format!("{option}: invalid option"));
@@ -403,28 +402,28 @@ pub fn hexdump(args: &[String], io: &mut Io) -> Outcome {
     }
     let mut all = Vec::new();
     for (_, input) in inputs(&paths, io)? {
-        input.take(skipped.saturating_add(most)).read_to_end(&mut all).map_err(told)?;
+        input.take(skipped.saturating_add(max_count)).read_to_end(&mut all).map_err(error_message)?;
     }
     let begin = usize::try_from(skipped).unwrap_or(usize::MAX).min(all.len());
     let all = &all[begin..];
-    let all = &all[..all.len().min(usize::try_from(most).unwrap_or(usize::MAX))];
+    let all = &all[..all.len().min(usize::try_from(max_count).unwrap_or(usize::MAX))];
     let mut last: Option<&[u8]> = None;
-    let mut is_left_out = false;
+    let mut is_collapsed = false;
     for (index, row) in all.chunks(16).enumerate() {
         // Collapse repeated rows.
         if last == Some(row) {
-            if !std::mem::replace(&mut is_left_out, true) {
-                io.say("*")?;
+            if !std::mem::replace(&mut is_collapsed, true) {
+                io.println("*")?;
             }
             continue;
         }
-        (last, is_left_out) = (Some(row), false);
+        (last, is_collapsed) = (Some(row), false);
         let at = begin + index * 16;
         if !canonical {
             let words = row
                 .chunks(2)
                 .map(|two| format!(" {:04x}", u16::from(two[0]) | u16::from(*two.get(1).unwrap_or(&0)) << 8));
-            io.say(&format!("{at:07x}{}", words.collect::<String>()))?;
+            io.println(&format!("{at:07x}{}", words.collect::<String>()))?;
             continue;
         }
         let mut hex = String::new();
@@ -434,10 +433,10 @@ pub fn hexdump(args: &[String], io: &mut Io) -> Outcome {
         }
         let text: String =
             row.iter().map(|byte| if (32..127).contains(byte) { char::from(*byte) } else { '.' }).collect();
-        io.say(&format!("{at:08x}{hex}  |{text}|"))?;
+        io.println(&format!("{at:08x}{hex}  |{text}|"))?;
     }
     let width = if canonical { 8 } else { 7 };
-    io.say(&format!("{:0width$x}", begin + all.len())).map(|()| 0)
+    io.println(&format!("{:0width$x}", begin + all.len())).map(|()| 0)
 }
 
 /// Returns the hex digest of an input.
@@ -461,60 +460,63 @@ fn sum(name: &str, mut input: Input) -> Result<String, String> {
 }
 
 /// `md5sum`, `sha1sum`, `sha256sum` and `sha512sum`: `[-c] [FILE…]`
-fn sums(name: &str, args: &[String], io: &mut Io) -> Outcome {
-    let (letters, paths) = options(args, "cbtsw")?;
-    if !letters.contains('c') {
+fn sums(name: &str, args: &[String], io: &mut Io) -> CommandResult {
+    let (flags, paths) = options(args, "cbtsw")?;
+    if !flags.contains('c') {
         for (path, input) in inputs(&paths, io)? {
             let path = if path.is_empty() { "-" } else { &path };
-            io.say(&format!("{}  {path}", sum(name, input)?))?;
+            io.println(&format!("{}  {path}", sum(name, input)?))?;
         }
         return Ok(0);
     }
     let mut code = 0;
     for (_, input) in inputs(&paths, io)? {
-        for line in String::from_utf8_lossy(&everything(input)?).lines() {
-            let (wanted, path) = line.split_once([' ', '\t']).ok_or("a line is no checksum and a file")?;
+        for line in String::from_utf8_lossy(&read_all(input)?).lines() {
+            let (wanted, path) = line
+                .split_once([' ', '\t'])
+                .ok_or("invalid checksum line: expected a checksum and a file name")?;
             let path = path.trim_start_matches([' ', '*']);
             let found = inputs(&[path], io).and_then(|mut opened| sum(name, opened.remove(0).1));
             let is_same = found.is_ok_and(|found| found == wanted);
             code |= u8::from(!is_same);
-            io.say(&format!("{path}: {}", if is_same { "OK" } else { "FAILED" }))?;
+            io.println(&format!("{path}: {}", if is_same { "OK" } else { "FAILED" }))?;
         }
     }
     Ok(code)
 }
 
-pub fn md5sum(args: &[String], io: &mut Io) -> Outcome {
+pub fn md5sum(args: &[String], io: &mut Io) -> CommandResult {
     sums("md5sum", args, io)
 }
 
-pub fn sha1sum(args: &[String], io: &mut Io) -> Outcome {
+pub fn sha1sum(args: &[String], io: &mut Io) -> CommandResult {
     sums("sha1sum", args, io)
 }
 
-pub fn sha256sum(args: &[String], io: &mut Io) -> Outcome {
+pub fn sha256sum(args: &[String], io: &mut Io) -> CommandResult {
     sums("sha256sum", args, io)
 }
 
-pub fn sha512sum(args: &[String], io: &mut Io) -> Outcome {
+pub fn sha512sum(args: &[String], io: &mut Io) -> CommandResult {
     sums("sha512sum", args, io)
 }
 
 /// `cmp [-ls] [-n BYTES] FILE [FILE]`. Exits with 1 if the files differ.
-pub fn cmp(args: &[String], io: &mut Io) -> Outcome {
+pub fn cmp(args: &[String], io: &mut Io) -> CommandResult {
     let (given, rest) = values(args, "n")?;
-    let (letters, paths) = options(&rest, "ls")?;
+    let (flags, paths) = options(&rest, "ls")?;
     let [one, other] = match paths.as_slice() {
         [one] => [*one, "-"],
         [one, other] => [*one, *other],
         _ => return Err("usage: cmp [-ls] [-n BYTES] FILE [FILE]".to_owned()),
     };
-    let most = match given.last() {
+    let max_count = match given.last() {
         Some((_, text)) => text.parse().map_err(|_| format!("invalid number '{text}'"))?,
         None => u64::MAX,
     };
-    let mut opened =
-        inputs(&[one, other], io)?.into_iter().map(|(_, input)| BufReader::new(input).take(most).bytes());
+    let mut opened = inputs(&[one, other], io)?
+        .into_iter()
+        .map(|(_, input)| BufReader::new(input).take(max_count).bytes());
     let (Some(mut first), Some(mut second)) = (opened.next(), opened.next()) else { return Ok(2) };
     let (mut at, mut line, mut code) = (0_u64, 1, 0);
     loop {
@@ -527,16 +529,18 @@ pub fn cmp(args: &[String], io: &mut Io) -> Outcome {
             (Ok(Some(a)), Ok(Some(b))) => {
                 code = 1;
                 match () {
-                    () if letters.contains('s') => return Ok(1),
-                    () if letters.contains('l') => io.say(&format!("{at} {a:3o} {b:3o}"))?,
+                    () if flags.contains('s') => return Ok(1),
+                    () if flags.contains('l') => io.println(&format!("{at} {a:3o} {b:3o}"))?,
                     () => {
-                        return io.say(&format!("{one} {other} differ: char {at}, line {line}")).map(|()| 1);
+                        return io
+                            .println(&format!("{one} {other} differ: char {at}, line {line}"))
+                            .map(|()| 1);
                     }
                 }
             }
             (Ok(ended), Ok(_)) => {
-                if !letters.contains('s') {
-                    io.complain(&format!("cmp: EOF on {}", if ended.is_none() { one } else { other }));
+                if !flags.contains('s') {
+                    io.eprintln(&format!("cmp: EOF on {}", if ended.is_none() { one } else { other }));
                 }
                 return Ok(1);
             }

@@ -2,9 +2,9 @@
 
 use std::time::{SystemTime, UNIX_EPOCH};
 
-use crate::Outcome;
+use crate::CommandResult;
 use crate::io::Io;
-use crate::paths::{full, told};
+use crate::paths::{absolute, error_message};
 
 const DAY_S: u64 = 86_400;
 pub const YEAR_S: u64 = 365 * DAY_S;
@@ -19,7 +19,7 @@ fn seconds_of(time: SystemTime) -> u64 {
 }
 
 /// `date [-uR] [-d TIME] [-r FILE] [-I[UNIT]] [+FORMAT]`. See [`parse_time`] for the accepted time formats.
-pub fn date(args: &[String], io: &mut Io) -> Outcome {
+pub fn date(args: &[String], io: &mut Io) -> CommandResult {
     let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
     let (mut seconds, mut format) = (now.as_secs(), "%a %b %e %H:%M:%S %Z %Y".to_owned());
     let mut args = args.iter();
@@ -31,30 +31,30 @@ pub fn date(args: &[String], io: &mut Io) -> Outcome {
             "-Ihours" => "%FT%H%z".clone_into(&mut format),
             "-Iminutes" => "%FT%R%z".clone_into(&mut format),
             "-Iseconds" => "%FT%T%z".clone_into(&mut format),
-            "-d" | "--date" => seconds = parsed(args.next().ok_or("-d needs a time")?)?,
+            "-d" | "--date" => seconds = parse_time(args.next().ok_or("-d requires a time")?)?,
             "-r" => {
-                let path = args.next().ok_or("-r needs a file")?;
-                let data = std::fs::metadata(full(path)).map_err(crate::files::failed(path))?;
-                seconds = seconds_of(data.modified().map_err(told)?);
+                let path = args.next().ok_or("-r requires a file")?;
+                let data = std::fs::metadata(absolute(path)).map_err(crate::files::failed(path))?;
+                seconds = seconds_of(data.modified().map_err(error_message)?);
             }
             arg => arg.strip_prefix('+').ok_or(format!("{arg}: invalid option"))?.clone_into(&mut format),
         }
     }
-    io.say(&formatted(seconds, now.subsec_nanos(), &format)?).map(|()| 0)
+    io.println(&format_time(seconds, now.subsec_nanos(), &format)?).map(|()| 0)
 }
 
 /// Parses `@SECONDS`, `YYYY-MM-DD`, `YYYY-MM-DD hh:mm[:ss]`, `hh:mm[:ss]` or `[[YY]YY]MMDDhhmm[.ss]` into a
 /// Unix timestamp.
-pub fn parsed(text: &str) -> Result<u64, String> {
+pub fn parse_time(text: &str) -> Result<u64, String> {
     let time = match text.strip_prefix('@') {
         Some(seconds) => seconds.parse().ok(),
-        None if text.contains(['-', ':']) => parsed_calendar(text),
-        None => parsed_digits(text),
+        None if text.contains(['-', ':']) => parse_calendar(text),
+        None => parse_digits(text),
     };
     time.ok_or(format!("invalid date '{text}'"))
 }
 
-fn parsed_calendar(text: &str) -> Option<u64> {
+fn parse_calendar(text: &str) -> Option<u64> {
     let text = text.strip_suffix('Z').unwrap_or(text);
     let (date, time) = match text.split_once([' ', 'T']) {
         Some((date, time)) => (Some(date), time),
@@ -79,10 +79,10 @@ fn parsed_calendar(text: &str) -> Option<u64> {
     Some(u64::try_from(days).ok()? * DAY_S + seconds)
 }
 
-fn parsed_digits(text: &str) -> Option<u64> {
+fn parse_digits(text: &str) -> Option<u64> {
     let (digits, second) = text.split_once('.').unwrap_or((text, "0"));
-    let is_fine = matches!(digits.len(), 8 | 10 | 12) && digits.bytes().all(|byte| byte.is_ascii_digit());
-    let (year, rest) = digits.split_at_checked(digits.len().checked_sub(8)?).filter(|_| is_fine)?;
+    let is_valid = matches!(digits.len(), 8 | 10 | 12) && digits.bytes().all(|byte| byte.is_ascii_digit());
+    let (year, rest) = digits.split_at_checked(digits.len().checked_sub(8)?).filter(|_| is_valid)?;
     let year = match year.len() {
         0 => civil((now_s() / DAY_S) as i64).0.to_string(),
         // POSIX maps two-digit years to 1969 through 2068.
@@ -90,7 +90,7 @@ fn parsed_digits(text: &str) -> Option<u64> {
         _ => year.to_owned(),
     };
     let [month, day, hour, minute] = [0, 2, 4, 6].map(|at| &rest[at..at + 2]);
-    parsed_calendar(&format!("{year}-{month}-{day} {hour}:{minute}:{second}"))
+    parse_calendar(&format!("{year}-{month}-{day} {hour}:{minute}:{second}"))
 }
 
 /// Converts a date to days since the Unix epoch.
@@ -102,7 +102,7 @@ fn day_of(year: i64, month: i64, day: i64) -> i64 {
 }
 
 /// Formats a Unix timestamp with a `strftime` format.
-pub fn formatted(seconds: u64, nanos: u32, format: &str) -> Result<String, String> {
+pub fn format_time(seconds: u64, nanos: u32, format: &str) -> Result<String, String> {
     const DAYS: [&str; 7] = ["Thursday", "Friday", "Saturday", "Sunday", "Monday", "Tuesday", "Wednesday"];
     const MONTHS: [&str; 12] = [
         "January",
@@ -147,9 +147,9 @@ pub fn formatted(seconds: u64, nanos: u32, format: &str) -> Result<String, Strin
             'F' => format!("{year}-{month:02}-{day:02}"),
             'T' => format!("{hour:02}:{minute:02}:{second:02}"),
             'R' => format!("{hour:02}:{minute:02}"),
-            'c' => formatted(seconds, nanos, "%a %b %e %T %Y")?,
-            'x' => formatted(seconds, nanos, "%m/%d/%y")?,
-            'X' => formatted(seconds, nanos, "%T")?,
+            'c' => format_time(seconds, nanos, "%a %b %e %T %Y")?,
+            'x' => format_time(seconds, nanos, "%m/%d/%y")?,
+            'X' => format_time(seconds, nanos, "%T")?,
             'D' => format!("{month:02}/{day:02}/{:02}", year % 100),
             'a' => weekday[..3].to_owned(),
             'A' => weekday.to_owned(),
@@ -162,7 +162,7 @@ pub fn formatted(seconds: u64, nanos: u32, format: &str) -> Result<String, Strin
             'n' => "\n".to_owned(),
             't' => "\t".to_owned(),
             '%' => "%".to_owned(),
-            other => return Err(format!("%{other}: not available")),
+            other => return Err(format!("%{other}: unsupported format")),
         });
     }
     Ok(text)

@@ -7,45 +7,45 @@ use std::time::Duration;
 
 use crate::files::{failed, options};
 use crate::io::Io;
-use crate::paths::{exists, full, told};
+use crate::paths::{absolute, error_message, exists};
 use crate::shell::columns;
-use crate::{Outcome, modes, process};
+use crate::{CommandResult, modes, process};
 
 /// `printenv [NAME…]`
-pub fn printenv(args: &[String], io: &mut Io) -> Outcome {
+pub fn printenv(args: &[String], io: &mut Io) -> CommandResult {
     if args.is_empty() {
         return crate::launch::env(args, io);
     }
     let mut code = 0;
     for name in args {
         match std::env::var(name) {
-            Ok(value) => io.say(&value)?,
+            Ok(value) => io.println(&value)?,
             Err(_) => code = 1,
         }
     }
     Ok(code)
 }
 
-pub fn pwd(_: &[String], io: &mut Io) -> Outcome {
-    io.say(&full(".")).map(|()| 0)
+pub fn pwd(_: &[String], io: &mut Io) -> CommandResult {
+    io.println(&absolute(".")).map(|()| 0)
 }
 
 /// `sleep N[.N][s|m|h|d]…`
-pub fn sleep(args: &[String], io: &mut Io) -> Outcome {
+pub fn sleep(args: &[String], io: &mut Io) -> CommandResult {
     io.flush();
     if args.iter().any(|arg| arg == "infinity") {
         loop {
             thread::sleep(Duration::from_secs(86400));
         }
     }
-    let times: Result<Vec<u64>, _> = args.iter().map(|arg| millis(arg)).collect();
+    let times: Result<Vec<u64>, _> = args.iter().map(|arg| parse_millis(arg)).collect();
     let total = times?.into_iter().fold(0, u64::saturating_add);
     thread::sleep(Duration::from_millis(total));
     Ok(0)
 }
 
 /// Parses a duration such as `1.5` or `2m` into milliseconds.
-pub fn millis(text: &str) -> Result<u64, String> {
+pub fn parse_millis(text: &str) -> Result<u64, String> {
     let unit = match text.as_bytes().last() {
         Some(b'm') => 60,
         Some(b'h') => 3600,
@@ -60,33 +60,33 @@ pub fn millis(text: &str) -> Result<u64, String> {
 }
 
 /// `hostname [-sfdi]`. The address and fully qualified name come from `/etc/hosts`.
-pub fn hostname(args: &[String], io: &mut Io) -> Outcome {
-    let (letters, names) = options(args, "sfdi")?;
+pub fn hostname(args: &[String], io: &mut Io) -> CommandResult {
+    let (flags, names) = options(args, "sfdi")?;
     if !names.is_empty() {
-        return Err("the name of a pod cannot be changed".to_owned());
+        return Err("the host name cannot be changed".to_owned());
     }
     let host = std::env::var("HOSTNAME").unwrap_or_default();
     let text = std::fs::read_to_string("/etc/hosts").unwrap_or_default();
     let mut lines = text.lines().map(|line| line.split_whitespace().collect::<Vec<_>>());
     let line = lines.find(|words| words.iter().skip(1).any(|name| *name == host)).unwrap_or_default();
     let whole = line.get(1).copied().unwrap_or(&host);
-    let text = match letters.chars().next_back() {
+    let text = match flags.chars().next_back() {
         None => &host,
         Some('s') => host.split('.').next().unwrap_or(&host),
         Some('f') => whole,
         Some('d') => whole.split_once('.').map_or("", |(_, domain)| domain),
-        Some(_) => line.first().ok_or("/etc/hosts does not have the pod's address")?,
+        Some(_) => line.first().ok_or("pod address not found in /etc/hosts")?,
     };
-    io.say(text).map(|()| 0)
+    io.println(text).map(|()| 0)
 }
 
 /// `seq [-w] [-s TEXT] [FIRST [STEP]] LAST`. Accepts decimal numbers.
-pub fn seq(args: &[String], io: &mut Io) -> Outcome {
+pub fn seq(args: &[String], io: &mut Io) -> CommandResult {
     let (mut wide, mut between, mut numbers, mut args) = (false, "\n".to_owned(), Vec::new(), args.iter());
     while let Some(arg) = args.next() {
         match arg.as_str() {
             "-w" => wide = true,
-            "-s" => between.clone_from(args.next().ok_or("-s needs a text")?),
+            "-s" => between.clone_from(args.next().ok_or("-s requires a separator")?),
             number => numbers.push(number),
         }
     }
@@ -113,85 +113,85 @@ pub fn seq(args: &[String], io: &mut Io) -> Outcome {
     };
     let (first, step, last) = (scaled(first)?, scaled(step)?, scaled(last)?);
     if step == 0 {
-        return Err("the step is zero".to_owned());
+        return Err("step must not be zero".to_owned());
     }
     let width = if wide { shown(first, 0).len().max(shown(last, 0).len()) } else { 0 };
     let numbers = std::iter::successors(Some(first), |number| number.checked_add(step));
     let mut is_first = true;
     for number in numbers.take_while(|number| if step > 0 { *number <= last } else { *number >= last }) {
         let before = if std::mem::take(&mut is_first) { "" } else { &between };
-        write!(io.output, "{before}{}", shown(number, width)).map_err(told)?;
+        write!(io.output, "{before}{}", shown(number, width)).map_err(error_message)?;
     }
-    if is_first { Ok(0) } else { io.say("").map(|()| 0) }
+    if is_first { Ok(0) } else { io.println("").map(|()| 0) }
 }
 
 /// `basename PATH [SUFFIX]`
-pub fn basename(args: &[String], io: &mut Io) -> Outcome {
-    let path = args.first().ok_or("a path is missing")?.trim_end_matches('/');
+pub fn basename(args: &[String], io: &mut Io) -> CommandResult {
+    let path = args.first().ok_or("missing path operand")?.trim_end_matches('/');
     let name = path.rsplit('/').next().filter(|name| !name.is_empty()).unwrap_or("/");
     let end = args.get(1).filter(|end| *end != name).and_then(|end| name.strip_suffix(end.as_str()));
-    io.say(end.unwrap_or(name)).map(|()| 0)
+    io.println(end.unwrap_or(name)).map(|()| 0)
 }
 
-pub fn dirname(args: &[String], io: &mut Io) -> Outcome {
-    let path = args.first().ok_or("a path is missing")?;
+pub fn dirname(args: &[String], io: &mut Io) -> CommandResult {
+    let path = args.first().ok_or("missing path operand")?;
     let dir = match path.trim_end_matches('/').rsplit_once('/') {
         Some(("", _)) => "/",
         Some((dir, _)) => dir.trim_end_matches('/'),
         None if path.starts_with('/') => "/",
         None => ".",
     };
-    io.say(dir).map(|()| 0)
+    io.println(dir).map(|()| 0)
 }
 
 /// `yes [WORD…]`
-pub fn yes(args: &[String], io: &mut Io) -> Outcome {
+pub fn yes(args: &[String], io: &mut Io) -> CommandResult {
     let line = if args.is_empty() { "y".to_owned() } else { args.join(" ") };
     let lines = format!("{line}\n").repeat(1 + 4096 / (line.len() + 1));
     loop {
-        io.output.write_all(lines.as_bytes()).map_err(told)?;
+        io.output.write_all(lines.as_bytes()).map_err(error_message)?;
     }
 }
 
 /// `uname [-a] [-s] [-n] [-r] [-m]`
-pub fn uname(args: &[String], io: &mut Io) -> Outcome {
-    let (letters, _) = crate::files::options(args, "asnrvmo")?;
+pub fn uname(args: &[String], io: &mut Io) -> CommandResult {
+    let (flags, _) = crate::files::options(args, "asnrvmo")?;
     let host = std::env::var("HOSTNAME").unwrap_or_default();
     let all = [('s', "WASI"), ('n', host.as_str()), ('r', "0.2"), ('m', "wasm32")];
-    let is_wanted =
-        |letter| letters.contains(letter) || letters.contains('a') || letters.is_empty() && letter == 's';
+    let is_selected =
+        |letter| flags.contains(letter) || flags.contains('a') || flags.is_empty() && letter == 's';
     let words: Vec<&str> =
-        all.into_iter().filter(|(letter, _)| is_wanted(*letter)).map(|(_, word)| word).collect();
-    io.say(&words.join(" ")).map(|()| 0)
+        all.into_iter().filter(|(letter, _)| is_selected(*letter)).map(|(_, word)| word).collect();
+    io.println(&words.join(" ")).map(|()| 0)
 }
 
 /// Clears the terminal.
-pub fn clear(_: &[String], io: &mut Io) -> Outcome {
-    io.output.write_all(b"\x1b[H\x1b[J").map(|()| 0).map_err(told)
+pub fn clear(_: &[String], io: &mut Io) -> CommandResult {
+    io.output.write_all(b"\x1b[H\x1b[J").map(|()| 0).map_err(error_message)
 }
 
 /// `tee [-a] [FILE…]`. `-i` is accepted but has no effect.
-pub fn tee(args: &[String], io: &mut Io) -> Outcome {
-    let (letters, paths) = options(args, "ai")?;
+pub fn tee(args: &[String], io: &mut Io) -> CommandResult {
+    let (flags, paths) = options(args, "ai")?;
     let (mut files, mut code, mut chunk) = (Vec::new(), 0, vec![0; 32 << 10]);
     for path in paths {
-        let whole = full(path);
+        let whole = absolute(path);
         let created =
-            if letters.contains('a') && exists(&whole) { Ok(()) } else { modes::create(&whole).map(drop) };
+            if flags.contains('a') && exists(&whole) { Ok(()) } else { modes::create(&whole).map(drop) };
         match created.and_then(|()| OpenOptions::new().append(true).open(&whole)) {
             Ok(file) => files.push((path, file)),
             Err(error) => {
-                io.complain(&format!("tee: {}", failed(path)(error)));
+                io.eprintln(&format!("tee: {}", failed(path)(error)));
                 code = 1;
             }
         }
     }
     loop {
-        let count = io.input.read(&mut chunk).map_err(told)?;
+        let count = io.input.read(&mut chunk).map_err(error_message)?;
         if count == 0 {
             return Ok(code);
         }
-        io.output.write_all(&chunk[..count]).and_then(|()| io.output.flush()).map_err(told)?;
+        io.output.write_all(&chunk[..count]).and_then(|()| io.output.flush()).map_err(error_message)?;
         for (path, file) in &mut files {
             file.write_all(&chunk[..count]).map_err(failed(path))?;
         }
@@ -199,14 +199,14 @@ pub fn tee(args: &[String], io: &mut Io) -> Outcome {
 }
 
 /// `busybox [--list]`: lists the available tools. `main` handles `busybox COMMAND…`.
-pub fn busybox(args: &[String], io: &mut Io) -> Outcome {
+pub fn busybox(args: &[String], io: &mut Io) -> CommandResult {
     match args {
         [] => {
-            io.say("The tools of Coracle's toolbox:\n")?;
-            io.say(&columns(process::tools().into_iter()))?;
-            io.say("\n'help' in a shell lists what that does itself.")?;
+            io.println("Coracle toolbox commands:\n")?;
+            io.println(&columns(process::tools().into_iter()))?;
+            io.println("\nRun 'help' in a shell to list the built-in commands.")?;
         }
-        [option] if option == "--list" => process::tools().iter().try_for_each(|name| io.say(name))?,
+        [option] if option == "--list" => process::tools().iter().try_for_each(|name| io.println(name))?,
         [option, ..] => return Err(format!("{option}: applet not found")),
     }
     Ok(0)

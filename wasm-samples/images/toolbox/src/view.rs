@@ -6,10 +6,10 @@ use std::io::{BufRead as _, BufReader, IsTerminal as _, Read, Seek as _, SeekFro
 use std::rc::Rc;
 use std::time::Duration;
 
-use crate::Outcome;
-use crate::files::{copy, everything, inputs, options, values};
+use crate::CommandResult;
+use crate::files::{copy, inputs, options, read_all, values};
 use crate::io::{Input, Io, Output};
-use crate::paths::{full, told};
+use crate::paths::{absolute, error_message};
 
 /// Default polling interval for `tail -f`.
 const FOLLOW_PERIOD: Duration = Duration::from_millis(200);
@@ -22,13 +22,13 @@ fn each(
     paths: &[&str],
     io: &mut Io,
     mut act: impl FnMut(&str, Input, &mut Io) -> Result<(), String>,
-) -> Outcome {
+) -> CommandResult {
     let mut code = 0;
     for path in if paths.is_empty() { &["-"] } else { paths } {
         match inputs(&[path], io) {
             Ok(mut opened) => act(path, opened.remove(0).1, io)?,
-            Err(why) => {
-                io.complain(&format!("{tool}: {why}"));
+            Err(reason) => {
+                io.eprintln(&format!("{tool}: {reason}"));
                 code = 1;
             }
         }
@@ -41,7 +41,7 @@ fn lines(input: Input, mut act: impl FnMut(&[u8]) -> Result<bool, String>) -> Re
     let (mut reader, mut line) = (BufReader::new(input), Vec::new());
     loop {
         line.clear();
-        let count = reader.read_until(b'\n', &mut line).map_err(told)?;
+        let count = reader.read_until(b'\n', &mut line).map_err(error_message)?;
         if count == 0 || !act(&line)? {
             return Ok(());
         }
@@ -49,16 +49,16 @@ fn lines(input: Input, mut act: impl FnMut(&[u8]) -> Result<bool, String>) -> Re
 }
 
 fn write(io: &mut Io, bytes: &[u8]) -> Result<(), String> {
-    io.output.write_all(bytes).map_err(told)
+    io.output.write_all(bytes).map_err(error_message)
 }
 
 /// `cat [-nbvteAu] [FILE…]`
-pub fn cat(args: &[String], io: &mut Io) -> Outcome {
-    let (letters, paths) = options(args, "nbvteAu")?;
-    if letters.chars().all(|letter| letter == 'u') {
+pub fn cat(args: &[String], io: &mut Io) -> CommandResult {
+    let (flags, paths) = options(args, "nbvteAu")?;
+    if flags.chars().all(|letter| letter == 'u') {
         return each("cat", &paths, io, |_, mut input, io| copy(&mut input, &mut io.output).map(drop));
     }
-    let has = |letter| letters.contains(letter);
+    let has = |letter| flags.contains(letter);
     let (visible, tabs, ends) =
         (has('v') || has('t') || has('e') || has('A'), has('t') || has('A'), has('e') || has('A'));
     let mut number = 0;
@@ -96,10 +96,10 @@ fn visible_byte(byte: u8) -> String {
 
 /// Parsed `head` or `tail` options.
 struct Range {
-    letters: String,
+    flags: String,
     paths: Vec<String>,
     /// Count bytes instead of lines.
-    of_bytes: bool,
+    count_bytes: bool,
     sign: Option<char>,
     count: usize,
     /// Polling interval in seconds (`-s`).
@@ -110,8 +110,8 @@ impl Range {
     /// Parses `-n N`, `-c N` and `-N`. `N` accepts a sign and a `b`, `k` or `m` suffix.
     fn new(args: &[String], known: &str) -> Result<Self, String> {
         let (given, rest) = values(args, "ncs")?;
-        let (letters, paths) = options(&rest, &format!("0123456789{known}"))?;
-        let digits: String = letters.chars().filter(char::is_ascii_digit).collect();
+        let (flags, paths) = options(&rest, &format!("0123456789{known}"))?;
+        let digits: String = flags.chars().filter(char::is_ascii_digit).collect();
         let amount = given.iter().rfind(|(letter, _)| *letter != 's');
         let text = match amount {
             Some((_, text)) => text.as_str(),
@@ -129,27 +129,27 @@ impl Range {
         let count = number.parse::<usize>().map_err(|_| format!("invalid number '{text}'"))?;
         Ok(Self {
             paths: paths.into_iter().map(str::to_owned).collect(),
-            of_bytes: amount.is_some_and(|(letter, _)| *letter == 'c'),
+            count_bytes: amount.is_some_and(|(letter, _)| *letter == 'c'),
             sign,
             count: count.saturating_mul(unit),
             period: given.into_iter().rfind(|(letter, _)| *letter == 's').map(|(_, text)| text),
-            letters,
+            flags,
         })
     }
 
     /// Prints the file name header if there are several files or `-v` is set.
     fn title(&self, path: &str, is_first: &mut bool, io: &mut Io) -> Result<(), String> {
-        if self.paths.len() > 1 && !self.letters.contains('q') || self.letters.contains('v') {
+        if self.paths.len() > 1 && !self.flags.contains('q') || self.flags.contains('v') {
             let name = if path == "-" { "standard input" } else { path };
             let before = if std::mem::take(is_first) { "" } else { "\n" };
-            io.say(&format!("{before}==> {name} <=="))?;
+            io.println(&format!("{before}==> {name} <=="))?;
         }
         Ok(())
     }
 }
 
 /// `head [-n N | -c N | -N] [-qv] [FILE…]`. A negative count prints all but the last N lines or bytes.
-pub fn head(args: &[String], io: &mut Io) -> Outcome {
+pub fn head(args: &[String], io: &mut Io) -> CommandResult {
     let range = Range::new(args, "qv")?;
     if range.period.is_some() {
         return Err("invalid option -- 's'".to_owned());
@@ -158,10 +158,10 @@ pub fn head(args: &[String], io: &mut Io) -> Outcome {
     let mut is_first = true;
     each("head", &paths, io, |path, mut input, io| {
         range.title(path, &mut is_first, io)?;
-        match (range.sign, range.of_bytes) {
-            (Some('-'), of_bytes) => {
-                let all = everything(input)?;
-                write(io, &all[..last_units(&all, of_bytes, range.count)])
+        match (range.sign, range.count_bytes) {
+            (Some('-'), count_bytes) => {
+                let all = read_all(input)?;
+                write(io, &all[..last_units(&all, count_bytes, range.count)])
             }
             (_, true) => copy(&mut input.take(range.count as u64), &mut io.output).map(drop),
             (_, false) => first_lines(&mut input, range.count, io),
@@ -173,7 +173,7 @@ pub fn head(args: &[String], io: &mut Io) -> Outcome {
 fn first_lines(input: &mut Input, count: usize, io: &mut Io) -> Result<(), String> {
     let (mut left, mut chunk) = (count, vec![0; 32 << 10]);
     while left > 0 {
-        let read = input.read(&mut chunk).map_err(told)?;
+        let read = input.read(&mut chunk).map_err(error_message)?;
         if read == 0 {
             break;
         }
@@ -186,8 +186,8 @@ fn first_lines(input: &mut Input, count: usize, io: &mut Io) -> Result<(), Strin
 }
 
 /// Returns the offset of the last `count` lines or bytes.
-fn last_units(all: &[u8], of_bytes: bool, count: usize) -> usize {
-    if of_bytes || count == 0 {
+fn last_units(all: &[u8], count_bytes: bool, count: usize) -> usize {
+    if count_bytes || count == 0 {
         return all.len() - count.min(all.len());
     }
     // A trailing newline does not start another line.
@@ -198,15 +198,15 @@ fn last_units(all: &[u8], of_bytes: bool, count: usize) -> usize {
 
 /// `tail [-f | -F] [-n N | -c N | -N] [-s SECONDS] [-qv] [FILE…]`. `+N` starts at line or byte N. `-f`
 /// follows appended data, and `-F` also follows files that are created or replaced.
-pub fn tail(args: &[String], io: &mut Io) -> Outcome {
+pub fn tail(args: &[String], io: &mut Io) -> CommandResult {
     let range = Range::new(args, "fFqv")?;
-    let retries = range.letters.contains('F');
+    let retries = range.flags.contains('F');
     let period = match &range.period {
         Some(text) => text
             .parse()
             .ok()
             .and_then(|seconds| Duration::try_from_secs_f64(seconds).ok())
-            .ok_or("-s needs seconds")?,
+            .ok_or("-s requires a number of seconds")?,
         None => FOLLOW_PERIOD,
     };
     let paths: Vec<&str> = range.paths.iter().map(String::as_str).collect();
@@ -224,7 +224,7 @@ pub fn tail(args: &[String], io: &mut Io) -> Outcome {
         let missing: Vec<_> = missing.map(|path| ((*path).to_owned(), None)).collect();
         followed.extend(missing);
     }
-    if !retries && !range.letters.contains('f') || followed.is_empty() {
+    if !retries && !range.flags.contains('f') || followed.is_empty() {
         return Ok(code);
     }
     let mut shown = followed.last().map(|(path, _)| path.clone()).unwrap_or_default();
@@ -237,7 +237,7 @@ pub fn tail(args: &[String], io: &mut Io) -> Outcome {
             }
             let Some(file) = file else { continue };
             let mut more = Vec::new();
-            (&**file).read_to_end(&mut more).map_err(told)?;
+            (&**file).read_to_end(&mut more).map_err(error_message)?;
             if !more.is_empty() {
                 if shown != *path {
                     range.title(path, &mut false, io)?;
@@ -252,12 +252,12 @@ pub fn tail(args: &[String], io: &mut Io) -> Outcome {
 /// Reopens `path` if the file was created or replaced, judging by its size and modification time.
 fn reopen(path: &str, file: &mut Option<Rc<File>>) {
     let state = |data: Metadata| Some((data.len(), data.modified().ok()?));
-    let named = || fs::metadata(full(path)).ok().and_then(state);
+    let named = || fs::metadata(absolute(path)).ok().and_then(state);
     let (before, open, after) =
         (named(), file.as_ref().and_then(|file| file.metadata().ok().and_then(state)), named());
     // Check the path twice so that a concurrent write is not mistaken for a replacement.
     if before.is_some() && before == after && open != before {
-        *file = File::open(full(path)).ok().map(Rc::new);
+        *file = File::open(absolute(path)).ok().map(Rc::new);
     }
 }
 
@@ -265,20 +265,20 @@ fn reopen(path: &str, file: &mut Option<Rc<File>>) {
 fn last(input: &mut Input, range: &Range, io: &mut Io) -> Result<(), String> {
     let (count, from_start) = (range.count, range.sign == Some('+'));
     if let Input::File { file, .. } = &input
-        && range.of_bytes
+        && range.count_bytes
         && !from_start
         && let Ok(length) = file.metadata().map(|data| data.len())
     {
         let _ = (&**file).seek(SeekFrom::Start(length.saturating_sub(count as u64)));
         return copy(input, &mut io.output).map(drop);
     }
-    if range.of_bytes {
+    if range.count_bytes {
         let skipped = if from_start { count.saturating_sub(1) } else { 0 };
-        copy(&mut input.by_ref().take(skipped as u64), &mut Output::Nowhere)?;
+        copy(&mut input.by_ref().take(skipped as u64), &mut Output::Null)?;
         if from_start {
             return copy(input, &mut io.output).map(drop);
         }
-        let all = everything(input.clone())?;
+        let all = read_all(input.clone())?;
         return write(io, &all[last_units(&all, true, count)..]);
     }
     let (mut kept, mut number) = (VecDeque::new(), 0);
@@ -300,16 +300,16 @@ fn last(input: &mut Input, range: &Range, io: &mut Io) -> Result<(), String> {
 }
 
 /// `wc [-clmwL] [FILE…]`
-pub fn wc(args: &[String], io: &mut Io) -> Outcome {
-    let (letters, paths) = options(args, "clmwL")?;
-    let letters = if letters.is_empty() { "lwc" } else { &letters };
+pub fn wc(args: &[String], io: &mut Io) -> CommandResult {
+    let (flags, paths) = options(args, "clmwL")?;
+    let flags = if flags.is_empty() { "lwc" } else { &flags };
     let (mut total, mut count) = ([0; 5], 0);
-    let say = |counts: [usize; 5], name: &str, io: &mut Io| {
-        let wanted = "lwmcL".chars().zip(counts).filter(|(letter, _)| letters.contains(*letter));
+    let print_row = |counts: [usize; 5], name: &str, io: &mut Io| {
+        let wanted = "lwmcL".chars().zip(counts).filter(|(letter, _)| flags.contains(*letter));
         let numbers: Vec<usize> = wanted.map(|(_, number)| number).collect();
         let width = if numbers.len() > 1 { 9 } else { 0 };
         let text: Vec<String> = numbers.iter().map(|number| format!("{number:width$}")).collect();
-        io.say(format!("{} {}", text.join(" "), name).trim_end())
+        io.println(format!("{} {}", text.join(" "), name).trim_end())
     };
     let code = each("wc", &paths, io, |path, input, io| {
         let mut counts = [0; 5];
@@ -327,41 +327,41 @@ pub fn wc(args: &[String], io: &mut Io) -> Outcome {
         }
         total[4] = total[4].max(counts[4]);
         count += 1;
-        say(counts, if path == "-" && paths.is_empty() { "" } else { path }, io)
+        print_row(counts, if path == "-" && paths.is_empty() { "" } else { path }, io)
     })?;
     if count > 1 {
-        say(total, "total", io)?;
+        print_row(total, "total", io)?;
     }
     Ok(code)
 }
 
 /// `more [FILE…]` and `less [-EFNRX] [FILE…]`. Output is paged only on a terminal. `-E`, `-F`, `-R` and `-X`
 /// are always in effect.
-pub fn more(args: &[String], io: &mut Io) -> Outcome {
-    let (letters, paths) = options(args, "EFNRX")?;
+pub fn more(args: &[String], io: &mut Io) -> CommandResult {
+    let (flags, paths) = options(args, "EFNRX")?;
     // Paging requires a terminal for the prompt.
-    let has_user = matches!((&io.input, &io.output), (Input::Standard, Output::Standard))
+    let is_interactive = matches!((&io.input, &io.output), (Input::Standard, Output::Standard))
         && std::io::stdin().is_terminal()
         && std::io::stdout().is_terminal()
         && !paths.is_empty();
-    let (mut number, mut shown, mut is_over) = (0, 0, false);
+    let (mut number, mut shown, mut is_done) = (0, 0, false);
     each("more", &paths, io, |_, input, io| {
         lines(input, |line| {
-            if is_over {
+            if is_done {
                 return Ok(false);
             }
-            if has_user && shown == PAGE_LINES {
+            if is_interactive && shown == PAGE_LINES {
                 write(io, b"--More-- (Enter, or q)")?;
                 io.flush();
                 let mut answer = String::new();
-                is_over = io.input.read_line(&mut answer) == 0 || answer.trim() == "q";
+                is_done = io.input.read_line(&mut answer) == 0 || answer.trim() == "q";
                 shown = 0;
             }
-            if is_over {
+            if is_done {
                 return Ok(false);
             }
             (number, shown) = (number + 1, shown + 1);
-            if letters.contains('N') {
+            if flags.contains('N') {
                 write(io, format!("{number:7} ").as_bytes())?;
             }
             write(io, line)?;
@@ -370,21 +370,21 @@ pub fn more(args: &[String], io: &mut Io) -> Outcome {
     })
 }
 
-pub fn tac(args: &[String], io: &mut Io) -> Outcome {
+pub fn tac(args: &[String], io: &mut Io) -> CommandResult {
     let (_, paths) = options(args, "")?;
     each("tac", &paths, io, |_, input, io| {
-        let all = everything(input)?;
+        let all = read_all(input)?;
         all.split_inclusive(|byte| *byte == b'\n').rev().try_for_each(|line| write(io, line))
     })
 }
 
-pub fn rev(args: &[String], io: &mut Io) -> Outcome {
+pub fn rev(args: &[String], io: &mut Io) -> CommandResult {
     let (_, paths) = options(args, "")?;
     each("rev", &paths, io, |_, input, io| {
         lines(input, |line| {
             let text = String::from_utf8_lossy(line);
             let text = text.strip_suffix('\n').unwrap_or(&text);
-            io.say(&text.chars().rev().collect::<String>()).map(|()| true)
+            io.println(&text.chars().rev().collect::<String>()).map(|()| true)
         })
     })
 }

@@ -1,10 +1,10 @@
 //! `xargs`: runs a command on batches of arguments, optionally in parallel.
 
-use crate::files::{everything, inputs, options, values};
+use crate::files::{inputs, options, read_all, values};
 use crate::host::{Process, poll};
 use crate::io::{Input, Io};
-use crate::paths::full;
-use crate::{Outcome, process};
+use crate::paths::absolute;
+use crate::{CommandResult, process};
 
 /// Default maximum size of the arguments in one batch.
 const ARGUMENT_BYTES_MAX: usize = 128 << 10;
@@ -52,13 +52,13 @@ impl Batches {
             self.wait();
         }
         if self.shows {
-            io.complain(&words.join(" "));
+            io.eprintln(&words.join(" "));
         }
         io.flush();
-        match process::spawn(words, std::env::vars().collect(), &full("."), io) {
+        match process::spawn(words, std::env::vars().collect(), &absolute("."), io) {
             Ok(process) => self.running.push(process),
-            Err((code, why)) => {
-                io.complain(&format!("xargs: {why}"));
+            Err((code, reason)) => {
+                io.eprintln(&format!("xargs: {reason}"));
                 self.code = code;
             }
         }
@@ -89,15 +89,15 @@ impl Batches {
 }
 
 /// `xargs [-0rt] [-a FILE] [-n N] [-L LINES] [-s BYTES] [-I TEXT] [-P N] [COMMAND…]`
-pub fn xargs(args: &[String], io: &mut Io) -> Outcome {
+pub fn xargs(args: &[String], io: &mut Io) -> CommandResult {
     // The command starts at the first non-option argument.
     let mut count = 0;
-    while let Some(letters) = args.get(count).and_then(|arg| arg.strip_prefix('-')) {
-        count += if letters.len() == 1 && "anLsIP".contains(letters) { 2 } else { 1 };
+    while let Some(flags) = args.get(count).and_then(|arg| arg.strip_prefix('-')) {
+        count += if flags.len() == 1 && "anLsIP".contains(flags) { 2 } else { 1 };
     }
     let (own, command) = args.split_at(count.min(args.len()));
     let (given, rest) = values(own, "anLsIP")?;
-    let (letters, _) = options(&rest, "0rt")?;
+    let (flags, _) = options(&rest, "0rt")?;
     let value = |letter: char| given.iter().rfind(|(one, _)| *one == letter).map(|(_, value)| value.as_str());
     let number = |letter: char, otherwise: usize| match value(letter).map(str::parse) {
         Some(Err(_)) => Err(format!("-{letter}: invalid number")),
@@ -108,7 +108,7 @@ pub fn xargs(args: &[String], io: &mut Io) -> Outcome {
         0 => usize::MAX,
         parallel => parallel,
     });
-    batches.shows = letters.contains('t');
+    batches.shows = flags.contains('t');
     (batches.count_max, batches.bytes_max) =
         (number('n', usize::MAX)?.max(1), number('s', ARGUMENT_BYTES_MAX)?);
     let command = if command.is_empty() { vec!["echo".to_owned()] } else { command.to_vec() };
@@ -116,26 +116,27 @@ pub fn xargs(args: &[String], io: &mut Io) -> Outcome {
         Some(path) => inputs(&[path], io)?.remove(0).1,
         None => std::mem::replace(&mut io.input, Input::Empty),
     };
-    let text = String::from_utf8_lossy(&everything(input)?).into_owned();
+    let text = String::from_utf8_lossy(&read_all(input)?).into_owned();
     if let Some(replaced) = value('I') {
         for line in text.lines().map(str::trim_start).filter(|line| !line.is_empty()) {
             batches.start(&command.iter().map(|word| word.replace(replaced, line)).collect::<Vec<_>>(), io);
         }
         return Ok(batches.end());
     }
-    if let Some(most) = value('L') {
-        let most = most.parse::<usize>().ok().filter(|most| *most > 0).ok_or("-L: invalid number")?;
+    if let Some(max_count) = value('L') {
+        let max_count =
+            max_count.parse::<usize>().ok().filter(|max_count| *max_count > 0).ok_or("-L: invalid number")?;
         let lines: Vec<&str> = text.lines().filter(|line| !line.trim().is_empty()).collect();
-        for lines in lines.chunks(most) {
+        for lines in lines.chunks(max_count) {
             batches.start(&[command.clone(), words(&lines.join("\n"))].concat(), io);
         }
         return Ok(batches.end());
     }
-    let items = match letters.contains('0') {
+    let items = match flags.contains('0') {
         true => text.split_terminator('\0').map(str::to_owned).collect(),
         false => words(&text),
     };
-    if items.is_empty() && !letters.contains('r') {
+    if items.is_empty() && !flags.contains('r') {
         batches.start(&command, io);
     }
     Ok(batches.run(&command, items, io))

@@ -78,7 +78,7 @@ fn run(step: &str) -> io::Result<()> {
             io::stdout().write_all(&all)?;
         }
         "exit" => exit(number(rest)? as i32),
-        _ => return Err(io::Error::other("no such step")),
+        _ => return Err(io::Error::other("unknown step")),
     }
     io::stdout().flush()
 }

@@ -5,7 +5,7 @@ use std::io;
 use std::os::fd::FromRawFd;
 
 /// File descriptor of the first preopened directory.
-const FIRST: i32 = 3;
+const PREOPEN_FD: i32 = 3;
 /// The `fd_read`, `fd_seek` and `fd_filestat_get` rights.
 const READ: i64 = (1 << 1) | (1 << 2) | (1 << 21);
 /// The `symlink_follow` lookup flag.
@@ -36,7 +36,7 @@ fn checked(code: i32) -> io::Result<()> {
 pub fn open(path: &str) -> io::Result<File> {
     let mut opened = -1;
     // SAFETY: all pointers are valid for the duration of the call.
-    checked(unsafe { path_open(FIRST, FOLLOW, path.as_ptr(), path.len(), 0, READ, 0, 0, &mut opened) })?;
+    checked(unsafe { path_open(PREOPEN_FD, FOLLOW, path.as_ptr(), path.len(), 0, READ, 0, 0, &mut opened) })?;
     // SAFETY: the descriptor was just opened and has no other owner.
     Ok(unsafe { File::from_raw_fd(opened) })
 }
@@ -44,5 +44,5 @@ pub fn open(path: &str) -> io::Result<File> {
 /// Creates a symbolic link relative to the first preopened directory.
 pub fn symlink(target: &str, path: &str) -> io::Result<()> {
     // SAFETY: all pointers are valid for the duration of the call.
-    checked(unsafe { path_symlink(target.as_ptr(), target.len(), FIRST, path.as_ptr(), path.len()) })
+    checked(unsafe { path_symlink(target.as_ptr(), target.len(), PREOPEN_FD, path.as_ptr(), path.len()) })
 }

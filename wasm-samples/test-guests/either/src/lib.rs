@@ -19,9 +19,9 @@ impl cli::run::Guest for Either {
 impl http::incoming_handler::Guest for Either {
     fn handle(_: IncomingRequest, out: ResponseOutparam) {
         let response = OutgoingResponse::new(Fields::new());
-        let body = response.body().expect("taken once");
+        let body = response.body().expect("handle is requested only once");
         ResponseOutparam::set(out, Ok(response));
-        let stream = body.write().expect("taken once");
+        let stream = body.write().expect("handle is requested only once");
         let _ = stream.blocking_write_and_flush(b"served as a handler\n");
         drop(stream);
         let _ = OutgoingBody::finish(body, None);

@@ -6,9 +6,9 @@ use std::hint::black_box;
 const MEBIBYTE: usize = 1 << 20;
 
 fn main() {
-    let most = std::env::args().nth(1).and_then(|text| text.parse().ok());
+    let max_count = std::env::args().nth(1).and_then(|text| text.parse().ok());
     let mut held = Vec::new();
-    while most.is_none_or(|most: usize| held.len() < most) {
+    while max_count.is_none_or(|max_count: usize| held.len() < max_count) {
         held.push(black_box(vec![1_u8; MEBIBYTE]));
         if held.len() % 16 == 0 {
             println!("holding {} MiB", held.len());

@@ -4,8 +4,8 @@ use std::hint::black_box;
 
 fn main() {
     println!("spinning");
-    let mut turns = 0_u64;
+    let mut iterations = 0_u64;
     loop {
-        turns = black_box(turns.wrapping_add(1));
+        iterations = black_box(iterations.wrapping_add(1));
     }
 }

@@ -7,17 +7,17 @@ use std::time::{SystemTime, UNIX_EPOCH};
 
 use regex::{Captures, Regex};
 
-use super::interpreter::{Done, Interpreter};
+use super::interpreter::{EvalResult, Interpreter};
 use super::records::{FS, RLENGTH, RSTART};
 use super::syntax::{Expr, Variable};
-use super::value::{Value, formatted, formatted_whole};
+use super::value::{Value, format_float, format_integer};
 use crate::host::{self, Input, Output};
 
 /// Maximum `printf` field width and precision, to bound memory use.
 const WIDTH_MAX: usize = 64 << 10;
 
 impl<'a> Interpreter<'a> {
-    pub(super) fn builtin(&mut self, name: &'static str, args: &'a [Expr]) -> Done<Value> {
+    pub(super) fn builtin(&mut self, name: &'static str, args: &'a [Expr]) -> EvalResult<Value> {
         match (name, args) {
             ("length", []) => return Ok(Value::Number(self.record().chars().count() as f64)),
             ("length", [arg]) => {
@@ -30,18 +30,18 @@ impl<'a> Interpreter<'a> {
                 return self.replace(pattern, by, rest.first(), name == "gsub");
             }
             ("gensub", [pattern, by, how, rest @ ..]) => {
-                return self.replaced(pattern, by, how, rest.first());
+                return self.gensub(pattern, by, how, rest.first());
             }
             ("match", [text, pattern, rest @ ..]) => return self.find(text, pattern, rest.first()),
             ("sprintf", args) => return Ok(Value::Text(self.sprintf(args)?.into())),
             _ => {}
         }
-        let values = args.iter().map(|arg| self.eval(arg)).collect::<Done<Vec<Value>>>()?;
+        let values = args.iter().map(|arg| self.eval(arg)).collect::<EvalResult<Vec<Value>>>()?;
         let text = |index: usize| values.get(index).map_or_else(|| "".into(), |value| self.text(value));
         let number = |index: usize| values.get(index).map_or(0.0, Value::number);
         let whole = |index: usize| number(index) as i64 as u64;
         if values.is_empty() && !["rand", "srand", "systime", "strftime", "fflush"].contains(&name) {
-            return Err(format!("{name}() needs an argument").into());
+            return Err(format!("{name}() requires an argument").into());
         }
         Ok(Value::Number(match name {
             "length" => text(0).chars().count() as f64,
@@ -93,9 +93,9 @@ impl<'a> Interpreter<'a> {
             "strftime" => {
                 let format = if values.is_empty() { "%a %b %e %H:%M:%S %Z %Y".into() } else { text(0) };
                 let time = if values.len() > 1 { number(1) } else { now() };
-                return Ok(Value::Text(time_text(&format, time).into()));
+                return Ok(Value::Text(format_time(&format, time).into()));
             }
-            "mktime" => seconds_of(&text(0)),
+            "mktime" => parse_time(&text(0)),
             "system" => {
                 self.flush_all()?;
                 let process = host::shell(&text_of(self, &values[0]), Input::Inherited, Output::Stdout)?;
@@ -106,17 +106,17 @@ impl<'a> Interpreter<'a> {
                 self.flush_all()?;
                 0.0
             }
-            other => return Err(format!("{other}(): wrong arguments").into()),
+            other => return Err(format!("{other}(): invalid arguments").into()),
         }))
     }
 
-    fn flush_all(&mut self) -> Done<()> {
+    fn flush_all(&mut self) -> EvalResult<()> {
         self.output.flush()?;
         Ok(self.writers.values_mut().try_for_each(|writer| writer.flush())?)
     }
 
     /// Closes a file or command. Returns its exit code, or -1 if it is not open.
-    fn close(&mut self, name: &str) -> Done<f64> {
+    fn close(&mut self, name: &str) -> EvalResult<f64> {
         let mut code = -1.0;
         if let Some(reader) = self.readers.remove(name) {
             code = f64::from(reader.close());
@@ -128,7 +128,12 @@ impl<'a> Interpreter<'a> {
         Ok(code)
     }
 
-    fn split_into(&mut self, text: &'a Expr, array: &'a Expr, separator: Option<&'a Expr>) -> Done<Value> {
+    fn split_into(
+        &mut self,
+        text: &'a Expr,
+        array: &'a Expr,
+        separator: Option<&'a Expr>,
+    ) -> EvalResult<Value> {
         let text = self.eval(text)?;
         let text = self.text(&text);
         let parts = match separator {
@@ -151,7 +156,7 @@ impl<'a> Interpreter<'a> {
         Ok(Value::Number(parts.len() as f64))
     }
 
-    fn find(&mut self, text: &'a Expr, pattern: &'a Expr, groups: Option<&'a Expr>) -> Done<Value> {
+    fn find(&mut self, text: &'a Expr, pattern: &'a Expr, groups: Option<&'a Expr>) -> EvalResult<Value> {
         let text = self.eval(text)?;
         let (text, pattern) = (self.text(&text), self.pattern(pattern)?);
         let found = pattern.captures(&text);
@@ -181,7 +186,7 @@ impl<'a> Interpreter<'a> {
         by: &'a Expr,
         place: Option<&'a Expr>,
         all: bool,
-    ) -> Done<Value> {
+    ) -> EvalResult<Value> {
         let (pattern, by) = (self.pattern(pattern)?, self.eval(by)?);
         let by = self.text(&by);
         let before = match place {
@@ -191,8 +196,9 @@ impl<'a> Interpreter<'a> {
             }
             None => self.record(),
         };
-        let (text, count) =
-            with_replaced(&before, &pattern, if all { 0 } else { 1 }, |found| replacement(&by, found, false));
+        let (text, count) = replace_matches(&before, &pattern, if all { 0 } else { 1 }, |found| {
+            replacement(&by, found, false)
+        });
         if count > 0 {
             match place {
                 Some(Expr::Place(place)) => self.write_place(place, Value::Text(text.into()))?,
@@ -204,13 +210,13 @@ impl<'a> Interpreter<'a> {
     }
 
     /// `gensub`: returns the text with one or all matches replaced. `\1` refers to a capture group.
-    fn replaced(
+    fn gensub(
         &mut self,
         pattern: &'a Expr,
         by: &'a Expr,
         how: &'a Expr,
         text: Option<&'a Expr>,
-    ) -> Done<Value> {
+    ) -> EvalResult<Value> {
         let (pattern, by, how) = (self.pattern(pattern)?, self.eval(by)?, self.eval(how)?);
         let (by, how) = (self.text(&by), self.text(&how));
         let text = match text {
@@ -222,12 +228,14 @@ impl<'a> Interpreter<'a> {
         };
         let which =
             if how.starts_with(['g', 'G']) { 0 } else { Value::text(&how).number().max(1.0) as usize };
-        Ok(Value::Text(with_replaced(&text, &pattern, which, |found| replacement(&by, found, true)).0.into()))
+        Ok(Value::Text(
+            replace_matches(&text, &pattern, which, |found| replacement(&by, found, true)).0.into(),
+        ))
     }
 
     /// Formats the arguments of `sprintf` or `printf`. The first argument is the format.
-    pub(super) fn sprintf(&mut self, args: &'a [Expr]) -> Done<String> {
-        let values = args.iter().map(|arg| self.eval(arg)).collect::<Done<Vec<Value>>>()?;
+    pub(super) fn sprintf(&mut self, args: &'a [Expr]) -> EvalResult<String> {
+        let values = args.iter().map(|arg| self.eval(arg)).collect::<EvalResult<Vec<Value>>>()?;
         let mut values = values.into_iter();
         let format = values.next().map(|format| self.text(&format)).unwrap_or_default();
         let (mut text, mut rest) = (String::new(), &*format);
@@ -249,7 +257,7 @@ impl<'a> Interpreter<'a> {
             if numbers
                 .any(|digits| digits.parse().is_ok_and(|width: usize| width > WIDTH_MAX) || digits.len() > 18)
             {
-                return Err(format!("printf: a value can have {WIDTH_MAX} characters").into());
+                return Err(format!("printf: width or precision exceeds {WIDTH_MAX}").into());
             }
             match letter {
                 '%' => text.push('%'),
@@ -262,15 +270,15 @@ impl<'a> Interpreter<'a> {
                         value if letter == 'c' => self.text(value).chars().take(1).collect(),
                         value => self.text(value).to_string(),
                     };
-                    text.push_str(&padded(&shown, &flags));
+                    text.push_str(&pad(&shown, &flags));
                 }
                 'd' | 'i' | 'o' | 'x' | 'X' | 'u' => {
                     let number = values.next().unwrap_or_default().number();
-                    text.push_str(&formatted_whole(&format!("%{flags}{letter}"), number as i64));
+                    text.push_str(&format_integer(&format!("%{flags}{letter}"), number as i64));
                 }
                 'e' | 'E' | 'f' | 'F' | 'g' | 'G' | 'a' | 'A' => {
                     let number = values.next().unwrap_or_default().number();
-                    text.push_str(&formatted(&format!("%{flags}{letter}"), number));
+                    text.push_str(&format_float(&format!("%{flags}{letter}"), number));
                 }
                 other => return Err(format!("%{other}: invalid format").into()),
             }
@@ -285,17 +293,17 @@ fn text_of(interpreter: &Interpreter<'_>, value: &Value) -> Rc<str> {
 }
 
 /// Applies the width and precision of a `%s` conversion.
-fn padded(text: &str, flags: &str) -> String {
+fn pad(text: &str, flags: &str) -> String {
     let (width, precision) =
         flags.split_once('.').map_or((flags, None), |(width, precision)| (width, Some(precision)));
-    let most = precision.map_or(usize::MAX, |precision| precision.parse().unwrap_or(0));
-    let text: String = text.chars().take(most).collect();
+    let max_count = precision.map_or(usize::MAX, |precision| precision.parse().unwrap_or(0));
+    let text: String = text.chars().take(max_count).collect();
     let width = width.trim_start_matches(['-', '+', ' ', '#', '0']).parse().unwrap_or(0);
     if flags.starts_with('-') { format!("{text:<width$}") } else { format!("{text:>width$}") }
 }
 
 /// Replaces match number `which`, or all matches if it is 0. Returns the result and the replacement count.
-fn with_replaced(
+fn replace_matches(
     text: &str,
     pattern: &Regex,
     which: usize,
@@ -344,7 +352,7 @@ fn now() -> f64 {
 }
 
 /// Formats a Unix timestamp in UTC using `strftime`.
-fn time_text(format: &str, seconds: f64) -> String {
+fn format_time(format: &str, seconds: f64) -> String {
     let Ok(format) = CString::new(format) else { return String::new() };
     let (mut buffer, time) = (vec![0_u8; 512], seconds as libc::time_t);
     // SAFETY: a zeroed `tm` is valid, the length matches the buffer, and all pointers outlive the calls.
@@ -358,7 +366,7 @@ fn time_text(format: &str, seconds: f64) -> String {
 }
 
 /// Converts `YYYY MM DD HH MM SS` to a Unix timestamp. Returns -1 for invalid input.
-fn seconds_of(text: &str) -> f64 {
+fn parse_time(text: &str) -> f64 {
     let numbers: Vec<i32> = text.split_whitespace().filter_map(|word| word.parse().ok()).collect();
     let [year, month, day, hour, minute, second, ..] = numbers[..] else { return -1.0 };
     // SAFETY: a zeroed `tm` is valid.

@@ -6,39 +6,39 @@ use std::rc::Rc;
 
 use regex::Regex;
 
-use super::lexer::unescaped;
+use super::describe_error;
+use super::lexer::unescape;
 use super::records::{
     ARGC, ARGV, CONVFMT, Cell, ENVIRON, FNR, FS, NF, NR, OFMT, OFS, ORS, RLENGTH, RS, RSTART, SUBSEP,
 };
 use super::streams::{Reader, Writer};
 use super::syntax::{Block, Expr, Operator, Pattern, Place, Program, Source, Statement, Target, Variable};
 use super::value::{ArrayRef, Value};
-use super::why;
 
 /// Maximum call depth, to prevent stack overflow.
 const CALLS_MAX: usize = 250;
 
 /// An error or non-local jump that interrupts evaluation.
-pub enum Stop {
+pub enum Interrupt {
     Error(String),
     Exit,
     Next,
     NextFile,
 }
 
-impl From<String> for Stop {
-    fn from(why: String) -> Self {
-        Self::Error(why)
+impl From<String> for Interrupt {
+    fn from(reason: String) -> Self {
+        Self::Error(reason)
     }
 }
 
-impl From<io::Error> for Stop {
+impl From<io::Error> for Interrupt {
     fn from(error: io::Error) -> Self {
-        Self::Error(why(&error))
+        Self::Error(describe_error(&error))
     }
 }
 
-pub type Done<T> = Result<T, Stop>;
+pub type EvalResult<T> = Result<T, Interrupt>;
 
 /// Control flow after a statement.
 enum Flow {
@@ -127,17 +127,17 @@ impl<'a> Interpreter<'a> {
     pub fn assign(&mut self, name: &str, value: &str) {
         // Ignore variables that the program never references.
         if let Some(number) = self.program.globals.iter().position(|global| global == name) {
-            let _ = self.set(Variable::Global(number), Value::input(&unescaped(value)));
+            let _ = self.set(Variable::Global(number), Value::input(&unescape(value)));
         }
     }
 
     /// Runs the program and returns its exit code.
     pub fn run(&mut self) -> Result<i32, String> {
         let mut done = self.begin();
-        if !matches!(done, Err(Stop::Error(_))) {
+        if !matches!(done, Err(Interrupt::Error(_))) {
             // END rules still run after `exit`. An `exit` inside one skips the rest.
             let ended = self.program.end.iter().try_for_each(|block| self.block(block).map(drop));
-            done = if matches!(ended, Err(Stop::Error(_))) { ended } else { Ok(()) };
+            done = if matches!(ended, Err(Interrupt::Error(_))) { ended } else { Ok(()) };
         }
         let mut flushed = self.output.flush();
         for (_, writer) in self.writers.drain() {
@@ -145,12 +145,12 @@ impl<'a> Interpreter<'a> {
         }
         // Report the first error, since later ones usually follow from it.
         match done {
-            Err(Stop::Error(why)) => Err(why),
-            _ => flushed.map(|()| self.code).map_err(|error| why(&error)),
+            Err(Interrupt::Error(reason)) => Err(reason),
+            _ => flushed.map(|()| self.code).map_err(|error| describe_error(&error)),
         }
     }
 
-    fn begin(&mut self) -> Done<()> {
+    fn begin(&mut self) -> EvalResult<()> {
         let program = self.program;
         program.begin.iter().try_for_each(|block| self.block(block).map(drop))?;
         if program.rules.is_empty() && program.end.is_empty() {
@@ -159,35 +159,35 @@ impl<'a> Interpreter<'a> {
         while let Some(record) = self.next_record()? {
             self.set_record(record);
             match self.rules() {
-                Err(Stop::Next) => {}
-                Err(Stop::NextFile) => self.input = None,
+                Err(Interrupt::Next) => {}
+                Err(Interrupt::NextFile) => self.input = None,
                 done => done?,
             }
         }
         Ok(())
     }
 
-    fn rules(&mut self) -> Done<()> {
+    fn rules(&mut self) -> EvalResult<()> {
         for (index, rule) in self.program.rules.iter().enumerate() {
-            let fits = match &rule.pattern {
+            let matches = match &rule.pattern {
                 Pattern::Always => true,
-                Pattern::If(condition) => self.eval(condition)?.holds(),
+                Pattern::If(condition) => self.eval(condition)?.is_true(),
                 Pattern::Range(first, last) => {
-                    let fits = self.ranges[index] || self.eval(first)?.holds();
-                    self.ranges[index] = fits && !self.eval(last)?.holds();
-                    fits
+                    let matches = self.ranges[index] || self.eval(first)?.is_true();
+                    self.ranges[index] = matches && !self.eval(last)?.is_true();
+                    matches
                 }
             };
             match &rule.action {
-                Some(action) if fits => drop(self.block(action)?),
-                None if fits => self.print(&[], None)?,
+                Some(action) if matches => drop(self.block(action)?),
+                None if matches => self.print(&[], None)?,
                 _ => {}
             }
         }
         Ok(())
     }
 
-    fn block(&mut self, block: &'a Block) -> Done<Flow> {
+    fn block(&mut self, block: &'a Block) -> EvalResult<Flow> {
         for statement in block {
             match self.statement(statement)? {
                 Flow::Normal => {}
@@ -198,7 +198,7 @@ impl<'a> Interpreter<'a> {
     }
 
     /// Runs one loop iteration. Returns `Some` if the loop must terminate.
-    fn turn(&mut self, body: &'a Block) -> Done<Option<Flow>> {
+    fn run_iteration(&mut self, body: &'a Block) -> EvalResult<Option<Flow>> {
         Ok(match self.block(body)? {
             Flow::Normal | Flow::Continue => None,
             Flow::Break => Some(Flow::Normal),
@@ -207,12 +207,12 @@ impl<'a> Interpreter<'a> {
     }
 
     /// Executes a statement. Like [`Self::eval`], it delegates most cases to keep its stack frame small.
-    fn statement(&mut self, statement: &'a Statement) -> Done<Flow> {
+    fn statement(&mut self, statement: &'a Statement) -> EvalResult<Flow> {
         match statement {
             Statement::Expr(expr) => drop(self.eval(expr)?),
             Statement::If(condition, then, otherwise) => {
-                let holds = self.eval(condition)?.holds();
-                return self.block(if holds { then } else { otherwise });
+                let is_true = self.eval(condition)?.is_true();
+                return self.block(if is_true { then } else { otherwise });
             }
             Statement::Return(value) => {
                 let value = value.as_ref().map(|value| self.eval(value)).transpose()?;
@@ -221,32 +221,32 @@ impl<'a> Interpreter<'a> {
             Statement::Block(block) => return self.block(block),
             Statement::Break => return Ok(Flow::Break),
             Statement::Continue => return Ok(Flow::Continue),
-            Statement::Next => return Err(Stop::Next),
-            Statement::NextFile => return Err(Stop::NextFile),
+            Statement::Next => return Err(Interrupt::Next),
+            Statement::NextFile => return Err(Interrupt::NextFile),
             statement @ (Statement::While(..)
             | Statement::DoWhile(..)
             | Statement::For(..)
-            | Statement::ForIn(..)) => return self.repeated(statement),
+            | Statement::ForIn(..)) => return self.run_loop(statement),
             statement => return self.action(statement),
         }
         Ok(Flow::Normal)
     }
 
     #[inline(never)]
-    fn repeated(&mut self, statement: &'a Statement) -> Done<Flow> {
+    fn run_loop(&mut self, statement: &'a Statement) -> EvalResult<Flow> {
         match statement {
             Statement::While(condition, body) => {
-                while self.eval(condition)?.holds() {
-                    if let Some(flow) = self.turn(body)? {
+                while self.eval(condition)?.is_true() {
+                    if let Some(flow) = self.run_iteration(body)? {
                         return Ok(flow);
                     }
                 }
             }
             Statement::DoWhile(body, condition) => loop {
-                if let Some(flow) = self.turn(body)? {
+                if let Some(flow) = self.run_iteration(body)? {
                     return Ok(flow);
                 }
-                if !self.eval(condition)?.holds() {
+                if !self.eval(condition)?.is_true() {
                     break;
                 }
             },
@@ -256,9 +256,9 @@ impl<'a> Interpreter<'a> {
                 }
                 while condition
                     .as_ref()
-                    .map_or(Ok(true), |condition| self.eval(condition).map(|value| value.holds()))?
+                    .map_or(Ok(true), |condition| self.eval(condition).map(|value| value.is_true()))?
                 {
-                    if let Some(flow) = self.turn(body)? {
+                    if let Some(flow) = self.run_iteration(body)? {
                         return Ok(flow);
                     }
                     if let Some(last) = last {
@@ -270,7 +270,7 @@ impl<'a> Interpreter<'a> {
                 let keys = self.array(*array)?.borrow().keys();
                 for key in keys {
                     self.set(*variable, Value::input(&key))?;
-                    if let Some(flow) = self.turn(body)? {
+                    if let Some(flow) = self.run_iteration(body)? {
                         return Ok(flow);
                     }
                 }
@@ -281,7 +281,7 @@ impl<'a> Interpreter<'a> {
     }
 
     #[inline(never)]
-    fn action(&mut self, statement: &'a Statement) -> Done<Flow> {
+    fn action(&mut self, statement: &'a Statement) -> EvalResult<Flow> {
         match statement {
             Statement::Print(words, target) => self.print(words, target.as_ref())?,
             Statement::Printf(words, target) => {
@@ -292,7 +292,7 @@ impl<'a> Interpreter<'a> {
                 if let Some(code) = code {
                     self.code = self.eval(code)?.number() as i32;
                 }
-                return Err(Stop::Exit);
+                return Err(Interrupt::Exit);
             }
             Statement::Delete(array, indices) => {
                 let array = self.array(*array)?;
@@ -309,7 +309,7 @@ impl<'a> Interpreter<'a> {
         Ok(Flow::Normal)
     }
 
-    fn print(&mut self, words: &'a [Expr], target: Option<&'a Target>) -> Done<()> {
+    fn print(&mut self, words: &'a [Expr], target: Option<&'a Target>) -> EvalResult<()> {
         let mut text = String::new();
         if words.is_empty() {
             text.push_str(&self.record());
@@ -324,7 +324,7 @@ impl<'a> Interpreter<'a> {
         self.write(&text, target)
     }
 
-    fn write(&mut self, text: &str, target: Option<&'a Target>) -> Done<()> {
+    fn write(&mut self, text: &str, target: Option<&'a Target>) -> EvalResult<()> {
         let (Some(Target::File(name) | Target::Append(name) | Target::Command(name)), Some(target)) =
             (target, target)
         else {
@@ -343,35 +343,39 @@ impl<'a> Interpreter<'a> {
                 Target::Append(_) => Writer::file(&name, true),
                 Target::Command(_) => Writer::command(&name),
             };
-            self.writers
-                .insert(Rc::clone(&name), writer.map_err(|error| format!("{name}: {}", why(&error)))?);
+            self.writers.insert(
+                Rc::clone(&name),
+                writer.map_err(|error| format!("{name}: {}", describe_error(&error)))?,
+            );
         }
         if let Some(writer) = self.writers.get_mut(&name) {
-            writer.write_all(text.as_bytes()).map_err(|error| format!("{name}: {}", why(&error)))?;
+            writer
+                .write_all(text.as_bytes())
+                .map_err(|error| format!("{name}: {}", describe_error(&error)))?;
         }
         Ok(())
     }
 
     /// Evaluates an expression. This function is on the recursion path, so it delegates larger cases to
     /// [`Self::operation`] to keep its stack frame small.
-    pub fn eval(&mut self, expr: &'a Expr) -> Done<Value> {
+    pub fn eval(&mut self, expr: &'a Expr) -> EvalResult<Value> {
         Ok(match expr {
             Expr::Number(number) => Value::Number(*number),
             Expr::Text(text) => Value::Text(Rc::clone(text)),
             Expr::Group(inner) => return self.eval(inner),
             Expr::Place(place) => return self.read_place(place),
-            Expr::Not(inner) => truth(!self.eval(inner)?.holds()),
+            Expr::Not(inner) => truth(!self.eval(inner)?.is_true()),
             Expr::Minus(inner) => Value::Number(-self.eval(inner)?.number()),
             Expr::Plus(inner) => Value::Number(self.eval(inner)?.number()),
             Expr::Binary(operator, one, other) => {
                 let (one, other) = (self.eval(one)?.number(), self.eval(other)?.number());
-                Value::Number(calculated(*operator, one, other)?)
+                Value::Number(apply_operator(*operator, one, other)?)
             }
-            Expr::And(one, other) => truth(self.eval(one)?.holds() && self.eval(other)?.holds()),
-            Expr::Or(one, other) => truth(self.eval(one)?.holds() || self.eval(other)?.holds()),
+            Expr::And(one, other) => truth(self.eval(one)?.is_true() && self.eval(other)?.is_true()),
+            Expr::Or(one, other) => truth(self.eval(one)?.is_true() || self.eval(other)?.is_true()),
             Expr::If(condition, then, otherwise) => {
-                let holds = self.eval(condition)?.holds();
-                return self.eval(if holds { then } else { otherwise });
+                let is_true = self.eval(condition)?.is_true();
+                return self.eval(if is_true { then } else { otherwise });
             }
             Expr::Call(function, args) => return self.call(*function, args),
             expr => return self.operation(expr),
@@ -379,7 +383,7 @@ impl<'a> Interpreter<'a> {
     }
 
     #[inline(never)]
-    fn operation(&mut self, expr: &'a Expr) -> Done<Value> {
+    fn operation(&mut self, expr: &'a Expr) -> EvalResult<Value> {
         Ok(match expr {
             Expr::Regex(text) => {
                 let (regex, record) = (self.regex(text)?, self.record());
@@ -390,16 +394,17 @@ impl<'a> Interpreter<'a> {
                 self.write_place(place, value.clone())?;
                 value
             }
-            Expr::Change(place, operator, other) => {
+            Expr::CompoundAssign(place, operator, other) => {
                 let other = self.eval(other)?.number();
-                let value = Value::Number(calculated(*operator, self.read_place(place)?.number(), other)?);
+                let value =
+                    Value::Number(apply_operator(*operator, self.read_place(place)?.number(), other)?);
                 self.write_place(place, value.clone())?;
                 value
             }
-            Expr::Step(place, step, is_before) => {
+            Expr::Increment(place, step, is_postfix) => {
                 let before = self.read_place(place)?.number();
                 self.write_place(place, Value::Number(before + step))?;
-                Value::Number(if *is_before { before } else { before + step })
+                Value::Number(if *is_postfix { before } else { before + step })
             }
             Expr::Compare(sign, one, other) => {
                 let (one, other) = (self.eval(one)?, self.eval(other)?);
@@ -424,8 +429,8 @@ impl<'a> Interpreter<'a> {
             }
             Expr::In(indices, array) => {
                 let (key, array) = (self.key(indices)?, self.array(*array)?);
-                let is_there = array.borrow().contains(&key);
-                truth(is_there)
+                let is_present = array.borrow().contains(&key);
+                truth(is_present)
             }
             Expr::Builtin(name, args) => return self.builtin(name, args),
             Expr::GetLine(source, place) => Value::Number(self.get_line(source, place.as_ref())?),
@@ -433,14 +438,18 @@ impl<'a> Interpreter<'a> {
         })
     }
 
-    fn call(&mut self, number: usize, args: &'a [Expr]) -> Done<Value> {
+    fn call(&mut self, number: usize, args: &'a [Expr]) -> EvalResult<Value> {
         let function = &self.program.functions[number];
         let Some(body) = &function.body else { return Ok(Value::None) };
         if args.len() > function.parameters {
-            return Err(format!("function {} has {} parameters", function.name, function.parameters).into());
+            return Err(format!(
+                "too many arguments to function {}: expected at most {}",
+                function.name, function.parameters
+            )
+            .into());
         }
         if self.frames.len() == CALLS_MAX {
-            return Err(format!("functions call each other more than {CALLS_MAX} times").into());
+            return Err(format!("function call depth exceeds {CALLS_MAX}").into());
         }
         let (frame, unset) = self.arguments(args, function.parameters)?;
         self.frames.push(frame);
@@ -459,7 +468,11 @@ impl<'a> Interpreter<'a> {
 
     /// Builds a call frame. Also returns the caller's unset variables, which the callee may turn into arrays.
     #[inline(never)]
-    fn arguments(&mut self, args: &'a [Expr], count: usize) -> Done<(Vec<Cell>, Vec<(usize, Variable)>)> {
+    fn arguments(
+        &mut self,
+        args: &'a [Expr],
+        count: usize,
+    ) -> EvalResult<(Vec<Cell>, Vec<(usize, Variable)>)> {
         let (mut frame, mut unset) = (Vec::with_capacity(count), Vec::new());
         for (index, arg) in args.iter().enumerate() {
             let cell = match arg {
@@ -479,7 +492,7 @@ impl<'a> Interpreter<'a> {
     }
 
     /// Implements all forms of `getline`. Returns 1 on success, 0 at EOF and -1 on error.
-    fn get_line(&mut self, source: &'a Source, place: Option<&'a Place>) -> Done<f64> {
+    fn get_line(&mut self, source: &'a Source, place: Option<&'a Place>) -> EvalResult<f64> {
         let record = match source {
             Source::Input => self.next_record()?,
             Source::File(name) | Source::Command(name) => {
@@ -514,11 +527,11 @@ impl<'a> Interpreter<'a> {
     }
 }
 
-fn truth(holds: bool) -> Value {
-    Value::Number(f64::from(u8::from(holds)))
+fn truth(is_true: bool) -> Value {
+    Value::Number(f64::from(u8::from(is_true)))
 }
 
-fn calculated(operator: Operator, one: f64, other: f64) -> Done<f64> {
+fn apply_operator(operator: Operator, one: f64, other: f64) -> EvalResult<f64> {
     Ok(match operator {
         Operator::Add => one + other,
         Operator::Subtract => one - other,

@@ -9,7 +9,7 @@ pub enum Token {
     /// An identifier, and whether it is immediately followed by `(`.
     Name(String, bool),
     /// An operator or a keyword.
-    Sign(&'static str),
+    Symbol(&'static str),
     Newline,
     End,
 }
@@ -44,7 +44,7 @@ pub fn tokens(text: &str) -> Result<Vec<(Token, usize)>, String> {
                 line += 1;
                 continue;
             }
-            '"' => quoted(&rest[1..], '"').map(|(text, after)| (Token::Text(unescaped(text)), after))?,
+            '"' => quoted(&rest[1..], '"').map(|(text, after)| (Token::Text(unescape(text)), after))?,
             '/' if !ends_operand(tokens.last()) => quoted(&rest[1..], '/')
                 .map(|(text, after)| (Token::Regex(text.replace("\\/", "/")), after))?,
             '0'..='9' | '.' if rest.starts_with(|c: char| c.is_ascii_digit()) || is_digit(rest, 1) => {
@@ -54,7 +54,7 @@ pub fn tokens(text: &str) -> Result<Vec<(Token, usize)>, String> {
                 let end = rest.find(|c: char| !c.is_ascii_alphanumeric() && c != '_').unwrap_or(rest.len());
                 let (name, after) = rest.split_at(end);
                 let token = match KEYWORDS.iter().find(|keyword| **keyword == name) {
-                    Some(keyword) => Token::Sign(keyword),
+                    Some(keyword) => Token::Symbol(keyword),
                     None => Token::Name(name.to_owned(), after.starts_with('(')),
                 };
                 (token, after)
@@ -62,7 +62,7 @@ pub fn tokens(text: &str) -> Result<Vec<(Token, usize)>, String> {
             other => {
                 let operator = OPERATORS.iter().find(|operator| rest.starts_with(**operator));
                 let operator = operator.ok_or(format!("line {line}: unexpected '{other}'"))?;
-                (Token::Sign(operator), &rest[operator.len()..])
+                (Token::Symbol(operator), &rest[operator.len()..])
             }
         };
         tokens.push((token, line));
@@ -81,7 +81,7 @@ fn is_digit(text: &str, at: usize) -> bool {
 fn ends_operand(last: Option<&(Token, usize)>) -> bool {
     match last {
         Some((Token::Number(_) | Token::Text(_) | Token::Regex(_) | Token::Name(..), _)) => true,
-        Some((Token::Sign(sign), _)) => [")", "]", "$", "++", "--"].contains(sign),
+        Some((Token::Symbol(sign), _)) => [")", "]", "$", "++", "--"].contains(sign),
         _ => false,
     }
 }
@@ -99,12 +99,12 @@ fn quoted(text: &str, end: char) -> Result<(&str, &str), String> {
             _ => {}
         }
     }
-    Err(format!("a text or pattern is not closed: {end}{}", text.lines().next().unwrap_or_default()))
+    Err(format!("unterminated string or regex: {end}{}", text.lines().next().unwrap_or_default()))
 }
 
 /// Expands escape sequences. Unknown sequences keep their backslash, because the string may be used as a
 /// regex.
-pub fn unescaped(text: &str) -> String {
+pub fn unescape(text: &str) -> String {
     let (mut all, mut rest) = (String::new(), text);
     while let Some((before, after)) = rest.split_once('\\') {
         all.push_str(before);

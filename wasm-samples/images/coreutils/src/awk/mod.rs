@@ -14,14 +14,14 @@ use interpreter::Interpreter;
 
 /// `awk [-F SEPARATOR] [-v NAME=VALUE]… [-f FILE | PROGRAM] [FILE | NAME=VALUE]…`
 pub fn main(args: impl Iterator<Item = String>) -> i32 {
-    run(args).unwrap_or_else(|why| {
-        eprintln!("awk: {why}");
+    run(args).unwrap_or_else(|reason| {
+        eprintln!("awk: {reason}");
         2
     })
 }
 
 /// Formats an I/O error in the style of `strerror`.
-fn why(error: &std::io::Error) -> String {
+fn describe_error(error: &std::io::Error) -> String {
     match error.kind() {
         std::io::ErrorKind::NotFound => "No such file or directory".to_owned(),
         // Strip the `(os error N)` suffix.
@@ -41,7 +41,7 @@ fn run(mut args: impl Iterator<Item = String>) -> Result<i32, String> {
             break;
         }
         let value = if joined.is_empty() { args.next() } else { Some(joined.to_owned()) };
-        let value = value.ok_or(format!("-{option} needs a value"))?;
+        let value = value.ok_or(format!("-{option} requires a value"))?;
         match option {
             "F" => separator = Some(value),
             "v" => variables.push(value),
@@ -51,7 +51,7 @@ fn run(mut args: impl Iterator<Item = String>) -> Result<i32, String> {
                     path => std::fs::read_to_string(path),
                 };
                 let program = program.get_or_insert_with(String::new);
-                *program += &text.map_err(|error| format!("{value}: {}", why(&error)))?;
+                *program += &text.map_err(|error| format!("{value}: {}", describe_error(&error)))?;
                 program.push('\n');
             }
             other => return Err(format!("-{other}: invalid option")),
@@ -71,7 +71,8 @@ fn run(mut args: impl Iterator<Item = String>) -> Result<i32, String> {
         interpreter.assign("FS", if separator == "t" { "\t" } else { &separator });
     }
     for pair in &variables {
-        let (name, value) = pair.split_once('=').ok_or(format!("{pair}: a variable needs a value"))?;
+        let (name, value) =
+            pair.split_once('=').ok_or(format!("invalid assignment '{pair}': expected NAME=VALUE"))?;
         interpreter.assign(name, value);
     }
     interpreter.run()

@@ -59,7 +59,7 @@ impl Parser {
     }
 
     fn is(&self, sign: &str) -> bool {
-        matches!(self.peek(), Token::Sign(known) if *known == sign)
+        matches!(self.peek(), Token::Symbol(known) if *known == sign)
     }
 
     fn take(&mut self, sign: &str) -> bool {
@@ -85,7 +85,7 @@ impl Parser {
             Token::Text(text) => format!("\"{text}\""),
             Token::Regex(text) => format!("/{text}/"),
             Token::Name(name, _) => name.clone(),
-            Token::Sign(sign) => (*sign).to_owned(),
+            Token::Symbol(sign) => (*sign).to_owned(),
             Token::Newline => "end of line".to_owned(),
             Token::End => "end".to_owned(),
         };
@@ -240,17 +240,17 @@ impl Parser {
             self.skip_ends();
             self.expect("while")?;
             let condition = self.condition()?;
-            return self.ended(Statement::DoWhile(body, condition));
+            return self.expect_terminator(Statement::DoWhile(body, condition));
         }
         let statement = self.simple()?;
-        self.ended(statement)
+        self.expect_terminator(statement)
     }
 
-    fn ended(&mut self, statement: Statement) -> Parsed<Statement> {
+    fn expect_terminator(&mut self, statement: Statement) -> Parsed<Statement> {
         match self.peek() {
             Token::Newline | Token::End => {}
-            Token::Sign(";") => drop(self.next()),
-            Token::Sign("}") => {}
+            Token::Symbol(";") => drop(self.next()),
+            Token::Symbol("}") => {}
             _ => return Err(self.unexpected()),
         }
         Ok(statement)
@@ -260,9 +260,9 @@ impl Parser {
         self.expect("(")?;
         if let [
             (Token::Name(name, _), _),
-            (Token::Sign("in"), _),
+            (Token::Symbol("in"), _),
             (Token::Name(array, _), _),
-            (Token::Sign(")"), _),
+            (Token::Symbol(")"), _),
             ..,
         ] = &self.tokens[self.at..]
         {
@@ -283,18 +283,18 @@ impl Parser {
     }
 
     fn simple(&mut self) -> Parsed<Statement> {
-        const ALONE: [(&str, fn() -> Statement); 4] = [
+        const JUMPS: [(&str, fn() -> Statement); 4] = [
             ("break", || Statement::Break),
             ("continue", || Statement::Continue),
             ("next", || Statement::Next),
             ("nextfile", || Statement::NextFile),
         ];
-        if let Some((_, statement)) = ALONE.iter().find(|(name, _)| self.take(name)) {
+        if let Some((_, statement)) = JUMPS.iter().find(|(name, _)| self.take(name)) {
             return Ok(statement());
         }
         if let Some(name) = self.take_any(&["exit", "return"]) {
-            let is_over = matches!(self.peek(), Token::Newline | Token::End | Token::Sign(";" | "}"));
-            let value = if is_over { None } else { Some(self.expr()?) };
+            let is_done = matches!(self.peek(), Token::Newline | Token::End | Token::Symbol(";" | "}"));
+            let value = if is_done { None } else { Some(self.expr()?) };
             return Ok(if name == "exit" { Statement::Exit(value) } else { Statement::Return(value) });
         }
         if self.take("delete") {
@@ -303,9 +303,9 @@ impl Parser {
             return Ok(Statement::Delete(array, if self.take("[") { Some(self.list("]")?) } else { None }));
         }
         if let Some(name) = self.take_any(&["print", "printf"]) {
-            let (words, target) = self.printed()?;
+            let (words, target) = self.print_arguments()?;
             if name == "printf" && words.is_empty() {
-                return Err("printf needs a format".to_owned());
+                return Err("printf requires a format".to_owned());
             }
             return Ok(if name == "print" {
                 Statement::Print(words, target)
@@ -317,9 +317,9 @@ impl Parser {
     }
 
     /// Parses the arguments and optional redirection of `print` or `printf`.
-    fn printed(&mut self) -> Parsed<(Vec<Expr>, Option<Target>)> {
+    fn print_arguments(&mut self) -> Parsed<(Vec<Expr>, Option<Target>)> {
         let ends = |token: &Token| {
-            matches!(token, Token::Newline | Token::End | Token::Sign(";" | "}" | ">" | ">>" | "|"))
+            matches!(token, Token::Newline | Token::End | Token::Symbol(";" | "}" | ">" | ">>" | "|"))
         };
         // Try a parenthesized argument list first, and backtrack if the parentheses belong to an expression.
         let before = (self.at, self.in_print, self.depth);
@@ -400,12 +400,12 @@ impl Parser {
         };
         Ok(match sign {
             "=" => Expr::Assign(place, value),
-            "+=" => Expr::Change(place, Operator::Add, value),
-            "-=" => Expr::Change(place, Operator::Subtract, value),
-            "*=" => Expr::Change(place, Operator::Multiply, value),
-            "/=" => Expr::Change(place, Operator::Divide, value),
-            "%=" => Expr::Change(place, Operator::Modulo, value),
-            _ => Expr::Change(place, Operator::Power, value),
+            "+=" => Expr::CompoundAssign(place, Operator::Add, value),
+            "-=" => Expr::CompoundAssign(place, Operator::Subtract, value),
+            "*=" => Expr::CompoundAssign(place, Operator::Multiply, value),
+            "/=" => Expr::CompoundAssign(place, Operator::Divide, value),
+            "%=" => Expr::CompoundAssign(place, Operator::Modulo, value),
+            _ => Expr::CompoundAssign(place, Operator::Power, value),
         })
     }
 
@@ -470,7 +470,7 @@ impl Parser {
     /// `COMMAND | getline`
     fn piped(&mut self) -> Parsed<Expr> {
         let mut value = self.concat()?;
-        while self.is("|") && self.tokens[self.at + 1].0 == Token::Sign("getline") {
+        while self.is("|") && self.tokens[self.at + 1].0 == Token::Symbol("getline") {
             self.at += 2;
             value = Expr::GetLine(Source::Command(value.into()), self.place()?);
         }
@@ -484,7 +484,7 @@ impl Parser {
             Token::Number(_)
                 | Token::Text(_)
                 | Token::Name(..)
-                | Token::Sign("$" | "(" | "!" | "-" | "+" | "++" | "--")
+                | Token::Symbol("$" | "(" | "!" | "-" | "+" | "++" | "--")
         ) {
             value = Expr::Concat(value.into(), self.sum()?.into());
         }
@@ -535,7 +535,7 @@ impl Parser {
     fn step(&mut self) -> Parsed<Expr> {
         if let Some(sign) = self.take_any(&["++", "--"]) {
             let Expr::Place(place) = self.primary()? else { return Err(self.unexpected()) };
-            return Ok(Expr::Step(place, if sign == "++" { 1.0 } else { -1.0 }, false));
+            return Ok(Expr::Increment(place, if sign == "++" { 1.0 } else { -1.0 }, false));
         }
         let value = self.primary()?;
         if !matches!(value, Expr::Place(_)) {
@@ -543,7 +543,7 @@ impl Parser {
         }
         match (self.take_any(&["++", "--"]), value) {
             (Some(sign), Expr::Place(place)) => {
-                Ok(Expr::Step(place, if sign == "++" { 1.0 } else { -1.0 }, true))
+                Ok(Expr::Increment(place, if sign == "++" { 1.0 } else { -1.0 }, true))
             }
             (_, value) => Ok(value),
         }
@@ -551,7 +551,7 @@ impl Parser {
 
     /// Parses an optional lvalue: a variable, array element or field.
     fn place(&mut self) -> Parsed<Option<Place>> {
-        if !matches!(self.peek(), Token::Name(_, false) | Token::Sign("$")) {
+        if !matches!(self.peek(), Token::Name(_, false) | Token::Symbol("$")) {
             return Ok(None);
         }
         match self.primary()? {
@@ -566,18 +566,18 @@ impl Parser {
             Token::Number(number) => Expr::Number(number),
             Token::Text(text) => Expr::Text(text.into()),
             Token::Regex(text) => Expr::Regex(text.into()),
-            Token::Sign("$") => {
+            Token::Symbol("$") => {
                 let field = match self.take_any(&["-", "++", "--"]) {
                     Some("-") => Expr::Minus(self.primary()?.into()),
                     Some(sign) => {
                         let Expr::Place(place) = self.primary()? else { return Err(self.unexpected()) };
-                        Expr::Step(place, if sign == "++" { 1.0 } else { -1.0 }, false)
+                        Expr::Increment(place, if sign == "++" { 1.0 } else { -1.0 }, false)
                     }
                     None => self.primary()?,
                 };
                 Expr::Place(Place::Field(field.into()))
             }
-            Token::Sign("(") => {
+            Token::Symbol("(") => {
                 let mut all = self.list(")")?;
                 match all.len() {
                     1 => Expr::Group(all.remove(0).into()),
@@ -590,7 +590,7 @@ impl Parser {
                     }
                 }
             }
-            Token::Sign("getline") => {
+            Token::Symbol("getline") => {
                 let place = self.place()?;
                 let source =
                     if self.take("<") { Source::File(self.primary()?.into()) } else { Source::Input };

@@ -3,12 +3,12 @@
 use regex::Regex;
 
 /// Compiles a POSIX extended regular expression.
-pub fn compiled(pattern: &str) -> Result<Regex, String> {
-    Regex::new(&translated(pattern)).map_err(|_| format!("/{pattern}/: invalid pattern"))
+pub fn compile(pattern: &str) -> Result<Regex, String> {
+    Regex::new(&translate(pattern)).map_err(|_| format!("/{pattern}/: invalid pattern"))
 }
 
 /// Converts to `regex` syntax by escaping literal braces and nested brackets.
-fn translated(pattern: &str) -> String {
+fn translate(pattern: &str) -> String {
     let (mut text, mut rest) = (String::new(), pattern);
     while let Some(next) = rest.chars().next() {
         let mut length = next.len_utf8();

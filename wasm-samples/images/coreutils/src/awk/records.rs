@@ -4,11 +4,11 @@ use std::rc::Rc;
 
 use regex::Regex;
 
-use super::interpreter::{Done, Interpreter};
+use super::interpreter::{EvalResult, Interpreter};
 use super::streams::{Reader, Separator};
 use super::syntax::{Expr, Place, Variable};
 use super::value::{ArrayRef, Value};
-use super::{pattern, why};
+use super::{describe_error, pattern};
 
 /// The built-in variables, in index order.
 pub const SPECIAL: [&str; 16] = [
@@ -44,7 +44,7 @@ pub enum Cell {
 
 impl<'a> Interpreter<'a> {
     /// Reads the next record from the input files or stdin, and increments `NR` and `FNR`.
-    pub fn next_record(&mut self) -> Done<Option<String>> {
+    pub fn next_record(&mut self) -> EvalResult<Option<String>> {
         let separator = self.separator()?;
         loop {
             if let Some(reader) = &mut self.input {
@@ -68,7 +68,7 @@ impl<'a> Interpreter<'a> {
     }
 
     /// Opens the next input file, applying any `NAME=VALUE` arguments before it.
-    fn open_next(&mut self) -> Done<bool> {
+    fn open_next(&mut self) -> EvalResult<bool> {
         let count = self.get(Variable::Global(ARGC)).number() as usize;
         while self.operand < count {
             let arg =
@@ -97,14 +97,14 @@ impl<'a> Interpreter<'a> {
         Ok(true)
     }
 
-    fn open_input(&mut self, name: &str) -> Done<()> {
-        self.input = Some(Reader::file(name).map_err(|error| format!("{name}: {}", why(&error)))?);
+    fn open_input(&mut self, name: &str) -> EvalResult<()> {
+        self.input = Some(Reader::file(name).map_err(|error| format!("{name}: {}", describe_error(&error)))?);
         self.globals[FILENAME] = Cell::Value(Value::text(if name == "-" { "" } else { name }));
         self.globals[FNR] = Cell::Value(Value::Number(0.0));
         Ok(())
     }
 
-    pub fn separator(&mut self) -> Done<Separator> {
+    pub fn separator(&mut self) -> EvalResult<Separator> {
         let text = self.setting(RS);
         Ok(match text.as_bytes() {
             [] => Separator::Paragraph,
@@ -140,7 +140,7 @@ impl<'a> Interpreter<'a> {
         Rc::clone(&self.record)
     }
 
-    fn split_record(&mut self) -> Done<()> {
+    fn split_record(&mut self) -> EvalResult<()> {
         if !std::mem::replace(&mut self.is_split, true) {
             let (record, separator) = (Rc::clone(&self.record), self.setting(FS));
             self.fields = self.split(&record, &separator)?.iter().map(|field| Value::input(field)).collect();
@@ -149,7 +149,7 @@ impl<'a> Interpreter<'a> {
     }
 
     /// Splits `text` into fields, interpreting `separator` like `FS`.
-    pub fn split(&mut self, text: &str, separator: &str) -> Done<Vec<String>> {
+    pub fn split(&mut self, text: &str, separator: &str) -> EvalResult<Vec<String>> {
         if text.is_empty() {
             return Ok(Vec::new());
         }
@@ -176,18 +176,18 @@ impl<'a> Interpreter<'a> {
     }
 
     /// Compiles and caches a regex.
-    pub fn regex(&mut self, text: &str) -> Done<Rc<Regex>> {
+    pub fn regex(&mut self, text: &str) -> EvalResult<Rc<Regex>> {
         if let Some(regex) = self.regexes.get(text) {
             return Ok(Rc::clone(regex));
         }
-        let regex = pattern::compiled(text)?;
+        let regex = pattern::compile(text)?;
         let regex = Rc::new(regex);
         self.regexes.insert(text.into(), Rc::clone(&regex));
         Ok(regex)
     }
 
     /// Evaluates an argument as a regex.
-    pub fn pattern(&mut self, expr: &'a Expr) -> Done<Rc<Regex>> {
+    pub fn pattern(&mut self, expr: &'a Expr) -> EvalResult<Rc<Regex>> {
         match expr {
             Expr::Regex(text) => self.regex(text),
             expr => {
@@ -216,7 +216,7 @@ impl<'a> Interpreter<'a> {
         }
     }
 
-    pub fn set(&mut self, variable: Variable, value: Value) -> Done<()> {
+    pub fn set(&mut self, variable: Variable, value: Value) -> EvalResult<()> {
         if variable == Variable::Global(NF) {
             self.split_record()?;
             self.resize(value.number() as usize)?;
@@ -228,21 +228,21 @@ impl<'a> Interpreter<'a> {
             self.split_record()?;
         }
         match self.cell(variable) {
-            Cell::Array(_) => return Err("an array is used as a value".to_owned().into()),
+            Cell::Array(_) => return Err("cannot use an array as a scalar".to_owned().into()),
             Cell::Value(known) => *known = value,
         }
         Ok(())
     }
 
-    fn resize(&mut self, count: usize) -> Done<()> {
+    fn resize(&mut self, count: usize) -> EvalResult<()> {
         if count > FIELDS_MAX {
-            return Err(format!("a record can have {FIELDS_MAX} fields").into());
+            return Err(format!("field count exceeds {FIELDS_MAX}").into());
         }
         self.fields.resize(count, Value::None);
         Ok(())
     }
 
-    pub fn array(&mut self, variable: Variable) -> Done<ArrayRef> {
+    pub fn array(&mut self, variable: Variable) -> EvalResult<ArrayRef> {
         let cell = self.cell(variable);
         match cell {
             Cell::Array(array) => Ok(Rc::clone(array)),
@@ -251,15 +251,15 @@ impl<'a> Interpreter<'a> {
                 *cell = Cell::Array(Rc::clone(&array));
                 Ok(array)
             }
-            Cell::Value(_) => Err("a value is used as an array".to_owned().into()),
+            Cell::Value(_) => Err("cannot use a scalar as an array".to_owned().into()),
         }
     }
 
     /// Evaluates an argument as an array.
-    pub fn array_of(&mut self, expr: &'a Expr) -> Done<ArrayRef> {
+    pub fn array_of(&mut self, expr: &'a Expr) -> EvalResult<ArrayRef> {
         match expr {
             Expr::Place(Place::Variable(variable)) => self.array(*variable),
-            _ => Err("an array is needed".to_owned().into()),
+            _ => Err("expected an array argument".to_owned().into()),
         }
     }
 
@@ -272,7 +272,7 @@ impl<'a> Interpreter<'a> {
         }
     }
 
-    pub fn key(&mut self, indices: &'a [Expr]) -> Done<Rc<str>> {
+    pub fn key(&mut self, indices: &'a [Expr]) -> EvalResult<Rc<str>> {
         let mut parts = Vec::with_capacity(indices.len());
         for index in indices {
             let value = self.eval(index)?;
@@ -281,7 +281,7 @@ impl<'a> Interpreter<'a> {
         Ok(if parts.len() == 1 { parts.remove(0) } else { parts.join(&*self.setting(SUBSEP)).into() })
     }
 
-    pub fn read_place(&mut self, place: &'a Place) -> Done<Value> {
+    pub fn read_place(&mut self, place: &'a Place) -> EvalResult<Value> {
         Ok(match place {
             Place::Variable(variable) => self.get(*variable),
             Place::Element(array, indices) => {
@@ -299,12 +299,12 @@ impl<'a> Interpreter<'a> {
         })
     }
 
-    fn field_number(&mut self, index: &'a Expr) -> Done<usize> {
+    fn field_number(&mut self, index: &'a Expr) -> EvalResult<usize> {
         let number = self.eval(index)?.number();
-        if number < 0.0 { Err(format!("there is no field ${number}").into()) } else { Ok(number as usize) }
+        if number < 0.0 { Err(format!("invalid field ${number}").into()) } else { Ok(number as usize) }
     }
 
-    pub fn write_place(&mut self, place: &'a Place, value: Value) -> Done<()> {
+    pub fn write_place(&mut self, place: &'a Place, value: Value) -> EvalResult<()> {
         match place {
             Place::Variable(variable) => self.set(*variable, value)?,
             Place::Element(array, indices) => {

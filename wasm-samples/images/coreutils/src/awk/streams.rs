@@ -22,14 +22,14 @@ pub struct Reader {
     input: Box<dyn Read>,
     buffer: Vec<u8>,
     start: usize,
-    is_over: bool,
+    at_eof: bool,
     /// The process that produces the input, if any.
     process: Option<Process>,
 }
 
 impl Reader {
     fn new(input: Box<dyn Read>, process: Option<Process>) -> Self {
-        Self { input, buffer: Vec::new(), start: 0, is_over: false, process }
+        Self { input, buffer: Vec::new(), start: 0, at_eof: false, process }
     }
 
     /// Opens a file, or stdin for `-`.
@@ -52,15 +52,15 @@ impl Reader {
                 self.start += 1;
             }
         }
-        let mut looked = 0;
+        let mut scanned = 0;
         loop {
             let rest = &self.buffer[self.start..];
-            if let Some((end, next)) = self.end(rest, looked, separator) {
+            if let Some((end, next)) = self.end(rest, scanned, separator) {
                 let record = String::from_utf8_lossy(&rest[..end]).into_owned();
                 self.start += next;
                 return Ok(Some(record));
             }
-            if self.is_over {
+            if self.at_eof {
                 let rest = rest
                     .strip_suffix(b"\n")
                     .filter(|_| matches!(separator, Separator::Paragraph))
@@ -70,33 +70,33 @@ impl Reader {
                 self.start = self.buffer.len();
                 return Ok(if is_empty { None } else { Some(record) });
             }
-            looked = rest.len();
+            scanned = rest.len();
             self.fill(output)?;
         }
     }
 
     /// Returns the end of the current record and the start of the next, or `None` if more input is needed.
-    fn end(&self, rest: &[u8], looked: usize, separator: &Separator) -> Option<(usize, usize)> {
+    fn end(&self, rest: &[u8], scanned: usize, separator: &Separator) -> Option<(usize, usize)> {
         match separator {
             Separator::Byte(byte) => {
-                rest[looked..].iter().position(|one| one == byte).map(|at| (looked + at, looked + at + 1))
+                rest[scanned..].iter().position(|one| one == byte).map(|at| (scanned + at, scanned + at + 1))
             }
             Separator::Paragraph => {
                 let end = rest.windows(2).position(|two| two == b"\n\n")?;
                 let newlines = rest[end..].iter().take_while(|byte| **byte == b'\n').count();
-                (end + newlines < rest.len() || self.is_over).then_some((end, end + newlines))
+                (end + newlines < rest.len() || self.at_eof).then_some((end, end + newlines))
             }
             Separator::Pattern(pattern) => {
                 let text = String::from_utf8_lossy(rest);
                 let found = pattern.find(&text).filter(|found| !found.is_empty())?;
                 // A match at the end of the buffer may continue in the next read.
-                (found.end() < text.len() || self.is_over).then_some((found.start(), found.end()))
+                (found.end() < text.len() || self.at_eof).then_some((found.start(), found.end()))
             }
         }
     }
 
     fn has_byte(&mut self, output: &mut impl Write) -> io::Result<bool> {
-        while self.start == self.buffer.len() && !self.is_over {
+        while self.start == self.buffer.len() && !self.at_eof {
             self.fill(output)?;
         }
         Ok(self.start < self.buffer.len())
@@ -109,7 +109,7 @@ impl Reader {
         self.buffer.resize(length + CHUNK_BYTES, 0);
         let count = self.input.read(&mut self.buffer[length..])?;
         self.buffer.truncate(length + count);
-        self.is_over = count == 0;
+        self.at_eof = count == 0;
         Ok(())
     }
 
@@ -122,7 +122,7 @@ impl Reader {
 
 /// A destination for redirected `print` output.
 pub enum Writer {
-    Errors,
+    Stderr,
     File(BufWriter<File>),
     Command(BufWriter<PipeWriter>, Process),
 }
@@ -130,7 +130,7 @@ pub enum Writer {
 impl Writer {
     pub fn file(name: &str, appends: bool) -> io::Result<Self> {
         if name == "/dev/stderr" {
-            return Ok(Self::Errors);
+            return Ok(Self::Stderr);
         }
         let file = match appends {
             true => OpenOptions::new().append(true).create(true).open(name)?,
@@ -162,7 +162,7 @@ impl Writer {
 impl Write for Writer {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
         match self {
-            Self::Errors => io::stderr().write(bytes),
+            Self::Stderr => io::stderr().write(bytes),
             Self::File(file) => file.write(bytes),
             Self::Command(writer, _) => writer.write(bytes),
         }
@@ -170,7 +170,7 @@ impl Write for Writer {
 
     fn flush(&mut self) -> io::Result<()> {
         match self {
-            Self::Errors => Ok(()),
+            Self::Stderr => Ok(()),
             Self::File(file) => file.flush(),
             Self::Command(writer, _) => writer.flush(),
         }

@@ -83,9 +83,9 @@ pub enum Expr {
     Place(Place),
     Assign(Place, Box<Expr>),
     /// A compound assignment such as `+=`.
-    Change(Place, Operator, Box<Expr>),
+    CompoundAssign(Place, Operator, Box<Expr>),
     /// `++` or `--`. The flag is set for the postfix form.
-    Step(Place, f64, bool),
+    Increment(Place, f64, bool),
     Not(Box<Expr>),
     Minus(Box<Expr>),
     Plus(Box<Expr>),

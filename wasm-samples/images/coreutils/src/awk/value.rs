@@ -87,11 +87,11 @@ impl Value {
             Self::Number(number) if number.fract() == 0.0 && number.abs() < 1e16 => {
                 (*number as i64).to_string().into()
             }
-            Self::Number(number) => formatted(format, *number).into(),
+            Self::Number(number) => format_float(format, *number).into(),
         }
     }
 
-    pub fn holds(&self) -> bool {
+    pub fn is_true(&self) -> bool {
         match self {
             Self::None => false,
             Self::Number(number) | Self::Numeric(_, number) => *number != 0.0,
@@ -143,7 +143,7 @@ impl Array {
 }
 
 /// Formats a float with a single C conversion such as `%.6g`.
-pub fn formatted(format: &str, number: f64) -> String {
+pub fn format_float(format: &str, number: f64) -> String {
     if !is_conversion(format, "eEfFgGaA") {
         return number.to_string();
     }
@@ -152,7 +152,7 @@ pub fn formatted(format: &str, number: f64) -> String {
 }
 
 /// Formats an integer with `%d`, `%i`, `%o`, `%x`, `%X` or `%u`.
-pub fn formatted_whole(format: &str, number: i64) -> String {
+pub fn format_integer(format: &str, number: i64) -> String {
     let Some((flags, letter)) =
         format.split_at_checked(format.len() - 1).filter(|_| is_conversion(format, "dioxXu"))
     else {

@@ -2,11 +2,11 @@
 //! context.
 
 use super::{dotted, lookup};
-use crate::Outcome;
+use crate::CommandResult;
 use crate::io::Io;
 
 /// `ip [-4] addr|link|route [show [[dev] DEVICE]]`. Keywords can be abbreviated.
-pub fn ip(args: &[String], io: &mut Io) -> Outcome {
+pub fn ip(args: &[String], io: &mut Io) -> CommandResult {
     let words: Vec<&str> =
         args.iter().map(String::as_str).filter(|word| !["-4", "dev"].contains(word)).collect();
     if let Some(option) = words.iter().find(|word| word.starts_with('-')) {
@@ -20,13 +20,13 @@ pub fn ip(args: &[String], io: &mut Io) -> Outcome {
     match words.get(1).map(|word| complete(word, &verbs).ok_or(word)) {
         None | Some(Ok("show" | "list")) => {}
         Some(Ok(_)) => {
-            return Err("Operation not permitted: a pod's network is its node's to change".to_owned());
+            return Err("Operation not permitted: the pod network is read-only".to_owned());
         }
         Some(Err(word)) => return Err(format!("{word}: unknown command")),
     }
     let own = dotted(lookup(&std::env::var("HOSTNAME").unwrap_or_default())?[0]);
     if object == "route" {
-        return io.say(&format!("default dev eth0 scope link src {own}")).map(|()| 0);
+        return io.println(&format!("default dev eth0 scope link src {own}")).map(|()| 0);
     }
     let devices = [
         (1, "lo", "LOOPBACK,UP", "127.0.0.1/8 scope host".to_owned()),
@@ -38,9 +38,9 @@ pub fn ip(args: &[String], io: &mut Io) -> Outcome {
         return Err(format!("can't find device '{}'", words[2]));
     }
     for (number, name, flags, address) in shown {
-        io.say(&format!("{number}: {name}: <{flags}>"))?;
+        io.println(&format!("{number}: {name}: <{flags}>"))?;
         if object == "address" {
-            io.say(&format!("    inet {address} {name}"))?;
+            io.println(&format!("    inet {address} {name}"))?;
         }
     }
     Ok(0)

@@ -62,32 +62,33 @@ fn at(address: Address, port: u16) -> IpSocketAddress {
 }
 
 /// Waits for a pollable, with an optional timeout in seconds.
-fn wait(for_what: &Pollable, limit_s: Option<u64>) -> Result<(), String> {
-    wait_for_any(&[for_what], limit_s).map(drop)
+fn wait(pollable: &Pollable, timeout_s: Option<u64>) -> Result<(), String> {
+    wait_for_any(&[pollable], timeout_s).map(drop)
 }
 
 /// Waits for any of several pollables and returns the indices of the ready ones.
-fn wait_for_any(all: &[&Pollable], limit_s: Option<u64>) -> Result<Vec<u32>, String> {
-    let timer = limit_s.map(|limit_s| subscribe_duration(limit_s.saturating_mul(1_000_000_000)));
+fn wait_for_any(all: &[&Pollable], timeout_s: Option<u64>) -> Result<Vec<u32>, String> {
+    let timer = timeout_s.map(|timeout_s| subscribe_duration(timeout_s.saturating_mul(1_000_000_000)));
     let mut ready = poll(&all.iter().copied().chain(&timer).collect::<Vec<_>>());
     ready.retain(|index| (*index as usize) < all.len());
     if ready.is_empty() { Err("timed out".to_owned()) } else { Ok(ready) }
 }
 
-fn connect(host: &str, port: u16, limit_s: Option<u64>) -> Result<Connection, String> {
+fn connect(host: &str, port: u16, timeout_s: Option<u64>) -> Result<Connection, String> {
     let address = lookup(host)?[0];
     let failed = |code: ErrorCode| {
-        let why = match code {
+        let reason = match code {
             ErrorCode::ConnectionRefused => "Connection refused".to_owned(),
             ErrorCode::Timeout => "Connection timed out".to_owned(),
             ErrorCode::RemoteUnreachable => "No route to host".to_owned(),
             other => format!("{other:?}"),
         };
-        format!("can't connect to {host}:{port}: {why}")
+        format!("can't connect to {host}:{port}: {reason}")
     };
     let socket = create_tcp_socket(IpAddressFamily::Ipv4).map_err(failed)?;
     socket.start_connect(&instance_network(), at(address, port)).map_err(failed)?;
-    wait(&socket.subscribe(), limit_s).map_err(|why| format!("can't connect to {host}:{port}: {why}"))?;
+    wait(&socket.subscribe(), timeout_s)
+        .map_err(|reason| format!("can't connect to {host}:{port}: {reason}"))?;
     let (input, output) = socket.finish_connect().map_err(failed)?;
     Ok(Connection { input, output, socket })
 }
@@ -100,13 +101,13 @@ impl Connection {
 }
 
 /// A UDP socket. The streams must be dropped before the socket.
-struct Datagrams {
+struct DatagramSocket {
     incoming: IncomingDatagramStream,
     outgoing: OutgoingDatagramStream,
     _socket: UdpSocket,
 }
 
-impl Datagrams {
+impl DatagramSocket {
     /// Binds to `port`, or to an ephemeral port if it is 0.
     fn bind(port: u16) -> Result<Self, ErrorCode> {
         let socket = create_udp_socket(IpAddressFamily::Ipv4)?;

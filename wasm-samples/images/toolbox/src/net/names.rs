@@ -7,7 +7,7 @@ use simple_dns::{Packet, PacketFlag, RCODE, ResourceRecord, TYPE};
 
 use super::resolver::{PORT, Resolver};
 use super::{dotted, lookup, seconds};
-use crate::Outcome;
+use crate::CommandResult;
 use crate::io::Io;
 
 /// Supported record types (RFC 1035, 2782, 3596).
@@ -40,36 +40,38 @@ struct Dig {
 ///
 /// Supports `+time=SECONDS`, `+tries=NUMBER` and the flags `+tcp`, `+search`, `+short`, `+all` and
 /// [`SECTIONS`]. A `no` prefix negates a flag.
-pub fn dig(args: &[String], io: &mut Io) -> Outcome {
+pub fn dig(args: &[String], io: &mut Io) -> CommandResult {
     let dig = Dig::new(args)?;
-    let name = dig.name.as_deref().ok_or("a name is missing")?;
+    let name = dig.name.as_deref().ok_or("missing name to look up")?;
     let message = match dig.resolver.search(name, dig.kind) {
         Ok(message) => message,
-        Err(why) => return io.say(&format!(";; no servers could be reached: {why}")).map(|()| NO_REPLY),
+        Err(reason) => {
+            return io.println(&format!(";; no servers could be reached: {reason}")).map(|()| NO_REPLY);
+        }
     };
     let packet = Packet::parse(&message).map_err(|error| error.to_string())?;
     let lines = match dig.is_short {
         true => packet.answers.iter().map(|record| data(&record.rdata)).collect(),
         false => dig.report(&packet, message.len()),
     };
-    lines.iter().try_for_each(|line| io.say(line)).map(|()| 0)
+    lines.iter().try_for_each(|line| io.println(line)).map(|()| 0)
 }
 
 impl Dig {
     fn new(args: &[String]) -> Result<Self, String> {
-        let resolver = Resolver { searches: false, ..Resolver::of_container() };
+        let resolver = Resolver { searches: false, ..Resolver::from_resolv_conf() };
         let mut dig =
             Self { resolver, name: None, kind: TYPE::A, is_short: false, sections: SECTIONS.to_vec() };
         let mut args = args.iter();
         while let Some(arg) = args.next() {
-            let mut value = || args.next().ok_or_else(|| format!("{arg} needs a value"));
+            let mut value = || args.next().ok_or_else(|| format!("{arg} requires a value"));
             match (arg.split_at_checked(1).unwrap_or_default(), record_type(arg)) {
                 (("@", server), _) => dig.resolver.server = server.to_owned(),
                 (("+", option), _) => dig.set(option)?,
                 (("-", "p"), _) => dig.resolver.port = value()?.parse().map_err(|_| "invalid port")?,
                 (("-", "t"), _) => dig.kind = record_type(value()?)?,
                 (("-", "x"), _) => {
-                    let address = value()?.parse().map_err(|_| "-x needs an address")?;
+                    let address = value()?.parse().map_err(|_| "-x requires an address")?;
                     (dig.name, dig.kind) = (Some(reverse_name(address)), TYPE::PTR);
                 }
                 (("-", _), _) => return Err(format!("invalid option {arg}")),
@@ -77,7 +79,7 @@ impl Dig {
                 _ if arg.eq_ignore_ascii_case("IN") => {}
                 _ if dig.name.is_some() => {
                     let name = dig.name.unwrap_or_default();
-                    return Err(format!("neither {name} nor {arg} is a type of records that is known here"));
+                    return Err(format!("neither {name} nor {arg} is a supported record type"));
                 }
                 _ => dig.name = Some(arg.clone()),
             }
@@ -93,7 +95,7 @@ impl Dig {
             (("search", ""), _) => self.resolver.searches = is_on,
             (("short", ""), _) => self.is_short = is_on,
             (("all", ""), _) => self.sections = SECTIONS.into_iter().filter(|_| is_on).collect(),
-            (("time" | "timeout", limit), _) => self.resolver.limit_s = seconds(limit)?.max(1),
+            (("time" | "timeout", limit), _) => self.resolver.timeout_s = seconds(limit)?.max(1),
             (("tries", count), _) => self.resolver.tries = seconds(count)?.max(1),
             (_, Some(section)) if is_on => self.sections.push(section),
             (_, Some(section)) => self.sections.retain(|shown| shown != section),
@@ -110,8 +112,7 @@ impl Dig {
         let questions = packet.questions.iter();
         let questions =
             questions.map(|question| format!(";{}.\t\tIN\t{}", question.qname, type_name(self.kind)));
-        let records =
-            |records: &[ResourceRecord<'_>]| records.iter().map(master_file_line).collect::<Vec<_>>();
+        let records = |records: &[ResourceRecord<'_>]| records.iter().map(zone_file_line).collect::<Vec<_>>();
         for (section, rows) in [
             ("question", questions.collect()),
             ("answer", records(&packet.answers)),
@@ -154,13 +155,13 @@ fn header(packet: &Packet<'_>) -> Vec<String> {
 }
 
 /// `nslookup [-type=TYPE] NAME|ADDRESS [SERVER]`
-pub fn nslookup(args: &[String], io: &mut Io) -> Outcome {
+pub fn nslookup(args: &[String], io: &mut Io) -> CommandResult {
     let (options, words): (Vec<_>, Vec<_>) = args.iter().partition(|arg| arg.starts_with('-'));
-    let (mut resolver, mut kind) = (Resolver::of_container(), TYPE::A);
+    let (mut resolver, mut kind) = (Resolver::from_resolv_conf(), TYPE::A);
     for option in options {
         match option.split_once('=') {
             Some(("-type" | "-query" | "-querytype" | "-q", name)) => kind = record_type(name)?,
-            Some(("-timeout", limit)) => resolver.limit_s = seconds(limit)?.max(1),
+            Some(("-timeout", limit)) => resolver.timeout_s = seconds(limit)?.max(1),
             _ => return Err(format!("invalid option {option}")),
         }
     }
@@ -170,18 +171,19 @@ pub fn nslookup(args: &[String], io: &mut Io) -> Outcome {
         _ => return Err("usage: nslookup [-type=TYPE] NAME [SERVER]".to_owned()),
     };
     resolver.server = server.cloned().unwrap_or(resolver.server);
-    let (asked, kind) =
+    let (query_name, kind) =
         name.parse().map_or((name.clone(), kind), |address| (reverse_name(address), TYPE::PTR));
-    let message =
-        resolver.search(&asked, kind).map_err(|why| format!("no servers could be reached: {why}"))?;
+    let message = resolver
+        .search(&query_name, kind)
+        .map_err(|reason| format!("no servers could be reached: {reason}"))?;
     let packet = Packet::parse(&message).map_err(|error| error.to_string())?;
-    io.say(&format!("Server:\t\t{0}\nAddress:\t{0}:{PORT}\n", resolver.server))?;
+    io.println(&format!("Server:\t\t{0}\nAddress:\t{0}:{PORT}\n", resolver.server))?;
     if packet.answers.is_empty() {
-        let why = if packet.rcode() == RCODE::NoError { "No answer" } else { status(packet.rcode()) };
-        return io.say(&format!("** server can't find {name}: {why}")).map(|()| 1);
+        let reason = if packet.rcode() == RCODE::NoError { "No answer" } else { status(packet.rcode()) };
+        return io.println(&format!("** server can't find {name}: {reason}")).map(|()| 1);
     }
     for ResourceRecord { name, rdata, .. } in &packet.answers {
-        io.say(&match rdata {
+        io.println(&match rdata {
             RData::A(_) | RData::AAAA(_) => format!("Name:\t{name}\nAddress: {}", data(rdata)),
             RData::CNAME(_) => format!("{name}\tcanonical name = {}", data(rdata)),
             RData::PTR(_) => format!("{name}\tname = {}", data(rdata)),
@@ -193,7 +195,7 @@ pub fn nslookup(args: &[String], io: &mut Io) -> Outcome {
 }
 
 /// `getent hosts|ahosts|ahostsv4 NAME…`, `getent passwd|group [NAME…]`
-pub fn getent(args: &[String], io: &mut Io) -> Outcome {
+pub fn getent(args: &[String], io: &mut Io) -> CommandResult {
     let [kind, keys @ ..] = args else { return Err("usage: getent hosts|passwd|group [NAME…]".to_owned()) };
     let mut code = 0;
     match kind.as_str() {
@@ -203,7 +205,7 @@ pub fn getent(args: &[String], io: &mut Io) -> Outcome {
                     Ok(found) => {
                         found
                             .into_iter()
-                            .try_for_each(|one| io.say(&format!("{:<15} {name}", dotted(one))))?;
+                            .try_for_each(|one| io.println(&format!("{:<15} {name}", dotted(one))))?;
                     }
                     Err(_) => code = 2,
                 }
@@ -211,14 +213,14 @@ pub fn getent(args: &[String], io: &mut Io) -> Outcome {
         }
         "passwd" | "group" => {
             let text = std::fs::read_to_string(format!("/etc/{kind}")).unwrap_or_default();
-            let is_wanted = |line: &&str| {
+            let is_selected = |line: &&str| {
                 let mut fields = line.split(':');
                 let names = [fields.next(), fields.nth(1)];
                 keys.is_empty() || keys.iter().any(|key| names.contains(&Some(key)))
             };
-            let lines: Vec<&str> = text.lines().filter(is_wanted).collect();
+            let lines: Vec<&str> = text.lines().filter(is_selected).collect();
             code = if lines.is_empty() { 2 } else { 0 };
-            lines.into_iter().try_for_each(|line| io.say(line))?;
+            lines.into_iter().try_for_each(|line| io.println(line))?;
         }
         other => return Err(format!("{other}: unknown database")),
     }
@@ -227,7 +229,7 @@ pub fn getent(args: &[String], io: &mut Io) -> Outcome {
 
 fn record_type(name: &str) -> Result<TYPE, String> {
     let found = TYPES.iter().find(|(known, _)| known.eq_ignore_ascii_case(name));
-    found.map(|(_, kind)| *kind).ok_or_else(|| format!("{name}: no type of records that is known here"))
+    found.map(|(_, kind)| *kind).ok_or_else(|| format!("unsupported record type '{name}'"))
 }
 
 fn type_name(kind: TYPE) -> String {
@@ -259,7 +261,7 @@ fn reverse_name(address: IpAddr) -> String {
 }
 
 /// Formats a record in zone file syntax (RFC 1035, section 5.1).
-fn master_file_line(record: &ResourceRecord<'_>) -> String {
+fn zone_file_line(record: &ResourceRecord<'_>) -> String {
     let ResourceRecord { name, ttl, rdata, .. } = record;
     format!("{name}. {ttl}\tIN\t{}\t{}", type_name(rdata.type_code()), data(rdata))
 }

@@ -7,8 +7,8 @@ use wasip2::sockets::network::{ErrorCode, IpAddressFamily, IpSocketAddress};
 use wasip2::sockets::tcp::ShutdownType;
 use wasip2::sockets::tcp_create_socket::create_tcp_socket;
 
-use super::{CHUNK_BYTES, Connection, Datagrams, at, connect, lookup, seconds, wait, wait_for_any};
-use crate::Outcome;
+use super::{CHUNK_BYTES, Connection, DatagramSocket, at, connect, lookup, seconds, wait, wait_for_any};
+use crate::CommandResult;
 use crate::io::{Input, Io};
 
 /// Maximum size of a datagram sent by `nc -u`.
@@ -19,7 +19,7 @@ const DATAGRAM_BYTES: usize = 1400;
 struct Options<'a> {
     /// Options without a value.
     letters: String,
-    limit_s: Option<u64>,
+    timeout_s: Option<u64>,
     /// Host and port.
     words: Vec<&'a str>,
 }
@@ -40,8 +40,8 @@ impl<'a> Options<'a> {
             options.letters.push_str(letters);
             let Some((letter, joined)) = valued.split_at_checked(1) else { continue };
             let value = Some(joined).filter(|value| !value.is_empty()).or_else(|| args.next());
-            match (letter, value.ok_or(format!("-{letter} needs a number"))?) {
-                ("w", limit) => options.limit_s = Some(seconds(limit)?),
+            match (letter, value.ok_or(format!("-{letter} requires a number"))?) {
+                ("w", limit) => options.timeout_s = Some(seconds(limit)?),
                 (_, port) => options.words.push(port),
             }
         }
@@ -54,7 +54,7 @@ impl<'a> Options<'a> {
 }
 
 /// `nc [-t] [-u] [-v] [-z] [-w SECONDS] HOST PORT`, `nc -l [-u] [-p] PORT`
-pub fn nc(args: &[String], io: &mut Io) -> Outcome {
+pub fn nc(args: &[String], io: &mut Io) -> CommandResult {
     let options = Options::new(args)?;
     let port = |text: &str| text.parse().map_err(|_| format!("bad port '{text}'"));
     let (host, number) = match (options.has('l'), options.words.as_slice()) {
@@ -63,28 +63,28 @@ pub fn nc(args: &[String], io: &mut Io) -> Outcome {
         _ => return Err("usage: nc HOST PORT, or nc -l PORT".to_owned()),
     };
     if options.has('u') && options.has('z') {
-        return Err("-z does not go with -u: nobody tells that a port for datagrams is closed".to_owned());
+        return Err("-z cannot be used with -u: closed UDP ports cannot be detected".to_owned());
     }
     if options.has('u') {
-        return exchange(host, number, options.limit_s, io).map(|()| 0);
+        return exchange(host, number, options.timeout_s, io).map(|()| 0);
     }
     let connection = match host {
         None => accept(number)?,
-        Some(host) => connect(host, number, options.limit_s)?,
+        Some(host) => connect(host, number, options.timeout_s)?,
     };
     if options.has('v') {
-        io.complain(&format!("{} open", options.words.join(":")));
+        io.eprintln(&format!("{} open", options.words.join(":")));
     }
     if !options.has('z') {
-        join(&connection, options.limit_s.filter(|_| host.is_some()), options.has('t'), io)?;
+        join(&connection, options.timeout_s.filter(|_| host.is_some()), options.has('t'), io)?;
     }
     Ok(0)
 }
 
 /// Sends the input as datagrams and prints received ones. `limit_s` is an optional idle timeout.
-fn exchange(host: Option<&str>, port: u16, limit_s: Option<u64>, io: &mut Io) -> Result<(), String> {
+fn exchange(host: Option<&str>, port: u16, timeout_s: Option<u64>, io: &mut Io) -> Result<(), String> {
     let failed = |code: ErrorCode| format!("port {port}: {code:?}");
-    let socket = Datagrams::bind(if host.is_none() { port } else { 0 }).map_err(failed)?;
+    let socket = DatagramSocket::bind(if host.is_none() { port } else { 0 }).map_err(failed)?;
     let mut remote = host.map(|host| Ok::<_, String>(at(lookup(host)?[0], port))).transpose()?;
     let send = |remote: IpSocketAddress, data: &[u8]| {
         data.chunks(DATAGRAM_BYTES).try_for_each(|piece| socket.send(remote, piece)).map_err(failed)
@@ -96,7 +96,7 @@ fn exchange(host: Option<&str>, port: u16, limit_s: Option<u64>, io: &mut Io) ->
             line.clear();
         }
     }
-    while wait(&socket.incoming.subscribe(), limit_s).is_ok() {
+    while wait(&socket.incoming.subscribe(), timeout_s).is_ok() {
         for datagram in socket.incoming.receive(16).map_err(failed)? {
             io.output.write_all(&datagram.data).map_err(|error| error.to_string())?;
             io.flush();
@@ -133,7 +133,7 @@ fn accept(port: u16) -> Result<Connection, String> {
 }
 
 /// Relays data in both directions until the peer closes the connection or it is idle for `limit_s` seconds.
-fn join(connection: &Connection, limit_s: Option<u64>, is_telnet: bool, io: &mut Io) -> Result<(), String> {
+fn join(connection: &Connection, timeout_s: Option<u64>, is_telnet: bool, io: &mut Io) -> Result<(), String> {
     // If the shutdown fails, the peer still sees EOF when the connection closes.
     let half_close = || {
         let _ = connection.socket.shutdown(ShutdownType::Send);
@@ -148,21 +148,21 @@ fn join(connection: &Connection, limit_s: Option<u64>, is_telnet: bool, io: &mut
             None
         }
     };
-    let mut typed = standard.as_ref().map(|input| (input, input.subscribe()));
-    let comes = connection.input.subscribe();
+    let mut stdin_source = standard.as_ref().map(|input| (input, input.subscribe()));
+    let readable = connection.input.subscribe();
     loop {
-        let Ok(ready) = (match &typed {
-            Some((_, typing)) => wait_for_any(&[&comes, typing], limit_s),
-            None => wait_for_any(&[&comes], limit_s),
+        let Ok(ready) = (match &stdin_source {
+            Some((_, stdin_ready)) => wait_for_any(&[&readable, stdin_ready], timeout_s),
+            None => wait_for_any(&[&readable], timeout_s),
         }) else {
             return Ok(());
         };
         if ready.contains(&0) {
             let Ok(bytes) = connection.input.read(CHUNK_BYTES) else {
                 // The peer may have only half-closed. Send the remaining input, unless stdin is a terminal.
-                let rest = typed.filter(|_| !std::io::stdin().is_terminal());
-                while let Some((input, typing)) = &rest
-                    && wait(typing, limit_s).is_ok()
+                let rest = stdin_source.filter(|_| !std::io::stdin().is_terminal());
+                while let Some((input, stdin_ready)) = &rest
+                    && wait(stdin_ready, timeout_s).is_ok()
                     && input.read(CHUNK_BYTES).is_ok_and(|bytes| connection.send(&bytes).is_ok())
                 {
                 }
@@ -176,13 +176,13 @@ fn join(connection: &Connection, limit_s: Option<u64>, is_telnet: bool, io: &mut
             io.flush();
         }
         if ready.contains(&1)
-            && let Some((input, _)) = &typed
+            && let Some((input, _)) = &stdin_source
         {
             match input.read(CHUNK_BYTES) {
                 Ok(bytes) => connection.send(&bytes)?,
                 Err(_) => {
                     half_close();
-                    typed = None;
+                    stdin_source = None;
                 }
             }
         }

@@ -4,7 +4,7 @@ use simple_dns::{CLASS, Name, Packet, PacketFlag, Question, RCODE, TYPE};
 use wasip2::random::random::get_random_u64;
 use wasip2::sockets::network::ErrorCode;
 
-use super::{CHUNK_BYTES, Datagrams, at, connect, lookup, wait};
+use super::{CHUNK_BYTES, DatagramSocket, at, connect, lookup, wait};
 
 /// The default DNS port.
 pub const PORT: u16 = 53;
@@ -21,13 +21,13 @@ pub struct Resolver {
     /// Names with at least this many dots are tried as absolute names first.
     pub ndots: usize,
     /// Timeout per attempt, in seconds.
-    pub limit_s: u64,
+    pub timeout_s: u64,
     pub tries: u64,
 }
 
 impl Resolver {
     /// Reads the configuration from `/etc/resolv.conf`.
-    pub fn of_container() -> Self {
+    pub fn from_resolv_conf() -> Self {
         let text = std::fs::read_to_string("/etc/resolv.conf").unwrap_or_default();
         let words = |key: &str| {
             let lines = text.lines().map(str::split_whitespace);
@@ -43,7 +43,7 @@ impl Resolver {
             searches: true,
             domains: words("search"),
             ndots: ndots.unwrap_or(1),
-            limit_s: 5,
+            timeout_s: 5,
             tries: 3,
         }
     }
@@ -52,7 +52,7 @@ impl Resolver {
     pub fn search(&self, name: &str, kind: TYPE) -> Result<Vec<u8>, String> {
         let mut message = Vec::new();
         for candidate in self.candidates(name) {
-            message = self.ask(&candidate, kind)?;
+            message = self.query(&candidate, kind)?;
             if Packet::parse(&message).is_ok_and(|packet| packet.rcode() == RCODE::NoError) {
                 break;
             }
@@ -70,8 +70,8 @@ impl Resolver {
         names
     }
 
-    fn ask(&self, name: &str, kind: TYPE) -> Result<Vec<u8>, String> {
-        let invalid = |error| format!("'{name}' is no name: {error}");
+    fn query(&self, name: &str, kind: TYPE) -> Result<Vec<u8>, String> {
+        let invalid = |error| format!("invalid domain name '{name}': {error}");
         let mut query = Packet::new_query(get_random_u64() as u16);
         query.set_flags(PacketFlag::RECURSION_DESIRED);
         query.questions.push(Question::new(
@@ -82,20 +82,21 @@ impl Resolver {
         ));
         let query = query.build_bytes_vec().map_err(invalid)?;
         if !self.is_tcp {
-            let message = self.ask_by_udp(&query)?;
+            let message = self.query_udp(&query)?;
             if !Packet::parse(&message).is_ok_and(|packet| packet.has_flags(PacketFlag::TRUNCATION)) {
                 return Ok(message);
             }
         }
-        self.ask_by_tcp(&query)
+        self.query_tcp(&query)
     }
 
-    fn ask_by_udp(&self, query: &[u8]) -> Result<Vec<u8>, String> {
+    fn query_udp(&self, query: &[u8]) -> Result<Vec<u8>, String> {
         let failed = |code: ErrorCode| format!("{}: {}", self.server, code.name().replace('-', " "));
-        let (socket, server) = (Datagrams::bind(0).map_err(failed)?, at(lookup(&self.server)?[0], self.port));
+        let (socket, server) =
+            (DatagramSocket::bind(0).map_err(failed)?, at(lookup(&self.server)?[0], self.port));
         for _ in 0..self.tries {
             socket.send(server, query).map_err(failed)?;
-            while wait(&socket.incoming.subscribe(), Some(self.limit_s)).is_ok() {
+            while wait(&socket.incoming.subscribe(), Some(self.timeout_s)).is_ok() {
                 let datagram = socket.incoming.receive(1).map_err(failed)?.pop();
                 // Accept only a response whose ID matches the query.
                 if let Some(datagram) = datagram.filter(|datagram| datagram.data.starts_with(&query[..2])) {
@@ -107,8 +108,8 @@ impl Resolver {
     }
 
     /// Queries over TCP, where each message has a length prefix (RFC 1035, section 4.2.2).
-    fn ask_by_tcp(&self, query: &[u8]) -> Result<Vec<u8>, String> {
-        let connection = connect(&self.server, self.port, Some(self.limit_s))?;
+    fn query_tcp(&self, query: &[u8]) -> Result<Vec<u8>, String> {
+        let connection = connect(&self.server, self.port, Some(self.timeout_s))?;
         connection.send(&[&(query.len() as u16).to_be_bytes(), query].concat())?;
         let mut bytes = Vec::new();
         loop {
@@ -117,7 +118,7 @@ impl Resolver {
             {
                 return Ok(message.to_vec());
             }
-            wait(&connection.input.subscribe(), Some(self.limit_s))?;
+            wait(&connection.input.subscribe(), Some(self.timeout_s))?;
             bytes.extend(connection.input.read(CHUNK_BYTES).map_err(|_| "the server closed the connection")?);
         }
     }

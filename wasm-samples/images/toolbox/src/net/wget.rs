@@ -11,13 +11,13 @@ use wasip2::io::streams::StreamError;
 
 use super::{CHUNK_BYTES, WRITE_BYTES, seconds};
 use crate::io::{Io, Output};
-use crate::paths::full;
-use crate::{Outcome, process};
+use crate::paths::absolute;
+use crate::{CommandResult, process};
 
 /// Maximum number of redirects to follow.
 const REDIRECTS_MAX: usize = 10;
 /// The environment variable that holds the path of the trusted CA bundle.
-const AUTHORITIES: &str = "SSL_CERT_FILE";
+const CA_FILE_VAR: &str = "SSL_CERT_FILE";
 
 /// Parsed `wget` options.
 #[derive(Default)]
@@ -25,12 +25,12 @@ struct Options {
     url: String,
     quiet: bool,
     spider: bool,
-    shows_head: bool,
+    show_headers: bool,
     file: Option<String>,
     headers: Vec<(String, String)>,
     body: Option<Vec<u8>>,
-    limit_s: Option<u64>,
-    authorities: Option<String>,
+    timeout_s: Option<u64>,
+    ca_file: Option<String>,
 }
 
 impl Options {
@@ -43,7 +43,7 @@ impl Options {
                 None => (arg.as_str(), None),
             };
             let mut value =
-                || joined.clone().or_else(|| args.next().cloned()).ok_or(format!("{name} needs a value"));
+                || joined.clone().or_else(|| args.next().cloned()).ok_or(format!("{name} requires a value"));
             match name {
                 "-q" | "--quiet" | "-nv" => options.quiet = true,
                 "-O" | "--output-document" => options.file = Some(value()?),
@@ -51,33 +51,34 @@ impl Options {
                     (options.quiet, options.file) = (options.quiet || name == "-qO-", Some("-".to_owned()))
                 }
                 "-qO" => (options.quiet, options.file) = (true, Some(value()?)),
-                "-T" | "--timeout" => options.limit_s = Some(seconds(&value()?)?),
-                "-S" | "--server-response" => options.shows_head = true,
+                "-T" | "--timeout" => options.timeout_s = Some(seconds(&value()?)?),
+                "-S" | "--server-response" => options.show_headers = true,
                 "--spider" => options.spider = true,
                 "-U" | "--user-agent" => options.headers.push(("User-Agent".to_owned(), value()?)),
                 "--header" => {
                     let text = value()?;
-                    let (name, value) =
-                        text.split_once(':').ok_or(format!("{text}: a header needs a colon"))?;
+                    let (name, value) = text
+                        .split_once(':')
+                        .ok_or(format!("invalid header '{text}': expected NAME: VALUE"))?;
                     options.headers.push((name.to_owned(), value.trim().to_owned()));
                 }
                 "--post-data" => options.body = Some(value()?.into_bytes()),
                 "--post-file" => {
                     let path = value()?;
-                    options.body = Some(std::fs::read(full(&path)).map_err(crate::files::failed(&path))?);
+                    options.body = Some(std::fs::read(absolute(&path)).map_err(crate::files::failed(&path))?);
                 }
-                "--ca-certificate" => options.authorities = Some(full(&value()?)),
+                "--ca-certificate" => options.ca_file = Some(absolute(&value()?)),
                 "--no-check-certificate" => {
                     return Err(format!(
-                        "{name}: certificates are always checked; --ca-certificate names an authority"
+                        "{name}: certificates are always checked; use --ca-certificate to trust a custom CA"
                     ));
                 }
-                _ if name.starts_with("-T") => options.limit_s = Some(seconds(&name[2..])?),
+                _ if name.starts_with("-T") => options.timeout_s = Some(seconds(&name[2..])?),
                 _ if name.starts_with('-') => return Err(format!("invalid option {name}")),
                 _ => options.url.clone_from(arg),
             }
         }
-        if options.url.is_empty() { Err("a URL is missing".to_owned()) } else { Ok(options) }
+        if options.url.is_empty() { Err("missing URL".to_owned()) } else { Ok(options) }
     }
 }
 
@@ -87,16 +88,16 @@ fn fetch(options: &Options, url: &str) -> Result<IncomingResponse, String> {
     let scheme = match scheme {
         "http" => Scheme::Http,
         "https" => Scheme::Https,
-        other => return Err(format!("{other} is not available, only http and https")),
+        other => return Err(format!("unsupported URL scheme '{other}': expected http or https")),
     };
     let (authority, path) = rest.find('/').map_or((rest, "/"), |at| rest.split_at(at));
     let headers = Fields::new();
-    let own = [("User-Agent".to_owned(), "Wget".to_owned())];
+    let defaults = [("User-Agent".to_owned(), "Wget".to_owned())];
     let has = |name: &str| options.headers.iter().any(|(given, _)| given.eq_ignore_ascii_case(name));
     let form = ("Content-Type".to_owned(), "application/x-www-form-urlencoded".to_owned());
     let form = options.body.iter().map(|_| form.clone()).filter(|(name, _)| !has(name));
     for (name, value) in
-        own.iter().filter(|(name, _)| !has(name)).cloned().chain(form).chain(options.headers.clone())
+        defaults.iter().filter(|(name, _)| !has(name)).cloned().chain(form).chain(options.headers.clone())
     {
         // `wasi:http` derives the `Host` header from the URL.
         if !name.eq_ignore_ascii_case("host") {
@@ -114,8 +115,8 @@ fn fetch(options: &Options, url: &str) -> Result<IncomingResponse, String> {
     request.set_scheme(Some(&scheme)).map_err(invalid)?;
     request.set_authority(Some(authority)).map_err(invalid)?;
     request.set_path_with_query(Some(path)).map_err(invalid)?;
-    let limits = options.limit_s.map(|limit_s| {
-        let (options, limit) = (RequestOptions::new(), Some(limit_s.saturating_mul(1_000_000_000)));
+    let limits = options.timeout_s.map(|timeout_s| {
+        let (options, limit) = (RequestOptions::new(), Some(timeout_s.saturating_mul(1_000_000_000)));
         let _ = options.set_connect_timeout(limit);
         let _ = options.set_first_byte_timeout(limit);
         let _ = options.set_between_bytes_timeout(limit);
@@ -129,10 +130,10 @@ fn fetch(options: &Options, url: &str) -> Result<IncomingResponse, String> {
         HttpError::ConnectionTimeout | HttpError::ConnectionReadTimeout => "download timed out".to_owned(),
         other => format!("{authority}: {other}"),
     };
-    let body = request.body().map_err(|()| "the request has no body")?;
+    let body = request.body().map_err(|()| "failed to open the request body")?;
     let pending = outgoing_handler::handle(request, limits).map_err(failed)?;
     if let Some(bytes) = &options.body {
-        let stream = body.write().map_err(|()| "the request has no body")?;
+        let stream = body.write().map_err(|()| "failed to open the request body")?;
         let mut pieces = bytes.chunks(WRITE_BYTES);
         pieces
             .try_for_each(|piece| stream.blocking_write_and_flush(piece))
@@ -140,38 +141,40 @@ fn fetch(options: &Options, url: &str) -> Result<IncomingResponse, String> {
     }
     OutgoingBody::finish(body, None).map_err(failed)?;
     pending.subscribe().block();
-    pending.get().and_then(Result::ok).ok_or("the server gave no answer")?.map_err(failed)
+    pending.get().and_then(Result::ok).ok_or("no response from server")?.map_err(failed)
 }
 
 /// `wget [-q] [-S] [-T SECONDS] [-O FILE] [--header TEXT] [--post-data TEXT] [--post-file FILE] [--spider]
 /// [--ca-certificate FILE] URL`
-pub fn wget(args: &[String], io: &mut Io) -> Outcome {
+pub fn wget(args: &[String], io: &mut Io) -> CommandResult {
     let options = Options::new(args)?;
     if let Some(file) =
-        options.authorities.as_ref().filter(|file| std::env::var(AUTHORITIES).as_ref() != Ok(*file))
+        options.ca_file.as_ref().filter(|file| std::env::var(CA_FILE_VAR).as_ref() != Ok(*file))
     {
         // The host reads the CA bundle path from the process environment, so run again with it set.
         let mut environment: Vec<(String, String)> = std::env::vars().collect();
-        environment.push((AUTHORITIES.to_owned(), file.clone()));
+        environment.push((CA_FILE_VAR.to_owned(), file.clone()));
         let command: Vec<String> = std::iter::once("wget".to_owned()).chain(args.iter().cloned()).collect();
-        return Ok(process::run(&command, environment, &full("."), io));
+        return Ok(process::run(&command, environment, &absolute("."), io));
     }
     let mut url = options.url.clone();
     for _ in 0..=REDIRECTS_MAX {
         if !options.quiet {
-            io.complain(&format!("Connecting to {url}"));
+            io.eprintln(&format!("Connecting to {url}"));
         }
         let response = fetch(&options, &url)?;
         let (status, headers) = (response.status(), response.headers().entries());
-        if options.shows_head {
-            io.complain(&format!("  HTTP/1.1 {status}"));
+        if options.show_headers {
+            io.eprintln(&format!("  HTTP/1.1 {status}"));
             for (name, value) in &headers {
-                io.complain(&format!("  {name}: {}", String::from_utf8_lossy(value)));
+                io.eprintln(&format!("  {name}: {}", String::from_utf8_lossy(value)));
             }
         }
         let location = headers.iter().find(|(name, _)| name.eq_ignore_ascii_case("location"));
         match (status, location) {
-            (300..=399, Some((_, location))) => url = joined(&url, &String::from_utf8_lossy(location)),
+            (300..=399, Some((_, location))) => {
+                url = resolve_redirect(&url, &String::from_utf8_lossy(location))
+            }
             (200..=299, _) if options.spider => return Ok(0),
             (200..=299, _) => return save(&options, &url, &response, io),
             _ => return Err(format!("server returned error: HTTP/1.1 {status}")),
@@ -181,7 +184,7 @@ pub fn wget(args: &[String], io: &mut Io) -> Outcome {
 }
 
 /// Resolves a redirect location against the current URL.
-fn joined(url: &str, location: &str) -> String {
+fn resolve_redirect(url: &str, location: &str) -> String {
     if location.contains("://") {
         return location.to_owned();
     }
@@ -196,7 +199,7 @@ fn joined(url: &str, location: &str) -> String {
     }
 }
 
-fn save(options: &Options, url: &str, response: &IncomingResponse, io: &mut Io) -> Outcome {
+fn save(options: &Options, url: &str, response: &IncomingResponse, io: &mut Io) -> CommandResult {
     let path =
         url.split_once("://").map_or(url, |(_, rest)| rest).split(['?', '#']).next().unwrap_or_default();
     let name =
@@ -205,19 +208,19 @@ fn save(options: &Options, url: &str, response: &IncomingResponse, io: &mut Io) 
     let mut out = match name.as_str() {
         "-" => io.output.clone(),
         _ => {
-            let path = full(&name);
+            let path = absolute(&name);
             let file = std::fs::File::create(&path).map_err(crate::files::failed(&name))?;
             Output::File { file: file.into(), path: path.into() }
         }
     };
-    let body = response.consume().map_err(|()| "the answer has no body")?;
-    let stream = body.stream().map_err(|()| "the answer has no body")?;
+    let body = response.consume().map_err(|()| "failed to open the response body")?;
+    let stream = body.stream().map_err(|()| "failed to open the response body")?;
     loop {
         match stream.blocking_read(CHUNK_BYTES) {
             Ok(bytes) => out.write_all(&bytes).map_err(|error| error.to_string())?,
             Err(StreamError::Closed) => return Ok(0),
             Err(StreamError::LastOperationFailed(error)) => {
-                return Err(format!("the answer broke off: {}", error.to_debug_string()));
+                return Err(format!("failed to read the response body: {}", error.to_debug_string()));
             }
         }
     }

@@ -16,18 +16,19 @@ impl Shell {
     /// Expands and evaluates an arithmetic expression.
     pub(super) fn calculate(&mut self, source: &str, io: &mut Io) -> Result<i64, String> {
         let text = self.text(source, io)?;
-        self.calculated(&text, 0)
+        self.evaluate_text(&text, 0)
     }
 
-    fn calculated(&mut self, text: &str, depth: usize) -> Result<i64, String> {
-        let expression = arithmetic::parse(text).map_err(|_| format!("cannot calculate '{text}'"))?;
+    fn evaluate_text(&mut self, text: &str, depth: usize) -> Result<i64, String> {
+        let expression =
+            arithmetic::parse(text).map_err(|_| format!("invalid arithmetic expression '{text}'"))?;
         self.evaluate(&expression, depth)
     }
 
     fn name(target: &ArithmeticTarget) -> Result<&str, String> {
         match target {
             ArithmeticTarget::Variable(name) => Ok(name),
-            ArithmeticTarget::ArrayElement(..) => Err("arrays are not available".to_owned()),
+            ArithmeticTarget::ArrayElement(..) => Err("arrays are not supported".to_owned()),
         }
     }
 
@@ -35,8 +36,8 @@ impl Shell {
         let value = self.get(Self::name(target)?).unwrap_or_default();
         match value.trim() {
             "" => Ok(0),
-            text if depth > DEPTH_MAX => Err(format!("'{text}' leads in a circle")),
-            text => text.parse().or_else(|_| self.calculated(text, depth + 1)),
+            text if depth > DEPTH_MAX => Err(format!("expression recursion limit exceeded in '{text}'")),
+            text => text.parse().or_else(|_| self.evaluate_text(text, depth + 1)),
         }
     }
 
@@ -58,26 +59,26 @@ impl Shell {
                     Unary::LogicalNot => i64::from(value == 0),
                 }
             }
-            Expr::BinaryOp(Binary::LogicalAnd, one, other) => {
-                i64::from(self.evaluate(one, depth)? != 0 && self.evaluate(other, depth)? != 0)
+            Expr::BinaryOp(Binary::LogicalAnd, left, right) => {
+                i64::from(self.evaluate(left, depth)? != 0 && self.evaluate(right, depth)? != 0)
             }
-            Expr::BinaryOp(Binary::LogicalOr, one, other) => {
-                i64::from(self.evaluate(one, depth)? != 0 || self.evaluate(other, depth)? != 0)
+            Expr::BinaryOp(Binary::LogicalOr, left, right) => {
+                i64::from(self.evaluate(left, depth)? != 0 || self.evaluate(right, depth)? != 0)
             }
-            Expr::BinaryOp(operator, one, other) => {
-                binary(operator, self.evaluate(one, depth)?, self.evaluate(other, depth)?)?
+            Expr::BinaryOp(operator, left, right) => {
+                binary(operator, self.evaluate(left, depth)?, self.evaluate(right, depth)?)?
             }
             Expr::Conditional(condition, then, otherwise) => {
-                let holds = self.evaluate(condition, depth)? != 0;
-                self.evaluate(if holds { then } else { otherwise }, depth)?
+                let is_true = self.evaluate(condition, depth)? != 0;
+                self.evaluate(if is_true { then } else { otherwise }, depth)?
             }
             Expr::Assignment(target, value) => {
                 let value = self.evaluate(value, depth)?;
                 self.assign(target, value)?
             }
-            Expr::BinaryAssignment(operator, target, other) => {
-                let (value, other) = (self.number(target, depth)?, self.evaluate(other, depth)?);
-                self.assign(target, binary(operator, value, other)?)?
+            Expr::BinaryAssignment(operator, target, right) => {
+                let (value, right) = (self.number(target, depth)?, self.evaluate(right, depth)?);
+                self.assign(target, binary(operator, value, right)?)?
             }
             Expr::UnaryAssignment(step, target) => {
                 let before = self.number(target, depth)?;
@@ -92,33 +93,33 @@ impl Shell {
     }
 }
 
-fn binary(operator: &Binary, one: i64, other: i64) -> Result<i64, String> {
+fn binary(operator: &Binary, left: i64, right: i64) -> Result<i64, String> {
     let by_zero = || "division by zero".to_owned();
     Ok(match operator {
         Binary::Power => {
-            let exponent = u32::try_from(other).map_err(|_| "an exponent is out of range")?;
-            one.wrapping_pow(exponent)
+            let exponent = u32::try_from(right).map_err(|_| "exponent is out of range")?;
+            left.wrapping_pow(exponent)
         }
-        Binary::Multiply => one.wrapping_mul(other),
-        Binary::Divide if other == 0 => return Err(by_zero()),
-        Binary::Divide => one.wrapping_div(other),
-        Binary::Modulo if other == 0 => return Err(by_zero()),
-        Binary::Modulo => one.wrapping_rem(other),
-        Binary::Comma => other,
-        Binary::Add => one.wrapping_add(other),
-        Binary::Subtract => one.wrapping_sub(other),
-        Binary::ShiftLeft => one.wrapping_shl(other as u32),
-        Binary::ShiftRight => one.wrapping_shr(other as u32),
-        Binary::LessThan => i64::from(one < other),
-        Binary::LessThanOrEqualTo => i64::from(one <= other),
-        Binary::GreaterThan => i64::from(one > other),
-        Binary::GreaterThanOrEqualTo => i64::from(one >= other),
-        Binary::Equals => i64::from(one == other),
-        Binary::NotEquals => i64::from(one != other),
-        Binary::BitwiseAnd => one & other,
-        Binary::BitwiseXor => one ^ other,
-        Binary::BitwiseOr => one | other,
-        Binary::LogicalAnd => i64::from(one != 0 && other != 0),
-        Binary::LogicalOr => i64::from(one != 0 || other != 0),
+        Binary::Multiply => left.wrapping_mul(right),
+        Binary::Divide if right == 0 => return Err(by_zero()),
+        Binary::Divide => left.wrapping_div(right),
+        Binary::Modulo if right == 0 => return Err(by_zero()),
+        Binary::Modulo => left.wrapping_rem(right),
+        Binary::Comma => right,
+        Binary::Add => left.wrapping_add(right),
+        Binary::Subtract => left.wrapping_sub(right),
+        Binary::ShiftLeft => left.wrapping_shl(right as u32),
+        Binary::ShiftRight => left.wrapping_shr(right as u32),
+        Binary::LessThan => i64::from(left < right),
+        Binary::LessThanOrEqualTo => i64::from(left <= right),
+        Binary::GreaterThan => i64::from(left > right),
+        Binary::GreaterThanOrEqualTo => i64::from(left >= right),
+        Binary::Equals => i64::from(left == right),
+        Binary::NotEquals => i64::from(left != right),
+        Binary::BitwiseAnd => left & right,
+        Binary::BitwiseXor => left ^ right,
+        Binary::BitwiseOr => left | right,
+        Binary::LogicalAnd => i64::from(left != 0 && right != 0),
+        Binary::LogicalOr => i64::from(left != 0 || right != 0),
     })
 }

@@ -2,8 +2,8 @@
 
 use std::rc::Rc;
 
-use super::{Leaving, Shell, Wrong, settings};
-use crate::Outcome;
+use super::{ScriptError, Shell, Unwind, settings};
+use crate::CommandResult;
 use crate::host::stop;
 use crate::io::Io;
 use crate::{paths, printf, process, signal};
@@ -21,27 +21,27 @@ pub fn is_builtin(name: &str) -> bool {
 
 /// Parses an optional numeric argument.
 fn number(args: &[String]) -> Result<Option<i64>, String> {
-    args.first().map(|arg| arg.parse().map_err(|_| format!("{arg}: no number"))).transpose()
+    args.first().map(|arg| arg.parse().map_err(|_| format!("invalid number '{arg}'"))).transpose()
 }
 
 impl Shell {
     pub(super) fn builtin(&mut self, name: &str, args: &[String], io: &mut Io) -> u8 {
-        self.own(name, args, io).unwrap_or_else(|why| {
-            io.complain(&format!("{name}: {why}"));
+        self.dispatch_builtin(name, args, io).unwrap_or_else(|reason| {
+            io.eprintln(&format!("{name}: {reason}"));
             if matches!(name, "printf" | "echo" | "kill" | "ulimit") { 1 } else { 2 }
         })
     }
 
-    fn own(&mut self, name: &str, args: &[String], io: &mut Io) -> Outcome {
+    fn dispatch_builtin(&mut self, name: &str, args: &[String], io: &mut Io) -> CommandResult {
         match name {
             ":" | "true" => {}
             "false" => return Ok(1),
             "echo" => return printf::echo(args, io),
             "printf" => return printf::printf(args, io),
-            "pwd" => io.say(&self.dir)?,
-            "test" => return Ok(u8::from(!self.holds_test(args)?)),
+            "pwd" => io.println(&self.dir)?,
+            "test" => return Ok(u8::from(!self.eval_test(args)?)),
             "[" => match args.split_last() {
-                Some((last, words)) if last == "]" => return Ok(u8::from(!self.holds_test(words)?)),
+                Some((last, words)) if last == "]" => return Ok(u8::from(!self.eval_test(words)?)),
                 _ => return Err("missing ]".to_owned()),
             },
             "let" => {
@@ -58,12 +58,12 @@ impl Shell {
                 return Ok(code);
             }
             "return" => {
-                self.leaving = Some(Leaving::Function);
+                self.unwind = Some(Unwind::Function);
                 return Ok(number(args)?.map_or(self.status, |code| code as u8));
             }
             "break" | "continue" => {
                 let count = usize::try_from(number(args)?.unwrap_or(1)).unwrap_or(1).max(1);
-                self.leaving = Some(Leaving::Loops { count, goes_on: name == "continue" });
+                self.unwind = Some(Unwind::Loops { count, continues: name == "continue" });
             }
             "shift" => {
                 let count = usize::try_from(number(args)?.unwrap_or(1)).map_err(|error| error.to_string())?;
@@ -74,7 +74,7 @@ impl Shell {
             }
             "eval" => match self.run(&args.join(" "), io) {
                 Ok(status) => return Ok(status),
-                Err(Wrong::Incomplete(why) | Wrong::Syntax(why)) => return Err(why),
+                Err(ScriptError::Incomplete(reason) | ScriptError::Syntax(reason)) => return Err(reason),
             },
             "." | "source" => return self.read_file(args, io),
             "exec" => {
@@ -85,7 +85,7 @@ impl Shell {
                 return Ok(code);
             }
             "command" => return self.command_named(args, io),
-            "type" | "which" | "hash" => return self.tell(name, args, io),
+            "type" | "which" | "hash" => return self.describe_commands(name, args, io),
             "export" | "readonly" | "local" => self.declare(name, args, io)?,
             "unset" => {
                 for name in args.iter().filter(|name| !name.starts_with('-')) {
@@ -102,14 +102,14 @@ impl Shell {
             "trap" => self.trap(args, io)?,
             "wait" => return Ok(self.wait_for(args, io)),
             "jobs" => {
-                let (letters, _) = crate::files::options(args, "lp")?;
+                let (flags, _) = crate::files::options(args, "lp")?;
                 for (index, job) in self.jobs.iter().enumerate() {
-                    if letters.contains('p') {
-                        io.say(&job.process.id().to_string())?;
+                    if flags.contains('p') {
+                        io.println(&job.process.id().to_string())?;
                         continue;
                     }
                     let state = if job.process.exit_code().is_some() { "Done" } else { "Running" };
-                    io.say(&format!("[{}] {state:<8} {}", index + 1, job.command))?;
+                    io.println(&format!("[{}] {state:<8} {}", index + 1, job.command))?;
                 }
             }
             "kill" => return self.kill(args, io),
@@ -131,7 +131,7 @@ impl Shell {
             return Err(format!("can't cd to {dir}: No such file or directory"));
         }
         if goes_back {
-            io.say(&path)?;
+            io.println(&path)?;
         }
         let before = std::mem::replace(&mut self.dir, path.clone());
         self.export("OLDPWD", &before);
@@ -139,34 +139,34 @@ impl Shell {
         Ok(())
     }
 
-    fn read_file(&mut self, args: &[String], io: &mut Io) -> Outcome {
-        let name = args.first().ok_or("a file is missing")?;
+    fn read_file(&mut self, args: &[String], io: &mut Io) -> CommandResult {
+        let name = args.first().ok_or("missing file operand")?;
         let path = paths::resolve(&self.dir, name);
-        let text =
-            std::fs::read_to_string(path).map_err(|error| format!("{name}: {}", paths::why(&error)))?;
+        let text = std::fs::read_to_string(path)
+            .map_err(|error| format!("{name}: {}", paths::describe_error(&error)))?;
         let outer = (args.len() > 1).then(|| std::mem::replace(&mut self.args, args[1..].to_vec()));
         let status = self.run_whole(&text, io);
         if let Some(outer) = outer {
             self.args = outer;
         }
-        if self.leaving == Some(Leaving::Function) {
-            self.leaving = None;
+        if self.unwind == Some(Unwind::Function) {
+            self.unwind = None;
         }
         Ok(status)
     }
 
     /// `command [-v] NAME [ARGUMENT…]`
-    fn command_named(&mut self, args: &[String], io: &mut Io) -> Outcome {
+    fn command_named(&mut self, args: &[String], io: &mut Io) -> CommandResult {
         match args {
-            [option, rest @ ..] if option == "-v" => self.tell("command", rest, io),
-            [option, rest @ ..] if option == "-V" => self.tell("type", rest, io),
+            [option, rest @ ..] if option == "-v" => self.describe_commands("command", rest, io),
+            [option, rest @ ..] if option == "-V" => self.describe_commands("type", rest, io),
             [name, rest @ ..] if is_builtin(name) => Ok(self.builtin(name, rest, io)),
             command => Ok(process::run(command, self.environment(), &self.dir, io)),
         }
     }
 
     /// Describes command names for `type`, `which`, `hash` and `command -v`.
-    fn tell(&self, how: &str, names: &[String], io: &mut Io) -> Outcome {
+    fn describe_commands(&self, how: &str, names: &[String], io: &mut Io) -> CommandResult {
         let mut code = 0;
         for name in names.iter().filter(|name| !name.starts_with('-')) {
             let is_tool = crate::find(name).is_some() || process::is_coreutil(name);
@@ -181,13 +181,13 @@ impl Shell {
             };
             match text {
                 Some((text, kind)) if how == "type" => {
-                    io.say(&format!("{name} is {}", if kind.is_empty() { &text } else { kind }))?;
+                    io.println(&format!("{name} is {}", if kind.is_empty() { &text } else { kind }))?;
                 }
-                Some((text, _)) if how != "hash" => io.say(&text)?,
+                Some((text, _)) if how != "hash" => io.println(&text)?,
                 Some(_) => {}
                 None => {
                     if how == "type" || how == "hash" {
-                        io.complain(&format!("{name}: not found"));
+                        io.eprintln(&format!("{name}: not found"));
                     }
                     code = if how == "which" { 1 } else { 127 };
                 }
@@ -213,7 +213,7 @@ impl Shell {
                 .filter(|(_, one)| if how == "readonly" { one.readonly } else { one.exported });
             return wanted
                 .into_iter()
-                .try_for_each(|(name, one)| io.say(&format!("{how} {name}={}", quoted(&one.value))));
+                .try_for_each(|(name, one)| io.println(&format!("{how} {name}={}", quote(&one.value))));
         }
         for arg in args.iter().filter(|arg| !arg.starts_with('-')) {
             let (name, value) =
@@ -243,18 +243,18 @@ impl Shell {
             let all = self.variables.iter();
             return all
                 .into_iter()
-                .try_for_each(|(name, one)| io.say(&format!("{name}={}", quoted(&one.value))));
+                .try_for_each(|(name, one)| io.println(&format!("{name}={}", quote(&one.value))));
         }
         let mut args = args.iter().peekable();
-        while let Some(letters) = args.peek().and_then(|arg| arg.strip_prefix(['-', '+'])) {
+        while let Some(flags) = args.peek().and_then(|arg| arg.strip_prefix(['-', '+'])) {
             let sets = args.next().is_some_and(|arg| arg.starts_with('-'));
-            if letters == "-" {
+            if flags == "-" {
                 self.args = args.cloned().collect();
                 return Ok(());
             }
-            for letter in letters.chars() {
+            for letter in flags.chars() {
                 let option = match letter {
-                    'o' => self.options.named(args.next().ok_or("-o needs a name")?),
+                    'o' => self.options.named(args.next().ok_or("-o requires a name")?),
                     letter => self.options.letter(letter),
                 };
                 *option.ok_or(format!("-{letter}: invalid option"))? = sets;
@@ -273,8 +273,9 @@ impl Shell {
             let term = self.traps.term.as_ref().map(|(command, _)| command);
             let all = [(self.traps.exit.as_ref(), "EXIT"), (term, "TERM")];
             let mut all = all.into_iter().filter_map(|(command, signal)| Some((command?, signal)));
-            return all
-                .try_for_each(|(command, signal)| io.say(&format!("trap -- {} {signal}", quoted(command))));
+            return all.try_for_each(|(command, signal)| {
+                io.println(&format!("trap -- {} {signal}", quote(command)))
+            });
         };
         let command = (command != "-").then(|| command.clone());
         for signal in signals {
@@ -298,7 +299,7 @@ impl Shell {
     fn wait_for(&mut self, ids: &[String], io: &mut Io) -> u8 {
         const STOPPED: u8 = 143;
         while ids.is_empty() && !self.jobs.is_empty() {
-            if self.end_of(0, io).is_none() {
+            if self.wait_for_job(0, io).is_none() {
                 return STOPPED;
             }
         }
@@ -309,7 +310,7 @@ impl Shell {
                 None => self.jobs.iter().position(|job| job.process.id().to_string() == *id),
             };
             code = match place.filter(|place| *place < self.jobs.len()) {
-                Some(place) => match self.end_of(place, io) {
+                Some(place) => match self.wait_for_job(place, io) {
                     Some(code) => code,
                     None => return STOPPED,
                 },
@@ -320,7 +321,7 @@ impl Shell {
     }
 
     /// Waits for a job and removes it. Returns its exit code, or `None` if a `TERM` trap fires first.
-    fn end_of(&mut self, place: usize, io: &mut Io) -> Option<u8> {
+    fn wait_for_job(&mut self, place: usize, io: &mut Io) -> Option<u8> {
         if let Some((_, stop)) = &self.traps.term
             && !process::wait_or(&self.jobs[place].process, stop)
         {
@@ -332,13 +333,13 @@ impl Shell {
     }
 
     /// `kill`, with support for `%N` job IDs.
-    fn kill(&mut self, args: &[String], io: &mut Io) -> Outcome {
+    fn kill(&mut self, args: &[String], io: &mut Io) -> CommandResult {
         let jobs: Vec<u32> = self.jobs.iter().map(|job| job.process.id()).collect();
         signal::kill(args, io, |number| jobs.get(number.checked_sub(1)?).copied())
     }
 }
 
 /// Quotes `text` as a single shell word.
-fn quoted(text: &str) -> String {
+fn quote(text: &str) -> String {
     format!("'{}'", text.replace('\'', "'\\''"))
 }

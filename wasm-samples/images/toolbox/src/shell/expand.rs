@@ -52,7 +52,7 @@ impl Field {
         self.text.push_str(text);
         self.pattern.push(text, quoted);
         self.exists |= quoted || !text.is_empty();
-        self.is_pattern |= !quoted && Pattern::is_one(text);
+        self.is_pattern |= !quoted && Pattern::has_wildcards(text);
     }
 }
 
@@ -187,7 +187,7 @@ impl Shell {
             WordPiece::Text(text) => Piece::plain(text),
             WordPiece::SingleQuotedText(text) => Piece::quoted(text),
             WordPiece::AnsiCQuotedText(text) => {
-                Piece::quoted(String::from_utf8_lossy(&crate::printf::escaped(text, false).0))
+                Piece::quoted(String::from_utf8_lossy(&crate::printf::unescape(text, false).0))
             }
             WordPiece::DoubleQuotedSequence(inner) | WordPiece::GettextDoubleQuotedSequence(inner) => {
                 let texts = inner.iter().map(|one| Ok(self.piece(&one.piece, true, io)?.text));
@@ -207,9 +207,11 @@ impl Shell {
             WordPiece::TildeExpansion(TildeExpr::UserHome(name)) => {
                 Piece::quoted(accounts::home(Some(name)).unwrap_or_else(|| format!("~{name}")))
             }
-            WordPiece::TildeExpansion(_) => return Err("a directory stack is not available".to_owned()),
+            WordPiece::TildeExpansion(_) => {
+                return Err("directory stack expansion is not supported".to_owned());
+            }
             WordPiece::CommandSubstitution(text) | WordPiece::BackquotedCommandSubstitution(text) => {
-                Piece::expanded(self.output_of(text, io)?, quoted)
+                Piece::expanded(self.capture_output(text, io)?, quoted)
             }
             WordPiece::ArithmeticExpression(expression) => {
                 Piece::expanded(self.calculate(&expression.value, io)?.to_string(), quoted)
@@ -228,7 +230,7 @@ impl Shell {
             Parameter::Special(special) => special.to_string(),
             // The capture groups of `=~`.
             Parameter::NamedWithIndex { name, index } if name == MATCHES => format!("{name}[{index}]"),
-            _ => return Err("arrays are not available".to_owned()),
+            _ => return Err("arrays are not supported".to_owned()),
         };
         if !indirect {
             return Ok(name);
@@ -284,12 +286,12 @@ impl Shell {
                     Some(value) => value,
                     None => {
                         // An interactive shell does not exit.
-                        if !self.has_user {
+                        if !self.is_interactive {
                             self.exit = Some(2);
                         }
-                        let why = self.word(error_message.as_ref(), io)?;
-                        let why = if why.is_empty() { "parameter not set" } else { &why };
-                        return Err(format!("{name}: {why}"));
+                        let reason = self.word(error_message.as_ref(), io)?;
+                        let reason = if reason.is_empty() { "parameter not set" } else { &reason };
+                        return Err(format!("{name}: {reason}"));
                     }
                 }
             }
@@ -306,16 +308,16 @@ impl Shell {
                 _ => self.value(parameter, *indirect)?.chars().count().to_string(),
             },
             Expr::RemoveSmallestSuffixPattern { parameter, indirect, pattern } => {
-                self.without(parameter, *indirect, pattern.as_ref(), (true, false), io)?
+                self.remove_affix(parameter, *indirect, pattern.as_ref(), (true, false), io)?
             }
             Expr::RemoveLargestSuffixPattern { parameter, indirect, pattern } => {
-                self.without(parameter, *indirect, pattern.as_ref(), (true, true), io)?
+                self.remove_affix(parameter, *indirect, pattern.as_ref(), (true, true), io)?
             }
             Expr::RemoveSmallestPrefixPattern { parameter, indirect, pattern } => {
-                self.without(parameter, *indirect, pattern.as_ref(), (false, false), io)?
+                self.remove_affix(parameter, *indirect, pattern.as_ref(), (false, false), io)?
             }
             Expr::RemoveLargestPrefixPattern { parameter, indirect, pattern } => {
-                self.without(parameter, *indirect, pattern.as_ref(), (false, true), io)?
+                self.remove_affix(parameter, *indirect, pattern.as_ref(), (false, true), io)?
             }
             Expr::Substring { parameter, indirect, offset, length } => {
                 let all: Vec<char> = self.value(parameter, *indirect)?.chars().collect();
@@ -345,12 +347,12 @@ impl Shell {
                 let replacement = self.word(replacement.as_ref(), io)?;
                 replaced(&value, &pattern, &replacement, match_kind)
             }
-            _ => return Err("this expansion is not available".to_owned()),
+            _ => return Err("unsupported parameter expansion".to_owned()),
         })
     }
 
     /// Removes the shortest or longest prefix or suffix that matches a pattern.
-    fn without(
+    fn remove_affix(
         &mut self,
         parameter: &Parameter,
         indirect: bool,
@@ -367,7 +369,7 @@ impl Shell {
         }
         let parts = places.into_iter().map(|at| value.split_at(at));
         let mut parts = parts.map(|(before, after)| if end { (after, before) } else { (before, after) });
-        let found = parts.find(|(gone, _)| pattern.fits(gone)).map(|(_, rest)| rest.to_owned());
+        let found = parts.find(|(removed, _)| pattern.matches(removed)).map(|(_, rest)| rest.to_owned());
         Ok(found.unwrap_or(value))
     }
 
@@ -393,7 +395,7 @@ impl Shell {
                 }
                 let names = paths::list(&dir).unwrap_or_default().into_iter();
                 let names = names
-                    .filter(|name| (!name.starts_with('.') || part.starts_with_dot()) && part.fits(name));
+                    .filter(|name| (!name.starts_with('.') || part.starts_with_dot()) && part.matches(name));
                 next.extend(names.map(|name| join(&name)));
             }
             found = next;
@@ -411,13 +413,13 @@ fn replaced(value: &str, pattern: &Pattern, replacement: &str, kind: &SubstringM
     let ends = |from: usize| value[from..].char_indices().map(move |(at, _)| from + at).chain([value.len()]);
     let (mut text, mut at) = (String::new(), 0);
     while at < value.len() {
-        let is_wanted = match kind {
+        let is_selected = match kind {
             SubstringMatchKind::Prefix => at == 0,
-            SubstringMatchKind::Suffix => pattern.fits(&value[at..]),
+            SubstringMatchKind::Suffix => pattern.matches(&value[at..]),
             _ => true,
         };
         // Use the longest match.
-        let end = ends(at).filter(|end| *end > at && is_wanted && pattern.fits(&value[at..*end])).last();
+        let end = ends(at).filter(|end| *end > at && is_selected && pattern.matches(&value[at..*end])).last();
         match end {
             Some(end) => {
                 text.push_str(replacement);

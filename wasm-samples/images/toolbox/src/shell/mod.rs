@@ -22,7 +22,7 @@ use std::time::Instant;
 
 use brush_parser::{ParseError, ParserOptions, ast};
 
-use crate::Outcome;
+use crate::CommandResult;
 use crate::host::{self, Pollable, Process};
 use crate::io::{Input, Io};
 use crate::{accounts, paths, signal};
@@ -50,17 +50,17 @@ pub struct Shell {
     /// Number of enclosing conditions. `set -e` is suspended while it is nonzero.
     conditions: usize,
     /// Whether commands are read from a terminal.
-    has_user: bool,
-    leaving: Option<Leaving>,
+    is_interactive: bool,
+    unwind: Option<Unwind>,
     /// The script being executed.
     source: Rc<Source>,
     jobs: Vec<Job>,
     last_job: Option<u32>,
     traps: Traps,
     /// Redirections made by `exec`, held until they have propagated to all enclosing commands.
-    lasting: Option<Io>,
-    options_read: read::Progress,
-    begun: Instant,
+    exec_io: Option<Io>,
+    getopts_state: read::GetoptsState,
+    start_time: Instant,
 }
 
 /// Options controlled by `set`.
@@ -82,9 +82,9 @@ struct Options {
 
 /// A pending `break`, `continue` or `return`.
 #[derive(Clone, Copy, PartialEq)]
-enum Leaving {
+enum Unwind {
     /// The number of loops to unwind, and whether the outermost one continues.
-    Loops { count: usize, goes_on: bool },
+    Loops { count: usize, continues: bool },
     /// A return from a function or sourced file.
     Function,
 }
@@ -126,24 +126,24 @@ struct Traps {
 }
 
 /// A failure to parse a script.
-enum Wrong {
+enum ScriptError {
     /// More input may complete the script.
     Incomplete(String),
     Syntax(String),
 }
 
 impl Source {
-    fn new(text: &str) -> Result<Rc<Self>, Wrong> {
+    fn new(text: &str) -> Result<Rc<Self>, ScriptError> {
         let options = ParserOptions::default();
         let program = brush_parser::uncached_tokenize_str(text, &options.tokenizer_options())
             .map_err(|inner| ParseError::Tokenizing { inner, position: None })
             .and_then(|tokens| brush_parser::parse_tokens(&tokens, &options));
         let program = program.map_err(|error| match &error {
-            ParseError::ParsingAtEndOfInput => Wrong::Incomplete(error.to_string()),
+            ParseError::ParsingAtEndOfInput => ScriptError::Incomplete(error.to_string()),
             ParseError::Tokenizing { inner, .. } if inner.is_incomplete() => {
-                Wrong::Incomplete(error.to_string())
+                ScriptError::Incomplete(error.to_string())
             }
-            _ => Wrong::Syntax(error.to_string()),
+            _ => ScriptError::Syntax(error.to_string()),
         })?;
         Ok(Rc::new(Self { text: text.to_owned(), program }))
     }
@@ -187,15 +187,15 @@ impl Shell {
             status: 0,
             options: Options::default(),
             conditions: 0,
-            has_user: false,
-            leaving: None,
+            is_interactive: false,
+            unwind: None,
             source: Source::empty(),
             jobs: Vec::new(),
             last_job: None,
             traps: Traps::default(),
-            lasting: None,
-            options_read: read::Progress::default(),
-            begun: Instant::now(),
+            exec_io: None,
+            getopts_state: read::GetoptsState::default(),
+            start_time: Instant::now(),
         }
     }
 
@@ -209,11 +209,11 @@ impl Shell {
             locals: Vec::new(),
             args: self.args.clone(),
             name: self.name.clone(),
-            leaving: None,
+            unwind: None,
             source: Rc::clone(&self.source),
             jobs: Vec::new(),
             traps: Traps::default(),
-            lasting: None,
+            exec_io: None,
             ..*self
         }
     }
@@ -234,7 +234,7 @@ impl Shell {
             "0" => Some(self.name.clone()),
             "-" => Some(self.options.letters()),
             "RANDOM" => Some((wasip2::random::random::get_random_u64() % 32_768).to_string()),
-            "SECONDS" => Some(self.begun.elapsed().as_secs().to_string()),
+            "SECONDS" => Some(self.start_time.elapsed().as_secs().to_string()),
             _ => match name.parse::<usize>() {
                 Ok(number) => self.args.get(number.checked_sub(1)?).cloned(),
                 Err(_) => self.variables.get(name).map(|variable| variable.value.clone()),
@@ -265,12 +265,12 @@ impl Shell {
     }
 
     /// Prints an error prefixed with `$0`.
-    fn complain(&self, why: &str, io: &mut Io) {
-        io.complain(&format!("{}: {why}", self.name));
+    fn report_error(&self, reason: &str, io: &mut Io) {
+        io.eprintln(&format!("{}: {reason}", self.name));
     }
 
     /// Runs a script and returns its last exit code.
-    fn run(&mut self, text: &str, io: &mut Io) -> Result<u8, Wrong> {
+    fn run(&mut self, text: &str, io: &mut Io) -> Result<u8, ScriptError> {
         let source = Source::new(text)?;
         self.run_source(&source, io);
         Ok(self.status)
@@ -279,11 +279,11 @@ impl Shell {
     fn run_source(&mut self, source: &Rc<Source>, io: &mut Io) {
         let outer = std::mem::replace(&mut self.source, Rc::clone(source));
         for list in &source.program.complete_commands {
-            if self.is_leaving() {
+            if self.is_unwinding() {
                 break;
             }
             self.list(list, io);
-            self.lasting = None;
+            self.exec_io = None;
         }
         self.source = outer;
     }
@@ -292,8 +292,8 @@ impl Shell {
     fn run_whole(&mut self, text: &str, io: &mut Io) -> u8 {
         match self.run(text, io) {
             Ok(status) => status,
-            Err(Wrong::Incomplete(why) | Wrong::Syntax(why)) => {
-                self.complain(&why, io);
+            Err(ScriptError::Incomplete(reason) | ScriptError::Syntax(reason)) => {
+                self.report_error(&reason, io);
                 self.status = 2;
                 2
             }
@@ -302,11 +302,11 @@ impl Shell {
 
     /// Reads and runs commands until EOF or `exit`.
     fn interact(&mut self, io: &mut Io) -> u8 {
-        let has_user = matches!(io.input, Input::Standard) && std::io::stdin().is_terminal();
-        self.has_user = has_user;
+        let is_interactive = matches!(io.input, Input::Standard) && std::io::stdin().is_terminal();
+        self.is_interactive = is_interactive;
         let mut text = String::new();
         while self.exit.is_none() {
-            if has_user {
+            if is_interactive {
                 let prompt = if text.is_empty() { format!("{} $ ", self.dir) } else { "> ".to_owned() };
                 let _ = write!(io.output, "{prompt}");
                 io.flush();
@@ -322,11 +322,11 @@ impl Shell {
                 continue;
             }
             match self.run(&text, io) {
-                Err(Wrong::Incomplete(_)) => continue,
-                Err(Wrong::Syntax(why)) => {
-                    self.complain(&why, io);
+                Err(ScriptError::Incomplete(_)) => continue,
+                Err(ScriptError::Syntax(reason)) => {
+                    self.report_error(&reason, io);
                     self.status = 2;
-                    if !has_user {
+                    if !is_interactive {
                         break;
                     }
                 }
@@ -341,7 +341,7 @@ impl Shell {
     /// Runs the `EXIT` trap and returns the final exit code.
     fn end(&mut self, code: u8, io: &mut Io) -> u8 {
         let Some(trap) = self.traps.exit.take() else { return code };
-        (self.exit, self.leaving, self.status) = (None, None, code);
+        (self.exit, self.unwind, self.status) = (None, None, code);
         self.run_whole(&trap, io);
         self.exit.unwrap_or(code)
     }
@@ -379,7 +379,7 @@ impl Options {
 }
 
 /// `sh [-aeufx] [-o OPTION] [-c TEXT [NAME [ARGUMENT…]] | -s | FILE [ARGUMENT…]]`
-pub fn main(args: &[String], io: &mut Io) -> Outcome {
+pub fn main(args: &[String], io: &mut Io) -> CommandResult {
     let mut shell = Shell::new();
     if let Some(code) = shell.resume(io) {
         return Ok(code);
@@ -397,7 +397,7 @@ pub fn main(args: &[String], io: &mut Io) -> Outcome {
                 // Accepted for compatibility. Interactive mode is detected from stdin.
                 'l' | 'i' => {}
                 'o' => {
-                    let name = args.next().ok_or("-o needs a name")?;
+                    let name = args.next().ok_or("-o requires a name")?;
                     *shell.options.named(name).ok_or(format!("-o {name}: invalid option"))? = sets;
                 }
                 letter => {
@@ -407,10 +407,11 @@ pub fn main(args: &[String], io: &mut Io) -> Outcome {
         }
     }
     let text = match args.next() {
-        text if is_text => Some(text.ok_or("-c needs a command")?.clone()),
+        text if is_text => Some(text.ok_or("-c requires a command")?.clone()),
         Some(file) if !reads_input => {
             let path = paths::resolve(&shell.dir, file);
-            let text = std::fs::read(path).map_err(|error| format!("{file}: {}", paths::why(&error)))?;
+            let text =
+                std::fs::read(path).map_err(|error| format!("{file}: {}", paths::describe_error(&error)))?;
             shell.name.clone_from(file);
             Some(String::from_utf8_lossy(&text).into_owned())
         }

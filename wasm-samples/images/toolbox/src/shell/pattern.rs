@@ -8,13 +8,13 @@ pub struct Pattern(Vec<Symbol>);
 enum Symbol {
     Any,
     One,
-    Just(char),
-    Of { ranges: Vec<(char, char)>, negated: bool },
+    Literal(char),
+    Class { ranges: Vec<(char, char)>, negated: bool },
 }
 
 impl Pattern {
     /// Returns whether `text` contains glob metacharacters.
-    pub fn is_one(text: &str) -> bool {
+    pub fn has_wildcards(text: &str) -> bool {
         text.contains(['*', '?']) || text.contains('[') && text.contains(']')
     }
 
@@ -30,9 +30,9 @@ impl Pattern {
                         rest = after.chars();
                         symbol
                     }
-                    None => Symbol::Just(next),
+                    None => Symbol::Literal(next),
                 },
-                _ => Symbol::Just(next),
+                _ => Symbol::Literal(next),
             };
             self.0.push(symbol);
         }
@@ -44,20 +44,26 @@ impl Pattern {
 
     /// Splits the pattern into path components.
     pub fn parts(&self) -> Vec<Self> {
-        self.0.split(|symbol| matches!(symbol, Symbol::Just('/'))).map(|part| Self(part.to_vec())).collect()
+        self.0
+            .split(|symbol| matches!(symbol, Symbol::Literal('/')))
+            .map(|part| Self(part.to_vec()))
+            .collect()
     }
 
     /// Returns the pattern as a string if it has no wildcards.
     pub fn literal(&self) -> Option<String> {
-        self.0.iter().map(|symbol| if let Symbol::Just(one) = symbol { Some(*one) } else { None }).collect()
+        self.0
+            .iter()
+            .map(|symbol| if let Symbol::Literal(one) = symbol { Some(*one) } else { None })
+            .collect()
     }
 
     pub fn starts_with_dot(&self) -> bool {
-        matches!(self.0.first(), Some(Symbol::Just('.')))
+        matches!(self.0.first(), Some(Symbol::Literal('.')))
     }
 
     /// Returns whether the pattern matches all of `text`.
-    pub fn fits(&self, text: &str) -> bool {
+    pub fn matches(&self, text: &str) -> bool {
         let text: Vec<char> = text.chars().collect();
         let (mut at, mut read) = (0, 0);
         // The backtracking point: the pattern and text positions of the last `*`.
@@ -82,8 +88,8 @@ impl Symbol {
     fn is(&self, next: char) -> bool {
         match self {
             Self::Any | Self::One => true,
-            Self::Just(one) => *one == next,
-            Self::Of { ranges, negated } => {
+            Self::Literal(one) => *one == next,
+            Self::Class { ranges, negated } => {
                 ranges.iter().any(|(first, last)| (*first..=*last).contains(&next)) != *negated
             }
         }
@@ -106,5 +112,5 @@ fn set(text: &str) -> Option<(Symbol, &str)> {
         }
         ranges.push((first, last.unwrap_or(first)));
     }
-    Some((Symbol::Of { ranges, negated }, &text[end + 1..]))
+    Some((Symbol::Class { ranges, negated }, &text[end + 1..]))
 }

@@ -8,16 +8,16 @@ use wasip2::clocks::monotonic_clock;
 use wasip2::io::poll::{Pollable, poll};
 
 use super::Shell;
-use crate::Outcome;
+use crate::CommandResult;
 use crate::io::{Input, Io};
 
 /// Parsed `read` options.
-struct Request<'a> {
+struct Options<'a> {
     names: Vec<&'a str>,
     /// Treat backslashes literally (`-r`).
     raw: bool,
     /// Maximum number of bytes to read.
-    most: usize,
+    max_count: usize,
     end: u8,
     limit: Option<Duration>,
     input: Input,
@@ -28,15 +28,15 @@ type Letter = (u8, bool);
 
 /// The position of `getopts`: the last `OPTIND` it set, and the offset within the current argument.
 #[derive(Clone, Copy, Default)]
-pub(super) struct Progress {
+pub(super) struct GetoptsState {
     index: usize,
     letters: usize,
 }
 
 impl Shell {
     /// `read [-rs] [-p PROMPT] [-t SECONDS] [-n CHARACTERS] [-d END] [-u NUMBER] [NAME…]`
-    pub(super) fn read(&mut self, args: &[String], io: &mut Io) -> Outcome {
-        let mut request = requested(args, io)?;
+    pub(super) fn read(&mut self, args: &[String], io: &mut Io) -> CommandResult {
+        let mut request = parse_options(args, io)?;
         io.flush();
         let Some((line, is_whole)) = request.line() else { return Ok(1) };
         let separators = self.get("IFS").unwrap_or_else(|| " \t\n".to_owned()).into_bytes();
@@ -50,12 +50,12 @@ impl Shell {
     }
 
     /// `getopts OPTIONS NAME [ARGUMENT…]`
-    pub(super) fn getopts(&mut self, args: &[String], io: &mut Io) -> Outcome {
+    pub(super) fn getopts(&mut self, args: &[String], io: &mut Io) -> CommandResult {
         let [known, name, args @ ..] = args else { return Err("usage: getopts OPTIONS NAME".to_owned()) };
         let args = if args.is_empty() { self.args.clone() } else { args.to_vec() };
         let mut index = self.get("OPTIND").and_then(|text| text.parse().ok()).unwrap_or(1).max(1);
         // Changing OPTIND resets the position.
-        let mut done = if index == self.options_read.index { self.options_read.letters } else { 0 };
+        let mut done = if index == self.getopts_state.index { self.getopts_state.letters } else { 0 };
         // Within a group of options, OPTIND already points to the next argument.
         index -= usize::from(done > 0);
         self.variables.remove("OPTARG");
@@ -88,7 +88,7 @@ impl Shell {
                     Some(std::mem::replace(&mut found, if wrong.is_some() { ":" } else { "?" }.to_owned()));
             }
             wrong => {
-                io.complain(&match wrong {
+                io.eprintln(&match wrong {
                     Some(_) => format!("No arg for -{letter} option"),
                     None => format!("Illegal option -{letter}"),
                 });
@@ -96,7 +96,7 @@ impl Shell {
             }
         }
         index += usize::from(!ends);
-        self.options_read = Progress { index, letters: if ends { 0 } else { done } };
+        self.getopts_state = GetoptsState { index, letters: if ends { 0 } else { done } };
         self.set("OPTIND", &index.to_string())?;
         if let Some(value) = value {
             self.set("OPTARG", &value)?;
@@ -105,10 +105,10 @@ impl Shell {
     }
 }
 
-fn requested<'a>(args: &'a [String], io: &mut Io) -> Result<Request<'a>, String> {
+fn parse_options<'a>(args: &'a [String], io: &mut Io) -> Result<Options<'a>, String> {
     let input = io.input.clone();
     let mut request =
-        Request { names: Vec::new(), raw: false, most: usize::MAX, end: b'\n', limit: None, input };
+        Options { names: Vec::new(), raw: false, max_count: usize::MAX, end: b'\n', limit: None, input };
     let (mut args, mut is_silent) = (args.iter(), false);
     while let Some(arg) = args.next() {
         let Some(letters) = arg.strip_prefix('-').filter(|_| request.names.is_empty()) else {
@@ -122,7 +122,7 @@ fn requested<'a>(args: &'a [String], io: &mut Io) -> Result<Request<'a>, String>
                 'p' | 't' | 'n' | 'd' | 'u' => {
                     let joined = &letters[at + 1..];
                     let value = if joined.is_empty() {
-                        args.next().ok_or(format!("-{letter} needs a value"))?
+                        args.next().ok_or(format!("-{letter} requires a value"))?
                     } else {
                         joined
                     };
@@ -137,12 +137,12 @@ fn requested<'a>(args: &'a [String], io: &mut Io) -> Result<Request<'a>, String>
         && matches!(request.input, Input::Standard)
         && std::io::IsTerminal::is_terminal(&std::io::stdin())
     {
-        return Err("-s: the terminal shows what is typed, which a program cannot change".to_owned());
+        return Err("-s: disabling terminal echo is not supported".to_owned());
     }
     Ok(request)
 }
 
-impl Request<'_> {
+impl Options<'_> {
     fn option(&mut self, letter: char, value: &str, io: &mut Io) -> Result<(), String> {
         let invalid = || format!("-{letter}: invalid value '{value}'");
         match letter {
@@ -151,7 +151,7 @@ impl Request<'_> {
                 let seconds = value.parse().map_err(|_| invalid())?;
                 self.limit = Some(Duration::try_from_secs_f64(seconds).map_err(|_| invalid())?);
             }
-            'n' => self.most = value.parse().map_err(|_| invalid())?,
+            'n' => self.max_count = value.parse().map_err(|_| invalid())?,
             'd' => self.end = value.bytes().next().unwrap_or(0),
             _ => {
                 let stream = value.parse().ok().and_then(|number| io.stream(number));
@@ -168,7 +168,7 @@ impl Request<'_> {
             monotonic_clock::subscribe_duration(limit.as_nanos().try_into().unwrap_or(u64::MAX))
         });
         let (mut line, mut is_escaped) = (Vec::new(), false);
-        while line.len() < self.most {
+        while line.len() < self.max_count {
             let mut byte = [0];
             if !self.is_readable(deadline.as_ref()) {
                 return None;

@@ -11,10 +11,10 @@ use crate::{modes, paths};
 
 impl Shell {
     /// Applies redirections. Prints the error and returns `false` if one fails.
-    pub(super) fn redirected(&mut self, redirects: Option<&RedirectList>, io: &mut Io) -> bool {
+    pub(super) fn apply_redirects(&mut self, redirects: Option<&RedirectList>, io: &mut Io) -> bool {
         for redirect in redirects.iter().flat_map(|redirects| &redirects.0) {
-            if let Err(why) = self.redirect(redirect, io) {
-                self.fail(&why, io);
+            if let Err(reason) = self.redirect(redirect, io) {
+                self.fail(&reason, io);
                 return false;
             }
         }
@@ -23,17 +23,17 @@ impl Shell {
 
     /// Undoes a command's temporary redirections while preserving those made by `exec` inside it.
     pub(super) fn restore<'a>(&mut self, redirects: impl Iterator<Item = &'a IoRedirect>, io: &Io) {
-        let Some(lasting) = &mut self.lasting else { return };
+        let Some(exec_io) = &mut self.exec_io else { return };
         for redirect in redirects {
             match redirect {
                 IoRedirect::OutputAndError(..) => {
-                    (lasting.output, lasting.errors) = (io.output.clone(), io.errors.clone());
+                    (exec_io.output, exec_io.errors) = (io.output.clone(), io.errors.clone());
                 }
                 IoRedirect::File(number, kind, _) => {
-                    restore_one(lasting, number.unwrap_or(i32::from(!reads(kind))), io)
+                    restore_one(exec_io, number.unwrap_or(i32::from(!reads(kind))), io)
                 }
                 IoRedirect::HereString(number, _) | IoRedirect::HereDocument(number, _) => {
-                    restore_one(lasting, number.unwrap_or(0), io);
+                    restore_one(exec_io, number.unwrap_or(0), io);
                 }
             }
         }
@@ -46,7 +46,7 @@ impl Shell {
             }
             IoRedirect::OutputAndError(word, appends) => {
                 let name = self.text(&word.value, io)?;
-                io.output = self.created(&name, *appends, io)?;
+                io.output = self.open_output(&name, *appends, io)?;
                 io.errors = io.output.clone();
                 return Ok(());
             }
@@ -79,7 +79,7 @@ impl Shell {
             }
             IoFileRedirectTarget::Fd(number) => number.to_string(),
             IoFileRedirectTarget::ProcessSubstitution(..) => {
-                return Err("process substitution is not available".to_owned());
+                return Err("process substitution is not supported".to_owned());
             }
         };
         Ok(Some(match kind {
@@ -88,39 +88,41 @@ impl Shell {
                 let stream = name.parse().ok().and_then(|number| io.stream(number));
                 stream.ok_or(format!("{name}: bad file descriptor"))?
             }
-            Kind::Read => reading(self.opened(&name, io)?),
+            Kind::Read => reading(self.open_input(&name, io)?),
             Kind::ReadAndWrite => {
-                let output = Some(self.created(&name, true, io)?);
-                Stream { output, ..reading(self.opened(&name, io)?) }
+                let output = Some(self.open_output(&name, true, io)?);
+                Stream { output, ..reading(self.open_input(&name, io)?) }
             }
-            Kind::Write | Kind::Append | Kind::Clobber => {
-                Stream { input: None, output: Some(self.created(&name, matches!(kind, Kind::Append), io)?) }
-            }
+            Kind::Write | Kind::Append | Kind::Clobber => Stream {
+                input: None,
+                output: Some(self.open_output(&name, matches!(kind, Kind::Append), io)?),
+            },
         }))
     }
 
-    fn opened(&self, name: &str, io: &Io) -> Result<Input, String> {
+    fn open_input(&self, name: &str, io: &Io) -> Result<Input, String> {
         let path = paths::resolve(&self.dir, name);
         Ok(match path.as_str() {
             "/dev/null" => Input::Empty,
             "/dev/stdin" => io.input.clone(),
             _ => {
                 let file = File::open(&path)
-                    .map_err(|error| format!("can't open {name}: {}", paths::why(&error)))?;
+                    .map_err(|error| format!("can't open {name}: {}", paths::describe_error(&error)))?;
                 Input::File { file: file.into(), path: path.into() }
             }
         })
     }
 
-    fn created(&self, name: &str, appends: bool, io: &Io) -> Result<Output, String> {
+    fn open_output(&self, name: &str, appends: bool, io: &Io) -> Result<Output, String> {
         let path = paths::resolve(&self.dir, name);
         match path.as_str() {
-            "/dev/null" => return Ok(Output::Nowhere),
+            "/dev/null" => return Ok(Output::Null),
             "/dev/stdout" => return Ok(io.output.clone()),
             "/dev/stderr" => return Ok(io.errors.clone()),
             _ => {}
         }
-        let failed = |error: std::io::Error| format!("can't create {name}: {}", paths::why(&error));
+        let failed =
+            |error: std::io::Error| format!("can't create {name}: {}", paths::describe_error(&error));
         if !appends || !paths::exists(&path) {
             modes::create(&path).map_err(failed)?;
         }
@@ -139,8 +141,8 @@ fn reads(kind: &Kind) -> bool {
     matches!(kind, Kind::Read | Kind::ReadAndWrite | Kind::DuplicateInput)
 }
 
-fn restore_one(lasting: &mut Io, number: i32, io: &Io) {
+fn restore_one(exec_io: &mut Io, number: i32, io: &Io) {
     if let Ok(number) = u32::try_from(number) {
-        let _ = lasting.set_stream(number, io.stream(number));
+        let _ = exec_io.set_stream(number, io.stream(number));
     }
 }

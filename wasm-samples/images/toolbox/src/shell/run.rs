@@ -9,7 +9,7 @@ use brush_parser::ast::{
 };
 
 use super::state::Task;
-use super::{Function, Job, Leaving, Shell};
+use super::{Function, Job, Shell, Unwind};
 use crate::host::{Pipe, Process};
 use crate::io::{Input, Io, Output};
 use crate::{modes, paths, process};
@@ -43,11 +43,11 @@ impl<'a> Parts<'a> {
                     (AssignmentName::VariableName(name), AssignmentValue::Scalar(value)) => {
                         self.assignments.push((name, value, assignment.append));
                     }
-                    _ => return Err("arrays are not available".to_owned()),
+                    _ => return Err("arrays are not supported".to_owned()),
                 }
             }
             CommandPrefixOrSuffixItem::ProcessSubstitution(..) => {
-                return Err("process substitution is not available".to_owned());
+                return Err("process substitution is not supported".to_owned());
             }
         }
         Ok(())
@@ -61,35 +61,35 @@ impl Shell {
                 SeparatorOperator::Sequence => self.and_or(&item.0, io),
                 SeparatorOperator::Async => self.background(&item.0, io),
             }
-            if let Some(lasting) = &self.lasting {
-                *io = lasting.clone();
+            if let Some(exec_io) = &self.exec_io {
+                *io = exec_io.clone();
             }
             self.run_traps(io);
-            if self.is_leaving() {
+            if self.is_unwinding() {
                 return;
             }
         }
     }
 
-    pub(super) fn is_leaving(&self) -> bool {
-        self.exit.is_some() || self.leaving.is_some()
+    pub(super) fn is_unwinding(&self) -> bool {
+        self.exit.is_some() || self.unwind.is_some()
     }
 
     fn background(&mut self, list: &AndOrList, io: &mut Io) {
         // Without job control, background jobs get an empty stdin.
-        let own = Io { input: Input::Empty, ..io.clone() };
-        let (words, environment) = self.handed_over(&Task::List(list), &own);
-        match process::spawn(&words, environment, &self.dir, &own) {
+        let child_io = Io { input: Input::Empty, ..io.clone() };
+        let (words, environment) = self.child_invocation(&Task::List(list), &child_io);
+        match process::spawn(&words, environment, &self.dir, &child_io) {
             Ok(process) => {
                 let id = process.id();
-                if self.has_user {
-                    io.complain(&format!("[{}] {id}", self.jobs.len() + 1));
+                if self.is_interactive {
+                    io.eprintln(&format!("[{}] {id}", self.jobs.len() + 1));
                 }
                 self.jobs.push(Job { process, command: list.to_string() });
                 (self.last_job, self.status) = (Some(id), 0);
             }
-            Err((code, why)) => {
-                self.complain(&why, io);
+            Err((code, reason)) => {
+                self.report_error(&reason, io);
                 self.status = code;
             }
         }
@@ -106,7 +106,7 @@ impl Shell {
             self.conditions += usize::from(is_condition);
             self.pipeline(pipeline, io);
             self.conditions -= usize::from(is_condition);
-            if self.is_leaving() {
+            if self.is_unwinding() {
                 return;
             }
             if self.status != 0 && self.options.errexit && self.conditions == 0 && !is_condition {
@@ -117,14 +117,14 @@ impl Shell {
     }
 
     fn pipeline(&mut self, pipeline: &Pipeline, io: &mut Io) {
-        let begun = std::time::Instant::now();
+        let start_time = std::time::Instant::now();
         match pipeline.seq.as_slice() {
             [command] => self.command(command, io),
-            commands => self.status = self.piped(commands, io),
+            commands => self.status = self.run_stages(commands, io),
         }
         if pipeline.timed.is_some() {
-            let seconds = begun.elapsed().as_secs_f64();
-            io.complain(&format!("real\t{}m{:.3}s", (seconds / 60.0) as u64, seconds % 60.0));
+            let seconds = start_time.elapsed().as_secs_f64();
+            io.eprintln(&format!("real\t{}m{:.3}s", (seconds / 60.0) as u64, seconds % 60.0));
         }
         if pipeline.bang {
             self.status = u8::from(self.status == 0);
@@ -132,20 +132,20 @@ impl Shell {
     }
 
     /// Runs the stages of a pipeline concurrently and returns its exit code.
-    fn piped(&mut self, commands: &[Command], io: &mut Io) -> u8 {
+    fn run_stages(&mut self, commands: &[Command], io: &mut Io) -> u8 {
         io.flush();
         let (mut processes, mut input) = (Vec::new(), io.input.clone());
         for (index, command) in commands.iter().enumerate() {
-            let mut own = Io { input, ..io.clone() };
+            let mut child_io = Io { input, ..io.clone() };
             input = Input::Empty;
             if index + 1 < commands.len() {
                 let pipe = Rc::new(Pipe::new());
-                own.output = Output::Pipe(Rc::clone(&pipe));
+                child_io.output = Output::Pipe(Rc::clone(&pipe));
                 input = Input::Pipe(pipe);
             }
-            let started = self.start(command, &mut own);
-            processes.push(started.map_err(|(code, why)| {
-                self.complain(&why, io);
+            let started = self.start(command, &mut child_io);
+            processes.push(started.map_err(|(code, reason)| {
+                self.report_error(&reason, io);
                 code
             }));
         }
@@ -160,7 +160,7 @@ impl Shell {
 
     /// Spawns a pipeline stage.
     fn start(&mut self, command: &Command, io: &mut Io) -> Result<Process, (u8, String)> {
-        let failed = |why| (1, why);
+        let failed = |reason| (1, reason);
         if let Command::Simple(simple) = command
             && let Ok(parts) = Parts::new(simple)
             && parts.assignments.is_empty()
@@ -168,17 +168,17 @@ impl Shell {
             // Expand in a subshell so that side effects do not reach this shell.
             let mut inner = self.copy();
             let words = inner.expand(&parts.words, io).map_err(failed)?;
-            if words.first().is_some_and(|name| self.is_program(name)) {
+            if words.first().is_some_and(|name| self.is_external(name)) {
                 parts.redirects.iter().try_for_each(|one| inner.redirect(one, io)).map_err(failed)?;
                 return process::spawn(&words, self.environment(), &self.dir, io);
             }
         }
-        let (words, environment) = self.handed_over(&Task::Command(command), io);
+        let (words, environment) = self.child_invocation(&Task::Command(command), io);
         process::spawn(&words, environment, &self.dir, io)
     }
 
     /// Returns whether `name` is an external command rather than a function or builtin.
-    fn is_program(&self, name: &str) -> bool {
+    fn is_external(&self, name: &str) -> bool {
         !self.functions.contains_key(name) && !super::builtins::is_builtin(name)
     }
 
@@ -208,16 +208,16 @@ impl Shell {
     }
 
     pub(super) fn command(&mut self, command: &Command, io: &mut Io) {
-        let mut own = io.clone();
+        let mut child_io = io.clone();
         match command {
             Command::Simple(simple) => {
-                if let Err(why) = self.simple(simple, &mut own) {
-                    self.fail(&why, io);
+                if let Err(reason) = self.simple(simple, &mut child_io) {
+                    self.fail(&reason, io);
                 }
             }
             Command::Compound(compound, redirects) => {
-                if self.redirected(redirects.as_ref(), &mut own) {
-                    self.compound(compound, &mut own);
+                if self.apply_redirects(redirects.as_ref(), &mut child_io) {
+                    self.compound(compound, &mut child_io);
                     self.restore(redirects.iter().flat_map(|redirects| &redirects.0), io);
                 }
             }
@@ -228,11 +228,11 @@ impl Shell {
                 self.status = 0;
             }
             Command::ExtendedTest(test, redirects) => {
-                if self.redirected(redirects.as_ref(), &mut own) {
-                    match self.holds_extended(&test.expr, &mut own) {
-                        Ok(holds) => self.status = u8::from(!holds),
-                        Err(why) => {
-                            self.fail(&why, io);
+                if self.apply_redirects(redirects.as_ref(), &mut child_io) {
+                    match self.eval_extended_test(&test.expr, &mut child_io) {
+                        Ok(is_true) => self.status = u8::from(!is_true),
+                        Err(reason) => {
+                            self.fail(&reason, io);
                             self.status = 2;
                         }
                     }
@@ -241,8 +241,8 @@ impl Shell {
         }
     }
 
-    pub(super) fn fail(&mut self, why: &str, io: &mut Io) {
-        self.complain(why, io);
+    pub(super) fn fail(&mut self, reason: &str, io: &mut Io) {
+        self.report_error(reason, io);
         self.status = 1;
     }
 
@@ -261,11 +261,11 @@ impl Shell {
                 let others =
                     conditional.elses.iter().flatten().map(|one| (one.condition.as_ref(), &one.body));
                 for (condition, then) in first.chain(others) {
-                    let holds = condition.is_none_or(|condition| self.holds(condition, io));
-                    if self.is_leaving() {
+                    let is_true = condition.is_none_or(|condition| self.eval_condition(condition, io));
+                    if self.is_unwinding() {
                         return;
                     }
-                    if holds {
+                    if is_true {
                         return self.list(then, io);
                     }
                 }
@@ -274,10 +274,10 @@ impl Shell {
             CompoundCommand::WhileClause(each) | CompoundCommand::UntilClause(each) => {
                 let until = matches!(compound, CompoundCommand::UntilClause(_));
                 let mut last = 0;
-                while self.holds(&each.0, io) != until && !self.is_leaving() {
+                while self.eval_condition(&each.0, io) != until && !self.is_unwinding() {
                     self.list(&each.1.list, io);
                     last = self.status;
-                    if !self.goes_on() {
+                    if !self.continues() {
                         break;
                     }
                 }
@@ -290,39 +290,39 @@ impl Shell {
                 };
                 let values = match values {
                     Ok(values) => values,
-                    Err(why) => return self.fail(&why, io),
+                    Err(reason) => return self.fail(&reason, io),
                 };
                 self.status = 0;
                 for value in values {
-                    if let Err(why) = self.set(&each.variable_name, &value) {
-                        return self.fail(&why, io);
+                    if let Err(reason) = self.set(&each.variable_name, &value) {
+                        return self.fail(&reason, io);
                     }
                     self.list(&each.body.list, io);
-                    if !self.goes_on() {
+                    if !self.continues() {
                         break;
                     }
                 }
             }
             CompoundCommand::ArithmeticForClause(each) => {
-                if let Err(why) = self.counted(each, io) {
-                    self.fail(&why, io);
+                if let Err(reason) = self.arithmetic_for(each, io) {
+                    self.fail(&reason, io);
                 }
             }
             CompoundCommand::Arithmetic(arithmetic) => match self.calculate(&arithmetic.expr.value, io) {
                 Ok(value) => self.status = u8::from(value == 0),
-                Err(why) => self.fail(&why, io),
+                Err(reason) => self.fail(&reason, io),
             },
             CompoundCommand::CaseClause(case) => {
-                if let Err(why) = self.case(case, io) {
-                    self.fail(&why, io);
+                if let Err(reason) = self.case(case, io) {
+                    self.fail(&reason, io);
                 }
             }
-            CompoundCommand::Coprocess(_) => self.fail("coprocesses are not available", io),
+            CompoundCommand::Coprocess(_) => self.fail("coprocesses are not supported", io),
         }
     }
 
     /// `for ((…; …; …))`
-    fn counted(&mut self, each: &ArithmeticForClauseCommand, io: &mut Io) -> Result<(), String> {
+    fn arithmetic_for(&mut self, each: &ArithmeticForClauseCommand, io: &mut Io) -> Result<(), String> {
         if let Some(initializer) = &each.initializer {
             self.calculate(&initializer.value, io)?;
         }
@@ -334,7 +334,7 @@ impl Shell {
                 return Ok(());
             }
             self.list(&each.body.list, io);
-            if !self.goes_on() {
+            if !self.continues() {
                 return Ok(());
             }
             if let Some(updater) = &each.updater {
@@ -348,11 +348,11 @@ impl Shell {
         self.status = 0;
         let mut falls_through = false;
         for item in &case.cases {
-            let mut fits = falls_through;
+            let mut matches = falls_through;
             for pattern in &item.patterns {
-                fits = fits || self.pattern(&pattern.value, io)?.fits(&text);
+                matches = matches || self.pattern(&pattern.value, io)?.matches(&text);
             }
-            if !fits {
+            if !matches {
                 continue;
             }
             item.cmd.iter().for_each(|list| self.list(list, io));
@@ -365,7 +365,7 @@ impl Shell {
         Ok(())
     }
 
-    fn holds(&mut self, condition: &CompoundList, io: &mut Io) -> bool {
+    fn eval_condition(&mut self, condition: &CompoundList, io: &mut Io) -> bool {
         self.conditions += 1;
         self.list(condition, io);
         self.conditions -= 1;
@@ -373,16 +373,16 @@ impl Shell {
     }
 
     /// Handles a pending `break` or `continue`, and returns whether the loop continues.
-    fn goes_on(&mut self) -> bool {
-        match self.leaving {
+    fn continues(&mut self) -> bool {
+        match self.unwind {
             None => self.exit.is_none(),
-            Some(Leaving::Function) => false,
-            Some(Leaving::Loops { count: 1, goes_on }) => {
-                self.leaving = None;
-                goes_on
+            Some(Unwind::Function) => false,
+            Some(Unwind::Loops { count: 1, continues }) => {
+                self.unwind = None;
+                continues
             }
-            Some(Leaving::Loops { count, goes_on }) => {
-                self.leaving = Some(Leaving::Loops { count: count - 1, goes_on });
+            Some(Unwind::Loops { count, continues }) => {
+                self.unwind = Some(Unwind::Loops { count: count - 1, continues });
                 false
             }
         }
@@ -402,54 +402,54 @@ impl Shell {
             // Assign immediately, because later assignments may use the value.
             if command.is_empty() {
                 // A failed assignment exits a non-interactive shell.
-                self.set(name, &text).inspect_err(|_| self.exit = (!self.has_user).then_some(2))?;
+                self.set(name, &text).inspect_err(|_| self.exit = (!self.is_interactive).then_some(2))?;
             }
             values.push((*name, text));
         }
-        let mut own = io.clone();
-        parts.redirects.iter().try_for_each(|one| self.redirect(one, &mut own))?;
+        let mut child_io = io.clone();
+        parts.redirects.iter().try_for_each(|one| self.redirect(one, &mut child_io))?;
         if self.options.xtrace {
             let set = values.iter().map(|(name, value)| format!("{name}={value}"));
             let words: Vec<String> = set.chain(command.iter().cloned()).collect();
             if !words.is_empty() {
-                io.complain(&format!("+ {}", words.join(" ")));
+                io.eprintln(&format!("+ {}", words.join(" ")));
             }
         }
         if command.as_slice() == ["exec"] {
             // `exec` without a command makes its redirections permanent.
-            self.lasting = Some(own);
+            self.exec_io = Some(child_io);
             return Ok(());
         }
         let Some(name) = command.first() else { return Ok(()) };
-        if !self.is_program(name) {
+        if !self.is_external(name) {
             // The assignments apply only to this command.
-            let kept: Vec<_> = values
+            let saved: Vec<_> = values
                 .iter()
                 .map(|(name, _)| ((*name).to_owned(), self.variables.get(*name).cloned()))
                 .collect();
             values.iter().for_each(|(name, value)| self.export(name, value));
-            self.status = self.call(&command, &mut own);
-            for (name, variable) in kept {
+            self.status = self.call(&command, &mut child_io);
+            for (name, variable) in saved {
                 match variable {
                     Some(variable) => drop(self.variables.insert(name, variable)),
                     None => drop(self.variables.remove(&name)),
                 }
             }
-            own.flush();
+            child_io.flush();
             self.restore(parts.redirects.iter().copied(), io);
             return Ok(());
         }
         let mut environment = self.environment();
         environment.retain(|(name, _)| values.iter().all(|(given, _)| name != given));
         environment.extend(values.into_iter().map(|(name, value)| (name.to_owned(), value)));
-        own.flush();
-        self.status = match process::spawn(&command, environment, &self.dir, &own) {
+        child_io.flush();
+        self.status = match process::spawn(&command, environment, &self.dir, &child_io) {
             Ok(process) => {
-                drop(own);
+                drop(child_io);
                 self.wait(&process)
             }
-            Err((code, why)) => {
-                self.complain(&why, io);
+            Err((code, reason)) => {
+                self.report_error(&reason, io);
                 code
             }
         };
@@ -469,9 +469,9 @@ impl Shell {
         let outer_source = std::mem::replace(&mut self.source, Rc::clone(&function.source));
         self.locals.push(Default::default());
         self.status = 0;
-        let mut own = io.clone();
-        if self.redirected(definition.body.1.as_ref(), &mut own) {
-            self.compound(&definition.body.0, &mut own);
+        let mut child_io = io.clone();
+        if self.apply_redirects(definition.body.1.as_ref(), &mut child_io) {
+            self.compound(&definition.body.0, &mut child_io);
         }
         for (name, variable) in self.locals.pop().unwrap_or_default() {
             match variable {
@@ -480,29 +480,30 @@ impl Shell {
             }
         }
         (self.args, self.source) = (outer_args, outer_source);
-        if self.leaving == Some(Leaving::Function) {
-            self.leaving = None;
+        if self.unwind == Some(Unwind::Function) {
+            self.unwind = None;
         }
         self.status
     }
 
     /// Performs command substitution, removing trailing newlines.
-    pub(super) fn output_of(&mut self, text: &str, io: &mut Io) -> Result<String, String> {
+    pub(super) fn capture_output(&mut self, text: &str, io: &mut Io) -> Result<String, String> {
         // `$(<file)` expands to the file's content.
         let file =
             text.trim().strip_prefix('<').filter(|rest| !rest.contains(['<', '(', '&', ';', '|', '\n']));
         if let Some(file) = file {
             let name = self.text(file.trim(), io)?;
             let bytes = std::fs::read(paths::resolve(&self.dir, &name));
-            let bytes = bytes.map_err(|error| format!("{name}: {}", paths::why(&error)))?;
+            let bytes = bytes.map_err(|error| format!("{name}: {}", paths::describe_error(&error)))?;
             self.status = 0;
             return Ok(String::from_utf8_lossy(&bytes).trim_end_matches('\n').to_owned());
         }
         io.flush();
         // The child's stdout is a new pipe, so no inherited descriptor may alias it.
-        let captured = Io { output: Output::Nowhere, ..io.clone() };
-        let (words, environment) = self.handed_over(&Task::Text(text), &captured);
-        let (code, written) = process::output(&words, environment, &self.dir, io).map_err(|(_, why)| why)?;
+        let captured = Io { output: Output::Null, ..io.clone() };
+        let (words, environment) = self.child_invocation(&Task::Text(text), &captured);
+        let (code, written) =
+            process::output(&words, environment, &self.dir, io).map_err(|(_, reason)| reason)?;
         self.status = code;
         Ok(String::from_utf8_lossy(&written).trim_end_matches('\n').to_owned())
     }

@@ -5,7 +5,7 @@ use std::fs;
 use super::Shell;
 use super::builtins::BUILTINS;
 use crate::io::Io;
-use crate::{Outcome, modes};
+use crate::{CommandResult, modes};
 
 /// The container's open file limit.
 const OPEN_FILES: &str = "1024";
@@ -28,15 +28,15 @@ const LIMITS: [(char, &str); 9] = [
 ];
 
 fn limit(letter: char) -> String {
-    let of_cgroup = |name: &str| fs::read_to_string(format!("{CGROUP}/{name}")).unwrap_or_default();
+    let read_cgroup = |name: &str| fs::read_to_string(format!("{CGROUP}/{name}")).unwrap_or_default();
     let value = match letter {
         'c' => "0".to_owned(),
         'n' => OPEN_FILES.to_owned(),
-        'd' | 'm' | 'v' => match of_cgroup("memory.max").trim().parse::<u64>() {
+        'd' | 'm' | 'v' => match read_cgroup("memory.max").trim().parse::<u64>() {
             Ok(bytes) => (bytes >> 10).to_string(),
             Err(_) => String::new(),
         },
-        'p' | 'u' => of_cgroup("pids.max").trim().to_owned(),
+        'p' | 'u' => read_cgroup("pids.max").trim().to_owned(),
         _ => String::new(),
     };
     if value.is_empty() || value == "max" { "unlimited".to_owned() } else { value }
@@ -45,34 +45,32 @@ fn limit(letter: char) -> String {
 impl Shell {
     /// `ulimit [-HSacdfmnptuv] [LIMIT]`. Container limits are fixed, so setting a limit succeeds only if the
     /// value is unchanged.
-    pub(super) fn ulimit(&self, args: &[String], io: &mut Io) -> Outcome {
-        let (letters, values) = crate::files::options(args, "HSacdfmnptuv")?;
-        let letters = letters.trim_matches(['H', 'S']);
-        if letters.contains('a') {
+    pub(super) fn ulimit(&self, args: &[String], io: &mut Io) -> CommandResult {
+        let (flags, values) = crate::files::options(args, "HSacdfmnptuv")?;
+        let flags = flags.trim_matches(['H', 'S']);
+        if flags.contains('a') {
             for (letter, name) in LIMITS {
-                io.say(&format!("{name:<32}(-{letter}) {}", limit(letter)))?;
+                io.println(&format!("{name:<32}(-{letter}) {}", limit(letter)))?;
             }
             return Ok(0);
         }
-        let letter = letters.chars().next_back().unwrap_or('f');
+        let letter = flags.chars().next_back().unwrap_or('f');
         match values.first() {
-            None => io.say(&limit(letter)).map(|()| 0),
+            None => io.println(&limit(letter)).map(|()| 0),
             Some(value) if *value == limit(letter) => Ok(0),
-            Some(value) => {
-                Err(format!("-{letter} {value}: limits are the container's and cannot be changed here"))
-            }
+            Some(value) => Err(format!("-{letter} {value}: container limits cannot be changed")),
         }
     }
 
     /// `umask [-S] [MODE]`
-    pub(super) fn umask(&self, args: &[String], io: &mut Io) -> Outcome {
-        let (letters, values) = crate::files::options(args, "S")?;
+    pub(super) fn umask(&self, args: &[String], io: &mut Io) -> CommandResult {
+        let (flags, values) = crate::files::options(args, "S")?;
         let mask = modes::umask();
         if let Some(mode) = values.first() {
             let new = match u32::from_str_radix(mode, 8) {
                 Ok(new) if new <= 0o777 => new,
                 _ => {
-                    !modes::changed(!mask & 0o777, mode, false, 0)
+                    !modes::apply_symbolic_mode(!mask & 0o777, mode, false, 0)
                         .map_err(|_| format!("illegal mode: {mode}"))?
                         & 0o777
                 }
@@ -80,23 +78,23 @@ impl Shell {
             modes::set_umask(new);
             return Ok(0);
         }
-        if !letters.contains('S') {
-            return io.say(&format!("{mask:04o}")).map(|()| 0);
+        if !flags.contains('S') {
+            return io.println(&format!("{mask:04o}")).map(|()| 0);
         }
         let class = |(who, shift): (char, u32)| {
             let allowed = !mask >> shift;
             let bits = [(4, 'r'), (2, 'w'), (1, 'x')].into_iter().filter(|(bit, _)| allowed & bit != 0);
             format!("{who}={}", bits.map(|(_, letter)| letter).collect::<String>())
         };
-        io.say(&[('u', 6), ('g', 3), ('o', 0)].map(class).join(",")).map(|()| 0)
+        io.println(&[('u', 6), ('g', 3), ('o', 0)].map(class).join(",")).map(|()| 0)
     }
 }
 
 /// Lists the builtins.
-pub(super) fn help(io: &mut Io) -> Outcome {
-    io.say("Built-in commands:\n------------------")?;
-    io.say(&columns(BUILTINS.iter().copied()))?;
-    io.say("\n'busybox' lists the tools.").map(|()| 0)
+pub(super) fn help(io: &mut Io) -> CommandResult {
+    io.println("Built-in commands:\n------------------")?;
+    io.println(&columns(BUILTINS.iter().copied()))?;
+    io.println("\nRun 'busybox' to list the other commands.").map(|()| 0)
 }
 
 /// Wraps words into indented lines.

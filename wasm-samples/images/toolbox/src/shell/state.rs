@@ -134,12 +134,12 @@ impl<'a> Reader<'a> {
 fn output_name(output: Option<&Output>, io: &Io) -> String {
     let Some(output) = output else { return String::new() };
     let is_same = |other: &Output| match (output, other) {
-        (Output::Standard, Output::Standard) | (Output::Errors, Output::Errors) => true,
+        (Output::Standard, Output::Standard) | (Output::Stderr, Output::Stderr) => true,
         (Output::Pipe(one), Output::Pipe(other)) => Rc::ptr_eq(one, other),
         _ => false,
     };
     match output {
-        Output::Nowhere => "-".to_owned(),
+        Output::Null => "-".to_owned(),
         Output::File { path, .. } => path.to_string(),
         _ if is_same(&io.output) => "1".to_owned(),
         _ if is_same(&io.errors) => "2".to_owned(),
@@ -162,9 +162,9 @@ fn input_name(input: Option<&Input>, io: &Io) -> String {
 fn named_output(name: &str) -> Option<Output> {
     Some(match name {
         "" => return None,
-        "-" => Output::Nowhere,
+        "-" => Output::Null,
         "1" => Output::Standard,
-        "2" => Output::Errors,
+        "2" => Output::Stderr,
         path => {
             let file = OpenOptions::new().append(true).open(path).ok()?;
             Output::File { file: file.into(), path: path.into() }
@@ -188,7 +188,7 @@ fn named_input(name: &str) -> Option<Input> {
 
 impl Shell {
     /// Returns the arguments and environment of a child shell that runs `task` with the streams in `io`.
-    pub(super) fn handed_over(&self, task: &Task<'_>, io: &Io) -> (Vec<String>, Vec<(String, String)>) {
+    pub(super) fn child_invocation(&self, task: &Task<'_>, io: &Io) -> (Vec<String>, Vec<(String, String)>) {
         let mut state = Writer::default();
         let (source, number) = match task {
             Task::Text(text) => (*text, None),
@@ -233,14 +233,14 @@ impl Shell {
     /// If a parent shell passed a task, runs it and returns the exit code.
     pub(super) fn resume(&mut self, io: &mut Io) -> Option<u8> {
         let state = self.variables.remove(STATE)?.value;
-        let done = self.take_over(&mut Reader(&state), io);
+        let done = self.restore_and_run(&mut Reader(&state), io);
         if done.is_none() {
-            io.complain("sh: what another shell has handed over cannot be read");
+            io.eprintln("sh: failed to decode the parent shell's state");
         }
         Some(done.unwrap_or(2))
     }
 
-    fn take_over(&mut self, state: &mut Reader<'_>, io: &mut Io) -> Option<u8> {
+    fn restore_and_run(&mut self, state: &mut Reader<'_>, io: &mut Io) -> Option<u8> {
         let (text, number) = (state.next()?, state.next()?);
         self.name = state.next()?.to_owned();
         self.status = u8::try_from(state.number()?).ok()?;

@@ -16,73 +16,75 @@ pub(super) const MATCHES: &str = "BASH_REMATCH";
 
 impl Shell {
     /// Evaluates the arguments of `test`.
-    pub(super) fn holds_test(&mut self, words: &[String]) -> Result<bool, String> {
-        let expression =
-            test_command::parse(words).map_err(|_| format!("'{}' is no test", words.join(" ")))?;
-        self.answer(&expression)
+    pub(super) fn eval_test(&mut self, words: &[String]) -> Result<bool, String> {
+        let expression = test_command::parse(words)
+            .map_err(|_| format!("invalid test expression '{}'", words.join(" ")))?;
+        self.eval_test_expr(&expression)
     }
 
-    fn answer(&mut self, expression: &TestExpr) -> Result<bool, String> {
+    fn eval_test_expr(&mut self, expression: &TestExpr) -> Result<bool, String> {
         Ok(match expression {
             TestExpr::False => false,
             TestExpr::Literal(text) => !text.is_empty(),
-            TestExpr::And(one, other) => self.answer(one)? && self.answer(other)?,
-            TestExpr::Or(one, other) => self.answer(one)? || self.answer(other)?,
-            TestExpr::Not(inner) => !self.answer(inner)?,
-            TestExpr::Parenthesized(inner) => self.answer(inner)?,
-            TestExpr::UnaryTest(predicate, text) => self.one(predicate, text)?,
+            TestExpr::And(one, other) => self.eval_test_expr(one)? && self.eval_test_expr(other)?,
+            TestExpr::Or(one, other) => self.eval_test_expr(one)? || self.eval_test_expr(other)?,
+            TestExpr::Not(inner) => !self.eval_test_expr(inner)?,
+            TestExpr::Parenthesized(inner) => self.eval_test_expr(inner)?,
+            TestExpr::UnaryTest(predicate, text) => self.eval_unary(predicate, text)?,
             TestExpr::BinaryTest(predicate, one, other) => match predicate {
                 // Unlike `[[`, `test` compares strings literally.
                 Binary::StringExactlyMatchesPattern | Binary::StringExactlyMatchesString => one == other,
                 Binary::StringDoesNotExactlyMatchPattern | Binary::StringDoesNotExactlyMatchString => {
                     one != other
                 }
-                predicate => self.two(predicate, one, other)?,
+                predicate => self.eval_binary(predicate, one, other)?,
             },
         })
     }
 
     /// Evaluates `[[ … ]]`.
-    pub(super) fn holds_extended(
+    pub(super) fn eval_extended_test(
         &mut self,
         expression: &ExtendedTestExpr,
         io: &mut Io,
     ) -> Result<bool, String> {
         Ok(match expression {
             ExtendedTestExpr::And(one, other) => {
-                self.holds_extended(one, io)? && self.holds_extended(other, io)?
+                self.eval_extended_test(one, io)? && self.eval_extended_test(other, io)?
             }
             ExtendedTestExpr::Or(one, other) => {
-                self.holds_extended(one, io)? || self.holds_extended(other, io)?
+                self.eval_extended_test(one, io)? || self.eval_extended_test(other, io)?
             }
-            ExtendedTestExpr::Not(inner) => !self.holds_extended(inner, io)?,
-            ExtendedTestExpr::Parenthesized(inner) => self.holds_extended(inner, io)?,
+            ExtendedTestExpr::Not(inner) => !self.eval_extended_test(inner, io)?,
+            ExtendedTestExpr::Parenthesized(inner) => self.eval_extended_test(inner, io)?,
             ExtendedTestExpr::UnaryTest(predicate, word) => {
                 let text = self.text(&word.value, io)?;
-                self.one(predicate, &text)?
+                self.eval_unary(predicate, &text)?
             }
             ExtendedTestExpr::BinaryTest(predicate, one, other) => {
                 let text = self.text(&one.value, io)?;
                 match predicate {
-                    Binary::StringExactlyMatchesPattern => self.pattern(&other.value, io)?.fits(&text),
-                    Binary::StringDoesNotExactlyMatchPattern => !self.pattern(&other.value, io)?.fits(&text),
+                    Binary::StringExactlyMatchesPattern => self.pattern(&other.value, io)?.matches(&text),
+                    Binary::StringDoesNotExactlyMatchPattern => {
+                        !self.pattern(&other.value, io)?.matches(&text)
+                    }
                     predicate => {
                         let other = self.text(&other.value, io)?;
-                        self.two(predicate, &text, &other)?
+                        self.eval_binary(predicate, &text, &other)?
                     }
                 }
             }
         })
     }
 
-    fn one(&self, predicate: &Unary, text: &str) -> Result<bool, String> {
+    fn eval_unary(&self, predicate: &Unary, text: &str) -> Result<bool, String> {
         let path = paths::resolve(&self.dir, text);
-        let is = |fits: fn(&Metadata) -> bool| {
-            !text.is_empty() && fs::metadata(&path).is_ok_and(|data| fits(&data))
+        let is = |matches: fn(&Metadata) -> bool| {
+            !text.is_empty() && fs::metadata(&path).is_ok_and(|data| matches(&data))
         };
-        let may = |bits: u32| !text.is_empty() && may(&path, bits);
-        let has = |fits: &dyn Fn(FilePermissions) -> bool| {
-            !text.is_empty() && permissions::get(&path, true).is_ok_and(fits)
+        let can_access = |bits: u32| !text.is_empty() && can_access(&path, bits);
+        let has = |matches: &dyn Fn(FilePermissions) -> bool| {
+            !text.is_empty() && permissions::get(&path, true).is_ok_and(matches)
         };
         Ok(match predicate {
             Unary::StringHasZeroLength => text.is_empty(),
@@ -102,9 +104,9 @@ impl Shell {
             Unary::FileExistsAndIsRegularFile => is(Metadata::is_file),
             Unary::FileExistsAndIsNotZeroLength => is(|data| data.len() > 0),
             Unary::FileExistsAndIsSymlink => fs::symlink_metadata(&path).is_ok_and(|data| data.is_symlink()),
-            Unary::FileExistsAndIsReadable => may(4),
-            Unary::FileExistsAndIsWritable => may(2),
-            Unary::FileExistsAndIsExecutable => may(1),
+            Unary::FileExistsAndIsReadable => can_access(4),
+            Unary::FileExistsAndIsWritable => can_access(2),
+            Unary::FileExistsAndIsExecutable => can_access(1),
             Unary::FdIsOpenTerminal => match text {
                 "0" => std::io::stdin().is_terminal(),
                 "1" => std::io::stdout().is_terminal(),
@@ -129,12 +131,12 @@ impl Shell {
             Unary::FileExistsAndIsBlockSpecialFile
             | Unary::FileExistsAndIsFifo
             | Unary::FileExistsAndIsSocket => false,
-            _ => return Err("this test is not available".to_owned()),
+            _ => return Err("unsupported test operator".to_owned()),
         })
     }
 
     /// Evaluates `TEXT =~ PATTERN` and stores the capture groups in `BASH_REMATCH`.
-    fn fits_regex(&mut self, text: &str, pattern: &str) -> Result<bool, String> {
+    fn match_regex(&mut self, text: &str, pattern: &str) -> Result<bool, String> {
         let pattern = regex_lite::Regex::new(pattern).map_err(|error| error.to_string())?;
         let found = pattern.captures(text);
         self.variables.retain(|name, _| !name.starts_with(MATCHES));
@@ -144,7 +146,7 @@ impl Shell {
         Ok(found.is_some())
     }
 
-    fn two(&mut self, predicate: &Binary, one: &str, other: &str) -> Result<bool, String> {
+    fn eval_binary(&mut self, predicate: &Binary, one: &str, other: &str) -> Result<bool, String> {
         let number = |text: &str| {
             text.trim().parse::<i64>().map_err(|_| format!("{text}: integer expression expected"))
         };
@@ -163,33 +165,33 @@ impl Shell {
             Binary::StringExactlyMatchesString => one == other,
             Binary::StringDoesNotExactlyMatchString => one != other,
             Binary::StringContainsSubstring => one.contains(other),
-            Binary::StringMatchesRegex => self.fits_regex(one, other)?,
+            Binary::StringMatchesRegex => self.match_regex(one, other)?,
             Binary::LeftFileIsNewerOrExistsWhenRightDoesNot => modified(one) > modified(other),
             Binary::LeftFileIsOlderOrDoesNotExistWhenRightDoes => modified(one) < modified(other),
             Binary::FilesReferToSameDeviceAndInodeNumbers => {
                 let real = |text: &str| fs::canonicalize(paths::resolve(&self.dir, text)).ok();
                 real(one).is_some() && real(one) == real(other)
             }
-            _ => return Err("this test is not available".to_owned()),
+            _ => return Err("unsupported test operator".to_owned()),
         })
     }
 }
 
 /// Returns whether this process can read (4), write (2) or execute (1) a file.
-fn may(path: &str, bits: u32) -> bool {
+fn can_access(path: &str, bits: u32) -> bool {
     let Ok(file) = permissions::get(path, true) else { return false };
-    let own = permissions::own_identity();
+    let identity = permissions::own_identity();
     let shift = match () {
-        () if own.user == 0 => return bits != 1 || file.mode & 0o111 != 0,
-        () if own.user == file.user => 6,
-        () if own.group == file.group || own.groups.contains(&file.group) => 3,
+        () if identity.user == 0 => return bits != 1 || file.mode & 0o111 != 0,
+        () if identity.user == file.user => 6,
+        () if identity.group == file.group || identity.groups.contains(&file.group) => 3,
         () => 0,
     };
     (file.mode >> shift) & bits == bits
 }
 
 /// Runs `test` as a standalone tool.
-pub fn main(args: &[String]) -> crate::Outcome {
+pub fn main(args: &[String]) -> crate::CommandResult {
     let words = args.strip_suffix(&["]".to_owned()]).unwrap_or(args);
-    Ok(u8::from(!Shell::new().holds_test(words)?))
+    Ok(u8::from(!Shell::new().eval_test(words)?))
 }

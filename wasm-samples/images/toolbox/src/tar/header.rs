@@ -2,7 +2,7 @@
 
 use std::io::{Read, Write};
 
-use crate::paths::told;
+use crate::paths::error_message;
 
 pub const BLOCK: usize = 512;
 /// Maximum size of an extension entry.
@@ -49,8 +49,8 @@ impl Entry {
                 let size = name.len() as u64 + 1;
                 let mut text = [name.as_bytes(), b"\0"].concat();
                 text.resize(text.len() + padding(size) as usize, 0);
-                self.write_head(("././@LongLink", "", kind, size), out)?;
-                out.write_all(&text).map_err(told)?;
+                self.write_header(("././@LongLink", "", kind, size), out)?;
+                out.write_all(&text).map_err(error_message)?;
             }
         }
         let kind = match self.kind {
@@ -58,12 +58,12 @@ impl Entry {
             Kind::Link => b'1',
             Kind::Symlink => b'2',
             Kind::Directory => b'5',
-            Kind::Other => return Err(format!("{}: neither a file, a directory nor a link", self.name)),
+            Kind::Other => return Err(format!("{}: unsupported file type", self.name)),
         };
-        self.write_head((&self.name, &self.target, kind, self.size), out)
+        self.write_header((&self.name, &self.target, kind, self.size), out)
     }
 
-    fn write_head(
+    fn write_header(
         &self,
         (name, target, kind, size): (&str, &str, u8, u64),
         out: &mut impl Write,
@@ -89,13 +89,13 @@ impl Entry {
         put(257, b"ustar\x0000");
         let sum: u32 = head.iter().map(|byte| u32::from(*byte)).sum();
         head[148..156].copy_from_slice(format!("{sum:06o}\0 ").as_bytes());
-        out.write_all(&head).map_err(told)
+        out.write_all(&head).map_err(error_message)
     }
 
     /// Reads the next entry, applying any extension entries. Returns `None` at the end of the archive.
     pub fn read(input: &mut impl Read) -> Result<Option<Self>, String> {
         let (mut name, mut target, mut size) = (None, None, None);
-        while let Some(head) = read_head(input)? {
+        while let Some(head) = read_header(input)? {
             let own_size = number(&head[124..136])?;
             let kind = match head[156] {
                 b'L' => {
@@ -140,11 +140,11 @@ impl Entry {
 }
 
 /// Reads and verifies a header block. Returns `None` at the end of the archive.
-fn read_head(input: &mut impl Read) -> Result<Option<[u8; BLOCK]>, String> {
+fn read_header(input: &mut impl Read) -> Result<Option<[u8; BLOCK]>, String> {
     let mut head = [0; BLOCK];
     let mut filled = 0;
     while filled < BLOCK {
-        match input.read(&mut head[filled..]).map_err(told)? {
+        match input.read(&mut head[filled..]).map_err(error_message)? {
             0 if filled == 0 => return Ok(None),
             // A compressed archive can be shorter than one block.
             0 if head.starts_with(GZIP) => break,
@@ -172,7 +172,7 @@ fn read_head(input: &mut impl Read) -> Result<Option<[u8; BLOCK]>, String> {
 /// Reads the data of an extension entry.
 fn read_text(input: &mut impl Read, size: u64) -> Result<Vec<u8>, String> {
     if size > NAME_BYTES_MAX {
-        return Err("a name is too long".to_owned());
+        return Err("extended header is too large".to_owned());
     }
     let mut text = vec![0; (size + padding(size)) as usize];
     input.read_exact(&mut text).map_err(|_| "unexpected end of the archive")?;
@@ -188,7 +188,7 @@ fn number(field: &[u8]) -> Result<u64, String> {
     let text = until_nul(field);
     match text.trim() {
         "" => Ok(0),
-        text => u64::from_str_radix(text, 8).map_err(|_| format!("'{text}' is no number")),
+        text => u64::from_str_radix(text, 8).map_err(|_| format!("invalid number '{text}' in header")),
     }
 }
 

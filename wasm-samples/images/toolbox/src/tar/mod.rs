@@ -10,20 +10,20 @@ use std::time::{Duration, UNIX_EPOCH};
 
 use header::{BLOCK, Entry, GZIP, Kind, padding};
 
-use crate::files::{copy, failed, make_dirs, make_link, set_time};
+use crate::files::{copy, create_dirs, create_symlink, failed, set_time};
 use crate::host::{Pipe, Process, permissions};
 use crate::io::{Input, Io, Output};
-use crate::paths::{full, list, resolve, told};
+use crate::paths::{absolute, error_message, list, resolve};
 use crate::shell::Pattern;
-use crate::{Outcome, modes, process};
+use crate::{CommandResult, modes, process};
 
 /// Parsed `tar` options.
 #[derive(Default)]
-struct Request {
+struct Options {
     /// `c`, `x` or `t`.
     mode: Option<char>,
     /// The remaining option letters.
-    letters: String,
+    flags: String,
     archive: String,
     dir: String,
     /// Operands, each paired with its `-C` directory.
@@ -31,25 +31,25 @@ struct Request {
     excluded: Vec<Pattern>,
     stripped: usize,
     /// Restore modes without applying the umask.
-    keeps_modes: bool,
+    preserve_modes: bool,
 }
 
 /// `tar -c|-x|-t [-vzmokhO] [-f FILE] [-C DIR] [--exclude PATTERN] [--strip-components N] [PATH…]`
-pub fn main(args: &[String], io: &mut Io) -> Outcome {
-    let request = Request::new(args)?;
+pub fn main(args: &[String], io: &mut Io) -> CommandResult {
+    let request = Options::new(args)?;
     match request.mode {
         Some('c') => request.create(io),
         Some(mode) => request.read(mode == 'x', io),
-        None => Err("one of -c, -x and -t is needed".to_owned()),
+        None => Err("one of -c, -x or -t is required".to_owned()),
     }
 }
 
-impl Request {
+impl Options {
     fn new(args: &[String]) -> Result<Self, String> {
         let mut request = Self {
             archive: "-".to_owned(),
-            dir: full("."),
-            keeps_modes: permissions::own_identity().user == 0,
+            dir: absolute("."),
+            preserve_modes: permissions::own_identity().user == 0,
             ..Self::default()
         };
         let (mut args, mut is_first) = (args.iter(), true);
@@ -61,33 +61,33 @@ impl Request {
                     long.split_once('=').map_or((long, None), |(name, value)| (name, Some(value)));
                 let value = match (name, joined) {
                     ("exclude" | "strip-components", None) => {
-                        args.next().ok_or(format!("--{name} needs a value"))?
+                        args.next().ok_or(format!("--{name} requires a value"))?
                     }
                     (_, joined) => joined.unwrap_or_default(),
                 };
                 request.long(name, value)?;
                 continue;
             }
-            let letters = match arg.strip_prefix('-') {
+            let flags = match arg.strip_prefix('-') {
                 Some("") | None if !is_first => {
                     request.paths.push((request.dir.clone(), arg.clone()));
                     continue;
                 }
-                letters => letters.unwrap_or(arg),
+                flags => flags.unwrap_or(arg),
             };
-            for (at, letter) in letters.char_indices() {
-                let mut value = || match &letters[at + 1..] {
+            for (at, letter) in flags.char_indices() {
+                let mut value = || match &flags[at + 1..] {
                     // The value is attached in `tar -xfNAME`, but separate in `tar xfC NAME DIR`.
                     joined if !joined.is_empty() && arg.starts_with('-') => Ok(joined.to_owned()),
-                    _ => args.next().cloned().ok_or(format!("-{letter} needs a value")),
+                    _ => args.next().cloned().ok_or(format!("-{letter} requires a value")),
                 };
                 match letter {
                     'c' | 'x' | 't' => request.mode = Some(letter),
                     'f' => request.archive = value()?,
                     'C' => request.dir = resolve(&request.dir, &value()?),
-                    'p' => request.keeps_modes = true,
-                    'v' | 'z' | 'm' | 'o' | 'k' | 'h' | 'O' => request.letters.push(letter),
-                    'j' | 'J' => return Err("archives can be compressed by gzip only".to_owned()),
+                    'p' => request.preserve_modes = true,
+                    'v' | 'z' | 'm' | 'o' | 'k' | 'h' | 'O' => request.flags.push(letter),
+                    'j' | 'J' => return Err("only gzip compression is supported".to_owned()),
                     other => return Err(format!("invalid option -- '{other}'")),
                 }
                 if matches!(letter, 'f' | 'C') && arg.starts_with('-') {
@@ -108,8 +108,8 @@ impl Request {
             "strip-components" => {
                 self.stripped = value.parse().map_err(|_| format!("--{name}: invalid number '{value}'"))?;
             }
-            "no-same-permissions" => self.keeps_modes = false,
-            "gzip" => self.letters.push('z'),
+            "no-same-permissions" => self.preserve_modes = false,
+            "gzip" => self.flags.push('z'),
             // These match the default behavior.
             "no-same-owner" | "numeric-owner" | "overwrite" => {}
             other => return Err(format!("--{other}: invalid option")),
@@ -118,19 +118,21 @@ impl Request {
     }
 
     fn has(&self, letter: char) -> bool {
-        self.letters.contains(letter)
+        self.flags.contains(letter)
     }
 
     fn is_excluded(&self, name: &str) -> bool {
         let last = name.trim_end_matches('/').rsplit('/').next().unwrap_or(name);
-        self.excluded.iter().any(|pattern| pattern.fits(name.trim_end_matches('/')) || pattern.fits(last))
+        self.excluded
+            .iter()
+            .any(|pattern| pattern.matches(name.trim_end_matches('/')) || pattern.matches(last))
     }
 
-    fn create(&self, io: &mut Io) -> Outcome {
+    fn create(&self, io: &mut Io) -> CommandResult {
         if self.paths.is_empty() {
             return Err("refusing to create an empty archive".to_owned());
         }
-        let path = full(&self.archive);
+        let path = absolute(&self.archive);
         let mut out = match self.archive.as_str() {
             "-" => io.output.clone(),
             name => {
@@ -141,8 +143,8 @@ impl Request {
         let mut gzip = None;
         if self.has('z') {
             let pipe = Rc::new(Pipe::new());
-            let own = Io { input: Input::Pipe(Rc::clone(&pipe)), output: out, ..io.clone() };
-            gzip = Some(start_gzip(&["-c"], &own)?);
+            let child_io = Io { input: Input::Pipe(Rc::clone(&pipe)), output: out, ..io.clone() };
+            gzip = Some(start_gzip(&["-c"], &child_io)?);
             out = Output::Stream(Rc::new(pipe.writer()));
         }
         // Print verbose output to stderr if the archive goes to stdout.
@@ -151,8 +153,8 @@ impl Request {
         for (dir, path) in &self.paths {
             let name = path.trim_start_matches('/');
             let name = if name.is_empty() { "." } else { name };
-            if let Err(why) = self.pack(&resolve(dir, path), name, &mut out, &mut names) {
-                io.complain(&format!("tar: {why}"));
+            if let Err(reason) = self.pack(&resolve(dir, path), name, &mut out, &mut names) {
+                io.eprintln(&format!("tar: {reason}"));
                 code = 1;
             }
         }
@@ -183,7 +185,7 @@ impl Request {
             modified_s: modified.map_or(0, |since| since.as_secs()),
         };
         if self.has('v') {
-            writeln!(names, "{name}").map_err(told)?;
+            writeln!(names, "{name}").map_err(error_message)?;
         }
         if data.is_dir() {
             (entry.kind, entry.name) = (Kind::Directory, format!("{}/", name.trim_end_matches('/')));
@@ -207,8 +209,8 @@ impl Request {
         copy(&mut std::io::repeat(0).take(missing), out).map(drop)
     }
 
-    fn read(&self, extracts: bool, io: &mut Io) -> Outcome {
-        let path = full(&self.archive);
+    fn read(&self, extracts: bool, io: &mut Io) -> CommandResult {
+        let path = absolute(&self.archive);
         let (mut input, mut is_compressed) = (io.input.clone(), self.has('z'));
         if self.archive != "-" {
             let mut file = File::open(&path).map_err(failed(&self.archive))?;
@@ -220,45 +222,45 @@ impl Request {
         let mut gzip = None;
         if is_compressed {
             let pipe = Rc::new(Pipe::new());
-            let own = Io { input, output: Output::Pipe(Rc::clone(&pipe)), ..io.clone() };
-            gzip = Some(start_gzip(&["-dc"], &own)?);
+            let child_io = Io { input, output: Output::Pipe(Rc::clone(&pipe)), ..io.clone() };
+            gzip = Some(start_gzip(&["-dc"], &child_io)?);
             input = Input::Stream(Rc::new(pipe.reader()));
         }
         let code = self.entries(&mut input, extracts, io)?;
         Ok(gzip.as_ref().map_or(0, process::wait).max(code))
     }
 
-    fn entries(&self, input: &mut Input, extracts: bool, io: &mut Io) -> Outcome {
+    fn entries(&self, input: &mut Input, extracts: bool, io: &mut Io) -> CommandResult {
         let (mut code, mut directories) = (0, Vec::new());
         while let Some(entry) = Entry::read(input)? {
             let mut content = input.take(entry.size);
             let inside = resolve("/", &entry.name);
-            let fits = |(_, path): &(String, String)| {
+            let matches = |(_, path): &(String, String)| {
                 let path = resolve("/", path);
                 inside == path || inside.starts_with(&format!("{path}/"))
             };
-            let is_wanted =
-                (self.paths.is_empty() || self.paths.iter().any(fits)) && !self.is_excluded(&entry.name);
+            let is_selected =
+                (self.paths.is_empty() || self.paths.iter().any(matches)) && !self.is_excluded(&entry.name);
             // Resolving against `/` above prevents `..` from escaping the destination.
             let parts: Vec<&str> = inside.split('/').skip(1 + self.stripped).collect();
-            if is_wanted && (self.has('v') || !extracts) {
+            if is_selected && (self.has('v') || !extracts) {
                 let mut names = if self.has('O') { io.errors.clone() } else { io.output.clone() };
                 writeln!(names, "{}", if extracts { entry.name.clone() } else { self.listed(&entry)? })
-                    .map_err(told)?;
+                    .map_err(error_message)?;
             }
-            if extracts && is_wanted && self.has('O') {
+            if extracts && is_selected && self.has('O') {
                 copy(&mut content, &mut io.output)?;
-            } else if extracts && is_wanted && !parts.is_empty() {
+            } else if extracts && is_selected && !parts.is_empty() {
                 let path = resolve(&self.dir, &parts.join("/"));
-                if let Err(why) = self.extract(&entry, &path, &mut content) {
-                    io.complain(&format!("tar: {why}"));
+                if let Err(reason) = self.extract(&entry, &path, &mut content) {
+                    io.eprintln(&format!("tar: {reason}"));
                     code = 1;
                 } else if entry.kind == Kind::Directory {
                     directories.push((path, entry.mode, entry.modified_s));
                 }
             }
             let rest = content.limit() + padding(entry.size);
-            if copy(&mut input.take(rest), &mut Output::Nowhere)? != rest {
+            if copy(&mut input.take(rest), &mut Output::Null)? != rest {
                 return Err("unexpected end of the archive".to_owned());
             }
         }
@@ -267,7 +269,7 @@ impl Request {
             self.finish(&path, mode, modified_s);
         }
         // Drain the input so that the sender can finish.
-        copy(input, &mut Output::Nowhere).map(|_| code)
+        copy(input, &mut Output::Null).map(|_| code)
     }
 
     /// Formats an entry for `-t`.
@@ -281,11 +283,11 @@ impl Request {
             Kind::Link => ('h', format!(" link to {}", entry.target)),
             _ => ('-', String::new()),
         };
-        let time = crate::time::formatted(entry.modified_s, 0, "%F %T")?;
+        let time = crate::time::format_time(entry.modified_s, 0, "%F %T")?;
         let owner = format!("{}/{}", entry.user, entry.group);
         Ok(format!(
             "{kind}{} {owner} {:>9} {time} {}{link}",
-            modes::letters_of(entry.mode),
+            modes::format_permissions(entry.mode),
             entry.size,
             entry.name
         ))
@@ -293,9 +295,9 @@ impl Request {
 
     fn extract(&self, entry: &Entry, path: &str, content: &mut impl Read) -> Result<(), String> {
         if entry.kind == Kind::Directory {
-            return make_dirs(path);
+            return create_dirs(path);
         }
-        make_dirs(&resolve(path, ".."))?;
+        create_dirs(&resolve(path, ".."))?;
         if fs::symlink_metadata(path).is_ok() {
             if self.has('k') {
                 return Ok(());
@@ -311,13 +313,13 @@ impl Request {
                 self.finish(path, entry.mode, entry.modified_s);
                 Ok(())
             }
-            Kind::Symlink => make_link(&entry.target, path),
+            Kind::Symlink => create_symlink(&entry.target, path),
             Kind::Link => {
                 let target = resolve("/", &entry.target);
                 let parts: Vec<&str> = target.split('/').skip(1 + self.stripped).collect();
                 fs::hard_link(resolve(&self.dir, &parts.join("/")), path).map_err(failed(path))
             }
-            _ => Err(format!("{}: neither a file, a directory nor a link; left out", entry.name)),
+            _ => Err(format!("{}: unsupported file type, skipped", entry.name)),
         }
     }
 
@@ -326,12 +328,12 @@ impl Request {
         if !self.has('m') {
             let _ = set_time(path, UNIX_EPOCH + Duration::from_secs(modified_s));
         }
-        let mask = if self.keeps_modes { 0 } else { modes::umask() };
+        let mask = if self.preserve_modes { 0 } else { modes::umask() };
         let _ = permissions::set_mode(path, mode & 0o1777 & !mask);
     }
 }
 
 fn start_gzip(options: &[&str], io: &Io) -> Result<Process, String> {
     let command: Vec<String> = ["gzip"].iter().chain(options).map(|word| (*word).to_owned()).collect();
-    process::spawn(&command, std::env::vars().collect(), &full("."), io).map_err(|(_, why)| why)
+    process::spawn(&command, std::env::vars().collect(), &absolute("."), io).map_err(|(_, reason)| reason)
 }
