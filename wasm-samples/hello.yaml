@@ -1,4 +1,4 @@
-# The first app of the README: three pods of the hello sample behind a node port.
+# Runs three replicas of the hello example behind a NodePort Service:
 #     curl http://127.0.0.1:30080/
 apiVersion: apps/v1
 kind: Deployment

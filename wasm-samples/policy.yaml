@@ -1,6 +1,6 @@
-# Admission policies that are WebAssembly components, and one of them: pods may only run images
-# that begin as its settings say. Apply it twice, or wait a moment in between: the second object
-# needs the first.
+# Installs the WasmAdmissionPolicy CRD and an example policy that restricts pod images to the
+# prefixes in `allowedImages`. If the policy is rejected because the CRD is not established yet,
+# apply this file again.
 apiVersion: apiextensions.k8s.io/v1
 kind: CustomResourceDefinition
 metadata:
@@ -31,20 +31,20 @@ spec:
             required: [image, matchConstraints]
             properties:
               image:
-                description: The component, an image that the master has. It reads an AdmissionReview
-                  (admission.k8s.io/v1) from its standard input and writes the answer to its standard output.
+                description: Image of the policy component, which must be present on the server. The component
+                  reads an admission.k8s.io/v1 AdmissionReview from stdin and writes the response to stdout.
                 type: string
                 minLength: 1
               settings:
-                description: Given to the component beside the request, as "settings".
+                description: Passed to the component in the "settings" field of the AdmissionReview.
                 type: object
                 x-kubernetes-preserve-unknown-fields: true
               matchConstraints:
-                description: Which writes are judged; as in a ValidatingAdmissionPolicy.
+                description: Selects the requests to validate, as in a ValidatingAdmissionPolicy.
                 type: object
                 x-kubernetes-preserve-unknown-fields: true
               matchConditions:
-                description: CEL expressions that must hold for a write to be judged.
+                description: CEL expressions that must all be true for the policy to apply.
                 type: array
                 maxItems: 64
                 items:
@@ -54,7 +54,7 @@ spec:
                     name: {type: string}
                     expression: {type: string}
               failurePolicy:
-                description: What becomes of a write when the component traps, overruns or makes no sense.
+                description: How to handle a request if the component traps, exceeds a limit or returns an invalid response.
                 type: string
                 enum: [Fail, Ignore]
                 default: Fail

@@ -1,4 +1,4 @@
-# A pod to look around in:
+# A pod with a shell, for debugging:
 #     kubectl apply -f wasm-samples/toolbox.yaml
 #     kubectl exec -it toolbox -- sh
 #     kubectl cp some-file toolbox:/data/

@@ -1,7 +1,7 @@
 #!/bin/sh
-# Writes images into an archive, which `coracle image load` reads, that stand for those of Kubernetes' conformance tests:
+# Builds WebAssembly replacements for the Kubernetes conformance test images, as an archive for `coracle image load`:
 #     images.sh ARCHIVE IMAGE…
-# An IMAGE is a whole name, as `e2e.test --list-images` prints them. Those that nothing stands for are left out.
+# Each IMAGE is a full reference, as printed by `e2e.test --list-images`. Images with no replacement are skipped.
 set -eu
 [ $# -ge 2 ] || { echo "usage: images.sh ARCHIVE IMAGE…" >&2; exit 2; }
 case $1 in /*) archive=$1 ;; *) archive=$PWD/$1 ;; esac
@@ -27,7 +27,7 @@ files() { # directory
 }
 
 manifests=
-image() { # name, what it runs, layers
+image() { # name, config fields, layers
     echo "{\"os\":\"wasi\",\"architecture\":\"wasm\",\"config\":{$2},\"rootfs\":{\"type\":\"layers\",\"diff_ids\":[]}}" \
         > "$work/config"
     config=$(blob "$work/config" application/vnd.oci.image.config.v1+json "")
@@ -37,7 +37,7 @@ image() { # name, what it runs, layers
     manifests="$manifests${manifests:+,}$(blob "$work/manifest" application/vnd.oci.image.manifest.v1+json "$title")"
 }
 
-web() { # name, path of the server, directory of pages
+web() { # name, server path, document root
     mkdir -p "$work/web/$3"
     echo '<h1>This page is served by Coracle.</h1>' > "$work/web/$3/index.html"
     image "$1" "\"Entrypoint\":[\"$2\",\"test-webserver\",\"--root=$3\"]" \
@@ -45,19 +45,19 @@ web() { # name, path of the server, directory of pages
     rm -r "$work/web"
 }
 
-pictures() { # name, picture; a server of the file that names it
+pictures() { # name, picture; serves the picture name in data.json
     mkdir -p "$work/pictures/etc"
     echo "{\"image\": \"$2\"}" > "$work/pictures/data.json"
-    # The test of image volumes knows the image by these words.
+    # The image volume test looks for "Alpine Linux" in this file.
     echo 'PRETTY_NAME="Replacement for an image based on Alpine Linux"' > "$work/pictures/etc/os-release"
     image "$1" '"Entrypoint":["/agnhost"],"Cmd":["test-webserver"]' "$tools,$server,$(files "$work/pictures")"
 }
 
-# A module without a path is what every other command means: the shell and its tools.
+# The module without a path (the toolbox) handles all commands that match no other module.
 tools="$(module ../prebuilt/toolbox.wasm ""),$(module ../prebuilt/coreutils.wasm /usr/bin/coreutils)"
 server=$(module agnhost.wasm /agnhost)
 mkdir -p -m 1777 "$work/agnhost/uploads"
-# For servers that are told no certificate of their own.
+# The default certificate for TLS servers.
 openssl req -x509 -newkey rsa:2048 -nodes -days 3650 -subj /CN=localhost -addext subjectAltName=DNS:localhost,IP:127.0.0.1 \
     -keyout "$work/agnhost/localhost.key" -out "$work/agnhost/localhost.crt" 2> "$work/openssl" || { cat "$work/openssl" >&2; exit 1; }
 chmod 644 "$work/agnhost/localhost.key"

@@ -19,7 +19,7 @@ const COREUTILS: (&str, &str) = ("coreutils", "/usr/bin/coreutils");
 /// A guest program.
 #[derive(Debug, Clone, Copy)]
 pub struct Sample {
-    /// The directory in `wasm-samples/`, and the last part of the image's name.
+    /// The package name in `wasm-samples/`, and the last part of the image's name.
     pub name: &'static str,
     /// The module.
     pub module: &'static [u8],
@@ -112,6 +112,17 @@ mod tests {
         Path::new(env!("CORACLE_ROOT")).join("wasm-samples")
     }
 
+    /// Returns the name and directory of every Cargo package in `wasm-samples/<group>/`.
+    fn packages() -> BTreeMap<String, PathBuf> {
+        ["examples", "images", "test-guests"]
+            .into_iter()
+            .flat_map(|group| fs::read_dir(root().join(group)).unwrap())
+            .map(|entry| entry.unwrap())
+            .filter(|entry| entry.path().join("Cargo.toml").exists())
+            .map(|entry| (entry.file_name().to_string_lossy().into_owned(), entry.path()))
+            .collect()
+    }
+
     fn files_below(dir: &Path, found: &mut Vec<PathBuf>) {
         for entry in fs::read_dir(dir).unwrap() {
             let path = entry.unwrap().path();
@@ -126,7 +137,7 @@ mod tests {
     fn sources_of(sample: &str, shared: &[&str]) -> String {
         let root = root();
         let mut files: Vec<PathBuf> = shared.iter().map(|name| root.join(name)).collect();
-        files_below(&root.join(sample), &mut files);
+        files_below(&packages()[sample], &mut files);
         let mut lines: Vec<(String, String)> = files
             .iter()
             .map(|path| {
@@ -180,14 +191,7 @@ mod tests {
 
     #[test]
     fn every_directory_is_a_sample() {
-        let mut names: Vec<String> = fs::read_dir(root())
-            .unwrap()
-            .map(|entry| entry.unwrap())
-            .filter(|entry| entry.path().join("Cargo.toml").exists())
-            .map(|entry| entry.file_name().to_string_lossy().into_owned())
-            .filter(|name| name != NOT_EMBEDDED)
-            .collect();
-        names.sort();
+        let names: Vec<String> = packages().into_keys().filter(|name| name != NOT_EMBEDDED).collect();
         assert_eq!(names, ALL.iter().map(|sample| sample.name).collect::<Vec<_>>());
     }
 

@@ -1,10 +1,11 @@
-// Package dial connects programs that run in Coracle to servers. WASI 0.1, which Go compiles for, has no call for that.
+// Package dial opens outbound TCP connections from Go applications running in Coracle. Go targets WASI preview 1,
+// which has no connect call.
 //
-// Whatever takes a function to dial with can use it, as HTTP clients and drivers of databases do:
+// Use it with any library that accepts a dial function, such as an HTTP client or a database driver:
 //
 //	client := http.Client{Transport: &http.Transport{DialContext: dial.DialContext}}
 //
-// Elsewhere it is what net.Dialer does.
+// On other platforms, it falls back to net.Dialer.
 package dial
 
 import (
@@ -12,8 +13,8 @@ import (
 	"net"
 )
 
-// DialContext connects to an address, such as "db.shop.svc:5432", over TCP. Its name is looked up as the pod's resolver
-// does. It gives up when ctx ends.
+// DialContext connects to a TCP address such as "db.shop.svc:5432", using the pod's DNS configuration.
+// It returns an error if ctx is done before the connection is established.
 func DialContext(ctx context.Context, network, address string) (net.Conn, error) {
 	return dialContext(ctx, network, address)
 }

@@ -18,8 +18,8 @@ func connect(name unsafe.Pointer, length, port uint32, opened unsafe.Pointer) ui
 //go:wasmimport coracle_sockets connected
 func connected(fd uint32) uint32
 
-// How long the first look at a connection is put off, and the later ones at most.
-const shortest, longest = 100 * time.Microsecond, 10 * time.Millisecond
+// Bounds of the exponential backoff used to poll a pending connection.
+const minDelay, maxDelay = 100 * time.Microsecond, 10 * time.Millisecond
 
 func dialContext(ctx context.Context, network, address string) (net.Conn, error) {
 	failed := func(err error) (net.Conn, error) {
@@ -44,7 +44,7 @@ func dialContext(ctx context.Context, network, address string) (net.Conn, error)
 	if errno != 0 {
 		return failed(syscall.Errno(errno))
 	}
-	for pause := shortest; ; pause = min(2*pause, longest) {
+	for delay := minDelay; ; delay = min(2*delay, maxDelay) {
 		switch errno := syscall.Errno(connected(fd)); errno {
 		case 0:
 			file := os.NewFile(uintptr(fd), address)
@@ -58,7 +58,7 @@ func dialContext(ctx context.Context, network, address string) (net.Conn, error)
 		case <-ctx.Done():
 			syscall.Close(int(fd))
 			return failed(ctx.Err())
-		case <-time.After(pause):
+		case <-time.After(delay):
 		}
 	}
 }

@@ -1,5 +1,5 @@
 //! Outgoing connections of core modules. WASI 0.1 has none, so these two functions are Coracle's own; Go programs reach
-//! them through the package `wasm-samples/go-dial`.
+//! them through the package `wasm-samples/examples/go-dial`.
 //!
 //! | imported from `coracle_sockets` | does |
 //! |---|---|

@@ -1,8 +1,7 @@
-//! `toolbox`: the small tools that people look for in a container, as one program that does what
-//! its name says, or its first argument, as BusyBox does. It serves for `kubectl exec`, `kubectl cp`
-//! and manifests that were written for `busybox`.
+//! `toolbox`: a BusyBox-style multi-call module with a shell and common tools. `argv[0]` or the first
+//! argument selects the tool. It supports `kubectl exec`, `kubectl cp` and manifests written for `busybox`.
 //!
-//! | module | tools |
+//! | Module | Tools |
 //! |---|---|
 //! | [`shell`] | `sh`, `test` |
 //! | [`view`] | `cat`, `head`, `tail`, `wc`, `more`, `less`, `tac`, `rev` |
@@ -17,10 +16,10 @@
 //! | [`tar`], [`dd`] | `tar`; `dd` |
 //! | [`net`] | `wget`, `nc`, `nslookup`, `dig`, `getent`, `ip` |
 //! | [`system`] | `mount`, `sysctl` |
-//! | [`tools`] | `pwd`, `sleep`, `hostname`, `seq` and what takes a few lines |
+//! | [`tools`] | `pwd`, `sleep`, `hostname`, `seq` and other small tools |
 //!
-//! More are in the module `coreutils`, which is compiled when somebody first needs it ([`process`]).
-//! An option that a tool does not know is an error, never ignored.
+//! Larger tools are in the `coreutils` module, which is compiled on first use (see [`process`]).
+//! Tools should reject unknown options instead of ignoring them.
 
 mod accounts;
 mod dd;

@@ -4,4 +4,4 @@ go 1.24
 
 require coracle.dev/dial v0.0.0
 
-replace coracle.dev/dial => ../../../../../wasm-samples/go-dial
+replace coracle.dev/dial => ../../../../../wasm-samples/examples/go-dial
