@@ -12,10 +12,14 @@ cd "$(dirname "$0")"
 RUSTFLAGS="--remap-path-prefix=$(pwd)=/samples --remap-path-prefix=${CARGO_HOME:-$HOME/.cargo}=/cargo"
 export RUSTFLAGS
 
-# A locally built standard library embeds its source path. Overwrite it with a string of the same
+# A locally built standard library embeds its source paths. Overwrite them with strings of the same
 # length so that offsets in the module stay valid.
 compiler="$("${RUSTC:-rustc}" --print sysroot)/lib/rustlib/src/rust"
-blank="$(printf '%s' "$compiler" | sed 's/./_/g')"
+cargo_home="${CARGO_HOME:-$HOME/.cargo}"
+redactions=
+for path in "$compiler" "$cargo_home" $(ls "$cargo_home/registry/src"); do
+    redactions="${redactions}s#$path#$(printf '%s' "$path" | sed 's/./_/g')#g;"
+done
 
 # Prints a combined SHA-256 digest of a package directory and any shared files.
 sources_of() { # directory, shared files
@@ -24,7 +28,7 @@ sources_of() { # directory, shared files
 }
 
 install_module() { # path in the target directory, destination
-    LC_ALL=C sed "s#$compiler#$blank#g" "${CARGO_TARGET_DIR:-target}/$1" > "$2"
+    LC_ALL=C sed "$redactions" "${CARGO_TARGET_DIR:-target}/$1" > "$2"
     chmod 644 "$2"
 }
 
