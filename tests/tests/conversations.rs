@@ -54,9 +54,9 @@ async fn replay(server: &Server, files: &[PathBuf], concurrency: usize) -> Vec<(
         .await
 }
 
-fn files(folder: &Path) -> Result<Vec<PathBuf>> {
+fn files(directory: &Path) -> Result<Vec<PathBuf>> {
     let mut found = Vec::new();
-    for area in std::fs::read_dir(folder).with_context(|| folder.display().to_string())? {
+    for area in std::fs::read_dir(directory).with_context(|| directory.display().to_string())? {
         let area = area?.path();
         if !area.is_dir() {
             continue;

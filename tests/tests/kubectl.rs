@@ -18,9 +18,9 @@ const VERSIONS: [&str; 3] = ["kubectl.1.27", "kubectl.1.30", "kubectl.1.33"];
 
 /// Returns the versioned kubectl binaries next to `program`, or just `program` if there are none.
 pub(crate) fn versions(program: &Path) -> Result<Vec<PathBuf>> {
-    let folder = program.canonicalize()?.parent().context("kubectl has no parent directory")?.to_owned();
+    let directory = program.canonicalize()?.parent().context("kubectl has no parent directory")?.to_owned();
     let programs: Vec<PathBuf> =
-        VERSIONS.iter().map(|version| folder.join(version)).filter(|path| path.is_file()).collect();
+        VERSIONS.iter().map(|version| directory.join(version)).filter(|path| path.is_file()).collect();
     Ok(if programs.is_empty() { vec![program.to_owned()] } else { programs })
 }
 

@@ -94,7 +94,7 @@ impl Authenticator {
         let anonymous = settings.as_mut().and_then(|settings| settings.anonymous.take());
         let issuers = settings.map(Configuration::issuers).transpose();
         let webhook =
-            config.webhook.as_ref().map(|file| ReviewWebhook::from_kubeconfig(&file.text, &file.folder));
+            config.webhook.as_ref().map(|file| ReviewWebhook::from_kubeconfig(&file.text, &file.directory));
         Ok(Self {
             lister,
             outbound,

@@ -138,6 +138,6 @@ fn text(path: Option<&PathBuf>) -> Result<Option<String>> {
 }
 
 fn file(path: Option<&PathBuf>) -> Result<Option<ConfigFile>> {
-    let folder = |path: &Path| path.parent().map(Path::to_owned).unwrap_or_default();
-    path.map(|path| Ok(ConfigFile { text: read(path)?, folder: folder(path) })).transpose()
+    let directory = |path: &Path| path.parent().map(Path::to_owned).unwrap_or_default();
+    path.map(|path| Ok(ConfigFile { text: read(path)?, directory: directory(path) })).transpose()
 }

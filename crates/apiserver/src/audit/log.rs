@@ -90,10 +90,10 @@ impl Log {
     fn prune_backups(&self) -> io::Result<()> {
         let (stem, extension) = stem_and_extension(&self.config.path);
         let prefix = format!("{stem}-");
-        let folder =
+        let directory =
             self.config.path.parent().filter(|p| !p.as_os_str().is_empty()).unwrap_or(Path::new("."));
         let mut old = Vec::new();
-        for entry in fs::read_dir(folder)? {
+        for entry in fs::read_dir(directory)? {
             let entry = entry?;
             let name = entry.file_name().to_string_lossy().into_owned();
             if name.starts_with(&prefix) && name.ends_with(&extension) {

@@ -18,7 +18,7 @@ pub struct ConfigFile {
     /// The file's contents.
     pub text: String,
     /// The directory that relative paths are resolved against.
-    pub folder: PathBuf,
+    pub directory: PathBuf,
 }
 
 /// An invalid webhook kubeconfig.
@@ -73,11 +73,11 @@ pub(crate) struct ReviewWebhook {
 }
 
 impl ReviewWebhook {
-    /// Reads the current context of a kubeconfig, resolving relative paths against `folder`.
+    /// Reads the current context of a kubeconfig, resolving relative paths against `directory`.
     ///
     /// # Errors
     /// If the kubeconfig is invalid or a referenced file cannot be read.
-    pub(crate) fn from_kubeconfig(yaml: &str, folder: &Path) -> Result<Self, KubeconfigError> {
+    pub(crate) fn from_kubeconfig(yaml: &str, directory: &Path) -> Result<Self, KubeconfigError> {
         let config: Value = serde_saphyr::from_str(yaml).map_err(KubeconfigError::Yaml)?;
         let named = |list: &str, name: &str, what: &str| -> Value {
             let entries = config.get(list).and_then(Value::as_array).into_iter().flatten();
@@ -87,16 +87,16 @@ impl ReviewWebhook {
         let context = named("contexts", text(&config, "current-context"), "context");
         let cluster = named("clusters", text(&context, "cluster"), "cluster");
         let user = named("users", text(&context, "user"), "user");
-        let ca_pem = read_pem(&cluster, "certificate-authority", folder)?.into_bytes();
+        let ca_pem = read_pem(&cluster, "certificate-authority", directory)?.into_bytes();
         let (mut server, path) = Server::from_url(text(&cluster, "server"), ca_pem)?;
         server.skip_verification = cluster.get("insecure-skip-tls-verify") == Some(&Value::Bool(true));
-        let certificate = read_pem(&user, "client-certificate", folder)?;
+        let certificate = read_pem(&user, "client-certificate", directory)?;
         if !certificate.is_empty() {
-            server.auth = ServerAuth::Certificate(certificate, read_pem(&user, "client-key", folder)?);
+            server.auth = ServerAuth::Certificate(certificate, read_pem(&user, "client-key", directory)?);
         } else if !text(&user, "token").is_empty() {
             server.auth = ServerAuth::Token(text(&user, "token").to_owned());
         } else if !text(&user, "tokenFile").is_empty() {
-            server.auth = ServerAuth::TokenFile(folder.join(text(&user, "tokenFile")));
+            server.auth = ServerAuth::TokenFile(directory.join(text(&user, "tokenFile")));
         }
         if let Some(field) =
             ["username", "exec", "auth-provider"].into_iter().find(|field| user.get(*field).is_some())
@@ -116,7 +116,7 @@ impl ReviewWebhook {
 }
 
 /// Reads a cluster's or user's PEM from `<key>-data` or from the file at `<key>`; empty if neither is set.
-fn read_pem(section: &Value, key: &'static str, folder: &Path) -> Result<String, KubeconfigError> {
+fn read_pem(section: &Value, key: &'static str, directory: &Path) -> Result<String, KubeconfigError> {
     let (data, file) = (text(section, &format!("{key}-data")), text(section, key));
     if !data.is_empty() {
         let bytes = STANDARD.decode(data).map_err(|source| KubeconfigError::Base64 { key, source })?;
@@ -125,7 +125,7 @@ fn read_pem(section: &Value, key: &'static str, folder: &Path) -> Result<String,
     if file.is_empty() {
         return Ok(String::new());
     }
-    let path = folder.join(file);
+    let path = directory.join(file);
     std::fs::read_to_string(&path).map_err(|source| KubeconfigError::File { path, source })
 }
 

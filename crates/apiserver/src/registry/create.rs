@@ -11,7 +11,7 @@ use serde_json::Value;
 
 use crate::admission::{AdmissionOutput, Attributes, Operation};
 use crate::registry::managed_fields::{self, FieldTracking};
-use crate::registry::rights::authorize_fields;
+use crate::registry::permissions::authorize_fields;
 use crate::registry::strategy::{ObjectPart, Reservation, WriteRequest};
 use crate::registry::write::{Write, WriteOp};
 use crate::registry::{Registry, Reply, bodies, custom, metadata, quotas};

@@ -6,7 +6,7 @@
 //! constructor. Settings are named as in `k8s.io/apiserver/pkg/registry`.
 
 use crate::registry::kind_settings::{DefaultObject, GarbageCollection, KindSettings, ResetPhase, kind};
-use crate::registry::rights::{devices, grants, parameters};
+use crate::registry::permissions::{devices, grants, parameters};
 use crate::registry::{
     binding, components, csr, custom, jobs, namespaces, pods, priority_classes, quotas, resource_slices,
     secrets, services,

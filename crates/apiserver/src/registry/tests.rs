@@ -15,9 +15,9 @@ mod corrupt;
 mod encryption;
 mod paging;
 mod patches;
+mod permissions;
 mod pods;
 mod quotas;
-mod rights;
 mod selectable_fields;
 mod shared;
 

@@ -50,7 +50,7 @@ impl Service {
         let (mount_listener, mount_addr) = config.mount_listen.map(bind).transpose()?.unzip();
         let webhook = config.authorization_webhook.as_ref();
         let webhook =
-            webhook.map(|file| ReviewWebhook::from_kubeconfig(&file.text, &file.folder)).transpose();
+            webhook.map(|file| ReviewWebhook::from_kubeconfig(&file.text, &file.directory)).transpose();
         let webhook = webhook.map_err(Error::AuthorizationWebhook)?;
         let registry = Registry::new(
             kv.clone(),

@@ -82,7 +82,7 @@ async fn wait_for_shop(testbed: &Testbed, reader: &Value, run: u32) -> Result<()
         ensure!(has_expected_output(&output), "{output}");
         let friend = fetch_via_pod(testbed, 18081).await?;
         ensure!(friend.starts_with("HTTP/1.1 200") && friend.contains("web"), "{friend}");
-        let stranger = fetch_via_pod(site, 18082).await?;
+        let stranger = fetch_via_pod(testbed, 18082).await?;
         ensure!(stranger.contains("failed to fetch"), "{stranger}");
         Ok(())
     })

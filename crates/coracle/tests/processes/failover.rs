@@ -100,7 +100,7 @@ fn replaces_dead_connections() {
     let (server_dir, worker) = (dir.path().join("server"), dir.path().join("worker"));
     let command = coracle(&server_dir, &["apiserver", "--port", "0", "--peer-port", "0"]);
     let _server = spawn_until_line(command, "kubeconfig: ");
-    let kubeconfig = server.join("kubeconfig");
+    let kubeconfig = server_dir.join("kubeconfig");
     let alone = |part: &str| {
         let part =
             coracle(&dir.path().join(part), &[part, "--kubeconfig", kubeconfig.to_str().unwrap()]).spawn();

@@ -20,13 +20,17 @@ const POD: &str = "/api/v1/namespaces/default/pods/web";
 struct Signer(PathBuf);
 
 impl Signer {
-    fn new(folder: PathBuf) -> Result<Self> {
-        fs::create_dir_all(&folder)?;
+    fn new(directory: PathBuf) -> Result<Self> {
+        fs::create_dir_all(&directory)?;
         let mut make = Command::new("minisign");
         ensure!(
-            make.args(["-G", "-W", "-p", "pub", "-s", "key"]).current_dir(&folder).output()?.status.success()
+            make.args(["-G", "-W", "-p", "pub", "-s", "key"])
+                .current_dir(&directory)
+                .output()?
+                .status
+                .success()
         );
-        Ok(Self(folder))
+        Ok(Self(directory))
     }
 
     fn install_public_key(&self, data: &Path) -> Result<()> {
@@ -46,14 +50,14 @@ impl Signer {
         archive.append_data(&mut header, format!("{stem}/coracle"), program.as_bytes())?;
         let tarball = archive.into_inner()?.finish()?;
         let digest = Digest::of(&tarball).to_hex();
-        let folder = self.0.join(&digest);
-        fs::create_dir_all(&folder)?;
-        fs::write(folder.join(format!("{stem}.tar.gz")), tarball)?;
-        fs::write(folder.join("SHA256SUMS"), format!("{digest}  {stem}.tar.gz\n"))?;
+        let directory = self.0.join(&digest);
+        fs::create_dir_all(&directory)?;
+        fs::write(directory.join(format!("{stem}.tar.gz")), tarball)?;
+        fs::write(directory.join("SHA256SUMS"), format!("{digest}  {stem}.tar.gz\n"))?;
         let mut sign = Command::new("minisign");
-        sign.args(["-S", "-s", "../key", "-m", "SHA256SUMS", "-x", "SHA256SUMS.sig"]).current_dir(&folder);
+        sign.args(["-S", "-s", "../key", "-m", "SHA256SUMS", "-x", "SHA256SUMS.sig"]).current_dir(&directory);
         ensure!(sign.output()?.status.success());
-        Ok(folder.display().to_string())
+        Ok(directory.display().to_string())
     }
 }
 

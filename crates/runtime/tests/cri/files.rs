@@ -36,11 +36,11 @@ async fn root_filesystem_is_per_container() {
     assert_eq!(sh(&node, &ids[1], "ls / /tmp").await, "0 /:\ndev\nproc\nsys\ntmp\n\n/tmp:");
     assert_eq!(written(&node, &ids[0]).await, 8);
     assert_eq!(written(&node, &ids[1]).await, 0);
-    let folder = node.path("state/files").join(&ids[0]);
-    assert_eq!(folder.read_dir().unwrap().count(), 2);
+    let directory = node.path("state/files").join(&ids[0]);
+    assert_eq!(directory.read_dir().unwrap().count(), 2);
     let remove = RemoveContainerRequest { container_id: ids[0].clone() };
     node.runtime.clone().remove_container(remove).await.unwrap();
-    assert!(!folder.exists());
+    assert!(!directory.exists());
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -94,15 +94,15 @@ async fn cleans_up_container_files() {
     let pod = node.sandbox("p").await;
     let id = pod.run(idle_container("toolbox")).await;
     sh(&node, &id, "echo x > /tmp/x").await;
-    let folder = node.path("state/files");
-    std::fs::create_dir_all(folder.join("of-nobody/deep")).unwrap();
-    std::fs::write(folder.join("of-nobody.mount-1"), "mounted file").unwrap();
-    let kept = folder.join(&id).join("1000");
+    let directory = node.path("state/files");
+    std::fs::create_dir_all(directory.join("of-nobody/deep")).unwrap();
+    std::fs::write(directory.join("of-nobody.mount-1"), "mounted file").unwrap();
+    let kept = directory.join(&id).join("1000");
     let (dir, store) = node.stop().await;
     std::fs::create_dir_all(kept.parent().unwrap()).unwrap();
     std::fs::write(&kept, "as if it had been killed").unwrap();
     let node = Node::start_in(dir, store).await;
-    assert_eq!(folder.read_dir().unwrap().count(), 0);
+    assert_eq!(directory.read_dir().unwrap().count(), 0);
     assert_eq!(node.status(&id).await.state(), ContainerState::ContainerExited);
 }
 

@@ -10,7 +10,7 @@ use super::{ExistingObject, ObjectUpdate, UpdateAction, UpdateTarget};
 use crate::admission::{AdmissionOutput, Attributes, Operation};
 use crate::registry::kind_settings::KindSettings;
 use crate::registry::managed_fields;
-use crate::registry::rights::authorize_fields;
+use crate::registry::permissions::authorize_fields;
 use crate::registry::scale_conversion::{scale_of, set_scale};
 use crate::registry::strategy::{ObjectPart, Reservation, Strategy, WriteRequest};
 use crate::registry::{Registry, create, custom, metadata};
