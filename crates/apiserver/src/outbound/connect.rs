@@ -91,8 +91,7 @@ pub(super) async fn pod_connection(
 /// # Errors
 /// If the handshake fails.
 pub(crate) async fn http1_client(stream: Box<dyn Io>) -> hyper::Result<http1::SendRequest<Body>> {
-    // The stream type of `Connector`, so that hyper's client is compiled once.
-    let (sender, connection) = http1::handshake(TokioIo::new(Dialed(stream))).await?;
+    let (sender, connection) = http1::handshake(TokioIo::new(stream)).await?;
     tokio::spawn(async move {
         if let Err(error) = connection.with_upgrades().await {
             tracing::debug!(%error, "outbound connection closed");

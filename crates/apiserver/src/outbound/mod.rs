@@ -3,12 +3,12 @@
 //! The pod network exists only on the nodes, so a Service is reached through the kubelet of a node that hosts
 //! one of its endpoints. There is one HTTP client per server, each with a connection pool.
 
+mod clients;
 mod connect;
 mod error;
 mod kubeconfig;
 pub(crate) mod kubelet;
 mod resolver;
-mod transport;
 
 use std::net::IpAddr;
 use std::path::PathBuf;
@@ -30,7 +30,7 @@ use rustls::pki_types::ServerName;
 use serde_json::Value;
 use tokio_rustls::TlsConnector;
 
-use transport::{Clients, Transport};
+use clients::Clients;
 
 pub(crate) use connect::{ChosenBy, http1_client};
 pub(crate) use coracle_uplink::Io;
@@ -140,12 +140,12 @@ pub(crate) fn parse_client_config(client_config: &Value) -> Result<(Server, Stri
 /// Calls servers; cheap to clone.
 #[derive(Clone)]
 pub(crate) struct Outbound {
-    transport: Arc<dyn Transport>,
+    clients: Arc<Clients>,
 }
 
 impl Outbound {
     pub(crate) fn new(resolver: ServiceResolver) -> Self {
-        Self { transport: Arc::new(Clients::new(resolver)) }
+        Self { clients: Arc::new(Clients::new(resolver)) }
     }
 
     /// Opens a connection to a server, without TLS.
@@ -157,7 +157,7 @@ impl Outbound {
         location: &ServerLocation,
         chosen_by: ChosenBy,
     ) -> Result<Box<dyn Io>, ConnectError> {
-        connect::open(self.transport.resolver(), location, chosen_by).await
+        connect::open(self.clients.resolver(), location, chosen_by).await
     }
 
     /// A connection to an address of the pods' network, through the kubelet of a node.
@@ -170,7 +170,7 @@ impl Outbound {
         address: IpAddr,
         port: u16,
     ) -> Result<Box<dyn Io>, ConnectError> {
-        connect::pod_connection(self.transport.resolver(), node, address, port).await
+        connect::pod_connection(self.clients.resolver(), node, address, port).await
     }
 
     /// The kubelet client.
@@ -178,7 +178,7 @@ impl Outbound {
     /// # Errors
     /// [`kubelet::Error::NotConfigured`].
     pub(crate) fn kubelets(&self) -> Result<&kubelet::Kubelets, kubelet::Error> {
-        self.transport.resolver().kubelets()
+        self.clients.resolver().kubelets()
     }
 
     /// Opens a TLS connection to a node's kubelet.
@@ -186,7 +186,7 @@ impl Outbound {
     /// # Errors
     /// If the kubelet is unreachable or fails TLS verification.
     pub(crate) async fn connect_kubelet(&self, node: &Value) -> Result<Box<dyn Io>, ConnectError> {
-        let (kubelets, endpoint) = self.transport.resolver().kubelet(node)?;
+        let (kubelets, endpoint) = self.clients.resolver().kubelet(node)?;
         Ok(kubelet::open(kubelets, &endpoint).await?)
     }
 
@@ -200,7 +200,7 @@ impl Outbound {
         path: &str,
         timeout: Duration,
     ) -> Result<Value, kubelet::ReadError> {
-        let (kubelets, endpoint) = self.transport.resolver().kubelet(node)?;
+        let (kubelets, endpoint) = self.clients.resolver().kubelet(node)?;
         let round_trip = kubelet::get_json(kubelets, &endpoint, path, RESPONSE_BYTES_MAX);
         tokio::time::timeout(timeout, round_trip).await.unwrap_or(Err(kubelet::ReadError::Timeout))
     }
@@ -232,7 +232,7 @@ impl Outbound {
         let path = request.uri().path_and_query().map_or("/", |path| path.as_str());
         *request.uri_mut() = format!("https://{authority}{path}").parse().map_err(http::Error::from)?;
         request.headers_mut().insert(HOST, authority.parse().map_err(http::Error::from)?);
-        let response = self.transport.client(server)?.request(request);
+        let response = self.clients.client(server)?.request(request);
         Ok(response.await?)
     }
 

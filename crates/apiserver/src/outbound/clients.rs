@@ -18,16 +18,6 @@ const CLIENTS_MAX: usize = 256;
 
 type HttpClient = Client<Connector, Body>;
 
-/// Hides the deep types of [`Clients`], which the compiler would otherwise prove `Send` and `Sync` again for
-/// every boxed future that can reach them.
-pub(super) trait Transport: Send + Sync {
-    /// Finds Services and kubelets.
-    fn resolver(&self) -> &ServiceResolver;
-
-    /// The client of a server, created on first use.
-    fn client(&self, server: &Server) -> Result<HttpClient, ConnectError>;
-}
-
 pub(super) struct Clients {
     resolver: ServiceResolver,
     by_server: Mutex<HashMap<Server, HttpClient>>,
@@ -37,14 +27,14 @@ impl Clients {
     pub(super) fn new(resolver: ServiceResolver) -> Self {
         Self { resolver, by_server: Mutex::default() }
     }
-}
 
-impl Transport for Clients {
-    fn resolver(&self) -> &ServiceResolver {
+    /// Finds Services and kubelets.
+    pub(super) fn resolver(&self) -> &ServiceResolver {
         &self.resolver
     }
 
-    fn client(&self, server: &Server) -> Result<HttpClient, ConnectError> {
+    /// The client of a server, created on first use.
+    pub(super) fn client(&self, server: &Server) -> Result<HttpClient, ConnectError> {
         let mut clients = self.by_server.lock();
         if let Some(client) = clients.get(server) {
             return Ok(client.clone());
