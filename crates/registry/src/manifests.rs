@@ -86,9 +86,7 @@ impl Service {
         for digest in references {
             let exists = match document {
                 Document::Image(_) => self.0.metadata.get_link(repository, &digest).await?.is_some(),
-                Document::Index(_) => {
-                    self.0.metadata.manifest(repository, &ManifestReference::Digest(digest)).await.is_ok()
-                }
+                Document::Index(_) => self.0.metadata.has_manifest(repository, &digest).await?,
             };
             if !exists {
                 return Err(missing(&digest));

@@ -82,7 +82,7 @@ fn json(value: &impl Serialize) -> Vec<u8> {
 impl MetadataStore {
     async fn get<T: DeserializeOwned>(&self, key: String) -> Result<Option<T>, RegistryError> {
         let found = self.0.range(RangeRequest::new(KeyRange::Key(key.into()))).await?;
-        Ok(found.kvs.first().and_then(|kv| serde_json::from_slice(&kv.value).ok()))
+        found.kvs.first().map(decode).transpose()
     }
 
     async fn write(&self, success: Vec<Op>) -> Result<Vec<OpResponse>, RegistryError> {
@@ -106,6 +106,15 @@ impl MetadataStore {
         };
         let stored = self.get(manifest_key(name, &digest)).await?;
         Ok((digest, stored.ok_or_else(|| unknown(&format!("@{digest}")))?))
+    }
+
+    /// Whether the repository has the manifest.
+    pub(crate) async fn has_manifest(
+        &self,
+        repository: &Repository,
+        digest: &Digest,
+    ) -> Result<bool, RegistryError> {
+        Ok(self.get::<StoredManifest>(manifest_key(repository.as_str(), digest)).await?.is_some())
     }
 
     /// Stores a manifest and, if given, points `tag` at it.
@@ -186,9 +195,9 @@ impl MetadataStore {
         let found = self.0.range(RangeRequest::new(KeyRange::prefix(prefix.clone()))).await?;
         let tag = |kv: &coracle_store::KeyValue| {
             let tag = std::str::from_utf8(&kv.key).ok()?.strip_prefix(&prefix)?.to_owned();
-            Some((tag, serde_json::from_slice(&kv.value).ok()?))
+            Some(decode(kv).map(|digest| (tag, digest)))
         };
-        Ok(found.kvs.iter().filter_map(tag).collect())
+        found.kvs.iter().filter_map(tag).collect()
     }
 
     /// Links a blob to a repository.
@@ -219,9 +228,7 @@ impl MetadataStore {
                 continue;
             };
             if let Some((repository, tag)) = key.strip_prefix("tags/").and_then(|key| key.rsplit_once(':')) {
-                if let Ok(digest) = serde_json::from_slice(&kv.value) {
-                    all.tags.push((repository.to_owned(), tag.to_owned(), digest));
-                }
+                all.tags.push((repository.to_owned(), tag.to_owned(), decode(kv)?));
                 continue;
             }
             let Some((kind, rest)) = key.split_once('/') else { continue };
@@ -229,16 +236,19 @@ impl MetadataStore {
             let Ok(digest) = digest.parse::<Digest>() else { continue };
             let repository = repository.to_owned();
             match kind {
-                "manifests" => {
-                    all.manifests
-                        .extend(serde_json::from_slice(&kv.value).ok().map(|s| (repository, digest, s)));
-                }
-                "blobs" => {
-                    all.links.extend(serde_json::from_slice(&kv.value).ok().map(|l| (repository, digest, l)));
-                }
+                "manifests" => all.manifests.push((repository, digest, decode(kv)?)),
+                "blobs" => all.links.push((repository, digest, decode(kv)?)),
                 _ => {}
             }
         }
         Ok(all)
     }
+}
+
+/// Decodes a record. A corrupt record is an error: if it counted as absent, its blobs would be garbage collected.
+fn decode<T: DeserializeOwned>(kv: &coracle_store::KeyValue) -> Result<T, RegistryError> {
+    serde_json::from_slice(&kv.value).map_err(|error| {
+        let key = String::from_utf8_lossy(&kv.key);
+        RegistryError::internal("decode image metadata")(format!("{key}: {error}").into())
+    })
 }

@@ -4,7 +4,7 @@ use std::time::{Duration, SystemTime};
 
 use axum::body::Body;
 use coracle_images::{ClusterRegistry, Digest};
-use coracle_store::{Embedded, EmbeddedConfig};
+use coracle_store::{Embedded, EmbeddedConfig, Op, PutRequest, TxnRequest};
 use futures::FutureExt;
 use futures::future::BoxFuture;
 use http::{Request, Response};
@@ -12,7 +12,7 @@ use http_body_util::BodyExt;
 use serde_json::json;
 
 use crate::garbage::UNTAGGED_S;
-use crate::metadata::StoredManifest;
+use crate::metadata::{StoredManifest, tag_key};
 use crate::route::Repository;
 use crate::{Access, Config, Peers, Service};
 
@@ -220,4 +220,17 @@ async fn the_grace_period_starts_when_a_manifest_loses_its_tag() {
             assert_eq!(registry.send("GET", &path, "").await.0, code, "{tag}");
         }
     }
+}
+
+#[tokio::test]
+async fn corrupt_metadata_is_an_error_and_stops_garbage_collection() {
+    let registry = Registry::new(100).await;
+    assert_eq!(registry.push("a", "v1", b"layer").await, 201);
+    let success = vec![Op::Put(PutRequest::new(tag_key("a", "v1"), "{".to_owned()))];
+    registry.service.0.metadata.0.txn(TxnRequest { success, ..TxnRequest::default() }).await.unwrap();
+
+    assert_eq!(registry.send("GET", "/v2/a/manifests/v1", "").await.0, 500);
+    assert_eq!(registry.send("GET", "/v2/a/tags/list", "").await.0, 500);
+    assert!(registry.service.remove_unreferenced(0).await.is_err());
+    assert_eq!(registry.send("GET", &format!("/v2/a/blobs/{}", Digest::of(b"layer")), "").await.0, 200);
 }
