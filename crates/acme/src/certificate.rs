@@ -30,7 +30,7 @@ impl SigningRequest {
         if let Some(host) = hosts.iter().find(|host| host.len() <= COMMON_NAME_BYTES_MAX) {
             params.distinguished_name.push(DnType::CommonName, host.as_str());
         }
-        let key = KeyPair::generate()?;
+        let key = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256)?;
         let request = params.serialize_request(&key)?;
         Ok(Self { der: request.der().to_vec(), pem: request.pem()?, key_pem: key.serialize_pem() })
     }

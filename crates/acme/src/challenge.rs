@@ -35,7 +35,7 @@ impl Challenge {
         let mut params = CertificateParams::new([self.host.clone()])?;
         params.custom_extensions =
             vec![CustomExtension::new_acme_identifier(self.key_authorization.digest().as_ref())];
-        let key = KeyPair::generate()?;
+        let key = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256)?;
         Ok(Credential { cert_pem: params.self_signed(&key)?.pem(), key_pem: key.serialize_pem() })
     }
 

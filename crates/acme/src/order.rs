@@ -25,7 +25,7 @@ impl Account {
     /// # Errors
     /// If the system's random number generator fails.
     pub fn generate_key() -> Result<String, Error> {
-        Ok(rcgen::KeyPair::generate()?.serialize_pem())
+        Ok(rcgen::KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256)?.serialize_pem())
     }
 
     /// Looks up the key's account or registers a new one, which accepts the CA's terms of service.

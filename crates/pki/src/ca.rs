@@ -447,7 +447,7 @@ fn make_dir(dir: &Path) -> Result<(), Error> {
 }
 
 fn new_key(subject: &str) -> Result<KeyPair, Error> {
-    KeyPair::generate().map_err(|source| certificate_error(subject, source))
+    KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).map_err(|source| certificate_error(subject, source))
 }
 
 fn set_validity(params: &mut CertificateParams, lifetime: Duration) {
