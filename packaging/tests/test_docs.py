@@ -41,6 +41,7 @@ def test_broken_link_fails_site_build(target, message):
 
 def test_documented_commands_and_flags_exist():
     pages = [ROOT / "README.md", ROOT / "CONTRIBUTING.md", *ROOT.glob("docs/**/*.md")]
+    pages.remove(ROOT / "docs/reference/cli.md")  # Generated from the parser.
     blocks = [block for page in pages for block in page.read_text().split("```")[1::2]]
     lines = {
         line for block in blocks for line in re.findall(r"^ *coracle (.*)", block.replace("\\\n", ""), re.MULTILINE)

@@ -138,7 +138,7 @@ mod tests {
             ("nodes: [{capacity: {gpu: 1}}]", "capacity gpu"),
             ("nodes: [{capacity: {cpu: lots}}]", "capacity cpu"),
             ("nodes: [{taints: [{key: a, effect: Nope}]}]", "invalid taint effect"),
-            ("stages: [{startAfter: 5m}]", "at most 100 s"),
+            ("stages: [{startAfter: 5m}]", "must not exceed 100s"),
         ] {
             let error = text.parse::<FakeSpec>().unwrap_err().to_string();
             assert!(error.contains(expected), "{text}: {error}");
