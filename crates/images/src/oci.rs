@@ -4,7 +4,11 @@
 //! omit required fields, as the configurations of WebAssembly artifacts do. Such documents are normalized:
 //! missing fields get defaults, and unused fields are dropped.
 
-use oci_spec::image::{Descriptor, ImageConfiguration, ImageIndex, ImageManifest, MediaType, Platform};
+use std::collections::HashMap;
+
+use oci_spec::image::{
+    Config, Descriptor, ImageConfiguration, ImageIndex, ImageManifest, MediaType, Platform,
+};
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
@@ -103,11 +107,11 @@ impl Document {
             return Err(ManifestError::Ambiguous);
         }
         let document = if is_index {
-            let index: Box<ImageIndex> = parse_lenient(body, normalize_document)?;
+            let index: Box<ImageIndex> = parse_lenient(body)?;
             check_count("manifests", index.manifests().len(), MANIFESTS_MAX)?;
             Self::Index(index)
         } else {
-            let manifest: Box<ImageManifest> = parse_lenient(body, normalize_document)?;
+            let manifest: Box<ImageManifest> = parse_lenient(body)?;
             check_count("layers", manifest.layers().len(), LAYERS_MAX)?;
             Self::Image(manifest)
         };
@@ -140,11 +144,43 @@ impl Document {
 /// Parses an image configuration. An artifact's configuration can be anything, so invalid input yields an
 /// empty configuration.
 pub(crate) fn parse_config(body: &[u8]) -> ImageConfiguration {
-    parse_lenient(body, normalize_config).unwrap_or_else(|_| {
-        let mut config = ImageConfiguration::default();
-        config.set_os("".into()).set_architecture("".into());
-        config
-    })
+    let UsedConfig { os, architecture, config, rootfs } = serde_json::from_slice(body).unwrap_or_default();
+    let mut parsed = ImageConfiguration::default();
+    parsed.set_os(os.as_deref().unwrap_or_default().into());
+    parsed.set_architecture(architecture.as_deref().unwrap_or_default().into());
+    parsed.rootfs_mut().set_diff_ids(rootfs.and_then(|rootfs| rootfs.diff_ids).unwrap_or_default());
+    parsed.set_config(config.map(|used| {
+        let mut run = Config::default();
+        run.set_user(used.user).set_env(used.env).set_entrypoint(used.entrypoint).set_cmd(used.cmd);
+        run.set_working_dir(used.working_dir).set_labels(used.labels);
+        run
+    }));
+    parsed
+}
+
+/// The fields of a configuration that Coracle uses. All are optional, and other fields take no memory.
+#[derive(Default, Deserialize)]
+struct UsedConfig {
+    os: Option<String>,
+    architecture: Option<String>,
+    config: Option<UsedRunConfig>,
+    rootfs: Option<UsedRootFs>,
+}
+
+#[derive(Deserialize)]
+#[serde(rename_all = "PascalCase")]
+struct UsedRunConfig {
+    user: Option<String>,
+    env: Option<Vec<String>>,
+    entrypoint: Option<Vec<String>>,
+    cmd: Option<Vec<String>>,
+    working_dir: Option<String>,
+    labels: Option<HashMap<String, String>>,
+}
+
+#[derive(Deserialize)]
+struct UsedRootFs {
+    diff_ids: Option<Vec<String>>,
 }
 
 /// The platform that a configuration declares.
@@ -177,13 +213,10 @@ pub(crate) fn annotation<'a>(descriptor: &'a Descriptor, key: &str) -> Option<&'
 }
 
 /// Parses `body`, normalizing it if it does not conform to the specification.
-fn parse_lenient<T: DeserializeOwned>(
-    body: &[u8],
-    normalize: fn(&Value) -> Value,
-) -> Result<T, ManifestError> {
+fn parse_lenient<T: DeserializeOwned>(body: &[u8]) -> Result<T, ManifestError> {
     let parsed = match serde_json::from_slice(body) {
         Err(_) if body.len() <= NORMALIZED_BYTES_MAX => {
-            serde_json::from_slice(body).and_then(|value| serde_json::from_value(normalize(&value)))
+            serde_json::from_slice(body).and_then(|value| serde_json::from_value(normalize_document(&value)))
         }
         parsed => parsed,
     };
@@ -213,15 +246,6 @@ fn normalize_descriptor(descriptor: &Value) -> Value {
     if !descriptor["platform"].is_null() {
         normalized["platform"] = select(&descriptor["platform"], &["os", "architecture"], &json!(""));
     }
-    normalized
-}
-
-fn normalize_config(config: &Value) -> Value {
-    let mut normalized = select(config, &["os", "architecture"], &json!(""));
-    let used = ["User", "Env", "Entrypoint", "Cmd", "WorkingDir", "Labels"];
-    normalized["config"] = select(&config["config"], &used, &Value::Null);
-    normalized["rootfs"] = select(&config["rootfs"], &["diff_ids"], &json!([]));
-    normalized["rootfs"]["type"] = "layers".into();
     normalized
 }
 
@@ -284,6 +308,17 @@ mod tests {
             json!(config.config()),
             json!({"Entrypoint": ["/app.wasm"], "Env": ["A=1"], "User": "65532"})
         );
+    }
+
+    #[test]
+    fn large_config_retains_only_used_fields() {
+        let history = vec![json!({"comment": "x".repeat(NORMALIZED_BYTES_MAX)})];
+        for rootfs in [json!({"type": "layers", "diff_ids": []}), json!({})] {
+            let text = json!({"os": "wasi", "architecture": "wasm", "config": {"User": "1"}, "rootfs": rootfs, "history": history});
+            let config = json!(parse_config(text.to_string().as_bytes()));
+            assert_eq!(config["config"], json!({"User": "1"}));
+            assert!(config["history"][0].is_null());
+        }
     }
 
     #[test]
