@@ -39,14 +39,18 @@ const LINKS: &[(&str, &[&str])] = &[
 /// Memory limit for an incomplete tag and the open elements, with room for inline images. If a page exceeds
 /// it, the rest of the page passes through unchanged.
 const PARSER_BYTES_MAX: usize = 4 << 20;
+/// Bytes of a page that are rewritten; the rest passes through unchanged. This bounds the names of open
+/// elements, which `lol_html` does not count toward its memory limit.
+const PAGE_BYTES_MAX: usize = 8 << 20;
 /// Bytes parsed per step. Input that follows an incomplete tag counts toward the memory limit.
 const STEP_BYTES: usize = 64 << 10;
 
 /// Rewrites one page.
 pub(super) struct Rewriter {
-    /// `None` once the page has ended or exceeded the memory limit.
+    /// `None` once the page has ended or exceeded a limit.
     parser: Option<Box<HtmlRewriter<'static, Output>>>,
     output: Output,
+    bytes_read: usize,
 }
 
 impl Rewriter {
@@ -75,12 +79,16 @@ impl Rewriter {
             }));
         }
         let output = Output::default();
-        Self { parser: Some(Box::new(HtmlRewriter::new(settings, output.clone()))), output }
+        Self { parser: Some(Box::new(HtmlRewriter::new(settings, output.clone()))), output, bytes_read: 0 }
     }
 
     /// Consumes the next chunk and appends the output to `out`.
     pub(super) fn write(&mut self, page: &[u8], out: &mut Vec<u8>) {
         for chunk in page.chunks(STEP_BYTES) {
+            self.bytes_read = self.bytes_read.saturating_add(chunk.len());
+            if self.bytes_read > PAGE_BYTES_MAX {
+                self.finish(out);
+            }
             match self.parser.as_mut().map(|parser| parser.write(chunk)) {
                 Some(Ok(())) => {}
                 // The parser has flushed its remaining input unchanged.
@@ -168,7 +176,8 @@ mod tests {
     fn passes_page_through_after_memory_limit() {
         let long_tag = format!("<img src=\"{}\">", "A".repeat(2 * PARSER_BYTES_MAX));
         let many_attributes = format!("<img {}>", "a ".repeat(PARSER_BYTES_MAX / 8));
-        for excess in [long_tag, many_attributes, "<b>".repeat(PARSER_BYTES_MAX / 8)] {
+        let long_names = format!("<{}>", "x".repeat(STEP_BYTES)).repeat(PAGE_BYTES_MAX / STEP_BYTES);
+        for excess in [long_tag, long_names, many_attributes, "<b>".repeat(PARSER_BYTES_MAX / 8)] {
             let page = rewritten(&format!("<a href=/x>{excess}<a href=/y>"), usize::MAX);
             assert!(page == format!("<a href=\"/P/x\">{excess}<a href=/y>"), "{}", &excess[..12]);
         }
