@@ -56,6 +56,19 @@ jobs:
       - name: Run lints and tests
         run: .ci/run
 
+  simulation:
+    if: github.event_name == 'schedule' || github.event_name == 'workflow_dispatch'
+    runs-on: ubuntu-24.04
+    timeout-minutes: 90
+    steps:
+      - uses: actions/checkout@v5
+        with:
+          persist-credentials: false
+      - run: rustup default 1.95
+      - run: cargo test --locked -p coracle-store --test simulation seeds
+        env:
+          CORACLE_SIM_SEEDS: 0..1000
+
   deny:
     runs-on: ubuntu-24.04
     timeout-minutes: 15

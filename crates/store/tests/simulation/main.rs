@@ -23,8 +23,8 @@ mod world;
 use run::{Scenario, run};
 use support::sweep;
 
-/// The default seeds.
-const SEEDS: std::ops::Range<u64> = 0..200;
+/// The default seeds. Each takes seconds in an unoptimized build, so the scheduled workflow runs more.
+const SEEDS: std::ops::Range<u64> = 0..24;
 
 /// The prefix of the output line that contains the trace hash.
 const TRACE_LINE: &str = "trace ";
