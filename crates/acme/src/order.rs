@@ -107,7 +107,7 @@ impl Order {
         }
         let failure = match self.0.poll_ready(&POLLING).await {
             Ok(OrderStatus::Ready) => return Ok(()),
-            Ok(status) => Error::Protocol(format!("order status is {status:?}")),
+            Ok(status) => Error::Protocol(format!("ACME order status is {status:?}")),
             Err(error @ instant_acme::Error::Api(_)) => error.into(),
             Err(error) => return Err(error.into()),
         };

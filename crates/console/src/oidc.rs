@@ -147,7 +147,7 @@ impl RelyingParty {
             let (_, provider) = self.outbound.send::<Provider>(request, String::new()).await?;
             if provider.issuer != self.config.issuer {
                 return Err(self.outbound.bad_gateway(format_args!(
-                    "discovery document has unexpected issuer {:?}",
+                    "OIDC discovery document has unexpected issuer {:?}",
                     provider.issuer
                 )));
             }
@@ -155,7 +155,7 @@ impl RelyingParty {
             // secrets.
             let endpoints = [&provider.authorization_endpoint, &provider.token_endpoint];
             if !endpoints.iter().all(|url| url.starts_with("https://")) {
-                return Err(self.outbound.bad_gateway("endpoints must use https"));
+                return Err(self.outbound.bad_gateway("OIDC provider endpoints must use https"));
             }
             Ok(provider)
         };

@@ -50,7 +50,12 @@ impl Outbound {
         });
         let response = exchange.await.map_err(|error| self.bad_gateway(error))?;
         let (status, value) = (response.status(), serde_json::from_slice(response.body()));
-        Ok((status, value.map_err(|error| self.bad_gateway(format_args!("it answers {status}: {error}")))?))
+        Ok((
+            status,
+            value.map_err(|error| {
+                self.bad_gateway(format_args!("the server responded with status {status}: {error}"))
+            })?,
+        ))
     }
 
     /// Builds a 502 that names the upstream server.

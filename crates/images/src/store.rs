@@ -144,7 +144,7 @@ pub enum ReadError {
 #[derive(Debug, thiserror::Error)]
 pub enum RemoveError {
     /// The image is built in.
-    #[error("{0} is built in and cannot be removed")]
+    #[error("image {0} is built in and cannot be removed")]
     Builtin(String),
     /// The store cannot be changed.
     #[error(transparent)]

@@ -48,7 +48,7 @@ pub(crate) fn create(path: &Path, mode: u32) -> io::Result<File> {
 pub(crate) fn save_json<T: Serialize>(path: &Path, value: &T) {
     match serde_json::to_vec(value) {
         Ok(json) => save(path, &json),
-        Err(error) => tracing::debug!(path = %path.display(), %error, "failed to save checkpoint"),
+        Err(error) => tracing::debug!(path = %path.display(), %error, "failed to save kubelet checkpoint"),
     }
 }
 
@@ -63,7 +63,7 @@ pub(crate) fn save(path: &Path, bytes: &[u8]) {
         fs::rename(&temp_path, path)
     };
     if let Err(error) = written() {
-        tracing::debug!(path = %path.display(), %error, "failed to save checkpoint");
+        tracing::debug!(path = %path.display(), %error, "failed to save kubelet checkpoint");
     }
 }
 

@@ -80,7 +80,7 @@ impl Pleg {
             tokio::select! {
                 event = events.next() => match event {
                     Some(event) => self.handle(&event?),
-                    None => return Err(Status::unavailable("event stream closed").into()),
+                    None => return Err(Status::unavailable("container runtime event stream closed").into()),
                 },
                 _ = timer.tick() => Box::pin(self.relist()).await?,
             }

@@ -38,13 +38,13 @@ pub enum Error {
     #[error("address {0} does not belong to the pod")]
     AddressNotAvailable(IpAddr),
     /// Every ephemeral port of the pod is taken (`new-socket-limit`).
-    #[error("no free port at {0}")]
+    #[error("no free port at address {0}")]
     PortsExhausted(IpAddr),
     /// Every address of the node's pod range is taken.
     #[error("no free pod address in {0}")]
     AddressesExhausted(IpNet),
     /// The requested pod address is outside the node's range, or reserved.
-    #[error("{address} is not a pod address of {cidr}")]
+    #[error("{address} is not a pod address in pod CIDR {cidr}")]
     AddressOutOfRange {
         /// The requested address.
         address: IpAddr,
@@ -55,10 +55,10 @@ pub enum Error {
     #[error("the node has no pod CIDR yet")]
     NoPodCidr,
     /// A sandbox with this id is attached already.
-    #[error("sandbox {0} is already attached")]
+    #[error("pod sandbox {0} is already attached to the node network")]
     SandboxExists(String),
     /// No sandbox with this id is attached.
-    #[error("sandbox {0} is not attached")]
+    #[error("pod sandbox {0} is not attached to the node network")]
     SandboxUnknown(String),
     /// The pod was detached from the network.
     #[error("the pod is detached from the network")]
@@ -67,7 +67,9 @@ pub enum Error {
     #[error("{0}: no such host")]
     NameNotFound(String),
     /// A sync request is older than the applied one.
-    #[error("generation {offered} is older than the current generation {current}")]
+    #[error(
+        "stale network configuration: generation {offered} is older than the current generation {current}"
+    )]
     StaleGeneration {
         /// Generation of the rejected request.
         offered: u64,

@@ -59,7 +59,7 @@ impl NodeNetwork for NodeNetworkService {
 
     async fn sync(&self, request: Request<SyncRequest>) -> Result<Response<SyncResponse>, Status> {
         if request.get_ref().generation == 0 {
-            return Err(Status::invalid_argument("generation must not be 0"));
+            return Err(Status::invalid_argument("network configuration generation must not be 0"));
         }
         self.fabric.sync(request.get_ref()).map(Response::new).map_err(|error| status(&error))
     }

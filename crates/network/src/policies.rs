@@ -170,7 +170,8 @@ fn parse_peers(set: &wire::Peers) -> Result<Peers, Error> {
 
 fn parse_rules(isolation: &wire::Isolation, peers: &[Arc<Peers>]) -> Result<Vec<Rule>, Error> {
     let rule = |rule: &wire::PolicyRule| -> Result<Rule, Error> {
-        let unknown = || Error::InvalidRequest(format!("unknown peer set {}", rule.peers));
+        let unknown =
+            || Error::InvalidRequest(format!("network policy refers to unknown peer set {}", rule.peers));
         let position = usize::try_from(rule.peers).map_err(|_| unknown())?;
         let peers = peers.get(position).cloned().ok_or_else(unknown)?;
         Ok(Rule { peers, ports: rule.ports.iter().map(parse_ports).collect::<Result<_, Error>>()? })

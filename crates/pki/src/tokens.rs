@@ -263,12 +263,12 @@ impl Verifier {
     /// Verifies a token's signature and issuer, and returns its claims.
     fn decode<T: DeserializeOwned + Clone>(&self, token: &str, issuer: &str) -> Result<T, Error> {
         if token.len() > TOKEN_BYTES_MAX {
-            return Err(Error::Token(format!("longer than {TOKEN_BYTES_MAX} bytes")));
+            return Err(Error::Token(format!("token is longer than {TOKEN_BYTES_MAX} bytes")));
         }
         let invalid = |e: jsonwebtoken::errors::Error| Error::Token(e.to_string());
         let named = jsonwebtoken::decode_header(token).map_err(invalid)?.kid;
         let key = self.keys.iter().find(|key| named.as_ref().is_none_or(|id| *id == key.id));
-        let key = key.ok_or_else(|| Error::Token("signed by an unknown key".into()))?;
+        let key = key.ok_or_else(|| Error::Token("token is signed by an unknown key".into()))?;
         // Take the algorithm from the key, never from the token.
         let mut validation = Validation::new(key.algorithm);
         validation.set_issuer(&[issuer]);

@@ -432,7 +432,7 @@ impl Proxy {
         }
         let result = tokio::time::timeout(SYNC_TIMEOUT, self.network.sync(request))
             .await
-            .map_err(|_| tonic::Status::deadline_exceeded("route sync timed out"))?;
+            .map_err(|_| tonic::Status::deadline_exceeded("Service route sync timed out"))?;
         let response = result.inspect_err(log_rejection)?.into_inner();
         self.problems.update(&self.cluster.services, response.problems);
         self.sent = Some(state);

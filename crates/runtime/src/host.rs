@@ -45,7 +45,7 @@ pub enum HostError {
     #[error("failed to set up the WebAssembly engine: {0}")]
     Engine(String),
     /// A thread could not be spawned.
-    #[error("failed to start guest threads")]
+    #[error("failed to start the threads that run WebAssembly containers")]
     Threads(#[from] std::io::Error),
 }
 

@@ -57,7 +57,10 @@ impl ForeignTarget {
     /// If this build cannot compile for that CPU type, or has a different code format.
     pub fn parse(name: &str) -> Result<Self, String> {
         let Some((engine::FORMAT, processor)) = name.split_once('+') else {
-            return Err(format!("this server compiles to format {}, not {name}", engine::FORMAT));
+            return Err(format!(
+                "incompatible compiled code format: this server compiles to format {}, not {name}",
+                engine::FORMAT
+            ));
         };
         let engine = engine::cross_compile_config(processor).and_then(|config| Engine::new(&config));
         let engine = engine.map_err(|error| format!("no compiler for {processor}: {error:#}"))?;

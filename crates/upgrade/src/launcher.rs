@@ -88,7 +88,9 @@ impl Launch {
         }
         while let Some(trial) = self.releases.load()?.trial {
             let verdict = match trial.has_started {
-                true => Err(anyhow::anyhow!("the machine or the service stopped during the trial run")),
+                true => Err(anyhow::anyhow!(
+                    "the machine or the service stopped during the trial run of the new binary"
+                )),
                 false => self.prepare(&trial).and_then(|()| self.supervise(&trial)),
             };
             if let Err(cause) = verdict {
@@ -131,7 +133,7 @@ impl Launch {
         let digest = trial.program.digest.as_deref();
         let program =
             digest.map_or_else(|| self.installed.clone(), |digest| self.releases.binary_path(digest));
-        tracing::warn!(version = trial.program.version, "starting trial run of staged binary");
+        tracing::warn!(version = trial.program.version, "starting trial run of the new binary");
         let is_on_trial = || self.releases.load().map(|state| state.outcome(&trial.order).is_none());
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
         let timeout = Duration::from_secs(trial.terms.timeout_seconds);

@@ -175,7 +175,7 @@ pub(crate) fn unpack(tarball: &Tarball, file: &Path, to: &Path) -> Result<()> {
         if entry.path()? != Path::new(&requested) {
             continue;
         }
-        ensure!(entry.size() <= FILE_BYTES_MAX, "{requested} is too large");
+        ensure!(entry.size() <= FILE_BYTES_MAX, "release file {requested} is too large");
         let fresh = to.with_extension("new");
         let mut program =
             OpenOptions::new().write(true).create(true).truncate(true).mode(0o700).open(&fresh)?;

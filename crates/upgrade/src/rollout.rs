@@ -117,7 +117,7 @@ impl Rollout {
         let selected = machines.iter().filter(|one| one.is_selected);
         let selected = selected.filter(|one| rollback.is_none_or(|from| one.report.version == from));
         let (offline, online): (Vec<&Machine>, Vec<&Machine>) = selected.partition(|one| one.is_offline);
-        ensure!(!offline.is_empty() || !online.is_empty(), "no matching servers or nodes");
+        ensure!(!offline.is_empty() || !online.is_empty(), "no matching servers or nodes to upgrade");
         for wave in waves(&online, options.wave_size.get(), rollback.is_some()) {
             self.send_order(&order, &wave).await?;
             let done = tokio::time::timeout(options.wait, self.wait_for_outcomes(&order, wave)).await;

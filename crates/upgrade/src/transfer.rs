@@ -97,7 +97,7 @@ pub(crate) async fn fetch(client: &kube::Client, digest: Digest, file: &Path) ->
         while let Some(frame) = tokio::time::timeout(STALL_TIMEOUT, body.frame()).await? {
             let Ok(chunk) = frame?.into_data() else { continue };
             length += chunk.len() as u64;
-            ensure!(length <= FILE_BYTES_MAX, PermanentError("the tarball is too large".to_owned()));
+            ensure!(length <= FILE_BYTES_MAX, PermanentError("the release tarball is too large".to_owned()));
             out.write_all(&chunk).await.map_err(local)?;
             // A retry resumes from the file's length.
             out.flush().await.map_err(local)?;

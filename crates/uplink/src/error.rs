@@ -10,7 +10,7 @@ pub enum Error {
         reason: String,
     },
     /// The server is an older Coracle, or another Kubernetes.
-    #[error("the server does not support uplink connections")]
+    #[error("the server does not support uplink connections (tunnels from agents)")]
     Unsupported,
     /// No server has the uplink of that node.
     #[error("node {node} is not connected to any server")]

@@ -105,7 +105,7 @@ impl<'a> Claim<'a> {
         let (node, path) = self.volume().await?;
         ensure!(
             requested_node.is_none_or(|requested| requested == node),
-            "the claim is already bound to a volume on node {node}"
+            "the PersistentVolumeClaim is already bound to a volume on node {node}"
         );
         let path = format!("{path}?overwrite={overwrite}");
         self.send(Request::put(format!("{path}&dryRun=All")).body(Body::default())?).await?;

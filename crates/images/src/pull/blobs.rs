@@ -168,7 +168,7 @@ async fn receive(
         let frame = match tokio::time::timeout(STALL_TIMEOUT, body.frame()).await {
             Ok(Some(Ok(frame))) => frame,
             Ok(None) if *received < blob.size => {
-                return Err(broken("unexpected end of blob".to_owned()).into());
+                return Err(broken("unexpected end of blob: the download is incomplete".to_owned()).into());
             }
             Ok(None) => return Ok(()),
             Ok(Some(Err(error))) => return Err(broken(error.to_string()).into()),

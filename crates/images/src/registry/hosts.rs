@@ -172,12 +172,14 @@ fn parse(text: &str, path: &Path, registry: &str) -> Result<Vec<Endpoint>, Strin
     let hosts = match take("host") {
         None => toml::Table::new(),
         Some(toml::Value::Table(hosts)) => hosts,
-        Some(_) => return Err("host is not a table".to_owned()),
+        Some(_) => {
+            return Err("host is not a table: expected a TOML section for each registry host".to_owned());
+        }
     };
     let server = match take("server") {
         None => None,
         Some(toml::Value::String(url)) => Some(url),
-        Some(_) => return Err("server is not a string".to_owned()),
+        Some(_) => return Err("server is not a string: expected a quoted registry URL".to_owned()),
     };
     let server_settings: Settings = file.try_into().map_err(|error| error.to_string())?;
     let config_dir = path.parent().unwrap_or(Path::new("."));

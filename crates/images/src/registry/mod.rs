@@ -387,7 +387,7 @@ impl Session {
         match tokio::time::timeout(DOCUMENT_TIMEOUT, reading).await {
             Ok(Ok(body)) => Ok(body.to_bytes()),
             Ok(Err(error)) if error.is::<http_body_util::LengthLimitError>() => {
-                Err(self.invalid(format!("body is longer than {max} bytes")))
+                Err(self.invalid(format!("response body is longer than {max} bytes")))
             }
             Ok(Err(error)) => {
                 Err(RegistryError::Unreachable { host: self.host(), reason: error.to_string() })

@@ -178,7 +178,9 @@ impl OutputStream for Writer {
     fn write(&mut self, bytes: Bytes) -> StreamResult<()> {
         self.check()?;
         if matches!(self.state, WriteState::Waiting(_)) || bytes.len() > CHUNK_BYTES {
-            return Err(StreamError::trap("write without a permit"));
+            return Err(StreamError::trap(
+                "the module wrote more bytes than the stream's check-write call permitted",
+            ));
         }
         let (file, offset) = (self.file.clone(), self.offset);
         if let Some(offset) = &mut self.offset {

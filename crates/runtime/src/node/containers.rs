@@ -248,7 +248,7 @@ impl NodeRuntime {
         };
         if tokio::time::timeout(timeout, all).await.is_err() {
             tracing::warn!(
-                "timed out waiting for guests to stop; they will be terminated when the process exits"
+                "timed out waiting for containers to stop; they will be terminated when the process exits"
             );
         }
         self.records.release();

@@ -186,7 +186,9 @@ impl OutputStream for Writer {
                 let _ = output.poll_drain(&mut Context::from_waker(Waker::noop()));
                 Ok(())
             }
-            Output::Open(_) => Err(StreamError::trap("write without a permit")),
+            Output::Open(_) => Err(StreamError::trap(
+                "the module wrote more bytes than the stream's check-write call permitted",
+            )),
             _ => Err(StreamError::Closed),
         }
     }

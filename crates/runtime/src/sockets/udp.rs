@@ -272,7 +272,9 @@ impl HostOutgoingDatagramStream for Sockets<'_> {
     ) -> SocketResult<u64> {
         let outgoing = self.table.get_mut(&retag::<_, Outgoing>(&this))?;
         if datagrams.len() > std::mem::take(&mut outgoing.permits) {
-            return Err(wasmtime_wasi::p2::SocketError::trap(wasmtime::Error::msg("send without a permit")));
+            return Err(wasmtime_wasi::p2::SocketError::trap(wasmtime::Error::msg(
+                "the module sent more datagrams than the stream's check-send call permitted",
+            )));
         }
         let mut socket = outgoing.socket.lock();
         let mut sent = 0;

@@ -279,7 +279,9 @@ impl Pollable for Output {
 impl OutputStream for Output {
     fn write(&mut self, bytes: Bytes) -> StreamResult<()> {
         if bytes.len() > PIPE_BYTES {
-            return Err(StreamError::trap("write without a permit"));
+            return Err(StreamError::trap(
+                "the module wrote more bytes than the stream's check-write call permitted",
+            ));
         }
         self.sink.write(bytes);
         Ok(())

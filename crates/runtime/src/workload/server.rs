@@ -197,7 +197,7 @@ impl Server {
                 Ok(response)
             }
             Ok(Err(code)) => {
-                tracing::debug!(?code, "guest returned an error");
+                tracing::debug!(?code, "WebAssembly HTTP handler returned an error");
                 Err(RequestError::Runtime(StatusCode::BAD_GATEWAY, "the application returned an error\n"))
             }
             Err(_) => Err(match guest.await {

@@ -89,7 +89,11 @@ impl MembershipApi {
                 added.map_err(|error| to_status(&error))?.id
             }
         };
-        tracing::info!(name = request.name, address = request.peer_address, "added server as a learner");
+        tracing::info!(
+            name = request.name,
+            address = request.peer_address,
+            "added server as a learner (non-voting datastore member)"
+        );
         Ok(JoinResponse { member_id: format!("{id:x}"), keys: self.pki.export_keys() })
     }
 }

@@ -119,7 +119,7 @@ impl Call {
             KEEP_ALIVE => Self::KeepAlive(reader.i64()?),
             TIME_TO_LIVE => Self::TimeToLive(reader.i64()?),
             CHANGE => Self::MembershipChange(MembershipChange::decode(&mut reader)?),
-            _ => return Err(reader.error("unknown call")),
+            _ => return Err(reader.error("unknown datastore request type")),
         };
         reader.expect_end()?;
         Ok(call)

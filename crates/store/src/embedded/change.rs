@@ -97,7 +97,7 @@ impl MembershipChange {
                 let client_urls = (0..count).map(|_| text(reader)).collect::<Result<_, _>>()?;
                 Self::Publish { id, name, peer_address, client_urls }
             }
-            _ => return Err(reader.error("unknown change")),
+            _ => return Err(reader.error("unknown membership change type")),
         })
     }
 }

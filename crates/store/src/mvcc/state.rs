@@ -91,7 +91,7 @@ impl State {
     /// Fails if an entry was partially applied.
     pub(crate) fn check_poisoned(&self) -> Result<(), Fault> {
         if self.is_poisoned {
-            Err(Fault::corrupted("a log entry was only partially applied"))
+            Err(Fault::corrupted("a Raft log entry was only partially applied"))
         } else {
             Ok(())
         }
@@ -239,7 +239,7 @@ impl ScannedKey {
         match view.record(change_id)? {
             Some(record) => Ok(record.kv(false)),
             None => Err(Fault::corrupted(format!(
-                "no record of revision {}.{}",
+                "the datastore has no record of revision {}.{}",
                 change_id.revision, change_id.sub
             ))),
         }

@@ -552,7 +552,7 @@ impl Store {
         if let Some(thread) = thread
             && thread.join().is_err()
         {
-            tracing::error!("flush thread panicked");
+            tracing::error!("datastore flush thread panicked");
         }
         let flushed = if self.flush_mode.ephemeral { Ok(()) } else { self.flush_all() };
         self.disk.close();

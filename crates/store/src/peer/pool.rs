@@ -266,7 +266,7 @@ impl Peers {
                 }
                 Err(io::Error::other(String::from_utf8_lossy(why).into_owned()))
             }
-            _ => Err(io::Error::other("expected a hello message")),
+            _ => Err(io::Error::other("expected a hello message at the start of the peer handshake")),
         }
     }
 

@@ -144,7 +144,7 @@ pub(crate) fn decode_reply(reader: &mut Reader) -> Result<Reply, DecodeError> {
         0 => Reply::Txn(decode_result(reader, |reader| decode_txn(reader, crate::kv::TXN_OPS_MAX))?),
         1 => Reply::Lease(decode_result(reader, decode_lease)?),
         2 => Reply::Done(decode_result(reader, |_| Ok(()))?),
-        _ => return Err(reader.error("unknown reply")),
+        _ => return Err(reader.error("unknown reply type")),
     })
 }
 

@@ -87,7 +87,9 @@ async fn serve_connection(
     let (mut reader, mut frame_writer) = framed(stream);
     let first = timeout(DIAL_TIMEOUT, reader.next()).await??;
     let hello = first.filter(|message| message.kind == wire::HELLO);
-    let Some(hello) = hello else { return Err(std::io::Error::other("expected a hello message")) };
+    let Some(hello) = hello else {
+        return Err(std::io::Error::other("expected a hello message at the start of the peer handshake"));
+    };
     let hello = Hello::decode(hello.payload).map_err(std::io::Error::other)?;
     let is_non_member = |from| node.upgrade().is_some_and(|node| node.is_non_member(from));
     match peers.accept_hello(&hello, is_non_member) {

@@ -97,7 +97,7 @@ impl Hello {
             0 => Lane::Control,
             1 => Lane::Log,
             2 => Lane::Snapshot,
-            _ => return Err(reader.error("unknown lane")),
+            _ => return Err(reader.error("unknown peer connection type")),
         };
         // Ignore trailing bytes: later versions may add fields.
         Ok(Self { cluster, from, to, level, lane })
@@ -198,7 +198,8 @@ pub(crate) fn decode_append_result(payload: Bytes) -> Result<AppendResult<TypeCo
     let result = match reader.u8()? {
         0 => Ok(log_id(&mut reader)?),
         1 => {
-            let id = log_id(&mut reader)?.ok_or_else(|| reader.error("conflict without a log ID"))?;
+            let id =
+                log_id(&mut reader)?.ok_or_else(|| reader.error("Raft conflict response has no log ID"))?;
             Err(AppendError::Conflict { log_id: id, hint: None })
         }
         2 => Err(AppendError::HigherVote(vote(&mut reader)?)),

@@ -187,7 +187,7 @@ impl Uplink {
                     if let Ok(stream) = opener.open(&StreamTarget::Directory).await
                         && let Err(error) = directory.follow(Box::new(stream), &mut updated).await
                     {
-                        tracing::debug!(%error, "node directory stream failed");
+                        tracing::debug!(%error, "failed to receive node list updates from server");
                     }
                 }
             }

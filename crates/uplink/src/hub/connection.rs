@@ -217,8 +217,12 @@ impl Connection {
     }
 
     fn take_offer(&self, id: u64, pending: PendingStream<'_>) -> Result<(), Error> {
-        let waiting =
-            self.attachment.offers.lock().remove(&id).ok_or_else(|| refused("stream offer not found"))?;
+        let waiting = self
+            .attachment
+            .offers
+            .lock()
+            .remove(&id)
+            .ok_or_else(|| refused("the server has no pending stream with this ID"))?;
         // The requester may have reached the node through another server meanwhile.
         let _ = waiting.send(pending.accept()?);
         Ok(())
@@ -233,7 +237,7 @@ impl Connection {
         let served =
             Box::pin(directory::serve(self.accept_counted(pending)?, self.hub.0.directory.subscribe()));
         if let Err(error) = served.await {
-            tracing::debug!(caller = ?self.caller, %error, "node directory stream failed");
+            tracing::debug!(caller = ?self.caller, %error, "failed to send node list updates");
         }
         Ok(())
     }
@@ -271,7 +275,8 @@ impl Connection {
         let own = Arc::clone(&self.relays).try_acquire_owned();
         let own = own.map_err(|_| refused("too many relays from this caller"))?;
         let common = Arc::clone(&self.hub.0.relays).try_acquire_owned();
-        let common = common.map_err(|_| refused("the server has reached its relay limit"))?;
+        let common = common
+            .map_err(|_| refused("the server has reached its relay limit for connections between nodes"))?;
         let mut relays_to = self.relays_to.lock();
         relays_to.retain(|_, relays| Arc::strong_count(relays) > 1);
         let pair = relays_to.entry(node.to_owned()).or_default();

@@ -103,7 +103,7 @@ pub(super) async fn call(
     }
     let response = reply["response"].take();
     if response.is_null() {
-        return Err(invalid("the response field is missing".to_owned()));
+        return Err(invalid("the response field is missing from the AdmissionReview".to_owned()));
     }
     if version == "v1" && text(&response, "uid") != uid {
         return Err(invalid(format!("expected response.uid={uid:?}, got {:?}", text(&response, "uid"))));

@@ -77,7 +77,7 @@ enum PluginError {
     Unhealthy { healthz: String },
     #[error("KMS key ID changed during encryption")]
     KeyChanged,
-    #[error("failed to decrypt any stored DEK seed")]
+    #[error("failed to decrypt any stored DEK seed (data encryption key) with the KMS plugin")]
     NoSeeds,
     #[error(transparent)]
     Storage(#[from] StorageError),

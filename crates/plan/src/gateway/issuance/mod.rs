@@ -224,7 +224,9 @@ impl Request {
                 ));
             }
             if host.starts_with('*') && !authority.has_wildcards {
-                return Err(format!("{host} requires starting the controllers with --acme-dns-webhook"));
+                return Err(format!(
+                    "a certificate for {host} requires starting the controllers with --acme-dns-webhook"
+                ));
             }
         }
         Ok(authority)

@@ -112,7 +112,7 @@ pub(super) fn cat(files: &[OsString]) -> Result<()> {
 async fn serve(flags: ServerFlags) -> Result<()> {
     let start = Cluster::start(cluster_config(&flags)?, Progress::quiet());
     let on_ready = |cluster: &Cluster| {
-        write_kubeconfig(&flags, cluster.servers().first().context("the cluster has no server")?)?;
+        write_kubeconfig(&flags, cluster.servers().first().context("the cluster has no server node")?)?;
         let mut manifests = AutoDeployer::new(cluster.admin_client(), rooted(MANIFESTS), flags.disable);
         Ok(async move {
             manifests.apply_changed().await;

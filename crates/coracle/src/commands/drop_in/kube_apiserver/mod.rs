@@ -53,7 +53,7 @@ async fn serve(flags: Flags, stop: impl Future<Output = Result<()>>) -> Result<(
         .await
         .with_context(|| format!("failed to listen on {} port {}", flags.bind_address, flags.secure_port))?;
     let on_ready = |cluster: &Cluster| {
-        let server = cluster.servers().first().context("the cluster has no server")?;
+        let server = cluster.servers().first().context("the cluster has no server node")?;
         let identity = Identity::new(&serving_credential(&flags, server.pki())?)
             .context("invalid serving certificate")?;
         let ca_bundle = format!("{}{client_ca_pem}", server.pki().ca_pem());
