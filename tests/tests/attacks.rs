@@ -148,7 +148,8 @@ async fn crafted_paths_and_headers_grant_no_access() -> Result<()> {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn floods_and_slow_clients_do_not_affect_others() -> Result<()> {
     let target = Target::start(0).await?;
-    let long = "x".repeat(100 * 1024);
+    // hyper checks the 64 KiB limit between reads, so a head that arrives at once can exceed it by one read.
+    let long = "x".repeat(300 * 1024);
     let response = target.get(None, "/version", &[(HeaderName::from_static("x-long"), &long)]).await;
     ensure!(response.as_ref().map_or(true, |(code, _)| *code == 431), "{response:?}");
 
