@@ -272,7 +272,10 @@ async fn runs_only_listed_controllers() {
 
     let mut mistaken = environment.command("kube-apiserver", API_SERVER);
     let refused = mistaken.env("CORACLE_CONTROLLERS", "deploymnt").output().unwrap();
-    assert!(String::from_utf8_lossy(&refused.stderr).contains(r#"unknown controller "deploymnt""#), "{refused:?}");
+    assert!(
+        String::from_utf8_lossy(&refused.stderr).contains(r#"unknown controller "deploymnt""#),
+        "{refused:?}"
+    );
 }
 
 #[tokio::test]
