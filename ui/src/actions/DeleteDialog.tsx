@@ -16,7 +16,7 @@ const CRD_RESOURCE = "customresourcedefinitions.apiextensions.k8s.io";
 /** Maximum number of names listed per kind. */
 const MAX_NAMES = 4;
 
-/** Side effects of deletion that owner references do not reveal. */
+/** Warnings, by resource, for deletions that also remove objects other than the listed dependents. */
 const WARNINGS: Record<string, string> = {
   persistentvolumeclaims: "The bound volume and its data will also be deleted, unless the reclaim policy is Retain.",
   nodes: "Pods on this node will also be deleted. Drain the node first to evict them gracefully.",

@@ -61,7 +61,7 @@ export interface Analysis {
   problems: Problem[];
 }
 
-/** Pods are processed in batches because grouping one pod is cheaper than reading the clock. */
+/** Number of pods to process between checks of the time budget. Checking after every pod would be too slow. */
 const PODS_PER_STEP = 100;
 /** Maximum number of Services that get a selector suggestion. Each suggestion scans the namespace's applications. */
 const MAX_SUGGESTIONS = 20;

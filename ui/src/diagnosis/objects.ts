@@ -63,7 +63,7 @@ export interface GatewayReference {
   sectionName?: string;
 }
 
-/** An HTTPRoute. */
+/** The fields of a Gateway API HTTPRoute that the console reads. */
 export interface HttpRoute extends KubeObject {
   spec: {
     parentRefs?: GatewayReference[];
@@ -73,7 +73,7 @@ export interface HttpRoute extends KubeObject {
   status?: { parents?: { conditions?: Condition[] }[] };
 }
 
-/** A Gateway. */
+/** The fields of a Gateway API Gateway that the console reads. */
 export interface Gateway extends KubeObject {
   spec: {
     listeners: {

@@ -47,7 +47,8 @@ pub struct Up {
     pub manifests: Vec<PathBuf>,
     /// Discard all state on exit.
     ///
-    /// State is stored in memory and in a temporary directory, without fsync. Enables the test controls.
+    /// State is stored in memory and in a temporary directory, without fsync, and `--data-dir` is not used.
+    /// Enables the test controls.
     #[arg(long, conflicts_with = "endpoints", help_heading = "Cluster")]
     pub ephemeral: bool,
     /// External etcd flags.

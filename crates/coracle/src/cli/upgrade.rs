@@ -21,7 +21,7 @@ pub struct UpgradeArgs {
     /// Roll back machines that run the given version to their previous version.
     #[arg(long, value_name = "VERSION")]
     pub rollback: Option<String>,
-    /// Act only on the server or agent in the data directory, without contacting the cluster.
+    /// Upgrade or roll back only the server or agent in the data directory, without contacting the cluster.
     #[arg(long, conflicts_with_all = ["nodes", "selector", "servers_only", "nodes_only", "wave_size"])]
     pub local: bool,
     /// Restore the pre-upgrade data if the upgrade changed the data format.
@@ -35,11 +35,11 @@ pub struct UpgradeArgs {
     /// Select agents by node label.
     #[arg(short = 'l', long, value_name = "SELECTOR")]
     pub selector: Option<String>,
-    /// Act only on servers.
+    /// Upgrade or roll back only servers.
     #[arg(long, conflicts_with_all = ["nodes", "selector", "nodes_only"])]
     #[arg(alias = "masters-only")]
     pub servers_only: bool,
-    /// Act only on agents.
+    /// Upgrade or roll back only agents.
     #[arg(long)]
     pub nodes_only: bool,
     /// Number of agents to upgrade at a time, after a single canary.
