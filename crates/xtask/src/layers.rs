@@ -56,6 +56,7 @@ const ALLOWED: &[(&str, &[&str])] = &[
             "coracle-plan",
             "coracle-client",
             "coracle-cri",
+            "coracle-http",
             "coracle-pki",
             "coracle-uplink",
         ],

@@ -4,12 +4,11 @@ use std::fmt::Display;
 use std::io;
 use std::sync::Arc;
 
-use bytes::Bytes;
+use coracle_http::Body;
 use coracle_pki::tls::insecure_client;
 use http::header::{ACCEPT, CONNECTION, HOST, HeaderName, HeaderValue, LOCATION, USER_AGENT};
 use http::{Request, StatusCode};
-use http_body_util::{BodyExt as _, Empty};
-use hyper_util::rt::TokioIo;
+use http_body_util::BodyExt as _;
 use k8s_openapi::api::core::v1::HTTPGetAction;
 use rustls::pki_types::{InvalidDnsNameError, ServerName};
 use tokio_rustls::TlsConnector;
@@ -116,7 +115,7 @@ fn failure(target: &HttpTarget, error: impl Display) -> ProbeOutcome {
 }
 
 /// Serializes a bodyless request as HTTP/1.1.
-fn encode_head(request: &Request<Empty<Bytes>>) -> Vec<u8> {
+fn encode_head(request: &Request<Body>) -> Vec<u8> {
     let mut head = format!("{} {} HTTP/1.1\r\n", request.method(), request.uri()).into_bytes();
     for (name, value) in request.headers() {
         head.extend([name.as_str().as_bytes(), b": ", value.as_bytes(), b"\r\n"].concat());
@@ -132,6 +131,15 @@ enum StatusLineError {
     Missing,
     #[error("malformed HTTP response {0:?}")]
     Malformed(String),
+}
+
+/// A failure to exchange the request and response.
+#[derive(Debug, thiserror::Error)]
+enum SendError {
+    #[error(transparent)]
+    Request(#[from] coracle_http::Error),
+    #[error(transparent)]
+    Body(#[from] hyper::Error),
 }
 
 /// A failure to establish TLS.
@@ -174,22 +182,9 @@ struct ProbeResponse {
     body: String,
 }
 
-async fn send(
-    stream: Box<dyn Connection>,
-    request: Request<Empty<Bytes>>,
-) -> Result<ProbeResponse, hyper::Error> {
-    let (mut sender, connection) = hyper::client::conn::http1::handshake(TokioIo::new(stream)).await?;
-    let exchange = async { read_response(sender.send_request(request).await?).await };
-    tokio::pin!(exchange);
-    tokio::pin!(connection);
-    // The connection is dropped as soon as the needed parts have been read.
-    tokio::select! {
-        answer = &mut exchange => answer,
-        ended = &mut connection => match ended {
-            Ok(()) => exchange.await,
-            Err(error) => Err(error),
-        },
-    }
+/// Sends the request. As upstream, a failure to close the connection afterwards does not fail the probe.
+async fn send(stream: Box<dyn Connection>, request: Request<Body>) -> Result<ProbeResponse, SendError> {
+    Ok(read_response(coracle_http::send_over(stream, request).await?).await?)
 }
 
 /// Reads the status and `Location`, and the start of the body if the response is a redirect.
@@ -220,9 +215,9 @@ fn status_outcome(status: StatusCode) -> ProbeOutcome {
     }
 }
 
-fn request(action: &HTTPGetAction, target: &HttpTarget) -> Result<Request<Empty<Bytes>>, http::Error> {
+fn request(action: &HTTPGetAction, target: &HttpTarget) -> Result<Request<Body>, http::Error> {
     let HttpTarget { host, port, path, .. } = target;
-    let mut request = Request::get(path.as_str()).body(Empty::new())?;
+    let mut request = Request::get(path.as_str()).body(Body::default())?;
     let headers = request.headers_mut();
     headers.insert(HOST, HeaderValue::try_from(format!("{host}:{port}"))?);
     headers.insert(USER_AGENT, HeaderValue::from_static(AGENT));
@@ -238,9 +233,13 @@ fn request(action: &HTTPGetAction, target: &HttpTarget) -> Result<Request<Empty<
 
 #[cfg(test)]
 mod tests {
-    use super::*;
+    use std::pin::Pin;
+    use std::task::{Context, Poll};
+
     use serde_json::json;
-    use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+    use tokio::io::{AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _, DuplexStream, WriteHalf};
+
+    use super::*;
 
     #[test]
     fn requests_carry_their_headers() {
@@ -268,9 +267,9 @@ mod tests {
     async fn skips_certificate_verification() {
         let pki = coracle_pki::Pki::load_or_create(None).unwrap();
         let request = coracle_pki::CertRequest {
-            cn: "somebody".into(),
+            cn: "server".into(),
             org: None,
-            sans: vec!["elsewhere".into()],
+            sans: vec!["other.example".into()],
             usage: coracle_pki::Usage::Both,
         };
         let credential = pki.issue(&request).unwrap();
@@ -304,6 +303,44 @@ mod tests {
             assert_eq!(status_outcome(response.status), expected);
             drop(server.await.unwrap());
         }
+    }
+
+    /// Fails to shut down, as a TLS stream does if the peer closes the socket before `close_notify` is sent.
+    struct FailingShutdown(WriteHalf<DuplexStream>);
+
+    impl AsyncWrite for FailingShutdown {
+        fn poll_write(
+            mut self: Pin<&mut Self>,
+            cx: &mut Context<'_>,
+            data: &[u8],
+        ) -> Poll<io::Result<usize>> {
+            Pin::new(&mut self.0).poll_write(cx, data)
+        }
+
+        fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+            Pin::new(&mut self.0).poll_flush(cx)
+        }
+
+        fn poll_shutdown(self: Pin<&mut Self>, _: &mut Context<'_>) -> Poll<io::Result<()>> {
+            Poll::Ready(Err(io::ErrorKind::BrokenPipe.into()))
+        }
+    }
+
+    #[tokio::test]
+    async fn shutdown_error_does_not_override_response() {
+        let (near, mut far) = tokio::io::duplex(4096);
+        let server = tokio::spawn(async move {
+            let _ = far.read(&mut [0; 1024]).await.unwrap();
+            far.write_all(b"HTTP/1.1 200 OK\r\nconnection: close\r\ncontent-length: 0\r\n\r\n")
+                .await
+                .unwrap();
+        });
+        let (reader, writer) = tokio::io::split(near);
+        let stream = tokio::io::join(reader, FailingShutdown(writer));
+        let action = HTTPGetAction::default();
+        let request = request(&action, &HttpTarget::of(&action, "10.0.0.1", 80)).unwrap();
+        assert_eq!(send(Box::new(stream), request).await.unwrap().status, StatusCode::OK);
+        server.await.unwrap();
     }
 
     #[tokio::test]
