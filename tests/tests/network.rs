@@ -90,8 +90,8 @@ async fn api_server_proxies_to_pods_and_services() -> Result<()> {
         .await?;
         ensure!(body.contains("web"), "{target}: {body}");
     }
-    let nobody = "/api/v1/namespaces/default/services/none/proxy/";
-    let refused = cluster.client().request_text(http::Request::get(nobody).body(Vec::new())?).await;
+    let no_endpoints = "/api/v1/namespaces/default/services/none/proxy/";
+    let refused = cluster.client().request_text(http::Request::get(no_endpoints).body(Vec::new())?).await;
     ensure!(refused.is_err_and(|error| error.to_string().contains("not found")));
     cluster.stop().await;
     Ok(())

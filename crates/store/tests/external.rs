@@ -358,10 +358,10 @@ async fn client_certificates() {
     let short = |config: ExternalConfig| ExternalConfig { request_timeout: Duration::from_secs(3), ..config };
     let (cert, key) = TestCa::new().issue("stranger");
     let stranger = ExternalConfig { cert_pem: Some(cert), key_pem: Some(key), ..known.clone() };
-    let nobody = ExternalConfig { cert_pem: None, key_pem: None, ..known.clone() };
+    let anonymous = ExternalConfig { cert_pem: None, key_pem: None, ..known.clone() };
     let other = ExternalConfig { ca_pem: Some(TestCa::new().pem), ..known.clone() };
     let plain = ExternalConfig::new(vec![etcd.endpoint(0).replace("https", "http")]);
-    for config in [stranger, nobody, other, plain] {
+    for config in [stranger, anonymous, other, plain] {
         let refused = External::connect(short(config.clone())).await.map(drop).unwrap_err().to_string();
         assert!(refused.contains(&config.endpoints[0]), "{refused}");
     }

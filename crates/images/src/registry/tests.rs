@@ -173,8 +173,8 @@ async fn rejects_oversized_or_mismatched_content() {
     let (host, _) = serve(|_, _| Some(Response::new(body("<html>")))).await;
     let html = pull(&host, &Credentials::default()).await.unwrap_err();
     assert!(matches!(*html, PullError::Manifest(_)), "{html}");
-    let nobody = pull("127.0.0.1:1", &Credentials::default()).await.unwrap_err();
-    assert!(nobody.to_string().starts_with("failed to reach 127.0.0.1:1"), "{nobody}");
+    let error = pull("127.0.0.1:1", &Credentials::default()).await.unwrap_err();
+    assert!(error.to_string().starts_with("failed to reach 127.0.0.1:1"), "{error}");
 }
 
 #[tokio::test]

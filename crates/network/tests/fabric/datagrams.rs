@@ -25,8 +25,8 @@ async fn pods_exchange_datagrams() {
     server.send("answer".into(), question.from).unwrap();
     assert_eq!(client.receive().await.unwrap().from, to);
 
-    let nobody = client.send("x".into(), SocketAddr::new(other.ip(), 54));
-    assert!(matches!(nobody, Err(Error::ConnectionRefused(_))));
+    let refused = client.send("x".into(), SocketAddr::new(other.ip(), 54));
+    assert!(matches!(refused, Err(Error::ConnectionRefused(_))));
     // Datagrams beyond the queue's capacity are dropped silently.
     for _ in 0..1000 {
         client.send("x".into(), to).unwrap();

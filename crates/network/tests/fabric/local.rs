@@ -39,8 +39,8 @@ async fn connection_errors_are_distinguishable() {
         let client = client.clone();
         async move { client.connect(to).await.map(|stream| stream.peer_addr()) }
     };
-    let nobody = SocketAddr::new(server.ip(), 81).to_string();
-    assert!(matches!(connect(&nobody).await, Err(Error::ConnectionRefused(_))));
+    let closed_port = SocketAddr::new(server.ip(), 81).to_string();
+    assert!(matches!(connect(&closed_port).await, Err(Error::ConnectionRefused(_))));
     assert!(matches!(connect("10.128.0.99:80").await, Err(Error::Unreachable { .. })));
     assert!(matches!(connect("10.0.0.1:443").await, Err(Error::Unreachable { .. })));
     assert!(matches!(connect("127.0.0.1:80").await, Err(Error::ConnectionRefused(_))));

@@ -331,9 +331,9 @@ mod tests {
         let own = json!({"spec": {"resourceAttributes": pods("a")}});
         let response = review_self(&authorizer(), &UserInfo::new("eve", ["x"]), own).unwrap();
         assert_eq!(response["status"], json!({"allowed": false}));
-        let servers = UserInfo::new("root", [UserInfo::MASTERS]);
+        let admin = UserInfo::new("root", [UserInfo::MASTERS]);
         let path = json!({"spec": {"nonResourceAttributes": {"path": "/metrics", "verb": "get"}}});
-        assert_eq!(review_self(&authorizer(), &servers, path).unwrap()["status"], json!({"allowed": true}));
+        assert_eq!(review_self(&authorizer(), &admin, path).unwrap()["status"], json!({"allowed": true}));
         let other = json!({"verb": "get", "resource": "nodes", "name": "b"});
         let node = json!({"spec": {"user": "system:node:a", "groups": ["system:nodes"], "resourceAttributes": other}});
         let reason = "node 'a' cannot read 'b', only its own Node object";
@@ -380,8 +380,8 @@ mod tests {
             ".authorization.k8s.io \"\" is invalid: spec.nonResourceAttributes: Invalid value: \
              {\"Path\":\"\",\"Verb\":\"get\"}: cannot be specified in combination with resourceAttributes"
         );
-        let nobody = json!({"spec": {"resourceAttributes": pods("a")}});
-        assert!(review_subject(&authorizer(), nobody).unwrap_err().message.contains("spec.user"));
+        let no_user = json!({"spec": {"resourceAttributes": pods("a")}});
+        assert!(review_subject(&authorizer(), no_user).unwrap_err().message.contains("spec.user"));
         let named =
             json!({"metadata": {"name": "x"}, "spec": {"user": "u", "resourceAttributes": pods("a")}});
         assert!(

@@ -68,10 +68,10 @@ async fn webhooks_mutate_and_deny_writes() {
 #[tokio::test]
 async fn unreachable_webhook_follows_failure_policy() {
     let (registry, _shutdown) = registry().await;
-    let nobody = json!({"url": "https://127.0.0.1:1/"});
+    let unreachable = json!({"url": "https://127.0.0.1:1/"});
     for (policy, code) in [("Ignore", None), ("Fail", Some(500))] {
         let extra = json!({ "failurePolicy": policy });
-        let validating = configuration("ValidatingWebhookConfiguration", &nobody, extra);
+        let validating = configuration("ValidatingWebhookConfiguration", &unreachable, extra);
         send(&registry, Method::POST, VALIDATING, validating).await.unwrap();
         let outcome = send(&registry, Method::POST, MAPS, map(&policy.to_lowercase(), "x")).await;
         assert_eq!(outcome.as_ref().err().map(|status| status.code), code, "{outcome:?}");
