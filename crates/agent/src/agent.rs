@@ -182,6 +182,8 @@ impl Agent {
         self.tasks.join_or_abort(deadline).await;
         self.runtime_stop.cancel();
         self.runtime_tasks.join_or_abort(deadline).await;
+        // Fails only on a panic.
+        let _ = tokio::task::spawn_blocking(coracle_util::durable::flush).await;
     }
 }
 

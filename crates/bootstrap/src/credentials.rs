@@ -17,7 +17,8 @@ use anyhow::{Context as _, Result, bail};
 use coracle_client::{ApiServers, ObjectKey, api_message, await_condition, remote_with_tls, user_agent};
 use coracle_pki::tls::{self, Identity};
 use coracle_pki::{CertRequest, Credential, Pki, Usage};
-use coracle_util::datadir::{create_private_dir, write_private};
+use coracle_util::datadir::create_private_dir;
+use coracle_util::durable;
 use k8s_openapi::ByteString;
 use k8s_openapi::api::certificates::v1::{CertificateSigningRequest, CertificateSigningRequestSpec};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
@@ -104,7 +105,7 @@ impl NodeCredentials {
             return Ok(false);
         }
         let check = async {
-            if has_expired(&self.client) {
+            if is_outside_validity(&self.client) {
                 return anyhow::Ok(self.renew_expired(&self.client).await?.err());
             }
             let tls = tls::client(Some(&self.client), &self.ca_pem)?;
@@ -129,7 +130,7 @@ impl NodeCredentials {
     /// Renews and saves the client or serving certificate. `presented` is the current client credential.
     async fn renew_certificate(&self, usage: Usage, presented: &Credential) -> Result<Credential> {
         let is_client = usage == Usage::Client;
-        let renewed = if is_client && has_expired(presented) {
+        let renewed = if is_client && is_outside_validity(presented) {
             let response = tokio::time::timeout(REQUEST_TIMEOUT, self.renew_expired(presented)).await;
             response
                 .context("timed out waiting for a server to respond")??
@@ -180,11 +181,11 @@ impl NodeCredentials {
         let joined =
             Self { node_name: node_name.to_owned(), dir: dir.to_owned(), servers, ca_pem, client, serving };
         joined.save()?;
-        write_private(&dir.join(TOKEN_ID_FILE), &token.id)
+        durable::write(&dir.join(TOKEN_ID_FILE), &token.id)
             .with_context(|| format!("failed to write to {}", dir.display()))?;
         let path = dir.join("server");
         // Written last: this file marks the join as complete.
-        write_private(&path, &server).with_context(|| format!("failed to write to {}", path.display()))?;
+        durable::write(&path, &server).with_context(|| format!("failed to write to {}", path.display()))?;
         Ok(joined)
     }
 
@@ -247,7 +248,7 @@ impl NodeCredentials {
 
     fn save(&self) -> Result<()> {
         create_private_dir(&self.dir)?;
-        write_private(&self.dir.join("ca.crt"), &self.ca_pem)
+        durable::write(&self.dir.join("ca.crt"), &self.ca_pem)
             .with_context(|| self.dir.display().to_string())?;
         save_pair(&self.dir, "client", &self.client)?;
         save_pair(&self.dir, "serving", &self.serving)
@@ -304,9 +305,11 @@ pub fn node_credential(pki: &Pki, node_name: &str, node_ip: IpAddr) -> Result<Cr
     Ok(pki.issue(&request)?)
 }
 
-fn has_expired(credential: &Credential) -> bool {
+/// Whether a certificate has expired, or is not valid yet because it was issued while a clock was ahead.
+fn is_outside_validity(credential: &Credential) -> bool {
     let now = k8s_openapi::jiff::Timestamp::now().as_second();
-    tls::validity(&credential.cert_pem).is_ok_and(|(_, not_after)| now >= not_after)
+    tls::validity(&credential.cert_pem)
+        .is_ok_and(|(not_before, not_after)| !(not_before..not_after).contains(&now))
 }
 
 /// Replaces `<name>.key` and `<name>.crt`. Both are first written to `<name>.next`, since a power loss
@@ -315,7 +318,7 @@ fn save_pair(dir: &Path, name: &str, credential: &Credential) -> Result<()> {
     create_private_dir(dir)?;
     let next = dir.join(format!("{name}.next"));
     let both = serde_json::to_string(&[&credential.key_pem, &credential.cert_pem])?;
-    write_private(&next, &both).with_context(|| format!("failed to write to {}", next.display()))?;
+    durable::write(&next, &both).with_context(|| format!("failed to write to {}", next.display()))?;
     finish_saving(dir, name)
 }
 
@@ -325,10 +328,9 @@ fn finish_saving(dir: &Path, name: &str) -> Result<()> {
     let Ok(both) = read_to_string(&next) else { return Ok(()) };
     let finish = || -> Result<()> {
         let [key_pem, cert_pem]: [String; 2] = serde_json::from_str(&both)?;
-        write_private(&dir.join(format!("{name}.key")), &key_pem)?;
-        write_private(&dir.join(format!("{name}.crt")), &cert_pem)?;
-        std::fs::File::open(dir)?.sync_all()?;
-        Ok(std::fs::remove_file(&next)?)
+        durable::write(&dir.join(format!("{name}.key")), &key_pem)?;
+        durable::write(&dir.join(format!("{name}.crt")), &cert_pem)?;
+        Ok(durable::remove_file(&next)?)
     };
     finish().with_context(|| next.display().to_string())
 }

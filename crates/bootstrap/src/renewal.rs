@@ -16,7 +16,7 @@ const BACKOFF_MIN: Duration = Duration::from_millis(250);
 const BACKOFF_MAX: Duration = Duration::from_secs(60);
 /// How often to check the wall clock. Timers stop while a device is suspended, and its clock may be set after
 /// startup.
-const CLOCK_CHECK: Duration = Duration::from_secs(60);
+const CLOCK_CHECK: Duration = Duration::from_secs(5);
 
 type IssueFn = Box<dyn Fn() -> BoxFuture<'static, Result<Credential>> + Send + Sync>;
 
@@ -115,7 +115,8 @@ impl Renewal {
                 Ok(validity) => {
                     (self.validity, backoff) = (validity, BACKOFF_MIN);
                     // Avoid a busy loop: with a clock far ahead, the new certificate is due immediately.
-                    tokio::time::sleep(CLOCK_CHECK).await;
+                    let is_due = until_due(validity, Timestamp::now().as_second()).is_zero();
+                    tokio::time::sleep(if is_due { BACKOFF_MAX } else { CLOCK_CHECK }).await;
                 }
                 Err(error) => {
                     tracing::warn!(error = format!("{error:#}"), "failed to renew certificate; retrying");
@@ -127,8 +128,12 @@ impl Renewal {
     }
 }
 
-/// Returns the time until two thirds of the validity period have passed.
+/// Returns the time until two thirds of the validity period have passed. A certificate that is not valid yet
+/// was issued while a clock was ahead, and is due immediately.
 fn until_due((not_before, not_after): (i64, i64), now: i64) -> Duration {
+    if now < not_before {
+        return Duration::ZERO;
+    }
     let due = not_before + (not_after - not_before) / 3 * 2;
     Duration::from_secs(u64::try_from(due - now).unwrap_or_default())
 }
@@ -143,6 +148,7 @@ mod tests {
     fn renewal_is_due_after_two_thirds() {
         assert_eq!(until_due((0, 300), 50), Duration::from_secs(150));
         assert_eq!(until_due((0, 300), 250), Duration::ZERO);
+        assert_eq!(until_due((100, 400), 50), Duration::ZERO, "the clock was set back");
     }
 
     #[tokio::test(start_paused = true)]

@@ -6,7 +6,8 @@ use std::path::{Path, PathBuf};
 use anyhow::{Context as _, Result};
 use coracle_client::{ApiServers, Delta, Informers, ObjectKey};
 use coracle_plan::services::HOST_ADDRESS;
-use coracle_util::datadir::{create_private_dir, write_private};
+use coracle_util::datadir::create_private_dir;
+use coracle_util::durable;
 use k8s_openapi::api::discovery::v1::EndpointSlice;
 use tokio_util::sync::CancellationToken;
 
@@ -62,7 +63,7 @@ pub async fn watch(
 fn save(servers: &ApiServers, dir: &Path) -> Result<()> {
     create_private_dir(dir)?;
     let path = dir.join(FILE);
-    write_private(&path, &(servers.urls().join("\n") + "\n"))
+    durable::write(&path, servers.urls().join("\n") + "\n")
         .with_context(|| format!("failed to write to {}", path.display()))
 }
 

@@ -64,7 +64,8 @@ impl Cluster {
         // Warm up the engine while the servers start. Any failure surfaces when the first node starts.
         let _engine = (config.agents > 0).then(|| tokio::task::spawn_blocking(coracle_runtime::warm_engine));
         let dir = match (&config.data_dir, config.ephemeral) {
-            (Some(path), _) => DataDir::open(path)?,
+            (Some(path), true) => DataDir::open_ephemeral(path)?,
+            (Some(path), false) => DataDir::open(path)?,
             (None, true) => DataDir::temporary()?,
             (None, false) => bail!("a persistent cluster requires a data directory"),
         };

@@ -1,20 +1,20 @@
 //! The cluster's certificate authorities, and certificate issuance.
 
 use std::fs;
-use std::io::Write;
 use std::net::IpAddr;
-use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 
+use coracle_util::durable;
 use rcgen::{
     BasicConstraints, CertificateParams, CertificateSigningRequestParams, DistinguishedName, DnType,
     ExtendedKeyUsagePurpose, IsCa, Issuer, KeyPair, KeyUsagePurpose, SanType, SerialNumber,
 };
-use time::{Duration, OffsetDateTime};
+use time::Duration;
 
 use crate::Error;
 use crate::encryption;
 use crate::tokens::{Signer, Verifier};
+use crate::validity::{set_ca_validity, set_validity};
 use crate::{nodes, subject};
 
 /// Validity of a CA certificate: ten years, as with kubeadm.
@@ -32,8 +32,6 @@ const FRONT_PROXY_CA_NAME: &str = "coracle-front-proxy-ca";
 const TOKEN_KEY_FILE: &str = "sa.key";
 /// The configuration of encryption at rest.
 const ENCRYPTION_FILE: &str = "encryption.yaml";
-/// How far new certificates are backdated to tolerate clock skew.
-const SKEW_MINUTES: i64 = 5;
 
 /// What a certificate may be used for (RFC 5280 extended key usage).
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -395,7 +393,7 @@ impl Authority {
     fn create(name: &str) -> Result<Self, Error> {
         let key = new_key(name)?;
         let mut params = CertificateParams::default();
-        set_validity(&mut params, Duration::days(CA_DAYS));
+        set_ca_validity(&mut params, Duration::days(CA_DAYS));
         params.serial_number = Some(random_serial());
         params.distinguished_name = DistinguishedName::new();
         params.distinguished_name.push(DnType::CommonName, name);
@@ -442,18 +440,11 @@ impl Authority {
 }
 
 fn make_dir(dir: &Path) -> Result<(), Error> {
-    let created = fs::DirBuilder::new().recursive(true).mode(0o700).create(dir);
-    created.map_err(|source| io_error("create", dir, source))
+    durable::create_dir_all(dir).map_err(|source| io_error("create", dir, source))
 }
 
 fn new_key(subject: &str) -> Result<KeyPair, Error> {
     KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).map_err(|source| certificate_error(subject, source))
-}
-
-fn set_validity(params: &mut CertificateParams, lifetime: Duration) {
-    let now = OffsetDateTime::now_utc();
-    params.not_before = now - Duration::minutes(SKEW_MINUTES);
-    params.not_after = now + lifetime;
 }
 
 /// 127 random bits: unguessable, and positive as RFC 5280 wants serial numbers.
@@ -469,23 +460,10 @@ fn read(path: &Path) -> Result<String, Error> {
 
 /// Writes files with mode 0600, each atomically and durably.
 fn write_private(dir: &Path, files: &[(&str, &str)]) -> Result<(), Error> {
-    for (name, text) in files {
-        let (path, temporary) = (dir.join(name), dir.join(format!("{name}.new")));
-        let write = || {
-            let mut file = fs::OpenOptions::new()
-                .write(true)
-                .create(true)
-                .truncate(true)
-                .mode(0o600)
-                .open(&temporary)?;
-            file.write_all(text.as_bytes())?;
-            file.sync_all()?;
-            fs::rename(&temporary, &path)
-        };
-        write().map_err(|source| io_error("write", &path, source))?;
-    }
-    let synced = fs::File::open(dir).and_then(|dir| dir.sync_all());
-    synced.map_err(|source| io_error("sync", dir, source))
+    files.iter().try_for_each(|(name, text)| {
+        let path = dir.join(name);
+        durable::write(&path, text).map_err(|source| io_error("write", &path, source))
+    })
 }
 
 fn io_error(action: &'static str, path: &Path, source: std::io::Error) -> Error {
@@ -575,7 +553,7 @@ mod tests {
         let (request, key_pem) = wanted.to_pkcs10().unwrap();
         let cert_pem = pki.sign(&request, Usage::Server, 3600).unwrap();
         let (begins, ends) = tls::validity(&cert_pem).unwrap();
-        assert_eq!(ends - begins, 3600 + SKEW_MINUTES * 60);
+        assert_eq!(ends - begins, 3600 + 5 * 60);
         let identity = tls::Identity::new(&Credential { cert_pem: cert_pem.clone(), key_pem }).unwrap();
         let another = pki.issue(&wanted).unwrap();
         identity.replace(&another).unwrap();

@@ -19,6 +19,7 @@ pub mod nodes;
 mod subject;
 pub mod tls;
 pub mod tokens;
+mod validity;
 
 pub use ca::{CertRequest, Credential, Keys, Pki, Usage};
 pub use error::Error;

@@ -4,13 +4,12 @@
 //! The file is one `SyncRequest` in protobuf, replaced as a whole. It is written only when it would differ, and at a
 //! bounded rate: devices have flash that wears out.
 
-use std::fs::{self, OpenOptions};
-use std::io::{self, Write as _};
-use std::os::unix::fs::OpenOptionsExt as _;
-use std::path::{Path, PathBuf};
+use std::fs;
+use std::path::PathBuf;
 use std::time::Duration;
 
 use coracle_cri::network::v1::SyncRequest;
+use coracle_util::durable;
 use prost::Message as _;
 use tokio::sync::watch;
 
@@ -69,19 +68,11 @@ impl Checkpoint {
             if bytes.is_empty() || fs::read(&path).is_ok_and(|saved| saved == bytes) {
                 return 0;
             }
-            if let Err(error) = replace(&path, &bytes) {
+            if let Err(error) = durable::write(&path, &bytes) {
                 tracing::warn!(path = %path.display(), %error, "failed to save routing checkpoint");
             }
             bytes.len() as u64
         });
         task.await.unwrap_or(0)
     }
-}
-
-fn replace(path: &Path, bytes: &[u8]) -> io::Result<()> {
-    let temp_path = path.with_extension("new");
-    let mut file = OpenOptions::new().write(true).create(true).truncate(true).mode(0o600).open(&temp_path)?;
-    file.write_all(bytes)?;
-    file.sync_all()?;
-    fs::rename(temp_path, path)
 }

@@ -1,8 +1,8 @@
 //! Blobs and in-progress uploads on this server's disk. Both count toward the quota.
 
-use std::fs::{self, DirBuilder, File, OpenOptions};
+use std::fs::{self, File, OpenOptions};
 use std::io::{self, Read};
-use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
+use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 use std::sync::OnceLock;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -10,6 +10,7 @@ use std::time::{Duration, SystemTime};
 
 use axum::body::Body;
 use coracle_images::{Digest, Hasher};
+use coracle_util::durable;
 use futures::StreamExt;
 use http::StatusCode;
 use rustix::fs::{FlockOperation, flock};
@@ -72,7 +73,7 @@ impl Blobs {
     /// Creates an upload's file and returns its path.
     pub(crate) fn create_upload(&self, id: &str) -> Result<PathBuf, RegistryError> {
         for sub in ["blobs/sha256", "uploads"] {
-            DirBuilder::new().recursive(true).mode(0o700).create(self.dir.join(sub)).map_err(disk_error)?;
+            durable::create_dir_all(&self.dir.join(sub)).map_err(disk_error)?;
         }
         let path = self.dir.join("uploads").join(id);
         OpenOptions::new().write(true).create_new(true).mode(0o600).open(&path).map_err(disk_error)?;
@@ -149,13 +150,13 @@ impl Blobs {
                 ));
             }
             if durable {
-                File::open(&upload).and_then(|file| file.sync_all()).map_err(disk_error)?;
+                durable::sync_path(&upload).map_err(disk_error)?;
             }
             // An existing blob is replaced by identical content, and must be counted only once.
             let duplicate_bytes = if target.exists() { size } else { 0 };
             fs::rename(&upload, &target).map_err(disk_error)?;
             if durable && let Some(parent) = target.parent() {
-                File::open(parent).and_then(|dir| dir.sync_all()).map_err(disk_error)?;
+                durable::sync_path(parent).map_err(disk_error)?;
             }
             Ok((size, duplicate_bytes))
         };

@@ -17,18 +17,19 @@
 //! | 9– | the record or patch as a protobuf message (fields below); for a removal, the id |
 //!
 //! The last record for an id wins, plus any later patches (type 5). Readers older than format 3 ignore
-//! patches and see a started container as only created, which kubelets recreate. Nothing is fsynced: no
-//! container survives a power loss, so lost or torn entries do not matter. An entry costs one write and
-//! creates no file, since starting a pod takes several. The journal is compacted on open and when it has
-//! grown.
+//! patches and see a started container as only created, which kubelets recreate. An entry costs one write and
+//! creates no file, since starting a pod takes several. It is synced in the background, so that pods keep
+//! their addresses after a power loss; a lost or torn entry only makes the kubelet recreate what it described.
+//! The journal is compacted on open and when it has grown.
 
 use std::collections::BTreeMap;
 use std::fs::{self, File, OpenOptions};
-use std::io::{self, Write};
-use std::os::unix::fs::{DirBuilderExt, FileExt, OpenOptionsExt};
+use std::io;
+use std::os::unix::fs::{FileExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 
 use coracle_cri::runtime::v1 as cri;
+use coracle_util::durable;
 use parking_lot::Mutex;
 use prost::Message;
 
@@ -159,8 +160,7 @@ struct Journal {
 impl Records {
     pub(crate) fn open(dir: &Path) -> Result<Self, StateError> {
         let files = dir.join("files");
-        let created = fs::DirBuilder::new().recursive(true).mode(0o700).create(&files);
-        created.map_err(io_error(&files))?;
+        durable::create_dir_all(&files).map_err(io_error(&files))?;
         let lock = lock(dir)?;
         check_version(dir)?;
         let path = dir.join(JOURNAL);
@@ -263,6 +263,9 @@ impl Records {
     }
 
     pub(crate) fn put_pod_cidr(&self, cidr: &str) -> Result<(), StateError> {
+        if self.pod_cidr().as_deref() == Some(cidr) {
+            return Ok(());
+        }
         replace(&self.dir.join("pod-cidr"), cidr.as_bytes())
     }
 
@@ -289,7 +292,8 @@ impl Journal {
         for ((kind, _), record) in records {
             all.extend(encode_entry(*kind as u8, |out| out.extend_from_slice(record)));
         }
-        let file = write_atomically(path, &all)?;
+        durable::write(path, &all)?;
+        let file = OpenOptions::new().write(true).open(path)?;
         let bytes = all.len() as u64;
         Ok(Self { file, bytes, bytes_max: JOURNAL_BYTES_MAX.max(2 * bytes) })
     }
@@ -298,6 +302,7 @@ impl Journal {
         // Write at the known length, not at EOF: a full disk may have left a partial entry.
         self.file.write_all_at(entry, self.bytes)?;
         self.bytes += entry.len() as u64;
+        durable::sync_later([path.to_owned()]);
         if self.bytes > self.bytes_max {
             let written = fs::read(path).and_then(|bytes| Self::write(path, &replay(&bytes)));
             match written {
@@ -383,17 +388,7 @@ fn read_format_1(dir: &Path) -> ById {
 }
 
 fn replace(path: &Path, content: &[u8]) -> Result<(), StateError> {
-    write_atomically(path, content).map(drop).map_err(io_error(path))
-}
-
-/// Replaces a file by writing a temporary one and renaming it. Returns the open file.
-fn write_atomically(path: &Path, content: &[u8]) -> io::Result<File> {
-    let mut temp_path = path.as_os_str().to_owned();
-    temp_path.push(".tmp");
-    let mut file = OpenOptions::new().write(true).create(true).truncate(true).mode(0o600).open(&temp_path)?;
-    file.write_all(content)?;
-    fs::rename(&temp_path, path)?;
-    Ok(file)
+    durable::write(path, content).map_err(io_error(path))
 }
 
 fn lock(dir: &Path) -> Result<File, StateError> {
@@ -422,11 +417,13 @@ fn check_version(dir: &Path) -> Result<(), StateError> {
         Err(error) if error.kind() == io::ErrorKind::NotFound => replace(&path, VERSION.as_bytes()),
         Err(error) => Err(io_error(&path)(error)),
         Ok(bytes) => match serde_json::from_slice::<VersionFile>(&bytes) {
-            Ok(version) if version.oldest_reader > FORMAT => Err(StateError::Newer(path)),
+            Ok(version) if (FORMAT + 1..=version.format).contains(&version.oldest_reader) => {
+                Err(StateError::Newer(path))
+            }
             Ok(version) if version.format == FORMAT => Ok(()),
             // An older format, whose records are migrated.
             Ok(_) => replace(&path, VERSION.as_bytes()),
-            // Torn by a power loss: no container is running, so continue in the current format.
+            // Corrupt: no container is running, so continue in the current format.
             Err(_) => replace(&path, VERSION.as_bytes()),
         },
     }

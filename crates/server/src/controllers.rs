@@ -9,7 +9,7 @@ use coracle_client::leader::Elector;
 use coracle_controllers::{SigningParams, TokenSigner};
 use coracle_pki::tokens::{self, LegacyClaims};
 use coracle_pki::{Pki, Usage};
-use coracle_util::datadir::write_private;
+use coracle_util::durable;
 use coracle_util::host::host_name;
 use ipnet::Ipv4Net;
 use tokio_util::sync::CancellationToken;
@@ -105,7 +105,7 @@ pub(crate) fn election_identity(dir: Option<&Path>) -> Result<String> {
         return Ok(saved);
     }
     let identity = format!("{}_{}", host_name(), random());
-    write_private(&path, &identity).with_context(|| format!("failed to write {}", path.display()))?;
+    durable::write(&path, &identity).with_context(|| format!("failed to write {}", path.display()))?;
     Ok(identity)
 }
 

@@ -14,7 +14,7 @@ use coracle_client::leader::{Durations, Elector};
 use coracle_client::{Informers, user_agent};
 use coracle_controllers::TokenSigner;
 use coracle_pki::{CertRequest, Pki};
-use coracle_util::datadir::write_private;
+use coracle_util::durable;
 use coracle_util::tasks::Tasks;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
@@ -367,5 +367,5 @@ fn controller_manager_user() -> UserInfo {
 fn write_kubeconfig(pki: &Pki, url: &str, path: &Path) -> Result<()> {
     let credential = pki.issue(&CertRequest::client("kubernetes-admin", Some("system:masters")))?;
     let text = kubeconfig_text(pki.ca_pem(), url, &credential, "admin");
-    write_private(path, &text).with_context(|| format!("failed to write {}", path.display()))
+    durable::write(path, &text).with_context(|| format!("failed to write {}", path.display()))
 }

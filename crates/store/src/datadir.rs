@@ -1,12 +1,13 @@
 //! The data directory: private to its owner, locked while in use, and marked with a format version.
 
 use std::{
-    fs::{self, DirBuilder, File, OpenOptions},
+    fs::{File, OpenOptions},
     io::{self, Read, Write},
-    os::unix::fs::{DirBuilderExt, OpenOptionsExt},
+    os::unix::fs::OpenOptionsExt,
     path::{Path, PathBuf},
 };
 
+use coracle_util::durable;
 use rustix::fs::{FlockOperation, flock};
 
 /// Format of the directory that this version writes.
@@ -81,7 +82,7 @@ pub(crate) struct DataDir {
 impl DataDir {
     /// Creates the directory if needed (mode 0700), locks it, and checks or writes its `VERSION`.
     pub(crate) fn open(path: &Path) -> Result<Self, OpenError> {
-        DirBuilder::new().recursive(true).mode(0o700).create(path).map_err(|e| not_writable(path, e))?;
+        durable::create_dir_all(path).map_err(|e| not_writable(path, e))?;
         let lock = lock(path)?;
         match read(&path.join(VERSION))? {
             None => write_version(path)?,
@@ -129,17 +130,10 @@ fn lock(dir: &Path) -> Result<File, OpenError> {
 }
 
 fn write_version(dir: &Path) -> Result<(), OpenError> {
-    let (path, temporary) = (dir.join(VERSION), dir.join("VERSION.new"));
-    let write = || {
-        let mut file =
-            OpenOptions::new().write(true).create(true).truncate(true).mode(0o600).open(&temporary)?;
-        write!(file, "format {FORMAT}\noldest-reader {OLDEST_READER}\n")?;
-        file.sync_all()?;
-        fs::rename(&temporary, &path)?;
-        // Sync the directory to persist the rename, and the entries of files created earlier.
-        File::open(dir)?.sync_all()
-    };
-    write().map_err(|e| not_writable(&path, e))
+    let path = dir.join(VERSION);
+    // This syncs the directory, and so also the entries of files created earlier.
+    durable::write(&path, format!("format {FORMAT}\noldest-reader {OLDEST_READER}\n"))
+        .map_err(|e| not_writable(&path, e))
 }
 
 /// Returns the directory's format, or an error if this version cannot read it.
@@ -158,6 +152,8 @@ fn check_version(dir: &Path, text: &str) -> Result<u32, OpenError> {
 
 #[cfg(test)]
 mod tests {
+    use std::fs;
+
     use std::os::unix::fs::PermissionsExt;
 
     use super::*;

@@ -2,7 +2,7 @@
 //! on drop, and fails every operation after a failed write.
 
 use std::{
-    fs::{self, File, OpenOptions},
+    fs::{File, OpenOptions},
     io,
     ops::Range,
     os::unix::fs::{FileExt, MetadataExt, OpenOptionsExt},
@@ -10,6 +10,7 @@ use std::{
     sync::Arc,
 };
 
+use coracle_util::durable;
 use parking_lot::{Mutex, RwLock};
 use redb::{Builder, Database, ReadTransaction, ReadableDatabase, StorageBackend, WriteTransaction};
 
@@ -79,8 +80,7 @@ impl StagedFile {
     }
 
     pub(crate) fn rename_into_place(&self) -> io::Result<()> {
-        fs::rename(&self.temp_path, &self.path)?;
-        File::open(self.path.parent().unwrap_or(Path::new(".")))?.sync_all()
+        durable::rename(&self.temp_path, &self.path)
     }
 }
 
@@ -118,7 +118,7 @@ impl StorageBackend for FileStorage {
     }
 
     fn sync_data(&self) -> io::Result<()> {
-        if self.syncs { self.file.sync_data() } else { Ok(()) }
+        if self.syncs { durable::sync_data(&self.file) } else { Ok(()) }
     }
 
     fn write(&self, offset: u64, data: &[u8]) -> io::Result<()> {

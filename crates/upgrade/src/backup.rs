@@ -1,11 +1,11 @@
 //! The backup for rolling back a release that migrates data: a copy of every directory with a `VERSION` file,
 //! taken while nothing runs. Volumes, logs and keys are unversioned and never touched.
 
-use std::fs::{self, File};
+use std::fs;
 use std::io;
 use std::path::{Path, PathBuf};
 
-use coracle_util::datadir::write_private;
+use coracle_util::durable;
 
 use crate::state::Releases;
 
@@ -21,8 +21,9 @@ pub(crate) fn save(releases: &Releases) -> io::Result<()> {
         copy_all(&data.join(&dir), &fresh.join(&dir))?;
     }
     copy_all(&data.join(VERSION), &fresh.join(VERSION))?;
+    durable::sync_file_system(&fresh)?;
     remove(&releases.path(BACKUP_DIR))?;
-    fs::rename(fresh, releases.path(BACKUP_DIR))
+    durable::rename(&fresh, &releases.path(BACKUP_DIR))
 }
 
 /// Restores the backup. The top-level `VERSION` is written last, so that an interrupted restore is repeated.
@@ -33,7 +34,8 @@ pub(crate) fn restore(releases: &Releases) -> io::Result<()> {
         remove(&data.join(&dir))?;
         copy_all(&copy.join(&dir), &data.join(&dir))?;
     }
-    write_private(&data.join(VERSION), &version)
+    durable::sync_file_system(data)?;
+    durable::write(&data.join(VERSION), &version)
 }
 
 /// Removes the backup, once no retained binary can need it.
@@ -55,7 +57,7 @@ fn versioned_dirs(root: &Path) -> io::Result<Vec<PathBuf>> {
     Ok(found)
 }
 
-/// Recursively copies and syncs files and directories, preserving modes and symlinks. Skips sockets.
+/// Recursively copies files and directories, preserving modes and symlinks. Skips sockets.
 fn copy_all(from: &Path, to: &Path) -> io::Result<()> {
     let metadata = fs::symlink_metadata(from)?;
     if metadata.is_symlink() {
@@ -70,10 +72,8 @@ fn copy_all(from: &Path, to: &Path) -> io::Result<()> {
         fs::set_permissions(to, metadata.permissions())?;
     } else if metadata.is_file() {
         fs::copy(from, to)?;
-    } else {
-        return Ok(());
     }
-    File::open(to)?.sync_all()
+    Ok(())
 }
 
 fn remove(dir: &Path) -> io::Result<()> {

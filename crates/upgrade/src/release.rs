@@ -1,13 +1,13 @@
 //! Release verification: `SHA256SUMS` must have a minisign signature from a locally trusted key. That file
 //! binds each tarball's digest to its name, and thus to a version and target.
 
-use std::fs::{self, File, OpenOptions};
+use std::fs::{self, File};
 use std::io::{self, Read as _};
-use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::Path;
 
 use anyhow::{Context as _, Result, anyhow, bail, ensure};
 use coracle_images::Digest;
+use coracle_util::durable;
 use minisign_verify::{PublicKey, Signature};
 use sha2::{Digest as _, Sha256};
 
@@ -176,13 +176,7 @@ pub(crate) fn unpack(tarball: &Tarball, file: &Path, to: &Path) -> Result<()> {
             continue;
         }
         ensure!(entry.size() <= FILE_BYTES_MAX, "release file {requested} is too large");
-        let fresh = to.with_extension("new");
-        let mut program =
-            OpenOptions::new().write(true).create(true).truncate(true).mode(0o700).open(&fresh)?;
-        io::copy(&mut entry, &mut program)?;
-        program.sync_all()?;
-        fs::rename(fresh, to)?;
-        return Ok(File::open(to.parent().unwrap_or(to))?.sync_all()?);
+        return Ok(durable::write_with(to, 0o700, |program| io::copy(&mut entry, program).map(drop))?);
     }
     bail!("{} does not contain {requested}", tarball.name)
 }

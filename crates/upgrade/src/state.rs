@@ -8,7 +8,8 @@ use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, Result};
-use coracle_util::datadir::{self, create_private_dir, write_private};
+use coracle_util::datadir::{self, create_private_dir};
+use coracle_util::{durable, sealed};
 use rustix::fs::{FlockOperation, flock};
 use serde::{Deserialize, Serialize};
 
@@ -122,7 +123,15 @@ impl Releases {
     pub(crate) fn load(&self) -> Result<State> {
         let path = self.path("state.json");
         match fs::read(&path) {
-            Ok(json) => serde_json::from_slice(&json).with_context(|| path.display().to_string()),
+            Ok(json) => {
+                let parse = || anyhow::Ok(serde_json::from_slice(sealed::verify(&json)?)?);
+                parse().with_context(|| {
+                    format!(
+                        "{} is corrupt\nhint: delete the file to return to the installed binary, then run `coracle upgrade` again",
+                        path.display()
+                    )
+                })
+            }
             Err(error) if matches!(error.kind(), ErrorKind::NotFound | ErrorKind::NotADirectory) => {
                 Ok(State { installed: Program::default().version, ..State::default() })
             }
@@ -138,9 +147,8 @@ impl Releases {
         let mut state = self.load()?;
         let outcome = change(&mut state)?;
         let path = self.path("state.json");
-        write_private(&path, &serde_json::to_string_pretty(&state)?)
+        durable::write(&path, sealed::seal(&serde_json::to_vec_pretty(&state)?))
             .with_context(|| path.display().to_string())?;
-        dir.sync_all()?;
         Ok(outcome)
     }
 

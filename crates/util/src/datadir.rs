@@ -18,13 +18,15 @@
 //! | `kubeconfig` | the administrator's |
 //! | `identity` | `server`: the server's leader election identity |
 
-use std::fs::{self, DirBuilder, File, OpenOptions};
+use std::fs::{self, File, OpenOptions};
 use std::io::{Read as _, Seek as _, Write as _};
-use std::os::unix::fs::{DirBuilderExt as _, OpenOptionsExt as _, PermissionsExt as _};
+use std::os::unix::fs::{OpenOptionsExt as _, PermissionsExt as _};
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 use rustix::fs::{FlockOperation, flock};
+
+use crate::durable::{self, Ephemeral};
 
 /// Format that this binary writes.
 pub const FORMAT: u32 = 1;
@@ -70,14 +72,6 @@ pub enum Error {
         /// The `oldest-reader` value found.
         oldest: u32,
     },
-    /// The version file is corrupt.
-    #[error("invalid version file {}: expected format and oldest-reader fields, found {text:?}", file.display())]
-    BadVersion {
-        /// The file.
-        file: PathBuf,
-        /// The start of its contents.
-        text: String,
-    },
 }
 
 /// A locked data directory. Dropping it releases the lock and removes a temporary directory.
@@ -85,6 +79,7 @@ pub enum Error {
 pub struct DataDir {
     path: PathBuf,
     _lock: File,
+    _ephemeral: Option<Ephemeral>,
     _temporary: Option<tempfile::TempDir>,
 }
 
@@ -95,17 +90,29 @@ impl DataDir {
     /// See [`Error`]; nothing is changed in a directory that is rejected.
     pub fn open(path: &Path) -> Result<Self, Error> {
         let io = |what| move |source| Error::Io { dir: path.to_owned(), what, source };
-        DirBuilder::new().recursive(true).mode(0o700).create(path).map_err(io("create it"))?;
+        durable::create_dir_all(path).map_err(io("create it"))?;
         let mut lock = lock(path)?;
         check_version(path)?;
         lock.set_len(0).map_err(io("write LOCK"))?;
         lock.rewind().map_err(io("write LOCK"))?;
         write!(lock, "{}", std::process::id()).map_err(io("write LOCK"))?;
         let path = path.canonicalize().map_err(io("resolve its path"))?;
-        Ok(Self { path, _lock: lock, _temporary: None })
+        Ok(Self { path, _lock: lock, _ephemeral: None, _temporary: None })
     }
 
-    /// A directory in the system's temporary directory that is removed when dropped.
+    /// Like [`DataDir::open`], for an ephemeral cluster: nothing in the directory is synced.
+    ///
+    /// # Errors
+    /// As [`DataDir::open`].
+    pub fn open_ephemeral(path: &Path) -> Result<Self, Error> {
+        let canonical = durable::create_dir_all(path).and_then(|()| path.canonicalize());
+        let canonical =
+            canonical.map_err(|source| Error::Io { dir: path.to_owned(), what: "create it", source })?;
+        let ephemeral = Ephemeral::mark(&canonical);
+        Ok(Self { _ephemeral: Some(ephemeral), ..Self::open(path)? })
+    }
+
+    /// An ephemeral directory in the system's temporary directory that is removed when dropped.
     ///
     /// # Errors
     /// If the directory cannot be created.
@@ -116,7 +123,7 @@ impl DataDir {
             .permissions(fs::Permissions::from_mode(0o700))
             .tempdir_in(&base)
             .map_err(|source| Error::Io { dir: base, what: "create a temporary directory", source })?;
-        let mut opened = Self::open(temporary.path())?;
+        let mut opened = Self::open_ephemeral(temporary.path())?;
         opened._temporary = Some(temporary);
         Ok(opened)
     }
@@ -152,23 +159,16 @@ pub fn lock(path: &Path) -> Result<File, Error> {
 /// Whether a binary that supports `format` may open a data directory, according to its `VERSION`.
 pub fn is_readable_by(path: &Path, format: u32) -> bool {
     let text = fs::read_to_string(path.join("VERSION")).unwrap_or_default();
-    field(&text, "oldest-reader").is_none_or(|oldest| oldest <= format)
+    parse_version(&text).is_none_or(|(_, oldest)| oldest <= format)
+}
+
+/// Returns the format and the oldest reader; `None` if the text is corrupt.
+fn parse_version(text: &str) -> Option<(u32, u32)> {
+    field(text, "format").zip(field(text, "oldest-reader")).filter(|(format, oldest)| oldest <= format)
 }
 
 fn field(version: &str, name: &str) -> Option<u32> {
     version.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix('=')?.trim().parse().ok())
-}
-
-/// Atomically replaces `path` with `text`, mode 0600.
-///
-/// # Errors
-/// The I/O error of the file system.
-pub fn write_private(path: &Path, text: &str) -> std::io::Result<()> {
-    let temporary = path.with_extension("new");
-    let mut file = OpenOptions::new().write(true).create(true).truncate(true).mode(0o600).open(&temporary)?;
-    file.write_all(text.as_bytes())?;
-    file.sync_all()?;
-    fs::rename(&temporary, path)
 }
 
 /// Creates `path` and its parents with mode 0700. Succeeds if it already exists.
@@ -177,7 +177,7 @@ pub fn write_private(path: &Path, text: &str) -> std::io::Result<()> {
 /// [`Error::Io`] with the path.
 pub fn create_private_dir(path: &Path) -> Result<(), Error> {
     let failed = |source| Error::Io { dir: path.to_owned(), what: "create it", source };
-    DirBuilder::new().recursive(true).mode(0o700).create(path).map_err(failed)
+    durable::create_dir_all(path).map_err(failed)
 }
 
 /// Takes the lock, waiting briefly for a process that is still exiting. Returns `false` on timeout.
@@ -197,15 +197,17 @@ fn check_version(path: &Path) -> Result<(), Error> {
     let io = |what| move |source| Error::Io { dir: path.to_owned(), what, source };
     let stamp = || {
         let text = format!("format={FORMAT}\noldest-reader={OLDEST_READER}\n");
-        write_private(&file, &text).map_err(io("write VERSION"))
+        durable::write(&file, text).map_err(io("write VERSION"))
     };
-    let text = match fs::read_to_string(&file) {
-        Ok(text) => text,
+    let text = match fs::read(&file) {
+        Ok(bytes) => String::from_utf8_lossy(&bytes).into_owned(),
         Err(e) if e.kind() == std::io::ErrorKind::NotFound => return stamp(),
         Err(e) => return Err(io("read VERSION")(e)),
     };
-    let (Some(found), Some(oldest)) = (field(&text, "format"), field(&text, "oldest-reader")) else {
-        return Err(Error::BadVersion { file, text: text.chars().take(80).collect() });
+    let Some((found, oldest)) = parse_version(&text) else {
+        // This is safe even after a newer binary: each subdirectory checks its own format.
+        tracing::warn!(path = %file.display(), "replacing corrupt version file");
+        return stamp();
     };
     if oldest > FORMAT {
         return Err(Error::TooNew { dir: path.to_owned(), found, oldest });
@@ -268,10 +270,14 @@ mod tests {
     }
 
     #[test]
-    fn rejects_corrupt_version_file() {
-        let dir = tempfile::tempdir().unwrap();
-        fs::write(dir.path().join("VERSION"), "hello").unwrap();
-        assert!(matches!(DataDir::open(dir.path()), Err(Error::BadVersion { .. })));
+    fn replaces_corrupt_version_file() {
+        for corrupt in [&b""[..], b"\xff", b"format=1\noldest-reader=3\n"] {
+            let dir = tempfile::tempdir().unwrap();
+            fs::write(dir.path().join("VERSION"), corrupt).unwrap();
+            DataDir::open(dir.path()).unwrap();
+            let text = fs::read_to_string(dir.path().join("VERSION")).unwrap();
+            assert_eq!(parse_version(&text), Some((FORMAT, OLDEST_READER)));
+        }
     }
 
     #[test]

@@ -5,6 +5,8 @@
 pub mod clock;
 pub mod coalesce;
 pub mod datadir;
+pub mod durable;
 pub mod fs;
 pub mod host;
+pub mod sealed;
 pub mod tasks;

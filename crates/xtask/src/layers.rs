@@ -21,12 +21,12 @@ const ALLOWED: &[(&str, &[&str])] = &[
     ("coracle-util", &[]),
     ("coracle-store", &["coracle-util"]),
     ("coracle-http", &[]),
-    ("coracle-pki", &[]),
+    ("coracle-pki", &["coracle-util"]),
     ("coracle-acme", &["coracle-http", "coracle-pki"]),
     ("coracle-cri", &[]),
     ("coracle-uplink", &["coracle-util"]),
     ("coracle-images", &["coracle-http", "coracle-util", "coracle-pki", "coracle-uplink"]),
-    ("coracle-registry", &["coracle-images", "coracle-store"]),
+    ("coracle-registry", &["coracle-images", "coracle-store", "coracle-util"]),
     (
         "coracle-backup",
         &[
@@ -73,12 +73,20 @@ const ALLOWED: &[(&str, &[&str])] = &[
             "coracle-uplink",
         ],
     ),
-    ("coracle-proxy", &["coracle-api", "coracle-plan", "coracle-client", "coracle-cri"]),
+    ("coracle-proxy", &["coracle-api", "coracle-plan", "coracle-client", "coracle-cri", "coracle-util"]),
     (
         "coracle-gateway",
-        &["coracle-http", "coracle-plan", "coracle-client", "coracle-cri", "coracle-network", "coracle-pki"],
+        &[
+            "coracle-http",
+            "coracle-plan",
+            "coracle-client",
+            "coracle-cri",
+            "coracle-network",
+            "coracle-pki",
+            "coracle-util",
+        ],
     ),
-    ("coracle-runtime", &["coracle-cri", "coracle-network", "coracle-images", "coracle-pki"]),
+    ("coracle-runtime", &["coracle-cri", "coracle-network", "coracle-images", "coracle-pki", "coracle-util"]),
     // Assembly.
     (
         "coracle-bootstrap",

@@ -9,6 +9,8 @@ use std::io::{self, Write as _};
 use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::{Path, PathBuf};
 
+use coracle_util::{durable, sealed};
+
 use super::PendingEvent;
 
 /// Maximum spooled events; the oldest is dropped. The file holds at most twice as many, about 3 MB.
@@ -22,11 +24,12 @@ pub(super) struct Spool {
 }
 
 impl Spool {
-    /// Loads the events left by an earlier run, skipping lines truncated by a power loss.
+    /// Loads the events left by an earlier run, skipping lines that are truncated or corrupt.
     pub(super) fn open(path: PathBuf) -> Self {
         let bytes = fs::read(&path).unwrap_or_default();
         let mut spool = Self { path, events: VecDeque::new(), lines: 0 };
-        for note in bytes.split(|byte| *byte == b'\n').filter_map(|line| serde_json::from_slice(line).ok()) {
+        let lines = bytes.split(|byte| *byte == b'\n').filter_map(|line| sealed::verify(line).ok());
+        for note in lines.filter_map(|line| serde_json::from_slice(line).ok()) {
             spool.insert(note);
             spool.lines += 1;
         }
@@ -52,7 +55,7 @@ impl Spool {
 
     /// Adds an event. Returns whether the oldest was dropped to make room.
     pub(super) fn push(&mut self, note: PendingEvent) -> bool {
-        let mut saved = append(&self.path, [&note]);
+        let mut saved = append(&self.path, &note);
         self.lines += 1;
         let has_dropped = self.insert(note);
         if self.lines >= 2 * EVENTS_MAX {
@@ -71,12 +74,8 @@ impl Spool {
     }
 
     fn rewrite(&mut self) -> io::Result<()> {
-        let temp_path = self.path.with_extension("new");
-        // It exists only after a crash.
-        let _ = fs::remove_file(&temp_path);
-        append(&temp_path, &self.events)?;
         self.lines = self.events.len();
-        fs::rename(temp_path, &self.path)
+        durable::write(&self.path, encode(&self.events)?)
     }
 }
 
@@ -95,14 +94,20 @@ pub(super) mod nanoseconds {
     }
 }
 
-fn append<'a>(path: &Path, events: impl IntoIterator<Item = &'a PendingEvent>) -> io::Result<()> {
+fn append(path: &Path, event: &PendingEvent) -> io::Result<()> {
+    OpenOptions::new().append(true).create(true).mode(0o600).open(path)?.write_all(&encode([event])?)?;
+    durable::sync_later(path.ancestors().take(2).map(Path::to_owned));
+    Ok(())
+}
+
+fn encode<'a>(events: impl IntoIterator<Item = &'a PendingEvent>) -> io::Result<Vec<u8>> {
     let mut lines = Vec::new();
     for note in events {
         // The newline goes first, so that a truncated line cannot corrupt the next.
         lines.push(b'\n');
-        serde_json::to_writer(&mut lines, note)?;
+        lines.extend(sealed::seal(&serde_json::to_vec(note)?));
     }
-    OpenOptions::new().append(true).create(true).mode(0o600).open(path)?.write_all(&lines)
+    Ok(lines)
 }
 
 #[cfg(test)]

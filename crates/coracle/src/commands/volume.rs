@@ -9,6 +9,7 @@ use anyhow::{Context as _, Result, anyhow, bail, ensure};
 use coracle_client::{ObjectKey, api_message, await_condition};
 use coracle_http::{Body, Client, Incoming};
 use coracle_plan::storage::{SELECTED_NODE, local_path};
+use coracle_util::durable;
 use futures::TryStreamExt as _;
 use http::{Request, Response};
 use http_body_util::{BodyExt as _, StreamBody};
@@ -83,8 +84,9 @@ impl<'a> Claim<'a> {
             partial.write_all(&frame.with_context(interrupted)?.into_data().unwrap_or_default())?;
         }
         let bytes = verify_gzip(partial.path()).with_context(interrupted)?;
-        partial.as_file().sync_all()?;
+        durable::sync_file(partial.as_file())?;
         partial.persist(file).with_context(|| format!("failed to write {}", file.display()))?;
+        durable::sync_path(directory)?;
         println!(
             "saved {}/{} from node {node}: wrote {bytes} bytes to {}",
             self.namespace,

@@ -122,9 +122,10 @@ impl Assembly<'_> {
         size: u64,
         mut staged: Vec<(Digest, PathBuf)>,
     ) -> Result<(NewImage, Option<Unpacker>), PullError> {
-        disk::create_dir(self.scratch)?;
+        // The commit syncs these files.
+        std::fs::create_dir(self.scratch).map_err(DiskError::new("create directory", self.scratch))?;
         let manifest_path = self.scratch.join("manifest");
-        disk::replace(&manifest_path, &[body])?;
+        std::fs::write(&manifest_path, body).map_err(DiskError::new("write", &manifest_path))?;
         staged.push((id, manifest_path));
         let form = ImageFormat::of(self.manifest, self.config, self.purpose)?;
         let config = oci::parse_config(self.config);

@@ -10,6 +10,7 @@ use std::fs::{self, File};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use coracle_util::durable;
 use rustix::fs::{FlockOperation, flock};
 use serde::{Deserialize, Serialize};
 
@@ -182,7 +183,7 @@ impl Store {
         let dir = self.inner.content_dir()?;
         if self.inner.dir.is_some() && !staged.is_empty() {
             // One sync for thousands of small files, before taking the lock.
-            sync_file_system(&dir).map_err(DiskError::new("sync", &dir))?;
+            durable::sync_file_system(&dir).map_err(DiskError::new("sync", &dir))?;
         }
         let mut loaded = self.inner.loaded.lock();
         let _lock = self.inner.write_lock()?;
@@ -207,8 +208,7 @@ impl Store {
         if self.inner.dir.is_some() {
             for sub in ["blobs/sha256", "roots"] {
                 let names = dir.join(sub);
-                let synced = File::open(&names).and_then(|names| names.sync_all());
-                synced.map_err(DiskError::new("sync", &names))?;
+                durable::sync_path(&names).map_err(DiskError::new("sync", &names))?;
             }
         }
         let path = record_path(&dir, &id);
@@ -315,18 +315,5 @@ fn sweep_roots(dir: &Path) {
         if free && let Err(error) = fs::remove_dir_all(&path) {
             tracing::warn!(path = %path.display(), %error, "failed to delete files of removed image");
         }
-    }
-}
-
-/// Makes durable what was written to the file system that holds `dir`.
-fn sync_file_system(dir: &Path) -> std::io::Result<()> {
-    let dir = File::open(dir)?;
-    #[cfg(target_os = "linux")]
-    return Ok(rustix::fs::syncfs(dir)?);
-    // `sync` hands all to the drive, and `F_FULLFSYNC` of any file empties the drive's cache.
-    #[cfg(not(target_os = "linux"))]
-    {
-        rustix::fs::sync();
-        dir.sync_all()
     }
 }

@@ -9,6 +9,7 @@ use std::os::unix::ffi::OsStrExt as _;
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
 
+use coracle_util::durable;
 use flate2::Compression;
 use flate2::read::GzDecoder;
 use flate2::write::GzEncoder;
@@ -112,9 +113,8 @@ pub(crate) fn restore(directory: &Path, from: impl Read, bytes_max: u64) -> io::
     }
     match fs::rename(directory, &old) {
         Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
-        _ => fs::rename(&new, directory)?,
+        _ => durable::rename(&new, directory)?,
     }
-    directory.parent().map_or(Ok(()), |parent| File::open(parent)?.sync_all())?;
     remove(&old)
 }
 
@@ -130,9 +130,7 @@ fn unpack(into: &Path, from: impl Read, bytes_max: u64) -> io::Result<()> {
     }
     checked?;
     fs::set_permissions(into, fs::Permissions::from_mode(0o777))?;
-    #[cfg(target_os = "linux")]
-    rustix::fs::syncfs(File::open(into)?)?;
-    Ok(())
+    durable::sync_file_system(into)
 }
 
 /// A hidden sibling path; it cannot collide, as no volume name starts with a dot.

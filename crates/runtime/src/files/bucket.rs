@@ -1,5 +1,5 @@
 //! A key-value store in a directory: one file per key, named by percent-encoding everything but letters and
-//! digits. Values are replaced atomically.
+//! digits. Values are replaced atomically. On a volume, a change is durable when the call returns.
 
 use std::sync::Arc;
 
@@ -58,12 +58,13 @@ impl Bucket {
         }
         let temp_name = format!("{TEMP_PREFIX}{:016x}", rand::random::<u64>());
         let file = self.0.create_file(&temp_name, self.1.as_deref())?;
-        let written = file.open(true, false).and_then(|file| file.write(value, None));
+        let written =
+            file.open(true, false).and_then(|file| file.write(value, None).and_then(|()| file.sync()));
         let renamed = written.and_then(|()| self.0.rename(&temp_name, &self.0, &name));
         if renamed.is_err() {
             let _ = self.0.remove_file(&temp_name);
         }
-        renamed
+        renamed.and_then(|()| self.0.sync())
     }
 
     /// Deleting a missing key succeeds.
@@ -71,7 +72,7 @@ impl Bucket {
         self.check_writable()?;
         match self.0.remove_file(&file_name(key)?) {
             Err(ErrorCode::NoEntry) => Ok(()),
-            removed => removed,
+            removed => removed.and_then(|()| self.0.sync()),
         }
     }
 
@@ -134,6 +135,7 @@ impl super::ContainerFs {
                             credentials.check(parent.permissions(credentials)?, WRITE | SEARCH)?;
                         }
                         parent.create_directory(&name, found.credentials.as_deref())?;
+                        parent.sync()?;
                         match parent.look_up(&name)? {
                             Some(FileNode::Directory(directory)) => Ok(Bucket(directory, found.credentials)),
                             _ => Err(ErrorCode::NotDirectory),

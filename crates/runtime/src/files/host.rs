@@ -329,7 +329,7 @@ impl Directory {
     }
 
     pub(super) fn sync(&self) -> Result<()> {
-        Ok(self.reopen()?.sync_all()?)
+        Ok(coracle_util::durable::sync_file(&self.reopen()?)?)
     }
 
     /// Opens a stream of the directory's entries.

@@ -417,7 +417,7 @@ impl OpenFile {
     pub(crate) fn sync(&self) -> Result<()> {
         match self {
             Self::Tree(_) | Self::Device(_) | Self::HostDevice(_) => Ok(()),
-            Self::Host(file) => Ok(file.sync_all()?),
+            Self::Host(file) => Ok(coracle_util::durable::sync_file(file)?),
         }
     }
 }

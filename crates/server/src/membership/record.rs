@@ -3,7 +3,7 @@
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, Result, bail};
-use coracle_util::datadir::write_private;
+use coracle_util::durable;
 use serde::{Deserialize, Serialize};
 
 const FILE: &str = "master.json";
@@ -66,7 +66,7 @@ impl MemberRecord {
     pub(crate) fn save(&self, dir: &Path) -> Result<()> {
         let path = path(dir);
         let text = serde_json::to_string_pretty(self)?;
-        write_private(&path, &text).with_context(|| format!("failed to write {}", path.display()))
+        durable::write(&path, &text).with_context(|| format!("failed to write {}", path.display()))
     }
 
     /// The port of the peer address; 0 when it has none.

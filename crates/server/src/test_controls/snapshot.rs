@@ -22,7 +22,7 @@ use coracle_client::controls::{SNAPSHOT_DIR_PREFIX, SNAPSHOT_STATE_FILE};
 use coracle_images::CodeCache;
 use coracle_pki::Keys;
 use coracle_store::{KeyRange, Kv, Op, PutRequest, REQUEST_BYTES_MAX, RangeRequest, TXN_OPS_MAX, TxnRequest};
-use coracle_util::datadir::write_private;
+use coracle_util::durable;
 use coracle_util::fs::copy_tree;
 use futures::future::try_join_all;
 use serde::{Deserialize, Serialize};
@@ -180,7 +180,7 @@ fn write(state: &State, ClusterFiles { dir, images }: &ClusterFiles) -> Result<P
     images
         .code_cache()
         .copy_to(&CodeCache::open(Some(&to.path().join(CODE)))?, |module| modules.contains(module))?;
-    write_private(&to.path().join(SNAPSHOT_STATE_FILE), &serde_json::to_string(state)?)?;
+    durable::write(&to.path().join(SNAPSHOT_STATE_FILE), serde_json::to_string(state)?)?;
     Ok(to.keep())
 }
 

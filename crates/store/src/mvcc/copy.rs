@@ -74,7 +74,7 @@ impl Disk {
         generation.close_unused();
         drop(generation);
         // Until this sync, a power loss brings back the old file, so the log is not purged before it.
-        self.db.backend().with_retries(|| dir_file.sync_all()).map_err(io)
+        self.db.backend().with_retries(|| coracle_util::durable::sync_file(&dir_file)).map_err(io)
     }
 
     fn copy_to(&self, path: &Path) -> Result<Db, Fault> {

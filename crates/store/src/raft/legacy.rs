@@ -1,10 +1,6 @@
 //! Migrates the log of data directory format 1, a redb file, to the WAL.
 
-use std::{
-    fs::{self, File},
-    io::ErrorKind,
-    path::Path,
-};
+use std::{fs, io::ErrorKind, path::Path};
 
 use redb::{ReadableTable, TableDefinition};
 
@@ -40,7 +36,7 @@ pub(super) fn import(old: &Path, new: &Path) -> Result<(), Fault> {
     db.close();
     fs::remove_file(old).map_err(io_fault)?;
     let directory = old.parent().unwrap_or(Path::new("."));
-    File::open(directory).and_then(|dir| dir.sync_all()).map_err(io_fault)
+    coracle_util::durable::sync_path(directory).map_err(io_fault)
 }
 
 fn copy(db: &Db, wal: &mut Wal) -> Result<(), Fault> {

@@ -7,13 +7,13 @@
 mod unit;
 
 use std::fs;
-use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _};
+use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf, absolute};
 use std::process::Command;
 
 use anyhow::{Context as _, Result, ensure};
 use clap::{ArgMatches, Args as _};
-use coracle_util::datadir::write_private;
+use coracle_util::durable;
 
 use super::token::TokenKind;
 use crate::cli::{Agent, InstallArgs, is_explicit};
@@ -105,13 +105,13 @@ impl Installation<'_> {
         };
         let text = unit.text()?;
 
-        write_private(&self.prepare(&environment)?, &environment_file(agent.token.as_deref()))?;
+        durable::write(&self.prepare(&environment)?, environment_file(agent.token.as_deref()))?;
         if self.is_system {
             let account = format!("u {ACCOUNT} - \"Coracle agent\" {SYSTEM_DATA_DIR}\n");
-            fs::write(self.prepare(Path::new("/etc/sysusers.d/coracle.conf"))?, account)?;
+            write_public(&self.prepare(Path::new("/etc/sysusers.d/coracle.conf"))?, &account)?;
         }
         let path = self.prepare(&units.join(UNIT))?;
-        fs::write(&path, text).with_context(|| format!("failed to write {}", path.display()))?;
+        write_public(&path, &text)?;
         // Create the symlink directly, since `systemctl enable` cannot always run.
         let link = self.prepare(&units.join(format!("{}.wants/{UNIT}", unit.target())))?;
         if !link.is_symlink() {
@@ -159,11 +159,8 @@ impl Installation<'_> {
         }
         // Replace by renaming, since the old binary may be running.
         let copy = self.prepare(Path::new(SYSTEM_PROGRAM))?;
-        let partial = copy.with_extension("new");
-        fs::copy(&exe, &partial)
-            .with_context(|| format!("failed to copy the binary to {}", partial.display()))?;
-        fs::set_permissions(&partial, fs::Permissions::from_mode(0o755))?;
-        fs::rename(partial, copy)?;
+        durable::write_with(&copy, 0o755, |to| std::io::copy(&mut fs::File::open(&exe)?, to))
+            .with_context(|| format!("failed to copy the binary to {}", copy.display()))?;
         Ok(SYSTEM_PROGRAM.into())
     }
 
@@ -187,6 +184,12 @@ impl Installation<'_> {
 fn user_config() -> Result<PathBuf> {
     let set = |name| std::env::var_os(name).map(PathBuf::from).filter(|path| path.is_absolute());
     set("XDG_CONFIG_HOME").or_else(|| Some(set("HOME")?.join(".config"))).context("HOME is not set")
+}
+
+/// Writes a world-readable file.
+fn write_public(path: &Path, text: &str) -> Result<()> {
+    durable::write_with(path, 0o644, |file| std::io::Write::write_all(file, text.as_bytes()))
+        .with_context(|| format!("failed to write {}", path.display()))
 }
 
 /// The text of the `EnvironmentFile`.

@@ -14,7 +14,7 @@ use clap::{Args, Parser};
 use coracle_cluster::{AutoDeployer, Cluster, ClusterConfig};
 use coracle_pki::{CertRequest, Kubeconfig};
 use coracle_server::{Progress, Server};
-use coracle_util::datadir::write_private;
+use coracle_util::durable;
 
 use super::flags::IgnoredFlags;
 use crate::commands::lifecycle::Foreground;
@@ -163,7 +163,7 @@ fn write_kubeconfig(flags: &ServerFlags, server: &Server) -> Result<()> {
     });
     let path = flags.write_kubeconfig.clone().unwrap_or_else(|| rooted(KUBECONFIG));
     let written = fs::create_dir_all(path.parent().unwrap_or(Path::new("/")))
-        .and_then(|()| write_private(&path, &text))
+        .and_then(|()| durable::write(&path, &text))
         .and_then(|()| fs::set_permissions(&path, Permissions::from_mode(flags.write_kubeconfig_mode)));
     written.with_context(|| format!("failed to write {}", path.display()))
 }

@@ -19,7 +19,8 @@ use coracle_pki::tls::{self, Identity};
 use coracle_pki::{CertRequest, Credential, Pki, Usage};
 use coracle_plan::cluster_defaults::SERVICE_CIDR;
 use coracle_server::Progress;
-use coracle_util::datadir::{create_private_dir, write_private};
+use coracle_util::datadir::create_private_dir;
+use coracle_util::durable;
 use tokio::net::TcpListener;
 
 use super::shutdown_signal_or_orphaned;
@@ -115,7 +116,7 @@ fn serving_credential(flags: &Flags, pki: &Pki) -> Result<Credential> {
     issued.cert_pem.push_str(pki.ca_pem());
     create_private_dir(&flags.cert_dir).context("failed to create --cert-dir")?;
     for (path, text) in [(&key, &issued.key_pem), (&cert, &issued.cert_pem)] {
-        write_private(path, text).with_context(|| format!("failed to write {}", path.display()))?;
+        durable::write(path, text).with_context(|| format!("failed to write {}", path.display()))?;
     }
     Ok(issued)
 }

@@ -1,0 +1,61 @@
+//! JSON objects that carry their own checksum, so that a flipped bit is never mistaken for data.
+//!
+//! The object starts with `{"crc32":"<8 hex digits>",`, the CRC-32 of all bytes after that comma. Older
+//! binaries ignore the field, and files that they wrote are accepted without one.
+
+const PREFIX: &[u8] = br#"{"crc32":""#;
+/// Length of the prefix, the digits, and the closing quote and comma.
+const HEADER_BYTES: usize = PREFIX.len() + 10;
+
+/// A file's content does not match its checksum.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
+#[error("checksum mismatch")]
+pub struct ChecksumMismatch;
+
+/// Adds a checksum to a JSON object that has at least one field.
+#[must_use]
+pub fn seal(json: &[u8]) -> Vec<u8> {
+    let fields = json.strip_prefix(b"{").unwrap_or(json);
+    [&header(fields), fields].concat()
+}
+
+/// Verifies the checksum of a JSON object, if it has one. Returns the object, ready to parse.
+///
+/// # Errors
+/// If the checksum does not match.
+pub fn verify(json: &[u8]) -> Result<&[u8], ChecksumMismatch> {
+    match json.split_at_checked(HEADER_BYTES) {
+        _ if !json.starts_with(PREFIX) => Ok(json),
+        Some((found, fields)) if found == header(fields) => Ok(json),
+        _ => Err(ChecksumMismatch),
+    }
+}
+
+fn header(fields: &[u8]) -> Vec<u8> {
+    [PREFIX, format!("{:08x}\",", crc32fast::hash(fields)).as_bytes()].concat()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn accepts_sealed_and_unsealed_objects() {
+        let sealed = seal(br#"{"a":1}"#);
+        assert!(sealed.ends_with(br#"","a":1}"#));
+        assert!(verify(&sealed).is_ok() && verify(br#"{"a":1}"#).is_ok());
+    }
+
+    #[test]
+    fn detects_every_flipped_bit_and_truncation_after_the_field_name() {
+        let sealed = seal(br#"{"a":1}"#);
+        for index in PREFIX.len()..sealed.len() {
+            assert_eq!(verify(&sealed[..index]), Err(ChecksumMismatch));
+            for bit in 0..8 {
+                let mut flipped = sealed.clone();
+                flipped[index] ^= 1 << bit;
+                assert_eq!(verify(&flipped), Err(ChecksumMismatch));
+            }
+        }
+    }
+}
