@@ -1,5 +1,5 @@
 //! The index file, which maps references to images. Versioned JSON, reloaded whenever another process
-//! replaces it.
+//! replaces it. It has a checksum and a second copy, because nothing else records the names of loaded images.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -7,6 +7,7 @@ use std::io;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
+use coracle_util::sealed;
 use serde::{Deserialize, Serialize};
 
 use crate::disk::{self, DiskError};
@@ -35,7 +36,7 @@ pub enum OpenError {
         format: u32,
     },
     /// The file cannot be parsed.
-    #[error("image index {path} is corrupt; move or delete the file to start with no images")]
+    #[error("image index {path} is corrupt; restart Coracle to repair it")]
     Corrupt {
         /// The file.
         path: PathBuf,
@@ -97,15 +98,37 @@ pub(crate) fn check_version(dir: &Path) -> Result<(), OpenError> {
         disk::create_once(&path, &own)?;
         return Ok(());
     };
-    let version: VersionFile =
-        serde_json::from_slice(&bytes).map_err(|_| OpenError::Corrupt { path: path.clone() })?;
-    if version.oldest_reader > FORMAT {
-        return Err(OpenError::Newer { path, format: version.format });
+    match serde_json::from_slice::<VersionFile>(&bytes).ok().filter(|it| it.oldest_reader <= it.format) {
+        Some(version) if version.oldest_reader > FORMAT => {
+            return Err(OpenError::Newer { path, format: version.format });
+        }
+        Some(version) if version.format >= FORMAT => return Ok(()),
+        Some(_) => {}
+        None => tracing::warn!(path = %path.display(), "replacing corrupt version file"),
     }
-    if version.format < FORMAT {
-        disk::replace(&path, &[&own])?;
+    Ok(disk::replace(&path, &[&own])?)
+}
+
+/// Restores a corrupt or missing index from its copy, and the copy from the index. If both are unusable, the
+/// store starts empty and images are pulled again. The caller holds the write lock.
+pub(crate) fn repair(path: &Path) -> Result<(), DiskError> {
+    let (index, copy) = (disk::read(path)?, disk::read(&copy_path(path))?);
+    let is_intact = |bytes: &&Vec<u8>| parse(bytes).is_some();
+    if let Some(index) = index.as_ref().filter(is_intact) {
+        return if Some(index) == copy.as_ref() { Ok(()) } else { disk::replace(&copy_path(path), &[index]) };
     }
-    Ok(())
+    if let Some(copy) = copy.as_ref().filter(is_intact) {
+        tracing::warn!(path = %path.display(), "restoring image index from its copy");
+        return disk::replace(path, &[copy]);
+    }
+    if index.is_some() {
+        tracing::warn!(path = %path.display(), "discarding corrupt image index; run `coracle image load` again for images that are in no registry");
+    }
+    disk::remove(path)
+}
+
+fn copy_path(path: &Path) -> PathBuf {
+    path.with_extension("json.bak")
 }
 
 /// The file's identity now, or none when there is no file.
@@ -126,8 +149,12 @@ pub(crate) fn read(path: &Path) -> Result<Images, OpenError> {
     let Some(bytes) = disk::read(path)? else {
         return Ok(Images::new());
     };
-    let corrupt = || OpenError::Corrupt { path: path.to_path_buf() };
-    let mut file: IndexFile = serde_json::from_slice(&bytes).map_err(|_| corrupt())?;
+    parse(&bytes).ok_or_else(|| OpenError::Corrupt { path: path.to_path_buf() })
+}
+
+/// `None` if the content is corrupt.
+fn parse(bytes: &[u8]) -> Option<Images> {
+    let mut file: IndexFile = serde_json::from_slice(sealed::verify(bytes).ok()?).ok()?;
     // Older versions stored `docker.io/x` apart from `docker.io/library/x`. The full name goes last and wins.
     file.images.sort_by_key(|row| row.reference.starts_with("docker.io/library/"));
     let mut images = Images::new();
@@ -139,15 +166,15 @@ pub(crate) fn read(path: &Path) -> Result<Images, OpenError> {
                 tracing::warn!(%error, "ignoring stored image; load it under a shorter name");
                 continue;
             }
-            Err(_) => return Err(corrupt()),
+            Err(_) => return None,
         };
-        let digest = row.digest.parse().map_err(|_| corrupt())?;
+        let digest = row.digest.parse().ok()?;
         // Entries from before records existed were all loaded locally.
         let is_local = row.is_local || !row.has_record;
         images
             .insert(reference, IndexedImage { digest, size: row.size, has_record: row.has_record, is_local });
     }
-    Ok(images)
+    Some(images)
 }
 
 pub(crate) fn write(path: &Path, images: &Images) -> Result<(), DiskError> {
@@ -165,5 +192,10 @@ pub(crate) fn write(path: &Path, images: &Images) -> Result<(), DiskError> {
             .collect(),
     };
     let text = serde_json::to_vec(&file).map_err(io::Error::other).map_err(DiskError::new("encode", path))?;
-    disk::replace(path, &[&text])
+    let content = sealed::seal(&text);
+    if disk::read(path)?.as_ref() == Some(&content) {
+        return Ok(());
+    }
+    disk::replace(path, &[&content])?;
+    disk::replace(&copy_path(path), &[&content])
 }

@@ -5,6 +5,7 @@
 //! user may replace a sample. Images from registries are in `store/content.rs`.
 
 mod content;
+mod integrity;
 
 use std::collections::{HashMap, HashSet};
 use std::fs;
@@ -22,6 +23,7 @@ use crate::{CodeCache, Digest, InvalidReference, Reference};
 
 pub(crate) use content::{CommitError, NewImage, Record};
 pub use content::{Image, Module, Root};
+pub(crate) use integrity::tree_checksum;
 
 /// Modules under their names. Clones share one store.
 #[derive(Clone, Debug)]
@@ -37,6 +39,10 @@ struct Inner {
     /// Temporary directory for pulls into an in-memory store; created on first use.
     scratch: Mutex<Option<tempfile::TempDir>>,
     code: CodeCache,
+    /// The images whose record and files this process has checked.
+    verified: Mutex<HashSet<Digest>>,
+    /// Held during a check, so that pods that start together share it.
+    verifying: Mutex<()>,
 }
 
 /// A module embedded in the binary.
@@ -133,8 +139,8 @@ pub enum ReadError {
     #[error("module {0} not found in the image store")]
     Absent(Digest),
     /// The stored file is corrupt.
-    #[error("module {0} is corrupt on disk; remove the image and load it again")]
-    Corrupt(Digest),
+    #[error("{0} is corrupt; pull or load the image again")]
+    Corrupt(PathBuf),
     /// It could not be read.
     #[error(transparent)]
     Disk(#[from] DiskError),
@@ -172,6 +178,8 @@ impl Store {
         if let Some(dir) = dir {
             disk::create_dir(&dir.join("blobs/sha256"))?;
             index::check_version(dir)?;
+            let _lock = disk::lock(&dir.join("lock"))?;
+            index::repair(&dir.join("index.json"))?;
         }
         Self::with_code(dir, CodeCache::open(dir.map(|dir| dir.join("code")).as_deref())?)
     }
@@ -200,6 +208,8 @@ impl Store {
             dir: dir.map(Path::to_path_buf),
             scratch: Mutex::default(),
             code,
+            verified: Mutex::default(),
+            verifying: Mutex::default(),
         };
         inner.refresh(&mut inner.loaded.lock())?;
         Ok(Self { inner: Arc::new(inner) })
@@ -293,6 +303,15 @@ impl Store {
         self.select(&self.loaded_images(), |_| true)
     }
 
+    /// The ids of the images that came from a registry.
+    pub fn pulled_ids(&self) -> Vec<String> {
+        self.loaded_images()
+            .values()
+            .filter(|entry| !entry.is_local)
+            .map(|entry| entry.digest.to_string())
+            .collect()
+    }
+
     /// The images whose digest matches `predicate`, sorted by id.
     fn select(&self, loaded: &Images, predicate: impl Fn(&Digest) -> bool) -> Vec<ImageInfo> {
         let mut images: HashMap<Digest, ImageInfo> = HashMap::new();
@@ -319,7 +338,8 @@ impl Store {
         list
     }
 
-    /// The module's bytes. Those from disk are checked against their digest.
+    /// The module's bytes. Those from disk are checked against their digest. If that fails, the images that
+    /// contain the module are removed, so that they are pulled again.
     ///
     /// # Errors
     /// See [`ReadError`].
@@ -333,11 +353,14 @@ impl Store {
             return Ok(module.clone());
         }
         let dir = self.inner.existing_dir().ok_or(ReadError::Absent(*id))?;
-        let bytes = disk::read(&content::blob_path(&dir, id))?.ok_or(ReadError::Absent(*id))?;
-        if Digest::of(&bytes) != *id {
-            return Err(ReadError::Corrupt(*id));
-        }
-        Ok(bytes.into())
+        let path = content::blob_path(&dir, id);
+        let error = match disk::read(&path)? {
+            Some(bytes) if Digest::of(&bytes) == *id => return Ok(bytes.into()),
+            Some(_) => ReadError::Corrupt(path),
+            None => ReadError::Absent(*id),
+        };
+        self.discard_module(&dir, id);
+        Err(error)
     }
 
     /// Removes an image, given any of its names or its id, with all its names and its
@@ -442,7 +465,14 @@ impl Inner {
         };
         let stamp = index::file_stamp(&path)?;
         if stamp != loaded.stamp {
-            loaded.images = Arc::new(index::read(&path)?);
+            match index::read(&path) {
+                Ok(images) => loaded.images = Arc::new(images),
+                // The next write replaces the file.
+                Err(OpenError::Corrupt { .. }) => {
+                    tracing::warn!(path = %path.display(), "image index is corrupt; using the last known index")
+                }
+                Err(error) => return Err(error),
+            }
             loaded.stamp = stamp;
         }
         Ok(())

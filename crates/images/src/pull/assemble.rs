@@ -11,7 +11,7 @@ use super::blobs::{self, Fetcher};
 use super::{Inner, PullError};
 use crate::form::{FormatError, ImageFormat, LayerKind, Purpose};
 use crate::oci::{self, DOCUMENT_BYTES_MAX, Document, digest_of, media};
-use crate::store::{Module, NewImage, Record, check_module};
+use crate::store::{Module, NewImage, Record, check_module, tree_checksum};
 use crate::unpack::MODULE_BYTES_MAX;
 use crate::unpack::{Limits, UnpackError, Unpacker};
 use crate::{Digest, DiskError, ImageInfo, Reference, disk};
@@ -162,6 +162,7 @@ impl Assembly<'_> {
             blobs: oci::blobs(self.manifest).map(digest_of).collect::<Result<_, _>>()?,
             modules,
             has_root: root.is_some(),
+            root_checksum: root.as_deref().and_then(|root| tree_checksum(root).ok()),
             platform: oci::platform_of(&config),
             run: config.config().clone().unwrap_or_default(),
         };

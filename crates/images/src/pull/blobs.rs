@@ -75,7 +75,10 @@ impl Fetcher<'_> {
         let lock = self.inner.blob_locks.for_digest(blob.digest);
         let _guard = lock.lock().await;
         let complete = ingest.join(blob.digest.to_hex());
-        if store.existing_blob_path(&blob.digest).is_some() || complete.exists() {
+        let candidates: Vec<_> =
+            store.existing_blob_path(&blob.digest).into_iter().chain([complete.clone()]).collect();
+        let is_present = tokio::task::spawn_blocking(move || remove_corrupt(&candidates, &blob.digest)).await;
+        if is_present.map_err(|error| PullError::Aborted(error.to_string()))?? {
             self.progress.add_done(blob.size);
             return Ok(());
         }
@@ -138,6 +141,21 @@ impl Fetcher<'_> {
         }
         Ok(())
     }
+}
+
+/// Removes those of a blob's files that do not match its digest, as after a power loss. Returns whether an
+/// intact one remains.
+fn remove_corrupt(paths: &[PathBuf], digest: &Digest) -> Result<bool, DiskError> {
+    let mut is_present = false;
+    for path in paths {
+        match File::open(path).and_then(hash_partial).map(|(_, hasher, _)| hasher.finish()) {
+            Ok(found) if found == *digest => is_present = true,
+            Ok(_) => crate::disk::remove(path)?,
+            Err(error) if error.kind() == std::io::ErrorKind::NotFound => {}
+            Err(error) => return Err(DiskError::new("read", path)(error)),
+        }
+    }
+    Ok(is_present)
 }
 
 /// Makes one request for the remaining bytes.

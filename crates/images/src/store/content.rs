@@ -10,7 +10,7 @@ use std::fs::{self, File};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use coracle_util::durable;
+use coracle_util::{durable, sealed};
 use rustix::fs::{FlockOperation, flock};
 use serde::{Deserialize, Serialize};
 
@@ -80,6 +80,9 @@ pub(crate) struct Record {
     pub(crate) blobs: Vec<Digest>,
     pub(crate) modules: Vec<Module>,
     pub(crate) has_root: bool,
+    /// The [`tree_checksum`](super::tree_checksum) of the root; older versions recorded none.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) root_checksum: Option<u32>,
     #[serde(default = "unspecified_platform")]
     pub(crate) platform: Platform,
     #[serde(default)]
@@ -121,17 +124,19 @@ pub(super) fn blob_path(dir: &Path, digest: &Digest) -> PathBuf {
     dir.join("blobs/sha256").join(digest.to_hex())
 }
 
-fn record_path(dir: &Path, id: &Digest) -> PathBuf {
+pub(super) fn record_path(dir: &Path, id: &Digest) -> PathBuf {
     dir.join("images").join(format!("{}.json", id.to_hex()))
 }
 
-fn root_path(dir: &Path, id: &Digest) -> PathBuf {
+pub(super) fn root_path(dir: &Path, id: &Digest) -> PathBuf {
     dir.join("roots").join(id.to_hex())
 }
 
-fn read_record(dir: &Path, id: &Digest) -> Result<Record, ReadError> {
-    let bytes = disk::read(&record_path(dir, id))?.ok_or(ReadError::Absent(*id))?;
-    serde_json::from_slice(&bytes).map_err(|_| ReadError::Corrupt(*id))
+pub(super) fn read_record(dir: &Path, id: &Digest) -> Result<Record, ReadError> {
+    let path = record_path(dir, id);
+    let bytes = disk::read(&path)?.ok_or(ReadError::Absent(*id))?;
+    let record = sealed::verify(&bytes).ok().and_then(|json| serde_json::from_slice(json).ok());
+    record.ok_or(ReadError::Corrupt(path))
 }
 
 impl Store {
@@ -155,8 +160,10 @@ impl Store {
             return Ok(Image { id: *id, modules, run, platform: unspecified_platform(), root: None });
         }
         let dir = self.inner.existing_dir().ok_or(ReadError::Absent(*id))?;
-        let Record { modules, has_root, platform, run, .. } = read_record(&dir, id)?;
-        let root = if has_root { Some(open_root(root_path(&dir, id))?) } else { None };
+        let check_again = |_: &ReadError| _ = self.inner.verified.lock().remove(id);
+        let Record { modules, has_root, platform, run, .. } =
+            read_record(&dir, id).inspect_err(check_again)?;
+        let root = has_root.then(|| open_root(root_path(&dir, id))).transpose().inspect_err(check_again)?;
         Ok(Image { id: *id, modules, run, platform, root })
     }
 
@@ -203,6 +210,7 @@ impl Store {
             // Reuse a root that a container kept alive after its image was removed.
             if !target.exists() {
                 fs::rename(&root, &target).map_err(DiskError::new("write", &target))?;
+                self.inner.verified.lock().insert(id);
             }
         }
         if self.inner.dir.is_some() {
@@ -214,7 +222,7 @@ impl Store {
         let path = record_path(&dir, &id);
         let text =
             serde_json::to_vec(&record).map_err(Into::into).map_err(DiskError::new("encode", &path))?;
-        disk::replace(&path, &[&text])?;
+        disk::replace(&path, &[&sealed::seal(&text)])?;
         let entry = IndexedImage { digest: id, size, has_record: true, is_local };
         let known = Arc::make_mut(&mut loaded.images);
         let replaced: Vec<IndexedImage> =
@@ -276,6 +284,7 @@ impl Inner {
             return Ok(());
         }
         loaded.in_memory.remove(&id);
+        self.verified.lock().remove(&id);
         let Some(dir) = self.existing_dir() else {
             self.code.remove(&id);
             return Ok(());

@@ -105,8 +105,16 @@ fn detects_corruption() {
     let blob = dir.path().join("blobs/sha256").join(image.id.to_hex());
     fs::write(blob, CUSTOM).unwrap();
     assert!(matches!(store.module(&image.id), Err(ReadError::Corrupt(_))));
-    fs::write(dir.path().join("index.json"), "{").unwrap();
-    assert!(matches!(Store::open(Some(dir.path())), Err(OpenError::Corrupt { .. })));
+    assert_eq!(store.resolve("app"), None, "the image must be loaded again");
+    store.load(EMPTY, "app").unwrap();
+    for file in ["index.json", "index.json.bak", "VERSION", "index.json"] {
+        fs::write(dir.path().join(file), "{").unwrap();
+        assert!(Store::open(Some(dir.path())).unwrap().resolve("app").is_some(), "{file}");
+    }
+    for file in ["index.json", "index.json.bak"] {
+        fs::write(dir.path().join(file), "").unwrap();
+    }
+    assert_eq!(Store::open(Some(dir.path())).unwrap().list(), []);
     fs::write(dir.path().join("VERSION"), r#"{"format":9,"oldest_reader":9}"#).unwrap();
     assert!(matches!(Store::open(Some(dir.path())), Err(OpenError::Newer { format: 9, .. })));
 }

@@ -15,6 +15,18 @@ use crate::node::now_ns;
 use crate::program::ProgramSource;
 
 impl Cri {
+    /// Looks up an image. A corrupt one is removed and counts as absent, so that it is pulled again.
+    async fn resolve_intact(&self, name: &str) -> Option<ImageInfo> {
+        let store = self.node.images.clone();
+        let image = store.resolve(name)?;
+        if store.is_verified(&image) {
+            return Some(image);
+        }
+        // Fails only on a panic or at shutdown.
+        let _ = tokio::task::spawn_blocking(move || store.verify(&image)).await;
+        self.node.images.resolve(name)
+    }
+
     fn images(&self, filter: Option<cri::ImageFilter>) -> Vec<cri::Image> {
         let store = &self.node.images;
         let requested = filter.and_then(|filter| filter.image).unwrap_or_default().image;
@@ -51,7 +63,7 @@ impl ImageService for Cri {
         request: Request<cri::ImageStatusRequest>,
     ) -> Result<Response<cri::ImageStatusResponse>, Status> {
         let request = request.into_inner();
-        let found = self.node.images.resolve(&image_name(request.image)?);
+        let found = self.resolve_intact(&image_name(request.image)?).await;
         let info = found.as_ref().filter(|_| request.verbose).map(|image| self.verbose_info(image));
         Ok(Response::new(cri::ImageStatusResponse {
             image: found.map(|image| self.to_cri_image(image)),
@@ -69,6 +81,7 @@ impl ImageService for Cri {
         let name = image_name(request.image)?;
         let credentials = credentials(request.auth.unwrap_or_default(), &name)?;
         let purpose = if is_volume { Purpose::Files } else { Purpose::Run };
+        self.resolve_intact(&name).await;
         let pulled = self.node.puller.pull_for(&name, &credentials, purpose).await;
         let image = pulled.map_err(|error| pull_status(&error))?;
         self.precompile(&image, request.sandbox_config.as_ref());

@@ -1,0 +1,99 @@
+//! Finds corrupt images and removes them, so that the kubelet pulls them again.
+//!
+//! Checks are lazy, because reading every image would delay the start of a device with slow flash. An image's
+//! record and files are checked at its first use in a process. A module is checked whenever it is read, which
+//! happens only if its compiled code is not cached.
+
+use std::fs::{self, File};
+use std::io::{self, ErrorKind, Read as _};
+use std::os::unix::ffi::OsStrExt as _;
+use std::path::{Path, PathBuf};
+
+use super::content::{blob_path, read_record, record_path, root_path};
+use super::{ImageInfo, ReadError, Store};
+use crate::{Digest, disk};
+
+/// Bytes that are read at a time.
+const CHUNK_BYTES: usize = 64 << 10;
+
+impl Store {
+    /// Whether [`Store::verify`] would return without reading anything.
+    pub fn is_verified(&self, image: &ImageInfo) -> bool {
+        !image.has_manifest || self.inner.verified.lock().contains(&image.id)
+    }
+
+    /// Checks an image's record and files, and removes the image if they are corrupt. Blocks while it reads
+    /// them. An image that cannot be read for another reason is kept.
+    pub fn verify(&self, image: &ImageInfo) {
+        let _verifying = self.inner.verifying.lock();
+        let Some(dir) = self.inner.existing_dir().filter(|_| !self.is_verified(image)) else { return };
+        match find_corruption(&dir, &image.id) {
+            Some(path) => self.discard(&image.id, &path),
+            None => _ = self.inner.verified.lock().insert(image.id),
+        }
+    }
+
+    /// Removes a module that is missing or corrupt, and every image that contains it.
+    pub(super) fn discard_module(&self, dir: &Path, module: &Digest) {
+        let contains = |id: &Digest| {
+            id == module
+                || read_record(dir, id).is_ok_and(|it| it.modules.iter().any(|it| it.digest == *module))
+        };
+        for image in self.select(&self.loaded_images(), contains).iter().filter(|image| !image.builtin) {
+            let path = blob_path(dir, module);
+            self.discard(&image.id, &path);
+            if let Err(error) = disk::remove(&path) {
+                tracing::warn!(%error, "failed to remove corrupt module");
+            }
+        }
+    }
+
+    fn discard(&self, id: &Digest, corrupt: &Path) {
+        match self.remove(&id.to_string()) {
+            Ok(false) => {}
+            Ok(true) => tracing::warn!(
+                path = %corrupt.display(),
+                "removed image with a corrupt or missing file; it is pulled again, unless it came from `coracle image load`"
+            ),
+            Err(error) => tracing::warn!(path = %corrupt.display(), %error, "failed to remove corrupt image"),
+        }
+    }
+}
+
+/// Returns the image's record or root, whichever is corrupt.
+fn find_corruption(dir: &Path, id: &Digest) -> Option<PathBuf> {
+    let expected = match read_record(dir, id) {
+        Ok(record) => record.root_checksum?,
+        Err(ReadError::Absent(_) | ReadError::Corrupt(_)) => return Some(record_path(dir, id)),
+        Err(ReadError::Disk(_)) => return None,
+    };
+    let root = root_path(dir, id);
+    tree_checksum(&root)
+        .map_or_else(|error| error.kind() == ErrorKind::NotFound, |found| found != expected)
+        .then_some(root)
+}
+
+/// A CRC-32 of the names, contents and link targets below `root`, independent of their order.
+pub(crate) fn tree_checksum(root: &Path) -> io::Result<u32> {
+    let (mut sum, mut pending, mut chunk) = (0_u32, vec![PathBuf::new()], vec![0; CHUNK_BYTES]);
+    while let Some(dir) = pending.pop() {
+        for entry in fs::read_dir(root.join(&dir))? {
+            let entry = entry?;
+            let (path, kind, mut hasher) =
+                (dir.join(entry.file_name()), entry.file_type()?, crc32fast::Hasher::new());
+            hasher.update(path.as_os_str().as_bytes());
+            if kind.is_dir() {
+                pending.push(path);
+            } else if kind.is_symlink() {
+                hasher.update(fs::read_link(entry.path())?.as_os_str().as_bytes());
+            } else {
+                let mut file = File::open(entry.path())?;
+                while let count @ 1.. = file.read(&mut chunk)? {
+                    hasher.update(&chunk[..count]);
+                }
+            }
+            sum = sum.wrapping_add(hasher.finalize());
+        }
+    }
+    Ok(sum)
+}
