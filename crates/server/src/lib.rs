@@ -12,6 +12,7 @@ mod config;
 mod console;
 pub mod controllers;
 mod datastore;
+mod duplicate_nodes;
 pub mod etcd;
 mod expired_certs;
 pub mod membership;

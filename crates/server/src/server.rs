@@ -10,6 +10,7 @@ use std::sync::Arc;
 use anyhow::{Context as _, Result};
 use coracle_api::user::UserInfo;
 use coracle_bootstrap::kubeconfig::kubeconfig_text;
+use coracle_client::events::Recorder;
 use coracle_client::leader::{Durations, Elector};
 use coracle_client::{Informers, user_agent};
 use coracle_controllers::TokenSigner;
@@ -133,9 +134,17 @@ impl Server {
         Ok(server)
     }
 
-    /// Starts the tasks that serve nodes over their uplinks: Lease renewal and node routes.
+    /// Starts the tasks that serve nodes over their uplinks: Lease renewal, node routes and reports of
+    /// duplicates.
     fn start_uplink_tasks(&mut self, config: &ServerConfig) {
+        let client = self.client(controller_manager_user(), &user_agent("uplink"));
         let Self { api, informers, tasks, stop, .. } = self;
+        let (duplicates, recorder) =
+            (api.uplink_hub().duplicates(), Recorder::new(client, "uplink", &config.name));
+        tasks.spawn(
+            "duplicate nodes",
+            crate::duplicate_nodes::report(duplicates, recorder, informers.clone(), stop.clone()),
+        );
         let clock = config.test_controls.as_ref().map(|controls| controls.clock.clone()).unwrap_or_default();
         let heartbeats = NodeLeaseRenewer { api: api.clone(), informers: informers.clone(), clock };
         tasks.spawn("node lease renewal", heartbeats.run(stop.clone()));

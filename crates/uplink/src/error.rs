@@ -24,6 +24,9 @@ pub enum Error {
         /// Its name.
         node: String,
     },
+    /// Another running agent has the uplink of this node.
+    #[error("another agent is already connected as this node; its data directory may have been cloned")]
+    Duplicate,
     /// The caller may not open this stream, or has too many.
     #[error("the server rejected the request: {reason}")]
     Refused {

@@ -24,10 +24,12 @@
 //! | `/directory` | a node | the directory |
 //! | `/nodes/{name}/network` | a node, a server | the network of that node |
 //! | `/nodes/{name}/kubelet` | a server | the kubelet of that node |
+//! | `/claims/{name}/{port}/{instance}` | a server | nothing; 409 if another process serves that port here |
 //!
 //! On the control stream the agent sends an empty line as its heartbeat. The server sends an empty line for
 //! each heartbeat, `offer {id} {port}`, and `ready` or `unready` when its store starts or stops accepting
-//! writes. Unknown lines and ports are ignored for forward compatibility.
+//! writes. It sends `time {seconds}` at first and whenever its clock is set, and `duplicate` before it closes the
+//! connection of a cloned node. Unknown lines and ports are ignored for forward compatibility.
 //!
 //! Architecture invariant: nothing here knows Kubernetes objects, or what a stream carries.
 
@@ -39,6 +41,7 @@ mod directory;
 mod error;
 mod hub;
 mod read_ahead;
+mod server_clock;
 mod stream;
 mod tcp;
 #[cfg(test)]

@@ -217,3 +217,19 @@ async fn falls_back_to_plain_connections_for_older_servers() {
     assert!(uplink.open_api().await.is_ok());
     assert_eq!(uplink.open("b", Port::Network).await.err(), Some(Error::Unsupported));
 }
+
+#[tokio::test]
+async fn rejects_a_second_instance_of_a_node_at_any_server() {
+    let cluster = Cluster::new();
+    let (first, second) = (cluster.server().await, cluster.server().await);
+    second.hub.set_peers(&[first.address]);
+    let original = cluster.node("a", &[&first]).await;
+    for server in [&first, &second] {
+        let mut duplicates = server.hub.duplicates();
+        let clone = cluster.dial("a", &[server]);
+        assert_eq!(duplicates.recv().await.unwrap(), "a");
+        clone.wait_for_connection_state(false).await;
+        assert!(second.hub.connected_kubelets(Duration::MAX).is_empty());
+        wait_for_server(&original, &first).await;
+    }
+}

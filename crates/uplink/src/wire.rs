@@ -23,6 +23,10 @@ pub(crate) const FRAME_BYTES_MAX: u32 = 64 * 1024;
 pub(crate) const READY: &str = "coracle-ready";
 /// Control stream response header: the server's number of uplinks, which all reconnect if it dies.
 pub(crate) const UPLINKS: &str = "coracle-uplinks";
+/// Control stream request header: a random number that identifies the agent's process.
+pub(crate) const INSTANCE: &str = "coracle-instance";
+/// Control stream request header: present if the agent is replacing a connection that a server accepted.
+pub(crate) const RECONNECT: &str = "coracle-reconnect";
 /// Error response header: the reason.
 const REASON: &str = "coracle-reason";
 
@@ -56,6 +60,8 @@ pub(crate) enum StreamTarget {
     Api,
     Directory,
     Node(String, Port),
+    /// Fails with [`Error::Duplicate`] if an instance other than this one serves the node's port.
+    Claim(String, Port, u64),
 }
 
 impl StreamTarget {
@@ -67,6 +73,9 @@ impl StreamTarget {
             ["directory"] => Some(Self::Directory),
             ["api"] => Some(Self::Api),
             ["nodes", node, port] => Some(Self::Node(node.to_owned(), Port::parse(port)?)),
+            ["claims", node, port, instance] => {
+                Some(Self::Claim(node.to_owned(), Port::parse(port)?, instance.parse().ok()?))
+            }
             _ => None,
         }
     }
@@ -76,6 +85,7 @@ impl StreamTarget {
         match (self, refusal.status()) {
             (Self::Node(node, _), StatusCode::NOT_FOUND) => Error::NotConnected { node: node.clone() },
             (Self::Node(node, _), StatusCode::GATEWAY_TIMEOUT) => Error::Unresponsive { node: node.clone() },
+            (_, StatusCode::CONFLICT) => Error::Duplicate,
             (_, status) => {
                 let reason = refusal.headers().get(REASON).and_then(|reason| reason.to_str().ok());
                 Error::Refused { reason: reason.map_or_else(|| status.to_string(), str::to_owned) }
@@ -95,6 +105,7 @@ impl fmt::Display for StreamTarget {
             Self::Directory => f.write_str("/directory"),
             Self::Api => f.write_str("/api"),
             Self::Node(node, port) => write!(f, "/nodes/{node}/{}", port.name()),
+            Self::Claim(node, port, instance) => write!(f, "/claims/{node}/{}/{instance}", port.name()),
         }
     }
 }
@@ -106,6 +117,7 @@ pub(crate) fn error_response(error: &Error) -> Response<()> {
         Error::NotConnected { .. } => (StatusCode::NOT_FOUND, None),
         Error::Unresponsive { .. } => (StatusCode::GATEWAY_TIMEOUT, None),
         Error::Refused { reason } => (StatusCode::FORBIDDEN, Some(reason.clone())),
+        Error::Duplicate => (StatusCode::CONFLICT, Some(error.to_string())),
         other => (StatusCode::BAD_GATEWAY, Some(other.to_string())),
     };
     *response.status_mut() = status;
@@ -123,6 +135,10 @@ pub(crate) enum Notice {
     Heartbeat,
     Offer(u64, Port),
     Ready(bool),
+    /// The server's wall clock, in Unix seconds.
+    Time(u64),
+    /// Another agent is connected as this node, so the server is closing this connection.
+    Duplicate,
 }
 
 impl Notice {
@@ -131,6 +147,8 @@ impl Notice {
         let offer = |id: &str, port| Some(Self::Offer(id.parse().ok()?, Port::parse(port)?));
         match line.split_whitespace().collect::<Vec<_>>()[..] {
             ["offer", id, port] => offer(id, port).unwrap_or(Self::Heartbeat),
+            ["time", seconds] => seconds.parse().map_or(Self::Heartbeat, Self::Time),
+            ["duplicate"] => Self::Duplicate,
             ["ready"] => Self::Ready(true),
             ["unready"] => Self::Ready(false),
             _ => Self::Heartbeat,
@@ -141,6 +159,8 @@ impl Notice {
         match self {
             Self::Heartbeat => "\n".to_owned(),
             Self::Offer(id, port) => format!("offer {id} {}\n", port.name()),
+            Self::Time(seconds) => format!("time {seconds}\n"),
+            Self::Duplicate => "duplicate\n".to_owned(),
             Self::Ready(true) => "ready\n".to_owned(),
             Self::Ready(false) => "unready\n".to_owned(),
         }

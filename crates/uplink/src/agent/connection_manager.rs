@@ -12,6 +12,7 @@ use std::time::Duration;
 
 use futures::StreamExt as _;
 use futures::stream::FuturesUnordered;
+use http::{HeaderMap, HeaderValue};
 use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
 use tokio_rustls::TlsConnector;
@@ -19,7 +20,7 @@ use tokio_rustls::TlsConnector;
 use super::session::{Health, Opener, Session, handshake};
 use super::{Config, NodeEndpoint, State};
 use crate::error::Error;
-use crate::wire::ALPN;
+use crate::wire::{self, ALPN};
 
 /// How long to wait for one server before dialing the next in parallel.
 const HEAD_START: Duration = Duration::from_millis(750);
@@ -41,6 +42,8 @@ const REBALANCE_S: Range<u64> = 60..180;
 const REBALANCE_MAX: Duration = Duration::from_secs(3600);
 /// How often to retry servers that do not support uplinks, in case they were upgraded.
 const UNSUPPORTED_RETRY: Duration = Duration::from_secs(30);
+/// How often to retry while another agent is connected as this node.
+const DUPLICATE_RETRY: Duration = Duration::from_secs(30);
 
 struct ConnectionManager<'a> {
     config: Config,
@@ -49,6 +52,10 @@ struct ConnectionManager<'a> {
     /// Set while a new connection registers as the uplink. The server may already have closed the old one, so
     /// the attempt must not be canceled.
     is_committed: AtomicBool,
+    /// Tells this process from others with the same certificate. Never 0.
+    instance: u64,
+    /// Whether a server has accepted this process, and none has rejected it as a duplicate since.
+    is_accepted: AtomicBool,
 }
 
 /// Maintains the connection forever, reconnecting as needed.
@@ -62,16 +69,19 @@ pub(super) async fn maintain_connection(config: Config, endpoint: &NodeEndpoint)
         tls: Arc::new(tls).into(),
         endpoint,
         is_committed: AtomicBool::new(false),
+        instance: rand::random_range(1..=u64::MAX),
+        is_accepted: AtomicBool::new(false),
     };
-    let mut session = manager.connect().await;
+    let mut session = manager.connect(|| endpoint.rejected.cancel()).await;
     loop {
+        manager.is_accepted.store(true, Ordering::Relaxed);
         let (opener, uplinks) = (session.opener.clone(), session.uplinks);
         tracing::info!(server = %opener.server, "connected to server");
         endpoint.state.send_replace(State::Connected(opener.clone()));
         let (health, health_rx) = watch::channel(Health::Good);
         let mut replacement = Box::pin(manager.replacement(&opener, health_rx));
         let next = tokio::select! {
-            reason = session.run(manager.config.heartbeat, &endpoint.listeners, &health) => Err(reason),
+            reason = session.run(manager.config.heartbeat, endpoint, &health) => Err(reason),
             next = &mut replacement => Ok(next),
         };
         let next = match next {
@@ -88,16 +98,22 @@ pub(super) async fn maintain_connection(config: Config, endpoint: &NodeEndpoint)
             }
             Err(reason) => reason,
         };
-        tracing::info!(server = %opener.server, why = reason, "lost connection to server");
+        tracing::info!(server = %opener.server, why = %reason, "lost connection to server");
+        if reason == Error::Duplicate {
+            manager.is_accepted.store(false, Ordering::Relaxed);
+            endpoint.state.send_replace(State::Offline(reason.to_string()));
+            tracing::warn!(error = %reason, "disconnected by server");
+            sleep(jittered(DUPLICATE_RETRY)).await;
+        }
         endpoint.state.send_replace(State::Connecting);
         sleep((SPREAD_PER_UPLINK * uplinks).min(SPREAD_MAX).mul_f32(rand::random())).await;
-        session = manager.connect().await;
+        session = manager.connect(|| ()).await;
     }
 }
 
 impl ConnectionManager<'_> {
     /// Retries until some server is connected. Consecutive identical errors are logged once.
-    async fn connect(&self) -> Session {
+    async fn connect(&self, on_duplicate: impl Fn()) -> Session {
         let (mut backoff, mut logged) = (RETRY_MIN, None);
         loop {
             let servers = self.ranked();
@@ -108,6 +124,11 @@ impl ConnectionManager<'_> {
             let (state, wait) = match &error {
                 Error::Unsupported => (State::Unsupported(servers), UNSUPPORTED_RETRY),
                 Error::Offline { reason } => (State::Offline(reason.clone()), backoff),
+                Error::Duplicate => {
+                    on_duplicate();
+                    self.is_accepted.store(false, Ordering::Relaxed);
+                    (State::Offline(error.to_string()), DUPLICATE_RETRY)
+                }
                 other => (State::Offline(other.to_string()), backoff),
             };
             self.endpoint.state.send_replace(state);
@@ -180,12 +201,13 @@ impl ConnectionManager<'_> {
                 None => return Err(failure),
                 Some((_, Err(error))) => error,
                 Some((server, Ok(socket))) => {
-                    let started = Session::start(&server, socket, &self.config.ports);
+                    let started = Session::start(&server, socket, &self.config.ports, self.identity());
                     self.is_committed.store(true, Ordering::Relaxed);
                     let started = timeout(HANDSHAKE_TIMEOUT, started).await;
                     self.is_committed.store(false, Ordering::Relaxed);
                     match started {
                         Ok(Ok(session)) => return Ok(session),
+                        Ok(Err(Error::Duplicate)) => return Err(Error::Duplicate),
                         Ok(Err(error)) => error,
                         Err(_) => timed_out(&server),
                     }
@@ -196,6 +218,16 @@ impl ConnectionManager<'_> {
                 failure = error;
             }
         }
+    }
+
+    /// The headers with which a server tells a reconnect from a restart or a clone.
+    fn identity(&self) -> HeaderMap {
+        let mut headers = HeaderMap::new();
+        headers.insert(wire::INSTANCE, self.instance.into());
+        if self.is_accepted.load(Ordering::Relaxed) {
+            headers.insert(wire::RECONNECT, HeaderValue::from_static("true"));
+        }
+        headers
     }
 
     fn ranked(&self) -> Vec<String> {

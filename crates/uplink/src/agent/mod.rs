@@ -8,7 +8,7 @@ mod session;
 use std::collections::HashMap;
 use std::fmt;
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, SystemTime};
 
 use parking_lot::Mutex;
 use tokio::sync::{mpsc, watch};
@@ -17,6 +17,7 @@ use tokio_util::sync::CancellationToken;
 use self::session::Opener;
 use crate::directory::Directory;
 use crate::error::Error;
+use crate::server_clock::Reading;
 use crate::stream::BoxIo;
 use crate::tcp::{API_DEAD_PEER_TIMEOUT, connect};
 use crate::wire::{Port, StreamTarget};
@@ -63,6 +64,10 @@ pub struct Uplink(Arc<NodeEndpoint>);
 struct NodeEndpoint {
     state: watch::Sender<State>,
     listeners: Listeners,
+    /// The last reading that a server sent.
+    server_clock: Mutex<Option<Reading>>,
+    /// Canceled if a server rejects this process as a duplicate before any has accepted it.
+    rejected: CancellationToken,
 }
 
 /// The accept queue of each port.
@@ -117,7 +122,8 @@ impl Uplink {
     }
 
     fn from_state(state: State, listeners: Listeners) -> Self {
-        Self(Arc::new(NodeEndpoint { state: watch::Sender::new(state), listeners }))
+        let (server_clock, rejected) = Default::default();
+        Self(Arc::new(NodeEndpoint { state: watch::Sender::new(state), listeners, server_clock, rejected }))
     }
 
     /// Listens on one of [`Config::ports`], replacing any earlier listener.
@@ -141,6 +147,27 @@ impl Uplink {
             State::Connected(opener) => Some(opener.server.to_string()),
             _ => None,
         }
+    }
+
+    /// The time by the clock of the last server, to within a few seconds; `None` until one has reported it.
+    #[must_use]
+    pub fn server_time(&self) -> Option<SystemTime> {
+        self.0.server_clock.lock().and_then(Reading::extrapolate)
+    }
+
+    /// Completes if this process has never been connected, and a server reports that another agent is
+    /// running as this node. A process that has been connected may be the original, and only keeps retrying.
+    pub async fn wait_until_rejected(&self) {
+        self.0.rejected.cancelled().await;
+    }
+
+    /// Between servers: whether a process other than `instance` serves a node's port at the other server.
+    pub(crate) async fn is_taken(&self, node: &str, port: Port, instance: u64) -> bool {
+        let Ok(opener) = self.settled_state().await.opener() else { return false };
+        matches!(
+            opener.open(&StreamTarget::Claim(node.to_owned(), port, instance)).await,
+            Err(Error::Duplicate)
+        )
     }
 
     /// Waits until the connection state matches `is_connected`.

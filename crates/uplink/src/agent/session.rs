@@ -13,9 +13,10 @@ use tokio::time::{Instant, MissedTickBehavior};
 use tokio_rustls::TlsConnector;
 use tokio_util::task::AbortOnDropHandle;
 
-use super::Listeners;
+use super::{Listeners, NodeEndpoint};
 use crate::error::Error;
 use crate::read_ahead::ReadAhead;
+use crate::server_clock::Reading;
 use crate::stream::{BoxIo, Stream};
 use crate::tcp::{self, bare_host, connect};
 use crate::wire::{self, Notice, Port, StreamTarget};
@@ -50,14 +51,15 @@ pub(super) struct Opener {
 
 impl Opener {
     pub(super) async fn open(&self, target: &StreamTarget) -> Result<Stream, Error> {
-        let (_, stream) = self.request(target).await?;
+        let (_, stream) = self.request(target, HeaderMap::new()).await?;
         let is_relay = matches!(target, StreamTarget::Node(..) | StreamTarget::Offer(_));
         Ok(if is_relay { stream.with_guard(self.relays.subscribe()) } else { stream })
     }
 
-    async fn request(&self, target: &StreamTarget) -> Result<(HeaderMap, Stream), Error> {
+    async fn request(&self, target: &StreamTarget, headers: HeaderMap) -> Result<(HeaderMap, Stream), Error> {
         let request = Request::post(format!("https://uplink{target}")).body(());
-        let request = request.map_err(|error| Error::Refused { reason: error.to_string() })?;
+        let mut request = request.map_err(|error| Error::Refused { reason: error.to_string() })?;
+        *request.headers_mut() = headers;
         let (response, send) = self.requests.clone().ready().await?.send_request(request, false)?;
         let response = response.await?;
         if !response.status().is_success() {
@@ -99,8 +101,14 @@ pub(super) async fn handshake(server: &str, tls: &TlsConnector) -> Result<BoxIo,
 }
 
 impl Session {
-    /// Starts HTTP/2 and opens the control stream, which registers the uplink for `ports`.
-    pub(super) async fn start(server: &str, socket: BoxIo, ports: &[Port]) -> Result<Self, Error> {
+    /// Starts HTTP/2 and opens the control stream, which registers the uplink for `ports`. `headers`
+    /// identify this process.
+    pub(super) async fn start(
+        server: &str,
+        socket: BoxIo,
+        ports: &[Port],
+        headers: HeaderMap,
+    ) -> Result<Self, Error> {
         // A server-to-server link has no ports. It carries many nodes' streams, which must not block each
         // other.
         let window = if ports.is_empty() { i32::MAX.unsigned_abs() } else { wire::NODE_WINDOW_BYTES };
@@ -119,7 +127,7 @@ impl Session {
         }));
         let opener = Opener { server: server.into(), requests, relays: watch::Sender::default() };
         let sent_at = Instant::now();
-        let (head, control) = opener.request(&StreamTarget::Control(ports.to_vec())).await?;
+        let (head, control) = opener.request(&StreamTarget::Control(ports.to_vec()), headers).await?;
         let uplinks = head.get(wire::UPLINKS).and_then(|count| count.to_str().ok()?.parse().ok());
         Ok(Self {
             opener,
@@ -136,9 +144,10 @@ impl Session {
     pub(super) async fn run(
         self,
         heartbeat: Duration,
-        listeners: &Listeners,
+        endpoint: &NodeEndpoint,
         health: &watch::Sender<Health>,
-    ) -> String {
+    ) -> Error {
+        let lost = |reason: &dyn ToString| Error::Offline { reason: reason.to_string() };
         let Self { opener, mut is_ready, heartbeat_grace, control, _connection, .. } = self;
         let (notices, mut beats) = tokio::io::split(control);
         let mut notices = BufReader::with_capacity(LINE_BYTES_MAX as usize, notices);
@@ -148,7 +157,7 @@ impl Session {
             loop {
                 ticks.tick().await;
                 if let Err(error) = beats.write_all(b"\n").await {
-                    return error.to_string();
+                    return lost(&error);
                 }
             }
         };
@@ -164,17 +173,19 @@ impl Session {
                 let (mut line, mut bounded) = (String::new(), (&mut notices).take(LINE_BYTES_MAX));
                 tokio::select! {
                     read = bounded.read_line(&mut line) => match read {
-                        Ok(0) => return "the server closed the connection".to_owned(),
+                        Ok(0) => return lost(&"the server closed the connection"),
                         Ok(_) => {}
-                        Err(error) => return error.to_string(),
+                        Err(error) => return lost(&error),
                     },
-                    () = silence => return "the server is not responding".to_owned(),
+                    () = silence => return lost(&"the server is not responding"),
                 }
                 match Notice::parse(&line) {
                     Notice::Heartbeat => {}
+                    Notice::Time(seconds) => *endpoint.server_clock.lock() = Some(Reading::new(seconds)),
+                    Notice::Duplicate => return Error::Duplicate,
                     Notice::Ready(ready) => is_ready = ready,
                     Notice::Offer(id, port) => {
-                        tokio::spawn(accept(opener.clone(), id, port, listeners.clone()));
+                        tokio::spawn(accept(opener.clone(), id, port, endpoint.listeners.clone()));
                     }
                 }
             }

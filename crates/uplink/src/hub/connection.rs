@@ -4,13 +4,14 @@
 //! opens it.
 
 use std::collections::HashMap;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use bytes::Bytes;
+use futures::FutureExt as _;
 use h2::RecvStream;
 use h2::server::SendResponse;
-use http::{HeaderValue, Request, Response};
+use http::{HeaderMap, HeaderValue, Request, Response};
 use parking_lot::Mutex;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::sync::{Semaphore, mpsc, oneshot};
@@ -21,6 +22,7 @@ use tokio_util::sync::CancellationToken;
 use super::{Caller, Hub};
 use crate::directory;
 use crate::error::Error;
+use crate::server_clock::Reading;
 use crate::stream::{BoxIo, Stream};
 use crate::wire::{self, Notice, Port, StreamTarget};
 
@@ -39,6 +41,9 @@ const OFFERS_QUEUED_MAX: usize = 16;
 const OFFER_TIMEOUT: Duration = Duration::from_secs(20);
 /// A connection without a heartbeat for this long is closed, along with the relays that others wait on.
 const HEARTBEAT_TIMEOUT: Duration = Duration::from_secs(30);
+/// How long a starting agent waits while the other servers check for a duplicate. A later answer still closes
+/// its connection.
+const PEERS_WAIT: Duration = Duration::from_secs(1);
 /// A relay's copy buffer size in each direction: a few TLS records.
 const COPY_BYTES: usize = 64 * 1024;
 /// Maximum size of a stream's headers.
@@ -50,6 +55,8 @@ pub(super) struct Attachment {
     offers: Mutex<HashMap<u64, oneshot::Sender<Stream>>>,
     last_heartbeat: Mutex<Instant>,
     closed: CancellationToken,
+    /// Set by the control stream.
+    instance: OnceLock<u64>,
 }
 
 impl Attachment {
@@ -67,6 +74,11 @@ impl Attachment {
         };
         let stream = self.closed.run_until_cancelled(timeout(OFFER_TIMEOUT, offered)).await?.ok()??;
         Some(Box::new(stream))
+    }
+
+    /// The number that identifies the agent's process; 0 for older agents, which send none.
+    pub(super) fn instance(&self) -> u64 {
+        self.instance.get().copied().unwrap_or_default()
     }
 
     /// The time since the last heartbeat.
@@ -101,6 +113,7 @@ pub(super) async fn serve(hub: Hub, socket: BoxIo, caller: Caller, api: Box<dyn 
         offers: Mutex::default(),
         last_heartbeat: Mutex::new(Instant::now()),
         closed: CancellationToken::new(),
+        instance: OnceLock::new(),
     });
     let relays = if caller == Caller::Server { super::RELAYS_MAX } else { RELAYS_PER_NODE_MAX };
     let connection = Arc::new(Connection {
@@ -163,11 +176,20 @@ impl Connection {
     }
 
     async fn handle_stream(self: Arc<Self>, request: Request<RecvStream>, mut response: SendResponse<Bytes>) {
-        let target = StreamTarget::parse(request.uri().path());
-        let pending = PendingStream { receive: request.into_body(), response: &mut response };
+        let (head, receive) = request.into_parts();
+        let target = StreamTarget::parse(head.uri.path());
+        let pending = PendingStream { receive, response: &mut response };
         let served = match (&self.caller, target) {
             (Caller::Refused(reason), _) => Err(refused(reason)),
-            (_, Some(StreamTarget::Control(ports))) => self.control(&ports, pending).await,
+            (_, Some(StreamTarget::Control(ports))) => {
+                Box::pin(self.control(&ports, &head.headers, pending)).await
+            }
+            (Caller::Server, Some(StreamTarget::Claim(node, port, instance))) => {
+                match Box::pin(self.hub.is_taken_here(&node, port, instance)).await {
+                    true => Err(Error::Duplicate),
+                    false => pending.accept().map(drop),
+                }
+            }
             (_, Some(StreamTarget::Offer(id))) => self.take_offer(id, pending),
             (Caller::Node(_), Some(StreamTarget::Directory)) => self.directory(pending).await,
             (Caller::Node(_), Some(StreamTarget::Api)) => self.open_api(pending),
@@ -183,37 +205,86 @@ impl Connection {
         }
     }
 
-    /// Responds to heartbeats and sends offers. The connection ends with this stream.
-    async fn control(&self, ports: &[Port], pending: PendingStream<'_>) -> Result<(), Error> {
-        let mut notices =
+    /// Registers the connection unless its node is a duplicate, then serves the control stream. The
+    /// connection ends with this stream.
+    async fn control(
+        &self,
+        ports: &[Port],
+        headers: &HeaderMap,
+        pending: PendingStream<'_>,
+    ) -> Result<(), Error> {
+        let notices =
             self.notices.lock().take().ok_or_else(|| refused("a control stream is already open"))?;
+        let (Caller::Node(node), Some(&port)) = (&self.caller, ports.first()) else {
+            return self.send_notices(notices, pending, std::future::pending()).await;
+        };
+        let instance = headers.get(wire::INSTANCE).and_then(|value| value.to_str().ok()?.parse().ok());
+        let instance = *self.attachment.instance.get_or_init(|| instance.unwrap_or_default());
+        let mut elsewhere = Box::pin(self.hub.is_taken_elsewhere(node, port, instance).fuse());
+        // A failover must not wait for the server that has failed.
+        let wait = if headers.contains_key(wire::RECONNECT) { Duration::ZERO } else { PEERS_WAIT };
+        if self.hub.is_taken_here(node, port, instance).await
+            || timeout(wait, &mut elsewhere).await == Ok(true)
+        {
+            self.hub.report_duplicate(node);
+            return Err(Error::Duplicate);
+        }
+        self.hub.register(node, ports, &self.attachment);
+        let found_later = async {
+            if !elsewhere.await {
+                std::future::pending::<()>().await;
+            }
+            self.hub.unregister(node, &self.attachment);
+            self.hub.report_duplicate(node);
+        };
+        self.send_notices(notices, pending, found_later).await
+    }
+
+    /// Responds to heartbeats and sends offers, until the stream ends or `is_duplicate` completes.
+    async fn send_notices(
+        &self,
+        mut notices: mpsc::Receiver<Notice>,
+        pending: PendingStream<'_>,
+        is_duplicate: impl Future<Output = ()>,
+    ) -> Result<(), Error> {
         let _closing = self.attachment.closed.clone().drop_guard();
         let mut ready = self.hub.0.ready.subscribe();
         let mut head = Response::new(());
         let is_ready = if *ready.borrow_and_update() { "true" } else { "false" };
         head.headers_mut().insert(wire::READY, HeaderValue::from_static(is_ready));
-        if let Caller::Node(node) = &self.caller {
-            // Most nodes have two ports.
-            head.headers_mut().insert(wire::UPLINKS, (self.hub.0.nodes.borrow().len() / 2).into());
-            self.hub.register(node, ports, &self.attachment);
+        if let Caller::Node(_) = &self.caller {
+            // Most nodes have two ports. This one is not counted.
+            let others = (self.hub.0.nodes.borrow().len() / 2).saturating_sub(1);
+            head.headers_mut().insert(wire::UPLINKS, others.into());
         }
         let (mut stream, mut beats) = (pending.accept_with(head)?, [0; 16]);
-        loop {
-            let notice = tokio::select! {
+        let (mut clock, mut is_duplicate) = (Reading::take(), std::pin::pin!(is_duplicate));
+        let mut notice = Notice::Time(clock.unix_seconds);
+        while stream.write_all(notice.to_line().as_bytes()).await.is_ok() {
+            if notice == Notice::Duplicate {
+                // Let the agent read the notice and hang up.
+                let _ = timeout(PEERS_WAIT, tokio::io::copy(&mut stream, &mut tokio::io::sink())).await;
+                break;
+            }
+            notice = tokio::select! {
                 read = stream.read(&mut beats) => {
                     if !read.is_ok_and(|count| count > 0) {
-                        return Ok(());
+                        break;
                     }
                     *self.attachment.last_heartbeat.lock() = Instant::now();
-                    Notice::Heartbeat
+                    if clock.is_outdated() {
+                        clock = Reading::take();
+                        Notice::Time(clock.unix_seconds)
+                    } else {
+                        Notice::Heartbeat
+                    }
                 }
                 Some(notice) = notices.recv() => notice,
                 Ok(()) = ready.changed() => Notice::Ready(*ready.borrow_and_update()),
+                () = &mut is_duplicate => Notice::Duplicate,
             };
-            if stream.write_all(notice.to_line().as_bytes()).await.is_err() {
-                return Ok(());
-            }
         }
+        Ok(())
     }
 
     fn take_offer(&self, id: u64, pending: PendingStream<'_>) -> Result<(), Error> {

@@ -4,6 +4,7 @@
 //! other servers over its own uplinks to them; they do not forward the request further.
 
 mod connection;
+mod duplicates;
 
 use std::collections::HashMap;
 use std::fmt;
@@ -15,7 +16,7 @@ use futures::StreamExt as _;
 use futures::future::BoxFuture;
 use futures::stream::FuturesUnordered;
 use parking_lot::Mutex;
-use tokio::sync::{Semaphore, watch};
+use tokio::sync::{Semaphore, broadcast, watch};
 use tokio_util::sync::{CancellationToken, DropGuard};
 
 use self::connection::Attachment;
@@ -33,6 +34,8 @@ const RELAYS_MAX: usize = 4096;
 const HEAD_START: Duration = Duration::from_secs(1);
 /// Time between the heartbeats of one server to another.
 const PEER_HEARTBEAT: Duration = Duration::from_secs(2);
+/// Reports of duplicate nodes that a subscriber may lag behind; it misses older ones.
+const DUPLICATES_QUEUED_MAX: usize = 64;
 /// Buffer size per direction of a stream to an in-process node.
 const LOCAL_BUFFER_BYTES: usize = 64 * 1024;
 
@@ -59,6 +62,7 @@ struct Inner {
     ready: watch::Sender<bool>,
     directory: watch::Sender<PublishedDirectory>,
     relays: Arc<Semaphore>,
+    duplicates: broadcast::Sender<String>,
 }
 
 /// How a port of a node is reached from here.
@@ -85,6 +89,7 @@ impl Hub {
             ready: watch::Sender::new(true),
             directory: watch::Sender::default(),
             relays: Arc::new(Semaphore::new(RELAYS_MAX)),
+            duplicates: broadcast::Sender::new(DUPLICATES_QUEUED_MAX),
         }))
     }
 
