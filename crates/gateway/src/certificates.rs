@@ -1,7 +1,7 @@
 //! The certificates that routes reference, read from their copies in the gateways' namespace. Each handshake
 //! looks them up, so a changed Secret takes effect immediately. They are parsed lazily.
 
-use std::collections::HashMap;
+use std::collections::{BTreeMap, HashMap};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 
@@ -43,6 +43,19 @@ impl Certificates {
             self.copies.write().remove(&reference);
             self.generation.fetch_add(1, Ordering::Relaxed);
         }
+    }
+
+    /// All copies, ordered by reference.
+    pub(crate) fn secrets(&self) -> Vec<Secret> {
+        let copies = self.copies.read();
+        let ordered: BTreeMap<_, _> = copies.iter().collect();
+        ordered.into_values().map(|entry| Secret::clone(&entry.secret)).collect()
+    }
+
+    /// Removes the copies that `is_kept` rejects.
+    pub(crate) fn retain(&self, is_kept: impl Fn(&Secret) -> bool) {
+        self.copies.write().retain(|_, entry| is_kept(&entry.secret));
+        self.generation.fetch_add(1, Ordering::Relaxed);
     }
 
     /// Incremented on every change.

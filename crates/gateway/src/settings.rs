@@ -17,6 +17,8 @@ pub struct Config {
     pub node_ip: IpAddr,
     /// How it reaches endpoints.
     pub network: Network,
+    /// Path of the route checkpoint, for a start without an API server.
+    pub checkpoint: Option<PathBuf>,
     /// The administrator's settings.
     pub settings: Settings,
 }

@@ -1,78 +1,61 @@
 //! Checkpoints the routing, so that a node that starts without an API server has its Services, DNS names and
 //! NetworkPolicies. Pods keep their addresses across a restart, so it stays valid.
 //!
-//! The file is one `SyncRequest` in protobuf, replaced as a whole. It is written only when it would differ, and at a
-//! bounded rate: devices have flash that wears out.
-
-use std::fs;
-use std::path::PathBuf;
-use std::time::Duration;
+//! The file is one `SyncRequest` in protobuf. It starts with an extra field, which older binaries skip: the
+//! CRC-32 of the rest.
 
 use coracle_cri::network::v1::SyncRequest;
-use coracle_util::durable;
+use coracle_util::checkpoint::Checkpoint;
 use prost::Message as _;
-use tokio::sync::watch;
 
-/// Average write rate: each write is followed by a delay proportional to its size. In a large, busy cluster
-/// the file lags by minutes.
-const WRITE_BYTES_PER_S: u64 = 1024;
-/// Changes within this time are written together.
-const DEBOUNCE: Duration = Duration::from_millis(200);
 /// The generation of a checkpoint: lower than any other, so that it never replaces a network's live state.
 const RESTORED_GENERATION: u64 = 1;
+/// The protobuf key of the checksum: field 2047, of type `fixed32`.
+const CHECKSUM_KEY: [u8; 2] = [0xfd, 0x7f];
 
-/// The checkpoint file and its latest desired content.
-pub(crate) struct Checkpoint {
-    path: PathBuf,
-    /// Empty until the first update.
-    latest: watch::Sender<Vec<u8>>,
+/// Loads the routing; `None` if the file is missing or corrupt.
+pub(crate) fn load(checkpoint: &Checkpoint) -> Option<SyncRequest> {
+    checkpoint.load(decode)
 }
 
-impl Checkpoint {
-    pub(crate) fn new(path: PathBuf) -> Self {
-        Self { path, latest: watch::Sender::default() }
+/// Queues a routing for saving. One without policies is skipped: it would leave all pods unisolated after a
+/// restart.
+pub(crate) fn update(checkpoint: &Checkpoint, request: &SyncRequest) {
+    if request.policies.is_some() {
+        checkpoint.update(encode(request));
     }
+}
 
-    /// Loads the checkpoint; `None` if the file is missing or corrupt.
-    pub(crate) fn load(&self) -> Option<SyncRequest> {
-        let request = SyncRequest::decode(&*fs::read(&self.path).ok()?).ok()?;
-        (request.generation == RESTORED_GENERATION).then_some(request)
-    }
+fn encode(request: &SyncRequest) -> Vec<u8> {
+    let message = SyncRequest { generation: RESTORED_GENERATION, ..request.clone() }.encode_to_vec();
+    [&CHECKSUM_KEY[..], &crc32fast::hash(&message).to_le_bytes(), &message].concat()
+}
 
-    /// Queues a routing for saving. One without policies is skipped: it would leave all pods unisolated after
-    /// a restart.
-    pub(crate) fn update(&self, request: &SyncRequest) {
-        if request.policies.is_some() {
-            self.latest.send_replace(
-                SyncRequest { generation: RESTORED_GENERATION, ..request.clone() }.encode_to_vec(),
-            );
+fn decode(bytes: &[u8]) -> Option<SyncRequest> {
+    let message = match bytes.strip_prefix(&CHECKSUM_KEY) {
+        Some(rest) => {
+            let (checksum, message) = rest.split_first_chunk()?;
+            (crc32fast::hash(message).to_le_bytes() == *checksum).then_some(message)?
         }
-    }
+        None => bytes,
+    };
+    let request = SyncRequest::decode(message).ok()?;
+    (request.generation == RESTORED_GENERATION && request.policies.is_some()).then_some(request)
+}
 
-    /// Saves updates at a limited rate; never returns.
-    pub(crate) async fn save_loop(&self) {
-        let mut changes = self.latest.subscribe();
-        changes.mark_changed();
-        while changes.changed().await.is_ok() {
-            tokio::time::sleep(DEBOUNCE).await;
-            changes.mark_unchanged();
-            let written_bytes = self.save().await;
-            tokio::time::sleep(Duration::from_millis(written_bytes * 1000 / WRITE_BYTES_PER_S)).await;
-        }
-    }
+#[cfg(test)]
+mod tests {
+    use super::*;
 
-    /// Saves the latest routing if it changed. Returns the size of the write in bytes.
-    pub(crate) async fn save(&self) -> u64 {
-        let (path, bytes) = (self.path.clone(), self.latest.borrow().clone());
-        let task = tokio::task::spawn_blocking(move || {
-            if bytes.is_empty() || fs::read(&path).is_ok_and(|saved| saved == bytes) {
-                return 0;
-            }
-            if let Err(error) = durable::write(&path, &bytes) {
-                tracing::warn!(path = %path.display(), %error, "failed to save routing checkpoint");
-            }
-            bytes.len() as u64
-        });
-        task.await.unwrap_or(0)
+    #[test]
+    fn is_compatible_with_older_binaries_and_detects_corruption() {
+        let policies = Some(Default::default());
+        let request = SyncRequest { generation: RESTORED_GENERATION, policies, ..SyncRequest::default() };
+        let mut bytes = encode(&request);
+        assert_eq!(decode(&bytes).as_ref(), Some(&request));
+        assert_eq!(SyncRequest::decode(&*bytes).unwrap(), request);
+        assert_eq!(decode(&request.encode_to_vec()), Some(request));
+        bytes[CHECKSUM_KEY.len()] ^= 1;
+        assert_eq!(decode(&bytes), None);
     }
 }

@@ -36,6 +36,7 @@ use coracle_plan::networkpolicy::Rules;
 use coracle_plan::object;
 use coracle_plan::scale_to_zero::ACTIVATION;
 use coracle_plan::services::{self, Routing, SERVICE_NAME, affects_routing, routing};
+use coracle_util::checkpoint::Checkpoint;
 use futures::future::OptionFuture;
 use k8s_openapi::api::core::v1::{Node, Service as KubeService};
 use k8s_openapi::api::discovery::v1::EndpointSlice;
@@ -47,7 +48,6 @@ use tonic::Code;
 use tonic::transport::Channel;
 use tracing::{debug, info, warn};
 
-use crate::checkpoint::Checkpoint;
 use crate::health::HealthServers;
 use crate::policies::Policies;
 use crate::problems::PortProblems;
@@ -304,7 +304,7 @@ impl Proxy {
     fn restore(&self) -> impl Future<Output = ()> + use<> {
         let (checkpoint, mut network) = (self.checkpoint.clone(), self.network.clone());
         async move {
-            if let Some(request) = checkpoint.and_then(|checkpoint| checkpoint.load()) {
+            if let Some(request) = checkpoint.and_then(|file| checkpoint::load(&file)) {
                 let mut failures = 0;
                 // Any other error means that the network has newer state.
                 while network
@@ -427,8 +427,8 @@ impl Proxy {
         self.generation = next_generation(self.generation);
         let (routing, rules) = &state;
         let request = wire::request(routing, rules.as_ref(), self.generation, &self.config.cluster_domain);
-        if let Some(checkpoint) = &self.checkpoint {
-            checkpoint.update(&request);
+        if let Some(file) = &self.checkpoint {
+            checkpoint::update(file, &request);
         }
         let result = tokio::time::timeout(SYNC_TIMEOUT, self.network.sync(request))
             .await

@@ -32,6 +32,7 @@ pub(super) async fn run_gateway(arguments: StandaloneGateway) -> Result<()> {
         node_name: arguments.node_name.unwrap_or_else(host_name),
         node_ip: arguments.node_ip,
         network: coracle_gateway::Network::at_socket(&unix_path(&arguments.network_endpoint)?),
+        checkpoint: None,
         settings: arguments.gateway.settings(),
     };
     let stop = CancellationToken::new();

@@ -3,8 +3,10 @@
 //! so churn in a large cluster costs a bounded share of a core.
 
 mod announce;
+mod checkpoint;
 mod services;
 
+use std::convert::Infallible;
 use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
@@ -14,18 +16,22 @@ use coracle_client::events::{Recorder, Type};
 use coracle_client::gateway_api::{self, GatewayApi};
 use coracle_client::load::Reporter;
 use coracle_client::{Delta, Informer, Informers, Object, Subscription};
+use coracle_plan::autonomy::is_autonomous;
 use coracle_plan::gateway::api::{Purpose, Translation};
 use coracle_plan::gateway::nodes::OpenPorts;
-use coracle_plan::gateway::table::{Listener, Protocol};
+use coracle_plan::gateway::table::{Listener, Protocol, Table};
 use coracle_plan::gateway::{INGRESS_PORTS, NAMESPACE, copies, ingress};
+use coracle_util::checkpoint::Checkpoint;
+use futures::future::OptionFuture;
 use futures::stream::{BoxStream, StreamExt as _};
-use k8s_openapi::api::core::v1::{Namespace, ObjectReference, Secret};
+use k8s_openapi::api::core::v1::{Namespace, Node, ObjectReference, Secret};
 use k8s_openapi::api::networking::v1::{Ingress, IngressClass};
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep_until};
 use tokio_util::sync::CancellationToken;
 use tracing::warn;
 
+use self::checkpoint::SavedRoutes;
 use self::services::Services;
 use crate::Clients;
 use crate::certificates::Certificates;
@@ -44,6 +50,10 @@ const PORT_RETRY_MIN: Duration = Duration::from_millis(50);
 const PORT_RETRY_MAX: Duration = Duration::from_secs(10);
 /// How long opening ports waits for certificates at startup.
 const SECRETS_TIMEOUT: Duration = Duration::from_secs(2);
+/// The same while routes from the checkpoint are served, when the link may be slow and no client is waiting.
+const RESTORED_SECRETS_TIMEOUT: Duration = Duration::from_secs(20);
+/// Minimum interval between updates of the checkpoint, each of which encodes all routes.
+const CHECKPOINT_INTERVAL: Duration = Duration::from_millis(500);
 /// Reported as the source of events.
 const COMPONENT: &str = "gateway";
 
@@ -70,16 +80,48 @@ pub(crate) async fn run(
         open_ports: ArcSwap::default(),
     });
     let mut server = Server::new(Arc::clone(&gateway), config.node_ip);
+    let checkpoint = config.checkpoint.clone().map(|path| Arc::new(Checkpoint::new(path)));
+    let saved = checkpoint.as_ref().and_then(|file| file.load(SavedRoutes::decode));
     let follow = async {
-        wait_for_first_route(&clients).await?;
-        Sync::new(&config, &clients, gateway, ports).await.run(&mut server).await
+        let connect = Sync::new(&config, &clients, Arc::clone(&gateway), ports, checkpoint.clone());
+        let sync = match saved.filter(SavedRoutes::has_routes) {
+            Some(saved) => {
+                saved.restore(&gateway.certificates, &mut server);
+                tokio::select! {
+                    sync = async { connect.await.catch_up(&clients).await } => sync,
+                    never = keep_opening_ports(&mut server) => match never {},
+                }
+            }
+            None => {
+                wait_for_first_route(&clients).await?;
+                let mut sync = connect.await;
+                sync.load_secrets(SECRETS_TIMEOUT).await;
+                sync
+            }
+        };
+        sync.run(&mut server).await
     };
     tokio::select! {
+        // Check shutdown first: stopped informers report themselves as synced, and would empty the checkpoint.
+        biased;
         () = shutdown.cancelled() => {}
         () = announce => {}
+        Some(()) = OptionFuture::from(checkpoint.as_deref().map(Checkpoint::save_loop)) => {}
         _ = follow => {}
     }
-    server.drain().await;
+    tokio::join!(server.drain(), OptionFuture::from(checkpoint.as_deref().map(Checkpoint::save)));
+}
+
+/// Opens the ports of restored routes, retrying those that are in use or whose address is not assigned yet.
+async fn keep_opening_ports(server: &mut Server) -> Infallible {
+    server.open_ports().iter().for_each(|problem| warn!("{}", problem.message));
+    let mut backoff = PORT_RETRY_MIN;
+    while server.has_closed_ports() {
+        tokio::time::sleep(backoff).await;
+        backoff = (backoff * 2).min(PORT_RETRY_MAX);
+        server.open_ports();
+    }
+    std::future::pending().await
 }
 
 /// Waits until there is anything to serve; nothing else is watched before.
@@ -110,6 +152,9 @@ struct Sync {
     ports: watch::Sender<Option<OpenPorts>>,
     /// The port problems reported last.
     reported: Vec<String>,
+    checkpoint: Option<Arc<Checkpoint>>,
+    /// The current table, if this node checkpoints it.
+    table_to_save: Option<Table>,
 }
 
 impl Sync {
@@ -118,13 +163,16 @@ impl Sync {
         clients: &Clients,
         gateway: Arc<GatewayState>,
         ports: watch::Sender<Option<OpenPorts>>,
+        checkpoint: Option<Arc<Checkpoint>>,
     ) -> Self {
         let informers = clients.informers.clone();
         let (ingresses, classes) = (informers.get::<Ingress>(), informers.get::<IngressClass>());
+        let nodes = informers.get::<Node>();
         let (services, ..) = tokio::join!(
             Services::synced(&informers, &config.node_name),
             ingresses.synced(),
-            classes.synced()
+            classes.synced(),
+            nodes.synced()
         );
         Self {
             node_name: config.node_name.clone(),
@@ -141,7 +189,24 @@ impl Sync {
             regexes: Regexes::default(),
             ports,
             reported: Vec::new(),
+            checkpoint,
+            table_to_save: None,
         }
+    }
+
+    /// Loads everything that restored routes may depend on, so that the first table has no gaps.
+    async fn catch_up(mut self, clients: &Clients) -> Self {
+        if gateway_api::is_used(&clients.client, &self.informers).await {
+            self.gateway_api = Some(GatewayApi::start(&clients.client, &self.informers).await);
+        }
+        let has_certificates = !self.gateway.certificates.secrets().is_empty();
+        let live = self
+            .load_secrets(if has_certificates { RESTORED_SECRETS_TIMEOUT } else { SECRETS_TIMEOUT })
+            .await;
+        self.gateway
+            .certificates
+            .retain(|secret| live.iter().any(|it| it.metadata.name == secret.metadata.name));
+        self
     }
 
     /// Returns when an informer has ended.
@@ -149,12 +214,16 @@ impl Sync {
         let (mut ingresses, mut classes) = (self.ingresses.subscribe(), self.classes.subscribe());
         let mut namespace =
             self.informers.get::<Namespace>().filtered(copies::is_readable_by_gateways).subscribe();
-        self.load_secrets().await;
+        let name = Some(self.node_name.clone());
+        let is_own_and_autonomous = move |node: &Node| node.metadata.name == name && is_autonomous(node);
+        let mut autonomy = self.informers.get::<Node>().filtered(is_own_and_autonomous).subscribe();
+        let (mut is_unsaved, mut next_save) = (false, Instant::now());
         let (mut is_stale, mut next_build) = (true, Instant::now());
         let (mut next_open, mut open_backoff) = (Instant::now(), PORT_RETRY_MIN);
         loop {
             tokio::select! {
                 change = ingresses.next() => is_stale |= changes_routes(&change?),
+                change = autonomy.next() => is_stale |= !matches!(change?, Delta::Updated { .. }),
                 change = classes.next() => is_stale |= change.map(|_| true)?,
                 changes_table = self.services.apply_next_change() => is_stale |= changes_table?,
                 api = self.gateway_api_changes.next() => (self.gateway_api, is_stale) = (Some(api?), true),
@@ -175,13 +244,19 @@ impl Sync {
                     open_backoff = (open_backoff * 2).min(PORT_RETRY_MAX);
                     next_open = Instant::now() + open_backoff;
                 }
+                () = sleep_until(next_save), if is_unsaved && !is_stale => {
+                    self.update_checkpoint();
+                    (is_unsaved, next_save) = (false, Instant::now() + CHECKPOINT_INTERVAL);
+                    continue;
+                }
             }
+            is_unsaved = self.checkpoint.is_some();
         }
     }
 
     /// Runs before ports open; otherwise the first clients after a restart would get a self-signed
-    /// certificate.
-    async fn load_secrets(&mut self) {
+    /// certificate. Returns the Secrets that it loaded.
+    async fn load_secrets(&mut self, timeout: Duration) -> Vec<Arc<Secret>> {
         let namespaces = self.informers.get::<Namespace>().filtered(copies::is_readable_by_gateways);
         let load = async {
             namespaces.synced().await;
@@ -190,11 +265,14 @@ impl Sync {
             secrets.synced().await;
             Some(secrets.subscribe())
         };
-        let Ok(Some(mut secrets)) = tokio::time::timeout(SECRETS_TIMEOUT, load).await else { return };
+        let Ok(Some(mut secrets)) = tokio::time::timeout(timeout, load).await else { return Vec::new() };
+        let mut loaded = Vec::new();
         while let Some(change) = secrets.try_next() {
+            loaded.push(Arc::clone(change.object()));
             self.apply_secret(change);
         }
         self.secrets = Some(secrets);
+        loaded
     }
 
     /// Applies a Secret change and returns whether the table may need a rebuild: listeners need their
@@ -250,6 +328,20 @@ impl Sync {
             .metrics
             .retain(&mut listener_routes.chain(&table.ingress_routes).map(|route| &route.rule.source));
         self.open_ports(server);
+        let node = self.informers.get::<Node>().get(None, &self.node_name);
+        self.table_to_save =
+            node.is_some_and(|it| self.checkpoint.is_some() && is_autonomous(&it)).then_some(table);
+    }
+
+    fn update_checkpoint(&self) {
+        let saved = self.table_to_save.clone().map_or_else(SavedRoutes::empty, |table| {
+            SavedRoutes::new(table, self.services.upstreams(), &self.gateway.certificates)
+        });
+        match (&self.checkpoint, saved.encode()) {
+            (Some(checkpoint), Ok(bytes)) => checkpoint.update(bytes),
+            (_, Err(error)) => warn!(%error, "failed to encode route checkpoint"),
+            (None, _) => {}
+        }
     }
 
     /// Each problem is reported when it first appears, not on every retry.

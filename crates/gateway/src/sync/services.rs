@@ -56,6 +56,10 @@ impl Services {
         self.upstreams.get(port, || self.stores.endpoints(port))
     }
 
+    pub(super) fn upstreams(&self) -> &Upstreams {
+        &self.upstreams
+    }
+
     pub(super) fn prune(&mut self) {
         self.upstreams.prune();
     }

@@ -1,14 +1,19 @@
 //! A gateway's routing table: the common form of Ingresses and Gateway API objects, fully validated and
 //! ordered. It references Services and certificates without holding endpoints or keys, so pod changes and
 //! certificate renewals do not change it.
+//!
+//! Gateways save it as JSON in their checkpoint, so a new field needs a serde default.
 
 use std::fmt;
 use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
+use serde::de::Error as _;
+use serde::{Deserialize, Deserializer, Serialize};
+
 /// A gateway's complete routing configuration.
-#[derive(Debug, Clone, Default, PartialEq, Eq)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Table {
     /// The listeners of Gateways and ListenerSets, merged by address, port and host. Those on one address and
     /// port either all use TLS or none do.
@@ -22,7 +27,7 @@ pub struct Table {
 
 /// A port and the host names that it serves. A request belongs to the most specific listener whose host
 /// matches, and only that one's routes are tried (listener isolation, GEP-3567).
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Listener {
     /// `None` for the node's own address. Another is served by the nodes that have it.
     pub address: Option<IpAddr>,
@@ -36,7 +41,7 @@ pub struct Listener {
 
 /// A listener's protocol and routes. More specific hosts take precedence regardless of order; within a host,
 /// the first match wins.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Protocol {
     /// HTTP/1.1, and HTTP/2 with prior knowledge.
     Http(Vec<Route>),
@@ -47,7 +52,7 @@ pub enum Protocol {
 }
 
 /// How TLS is terminated.
-#[derive(Debug, Clone, Default, PartialEq, Eq)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ServerTls {
     /// The first that is valid for the client's server name is used, or else the first.
     pub certificates: Vec<Reference>,
@@ -58,7 +63,7 @@ pub struct ServerTls {
 }
 
 /// A Secret or ConfigMap with `tls.crt` and `tls.key`, or with `ca.crt`.
-#[derive(Debug, Clone, PartialEq, Eq, Hash, PartialOrd, Ord)]
+#[derive(Debug, Clone, PartialEq, Eq, Hash, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct Reference {
     /// Secret or ConfigMap.
     pub kind: ReferenceKind,
@@ -75,7 +80,7 @@ impl fmt::Display for Reference {
 }
 
 /// What holds a certificate.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord, Serialize, Deserialize)]
 pub enum ReferenceKind {
     /// A Secret.
     Secret,
@@ -84,7 +89,7 @@ pub enum ReferenceKind {
 }
 
 /// A pattern of host names, in lower case.
-#[derive(Debug, Clone, PartialEq, Eq, Hash, PartialOrd, Ord)]
+#[derive(Debug, Clone, PartialEq, Eq, Hash, PartialOrd, Ord, Serialize, Deserialize)]
 pub enum Host {
     /// This name.
     Exact(String),
@@ -97,27 +102,29 @@ pub enum Host {
 }
 
 /// A request match and the rule that handles it.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Route {
     /// The host to match.
     pub host: Host,
     /// The other match conditions.
     pub matcher: Matcher,
     /// The handling; shared by all routes from one rule of an object.
+    #[serde(with = "shared_rule")]
     pub rule: Arc<Rule>,
 }
 
 /// Routes TLS connections by server name.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct TlsRoute {
     /// The server name.
     pub host: Host,
     /// Only its source and its backends' weights and Services count.
+    #[serde(with = "shared_rule")]
     pub rule: Arc<Rule>,
 }
 
 /// Conditions that a request must all meet.
-#[derive(Debug, Clone, Default, PartialEq, Eq)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Matcher {
     /// Matches the path, without the query.
     pub path: PathMatch,
@@ -130,7 +137,7 @@ pub struct Matcher {
 }
 
 /// A condition on the path.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum PathMatch {
     /// This path.
     Exact(String),
@@ -149,7 +156,7 @@ impl Default for PathMatch {
 }
 
 /// A condition on a header or a parameter.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum ValueMatch {
     /// This value.
     Exact(String),
@@ -158,7 +165,7 @@ pub enum ValueMatch {
 }
 
 /// How a matched request is handled.
-#[derive(Debug, Clone, Default, PartialEq, Eq)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Rule {
     /// The object that defines the rule, for metrics and logs.
     pub source: RuleSource,
@@ -174,11 +181,15 @@ pub struct Rule {
     pub affinity: Option<CookieAffinity>,
 }
 
+/// The kind of an object that defines rules. The alias keeps serde from borrowing it from the input.
+pub type RouteKind = &'static str;
+
 /// The object that a rule is from.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Hash)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct RuleSource {
     /// `Ingress`, `HTTPRoute`, `GRPCRoute` or `TLSRoute`.
-    pub kind: &'static str,
+    #[serde(deserialize_with = "deserialize_kind")]
+    pub kind: RouteKind,
     /// Its namespace.
     pub namespace: String,
     /// Its name.
@@ -186,7 +197,7 @@ pub struct RuleSource {
 }
 
 /// Timeouts. On expiry the gateway responds with 504 or aborts the response.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Timeouts {
     /// From the request head to the end of the response; `None` is no limit.
     pub request: Option<Duration>,
@@ -199,7 +210,7 @@ pub struct Timeouts {
 }
 
 /// Session affinity by a cookie that names an endpoint.
-#[derive(Debug, Clone, Default, PartialEq, Eq)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct CookieAffinity {
     /// The cookie's name.
     pub name: String,
@@ -208,7 +219,7 @@ pub struct CookieAffinity {
 }
 
 /// One of a rule's weighted backends.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Backend {
     /// Its share of the requests.
     pub weight: u32,
@@ -219,7 +230,7 @@ pub struct Backend {
 }
 
 /// A Service port and the protocol of its endpoints.
-#[derive(Debug, Clone, PartialEq, Eq, Hash)]
+#[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct ServicePort {
     /// Namespace of the Service.
     pub namespace: String,
@@ -234,7 +245,7 @@ pub struct ServicePort {
 }
 
 /// TLS to endpoints.
-#[derive(Debug, Clone, PartialEq, Eq, Hash)]
+#[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct BackendTls {
     /// Sent as SNI, and what the certificate must be valid for unless `subject_alt_names` has some.
     pub server_name: String,
@@ -247,7 +258,7 @@ pub struct BackendTls {
 }
 
 /// How backend certificates are verified.
-#[derive(Debug, Clone, PartialEq, Eq, Hash)]
+#[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub enum Trust {
     /// Against these CAs.
     Authorities(Vec<Reference>),
@@ -258,7 +269,7 @@ pub enum Trust {
 }
 
 /// A processing step for a request or its response.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Filter {
     /// Changes headers of the request.
     RequestHeaders(HeaderChanges),
@@ -296,7 +307,7 @@ pub enum Filter {
 }
 
 /// Changes of headers; names are in lower case.
-#[derive(Debug, Clone, Default, PartialEq, Eq)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct HeaderChanges {
     /// Replace all values of the name.
     pub set: Vec<(String, String)>,
@@ -307,7 +318,7 @@ pub struct HeaderChanges {
 }
 
 /// The parts of a URL that a redirect replaces.
-#[derive(Debug, Clone, Default, PartialEq, Eq)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Redirect {
     /// `http` or `https`.
     pub scheme: Option<String>,
@@ -322,7 +333,7 @@ pub struct Redirect {
 }
 
 /// A new path.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum PathChange {
     /// Replaces the whole path.
     Full(String),
@@ -333,7 +344,7 @@ pub enum PathChange {
 }
 
 /// Cross-origin resource sharing. In each list `*` stands for all.
-#[derive(Debug, Clone, Default, PartialEq, Eq)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Cors {
     /// Such as `https://example.com:8443`; a `*` in the host stands for one label or more.
     pub origins: Vec<String>,
@@ -347,4 +358,27 @@ pub struct Cors {
     pub allows_credentials: bool,
     /// `Access-Control-Max-Age`.
     pub max_age_s: u32,
+}
+
+fn deserialize_kind<'de, D: Deserializer<'de>>(deserializer: D) -> Result<RouteKind, D::Error> {
+    const KINDS: &[RouteKind] = &["Ingress", "HTTPRoute", "GRPCRoute", "TLSRoute"];
+    let kind = String::deserialize(deserializer)?;
+    KINDS.iter().copied().find(|known| *known == kind).ok_or_else(|| D::Error::unknown_variant(&kind, KINDS))
+}
+
+/// Serializes a shared rule by value.
+mod shared_rule {
+    use std::sync::Arc;
+
+    use serde::{Deserialize as _, Deserializer, Serialize as _, Serializer};
+
+    use super::Rule;
+
+    pub(super) fn serialize<S: Serializer>(rule: &Arc<Rule>, serializer: S) -> Result<S::Ok, S::Error> {
+        Rule::serialize(rule, serializer)
+    }
+
+    pub(super) fn deserialize<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Arc<Rule>, D::Error> {
+        Rule::deserialize(deserializer).map(Arc::new)
+    }
 }

@@ -73,8 +73,13 @@ impl Gateway {
         fabric.sync(&SyncRequest { generation: 1, host_routes, ..SyncRequest::default() }).unwrap();
         let settings = Settings { http_port: Some(0), https_port: Some(0), ..settings };
         let access_log = settings.access_log.as_deref().map(|path| AccessLog::open(path).unwrap());
-        let config =
-            Config { node_name: "node".into(), node_ip, network: Network::in_process(fabric), settings };
+        let config = Config {
+            node_name: "node".into(),
+            node_ip,
+            network: Network::in_process(fabric),
+            checkpoint: None,
+            settings,
+        };
         let gateway = Arc::new(GatewayState {
             telemetry: Arc::new(Telemetry::new(&config, access_log)),
             reporter: Reporter::new(
