@@ -220,13 +220,14 @@ fn gateway(
     network: Network,
 ) -> Result<coracle_gateway::Service> {
     let (node_name, node_ip, settings) = (config.node_name.clone(), config.node_ip, config.gateway.clone());
+    let checkpoint = clients.kubelet_informers.is_none().then(|| config.dir.join("gateway.json"));
     let clients = coracle_gateway::Clients {
         client: clients.proxy.clone(),
         informers: clients.proxy_informers.clone(),
         node: clients.node.clone(),
     };
     Ok(coracle_gateway::Service::new(
-        coracle_gateway::Config { node_name, node_ip, network, settings },
+        coracle_gateway::Config { node_name, node_ip, network, checkpoint, settings },
         clients,
     )?)
 }
@@ -263,6 +264,6 @@ fn kubelet_config(
 
 /// Opens a data directory's record of which pull secrets each image was pulled with.
 #[must_use]
-pub fn open_image_pulls(data_dir: &Path) -> ImagePulls {
-    ImagePulls::open(data_dir.join("image-pulls.json"))
+pub fn open_image_pulls(data_dir: &Path, images: &coracle_images::Store) -> ImagePulls {
+    ImagePulls::open(data_dir.join("image-pulls.json"), || images.pulled_ids())
 }

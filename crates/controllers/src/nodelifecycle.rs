@@ -230,6 +230,8 @@ impl Controller for NodeLifecycle {
             known.taints = taints;
             known.tainted_at = now;
         }
+        // If the clock was set back, a dead node would otherwise stay Ready until it catches up.
+        (known.heartbeat_at, known.tainted_at) = (known.heartbeat_at.min(now), known.tainted_at.min(now));
         let is_new = !std::mem::replace(&mut known.is_reconciled, true);
         let (heartbeat_at, tainted_at) = (known.heartbeat_at, known.tainted_at);
         drop(records);

@@ -37,6 +37,8 @@ pub const NON_ROOT: &str = "runtime.coracle.dev/non-root";
 pub const HOST_ALIASES: &str = "network.coracle.dev/host-aliases";
 /// Sandbox annotation for a pod with a subdomain: its own host names, separated by spaces.
 pub const HOSTNAMES: &str = "network.coracle.dev/hostnames";
+/// Sandbox annotation: the address that the pod had before, which it gets again if it is free.
+pub const PREVIOUS_ADDRESS: &str = "network.coracle.dev/previous-address";
 /// Prefix of the UNAVAILABLE message that CreateContainer returns while the program is compiling. This is not
 /// a failure; the caller should retry.
 pub const COMPILING: &str = "compiling ";

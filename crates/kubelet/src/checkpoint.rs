@@ -1,14 +1,22 @@
 //! Checkpoints that let a node restart its pods without an API server: the last known pods, their containers'
 //! resolved environments, and the node's pod CIDR.
 //!
-//! A pod's files are private to this user, live in the pod's directory and are deleted with it. They are
-//! replaced atomically; a file that is incomplete, as after a power loss, counts as absent.
+//! A pod's files are private to this user, live in the pod's directory and are deleted with it. Each has a
+//! checksum, and a corrupt one counts as absent.
+//!
+//! Starting a pod never waits for an fsync. A new file is written immediately and synced in the background;
+//! an existing one is replaced in the background.
 
 use std::fs;
+use std::io::Write as _;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use coracle_plan::kubelet::volume::is_local_path;
+use coracle_util::{durable, sealed};
 use k8s_openapi::api::core::v1::Pod;
+use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
 
 use crate::config::Config;
 use crate::disk;
@@ -16,17 +24,28 @@ use crate::disk;
 const POD: &str = "pod.json";
 const POD_CIDR: &str = "pod-cidr.json";
 
+/// A checkpoint that is not an object itself, and so cannot carry a checksum.
+#[derive(Serialize, Deserialize)]
+#[serde(untagged)]
+enum Wrapped<T> {
+    /// As older versions wrote it.
+    Bare(T),
+    Object {
+        value: T,
+    },
+}
+
 /// Checkpoints a pod's JSON as the API server has it.
 pub(crate) fn save_pod(config: &Config, uid: &str, json: &str) {
     if config.is_real_node() && is_local_path(uid) {
-        disk::save(&config.pod_dir(uid).join(POD), json.as_bytes());
+        save(config, config.pod_dir(uid).join(POD), json.as_bytes());
     }
 }
 
 /// Loads all checkpointed pods.
 pub(crate) fn load_pods(config: &Config) -> Vec<Arc<Pod>> {
     let dirs = fs::read_dir(config.pods_dir()).into_iter().flatten().flatten();
-    dirs.filter_map(|dir| disk::load_json(&dir.path().join(POD))).map(Arc::new).collect()
+    dirs.filter_map(|dir| load(&dir.path().join(POD))).map(Arc::new).collect()
 }
 
 /// Checkpoints a container's resolved environment, whose sources may be unavailable later.
@@ -36,29 +55,70 @@ pub(crate) fn save_environment(
     container: &str,
     environment: &[(String, String)],
 ) {
-    // Skip unchanged writes, so that a crash-looping container does not wear out the disk.
-    let is_new = || self::load_environment(config, uid, container).is_none_or(|saved| saved != environment);
-    if config.is_real_node() && is_local_path(uid) && is_local_path(container) && is_new() {
-        disk::save_json(&config.pod_dir(uid).join(environment_file(container)), &environment);
+    if config.is_real_node() && is_local_path(uid) && is_local_path(container) {
+        save_value(config, config.pod_dir(uid).join(environment_file(container)), environment);
     }
 }
 
 /// Loads a container's last checkpointed environment.
 pub(crate) fn load_environment(config: &Config, uid: &str, container: &str) -> Option<Vec<(String, String)>> {
     let is_plain = is_local_path(uid) && is_local_path(container);
-    is_plain.then(|| disk::load_json(&config.pod_dir(uid).join(environment_file(container))))?
+    is_plain.then(|| load_value(&config.pod_dir(uid).join(environment_file(container))))?
 }
 
 /// Checkpoints the node's pod CIDR.
 pub(crate) fn save_pod_cidr(config: &Config, cidr: &str) {
     if config.is_real_node() {
-        disk::save_json(&config.state_dir.join(POD_CIDR), &cidr);
+        save_value(config, config.state_dir.join(POD_CIDR), cidr);
     }
 }
 
 /// Loads the pod CIDR, if this node ever had one.
 pub(crate) fn load_pod_cidr(config: &Config) -> Option<String> {
-    disk::load_json(&config.state_dir.join(POD_CIDR))
+    load_value(&config.state_dir.join(POD_CIDR))
+}
+
+/// Syncs a new file or directory in the background, along with the directories that lead to it. A node in a
+/// server's process skips this, because it rebuilds everything from that server.
+pub(crate) fn sync_later(config: &Config, path: &Path) {
+    if config.outlives_servers {
+        let ancestors = path.ancestors().take_while(|dir| dir.starts_with(&config.state_dir));
+        durable::sync_later(ancestors.map(Path::to_owned));
+    }
+}
+
+fn save_value(config: &Config, path: PathBuf, value: impl Serialize) {
+    match serde_json::to_vec(&Wrapped::Object { value }) {
+        Ok(json) => save(config, path, &json),
+        Err(error) => tracing::debug!(path = %path.display(), %error, "failed to encode kubelet checkpoint"),
+    }
+}
+
+/// Failures are only logged: the file matters only after a restart.
+fn save(config: &Config, path: PathBuf, json: &[u8]) {
+    let content = sealed::seal(json);
+    match fs::read(&path) {
+        // Skip unchanged writes, so that a crash-looping container does not wear out the disk.
+        Ok(saved) if saved == content => {}
+        Ok(_) if config.outlives_servers => durable::write_later(path, content),
+        _ => match disk::create(&path, durable::PRIVATE).and_then(|mut file| file.write_all(&content)) {
+            Ok(()) => sync_later(config, &path),
+            Err(error) => {
+                tracing::debug!(path = %path.display(), %error, "failed to save kubelet checkpoint")
+            }
+        },
+    }
+}
+
+fn load_value<T: DeserializeOwned>(path: &Path) -> Option<T> {
+    load(path).map(|(Wrapped::Object { value } | Wrapped::Bare(value))| value)
+}
+
+fn load<T: DeserializeOwned>(path: &Path) -> Option<T> {
+    disk::load_json(path).unwrap_or_else(|error| {
+        tracing::warn!(path = %path.display(), %error, "ignoring checkpoint; connect the node to a server to rebuild it");
+        None
+    })
 }
 
 fn environment_file(container: &str) -> String {
@@ -88,5 +148,17 @@ mod tests {
         assert_eq!(load_pod_cidr(&config), None);
         save_pod_cidr(&config, "10.0.0.0/24");
         assert_eq!(load_pod_cidr(&config).as_deref(), Some("10.0.0.0/24"));
+    }
+
+    #[test]
+    fn reads_files_of_older_versions_and_rejects_flipped_bits() {
+        let temp = tempfile::tempdir().unwrap();
+        let config = Config { state_dir: temp.path().to_owned(), ..Config::default() };
+        let (path, given) = (config.pod_dir("a").join(environment_file("c")), [("A".into(), "b".into())]);
+        save_environment(&config, "a", "c", &given);
+        fs::write(&path, fs::read_to_string(&path).unwrap().replace(r#""b""#, r#""c""#)).unwrap();
+        assert_eq!(load_environment(&config, "a", "c"), None);
+        fs::write(&path, r#"[["A","b"]]"#).unwrap();
+        assert_eq!(load_environment(&config, "a", "c").unwrap(), given);
     }
 }

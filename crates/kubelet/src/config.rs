@@ -221,6 +221,11 @@ impl Config {
         self.fake.is_none()
     }
 
+    /// The server's time, if it has been reported over the uplink.
+    pub(crate) fn server_time(&self) -> Option<jiff::Timestamp> {
+        self.uplink.as_ref()?.server_time()?.try_into().ok()
+    }
+
     /// The parent of all pod directories.
     pub(crate) fn pods_dir(&self) -> PathBuf {
         self.state_dir.join("pods")

@@ -1,12 +1,12 @@
-//! File system helpers: creation with a mode, atomic replacement, and removal of directories that guests made
+//! File system helpers: creation with a mode, verified reads, and removal of directories that guests made
 //! inaccessible.
 
 use std::fs::{self, File, OpenOptions, Permissions};
-use std::io::{self, Write as _};
+use std::io;
 use std::os::unix::fs::{OpenOptionsExt as _, PermissionsExt as _};
 use std::path::Path;
 
-use serde::Serialize;
+use coracle_util::sealed;
 use serde::de::DeserializeOwned;
 
 /// Removes a directory recursively, even if a guest revoked permissions inside it.
@@ -44,32 +44,15 @@ pub(crate) fn create(path: &Path, mode: u32) -> io::Result<File> {
     }
 }
 
-/// Saves a value as JSON. Failures are only logged: the file matters only after a restart.
-pub(crate) fn save_json<T: Serialize>(path: &Path, value: &T) {
-    match serde_json::to_vec(value) {
-        Ok(json) => save(path, &json),
-        Err(error) => tracing::debug!(path = %path.display(), %error, "failed to save kubelet checkpoint"),
+/// Loads a sealed JSON file; `None` if it is missing.
+///
+/// # Errors
+/// If the file is unreadable or corrupt.
+pub(crate) fn load_json<T: DeserializeOwned>(path: &Path) -> io::Result<Option<T>> {
+    match fs::read(path) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
+        read => Ok(serde_json::from_slice(sealed::verify(&read?).map_err(io::Error::other)?).map(Some)?),
     }
-}
-
-/// Writes a file, replacing an existing one atomically by rename. Failures are only logged.
-pub(crate) fn save(path: &Path, bytes: &[u8]) {
-    let written = || -> io::Result<()> {
-        if !path.exists() {
-            return create(path, 0o600)?.write_all(bytes);
-        }
-        let temp_path = path.with_extension("new");
-        create(&temp_path, 0o600)?.write_all(bytes)?;
-        fs::rename(&temp_path, path)
-    };
-    if let Err(error) = written() {
-        tracing::debug!(path = %path.display(), %error, "failed to save kubelet checkpoint");
-    }
-}
-
-/// Loads a saved value; `None` if the file is missing or invalid.
-pub(crate) fn load_json<T: DeserializeOwned>(path: &Path) -> Option<T> {
-    serde_json::from_str(&fs::read_to_string(path).ok()?).ok()
 }
 
 #[cfg(test)]

@@ -1,7 +1,7 @@
 //! Evicts pods that exceed their limits, and pods on a node under pressure. This module measures;
 //! `coracle_plan::kubelet::limits` and `eviction` decide.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
@@ -46,6 +46,9 @@ impl EvictionManager {
     pub(crate) async fn run(&self) {
         let mut watch = ThresholdTracker::default();
         let mut image_dir: Option<PathBuf> = None;
+        // The pods evicted since the node came under pressure.
+        let mut victims = BTreeSet::new();
+        let started = tokio::time::Instant::now();
         loop {
             tokio::time::sleep(PERIOD).await;
             if image_dir.is_none() {
@@ -57,11 +60,15 @@ impl EvictionManager {
                 }
             }
             let policy = &self.config.settings.eviction;
+            // Only differences matter, and the wall clock may be set back.
+            let now = Timestamp::UNIX_EPOCH + started.elapsed();
             let (pressures, shortage) =
-                watch.observe(policy, &self.observe_signals(image_dir.as_deref()), Timestamp::now());
+                watch.observe(policy, &self.observe_signals(image_dir.as_deref()), now);
             self.publish_pressures(pressures);
             if let Some(shortage) = shortage {
-                self.reclaim(&shortage).await;
+                victims.extend(self.reclaim(&shortage).await);
+            } else if pressures == Pressures::default() {
+                std::mem::take(&mut victims).iter().for_each(|uid| self.pods.resume(uid));
             }
         }
     }
@@ -125,12 +132,13 @@ impl EvictionManager {
     }
 
     /// Reclaims the starved resource: for disk by garbage collection first, otherwise by evicting one pod.
-    async fn reclaim(&self, shortage: &Shortage) {
+    /// Returns the UID of that pod.
+    async fn reclaim(&self, shortage: &Shortage) -> Option<String> {
         let signal = shortage.threshold.signal;
         let event_message = format!("Attempting to reclaim {}", signal.resource());
         self.events.node_event(Type::Warning, "EvictionThresholdMet", &event_message);
         if signal.is_disk() && (self.images.remove_unused().await || self.prune_terminated()) {
-            return;
+            return None;
         }
         let entries = self.pods.all();
         let usage = self.stats.usage().await.ok();
@@ -151,7 +159,7 @@ impl EvictionManager {
         }
         let Some(victim) = select_victim(&candidates) else {
             tracing::warn!(?shortage, "eviction threshold met, but no pod can be evicted");
-            return;
+            return None;
         };
         if let Some(entry) = entries.iter().find(|entry| entry.id.uid == victim.uid) {
             let grace_s = match shortage.threshold.grace_s {
@@ -160,6 +168,7 @@ impl EvictionManager {
             };
             self.evict(entry, message(shortage, victim), grace_s);
         }
+        Some(victim.uid.clone())
     }
 
     /// Removes the containers and logs of terminated pods. Returns whether there were any.

@@ -2,10 +2,11 @@
 //! in `coracle_plan::kubelet::image_pulls`.
 
 use std::collections::BTreeSet;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use coracle_plan::kubelet::image_pulls::{HashedCredential, Pulls};
+use coracle_util::{durable, sealed};
 use parking_lot::Mutex;
 
 use crate::disk;
@@ -19,10 +20,16 @@ pub struct ImagePulls {
 }
 
 impl ImagePulls {
-    /// Loads the records from `file`, where later changes are also saved.
+    /// Loads the records from `file`, where later changes are also saved. If it is corrupt, the images that
+    /// `pulled_ids` returns must be pulled again.
     #[must_use]
-    pub fn open(file: PathBuf) -> Self {
-        let pulls: Pulls = disk::load_json(&file).unwrap_or_default();
+    pub fn open(file: PathBuf, pulled_ids: impl FnOnce() -> Vec<String>) -> Self {
+        let pulls = disk::load_json(&file).map(Option::unwrap_or_default).unwrap_or_else(|error| {
+            tracing::warn!(path = %file.display(), %error, "replacing corrupt image pull records");
+            let pulls = Pulls::restricted(pulled_ids());
+            save(&file, &pulls);
+            pulls
+        });
         Self { pulls: Arc::new(Mutex::new(pulls)), file: Some(file) }
     }
 
@@ -37,12 +44,20 @@ impl ImagePulls {
         if change(&mut pulls)
             && let Some(file) = &self.file
         {
-            disk::save_json(file, &*pulls);
+            save(file, &pulls);
         }
     }
 
     /// IDs of the images that have a record.
     pub(crate) fn ids(&self) -> BTreeSet<String> {
         self.pulls.lock().ids()
+    }
+}
+
+/// Syncs before it returns: an image without a record is open to every pod.
+fn save(file: &Path, pulls: &Pulls) {
+    let json = serde_json::to_vec(pulls).map_err(Into::into);
+    if let Err(error) = json.and_then(|json| durable::write(file, sealed::seal(&json))) {
+        tracing::warn!(path = %file.display(), %error, "failed to save image pull records");
     }
 }

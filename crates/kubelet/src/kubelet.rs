@@ -27,7 +27,7 @@ use crate::probes::Prober;
 use crate::static_pods::MirrorPods;
 use crate::stats::Stats;
 use crate::sync_loop::SyncLoop;
-use crate::{requests, server, static_pods, volumes};
+use crate::{clock_skew, requests, server, static_pods, volumes};
 
 /// State shared by a kubelet's components.
 pub(crate) struct Kubelet {
@@ -158,6 +158,7 @@ impl Kubelet {
             () = rotation::run(config, runtime, pods) => {}
             () = requests::poll_failed_requests(runtime, events, pods) => {}
             () = eviction.run() => {}
+            () = clock_skew::report(config, events, &self.node) => {}
             () = static_pods::watch(config, pods, &self.mirrors) => {}
             () = volumes::reclaim(config, client, informers) => {}
         }

@@ -38,6 +38,7 @@
 
 mod api_call;
 mod checkpoint;
+mod clock_skew;
 mod config;
 mod convert;
 mod cri;

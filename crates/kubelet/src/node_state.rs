@@ -51,6 +51,13 @@ impl NodeState {
         self.standalone.load(Ordering::Relaxed)
     }
 
+    /// Whether the node is expected to run its pods without an API server: by its flag or label, or because
+    /// it is doing so now.
+    pub(crate) fn is_autonomous(&self, config: &Config) -> bool {
+        let has_label = || self.facts().object.as_deref().is_some_and(coracle_plan::autonomy::is_autonomous);
+        config.settings.autonomous || self.is_standalone() || has_label()
+    }
+
     /// Node information used for the downward API and for pod admission.
     pub(crate) fn facts(&self) -> Arc<NodeFacts> {
         Arc::clone(&self.facts.read())

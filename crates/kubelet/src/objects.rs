@@ -6,6 +6,7 @@
 
 use std::collections::{BTreeSet, HashMap};
 use std::hash::Hash;
+use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -29,6 +30,8 @@ const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 /// Maximum cache age of the root CA bundle, which is the same in every namespace and rarely changes.
 const ROOT_CA_AGE_MAX: Duration = Duration::from_secs(60);
 const ROOT_CA_NAME: &str = "kube-root-ca.crt";
+/// How far the estimate of the API server's time may step back before tokens are requested again.
+const CLOCK_TOLERANCE: SignedDuration = SignedDuration::from_secs(30);
 /// Cache capacity; the oldest entries are evicted.
 const CACHED_MAX: usize = 1024;
 
@@ -59,7 +62,8 @@ pub(crate) struct ObjectFetcher {
 
 struct Token {
     text: String,
-    renew_at: Timestamp,
+    /// When it may be reused, by the API server's clock. An earlier time means that the clock was set back.
+    fresh: Range<Timestamp>,
 }
 
 impl ObjectFetcher {
@@ -150,16 +154,16 @@ impl ObjectFetcher {
         Ok(volume)
     }
 
-    /// A token of the pod's ServiceAccount, bound to the pod.
+    /// A token of the pod's ServiceAccount, bound to the pod. `now` is the API server's time.
     pub(crate) async fn token(
         &self,
         pod: &PodId,
         service_account: &str,
         token_ref: &TokenRef,
+        now: Timestamp,
     ) -> Result<String, FetchError> {
         let key = (pod.uid.clone(), token_ref.clone());
-        let now = Timestamp::now();
-        if let Some(token) = self.tokens.lock().get(&key).filter(|t| now < t.renew_at) {
+        if let Some(token) = self.tokens.lock().get(&key).filter(|t| t.fresh.contains(&now)) {
             return Ok(token.text.clone());
         }
         let request = token_request(pod, token_ref);
@@ -172,8 +176,8 @@ impl ObjectFetcher {
             return Err(FetchError::Api { what, message: "the response contains no token".to_owned() });
         };
         let expires = status.expiration_timestamp.map_or(now, |t| t.0);
-        let renew_at = renewal_time(now, expires);
-        self.tokens.lock().insert(key, Token { text: text.clone(), renew_at });
+        let fresh = now.checked_sub(CLOCK_TOLERANCE).unwrap_or(now)..renewal_time(now, expires);
+        self.tokens.lock().insert(key, Token { text: text.clone(), fresh });
         Ok(text)
     }
 

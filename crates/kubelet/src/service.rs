@@ -130,6 +130,6 @@ async fn serve(service: Box<Service>, shutdown: CancellationToken) -> Result<(),
 
 fn make_private(path: &Path) -> Result<(), Error> {
     let failed = |source| Error::Directory { path: path.to_owned(), source };
-    fs::create_dir_all(path).map_err(failed)?;
+    coracle_util::durable::create_dir_all(path).map_err(failed)?;
     fs::set_permissions(path, fs::Permissions::from_mode(0o700)).map_err(failed)
 }

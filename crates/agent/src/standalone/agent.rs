@@ -12,6 +12,7 @@ use coracle_images::local::{open_images, puller};
 use coracle_pki::tls;
 use coracle_uplink::{Port, Uplink};
 use coracle_util::tasks::stop_deadline;
+use futures::future::OptionFuture;
 use k8s_openapi::api::core::v1::Node;
 use tokio_util::sync::CancellationToken;
 
@@ -41,6 +42,9 @@ pub struct StandaloneAgent {
     agent: Agent,
     client: kube::Client,
     nodes: Informer<Node>,
+    uplink: Option<Uplink>,
+    /// The node's state directory.
+    dir: PathBuf,
     shutdown_grace: Duration,
     stop: CancellationToken,
 }
@@ -89,24 +93,25 @@ impl StandaloneAgent {
         let (client, nodes) = (node.clone(), proxy_informers.get());
         let clients = AgentClients { node, proxy, proxy_informers, node_routes, kubelet_informers: None };
         let images = puller(open_images(Some(&data_dir.join("images")))?, data_dir);
+        let dir = data_dir.join(&node_name);
         let config = AgentConfig {
-            dir: data_dir.join(&node_name),
+            dir: dir.clone(),
             node_name,
             node_ip: connectivity.node_ip(),
             listens: connectivity != Connectivity::Uplink,
-            uplink,
+            uplink: uplink.clone(),
             runtime_endpoint,
             identity,
             ca_pem: credentials.ca_pem.clone(),
             servers,
-            image_pulls: open_image_pulls(data_dir),
+            image_pulls: open_image_pulls(data_dir, images.store()),
             settings,
             gateway,
         };
         let agent = Agent::start(config, clients, images).await?;
         tokio::spawn(renewals.run(stop.clone()));
         tokio::spawn(watch_servers);
-        Ok(Self { agent, client, nodes, shutdown_grace, stop })
+        Ok(Self { agent, client, nodes, uplink, dir, shutdown_grace, stop })
     }
 
     /// A client that authenticates as the node.
@@ -126,9 +131,19 @@ impl StandaloneAgent {
         self.agent.ready()
     }
 
-    /// Waits until a component exits unexpectedly.
+    /// Waits until a component exits unexpectedly, or a server rejects this agent as a clone.
     pub async fn wait_for_failure(&mut self) -> anyhow::Error {
-        self.agent.wait_for_failure().await
+        let rejected = OptionFuture::from(self.uplink.as_ref().map(Uplink::wait_until_rejected));
+        tokio::select! {
+            error = self.agent.wait_for_failure() => error,
+            Some(()) = rejected => anyhow::anyhow!(
+                "failed to connect: {}\n\
+                 hint: if this machine is a copy, delete {} and start the agent with a unique --node-name and a token\n\
+                 hint: if this machine is the original, stop the copy first",
+                coracle_uplink::Error::Duplicate,
+                self.dir.display()
+            ),
+        }
     }
 
     /// Stops the node, giving its pods their shutdown grace period, and then disconnects.

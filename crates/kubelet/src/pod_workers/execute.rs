@@ -198,8 +198,14 @@ async fn clean_up(
         }
         Action::UnmountVolumes => {
             if workers.config.is_real_node() {
-                let (config, uid) = (workers.config.clone(), entry.id.uid.clone());
-                tokio::task::spawn_blocking(move || volumes::tear_down(&config, &uid)).await??;
+                let (config, uid, pod) = (workers.config.clone(), entry.id.uid.clone(), state.pod.clone());
+                let retains_files = state.may_resume(workers);
+                let remove = move || match retains_files {
+                    true => volumes::remove_empty_dirs(&config, &uid, &pod),
+                    false => volumes::tear_down(&config, &uid),
+                };
+                tokio::task::spawn_blocking(remove).await??;
+                state.has_retained_files = retains_files;
             }
             state.memory.volumes = Volumes::Unmounted;
             state.refresh_at = None;

@@ -125,12 +125,21 @@ fn effective_policy(
     name: &str,
     policy: PullPolicy,
 ) -> PullPolicy {
-    let is_restart = state.containers.iter().any(|known| known.name == name);
+    // After a power loss, only the pod's checkpoint may remember the container.
+    let is_restart = state.containers.iter().any(|known| known.name == name)
+        || (node.is_standalone() && last_image_id(state, name).is_some());
     let may_be_offline = config.settings.autonomous || node.is_standalone();
     match policy {
         PullPolicy::Always if is_restart && may_be_offline => PullPolicy::IfNotPresent,
         other => other,
     }
+}
+
+/// The ID of the image that a container last ran, according to the pod's stored status.
+fn last_image_id<'a>(state: &'a PodState, name: &str) -> Option<&'a str> {
+    let status = state.pod.status.as_ref()?;
+    let mut all = status.init_container_statuses.iter().chain(&status.container_statuses).flatten();
+    Some(all.find(|container| container.name == name)?.image_id.as_str()).filter(|id| !id.is_empty())
 }
 
 /// Pulls an image with the pod's pull secrets, and reports the start and the result as events.
@@ -173,7 +182,9 @@ async fn may_use(
     (image, id): (&str, &str),
 ) -> bool {
     let pulls = &workers.config.image_pulls;
-    if pulls.may_use_cached(id, image, &[]) {
+    // Offline, no registry can confirm the access again if its record was lost.
+    let ran_it = || last_image_id(state, container).is_some_and(|last| last.ends_with(id));
+    if pulls.may_use_cached(id, image, &[]) || (workers.node.is_standalone() && ran_it()) {
         return true;
     }
     let secrets = fetch_pull_secrets(&workers.objects, &workers.events, entry, state, container).await;

@@ -69,7 +69,8 @@ async fn volume_sources(
     let mut sources = objects.fetch(&entry.id, &references, since).await?;
     let account = spec.service_account_name.as_deref().filter(|n| !n.is_empty());
     for token in tokens {
-        let text = objects.token(&entry.id, account.unwrap_or("default"), &token).await?;
+        let now = config.server_time().unwrap_or_else(jiff::Timestamp::now);
+        let text = objects.token(&entry.id, account.unwrap_or("default"), &token, now).await?;
         sources.tokens.insert(token, text);
     }
     for volume in spec.volumes.iter().flatten() {

@@ -2,6 +2,7 @@
 
 use coracle_client::api_message;
 use coracle_client::events::Type;
+use coracle_cri::PREVIOUS_ADDRESS;
 use coracle_plan::kubelet::{Sandbox, reason, unsupported};
 use k8s_openapi::api::node::v1::RuntimeClass;
 use kube::{Api, Client};
@@ -64,7 +65,13 @@ pub(super) async fn create(
         }
     }
     let handler = runtime_handler(&workers.client, spec.runtime_class_name.as_deref()).await?;
-    let config = convert::sandbox_config(&workers.config, &entry.id, &state.pod, spec, attempt);
+    let mut config = convert::sandbox_config(&workers.config, &entry.id, &state.pod, spec, attempt);
+    // An offline node cannot report a new address, and its saved routes lead to the old one.
+    let previous = state.pod.status.as_ref().and_then(|status| status.pod_ip.clone());
+    match previous.filter(|_| workers.node.is_autonomous(&workers.config)) {
+        Some(address) => config.annotations.insert(PREVIOUS_ADDRESS.to_owned(), address),
+        None => config.annotations.remove(PREVIOUS_ADDRESS),
+    };
     if config.hostname.len() > FQDN_BYTES_MAX {
         return Err(SandboxError::HostnameTooLong { name: config.hostname });
     }

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use coracle_client::events::Type;
-use coracle_plan::kubelet::backoff::{API, Failure, add_seconds};
+use coracle_plan::kubelet::backoff::{API, Failure, add_seconds, is_waiting};
 use coracle_plan::kubelet::probe::{ContainerProbes, ProbeKind, Timing};
 use coracle_plan::kubelet::sources::{has_dynamic_volumes, refresh_after_s};
 use coracle_plan::kubelet::static_pod::is_static;
@@ -14,6 +14,7 @@ use coracle_plan::kubelet::{
     Action, ApiDelete, ContainerKind, ContainerPhase, ContainerRecord, GRACE_DEFAULT_S, Plan, PodSyncState,
     PodView, Sandbox, Volumes, containers, ephemeral_containers, field_path, plan, reason, resize,
 };
+use coracle_plan::scheduler::pod_info::is_terminal;
 use coracle_plan::scheduler::resources::Resources;
 use coracle_util::clock::Clock;
 use jiff::Timestamp;
@@ -62,6 +63,8 @@ pub(super) struct PodState {
     pub(super) stopping: BTreeSet<String>,
     /// When the volumes' contents are next refreshed.
     pub(super) refresh_at: Option<Timestamp>,
+    /// Whether the pod was evicted, but its files were kept so that it can resume.
+    pub(super) has_retained_files: bool,
 }
 
 /// The outcome of syncing a pod.
@@ -90,6 +93,7 @@ impl Worker {
             stale_containers: BTreeSet::new(),
             stopping: BTreeSet::new(),
             refresh_at: None,
+            has_retained_files: false,
             pod,
         };
         Self { state, written: ReportedStatus::default() }
@@ -104,7 +108,13 @@ pub(super) async fn run(workers: Arc<PodWorkers>, entry: Arc<PodEntry>) {
     let worker = workers.worker(&entry);
     let mut worker = worker.lock().await;
     while let Some(update) = entry.take_update() {
+        let resumes = update.resume;
         worker.state.apply(update);
+        if resumes && worker.state.may_resume(&workers) {
+            worker.state.memory.eviction = None;
+            let message = "Restarting the evicted pod, because the node is no longer under pressure";
+            workers.events.pod_event(&entry.id, None, Type::Normal, "Resumed", message);
+        }
         let result = Box::pin(sync(&workers, &entry, &mut worker)).await;
         publish(&entry, &worker.state);
         let until = match result {
@@ -165,7 +175,12 @@ async fn sync(workers: &PodWorkers, entry: &PodEntry, worker: &mut Worker) -> Sy
 
 fn next_plan(node: &NodeState, pods: &PodManager, state: &mut PodState, written: &ReportedStatus) -> Plan {
     let now = state.clock.now();
-    let due = state.refresh_at.is_some_and(|at| at <= now);
+    if state.has_retained_files && (state.is_terminating() || is_terminal(&state.pod)) {
+        // The pod will not resume after all, so have the plan remove its files.
+        (state.memory.volumes, state.has_retained_files) = (Volumes::Mounted, false);
+    }
+    let period_s = || state.pod.spec.as_ref().and_then(refresh_after_s).unwrap_or_default();
+    let due = state.refresh_at.is_some_and(|at| !is_waiting(now, at, period_s()));
     if due && !state.is_terminating() && state.memory.volumes == Volumes::Mounted {
         state.memory.volumes = Volumes::Unmounted;
     }
@@ -385,6 +400,17 @@ impl PodState {
     pub(super) fn grace_s(&self) -> i64 {
         let spec = self.pod.spec.as_ref();
         spec.and_then(|spec| spec.termination_grace_period_seconds).unwrap_or(GRACE_DEFAULT_S)
+    }
+
+    /// Whether the pod is evicted but may run again. An autonomous node may be unable to report an eviction,
+    /// and then no controller replaces the pod. Once the API server has recorded it, the eviction is final.
+    pub(super) fn may_resume(&self, workers: &PodWorkers) -> bool {
+        let restart_policy = self.pod.spec.as_ref().and_then(|spec| spec.restart_policy.as_deref());
+        self.memory.eviction.as_ref().is_some_and(|eviction| !eviction.is_rejection)
+            && restart_policy.is_none_or(|policy| policy == "Always")
+            && !self.is_terminating()
+            && !is_terminal(&self.pod)
+            && workers.node.is_autonomous(&workers.config)
     }
 
     fn is_terminating(&self) -> bool {

@@ -110,6 +110,8 @@ pub(crate) struct PodUpdate {
     pub(crate) stale_containers: BTreeSet<String>,
     pub(crate) probes: Vec<ProbeResult>,
     pub(crate) eviction: Option<Eviction>,
+    /// Whether to undo an eviction that the API server has not recorded.
+    pub(crate) resume: bool,
     pub(crate) prune: bool,
 }
 
@@ -254,7 +256,14 @@ impl PodManager {
     /// Requests eviction of a pod.
     pub(crate) fn evict(&self, uid: &str, eviction: Eviction) {
         if let Some(entry) = self.get(uid) {
-            self.update(&entry, true, |update| update.eviction = Some(eviction));
+            self.update(&entry, true, |update| (update.eviction, update.resume) = (Some(eviction), false));
+        }
+    }
+
+    /// Requests that an evicted pod run again, if its eviction is not final.
+    pub(crate) fn resume(&self, uid: &str) {
+        if let Some(entry) = self.get(uid).filter(|_| !*self.node.shutting_down.borrow()) {
+            self.update(&entry, false, |update| update.resume = true);
         }
     }
 

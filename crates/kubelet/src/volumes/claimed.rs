@@ -30,7 +30,8 @@ pub(super) fn prepare(
             return Err(io_error(io::Error::other(message)));
         }
         let path = PathBuf::from(&local.path);
-        fs::create_dir_all(&path).map_err(io_error)?;
+        // A guest's fsync is worthless if the volume itself can vanish.
+        coracle_util::durable::create_dir_all(&path).map_err(io_error)?;
         fs::set_permissions(&path, fs::Permissions::from_mode(0o777)).map_err(io_error)?;
         return Ok(path);
     }

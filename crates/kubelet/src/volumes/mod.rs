@@ -26,10 +26,11 @@ use coracle_plan::kubelet::NodeFacts;
 use coracle_plan::kubelet::env::{EnvError, expand_path};
 use coracle_plan::kubelet::sources::Sources;
 use coracle_plan::kubelet::volume::{VolumeError, VolumeKind, is_local_path, kind, payload};
+use coracle_util::durable;
 use k8s_openapi::api::core::v1::{Container, Pod, PodSpec, Volume, VolumeMount};
 
 use crate::config::Config;
-use crate::disk;
+use crate::{checkpoint, disk};
 
 pub(crate) use claimed::local_path_root as local_path_dir;
 pub(crate) use env_files::env_files;
@@ -62,6 +63,11 @@ pub(crate) enum MountError {
          volume has not been set up before"
     )]
     Outage { volume: String },
+    #[error(
+        "MountVolume.SetUp failed for volume \"{volume}\" : {} is corrupt ({source}); connect the node to a \
+         server to rebuild it", dir.display()
+    )]
+    Corrupt { volume: String, dir: PathBuf, source: io::Error },
     #[error("volumeDevices: block devices are not supported on this node")]
     Device,
     #[error("failed to prepare subPath for volumeMount \"{volume}\" of container \"{container}\": {source}")]
@@ -99,8 +105,16 @@ pub(crate) fn set_up(
         if sources.is_none() && needs_sources(volume) {
             // Follows the links of claims.
             fs::metadata(&dir).map_err(|_| MountError::Outage { volume: volume.name.clone() })?;
+            if matches!(kind(volume), VolumeKind::Files) {
+                atomic::verify(&dir).map_err(|source| MountError::Corrupt {
+                    volume: volume.name.clone(),
+                    dir,
+                    source,
+                })?;
+            }
             continue;
         }
+        let is_new = config.outlives_servers && dir.symlink_metadata().is_err();
         let sources = sources.unwrap_or(&none);
         match kind(volume) {
             VolumeKind::EmptyDir => make_dir(&dir, 0o777).map_err(io_error)?,
@@ -125,7 +139,7 @@ pub(crate) fn set_up(
             VolumeKind::Files => {
                 let files = payload(volume, pod, node, sources)
                     .map_err(|source| MountError::Content { volume: volume.name.clone(), source })?;
-                atomic::write(&dir, &files).map_err(io_error)?;
+                atomic::write(&dir, &files, config.outlives_servers).map_err(io_error)?;
             }
             VolumeKind::HostPath(path) => {
                 if !config.settings.allow_host_path {
@@ -137,6 +151,9 @@ pub(crate) fn set_up(
             VolumeKind::Unsupported(kind) => {
                 return Err(MountError::Unsupported { volume: volume.name.clone(), kind });
             }
+        }
+        if is_new {
+            checkpoint::sync_later(config, &dir);
         }
     }
     Ok(())
@@ -157,13 +174,27 @@ pub(crate) fn tear_down(config: &Config, uid: &str) -> io::Result<()> {
     if !is_local_path(uid) {
         return Ok(());
     }
-    for dir in [config.pod_dir(uid), memory::pod_dir(config, uid)] {
-        match disk::remove_all(&dir) {
-            Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
-            _ => {}
-        }
-    }
+    durable::cancel_writes(&config.pod_dir(uid));
+    remove_dirs([config.pod_dir(uid), memory::pod_dir(config, uid)])?;
+    checkpoint::sync_later(config, &config.pods_dir());
     Ok(())
+}
+
+/// Removes a pod's `emptyDir` volumes, but keeps what it needs to start again without an API server.
+pub(crate) fn remove_empty_dirs(config: &Config, uid: &str, pod: &Pod) -> io::Result<()> {
+    if !is_local_path(uid) {
+        return Ok(());
+    }
+    let volumes = pod.spec.iter().flat_map(|spec| spec.volumes.iter().flatten());
+    let on_disk = volumes.filter(|volume| matches!(kind(volume), VolumeKind::EmptyDir));
+    remove_dirs(on_disk.map(|volume| volume_dir(config, uid, volume)).chain([memory::pod_dir(config, uid)]))
+}
+
+fn remove_dirs(dirs: impl IntoIterator<Item = PathBuf>) -> io::Result<()> {
+    dirs.into_iter().try_for_each(|dir| match disk::remove_all(&dir) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
+        removed => removed,
+    })
 }
 
 /// The uids of pods that have something on disk.
@@ -364,6 +395,10 @@ fn make_dir(dir: &Path, mode: u32) -> io::Result<()> {
             Err(error) if error.kind() == io::ErrorKind::NotFound => fs::create_dir_all(dir)?,
             made => made?,
         }
+    }
+    // Volumes are refreshed every minute, and even an unchanged mode would be written to flash.
+    if fs::metadata(dir)?.permissions().mode() & 0o777 == mode {
+        return Ok(());
     }
     fs::set_permissions(dir, fs::Permissions::from_mode(mode))
 }

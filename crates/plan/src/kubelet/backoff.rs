@@ -38,6 +38,9 @@ pub const API: BackoffPolicy = BackoffPolicy { initial_s: 1, max_s: 30 };
 /// How long `ErrImagePull` is shown before it becomes `ImagePullBackOff`, in seconds.
 pub const PULL_ERROR_SHOWN_S: i64 = 2;
 
+/// The smallest backward step of the clock that ends a delay, in seconds.
+const CLOCK_STEP_MIN_S: i64 = 60;
+
 /// The backoff policy for a failure reason.
 pub fn policy_for(reason: &str) -> BackoffPolicy {
     match reason {
@@ -102,8 +105,14 @@ impl Failure {
 
     /// Whether the next attempt is still ahead.
     pub fn is_backing_off(&self, now: Timestamp) -> bool {
-        now < self.retry_at
+        is_waiting(now, self.retry_at, self.delay_s)
     }
+}
+
+/// Whether a delay of `delay_s` that ends at `until` is still running. If much more than the delay remains,
+/// the clock was set back, and waiting could take years.
+pub fn is_waiting(now: Timestamp, until: Timestamp, delay_s: i64) -> bool {
+    now < until && seconds_between(now, until) <= delay_s.saturating_add(CLOCK_STEP_MIN_S)
 }
 
 /// The crash loop backoff of one container.
@@ -161,6 +170,14 @@ pub fn go_duration(seconds: i64) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn delay_ends_when_the_clock_is_set_back() {
+        let failed_at = Timestamp::from_second(1_000_000).unwrap();
+        let failure = Failure::after(None, CREATE, "reason", String::new(), failed_at);
+        assert!(failure.is_backing_off(failed_at));
+        assert!(!failure.is_backing_off(add_seconds(failed_at, -3600)));
+    }
 
     fn at(second: i64) -> Timestamp {
         Timestamp::from_second(second).unwrap()

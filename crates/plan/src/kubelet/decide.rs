@@ -3,7 +3,7 @@
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{Container, PodSpec};
 
-use super::backoff::{Failure, add_seconds};
+use super::backoff::{Failure, add_seconds, is_waiting};
 use super::status;
 use super::view::{ContainerKind, ContainerPhase, ContainerRecord, PodView, Sandbox, containers, spec_hash};
 
@@ -242,7 +242,7 @@ impl<'a> Cx<'a> {
         let crash = self.view.state.crashes.get(&container.name);
         let due = crash.and_then(|c| c.restart_at(finished).map(|until| (until, c.delay_s)));
         match due {
-            Some((until, delay_s)) if self.view.now < until => {
+            Some((until, delay_s)) if is_waiting(self.view.now, until, delay_s) => {
                 ContainerAction::CrashBackoff { until, delay_s }
             }
             _ => self.start(container, next, None),

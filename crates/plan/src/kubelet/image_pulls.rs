@@ -74,6 +74,12 @@ impl HashedCredential {
 }
 
 impl Pulls {
+    /// Replaces records that were lost: every pod must pull these images again before it may use them.
+    pub fn restricted(ids: impl IntoIterator<Item = String>) -> Self {
+        let nobody = || BTreeMap::from([(String::new(), Access::Holders(Vec::new()))]);
+        Self { images: ids.into_iter().map(|id| (id, nobody())).collect(), underway: BTreeSet::new() }
+    }
+
     /// Whether a pod with these credentials may use a cached image without pulling it again.
     pub fn is_accessible(&self, id: &str, image: &str, presented: &[HashedCredential]) -> bool {
         let Some(names) = self.images.get(id) else { return !self.underway.contains(image) };
@@ -137,6 +143,14 @@ mod tests {
     use super::*;
 
     const IMAGE: &str = "a.io/team/app:v1";
+
+    #[test]
+    fn image_with_a_lost_record_must_be_pulled_again() {
+        let mut pulls = Pulls::restricted(["id".to_owned()]);
+        assert!(!pulls.is_accessible("id", IMAGE, &[]));
+        pulls.record_success(IMAGE, "id", None);
+        assert!(pulls.is_accessible("id", IMAGE, &[]));
+    }
 
     fn proof(name: &str, uid: &str, login: &str) -> HashedCredential {
         HashedCredential {

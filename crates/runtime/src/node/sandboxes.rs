@@ -8,7 +8,7 @@ use std::time::Duration;
 use coracle_cri::runtime::v1::{
     ContainerEventType, NamespaceMode, NamespaceOption, PodSandboxConfig, Protocol,
 };
-use coracle_cri::{HOST_ALIASES, HOSTNAMES};
+use coracle_cri::{HOST_ALIASES, HOSTNAMES, PREVIOUS_ADDRESS};
 use coracle_network::{AttachSpec, HostPort, PodNet};
 
 use super::{NodeError, NodeRuntime, OBJECTS_MAX, Sandbox, new_id, now_ns, sandbox_name};
@@ -57,7 +57,9 @@ impl NodeRuntime {
         handler: String,
     ) -> Result<Arc<Sandbox>, NodeError> {
         let account = PodAccount::new(&config)?;
-        let net = self.attach_network(&id, &config, None)?;
+        let previous = annotation(&config, PREVIOUS_ADDRESS).parse().ok();
+        let reattached = previous.and_then(|address| self.attach_network(&id, &config, Some(address)).ok());
+        let net = reattached.map_or_else(|| self.attach_network(&id, &config, None), Ok)?;
         let record = SandboxRecord {
             id: id.clone(),
             config: Some(config),
