@@ -29,7 +29,7 @@ use crate::discovery::discover_ca;
 use crate::kubeconfig::CurrentContext;
 use crate::renewal::CertRenewer;
 use crate::token::JoinToken;
-use crate::{expired_certs, server_list};
+use crate::{expired_certs, repair, server_list};
 
 /// Timeout for a single request to a server.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(15);
@@ -71,6 +71,8 @@ impl NodeCredentials {
     /// # Errors
     /// If a file cannot be read, or one of `urls` is not a valid server URL.
     pub fn load(dir: &Path, node_name: &str, urls: &[String]) -> Result<Option<Self>> {
+        ["client", "serving"].into_iter().try_for_each(|name| finish_saving(dir, name))?;
+        repair::reconcile(dir)?;
         if !dir.join("server").exists() {
             return Ok(None);
         }
@@ -79,7 +81,6 @@ impl NodeCredentials {
                 .with_context(|| format!("failed to read {}", dir.join(file).display()))
         };
         let pair = |name: &str| -> Result<Credential> {
-            finish_saving(dir, name)?;
             Ok(Credential { cert_pem: read(&format!("{name}.crt"))?, key_pem: read(&format!("{name}.key"))? })
         };
         let mut urls = urls.to_vec();
@@ -154,6 +155,7 @@ impl NodeCredentials {
             }
         };
         save_pair(&self.dir, if is_client { "client" } else { "serving" }, &renewed)?;
+        repair::update_copy(&self.dir)?;
         Ok(renewed)
     }
 
@@ -186,6 +188,7 @@ impl NodeCredentials {
         let path = dir.join("server");
         // Written last: this file marks the join as complete.
         durable::write(&path, &server).with_context(|| format!("failed to write to {}", path.display()))?;
+        repair::update_copy(dir)?;
         Ok(joined)
     }
 
@@ -327,9 +330,11 @@ fn finish_saving(dir: &Path, name: &str) -> Result<()> {
     let next = dir.join(format!("{name}.next"));
     let Ok(both) = read_to_string(&next) else { return Ok(()) };
     let finish = || -> Result<()> {
-        let [key_pem, cert_pem]: [String; 2] = serde_json::from_str(&both)?;
-        durable::write(&dir.join(format!("{name}.key")), &key_pem)?;
-        durable::write(&dir.join(format!("{name}.crt")), &cert_pem)?;
+        // If this file is corrupt, the previous pair or its copy is still there.
+        if let Ok([key_pem, cert_pem]) = serde_json::from_str::<[String; 2]>(&both) {
+            durable::write(&dir.join(format!("{name}.key")), key_pem)?;
+            durable::write(&dir.join(format!("{name}.crt")), cert_pem)?;
+        }
         Ok(durable::remove_file(&next)?)
     };
     finish().with_context(|| next.display().to_string())

@@ -14,5 +14,6 @@ pub mod expired_certs;
 pub mod kubeconfig;
 pub mod registry;
 pub mod renewal;
+mod repair;
 pub mod server_list;
 pub mod token;

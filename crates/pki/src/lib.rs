@@ -13,6 +13,7 @@ mod ca;
 pub mod code;
 mod encryption;
 mod error;
+pub mod integrity;
 mod jwt;
 mod kubeconfig;
 pub mod nodes;

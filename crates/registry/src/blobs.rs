@@ -1,5 +1,6 @@
 //! Blobs and in-progress uploads on this server's disk. Both count toward the quota.
 
+use std::collections::HashSet;
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, Read};
 use std::os::unix::fs::OpenOptionsExt;
@@ -13,6 +14,7 @@ use coracle_images::{Digest, Hasher};
 use coracle_util::durable;
 use futures::StreamExt;
 use http::StatusCode;
+use parking_lot::Mutex;
 use rustix::fs::{FlockOperation, flock};
 use tokio::io::AsyncWriteExt;
 
@@ -33,6 +35,8 @@ pub(crate) struct Blobs {
     durable: bool,
     quota: u64,
     used: OnceLock<AtomicU64>,
+    /// The blobs whose digest this process has checked.
+    verified: Mutex<HashSet<Digest>>,
 }
 
 fn disk_error(error: io::Error) -> RegistryError {
@@ -45,7 +49,7 @@ fn disk_error(error: io::Error) -> RegistryError {
 impl Blobs {
     /// Uses `dir`, which is created on the first write.
     pub(crate) fn new(dir: PathBuf, durable: bool, quota: u64) -> Self {
-        Self { dir, durable, quota, used: OnceLock::new() }
+        Self { dir, durable, quota, used: OnceLock::new(), verified: Mutex::default() }
     }
 
     fn path(&self, digest: &Digest) -> PathBuf {
@@ -54,6 +58,32 @@ impl Blobs {
 
     pub(crate) fn find(&self, digest: &Digest) -> Option<PathBuf> {
         Some(self.path(digest)).filter(|path| path.exists())
+    }
+
+    /// Checks a blob against its digest, once per process. A corrupt one is removed, and then counts as lost.
+    pub(crate) async fn verify(&self, digest: &Digest) -> Result<(), RegistryError> {
+        if self.verified.lock().contains(digest) {
+            return Ok(());
+        }
+        let (path, hashed) = (self.path(digest), self.path(digest));
+        let hashed = tokio::task::spawn_blocking(move || hash(&hashed)).await;
+        match hashed.map_err(|error| RegistryError::internal("verify blob")(error.into()))? {
+            Ok((found, _)) if found == *digest => _ = self.verified.lock().insert(*digest),
+            Ok(_) => {
+                tracing::warn!(path = %path.display(), "removing corrupt blob");
+                durable::remove_file(&path).map_err(disk_error)?;
+                self.used().store(self.size(), Ordering::Relaxed);
+            }
+            Err(error) if error.kind() == io::ErrorKind::NotFound => {}
+            Err(error) => return Err(disk_error(error)),
+        }
+        Ok(())
+    }
+
+    /// Logs that a blob is missing here and that no other server has supplied it.
+    pub(crate) fn report_lost(&self, digest: &Digest) {
+        let path = self.path(digest);
+        tracing::warn!(path = %path.display(), "blob is missing; start the other servers, or push the image again");
     }
 
     /// Whether `bytes` more would fit within the quota.
@@ -166,6 +196,7 @@ impl Blobs {
             let _ = self.cancel_upload(&path);
         }
         let (size, duplicate_bytes) = committed?;
+        self.verified.lock().insert(expected);
         self.used().fetch_sub(duplicate_bytes, Ordering::Relaxed);
         Ok(size)
     }
@@ -198,6 +229,7 @@ impl Blobs {
                 tracing::warn!(path = %entry.path().display(), %error, "failed to remove blob");
             }
         }
+        self.verified.lock().retain(is_needed);
         self.used().store(self.size(), Ordering::Relaxed);
     }
 }

@@ -33,6 +33,7 @@ impl Service {
         let unknown =
             || RegistryError::not_found("BLOB_UNKNOWN", format_args!("{}@{digest}", repository.as_str()));
         let Link { size, .. } = self.0.metadata.get_link(repository, digest).await?.ok_or_else(unknown)?;
+        self.0.blobs.verify(digest).await?;
         let mut headers = vec![
             ("content-type", "application/octet-stream".to_owned()),
             ("docker-content-digest", digest.to_string()),
@@ -46,7 +47,9 @@ impl Service {
             if parts.headers.contains_key(FROM_SERVER) {
                 return Err(unknown());
             }
-            self.fetch_from_peers(repository, digest, size).await?;
+            self.fetch_from_peers(repository, digest, size)
+                .await
+                .inspect_err(|_| self.0.blobs.report_lost(digest))?;
         }
         let path = self.0.blobs.find(digest).ok_or_else(unknown)?;
         let disk = |error: std::io::Error| RegistryError::internal("read blob")(error.into());

@@ -53,6 +53,9 @@ pub(crate) async fn build_api_server(
     api.extensions.push(expired_certs.clone());
     let metrics = controllers.clone();
     api.other_metrics = Some(Arc::new(move |out| metrics.render_metrics(out)));
+    if !config.ephemeral && !store.is_external() && config.security.encryption_provider_config.is_none() {
+        crate::membership::key_files::check_encryption(&config.dir, &api.encryption, &*store.kv()).await?;
+    }
     let console = Console::install(&config.console, &mut api, store.kv())?;
     let token_signer = legacy_token_signer(api.token_signer.clone());
     let service = coracle_apiserver::Service::new(api, store.kv())?;

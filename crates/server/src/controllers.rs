@@ -96,8 +96,11 @@ pub(crate) fn election_identity(dir: Option<&Path>) -> Result<String> {
     let random = || format!("{:032x}", rand::random::<u128>());
     let Some(dir) = dir else { return Ok(format!("{}_{}", host_name(), random())) };
     let path = dir.join("identity");
-    let saved = match std::fs::read_to_string(&path) {
-        Ok(text) => Some(text.trim().to_owned()).filter(|text| !text.is_empty()),
+    let saved = match std::fs::read(&path) {
+        // A corrupt identity is replaced.
+        Ok(bytes) => {
+            String::from_utf8(bytes).ok().map(|text| text.trim().to_owned()).filter(|text| !text.is_empty())
+        }
         Err(error) if error.kind() == std::io::ErrorKind::NotFound => None,
         Err(error) => return Err(error).with_context(|| format!("failed to read {}", path.display())),
     };

@@ -170,6 +170,22 @@ impl Encryption {
         futures::future::join_all(refreshes).await.contains(&true)
     }
 
+    /// Whether the store has encrypted Secrets and these keys decrypt none of a sample, as when the
+    /// configuration is corrupt or belongs to another cluster.
+    ///
+    /// # Errors
+    /// If the store fails.
+    pub async fn decrypts_no_secret(&self, kv: &dyn Kv) -> Result<bool, coracle_store::Error> {
+        const SAMPLE_MAX: usize = 32;
+        let range = coracle_store::KeyRange::prefix(format!("{}core/secrets/", super::key::ROOT));
+        let request = coracle_store::RangeRequest::new(range);
+        let found = kv.range(coracle_store::RangeRequest { limit: SAMPLE_MAX, ..request }).await?;
+        let keys = self.keyring("", "secrets");
+        let mut encrypted = found.kvs.iter().filter(|it| super::Stored::key_id(&it.value) != 0).peekable();
+        Ok(encrypted.peek().is_some()
+            && encrypted.all(|it| super::Stored::decode(&it.value, keys.as_deref(), &it.key).is_err()))
+    }
+
     /// The keys of a kind, if it is encrypted.
     pub(crate) fn keyring(&self, group: &str, plural: &str) -> Option<Arc<Keyring>> {
         let name = if group.is_empty() { plural.to_owned() } else { format!("{plural}.{group}") };

@@ -28,12 +28,12 @@ async fn serve(release: &Path) -> Result<()> {
     let data = testbed.data("server");
     tar::Archive::new(flate2::read::GzDecoder::new(File::open(release.join("master.tar.gz"))?))
         .unpack(&data)?;
+    let pki = Pki::load_or_create(Some(&data.join("pki")))?;
     let _server = testbed.start_server();
     testbed
         .until("/api/v1/namespaces/default/secrets/words", |secret| secret["data"]["a"] == "a2VwdA==")
         .await?;
 
-    let pki = Pki::load_or_create(Some(&data.join("pki")))?;
     let credential = coracle_bootstrap::credentials::node_credential(&pki, "old", testbed.ip(1).parse()?)?;
     for line in fs::read_to_string(release.join("agent.jsonl"))?.lines() {
         let recorded: Value = serde_json::from_str(line)?;

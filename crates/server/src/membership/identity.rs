@@ -79,6 +79,9 @@ impl MemberIdentity {
                 .map(Arc::new)
         };
         let saved = if ephemeral { None } else { MemberRecord::load(dir)? };
+        if !ephemeral && snapshot_keys.is_none() {
+            super::key_files::prepare(dir, saved.is_some())?;
+        }
         let peers = match (peering, &saved) {
             (Peering::Peers(address) | Peering::Join(address, _), _) => Some(bind(*address, saved.as_ref())?),
             // A server that has had peers must listen regardless of its flags, since its store needs them.

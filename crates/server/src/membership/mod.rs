@@ -8,6 +8,7 @@ mod address;
 mod api;
 mod identity;
 mod join;
+pub(crate) mod key_files;
 mod peers;
 mod promotion;
 mod record;

@@ -3,8 +3,10 @@
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, Result, bail};
-use coracle_util::durable;
+use coracle_util::{durable, sealed};
 use serde::{Deserialize, Serialize};
+
+use super::key_files::RESTORE_HINT;
 
 const FILE: &str = "master.json";
 /// This server's identity. Created before the store is first opened; only the peer address changes.
@@ -46,13 +48,14 @@ impl MemberRecord {
     /// If the file cannot be read or is corrupt.
     pub fn load(dir: &Path) -> Result<Option<Self>> {
         let path = path(dir);
-        let text = match std::fs::read_to_string(&path) {
+        let text = match std::fs::read(&path) {
             Ok(text) => text,
             Err(e) if e.kind() == std::io::ErrorKind::NotFound => return Ok(None),
             Err(e) => return Err(e).with_context(|| path.display().to_string()),
         };
+        let parse = || anyhow::Ok(serde_json::from_slice(sealed::verify(&text)?)?);
         let record: Self =
-            serde_json::from_str(&text).with_context(|| format!("{} is corrupt", path.display()))?;
+            parse().with_context(|| format!("{} is corrupt\n{RESTORE_HINT}", path.display()))?;
         if record.member_id == 0 {
             bail!("{} is corrupt: member ID must not be 0", path.display());
         }
@@ -65,7 +68,7 @@ impl MemberRecord {
     /// If the file cannot be written.
     pub(crate) fn save(&self, dir: &Path) -> Result<()> {
         let path = path(dir);
-        let text = serde_json::to_string_pretty(self)?;
+        let text = sealed::seal(&serde_json::to_vec_pretty(self)?);
         durable::write(&path, &text).with_context(|| format!("failed to write {}", path.display()))
     }
 

@@ -1,0 +1,77 @@
+//! Checks a server's `pki` directory before it is loaded.
+//!
+//! Loading generates whatever is missing. For an existing cluster, that would lock out every node or make
+//! every Secret unreadable, so a missing or corrupt file stops the server instead.
+
+use std::io::ErrorKind;
+use std::path::Path;
+
+use anyhow::{Context as _, Result, bail, ensure};
+use coracle_apiserver::config::Encryption;
+use coracle_pki::integrity::{is_intact_ca, is_intact_key};
+use coracle_store::Kv;
+use coracle_util::durable;
+
+/// The remedy for a server file that cannot be rebuilt.
+pub(crate) const RESTORE_HINT: &str = "hint: run `coracle backup restore`, or if other servers are running, \
+    remove this one with `coracle member remove` and join it again with an empty data directory";
+
+const CAS: [&str; 3] = ["ca", "peer-ca", "front-proxy-ca"];
+
+/// Prepares the keys in the data directory `dir` for loading. `has_record`: it has a member record.
+///
+/// # Errors
+/// If the cluster exists and one of its key files is missing, unreadable or corrupt.
+pub(super) fn prepare(dir: &Path, has_record: bool) -> Result<()> {
+    let pki = dir.join("pki");
+    // Both are created only after the keys.
+    if !has_record && !dir.join("store").exists() {
+        return CAS.iter().try_for_each(|name| set_aside_lone_key(&pki, name));
+    }
+    for name in CAS {
+        check(&pki.join(format!("{name}.crt")), is_intact_ca)?;
+        check(&pki.join(format!("{name}.key")), is_intact_key)?;
+    }
+    check(&pki.join("sa.key"), is_intact_key)?;
+    check(&pki.join("encryption.yaml"), |text| Encryption::parse(text).is_ok())
+}
+
+/// Checks the generated encryption keys against the stored Secrets. A flipped bit leaves a valid file, with
+/// which the server would encrypt new Secrets that no other server could read.
+///
+/// # Errors
+/// If the keys decrypt none of them, or the store fails.
+pub(crate) async fn check_encryption(dir: &Path, encryption: &Encryption, kv: &dyn Kv) -> Result<()> {
+    ensure!(
+        !encryption.decrypts_no_secret(kv).await.context("failed to read Secrets from the datastore")?,
+        "{} is corrupt: its keys do not decrypt the stored Secrets\n\
+         hint: copy the file from another server of this cluster\n{RESTORE_HINT}\n\
+         hint: to start anyway, pass the file to --encryption-provider-config",
+        dir.join("pki/encryption.yaml").display()
+    );
+    Ok(())
+}
+
+fn check(path: &Path, is_intact: fn(&str) -> bool) -> Result<()> {
+    let problem = match std::fs::read(path) {
+        Ok(bytes) if std::str::from_utf8(&bytes).is_ok_and(is_intact) => return Ok(()),
+        Ok(_) => "corrupt",
+        Err(error) if error.kind() == ErrorKind::NotFound => "missing",
+        Err(error) => return Err(error).with_context(|| format!("failed to read {}", path.display())),
+    };
+    bail!(
+        "{} is {problem}\nhint: copy the file from another server of this cluster\n{RESTORE_HINT}",
+        path.display()
+    )
+}
+
+/// A power loss during the first start can leave a CA's key without its certificate. Nothing uses it yet.
+fn set_aside_lone_key(pki: &Path, name: &str) -> Result<()> {
+    let key = pki.join(format!("{name}.key"));
+    if key.exists() && !key.with_extension("crt").exists() {
+        tracing::warn!(path = %key.display(), "renaming CA key that has no certificate, and generating a new CA");
+        durable::rename(&key, &key.with_extension("key.unused"))
+            .with_context(|| format!("failed to rename {}", key.display()))?;
+    }
+    Ok(())
+}
