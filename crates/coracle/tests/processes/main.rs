@@ -2,11 +2,16 @@
 #![allow(clippy::unwrap_used, reason = "tests panic on failure")]
 
 mod agents;
+mod appliance;
 mod autonomy;
 mod cli;
+mod clocks;
+mod clones;
 mod compiling;
 mod console;
 mod controls;
+mod corruption;
+mod daemon;
 mod devices;
 mod diagnostics;
 mod edge;
@@ -16,6 +21,10 @@ mod install;
 mod k3s;
 mod languages;
 mod libraries;
+mod offline;
+// Only debug builds can simulate a disk.
+#[cfg(debug_assertions)]
+mod power_cuts;
 mod pytest;
 mod run;
 mod runtimes;

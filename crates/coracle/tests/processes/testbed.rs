@@ -1,6 +1,7 @@
 //! A server and devices as processes on dedicated loopback addresses, so that each can restart unchanged.
 
 use std::path::PathBuf;
+use std::process::Command;
 use std::sync::atomic::{AtomicU8, Ordering};
 
 use anyhow::{Result, ensure};
@@ -39,8 +40,12 @@ impl Testbed {
     }
 
     pub(crate) fn start_server(&self) -> Process {
+        spawn_until_line(self.server_command(), "kubeconfig: ").0
+    }
+
+    pub(crate) fn server_command(&self) -> Command {
         let arguments = ["server", "--name", "m", "--bind-address", &self.ip(0), "--peer-port", "2380"];
-        spawn_until_line(coracle(&self.data("server"), &arguments), "kubeconfig: ").0
+        coracle(&self.data("server"), &arguments)
     }
 
     pub(crate) fn token(&self) -> String {
@@ -49,11 +54,17 @@ impl Testbed {
 
     /// Starts the agent of the node `name`, at the address `index`.
     pub(crate) fn start_agent(&self, name: &str, index: u8, token: &str, more: &[&str]) -> Process {
-        let (ip, url) = (self.ip(index), self.url());
-        let own = ["agent", "--node-name", name, "--node-ip", &ip, "--server", &url, "--token", token];
+        let mut command = self.agent_command(name, index);
+        command.args(["--server", &self.url(), "--token", token]).args(more);
+        spawn_until_line(command, "node ").0
+    }
+
+    /// The command for an agent that has already joined.
+    pub(crate) fn agent_command(&self, name: &str, index: u8) -> Command {
+        let own = ["agent", "--node-name", name, "--node-ip", &self.ip(index)];
         // The test must not depend on how full the disk is.
         let disk_flags = ["--eviction-hard=", "--image-gc-high-threshold=100"];
-        spawn_until_line(coracle(&self.data(name), &[&own[..], &disk_flags, more].concat()), "node ").0
+        coracle(&self.data(name), &[&own[..], &disk_flags].concat())
     }
 
     pub(crate) async fn admin(&self) -> kube::Client {

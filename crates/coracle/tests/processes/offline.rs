@@ -1,0 +1,81 @@
+//! Tests of an autonomous device that runs out of disk space while it is offline.
+
+use std::fs;
+use std::process::Command;
+
+use anyhow::{Result, ensure};
+use coracle_test_support::{skip, tool};
+use coracle_testkit::eventually;
+use tokio::net::TcpStream;
+
+use crate::appliance::get_web;
+use crate::daemon::Daemon;
+use crate::testbed::Testbed;
+
+const DISK_BYTES: usize = 64 << 20;
+/// The pod needs its volume, its init container and its old address to answer at the node port.
+const WORKLOAD: &str = r"
+{apiVersion: v1, kind: ConfigMap, metadata: {name: settings}, data: {a: b}}
+---
+apiVersion: v1
+kind: Service
+metadata: {name: web}
+spec: {type: NodePort, selector: {app: web}, ports: [{port: 80, targetPort: 8080, nodePort: 30080}]}
+---
+apiVersion: v1
+kind: Pod
+metadata: {name: web, labels: {app: web}}
+spec:
+  volumes: [{name: map, configMap: {name: settings}}, {name: scratch, emptyDir: {}}]
+  initContainers:
+  - name: init
+    image: coracle.local/samples/cli
+    args: ['cat:/map/a', 'append:/scratch/prepared=once']
+    volumeMounts: [{name: map, mountPath: /map}, {name: scratch, mountPath: /scratch}]
+  containers: [{name: c, image: coracle.local/samples/hello}]
+";
+
+#[tokio::test]
+async fn offline_device_restarts_evicted_pod_when_the_disk_has_space_again() -> Result<()> {
+    let Some(unshare) = tool("unshare") else { return Ok(()) };
+    if !Command::new(&unshare).args(["-Urm", "true"]).status()?.success() {
+        skip("unshare", "this user cannot create mount namespaces");
+        return Ok(());
+    }
+    let testbed = Testbed::new();
+    let server = testbed.start_server();
+    let data = testbed.data("edge");
+    fs::create_dir(&data)?;
+    let mut command = Command::new(unshare);
+    let mount =
+        format!(r#"mount -t tmpfs -o size={DISK_BYTES},mode=700 none "$CORACLE_DATA_DIR" && exec "$@""#);
+    command.args(["-Urm", "sh", "-c", &mount, "sh", env!("CARGO_BIN_EXE_coracle"), "agent", "--autonomous"]);
+    command.args(["--node-name", "edge", "--node-ip", &testbed.ip(1), "--server", &testbed.url()]);
+    command.args(["--token", &testbed.token(), "--eviction-hard=nodefs.available<50%"]);
+    command.arg("--eviction-pressure-transition-period=1s").env("CORACLE_DATA_DIR", &data);
+    let agent = Daemon::start(&mut command).await?;
+    let disk = format!("/proc/{}/root{}", agent.pid().as_raw_nonzero(), data.display());
+    testbed.apply(WORKLOAD).await?;
+    let pod = testbed.ready("/api/v1/namespaces/default/pods/web").await?;
+    let uid = pod["metadata"]["uid"].as_str().unwrap();
+    let prepared = format!("{disk}/edge/kubelet/pods/{uid}/kubernetes.io~empty-dir~scratch/prepared");
+    let responds = || async { get_web(TcpStream::connect((testbed.ip(1), 30080)).await?, "web").await };
+    eventually("the pod to respond", responds).await?;
+
+    drop(server);
+    fs::write(format!("{disk}/filler"), vec![1; DISK_BYTES / 2])?;
+    eventually("the eviction to free the emptyDir", || async {
+        ensure!(!fs::exists(&prepared)? && responds().await.is_err());
+        Ok(())
+    })
+    .await?;
+    fs::remove_file(format!("{disk}/filler"))?;
+    eventually("the pod to respond again", responds).await?;
+    ensure!(fs::read_to_string(prepared)?.trim() == "once");
+
+    let _server = testbed.start_server();
+    let is_restarted = |pod: &serde_json::Value| pod["status"]["containerStatuses"][0]["restartCount"] == 1;
+    let pod = testbed.until("/api/v1/namespaces/default/pods/web", is_restarted).await?;
+    ensure!(pod["status"]["phase"] == "Running", "{pod}");
+    Ok(())
+}

@@ -1,0 +1,318 @@
+//! The power-cut sweep: a server and an agent are killed under load, and lose what they had not synced. See
+//! `coracle_util::durable::simulation`.
+//!
+//! A normal run makes a few cuts. `CORACLE_FULL_SWEEP=1` makes 500, and `CORACLE_POWER_CUTS` any number. The
+//! choices are seeded, but where a cut lands also depends on timing.
+
+use std::fs;
+use std::path::Path;
+use std::process::Command;
+use std::time::Duration;
+
+use anyhow::{Context as _, Result, ensure};
+use coracle_testkit::eventually;
+use coracle_util::durable::simulation::SimulatedDisk;
+use rand::rngs::StdRng;
+use rand::{RngExt as _, SeedableRng as _};
+use serde_json::{Value, json};
+
+use crate::appliance::{Appliance, NAMESPACE, files_below};
+use crate::corruption::is_full_sweep;
+use crate::daemon::Daemon;
+use crate::testbed::{Testbed, send_json};
+
+/// Cuts per cluster in a long sweep. Clusters run in parallel, since they mostly wait.
+const CUTS_PER_CLUSTER: u64 = 126;
+/// The longest time under load before a cut, in milliseconds. It spans the delay of background syncs.
+const LOAD_MS_MAX: u64 = 2000;
+/// More syncs than the first start of a server or an agent makes.
+const FIRST_START_SYNCS: u64 = 48;
+/// A module that exits immediately.
+const TINY_MODULE: &[u8] = b"\0asm\x01\0\0\0\x01\x04\x01\x60\0\0\x03\x02\x01\0\x05\x03\x01\0\x01\x07\x13\x02\x06_start\0\0\x06memory\x02\0\x0a\x04\x01\x02\0\x0b";
+
+/// Two guests that print a counter once it is durable: one through `wasi:keyvalue`, and one with fsync.
+const WRITERS: &str = r#"
+{apiVersion: v1, kind: PersistentVolumeClaim, metadata: {name: data}, spec: {accessModes: [ReadWriteOnce], resources: {requests: {storage: 1Mi}}}}
+---
+apiVersion: v1
+kind: Pod
+metadata: {name: counter}
+spec:
+  volumes: [{name: data, persistentVolumeClaim: {claimName: data}}]
+  containers:
+  - {name: c, image: coracle.local/samples/counter, args: [/data/bucket], env: [{name: GREETING, value: saved}], volumeMounts: [{name: data, mountPath: /data}]}
+---
+apiVersion: v1
+kind: Pod
+metadata: {name: syncer}
+spec:
+  volumes: [{name: data, persistentVolumeClaim: {claimName: data}}]
+  containers:
+  - name: c
+    image: coracle.local/samples/toolbox:latest
+    volumeMounts: [{name: data, mountPath: /data}]
+    command: [sh, -c, 'n=$(cat /data/n || echo 0); while true; do n=$((n + 1)); echo $n | dd of=/data/n conv=notrunc,fsync 2>/dev/null && echo saved $n; sleep 0.3; done']
+"#;
+
+/// A machine that runs on a simulated disk.
+struct Machine {
+    daemon: Daemon,
+    disk: SimulatedDisk,
+}
+
+impl Machine {
+    /// Boots the machine, which loses power by itself after `syncs_max` syncs.
+    fn boot(data: &Path, mut command: Command, syncs_max: u64) -> Result<Self> {
+        fs::create_dir_all(data)?;
+        let disk = SimulatedDisk::power_on(&data.canonicalize()?)?;
+        Ok(Self { daemon: Daemon::spawn(command.envs(disk.environment(syncs_max)))?, disk })
+    }
+
+    /// Kills the process, but leaves the disk as it is.
+    fn halt(self) -> SimulatedDisk {
+        self.disk
+    }
+}
+
+/// Discards every unsynced change, or a random half of them.
+fn cut_power(disk: SimulatedDisk, rng: &mut StdRng) -> Result<()> {
+    let is_lucky = rng.random_bool(0.5);
+    Ok(disk.cut_power(&mut || is_lucky && rng.random_bool(0.5))?)
+}
+
+/// One cluster, and what it has acknowledged.
+struct Sweep {
+    appliance: Appliance,
+    /// The last version of the ConfigMap that was sent, and the last that was acknowledged.
+    sent_version: u64,
+    acknowledged_version: u64,
+    /// The version that the reader started with last. Its volume never goes back further.
+    mounted_version: u64,
+    /// The last tag that the registry acknowledged, unless a pod has run it.
+    pushed_tag: Option<u64>,
+}
+
+#[tokio::test]
+async fn server_and_agent_survive_power_cuts_under_load() -> Result<()> {
+    let default = if is_full_sweep() { 500 } else { 4 };
+    let cuts: u64 = std::env::var("CORACLE_POWER_CUTS").map_or(Ok(default), |count| count.parse())?;
+    let clusters = (0..cuts.div_ceil(CUTS_PER_CLUSTER)).map(|seed| {
+        let own = CUTS_PER_CLUSTER.min(cuts - seed * CUTS_PER_CLUSTER);
+        // Each has a thread, because cutting the power blocks.
+        let runtime = tokio::runtime::Handle::current();
+        tokio::task::spawn_blocking(move || runtime.block_on(Sweep::run(seed, own)))
+    });
+    futures::future::try_join_all(clusters).await?.into_iter().collect()
+}
+
+impl Sweep {
+    async fn run(seed: u64, cuts: u64) -> Result<()> {
+        let (appliance, server, agent) = Appliance::set_up().await?;
+        appliance.testbed.apply(WRITERS).await?;
+        appliance.testbed.ready(&format!("{NAMESPACE}/pods/syncer")).await?;
+        let mut sweep = Self {
+            appliance,
+            sent_version: 0,
+            acknowledged_version: 0,
+            mounted_version: 0,
+            pushed_tag: None,
+        };
+        sweep.wait_for_writers().await?;
+        server.stop().await?;
+        agent.stop().await?;
+        let mut rng = StdRng::seed_from_u64(seed);
+        for cut in (0..cuts).step_by(2) {
+            let round = async {
+                let machines = sweep.boot_and_verify().await?;
+                sweep.cut_under_load(machines, &mut rng).await?;
+                // This cut lands between two syncs, often during recovery from the last one.
+                let machines =
+                    [sweep.boot_agent(rng.random_range(0..80))?, sweep.boot_server(rng.random_range(0..80))?];
+                sweep.cut_under_load(machines, &mut rng).await
+            };
+            round
+                .await
+                .with_context(|| format!("seed {seed}, after {cut} cuts"))
+                .inspect_err(|error| eprintln!("{error:#}"))?;
+            eprintln!("seed {seed}: {} cuts", cut + 2);
+        }
+        sweep.boot_and_verify().await.map(drop)
+    }
+
+    fn boot_agent(&self, syncs_max: u64) -> Result<Machine> {
+        self.appliance.clear_logs()?;
+        Machine::boot(&self.appliance.testbed.data("edge"), self.appliance.agent_command(), syncs_max)
+    }
+
+    fn boot_server(&self, syncs_max: u64) -> Result<Machine> {
+        Machine::boot(
+            &self.appliance.testbed.data("server"),
+            self.appliance.testbed.server_command(),
+            syncs_max,
+        )
+    }
+
+    /// Checks that the agent works offline, and then that the server has kept everything it acknowledged.
+    async fn boot_and_verify(&mut self) -> Result<[Machine; 2]> {
+        let agent = self.boot_agent(u64::MAX)?;
+        let version = self.appliance.wait_until_working().await.with_context(|| agent.daemon.output())?;
+        ensure!(
+            (self.mounted_version..=self.sent_version).contains(&version),
+            "the pod has version {version}"
+        );
+        self.mounted_version = version;
+        self.wait_for_writers().await.with_context(|| agent.daemon.output())?;
+
+        let server = self.boot_server(u64::MAX)?;
+        ensure!(server.daemon.has_started().await?, "{}", server.daemon.output());
+        let testbed = &self.appliance.testbed;
+        let settings = testbed.until(&format!("{NAMESPACE}/configmaps/settings"), |_| true).await?;
+        let stored: u64 = settings["data"]["version"].as_str().context("no version")?.parse()?;
+        ensure!(
+            (self.acknowledged_version..=self.sent_version).contains(&stored),
+            "the server has version {stored}"
+        );
+        testbed.until(&format!("{NAMESPACE}/secrets/password"), |it| it["data"]["a"].is_string()).await?;
+
+        // A new pod shows that the agent is connected, and that the last image is intact.
+        let image = self.pushed_tag.take().map_or("coracle.local/samples/cli".to_owned(), tiny_image);
+        let name = eventually("a pod to be created", || self.create_pod(&image)).await?;
+        let succeeded = testbed.until(&name, |pod| pod["status"]["phase"] == "Succeeded");
+        succeeded.await.with_context(|| agent.daemon.output())?;
+        let churn = format!("{NAMESPACE}/pods?labelSelector=role=churn");
+        send_json(&testbed.admin().await, "DELETE", &churn, &Value::Null).await?;
+        Ok([agent, server])
+    }
+
+    async fn cut_under_load(&mut self, machines: [Machine; 2], rng: &mut StdRng) -> Result<()> {
+        let duration = Duration::from_millis(rng.random_range(0..LOAD_MS_MAX));
+        if machines[1].daemon.has_started().await? {
+            let load = async {
+                // A request fails once the server has lost power.
+                while !machines[0].daemon.has_exited() && self.apply_load().await.is_ok() {}
+            };
+            let _ = tokio::time::timeout(duration, load).await;
+        }
+        let disks = machines.map(Machine::halt);
+        let saved = ["counter", "syncer"].map(|pod| self.last_saved(pod));
+        disks.into_iter().try_for_each(|disk| cut_power(disk, rng))?;
+        let volumes = self.appliance.testbed.data("edge/edge/kubelet/local-path");
+        for (name, saved) in ["runs%2Fso%20far", "n"].into_iter().zip(saved) {
+            let file = files_below(&volumes).into_iter().find(|file| file.ends_with(name)).context(name)?;
+            let stored: u64 = fs::read_to_string(volumes.join(file))?.trim().parse().context(name)?;
+            ensure!(Some(stored) >= saved, "{name} is {stored}, but the guest had saved {saved:?}");
+        }
+        Ok(())
+    }
+
+    /// Updates the reader's volume, and every few times pushes and runs a new image.
+    async fn apply_load(&mut self) -> Result<()> {
+        self.sent_version += 1;
+        let (version, appliance) = (self.sent_version, &self.appliance);
+        appliance
+            .patch(
+                &format!("{NAMESPACE}/configmaps/settings"),
+                &json!({"data": {"version": version.to_string()}}),
+            )
+            .await?;
+        self.acknowledged_version = version;
+        // Editing a pod refreshes its volumes.
+        let edit = json!({"metadata": {"annotations": {"version": version.to_string()}}});
+        appliance.patch(&format!("{NAMESPACE}/pods/reader"), &edit).await?;
+        if version.is_multiple_of(8) {
+            let module = appliance.testbed.data("tiny.wasm");
+            // A custom section makes the module unique.
+            fs::write(&module, [TINY_MODULE, b"\0\x0a\x01v", &version.to_le_bytes()].concat())?;
+            appliance.push(&module, &tiny_image(version))?;
+            self.pushed_tag = Some(version);
+            self.create_pod(&tiny_image(version)).await?;
+        }
+        Ok(())
+    }
+
+    /// Returns the new pod's path.
+    async fn create_pod(&self, image: &str) -> Result<String> {
+        let pod = json!({"metadata": {"generateName": "churn-", "labels": {"role": "churn"}},
+            "spec": {"nodeName": "edge", "restartPolicy": "OnFailure", "containers": [{"name": "c", "image": image}]}});
+        let (code, body) =
+            send_json(&self.appliance.testbed.admin().await, "POST", &format!("{NAMESPACE}/pods"), &pod)
+                .await?;
+        ensure!(code == 201, "{body}");
+        let created: Value = serde_json::from_str(&body)?;
+        Ok(format!("{NAMESPACE}/pods/{}", created["metadata"]["name"].as_str().context("no name")?))
+    }
+
+    async fn wait_for_writers(&self) -> Result<()> {
+        eventually("the guests to save their counters", || async {
+            ["counter", "syncer"]
+                .into_iter()
+                .try_for_each(|pod| self.last_saved(pod).map(drop).with_context(|| self.appliance.log(pod)))
+        })
+        .await
+    }
+
+    fn last_saved(&self, pod: &str) -> Option<u64> {
+        self.appliance.log(pod).lines().filter_map(|line| line.strip_prefix("saved ")?.parse().ok()).max()
+    }
+}
+
+fn tiny_image(tag: u64) -> String {
+    format!("coracle.local/default/tiny:{tag}")
+}
+
+#[tokio::test]
+async fn pod_has_its_updated_config_map_after_a_power_cut() -> Result<()> {
+    let (appliance, server, agent) = Appliance::set_up().await?;
+    agent.stop().await?;
+    appliance.clear_logs()?;
+    let data = appliance.testbed.data("edge");
+    let agent = Machine::boot(&data, appliance.agent_command(), u64::MAX)?;
+    appliance.wait_until_working().await?;
+    appliance.patch(&format!("{NAMESPACE}/configmaps/settings"), &json!({"data": {"version": "1"}})).await?;
+    appliance
+        .patch(&format!("{NAMESPACE}/pods/reader"), &json!({"metadata": {"annotations": {"a": "b"}}}))
+        .await?;
+    eventually("the old version to be replaced", || async {
+        let files = files_below(&data).into_iter().filter(|file| file.ends_with("version"));
+        ensure!(files.map(|file| fs::read(data.join(file)).ok()).eq([Some(b"1".to_vec())]));
+        Ok(())
+    })
+    .await?;
+    drop(server);
+    agent.halt().cut_power(&mut || false)?;
+
+    appliance.clear_logs()?;
+    let _agent = Daemon::start(&mut appliance.agent_command()).await?;
+    ensure!(appliance.wait_until_working().await? == 1);
+    Ok(())
+}
+
+#[tokio::test]
+async fn first_start_survives_a_power_cut_at_any_sync() -> Result<()> {
+    let testbed = Testbed::new();
+    let mut rng = StdRng::seed_from_u64(0);
+    for syncs_max in (0..FIRST_START_SYNCS)
+        .skip(if is_full_sweep() { 0 } else { 9 })
+        .step_by(if is_full_sweep() { 1 } else { 16 })
+    {
+        let mut interrupt = async |name: &str, command: Command| {
+            let machine = Machine::boot(&testbed.data(name), command, syncs_max)?;
+            machine.daemon.has_started().await?;
+            cut_power(machine.halt(), &mut rng)
+        };
+        interrupt("server", testbed.server_command()).await?;
+        let server = Daemon::start(&mut testbed.server_command()).await.context(syncs_max)?;
+        let token = testbed.token();
+        let join = || {
+            let mut command = testbed.agent_command("edge", 1);
+            command.args(["--server", &testbed.url(), "--token", &token]);
+            command
+        };
+        interrupt("edge", join()).await?;
+        let agent = Daemon::start(&mut join()).await.context(syncs_max)?;
+        testbed.until("/api/v1/nodes/edge", |_| true).await.with_context(|| agent.output())?;
+        drop((server, agent));
+        ["server", "edge"].into_iter().try_for_each(|name| fs::remove_dir_all(testbed.data(name)))?;
+    }
+    Ok(())
+}
