@@ -62,6 +62,7 @@ nav:
       - External etcd: operations/external-etcd.md
       - Monitoring: operations/monitoring.md
       - Upgrading: operations/upgrading.md
+      - Power loss, corrupt files, and wrong clocks: operations/unattended-recovery.md
       - Troubleshooting: operations/troubleshooting.md
   - Concepts:
       - Architecture: concepts/architecture.md
