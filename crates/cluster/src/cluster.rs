@@ -329,6 +329,7 @@ async fn start_servers(
         load_balancer_range: config.load_balancer_range,
         acme: config.acme.clone(),
         console: config.console.clone(),
+        backups: None,
         test_controls: controls.clone(),
         overrides: config.overrides.clone(),
         // Only one server can bind the registry port. All of them serve images on their API port.

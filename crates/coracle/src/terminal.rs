@@ -52,6 +52,15 @@ pub(crate) fn spinner(message: String) -> ProgressBar {
     indicator(SPINNER, message)
 }
 
+/// Shows a progress bar for `total_bytes` until the returned value is dropped.
+#[cfg(feature = "server")]
+#[must_use]
+pub(crate) fn transfer(message: String, total_bytes: u64) -> ProgressBar {
+    let bar = indicator(TRANSFER, message);
+    bar.set_length(total_bytes);
+    bar
+}
+
 /// Awaits an image pull or push while showing its progress.
 pub(crate) async fn with_progress<T>(
     message: String,

@@ -41,4 +41,5 @@ mod service;
 mod tests;
 mod uploads;
 
+pub use metadata::{LINK_PREFIX, linked_blob};
 pub use service::{Access, Config, Peers, Service};

@@ -23,6 +23,8 @@ use crate::response::RegistryError;
 use crate::route::{ManifestReference, Repository};
 
 const PREFIX: &str = "/coracle/images/";
+/// The prefix of the store keys that link blobs to repositories.
+pub const LINK_PREFIX: &str = "/coracle/images/blobs/";
 
 /// Maximum keys deleted per transaction.
 const DELETES_MAX: usize = 100;
@@ -67,7 +69,13 @@ pub(crate) fn manifest_key(repository: &str, digest: &Digest) -> String {
 }
 
 pub(crate) fn link_key(repository: &str, digest: &Digest) -> String {
-    format!("{PREFIX}blobs/{repository}@{digest}")
+    format!("{LINK_PREFIX}{repository}@{digest}")
+}
+
+/// Returns the blob that a key under [`LINK_PREFIX`] refers to.
+#[must_use]
+pub fn linked_blob(key: &[u8]) -> Option<Digest> {
+    std::str::from_utf8(key).ok()?.strip_prefix(LINK_PREFIX)?.split_once('@')?.1.parse().ok()
 }
 
 fn put(key: String, value: impl Into<Bytes>) -> Op {

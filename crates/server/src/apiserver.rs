@@ -13,6 +13,7 @@ use coracle_controllers::TokenSigner;
 use coracle_pki::{CertRequest, Pki, Usage, tls};
 use coracle_uplink::Hub;
 
+use crate::backup::{BackupApi, BackupSource};
 use crate::config::ServerConfig;
 use crate::console::Console;
 use crate::controllers::legacy_token_signer;
@@ -120,6 +121,9 @@ fn api_config(
         encryption: Encryption::default(),
         audit: None,
     };
+    if !config.ephemeral {
+        api.mounts.push(Arc::new(BackupApi::new(BackupSource::new(config, store))));
+    }
     if let Some(controls) = &config.test_controls {
         (api.clock, api.faults) = (controls.clock.clone(), Some(controls.faults.clone()));
         api.extensions.extend(controls.extensions(&store.kv(), pki));

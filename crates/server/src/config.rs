@@ -6,6 +6,7 @@ use std::path::PathBuf;
 use coracle_controllers::AcmeConfig;
 use ipnet::Ipv4Net;
 
+use crate::backup::BackupSchedule;
 use crate::console::ConsoleConfig;
 use crate::datastore::Datastore;
 use crate::etcd::EtcdListen;
@@ -50,6 +51,8 @@ pub struct ServerConfig {
     pub load_balancer_range: Option<Ipv4Net>,
     /// ACME settings for Ingress and Gateway certificates.
     pub acme: Option<AcmeConfig>,
+    /// Scheduled backups; `None` disables them.
+    pub backups: Option<BackupSchedule>,
     /// Test controls; set only for an ephemeral cluster.
     pub test_controls: Option<TestControls>,
     /// Settings that differ from Coracle's defaults.

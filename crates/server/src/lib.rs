@@ -8,6 +8,7 @@
 #![cfg_attr(test, allow(clippy::unwrap_used))]
 
 mod apiserver;
+pub mod backup;
 mod config;
 mod console;
 pub mod controllers;

@@ -21,6 +21,7 @@ use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
 use crate::apiserver::{ApiServerParts, build_api_server};
+use crate::backup::{self, BackupScheduler, BackupSource};
 use crate::config::{ServerConfig, reachable};
 use crate::console::Console;
 use crate::controllers::{controllers_config, election_identity, sign_csr};
@@ -65,6 +66,7 @@ impl Server {
     /// # Errors
     /// If a component fails to start; the error names it.
     pub async fn start(config: ServerConfig, progress: Progress) -> Result<Self> {
+        backup::prepare_data_dir(&config)?;
         let mut membership = load_membership(&config, progress).await?;
         // Opening the store takes the peers.
         let has_peers = membership.peers.is_some();
@@ -127,6 +129,11 @@ impl Server {
             stop,
         };
         server.start_uplink_tasks(&config);
+        if let Some(schedule) = config.backups.clone() {
+            let client = server.client(admin(), &user_agent("backup"));
+            let scheduler = BackupScheduler::new(schedule, BackupSource::new(&config, &server.store), client);
+            server.tasks.spawn("backup scheduler", scheduler.run(server.stop.clone()));
+        }
         if config.controllers && !config.overrides.controllers.is_empty() {
             let identity = election_identity((!config.ephemeral).then_some(config.dir.as_path()))?;
             server.start_controllers(&identity, token_signer, &config, controllers);

@@ -94,6 +94,11 @@ impl DataDir {
     }
 }
 
+/// Checks that this version can read the directory, without changing it.
+pub(crate) fn check_readable(dir: &Path) -> Result<(), OpenError> {
+    read(&dir.join(VERSION))?.map_or(Ok(()), |text| check_version(dir, &text).map(drop))
+}
+
 fn not_writable(path: &Path, source: io::Error) -> OpenError {
     OpenError::NotWritable { path: path.to_owned(), source }
 }

@@ -45,11 +45,11 @@
 //!
 //! | layer | modules |
 //! |---|---|
-//! | engines, and etcd's API | `external`, `etcd`, `embedded` |
+//! | engines, and etcd's API | `external`, `etcd`, `embedded`, `offline` |
 //! | other servers | `peer` |
 //! | keyspace | `snapshot`, `state_machine`, `mvcc`, `lessor`, `watcher` |
 //! | log | `raft` |
-//! | files | `db`, `disk_health`, `datadir` |
+//! | files | `db`, `overlay`, `disk_health`, `datadir` |
 //! | requests | `command`, `check`, `kv`, `codec`, `fault`, `clock` |
 //!
 //! # Guarantees
@@ -207,6 +207,8 @@ mod kv;
 mod lessor;
 mod memory;
 mod mvcc;
+mod offline;
+mod overlay;
 mod peer;
 mod raft;
 pub mod snapshot;
@@ -223,4 +225,5 @@ pub use embedded::{
 pub use external::{External, ExternalConfig, ExternalError};
 pub use kv::*;
 pub use mvcc::hash::HashKv;
+pub use offline::snapshot_stopped_store;
 pub use peer::{PeerNet, PeerStream, TlsPeerNet};

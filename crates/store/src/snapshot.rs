@@ -5,7 +5,7 @@
 
 use std::{
     fs::{self, File, OpenOptions},
-    io::{self, Write},
+    io::{self, Read, Write},
     os::unix::fs::OpenOptionsExt,
     path::{Path, PathBuf},
     sync::Arc,
@@ -13,19 +13,22 @@ use std::{
 };
 
 use bytes::Bytes;
-use futures::{Stream, StreamExt};
+use futures::{Stream, StreamExt, TryStreamExt as _};
 use tokio::{
     runtime::Handle,
     sync::{mpsc, oneshot},
 };
+use tokio_stream::wrappers::ReceiverStream;
+use tokio_util::io::{StreamReader, SyncIoBridge};
 
 use crate::{
     datadir::{DataDir, LOG_FILE, LOG_FILE_FORMAT_1, OpenError, STATE_FILE},
     fault::Fault,
-    kv::Error,
+    kv::{Error, KeyRange},
     mvcc::{
         copy::{Restorer, Summary},
         disk::View,
+        record::Head,
         snapshot::{self, ReadError, Stopped, Writer},
         store::io_error,
     },
@@ -38,8 +41,10 @@ const CHUNKS_MAX: usize = 8;
 /// Page cache size for the file being restored.
 const RESTORE_CACHE_BYTES: usize = 64 * 1024 * 1024;
 
+/// The first bytes of a snapshot.
+pub const MAGIC: &[u8] = snapshot::MAGIC;
+
 /// A snapshot stream. Dropping it cancels the snapshot.
-#[derive(Debug)]
 pub struct Snapshot {
     /// The total size, in bytes.
     pub bytes: u64,
@@ -47,6 +52,39 @@ pub struct Snapshot {
     pub revision: i64,
     /// The chunks, in order. A read failure or a timeout is sent as the last item.
     pub chunks: mpsc::Receiver<Result<Bytes, Error>>,
+    view: Arc<View>,
+}
+
+impl Snapshot {
+    /// Lists the snapshot's keys that start with `prefix`. Blocks.
+    ///
+    /// # Errors
+    /// [`Error::Io`].
+    pub fn keys(&self, prefix: &str) -> Result<Vec<Vec<u8>>, Error> {
+        let list = || {
+            let mut keys = Vec::new();
+            for row in self.view.heads(&KeyRange::prefix(prefix.to_owned()))? {
+                let (key, head) = row?;
+                if Head::decode(head.value())?.is_live() {
+                    keys.push(key.value().to_vec());
+                }
+            }
+            Ok(keys)
+        };
+        list().map_err(io_error)
+    }
+
+    /// Returns a blocking reader of the snapshot's bytes.
+    pub fn into_reader(self) -> impl Read {
+        let chunks = ReceiverStream::new(self.chunks).map_err(io::Error::other);
+        SyncIoBridge::new(StreamReader::new(chunks))
+    }
+}
+
+impl std::fmt::Debug for Snapshot {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("Snapshot").field("revision", &self.revision).finish_non_exhaustive()
+    }
 }
 
 /// A summary of a snapshot file.
@@ -105,8 +143,8 @@ pub struct RestoreOptions {
 }
 
 /// How long a chunk waits for the consumer before the snapshot is aborted, since it pins old pages of the
-/// state file and a thread.
-const CHUNK_TIMEOUT: Duration = Duration::from_secs(60);
+/// state file and a thread. A consumer may pause to upload over a slow link.
+const CHUNK_TIMEOUT: Duration = Duration::from_secs(600);
 
 /// Sends a view as a snapshot, on a dedicated thread.
 pub(crate) async fn send(view: Arc<View>, permit: impl Send + 'static) -> Result<Snapshot, Error> {
@@ -114,7 +152,7 @@ pub(crate) async fn send(view: Arc<View>, permit: impl Send + 'static) -> Result
     // Reserved so that an error can be sent without waiting for the consumer.
     let error_slot = sender.clone().try_reserve_owned().map_err(|_| Error::Closed)?;
     let (size, size_receiver) = oneshot::channel();
-    let revision = view.meta.revision;
+    let (revision, shared_view) = (view.meta.revision, view.clone());
     let runtime = Handle::current();
     tokio::task::spawn_blocking(move || {
         let _permit = permit;
@@ -143,7 +181,7 @@ pub(crate) async fn send(view: Arc<View>, permit: impl Send + 'static) -> Result
         error_slot.send(Err(error));
     });
     let bytes = size_receiver.await.map_err(|_| Error::Closed)??;
-    Ok(Snapshot { bytes, revision, chunks })
+    Ok(Snapshot { bytes, revision, chunks, view: shared_view })
 }
 
 /// Why a snapshot was aborted.
@@ -204,59 +242,96 @@ pub async fn save(
 /// # Errors
 /// If the file is unreadable, corrupt, or not a snapshot.
 pub fn status(path: &Path) -> Result<SnapshotInfo, SnapshotError> {
-    let mut summary = Summary::default();
-    let (checksum, bytes) = read(path, |section, key, value| summary.add_row(section, key, value))?;
-    let lacking = || SnapshotError::Corrupt { path: path.to_owned(), reason: "missing state record".into() };
-    let revision = summary.meta.ok_or_else(lacking)?.revision;
-    Ok(SnapshotInfo { hash: short_hash(checksum), revision, keys: summary.keys, bytes })
+    let (file, bytes) = open(path)?;
+    verify(path, file, bytes)
 }
 
-/// Restores a snapshot to a new data directory. The member that opens it starts a new single-member cluster,
-/// which others can join. Lease deadlines restart, as after a leader change.
+/// Reads a snapshot of `bytes` from `source` and checks its checksum. `name` is for error messages.
 ///
 /// # Errors
-/// When the snapshot cannot be read or is corrupt, or when `directory` holds a store.
+/// If the snapshot is unreadable or corrupt.
+pub fn verify(name: &Path, source: impl Read, bytes: u64) -> Result<SnapshotInfo, SnapshotError> {
+    read(source, bytes, |_, _, _| Ok(())).map_err(|e| snapshot_error(name, e))
+}
+
+/// Restores a snapshot file. See [`restore_from`].
+///
+/// # Errors
+/// Those of [`restore_from`].
 pub fn restore(
     path: &Path,
     directory: &Path,
     options: RestoreOptions,
 ) -> Result<SnapshotInfo, SnapshotError> {
     // Verify the snapshot before creating anything.
-    let info = status(path)?;
+    status(path)?;
+    let (file, bytes) = open(path)?;
+    restore_from(path, file, bytes, directory, options)
+}
+
+/// Restores a snapshot of `bytes` from `source` to a new data directory. The member that opens it starts a new
+/// single-member cluster, which others can join. Lease deadlines restart, as after a leader change. `name` is for
+/// error messages.
+///
+/// # Errors
+/// When the snapshot cannot be read or is corrupt, or when `directory` holds a store.
+pub fn restore_from(
+    name: &Path,
+    source: impl Read,
+    bytes: u64,
+    directory: &Path,
+    options: RestoreOptions,
+) -> Result<SnapshotInfo, SnapshotError> {
     let has = |file: &str| directory.join(file).exists();
     if has(STATE_FILE) || has(LOG_FILE) || has(LOG_FILE_FORMAT_1) {
         return Err(SnapshotError::Exists { path: directory.to_owned() });
     }
     let lock = DataDir::open(directory)?;
-    let done = write_state(path, directory, options);
+    let done = write_state(source, bytes, directory, options);
     if done.is_err() {
         // Otherwise the next attempt would find a partial store.
         let _ = fs::remove_file(directory.join(STATE_FILE));
     }
-    let revision = done?;
     let failed = |source| SnapshotError::Io { path: directory.to_owned(), source };
+    let info = done.map_err(|error| match error {
+        ReadError::Store(fault) => failed(fault.into()),
+        other => snapshot_error(name, other),
+    })?;
     File::open(directory).and_then(|dir| dir.sync_all()).map_err(failed)?;
     drop(lock);
-    Ok(SnapshotInfo { revision, ..info })
+    Ok(info)
 }
 
-fn write_state(path: &Path, directory: &Path, options: RestoreOptions) -> Result<i64, SnapshotError> {
-    let failed = |e: ReadError| snapshot_error(path, e);
-    let restorer = Restorer::new(directory, RESTORE_CACHE_BYTES).map_err(|e| failed(e.into()))?;
-    let mut restorer = restorer;
-    read(path, |section, key, value| restorer.add_row(section, key, value))?;
-    restorer.finish(options.bump_revision).map_err(failed)
+fn write_state(
+    source: impl Read,
+    bytes: u64,
+    directory: &Path,
+    options: RestoreOptions,
+) -> Result<SnapshotInfo, ReadError> {
+    let mut restorer = Restorer::new(directory, RESTORE_CACHE_BYTES)?;
+    let info = read(source, bytes, |section, key, value| restorer.add_row(section, key, value))?;
+    Ok(SnapshotInfo { revision: restorer.finish(options.bump_revision)?, ..info })
 }
 
-fn read(
-    path: &Path,
-    each: impl FnMut(snapshot::Section, &[u8], &[u8]) -> Result<(), ReadError>,
-) -> Result<([u8; 32], u64), SnapshotError> {
+fn open(path: &Path) -> Result<(File, u64), SnapshotError> {
     let failed = |source| SnapshotError::Io { path: path.to_owned(), source };
     let file = File::open(path).map_err(failed)?;
     let bytes = file.metadata().map_err(failed)?.len();
-    let checksum = snapshot::read(file, bytes, each).map_err(|e| snapshot_error(path, e))?;
-    Ok((checksum, bytes))
+    Ok((file, bytes))
+}
+
+fn read(
+    source: impl Read,
+    bytes: u64,
+    mut each: impl FnMut(snapshot::Section, &[u8], &[u8]) -> Result<(), ReadError>,
+) -> Result<SnapshotInfo, ReadError> {
+    let mut summary = Summary::default();
+    let checksum = snapshot::read(source, bytes, |section, key, value| {
+        summary.add_row(section, key, value)?;
+        each(section, key, value)
+    })?;
+    let revision = summary.meta.ok_or(ReadError::Corrupt("missing state record"))?.revision;
+    Ok(SnapshotInfo { hash: short_hash(checksum), revision, keys: summary.keys, bytes })
 }
 
 fn snapshot_error(path: &Path, e: ReadError) -> SnapshotError {

@@ -11,6 +11,9 @@
 //! | `images/` | `coracle-images` |
 //! | `image-pulls.json` | kubelets: the secrets that each image was pulled with |
 //! | `registry/` | `coracle-registry`; created when the first image is pushed |
+//! | `backups/` | `coracle-backup`: the default destination of backups |
+//! | `external-keys/` | `coracle-backup`: links to the key files that flags refer to, or restored copies |
+//! | `RESTORING`, `restore.tmp/`, `before-restore/` | `coracle-backup`: a restore in progress, and the files it replaced |
 //! | `certs.d/`, `policy.json` | the user: see `docs/guides/applications/images.md` |
 //! | `<node>/` | a node's runtime, kubelet and container logs; `runtime.sock` |
 //! | `releases/` | `upgrade`: binaries installed by `coracle upgrade`, and which one is active |

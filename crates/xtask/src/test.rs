@@ -65,6 +65,7 @@ fn install_hint(tool: &str) -> String {
         "kubectl" => "install kubectl from https://kubernetes.io/docs/tasks/tools/".into(),
         "python" | "pytest" => "run `pip install kubernetes pyyaml -r packaging/requirements.txt`".into(),
         "unshare" => "install util-linux and allow unprivileged user namespaces".into(),
+        "weed" => "install SeaweedFS from https://github.com/seaweedfs/seaweedfs/releases".into(),
         "dpkg-deb" => apt("dpkg"),
         "etcd" => apt("etcd-server"),
         "etcdctl" => apt("etcd-client"),

@@ -6,7 +6,7 @@ use clap::Command;
 pub(super) const GROUPS: &[(&str, &[&str])] = &[
     ("Cluster commands", &["up", "server", "agent"]),
     ("Application commands", &["run", "ui", "image", "volume"]),
-    ("Administration commands", &["kubeconfig", "token", "certs", "secrets", "store", "upgrade"]),
+    ("Administration commands", &["kubeconfig", "token", "backup", "certs", "secrets", "store", "upgrade"]),
     ("Troubleshooting commands", &["doctor", "debug"]),
     ("Testing commands", &["fault", "clock", "reset", "snapshot", "envtest"]),
     (
@@ -53,7 +53,9 @@ const EXAMPLES: &[(&str, &str, &str)] = &[
     ("coracle image", "Publish a module as coracle.local/team/app:v1", "push app.wasm team/app:v1"),
     ("coracle volume", "Back up the claim named data", "save data backup.tar.gz"),
     ("coracle token", "Create an agent token that expires in one hour", "create --agent --ttl 1"),
-    ("coracle store", "Back up a stopped server", "snapshot save backup.db"),
+    ("coracle backup", "Back up the cluster to a file", "create --output backup.tar"),
+    ("coracle backup", "Restore it on a new machine", "restore backup.tar"),
+    ("coracle store", "List the servers", "member ls"),
     ("coracle upgrade", "Upgrade the servers, then the agents", "--from ./release"),
     (
         "coracle fault",

@@ -2,6 +2,7 @@
 //! arguments; the implementations are in [`crate::commands`].
 
 mod acme;
+mod backup;
 mod certs;
 mod config_file;
 mod console;
@@ -37,6 +38,7 @@ use crate::process::logs::Format;
 use crate::terminal;
 
 pub use acme::AcmeArgs;
+pub use backup::{BackupArgs, BackupCommand, BackupScheduleArgs, ReadArchiveArgs, RestoreArgs};
 pub use certs::{CertsArgs, CertsCommand};
 pub use config_file::ConfigFileArg;
 pub use console::{ConsoleArgs, UiArgs};
@@ -146,7 +148,12 @@ pub enum Command {
     ///
     /// An agent runs the kubelet, container runtime, service proxy and gateway.
     Agent(AgentCommand),
-    /// Back up, restore or run the etcd-compatible datastore.
+    /// Back up and restore the cluster.
+    ///
+    /// An archive holds the datastore, the certificate authorities, the encryption keys and the images of the cluster
+    /// registry. It does not hold the contents of volumes; back those up with `coracle volume save`.
+    Backup(BackupArgs),
+    /// Manage or run the etcd-compatible datastore.
     ///
     /// Without a subcommand, runs a standalone datastore that serves the etcd v3 API.
     Store(StoreArgs),
@@ -272,6 +279,9 @@ mod tests {
             "coracle store --data-dir /x snapshot save s.db",
             "coracle store --data-dir /x snapshot restore s.db --bump-revision 1000",
             "coracle store member ls",
+            "coracle backup create --destination s3://bucket/path --recipient age1a --recipient age1b",
+            "coracle backup restore a.tar.age --identity key --force --data-dir /x",
+            "coracle server --backup-interval 1h --backup-retention 24 --backup-destination /x",
             "coracle store credential --out /x",
             "coracle server --etcd-listen https://127.0.0.1:2379 --quota-backend-bytes 1000000",
             "coracle token --data-dir /x create --ttl 1",

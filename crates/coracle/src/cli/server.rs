@@ -7,7 +7,7 @@ use clap::Args;
 use coracle_images::REGISTRY_QUOTA_BYTES;
 use ipnet::Ipv4Net;
 
-use super::{AcmeArgs, ConfigFileArg, DataDirArg, EtcdListen, SecurityArgs};
+use super::{AcmeArgs, BackupScheduleArgs, ConfigFileArg, DataDirArg, EtcdListen, SecurityArgs};
 
 /// `coracle server` and `coracle apiserver`.
 #[derive(Debug, Args)]
@@ -51,6 +51,9 @@ pub struct Server {
     #[arg(long, default_value_t = 0, value_name = "BYTES", conflicts_with = "endpoints")]
     #[arg(help_heading = "Datastore")]
     pub quota_backend_bytes: u64,
+    /// Scheduled backup flags.
+    #[command(flatten)]
+    pub backups: BackupScheduleArgs,
     /// Authentication, authorization, audit and TLS flags.
     #[command(flatten)]
     pub security: SecurityArgs,

@@ -1,10 +1,10 @@
-//! `coracle store`: the standalone store, its snapshots and its members.
+//! `coracle store`: the standalone store and its members.
 
 use std::path::PathBuf;
 
 use clap::{Args, Subcommand};
 
-use super::{DataDirArg, EtcdListen};
+use super::{BackupCommand, DataDirArg, EtcdListen, ReadArchiveArgs, RestoreArgs};
 
 /// `coracle store`.
 #[derive(Debug, Args)]
@@ -53,7 +53,8 @@ pub enum AutoCompactionMode {
 /// Subcommands of `coracle store`.
 #[derive(Debug, Subcommand)]
 pub enum StoreCommand {
-    /// Save, inspect and restore datastore snapshots.
+    /// Deprecated aliases of `coracle backup create`, `verify` and `restore`.
+    #[command(hide = true)]
     Snapshot {
         /// The subcommand.
         #[command(subcommand)]
@@ -76,26 +77,27 @@ pub enum StoreCommand {
 /// Subcommands of `coracle store snapshot`.
 #[derive(Debug, Subcommand)]
 pub enum SnapshotCommand {
-    /// Save a snapshot of a stopped server's datastore.
-    ///
-    /// For a running server, use `etcdctl snapshot save` with the server's `--etcd-listen` address.
+    /// Alias of `coracle backup create --output FILE`.
     Save {
-        /// Path of the snapshot to write.
+        /// Path of the archive to write.
         file: PathBuf,
     },
-    /// Verify a snapshot and print its hash, revision, key count and size.
-    Status {
-        /// Path to the snapshot.
-        file: PathBuf,
-    },
-    /// Restore a snapshot into a new data directory, as a single-server cluster.
-    Restore {
-        /// Path to the snapshot.
-        file: PathBuf,
-        /// Increase the revision by this amount, so that clients never see it go backward.
-        #[arg(long, default_value_t = 0, value_parser = clap::value_parser!(i64).range(0..), value_name = "N")]
-        bump_revision: i64,
-    },
+    /// Alias of `coracle backup verify`.
+    Status(ReadArchiveArgs),
+    /// Alias of `coracle backup restore`.
+    Restore(RestoreArgs),
+}
+
+impl From<SnapshotCommand> for BackupCommand {
+    fn from(command: SnapshotCommand) -> Self {
+        match command {
+            SnapshotCommand::Save { file } => {
+                Self::Create { output: Some(file), destination: None, recipient: Vec::new() }
+            }
+            SnapshotCommand::Status(archive) => Self::Verify(archive),
+            SnapshotCommand::Restore(arguments) => Self::Restore(arguments),
+        }
+    }
 }
 
 /// Subcommands of `coracle store member`.

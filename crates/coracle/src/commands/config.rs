@@ -1,12 +1,14 @@
 //! Converts control-plane flags to library configuration.
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
-use anyhow::{Context as _, Result};
+use anyhow::{Context as _, Result, anyhow};
+use coracle_backup::{Destination, Location};
 use coracle_controllers::AcmeConfig;
+use coracle_server::backup::BackupSchedule;
 use coracle_server::{ConsoleConfig, Datastore, RegistryConfig, SecurityConfig};
 
-use crate::cli::{AcmeArgs, ConsoleArgs, DatastoreArgs, RegistryArgs, SecurityArgs};
+use crate::cli::{AcmeArgs, BackupScheduleArgs, ConsoleArgs, DatastoreArgs, RegistryArgs, SecurityArgs};
 
 impl From<SecurityArgs> for SecurityConfig {
     fn from(arguments: SecurityArgs) -> Self {
@@ -60,6 +62,37 @@ impl DatastoreArgs {
         let Self { endpoints, ca_file, cert_file, key_file } = self.clone();
         (!endpoints.is_empty()).then_some(Datastore { endpoints, ca_file, cert_file, key_file })
     }
+}
+
+impl BackupScheduleArgs {
+    /// Builds the backup schedule of the server in `data_dir`; `None` if scheduled backups are disabled.
+    ///
+    /// # Errors
+    /// If the destination or a recipient is invalid.
+    pub(crate) fn config(&self, data_dir: &Path) -> Result<Option<BackupSchedule>> {
+        let location = backup_location(self.backup_destination.as_deref(), data_dir)?;
+        let destination = backup_destination(location, &self.backup_recipient, "--backup-recipient")?;
+        let schedule =
+            BackupSchedule { interval: self.backup_interval, retention: self.backup_retention, destination };
+        Ok(Some(schedule).filter(|schedule| !schedule.interval.is_zero()))
+    }
+}
+
+/// Parses a directory or S3 URL for backups. The default is in the data directory.
+pub(super) fn backup_location(text: Option<&str>, data_dir: &Path) -> Result<Location> {
+    Ok(text.map_or_else(|| Ok(Location::default_in(data_dir)), str::parse)?)
+}
+
+/// Combines a location with the age recipients that `flag` specifies.
+pub(super) fn backup_destination(
+    location: Location,
+    recipients: &[String],
+    flag: &str,
+) -> Result<Destination> {
+    let recipients = recipients.iter().map(|text| text.parse()).collect::<Result<_, _>>();
+    recipients.and_then(|recipients| Destination::new(location, recipients)).map_err(|error| {
+        anyhow!("{error}\nhint: generate a key with `age-keygen`, and pass its public key with {flag}")
+    })
 }
 
 impl AcmeArgs {

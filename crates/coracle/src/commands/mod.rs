@@ -1,5 +1,7 @@
 //! Implementations of the subcommands.
 
+#[cfg(feature = "server")]
+mod backup;
 mod certs;
 #[cfg(feature = "server")]
 mod config;
@@ -66,6 +68,7 @@ pub fn run(command: Command, matches: &ArgMatches) -> Result<()> {
         | Command::Apiserver(_)
         | Command::ControllerManager(_)
         | Command::Scheduler(_)
+        | Command::Backup(_)
         | Command::Store(_)
         | Command::Secrets(_)
         | Command::Envtest(_) => anyhow::bail!(
@@ -109,6 +112,8 @@ pub fn run(command: Command, matches: &ArgMatches) -> Result<()> {
         }
         #[cfg(feature = "server")]
         Command::Store(arguments) => block_on(store::run(arguments)),
+        #[cfg(feature = "server")]
+        Command::Backup(arguments) => block_on(backup::run(arguments)),
         Command::Token(arguments) => block_on(token::run(arguments)),
         Command::Volume(command) => block_on(volume::run(command)),
         Command::Control(command) => block_on(controls::run(command)),

@@ -27,6 +27,7 @@ pub(super) async fn run(arguments: cli::Server, controllers: bool, launch: Launc
          hint: pass the flag to `coracle controller-manager`"
     );
     let peering = peering_mode(&arguments)?;
+    let backups = arguments.backups.config(&arguments.dir.data_dir)?;
     let has_console = check_console(&arguments.console);
     let progress = Progress::on_terminal();
     let dir = DataDir::open(&arguments.dir.data_dir)?;
@@ -48,6 +49,7 @@ pub(super) async fn run(arguments: cli::Server, controllers: bool, launch: Launc
         console: arguments.console.into(),
         load_balancer_range: arguments.controllers.load_balancer_range,
         acme: arguments.acme.config()?,
+        backups,
         overrides: Overrides::default(),
     };
     let name = config.name.clone();

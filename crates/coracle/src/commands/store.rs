@@ -1,4 +1,4 @@
-//! `coracle store`: the standalone store, its snapshots and its members.
+//! `coracle store`: the standalone store and its members.
 
 use std::fs::OpenOptions;
 use std::io::Write as _;
@@ -12,20 +12,24 @@ use coracle_client::user_agent;
 use coracle_pki::{Pki, tls};
 use coracle_server::etcd::{StandaloneStore, api_config, member_config};
 use coracle_server::membership::PATH;
-use coracle_store::{AutoCompaction, Embedded, snapshot};
+use coracle_store::AutoCompaction;
 use coracle_util::datadir::{DataDir, create_private_dir};
 use coracle_util::host::host_name;
 use serde_json::{Value, json};
 
 use super::lifecycle::Foreground;
 use super::shutdown_signal;
-use crate::cli::{AutoCompactionMode, MemberCommand, SnapshotCommand, StoreArgs, StoreCommand, StoreRun};
+use crate::cli::{AutoCompactionMode, BackupArgs, MemberCommand, StoreArgs, StoreCommand, StoreRun};
+use crate::terminal;
 
 pub(super) async fn run(arguments: StoreArgs) -> Result<()> {
     let data_dir = &arguments.dir.data_dir;
     match arguments.command {
         None => serve(data_dir, arguments.run).await,
-        Some(StoreCommand::Snapshot { command }) => snapshots(data_dir, command).await,
+        Some(StoreCommand::Snapshot { command }) => {
+            terminal::warning("`coracle store snapshot` is deprecated\nhint: use `coracle backup`");
+            super::backup::run(BackupArgs { dir: arguments.dir, command: command.into() }).await
+        }
         Some(StoreCommand::Member { command }) => members(data_dir, command).await,
         Some(StoreCommand::Credential { out }) => write_credential(data_dir, &out),
     }
@@ -34,6 +38,7 @@ pub(super) async fn run(arguments: StoreArgs) -> Result<()> {
 /// The store and its etcd API, in the foreground.
 async fn serve(data_dir: &Path, arguments: StoreRun) -> Result<()> {
     let dir = DataDir::open(data_dir)?;
+    coracle_backup::check_not_restoring(dir.path())?;
     let pki = Arc::new(Pki::load_or_create(Some(&dir.path().join("pki")))?);
     let mut config = member_config(dir.path())?;
     config.name = host_name();
@@ -73,48 +78,6 @@ fn period(text: &str) -> Result<std::time::Duration> {
         bail!("retention must be greater than zero");
     }
     Ok(std::time::Duration::from_secs(u64::from(number) * seconds))
-}
-
-async fn snapshots(data_dir: &Path, command: SnapshotCommand) -> Result<()> {
-    match command {
-        SnapshotCommand::Save { file } => {
-            let dir = DataDir::open(data_dir).context(
-                "failed to open the data directory\n\
-                 hint: if the server is running, stop it first or use `etcdctl snapshot save`",
-            )?;
-            if !dir.path().join("store").is_dir() {
-                bail!("no datastore found in {}", data_dir.display());
-            }
-            let store =
-                Embedded::open(member_config(dir.path())?).await.context("failed to open the datastore")?;
-            let saved = store.save_snapshot(&file).await;
-            store.shutdown().await;
-            let info = saved?;
-            println!("{}: revision {}, {} bytes", file.display(), info.revision, info.bytes);
-            Ok(())
-        }
-        SnapshotCommand::Status { file } => {
-            let info = tokio::task::spawn_blocking(move || snapshot::status(&file)).await??;
-            println!("{:<10} {:>12} {:>12} {:>14}", "HASH", "REVISION", "TOTAL KEYS", "TOTAL SIZE");
-            println!("{:<10x} {:>12} {:>12} {:>14}", info.hash, info.revision, info.keys, info.bytes);
-            Ok(())
-        }
-        SnapshotCommand::Restore { file, bump_revision } => {
-            let dir = DataDir::open(data_dir)?;
-            let (path, record) = (dir.path().join("store"), dir.path().join("master.json"));
-            if record.exists() {
-                bail!(
-                    "{} already contains server data\nhint: restore into a new directory with --data-dir",
-                    data_dir.display()
-                );
-            }
-            let options = snapshot::RestoreOptions { bump_revision };
-            let restored = tokio::task::spawn_blocking(move || snapshot::restore(&file, &path, options));
-            let info = restored.await??;
-            println!("restored revision {} with {} keys to {}", info.revision, info.keys, data_dir.display());
-            Ok(())
-        }
-    }
 }
 
 async fn members(data_dir: &Path, command: MemberCommand) -> Result<()> {

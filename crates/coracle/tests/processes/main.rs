@@ -4,6 +4,7 @@
 mod agents;
 mod appliance;
 mod autonomy;
+mod backup;
 mod cli;
 mod clocks;
 mod clones;
@@ -27,6 +28,7 @@ mod offline;
 mod power_cuts;
 mod pytest;
 mod run;
+mod runbook;
 mod runtimes;
 mod servers;
 mod signals;

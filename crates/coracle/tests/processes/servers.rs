@@ -191,25 +191,22 @@ fn rejected_join_reports_reason() {
 }
 
 #[test]
-fn a_snapshot_is_restored_to_a_new_cluster() {
+fn deprecated_snapshot_commands_use_complete_backups() {
     let dir = tempfile::tempdir().unwrap();
     let (old, new, file) = (dir.path().join("old"), dir.path().join("new"), dir.path().join("s.db"));
     let file = file.to_str().unwrap();
     let mut server = Server::start(&old, &[]);
     eventually(&old, &["token"]);
-    assert!(failure(&old, &["store", "snapshot", "save", file]).contains("in use"));
     assert!(server.signal(Signal::TERM).success());
-    assert!(eventually(&old, &["store", "snapshot", "save", file]).contains("revision"));
-    assert!(eventually(&old, &["store", "snapshot", "status", file]).contains("TOTAL KEYS"));
+    eventually(&old, &["store", "snapshot", "save", file]);
+    assert!(eventually(&old, &["store", "snapshot", "status", file]).contains("is intact"));
     assert!(failure(&old, &["store", "snapshot", "restore", file]).contains("new directory"));
     eventually(&new, &["store", "snapshot", "restore", file, "--bump-revision", "1000"]);
     // Tokens are Secrets, encrypted with the old cluster's keys.
-    std::fs::create_dir(new.join("pki")).unwrap();
-    std::fs::copy(old.join("pki/encryption.yaml"), new.join("pki/encryption.yaml")).unwrap();
     let restored = Server::start(&new, &[]);
     assert_eq!(eventually(&new, &["token", "ls"]).lines().count(), 2);
     drop(restored);
 
     std::fs::write(file, "no snapshot").unwrap();
-    assert!(failure(&old, &["store", "snapshot", "status", file]).contains("invalid snapshot"));
+    assert!(failure(&old, &["store", "snapshot", "status", file]).contains("invalid archive"));
 }

@@ -150,7 +150,8 @@ impl Service for MaintenanceService {
     type SnapshotStream = BoxStream<'static, Result<SnapshotResponse, Status>>;
 
     async fn snapshot(&self, _: Request<SnapshotRequest>) -> Result<Response<Self::SnapshotStream>, Status> {
-        let Snapshot { bytes, revision, chunks } = self.node.store.snapshot().await.map_err(into_status)?;
+        let Snapshot { bytes, revision, chunks, .. } =
+            self.node.store.snapshot().await.map_err(into_status)?;
         let header = self.node.header(revision);
         let node = self.node.clone();
         let sent = futures::stream::unfold((chunks, bytes), move |(mut chunks, remaining)| {

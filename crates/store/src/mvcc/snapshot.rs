@@ -22,7 +22,7 @@ use crate::{
     fault::Fault,
 };
 
-const MAGIC: &[u8; 16] = b"coracle-snapshot";
+pub(crate) const MAGIC: &[u8; 16] = b"coracle-snapshot";
 const FORMAT: u8 = 1;
 const BLOCK: u64 = 512;
 /// Bytes of the checksum.

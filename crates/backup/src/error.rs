@@ -1,0 +1,91 @@
+//! Errors of backup operations. The messages tell the user what to do.
+
+use std::fmt::Display;
+use std::io;
+use std::path::PathBuf;
+
+use coracle_store::snapshot::SnapshotError;
+
+/// Why a backup cannot be created, stored, verified or restored.
+#[derive(Debug, thiserror::Error)]
+pub enum Error {
+    /// A file or object cannot be accessed.
+    #[error("failed to {action} {what}")]
+    Io {
+        /// The operation, such as `read`.
+        action: &'static str,
+        /// The file or URL.
+        what: String,
+        /// The cause.
+        source: io::Error,
+    },
+    /// The archive is truncated, corrupt, or not a backup.
+    #[error("invalid archive: {0}")]
+    Corrupt(String),
+    /// The archive was written by a newer version.
+    #[error("the archive has format {0}, which this version does not support\nhint: use a newer coracle")]
+    TooNew(u32),
+    /// The archive is encrypted, and no identity was supplied.
+    #[error("the archive is encrypted\nhint: pass the age identity file with --identity")]
+    IdentityRequired,
+    /// No supplied identity decrypts the archive.
+    #[error("the archive is not encrypted to any key in the identity file")]
+    WrongIdentity,
+    /// An age recipient is malformed, or cannot be combined with the others.
+    #[error("invalid age recipient: {0}")]
+    Recipient(String),
+    /// An unencrypted archive would leave the machine.
+    #[error("archives contain the cluster's keys, so uploading to {0} requires an age recipient")]
+    RecipientRequired(String),
+    /// A location is neither a path nor an S3 URL.
+    #[error("invalid location {0:?}: expected a path or s3://BUCKET/PATH")]
+    Location(String),
+    /// Writing the archive would leave too little free space.
+    #[error("not enough free space in {}: {needed} bytes needed, {available} available", dir.display())]
+    NoSpace {
+        /// The directory.
+        dir: PathBuf,
+        /// The archive's size plus a reserve, in bytes.
+        needed: u64,
+        /// The free space, in bytes.
+        available: u64,
+    },
+    /// The data directory has no CA key.
+    #[error(
+        "no server data found in {}\nhint: run this command on a server of a cluster that is not ephemeral, with the same --data-dir",
+        .0.display()
+    )]
+    NoServerData(PathBuf),
+    /// A restore would replace a server's data.
+    #[error(
+        "{} already contains server data\nhint: pass --force to move that data aside, or restore into a new directory with --data-dir",
+        .0.display()
+    )]
+    NotEmpty(PathBuf),
+    /// A restore stopped while it was moving files into place.
+    #[error("a restore into {} was interrupted\nhint: run `coracle backup restore` again", .0.display())]
+    Interrupted(PathBuf),
+    /// The store snapshot cannot be read or restored.
+    #[error(transparent)]
+    Snapshot(#[from] SnapshotError),
+}
+
+impl Error {
+    /// Returns a function that wraps an I/O error.
+    pub(crate) fn io<E: Into<io::Error>>(action: &'static str, what: impl Display) -> impl Fn(E) -> Self {
+        move |source| Self::Io { action, what: what.to_string(), source: source.into() }
+    }
+
+    /// Wraps an error from reading an archive, which may be the fault of its contents or of its storage.
+    pub(crate) fn reading(source: io::Error) -> Self {
+        match source.kind() {
+            io::ErrorKind::UnexpectedEof => Self::truncated(),
+            io::ErrorKind::InvalidData => Self::Corrupt(source.to_string()),
+            _ => Self::Io { action: "read", what: "the archive".to_owned(), source },
+        }
+    }
+
+    pub(crate) fn truncated() -> Self {
+        Self::Corrupt("the file is truncated".to_owned())
+    }
+}

@@ -1,0 +1,178 @@
+//! Restores an archive into a data directory.
+//!
+//! The archive is unpacked into a staging directory and verified before anything else changes. Existing data is
+//! then moved aside, never deleted. While files are moved, a marker prevents a server from starting on a mixture of
+//! old and new data.
+
+use std::fs::{self, OpenOptions};
+use std::io::{self, BufWriter, Write as _};
+use std::os::unix::fs::OpenOptionsExt as _;
+use std::path::{Path, PathBuf};
+
+use coracle_store::snapshot::{self, SnapshotInfo};
+use coracle_util::durable;
+use jiff::Timestamp;
+use walkdir::WalkDir;
+
+use crate::Error;
+use crate::archive::{Archive, Summary, Visitor};
+use crate::format::{BUFFER_BYTES, Entry, Header};
+
+const STAGING_DIR: &str = "restore.tmp";
+const REPLACED_DIR: &str = "before-restore";
+const MARKER_FILE: &str = "RESTORING";
+/// What identifies a server as a member of its old cluster.
+const MEMBER_PATHS: [&str; 2] = ["store", "master.json"];
+/// The prefix of the directories of further servers of `coracle up --servers`.
+const EXTRA_SERVER_PREFIX: &str = "master-";
+/// The smallest default revision bump, which covers a wrong clock.
+const BUMP_MIN: i64 = 1_000_000_000;
+
+/// How an archive is restored.
+#[derive(Debug, Clone, Copy, Default)]
+pub struct RestoreOptions {
+    /// The amount to add to the snapshot's revision. `None` chooses one that no client can have seen.
+    pub bump_revision: Option<i64>,
+    /// Whether to move an existing server's data aside instead of failing.
+    pub force: bool,
+}
+
+/// The result of a restore.
+#[derive(Debug)]
+pub struct Restored {
+    /// The archive's contents, with the store's new revision.
+    pub summary: Summary,
+    /// The directory that holds the replaced files, if there were any.
+    pub replaced: Option<PathBuf>,
+}
+
+/// Checks that a server may start in `data_dir`.
+///
+/// # Errors
+/// [`Error::Interrupted`] if a restore did not complete.
+pub fn check_not_restoring(data_dir: &Path) -> Result<(), Error> {
+    if data_dir.join(MARKER_FILE).exists() { Err(Error::Interrupted(data_dir.to_owned())) } else { Ok(()) }
+}
+
+impl Archive<'_> {
+    /// Restores the archive into `data_dir`, which the caller has locked. The next server to start there forms a
+    /// new single-member cluster.
+    ///
+    /// # Errors
+    /// If the archive is invalid, the directory has server data and `options.force` is unset, or a write fails.
+    pub fn restore(self, data_dir: &Path, options: RestoreOptions) -> Result<Restored, Error> {
+        let has_server_data = MEMBER_PATHS.iter().any(|name| data_dir.join(name).exists());
+        if has_server_data && !options.force && check_not_restoring(data_dir).is_ok() {
+            return Err(Error::NotEmpty(data_dir.to_owned()));
+        }
+        let mut staging = Staging::create(data_dir.join(STAGING_DIR), options.bump_revision)?;
+        let summary = self.visit(&mut staging)?;
+        let replaced = staging.install(data_dir).map_err(Error::io("restore into", data_dir.display()))?;
+        Ok(Restored { summary, replaced })
+    }
+}
+
+/// Returns a bump that exceeds the number of writes since the backup: one per microsecond. Since it grows with
+/// time, restoring an archive twice does not reuse revisions either.
+fn default_bump(created: Option<Timestamp>, now: Timestamp) -> i64 {
+    let age_us = created.map_or(0, |created| now.as_microsecond() - created.as_microsecond());
+    BUMP_MIN + age_us.max(0)
+}
+
+/// The directory that an archive is unpacked into. Removed on drop.
+struct Staging {
+    dir: PathBuf,
+    bump_revision: Option<i64>,
+}
+
+impl Staging {
+    fn create(dir: PathBuf, bump_revision: Option<i64>) -> Result<Self, Error> {
+        if dir.exists() {
+            fs::remove_dir_all(&dir).map_err(Error::io("remove", dir.display()))?;
+        }
+        durable::create_dir_all(&dir).map_err(Error::io("create", dir.display()))?;
+        Ok(Self { dir, bump_revision })
+    }
+
+    /// Moves the unpacked files into `data_dir`. Returns the directory that holds the files they replaced.
+    fn install(&self, data_dir: &Path) -> io::Result<Option<PathBuf>> {
+        for entry in WalkDir::new(&self.dir) {
+            durable::sync_path(entry?.path())?;
+        }
+        let restored = names_in(&self.dir)?;
+        let mut obsolete = names_in(data_dir)?;
+        obsolete.retain(|name| {
+            let is_extra_server =
+                name.starts_with(EXTRA_SERVER_PREFIX) && data_dir.join(name).join("store").is_dir();
+            restored.contains(name) || MEMBER_PATHS.contains(&name.as_str()) || is_extra_server
+        });
+
+        durable::write(&data_dir.join(MARKER_FILE), "")?;
+        let replaced = (!obsolete.is_empty()).then(|| move_aside(data_dir, &obsolete)).transpose()?;
+        for name in restored {
+            fs::rename(self.dir.join(&name), data_dir.join(&name))?;
+        }
+        durable::sync_path(data_dir)?;
+        durable::remove_file(&data_dir.join(MARKER_FILE))?;
+        Ok(replaced)
+    }
+}
+
+impl Visitor for Staging {
+    fn snapshot(&mut self, header: Option<&Header>, entry: Entry<'_>) -> Result<SnapshotInfo, Error> {
+        let default = || default_bump(header.map(|header| header.created), Timestamp::now());
+        let options = snapshot::RestoreOptions { bump_revision: self.bump_revision.unwrap_or_else(default) };
+        Ok(snapshot::restore_from(entry.path, entry.contents, entry.size, &self.dir.join("store"), options)?)
+    }
+
+    fn file(&mut self, entry: Entry<'_>) -> Result<(), Error> {
+        let path = self.dir.join(entry.path);
+        let mut unpack = || {
+            durable::create_dir_all(path.parent().unwrap_or(&self.dir))?;
+            let file = OpenOptions::new().write(true).create_new(true).mode(0o600).open(&path)?;
+            let mut file = BufWriter::with_capacity(BUFFER_BYTES, file);
+            io::copy(entry.contents, &mut file)?;
+            file.flush()
+        };
+        unpack().map_err(Error::io("unpack", entry.path.display()))
+    }
+}
+
+impl Drop for Staging {
+    fn drop(&mut self) {
+        if let Err(error) = fs::remove_dir_all(&self.dir) {
+            tracing::warn!(dir = %self.dir.display(), %error, "failed to remove staging directory");
+        }
+    }
+}
+
+/// Moves the entries `names` of `data_dir` into a new subdirectory of [`REPLACED_DIR`], and returns it.
+fn move_aside(data_dir: &Path, names: &[String]) -> io::Result<PathBuf> {
+    let parent = data_dir.join(REPLACED_DIR);
+    durable::create_dir_all(&parent)?;
+    let prefix = Timestamp::now().strftime("%Y%m%dT%H%M%SZ-").to_string();
+    let dir = tempfile::Builder::new().prefix(&prefix).tempdir_in(&parent)?.keep();
+    for name in names {
+        fs::rename(data_dir.join(name), dir.join(name))?;
+    }
+    durable::sync_path(&dir)?;
+    durable::sync_path(&parent)?;
+    Ok(dir)
+}
+
+fn names_in(dir: &Path) -> io::Result<Vec<String>> {
+    fs::read_dir(dir)?.map(|entry| Ok(entry?.file_name().to_string_lossy().into_owned())).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn default_bump_grows_with_age_and_tolerates_wrong_clocks() {
+        let at = |seconds| Timestamp::from_second(seconds).unwrap();
+        assert_eq!(default_bump(Some(at(100)), at(160)), BUMP_MIN + 60_000_000);
+        assert_eq!(default_bump(Some(at(100)), at(0)), BUMP_MIN);
+        assert_eq!(default_bump(None, at(160)), BUMP_MIN);
+    }
+}

@@ -1,0 +1,213 @@
+//! `coracle backup` and scheduled backups, following `docs/operations/backup-and-restore.md`.
+
+use std::fs;
+use std::os::unix::fs::PermissionsExt as _;
+use std::process::{Command, Stdio};
+
+use coracle_test_support::tool;
+
+use crate::Process;
+use crate::runbook::{Machines, SERVERS, Steps};
+
+const PAGE: &str = "backup-and-restore.md";
+const HELLO: &str = concat!(env!("CORACLE_ROOT"), "wasm-samples/prebuilt/hello.wasm");
+const CREATE_SECRET: &str = "kubectl create secret generic precious --from-literal a=b";
+const READ_SECRET: &str = "kubectl get secret precious -o jsonpath={.data.a} | base64 -d";
+
+/// A script that succeeds if the agent on this machine has the files of the pod `name`.
+fn has_pod(name: &str) -> String {
+    format!("ls -d .local/share/coracle/*/logs/default_{name}_*")
+}
+
+fn failure(machines: &Machines, machine: &str, script: &str) -> String {
+    machines.try_run(machine, script).unwrap_err().to_string()
+}
+
+#[tokio::test]
+async fn restores_a_cluster_that_lost_every_server() {
+    let Some(mut machines) = Machines::cluster().await else { return };
+    machines.run("server-1", &format!("{CREATE_SECRET}; coracle image push {HELLO} team/app:v1"));
+    for pod in ["kept", "deleted-later"] {
+        machines.retry("server-1", &Machines::run_pod(pod, "coracle.local/samples/hello", "agent-1")).await;
+    }
+    let mut steps = Steps::read(PAGE, "Create a backup");
+    machines.run("server-1", &steps.next());
+    assert!(machines.run("server-1", &steps.next()).contains("backup.tar is intact"));
+    let archive = machines.home("server-1").join("backup.tar");
+    assert_eq!(archive.metadata().unwrap().permissions().mode() & 0o777, 0o600);
+    let archive = fs::read(archive).unwrap();
+
+    machines.run("server-1", "kubectl delete pod deleted-later");
+    machines
+        .retry("server-1", &Machines::run_pod("created-later", "coracle.local/samples/hello", "agent-1"))
+        .await;
+    machines.run("agent-1", &has_pod("created-later"));
+    SERVERS.iter().for_each(|server| machines.destroy(server));
+
+    fs::write(machines.home("server-1").join("backup.tar"), archive).unwrap();
+    let mut steps = Steps::read(PAGE, "Restore a backup");
+    machines.run("server-1", &steps.next());
+    machines.start("server-1", &steps.next());
+    machines.run("server-1", &steps.next());
+    let token = machines.run("server-1", &steps.next());
+    let join = steps.next().replace("TOKEN", &token);
+    machines.start("server-2", &join);
+    machines.start("server-3", &join.replace("192.0.2.2", "192.0.2.3"));
+
+    assert_eq!(machines.run("server-3", READ_SECRET), "b");
+    machines.retry("server-3", "kubectl logs kept && kubectl logs deleted-later").await;
+    machines.retry("agent-1", &format!("! {}", has_pod("created-later"))).await;
+    machines.retry("server-2", &Machines::run_pod("pushed", "coracle.local/team/app:v1", "agent-2")).await;
+    let restarts = "kubectl get pod kept -o jsonpath={.status.containerStatuses[0].restartCount}";
+    assert_eq!(machines.run("server-1", restarts), "0");
+}
+
+#[tokio::test]
+async fn backs_up_a_killed_server_without_quorum_and_without_modifying_it() {
+    let Some(mut machines) = Machines::new() else { return };
+    machines.start_server("server-1", "");
+    let token = machines.run("server-1", "coracle token create");
+    machines.start_server("server-2", &format!("--join https://192.0.2.1:6443 --token {token}"));
+    machines.run("server-2", CREATE_SECRET);
+    machines.destroy("server-1");
+    let online = machines.run("server-2", "coracle backup create --output online.tar 2>&1");
+    assert!(online.contains("no quorum"), "{online}");
+    machines.kill("server-2");
+
+    let checksums = "sha256sum .local/share/coracle/store/*";
+    let before = machines.run("server-2", checksums);
+    let archive = machines.run("server-2", "coracle backup create");
+    assert_eq!(machines.run("server-2", checksums), before);
+    assert!(machines.run("server-2", "coracle backup list").contains(&archive));
+
+    let restore = |archive: &str| format!("coracle backup restore {archive}");
+    assert!(failure(&machines, "server-2", &restore(&archive)).contains("pass --force"));
+    machines.run("server-2", &format!("head -c -600 {archive} > truncated.tar"));
+    assert!(failure(&machines, "server-2", &restore("truncated.tar --force")).contains("truncated"));
+    assert_eq!(machines.run("server-2", checksums), before);
+
+    machines.run("server-2", &restore(&format!("{archive} --force")));
+    machines.start_server("server-2", "");
+    assert_eq!(machines.run("server-2", READ_SECRET), "b");
+    assert!(failure(&machines, "server-2", &restore(&format!("{archive} --force"))).contains("in use"));
+}
+
+/// Starts SeaweedFS with the bucket `backups` on `server-4`, and configures all machines to use it.
+async fn start_s3(machines: &mut Machines) -> Option<Process> {
+    let (weed, ip, dir) = (tool("weed")?, machines.ip("server-4"), machines.home("server-4"));
+    for (name, value) in [
+        ("AWS_ACCESS_KEY_ID", "test-id"),
+        ("AWS_SECRET_ACCESS_KEY", "test-secret"),
+        ("AWS_ENDPOINT_URL", &format!("http://{ip}:8333")),
+    ] {
+        machines.environment.insert(name, value.to_owned());
+    }
+    let mut command = Command::new(weed);
+    command.args(["server", "-s3", "-dir=.", "-master.volumeSizeLimitMB=64", "-volume.minFreeSpace=1MiB"]);
+    command.args(["-filer.localSocket=filer.sock", "-s3.localSocket=s3.sock", &format!("-ip={ip}")]);
+    command.current_dir(&dir).env("TMPDIR", &dir).envs(&machines.environment);
+    let process = Process(command.stdout(Stdio::null()).stderr(Stdio::null()).spawn().unwrap());
+    let create_bucket = "curl -fsS -X PUT --aws-sigv4 aws:amz:us-east-1:s3 -H 'x-amz-content-sha256: UNSIGNED-PAYLOAD' \
+                         -u $AWS_ACCESS_KEY_ID:$AWS_SECRET_ACCESS_KEY $AWS_ENDPOINT_URL/backups";
+    machines.retry("server-4", create_bucket).await;
+    Some(process)
+}
+
+#[tokio::test]
+async fn restores_a_scheduled_backup_from_s3_with_only_the_private_key() {
+    let (Some(mut machines), Some(_), Some(_)) = (Machines::new(), tool("age"), tool("curl")) else { return };
+    let Some(_s3) = start_s3(&mut machines).await else { return };
+    let unencrypted = failure(&machines, "server-1", "coracle server --backup-destination s3://backups/prod");
+    assert!(unencrypted.contains("--backup-recipient"), "{unencrypted}");
+
+    let mut steps = Steps::read(PAGE, "Store encrypted backups in S3");
+    let key = machines.run("server-2", &steps.next());
+    let server = steps.next().replace("PUBLIC_KEY", &key);
+    machines.start("server-1", &format!("{server} --backup-interval 2s --backup-retention 2"));
+    machines.run("server-1", CREATE_SECRET);
+    let manual = machines.retry("server-1", &steps.next().replace("PUBLIC_KEY", &key)).await;
+    let manual = manual.lines().next().unwrap();
+    machines.run("server-2", &steps.next().replace("ARCHIVE_URL", manual));
+    assert!(
+        failure(&machines, "server-2", &format!("coracle backup verify {manual}")).contains("--identity")
+    );
+
+    // Once the backups that exist now have expired, the remaining ones contain the Secret.
+    let scheduled = "coracle backup list --destination s3://backups/prod | grep -o 's3://.*scheduled.*'";
+    let first = machines.retry("server-1", scheduled).await;
+    machines.retry("server-1", &format!("test $({scheduled} | grep -cvF '{first}') = 2")).await;
+    machines.retry("server-1", &format!("test $({scheduled} | wc -l) = 2")).await;
+    let events = Steps::read(PAGE, "Scheduled backups").next();
+    machines.retry("server-1", &format!("{events} | grep BackupCreated")).await;
+
+    // The standard tools can read an archive.
+    let local =
+        machines.run("server-1", &format!("coracle backup create --destination /$PWD --recipient {key}"));
+    let entries = machines.run("server-2", &format!("age -d -i backup-key.txt {local} | tar t"));
+    assert!(entries.contains("pki/ca.key\n") && entries.contains("store.snapshot\n"), "{entries}");
+
+    machines.destroy("server-1");
+    machines.run("server-2", &format!("coracle backup verify {manual} -i backup-key.txt"));
+    machines.run("server-2", &format!("coracle backup restore $({scheduled} | tail -1) -i backup-key.txt"));
+    machines.start_server("server-2", "");
+    assert_eq!(machines.run("server-2", READ_SECRET), "b");
+}
+
+#[tokio::test]
+async fn reports_a_failed_scheduled_backup_as_an_event() {
+    let Some(mut machines) = Machines::new() else { return };
+    machines.run("server-1", "touch not-a-directory");
+    machines.start_server("server-1", "--backup-interval 1s --backup-destination not-a-directory");
+    machines
+        .retry(
+            "server-1",
+            "kubectl events --for namespace/kube-system | grep 'BackupFailed.*not-a-directory'",
+        )
+        .await;
+}
+
+#[tokio::test]
+async fn read_access_to_everything_does_not_permit_backups() {
+    let Some(mut machines) = Machines::new() else { return };
+    machines.start_server("server-1", "");
+    machines.run(
+        "server-1",
+        "kubectl create clusterrole reader --verb get,list,watch --resource '*.*'
+         kubectl create clusterrolebinding reader --clusterrole reader --user reader",
+    );
+    machines.retry("server-1", "kubectl --as reader get secrets").await;
+    let denied =
+        failure(&machines, "server-1", "kubectl --as reader create --raw /coracle/v1/backup -f /dev/null");
+    assert!(denied.contains("Forbidden"), "{denied}");
+}
+
+#[tokio::test]
+async fn backs_up_keys_of_a_server_with_an_external_etcd() {
+    let (Some(mut machines), Some(_)) = (Machines::new(), tool("etcd")) else { return };
+    let etcd = "exec etcd --listen-client-urls http://192.0.2.4:2379 --advertise-client-urls http://192.0.2.4:2379 \
+                --listen-peer-urls http://192.0.2.4:2380 2>/dev/null";
+    let _etcd = Process(machines.shell("server-4", etcd).spawn().unwrap());
+    machines.retry("server-4", "curl -fsS http://192.0.2.4:2379/health | grep true").await;
+    let keys = serde_json::json!({
+        "apiVersion": "apiserver.config.k8s.io/v1",
+        "kind": "EncryptionConfiguration",
+        "resources": [{"resources": ["secrets"], "providers": [
+            {"aesgcm": {"keys": [{"name": "custom", "secret": "MDEyMzQ1Njc4OWFiY2RlZg=="}]}},
+        ]}],
+    });
+    fs::write(machines.home("server-1").join("keys.json"), keys.to_string()).unwrap();
+    let datastore = "--datastore-endpoints http://192.0.2.4:2379";
+    machines.start_server("server-1", &format!("{datastore} --encryption-provider-config keys.json"));
+    machines.run("server-1", CREATE_SECRET);
+    let archive = machines.home("server-2").join("backup.tar");
+    let create = format!("coracle backup create --output {} 2>&1", archive.display());
+    assert!(machines.run("server-1", &create).contains("external etcd"));
+    machines.stop("server-1");
+    assert!(machines.run("server-1", &create).contains("external etcd"));
+
+    fs::remove_dir_all(machines.home("server-1")).unwrap();
+    let printed = machines.run("server-2", "coracle backup restore backup.tar 2>&1");
+    let (_, flag) = printed.split_once("hint: start the server with ").unwrap();
+    machines.start_server("server-2", &format!("{datastore} {flag}"));
+    assert_eq!(machines.run("server-2", READ_SECRET), "b");
+}

@@ -1,0 +1,14 @@
+//! Backups of a server: on request (`api`), on a schedule (`scheduler`), and from a stopped server's data directory.
+//! The archive format and storage are in `coracle-backup`.
+
+mod api;
+mod scheduler;
+mod source;
+
+pub use api::{PATH, QUORUM_HEADER, SIZE_HEADER};
+pub use scheduler::BackupSchedule;
+pub use source::{server_name, stopped_server_contents};
+
+pub(crate) use api::BackupApi;
+pub(crate) use scheduler::BackupScheduler;
+pub(crate) use source::{BackupSource, prepare_data_dir};

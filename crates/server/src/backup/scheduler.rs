@@ -1,0 +1,131 @@
+//! Creates this server's scheduled backups and deletes old ones.
+//!
+//! Every server backs up independently, so no election is needed. The schedule follows from the archives in the
+//! destination, so restarts neither postpone nor repeat a backup. Results are reported as Events on the
+//! `kube-system` namespace.
+
+use std::num::NonZeroUsize;
+use std::time::Duration;
+
+use anyhow::{Context as _, Result};
+use coracle_backup::schedule::Series;
+use coracle_backup::{Contents, Destination, Location};
+use coracle_client::events::{Recorder, Type};
+use jiff::Timestamp;
+use k8s_openapi::api::core::v1::{Namespace, ObjectReference};
+use kube::Api;
+use tokio::task::spawn_blocking;
+use tokio_util::sync::CancellationToken;
+
+use super::source::BackupSource;
+
+/// The delay after startup. It prevents a server that restarts in a loop from spending its time on backups.
+const START_DELAY: Duration = Duration::from_secs(60);
+/// The delay after a failed backup.
+const RETRY_DELAY: Duration = Duration::from_secs(600);
+/// The namespace whose UID identifies the cluster, and that Events refer to.
+const NAMESPACE: &str = "kube-system";
+/// The length of the cluster's ID in archive names.
+const CLUSTER_ID_CHARS: usize = 8;
+
+/// When and where a server stores backups.
+#[derive(Debug, Clone)]
+pub struct BackupSchedule {
+    /// The time between backups.
+    pub interval: Duration,
+    /// The number of this server's scheduled backups to retain.
+    pub retention: NonZeroUsize,
+    /// The directory or bucket.
+    pub destination: Destination,
+}
+
+/// Runs a [`BackupSchedule`].
+pub(crate) struct BackupScheduler {
+    schedule: BackupSchedule,
+    source: BackupSource,
+    namespaces: Api<Namespace>,
+    events: Recorder,
+}
+
+impl BackupScheduler {
+    pub(crate) fn new(schedule: BackupSchedule, source: BackupSource, client: kube::Client) -> Self {
+        let events = Recorder::new(client.clone(), "backup-scheduler", &source.server);
+        Self { schedule, source, namespaces: Api::all(client), events }
+    }
+
+    /// Runs until `stop`. Failed backups are reported and retried.
+    pub(crate) async fn run(self, stop: CancellationToken) -> Result<()> {
+        let schedule = async {
+            let mut delay = START_DELAY;
+            loop {
+                tokio::time::sleep(delay.min(self.schedule.interval)).await;
+                delay = self.back_up_if_due().await.unwrap_or_else(|error| {
+                    let error = format!("{error:#}");
+                    tracing::error!(error, "failed to create scheduled backup");
+                    self.record(
+                        Type::Warning,
+                        "BackupFailed",
+                        &format!("failed to create a backup: {error}"),
+                    );
+                    RETRY_DELAY
+                });
+            }
+        };
+        stop.run_until_cancelled::<_>(schedule).await.unwrap_or(Ok(()))
+    }
+
+    /// Returns the time until the next backup is due.
+    async fn back_up_if_due(&self) -> Result<Duration> {
+        let (series, location) = (self.series().await?, self.schedule.destination.location().clone());
+        let stored = spawn_blocking(move || location.list()).await??;
+        let until_due = series.until_due(&stored, self.schedule.interval, Timestamp::now());
+        if !until_due.is_zero() {
+            return Ok(until_due);
+        }
+        // Without a quorum, stale backups would displace good ones.
+        self.source.catch_up().await?;
+        let (contents, schedule) = (self.source.contents().await?, self.schedule.clone());
+        let (archive, missing) = spawn_blocking(move || store(contents, &schedule, &series)).await??;
+        tracing::info!(%archive, "created scheduled backup");
+        if missing == 0 {
+            self.record(Type::Normal, "BackupCreated", &format!("created backup {archive}"));
+        } else {
+            tracing::warn!(%archive, missing, "backup lacks image blobs that this server does not have");
+            let message =
+                format!("created backup {archive} without {missing} image blobs that it does not have");
+            self.record(Type::Warning, "BackupIncomplete", &message);
+        }
+        Ok(self.schedule.interval)
+    }
+
+    async fn series(&self) -> Result<Series> {
+        let namespace = self.namespaces.get(NAMESPACE).await.context("failed to read the cluster's ID")?;
+        let cluster: String =
+            namespace.metadata.uid.unwrap_or_default().chars().take(CLUSTER_ID_CHARS).collect();
+        Ok(Series::new(&cluster, &self.source.server))
+    }
+
+    fn record(&self, kind: Type, reason: &str, message: &str) {
+        let namespace = ObjectReference {
+            api_version: Some("v1".to_owned()),
+            kind: Some("Namespace".to_owned()),
+            name: Some(NAMESPACE.to_owned()),
+            ..ObjectReference::default()
+        };
+        self.events.event(&namespace, kind, reason, &format!("Server {} {message}", self.source.server));
+    }
+}
+
+/// Writes an archive, and only then deletes expired ones. Returns it with the number of blobs that it lacks.
+fn store(contents: Contents, schedule: &BackupSchedule, series: &Series) -> Result<(Location, usize)> {
+    let now = Timestamp::now();
+    let destination = schedule.destination.join(&series.name(now));
+    let mut archive = destination.create(contents.bytes())?;
+    let missing = contents.write(&mut archive)?.len();
+    archive.commit()?;
+    let directory = schedule.destination.location();
+    for name in series.expired(&directory.list()?, schedule.retention.get(), now) {
+        directory.join(name).remove()?;
+    }
+    Ok((destination.location().clone(), missing))
+}

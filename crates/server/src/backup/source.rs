@@ -1,0 +1,103 @@
+//! Collects a consistent set of data to back up, from a running or a stopped server.
+
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use anyhow::{Context as _, Result, bail};
+use coracle_backup::{Contents, KeyFiles, check_not_restoring, link_external_key};
+use coracle_store::{Embedded, KeyRange, Kv as _, RangeRequest, snapshot_stopped_store};
+use coracle_util::host::host_name;
+use tokio::task::spawn_blocking;
+
+use crate::config::ServerConfig;
+use crate::membership::MemberRecord;
+use crate::store::Store;
+
+/// How often to take the snapshot again because the keys changed at the same time.
+const ATTEMPTS_MAX: usize = 5;
+
+/// A running server's data.
+#[derive(Clone)]
+pub(crate) struct BackupSource {
+    pub(super) server: String,
+    dir: PathBuf,
+    /// `None` with an external etcd.
+    store: Option<Arc<Embedded>>,
+}
+
+impl BackupSource {
+    pub(crate) fn new(config: &ServerConfig, store: &Store) -> Self {
+        Self { server: config.name.clone(), dir: config.dir.clone(), store: store.embedded().cloned() }
+    }
+
+    /// Waits until this server has every acknowledged write.
+    ///
+    /// # Errors
+    /// Without a quorum.
+    pub(super) async fn catch_up(&self) -> Result<()> {
+        let Some(store) = &self.store else { return Ok(()) };
+        let read = store.range(RangeRequest::new(KeyRange::Key("/".into()))).await;
+        read.map(drop).context("failed to confirm that this server is up to date")
+    }
+
+    /// Takes a store snapshot, along with the keys that decrypt it.
+    pub(super) async fn contents(&self) -> Result<Contents> {
+        for _ in 0..ATTEMPTS_MAX {
+            let keys = read_keys(&self.dir).await?;
+            let snapshot = match &self.store {
+                Some(store) => Some(store.snapshot().await.context("failed to snapshot the datastore")?),
+                None => None,
+            };
+            if read_keys(&self.dir).await? == keys {
+                let dir = self.dir.clone();
+                return Ok(spawn_blocking(move || Contents::new(&dir, keys, snapshot)).await??);
+            }
+        }
+        bail!("the keys are being rotated; try again")
+    }
+}
+
+/// Collects the data of the stopped server in `dir`, which the caller has locked. Needs no quorum.
+///
+/// # Errors
+/// If the directory holds no server, or its data is incomplete or corrupt.
+pub async fn stopped_server_contents(dir: &Path) -> Result<Contents> {
+    check_not_restoring(dir)?;
+    let keys = read_keys(dir).await?;
+    let store = dir.join("store");
+    // Only a server with an external etcd has a record without a peer address.
+    let is_external =
+        !store.exists() && MemberRecord::load(dir)?.is_some_and(|it| it.peer_address.is_empty());
+    let snapshot = if is_external { None } else { Some(snapshot_stopped_store(&store).await?) };
+    let dir = dir.to_owned();
+    Ok(spawn_blocking(move || Contents::new(&dir, keys, snapshot)).await??)
+}
+
+/// Returns the name of the server in `dir`, for naming its backups.
+///
+/// # Errors
+/// If its member record is corrupt.
+pub fn server_name(dir: &Path) -> Result<String> {
+    Ok(MemberRecord::load(dir)?.map_or_else(host_name, |record| record.name))
+}
+
+/// Checks that no restore is incomplete, and makes the key files that flags refer to part of backups.
+pub(crate) fn prepare_data_dir(config: &ServerConfig) -> Result<()> {
+    if config.ephemeral {
+        return Ok(());
+    }
+    check_not_restoring(&config.dir)?;
+    for (flag, file) in [
+        ("encryption-provider-config", &config.security.encryption_provider_config),
+        ("service-account-signing-key-file", &config.security.service_account_signing_key_file),
+    ] {
+        // A missing file is reported when it is read, and a pipe cannot be backed up.
+        link_external_key(&config.dir, flag, file.as_deref().filter(|file| file.is_file()))?;
+    }
+    Ok(())
+}
+
+async fn read_keys(dir: &Path) -> Result<KeyFiles> {
+    let dir = dir.to_owned();
+    Ok(spawn_blocking(move || KeyFiles::read(&dir)).await??)
+}
