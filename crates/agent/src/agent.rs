@@ -5,13 +5,12 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use anyhow::Result;
-use coracle_bootstrap::credentials::NodeIdentity;
+use coracle_bootstrap::live_credentials::NodeIdentity;
 use coracle_client::{ApiServers, Informers};
 use coracle_gateway::Network;
 use coracle_images::Puller;
 use coracle_kubelet::{ImagePulls, NodeInformers, Settings};
 use coracle_network::{Fabric, NodePortStates};
-use coracle_pki::tls::{self, TlsPolicy};
 use coracle_plan::cluster_defaults::{CLUSTER_DOMAIN, SERVICE_CIDR, name_server_ip};
 use coracle_plan::controllers::nodeipam::SMALL_NODE_PODS;
 use coracle_uplink::Uplink;
@@ -39,10 +38,8 @@ pub struct AgentConfig {
     pub dir: PathBuf,
     /// A CRI socket to use instead of the built-in runtime.
     pub runtime_endpoint: Option<PathBuf>,
-    /// The certificates of `system:node:<name>`.
+    /// The certificates of `system:node:<name>`, and the CAs that it trusts.
     pub identity: NodeIdentity,
-    /// The cluster CA, as PEM.
-    pub ca_pem: String,
     /// The servers, which host the cluster's registry.
     pub servers: ApiServers,
     /// Records which pull secrets this process used for each image.
@@ -206,7 +203,6 @@ fn runtime_config(config: &AgentConfig) -> RuntimeConfig<'_> {
         allow_privileged: config.settings.allow_host_path,
         joined: Some(JoinedCluster {
             identity: &config.identity,
-            ca_pem: &config.ca_pem,
             servers: &config.servers,
             listens: config.listens,
             uplink: config.uplink.as_ref(),
@@ -249,11 +245,7 @@ fn kubelet_config(
         // Dial-out nodes get a small pod CIDR, so that a cluster can hold thousands of them.
         pods_max: if config.listens { defaults.pods_max } else { SMALL_NODE_PODS },
         uplink: config.uplink.clone().filter(|uplink| !uplink.is_local()),
-        tls: Arc::new(tls::rotating_server(
-            &config.identity.serving,
-            Some(&config.ca_pem),
-            &TlsPolicy::default(),
-        )?),
+        tls: Arc::new(config.identity.trust.server(&config.identity.serving)?),
         cluster_domain: CLUSTER_DOMAIN.into(),
         cluster_dns: vec![name_server_ip(SERVICE_CIDR).into()],
         image_pulls: config.image_pulls.clone(),

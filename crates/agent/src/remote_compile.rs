@@ -1,10 +1,12 @@
 //! The client side of remote compilation. Accepts only code that the cluster has signed for the requested
 //! module.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, anyhow, bail, ensure};
 use coracle_images::{Digest, Store};
+use coracle_pki::TrustBundle;
 use coracle_pki::code::CompiledCode;
 use coracle_runtime::remote::{PATH_PREFIX, RemoteCompiler, SIGNATURE_HEADER};
 use futures::FutureExt as _;
@@ -23,8 +25,8 @@ const CODE_BYTES_MAX: usize = 1 << 30;
 pub(crate) struct ServerCompiler {
     /// Authenticates as the node.
     pub(crate) client: kube::Client,
-    /// The cluster CA, as PEM.
-    pub(crate) ca_pem: String,
+    /// The cluster's CAs.
+    pub(crate) trust: Arc<TrustBundle>,
 }
 
 impl RemoteCompiler for ServerCompiler {
@@ -75,7 +77,7 @@ impl ServerCompiler {
             hex::decode(response.headers().get(SIGNATURE_HEADER).context("compiled code is not signed")?)?;
         let compiled = CompiledCode { module: module.as_bytes(), target, code: response.body() };
         ensure!(
-            compiled.is_signature_valid(&signature, &self.ca_pem),
+            compiled.is_signature_valid(&signature, &self.trust.pem()),
             "compiled code is not signed by this cluster"
         );
         tracing::info!(%module, "downloaded compiled module from server");
@@ -102,7 +104,7 @@ mod tests {
             });
             let server = ServerCompiler {
                 client: kube::Client::new(server, "default"),
-                ca_pem: own.ca_pem().to_owned(),
+                trust: TrustBundle::new(own.ca_pem()).unwrap(),
             };
             assert_eq!(server.compile(&images, module, "t").await.is_ok(), is_accepted);
         }

@@ -5,11 +5,10 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use anyhow::{Context as _, Result};
-use coracle_bootstrap::credentials::NodeIdentity;
+use coracle_bootstrap::live_credentials::NodeIdentity;
 use coracle_client::ApiServers;
 use coracle_images::Puller;
 use coracle_network::{Egress, Fabric, TunnelConfig};
-use coracle_pki::tls;
 use coracle_uplink::Uplink;
 use coracle_util::tasks::Tasks;
 use tokio_util::sync::CancellationToken;
@@ -34,7 +33,6 @@ pub(crate) struct RuntimeConfig<'a> {
 #[derive(Clone, Copy)]
 pub(crate) struct JoinedCluster<'a> {
     pub(crate) identity: &'a NodeIdentity,
-    pub(crate) ca_pem: &'a str,
     /// The servers.
     pub(crate) servers: &'a ApiServers,
     /// Whether other nodes can dial this one.
@@ -58,13 +56,12 @@ impl RuntimeConfig<'_> {
         tasks: &mut Tasks,
         stop: &CancellationToken,
     ) -> Result<(Fabric, coracle_cri::Services)> {
-        let client = |to: JoinedCluster<'_>| tls::rotating_client(Some(&to.identity.client), to.ca_pem);
         let tunnel = |to: JoinedCluster<'_>| -> Result<TunnelConfig> {
             Ok(TunnelConfig {
                 listen: to.listens.then(|| SocketAddr::new(self.node_ip, 0)),
                 uplink: to.uplink.cloned(),
-                server: Arc::new(tls::rotating_mutual_server(&to.identity.serving, to.ca_pem)?),
-                client: Arc::new(client(to)?),
+                server: Arc::new(to.identity.trust.mutual_server(&to.identity.serving)?),
+                client: Arc::new(to.identity.client_tls()?),
             })
         };
         let fabric = Fabric::new(coracle_network::Config {
@@ -79,7 +76,7 @@ impl RuntimeConfig<'_> {
 
         if let Some(to) = self.joined {
             let servers = to.servers.clone();
-            images.set_cluster_registry(servers.dialer(), client(to)?, move || servers.urls());
+            images.set_cluster_registry(servers.dialer(), to.identity.client_tls()?, move || servers.urls());
         }
         let runtime = coracle_runtime::Config {
             socket: self.socket(),

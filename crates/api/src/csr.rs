@@ -21,6 +21,8 @@ pub struct RequestedIdentity {
     pub has_addresses: bool,
     /// Whether there are other SANs, such as email addresses or URIs.
     pub has_other_names: bool,
+    /// The `SubjectPublicKeyInfo`, as DER.
+    pub public_key: Vec<u8>,
 }
 
 /// Parses the requested identity from a base64-encoded PEM CSR.
@@ -35,6 +37,7 @@ pub fn parse_identity(encoded: &str) -> Result<RequestedIdentity, String> {
     let mut requested = RequestedIdentity {
         user: subject.iter_common_name().next().map(text).unwrap_or_default(),
         groups: subject.iter_organization().map(text).collect(),
+        public_key: request.certification_request_info.subject_pki.raw.to_vec(),
         ..RequestedIdentity::default()
     };
     for extension in request.requested_extensions().into_iter().flatten() {

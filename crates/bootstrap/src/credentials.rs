@@ -15,8 +15,8 @@ use std::time::Duration;
 
 use anyhow::{Context as _, Result, bail};
 use coracle_client::{ApiServers, ObjectKey, api_message, await_condition, remote_with_tls, user_agent};
-use coracle_pki::tls::{self, Identity};
-use coracle_pki::{CertRequest, Credential, Pki, Usage};
+use coracle_pki::tls;
+use coracle_pki::{CertRequest, Credential, Pki, TrustBundle, Usage, integrity};
 use coracle_util::datadir::create_private_dir;
 use coracle_util::durable;
 use k8s_openapi::ByteString;
@@ -27,7 +27,6 @@ use kube::api::PostParams;
 
 use crate::discovery::discover_ca;
 use crate::kubeconfig::CurrentContext;
-use crate::renewal::CertRenewer;
 use crate::token::JoinToken;
 use crate::{expired_certs, repair, server_list};
 
@@ -49,19 +48,19 @@ pub struct NodeCredentials {
     dir: PathBuf,
     /// The cluster's servers.
     pub servers: ApiServers,
-    /// The cluster CA, as PEM.
-    pub ca_pem: String,
-    client: Credential,
-    serving: Credential,
+    pub(crate) trust: Arc<TrustBundle>,
+    pub(crate) client: Credential,
+    pub(crate) serving: Credential,
+    /// Whether the node joined with a token, as opposed to using a kubeconfig.
+    pub is_joined: bool,
 }
 
-/// An agent's TLS identities, renewed automatically.
-#[derive(Clone, Debug)]
-pub struct NodeIdentity {
-    /// For outgoing connections to servers and nodes.
-    pub client: Arc<Identity>,
-    /// For incoming connections.
-    pub serving: Arc<Identity>,
+/// Why a node that has joined before must join again.
+enum Rejoin {
+    /// The cluster rejects its certificate, usually because its Node was deleted.
+    Rejected,
+    /// The cluster has a CA that the node does not know.
+    UnknownCa,
 }
 
 impl NodeCredentials {
@@ -76,82 +75,80 @@ impl NodeCredentials {
         if !dir.join("server").exists() {
             return Ok(None);
         }
-        let read = |file: &str| {
-            read_to_string(dir.join(file))
-                .with_context(|| format!("failed to read {}", dir.join(file).display()))
-        };
-        let pair = |name: &str| -> Result<Credential> {
-            Ok(Credential { cert_pem: read(&format!("{name}.crt"))?, key_pem: read(&format!("{name}.key"))? })
-        };
         let mut urls = urls.to_vec();
-        urls.push(read("server")?.trim().to_owned());
+        urls.push(read(dir, "server")?.trim().to_owned());
         Ok(Some(Self {
             node_name: node_name.to_owned(),
             dir: dir.to_owned(),
             servers: server_list::load(dir, &urls)?,
-            ca_pem: read("ca.crt")?,
-            client: pair("client")?,
-            serving: pair("serving")?,
+            trust: TrustBundle::new(&read(dir, "ca.crt")?)?,
+            client: read_pair(dir, "client")?,
+            serving: read_pair(dir, "serving")?,
+            is_joined: true,
         }))
     }
 
-    /// Whether to rejoin with `token`: it differs from the last token used, and the cluster rejects this
-    /// node's credentials. `false` if no server responds.
-    ///
-    /// # Errors
-    /// If the token or a certificate is malformed.
-    pub async fn should_rejoin(&self, token: &str) -> Result<bool> {
+    /// Decides whether to rejoin with `token`: it differs from the last token used, and this node's credentials
+    /// do not work. `None` if no server responds.
+    async fn rejoin_reason(&self, token: &str) -> Result<Option<Rejoin>> {
         let token: JoinToken = token.parse()?;
         if read_to_string(self.dir.join(TOKEN_ID_FILE)).is_ok_and(|last| last == token.id) {
-            return Ok(false);
+            return Ok(None);
         }
         let check = async {
-            if is_outside_validity(&self.client) {
-                return anyhow::Ok(self.renew_expired(&self.client).await?.err());
-            }
-            let tls = tls::client(Some(&self.client), &self.ca_pem)?;
-            Ok(remote_with_tls(&self.servers, tls, None, &user_agent("join"))?
-                .apiserver_version()
-                .await
-                .err())
+            let problem = match is_outside_validity(&self.client) {
+                true => self.renew_expired(&self.client).await?.err(),
+                false => self.api_client(Some(&self.client))?.apiserver_version().await.err(),
+            };
+            anyhow::Ok(match problem {
+                None => None,
+                Some(kube::Error::Api(status)) => {
+                    matches!(status.code, 401 | 403).then_some(Rejoin::Rejected)
+                }
+                Some(_) => {
+                    let pinned = discover_ca(&self.servers, &token).await.ok();
+                    let is_unknown =
+                        |(_, ca_pem): &(_, String)| !integrity::is_signed_by(&self.client.cert_pem, ca_pem);
+                    pinned.filter(is_unknown).map(|_| Rejoin::UnknownCa)
+                }
+            })
         };
-        let Ok(problem) = tokio::time::timeout(REJOIN_CHECK_TIMEOUT, check).await else { return Ok(false) };
-        Ok(matches!(problem?, Some(kube::Error::Api(status)) if matches!(status.code, 401 | 403)))
+        tokio::time::timeout(REJOIN_CHECK_TIMEOUT, check).await.unwrap_or(Ok(None))
+    }
+
+    /// A client that connects directly, and is anonymous without `credential`.
+    fn api_client(&self, credential: Option<&Credential>) -> Result<kube::Client> {
+        let tls = tls::client(credential, &self.trust.pem())?;
+        Ok(remote_with_tls(&self.servers, tls, None, &user_agent("renewal"))?)
     }
 
     /// Requests a new certificate for the key of an expired one. The inner result is the server's response.
     async fn renew_expired(&self, expired: &Credential) -> Result<Result<Credential, kube::Error>> {
         let request = client_request(&self.node_name).to_pkcs10_with(&expired.key_pem)?;
-        let anonymous =
-            remote_with_tls(&self.servers, tls::client(None, &self.ca_pem)?, None, &user_agent("renewal"))?;
+        let anonymous = self.api_client(None)?;
         let response = expired_certs::request_certificate(&anonymous, &expired.cert_pem, request).await;
         Ok(response.map(|cert_pem| Credential { cert_pem, key_pem: expired.key_pem.clone() }))
     }
 
-    /// Renews and saves the client or serving certificate. `presented` is the current client credential.
-    async fn renew_certificate(&self, usage: Usage, presented: &Credential) -> Result<Credential> {
+    /// Renews and saves the client or serving certificate. `presented` is the current client credential, and
+    /// `is_rejected` is whether TLS no longer accepts it.
+    pub(crate) async fn renew_certificate(
+        &self,
+        usage: Usage,
+        presented: &Credential,
+        is_rejected: bool,
+    ) -> Result<Credential> {
         let is_client = usage == Usage::Client;
-        let renewed = if is_client && is_outside_validity(presented) {
+        let renewed = if is_client && is_rejected {
             let response = tokio::time::timeout(REQUEST_TIMEOUT, self.renew_expired(presented)).await;
             response
                 .context("timed out waiting for a server to respond")??
                 .map_err(|error| anyhow::Error::msg(api_message(&error)))?
         } else {
-            let node_client = remote_with_tls(
-                &self.servers,
-                tls::client(Some(presented), &self.ca_pem)?,
-                None,
-                &user_agent("renewal"),
-            )?;
+            let client = self.api_client(Some(presented))?;
             match is_client {
-                true => {
-                    submit_csr(&node_client, &client_request(&self.node_name), CLIENT_SIGNER, "client auth")
-                        .await?
-                }
-                false => {
-                    submit_csr(&node_client, &serving_request(&self.node_name), SERVING_SIGNER, "server auth")
-                        .await?
-                }
+                true => submit_csr(&client, &client_request(&self.node_name), None).await?,
+                false => submit_csr(&client, &serving_request(&self.node_name), None).await?,
             }
         };
         save_pair(&self.dir, if is_client { "client" } else { "serving" }, &renewed)?;
@@ -159,11 +156,18 @@ impl NodeCredentials {
         Ok(renewed)
     }
 
-    /// Joins the cluster of the servers at `urls` and saves the credentials in `dir`.
+    /// Joins the cluster of the servers at `urls` and saves the credentials in `dir`. With the node's previous
+    /// `key_pem`, it can reclaim its existing Node.
     ///
     /// # Errors
     /// If no server responds with the CA that the token pins, or the node is rejected.
-    pub async fn join(dir: &Path, node_name: &str, urls: &[String], token: &str) -> Result<Self> {
+    async fn join(
+        dir: &Path,
+        node_name: &str,
+        urls: &[String],
+        token: &str,
+        key_pem: Option<&str>,
+    ) -> Result<Self> {
         let token: JoinToken = token.parse()?;
         let servers = ApiServers::new(urls)?;
         let (server, ca_pem) = discover_ca(&servers, &token).await?;
@@ -173,15 +177,20 @@ impl NodeCredentials {
             Some(token.bearer()),
             &user_agent("join"),
         )?;
-        let client =
-            submit_csr(&bootstrap_client, &client_request(node_name), CLIENT_SIGNER, "client auth").await;
+        let client = submit_csr(&bootstrap_client, &client_request(node_name), key_pem).await;
         let client = client.context("failed to join the cluster\nhint: run `coracle token create --agent` on a server to create an agent token")?;
         let node_client =
             remote_with_tls(&servers, tls::client(Some(&client), &ca_pem)?, None, &user_agent("join"))?;
-        let serving =
-            submit_csr(&node_client, &serving_request(node_name), SERVING_SIGNER, "server auth").await?;
-        let joined =
-            Self { node_name: node_name.to_owned(), dir: dir.to_owned(), servers, ca_pem, client, serving };
+        let serving = submit_csr(&node_client, &serving_request(node_name), None).await?;
+        let joined = Self {
+            node_name: node_name.to_owned(),
+            dir: dir.to_owned(),
+            servers,
+            trust: TrustBundle::new(&ca_pem)?,
+            client,
+            serving,
+            is_joined: true,
+        };
         joined.save()?;
         durable::write(&dir.join(TOKEN_ID_FILE), &token.id)
             .with_context(|| format!("failed to write to {}", dir.display()))?;
@@ -193,7 +202,8 @@ impl NodeCredentials {
     }
 
     /// Reads the credentials from a node's kubeconfig, whose certificate is used both as a client and for
-    /// serving. The servers at `urls` are tried before the kubeconfig's.
+    /// serving. Once it has expired, the certificates that were renewed into `dir` replace it. The servers at `urls`
+    /// are tried before the kubeconfig's.
     ///
     /// # Errors
     /// If the kubeconfig cannot be read or has no client certificate, or a URL is invalid.
@@ -202,16 +212,22 @@ impl NodeCredentials {
         let client = context
             .credential()?
             .with_context(|| format!("kubeconfig {} has no client certificate", path.display()))?;
-        let ca_pem = context.ca_pem()?;
+        let trust = TrustBundle::new(&context.ca_pem()?)?;
+        let current =
+            |name: &str| match is_outside_validity(&client) && dir.join(format!("{name}.crt")).exists() {
+                true => finish_saving(dir, name).and_then(|()| read_pair(dir, name)),
+                false => Ok(client.clone()),
+            };
         let urls = [urls, &[context.server]].concat();
         let servers = server_list::load(dir, &urls).with_context(|| path.display().to_string())?;
         Ok(Self {
             node_name: node_name.to_owned(),
             dir: dir.to_owned(),
             servers,
-            ca_pem,
-            serving: client.clone(),
-            client,
+            trust,
+            client: current("client")?,
+            serving: current("serving")?,
+            is_joined: false,
         })
     }
 
@@ -227,11 +243,17 @@ impl NodeCredentials {
         token: Option<&str>,
     ) -> Result<Option<Self>> {
         match (Self::load(dir, node_name, urls)?, token) {
-            (Some(saved), Some(token)) if saved.should_rejoin(token).await? => {
-                Self::join(dir, node_name, &saved.servers.urls(), token).await.map(Some)
+            (Some(saved), Some(token)) => {
+                let key_pem = match saved.rejoin_reason(token).await? {
+                    None => return Ok(Some(saved)),
+                    // The key may have been revoked for a reason.
+                    Some(Rejoin::Rejected) => None,
+                    Some(Rejoin::UnknownCa) => Some(saved.client.key_pem.as_str()),
+                };
+                Self::join(dir, node_name, &saved.servers.urls(), token, key_pem).await.map(Some)
             }
             (None, Some(token)) if !urls.is_empty() => {
-                Self::join(dir, node_name, urls, token).await.map(Some)
+                Self::join(dir, node_name, urls, token, None).await.map(Some)
             }
             (saved, _) => Ok(saved),
         }
@@ -251,10 +273,16 @@ impl NodeCredentials {
 
     fn save(&self) -> Result<()> {
         create_private_dir(&self.dir)?;
-        durable::write(&self.dir.join("ca.crt"), &self.ca_pem)
+        durable::write(&self.dir.join("ca.crt"), self.trust.pem())
             .with_context(|| self.dir.display().to_string())?;
         save_pair(&self.dir, "client", &self.client)?;
         save_pair(&self.dir, "serving", &self.serving)
+    }
+
+    pub(crate) fn save_ca_bundle(&self, pem: &str) -> Result<()> {
+        let path = self.dir.join("ca.crt");
+        durable::write(&path, pem).with_context(|| format!("failed to write {}", path.display()))?;
+        repair::update_copy(&self.dir)
     }
 
     /// Renews and saves both certificates now.
@@ -262,35 +290,9 @@ impl NodeCredentials {
     /// # Errors
     /// If the server does not sign them.
     pub async fn renew(self) -> Result<()> {
-        let client = self.renew_certificate(Usage::Client, &self.client).await?;
-        self.renew_certificate(Usage::Server, &client).await.map(drop)
-    }
-
-    /// Returns the node's identity and registers it with `renewals`, which also updates the saved files.
-    ///
-    /// # Errors
-    /// If a certificate is malformed.
-    pub fn identity(&self, renewals: &mut CertRenewer) -> Result<NodeIdentity> {
-        // Both renewals authenticate with the current client certificate.
-        let current = tokio::sync::watch::Sender::new(self.client.clone());
-        let renewer = |usage: Usage| {
-            let (this, current) = (self.clone(), current.clone());
-            move || -> futures::future::BoxFuture<'static, Result<Credential>> {
-                let (this, current) = (this.clone(), current.clone());
-                Box::pin(async move {
-                    let presented = current.borrow().clone();
-                    let renewed = this.renew_certificate(usage, &presented).await?;
-                    if usage == Usage::Client {
-                        current.send_replace(renewed.clone());
-                    }
-                    Ok(renewed)
-                })
-            }
-        };
-        Ok(NodeIdentity {
-            client: renewals.register(&self.client, renewer(Usage::Client))?,
-            serving: renewals.register(&self.serving, renewer(Usage::Server))?,
-        })
+        let client =
+            self.renew_certificate(Usage::Client, &self.client, is_outside_validity(&self.client)).await?;
+        self.renew_certificate(Usage::Server, &client, false).await.map(drop)
     }
 }
 
@@ -309,10 +311,22 @@ pub fn node_credential(pki: &Pki, node_name: &str, node_ip: IpAddr) -> Result<Cr
 }
 
 /// Whether a certificate has expired, or is not valid yet because it was issued while a clock was ahead.
-fn is_outside_validity(credential: &Credential) -> bool {
+pub(crate) fn is_outside_validity(credential: &Credential) -> bool {
     let now = k8s_openapi::jiff::Timestamp::now().as_second();
     tls::validity(&credential.cert_pem)
         .is_ok_and(|(not_before, not_after)| !(not_before..not_after).contains(&now))
+}
+
+fn read_pair(dir: &Path, name: &str) -> Result<Credential> {
+    Ok(Credential {
+        cert_pem: read(dir, &format!("{name}.crt"))?,
+        key_pem: read(dir, &format!("{name}.key"))?,
+    })
+}
+
+fn read(dir: &Path, file: &str) -> Result<String> {
+    let path = dir.join(file);
+    read_to_string(&path).with_context(|| format!("failed to read {}", path.display()))
 }
 
 /// Replaces `<name>.key` and `<name>.crt`. Both are first written to `<name>.next`, since a power loss
@@ -351,14 +365,20 @@ fn serving_request(node_name: &str) -> CertRequest {
     CertRequest { sans: vec![node_name.to_owned()], usage: Usage::Server, ..client_request(node_name) }
 }
 
-/// Submits a CSR and waits until it is signed.
+/// Submits a CSR for `key_pem`, or for a new key, and waits until it is signed.
 async fn submit_csr(
     client: &kube::Client,
     request: &CertRequest,
-    signer: &str,
-    usage: &str,
+    key_pem: Option<&str>,
 ) -> Result<Credential> {
-    let (pkcs10, key_pem) = request.to_pkcs10()?;
+    let (signer, usage) = match request.usage {
+        Usage::Server => (SERVING_SIGNER, "server auth"),
+        Usage::Client | Usage::Both => (CLIENT_SIGNER, "client auth"),
+    };
+    let (pkcs10, key_pem) = match key_pem {
+        Some(key_pem) => (request.to_pkcs10_with(key_pem)?, key_pem.to_owned()),
+        None => request.to_pkcs10()?,
+    };
     let csr = CertificateSigningRequest {
         metadata: ObjectMeta { generate_name: Some("node-csr-".to_owned()), ..ObjectMeta::default() },
         spec: CertificateSigningRequestSpec {

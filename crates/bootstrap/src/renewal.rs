@@ -20,12 +20,11 @@ const CLOCK_CHECK: Duration = Duration::from_secs(5);
 
 type IssueFn = Box<dyn Fn() -> BoxFuture<'static, Result<Credential>> + Send + Sync>;
 
-/// TLS identities, each with a function that issues its next certificate.
+/// Certificates, each with a function that issues the next one and puts it to use.
 #[derive(Default)]
 pub struct CertRenewer(Vec<Renewal>);
 
 struct Renewal {
-    identity: Arc<Identity>,
     /// The current certificate's `notBefore` and `notAfter`, in Unix seconds.
     validity: (i64, i64),
     issue: IssueFn,
@@ -38,7 +37,7 @@ impl std::fmt::Debug for CertRenewer {
 }
 
 impl CertRenewer {
-    /// Registers an identity that starts with `credential` and is renewed by calling `issue`.
+    /// Registers `credential`, which is renewed and put to use by calling `issue`.
     ///
     /// # Errors
     /// If the credential is malformed.
@@ -46,11 +45,10 @@ impl CertRenewer {
         &mut self,
         credential: &Credential,
         issue: impl Fn() -> BoxFuture<'static, Result<Credential>> + Send + Sync + 'static,
-    ) -> Result<Arc<Identity>> {
-        let identity = Identity::new(credential)?;
+    ) -> Result<()> {
         let validity = validity(&credential.cert_pem)?;
-        self.0.push(Renewal { identity: identity.clone(), validity, issue: Box::new(issue) });
-        Ok(identity)
+        self.0.push(Renewal { validity, issue: Box::new(issue) });
+        Ok(())
     }
 
     /// Issues a certificate from the cluster CA and registers it for renewal.
@@ -71,13 +69,17 @@ impl CertRenewer {
         issue: impl Fn(&Pki) -> Result<Credential> + Send + Sync + 'static,
     ) -> Result<Arc<Identity>> {
         let (first, pki) = (issue(pki)?, pki.clone());
+        let identity = Identity::new(&first)?;
+        let in_use = identity.clone();
         self.register(&first, move || {
-            let issued = issue(&pki);
+            let issued =
+                issue(&pki).and_then(|credential| Ok(in_use.replace(&credential).map(|()| credential)?));
             Box::pin(async { issued })
-        })
+        })?;
+        Ok(identity)
     }
 
-    /// Takes over the identities of `others`.
+    /// Takes over the certificates of `others`.
     pub fn append(&mut self, mut others: Self) {
         self.0.append(&mut others.0);
     }
@@ -106,11 +108,7 @@ impl Renewal {
                 tokio::time::sleep(wait.min(CLOCK_CHECK)).await;
                 continue;
             }
-            let renewed = (self.issue)().await.and_then(|credential| {
-                let validity = validity(&credential.cert_pem)?;
-                self.identity.replace(&credential)?;
-                Ok(validity)
-            });
+            let renewed = (self.issue)().await.and_then(|credential| Ok(validity(&credential.cert_pem)?));
             match renewed {
                 Ok(validity) => {
                     (self.validity, backoff) = (validity, BACKOFF_MIN);

@@ -7,12 +7,16 @@ use std::sync::Arc;
 use anyhow::{Context as _, Result, bail};
 use coracle_agent::{Agent, AgentClients, AgentConfig, open_image_pulls};
 use coracle_api::user::UserInfo;
-use coracle_bootstrap::credentials::{NodeIdentity, node_credential};
+use coracle_bootstrap::ca_rotation;
+use coracle_bootstrap::credentials::node_credential;
+use coracle_bootstrap::live_credentials::NodeIdentity;
 use coracle_bootstrap::renewal::CertRenewer;
 use coracle_client::{ApiServers, ObjectKey, await_condition, user_agent};
 use coracle_images::local::{open_ephemeral_images, open_images, puller};
 use coracle_kubelet::{FAKE_NODES_MAX, FakeNodes, ImagePulls, NodeInformers, Settings};
 use coracle_network::NodePortStates;
+use coracle_pki::{TrustBundle, tls};
+use coracle_plan::controllers::certificates::CERTIFICATE_ISSUER;
 use coracle_server::membership::{JoinTarget, MemberRecord, PeerAddress, Peering};
 use coracle_server::test_controls::{ClusterFiles, NodePower, NodePowerStates, Snapshot, TestControls};
 use coracle_server::{Progress, RegistryConfig, Server, ServerConfig};
@@ -206,6 +210,9 @@ impl Cluster {
         // Wait on the nodes themselves: their status in the API server may be from an earlier run.
         let ready = join_all(power_states.iter().map(NodePower::started));
         self.unless_failed(async { Ok(ready.await) }).await?;
+        if self.server().has_rotated_ca() {
+            self.report_certificates(config.agents.into()).await?;
+        }
         if config.fake_nodes > 0 {
             self.start_fake_nodes(config).await?;
         }
@@ -220,6 +227,17 @@ impl Cluster {
             .await?;
         }
         progress.report_phase("nodes are Ready");
+        Ok(())
+    }
+
+    /// Marks this process's nodes as having certificates from the current CA, so that a rotation can finish.
+    async fn report_certificates(&self, nodes: u32) -> Result<()> {
+        let client = self.admin_client();
+        let issuer = tls::issuer_name(self.server().pki().ca_pem())?;
+        for index in 0..nodes {
+            let annotations = [(CERTIFICATE_ISSUER, issuer.clone())].into();
+            ca_rotation::annotate(&client, &node_name(index), &annotations).await?;
+        }
         Ok(())
     }
 
@@ -247,7 +265,7 @@ impl Cluster {
         proxy: kube::Client,
         renewals: &mut CertRenewer,
     ) -> Result<NodePower> {
-        let node_name = format!("node-{}", index + 1);
+        let node_name = node_name(index);
         let node_ip = IpAddr::V4(self.node_ip(index));
         let node = UserInfo::new(format!("system:node:{node_name}"), ["system:nodes"]);
         let name = node_name.clone();
@@ -259,8 +277,11 @@ impl Cluster {
             uplink: Some(self.server().api().uplink_hub().attach_local_node(&node_name)),
             dir: self.dir.path().join(&node_name),
             runtime_endpoint: None,
-            identity: NodeIdentity { client: identity.clone(), serving: identity },
-            ca_pem: self.server().pki().ca_pem().to_owned(),
+            identity: NodeIdentity {
+                client: identity.clone(),
+                serving: identity,
+                trust: TrustBundle::new(self.server().pki().ca_pem())?,
+            },
             servers: ApiServers::new(&self.servers.iter().map(Server::url).collect::<Vec<_>>())?,
             image_pulls: self.image_pulls.clone(),
             settings: self.settings.clone(),
@@ -373,6 +394,10 @@ async fn start_servers(
         server.stop(deadline).await;
     }
     Err(error)
+}
+
+fn node_name(index: u32) -> String {
+    format!("node-{}", index + 1)
 }
 
 /// Returns a server's state directory. The first uses the cluster's directory itself, so that a single-server

@@ -15,7 +15,7 @@ use crate::Error;
 use crate::encryption;
 use crate::tokens::{Signer, Verifier};
 use crate::validity::{set_ca_validity, set_validity};
-use crate::{nodes, subject};
+use crate::{nodes, subject, tls};
 
 /// Validity of a CA certificate: ten years, as with kubeadm.
 const CA_DAYS: i64 = 3653;
@@ -23,13 +23,15 @@ const CA_DAYS: i64 = 3653;
 /// longest uninterrupted run.
 const LEAF_DAYS: i64 = 365;
 /// Common name of the cluster CA, for clients and servers.
-const CA_NAME: &str = "coracle-ca";
+pub(crate) const CA_NAME: &str = "coracle-ca";
 /// Common name of the peer CA, for connections between servers.
-const PEER_CA_NAME: &str = "coracle-peer-ca";
+pub(crate) const PEER_CA_NAME: &str = "coracle-peer-ca";
 /// Common name of the front-proxy CA, which authenticates the API server to extension servers.
-const FRONT_PROXY_CA_NAME: &str = "coracle-front-proxy-ca";
+pub(crate) const FRONT_PROXY_CA_NAME: &str = "coracle-front-proxy-ca";
 /// The ServiceAccount token signing key.
 const TOKEN_KEY_FILE: &str = "sa.key";
+/// Files that are being replaced together. A power loss in between would leave a CA with the wrong key.
+const IMPORT_FILE: &str = "import.json";
 /// The configuration of encryption at rest.
 const ENCRYPTION_FILE: &str = "encryption.yaml";
 
@@ -152,10 +154,15 @@ impl std::fmt::Debug for Keys {
 }
 
 /// A CA's certificate and signing key.
-struct Authority {
-    pem: String,
-    key_pem: String,
-    issuer: Issuer<'static, KeyPair>,
+pub(crate) struct Authority {
+    /// The certificate file: the CA, followed by further CAs to trust and any cross-certificate.
+    file_pem: String,
+    /// The CAs to trust.
+    pub(crate) pem: String,
+    /// The cross-certificate that follows issued certificates during a [rotation](crate::Rotation); otherwise empty.
+    cross_pem: String,
+    pub(crate) key_pem: String,
+    pub(crate) issuer: Issuer<'static, KeyPair>,
 }
 
 /// The cluster's CAs and its token signing key.
@@ -164,9 +171,9 @@ struct Authority {
 /// replication. The front-proxy CA is separate too, because extension servers trust any user identity that
 /// its client asserts.
 pub struct Pki {
-    ca: Authority,
-    peer_ca: Authority,
-    front_proxy_ca: Authority,
+    pub(crate) ca: Authority,
+    pub(crate) peer_ca: Authority,
+    pub(crate) front_proxy_ca: Authority,
     token_key_pem: String,
     encryption: Option<String>,
 }
@@ -195,6 +202,7 @@ impl Pki {
             });
         };
         make_dir(dir)?;
+        finish_import(dir)?;
         let token_path = dir.join(TOKEN_KEY_FILE);
         let token_key_pem = if token_path.exists() {
             read(&token_path)?
@@ -254,13 +262,14 @@ impl Pki {
             (TOKEN_KEY_FILE, &keys.token_key),
         ];
         files.extend(keys.encryption.as_ref().map(|text| (ENCRYPTION_FILE, text.as_str())));
-        write_private(dir, &files)
+        write_private(dir, &[(IMPORT_FILE, &serde_json::json!(files).to_string())])?;
+        finish_import(dir)
     }
 
     /// Exports the keys for a joining server.
     #[must_use]
     pub fn export_keys(&self) -> Keys {
-        let pair = |authority: &Authority| (authority.pem.clone(), authority.key_pem.clone());
+        let pair = |authority: &Authority| (authority.file_pem.clone(), authority.key_pem.clone());
         Keys {
             ca: pair(&self.ca),
             peer_ca: pair(&self.peer_ca),
@@ -286,7 +295,7 @@ impl Pki {
         self.encryption.as_deref()
     }
 
-    /// The cluster CA's certificate, PEM.
+    /// The cluster CA's certificate, PEM. During a rotation, the previous CA follows it.
     #[must_use]
     pub fn ca_pem(&self) -> &str {
         &self.ca.pem
@@ -362,7 +371,7 @@ impl Pki {
         params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
         params.extended_key_usages = usage.extended();
         params.use_authority_key_identifier_extension = true;
-        Ok(request.signed_by(&self.ca.issuer).map_err(failed)?.pem())
+        Ok(request.signed_by(&self.ca.issuer).map_err(failed)?.pem() + &self.ca.cross_pem)
     }
 
     /// Returns a signer of ServiceAccount tokens for `issuer` (the `iss` claim).
@@ -387,11 +396,25 @@ impl Authority {
         let failed = |source| certificate_error("CA", source);
         let key = KeyPair::from_pem(&key_pem).map_err(failed)?;
         let issuer = Issuer::from_ca_cert_pem(&pem, key).map_err(failed)?;
-        Ok(Self { pem, key_pem, issuer })
+        let cross_pem = find_cross_certificate(&pem).unwrap_or_default().to_owned();
+        Ok(Self { pem: pem.replace(&cross_pem, ""), file_pem: pem, cross_pem, key_pem, issuer })
+    }
+
+    /// Generates the CA `name`. Also returns a certificate for its name and key that this CA has signed.
+    pub(crate) fn create_successor(&self, name: &str) -> Result<(Self, String), Error> {
+        let (new, mut params) = (Self::create(name)?, Self::params(name));
+        params.use_authority_key_identifier_extension = true;
+        let cross = params.signed_by(new.issuer.key(), &self.issuer);
+        Ok((new, cross.map_err(|source| certificate_error(name, source))?.pem()))
     }
 
     fn create(name: &str) -> Result<Self, Error> {
         let key = new_key(name)?;
+        let cert = Self::params(name).self_signed(&key).map_err(|source| certificate_error(name, source))?;
+        Self::new(cert.pem(), key.serialize_pem())
+    }
+
+    fn params(name: &str) -> CertificateParams {
         let mut params = CertificateParams::default();
         set_ca_validity(&mut params, Duration::days(CA_DAYS));
         params.serial_number = Some(random_serial());
@@ -400,8 +423,7 @@ impl Authority {
         params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
         params.key_usages =
             vec![KeyUsagePurpose::DigitalSignature, KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
-        let cert = params.self_signed(&key).map_err(|source| certificate_error(name, source))?;
-        Self::new(cert.pem(), key.serialize_pem())
+        params
     }
 
     /// Loads `<file>.crt` and `<file>.key`, or generates both.
@@ -435,8 +457,27 @@ impl Authority {
         params.extended_key_usages = request.usage.extended();
         params.use_authority_key_identifier_extension = true;
         let cert = params.signed_by(&key, &self.issuer).map_err(failed)?;
-        Ok(Credential { cert_pem: cert.pem(), key_pem: key.serialize_pem() })
+        Ok(Credential { cert_pem: cert.pem() + &self.cross_pem, key_pem: key.serialize_pem() })
     }
+}
+
+/// Finds a certificate in a CA's file that has the CA's own name, other than the first.
+fn find_cross_certificate(file_pem: &str) -> Option<&str> {
+    let mut certificates = file_pem.split_inclusive("-----END CERTIFICATE-----\n");
+    let name = tls::subject_name(certificates.next()?).ok()?;
+    certificates.find(|pem| tls::subject_name(pem).is_ok_and(|other| other == name))
+}
+
+/// Completes an interrupted [`Pki::import`], if any.
+fn finish_import(dir: &Path) -> Result<(), Error> {
+    let path = dir.join(IMPORT_FILE);
+    if !path.exists() {
+        return Ok(());
+    }
+    let files: Vec<(String, String)> =
+        serde_json::from_str(&read(&path)?).map_err(|error| io_error("read", &path, error.into()))?;
+    files.iter().try_for_each(|(name, text)| write_private(dir, &[(name, text)]))?;
+    durable::remove_file(&path).map_err(|source| io_error("remove", &path, source))
 }
 
 fn make_dir(dir: &Path) -> Result<(), Error> {
@@ -477,7 +518,6 @@ fn certificate_error(subject: &str, source: rcgen::Error) -> Error {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::tls;
     use rustls::pki_types::{CertificateDer, pem::PemObject};
 
     #[test]
@@ -523,6 +563,17 @@ mod tests {
         broken.peer_ca.1 = "no key".into();
         assert!(Pki::import(dir.path(), &broken).is_err());
         assert!(!format!("{:?}", first.export_keys()).contains("PRIVATE"));
+    }
+
+    #[test]
+    fn completes_an_interrupted_import() {
+        let (dir, (cert, key)) =
+            (tempfile::tempdir().unwrap(), Pki::load_or_create(None).unwrap().export_keys().ca);
+        Pki::load_or_create(Some(dir.path())).unwrap();
+        let files = serde_json::json!([["ca.key", key], ["ca.crt", cert]]).to_string();
+        write_private(dir.path(), &[(IMPORT_FILE, &files), ("ca.key", &key)]).unwrap();
+        assert_eq!(Pki::load_or_create(Some(dir.path())).unwrap().export_keys().ca, (cert, key));
+        assert!(!dir.path().join(IMPORT_FILE).exists());
     }
 
     #[test]

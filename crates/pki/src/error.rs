@@ -32,6 +32,11 @@ pub enum Error {
         /// The missing file.
         missing: PathBuf,
     },
+    /// A server's CAs are neither the cluster's current ones nor, during a rotation, the previous ones.
+    #[error(
+        "the cluster's CAs were rotated without this server\nhint: copy the pki directory from another server"
+    )]
+    MissedRotation,
     /// A certificate or key could not be generated, parsed or signed.
     #[error("certificate error ({subject}): {source}")]
     Certificate {

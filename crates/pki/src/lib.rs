@@ -17,12 +17,16 @@ pub mod integrity;
 mod jwt;
 mod kubeconfig;
 pub mod nodes;
+mod rotation;
 mod subject;
 pub mod tls;
 pub mod tokens;
+mod trust_bundle;
 mod validity;
 
 pub use ca::{CertRequest, Credential, Keys, Pki, Usage};
 pub use error::Error;
 pub use kubeconfig::{Kubeconfig, kubeconfig};
+pub use rotation::Rotation;
 pub use subject::Subject;
+pub use trust_bundle::TrustBundle;

@@ -6,6 +6,7 @@ use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, Server
 use rustls::client::{ResolvesClientCert, WantsClientCert, WebPkiServerVerifier, verify_server_name};
 use rustls::crypto::ring::kx_group::{SECP256R1, SECP384R1, X25519};
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName, UnixTime, pem::PemObject};
+use rustls::server::danger::ClientCertVerifier;
 use rustls::server::{ClientHello, ParsedCertificate, ResolvesServerCert, WebPkiClientVerifier};
 use rustls::sign::CertifiedKey;
 use rustls::{
@@ -128,21 +129,27 @@ pub fn rotating_server(
     client_ca_pem: Option<&str>,
     policy: &TlsPolicy,
 ) -> Result<ServerConfig, Error> {
+    let verifier = match client_ca_pem {
+        Some(ca) => WebPkiClientVerifier::builder_with_provider(Arc::new(roots(ca)?), provider())
+            .allow_unauthenticated()
+            .build()?,
+        None => WebPkiClientVerifier::no_client_auth(),
+    };
+    server_with_verifier(identity, verifier, policy)
+}
+
+pub(crate) fn server_with_verifier(
+    identity: &Arc<Identity>,
+    verifier: Arc<dyn ClientCertVerifier>,
+    policy: &TlsPolicy,
+) -> Result<ServerConfig, Error> {
     let provider = match &policy.cipher_suites[..] {
         [] => Arc::new(server_provider()),
         names => provider_with_suites(names)?,
     };
     let versions = if policy.only_tls13 { &[&rustls::version::TLS13][..] } else { rustls::ALL_VERSIONS };
-    let builder = ServerConfig::builder_with_provider(provider.clone()).with_protocol_versions(versions)?;
-    let builder = match client_ca_pem {
-        Some(ca) => {
-            let verifier = WebPkiClientVerifier::builder_with_provider(Arc::new(roots(ca)?), provider)
-                .allow_unauthenticated()
-                .build()?;
-            builder.with_client_cert_verifier(verifier)
-        }
-        None => builder.with_no_client_auth(),
-    };
+    let builder = ServerConfig::builder_with_provider(provider).with_protocol_versions(versions)?;
+    let builder = builder.with_client_cert_verifier(verifier);
     let resolver: Arc<dyn ResolvesServerCert> =
         if policy.strict_sni { Arc::new(StrictSni(identity.clone())) } else { identity.clone() };
     let mut config = builder.with_cert_resolver(resolver);
@@ -163,11 +170,15 @@ pub fn mutual_server(credential: &Credential, client_ca_pem: &str) -> Result<Ser
 /// # Errors
 /// As [`server`].
 pub fn rotating_mutual_server(identity: &Arc<Identity>, client_ca_pem: &str) -> Result<ServerConfig, Error> {
-    let provider = provider();
-    let verifier =
-        WebPkiClientVerifier::builder_with_provider(Arc::new(roots(client_ca_pem)?), provider.clone())
-            .build()?;
-    Ok(ServerConfig::builder_with_provider(provider)
+    let verifier = WebPkiClientVerifier::builder_with_provider(Arc::new(roots(client_ca_pem)?), provider());
+    mutual_server_with_verifier(identity, verifier.build()?)
+}
+
+pub(crate) fn mutual_server_with_verifier(
+    identity: &Arc<Identity>,
+    verifier: Arc<dyn ClientCertVerifier>,
+) -> Result<ServerConfig, Error> {
+    Ok(ServerConfig::builder_with_provider(provider())
         .with_safe_default_protocol_versions()?
         .with_client_cert_verifier(verifier)
         .with_cert_resolver(identity.clone()))
@@ -458,11 +469,38 @@ pub(crate) fn roots(ca_pem: &str) -> Result<RootCertStore, Error> {
 /// # Errors
 /// If the PEM holds no certificate.
 pub fn validity(cert_pem: &str) -> Result<(i64, i64), Error> {
+    inspect(cert_pem, |cert| (cert.validity().not_before.timestamp(), cert.validity().not_after.timestamp()))
+}
+
+/// The common name of the CA that issued a certificate; empty if it has none.
+///
+/// # Errors
+/// If the PEM holds no certificate.
+pub fn issuer_name(cert_pem: &str) -> Result<String, Error> {
+    inspect(cert_pem, |cert| {
+        let name = cert.issuer().iter_common_name().next();
+        name.and_then(|name| name.as_str().ok()).unwrap_or_default().to_owned()
+    })
+}
+
+/// A certificate's subject, as DER.
+pub(crate) fn subject_name(cert_pem: &str) -> Result<Vec<u8>, Error> {
+    inspect(cert_pem, |cert| cert.subject().as_raw().to_vec())
+}
+
+/// The hexadecimal SHA-256 of a certificate's `SubjectPublicKeyInfo` (RFC 7469, section 2.4).
+///
+/// # Errors
+/// If the PEM holds no certificate.
+pub fn key_sha256(cert_pem: &str) -> Result<String, Error> {
+    inspect(cert_pem, |cert| hex::encode(Sha256::digest(cert.public_key().raw)))
+}
+
+/// Parses the first certificate in `cert_pem` and passes it to `read`.
+fn inspect<T>(cert_pem: &str, read: impl FnOnce(&X509Certificate<'_>) -> T) -> Result<T, Error> {
     let unreadable = || Error::Pem { what: "certificate" };
     let der = CertificateDer::from_pem_slice(cert_pem.as_bytes()).map_err(|_| unreadable())?;
-    let (_, parsed) = X509Certificate::from_der(der.as_ref()).map_err(|_| unreadable())?;
-    let validity = parsed.validity();
-    Ok((validity.not_before.timestamp(), validity.not_after.timestamp()))
+    Ok(read(&X509Certificate::from_der(der.as_ref()).map_err(|_| unreadable())?.1))
 }
 
 /// Finds the CA with `fingerprint` in the chain that a server presented to a [`pinned_client`], and returns

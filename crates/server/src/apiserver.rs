@@ -8,12 +8,12 @@ use coracle_apiserver::Extension;
 use coracle_apiserver::config::{
     Authentication, COMPACT_EVERY, Encryption, FrontProxy, Kubelets, TOKEN_ISSUER,
 };
-use coracle_bootstrap::renewal::CertRenewer;
 use coracle_controllers::TokenSigner;
-use coracle_pki::{CertRequest, Pki, Usage, tls};
+use coracle_pki::{CertRequest, Rotation, Usage, tls};
 use coracle_uplink::Hub;
 
 use crate::backup::{BackupApi, BackupSource};
+use crate::ca_rotation::CaRotationApi;
 use crate::config::ServerConfig;
 use crate::console::Console;
 use crate::controllers::legacy_token_signer;
@@ -44,14 +44,19 @@ pub(crate) async fn build_api_server(
     let membership_api =
         store.embedded().map(|store| Arc::new(MembershipApi::new(store.clone(), pki.clone(), has_peers)));
     let controllers = coracle_controllers::Handle::default();
-    let expired_certs = Arc::new(ExpiredCertApi::new(pki.clone()));
+    let rotation = membership.rotation.as_ref();
+    let rotation_api = Arc::new(CaRotationApi::new(store.clone(), pki.clone(), rotation));
+    let retired_cas = rotation.map(Rotation::retired_cas).unwrap_or_default();
+    let expired_certs = Arc::new(ExpiredCertApi::new(pki.clone(), retired_cas, rotation_api.clone()));
     if let Some(snapshot) = config.origin() {
         snapshot.restore_store(&*store.kv()).await?;
     }
     let fabric_ip = claim_fabric_ip(&*store.kv(), &membership.claim_owner()).await?;
-    let mut api =
-        api_config(config, &pki, fabric_ip, store, membership_api.clone(), &mut membership.renewals)?;
+    let mut api = api_config(config, fabric_ip, store, membership_api.clone(), membership)?;
     api.extensions.push(expired_certs.clone());
+    if !config.ephemeral {
+        api.extensions.push(rotation_api);
+    }
     let metrics = controllers.clone();
     api.other_metrics = Some(Arc::new(move |out| metrics.render_metrics(out)));
     if !config.ephemeral && !store.is_external() && config.security.encryption_provider_config.is_none() {
@@ -65,15 +70,17 @@ pub(crate) async fn build_api_server(
 
 fn api_config(
     config: &ServerConfig,
-    pki: &Arc<Pki>,
     fabric_ip: Ipv4Addr,
     store: &Store,
     membership_api: Option<Arc<MembershipApi>>,
-    renewals: &mut CertRenewer,
+    membership: &mut MemberIdentity,
 ) -> Result<coracle_apiserver::Config> {
+    let (pki, renewals) = (&membership.pki, &mut membership.renewals);
+    let retired_chain = membership.rotation.as_ref().map(Rotation::retired_chain).unwrap_or_default();
     let request = serving_cert_request(config, fabric_ip);
     let serving = renewals.issue_with(pki, move |pki| {
         let mut serving = pki.issue(&request)?;
+        serving.cert_pem.push_str(&retired_chain);
         // Append the CA, since a joining client knows only its fingerprint.
         serving.cert_pem.push_str(pki.ca_pem());
         Ok(serving)

@@ -3,16 +3,20 @@
 //!
 //! A server signs the CSR if the cluster issued the certificate and the Node it is bound to still exists. The
 //! new certificate is for the same key, so replaying a request gains nothing.
+//!
+//! The same applies to a certificate from a CA that a rotation has retired. Because that CA's key may have leaked, the
+//! node's key must also be the one that its Node records. `GET` tells such a node which CAs to trust.
 
 use std::sync::{Arc, OnceLock, Weak};
 
 use coracle_api::status::Status;
 use coracle_api::user::UserInfo;
 use coracle_apiserver::Extension;
+use coracle_bootstrap::ca_rotation::NodeTrust;
 use coracle_bootstrap::expired_certs::{PATH, RenewalRequest};
 use coracle_pki::nodes::validate_renewal;
-use coracle_pki::{Pki, Usage};
-use coracle_plan::controllers::certificates::LIFETIME_S;
+use coracle_pki::{Pki, Usage, tls};
+use coracle_plan::controllers::certificates::{CLIENT_KEY_SHA256, LIFETIME_S};
 use coracle_plan::node_access::node_of;
 use futures::future::BoxFuture;
 use http::{Method, StatusCode};
@@ -20,16 +24,21 @@ use k8s_openapi::api::core::v1::Node;
 use kube::Api;
 use serde_json::{Value, json};
 
+use crate::ca_rotation::CaRotationApi;
+
 /// The server's endpoint for renewing expired node certificates.
 pub(crate) struct ExpiredCertApi {
     pki: Arc<Pki>,
+    /// The CAs that rotations have retired, as PEM.
+    retired_cas: String,
+    rotation: Arc<CaRotationApi>,
     /// Weak, since the API server that it calls holds this.
     client: OnceLock<Weak<kube::Client>>,
 }
 
 impl ExpiredCertApi {
-    pub(crate) fn new(pki: Arc<Pki>) -> Self {
-        Self { pki, client: OnceLock::new() }
+    pub(crate) fn new(pki: Arc<Pki>, retired_cas: String, rotation: Arc<CaRotationApi>) -> Self {
+        Self { pki, retired_cas, rotation, client: OnceLock::new() }
     }
 
     /// Reads Nodes through this client, for as long as the caller keeps it.
@@ -39,8 +48,11 @@ impl ExpiredCertApi {
 
     async fn renew(&self, renewal: RenewalRequest) -> Result<String, Status> {
         let unauthorized = |message: String| Status::failure(401, "Unauthorized", message);
-        let subject = validate_renewal(self.pki.ca_pem(), &renewal.certificate, &renewal.request);
-        let subject = subject.map_err(|error| unauthorized(error.to_string()))?;
+        let validate = |ca_pem| validate_renewal(ca_pem, &renewal.certificate, &renewal.request);
+        let (subject, is_retired) = match validate(self.pki.ca_pem()) {
+            Ok(subject) => (subject, false),
+            Err(error) => (validate(&self.retired_cas).map_err(|_| unauthorized(error.to_string()))?, true),
+        };
         let Some((name, uid)) = node_of(&subject.user, &subject.groups).zip(subject.uid.as_deref()) else {
             return Err(unauthorized(
                 "the certificate is not bound to a Node: join with a new token".to_owned(),
@@ -50,8 +62,13 @@ impl ExpiredCertApi {
         let client = client.ok_or_else(|| Status::internal("this server is starting or stopping"))?;
         let node = Api::<Node>::all((*client).clone()).get_opt(name).await.map_err(Status::internal)?;
         let node = node.map(|node| node.metadata).filter(|meta| meta.deletion_timestamp.is_none());
-        if node.and_then(|meta| meta.uid).as_deref() != Some(uid) {
+        let Some(node) = node.filter(|meta| meta.uid.as_deref() == Some(uid)) else {
             return Err(unauthorized(format!("Node {name} was deleted: join with a new token")));
+        };
+        let key = tls::key_sha256(&renewal.certificate).map_err(Status::internal)?;
+        if is_retired && node.annotations.unwrap_or_default().get(CLIENT_KEY_SHA256) != Some(&key) {
+            let message = "the certificate's CA was retired: delete the Node and join with a new token";
+            return Err(unauthorized(message.to_owned()));
         }
         let signed = self.pki.sign_with_uid(&renewal.request, Usage::Client, LIFETIME_S, Some(uid));
         let signed = signed.map_err(|error| unauthorized(error.to_string()))?;
@@ -72,6 +89,11 @@ impl Extension for ExpiredCertApi {
         body: Value,
     ) -> BoxFuture<'_, Result<(StatusCode, Value), Status>> {
         Box::pin(async move {
+            if method == Method::GET {
+                let status =
+                    self.rotation.status().await.map_err(|error| Status::internal(format!("{error:#}")))?;
+                return Ok((StatusCode::OK, json!(status.map(NodeTrust::from))));
+            }
             if method != Method::POST {
                 return Err(Status::method_unknown());
             }

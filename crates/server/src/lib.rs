@@ -9,6 +9,7 @@
 
 mod apiserver;
 pub mod backup;
+mod ca_rotation;
 mod config;
 mod console;
 pub mod controllers;

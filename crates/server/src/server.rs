@@ -14,7 +14,7 @@ use coracle_client::events::Recorder;
 use coracle_client::leader::{Durations, Elector};
 use coracle_client::{Informers, user_agent};
 use coracle_controllers::TokenSigner;
-use coracle_pki::{CertRequest, Pki};
+use coracle_pki::{CertRequest, Credential, Pki};
 use coracle_util::durable;
 use coracle_util::tasks::Tasks;
 use tokio::time::Instant;
@@ -22,6 +22,7 @@ use tokio_util::sync::CancellationToken;
 
 use crate::apiserver::{ApiServerParts, build_api_server};
 use crate::backup::{self, BackupScheduler, BackupSource};
+use crate::ca_rotation::{self, CaState};
 use crate::config::{ServerConfig, reachable};
 use crate::console::Console;
 use crate::controllers::{controllers_config, election_identity, sign_csr};
@@ -42,6 +43,7 @@ pub struct Server {
     etcd_url: Option<String>,
     api: coracle_apiserver::Handle,
     pki: Arc<Pki>,
+    has_rotated_ca: bool,
     store: Store,
     url: String,
     kubeconfig: PathBuf,
@@ -67,10 +69,7 @@ impl Server {
     /// If a component fails to start; the error names it.
     pub async fn start(config: ServerConfig, progress: Progress) -> Result<Self> {
         backup::prepare_data_dir(&config)?;
-        let mut membership = load_membership(&config, progress).await?;
-        // Opening the store takes the peers.
-        let has_peers = membership.peers.is_some();
-        let store = open_store(&config, &mut membership, progress).await?;
+        let (store, mut membership, has_peers) = open_with_current_cas(&config, progress).await?;
         let pki = membership.pki.clone();
         progress.report_phase("opened store");
 
@@ -83,11 +82,12 @@ impl Server {
                     return Err(error);
                 }
             };
-        let renewals = std::mem::take(&mut membership.renewals);
+        let mut renewals = std::mem::take(&mut membership.renewals);
         let api = service.handle();
         let url = format!("https://{}", reachable(api.local_addr()));
         let kubeconfig = config.dir.join("kubeconfig");
-        write_kubeconfig(&pki, &url, &kubeconfig)?;
+        let (server_url, path) = (url.clone(), kubeconfig.clone());
+        renewals.issue_with(&pki, move |pki| write_kubeconfig(pki, &server_url, &path))?;
 
         let (api_stop, mut api_tasks) = (CancellationToken::new(), Tasks::default());
         api_tasks.spawn("API server", service.run(api_stop.clone()));
@@ -118,6 +118,7 @@ impl Server {
             etcd_url,
             api,
             pki,
+            has_rotated_ca: membership.rotation.is_some(),
             store,
             url,
             kubeconfig,
@@ -129,6 +130,14 @@ impl Server {
             stop,
         };
         server.start_uplink_tasks(&config);
+        if let Some(rotation) = &membership.rotation
+            && let Err(error) = ca_rotation::remove_retired_cas(server.admin_client(), rotation).await
+        {
+            tracing::warn!(
+                error = format!("{error:#}"),
+                "failed to remove retired CAs for extension servers"
+            );
+        }
         if let Some(schedule) = config.backups.clone() {
             let client = server.client(admin(), &user_agent("backup"));
             let scheduler = BackupScheduler::new(schedule, BackupSource::new(&config, &server.store), client);
@@ -208,6 +217,12 @@ impl Server {
     #[must_use]
     pub fn pki(&self) -> &Arc<Pki> {
         &self.pki
+    }
+
+    /// Whether the cluster's CAs have ever been rotated.
+    #[must_use]
+    pub fn has_rotated_ca(&self) -> bool {
+        self.has_rotated_ca
     }
 
     /// The API that other servers join through; `None` with an external etcd.
@@ -336,6 +351,31 @@ impl Server {
     }
 }
 
+/// Opens the store. Starts over if it holds a CA rotation that this server has yet to apply, since connections to
+/// peers use the CAs too. Also returns whether the server listens for peers.
+async fn open_with_current_cas(
+    config: &ServerConfig,
+    progress: Progress,
+) -> Result<(Store, MemberIdentity, bool)> {
+    loop {
+        let mut membership = load_membership(config, progress).await?;
+        // Opening the store takes the peers.
+        let has_peers = membership.peers.is_some();
+        let store = open_store(config, &mut membership, progress).await?;
+        let (pki_dir, member) = (config.dir.join("pki"), membership.claim_owner());
+        match ca_rotation::apply(&*store.kv(), &membership.pki, &pki_dir, &member).await {
+            Ok(CaState::Current(rotation)) => {
+                membership.rotation = rotation.map(|rotation| *rotation);
+                return Ok((store, membership, has_peers));
+            }
+            updated => {
+                store.shutdown().await;
+                updated?;
+            }
+        }
+    }
+}
+
 async fn load_membership(config: &ServerConfig, progress: Progress) -> Result<MemberIdentity> {
     let ServerConfig { dir, name, peering, .. } = config;
     let shares_store = config.datastore.is_some();
@@ -380,8 +420,10 @@ fn controller_manager_user() -> UserInfo {
     UserInfo::new("system:kube-controller-manager", NO_GROUPS)
 }
 
-fn write_kubeconfig(pki: &Pki, url: &str, path: &Path) -> Result<()> {
+/// Writes the administrator's kubeconfig with a new certificate, and returns that.
+fn write_kubeconfig(pki: &Pki, url: &str, path: &Path) -> Result<Credential> {
     let credential = pki.issue(&CertRequest::client("kubernetes-admin", Some("system:masters")))?;
     let text = kubeconfig_text(pki.ca_pem(), url, &credential, "admin");
-    durable::write(path, &text).with_context(|| format!("failed to write {}", path.display()))
+    durable::write(path, &text).with_context(|| format!("failed to write {}", path.display()))?;
+    Ok(credential)
 }

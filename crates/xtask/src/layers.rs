@@ -155,6 +155,7 @@ const ALLOWED: &[(&str, &[&str])] = &[
             "coracle-images",
             "coracle-kubelet",
             "coracle-network",
+            "coracle-pki",
             "coracle-plan",
             "coracle-runtime",
             "coracle-server",

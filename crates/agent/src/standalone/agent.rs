@@ -4,12 +4,12 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 use anyhow::Result;
-use coracle_bootstrap::credentials::{NodeCredentials, NodeIdentity};
+use coracle_bootstrap::credentials::NodeCredentials;
+use coracle_bootstrap::live_credentials::{LiveCredentials, NodeIdentity};
 use coracle_bootstrap::renewal::CertRenewer;
-use coracle_bootstrap::server_list;
+use coracle_bootstrap::{ca_rotation, server_list};
 use coracle_client::{ApiServers, Informer, Informers, user_agent};
 use coracle_images::local::{open_images, puller};
-use coracle_pki::tls;
 use coracle_uplink::{Port, Uplink};
 use coracle_util::tasks::stop_deadline;
 use futures::future::OptionFuture;
@@ -64,8 +64,9 @@ impl StandaloneAgent {
         let node_name = credentials.node_name().to_owned();
         let shutdown_grace = settings.shutdown_grace;
         let mut renewals = CertRenewer::default();
-        let identity = credentials.identity(&mut renewals)?;
-        let tls = tls::rotating_client(Some(&identity.client), &credentials.ca_pem)?;
+        let live = LiveCredentials::new(credentials, &mut renewals)?;
+        let identity = live.identity().clone();
+        let tls = identity.client_tls()?;
         let stop = CancellationToken::new();
         let ports =
             if runtime_endpoint.is_some() { &[Port::Kubelet][..] } else { &[Port::Kubelet, Port::Network] };
@@ -76,9 +77,9 @@ impl StandaloneAgent {
         let servers = uplink.clone().map_or_else(|| credentials.servers.clone(), ApiServers::via_uplink);
         let node = coracle_client::remote_with_tls(&servers, tls, None, &user_agent("kubelet"))?;
         if compiles_on_server {
-            use_server_compiler(&node, credentials);
+            use_server_compiler(&node, &identity);
         }
-        let proxy = kube_proxy_client(&servers, credentials, &identity)?;
+        let proxy = kube_proxy_client(&servers, &identity)?;
         let proxy_informers = Informers::new(proxy.clone(), stop.clone());
         let node_routes = uplink.clone().map(|uplink| {
             proxy_informers.restrict::<Node>(&format!("metadata.name={node_name}"));
@@ -102,7 +103,6 @@ impl StandaloneAgent {
             uplink: uplink.clone(),
             runtime_endpoint,
             identity,
-            ca_pem: credentials.ca_pem.clone(),
             servers,
             image_pulls: open_image_pulls(data_dir, images.store()),
             settings,
@@ -111,6 +111,10 @@ impl StandaloneAgent {
         let agent = Agent::start(config, clients, images).await?;
         tokio::spawn(renewals.run(stop.clone()));
         tokio::spawn(watch_servers);
+        // A kubeconfig determines the CA, so its user has to replace it.
+        let rotation_uplink = uplink.clone().filter(|_| credentials.is_joined);
+        let rotation = ca_rotation::run(live, rotation_uplink, Informer::clone(&nodes), client.clone());
+        tokio::spawn(stop.clone().run_until_cancelled_owned(rotation));
         Ok(Self { agent, client, nodes, uplink, dir, shutdown_grace, stop })
     }
 
@@ -154,9 +158,9 @@ impl StandaloneAgent {
 }
 
 /// Makes the runtime of this process send modules to a server for compilation.
-fn use_server_compiler(node: &kube::Client, credentials: &NodeCredentials) {
+fn use_server_compiler(node: &kube::Client, identity: &NodeIdentity) {
     let server =
-        crate::remote_compile::ServerCompiler { client: node.clone(), ca_pem: credentials.ca_pem.clone() };
+        crate::remote_compile::ServerCompiler { client: node.clone(), trust: identity.trust.clone() };
     coracle_runtime::remote::use_compiler(server);
 }
 
@@ -174,12 +178,8 @@ async fn log_reconnects(uplink: Uplink) {
 }
 
 /// Returns a client that impersonates `system:kube-proxy`, for cluster-wide reads that a node may not make.
-pub(super) fn kube_proxy_client(
-    servers: &ApiServers,
-    credentials: &NodeCredentials,
-    identity: &NodeIdentity,
-) -> Result<kube::Client> {
-    let tls = tls::rotating_client(Some(&identity.client), &credentials.ca_pem)?;
+pub(super) fn kube_proxy_client(servers: &ApiServers, identity: &NodeIdentity) -> Result<kube::Client> {
+    let tls = identity.client_tls()?;
     let agent = user_agent("proxy");
     Ok(coracle_client::remote_impersonating(servers, tls, "system:kube-proxy", &agent)?)
 }

@@ -6,12 +6,12 @@ use std::time::Duration;
 
 use anyhow::{Context as _, Result};
 use coracle_bootstrap::credentials::NodeCredentials;
+use coracle_bootstrap::live_credentials::LiveCredentials;
 use coracle_bootstrap::renewal::CertRenewer;
 use coracle_bootstrap::server_list;
 use coracle_client::{Delta, Informers, api_message, user_agent};
 use coracle_cri::runtime::v1 as cri;
 use coracle_images::local::{open_images, puller};
-use coracle_pki::tls;
 use coracle_plan::services::TUNNEL_ADDRESS;
 use coracle_uplink::Port;
 use coracle_util::tasks::Tasks;
@@ -66,8 +66,8 @@ pub async fn start_runtime(
     let joined = match &config.kubeconfig {
         Some(kubeconfig) => {
             let credentials = NodeCredentials::from_kubeconfig(kubeconfig, &pki_dir, &node_name, &[])?;
-            let identity = credentials.identity(&mut renewals)?;
-            let tls = tls::rotating_client(Some(&identity.client), &credentials.ca_pem)?;
+            let identity = LiveCredentials::new(&credentials, &mut renewals)?.identity().clone();
+            let tls = identity.client_tls()?;
             let connectivity = Connectivity::UplinkAndPort(config.node_ip);
             let uplink =
                 connectivity.start_uplink(&node_name, &credentials.servers, &tls, &[Port::Network], stop);
@@ -84,7 +84,6 @@ pub async fn start_runtime(
         allow_privileged: config.allow_privileged,
         joined: joined.as_ref().map(|(credentials, identity, uplink)| JoinedCluster {
             identity,
-            ca_pem: &credentials.ca_pem,
             servers: &credentials.servers,
             listens: true,
             uplink: uplink.as_ref(),
@@ -104,12 +103,11 @@ pub async fn start_runtime(
     }
     let socket = runtime.socket();
     if let (Some((credentials, identity, _)), Some(address)) = (&joined, fabric.tunnel_address()) {
-        let tls = tls::rotating_client(Some(&identity.client), &credentials.ca_pem)?;
+        let tls = identity.client_tls()?;
         let client =
             coracle_client::remote_with_tls(&credentials.servers, tls, None, &user_agent("runtime"))?;
         tasks.spawn("tunnel address", advertise_tunnel_address(client, node_name, address, stop.clone()));
-        let informers =
-            Informers::new(kube_proxy_client(&credentials.servers, credentials, identity)?, stop.clone());
+        let informers = Informers::new(kube_proxy_client(&credentials.servers, identity)?, stop.clone());
         let servers = credentials.servers.clone();
         tasks.spawn("server list watcher", server_list::watch(servers, informers, pki_dir, stop.clone()));
         tasks.spawn("certificate renewal", renewals.run(stop.clone()));

@@ -24,4 +24,22 @@ pub enum CertsCommand {
     ///
     /// Restart the agent to use the new certificates. Servers renew their certificates automatically.
     Rotate,
+    /// Replace the cluster's certificate authorities (CAs), with an overlap period.
+    #[command(subcommand)]
+    RotateCa(RotateCaCommand),
+}
+
+/// Subcommands of `coracle certs rotate-ca`.
+#[derive(Debug, Clone, Copy, Subcommand)]
+pub enum RotateCaCommand {
+    /// Generate new CAs, which servers start using when they restart.
+    Start,
+    /// Show the servers and nodes that have yet to switch.
+    Status,
+    /// Retire the old CAs, which servers stop trusting when they restart.
+    Finish {
+        /// Do not wait for offline nodes; they renew their certificates when they return.
+        #[arg(long)]
+        force: bool,
+    },
 }

@@ -39,7 +39,7 @@ use crate::terminal;
 
 pub use acme::AcmeArgs;
 pub use backup::{BackupArgs, BackupCommand, BackupScheduleArgs, ReadArchiveArgs, RestoreArgs};
-pub use certs::{CertsArgs, CertsCommand};
+pub use certs::{CertsArgs, CertsCommand, RotateCaCommand};
 pub use config_file::ConfigFileArg;
 pub use console::{ConsoleArgs, UiArgs};
 pub use controls::{ControlCommand, FaultCommand, MatchArgs};
@@ -177,7 +177,7 @@ pub enum Command {
     ///
     /// Without a subcommand, creates a server token. For agents, use `coracle token create --agent`.
     Token(TokenArgs),
-    /// Check certificate expiry or rotate node certificates.
+    /// Check certificate expiry, or rotate node certificates or the CAs.
     Certs(CertsArgs),
     /// Upgrade or roll back servers and agents.
     ///

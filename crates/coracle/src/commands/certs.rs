@@ -14,6 +14,7 @@ pub(super) async fn run(arguments: CertsArgs) -> Result<()> {
     let dir = &arguments.dir.data_dir;
     match arguments.command.unwrap_or(CertsCommand::Ls) {
         CertsCommand::Ls => list(dir),
+        CertsCommand::RotateCa(command) => super::rotate_ca::run(dir, command).await,
         CertsCommand::Rotate => {
             let mut rotated_any = false;
             for keys in pki_dirs(dir)? {

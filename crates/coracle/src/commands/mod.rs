@@ -18,6 +18,7 @@ mod image;
 mod install;
 mod lifecycle;
 mod nodes;
+mod rotate_ca;
 mod run;
 mod runtime;
 #[cfg(feature = "server")]

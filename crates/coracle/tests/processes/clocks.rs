@@ -97,6 +97,47 @@ async fn cluster_born_in_the_future_works_once_the_clocks_are_set() -> Result<()
     recovers_from(15 * YEAR_S).await
 }
 
+#[tokio::test]
+async fn admin_kubeconfig_is_renewed_without_a_restart() -> Result<()> {
+    let testbed = Testbed::new();
+    let Some(clock) = FakeClock::new(&testbed, "server", -YEAR_S - 120 * HOUR_S) else { return Ok(()) };
+    let _server = Daemon::start(&mut clock.apply(testbed.server_command())).await?;
+    clock.set(0);
+    eventually("the kubeconfig to work", || async { Ok(testbed.admin().await.apiserver_version().await?) })
+        .await?;
+    testbed.token();
+    Ok(())
+}
+
+#[tokio::test]
+async fn agent_restarts_after_its_kubeconfig_has_expired() -> Result<()> {
+    let testbed = Testbed::new();
+    let Some(clock) = FakeClock::new(&testbed, "site", -YEAR_S - 120 * HOUR_S) else { return Ok(()) };
+    let _server = Daemon::start(&mut clock.apply(testbed.server_command())).await?;
+    let generate = crate::coracle(&testbed.data("server"), &["kubeconfig", "--node", "edge"]);
+    let kubeconfig = testbed.data("edge.kubeconfig");
+    fs::write(&kubeconfig, clock.apply(generate).output()?.stdout)?;
+    let start = async || {
+        Daemon::start(clock.apply(testbed.agent_command("edge", 1)).arg("--kubeconfig").arg(&kubeconfig))
+            .await
+    };
+    let agent = start().await?;
+
+    clock.set(-YEAR_S / 12);
+    let is_renewed = || async {
+        ensure!(["client.crt", "serving.crt"].iter().all(|file| testbed.key_file("edge", file).exists()));
+        Ok(())
+    };
+    eventually("the node to renew its certificates", is_renewed).await?;
+    agent.stop().await?;
+    clock.set(0);
+    let _agent = start().await?;
+    eventually("the kubeconfig to work", || async { Ok(testbed.admin().await.apiserver_version().await?) })
+        .await?;
+    testbed.apply(POD).await?;
+    wait_for_logs(&testbed).await
+}
+
 /// Creates a cluster while both machines are off by `offset_s`, and corrects them while they run.
 async fn recovers_from(offset_s: i64) -> Result<()> {
     let testbed = Testbed::new();

@@ -5,6 +5,7 @@ mod agents;
 mod appliance;
 mod autonomy;
 mod backup;
+mod ca_rotation;
 mod cli;
 mod clocks;
 mod clones;
@@ -27,6 +28,7 @@ mod offline;
 #[cfg(debug_assertions)]
 mod power_cuts;
 mod pytest;
+mod rolling_upgrade;
 mod run;
 mod runbook;
 mod runtimes;

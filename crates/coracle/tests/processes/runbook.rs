@@ -63,7 +63,12 @@ impl Machines {
 
     /// Starts [`SERVERS`] and [`AGENTS`], and waits until the nodes are Ready. `None` if kubectl is missing.
     pub(crate) async fn cluster() -> Option<Self> {
-        let mut machines = Self::new()?;
+        Some(Self::new()?.with_cluster().await)
+    }
+
+    /// Like [`Machines::cluster`], for machines that have been configured.
+    pub(crate) async fn with_cluster(self) -> Self {
+        let mut machines = self;
         machines.start_server(SERVERS[0], "");
         let token = machines.run(SERVERS[0], "coracle token create");
         for server in &SERVERS[1..] {
@@ -74,7 +79,7 @@ impl Machines {
             machines.start_agent(agent, &format!("--server https://192.0.2.1:6443 --token {token}"));
         }
         machines.retry(SERVERS[0], "kubectl wait --for condition=Ready node/agent-1 node/agent-2").await;
-        Some(machines)
+        machines
     }
 
     /// Returns a script that runs a pod on a node and waits until it is Ready.
@@ -102,6 +107,11 @@ impl Machines {
         self.home(machine).join(".local/share/coracle")
     }
 
+    /// A directory that takes precedence in the machine's `PATH`. It need not exist.
+    pub(crate) fn bin_dir(&self, machine: &str) -> PathBuf {
+        self.home(machine).join("bin")
+    }
+
     /// Prepares a shell script to run on a machine. `KUBECONFIG` points into its data directory.
     pub(crate) fn shell(&self, machine: &str, script: &str) -> Command {
         let addresses = (1..=4).map(|n| (format!("192.0.2.{n}"), self.bed.ip(n - 1)));
@@ -110,7 +120,15 @@ impl Machines {
         let binaries = Path::new(env!("CARGO_BIN_EXE_coracle")).parent().unwrap();
         let mut command = Command::new("bash");
         command.args(["-euo", "pipefail", "-c", &script]).current_dir(self.home(machine));
-        command.env("PATH", format!("{}:{}", binaries.display(), std::env::var("PATH").unwrap()));
+        command.env(
+            "PATH",
+            format!(
+                "{}:{}:{}",
+                self.bin_dir(machine).display(),
+                binaries.display(),
+                std::env::var("PATH").unwrap()
+            ),
+        );
         command.env("HOME", self.home(machine)).env("KUBECONFIG", self.data(machine).join("kubeconfig"));
         command.env_remove("XDG_DATA_HOME").env_remove("CORACLE_DATA_DIR").envs(&self.environment);
         command

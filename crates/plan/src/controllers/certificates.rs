@@ -17,6 +17,7 @@ use k8s_openapi::api::certificates::v1::{
 };
 use k8s_openapi::api::core::v1::Node;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{ObjectMeta, Time};
+use sha2::{Digest as _, Sha256};
 
 use crate::action::{Plan, Write, WrittenPart};
 use crate::object;
@@ -38,6 +39,11 @@ const RESERVED: [&str; 2] = ["localhost", "kubernetes"];
 pub const LIFETIME_S: i64 = 365 * 24 * 60 * 60;
 /// Annotation on a Node that was created for a request; holds the request's name.
 const CREATED_FOR: &str = "coracle.dev/created-for-request";
+/// Annotation in which an agent reports the common name of the CA that issued its certificates.
+pub const CERTIFICATE_ISSUER: &str = "coracle.dev/certificate-issuer";
+/// Annotation in which an agent reports the SHA-256 of its client certificate's public key. Holding that key proves
+/// its identity when its certificate no longer does.
+pub const CLIENT_KEY_SHA256: &str = "coracle.dev/client-key-sha256";
 /// How long a request is retained after approval or denial.
 const DECIDED_TTL: SignedDuration = SignedDuration::from_hours(1);
 /// How long a request waits for a decision.
@@ -146,6 +152,13 @@ fn is_registered(node: &Node) -> bool {
     let info = node.status.as_ref().and_then(|status| status.node_info.as_ref());
     object::annotation(&node.metadata, CREATED_FOR).is_none()
         || info.is_some_and(|info| !info.kubelet_version.is_empty())
+}
+
+/// Whether a request is for the key that the Node's agent last reported. The signer verifies possession of the key.
+fn has_key_of(request: &CertificateSigningRequest, node: &Node) -> bool {
+    let key =
+        requested_identity(request).ok().map(|identity| hex::encode(Sha256::digest(identity.public_key)));
+    key.is_some_and(|key| object::annotation(&node.metadata, CLIENT_KEY_SHA256) == Some(&key))
 }
 
 /// The Node to create before an approved request can be signed.
@@ -262,7 +275,12 @@ pub fn plan(snapshot: &Snapshot, now: Timestamp) -> Plan {
             plan.write(Write::update_status(&failed));
         }
         // A join token is for new nodes: it must not let its bearer impersonate an existing one.
-        (None, Some("nodeclient")) if snapshot.node.as_deref().is_some_and(is_registered) => {
+        (None, Some("nodeclient"))
+            if snapshot
+                .node
+                .as_deref()
+                .is_some_and(|node| is_registered(node) && !has_key_of(request, node)) =>
+        {
             plan.add_wait(object::reference(&**request), Reason::NodeExists)
         }
         (None, Some(subresource)) if snapshot.is_allowed => {
@@ -336,6 +354,19 @@ mod tests {
         let invited = request(NODE_CLIENT, "system:bootstrap:abcdef", PLAIN, json!({}));
         let taken = Snapshot { node: Some(Arc::default()), ..snapshot(invited, None) };
         assert_eq!(plan(&taken, at(5)).writes().count(), 0, "an existing node cannot be taken over");
+    }
+
+    #[test]
+    fn join_token_reclaims_a_node_only_with_its_key() {
+        let joining = request(NODE_CLIENT, "system:bootstrap:abcdef", PLAIN, json!({}));
+        let key = hex::encode(Sha256::digest(requested_identity(&joining).unwrap().public_key));
+        for (recorded, approvals) in [(key.as_str(), 1), ("another", 0)] {
+            let node =
+                serde_json::from_value(json!({"metadata": {"annotations": {CLIENT_KEY_SHA256: recorded}}}));
+            let snapshot =
+                Snapshot { node: Some(Arc::new(node.unwrap())), ..snapshot(joining.clone(), None) };
+            assert_eq!(plan(&snapshot, at(5)).writes().count(), approvals);
+        }
     }
 
     #[test]

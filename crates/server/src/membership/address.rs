@@ -46,6 +46,15 @@ pub(crate) async fn claim_address(kv: &dyn Kv, owner: &str) -> Result<Ipv4Addr> 
     bail!("all server addresses are allocated\nhint: delete the store keys of removed servers under {PREFIX}")
 }
 
+/// The owners of all claims, which are the servers that have ever started.
+///
+/// # Errors
+/// If the store fails.
+pub(crate) async fn claim_owners(kv: &dyn Kv) -> Result<Vec<String>> {
+    let claims = kv.range(RangeRequest::new(KeyRange::prefix(PREFIX))).await?.kvs;
+    Ok(claims.iter().map(|claim| String::from_utf8_lossy(&claim.value).into_owned()).collect())
+}
+
 fn ip_of(key: &[u8]) -> Option<Ipv4Addr> {
     std::str::from_utf8(key).ok()?.strip_prefix(PREFIX)?.parse().ok()
 }

@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use anyhow::{Context as _, Result};
 use coracle_bootstrap::renewal::CertRenewer;
-use coracle_pki::{Keys, Pki};
+use coracle_pki::{Keys, Pki, Rotation};
 use coracle_store::PeerConfig;
 
 use super::api::JoinRequest;
@@ -49,6 +49,8 @@ impl std::fmt::Debug for Peering {
 /// A server's keys, member record and peer configuration.
 pub(crate) struct MemberIdentity {
     pub(crate) pki: Arc<Pki>,
+    /// The latest CA rotation, which is known once the store is open.
+    pub(crate) rotation: Option<Rotation>,
     /// `None` for a server that has never had peers or shared a store.
     pub(crate) record: Option<MemberRecord>,
     pub(crate) peers: Option<PeerConfig>,
@@ -97,7 +99,7 @@ impl MemberIdentity {
                     new.save(dir)?;
                 }
             }
-            return Ok(Self { pki, record, peers: None, renewals: CertRenewer::default() });
+            return Ok(Self { pki, rotation: None, record, peers: None, renewals: CertRenewer::default() });
         };
         let address = peers.address()?;
         let (pki, record) = match (peering, saved) {
@@ -125,7 +127,7 @@ impl MemberIdentity {
         }
         let mut renewals = CertRenewer::default();
         let peers = peers.into_config(&pki, record.member_id, &mut renewals)?;
-        Ok(Self { pki, record: Some(record), peers: Some(peers), renewals })
+        Ok(Self { pki, rotation: None, record: Some(record), peers: Some(peers), renewals })
     }
 
     /// The stable owner name used in this server's persistent claims.

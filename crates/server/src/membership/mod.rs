@@ -17,7 +17,7 @@ pub use api::{MembershipApi, PATH};
 pub use identity::{PeerAddress, Peering};
 pub use join::JoinTarget;
 
-pub(crate) use address::claim_address as claim_fabric_ip;
+pub(crate) use address::{claim_address as claim_fabric_ip, claim_owners};
 pub(crate) use identity::MemberIdentity;
 pub(crate) use promotion::wait_until_voter;
 pub use record::MemberRecord;

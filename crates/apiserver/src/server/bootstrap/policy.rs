@@ -113,7 +113,7 @@ fn bindings() -> Vec<(&'static str, &'static str, Vec<Value>)> {
         (
             "system:coracle:node-returner",
             "system:coracle:node-returner",
-            vec![group("system:unauthenticated")],
+            vec![group("system:unauthenticated"), group("system:nodes")],
         ),
         ("system:coracle:node-server-renewal", "system:coracle:selfnodeserver", vec![group("system:nodes")]),
         (

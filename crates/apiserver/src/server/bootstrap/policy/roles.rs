@@ -77,7 +77,7 @@ pub(super) const CLUSTER_ROLES: &[Role] = &[
     ("system:kube-controller-manager", None, CONTROLLER_MANAGER),
     ("system:coracle:master-joiner", None, "post | /coracle/v1/masters"),
     // Granted to anonymous users: the request itself authenticates a node whose certificate has expired.
-    ("system:coracle:node-returner", None, "post | /coracle/v1/node-certificates"),
+    ("system:coracle:node-returner", None, "get post | /coracle/v1/node-certificates"),
     ("system:coracle:controllers", None, CORACLE_CONTROLLERS),
     // Extends `system:node` for a node's own objects: volumes here are directories on nodes.
     ("system:coracle:node", None, "get list patch watch | core | persistentvolumes"),

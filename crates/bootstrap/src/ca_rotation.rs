@@ -1,0 +1,195 @@
+//! The wire format of CA rotation, and how an agent follows a rotation without restarting.
+//!
+//! An agent fetches the CAs to trust whenever it connects, which every rotation causes by restarting the servers. It
+//! then renews certificates from another CA, and reports the result on its Node. If it was offline until the old CA was
+//! retired, TLS rejects its certificate. It then verifies the server through a cross-certificate, and renews as it would
+//! after expiry.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use anyhow::Result;
+use coracle_client::{Informer, remote_with_tls, user_agent};
+use coracle_pki::tls;
+use coracle_plan::controllers::certificates::{CERTIFICATE_ISSUER, CLIENT_KEY_SHA256};
+use coracle_uplink::Uplink;
+use futures::future::OptionFuture;
+use k8s_openapi::api::core::v1::Node;
+use kube::api::{Patch, PatchParams};
+use kube::{Api, ResourceExt as _};
+use serde::{Deserialize, Serialize};
+use serde_json::json;
+use tokio::time::{sleep, timeout};
+
+use crate::expired_certs;
+use crate::live_credentials::{Certificates, LiveCredentials};
+
+/// The path of the administrator's API.
+pub const PATH: &str = "/coracle/v1/ca-rotation";
+
+/// Exponential backoff between checks while the agent is disconnected, or while servers have yet to restart.
+const BACKOFF_MIN: Duration = Duration::from_secs(2);
+const BACKOFF_MAX: Duration = Duration::from_secs(120);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(15);
+/// Delay before retrying a failed Node patch.
+const RETRY_DELAY: Duration = Duration::from_secs(5);
+
+/// Starts or finishes a rotation.
+#[derive(Debug, Clone, Copy, Serialize, Deserialize)]
+pub struct RotationRequest {
+    /// Whether to finish the rotation in progress, instead of starting one.
+    pub finish: bool,
+    /// Whether to proceed although other servers have not restarted. Applies only with an external etcd, which has no
+    /// way to remove a server.
+    #[serde(default)]
+    pub force: bool,
+}
+
+/// The state of the latest rotation.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub struct RotationStatus {
+    /// The common name of the new cluster CA.
+    pub issuer: String,
+    /// The cluster CAs to trust, as PEM.
+    pub ca_bundle: String,
+    /// Whether the old CAs are still trusted.
+    pub is_overlapping: bool,
+    /// The servers that must restart to apply the rotation.
+    pub pending_servers: Vec<String>,
+}
+
+/// What agents, even unauthenticated ones, learn about the latest rotation.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub struct NodeTrust {
+    /// The cluster CAs to trust, as PEM.
+    pub ca_bundle: String,
+    /// The common name of the CA that node certificates should come from. `None` while some server still signs
+    /// with the old one.
+    pub issuer: Option<String>,
+}
+
+impl From<RotationStatus> for NodeTrust {
+    fn from(status: RotationStatus) -> Self {
+        let is_signing = status.pending_servers.is_empty() || !status.is_overlapping;
+        Self { ca_bundle: status.ca_bundle, issuer: is_signing.then_some(status.issuer) }
+    }
+}
+
+/// Reports an agent's certificates on its Node, which `nodes` must include. With an `uplink`, through which `client`
+/// sends its requests, also follows rotations.
+pub async fn run(
+    credentials: Arc<LiveCredentials>,
+    uplink: Option<Uplink>,
+    nodes: Informer<Node>,
+    client: kube::Client,
+) {
+    let following = uplink.as_ref().map(|uplink| follow(&credentials, uplink, &client));
+    tokio::join!(OptionFuture::from(following), report(&credentials, &nodes, &client));
+}
+
+/// Keeps an agent's CAs and certificates in line with the cluster's.
+async fn follow(credentials: &LiveCredentials, uplink: &Uplink, client: &kube::Client) {
+    let mut backoff = BACKOFF_MIN;
+    loop {
+        // Jitter spreads out the requests of a fleet that has lost its servers.
+        let delay = backoff.mul_f32(0.5 + rand::random::<f32>());
+        let is_connected = timeout(delay, uplink.wait_for_connection_state(true)).await.is_ok();
+        backoff = (backoff * 2).min(BACKOFF_MAX);
+        let disconnected = uplink.wait_for_connection_state(false);
+        let check = async {
+            match sync(credentials, is_connected.then_some(client)).await {
+                Ok(true) if is_connected => {
+                    backoff = BACKOFF_MIN;
+                    return std::future::pending().await;
+                }
+                Ok(_) => {}
+                Err(error) => {
+                    tracing::debug!(error = format!("{error:#}"), "failed to check for a CA rotation")
+                }
+            }
+            if is_connected {
+                sleep(delay).await;
+            }
+        };
+        tokio::select! {
+            () = disconnected, if is_connected => {}
+            () = check => {}
+        }
+    }
+}
+
+/// Applies the cluster's latest rotation. Returns `false` if it has to be checked again later.
+async fn sync(credentials: &LiveCredentials, client: Option<&kube::Client>) -> Result<bool> {
+    let client = match client {
+        Some(client) => client.clone(),
+        None => remote_with_tls(
+            credentials.servers(),
+            credentials.identity().trust.client(None)?,
+            None,
+            &user_agent("renewal"),
+        )?,
+    };
+    let request =
+        client.request::<Option<NodeTrust>>(http::Request::get(expired_certs::PATH).body(Vec::new())?);
+    let Some(trust) = timeout(REQUEST_TIMEOUT, request).await?? else { return Ok(true) };
+    let apply = async {
+        credentials.set_ca_bundle(&trust.ca_bundle).await?;
+        let Some(issuer) = &trust.issuer else { return Ok(false) };
+        credentials.renew_unless_issued_by(issuer).await
+    };
+    apply
+        .await
+        .inspect_err(|error| tracing::warn!(error = format!("{error:#}"), "failed to apply CA rotation"))
+}
+
+/// Keeps the certificate annotations of the agent's Node up to date.
+async fn report(credentials: &LiveCredentials, nodes: &Informer<Node>, client: &kube::Client) {
+    let (mut certificates, mut node_changes) = (credentials.subscribe(), nodes.revision());
+    loop {
+        let current = certificates.borrow_and_update().clone();
+        node_changes.mark_unchanged();
+        if let Some(node) = nodes.get(None, credentials.node_name())
+            && let Err(error) = update_annotations(client, &node, &current).await
+        {
+            tracing::warn!(error = format!("{error:#}"), "failed to report node certificates");
+            sleep(RETRY_DELAY).await;
+            continue;
+        }
+        tokio::select! {
+            Ok(()) = certificates.changed() => {}
+            Ok(()) = node_changes.changed() => {}
+            else => return,
+        }
+    }
+}
+
+/// Records on `node` which CA issued its certificates, and the key with which it can prove its identity later.
+async fn update_annotations(client: &kube::Client, node: &Node, certificates: &Certificates) -> Result<()> {
+    let (client_pem, serving_pem) = (&certificates.client.cert_pem, &certificates.serving.cert_pem);
+    let mut issuers = vec![tls::issuer_name(client_pem)?, tls::issuer_name(serving_pem)?];
+    issuers.dedup();
+    let annotations = BTreeMap::from([
+        (CERTIFICATE_ISSUER, issuers.join(",")),
+        (CLIENT_KEY_SHA256, tls::key_sha256(client_pem)?),
+    ]);
+    if annotations.iter().all(|(key, value)| node.annotations().get(*key) == Some(value)) {
+        return Ok(());
+    }
+    Ok(annotate(client, &node.name_any(), &annotations).await?)
+}
+
+/// Sets annotations on a Node.
+///
+/// # Errors
+/// If the Node cannot be patched.
+pub async fn annotate(
+    client: &kube::Client,
+    node: &str,
+    annotations: &BTreeMap<&str, String>,
+) -> kube::Result<()> {
+    let patch = Patch::Merge(json!({ "metadata": { "annotations": annotations } }));
+    Api::<Node>::all(client.clone()).patch(node, &PatchParams::default(), &patch).await.map(drop)
+}

@@ -1,0 +1,135 @@
+//! The credentials of a running agent. Every change is saved to disk, and then applied to new TLS sessions.
+
+use std::sync::Arc;
+
+use anyhow::Result;
+use coracle_client::ApiServers;
+use coracle_pki::tls::{self, Identity};
+use coracle_pki::{Credential, TrustBundle, Usage, integrity};
+use tokio::sync::{Mutex, watch};
+
+use crate::credentials::{NodeCredentials, is_outside_validity};
+use crate::renewal::CertRenewer;
+
+/// What a node's TLS configurations refer to. All parts can be replaced while in use.
+#[derive(Clone, Debug)]
+pub struct NodeIdentity {
+    /// For outgoing connections to servers and nodes.
+    pub client: Arc<Identity>,
+    /// For incoming connections.
+    pub serving: Arc<Identity>,
+    /// The cluster's CAs.
+    pub trust: Arc<TrustBundle>,
+}
+
+impl NodeIdentity {
+    /// A configuration for connecting to servers and other nodes.
+    ///
+    /// # Errors
+    /// If rustls rejects the settings.
+    pub fn client_tls(&self) -> Result<rustls::ClientConfig, coracle_pki::Error> {
+        self.trust.client(Some(&self.client))
+    }
+}
+
+/// A node's current certificates.
+#[derive(Clone, Debug)]
+pub(crate) struct Certificates {
+    pub(crate) client: Credential,
+    pub(crate) serving: Credential,
+}
+
+/// Renews a node's certificates and replaces its CAs.
+#[derive(Debug)]
+pub struct LiveCredentials {
+    saved: NodeCredentials,
+    identity: NodeIdentity,
+    current: watch::Sender<Certificates>,
+    /// Serializes changes, so that the files and the identity agree.
+    changing: Mutex<()>,
+}
+
+impl LiveCredentials {
+    /// Puts `saved` to use, and registers its certificates with `renewals`.
+    ///
+    /// # Errors
+    /// If a certificate is malformed.
+    pub fn new(saved: &NodeCredentials, renewals: &mut CertRenewer) -> Result<Arc<Self>> {
+        let (client, serving) = (saved.client.clone(), saved.serving.clone());
+        let identity = NodeIdentity {
+            client: Identity::new(&client)?,
+            serving: Identity::new(&serving)?,
+            trust: saved.trust.clone(),
+        };
+        let current = watch::Sender::new(Certificates { client, serving });
+        let live = Arc::new(Self { saved: saved.clone(), identity, current, changing: Mutex::default() });
+        for (usage, credential) in [(Usage::Client, &saved.client), (Usage::Server, &saved.serving)] {
+            let live = live.clone();
+            renewals.register(credential, move || {
+                let live = live.clone();
+                Box::pin(async move { live.renew(usage, false).await })
+            })?;
+        }
+        Ok(live)
+    }
+
+    /// The identity for the node's TLS configurations.
+    #[must_use]
+    pub fn identity(&self) -> &NodeIdentity {
+        &self.identity
+    }
+
+    pub(crate) fn node_name(&self) -> &str {
+        self.saved.node_name()
+    }
+
+    pub(crate) fn servers(&self) -> &ApiServers {
+        &self.saved.servers
+    }
+
+    pub(crate) fn subscribe(&self) -> watch::Receiver<Certificates> {
+        self.current.subscribe()
+    }
+
+    /// Trusts the CAs in `pem` from now on.
+    pub(crate) async fn set_ca_bundle(&self, pem: &str) -> Result<()> {
+        let _changing = self.changing.lock().await;
+        if self.identity.trust.pem() != pem {
+            TrustBundle::new(pem)?;
+            self.saved.save_ca_bundle(pem)?;
+            self.identity.trust.replace(pem)?;
+            tracing::info!("updated trusted cluster CAs");
+        }
+        Ok(())
+    }
+
+    /// Renews the certificates that the CA named `issuer` did not issue. Returns whether all come from it now.
+    pub(crate) async fn renew_unless_issued_by(&self, issuer: &str) -> Result<bool> {
+        let Certificates { client, serving } = self.current.borrow().clone();
+        let is_current =
+            |credential: &Credential| tls::issuer_name(&credential.cert_pem).map(|name| name == issuer);
+        let is_retired = !integrity::is_signed_by(&client.cert_pem, &self.identity.trust.pem());
+        for (usage, credential) in [(Usage::Client, client), (Usage::Server, serving)] {
+            if !is_current(&credential)? && !is_current(&self.renew(usage, is_retired).await?)? {
+                return Ok(false);
+            }
+        }
+        Ok(true)
+    }
+
+    /// Renews one certificate. `is_retired` is whether the CA of the client certificate is no longer trusted.
+    async fn renew(&self, usage: Usage, is_retired: bool) -> Result<Credential> {
+        let _changing = self.changing.lock().await;
+        let presented = self.current.borrow().client.clone();
+        let is_rejected = is_retired || is_outside_validity(&presented);
+        let renewed = self.saved.renew_certificate(usage, &presented, is_rejected).await?;
+        if usage == Usage::Client {
+            self.identity.client.replace(&renewed)?;
+            self.current.send_modify(|current| current.client = renewed.clone());
+        } else {
+            self.identity.serving.replace(&renewed)?;
+            self.current.send_modify(|current| current.serving = renewed.clone());
+        }
+        Ok(renewed)
+    }
+}

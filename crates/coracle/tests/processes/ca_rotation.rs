@@ -1,0 +1,137 @@
+//! CA rotation, following `docs/operations/ca-rotation.md`, and rejoining a cluster whose CA has changed.
+
+use std::fs;
+
+use coracle_pki::{CertRequest, Pki, Usage};
+use serde_json::json;
+
+use crate::runbook::{Machines, SERVERS, Steps};
+use crate::testbed::send_json;
+
+const PAGE: &str = "ca-rotation.md";
+
+fn restart(machines: &mut Machines, servers: &[&str]) {
+    for server in servers {
+        machines.stop(server);
+        machines.start_server(server, "");
+    }
+}
+
+/// Waits until the status contains `line`.
+async fn wait_for_status(machines: &Machines, line: &str) {
+    machines.retry("server-1", &format!("coracle certs rotate-ca status | grep -xE '{line}'")).await;
+}
+
+fn failure(machines: &Machines, script: &str) -> String {
+    machines.try_run("server-1", script).unwrap_err().to_string()
+}
+
+/// A script that succeeds if the API server can connect to the node, and the node's serving certificate is valid.
+fn reaches(node: &str) -> String {
+    format!("kubectl get --raw /api/v1/nodes/{node}/proxy/healthz")
+}
+
+#[tokio::test]
+async fn rotates_cas_with_a_server_down_and_a_device_offline_throughout() {
+    let Some(mut machines) = Machines::cluster().await else { return };
+    machines.retry("server-1", &Machines::run_pod("web", "coracle.local/samples/hello", "agent-1")).await;
+    machines.run("server-1", "kubectl expose pod web --port 8080; coracle kubeconfig > old.kubeconfig");
+    machines.retry("server-1", "kubectl get node agent-2 -o yaml | grep client-key-sha256").await;
+    let old_pki = Pki::load_or_create(Some(&machines.data("server-1").join("pki"))).unwrap();
+    machines.kill("agent-2");
+    machines.kill("server-3");
+
+    let mut steps = Steps::read(PAGE, "Rotate the CAs");
+    let start = steps.next();
+    machines.retry("server-1", "coracle certs rotate-ca status").await;
+    machines.run("server-1", &start);
+    assert!(failure(&machines, &start).contains("already in progress"));
+    let force = Steps::read(PAGE, "Devices that are offline").next();
+    assert!(failure(&machines, &force).contains("server-3"));
+    machines.start_server("server-3", "");
+    restart(&mut machines, &SERVERS[..2]);
+    wait_for_status(&machines, "pending nodes: +agent-2").await;
+    assert!(machines.run("server-2", &steps.next()).contains("pending servers: none"));
+    machines.run("server-1", "kubectl --kubeconfig old.kubeconfig logs web");
+    machines.run("server-1", &steps.next());
+
+    assert!(failure(&machines, &steps.next()).contains("still use the old CA: agent-2"));
+    machines.run("server-1", &force);
+    restart(&mut machines, &SERVERS);
+    machines.run("server-1", &steps.next());
+    machines.retry("server-1", "kubectl --kubeconfig admin.kubeconfig logs web").await;
+    failure(&machines, "kubectl --kubeconfig old.kubeconfig get nodes");
+    assert_old_ca_cannot_impersonate(&machines, &old_pki, "agent-2").await;
+    let old_ca = old_pki.ca_pem().lines().nth(2).unwrap();
+    for (machine, source) in [
+        ("agent-1", "cat .local/share/coracle/agent-1/pki/ca.crt"),
+        ("server-1", "kubectl get configmaps --all-namespaces -o yaml"),
+    ] {
+        machines.retry(machine, &format!("{source} > found && ! grep -F -e '{old_ca}' found")).await;
+    }
+
+    // The device returns without a token, and opens a tunnel to the agent that was never restarted.
+    machines.start_agent("agent-2", "");
+    wait_for_status(&machines, "pending nodes: +none").await;
+    let client = Machines::run_pod("client", "busybox", "agent-2").replace("\n", " -- sleep 600\n");
+    machines.retry("server-1", &client).await;
+    machines.retry("server-1", "kubectl exec client -- wget -qO- web:8080").await;
+    let restarts = "kubectl get pod web -o jsonpath={.status.containerStatuses[0].restartCount}";
+    assert_eq!(machines.run("server-1", restarts), "0");
+
+    // New machines can join.
+    let token = machines.run("server-1", "coracle token create");
+    machines.start_server("server-4", &format!("--join https://192.0.2.1:6443 --token {token}"));
+    let token = machines.run("server-4", "coracle token create --agent");
+    machines.start_agent("agent-3", &format!("--server https://192.0.2.4:6443 --token {token}"));
+    machines.retry("server-4", &reaches("agent-3")).await;
+}
+
+/// Asserts that a certificate forged with a retired CA's key is not renewed.
+async fn assert_old_ca_cannot_impersonate(machines: &Machines, old_pki: &Pki, node: &str) {
+    let uid = machines.run("server-1", &format!("kubectl get node {node} -o jsonpath={{.metadata.uid}}"));
+    let (request, _) =
+        CertRequest::client(&format!("system:node:{node}"), Some("system:nodes")).to_pkcs10().unwrap();
+    let forged = old_pki.sign_with_uid(&request, Usage::Client, 3600, Some(&uid)).unwrap();
+    let servers = coracle_client::ApiServers::new(&[machines.bed.url()]).unwrap();
+    let tls = coracle_pki::tls::client(None, old_pki.ca_pem()).unwrap();
+    let anonymous = coracle_client::remote_with_tls(&servers, tls, None, "test").unwrap();
+    let body = json!({"certificate": forged, "request": request});
+    let (code, message) =
+        send_json(&anonymous, "POST", "/coracle/v1/node-certificates", &body).await.unwrap();
+    assert!(code == 401 && message.contains("retired"), "{code} {message}");
+}
+
+#[tokio::test]
+async fn new_token_lets_a_device_rejoin_a_cluster_with_an_unrelated_ca() {
+    let Some(mut machines) = Machines::new() else { return };
+    machines.start_server("server-1", "");
+    let token = machines.run("server-1", "coracle token create --agent");
+    machines.start_agent("agent-1", &format!("--server https://192.0.2.1:6443 --token {token}"));
+    machines.retry("server-1", "kubectl get node agent-1 -o yaml | grep client-key-sha256").await;
+    machines.kill("agent-1");
+    machines.stop("server-1");
+    let (cert, key) = Pki::load_or_create(None).unwrap().export_keys().ca;
+    fs::write(machines.data("server-1").join("pki/ca.crt"), cert).unwrap();
+    fs::write(machines.data("server-1").join("pki/ca.key"), key).unwrap();
+    machines.start_server("server-1", "");
+
+    let token = machines.run("server-1", "coracle token create --agent");
+    machines.start_agent("agent-1", &format!("--token {token}"));
+    machines.retry("server-1", &reaches("agent-1")).await;
+}
+
+#[tokio::test]
+async fn rotates_cas_of_a_cluster_in_one_process() {
+    let Some(machines) = Machines::new() else { return };
+    let up = |then: &str| {
+        let command =
+            machines.shell("server-1", "exec coracle up --bind-address 192.0.2.1 --node-ip 192.0.2.1");
+        let _cluster = crate::spawn_until_line(command, "kubeconfig: ").0;
+        machines.run("server-1", then)
+    };
+    up("coracle certs rotate-ca start");
+    up("coracle certs rotate-ca finish");
+    let status = up(&format!("{} && coracle certs rotate-ca status", reaches("node-1")));
+    assert!(status.contains("finished") && status.matches("none").count() == 2, "{status}");
+}

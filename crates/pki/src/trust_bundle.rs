@@ -1,0 +1,216 @@
+//! A set of trusted CAs that can be replaced while TLS configurations use it.
+
+use std::sync::{Arc, PoisonError, RwLock};
+
+use rustls::client::WebPkiServerVerifier;
+use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
+use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
+use rustls::server::WebPkiClientVerifier;
+use rustls::server::danger::{ClientCertVerified, ClientCertVerifier};
+use rustls::{ClientConfig, DigitallySignedStruct, DistinguishedName, ServerConfig, SignatureScheme};
+
+use crate::Error;
+use crate::tls::{self, Identity, TlsPolicy};
+
+/// The cluster CAs that a node trusts. A replacement applies to new TLS sessions.
+#[derive(Debug)]
+pub struct TrustBundle(RwLock<Arc<Verifiers>>);
+
+#[derive(Debug)]
+struct Verifiers {
+    pem: String,
+    servers: Arc<WebPkiServerVerifier>,
+    clients: Arc<dyn ClientCertVerifier>,
+}
+
+impl TrustBundle {
+    /// Creates a bundle of the CAs in `pem`.
+    ///
+    /// # Errors
+    /// If `pem` has no certificate, or a malformed one.
+    pub fn new(pem: &str) -> Result<Arc<Self>, Error> {
+        Ok(Arc::new(Self(RwLock::new(Verifiers::new(pem)?))))
+    }
+
+    /// Replaces the CAs.
+    ///
+    /// # Errors
+    /// As [`TrustBundle::new`]. The previous CAs are then retained.
+    pub fn replace(&self, pem: &str) -> Result<(), Error> {
+        *self.0.write().unwrap_or_else(PoisonError::into_inner) = Verifiers::new(pem)?;
+        Ok(())
+    }
+
+    /// The current CAs, as PEM.
+    #[must_use]
+    pub fn pem(&self) -> String {
+        self.current().pem.clone()
+    }
+
+    /// Like [`tls::rotating_client`], but trusts this bundle.
+    ///
+    /// # Errors
+    /// If rustls rejects the settings.
+    pub fn client(self: &Arc<Self>, identity: Option<&Arc<Identity>>) -> Result<ClientConfig, Error> {
+        let mut config = tls::rotating_client(identity, &self.current().pem)?;
+        config.dangerous().set_certificate_verifier(self.verifier(true));
+        Ok(config)
+    }
+
+    /// Like [`tls::rotating_server`], but accepts optional client certificates from this bundle's CAs.
+    ///
+    /// # Errors
+    /// If rustls rejects the settings.
+    pub fn server(self: &Arc<Self>, identity: &Arc<Identity>) -> Result<ServerConfig, Error> {
+        tls::server_with_verifier(identity, self.verifier(false), &TlsPolicy::default())
+    }
+
+    /// Like [`tls::rotating_mutual_server`], but requires client certificates from this bundle's CAs.
+    ///
+    /// # Errors
+    /// If rustls rejects the settings.
+    pub fn mutual_server(self: &Arc<Self>, identity: &Arc<Identity>) -> Result<ServerConfig, Error> {
+        tls::mutual_server_with_verifier(identity, self.verifier(true))
+    }
+
+    fn verifier(self: &Arc<Self>, is_mandatory: bool) -> Arc<Verifier> {
+        Arc::new(Verifier { bundle: self.clone(), is_mandatory })
+    }
+
+    fn current(&self) -> Arc<Verifiers> {
+        self.0.read().unwrap_or_else(PoisonError::into_inner).clone()
+    }
+}
+
+impl Verifiers {
+    fn new(pem: &str) -> Result<Arc<Self>, Error> {
+        let roots = Arc::new(tls::roots(pem)?);
+        Ok(Arc::new(Self {
+            pem: pem.to_owned(),
+            servers: WebPkiServerVerifier::builder_with_provider(roots.clone(), tls::provider()).build()?,
+            clients: WebPkiClientVerifier::builder_with_provider(roots, tls::provider()).build()?,
+        }))
+    }
+}
+
+/// Delegates to the bundle's current verifiers.
+#[derive(Debug)]
+struct Verifier {
+    bundle: Arc<TrustBundle>,
+    /// Whether the peer must present a certificate.
+    is_mandatory: bool,
+}
+
+impl ServerCertVerifier for Verifier {
+    fn verify_server_cert(
+        &self,
+        end_entity: &CertificateDer<'_>,
+        intermediates: &[CertificateDer<'_>],
+        name: &ServerName<'_>,
+        ocsp_response: &[u8],
+        now: UnixTime,
+    ) -> Result<ServerCertVerified, rustls::Error> {
+        self.bundle.current().servers.verify_server_cert(end_entity, intermediates, name, ocsp_response, now)
+    }
+
+    fn verify_tls12_signature(
+        &self,
+        message: &[u8],
+        cert: &CertificateDer<'_>,
+        dss: &DigitallySignedStruct,
+    ) -> Result<HandshakeSignatureValid, rustls::Error> {
+        self.bundle.current().servers.verify_tls12_signature(message, cert, dss)
+    }
+
+    fn verify_tls13_signature(
+        &self,
+        message: &[u8],
+        cert: &CertificateDer<'_>,
+        dss: &DigitallySignedStruct,
+    ) -> Result<HandshakeSignatureValid, rustls::Error> {
+        self.bundle.current().servers.verify_tls13_signature(message, cert, dss)
+    }
+
+    fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
+        self.bundle.current().servers.supported_verify_schemes()
+    }
+}
+
+impl ClientCertVerifier for Verifier {
+    fn client_auth_mandatory(&self) -> bool {
+        self.is_mandatory
+    }
+
+    /// Empty, which lets a client send any certificate (RFC 8446, section 4.2.4).
+    fn root_hint_subjects(&self) -> &[DistinguishedName] {
+        &[]
+    }
+
+    fn verify_client_cert(
+        &self,
+        end_entity: &CertificateDer<'_>,
+        intermediates: &[CertificateDer<'_>],
+        now: UnixTime,
+    ) -> Result<ClientCertVerified, rustls::Error> {
+        self.bundle.current().clients.verify_client_cert(end_entity, intermediates, now)
+    }
+
+    fn verify_tls12_signature(
+        &self,
+        message: &[u8],
+        cert: &CertificateDer<'_>,
+        dss: &DigitallySignedStruct,
+    ) -> Result<HandshakeSignatureValid, rustls::Error> {
+        self.bundle.current().clients.verify_tls12_signature(message, cert, dss)
+    }
+
+    fn verify_tls13_signature(
+        &self,
+        message: &[u8],
+        cert: &CertificateDer<'_>,
+        dss: &DigitallySignedStruct,
+    ) -> Result<HandshakeSignatureValid, rustls::Error> {
+        self.bundle.current().clients.verify_tls13_signature(message, cert, dss)
+    }
+
+    fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
+        self.bundle.current().clients.supported_verify_schemes()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use tokio_rustls::{TlsAcceptor, TlsConnector};
+
+    use super::*;
+    use crate::{CertRequest, Pki, Usage};
+
+    async fn connects(server: &ServerConfig, client: &ClientConfig) -> bool {
+        let (a, b) = tokio::io::duplex(64 << 10);
+        let accept = TlsAcceptor::from(Arc::new(server.clone())).accept(a);
+        let connect = TlsConnector::from(Arc::new(client.clone())).connect("node".try_into().unwrap(), b);
+        let (accepted, connected) = tokio::join!(accept, connect);
+        accepted.is_ok() && connected.is_ok()
+    }
+
+    #[tokio::test]
+    async fn replacement_applies_to_existing_configurations() {
+        let (old, new) = (Pki::load_or_create(None).unwrap(), Pki::load_or_create(None).unwrap());
+        let request =
+            CertRequest { sans: vec!["node".into()], usage: Usage::Both, ..CertRequest::client("n", None) };
+        let identity = Identity::new(&new.issue(&request).unwrap()).unwrap();
+        let [of_server, of_client] = [(); 2].map(|()| TrustBundle::new(old.ca_pem()).unwrap());
+        let server = of_server.mutual_server(&identity).unwrap();
+        let client = of_client.client(Some(&identity)).unwrap();
+        for (server_ca, client_ca, expected) in [(&new, &old, false), (&old, &new, false), (&new, &new, true)]
+        {
+            of_server.replace(server_ca.ca_pem()).unwrap();
+            of_client.replace(client_ca.ca_pem()).unwrap();
+            assert_eq!(connects(&server, &client).await, expected);
+        }
+        let anonymous = of_client.client(None).unwrap();
+        assert!(!connects(&server, &anonymous).await);
+        assert!(connects(&of_server.server(&identity).unwrap(), &anonymous).await);
+        assert!(of_client.replace("").is_err() && of_client.pem() == new.ca_pem());
+    }
+}

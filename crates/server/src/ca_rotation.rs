@@ -1,0 +1,199 @@
+//! Distributes a CA [`Rotation`] to servers and agents through the store, and serves its API.
+//!
+//! A server applies the rotation when it starts, and then records the stage that it runs. A rotation can advance only
+//! when every server runs its current stage, so no two servers are more than one stage apart.
+//!
+//! | Key under `/coracle/pki/` | Value |
+//! |---|---|
+//! | `rotation` | The [`Rotation`], as JSON; absent before the first one |
+//! | `servers/<member ID>` | The stage that the server runs |
+
+use std::collections::BTreeMap;
+use std::path::Path;
+use std::sync::Arc;
+
+use anyhow::{Context as _, Result};
+use coracle_api::status::Status;
+use coracle_api::user::UserInfo;
+use coracle_apiserver::Extension;
+use coracle_bootstrap::ca_rotation::{PATH, RotationRequest, RotationStatus};
+use coracle_pki::{Pki, Rotation};
+use coracle_store::{
+    Compare, CompareResult, CompareTarget, KeyRange, Kv, Op, PutRequest, RangeRequest, TxnRequest,
+};
+use futures::future::BoxFuture;
+use http::{Method, StatusCode};
+use k8s_openapi::api::core::v1::ConfigMap;
+use kube::Api;
+use kube::api::PostParams;
+use serde_json::Value;
+
+use crate::membership::claim_owners;
+use crate::store::Store;
+
+const ROTATION_KEY: &str = "/coracle/pki/rotation";
+const SERVERS_PREFIX: &str = "/coracle/pki/servers/";
+/// The ConfigMap in `kube-system` from which extension servers read their client CAs.
+const EXTENSION_AUTHENTICATION: &str = "extension-apiserver-authentication";
+
+/// What a starting server has to do about its CAs.
+pub(crate) enum CaState {
+    /// It has the cluster's CAs, which result from this rotation, if any.
+    Current(Option<Box<Rotation>>),
+    /// Its files were updated, so it must load them again.
+    Updated,
+}
+
+/// Applies the cluster's rotation to the keys in `pki_dir`, or else records that the server `member` runs it.
+///
+/// # Errors
+/// If the store fails, a file cannot be written, or the server has missed a rotation.
+pub(crate) async fn apply(kv: &dyn Kv, pki: &Pki, pki_dir: &Path, member: &str) -> Result<CaState> {
+    let (Some(rotation), _) = read(kv).await? else { return Ok(CaState::Current(None)) };
+    if let Some(keys) = rotation.apply(pki).with_context(|| format!("failed to use {}", pki_dir.display()))? {
+        Pki::import(pki_dir, &keys)?;
+        tracing::info!(issuer = rotation.issuer(), stage = rotation.stage(), "applied CA rotation");
+        return Ok(CaState::Updated);
+    }
+    let put = PutRequest::new(format!("{SERVERS_PREFIX}{member}"), rotation.stage().to_string());
+    let recorded = kv.txn(TxnRequest { success: vec![Op::Put(put)], ..TxnRequest::default() }).await;
+    // A server must be able to start when the store is over its quota.
+    if let Err(error) = recorded {
+        tracing::warn!(%error, "failed to record that this server has applied the CA rotation");
+    }
+    Ok(CaState::Current(Some(Box::new(rotation))))
+}
+
+/// Makes extension servers stop trusting retired CAs. API servers only ever add to their list.
+pub(crate) async fn remove_retired_cas(client: kube::Client, rotation: &Rotation) -> Result<()> {
+    let config_maps = Api::<ConfigMap>::namespaced(client, "kube-system");
+    let Some(stored) = config_maps.get_opt(EXTENSION_AUTHENTICATION).await? else { return Ok(()) };
+    let mut updated = stored.clone();
+    for value in updated.data.iter_mut().flat_map(BTreeMap::values_mut) {
+        *value = rotation.without_retired(value);
+    }
+    if updated != stored {
+        config_maps.replace(EXTENSION_AUTHENTICATION, &PostParams::default(), &updated).await?;
+    }
+    Ok(())
+}
+
+/// Returns the rotation and the revision at which it was written, which is 0 if there is none.
+async fn read(kv: &dyn Kv) -> Result<(Option<Rotation>, i64)> {
+    let found = kv.range(RangeRequest::new(KeyRange::Key(ROTATION_KEY.into()))).await;
+    let Some(stored) = found.context("failed to read the CA rotation")?.kvs.pop() else {
+        return Ok((None, 0));
+    };
+    let rotation =
+        serde_json::from_slice(&stored.value).with_context(|| format!("invalid {ROTATION_KEY}"))?;
+    Ok((Some(rotation), stored.mod_revision))
+}
+
+/// `GET` returns the [`RotationStatus`], and `POST` accepts a [`RotationRequest`].
+pub(crate) struct CaRotationApi {
+    store: Store,
+    pki: Arc<Pki>,
+    /// The stage that `pki` is at.
+    stage: u32,
+}
+
+impl CaRotationApi {
+    pub(crate) fn new(store: Store, pki: Arc<Pki>, applied: Option<&Rotation>) -> Self {
+        Self { store, pki, stage: applied.map_or(0, Rotation::stage) }
+    }
+
+    /// Returns the status of the latest rotation, if there was one.
+    pub(crate) async fn status(&self) -> Result<Option<RotationStatus>> {
+        let (Some(rotation), _) = read(&*self.store.kv()).await? else { return Ok(None) };
+        Ok(Some(RotationStatus {
+            issuer: rotation.issuer().to_owned(),
+            ca_bundle: rotation.ca_bundle(),
+            is_overlapping: rotation.is_overlapping(),
+            pending_servers: self.pending_servers(&rotation).await?,
+        }))
+    }
+
+    /// Returns the names of the servers that have not restarted since `rotation` advanced.
+    async fn pending_servers(&self, rotation: &Rotation) -> Result<Vec<String>> {
+        let kv = self.store.kv();
+        let servers: Vec<_> = match self.store.embedded() {
+            Some(store) => store.members().into_iter().map(|it| (format!("{:x}", it.id), it.name)).collect(),
+            None => claim_owners(&*kv).await?.into_iter().map(|id| (id.clone(), id)).collect(),
+        };
+        let stages = kv.range(RangeRequest::new(KeyRange::prefix(SERVERS_PREFIX))).await?.kvs;
+        let is_current = |id: &str| {
+            let (key, stage) = (format!("{SERVERS_PREFIX}{id}"), rotation.stage().to_string());
+            stages.iter().any(|stored| stored.key == key && stored.value == stage)
+        };
+        let pending = servers.into_iter().filter(|(id, _)| !is_current(id));
+        Ok(pending.map(|(id, name)| if name.is_empty() { id } else { name }).collect())
+    }
+
+    async fn advance(&self, request: RotationRequest) -> Result<(), Status> {
+        let conflict = |message: &str| Status::failure(409, "Conflict", message);
+        let (current, revision) = read(&*self.store.kv()).await.map_err(internal)?;
+        let is_overlapping = current.as_ref().is_some_and(Rotation::is_overlapping);
+        if request.finish != is_overlapping {
+            let state = if is_overlapping { "a CA rotation is already" } else { "no CA rotation is" };
+            return Err(conflict(&format!("{state} in progress")));
+        }
+        if let Some(current) = &current {
+            let pending = self.pending_servers(current).await.map_err(internal)?;
+            // Skipping a member would lock it out, which could cost the quorum.
+            let may_skip = request.force && self.store.is_external();
+            if self.stage != current.stage() || !(pending.is_empty() || may_skip) {
+                return Err(conflict(&format!(
+                    "restart or remove these servers first: {}",
+                    pending.join(", ")
+                )));
+            }
+        }
+        let next = match current {
+            Some(current) if request.finish => current.finish(),
+            previous => Rotation::start(&self.pki, previous.as_ref()).map_err(Status::internal)?,
+        };
+        let unchanged = Compare {
+            range: KeyRange::Key(ROTATION_KEY.into()),
+            result: CompareResult::Equal,
+            target: CompareTarget::ModRevision(revision),
+        };
+        let put =
+            Op::Put(PutRequest::new(ROTATION_KEY, serde_json::to_vec(&next).map_err(Status::internal)?));
+        let request = TxnRequest { compare: vec![unchanged], success: vec![put], failure: Vec::new() };
+        match self.store.kv().txn(request).await.map_err(Status::internal)?.succeeded {
+            true => Ok(()),
+            false => Err(conflict("the CA rotation was changed concurrently")),
+        }
+    }
+}
+
+fn internal(error: anyhow::Error) -> Status {
+    Status::internal(format!("{error:#}"))
+}
+
+impl Extension for CaRotationApi {
+    fn path(&self) -> &str {
+        PATH
+    }
+
+    fn handle(
+        &self,
+        method: Method,
+        _: UserInfo,
+        body: Value,
+    ) -> BoxFuture<'_, Result<(StatusCode, Value), Status>> {
+        Box::pin(async move {
+            match method {
+                Method::GET => {}
+                Method::POST => {
+                    let request =
+                        serde_json::from_value(body).map_err(|e| Status::bad_request(e.to_string()))?;
+                    self.advance(request).await?;
+                }
+                _ => return Err(Status::method_unknown()),
+            }
+            let status = self.status().await.map_err(internal)?;
+            Ok((StatusCode::OK, serde_json::to_value(status).map_err(Status::internal)?))
+        })
+    }
+}
