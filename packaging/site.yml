@@ -55,9 +55,12 @@ nav:
       - Configuration file: operations/configuration-file.md
       - Node configuration: operations/node-configuration.md
       - High availability: operations/high-availability.md
+      - Replace a server: operations/replace-a-server.md
+      - Quorum loss: operations/quorum-loss.md
       - Backup and restore: operations/backup-and-restore.md
       - Authentication and authorization: operations/authentication-and-authorization.md
       - Certificate and key rotation: operations/key-rotation.md
+      - Encryption key rotation: operations/encryption-key-rotation.md
       - Embedded store: operations/embedded-store.md
       - External etcd: operations/external-etcd.md
       - Monitoring: operations/monitoring.md

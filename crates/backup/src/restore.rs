@@ -22,7 +22,7 @@ const STAGING_DIR: &str = "restore.tmp";
 const REPLACED_DIR: &str = "before-restore";
 const MARKER_FILE: &str = "RESTORING";
 /// What identifies a server as a member of its old cluster.
-const MEMBER_PATHS: [&str; 2] = ["store", "master.json"];
+const MEMBER_PATHS: [&str; 3] = ["store", "master.json", "kubeconfig"];
 /// The prefix of the directories of further servers of `coracle up --servers`.
 const EXTRA_SERVER_PREFIX: &str = "master-";
 /// The smallest default revision bump, which covers a wrong clock.
@@ -122,7 +122,7 @@ impl Visitor for Staging {
     fn snapshot(&mut self, header: Option<&Header>, entry: Entry<'_>) -> Result<SnapshotInfo, Error> {
         let default = || default_bump(header.map(|header| header.created), Timestamp::now());
         let options = snapshot::RestoreOptions { bump_revision: self.bump_revision.unwrap_or_else(default) };
-        Ok(snapshot::restore_from(entry.path, entry.contents, entry.size, &self.dir.join("store"), options)?)
+        Ok(snapshot::restore(entry.path, entry.contents, entry.size, &self.dir.join("store"), options)?)
     }
 
     fn file(&mut self, entry: Entry<'_>) -> Result<(), Error> {

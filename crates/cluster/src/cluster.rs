@@ -1,5 +1,6 @@
 //! A whole cluster in this process: servers and any number of agents.
 
+use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -17,15 +18,15 @@ use coracle_kubelet::{FAKE_NODES_MAX, FakeNodes, ImagePulls, NodeInformers, Sett
 use coracle_network::NodePortStates;
 use coracle_pki::{TrustBundle, tls};
 use coracle_plan::controllers::certificates::CERTIFICATE_ISSUER;
-use coracle_server::membership::{JoinTarget, MemberRecord, PeerAddress, Peering};
+use coracle_server::membership::{JoinTarget, MemberRecord, PeerAddress, Peering, Recovery, is_store_lost};
 use coracle_server::test_controls::{ClusterFiles, NodePower, NodePowerStates, Snapshot, TestControls};
 use coracle_server::{Progress, RegistryConfig, Server, ServerConfig};
 use coracle_util::clock::Clock;
 use coracle_util::datadir::{DataDir, create_private_dir};
 use coracle_util::host::host_name;
 use coracle_util::tasks::{Tasks, stop_deadline};
-use futures::StreamExt as _;
 use futures::future::{BoxFuture, join_all, select_all};
+use futures::{StreamExt as _, TryFutureExt as _};
 use k8s_openapi::api::core::v1::ServiceAccount;
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
@@ -325,8 +326,8 @@ impl Cluster {
     }
 }
 
-/// Starts the servers. Existing members start concurrently, since each needs a quorum; new ones join one at a
-/// time.
+/// Starts the servers. Existing members start concurrently, since each needs a quorum; new ones, and those that
+/// lost their store, join one at a time.
 async fn start_servers(
     config: &ClusterConfig,
     dir: &DataDir,
@@ -344,6 +345,7 @@ async fn start_servers(
         datastore: config.datastore.clone(),
         name: if index == 0 { host_name() } else { format!("{}-{}", host_name(), index + 1) },
         peering,
+        recovery: Recovery::JoinTargetOnly,
         etcd_listen: None,
         quota_bytes: 0,
         security: config.security.clone(),
@@ -367,27 +369,32 @@ async fn start_servers(
             existing.push(index);
         }
     }
-    let starting =
-        existing.iter().map(|&index| Server::start(server(index, Peering::Peers(peers)), progress));
-    let mut servers = Vec::new();
-    let mut failure = None;
-    for started in join_all(starting).await {
+    let starting = existing.iter().map(|&index| {
+        let starting = Server::start(server(index, Peering::Peers(peers)), progress);
+        // The others may wait for this server forever, so do not hold back the reason.
+        starting.inspect_err(move |error| tracing::warn!("failed to start server {}: {error:#}", index + 1))
+    });
+    let (mut servers, mut failure, mut lost) = (BTreeMap::new(), None, None);
+    for (index, started) in existing.iter().zip(join_all(starting).await) {
         match started {
-            Ok(server) => servers.push(server),
+            Ok(server) => drop(servers.insert(*index, server)),
+            Err(error) if is_store_lost(&error) => lost = Some(error),
             Err(error) => failure = Some(error),
         }
     }
-    for index in (0..config.servers).filter(|index| !existing.contains(index)) {
-        let Some(membership_api) = servers.first().and_then(Server::membership_api).cloned() else { break };
-        if failure.is_some() {
-            break;
+    for index in 0..config.servers {
+        let Some(membership_api) = servers.values().find_map(Server::membership_api).cloned() else { break };
+        if failure.is_some() || servers.contains_key(&index) {
+            continue;
         }
         let peering = Peering::Join(peers, JoinTarget::InProcess(membership_api));
         match Server::start(server(index, peering), progress).await {
-            Ok(server) => servers.push(server),
+            Ok(server) => drop(servers.insert(index, server)),
             Err(error) => failure = Some(error.context(format!("failed to start server {}", index + 1))),
         }
     }
+    let failure = failure.or(lost.filter(|_| servers.is_empty()));
+    let servers: Vec<Server> = servers.into_values().collect();
     let Some(error) = failure else { return Ok(servers) };
     let deadline = stop_deadline();
     for server in servers.into_iter().rev() {

@@ -56,8 +56,9 @@ impl Blobs {
         self.dir.join("blobs/sha256").join(digest.to_hex())
     }
 
-    pub(crate) fn find(&self, digest: &Digest) -> Option<PathBuf> {
-        Some(self.path(digest)).filter(|path| path.exists())
+    /// The path of a blob, unless it is missing or does not have its `size`.
+    pub(crate) fn find(&self, digest: &Digest, size: u64) -> Option<PathBuf> {
+        Some(self.path(digest)).filter(|path| path.metadata().is_ok_and(|file| file.len() == size))
     }
 
     /// Checks a blob against its digest, once per process. A corrupt one is removed, and then counts as lost.

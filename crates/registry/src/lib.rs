@@ -5,8 +5,9 @@
 //! - `route` parses requests; `pulls`, `uploads` and `manifests` handle them.
 //! - `metadata` keeps tags, manifests and repository-to-blob links in the cluster's store, so every server
 //!   sees them immediately.
-//! - `blobs` stores content by digest on this server's disk. A blob that another server has is fetched on
-//!   first use.
+//! - `blobs` stores content by digest on this server's disk.
+//! - `replication` copies blobs between servers: to a majority before a push succeeds, and to the rest in the
+//!   background.
 //! - `garbage` decides what can be deleted.
 //!
 //! # Authorization
@@ -25,7 +26,7 @@
 //! <dir>/uploads/<id>         one on its way
 //! ```
 //!
-//! There are no timers: garbage collection runs after writes, and when the quota is reached.
+//! Garbage collection has no timer: it runs after writes, and when the quota is reached.
 
 #![cfg_attr(test, allow(clippy::unwrap_used))]
 
@@ -34,6 +35,7 @@ mod garbage;
 mod manifests;
 mod metadata;
 mod pulls;
+mod replication;
 mod response;
 mod route;
 mod service;

@@ -1,4 +1,5 @@
-//! Manifest pull, push and delete. A push is accepted only if everything it references exists.
+//! Manifest pull, push and delete. A push is accepted only if everything it references exists,
+//! with its blobs on a majority of the servers.
 
 use axum::body::Body;
 use coracle_images::{Digest, Document, media};
@@ -68,7 +69,7 @@ impl Service {
         Ok(created(format!("/v2/{}/manifests/{digest}", repository.as_str()), digest))
     }
 
-    /// Checks that the repository has everything that the manifest references.
+    /// Checks that the repository has everything that the manifest references, and replicates its blobs.
     async fn check_references(
         &self,
         repository: &Repository,
@@ -85,7 +86,12 @@ impl Service {
             .map_err(|error| RegistryError::bad_request("MANIFEST_INVALID", error.to_string()))?;
         for digest in references {
             let exists = match document {
-                Document::Image(_) => self.0.metadata.get_link(repository, &digest).await?.is_some(),
+                Document::Image(_) => match self.0.metadata.get_link(repository, &digest).await? {
+                    Some(link) => {
+                        self.replicate(repository.as_str(), &digest, link.size).await.map(|()| true)?
+                    }
+                    None => false,
+                },
                 Document::Index(_) => self.0.metadata.has_manifest(repository, &digest).await?,
             };
             if !exists {

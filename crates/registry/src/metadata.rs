@@ -78,6 +78,11 @@ pub fn linked_blob(key: &[u8]) -> Option<Digest> {
     std::str::from_utf8(key).ok()?.strip_prefix(LINK_PREFIX)?.split_once('@')?.1.parse().ok()
 }
 
+/// The keys of all links.
+pub(crate) fn link_keys() -> KeyRange {
+    KeyRange::prefix(format!("{PREFIX}blobs/"))
+}
+
 fn put(key: String, value: impl Into<Bytes>) -> Op {
     Op::Put(PutRequest::new(key, value))
 }
@@ -229,7 +234,12 @@ impl MetadataStore {
 
     /// Reads all metadata in one range request.
     pub(crate) async fn inventory(&self) -> Result<Inventory, RegistryError> {
-        let found = self.0.range(RangeRequest::new(KeyRange::prefix(PREFIX))).await?;
+        self.inventory_of(KeyRange::prefix(PREFIX)).await
+    }
+
+    /// Reads the metadata in a range of keys.
+    pub(crate) async fn inventory_of(&self, range: KeyRange) -> Result<Inventory, RegistryError> {
+        let found = self.0.range(RangeRequest::new(range)).await?;
         let mut all = Inventory::default();
         for kv in &found.kvs {
             let Some(key) = std::str::from_utf8(&kv.key).ok().and_then(|key| key.strip_prefix(PREFIX)) else {

@@ -12,6 +12,7 @@ use tokio::io::{AsyncReadExt, AsyncSeekExt};
 use tokio_util::io::ReaderStream;
 
 use crate::metadata::Link;
+use crate::replication::FROM_SERVER;
 use crate::response::{HandlerResult, RegistryError, empty, json, with_body};
 use crate::route::Repository;
 use crate::service::Service;
@@ -20,8 +21,6 @@ use crate::service::Service;
 const CHUNK_BYTES: usize = 256 << 10;
 /// The default and maximum page size.
 const PAGE_MAX: usize = 1000;
-/// Marks a request from another server, which must not trigger a further peer fetch.
-const FROM_SERVER: &str = "x-coracle-master";
 
 impl Service {
     pub(crate) async fn get_blob(
@@ -39,19 +38,24 @@ impl Service {
             ("docker-content-digest", digest.to_string()),
             ("accept-ranges", "bytes".to_owned()),
         ];
+        let is_local = self.0.blobs.find(digest, size).is_some();
         if parts.method == Method::HEAD {
+            // Clients do not upload a blob that exists, so a lost one must be reported as missing.
+            if !is_local && !self.is_on_any_server(repository.as_str(), digest).await? {
+                return Err(unknown());
+            }
             headers.push(("content-length", size.to_string()));
             return Ok(empty(StatusCode::OK, &headers));
         }
-        if self.0.blobs.find(digest).is_none() {
+        if !is_local {
             if parts.headers.contains_key(FROM_SERVER) {
                 return Err(unknown());
             }
-            self.fetch_from_peers(repository, digest, size)
+            self.fetch_from_peers(repository.as_str(), digest, size)
                 .await
                 .inspect_err(|_| self.0.blobs.report_lost(digest))?;
         }
-        let path = self.0.blobs.find(digest).ok_or_else(unknown)?;
+        let path = self.0.blobs.find(digest, size).ok_or_else(unknown)?;
         let disk = |error: std::io::Error| RegistryError::internal("read blob")(error.into());
         let mut file = tokio::fs::File::open(path).await.map_err(disk)?;
         let size = file.metadata().await.map_err(disk)?.len();
@@ -72,35 +76,6 @@ impl Service {
         headers.push(("content-length", (to - from).to_string()));
         let chunks = ReaderStream::with_capacity(file.take(to - from), CHUNK_BYTES);
         Ok(with_body(status, &headers, Body::from_stream(chunks)))
-    }
-
-    /// Gets a blob from a server that has it.
-    async fn fetch_from_peers(
-        &self,
-        repository: &Repository,
-        digest: &Digest,
-        size: u64,
-    ) -> Result<(), RegistryError> {
-        let _guard = self.0.fetch_lock.lock().await;
-        if self.0.blobs.find(digest).is_some() {
-            return Ok(());
-        }
-        let upload = self.0.blobs.create_upload(&format!("{:032x}", rand::random::<u128>()))?;
-        for server in self.0.peers.servers().await {
-            match server.download(repository.as_str(), digest, size, &upload, FROM_SERVER).await {
-                Ok(()) => {
-                    self.0.blobs.add_usage(size);
-                    return self.0.blobs.commit_upload(upload, *digest).await.map(drop);
-                }
-                Err(error) => {
-                    tracing::debug!(%digest, server = server.url, %error, "failed to fetch blob from peer server")
-                }
-            }
-        }
-        let _ = std::fs::remove_file(upload);
-        let message =
-            format!("blob {digest} not found on any reachable server; retry when all servers are running");
-        Err(RegistryError::new(StatusCode::SERVICE_UNAVAILABLE, "BLOB_UNKNOWN", message))
     }
 
     pub(crate) async fn delete_blob(&self, repository: &Repository, digest: &Digest) -> HandlerResult {

@@ -36,10 +36,14 @@ pub trait Access: Send + Sync {
     fn is_anonymous(&self) -> bool;
 }
 
-/// The other servers of the cluster.
+/// The servers of the cluster.
 pub trait Peers: Send + Sync {
-    /// The registries of the other servers that are currently serving.
-    fn servers(&self) -> BoxFuture<'_, Vec<ClusterRegistry>>;
+    /// The registries of the servers that are currently serving, including this one.
+    fn servers(&self) -> BoxFuture<'_, Result<Vec<ClusterRegistry>, coracle_store::Error>>;
+
+    /// How many servers vote in the cluster's store, whether they are running or not. `None` with an external
+    /// etcd, where only the running servers are known.
+    fn voters(&self) -> Option<usize>;
 }
 
 /// The registry's configuration.
@@ -53,7 +57,7 @@ pub struct Config {
     pub quota_bytes: u64,
     /// The store for tags, manifests and blob links.
     pub kv: Arc<dyn Kv>,
-    /// The servers from which missing blobs are fetched.
+    /// The servers that blobs are replicated to.
     pub peers: Arc<dyn Peers>,
 }
 

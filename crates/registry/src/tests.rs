@@ -19,8 +19,12 @@ use crate::{Access, Config, Peers, Service};
 struct NoPeers;
 
 impl Peers for NoPeers {
-    fn servers(&self) -> BoxFuture<'_, Vec<ClusterRegistry>> {
-        std::future::ready(Vec::new()).boxed()
+    fn servers(&self) -> BoxFuture<'_, Result<Vec<ClusterRegistry>, coracle_store::Error>> {
+        std::future::ready(Ok(Vec::new())).boxed()
+    }
+
+    fn voters(&self) -> Option<usize> {
+        Some(1)
     }
 }
 

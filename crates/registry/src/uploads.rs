@@ -131,6 +131,7 @@ impl Service {
     async fn link_blob(&self, repository: &Repository, digest: &Digest, size: u64) -> HandlerResult {
         self.0.metadata.put_link(repository, digest, Link { size, at: now_s() }).await?;
         self.trigger_gc();
+        self.replicate(repository.as_str(), digest, size).await?;
         Ok(created(format!("/v2/{}/blobs/{digest}", repository.as_str()), digest))
     }
 }

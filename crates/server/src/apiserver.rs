@@ -17,6 +17,7 @@ use crate::ca_rotation::CaRotationApi;
 use crate::config::ServerConfig;
 use crate::console::Console;
 use crate::controllers::legacy_token_signer;
+use crate::encryption::{KeyManager, RetiredKeyGuard};
 use crate::expired_certs::ExpiredCertApi;
 use crate::membership::{MemberIdentity, MembershipApi, claim_fabric_ip};
 use crate::policies::Policies;
@@ -31,6 +32,9 @@ pub(crate) struct ApiServerParts {
     pub(crate) membership_api: Option<Arc<MembershipApi>>,
     pub(crate) expired_certs: Arc<ExpiredCertApi>,
     pub(crate) controllers: coracle_controllers::Handle,
+    pub(crate) registry: coracle_registry::Service,
+    /// `None` unless Secrets are encrypted with the keys that Coracle generated.
+    pub(crate) encryption: Option<KeyManager>,
 }
 
 /// Restores the snapshot, if there is one, and builds the API server with its extensions.
@@ -52,20 +56,31 @@ pub(crate) async fn build_api_server(
         snapshot.restore_store(&*store.kv()).await?;
     }
     let fabric_ip = claim_fabric_ip(&*store.kv(), &membership.claim_owner()).await?;
-    let mut api = api_config(config, fabric_ip, store, membership_api.clone(), membership)?;
+    let (mut api, registry) = api_config(config, fabric_ip, store, membership_api.clone(), membership)?;
     api.extensions.push(expired_certs.clone());
     if !config.ephemeral {
         api.extensions.push(rotation_api);
     }
     let metrics = controllers.clone();
     api.other_metrics = Some(Arc::new(move |out| metrics.render_metrics(out)));
-    if !config.ephemeral && !store.is_external() && config.security.encryption_provider_config.is_none() {
-        crate::membership::key_files::check_encryption(&config.dir, &api.encryption, &*store.kv()).await?;
-    }
     let console = Console::install(&config.console, &mut api, store.kv())?;
     let token_signer = legacy_token_signer(api.token_signer.clone());
-    let service = coracle_apiserver::Service::new(api, store.kv())?;
-    Ok(ApiServerParts { service, token_signer, console, membership_api, expired_certs, controllers })
+    let encryption = KeyManager::install(config, store, &pki, &mut api).await?;
+    if encryption.is_some() {
+        crate::membership::key_files::check_encryption(&config.dir, &api.encryption, &*store.kv()).await?;
+    }
+    let kv = if encryption.is_some() { Arc::new(RetiredKeyGuard::new(store.kv())) } else { store.kv() };
+    let service = coracle_apiserver::Service::new(api, kv)?;
+    Ok(ApiServerParts {
+        service,
+        token_signer,
+        console,
+        membership_api,
+        expired_certs,
+        controllers,
+        registry,
+        encryption,
+    })
 }
 
 fn api_config(
@@ -74,7 +89,7 @@ fn api_config(
     store: &Store,
     membership_api: Option<Arc<MembershipApi>>,
     membership: &mut MemberIdentity,
-) -> Result<coracle_apiserver::Config> {
+) -> Result<(coracle_apiserver::Config, coracle_registry::Service)> {
     let (pki, renewals) = (&membership.pki, &mut membership.renewals);
     let retired_chain = membership.rotation.as_ref().map(Rotation::retired_chain).unwrap_or_default();
     let request = serving_cert_request(config, fabric_ip);
@@ -90,7 +105,7 @@ fn api_config(
     let front_proxy = CertRequest::client(FrontProxy::NAME, None);
     let front_proxy = renewals.issue_with(pki, move |pki| Ok(pki.issue_front_proxy(&front_proxy)?))?;
     let kubelet_tls = Arc::new(tls::rotating_client(Some(&kubelet_client), pki.ca_pem())?);
-    let mount = crate::registry::mount(config, store.kv(), kubelet_tls.clone());
+    let registry = crate::registry::service(config, store, kubelet_tls.clone());
     let overrides = &config.overrides;
     let mut tls = tls::rotating_server(&serving, Some(pki.ca_pem()), &config.security.tls())?;
     tls.alpn_protocols.insert(0, coracle_uplink::ALPN.to_vec());
@@ -118,7 +133,10 @@ fn api_config(
             .collect(),
         clock: Default::default(),
         faults: None,
-        mounts: vec![mount, Arc::new(Compiler::new(pki.clone(), config.dir.join("compiled")))],
+        mounts: vec![
+            crate::registry::mount(registry.clone()),
+            Arc::new(Compiler::new(pki.clone(), config.dir.join("compiled"))),
+        ],
         mount_listen: config.registry.port.map(|port| SocketAddr::new(config.listen.ip(), port)),
         frontend: None,
         other_metrics: None,
@@ -137,7 +155,7 @@ fn api_config(
     }
     config.security.apply(&mut api, pki, store.is_external())?;
     overrides.apply_authentication(&mut api);
-    Ok(api)
+    Ok((api, registry))
 }
 
 /// The request for the API server's certificate, with every name and address that clients use.

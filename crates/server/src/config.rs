@@ -10,7 +10,7 @@ use crate::backup::BackupSchedule;
 use crate::console::ConsoleConfig;
 use crate::datastore::Datastore;
 use crate::etcd::EtcdListen;
-use crate::membership::Peering;
+use crate::membership::{Peering, Recovery};
 use crate::overrides::Overrides;
 use crate::policies::PolicyImages;
 use crate::security::SecurityConfig;
@@ -37,6 +37,8 @@ pub struct ServerConfig {
     pub name: String,
     /// How it peers with other servers.
     pub peering: Peering,
+    /// How it recovers from the loss of its store or of other servers.
+    pub recovery: Recovery,
     /// Serve the etcd v3 API of the embedded store here.
     pub etcd_listen: Option<EtcdListen>,
     /// Disk quota of the embedded store, beyond which writes are rejected; 0 means unlimited.

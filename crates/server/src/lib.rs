@@ -15,6 +15,7 @@ mod console;
 pub mod controllers;
 mod datastore;
 mod duplicate_nodes;
+pub mod encryption;
 pub mod etcd;
 mod expired_certs;
 pub mod membership;

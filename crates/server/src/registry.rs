@@ -8,30 +8,30 @@ use coracle_apiserver::config::{Access, Mount};
 use coracle_apiserver::request::Verb;
 use coracle_images::{CLUSTER_REGISTRY, ClusterRegistry, Reference};
 use coracle_registry::{Config, Peers, Service};
-use coracle_store::Kv;
 use futures::FutureExt as _;
 use futures::future::BoxFuture;
 use http::{Request, Response};
 
 use crate::config::ServerConfig;
+use crate::store::Store;
 
 /// The API group and resource that represent a repository in RBAC rules.
 const RESOURCE: (&str, &str) = ("registry.coracle.dev", "repositories");
 
 /// Creates a server's registry. `tls` authenticates it to the other servers.
-pub(crate) fn mount(
-    config: &ServerConfig,
-    kv: Arc<dyn Kv>,
-    tls: Arc<rustls::ClientConfig>,
-) -> Arc<dyn Mount> {
-    let peers = Arc::new(Servers { kv: kv.clone(), tls });
-    Arc::new(RegistryMount(Service::new(Config {
+pub(crate) fn service(config: &ServerConfig, store: &Store, tls: Arc<rustls::ClientConfig>) -> Service {
+    Service::new(Config {
         dir: config.dir.join("registry"),
         durable: !config.ephemeral,
         quota_bytes: config.registry.quota_bytes,
-        kv,
-        peers,
-    })))
+        kv: store.kv(),
+        peers: Arc::new(Servers { store: store.clone(), tls }),
+    })
+}
+
+/// Serves a registry on the API server's port.
+pub(crate) fn mount(service: Service) -> Arc<dyn Mount> {
+    Arc::new(RegistryMount(service))
 }
 
 struct RegistryMount(Service);
@@ -99,18 +99,25 @@ impl coracle_registry::Access for Authorizer<'_> {
 
 /// Lists the running servers as registry peers. That includes this one, which just reports a miss.
 struct Servers {
-    kv: Arc<dyn Kv>,
+    store: Store,
     tls: Arc<rustls::ClientConfig>,
 }
 
 impl Peers for Servers {
-    fn servers(&self) -> BoxFuture<'_, Vec<ClusterRegistry>> {
+    fn servers(&self) -> BoxFuture<'_, Result<Vec<ClusterRegistry>, coracle_store::Error>> {
         async move {
-            let servers = coracle_apiserver::servers(&*self.kv).await.unwrap_or_default();
+            let mut servers = coracle_apiserver::servers(&*self.store.kv()).await?;
+            // The record of a replaced server may have the same address as its replacement's.
+            servers.sort_unstable();
+            servers.dedup();
             let to_registry =
                 |address| ClusterRegistry { url: format!("https://{address}"), tls: (*self.tls).clone() };
-            servers.into_iter().map(to_registry).collect()
+            Ok(servers.into_iter().map(to_registry).collect())
         }
         .boxed()
+    }
+
+    fn voters(&self) -> Option<usize> {
+        Some(self.store.embedded()?.members().iter().filter(|member| member.is_voter).count())
     }
 }

@@ -27,7 +27,7 @@ use crate::config::{ServerConfig, reachable};
 use crate::console::Console;
 use crate::controllers::{controllers_config, election_identity, sign_csr};
 use crate::etcd::EtcdListen;
-use crate::membership::{MemberIdentity, MembershipApi};
+use crate::membership::{MemberIdentity, MemberTracker, MembershipApi, is_store_lost, recovery};
 use crate::node_leases::NodeLeaseRenewer;
 use crate::progress::Progress;
 use crate::store::Store;
@@ -46,6 +46,7 @@ pub struct Server {
     has_rotated_ca: bool,
     store: Store,
     url: String,
+    dir: PathBuf,
     kubeconfig: PathBuf,
     informers: Informers,
     /// Keeps alive the client that [`ExpiredCertApi`] holds weakly.
@@ -69,19 +70,27 @@ impl Server {
     /// If a component fails to start; the error names it.
     pub async fn start(config: ServerConfig, progress: Progress) -> Result<Self> {
         backup::prepare_data_dir(&config)?;
-        let (store, mut membership, has_peers) = open_with_current_cas(&config, progress).await?;
+        let (mut membership, has_peers, store) = open_with_current_cas(&config, progress).await?;
         let pki = membership.pki.clone();
         progress.report_phase("opened store");
 
         let etcd = bind_etcd(&config, &store, &mut membership).await?;
-        let ApiServerParts { service, token_signer, console, membership_api, expired_certs, controllers } =
-            match build_api_server(&config, &store, &mut membership, has_peers).await {
-                Ok(parts) => parts,
-                Err(error) => {
-                    store.shutdown().await;
-                    return Err(error);
-                }
-            };
+        let ApiServerParts {
+            service,
+            token_signer,
+            console,
+            membership_api,
+            expired_certs,
+            controllers,
+            registry,
+            encryption,
+        } = match build_api_server(&config, &store, &mut membership, has_peers).await {
+            Ok(parts) => parts,
+            Err(error) => {
+                store.shutdown().await;
+                return Err(error);
+            }
+        };
         let mut renewals = std::mem::take(&mut membership.renewals);
         let api = service.handle();
         let url = format!("https://{}", reachable(api.local_addr()));
@@ -90,6 +99,15 @@ impl Server {
         renewals.issue_with(&pki, move |pki| write_kubeconfig(pki, &server_url, &path))?;
 
         let (api_stop, mut api_tasks) = (CancellationToken::new(), Tasks::default());
+        if let (Some(embedded), Some(record)) = (store.embedded(), membership.record.take()) {
+            let dir = (!config.ephemeral).then(|| config.dir.clone());
+            let address = SocketAddr::new(config.advertise(), api.local_addr().port());
+            let tracker = MemberTracker::start(embedded.clone(), dir, record, address).await?;
+            api_tasks.spawn("membership tracking", tracker.run(api_stop.clone()));
+        }
+        if let Some(encryption) = encryption {
+            api_tasks.spawn("encryption key rotation", encryption.run(api.clone(), api_stop.clone()));
+        }
         api_tasks.spawn("API server", service.run(api_stop.clone()));
         let mut etcd_url = None;
         if let Some((server, listen)) = etcd {
@@ -107,6 +125,7 @@ impl Server {
 
         let (stop, mut tasks) = (CancellationToken::new(), Tasks::default());
         tasks.spawn("certificate renewal", renewals.run(stop.clone()));
+        tasks.spawn("image replication", registry.run(stop.clone()));
         let user = controller_manager_user();
         let watcher =
             Arc::new(coracle_client::in_process(api.router().into_fn(), user, &user_agent("informers")));
@@ -121,6 +140,7 @@ impl Server {
             has_rotated_ca: membership.rotation.is_some(),
             store,
             url,
+            dir: config.dir.clone(),
             kubeconfig,
             informers,
             _node_reader: watcher,
@@ -263,16 +283,9 @@ impl Server {
 
     /// Waits until a component exits unexpectedly.
     pub async fn wait_for_failure(&mut self) -> anyhow::Error {
-        let store = self.store.clone();
-        let store = async {
-            match store.embedded() {
-                Some(store) => anyhow::Error::from(store.wait_until_stopped().await)
-                    .context("the store stopped unexpectedly"),
-                None => std::future::pending().await,
-            }
-        };
         tokio::select! {
-            error = store => error,
+            biased;
+            error = self.store.wait_for_failure(&self.dir) => error,
             error = self.api_tasks.first_exit() => error.into(),
             error = self.tasks.first_exit() => error.into(),
         }
@@ -356,17 +369,14 @@ impl Server {
 async fn open_with_current_cas(
     config: &ServerConfig,
     progress: Progress,
-) -> Result<(Store, MemberIdentity, bool)> {
+) -> Result<(MemberIdentity, bool, Store)> {
     loop {
-        let mut membership = load_membership(config, progress).await?;
-        // Opening the store takes the peers.
-        let has_peers = membership.peers.is_some();
-        let store = open_store(config, &mut membership, progress).await?;
+        let (mut membership, has_peers, store) = open_or_repair(config, progress).await?;
         let (pki_dir, member) = (config.dir.join("pki"), membership.claim_owner());
         match ca_rotation::apply(&*store.kv(), &membership.pki, &pki_dir, &member).await {
             Ok(CaState::Current(rotation)) => {
                 membership.rotation = rotation.map(|rotation| *rotation);
-                return Ok((store, membership, has_peers));
+                return Ok((membership, has_peers, store));
             }
             updated => {
                 store.shutdown().await;
@@ -374,6 +384,30 @@ async fn open_with_current_cas(
             }
         }
     }
+}
+
+/// Opens the store, after rejoining the cluster if it is lost. Also returns whether the server listens for peers.
+async fn open_or_repair(config: &ServerConfig, progress: Progress) -> Result<(MemberIdentity, bool, Store)> {
+    let has_served = !config.ephemeral && recovery::has_served(&config.dir);
+    match Box::pin(open_member(config, has_served, progress)).await {
+        Err(error) if is_store_lost(&error) => {
+            recovery::rejoin(&config.dir, &config.peering, config.recovery, error).await?;
+            Box::pin(open_member(config, has_served, progress)).await
+        }
+        opened => opened,
+    }
+}
+
+async fn open_member(
+    config: &ServerConfig,
+    has_served: bool,
+    progress: Progress,
+) -> Result<(MemberIdentity, bool, Store)> {
+    let mut membership = load_membership(config, progress).await?;
+    // Opening the store takes the peers.
+    let has_peers = membership.peers.is_some();
+    let store = open_store(config, has_served, &mut membership, progress).await?;
+    Ok((membership, has_peers, store))
 }
 
 async fn load_membership(config: &ServerConfig, progress: Progress) -> Result<MemberIdentity> {
@@ -386,13 +420,14 @@ async fn load_membership(config: &ServerConfig, progress: Progress) -> Result<Me
 /// Opens the embedded store, or connects to the external one.
 async fn open_store(
     config: &ServerConfig,
+    has_served: bool,
     membership: &mut MemberIdentity,
     progress: Progress,
 ) -> Result<Store> {
     let persistent = (!config.ephemeral).then_some(config.dir.as_path());
     match &config.datastore {
         Some(datastore) => Store::connect(datastore).await,
-        None => Store::open(persistent, membership, config, progress).await,
+        None => Store::open(persistent, has_served, membership, config, progress).await,
     }
 }
 

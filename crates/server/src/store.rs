@@ -3,13 +3,14 @@
 use std::path::Path;
 use std::sync::Arc;
 
-use anyhow::{Context as _, Result};
+use anyhow::{Context as _, Result, anyhow, ensure};
 use coracle_apiserver::config::COMPACT_EVERY;
-use coracle_store::{AutoCompaction, Embedded, EmbeddedConfig, External, Kv};
+use coracle_store::{AutoCompaction, Embedded, EmbeddedConfig, Error, External, Kv, OpenError, Role};
 
 use crate::config::ServerConfig;
 use crate::datastore::Datastore;
-use crate::membership::{MemberIdentity, wait_until_voter};
+use crate::membership::recovery::{self, removed_message};
+use crate::membership::{MemberIdentity, Recovery, StoreCorrupted, wait_until_voter};
 use crate::progress::Progress;
 
 /// Page cache size for an in-memory store, where each cached page is a duplicate.
@@ -35,12 +36,13 @@ impl Store {
     }
 
     /// Opens the embedded store below `dir` (`None`: in memory) and waits until it is a
-    /// voting member.
+    /// voting member. `has_served` is whether a server has run from `dir` before.
     ///
     /// # Errors
     /// If the store cannot be opened or does not become a voter.
     pub(crate) async fn open(
         dir: Option<&Path>,
+        has_served: bool,
         membership: &mut MemberIdentity,
         server: &ServerConfig,
         progress: Progress,
@@ -53,24 +55,61 @@ impl Store {
             config.cache_bytes = MEMORY_CACHE_BYTES;
         }
         config.client_urls = server.etcd_listen.and_then(|listen| listen.url()).into_iter().collect();
-        let mut address = None;
-        if let Some(record) = &membership.record {
+        config.cluster_reset = server.recovery == Recovery::ClusterReset;
+        let is_catching_up = membership.record.as_ref().is_some_and(|record| record.catching_up);
+        config.must_exist = config.cluster_reset || (has_served && !is_catching_up);
+        if let Some(record) = &mut membership.record {
             config.node_id = record.member_id;
             config.name.clone_from(&record.name);
-            config.join = record.joined;
+            config.join = record.joined && !config.must_exist;
+            dir.map_or(Ok(()), |dir| recovery::check_reset(dir, record, server.recovery))?;
         }
-        if let Some(peers) = membership.peers.take() {
-            address = Some(peers.address.clone());
-            config.peers = Some(peers);
-        }
-        let store = Embedded::open(config).await.context("failed to open the store")?;
-        if let Some(address) = address
-            && let Err(error) = wait_until_voter(&store, &address, progress).await
+        if let Some(path) =
+            dir.map(|dir| dir.join("store")).filter(|path| config.must_exist && !path.exists())
         {
-            store.shutdown().await;
-            return Err(error);
+            return Err(OpenError::Corrupt { path, reason: "the directory is missing".into() }.into());
         }
-        Ok(Self::Embedded(store))
+        config.peers = membership.peers.take();
+        let (address, must_be_member) =
+            (config.peers.as_ref().map(|it| it.address.clone()), config.must_exist);
+        let store = match Embedded::open(config).await {
+            Err(OpenError::Removed { .. }) => return Err(anyhow!(removed_message(&server.dir))),
+            opened => opened.context("failed to open the store")?,
+        };
+        let joining = async {
+            if must_be_member {
+                check_membership(&store, &server.dir)?;
+            }
+            if let Some(address) = address {
+                wait_until_voter(&store, &address, progress).await?;
+            }
+            match (&mut membership.record, server.recovery) {
+                (Some(record), Recovery::ClusterReset) => {
+                    recovery::finish_reset(&server.dir, record, &store).await
+                }
+                _ => Ok(()),
+            }
+        };
+        let Err(error) = joining.await else { return Ok(Self::Embedded(store)) };
+        store.shutdown().await;
+        let is_removed = error.downcast_ref() == Some(&Error::MemberRemoved);
+        Err(if is_removed { anyhow!(removed_message(&server.dir)) } else { error })
+    }
+
+    /// Waits until the embedded store stops serving, and explains why. `dir` is the server's data directory.
+    pub(crate) async fn wait_for_failure(&self, dir: &Path) -> anyhow::Error {
+        let Some(store) = self.embedded() else { return std::future::pending().await };
+        let mut progress = store.watch_member_progress();
+        let removed = async { progress.wait_for(|progress| progress.role == Role::Removed).await.is_ok() };
+        let error = tokio::select! {
+            true = removed => return anyhow!(removed_message(dir)),
+            error = store.wait_until_stopped() => anyhow::Error::from(error),
+        };
+        if store.is_corrupt() {
+            error.context(StoreCorrupted)
+        } else {
+            error.context("the store stopped unexpectedly")
+        }
     }
 
     /// The embedded store.
@@ -104,4 +143,18 @@ impl Store {
             Self::External(store) => store.shutdown(),
         }
     }
+}
+
+/// Fails if the store does not list this server, which would wait forever to be added.
+fn check_membership(store: &Embedded, dir: &Path) -> Result<()> {
+    let members = store.members();
+    ensure!(
+        members.is_empty() || members.iter().any(|member| member.id == store.member_id()),
+        "{0}/master.json does not name a member of the cluster: the file was lost or modified, or this server was \
+         removed\n\
+         hint: if this is the only server, start it once with --cluster-reset. Otherwise run `coracle store member \
+         rm` on another server, delete {0}, and start this server with --join and --token",
+        dir.display()
+    );
+    Ok(())
 }

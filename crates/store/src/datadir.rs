@@ -23,6 +23,8 @@ pub(crate) const LOG_FILE_FORMAT_1: &str = "log.redb";
 pub(crate) const STATE_FILE: &str = "state.redb";
 const LOCK: &str = "LOCK";
 const VERSION: &str = "VERSION";
+/// Marks the directory of a member that no longer belongs to its cluster.
+const REMOVED: &str = "REMOVED";
 
 /// Read limit for the `LOCK` and `VERSION` files.
 const FILE_BYTES_MAX: u64 = 4_096;
@@ -61,12 +63,18 @@ pub enum OpenError {
         oldest_reader: u32,
     },
     /// The directory's contents are corrupt.
-    #[error("the datastore in {} is corrupt: {reason}", path.display())]
+    #[error("{} is corrupt: {reason}", path.display())]
     Corrupt {
         /// The directory or the file in it.
         path: PathBuf,
         /// A description of the corruption.
         reason: String,
+    },
+    /// The member was removed, or its cluster was replaced by a reset or a restore.
+    #[error("the datastore in {} belongs to a server that was removed from its cluster", path.display())]
+    Removed {
+        /// The directory.
+        path: PathBuf,
     },
     /// Raft failed to start.
     #[error("failed to start the datastore: {0}")]
@@ -97,6 +105,24 @@ impl DataDir {
 /// Checks that this version can read the directory, without changing it.
 pub(crate) fn check_readable(dir: &Path) -> Result<(), OpenError> {
     read(&dir.join(VERSION))?.map_or(Ok(()), |text| check_version(dir, &text).map(drop))
+}
+
+/// Records that the member must never serve again, not even with a quorum of other former members.
+pub(crate) fn mark_removed(dir: &Path) -> io::Result<()> {
+    durable::write(&dir.join(REMOVED), "")
+}
+
+/// Fails if the directory was [marked](mark_removed).
+pub(crate) fn check_not_removed(dir: &Path) -> Result<(), OpenError> {
+    match dir.join(REMOVED).try_exists().map_err(|e| not_writable(dir, e))? {
+        true => Err(OpenError::Removed { path: dir.to_owned() }),
+        false => Ok(()),
+    }
+}
+
+/// Undoes [`mark_removed`].
+pub(crate) fn clear_removed(dir: &Path) -> Result<(), OpenError> {
+    durable::remove_file(&dir.join(REMOVED)).map_err(|e| not_writable(dir, e))
 }
 
 fn not_writable(path: &Path, source: io::Error) -> OpenError {
@@ -149,6 +175,10 @@ fn check_version(dir: &Path, text: &str) -> Result<u32, OpenError> {
         let reason = "expected the lines \"format N\" and \"oldest-reader N\"".into();
         return Err(OpenError::Corrupt { path: dir.join(VERSION), reason });
     };
+    if oldest_reader > found {
+        let reason = "oldest-reader is greater than format".into();
+        return Err(OpenError::Corrupt { path: dir.join(VERSION), reason });
+    }
     if oldest_reader > FORMAT {
         return Err(OpenError::TooNew { path: dir.to_owned(), found, oldest_reader });
     }

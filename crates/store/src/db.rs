@@ -15,9 +15,11 @@ use parking_lot::{Mutex, RwLock};
 use redb::{Builder, Database, ReadTransaction, ReadableDatabase, StorageBackend, WriteTransaction};
 
 use crate::{
+    checksums::BlockChecksums,
     disk_health::{DiskFile, DiskHealth},
     fault::Fault,
     memory::SparseMemory,
+    overlay::Overlay,
 };
 
 /// Maximum number of unsynced ranges tracked. Beyond it they are merged into one.
@@ -30,6 +32,8 @@ pub(crate) enum DatabaseSource {
     File(PathBuf),
     /// Like `File`, but without fsync.
     Unsynced(PathBuf),
+    /// An existing file whose changes stay in memory.
+    Overlay(PathBuf),
     /// A backend supplied by the caller.
     Backend(Box<dyn StorageBackend>),
 }
@@ -49,6 +53,12 @@ impl DatabaseSource {
                 truncate_if_uninitialised(&*backend)?;
                 Arc::from(backend)
             }
+            Self::Overlay(path) => match Overlay::open(&path)? {
+                overlay if overlay.len()? == 0 => {
+                    return Err(io::Error::new(io::ErrorKind::InvalidData, "the file is empty"));
+                }
+                overlay => Arc::new(overlay),
+            },
             Self::File(path) | Self::Unsynced(path) => {
                 let mut options = OpenOptions::new();
                 options.read(true).write(true);
@@ -60,10 +70,17 @@ impl DatabaseSource {
                     }
                     opened => opened?,
                 };
+                if staged.is_none() && file.metadata()?.len() == 0 {
+                    // Files are initialized before they are renamed into place.
+                    return Err(io::Error::new(io::ErrorKind::InvalidData, "the file is empty"));
+                }
                 Arc::new(FileStorage { file, syncs })
             }
         };
-        Ok((SharedBackend { storage, unsynced: Arc::default(), retry: Arc::default() }, staged))
+        Ok((
+            SharedBackend { storage, unsynced: Arc::default(), retry: Arc::default(), checksums: None },
+            staged,
+        ))
     }
 }
 
@@ -138,6 +155,8 @@ pub(crate) struct SharedBackend {
     storage: Arc<dyn StorageBackend>,
     unsynced: Arc<Mutex<Unsynced>>,
     retry: Arc<RwLock<Option<(DiskHealth, DiskFile)>>>,
+    /// Present for database files. The Raft log has its own checksums.
+    checksums: Option<Arc<BlockChecksums>>,
 }
 
 #[derive(Debug, Default)]
@@ -174,6 +193,13 @@ impl SharedBackend {
         match retry {
             Some((disk_health, file)) => disk_health.retry_write(file, write),
             None => write(),
+        }
+    }
+
+    /// Reports that the file is corrupt, which stops the store.
+    pub(crate) fn report_corruption(&self, reason: &dyn std::fmt::Display) {
+        if let Some((disk_health, file)) = &*self.retry.read() {
+            disk_health.report_corruption(*file, reason);
         }
     }
 
@@ -223,10 +249,22 @@ impl StorageBackend for SharedBackend {
     }
 
     fn read(&self, offset: u64, out: &mut [u8]) -> io::Result<()> {
-        self.storage.read(offset, out)
+        let read = self.storage.read(offset, out);
+        let Some(checksums) = &self.checksums else { return read };
+        let verified = read.and_then(|()| {
+            checksums.verify(offset, out).map_err(|e| io::Error::new(io::ErrorKind::InvalidData, e))
+        });
+        verified.inspect_err(|e| {
+            if is_corruption(e) {
+                self.report_corruption(e);
+            }
+        })
     }
 
     fn set_len(&self, len: u64) -> io::Result<()> {
+        if let Some(checksums) = &self.checksums {
+            checksums.truncate(len);
+        }
         self.with_retries(|| self.storage.set_len(len))
     }
 
@@ -236,8 +274,16 @@ impl StorageBackend for SharedBackend {
 
     fn write(&self, offset: u64, data: &[u8]) -> io::Result<()> {
         self.unsynced.lock().add(offset..offset + data.len() as u64);
+        if let Some(checksums) = &self.checksums {
+            checksums.record(offset, data);
+        }
         self.with_retries(|| self.storage.write(offset, data))
     }
+}
+
+/// Whether an I/O error means that a file has the wrong contents or was truncated.
+pub(crate) fn is_corruption(error: &io::Error) -> bool {
+    matches!(error.kind(), io::ErrorKind::InvalidData | io::ErrorKind::UnexpectedEof)
 }
 
 enum Handle {
@@ -268,18 +314,21 @@ pub(crate) struct Db {
 
 impl Db {
     /// Opens or creates the database. A file larger than `compact_beyond` bytes is compacted to release
-    /// unused space.
+    /// unused space. An existing file is verified completely; see [`crate::checksums`].
     pub(crate) fn open(
         source: DatabaseSource,
         cache_bytes: usize,
         compact_beyond: u64,
     ) -> Result<Self, Fault> {
         let path = match &source {
-            DatabaseSource::File(path) | DatabaseSource::Unsynced(path) => Some(Arc::from(path.as_path())),
+            DatabaseSource::File(path) | DatabaseSource::Unsynced(path) | DatabaseSource::Overlay(path) => {
+                Some(Arc::from(path.as_path()))
+            }
             DatabaseSource::Backend(_) => None,
         };
-        let (backend, staged) = source.open().map_err(redb::StorageError::Io)?;
-        let mut db = open_database(&backend, cache_bytes)?;
+        let (mut backend, staged) = source.open().map_err(redb::StorageError::Io)?;
+        backend.checksums = path.is_some().then(Arc::default);
+        let mut db = open_database(&backend, cache_bytes, path.is_some() && staged.is_none())?;
         if let Some(staged) = staged {
             staged.rename_into_place().map_err(redb::StorageError::Io)?;
         }
@@ -309,7 +358,7 @@ impl Db {
         }
         // Drop the old handle first to release its file lock.
         *handle = Handle::Broken;
-        *handle = Handle::Open(Box::new(open_database(&self.backend.read(), self.cache_bytes)?));
+        *handle = Handle::Open(Box::new(open_database(&self.backend.read(), self.cache_bytes, false)?));
         Ok(())
     }
 
@@ -356,8 +405,10 @@ impl Db {
     }
 }
 
-fn open_database(backend: &SharedBackend, cache_bytes: usize) -> Result<Database, Fault> {
-    Ok(Builder::new().set_cache_size(cache_bytes).create_with_backend(backend.clone())?)
+fn open_database(backend: &SharedBackend, cache_bytes: usize, verify: bool) -> Result<Database, Fault> {
+    let mut builder = Builder::new();
+    builder.set_cache_size(cache_bytes).set_check_integrity_on_open(verify);
+    Ok(builder.create_with_backend(backend.clone())?)
 }
 
 /// Runs blocking file I/O on the blocking pool, or on the calling thread if `inline` is set.

@@ -1,5 +1,5 @@
 //! Tracks disk write failures. On a full or failing disk, writes in progress are retried until they succeed,
-//! and new writes are rejected meanwhile.
+//! and new writes are rejected meanwhile. Corruption is permanent: it stops the store.
 
 use std::{
     io,
@@ -12,6 +12,7 @@ use std::{
 };
 
 use parking_lot::RwLock;
+use tokio::sync::watch;
 
 use crate::{
     datadir::{LOG_FILE, STATE_FILE},
@@ -32,6 +33,8 @@ pub(crate) struct DiskHealth(Arc<Inner>);
 struct Inner {
     /// The current errors of the log and the state file, indexed by `DiskFile`.
     errors: RwLock<[Option<Error>; 2]>,
+    /// The first corruption that was detected.
+    corruption: watch::Sender<Option<Error>>,
     shutting_down: AtomicBool,
 }
 
@@ -55,6 +58,27 @@ impl DiskHealth {
     /// The error to reject writes with, or `None` if the disk is healthy.
     pub(crate) fn error(&self) -> Option<Error> {
         self.0.errors.read().iter().flatten().next().cloned()
+    }
+
+    /// Records that a file is corrupt.
+    pub(crate) fn report_corruption(&self, file: DiskFile, reason: &dyn std::fmt::Display) {
+        if !self.is_corrupt() {
+            tracing::error!(file = file.description(), %reason, "detected datastore corruption");
+            let error = Error::Io(format!("{} is corrupt: {reason}", file.description()));
+            self.0.corruption.send_replace(Some(error));
+        }
+    }
+
+    /// Whether corruption was detected.
+    pub(crate) fn is_corrupt(&self) -> bool {
+        self.0.corruption.borrow().is_some()
+    }
+
+    /// Waits until corruption is detected.
+    pub(crate) async fn corrupted(&self) -> Error {
+        let mut corruption = self.0.corruption.subscribe();
+        let found = corruption.wait_for(Option::is_some).await;
+        found.ok().and_then(|error| error.clone()).unwrap_or(Error::Closed)
     }
 
     /// Stops all retries: the store is being closed.

@@ -29,11 +29,18 @@
 //!   [`clock::Clock`].
 //! - **Growth.** A write that would exceed the quota raises a cluster-wide alarm, and puts are rejected until
 //!   it is cleared. Defragmentation copies the state file and swaps it in while writes continue; reads in
-//!   progress finish on the old file.
+//!   progress finish on the old file. Both happen automatically: a member defragments once half of its file is
+//!   unused, and clears its alarm once it is below the quota again.
 //! - **Several servers.** Members dial each other through a [`PeerNet`]. Leader-only operations are forwarded
 //!   to the leader and checked there. Follower reads wait until the leader's commit index is applied. A
 //!   member that is too far behind gets a snapshot of the state file's rows instead of the log. New members
-//!   start as learners and vote once promoted. A leader transfers leadership before it shuts down.
+//!   start as learners and vote once promoted. A leader transfers leadership before it shuts down,
+//!   and when its disk fails or the followers cannot connect to it.
+//! - **Fencing.** A cluster reset and a snapshot restore both generate a new cluster ID and retire the old one.
+//!   A member that connects with a retired ID is told that it was removed, and never serves again.
+//! - **Corruption.** Both files are verified completely when they are opened, and every later read is verified
+//!   too. A mismatch stops the store, so a corrupt value is neither served nor replicated. The exception is the
+//!   last commit in the log after a crash, which cannot be told from a torn write and is discarded.
 //! - **A full or failing disk** causes writes to be rejected until it recovers. A failed commit is retried as
 //!   a whole on top of the last successful one, and only durable writes are acknowledged.
 //! - **Compaction** only records a revision in the state. Later commits of the state file free the space, a
@@ -49,7 +56,7 @@
 //! | other servers | `peer` |
 //! | keyspace | `snapshot`, `state_machine`, `mvcc`, `lessor`, `watcher` |
 //! | log | `raft` |
-//! | files | `db`, `overlay`, `disk_health`, `datadir` |
+//! | files | `db`, `overlay`, `checksums`, `disk_health`, `datadir` |
 //! | requests | `command`, `check`, `kv`, `codec`, `fault`, `clock` |
 //!
 //! # Guarantees
@@ -71,6 +78,8 @@
 //! | A power loss at any point, with unsynced data lost or torn, loses no acknowledged write. | `tests/power_loss.rs`, `raft::wal_tests` |
 //! | Under partitions, lost and delayed messages, clock drift, crashes, disk failures and membership changes, client histories are linearizable, watches have no duplicates or gaps, and all members converge. | `tests/simulation` |
 //! | A log that lacks committed entries is rejected, never mistaken for a shorter one. | `raft::wal_tests`, `tests/embedded.rs` |
+//! | A file that is emptied, truncated, modified or removed is reported by name, or has no effect on the data. | `tests/corruption.rs` |
+//! | After a reset or a restore, new members get all the data and old members are fenced off. | `tests/cluster` |
 //! | Stores of older versions open. | `tests/fixture.rs` |
 //! | Members with the same contents have the same hash, regardless of their files' history. | `mvcc::upkeep` |
 //! | Space is reused after compaction, and released by defragmentation, concurrently with reads and writes. | `mvcc::upkeep` |
@@ -97,6 +106,7 @@
 //! | `VERSION` | `format N` and `oldest-reader N`, one per line. A version whose format is older than `oldest-reader` rejects the directory. This version writes format 2, with `oldest-reader 2`, and migrates a format 1 directory on open. |
 //! | `log.wal` | the raft log; `log.redb` in format 1 |
 //! | `state.redb` | the keyspace |
+//! | `REMOVED` | empty; exists if the member was removed or fenced off |
 //!
 //! In the tables below, *varint* is an unsigned LEB128 number of at most 64 bits; an *i64* is
 //! written as the varint with the same bits; *bytes* are a varint length and then themselves;
@@ -161,6 +171,7 @@
 //! | `meta` | `"state"` | revision: i64, compact revision: i64, compacted up to: i64, applied: bytes of a log id record, membership: bytes of (format byte 2, log id without format byte, membership; or 1 and a membership of format 1) |
 //! | | `"bytes"` | bytes of keys and values of the rows of `revs` and `keys`: varint, without format byte; recomputed if missing |
 //! | | `"alarms"` | count: varint, each a member: varint and a kind: byte; no row when there are none |
+//! | | `"retired"` | count: varint, each the ID of a cluster that this one replaced: varint; no row when there are none |
 //!
 //! `state.redb.new` is left over from an unfinished defragmentation; the next one removes it.
 //!
@@ -191,6 +202,7 @@
 
 mod auto_compaction;
 mod check;
+mod checksums;
 pub mod clock;
 mod codec;
 mod command;
@@ -220,7 +232,7 @@ pub use command::AlarmKind;
 pub use datadir::OpenError;
 pub use embedded::{
     Alarm, CACHE_BYTES_DEFAULT, ELECTION_TIMEOUT_DEFAULT, Embedded, EmbeddedConfig, HEARTBEAT_DEFAULT,
-    LEADER_WAIT, MemberInfo, PeerConfig, Progress, REQUEST_TIMEOUT, Role, Storage,
+    LEADER_WAIT, MemberHealth, MemberInfo, PeerConfig, Progress, REQUEST_TIMEOUT, Role, Storage,
 };
 pub use external::{External, ExternalConfig, ExternalError};
 pub use kv::*;

@@ -17,7 +17,6 @@ use crate::{
         disk::Disk,
         store::{FlushMode, Store},
     },
-    overlay::Overlay,
     raft::log::Log,
     snapshot::{self, Snapshot, SnapshotError},
 };
@@ -32,18 +31,15 @@ const CACHE_BYTES: usize = 8 << 20;
 pub async fn snapshot_stopped_store(dir: &Path) -> Result<Snapshot, SnapshotError> {
     check_readable(dir)?;
     let corrupt = |file: &str, reason: String| OpenError::Corrupt { path: dir.join(file), reason };
-    let source = |file: &str| match Overlay::open(&dir.join(file)) {
-        Ok(overlay) => Ok(DatabaseSource::Backend(Box::new(overlay))),
-        Err(error) => Err(corrupt(file, error.to_string())),
-    };
-    let log = Log::open(source(LOG_FILE)?, true, DiskHealth::default());
+    let source = |file: &str| DatabaseSource::Overlay(dir.join(file));
+    let log = Log::open(source(LOG_FILE), true, DiskHealth::default());
     let mut log = log.map_err(|e| corrupt(LOG_FILE, e.to_string()))?;
     if log.is_new() {
         return Err(corrupt(LOG_FILE, "the Raft log is empty".to_owned()).into());
     }
     let lessor = Arc::new(Lessor::new(Arc::new(ManualClock::default())));
     let mode = FlushMode { inline: true, ephemeral: false };
-    let store = Disk::open(source(STATE_FILE)?, CACHE_BYTES)
+    let store = Disk::open(source(STATE_FILE), CACHE_BYTES)
         .and_then(|disk| Store::new(disk, lessor, mode, DiskHealth::default()))
         .map_err(|e| corrupt(STATE_FILE, e.to_string()))?;
     apply_log(&mut log, &store).await.map_err(|e| corrupt(STATE_FILE, e.to_string()))?;
@@ -53,12 +49,16 @@ pub async fn snapshot_stopped_store(dir: &Path) -> Result<Snapshot, SnapshotErro
 
 /// Applies the entries that the state file lacks, and flushes them.
 async fn apply_log(log: &mut Log, store: &Store) -> std::io::Result<()> {
-    let end = log.get_log_state().await?.last_log_id.map_or(0, |id| id.index + 1);
+    let state = log.get_log_state().await?;
+    if state.last_purged_log_id > store.meta().applied {
+        return Err(std::io::Error::other(format!("the file is older than {LOG_FILE}")));
+    }
+    let end = state.last_log_id.map_or(0, |id| id.index + 1);
     let mut next = store.meta().applied.map_or(0, |id| id.index + 1);
     while next < end {
         let entries = log.limited_get_log_entries(next, end).await?;
         if entries.is_empty() {
-            return Err(std::io::Error::other(format!("the file is older than {LOG_FILE}")));
+            return Err(std::io::Error::other(format!("{LOG_FILE} lacks entry {next}")));
         }
         next += entries.len() as u64;
         store.apply(entries.into_iter().map(|entry| (entry, None)).collect())?;

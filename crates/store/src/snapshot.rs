@@ -1,19 +1,18 @@
-//! Snapshot files: saving one from a running store, inspecting it, and restoring it to a new data directory.
+//! Snapshots: streaming one from a store, verifying it, and restoring it to a new data directory.
 //!
 //! The format is Coracle's own and described in the crate documentation. `etcdctl snapshot save` can fetch
 //! it, but `etcdctl snapshot restore` cannot read it.
 
 use std::{
-    fs::{self, File, OpenOptions},
-    io::{self, Read, Write},
-    os::unix::fs::OpenOptionsExt,
+    fs,
+    io::{self, Read},
     path::{Path, PathBuf},
     sync::Arc,
     time::Duration,
 };
 
 use bytes::Bytes;
-use futures::{Stream, StreamExt, TryStreamExt as _};
+use futures::TryStreamExt as _;
 use tokio::{
     runtime::Handle,
     sync::{mpsc, oneshot},
@@ -202,50 +201,6 @@ impl From<Fault> for Aborted {
     }
 }
 
-/// Writes a snapshot stream to a file with mode 0600, which appears only once it is complete and synced.
-///
-/// # Errors
-/// If the stream fails, is not a complete snapshot, or cannot be written.
-pub async fn save(
-    mut chunks: impl Stream<Item = Result<Bytes, Error>> + Unpin,
-    path: &Path,
-) -> Result<SnapshotInfo, SnapshotError> {
-    let mut name = path.as_os_str().to_owned();
-    name.push(".part");
-    let part = PathBuf::from(name);
-    let failed = |source| SnapshotError::Io { path: part.clone(), source };
-    let options = OpenOptions::new().write(true).create(true).truncate(true).mode(0o600).open(&part);
-    let mut file = options.map_err(failed)?;
-    let written = async {
-        while let Some(chunk) = chunks.next().await {
-            let chunk = chunk.map_err(SnapshotError::Store)?;
-            file.write_all(&chunk).map_err(failed)?;
-        }
-        file.sync_all().map_err(failed)?;
-        status(&part)
-    };
-    let info = written.await;
-    if info.is_err() {
-        // Clean up the partial file.
-        let _ = fs::remove_file(&part);
-    }
-    let info = info?;
-    let failed = |source| SnapshotError::Io { path: path.to_owned(), source };
-    fs::rename(&part, path).map_err(failed)?;
-    let parent = path.parent().filter(|parent| !parent.as_os_str().is_empty()).unwrap_or(Path::new("."));
-    File::open(parent).and_then(|parent| parent.sync_all()).map_err(failed)?;
-    Ok(info)
-}
-
-/// Reads a snapshot file and checks its checksum.
-///
-/// # Errors
-/// If the file is unreadable, corrupt, or not a snapshot.
-pub fn status(path: &Path) -> Result<SnapshotInfo, SnapshotError> {
-    let (file, bytes) = open(path)?;
-    verify(path, file, bytes)
-}
-
 /// Reads a snapshot of `bytes` from `source` and checks its checksum. `name` is for error messages.
 ///
 /// # Errors
@@ -254,28 +209,13 @@ pub fn verify(name: &Path, source: impl Read, bytes: u64) -> Result<SnapshotInfo
     read(source, bytes, |_, _, _| Ok(())).map_err(|e| snapshot_error(name, e))
 }
 
-/// Restores a snapshot file. See [`restore_from`].
-///
-/// # Errors
-/// Those of [`restore_from`].
-pub fn restore(
-    path: &Path,
-    directory: &Path,
-    options: RestoreOptions,
-) -> Result<SnapshotInfo, SnapshotError> {
-    // Verify the snapshot before creating anything.
-    status(path)?;
-    let (file, bytes) = open(path)?;
-    restore_from(path, file, bytes, directory, options)
-}
-
 /// Restores a snapshot of `bytes` from `source` to a new data directory. The member that opens it starts a new
 /// single-member cluster, which others can join. Lease deadlines restart, as after a leader change. `name` is for
 /// error messages.
 ///
 /// # Errors
 /// When the snapshot cannot be read or is corrupt, or when `directory` holds a store.
-pub fn restore_from(
+pub fn restore(
     name: &Path,
     source: impl Read,
     bytes: u64,
@@ -297,7 +237,7 @@ pub fn restore_from(
         ReadError::Store(fault) => failed(fault.into()),
         other => snapshot_error(name, other),
     })?;
-    File::open(directory).and_then(|dir| dir.sync_all()).map_err(failed)?;
+    coracle_util::durable::sync_path(directory).map_err(failed)?;
     drop(lock);
     Ok(info)
 }
@@ -311,13 +251,6 @@ fn write_state(
     let mut restorer = Restorer::new(directory, RESTORE_CACHE_BYTES)?;
     let info = read(source, bytes, |section, key, value| restorer.add_row(section, key, value))?;
     Ok(SnapshotInfo { revision: restorer.finish(options.bump_revision)?, ..info })
-}
-
-fn open(path: &Path) -> Result<(File, u64), SnapshotError> {
-    let failed = |source| SnapshotError::Io { path: path.to_owned(), source };
-    let file = File::open(path).map_err(failed)?;
-    let bytes = file.metadata().map_err(failed)?.len();
-    Ok((file, bytes))
 }
 
 fn read(

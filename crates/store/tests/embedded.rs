@@ -250,7 +250,7 @@ async fn rejects_state_without_its_log() {
     fs::remove_file(scratch.path.join("log.wal")).unwrap();
     let refused = Embedded::open(scratch.config()).await.map(drop).unwrap_err();
     assert!(matches!(refused, OpenError::Corrupt { .. }), "{refused}");
-    assert!(refused.to_string().contains("restore a snapshot"), "{refused}");
+    assert!(refused.to_string().contains("log.wal"), "{refused}");
 }
 
 async fn granted(kv: &Embedded, key: &str, ttl_s: i64) -> i64 {

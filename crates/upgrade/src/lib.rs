@@ -35,4 +35,4 @@ pub use release::BuildVariant;
 pub use staging::Target;
 pub use state::Program;
 pub use transfer::REPOSITORY;
-pub use wire::{Phase, Report, TrialCriteria};
+pub use wire::{Phase, Report, TrialCriteria, server_config_map};

@@ -55,8 +55,7 @@ pub async fn watch_node_upgrades(
 
 /// Runs the upgrade loop on the ConfigMap of the server `name`, creating it if needed.
 pub async fn watch_server_upgrades(launch: &Launch, client: kube::Client, name: &str) -> Result<()> {
-    let plain = name.to_ascii_lowercase().replace(|letter: char| !letter.is_ascii_alphanumeric(), "-");
-    let name = format!("{}{}", wire::SERVER_PREFIX, plain.trim_end_matches('-'));
+    let (_, name) = wire::server_config_map(name);
     let stop = CancellationToken::new();
     let _stop = stop.clone().drop_guard();
     let fields = format!("metadata.namespace={},metadata.name={name}", wire::SERVERS_NAMESPACE);

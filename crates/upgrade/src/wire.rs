@@ -12,6 +12,13 @@ pub(crate) const SERVERS_NAMESPACE: &str = "kube-system";
 pub(crate) const SERVER_PREFIX: &str = "coracle-master-";
 pub(crate) const SERVER_LABEL: &str = "upgrade.coracle.dev/master";
 
+/// The namespace and name of the ConfigMap that holds the upgrade status of the server `name`.
+#[must_use]
+pub fn server_config_map(name: &str) -> (&'static str, String) {
+    let plain = name.to_ascii_lowercase().replace(|letter: char| !letter.is_ascii_alphanumeric(), "-");
+    (SERVERS_NAMESPACE, format!("{SERVER_PREFIX}{}", plain.trim_end_matches('-')))
+}
+
 /// A one-time instruction to a machine to upgrade or roll back.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub(crate) struct Order {

@@ -26,7 +26,7 @@ const ALLOWED: &[(&str, &[&str])] = &[
     ("coracle-cri", &[]),
     ("coracle-uplink", &["coracle-util"]),
     ("coracle-images", &["coracle-http", "coracle-util", "coracle-pki", "coracle-uplink"]),
-    ("coracle-registry", &["coracle-images", "coracle-store", "coracle-util"]),
+    ("coracle-registry", &["coracle-http", "coracle-images", "coracle-store", "coracle-util"]),
     (
         "coracle-backup",
         &[

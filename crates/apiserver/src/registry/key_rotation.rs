@@ -12,7 +12,7 @@ use tokio_util::sync::CancellationToken;
 use crate::registry::{Registry, StartError};
 use crate::resources::StoredKind;
 use crate::storage::encryption::kms::REFRESH_INTERVAL;
-use crate::storage::{Codec as _, StorageError, Stored, Transaction, TxnOutcome};
+use crate::storage::{Codec as _, Encryption, StorageError, Stored, Transaction, TxnOutcome};
 
 /// Keys per range request.
 const PAGE_KEYS: usize = 500;
@@ -67,34 +67,45 @@ pub(super) async fn refresh_keys(registry: &Registry, now: Timestamp) -> bool {
     is_changed
 }
 
-/// Rewrites every value that is not under its kind's current write key. Conflicts are ignored, since a
-/// concurrent write already uses that key.
+/// Re-encrypts in the background, where a failure can only be logged.
 pub(super) async fn reencrypt_all(registry: &Registry) {
-    let index = registry.resources();
-    let kinds: BTreeMap<&str, &Arc<StoredKind>> = index
-        .rows()
-        .filter(|row| row.stored.is_encryptable())
-        .map(|row| (row.stored.path(), &row.stored))
-        .collect();
-    for kind in kinds.into_values() {
-        match reencrypt_kind(registry, kind).await {
-            Ok(0) => {}
-            Ok(count) => tracing::info!(kind = kind.path(), count, "re-encrypted stored objects"),
-            Err(status) => {
-                tracing::error!(kind = kind.path(), %status, "failed to re-encrypt stored objects")
-            }
+    if let Err(status) = registry.reencrypt().await {
+        tracing::error!(%status, "failed to re-encrypt stored objects");
+    }
+}
+
+impl Registry {
+    /// Switches to new encryption keys, and reloads the caches that lacked one of them.
+    pub(crate) fn replace_encryption_keys(&self, new: &Encryption) {
+        self.0.encryption.replace_keys(new);
+        self.0.storage.caches.invalidate_recovered();
+    }
+
+    /// Rewrites every value that is not under its kind's current write key, and returns how many could not be
+    /// decrypted. Conflicts are ignored, since a concurrent write already uses that key.
+    pub(crate) async fn reencrypt(&self) -> Result<usize, Status> {
+        let index = self.resources();
+        let kinds: BTreeMap<&str, &Arc<StoredKind>> = index
+            .rows()
+            .filter(|row| row.stored.is_encryptable())
+            .map(|row| (row.stored.path(), &row.stored))
+            .collect();
+        let mut results = Vec::new();
+        for kind in kinds.into_values() {
+            results.push(reencrypt_kind(self, kind).await);
         }
+        results.into_iter().sum()
     }
 }
 
 async fn reencrypt_kind(registry: &Registry, kind: &StoredKind) -> Result<usize, Status> {
     let KeyRange::Range(mut from, end) = KeyRange::prefix(kind.prefix().to_owned()) else { return Ok(0) };
-    let mut count = 0;
+    let (mut count, mut unreadable) = (0, 0);
     loop {
         let mut request = RangeRequest::new(KeyRange::Range(from.clone(), end.clone()));
         request.limit = PAGE_KEYS;
         let page = registry.0.storage.kv.range(request).await.map_err(StorageError::from)?.kvs;
-        let Some(last) = page.last() else { return Ok(count) };
+        let Some(last) = page.last() else { break };
         from = [&last.key[..], &[0]].concat().into();
         for kv in page {
             if Stored::key_id(&kv.value) == kind.write_key_id() {
@@ -105,6 +116,7 @@ async fn reencrypt_kind(registry: &Registry, kind: &StoredKind) -> Result<usize,
                 // The remaining objects must still move to the new key before the old one is retired.
                 Err(error) => {
                     tracing::error!(%error, "failed to re-encrypt stored object");
+                    unreadable += 1;
                     continue;
                 }
             };
@@ -116,4 +128,8 @@ async fn reencrypt_kind(registry: &Registry, kind: &StoredKind) -> Result<usize,
             count += usize::from(matches!(outcome, TxnOutcome::Committed(_)));
         }
     }
+    if count > 0 {
+        tracing::info!(kind = kind.path(), count, "re-encrypted stored objects");
+    }
+    Ok(unreadable)
 }

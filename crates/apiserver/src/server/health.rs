@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use axum::body::Body;
-use coracle_store::Kv;
+use coracle_store::{KeyRange, Kv, RangeRequest};
 use http::{Response, StatusCode};
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
@@ -186,7 +186,9 @@ async fn passes(check: Check, sources: &Sources<'_>) -> bool {
     match check {
         Check::Ping | Check::Log => true,
         Check::Store => {
-            tokio::time::timeout(STORE_TIMEOUT, sources.kv.status()).await.is_ok_and(|status| status.is_ok())
+            // A linearizable read needs a quorum, unlike the store's status.
+            let read = sources.kv.range(RangeRequest::new(KeyRange::Key("/coracle/health".into())));
+            tokio::time::timeout(STORE_TIMEOUT, read).await.is_ok_and(|read| read.is_ok())
         }
         Check::Kms => sources.encryption.health_error().is_none(),
         Check::Caches => state.registry.load(Ordering::Acquire),

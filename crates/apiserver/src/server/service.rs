@@ -3,6 +3,7 @@
 use std::net::SocketAddr;
 use std::sync::Arc;
 
+use coracle_api::status::Status;
 use coracle_store::Kv;
 use futures::future::BoxFuture;
 use tokio::net::TcpListener;
@@ -11,7 +12,7 @@ use tokio_util::sync::CancellationToken;
 use crate::audit::Audit;
 use crate::outbound::ReviewWebhook;
 use crate::registry::{self, Registry};
-use crate::server::config::Config;
+use crate::server::config::{Config, Encryption};
 use crate::server::error::Error;
 use crate::server::health::Readiness;
 use crate::server::rbac_informer::RbacInformer;
@@ -76,7 +77,14 @@ impl Service {
         let config = Arc::new(config);
         let readiness = Readiness::new();
         let router = Router::new(config.clone(), registry.clone(), kv.clone(), readiness.clone(), audit)?;
-        let handle = Handle { config: config.clone(), router, local_addr, mount_addr, readiness };
+        let handle = Handle {
+            config: config.clone(),
+            registry: registry.clone(),
+            router,
+            local_addr,
+            mount_addr,
+            readiness,
+        };
         Ok(Self { config, kv, listener, mount_listener, registry, handle })
     }
 
@@ -157,6 +165,7 @@ async fn start(
 #[derive(Clone)]
 pub struct Handle {
     config: Arc<Config>,
+    registry: Registry,
     router: Router,
     local_addr: SocketAddr,
     mount_addr: Option<SocketAddr>,
@@ -170,6 +179,19 @@ impl Handle {
     #[must_use]
     pub fn router(&self) -> Router {
         self.router.clone()
+    }
+
+    /// Replaces the encryption keys of the kinds that are already encrypted.
+    pub fn replace_encryption_keys(&self, keys: &Encryption) {
+        self.registry.replace_encryption_keys(keys);
+    }
+
+    /// Re-encrypts the stored objects that use an old key. Returns how many could not be decrypted.
+    ///
+    /// # Errors
+    /// If the store fails. Calling it again continues the work.
+    pub async fn reencrypt(&self) -> Result<usize, Status> {
+        self.registry.reencrypt().await
     }
 
     /// The uplinks that nodes have dialed to this server.

@@ -13,6 +13,7 @@ use std::sync::Arc;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
+use parking_lot::RwLock;
 use serde::Deserialize;
 
 use coracle_store::Kv;
@@ -78,9 +79,10 @@ impl std::fmt::Debug for Encryption {
 }
 
 /// The keys of a set of kinds: the first encrypts, and all decrypt.
-pub(crate) struct Keyring(Vec<Keys>);
+pub(crate) struct Keyring(RwLock<Vec<Keys>>);
 
 /// The keys of one provider.
+#[derive(Clone)]
 enum Keys {
     /// New values are not encrypted, if this comes first.
     Identity,
@@ -141,7 +143,7 @@ impl Encryption {
         let mut services = Vec::new();
         for group in config.resources {
             let keyring = Arc::new(Keyring::new(group.providers)?);
-            services.extend(keyring.services().cloned());
+            services.extend(keyring.services());
             for kind in group.resources {
                 if kind.contains('*') {
                     return Err(EncryptionError::Pattern { resource: kind });
@@ -151,6 +153,34 @@ impl Encryption {
             }
         }
         Ok(Self { kinds, services })
+    }
+
+    /// The IDs of the configured keys of `resource`, in order of preference. KMS keys are not included.
+    #[must_use]
+    pub fn static_key_ids(&self, resource: &str) -> Vec<u32> {
+        let mut ids = Vec::new();
+        for keys in self.kinds.get(resource).map(|keyring| keyring.0.read().clone()).unwrap_or_default() {
+            if let Keys::Static(keys) = keys {
+                ids.extend(keys.iter().map(|(id, _)| *id));
+            }
+        }
+        ids
+    }
+
+    /// The ID of the key that a stored object is encrypted with; 0 for none.
+    #[must_use]
+    pub fn key_id_of(stored: &[u8]) -> u32 {
+        crate::storage::Stored::key_id(stored)
+    }
+
+    /// Takes over the keys of the kinds that both configurations encrypt. Clones are affected too.
+    pub(crate) fn replace_keys(&self, new: &Self) {
+        for (kind, keyring) in &self.kinds {
+            if let Some(new) = new.kinds.get(kind) {
+                let keys = new.0.read().clone();
+                *keyring.0.write() = keys;
+            }
+        }
     }
 
     /// Whether any KMS provider is configured.
@@ -219,14 +249,15 @@ impl Keyring {
         if all.is_empty() {
             return Err(EncryptionError::NoProviders);
         }
-        Ok(Self(all))
+        Ok(Self(RwLock::new(all)))
     }
 
-    fn services(&self) -> impl Iterator<Item = &Arc<KmsProvider>> {
-        self.0.iter().filter_map(|keys| match keys {
-            Keys::Kms(service) => Some(service),
+    fn services(&self) -> Vec<Arc<KmsProvider>> {
+        let service = |keys: &Keys| match keys {
+            Keys::Kms(service) => Some(service.clone()),
             _ => None,
-        })
+        };
+        self.0.read().iter().filter_map(service).collect()
     }
 
     /// The key for new values; `None` where they are not encrypted.
@@ -234,7 +265,7 @@ impl Keyring {
     /// # Errors
     /// [`EnvelopeError::NoKey`].
     pub(crate) fn write_key(&self) -> Result<Option<WriteKey>, EnvelopeError> {
-        let first = match self.0.first() {
+        let first = match self.0.read().first() {
             None | Some(Keys::Identity) => return Ok(None),
             Some(Keys::Static(keys)) => keys.first().cloned(),
             Some(Keys::Kms(service)) => service.write_key(),
@@ -245,7 +276,7 @@ impl Keyring {
 
     /// Decrypts a value from a [`WriteKey`]; `None` if key `id` is unknown or authentication fails.
     pub(crate) fn open(&self, id: u32, sealed: &[u8], header: &[u8], storage_key: &[u8]) -> Option<Bytes> {
-        let key = self.0.iter().find_map(|keys| match keys {
+        let key = self.0.read().iter().find_map(|keys| match keys {
             Keys::Identity => None,
             Keys::Static(keys) => keys.iter().find(|(known, _)| *known == id).map(|(_, key)| key.clone()),
             Keys::Kms(service) => service.key(id),

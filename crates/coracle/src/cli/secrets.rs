@@ -15,9 +15,10 @@ pub struct SecretsArgs {
 /// Subcommands of `coracle secrets`.
 #[derive(Debug, Subcommand)]
 pub enum SecretsCommand {
-    /// Generate a new encryption key.
+    /// Replace the key that encrypts Secrets, on all servers and without downtime.
     ///
-    /// The server re-encrypts all Secrets with the new key when it restarts.
+    /// Distributes a new key, switches to it, re-encrypts all Secrets, and retires the old key. Requires a running
+    /// server. If the command is interrupted, run it again on any server to resume.
     RotateKeys {
         /// The data directory.
         #[command(flatten)]

@@ -32,6 +32,12 @@ pub struct Server {
     /// Server join token from `coracle token create`.
     #[arg(long, help_heading = "High availability")]
     pub token: Option<String>,
+    /// Recover from quorum loss: make this server the only member of the cluster, with the data that it has.
+    ///
+    /// The other servers are fenced off and must rejoin with an empty data directory. Use this flag for one start
+    /// only.
+    #[arg(long, conflicts_with = "endpoints", help_heading = "High availability")]
+    pub cluster_reset: bool,
     /// External etcd flags.
     #[command(flatten)]
     pub datastore: DatastoreArgs,

@@ -103,7 +103,7 @@ impl From<SnapshotCommand> for BackupCommand {
 /// Subcommands of `coracle store member`.
 #[derive(Debug, Subcommand)]
 pub enum MemberCommand {
-    /// List the servers that are datastore members.
+    /// List the servers that are datastore members, with their health and replication lag.
     Ls,
     /// Permanently remove a server from the cluster.
     Rm {

@@ -106,7 +106,7 @@ pub fn run(command: Command, matches: &ArgMatches) -> Result<()> {
         Command::Certs(arguments) => block_on(certs::run(arguments)),
         Command::Upgrade(arguments) => block_on(upgrade::run(arguments)),
         #[cfg(feature = "server")]
-        Command::Secrets(arguments) => secrets::run(&arguments),
+        Command::Secrets(arguments) => block_on(secrets::run(arguments)),
         Command::Image(mut arguments) => {
             arguments.cluster.infer_data_dir(matches);
             block_on(image::run(arguments))

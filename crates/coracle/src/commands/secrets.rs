@@ -1,18 +1,66 @@
 //! `coracle secrets`: the keys that Secrets are encrypted with.
 
-use anyhow::Result;
-use coracle_pki::Pki;
+use std::time::Duration;
+
+use anyhow::{Context as _, Result, bail, ensure};
+use coracle_client::user_agent;
+use coracle_server::encryption::{PATH, Phase, StepRequest, StepResponse};
 
 use crate::cli::{SecretsArgs, SecretsCommand};
 
-pub(super) fn run(arguments: &SecretsArgs) -> Result<()> {
-    let SecretsCommand::RotateKeys { dir } = &arguments.command;
-    let keys = dir.data_dir.join("pki");
-    Pki::rotate_encryption_key(&keys)?;
-    println!("added a new encryption key to {}", keys.join("encryption.yaml").display());
-    println!(
-        "to re-encrypt all Secrets: stop all servers, copy this file to every other server, then start them"
+/// Attempts per step. A step fails temporarily during an election, or if re-encryption outlasts the request.
+const ATTEMPTS_MAX: usize = 10;
+const RETRY_DELAY: Duration = Duration::from_secs(1);
+
+pub(super) async fn run(arguments: SecretsArgs) -> Result<()> {
+    let SecretsCommand::RotateKeys { dir } = arguments.command;
+    let kubeconfig = dir.data_dir.join("kubeconfig");
+    ensure!(
+        kubeconfig.is_file(),
+        "no server data found in {}\nhint: run this command on a server, with the same --data-dir",
+        dir.data_dir.display()
     );
-    println!("do not use a rolling restart: running servers cannot read Secrets encrypted with the new key");
-    Ok(())
+    let client = coracle_client::remote(&kubeconfig, &user_agent("secrets")).await?;
+    let mut request = StepRequest { start: true };
+    loop {
+        let StepResponse { phase, offline } = step(&client, request).await?;
+        request.start = false;
+        match phase {
+            Phase::Distribute => println!("distributed the new key"),
+            Phase::Switch => println!("switched to the new key"),
+            Phase::Reencrypt => println!("re-encrypting Secrets"),
+            Phase::Retire => {
+                println!("retired the old key");
+                for name in offline {
+                    println!("server {name} is offline and loads the new key when it starts");
+                }
+                return Ok(());
+            }
+        }
+    }
+}
+
+async fn step(client: &kube::Client, request: StepRequest) -> Result<StepResponse> {
+    let mut attempts = 1;
+    loop {
+        let post = http::Request::post(PATH).header(http::header::CONTENT_TYPE, "application/json");
+        match client.request(post.body(serde_json::to_vec(&request)?)?).await {
+            Err(kube::Error::Api(status)) if status.code == 404 => bail!(
+                "failed to rotate the encryption key: the server does not manage it\n\
+                 hint: with --encryption-provider-config or an external etcd, rotate the keys in your own \
+                 configuration. Otherwise, upgrade the server"
+            ),
+            Err(kube::Error::Api(status)) if matches!(status.code, 503 | 504) && attempts < ATTEMPTS_MAX => {
+                crate::terminal::warning(&format!("{}; retrying", status.message));
+            }
+            result => {
+                return result.context(
+                    "failed to rotate the encryption key\n\
+                     hint: Secrets remain readable. Run this command again on a running server to resume",
+                );
+            }
+        }
+        attempts += 1;
+        tokio::time::sleep(RETRY_DELAY).await;
+    }
 }

@@ -3,7 +3,7 @@
 use std::net::SocketAddr;
 
 use anyhow::{Context as _, Result, bail};
-use coracle_server::membership::{JoinTarget, PeerAddress, Peering};
+use coracle_server::membership::{JoinTarget, PeerAddress, Peering, Recovery, StoreCorrupted};
 use coracle_server::{Overrides, Progress, Server, ServerConfig};
 use coracle_upgrade::{Launch, watch_server_upgrades};
 use coracle_util::datadir::DataDir;
@@ -31,7 +31,7 @@ pub(super) async fn run(arguments: cli::Server, controllers: bool, launch: Launc
     let has_console = check_console(&arguments.console);
     let progress = Progress::on_terminal();
     let dir = DataDir::open(&arguments.dir.data_dir)?;
-    let config = ServerConfig {
+    let mut config = ServerConfig {
         test_controls: None,
         dir: dir.path().to_owned(),
         images_dir: dir.path().join("images"),
@@ -42,6 +42,7 @@ pub(super) async fn run(arguments: cli::Server, controllers: bool, launch: Launc
         datastore: arguments.datastore.config(),
         name: arguments.name.unwrap_or_else(host_name),
         peering,
+        recovery: if arguments.cluster_reset { Recovery::ClusterReset } else { Recovery::Rejoin },
         etcd_listen: arguments.etcd_listen,
         quota_bytes: arguments.quota_backend_bytes,
         security: arguments.security.into(),
@@ -67,7 +68,18 @@ pub(super) async fn run(arguments: cli::Server, controllers: bool, launch: Launc
         }
         Ok(watch_server_upgrades(&launch, server.admin_client(), &name))
     };
-    Foreground::until(shutdown_signal()).run(Server::start(config, progress), on_ready).await
+    loop {
+        match Foreground::until(shutdown_signal())
+            .run(Server::start(config.clone(), progress), on_ready)
+            .await
+        {
+            Err(error) if error.is::<StoreCorrupted>() => {
+                tracing::error!("{error:#}; restarting to repair it")
+            }
+            result => return result,
+        }
+        config.recovery = Recovery::Rejoin;
+    }
 }
 
 /// Returns whether there is a console to link to. Warns if the console is enabled but missing from this binary.

@@ -92,11 +92,16 @@ async fn members(data_dir: &Path, command: MemberCommand) -> Result<()> {
     match command {
         MemberCommand::Ls => {
             let response: Value = client.request(http::Request::get(PATH).body(Vec::new())?).await?;
-            println!("{:<18} {:<8} {:<20} PEER ADDRESS", "ID", "ROLE", "NAME");
+            println!("{:<18} {:<8} {:<20} {:<22} {:<12} LAG", "ID", "ROLE", "NAME", "PEER ADDRESS", "HEALTH");
             for member in response["masters"].as_array().into_iter().flatten() {
                 let text = |name: &str| member[name].as_str().unwrap_or_default();
                 let (id, role, name) = (text("memberId"), text("role"), text("name"));
-                println!("{id:<18} {role:<8} {name:<20} {}", text("peerAddress"));
+                let (address, health) = (text("peerAddress"), member["health"].as_str().unwrap_or("unknown"));
+                let lag = member["lag"].as_u64().map_or_else(|| "-".to_owned(), |lag| lag.to_string());
+                println!("{id:<18} {role:<8} {name:<20} {address:<22} {health:<12} {lag}");
+                if let Some(problem) = member["problem"].as_str() {
+                    crate::terminal::warning(&format!("server {name}: {problem}"));
+                }
             }
             Ok(())
         }

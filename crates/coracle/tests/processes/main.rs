@@ -23,6 +23,7 @@ mod install;
 mod k3s;
 mod languages;
 mod libraries;
+mod lost_servers;
 mod offline;
 // Only debug builds can simulate a disk.
 #[cfg(debug_assertions)]

@@ -1,18 +1,19 @@
 //! Allocates each server's address on the cluster network.
 //!
-//! Each server permanently claims an address from [`NETWORK`] in the store, under an owner name that is
+//! Until it is removed, each server claims an address from [`NETWORK`] in the store, under an owner name that is
 //! stable across restarts. A cluster's first server gets the first address.
 
 use std::net::Ipv4Addr;
 
 use anyhow::{Context as _, Result, bail};
 use coracle_store::{
-    Compare, CompareResult, CompareTarget, KeyRange, Kv, Op, PutRequest, RangeRequest, TxnRequest,
+    Compare, CompareResult, CompareTarget, DeleteRequest, KeyRange, Kv, Op, PutRequest, RangeRequest,
+    TxnRequest,
 };
 
 /// The servers' address range, disjoint from the pod and Service ranges.
 const NETWORK: Ipv4Addr = Ipv4Addr::new(10, 127, 255, 0);
-/// Maximum number of servers over a cluster's lifetime, limited by the last octet.
+/// Maximum number of servers, limited by the last octet.
 const SERVERS_MAX: u8 = 254;
 const PREFIX: &str = "/coracle/fabric/";
 
@@ -53,6 +54,23 @@ pub(crate) async fn claim_address(kv: &dyn Kv, owner: &str) -> Result<Ipv4Addr> 
 pub(crate) async fn claim_owners(kv: &dyn Kv) -> Result<Vec<String>> {
     let claims = kv.range(RangeRequest::new(KeyRange::prefix(PREFIX))).await?.kvs;
     Ok(claims.iter().map(|claim| String::from_utf8_lossy(&claim.value).into_owned()).collect())
+}
+
+/// Frees the address that belongs to `owner`, if any.
+///
+/// # Errors
+/// If the store fails.
+pub(super) async fn release_address(kv: &dyn Kv, owner: &str) -> Result<(), coracle_store::Error> {
+    let found = kv.range(RangeRequest::new(KeyRange::prefix(PREFIX))).await?;
+    for claim in found.kvs.into_iter().filter(|claim| claim.value == owner.as_bytes()) {
+        let range = KeyRange::Key(claim.key);
+        // Another server may have freed the address already, and a new one claimed it.
+        let target = CompareTarget::ModRevision(claim.mod_revision);
+        let unchanged = Compare { range: range.clone(), result: CompareResult::Equal, target };
+        let delete = Op::Delete(DeleteRequest { range, prev_kv: false });
+        kv.txn(TxnRequest { compare: vec![unchanged], success: vec![delete], failure: Vec::new() }).await?;
+    }
+    Ok(())
 }
 
 fn ip_of(key: &[u8]) -> Option<Ipv4Addr> {

@@ -7,20 +7,28 @@
 use std::fmt;
 use std::net::SocketAddr;
 use std::sync::Arc;
+use std::time::Duration;
 
 use coracle_api::names;
 use coracle_api::status::Status;
 use coracle_api::user::UserInfo;
 use coracle_apiserver::Extension;
 use coracle_pki::{Keys, Pki};
-use coracle_store::{Embedded, Error};
+use coracle_store::{Embedded, Error, MemberHealth, REQUEST_TIMEOUT};
 use futures::future::BoxFuture;
 use http::{Method, StatusCode};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
+use tokio::time::Instant;
+
+use super::tracker::clean_up_after;
 
 /// The path of the membership API.
 pub const PATH: &str = "/coracle/v1/masters";
+
+/// How long a removal is retried. A new leader needs a moment to find out which members are running.
+const REMOVE_TIMEOUT: Duration = Duration::from_secs(10);
+const REMOVE_RETRY_DELAY: Duration = Duration::from_millis(200);
 
 /// A new server's request to join.
 #[derive(Debug, Clone, Serialize, Deserialize)]
@@ -30,6 +38,9 @@ pub(crate) struct JoinRequest {
     pub(crate) name: String,
     /// `ip:port` where its peers reach it.
     pub(crate) peer_address: String,
+    /// The member that this server was before it lost its store, which is removed.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) replaces: Option<u64>,
 }
 
 /// The response to a successful join.
@@ -73,14 +84,22 @@ impl MembershipApi {
                 format!("invalid peerAddress {:?}: expected a reachable IP:PORT", request.peer_address);
             return Err(Status::bad_request(message));
         }
+        let replaced = self.store.members().into_iter().find(|member| {
+            Some(member.id) == request.replaces
+                && (member.name == request.name || member.peer_address == request.peer_address)
+        });
+        if let Some(member) = replaced {
+            self.remove_member(member.id).await.map_err(|error| to_status(&error))?;
+        }
         let members = self.store.members();
         let existing = members.iter().find(|member| member.peer_address == request.peer_address);
         let id = match existing {
             Some(member) if member.name == request.name && member.is_learner => member.id,
             Some(member) => {
                 let message = format!(
-                    "peer address {} is already used by server {:?}",
-                    member.peer_address, member.name
+                    "peer address {} is already used by server {:?}; to replace it, first run \
+                     `coracle store member rm {:x}`",
+                    member.peer_address, member.name, member.id
                 );
                 return Err(Status::failure(409, "AlreadyExists", message));
             }
@@ -94,18 +113,26 @@ impl MembershipApi {
             address = request.peer_address,
             "added server as a learner (non-voting datastore member)"
         );
-        Ok(JoinResponse { member_id: format!("{id:x}"), keys: self.pki.export_keys() })
+        let mut keys = self.pki.export_keys();
+        let rotated =
+            crate::encryption::current_config(&*self.store, &keys).await.map_err(Status::internal)?;
+        keys.encryption = rotated.or(keys.encryption);
+        Ok(JoinResponse { member_id: format!("{id:x}"), keys })
     }
 }
 
 impl MembershipApi {
-    fn list(&self) -> Value {
+    async fn list(&self) -> Value {
+        let health = self.store.member_health().await;
         let leader = self.store.leader();
-        let servers: Vec<Value> = self
-            .store
-            .members()
+        let servers: Vec<Value> = health
             .into_iter()
-            .map(|member| {
+            .map(|MemberHealth { member, is_reachable, lag, problem }| {
+                let health = match (is_reachable, &problem) {
+                    (false, _) => "unreachable",
+                    (true, Some(_)) => "unhealthy",
+                    (true, None) => "healthy",
+                };
                 let role = match (leader == Some(member.id), member.is_voter) {
                     (true, _) => "leader",
                     (false, true) => "voter",
@@ -116,6 +143,9 @@ impl MembershipApi {
                     "name": member.name,
                     "peerAddress": member.peer_address,
                     "role": role,
+                    "health": health,
+                    "lag": lag,
+                    "problem": problem,
                 })
             })
             .collect();
@@ -128,7 +158,31 @@ impl MembershipApi {
         let id = id.and_then(|id| u64::from_str_radix(id, 16).ok());
         let id =
             id.ok_or_else(|| Status::bad_request("invalid memberId: expected a hexadecimal member ID"))?;
-        self.store.member_remove(id).await.map_err(|error| to_status(&error))
+        self.remove_member(id).await.map_err(|error| to_status(&error))
+    }
+
+    async fn remove_member(&self, id: u64) -> Result<(), Error> {
+        let member = self.store.members().into_iter().find(|member| member.id == id);
+        let member = member.ok_or(Error::MemberNotFound)?;
+        let deadline = Instant::now() + REMOVE_TIMEOUT;
+        loop {
+            match self.store.member_remove(id).await {
+                // An earlier attempt with an unknown outcome may have succeeded.
+                Ok(()) | Err(Error::MemberNotFound) => break,
+                Err(Error::NotEnoughStarted | Error::NoLeader | Error::LeaderChanged | Error::Timeout)
+                    if Instant::now() < deadline =>
+                {
+                    tokio::time::sleep(REMOVE_RETRY_DELAY).await;
+                }
+                Err(error) => return Err(error),
+            }
+        }
+        if id == self.store.member_id() {
+            // The other servers clean up.
+            return Ok(());
+        }
+        self.store.ready(REQUEST_TIMEOUT).await?;
+        clean_up_after(&self.store, &member).await
     }
 }
 
@@ -162,7 +216,7 @@ impl Extension for MembershipApi {
     ) -> BoxFuture<'_, Result<(StatusCode, Value), Status>> {
         Box::pin(async move {
             match method {
-                Method::GET => return Ok((StatusCode::OK, self.list())),
+                Method::GET => return Ok((StatusCode::OK, self.list().await)),
                 Method::DELETE => return self.remove(&body).await.map(|()| (StatusCode::OK, json!({}))),
                 Method::POST => {}
                 _ => return Err(Status::method_unknown()),

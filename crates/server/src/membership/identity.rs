@@ -4,7 +4,7 @@ use std::net::{IpAddr, SocketAddr};
 use std::path::Path;
 use std::sync::Arc;
 
-use anyhow::{Context as _, Result};
+use anyhow::{Context as _, Result, ensure};
 use coracle_bootstrap::renewal::CertRenewer;
 use coracle_pki::{Keys, Pki, Rotation};
 use coracle_store::PeerConfig;
@@ -105,11 +105,15 @@ impl MemberIdentity {
         let (pki, record) = match (peering, saved) {
             (_, Some(record)) => (load()?, MemberRecord { peer_address: address, ..record }),
             (Peering::Join(_, join_target), None) => {
-                let request = JoinRequest { name: name.to_owned(), peer_address: address };
+                ensure!(
+                    !dir.join("store").exists(),
+                    "failed to join: {0} has a datastore but no master.json\n\
+                     hint: to discard this server's data and join, delete {0}/store",
+                    dir.display()
+                );
+                let request = JoinRequest { name: name.to_owned(), peer_address: address, replaces: None };
                 let response = join(join_target, &request).await?;
                 progress.report_phase("joined the cluster");
-                let member_id = u64::from_str_radix(&response.member_id, 16)
-                    .context("invalid member ID in join response")?;
                 let pki = match &pki_dir {
                     Some(pki_dir) => {
                         Pki::import(pki_dir, &response.keys)?;
@@ -117,8 +121,7 @@ impl MemberIdentity {
                     }
                     None => Arc::new(Pki::from_keys(&response.keys)?),
                 };
-                let peer_address = request.peer_address;
-                (pki, MemberRecord { member_id, name: request.name, peer_address, joined: true })
+                (pki, MemberRecord::joined(request, &response)?)
             }
             (_, None) => (load()?, MemberRecord::bootstrap(&dir.join("store"), name, address)),
         };

@@ -14,7 +14,7 @@ use coracle_util::durable;
 
 /// The remedy for a server file that cannot be rebuilt.
 pub(crate) const RESTORE_HINT: &str = "hint: run `coracle backup restore`, or if other servers are running, \
-    remove this one with `coracle member remove` and join it again with an empty data directory";
+    remove this one with `coracle store member rm` and join it again with an empty data directory";
 
 const CAS: [&str; 3] = ["ca", "peer-ca", "front-proxy-ca"];
 

@@ -2,15 +2,17 @@
 
 use std::time::Duration;
 
-use anyhow::{Context as _, Result, bail};
+use anyhow::{Context as _, Result};
 use coracle_store::{Embedded, Error, MemberInfo, Role};
 
 use crate::progress::Progress;
 
 /// How often a learner requests promotion.
 const PROMOTE_INTERVAL: Duration = Duration::from_millis(100);
-/// Interval between progress messages while waiting for a quorum.
+/// How long a server waits for a quorum before it logs why.
 const QUORUM_WAIT: Duration = Duration::from_secs(5);
+/// Number of [`QUORUM_WAIT`]s between repetitions of that message.
+const WARN_EVERY: u32 = 6;
 /// Number of promotion rounds between progress messages.
 const REPORT_EVERY: u32 = 10;
 
@@ -21,11 +23,13 @@ const REPORT_EVERY: u32 = 10;
 pub(crate) async fn wait_until_voter(store: &Embedded, peer_address: &str, progress: Progress) -> Result<()> {
     promote(store, progress).await?;
     // A majority of the servers may be started later than this one.
-    loop {
+    for round in 0_u32.. {
         match store.ready(QUORUM_WAIT).await {
             Ok(()) => break,
             Err(Error::NoLeader | Error::LeaderChanged | Error::Timeout) => {
-                progress.report_phase("waiting for a quorum of servers");
+                if round.is_multiple_of(WARN_EVERY) {
+                    explain_wait(store).await;
+                }
             }
             Err(error) => return Err(error).context("failed to wait for the store to become ready"),
         }
@@ -39,15 +43,29 @@ pub(crate) async fn wait_until_voter(store: &Embedded, peer_address: &str, progr
     Ok(())
 }
 
+async fn explain_wait(store: &Embedded) {
+    let mut voters = store.member_health().await;
+    voters.retain(|health| health.member.is_voter);
+    let unreachable: Vec<String> = (voters.iter().filter(|health| !health.is_reachable))
+        .map(|health| format!("{} ({})", health.member.name, health.member.peer_address))
+        .collect();
+    tracing::warn!(
+        unreachable = unreachable.join(", "),
+        "waiting for a quorum: {} of {count} servers must be running. Start the other servers, or use \
+         `coracle up --servers {count}` if `coracle up` created them. If they are permanently lost, restart this \
+         server with `coracle server --cluster-reset`",
+        voters.len() / 2 + 1,
+        count = voters.len(),
+    );
+}
+
 async fn promote(store: &Embedded, progress: Progress) -> Result<()> {
     let state = store.watch_member_progress();
     for round in 0_u32.. {
         let current = *state.borrow();
         match current.role {
             Role::Voter | Role::Leader => return Ok(()),
-            Role::Removed => {
-                bail!("this server was removed from its cluster\nhint: rejoin with a new data directory")
-            }
+            Role::Removed => return Err(Error::MemberRemoved.into()),
             Role::Waiting | Role::Learner => {}
         }
         if round > 0 && round.is_multiple_of(REPORT_EVERY) {
@@ -56,7 +74,13 @@ async fn promote(store: &Embedded, progress: Progress) -> Result<()> {
         if current.role == Role::Learner {
             match store.member_promote(store.member_id()).await {
                 Ok(())
-                | Err(Error::LearnerNotReady | Error::NoLeader | Error::LeaderChanged | Error::Timeout) => {}
+                | Err(
+                    Error::LearnerNotReady
+                    | Error::NotLearner
+                    | Error::NoLeader
+                    | Error::LeaderChanged
+                    | Error::Timeout,
+                ) => {}
                 Err(error) => return Err(error).context("failed to promote this server to a voting member"),
             }
         }

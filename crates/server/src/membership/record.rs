@@ -1,16 +1,19 @@
 //! A server's persistent identity: `master.json` in its data directory, mode 0600.
 
+use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, Result, bail};
 use coracle_util::{durable, sealed};
 use serde::{Deserialize, Serialize};
 
+use super::api::{JoinRequest, JoinResponse};
 use super::key_files::RESTORE_HINT;
 
 const FILE: &str = "master.json";
-/// This server's identity. Created before the store is first opened; only the peer address changes.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+
+/// This server's identity, and what it needs to rejoin without its store. Created before the store is first opened.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct MemberRecord {
     /// The store member ID.
@@ -21,6 +24,15 @@ pub struct MemberRecord {
     pub(crate) peer_address: String,
     /// Whether it joined an existing cluster instead of bootstrapping one.
     pub(crate) joined: bool,
+    /// Whether it has joined but is not a voter yet, so that its store may still be empty.
+    #[serde(default)]
+    pub(crate) catching_up: bool,
+    /// The API addresses of the other servers; empty if this is the only member.
+    #[serde(default)]
+    pub(crate) other_servers: Vec<SocketAddr>,
+    /// Whether the last start was a cluster reset.
+    #[serde(default)]
+    pub(crate) was_reset: bool,
 }
 
 impl MemberRecord {
@@ -30,7 +42,18 @@ impl MemberRecord {
     /// Creates a record with a random member ID and no peer address.
     pub(crate) fn new(name: &str) -> Self {
         let member_id = rand::random_range(1..=i64::MAX as u64);
-        Self { member_id, name: name.to_owned(), peer_address: String::new(), joined: false }
+        Self { member_id, name: name.to_owned(), ..Self::default() }
+    }
+
+    /// Creates the record of a server whose join request was accepted.
+    ///
+    /// # Errors
+    /// If the response has no valid member ID.
+    pub(crate) fn joined(request: JoinRequest, response: &JoinResponse) -> Result<Self> {
+        let member_id =
+            u64::from_str_radix(&response.member_id, 16).context("invalid member ID in join response")?;
+        let JoinRequest { name, peer_address, .. } = request;
+        Ok(Self { member_id, name, peer_address, joined: true, catching_up: true, ..Self::default() })
     }
 
     /// Creates the record for bootstrapping a cluster, or for an existing store that had no peers.

@@ -110,6 +110,7 @@ impl Embedded {
         &self,
         change: &MembershipChange,
     ) -> Result<MemberInfo, LeaderError> {
+        let _reconfiguring = self.reconfiguring.lock().await;
         let id = match change {
             MembershipChange::Add { id, name, peer_address } => {
                 return self.add(*id, name, peer_address).await;

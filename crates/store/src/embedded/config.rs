@@ -99,6 +99,11 @@ pub struct EmbeddedConfig {
     pub peers: Option<PeerConfig>,
     /// Join an existing cluster: wait until its leader adds this member.
     pub join: bool,
+    /// The store has been opened before, so finding it empty is reported as corruption.
+    pub must_exist: bool,
+    /// Make this member the only one of a new cluster, with all the data that it has. Members of the old
+    /// cluster are fenced off when they connect, and the revision is bumped.
+    pub cluster_reset: bool,
     /// The state file size above which writes are rejected; 0 means unlimited.
     pub quota_bytes: u64,
     /// The auto-compaction policy; `None` disables it.
@@ -123,6 +128,8 @@ impl EmbeddedConfig {
             clock: Arc::new(SystemClock::default()),
             peers: None,
             join: false,
+            must_exist: false,
+            cluster_reset: false,
             quota_bytes: 0,
             auto_compaction: None,
             inline: false,

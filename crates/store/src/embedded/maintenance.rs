@@ -2,9 +2,7 @@
 
 use std::sync::Arc;
 
-use futures::future::BoxFuture;
 use openraft::{ServerState, async_runtime::watch::WatchReceiver};
-use tokio_stream::wrappers::ReceiverStream;
 
 use super::{
     Embedded,
@@ -21,7 +19,7 @@ use crate::{
         hash::HashKv,
         store::{Store, io_error},
     },
-    snapshot::{self, Snapshot, SnapshotError, SnapshotInfo},
+    snapshot::{self, Snapshot},
     state_machine::RaftHandle,
 };
 
@@ -70,27 +68,30 @@ impl Embedded {
 
     /// [`Self::check_quota`] for a write of about `bytes`.
     pub(crate) async fn check_quota_for(&self, bytes: usize) -> Result<(), Error> {
-        // Usage is the cached file size plus the unflushed memtables. A `stat` per write would cost more than
-        // the rest of this check.
-        let (alarm, used) = self.store.read_state(|state| {
-            let in_memory = state.active.bytes() + state.frozen.as_ref().map_or(0, |frozen| frozen.bytes());
-            let alarm = state.meta.alarms.iter().map(|(_, kind)| *kind).max();
-            (alarm, state.view.file_bytes + in_memory as u64)
-        });
+        let alarm = self.store.read_state(|state| state.meta.alarms.iter().map(|(_, kind)| *kind).max());
         match alarm {
             None => {}
             Some(AlarmKind::NoSpace) => return Err(Error::NoSpace),
             Some(AlarmKind::Corrupt) => return Err(Error::Corrupt),
         }
-        if self.settings.quota_bytes == 0 || used + bytes as u64 <= self.settings.quota_bytes {
+        if self.settings.quota_bytes == 0 || self.quota_usage() + bytes as u64 <= self.settings.quota_bytes {
             return Ok(());
         }
         tracing::warn!(
             quota_bytes = self.settings.quota_bytes,
-            "datastore quota exceeded; compact, defragment and disarm the alarm, or raise the quota"
+            "datastore quota exceeded; rejecting writes until data is deleted or the quota is raised"
         );
         self.set_alarm(Alarm { member: self.member_id(), kind: AlarmKind::NoSpace }, true).await?;
         Err(Error::NoSpace)
+    }
+
+    /// The cached file size plus the unflushed memtables. A `stat` per write would cost more than the rest of
+    /// the quota check.
+    pub(super) fn quota_usage(&self) -> u64 {
+        self.store.read_state(|state| {
+            let in_memory = state.active.bytes() + state.frozen.as_ref().map_or(0, |frozen| frozen.bytes());
+            state.view.file_bytes + in_memory as u64
+        })
     }
 
     /// The state file's size on disk, or in memory for an in-memory store.
@@ -152,20 +153,6 @@ impl Embedded {
         let permit = self.snapshots.clone().try_acquire_owned().map_err(|_| Error::TooManyRequests)?;
         self.run_blocking(|store| store.flush_all().map_err(io_error)).await?;
         snapshot::send(self.store.view(), permit).await
-    }
-
-    /// Saves a snapshot to a file, which appears only once it is complete.
-    ///
-    /// # Errors
-    /// When the store fails or the file cannot be written.
-    pub fn save_snapshot<'a>(
-        &'a self,
-        path: &'a std::path::Path,
-    ) -> BoxFuture<'a, Result<SnapshotInfo, SnapshotError>> {
-        Box::pin(async move {
-            let snapshot = self.snapshot().await.map_err(SnapshotError::Store)?;
-            snapshot::save(ReceiverStream::new(snapshot.chunks), path).await
-        })
     }
 
     /// Runs a slow store operation on the blocking pool, unless in inline mode.

@@ -17,7 +17,7 @@ use super::{
 use crate::{
     kv::Error,
     peer::COMMAND_LEVEL,
-    raft::{Member, Membership},
+    raft::{Member, Membership, cluster_id},
 };
 
 /// Delay between attempts to publish this member's name and addresses.
@@ -83,9 +83,7 @@ impl Embedded {
     #[must_use]
     pub fn cluster_id(&self) -> u64 {
         let metrics = self.metrics.borrow_watched();
-        let known = metrics.membership_config.membership().nodes().map(|(_, member)| member.cluster).max();
-        known
-            .filter(|id| *id != 0)
+        cluster_id(metrics.membership_config.membership())
             .or_else(|| self.peers.as_ref().map(|peers| peers.cluster_id()))
             .unwrap_or(0)
     }
@@ -239,9 +237,7 @@ impl Embedded {
             for (id, member) in membership.nodes().filter(|(id, _)| **id != own_id) {
                 peers.set_address(*id, &member.peer_address);
             }
-            if let Some(cluster) = membership.nodes().map(|(_, member)| member.cluster).max()
-                && cluster != 0
-            {
+            if let Some(cluster) = cluster_id(membership) {
                 peers.set_cluster_id(cluster);
             }
             if *peers.watch_removed().borrow() {
@@ -259,7 +255,7 @@ impl Embedded {
     }
 }
 
-fn member_infos(membership: &Membership) -> Vec<MemberInfo> {
+pub(super) fn member_infos(membership: &Membership) -> Vec<MemberInfo> {
     let info = membership.nodes().map(|(id, member)| {
         let is_voter = membership.voter_ids().any(|voter| voter == *id);
         MemberInfo {
@@ -337,9 +333,10 @@ pub(super) async fn publish_member_attributes(node: Weak<Embedded>, change: Memb
     }
 }
 
-/// Spawns the publish task and, if peers are configured, the peer server and leadership tracking.
+/// Spawns the publish task and, if peers are configured, the peer server, leadership tracking and handover.
 pub(super) fn spawn_tasks(node: &Arc<Embedded>, member: Member) {
     if let Some(peers) = node.peers.clone() {
+        node.spawn(super::handover::Handover::new(node, peers.clone()).run());
         node.spawn(crate::peer::server::serve(peers, Arc::downgrade(node)));
         node.spawn(track_leadership(Arc::downgrade(node)));
     }

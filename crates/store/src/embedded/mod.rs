@@ -6,12 +6,17 @@
 mod call;
 mod change;
 mod config;
+mod files;
+mod handover;
+mod health;
 mod kv;
 mod leader_tasks;
 mod maintenance;
 mod members;
 mod open;
 mod read;
+mod reclaim;
+mod reset;
 mod serve;
 
 use std::{
@@ -23,6 +28,7 @@ use std::{
 };
 
 pub use config::*;
+pub use health::MemberHealth;
 pub use maintenance::Alarm;
 pub use members::{MemberInfo, Progress, Role};
 use openraft::{AsyncRuntime, RaftMetrics, async_runtime::Watch};
@@ -78,6 +84,12 @@ pub struct Embedded {
     pub(crate) snapshots: Arc<Semaphore>,
     disk_health: DiskHealth,
     progress: watch::Sender<Progress>,
+    /// Set while this member cannot connect to the leader.
+    is_cut_off: Arc<AtomicBool>,
+    /// The members that a cluster reset replaced when the store was opened.
+    members_before_reset: Vec<MemberInfo>,
+    /// Serializes membership changes, since Raft rejects overlapping ones.
+    reconfiguring: tokio::sync::Mutex<()>,
     /// The writes in flight on this member as the leader.
     proposals: TaskTracker,
     proposal_waker: Arc<call::ProposalWaker>,

@@ -4,8 +4,6 @@ use std::{
     collections::BTreeMap,
     fmt::Display,
     future::Future,
-    io::ErrorKind,
-    path::PathBuf,
     sync::{
         Arc,
         atomic::{AtomicBool, Ordering},
@@ -23,34 +21,27 @@ use tokio_util::{sync::CancellationToken, task::TaskTracker};
 use super::{
     DRAIN_TIMEOUT, ELECTION_TIMEOUT_DEFAULT, Embedded, EmbeddedConfig, HEARTBEAT_DEFAULT, LEADERSHIP_TIMEOUT,
     PURGE_TIMEOUT, PeerConfig, Settings, Storage, TRANSFER_TIMEOUT, WRITES_KIB_MAX,
+    files::Files,
     leader_tasks::{self, LeaderTasks},
     maintenance::{self, SNAPSHOTS_MAX},
     members,
     read::raft_stopped,
+    reclaim, reset,
 };
 use crate::{
-    datadir::{DataDir, LOG_FILE, OpenError, STATE_FILE},
-    db::{DatabaseSource, blocking},
+    datadir::{DataDir, OpenError, STATE_FILE, check_not_removed},
+    db::blocking,
     disk_health::DiskHealth,
-    fault::Fault,
     lessor::Lessor,
-    mvcc::{
-        disk::Disk,
-        store::{FlushMode, Store},
-    },
+    mvcc::store::{FlushMode, Store},
     peer::{network::Network, pool::Peers},
     raft::{
-        Member,
+        Member, cluster_id,
         log::{LOG_ENTRIES_KEPT, Log},
         runtime,
     },
     state_machine::StateMachine,
 };
-
-/// The error for a state file without a log. Such a member could contradict its earlier votes and would lack
-/// writes that it acknowledged.
-const LOG_MISSING: &str = "the Raft log is missing, so acknowledged writes may be lost; restore a snapshot, or rejoin this \
-     server to the cluster";
 
 impl Embedded {
     /// Opens or creates the store. A sole voter returns once it is the leader and has applied all
@@ -76,22 +67,33 @@ impl Embedded {
         };
         let disk_health = DiskHealth::default();
         let lock = dir.as_deref().map(DataDir::open).transpose()?;
-        let (log, disk) =
-            open_storage(config.storage, config.cache_bytes, settings.inline, disk_health.clone()).await?;
-        let failed =
-            |file: &str, fault: Fault| open_error(dir.as_deref().unwrap_or("".as_ref()).join(file), fault);
-        let log = log.map_err(|e| failed(LOG_FILE, e))?;
-        let disk = disk.map_err(|e| failed(STATE_FILE, e))?;
+        if let Some(dir) = dir.as_deref().filter(|_| !config.cluster_reset) {
+            check_not_removed(dir)?;
+        }
+        let files = Files { dir: dir.clone().unwrap_or_default(), inline: settings.inline };
+        let (log, disk) = files.open(config.storage, config.cache_bytes, disk_health.clone()).await?;
         let lessor = Arc::new(Lessor::new(config.clock.clone()));
         let flush_mode = FlushMode { inline: settings.inline, ephemeral: settings.ephemeral };
         let store = Store::new(disk, lessor.clone(), flush_mode, disk_health.clone())
-            .map_err(|e| failed(STATE_FILE, e))?;
+            .map_err(|e| files.error(STATE_FILE, e))?;
         let is_new = log.is_new();
-        if is_new && store.meta().applied.is_some() {
-            let path = dir.as_deref().unwrap_or("".as_ref()).join(LOG_FILE);
-            return Err(OpenError::Corrupt { path, reason: LOG_MISSING.into() });
+        let mut member = Member {
+            peer_address: config.peers.as_ref().map(|peers| peers.address.clone()).unwrap_or_default(),
+            name: config.name,
+            client_urls: config.client_urls,
+            cluster: 0,
+        };
+        let mut members_before_reset = Vec::new();
+        let mut checked = files.check(&log, &store.meta(), config.must_exist);
+        if checked.is_ok() && config.cluster_reset && !is_new {
+            let reset = reset::reset_cluster(log.clone(), &store, (config.node_id, &member), dir.as_deref());
+            checked = reset.await.map(|members| members_before_reset = members);
         }
-        let peers = config.peers.as_ref().map(|to| Peers::new(config.node_id, to.net.clone()));
+        if let Err(error) = checked {
+            drop(blocking(settings.inline, move || Teardown { store, log, lock }.close()).await);
+            return Err(error);
+        }
+        let peers = config.peers.as_ref().map(|to| Peers::new(config.node_id, to.net.clone(), dir.clone()));
         let network = Network { peers: peers.clone(), inline: settings.inline };
         let raft_config = raft_config(config.peers.as_ref())?;
         let machine = StateMachine::new(store.clone());
@@ -109,6 +111,9 @@ impl Embedded {
             snapshots: Arc::new(Semaphore::new(SNAPSHOTS_MAX)),
             disk_health,
             progress: watch::Sender::default(),
+            members_before_reset,
+            is_cut_off: Arc::default(),
+            reconfiguring: tokio::sync::Mutex::default(),
             proposals: TaskTracker::new(),
             proposal_waker: Arc::default(),
             write_permits: Semaphore::new(WRITES_KIB_MAX),
@@ -117,19 +122,17 @@ impl Embedded {
             tasks: TaskTracker::new(),
             lock: parking_lot::Mutex::new(lock),
         });
-        let mut member = Member {
-            peer_address: config.peers.map(|peers| peers.address).unwrap_or_default(),
-            name: config.name,
-            client_urls: config.client_urls,
-            cluster: 0,
-        };
-        let is_bootstrap = is_new && !config.join;
+        let is_bootstrap = is_new && (!config.join || config.cluster_reset);
         if is_bootstrap {
             this.bootstrap(&mut member).await?;
         }
+        this.announce_cluster_id().await?;
         members::spawn_tasks(&this, member);
         this.elect_if_sole_voter(is_bootstrap).await?;
         this.spawn_background_tasks();
+        if let Some(dir) = dir {
+            this.spawn(reclaim::run(Arc::downgrade(&this), dir, config.auto_compaction.is_some()));
+        }
         if let Some(mode) = config.auto_compaction {
             let (raft, store, clock) = (this.raft.clone(), this.store.clone(), this.clock.clone());
             this.spawn(maintenance::auto_compact(mode, raft, store, clock));
@@ -142,6 +145,17 @@ impl Embedded {
         member.cluster = runtime::random().max(1);
         let members = BTreeMap::from([(self.settings.node_id, member.clone())]);
         self.raft.initialize(members).await.map_err(|e| OpenError::Raft(e.to_string()))?;
+        Ok(())
+    }
+
+    /// Sets the ID that peers must present. Without one, this member would accept any cluster's leader.
+    async fn announce_cluster_id(&self) -> Result<(), OpenError> {
+        let Some(peers) = &self.peers else { return Ok(()) };
+        let id =
+            self.raft.with_raft_state(|state| cluster_id(state.membership_state.effective().membership()));
+        if let Some(id) = id.await.map_err(|e| OpenError::Raft(e.to_string()))? {
+            peers.set_cluster_id(id);
+        }
         Ok(())
     }
 
@@ -177,6 +191,11 @@ impl Embedded {
             let named = Member { cluster: runtime::random().max(1), ..known };
             let named = self.set_node(self.settings.node_id, named).await;
             named.map_err(|e| OpenError::Raft(format!("{e:?}")))?;
+        }
+        self.discard_foreign_history().await?;
+        if is_bootstrap && !self.settings.inline {
+            // Once the state file refers to the log, a missing log cannot be mistaken for a new store.
+            self.store.mark_dirty(true).map_err(|e| failed(&e))?;
         }
         Ok(())
     }
@@ -327,40 +346,6 @@ impl Drop for Embedded {
     }
 }
 
-fn open_error(path: PathBuf, fault: Fault) -> OpenError {
-    match fault.into_inner() {
-        redb::Error::Io(source) if source.kind() != ErrorKind::InvalidData => {
-            OpenError::NotWritable { path, source }
-        }
-        redb::Error::DatabaseAlreadyOpen => OpenError::Locked { path, holder: "another process".into() },
-        other => OpenError::Corrupt { path, reason: other.to_string() },
-    }
-}
-
-type Files = (Result<Log, Fault>, Result<Disk, Fault>);
-
-/// Opens both files concurrently: each needs an fsync or two when new, and a check after an unclean shutdown.
-async fn open_storage(
-    storage: Storage,
-    cache_bytes: usize,
-    inline: bool,
-    disk_health: DiskHealth,
-) -> Result<Files, OpenError> {
-    let (log, state) = match storage {
-        Storage::Dir(dir) => {
-            (DatabaseSource::File(dir.join(LOG_FILE)), DatabaseSource::File(dir.join(STATE_FILE)))
-        }
-        Storage::Unsynced(dir) => {
-            (DatabaseSource::Unsynced(dir.join(LOG_FILE)), DatabaseSource::Unsynced(dir.join(STATE_FILE)))
-        }
-        Storage::Memory => (DatabaseSource::memory(), DatabaseSource::memory()),
-        Storage::Backends { log, state } => (DatabaseSource::Backend(log), DatabaseSource::Backend(state)),
-    };
-    let log = blocking(inline, move || Log::open(log, inline, disk_health));
-    let state = blocking(inline, move || Disk::open(state, cache_bytes));
-    tokio::try_join!(log, state).map_err(|e| OpenError::Raft(e.to_string()))
-}
-
 fn raft_config(peers: Option<&PeerConfig>) -> Result<Config, OpenError> {
     let millis = |time: Duration| u64::try_from(time.as_millis()).unwrap_or(u64::MAX).max(1);
     let (heartbeat, election) = match peers {
@@ -379,6 +364,8 @@ fn raft_config(peers: Option<&PeerConfig>) -> Result<Config, OpenError> {
         // A restarted leader starts a new term, whose first entry commits the whole log. The persisted commit
         // index may cover only part of it.
         enable_leader_restore: Some(false),
+        // A member cannot tell a corrupt last commit from a torn write. It discards it, and gets it again.
+        allow_log_reversion: Some(true),
         // The state file decides when the log may be purged (see `leader_tasks::purge_log_loop`).
         snapshot_policy: SnapshotPolicy::Never,
         max_in_snapshot_log_to_keep: if peers.is_some() { LOG_ENTRIES_KEPT } else { 0 },

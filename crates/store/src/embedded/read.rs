@@ -92,7 +92,17 @@ impl Embedded {
     /// Waits until this member stops serving and returns the cause: [`Error::Closed`] after a shutdown,
     /// otherwise the storage error. Reopening the store may help.
     pub async fn wait_until_stopped(&self) -> Error {
-        raft_stopped(&self.raft).await
+        tokio::select! {
+            biased;
+            error = self.disk_health.corrupted() => error,
+            error = raft_stopped(&self.raft) => error,
+        }
+    }
+
+    /// Whether a read found one of the files corrupt. Reopening the store verifies them.
+    #[must_use]
+    pub fn is_corrupt(&self) -> bool {
+        self.disk_health.is_corrupt()
     }
 
     /// Proposes a command through the leader and waits until it is applied.

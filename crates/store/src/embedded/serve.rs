@@ -57,6 +57,7 @@ impl RaftNode for Embedded {
                 }
                 Ok(Vec::new())
             }
+            wire::STATUS => Ok(self.own_status().encode()),
             _ => self.handle_call(kind, payload).await,
         };
         match result {

@@ -1,6 +1,7 @@
 //! Copies the whole state, for defragmentation and for saving and restoring snapshots.
 
 use std::{
+    collections::BTreeSet,
     fs::{self, File},
     path::Path,
     sync::Arc,
@@ -141,6 +142,7 @@ pub(crate) struct Restorer {
     db: Db,
     txn: redb::WriteTransaction,
     meta: Option<Meta>,
+    retired_clusters: BTreeSet<u64>,
 }
 
 impl Restorer {
@@ -148,10 +150,10 @@ impl Restorer {
     pub(crate) fn new(directory: &Path, cache_bytes: usize) -> Result<Self, Fault> {
         let db = Db::open(DatabaseSource::File(directory.join(STATE_FILE)), cache_bytes, u64::MAX)?;
         let txn = db.write()?;
-        Ok(Self { db, txn, meta: None })
+        Ok(Self { db, txn, meta: None, retired_clusters: BTreeSet::new() })
     }
 
-    /// Adds a row. Of the old cluster's metadata, only the revisions are kept.
+    /// Adds a row. Of the old cluster's metadata, only the revisions and cluster IDs are kept.
     pub(crate) fn add_row(&mut self, section: Section, key: &[u8], value: &[u8]) -> Result<(), ReadError> {
         let corrupt = || ReadError::Corrupt("invalid key size");
         let done = match section {
@@ -175,6 +177,8 @@ impl Restorer {
             Section::Meta => {
                 if key == super::disk::META_ROW.as_bytes() {
                     self.meta = Some(Meta::decode(value)?);
+                } else if key == super::disk::RETIRED_ROW.as_bytes() {
+                    self.retired_clusters = Meta::decode_retired(value)?;
                 }
                 Ok(())
             }
@@ -188,7 +192,14 @@ impl Restorer {
         let old = self.meta.ok_or(ReadError::Corrupt("missing state record"))?;
         let revision = old.revision.saturating_add(bump.max(0));
         let compact_revision = if bump > 0 { revision } else { old.compact_revision };
-        let meta = Meta { revision, compact_revision, compacted: old.compacted, ..Meta::default() };
+        let retired_clusters = self.retired_clusters.into_iter().chain(old.cluster_id()).collect();
+        let meta = Meta {
+            revision,
+            compact_revision,
+            compacted: old.compacted,
+            retired_clusters,
+            ..Meta::default()
+        };
         // Create the tables that got no rows.
         self.txn.open_table(REVS).map_err(Fault::from)?;
         self.txn.open_table(KEYS).map_err(Fault::from)?;

@@ -46,6 +46,8 @@ pub(super) const META: TableDefinition<&str, &[u8]> = TableDefinition::new("meta
 pub(super) const META_ROW: &str = "state";
 /// Name of the alarms record, which is absent while no alarm is active.
 const ALARMS_ROW: &str = "alarms";
+/// Name of the record of [`Meta::retired_clusters`], which is absent while there are none.
+pub(super) const RETIRED_ROW: &str = "retired";
 /// Name of the record with the total size of the rows' keys and values.
 const BYTES_ROW: &str = "bytes";
 
@@ -68,10 +70,13 @@ pub(crate) struct Meta {
     pub(crate) membership: StoredMembership,
     /// The active alarms, as member id and type.
     pub(crate) alarms: BTreeSet<(u64, AlarmKind)>,
+    /// IDs of the clusters that this one replaced through a reset or a restore. Their members are fenced off.
+    pub(crate) retired_clusters: BTreeSet<u64>,
 }
 
 const META_FORMAT: u8 = 1;
 const ALARMS_FORMAT: u8 = 1;
+const RETIRED_FORMAT: u8 = 1;
 const LEASE_FORMAT: u8 = 1;
 
 impl Meta {
@@ -92,7 +97,18 @@ impl Meta {
         let applied = raft_codec::decode_log_id(&reader.bytes()?)?;
         let membership = raft_codec::decode_stored_membership(&reader.bytes()?)?;
         reader.expect_end()?;
-        Ok(Self { revision, compact_revision, compacted, applied, membership, alarms: BTreeSet::new() })
+        Ok(Self { revision, compact_revision, compacted, applied, membership, ..Self::default() })
+    }
+
+    /// The cluster ID in the applied membership, if there is one.
+    pub(crate) fn cluster_id(&self) -> Option<u64> {
+        crate::raft::cluster_id(self.membership.membership())
+    }
+
+    pub(super) fn decode_retired(row: &[u8]) -> Result<BTreeSet<u64>, DecodeError> {
+        let mut reader = Reader::new("retired clusters", Bytes::copy_from_slice(row));
+        reader.expect_format(RETIRED_FORMAT)?;
+        (0..reader.count()?).map(|_| reader.varint()).collect()
     }
 
     fn encode_alarms(&self) -> Vec<u8> {
@@ -120,6 +136,12 @@ impl Meta {
 
     pub(super) fn write(&self, table: &mut Table<'_, &'static str, &'static [u8]>) -> Result<(), Fault> {
         table.insert(META_ROW, self.encode().as_slice())?;
+        if !self.retired_clusters.is_empty() {
+            let mut row = vec![RETIRED_FORMAT];
+            put_varint(&mut row, self.retired_clusters.len() as u64);
+            self.retired_clusters.iter().for_each(|id| put_varint(&mut row, *id));
+            table.insert(RETIRED_ROW, row.as_slice())?;
+        }
         if self.alarms.is_empty() {
             table.remove(ALARMS_ROW)?;
         } else {
@@ -135,6 +157,9 @@ impl Meta {
         let mut meta = Self::decode(row.value())?;
         if let Some(row) = table.get(ALARMS_ROW)? {
             meta.alarms = Self::decode_alarms(row.value())?;
+        }
+        if let Some(row) = table.get(RETIRED_ROW)? {
+            meta.retired_clusters = Self::decode_retired(row.value())?;
         }
         Ok(meta)
     }

@@ -54,6 +54,10 @@ const HISTORY_RECORDS_MAX: usize = 1_024;
 /// See [`HISTORY_RECORDS_MAX`].
 const HISTORY_BYTES_MAX: usize = 4 * 1024 * 1024;
 
+/// How far a cluster reset advances the revision. The survivor may lack the newest writes, and clients that saw
+/// them must list again. This is more than a week of writes at 1,500 per second.
+const RESET_REVISION_BUMP: i64 = 1_000_000_000;
+
 /// An entry to apply, with the responder if a client is waiting.
 pub(crate) type ApplyRequest = (Entry, Option<ApplyResponder<TypeConfig>>);
 
@@ -393,7 +397,7 @@ impl Store {
     }
 
     /// Schedules a flush, immediately if `urgent`.
-    fn mark_dirty(&self, urgent: bool) -> Result<(), Fault> {
+    pub(crate) fn mark_dirty(&self, urgent: bool) -> Result<(), Fault> {
         let mut flush = self.flush.lock();
         if self.flush_mode.inline {
             drop(flush);
@@ -565,7 +569,14 @@ fn apply_entry(state: &mut State, entry: Entry) -> Result<(Reply, Effects), Faul
     let done = match payload {
         Payload::Blank => (Reply::Done(Ok(())), Effects::default()),
         Payload::Membership(membership) => {
+            let before = state.meta.cluster_id();
             state.meta.membership = StoredMembership::new(Some(log_id), membership);
+            if let Some(retired) = before.filter(|before| state.meta.cluster_id() != Some(*before)) {
+                // Only a cluster reset changes the ID.
+                state.meta.retired_clusters.insert(retired);
+                state.meta.revision = state.meta.revision.saturating_add(RESET_REVISION_BUMP);
+                state.meta.compact_revision = state.meta.revision;
+            }
             (Reply::Done(Ok(())), Effects::default())
         }
         Payload::Normal(proposal) => apply::apply(state, log_id.index, proposal.command())?,

@@ -3,6 +3,7 @@
 use std::{
     collections::BTreeMap,
     io,
+    path::PathBuf,
     sync::{
         Arc,
         atomic::{AtomicU64, Ordering},
@@ -42,6 +43,8 @@ struct Shared {
     levels: RwLock<BTreeMap<u64, u64>>,
     slots: Mutex<BTreeMap<(u64, Lane), Slot>>,
     removed: watch::Sender<bool>,
+    /// The data directory, in which a removal is recorded.
+    dir: Option<PathBuf>,
     /// When canceled, incoming connections drain and send `GOODBYE`.
     draining: CancellationToken,
     connections: TaskTracker,
@@ -63,7 +66,7 @@ struct Slot {
 }
 
 impl Peers {
-    pub(crate) fn new(own_id: u64, net: Arc<dyn PeerNet>) -> Self {
+    pub(crate) fn new(own_id: u64, net: Arc<dyn PeerNet>, dir: Option<PathBuf>) -> Self {
         Self(Arc::new(Shared {
             own_id,
             cluster: AtomicU64::new(0),
@@ -72,6 +75,7 @@ impl Peers {
             levels: RwLock::default(),
             slots: Mutex::default(),
             removed: watch::Sender::new(false),
+            dir,
             draining: CancellationToken::new(),
             connections: TaskTracker::new(),
             closing: CancellationToken::new(),
@@ -138,9 +142,14 @@ impl Peers {
     }
 
     pub(crate) fn mark_removed(&self) {
-        if !self.0.removed.send_replace(true) {
-            tracing::error!("this member was removed from the cluster and no longer serves requests");
+        if self.is_removed() {
+            return;
         }
+        tracing::error!("this member was removed from the cluster and no longer serves requests");
+        if let Some(Err(error)) = self.0.dir.as_deref().map(crate::datadir::mark_removed) {
+            tracing::warn!(%error, "failed to record the removal in the data directory");
+        }
+        self.0.removed.send_replace(true);
     }
 
     /// Drains incoming connections, so that peers learn which requests were processed, then aborts the rest.
@@ -271,17 +280,22 @@ impl Peers {
     }
 
     /// Validates a hello and returns the reply, or the rejection as `Err`. `is_non_member` returns whether an
-    /// id is known not to be in the cluster.
+    /// id is known not to be in the cluster, and `is_retired` whether this cluster replaced the sender's.
     pub(super) fn accept_hello(
         &self,
         hello: &Hello,
         is_non_member: impl Fn(u64) -> bool,
+        is_retired: bool,
     ) -> Result<Message, Message> {
         let refuse = |code: u8, why: String| {
             tracing::warn!(member = hello.from, why, "rejected peer connection");
             let payload: Vec<u8> = std::iter::once(code).chain(why.bytes()).collect();
             Message::new(wire::REFUSED, 0, payload)
         };
+        if is_retired {
+            let why = format!("cluster {:x} was replaced by a cluster reset or a restore", hello.cluster);
+            return Err(refuse(REFUSED_REMOVED, why));
+        }
         if hello.to != self.0.own_id {
             let why = format!("this is member {}, not {}", self.0.own_id, hello.to);
             return Err(refuse(REFUSED_OTHER, why));

@@ -92,7 +92,10 @@ async fn serve_connection(
     };
     let hello = Hello::decode(hello.payload).map_err(std::io::Error::other)?;
     let is_non_member = |from| node.upgrade().is_some_and(|node| node.is_non_member(from));
-    match peers.accept_hello(&hello, is_non_member) {
+    let is_retired = node.upgrade().is_some_and(|node| {
+        node.store().read_state(|state| state.meta.retired_clusters.contains(&hello.cluster))
+    });
+    match peers.accept_hello(&hello, is_non_member, is_retired) {
         Ok(response) => frame_writer.send(&response).await?,
         Err(refusal) => {
             frame_writer.send(&refusal).await?;

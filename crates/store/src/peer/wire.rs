@@ -39,6 +39,8 @@ pub(crate) const PRE_VOTE: u8 = 33;
 pub(crate) const APPEND: u8 = 34;
 pub(crate) const TRANSFER_LEADER: u8 = 35;
 pub(crate) const REMOVED: u8 = 36;
+/// Requests a member's health; see `embedded::health`. Versions that predate it respond with an error.
+pub(crate) const STATUS: u8 = 37;
 /// Requests for the leader; see `embedded::call`.
 pub(crate) const CALL: u8 = 48;
 

@@ -169,6 +169,11 @@ impl Log {
         state.last.is_none() && state.vote.is_none_or(|vote| vote.leader_id.term == 0)
     }
 
+    /// The last entry that was purged.
+    pub(crate) fn purged(&self) -> Option<LogId> {
+        self.shared.state.read().purged
+    }
+
     /// The index to purge up to in order to meet `LOG_BYTES_KEPT`, if the log exceeds it.
     pub(crate) fn size_limit_purge_index(&self) -> Option<u64> {
         let state = self.shared.state.read();

@@ -53,3 +53,8 @@ pub(crate) type Entry = EntryOf<TypeConfig>;
 pub(crate) type Payload = EntryPayloadOf<TypeConfig>;
 pub(crate) type Membership = openraft::Membership<u64, Member>;
 pub(crate) type StoredMembership = StoredMembershipOf<TypeConfig>;
+
+/// The ID of the cluster that a membership describes; `None` if it is empty or from format 1.
+pub(crate) fn cluster_id(membership: &Membership) -> Option<u64> {
+    membership.nodes().map(|(_, member)| member.cluster).max().filter(|id| *id != 0)
+}

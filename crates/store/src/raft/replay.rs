@@ -52,7 +52,8 @@ pub(super) fn open(backend: SharedBackend, new_ring_bytes: u64) -> Result<Wal, F
     }
     // A killed process may have left unsynced records. Sync them before acting on them.
     wal.backend().sync_data().map_err(io_fault)?;
-    shrink(&mut wal, newest.ring, new_ring_bytes)?;
+    wal.first_ring_bytes = new_ring_bytes;
+    wal.shrink()?;
     Ok(wal)
 }
 
@@ -147,6 +148,21 @@ impl RingReader<'_> {
         }
         Ok(false)
     }
+
+    /// Whether a later commit follows the record at `at` if one bit of its length is wrong.
+    fn has_commit_after_bad_length(&mut self, at: u64) -> Result<bool, Fault> {
+        let Some(&[a, b, c, d, e, f, g, h]) = self.get(at, RECORD_HEAD)? else { return Ok(false) };
+        let (bytes, sum) = (u32::from_le_bytes([a, b, c, d]), u32::from_le_bytes([e, f, g, h]));
+        if (bytes, sum) == (0, 0) {
+            return Ok(false);
+        }
+        for bit in 0..u32::BITS {
+            if self.has_commit(at + RECORD_HEAD as u64 + u64::from(bytes ^ (1 << bit)), sum)? {
+                return Ok(true);
+            }
+        }
+        Ok(false)
+    }
 }
 
 fn missing_commit(at: u64) -> Fault {
@@ -160,18 +176,21 @@ fn replay(wal: &mut Wal, ring: Ring) -> Result<(), Fault> {
     let mut reader = RingReader { backend: &backend, ring, at: wal.tail, bytes: Vec::new(), end };
     loop {
         let at = wal.head;
-        let Some((sum, payload)) = reader.record(at)? else { return Ok(()) };
+        let Some((sum, payload)) = reader.record(at)? else { break };
         let (found, bytes) = (checksum(wal.chain, at, payload), payload.len() as u32);
         let next = at + RECORD_HEAD as u64 + u64::from(bytes);
         if found != sum {
             // Only the last commit can be torn; a later one proves corruption.
-            let is_last = !reader.has_commit(next, sum)? && !reader.has_commit(next, found)?;
-            return if is_last { Ok(()) } else { Err(missing_commit(at)) };
+            if reader.has_commit(next, sum)? || reader.has_commit(next, found)? {
+                return Err(missing_commit(at));
+            }
+            break;
         }
         apply_record(wal, payload, LogPosition { at, bytes, chain: wal.chain })?;
         wal.chain = sum;
         wal.head = next;
     }
+    if reader.has_commit_after_bad_length(wal.head)? { Err(missing_commit(wal.head)) } else { Ok(()) }
 }
 
 fn apply_record(wal: &mut Wal, payload: &[u8], position: LogPosition) -> Result<(), Fault> {
@@ -216,18 +235,6 @@ pub(super) fn decode_entry(payload: &[u8]) -> Result<(u64, Entry), DecodeError> 
     }
     let index = reader.varint()?;
     Ok((index, codec::decode_entry(index, &reader.rest())?))
-}
-
-/// Shrinks a ring that a burst of large writes has grown.
-fn shrink(wal: &mut Wal, ring: Ring, new_ring_bytes: u64) -> Result<(), Fault> {
-    let small = Ring { start: RINGS_BEGIN, bytes: new_ring_bytes };
-    let first = wal.shared.index.read().positions.front().map(|position| (position.at, position.chain));
-    let from = first.unwrap_or((wal.head, wal.chain));
-    if small.end() <= ring.start && wal.head - from.0 <= small.bytes / 2 {
-        wal.move_to(ring, small, from)?;
-        wal.backend().set_len(small.end()).map_err(io_fault)?;
-    }
-    Ok(())
 }
 
 /// Fuzzes recovery by corrupting a valid log. Each three bytes of `damage` are an offset and a new value.

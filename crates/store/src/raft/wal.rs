@@ -179,7 +179,9 @@ impl WalReader {
             index.ring.read(&self.backend, position.at, &mut buffer)?;
             let (head, payload) = buffer.split_at(RECORD_HEAD);
             if head[4..] != checksum(position.chain, position.at, payload).to_le_bytes() {
-                return Err(Fault::corrupted(format!("Raft log entry {n} is corrupt")));
+                let reason = format!("Raft log entry {n} is corrupt");
+                self.backend.report_corruption(&reason);
+                return Err(Fault::corrupted(reason));
             }
             found.push(super::replay::decode_entry(payload)?.1);
         }
@@ -202,6 +204,8 @@ pub(super) struct Wal {
     pub(super) tail_chain: u32,
     /// Sequence number of the newest header.
     pub(super) header_sequence: u64,
+    /// The size of the ring in a new log.
+    pub(super) first_ring_bytes: u64,
     /// The target of a failed `grow`. A header on disk may already point to it.
     attempted: Option<Ring>,
     /// The position up to which the ring is preallocated; `None` if preallocation is off.
@@ -268,6 +272,7 @@ impl Wal {
             tail: 0,
             tail_chain: 0,
             header_sequence: 0,
+            first_ring_bytes: ring.bytes,
             attempted: None,
             preallocated: None,
             buffer: Vec::new(),
@@ -390,6 +395,18 @@ impl Wal {
         Ok(())
     }
 
+    /// Moves back to the first ring and releases the rest of the file, if a burst of large writes has grown
+    /// the ring and the live records fit again.
+    pub(super) fn shrink(&mut self) -> Result<(), Fault> {
+        let small = Ring { start: RINGS_BEGIN, bytes: self.first_ring_bytes };
+        let (ring, from) = (self.shared.index.read().ring, self.live_start());
+        if small.end() <= ring.start && self.head - from.0 <= small.bytes / 2 {
+            self.move_to(ring, small, from)?;
+            self.backend().set_len(small.end()).map_err(io_fault)?;
+        }
+        Ok(())
+    }
+
     /// Preallocates the next part of a new ring. Called between commits.
     pub(super) fn preallocate(&mut self) {
         let Some(preallocated) = self.preallocated else { return };
@@ -405,10 +422,12 @@ impl Wal {
         }
     }
 
-    /// Advances the tail past purged records to shorten the next replay. A failure loses no data.
+    /// Advances the tail past purged records to shorten the next replay, and records the end of the log, so
+    /// that corruption of the last commit is not mistaken for a torn write. A failure loses no data.
     pub(super) fn close(&mut self) {
         let (ring, from) = (self.shared.index.read().ring, self.live_start());
-        if from.0 == self.tail {
+        if self.attempted.is_some() {
+            // A header may already point to another ring.
             return;
         }
         let written = self.write_header(ring, from);

@@ -13,6 +13,7 @@ use std::{
         atomic::{AtomicU64, Ordering},
     },
     thread,
+    time::{Duration, Instant},
 };
 
 use openraft::storage::IOFlushed;
@@ -28,6 +29,9 @@ use crate::{
 
 /// Approximate size limit of one commit, which bounds the space it needs.
 const COMMIT_BYTES_MAX: usize = 8 * 1024 * 1024;
+
+/// Minimum time between attempts to shrink the file, so that a sustained load does not keep resizing it.
+const SHRINK_INTERVAL: Duration = Duration::from_secs(60);
 
 /// A change of the log.
 pub(super) enum Job {
@@ -95,9 +99,15 @@ impl Writer {
         let shared = Arc::new(WriterInbox { queue: Mutex::default(), wake: Condvar::new() });
         let queue = shared.clone();
         let thread = thread::Builder::new().name("store-log".into()).spawn(move || {
+            let mut last_shrink = Instant::now();
             while let Some((jobs, committed)) = queue.next_batch() {
                 committer.commit(jobs, committed);
                 committer.wal.preallocate();
+                if last_shrink.elapsed() >= SHRINK_INTERVAL && committer.failed.is_none() {
+                    last_shrink = Instant::now();
+                    let shrunk = committer.wal.shrink();
+                    committer.finish(VecDeque::new(), shrunk);
+                }
             }
             committer.wal.close();
         })?;

@@ -266,6 +266,15 @@ impl Cluster {
     }
 
     pub async fn open(&mut self, id: u64, join: bool) -> Arc<Embedded> {
+        self.try_open(id, |config| config.join = join).await.unwrap()
+    }
+
+    /// Opens a member with a modified configuration.
+    pub async fn try_open(
+        &mut self,
+        id: u64,
+        configure: impl FnOnce(&mut EmbeddedConfig),
+    ) -> Result<Arc<Embedded>, coracle_store::OpenError> {
         let address = self.address(id).await;
         let net: Arc<dyn PeerNet> = match &self.tls {
             None => Arc::new(self.fabric.net(id, &address)),
@@ -278,19 +287,19 @@ impl Cluster {
             Disk::Files => Storage::Dir(self.dir(id)),
             Disk::Memory => Storage::Memory,
         };
-        let config = EmbeddedConfig {
+        let mut config = EmbeddedConfig {
             node_id: id,
             name: format!("m{id}"),
             client_urls: vec![format!("http://m{id}:2379")],
             clock: Arc::new(self.clock.clone()),
             peers: Some(PeerConfig::new(address, net)),
-            join,
             seed: self.seed.map(|seed| seed * 100 + id),
             ..EmbeddedConfig::new(storage)
         };
-        let member = Embedded::open(config).await.unwrap();
+        configure(&mut config);
+        let member = Embedded::open(config).await?;
         self.members.insert(id, member.clone());
-        member
+        Ok(member)
     }
 
     /// Opens a member that was killed, as soon as its directory is free.

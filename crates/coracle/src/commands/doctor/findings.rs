@@ -265,7 +265,7 @@ pub(super) fn check_nodes(server: &str, nodes: anyhow::Result<Value>) -> Vec<Fin
     or_ok(problems, ok("cluster", format!("{server} is reachable; ready nodes: {}", nodes.len())))
 }
 
-fn finding(level: Level, subject: &'static str, text: String, hint: impl Into<String>) -> Finding {
+pub(super) fn finding(level: Level, subject: &'static str, text: String, hint: impl Into<String>) -> Finding {
     Finding { level, subject, text, hint: hint.into() }
 }
 

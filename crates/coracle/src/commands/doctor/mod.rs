@@ -2,6 +2,7 @@
 //! This module gathers facts; `findings` evaluates them.
 
 mod findings;
+mod members;
 
 use std::fs;
 use std::net::{SocketAddr, TcpListener};
@@ -55,7 +56,13 @@ pub(super) async fn run(arguments: DoctorArgs) -> Result<()> {
     }
     let mut server_time = None;
     if (is_running && kubeconfig.exists()) || arguments.cluster.kubeconfig.explicit_path().is_some() {
-        let nodes = tokio::time::timeout(CLUSTER_TIMEOUT, list_nodes(&kubeconfig, &mut server_time)).await;
+        let nodes = tokio::time::timeout(CLUSTER_TIMEOUT, list_nodes(&kubeconfig, &mut server_time));
+        let (nodes, servers) =
+            tokio::join!(nodes, tokio::time::timeout(CLUSTER_TIMEOUT, list_servers(&kubeconfig)));
+        // There is no list with an external etcd or without permission. Other failures affect the nodes too.
+        if let Ok(Ok(servers)) = servers {
+            all.extend(members::check_members(&servers));
+        }
         all.extend(findings::check_nodes(&server, nodes.context("request timed out").flatten()));
     }
     all.push(findings::check_clock_skew(Timestamp::now(), server_time));
@@ -99,6 +106,12 @@ fn limits() -> Limits {
         memory_maps: setting("max_map_count"),
         overcommit_mode: setting("overcommit_memory"),
     }
+}
+
+/// Lists the members of the embedded store, which needs no quorum.
+async fn list_servers(kubeconfig: &Path) -> Result<Value> {
+    let client = coracle_client::remote(kubeconfig, &coracle_client::user_agent("doctor")).await?;
+    Ok(client.request(http::Request::get("/coracle/v1/masters").body(Vec::new())?).await?)
 }
 
 /// Lists the Nodes. Sets `server_time` from the `Date` header, even on an error response.

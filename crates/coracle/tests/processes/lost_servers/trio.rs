@@ -1,0 +1,208 @@
+//! Three servers as processes on dedicated loopback addresses, with their logs captured.
+
+use std::io::{BufRead as _, BufReader, Read};
+use std::path::PathBuf;
+use std::process::{Command, Stdio};
+use std::sync::atomic::{AtomicU8, Ordering};
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use anyhow::{Context as _, Result, ensure};
+use coracle_testkit::eventually;
+use rustix::process::{Pid, Signal, kill_process};
+use serde_json::{Value, json};
+
+use crate::testbed::send_json;
+use crate::{Process, coracle, output};
+
+/// Timeout for one API request, after which it is repeated.
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(15);
+const CONFIG_MAPS: &str = "/api/v1/namespaces/default/configmaps";
+
+/// Servers are numbered from 1; a fourth can join.
+pub(super) struct Trio {
+    servers: [Option<Process>; 5],
+    /// The output of each server's latest start.
+    logs: [Arc<Mutex<String>>; 5],
+    dir: tempfile::TempDir,
+    /// The first of eight addresses.
+    first: u8,
+    pub(super) token: String,
+}
+
+impl Trio {
+    /// Reserves directories and addresses without starting a server.
+    pub(super) fn empty() -> Self {
+        static NEXT: AtomicU8 = AtomicU8::new(8);
+        coracle_pki::tls::install();
+        Self {
+            servers: Default::default(),
+            logs: Default::default(),
+            dir: tempfile::tempdir().unwrap(),
+            first: NEXT.fetch_add(8, Ordering::Relaxed),
+            token: String::new(),
+        }
+    }
+
+    pub(super) async fn new() -> Result<Self> {
+        let mut trio = Self::empty();
+        trio.start(1, &[]).await?;
+        trio.grow().await?;
+        Ok(trio)
+    }
+
+    /// Adds servers 2 and 3 to server 1.
+    pub(super) async fn grow(&mut self) -> Result<()> {
+        self.token = self.run(1, &["token", "create"]);
+        self.join(2, 1).await?;
+        self.join(3, 1).await
+    }
+
+    pub(super) fn ip(&self, n: usize) -> String {
+        let [.., high, low] = std::process::id().to_be_bytes();
+        format!("127.{}.{low}.{}", 20 + high % 100, usize::from(self.first) + n)
+    }
+
+    pub(super) fn data(&self, n: usize) -> PathBuf {
+        self.dir.path().join(format!("m{n}"))
+    }
+
+    /// Runs a command on server `n` and returns its output.
+    pub(super) fn run(&self, n: usize, arguments: &[&str]) -> String {
+        output(&self.data(n), arguments)
+    }
+
+    /// Starts `coracle` with the data directory of server `n`, without waiting for it.
+    pub(super) fn spawn(&mut self, n: usize, arguments: &[&str]) {
+        self.kill(n);
+        // With SIGXFSZ ignored, a file size limit acts like a full disk.
+        let mut command = Command::new("sh");
+        command
+            .args(["-c", "trap '' XFSZ; exec \"$@\"", "sh", env!("CARGO_BIN_EXE_coracle")])
+            .args(arguments);
+        command.env_remove("KUBECONFIG").env("CORACLE_DATA_DIR", self.data(n));
+        let mut child = command.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap();
+        self.logs[n] = Arc::default();
+        capture(n, child.stdout.take().unwrap(), self.logs[n].clone());
+        capture(n, child.stderr.take().unwrap(), self.logs[n].clone());
+        self.servers[n] = Some(Process(child));
+    }
+
+    /// Starts server `n` without waiting for it.
+    pub(super) fn launch(&mut self, n: usize, more: &[&str]) {
+        let (name, ip) = (format!("m{n}"), self.ip(n));
+        self.spawn(n, &[&["server", "--no-console", "--name", &name, "--bind-address", &ip], more].concat());
+    }
+
+    pub(super) async fn start(&mut self, n: usize, more: &[&str]) -> Result<()> {
+        self.launch(n, more);
+        self.logged(n, "ready in").await
+    }
+
+    pub(super) async fn join(&mut self, n: usize, through: usize) -> Result<()> {
+        let (url, token) = (format!("https://{}:6443", self.ip(through)), self.token.clone());
+        self.start(n, &["--join", &url, "--token", &token]).await
+    }
+
+    pub(super) fn pid(&self, n: usize) -> Pid {
+        Pid::from_child(&self.servers[n].as_ref().unwrap().0)
+    }
+
+    pub(super) fn kill(&mut self, n: usize) {
+        self.servers[n] = None;
+    }
+
+    /// Stops server `n` gracefully, which brings its state file up to date.
+    pub(super) fn stop(&mut self, n: usize) {
+        kill_process(self.pid(n), Signal::TERM).unwrap();
+        assert!(self.servers[n].take().unwrap().0.wait().unwrap().success());
+    }
+
+    /// Waits until server `n` has failed with `text` in its output.
+    pub(super) async fn failed(&mut self, n: usize, text: &str) -> Result<()> {
+        self.logged(n, text).await?;
+        ensure!(self.servers[n].take().context("not running")?.0.wait()?.code() == Some(1));
+        Ok(())
+    }
+
+    pub(super) fn log(&self, n: usize) -> String {
+        self.logs[n].lock().unwrap().clone()
+    }
+
+    pub(super) async fn logged(&self, n: usize, text: &str) -> Result<()> {
+        eventually(text, || async {
+            ensure!(self.log(n).contains(text), "m{n} printed: {}", self.log(n));
+            Ok(())
+        })
+        .await
+    }
+
+    /// Sends one request to server `n`.
+    pub(super) async fn send(
+        &self,
+        n: usize,
+        method: &str,
+        path: &str,
+        body: &Value,
+    ) -> Result<(u16, String)> {
+        let client = coracle_client::remote(&self.data(n).join("kubeconfig"), "test").await?;
+        tokio::time::timeout(REQUEST_TIMEOUT, send_json(&client, method, path, body)).await?
+    }
+
+    /// Repeats a request until its status is one of `codes`, and returns the body.
+    pub(super) async fn until(
+        &self,
+        n: usize,
+        (method, path, body): (&str, &str, &Value),
+        codes: &[u16],
+    ) -> Result<String> {
+        eventually(path, || async {
+            let (code, text) = self.send(n, method, path, body).await?;
+            ensure!(codes.contains(&code), "m{n}: {code} {text}");
+            Ok(text)
+        })
+        .await
+    }
+
+    /// Creates a ConfigMap through server `n`.
+    pub(super) async fn write(&self, n: usize, name: &str, value: &str) -> Result<()> {
+        let object = json!({"metadata": {"name": name}, "data": {"value": value}});
+        self.until(n, ("POST", CONFIG_MAPS, &object), &[201, 409]).await.map(drop)
+    }
+
+    /// Reads the value of a ConfigMap through server `n`.
+    pub(super) async fn read(&self, n: usize, name: &str) -> Result<String> {
+        let text =
+            self.until(n, ("GET", &format!("{CONFIG_MAPS}/{name}"), &Value::Null), &[200, 404]).await?;
+        Ok(serde_json::from_str::<Value>(&text)?["data"]["value"].as_str().context(text)?.to_owned())
+    }
+
+    /// The rows of `coracle store member ls` on server `n`: ID, role, name, address, health and lag.
+    pub(super) fn members(&self, n: usize) -> Vec<Vec<String>> {
+        let listed = coracle(&self.data(n), &["store", "member", "ls"]).output().unwrap().stdout;
+        let row = |line: &str| line.split_whitespace().map(str::to_owned).collect();
+        String::from_utf8_lossy(&listed).lines().skip(1).map(row).collect()
+    }
+
+    /// The row of server `of` on server `n`.
+    pub(super) fn member(&self, n: usize, of: usize) -> Result<Vec<String>> {
+        self.members(n).into_iter().find(|row| row[2] == format!("m{of}")).context("no such member")
+    }
+
+    pub(super) async fn leader(&self) -> Result<usize> {
+        eventually("a leader", || async {
+            let row = self.members(2).into_iter().find(|row| row[1] == "leader").context("no leader")?;
+            Ok(row[2].trim_start_matches('m').parse()?)
+        })
+        .await
+    }
+}
+
+fn capture(n: usize, stream: impl Read + Send + 'static, log: Arc<Mutex<String>>) {
+    std::thread::spawn(move || {
+        for line in BufReader::new(stream).lines().map_while(Result::ok) {
+            eprintln!("m{n}: {line}");
+            log.lock().unwrap().push_str(&format!("{line}\n"));
+        }
+    });
+}

@@ -1,0 +1,208 @@
+//! Copies blobs between servers.
+//!
+//! A server fetches a blob that it lacks whenever a client reads it. To replicate a blob, the server that received
+//! it therefore reads one byte of it from every server, and waits until a majority have responded. Servers that
+//! were down, or joined later, fetch what they lack in the background.
+
+use std::convert::Infallible;
+use std::time::Duration;
+
+use coracle_images::{ClusterRegistry, Digest};
+use coracle_store::WatchRequest;
+use futures::StreamExt as _;
+use futures::stream::FuturesUnordered;
+use http::StatusCode;
+use tokio::time::{Instant, sleep, timeout, timeout_at};
+use tokio_util::sync::CancellationToken;
+
+use crate::metadata::link_keys;
+use crate::response::RegistryError;
+use crate::service::Service;
+
+/// Marks a request from another server, which must not trigger a further peer fetch.
+pub(crate) const FROM_SERVER: &str = "x-coracle-master";
+/// How long a server may take to report whether it has a blob.
+const LOOKUP_TIMEOUT: Duration = Duration::from_secs(10);
+/// How long a push waits for a majority to fetch a blob: enough for the largest one at 30 Mbit/s.
+const REPLICATE_TIMEOUT: Duration = Duration::from_secs(600);
+/// For how long a push is retried if too few servers respond, since some may be starting.
+const RETRY_WINDOW: Duration = Duration::from_secs(5);
+const RETRY_DELAY: Duration = Duration::from_millis(250);
+/// Delay between a change and the background pass, so that one pass covers a whole push.
+const SETTLE_DELAY: Duration = Duration::from_secs(1);
+/// Delay before the next background pass if blobs are still missing.
+const CATCH_UP_RETRY: Duration = Duration::from_secs(10);
+
+impl Service {
+    /// Fetches the blobs that this server lacks, at startup and after every push, until `shutdown`.
+    ///
+    /// # Errors
+    /// None: failures are retried.
+    pub async fn run(self, shutdown: CancellationToken) -> Result<(), Infallible> {
+        let catching_up = async {
+            loop {
+                let changes = self.0.metadata.0.watch(WatchRequest::new(link_keys())).await;
+                match (self.catch_up().await, changes) {
+                    (Ok(()), Ok(mut changes)) => {
+                        changes.recv().await;
+                        sleep(SETTLE_DELAY).await;
+                    }
+                    (result, _) => {
+                        tracing::debug!(
+                            why = result.err().map(|it| it.message),
+                            "failed to fetch all image blobs"
+                        );
+                        sleep(CATCH_UP_RETRY).await;
+                    }
+                }
+            }
+        };
+        shutdown.run_until_cancelled(catching_up).await;
+        Ok(())
+    }
+
+    async fn catch_up(&self) -> Result<(), RegistryError> {
+        let mut result = Ok(());
+        for (repository, digest, link) in self.0.metadata.inventory_of(link_keys()).await?.links {
+            if self.0.blobs.find(&digest, link.size).is_some() {
+                continue;
+            }
+            // A server that receives no pushes would otherwise never delete a blob.
+            self.trigger_gc();
+            result = result.and(if self.0.blobs.fits_quota(link.size) {
+                self.fetch_from_peers(&repository, &digest, link.size).await
+            } else {
+                Err(self.0.blobs.quota_exceeded())
+            });
+        }
+        result
+    }
+
+    /// Waits until a majority of the servers have a linked blob on disk.
+    pub(crate) async fn replicate(
+        &self,
+        repository: &str,
+        digest: &Digest,
+        size: u64,
+    ) -> Result<(), RegistryError> {
+        self.fetch_from_peers(repository, digest, size).await?;
+        let started_at = Instant::now();
+        loop {
+            let servers = self.0.peers.servers().await?;
+            let needed = self.0.peers.voters().unwrap_or(servers.len()) / 2 + 1;
+            if needed == 1 {
+                return Ok(());
+            }
+            let reads: FuturesUnordered<_> =
+                servers.iter().map(|server| read_first_byte(server, repository, digest, false)).collect();
+            let copies = reads.filter(|has_blob| std::future::ready(*has_blob)).take(needed).count();
+            let copies = timeout_at(started_at + REPLICATE_TIMEOUT, copies).await;
+            if copies == Ok(needed) {
+                return Ok(());
+            }
+            if started_at.elapsed() >= RETRY_WINDOW {
+                let message = format!(
+                    "failed to store blob {digest} on {needed} servers; check that they are running and have free \
+                     disk space"
+                );
+                return Err(RegistryError::new(StatusCode::SERVICE_UNAVAILABLE, "UNAVAILABLE", message));
+            }
+            sleep(RETRY_DELAY).await;
+        }
+    }
+
+    /// Whether a running server has the blob.
+    pub(crate) async fn is_on_any_server(
+        &self,
+        repository: &str,
+        digest: &Digest,
+    ) -> Result<bool, RegistryError> {
+        let servers = self.0.peers.servers().await?;
+        let mut lookups: FuturesUnordered<_> =
+            servers.iter().map(|server| look_up(server, repository, digest)).collect();
+        while let Some(found) = lookups.next().await {
+            if found.is_some() {
+                return Ok(true);
+            }
+        }
+        Ok(false)
+    }
+
+    /// Gets a blob from a server that has it, unless this one does.
+    pub(crate) async fn fetch_from_peers(
+        &self,
+        repository: &str,
+        digest: &Digest,
+        size: u64,
+    ) -> Result<(), RegistryError> {
+        if self.0.blobs.find(digest, size).is_some() {
+            return Ok(());
+        }
+        let servers = self.0.peers.servers().await?;
+        // Concurrently, so that a server that is down does not delay the others.
+        let mut lookups: FuturesUnordered<_> =
+            servers.iter().map(|server| look_up(server, repository, digest)).collect();
+        while let Some(found) = lookups.next().await {
+            let Some(server) = found else { continue };
+            let _guard = self.0.fetch_lock.lock().await;
+            if self.0.blobs.find(digest, size).is_some() {
+                return Ok(());
+            }
+            let upload = self.0.blobs.create_upload(&format!("{:032x}", rand::random::<u128>()))?;
+            // The caller may be canceled in the middle of the download.
+            let _partial = RemoveOnDrop(upload.clone());
+            match server.download(repository, digest, size, &upload, FROM_SERVER).await {
+                Ok(()) => {
+                    self.0.blobs.add_usage(size);
+                    return self.0.blobs.commit_upload(upload, *digest).await.map(drop);
+                }
+                Err(error) => {
+                    tracing::debug!(%digest, server = server.url, %error, "failed to fetch blob from peer server");
+                }
+            }
+        }
+        let message =
+            format!("blob {digest} not found on any reachable server; retry when all servers are running");
+        Err(RegistryError::new(StatusCode::SERVICE_UNAVAILABLE, "BLOB_UNKNOWN", message))
+    }
+}
+
+/// Removes an upload that was not committed.
+struct RemoveOnDrop(std::path::PathBuf);
+
+impl Drop for RemoveOnDrop {
+    fn drop(&mut self) {
+        // A committed upload has been renamed, and garbage collection removes what is left.
+        let _ = std::fs::remove_file(&self.0);
+    }
+}
+
+/// Returns `server` if it already has the blob.
+async fn look_up<'a>(
+    server: &'a ClusterRegistry,
+    repository: &str,
+    digest: &Digest,
+) -> Option<&'a ClusterRegistry> {
+    let has_blob = timeout(LOOKUP_TIMEOUT, read_first_byte(server, repository, digest, true)).await;
+    has_blob.unwrap_or(false).then_some(server)
+}
+
+/// Returns whether `server` has the blob on disk. Unless `only_local`, that makes it fetch the blob first.
+async fn read_first_byte(
+    server: &ClusterRegistry,
+    repository: &str,
+    digest: &Digest,
+    only_local: bool,
+) -> bool {
+    let mut request = http::Request::get(format!("{}/v2/{repository}/blobs/{digest}", server.url))
+        .header("range", "bytes=0-0");
+    if only_local {
+        request = request.header(FROM_SERVER, "1");
+    }
+    let Ok(request) = request.body(coracle_http::full("")) else { return false };
+    let response = coracle_http::Client::direct(server.tls.clone()).send(request).await;
+    // An empty blob has no first byte.
+    response.is_ok_and(|it| {
+        matches!(it.status(), StatusCode::PARTIAL_CONTENT | StatusCode::RANGE_NOT_SATISFIABLE)
+    })
+}

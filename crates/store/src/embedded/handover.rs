@@ -1,0 +1,128 @@
+//! Transfers leadership away from a leader that can send heartbeats but cannot serve writes.
+//!
+//! Raft replaces only a silent leader. One whose disk is full, or whose peer port is blocked, would lead
+//! forever. Followers therefore probe the leader, and the leader polls them for the result.
+
+use std::{
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering},
+    },
+    time::Duration,
+};
+
+use futures::future::join_all;
+use openraft::async_runtime::watch::WatchReceiver;
+
+use super::{
+    Embedded,
+    health::{MemberStatus, query_status},
+};
+use crate::{disk_health::DiskHealth, peer::pool::Peers, state_machine::RaftHandle};
+
+/// The pause between probes.
+const PROBE_INTERVAL: Duration = Duration::from_secs(1);
+/// Consecutive failed probes after which a follower reports that it is cut off. One could be a busy leader.
+const PROBE_FAILURES_MAX: u32 = 2;
+
+/// The task that probes the leader or, on the leader, decides whether to hand over.
+pub(super) struct Handover {
+    own_id: u64,
+    raft: RaftHandle,
+    peers: Peers,
+    disk_health: DiskHealth,
+    is_cut_off: Arc<AtomicBool>,
+}
+
+impl Handover {
+    pub(super) fn new(node: &Embedded, peers: Peers) -> Self {
+        Self {
+            own_id: node.member_id(),
+            raft: node.raft.clone(),
+            peers,
+            disk_health: node.disk_health.clone(),
+            is_cut_off: node.is_cut_off.clone(),
+        }
+    }
+
+    pub(super) async fn run(self) {
+        let (mut probed, mut failures) = (None, 0_u32);
+        loop {
+            tokio::time::sleep(PROBE_INTERVAL).await;
+            let leader = self.raft.metrics().borrow_watched().current_leader;
+            if std::mem::replace(&mut probed, leader) != leader {
+                failures = 0;
+            }
+            match leader {
+                Some(id) if id == self.own_id => self.hand_over_if_unfit().await,
+                Some(id) if query_status(&self.peers, id).await.is_none() => {
+                    failures = failures.saturating_add(1)
+                }
+                _ => failures = 0,
+            }
+            self.is_cut_off.store(failures >= PROBE_FAILURES_MAX, Ordering::Relaxed);
+        }
+    }
+
+    async fn hand_over_if_unfit(&self) {
+        let membership = self.raft.metrics().borrow_watched().membership_config.clone();
+        let voters: Vec<u64> = membership.membership().voter_ids().collect();
+        let others = voters.into_iter().filter(|id| *id != self.own_id);
+        let followers =
+            join_all(others.map(|id| async move { (id, query_status(&self.peers, id).await) })).await;
+        let Some((to, reason)) = choose_successor(self.disk_health.error().is_some(), &followers) else {
+            return;
+        };
+        tracing::warn!(to = format_args!("{to:x}"), reason, "transferring datastore leadership");
+        // Lease checkpoints are skipped, since this member may be unable to write them.
+        if let Err(error) = self.raft.trigger().transfer_leader(to).await {
+            tracing::debug!(%error, "failed to transfer leadership");
+        }
+    }
+}
+
+/// Returns the voter that should lead instead, and the reason. `followers` are all other voters, with `None`
+/// for those that are unreachable.
+fn choose_successor(
+    has_disk_error: bool,
+    followers: &[(u64, Option<MemberStatus>)],
+) -> Option<(u64, &'static str)> {
+    let reachable = || followers.iter().filter_map(|(id, status)| Some((*id, status.as_ref()?)));
+    let cut_off = reachable().filter(|(_, status)| status.is_cut_off).count();
+    let served = 1 + reachable().count() - cut_off;
+    let reason = if has_disk_error {
+        "this server cannot write to its disk"
+    } else if cut_off > 0 && served * 2 <= followers.len() + 1 {
+        "the other servers cannot connect to this server's peer port"
+    } else {
+        return None;
+    };
+    let candidates = reachable().filter(|(_, status)| status.disk_error.is_none());
+    candidates.max_by_key(|(_, status)| status.applied).map(|(id, _)| (id, reason))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn hands_over_only_if_another_voter_can_do_better() {
+        let healthy = |applied| MemberStatus { applied: Some(applied), ..MemberStatus::default() };
+        let cut_off = |applied| Some(MemberStatus { is_cut_off: true, ..healthy(applied) });
+        let full = || Some(MemberStatus { disk_error: Some("full".into()), ..healthy(9) });
+        for (has_disk_error, [second, third], expected) in [
+            (false, [Some(healthy(5)), None], None),
+            (true, [Some(healthy(5)), Some(healthy(4))], Some(2)),
+            (true, [full(), Some(healthy(4))], Some(3)),
+            (true, [full(), full()], None),
+            (true, [None, None], None),
+            (false, [cut_off(5), Some(healthy(5))], None),
+            (false, [cut_off(4), cut_off(5)], Some(3)),
+            (false, [cut_off(5), None], Some(2)),
+        ] {
+            let followers = [(2, second), (3, third)];
+            let chosen = choose_successor(has_disk_error, &followers).map(|(id, _)| id);
+            assert_eq!(chosen, expected, "{has_disk_error} {followers:?}");
+        }
+    }
+}
