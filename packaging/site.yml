@@ -60,6 +60,7 @@ nav:
       - Backup and restore: operations/backup-and-restore.md
       - Authentication and authorization: operations/authentication-and-authorization.md
       - Certificate and key rotation: operations/key-rotation.md
+      - CA rotation: operations/ca-rotation.md
       - Encryption key rotation: operations/encryption-key-rotation.md
       - Embedded store: operations/embedded-store.md
       - External etcd: operations/external-etcd.md

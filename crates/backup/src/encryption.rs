@@ -21,6 +21,7 @@ pub struct Recipient(Arc<dyn age::Recipient + Send + Sync>);
 impl FromStr for Recipient {
     type Err = Error;
 
+    #[expect(deprecated, reason = "age-keygen generates X25519 keys by default")]
     fn from_str(text: &str) -> Result<Self, Error> {
         match (text.parse::<age::x25519::Recipient>(), text.parse::<age::pq::Recipient>()) {
             (Ok(key), _) => Ok(Self(Arc::new(key))),

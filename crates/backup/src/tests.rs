@@ -143,6 +143,7 @@ fn rejects_entries_outside_the_server_data() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[expect(deprecated, reason = "age-keygen generates X25519 keys by default")]
 async fn encrypted_archive_requires_a_matching_identity() {
     let (dir, plain) = (tempfile::tempdir().unwrap(), archive().await);
     let [key, other] = [(); 2].map(|()| age::x25519::Identity::generate());

@@ -8,6 +8,7 @@ use coracle_backup::schedule::manual_name;
 use coracle_backup::{
     Archive, Destination, EXTERNAL_KEYS_DIR, Identities, Location, RestoreOptions, Summary,
 };
+use coracle_client::user_agent;
 use coracle_server::backup::{PATH, QUORUM_HEADER, SIZE_HEADER, server_name, stopped_server_contents};
 use coracle_util::datadir::{self, DataDir};
 use futures::TryStreamExt as _;
@@ -64,9 +65,8 @@ async fn create(data_dir: &Path, destination: &Destination) -> Result<()> {
 /// Backs up a running server through its API.
 async fn download(data_dir: &Path, destination: &Destination) -> Result<Summary> {
     let request = async {
-        let client =
-            coracle_client::remote(&data_dir.join("kubeconfig"), &coracle_client::user_agent("backup"));
-        anyhow::Ok(client.await?.send(http::Request::post(PATH).body(Vec::new().into())?).await?)
+        let client = coracle_client::remote(&data_dir.join("kubeconfig"), &user_agent("backup")).await?;
+        anyhow::Ok(client.send(http::Request::post(PATH).body(Vec::new().into())?).await?)
     };
     let unreachable =
         "failed to reach the running server\nhint: stop the server to back up its data directory";
