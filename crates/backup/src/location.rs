@@ -23,7 +23,8 @@ const EXTENSION: &str = ".tar";
 const ENCRYPTED_EXTENSION: &str = ".tar.age";
 /// The prefix of an archive that is still being written. Its writer holds a lock on it.
 const PARTIAL_PREFIX: &str = ".coracle-backup-";
-/// Free space that must remain after a backup, so that backups do not fill the store's disk.
+/// Minimum free space after a backup, so that backups do not fill the store's disk. A larger archive must leave its
+/// own size, which lets the store defragment.
 const RESERVE_BYTES: u64 = 256 << 20;
 /// Bytes written between syncs. One large sync at the end would stall the store's writes to the same disk.
 const SYNC_BYTES: usize = 4 << 20;
@@ -287,7 +288,7 @@ impl PartialFile {
             io::Result::Ok((file, disk.f_bavail.saturating_mul(disk.f_frsize)))
         };
         let (file, available) = prepare().map_err(Error::io("write to", dir.display()))?;
-        let needed = bytes.saturating_add(RESERVE_BYTES);
+        let needed = bytes.saturating_add(bytes.max(RESERVE_BYTES));
         if available < needed {
             return Err(Error::NoSpace { dir: dir.to_owned(), needed, available });
         }

@@ -130,7 +130,7 @@ fn rejects_entries_outside_the_server_data() {
         Header { format: format::FORMAT, version: String::new(), created: jiff::Timestamp::UNIX_EPOCH };
     for (name, error) in [(&b"releases/bin"[..], "unexpected entry"), (b"pki/../../x", "unexpected entry")] {
         let mut bytes = Vec::new();
-        drop(format::Writer::new(&mut bytes, &header).unwrap());
+        format::Writer::new(&mut bytes, &header).unwrap();
         let mut entry = tar::Header::new_ustar();
         entry.as_old_mut().name[..name.len()].copy_from_slice(name);
         entry.set_size(0);

@@ -31,6 +31,8 @@ pub const PATH: &str = "/coracle/v1/ca-rotation";
 /// Exponential backoff between checks while the agent is disconnected, or while servers have yet to restart.
 const BACKOFF_MIN: Duration = Duration::from_secs(2);
 const BACKOFF_MAX: Duration = Duration::from_secs(120);
+/// How often to check whether the uplink has moved. This causes no traffic.
+const SERVER_CHECK_INTERVAL: Duration = Duration::from_secs(5);
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(15);
 /// Delay before retrying a failed Node patch.
 const RETRY_DELAY: Duration = Duration::from_secs(5);
@@ -100,10 +102,15 @@ async fn follow(credentials: &LiveCredentials, uplink: &Uplink, client: &kube::C
         backoff = (backoff * 2).min(BACKOFF_MAX);
         let disconnected = uplink.wait_for_connection_state(false);
         let check = async {
+            let server = uplink.server();
             match sync(credentials, is_connected.then_some(client)).await {
                 Ok(true) if is_connected => {
                     backoff = BACKOFF_MIN;
-                    return std::future::pending().await;
+                    // The uplink can move to another server without disconnecting.
+                    while uplink.server() == server {
+                        sleep(SERVER_CHECK_INTERVAL).await;
+                    }
+                    return;
                 }
                 Ok(_) => {}
                 Err(error) => {

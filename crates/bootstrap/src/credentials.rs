@@ -55,6 +55,17 @@ pub struct NodeCredentials {
     pub is_joined: bool,
 }
 
+/// Why a certificate is renewed.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum RenewalReason {
+    /// It is due, or the user requested it.
+    Routine,
+    /// The cluster has a new CA, and still trusts the old one.
+    CaRotated,
+    /// The cluster no longer trusts the CA of the client certificate.
+    CaRetired,
+}
+
 /// Why a node that has joined before must join again.
 enum Rejoin {
     /// The cluster rejects its certificate, usually because its Node was deleted.
@@ -130,15 +141,15 @@ impl NodeCredentials {
         Ok(response.map(|cert_pem| Credential { cert_pem, key_pem: expired.key_pem.clone() }))
     }
 
-    /// Renews and saves the client or serving certificate. `presented` is the current client credential, and
-    /// `is_rejected` is whether TLS no longer accepts it.
+    /// Renews and saves the client or serving certificate. `presented` is the current client credential.
     pub(crate) async fn renew_certificate(
         &self,
         usage: Usage,
         presented: &Credential,
-        is_rejected: bool,
+        reason: RenewalReason,
     ) -> Result<Credential> {
         let is_client = usage == Usage::Client;
+        let is_rejected = reason == RenewalReason::CaRetired || is_outside_validity(presented);
         let renewed = if is_client && is_rejected {
             let response = tokio::time::timeout(REQUEST_TIMEOUT, self.renew_expired(presented)).await;
             response
@@ -146,8 +157,10 @@ impl NodeCredentials {
                 .map_err(|error| anyhow::Error::msg(api_message(&error)))?
         } else {
             let client = self.api_client(Some(presented))?;
+            // A backup from before a CA rotation then still has the fingerprint that lets this node rejoin.
+            let key_pem = (reason != RenewalReason::Routine).then_some(presented.key_pem.as_str());
             match is_client {
-                true => submit_csr(&client, &client_request(&self.node_name), None).await?,
+                true => submit_csr(&client, &client_request(&self.node_name), key_pem).await?,
                 false => submit_csr(&client, &serving_request(&self.node_name), None).await?,
             }
         };
@@ -290,9 +303,8 @@ impl NodeCredentials {
     /// # Errors
     /// If the server does not sign them.
     pub async fn renew(self) -> Result<()> {
-        let client =
-            self.renew_certificate(Usage::Client, &self.client, is_outside_validity(&self.client)).await?;
-        self.renew_certificate(Usage::Server, &client, false).await.map(drop)
+        let client = self.renew_certificate(Usage::Client, &self.client, RenewalReason::Routine).await?;
+        self.renew_certificate(Usage::Server, &client, RenewalReason::Routine).await.map(drop)
     }
 }
 
@@ -311,7 +323,7 @@ pub fn node_credential(pki: &Pki, node_name: &str, node_ip: IpAddr) -> Result<Cr
 }
 
 /// Whether a certificate has expired, or is not valid yet because it was issued while a clock was ahead.
-pub(crate) fn is_outside_validity(credential: &Credential) -> bool {
+fn is_outside_validity(credential: &Credential) -> bool {
     let now = k8s_openapi::jiff::Timestamp::now().as_second();
     tls::validity(&credential.cert_pem)
         .is_ok_and(|(not_before, not_after)| !(not_before..not_after).contains(&now))

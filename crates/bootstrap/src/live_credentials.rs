@@ -8,7 +8,7 @@ use coracle_pki::tls::{self, Identity};
 use coracle_pki::{Credential, TrustBundle, Usage, integrity};
 use tokio::sync::{Mutex, watch};
 
-use crate::credentials::{NodeCredentials, is_outside_validity};
+use crate::credentials::{NodeCredentials, RenewalReason};
 use crate::renewal::CertRenewer;
 
 /// What a node's TLS configurations refer to. All parts can be replaced while in use.
@@ -67,7 +67,7 @@ impl LiveCredentials {
             let live = live.clone();
             renewals.register(credential, move || {
                 let live = live.clone();
-                Box::pin(async move { live.renew(usage, false).await })
+                Box::pin(async move { live.renew(usage, RenewalReason::Routine).await })
             })?;
         }
         Ok(live)
@@ -108,21 +108,22 @@ impl LiveCredentials {
         let Certificates { client, serving } = self.current.borrow().clone();
         let is_current =
             |credential: &Credential| tls::issuer_name(&credential.cert_pem).map(|name| name == issuer);
-        let is_retired = !integrity::is_signed_by(&client.cert_pem, &self.identity.trust.pem());
+        let reason = match integrity::is_signed_by(&client.cert_pem, &self.identity.trust.pem()) {
+            true => RenewalReason::CaRotated,
+            false => RenewalReason::CaRetired,
+        };
         for (usage, credential) in [(Usage::Client, client), (Usage::Server, serving)] {
-            if !is_current(&credential)? && !is_current(&self.renew(usage, is_retired).await?)? {
+            if !is_current(&credential)? && !is_current(&self.renew(usage, reason).await?)? {
                 return Ok(false);
             }
         }
         Ok(true)
     }
 
-    /// Renews one certificate. `is_retired` is whether the CA of the client certificate is no longer trusted.
-    async fn renew(&self, usage: Usage, is_retired: bool) -> Result<Credential> {
+    async fn renew(&self, usage: Usage, reason: RenewalReason) -> Result<Credential> {
         let _changing = self.changing.lock().await;
         let presented = self.current.borrow().client.clone();
-        let is_rejected = is_retired || is_outside_validity(&presented);
-        let renewed = self.saved.renew_certificate(usage, &presented, is_rejected).await?;
+        let renewed = self.saved.renew_certificate(usage, &presented, reason).await?;
         if usage == Usage::Client {
             self.identity.client.replace(&renewed)?;
             self.current.send_modify(|current| current.client = renewed.clone());

@@ -94,7 +94,8 @@ impl Cluster {
         let (clock, power_states) =
             controls.as_ref().map(|it| (it.clock.clone(), it.power_states.clone())).unwrap_or_default();
         let images = puller(images, dir.path());
-        let servers = start_servers(&config, &dir, controls, progress).await?;
+        // Boxed, since callers would otherwise exceed the compiler's limit on the nesting of futures.
+        let servers = Box::pin(start_servers(&config, &dir, controls, progress)).await?;
         let mut cluster = Self {
             servers,
             nodes: Tasks::default(),
@@ -110,7 +111,7 @@ impl Cluster {
             gateway: config.gateway.clone(),
             dir,
         };
-        match cluster.bring_up(&config, progress).await {
+        match Box::pin(cluster.bring_up(&config, progress)).await {
             Ok(()) => Ok(cluster),
             Err(error) => {
                 cluster.stop().await;
@@ -372,7 +373,9 @@ async fn start_servers(
     let starting = existing.iter().map(|&index| {
         let starting = Server::start(server(index, Peering::Peers(peers)), progress);
         // The others may wait for this server forever, so do not hold back the reason.
-        starting.inspect_err(move |error| tracing::warn!("failed to start server {}: {error:#}", index + 1))
+        starting.inspect_err(move |error| {
+            tracing::warn!("failed to start server {}: {}", index + 1, error.root_cause())
+        })
     });
     let (mut servers, mut failure, mut lost) = (BTreeMap::new(), None, None);
     for (index, started) in existing.iter().zip(join_all(starting).await) {

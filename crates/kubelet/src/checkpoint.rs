@@ -97,6 +97,10 @@ fn save_value(config: &Config, path: PathBuf, value: impl Serialize) {
 /// Failures are only logged: the file matters only after a restart.
 fn save(config: &Config, path: PathBuf, json: &[u8]) {
     let content = sealed::seal(json);
+    if fs::read(&path).is_ok_and(|saved| saved == content) {
+        // A queued write has older content.
+        durable::cancel_writes(&path);
+    }
     match fs::read(&path) {
         // Skip unchanged writes, so that a crash-looping container does not wear out the disk.
         Ok(saved) if saved == content => {}

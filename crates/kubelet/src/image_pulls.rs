@@ -15,6 +15,8 @@ use crate::disk;
 #[derive(Debug, Clone, Default)]
 pub struct ImagePulls {
     pulls: Arc<Mutex<Pulls>>,
+    /// Orders writes, so that readers of `pulls` do not wait for the disk.
+    saving: Arc<Mutex<()>>,
     /// `None` keeps the records in memory only.
     file: Option<PathBuf>,
 }
@@ -27,10 +29,10 @@ impl ImagePulls {
         let pulls = disk::load_json(&file).map(Option::unwrap_or_default).unwrap_or_else(|error| {
             tracing::warn!(path = %file.display(), %error, "replacing corrupt image pull records");
             let pulls = Pulls::restricted(pulled_ids());
-            save(&file, &pulls);
+            save(&file, serde_json::to_vec(&pulls));
             pulls
         });
-        Self { pulls: Arc::new(Mutex::new(pulls)), file: Some(file) }
+        Self { pulls: Arc::new(Mutex::new(pulls)), saving: Arc::default(), file: Some(file) }
     }
 
     /// Whether a pod with these credentials may use an image that is already present.
@@ -39,13 +41,17 @@ impl ImagePulls {
     }
 
     /// Updates the records, and saves them if `change` returns `true`.
-    pub(crate) fn update(&self, change: impl FnOnce(&mut Pulls) -> bool) {
-        let mut pulls = self.pulls.lock();
-        if change(&mut pulls)
-            && let Some(file) = &self.file
-        {
-            save(file, &pulls);
-        }
+    pub(crate) async fn update(&self, change: impl FnOnce(&mut Pulls) -> bool) {
+        let is_changed = change(&mut self.pulls.lock());
+        let Some(file) = self.file.clone().filter(|_| is_changed) else { return };
+        let this = self.clone();
+        let saving = tokio::task::spawn_blocking(move || {
+            let _saving = this.saving.lock();
+            let json = serde_json::to_vec(&*this.pulls.lock());
+            save(&file, json);
+        });
+        // Fails only if the runtime is shutting down.
+        let _ = saving.await;
     }
 
     /// IDs of the images that have a record.
@@ -55,9 +61,8 @@ impl ImagePulls {
 }
 
 /// Syncs before it returns: an image without a record is open to every pod.
-fn save(file: &Path, pulls: &Pulls) {
-    let json = serde_json::to_vec(pulls).map_err(Into::into);
-    if let Err(error) = json.and_then(|json| durable::write(file, sealed::seal(&json))) {
+fn save(file: &Path, json: serde_json::Result<Vec<u8>>) {
+    if let Err(error) = json.map_err(Into::into).and_then(|json| durable::write(file, sealed::seal(&json))) {
         tracing::warn!(path = %file.display(), %error, "failed to save image pull records");
     }
 }

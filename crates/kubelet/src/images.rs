@@ -89,7 +89,7 @@ impl ImageGc {
         let present: BTreeSet<&str> = listed.iter().map(|image| image.id.as_str()).collect();
         let gone: BTreeSet<String> =
             recorded.into_iter().filter(|id| !present.contains(id.as_str())).collect();
-        self.config.image_pulls.update(|pulls| pulls.forget(&gone));
+        self.config.image_pulls.update(|pulls| pulls.forget(&gone)).await;
         let now = Timestamp::now();
         records.observe(listed, &in_use, now);
         let mountpoint = runtime.image_mountpoint().await?;

@@ -279,16 +279,6 @@ impl Pki {
         }
     }
 
-    /// Prepends a new key for encryption at rest. Servers load it at startup and re-encrypt the stored
-    /// objects with it.
-    ///
-    /// # Errors
-    /// If the file cannot be read, parsed or written.
-    pub fn rotate_encryption_key(dir: &Path) -> Result<(), Error> {
-        let rotated = encryption::with_new_key(&read(&dir.join(ENCRYPTION_FILE))?)?;
-        write_private(dir, &[(ENCRYPTION_FILE, &rotated)])
-    }
-
     /// The `EncryptionConfiguration` for encryption at rest, if any.
     #[must_use]
     pub fn encryption_config(&self) -> Option<&str> {

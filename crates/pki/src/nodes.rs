@@ -31,6 +31,10 @@ pub fn validate_renewal(ca_pem: &str, cert_pem: &str, request_pem: &str) -> Resu
 
     let subject = Subject::from_certificate(&der).ok_or_else(unreadable)?;
     let Subject { user, groups, .. } = &subject;
+    // The signer would retain only the last one, which need not be the one that the caller checks.
+    if groups.len() > 1 {
+        return Err(Error::Refused("the subject has multiple groups"));
+    }
     with_request(request_pem, |request| {
         let info = &request.certification_request_info;
         if info.subject_pki.raw != certificate.public_key().raw {
@@ -112,6 +116,17 @@ mod tests {
         assert!(validate_renewal(other.ca_pem(), &expired, &request).is_err());
         let serving = pki.sign_with_uid(&request, Usage::Server, 60, Some("u")).unwrap();
         assert!(validate_renewal(pki.ca_pem(), &serving, &request).is_err());
+    }
+
+    #[test]
+    fn a_forged_certificate_with_a_second_group_is_not_renewed() {
+        let (pki, key) = (Pki::load_or_create(None).unwrap(), KeyPair::generate().unwrap());
+        let mut params = CertificateParams::default();
+        params.distinguished_name.push(DnType::OrganizationName, "system:nodes");
+        params.distinguished_name.push(DnType::CustomDnType(vec![2, 5, 4, 10]), "system:masters");
+        let forged = params.signed_by(&key, &pki.ca.issuer).unwrap().pem();
+        let request = params.serialize_request(&key).unwrap().pem().unwrap();
+        assert!(matches!(validate_renewal(pki.ca_pem(), &forged, &request), Err(Error::Refused(_))));
     }
 
     #[test]

@@ -61,14 +61,23 @@ impl Service {
         Ok(())
     }
 
+    /// Fetches the blobs that this server lacks now, as far as other servers can supply them.
+    pub async fn fetch_missing_blobs(&self) {
+        if let Err(error) = self.catch_up().await {
+            tracing::debug!(why = error.message, "failed to fetch all image blobs");
+        }
+    }
+
     async fn catch_up(&self) -> Result<(), RegistryError> {
-        let mut result = Ok(());
+        let (mut result, mut is_swept) = (Ok(()), false);
         for (repository, digest, link) in self.0.metadata.inventory_of(link_keys()).await?.links {
             if self.0.blobs.find(&digest, link.size).is_some() {
                 continue;
             }
             // A server that receives no pushes would otherwise never delete a blob.
-            self.trigger_gc();
+            if !std::mem::replace(&mut is_swept, true) {
+                self.remove_unlinked_blobs().await?;
+            }
             result = result.and(if self.0.blobs.fits_quota(link.size) {
                 self.fetch_from_peers(&repository, &digest, link.size).await
             } else {

@@ -173,6 +173,11 @@ impl Service {
             tracing::info!(count = garbage_keys.len(), "removing metadata of unused images");
             self.0.metadata.delete_keys(garbage_keys).await?;
         }
+        self.remove_unlinked_blobs().await
+    }
+
+    /// Deletes this server's blobs that no repository links to.
+    pub(crate) async fn remove_unlinked_blobs(&self) -> Result<(), RegistryError> {
         let linked = self.0.metadata.inventory().await?;
         let needed: std::collections::HashSet<_> =
             linked.links.iter().map(|(_, digest, _)| *digest).collect();

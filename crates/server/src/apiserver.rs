@@ -147,7 +147,7 @@ fn api_config(
         audit: None,
     };
     if !config.ephemeral {
-        api.mounts.push(Arc::new(BackupApi::new(BackupSource::new(config, store))));
+        api.mounts.push(Arc::new(BackupApi::new(BackupSource::new(config, store, registry.clone()))));
     }
     if let Some(controls) = &config.test_controls {
         (api.clock, api.faults) = (controls.clock.clone(), Some(controls.faults.clone()));

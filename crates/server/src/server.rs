@@ -70,7 +70,8 @@ impl Server {
     /// If a component fails to start; the error names it.
     pub async fn start(config: ServerConfig, progress: Progress) -> Result<Self> {
         backup::prepare_data_dir(&config)?;
-        let (mut membership, has_peers, store) = open_with_current_cas(&config, progress).await?;
+        // Boxed to keep this large future off the caller's stack.
+        let (mut membership, has_peers, store) = Box::pin(open_with_current_cas(&config, progress)).await?;
         let pki = membership.pki.clone();
         progress.report_phase("opened store");
 
@@ -125,7 +126,7 @@ impl Server {
 
         let (stop, mut tasks) = (CancellationToken::new(), Tasks::default());
         tasks.spawn("certificate renewal", renewals.run(stop.clone()));
-        tasks.spawn("image replication", registry.run(stop.clone()));
+        tasks.spawn("image replication", registry.clone().run(stop.clone()));
         let user = controller_manager_user();
         let watcher =
             Arc::new(coracle_client::in_process(api.router().into_fn(), user, &user_agent("informers")));
@@ -160,7 +161,8 @@ impl Server {
         }
         if let Some(schedule) = config.backups.clone() {
             let client = server.client(admin(), &user_agent("backup"));
-            let scheduler = BackupScheduler::new(schedule, BackupSource::new(&config, &server.store), client);
+            let scheduler =
+                BackupScheduler::new(schedule, BackupSource::new(&config, &server.store, registry), client);
             server.tasks.spawn("backup scheduler", scheduler.run(server.stop.clone()));
         }
         if config.controllers && !config.overrides.controllers.is_empty() {
@@ -388,11 +390,11 @@ async fn open_with_current_cas(
 
 /// Opens the store, after rejoining the cluster if it is lost. Also returns whether the server listens for peers.
 async fn open_or_repair(config: &ServerConfig, progress: Progress) -> Result<(MemberIdentity, bool, Store)> {
-    let has_served = !config.ephemeral && recovery::has_served(&config.dir);
-    match Box::pin(open_member(config, has_served, progress)).await {
+    let has_served = !config.ephemeral && recovery::has_served(&config.dir)?;
+    match open_member(config, has_served, progress).await {
         Err(error) if is_store_lost(&error) => {
             recovery::rejoin(&config.dir, &config.peering, config.recovery, error).await?;
-            Box::pin(open_member(config, has_served, progress)).await
+            open_member(config, has_served, progress).await
         }
         opened => opened,
     }

@@ -51,7 +51,7 @@ async fn step(client: &kube::Client, request: StepRequest) -> Result<StepRespons
                  configuration. Otherwise, upgrade the server"
             ),
             Err(kube::Error::Api(status)) if matches!(status.code, 503 | 504) && attempts < ATTEMPTS_MAX => {
-                crate::terminal::warning(&format!("{}; retrying", status.message));
+                crate::terminal::warning(format!("{}; retrying", status.message));
             }
             result => {
                 return result.context(

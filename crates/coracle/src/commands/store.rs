@@ -100,7 +100,7 @@ async fn members(data_dir: &Path, command: MemberCommand) -> Result<()> {
                 let lag = member["lag"].as_u64().map_or_else(|| "-".to_owned(), |lag| lag.to_string());
                 println!("{id:<18} {role:<8} {name:<20} {address:<22} {health:<12} {lag}");
                 if let Some(problem) = member["problem"].as_str() {
-                    crate::terminal::warning(&format!("server {name}: {problem}"));
+                    crate::terminal::warning(format!("server {name}: {problem}"));
                 }
             }
             Ok(())

@@ -80,6 +80,10 @@ async fn backs_up_a_killed_server_without_quorum_and_without_modifying_it() {
     assert_eq!(machines.run("server-2", checksums), before);
     assert!(machines.run("server-2", "coracle backup list").contains(&archive));
 
+    let corrupt_key =
+        "cp -a .local/share/coracle copy; : > copy/pki/sa.key; coracle backup create --data-dir copy";
+    assert!(failure(&machines, "server-2", corrupt_key).contains("sa.key is corrupt"));
+
     let restore = |archive: &str| format!("coracle backup restore {archive}");
     assert!(failure(&machines, "server-2", &restore(&archive)).contains("pass --force"));
     machines.run("server-2", &format!("head -c -600 {archive} > truncated.tar"));

@@ -38,6 +38,8 @@ async fn rotates_cas_with_a_server_down_and_a_device_offline_throughout() {
     machines.run("server-1", "kubectl expose pod web --port 8080; coracle kubeconfig > old.kubeconfig");
     machines.retry("server-1", "kubectl get node agent-2 -o yaml | grep client-key-sha256").await;
     let old_pki = Pki::load_or_create(Some(&machines.data("server-1").join("pki"))).unwrap();
+    let client_key = "cat .local/share/coracle/agent-1/pki/client.key";
+    let old_client_key = machines.run("agent-1", client_key);
     machines.kill("agent-2");
     machines.kill("server-3");
 
@@ -52,7 +54,8 @@ async fn rotates_cas_with_a_server_down_and_a_device_offline_throughout() {
     restart(&mut machines, &SERVERS[..2]);
     wait_for_status(&machines, "pending nodes: +agent-2").await;
     assert!(machines.run("server-2", &steps.next()).contains("pending servers: none"));
-    machines.run("server-1", "kubectl --kubeconfig old.kubeconfig logs web");
+    machines.retry("server-1", "kubectl --kubeconfig old.kubeconfig logs web").await;
+    assert!(machines.run("agent-1", client_key) == old_client_key, "earlier backups record this key");
     machines.run("server-1", &steps.next());
 
     assert!(failure(&machines, &steps.next()).contains("still use the old CA: agent-2"));

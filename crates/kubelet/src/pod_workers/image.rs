@@ -205,7 +205,7 @@ async fn pull(
 ) -> Result<(String, Duration), CallError> {
     let (pulls, name) = (&config.image_pulls, image.image.as_str());
     if !logins.is_empty() {
-        pulls.update(|pulls| pulls.record_intent(name));
+        pulls.update(|pulls| pulls.record_intent(name)).await;
     }
     let mut logins = logins.into_iter();
     loop {
@@ -215,12 +215,12 @@ async fn pull(
         let sandbox = convert::sandbox_config(config, &entry.id, &state.pod, spec, 0);
         match runtime.pull_image(image.clone(), presented, sandbox).await {
             Ok((id, took)) => {
-                pulls.update(|pulls| pulls.record_success(name, &id, credential));
+                pulls.update(|pulls| pulls.record_success(name, &id, credential)).await;
                 return Ok((id, took));
             }
             Err(error) if logins.as_slice().is_empty() => {
                 if credential.is_some() {
-                    pulls.update(|pulls| pulls.record_failure(name));
+                    pulls.update(|pulls| pulls.record_failure(name)).await;
                 }
                 return Err(error);
             }

@@ -116,16 +116,23 @@ impl BackupScheduler {
     }
 }
 
-/// Writes an archive, and only then deletes expired ones. Returns it with the number of blobs that it lacks.
+/// Writes an archive and deletes expired ones. Returns it with the number of blobs that it lacks.
 fn store(contents: Contents, schedule: &BackupSchedule, series: &Series) -> Result<(Location, usize)> {
     let now = Timestamp::now();
+    let directory = schedule.destination.location();
+    let prune = || {
+        let stored = directory.list()?;
+        series
+            .expired(&stored, schedule.retention.get(), now)
+            .iter()
+            .try_for_each(|name| directory.join(name).remove())
+    };
+    // Lowering the retention must free a full disk.
+    prune()?;
     let destination = schedule.destination.join(&series.name(now));
     let mut archive = destination.create(contents.bytes())?;
     let missing = contents.write(&mut archive)?.len();
     archive.commit()?;
-    let directory = schedule.destination.location();
-    for name in series.expired(&directory.list()?, schedule.retention.get(), now) {
-        directory.join(name).remove()?;
-    }
+    prune()?;
     Ok((destination.location().clone(), missing))
 }

@@ -2,6 +2,7 @@
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::time::Duration;
 
 use anyhow::{Context as _, Result, bail};
 use coracle_backup::{Contents, KeyFiles, check_not_restoring, link_external_key};
@@ -10,11 +11,13 @@ use coracle_util::host::host_name;
 use tokio::task::spawn_blocking;
 
 use crate::config::ServerConfig;
-use crate::membership::MemberRecord;
+use crate::membership::{MemberRecord, key_files};
 use crate::store::Store;
 
 /// How often to take the snapshot again because the keys changed at the same time.
 const ATTEMPTS_MAX: usize = 5;
+/// How long a backup waits for image blobs from other servers.
+const FETCH_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// A running server's data.
 #[derive(Clone)]
@@ -23,21 +26,31 @@ pub(crate) struct BackupSource {
     dir: PathBuf,
     /// `None` with an external etcd.
     store: Option<Arc<Embedded>>,
+    registry: coracle_registry::Service,
 }
 
 impl BackupSource {
-    pub(crate) fn new(config: &ServerConfig, store: &Store) -> Self {
-        Self { server: config.name.clone(), dir: config.dir.clone(), store: store.embedded().cloned() }
+    pub(crate) fn new(config: &ServerConfig, store: &Store, registry: coracle_registry::Service) -> Self {
+        Self {
+            server: config.name.clone(),
+            dir: config.dir.clone(),
+            store: store.embedded().cloned(),
+            registry,
+        }
     }
 
-    /// Waits until this server has every acknowledged write.
+    /// Waits until this server has every acknowledged write, and fetches the image blobs that it lacks.
     ///
     /// # Errors
     /// Without a quorum.
     pub(super) async fn catch_up(&self) -> Result<()> {
-        let Some(store) = &self.store else { return Ok(()) };
-        let read = store.range(RangeRequest::new(KeyRange::Key("/".into()))).await;
-        read.map(drop).context("failed to confirm that this server is up to date")
+        if let Some(store) = &self.store {
+            let read = store.range(RangeRequest::new(KeyRange::Key("/".into()))).await;
+            read.context("failed to confirm that this server is up to date")?;
+        }
+        // The archive lists any blobs that are still missing afterward.
+        let _ = tokio::time::timeout(FETCH_TIMEOUT, self.registry.fetch_missing_blobs()).await;
+        Ok(())
     }
 
     /// Takes a store snapshot, along with the keys that decrypt it.
@@ -99,5 +112,11 @@ pub(crate) fn prepare_data_dir(config: &ServerConfig) -> Result<()> {
 
 async fn read_keys(dir: &Path) -> Result<KeyFiles> {
     let dir = dir.to_owned();
-    Ok(spawn_blocking(move || KeyFiles::read(&dir)).await??)
+    let read = move || {
+        let keys = KeyFiles::read(&dir)?;
+        // Otherwise backups with a corrupt key would displace the good ones.
+        key_files::check_all(&dir)?;
+        Ok(keys)
+    };
+    spawn_blocking(read).await?
 }

@@ -22,7 +22,9 @@ use coracle_api::user::UserInfo;
 use coracle_apiserver::config::Encryption;
 use coracle_apiserver::{Extension, Handle};
 use coracle_pki::{Keys, Pki};
-use coracle_store::{Embedded, KeyRange, Kv, Op, PutRequest, RangeRequest, TxnRequest, WatchRequest};
+use coracle_store::{
+    DeleteRequest, Embedded, KeyRange, Kv, Op, PutRequest, RangeRequest, TxnRequest, WatchRequest,
+};
 use coracle_util::durable;
 use futures::future::BoxFuture;
 use http::{Method, StatusCode};
@@ -87,6 +89,13 @@ impl KeyManager {
         api: &mut coracle_apiserver::Config,
     ) -> Result<Option<Self>> {
         let is_generated = !config.ephemeral && config.security.encryption_provider_config.is_none();
+        if let Some(store) = store.embedded().filter(|_| !is_generated && !config.ephemeral) {
+            // A status from an earlier run would let a rotation proceed without this server.
+            let range = KeyRange::Key(status_key(store.member_id()).into());
+            let delete = Op::Delete(DeleteRequest { range, prev_kv: false });
+            let deleted = store.txn(TxnRequest { success: vec![delete], ..TxnRequest::default() }).await;
+            deleted.context("failed to withdraw from encryption key rotation")?;
+        }
         let keys = pki.export_keys();
         let (Some(store), Some(from_file), true) = (store.embedded(), &keys.encryption, is_generated) else {
             return Ok(None);

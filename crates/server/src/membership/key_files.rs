@@ -28,6 +28,15 @@ pub(super) fn prepare(dir: &Path, has_record: bool) -> Result<()> {
     if !has_record && !dir.join("store").exists() {
         return CAS.iter().try_for_each(|name| set_aside_lone_key(&pki, name));
     }
+    check_all(dir)
+}
+
+/// Checks the key files of an existing cluster in the data directory `dir`.
+///
+/// # Errors
+/// If one is missing, unreadable or corrupt.
+pub(crate) fn check_all(dir: &Path) -> Result<()> {
+    let pki = dir.join("pki");
     for name in CAS {
         check(&pki.join(format!("{name}.crt")), is_intact_ca)?;
         check(&pki.join(format!("{name}.key")), is_intact_key)?;

@@ -51,16 +51,23 @@ pub fn is_store_lost(error: &anyhow::Error) -> bool {
     matches!(error.downcast_ref(), Some(OpenError::Corrupt { .. }))
 }
 
-/// Whether a server has run from `dir` before. It writes the kubeconfig only after it has opened its store.
-pub(crate) fn has_served(dir: &Path) -> bool {
-    dir.join("kubeconfig").exists() && dir.join("pki/ca.key").exists()
+/// Whether a server has run from `dir` before: it has had peers, or has written the kubeconfig, which it does only
+/// after it has opened its store.
+///
+/// # Errors
+/// If the member record is corrupt.
+pub(crate) fn has_served(dir: &Path) -> Result<bool> {
+    let had_peers = MemberRecord::load(dir)?
+        .is_some_and(|record| !record.catching_up && (record.joined || !record.other_servers.is_empty()));
+    Ok(had_peers || (dir.join("kubeconfig").exists() && dir.join("pki/ca.key").exists()))
 }
 
 /// The remedy for a server that is no longer a member.
 pub(crate) fn removed_message(dir: &Path) -> String {
     format!(
         "this server was removed from its cluster, or the cluster was reset or restored without it\n\
-         hint: to add it again, delete {} and start it with --join and --token",
+         hint: if that is unexpected, stop any server that was started from an outdated copy of its disk\n\
+         hint: otherwise, to add it again, delete {} and start it with --join and --token",
         dir.display()
     )
 }

@@ -46,7 +46,7 @@ impl Handover {
     }
 
     pub(super) async fn run(self) {
-        let (mut probed, mut failures) = (None, 0_u32);
+        let (mut probed, mut failures, mut logged_term) = (None, 0_u32, None);
         loop {
             tokio::time::sleep(PROBE_INTERVAL).await;
             let leader = self.raft.metrics().borrow_watched().current_leader;
@@ -54,7 +54,7 @@ impl Handover {
                 failures = 0;
             }
             match leader {
-                Some(id) if id == self.own_id => self.hand_over_if_unfit().await,
+                Some(id) if id == self.own_id => self.hand_over_if_unfit(&mut logged_term).await,
                 Some(id) if query_status(&self.peers, id).await.is_none() => {
                     failures = failures.saturating_add(1)
                 }
@@ -64,7 +64,8 @@ impl Handover {
         }
     }
 
-    async fn hand_over_if_unfit(&self) {
+    /// Logs once per term: a member that cannot persist the next term appears to lead until its disk recovers.
+    async fn hand_over_if_unfit(&self, logged_term: &mut Option<u64>) {
         let membership = self.raft.metrics().borrow_watched().membership_config.clone();
         let voters: Vec<u64> = membership.membership().voter_ids().collect();
         let others = voters.into_iter().filter(|id| *id != self.own_id);
@@ -73,7 +74,10 @@ impl Handover {
         let Some((to, reason)) = choose_successor(self.disk_health.error().is_some(), &followers) else {
             return;
         };
-        tracing::warn!(to = format_args!("{to:x}"), reason, "transferring datastore leadership");
+        let term = self.raft.metrics().borrow_watched().current_term;
+        if logged_term.replace(term) != Some(term) {
+            tracing::warn!(to = format_args!("{to:x}"), reason, "transferring datastore leadership");
+        }
         // Lease checkpoints are skipped, since this member may be unable to write them.
         if let Err(error) = self.raft.trigger().transfer_leader(to).await {
             tracing::debug!(%error, "failed to transfer leadership");

@@ -29,6 +29,7 @@ use super::{
 /// Wire codes for why a hello was rejected.
 const REFUSED_OTHER: u8 = 0;
 const REFUSED_REMOVED: u8 = 1;
+const REFUSED_RETIRED: u8 = 2;
 
 /// The connection pool for the other members. Clones share it.
 #[derive(Clone)]
@@ -141,15 +142,18 @@ impl Peers {
         *self.0.removed.borrow()
     }
 
+    /// Stops this member permanently, also after a restart.
     pub(crate) fn mark_removed(&self) {
-        if self.is_removed() {
-            return;
-        }
-        tracing::error!("this member was removed from the cluster and no longer serves requests");
         if let Some(Err(error)) = self.0.dir.as_deref().map(crate::datadir::mark_removed) {
             tracing::warn!(%error, "failed to record the removal in the data directory");
         }
-        self.0.removed.send_replace(true);
+        self.stop_serving();
+    }
+
+    fn stop_serving(&self) {
+        if !self.0.removed.send_replace(true) {
+            tracing::error!("this member was removed from the cluster and no longer serves requests");
+        }
     }
 
     /// Drains incoming connections, so that peers learn which requests were processed, then aborts the rest.
@@ -270,8 +274,11 @@ impl Peers {
             }
             wire::REFUSED => {
                 let (code, why) = reply.payload.split_first().unwrap_or((&REFUSED_OTHER, b""));
-                if *code == REFUSED_REMOVED {
-                    self.mark_removed();
+                match *code {
+                    REFUSED_RETIRED => self.mark_removed(),
+                    // Not recorded: the peer may have been started from an outdated copy of its disk.
+                    REFUSED_REMOVED => self.stop_serving(),
+                    _ => {}
                 }
                 Err(io::Error::other(String::from_utf8_lossy(why).into_owned()))
             }
@@ -294,7 +301,7 @@ impl Peers {
         };
         if is_retired {
             let why = format!("cluster {:x} was replaced by a cluster reset or a restore", hello.cluster);
-            return Err(refuse(REFUSED_REMOVED, why));
+            return Err(refuse(REFUSED_RETIRED, why));
         }
         if hello.to != self.0.own_id {
             let why = format!("this is member {}, not {}", self.0.own_id, hello.to);

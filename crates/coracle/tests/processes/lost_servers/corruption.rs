@@ -30,6 +30,7 @@ async fn the_first_server_rejoins_after_its_store_is_wiped() -> Result<()> {
         trio.kill(1);
         std::fs::remove_dir_all(trio.data(1).join("store"))?;
         if with_join {
+            std::fs::remove_file(trio.data(1).join("kubeconfig"))?;
             trio.join(1, 2).await?
         } else {
             trio.start(1, &[]).await?
