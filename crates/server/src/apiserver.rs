@@ -17,7 +17,7 @@ use crate::ca_rotation::CaRotationApi;
 use crate::config::ServerConfig;
 use crate::console::Console;
 use crate::controllers::legacy_token_signer;
-use crate::encryption::{KeyManager, RetiredKeyGuard};
+use crate::encryption::{self, KeyManager, RetiredKeyGuard};
 use crate::expired_certs::ExpiredCertApi;
 use crate::membership::{MemberIdentity, MembershipApi, claim_fabric_ip};
 use crate::policies::Policies;
@@ -65,7 +65,14 @@ pub(crate) async fn build_api_server(
     api.other_metrics = Some(Arc::new(move |out| metrics.render_metrics(out)));
     let console = Console::install(&config.console, &mut api, store.kv())?;
     let token_signer = legacy_token_signer(api.token_signer.clone());
-    let encryption = KeyManager::install(config, store, &pki, &mut api).await?;
+    let encryption = match store.embedded().filter(|_| !config.ephemeral) {
+        Some(store) if config.security.encryption_provider_config.is_some() => {
+            encryption::withdraw(store).await?;
+            None
+        }
+        Some(store) => KeyManager::install(&config.dir, store, &pki, &mut api).await?,
+        None => None,
+    };
     if encryption.is_some() {
         crate::membership::key_files::check_encryption(&config.dir, &api.encryption, &*store.kv()).await?;
     }

@@ -31,7 +31,7 @@ mod server;
 mod store;
 pub mod test_controls;
 
-pub use config::{RegistryConfig, ServerConfig};
+pub use config::{BackupSchedule, RegistryConfig, ServerConfig};
 pub use console::ConsoleConfig;
 pub use datastore::Datastore;
 pub use overrides::Overrides;

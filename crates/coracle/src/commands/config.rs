@@ -5,8 +5,7 @@ use std::path::{Path, PathBuf};
 use anyhow::{Context as _, Result, anyhow};
 use coracle_backup::{Destination, Location};
 use coracle_controllers::AcmeConfig;
-use coracle_server::backup::BackupSchedule;
-use coracle_server::{ConsoleConfig, Datastore, RegistryConfig, SecurityConfig};
+use coracle_server::{BackupSchedule, ConsoleConfig, Datastore, RegistryConfig, SecurityConfig};
 
 use crate::cli::{AcmeArgs, BackupScheduleArgs, ConsoleArgs, DatastoreArgs, RegistryArgs, SecurityArgs};
 

@@ -6,7 +6,6 @@ mod scheduler;
 mod source;
 
 pub use api::{PATH, QUORUM_HEADER, SIZE_HEADER};
-pub use scheduler::BackupSchedule;
 pub use source::{server_name, stopped_server_contents};
 
 pub(crate) use api::BackupApi;

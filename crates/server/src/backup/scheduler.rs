@@ -4,12 +4,11 @@
 //! destination, so restarts neither postpone nor repeat a backup. Results are reported as Events on the
 //! `kube-system` namespace.
 
-use std::num::NonZeroUsize;
 use std::time::Duration;
 
 use anyhow::{Context as _, Result};
 use coracle_backup::schedule::Series;
-use coracle_backup::{Contents, Destination, Location};
+use coracle_backup::{Contents, Location};
 use coracle_client::events::{Recorder, Type};
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{Namespace, ObjectReference};
@@ -18,6 +17,7 @@ use tokio::task::spawn_blocking;
 use tokio_util::sync::CancellationToken;
 
 use super::source::BackupSource;
+use crate::config::BackupSchedule;
 
 /// The delay after startup. It prevents a server that restarts in a loop from spending its time on backups.
 const START_DELAY: Duration = Duration::from_secs(60);
@@ -27,17 +27,6 @@ const RETRY_DELAY: Duration = Duration::from_secs(600);
 const NAMESPACE: &str = "kube-system";
 /// The length of the cluster's ID in archive names.
 const CLUSTER_ID_CHARS: usize = 8;
-
-/// When and where a server stores backups.
-#[derive(Debug, Clone)]
-pub struct BackupSchedule {
-    /// The time between backups.
-    pub interval: Duration,
-    /// The number of this server's scheduled backups to retain.
-    pub retention: NonZeroUsize,
-    /// The directory or bucket.
-    pub destination: Destination,
-}
 
 /// Runs a [`BackupSchedule`].
 pub(crate) struct BackupScheduler {

@@ -12,7 +12,7 @@ mod record;
 mod rotation;
 
 use std::convert::Infallible;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -36,9 +36,6 @@ use tokio_util::sync::CancellationToken;
 pub(crate) use guard::RetiredKeyGuard;
 pub use record::Phase;
 use record::{KeyRecord, SealingKey};
-
-use crate::config::ServerConfig;
-use crate::store::Store;
 
 /// The path that takes a [`StepRequest`] by POST and returns a [`StepResponse`].
 pub const PATH: &str = "/coracle/v1/encryption/rotate";
@@ -77,29 +74,19 @@ pub(crate) struct KeyManager {
 }
 
 impl KeyManager {
-    /// Gives `api` the cluster's current keys and the rotation endpoint. Returns `None` if the server does not
-    /// use generated keys.
+    /// Gives `api` the cluster's current keys and the rotation endpoint. Returns `None` if `pki` has no
+    /// generated keys.
     ///
     /// # Errors
     /// If the store fails.
     pub(crate) async fn install(
-        config: &ServerConfig,
-        store: &Store,
+        dir: &Path,
+        store: &Arc<Embedded>,
         pki: &Pki,
         api: &mut coracle_apiserver::Config,
     ) -> Result<Option<Self>> {
-        let is_generated = !config.ephemeral && config.security.encryption_provider_config.is_none();
-        if let Some(store) = store.embedded().filter(|_| !is_generated && !config.ephemeral) {
-            // A status from an earlier run would let a rotation proceed without this server.
-            let range = KeyRange::Key(status_key(store.member_id()).into());
-            let delete = Op::Delete(DeleteRequest { range, prev_kv: false });
-            let deleted = store.txn(TxnRequest { success: vec![delete], ..TxnRequest::default() }).await;
-            deleted.context("failed to withdraw from encryption key rotation")?;
-        }
         let keys = pki.export_keys();
-        let (Some(store), Some(from_file), true) = (store.embedded(), &keys.encryption, is_generated) else {
-            return Ok(None);
-        };
+        let Some(from_file) = &keys.encryption else { return Ok(None) };
         let current = current_config(&**store, &keys).await?.unwrap_or_else(|| from_file.clone());
         api.encryption = Encryption::parse(&current).context("invalid encryption configuration")?;
         let (sender, requests) = mpsc::channel(REQUESTS_MAX);
@@ -107,7 +94,7 @@ impl KeyManager {
         Ok(Some(Self {
             store: store.clone(),
             sealing_key: SealingKey::derive(&keys)?,
-            file: config.dir.join("pki/encryption.yaml"),
+            file: dir.join("pki/encryption.yaml"),
             config: current,
             requests,
         }))
@@ -157,6 +144,18 @@ impl KeyManager {
         }
         Ok(())
     }
+}
+
+/// Deletes the status of a server that no longer uses generated keys. A status from an earlier run would let a
+/// rotation proceed without this server.
+///
+/// # Errors
+/// If the store fails.
+pub(crate) async fn withdraw(store: &Embedded) -> Result<()> {
+    let range = KeyRange::Key(status_key(store.member_id()).into());
+    let delete = Op::Delete(DeleteRequest { range, prev_kv: false });
+    let deleted = store.txn(TxnRequest { success: vec![delete], ..TxnRequest::default() }).await;
+    deleted.map(drop).context("failed to withdraw from encryption key rotation")
 }
 
 /// The `EncryptionConfiguration` in the store; `None` until the first rotation.
