@@ -162,6 +162,7 @@ mod tests {
     async fn records_changed_peer_address() {
         let temporary = tempfile::tempdir().unwrap();
         let dir = temporary.path();
+        Pki::load_or_create(Some(&dir.join("pki"))).unwrap();
         let old = MemberRecord { peer_address: "192.0.2.1:0".to_owned(), ..MemberRecord::new("m") };
         old.save(dir).unwrap();
         let listen = SocketAddr::from(([127, 0, 0, 1], 0));
