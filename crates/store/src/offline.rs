@@ -18,7 +18,7 @@ use crate::{
         store::{FlushMode, Store},
     },
     raft::log::Log,
-    snapshot::{self, Snapshot, SnapshotError},
+    snapshot::{Snapshot, SnapshotError},
 };
 
 /// Page cache size. A snapshot reads each page once or twice.
@@ -43,8 +43,7 @@ pub async fn snapshot_stopped_store(dir: &Path) -> Result<Snapshot, SnapshotErro
         .and_then(|disk| Store::new(disk, lessor, mode, DiskHealth::default()))
         .map_err(|e| corrupt(STATE_FILE, e.to_string()))?;
     apply_log(&mut log, &store).await.map_err(|e| corrupt(STATE_FILE, e.to_string()))?;
-    // The store stays open while the snapshot is read.
-    snapshot::send(store.view(), store).await.map_err(SnapshotError::Store)
+    Snapshot::of_owned_store(store).await.map_err(SnapshotError::Store)
 }
 
 /// Applies the entries that the state file lacks, and flushes them.

@@ -29,7 +29,7 @@ use crate::{
         disk::View,
         record::Head,
         snapshot::{self, ReadError, Stopped, Writer},
-        store::io_error,
+        store::{Store, io_error},
     },
 };
 
@@ -52,9 +52,17 @@ pub struct Snapshot {
     /// The chunks, in order. A read failure or a timeout is sent as the last item.
     pub chunks: mpsc::Receiver<Result<Bytes, Error>>,
     view: Arc<View>,
+    /// The store, if it was opened only for this snapshot. Closing it would invalidate `view`.
+    _owned_store: Option<Arc<Store>>,
 }
 
 impl Snapshot {
+    /// Snapshots a store that nothing else uses. It stays open until both the snapshot and its sender are done.
+    pub(crate) async fn of_owned_store(store: Arc<Store>) -> Result<Self, Error> {
+        let snapshot = send(store.view(), store.clone()).await?;
+        Ok(Self { _owned_store: Some(store), ..snapshot })
+    }
+
     /// Lists the snapshot's keys that start with `prefix`. Blocks.
     ///
     /// # Errors
@@ -180,7 +188,7 @@ pub(crate) async fn send(view: Arc<View>, permit: impl Send + 'static) -> Result
         error_slot.send(Err(error));
     });
     let bytes = size_receiver.await.map_err(|_| Error::Closed)??;
-    Ok(Snapshot { bytes, revision, chunks, view: shared_view })
+    Ok(Snapshot { bytes, revision, chunks, view: shared_view, _owned_store: None })
 }
 
 /// Why a snapshot was aborted.

@@ -51,3 +51,13 @@ async fn a_restore_keeps_the_data_and_fences_off_old_members() {
     cluster.open(1, false).await;
     assert_replaced(cluster).await;
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_stopped_store_lists_its_keys_after_its_snapshot_is_sent() {
+    let mut cluster = Cluster::start(1, Disk::Files).await;
+    put(&cluster.any(), "/key", "1").await.unwrap();
+    cluster.stop().await;
+    let mut stopped = coracle_store::snapshot_stopped_store(&cluster.dir(1)).await.unwrap();
+    while stopped.chunks.recv().await.is_some() {}
+    assert_eq!(stopped.keys("/key").unwrap(), [b"/key"]);
+}
