@@ -86,7 +86,8 @@ const ALLOWED: &[(&str, &[&str])] = &[
             "coracle-util",
         ],
     ),
-    ("coracle-runtime", &["coracle-cri", "coracle-network", "coracle-images", "coracle-pki", "coracle-util"]),
+    ("coracle-capabilities", &["coracle-spin", "coracle-util"]),
+    ("coracle-runtime", &["coracle-capabilities", "coracle-cri", "coracle-network", "coracle-images", "coracle-pki", "coracle-spin", "coracle-util"]),
     // Assembly.
     (
         "coracle-bootstrap",

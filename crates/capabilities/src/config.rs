@@ -1,0 +1,41 @@
+//! The runtime configuration file, which assigns back ends to named stores and databases.
+//!
+//! The format extends [Spin's](https://spinframework.dev/v3/dynamic-configuration), so that existing files work.
+
+use std::collections::HashMap;
+
+use serde::Deserialize;
+
+use crate::{Container, keyvalue};
+
+/// The path of the file in a container. SpinKube mounts it there.
+pub(crate) const PATH: &str = "/runtime-config.toml";
+/// Maximum size of the file. A larger one is an error.
+const FILE_BYTES_MAX: u64 = 64 << 10;
+
+/// The content of the file. Unknown tables are errors, since ignoring one could put data in the wrong place.
+#[derive(Default, Deserialize)]
+#[serde(default, deny_unknown_fields)]
+pub(crate) struct RuntimeConfig {
+    pub(crate) key_value_store: HashMap<String, keyvalue::StoreConfig>,
+}
+
+/// The file cannot be used. Messages omit its content, which includes credentials.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum ConfigError {
+    #[error("failed to read {PATH}: {0}")]
+    Read(#[from] std::io::Error),
+    #[error("invalid {PATH}: {0}")]
+    Invalid(String),
+}
+
+impl RuntimeConfig {
+    /// Reads a container's file. A missing file is the same as an empty one.
+    pub(crate) async fn load(container: &dyn Container) -> Result<Self, ConfigError> {
+        Self::parse(&container.read_file(PATH, FILE_BYTES_MAX).await?.unwrap_or_default())
+    }
+
+    pub(crate) fn parse(text: &[u8]) -> Result<Self, ConfigError> {
+        toml::from_slice(text).map_err(|error| ConfigError::Invalid(error.message().to_owned()))
+    }
+}

@@ -1,0 +1,86 @@
+//! The state that a container's instances share, and what each of them may use.
+
+use std::sync::Arc;
+
+use coracle_util::budget::{Budget, Exhausted, Reservation, Resource};
+use tokio::sync::OnceCell;
+use wasmtime::component::{HasData, ResourceTable};
+
+use crate::config::{ConfigError, RuntimeConfig};
+use crate::{Container, keyvalue};
+
+/// The configuration and the open back ends of one container.
+pub struct Context {
+    pub(crate) container: Arc<dyn Container>,
+    config: OnceCell<RuntimeConfig>,
+    pub(crate) key_values: keyvalue::Stores,
+}
+
+impl Context {
+    /// Creates the context of a container. This does no I/O.
+    pub fn new(container: Arc<dyn Container>) -> Arc<Self> {
+        Arc::new(Self { container, config: OnceCell::new(), key_values: keyvalue::Stores::default() })
+    }
+
+    /// The runtime configuration, which is read on first use.
+    pub(crate) async fn config(&self) -> Result<&RuntimeConfig, ConfigError> {
+        self.config.get_or_try_init(|| RuntimeConfig::load(&*self.container)).await
+    }
+
+    pub(crate) fn budget(&self) -> &Budget {
+        self.container.budget()
+    }
+
+    /// Charges `bytes` to the container's memory limit.
+    pub(crate) fn reserve(&self, bytes: usize) -> Result<Reservation, Exhausted> {
+        self.budget().reserve(Resource::Memory, bytes as u64)
+    }
+}
+
+/// What a component may use. The default has no restrictions; a Spin manifest lists what it allows.
+#[derive(Debug, Default)]
+pub struct Grants {
+    /// The names of key-value stores.
+    pub key_value_stores: Option<Vec<String>>,
+    /// The names of SQLite databases.
+    pub databases: Option<Vec<String>>,
+}
+
+impl Grants {
+    pub(crate) fn allows_store(&self, name: &str) -> bool {
+        self.key_value_stores.as_ref().is_none_or(|names| names.iter().any(|allowed| allowed == name))
+    }
+
+    pub(crate) fn allows_database(&self, name: &str) -> bool {
+        self.databases.as_ref().is_none_or(|names| names.iter().any(|allowed| allowed == name))
+    }
+
+    /// Whether the component may connect to an address that it chose. `scheme` is that of the URL, such as `redis`.
+    #[must_use]
+    pub fn allows_host(&self, _scheme: &str, _host: &str, _port: u16) -> bool {
+        true
+    }
+}
+
+/// The host state of one instance, which implements the interfaces.
+pub struct View<'a> {
+    /// The container's context.
+    pub context: &'a Arc<Context>,
+    /// What the component may use.
+    pub grants: &'a Arc<Grants>,
+    /// The instance's handles.
+    pub table: &'a mut ResourceTable,
+}
+
+/// The data of a store whose instances use capabilities.
+pub trait CapabilitiesView: Send + 'static {
+    /// Returns the host state.
+    fn capabilities(&mut self) -> View<'_>;
+}
+
+/// Selects [`View`] as the host of generated bindings.
+pub(crate) struct HasView;
+
+impl HasData for HasView {
+    type Data<'a> = View<'a>;
+}
