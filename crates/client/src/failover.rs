@@ -97,7 +97,11 @@ impl Failover {
                 }
                 Err(failure) => {
                     self.servers.record_failure(server);
-                    if body.is_none() || !(failure.is_unsent || parts.method.is_safe()) {
+                    if !failure.is_unsent && !parts.method.is_safe() {
+                        // An earlier server's 503 would tell the caller that the request had no effect.
+                        return Err(failure.error);
+                    }
+                    if body.is_none() {
                         return unavailable.ok_or(failure.error);
                     }
                 }
@@ -238,5 +242,43 @@ where
             let timed_out = |_| format!("connection timed out after {}s", limit.as_secs()).into();
             connecting.await.unwrap_or_else(|elapsed| Err(timed_out(elapsed)))
         })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+    use tokio::net::TcpListener;
+
+    use super::*;
+
+    /// Starts a server that reads one request, sends `response`, and closes the connection.
+    async fn server(response: &'static str) -> String {
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let url = format!("https://{}", listener.local_addr().unwrap());
+        tokio::spawn(async move {
+            let (mut stream, mut request) = (listener.accept().await.unwrap().0, Vec::new());
+            while !request.ends_with(b"\r\n\r\n") {
+                request.push(stream.read_u8().await.unwrap());
+            }
+            stream.write_all(response.as_bytes()).await.unwrap();
+        });
+        url
+    }
+
+    #[tokio::test]
+    async fn write_with_unknown_outcome_is_not_reported_as_unavailable() {
+        for (method, status) in [("GET", Some(503)), ("POST", None)] {
+            let urls =
+                [server("HTTP/1.1 503 Unavailable\r\ncontent-length: 0\r\n\r\n").await, server("").await];
+            let tls =
+                rustls::ClientConfig::builder_with_provider(Arc::new(coracle_pki::tls::ring_provider()));
+            let tls = tls.with_safe_default_protocol_versions().unwrap();
+            let tls = tls.with_root_certificates(rustls::RootCertStore::empty()).with_no_client_auth();
+            let failover = Failover::new(ApiServers::new(&urls).unwrap(), tls, None);
+            let request =
+                Request::builder().method(method).uri("http://cluster/").body(Body::empty()).unwrap();
+            assert_eq!(failover.send(request).await.ok().map(|response| response.status().as_u16()), status);
+        }
     }
 }
