@@ -17,6 +17,7 @@ const ALLOWED: &[(&str, &[&str])] = &[
     // Pure logic.
     ("coracle-machinery", &["coracle-api"]),
     ("coracle-plan", &["coracle-api", "coracle-machinery"]),
+    ("coracle-spin", &[]),
     // Components.
     ("coracle-util", &[]),
     ("coracle-store", &["coracle-util"]),
@@ -25,7 +26,7 @@ const ALLOWED: &[(&str, &[&str])] = &[
     ("coracle-acme", &["coracle-http", "coracle-pki"]),
     ("coracle-cri", &[]),
     ("coracle-uplink", &["coracle-util"]),
-    ("coracle-images", &["coracle-http", "coracle-util", "coracle-pki", "coracle-uplink"]),
+    ("coracle-images", &["coracle-http", "coracle-util", "coracle-pki", "coracle-spin", "coracle-uplink"]),
     ("coracle-registry", &["coracle-http", "coracle-images", "coracle-store", "coracle-util"]),
     (
         "coracle-backup",
@@ -39,9 +40,10 @@ const ALLOWED: &[(&str, &[&str])] = &[
             "coracle-util",
         ],
     ),
-    ("coracle-console", &["coracle-http", "coracle-api", "coracle-images", "coracle-pki", "coracle-store"]),
+    ("coracle-console", &["coracle-http", "coracle-api", "coracle-pki", "coracle-store"]),
     ("coracle-network", &["coracle-cri", "coracle-pki", "coracle-uplink", "coracle-util"]),
     ("coracle-client", &["coracle-api", "coracle-util", "coracle-plan", "coracle-uplink"]),
+    ("coracle-apps", &["coracle-api", "coracle-client", "coracle-images", "coracle-plan", "coracle-util"]),
     (
         "coracle-apiserver",
         &[
@@ -86,8 +88,19 @@ const ALLOWED: &[(&str, &[&str])] = &[
             "coracle-util",
         ],
     ),
-    ("coracle-capabilities", &["coracle-spin", "coracle-util"]),
-    ("coracle-runtime", &["coracle-capabilities", "coracle-cri", "coracle-network", "coracle-images", "coracle-pki", "coracle-spin", "coracle-util"]),
+    ("coracle-capabilities", &["coracle-pki", "coracle-spin", "coracle-util"]),
+    (
+        "coracle-runtime",
+        &[
+            "coracle-capabilities",
+            "coracle-cri",
+            "coracle-network",
+            "coracle-images",
+            "coracle-pki",
+            "coracle-spin",
+            "coracle-util",
+        ],
+    ),
     // Assembly.
     (
         "coracle-bootstrap",
@@ -105,6 +118,7 @@ const ALLOWED: &[(&str, &[&str])] = &[
     (
         "coracle-agent",
         &[
+            "coracle-capabilities",
             "coracle-bootstrap",
             "coracle-client",
             "coracle-cri",
@@ -123,9 +137,11 @@ const ALLOWED: &[(&str, &[&str])] = &[
     (
         "coracle-server",
         &[
+            "coracle-capabilities",
             "coracle-http",
             "coracle-api",
             "coracle-apiserver",
+            "coracle-apps",
             "coracle-backup",
             "coracle-bootstrap",
             "coracle-client",
@@ -172,7 +188,7 @@ const ALLOWED: &[(&str, &[&str])] = &[
 ];
 
 /// Crates that do no I/O and must not depend on any of the `IMPURE` libraries.
-const CORES: [&str; 3] = ["coracle-api", "coracle-machinery", "coracle-plan"];
+const CORES: [&str; 4] = ["coracle-api", "coracle-machinery", "coracle-plan", "coracle-spin"];
 const IMPURE: [&str; 8] = ["tokio", "hyper", "axum", "kube", "reqwest", "rand", "redb", "tonic"];
 
 /// The only crates that may depend on clap. Libraries accept plain configuration types.
