@@ -8,6 +8,7 @@
 //! | wasm-to-oci, ORAS | layer `application/vnd.wasm.content.layer.v1+wasm` |
 //! | wasmCloud before 1.0 | layer `application/vnd.module.wasm.content.layer.v1+wasm` |
 //! | OCI and Docker images | tar layers that contain `.wasm` files |
+//! | Spin | a locked application as a layer or the configuration; see `pull::assemble::spin` |
 //!
 //! An ordinary image declares its platform: `wasi/wasm`, `wasip1/wasm`, `wasm32`. Many `FROM scratch` images
 //! declare `linux/…` anyway; they are accepted and searched if their configuration mentions wasm. This module

@@ -7,6 +7,7 @@
 //! - [`Puller`] pulls from and pushes to registries, and loads archives; [`save`] writes them. See `form` for
 //!   image formats, `registry::hosts` for registry configuration, and `pull::signatures` for the signature
 //!   policy.
+//! - [`SpinArtifact`] packs a Spin application for a push.
 //! - [`ModuleReport`] is a module's metadata.
 //! - [`CodeCache`] keeps compiled code by module and engine, and hands it out only when
 //!   its authentication code proves that this node wrote it.
@@ -47,6 +48,7 @@ mod inspect;
 pub mod local;
 mod module_size;
 mod oci;
+mod pack;
 mod program;
 mod pull;
 mod push;
@@ -66,6 +68,7 @@ pub use inspect::{ModuleInfo, ModuleReport};
 pub use module_size::{module_bytes_max, set_module_bytes_max};
 pub use oci::{Document, ManifestError, media};
 pub use oci_spec::image::{Config as RunConfig, Platform};
+pub use pack::{PackError, SpinArtifact};
 pub use program::{NoProgram, PATH_DEFAULT};
 pub use pull::assemble::verify;
 pub use pull::{

@@ -23,6 +23,8 @@ pub(crate) const DOCUMENT_BYTES_MAX: usize = 4 << 20;
 const NORMALIZED_BYTES_MAX: usize = 1 << 20;
 /// Maximum layers per image (Docker's limit is 127). Images with more are rejected.
 const LAYERS_MAX: usize = 128;
+/// Maximum layers of a Spin application, which has one per static file up to this number. More are rejected.
+const SPIN_LAYERS_MAX: usize = 500;
 /// Maximum manifests per index. Indexes with more are rejected.
 const MANIFESTS_MAX: usize = 1024;
 
@@ -40,6 +42,14 @@ pub mod media {
     pub const WASM_CONFIG: &str = "application/vnd.wasm.config.v0+json";
     /// A layer that is a module or component itself.
     pub const WASM: &str = "application/wasm";
+    /// An image's configuration.
+    pub const CONFIG: &str = "application/vnd.oci.image.config.v1+json";
+    /// The locked application of a Spin artifact.
+    pub const SPIN_APPLICATION: &str = "application/vnd.fermyon.spin.application.v1+config";
+    /// A component of a Spin artifact.
+    pub const SPIN_MODULE: &str = "application/vnd.wasm.content.layer.v1+wasm";
+    /// An archive of a Spin artifact's static files.
+    pub const SPIN_ARCHIVE: &str = "application/vnd.wasm.content.bundle.v1.tar+gzip";
     /// All manifest media types, for the `Accept` header.
     pub const MANIFESTS: [&str; 4] = [MANIFEST, INDEX, DOCKER_MANIFEST, DOCKER_LIST];
 }
@@ -112,7 +122,8 @@ impl Document {
             Self::Index(index)
         } else {
             let manifest: Box<ImageManifest> = parse_lenient(body)?;
-            check_count("layers", manifest.layers().len(), LAYERS_MAX)?;
+            let max = if spin_application(&manifest).is_some() { SPIN_LAYERS_MAX } else { LAYERS_MAX };
+            check_count("layers", manifest.layers().len(), max)?;
             Self::Image(manifest)
         };
         document.references()?;
@@ -200,6 +211,14 @@ pub(crate) fn unspecified_platform() -> Platform {
 /// The configuration and layers of an image.
 pub(crate) fn blobs(manifest: &ImageManifest) -> impl Iterator<Item = &Descriptor> {
     std::iter::once(manifest.config()).chain(manifest.layers())
+}
+
+/// The blob that holds the locked application, if the image is a Spin artifact.
+pub(crate) fn spin_application(manifest: &ImageManifest) -> Option<&Descriptor> {
+    blobs(manifest).find(|blob| {
+        let media_type: &str = blob.media_type().as_ref();
+        media_type == media::SPIN_APPLICATION
+    })
 }
 
 /// A descriptor's digest. Only SHA-256 is supported.

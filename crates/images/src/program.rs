@@ -92,7 +92,7 @@ mod tests {
         let modules =
             paths.iter().map(|path| Module { path: (*path).into(), digest: Digest::of(path.as_bytes()) });
         let (run, platform) = Default::default();
-        Image { id: Digest::of(b""), modules: modules.collect(), run, platform, root: None }
+        Image { id: Digest::of(b""), modules: modules.collect(), run, platform, root: None, spin: None }
     }
 
     #[test]

@@ -156,7 +156,7 @@ impl Puller {
         self.push_image(OciImage::of_module(module), target, credentials, progress).await
     }
 
-    async fn push_image(
+    pub(crate) async fn push_image(
         &self,
         parts: OciImage,
         target: &str,

@@ -102,6 +102,7 @@ mod tests {
             run: RunConfig::default().set_user(Some(user.to_owned())).clone(),
             platform: Default::default(),
             root: None,
+            spin: None,
         };
         let who = |user: &str, requested: Option<i64>, non_root: bool| {
             let run_as_user = requested.map(|value| Int64Value { value });

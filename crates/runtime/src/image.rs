@@ -71,7 +71,7 @@ mod tests {
     fn image(modules: &[&str], run: RunConfig) -> Image {
         let module = |path: &&str| Module { path: (*path).into(), digest: Digest::of(path.as_bytes()) };
         let modules = modules.iter().map(module).collect();
-        Image { id: Digest::of(b""), modules, run, platform: Default::default(), root: None }
+        Image { id: Digest::of(b""), modules, run, platform: Default::default(), root: None, spin: None }
     }
 
     #[test]

@@ -1,5 +1,7 @@
 //! Turns a manifest into a stored image: fetches its blobs, validates module layers and unpacks tar layers.
 
+mod spin;
+
 use std::io::Read;
 use std::path::{Path, PathBuf};
 
@@ -17,7 +19,7 @@ use crate::unpack::{Limits, UnpackError, Unpacker};
 use crate::{Digest, DiskError, ImageInfo, ModuleInfo, Reference, Store, disk};
 
 /// Maximum total size of an image's blobs, in bytes. Larger images are rejected.
-const IMAGE_BYTES_MAX: u64 = 2 << 30;
+pub(crate) const IMAGE_BYTES_MAX: u64 = 2 << 30;
 /// Blobs of one image that are fetched at a time.
 const FETCHES_MAX: usize = 3;
 
@@ -40,7 +42,9 @@ pub(crate) async fn assemble(
     fetcher.fetch(manifest.config()).await?;
     let config = read_blob(inner, &digest_of(manifest.config())?)?;
     let purpose = fetcher.purpose;
-    ImageFormat::of(&manifest, &config, purpose)?;
+    if oci::spin_application(&manifest).is_none() {
+        ImageFormat::of(&manifest, &config, purpose)?;
+    }
     let fetches: Vec<_> = manifest.layers().iter().map(|layer| fetcher.fetch(layer).boxed()).collect();
     stream::iter(fetches).buffer_unordered(FETCHES_MAX).try_collect::<()>().await?;
 
@@ -179,36 +183,14 @@ impl Assembly<'_> {
         let manifest_path = self.scratch.join("manifest");
         std::fs::write(&manifest_path, body).map_err(DiskError::new("write", &manifest_path))?;
         staged.push((id, manifest_path));
-        let form = ImageFormat::of(self.manifest, self.config, self.purpose)?;
         let config = oci::parse_config(self.config);
-        let mut modules = Vec::new();
-        let mut files = Vec::new();
-        for (index, layer, kind) in form.layers {
-            match kind {
-                LayerKind::Module => modules.push(self.module(layer, &self.paths[index])?),
-                LayerKind::Files => files.push(index),
-            }
-        }
-        let mut root = None;
-        let mut unpacker = None;
-        if !files.is_empty() {
-            let unpacked = self.unpack(&files, &config)?;
-            let target = self.scratch.join("root");
-            for found in unpacked.write(&target)? {
-                staged.push((found.digest, found.content));
-                modules.push(Module { path: found.path, digest: found.digest });
-            }
-            (root, unpacker) = (Some(target), Some(unpacked));
-        }
-        if modules.is_empty() && self.purpose == Purpose::Run {
-            let os = config.os().to_string();
-            let is_native = !os.is_empty() && !os.starts_with("wasi");
-            return Err(if is_native {
-                FormatError::native_platform(&config).into()
-            } else {
-                PullError::NoModule
-            });
-        }
+        let target = self.scratch.join("root");
+        let locked_app = oci::spin_application(self.manifest);
+        let (modules, unpacker) = match locked_app {
+            Some(locked) => self.spin_contents(locked, &target)?,
+            None => self.contents(&config, &target, &mut staged)?,
+        };
+        let root = unpacker.is_some().then_some(target);
         let record = Record {
             media_type: self.media_type.to_owned(),
             blobs: oci::blobs(self.manifest).map(digest_of).collect::<Result<_, _>>()?,
@@ -218,9 +200,47 @@ impl Assembly<'_> {
             root_checksum: root.as_deref().and_then(|root| tree_checksum(root).ok()),
             platform: oci::platform_of(&config),
             run: config.config().clone().unwrap_or_default(),
+            spin: locked_app.map(digest_of).transpose()?,
         };
         let image = NewImage { id, record, size, names, is_local: self.is_local, staged, root };
         Ok((image, unpacker))
+    }
+
+    /// Returns the image's modules, and writes the files of its tar layers to `root` if it has any.
+    fn contents(
+        &self,
+        config: &ImageConfiguration,
+        root: &Path,
+        staged: &mut Vec<(Digest, PathBuf)>,
+    ) -> Result<(Vec<Module>, Option<Unpacker>), PullError> {
+        let form = ImageFormat::of(self.manifest, self.config, self.purpose)?;
+        let mut modules = Vec::new();
+        let mut files = Vec::new();
+        for (index, layer, kind) in form.layers {
+            match kind {
+                LayerKind::Module => modules.push(self.module(layer, &self.paths[index])?),
+                LayerKind::Files => files.push(index),
+            }
+        }
+        let mut unpacker = None;
+        if !files.is_empty() {
+            let unpacked = self.unpack(&files, config)?;
+            for found in unpacked.write(root)? {
+                staged.push((found.digest, found.content));
+                modules.push(Module { path: found.path, digest: found.digest });
+            }
+            unpacker = Some(unpacked);
+        }
+        if modules.is_empty() && self.purpose == Purpose::Run {
+            let os = config.os().to_string();
+            let is_native = !os.is_empty() && !os.starts_with("wasi");
+            return Err(if is_native {
+                FormatError::native_platform(config).into()
+            } else {
+                PullError::NoModule
+            });
+        }
+        Ok((modules, unpacker))
     }
 
     fn module(&self, layer: &Descriptor, path: &Path) -> Result<Module, PullError> {

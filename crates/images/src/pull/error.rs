@@ -30,6 +30,9 @@ pub enum PullError {
     /// The image is not a WebAssembly image.
     #[error(transparent)]
     Format(#[from] FormatError),
+    /// The image is a Spin application that cannot run here.
+    #[error(transparent)]
+    Spin(#[from] coracle_spin::AppError),
     /// It has files, and no module among them.
     #[error("the image contains no WebAssembly module")]
     NoModule,
@@ -82,6 +85,7 @@ impl PullError {
         matches!(
             self,
             Self::NotWasm(_)
+                | Self::Spin(_)
                 | Self::Unpack(
                     UnpackError::Name { .. } | UnpackError::TooLarge { .. } | UnpackError::Archive(_)
                 )

@@ -10,6 +10,7 @@ use std::fs::{self, File};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use coracle_spin::App;
 use coracle_util::{durable, sealed};
 use rustix::fs::{FlockOperation, flock};
 use serde::{Deserialize, Serialize};
@@ -25,7 +26,7 @@ use crate::{Digest, Platform, Reference, RunConfig};
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Module {
     /// Its absolute path among the image's files, or the title of a layer that is a module; empty
-    /// where it has none.
+    /// where it has none. In a Spin application, the component's id.
     pub path: String,
     /// For [`Store::module`] and the code cache.
     pub digest: Digest,
@@ -36,7 +37,8 @@ pub struct Module {
 pub struct Image {
     /// Its id.
     pub id: Digest,
-    /// Its modules; at least one, unless it was pulled only for its files.
+    /// Its modules; at least one, unless it was pulled only for its files or is a Spin application with only
+    /// static responses.
     pub modules: Vec<Module>,
     /// The image's defaults for running a container.
     pub run: RunConfig,
@@ -44,6 +46,8 @@ pub struct Image {
     pub platform: Platform,
     /// Its files, if it has any besides modules that are layers.
     pub root: Option<Root>,
+    /// The application, if the image is a Spin artifact.
+    pub spin: Option<Arc<App>>,
 }
 
 /// An image's unpacked, read-only files. They are not deleted while a handle exists.
@@ -90,6 +94,9 @@ pub(crate) struct Record {
     pub(crate) platform: Platform,
     #[serde(default)]
     pub(crate) run: RunConfig,
+    /// The blob that holds the locked application of a Spin artifact.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) spin: Option<Digest>,
 }
 
 /// A fully fetched image, ready to commit.
@@ -160,14 +167,31 @@ impl Store {
             let companion = companion.map(|(path, digest)| Module { path: path.to_owned(), digest });
             let modules =
                 std::iter::once(Module { path: String::new(), digest: *id }).chain(companion).collect();
-            return Ok(Image { id: *id, modules, run, platform: unspecified_platform(), root: None });
+            return Ok(Image {
+                id: *id,
+                modules,
+                run,
+                platform: unspecified_platform(),
+                root: None,
+                spin: None,
+            });
         }
         let dir = self.inner.existing_dir().ok_or(ReadError::Absent(*id))?;
         let check_again = |_: &ReadError| _ = self.inner.verified.lock().remove(id);
-        let Record { modules, has_root, platform, run, .. } =
+        let Record { modules, has_root, platform, run, spin, .. } =
             read_record(&dir, id).inspect_err(check_again)?;
         let root = has_root.then(|| open_root(root_path(&dir, id))).transpose().inspect_err(check_again)?;
-        Ok(Image { id: *id, modules, run, platform, root })
+        let spin = spin.map(|digest| self.spin_app(&dir, &digest)).transpose()?;
+        Ok(Image { id: *id, modules, run, platform, root, spin })
+    }
+
+    /// Reads a locked application that was validated during its pull. A corrupt blob is handled like a corrupt
+    /// module.
+    fn spin_app(&self, dir: &Path, digest: &Digest) -> Result<Arc<App>, ReadError> {
+        App::from_json(&self.module(digest)?).map(Arc::new).map_err(|error| {
+            tracing::warn!(%digest, %error, "failed to read stored Spin application");
+            ReadError::Corrupt(blob_path(dir, digest))
+        })
     }
 
     /// The record of an image with a manifest.

@@ -5,6 +5,7 @@
 //! hard-linked into an empty directory. Owners, times, devices and sockets are dropped; the runtime assigns
 //! one owner to all of an image's files.
 
+mod by_digest;
 mod compression;
 mod entries;
 mod tree;
@@ -21,6 +22,7 @@ use tar::EntryType;
 use crate::digest::Hasher;
 use crate::{Digest, DiskError};
 
+pub(crate) use by_digest::DigestUnpacker;
 pub(crate) use compression::decompress;
 pub(crate) use entries::for_each_member;
 pub(crate) use tree::PathError;
@@ -143,10 +145,7 @@ impl Unpacker {
     }
 
     fn apply_member(&mut self, member: &entries::Member, content: &mut dyn Read) -> Result<(), UnpackError> {
-        self.members += 1;
-        if self.members > self.limits.members {
-            return Err(UnpackError::TooLarge { max: self.limits.members as u64, unit: "files" });
-        }
+        self.count_member()?;
         let name = member.name.as_slice();
         let name = name.strip_suffix(b"/").unwrap_or(name);
         let (parent, last) = match name.iter().rposition(|b| *b == b'/') {
@@ -188,6 +187,14 @@ impl Unpacker {
             name: String::from_utf8_lossy(&member.name).chars().take(200).collect(),
             problem: problem.to_string(),
         })
+    }
+
+    fn count_member(&mut self) -> Result<(), UnpackError> {
+        self.members += 1;
+        if self.members > self.limits.members {
+            return Err(UnpackError::TooLarge { max: self.limits.members as u64, unit: "files" });
+        }
+        Ok(())
     }
 
     /// Writes a file's content to the scratch directory and returns its index.

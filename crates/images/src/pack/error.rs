@@ -1,0 +1,54 @@
+//! Errors from packing a Spin application.
+
+use std::path::PathBuf;
+
+use crate::DiskError;
+
+/// A Spin application could not be packed.
+#[derive(Debug, thiserror::Error)]
+pub enum PackError {
+    /// The manifest is invalid or unsupported.
+    #[error(transparent)]
+    Manifest(#[from] coracle_spin::manifest::ManifestError),
+    /// A file's path in the guest is invalid.
+    #[error(transparent)]
+    App(#[from] coracle_spin::AppError),
+    /// A file could not be read.
+    #[error(transparent)]
+    Disk(#[from] DiskError),
+    /// A component's source does not exist.
+    #[error("source {0} not found\nhint: build the application first")]
+    NotBuilt(PathBuf),
+    /// A component's source is not WebAssembly.
+    #[error("the source of component {component:?} is not a WebAssembly module: {problem}")]
+    NotWasm {
+        /// The component's id.
+        component: String,
+        /// The parser's message.
+        problem: String,
+    },
+    /// A component's source could not be downloaded, or does not match its digest.
+    #[error("failed to download {url}: {problem}")]
+    Download {
+        /// The source's URL.
+        url: String,
+        /// The cause.
+        problem: String,
+    },
+    /// An entry of `files` or `exclude_files` is invalid.
+    #[error("invalid file pattern {pattern:?}: {problem}")]
+    Pattern {
+        /// The entry.
+        pattern: String,
+        /// The reason.
+        problem: String,
+    },
+    /// No node would accept the application.
+    #[error("the application's {what} exceeds the limit of {max} bytes")]
+    TooLarge {
+        /// The part that is too large.
+        what: &'static str,
+        /// The limit in bytes.
+        max: u64,
+    },
+}

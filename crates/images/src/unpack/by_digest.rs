@@ -1,0 +1,114 @@
+//! Builds a file tree from contents that are identified by digest, as in a Spin application. The limits and path
+//! checks are those of tar layers. Names in archives are ignored.
+
+use std::collections::HashMap;
+use std::io::Read;
+use std::path::{Path, PathBuf};
+
+use tar::EntryType;
+
+use super::tree::TreeEntry;
+use super::{Limits, Meter, UnpackError, Unpacker, decompress, for_each_member, printable};
+use crate::Digest;
+use crate::digest::Hasher;
+
+/// The mode of every file.
+const FILE_MODE: u32 = 0o644;
+
+/// Collects contents and places them at paths.
+pub(crate) struct DigestUnpacker {
+    unpacker: Unpacker,
+    /// The index and size in bytes of each content.
+    contents: HashMap<Digest, (usize, u64)>,
+    /// The total size of the placed files. One content can be placed many times.
+    placed_bytes: u64,
+}
+
+impl DigestUnpacker {
+    /// `scratch` must not exist.
+    pub(crate) fn new(scratch: PathBuf, limits: Limits) -> Result<Self, UnpackError> {
+        Ok(Self { unpacker: Unpacker::new(scratch, limits)?, contents: HashMap::new(), placed_bytes: 0 })
+    }
+
+    /// Whether this content was added.
+    pub(crate) fn contains(&self, digest: &Digest) -> bool {
+        self.contents.contains_key(digest)
+    }
+
+    /// Adds the content of one file.
+    pub(crate) fn add(&mut self, source: impl Read) -> Result<Digest, UnpackError> {
+        let mut meter = self.meter(source);
+        let digest = self.stage(&mut meter)?;
+        self.unpacker.bytes = meter.read;
+        Ok(digest)
+    }
+
+    /// Adds the contents of the regular files in a tar archive, which may be compressed.
+    pub(crate) fn add_archive(&mut self, source: impl Read) -> Result<(), UnpackError> {
+        let mut meter = self.meter(decompress(source).map_err(UnpackError::from_read_error)?);
+        for_each_member(&mut meter, |member, content| {
+            self.unpacker.count_member()?;
+            if matches!(member.kind, EntryType::Regular | EntryType::Continuous) {
+                self.stage(content)?;
+            }
+            Ok(())
+        })?;
+        self.unpacker.bytes = meter.read;
+        Ok(())
+    }
+
+    /// Creates the file `path` with a content that was added.
+    pub(crate) fn place(&mut self, path: &str, digest: &Digest) -> Result<(), UnpackError> {
+        let invalid = |problem: String| UnpackError::Name { name: printable(path), problem };
+        let &(index, bytes) =
+            self.contents.get(digest).ok_or_else(|| invalid(format!("no layer contains {digest}")))?;
+        self.placed_bytes += bytes;
+        let max = self.unpacker.limits.bytes;
+        if self.placed_bytes > max {
+            return Err(UnpackError::TooLarge { max, unit: "bytes" });
+        }
+        let placed = self.unpacker.tree.put(path.as_bytes(), TreeEntry::File(index));
+        placed.map_err(|problem| invalid(problem.to_string()))
+    }
+
+    /// Writes the tree to `root`, which must not exist.
+    pub(crate) fn write(self, root: &Path) -> Result<Unpacker, UnpackError> {
+        // Modules among the files are only data.
+        self.unpacker.write(root)?;
+        Ok(self.unpacker)
+    }
+
+    fn meter<R>(&self, source: R) -> Meter<R> {
+        Meter {
+            source,
+            hasher: Hasher::default(),
+            read: self.unpacker.bytes,
+            max: self.unpacker.limits.bytes,
+        }
+    }
+
+    /// Stages a content whose size the caller limits.
+    fn stage(&mut self, source: &mut dyn Read) -> Result<Digest, UnpackError> {
+        let mut meter = Meter { source, hasher: Hasher::default(), read: 0, max: u64::MAX };
+        let index = self.unpacker.stage_content(&mut meter, FILE_MODE)?;
+        let (bytes, digest) = (meter.read, meter.hasher.finish());
+        self.contents.insert(digest, (index, bytes));
+        Ok(digest)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn limits_added_and_placed_bytes() {
+        let dir = tempfile::tempdir().unwrap();
+        let limits = Limits { bytes: 10, members: 10 };
+        let mut files = DigestUnpacker::new(dir.path().join("contents"), limits).unwrap();
+        let digest = files.add(&b"123456"[..]).unwrap();
+        files.place("a", &digest).unwrap();
+        assert!(matches!(files.place("b", &digest), Err(UnpackError::TooLarge { .. })));
+        assert!(matches!(files.add(&b"abcdef"[..]), Err(UnpackError::TooLarge { .. })));
+    }
+}
