@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
 use coracle_cri::runtime::v1::ContainerState;
-use coracle_network::{AttachSpec, Peer, Stream};
+use coracle_network::{AttachSpec, Inbound, Peer, Stream};
 use futures::future::join_all;
 use hyper_util::rt::{TokioExecutor, TokioIo};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
@@ -100,6 +100,88 @@ async fn abandoned_streams_release_their_slot() {
         assert!(pod.get(8080, "/").await.starts_with("HTTP/1.1 200"));
     })
     .await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn abandoned_streams_are_limited() {
+    let settings = [
+        (CONCURRENCY, "1"),
+        ("http.coracle.dev/backlog", "0"),
+        ("http.coracle.dev/disconnect-grace-seconds", "3600"),
+    ];
+    with_guests(&[P2, P3], &settings, 0, async |pod, _| {
+        let mut accepted = 0;
+        for _ in 0..50 {
+            let mut stream = send(pod.dial(8080).await, &format!("/stream/{FOREVER_MS}"), "").await;
+            accepted += usize::from(read_until(&mut stream, "\r\n").await.contains(" 200 "));
+        }
+        // One is abandoned, and one keeps the slot.
+        assert!(accepted <= 2, "{accepted}");
+    })
+    .await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn probe_is_served_at_the_connection_limit() {
+    with_guests(&[P2], &[(CONCURRENCY, "1"), ("http.coracle.dev/backlog", "0")], 0, async |pod, _| {
+        let mut idle = Vec::new();
+        for _ in 0..1024 {
+            idle.push(pod.dial(8080).await);
+        }
+        let mut probe = send(dial_as(pod, Peer::Kubelet).await, "/", "User-Agent: kube-probe/1.36\r\n").await;
+        let response = read_until(&mut probe, "\r\n\r\n").await;
+        assert!(response.contains(" 200 "), "{response}");
+    })
+    .await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn idle_period_of_a_draining_connection_starts_after_its_response() {
+    with_guests(&[P2], &[], 0, async |pod, id| {
+        // The stream lasts longer than the idle period.
+        let mut stream = send(pod.dial(8080).await, "/stream/6500", "").await;
+        read_until(&mut stream, "first").await;
+        let client = async {
+            read_until(&mut stream, "0\r\n\r\n").await;
+            read_until(&mut send(stream, "/", "").await, "request 1").await;
+        };
+        tokio::join!(pod.node.stop_container(id, 60), client);
+    })
+    .await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn unresponsive_http2_connection_is_replaced() {
+    with_guests(&[P3], &[("http.coracle.dev/disconnect-grace-seconds", "0")], 0, async |pod, _| {
+        let spec = AttachSpec { sandbox_id: "backend".to_owned(), ..Default::default() };
+        let backend = pod.node.fabric.attach(spec).unwrap();
+        let (mut listener, path) = (backend.listen(None, 80).unwrap(), format!("/grpc/{}", backend.ip()));
+        let two_connections = async { (listener.accept().await.unwrap(), listener.accept().await.unwrap()) };
+        let requests = async {
+            loop {
+                drop(tokio::time::timeout(Duration::from_millis(500), pod.get(8080, &path)).await);
+            }
+        };
+        tokio::select! {
+            _ = two_connections => {}
+            () = requests => {}
+        }
+    })
+    .await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn draining_waits_for_the_listen_backlog() {
+    let (node, inbound) = (Node::start().await, Arc::new(Inbound::default()));
+    let spec = AttachSpec { sandbox_id: "server".to_owned(), ..Default::default() };
+    let server = node.fabric.attach(spec).unwrap().with_inbound(Arc::clone(&inbound));
+    let mut listener = server.listen(None, 80).unwrap();
+    let _clients =
+        [node.fabric.dial(server.ip(), 80).await.unwrap(), node.fabric.dial(server.ip(), 80).await.unwrap()];
+    drop(listener.accept().await.unwrap());
+    assert!(tokio::time::timeout(Duration::from_secs(1), inbound.drain()).await.is_err());
+    drop(listener.accept().await.unwrap());
+    inbound.drain().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
