@@ -18,6 +18,8 @@ const FILE_BYTES_MAX: u64 = 64 << 10;
 #[serde(default, deny_unknown_fields)]
 pub(crate) struct RuntimeConfig {
     pub(crate) key_value_store: HashMap<String, keyvalue::StoreConfig>,
+    pub(crate) sqlite_database: HashMap<String, crate::sqlite::DatabaseConfig>,
+    pub(crate) blob_store: Option<crate::blobstore::StoreConfig>,
 }
 
 /// The file cannot be used. Messages omit its content, which includes credentials.

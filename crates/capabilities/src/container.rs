@@ -19,9 +19,15 @@ impl<T: AsyncRead + AsyncWrite + Send + Unpin> Io for T {}
 /// An open connection.
 pub type BoxIo = Box<dyn Io>;
 
+/// The body of an HTTP request or response.
+pub type HttpBody = http_body_util::combinators::UnsyncBoxBody<bytes::Bytes, io::Error>;
+
 /// A container's files, network and limits.
 #[async_trait]
 pub trait Container: Send + Sync {
+    /// The pod's namespace, by which node-wide resources are shared.
+    fn namespace(&self) -> &str;
+
     /// The budget that memory is charged to.
     fn budget(&self) -> &Budget;
 
@@ -31,11 +37,24 @@ pub trait Container: Send + Sync {
     /// The TLS configuration with the CAs that the container trusts. It offers no ALPN protocols.
     async fn tls_config(&self) -> io::Result<Arc<ClientConfig>>;
 
+    /// Sends an HTTP request from the pod. It is not restricted to the hosts that a component may use.
+    async fn send(&self, request: http::Request<HttpBody>) -> io::Result<http::Response<HttpBody>>;
+
+    /// The container's file system.
+    fn files(&self) -> io::Result<Arc<dyn crate::files::Files>>;
+
     /// Runs `job` on one of the pod's blocking threads. It continues if the future is dropped after it has started.
     async fn run_blocking(&self, job: Box<dyn FnOnce() + Send>);
 
+    /// Writes a line, which ends with a newline, to the container's log.
+    fn log(&self, line: String);
+
     /// Reads a file of at most `bytes_max` bytes. Returns `None` if it does not exist.
     async fn read_file(&self, path: &str, bytes_max: u64) -> io::Result<Option<Vec<u8>>>;
+
+    /// Returns the host path of a file that stands for `path` and that no guest can access, and its directory. The
+    /// path is valid while the directory is open. Fails unless `path` is on a writable volume on disk. Blocking.
+    fn private_file(&self, path: &str) -> io::Result<(std::path::PathBuf, std::fs::File)>;
 
     /// Opens the key-value store in the directory `path`, or the pod's in-memory store if `path` is empty.
     async fn open_directory_store(&self, path: &str) -> Result<Arc<dyn keyvalue::Store>, keyvalue::Error>;

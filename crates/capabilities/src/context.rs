@@ -2,24 +2,35 @@
 
 use std::sync::Arc;
 
+use coracle_spin::AllowedHosts;
 use coracle_util::budget::{Budget, Exhausted, Reservation, Resource};
 use tokio::sync::OnceCell;
 use wasmtime::component::{HasData, ResourceTable};
 
 use crate::config::{ConfigError, RuntimeConfig};
-use crate::{Container, keyvalue};
+use crate::{Container, Variables, keyvalue};
 
 /// The configuration and the open back ends of one container.
 pub struct Context {
     pub(crate) container: Arc<dyn Container>,
     config: OnceCell<RuntimeConfig>,
     pub(crate) key_values: keyvalue::Stores,
+    pub(crate) postgres: crate::postgres::Pool,
+    pub(crate) blobs: crate::blobstore::Blobs,
+    pub(crate) redis: crate::redis::Sessions,
 }
 
 impl Context {
     /// Creates the context of a container. This does no I/O.
     pub fn new(container: Arc<dyn Container>) -> Arc<Self> {
-        Arc::new(Self { container, config: OnceCell::new(), key_values: keyvalue::Stores::default() })
+        Arc::new(Self {
+            container,
+            config: OnceCell::new(),
+            key_values: keyvalue::Stores::default(),
+            postgres: Default::default(),
+            blobs: Default::default(),
+            redis: Default::default(),
+        })
     }
 
     /// The runtime configuration, which is read on first use.
@@ -38,12 +49,16 @@ impl Context {
 }
 
 /// What a component may use. The default has no restrictions; a Spin manifest lists what it allows.
-#[derive(Debug, Default)]
+#[derive(Default)]
 pub struct Grants {
     /// The names of key-value stores.
     pub key_value_stores: Option<Vec<String>>,
     /// The names of SQLite databases.
     pub databases: Option<Vec<String>>,
+    /// The addresses that it may connect to.
+    pub outbound_hosts: Option<AllowedHosts>,
+    /// Its configuration.
+    pub variables: Variables,
 }
 
 impl Grants {
@@ -57,8 +72,8 @@ impl Grants {
 
     /// Whether the component may connect to an address that it chose. `scheme` is that of the URL, such as `redis`.
     #[must_use]
-    pub fn allows_host(&self, _scheme: &str, _host: &str, _port: u16) -> bool {
-        true
+    pub fn allows_host(&self, scheme: &str, host: &str, port: u16) -> bool {
+        self.outbound_hosts.as_ref().is_none_or(|hosts| hosts.allows(scheme, host, Some(port)))
     }
 }
 
@@ -68,6 +83,8 @@ pub struct View<'a> {
     pub context: &'a Arc<Context>,
     /// What the component may use.
     pub grants: &'a Arc<Grants>,
+    /// Whether dropping a blob's `outgoing-value` stores it. See [`crate::never_finishes_blobs`].
+    pub stores_dropped_blobs: bool,
     /// The instance's handles.
     pub table: &'a mut ResourceTable,
 }

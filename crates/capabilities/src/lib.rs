@@ -12,10 +12,73 @@
 
 #![cfg_attr(test, allow(clippy::unwrap_used))]
 
+mod blobstore;
 mod config;
 mod container;
 mod context;
+pub mod files;
 pub mod keyvalue;
+mod logging;
+mod postgres;
+mod redis;
+mod rows;
+mod sqlite;
+#[cfg(test)]
+mod testing;
+mod variables;
 
-pub use container::{BoxIo, Container, Io};
+use wasmtime::component::Linker;
+
+pub use blobstore::never_finishes_blobs;
+pub use container::{BoxIo, Container, HttpBody, Io};
 pub use context::{CapabilitiesView, Context, Grants, View};
+pub use variables::Variables;
+
+/// The interfaces that [`add_to_linker`] defines, besides `wasi:config` and `wasi:logging`.
+const INTERFACES: &[&str] = &[
+    "fermyon:spin/key-value@2.0.0",
+    "fermyon:spin/postgres@2.0.0",
+    "fermyon:spin/redis@2.0.0",
+    "fermyon:spin/sqlite@2.0.0",
+    "fermyon:spin/variables@2.0.0",
+    "spin:key-value/key-value@3.0.0",
+    "spin:postgres/postgres@3.0.0",
+    "spin:postgres/postgres@4.0.0",
+    "spin:postgres/postgres@4.1.0",
+    "spin:postgres/postgres@4.2.0",
+    "spin:redis/redis@3.0.0",
+    "spin:sqlite/sqlite@3.0.0",
+    "spin:sqlite/sqlite@3.1.0",
+    "spin:variables/variables@3.0.0",
+    "wasi:blobstore/blobstore@0.2.0-draft",
+    "wasi:blobstore/container@0.2.0-draft",
+    "wasi:blobstore/types@0.2.0-draft",
+    "wasi:keyvalue/atomics@0.2.0-draft",
+    "wasi:keyvalue/atomics@0.2.0-draft2",
+    "wasi:keyvalue/batch@0.2.0-draft",
+    "wasi:keyvalue/batch@0.2.0-draft2",
+    "wasi:keyvalue/store@0.2.0-draft",
+    "wasi:keyvalue/store@0.2.0-draft2",
+];
+
+/// Whether [`add_to_linker`] defines the interface with this name and version.
+#[must_use]
+pub fn implements(interface: &str) -> bool {
+    [INTERFACES, &logging::INTERFACES, &variables::CONFIG_INTERFACES]
+        .iter()
+        .any(|names| names.contains(&interface))
+}
+
+/// Defines every interface. Asynchronous ones are omitted if the engine does not support them.
+///
+/// # Errors
+/// If `linker` already defines one.
+pub fn add_to_linker<T: CapabilitiesView>(linker: &mut Linker<T>) -> wasmtime::Result<()> {
+    blobstore::add_to_linker(linker)?;
+    keyvalue::add_to_linker(linker)?;
+    logging::add_to_linker(linker)?;
+    postgres::add_to_linker(linker)?;
+    redis::add_to_linker(linker)?;
+    sqlite::add_to_linker(linker)?;
+    variables::add_to_linker(linker)
+}

@@ -1,17 +1,84 @@
-//! Key-value stores.
+//! Key-value stores: `wasi:keyvalue` and Spin's interfaces.
+//!
+//! | name | store |
+//! |---|---|
+//! | in the runtime configuration | the configured back end |
+//! | empty | in memory; shared by the pod's containers and deleted with the pod |
+//! | an absolute path | that directory in the container |
+//! | any other | in the [`cluster`]; shared by the application's pods |
 
+mod bucket;
+pub mod cluster;
+mod redis;
+mod spin_v2;
+mod spin_v3;
 mod store;
+mod wasi_draft;
+mod wasi_draft2;
 
+use std::collections::HashMap;
+use std::sync::Arc;
+
+use parking_lot::Mutex;
 use serde::Deserialize;
+use wasmtime::component::Linker;
 
-pub use store::{Error, KeyPage, Store, add_to_counter};
+pub use self::store::{Error, KEY_BYTES_MAX, KeyPage, Store, add_to_counter};
+use crate::{CapabilitiesView, Context};
 
 /// A `[key_value_store.NAME]` table.
 #[derive(Deserialize)]
 #[serde(tag = "type", rename_all = "snake_case", deny_unknown_fields)]
 pub(crate) enum StoreConfig {
+    /// The cluster's store.
+    Cluster {},
+    /// A Redis or Valkey server.
     Redis { url: String },
+    /// A directory in the container.
+    Volume { path: String },
+    /// Spin's built-in store: in memory unless it has a path.
+    Spin { path: Option<String> },
 }
 
+/// The configured stores that a container has opened, which share their connections.
 #[derive(Default)]
-pub(crate) struct Stores {}
+pub(crate) struct Stores(Mutex<HashMap<String, Arc<dyn Store>>>);
+
+pub(crate) fn add_to_linker<T: CapabilitiesView>(linker: &mut Linker<T>) -> wasmtime::Result<()> {
+    wasi_draft::add_to_linker(linker)?;
+    wasi_draft2::add_to_linker(linker)?;
+    spin_v2::add_to_linker(linker)?;
+    if linker.engine().get_concurrency_support() {
+        spin_v3::add_to_linker(linker)?;
+    }
+    Ok(())
+}
+
+/// Finds the back end of a store.
+async fn open_store(context: &Context, name: &str) -> Result<Arc<dyn Store>, Error> {
+    let container = &context.container;
+    match context.config().await.map_err(Error::other)?.key_value_store.get(name) {
+        None if name.is_empty() || name.starts_with('/') => container.open_directory_store(name).await,
+        // Spin's store without a path is temporary. The cluster's is a superset that also works with replicas.
+        None | Some(StoreConfig::Cluster {} | StoreConfig::Spin { path: None }) => {
+            container.open_cluster_store(name)
+        }
+        Some(StoreConfig::Volume { path } | StoreConfig::Spin { path: Some(path) }) => {
+            if !path.starts_with('/') {
+                return Err(Error::other(format!(
+                    "invalid path {path:?} of store {name:?}: expected an absolute path"
+                )));
+            }
+            container.open_directory_store(path).await
+        }
+        Some(StoreConfig::Redis { url }) => {
+            let mut stores = context.key_values.0.lock();
+            if let Some(store) = stores.get(name) {
+                return Ok(Arc::clone(store));
+            }
+            let store: Arc<dyn Store> = Arc::new(self::redis::RedisStore::new(Arc::clone(container), url)?);
+            stores.insert(name.to_owned(), Arc::clone(&store));
+            Ok(store)
+        }
+    }
+}

@@ -3,6 +3,9 @@
 use async_trait::async_trait;
 use coracle_util::budget::{Exhausted, Reservation};
 
+/// Maximum length of a key in every back end, in bytes. Longer keys are errors.
+pub const KEY_BYTES_MAX: usize = 1024;
+
 /// A key-value store. Each operation is atomic.
 ///
 /// Operations that return data first add its size to `memory`.

@@ -1,0 +1,158 @@
+//! An open database. Everything here blocks.
+
+use std::fs::File;
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
+
+use coracle_util::budget::Reservation;
+use rusqlite::fallible_iterator::FallibleIterator as _;
+use rusqlite::types::{Value, ValueRef};
+use rusqlite::{Batch, Connection, OpenFlags, TransactionState, params_from_iter};
+
+use super::descriptors::Descriptors;
+use super::heap::{self, Heap};
+use super::{Error, policy, vfs};
+use crate::rows::{ResultMemory, Rows};
+
+/// Appended to a file's name, so that no database can be named like another's journal.
+const SUFFIX: &str = ".sqlite";
+
+pub(super) struct Database {
+    connection: Connection,
+    /// Whether [`policy::restrict_file`] has succeeded. It needs a lock, so it is retried with the first statement.
+    is_restricted: bool,
+    heap: Heap,
+    /// Keeps the connection's path valid, so it must be dropped after the connection.
+    _directory: File,
+    _files: Descriptors,
+}
+
+/// What a connection's latest statements did.
+#[derive(Clone, Copy, Default)]
+pub(super) struct Counters {
+    pub(super) last_insert_rowid: i64,
+    pub(super) changes: u64,
+}
+
+impl Database {
+    /// Opens or creates a database. `path` is valid while `directory` is open.
+    pub(super) fn open(path: PathBuf, directory: File, files: Reservation) -> Result<Self, Error> {
+        let heap = Heap::new(files.budget())?;
+        let mut path = path.into_os_string();
+        path.push(SUFFIX);
+        let flags = OpenFlags::SQLITE_OPEN_READ_WRITE
+            | OpenFlags::SQLITE_OPEN_CREATE
+            | OpenFlags::SQLITE_OPEN_NO_MUTEX;
+        let vfs = vfs::name()?;
+        let connection = heap.run(Arc::default(), || -> Result<Connection, Error> {
+            // rusqlite's message includes the host path.
+            let mut connection = Connection::open_with_flags_and_vfs(&path, flags, vfs).map_err(|error| {
+                let cause = error.sqlite_error().map(ToString::to_string).unwrap_or_default();
+                Error::Other(format!("failed to open the database: {cause}"))
+            })?;
+            policy::restrict_connection(&mut connection)?;
+            Ok(connection)
+        })?;
+        let _files = Descriptors::new(path.as_ref(), files)?;
+        Ok(Self { connection, is_restricted: false, heap, _directory: directory, _files })
+    }
+
+    /// Runs one statement until it is complete or `stop` is set.
+    pub(super) fn execute(
+        &mut self,
+        sql: &str,
+        parameters: &[Value],
+        memory: ResultMemory,
+        stop: Arc<AtomicBool>,
+    ) -> Result<Rows<String, Value>, Error> {
+        let Self { connection, is_restricted, heap, .. } = self;
+        heap.run(stop, || {
+            if !*is_restricted {
+                policy::restrict_file(connection)?;
+                *is_restricted = true;
+            }
+            match query(connection, sql, parameters, memory) {
+                // The writer that holds the lock waits for this reader, so retrying would deadlock.
+                Err(Error::Locked)
+                    if connection.transaction_state(Some("main"))? == TransactionState::Read =>
+                {
+                    Err(Error::Other(Error::Locked.to_string()))
+                }
+                result => result,
+            }
+        })
+    }
+
+    pub(super) fn counters(&self) -> Counters {
+        Counters {
+            last_insert_rowid: self.connection.last_insert_rowid(),
+            changes: self.connection.changes(),
+        }
+    }
+
+    pub(super) fn is_in_transaction(&self) -> bool {
+        !self.connection.is_autocommit()
+    }
+}
+
+fn query(
+    connection: &Connection,
+    sql: &str,
+    parameters: &[Value],
+    mut memory: ResultMemory,
+) -> Result<Rows<String, Value>, Error> {
+    // `Connection::prepare` recurses once for each further statement, which could overflow the stack.
+    let mut batch = Batch::new(connection, sql);
+    let Some(mut statement) = batch.next()? else {
+        return Ok(Rows { columns: Vec::new(), rows: Vec::new(), memory });
+    };
+    if !matches!(batch.next(), Ok(None)) {
+        return Err(Error::Other("invalid SQL: expected a single statement".to_owned()));
+    }
+    let mut rows = Vec::new();
+    let mut cursor = statement.query(params_from_iter(parameters))?;
+    while let Some(row) = cursor.next()? {
+        memory.add_item(0)?;
+        let mut values = Vec::new();
+        for index in 0..AsRef::<rusqlite::Statement<'_>>::as_ref(row).column_count() {
+            let value = heap::exempt(|| row.get_ref(index))?;
+            memory.add_item(content_bytes(value))?;
+            values.push(to_owned(value)?);
+        }
+        values.shrink_to_fit();
+        rows.push(values);
+    }
+    drop(cursor);
+    // Running the statement changes its columns if another connection has altered the schema.
+    let mut columns = Vec::new();
+    for index in 0..statement.column_count() {
+        let name = statement.column_name(index)?;
+        memory.add_item(name.len())?;
+        columns.push(name.to_owned());
+    }
+    Ok(Rows { columns, rows, memory })
+}
+
+/// The length of a text or blob.
+pub(super) fn content_bytes(value: ValueRef<'_>) -> usize {
+    match value {
+        ValueRef::Text(bytes) | ValueRef::Blob(bytes) => bytes.len(),
+        _ => 0,
+    }
+}
+
+/// Copies a value. Text must be UTF-8.
+pub(super) fn to_owned(value: ValueRef<'_>) -> rusqlite::Result<Value> {
+    Ok(match value {
+        ValueRef::Null => Value::Null,
+        ValueRef::Integer(number) => Value::Integer(number),
+        ValueRef::Real(number) => Value::Real(number),
+        ValueRef::Text(text) => {
+            let text = std::str::from_utf8(text)
+                .map_err(|error| rusqlite::Error::UserFunctionError(error.into()))?;
+            Value::Text(text.to_owned())
+        }
+        ValueRef::Blob(bytes) => Value::Blob(bytes.to_vec()),
+    })
+}

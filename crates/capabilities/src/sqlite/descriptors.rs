@@ -1,0 +1,46 @@
+//! Charges for the descriptors of closed connections.
+//!
+//! Closing a descriptor would release all POSIX locks on its file, so SQLite keeps it while another connection holds a
+//! lock, and reuses it for the next connection. Its charge therefore lasts until the file's last connection closes.
+
+use std::collections::BTreeMap;
+use std::io;
+use std::os::unix::fs::MetadataExt as _;
+use std::path::Path;
+use std::sync::{Arc, Weak};
+
+use coracle_util::budget::{Reservation, Resource};
+use parking_lot::Mutex;
+
+type Retained = Mutex<Vec<Reservation>>;
+
+/// The charges of each open database, by device and inode.
+static FILES: Mutex<BTreeMap<(u64, u64), Weak<Retained>>> = Mutex::new(BTreeMap::new());
+
+/// The charge for one connection's descriptors.
+pub(super) struct Descriptors {
+    charge: Reservation,
+    retained: Arc<Retained>,
+}
+
+impl Descriptors {
+    /// Registers a connection that has opened the database at `path`.
+    pub(super) fn new(path: &Path, charge: Reservation) -> io::Result<Self> {
+        let (metadata, mut files) = (path.metadata()?, FILES.lock());
+        files.retain(|_, retained| retained.strong_count() > 0);
+        let entry = files.entry((metadata.dev(), metadata.ino())).or_default();
+        let retained = entry.upgrade().unwrap_or_default();
+        *entry = Arc::downgrade(&retained);
+        retained.lock().pop();
+        Ok(Self { charge, retained })
+    }
+}
+
+impl Drop for Descriptors {
+    fn drop(&mut self) {
+        let empty = self.charge.budget().empty(Resource::Descriptors);
+        let mut charge = std::mem::replace(&mut self.charge, empty);
+        charge.shrink(charge.amount() - 1);
+        self.retained.lock().push(charge);
+    }
+}

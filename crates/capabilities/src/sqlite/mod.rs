@@ -1,0 +1,231 @@
+//! SQLite databases on volumes.
+//!
+//! SQLite runs a guest's SQL outside the sandbox, so it is confined here: `policy` restricts what SQL can do,
+//! `heap` bounds memory and time, and the file is one that no guest can access ([`Container::private_file`]).
+//!
+//! [`Container::private_file`]: crate::Container::private_file
+
+mod database;
+mod descriptors;
+mod functions;
+mod heap;
+mod policy;
+#[cfg(test)]
+mod tests;
+mod v2;
+mod v3;
+mod vfs;
+
+use std::io;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, LazyLock};
+use std::time::Duration;
+
+use coracle_util::budget::{Exhausted, Resource};
+use coracle_util::fair::Turns;
+use rusqlite::types::Value;
+use serde::Deserialize;
+use tokio::time::Instant;
+use wasmtime::component::Linker;
+
+use self::database::{Counters, Database};
+use crate::config;
+use crate::rows::{ITEM_BYTES, ResultMemory, ResultTooLarge, Rows};
+use crate::{CapabilitiesView, Context, Grants};
+
+/// The database that needs no configuration, and its path.
+const DEFAULT_NAME: &str = "default";
+const DEFAULT_PATH: &str = "/data/default.db";
+/// Maximum duration of a statement. It is then interrupted.
+const STATEMENT_TIMEOUT: Duration = Duration::from_secs(30);
+/// How long a statement waits for another connection's lock, as in Spin. It then fails.
+const LOCK_TIMEOUT: Duration = Duration::from_secs(5);
+/// The pause between attempts to get a lock. Waiting in SQLite instead could occupy all the pod's threads, and
+/// leave none for the lock's holder to commit.
+const LOCK_RETRY_DELAY: Duration = Duration::from_millis(10);
+/// The open files of a connection: the directory, the database and the journal.
+const CONNECTION_FILES: u64 = 3;
+
+/// The statements that run at a time in this process and per namespace. Further ones wait, so that long statements
+/// cannot take the threads that other pods need for file I/O.
+static RUNNING: LazyLock<Turns> = LazyLock::new(|| Turns::new(8, 2));
+
+/// A `[sqlite_database.NAME]` table.
+#[derive(Deserialize)]
+#[serde(tag = "type", rename_all = "snake_case")]
+pub(crate) enum DatabaseConfig {
+    Spin(FileConfig),
+    /// Recognized so that only opening it fails.
+    Libsql {},
+}
+
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(crate) struct FileConfig {
+    path: Option<String>,
+}
+
+/// A database operation failed.
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
+enum Error {
+    #[error("no such database")]
+    NoSuchDatabase,
+    #[error("access denied")]
+    AccessDenied,
+    #[error("database or disk is full")]
+    Full,
+    /// The statement had no effect and can be retried.
+    #[error("database is locked")]
+    Locked,
+    #[error("{0}")]
+    Other(String),
+}
+
+pub(crate) fn add_to_linker<T: CapabilitiesView>(linker: &mut Linker<T>) -> wasmtime::Result<()> {
+    v2::add_to_linker(linker)?;
+    if linker.engine().get_concurrency_support() {
+        v3::add_to_linker(linker)?;
+    }
+    Ok(())
+}
+
+/// A guest's connection. Dropping the last clone rolls back an open transaction.
+#[derive(Clone)]
+pub struct Connection(Arc<Shared>);
+
+struct Shared {
+    context: Arc<Context>,
+    /// `None` only during drop.
+    database: Arc<tokio::sync::Mutex<Option<Database>>>,
+    counters: parking_lot::Mutex<Counters>,
+}
+
+impl Connection {
+    async fn open(context: Arc<Context>, grants: &Grants, name: &str) -> Result<Self, Error> {
+        if !grants.allows_database(name) {
+            return Err(Error::AccessDenied);
+        }
+        let path = configured_path(&context, name).await?;
+        let files = context.budget().reserve(Resource::Descriptors, CONNECTION_FILES)?;
+        let (container, name) = (Arc::clone(&context.container), name.to_owned());
+        let open = move || {
+            let (file, directory) = container.private_file(&path).map_err(|error| {
+                Error::Other(format!(
+                    "failed to open database {name:?} at {path}: {error}\nhint: mount a PersistentVolumeClaim at \
+                     the directory of that path, or set `path` in [sqlite_database.{name}] in {}",
+                    config::PATH
+                ))
+            })?;
+            Database::open(file, directory, files)
+        };
+        let database = context.container.blocking(open).await??;
+        let database = Arc::new(tokio::sync::Mutex::new(Some(database)));
+        Ok(Self(Arc::new(Shared { context, database, counters: parking_lot::Mutex::default() })))
+    }
+
+    /// Runs one statement. Dropping the future interrupts it.
+    async fn execute(&self, sql: String, parameters: Vec<Value>) -> Result<Rows<String, Value>, Error> {
+        let bytes = parameters.iter().map(|value| ITEM_BYTES + database::content_bytes(value.into()));
+        let memory = self.0.context.reserve(sql.len() + bytes.sum::<usize>())?;
+        let request = Arc::new((sql, parameters, memory));
+        let stop = StopOnDrop::default();
+        let attempts = async {
+            let give_up = Instant::now() + LOCK_TIMEOUT;
+            let mut database = Arc::clone(&self.0.database).lock_owned().await;
+            loop {
+                let (request, stop) = (Arc::clone(&request), Arc::clone(&stop.0));
+                let memory = ResultMemory::new(self.0.context.budget());
+                let turn = RUNNING.wait(self.0.context.container.namespace()).await;
+                let attempt = move || {
+                    let _turn = turn;
+                    let result = match database.as_mut() {
+                        Some(open) => open.execute(&request.0, &request.1, memory, stop),
+                        None => Err(Error::Other("the connection is closed".to_owned())),
+                    };
+                    (database, result)
+                };
+                let (returned, result) = self.0.context.container.blocking(attempt).await?;
+                database = returned;
+                *self.0.counters.lock() = database.as_ref().map(Database::counters).unwrap_or_default();
+                if !matches!(result, Err(Error::Locked)) || Instant::now() >= give_up {
+                    return result;
+                }
+                tokio::time::sleep(LOCK_RETRY_DELAY).await;
+            }
+        };
+        tokio::time::timeout(STATEMENT_TIMEOUT, attempts).await.unwrap_or_else(|_| {
+            Err(Error::Other(format!("the statement timed out after {STATEMENT_TIMEOUT:?}")))
+        })
+    }
+
+    fn counters(&self) -> Counters {
+        *self.0.counters.lock()
+    }
+}
+
+impl Drop for Shared {
+    fn drop(&mut self) {
+        // A statement that is still running closes the database on its own thread.
+        let Some(database) = self.database.try_lock().ok().and_then(|mut database| database.take()) else {
+            return;
+        };
+        // A rollback writes to the disk, which must not block a guest thread.
+        if let (true, Ok(runtime)) = (database.is_in_transaction(), tokio::runtime::Handle::try_current()) {
+            let container = Arc::clone(&self.context.container);
+            drop(runtime.spawn(async move { container.blocking(move || drop(database)).await }));
+        }
+    }
+}
+
+/// Returns the path of a database in the container.
+async fn configured_path(context: &Context, name: &str) -> Result<String, Error> {
+    let config = context.config().await.map_err(|error| Error::Other(error.to_string()))?;
+    let problem = match config.sqlite_database.get(name) {
+        None if name == DEFAULT_NAME => return Ok(DEFAULT_PATH.to_owned()),
+        None => return Err(Error::NoSuchDatabase),
+        Some(DatabaseConfig::Spin(FileConfig { path: Some(path) })) => return Ok(path.clone()),
+        Some(DatabaseConfig::Spin(_)) => "in-memory databases are not supported",
+        Some(DatabaseConfig::Libsql {}) => "libSQL is not supported",
+    };
+    Err(Error::Other(format!(
+        "failed to open database {name:?}: {problem}\nhint: set `type = \"spin\"` and a `path` on a volume"
+    )))
+}
+
+/// Interrupts a statement when its caller stops waiting.
+#[derive(Default)]
+struct StopOnDrop(Arc<AtomicBool>);
+
+impl Drop for StopOnDrop {
+    fn drop(&mut self) {
+        self.0.store(true, Ordering::Relaxed);
+    }
+}
+
+impl From<rusqlite::Error> for Error {
+    fn from(error: rusqlite::Error) -> Self {
+        match error.sqlite_error_code() {
+            Some(rusqlite::ErrorCode::DiskFull) => Self::Full,
+            Some(rusqlite::ErrorCode::DatabaseBusy) => Self::Locked,
+            _ => Self::Other(error.to_string()),
+        }
+    }
+}
+
+impl From<io::Error> for Error {
+    fn from(error: io::Error) -> Self {
+        Self::Other(error.to_string())
+    }
+}
+
+impl From<Exhausted> for Error {
+    fn from(error: Exhausted) -> Self {
+        Self::Other(error.to_string())
+    }
+}
+
+impl From<ResultTooLarge> for Error {
+    fn from(error: ResultTooLarge) -> Self {
+        Self::Other(error.to_string())
+    }
+}
