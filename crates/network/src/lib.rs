@@ -44,6 +44,7 @@ mod drain;
 mod egress;
 mod error;
 mod fabric;
+mod filter;
 #[cfg(test)]
 mod fixtures;
 mod grpc;
@@ -70,6 +71,7 @@ pub use drain::Inbound;
 pub use egress::Egress;
 pub use error::Error;
 pub use fabric::{Config, DatagramSocket, Fabric, NodePortStates};
+pub use filter::DestinationFilter;
 pub use grpc::{SYNC_BYTES_MAX, node_network_routes};
 pub use load::LoadWatch;
 pub use peer::Peer;

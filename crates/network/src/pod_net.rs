@@ -12,6 +12,7 @@ use tokio::sync::mpsc;
 use crate::drain::Inbound;
 use crate::error::Error;
 use crate::fabric::{Config, DatagramSocket, Fabric};
+use crate::filter::{DestinationFilter, check_destination};
 use crate::peer::Peer;
 use crate::pod::{AttachSpec, Pod};
 use crate::port_owners::HostListener;
@@ -29,6 +30,7 @@ pub struct PodNet {
     pod: Arc<Pod>,
     traffic: Option<Arc<Traffic>>,
     inbound: Option<Arc<Inbound>>,
+    filter: Option<DestinationFilter>,
 }
 
 impl Fabric {
@@ -45,7 +47,7 @@ impl Fabric {
 
 impl PodNet {
     pub(crate) fn new(fabric: Fabric, pod: Arc<Pod>) -> Self {
-        Self { fabric, pod, traffic: None, inbound: None }
+        Self { fabric, pod, traffic: None, inbound: None, filter: None }
     }
 
     /// Counts the bytes of all sockets created from this handle in `traffic`.
@@ -58,6 +60,21 @@ impl PodNet {
     #[must_use]
     pub fn with_inbound(self, inbound: Arc<Inbound>) -> Self {
         Self { inbound: Some(inbound), ..self }
+    }
+
+    /// Lets sockets that are created from this handle send only to the destinations that `filter` accepts. They cannot
+    /// listen.
+    #[must_use]
+    pub fn restricted_to(self, filter: DestinationFilter) -> Self {
+        Self { filter: Some(filter), ..self }
+    }
+
+    /// Waits until connections have stopped arriving at the listeners of a container that is being stopped. Unlike
+    /// [`Inbound::drain`], this refuses none.
+    pub async fn wait_until_unrouted(&self) {
+        if let Some(inbound) = &self.inbound {
+            inbound.wait_until_unrouted().await;
+        }
     }
 
     /// Who opened a connection that the pod has accepted.
@@ -118,6 +135,7 @@ impl PodNet {
         let open = || {
             let lease = self.pod.datagram_ports.bind(address, port)?;
             DatagramSocket::new(self.fabric.clone(), Arc::clone(&self.pod), lease, self.traffic.clone())
+                .map(|socket| socket.restricted_to(self.filter.clone()))
         };
         let mut opened = open();
         for _ in 0..HOST_BIND_RETRIES_MAX {
@@ -162,6 +180,7 @@ impl PodNet {
         to: SocketAddr,
         lease: Option<PortLease<Box<Stream>>>,
     ) -> Result<Stream, Error> {
+        check_destination(self.filter.as_ref(), "tcp", to)?;
         let budget = self.pod.budget();
         let (buffers, descriptor) = (reserve_socket(&budget)?, budget.reserve(Resource::Descriptors, 1)?);
         let stream = self.fabric.connect_from(&self.pod, to, lease).await?;
@@ -208,9 +227,15 @@ impl BoundSocket {
     /// # Errors
     /// [`Error::Detached`]; [`Error::HostPort`] if a `hostNetwork` pod's port is in use on the host.
     pub fn listen(self, backlog: usize) -> Result<Listener, Error> {
+        if self.net.filter.is_some() {
+            return Err(Error::AccessDenied {
+                to: self.local_addr(),
+                reason: "the application may not listen",
+            });
+        }
         let charge = reserve_socket(&self.net.pod.budget())?;
         let queue = self.lease.listen(backlog, self.net.inbound.clone())?;
-        let PodNet { fabric, pod, traffic, inbound } = self.net;
+        let PodNet { fabric, pod, traffic, inbound, .. } = self.net;
         let listening = SocketAddr::new(self.lease.address(), self.lease.port());
         let host_port = pod.spec.host_network.then(|| fabric.listen_on_host(&pod, listening)).transpose()?;
         Ok(Listener { queue, lease: self.lease, traffic, inbound, charge, _host_port: host_port })

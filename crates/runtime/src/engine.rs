@@ -158,11 +158,13 @@ fn processor() -> String {
 pub(crate) fn compile(engine: &Engine, wasm: &[u8]) -> wasmtime::Result<Vec<u8>> {
     check_passive_elements(wasm)?;
     if wasmparser::Parser::is_component(wasm) {
-        engine.precompile_component(wasm).map_err(|error| match format!("{error:#}") {
-            text if !engine.get_concurrency_support() && text.contains("async") => {
-                error.context(WASI_P3_DISABLED)
+        engine.precompile_component(&crate::release_candidate::as_release(wasm)?).map_err(|error| {
+            match format!("{error:#}") {
+                text if !engine.get_concurrency_support() && text.contains("async") => {
+                    error.context(WASI_P3_DISABLED)
+                }
+                _ => error,
             }
-            _ => error,
         })
     } else {
         engine.precompile_module(&crate::go::without_signal_loop(wasm))

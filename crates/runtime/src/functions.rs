@@ -12,10 +12,11 @@ use wasmtime_wasi::WasiCtxBuilder;
 use wasmtime_wasi::p2::pipe::{MemoryInputPipe, MemoryOutputPipe};
 
 use crate::account::{Account, PodAccount};
+use crate::capabilities::ContainerAccess;
 use crate::exit::{Exit, KILLED};
 use crate::guest::{Capabilities, Guest};
 use crate::host::{Host, HostError};
-use crate::http::{HttpClient, TrustStore};
+use crate::http::{HttpClient, OutgoingHttp, TrustStore};
 use crate::process::{MAIN_PID, Process, Signals};
 use crate::program::{Program, ProgramSource};
 
@@ -133,11 +134,25 @@ async fn run(
     let account =
         Arc::new(Account::new(limits.memory_bytes, Arc::new(PodAccount::unlimited("", host.account()))));
     let process = Process::new(MAIN_PID, 0, Vec::new(), Signals::default(), Arc::clone(&account));
+    let budget = account.budget().clone();
+    let http_client = HttpClient::new(net.clone(), TrustStore::new(None, &[]), budget.clone());
+    let outgoing = OutgoingHttp::new(Arc::clone(&http_client));
+    let access = ContainerAccess {
+        namespace: String::new(),
+        budget,
+        threads: account.pod().threads.clone(),
+        http_client,
+        files: None,
+        console: None,
+        cluster: None,
+    };
     let capabilities = Capabilities {
         files: None,
-        http_client: HttpClient::new(net.clone(), TrustStore::new(None, &[]), account.budget().clone()),
         net,
-        config: Arc::default(),
+        outgoing,
+        context: coracle_capabilities::Context::new(Arc::new(access)),
+        grants: Arc::default(),
+        stores_dropped_blobs: false,
         process: Arc::clone(&process),
         spawner: None,
     };

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::task::Poll;
 use std::time::{Duration, Instant};
 
+use coracle_capabilities::{CapabilitiesView, Context, Grants, View};
 use coracle_network::PodNet;
 use coracle_util::budget::{Budget, Exhausted};
 use wasmtime::component::{Linker, ResourceTable};
@@ -15,13 +16,11 @@ use wasmtime_wasi::clocks::{WasiClocksCtxView, WasiClocksView};
 use wasmtime_wasi::random::WasiRandom;
 use wasmtime_wasi::sockets::{WasiSockets, WasiSocketsView};
 use wasmtime_wasi::{WasiCtx, WasiCtxView, WasiView, async_trait};
-use wasmtime_wasi_config::{WasiConfig, WasiConfigVariables};
 use wasmtime_wasi_http::{WasiHttpCtx, WasiHttpCtxView, WasiHttpView};
 
 use crate::files::{self, ContainerFs, Files};
 use crate::footprint::Footprint;
-use crate::http::{self, HttpClient, OutgoingHttp};
-use crate::keyvalue::{self, KeyValues};
+use crate::http::{self, OutgoingHttp};
 use crate::lifecycle::{self, Lifecycle};
 use crate::permissions::{self, PermissionsView};
 use crate::process::{MemoryLimiter, Overhead, Process};
@@ -49,7 +48,6 @@ const YIELD_INTERVAL: Duration = Duration::from_millis(20);
 pub(crate) struct Guest {
     wasi: WasiCtx,
     http: WasiHttpCtx,
-    outgoing: OutgoingHttp,
     table: ResourceTable,
     capabilities: Capabilities,
     memory: MemoryLimiter,
@@ -77,9 +75,12 @@ pub(crate) struct Capabilities {
     /// None for functions.
     pub(crate) files: Option<ContainerFs>,
     pub(crate) net: PodNet,
-    pub(crate) http_client: Arc<HttpClient>,
-    /// The values served by `wasi:config`: the guest's environment variables.
-    pub(crate) config: Arc<WasiConfigVariables>,
+    pub(crate) outgoing: OutgoingHttp,
+    /// The container's stores and databases.
+    pub(crate) context: Arc<Context>,
+    pub(crate) grants: Arc<Grants>,
+    /// See [`coracle_capabilities::never_finishes_blobs`].
+    pub(crate) stores_dropped_blobs: bool,
     /// The process that the instance belongs to.
     pub(crate) process: Arc<Process>,
     /// Spawns child processes; `None` for functions.
@@ -169,7 +170,6 @@ impl Guest {
         let guest = Self {
             wasi,
             http,
-            outgoing: OutgoingHttp(Arc::clone(&capabilities.http_client)),
             table,
             memory,
             stacks: Stacks::default(),
@@ -219,18 +219,6 @@ impl Guest {
         ProcessView { spawner: self.capabilities.spawner.as_ref(), table: &mut self.table }
     }
 
-    fn config(&mut self) -> WasiConfig<'_> {
-        WasiConfig::from(&*self.capabilities.config)
-    }
-
-    fn key_values(&mut self) -> KeyValues<'_> {
-        KeyValues {
-            root: self.capabilities.files.as_ref(),
-            budget: self.capabilities.budget(),
-            table: &mut self.table,
-        }
-    }
-
     fn permissions(&mut self) -> PermissionsView<'_> {
         PermissionsView { root: self.capabilities.files.as_ref() }
     }
@@ -247,6 +235,13 @@ impl Guest {
 impl WasiView for Guest {
     fn ctx(&mut self) -> WasiCtxView<'_> {
         WasiCtxView { ctx: &mut self.wasi, table: &mut self.table }
+    }
+}
+
+impl CapabilitiesView for Guest {
+    fn capabilities(&mut self) -> View<'_> {
+        let Capabilities { context, grants, stores_dropped_blobs, .. } = &self.capabilities;
+        View { context, grants, stores_dropped_blobs: *stores_dropped_blobs, table: &mut self.table }
     }
 }
 
@@ -282,7 +277,11 @@ impl preview1::View for Guest {
 
 impl WasiHttpView for Guest {
     fn http(&mut self) -> WasiHttpCtxView<'_> {
-        WasiHttpCtxView { hooks: &mut self.outgoing, table: &mut self.table, ctx: &mut self.http }
+        WasiHttpCtxView {
+            hooks: &mut self.capabilities.outgoing,
+            table: &mut self.table,
+            ctx: &mut self.http,
+        }
     }
 }
 
@@ -328,8 +327,7 @@ fn component_linker(engine: &Engine) -> wasmtime::Result<Linker<Guest>> {
     lifecycle::add_to_linker(&mut linker, Guest::lifecycle)?;
     permissions::add_to_linker(&mut linker, Guest::permissions)?;
     spawn::add_to_linker(&mut linker, Guest::processes)?;
-    wasmtime_wasi_config::add_to_linker(&mut linker, Guest::config)?;
-    keyvalue::add_to_linker(&mut linker, Guest::key_values)?;
+    coracle_capabilities::add_to_linker(&mut linker)?;
     if engine.get_concurrency_support() {
         p3::add_to_linker(&mut linker)?;
         wasmtime_wasi_http::p3::add_to_linker(&mut linker)?;

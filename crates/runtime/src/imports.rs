@@ -1,8 +1,11 @@
 //! Validates a guest's imports. Errors name the unsupported import and suggest a fix.
 
+use std::borrow::Cow;
+use std::future::ready;
+
 use wasmtime::Engine;
-use wasmtime::component::Component;
 use wasmtime::component::types::ComponentItem;
+use wasmtime::component::{Component, Linker, ResourceType};
 
 use crate::preview1;
 use crate::settings::{WASI_P3_DISABLED, has_wasi_p3};
@@ -50,13 +53,11 @@ const SUPPORTED_SOCKETS: [&str; 4] = [
 const P3_PACKAGES: [&str; 6] =
     ["wasi:cli", "wasi:clocks", "wasi:filesystem", "wasi:http", "wasi:random", "wasi:sockets"];
 
-/// Draft interfaces, supported only at these exact versions.
-const DRAFTS: [&str; 4] = [
-    "wasi:config/store@0.2.0-rc.1",
-    "wasi:keyvalue/atomics@0.2.0-draft",
-    "wasi:keyvalue/batch@0.2.0-draft",
-    "wasi:keyvalue/store@0.2.0-draft",
-];
+/// The dates of the WASI release candidates that Spin's SDKs import along with the released versions.
+const RELEASE_CANDIDATES: [&str; 2] = ["@0.2.0-rc-2023-10-18", "@0.2.0-rc-2023-11-10"];
+
+/// The prefixes of other interfaces that SDKs import whether or not an application uses them.
+const OPTIONAL_PREFIXES: [&str; 3] = ["fermyon:spin/", "spin:", "wasi:otel/"];
 
 /// A guest has an import that this runtime does not provide.
 #[derive(Debug, thiserror::Error, PartialEq, Eq)]
@@ -101,6 +102,60 @@ pub(crate) fn check_component(engine: &Engine, component: &Component) -> Result<
     needed.try_for_each(|(import, _)| check_interface(import))
 }
 
+/// Whether a component can import this interface, but traps if it calls one of its functions.
+#[must_use]
+pub fn is_unimplemented(import: &str) -> bool {
+    let is_candidate =
+        import.starts_with("wasi:") && RELEASE_CANDIDATES.iter().any(|date| import.ends_with(date));
+    let is_optional = OPTIONAL_PREFIXES.iter().any(|prefix| import.starts_with(prefix));
+    is_candidate || (is_optional && !coracle_capabilities::implements(import))
+}
+
+/// Returns `linker` with the component's [unimplemented](is_unimplemented) imports added.
+pub(crate) fn with_stubs<'a, T>(
+    linker: &'a Linker<T>,
+    component: &Component,
+) -> wasmtime::Result<Cow<'a, Linker<T>>> {
+    let (engine, ty, mut linker) = (component.engine(), component.component_type(), Cow::Borrowed(linker));
+    for (import, item) in ty.imports(engine).filter(|(import, _)| is_unimplemented(import)) {
+        let ComponentItem::ComponentInstance(interface) = item.ty else { continue };
+        let mut instance = linker.to_mut().instance(import)?;
+        for (name, item) in interface.exports(engine) {
+            let message = format!("the component called {import}#{name}, which Coracle does not implement");
+            let fail = move || Err(wasmtime::Error::msg(message.clone()));
+            match item.ty {
+                ComponentItem::ComponentFunc(function) if function.async_() => {
+                    instance.func_new_concurrent(name, move |_, _, _, _| Box::pin(ready(fail())))?;
+                }
+                ComponentItem::ComponentFunc(_) => instance.func_new(name, move |_, _, _, _| fail())?,
+                // No function returns one.
+                ComponentItem::Resource(_) => {
+                    instance.resource(name, ResourceType::host::<()>(), |_, _| Ok(()))?
+                }
+                _ => {}
+            }
+        }
+    }
+    Ok(linker)
+}
+
+/// Returns why a guest with this export cannot run, if it has no supported entry point.
+pub(crate) fn unsupported_entry_point(export: &str) -> Option<&'static str> {
+    let name = export.split('@').next().unwrap_or_default();
+    match name {
+        "handle-http-request" | "fermyon:spin/inbound-http" => {
+            Some("applications for Spin 1 are not supported; rebuild with a current Spin SDK")
+        }
+        "handle-redis-message" | "fermyon:spin/inbound-redis" | "spin:redis/inbound-redis" => {
+            Some("Spin's Redis trigger is not supported")
+        }
+        _ if name.starts_with("wasi:") && export.contains("-rc-") => {
+            Some("release candidates of WASI are not supported; update the SDK")
+        }
+        _ => None,
+    }
+}
+
 /// Whether an import needs no implementation, as when composed components share an interface of types.
 fn has_only_types(engine: &Engine, item: &ComponentItem) -> bool {
     match item {
@@ -112,9 +167,10 @@ fn has_only_types(engine: &Engine, item: &ComponentItem) -> bool {
     }
 }
 
-fn check_interface(import: &str) -> Result<(), UnsupportedImport> {
+/// Checks an import of a component by its name.
+pub(crate) fn check_interface(import: &str) -> Result<(), UnsupportedImport> {
     let (name, version) = import.split_once('@').unwrap_or((import, ""));
-    if DRAFTS.contains(&import) {
+    if coracle_capabilities::implements(import) || is_unimplemented(import) {
         return Ok(());
     }
     let known = SUPPORTED.contains(&name) || SUPPORTED_SOCKETS.contains(&name);
@@ -125,15 +181,19 @@ fn check_interface(import: &str) -> Result<(), UnsupportedImport> {
     let package = name.split('/').next().unwrap_or_default();
     let is_p3 = P3_PACKAGES.contains(&package) && version.starts_with("0.3.");
     let advice = match package {
-        _ if is_p3 && version.contains('-') => {
-            "release candidates of WASI 0.3 are not supported; update the SDK"
+        _ if is_p3 && version.contains("-rc") => {
+            "early release candidates of WASI 0.3 are not supported; update the SDK"
         }
         _ if is_p3 && !has_wasi_p3() => WASI_P3_DISABLED,
         _ if is_p3 => return Ok(()),
         _ if known => "this version of WASI is not supported; build for WASI 0.2 or 0.3",
-        "wasi:keyvalue" => "use version 0.2.0-draft of the store, atomics and batch interfaces",
+        "wasi:keyvalue" => {
+            "use version 0.2.0-draft or 0.2.0-draft2 of the store, atomics and batch interfaces"
+        }
         "wasi:config" => "use version 0.2.0-rc.1 of the store interface, or environment variables",
-        "wasi:logging" => "write to standard output or standard error",
+        "wasi:logging" => "use version 0.1.0-draft, or write to standard error",
+        "wasi:blobstore" => "use version 0.2.0-draft",
+        "wasmcloud:messaging" | "wasi:messaging" => "messaging is not supported",
         "wasi:nn" | "wasi:webgpu" => "accelerators are not available to guests",
         "wasi:tls" => "link a TLS library into the guest",
         _ => "compose the component with one that exports this interface",
@@ -154,11 +214,13 @@ mod tests {
             "wasi:http/client@0.3.0",
             "coracle:lifecycle/stop@0.1.0",
             "wasi:keyvalue/store@0.2.0-draft",
+            "fermyon:spin/llm@2.0.0",
+            "wasi:cli/environment@0.2.0-rc-2023-10-18",
         ] {
             assert_eq!(check_interface(good), Ok(()), "{good}");
         }
         for bad in [
-            "wasi:cli/environment@0.3.0-rc-2026-03-15",
+            "wasi:cli/environment@0.3.0-rc-2025-09-16",
             "wasi:cli/environment@0.20.0",
             "wasi:keyvalue/store@0.2.0",
             "acme:db/rows@1.0.0",

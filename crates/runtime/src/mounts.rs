@@ -106,6 +106,9 @@ impl MountResolver<'_> {
             problem: error.to_string(),
         };
         let (path, is_directory) = resolve_or_create(path, self.is_guest_writable).map_err(failed)?;
+        if files::is_private(&path) {
+            return Err(failed(io::Error::other("the directory of SQLite databases cannot be mounted")));
+        }
         if is_directory {
             return Ok(MountSource::Directory(path));
         }
@@ -290,6 +293,18 @@ mod tests {
         assert!(matches!(&found[0].source, MountSource::Directory(path) if path.ends_with("shared/deep")));
         for path in ["out", "out/etc"] {
             let refused = points(dir.path(), vec![mount(&shared.join(path), "/x")]);
+            assert!(matches!(refused, Err(SpecError::Mount { .. })), "{path}");
+        }
+    }
+
+    #[test]
+    fn database_directory_cannot_be_mounted() {
+        let dir = tempfile::tempdir().unwrap();
+        fs::create_dir(dir.path().join(".coracle-db")).unwrap();
+        fs::write(dir.path().join(".coracle-db/file"), "").unwrap();
+        symlink(".coracle-db", dir.path().join("link")).unwrap();
+        for path in [".coracle-db", ".coracle-db/file", "link", "link/file"] {
+            let refused = points(dir.path(), vec![mount(&dir.path().join(path), "/x")]);
             assert!(matches!(refused, Err(SpecError::Mount { .. })), "{path}");
         }
     }

@@ -36,6 +36,8 @@ pub(crate) struct Program {
     /// The engine that has loaded it.
     pub(crate) engine: Engine,
     pub(crate) overhead: Overhead,
+    /// See [`coracle_capabilities::never_finishes_blobs`].
+    pub(crate) stores_dropped_blobs: bool,
 }
 
 /// Where the code of a program came from.
@@ -150,6 +152,8 @@ pub(crate) enum ProgramError {
          wasi:http/handler (WASI 0.3) or _start (WASI 0.1)"
     )]
     NoEntryPoint,
+    #[error("unsupported entry point {0}: {1}")]
+    UnsupportedEntryPoint(String, &'static str),
     #[error(transparent)]
     Read(#[from] coracle_images::ReadError),
 }
@@ -196,9 +200,12 @@ impl Program {
     ) -> Result<Self, ProgramError> {
         let engine = linkers.components.engine();
         imports::check_component(engine, component)?;
-        let linked = linkers.components.instantiate_pre(component).map_err(link_error)?;
+        let linker = imports::with_stubs(&linkers.components, component).map_err(link_error)?;
+        let linked = linker.instantiate_pre(component).map_err(link_error)?;
         let ty = component.component_type();
-        let exports = |interface: &str| ty.exports(engine).any(|(name, _)| name.starts_with(interface));
+        let names = || ty.exports(engine).map(|(name, _)| name);
+        let exports =
+            |interface: &str| names().any(|name| name.starts_with(interface) && !name.contains("-rc-"));
         let exports_p3 = |interface| engine.get_concurrency_support() && exports(interface);
         let http = if exports_p3("wasi:http/handler@0.3.") {
             Some(wasmtime_wasi_http::p3::bindings::ServicePre::new(linked.clone()).map(ProxyPre::P3))
@@ -212,15 +219,17 @@ impl Program {
             exports("wasi:cli/run@0.2.").then(|| p2::bindings::CommandPre::new(linked).map(Command::P2))
         };
         if http.is_none() && command.is_none() {
-            return Err(ProgramError::NoEntryPoint);
+            return Err(check_exports(names()).err().unwrap_or(ProgramError::NoEntryPoint));
         }
-        let is_concurrent = ty.imports(engine).any(|(name, _)| name.contains("@0.3."));
+        let is_concurrent =
+            ty.imports(engine).any(|(name, _)| name.contains("@0.3.") || name.starts_with("spin:"));
         Ok(Self {
             command: command.transpose().map_err(link_error)?,
             http: http.transpose().map_err(link_error)?,
             origin,
             engine: engine.clone(),
             overhead: Overhead { is_concurrent, ..Overhead::default() },
+            stores_dropped_blobs: coracle_capabilities::never_finishes_blobs(component),
         })
     }
 
@@ -230,6 +239,8 @@ impl Program {
         function: Option<&str>,
         origin: Origin,
     ) -> Result<Self, ProgramError> {
+        // Such a module also exports a `_start` that does nothing.
+        check_exports(module.exports().map(|export| export.name()))?;
         for import in module.imports() {
             imports::check_core(import.module(), import.name())?;
         }
@@ -256,8 +267,16 @@ impl Program {
             origin,
             engine: module.engine().clone(),
             overhead: Overhead::default(),
+            stores_dropped_blobs: false,
         })
     }
+}
+
+/// Fails if an export is an entry point that the runtime does not support.
+pub(crate) fn check_exports<'a>(mut names: impl Iterator<Item = &'a str>) -> Result<(), ProgramError> {
+    let unsupported = names.find_map(|name| Some((name, imports::unsupported_entry_point(name)?)));
+    unsupported
+        .map_or(Ok(()), |(name, reason)| Err(ProgramError::UnsupportedEntryPoint(name.to_owned(), reason)))
 }
 
 fn link_error(error: wasmtime::Error) -> ProgramError {

@@ -4,6 +4,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
+use coracle_capabilities::keyvalue::cluster::Transport;
 use coracle_cri::{Channel, Services};
 use coracle_images::Puller;
 use coracle_network::{Fabric, node_network_routes};
@@ -31,6 +32,8 @@ pub struct Config {
     pub state_dir: PathBuf,
     /// Whether to accept privileged containers. Like others, they get their host mounts and nothing more.
     pub allow_privileged: bool,
+    /// Reaches the cluster's key-value stores. Without it, guests can open only stores with another back end.
+    pub cluster: Option<Arc<dyn Transport>>,
 }
 
 /// A runtime, ready to serve.
@@ -74,7 +77,14 @@ impl Service {
         let records = Records::open(&config.state_dir)?;
         let stop = CancellationToken::new();
         let cri = Arc::new(Cri {
-            node: NodeRuntime::new(host, images.into(), fabric.clone(), records, config.allow_privileged),
+            node: NodeRuntime::new(
+                host,
+                images.into(),
+                fabric.clone(),
+                records,
+                config.allow_privileged,
+                config.cluster,
+            ),
             state_dir: config.state_dir,
             streaming: StreamingServer::new(stop.clone()),
             shutdown: stop.clone(),

@@ -25,6 +25,7 @@ use super::{Fabric, Originator};
 use crate::conntrack::UDP_FLOW_TIMEOUT;
 use crate::datagram::{DATAGRAM_BYTES_MAX, Datagram};
 use crate::error::Error;
+use crate::filter::{DestinationFilter, check_destination};
 use crate::pod::Pod;
 use crate::ports::PortLease;
 use crate::service::Origin;
@@ -54,6 +55,7 @@ pub struct DatagramSocket {
     services: HashMap<SocketAddr, (SocketAddr, Instant)>,
     host: Option<HostSocket>,
     traffic: Option<Arc<Traffic>>,
+    filter: Option<DestinationFilter>,
     _charge: Reservation,
 }
 
@@ -74,7 +76,12 @@ impl DatagramSocket {
         } else {
             None
         };
-        Ok(Self { fabric, pod, lease, queue, services: HashMap::new(), host, traffic, _charge })
+        Ok(Self { fabric, pod, lease, queue, services: HashMap::new(), host, traffic, filter: None, _charge })
+    }
+
+    pub(crate) fn restricted_to(mut self, filter: Option<DestinationFilter>) -> Self {
+        self.filter = filter;
+        self
     }
 
     /// The bound address, with the port that was chosen.
@@ -88,6 +95,7 @@ impl DatagramSocket {
     /// [`Error::ConnectionRefused`] if there is no receiver, [`Error::Unreachable`], [`Error::AccessDenied`],
     /// [`Error::Detached`].
     pub fn send(&mut self, bytes: Bytes, to: SocketAddr) -> Result<(), Error> {
+        check_destination(self.filter.as_ref(), "udp", to)?;
         let length = bytes.len();
         self.dispatch(bytes, to)?;
         if let Some(traffic) = &self.traffic {

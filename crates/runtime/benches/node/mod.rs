@@ -33,6 +33,7 @@ impl Node {
             socket: dir.path().join("sock"),
             state_dir: dir.path().join("state"),
             allow_privileged: false,
+            cluster: None,
         };
         let socket = config.socket.clone();
         let service = Service::new(config, images.clone(), fabric.clone()).unwrap();

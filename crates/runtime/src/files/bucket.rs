@@ -1,11 +1,18 @@
 //! A key-value store in a directory: one file per key, named by percent-encoding everything but letters and
 //! digits. Values are replaced atomically. On a volume, a change is durable when the call returns.
+//!
+//! If that gives no valid file name, the name is `~` and the key's SHA-256 in hexadecimal. Such a file starts with
+//! the encoded key and a newline.
 
+use std::collections::BTreeSet;
+use std::hash::{BuildHasher as _, BuildHasherDefault, DefaultHasher};
 use std::sync::Arc;
 
+use coracle_capabilities::keyvalue::KEY_BYTES_MAX;
+use coracle_images::Digest;
 use coracle_util::budget::Reservation;
 use parking_lot::Mutex;
-use percent_encoding::{NON_ALPHANUMERIC, percent_decode_str, utf8_percent_encode};
+use percent_encoding::{NON_ALPHANUMERIC, percent_decode, utf8_percent_encode};
 use wasmtime_wasi::p2::bindings::filesystem::types::ErrorCode;
 
 use super::node::{Directory, FileNode, Result};
@@ -18,34 +25,45 @@ const VALUE_BYTES_MAX: u64 = 16 << 20;
 /// Prefix of temporary files. No encoded key starts with it.
 const TEMP_PREFIX: &str = ".";
 
-/// Locks that serialize increments, striped by the bucket's inode number to reduce contention.
-static INCREMENT_LOCKS: [Mutex<()>; 16] = [const { Mutex::new(()) }; 16];
+/// Prefix of the files that are named by a hash.
+const HASHED_PREFIX: char = '~';
+/// Longest file name, in bytes.
+const NAME_BYTES_MAX: usize = 255;
+
+/// Locks that serialize the writes of a key within this process, striped by bucket and key.
+static WRITE_LOCKS: [Mutex<()>; 256] = [const { Mutex::new(()) }; 256];
 
 /// A handle to a bucket, with the caller's credentials; `None` skips permission checks.
 #[derive(Clone)]
 pub(crate) struct Bucket(pub(super) Directory, Option<Arc<Credentials>>);
 
 impl Bucket {
-    fn find(&self, key: &str) -> Result<Option<FileNode>> {
+    fn find(&self, name: &str) -> Result<Option<FileNode>> {
         let base = BaseDirectory { directory: self.0.clone(), is_root: false, credentials: self.1.clone() };
-        Ok(resolve(&base, &file_name(key)?, false)?.node)
+        Ok(resolve(&base, name, false)?.node)
     }
 
     pub(crate) fn exists(&self, key: &str) -> Result<bool> {
-        Ok(matches!(self.find(key)?, Some(FileNode::File(_))))
+        Ok(matches!(self.find(&locate(key).0)?, Some(FileNode::File(_))))
     }
 
     /// Reads a value, after adding its size to `memory`.
     pub(crate) fn get(&self, key: &str, memory: &mut Reservation) -> Result<Option<Vec<u8>>> {
-        let Some(FileNode::File(file)) = self.find(key)? else { return Ok(None) };
+        let (name, header) = locate(key);
+        let Some(FileNode::File(file)) = self.find(&name)? else { return Ok(None) };
         // One handle, since the value may be replaced meanwhile.
         let file = file.open(false, false)?;
         let size = file.stat()?.size;
-        if size > VALUE_BYTES_MAX {
+        if size > VALUE_BYTES_MAX + header.len() as u64 {
             return Err(ErrorCode::FileTooLarge);
         }
         memory.grow(size).map_err(|_| ErrorCode::InsufficientMemory)?;
-        super::read_prefix(&file, size).map(Some)
+        let mut content = super::read_prefix(&file, size)?;
+        if !content.starts_with(header.as_bytes()) {
+            return Err(ErrorCode::IllegalByteSequence);
+        }
+        content.drain(..header.len());
+        Ok(Some(content))
     }
 
     fn check_writable(&self) -> Result<()> {
@@ -58,15 +76,18 @@ impl Bucket {
     }
 
     pub(crate) fn set(&self, key: &str, value: &[u8]) -> Result<()> {
-        let name = file_name(key)?;
+        let (name, header) = locate(key);
         self.check_writable()?;
         if value.len() as u64 > VALUE_BYTES_MAX {
             return Err(ErrorCode::FileTooLarge);
         }
         let temp_name = format!("{TEMP_PREFIX}{:016x}", rand::random::<u64>());
         let file = self.0.create_file(&temp_name, self.1.as_deref())?;
-        let written =
-            file.open(true, false).and_then(|file| file.write(value, None).and_then(|()| file.sync()));
+        let written = file.open(true, false).and_then(|file| {
+            file.write(header.as_bytes(), None)?;
+            file.write(value, None)?;
+            file.sync()
+        });
         let renamed = written.and_then(|()| self.0.rename(&temp_name, &self.0, &name));
         if renamed.is_err() {
             let _ = self.0.remove_file(&temp_name);
@@ -77,51 +98,58 @@ impl Bucket {
     /// Deleting a missing key succeeds.
     pub(crate) fn delete(&self, key: &str) -> Result<()> {
         self.check_writable()?;
-        match self.0.remove_file(&file_name(key)?) {
+        match self.0.remove_file(&locate(key).0) {
             Err(ErrorCode::NoEntry) => Ok(()),
             removed => removed.and_then(|()| self.0.sync()),
         }
     }
 
-    /// Adds `delta` to a value stored as decimal text, and returns the sum.
-    pub(crate) fn increment(&self, key: &str, delta: u64, memory: &mut Reservation) -> Result<u64> {
-        let (_, number) = self.0.identity()?;
-        let _guard = INCREMENT_LOCKS[number as usize % INCREMENT_LOCKS.len()].lock();
-        let value = self.get(key, memory)?.unwrap_or_else(|| b"0".to_vec());
-        let value = std::str::from_utf8(&value).ok().and_then(|digits| digits.trim().parse::<u64>().ok());
-        let sum = value.ok_or(ErrorCode::Invalid)?.checked_add(delta).ok_or(ErrorCode::Overflow)?;
-        self.set(key, sum.to_string().as_bytes())?;
-        Ok(sum)
+    /// Runs `update` while no other update of `key` runs.
+    pub(crate) fn locked<T>(&self, key: &str, update: impl FnOnce() -> Result<T>) -> Result<T> {
+        let hash = BuildHasherDefault::<DefaultHasher>::default().hash_one((self.0.identity()?, key));
+        let _guard = WRITE_LOCKS[hash as usize % WRITE_LOCKS.len()].lock();
+        update()
     }
 
-    /// At most `count` keys after the first `skipped`, and whether there are more.
-    pub(crate) fn keys(&self, skipped: usize, count: usize) -> Result<(Vec<String>, bool)> {
-        let mut found = DirStream::new(self.0.clone())?;
-        let mut keys = Vec::new();
-        let mut left = skipped;
+    /// Returns at most `count` keys in the order of their file names, after the name `after`. Also returns the last
+    /// name if there are more.
+    pub(crate) fn keys(&self, after: &str, count: usize) -> Result<(Vec<String>, Option<String>)> {
+        let (mut entries, mut first, mut has_more) =
+            (DirStream::new(self.0.clone())?, BTreeSet::new(), false);
         loop {
-            let names = found.next_batch()?;
-            if names.is_empty() {
-                return Ok((keys, false));
+            let batch = entries.next_batch()?;
+            if batch.is_empty() {
+                break;
             }
-            for (name, _) in names.into_iter().filter(|(name, _)| !name.starts_with(TEMP_PREFIX)) {
-                if left > 0 {
-                    left -= 1;
-                } else if keys.len() == count {
-                    return Ok((keys, true));
-                } else if let Ok(key) = percent_decode_str(&name).decode_utf8() {
-                    keys.push(key.into_owned());
-                }
+            let names = batch.into_iter().map(|(name, _)| name);
+            first.extend(names.filter(|name| !name.starts_with(TEMP_PREFIX) && name.as_str() > after));
+            while first.len() > count {
+                has_more = first.pop_last().is_some();
             }
         }
+        let keys = first.iter().filter_map(|name| self.key_of(name).transpose()).collect::<Result<_>>()?;
+        Ok((keys, first.pop_last().filter(|_| has_more)))
+    }
+
+    /// The key that a file holds; `None` if it has been deleted meanwhile, or is not one of the store's files.
+    fn key_of(&self, name: &str) -> Result<Option<String>> {
+        let decode = |encoded: &[u8]| percent_decode(encoded).decode_utf8().ok().map(|key| key.into_owned());
+        if !name.starts_with(HASHED_PREFIX) {
+            return Ok(decode(name.as_bytes()));
+        }
+        let Some(FileNode::File(file)) = self.find(name)? else { return Ok(None) };
+        let start = super::read_prefix(&file.open(false, false)?, 3 * KEY_BYTES_MAX as u64 + 1)?;
+        Ok(start.split(|byte| *byte == b'\n').next().and_then(decode))
     }
 }
 
-fn file_name(key: &str) -> Result<String> {
-    if key.is_empty() {
-        return Err(ErrorCode::Invalid);
+/// Returns the name of a key's file, and the header before its value.
+fn locate(key: &str) -> (String, String) {
+    let encoded = utf8_percent_encode(key, NON_ALPHANUMERIC).to_string();
+    if (1..=NAME_BYTES_MAX).contains(&encoded.len()) {
+        return (encoded, String::new());
     }
-    Ok(utf8_percent_encode(key, NON_ALPHANUMERIC).to_string())
+    (format!("{HASHED_PREFIX}{}", Digest::of(key.as_bytes()).to_hex()), encoded + "\n")
 }
 
 impl super::ContainerFs {

@@ -21,6 +21,7 @@ use super::generated::GeneratedDirectory;
 use super::host_device::HostDevice;
 use super::node::{FileId, FileNode, Link, NewTimes, Result, file_times, stat_of};
 use super::permissions::{Credentials, Permissions};
+use super::private::{self, check_not_reserved};
 use super::system::{self, STEP};
 use super::tree::MODE_BITS;
 use super::{node, tree};
@@ -205,6 +206,7 @@ impl Directory {
     }
 
     fn look_up_on_host(&self, name: &str) -> Result<Option<FileNode>> {
+        check_not_reserved(name)?;
         let found: fs::File = match rustix::fs::openat(&*self.fd, name, STEP, Mode::empty()) {
             Err(Errno::NOENT) => return Ok(None),
             opened => opened.map_err(error_code)?.into(),
@@ -247,7 +249,9 @@ impl Directory {
         Ok(())
     }
 
-    fn check_not_mount_point(&self, name: &str) -> Result<()> {
+    /// Fails for mount points and reserved names.
+    fn check_movable(&self, name: &str) -> Result<()> {
+        check_not_reserved(name)?;
         self.submount(name)?.map_or(Ok(()), |_| Err(ErrorCode::Busy))
     }
 
@@ -264,6 +268,7 @@ impl Directory {
     }
 
     pub(super) fn create_file(&self, name: &str) -> Result<File> {
+        check_not_reserved(name)?;
         let flags = OFlags::WRONLY | OFlags::CREATE | OFlags::EXCL | OFlags::NOFOLLOW | OFlags::CLOEXEC;
         let created: fs::File = rustix::fs::openat(&*self.fd, name, flags, Mode::from_raw_mode(0o666))
             .map_err(error_code)?
@@ -272,33 +277,49 @@ impl Directory {
     }
 
     pub(super) fn create_directory(&self, name: &str) -> Result<()> {
+        check_not_reserved(name)?;
         rustix::fs::mkdirat(&*self.fd, name, Mode::from_raw_mode(0o777)).map_err(error_code)
     }
 
+    /// Opens the reserved directory in this one, creating it if it is missing.
+    pub(super) fn open_private(&self) -> Result<fs::File> {
+        match rustix::fs::mkdirat(&*self.fd, private::DIRECTORY, Mode::from_raw_mode(0o700)) {
+            Ok(()) => self.sync()?,
+            Err(Errno::EXIST) => {}
+            Err(error) => return Err(error_code(error)),
+        }
+        let flags = OFlags::RDONLY | OFlags::DIRECTORY | OFlags::NOFOLLOW | OFlags::CLOEXEC;
+        Ok(rustix::fs::openat(&*self.fd, private::DIRECTORY, flags, Mode::empty())
+            .map_err(error_code)?
+            .into())
+    }
+
     pub(super) fn create_link(&self, name: &str, target: &str) -> Result<()> {
+        check_not_reserved(name)?;
         rustix::fs::symlinkat(target, &*self.fd, name).map_err(error_code)
     }
 
     pub(super) fn link(&self, name: &str, from: &Self, old_name: &str) -> Result<()> {
+        check_not_reserved(name)?;
         self.check_same_mount(from)?;
-        from.check_not_mount_point(old_name)?;
+        from.check_movable(old_name)?;
         rustix::fs::linkat(&*from.fd, old_name, &*self.fd, name, AtFlags::empty()).map_err(error_code)
     }
 
     pub(super) fn remove_file(&self, name: &str) -> Result<()> {
-        self.check_not_mount_point(name)?;
+        self.check_movable(name)?;
         rustix::fs::unlinkat(&*self.fd, name, AtFlags::empty()).map_err(error_code)
     }
 
     pub(super) fn remove_directory(&self, name: &str) -> Result<()> {
-        self.check_not_mount_point(name)?;
+        self.check_movable(name)?;
         rustix::fs::unlinkat(&*self.fd, name, AtFlags::REMOVEDIR).map_err(error_code)
     }
 
     pub(super) fn rename(&self, name: &str, to: &Self, new_name: &str) -> Result<()> {
         self.check_same_mount(to)?;
-        self.check_not_mount_point(name)?;
-        to.check_not_mount_point(new_name)?;
+        self.check_movable(name)?;
+        to.check_movable(new_name)?;
         rustix::fs::renameat(&*self.fd, name, &*to.fd, new_name).map_err(error_code)
     }
 
@@ -321,6 +342,7 @@ impl Directory {
     }
 
     pub(super) fn set_link_times(&self, name: &str, (accessed, modified): NewTimes) -> Result<()> {
+        check_not_reserved(name)?;
         let time = |given: Option<SystemTime>| match given {
             Some(time) => {
                 let since = time.duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default();
@@ -365,7 +387,8 @@ impl ReadDir {
         while let Some(entry) = self.entries.read() {
             let entry = entry.map_err(error_code)?;
             let name = entry.file_name().to_str().map_err(|_| ErrorCode::IllegalByteSequence)?;
-            if name != "." && name != ".." && !self.mounted.iter().any(|(mounted, _)| mounted == name) {
+            let is_hidden = name == "." || name == ".." || private::is_reserved(name);
+            if !is_hidden && !self.mounted.iter().any(|(mounted, _)| mounted == name) {
                 return Ok(Some((name.to_owned(), kind(entry.file_type()))));
             }
         }

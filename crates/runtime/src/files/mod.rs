@@ -18,6 +18,7 @@
 
 mod bucket;
 mod ca_bundle;
+mod capability;
 mod cgroup;
 mod descriptor;
 mod device;
@@ -30,6 +31,7 @@ pub(crate) mod p3;
 mod path;
 mod permissions;
 mod permit;
+mod private;
 pub(crate) mod proc;
 mod quota;
 mod restrictions;
@@ -68,6 +70,7 @@ pub(crate) use path::{BaseDirectory, PATH_BYTES_MAX};
 use path::{create_dir_all, is_within, resolve};
 pub(crate) use permissions::{Credentials, Permissions};
 pub(crate) use permit::OpenPermit;
+pub(crate) use private::is_private;
 use proc::MountTable;
 pub(crate) use restrictions::Restrictions;
 use tree::{Backing, Tree};
@@ -84,7 +87,11 @@ const KEY_VALUES: &str = "wasi:keyvalue";
 
 /// A shared handle to one container's file system.
 #[derive(Clone)]
-pub(crate) struct ContainerFs(Arc<Inner>);
+pub(crate) struct ContainerFs(
+    Arc<Inner>,
+    /// The directory that this handle presents as `/`, if that is not the container's root.
+    Option<Directory>,
+);
 
 struct Inner {
     /// `None` only during drop.
@@ -217,29 +224,46 @@ impl ContainerFs {
         create_tmp(&root).map_err(|code| MountFailed { target: TMP_DIR.to_owned(), code })?;
         layout.restrictions.apply(&root, (!has_own_proc).then_some(proc::PATH))?;
         let (open_permits, credentials) = (Arc::new(Semaphore::new(OPEN_MAX)), Arc::new(layout.credentials));
-        Ok(Self(Arc::new(Inner {
-            top: Some(top),
-            writable,
-            writable_host_dirs,
-            mounts: table,
-            masks: layout.restrictions.masked_paths_matching(|mask| !is_within(mask, proc::PATH)),
-            has_node_ca_bundle,
-            open_permits,
-            credentials,
-            volumes,
-            _image: image,
-        })))
+        Ok(Self(
+            Arc::new(Inner {
+                top: Some(top),
+                writable,
+                writable_host_dirs,
+                mounts: table,
+                masks: layout.restrictions.masked_paths_matching(|mask| !is_within(mask, proc::PATH)),
+                has_node_ca_bundle,
+                open_permits,
+                credentials,
+                volumes,
+                _image: image,
+            }),
+            None,
+        ))
     }
 
     /// The directory `/`, with the guest's credentials.
     pub(crate) fn root_directory(&self) -> BaseDirectory {
         match &self.0.top {
             Some(top) => {
-                let directory = Directory::Tree(Arc::clone(top), self.0.writable);
+                let directory =
+                    self.1.clone().unwrap_or_else(|| Directory::Tree(Arc::clone(top), self.0.writable));
                 let credentials = (!self.0.credentials.is_root()).then(|| Arc::clone(&self.0.credentials));
                 BaseDirectory { directory, is_root: true, credentials }
             }
             None => unreachable!("taken only when dropped"),
+        }
+    }
+
+    /// Returns a read-only view whose root is the image's directory at the absolute `path`.
+    ///
+    /// # Errors
+    /// If there is no such directory.
+    pub(crate) fn read_only_subtree(&self, path: &str) -> FileResult<Self> {
+        match resolve(&self.root_directory(), path.trim_start_matches('/'), true)?.node()? {
+            FileNode::Directory(Directory::Tree(tree, _)) => {
+                Ok(Self(Arc::clone(&self.0), Some(Directory::Tree(tree, false))))
+            }
+            _ => Err(types::ErrorCode::NotDirectory),
         }
     }
 
@@ -291,7 +315,14 @@ impl ContainerFs {
             let FileNode::File(file) = found.node()? else { return Err(types::ErrorCode::IsDirectory) };
             read_all(&file, bytes_max)
         };
-        read().map_err(|code| io::Error::other(format!("{path}: {code}")))
+        read().map_err(|code| {
+            let kind = if code == types::ErrorCode::NoEntry {
+                io::ErrorKind::NotFound
+            } else {
+                io::ErrorKind::Other
+            };
+            io::Error::new(kind, format!("{path}: {code}"))
+        })
     }
 
     /// Whether the container's guests can write to this host directory.

@@ -37,6 +37,11 @@ impl MountTable {
         self.0.lock().push((target, file_system, writable));
     }
 
+    /// Whether something is mounted at exactly this path.
+    pub(super) fn contains(&self, path: &str) -> bool {
+        self.0.lock().iter().any(|(target, ..)| target.trim_end_matches('/') == path)
+    }
+
     /// Renders one line per mount, parents first.
     fn render(&self) -> String {
         let mut rows = self.0.lock();

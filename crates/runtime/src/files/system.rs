@@ -1,6 +1,6 @@
 //! File system calls that differ between Linux and macOS.
 
-pub(super) use self::calls::{STEP, append_once, open_without_links, read_nowait, set_mode};
+pub(super) use self::calls::{STEP, append_once, open_without_links, path_of_open, read_nowait, set_mode};
 
 #[cfg(target_os = "linux")]
 mod calls {
@@ -8,7 +8,7 @@ mod calls {
     use std::io::{self, IoSlice, IoSliceMut};
     use std::os::fd::{AsRawFd as _, OwnedFd};
     use std::os::unix::fs::PermissionsExt as _;
-    use std::path::Path;
+    use std::path::{Path, PathBuf};
 
     use rustix::fs::{CWD, Mode, OFlags, ResolveFlags};
     use rustix::io::{ReadWriteFlags, Result};
@@ -26,6 +26,11 @@ mod calls {
     /// Changes the mode of a file opened with [`STEP`].
     pub fn set_mode(file: &File, mode: u32) -> io::Result<()> {
         fs::set_permissions(format!("/proc/self/fd/{}", file.as_raw_fd()), Permissions::from_mode(mode))
+    }
+
+    /// A path that leads to `file` while it is open, even if it is moved.
+    pub fn path_of_open(file: &File) -> io::Result<PathBuf> {
+        Ok(format!("/proc/self/fd/{}", file.as_raw_fd()).into())
     }
 
     /// Reads from the page cache. Returns `None` if the read would block or `RWF_NOWAIT` is unsupported.
@@ -46,8 +51,8 @@ mod calls {
     use std::fs::{File, Permissions};
     use std::io;
     use std::os::fd::OwnedFd;
-    use std::os::unix::fs::PermissionsExt as _;
-    use std::path::Path;
+    use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _};
+    use std::path::{Path, PathBuf};
 
     use rustix::fs::{Mode, OFlags};
     use rustix::io::{Errno, Result};
@@ -62,6 +67,11 @@ mod calls {
 
     pub fn set_mode(file: &File, mode: u32) -> io::Result<()> {
         file.set_permissions(Permissions::from_mode(mode))
+    }
+
+    pub fn path_of_open(file: &File) -> io::Result<PathBuf> {
+        let metadata = file.metadata()?;
+        Ok(format!("/.vol/{}/{}", metadata.dev(), metadata.ino()).into())
     }
 
     /// macOS has no equivalent of `RWF_NOWAIT`.

@@ -132,6 +132,45 @@ fn read(file: &OpenFile) -> node::Result<String> {
 }
 
 #[test]
+fn private_files_are_out_of_every_guests_reach() {
+    let host = Host::new();
+    fs::create_dir_all(host.path("volume/sub")).unwrap();
+    let volume = host.path("volume").canonicalize().unwrap();
+    let source = |path: &str| MountSource::Directory(volume.join(path));
+    let mounts = vec![mounted("/data", source("sub"), true), mounted("/read-only", source("sub"), false)];
+    let owner = host.container(1000, true, mounts);
+    let files = owner.1.as_ref().unwrap();
+    owner.write("data/plain", "").unwrap();
+    for path in ["/tmp/db", "/read-only/db", "/missing/db", "/data/plain", "/data/..", "data/db"] {
+        assert!(files.private_file(path).is_err(), "{path}");
+    }
+    let (path, _directory) = files.private_file("/data/db").unwrap();
+    fs::write(&path, "rows").unwrap();
+
+    // Another pod mounts the whole volume.
+    let other = host.container(1000, true, vec![mounted("/v", MountSource::Directory(volume.clone()), true)]);
+    other.link("sub/.coracle-db/db", "v/link").unwrap();
+    for result in [
+        other.read("v/sub/.coracle-db/db").map(drop),
+        other.write("v/sub/.coracle-db/db-journal", ""),
+        other.write("v/link", ""),
+        other.hard_link("v/sub/.coracle-db/db", "v/copy"),
+        other.rename("v/sub/.coracle-db", "v/exposed"),
+        other.remove_directory("v/sub/.coracle-db"),
+        other.make("v/.CORACLE-DB"),
+        other.link("/", "v/.coracle-db"),
+        other.rename("v/sub", "v/.coracle-db"),
+    ] {
+        assert_eq!(result, Err(ErrorCode::Access));
+    }
+    let listed = DirStream::new(other.at("v/sub").0.directory).unwrap().next_batch().unwrap();
+    assert_eq!(listed.into_iter().map(|(name, _)| name).collect::<Vec<_>>(), ["plain"]);
+    other.rename("v/sub", "v/moved").unwrap();
+    other.link("/", "v/sub").unwrap();
+    assert_eq!(fs::read_to_string(&path).unwrap(), "rows");
+}
+
+#[test]
 fn directory_operations_follow_posix_semantics() {
     let host = Host::new();
     let guest = host.container(1000, true, Vec::new());
@@ -398,4 +437,28 @@ fn invalid_offsets_sizes_and_names_fail_as_on_linux() {
     assert_eq!(file.read(&mut [0], u64::MAX), Err(ErrorCode::Invalid));
     assert_eq!(file.set_size(u64::MAX), Err(ErrorCode::Invalid));
     assert_eq!(guest.0.remove_file("tmp/."), Err(ErrorCode::IsDirectory));
+}
+
+#[test]
+fn capabilities_share_the_guests_mounts_and_quota() {
+    use coracle_capabilities::files::Files as _;
+
+    let host = Host::new();
+    let volume = host.0.path().canonicalize().unwrap().join("volume");
+    fs::create_dir(&volume).unwrap();
+    symlink(host.path("secret"), volume.join("link")).unwrap();
+    let mounts = vec![mounted("/data", MountSource::Directory(volume.clone()), true)];
+    let files = host.container(4, true, mounts).1.unwrap();
+    assert!(files.is_mount_point("/data") && !files.is_mount_point("/srv"));
+
+    files.create_directory("/data/blobs").unwrap();
+    files.create("/data/blobs/new").unwrap().write_at(b"content", 0).unwrap();
+    files.rename("/data/blobs/new", "/data/object").unwrap();
+    files.sync_directory("/data").unwrap();
+    assert_eq!(fs::read(volume.join("object")).unwrap(), b"content");
+    assert_eq!(files.list("/data").unwrap().map(Result::unwrap).collect::<Vec<_>>(), ["object"]);
+    assert_eq!(files.open("/data/link").err().unwrap().kind(), io::ErrorKind::NotFound);
+
+    let too_large = files.create("/tmp/object").unwrap().write_at(b"content", 0);
+    assert_eq!(too_large.unwrap_err().kind(), io::ErrorKind::StorageFull);
 }

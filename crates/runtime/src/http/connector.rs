@@ -88,7 +88,7 @@ impl Connector {
         Ok(Transport { io: Box::new(stream), is_http2, _memory })
     }
 
-    async fn connect(&self, host: &str, port: u16) -> Result<Stream, NetworkError> {
+    pub(super) async fn connect(&self, host: &str, port: u16) -> Result<Stream, NetworkError> {
         let addresses: Vec<IpAddr> = match host.parse() {
             Ok(address) => vec![address],
             Err(_) => self.net.lookup(host).await?,

@@ -4,11 +4,13 @@ mod bounds;
 mod connector;
 mod error_codes;
 mod outgoing;
+mod spin;
 mod trust;
 mod unfinished;
 
 pub(crate) use bounds::{bound_stored_data, bound_stored_data_p3};
 pub(crate) use outgoing::{HttpClient, OutgoingHttp};
+pub(crate) use spin::{LocalService, SpinEgress};
 pub(crate) use trust::TrustStore;
 pub(crate) use unfinished::abort_bodies;
 

@@ -3,12 +3,14 @@
 //! HTTPS negotiates HTTP/2. gRPC requests, identified by their content type, always use it.
 
 use std::error::Error as _;
+use std::io;
 use std::pin::pin;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
-use coracle_network::PodNet;
-use coracle_util::budget::{Budget, Resource};
+use coracle_capabilities::HttpBody;
+use coracle_network::{PodNet, Stream};
+use coracle_util::budget::{Budget, Reservation, Resource};
 use http::header::{CONTENT_TYPE, HOST};
 use http::{HeaderMap, Request, Response};
 use http_body_util::BodyExt;
@@ -20,6 +22,7 @@ use tokio_util::sync::{CancellationToken, DropGuard};
 use wasmtime_wasi_http::{Error, RequestOptions, WasiBody, WasiHttpHooks};
 
 use super::connector::{ConnectError, Connector, OpenedAt};
+use super::spin::{Destination, SpinEgress};
 use super::{TrustStore, holding};
 use crate::footprint::BODY_CHUNK_BYTES;
 
@@ -53,7 +56,17 @@ struct Pool {
 }
 
 /// Sends a guest's outgoing HTTP requests.
-pub(crate) struct OutgoingHttp(pub(crate) Arc<HttpClient>);
+pub(crate) struct OutgoingHttp {
+    pub(crate) client: Arc<HttpClient>,
+    /// Set for the components of a Spin application.
+    pub(crate) spin: Option<SpinEgress>,
+}
+
+impl OutgoingHttp {
+    pub(crate) fn new(client: Arc<HttpClient>) -> Self {
+        Self { client, spin: None }
+    }
+}
 
 impl WasiHttpHooks for OutgoingHttp {
     fn p2_outgoing_body_chunk_size(&mut self) -> usize {
@@ -70,11 +83,20 @@ impl WasiHttpHooks for OutgoingHttp {
         options: Option<RequestOptions>,
         _: Driver,
     ) -> Exchange {
-        let client = Arc::clone(&self.0);
-        // The pool drives the connection.
-        Box::new(
-            async move { Ok((client.send(request, options).await?, Box::new(async { Ok(()) }) as Driver)) },
-        )
+        let client = Arc::clone(&self.client);
+        let destination =
+            self.spin.as_ref().map_or(Ok(Destination::Network), |spin| spin.destination(request.uri()));
+        Box::new(async move {
+            let response = match destination? {
+                Destination::Network => client.send(request, options).await?,
+                Destination::Local(service, component) => {
+                    let memory = client.reserve_exchange()?;
+                    service.call(request, component).await.map(|body| holding(body, memory).boxed_unsync())
+                }
+            };
+            // The pool drives the connection.
+            Ok((response, Box::new(async { Ok(()) }) as Driver))
+        })
     }
 }
 
@@ -92,13 +114,40 @@ impl HttpClient {
         }
     }
 
+    /// Opens a TCP connection to a host name or an IP address.
+    pub(crate) async fn connect(&self, host: &str, port: u16) -> Result<Stream, coracle_network::Error> {
+        self.connector.connect(host, port).await
+    }
+
+    /// The TLS configuration of HTTPS requests.
+    pub(crate) async fn tls_config(&self) -> std::io::Result<Arc<rustls::ClientConfig>> {
+        self.connector.trust.client_config().await
+    }
+
+    fn reserve_exchange(&self) -> Result<Reservation, Error> {
+        self.connector
+            .budget
+            .reserve(Resource::Memory, EXCHANGE_BYTES)
+            .map_err(|_| Error::ConnectionLimitReached)
+    }
+
+    /// Sends a request of a host capability.
+    pub(crate) async fn send_for_capability(
+        self: Arc<Self>,
+        request: Request<HttpBody>,
+    ) -> io::Result<Response<HttpBody>> {
+        let internal = |error: io::Error| Error::InternalError(Some(error.to_string()));
+        let request = request.map(|body| body.map_err(internal).boxed_unsync());
+        let response = self.send(request, None).await.map_err(io::Error::other)?;
+        Ok(response.map(|body| body.map_err(io::Error::other).boxed_unsync()))
+    }
+
     async fn send(
         self: Arc<Self>,
         request: Request<WasiBody>,
         options: Option<RequestOptions>,
     ) -> Result<Response<WasiBody>, Error> {
-        let memory = self.connector.budget.reserve(Resource::Memory, EXCHANGE_BYTES);
-        let memory = Arc::new(memory.map_err(|_| Error::ConnectionLimitReached)?);
+        let memory = Arc::new(self.reserve_exchange()?);
         // An HTTP/2 connection can hold a request long after it was canceled or answered.
         let mut request = request.map(|body| holding(body, Arc::clone(&memory)).boxed_unsync());
         // The client adds it for HTTP/1.1. With HTTP/2, some servers reject it.

@@ -4,6 +4,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
+use coracle_capabilities::keyvalue::cluster;
 use coracle_cri::runtime::v1::{
     ContainerConfig, ContainerEventType, LinuxContainerResources, PodSandboxConfig,
 };
@@ -94,7 +95,7 @@ impl NodeRuntime {
             .ok_or_else(|| NodeError::WrongState(format!("pod sandbox {} is not ready", sandbox.id)))?;
         sandbox.update_memory_limit();
         let prepared = container.prepared.lock().take();
-        let PreparedContainer { image, program, spec, files } = match prepared {
+        let PreparedContainer { image, main, spec, files } = match prepared {
             Some(prepared) => prepared,
             // Created before a runtime restart, or an earlier start failed.
             None => {
@@ -108,7 +109,8 @@ impl NodeRuntime {
             host: Arc::clone(&self.host),
             images: self.images.clone(),
             image,
-            program,
+            main,
+            cluster: self.cluster_client(&sandbox),
             spec,
             files,
             net,
@@ -118,6 +120,11 @@ impl NodeRuntime {
         }));
         let sockets = workload.open_sockets()?;
         Ok((workload, sockets))
+    }
+
+    fn cluster_client(&self, sandbox: &Sandbox) -> Option<cluster::Client> {
+        let (transport, pod) = (self.cluster.clone()?, sandbox.config.metadata.as_ref()?);
+        Some(cluster::Client::new(transport, &pod.namespace, &pod.name, &pod.uid))
     }
 
     fn launch(

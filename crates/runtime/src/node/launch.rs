@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use coracle_cri::runtime::v1::ContainerConfig;
 use coracle_images::{Image, ImageInfo, ReadError};
+use futures::future::try_join_all;
 
 use super::{Container, NodeError, NodeRuntime, Sandbox};
 use crate::dns;
@@ -16,6 +17,8 @@ use crate::image::{self, ResolvedConfig};
 use crate::mounts::{MountResolver, ephemeral_limit_bytes};
 use crate::program::{Program, ProgramError, ProgramSource};
 use crate::spec::{GuestSpec, SpecError, refuse_host_access};
+use crate::spin::{self, SpinApp};
+use crate::workload::Main;
 
 /// How long CreateContainer waits for compilation before telling the caller to retry. Small programs finish
 /// within it, and kubelets limit concurrent creations.
@@ -24,7 +27,7 @@ const COMPILE_WAIT_MAX: Duration = Duration::from_secs(3);
 /// Everything needed to start a container.
 pub(super) struct PreparedContainer {
     pub(super) image: Image,
-    pub(super) program: Arc<Program>,
+    pub(super) main: Main,
     pub(super) spec: GuestSpec,
     pub(super) files: ContainerFs,
 }
@@ -49,13 +52,22 @@ impl NodeRuntime {
         refuse_host_access(&config, self.allows_privileged)?;
         let unusable = |error: ReadError| program_error(name, Arc::new(error.into()));
         let found = self.images.image(image).map_err(unusable)?;
-        let ResolvedConfig { source, config } = image::resolve_config(&found, config)?;
         let named = config.image.as_ref().map(|image| image.user_specified_image.as_str());
-        let named = named.filter(|named| !named.is_empty()).unwrap_or(name);
-        let program = self.load_program(named, source, sandbox).await?;
+        let named = &named.filter(|named| !named.is_empty()).unwrap_or(name).to_owned();
+        if let Some(app) = &found.spin {
+            let mut spec = GuestSpec::new(&config, &sandbox.config)?;
+            let app = spin::configure(app, &mut spec)?;
+            let load = |source| self.load_program(named, source, sandbox);
+            let programs = try_join_all(spin::sources(&app, &found)?.into_iter().map(load)).await?;
+            let files = self.build_root_fs(id, &config, sandbox, &found)?;
+            let main = Main::Spin(Arc::new(SpinApp::new(app, programs, &found, &spec, &files)?));
+            return Ok((PreparedContainer { image: found, main, spec, files }, config));
+        }
+        let ResolvedConfig { source, config } = image::resolve_config(&found, config)?;
+        let main = Main::Program(self.load_program(named, source, sandbox).await?);
         let spec = GuestSpec::new(&config, &sandbox.config)?;
         let files = self.build_root_fs(id, &config, sandbox, &found)?;
-        Ok((PreparedContainer { image: found, program, spec, files }, config))
+        Ok((PreparedContainer { image: found, main, spec, files }, config))
     }
 
     /// Loads a container's program. If compilation is slow, returns `NodeError::Compiling` so that the caller

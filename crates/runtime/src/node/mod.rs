@@ -13,6 +13,7 @@ use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
+use coracle_capabilities::keyvalue::cluster::Transport;
 use coracle_cri::COMPILING;
 use coracle_cri::runtime::v1::PodSandboxMetadata;
 use coracle_images::{Puller, Store};
@@ -45,6 +46,7 @@ pub(crate) struct NodeRuntime {
     pub(crate) events: Events,
     /// Whether containers may request privileged mode.
     allows_privileged: bool,
+    cluster: Option<Arc<dyn Transport>>,
     has_pod_cidr: AtomicBool,
     sandboxes: RwLock<BTreeMap<String, Arc<Sandbox>>>,
     /// Sandbox ids by name, including names reserved by a creation in progress.
@@ -69,6 +71,8 @@ pub(crate) enum NodeError {
     TooMany,
     #[error(transparent)]
     Spec(#[from] SpecError),
+    #[error("invalid Spin application: {0}")]
+    Spin(#[from] crate::spin::SpinError),
     #[error("image {image:?}: {source}")]
     Program { image: String, source: Arc<ProgramError> },
     #[error("{COMPILING}{0}")]
@@ -92,6 +96,7 @@ impl NodeRuntime {
         fabric: Fabric,
         records: Records,
         allows_privileged: bool,
+        cluster: Option<Arc<dyn Transport>>,
     ) -> Arc<Self> {
         let node = Arc::new(Self {
             host,
@@ -101,6 +106,7 @@ impl NodeRuntime {
             records,
             events: Events::new(),
             allows_privileged,
+            cluster,
             has_pod_cidr: AtomicBool::new(false),
             sandboxes: RwLock::default(),
             names: Mutex::default(),

@@ -56,9 +56,10 @@ impl From<NodeError> for Status {
             NodeError::NotFound { .. } | NodeError::NoImage(_) => Code::NotFound,
             NodeError::Exists { .. } => Code::AlreadyExists,
             NodeError::WrongState(_) => Code::FailedPrecondition,
-            NodeError::Spec(_) | NodeError::Ambiguous { .. } | NodeError::Program { .. } => {
-                Code::InvalidArgument
-            }
+            NodeError::Spec(_)
+            | NodeError::Spin(_)
+            | NodeError::Ambiguous { .. }
+            | NodeError::Program { .. } => Code::InvalidArgument,
             NodeError::TooMany
             | NodeError::Exec(ExecError::TooMany)
             | NodeError::Streaming(StreamingError::TooMany) => Code::ResourceExhausted,

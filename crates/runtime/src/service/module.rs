@@ -11,7 +11,8 @@ use crate::node::Container;
 /// The container's `info` map; empty unless it is running.
 pub(super) async fn info(container: &Container) -> HashMap<String, String> {
     let Some(workload) = container.workload() else { return HashMap::new() };
-    let (images, program) = (workload.images().clone(), Arc::clone(workload.program()));
+    let Some(program) = workload.program().map(Arc::clone) else { return HashMap::new() };
+    let images = workload.images().clone();
     let (is_cached, load_time) = (program.origin.is_cached, program.origin.load_time);
     // Parsed lazily, since most modules are never inspected.
     let module = tokio::task::spawn_blocking(move || {

@@ -4,30 +4,32 @@
 mod server;
 
 use std::fmt;
-use std::net::{IpAddr, Ipv4Addr};
-use std::sync::Arc;
+use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::sync::atomic::Ordering;
+use std::sync::{Arc, Weak};
 
+use coracle_capabilities::keyvalue::cluster;
+use coracle_capabilities::{Context, Grants, Variables};
 use coracle_images::Image;
-use coracle_network::{BoundSocket, Inbound, Listener, PodNet};
+use coracle_network::{BoundSocket, DestinationFilter, Inbound, Listener, PodNet};
 use coracle_util::budget::{Exhausted, Resource};
 use tokio_util::sync::CancellationToken;
 use wasmtime::Store;
 use wasmtime_wasi::{WasiCtx, WasiCtxBuilder};
-use wasmtime_wasi_config::WasiConfigVariables;
-use wasmtime_wasi_http::handler::ProxyPre;
 
 use crate::account::Account;
+use crate::capabilities::ContainerAccess;
 use crate::exit::{Exit, KILLED, TERMINATED};
 use crate::files::ContainerFs;
 use crate::guest::{Capabilities, Guest};
 use crate::host::Host;
-use crate::http::{HttpClient, TrustStore};
+use crate::http::{HttpClient, LocalService, OutgoingHttp, SpinEgress, TrustStore};
 use crate::log::LogStream;
 use crate::process::{MAIN_PID, Process, ProcessTable, Signals};
 use crate::program::{Command, Program};
 use crate::spawn::Spawner;
 use crate::spec::{EntryPoint, GuestSpec};
+use crate::spin::{SpinApp, SpinComponent};
 use crate::stdio::{Console, LineBuffer, Sink, Stdin, Stdio};
 use server::{Server, ServerExit};
 
@@ -39,11 +41,12 @@ pub(crate) struct Workload {
     host: Arc<Host>,
     images: coracle_images::Store,
     image: Image,
-    program: Arc<Program>,
+    main: Main,
     spec: GuestSpec,
     files: ContainerFs,
     http_client: Arc<HttpClient>,
-    config: Arc<WasiConfigVariables>,
+    context: Arc<Context>,
+    grants: Arc<Grants>,
     net: PodNet,
     inbound: Arc<Inbound>,
     console: Arc<Console>,
@@ -60,12 +63,19 @@ impl fmt::Debug for Workload {
     }
 }
 
+/// What a container runs.
+pub(crate) enum Main {
+    Program(Arc<Program>),
+    Spin(Arc<SpinApp>),
+}
+
 /// The template from which a container's instances are created.
 pub(crate) struct InstanceTemplate {
     pub(crate) host: Arc<Host>,
     pub(crate) images: coracle_images::Store,
     pub(crate) image: Image,
-    pub(crate) program: Arc<Program>,
+    pub(crate) main: Main,
+    pub(crate) cluster: Option<cluster::Client>,
     pub(crate) spec: GuestSpec,
     pub(crate) files: ContainerFs,
     pub(crate) net: PodNet,
@@ -95,8 +105,19 @@ pub(crate) struct Invocation<'a> {
 
 impl Workload {
     pub(crate) fn new(parts: InstanceTemplate) -> Self {
-        let InstanceTemplate { host, images, image, program, spec, files, net, account, signals, console } =
-            parts;
+        let InstanceTemplate {
+            host,
+            images,
+            image,
+            main,
+            cluster,
+            spec,
+            files,
+            net,
+            account,
+            signals,
+            console,
+        } = parts;
         if let Err(error) = files.mount_cgroup_files(&account) {
             tracing::debug!(%error, "failed to mount cgroup files in container");
         }
@@ -105,19 +126,31 @@ impl Workload {
         let net = net.with_traffic_counter(Arc::clone(account.traffic())).with_inbound(Arc::clone(&inbound));
         let trust = TrustStore::new(Some(files.clone()), &spec.env);
         let http_client = HttpClient::new(net.clone(), trust, account.budget().clone());
+        let console = Arc::new(console);
+        let access = ContainerAccess {
+            namespace: account.pod().namespace.clone(),
+            budget: account.budget().clone(),
+            threads: account.pod().threads.clone(),
+            http_client: Arc::clone(&http_client),
+            files: Some(files.clone()),
+            console: Some(Arc::clone(&console)),
+            cluster,
+        };
+        let variables = Variables::Environment(spec.env.as_slice().into());
         let process = Process::new(MAIN_PID, 0, spec.args.clone(), signals, account);
         Self {
             host,
             images,
             image,
-            program,
+            main,
             http_client,
-            config: Arc::new(spec.env.iter().cloned().collect()),
+            context: Context::new(Arc::new(access)),
+            grants: Arc::new(Grants { variables, ..Grants::default() }),
             spec,
             files,
             net,
             inbound,
-            console: Arc::new(console),
+            console,
             processes: ProcessTable::new(Arc::clone(&process)),
             process,
             ended: CancellationToken::new(),
@@ -128,8 +161,12 @@ impl Workload {
         &self.host
     }
 
-    pub(crate) fn program(&self) -> &Arc<Program> {
-        &self.program
+    /// The main program, or the first component of a Spin application.
+    pub(crate) fn program(&self) -> Option<&Arc<Program>> {
+        match &self.main {
+            Main::Program(program) => Some(program),
+            Main::Spin(app) => app.components.first().map(|component| &component.program),
+        }
     }
 
     pub(crate) fn images(&self) -> &coracle_images::Store {
@@ -193,16 +230,47 @@ impl Workload {
     }
 
     /// The invocation of the main process.
-    fn main_invocation<'a>(&'a self, stdio: &'a Stdio) -> Invocation<'a> {
+    fn main_invocation<'a>(&'a self, program: &'a Program, stdio: &'a Stdio) -> Invocation<'a> {
         let GuestSpec { args, env, working_dir, .. } = &self.spec;
-        let (program, process) = (&*self.program, &self.process);
+        let process = &self.process;
         Invocation { program, args, variables: env, working_dir: working_dir.as_deref(), stdio, process }
     }
 
+    /// The standard streams of one of the instances that serve HTTP.
+    fn instance_stdio(&self) -> Stdio {
+        self.stdio_with(|source| Sink::Lines(LineBuffer::new(Arc::clone(&self.console), source)))
+    }
+
     /// Creates a store for one of the instances that serve HTTP.
-    fn new_store(self: &Arc<Self>) -> Result<Store<Guest>, Exhausted> {
-        let stdio = self.stdio_with(|source| Sink::Lines(LineBuffer::new(Arc::clone(&self.console), source)));
-        self.store_for(&self.main_invocation(&stdio))
+    fn new_store(self: &Arc<Self>, program: &Program) -> Result<Store<Guest>, Exhausted> {
+        self.store_for(&self.main_invocation(program, &self.instance_stdio()))
+    }
+
+    /// Creates a store for an instance of a Spin component, which gets only what its manifest grants.
+    fn new_spin_store(
+        &self,
+        component: &SpinComponent,
+        service: Weak<dyn LocalService>,
+    ) -> Result<Store<Guest>, Exhausted> {
+        let SpinComponent { program, env, files, grants } = component;
+        let (stdio, process, socket_grants) = (self.instance_stdio(), &self.process, Arc::clone(grants));
+        let call =
+            Invocation { program, args: &[], variables: env, working_dir: None, stdio: &stdio, process };
+        let allows = move |protocol: &str, to: SocketAddr| {
+            socket_grants.allows_host(protocol, &to.ip().to_string(), to.port())
+        };
+        let spin = Some(SpinEgress { grants: Arc::clone(grants), service });
+        let capabilities = Capabilities {
+            files: files.clone(),
+            net: self.net.clone().restricted_to(DestinationFilter::new(allows)),
+            outgoing: OutgoingHttp { client: Arc::clone(&self.http_client), spin },
+            context: Arc::clone(&self.context),
+            grants: Arc::clone(grants),
+            stores_dropped_blobs: program.stores_dropped_blobs,
+            process: Arc::clone(process),
+            spawner: None,
+        };
+        Guest::new_store(&program.engine, program.overhead, wasi_context(&call), capabilities)
     }
 
     fn store_for(self: &Arc<Self>, call: &Invocation<'_>) -> Result<Store<Guest>, Exhausted> {
@@ -215,18 +283,21 @@ impl Workload {
         let capabilities = Capabilities {
             files: Some(self.files.clone()),
             net: self.net.clone(),
-            http_client: self.http_client.for_env(call.variables),
-            config: Arc::clone(&self.config),
+            outgoing: OutgoingHttp::new(self.http_client.for_env(call.variables)),
+            context: Arc::clone(&self.context),
+            grants: Arc::clone(&self.grants),
+            stores_dropped_blobs: call.program.stores_dropped_blobs,
             process,
             spawner: Some(spawner),
         };
         Guest::new_store(&call.program.engine, call.program.overhead, wasi_context(call), capabilities)
     }
 
-    /// The HTTP component, if that is the container's entry point.
-    fn http_component(&self) -> Option<&ProxyPre<Guest>> {
-        let runs_command = self.spec.entry == Some(EntryPoint::Command) && self.program.command.is_some();
-        self.program.http.as_ref().filter(|_| !runs_command)
+    /// Whether the container's entry point is an HTTP handler.
+    fn serves_http(&self) -> bool {
+        let Main::Program(program) = &self.main else { return true };
+        let runs_command = self.spec.entry == Some(EntryPoint::Command) && program.command.is_some();
+        program.http.is_some() && !runs_command
     }
 
     /// Opens the program's listening sockets, before the container counts as started.
@@ -234,10 +305,14 @@ impl Workload {
     /// # Errors
     /// When a port is taken within the pod.
     pub(crate) fn open_sockets(&self) -> Result<Sockets, coracle_network::Error> {
-        if self.http_component().is_some() {
+        if self.serves_http() {
             return Ok(Sockets::Http(self.net.listen(None, self.spec.port)?));
         }
-        if !self.program.command.as_ref().is_some_and(Command::accepts_connections) {
+        if !self
+            .program()
+            .and_then(|program| program.command.as_ref())
+            .is_some_and(Command::accepts_connections)
+        {
             return Ok(Sockets::None);
         }
         let bind = |port: &u16| self.net.bind(IpAddr::V4(Ipv4Addr::UNSPECIFIED), *port);
@@ -258,9 +333,9 @@ impl Workload {
 
     async fn run_main(self: &Arc<Self>, sockets: Sockets) -> Exit {
         let signals = self.process.signals.clone();
-        match (self.http_component(), sockets) {
-            (Some(component), Sockets::Http(listener)) => {
-                let server = Server::new(Arc::clone(self), component);
+        match (&self.main, sockets) {
+            (_, Sockets::Http(listener)) => {
+                let server = Server::new(Arc::clone(self));
                 let serving = server.run(listener);
                 match signals.kill.run_until_cancelled(Box::pin(serving)).await {
                     Some(ServerExit::Drained) => Exit::signalled(TERMINATED),
@@ -269,10 +344,11 @@ impl Workload {
                     None => Exit::signalled(KILLED),
                 }
             }
-            (_, sockets) => {
+            (Main::Spin(_), _) => unreachable!("a Spin application serves HTTP"),
+            (Main::Program(program), sockets) => {
                 let sockets = if let Sockets::Module(sockets) = sockets { sockets } else { Vec::new() };
                 let stdio = self.stdio();
-                let main = self.main_invocation(&stdio);
+                let main = self.main_invocation(program, &stdio);
                 tokio::select! {
                     biased;
                     exit = self.wait_for_fatal_signal() => exit,

@@ -48,6 +48,7 @@ impl Node {
             socket: dir.path().join("runtime.sock"),
             state_dir: dir.path().join("state"),
             allow_privileged: false,
+            cluster: None,
         };
         let socket = config.socket.clone();
         let service = Service::new(config, store.clone(), fabric.clone()).unwrap();

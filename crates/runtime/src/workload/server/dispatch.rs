@@ -3,13 +3,14 @@
 //! The handler runs in its own task, so that a client's disconnect does not interrupt it halfway.
 
 use std::future::pending;
-use std::sync::Arc;
+use std::net::SocketAddr;
+use std::sync::{Arc, Weak};
 
 use coracle_network::Peer;
-use futures::future::Either;
+use coracle_spin::routes::CHAINED_CLIENT_ADDR;
+use futures::future::{BoxFuture, Either};
 use http::uri::Scheme;
 use http::{HeaderMap, Method, Request, Response, header};
-use hyper::body::Incoming;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, oneshot, watch};
 use tokio::time::{Instant, sleep, sleep_until};
 use wasmtime_wasi_http::WasiBody;
@@ -18,20 +19,28 @@ use wasmtime_wasi_http::handler::ProxyPre;
 use super::bodies::{self, Progress};
 use super::exclusive::ExclusiveInstances;
 use super::failure::{Failure, Kind};
-use super::instance::{Call, Factory};
+use super::instance::{Call, Factory, Handler};
 use super::shared::SharedInstances;
+use super::spin::{self, Routed};
+use crate::http::LocalService;
+use crate::spin::SpinComponent;
+use crate::workload::Main;
 
 /// Probes that run at a time, in addition to other requests. Further ones wait.
 const PROBES_MAX: usize = 4;
+/// Requests between the components of a Spin application at a time, which also bounds recursion. Further ones get 503.
+const LOCAL_REQUESTS_MAX: usize = 1024;
 
 /// Admits the requests of one container.
 pub(super) struct Dispatcher {
     factory: Arc<Factory>,
-    instances: Instances,
+    /// One for each component.
+    handlers: Vec<(Handler, Instances)>,
     /// Permits for admitted requests, both running and queued.
     admitted: Arc<Semaphore>,
     running: Arc<Semaphore>,
     probes: Arc<Semaphore>,
+    local: Arc<Semaphore>,
     /// Permits for handlers whose client has left during the response. Without one, a handler keeps its slot.
     abandoned: Arc<Semaphore>,
 }
@@ -41,6 +50,22 @@ enum Instances {
     Shared(SharedInstances),
 }
 
+/// Where a request comes from.
+pub(super) enum Source {
+    Network(Peer, SocketAddr),
+    /// From a Spin component, for the named one or for its route.
+    Local(Option<String>),
+}
+
+/// How a request is admitted.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Class {
+    Ordinary,
+    Probe,
+    /// It must not wait for a slot, since its sender holds one.
+    Local,
+}
+
 /// The permits that a running handler holds.
 type Slot = [Option<OwnedSemaphorePermit>; 2];
 
@@ -48,14 +73,22 @@ impl Dispatcher {
     pub(super) fn new(factory: Arc<Factory>) -> Arc<Self> {
         let (concurrency, backlog) =
             (factory.settings.concurrency as usize, factory.settings.backlog as usize);
-        let [admitted, running, probes, abandoned] =
-            [concurrency + backlog, concurrency, PROBES_MAX, concurrency]
+        let [admitted, running, probes, local, abandoned] =
+            [concurrency + backlog, concurrency, PROBES_MAX, LOCAL_REQUESTS_MAX, concurrency]
                 .map(|permits| Arc::new(Semaphore::new(permits)));
-        let instances = match factory.component {
-            ProxyPre::P2(_) => Instances::Exclusive(Arc::default()),
-            ProxyPre::P3(_) => Instances::Shared(SharedInstances::default()),
-        };
-        Arc::new(Self { factory, instances, admitted, running, probes, abandoned })
+        Arc::new_cyclic(|service: &Weak<Self>| {
+            let spin_handler = |component: &Arc<SpinComponent>| {
+                let mut handler = Handler::new(&component.program)?;
+                handler.spin = Some((Arc::clone(component), service.clone() as Weak<dyn LocalService>));
+                Some(handler)
+            };
+            let handlers = match &factory.workload.main {
+                Main::Program(program) => Vec::from_iter(Handler::new(program)),
+                Main::Spin(app) => app.components.iter().filter_map(spin_handler).collect(),
+            };
+            let handlers = handlers.into_iter().map(with_instances).collect();
+            Self { factory, handlers, admitted, running, probes, local, abandoned }
+        })
     }
 
     /// Whether the container has been asked to stop.
@@ -66,32 +99,50 @@ impl Dispatcher {
     /// Returns the response once it starts. Dropping the future or the response's body is a disconnect.
     pub(super) async fn respond(
         self: &Arc<Self>,
-        request: Request<Incoming>,
-        peer: Peer,
+        request: Request<WasiBody>,
+        source: Source,
     ) -> Response<WasiBody> {
         let started_at = Instant::now();
-        let response =
-            self.dispatch(bodies::discard_unread(request), peer).await.unwrap_or_else(Kind::response);
+        let response = self.dispatch(request, source).await.unwrap_or_else(Kind::response);
         self.factory.workload.account().requests().record(started_at.elapsed());
         response
     }
 
     async fn dispatch(
         self: &Arc<Self>,
-        request: Request<WasiBody>,
-        peer: Peer,
+        mut request: Request<WasiBody>,
+        source: Source,
     ) -> Result<Response<WasiBody>, Kind> {
         let (factory, headers) = (&self.factory, request.headers());
         if request.uri().authority().is_none() && !headers.contains_key(header::HOST) {
             return Err(factory.report(Kind::InvalidHost.because("missing Host header")));
         }
-        let (scheme, is_head) = (scheme(headers, peer), request.method() == Method::HEAD);
-        let is_probe = peer == Peer::Kubelet && is_probe_agent(headers);
-        let slot = self.admit(is_probe).await.map_err(|failure| factory.report(failure))?;
+        let is_head = request.method() == Method::HEAD;
+        let (scheme, class, client, component) = match source {
+            Source::Network(peer, address) => {
+                let is_probe = peer == Peer::Kubelet && is_probe_agent(headers);
+                (scheme(headers, peer), if is_probe { Class::Probe } else { Class::Ordinary }, address, None)
+            }
+            Source::Local(component) => (Scheme::HTTP, Class::Local, CHAINED_CLIENT_ADDR, component),
+        };
+        let index = match &factory.workload.main {
+            Main::Program(_) => 0,
+            Main::Spin(app) => match spin::route(app, &mut request, &scheme, client, component.as_deref()) {
+                Routed::Component(index) => index,
+                Routed::Response(response) => return Ok(response),
+            },
+        };
+        let slot = self.admit(class).await.map_err(|failure| factory.report(failure))?;
         let deadline = factory.settings.timeout.map(|timeout| Instant::now() + timeout);
         let ((reply, response), progress) = (oneshot::channel(), watch::Sender::new(Progress::Waiting));
-        let call = Call { request, scheme, is_probe, reply, progress: progress.subscribe() };
-        let handler = factory.spawn(Arc::clone(self).supervise(call, slot, deadline));
+        let call = Call {
+            request,
+            scheme,
+            is_urgent: class != Class::Ordinary,
+            reply,
+            progress: progress.subscribe(),
+        };
+        let handler = factory.spawn(Arc::clone(self).supervise(index, call, class, slot, deadline));
         let kind = match response.await {
             Ok(Ok(response)) => return Ok(bodies::track(response, is_head, progress, deadline)),
             Ok(Err(kind)) => kind,
@@ -104,29 +155,36 @@ impl Dispatcher {
         Err(kind)
     }
 
-    async fn admit(&self, is_probe: bool) -> Result<Slot, Failure> {
+    async fn admit(&self, class: Class) -> Result<Slot, Failure> {
         // Waiting fails only if a semaphore is closed, and these never are.
-        if is_probe {
+        if class == Class::Probe {
             return Ok([Arc::clone(&self.probes).acquire_owned().await.ok(), None]);
         }
-        let admission = Arc::clone(&self.admitted).try_acquire_owned();
+        let admission =
+            Arc::clone(if class == Class::Local { &self.local } else { &self.admitted }).try_acquire_owned();
         let admission = admission.map_err(|_| Kind::Overloaded.because("the request queue is full"))?;
+        if class == Class::Local {
+            return Ok([None, Some(admission)]);
+        }
         Ok([Arc::clone(&self.running).acquire_owned().await.ok(), Some(admission)])
     }
 
     /// Runs the handler, and reports its failure.
     async fn supervise(
         self: Arc<Self>,
+        index: usize,
         call: Call,
+        class: Class,
         mut slot: Slot,
         deadline: Option<Instant>,
     ) -> Result<(), Kind> {
-        let (factory, progress, is_probe) = (&self.factory, call.progress.clone(), call.is_probe);
-        let handled = match &self.instances {
+        let (factory, progress, is_probe) = (&self.factory, call.progress.clone(), class == Class::Probe);
+        let (handler, instances) = &self.handlers[index];
+        let handled = match instances {
             Instances::Exclusive(instances) => {
-                Either::Left(factory.run(Box::pin(instances.handle(factory, call))))
+                Either::Left(factory.run(Box::pin(instances.handle(factory, handler, call))))
             }
-            Instances::Shared(instances) => Either::Right(Box::pin(instances.handle(factory, call))),
+            Instances::Shared(instances) => Either::Right(Box::pin(instances.handle(factory, handler, call))),
         };
         let timed_out = async {
             let (Some(deadline), Some(timeout)) = (deadline, factory.settings.timeout) else {
@@ -166,6 +224,28 @@ impl Dispatcher {
         sleep(grace).await;
         format!("the client disconnected, and the handler did not finish within {}s", grace.as_secs())
     }
+}
+
+impl LocalService for Dispatcher {
+    fn call(
+        self: Arc<Self>,
+        request: Request<WasiBody>,
+        component: Option<String>,
+    ) -> BoxFuture<'static, Response<WasiBody>> {
+        Box::pin(async move { self.respond(request, Source::Local(component)).await })
+    }
+
+    fn log_error(&self, message: &str) {
+        self.factory.workload.log_error(message);
+    }
+}
+
+fn with_instances(handler: Handler) -> (Handler, Instances) {
+    let instances = match handler.component {
+        ProxyPre::P2(_) => Instances::Exclusive(Arc::default()),
+        ProxyPre::P3(_) => Instances::Shared(SharedInstances::default()),
+    };
+    (handler, instances)
 }
 
 /// The scheme that the client used. Only a gateway can vouch for it.

@@ -13,7 +13,7 @@ use wasmtime_wasi_http::handler::Proxy;
 use wasmtime_wasi_http::p2::bindings::http::types;
 
 use super::failure::Failure;
-use super::instance::{Call, Factory, IDLE_TIMEOUT, Instance, classify, metered};
+use super::instance::{Call, Factory, Handler, IDLE_TIMEOUT, Instance, classify, metered};
 
 /// The idle instances of one container.
 #[derive(Default)]
@@ -35,10 +35,16 @@ struct Idle {
 
 impl ExclusiveInstances {
     /// Handles a request, until the handler returns.
-    pub(super) async fn handle(self: &Arc<Self>, factory: &Arc<Factory>, call: Call) -> Result<(), Failure> {
+    pub(super) async fn handle(
+        self: &Arc<Self>,
+        factory: &Arc<Factory>,
+        handler: &Handler,
+        call: Call,
+    ) -> Result<(), Failure> {
         // The most recently used instance, so that the others can expire.
         let reuse = |_| self.0.lock().idle.pop().map(|idle| (idle.instance, idle.requests_served));
-        let (mut instance, served) = factory.acquire(call.is_probe, reuse, |instance| (instance, 0)).await?;
+        let (mut instance, served) =
+            factory.acquire(handler, call.is_urgent, reuse, |instance| (instance, 0)).await?;
         let Instance { store, proxy: Proxy::P2(proxy), meter, .. } = &mut instance else {
             unreachable!("the component uses WASI 0.2")
         };

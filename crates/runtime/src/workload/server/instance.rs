@@ -1,7 +1,7 @@
 //! Creates and runs the instances of an HTTP component, within the container's limits.
 
-use std::sync::Arc;
-use std::time::Duration;
+use std::sync::{Arc, Weak};
+use std::time::{Duration, Instant};
 
 use coracle_util::budget::{Exhausted, Resource};
 use http::uri::Scheme;
@@ -18,12 +18,17 @@ use super::bodies::Progress;
 use super::failure::{Failure, Kind};
 use super::memory_gate::{Admission, Granted, MemoryGate};
 use crate::guest::Guest;
+use crate::http::LocalService;
 use crate::process::{PageMeter, SharedImage};
+use crate::program::Program;
 use crate::spec::HttpSettings;
+use crate::spin::SpinComponent;
 use crate::workload::Workload;
 
 /// How long an idle instance is retained.
 pub(super) const IDLE_TIMEOUT: Duration = Duration::from_secs(10);
+/// How long an urgent request waits for memory. The instances that hold it may be waiting for this request.
+const URGENT_WAIT_MAX: Duration = Duration::from_secs(3);
 /// The smallest initial memory, in 64 KiB pages, that is worth the cost of counting page faults.
 const SHARED_PAGES_MIN: u64 = 32;
 
@@ -31,8 +36,8 @@ const SHARED_PAGES_MIN: u64 = 32;
 pub(super) struct Call {
     pub(super) request: Request<WasiBody>,
     pub(super) scheme: Scheme,
-    /// A probe does not wait for memory.
-    pub(super) is_probe: bool,
+    /// Probes and requests from the application itself do not wait for memory or for a busy instance.
+    pub(super) is_urgent: bool,
     /// Takes the response. A failure that is sent here has already been reported.
     pub(super) reply: oneshot::Sender<Result<Response<WasiBody>, Kind>>,
     pub(super) progress: watch::Receiver<Progress>,
@@ -54,14 +59,35 @@ impl Drop for Instance {
     }
 }
 
+/// A component that handles requests.
+pub(super) struct Handler {
+    pub(super) component: ProxyPre<Guest>,
+    program: Arc<Program>,
+    /// Set in a Spin application, with the service for its requests to other components.
+    pub(super) spin: Option<(Arc<SpinComponent>, Weak<dyn LocalService>)>,
+    /// `None` if each instance is charged for its whole memory.
+    image: Option<SharedImage>,
+}
+
+impl Handler {
+    /// Returns `None` if the program exports no handler.
+    pub(super) fn new(program: &Arc<Program>) -> Option<Self> {
+        let (linked, component) = match program.http.as_ref()? {
+            ProxyPre::P2(component) => (component.instance_pre(), ProxyPre::P2(component.clone())),
+            ProxyPre::P3(component) => (component.instance_pre(), ProxyPre::P3(component.clone())),
+        };
+        let required = linked.component().resources_required();
+        let pages = required.and_then(|required| required.max_initial_memory_size).unwrap_or(0);
+        let image = (PageMeter::IS_SUPPORTED && pages >= SHARED_PAGES_MIN).then(SharedImage::default);
+        Some(Self { component, program: Arc::clone(program), spin: None, image })
+    }
+}
+
 /// What the instances and requests of one server share.
 pub(super) struct Factory {
     pub(super) workload: Arc<Workload>,
     pub(super) settings: HttpSettings,
-    pub(super) component: ProxyPre<Guest>,
     pub(super) gate: Arc<MemoryGate>,
-    /// `None` if each instance is charged for its whole memory.
-    image: Option<SharedImage>,
     /// Connections and guests that have not ended.
     pub(super) tasks: TaskTracker,
     /// Ends all tasks at once.
@@ -71,18 +97,10 @@ pub(super) struct Factory {
 }
 
 impl Factory {
-    pub(super) fn new(workload: Arc<Workload>, component: &ProxyPre<Guest>) -> Self {
-        let (linked, component) = match component {
-            ProxyPre::P2(component) => (component.instance_pre(), ProxyPre::P2(component.clone())),
-            ProxyPre::P3(component) => (component.instance_pre(), ProxyPre::P3(component.clone())),
-        };
-        let required = linked.component().resources_required();
-        let pages = required.and_then(|required| required.max_initial_memory_size).unwrap_or(0);
+    pub(super) fn new(workload: Arc<Workload>) -> Self {
         Self {
             settings: workload.spec().http,
-            component,
             gate: MemoryGate::new(Arc::clone(workload.process())),
-            image: (PageMeter::IS_SUPPORTED && pages >= SHARED_PAGES_MIN).then(SharedImage::default),
             workload,
             tasks: TaskTracker::new(),
             kill: CancellationToken::new(),
@@ -116,13 +134,15 @@ impl Factory {
     /// whether a new one would fit. Must be called within [`Self::run`].
     pub(super) async fn acquire<T>(
         &self,
-        is_probe: bool,
+        handler: &Handler,
+        is_urgent: bool,
         mut reuse: impl FnMut(bool) -> Option<T>,
         adopt: impl FnOnce(Instance) -> T,
     ) -> Result<T, Failure> {
-        let account = self.workload.account();
+        let (account, deadline) =
+            (self.workload.account(), is_urgent.then(|| Instant::now() + URGENT_WAIT_MAX));
         loop {
-            let granted = if is_probe || account.memory_limit().is_none() {
+            let granted = if is_urgent || account.memory_limit().is_none() {
                 reuse(true).map_or_else(|| Granted::New(self.gate.admit()), Granted::Existing)
             } else {
                 self.gate.wait(&mut reuse).await
@@ -132,12 +152,13 @@ impl Factory {
                     account.count_warm_start();
                     return Ok(existing);
                 }
-                Granted::New(admission) => match self.instantiate(admission).await {
+                Granted::New(admission) => match self.instantiate(handler, admission).await {
                     Ok(instance) => return Ok(adopt(instance)),
                     Err(failure) => failure,
                 },
             };
-            if failure.kind == Kind::Trapped || !self.gate.wait_for_others().await {
+            let is_overdue = deadline.is_some_and(|deadline| Instant::now() > deadline);
+            if failure.kind == Kind::Trapped || is_overdue || !self.gate.wait_for_others().await {
                 if failure.kind == Kind::OutOfMemory && account.instances() == 0 {
                     self.out_of_memory.cancel();
                 }
@@ -146,10 +167,14 @@ impl Factory {
         }
     }
 
-    async fn instantiate(&self, admission: Admission) -> Result<Instance, Failure> {
-        let mut store = self.workload.new_store()?;
-        let meter = self.image.as_ref().map(|image| store.data_mut().memory_limiter_mut().share_image(image));
-        let proxy = metered(meter.as_ref(), self.component.instantiate_async(&mut store)).await;
+    async fn instantiate(&self, handler: &Handler, admission: Admission) -> Result<Instance, Failure> {
+        let mut store = match &handler.spin {
+            Some((component, service)) => self.workload.new_spin_store(component, service.clone())?,
+            None => self.workload.new_store(&handler.program)?,
+        };
+        let meter =
+            handler.image.as_ref().map(|image| store.data_mut().memory_limiter_mut().share_image(image));
+        let proxy = metered(meter.as_ref(), handler.component.instantiate_async(&mut store)).await;
         let proxy = proxy.map_err(|error| classify(&store, &error))?;
         // The meter lets work that has completed exceed the limit.
         if meter.is_some() && store.data().memory_limiter().was_denied_memory() {

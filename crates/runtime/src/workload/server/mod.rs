@@ -2,7 +2,8 @@
 //! without traffic has no instances.
 //!
 //! This module handles connections. [`dispatch`] admits, supervises and cancels requests. WASI 0.2 runs each in an
-//! [`exclusive`] instance, and WASI 0.3 in a [`shared`] one. Decision 30 describes the design.
+//! [`exclusive`] instance, and WASI 0.3 in a [`shared`] one. [`spin`] routes the requests of a Spin
+//! application. Decision 30 describes the design.
 
 mod bodies;
 mod dispatch;
@@ -11,6 +12,7 @@ mod failure;
 mod instance;
 mod memory_gate;
 mod shared;
+mod spin;
 
 use std::convert::Infallible;
 use std::sync::Arc;
@@ -24,12 +26,10 @@ use hyper::service::service_fn;
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
 use hyper_util::server::conn::auto;
 use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore, watch};
-use wasmtime_wasi_http::handler::ProxyPre;
 
-use self::dispatch::Dispatcher;
+use self::dispatch::{Dispatcher, Source};
 use self::instance::Factory;
 use super::Workload;
-use crate::guest::Guest;
 use crate::http::holding;
 
 /// The least number of connections that a container accepts. It accepts one for each request that it can admit,
@@ -71,10 +71,10 @@ pub(super) struct Server {
 }
 
 impl Server {
-    pub(super) fn new(workload: Arc<Workload>, component: &ProxyPre<Guest>) -> Arc<Self> {
+    pub(super) fn new(workload: Arc<Workload>) -> Arc<Self> {
         let settings = workload.spec().http;
         let connections = CONNECTIONS_MIN.max(settings.concurrency + settings.backlog + SPARE_CONNECTIONS);
-        let factory = Arc::new(Factory::new(workload, component));
+        let factory = Arc::new(Factory::new(workload));
         Arc::new(Self {
             dispatcher: Dispatcher::new(Arc::clone(&factory)),
             factory,
@@ -139,6 +139,7 @@ impl Server {
 
     async fn serve_connection(&self, stream: Stream) {
         let (workload, peer) = (&self.factory.workload, self.factory.workload.net.peer(&stream));
+        let address = stream.peer_addr();
         let (has_request, is_http2) = (AtomicBool::new(true), AtomicBool::new(false));
         // Each request holds a receiver until its response has ended.
         let in_flight = watch::Sender::new(());
@@ -149,7 +150,8 @@ impl Server {
             let (dispatcher, connections) = (Arc::clone(&self.dispatcher), Arc::clone(&self.connections));
             let request_guard = in_flight.subscribe();
             async move {
-                let mut response = dispatcher.respond(request, peer).await;
+                let mut response =
+                    dispatcher.respond(bodies::discard_unread(request), Source::Network(peer, address)).await;
                 // At the limit, connections take turns, so that a probe's is accepted too.
                 if is_http1 && (dispatcher.is_stopping() || connections.available_permits() == 0) {
                     response.headers_mut().insert(header::CONNECTION, HeaderValue::from_static("close"));

@@ -22,7 +22,7 @@ use wasmtime_wasi_http::p3::bindings::http::types::ErrorCode;
 
 use super::bodies::Progress;
 use super::failure::{Failure, Kind};
-use super::instance::{Call, Factory, IDLE_TIMEOUT, Instance, classify, metered};
+use super::instance::{Call, Factory, Handler, IDLE_TIMEOUT, Instance, classify, metered};
 use crate::guest::Guest;
 
 /// The default of `requests-per-instance`, as in `wasmtime serve`.
@@ -86,9 +86,14 @@ impl Drop for Lease {
 
 impl SharedInstances {
     /// Handles a request, until its response has ended.
-    pub(super) async fn handle(&self, factory: &Arc<Factory>, mut call: Call) -> Result<(), Failure> {
+    pub(super) async fn handle(
+        &self,
+        factory: &Arc<Factory>,
+        handler: &Handler,
+        mut call: Call,
+    ) -> Result<(), Failure> {
         let request = with_absolute_uri(call.request, call.scheme)?;
-        let mut lease = self.lease(factory, call.is_probe).await?;
+        let mut lease = self.lease(factory, handler, call.is_urgent).await?;
         let (sender, response) = oneshot::channel();
         // If the instance has failed, that is noticed below.
         let _ = lease.worker.jobs.send((request, sender));
@@ -123,11 +128,16 @@ impl SharedInstances {
         Ok(())
     }
 
-    async fn lease(&self, factory: &Arc<Factory>, is_probe: bool) -> Result<Lease, Failure> {
-        // A probe gets its own instance, since a shared one may be blocked.
-        if is_probe {
+    async fn lease(
+        &self,
+        factory: &Arc<Factory>,
+        handler: &Handler,
+        is_urgent: bool,
+    ) -> Result<Lease, Failure> {
+        // An urgent request gets its own instance, since a shared one may be blocked.
+        if is_urgent {
             return factory
-                .run(factory.acquire(true, |_| None, |instance| start(factory, instance, 1)))
+                .run(factory.acquire(handler, true, |_| None, |instance| start(factory, instance, 1)))
                 .await;
         }
         let adopt = |instance| {
@@ -137,7 +147,7 @@ impl SharedInstances {
             lease
         };
         let _turn = self.turn.lock().await;
-        factory.run(factory.acquire(false, |fits| self.reuse(factory, fits), adopt)).await
+        factory.run(factory.acquire(handler, false, |fits| self.reuse(factory, fits), adopt)).await
     }
 
     /// Leases the least busy instance. An instance uses one thread, so a new one is preferred while threads are idle.

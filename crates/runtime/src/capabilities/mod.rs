@@ -1,0 +1,102 @@
+//! Gives `coracle-capabilities` access to a container's files, network and log.
+
+mod directory_store;
+
+use std::fs::File;
+use std::io;
+use std::path::PathBuf;
+use std::sync::Arc;
+
+use async_trait::async_trait;
+use coracle_capabilities::files::Files;
+use coracle_capabilities::keyvalue::{self, cluster};
+use coracle_capabilities::{BoxIo, Container, HttpBody};
+use coracle_util::budget::Budget;
+use rustls::ClientConfig;
+
+use self::directory_store::DirectoryStore;
+use crate::blocking::{ThreadShare, spawn_blocking};
+use crate::files::ContainerFs;
+use crate::http::HttpClient;
+use crate::log::LogStream;
+use crate::stdio::Console;
+
+/// The resources of one container. Functions have only a budget and an isolated network.
+pub(crate) struct ContainerAccess {
+    pub(crate) namespace: String,
+    pub(crate) budget: Budget,
+    pub(crate) threads: ThreadShare,
+    pub(crate) http_client: Arc<HttpClient>,
+    pub(crate) files: Option<ContainerFs>,
+    pub(crate) console: Option<Arc<Console>>,
+    /// `None` if the node belongs to no cluster.
+    pub(crate) cluster: Option<cluster::Client>,
+}
+
+#[async_trait]
+impl Container for ContainerAccess {
+    fn namespace(&self) -> &str {
+        &self.namespace
+    }
+
+    fn budget(&self) -> &Budget {
+        &self.budget
+    }
+
+    async fn connect(&self, host: &str, port: u16) -> io::Result<BoxIo> {
+        let stream = self.http_client.connect(host, port).await;
+        Ok(Box::new(stream.map_err(|error| io::Error::new(error.io_kind(), error))?))
+    }
+
+    async fn tls_config(&self) -> io::Result<Arc<ClientConfig>> {
+        let mut config = ClientConfig::clone(&*self.http_client.tls_config().await?);
+        config.alpn_protocols.clear();
+        Ok(Arc::new(config))
+    }
+
+    async fn send(&self, request: http::Request<HttpBody>) -> io::Result<http::Response<HttpBody>> {
+        Arc::clone(&self.http_client).send_for_capability(request).await
+    }
+
+    fn files(&self) -> io::Result<Arc<dyn Files>> {
+        Ok(Arc::new(self.files.clone().ok_or(io::ErrorKind::Unsupported)?))
+    }
+
+    fn private_file(&self, path: &str) -> io::Result<(PathBuf, File)> {
+        self.files.as_ref().ok_or(io::ErrorKind::Unsupported)?.private_file(path)
+    }
+
+    async fn run_blocking(&self, job: Box<dyn FnOnce() + Send>) {
+        self.threads.scope(spawn_blocking(job)).await;
+    }
+
+    fn log(&self, line: String) {
+        if let Some(console) = &self.console {
+            console.write(LogStream::Stderr, &line.into());
+        }
+    }
+
+    async fn read_file(&self, path: &str, bytes_max: u64) -> io::Result<Option<Vec<u8>>> {
+        let Some(files) = self.files.clone() else { return Ok(None) };
+        let path = path.to_owned();
+        match spawn_blocking(move || files.read(&path, bytes_max)).await {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
+            read => read.map(Some),
+        }
+    }
+
+    async fn open_directory_store(&self, path: &str) -> Result<Arc<dyn keyvalue::Store>, keyvalue::Error> {
+        let files = self.files.clone().ok_or(keyvalue::Error::NoSuchStore)?;
+        Ok(Arc::new(DirectoryStore::open(files, self.budget.clone(), path).await?))
+    }
+
+    fn open_cluster_store(&self, name: &str) -> Result<Arc<dyn keyvalue::Store>, keyvalue::Error> {
+        let standalone = || {
+            keyvalue::Error::other(
+                "failed to open the key-value store: the runtime is not connected to a cluster\n\
+                 hint: configure a volume or Redis for it in /runtime-config.toml",
+            )
+        };
+        self.cluster.as_ref().ok_or_else(standalone)?.open(name)
+    }
+}
