@@ -68,6 +68,11 @@ smallest build wasm32-wasip2 toolbox toolbox.wasm
     done
 } > prebuilt/SOURCES
 
+# The tutorial's application is not embedded either.
+cargo build --quiet --locked --release --target wasm32-wasip2 --manifest-path tutorial/shortener/Cargo.toml \
+    --target-dir "${CARGO_TARGET_DIR:-target}"
+install_module wasm32-wasip2/release/shortener.wasm tutorial/shortener.wasm
+
 # agnhost is used only by the conformance tests and is not embedded.
 cargo build --quiet --locked --release --target wasm32-wasip2 --manifest-path images/agnhost/Cargo.toml \
     --target-dir "${CARGO_TARGET_DIR:-target}"

@@ -107,7 +107,7 @@ impl Agent {
             }
             Some(endpoint) => (endpoint.clone(), None),
             None => {
-                let runtime = runtime_config(&config);
+                let runtime = runtime_config(&config, &clients.node);
                 (runtime.socket(), Some(runtime.start(images, &mut runtime_tasks, &runtime_stop)?))
             }
         };
@@ -198,7 +198,7 @@ fn check_device_names(settings: &Settings) -> Result<()> {
 }
 
 /// The configuration of a runtime in the agent's own process.
-fn runtime_config(config: &AgentConfig) -> RuntimeConfig<'_> {
+fn runtime_config<'a>(config: &'a AgentConfig, client: &'a kube::Client) -> RuntimeConfig<'a> {
     RuntimeConfig {
         node_name: &config.node_name,
         node_ip: config.node_ip,
@@ -212,6 +212,7 @@ fn runtime_config(config: &AgentConfig) -> RuntimeConfig<'_> {
             servers: &config.servers,
             listens: config.listens,
             uplink: config.uplink.as_ref(),
+            client,
         }),
     }
 }

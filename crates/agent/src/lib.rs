@@ -9,6 +9,7 @@
 
 mod agent;
 mod connectivity;
+mod keyvalue;
 mod node_routes;
 mod remote_compile;
 mod runtime;

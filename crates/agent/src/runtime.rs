@@ -40,6 +40,8 @@ pub(crate) struct JoinedCluster<'a> {
     /// Whether other nodes can dial this one.
     pub(crate) listens: bool,
     pub(crate) uplink: Option<&'a Uplink>,
+    /// Authenticates as the node.
+    pub(crate) client: &'a kube::Client,
 }
 
 impl RuntimeConfig<'_> {
@@ -86,6 +88,7 @@ impl RuntimeConfig<'_> {
             socket: self.socket(),
             state_dir: self.dir.join("runtime"),
             allow_privileged: self.allow_privileged,
+            cluster: self.joined.map(|to| crate::keyvalue::transport(to.client.clone())),
         };
         let runtime = coracle_runtime::Service::new(runtime, images, fabric.clone())?;
         let services = runtime.services();

@@ -47,6 +47,11 @@ mod testing;
 
 pub use server::{Config, Error, Extension, Handle, Service, config, servers};
 
+/// The datastore prefix of applications' key-value data, which is followed by the namespace and a slash.
+pub const KEY_VALUE_DATA_PREFIX: &str = "/coracle/keyvalue/data/";
+/// Like [`KEY_VALUE_DATA_PREFIX`], for the size of that data.
+pub const KEY_VALUE_USAGE_PREFIX: &str = "/coracle/keyvalue/usage/";
+
 /// The prefix of the store's keys for the objects of a resource.
 #[must_use]
 pub fn key_prefix(group: &str, plural: &str) -> String {

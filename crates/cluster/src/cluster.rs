@@ -361,6 +361,7 @@ async fn start_servers(
         backups: None,
         test_controls: controls.clone(),
         overrides: config.overrides.clone(),
+        key_value_quota_bytes: config.key_value_quota_bytes,
         // Only one server can bind the registry port. All of them serve images on their API port.
         registry: RegistryConfig { port: config.registry.port.filter(|_| index == 0), ..config.registry },
     };

@@ -39,6 +39,8 @@ pub struct ClusterConfig {
     pub security: SecurityConfig,
     /// Settings of the cluster's image registry.
     pub registry: RegistryConfig,
+    /// The total size of applications' key-value stores.
+    pub key_value_quota_bytes: u64,
     /// The web console.
     pub console: ConsoleConfig,
     /// The address pool for LoadBalancer Services; `None` uses the nodes' addresses.
@@ -70,6 +72,7 @@ impl Default for ClusterConfig {
             datastore: None,
             security: SecurityConfig::default(),
             registry: RegistryConfig::default(),
+            key_value_quota_bytes: coracle_server::KEY_VALUE_QUOTA_BYTES,
             console: ConsoleConfig::default(),
             load_balancer_range: None,
             acme: None,

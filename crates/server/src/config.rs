@@ -45,6 +45,8 @@ pub struct ServerConfig {
     pub etcd_listen: Option<EtcdListen>,
     /// Disk quota of the embedded store, beyond which writes are rejected; 0 means unlimited.
     pub quota_bytes: u64,
+    /// The total size of applications' key-value stores, from which their other quotas derive.
+    pub key_value_quota_bytes: u64,
     /// Authentication, authorization, audit and TLS settings.
     pub security: SecurityConfig,
     /// Settings of the cluster's image registry.

@@ -86,6 +86,7 @@ impl Server {
             membership_api,
             expired_certs,
             controllers,
+            key_values,
             registry,
             encryption,
         } = match build_api_server(&config, &store, &mut membership, has_peers).await {
@@ -139,6 +140,7 @@ impl Server {
             Arc::new(coracle_client::in_process(api.router().into_fn(), user, &user_agent("informers")));
         expired_certs.set_client(&watcher);
         let informers = Informers::new((*watcher).clone(), stop.clone());
+        tasks.spawn("key-value stores", key_values.run((*watcher).clone(), informers.clone(), stop.clone()));
         let mut server = Self {
             membership_api,
             console,

@@ -71,7 +71,9 @@ pub async fn start_runtime(
             let connectivity = Connectivity::UplinkAndPort(config.node_ip);
             let uplink =
                 connectivity.start_uplink(&node_name, &credentials.servers, &tls, &[Port::Network], stop);
-            Some((credentials, identity, uplink))
+            let client =
+                coracle_client::remote_with_tls(&credentials.servers, tls, None, &user_agent("runtime"))?;
+            Some((credentials, identity, uplink, client))
         }
         None => None,
     };
@@ -83,11 +85,12 @@ pub async fn start_runtime(
         exposed_host_ports: &config.exposed_host_ports,
         gateway_ports: Vec::new(),
         allow_privileged: config.allow_privileged,
-        joined: joined.as_ref().map(|(credentials, identity, uplink)| JoinedCluster {
+        joined: joined.as_ref().map(|(credentials, identity, uplink, client)| JoinedCluster {
             identity,
             servers: &credentials.servers,
             listens: true,
             uplink: uplink.as_ref(),
+            client,
         }),
     };
     let images = puller(open_images(Some(&data_dir.join("images")))?, data_dir);
@@ -103,11 +106,11 @@ pub async fn start_runtime(
             .context("failed to apply --pod-cidr")?;
     }
     let socket = runtime.socket();
-    if let (Some((credentials, identity, _)), Some(address)) = (&joined, fabric.tunnel_address()) {
-        let tls = identity.client_tls()?;
-        let client =
-            coracle_client::remote_with_tls(&credentials.servers, tls, None, &user_agent("runtime"))?;
-        tasks.spawn("tunnel address", advertise_tunnel_address(client, node_name, address, stop.clone()));
+    if let (Some((credentials, identity, _, client)), Some(address)) = (&joined, fabric.tunnel_address()) {
+        tasks.spawn(
+            "tunnel address",
+            advertise_tunnel_address(client.clone(), node_name, address, stop.clone()),
+        );
         let informers = Informers::new(kube_proxy_client(&credentials.servers, identity)?, stop.clone());
         let servers = credentials.servers.clone();
         tasks.spawn("server list watcher", server_list::watch(servers, informers, pki_dir, stop.clone()));

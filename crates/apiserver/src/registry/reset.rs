@@ -28,7 +28,10 @@ pub(crate) async fn reset_namespace(registry: &Registry, namespace: &str) -> Res
     }
     let index = registry.resources();
     let bulk = range_deletes(&index, &registry.0.kinds, ResetPhase::Bulk, namespace);
-    let last = range_deletes(&index, &registry.0.kinds, ResetPhase::Last, namespace);
+    let mut last = range_deletes(&index, &registry.0.kinds, ResetPhase::Last, namespace);
+    last.extend([crate::KEY_VALUE_DATA_PREFIX, crate::KEY_VALUE_USAGE_PREFIX].map(|prefix| {
+        Op::Delete(DeleteRequest { range: KeyRange::prefix(format!("{prefix}{namespace}/")), prev_kv: false })
+    }));
     for batch in bulk.chunks(TXN_OPS_MAX).chain([&*last]) {
         let request = TxnRequest { success: batch.to_vec(), ..TxnRequest::default() };
         let done = registry.0.storage.kv.txn(request).await.map_err(StorageError::from)?;

@@ -59,6 +59,11 @@ pub trait Mount: Send + Sync {
         false
     }
 
+    /// Whether the audit policy applies to a request.
+    fn is_audited(&self, _user: &UserInfo, _method: &Method) -> bool {
+        true
+    }
+
     /// Handles a request, including its authorization.
     fn handle<'a>(&'a self, access: &'a dyn Access, request: Request<Body>) -> BoxFuture<'a, Response<Body>>;
 

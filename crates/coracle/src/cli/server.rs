@@ -62,6 +62,9 @@ pub struct Server {
     #[arg(long, default_value_t = 0, value_name = "BYTES", conflicts_with = "endpoints")]
     #[arg(help_heading = "Datastore")]
     pub quota_backend_bytes: u64,
+    /// Key-value store flags.
+    #[command(flatten)]
+    pub key_values: KeyValueArgs,
     /// Scheduled backup flags.
     #[command(flatten)]
     pub backups: BackupScheduleArgs,
@@ -112,6 +115,15 @@ pub struct DatastoreArgs {
     #[arg(long = "datastore-keyfile", value_name = "FILE", requires_all = ["endpoints", "cert_file"])]
     #[arg(help_heading = "Datastore")]
     pub key_file: Option<PathBuf>,
+}
+
+/// Flags for the key-value stores of applications.
+#[derive(Debug, Clone, Copy, Args)]
+#[command(next_help_heading = "Datastore")]
+pub struct KeyValueArgs {
+    /// Total size of applications' key-value stores; a namespace may use a quarter, and the write rate scales with it.
+    #[arg(long, value_name = "BYTES", default_value_t = coracle_server::KEY_VALUE_QUOTA_BYTES)]
+    pub key_value_quota_bytes: u64,
 }
 
 /// Flags for the cluster registry, which is served on the API server port.

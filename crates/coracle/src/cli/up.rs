@@ -78,6 +78,9 @@ pub struct Up {
     /// Authentication, authorization, audit and TLS flags.
     #[command(flatten)]
     pub security: SecurityArgs,
+    /// Key-value store flags.
+    #[command(flatten)]
+    pub key_values: super::server::KeyValueArgs,
     /// Cluster registry flags.
     #[command(flatten)]
     pub registry: RegistryArgs,

@@ -50,6 +50,7 @@ pub(super) async fn run(arguments: cli::Server, controllers: bool, launch: Launc
         etcd_listen: arguments.etcd_listen,
         quota_bytes: arguments.quota_backend_bytes,
         security: arguments.security.into(),
+        key_value_quota_bytes: arguments.key_values.key_value_quota_bytes,
         registry: arguments.registry.into(),
         console: arguments.console.into(),
         load_balancer_range: arguments.controllers.load_balancer_range,

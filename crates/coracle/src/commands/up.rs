@@ -63,6 +63,7 @@ pub(super) async fn run(arguments: Up) -> Result<()> {
         node_ip,
         datastore: arguments.datastore.config(),
         security: arguments.security.into(),
+        key_value_quota_bytes: arguments.key_values.key_value_quota_bytes,
         registry: arguments.registry.into(),
         console: arguments.console.into(),
         load_balancer_range: arguments.controllers.load_balancer_range,

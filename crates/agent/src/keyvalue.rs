@@ -1,0 +1,46 @@
+//! Carries guests' key-value requests to the servers, with the node's credentials.
+
+use std::sync::Arc;
+use std::{fmt, io};
+
+use async_trait::async_trait;
+use bytes::Bytes;
+use coracle_capabilities::keyvalue::cluster::Transport;
+use http::{Request, StatusCode};
+use tokio::runtime::Handle;
+use tokio::sync::Semaphore;
+use tokio_util::task::AbortOnDropHandle;
+
+/// Requests of all pods in flight, so that they leave streams for the kubelet. Further ones wait.
+const REQUESTS_MAX: usize = 128;
+
+/// Returns a transport that runs requests on the current Tokio runtime, and not on the guests' threads, where the
+/// connection that the kubelet shares could be starved.
+pub(crate) fn transport(client: kube::Client) -> Arc<dyn Transport> {
+    Arc::new(NodeTransport { client, runtime: Handle::current(), requests: Semaphore::new(REQUESTS_MAX) })
+}
+
+struct NodeTransport {
+    client: kube::Client,
+    runtime: Handle,
+    requests: Semaphore,
+}
+
+#[async_trait]
+impl Transport for NodeTransport {
+    async fn post(&self, path: &str, body: Bytes) -> io::Result<(StatusCode, Bytes)> {
+        let request = Request::post(path).body(body.into()).map_err(io::Error::other)?;
+        let (client, _permit) = (self.client.clone(), self.requests.acquire().await);
+        let exchange = self.runtime.spawn(async move {
+            let (head, body) = client.send(request).await?.into_parts();
+            kube::Result::Ok((head.status, body.collect_bytes().await?))
+        });
+        AbortOnDropHandle::new(exchange).await?.map_err(|error: kube::Error| io::Error::other(error))
+    }
+}
+
+impl fmt::Debug for NodeTransport {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("NodeTransport").finish_non_exhaustive()
+    }
+}

@@ -1,0 +1,292 @@
+//! Key-value stores and other host capabilities, with the commands of their guides.
+
+use std::collections::HashSet;
+use std::fs;
+use std::path::{Path, PathBuf};
+use std::process::{Command, Stdio};
+use std::sync::Mutex;
+use std::sync::atomic::{AtomicBool, Ordering};
+
+use anyhow::ensure;
+use coracle_test_support::tool;
+use coracle_testkit::eventually;
+
+use crate::runbook::{AGENTS, Machines, SERVERS};
+use crate::{Process, coracle, spawn_until_line};
+
+pub(crate) const GUEST_P2: &[u8] = include_bytes!("../../../capabilities/tests/guest/guest-p2.wasm");
+pub(crate) const GUEST_P3: &[u8] = include_bytes!("../../../capabilities/tests/guest/guest-p3.wasm");
+
+/// Returns the shell code blocks of a page in `docs/`, without their indentation.
+pub(crate) fn guide(page: &str) -> Vec<String> {
+    let text = fs::read_to_string(Path::new(env!("CORACLE_ROOT")).join("docs").join(page)).unwrap();
+    let blocks = text.split("```sh\n").skip(1).map(|block| block.split_once("```").unwrap().0);
+    blocks.map(|block| block.replace("\n    ", "\n").trim().to_owned()).collect()
+}
+
+/// A cluster from `coracle up`, and a directory in which commands run.
+pub(crate) struct Workstation {
+    _cluster: Process,
+    dir: tempfile::TempDir,
+}
+
+impl Workstation {
+    /// Returns `None` if curl or kubectl is missing.
+    pub(crate) fn start(flags: &[&str]) -> Option<Self> {
+        let (_, _, dir) = (tool("curl")?, tool("kubectl")?, tempfile::tempdir().unwrap());
+        let ports = ["up", "--port", "0", "--gateway-http-port", "0", "--gateway-https-port", "0"];
+        let up = coracle(&dir.path().join("data"), &[&ports, flags].concat());
+        Some(Self { _cluster: spawn_until_line(up, "kubeconfig: ").0, dir })
+    }
+
+    pub(crate) fn path(&self, name: &str) -> PathBuf {
+        self.dir.path().join(name)
+    }
+
+    /// Runs a script that must succeed, and returns its stdout.
+    pub(crate) fn run(&self, script: &str) -> String {
+        let binaries = Path::new(env!("CARGO_BIN_EXE_coracle")).parent().unwrap();
+        let mut shell = Command::new("sh");
+        shell.args(["-ec", script]).current_dir(&self.dir).env("HOME", self.dir.path()).env("no_proxy", "*");
+        shell.env("PATH", format!("{}:{}", binaries.display(), std::env::var("PATH").unwrap()));
+        shell.env("CORACLE_DATA_DIR", self.path("data")).env("KUBECONFIG", self.path("data/kubeconfig"));
+        let output = shell.output().unwrap();
+        assert!(output.status.success(), "{script}: {output:?}");
+        String::from_utf8(output.stdout).unwrap().trim().to_owned()
+    }
+
+    /// Runs a `coracle run` command, and returns the application's HTTP URL.
+    pub(crate) fn deploy(&self, command: &str) -> String {
+        let printed = self.run(command);
+        printed.split(' ').find(|word| word.starts_with("http://")).unwrap().trim_end_matches('/').to_owned()
+    }
+
+    /// Gives an application a persistent volume at `/data`.
+    pub(crate) fn mount_data_volume(&self, name: &str) {
+        let claim = "{apiVersion: v1, kind: PersistentVolumeClaim, metadata: {name: data}, \
+                     spec: {accessModes: [ReadWriteOnce], resources: {requests: {storage: 10Mi}}}}";
+        let pod = format!(
+            "volumes: [{{name: data, persistentVolumeClaim: {{claimName: data}}}}], \
+             containers: [{{name: {name}, volumeMounts: [{{name: data, mountPath: /data}}]}}]"
+        );
+        self.run(&format!(
+            "printf -- '---\\n%s' '{claim}' | kubectl apply -f -
+             kubectl patch deployment {name} -p 'spec: {{template: {{spec: {{{pod}}}}}}}'"
+        ));
+        self.wait_for_rollout(name);
+    }
+
+    /// Waits until only pods of the current template remain.
+    fn wait_for_rollout(&self, name: &str) {
+        self.run(&format!(
+            "kubectl rollout status deployment {name} --timeout 120s
+             while kubectl get pods | grep -q Terminating; do sleep 0.1; done"
+        ));
+    }
+
+    pub(crate) fn get(&self, url: &str) -> String {
+        self.run(&format!("curl -sg --path-as-is -m 120 '{url}'"))
+    }
+}
+
+#[test]
+fn tutorial_keeps_links_across_replicas_and_restarts() {
+    let Some(machine) = Workstation::start(&[]) else { return };
+    let samples = Path::new(env!("CORACLE_ROOT")).join("wasm-samples");
+    std::os::unix::fs::symlink(samples, machine.path("wasm-samples")).unwrap();
+    let steps = guide("getting-started/stateful-application.md");
+    let url = machine.deploy(&steps[0]);
+    let printed: Vec<_> = steps[1..]
+        .iter()
+        .map(|step| machine.run(&step.replace("http://shortener.localhost:8080", &url)))
+        .collect();
+    assert_eq!(printed[..2], ["/1", &["https://kubernetes.io/docs/"; 5].join("\n")]);
+    assert_eq!(printed[3], "5");
+    assert!(machine.run("kubectl get --raw /coracle/v1/keyvalue/default").contains(r#""applications":[]"#));
+}
+
+#[test]
+fn default_store_is_private_and_bounded() {
+    let Some(machine) = Workstation::start(&["--key-value-quota-bytes", "16000000"]) else { return };
+    fs::write(machine.path("web.wasm"), GUEST_P2).unwrap();
+    let web = machine.deploy("coracle run web.wasm");
+    let other_app = machine.deploy("coracle run web.wasm --name other");
+    let in_team = "kubectl create namespace team; coracle run web.wasm -n team --host team.localhost";
+    let other_namespace = machine.deploy(in_team);
+    let call = |url: &str, query: &str| machine.get(&format!("{url}/?{query}"));
+    assert_eq!(call(&web, "set,default,key,secret"), "secret");
+    assert_eq!(
+        [call(&other_app, "get,default,key"), call(&other_namespace, "get,default,key")],
+        ["none", "none"]
+    );
+    assert_eq!([call(&web, "get,second,key"), call(&web, "get,default,key")], ["none", "secret"]);
+
+    // A namespace with the same name does not inherit the data.
+    assert_eq!(call(&other_namespace, "set,default,key,old"), "old");
+    machine.run("kubectl delete namespace team");
+    assert_eq!(call(&machine.deploy(in_team), "get,default,key"), "none");
+
+    for store in ["default", "/tmp/store", ""] {
+        let key = ":".repeat(1024);
+        assert_eq!(call(&web, &format!("fill,{store},{key},10")), "10");
+        assert!(call(&web, &format!("keys,{store}")).starts_with(&key));
+        assert!(call(&web, &format!("get,{store},{key}x")).contains("exceeds the limit"));
+        assert_eq!(
+            [call(&web, &format!("swap,{store},n")), call(&web, &format!("increment,{store},n"))],
+            ["1", "2"]
+        );
+    }
+    assert!(call(&web, "fill,default,large,1048577").contains("exceeds the limit"));
+    assert_eq!(call(&web, "fill,default,large,1048576"), "1048576");
+    let rejected = (0..4)
+        .map(|key| call(&web, &format!("fill,default,{key},1048576")))
+        .find(|text| text.starts_with("error"));
+    assert!(rejected.as_ref().is_some_and(|error| error.contains("write rate quota")), "{rejected:?}");
+
+    let steps = guide("guides/applications/key-value.md");
+    assert!(machine.run(&steps[0]).contains(r#""name":"web""#));
+    machine.run(&format!("if {} --as nobody; then exit 1; fi; {}", steps[1], steps[1]));
+    assert_eq!(call(&web, "get,default,key"), "none");
+}
+
+#[test]
+fn configuration_selects_redis_and_volumes() {
+    let Some(redis) = tool("redis-server") else { return };
+    let port = std::net::TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap().port().to_string();
+    let Some(machine) = Workstation::start(&["--expose-host-ports", &port]) else { return };
+    let mut command = Command::new(redis);
+    command.args(["--bind", "127.0.0.1", "--port", &port, "--save", ""]).stdout(Stdio::piped());
+    let server = spawn_until_ready(command);
+    let address = format!("redis://host.coracle.internal:{port}");
+    let config = format!(
+        "key_value_store.default = {{ type = 'redis', url = '{address}' }}
+         key_value_store.readings = {{ type = 'volume', path = '/data/readings' }}"
+    );
+    fs::write(machine.path("runtime-config.toml"), config).unwrap();
+    fs::write(machine.path("web.wasm"), GUEST_P2).unwrap();
+    let url = machine.deploy("coracle run web.wasm --env SPIN_VARIABLE_COLOR=red");
+    let call = |query: &str| machine.get(&format!("{url}/?{query}"));
+    assert!(call("sqlite,default").contains("/data"));
+    machine.run(&guide("guides/applications/key-value.md")[2]);
+    machine.mount_data_volume("web");
+
+    let queries = [
+        "increment,default,visits",
+        &format!("redis,{address}"),
+        "swap,default,visits",
+        "increment,readings,n",
+        "sqlite,default",
+    ];
+    assert_eq!(queries.map(call), ["1", "2", "3", "1", "1"]);
+    machine.run("kubectl rollout restart deployment web");
+    machine.wait_for_rollout("web");
+    assert_eq!(queries.map(call), ["4", "5", "6", "2", "2"]);
+    assert_eq!(["blob,cat.txt,meow", "variable,color", "log,careful"].map(call), ["meow", "red", "logged"]);
+    assert!(machine.run("kubectl logs deployment/web").contains("WARN guest: careful"));
+    drop(server);
+    assert!(call("get,default,visits").starts_with("error: "));
+}
+
+/// Starts a Redis server and waits until it accepts connections.
+fn spawn_until_ready(mut command: Command) -> Process {
+    use std::io::BufRead as _;
+    let mut process = Process(command.spawn().unwrap());
+    let mut lines = std::io::BufReader::new(process.0.stdout.take().unwrap()).lines();
+    assert!(lines.any(|line| line.unwrap().contains("Ready to accept connections")));
+    std::thread::spawn(move || lines.for_each(drop));
+    process
+}
+
+const COUNTER: &str = "
+apiVersion: apps/v1
+kind: Deployment
+metadata: {name: counter}
+spec:
+  replicas: 3
+  selector: {matchLabels: {app: counter}}
+  template:
+    metadata: {labels: {app: counter}}
+    spec:
+      containers: [{name: c, image: coracle.local/counter:v1}]
+      topologySpreadConstraints:
+      - {maxSkew: 1, topologyKey: kubernetes.io/hostname, whenUnsatisfiable: DoNotSchedule, labelSelector: {matchLabels: {app: counter}}}
+---
+apiVersion: v1
+kind: Service
+metadata: {name: counter}
+spec: {type: NodePort, selector: {app: counter}, ports: [{port: 8080, nodePort: 30853}]}
+";
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn acknowledged_increments_survive_the_loss_of_the_leader() {
+    let (Some(_), Some(mut machines)) = (tool("curl"), Machines::cluster().await) else { return };
+    fs::write(machines.home(SERVERS[0]).join("counter.wasm"), GUEST_P2).unwrap();
+    fs::write(machines.home(SERVERS[0]).join("counter.yaml"), COUNTER).unwrap();
+    machines.retry(SERVERS[0], "coracle image push counter.wasm counter:v1").await;
+    machines.run(
+        SERVERS[0],
+        "kubectl apply -f counter.yaml; kubectl rollout status deployment counter --timeout 120s",
+    );
+    only_the_node_of_a_pod_reaches_its_stores(&machines);
+
+    let urls = AGENTS.map(|agent| format!("http://{}:30853", machines.ip(agent)));
+    let call = |client: usize, action: &str| {
+        let url = format!("{}/?{action},default,n", urls[client % 2]);
+        let output = Command::new("curl").args(["-s", "--noproxy", "*", "-m", "120", &url]).output().unwrap();
+        String::from_utf8(output.stdout).unwrap().parse::<usize>().ok()
+    };
+    let (results, is_done) = (Mutex::new(Vec::<Option<usize>>::new()), AtomicBool::new(false));
+    let wait_for_more = || {
+        let acknowledged = || results.lock().unwrap().iter().flatten().count();
+        let wanted = acknowledged() + 40;
+        let progress = eventually("more increments", || async {
+            ensure!(acknowledged() >= wanted, "{} of {wanted}", acknowledged());
+            Ok(())
+        });
+        tokio::task::block_in_place(|| tokio::runtime::Handle::current().block_on(progress))
+    };
+    let members = machines.run(SERVERS[0], "coracle store member ls");
+    let leader =
+        members.lines().find(|row| row.contains(" leader ")).unwrap().split_whitespace().nth(2).unwrap();
+    std::thread::scope(|scope| {
+        for (client, action) in ["increment", "increment", "increment", "swap"].into_iter().enumerate() {
+            let (call, results, is_done) = (&call, &results, &is_done);
+            scope.spawn(move || {
+                while !is_done.load(Ordering::Relaxed) {
+                    let result = call(client, action);
+                    results.lock().unwrap().push(result);
+                }
+            });
+        }
+        let progress = wait_for_more().and_then(|()| {
+            machines.kill(leader);
+            wait_for_more()
+        });
+        is_done.store(true, Ordering::Relaxed);
+        progress.unwrap();
+    });
+    let (results, total) = (results.into_inner().unwrap(), call(0, "get").unwrap());
+    let acknowledged: Vec<_> = results.iter().flatten().copied().collect();
+    assert_eq!(acknowledged.iter().collect::<HashSet<_>>().len(), acknowledged.len(), "{acknowledged:?}");
+    assert!(
+        acknowledged.iter().all(|count| *count <= total) && total <= results.len(),
+        "{total} {results:?}"
+    );
+}
+
+/// Sends a read for one pod with the credentials of its node, of the other node, and of an administrator.
+fn only_the_node_of_a_pod_reaches_its_stores(machines: &Machines) {
+    let query = "kubectl get pods --field-selector spec.nodeName=agent-1 \
+                 -o 'jsonpath={.items[0].metadata.name}/{.items[0].metadata.uid}'";
+    let path = format!("/coracle/v1/keyvalue/default/{}", machines.run(SERVERS[0], query));
+    let request = r"printf '\n\7default\22\1n\32\0'";
+    let statuses = AGENTS.map(|agent| {
+        let pki = machines.data(agent).join(agent).join("pki").display().to_string();
+        let curl = format!("curl -sk --noproxy '*' -o /dev/null -w '%{{http_code}}' --cert {pki}/client.crt --key {pki}/client.key");
+        machines.run(agent, &format!("{request} | {curl} --data-binary @- https://192.0.2.1:6443{path}"))
+    });
+    assert_eq!(statuses, ["200", "404"]);
+    let error =
+        machines.try_run(SERVERS[0], &format!("{request} | kubectl create --raw {path} -f -")).unwrap_err();
+    assert!(error.to_string().contains("only nodes may"), "{error}");
+}
