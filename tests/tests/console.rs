@@ -188,9 +188,14 @@ async fn login_code_is_single_use_across_servers_and_cannot_escalate() -> Result
 async fn namespace_user_deploys_file_without_access_to_other_namespaces() -> Result<()> {
     let cluster = Cluster::start().await?;
     let (admin, ann) = (Browser::admin(&cluster, 0).await?, Browser::ann(&cluster).await?);
-    let put = |namespace: &str| Request::put(format!("/ui/api/namespaces/{namespace}/modules/web"));
-    ensure!(ann.send(put("default"), "").await?.status() == 403);
-    ensure!(ann.send(put("team"), "#!/bin/sh").await?.status() == 400);
+    let put = |namespace: &str| Request::put(format!("/coracle/v1/namespaces/{namespace}/apps/pushed"));
+    let inspect =
+        |namespace: &str| Request::post(format!("/coracle/v1/namespaces/{namespace}/modules/a/inspect"));
+    for request in [put, inspect] {
+        ensure!(ann.send(request("default"), "").await?.status() == 403);
+        ensure!(ann.send(request("team"), "#!/bin/sh").await?.status() == 422);
+    }
+    let module = json_of(ann.send(inspect("team"), HELLO).await?).await?;
     let pushed = json_of(ann.send(put("team"), HELLO).await?).await?;
     deploy(&cluster, "team", pushed["image"].as_str().context("no image")?).await?;
     deploy(&cluster, "default", "coracle.local/samples/hello").await?;
@@ -199,7 +204,7 @@ async fn namespace_user_deploys_file_without_access_to_other_namespaces() -> Res
     text_of(ann.send(Request::get(proxy), "").await?).await?;
     let modules = |namespace: &str| Request::get(format!("/ui/api/namespaces/{namespace}/pods/web/modules"));
     let about = &ann.ok(modules("team"), json!(null)).await?["containers"][0];
-    ensure!(about["module"] == pushed["module"] && about["module"]["kind"] == "component", "{about}");
+    ensure!(about["module"] == module && about["module"]["kind"] == "component", "{about}");
     ensure!(about["name"] == "app" && about["coldStarts"] == 1 && about["memoryPeakBytes"] != 0, "{about}");
     ensure!(ann.status(modules("default"), json!({})).await? == 403);
 

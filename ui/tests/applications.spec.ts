@@ -18,10 +18,6 @@ test("a namespace-scoped user deploys the same objects as `coracle run` by drag 
   await open("/", { token: cluster.tokens.alice });
   await expect(page.getByText(`No applications in ${namespace}`)).toBeVisible();
 
-  const applied: unknown[] = [];
-  page.on("request", (request) => {
-    if (request.url().endsWith("?fieldManager=coracle-run&force=true")) applied.push(request.postDataJSON());
-  });
   const expectObjectsOf = async (flags: string) => {
     const printed = await cluster.run(
       "run",
@@ -33,7 +29,12 @@ test("a namespace-scoped user deploys the same objects as `coracle run` by drag 
       namespace,
       ...flags.split(" "),
     );
-    expect(applied.splice(0)).toEqual(JSON.parse(printed).items);
+    for (const object of JSON.parse(printed).items) {
+      const root = object.apiVersion === "v1" ? "/api" : "/apis";
+      const plural = object.kind === "Ingress" ? "ingresses" : `${object.kind.toLowerCase()}s`;
+      const path = `${root}/${object.apiVersion}/namespaces/${namespace}/${plural}/hello`;
+      expect(await cluster.api("GET", path)).toMatchObject(object);
+    }
   };
 
   const dialog = await drop(page, "hello.wasm");
@@ -41,7 +42,7 @@ test("a namespace-scoped user deploys the same objects as `coracle run` by drag 
   await dialog.getByText("Port, scaling").click();
   const typed = {
     Host: `${host}, b.${host}`,
-    Environment: "A=b=c\nD=",
+    Environment: "A=b=c\nD=e&f",
     Port: "81",
     "Scale to zero after": "90m",
     Arguments: "-v\nx",
@@ -52,7 +53,7 @@ test("a namespace-scoped user deploys the same objects as `coracle run` by drag 
   await expect(page.getByRole("status", { name: "Response" })).toContainText("Hello from hello-");
   await expect(page.getByRole("link", { name: `b.${host}` })).toHaveAttribute("href", /^https:/);
   await expectObjectsOf(
-    `--host ${host} --host b.${host} -e A=b=c -e D= --port 81 --scale-to-zero 90m --issuer cluster -- -v x`,
+    `--host ${host} --host b.${host} -e A=b=c -e D=e&f --port 81 --scale-to-zero 90m --issuer cluster -- -v x`,
   );
 
   await expect(await drop(page, "hello.wasm")).toContainText("This replaces the existing hello application");
@@ -65,7 +66,14 @@ test("a namespace-scoped user deploys the same objects as `coracle run` by drag 
   await expectObjectsOf(`--host ${host} --replicas 3`);
 });
 
-test("reports deployment errors before creating any objects", async ({ page, open, cluster, namespace }) => {
+test("reports deployment errors before creating any objects", async ({
+  page,
+  open,
+  cluster,
+  namespace,
+  expectedErrors,
+}) => {
+  expectedErrors.push(/409.*apps\/missing-import/);
   await cluster.api("POST", `/api/v1/namespaces/${namespace}/services`, {
     metadata: { name: "missing-import" },
     spec: { ports: [{ port: 80 }] },

@@ -1,7 +1,10 @@
 /** Injects twelve faults into a namespace of a real cluster. */
 import { once } from "node:events";
+import { mkdtemp, rm, writeFile } from "node:fs/promises";
 import { createServer } from "node:https";
 import type { AddressInfo } from "node:net";
+import { tmpdir } from "node:os";
+import { join } from "node:path";
 import { json } from "node:stream/consumers";
 import { expect } from "@playwright/test";
 import { selfSigned } from "./certificate";
@@ -25,6 +28,15 @@ function deployment(name: string, container: object = {}, pod: object = {}) {
   });
 }
 
+/** Pushes a module that the applications API would reject. Returns its image. */
+async function push(cluster: Cluster, name: string, module: Buffer): Promise<string> {
+  const directory = await mkdtemp(join(tmpdir(), "coracle-module-"));
+  await writeFile(join(directory, "module.wasm"), module);
+  await cluster.run("image", "push", join(directory, "module.wasm"), name);
+  await rm(directory, { recursive: true });
+  return `coracle.local/${name}`;
+}
+
 /** Injects all faults. Returns a function that stops the webhook. */
 export async function injectFaults(cluster: Cluster, namespace: string): Promise<() => Promise<void>> {
   const apply = (...objects: object[]) =>
@@ -42,16 +54,12 @@ export async function injectFaults(cluster: Cluster, namespace: string): Promise
     { priorityClassName: "counted" },
   );
   await waitUntilRejected(cluster, namespace, overQuota, "exceeded quota");
-  const pushed = await fetch(`${cluster.origin}/ui/api/namespaces/${namespace}/modules/missing-import`, {
-    method: "PUT",
-    headers: { Authorization: `Bearer ${cluster.tokens.admin}` },
-    body: MISSING_IMPORT_MODULE,
-  });
+  const missingImport = await push(cluster, `${namespace}/missing-import:v1`, MISSING_IMPORT_MODULE);
   const expired = selfSigned(new Date("2020-01-01"), new Date("2021-02-03"));
   const backend = { service: { name: "shop", port: { number: 80 } } };
   await apply(
     deployment("typo", { image: `coracle.local/${namespace}/nothing:v1` }),
-    deployment("missing-import", { image: (await pushed.json()).image }),
+    deployment("missing-import", { image: missingImport }),
     deployment("crasher", { image: `${SAMPLES}/crash` }),
     deployment("out-of-memory", { image: `${SAMPLES}/memhog`, resources: { limits: { memory: "16Mi" } } }),
     deployment("unready", {

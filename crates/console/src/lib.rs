@@ -4,7 +4,7 @@
 //! - `files` serves the bundle under its Content-Security-Policy.
 //! - `sessions` exchanges one-time codes for tokens, `oidc` does so with an issuer; `vault` stores what they
 //!   issue.
-//! - `modules` accepts `.wasm` uploads and lists the imports of a pod's modules.
+//! - `modules` lists the imports of a pod's modules.
 //! - `history` samples metrics of nodes, pods and routes.
 //! - `pages` proxies a pod's web port on a separate origin.
 //!

@@ -16,7 +16,7 @@ use serde_json::json;
 use crate::api::ApiServer;
 use crate::files::Files;
 use crate::history::{History, Prometheus};
-use crate::modules::{self, Uploads};
+use crate::modules;
 use crate::oidc::{Oidc, RelyingParty};
 use crate::pages::{self, TicketedRequest};
 use crate::sessions::Sessions;
@@ -40,7 +40,6 @@ pub struct Service {
     files: Files,
     sessions: Sessions,
     oidc: Option<RelyingParty>,
-    uploads: Uploads,
     history: Arc<History>,
 }
 
@@ -58,7 +57,6 @@ impl Service {
             files: config.files,
             sessions: Sessions::new(Vault(config.kv)),
             oidc: config.oidc.map(RelyingParty::new),
-            uploads: Uploads::new(),
             history: Arc::new(History::new(config.prometheus)),
         }
     }
@@ -158,12 +156,6 @@ impl Service {
             ("GET", ["history"]) => return self.history.serve(api, &caller.user, parts).await,
             ("POST", ["pages"]) => {
                 pages::issue_ticket(&*api, &self.sessions.vault, &caller, parts, &read_json(body).await?)
-                    .await?
-            }
-            ("PUT", ["namespaces", namespace, "modules", module]) => {
-                let is_dry_run = wire::query_parameter(parts, "dryRun").is_some();
-                self.uploads
-                    .put(&*api, caller.user, (valid_name(namespace)?, valid_name(module)?), body, is_dry_run)
                     .await?
             }
             ("GET", ["namespaces", namespace, "pods", pod, "modules"]) => {

@@ -3,11 +3,9 @@
 use std::borrow::Cow;
 
 use bytes::Bytes;
+pub use coracle_plan::gateway::SERVER;
 use http::header::CONTENT_TYPE;
 use http::{HeaderValue, Response, StatusCode};
-
-/// The `Server` header of these responses, which distinguishes them from an application's.
-pub const SERVER: &str = "coracle-gateway";
 
 /// An error status and a message for the client. The message never reveals a cluster address.
 #[derive(Debug, Clone, PartialEq, Eq)]

@@ -3,7 +3,7 @@
 //!
 //! The child is this executable with a different `argv[0]`. It reads the module from stdin, which stays open
 //! while the parent waits, and writes the compiled code to stdout. Its optional argument is the CPU type to
-//! cross-compile for.
+//! cross-compile for, or [`CHECK`].
 
 use std::ffi::OsStr;
 use std::fs;
@@ -19,10 +19,12 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::process::Command;
 use wasmtime::Engine;
 
-use crate::{engine, settings};
+use crate::{engine, settings, static_check};
 
 /// The `argv[0]` that makes this executable act as the compiler.
 const ARG0: &str = "coracle-compiler";
+/// The argument that makes the child check the module instead of compiling it.
+const CHECK: &str = "--check";
 /// The environment variable that passes the parent's setting to the child.
 const WASI_P3_VARIABLE: &str = "CORACLE_COMPILER_WASI_P3";
 /// The child's nice increment: running containers take priority over compilation.
@@ -104,8 +106,11 @@ fn compile_input() -> wasmtime::Result<()> {
     if std::env::var_os(WASI_P3_VARIABLE).is_some_and(|value| value == "0") {
         settings::disable_wasi_p3();
     }
-    let cross_config =
-        std::env::args().nth(1).map(|processor| engine::cross_compile_config(&processor)).transpose()?;
+    let argument = std::env::args().nth(1);
+    if argument.as_deref() == Some(CHECK) {
+        return static_check::check(&wasm).map_err(|error| wasmtime::Error::msg(error.to_string()));
+    }
+    let cross_config = argument.map(|processor| engine::cross_compile_config(&processor)).transpose()?;
     let engine = Engine::new(&cross_config.unwrap_or_else(engine::compile_config))?;
     let code = engine::compile(&engine, &wasm)?;
     let mut output = io::stdout().lock();
@@ -119,11 +124,23 @@ fn compile_input() -> wasmtime::Result<()> {
 /// # Errors
 /// See [`CompilerError`].
 pub(crate) async fn compile(wasm: &[u8], processor: Option<&str>) -> Result<Vec<u8>, CompilerError> {
+    run_child(wasm, processor).await
+}
+
+/// Runs [`static_check::check`] within the compiler's limits.
+///
+/// # Errors
+/// See [`CompilerError`].
+pub(crate) async fn check(wasm: &[u8]) -> Result<(), CompilerError> {
+    run_child(wasm, Some(CHECK)).await.map(drop)
+}
+
+async fn run_child(wasm: &[u8], argument: Option<&str>) -> Result<Vec<u8>, CompilerError> {
     use CompilerError::{Interrupted, Rejected};
     let text = |error: io::Error| Interrupted(format!("failed to run compiler process: {error}"));
     let mut child = Command::new(current_exe().map_err(text)?)
         .arg0(ARG0)
-        .args(processor)
+        .args(argument)
         .env(WASI_P3_VARIABLE, if settings::has_wasi_p3() { "1" } else { "0" })
         .stdin(Stdio::piped())
         .stdout(Stdio::piped())

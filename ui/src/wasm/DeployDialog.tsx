@@ -10,8 +10,8 @@ import { useNamespace } from "../session/namespace";
 import { Capabilities } from "./Capabilities";
 import { justDeployed } from "./DropTarget";
 import { deploy, inspect } from "./deploy";
-import { MANAGED_BY, nameFromFile, type Settings, validateSettings } from "./manifest";
 import { canServe, describeModule } from "./module";
+import { MANAGED_BY, nameFromFile, type Settings, validateSettings } from "./settings";
 
 const ISSUERS = [
   { id: "", label: "None (self-signed certificate)" },

@@ -1,7 +1,7 @@
 /** Tests for capability detection and deploy form validation. */
 import { expect, test } from "vitest";
-import { nameFromFile, type Settings, validateSettings } from "./manifest";
 import { canServe, getCapabilities, type Module, mergeContainers, type RunningContainer } from "./module";
+import { nameFromFile, type Settings, validateSettings } from "./settings";
 
 test.each([
   ["wasi:http/types@0.2.3", "basics"],

@@ -1,14 +1,22 @@
 //! The server operations available to the embedding application's handlers. Implemented by the router.
 
+use std::convert::Infallible;
+use std::sync::Arc;
+
 use async_trait::async_trait;
 use axum::body::Body;
 use coracle_api::status::Status;
 use coracle_api::user::UserInfo;
+use futures::future::BoxFuture;
 use http::request::Parts;
 use http::{Method, Request, Response};
 use tokio_util::sync::CancellationToken;
 
 use crate::request::Verb;
+
+/// The API as a function of the request.
+pub type Handler =
+    Arc<dyn Fn(Request<Body>) -> BoxFuture<'static, Result<Response<Body>, Infallible>> + Send + Sync>;
 
 /// The authenticated user of a request to a [`crate::config::Mount`], with the means to authorize them.
 #[async_trait]
@@ -31,6 +39,13 @@ pub trait Access: Send + Sync {
         namespace: Option<&str>,
         name: Option<&str>,
     ) -> Result<(), Status>;
+
+    /// The API, for requests that are authenticated by their [`UserInfo`] extension. It keeps the server alive,
+    /// so a mount must not store it.
+    fn handler(&self) -> Handler;
+
+    /// Canceled when the server stops.
+    fn shutdown_token(&self) -> CancellationToken;
 }
 
 /// The server, as its [`crate::config::Frontend`] sees it.

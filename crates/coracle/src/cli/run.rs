@@ -7,12 +7,12 @@ use clap::{Args, ValueEnum};
 use super::nodes::parse_duration;
 
 /// `coracle run`.
-#[derive(Debug, Args)]
+#[derive(Debug, Clone, Args)]
 pub struct RunArgs {
-    /// Image name, or a .wasm file to push to the cluster registry.
-    #[arg(value_name = "FILE|IMAGE")]
+    /// Project directory to build, .wasm file to push to the cluster registry, or image name.
+    #[arg(value_name = "DIR|FILE|IMAGE")]
     pub source: String,
-    /// Application name [default: the file or image name].
+    /// Application name [default: the directory, file or image name].
     #[arg(long)]
     pub name: Option<String>,
     /// Namespace to deploy to [default: from the kubeconfig].
@@ -27,6 +27,18 @@ pub struct RunArgs {
     /// Set an environment variable in the container (repeatable).
     #[arg(long, short, value_name = "NAME=VALUE", value_parser = variable)]
     pub env: Vec<(String, String)>,
+    /// Set environment variables from the keys of a Secret (repeatable).
+    #[arg(long = "secret", value_name = "NAME")]
+    pub secrets: Vec<String>,
+    /// Set environment variables from the keys of a ConfigMap (repeatable).
+    #[arg(long = "config-map", value_name = "NAME")]
+    pub config_maps: Vec<String>,
+    /// CPU limit of each pod, e.g. `500m`.
+    #[arg(long, value_name = "QUANTITY")]
+    pub cpu: Option<String>,
+    /// Memory limit of each pod, e.g. `128Mi`.
+    #[arg(long, value_name = "QUANTITY")]
+    pub memory: Option<String>,
     /// Number of pods [default: 1, or the current number when updating].
     #[arg(long, conflicts_with = "scale_to_zero", value_parser = clap::value_parser!(u16).range(1..))]
     pub replicas: Option<u16>,
@@ -43,7 +55,7 @@ pub struct RunArgs {
     /// Output format for `--dry-run`.
     #[arg(long, short, value_enum, default_value = "yaml", requires = "dry_run", value_name = "FORMAT")]
     pub output: Output,
-    /// Redeploy whenever the file changes.
+    /// Redeploy whenever the file changes, or rebuild and redeploy whenever the project does.
     #[arg(long)]
     pub watch: bool,
     /// How long to wait for the application to respond.
@@ -99,7 +111,7 @@ fn variable(text: &str) -> Result<(String, String), String> {
 }
 
 fn idle_time(text: &str) -> Result<Duration, String> {
-    parse_duration(text).and_then(|time| {
-        if time.as_secs() > 0 { Ok(time) } else { Err("idle time must be at least 1s".to_owned()) }
-    })
+    let time = parse_duration(text)?;
+    let in_range = coracle_apps::Options::idle_time(time).map(|_| time);
+    in_range.ok_or_else(|| "idle time must be at least 1s and at most a year".to_owned())
 }

@@ -1,4 +1,4 @@
-//! Tests of `coracle run` and of the equivalent curl commands in `docs/guides/applications/rest-api.md`.
+//! Tests of `coracle run` and of the applications API with curl, as in `docs/guides/applications/rest-api.md`.
 
 use std::io::{BufRead as _, BufReader};
 use std::path::Path;
@@ -69,16 +69,18 @@ fn reports_module_that_cannot_serve() {
     let (_cluster, path) = (up(&data), file.to_str().unwrap());
     for (content, flags, expected) in [
         (&b"text"[..], &[][..], "is not a WebAssembly module"),
-        (HELLO, &["--host", "Not A Host"], "Ingress app:"),
+        (HELLO, &["--host", "Not A Host"], "spec.rules[0].host"),
+        (b"\0asm\x01\0\0\0", &[], "invalid module: no entry point"),
         (HELLO, &["--kubeconfig", "/no/such"], "hint: start a cluster"),
-        (HELLO, &["--name", "kubernetes"], "was not created by"),
+        (HELLO, &["--name", "kubernetes"], "is not part of an application"),
+        (HELLO, &["--cpu", "1000", "--timeout", "1500ms"], "timed out waiting for"),
         (CLI, &[], "the container exited with exit code"),
         (HELLO, &["--name", "other", "--host", "app.localhost"], "already used by Ingress default/app"),
         (HELLO, &["--issuer", "acme"], "gave up waiting for a certificate"),
     ] {
         std::fs::write(&file, content).unwrap();
         let messages = failure(&data, &[&["run", path], flags].concat());
-        assert!(messages.contains(expected), "{messages}");
+        assert!(messages.contains(expected) && !messages.contains("kube_client"), "{messages}");
     }
 }
 
@@ -104,8 +106,60 @@ fn deploys_with_curl_and_token() {
         .env("no_proxy", "*")
         .output()
         .unwrap();
-    assert!(
-        ran.status.success() && String::from_utf8_lossy(&ran.stdout).contains("Hello from app-"),
-        "{ran:?}"
-    );
+    let printed = String::from_utf8_lossy(&ran.stdout);
+    assert!(ran.status.success(), "{ran:?}");
+    for expected in
+        ["Hello from hello-", "\"readyReplicas\": 2", "\"revision\": 3", "\"status\": \"Success\""]
+    {
+        assert!(printed.contains(expected), "{expected}: {printed}");
+    }
+}
+
+#[test]
+fn hostile_uploads_are_rejected_by_a_limited_process() {
+    let Some(curl) = tool("curl") else { return };
+    let dir = tempfile::tempdir().unwrap();
+    let (data, file) = (dir.path().join("data"), dir.path().join("app.wasm"));
+    let tokens = dir.path().join("tokens.csv");
+    std::fs::write(&tokens, "secret,admin,1,system:masters\n").unwrap();
+    let flags = [
+        "up",
+        "--port",
+        "0",
+        "--gateway-http-port",
+        "0",
+        "--gateway-https-port",
+        "0",
+        "--max-module-size",
+        "1Mi",
+        "--token-auth-file",
+        tokens.to_str().unwrap(),
+    ];
+    let _cluster = spawn_until_line(coracle(&data, &flags), "kubeconfig: ").0;
+    let url = format!("{}/coracle/v1/namespaces/default/apps/app", url_of(&data));
+    let upload = |content: &[u8], flags: &[&str]| {
+        std::fs::write(&file, content).unwrap();
+        let mut command = Command::new(&curl);
+        command.args(["-ksS", "--noproxy", "*", "-H", "Authorization: Bearer secret", &url]).args(flags);
+        let output = command.stdin(std::fs::File::open(&file).unwrap()).output().unwrap();
+        String::from_utf8([output.stdout, output.stderr].concat()).unwrap()
+    };
+    let (sized, chunked) = (["-T", file.to_str().unwrap()], ["--http1.1", "-T", "-", "-H", "Expect:"]);
+    for flags in [&sized[..], &chunked] {
+        let response = upload(&vec![0; (1 << 20) + 1], flags);
+        assert!(response.contains("\"code\": 413"), "{response}");
+    }
+    // Each type has twice the size of the previous one.
+    let doubling: String = (0..60).map(|at| format!("(type (tuple {at} {at}))")).collect();
+    let nested = format!("{}{}", "(component ".repeat(99), ")".repeat(99));
+    for (text, expected) in [
+        (format!("(component (type u8) {doubling})"), "not valid WebAssembly"),
+        (nested, "no entry point"),
+        ("(module (func (export \"_start\") i32.add))".to_owned(), "type mismatch"),
+        ("(component (import \"acme:db/rows\" (func)))".to_owned(), "unsupported import acme:db/rows"),
+    ] {
+        let response = upload(&wat::parse_str(text).unwrap(), &chunked);
+        assert!(response.contains("InvalidModule") && response.contains(expected), "{response}");
+    }
+    assert!(upload(b"", &[]).contains("\"code\": 404"));
 }

@@ -12,6 +12,7 @@ mod target;
 use std::convert::Infallible;
 use std::sync::Arc;
 
+use http::header::{self, HeaderValue, MAX_FORWARDS};
 use http::request::Parts;
 use http::{Request, Response, StatusCode};
 use http_body::Body as _;
@@ -25,7 +26,7 @@ use self::forward::{Forwarder, UpstreamResponse, upstream_request};
 use self::guard::Guard;
 use self::target::RequestHost;
 use crate::body::IncomingBody;
-use crate::refusal::Refusal;
+use crate::refusal::{Refusal, SERVER};
 use crate::routing::{Filter, Listener, Origin, Route, Router, Verdict};
 use crate::upstream::Upstream;
 
@@ -38,7 +39,7 @@ pub(crate) async fn handle(
     let mut exchange = Exchange::begin(connection, &mut head);
     let (is_grpc, is_head) = (headers::is_grpc(&head.headers), head.method == http::Method::HEAD);
     let (mut body, awaits_continue) =
-        (Some(IncomingBody::new(body, head.version)), head.headers.contains_key(http::header::EXPECT));
+        (Some(IncomingBody::new(body, head.version)), head.headers.contains_key(header::EXPECT));
     let reply = serve(&mut exchange, head, &mut body).await.unwrap_or_else(|refusal| {
         let response = refusal
             .to_response(is_grpc)
@@ -96,6 +97,10 @@ async fn serve(
     let (upstream, mirrors) = (backend.upstream()?, filters.mirrors);
     // A long exchange must not keep a replaced routing table alive.
     drop(router);
+    if head.method == http::Method::OPTIONS && head.headers.get(MAX_FORWARDS).is_some_and(|hops| hops == "0")
+    {
+        return respond_as_last_hop(upstream);
+    }
 
     exchange.load = upstream.track_request(
         &connection.gateway.reporter,
@@ -133,6 +138,19 @@ async fn serve(
         return Ok(response.map(|_| Content::Tunnel(upgrades)));
     }
     Ok(response.map(|body| Content::Endpoint(IncomingBody::new(body, version))))
+}
+
+/// Responds to an `OPTIONS` request that must not be forwarded (RFC 9110, section 7.6.2). The status shows whether
+/// other requests would reach an endpoint.
+fn respond_as_last_hop(upstream: &Upstream) -> Result<Response<Content>, Refusal> {
+    let endpoints = upstream.endpoints();
+    if endpoints.usable.is_empty() && endpoints.activation.is_none() {
+        return Err(Refusal::new(StatusCode::SERVICE_UNAVAILABLE, "the Service has no ready endpoints"));
+    }
+    let mut response = Response::new(Content::Local(bytes::Bytes::new()));
+    *response.status_mut() = StatusCode::NO_CONTENT;
+    response.headers_mut().insert(header::SERVER, HeaderValue::from_static(SERVER));
+    Ok(response)
 }
 
 /// Finds the request's listener. If the TLS handshake was for another listener, the request would bypass this

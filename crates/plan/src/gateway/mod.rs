@@ -21,5 +21,7 @@ pub const NAMESPACE: &str = "coracle-gateway";
 pub const CONTROLLER: &str = "coracle.dev/gateway";
 /// Name of the IngressClass and the GatewayClass that come with the gateway.
 pub const CLASS: &str = "coracle";
+/// The `Server` header of a gateway's own responses, which distinguishes them from an application's.
+pub const SERVER: &str = "coracle-gateway";
 /// The ports at which Ingresses are served: without TLS, and with it.
 pub const INGRESS_PORTS: [u16; 2] = [80, 443];

@@ -1,6 +1,8 @@
 //! Paths handled by another component of this binary, with its own protocol. Authentication and RBAC are the
 //! same as for API requests.
 
+use std::sync::Arc;
+
 use async_trait::async_trait;
 use axum::body::Body;
 use base64::Engine as _;
@@ -12,14 +14,15 @@ use http::header::{AUTHORIZATION, HeaderValue};
 use http::request::Parts;
 use http::{Method, Request, Response};
 use http_body_util::BodyExt as _;
+use tokio_util::sync::CancellationToken;
 
-use super::{HandlerChain, audit_received};
+use super::{HandlerChain, Router, Routes, audit_received};
 use crate::request::{Query, RequestInfo, Verb};
 use crate::server::config::Mount;
-use crate::server::embedding::Access;
+use crate::server::embedding::{Access, Handler};
 
 struct ChainAccess<'a> {
-    chain: &'a HandlerChain,
+    chain: &'a Arc<HandlerChain>,
     user: UserInfo,
 }
 
@@ -57,6 +60,14 @@ impl Access for ChainAccess<'_> {
         };
         self.chain.authorize(&self.user, &info).await
     }
+
+    fn handler(&self) -> Handler {
+        Router(Arc::clone(self.chain), Routes::All).into_fn()
+    }
+
+    fn shutdown_token(&self) -> CancellationToken {
+        self.chain.stopping.clone()
+    }
 }
 
 /// Authenticates a request and passes it to the mount. There is no deadline, since bodies may be large.
@@ -64,7 +75,7 @@ impl Access for ChainAccess<'_> {
 /// # Errors
 /// 429 if the user has too many requests in flight.
 pub(super) async fn serve(
-    chain: &HandlerChain,
+    chain: &Arc<HandlerChain>,
     mount: &dyn Mount,
     parts: &Parts,
     info: &RequestInfo,
@@ -73,7 +84,9 @@ pub(super) async fn serve(
     let Ok(user) = chain.identify(&basic_to_bearer(parts)).await else {
         return Ok(mount.unauthorized());
     };
-    audit_received(parts, info, &user).await;
+    if mount.is_audited(&user, &parts.method) {
+        audit_received(parts, info, &user).await;
+    }
     let share = chain.reserve_mount_request(parts, &user)?;
     let running = chain.metrics.track_long_running(info.verb.as_str(), "", "");
     let request = Request::from_parts(parts.clone(), body);

@@ -1,24 +1,17 @@
-//! `coracle run`: deploys a module or image and prints its URL. It creates ordinary objects with server-side
-//! apply, so a rerun changes only what differs and kubectl can take over.
+//! `coracle run`: deploys a module or image through the applications API and prints its URL.
 
-mod objects;
-mod wait;
+mod deployer;
 
 use std::io::Write as _;
 use std::path::Path;
 use std::time::{Duration, SystemTime};
 
 use anyhow::{Context as _, Result, bail};
-use coracle_bootstrap::registry::use_cluster_registry;
-use coracle_client::{ObjectKey, api_message};
-use coracle_images::local::{open_images, puller};
-use coracle_images::{CLUSTER_REGISTRY, Credentials, ModuleReport, Progress, Puller};
-use k8s_openapi::api::networking::v1::Ingress;
-use kube::Api;
-use kube::api::ListParams;
+use coracle_api::names::LABEL_BYTES_MAX;
+use coracle_images::SpinArtifact;
 use serde_json::{Value, json};
 
-use self::objects::{Application, MANAGED_BY};
+use self::deployer::{Deployer, Source};
 use super::shutdown_signal;
 use crate::cli::{DryRun, Output, RunArgs};
 use crate::terminal;
@@ -28,174 +21,65 @@ const WATCH_PERIOD: Duration = Duration::from_millis(50);
 
 pub(super) async fn run(arguments: RunArgs) -> Result<()> {
     let file = Path::new(&arguments.source);
+    if arguments.source.ends_with(".toml") {
+        return run_spin(&arguments, file).await;
+    }
     let is_file =
         file.is_file() || arguments.source.ends_with(".wasm") || arguments.source.starts_with(['.', '/']);
     if arguments.watch && (!is_file || arguments.dry_run == DryRun::Client) {
         bail!("--watch requires a .wasm file and cannot be used with --dry-run");
     }
-    let file = is_file.then_some(file);
+    let name = arguments.name.clone().unwrap_or_else(|| default_name(&arguments.source));
+    let source = || if is_file { Source::read(file) } else { Ok(Source::Image(arguments.source.clone())) };
     if arguments.dry_run == DryRun::Client {
-        let application = Application::new(&arguments, "default")?;
-        let image = image(&application, &arguments, file.map(read_module).transpose()?.as_deref());
-        return print(&application.objects(&image), arguments.output);
+        return print(&deployer::objects(&arguments, &name, source()?)?, arguments.output);
     }
-    let kubeconfig = arguments.cluster.kubeconfig_path();
-    let client = coracle_client::remote(&kubeconfig, &coracle_client::user_agent("run")).await;
-    let client = client.context(
-        "failed to load the cluster configuration\n\
-         hint: start a cluster with `coracle up`, or select one with --kubeconfig",
-    )?;
-    let registry = puller(open_images(None)?, &arguments.cluster.dir.data_dir);
-    let credentials =
-        if is_file { use_cluster_registry(&registry, &kubeconfig)? } else { Credentials::default() };
-    let application = Application::new(&arguments, client.default_namespace())?;
-    let deployer = Deployer { arguments: &arguments, application, client, registry, credentials };
-    match file.filter(|_| arguments.watch) {
-        None => deployer.deploy(file).await,
-        Some(file) => tokio::select! {
-            () = deployer.watch(file) => Ok(()),
-            signaled = shutdown_signal() => signaled,
-        },
+    let deployer = Deployer::new(&arguments, &name).await?;
+    if !arguments.watch {
+        return deployer.deploy(source()?).await;
+    }
+    tokio::select! {
+        () = watch(&deployer, file) => Ok(()),
+        signaled = shutdown_signal() => signaled,
     }
 }
 
-struct Deployer<'a> {
-    arguments: &'a RunArgs,
-    application: Application<'a>,
-    client: kube::Client,
-    registry: Puller,
-    credentials: Credentials,
+/// Deploys the Spin application whose manifest is `file`.
+async fn run_spin(arguments: &RunArgs, file: &Path) -> Result<()> {
+    let artifact =
+        SpinArtifact::pack(file).await.with_context(|| format!("failed to pack {}", file.display()))?;
+    let name = arguments.name.clone().unwrap_or_else(|| default_name(&artifact.app.name));
+    let source = Source::Spin(Box::new(artifact));
+    if arguments.dry_run == DryRun::Client {
+        return print(&deployer::objects(arguments, &name, source)?, arguments.output);
+    }
+    Deployer::new(arguments, &name).await?.deploy(source).await
 }
 
-impl Deployer<'_> {
-    /// Redeploys whenever the file changes. A failure is reported and leaves the previous version serving. A
-    /// newer version cancels the deployment in progress.
-    async fn watch(&self, file: &Path) {
-        let mut deployed = version(file);
-        loop {
-            let deploy = async {
-                if let Err(error) = self.deploy(Some(file)).await {
-                    terminal::error(&error);
-                }
-                std::future::pending::<()>().await;
-            };
-            tokio::select! {
-                () = deploy => {}
-                next = next_version(file, deployed) => deployed = next,
+/// Redeploys whenever the file changes. A failure is reported and leaves the previous version serving. A newer
+/// version cancels the deployment in progress.
+async fn watch(deployer: &Deployer, file: &Path) {
+    let mut deployed = version(file);
+    loop {
+        let deploy = async {
+            if let Err(error) = async { deployer.deploy(Source::read(file)?).await }.await {
+                terminal::error(&error);
             }
-        }
-    }
-
-    async fn deploy(&self, file: Option<&Path>) -> Result<()> {
-        let module = file.map(read_module).transpose()?;
-        let image = image(&self.application, self.arguments, module.as_deref());
-        let objects = self.application.objects(&image);
-        self.check_hosts().await?;
-        for object in &objects {
-            self.check_owner(object).await?;
-        }
-        if let Some(module) = module {
-            let progress = Progress::default();
-            let push = self.registry.push_module(module.into(), &image, &self.credentials, &progress);
-            let pushed = terminal::with_progress(format!("Pushing {image}"), &progress, push).await;
-            pushed.with_context(|| format!("failed to push {image}"))?;
-        }
-        // Dry-run all objects first, so that an invalid one does not leave the others behind.
-        for options in ["&dryRun=All", ""] {
-            for object in &objects {
-                self.apply(object, options).await?;
-            }
-        }
-        let urls =
-            wait::until_serving(&self.client, &self.application, &image, self.arguments.timeout).await?;
-        let mut out = std::io::stdout().lock();
-        writeln!(out, "{} is available at {}", self.application.name, urls.join(" "))?;
-        Ok(out.flush()?)
-    }
-
-    /// Fails if another Ingress already serves one of the hosts, since the older one would win.
-    async fn check_hosts(&self) -> Result<()> {
-        let Application { namespace, name, hosts, .. } = &self.application;
-        // A user who cannot list all namespaces learns of the conflict from an Event.
-        let Ok(ingresses) = Api::<Ingress>::all(self.client.clone()).list(&ListParams::default()).await
-        else {
-            return Ok(());
+            std::future::pending::<()>().await;
         };
-        let primaries = ingresses.iter().filter(|it| !coracle_plan::gateway::ingress::is_canary(it));
-        for other in primaries.filter(|it| ObjectKey::of(*it) != ObjectKey::new(namespace, name)) {
-            let mut roots = coracle_plan::gateway::ingress::paths(other)
-                .filter(|(_, it)| it.path.as_deref().unwrap_or("/") == "/");
-            if let Some((host, _)) = roots.find(|(host, _)| hosts.iter().any(|own| own == host)) {
-                bail!(
-                    "host {host} is already used by Ingress {}\n\
-                     hint: choose another host name with --host",
-                    ObjectKey::of(other)
-                );
-            }
+        tokio::select! {
+            () = deploy => {}
+            next = next_version(file, deployed) => deployed = next,
         }
-        Ok(())
-    }
-
-    async fn check_owner(&self, object: &Value) -> Result<()> {
-        // Errors other than NotFound recur on apply and are reported then.
-        let Ok(existing) =
-            self.client.request_text(http::Request::get(self.path(object)).body(Vec::new())?).await
-        else {
-            return Ok(());
-        };
-        if serde_json::from_str::<Value>(&existing)?["metadata"]["labels"][MANAGED_BY.0] != MANAGED_BY.1 {
-            bail!(
-                "{} {} already exists and was not created by `coracle run`\n\
-                 hint: choose another name with --name",
-                kind(object),
-                self.application.name
-            );
-        }
-        Ok(())
-    }
-
-    async fn apply(&self, object: &Value, options: &str) -> Result<()> {
-        let path = format!("{}?fieldManager={}&force=true{options}", self.path(object), MANAGED_BY.1);
-        let request =
-            http::Request::patch(path).header(http::header::CONTENT_TYPE, "application/apply-patch+yaml");
-        match self.client.request_text(request.body(object.to_string().into_bytes())?).await {
-            Ok(_) => Ok(()),
-            Err(error) => {
-                bail!("failed to apply {} {}: {}", kind(object), self.application.name, api_message(&error))
-            }
-        }
-    }
-
-    fn path(&self, object: &Value) -> String {
-        let (version, kind) =
-            (object["apiVersion"].as_str().unwrap_or_default(), kind(object).to_lowercase());
-        let (root, suffix) =
-            (if version == "v1" { "api" } else { "apis" }, if kind.ends_with('s') { "es" } else { "s" });
-        let Application { namespace, name, .. } = &self.application;
-        format!("/{root}/{version}/namespaces/{namespace}/{kind}{suffix}/{name}")
     }
 }
 
-fn kind(object: &Value) -> &str {
-    object["kind"].as_str().unwrap_or_default()
-}
-
-/// Returns the image reference. A module is tagged by its digest, so only a changed one triggers a rollout.
-fn image(application: &Application<'_>, arguments: &RunArgs, module: Option<&[u8]>) -> String {
-    let Some(module) = module else { return arguments.source.clone() };
-    let digest = coracle_images::Digest::of(module).to_hex();
-    format!("{CLUSTER_REGISTRY}/{}/{}:{}", application.namespace, application.name, &digest[..16])
-}
-
-fn read_module(file: &Path) -> Result<Vec<u8>> {
-    let module = std::fs::read(file).with_context(|| format!("failed to read {}", file.display()))?;
-    if !module.starts_with(b"\0asm") {
-        bail!("{} is not a WebAssembly module", file.display());
-    }
-    match ModuleReport::of(&module) {
-        Ok(_) => Ok(module),
-        Err(error) => bail!("{} is not a WebAssembly module: {error}", file.display()),
-    }
+/// The last part of a path or of an image's name, without its extension, tag or digest, as a DNS label.
+fn default_name(source: &str) -> String {
+    let last = source.rsplit('/').next().unwrap_or_default();
+    let stem = last.split(['.', ':', '@']).next().unwrap_or_default();
+    let letter = |it: char| if it.is_ascii_alphanumeric() { it.to_ascii_lowercase() } else { '-' };
+    stem.chars().map(letter).take(LABEL_BYTES_MAX).collect::<String>().trim_matches('-').to_owned()
 }
 
 fn print(objects: &[Value], output: Output) -> Result<()> {
@@ -225,5 +109,21 @@ async fn next_version(file: &Path, deployed: FileVersion) -> FileVersion {
             return current;
         }
         last = current;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::default_name;
+
+    #[test]
+    fn derives_name_from_file_or_image() {
+        for (source, name) in [
+            ("target/wasm32-wasip2/release/My_App.wasm", "my-app"),
+            ("registry.example:5000/team/shop:v1.2", "shop"),
+            ("shop@sha256:abc", "shop"),
+        ] {
+            assert_eq!(default_name(source), name);
+        }
     }
 }

@@ -1,0 +1,171 @@
+//! Requests to the API server on behalf of the user who called the applications API.
+
+use std::convert::Infallible;
+use std::sync::Arc;
+
+use axum::body::Body;
+use bytes::Bytes;
+use coracle_api::status::Status;
+use coracle_api::user::UserInfo;
+use futures::future::BoxFuture;
+use http::header::{CONTENT_TYPE, USER_AGENT};
+use http::{Request, Response, request};
+use http_body_util::{BodyExt as _, Limited};
+use k8s_openapi::Resource;
+use serde::Deserialize;
+use serde::de::DeserializeOwned;
+use serde_json::Value;
+use tokio_util::sync::CancellationToken;
+
+use crate::objects::{AppId, MANAGED_BY};
+
+/// Maximum size of a response from the API server, in bytes. A larger one fails the request.
+const RESPONSE_BYTES_MAX: usize = 128 << 20;
+const AGENT: &str = "coracle-apps";
+
+/// The API server as a function. A request is authenticated by its [`UserInfo`] extension.
+pub type Handler =
+    Arc<dyn Fn(Request<Body>) -> BoxFuture<'static, Result<Response<Body>, Infallible>> + Send + Sync>;
+
+/// The server that has authenticated a request.
+pub trait ApiServer: Send + Sync {
+    /// The user who sent the request.
+    fn user(&self) -> &UserInfo;
+
+    /// Checks that the user may use `verb` on a resource, given as group and plural; 403 if not.
+    fn authorize<'a>(
+        &'a self,
+        verb: &'static str,
+        resource: (&'a str, &'a str),
+        namespace: &'a str,
+        name: Option<&'a str>,
+    ) -> BoxFuture<'a, Result<(), Status>>;
+
+    /// Serves requests with normal authorization, admission and auditing.
+    fn handler(&self) -> Handler;
+
+    /// Checks that the runtime can run a module: 422 with the problem if not. Memory and time are bounded.
+    fn validate<'a>(&'a self, module: Bytes) -> BoxFuture<'a, Result<(), Status>>;
+
+    /// Canceled when the server stops.
+    fn stopping(&self) -> CancellationToken;
+}
+
+/// A user's connection to the API server.
+pub(crate) struct Caller<'a> {
+    pub(crate) server: &'a dyn ApiServer,
+    handler: Handler,
+    user: UserInfo,
+}
+
+#[derive(Deserialize)]
+struct List<K> {
+    items: Vec<K>,
+}
+
+impl<'a> Caller<'a> {
+    pub(crate) fn new(server: &'a dyn ApiServer) -> Self {
+        Self { server, handler: server.handler(), user: server.user().clone() }
+    }
+
+    /// A caller that can read all namespaces. What it reads must not be returned to the user.
+    pub(crate) fn privileged(&self) -> Self {
+        Self { user: UserInfo::new("system:apps-api", [UserInfo::MASTERS]), ..Self::new(self.server) }
+    }
+
+    /// A client for watches.
+    pub(crate) fn client(&self) -> kube::Client {
+        coracle_client::in_process(self.handler.clone(), self.user.clone(), AGENT)
+    }
+
+    /// Checks a permission in advance; 403 if it is missing.
+    pub(crate) async fn may<K: Resource>(
+        &self,
+        verb: &'static str,
+        namespace: &str,
+        name: Option<&str>,
+    ) -> Result<(), Status> {
+        self.server.authorize(verb, (K::GROUP, K::URL_PATH_SEGMENT), namespace, name).await
+    }
+
+    /// Reads the object with the application's name; `None` if there is none.
+    pub(crate) async fn get<K: Resource + DeserializeOwned>(&self, id: &AppId) -> Result<Option<K>, Status> {
+        match self.send(Request::get(object_path::<K>(id)), Body::empty()).await {
+            Ok(body) => decode(&body).map(Some),
+            Err(status) if status.code == 404 => Ok(None),
+            Err(status) => Err(status),
+        }
+    }
+
+    /// Lists the objects that match a label selector, in one namespace or all.
+    pub(crate) async fn list<K: Resource + DeserializeOwned>(
+        &self,
+        namespace: Option<&str>,
+        labels: &str,
+    ) -> Result<Vec<Arc<K>>, Status> {
+        let labels: String = form_urlencoded::byte_serialize(labels.as_bytes()).collect();
+        let request = Request::get(format!("{}?labelSelector={labels}", collection_path::<K>(namespace)));
+        let list: List<K> = decode(&self.send(request, Body::empty()).await?)?;
+        Ok(list.items.into_iter().map(Arc::new).collect())
+    }
+
+    /// Applies one of the application's objects with server-side apply, and returns the result.
+    pub(crate) async fn apply<K: Resource + DeserializeOwned>(
+        &self,
+        id: &AppId,
+        object: &Value,
+        is_dry_run: bool,
+    ) -> Result<Arc<K>, Status> {
+        let dry_run = if is_dry_run { "&dryRun=All" } else { "" };
+        let path = format!("{}?fieldManager={}&force=true{dry_run}", object_path::<K>(id), MANAGED_BY.1);
+        let request = Request::patch(path).header(CONTENT_TYPE, "application/apply-patch+yaml");
+        decode(&self.send(request, object.to_string().into()).await?).map(Arc::new)
+    }
+
+    /// Sends a request and returns the response's body.
+    pub(crate) async fn send(&self, request: request::Builder, body: Body) -> Result<Bytes, Status> {
+        collect(self.open(request, body).await?).await
+    }
+
+    /// Sends a request and returns the response's body as a stream. An error response becomes a [`Status`].
+    pub(crate) async fn open(&self, request: request::Builder, body: Body) -> Result<Body, Status> {
+        let request = request.header(USER_AGENT, AGENT).extension(self.user.clone());
+        let Ok(response) = (self.handler)(request.body(body).map_err(Status::internal)?).await;
+        let (parts, body) = response.into_parts();
+        if parts.status.is_success() {
+            return Ok(body);
+        }
+        let body = collect(body).await?;
+        Err(serde_json::from_slice(&body).unwrap_or_else(|_| {
+            // The registry uses the error format of the OCI distribution API.
+            let value: Value = serde_json::from_slice(&body).unwrap_or_default();
+            let text = String::from_utf8_lossy(&body);
+            let reason = parts.status.canonical_reason().unwrap_or_default().replace(' ', "");
+            Status::failure(
+                parts.status.as_u16(),
+                &reason,
+                value["errors"][0]["message"].as_str().unwrap_or(text.trim()),
+            )
+        }))
+    }
+}
+
+/// The path of the object with the application's name.
+pub(crate) fn object_path<K: Resource>(id: &AppId) -> String {
+    format!("{}/{}", collection_path::<K>(Some(&id.namespace)), id.name)
+}
+
+/// The path of a resource, in one namespace or all.
+pub(crate) fn collection_path<K: Resource>(namespace: Option<&str>) -> String {
+    let root = if K::GROUP.is_empty() { "api" } else { "apis" };
+    let scope = namespace.map(|namespace| format!("/namespaces/{namespace}")).unwrap_or_default();
+    format!("/{root}/{}{scope}/{}", K::API_VERSION, K::URL_PATH_SEGMENT)
+}
+
+async fn collect(body: Body) -> Result<Bytes, Status> {
+    Ok(Limited::new(body, RESPONSE_BYTES_MAX).collect().await.map_err(Status::internal)?.to_bytes())
+}
+
+fn decode<T: DeserializeOwned>(body: &[u8]) -> Result<T, Status> {
+    serde_json::from_slice(body).map_err(Status::internal)
+}

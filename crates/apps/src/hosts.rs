@@ -1,0 +1,57 @@
+//! Decides whether an application may have its hosts. Kubernetes accepts a conflicting Ingress, but the gateway
+//! would send its requests to the older one.
+
+use std::sync::Arc;
+
+use coracle_api::status::Status;
+use coracle_plan::gateway::owners::Claimant;
+use coracle_plan::gateway::{claims, ingress};
+use coracle_plan::object;
+use k8s_openapi::api::networking::v1::{Ingress, IngressClass};
+
+use crate::objects::AppId;
+use crate::reason::HOST_CONFLICT;
+
+/// 409 if a host is unavailable. The message does not identify other namespaces or their objects.
+pub(crate) fn check(
+    id: &AppId,
+    hosts: &[String],
+    ingresses: &[Arc<Ingress>],
+    classes: &[Arc<IngressClass>],
+) -> Result<(), Status> {
+    let owners = claims::host_owners(ingresses, classes, Vec::new());
+    let conflict = |message| Err(Status::failure(409, HOST_CONFLICT, message));
+    let is_own = |it: &Ingress| namespace(it) == id.namespace && object::name(&it.metadata) == id.name;
+    for host in hosts {
+        if let Err(denial) = owners.check(host, Claimant::namespace(&id.namespace)) {
+            return conflict(format!("host {host} is not available: {denial}"));
+        }
+        let serving = ingresses.iter().filter(|it| {
+            serves_root(it, host)
+                && ingress::is_served(it, classes)
+                && owners.check(host, Claimant::namespace(namespace(it))).is_ok()
+        });
+        let serving: Vec<_> = serving.collect();
+        // An Ingress that was added later must not block updates of the application.
+        let Some(other) = serving.first().filter(|_| !serving.iter().any(|it| is_own(it))) else { continue };
+        return conflict(match namespace(other) == id.namespace {
+            true => format!(
+                "host {host} is already used by Ingress {}/{}",
+                id.namespace,
+                object::name(&other.metadata)
+            ),
+            false => format!("host {host} is already used by an Ingress in another namespace"),
+        });
+    }
+    Ok(())
+}
+
+fn serves_root(ingress: &Ingress, host: &str) -> bool {
+    !ingress::is_canary(ingress)
+        && ingress::paths(ingress)
+            .any(|(own, path)| own == host && path.path.as_deref().unwrap_or("/") == "/")
+}
+
+fn namespace(ingress: &Ingress) -> &str {
+    ingress.metadata.namespace.as_deref().unwrap_or_default()
+}

@@ -1,0 +1,48 @@
+//! Confirms that a gateway routes a host, which no object's status reports.
+//!
+//! The request is `OPTIONS` with `Max-Forwards: 0`, to which the gateway responds itself (RFC 9110, section 7.6.2).
+//! The application does not see it, and is not started by it.
+
+use std::net::SocketAddr;
+use std::time::Duration;
+
+use coracle_plan::gateway::SERVER;
+use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+use tokio::net::TcpStream;
+
+/// Time for a gateway to respond; it counts as unreachable after that.
+const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
+/// How much of the response is read, in bytes.
+const RESPONSE_BYTES_MAX: u64 = 4096;
+
+/// The result of a probe.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Route {
+    Ready,
+    /// The gateway does not know the route or its endpoints yet.
+    Missing,
+    /// This server cannot connect to the gateway, as when the node is behind NAT.
+    Unreachable,
+}
+
+pub(crate) async fn probe(gateway: SocketAddr, host: &str) -> Route {
+    let host = host.replace('*', "any");
+    let request =
+        format!("OPTIONS / HTTP/1.1\r\nhost: {host}\r\nmax-forwards: 0\r\nconnection: close\r\n\r\n");
+    let exchange = async {
+        let (mut stream, mut response) = (TcpStream::connect(gateway).await?, Vec::new());
+        stream.write_all(request.as_bytes()).await?;
+        stream.take(RESPONSE_BYTES_MAX).read_to_end(&mut response).await.map(|_| response)
+    };
+    match tokio::time::timeout(PROBE_TIMEOUT, exchange).await {
+        Ok(Ok(response)) if !response.is_empty() => classify(&String::from_utf8_lossy(&response)),
+        _ => Route::Unreachable,
+    }
+}
+
+/// Redirects and access control show that the route exists. An older gateway forwards the request.
+fn classify(response: &str) -> Route {
+    let is_own = response.lines().any(|line| line.strip_prefix("server: ") == Some(SERVER));
+    let code = response.split(' ').nth(1).unwrap_or_default();
+    if is_own && (code == "404" || code.starts_with('5')) { Route::Missing } else { Route::Ready }
+}

@@ -1,0 +1,259 @@
+//! The applications API: deploying with one request, as the caller.
+
+use anyhow::{Context as _, Result, ensure};
+use coracle_testkit::eventually;
+use http::Request;
+use k8s_openapi::api::apps::v1::Deployment;
+use k8s_openapi::api::core::v1::Service;
+use k8s_openapi::api::networking::v1::Ingress;
+use kube::Api;
+use kube::api::ListParams;
+use serde_json::{Value, json};
+use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+use tokio::net::TcpStream;
+
+use crate::cluster::Cluster;
+
+const HELLO: &[u8] = include_bytes!("../../wasm-samples/prebuilt/hello.wasm");
+const CLI: &[u8] = include_bytes!("../../wasm-samples/prebuilt/cli.wasm");
+/// A module whose `_start` does nothing, and which imports `env.missing`.
+const MISSING_IMPORT: &[u8] = b"\0asm\x01\0\0\0\x01\x04\x01\x60\0\0\x02\x0f\x01\x03env\x07missing\0\0\
+    \x03\x02\x01\0\x07\x0a\x01\x06_start\0\x01\x0a\x04\x01\x02\0\x0b";
+
+/// A client of the API that sends an additional header, such as for impersonation.
+#[derive(Clone)]
+struct User {
+    client: kube::Client,
+    headers: Vec<(&'static str, &'static str)>,
+}
+
+impl User {
+    fn new(cluster: &Cluster, headers: &[(&'static str, &'static str)]) -> Self {
+        Self { client: cluster.client(), headers: headers.to_vec() }
+    }
+
+    /// Sends a request such as `GET default/apps`. A response that is not JSON becomes a string.
+    async fn send(&self, line: &str, body: &[u8]) -> Result<(u16, Value)> {
+        let (method, path) = line.split_once(' ').context("no path")?;
+        let request = Request::builder().method(method).uri(format!("/coracle/v1/namespaces/{path}"));
+        let request =
+            self.headers.iter().fold(request, |request, (name, value)| request.header(*name, *value));
+        let response = self.client.send(request.body(body.to_vec().into())?).await?;
+        let (code, body) = (response.status().as_u16(), response.into_body().collect_bytes().await?);
+        Ok((code, serde_json::from_slice(&body).unwrap_or_else(|_| String::from_utf8_lossy(&body).into())))
+    }
+
+    async fn expect(&self, expected: u16, line: &str, body: &[u8]) -> Result<Value> {
+        let (code, value) = self.send(line, body).await?;
+        ensure!(code == expected, "{line}: {code} {value}");
+        Ok(value)
+    }
+
+    /// Expects an error, and returns its message.
+    async fn error(&self, expected: u16, line: &str, body: &[u8]) -> Result<String> {
+        Ok(self.expect(expected, line, body).await?["message"].as_str().context("no message")?.to_owned())
+    }
+}
+
+/// Sends one request to an application's URL, without retries, and returns the whole response.
+async fn visit(cluster: &Cluster, app: &Value, method: &str, header: &str) -> Result<String> {
+    let url: http::Uri = app["url"].as_str().context("no URL")?.parse()?;
+    let mut stream = TcpStream::connect((cluster.node_ip(0), url.port_u16().unwrap_or(80))).await?;
+    let host = url.host().context("no host")?;
+    let request = format!("{method} / HTTP/1.1\r\nhost: {host}\r\n{header}connection: close\r\n\r\n");
+    stream.write_all(request.as_bytes()).await?;
+    let mut response = String::new();
+    stream.read_to_string(&mut response).await?;
+    Ok(response)
+}
+
+/// The name of the pod that serves an application.
+async fn serving_pod(cluster: &Cluster, app: &Value) -> Result<String> {
+    let response = visit(cluster, app, "GET", "").await?;
+    let pod = response.lines().find_map(|line| line.strip_prefix("Hello from "));
+    Ok(pod.with_context(|| response.clone())?.to_owned())
+}
+
+/// The resource versions of all objects that belong to applications.
+async fn versions(cluster: &Cluster) -> Result<Vec<Option<String>>> {
+    let managed = ListParams::default().labels("app.kubernetes.io/managed-by=coracle-run");
+    let deployments = Api::<Deployment>::all(cluster.client()).list(&managed).await?;
+    let services = Api::<Service>::all(cluster.client()).list(&managed).await?;
+    let ingresses = Api::<Ingress>::all(cluster.client()).list(&managed).await?;
+    let all = deployments.into_iter().map(|it| it.metadata);
+    let all = all
+        .chain(services.into_iter().map(|it| it.metadata))
+        .chain(ingresses.into_iter().map(|it| it.metadata));
+    Ok(all.map(|it| it.resource_version).collect())
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn deploys_updates_rolls_back_and_deletes() -> Result<()> {
+    let cluster = Cluster::start().await?;
+    let admin = User::new(&cluster, &[]);
+    cluster.apply("{apiVersion: v1, kind: Secret, metadata: {name: keys}, stringData: {KEY: a}}").await?;
+    admin.expect(200, "PUT default/apps/web?dryRun=All", HELLO).await?;
+    admin.expect(404, "GET default/apps/web", b"").await?;
+
+    let deploy = "PUT default/apps/web?wait=true&env=A%3Db&secret=keys&memory=64Mi&cpu=500m&arg=-v&port=81";
+    let first = admin.expect(201, deploy, HELLO).await?;
+    let pod = serving_pod(&cluster, &first).await?;
+    let options = json!({"host": ["web.localhost"], "port": 81, "env": ["A=b"], "secret": ["keys"], "arg": ["-v"],
+        "cpu": "500m", "memory": "64Mi"});
+    ensure!(first["state"] == "Serving" && first["options"] == options, "{first}");
+    let labels = cluster.ready_pod("default", &pod).await?.metadata.labels.unwrap_or_default();
+    ensure!(labels["app.kubernetes.io/name"] == "web");
+
+    let before = versions(&cluster).await?;
+    ensure!(admin.expect(200, deploy, HELLO).await? == first && versions(&cluster).await? == before);
+    ensure!(admin.expect(200, "GET default/apps/web", b"").await? == first);
+    ensure!(admin.expect(200, "GET default/apps", b"").await? == json!({"items": [first]}));
+    ensure!(admin.error(404, "POST default/apps/web/rollback", b"").await?.contains("no previous revision"));
+
+    let by_image = "PUT default/apps/web?wait=true&image=coracle.local/samples/hello";
+    let second = admin.expect(200, &format!("{by_image}&replicas=2"), b"").await?;
+    ensure!(second["readyReplicas"] == 2 && second["revisions"][1] == first["revisions"][0], "{second}");
+    for _ in 0..2 {
+        let restored = admin.expect(200, "POST default/apps/web/rollback?revision=1&wait=true", b"").await?;
+        ensure!(restored["image"] == first["image"] && restored["options"] == options, "{restored}");
+        ensure!(restored["revisions"][0]["revision"] == 3 && restored["replicas"] == 2, "{restored}");
+    }
+    let third = admin.expect(200, by_image, b"").await?;
+    ensure!(third["options"] == second["options"] && third["replicas"] == 2, "{third}");
+
+    admin.expect(200, "DELETE default/apps/web", b"").await?;
+    admin.expect(404, "DELETE default/apps/web", b"").await?;
+    ensure!(versions(&cluster).await?.is_empty());
+    cluster.stop().await;
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn failures_leave_the_running_version_untouched() -> Result<()> {
+    let cluster = Cluster::start().await?;
+    let admin = User::new(&cluster, &[]);
+    let app = admin.expect(201, "PUT default/apps/web?wait=true", HELLO).await?;
+    let (pod, before) = (serving_pod(&cluster, &app).await?, versions(&cluster).await?);
+    for (target, body, code, expected) in [
+        ("default/apps/web", &b""[..], 400, "no body"),
+        ("default/apps/web", b"(module)", 422, "magic number"),
+        ("default/apps/web", &HELLO[..HELLO.len() / 2], 422, "not valid WebAssembly"),
+        ("default/apps/web", b"\0asm\x01\0\0\0", 422, "no entry point"),
+        ("default/apps/web", MISSING_IMPORT, 422, "env#missing"),
+        ("default/apps/web?image=a", HELLO, 400, "cannot be combined"),
+        ("default/apps/web?replica=2", HELLO, 400, "unknown parameter"),
+        ("default/apps/web?env=A=b&host=Not_A_Host", HELLO, 422, "spec.rules[0].host"),
+        ("default/apps/..%2Fweb", HELLO, 400, "invalid application name"),
+        ("default/apps/kubernetes", HELLO, 409, "Service kubernetes already exists"),
+        ("default/apps/other?host=web.localhost", HELLO, 409, "Ingress default/web"),
+        ("nowhere/apps/web", HELLO, 404, "nowhere"),
+    ] {
+        let message = admin.error(code, &format!("PUT {target}"), body).await?;
+        ensure!(message.contains(expected), "{target}: {message}");
+    }
+    admin.expect(404, "DELETE default/apps/kubernetes", b"").await?;
+    ensure!(versions(&cluster).await? == before);
+
+    let message = admin.error(422, "PUT default/apps/web?wait=true&secret=absent", HELLO).await?;
+    ensure!(message.contains("\"absent\" not found"), "{message}");
+    admin.error(504, "PUT default/apps/web?wait=true&cpu=1000&timeout=100ms", HELLO).await?;
+    let message = admin.error(422, "PUT default/apps/web?wait=true&arg=echo:bye", CLI).await?;
+    ensure!(message.contains("exited with exit code"), "{message}");
+    eventually("the failed version's log", || async {
+        let logs = admin.expect(200, "GET default/apps/web/logs?tailLines=5", b"").await?;
+        ensure!(
+            logs.as_str()
+                .is_some_and(|text| text.lines().any(|it| it.starts_with("[web-") && it.ends_with("bye"))),
+            "{logs}"
+        );
+        Ok(())
+    })
+    .await?;
+    admin.expect(422, "GET default/apps/web/logs?tailLines=-1", b"").await?;
+    ensure!(serving_pod(&cluster, &app).await? == pod);
+    let restored = admin.expect(200, "POST default/apps/web/rollback?revision=1&wait=true", b"").await?;
+    ensure!(serving_pod(&cluster, &restored).await? == pod);
+    cluster.stop().await;
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn waiting_does_not_wake_an_idle_application() -> Result<()> {
+    let cluster = Cluster::start().await?;
+    let admin = User::new(&cluster, &[]);
+    let deploy = "PUT default/apps/web?wait=true&scaleToZero=1s&issuer=cluster";
+    let app = admin.expect(201, deploy, HELLO).await?;
+    ensure!(app["url"].as_str().is_some_and(|url| url.starts_with("https://web.localhost")), "{app}");
+    eventually("the application to be idle", || async {
+        ensure!(admin.expect(200, "GET default/apps/web", b"").await?["state"] == "Idle");
+        Ok(())
+    })
+    .await?;
+    ensure!(admin.expect(200, deploy, HELLO).await?["state"] == "Idle");
+
+    let app = admin.expect(200, "PUT default/apps/web?wait=true", HELLO).await?;
+    ensure!(app["readyReplicas"] == 1, "{app}");
+    let response = visit(&cluster, &app, "OPTIONS", "max-forwards: 0\r\n").await?;
+    ensure!(response.starts_with("HTTP/1.1 204") && response.contains("coracle-gateway"), "{response}");
+    ensure!(visit(&cluster, &app, "OPTIONS", "").await?.contains("Hello from web-"));
+    cluster.stop().await;
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn requests_have_only_the_callers_permissions() -> Result<()> {
+    let cluster = Cluster::start().await?;
+    let rbac = "apiVersion: rbac.authorization.k8s.io/v1";
+    let mut manifest = format!(
+        "{{apiVersion: v1, kind: Namespace, metadata: {{name: team}}}}\n---\n\
+         {{{rbac}, kind: ClusterRole, metadata: {{name: push}}, \
+           rules: [{{apiGroups: [registry.coracle.dev], resources: [repositories], verbs: [update]}}]}}\n---\n\
+         {{{rbac}, kind: ClusterRole, metadata: {{name: deployments}}, \
+           rules: [{{apiGroups: [apps], resources: [deployments], verbs: ['*']}}]}}"
+    );
+    let bindings = [("view", "[{kind: User, name: cy}]"), ("deployments", "[{kind: User, name: cy}]")];
+    let editors = "[{kind: User, name: ann}, {kind: User, name: bob}]";
+    for (role, subjects) in
+        bindings.into_iter().chain([("edit", editors), ("push", "[{kind: User, name: ann}]")])
+    {
+        manifest += &format!(
+            "\n---\n{{{rbac}, kind: RoleBinding, metadata: {{name: {role}, namespace: team}}, \
+             roleRef: {{kind: ClusterRole, name: {role}}}, subjects: {subjects}}}"
+        );
+    }
+    cluster.apply(&manifest).await?;
+    let [ann, bob, cy] = ["ann", "bob", "cy"].map(|name| User::new(&cluster, &[("impersonate-user", name)]));
+    User::new(&cluster, &[]).expect(201, "PUT default/apps/private?host=shop.test", HELLO).await?;
+    eventually("the roles to take effect", || ann.expect(200, "PUT team/apps/web?dryRun=All", HELLO)).await?;
+
+    let by_image = "PUT team/apps/web?image=coracle.local/samples/hello";
+    ensure!(bob.error(403, "PUT team/apps/web", HELLO).await?.contains("repositories"));
+    ensure!(cy.error(403, by_image, b"").await?.contains("services"));
+    for line in ["PUT ", "GET ", "DELETE ", "GET /logs", "POST /rollback"] {
+        ann.expect(403, &line.replace(' ', " default/apps/private"), b"").await?;
+    }
+    ann.expect(403, "GET default/apps", b"").await?;
+    eventually("the host to be owned", || async {
+        let message = ann.error(409, "PUT team/apps/web?host=shop.test&dryRun=All", HELLO).await?;
+        ensure!(!message.contains("private") && !message.contains("default"), "{message}");
+        Ok(())
+    })
+    .await?;
+    ensure!(versions(&cluster).await?.len() == 3, "a rejected request created an object");
+
+    serving_pod(&cluster, &ann.expect(201, "PUT team/apps/web?wait=true", HELLO).await?).await?;
+    bob.expect(200, by_image, b"").await?;
+    cy.expect(200, "GET team/apps/web", b"").await?;
+    cy.expect(403, "DELETE team/apps/web", b"").await?;
+    ensure!(versions(&cluster).await?.len() == 6, "a rejected request deleted an object");
+
+    let node = [("impersonate-user", "system:node:node-1"), ("impersonate-group", "system:nodes")];
+    ensure!(User::new(&cluster, &node).error(403, "GET team/apps", b"").await?.contains("nodes may not"));
+    User::new(&cluster, &[("impersonate-user", "system:anonymous")])
+        .expect(401, "GET team/apps", b"")
+        .await?;
+    let other_site = User::new(&cluster, &[("sec-fetch-site", "cross-site")]);
+    other_site.expect(403, "POST team/apps/web/rollback", b"").await?;
+    cluster.stop().await;
+    Ok(())
+}
