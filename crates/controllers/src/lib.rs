@@ -41,6 +41,7 @@ mod selection;
 mod selectors;
 mod serviceaccount;
 mod serviceaccounttoken;
+mod spinapp;
 mod statefulset;
 #[cfg(test)]
 mod tests;
@@ -229,6 +230,10 @@ impl Service {
         if group.selection.has(gatewayapi::NAME) {
             let desired = group.start_with_first_gateway(client.clone(), informers.clone(), issuers);
             group.start_with_first_route(client.clone(), informers.clone(), desired);
+        }
+        if group.selection.has(spinapp::NAME) {
+            let (handle, clock) = (group.handle.clone(), group.clock.clone());
+            group.spawn(spinapp::run(client.clone(), informers.clone(), handle, clock));
         }
         if group.selection.has(garbagecollector::NAME) {
             group.tasks.spawn(garbagecollector::run(

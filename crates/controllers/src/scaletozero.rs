@@ -26,7 +26,8 @@ use k8s_openapi::api::core::v1::{Pod, Service};
 use parking_lot::Mutex;
 
 use crate::{load_reports, owners, selectors};
-use custom::{CustomKinds, Definition};
+use custom::CustomKinds;
+pub(crate) use custom::Definition;
 use workloads::{Key, Workloads};
 
 pub(crate) const NAME: &str = "scale-to-zero-controller";

@@ -37,6 +37,7 @@ const NAMES: &[&str] = &[
     crate::loadbalancer::NAME,
     crate::serviceaccount::NAME,
     crate::serviceaccounttoken::NAME,
+    crate::spinapp::NAME,
     crate::statefulset::NAME,
     crate::validatingadmissionpolicystatus::NAME,
     crate::volumeprotection::NAME,
@@ -154,7 +155,7 @@ mod tests {
             last_heartbeat: None,
         };
         let service = Service::new(config, client.clone(), Informers::new(client, stop.clone()));
-        let started_later = [crate::garbagecollector::NAME, crate::gatewayapi::NAME];
+        let started_later = [crate::garbagecollector::NAME, crate::gatewayapi::NAME, crate::spinapp::NAME];
         for name in NAMES.iter().copied().filter(|name| !started_later.contains(name)) {
             let handle = Handle::default();
             let running =

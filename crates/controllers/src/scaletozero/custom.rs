@@ -26,8 +26,8 @@ const LIST_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// A CustomResourceDefinition.
 #[derive(Debug, Clone, Deserialize)]
-pub(super) struct Definition {
-    metadata: ObjectMeta,
+pub(crate) struct Definition {
+    pub(crate) metadata: ObjectMeta,
     spec: DefinitionSpec,
 }
 

@@ -29,6 +29,7 @@ pub mod replicationcontroller;
 pub mod scaletozero;
 pub mod serviceaccount;
 pub mod serviceaccounttoken;
+pub mod spinapp;
 pub mod statefulset;
 #[cfg(test)]
 pub(crate) mod testing;

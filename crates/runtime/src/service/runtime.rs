@@ -20,7 +20,7 @@ const RUNTIME_NAME: &str = "coracle";
 /// The only supported CRI version.
 const API_VERSION: &str = "v1";
 /// Accepted RuntimeClass handlers; all are aliases of the same runtime.
-const HANDLERS: [&str; 4] = ["", "coracle", "wasm", "wasmtime"];
+const HANDLERS: [&str; 5] = ["", "coracle", "spin", "wasm", "wasmtime"];
 /// StopContainer's grace period is capped at this many seconds.
 const GRACE_S_MAX: u64 = 7 * 24 * 3600;
 
@@ -139,7 +139,7 @@ impl RuntimeService for Cri {
         let cri::RunPodSandboxRequest { config, runtime_handler } = request.into_inner();
         if !HANDLERS.contains(&runtime_handler.as_str()) {
             return Err(Status::invalid_argument(format!(
-                "unknown runtime handler {runtime_handler:?}: expected coracle, wasm or wasmtime"
+                "unknown runtime handler {runtime_handler:?}: expected coracle, spin, wasm or wasmtime"
             )));
         }
         let config = config.ok_or_else(|| Status::invalid_argument("missing sandbox config"))?;

@@ -257,10 +257,10 @@ const CONTROLLER_MANAGER: &str = "\
 const CORACLE_CONTROLLERS: &str = "\
     delete deletecollection get list patch update watch | * | *
     create | core | configmaps endpoints persistentvolumeclaims persistentvolumes pods serviceaccounts
-    create | core | namespaces nodes secrets
+    create | core | namespaces nodes secrets services
     create | networking.k8s.io | ingressclasses
     create | rbac.authorization.k8s.io | rolebindings roles
-    create | apps | controllerrevisions replicasets
+    create | apps | controllerrevisions deployments replicasets
     create | batch | jobs
     create | discovery.k8s.io | endpointslices
     create | storage.k8s.io | storageclasses
