@@ -41,14 +41,30 @@ impl Inbound {
             self.is_refusing.store(true, Ordering::Relaxed);
             return;
         }
+        self.accept_until_quiet().await;
+        self.is_refusing.store(true, Ordering::Relaxed);
+        // This fails only if the sender is dropped, and `self` owns it.
+        let _ = self.state.subscribe().wait_for(|state| state.open == 0).await;
+    }
+
+    /// Waits until routing is assumed to have stopped, for a container that closes its connections itself. An open
+    /// connection might be about to carry a request, so it counts as one that has just arrived.
+    pub(crate) async fn wait_until_unrouted(&self) {
+        if self.is_serving.load(Ordering::Relaxed) {
+            let is_connected = self.state.borrow().open > 0;
+            if is_connected {
+                tokio::time::sleep(QUIET_PERIOD).await;
+            }
+            self.accept_until_quiet().await;
+        }
+    }
+
+    async fn accept_until_quiet(&self) {
         let deadline = Instant::now() + ACCEPT_PERIOD_MAX;
         let quiet_at = || self.state.borrow().last_accepted.map(|at| deadline.min(at + QUIET_PERIOD));
         while let Some(until) = quiet_at().filter(|until| *until > Instant::now()) {
             sleep_until(until).await;
         }
-        self.is_refusing.store(true, Ordering::Relaxed);
-        // This fails only if the sender is dropped, and `self` owns it.
-        let _ = self.state.subscribe().wait_for(|state| state.open == 0).await;
     }
 
     pub(crate) fn is_refusing(&self) -> bool {
@@ -96,5 +112,17 @@ mod tests {
             began.elapsed()
         };
         assert_eq!(tokio::join!(drained, clients).0, 2 * ACCEPT_PERIOD_MAX);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn idle_connection_delays_but_does_not_block_a_handled_stop() {
+        let inbound = Arc::new(Inbound::default());
+        let _open = inbound.accept();
+        inbound.set_serving();
+        tokio::time::sleep(ACCEPT_PERIOD_MAX).await;
+        let began = Instant::now();
+        inbound.wait_until_unrouted().await;
+        assert_eq!(began.elapsed(), QUIET_PERIOD);
+        assert!(!inbound.is_refusing());
     }
 }

@@ -3,7 +3,8 @@
 //! WASI has no signals, but Go's port still waits for one, in a goroutine that yields in a loop
 //! (`notetsleepg`). Go's scheduler polls the network only when no goroutine is runnable, so the program spins
 //! on a CPU and never responds. The waiting functions are therefore stubbed out before compilation: `Notify`
-//! and `Stop` return, and no signal is ever delivered.
+//! and `Stop` return, and no signal is ever delivered. Modules from `coracle build` are exempt: their `os/signal`
+//! package delivers SIGTERM, and has neither function.
 //!
 //! Functions are found by the table that Go's own stack traces read (`pclntab`), since `-ldflags=-s` drops the name
 //! section. Its layout is the same from Go 1.21, the first for WASI, to 1.27. A module with another is left as it is.

@@ -2,7 +2,7 @@
 
 /// The core module imports that return an errno, with their parameters: WASI 0.1's, and Coracle's own
 /// prefixed with their module.
-pub const FUNCTIONS: [(&str, &str); 54] = [
+pub const FUNCTIONS: [(&str, &str); 61] = [
     ("args_get", "i32 i32"),
     ("args_sizes_get", "i32 i32"),
     ("environ_get", "i32 i32"),
@@ -50,6 +50,13 @@ pub const FUNCTIONS: [(&str, &str); 54] = [
     ("sock_shutdown", "i32 i32"),
     ("coracle_sockets.connect", "i32 i32 i32 i32"),
     ("coracle_sockets.connected", "i32"),
+    ("coracle_sockets.connect_from", "i32 i32 i32"),
+    ("coracle_sockets.listen", "i32 i32"),
+    ("coracle_sockets.addresses", "i32 i32 i32"),
+    ("coracle_sockets.bind_datagrams", "i32 i32 i32"),
+    ("coracle_sockets.send_to", "i32 i32 i32 i32"),
+    ("coracle_sockets.receive_from", "i32 i32 i32 i32 i32"),
+    ("coracle_process.handle_termination", "i32"),
     ("coracle_process.pipe", "i32 i32"),
     ("coracle_process.spawn", "i32 i32 i32 i32 i32 i32 i32 i32 i32 i32"),
     ("coracle_process.wait", "i32 i32"),

@@ -11,8 +11,10 @@ use wasmtime_wasi::p2::{DynInputStream, DynOutputStream};
 
 use super::abi::Errno;
 use super::connect::Connecting;
+use super::datagrams::UdpSocket;
 use super::directory::Listing;
 use super::sockets::{Connection, ListeningSocket};
+use super::termination::Termination;
 use super::{Result, View};
 use crate::files::{BaseDirectory, FileDescription, OpenFile, OpenPermit, StandardStream};
 use crate::spawn::Child;
@@ -41,6 +43,9 @@ pub(super) enum Descriptor {
     Listening(ListeningSocket),
     Connecting(Connecting),
     Connection(Connection),
+    Datagrams(Box<UdpSocket>),
+    /// Reports a stop request.
+    Termination(Termination),
     /// A child process.
     Process(Child),
 }

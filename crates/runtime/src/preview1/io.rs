@@ -131,6 +131,7 @@ pub(super) async fn fd_read(call: &mut Call<'_>, fd: u32, buffers: u32, count: u
             count
         }
         Descriptor::Connection(connection) => connection.read(out).await?,
+        Descriptor::Termination(termination) => termination.read()?,
         _ => return Err(Errno::Badf.into()),
     };
     call.memory.write_u32(read, count as u32)
@@ -279,6 +280,10 @@ pub(super) fn fd_fdstat_get(call: &mut Call<'_>, fd: u32, stat: u32) -> Result<(
             (file.open.kind().into(), file.flags, base, base)
         }
         Descriptor::Process(_) => (Filetype::Unknown, 0, rights::POLL_FD_READWRITE, 0),
+        Descriptor::Termination(_) => {
+            (Filetype::Unknown, fdflags::NONBLOCK, rights::FD_READ | rights::POLL_FD_READWRITE, 0)
+        }
+        Descriptor::Datagrams(_) => (Filetype::SocketDgram, fdflags::NONBLOCK, rights::POLL_FD_READWRITE, 0),
         Descriptor::Connecting(_) => socket(false, 0),
         Descriptor::Listening(listening) => {
             socket(listening.is_blocking(), rights::SOCK_ACCEPT | rights::POLL_FD_READWRITE)
@@ -360,7 +365,8 @@ pub(super) async fn fd_filestat_get(call: &mut Call<'_>, fd: u32, stat: u32) -> 
         Descriptor::Listening(_) | Descriptor::Connecting(_) | Descriptor::Connection(_) => {
             Filetype::SocketStream
         }
-        Descriptor::Process(_) => Filetype::Unknown,
+        Descriptor::Datagrams(_) => Filetype::SocketDgram,
+        Descriptor::Process(_) | Descriptor::Termination(_) => Filetype::Unknown,
         Descriptor::Directory(_) | Descriptor::File(_) => {
             let opened = call.descriptors().description(fd)?;
             let (data, identity) = blocking(move || Ok((opened.stat()?, opened.identity()?))).await?;

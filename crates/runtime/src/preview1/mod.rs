@@ -9,7 +9,9 @@
 //! order; their implementations are grouped by topic in submodules.
 
 mod abi;
+mod address;
 mod connect;
+mod datagrams;
 mod descriptors;
 mod directory;
 mod io;
@@ -20,6 +22,7 @@ mod poll;
 mod process;
 mod processes;
 mod sockets;
+mod termination;
 
 use coracle_network::{BoundSocket, PodNet};
 use wasmtime::component::ResourceTable;
@@ -166,7 +169,13 @@ pub(crate) fn add_to_linker<T: View + 'static>(linker: &mut Linker<T>) -> wasmti
     add(linker, MODULE, Version::Preview1)?;
     define! { linker, MODULE_SOCKETS, Version::Preview1;
         now connect: connect::connect, (name: u32, length: u32, port: u32, opened: u32);
+        now connect_from: connect::connect_from, (local: u32, peer: u32, opened: u32);
         now connected: connect::connected, (fd: u32);
+        now listen: connect::listen, (local: u32, opened: u32);
+        now addresses: connect::addresses, (fd: u32, local: u32, peer: u32);
+        later bind_datagrams: datagrams::bind_datagrams, (local: u32, peer: u32, opened: u32);
+        now send_to: datagrams::send_to, (fd: u32, buffer: u32, length: u32, peer: u32);
+        now receive_from: datagrams::receive_from, (fd: u32, buffer: u32, length: u32, peer: u32, size: u32);
     }
     define! { linker, MODULE_PROCESS, Version::Preview1;
         now pipe: processes::pipe, (reader: u32, writer: u32);
@@ -175,6 +184,7 @@ pub(crate) fn add_to_linker<T: View + 'static>(linker: &mut Linker<T>) -> wasmti
                 directory_length: u32, input: u32, output: u32, errors: u32, process: u32);
         later wait: processes::wait, (process: u32, code: u32);
         now kill: processes::kill, (process: u32, signal: u32);
+        now handle_termination: termination::handle_termination, (opened: u32);
     }
     define! { linker, MODULE_PERMISSIONS, Version::Preview1;
         now identity: permissions::identity, (numbers: u32, count: u32, used: u32);

@@ -148,6 +148,15 @@ async fn wait(descriptors: &mut Descriptors, subscribed: &BTreeSet<Event>) -> Re
                     waiting.push((write, writer.ready()));
                 }
             }
+            Descriptor::Connecting(attempt) if !reads => waiting.push((write, Box::pin(attempt))),
+            Descriptor::Datagrams(socket) => {
+                // Sending never waits.
+                ready.extend(writes.then_some(write));
+                if reads {
+                    waiting.push((read, Box::pin(socket.ready())));
+                }
+            }
+            Descriptor::Termination(stop) if !writes => waiting.push((read, Box::pin(stop.ready()))),
             Descriptor::Process(child) if !writes => waiting.push((read, child.ready())),
             Descriptor::File(file) => {
                 let both = [(read, Interest::READABLE), (write, Interest::WRITABLE)];

@@ -5,9 +5,10 @@
 //! a module that never serves.
 
 use std::future::poll_fn;
+use std::net::SocketAddr;
 use std::task::{Context, Poll, Waker};
 
-use coracle_network::{BoundSocket, Listener, Stream};
+use coracle_network::{BoundSocket, Error, Listener, Stream};
 use wasmtime_wasi::p2::{InputStream as _, OutputStream as _, StreamError};
 
 use super::abi::{Errno, fdflags};
@@ -26,7 +27,7 @@ const RECV_PEEK: u32 = 1;
 /// `riflags`: wait until the buffer is full.
 const RECV_WAITALL: u32 = 2;
 
-/// A preopened listener. It starts non-blocking: Go assumes that a blocking descriptor cannot be polled, and
+/// A listener. It starts non-blocking: Go assumes that a blocking descriptor cannot be polled, and
 /// would serve one connection at a time.
 pub(super) struct ListeningSocket {
     state: State,
@@ -50,6 +51,27 @@ impl From<BoundSocket> for ListeningSocket {
 }
 
 impl ListeningSocket {
+    /// Starts listening immediately.
+    pub(super) fn listen(bound: BoundSocket) -> std::result::Result<Self, Error> {
+        let state = State::Listening { listener: bound.listen(BACKLOG)?, next: None };
+        Ok(Self { state, is_blocking: false })
+    }
+
+    /// Frees the socket's port if it is `port` and the guest has not accepted or polled yet.
+    pub(super) fn release_if_unused(&mut self, port: u16) {
+        if matches!(&self.state, State::Bound(bound) if bound.local_addr().port() == port) {
+            self.state = State::Failed;
+        }
+    }
+
+    pub(super) fn local_addr(&self) -> Option<SocketAddr> {
+        match &self.state {
+            State::Bound(bound) => Some(bound.local_addr()),
+            State::Listening { listener, .. } => Some(listener.local_addr()),
+            State::Failed => None,
+        }
+    }
+
     pub(super) fn is_blocking(&self) -> bool {
         self.is_blocking
     }
@@ -102,12 +124,15 @@ pub(super) struct Connection {
     reader: Reader,
     writer: Writer,
     is_blocking: bool,
+    pub(super) local: SocketAddr,
+    pub(super) peer: SocketAddr,
 }
 
 impl Connection {
     pub(super) fn new(stream: Stream, is_blocking: bool) -> Self {
+        let (local, peer) = (stream.local_addr(), stream.peer_addr());
         let (reader, writer) = split(stream);
-        Self { reader, writer, is_blocking }
+        Self { reader, writer, is_blocking, local, peer }
     }
 
     pub(super) fn is_blocking(&self) -> bool {

@@ -31,6 +31,11 @@ impl Signals {
         self.terminate.clone()
     }
 
+    /// Restores the default action for a `terminate` that has not been sent yet.
+    pub(crate) fn unregister_termination_handler(&self) {
+        self.has_handler.store(false, Ordering::Release);
+    }
+
     /// Creates the signals of a child process, which is killed along with this one.
     pub(crate) fn for_child(&self) -> Self {
         Self { kill: self.kill.child_token(), ..Self::default() }
