@@ -15,6 +15,7 @@ mod image;
 mod install;
 mod kubeconfig;
 mod nodes;
+mod project;
 #[cfg(test)]
 mod reference;
 mod run;
@@ -50,6 +51,7 @@ pub use image::{ImageArgs, ImageCommand, LoginArgs};
 pub use install::{AgentAction, AgentCommand, InstallArgs};
 pub use kubeconfig::KubeconfigFlag;
 pub use nodes::{Agent, ImageGcArgs, KubeconfigArgs, NodeArgs, RuntimeArgs, StandaloneKubelet};
+pub use project::{BuildArgs, Language, NewArgs};
 pub use run::{DryRun, Issuer, Output, RunArgs};
 pub use secrets::{SecretsArgs, SecretsCommand};
 pub use security::SecurityArgs;
@@ -134,7 +136,13 @@ pub struct Cli {
 pub enum Command {
     /// Run a complete cluster in the foreground.
     Up(Up),
-    /// Deploy a .wasm file or an image and print its URL.
+    /// Create a web service project from a template.
+    New(NewArgs),
+    /// Compile a Rust, Go, JavaScript or Python project to WebAssembly.
+    ///
+    /// Detects the language, runs its toolchain, and prints the path of the module.
+    Build(BuildArgs),
+    /// Deploy a project, a .wasm file or an image and print its URL.
     ///
     /// Creates or updates a Deployment, a Service and an Ingress, and waits for the application to respond.
     Run(RunArgs),

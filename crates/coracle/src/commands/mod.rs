@@ -2,6 +2,7 @@
 
 #[cfg(feature = "server")]
 mod backup;
+mod build;
 mod certs;
 #[cfg(feature = "server")]
 mod config;
@@ -18,6 +19,7 @@ mod image;
 mod install;
 mod lifecycle;
 mod listener;
+mod new;
 mod nodes;
 mod rotate_ca;
 mod run;
@@ -82,7 +84,9 @@ pub fn run(command: Command, matches: &ArgMatches) -> Result<()> {
             arguments.runtime.apply();
             block_on(up::run(arguments))
         }
-        Command::Run(arguments) => block_on(run::run(arguments)),
+        Command::New(arguments) => new::run(&arguments),
+        Command::Build(arguments) => block_on(build::run(arguments)),
+        Command::Run(arguments) => block_on(build::before_deploy(arguments, run::run)),
         Command::Ui(arguments) => block_on(ui::run(arguments)),
         #[cfg(feature = "server")]
         Command::Server(arguments) => {

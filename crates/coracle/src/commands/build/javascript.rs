@@ -1,0 +1,41 @@
+//! Bundles a JavaScript or TypeScript `fetch` handler and builds a component from it with jco.
+
+use std::path::{Path, PathBuf};
+
+use anyhow::{Context as _, Result};
+use serde_json::Value;
+
+use super::tool::{Tool, generate, read_optional, world};
+
+const ENTRY: &str = include_str!("../../../assets/javascript/entry.js");
+/// The version of WASI whose HTTP handler the JavaScript engine implements.
+const WASI_VERSION: &str = "0.2.10";
+/// Where the handler is if package.json names no existing `main`.
+const MAIN_FILES: [&str; 4] = ["src/index.ts", "src/index.js", "index.ts", "index.js"];
+
+pub(super) async fn build(dir: &Path, work: &Path) -> Result<PathBuf> {
+    let manifest = read_optional(&dir.join("package.json"))?.unwrap_or_default();
+    let manifest: Value = serde_json::from_str(&manifest).context("failed to parse package.json")?;
+    let mut main = manifest["main"].as_str().into_iter().chain(MAIN_FILES).map(|file| dir.join(file));
+    let main = main.find(|file| file.is_file()).context(
+        "failed to find the main module\nhint: create src/index.js, or set \"main\" in package.json",
+    )?;
+    let sections =
+        ["dependencies", "devDependencies"].into_iter().filter_map(|key| manifest[key].as_object());
+    if sections.flatten().any(|(package, _)| installed(dir, package).is_none()) {
+        let npm = Tool::new("npm", dir, "install Node.js from https://nodejs.org");
+        npm.args(["install", "--include=dev", "--no-audit", "--no-fund"]).run().await?;
+    }
+    let import = Value::from(main.to_string_lossy()).to_string();
+    let entry = generate(work, "entry.js", &ENTRY.replace("'{{main}}'", &import))?;
+    let (jco, module) = (installed(dir, ".bin/jco").unwrap_or_else(|| "jco".into()), work.join("module"));
+    let jco = Tool::new(jco, dir, "run `npm install --save-dev @bytecodealliance/jco`");
+    let jco = jco.option("componentize", &entry).args(["--bundle"]);
+    jco.option("--wit", &world(dir, work, WASI_VERSION)?).option("--out", &module).run().await?;
+    Ok(module)
+}
+
+/// Finds an entry of `node_modules` as Node.js does.
+fn installed(dir: &Path, name: &str) -> Option<PathBuf> {
+    dir.ancestors().map(|dir| dir.join("node_modules").join(name)).find(|path| path.exists())
+}

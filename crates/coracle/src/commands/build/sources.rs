@@ -1,0 +1,79 @@
+//! Detects changes to a project's source files by polling, which also works on network and container file systems.
+
+use std::hash::{DefaultHasher, Hash as _, Hasher as _};
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use walkdir::{DirEntry, WalkDir};
+
+/// The files must be unchanged for one period, so that saving several of them causes one build.
+const POLL_PERIOD: Duration = Duration::from_millis(200);
+/// What builds write. Watching these would start another build.
+const GENERATED: [&str; 7] =
+    ["Cargo.lock", "__pycache__", "app.wasm", "node_modules", "package-lock.json", "target", "venv"];
+
+/// The last seen state of a directory tree.
+pub(super) struct Sources {
+    root: PathBuf,
+    fingerprint: u64,
+}
+
+impl Sources {
+    pub(super) fn read(root: &Path) -> Self {
+        Self { root: root.to_owned(), fingerprint: fingerprint(root) }
+    }
+
+    /// Waits until the files differ from the last seen state.
+    pub(super) async fn changed(&mut self) {
+        let mut previous = self.fingerprint;
+        loop {
+            tokio::time::sleep(POLL_PERIOD).await;
+            let current = fingerprint(&self.root);
+            if current != self.fingerprint && current == previous {
+                self.fingerprint = current;
+                return;
+            }
+            previous = current;
+        }
+    }
+}
+
+/// Hashes the paths, sizes and modification times. Files that cannot be read are left for the toolchain to report.
+fn fingerprint(root: &Path) -> u64 {
+    let mut hasher = DefaultHasher::new();
+    let entries = WalkDir::new(root).min_depth(1).sort_by_file_name().into_iter().filter_entry(is_source);
+    for entry in entries.flatten().filter(|entry| !entry.file_type().is_dir()) {
+        let version = entry.path().metadata().ok().map(|file| (file.len(), file.modified().ok()));
+        (entry.path(), version).hash(&mut hasher);
+    }
+    hasher.finish()
+}
+
+fn is_source(entry: &DirEntry) -> bool {
+    let name = entry.file_name().to_string_lossy();
+    let is_hidden_or_backup = name.starts_with(['.', '#']) || name.ends_with('~');
+    !is_hidden_or_backup && !GENERATED.contains(&&*name)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn ignores_generated_and_hidden_files() {
+        let dir = tempfile::tempdir().unwrap();
+        for (file, is_watched) in [
+            ("src/main.rs", true),
+            ("go.mod", true),
+            (".coracle/app.wasm", false),
+            ("src/.main.rs.swp", false),
+            ("target/release/a", false),
+            ("Cargo.lock", false),
+        ] {
+            let (before, path) = (fingerprint(dir.path()), dir.path().join(file));
+            std::fs::create_dir_all(path.parent().unwrap()).unwrap();
+            std::fs::write(path, "").unwrap();
+            assert_eq!(fingerprint(dir.path()) != before, is_watched, "{file}");
+        }
+    }
+}

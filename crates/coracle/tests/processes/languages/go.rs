@@ -1,0 +1,92 @@
+//! Runs the Go template and `checks.go`, which exercise the standard library overlay and the host functions behind it.
+
+use std::path::PathBuf;
+use std::process::Command;
+
+use anyhow::{Context as _, Result, ensure};
+use coracle_test_support::{skip, tool};
+use coracle_testkit::eventually;
+use k8s_openapi::api::core::v1::Pod;
+use kube::Api;
+use kube::api::{ListParams, LogParams, Patch, PatchParams, PostParams};
+use serde_json::json;
+
+use super::{Project, check_template, stdout};
+
+#[tokio::test]
+async fn standard_library_has_sockets_and_sigterm() -> Result<()> {
+    let (Some(go), Some(_)) = (current_go(), tool("curl")) else { return Ok(()) };
+    let project = Project::new("go", go.parent().unwrap());
+    std::fs::write(project.file("checks.go"), include_str!("checks.go"))?;
+    let _cluster = project.up();
+    // One compiler at a time: other tests run concurrently.
+    check_template(&project.run(&[("GOFLAGS", "-p=1 -buildvcs=false")]), "Go");
+
+    let client = coracle_client::remote(&project.data().join("kubeconfig"), "test").await?;
+    let pods: Api<Pod> = Api::default_namespaced(client.clone());
+    let template = pods.list(&ListParams::default()).await?.items.remove(0);
+    let image = template.spec.unwrap().containers.remove(0).image;
+    for check in ["network", "handled", "unhandled"] {
+        let container =
+            json!({"name": "c", "image": image, "args": [check], "ports": [{"containerPort": 80}]});
+        let pod = json!({"metadata": {"name": check}, "spec": {"restartPolicy": "Never", "containers": [container]}});
+        pods.create(&PostParams::default(), &serde_json::from_value(pod)?).await?;
+    }
+    assert_eq!((exit_code(&pods, "network").await?, log(&pods, "network").await?.as_str()), (0, "passed\n"));
+
+    await_line(&pods, "unhandled", "started").await?;
+    stop(&pods, "unhandled").await?;
+    assert_eq!(exit_code(&pods, "unhandled").await?, 143);
+
+    await_line(&pods, "handled", "started").await?;
+    let request = eventually("a response", || async {
+        let request = http::Request::post("/api/v1/namespaces/default/pods/handled:80/proxy/");
+        Ok(client.request_text(request.body(Vec::new())?).await?)
+    });
+    let stop_in_flight = async {
+        await_line(&pods, "handled", "waiting").await?;
+        stop(&pods, "handled").await
+    };
+    assert_eq!(tokio::try_join!(request, stop_in_flight)?.0, "terminated signal received");
+    assert_eq!(exit_code(&pods, "handled").await?, 0);
+    Ok(())
+}
+
+/// `CORACLE_GO`, or else `go` if that is recent enough for `checks.go`.
+fn current_go() -> Option<PathBuf> {
+    let go = std::env::var_os("CORACLE_GO").map(PathBuf::from).or_else(|| tool("go"))?;
+    let tags = stdout(Command::new(&go).args(["list", "-f", "{{context.ReleaseTags}}", "unsafe"]));
+    if !tags.contains("go1.26") {
+        skip("current-go", &format!("{} is older than Go 1.26", go.display()));
+        return None;
+    }
+    Some(go)
+}
+
+/// Stops a pod without deleting it, so that its status remains.
+async fn stop(pods: &Api<Pod>, name: &str) -> Result<()> {
+    let patch = Patch::Merge(json!({"spec": {"activeDeadlineSeconds": 1}}));
+    Ok(pods.patch(name, &PatchParams::default(), &patch).await.map(drop)?)
+}
+
+async fn log(pods: &Api<Pod>, name: &str) -> Result<String> {
+    Ok(pods.logs(name, &LogParams::default()).await?)
+}
+
+async fn await_line(pods: &Api<Pod>, name: &str, line: &str) -> Result<()> {
+    eventually(line, || async {
+        let log = log(pods, name).await?;
+        ensure!(log.contains(line), "{log}");
+        Ok(())
+    })
+    .await
+}
+
+async fn exit_code(pods: &Api<Pod>, name: &str) -> Result<i32> {
+    eventually(name, || async {
+        let statuses = pods.get(name).await?.status.and_then(|status| status.container_statuses);
+        let state = statuses.and_then(|mut statuses| statuses.pop()?.state);
+        Ok(state.and_then(|state| state.terminated).context("not terminated")?.exit_code)
+    })
+    .await
+}

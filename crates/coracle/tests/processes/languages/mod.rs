@@ -1,0 +1,212 @@
+//! Tests of `coracle new`, `coracle build` and `coracle run DIR`, with the commands of
+//! `docs/guides/applications/languages.md`. Rust's toolchain is simulated, since the tests need no WebAssembly target.
+
+mod go;
+
+use std::ffi::OsString;
+use std::fs;
+use std::io::{BufRead as _, BufReader};
+use std::path::{Path, PathBuf};
+use std::process::{Command, Stdio};
+
+use coracle_test_support::{skip, tool};
+use tempfile::TempDir;
+
+use crate::{Process, coracle, spawn_until_line};
+
+const HELLO: &[u8] = include_bytes!("../../../../../wasm-samples/prebuilt/hello.wasm");
+const FAKE_RUST: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/processes/languages/fake-rust");
+
+/// A project named `hello`, created from a template.
+struct Project {
+    root: TempDir,
+    /// The `PATH` of commands.
+    path: OsString,
+}
+
+impl Project {
+    fn new(language: &str, tools: &Path) -> Self {
+        let inherited = std::env::var_os("PATH").unwrap_or_default();
+        let path = std::iter::once(tools.to_owned()).chain(std::env::split_paths(&inherited));
+        let project = Self { root: tempfile::tempdir().unwrap(), path: std::env::join_paths(path).unwrap() };
+        stdout(project.coracle(&["new", "hello", "--language", language]).current_dir(&project.root));
+        project
+    }
+
+    fn file(&self, path: &str) -> PathBuf {
+        self.root.path().join("hello").join(path)
+    }
+
+    fn append(&self, path: &str, text: &str) {
+        fs::write(self.file(path), fs::read_to_string(self.file(path)).unwrap() + text).unwrap();
+    }
+
+    fn data(&self) -> PathBuf {
+        self.root.path().join("data")
+    }
+
+    /// A command that runs in the project's directory.
+    fn coracle(&self, arguments: &[&str]) -> Command {
+        let mut command = coracle(&self.data(), arguments);
+        command.current_dir(self.file("")).env("PATH", &self.path).env_remove("RUSTC");
+        command
+    }
+
+    /// Starts a cluster whose nodes trust only the cluster CA.
+    fn up(&self) -> Process {
+        let mut up =
+            self.coracle(&["up", "--port", "0", "--gateway-http-port", "0", "--gateway-https-port", "0"]);
+        up.env("SSL_CERT_FILE", self.data().join("pki/ca.crt"));
+        spawn_until_line(up, "kubeconfig: ").0
+    }
+
+    /// Builds and deploys the project, and returns its URL.
+    fn run(&self, env: &[(&str, &str)]) -> String {
+        // An interpreter has tens of megabytes to compile.
+        let mut run = self.coracle(&["run", ".", "--env", "GREETING=hi", "--timeout", "20m"]);
+        url(&stdout(run.envs(env.iter().copied())))
+    }
+}
+
+fn stdout(command: &mut Command) -> String {
+    let output = command.output().unwrap();
+    assert!(output.status.success(), "{command:?}: {}", String::from_utf8_lossy(&output.stderr));
+    String::from_utf8(output.stdout).unwrap()
+}
+
+fn stderr(command: &mut Command) -> String {
+    let output = command.output().unwrap();
+    assert_eq!(output.status.code(), Some(1), "{output:?}");
+    String::from_utf8(output.stderr).unwrap()
+}
+
+fn url(printed: &str) -> String {
+    assert!(printed.starts_with("hello is available at "), "{printed}");
+    printed.split_whitespace().last().unwrap().trim_end_matches('/').to_owned()
+}
+
+fn curl(url: &str, flags: &[&str]) -> String {
+    stdout(Command::new("curl").args(["-ksS", "--noproxy", "*", url]).args(flags))
+}
+
+fn check_template(url: &str, language: &str) {
+    assert_eq!(curl(url, &[]), format!("Hello from {language}\n"));
+    assert_eq!(
+        curl(&format!("{url}/hello/Zo%C3%AB%20X?a=b"), &[]).replace("\\u00eb", "ë").trim(),
+        r#"{"hello":"Zoë X"}"#
+    );
+}
+
+/// Checks `routes.js` or `routes.py`.
+fn check_added_routes(url: &str) {
+    let body = "0123456789".repeat(10_000);
+    for encoding in ["Transfer-Encoding:", "Transfer-Encoding: chunked"] {
+        assert!(
+            curl(&format!("{url}/echo"), &["--data-binary", &body, "-H", encoding]) == body,
+            "{encoding}"
+        );
+    }
+    assert_eq!(curl(&format!("{url}/env"), &[]), "hi");
+    assert_eq!(curl(url, &["--head", "-o", "/dev/null", "-w", "%{http_code}"]), "200");
+    for (path, status) in [("fail", "500"), ("missing", "404")] {
+        assert_eq!(curl(&format!("{url}/{path}"), &["-o", "/dev/null", "-w", "%{http_code}"]), status);
+    }
+}
+
+#[test]
+fn javascript_template_serves_requests() {
+    let (Some(jco), Some(_)) = (tool("jco"), tool("curl")) else { return };
+    let package = jco.canonicalize().unwrap();
+    let Some(modules) = package.ancestors().find(|dir| dir.join("hono").is_dir()) else {
+        return skip("jco", "hono is not installed alongside jco");
+    };
+    let project = Project::new("javascript", jco.parent().unwrap());
+    std::os::unix::fs::symlink(modules, project.file("node_modules")).unwrap();
+    project.append("src/index.js", include_str!("routes.js"));
+    let _cluster = project.up();
+    let url = project.run(&[]);
+    check_template(&url, "JavaScript");
+    check_added_routes(&url);
+}
+
+#[test]
+fn python_template_serves_requests() {
+    let (Some(componentize), Some(_)) = (tool("componentize-py"), tool("curl")) else { return };
+    let Ok(wheels) = std::env::var("CORACLE_WHEELS") else {
+        return skip("wheels", "CORACLE_WHEELS is not set");
+    };
+    let project = Project::new("python", componentize.parent().unwrap());
+    project.append("app.py", include_str!("routes.py"));
+    let _cluster = project.up();
+    let url = project.run(&[("PIP_NO_INDEX", "1"), ("PIP_FIND_LINKS", &wheels)]);
+    check_template(&url, "Python");
+    check_added_routes(&url);
+}
+
+#[test]
+fn watch_rebuilds_and_survives_failed_builds() {
+    let Some(_) = tool("curl") else { return };
+    let project = Project::new("rust", Path::new(FAKE_RUST));
+    let _cluster = project.up();
+    let mut run = project.coracle(&["run", ".", "--watch"]);
+    let mut watching = Process(run.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap());
+    let mut results = BufReader::new(watching.0.stdout.take().unwrap()).lines();
+    let mut messages = BufReader::new(watching.0.stderr.take().unwrap()).lines();
+    let mut await_failure = || assert!(messages.any(|line| line.unwrap().contains("cargo failed")));
+
+    await_failure();
+    fs::write(project.file("src/module"), HELLO).unwrap();
+    let first = url(&results.next().unwrap().unwrap());
+    let before = curl(&first, &[]);
+    assert!(before.starts_with("Hello from hello-"), "{before}");
+
+    fs::remove_file(project.file("src/module")).unwrap();
+    await_failure();
+    assert_eq!(curl(&first, &[]), before);
+
+    // Change the module by appending a custom section.
+    fs::write(project.file("src/module"), [HELLO, b"\0\x02\x01x"].concat()).unwrap();
+    let after = curl(&url(&results.next().unwrap().unwrap()), &[]);
+    assert!(after.starts_with("Hello from hello-") && after != before, "{before} {after}");
+}
+
+#[test]
+fn build_writes_the_module_and_keeps_it_after_a_failure() {
+    let project = Project::new("rust", Path::new(FAKE_RUST));
+    fs::write(project.file("src/module"), HELLO).unwrap();
+    assert_eq!(stdout(&mut project.coracle(&["build"])), "./app.wasm\n");
+    stdout(project.coracle(&["build", "hello", "-o", "other.wasm"]).current_dir(&project.root));
+    assert!(fs::read(project.root.path().join("other.wasm")).unwrap() == HELLO);
+
+    fs::write(project.file("no-target"), "").unwrap();
+    let printed = stderr(&mut project.coracle(&["build"]));
+    assert!(printed.contains("hint: run `rustup target add wasm32-wasip2`"), "{printed}");
+    assert!(fs::read(project.file("app.wasm")).unwrap() == HELLO);
+}
+
+#[test]
+fn build_names_the_missing_tool() {
+    for (language, missing) in [("rust", "rustc"), ("go", "go"), ("js", "npm"), ("python", "componentize-py")]
+    {
+        let project = Project::new(language, Path::new("/"));
+        let printed = stderr(project.coracle(&["build"]).env("PATH", "/nonexistent"));
+        assert!(
+            printed.contains(&format!(": {missing} is not installed or not on PATH\nhint: ")),
+            "{printed}"
+        );
+    }
+}
+
+#[test]
+fn rejects_unsuitable_directories() {
+    let project = Project::new("rust", Path::new("/"));
+    for (arguments, expected) in [
+        (&["new", ".", "-l", "go"][..], "the directory is not empty"),
+        (&["new", "My App", "-l", "go"], "invalid project name"),
+        (&["build", "src"], "failed to detect the language"),
+        (&["run", "./src"], "failed to detect the language"),
+    ] {
+        let printed = stderr(&mut project.coracle(arguments));
+        assert!(printed.contains(expected), "{printed}");
+    }
+}
