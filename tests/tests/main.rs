@@ -1,6 +1,7 @@
 //! End-to-end tests of a whole cluster, one module per behavior.
 
 mod aggregation;
+mod apps;
 mod attacks;
 mod autonomy;
 mod autoscaling;
@@ -42,6 +43,7 @@ mod security;
 mod servers;
 mod serving;
 mod smoke;
+mod spinkube;
 mod static_pods;
 mod stub_server;
 mod system_objects;

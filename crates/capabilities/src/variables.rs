@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use coracle_spin::variables::{env_name, validate_name};
 use wasmtime::StoreContextMut;
 use wasmtime::component::{Accessor, ComponentType, Linker, Lower};
 
@@ -14,8 +15,6 @@ pub(crate) const CONFIG_INTERFACES: [&str; 4] = [
     "wasi:config/store@0.2.0-draft-2024-09-27",
     "wasi:config/runtime@0.2.0-draft",
 ];
-/// The prefix of the environment variables that set Spin variables.
-const SPIN_PREFIX: &str = "SPIN_VARIABLE_";
 /// Longer names are invalid, which bounds the errors that quote them.
 const NAME_BYTES_MAX: usize = 256;
 
@@ -72,14 +71,12 @@ impl Variables {
     }
 
     fn get_for_spin(&self, name: &str) -> Result<String, SpinError> {
-        let is_allowed = |byte: u8| byte.is_ascii_lowercase() || byte.is_ascii_digit() || byte == b'_';
-        if !(1..=NAME_BYTES_MAX).contains(&name.len()) || !name.bytes().all(is_allowed) {
-            return Err(SpinError::InvalidName(
-                "expected lowercase letters, digits and underscores".to_owned(),
-            ));
+        if name.len() > NAME_BYTES_MAX {
+            return Err(SpinError::InvalidName(format!("the name exceeds {NAME_BYTES_MAX} bytes")));
         }
+        validate_name(name).map_err(|error| SpinError::InvalidName(error.to_string()))?;
         let value = match self {
-            Self::Environment(_) => self.get(&format!("{SPIN_PREFIX}{}", name.to_ascii_uppercase())),
+            Self::Environment(_) => self.get(&env_name(name)),
             Self::Declared(_) => self.get(name),
         };
         value.ok_or_else(|| SpinError::Undefined(format!("variable {name:?} is not defined")))
@@ -131,6 +128,7 @@ mod tests {
         let (environment, declared) = (Variables::Environment(pairs.clone()), Variables::Declared(pairs));
         assert_eq!(environment.get_for_spin("api_key").unwrap(), "from env");
         assert_eq!(declared.get_for_spin("api_key").unwrap(), "declared");
+        assert!(matches!(declared.get_for_spin("4th"), Err(SpinError::InvalidName(_))));
         assert!(matches!(declared.get_for_spin("other"), Err(SpinError::Undefined(_))));
         assert!(matches!(declared.get_for_spin("SPIN_VARIABLE_API_KEY"), Err(SpinError::InvalidName(_))));
     }

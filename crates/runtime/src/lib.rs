@@ -19,10 +19,11 @@
 //! - `exec` starts additional processes; `streaming` connects clients to their standard streams (`stdio`) and
 //!   to the pod's ports.
 //! - `guest` is an instance's host state: wasmtime's WASI, but with the container's file system (`files`) and
-//!   the pod network's sockets (`sockets`) and outgoing HTTP (`http`), plus `keyvalue`, `lifecycle` and
+//!   the pod network's sockets (`sockets`) and outgoing HTTP (`http`), plus `capabilities`, `lifecycle` and
 //!   `permissions`. `preview1` exposes the same to core modules, and `p3` to
 //!   components that use WASI 0.3. `identity` resolves the container's user and
 //!   groups.
+//! - `spin` prepares the components of a Spin application.
 //! - `dns` provides search domains and `/etc/resolv.conf`.
 //! - `cpu` schedules guests; `account` tracks a container's usage and limits, and `footprint`, `stacks` and
 //!   `instance_size` measure what wasmtime holds for an instance.
@@ -42,6 +43,7 @@
 
 mod account;
 mod blocking;
+mod capabilities;
 mod compile_queue;
 mod compiler;
 mod cost;
@@ -62,7 +64,6 @@ mod identity;
 mod image;
 mod imports;
 mod instance_size;
-mod keyvalue;
 mod lifecycle;
 mod log;
 mod mounts;
@@ -74,6 +75,7 @@ mod preview1;
 mod process;
 mod program;
 mod record;
+mod release_candidate;
 pub mod remote;
 mod server;
 mod service;
@@ -81,16 +83,21 @@ mod settings;
 mod sockets;
 mod spawn;
 mod spec;
+mod spin;
 mod stacks;
+mod static_check;
 mod stdio;
 mod streaming;
+mod validate;
 mod workload;
 
 pub use account::Capacity;
 pub use compiler::compile_if_child;
 pub use functions::{FunctionError, Functions, Limits};
 pub use host::{HostError, WarmEngine, capacity, warm_engine};
+pub use imports::is_unimplemented;
 pub use precompile::{CompileError, compile};
 pub use record::StateError;
 pub use server::{Config, Error, Service};
 pub use settings::disable_wasi_p3;
+pub use validate::{ValidationError, validate};

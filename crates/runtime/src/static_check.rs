@@ -10,6 +10,7 @@ use wasmparser::{Validator, WasmFeatures};
 
 use crate::imports;
 use crate::program::{ProgramError, check_exports};
+use crate::release_candidate::as_release;
 
 /// The prefixes of the exports that can start a component.
 const ENTRY_POINTS: [&str; 3] =
@@ -20,6 +21,7 @@ pub(crate) fn check(wasm: &[u8]) -> Result<(), ProgramError> {
     if !wasm.starts_with(b"\0asm") {
         return Err(ProgramError::Invalid("the file does not start with the magic number \\0asm".to_owned()));
     }
+    let wasm = &*as_release(wasm).map_err(|error| ProgramError::Invalid(error.to_string()))?;
     let report = ModuleReport::of(wasm).map_err(ProgramError::Invalid)?;
     let types = Validator::new_with_features(WasmFeatures::all()).validate_all(wasm);
     let types = types.map_err(|error| ProgramError::Invalid(error.to_string()))?;

@@ -19,6 +19,7 @@ use crate::console::Console;
 use crate::controllers::legacy_token_signer;
 use crate::encryption::{self, KeyManager, RetiredKeyGuard};
 use crate::expired_certs::ExpiredCertApi;
+use crate::keyvalue::KeyValueApi;
 use crate::membership::{MemberIdentity, MembershipApi, claim_fabric_ip};
 use crate::policies::Policies;
 use crate::remote_compile::Compiler;
@@ -32,6 +33,7 @@ pub(crate) struct ApiServerParts {
     pub(crate) membership_api: Option<Arc<MembershipApi>>,
     pub(crate) expired_certs: Arc<ExpiredCertApi>,
     pub(crate) controllers: coracle_controllers::Handle,
+    pub(crate) key_values: Arc<KeyValueApi>,
     pub(crate) registry: coracle_registry::Service,
     /// `None` unless Secrets are encrypted with the keys that Coracle generated.
     pub(crate) encryption: Option<KeyManager>,
@@ -61,6 +63,8 @@ pub(crate) async fn build_api_server(
     if !config.ephemeral {
         api.extensions.push(rotation_api);
     }
+    let key_values = Arc::new(KeyValueApi::new(store.kv(), config.key_value_quota_bytes));
+    api.mounts.push(key_values.clone());
     let metrics = controllers.clone();
     api.other_metrics = Some(Arc::new(move |out| metrics.render_metrics(out)));
     let console = Console::install(&config.console, &mut api, store.kv())?;
@@ -86,6 +90,7 @@ pub(crate) async fn build_api_server(
         membership_api,
         expired_certs,
         controllers,
+        key_values,
         registry,
         encryption,
     })
@@ -143,6 +148,7 @@ fn api_config(
         faults: None,
         mounts: vec![
             crate::registry::mount(registry.clone()),
+            crate::apps::mount(),
             Arc::new(Compiler::new(pki.clone(), config.dir.join("compiled"))),
         ],
         mount_listen: config.registry.port.map(|port| SocketAddr::new(config.listen.ip(), port)),

@@ -8,6 +8,7 @@
 #![cfg_attr(test, allow(clippy::unwrap_used))]
 
 mod apiserver;
+mod apps;
 pub mod backup;
 mod ca_rotation;
 mod config;
@@ -19,6 +20,7 @@ mod duplicate_nodes;
 pub mod encryption;
 pub mod etcd;
 mod expired_certs;
+mod keyvalue;
 pub mod membership;
 mod node_leases;
 mod node_routes;
@@ -35,6 +37,7 @@ pub mod test_controls;
 pub use config::{BackupSchedule, RegistryConfig, ServerConfig};
 pub use console::ConsoleConfig;
 pub use datastore::Datastore;
+pub use keyvalue::KEY_VALUE_QUOTA_BYTES;
 pub use overrides::Overrides;
 pub use progress::Progress;
 pub use security::{SecurityConfig, parse_authentication};

@@ -66,13 +66,13 @@ const CAPABILITIES = [
     id: "environment",
     title: "Environment",
     allows: "Read environment variables and arguments, including Secret values",
-    pattern: `wasi:cli/environment|wasi:config/|${P1}(environ|args)_`,
+    pattern: `wasi:cli/environment|wasi:config/|(fermyon:spin/|spin:)variables|${P1}(environ|args)_`,
   },
   {
     id: "values",
-    title: "Key-value store",
-    allows: "Store values in pod memory or on a volume",
-    pattern: "wasi:keyvalue/",
+    title: "Data stores",
+    allows: "Use key-value stores, blob storage, SQLite, PostgreSQL and Redis",
+    pattern: "wasi:(keyvalue|blobstore)/|(fermyon:spin/|spin:)(key-value|sqlite|postgres|redis|rdbms-types)",
   },
   {
     id: "processes",
@@ -91,9 +91,12 @@ const CAPABILITIES = [
     id: "basics",
     title: "Standard I/O",
     allows: "Read stdin, write logs and exit",
-    pattern: `wasi:(cli|io)/|wasi:http/types|coracle:lifecycle/|${P1}`,
+    pattern: `wasi:(cli|io|logging)/|wasi:http/types|coracle:lifecycle/|${P1}`,
   },
 ] as const;
+
+/** Interfaces that a component can import, but not call. */
+const STUBS = /^(fermyon:spin\/|spin:|wasi:otel\/)/;
 
 /** Groups imports by capability. `unknown` lists the imports that the runtime does not provide. */
 export function getCapabilities(imports: readonly string[]): { capabilities: Capability[]; unknown: string[] } {
@@ -112,7 +115,7 @@ export function getCapabilities(imports: readonly string[]): { capabilities: Cap
       : id !== "sockets" ||
         imports.length > 0 ||
         !capabilities.some((it) => it.id === "accept" && it.imports.length > 0);
-  return { capabilities: capabilities.filter(isListed), unknown: rest };
+  return { capabilities: capabilities.filter(isListed), unknown: rest.filter((name) => !STUBS.test(name)) };
 }
 
 /** Whether the module exports an HTTP handler, which the runtime instantiates on demand. */

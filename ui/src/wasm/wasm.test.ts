@@ -13,6 +13,8 @@ test.each([
   ["wasi_snapshot_preview1.sock_accept", "accept"],
   ["wasi_snapshot_preview1.path_open", "files"],
   ["wasi_snapshot_preview1.fd_write", "basics"],
+  ["fermyon:spin/sqlite@2.0.0", "values"],
+  ["wasi:logging/logging@0.1.0-draft", "basics"],
   ["env.path_open", undefined],
 ])("%s belongs to %s", (name, id) => {
   const { capabilities, unknown } = getCapabilities([name]);

@@ -40,7 +40,7 @@ impl Drop for Descriptors {
     fn drop(&mut self) {
         let empty = self.charge.budget().empty(Resource::Descriptors);
         let mut charge = std::mem::replace(&mut self.charge, empty);
-        charge.shrink(charge.amount() - 1);
+        charge.shrink(charge.amount().saturating_sub(1));
         self.retained.lock().push(charge);
     }
 }

@@ -36,7 +36,7 @@ pub enum DebugCommand {
 }
 
 /// Selects a running cluster.
-#[derive(Debug, Args)]
+#[derive(Debug, Clone, Args)]
 pub struct ClusterArgs {
     /// The kubeconfig; defaults to the one in the data directory.
     #[command(flatten)]

@@ -30,9 +30,9 @@ pub enum ImageCommand {
         #[command(flatten)]
         login: LoginArgs,
     },
-    /// Push a .wasm file or a local image to the cluster registry or another registry.
+    /// Push a .wasm file, a Spin application or a local image to the cluster registry or another registry.
     Push {
-        /// Path to a .wasm file, or the name of a local image.
+        /// Path to a .wasm file or a spin.toml, or the name of a local image.
         source: String,
         /// Target image name; required when pushing a file.
         ///

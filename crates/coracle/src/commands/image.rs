@@ -8,7 +8,9 @@ use anyhow::{Context as _, Result, bail};
 use coracle_bootstrap::kubeconfig::CurrentContext;
 use coracle_bootstrap::registry::use_cluster_registry;
 use coracle_images::local::{open_images, puller};
-use coracle_images::{CLUSTER_REGISTRY, Credentials, ImageInfo, ModuleReport, Progress, Puller, Reference};
+use coracle_images::{
+    CLUSTER_REGISTRY, Credentials, ImageInfo, ModuleReport, Progress, Puller, Reference, SpinArtifact,
+};
 use coracle_plan::kubelet::credentials;
 use k8s_openapi::ByteString;
 use k8s_openapi::api::core::v1::Secret;
@@ -164,7 +166,13 @@ async fn push(
     };
     let credentials = registry_credentials(puller, &target, login, cluster)?;
     let (message, progress) = (format!("Pushing {target}"), Progress::default());
-    let digest = if file {
+    let digest = if file && source.ends_with(".toml") {
+        let artifact = SpinArtifact::pack(Path::new(source))
+            .await
+            .with_context(|| format!("failed to pack {source}"))?;
+        let push = puller.push_spin(&artifact, &target, &credentials, &progress);
+        terminal::with_progress(message, &progress, push).await
+    } else if file {
         let module = std::fs::read(source).with_context(|| format!("failed to read {source}"))?;
         if let Err(error) = ModuleReport::of(&module) {
             bail!("{source} is not a WebAssembly module: {error}");
@@ -271,7 +279,13 @@ fn inspect(puller: &Puller, reference: &str) -> Result<()> {
 fn module_report(module: &[u8]) -> Result<Value> {
     let report =
         ModuleReport::of(module).map_err(|error| anyhow::anyhow!("invalid WebAssembly module: {error}"))?;
-    Ok(serde_json::to_value(report)?)
+    let unimplemented: Vec<_> =
+        report.imports.iter().filter(|name| coracle_runtime::is_unimplemented(name)).collect();
+    let mut details = serde_json::to_value(&report)?;
+    if !unimplemented.is_empty() {
+        details["unimplementedImports"] = json!(unimplemented);
+    }
+    Ok(details)
 }
 
 #[cfg(test)]

@@ -47,6 +47,8 @@ mod safe_mode;
 mod servers;
 mod signals;
 mod skew;
+mod spin;
+mod state;
 mod stolen_credentials;
 mod supervised;
 mod testbed;

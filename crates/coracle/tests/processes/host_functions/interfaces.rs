@@ -1,4 +1,4 @@
-//! Loads the WIT definitions of every interface that the runtime provides.
+//! Loads the WIT definitions of WASI 0.2, the extensions, and the host capabilities that need no back end.
 
 use std::path::{Path, PathBuf};
 
@@ -9,11 +9,29 @@ const ROOT: &str = env!("CORACLE_ROOT");
 /// Interfaces that guests implement.
 const EXPORTS: [&str; 2] = ["wasi:http/incoming-handler@", "wasi:cli/run@"];
 
+/// Interfaces that the host defines without a WIT file.
+const WITHOUT_FILES: [&str; 2] = [
+    "package wasi:config@0.2.0-rc.1;
+     interface store {
+         variant error { upstream(string), io(string) }
+         get: func(key: string) -> result<option<string>, error>;
+         get-all: func() -> result<list<tuple<string, string>>, error>;
+     }",
+    "package wasi:logging@0.1.0-draft;
+     interface logging {
+         enum level { trace, debug, info, warn, error, critical }
+         log: func(level: level, context: string, message: string);
+     }",
+];
+
 /// Returns a world that imports every interface and exports an HTTP handler and a command.
 pub(super) fn world() -> Result<(Resolve, WorldId)> {
     let mut resolve = Resolve::new();
     resolve.push_dir(source_of("wasmtime-wasi-http")?.join("wit"))?;
-    resolve.push_dir(source_of("wasmtime-wasi-config")?.join("wit"))?;
+    resolve.push_file(Path::new(ROOT).join("crates/capabilities/wit/wasi-keyvalue-0.2.0-draft.wit"))?;
+    for text in WITHOUT_FILES {
+        resolve.push_str("interface.wit", text)?;
+    }
     let io = resolve.packages.iter().find(|(_, package)| package.name.name == "io");
     let version = io.and_then(|(_, package)| package.name.version.clone()).context("wasi:io is missing")?;
     for file in wit_files(&Path::new(ROOT).join("crates/runtime/wit"))? {
