@@ -23,14 +23,21 @@ nav:
   - Contents: contents.md
   - Getting started:
       - Quick start: getting-started/quick-start.md
+      - "Tutorial: A stateful application": getting-started/stateful-application.md
       - Installation: getting-started/installation.md
   - Application guides:
       - Build an application: guides/applications/languages.md
       - Deploy an application: guides/applications/deploy.md
       - Deploy with the REST API: guides/applications/rest-api.md
+      - Spin and wasmCloud applications: guides/applications/spin.md
+      - Run SpinKube manifests: guides/applications/spinkube.md
       - Web console: guides/applications/console.md
       - Images and registries: guides/applications/images.md
       - Persistent volumes: guides/applications/volumes.md
+      - Key-value stores: guides/applications/key-value.md
+      - SQL databases: guides/applications/databases.md
+      - Blob storage: guides/applications/blobs.md
+      - Redis and Valkey: guides/applications/redis.md
       - Ingress: guides/applications/gateway.md
       - Gateway API: guides/applications/gateway-api.md
       - TLS certificates: guides/applications/certificates.md
