@@ -9,7 +9,7 @@ use super::nodes::parse_duration;
 /// `coracle run`.
 #[derive(Debug, Clone, Args)]
 pub struct RunArgs {
-    /// Project directory to build, .wasm file to push to the cluster registry, or image name.
+    /// Project directory to build, .wasm file or spin.toml to push to the cluster registry, or image name.
     #[arg(value_name = "DIR|FILE|IMAGE")]
     pub source: String,
     /// Application name [default: the directory, file or image name].
