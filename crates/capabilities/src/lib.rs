@@ -38,6 +38,7 @@ pub use variables::Variables;
 const INTERFACES: &[&str] = &[
     "fermyon:spin/key-value@2.0.0",
     "fermyon:spin/postgres@2.0.0",
+    "fermyon:spin/rdbms-types@2.0.0",
     "fermyon:spin/redis@2.0.0",
     "fermyon:spin/sqlite@2.0.0",
     "fermyon:spin/variables@2.0.0",

@@ -36,8 +36,8 @@ pub mod test_controls;
 
 pub use config::{BackupSchedule, RegistryConfig, ServerConfig};
 pub use console::ConsoleConfig;
+pub use coracle_capabilities::keyvalue::cluster::KEY_VALUE_QUOTA_BYTES;
 pub use datastore::Datastore;
-pub use keyvalue::KEY_VALUE_QUOTA_BYTES;
 pub use overrides::Overrides;
 pub use progress::Progress;
 pub use security::{SecurityConfig, parse_authentication};

@@ -26,6 +26,8 @@ use super::{Error, KeyPage, Store};
 
 /// The path below which servers handle requests.
 pub const PATH_PREFIX: &str = "/coracle/v1/keyvalue/";
+/// The default for the total size of all stores, in bytes.
+pub const KEY_VALUE_QUOTA_BYTES: u64 = 256 << 20;
 /// Maximum size of a value, in bytes. Larger ones are errors.
 pub const VALUE_BYTES_MAX: usize = 1 << 20;
 /// Maximum length of a store's name, in bytes.

@@ -4,6 +4,7 @@ use std::net::{IpAddr, Ipv4Addr};
 use std::path::PathBuf;
 
 use clap::Args;
+use coracle_capabilities::keyvalue::cluster::KEY_VALUE_QUOTA_BYTES;
 use coracle_images::REGISTRY_QUOTA_BYTES;
 use ipnet::Ipv4Net;
 
@@ -122,7 +123,7 @@ pub struct DatastoreArgs {
 #[command(next_help_heading = "Datastore")]
 pub struct KeyValueArgs {
     /// Total size of applications' key-value stores; a namespace may use a quarter, and the write rate scales with it.
-    #[arg(long, value_name = "BYTES", default_value_t = coracle_server::KEY_VALUE_QUOTA_BYTES)]
+    #[arg(long, value_name = "BYTES", default_value_t = KEY_VALUE_QUOTA_BYTES)]
     pub key_value_quota_bytes: u64,
 }
 

@@ -43,8 +43,6 @@ use self::quota::Quotas;
 use self::storage::{Owner, Storage};
 use self::writer::Writer;
 
-/// The default for the total size of all stores, in bytes.
-pub const KEY_VALUE_QUOTA_BYTES: u64 = 256 << 20;
 /// The API group and resource that represent an application's stores in RBAC rules.
 const RESOURCE: (&str, &str) = ("keyvalue.coracle.dev", "stores");
 /// The largest request: a compare-and-swap with two values. Larger ones get 400.
