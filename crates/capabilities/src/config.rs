@@ -2,11 +2,11 @@
 //!
 //! The format extends [Spin's](https://spinframework.dev/v3/dynamic-configuration), so that existing files work.
 
-use std::collections::HashMap;
-
 use serde::Deserialize;
+use serde::de::DeserializeOwned;
+use toml::{Table, Value};
 
-use crate::{Container, keyvalue};
+use crate::Container;
 
 /// The path of the file in a container. SpinKube mounts it there.
 pub(crate) const PATH: &str = "/runtime-config.toml";
@@ -17,9 +17,9 @@ const FILE_BYTES_MAX: u64 = 64 << 10;
 #[derive(Default, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub(crate) struct RuntimeConfig {
-    pub(crate) key_value_store: HashMap<String, keyvalue::StoreConfig>,
-    pub(crate) sqlite_database: HashMap<String, crate::sqlite::DatabaseConfig>,
-    pub(crate) blob_store: Option<crate::blobstore::StoreConfig>,
+    pub(crate) key_value_store: Table,
+    pub(crate) sqlite_database: Table,
+    pub(crate) blob_store: Option<Value>,
 }
 
 /// The file cannot be used. Messages omit its content, which includes credentials.
@@ -40,4 +40,10 @@ impl RuntimeConfig {
     pub(crate) fn parse(text: &[u8]) -> Result<Self, ConfigError> {
         toml::from_slice(text).map_err(|error| ConfigError::Invalid(error.message().to_owned()))
     }
+}
+
+/// Converts an entry of the file to the type that its capability defines.
+pub(crate) fn entry<T: DeserializeOwned>(value: Option<&Value>) -> Result<Option<T>, ConfigError> {
+    let converted = value.map(|value| value.clone().try_into()).transpose();
+    converted.map_err(|error| ConfigError::Invalid(error.message().to_owned()))
 }

@@ -4,33 +4,31 @@ use std::sync::Arc;
 
 use coracle_spin::AllowedHosts;
 use coracle_util::budget::{Budget, Exhausted, Reservation, Resource};
+use http::Extensions;
+use parking_lot::Mutex;
 use tokio::sync::OnceCell;
 use wasmtime::component::{HasData, ResourceTable};
 
 use crate::config::{ConfigError, RuntimeConfig};
-use crate::{Container, Variables, keyvalue};
+use crate::{Container, Variables};
 
 /// The configuration and the open back ends of one container.
 pub struct Context {
     pub(crate) container: Arc<dyn Container>,
     config: OnceCell<RuntimeConfig>,
-    pub(crate) key_values: keyvalue::Stores,
-    pub(crate) postgres: crate::postgres::Pool,
-    pub(crate) blobs: crate::blobstore::Blobs,
-    pub(crate) redis: crate::redis::Sessions,
+    /// Each capability's connections, by type.
+    state: Mutex<Extensions>,
 }
 
 impl Context {
     /// Creates the context of a container. This does no I/O.
     pub fn new(container: Arc<dyn Container>) -> Arc<Self> {
-        Arc::new(Self {
-            container,
-            config: OnceCell::new(),
-            key_values: keyvalue::Stores::default(),
-            postgres: Default::default(),
-            blobs: Default::default(),
-            redis: Default::default(),
-        })
+        Arc::new(Self { container, config: OnceCell::new(), state: Mutex::default() })
+    }
+
+    /// The container's value of a capability's state, which is created on first use.
+    pub(crate) fn state<T: Default + Send + Sync + 'static>(&self) -> Arc<T> {
+        Arc::clone(self.state.lock().get_or_insert_default())
     }
 
     /// The runtime configuration, which is read on first use.

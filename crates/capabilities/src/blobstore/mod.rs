@@ -42,22 +42,23 @@ const NAME_OVERHEAD_BYTES: usize = 64;
 /// The `[blob_store]` table.
 #[derive(Deserialize)]
 #[serde(tag = "type", rename_all = "snake_case", deny_unknown_fields)]
-pub(crate) enum StoreConfig {
+enum StoreConfig {
     FileSystem { path: String },
     S3(S3Config),
 }
 
 /// A container's store, once it is open.
 #[derive(Default)]
-pub(crate) struct Blobs(OnceCell<Arc<dyn Store>>);
+struct Blobs(OnceCell<Arc<dyn Store>>);
 
 async fn open_store(context: &Context) -> Result<Arc<dyn Store>> {
-    context.blobs.0.get_or_try_init(|| create_store(context)).await.cloned()
+    context.state::<Blobs>().0.get_or_try_init(|| create_store(context)).await.cloned()
 }
 
 async fn create_store(context: &Context) -> Result<Arc<dyn Store>> {
     let container = Arc::clone(&context.container);
-    let path = match &context.config().await?.blob_store {
+    let config = crate::config::entry(context.config().await?.blob_store.as_ref())?;
+    let path = match &config {
         Some(StoreConfig::S3(config)) => return Ok(Arc::new(S3Store::new(container, config)?)),
         Some(StoreConfig::FileSystem { path }) => path.as_str(),
         None => {

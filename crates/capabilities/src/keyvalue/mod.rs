@@ -24,12 +24,12 @@ use serde::Deserialize;
 use wasmtime::component::Linker;
 
 pub use self::store::{Error, KEY_BYTES_MAX, KeyPage, Store, add_to_counter};
-use crate::{CapabilitiesView, Context};
+use crate::{CapabilitiesView, Context, config};
 
 /// A `[key_value_store.NAME]` table.
 #[derive(Deserialize)]
 #[serde(tag = "type", rename_all = "snake_case", deny_unknown_fields)]
-pub(crate) enum StoreConfig {
+enum StoreConfig {
     /// The cluster's store.
     Cluster {},
     /// A Redis or Valkey server.
@@ -42,7 +42,7 @@ pub(crate) enum StoreConfig {
 
 /// The configured stores that a container has opened, which share their connections.
 #[derive(Default)]
-pub(crate) struct Stores(Mutex<HashMap<String, Arc<dyn Store>>>);
+struct Stores(Mutex<HashMap<String, Arc<dyn Store>>>);
 
 pub(crate) fn add_to_linker<T: CapabilitiesView>(linker: &mut Linker<T>) -> wasmtime::Result<()> {
     wasi_draft::add_to_linker(linker)?;
@@ -57,7 +57,8 @@ pub(crate) fn add_to_linker<T: CapabilitiesView>(linker: &mut Linker<T>) -> wasm
 /// Finds the back end of a store.
 async fn open_store(context: &Context, name: &str) -> Result<Arc<dyn Store>, Error> {
     let container = &context.container;
-    match context.config().await.map_err(Error::other)?.key_value_store.get(name) {
+    let stores = &context.config().await.map_err(Error::other)?.key_value_store;
+    match &config::entry(stores.get(name)).map_err(Error::other)? {
         None if name.is_empty() || name.starts_with('/') => container.open_directory_store(name).await,
         // Spin's store without a path is temporary. The cluster's is a superset that also works with replicas.
         None | Some(StoreConfig::Cluster {} | StoreConfig::Spin { path: None }) => {
@@ -72,7 +73,8 @@ async fn open_store(context: &Context, name: &str) -> Result<Arc<dyn Store>, Err
             container.open_directory_store(path).await
         }
         Some(StoreConfig::Redis { url }) => {
-            let mut stores = context.key_values.0.lock();
+            let opened = context.state::<Stores>();
+            let mut stores = opened.0.lock();
             if let Some(store) = stores.get(name) {
                 return Ok(Arc::clone(store));
             }

@@ -22,7 +22,7 @@ use tokio::sync::{Mutex, OwnedSemaphorePermit};
 use wasmtime::component::Linker;
 
 use self::address::Address;
-pub(crate) use self::pool::Pool;
+use self::pool::Pool;
 use self::session::Session;
 use self::types::{Column, DbValue, Error, ParameterValue, QueryError};
 use self::v4::generated::spin::postgres::postgres as types;
@@ -65,8 +65,8 @@ impl Connection {
         let address = Address::parse(address, ca, grants).map_err(Error::ConnectionFailed)?;
         let _memory = context.reserve(address.bytes()).map_err(connection_failed)?;
         let open = async {
-            let permit = context.postgres.permit().await.map_err(connection_failed)?;
-            let session = match context.postgres.take(&address.key).await {
+            let permit = context.state::<Pool>().permit().await.map_err(connection_failed)?;
+            let session = match context.state::<Pool>().take(&address.key).await {
                 Some(session) => session,
                 None => Session::connect(&context, &address).await?,
             };
@@ -119,7 +119,7 @@ impl Connection {
 impl Drop for Lease {
     fn drop(&mut self) {
         if let Some(session) = self.session.get_mut().take() {
-            self.context.postgres.put(session);
+            self.context.state::<Pool>().put(session);
         }
     }
 }

@@ -67,7 +67,7 @@ impl From<Exhausted> for Error {
 }
 
 /// The connections that a container's guests have opened.
-pub(crate) struct Sessions {
+struct Sessions {
     pool: Pool,
     permits: Arc<Semaphore>,
 }
@@ -112,10 +112,10 @@ impl Session {
         if !grants.allows_host(address.scheme(), &address.host, address.port) {
             return Err(Error::InvalidAddress);
         }
-        let permits = Arc::clone(&context.redis.permits);
+        let permits = Arc::clone(&context.state::<Sessions>().permits);
         let _permit = permits.try_acquire_owned().map_err(|_| Error::TooManyConnections)?;
         let _memory = context.reserve(SESSION_BYTES)?;
-        let connection = context.redis.pool.take(&*context.container, &address).await?;
+        let connection = context.state::<Sessions>().pool.take(&*context.container, &address).await?;
         let state = Mutex::new(State { connection: Some(connection), is_stateful: false });
         Ok(Self(Arc::new(Inner { context, address, state, _permit, _memory })))
     }
@@ -184,7 +184,7 @@ impl Session {
             None if state.is_stateful => {
                 return Err(Error::Other("the Redis connection was lost".to_owned()));
             }
-            None => context.redis.pool.take(&*context.container, address).await?,
+            None => context.state::<Sessions>().pool.take(&*context.container, address).await?,
         };
         state.is_stateful |= is_stateful;
         state.connection.insert(connection).run(&command, COMMAND_TIMEOUT).await
@@ -197,7 +197,7 @@ impl Drop for Inner {
         if !state.is_stateful
             && let Some(connection) = state.connection.take()
         {
-            self.context.redis.pool.put(connection);
+            self.context.state::<Sessions>().pool.put(connection);
         }
     }
 }

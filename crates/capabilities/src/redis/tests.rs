@@ -181,7 +181,8 @@ async fn hostile_replies_stay_within_the_memory_limit() {
 async fn limits_open_sessions() {
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let (context, url) = (context(), format!("redis://{}", listener.local_addr().unwrap()));
-    let _others = context.redis.permits.try_acquire_many(SESSIONS_MAX as u32 - 1).unwrap();
+    let sessions = context.state::<Sessions>();
+    let _others = sessions.permits.try_acquire_many(SESSIONS_MAX as u32 - 1).unwrap();
     let last = open(&context, &url).await.unwrap();
     assert_eq!(open(&context, &url).await.err(), Some(Error::TooManyConnections));
     drop(last);

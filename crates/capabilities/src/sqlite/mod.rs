@@ -53,7 +53,7 @@ static RUNNING: LazyLock<Turns> = LazyLock::new(|| Turns::new(8, 2));
 /// A `[sqlite_database.NAME]` table.
 #[derive(Deserialize)]
 #[serde(tag = "type", rename_all = "snake_case")]
-pub(crate) enum DatabaseConfig {
+enum DatabaseConfig {
     Spin(FileConfig),
     /// Recognized so that only opening it fails.
     Libsql {},
@@ -61,7 +61,7 @@ pub(crate) enum DatabaseConfig {
 
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
-pub(crate) struct FileConfig {
+struct FileConfig {
     path: Option<String>,
 }
 
@@ -180,10 +180,11 @@ impl Drop for Shared {
 /// Returns the path of a database in the container.
 async fn configured_path(context: &Context, name: &str) -> Result<String, Error> {
     let config = context.config().await.map_err(|error| Error::Other(error.to_string()))?;
-    let problem = match config.sqlite_database.get(name) {
+    let entry = config::entry(config.sqlite_database.get(name));
+    let problem = match entry.map_err(|error| Error::Other(error.to_string()))? {
         None if name == DEFAULT_NAME => return Ok(DEFAULT_PATH.to_owned()),
         None => return Err(Error::NoSuchDatabase),
-        Some(DatabaseConfig::Spin(FileConfig { path: Some(path) })) => return Ok(path.clone()),
+        Some(DatabaseConfig::Spin(FileConfig { path: Some(path) })) => return Ok(path),
         Some(DatabaseConfig::Spin(_)) => "in-memory databases are not supported",
         Some(DatabaseConfig::Libsql {}) => "libSQL is not supported",
     };
