@@ -12,6 +12,7 @@ use http::header::{CONTENT_TYPE, USER_AGENT};
 use http::{Request, Response, request};
 use http_body_util::{BodyExt as _, Limited};
 use k8s_openapi::Resource;
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::ListMeta;
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
 use serde_json::Value;
@@ -21,6 +22,8 @@ use crate::objects::{AppId, MANAGED_BY};
 
 /// Maximum size of a response from the API server, in bytes. A larger one fails the request.
 const RESPONSE_BYTES_MAX: usize = 128 << 20;
+/// Objects per page of a list, so that even the largest ones fit in a response.
+pub(crate) const PAGE_OBJECTS: u32 = 64;
 const AGENT: &str = "coracle-apps";
 
 /// The API server as a function. A request is authenticated by its [`UserInfo`] extension.
@@ -61,6 +64,8 @@ pub(crate) struct Caller<'a> {
 #[derive(Deserialize)]
 struct List<K> {
     items: Vec<K>,
+    #[serde(default)]
+    metadata: ListMeta,
 }
 
 impl<'a> Caller<'a> {
@@ -107,6 +112,23 @@ impl<'a> Caller<'a> {
         let request = Request::get(format!("{}?labelSelector={labels}", collection_path::<K>(namespace)));
         let list: List<K> = decode(&self.send(request, Body::empty()).await?)?;
         Ok(list.items.into_iter().map(Arc::new).collect())
+    }
+
+    /// Lists the objects of all namespaces page by page, and returns those that `is_wanted` accepts.
+    pub(crate) async fn find<K: Resource + DeserializeOwned>(
+        &self,
+        is_wanted: impl Fn(&K) -> bool,
+    ) -> Result<Vec<Arc<K>>, Status> {
+        let (mut found, mut token) = (Vec::new(), String::new());
+        loop {
+            let path = format!("{}?limit={PAGE_OBJECTS}&continue={token}", collection_path::<K>(None));
+            let page: List<K> = decode(&self.send(Request::get(path), Body::empty()).await?)?;
+            found.extend(page.items.into_iter().filter(&is_wanted).map(Arc::new));
+            match page.metadata.continue_.filter(|next| !next.is_empty()) {
+                Some(next) => token = form_urlencoded::byte_serialize(next.as_bytes()).collect(),
+                None => return Ok(found),
+            }
+        }
     }
 
     /// Applies one of the application's objects with server-side apply, and returns the result.

@@ -138,9 +138,9 @@ async fn check_hosts(
     options: &Options,
 ) -> Result<(), Status> {
     let (_turn, reader) = (lists.wait(&id.namespace).await, caller.privileged());
-    let (ingresses, classes) =
-        tokio::try_join!(reader.list::<Ingress>(None, ""), reader.list::<IngressClass>(None, ""))?;
-    hosts::check(id, &id.hosts(options), &ingresses, &classes)
+    let wanted = id.hosts(options);
+    let ingresses = reader.find(|ingress| hosts::may_overlap(ingress, &wanted)).await?;
+    hosts::check(id, &wanted, &ingresses, &reader.list::<IngressClass>(None, "").await?)
 }
 
 async fn apply(

@@ -46,6 +46,17 @@ pub(crate) fn check(
     Ok(())
 }
 
+/// Whether an Ingress has one of the hosts, a parent domain or a subdomain, and so can affect [`check`].
+pub(crate) fn may_overlap(ingress: &Ingress, hosts: &[String]) -> bool {
+    let Some(spec) = &ingress.spec else { return false };
+    let in_rules = spec.rules.iter().flatten().filter_map(|rule| rule.host.as_ref());
+    let in_tls = spec.tls.iter().flatten().flat_map(|tls| tls.hosts.iter().flatten());
+    in_rules.chain(in_tls).any(|own| {
+        let own = own.trim_start_matches('*');
+        hosts.iter().any(|host| host.ends_with(own) || own.ends_with(host.trim_start_matches('*')))
+    })
+}
+
 fn serves_root(ingress: &Ingress, host: &str) -> bool {
     !ingress::is_canary(ingress)
         && ingress::paths(ingress)

@@ -94,7 +94,7 @@ impl AppId {
             "selector": {"matchLabels": labels},
             // A version that does not start must not take pods away from the one that is serving.
             "strategy": {"type": "RollingUpdate", "rollingUpdate": {"maxUnavailable": 0}},
-            "template": {"metadata": {"labels": labels}, "spec": pod},
+            "template": {"metadata": {"labels": self.pod_labels()}, "spec": pod},
         });
         let mut deployment = self.object("apps/v1", "Deployment", spec);
         if let Some(replicas) = options.replicas {
@@ -134,9 +134,14 @@ impl AppId {
         container
     }
 
+    /// The name alone would also select the pods of a Helm release with the same chart name.
+    fn pod_labels(&self) -> Value {
+        json!({NAME_LABEL: self.name, MANAGED_BY.0: MANAGED_BY.1})
+    }
+
     fn service(&self) -> Value {
         let ports = json!([{"name": "http", "port": 80, "targetPort": "http"}]);
-        self.object("v1", "Service", json!({"selector": {NAME_LABEL: self.name}, "ports": ports}))
+        self.object("v1", "Service", json!({"selector": self.pod_labels(), "ports": ports}))
     }
 
     fn ingress(&self, options: &Options) -> Value {

@@ -10,6 +10,7 @@ use http::header::{CONTENT_TYPE, EXPECT, HeaderValue, RETRY_AFTER, X_CONTENT_TYP
 use http::request::Parts;
 use http::{Request, Response, StatusCode};
 use http_body_util::{BodyExt as _, Limited};
+use k8s_openapi::api::apps::v1::Deployment;
 use serde_json::{Value, json};
 
 use crate::caller::{ApiServer, Caller};
@@ -87,7 +88,8 @@ impl Service {
             ("GET", [""]) => Ok(respond(StatusCode::OK, "application/json", OPENAPI.into())),
             ("GET", [namespace, "apps"]) => {
                 query.finish()?;
-                let _turn = self.lists.wait(valid_label("namespace", namespace)?).await;
+                caller.may::<Deployment>("list", valid_label("namespace", namespace)?, None).await?;
+                let _turn = self.lists.wait(namespace).await;
                 Ok(ok(&json!({"items": manage::list(caller, namespace).await?})))
             }
             ("PUT", [namespace, "apps", name]) => {
@@ -141,6 +143,8 @@ impl Service {
     }
 
     async fn read(&self, caller: &Caller<'_>, id: &AppId) -> Result<Snapshot, Status> {
+        // Only a user of the namespace may take its turns.
+        caller.may::<Deployment>("get", &id.namespace, Some(&id.name)).await?;
         let _turn = self.lists.wait(&id.namespace).await;
         manage::get(caller, id).await
     }

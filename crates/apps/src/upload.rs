@@ -67,11 +67,8 @@ impl Uploads {
 
     async fn read(&self, namespace: &str, body: &mut Body) -> Result<Buffer, Status> {
         let mut buffer = Buffer::default();
-        self.reserve(
-            namespace,
-            &mut buffer,
-            usize::try_from(body.size_hint().lower()).unwrap_or(usize::MAX),
-        )?;
+        // Memory is reserved as the data arrives, so a client cannot hold it by declaring a length.
+        check_size(usize::try_from(body.size_hint().lower()).unwrap_or(usize::MAX))?;
         while let Some(frame) = body.frame().await {
             let frame =
                 frame.map_err(|error| Status::bad_request(format!("failed to read the module: {error}")))?;
@@ -85,10 +82,7 @@ impl Uploads {
 
     fn reserve(&self, namespace: &str, buffer: &mut Buffer, needed: usize) -> Result<(), Status> {
         let (held, max) = (buffer.bytes.capacity(), module_bytes_max());
-        if needed > max {
-            let message = format!("the module is larger than the limit of {max} bytes");
-            return Err(Status::failure(413, "RequestEntityTooLarge", message));
-        }
+        check_size(needed)?;
         if needed > held {
             let capacity = held.saturating_mul(2).clamp(needed, max);
             let busy = || Status::too_many_requests("too many uploads in flight, please try again later", 1);
@@ -124,6 +118,15 @@ impl Uploads {
         let [_, (digest, _)] = &artifact.blobs;
         Ok(Package { image: id.image(digest), tag: tag(digest), artifact })
     }
+}
+
+fn check_size(bytes: usize) -> Result<(), Status> {
+    let max = module_bytes_max();
+    if bytes > max {
+        let message = format!("the module is larger than the limit of {max} bytes");
+        return Err(Status::failure(413, "RequestEntityTooLarge", message));
+    }
+    Ok(())
 }
 
 /// A valid module that is ready to be pushed.

@@ -1,12 +1,14 @@
 //! Waits for a rollout by watching the application's objects as the caller.
 
+use std::collections::HashMap;
 use std::fmt::Debug;
 use std::future::ready;
-use std::sync::Arc;
+use std::sync::{Arc, LazyLock};
 use std::time::Duration;
 
 use coracle_api::status::Status;
 use coracle_plan::object;
+use coracle_util::fair::{Quota, Share};
 use futures::stream::{BoxStream, StreamExt as _, select_all};
 use k8s_openapi::NamespaceResourceScope;
 use k8s_openapi::api::apps::v1::{Deployment, ReplicaSet};
@@ -16,10 +18,11 @@ use k8s_openapi::api::networking::v1::Ingress;
 use kube::Api;
 use kube::runtime::watcher::{self, Config};
 use kube::runtime::{WatchStreamExt as _, reflector};
+use serde::Serialize;
 use serde::de::DeserializeOwned;
 use tokio::time::{Instant, sleep_until};
 
-use crate::caller::Caller;
+use crate::caller::{Caller, PAGE_OBJECTS};
 use crate::objects::AppId;
 use crate::probe::{Route, probe};
 use crate::reason::{ROLLOUT_FAILED, ROLLOUT_TIMEOUT};
@@ -34,8 +37,11 @@ const PROBE_PAUSE_MAX: Duration = Duration::from_secs(1);
 /// Maximum watch events that are applied before the rollout is evaluated again.
 const COALESCED_MAX: usize = 64;
 
+/// The size as JSON of the objects that all waits hold. A namespace gets up to half, and 429 beyond that.
+static WATCHED_BYTES: LazyLock<Quota> = LazyLock::new(|| Quota::new(128 << 20));
+
 /// Replaces one kind of object in a snapshot.
-type Update = Box<dyn FnOnce(&mut Snapshot) + Send>;
+type Update = Result<Box<dyn FnOnce(&mut Snapshot) + Send>, Status>;
 
 /// Checks the permissions that waiting needs, so that a request fails before it changes anything.
 pub(crate) async fn authorize(caller: &Caller<'_>, id: &AppId) -> Result<(), Status> {
@@ -81,7 +87,9 @@ async fn until_serving(
     let mut updates = select_all(watches).ready_chunks(COALESCED_MAX);
     let (mut stuck_since, mut probe_pause) = (None, PROBE_PAUSE_MIN);
     loop {
-        changes.into_iter().for_each(|update| update(&mut snapshot));
+        for update in changes {
+            update?(&mut snapshot);
+        }
         check_version(&expected, &snapshot)?;
         let stage = stage(&snapshot);
         stuck_since = matches!(stage, Stage::Stuck(_)).then(|| stuck_since.unwrap_or_else(Instant::now));
@@ -187,14 +195,60 @@ fn watch<K>(
 ) -> BoxStream<'static, Update>
 where
     K: kube::Resource<DynamicType = (), Scope = NamespaceResourceScope>,
-    K: Clone + Debug + DeserializeOwned + Send + Sync + 'static,
+    K: Clone + Debug + Serialize + DeserializeOwned + Send + Sync + 'static,
 {
     let (store, writer) = reflector::store();
-    let events = watcher::watcher(Api::<K>::namespaced(client.clone(), namespace), config);
+    let events =
+        watcher::watcher(Api::<K>::namespaced(client.clone(), namespace), config.page_size(PAGE_OBJECTS));
+    let (namespace, mut shares) = ((*namespace).to_owned(), HashMap::new());
     let updates = events.default_backoff().reflect(writer).filter_map(move |event| {
+        if event.as_ref().is_ok_and(|event| !charge(&WATCHED_BYTES, &namespace, &mut shares, event)) {
+            let message = "the application's objects are too large to watch now; the rollout continues";
+            return ready(Some(Err(Status::too_many_requests(message, 1))));
+        }
         let is_complete = !matches!(event, Err(_) | Ok(watcher::Event::Init | watcher::Event::InitApply(_)));
         let objects = is_complete.then(|| store.state());
-        ready(objects.map(|all| Box::new(move |it: &mut Snapshot| assign(it, all)) as Update))
+        ready(objects.map(|all| -> Update { Ok(Box::new(move |it: &mut Snapshot| assign(it, all))) }))
     });
     updates.boxed()
+}
+
+/// Updates `shares`, which has one entry for each watched object. Returns `false` if the quota does not allow that.
+fn charge<K: kube::Resource + Serialize>(
+    quota: &Quota,
+    namespace: &str,
+    shares: &mut HashMap<String, Share>,
+    event: &watcher::Event<K>,
+) -> bool {
+    match event {
+        watcher::Event::Apply(object) | watcher::Event::InitApply(object) => {
+            let (name, bytes) =
+                (object::name(object.meta()), serde_json::to_vec(object).map_or(0, |json| json.len()));
+            shares.remove(name);
+            let Some(share) = quota.try_take(namespace, bytes) else { return false };
+            shares.insert(name.to_owned(), share);
+        }
+        watcher::Event::Delete(object) => drop(shares.remove(object::name(object.meta()))),
+        watcher::Event::Init => shares.clear(),
+        watcher::Event::InitDone => {}
+    }
+    true
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn watched_objects_are_limited_per_namespace() {
+        let (quota, mut shares) = (Quota::new(4000), HashMap::new());
+        let pod = |name: &str| {
+            let metadata = serde_json::json!({"name": name, "annotations": {"a": "x".repeat(1500)}});
+            serde_json::from_value::<Pod>(serde_json::json!({"metadata": metadata})).unwrap()
+        };
+        let mut apply = |event| charge(&quota, "team", &mut shares, &event);
+        assert!(apply(watcher::Event::Apply(pod("a"))) && apply(watcher::Event::Apply(pod("a"))));
+        assert!(!apply(watcher::Event::Apply(pod("b"))));
+        assert!(apply(watcher::Event::Delete(pod("a"))) && apply(watcher::Event::Apply(pod("b"))));
+    }
 }

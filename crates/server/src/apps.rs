@@ -51,7 +51,7 @@ impl ApiServer for Api<'_> {
         namespace: &'a str,
         name: Option<&'a str>,
     ) -> BoxFuture<'a, Result<(), Status>> {
-        let verbs = [Verb::List, Verb::Watch, Verb::Update, Verb::Patch, Verb::Delete];
+        let verbs = [Verb::Get, Verb::List, Verb::Watch, Verb::Update, Verb::Patch, Verb::Delete];
         async move {
             let known = verbs.into_iter().find(|known| known.as_str() == verb);
             let verb = known.ok_or_else(|| Status::internal(format!("unknown verb {verb}")))?;
