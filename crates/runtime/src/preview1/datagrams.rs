@@ -7,7 +7,7 @@
 //! | `receive_from(fd, buffer, length, peer, size) -> errno` | receives a datagram, and writes its sender and its size before truncation. Returns `EAGAIN` if none is waiting; `poll_oneoff` reports one as `fd_read` |
 
 use std::future::poll_fn;
-use std::net::SocketAddr;
+use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::task::{Context, Poll, Waker, ready};
 
 use bytes::Bytes;
@@ -46,7 +46,11 @@ impl UdpSocket {
 
 pub(super) async fn bind_datagrams(call: &mut Call<'_>, local: u32, peer: u32, opened: u32) -> Result<()> {
     let (local, peer) = (Address::read(&call.memory, local)?, Address::read(&call.memory, peer)?);
-    let peer = peer.ip.map(|_| peer.peer()).transpose()?;
+    let mut peer = peer.ip.map(|_| peer.peer()).transpose()?;
+    // As on Linux, the wildcard address means loopback, which is where replies come from.
+    if let Some(peer) = peer.as_mut().filter(|peer| peer.ip().is_unspecified()) {
+        peer.set_ip(if peer.is_ipv4() { Ipv4Addr::LOCALHOST.into() } else { Ipv6Addr::LOCALHOST.into() });
+    }
     let net = call.guest.net().clone();
     net.wait_for_policies().await;
     let socket =

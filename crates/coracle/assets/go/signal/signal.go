@@ -31,7 +31,7 @@ var (
 
 func Notify(c chan<- os.Signal, signals ...os.Signal) {
 	if c == nil {
-		panic("os/signal: Notify using nil channel")
+		panic("signal.Notify: the channel is nil")
 	}
 	update(func() {
 		setIgnored(signals, false)

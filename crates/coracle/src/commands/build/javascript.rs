@@ -22,7 +22,10 @@ pub(super) async fn build(dir: &Path, work: &Path) -> Result<PathBuf> {
     )?;
     let sections =
         ["dependencies", "devDependencies"].into_iter().filter_map(|key| manifest[key].as_object());
-    if sections.flatten().any(|(package, _)| installed(dir, package).is_none()) {
+    let modified = |file: &str| dir.join(file).metadata().and_then(|file| file.modified()).ok();
+    let is_outdated =
+        modified("node_modules/.package-lock.json").is_some_and(|at| modified("package.json") > Some(at));
+    if is_outdated || sections.flatten().any(|(package, _)| installed(dir, package).is_none()) {
         let npm = Tool::new("npm", dir, "install Node.js from https://nodejs.org");
         npm.args(["install", "--include=dev", "--no-audit", "--no-fund"]).run().await?;
     }

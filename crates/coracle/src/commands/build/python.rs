@@ -38,7 +38,9 @@ async fn install_dependencies(dir: &Path, work: &Path) -> Result<PathBuf> {
         }
     };
     let packages = work.join("site-packages");
-    if read_optional(&packages.join(REQUIREMENTS))?.as_ref() == Some(&requirements) {
+    // Options and paths refer to other files, which may have changed.
+    let is_self_contained = !requirements.lines().any(|line| line.trim_start().starts_with(['-', '.', '/']));
+    if is_self_contained && read_optional(&packages.join(REQUIREMENTS))?.as_ref() == Some(&requirements) {
         return Ok(packages);
     }
     let context = || format!("failed to recreate {}", packages.display());

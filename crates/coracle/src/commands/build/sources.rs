@@ -9,8 +9,7 @@ use walkdir::{DirEntry, WalkDir};
 /// The files must be unchanged for one period, so that saving several of them causes one build.
 const POLL_PERIOD: Duration = Duration::from_millis(200);
 /// What builds write. Watching these would start another build.
-const GENERATED: [&str; 7] =
-    ["Cargo.lock", "__pycache__", "app.wasm", "node_modules", "package-lock.json", "target", "venv"];
+const GENERATED: [&str; 5] = ["Cargo.lock", "__pycache__", "app.wasm", "node_modules", "package-lock.json"];
 
 /// The last seen state of a directory tree.
 pub(super) struct Sources {
@@ -52,7 +51,9 @@ fn fingerprint(root: &Path) -> u64 {
 fn is_source(entry: &DirEntry) -> bool {
     let name = entry.file_name().to_string_lossy();
     let is_hidden_or_backup = name.starts_with(['.', '#']) || name.ends_with('~');
-    !is_hidden_or_backup && !GENERATED.contains(&&*name)
+    // Go packages can have these names too.
+    let is_output = (name == "target" && entry.depth() == 1) || entry.path().join("pyvenv.cfg").exists();
+    !is_hidden_or_backup && !is_output && !GENERATED.contains(&&*name)
 }
 
 #[cfg(test)]
@@ -65,6 +66,7 @@ mod tests {
         for (file, is_watched) in [
             ("src/main.rs", true),
             ("go.mod", true),
+            ("internal/target/main.go", true),
             (".coracle/app.wasm", false),
             ("src/.main.rs.swp", false),
             ("target/release/a", false),

@@ -1,8 +1,9 @@
 //! Spin applications, whose manifest has the commands that build them.
 
 use std::path::{Path, PathBuf};
+use std::time::SystemTime;
 
-use anyhow::{Context as _, Result};
+use anyhow::{Context as _, Result, ensure};
 use coracle_spin::Manifest;
 
 use super::sources::Sources;
@@ -43,11 +44,22 @@ pub(super) async fn run(
 ) -> Result<()> {
     let source = path.to_str().context("invalid project path: expected UTF-8")?.to_owned();
     let once = RunArgs { source, watch: false, ..arguments.clone() };
+    ensure!(
+        !(arguments.watch && is_built),
+        "--watch requires the application's directory instead of its manifest"
+    );
+    let mut is_repeated = false;
     loop {
+        let started_at = SystemTime::now();
         let built = if is_built { Ok(()) } else { build(path).await };
         if !arguments.watch {
             built?;
             return deploy(once).await;
+        }
+        // Repeat only once, in case the build itself writes a watched file.
+        is_repeated = !is_repeated && is_edited_since(path, started_at);
+        if is_repeated {
+            continue;
         }
         // Read after the build, whose output can be anywhere in the directory.
         let mut sources = Sources::read(directory_of(path));
@@ -67,6 +79,24 @@ pub(super) async fn run(
             () = sources.changed() => {}
         }
     }
+}
+
+/// Whether a file that a component lists in `build.watch` has changed between `time` and now.
+fn is_edited_since(path: &Path, time: SystemTime) -> bool {
+    let manifest = std::fs::read_to_string(path).ok().and_then(|text| Manifest::parse(&text).ok());
+    let builds =
+        manifest.into_iter().flat_map(|manifest| manifest.components).filter_map(|component| component.build);
+    let patterns = builds.flat_map(|build| {
+        let dir = directory_of(path).join(build.workdir.unwrap_or_default());
+        let dir = glob::Pattern::escape(&dir.to_string_lossy());
+        build.watch.into_iter().map(move |pattern| format!("{dir}/{pattern}"))
+    });
+    let mut files = patterns.filter_map(|pattern| glob::glob(&pattern).ok()).flatten().flatten();
+    files.any(|file| {
+        file.metadata()
+            .and_then(|file| file.modified())
+            .is_ok_and(|at| (time..=SystemTime::now()).contains(&at))
+    })
 }
 
 fn directory_of(manifest: &Path) -> &Path {

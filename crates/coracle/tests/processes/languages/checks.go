@@ -110,7 +110,7 @@ func tcp() {
 
 func udp() {
 	server := must(net.ListenPacket("udp", ":5300"))
-	client := must(net.Dial("udp", "127.0.0.1:5300"))
+	client := must(net.Dial("udp", "0.0.0.0:5300"))
 	must(client.Write([]byte("truncated")))
 	buffer := make([]byte, 5)
 	n, from, err := server.ReadFrom(buffer)
