@@ -56,7 +56,7 @@ pub trait Container: Send + Sync {
     /// path is valid while the directory is open. Fails unless `path` is on a writable volume on disk. Blocking.
     fn private_file(&self, path: &str) -> io::Result<(std::path::PathBuf, std::fs::File)>;
 
-    /// Opens the key-value store in the directory `path`, or the pod's in-memory store if `path` is empty.
+    /// Opens the key-value store in the directory at the absolute `path`, which is created if missing.
     async fn open_directory_store(&self, path: &str) -> Result<Arc<dyn keyvalue::Store>, keyvalue::Error>;
 
     /// Opens one of the application's key-value stores in the cluster.

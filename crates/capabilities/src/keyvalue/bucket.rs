@@ -32,6 +32,7 @@ pub struct Snapshot {
 
 impl Bucket {
     pub(super) async fn open(context: &Arc<Context>, grants: &Grants, name: &str) -> Result<Self, Error> {
+        let name = if name.is_empty() { "default" } else { name };
         if !grants.allows_store(name) {
             return Err(Error::AccessDenied);
         }

@@ -3,7 +3,7 @@
 //! | name | store |
 //! |---|---|
 //! | in the runtime configuration | the configured back end |
-//! | empty | in memory; shared by the pod's containers and deleted with the pod |
+//! | empty | the same as `default`; wasmCloud's components use it |
 //! | an absolute path | that directory in the container |
 //! | any other | in the [`cluster`]; shared by the application's pods |
 
@@ -59,7 +59,8 @@ async fn open_store(context: &Context, name: &str) -> Result<Arc<dyn Store>, Err
     let container = &context.container;
     let stores = &context.config().await.map_err(Error::other)?.key_value_store;
     match &config::entry(stores.get(name)).map_err(Error::other)? {
-        None if name.is_empty() || name.starts_with('/') => container.open_directory_store(name).await,
+        None if name.starts_with('/') => container.open_directory_store(name).await,
+        None if !cluster::is_valid_name(name) => Err(Error::NoSuchStore),
         // Spin's store without a path is temporary. The cluster's is a superset that also works with replicas.
         None | Some(StoreConfig::Cluster {} | StoreConfig::Spin { path: None }) => {
             container.open_cluster_store(name)

@@ -119,14 +119,14 @@ fn default_store_is_private_and_bounded() {
         [call(&other_app, "get,default,key"), call(&other_namespace, "get,default,key")],
         ["none", "none"]
     );
-    assert_eq!([call(&web, "get,second,key"), call(&web, "get,default,key")], ["none", "secret"]);
+    assert_eq!([call(&web, "get,second,key"), call(&web, "get,,key")], ["none", "secret"]);
 
     // A namespace with the same name does not inherit the data.
     assert_eq!(call(&other_namespace, "set,default,key,old"), "old");
     machine.run("kubectl delete namespace team");
     assert_eq!(call(&machine.deploy(in_team), "get,default,key"), "none");
 
-    for store in ["default", "/tmp/store", ""] {
+    for store in ["default", "/tmp/store"] {
         let key = ":".repeat(1024);
         assert_eq!(call(&web, &format!("fill,{store},{key},10")), "10");
         assert!(call(&web, &format!("keys,{store}")).starts_with(&key));

@@ -1,4 +1,4 @@
-//! The key-value store on a volume or in a pod's memory. Its operations run on the blocking pool.
+//! The key-value store in a directory of a container. Its operations run on the blocking pool.
 
 use async_trait::async_trait;
 use coracle_capabilities::keyvalue::{Error, KeyPage, Store, add_to_counter};
@@ -21,7 +21,7 @@ impl DirectoryStore {
     pub(super) async fn open(files: ContainerFs, budget: Budget, path: &str) -> Result<Self, Error> {
         let _permit = files.open_file_permit().ok_or_else(|| Error::other("too many open files"))?;
         let path = path.to_owned();
-        let bucket = spawn_blocking(move || files.bucket(&path)).await.ok_or(Error::NoSuchStore)?;
+        let bucket = spawn_blocking(move || files.bucket(&path)).await;
         Ok(Self { bucket: bucket.map_err(to_error)?, budget, _permit })
     }
 

@@ -153,34 +153,24 @@ fn locate(key: &str) -> (String, String) {
 }
 
 impl super::ContainerFs {
-    /// Opens a bucket. The empty name is the pod's in-memory bucket; an absolute path is a directory in the
-    /// container, created if missing. Returns `None` for any other name.
-    pub(crate) fn bucket(&self, name: &str) -> Option<Result<Bucket>> {
-        if name.is_empty() {
-            let volume = self.0.volumes.get_or_create(super::KEY_VALUES, None, None);
-            return Some(Ok(Bucket(Directory::Tree(Arc::clone(&volume.0), true), None)));
-        }
-        name.starts_with('/').then(|| {
-            let base = self.root_directory();
-            match resolve(&base, name.trim_matches('/'), true) {
-                Ok(found) => match (found.node, found.entry) {
-                    (Some(FileNode::Directory(directory)), _) => Ok(Bucket(directory, found.credentials)),
-                    (None, Some((parent, name))) if parent.is_writable() => {
-                        if let Some(credentials) = &found.credentials {
-                            credentials.check(parent.permissions(credentials)?, WRITE | SEARCH)?;
-                        }
-                        parent.create_directory(&name, found.credentials.as_deref())?;
-                        parent.sync()?;
-                        match parent.look_up(&name)? {
-                            Some(FileNode::Directory(directory)) => Ok(Bucket(directory, found.credentials)),
-                            _ => Err(ErrorCode::NotDirectory),
-                        }
-                    }
-                    (None, _) => Err(ErrorCode::ReadOnly),
+    /// Opens the bucket in the directory at an absolute path, which is created if missing.
+    pub(crate) fn bucket(&self, path: &str) -> Result<Bucket> {
+        let found = resolve(&self.root_directory(), path.trim_matches('/'), true)?;
+        match (found.node, found.entry) {
+            (Some(FileNode::Directory(directory)), _) => Ok(Bucket(directory, found.credentials)),
+            (None, Some((parent, name))) if parent.is_writable() => {
+                if let Some(credentials) = &found.credentials {
+                    credentials.check(parent.permissions(credentials)?, WRITE | SEARCH)?;
+                }
+                parent.create_directory(&name, found.credentials.as_deref())?;
+                parent.sync()?;
+                match parent.look_up(&name)? {
+                    Some(FileNode::Directory(directory)) => Ok(Bucket(directory, found.credentials)),
                     _ => Err(ErrorCode::NotDirectory),
-                },
-                Err(code) => Err(code),
+                }
             }
-        })
+            (None, _) => Err(ErrorCode::ReadOnly),
+            _ => Err(ErrorCode::NotDirectory),
+        }
     }
 }

@@ -82,8 +82,6 @@ const OPEN_MAX: usize = 1024;
 const MEMORY_BYTES_DEFAULT: u64 = 256 << 20;
 /// A directory that programs expect, which few images have.
 const TMP_DIR: &str = "tmp";
-/// Name of the volume behind a pod's `wasi:keyvalue` bucket; not a valid Kubernetes volume name.
-const KEY_VALUES: &str = "wasi:keyvalue";
 
 /// A shared handle to one container's file system.
 #[derive(Clone)]

@@ -174,15 +174,10 @@ async fn key_value_store_persists_in_pod_or_volume() {
     std::fs::create_dir(&data).unwrap();
     let (here, there) = (node.sandbox("here").await, node.sandbox("there").await);
     let rest = r#"[Some(("é", [118, 97, 108, 117, 101])), None] ["runs/so far", "é"] false"#;
-    for (attempt, (pod, args, count)) in [
-        (&here, &[][..], 1),
-        (&here, &[], 2),
-        (&there, &[], 1),
-        (&here, &["/data/bucket"], 1),
-        (&there, &["/data/bucket"], 2),
-    ]
-    .into_iter()
-    .enumerate()
+    for (attempt, (pod, args, count)) in
+        [(&here, &["/tmp/bucket"], 1), (&here, &["/data/bucket"], 1), (&there, &["/data/bucket"], 2)]
+            .into_iter()
+            .enumerate()
     {
         let mut config = with_mount(container("counter", args), &data, "/data", false);
         config.metadata.as_mut().unwrap().attempt = u32::try_from(attempt).unwrap();

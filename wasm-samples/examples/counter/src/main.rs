@@ -1,8 +1,8 @@
 //! `counter`: counts its runs with `wasi:keyvalue`. It prints the count after the container's `GREETING`
 //! environment variable, which it reads with `wasi:config`.
 //!
-//! The optional argument selects the bucket. The default bucket is deleted with the pod. To persist the
-//! count, pass a directory on a volume.
+//! The optional argument selects the bucket. The default bucket is shared by the application's pods. To
+//! store the count on a volume, pass a directory.
 
 use std::env;
 use std::process::exit;

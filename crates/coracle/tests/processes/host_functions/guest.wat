@@ -3,6 +3,7 @@
 ;; Memory: constants at 0, results at 1024, 4 MiB of text at 64 KiB, two lists of 1 MiB, and a heap of 2 MiB.
 (memory (export "memory") 129)
 (data (i32.const 0) "/tmp/f")
+(data (i32.const 8) "/tmp/s")
 (data (i32.const 16) "disk/f")
 (data (i32.const 32) "localhost:8080")
 (data (i32.const 48) "/0")
@@ -60,7 +61,7 @@
 (func $make:network (result i32) (call $instance-network.instance-network))
 (func $make:pipe (result i32) (call $pipe.new))
 (func $make:pollable (result i32) (call $monotonic-clock.subscribe-duration (i64.const 0)))
-(func $make:bucket (result i32) (call $store.open (i32.const 0) (i32.const 0) (i32.const 1024)) (call $ok (i32.const 4)))
+(func $make:bucket (result i32) (call $store.open (i32.const 8) (i32.const 6) (i32.const 1024)) (call $ok (i32.const 4)))
 (func $make:process (result i32)
   (call $processes.spawn (i32.const 72) (i32.const 1) (i32.const 0) (i32.const 0) (i32.const 0) (i32.const 1)
     (i32.const 1) (i32.const 0) (i32.const 0) (i64.const 0) (i32.const 0) (i32.const 0) (i32.const 0) (i32.const 0) (i32.const 0) (i32.const 0) (i32.const 1024))

@@ -28,9 +28,9 @@
     (import "host" "open" (func $open (param i32 i32 i32)))
     (import "host" "set" (func $set (param i32 i32 i32 i32 i32 i32)))
     (import "host" "get" (func $get (param i32 i32 i32 i32)))
-    (data (i32.const 0) "k")
+    (data (i32.const 0) "k/tmp/s")
     (func (export "run") (result i32) (local $bucket i32) (local $at i32)
-      (call $open (i32.const 0) (i32.const 0) (i32.const 16))
+      (call $open (i32.const 1) (i32.const 6) (i32.const 16))
       (local.set $bucket (i32.load (i32.const 20)))
       (call $set (local.get $bucket) (i32.const 0) (i32.const 1) (i32.const 0) (i32.const 4194304) (i32.const 32))
       ;; Every key is the byte at address 0.
