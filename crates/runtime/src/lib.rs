@@ -88,6 +88,7 @@ mod stacks;
 mod static_check;
 mod stdio;
 mod streaming;
+mod thread_usage;
 mod validate;
 mod workload;
 

@@ -422,9 +422,27 @@ fn operations_that_might_block_are_not_run_inline() {
         assert_eq!(root.try_at(path, || ()), None, "{path}");
     }
     for path in ["tmp/small", "./tmp/new"] {
-        // An operation that is preempted counts as slow, and so the following ones are not run inline.
+        // After an operation that has waited for the disk, the following ones are not run inline.
         assert!((0..2000).any(|_| root.try_at(path, || ()).is_some()), "{path}");
     }
+}
+
+#[cfg(target_os = "linux")]
+#[test]
+fn only_operations_that_block_cause_offloading() {
+    use std::time::{Duration, Instant};
+    let host = Host::new();
+    let guest = host.container(1 << 20, true, vec![]);
+    let Directory::Tree(root, _) = &guest.0.directory else { panic!("the root is not a tree") };
+    let spin = || {
+        let until = Instant::now() + Duration::from_millis(3);
+        while Instant::now() < until {}
+    };
+    // A page fault can block too, so this may take several attempts.
+    let is_inline = || root.try_at("tmp/new", || ()).is_some();
+    assert!((0..5000).any(|_| root.try_at("tmp/new", spin).is_some() && is_inline()));
+    root.try_at("tmp/new", || std::thread::sleep(Duration::from_millis(3)));
+    assert!(!is_inline());
 }
 
 #[test]

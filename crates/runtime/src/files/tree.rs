@@ -26,6 +26,7 @@ use super::host::Mount;
 use super::node::{FileId, Link, NewTimes, Result, file_times, stat, stat_of};
 use super::permissions::{Credentials, Permissions};
 use super::quota::Quota;
+use crate::thread_usage::blocked_count;
 
 /// The next tree's device number. Starts above those of real devices, to keep file ids unique.
 static NEXT_DEVICE: AtomicU64 = AtomicU64::new(1 << 63);
@@ -36,7 +37,7 @@ pub(super) const MODE_BITS: u32 = 0o7777;
 const INLINE_BYTES_MAX: usize = 16 << 10;
 /// Largest file that is opened or removed inline. Freeing its blocks takes time.
 const INLINE_FILE_BYTES_MAX: u64 = 1 << 20;
-/// An inline operation that takes longer than this has blocked on the disk.
+/// An inline operation that blocks and takes longer than this has waited for the disk.
 const INLINE_TIME_MAX: Duration = Duration::from_millis(1);
 /// Number of operations sent to the blocking pool after a slow inline one.
 const OFFLOADED_OPERATIONS: u32 = 1000;
@@ -89,9 +90,10 @@ impl Tree {
         if self.offloads_left.fetch_update(Ordering::Relaxed, Ordering::Relaxed, decrement).is_ok() {
             return None;
         }
-        let started_at = Instant::now();
+        let (started_at, blocked) = (Instant::now(), blocked_count());
         let output = operation();
-        if started_at.elapsed() > INLINE_TIME_MAX {
+        // On a busy machine, most slow operations were only preempted.
+        if started_at.elapsed() > INLINE_TIME_MAX && (blocked.is_none() || blocked_count() != blocked) {
             self.offloads_left.store(OFFLOADED_OPERATIONS, Ordering::Relaxed);
         }
         output

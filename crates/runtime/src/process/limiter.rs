@@ -12,8 +12,9 @@ use coracle_util::budget::{Exhausted, Reservation, Resource};
 use parking_lot::Mutex;
 use wasmtime::ResourceLimiter;
 
-use super::{Process, page_faults};
+use super::Process;
 use crate::engine::{COMPONENT_PARTS_MAX, STACK_BYTES, TABLE_ELEMENTS_MAX, TABLES_PER_SLOT};
+use crate::thread_usage;
 
 /// Bytes that an element of a table takes.
 const TABLE_ELEMENT_BYTES: u64 = 8;
@@ -237,9 +238,9 @@ impl PageMeter {
     pub(crate) async fn run<T>(&self, work: impl Future<Output = T>) -> Result<T, Exhausted> {
         let mut work = pin!(work);
         poll_fn(|cx| {
-            let before = page_faults::faulted_bytes();
+            let before = thread_usage::faulted_bytes();
             let polled = work.as_mut().poll(cx);
-            let bytes = page_faults::faulted_bytes().saturating_sub(before);
+            let bytes = thread_usage::faulted_bytes().saturating_sub(before);
             match self.0.lock().update(|usage| usage.touched += bytes) {
                 Err(error) if polled.is_pending() => Poll::Ready(Err(error)),
                 _ => polled.map(Ok),

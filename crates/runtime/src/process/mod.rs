@@ -3,7 +3,6 @@
 //! Each [`Process`] is listed in its container's [`ProcessTable`] while it runs.
 
 mod limiter;
-mod page_faults;
 mod signals;
 
 use std::collections::BTreeMap;
