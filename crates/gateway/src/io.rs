@@ -7,17 +7,11 @@ use std::task::{Context, Poll};
 use std::time::Duration;
 
 use bytes::{Buf as _, Bytes};
+pub(crate) use coracle_util::io::BoxIo;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
 /// Vectored writes up to this total are copied into one buffer, which is cheaper than `writev`.
 const COALESCED_BYTES_MAX: usize = 1024;
-
-/// A connection.
-pub(crate) trait Io: AsyncRead + AsyncWrite + Send + Unpin {}
-
-impl<T: AsyncRead + AsyncWrite + Send + Unpin> Io for T {}
-
-pub(crate) type BoxIo = Box<dyn Io>;
 
 /// Callbacks for the I/O on an [`Observed`] connection.
 pub(crate) trait Observer: Unpin {

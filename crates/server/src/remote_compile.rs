@@ -22,6 +22,7 @@ use coracle_images::{CodeCache, Digest};
 use coracle_pki::Pki;
 use coracle_pki::code::CompiledCode;
 use coracle_runtime::remote::{ForeignTarget, PATH_PREFIX, SIGNATURE_HEADER};
+use coracle_util::io::guarded;
 use futures::FutureExt as _;
 use futures::future::{BoxFuture, Shared};
 use http::{Method, Request, Response, StatusCode};
@@ -86,18 +87,6 @@ impl NodePermits {
         }
         taken.push(node.into());
         taken.last().cloned()
-    }
-}
-
-/// A response body that holds a download permit until it is dropped.
-struct Download {
-    code: Vec<u8>,
-    _permit: Arc<str>,
-}
-
-impl AsRef<[u8]> for Download {
-    fn as_ref(&self) -> &[u8] {
-        &self.code
     }
 }
 
@@ -183,11 +172,7 @@ impl Inner {
                 code: &code,
             };
             let signature = compiled.sign(&self.pki).map_err(|error| error.to_string())?;
-            Ok((
-                [(SIGNATURE_HEADER, hex::encode(signature))],
-                Bytes::from_owner(Download { code, _permit: permit }),
-            )
-                .into_response())
+            Ok(([(SIGNATURE_HEADER, hex::encode(signature))], guarded(code, permit)).into_response())
         };
         blocking(signed).await.map_err(|why| (StatusCode::INTERNAL_SERVER_ERROR, why))
     }

@@ -12,8 +12,8 @@ use hyper_util::rt::TokioIo;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tower::{BoxError, Service};
 
+use crate::BoxIo;
 use crate::agent::Uplink;
-use crate::stream::BoxIo;
 use crate::tcp::{DEAD_PEER_TIMEOUT, connect};
 
 /// The connector of an HTTP client; TLS goes on top of it.

@@ -18,7 +18,7 @@ use std::time::Duration;
 use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader};
 use tokio::sync::watch;
 
-use crate::stream::BoxIo;
+use crate::BoxIo;
 
 /// Maximum line length; a longer line ends the stream.
 const LINE_BYTES_MAX: u64 = 8 * 1024;

@@ -50,12 +50,12 @@ mod untrusted;
 mod wire;
 
 pub use agent::{Config, Incoming, Uplink};
+pub use coracle_util::io::{BoxIo, Io};
 pub use dialer::{Dialed, Dialer};
 pub use directory::Directory;
 pub use error::Error;
 pub use hub::{Caller, Hub};
 pub use read_ahead::ReadAhead;
-pub use stream::{BoxIo, Io};
 pub use tcp::{API_DEAD_PEER_TIMEOUT, DEAD_PEER_TIMEOUT, connect};
 pub use untrusted::{connect_untrusted, forbidden_reason};
 pub use wire::{ALPN, Port};

@@ -14,14 +14,6 @@ const LINGER: Duration = Duration::from_secs(30);
 /// How much the peer may still send meanwhile, enough for a TLS close. More resets the stream.
 const LINGER_BYTES_MAX: usize = 1024;
 
-/// A bidirectional byte stream.
-pub trait Io: AsyncRead + AsyncWrite + Send + Unpin {}
-
-impl<T: AsyncRead + AsyncWrite + Send + Unpin> Io for T {}
-
-/// A connection of any kind.
-pub type BoxIo = Box<dyn Io>;
-
 /// Both directions of a stream.
 pub(crate) struct Stream {
     /// `None` only during drop.

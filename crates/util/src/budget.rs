@@ -136,8 +136,8 @@ impl Budget {
     /// # Errors
     /// As [`Self::reserve`].
     pub fn charge_buffer(&self, resource: Resource, bytes: Bytes) -> Result<Bytes, Exhausted> {
-        let _reservation = self.reserve(resource, bytes.len() as u64 + BUFFER_OVERHEAD_BYTES)?;
-        Ok(Bytes::from_owner(ChargedBuffer { bytes, _reservation }))
+        let reservation = self.reserve(resource, bytes.len() as u64 + BUFFER_OVERHEAD_BYTES)?;
+        Ok(crate::io::guarded(bytes, reservation))
     }
 
     /// Whether less than half of each limit is in use. Callers that can work with a small buffer check this before
@@ -285,17 +285,6 @@ impl Default for Counter {
 impl fmt::Debug for Budget {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_tuple("Budget").field(&self.0.counters).finish()
-    }
-}
-
-struct ChargedBuffer {
-    bytes: Bytes,
-    _reservation: Reservation,
-}
-
-impl AsRef<[u8]> for ChargedBuffer {
-    fn as_ref(&self) -> &[u8] {
-        &self.bytes
     }
 }
 

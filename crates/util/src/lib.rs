@@ -11,6 +11,7 @@ pub mod durable;
 pub mod fair;
 pub mod fs;
 pub mod host;
+pub mod io;
 pub mod memory;
 pub mod sealed;
 pub mod tasks;

@@ -10,8 +10,9 @@ use std::sync::Arc;
 use async_trait::async_trait;
 use coracle_capabilities::files::Files;
 use coracle_capabilities::keyvalue::{self, cluster};
-use coracle_capabilities::{BoxIo, Container, HttpBody};
+use coracle_capabilities::{Container, HttpBody};
 use coracle_util::budget::Budget;
+use coracle_util::io::BoxIo;
 use rustls::ClientConfig;
 
 use self::directory_store::DirectoryStore;

@@ -15,10 +15,10 @@ use tokio::sync::{mpsc, watch};
 use tokio_util::sync::CancellationToken;
 
 use self::session::Opener;
+use crate::BoxIo;
 use crate::directory::Directory;
 use crate::error::Error;
 use crate::server_clock::Reading;
-use crate::stream::BoxIo;
 use crate::tcp::{API_DEAD_PEER_TIMEOUT, connect};
 use crate::wire::{Port, StreamTarget};
 

@@ -14,10 +14,11 @@ use tokio_rustls::TlsConnector;
 use tokio_util::task::AbortOnDropHandle;
 
 use super::{Listeners, NodeEndpoint};
+use crate::BoxIo;
 use crate::error::Error;
 use crate::read_ahead::ReadAhead;
 use crate::server_clock::Reading;
-use crate::stream::{BoxIo, Stream};
+use crate::stream::Stream;
 use crate::tcp::{self, bare_host, connect};
 use crate::wire::{self, Notice, Port, StreamTarget};
 

@@ -20,10 +20,11 @@ use tokio::time::{Instant, timeout};
 use tokio_util::sync::CancellationToken;
 
 use super::{Caller, Hub};
+use crate::BoxIo;
 use crate::directory;
 use crate::error::Error;
 use crate::server_clock::Reading;
-use crate::stream::{BoxIo, Stream};
+use crate::stream::Stream;
 use crate::wire::{self, Notice, Port, StreamTarget};
 
 /// Maximum concurrent streams per connection; further ones wait. Enough for a node that talks to a whole

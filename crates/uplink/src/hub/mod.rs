@@ -20,10 +20,10 @@ use tokio::sync::{Semaphore, broadcast, watch};
 use tokio_util::sync::{CancellationToken, DropGuard};
 
 use self::connection::Attachment;
+use crate::BoxIo;
 use crate::agent::{Config, Listeners, Uplink};
 use crate::directory::PublishedDirectory;
 use crate::error::Error;
-use crate::stream::BoxIo;
 use crate::wire::Port;
 
 /// Maximum concurrent relays per server; further ones are rejected. A pair of nodes needs one for all their

@@ -7,10 +7,9 @@
 use std::sync::{Arc, OnceLock};
 
 use axum::body::{Body, HttpBody as _};
-use bytes::Bytes;
 use coracle_api::status::Status;
 use coracle_api::user::UserInfo;
-use coracle_util::fair::Share;
+use coracle_util::io::guarded;
 use http::header::CONTENT_LENGTH;
 use http::request::Parts;
 use http::{Method, Response};
@@ -81,7 +80,8 @@ impl HandlerChain {
         response.extensions_mut().insert(Charged);
         Ok(response.map(|body| {
             Body::new(body.map_frame(move |frame| {
-                frame.map_data(|bytes| Bytes::from_owner(ChargedChunk { bytes, _share: Arc::clone(&share) }))
+                // The connection buffers chunks after it has dropped the body.
+                frame.map_data(|bytes| guarded(bytes, Arc::clone(&share)))
             }))
         }))
     }
@@ -110,17 +110,5 @@ fn too_much_unread(method: &Method) -> Status {
         Status::too_many_requests("too many large responses in flight, please try again later", RETRY_AFTER_S)
     } else {
         Status::timeout("the request was processed, but too many large responses are in flight", 0)
-    }
-}
-
-/// A chunk that holds its document's share, because the connection buffers it after dropping the body.
-struct ChargedChunk {
-    bytes: Bytes,
-    _share: Arc<Share>,
-}
-
-impl AsRef<[u8]> for ChargedChunk {
-    fn as_ref(&self) -> &[u8] {
-        &self.bytes
     }
 }

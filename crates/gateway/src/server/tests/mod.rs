@@ -19,6 +19,7 @@ use coracle_network::Fabric;
 use coracle_plan::gateway::table::{Backend, Host, Matcher, PathMatch, Route, Rule, ServicePort, Table};
 use coracle_plan::gateway::{CONTROLLER, ingress};
 use coracle_plan::services;
+use coracle_util::io::Io;
 use futures::{StreamExt as _, stream};
 use http::{HeaderMap, Request, Response, StatusCode};
 use http_body::Frame;
@@ -32,7 +33,6 @@ use tokio::net::{TcpListener, TcpStream};
 
 use super::Server;
 use crate::certificates::Certificates;
-use crate::io::Io;
 use crate::proxy::GatewayState;
 use crate::routing::{self, Regexes};
 use crate::telemetry::{AccessLog, Telemetry};
