@@ -34,11 +34,8 @@ pub(crate) enum ConfigError {
 impl RuntimeConfig {
     /// Reads a container's file. A missing file is the same as an empty one.
     pub(crate) async fn load(container: &dyn Container) -> Result<Self, ConfigError> {
-        Self::parse(&container.read_file(PATH, FILE_BYTES_MAX).await?.unwrap_or_default())
-    }
-
-    pub(crate) fn parse(text: &[u8]) -> Result<Self, ConfigError> {
-        toml::from_slice(text).map_err(|error| ConfigError::Invalid(error.message().to_owned()))
+        let text = container.read_file(PATH, FILE_BYTES_MAX).await?.unwrap_or_default();
+        toml::from_slice(&text).map_err(|error| ConfigError::Invalid(error.message().to_owned()))
     }
 }
 

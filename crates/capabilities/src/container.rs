@@ -5,19 +5,11 @@ use std::sync::Arc;
 
 use async_trait::async_trait;
 use coracle_util::budget::Budget;
+use coracle_util::io::BoxIo;
 use rustls::ClientConfig;
-use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::sync::oneshot;
 
 use crate::keyvalue;
-
-/// A byte stream.
-pub trait Io: AsyncRead + AsyncWrite + Send + Unpin {}
-
-impl<T: AsyncRead + AsyncWrite + Send + Unpin> Io for T {}
-
-/// An open connection.
-pub type BoxIo = Box<dyn Io>;
 
 /// The body of an HTTP request or response.
 pub type HttpBody = http_body_util::combinators::UnsyncBoxBody<bytes::Bytes, io::Error>;

@@ -7,7 +7,7 @@ use coracle_util::budget::{Budget, Exhausted, Reservation, Resource};
 use http::Extensions;
 use parking_lot::Mutex;
 use tokio::sync::OnceCell;
-use wasmtime::component::{HasData, ResourceTable};
+use wasmtime::component::{self, Accessor, HasData, ResourceTable};
 
 use crate::config::{ConfigError, RuntimeConfig};
 use crate::{Container, Variables};
@@ -98,4 +98,20 @@ pub(crate) struct HasView;
 
 impl HasData for HasView {
     type Data<'a> = View<'a>;
+}
+
+/// Returns the context and the grants of the instance that called an `async` function.
+pub(crate) fn caller<T>(store: &Accessor<T, HasView>) -> (Arc<Context>, Arc<Grants>) {
+    store.with(|mut store| {
+        let view = store.get();
+        (Arc::clone(view.context), Arc::clone(view.grants))
+    })
+}
+
+/// Returns the value of a handle that was passed to an `async` function.
+pub(crate) fn look_up<T, R: Clone + 'static>(
+    store: &Accessor<T, HasView>,
+    handle: &component::Resource<R>,
+) -> wasmtime::Result<R> {
+    Ok(store.with(|mut store| store.get().table.get(handle).cloned())?)
 }

@@ -23,6 +23,7 @@ mod postgres;
 mod redis;
 mod rows;
 mod sqlite;
+mod stream;
 #[cfg(test)]
 mod testing;
 mod variables;
@@ -30,7 +31,7 @@ mod variables;
 use wasmtime::component::Linker;
 
 pub use blobstore::never_finishes_blobs;
-pub use container::{BoxIo, Container, HttpBody, Io};
+pub use container::{Container, HttpBody};
 pub use context::{CapabilitiesView, Context, Grants, View};
 pub use variables::Variables;
 

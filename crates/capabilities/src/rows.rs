@@ -1,13 +1,10 @@
 //! Query results, which SQLite and PostgreSQL read completely before they return them.
 
-use std::pin::Pin;
-use std::task::{Context, Poll};
-
 use coracle_util::budget::{Budget, Exhausted, Reservation, Resource};
-use wasmtime::component::{
-    Destination, FutureReader, Lift, Lower, StreamProducer, StreamReader, StreamResult,
-};
-use wasmtime::{AsContextMut, StoreContextMut};
+use wasmtime::AsContextMut;
+use wasmtime::component::{FutureReader, Lift, Lower, StreamReader};
+
+use crate::stream;
 
 /// Maximum memory of one result, as in Spin. A query with a larger result fails.
 const RESULT_BYTES_MAX: u64 = 128 << 20;
@@ -62,31 +59,8 @@ impl<C, V: Send + 'static> Rows<C, V> {
         R: Lift + Lower + Send + Sync + 'static,
         E: Lift + Lower + Send + Sync + 'static,
     {
-        let producer = Producer { rows: Box::new(self.rows.into_iter().map(convert)), _memory: self.memory };
-        let rows = StreamReader::new(&mut store, producer)?;
+        let rows = stream::charged(&mut store, self.rows.into_iter().map(convert), self.memory.0)?;
         let outcome = FutureReader::new(&mut store, async { wasmtime::error::Ok(Ok::<(), E>(())) })?;
         Ok((self.columns, rows, outcome))
-    }
-}
-
-struct Producer<R> {
-    rows: Box<dyn Iterator<Item = R> + Send>,
-    _memory: ResultMemory,
-}
-
-impl<D, R: Send + Sync + 'static> StreamProducer<D> for Producer<R> {
-    type Item = R;
-    type Buffer = Option<R>;
-
-    fn poll_produce<'a>(
-        self: Pin<&mut Self>,
-        _: &mut Context<'_>,
-        _: StoreContextMut<'a, D>,
-        mut destination: Destination<'a, R, Option<R>>,
-        _: bool,
-    ) -> Poll<wasmtime::Result<StreamResult>> {
-        let Some(row) = self.get_mut().rows.next() else { return Poll::Ready(Ok(StreamResult::Dropped)) };
-        destination.set_buffer(Some(row));
-        Poll::Ready(Ok(StreamResult::Completed))
     }
 }

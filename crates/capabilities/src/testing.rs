@@ -6,21 +6,26 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use async_trait::async_trait;
+use coracle_pki::Pki;
 use coracle_util::budget::Budget;
+use coracle_util::io::BoxIo;
 use rustls::ClientConfig;
 use tempfile::TempDir;
 
 use crate::files::Files;
-use crate::{BoxIo, Container, HttpBody, blobstore, config, keyvalue};
+use crate::{Container, HttpBody, blobstore, config, keyvalue};
 
 pub(crate) struct FakeContainer {
     root: TempDir,
     budget: Budget,
+    /// The only CA that it trusts.
+    pub(crate) ca: Pki,
 }
 
 impl FakeContainer {
     pub(crate) fn new(runtime_config: &str) -> Arc<Self> {
-        let container = Self { root: tempfile::tempdir().unwrap(), budget: Budget::default() };
+        let ca = Pki::load_or_create(None).unwrap();
+        let container = Self { root: tempfile::tempdir().unwrap(), budget: Budget::default(), ca };
         std::fs::write(container.host_path(config::PATH), runtime_config).unwrap();
         Arc::new(container)
     }
@@ -49,10 +54,7 @@ impl Container for FakeContainer {
     }
 
     async fn tls_config(&self) -> io::Result<Arc<ClientConfig>> {
-        let builder = ClientConfig::builder_with_provider(Arc::new(coracle_pki::tls::ring_provider()));
-        let builder = builder.with_safe_default_protocol_versions().unwrap();
-        let roots = rustls::RootCertStore::empty();
-        Ok(Arc::new(builder.with_root_certificates(roots).with_no_client_auth()))
+        Ok(Arc::new(coracle_pki::tls::client(None, self.ca.ca_pem()).unwrap()))
     }
 
     async fn send(&self, request: http::Request<HttpBody>) -> io::Result<http::Response<HttpBody>> {

@@ -28,7 +28,7 @@ mod generated {
 
 pub(super) use generated::wasi::blobstore::{blobstore, container, types};
 
-type HostResult<T> = wasmtime::Result<Result<T, String>>;
+type Outcome<T> = wasmtime::Result<Result<T, String>>;
 
 pub(crate) fn add_to_linker<T: CapabilitiesView>(linker: &mut Linker<T>) -> wasmtime::Result<()> {
     types::add_to_linker::<T, HasView>(linker, T::capabilities)?;
@@ -47,30 +47,30 @@ pub fn never_finishes_blobs(component: &Component) -> bool {
 }
 
 impl blobstore::Host for View<'_> {
-    async fn create_container(&mut self, name: String) -> HostResult<Resource<Collection>> {
+    async fn create_container(&mut self, name: String) -> Outcome<Resource<Collection>> {
         let created = Collection::create(self.context, name).await;
         push(self, created)
     }
 
-    async fn get_container(&mut self, name: String) -> HostResult<Resource<Collection>> {
+    async fn get_container(&mut self, name: String) -> Outcome<Resource<Collection>> {
         let opened = Collection::open(self.context, name).await;
         push(self, opened)
     }
 
-    async fn delete_container(&mut self, name: String) -> HostResult<()> {
+    async fn delete_container(&mut self, name: String) -> Outcome<()> {
         reply(Collection::delete(self.context, name).await)
     }
 
-    async fn container_exists(&mut self, name: String) -> HostResult<bool> {
+    async fn container_exists(&mut self, name: String) -> Outcome<bool> {
         reply(Collection::exists(self.context, name).await)
     }
 
-    async fn copy_object(&mut self, from: types::ObjectId, to: types::ObjectId) -> HostResult<()> {
+    async fn copy_object(&mut self, from: types::ObjectId, to: types::ObjectId) -> Outcome<()> {
         let context = self.context;
         reply(async { transfer(context, object_id(from)?, object_id(to)?, false).await }.await)
     }
 
-    async fn move_object(&mut self, from: types::ObjectId, to: types::ObjectId) -> HostResult<()> {
+    async fn move_object(&mut self, from: types::ObjectId, to: types::ObjectId) -> Outcome<()> {
         let context = self.context;
         reply(async { transfer(context, object_id(from)?, object_id(to)?, true).await }.await)
     }
@@ -79,11 +79,11 @@ impl blobstore::Host for View<'_> {
 impl container::Host for View<'_> {}
 
 impl container::HostContainer for View<'_> {
-    async fn name(&mut self, this: Resource<Collection>) -> HostResult<String> {
+    async fn name(&mut self, this: Resource<Collection>) -> Outcome<String> {
         Ok(Ok(self.table.get(&this)?.name.clone()))
     }
 
-    async fn info(&mut self, this: Resource<Collection>) -> HostResult<types::ContainerMetadata> {
+    async fn info(&mut self, this: Resource<Collection>) -> Outcome<types::ContainerMetadata> {
         let collection = self.table.get(&this)?;
         let name = collection.name.clone();
         reply(collection.created_at().await.map(|created_at| types::ContainerMetadata { name, created_at }))
@@ -95,7 +95,7 @@ impl container::HostContainer for View<'_> {
         name: String,
         start: u64,
         end: u64,
-    ) -> HostResult<Resource<Download>> {
+    ) -> Outcome<Resource<Download>> {
         let collection = self.table.get(&this)?;
         let download = collection.read(name, start, end).await;
         push(self, download)
@@ -106,28 +106,28 @@ impl container::HostContainer for View<'_> {
         this: Resource<Collection>,
         name: String,
         data: Resource<Upload>,
-    ) -> HostResult<()> {
+    ) -> Outcome<()> {
         let (collection, upload) = (self.table.get(&this)?, self.table.get(&data)?);
         reply(collection.object(name).and_then(|id| upload.set_destination(id)))
     }
 
-    async fn list_objects(&mut self, this: Resource<Collection>) -> HostResult<Resource<Listing>> {
+    async fn list_objects(&mut self, this: Resource<Collection>) -> Outcome<Resource<Listing>> {
         let collection = self.table.get(&this)?;
         let listing = collection.list().await;
         push(self, listing)
     }
 
-    async fn delete_object(&mut self, this: Resource<Collection>, name: String) -> HostResult<()> {
+    async fn delete_object(&mut self, this: Resource<Collection>, name: String) -> Outcome<()> {
         let collection = self.table.get(&this)?;
         reply(collection.delete_objects(vec![name]).await)
     }
 
-    async fn delete_objects(&mut self, this: Resource<Collection>, names: Vec<String>) -> HostResult<()> {
+    async fn delete_objects(&mut self, this: Resource<Collection>, names: Vec<String>) -> Outcome<()> {
         let collection = self.table.get(&this)?;
         reply(collection.delete_objects(names).await)
     }
 
-    async fn has_object(&mut self, this: Resource<Collection>, name: String) -> HostResult<bool> {
+    async fn has_object(&mut self, this: Resource<Collection>, name: String) -> Outcome<bool> {
         let collection = self.table.get(&this)?;
         reply(collection.has_object(name).await)
     }
@@ -136,7 +136,7 @@ impl container::HostContainer for View<'_> {
         &mut self,
         this: Resource<Collection>,
         name: String,
-    ) -> HostResult<types::ObjectMetadata> {
+    ) -> Outcome<types::ObjectMetadata> {
         let collection = self.table.get(&this)?;
         reply(collection.object_info(name).await.map(|(id, info)| types::ObjectMetadata {
             name: id.name,
@@ -146,7 +146,7 @@ impl container::HostContainer for View<'_> {
         }))
     }
 
-    async fn clear(&mut self, this: Resource<Collection>) -> HostResult<()> {
+    async fn clear(&mut self, this: Resource<Collection>) -> Outcome<()> {
         let collection = self.table.get(&this)?;
         reply(collection.clear().await)
     }
@@ -162,7 +162,7 @@ impl container::HostStreamObjectNames for View<'_> {
         &mut self,
         this: Resource<Listing>,
         count: u64,
-    ) -> HostResult<(Vec<String>, bool)> {
+    ) -> Outcome<(Vec<String>, bool)> {
         let listing = self.table.get_mut(&this)?;
         reply(listing.read(count).await)
     }
@@ -171,7 +171,7 @@ impl container::HostStreamObjectNames for View<'_> {
         &mut self,
         this: Resource<Listing>,
         count: u64,
-    ) -> HostResult<(u64, bool)> {
+    ) -> Outcome<(u64, bool)> {
         let listing = self.table.get_mut(&this)?;
         reply(listing.advance(count, |_| Ok(())).await)
     }
@@ -199,7 +199,7 @@ impl types::HostOutgoingValue for View<'_> {
         Ok(Ok(self.table.push(stream)?))
     }
 
-    async fn finish(&mut self, this: Resource<Upload>) -> HostResult<()> {
+    async fn finish(&mut self, this: Resource<Upload>) -> Outcome<()> {
         let upload = self.table.delete(this)?;
         reply(upload.finish().await)
     }
@@ -215,7 +215,7 @@ impl types::HostOutgoingValue for View<'_> {
 }
 
 impl types::HostIncomingValue for View<'_> {
-    async fn incoming_value_consume_sync(&mut self, this: Resource<Download>) -> HostResult<Vec<u8>> {
+    async fn incoming_value_consume_sync(&mut self, this: Resource<Download>) -> Outcome<Vec<u8>> {
         let download = self.table.delete(this)?;
         reply(download.read_all().await)
     }
@@ -223,7 +223,7 @@ impl types::HostIncomingValue for View<'_> {
     async fn incoming_value_consume_async(
         &mut self,
         this: Resource<Download>,
-    ) -> HostResult<Resource<DynInputStream>> {
+    ) -> Outcome<Resource<DynInputStream>> {
         let stream = self.table.delete(this)?.into_stream();
         Ok(Ok(self.table.push(stream)?))
     }
@@ -242,13 +242,13 @@ fn object_id(id: types::ObjectId) -> store::Result<ObjectId> {
     ObjectId::new(id.container, id.object)
 }
 
-fn push<T: Send + 'static>(view: &mut View<'_>, result: store::Result<T>) -> HostResult<Resource<T>> {
+fn push<T: Send + 'static>(view: &mut View<'_>, result: store::Result<T>) -> Outcome<Resource<T>> {
     match result {
         Ok(value) => Ok(Ok(view.table.push(value)?)),
         Err(error) => reply(Err(error)),
     }
 }
 
-fn reply<T>(result: store::Result<T>) -> HostResult<T> {
+fn reply<T>(result: store::Result<T>) -> Outcome<T> {
     Ok(result.map_err(|error| error.to_string()))
 }

@@ -1,20 +1,13 @@
 //! `spin:key-value/key-value@3.0.0`, whose functions are asynchronous.
 
 use std::future::ready;
-use std::pin::Pin;
-use std::sync::Arc;
-use std::task::{Context, Poll};
 
-use coracle_util::budget::Reservation;
-use wasmtime::StoreContextMut;
-use wasmtime::component::{
-    Accessor, Destination, FutureReader, Linker, Resource, StreamProducer, StreamReader, StreamResult,
-};
+use wasmtime::component::{Accessor, FutureReader, Linker, Resource, StreamReader};
 
 use self::generated::spin::key_value::key_value::{self, Error};
 use super::bucket::Bucket;
-use crate::context::HasView;
-use crate::{CapabilitiesView, View};
+use crate::context::{HasView, caller, look_up};
+use crate::{CapabilitiesView, View, stream};
 
 mod generated {
     wasmtime::component::bindgen!({
@@ -41,10 +34,7 @@ impl key_value::HostStore for View<'_> {
 
 impl<T> key_value::HostStoreWithStore<T> for HasView {
     async fn open(host: &Accessor<T, Self>, name: String) -> Outcome<Resource<Bucket>> {
-        let (context, grants) = host.with(|mut store| {
-            let view = store.get();
-            (Arc::clone(view.context), Arc::clone(view.grants))
-        });
+        let (context, grants) = caller(host);
         match Bucket::open(&context, &grants, &name).await {
             Ok(bucket) => Ok(Ok(host.with(|mut store| store.get().table.push(bucket))?)),
             Err(error) => Ok(Err(error.into())),
@@ -83,39 +73,11 @@ impl<T> key_value::HostStoreWithStore<T> for HasView {
         let listed = look_up(host, &bucket)?.all_keys().await;
         host.with(|mut store| {
             let (keys, result) = match listed {
-                Ok((keys, _memory)) => {
-                    (StreamReader::new(&mut store, Keys { keys: keys.into_iter(), _memory })?, Ok(()))
-                }
+                Ok((keys, memory)) => (stream::charged(&mut store, keys.into_iter(), memory)?, Ok(())),
                 Err(error) => (StreamReader::new(&mut store, Vec::new())?, Err(error.into())),
             };
             Ok((keys, FutureReader::new(&mut store, ready(wasmtime::Result::<_>::Ok(result)))?))
         })
-    }
-}
-
-fn look_up<T>(host: &Accessor<T, HasView>, bucket: &Resource<Bucket>) -> wasmtime::Result<Bucket> {
-    Ok(host.with(|mut store| store.get().table.get(bucket).cloned())?)
-}
-
-/// A stream of keys that stay charged until the guest has read them.
-struct Keys {
-    keys: std::vec::IntoIter<String>,
-    _memory: Reservation,
-}
-
-impl<D> StreamProducer<D> for Keys {
-    type Item = String;
-    type Buffer = Option<String>;
-
-    fn poll_produce<'a>(
-        mut self: Pin<&mut Self>,
-        _: &mut Context<'_>,
-        _: StoreContextMut<'a, D>,
-        mut destination: Destination<'a, String, Option<String>>,
-        _: bool,
-    ) -> Poll<wasmtime::Result<StreamResult>> {
-        destination.set_buffer(self.keys.next());
-        Poll::Ready(Ok(if self.keys.len() == 0 { StreamResult::Dropped } else { StreamResult::Completed }))
     }
 }
 

@@ -15,11 +15,10 @@ use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 
 use coracle_util::budget::Reservation;
+use coracle_util::io::BoxIo;
 use parking_lot::Mutex;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio_postgres::tls::{ChannelBinding, TlsStream};
-
-use crate::BoxIo;
 
 /// Maximum size of a row or any other message. A larger one closes the connection.
 const MESSAGE_BYTES_MAX: u64 = 32 << 20;

@@ -10,10 +10,10 @@ use std::time::Duration;
 
 use futures::TryStreamExt as _;
 use parking_lot::Mutex;
-use tokio::task::JoinHandle;
 use tokio_postgres::Client;
 use tokio_postgres::config::{SslMode, SslNegotiation};
 use tokio_postgres::error::{DbError, SqlState};
+use tokio_util::task::AbortOnDropHandle;
 
 use super::address::{Address, Key};
 use super::encode::Parameter;
@@ -40,7 +40,7 @@ pub(super) struct Session {
     pub(super) key: Arc<Key>,
     client: Client,
     meter: Arc<Mutex<Meter>>,
-    driver: JoinHandle<()>,
+    driver: AbortOnDropHandle<()>,
     /// Set if the guest has deallocated the client's own statements.
     lacks_statements: bool,
 }
@@ -75,9 +75,9 @@ impl Session {
             .await
             .map_err(|error| io::Error::other(describe(&error)))?;
         // Awaiting the connection instead would write the server's notices to the node's log.
-        let driver = tokio::spawn(async move {
+        let driver = AbortOnDropHandle::new(tokio::spawn(async move {
             while let Some(Ok(_)) = poll_fn(|cx| connection.poll_message(cx)).await {}
-        });
+        }));
         Ok(Self { key: Arc::clone(&address.key), client, meter, driver, lacks_statements: false })
     }
 
@@ -150,12 +150,6 @@ impl Session {
             (None, Some(failure)) => query_failed(format!("closed the connection: {failure}")),
             (None, None) => query_failed(describe(error)),
         }
-    }
-}
-
-impl Drop for Session {
-    fn drop(&mut self) {
-        self.driver.abort();
     }
 }
 

@@ -5,16 +5,15 @@ use std::future::{Ready, ready};
 use std::io;
 use std::sync::Arc;
 
-use rustls::pki_types::CertificateDer;
-use rustls::pki_types::pem::PemObject as _;
-use rustls::{ClientConfig, RootCertStore};
+use coracle_util::io::BoxIo;
+use rustls::ClientConfig;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio_postgres::config::{SslMode, SslNegotiation};
 use tokio_postgres::tls::{ChannelBinding, MakeTlsConnect, TlsConnect, TlsStream};
 use tokio_postgres_rustls::MakeRustlsConnect;
 
 use super::address::Address;
-use crate::{BoxIo, Container};
+use crate::Container;
 
 /// Maximum size of a guest's CA certificates. Larger ones are invalid.
 const CA_BYTES_MAX: usize = 256 << 10;
@@ -60,16 +59,7 @@ pub(super) fn config_trusting(ca: &str) -> io::Result<ClientConfig> {
     if ca.len() > CA_BYTES_MAX {
         return Err(invalid());
     }
-    let mut roots = RootCertStore::empty();
-    for certificate in CertificateDer::pem_slice_iter(ca.as_bytes()) {
-        roots.add(certificate.map_err(|_| invalid())?).map_err(|_| invalid())?;
-    }
-    if roots.is_empty() {
-        return Err(invalid());
-    }
-    let builder = ClientConfig::builder_with_provider(Arc::new(coracle_pki::tls::ring_provider()));
-    let builder = builder.with_safe_default_protocol_versions().map_err(io::Error::other)?;
-    Ok(builder.with_root_certificates(roots).with_no_client_auth())
+    coracle_pki::tls::client(None, ca).map_err(|_| invalid())
 }
 
 /// A connector for a stream that [`negotiate`] has returned. It does nothing.

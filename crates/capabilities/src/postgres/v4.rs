@@ -7,7 +7,7 @@ use wasmtime::component::{Accessor, Linker, Resource};
 
 use super::types::{self as wit, Column, Error, ParameterValue, Row, RowSet};
 use super::{Connection, tls};
-use crate::context::HasView;
+use crate::context::{HasView, caller, look_up};
 use crate::rows::Streamed;
 use crate::{CapabilitiesView, View};
 
@@ -123,7 +123,7 @@ impl<T: Send> wit::HostConnectionWithStore<T> for HasView {
         sql: String,
         parameters: Vec<ParameterValue>,
     ) -> Outcome<Streamed<Column, Row, Error>> {
-        let connection = store.with(|mut store| store.get().table.get(&this).cloned())?;
+        let connection = look_up(store, &this)?;
         match connection.query(sql, parameters).await {
             Ok(result) => store.with(|store| result.into_stream(store, std::convert::identity)).map(Ok),
             Err(error) => Ok(Err(error)),
@@ -136,7 +136,7 @@ impl<T: Send> wit::HostConnectionWithStore<T> for HasView {
         sql: String,
         parameters: Vec<ParameterValue>,
     ) -> Outcome<u64> {
-        let connection = store.with(|mut store| store.get().table.get(&this).cloned())?;
+        let connection = look_up(store, &this)?;
         Ok(connection.execute(sql, parameters).await)
     }
 }
@@ -153,10 +153,7 @@ async fn open_concurrently<T: Send + 'static>(
     address: String,
     ca: Option<String>,
 ) -> Outcome<Resource<Connection>> {
-    let (context, grants) = store.with(|mut store| {
-        let view = store.get();
-        (Arc::clone(view.context), Arc::clone(view.grants))
-    });
+    let (context, grants) = caller(store);
     match Connection::open(context, &grants, address, ca).await {
         Ok(connection) => Ok(Ok(store.with(|mut store| store.get().table.push(connection))?)),
         Err(error) => Ok(Err(error)),

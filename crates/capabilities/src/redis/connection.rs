@@ -7,6 +7,7 @@ use std::fmt::Display;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use coracle_util::io::BoxIo;
 use parking_lot::Mutex;
 use redis::aio::MultiplexedConnection;
 use redis::{Arg, AsyncConnectionConfig, Cmd, Value};
@@ -17,7 +18,7 @@ use tokio_util::task::AbortOnDropHandle;
 
 use super::meter::{Meter, Metered};
 use super::{Address, Error};
-use crate::{BoxIo, Container};
+use crate::Container;
 
 /// Timeout for connecting, the TLS handshake and authentication together.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);

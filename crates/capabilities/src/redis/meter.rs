@@ -10,10 +10,9 @@ use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 
 use coracle_util::budget::{Budget, Exhausted, Reservation, Resource};
+use coracle_util::io::BoxIo;
 use parking_lot::Mutex;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
-
-use crate::BoxIo;
 
 /// Maximum size of a reply, counting [`ELEMENT_BYTES`] per element. A larger one closes the connection.
 const REPLY_BYTES_MAX: u64 = 64 << 20;

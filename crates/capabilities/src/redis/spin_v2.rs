@@ -19,7 +19,7 @@ mod generated {
 
 use generated::fermyon::spin::redis::{self as wit, RedisParameter, RedisResult};
 
-type HostResult<T> = wasmtime::Result<Result<T, wit::Error>>;
+type Outcome<T> = wasmtime::Result<Result<T, wit::Error>>;
 
 pub(super) fn add_to_linker<T: CapabilitiesView>(linker: &mut Linker<T>) -> wasmtime::Result<()> {
     wit::add_to_linker::<T, HasView>(linker, T::capabilities)
@@ -28,54 +28,49 @@ pub(super) fn add_to_linker<T: CapabilitiesView>(linker: &mut Linker<T>) -> wasm
 impl wit::Host for View<'_> {}
 
 impl wit::HostConnection for View<'_> {
-    async fn open(&mut self, address: String) -> HostResult<Resource<Session>> {
+    async fn open(&mut self, address: String) -> Outcome<Resource<Session>> {
         match Session::open(Arc::clone(self.context), self.grants, address).await {
             Ok(session) => Ok(Ok(self.table.push(session)?)),
             Err(error) => Ok(Err(to_error(error))),
         }
     }
 
-    async fn publish(
-        &mut self,
-        this: Resource<Session>,
-        channel: String,
-        payload: Vec<u8>,
-    ) -> HostResult<()> {
+    async fn publish(&mut self, this: Resource<Session>, channel: String, payload: Vec<u8>) -> Outcome<()> {
         let session = self.table.get(&this)?.clone();
         Ok(session.publish(channel, payload).await.map_err(to_error))
     }
 
-    async fn get(&mut self, this: Resource<Session>, key: String) -> HostResult<Option<Vec<u8>>> {
+    async fn get(&mut self, this: Resource<Session>, key: String) -> Outcome<Option<Vec<u8>>> {
         let session = self.table.get(&this)?.clone();
         Ok(session.get(key).await.map_err(to_error))
     }
 
-    async fn set(&mut self, this: Resource<Session>, key: String, value: Vec<u8>) -> HostResult<()> {
+    async fn set(&mut self, this: Resource<Session>, key: String, value: Vec<u8>) -> Outcome<()> {
         let session = self.table.get(&this)?.clone();
         Ok(session.set(key, value).await.map_err(to_error))
     }
 
-    async fn incr(&mut self, this: Resource<Session>, key: String) -> HostResult<i64> {
+    async fn incr(&mut self, this: Resource<Session>, key: String) -> Outcome<i64> {
         let session = self.table.get(&this)?.clone();
         Ok(session.increment(key).await.map_err(to_error))
     }
 
-    async fn del(&mut self, this: Resource<Session>, keys: Vec<String>) -> HostResult<u32> {
+    async fn del(&mut self, this: Resource<Session>, keys: Vec<String>) -> Outcome<u32> {
         let session = self.table.get(&this)?.clone();
         Ok(session.delete(keys).await.map_err(to_error))
     }
 
-    async fn sadd(&mut self, this: Resource<Session>, key: String, values: Vec<String>) -> HostResult<u32> {
+    async fn sadd(&mut self, this: Resource<Session>, key: String, values: Vec<String>) -> Outcome<u32> {
         let session = self.table.get(&this)?.clone();
         Ok(session.add_members(key, values).await.map_err(to_error))
     }
 
-    async fn smembers(&mut self, this: Resource<Session>, key: String) -> HostResult<Vec<String>> {
+    async fn smembers(&mut self, this: Resource<Session>, key: String) -> Outcome<Vec<String>> {
         let session = self.table.get(&this)?.clone();
         Ok(session.members(key).await.map_err(to_error))
     }
 
-    async fn srem(&mut self, this: Resource<Session>, key: String, values: Vec<String>) -> HostResult<u32> {
+    async fn srem(&mut self, this: Resource<Session>, key: String, values: Vec<String>) -> Outcome<u32> {
         let session = self.table.get(&this)?.clone();
         Ok(session.remove_members(key, values).await.map_err(to_error))
     }
@@ -85,7 +80,7 @@ impl wit::HostConnection for View<'_> {
         this: Resource<Session>,
         command: String,
         arguments: Vec<RedisParameter>,
-    ) -> HostResult<Vec<RedisResult>> {
+    ) -> Outcome<Vec<RedisResult>> {
         let session = self.table.get(&this)?.clone();
         let arguments = arguments.into_iter().map(to_bytes).collect();
         let reply = session.execute(command, arguments).await;

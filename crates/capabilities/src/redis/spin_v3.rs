@@ -1,11 +1,9 @@
 //! `spin:redis/redis@3.0.0`, whose functions are asynchronous.
 
-use std::sync::Arc;
-
 use wasmtime::component::{Accessor, Linker, Resource};
 
 use super::{Element, Error, Session};
-use crate::context::HasView;
+use crate::context::{HasView, caller, look_up};
 use crate::{CapabilitiesView, View};
 
 mod generated {
@@ -19,7 +17,7 @@ mod generated {
 
 use generated::spin::redis::redis::{self as wit, RedisParameter, RedisResult};
 
-type HostResult<T> = wasmtime::Result<Result<T, wit::Error>>;
+type Outcome<T> = wasmtime::Result<Result<T, wit::Error>>;
 
 pub(super) fn add_to_linker<T: CapabilitiesView>(linker: &mut Linker<T>) -> wasmtime::Result<()> {
     wit::add_to_linker::<T, HasView>(linker, T::capabilities)
@@ -35,11 +33,8 @@ impl wit::HostConnection for View<'_> {
 }
 
 impl<T: Send> wit::HostConnectionWithStore<T> for HasView {
-    async fn open(store: &Accessor<T, Self>, address: String) -> HostResult<Resource<Session>> {
-        let (context, grants) = store.with(|mut store| {
-            let view = store.get();
-            (Arc::clone(view.context), Arc::clone(view.grants))
-        });
+    async fn open(store: &Accessor<T, Self>, address: String) -> Outcome<Resource<Session>> {
+        let (context, grants) = caller(store);
         match Session::open(context, &grants, address).await {
             Ok(session) => Ok(Ok(store.with(|mut store| store.get().table.push(session))?)),
             Err(error) => Ok(Err(to_error(error))),
@@ -51,8 +46,8 @@ impl<T: Send> wit::HostConnectionWithStore<T> for HasView {
         this: Resource<Session>,
         channel: String,
         payload: Vec<u8>,
-    ) -> HostResult<()> {
-        let session = session(store, &this)?;
+    ) -> Outcome<()> {
+        let session = look_up(store, &this)?;
         Ok(session.publish(channel, payload).await.map_err(to_error))
     }
 
@@ -60,8 +55,8 @@ impl<T: Send> wit::HostConnectionWithStore<T> for HasView {
         store: &Accessor<T, Self>,
         this: Resource<Session>,
         key: String,
-    ) -> HostResult<Option<Vec<u8>>> {
-        let session = session(store, &this)?;
+    ) -> Outcome<Option<Vec<u8>>> {
+        let session = look_up(store, &this)?;
         Ok(session.get(key).await.map_err(to_error))
     }
 
@@ -70,18 +65,18 @@ impl<T: Send> wit::HostConnectionWithStore<T> for HasView {
         this: Resource<Session>,
         key: String,
         value: Vec<u8>,
-    ) -> HostResult<()> {
-        let session = session(store, &this)?;
+    ) -> Outcome<()> {
+        let session = look_up(store, &this)?;
         Ok(session.set(key, value).await.map_err(to_error))
     }
 
-    async fn incr(store: &Accessor<T, Self>, this: Resource<Session>, key: String) -> HostResult<i64> {
-        let session = session(store, &this)?;
+    async fn incr(store: &Accessor<T, Self>, this: Resource<Session>, key: String) -> Outcome<i64> {
+        let session = look_up(store, &this)?;
         Ok(session.increment(key).await.map_err(to_error))
     }
 
-    async fn del(store: &Accessor<T, Self>, this: Resource<Session>, keys: Vec<String>) -> HostResult<u32> {
-        let session = session(store, &this)?;
+    async fn del(store: &Accessor<T, Self>, this: Resource<Session>, keys: Vec<String>) -> Outcome<u32> {
+        let session = look_up(store, &this)?;
         Ok(session.delete(keys).await.map_err(to_error))
     }
 
@@ -90,8 +85,8 @@ impl<T: Send> wit::HostConnectionWithStore<T> for HasView {
         this: Resource<Session>,
         key: String,
         values: Vec<String>,
-    ) -> HostResult<u32> {
-        let session = session(store, &this)?;
+    ) -> Outcome<u32> {
+        let session = look_up(store, &this)?;
         Ok(session.add_members(key, values).await.map_err(to_error))
     }
 
@@ -99,8 +94,8 @@ impl<T: Send> wit::HostConnectionWithStore<T> for HasView {
         store: &Accessor<T, Self>,
         this: Resource<Session>,
         key: String,
-    ) -> HostResult<Vec<String>> {
-        let session = session(store, &this)?;
+    ) -> Outcome<Vec<String>> {
+        let session = look_up(store, &this)?;
         Ok(session.members(key).await.map_err(to_error))
     }
 
@@ -109,8 +104,8 @@ impl<T: Send> wit::HostConnectionWithStore<T> for HasView {
         this: Resource<Session>,
         key: String,
         values: Vec<String>,
-    ) -> HostResult<u32> {
-        let session = session(store, &this)?;
+    ) -> Outcome<u32> {
+        let session = look_up(store, &this)?;
         Ok(session.remove_members(key, values).await.map_err(to_error))
     }
 
@@ -119,19 +114,12 @@ impl<T: Send> wit::HostConnectionWithStore<T> for HasView {
         this: Resource<Session>,
         command: String,
         arguments: Vec<RedisParameter>,
-    ) -> HostResult<Vec<RedisResult>> {
-        let session = session(store, &this)?;
+    ) -> Outcome<Vec<RedisResult>> {
+        let session = look_up(store, &this)?;
         let arguments = arguments.into_iter().map(to_bytes).collect();
         let reply = session.execute(command, arguments).await;
         Ok(reply.map(|elements| elements.into_iter().map(to_result).collect()).map_err(to_error))
     }
-}
-
-fn session<T: 'static>(
-    store: &Accessor<T, HasView>,
-    handle: &Resource<Session>,
-) -> wasmtime::Result<Session> {
-    Ok(store.with(|mut store| store.get().table.get(handle).cloned())?)
 }
 
 fn to_bytes(parameter: RedisParameter) -> Vec<u8> {

@@ -4,6 +4,7 @@ use std::net::TcpListener;
 use std::path::PathBuf;
 use std::process::{Child, Command, Stdio};
 
+use coracle_pki::{CertRequest, Usage};
 use coracle_util::budget::Resource;
 use tempfile::TempDir;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
@@ -86,6 +87,26 @@ async fn execute(session: &Session, line: &str) -> Result<Vec<Element>, Error> {
 /// The server's number for the session's connection. Unlike `execute`, this leaves the connection reusable.
 async fn connection_id(session: &Session) -> i64 {
     integer(session.run(command("CLIENT", "ID"), false).await.unwrap()).unwrap()
+}
+
+#[tokio::test]
+async fn verifies_the_certificate_of_a_tls_server() {
+    let Some(server) = Server::new().await else { return };
+    let container = FakeContainer::new("");
+    let sans = vec![server.host.clone()];
+    let request = CertRequest { cn: "redis".into(), org: None, sans, usage: Usage::Server };
+    let credential = container.ca.issue(&request).unwrap();
+    std::fs::write(server.directory.path().join("tls.crt"), &credential.cert_pem).unwrap();
+    std::fs::write(server.directory.path().join("tls.key"), &credential.key_pem).unwrap();
+    let port = TcpListener::bind((&*server.host, 0)).unwrap().local_addr().unwrap().port();
+    let enable = "CONFIG SET tls-cert-file tls.crt tls-key-file tls.key tls-auth-clients no tls-port";
+    execute(&open(&context(), &server.url()).await.unwrap(), &format!("{enable} {port}")).await.unwrap();
+
+    let url = format!("rediss://:s3cret@{}:{port}", server.host);
+    let increment = async |context| open(&context, &url).await?.increment("n".into()).await;
+    assert_eq!(increment(Context::new(container)).await, Ok(1));
+    let error = increment(context()).await.unwrap_err().to_string();
+    assert!(error.contains("invalid peer certificate"), "{error}");
 }
 
 #[tokio::test]

@@ -7,7 +7,7 @@ use wasmtime::component::{Accessor, Linker, Resource};
 
 use self::generated::spin::sqlite::sqlite as wit;
 use super::{Connection, Error};
-use crate::context::HasView;
+use crate::context::{HasView, caller, look_up};
 use crate::rows::Streamed;
 use crate::{CapabilitiesView, View};
 
@@ -66,10 +66,7 @@ impl wit::HostConnection for View<'_> {
 
 impl<T: Send> wit::HostConnectionWithStore<T> for HasView {
     async fn open_async(store: &Accessor<T, Self>, name: String) -> Outcome<Resource<Connection>> {
-        let (context, grants) = store.with(|mut store| {
-            let view = store.get();
-            (Arc::clone(view.context), Arc::clone(view.grants))
-        });
+        let (context, grants) = caller(store);
         match Connection::open(context, &grants, &name).await {
             Ok(connection) => Ok(Ok(store.with(|mut store| store.get().table.push(connection))?)),
             Err(error) => Ok(Err(error_to_wit(error))),
@@ -82,7 +79,7 @@ impl<T: Send> wit::HostConnectionWithStore<T> for HasView {
         sql: String,
         parameters: Vec<wit::Value>,
     ) -> Outcome<Streamed<String, wit::RowResult, wit::Error>> {
-        let connection = store.with(|mut store| store.get().table.get(&this).cloned())?;
+        let connection = look_up(store, &this)?;
         let parameters = parameters.into_iter().map(value_from_wit).collect();
         match connection.execute(sql, parameters).await {
             Ok(result) => store.with(|store| result.into_stream(store, row_to_wit)).map(Ok),
