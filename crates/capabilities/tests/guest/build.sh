@@ -1,5 +1,6 @@
 #!/bin/sh
-# Builds guest-p2.wasm and guest-p3.wasm. Requires the wasm32-wasip2 target.
+# Builds guest-p2.wasm, guest-p3.wasm, and guest-p1.wasm, which is guest-p2.wasm as a core module. Requires the
+# wasm32-wasip1 and wasm32-wasip2 targets.
 set -eu
 cd "$(dirname "$0")"
 cargo_home=${CARGO_HOME:-$HOME/.cargo}
@@ -21,7 +22,10 @@ cp ../../wit/wasi-blobstore-0.2.0-draft/deps/io.wit wit/deps
         get: func(name: string) -> result<string, error>;
     }'
 } > wit/deps/spin.wit
-for version in p2 p3; do
-    cargo build --quiet --release --target wasm32-wasip2 --features $version
-    LC_ALL=C sed "$redactions" "${CARGO_TARGET_DIR:-target}/wasm32-wasip2/release/guest.wasm" > guest-$version.wasm
-done
+build() { # target, feature, name
+    cargo build --quiet --release --target "$1" --features "$2"
+    LC_ALL=C sed "$redactions" "${CARGO_TARGET_DIR:-target}/$1/release/guest.wasm" > "$3.wasm"
+}
+build wasm32-wasip1 p2 guest-p1
+build wasm32-wasip2 p2 guest-p2
+build wasm32-wasip2 p3 guest-p3

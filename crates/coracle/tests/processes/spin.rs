@@ -5,6 +5,7 @@ use std::fs;
 use crate::state::{GUEST_P2, GUEST_P3, Workstation, guide};
 use crate::{failure, output};
 
+const CORE_MODULE: &[u8] = include_bytes!("../../../capabilities/tests/guest/guest-p1.wasm");
 const MANIFEST: &str = r#"
 spin_manifest_version = 2
 application = { name = "shop" }
@@ -36,7 +37,7 @@ sqlite_databases = ["default"]
 allowed_outbound_hosts = ["http://private.spin.internal", "http://self"]
 
 [component.private]
-source = "p2.wasm"
+source = "p1.wasm"
 environment = { ROLE = "private" }
 "#;
 
@@ -84,6 +85,7 @@ fn components_get_what_the_manifest_grants() {
     fs::create_dir(machine.path("assets")).unwrap();
     for (name, content) in [
         ("spin.toml", MANIFEST.as_bytes()),
+        ("p1.wasm", CORE_MODULE),
         ("p2.wasm", GUEST_P2),
         ("p3.wasm", GUEST_P3),
         ("assets/index.html", b"welcome"),

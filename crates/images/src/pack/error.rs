@@ -27,6 +27,14 @@ pub enum PackError {
         /// The parser's message.
         problem: String,
     },
+    /// A component's source is a core module that cannot be converted to a component.
+    #[error("failed to convert the source of component {component:?} to a component: {problem}")]
+    Componentize {
+        /// The component's id.
+        component: String,
+        /// The encoder's message.
+        problem: String,
+    },
     /// A component's source could not be downloaded, or does not match its digest.
     #[error("failed to download {url}: {problem}")]
     Download {

@@ -2,6 +2,7 @@
 //! per module, one archive layer with all static files, and the locked application. The same inputs give the same
 //! digest.
 
+mod componentize;
 mod error;
 mod files;
 
@@ -139,6 +140,8 @@ impl Packer {
                 self.count(module)?
             }
         };
+        let module = componentize::componentize(module)
+            .map_err(|problem| PackError::Componentize { component: inputs.id.clone(), problem })?;
         let info = ModuleInfo::of(&module)
             .map_err(|problem| PackError::NotWasm { component: inputs.id.clone(), problem })?;
         self.modules.insert(info.digest, module);

@@ -10,6 +10,7 @@
 //! | `sqlite,DATABASE`, `redis,URL`, `postgres,URL` | Adds a row or increments a key, and returns the count |
 //! | `increment,STORE,KEY`, `swap,STORE,KEY`, `fill,STORE,KEY,BYTES` | `p2` only: through `wasi:keyvalue` |
 //! | `blob,NAME,CONTENT`, `log,MESSAGE`, `connect,ADDRESS` | `p2` only |
+//! | `time,get,STORE,COUNT`, `time,set,STORE,COUNT` | `p2` only: the median latency in microseconds |
 //! | `fetch,URL`, `llm` | `p3` only |
 
 #[cfg(feature = "p2")]

@@ -49,6 +49,7 @@ fn run(request: &IncomingRequest) -> Result<String, Error> {
             bucket.set(key, &vec![b'x'; bytes.parse()?])?;
             bucket.get(key)?.unwrap_or_default().len().to_string()
         }
+        ["time", operation, name, count] => median_latency(&store::open(name)?, operation, count.parse()?)?,
         ["variable", name] => variables::get(name)?,
         ["header", name] => text(request.headers().get(name).pop()),
         ["sqlite", name] => {
@@ -81,6 +82,20 @@ fn connect(to: std::net::SocketAddrV4) -> Result<String, Error> {
     socket.subscribe().block();
     socket.finish_connect()?;
     Ok("connected".into())
+}
+
+fn median_latency(bucket: &store::Bucket, operation: &str, count: usize) -> Result<String, Error> {
+    let mut latencies = Vec::new();
+    for _ in 0..count {
+        let start = std::time::Instant::now();
+        match operation {
+            "set" => bucket.set("timed", &[b'x'; 100])?,
+            _ => drop(bucket.get("timed")?),
+        }
+        latencies.push(start.elapsed());
+    }
+    latencies.sort();
+    Ok(latencies[count / 2].as_micros().to_string())
 }
 
 fn increment_by_swapping(bucket: &store::Bucket, key: &str) -> Result<u64, Error> {
