@@ -9,13 +9,15 @@ use coracle_testkit::{eventually, pod_is_ready};
 use etcd::Etcd;
 use futures::{StreamExt as _, TryStreamExt as _};
 use k8s_openapi::api::core::v1::{ConfigMap, Pod};
-use kube::api::{DeleteParams, ListParams, PostParams, WatchEvent, WatchParams};
+use kube::api::{DeleteParams, ListParams, LogParams, PostParams, WatchEvent, WatchParams};
 use kube::{Api, Client};
 use serde_json::json;
 
 use crate::cluster::Cluster;
 
 const HELLO: &str = include_str!("../../wasm-samples/hello.yaml");
+const COUNTER: &str = "{apiVersion: v1, kind: Pod, metadata: {name: NAME, labels: {app: counter}}, \
+    spec: {restartPolicy: Never, containers: [{name: c, image: coracle.local/samples/counter}]}}";
 
 fn map(name: &str, value: &str) -> Result<ConfigMap> {
     Ok(serde_json::from_value(json!({"metadata": {"name": name}, "data": {"k": value}}))?)
@@ -41,6 +43,19 @@ async fn three_ready_pods(client: &Client, what: &str) -> Result<()> {
     .await
 }
 
+/// Runs a pod that increments a counter in its default key-value store, and waits for it to print `count`.
+async fn count_run(cluster: &Cluster, count: u32) -> Result<()> {
+    let name = format!("counter-{count}");
+    cluster.apply(&COUNTER.replace("NAME", &name)).await?;
+    let pods: Api<Pod> = Api::default_namespaced(cluster.client());
+    eventually("the count", || async {
+        let log = pods.logs(&name, &LogParams::default()).await?;
+        ensure!(log.starts_with(&format!(" {count}\n")), "{log}");
+        Ok(())
+    })
+    .await
+}
+
 /// Starting and stopping etcd blocks, which must not stall the in-process cluster.
 fn blocking(work: impl FnOnce()) {
     tokio::task::block_in_place(work);
@@ -55,6 +70,7 @@ async fn a_cluster_on_an_external_etcd_survives_restarts() -> Result<()> {
     cluster.apply(HELLO).await?;
     wait_for_response(&cluster, "hello to respond").await?;
     ensure!(!data.join("store").exists(), "the embedded store should not be created");
+    count_run(&cluster, 1).await?;
 
     // Kill etcd. A watch opened before must still deliver later changes.
     let maps: Api<ConfigMap> = Api::default_namespaced(cluster.client());
@@ -91,6 +107,7 @@ async fn a_cluster_on_an_external_etcd_survives_restarts() -> Result<()> {
     ensure!(maps.get("before").await? == before);
     wait_for_response(&cluster, "hello to respond again").await?;
     three_ready_pods(&cluster.client(), "the pods to be Ready again").await?;
+    count_run(&cluster, 2).await?;
     cluster.stop().await;
     Ok(())
 }

@@ -19,6 +19,13 @@ fn has_pod(name: &str) -> String {
     format!("ls -d .local/share/coracle/*/logs/default_{name}_*")
 }
 
+/// Runs a pod that increments a counter in its default key-value store, and waits for it to print `count`.
+async fn count_run(machines: &Machines, name: &str, count: u32) {
+    let flags = "--image coracle.local/samples/counter --labels app=counter --restart Never";
+    machines.run("server-1", &format!("kubectl run {name} {flags}"));
+    machines.retry("server-1", &format!("kubectl logs {name} | grep ' {count}$'")).await;
+}
+
 fn failure(machines: &Machines, machine: &str, script: &str) -> String {
     machines.try_run(machine, script).unwrap_err().to_string()
 }
@@ -30,6 +37,7 @@ async fn restores_a_cluster_that_lost_every_server() {
     for pod in ["kept", "deleted-later"] {
         machines.retry("server-1", &Machines::run_pod(pod, "coracle.local/samples/hello", "agent-1")).await;
     }
+    count_run(&machines, "before-backup", 1).await;
     let mut steps = Steps::read(PAGE, "Create a backup");
     machines.run("server-1", &steps.next());
     assert!(machines.run("server-1", &steps.next()).contains("backup.tar is intact"));
@@ -37,6 +45,7 @@ async fn restores_a_cluster_that_lost_every_server() {
     assert_eq!(archive.metadata().unwrap().permissions().mode() & 0o777, 0o600);
     let archive = fs::read(archive).unwrap();
 
+    count_run(&machines, "after-backup", 2).await;
     machines.run("server-1", "kubectl delete pod deleted-later");
     machines
         .retry("server-1", &Machines::run_pod("created-later", "coracle.local/samples/hello", "agent-1"))
@@ -58,6 +67,7 @@ async fn restores_a_cluster_that_lost_every_server() {
     machines.retry("server-3", "kubectl logs kept && kubectl logs deleted-later").await;
     machines.retry("agent-1", &format!("! {}", has_pod("created-later"))).await;
     machines.retry("server-2", &Machines::run_pod("pushed", "coracle.local/team/app:v1", "agent-2")).await;
+    count_run(&machines, "after-restore", 2).await;
     let restarts = "kubectl get pod kept -o jsonpath={.status.containerStatuses[0].restartCount}";
     assert_eq!(machines.run("server-1", restarts), "0");
 }

@@ -15,10 +15,14 @@ use coracle_util::durable::simulation::SimulatedDisk;
 use rand::rngs::StdRng;
 use rand::{RngExt as _, SeedableRng as _};
 use serde_json::{Value, json};
+use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+use tokio::net::TcpStream;
 
-use crate::appliance::{Appliance, NAMESPACE, files_below};
+use crate::appliance::{Appliance, NAMESPACE, files_below, run};
+use crate::coracle;
 use crate::corruption::is_full_sweep;
 use crate::daemon::Daemon;
+use crate::state::GUEST_P2;
 use crate::testbed::{Testbed, send_json};
 
 /// Cuts per cluster in a long sweep. Clusters run in parallel, since they mostly wait.
@@ -53,6 +57,20 @@ spec:
     volumeMounts: [{name: data, mountPath: /data}]
     command: [sh, -c, 'n=$(cat /data/n || echo 0); while true; do n=$((n + 1)); echo $n | dd of=/data/n conv=notrunc,fsync 2>/dev/null && echo saved $n; sleep 0.3; done']
 "#;
+
+/// An application with the default key-value store, and blobs on a volume.
+const STATEFUL_APPLICATION: &str = r"
+{apiVersion: v1, kind: PersistentVolumeClaim, metadata: {name: data}, spec: {accessModes: [ReadWriteOnce], resources: {requests: {storage: 1Mi}}}}
+---
+{apiVersion: v1, kind: Service, metadata: {name: web}, spec: {type: NodePort, selector: {app: web}, ports: [{port: 8080, nodePort: 30080}]}}
+---
+apiVersion: v1
+kind: Pod
+metadata: {name: web, labels: {app: web}}
+spec:
+  volumes: [{name: data, persistentVolumeClaim: {claimName: data}}]
+  containers: [{name: c, image: 'coracle.local/default/web:v1', volumeMounts: [{name: data, mountPath: /data}]}]
+";
 
 /// A machine that runs on a simulated disk.
 struct Machine {
@@ -284,6 +302,40 @@ async fn pod_has_its_updated_config_map_after_a_power_cut() -> Result<()> {
     appliance.clear_logs()?;
     let _agent = Daemon::start(&mut appliance.agent_command()).await?;
     ensure!(appliance.wait_until_working().await? == 1);
+    Ok(())
+}
+
+#[tokio::test]
+async fn acknowledged_keys_and_blobs_survive_power_cuts() -> Result<()> {
+    let testbed = Testbed::new();
+    let call = async |query: &str| -> Result<String> {
+        let (mut stream, mut response) = (TcpStream::connect((testbed.ip(1), 30080)).await?, String::new());
+        stream.write_all(format!("GET /?{query} HTTP/1.0\r\nhost: web\r\n\r\n").as_bytes()).await?;
+        stream.read_to_string(&mut response).await?;
+        Ok(response.split_once("\r\n\r\n").context("no response")?.1.to_owned())
+    };
+    for round in 1..=2 {
+        let server = Machine::boot(&testbed.data("server"), testbed.server_command(), u64::MAX)?;
+        ensure!(server.daemon.has_started().await?, "{}", server.daemon.output());
+        let mut join = testbed.agent_command("edge", 1);
+        if round == 1 {
+            join.args(["--server", &testbed.url(), "--token", &testbed.token()]);
+            let module = testbed.data("web.wasm");
+            fs::write(&module, GUEST_P2)?;
+            run(coracle(&testbed.data("server"), &["image", "push"]).arg(module).arg("default/web:v1"))?;
+            testbed.apply(STATEFUL_APPLICATION).await?;
+        }
+        let agent = Machine::boot(&testbed.data("edge"), join, u64::MAX)?;
+        eventually("the application to serve", || call("get,default,n")).await?;
+        let content = round.to_string();
+        assert_eq!(call(&format!("blob,name,{content}")).await?, content);
+        assert_eq!(call("increment,default,n").await?, content);
+        [server, agent].map(Machine::halt).into_iter().try_for_each(|disk| disk.cut_power(&mut || false))?;
+
+        let volumes = testbed.data("edge/edge/kubelet/local-path");
+        let blob = files_below(&volumes).into_iter().find(|file| file.ends_with("blobs/photos/name"));
+        assert_eq!(fs::read_to_string(volumes.join(blob.context("the blob is missing")?))?, content);
+    }
     Ok(())
 }
 

@@ -29,6 +29,7 @@ use coracle_plan::kubelet::static_pod::is_mirror;
 use coracle_plan::node_access::node_of;
 use coracle_store::Kv;
 use coracle_util::fair::Turns;
+use coracle_util::io::guarded;
 use futures::FutureExt as _;
 use futures::future::BoxFuture;
 use http::{Method, Request, Response, StatusCode};
@@ -245,19 +246,7 @@ impl KeyValueApi {
         };
         let response = response.map_err(storage::read_failure)?;
         in_flight.add_response(response.encoded_len())?;
-        Ok(Bytes::from_owner(Reply { bytes: response.encode_to_vec(), _in_flight: in_flight }))
-    }
-}
-
-/// A response that counts as in flight until it has been sent.
-struct Reply {
-    bytes: Vec<u8>,
-    _in_flight: quota::InFlight,
-}
-
-impl AsRef<[u8]> for Reply {
-    fn as_ref(&self) -> &[u8] {
-        &self.bytes
+        Ok(guarded(response.encode_to_vec(), in_flight))
     }
 }
 
@@ -295,5 +284,43 @@ impl Mount for KeyValueApi {
 
     fn unauthorized(&self) -> Response<Body> {
         (StatusCode::UNAUTHORIZED, "invalid credentials").into_response()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use coracle_store::{Embedded, EmbeddedConfig};
+    use coracle_test_support::fake_api::FakeApi;
+
+    use super::*;
+
+    #[tokio::test]
+    async fn deletes_only_the_data_of_deleted_namespaces() {
+        let api = KeyValueApi::new(Embedded::open(EmbeddedConfig::default()).await.unwrap(), 256 << 20);
+        let owners = [("kept", "1"), ("recreated", "2"), ("deleted", "3")].map(|(namespace, uid)| Owner {
+            namespace: namespace.into(),
+            namespace_uid: uid.into(),
+            application: "web".into(),
+        });
+        let set = Some(Operation::Set("value".into()));
+        let request = cluster::Request { store: "default".into(), key: "key".into(), operation: set };
+        for owner in &owners {
+            api.operate(owner.clone(), request.encode_to_vec().into()).await.unwrap();
+        }
+        let have_data = async || {
+            let reads = owners.iter().map(|owner| api.storage.exists(owner.key("default", "key")));
+            let responses = futures::future::try_join_all(reads).await.unwrap();
+            responses.into_iter().map(|response| response.is_true).collect::<Vec<_>>()
+        };
+        let server = FakeApi::default();
+        server.put("namespaces", json!({"metadata": {"name": "kept", "uid": "1"}}));
+        server.put("namespaces", json!({"metadata": {"name": "recreated", "uid": "4"}}));
+
+        server.set_unavailable("offline", true);
+        api.collect_garbage(&server.client("offline")).await.unwrap_err();
+        assert_eq!(have_data().await, [true, true, true]);
+        api.collect_garbage(&server.client("online")).await.unwrap();
+        assert_eq!(have_data().await, [true, false, false]);
+        assert_eq!(api.storage.usage().await.unwrap().len(), 1);
     }
 }
