@@ -74,15 +74,19 @@ fn polls_runtime_without_event_support() {
 
     let pod = json!({"metadata": {"name": "brief"}, "spec": {"restartPolicy": "Never", "containers": [{
         "name": "c", "image": "coracle.local/samples/toolbox:latest", "command": ["sleep", "2"]}]}});
-    let ended = async {
+    tokio.block_on(async {
         let client = coracle_client::remote(&server_dir.join("kubeconfig"), "test").await.unwrap();
         let pods: Api<Pod> = Api::default_namespaced(client);
         pods.create(&PostParams::default(), &serde_json::from_value(pod).unwrap()).await.unwrap();
-        while pods.get("brief").await.unwrap().status.unwrap().phase.as_deref() != Some("Succeeded") {
-            tokio::time::sleep(Duration::from_millis(100)).await;
-        }
-    };
-    // Stay below the full relist, which happens every minute anyway.
-    let ended = tokio.block_on(async { tokio::time::timeout(TIMEOUT / 3, ended).await });
-    ended.expect("the kubelet did not detect the container's exit");
+        let reach = async |phases: &[&str]| {
+            while !phases.contains(&&*pods.get("brief").await.unwrap().status.unwrap().phase.unwrap()) {
+                tokio::time::sleep(Duration::from_millis(100)).await;
+            }
+        };
+        let started = tokio::time::timeout(TIMEOUT, reach(&["Running", "Succeeded"])).await;
+        started.expect("the container did not start");
+        // Stay below the full relist, which happens every minute anyway.
+        let exited = tokio::time::timeout(TIMEOUT / 3, reach(&["Succeeded"])).await;
+        exited.expect("the kubelet did not detect the container's exit");
+    });
 }
