@@ -169,9 +169,11 @@ impl Service {
             }
             let upload = self.0.blobs.create_upload(&format!("{:032x}", rand::random::<u128>()))?;
             // The caller may be canceled in the middle of the download.
-            let _partial = RemoveOnDrop(upload.clone());
+            let mut partial = RemoveOnDrop(Some(upload.clone()));
             match server.download(repository, digest, size, &upload, FROM_SERVER).await {
                 Ok(()) => {
+                    // The commit continues if the caller is canceled, so it needs the file.
+                    partial.0 = None;
                     self.0.blobs.add_usage(size);
                     return self.0.blobs.commit_upload(upload, *digest).await.map(drop);
                 }
@@ -186,13 +188,15 @@ impl Service {
     }
 }
 
-/// Removes an upload that was not committed.
-struct RemoveOnDrop(std::path::PathBuf);
+/// Removes an incomplete download.
+struct RemoveOnDrop(Option<std::path::PathBuf>);
 
 impl Drop for RemoveOnDrop {
     fn drop(&mut self) {
-        // A committed upload has been renamed, and garbage collection removes what is left.
-        let _ = std::fs::remove_file(&self.0);
+        if let Some(path) = &self.0 {
+            // If this fails, garbage collection removes the file.
+            let _ = std::fs::remove_file(path);
+        }
     }
 }
 
