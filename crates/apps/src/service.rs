@@ -30,8 +30,8 @@ const LISTS_MAX: usize = 8;
 const LISTS_PER_NAMESPACE_MAX: usize = 2;
 /// How much of a rejected body is discarded, and for how long. A client that is still sending when the
 /// connection closes would miss the response.
-const DISCARDED_BYTES_MAX: usize = 32 << 20;
-const DISCARD_TIMEOUT: Duration = Duration::from_secs(5);
+const DISCARDED_BYTES_MAX: usize = 1 << 30;
+const DISCARD_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// The applications API of one server.
 pub struct Service {

@@ -145,8 +145,8 @@ fn hostile_uploads_are_rejected_by_a_limited_process() {
         String::from_utf8([output.stdout, output.stderr].concat()).unwrap()
     };
     let (sized, chunked) = (["-T", file.to_str().unwrap()], ["--http1.1", "-T", "-", "-H", "Expect:"]);
-    for flags in [&sized[..], &chunked] {
-        let response = upload(&vec![0; (1 << 20) + 1], flags);
+    for (bytes, flags) in [((1 << 20) + 1, &sized[..]), ((1 << 20) + 1, &chunked), (48 << 20, &sized)] {
+        let response = upload(&vec![0; bytes], flags);
         assert!(response.contains("\"code\": 413"), "{response}");
     }
     // Each type has twice the size of the previous one.
