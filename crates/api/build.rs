@@ -1,4 +1,4 @@
-//! Turns k8s-openapi's schemas and the tables in `overlay/` into the two blobs that
+//! Turns k8s-openapi's schemas and the tables in `data/` and `overlay/` into the two blobs that
 //! `src/schema` embeds: `schema.bin`, the compact table that every write reads, and
 //! `openapi.bin`, whole definitions with descriptions, which only /openapi decodes.
 //!
@@ -19,6 +19,7 @@ type Kinds = BTreeMap<String, (String, String, String)>;
 fn main() -> Result<(), AnyError> {
     println!("cargo::rerun-if-changed=build.rs");
     println!("cargo::rerun-if-changed=overlay");
+    println!("cargo::rerun-if-changed=data");
     let (definitions, kinds) = definitions();
     let overlay = Overlay::read(&definitions)?;
     let out = std::env::var("OUT_DIR")?;
@@ -83,6 +84,8 @@ fn definitions() -> (BTreeMap<String, Value>, Kinds) {
         k8s_openapi::api::batch::v1::CronJob,
         k8s_openapi::api::batch::v1::Job,
         k8s_openapi::api::certificates::v1::CertificateSigningRequest,
+        k8s_openapi::api::certificates::v1::ClusterTrustBundle,
+        k8s_openapi::api::certificates::v1::PodCertificateRequest,
         k8s_openapi::api::coordination::v1::Lease,
         k8s_openapi::api::core::v1::Binding,
         k8s_openapi::api::core::v1::ComponentStatus,
@@ -118,6 +121,7 @@ fn definitions() -> (BTreeMap<String, Value>, Kinds) {
         k8s_openapi::api::rbac::v1::Role,
         k8s_openapi::api::rbac::v1::RoleBinding,
         k8s_openapi::api::resource::v1::DeviceClass,
+        k8s_openapi::api::resource::v1::DeviceTaintRule,
         k8s_openapi::api::resource::v1::ResourceClaim,
         k8s_openapi::api::resource::v1::ResourceClaimTemplate,
         k8s_openapi::api::resource::v1::ResourceSlice,
@@ -128,6 +132,7 @@ fn definitions() -> (BTreeMap<String, Value>, Kinds) {
         k8s_openapi::api::storage::v1::StorageClass,
         k8s_openapi::api::storage::v1::VolumeAttachment,
         k8s_openapi::api::storage::v1::VolumeAttributesClass,
+        k8s_openapi::api::storagemigration::v1::StorageVersionMigration,
         k8s_openapi::apiextensions_apiserver::pkg::apis::apiextensions::v1::CustomResourceDefinition,
         k8s_openapi::kube_aggregator::pkg::apis::apiregistration::v1::APIService,
     }
@@ -156,6 +161,10 @@ struct FieldOverlay {
     default: Option<Value>,
     /// Whether an empty or zero value counts as absent; `None` to decide by type.
     zero_is_absent: Option<bool>,
+    /// Replaces the schema's `required` in the compact table.
+    required: Option<bool>,
+    /// Whether its feature gate is disabled in every release.
+    is_disabled: bool,
 }
 
 #[derive(Default)]
@@ -173,8 +182,8 @@ impl Overlay {
         let by_short: BTreeMap<&str, &str> =
             definitions.keys().map(|n| (short_name(n), n.as_str())).collect();
         let mut overlay = Self::default();
-        for file in ["merge", "defaults", "zeros"] {
-            let text = std::fs::read_to_string(format!("overlay/{file}.txt"))?;
+        for file in ["data/merge", "data/versions", "overlay/defaults", "overlay/zeros"] {
+            let text = std::fs::read_to_string(format!("{file}.txt"))?;
             let mut definition: Option<&str> = None;
             for line in text.lines().filter(|l| !l.is_empty() && !l.starts_with('#')) {
                 if !line.starts_with(' ') {
@@ -182,7 +191,9 @@ impl Overlay {
                     let name = words.next().unwrap_or_default();
                     definition = by_short.get(name).copied();
                     match (definition, words.next()) {
-                        (None, _) => println!("cargo::warning=overlay/{file}.txt: no definition {name}"),
+                        // The generated tables also cover definitions that no resource uses.
+                        (None, _) if file.starts_with("data/") => {}
+                        (None, _) => println!("cargo::warning={file}.txt: no definition {name}"),
                         (Some(name), Some("atomic")) => {
                             overlay.atomic.insert(name.to_owned());
                         }
@@ -205,28 +216,33 @@ impl Overlay {
     ) -> Result<(), AnyError> {
         let (name, rest) = line.split_once(' ').unwrap_or((line, ""));
         if definitions[definition].pointer("/properties").and_then(|p| p.get(name)).is_none() {
-            println!("cargo::warning=overlay/{file}.txt: {definition} has no field {name}");
+            println!("cargo::warning={file}.txt: {definition} has no field {name}");
             return Ok(());
         }
         let annotations = self.fields.entry((definition.to_owned(), name.to_owned())).or_default();
         match file {
-            "merge" => {
+            "data/merge" => {
                 for word in rest.split_whitespace() {
                     match word {
                         "atomic" | "set" => annotations.list = Some(word.to_owned()),
                         "atomic-map" | "granular-map" => annotations.map = Some(word.to_owned()),
                         _ if word.starts_with("map(") => annotations.list = Some(word.to_owned()),
                         _ if word.starts_with("patch:") => annotations.patch = Some(word[6..].to_owned()),
-                        _ => return Err(format!("overlay/merge.txt: {word}?").into()),
+                        _ => return Err(format!("data/merge.txt: {word}?").into()),
                     }
                 }
             }
-            "defaults" => {
+            "data/versions" => annotations.is_disabled = rest.ends_with(" never"),
+            "overlay/defaults" => {
                 let text =
                     rest.trim().strip_prefix('=').ok_or_else(|| format!("overlay/defaults.txt: {line}?"))?;
                 annotations.default = Some(serde_json::from_str(text.trim())?);
             }
-            _ => annotations.zero_is_absent = Some(rest.trim() != "keep"),
+            _ => match rest.trim() {
+                word @ ("keep" | "drop") => annotations.zero_is_absent = Some(word == "drop"),
+                word @ ("required" | "optional") => annotations.required = Some(word == "required"),
+                _ => return Err(format!("overlay/zeros.txt: {line}?").into()),
+            },
         }
         Ok(())
     }
@@ -309,10 +325,11 @@ fn table(definitions: &BTreeMap<String, Value>, overlay: &Overlay) -> Result<Str
         for (field, value) in properties {
             let annotations = overlay.fields.get(&((*name).to_owned(), field.clone()));
             let code = code(value, &numbers)?;
-            let required = required.contains(&field.as_str());
+            let required = annotations.and_then(|f| f.required).unwrap_or(required.contains(&field.as_str()));
             let mut flags = String::new();
             flags.push_str(if required { "r" } else { "" });
             flags.push_str(if zero_is_absent(annotations, &code, required) { "z" } else { "" });
+            flags.push_str(if annotations.is_some_and(|f| f.is_disabled) { "d" } else { "" });
             let text = |pick: fn(&FieldOverlay) -> Option<&String>| {
                 annotations.and_then(pick).map(String::as_str).unwrap_or_default()
             };

@@ -4,6 +4,7 @@ mod arm64;
 mod compiler;
 mod conformance;
 mod dist;
+mod kubernetes;
 mod layers;
 mod modules;
 mod release;
@@ -50,6 +51,12 @@ enum Task {
     Release(release::Release),
     /// Build the arm64 agent and run a pod on it under QEMU
     Arm64,
+    /// Generate the protobuf, merge and per-version tables in `crates/api/data`
+    UpdateKubernetes {
+        /// Fail if a table is out of date, instead of writing it
+        #[arg(long)]
+        check: bool,
+    },
     /// Print the dependencies between the workspace's crates
     Map,
 }
@@ -64,6 +71,8 @@ fn main() -> Result<()> {
         Task::Dist { target } => dist::build(&root, target.as_deref()),
         Task::Release(release) => release.run(&root),
         Task::Arm64 => arm64::check(&root),
+        Task::UpdateKubernetes { check: true } => kubernetes::check(&root),
+        Task::UpdateKubernetes { check: false } => kubernetes::update(&root),
         Task::Map => {
             print!("{}", layers::map(&root)?);
             Ok(())
@@ -86,6 +95,7 @@ fn lint(root: &Path) -> Result<()> {
     tidy::check(root)?;
     layers::check(root)?;
     modules::check(root)?;
+    kubernetes::check(root)?;
     cargo(root, &["clippy", "--workspace", "--all-targets", "--locked", "--", "-D", "warnings"])?;
     if installed("cargo-deny") {
         cargo(root, &["deny", "check"])?;

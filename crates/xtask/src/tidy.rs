@@ -66,7 +66,11 @@ fn missing_tests(page: &str, sources: &[(String, String)]) -> Vec<String> {
         .collect()
 }
 
-fn collect(directory: &Path, files: &mut Vec<PathBuf>) -> Result<()> {
+/// Appends the Rust files below `directory` to `files`.
+///
+/// # Errors
+/// If a directory cannot be read.
+pub fn collect(directory: &Path, files: &mut Vec<PathBuf>) -> Result<()> {
     for entry in
         std::fs::read_dir(directory).with_context(|| format!("failed to read {}", directory.display()))?
     {
