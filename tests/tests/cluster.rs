@@ -9,6 +9,7 @@ use std::process::Output;
 use std::sync::atomic::{AtomicU32, Ordering};
 
 use anyhow::{Context as _, Result, bail};
+use coracle_api::{ServedApis, Version};
 use coracle_cluster::{Cluster as Inner, ClusterConfig};
 use coracle_kubelet::Settings;
 use coracle_plan::kubelet::image_gc::Policy;
@@ -89,6 +90,13 @@ impl Builder {
     #[must_use]
     pub fn always_allow(mut self) -> Self {
         self.config.overrides.always_allow = true;
+        self
+    }
+
+    /// Emulates Kubernetes 1.`minor`, as `--emulated-version` does.
+    #[must_use]
+    pub fn emulated_version(mut self, minor: u8) -> Self {
+        self.config.overrides.served_apis = ServedApis::new(Version::v1(minor));
         self
     }
 

@@ -38,7 +38,7 @@ async fn deploys_scales_and_rolls_back() -> Result<()> {
         async move { kubectl(cluster, program, &line).await }
     };
 
-    ensure!(run("version -o json".into()).await?.contains("v1.36."));
+    ensure!(run("version -o json".into()).await?.contains("v1.37."));
     let applied = run(format!("apply -f {HELLO}")).await?;
     ensure!(
         applied.contains("deployment.apps/hello created") && applied.contains("service/hello created"),

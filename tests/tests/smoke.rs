@@ -64,7 +64,7 @@ async fn node_registers_accurate_status() -> Result<()> {
     let cpus = std::thread::available_parallelism()?.get().to_string();
     ensure!(status.capacity.unwrap_or_default()["cpu"].0 == cpus);
     let info = status.node_info.unwrap_or_default();
-    ensure!(info.kubelet_version.starts_with("v1.36."), "{info:?}");
+    ensure!(info.kubelet_version.starts_with("v1.37."), "{info:?}");
     ensure!(node.spec.unwrap_or_default().pod_cidr.is_some());
     cluster.stop().await;
     Ok(())

@@ -1,4 +1,4 @@
-//! The basic types of the Kubernetes 1.36 API: resources, schemas, and the syntax of names, quantities,
+//! The basic types of the Kubernetes API: resources, schemas, and the syntax of names, quantities,
 //! selectors and schedules.
 //!
 //! Everything here is pure: no I/O, clock or randomness. Request semantics are in `machinery` and the
@@ -8,8 +8,10 @@
 
 pub mod cron;
 pub mod csr;
+pub mod encoding;
 pub mod faults;
 pub mod field;
+pub mod history;
 pub mod meta;
 pub mod names;
 pub mod protobuf;
@@ -17,17 +19,21 @@ pub mod quantity;
 pub mod resource;
 pub mod schema;
 pub mod selector;
+mod served;
 pub mod status;
 pub mod time;
 pub mod user;
+mod version;
 
 pub use field::{FieldError, FieldErrors, FieldPath};
 pub use resource::{Gvk, Resource, Scope};
+pub use served::ServedApis;
 pub use status::Status;
 pub use user::UserInfo;
+pub use version::{InvalidVersion, Version};
 
-/// The Kubernetes version that every component reports, with Coracle's build suffix.
-pub const VERSION: &str = "v1.36.0+coracle";
+/// The Kubernetes version of this binary, with Coracle's build suffix: [`Version::CURRENT`] in full.
+pub const VERSION: &str = "v1.37.0+coracle";
 
 /// The endpoint that resets a namespace, on a server with [`faults`] enabled.
 pub const RESET_PATH: &str = "/coracle/v1/reset";

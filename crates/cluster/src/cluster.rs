@@ -108,7 +108,7 @@ impl Cluster {
             image_pulls: open_image_pulls(dir.path(), images.store()),
             images,
             node_ip: config.node_ip,
-            settings: config.node.clone(),
+            settings: Settings { version: config.overrides.served_apis.version(), ..config.node.clone() },
             gateway: config.gateway.clone(),
             dir,
         };
@@ -252,7 +252,8 @@ impl Cluster {
         let user = UserInfo::new("system:kube-fake-nodes", [UserInfo::MASTERS]);
         let (client, informers) =
             (self.server().client(user, &user_agent("kubelet")), self.server().informers().clone());
-        let nodes = Arc::new(FakeNodes::new(config.fake_spec.clone(), client, informers, self.clock.clone()));
+        let nodes = FakeNodes::new(config.fake_spec.clone(), client, informers, self.clock.clone());
+        let nodes = Arc::new(nodes.with_version(self.settings.version));
         let mut starting = futures::stream::FuturesUnordered::new();
         for index in 0..config.fake_nodes {
             if starting.len() >= FAKE_STARTS_MAX {

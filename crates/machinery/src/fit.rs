@@ -1,11 +1,13 @@
-//! Fits a parsed value to its schema in one pass: checks types, prunes unknown fields and values that mean
+//! Fits a parsed value to its schema in one pass: checks types, prunes unknown and disabled fields and values that mean
 //! "unset", and canonicalizes scalars.
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
+use coracle_api::FieldPath;
+use coracle_api::encoding::canonicalize_base64;
 use coracle_api::quantity::Quantity;
 use coracle_api::schema::{Field, Format, Schema, Type};
-use coracle_api::{FieldPath, time};
+use coracle_api::time::UtcTime;
 use serde_json::{Map, Number, Value};
 
 /// Prunes unknown fields from a stored object, ignoring type errors.
@@ -15,7 +17,7 @@ pub fn prune(value: &mut Value, schema: &Schema) {
 }
 
 /// Maximum number of unknown fields reported; further ones are only pruned.
-const UNKNOWN_MAX: usize = 100;
+pub(crate) const UNKNOWN_MAX: usize = 100;
 /// Maximum total number of objects in the lists of a built-in object; a body with more is rejected. Each may
 /// cause several errors, and all are reported. A body of the maximum size holds a million empty objects, and
 /// no real object has a tenth as many. In a custom resource, only empty objects that get defaults count, since
@@ -29,6 +31,8 @@ const SCHEMA_PROPS_SUFFIX: &str = ".JSONSchemaProps";
 pub(crate) fn check_and_prune(value: &mut Value, schema: &Schema) -> Result<Vec<String>, String> {
     if schema.from_crd {
         normalize_numbers(value);
+    } else {
+        preserve_managed_fields_reset(value);
     }
     let mut walk = Walk { unknown: Vec::new(), list_objects: 0 };
     let context = ValueContext { path: FieldPath::ROOT, owner: schema };
@@ -39,6 +43,15 @@ pub(crate) fn check_and_prune(value: &mut Value, schema: &Schema) -> Result<Vec<
         walk.unknown.sort_by(|a, b| (is_other(a), a).cmp(&(is_other(b), b)));
     }
     Ok(walk.unknown)
+}
+
+/// An empty `managedFields` list clears the managers of a built-in object, but would be pruned like any empty
+/// list. A single empty entry has the same meaning.
+fn preserve_managed_fields_reset(object: &mut Value) {
+    let managers = object.get_mut("metadata").and_then(|metadata| metadata.get_mut("managedFields"));
+    if let Some(entries) = managers.and_then(Value::as_array_mut).filter(|entries| entries.is_empty()) {
+        entries.push(Value::Object(Map::new()));
+    }
 }
 
 /// The largest integer that an `f64` distinguishes from its neighbors: 2^53 - 1.
@@ -117,7 +130,16 @@ impl Walk {
             (_, Value::Null) => return Ok(()),
             (Type::Object, Value::Object(map)) => return self.object(map, schema, context),
             (Type::Array, Value::Array(items)) => return self.array(items, schema, context),
-            (Type::String, Value::String(text)) => return check_string_format(text, schema),
+            (Type::String, Value::String(text)) => {
+                match schema.format {
+                    _ if schema.from_crd => {}
+                    Format::Byte => canonicalize_base64(text).map_err(|error| error.to_string())?,
+                    Format::Time => *value = canonical_time(text)?,
+                    Format::MicroTime => *value = canonical_micro_time(text)?,
+                    _ => {}
+                }
+                return Ok(());
+            }
             (Type::String, Value::Array(items)) if schema.format == Format::Byte && !schema.from_crd => {
                 if let Some(bytes) = bytes_from_array(items) {
                     *value = Value::String(STANDARD.encode(bytes));
@@ -189,7 +211,7 @@ impl Walk {
                 if has_schemas {
                     fit_schema_union(name, value, schema)?;
                 }
-                if is_omitted(value, field) {
+                if field.is_disabled || is_omitted(value, field) {
                     drop.push(name.clone());
                 }
             } else if let Some(additional) = &schema.additional {
@@ -317,37 +339,25 @@ fn is_omitted(value: &Value, field: &Field) -> bool {
     }
 }
 
-/// Where the fraction of a second begins.
-const MICRO_AT: usize = "2006-01-02T15:04:05".len();
-
-/// Whether a time has exactly six fractional digits, as Go's `MicroTime` requires.
-fn is_micro_time(text: &str) -> bool {
-    let digits = text.get(MICRO_AT + 1..).unwrap_or_default();
-    let count = digits.bytes().take_while(u8::is_ascii_digit).count();
-    time::is_portable(text) && text.as_bytes().get(MICRO_AT) == Some(&b'.') && count == 6
+/// Returns a time as Go serializes it: in UTC and whole seconds, or `null` for the zero time.
+fn canonical_time(text: &str) -> Result<Value, String> {
+    let time = UtcTime::parse(text).ok_or_else(|| time_error(text, "", text, "2006"))?;
+    Ok(if time.is_zero() { Value::Null } else { time.format_seconds().into() })
 }
 
-fn check_string_format(text: &str, schema: &Schema) -> Result<(), String> {
-    match schema.format {
-        Format::Time if !schema.from_crd && !time::is_portable(text) => {
-            let layout = "2006-01-02T15:04:05Z07:00";
-            Err(format!("parsing time {text:?} as {layout:?}: cannot parse {text:?} as \"2006\""))
+/// Like [`canonical_time`], for a `MicroTime`.
+fn canonical_micro_time(text: &str) -> Result<Value, String> {
+    const FRACTION: &str = ".000000";
+    match (UtcTime::parse_micros(text), text.get("2006-01-02T15:04:05".len()..)) {
+        (Some(time), _) => Ok(if time.is_zero() { Value::Null } else { time.format_micros().into() }),
+        (None, Some(rest)) if UtcTime::parse(text).is_some() => {
+            Err(time_error(text, FRACTION, rest, FRACTION))
         }
-        Format::MicroTime if !schema.from_crd && !is_micro_time(text) => {
-            let layout = "2006-01-02T15:04:05.000000Z07:00";
-            let (unread, expected) = match (time::parse(text), text.get(MICRO_AT..)) {
-                (Some(_), Some(rest)) => (rest, ".000000"),
-                _ => (text, "2006"),
-            };
-            Err(format!("parsing time {text:?} as {layout:?}: cannot parse {unread:?} as {expected:?}"))
-        }
-        Format::Byte if !schema.from_crd => match STANDARD.decode(text) {
-            Ok(_) => Ok(()),
-            Err(base64::DecodeError::InvalidByte(at, _) | base64::DecodeError::InvalidLastSymbol(at, _)) => {
-                Err(format!("illegal base64 data at input byte {at}"))
-            }
-            Err(_) => Err(format!("illegal base64 data at input byte {}", text.len() / 4 * 4)),
-        },
-        _ => Ok(()),
+        (None, _) => Err(time_error(text, FRACTION, text, "2006")),
     }
+}
+
+fn time_error(text: &str, fraction: &str, unread: &str, expected: &str) -> String {
+    let layout = format!("2006-01-02T15:04:05{fraction}Z07:00");
+    format!("parsing time {text:?} as {layout:?}: cannot parse {unread:?} as {expected:?}")
 }

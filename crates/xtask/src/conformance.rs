@@ -34,6 +34,9 @@ pub struct Conformance {
     /// Number of tests to run in parallel. Without `ginkgo` on PATH, tests run one at a time
     #[arg(long, value_name = "N", default_value_t = 16)]
     procs: u16,
+    /// Kubernetes release of an `e2e.test` that does not report its own, such as one built from source
+    #[arg(long, value_name = "VERSION", default_value = "1.36")]
+    suite_version: String,
 }
 
 impl Conformance {
@@ -43,7 +46,10 @@ impl Conformance {
     /// If a tool is missing, the cluster fails to start, or a test fails.
     pub fn run(self, root: &Path) -> Result<()> {
         let suite =
-            require("e2e.test", "unpack it from the kubernetes-test archive of a Kubernetes 1.36 release")?;
+            require("e2e.test", "unpack it from the kubernetes-test archive of a Kubernetes release")?;
+        let reported = stdout(Command::new(&suite).arg("--version"))?;
+        let version = minor_version(&reported).unwrap_or_else(|| self.suite_version.clone());
+        println!("Testing with --emulated-version {version}");
         require("kubectl", "install the version that matches e2e.test")?;
         require("docker-registry", "on Debian or Ubuntu, run `apt install docker-registry`")?;
         let target = metadata(root)?.target_directory;
@@ -65,7 +71,7 @@ impl Conformance {
         let archive = scratch.path().join("images.tar");
         build_images(root, &suite, &archive)?;
         mirror_images(&binary, &data_dir, &archive, mirror)?;
-        let _cluster = start_cluster(&binary, &data_dir, &reports)?;
+        let _cluster = start_cluster(&binary, &version, &data_dir, &reports)?;
 
         let mut command = self.suite_command(&suite);
         command.arg("--kubeconfig").arg(data_dir.join("kubeconfig")).arg("--report-dir").arg(&reports);
@@ -89,6 +95,13 @@ impl Conformance {
 
 fn require(tool: &str, hint: &str) -> Result<PathBuf> {
     find_on_path(tool).with_context(|| format!("{tool} is not on PATH\nhint: {hint}"))
+}
+
+/// The release of a suite, such as `1.36`, from the output of `e2e.test --version`.
+fn minor_version(output: &str) -> Option<String> {
+    let version =
+        output.split_whitespace().find_map(|word| semver::Version::parse(word.strip_prefix('v')?).ok())?;
+    (version.major > 0).then(|| format!("{}.{}", version.major, version.minor))
 }
 
 fn start_registry(scratch: &Path, reports: &Path) -> Result<(Daemon, SocketAddr)> {
@@ -125,10 +138,10 @@ fn mirror_images(binary: &Path, data_dir: &Path, archive: &Path, mirror: SocketA
     Ok(fs::write(hosts.join("hosts.toml"), config)?)
 }
 
-fn start_cluster(binary: &Path, data_dir: &Path, reports: &Path) -> Result<Daemon> {
+fn start_cluster(binary: &Path, version: &str, data_dir: &Path, reports: &Path) -> Result<Daemon> {
     let mut command = Command::new(binary);
     // The host port test needs a node address other than 127.0.0.1.
-    command.args(["up", "--port=0", "--agents=2", "--node-ip=127.0.0.2"]);
+    command.args(["up", "--port=0", "--agents=2", "--node-ip=127.0.0.2", "--emulated-version", version]);
     command.args(["--allow-host-path", "--allow-host-network", "--data-dir"]).arg(data_dir);
     let log = reports.join("coracle.log");
     Daemon::start(command, &log, || fs::read_to_string(&log).is_ok_and(|text| text.contains("kubeconfig: ")))
@@ -163,5 +176,14 @@ impl Drop for Daemon {
     fn drop(&mut self) {
         let _ = self.0.kill();
         let _ = self.0.wait();
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    #[test]
+    fn cluster_version_follows_the_suite() {
+        assert_eq!(super::minor_version("v1.36.2\n").as_deref(), Some("1.36"));
+        assert_eq!(super::minor_version("v0.0.0-master"), None);
     }
 }

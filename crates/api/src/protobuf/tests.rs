@@ -1,24 +1,9 @@
-//! Checks that the table parses and covers every field of every built-in schema.
+//! Checks that the table parses and covers every enabled field of every built-in schema.
 
 use std::collections::BTreeMap;
 
 use super::*;
 use crate::schema::{self, Format, Schema};
-
-/// Fields of 1.36 whose numbers are not known to us. Each is behind an alpha feature gate that is off by
-/// default, so kube-apiserver drops them by default.
-const UNNUMBERED: [&str; 10] = [
-    "core.v1.PodSpec schedulingGroup",
-    "core.v1.ResourceHealth message",
-    "core.v1.VolumeMountStatus volumeStatus",
-    "meta.v1.ListMeta shardInfo",
-    "resource.v1.Device nodeAllocatableResourceMappings",
-    "resource.v1.DeviceAttribute bools",
-    "resource.v1.DeviceAttribute ints",
-    "resource.v1.DeviceAttribute strings",
-    "resource.v1.DeviceAttribute versions",
-    "storage.v1.CSIDriverSpec preventPodSchedulingIfMissing",
-];
 
 /// The fields of a message by JSON name, including those of inlined messages.
 fn fields(message: &'static Message) -> BTreeMap<&'static str, &'static Field> {
@@ -47,7 +32,7 @@ fn walk(
     seen.push(message.name);
     let known = fields(message);
     let in_envelope = known.contains_key("metadata") || message.name == "meta.v1.DeleteOptions";
-    for field in &schema.fields {
+    for field in schema.fields.iter().filter(|field| !field.is_disabled) {
         if in_envelope && matches!(&*field.name, "apiVersion" | "kind") {
             continue;
         }
@@ -116,7 +101,7 @@ fn every_field_of_every_kind_has_a_number_and_its_type() {
     }
     mismatches.sort();
     mismatches.dedup();
-    assert_eq!(mismatches, UNNUMBERED);
+    assert_eq!(mismatches, [""; 0]);
     assert!(seen.len() > 400, "{}", seen.len());
 }
 

@@ -29,6 +29,7 @@ mod policy;
 mod rbac;
 mod scheduling;
 mod storage;
+mod storagemigration;
 
 /// A string that is static for built-in resources and owned for custom ones.
 pub type Str = Cow<'static, str>;
@@ -249,6 +250,7 @@ pub fn builtin() -> &'static [Resource] {
             discovery::rows,
             dra::rows,
             flowcontrol::rows,
+            storagemigration::rows,
         ];
         groups.iter().flat_map(|rows: &fn() -> Vec<Resource>| rows()).collect()
     });
@@ -285,7 +287,7 @@ mod tests {
                 row.plural
             );
         }
-        assert_eq!(builtin().len(), 68);
+        assert_eq!(builtin().len(), 72);
     }
 
     #[test]

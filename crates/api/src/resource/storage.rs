@@ -16,7 +16,7 @@ pub(super) fn rows() -> Vec<Resource> {
             ("Modes", "string", "", 0),
             ("Age", "string", "", 0),
         ]),
-        cluster("storage.k8s.io", "v1", "csinodes", "csinode", "CSINode").columns(&[
+        cluster("storage.k8s.io", "v1", "csinodes", "csinode", "CSINode").status().columns(&[
             ("Name", "string", "name", 0),
             ("Drivers", "integer", "", 0),
             ("Age", "string", "", 0),

@@ -226,6 +226,8 @@ pub struct Field {
     pub required: bool,
     /// Whether `""`, `0` or `false` counts as absent (Go's `omitempty` on a non-pointer).
     pub zero_is_absent: bool,
+    /// Whether its feature gate is disabled in every supported release, so that it is accepted and dropped.
+    pub is_disabled: bool,
     /// How strategic merge patches treat it.
     pub patch: PatchStrategy,
     /// The key by which a strategic merge patch finds items.

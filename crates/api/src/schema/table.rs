@@ -7,7 +7,7 @@
 //! |---|---|
 //! | 1 | the field's name |
 //! | 2 | its type: `s` text, `y` base64, `t` time, `u` microtime, `i` int32, `l` int64, `n` number, `b` boolean, `q` quantity, `v` int-or-string, `x` anything, `[`T list, `{`T map, `@`N definition number N |
-//! | 3 | flags: `r` required, `z` a zero value counts as absent |
+//! | 3 | flags: `r` required, `z` a zero value counts as absent, `d` its feature gate is disabled |
 //! | 4 | list type: `atomic`, `set`, `map(keys)` |
 //! | 5 | map type: `atomic-map` |
 //! | 6 | patch strategies, joined by `+`, with the merge key in parentheses |
@@ -129,6 +129,7 @@ fn field(line: &'static str) -> Field {
         node,
         required: flags.contains('r'),
         zero_is_absent: flags.contains('z'),
+        is_disabled: flags.contains('d'),
         patch: PatchStrategy { merge: has("merge"), retain_keys: has("retainKeys"), replace: has("replace") },
         merge_key: Cow::Borrowed(merge_key.trim_end_matches(')')),
     }

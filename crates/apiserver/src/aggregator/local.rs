@@ -29,7 +29,7 @@ const DEBOUNCE: Duration = Duration::from_millis(100);
 /// Maximum number of concurrent writes.
 const WRITES_MAX: usize = 32;
 
-/// The priority of built-in groups, as kube-apiserver 1.36 has them; discovery lists high ones first.
+/// The priority of built-in groups, as kube-apiserver has them; discovery lists high ones first.
 const GROUP_PRIORITIES: &[(&str, u64)] = &[
     ("", 18_000),
     ("apps", 17_800),
@@ -51,6 +51,7 @@ const GROUP_PRIORITIES: &[(&str, u64)] = &[
     ("discovery.k8s.io", 16_200),
     ("flowcontrol.apiserver.k8s.io", 16_100),
     ("resource.k8s.io", 15_900),
+    ("storagemigration.k8s.io", 15_800),
 ];
 /// The priority of Coracle's own built-in groups.
 const OWN_GROUP_PRIORITY: u64 = 15_700;
@@ -175,7 +176,9 @@ fn plan(mut desired: BTreeMap<String, Value>, stored: &[Value], is_start: bool) 
                 updated["spec"] = desired["spec"].clone();
                 steps.push(Step::Update(updated));
             }
-            (None, Some(ALWAYS)) => steps.push(Step::Delete(meta::name(service).to_owned())),
+            (None, Some(label)) if is_managed(label) => {
+                steps.push(Step::Delete(meta::name(service).to_owned()))
+            }
             _ => {}
         }
     }
@@ -224,5 +227,12 @@ mod tests {
     fn deletes_api_services_of_removed_custom_resources() {
         let gone = json!({"metadata": {"name": "v1.gold.test", "labels": { LABEL: ALWAYS }}, "spec": {}});
         assert_eq!(plan(BTreeMap::new(), &[gone], false), [Step::Delete("v1.gold.test".to_owned())]);
+    }
+
+    #[test]
+    fn deletes_api_services_of_unserved_built_in_groups_at_startup() {
+        let stale = [json!({"metadata": {"name": "v1.resource.k8s.io", "labels": { LABEL: ON_START }}})];
+        assert_eq!(plan(BTreeMap::new(), &stale, true), [Step::Delete("v1.resource.k8s.io".to_owned())]);
+        assert_eq!(plan(BTreeMap::new(), &stale, false), []);
     }
 }

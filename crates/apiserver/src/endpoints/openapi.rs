@@ -14,9 +14,9 @@ use std::sync::Arc;
 
 use axum::body::Body;
 use bytes::Bytes;
-use coracle_api::VERSION;
 use coracle_api::resource::api_version;
 use coracle_api::status::Status;
+use coracle_api::{ServedApis, VERSION};
 use coracle_machinery::protobuf::gnostic;
 use flate2::Compression;
 use flate2::read::GzDecoder;
@@ -72,8 +72,8 @@ impl V2Encoding {
         }
     }
 
-    fn build(self, custom: &[document::GroupVersionResources]) -> Vec<u8> {
-        let document = document::v2(custom);
+    fn build(self, served: &ServedApis, custom: &[document::GroupVersionResources]) -> Vec<u8> {
+        let document = document::v2(served, custom);
         match self {
             Self::Json => document.to_string().into_bytes(),
             Self::Protobuf => gnostic::swagger(&document),
@@ -112,11 +112,12 @@ impl OpenApi {
         extensions: &Extensions,
     ) -> Result<Response<Body>, Status> {
         let index = registry.resources();
+        let served = index.served_apis().clone();
         if path == "/openapi/v2" {
             let encoding = V2Encoding::negotiate(&parts.headers);
             let encoding =
                 encoding.ok_or_else(|| Status::not_acceptable(&[JSON, gnostic::ACCEPT_MEDIA_TYPE]))?;
-            let hash = hash_of_rows(index.rows().filter(|row| row.is_custom()));
+            let hash = hash_of_rows(&index, |row| row.is_custom());
             if let Some(hit) = self.cached(encoding.cache_key(), &hash) {
                 return Ok(send(&hit, &parts.headers, false));
             }
@@ -124,7 +125,7 @@ impl OpenApi {
             for (group, version) in &custom_versions(&index) {
                 custom.push(source(registry, &index, group, version).await);
             }
-            let build = move || encoding.build(&custom);
+            let build = move || encoding.build(&served, &custom);
             let cached = self.get_or_build(encoding.cache_key(), hash, encoding.media_type(), build).await?;
             return Ok(send(&cached, &parts.headers, false));
         }
@@ -151,7 +152,7 @@ impl OpenApi {
             return Ok(moved(&url(group, version, &hash)));
         }
         let source = source(registry, &index, group, version).await;
-        let build = move || document::v3(&source).to_string().into_bytes();
+        let build = move || document::v3(&served, &source).to_string().into_bytes();
         let cached = self.get_or_build(&api_version(group, version), hash, JSON, build).await?;
         Ok(send(&cached, &parts.headers, hash_given.is_some()))
     }
@@ -258,17 +259,17 @@ fn index_value(catalog: Catalog<'_>) -> Value {
 
 /// Hashes the inputs of a group version's document.
 fn hash_of(index: &ResourceIndex, group: &str, version: &str) -> String {
-    let is_in = |row: &&Arc<ResourceRow>| row.resource.group == group && row.resource.version == version;
-    hash_of_rows(index.rows().filter(is_in))
+    hash_of_rows(index, |row| row.resource.group == group && row.resource.version == version)
 }
 
-/// Hashes resources. Built-in schemas change only with the binary's version; custom schemas are hashed by
-/// content.
-fn hash_of_rows<'a>(rows: impl Iterator<Item = &'a Arc<ResourceRow>>) -> String {
+/// Hashes resources. Built-in schemas change only with the binary's and the emulated version; custom
+/// schemas are hashed by content.
+fn hash_of_rows(index: &ResourceIndex, is_included: impl Fn(&ResourceRow) -> bool) -> String {
     let mut hash = Sha256::new();
     hash.update(VERSION);
     hash.update(env!("CARGO_PKG_VERSION"));
-    for row in rows {
+    hash.update([index.served_apis().version().minor()]);
+    for row in index.rows().filter(|row| is_included(row)) {
         let resource = &row.resource;
         hash.update(format!("{}/{}", resource.group, resource.version));
         hash.update(format!("{:?}{:?}", resource.kind, resource.verbs));
@@ -351,7 +352,7 @@ mod tests {
         );
         assert_eq!(encoding("text/html,*/*;q=0.1"), Some(V2Encoding::Json));
         assert_eq!(encoding("application/yaml"), None);
-        assert!(V2Encoding::Protobuf.build(&[]).len() > 100_000);
+        assert!(V2Encoding::Protobuf.build(&ServedApis::default(), &[]).len() > 100_000);
     }
 
     #[test]

@@ -10,6 +10,7 @@ use coracle_machinery::{defaults, kinds};
 use serde_json::Value;
 
 use crate::admission::{AdmissionOutput, Attributes, Operation};
+use crate::registry::emulation;
 use crate::registry::managed_fields::{self, FieldTracking};
 use crate::registry::permissions::authorize_fields;
 use crate::registry::strategy::{ObjectPart, Reservation, WriteRequest};
@@ -61,12 +62,9 @@ impl Registry {
             ));
         }
         bodies::ensure_namespace(&mut object, namespace)?;
-        let version = meta::resource_version(&object);
-        if !matches!(version, "" | "0") && !call.dry_run {
-            return Err(failure::internal_without_reason(
-                "resourceVersion should not be set on objects to be created",
-            ));
-        }
+        let has_version = !matches!(meta::resource_version(&object), "" | "0");
+        let unknown =
+            emulation::prune_unknown(row, &mut object, None, emulation::field_validation(row, call))?;
         let prefix = meta::generate_name(&object).to_owned();
         let generated = meta::name(&object).is_empty() && !prefix.is_empty();
         let mut attempts = if generated { NAME_ATTEMPTS_MAX } else { 1 };
@@ -80,9 +78,15 @@ impl Registry {
             attempts -= 1;
             let (candidate, warnings, reservation) =
                 self.admit_new(row, call, namespace, (candidate, name), managers).await?;
+            // Upstream checks this in its storage layer, so errors from admission and validation come first.
+            if has_version && !call.dry_run {
+                return Err(failure::internal_without_reason(
+                    "resourceVersion should not be set on objects to be created",
+                ));
+            }
             let name = meta::name(&candidate).to_owned();
             match self.store_new(row, call, namespace, candidate, reservation).await? {
-                CreateOutcome::Stored(body) => return Ok((body, warnings)),
+                CreateOutcome::Stored(body) => return Ok((body, [unknown, warnings].concat())),
                 CreateOutcome::Conflict if retries > 0 => {
                     retries -= 1;
                     attempts += 1;
@@ -133,6 +137,7 @@ impl Registry {
         if given.is_empty() {
             attributes.name = &name;
         }
+        emulation::drop_disabled(row, &mut object, None)?;
         init_server_fields(row, schema, namespace, &mut object);
         let strategy = self.strategy(row);
         strategy.prepare_for_create(&mut object, &call.user);

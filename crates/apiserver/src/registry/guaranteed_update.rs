@@ -11,10 +11,12 @@ use std::sync::Arc;
 use bytes::Bytes;
 use coracle_api::status::Status;
 use coracle_api::user::UserInfo;
+use coracle_machinery::decode::FieldValidation;
 use coracle_store::KeyValue;
 use serde_json::Value;
 
 use crate::registry::Registry;
+use crate::registry::emulation;
 use crate::registry::managed_fields::FieldTracking;
 use crate::registry::strategy::{ObjectPart, Reservation};
 use crate::registry::write::{Write, WriteOp, delete_if_unchanged};
@@ -65,6 +67,8 @@ pub(super) struct UpdateTarget<'a> {
     /// Whether the client sent a whole object. Its UID is then a precondition, and its resourceVersion is
     /// required unless the kind allows unconditional updates.
     pub(super) is_replace: bool,
+    /// How fields that an emulated release does not know are treated.
+    pub(super) field_validation: FieldValidation,
     /// How `managedFields` is updated.
     pub(super) tracking: FieldTracking<'a>,
 }
@@ -87,6 +91,7 @@ impl<'a> UpdateTarget<'a> {
             dry_run: call.dry_run,
             options,
             is_replace: false,
+            field_validation: emulation::field_validation(row, call),
             tracking: FieldTracking::Track(&call.field_manager),
         }
     }
@@ -107,6 +112,7 @@ impl<'a> UpdateTarget<'a> {
             dry_run,
             options: &Value::Null,
             is_replace: false,
+            field_validation: FieldValidation::Ignore,
             tracking: FieldTracking::Done,
         }
     }
@@ -127,6 +133,8 @@ struct ExistingObject {
     value: InternalObject,
     /// Read from the store, not from the cache.
     confirmed: bool,
+    /// Even an update that changes nothing must rewrite it. Known only if `confirmed`.
+    is_stale: bool,
 }
 
 /// The storage operation that an update requires.
@@ -223,6 +231,7 @@ impl Registry {
                 body: object.body(),
                 value,
                 confirmed: false,
+                is_stale: false,
             });
         }
         self.read_from_store(target).await
@@ -240,6 +249,12 @@ impl Registry {
         let (stored, _) = target.row.stored.decode(kv)?;
         let body = stored.with_version(kv.mod_revision);
         let value = target.row.decode_for_update(&body)?;
-        Ok(ExistingObject { revision: kv.mod_revision, body, value, confirmed: true })
+        Ok(ExistingObject {
+            revision: kv.mod_revision,
+            body,
+            value,
+            confirmed: true,
+            is_stale: target.row.stored.is_stale(kv),
+        })
     }
 }

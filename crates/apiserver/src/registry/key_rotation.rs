@@ -86,9 +86,9 @@ impl Registry {
     pub(crate) async fn reencrypt(&self) -> Result<usize, Status> {
         let index = self.resources();
         let kinds: BTreeMap<&str, &Arc<StoredKind>> = index
-            .rows()
-            .filter(|row| row.stored.is_encryptable())
-            .map(|row| (row.stored.path(), &row.stored))
+            .stored_kinds()
+            .filter(|kind| kind.is_encryptable())
+            .map(|kind| (kind.path(), kind))
             .collect();
         let mut results = Vec::new();
         for kind in kinds.into_values() {

@@ -9,9 +9,9 @@ use std::collections::HashMap;
 use std::sync::{Arc, OnceLock};
 
 use bytes::Bytes;
-use coracle_api::meta;
 use coracle_api::resource::{self, Resource};
 use coracle_api::status::Status;
+use coracle_api::{ServedApis, meta};
 use coracle_machinery::kinds::Kind;
 use coracle_machinery::{convert, decode, defaults, kinds};
 use coracle_store::KeyValue;
@@ -167,6 +167,15 @@ impl StoredKind {
         json.starts_with(&self.json_prefix)
     }
 
+    /// Whether a stored value is in an old storage version, or under an old encryption key.
+    pub(crate) fn is_stale(&self, kv: &KeyValue) -> bool {
+        let is_old_version = || {
+            let stored = Stored::decode(&kv.value, self.keys.as_deref(), &kv.key);
+            stored.is_ok_and(|stored| !self.is_in_storage_version(&stored.json))
+        };
+        Stored::key_id(&kv.value) != self.write_key_id() || is_old_version()
+    }
+
     /// Decodes a stored value into the defaulted object and its selection attributes. Objects at the current
     /// schema version are only partially parsed. Objects in an old storage version that need a webhook are
     /// left for the rows to convert.
@@ -246,17 +255,25 @@ pub struct ResourceIndex {
     rows: Vec<Arc<ResourceRow>>,
     by_plural: HashMap<String, Vec<usize>>,
     generation: u64,
+    builtins: Arc<Builtins>,
+}
+
+/// What does not change with CustomResourceDefinitions.
+struct Builtins {
+    served: ServedApis,
+    /// The storage of every built-in kind by path, whether it is served or not.
+    kinds: HashMap<String, Arc<StoredKind>>,
 }
 
 impl ResourceIndex {
     /// The built-in kinds.
     #[cfg(test)]
     pub(crate) fn builtin() -> Self {
-        Self::with_builtins(&Encryption::default())
+        Self::with_builtins(ServedApis::default(), &Encryption::default())
     }
 
-    /// Builds the index of built-in kinds with the given encryption settings.
-    pub(crate) fn with_builtins(encryption: &Encryption) -> Self {
+    /// Builds the index of the served built-in kinds with the given encryption settings.
+    pub(crate) fn with_builtins(served: ServedApis, encryption: &Encryption) -> Self {
         let mut kinds: HashMap<String, Arc<StoredKind>> = HashMap::new();
         let alias = |row: &Resource| convert::builtin(&row.group, &row.version, &row.plural);
         for row in resource::builtin() {
@@ -265,20 +282,21 @@ impl ResourceIndex {
                 kinds.insert(stored.path().to_owned(), Arc::new(stored));
             }
         }
-        let build_row = |row: &Resource| {
+        let build_row = |row: Resource| {
             let stored = kinds.get(&key::kind_path(row.storage_group(), &row.plural))?;
-            Some(Arc::new(ResourceRow::builtin(row, stored.clone(), alias(row))))
+            let alias = alias(&row);
+            Some(Arc::new(ResourceRow::builtin(row, stored.clone(), alias, served.missing().cloned())))
         };
-        let rows = resource::builtin().iter().filter_map(build_row).collect();
-        Self::from_rows(rows, 1)
+        let rows = served.resources().filter_map(build_row).collect();
+        Self::from_rows(rows, 1, Arc::new(Builtins { served, kinds }))
     }
 
-    fn from_rows(rows: Vec<Arc<ResourceRow>>, generation: u64) -> Self {
+    fn from_rows(rows: Vec<Arc<ResourceRow>>, generation: u64, builtins: Arc<Builtins>) -> Self {
         let mut by_plural: HashMap<String, Vec<usize>> = HashMap::new();
         for (at, row) in rows.iter().enumerate() {
             by_plural.entry(row.resource.plural.to_string()).or_default().push(at);
         }
-        Self { rows, by_plural, generation }
+        Self { rows, by_plural, generation, builtins }
     }
 
     /// Returns a copy with one CRD's rows replaced.
@@ -287,12 +305,16 @@ impl ResourceIndex {
             |row: &ResourceRow| row.custom.as_ref().is_some_and(|custom| custom.definition == definition);
         let mut all: Vec<Arc<ResourceRow>> = self.rows.iter().filter(|row| !belongs(row)).cloned().collect();
         all.extend(rows);
-        Self::from_rows(all, self.generation + 1)
+        Self::from_rows(all, self.generation + 1, self.builtins.clone())
     }
 
     /// Returns a copy with the rows of new CRDs appended.
     pub(crate) fn with_rows(&self, rows: Vec<Arc<ResourceRow>>) -> Self {
-        Self::from_rows(self.rows.iter().cloned().chain(rows).collect(), self.generation + 1)
+        Self::from_rows(
+            self.rows.iter().cloned().chain(rows).collect(),
+            self.generation + 1,
+            self.builtins.clone(),
+        )
     }
 
     /// The rows of one CRD.
@@ -300,6 +322,17 @@ impl ResourceIndex {
         self.rows
             .iter()
             .filter(move |row| row.custom.as_ref().is_some_and(|custom| custom.definition == definition))
+    }
+
+    /// The built-in resources and fields that are served.
+    pub(crate) fn served_apis(&self) -> &ServedApis {
+        &self.builtins.served
+    }
+
+    /// The storage of every kind, possibly repeated. It includes built-in kinds that are not served, whose
+    /// objects may remain from an earlier start.
+    pub(crate) fn stored_kinds(&self) -> impl Iterator<Item = &Arc<StoredKind>> {
+        self.builtins.kinds.values().chain(self.rows.iter().map(|row| &row.stored))
     }
 
     /// Incremented on every change; equal generations mean equal indexes.

@@ -4,12 +4,14 @@ use std::borrow::Cow;
 use std::sync::{Arc, OnceLock};
 
 use bytes::Bytes;
+use coracle_api::history::Missing;
 use coracle_api::resource::{Resource, Subresource};
 use coracle_api::schema::{self, Schema};
 use coracle_api::status::Status;
 use coracle_api::{FieldErrors, Gvk, meta, names};
 use coracle_machinery::convert::{Alias, Conversion};
 use coracle_machinery::custom;
+use coracle_machinery::decode;
 use coracle_machinery::kinds::{self, Kind};
 use coracle_machinery::managed;
 use serde_json::Value;
@@ -31,6 +33,8 @@ pub struct ResourceRow {
     pub(crate) stored: Arc<StoredKind>,
     pub(crate) custom: Option<CrdInfo>,
     pub(crate) api_version: String,
+    /// What the emulated Kubernetes release lacks; `None` for the current one and for custom resources.
+    pub(crate) missing: Option<Arc<Missing>>,
     /// Set if objects may be stored in another version.
     converter: Option<VersionConverter>,
     /// The CEL rules of a custom resource, compiled when they are first needed.
@@ -40,9 +44,10 @@ pub struct ResourceRow {
 impl ResourceRow {
     /// Creates a built-in row. `alias` is set if its objects are stored under another group or version.
     pub(crate) fn builtin(
-        resource: &Resource,
+        resource: Resource,
         stored: Arc<StoredKind>,
         alias: Option<&'static Alias>,
+        missing: Option<Arc<Missing>>,
     ) -> Self {
         Self {
             api_version: resource.api_version(),
@@ -50,10 +55,11 @@ impl ResourceRow {
             rules: kinds::rules(&resource.group, &resource.kind),
             stored,
             custom: None,
+            missing,
             converter: alias
                 .map(|alias| VersionConverter::new(Box::new(alias.conversion), SelectableFields::default())),
             cel_rules: OnceLock::new(),
-            resource: resource.clone(),
+            resource,
         }
     }
 
@@ -72,6 +78,7 @@ impl ResourceRow {
             stored,
             converter: conversion.map(|conversion| VersionConverter::new(conversion, custom.fields.clone())),
             custom: Some(custom),
+            missing: None,
             cel_rules: OnceLock::new(),
             resource,
         }
@@ -261,7 +268,7 @@ impl ResourceRow {
     /// # Errors
     /// When it does not parse or cannot be converted.
     pub(crate) fn decode(&self, json: &[u8]) -> Result<InternalObject, Status> {
-        let stored: Value = serde_json::from_slice(json).map_err(Status::internal)?;
+        let stored: Value = decode::stored(json).map_err(Status::internal)?;
         match &self.converter {
             Some(version) if self.is_custom() => version.conversion().to_served(stored).map(InternalObject),
             _ => Ok(InternalObject(stored)),
@@ -307,7 +314,7 @@ impl ResourceRow {
     /// Same as [`ResourceRow::decode`].
     pub(crate) fn served_json(&self, body: Bytes) -> Result<Bytes, Status> {
         let Some(version) = &self.converter else { return Ok(body) };
-        let stored: Value = serde_json::from_slice(&body).map_err(Status::internal)?;
+        let stored: Value = decode::stored(&body).map_err(Status::internal)?;
         let served = version.conversion().to_served(stored)?;
         Ok(serde_json::to_vec(&served).map_err(Status::internal)?.into())
     }
@@ -343,7 +350,7 @@ impl ResourceRow {
     /// Same as [`ResourceRow::decode`].
     pub(crate) fn decode_all(&self, objects: &[Arc<Object>]) -> Result<Vec<InternalObject>, Status> {
         let internal = if self.is_custom() { self.served_all(objects)? } else { Cow::Borrowed(objects) };
-        let parsed = internal.iter().map(|object| serde_json::from_slice(object.json()).map(InternalObject));
+        let parsed = internal.iter().map(|object| decode::stored(object.json()).map(InternalObject));
         parsed.collect::<Result<_, _>>().map_err(Status::internal)
     }
 

@@ -4,9 +4,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use axum::body::Body;
-use coracle_api::VERSION;
 use coracle_api::status::Status;
-use coracle_api::time;
+use coracle_api::{VERSION, Version, time};
 use http::{HeaderMap, Response, StatusCode};
 use jiff::Timestamp;
 use serde_json::{Value, json};
@@ -19,8 +18,6 @@ use crate::server::config::Config;
 /// The component name on the pages.
 const NAME: &str = "apiserver";
 const GROUP: &str = "config.k8s.io";
-/// The minor version of Kubernetes whose API this is.
-const EMULATED: &str = "1.36";
 /// The versions of the objects; all but the first are deprecated.
 const VERSIONS: [&str; 2] = ["v1beta1", "v1alpha1"];
 const OFFERED: [&str; 3] = ["application/json", "application/yaml", "text/plain"];
@@ -43,7 +40,7 @@ enum PageFormat {
 
 impl Page {
     /// Builds `/statusz`: version, uptime and debugging paths.
-    pub(crate) fn status(started: Timestamp, now: Timestamp, paths: &[String]) -> Self {
+    pub(crate) fn status(emulated: Version, started: Timestamp, now: Timestamp, paths: &[String]) -> Self {
         let dirs = paths.iter().filter_map(|path| path.split('/').nth(1));
         let dirs = dirs.filter(|dir| !dir.is_empty() && !NOT_FOR_DEBUGGING.contains(dir));
         let dirs: BTreeSet<String> = dirs.map(|dir| format!("/{dir}")).collect();
@@ -52,7 +49,7 @@ impl Page {
         let binary = VERSION.trim_start_matches('v');
         let text = format!(
             "\nStarted: {}\nUp: {} hr {:02} min {:02} sec\nGo version: none\nBinary version: {binary}\n\
-             Emulation version: {EMULATED}\nPaths: {}\n",
+             Emulation version: {emulated}\nPaths: {}\n",
             started.strftime("%a %b %e %H:%M:%S UTC %Y"),
             up_s / 3600,
             up_s / 60 % 60,
@@ -64,7 +61,7 @@ impl Page {
             "uptimeSeconds": up_s,
             "goVersion": "none",
             "binaryVersion": binary,
-            "emulationVersion": EMULATED,
+            "emulationVersion": emulated.to_string(),
             "paths": dirs,
         });
         Self { kind: "Statusz", fields, text }
@@ -83,7 +80,7 @@ impl Page {
             ("max-requests-inflight", config.limits.requests_in_flight.to_string()),
             ("secure-port", config.listen.port().to_string()),
             ("service-account-issuer", format!("[{}]", config.token_signer.issuer())),
-            ("service-cluster-ip-range", config.service_cidr.to_string()),
+            ("service-cluster-ip-range", config.service_ranges.to_string()),
             ("service-node-port-range", format!("{}-{}", config.node_ports.start(), config.node_ports.end())),
         ]);
         let lines = flags.iter().map(|(name, value)| format!("{name}={value}\n"));
@@ -181,7 +178,7 @@ mod tests {
     fn statusz_reports_start_time() {
         let paths = ["/api/v1", "/healthz", "/healthz/ping", "/metrics", "/version"].map(str::to_owned);
         let now = Timestamp::from_second(3_725).unwrap();
-        let page = Page::status(Timestamp::UNIX_EPOCH, now, &paths);
+        let page = Page::status(Version::CURRENT, Timestamp::UNIX_EPOCH, now, &paths);
         let began = "\nStarted: Thu Jan  1 00:00:00 UTC 1970\nUp: 1 hr 02 min 05 sec\n";
         assert!(page.text.starts_with(began), "{}", page.text);
         assert!(page.text.ends_with("\nPaths: /healthz /metrics /version\n"), "{}", page.text);

@@ -211,6 +211,7 @@ impl NodeArgs {
     #[must_use]
     pub fn settings(&self, defaults: &Settings) -> Settings {
         Settings {
+            version: defaults.version,
             allow_host_path: self.allow_host_path,
             allow_host_network: self.allow_host_network,
             autonomous: self.autonomous,

@@ -4,8 +4,10 @@ use std::net::{IpAddr, Ipv4Addr};
 use std::path::PathBuf;
 
 use clap::Args;
+use coracle_api::{ServedApis, Version};
 use coracle_capabilities::keyvalue::cluster::KEY_VALUE_QUOTA_BYTES;
 use coracle_images::REGISTRY_QUOTA_BYTES;
+use coracle_server::Overrides;
 use ipnet::Ipv4Net;
 
 use super::{AcmeArgs, BackupScheduleArgs, ConfigFileArg, DataDirArg, EtcdListen, SecurityArgs};
@@ -44,6 +46,9 @@ pub struct Server {
     /// Controllers, the scheduler and scheduled backups do not run on this server.
     #[arg(long, help_heading = "API server")]
     pub safe_mode: bool,
+    /// The emulated Kubernetes version.
+    #[command(flatten)]
+    pub emulation: EmulationArgs,
     /// External etcd flags.
     #[command(flatten)]
     pub datastore: DatastoreArgs,
@@ -84,6 +89,24 @@ pub struct Server {
     /// ACME flags.
     #[command(flatten)]
     pub acme: AcmeArgs,
+}
+
+/// The flag that selects the Kubernetes version.
+#[derive(Debug, Clone, Copy, Args)]
+#[command(next_help_heading = "API server")]
+pub struct EmulationArgs {
+    /// Report an older Kubernetes version, such as 1.34, and serve only its APIs and fields.
+    ///
+    /// Controller behavior is not emulated. Use the same value on all servers.
+    #[arg(long, value_name = "VERSION", default_value_t)]
+    pub emulated_version: Version,
+}
+
+impl EmulationArgs {
+    /// The server settings for this flag.
+    pub fn overrides(self) -> Overrides {
+        Overrides { served_apis: ServedApis::new(self.emulated_version), ..Overrides::default() }
+    }
 }
 
 /// Controller flags.

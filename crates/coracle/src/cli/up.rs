@@ -56,6 +56,9 @@ pub struct Up {
     /// Controllers, the scheduler and nodes do not run, and manifests are not applied.
     #[arg(long, conflicts_with = "ephemeral", help_heading = "Cluster")]
     pub safe_mode: bool,
+    /// The emulated Kubernetes version.
+    #[command(flatten)]
+    pub emulation: super::server::EmulationArgs,
     /// External etcd flags.
     #[command(flatten)]
     pub datastore: DatastoreArgs,

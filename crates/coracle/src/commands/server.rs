@@ -4,7 +4,7 @@ use std::net::SocketAddr;
 
 use anyhow::{Context as _, Result, bail};
 use coracle_server::membership::{JoinTarget, PeerAddress, Peering, Recovery, StoreCorrupted};
-use coracle_server::{Overrides, Progress, Server, ServerConfig};
+use coracle_server::{Progress, Server, ServerConfig};
 use coracle_upgrade::{Launch, watch_server_upgrades};
 use coracle_util::datadir::DataDir;
 use coracle_util::host::host_name;
@@ -56,7 +56,7 @@ pub(super) async fn run(arguments: cli::Server, controllers: bool, launch: Launc
         load_balancer_range: arguments.controllers.load_balancer_range,
         acme: arguments.acme.config()?,
         backups,
-        overrides: Overrides::default(),
+        overrides: arguments.emulation.overrides(),
     };
     let name = config.name.clone();
     let on_ready = |server: &Server| {

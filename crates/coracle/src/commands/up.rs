@@ -10,7 +10,7 @@ use coracle_client::Informers;
 use coracle_client::manifest::{self, Document};
 use coracle_cluster::{Cluster, ClusterConfig, LoopbackBlock};
 use coracle_network::NodePortStates;
-use coracle_server::{Overrides, Progress, Server};
+use coracle_server::{Progress, Server};
 use futures::future::try_join_all;
 use k8s_openapi::api::core::v1::Service;
 use k8s_openapi::api::discovery::v1::EndpointSlice;
@@ -70,7 +70,7 @@ pub(super) async fn run(arguments: Up) -> Result<()> {
         acme: arguments.acme.config()?,
         node: arguments.node.settings(&defaults.node),
         gateway: arguments.node.gateway.settings(),
-        overrides: Overrides::default(),
+        overrides: arguments.emulation.overrides(),
     };
     let shutdown = async {
         tokio::select! {

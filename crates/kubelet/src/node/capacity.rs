@@ -98,9 +98,12 @@ pub(super) fn arch() -> &'static str {
 }
 
 /// The Node's `status.nodeInfo`.
-pub(super) fn system_info(container_runtime_version: String) -> NodeSystemInfo {
+pub(super) fn system_info(
+    kubelet: coracle_api::Version,
+    container_runtime_version: String,
+) -> NodeSystemInfo {
     static OF_MACHINE: LazyLock<NodeSystemInfo> = LazyLock::new(read_system_info);
-    NodeSystemInfo { container_runtime_version, ..OF_MACHINE.clone() }
+    NodeSystemInfo { kubelet_version: kubelet.git_version(), container_runtime_version, ..OF_MACHINE.clone() }
 }
 
 fn read_system_info() -> NodeSystemInfo {
@@ -112,7 +115,6 @@ fn read_system_info() -> NodeSystemInfo {
         boot_id: line("/proc/sys/kernel/random/boot_id"),
         kernel_version: kernel.release().to_string_lossy().into_owned(),
         kube_proxy_version: String::new(),
-        kubelet_version: coracle_api::VERSION.to_owned(),
         system_uuid: machine_id.clone(),
         machine_id,
         operating_system: super::OS.to_owned(),

@@ -190,7 +190,7 @@ pub(super) fn status(
             kubelet_endpoint: Some(DaemonEndpoint { port: i32::from(api_address.port()) }),
         }),
         images: (!images.0.is_empty()).then(|| images.0.clone()),
-        node_info: Some(system_info(version)),
+        node_info: Some(system_info(config.settings.version, version)),
         ..NodeStatus::default()
     }
 }

@@ -6,7 +6,7 @@ use coracle_api::{FieldError, FieldErrors, FieldPath, meta, names};
 use serde_json::Value;
 
 use super::{Kind, ValidationStep, check, naming, persistentvolumeclaim, pod, selector};
-use crate::view::{at, entries, get_mut, has, int, list, text};
+use crate::view::{at, entries, has, int, list, text};
 
 /// Maximum length of a driver's `nodeID`.
 const NODE_ID_BYTES_MAX: usize = 256;
@@ -35,15 +35,7 @@ pub(super) struct CsiStorageCapacity;
 pub(super) struct VolumeAttachment;
 
 impl Kind for CsiDriver {
-    fn prepare_create(&self, object: &mut Value) {
-        // This field belongs to a disabled feature.
-        if let Some(spec) = get_mut(object, "spec").and_then(Value::as_object_mut) {
-            spec.remove("preventPodSchedulingIfMissing");
-        }
-    }
-
     fn prepare_update(&self, new: &mut Value, old: &Value) {
-        self.prepare_create(new);
         // A new driver has no generation; it counts from its first change.
         if at(new, "spec") != at(old, "spec") {
             meta::set(new, "generation", meta::generation(old).saturating_add(1));
@@ -132,6 +124,10 @@ fn tokens(requests: &[Value], path: &FieldPath<'_>, errors: &mut FieldErrors) {
 }
 
 impl Kind for CsiNode {
+    fn has_status(&self) -> bool {
+        true
+    }
+
     fn validate(&self, object: &Value, errors: &mut FieldErrors) {
         let spec = FieldPath::new("spec");
         let path = spec.child("drivers");

@@ -59,7 +59,7 @@ impl ResetFields {
             ("apps", "deployments", "status") => Self::Except(&[&["spec"], &["metadata", "labels"]]),
             ("storage.k8s.io", "volumeattachments", "status")
             | ("flowcontrol.apiserver.k8s.io", _, "status")
-            | ("resource.k8s.io", "resourceclaims", "status")
+            | ("resource.k8s.io", "devicetaintrules" | "resourceclaims", "status")
             | ("admissionregistration.k8s.io", "validatingadmissionpolicies", "status") => {
                 Self::Except(&[&["spec"], &["metadata"]])
             }

@@ -4,7 +4,7 @@ use coracle_api::meta;
 use jiff::Timestamp;
 use serde_json::{Value, json};
 
-use super::age::age;
+use super::age::{age, since};
 use super::workload::or_none;
 use crate::view::{at, flag, has, list, text};
 
@@ -75,6 +75,19 @@ pub(super) fn slice(object: &Value, now: Timestamp) -> Vec<Value> {
         json!(text(object, "spec.nodeName")),
         json!(text(object, "spec.driver")),
         json!(text(object, "spec.pool.name")),
+        json!(age(object, now)),
+    ]
+}
+
+/// Name, Key, Value, Effect, TimeAdded, Age.
+pub(super) fn taint_rule(object: &Value, now: Timestamp) -> Vec<Value> {
+    let taint = at(object, "spec.taint");
+    vec![
+        json!(meta::name(object)),
+        json!(text(taint, "key")),
+        json!(text(taint, "value")),
+        json!(text(taint, "effect")),
+        json!(since(text(taint, "timeAdded"), now)),
         json!(age(object, now)),
     ]
 }

@@ -7,8 +7,9 @@
 
 use std::collections::HashMap;
 
-use coracle_api::VERSION;
-use coracle_api::resource::{self, Resource, Subresource};
+use coracle_api::ServedApis;
+use coracle_api::history::{Absence, Missing};
+use coracle_api::resource::{Resource, Subresource};
 use coracle_api::schema::openapi;
 use serde_json::{Map, Value, json};
 
@@ -27,8 +28,11 @@ pub(super) struct GroupVersionResources {
 }
 
 /// The built-in definitions, with `metadata` made optional: requests may omit it, and reviews have none.
-fn definitions() -> Map<String, Value> {
+fn definitions(served: &ServedApis) -> Map<String, Value> {
     let mut definitions = openapi::definitions();
+    if let Some(missing) = served.missing() {
+        remove_newer(&mut definitions, missing);
+    }
     for definition in definitions.values_mut().filter_map(Value::as_object_mut) {
         let Some(required) = definition.get_mut("required").and_then(Value::as_array_mut) else { continue };
         required.retain(|field| field != "metadata");
@@ -39,9 +43,20 @@ fn definitions() -> Map<String, Value> {
     definitions
 }
 
+/// Removes the kinds and fields that were added after the emulated release.
+fn remove_newer(definitions: &mut Map<String, Value>, missing: &Missing) {
+    definitions.retain(|name, _| !missing.lacks_kind(name));
+    for (name, definition) in definitions {
+        if let Some(properties) = definition.get_mut("properties").and_then(Value::as_object_mut) {
+            let unknown = missing.fields(name).iter().filter(|field| field.1 == Absence::Unknown);
+            unknown.for_each(|field| drop(properties.remove(field.0)));
+        }
+    }
+}
+
 /// The OpenAPI 3.0 document of a group version.
-pub(super) fn v3(source: &GroupVersionResources) -> Value {
-    let definitions = definitions();
+pub(super) fn v3(served: &ServedApis, source: &GroupVersionResources) -> Value {
+    let definitions = definitions(served);
     let template = definitions.get(CONFIG_MAP).unwrap_or(&Value::Null);
     let mut schemas = Map::new();
     let mut paths = Map::new();
@@ -77,7 +92,7 @@ pub(super) fn v3(source: &GroupVersionResources) -> Value {
     }
     json!({
         "openapi": "3.0.0",
-        "info": { "title": "Kubernetes", "version": VERSION },
+        "info": { "title": "Kubernetes", "version": served.version().git_version() },
         "paths": paths,
         "components": { "schemas": schemas },
     })
@@ -85,10 +100,10 @@ pub(super) fn v3(source: &GroupVersionResources) -> Value {
 
 /// Builds the Swagger 2.0 document, with all built-in and `custom` definitions and paths, for older clients.
 /// kubectl before 1.27 and Pulumi use its paths to detect dry-run support.
-pub(super) fn v2(custom: &[GroupVersionResources]) -> Value {
-    let mut definitions = definitions();
+pub(super) fn v2(served: &ServedApis, custom: &[GroupVersionResources]) -> Value {
+    let mut definitions = definitions(served);
     let mut paths = Map::new();
-    for resource in resource::builtin() {
+    for resource in &served.resources().collect::<Vec<_>>() {
         if resource.has_verb("list") {
             definitions
                 .insert(list_name(&resource.schema, resource), list_schema(&resource.schema, resource, None));
@@ -104,7 +119,7 @@ pub(super) fn v2(custom: &[GroupVersionResources]) -> Value {
     paths.values_mut().for_each(|item| *item = swagger::path_item(item));
     let mut document = json!({
         "swagger": "2.0",
-        "info": { "title": "Kubernetes", "version": VERSION },
+        "info": { "title": "Kubernetes", "version": served.version().git_version() },
         "paths": paths,
         "definitions": definitions,
     });
@@ -412,7 +427,7 @@ mod tests {
         let resources = coracle_api::resource::builtin();
         let resources =
             resources.iter().filter(|r| r.group == "apps" && r.version == "v1").cloned().collect();
-        v3(&GroupVersionResources { resources, custom: HashMap::new() })
+        v3(&ServedApis::default(), &GroupVersionResources { resources, custom: HashMap::new() })
     }
 
     #[test]
@@ -433,7 +448,7 @@ mod tests {
 
     #[test]
     fn operation_ids_match_upstream() {
-        let document = v2(&[]);
+        let document = v2(&ServedApis::default(), &[]);
         let rows = [
             ("/api/v1/namespaces/{namespace}/pods", "get", "listCoreV1NamespacedPod"),
             ("/api/v1/namespaces/{namespace}/pods", "delete", "deleteCoreV1CollectionNamespacedPod"),
@@ -474,7 +489,7 @@ mod tests {
         assert!(schemas.contains_key("io.k8s.api.apps.v1.Deployment"));
         assert!(schemas.contains_key("io.k8s.api.core.v1.PodSpec"));
         assert_refers_to_known(&document, "#/components/schemas/", schemas);
-        let document = v2(&[]);
+        let document = v2(&ServedApis::default(), &[]);
         assert_refers_to_known(&document, "#/definitions/", document["definitions"].as_object().unwrap());
     }
 
@@ -499,7 +514,7 @@ mod tests {
                 "type": "object", "x-kubernetes-embedded-resource": true}}}}}]}});
         let custom = HashMap::from([("crontabs".to_owned(), definition)]);
         let source = GroupVersionResources { resources: vec![resource], custom };
-        let document = v3(&source);
+        let document = v3(&ServedApis::default(), &source);
         let schema = &document["components"]["schemas"]["com.example.stable.v1.CronTab"];
         assert_eq!(schema["properties"]["spec"]["type"], "object");
         for described in [&schema["properties"], &schema["properties"]["pod"]["properties"]] {
@@ -513,7 +528,7 @@ mod tests {
         assert!(patches.contains_key("application/merge-patch+json"));
         assert!(!patches.contains_key("application/strategic-merge-patch+json"), "kubectl would send one");
         assert!(document["paths"].get("/apis/stable.example.com/v1/watch/crontabs").is_none());
-        let document = v2(&[source]);
+        let document = v2(&ServedApis::default(), &[source]);
         let old = &document["definitions"]["com.example.stable.v1.CronTab"]["properties"];
         assert_eq!(old["spec"].get("type"), None, "older clients do not support null");
         assert_eq!(old["pod"]["required"], json!(["kind", "apiVersion"]));
@@ -522,7 +537,7 @@ mod tests {
 
     #[test]
     fn v2_includes_paths() {
-        let document = v2(&[]);
+        let document = v2(&ServedApis::default(), &[]);
         let item = &document["paths"]["/api/v1/namespaces/{namespace}/pods/{name}"];
         let dry_run = json!({"name": "dryRun", "in": "query", "type": "string", "uniqueItems": true});
         assert!(item["patch"]["parameters"].as_array().unwrap().contains(&dry_run));
@@ -538,7 +553,7 @@ mod tests {
 
     #[test]
     fn objects_may_be_sent_without_metadata() {
-        let known = &v2(&[])["definitions"];
+        let known = &v2(&ServedApis::default(), &[])["definitions"];
         assert_eq!(known["io.k8s.api.core.v1.ConfigMap"].get("required"), None);
         assert_eq!(known["io.k8s.api.authorization.v1.SubjectAccessReview"]["required"], json!(["spec"]));
     }

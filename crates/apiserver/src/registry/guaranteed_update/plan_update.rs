@@ -13,8 +13,8 @@ use crate::registry::managed_fields;
 use crate::registry::permissions::authorize_fields;
 use crate::registry::scale_conversion::{scale_of, set_scale};
 use crate::registry::strategy::{ObjectPart, Reservation, Strategy, WriteRequest};
-use crate::registry::{Registry, create, custom, metadata};
-use crate::resources::{InternalObject, ResourceRow, failure};
+use crate::registry::{Registry, create, custom, emulation, metadata};
+use crate::resources::{InternalObject, failure};
 
 impl Registry {
     /// Computes the new object and returns the storage action, with warnings.
@@ -26,12 +26,23 @@ impl Registry {
     ) -> Result<(UpdateAction, Vec<String>), Status> {
         let (row, old) = (target.row, &current.value);
         let strategy = self.strategy(row);
-        let requested = update.apply(&*row.served_view(old)?)?;
+        let requested = {
+            let served = row.served_view(old)?;
+            let mut requested = update.apply(&served)?;
+            let validation = target.field_validation;
+            requested.warnings.extend(emulation::prune_unknown(
+                row,
+                &mut requested.object,
+                Some(&served),
+                validation,
+            )?);
+            requested
+        };
         let (mut new, mut warnings) = (row.to_internal(requested.object)?, requested.warnings);
         check_preconditions(target, self.settings(row), &new, old)?;
         if target.part == ObjectPart::Server {
             metadata::preserve_system_fields(&mut new, old);
-            return Ok((update_action(new, current, row, strategy, None), warnings));
+            return Ok((update_action(new, current, strategy, None), warnings));
         }
         let managed_fields = managed_fields::default_and_track(
             row,
@@ -65,6 +76,7 @@ impl Registry {
         }
         // Only now: mutating admission sees the metadata as sent, but cannot override system fields either.
         metadata::preserve_system_fields(&mut new, old);
+        emulation::drop_disabled(row, &mut new, Some(old))?;
         prepare(target, strategy, &mut new, old)?;
         let scale = scale.map(|_| scale_of(row, &new));
         warnings.extend(create::dedup_owner_references(&mut new));
@@ -92,7 +104,7 @@ impl Registry {
             warnings.extend(row.rules.warnings_on_status(&new));
         }
         managed_fields::put(&mut new, managed_fields);
-        Ok((update_action(new, current, row, strategy, reservation), warnings))
+        Ok((update_action(new, current, strategy, reservation), warnings))
     }
 }
 
@@ -180,15 +192,12 @@ fn validate(target: &UpdateTarget<'_>, new: &Value, old: &Value) -> FieldErrors 
 fn update_action(
     new: InternalObject,
     current: &ExistingObject,
-    row: &ResourceRow,
     strategy: &dyn Strategy,
     reservation: Option<Box<dyn Reservation>>,
 ) -> UpdateAction {
     if metadata::is_finalized(&new) && strategy.is_finalized(&new) {
         UpdateAction::Remove(new)
-    } else if row.stored.is_in_storage_version(&current.body)
-        && managed::equal_ignoring_times(&new, &current.value)
-    {
+    } else if !current.is_stale && managed::equal_ignoring_times(&new, &current.value) {
         UpdateAction::Unchanged
     } else {
         UpdateAction::Write(new, reservation)

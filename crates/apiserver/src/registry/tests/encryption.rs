@@ -214,3 +214,23 @@ async fn reencrypted_events_keep_their_lease() {
     assert_ne!(Stored::key_id(&after.value), 0);
     assert_eq!(after.lease, before.lease);
 }
+
+#[tokio::test]
+async fn reencrypts_kinds_that_the_emulated_version_does_not_serve() {
+    let kv = Embedded::open(EmbeddedConfig::default()).await.unwrap();
+    let (plain, shutdown) = registry_over(kv.clone()).await;
+    let uri = "/apis/resource.k8s.io/v1/deviceclasses";
+    send(&plain, Method::POST, uri, json!({"metadata": {"name": "gpu"}, "spec": {}})).await.unwrap();
+    shutdown.cancel();
+
+    let key = json!({"name": "k", "secret": STANDARD.encode([1_u8; 32])});
+    let config = json!({"kind": "EncryptionConfiguration", "apiVersion": "apiserver.config.k8s.io/v1",
+        "resources": [{"resources": ["deviceclasses.resource.k8s.io"], "providers": [{"aesgcm": {"keys": [key]}}]}]});
+    let encryption = Encryption::parse(&config.to_string()).unwrap();
+    let served_apis = ServedApis::new(coracle_api::Version::v1(33));
+    let registry = Registry::new(kv.clone(), Config { encryption, served_apis, ..Config::default() });
+    assert_eq!(get(&registry, uri).await.unwrap_err().code, 404);
+    registry.reencrypt().await.unwrap();
+    let request = RangeRequest::new(KeyRange::prefix("/coracle/registry/resource.k8s.io/"));
+    assert_ne!(Stored::key_id(&kv.range(request).await.unwrap().kvs[0].value), 0);
+}

@@ -32,19 +32,6 @@ static SEMANTIC_VERSION: LazyLock<Option<Regex>> = LazyLock::new(|| {
 const NOT_ONE_NODE: &str = "exactly one of `nodeName`, `nodeSelector`, or `allNodes` is required when \
                             `perDeviceNodeSelection` is set to true in the ResourceSlice spec";
 
-/// Drops the device fields of disabled features.
-pub(super) fn drop_disabled_fields(device: &mut Value) {
-    let Some(device) = device.as_object_mut() else { return };
-    device.remove("nodeAllocatableResourceMappings");
-    let attributes = device.get_mut("attributes").and_then(Value::as_object_mut);
-    for attribute in attributes.into_iter().flat_map(|all| all.values_mut()).filter_map(Value::as_object_mut)
-    {
-        for name in ["bools", "ints", "strings", "versions"] {
-            attribute.remove(name);
-        }
-    }
-}
-
 /// Validates a device; `old` is its previous state. `per_device_nodes` is the slice's
 /// `perDeviceNodeSelection`.
 pub(super) fn validate(

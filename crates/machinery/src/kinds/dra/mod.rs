@@ -6,7 +6,7 @@ use coracle_api::{FieldError, FieldErrors, FieldPath};
 use serde_json::Value;
 
 use super::{Kind, ValidationStep, check, lifecycle, metadata, resource};
-use crate::view::{at, get_mut, has, list, text};
+use crate::view::{at, has, list, text};
 
 mod allocation;
 mod capacity;
@@ -17,6 +17,9 @@ mod selector;
 mod slice;
 mod status;
 mod taint;
+mod taint_rule;
+
+pub(super) use taint_rule::DeviceTaintRule;
 
 /// `DeviceClass`.
 pub(super) struct DeviceClass;
@@ -112,9 +115,6 @@ impl Kind for ResourceClaimTemplate {
 
 impl Kind for ResourceSlice {
     fn prepare_create(&self, object: &mut Value) {
-        if let Some(devices) = get_mut(object, "spec.devices").and_then(Value::as_array_mut) {
-            devices.iter_mut().for_each(device::drop_disabled_fields);
-        }
         slice::drop_empty_lists(object);
     }
 

@@ -15,12 +15,16 @@ const EFFECTS: [&str; 3] = ["NoExecute", "NoSchedule", "None"];
 pub(super) fn validate_taints(device: &Value, path: &FieldPath<'_>, errors: &mut FieldErrors) {
     let path = path.child("taints");
     for (i, taint) in limit_items(list(device, "taints"), TAINTS_MAX, &path, errors).iter().enumerate() {
-        let item = path.index(i);
-        let (key, value) = (text(taint, "key"), text(taint, "value"));
-        check::report_invalid(key, names::qualified_name(key), &item.child("key"), errors);
-        check::report_invalid(value, names::label_value(value), &item.child("value"), errors);
-        check::required_one_of(taint, "effect", &EFFECTS, &item, errors);
+        validate(taint, &path.index(i), errors);
     }
+}
+
+/// Validates one taint.
+pub(super) fn validate(taint: &Value, path: &FieldPath<'_>, errors: &mut FieldErrors) {
+    let (key, value) = (text(taint, "key"), text(taint, "value"));
+    check::report_invalid(key, names::qualified_name(key), &path.child("key"), errors);
+    check::report_invalid(value, names::label_value(value), &path.child("value"), errors);
+    check::required_one_of(taint, "effect", &EFFECTS, path, errors);
 }
 
 /// Validates the tolerations of a request or an allocation result.

@@ -13,9 +13,6 @@ use crate::view::{at, entries, flag, list, list_mut, map, object_mut, set_defaul
 /// Defaults of any pod spec, in a pod or in a template.
 pub(in crate::kinds) fn default_spec(spec: &mut Value) {
     let Some(spec) = spec.as_object_mut() else { return };
-    // This field and the others removed below belong to features that are disabled in this Kubernetes
-    // version: they are accepted and dropped.
-    spec.remove("schedulingGroup");
     for (name, value) in spec.iter_mut() {
         let default: fn(&mut Map<String, Value>) = match name.as_str() {
             "containers" | "initContainers" | "ephemeralContainers" => default_container,
@@ -35,6 +32,7 @@ pub(in crate::kinds) fn default_spec(spec: &mut Value) {
 }
 
 fn default_container(container: &mut Map<String, Value>) {
+    // The feature gate of `stopSignal` is disabled. Unlike other such fields, it takes an emptied parent with it.
     if let Some(hooks) = container.get_mut("lifecycle").and_then(Value::as_object_mut)
         && hooks.remove("stopSignal").is_some()
         && hooks.is_empty()
@@ -45,11 +43,6 @@ fn default_container(container: &mut Map<String, Value>) {
 }
 
 fn default_volume(volume: &mut Map<String, Value>) {
-    let sources = volume.get_mut("projected").map(|projected| list_mut(projected, "sources"));
-    for source in sources.into_iter().flatten().filter_map(Value::as_object_mut) {
-        source.remove("clusterTrustBundle");
-        source.remove("podCertificate");
-    }
     if !volume.keys().any(|name| VOLUME_SOURCES.contains(&name.as_str())) {
         volume.insert("emptyDir".to_owned(), json!({}));
     }
@@ -81,8 +74,6 @@ pub(super) fn default_status(status: &mut Value) {
     let first = text(list(status, "podIPs").first().unwrap_or(&Value::Null), "ip").to_owned();
     let pod_ip = text(status, "podIP").to_owned();
     let Some(status) = status.as_object_mut() else { return };
-    // This field belongs to a disabled feature.
-    status.remove("nodeAllocatableResourceClaimStatuses");
     if !pod_ip.is_empty() && pod_ip != first {
         status.insert("podIPs".to_owned(), json!([{ "ip": pod_ip }]));
     } else if pod_ip.is_empty() && !first.is_empty() {

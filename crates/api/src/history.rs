@@ -1,0 +1,97 @@
+//! Which kinds and fields an older Kubernetes release lacks.
+//!
+//! The table is `data/versions.txt`, which also documents its columns. It is read only if an older release is
+//! emulated.
+
+use std::collections::HashMap;
+
+use crate::Version;
+
+static TEXT: &str = include_str!("../data/versions.txt");
+
+/// Why a release does not store a field.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Absence {
+    /// A later release added it.
+    Unknown,
+    /// It exists, but its feature gate is disabled by default.
+    Disabled,
+}
+
+/// The kinds and fields that are missing from one release. Definitions are named in full, such as
+/// `io.k8s.api.core.v1.Pod`.
+#[derive(Debug, Default)]
+pub struct Missing {
+    kinds: Vec<&'static str>,
+    fields: HashMap<&'static str, Vec<(&'static str, Absence)>>,
+}
+
+impl Missing {
+    /// What `version` lacks.
+    pub fn new(version: Version) -> Self {
+        // `never` is later than every release.
+        let is_later = |text: &str| !text.parse().is_ok_and(|since: Version| since <= version);
+        let (mut missing, mut definition) = (Self::default(), "");
+        for line in TEXT.lines().filter(|line| !line.starts_with('#')) {
+            match line.split_whitespace().collect::<Vec<_>>()[..] {
+                [name] => definition = name,
+                [name, since] => {
+                    definition = name;
+                    missing.kinds.extend(is_later(since).then_some(name));
+                }
+                [field, added, enabled] if is_later(enabled) => {
+                    let absence = if is_later(added) { Absence::Unknown } else { Absence::Disabled };
+                    missing.fields.entry(definition).or_default().push((field, absence));
+                }
+                _ => {}
+            }
+        }
+        missing
+    }
+
+    /// Whether the release lacks the kind with this definition.
+    pub fn lacks_kind(&self, definition: &str) -> bool {
+        self.kinds.contains(&short_name(definition))
+    }
+
+    /// The fields of a definition that the release does not store.
+    pub fn fields(&self, definition: &str) -> &[(&'static str, Absence)] {
+        self.fields.get(short_name(definition)).map(Vec::as_slice).unwrap_or_default()
+    }
+}
+
+/// The group, version and kind at the end of a definition's name.
+fn short_name(definition: &str) -> &str {
+    definition.rmatch_indices('.').nth(2).map_or(definition, |(at, _)| &definition[at + 1..])
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn field_is_unknown_then_disabled_then_stored() {
+        let absence = |minor| {
+            let missing = Missing::new(Version::v1(minor));
+            let fields = missing.fields("io.k8s.api.core.v1.PodSpec");
+            fields.iter().find(|field| field.0 == "hostnameOverride").map(|field| field.1)
+        };
+        assert_eq!([33, 34, 35].map(absence), [Some(Absence::Unknown), Some(Absence::Disabled), None]);
+    }
+
+    #[test]
+    fn table_spans_the_supported_releases() {
+        assert!(TEXT.lines().next().unwrap().contains(&format!("Kubernetes {}.", Version::CURRENT)));
+        let rows = TEXT.lines().filter(|line| !line.starts_with('#'));
+        for release in rows.flat_map(|line| line.split_whitespace().skip(1)) {
+            assert!(release == "never" || release.parse::<Version>().is_ok(), "{release}");
+        }
+    }
+
+    #[test]
+    fn every_newer_kind_has_a_resource() {
+        for kind in Missing::new(Version::OLDEST).kinds {
+            assert!(crate::resource::builtin().iter().any(|row| short_name(&row.schema) == kind), "{kind}");
+        }
+    }
+}
