@@ -80,6 +80,9 @@ impl Aggregation {
     /// Spawns the APIService controllers, which run until `stop`. Returns once discovery lists all
     /// APIServices, since clients such as the garbage collector treat an unlisted group as nonexistent.
     pub(crate) async fn start(&self, registry: &Registry, stop: &CancellationToken) {
+        if !ResourcePath::v1(GROUP, PLURAL).is_served(registry) {
+            return;
+        }
         match remote_services(registry).await {
             Ok((services, has_metrics)) => {
                 let unchecked =

@@ -8,6 +8,7 @@ mod encoder;
 
 use bytes::Bytes;
 use coracle_api::status::Status;
+use coracle_machinery::decode;
 use coracle_machinery::decode::FieldValidation;
 use http::Method;
 use serde_json::Value;
@@ -64,6 +65,11 @@ impl<'a> ResourcePath<'a> {
     pub(crate) const fn subresource(mut self, subresource: &'a str) -> Self {
         self.subresource = Some(subresource);
         self
+    }
+
+    /// Whether the resource is served.
+    pub(crate) fn is_served(self, registry: &Registry) -> bool {
+        registry.resources().find(self.group, self.version, self.plural).is_some()
     }
 
     fn info(self, verb: Verb, method: Method, query: &str) -> RequestInfo {
@@ -206,7 +212,7 @@ async fn send(registry: &Registry, call: Call) -> Result<Value, Status> {
             ));
         }
     };
-    serde_json::from_slice(&json).map_err(Status::internal)
+    decode::stored(&json).map_err(Status::internal)
 }
 
 fn call(info: RequestInfo, body: Bytes) -> Call {

@@ -1,24 +1,29 @@
-//! Server settings that the drop-in commands override to honor k3s and kube-apiserver flags.
+//! Server settings that most clusters leave alone. The drop-in commands set them to honor k3s and kube-apiserver
+//! flags.
 
 use std::ops::RangeInclusive;
 
+use coracle_api::ServedApis;
 use coracle_apiserver::Config;
-use coracle_apiserver::config::{AuthenticationConfiguration, EVENT_TTL_S, Limits};
+use coracle_apiserver::config::{
+    AuthenticationConfiguration, EVENT_TTL_S, Limits, ServiceRanges, opt_in_admission_plugins,
+};
 use coracle_controllers::Selection;
 use coracle_plan::cluster_defaults::{NODE_PORTS, SERVICE_CIDR};
-use ipnet::Ipv4Net;
 
-/// Settings that `coracle up` and `coracle server` do not offer; the default changes nothing.
+/// The default changes nothing. Of these settings, `coracle up` and `coracle server` offer only the emulated version.
 #[derive(Debug, Clone)]
 pub struct Overrides {
     /// Which controllers run.
     pub controllers: Selection,
     /// Whether there will be nodes. If not, the scheduler and the DNS Service are omitted.
     pub has_nodes: bool,
-    /// The range for cluster IPs.
-    pub service_cidr: Ipv4Net,
+    /// The ranges for cluster IPs.
+    pub service_ranges: ServiceRanges,
     /// The range for node ports.
     pub node_ports: RangeInclusive<u16>,
+    /// The Kubernetes release to report, and the built-in resources to serve.
+    pub served_apis: ServedApis,
     /// How long an Event is kept, in seconds.
     pub event_ttl_s: i64,
     /// Admission plugins that do not run.
@@ -38,10 +43,11 @@ impl Default for Overrides {
         Self {
             controllers: Selection::all(),
             has_nodes: true,
-            service_cidr: SERVICE_CIDR,
+            service_ranges: SERVICE_CIDR.into(),
             node_ports: NODE_PORTS,
+            served_apis: ServedApis::default(),
             event_ttl_s: EVENT_TTL_S,
-            disabled_admission_plugins: Vec::new(),
+            disabled_admission_plugins: opt_in_admission_plugins(),
             always_allow: false,
             limits: Limits::default(),
             client_ca_pem: String::new(),

@@ -35,7 +35,8 @@ impl DriftWatch {
     /// The registry's error; retry later.
     pub(crate) async fn arm(&mut self, registry: &Registry) -> Result<(), Status> {
         if self.drifts.is_none() {
-            let watches = self.watched.iter().map(|path| loopback::watch_from_now(registry, *path));
+            let served = self.watched.iter().filter(|path| path.is_served(registry));
+            let watches = served.map(|path| loopback::watch_from_now(registry, *path));
             self.drifts = Some(drifts(try_join_all(watches).await?));
         }
         Ok(())

@@ -1,4 +1,4 @@
-//! An allocation bitmap over a fixed range of addresses or ports.
+//! An allocation bitmap over a fixed range of ports.
 
 /// Which of `len` numbers are taken.
 #[derive(Debug, Clone)]

@@ -15,6 +15,8 @@ mod create;
 mod csr;
 mod custom;
 mod delete;
+mod device_taints;
+mod emulation;
 mod event_ttl;
 mod guaranteed_update;
 mod jobs;
@@ -35,7 +37,6 @@ mod read;
 mod recent_writes;
 mod reply;
 mod reset;
-mod resource_slices;
 mod scale;
 mod scale_conversion;
 mod secrets;
@@ -55,13 +56,13 @@ use std::ops::RangeInclusive;
 use std::sync::Arc;
 
 use arc_swap::ArcSwap;
+use coracle_api::ServedApis;
 use coracle_api::resource::{Resource, Subresource};
 use coracle_api::status::Status;
 use coracle_pki::tls::Identity;
 use coracle_plan::rbac;
 use coracle_store::Kv;
 use futures::future::BoxFuture;
-use ipnet::Ipv4Net;
 use parking_lot::RwLock;
 use tokio_util::sync::CancellationToken;
 
@@ -79,16 +80,20 @@ use strategy::{ObjectPart, Strategy};
 pub(crate) use custom::catch_up_definitions;
 pub(crate) use reply::{ListMeta, Payload, Reply};
 pub(crate) use reset::reset_namespace;
+pub(crate) use services::ip_family;
+pub use services::{InvalidServiceRanges, ServiceRanges};
 pub(crate) use unstored::{admit_connection, admit_posted};
 pub(crate) use watcher::{FrameEncoder, Frames};
 
 /// The registry's configuration.
 #[derive(Clone)]
 pub struct Config {
-    /// The range of cluster IPs.
-    pub service_cidr: Ipv4Net,
+    /// The ranges of cluster IPs.
+    pub service_ranges: ServiceRanges,
     /// The range of node ports.
     pub node_ports: RangeInclusive<u16>,
+    /// The built-in resources and fields to serve.
+    pub served_apis: ServedApis,
     /// The Event TTL, in seconds.
     pub event_ttl_s: i64,
     /// Bytes of past events that one kind's watch cache keeps for watches that resume.
@@ -113,7 +118,7 @@ pub struct Config {
 
 impl std::fmt::Debug for Config {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("Config").field("service_cidr", &self.service_cidr).finish_non_exhaustive()
+        f.debug_struct("Config").field("service_ranges", &self.service_ranges).finish_non_exhaustive()
     }
 }
 
@@ -123,8 +128,9 @@ pub const EVENT_TTL_S: i64 = 3600;
 impl Default for Config {
     fn default() -> Self {
         Self {
-            service_cidr: Ipv4Net::new_assert(std::net::Ipv4Addr::new(10, 0, 0, 0), 16),
+            service_ranges: coracle_plan::cluster_defaults::SERVICE_CIDR.into(),
             node_ports: 30_000..=32_767,
+            served_apis: ServedApis::default(),
             event_ttl_s: EVENT_TTL_S,
             history_bytes_per_kind: 4 * 1024 * 1024,
             kubelets: None,
@@ -132,7 +138,7 @@ impl Default for Config {
             encryption: Encryption::default(),
             policies: None,
             faults: None,
-            disabled_admission_plugins: Vec::new(),
+            disabled_admission_plugins: crate::admission::opt_in_admission_plugins(),
             always_allow: false,
             authorization_webhook: None,
         }
@@ -197,7 +203,8 @@ impl Registry {
     #[must_use]
     pub fn new(kv: Arc<dyn Kv>, config: Config) -> Self {
         let kinds = KindTable::new(kinds::KINDS, &config);
-        let index = Arc::new(ArcSwap::from_pointee(ResourceIndex::with_builtins(&config.encryption)));
+        let index = ResourceIndex::with_builtins(config.served_apis, &config.encryption);
+        let index = Arc::new(ArcSwap::from_pointee(index));
         let storage = Storage::new(kv, config.history_bytes_per_kind);
         let lister = Lister::new(storage.clone(), index.clone());
         let event_leases = event_ttl::EventLeases::new(config.event_ttl_s);

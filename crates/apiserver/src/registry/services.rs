@@ -1,12 +1,12 @@
 //! Cluster IPs and node ports of Services.
 //!
 //! Each allocated IP and port has a claim key in the store, created (only if absent) and deleted in its
-//! Service's transaction. It therefore has one owner across all servers. In-memory bitmaps mirror the claims
+//! Service's transaction. It therefore has one owner across all servers. In-memory sets mirror the claims
 //! and supply candidates. A write reserves in memory first, so concurrent writes on one server rarely
 //! conflict, and a [`Reservation`] dropped without a commit is rolled back.
 
 use std::collections::BTreeSet;
-use std::net::Ipv4Addr;
+use std::net::IpAddr;
 use std::ops::RangeInclusive;
 use std::sync::Arc;
 use std::time::Duration;
@@ -16,7 +16,6 @@ use bytes::Bytes;
 use coracle_api::meta::text;
 use coracle_api::status::Status;
 use coracle_store::{EventKind, KeyRange, Kv, Op, PutRequest, RangeRequest, WatchMessage, WatchRequest};
-use ipnet::Ipv4Net;
 use parking_lot::Mutex;
 use serde_json::Value;
 use tokio_util::sync::CancellationToken;
@@ -27,9 +26,12 @@ use crate::registry::{Config, Registry, StartError};
 use crate::storage::{Codec as _, KeyScope, ObjectKey, OnCorrupt, StorageError, Transaction};
 
 mod addresses;
+mod ranges;
 mod reserve;
 
 pub(super) use addresses::IpAddressStrategy;
+pub(crate) use ranges::ip_family;
+pub use ranges::{InvalidServiceRanges, ServiceRanges};
 
 /// The prefix of claim keys, followed by `address/<ip>` or `port/<port>`. The value is the owner's key.
 const CLAIMS: &str = "/coracle/claims/";
@@ -39,15 +41,15 @@ const WATCH_RETRY_DELAY: Duration = Duration::from_secs(1);
 const CLAIMS_PER_TXN: usize = 100;
 
 struct Allocated {
-    addresses: Bitmap,
+    /// Not a bitmap, since an IPv6 range can be of any size.
+    addresses: BTreeSet<IpAddr>,
     ports: Bitmap,
 }
 
 impl Allocated {
-    fn empty(cidr: Ipv4Net, ports: &RangeInclusive<u16>) -> Self {
-        let addresses = 1_usize << u32::from(32 - cidr.prefix_len()).min(24);
+    fn empty(ports: &RangeInclusive<u16>) -> Self {
         let count = usize::from(ports.end().saturating_sub(*ports.start())) + 1;
-        Self { addresses: Bitmap::new(addresses), ports: Bitmap::new(count) }
+        Self { addresses: BTreeSet::new(), ports: Bitmap::new(count) }
     }
 }
 
@@ -56,7 +58,7 @@ impl Allocated {
 pub(super) struct Allocators(Arc<Shared>);
 
 struct Shared {
-    cidr: Ipv4Net,
+    ranges: ServiceRanges,
     ports: RangeInclusive<u16>,
     taken: Mutex<Allocated>,
 }
@@ -67,7 +69,7 @@ pub(super) struct ServiceStrategy {
 
 impl ServiceStrategy {
     pub(super) fn new(config: &Config) -> Self {
-        Self { allocators: Allocators::new(config.service_cidr, config.node_ports.clone()) }
+        Self { allocators: Allocators::new(config.service_ranges, config.node_ports.clone()) }
     }
 
     fn of(registry: &Registry) -> &Self {
@@ -135,7 +137,7 @@ pub(super) struct ServiceReservation {
 
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 struct Allocation {
-    addresses: BTreeSet<Ipv4Addr>,
+    addresses: BTreeSet<IpAddr>,
     ports: BTreeSet<u16>,
 }
 
@@ -185,7 +187,7 @@ impl Allocation {
         let mut allocation = Self::default();
         let claim = std::str::from_utf8(key).ok().and_then(|key| key.strip_prefix(CLAIMS)?.split_once('/'));
         match claim {
-            Some(("address", address)) => allocation.addresses.extend(address.parse::<Ipv4Addr>()),
+            Some(("address", address)) => allocation.addresses.extend(address.parse::<IpAddr>()),
             Some(("port", port)) => allocation.ports.extend(port.parse::<u16>()),
             _ => {}
         }
@@ -201,9 +203,9 @@ impl Drop for ServiceReservation {
 
 impl Allocators {
     /// Creates allocators with everything free.
-    pub(super) fn new(cidr: Ipv4Net, ports: RangeInclusive<u16>) -> Self {
-        let taken = Mutex::new(Allocated::empty(cidr, &ports));
-        Self(Arc::new(Shared { cidr, ports, taken }))
+    pub(super) fn new(ranges: ServiceRanges, ports: RangeInclusive<u16>) -> Self {
+        let taken = Mutex::new(Allocated::empty(&ports));
+        Self(Arc::new(Shared { ranges, ports, taken }))
     }
 
     /// Marks IPs and ports as allocated.
@@ -212,18 +214,16 @@ impl Allocators {
     }
 
     fn mark_in(&self, taken: &mut Allocated, allocation: &Allocation) {
-        for index in allocation.addresses.iter().filter_map(|address| self.address_index(*address)) {
-            taken.addresses.take(index);
-        }
+        taken.addresses.extend(&allocation.addresses);
         for index in allocation.ports.iter().filter_map(|port| self.port_index(*port)) {
             taken.ports.take(index);
         }
     }
 
-    /// Rebuilds the bitmaps from `claims`, since deletions may have been missed. In-flight reservations are
+    /// Rebuilds the allocators from `claims`, since deletions may have been missed. In-flight reservations are
     /// lost too, which at worst causes a conflict in the store, the source of truth.
     fn replace(&self, claims: &BTreeSet<Bytes>) {
-        let mut taken = Allocated::empty(self.0.cidr, &self.0.ports);
+        let mut taken = Allocated::empty(&self.0.ports);
         for claim in claims {
             self.mark_in(&mut taken, &Allocation::from_claim_key(claim));
         }
@@ -241,7 +241,7 @@ impl Allocators {
         Ok(claims)
     }
 
-    /// Keeps the bitmaps in sync with all servers' claims until `shutdown`.
+    /// Keeps the allocators in sync with all servers' claims until `shutdown`.
     pub(super) async fn watch_claims(self, kv: Arc<dyn Kv>, shutdown: CancellationToken) {
         let watching = async {
             loop {
@@ -280,38 +280,31 @@ impl Allocators {
     }
 
     /// Returns a reservation that releases `address` on commit.
-    pub(super) fn release_on_commit(&self, address: Ipv4Addr) -> Box<dyn Reservation> {
+    pub(super) fn release_on_commit(&self, address: IpAddr) -> Box<dyn Reservation> {
         self.free(Allocation { addresses: BTreeSet::from([address]), ports: BTreeSet::new() })
     }
 
     /// A Service's cluster IPs that are within the range.
-    pub(super) fn addresses_of(&self, service: &Value) -> BTreeSet<Ipv4Addr> {
+    pub(super) fn addresses_of(&self, service: &Value) -> BTreeSet<IpAddr> {
         let mut addresses = self.allocation_of(service).addresses;
-        addresses.retain(|address| self.address_index(*address).is_some());
+        addresses.retain(|address| self.0.ranges.is_allocatable(*address));
         addresses
     }
 
     /// The key of the claim to an address; `None` outside of the range.
-    pub(super) fn claim_key(&self, address: Ipv4Addr) -> Option<Bytes> {
-        self.address_index(address)?;
-        Allocation { addresses: BTreeSet::from([address]), ports: BTreeSet::new() }.claims().next()
+    pub(super) fn claim_key(&self, address: IpAddr) -> Option<Bytes> {
+        let allocation = Allocation { addresses: BTreeSet::from([address]), ports: BTreeSet::new() };
+        allocation.claims().next().filter(|_| self.0.ranges.is_allocatable(address))
     }
 
     fn release(&self, allocation: &Allocation) {
         let mut taken = self.0.taken.lock();
-        for index in allocation.addresses.iter().filter_map(|address| self.address_index(*address)) {
-            taken.addresses.release(index);
+        for address in &allocation.addresses {
+            taken.addresses.remove(address);
         }
         for index in allocation.ports.iter().filter_map(|port| self.port_index(*port)) {
             taken.ports.release(index);
         }
-    }
-
-    fn address_index(&self, address: Ipv4Addr) -> Option<usize> {
-        let offset = u32::from(address).checked_sub(u32::from(self.0.cidr.network()))? as usize;
-        // The network and broadcast addresses are never allocated.
-        let last = (1_usize << u32::from(32 - self.0.cidr.prefix_len()).min(24)) - 1;
-        (offset > 0 && offset < last).then_some(offset)
     }
 
     fn port_index(&self, port: u16) -> Option<usize> {

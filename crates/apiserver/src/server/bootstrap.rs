@@ -21,6 +21,7 @@ use std::net::{Ipv4Addr, SocketAddr};
 use coracle_api::meta;
 use coracle_api::status::Status;
 use futures::future::try_join_all;
+use ipnet::IpNet;
 use serde_json::Value;
 
 use crate::loopback::{self, ResourcePath};
@@ -80,9 +81,9 @@ pub(crate) async fn run(config: &Config, registry: &Registry, servers: &ServerLe
         .chain(objects::extension_authentication(config))
         .chain(policy::desired_objects())
         .chain(flow_control::desired_objects())
-        .chain([api_service::service(config.service_cidr)])
+        .chain([api_service::service(config.service_ranges)])
         .chain(api_service::endpoints(servers))
-        .chain([service_range::desired_objects(config.service_cidr)]);
+        .chain([service_range::desired_objects(config.service_ranges)]);
     let rest = try_join_all(rest.map(|desired| ensure(registry, desired)));
     let (written, ()) = tokio::join!(rest, ensure_name_server(config, registry));
     written?;
@@ -94,9 +95,9 @@ pub(crate) async fn run(config: &Config, registry: &Registry, servers: &ServerLe
 
 /// Ensures the DNS Service. Failure is only logged, since another Service may own its address.
 async fn ensure_name_server(config: &Config, registry: &Registry) {
-    let Some(service) = dns_service::service(config.service_cidr).filter(|_| config.has_name_server) else {
-        return;
-    };
+    // Nodes have only IPv4.
+    let IpNet::V4(range) = config.service_ranges.primary() else { return };
+    let Some(service) = dns_service::service(range).filter(|_| config.has_name_server) else { return };
     if let Err(error) = ensure(registry, service).await {
         tracing::warn!(%error, "failed to create the cluster DNS Service");
     }
@@ -119,6 +120,10 @@ fn skip_corrupt(status: Status) -> Result<(), Status> {
 }
 
 async fn ensure_with_retry(registry: &Registry, desired: &RequiredObject) -> Result<(), Status> {
+    // `--runtime-config` can disable a resource.
+    if !desired.path().is_served(registry) {
+        return Ok(());
+    }
     let mut result = create_or_update(registry, desired).await;
     for _ in 1..ATTEMPTS_MAX {
         match result {

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use axum::body::Body;
+use coracle_api::ServedApis;
 use coracle_api::status::Status;
 use coracle_api::user::UserInfo;
 use coracle_pki::tls::Identity;
@@ -13,10 +14,9 @@ use coracle_pki::tokens::{Signer, Verifier};
 use futures::future::BoxFuture;
 use http::request::Parts;
 use http::{Method, Request, Response, StatusCode};
-use ipnet::Ipv4Net;
 use serde_json::Value;
 
-pub use crate::admission::{PolicyRuntime, PolicyRuntimeError, admission_plugins};
+pub use crate::admission::{PolicyRuntime, PolicyRuntimeError, admission_plugins, opt_in_admission_plugins};
 pub use crate::audit::{AuditConfig, LogConfig, Policy as AuditPolicy};
 pub use crate::authentication::{
     Authentication, Configuration as AuthenticationConfiguration, IssuerConfig, TokenAuthenticator,
@@ -24,7 +24,7 @@ pub use crate::authentication::{
 pub use crate::metrics::OtherMetrics;
 pub use crate::outbound::ConfigFile;
 pub use crate::outbound::kubelet::Kubelets;
-pub use crate::registry::EVENT_TTL_S;
+pub use crate::registry::{EVENT_TTL_S, InvalidServiceRanges, ServiceRanges};
 pub use crate::server::embedding::{Access, AuthenticationMethod, Backend};
 pub use crate::storage::{Encryption, EncryptionError};
 
@@ -105,10 +105,12 @@ pub struct Config {
     /// Where nodes and other servers reach this server on its host, at the port that it listens on
     /// (kube-apiserver's `--advertise-address`).
     pub advertise_address: IpAddr,
-    /// The range of cluster IPs; `default/kubernetes` takes the first.
-    pub service_cidr: Ipv4Net,
+    /// The ranges of cluster IPs; `default/kubernetes` takes the first address.
+    pub service_ranges: ServiceRanges,
     /// Whether to create `kube-system/kube-dns`, on which Coracle nodes serve DNS.
     pub has_name_server: bool,
+    /// The Kubernetes release to report, and the built-in resources and fields to serve.
+    pub served_apis: ServedApis,
     /// The Event TTL, in seconds.
     pub event_ttl_s: i64,
     /// Those of [`admission_plugins`] that do not run.
@@ -165,7 +167,7 @@ impl std::fmt::Debug for Config {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.debug_struct("Config")
             .field("listen", &self.listen)
-            .field("service_cidr", &self.service_cidr)
+            .field("service_ranges", &self.service_ranges)
             .field("limits", &self.limits)
             .finish_non_exhaustive()
     }

@@ -15,6 +15,7 @@ use coracle_api::status::Status;
 use coracle_plan::flow::{Classifier, GROUP, Level};
 use coracle_plan::rbac::Attributes;
 use futures::{FutureExt, StreamExt};
+use http::{HeaderMap, HeaderName, HeaderValue};
 use serde::Deserialize;
 use serde_json::Value;
 use tokio_util::sync::CancellationToken;
@@ -32,6 +33,24 @@ const REWATCH_DELAY: Duration = Duration::from_millis(100);
 /// The watched resources.
 const KINDS: [&str; 2] = ["flowschemas", "prioritylevelconfigurations"];
 
+/// The response headers that identify a request's `FlowSchema` and priority level.
+const SCHEMA_UID: HeaderName = HeaderName::from_static("x-kubernetes-pf-flowschema-uid");
+const LEVEL_UID: HeaderName = HeaderName::from_static("x-kubernetes-pf-prioritylevel-uid");
+
+/// How a request was classified. It holds UIDs, since the client may not be allowed to know the names.
+#[derive(Clone)]
+pub(crate) struct Classification {
+    schema: HeaderValue,
+    level: HeaderValue,
+}
+
+impl Classification {
+    pub(crate) fn add_headers(self, headers: &mut HeaderMap) {
+        headers.insert(SCHEMA_UID, self.schema);
+        headers.insert(LEVEL_UID, self.level);
+    }
+}
+
 /// Limits request concurrency; cheap to clone.
 #[derive(Clone)]
 pub(crate) struct FlowControl {
@@ -47,6 +66,8 @@ struct Table {
     classifier: Classifier,
     /// The limited levels.
     queues: HashMap<String, Arc<PriorityLevelQueue>>,
+    /// By the name of the `FlowSchema`.
+    classifications: HashMap<String, Classification>,
 }
 
 impl FlowControl {
@@ -55,13 +76,19 @@ impl FlowControl {
     }
 
     /// Acquires a seat at the request's priority level, queueing if necessary. `None` if no limit applies.
+    /// Sets `classification` even if the request is rejected.
     ///
     /// # Errors
     /// 429 when the queue is full or the wait too long.
-    pub(crate) async fn acquire_seat(&self, attributes: &Attributes<'_>) -> Result<Option<Seat>, Status> {
+    pub(crate) async fn acquire_seat(
+        &self,
+        attributes: &Attributes<'_>,
+        classification: &mut Option<Classification>,
+    ) -> Result<Option<Seat>, Status> {
         let (level_queue, flow) = {
             let table = self.table.load();
             let Some(flow) = table.classifier.classify(attributes) else { return Ok(None) };
+            *classification = table.classifications.get(flow.schema).cloned();
             let Some(level_queue) = table.queues.get(flow.level) else { return Ok(None) };
             (level_queue.clone(), flow.hash)
         };
@@ -77,8 +104,22 @@ impl FlowControl {
         seat.map(Some).ok_or_else(rejected)
     }
 
+    /// The number of seats of each limited priority level.
+    pub(crate) fn nominal_seats(&self) -> Vec<(String, usize)> {
+        let table = self.table.load();
+        let limited = table.classifier.levels().iter().filter_map(|(name, level)| match level {
+            Level::Limited { seats, .. } => Some((name.clone(), *seats)),
+            Level::Exempt => None,
+        });
+        limited.collect()
+    }
+
     /// Spawns a task that watches the configuration objects until `shutdown`.
     pub(crate) fn start(&self, registry: &Registry, shutdown: &CancellationToken) {
+        // If `--runtime-config` disables them, nothing is limited.
+        if !KINDS.iter().all(|plural| ResourcePath::v1(GROUP, plural).is_served(registry)) {
+            return;
+        }
         let (flow, registry, shutdown) = (self.clone(), registry.clone(), shutdown.clone());
         tokio::spawn(async move {
             tokio::select! {
@@ -117,12 +158,18 @@ impl FlowControl {
                 }
                 next = events.next().now_or_never().flatten();
             }
-            self.rebuild(objects[0].values(), objects[1].values());
+            self.rebuild(&objects[0], &objects[1]);
         }
     }
 
-    fn rebuild<'a>(&self, schemas: impl Iterator<Item = &'a Value>, levels: impl Iterator<Item = &'a Value>) {
-        let classifier = Classifier::new(schemas, levels, self.seats);
+    fn rebuild(&self, schemas: &HashMap<String, Value>, levels: &HashMap<String, Value>) {
+        let classifier = Classifier::new(schemas.values(), levels.values(), self.seats);
+        let uid = |object: &Value| HeaderValue::from_str(object["metadata"]["uid"].as_str()?).ok();
+        let classifications = schemas.iter().filter_map(|(name, schema)| {
+            let level = levels.get(schema["spec"]["priorityLevelConfiguration"]["name"].as_str()?)?;
+            Some((name.clone(), Classification { schema: uid(schema)?, level: uid(level)? }))
+        });
+        let classifications = classifications.collect();
         let before = self.table.load();
         let queues = classifier.levels().iter().filter_map(|(name, level)| {
             let Level::Limited { seats, queuing } = *level else { return None };
@@ -131,7 +178,7 @@ impl FlowControl {
             Some((name.clone(), level_queue))
         });
         let queues = queues.collect();
-        self.table.store(Arc::new(Table { classifier, queues }));
+        self.table.store(Arc::new(Table { classifier, queues, classifications }));
     }
 }
 

@@ -56,7 +56,7 @@ impl Service {
         let registry = Registry::new(
             kv.clone(),
             registry::Config {
-                service_cidr: config.service_cidr,
+                service_ranges: config.service_ranges,
                 node_ports: config.node_ports.clone(),
                 kubelets: Some(config.kubelets.clone()),
                 front_proxy: Some(config.front_proxy.identity.clone()),
@@ -64,6 +64,7 @@ impl Service {
                 policies: config.policies.clone(),
                 faults: config.faults.clone(),
                 authorization_webhook: webhook,
+                served_apis: config.served_apis.clone(),
                 event_ttl_s: config.event_ttl_s,
                 disabled_admission_plugins: config.disabled_admission_plugins.clone(),
                 always_allow: config.always_allow,

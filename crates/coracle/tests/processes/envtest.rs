@@ -18,6 +18,9 @@ use rustix::process::{Pid, Signal, kill_process};
 use serde_json::{Value, json};
 use sha2::{Digest as _, Sha512};
 
+mod emulated_version;
+mod flags;
+
 use crate::{Process, coracle, failure, output, spawn_until_line};
 
 const ETCD: &str = "--advertise-client-urls=http://127.0.0.1:0 --data-dir=DIR/etcd \
@@ -75,7 +78,11 @@ impl Environment {
         let mut command = Command::new(self.assets.join(program));
         // Files left by a killed server are removed with the test's directory.
         command.args(self.arguments(line)).env("TMPDIR", self.dir.path()).env_remove("RUST_LOG");
-        command.env_remove("CORACLE_CONTROLLERS").env_remove("CORACLE_NODES");
+        command
+            .env_remove("CORACLE_CONTROLLERS")
+            .env_remove("CORACLE_NODES")
+            .env_remove("CORACLE_ALLOW_UNSUPPORTED")
+            .env_remove("CORACLE_EMULATED_VERSION");
         command
     }
 
@@ -226,13 +233,13 @@ async fn extra_flags_are_applied_or_reported_once() {
     let mut environment = Environment::new();
     let line = "--etcd-servers ETCD --secure-port=0 --cert-dir=DIR/new --client-ca-file=DIR/client-cert-auth-ca.crt \
         --service-cluster-ip-range=10.96.0.0/12 --disable-admission-plugins=StorageObjectInUseProtection,ResourceQuota \
-        --feature-gates=A=true --profiling --feature-gates B=false --oidc-issuer-url=https://127.0.0.1:1 --oidc-client-id=c";
+        --watch-cache-sizes=a#1 --profiling --watch-cache-sizes b#2 --feature-gates=WatchList=true --oidc-issuer-url=https://127.0.0.1:1 --oidc-client-id=c";
     let plane = environment.start(line, &[]);
     environment.serving_ca_pem =
         fs::read_to_string(environment.dir.path().join("new/apiserver.crt")).unwrap();
     let log = fs::read_to_string(environment.dir.path().join("log")).unwrap();
-    assert!(log.contains("ignoring unsupported flags: --feature-gates, --profiling\n"), "{log}");
-    assert_eq!(log.matches("--feature-gates").count(), 1, "{log}");
+    assert!(log.contains("ignoring unsupported flags: --profiling, --watch-cache-sizes\n"), "{log}");
+    assert_eq!(log.matches("--watch-cache-sizes").count(), 1, "{log}");
 
     // Without an authorization mode everything is allowed, except to anonymous users.
     let anonymous = environment.client(&plane, json!({})).await;
@@ -281,7 +288,10 @@ async fn runs_only_listed_controllers() {
 #[tokio::test]
 async fn nodes_run_the_pods_of_a_deployment() {
     let environment = Environment::new();
-    let plane = environment.start(API_SERVER, &[("CORACLE_NODES", "2")]);
+    // The controllers and nodes must also work with these.
+    let stricter = "--enable-admission-plugins=OwnerReferencesPermissionEnforcement \
+        --service-cluster-ip-range=10.0.0.0/24,fd00::/112";
+    let plane = environment.start(&format!("{API_SERVER} {stricter}"), &[("CORACLE_NODES", "2")]);
     let admin = environment.user(&plane, "admin", "system:masters").await;
     assert_eq!(names(&get(&admin, "/api/v1/nodes").await.unwrap()), ["node-1", "node-2"]);
     let manifest = Path::new(env!("CORACLE_ROOT")).join("wasm-samples/hello.yaml");
@@ -352,9 +362,9 @@ fn index_references_valid_archive_and_hash() {
     let (_server, url) = spawn_until_line(serve, "");
     crate::fair_shares::assert_sheds_idle_connections(&url);
     let index: Value = serde_json::from_slice(&fetch(&url)).unwrap();
-    let (name, entry) = index["releases"]["v1.36.0"].as_object().unwrap().iter().next().unwrap();
-    assert!(name.starts_with("envtest-v1.36.0-") && name.ends_with("64.tar.gz"), "{name}");
-    assert_eq!(&index["releases"]["v1.33.0"][name.replace("36", "33")], entry);
+    let (name, entry) = index["releases"]["v1.37.0"].as_object().unwrap().iter().next().unwrap();
+    assert!(name.starts_with("envtest-v1.37.0-") && name.ends_with("64.tar.gz"), "{name}");
+    assert_eq!(&index["releases"]["v1.33.0"][name.replace("37", "33")], entry);
 
     let archive = fetch(entry["selfLink"].as_str().unwrap());
     assert_eq!(entry["hash"], hex::encode(Sha512::digest(&archive)));

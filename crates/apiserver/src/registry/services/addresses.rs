@@ -4,7 +4,7 @@
 //! seen without the other. An IPAddress created by a client claims its address, so that no Service gets it.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::net::Ipv4Addr;
+use std::net::IpAddr;
 use std::sync::Arc;
 
 use async_trait::async_trait;
@@ -14,7 +14,7 @@ use coracle_machinery::kinds;
 use serde_json::{Value, json};
 use tokio_util::sync::CancellationToken;
 
-use super::{Allocation, Allocators, ServiceStrategy};
+use super::{Allocation, Allocators, ServiceStrategy, ip_family};
 use crate::registry::strategy::{Reservation, Strategy};
 use crate::registry::{Registry, StartError, managed_fields, metadata};
 use crate::request;
@@ -30,7 +30,7 @@ const MANAGER_LABEL: &str = "ipaddress.kubernetes.io/managed-by";
 const MANAGER: &str = "ipallocator.k8s.io";
 
 /// The storage key of an IPAddress.
-pub(super) fn key_of(address: Ipv4Addr) -> ObjectKey {
+pub(super) fn key_of(address: IpAddr) -> ObjectKey {
     ObjectKey::new(&prefix(GROUP, PLURAL), "", &address.to_string())
 }
 
@@ -80,7 +80,7 @@ impl Strategy for IpAddressStrategy {
         _: bool,
     ) -> Result<Option<Box<dyn Reservation>>, Status> {
         let allocators = &ServiceStrategy::of(registry).allocators;
-        let address = old.filter(|_| new.is_none()).and_then(|old| meta::name(old).parse::<Ipv4Addr>().ok());
+        let address = old.filter(|_| new.is_none()).and_then(|old| meta::name(old).parse::<IpAddr>().ok());
         let Some(address) = address.filter(|address| allocators.claim_key(*address).is_some()) else {
             return Ok(None);
         };
@@ -100,7 +100,7 @@ impl Strategy for IpAddressStrategy {
         transaction: &mut Transaction,
     ) -> Result<(), Status> {
         if old.is_none()
-            && let Some(address) = new.and_then(|new| meta::name(new).parse::<Ipv4Addr>().ok())
+            && let Some(address) = new.and_then(|new| meta::name(new).parse::<IpAddr>().ok())
             && let Some(claim) = ServiceStrategy::of(registry).allocators.claim_key(address)
         {
             transaction.add_put_if_absent(claim, key_of(address).bytes());
@@ -120,7 +120,10 @@ pub(super) fn add_ip_address_writes(
     new: Option<&Value>,
     transaction: &mut Transaction,
 ) -> Result<(), Status> {
-    let of = |service: Option<&Value>| -> BTreeSet<Ipv4Addr> {
+    if !is_served(registry) {
+        return Ok(());
+    }
+    let of = |service: Option<&Value>| -> BTreeSet<IpAddr> {
         service.map(|service| allocators.addresses_of(service)).unwrap_or_default()
     };
     let (held, desired) = (of(old), of(new));
@@ -134,8 +137,13 @@ pub(super) fn add_ip_address_writes(
     Ok(())
 }
 
+/// `--runtime-config` can disable the resource.
+fn is_served(registry: &Registry) -> bool {
+    registry.resources().find(GROUP, "v1", PLURAL).is_some()
+}
+
 /// Builds a Service's IPAddress, encoded for storage.
-fn address_object(registry: &Registry, address: Ipv4Addr, service: &Value) -> Result<bytes::Bytes, Status> {
+fn address_object(registry: &Registry, address: IpAddr, service: &Value) -> Result<bytes::Bytes, Status> {
     let index = registry.resources();
     let row = index
         .find(GROUP, "v1", PLURAL)
@@ -147,7 +155,7 @@ fn address_object(registry: &Registry, address: Ipv4Addr, service: &Value) -> Re
         "apiVersion": row.api_version,
         "metadata": {
             "name": address.to_string(),
-            "labels": { FAMILY_LABEL: "IPv4", MANAGER_LABEL: MANAGER },
+            "labels": { FAMILY_LABEL: ip_family(address), MANAGER_LABEL: MANAGER },
         },
         "spec": { "parentRef": parent },
     }));
@@ -165,7 +173,10 @@ fn address_object(registry: &Registry, address: Ipv4Addr, service: &Value) -> Re
 /// # Errors
 /// [`StartError`] if the store fails.
 async fn repair_ip_addresses(registry: &Registry, allocators: &Allocators) -> Result<(), StartError> {
-    let mut owners: BTreeMap<Ipv4Addr, Value> = BTreeMap::new();
+    if !is_served(registry) {
+        return Ok(());
+    }
+    let mut owners: BTreeMap<IpAddr, Value> = BTreeMap::new();
     for service in load_cached(registry, "", "services").await?.iter().filter_map(|object| object.value()) {
         for address in allocators.addresses_of(&service) {
             owners.entry(address).or_insert_with(|| service.clone());
@@ -174,7 +185,7 @@ async fn repair_ip_addresses(registry: &Registry, allocators: &Allocators) -> Re
     let store_error = |source| StartError::Store { what: "IPAddresses", source };
     let kv = &*registry.0.storage.kv;
     for object in load_cached(registry, GROUP, PLURAL).await? {
-        let Ok(address) = object.name().parse::<Ipv4Addr>() else { continue };
+        let Ok(address) = object.name().parse::<IpAddr>() else { continue };
         let value = object.value().unwrap_or_default();
         if let Some(owner) = owners.get(&address) {
             if has_parent(&value, owner) {

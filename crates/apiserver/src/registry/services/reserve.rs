@@ -1,17 +1,19 @@
-//! Allocates a Service's cluster IP and node ports. This runs before validation, and a failure is reported on
+//! Allocates a Service's cluster IPs and node ports. This runs before validation, and a failure is reported on
 //! its own.
 //!
 //! A dry run allocates nothing and gets placeholder values.
 
 use std::collections::{BTreeSet, HashMap, HashSet};
-use std::net::Ipv4Addr;
+use std::net::IpAddr;
 
 use coracle_api::field::{FieldError, FieldPath};
 use coracle_api::meta::{self, text};
 use coracle_api::status::Status;
 use coracle_machinery::kinds;
+use ipnet::IpNet;
 use serde_json::{Value, json};
 
+use super::ranges::{address_at, allocatable_offsets, ip_family};
 use super::{Allocation, Allocators, ServiceReservation, node_ports};
 use crate::resources::failure;
 
@@ -41,7 +43,8 @@ impl Allocators {
         dry_run: bool,
     ) -> Result<ServiceReservation, Status> {
         let stored = old.unwrap_or(&Value::Null);
-        kinds::init_ip_families(new, stored)
+        let families: Vec<&str> = self.0.ranges.iter().map(|range| ip_family(range.addr())).collect();
+        kinds::init_ip_families(new, stored, &families)
             .map_err(|errors| Status::invalid("", "Service", meta::name(new), errors))?;
         let reservation = ServiceReservation {
             allocators: self.clone(),
@@ -59,15 +62,15 @@ impl Allocators {
         Ok(reservation)
     }
 
-    fn any_address(&self) -> Option<Ipv4Addr> {
+    /// Takes the first free address after a random one, using the static band last.
+    fn any_address(&self, range: IpNet) -> Option<IpAddr> {
+        let (first, last) = allocatable_offsets(range).into_inner();
+        let band = static_band(usize::try_from(last.saturating_add(2)).unwrap_or(usize::MAX));
+        let dynamic = (band as u128).min(last).max(first);
+        let start = rand::random_range(dynamic..=last.max(dynamic));
+        let offsets = (start..=last).chain(dynamic..start).chain(first..dynamic);
         let mut taken = self.0.taken.lock();
-        let len = taken.addresses.len();
-        // Mark the network and broadcast addresses as taken, to keep the search simple.
-        taken.addresses.take(0);
-        taken.addresses.take(len - 1);
-        let band = static_band(len);
-        let index = taken.addresses.take_any(band, rand::random_range(band..len.max(band + 1)))?;
-        Some(Ipv4Addr::from(u32::from(self.0.cidr.network()) + u32::try_from(index).ok()?))
+        offsets.map(|offset| address_at(range, offset)).find(|address| taken.addresses.insert(*address))
     }
 
     fn any_port(&self) -> Option<u16> {
@@ -121,8 +124,11 @@ impl AllocationPass {
         let old = old.get("spec").unwrap_or(&Value::Null);
         let Some(spec) = new.get_mut("spec") else { return Ok(()) };
         let had_address = !old.is_null() && text(old, "type") != "ExternalName";
-        if !had_address && text(spec, "type") != "ExternalName" {
-            self.allocate_cluster_ip(spec)?;
+        let is_headless = [&*spec, old].iter().any(|spec| text(spec, "clusterIP") == "None");
+        if text(spec, "type") != "ExternalName" && !is_headless {
+            // An update can add only a secondary address.
+            let held = if had_address { strings(old, "clusterIPs").len().max(1) } else { 0 };
+            self.allocate_cluster_ips(spec, held)?;
         }
         if matches!(text(spec, "type"), "LoadBalancer" | "NodePort") {
             if old.is_null() { self.init_node_ports(spec)? } else { self.update_node_ports(spec, old)? }
@@ -133,39 +139,53 @@ impl AllocationPass {
         Ok(())
     }
 
-    fn allocate_cluster_ip(&mut self, spec: &mut Value) -> Result<(), AllocationError> {
-        let range = self.reservation.allocators.0.cidr;
-        let requested = text(spec, "clusterIP").to_owned();
-        if requested.is_empty() {
-            let address = if self.dry_run {
-                range.network()
-            } else {
-                let address = self.reservation.allocators.any_address();
-                let reason = || AllocationError::Internal(format!("failed to allocate a serviceIP: {FULL}"));
-                let address = address.ok_or_else(reason)?;
-                self.reservation.taken.addresses.insert(address);
-                address
-            };
-            set(spec, "clusterIP", json!(address.to_string()));
-            set(spec, "clusterIPs", json!([address.to_string()]));
-            return Ok(());
-        }
-        let Ok(address) = requested.parse::<Ipv4Addr>() else { return Ok(()) };
-        let allocators = &self.reservation.allocators;
-        let reason = match allocators.address_index(address) {
-            None if self.dry_run => format!(
-                "the provided IP ({requested}) is not in the valid range. The range of valid IPs is {range}"
-            ),
-            None => "the provided network does not match the current range".to_owned(),
-            Some(_) if self.dry_run => return Ok(()),
-            Some(index) if allocators.0.taken.lock().addresses.take(index) => {
-                self.reservation.taken.addresses.insert(address);
-                return Ok(());
+    /// Allocates an address for each of the Service's families but the first `held`.
+    fn allocate_cluster_ips(&mut self, spec: &mut Value, held: usize) -> Result<(), AllocationError> {
+        let mut ips = strings(spec, "clusterIPs");
+        let ranges = self.reservation.allocators.0.ranges;
+        for (index, family) in strings(spec, "ipFamilies").iter().enumerate().skip(held) {
+            let Some(range) = ranges.iter().find(|range| ip_family(range.addr()) == family) else { continue };
+            match ips.get(index) {
+                Some(requested) => self.requested_address(requested, range).map_err(|reason| {
+                    let reason = format!("failed to allocate IP {requested}: {reason}");
+                    AllocationError::Field(FieldError::invalid("spec.clusterIPs", json!(ips), reason))
+                })?,
+                None => {
+                    ips.push(self.dynamic_address(range)?.to_string());
+                    set(spec, "clusterIP", json!(ips.first()));
+                    set(spec, "clusterIPs", json!(ips));
+                }
             }
-            Some(_) => "provided IP is already allocated".to_owned(),
-        };
-        let reason = format!("failed to allocate IP {requested}: {reason}");
-        Err(AllocationError::Field(FieldError::invalid("spec.clusterIPs", json!([requested]), reason)))
+        }
+        Ok(())
+    }
+
+    fn dynamic_address(&mut self, range: IpNet) -> Result<IpAddr, AllocationError> {
+        if self.dry_run {
+            return Ok(range.network());
+        }
+        let full = || AllocationError::Internal(format!("failed to allocate a serviceIP: {FULL}"));
+        let address = self.reservation.allocators.any_address(range).ok_or_else(full)?;
+        self.reservation.taken.addresses.insert(address);
+        Ok(address)
+    }
+
+    /// The error is the reason, worded as in kube-apiserver.
+    fn requested_address(&mut self, requested: &str, range: IpNet) -> Result<(), String> {
+        let Ok(address) = requested.parse::<IpAddr>() else { return Ok(()) };
+        let Allocators(shared) = &self.reservation.allocators;
+        match (shared.ranges.is_allocatable(address), self.dry_run) {
+            (false, true) => Err(format!(
+                "the provided IP ({requested}) is not in the valid range. The range of valid IPs is {range}"
+            )),
+            (false, false) => Err("the provided network does not match the current range".to_owned()),
+            (true, true) => Ok(()),
+            (true, false) if shared.taken.lock().addresses.insert(address) => {
+                self.reservation.taken.addresses.insert(address);
+                Ok(())
+            }
+            (true, false) => Err("provided IP is already allocated".to_owned()),
+        }
     }
 
     /// One port number has one node port, whatever protocols it is for.
@@ -294,6 +314,11 @@ fn gets_node_ports(spec: &Value) -> bool {
 
 fn needs_health_check(spec: &Value) -> bool {
     text(spec, "type") == "LoadBalancer" && text(spec, "externalTrafficPolicy") == "Local"
+}
+
+fn strings(object: &Value, name: &str) -> Vec<String> {
+    let items = object.get(name).and_then(Value::as_array).into_iter().flatten();
+    items.filter_map(Value::as_str).map(str::to_owned).collect()
 }
 
 fn int(object: &Value, name: &str) -> i64 {

@@ -6,7 +6,7 @@ use serde_json::json;
 use super::*;
 
 fn allocators() -> Allocators {
-    Allocators::new(Ipv4Net::new_assert(Ipv4Addr::new(10, 0, 0, 0), 24), 30_000..=30_031)
+    Allocators::new("10.0.0.0/24".parse().unwrap(), 30_000..=30_031)
 }
 
 fn service(spec: Value) -> Value {
@@ -135,4 +135,19 @@ fn dry_run_allocates_nothing() {
     let outside = json!({"clusterIP": "192.0.2.1", "clusterIPs": ["192.0.2.1"]});
     let status = all.reserve(&mut service(outside), None, true).err().unwrap();
     assert!(status.message.ends_with("The range of valid IPs is 10.0.0.0/24"), "{status}");
+}
+
+#[test]
+fn allocates_every_address_of_a_range_static_band_last() {
+    for (range, count, dynamic) in [("10.0.0.0/27", 30, 15), ("fd00::/123", 31, 16), ("10.0.0.0/30", 2, 0)] {
+        let all = Allocators::new(range.parse().unwrap(), 30_000..=30_031);
+        let allocate = || {
+            let mut new = service(json!({}));
+            Box::new(all.reserve(&mut new, None, false).ok()?).commit();
+            new["spec"]["clusterIP"].as_str()?.parse::<IpAddr>().ok()
+        };
+        let given: Vec<IpAddr> = std::iter::from_fn(allocate).take(64).collect();
+        assert_eq!((given.len(), given.iter().collect::<BTreeSet<_>>().len()), (count, count), "{range}");
+        assert!(given[..dynamic].iter().all(|early| given[dynamic..].iter().all(|late| late < early)));
+    }
 }

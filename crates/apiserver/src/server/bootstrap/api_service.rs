@@ -4,12 +4,10 @@
 //! since pods cannot reach the host network. An annotation on the slice lists the corresponding host
 //! addresses, in the same order.
 
-use std::net::Ipv4Addr;
-
-use ipnet::Ipv4Net;
 use serde_json::{Value, json};
 
 use super::RequiredObject;
+use crate::registry::{ServiceRanges, ip_family};
 use crate::server::bootstrap::ServerLeases;
 
 /// Port of the API inside the cluster's network, whatever the ports on the hosts are.
@@ -18,8 +16,8 @@ const FABRIC_PORT: u16 = 6443;
 const HOST_ADDRESS: &str = "network.coracle.dev/host-address";
 
 /// The Service.
-pub(super) fn service(service_cidr: Ipv4Net) -> RequiredObject {
-    let first = Ipv4Addr::from(u32::from(service_cidr.network()).saturating_add(1)).to_string();
+pub(super) fn service(ranges: ServiceRanges) -> RequiredObject {
+    let first = ranges.first_address();
     let service = json!({
         "apiVersion": "v1",
         "kind": "Service",
@@ -32,7 +30,7 @@ pub(super) fn service(service_cidr: Ipv4Net) -> RequiredObject {
             "type": "ClusterIP",
             "clusterIP": first,
             "clusterIPs": [first],
-            "ipFamilies": ["IPv4"],
+            "ipFamilies": [ip_family(first)],
             "ipFamilyPolicy": "SingleStack",
             "sessionAffinity": "None",
             "ports": [{ "name": "https", "protocol": "TCP", "port": 443, "targetPort": FABRIC_PORT }],

@@ -16,11 +16,10 @@
 
 use coracle_api::meta;
 use coracle_api::status::Status;
-use ipnet::Ipv4Net;
 
 use super::{RequiredObject, api_service, ensure_with_retry, flow_control, objects, service_range};
 use crate::loopback::{DriftWatch, ResourcePath};
-use crate::registry::Registry;
+use crate::registry::{Registry, ServiceRanges};
 use crate::server::bootstrap::ServerLeases;
 use crate::server::config::Config;
 
@@ -83,14 +82,14 @@ impl MaintainedObject {
 impl Reconciler {
     /// Creates a reconciler for the cluster in `config`.
     pub(crate) fn new(config: &Config) -> Self {
-        Self::with_objects(config.service_cidr, objects::extension_authentication(config))
+        Self::with_objects(config.service_ranges, objects::extension_authentication(config))
     }
 
-    fn with_objects(service_cidr: Ipv4Net, extra: Vec<RequiredObject>) -> Self {
+    fn with_objects(service_ranges: ServiceRanges, extra: Vec<RequiredObject>) -> Self {
         // Objects in namespaces need their namespaces first.
         let objects = objects::namespaces()
             .into_iter()
-            .chain([api_service::service(service_cidr), service_range::desired_objects(service_cidr)])
+            .chain([api_service::service(service_ranges), service_range::desired_objects(service_ranges)])
             .chain(flow_control::desired_objects())
             .chain(extra);
         Self {

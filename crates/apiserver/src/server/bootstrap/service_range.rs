@@ -2,13 +2,12 @@
 
 use coracle_api::status::Status;
 use coracle_api::time;
-use ipnet::Ipv4Net;
 use jiff::Timestamp;
 use serde_json::{Value, json};
 
 use super::{ATTEMPTS_MAX, RequiredObject};
 use crate::loopback::{self, ResourcePath};
-use crate::registry::Registry;
+use crate::registry::{Registry, ServiceRanges};
 
 const GROUP: &str = "networking.k8s.io";
 pub(super) const PLURAL: &str = "servicecidrs";
@@ -16,12 +15,13 @@ const NAME: &str = "kubernetes";
 const FINALIZER: &str = "networking.k8s.io/service-cidr-finalizer";
 
 /// The range.
-pub(super) fn desired_objects(service_cidr: Ipv4Net) -> RequiredObject {
+pub(super) fn desired_objects(ranges: ServiceRanges) -> RequiredObject {
+    let cidrs: Vec<String> = ranges.iter().map(|range| range.to_string()).collect();
     let range = json!({
         "apiVersion": "networking.k8s.io/v1",
         "kind": "ServiceCIDR",
         "metadata": { "name": NAME, "finalizers": [FINALIZER] },
-        "spec": { "cidrs": [service_cidr.trunc().to_string()] },
+        "spec": { "cidrs": cidrs },
     });
     RequiredObject::create_only(GROUP, PLURAL, range)
 }
@@ -31,6 +31,9 @@ pub(super) fn desired_objects(service_cidr: Ipv4Net) -> RequiredObject {
 /// # Errors
 /// The registry's error.
 pub(super) async fn mark_ready(registry: &Registry) -> Result<(), Status> {
+    if !ResourcePath::v1(GROUP, PLURAL).is_served(registry) {
+        return Ok(());
+    }
     let mut outcome = Ok(());
     for _ in 0..ATTEMPTS_MAX {
         outcome = try_mark_ready(registry).await;

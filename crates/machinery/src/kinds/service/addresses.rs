@@ -1,4 +1,4 @@
-//! A Service's `clusterIP`, `clusterIPs` and IP families. The cluster is IPv4 only.
+//! A Service's `clusterIP`, `clusterIPs` and IP families.
 //!
 //! The API server resolves these before it allocates an IP, and so before the rest of validation: their
 //! errors are reported on their own.
@@ -63,12 +63,13 @@ pub(super) fn is_unchanged(new: &Map<String, Value>, old: &Value, name: &str) ->
     new == old || (is_empty(new) && is_empty(old))
 }
 
-/// Defaults and checks `ipFamilyPolicy` and `ipFamilies`; `old` is `Null` for a new Service.
+/// Defaults and checks `ipFamilyPolicy` and `ipFamilies`; `old` is `Null` for a new Service. `cluster` lists the
+/// families of the Service ranges, the primary one first.
 ///
 /// # Errors
 /// If the fields are inconsistent, or request a family that the cluster lacks. Stops after the first
 /// step with errors.
-pub(super) fn init_ip_families(spec: &mut Value, old: &Value) -> Result<(), FieldErrors> {
+pub(super) fn init_ip_families(spec: &mut Value, old: &Value, cluster: &[&str]) -> Result<(), FieldErrors> {
     if is_external_name(spec) || is_unchanged_prefer_dual_stack(spec, old) {
         return Ok(());
     }
@@ -84,16 +85,22 @@ pub(super) fn init_ip_families(spec: &mut Value, old: &Value) -> Result<(), Fiel
         spec.insert("ipFamilyPolicy".to_owned(), json!(policy));
     }
     step(|errors| validate(spec, old, errors))?;
+    if policy == "SingleStack" {
+        release_secondary(spec, old);
+    }
     let mut families = list(spec, "ipFamilies").to_vec();
-    step(|errors| infer_families(spec, old, &policy, &mut families, errors))?;
+    step(|errors| {
+        check_counts(spec, old, &policy, errors);
+        infer_families(spec, cluster, &mut families, errors);
+    })?;
     if !is_manual {
-        step(|errors| supported_by_cluster(&policy, &families, errors))?;
+        step(|errors| supported_by_cluster(&policy, &families, cluster, errors))?;
     }
     if families.is_empty() {
-        families.push("IPv4".into());
+        families.extend(cluster.first().map(|primary| Value::from(*primary)));
     }
     // Manually managed endpoints may be of any family.
-    if is_manual && families.len() == 1 && policy != "SingleStack" {
+    if (is_manual || cluster.len() == 2) && families.len() == 1 && policy != "SingleStack" {
         let other = if families[0] == "IPv4" { "IPv6" } else { "IPv4" };
         families.push(other.into());
     }
@@ -115,49 +122,59 @@ fn is_unchanged_prefer_dual_stack(new: &Value, old: &Value) -> bool {
     text(new, "ipFamilyPolicy") == "PreferDualStack" && kept.iter().all(|name| at(new, name) == at(old, name))
 }
 
-/// Checks the number of IPs and families against the policy, and infers missing families from the IPs.
-fn infer_families(
-    spec: &Value,
-    old: &Value,
-    policy: &str,
-    families: &mut Vec<Value>,
-    errors: &mut FieldErrors,
-) {
-    let at_policy = SPEC.child("ipFamilyPolicy");
-    let mut reject = |detail: String| errors.push(FieldError::invalid(at_policy, policy, detail));
-    let (ips, before) = (list(spec, "clusterIPs"), list(old, "ipFamilies"));
-    if policy == "SingleStack" {
-        if *families == before {
-            families.truncate(1);
-        }
-        if ips.len() == 2 {
-            reject(format!("{BOTH} cluster IPs are specified"));
-        }
-        if families.len() == 2 {
-            reject(format!("{BOTH} IP families are specified"));
-        }
-    } else if !families.is_empty() && families.len() < before.len() {
-        reject("must be 'SingleStack' to release the secondary IP family".to_owned());
-    }
-    let at_ips = SPEC.child("clusterIPs");
-    for (i, ip) in ips.iter().enumerate().skip(families.len()).take_while(|(_, ip)| *ip != "None") {
-        if is_v6(ip) {
-            errors.push(FieldError::invalid(at_ips.index(i), ips, "IPv6 is not configured on this cluster"));
-        } else {
-            families.push("IPv4".into());
+/// Drops the secondary IP and family of a single-stack Service, unless the request changed them.
+fn release_secondary(spec: &mut Value, old: &Value) {
+    for name in ["clusterIPs", "ipFamilies"] {
+        if let Some(items) = spec.get_mut(name).and_then(Value::as_array_mut)
+            && *items == list(old, name)
+        {
+            items.truncate(1);
         }
     }
 }
 
-/// Rejects dual-stack and IPv6, which the cluster does not support.
-fn supported_by_cluster(policy: &str, families: &[Value], errors: &mut FieldErrors) {
-    if policy == "RequireDualStack" {
+/// Checks the number of IPs and families against the policy.
+fn check_counts(spec: &Value, old: &Value, policy: &str, errors: &mut FieldErrors) {
+    let fields = [("clusterIPs", "cluster IP", "cluster IPs"), ("ipFamilies", "IP family", "IP families")];
+    for (name, singular, plural) in fields {
+        let count = list(spec, name).len();
+        let detail = match policy {
+            "SingleStack" if count == 2 => format!("{BOTH} {plural} are specified"),
+            "SingleStack" => continue,
+            _ if count > 0 && count < list(old, name).len() => {
+                format!("must be 'SingleStack' to release the secondary {singular}")
+            }
+            _ => continue,
+        };
+        errors.push(FieldError::invalid(SPEC.child("ipFamilyPolicy"), policy, detail));
+    }
+}
+
+/// Infers missing families from the IPs.
+fn infer_families(spec: &Value, cluster: &[&str], families: &mut Vec<Value>, errors: &mut FieldErrors) {
+    let (ips, at_ips) = (list(spec, "clusterIPs"), SPEC.child("clusterIPs"));
+    for (i, ip) in ips.iter().enumerate().skip(families.len()).take_while(|(_, ip)| *ip != "None") {
+        let family = if is_v6(ip) { "IPv6" } else { "IPv4" };
+        if cluster.contains(&family) {
+            families.push(family.into());
+        } else {
+            let detail = format!("{family} is not configured on this cluster");
+            errors.push(FieldError::invalid(at_ips.index(i), ips, detail));
+        }
+    }
+}
+
+/// Rejects families for which the cluster has no Service range.
+fn supported_by_cluster(policy: &str, families: &[Value], cluster: &[&str], errors: &mut FieldErrors) {
+    if policy == "RequireDualStack" && cluster.len() < 2 {
         let detail = "this cluster is not configured for dual-stack services";
         errors.push(FieldError::invalid(SPEC.child("ipFamilyPolicy"), policy, detail));
     }
     let path = SPEC.child("ipFamilies");
-    for (i, _) in families.iter().enumerate().filter(|(_, family)| *family == "IPv6") {
-        errors.push(FieldError::invalid(path.index(i), "IPv6", "not configured on this cluster"));
+    for (i, family) in families.iter().enumerate() {
+        if !cluster.iter().any(|configured| family == configured) {
+            errors.push(FieldError::invalid(path.index(i), family.clone(), "not configured on this cluster"));
+        }
     }
 }
 
@@ -266,7 +283,7 @@ mod tests {
             ),
         ];
         for (mut spec, old, families, policy) in rows {
-            init_ip_families(&mut spec, &old).unwrap();
+            init_ip_families(&mut spec, &old, &["IPv4"]).unwrap();
             assert_eq!((&spec["ipFamilies"], &spec["ipFamilyPolicy"]), (&families, &json!(policy)), "{spec}");
         }
     }
@@ -295,7 +312,7 @@ mod tests {
             (with(json!(["10.0.0.1"]), json!({"clusterIP": "10.0.0.2"})), vec!["spec.clusterIPs"]),
         ];
         for (mut spec, expected) in rows {
-            let errors = init_ip_families(&mut spec, &Value::Null).unwrap_err();
+            let errors = init_ip_families(&mut spec, &Value::Null, &["IPv4"]).unwrap_err();
             let paths: Vec<&str> = errors.iter().map(|e| e.path.as_str()).collect();
             assert_eq!(paths, expected, "{spec}");
         }

@@ -5,16 +5,18 @@ use serde_json::Value;
 
 use super::{is_external_name, is_headless, is_load_balancer, needs_health_check, rules};
 use crate::check::IMMUTABLE;
-use crate::view::{at, text};
+use crate::view::{at, list, text};
 
 const SET_ONCE: &str = "may not change once set";
 
 /// Rejects changes to immutable fields.
 pub(super) fn validate(new: &Value, old: &Value, path: &FieldPath<'_>, errors: &mut FieldErrors) {
     let had_none = is_external_name(new) || is_external_name(old) || (is_headless(new) && is_headless(old));
-    let (after, before) = (at(new, "clusterIPs"), at(old, "clusterIPs"));
-    if !had_none && !before.is_null() && after != before {
-        errors.push(FieldError::invalid(path.child("clusterIPs").index(0), after.clone(), SET_ONCE));
+    if !had_none {
+        only_secondary_added_or_removed(new, old, "clusterIPs", path, errors);
+        if is_headless(new) == is_headless(old) {
+            only_secondary_added_or_removed(new, old, "ipFamilies", path, errors);
+        }
     }
     let class = text(new, "loadBalancerClass");
     if is_load_balancer(new) && is_load_balancer(old) && class != text(old, "loadBalancerClass") {
@@ -24,6 +26,21 @@ pub(super) fn validate(new: &Value, old: &Value, path: &FieldPath<'_>, errors: &
     let port = "healthCheckNodePort";
     if needs_health_check(new) && needs_health_check(old) && at(new, port) != at(old, port) {
         errors.push(FieldError::forbidden(path.child(port), IMMUTABLE));
+    }
+}
+
+/// The only permitted change to the list `name` is one between single-stack and dual-stack.
+fn only_secondary_added_or_removed(
+    new: &Value,
+    old: &Value,
+    name: &str,
+    path: &FieldPath<'_>,
+    errors: &mut FieldErrors,
+) {
+    let (after, before) = (list(new, name), list(old, name));
+    let fixed = if after.len() == before.len() { before.len() } else { before.len().min(1) };
+    for i in (0..fixed).filter(|i| after.get(*i) != before.get(*i)) {
+        errors.push(FieldError::invalid(path.child(name).index(i), at(new, name).clone(), SET_ONCE));
     }
 }
 

@@ -105,13 +105,14 @@ impl Kind for Service {
     }
 }
 
-/// Resolves a Service's IP families before any IP is allocated; `old` is `Null` for a new Service.
+/// Resolves a Service's IP families before any IP is allocated; `old` is `Null` for a new Service. `cluster`
+/// lists the families of the Service ranges (`IPv4`, `IPv6`), the primary one first.
 ///
 /// # Errors
 /// If the requested cluster IPs or families are invalid or unsupported.
-pub fn init_ip_families(new: &mut Value, old: &Value) -> Result<(), FieldErrors> {
+pub fn init_ip_families(new: &mut Value, old: &Value, cluster: &[&str]) -> Result<(), FieldErrors> {
     match new.get_mut("spec") {
-        Some(spec) => addresses::init_ip_families(spec, at(old, "spec")),
+        Some(spec) => addresses::init_ip_families(spec, at(old, "spec"), cluster),
         None => Ok(()),
     }
 }

@@ -15,7 +15,7 @@ const WATCH_TIMEOUT: Duration = Duration::from_secs(30);
 async fn cluster() -> (Registry, Reconciler, ServerLeases) {
     let kv = Embedded::open(EmbeddedConfig::default()).await.unwrap();
     let config = registry::Config::default();
-    let mut reconciler = Reconciler::with_objects(config.service_cidr, Vec::new());
+    let mut reconciler = Reconciler::with_objects(config.service_ranges, Vec::new());
     let registry = Registry::new(kv, config);
     registry.start(CancellationToken::new()).await.unwrap();
     let servers = ServerLeases::from([("10.127.255.1".parse().unwrap(), "127.0.0.1:6443".parse().unwrap())]);
@@ -101,7 +101,7 @@ async fn repairs_endpoints_and_preserves_user_flow_schema() {
 #[test]
 fn detects_drift_in_all_managed_objects() {
     let servers = ServerLeases::new();
-    let reconciler = Reconciler::with_objects(registry::Config::default().service_cidr, Vec::new());
+    let reconciler = Reconciler::with_objects(registry::Config::default().service_ranges, Vec::new());
     let endpoints = api_service::endpoints(&servers);
     for expected in reconciler.objects.iter().map(|maintained| &maintained.desired).chain(&endpoints) {
         let at = expected.path();

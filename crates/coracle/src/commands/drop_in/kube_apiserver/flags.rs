@@ -8,18 +8,17 @@ use std::path::PathBuf;
 use anyhow::{Context as _, Result, bail, ensure};
 use clap::builder::BoolishValueParser;
 use clap::{Parser, ValueEnum};
-use coracle_apiserver::config::{Limits, admission_plugins};
+use coracle_api::{ServedApis, Version};
+use coracle_apiserver::config::{Limits, ServiceRanges};
 use coracle_server::{Datastore, Overrides, parse_authentication};
-use ipnet::{IpNet, Ipv4Net};
 use jiff::SignedDuration;
 
 use super::authentication::{self, OidcFlags};
-use super::read;
+use super::unsupported::Unsupported;
+use super::{admission, feature_gates, read, runtime_config};
 use crate::cli::SecurityArgs;
 use crate::process::logs;
 
-/// Enabled by default in Coracle, but opt-in in kube-apiserver.
-const NODE_RESTRICTION: &str = "NodeRestriction";
 /// The in-flight limit used for "unlimited"; the connection limit is reached first.
 const IN_FLIGHT_UNLIMITED: usize = 1_000_000;
 
@@ -70,22 +69,32 @@ pub(super) struct Flags {
     #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_missing_value = "true")]
     #[arg(value_parser = BoolishValueParser::new())]
     anonymous_auth: Option<bool>,
-    /// Allow privileged containers. They are always allowed, so `false` is ignored.
-    #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_missing_value = "true")]
-    #[arg(value_parser = BoolishValueParser::new())]
-    pub(super) allow_privileged: Option<bool>,
+    /// Start even if flags, admission plugins or feature gates that would change the API's behavior are not
+    /// implemented. They are then ignored.
+    #[arg(long, env = "CORACLE_ALLOW_UNSUPPORTED", value_name = "BOOL", num_args = 0..=1, require_equals = true)]
+    #[arg(default_value = "false", default_missing_value = "true", value_parser = BoolishValueParser::new())]
+    allow_unsupported: Option<bool>,
+    /// Built-in APIs to enable or disable, e.g. `autoscaling/v2=false` or `batch/v1/cronjobs=false`.
+    #[arg(long, value_name = "KEY=BOOL,...", value_delimiter = ',')]
+    runtime_config: Vec<String>,
+    /// Feature gates. Those that affect the API can only be set to their default values.
+    #[arg(long, value_name = "NAME=BOOL,...", value_delimiter = ',')]
+    feature_gates: Vec<String>,
     /// Admission plugins to enable in addition to the defaults, e.g. NodeRestriction.
     #[arg(long, value_name = "NAME,...", value_delimiter = ',')]
     enable_admission_plugins: Vec<String>,
     /// Admission plugins to disable.
     #[arg(long, value_name = "NAME,...", value_delimiter = ',')]
     disable_admission_plugins: Vec<String>,
-    /// Range to allocate Service cluster IPs from. Only the IPv4 range of a dual-stack pair is used.
-    #[arg(long, value_name = "CIDR", default_value = "10.0.0.0/24", value_parser = ipv4_range)]
-    service_cluster_ip_range: Ipv4Net,
+    /// Range to allocate Service cluster IPs from, or an IPv4 and an IPv6 range for dual-stack Services.
+    #[arg(long, value_name = "CIDR[,CIDR]", default_value = "10.0.0.0/24")]
+    service_cluster_ip_range: ServiceRanges,
     /// Port range for NodePort Services.
     #[arg(long, value_name = "FIRST-LAST", default_value = "30000-32767", value_parser = port_range)]
     service_node_port_range: RangeInclusive<u16>,
+    /// Kubernetes version to report, and whose APIs and fields to serve [default: `CORACLE_EMULATED_VERSION`, or the latest].
+    #[arg(long, value_name = "VERSION")]
+    emulated_version: Option<Version>,
     /// How long to retain Events.
     #[arg(long, value_name = "DURATION", default_value = "1h")]
     event_ttl: SignedDuration,
@@ -150,8 +159,9 @@ impl Flags {
         Ok(self.security.clone())
     }
 
-    /// Converts the remaining flags to overrides for a server without controllers or nodes.
-    pub(super) fn overrides(&self) -> Result<Overrides> {
+    /// Converts the remaining flags to overrides for a server without controllers or nodes. Fails on
+    /// unsupported settings, including those already in `unsupported`.
+    pub(super) fn overrides(&self, mut unsupported: Unsupported) -> Result<Overrides> {
         if self.authorization_config.is_some() {
             bail!("--authorization-config is not supported\nhint: use --authorization-mode instead");
         }
@@ -164,13 +174,20 @@ impl Flags {
         let allows_anonymous = self.anonymous_auth != Some(false) && !always_allow;
         let configured = self.security.authentication_config.as_deref().map(read).transpose()?;
         let merged = authentication::configuration(configured.as_deref(), &self.oidc, allows_anonymous)?;
+        let mut served_apis = ServedApis::new(self.emulated_version()?);
+        runtime_config::apply(&self.runtime_config, &mut served_apis, &mut unsupported)?;
+        feature_gates::check(&self.feature_gates, served_apis.version(), &mut unsupported)?;
+        let (enable, disable) = (&self.enable_admission_plugins, &self.disable_admission_plugins);
+        let disabled_admission_plugins = admission::disabled_plugins(enable, disable, &mut unsupported)?;
+        unsupported.check(self.allow_unsupported == Some(true))?;
         Ok(Overrides {
             controllers: coracle_controllers::Selection::default(),
             has_nodes: false,
-            service_cidr: self.service_cluster_ip_range,
+            service_ranges: self.service_cluster_ip_range,
             node_ports: self.service_node_port_range.clone(),
+            served_apis,
             event_ttl_s: self.event_ttl.as_secs().max(1),
-            disabled_admission_plugins: self.disabled_admission_plugins(),
+            disabled_admission_plugins,
             always_allow,
             limits: self.limits()?,
             client_ca_pem: self.client_ca_file.as_deref().map(read).transpose()?.unwrap_or_default(),
@@ -178,19 +195,12 @@ impl Flags {
         })
     }
 
-    fn disabled_admission_plugins(&self) -> Vec<String> {
-        let (enabled, mut disabled) =
-            (&self.enable_admission_plugins, self.disable_admission_plugins.clone());
-        let known = admission_plugins();
-        let named = enabled.iter().chain(&disabled).map(String::as_str);
-        let missing: Vec<&str> = named.filter(|name| !name.is_empty() && !known.contains(name)).collect();
-        if !missing.is_empty() {
-            tracing::warn!("ignoring unsupported admission plugins: {}", missing.join(", "));
+    /// The environment variable lets a test matrix select the version without changing the test's code.
+    fn emulated_version(&self) -> Result<Version> {
+        match (self.emulated_version, std::env::var("CORACLE_EMULATED_VERSION")) {
+            (None, Ok(text)) if !text.is_empty() => text.parse().context("invalid CORACLE_EMULATED_VERSION"),
+            (flag, _) => Ok(flag.unwrap_or_default()),
         }
-        if !enabled.iter().any(|name| name == NODE_RESTRICTION) {
-            disabled.push(NODE_RESTRICTION.to_owned());
-        }
-        disabled
     }
 
     fn limits(&self) -> Result<Limits> {
@@ -209,15 +219,6 @@ impl Flags {
     }
 }
 
-fn ipv4_range(ranges: &str) -> Result<Ipv4Net> {
-    for range in ranges.split(',') {
-        if let IpNet::V4(range) = range.parse()? {
-            return Ok(range.trunc());
-        }
-    }
-    bail!("IPv6 cluster IPs are not supported")
-}
-
 /// `30000-32767`, or `30000+2767`.
 fn port_range(text: &str) -> Result<RangeInclusive<u16>> {
     let (first, second) = text.split_once(['-', '+']).unwrap_or((text, text));
@@ -231,18 +232,20 @@ mod tests {
     use clap::CommandFactory as _;
 
     use super::super::ignored::IGNORED;
+    use super::super::unsupported::FLAGS;
     use super::*;
 
     fn overrides(line: &str) -> Result<Overrides> {
         Flags::try_parse_from(format!("kube-apiserver --etcd-servers=http://e {line}").split_whitespace())?
-            .overrides()
+            .overrides(Unsupported::default())
     }
 
     #[test]
     fn no_flag_is_both_used_and_ignored() {
         Flags::command().debug_assert();
         let command = Flags::command();
-        for name in IGNORED.switches.split_whitespace().chain(IGNORED.with_value.split_whitespace()) {
+        let lists = [IGNORED.switches, IGNORED.with_value, FLAGS.switches, FLAGS.with_value];
+        for name in lists.into_iter().flat_map(str::split_whitespace) {
             assert!(command.get_arguments().all(|flag| flag.get_long() != Some(name)), "{name}");
         }
     }
@@ -255,11 +258,10 @@ mod tests {
              --disable-admission-plugins=ServiceAccount --disable-admission-plugins=Priority,PodSecurity",
         )
         .unwrap();
-        assert_eq!(parsed.service_cidr.to_string(), "10.96.0.0/12");
+        assert_eq!(parsed.service_ranges.to_string(), "fd00::/108,10.96.0.0/12");
         assert_eq!((parsed.node_ports, parsed.event_ttl_s), (20_000..=20_010, 5400));
         assert_eq!((parsed.limits.request_timeout.as_millis(), parsed.limits.requests_in_flight), (500, 205));
-        assert_eq!(parsed.disabled_admission_plugins, ["ServiceAccount", "Priority", "PodSecurity"]);
-        assert_eq!(overrides("").unwrap().disabled_admission_plugins, [NODE_RESTRICTION]);
+        assert_eq!(parsed.disabled_admission_plugins[..3], ["ServiceAccount", "Priority", "PodSecurity"]);
     }
 
     #[test]

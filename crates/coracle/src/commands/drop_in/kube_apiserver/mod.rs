@@ -5,9 +5,13 @@
 //! there are two listeners: `--secure-port` with envtest's certificate, and a free loopback port with the
 //! cluster's own, for pods and nodes.
 
+mod admission;
 mod authentication;
+mod feature_gates;
 mod flags;
 mod ignored;
+mod runtime_config;
+mod unsupported;
 
 use std::ffi::OsString;
 use std::path::Path;
@@ -27,6 +31,7 @@ use super::shutdown_signal_or_orphaned;
 use crate::commands::block_on;
 use crate::commands::lifecycle::Foreground;
 use flags::Flags;
+use unsupported::Unsupported;
 
 /// Maximum number of nodes, as for `coracle up`.
 const NODES_MAX: u16 = 100;
@@ -35,17 +40,15 @@ const NODE_CONTROLLERS: &str = "node-ipam,node-lifecycle";
 
 pub(super) fn run(arguments: &[OsString]) -> Result<()> {
     let stop = shutdown_signal_or_orphaned();
-    let (flags, mut ignored) = ignored::IGNORED.parse::<Flags>(arguments);
+    let (arguments, unsupported) = unsupported::FLAGS.remove(arguments);
+    let (flags, ignored) = ignored::IGNORED.parse::<Flags>(&arguments);
     flags.start_logging();
-    if flags.allow_privileged == Some(false) {
-        ignored.add("allow-privileged");
-    }
     ignored.log();
-    block_on(serve(flags, stop))
+    block_on(serve(flags, Unsupported::from_flags(&unsupported), stop))
 }
 
-async fn serve(flags: Flags, stop: impl Future<Output = Result<()>>) -> Result<()> {
-    let mut config = cluster_config(&flags)?;
+async fn serve(flags: Flags, unsupported: Unsupported, stop: impl Future<Output = Result<()>>) -> Result<()> {
+    let mut config = cluster_config(&flags, unsupported)?;
     let addresses = (config.agents > 0).then(LoopbackBlock::reserve).transpose()?;
     config.node_ip = addresses.as_ref().map_or(config.node_ip, LoopbackBlock::first);
     let (client_ca_pem, tls_policy) = (config.overrides.client_ca_pem.clone(), config.security.tls());
@@ -68,7 +71,7 @@ async fn serve(flags: Flags, stop: impl Future<Output = Result<()>>) -> Result<(
     Foreground::until(stop).run(Cluster::start(config, Progress::quiet()), on_ready).await
 }
 
-fn cluster_config(flags: &Flags) -> Result<ClusterConfig> {
+fn cluster_config(flags: &Flags, unsupported: Unsupported) -> Result<ClusterConfig> {
     let variable = |name| std::env::var(name).ok().filter(|value| !value.is_empty());
     let nodes = variable("CORACLE_NODES").map_or(Some(0), |number| number.parse().ok());
     let nodes = nodes.filter(|nodes| *nodes <= NODES_MAX);
@@ -84,7 +87,7 @@ fn cluster_config(flags: &Flags) -> Result<ClusterConfig> {
         agents: nodes,
         datastore: Some(flags.datastore()),
         security: flags.security()?.into(),
-        overrides: flags.overrides()?,
+        overrides: flags.overrides(unsupported)?,
         ..ClusterConfig::ephemeral()
     };
     config.overrides.controllers = controllers.parse().context("invalid CORACLE_CONTROLLERS")?;
@@ -94,7 +97,7 @@ fn cluster_config(flags: &Flags) -> Result<ClusterConfig> {
     config.gateway.is_disabled = true;
     if nodes > 0 {
         ensure!(
-            config.overrides.service_cidr.network() == SERVICE_CIDR.network(),
+            config.overrides.service_ranges.primary().network() == SERVICE_CIDR.network(),
             "with CORACLE_NODES, --service-cluster-ip-range must begin at {}",
             SERVICE_CIDR.network()
         );
