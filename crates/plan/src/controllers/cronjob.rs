@@ -188,9 +188,12 @@ fn start_due_job(
             "too many missed start times. Set or decrease .spec.startingDeadlineSeconds or check clock skew";
         warn("TooManyMissedTimes", message.to_owned());
     }
-    if let Some(next) = schedule.next(now, &zone) {
-        plan.requeue(next);
-    }
+    let Some(next) = schedule.next(now, &zone) else {
+        // Such as February 30. The message is kube-controller-manager's.
+        let cause = "time difference between two schedules is less than 1 second";
+        return warn("InvalidSchedule", format!("invalid schedule: {} : {cause}", spec.schedule));
+    };
+    plan.requeue(next);
     let Some(at) = schedule.last(since, now, &zone) else { return };
     let name = format!("{}-{}", object::name(&cron_job.metadata), at.as_second().div_euclid(60));
     if snapshot.jobs.iter().any(|job| object::name(&job.metadata) == name) {

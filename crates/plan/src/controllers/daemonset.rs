@@ -27,6 +27,9 @@ use node::Eligibility;
 
 /// Pod label that holds the hash of the pod's revision.
 pub const REVISION_LABEL: &str = "controller-revision-hash";
+/// The annotation in which the API server counts template changes, and the pod label that copies it.
+const GENERATION_ANNOTATION: &str = "deprecated.daemonset.template.generation";
+const GENERATION_LABEL: &str = "pod-template-generation";
 /// Pods created or deleted by one plan at most (kube-controller-manager's burst).
 const BURST_PODS_MAX: usize = 250;
 /// Minimum age of a finished pod before it is replaced, in seconds. Prevents a hot loop when pods fail
@@ -76,7 +79,10 @@ struct Cx<'a> {
 pub fn plan(snapshot: &Snapshot, now: Timestamp) -> Plan {
     let set = &*snapshot.set;
     let mut plan = Plan::default();
-    let Some(spec) = set.spec.as_ref().filter(|_| !object::is_deleting(&set.metadata)) else { return plan };
+    if object::is_deleting(&set.metadata) {
+        return plan;
+    }
+    let spec = &set.spec;
     if object::is_empty_selector(&spec.selector) {
         let message = "This daemon set is selecting all pods. A non-empty selector is required.";
         plan.event(object::reference(set), Severity::Warning, "SelectingAll", message);
@@ -223,6 +229,10 @@ impl<'a> Cx<'a> {
         let mut pod = replicaset::pod_from(&self.spec.template, &self.set.metadata, owner);
         let labels = pod.metadata.labels.get_or_insert_default();
         labels.insert(REVISION_LABEL.to_owned(), self.hash.to_owned());
+        let annotations = self.set.metadata.annotations.as_ref();
+        if let Some(generation) = annotations.and_then(|all| all.get(GENERATION_ANNOTATION)) {
+            labels.insert(GENERATION_LABEL.to_owned(), generation.clone());
+        }
         let mut spec = pod_spec.clone();
         node::pin_to_node(&mut spec, object::name(&node.metadata));
         pod.spec = Some(spec);

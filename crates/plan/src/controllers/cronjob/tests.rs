@@ -82,6 +82,13 @@ fn creates_job_only_when_due() {
 }
 
 #[test]
+fn reports_schedule_that_never_fires() {
+    let mut never = cron_job(|spec| spec.schedule = "0 0 30 2 *".into());
+    let (plan, summary) = step(&mut never, &[], "2026-03-01T12:30:00Z");
+    assert_eq!((summary, plan.requeue_at), (vec!["InvalidSchedule".to_owned()], None));
+}
+
+#[test]
 fn does_not_recreate_unrecorded_job() {
     let mut hourly = cron_job(|_| {});
     let created = job(&hourly, &job_name("2026-03-01T13:00:00Z"), None, 60);

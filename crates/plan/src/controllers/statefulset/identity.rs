@@ -30,7 +30,6 @@ pub(super) fn new_pod(
 ) -> Pod {
     let mut pod = replicaset::pod_from(template, &set.metadata, object::controller_reference(set));
     let name = format!("{}-{ordinal}", object::name(&set.metadata));
-    pod.metadata.generate_name = None;
     pod.metadata.name = Some(name.clone());
     let labels = pod.metadata.labels.get_or_insert_default();
     labels.insert(POD_NAME.to_owned(), name.clone());
