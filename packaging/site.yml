@@ -41,6 +41,7 @@ nav:
       - Ingress: guides/applications/gateway.md
       - Gateway API: guides/applications/gateway-api.md
       - TLS certificates: guides/applications/certificates.md
+      - Pod certificates and trust bundles: guides/applications/pod-certificates.md
       - LoadBalancer Services: guides/applications/load-balancers.md
       - Scale to zero: guides/applications/scale-to-zero.md
       - Debug with the toolbox: guides/applications/toolbox.md
@@ -55,6 +56,7 @@ nav:
       - CI pipelines: guides/ci/pipelines.md
       - Test with pytest: python.md
       - Test operators with envtest: guides/ci/envtest.md
+      - Test against several Kubernetes versions: guides/ci/kubernetes-versions.md
       - Testcontainers: guides/ci/testcontainers.md
       - Fake nodes: guides/ci/fake-nodes.md
       - Fault injection and test controls: guides/ci/test-controls.md
@@ -73,6 +75,7 @@ nav:
       - External etcd: operations/external-etcd.md
       - Monitoring: operations/monitoring.md
       - Upgrading: operations/upgrading.md
+      - Storage version migration: operations/storage-version-migration.md
       - Power loss, corrupt files, and wrong clocks: operations/unattended-recovery.md
       - Safe mode: operations/safe-mode.md
       - Troubleshooting: operations/troubleshooting.md
@@ -81,6 +84,7 @@ nav:
       - Runtime environment: concepts/runtime.md
       - Differences from Kubernetes: concepts/differences-from-kubernetes.md
       - Conformance: concepts/conformance.md
+      - Upstream end-to-end tests: concepts/upstream-tests.md
       - Threat model: concepts/threat-model.md
   - Reference:
       - CLI: reference/cli.md
@@ -94,6 +98,7 @@ nav:
       - Debugging: contributing/debugging.md
       - Benchmarks and profiling: contributing/benchmarks.md
       - Extending Coracle: contributing/extending.md
+      - Upgrade Kubernetes: contributing/upgrading-kubernetes.md
       - Code style: contributing/code-style.md
       - Releasing: contributing/releasing.md
       - Design decisions: contributing/decisions/README.md

@@ -3,6 +3,7 @@
 //! The logic is in `coracle_plan::rbac` and `coracle_plan::node_access`. This module reads the role
 //! [`Index`], which [`crate::server::rbac_informer`] keeps up to date, and formats denials.
 
+mod bookkeeping;
 mod relations;
 mod webhook;
 
@@ -19,6 +20,8 @@ use crate::request::{RequestInfo, Verb};
 
 pub(crate) use relations::NodeRelations;
 pub(crate) use webhook::WebhookAuthorizer;
+
+pub(crate) use bookkeeping::is_bookkeeping;
 
 /// Paths that anyone may read, so that probes work before the roles have loaded.
 const ALWAYS_ALLOWED: [&str; 3] = ["/healthz", "/livez", "/readyz"];
@@ -103,6 +106,20 @@ impl Authorizer {
         let is_granted =
             outcome.is_err() && self.is_allowed_by_webhook(user, &attrs, RawSelectors::default(), "*").await;
         if is_granted { Ok(()) } else { outcome }
+    }
+
+    /// Whether `user` is authorized for `verb` on a certificate signer, or on its domain's wildcard.
+    pub(crate) async fn is_authorized_for_signer(&self, user: &UserInfo, verb: &str, signer: &str) -> bool {
+        let all = signer.split_once('/').map(|(domain, _)| format!("{domain}/*"));
+        for name in [Some(signer), all.as_deref()].into_iter().flatten() {
+            let (group, name) = ("certificates.k8s.io", Some(name));
+            let target =
+                Target::Resource { group, plural: "signers", subresource: None, namespace: None, name };
+            if self.require(user, verb, target).await.is_ok() {
+                return true;
+            }
+        }
+        false
     }
 
     /// Whether the webhook allows a request; `false` if there is none or the call fails. Unlike RBAC, it also
@@ -194,6 +211,16 @@ impl Authorizer {
             return rejected(String::new());
         };
         let is_related = || match (&self.relations, attrs.target) {
+            (
+                Some(relations),
+                Target::Resource {
+                    group,
+                    plural: plural @ "podcertificaterequests",
+                    namespace: Some(namespace),
+                    name: Some(name),
+                    ..
+                },
+            ) => relations.is_assigned_to(node, group, plural, &format!("{namespace}/{name}")),
             (
                 Some(relations),
                 Target::Resource { plural, namespace: Some(namespace), name: Some(name), .. },

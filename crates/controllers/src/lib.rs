@@ -8,6 +8,7 @@
 mod certificatecopies;
 mod certificates;
 mod clusterroleaggregation;
+mod clustertrustbundle;
 mod cronjob;
 mod daemonset;
 mod deployment;
@@ -33,6 +34,7 @@ mod nodeipam;
 mod nodelifecycle;
 mod owners;
 mod persistentvolume;
+mod podcertificaterequest;
 mod podgc;
 mod replicaset;
 mod replicationcontroller;
@@ -43,6 +45,7 @@ mod serviceaccount;
 mod serviceaccounttoken;
 mod spinapp;
 mod statefulset;
+mod storageversionmigration;
 #[cfg(test)]
 mod tests;
 mod validatingadmissionpolicystatus;
@@ -203,6 +206,8 @@ impl Service {
             acme,
             clock.clone(),
         );
+        group.start(clustertrustbundle::driver(client, informers, &root_ca_pem));
+        group.start(podcertificaterequest::driver(client, informers));
         let ca_pem: Arc<str> = root_ca_pem.into();
         group.start(serviceaccount::driver(client, informers, Arc::clone(&ca_pem)));
         if let Some(signer) = token_signer {
@@ -234,6 +239,9 @@ impl Service {
         if group.selection.has(spinapp::NAME) {
             let (handle, clock) = (group.handle.clone(), group.clock.clone());
             group.spawn(spinapp::run(client.clone(), informers.clone(), handle, clock));
+        }
+        if group.selection.has(storageversionmigration::NAME) {
+            group.spawn(storageversionmigration::run(client.clone(), informers.clone(), group.clock.clone()));
         }
         if group.selection.has(garbagecollector::NAME) {
             group.tasks.spawn(garbagecollector::run(

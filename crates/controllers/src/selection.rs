@@ -24,12 +24,14 @@ const NAMES: &[&str] = &[
     crate::horizontalpodautoscaler::NAME,
     crate::ingress::CLASS_CONTROLLER_NAME,
     crate::job::NAME,
+    crate::clustertrustbundle::NAME,
     crate::localpath::NAME,
     crate::metricsapi::NAME,
     crate::namespace::NAME,
     crate::nodeipam::NAME,
     crate::nodelifecycle::NAME,
     crate::persistentvolume::NAME,
+    crate::podcertificaterequest::NAME,
     crate::podgc::NAME,
     crate::replicaset::NAME,
     crate::replicationcontroller::NAME,
@@ -39,6 +41,7 @@ const NAMES: &[&str] = &[
     crate::serviceaccounttoken::NAME,
     crate::spinapp::NAME,
     crate::statefulset::NAME,
+    crate::storageversionmigration::NAME,
     crate::validatingadmissionpolicystatus::NAME,
     crate::volumeprotection::NAME,
 ];
@@ -155,7 +158,12 @@ mod tests {
             last_heartbeat: None,
         };
         let service = Service::new(config, client.clone(), Informers::new(client, stop.clone()));
-        let started_later = [crate::garbagecollector::NAME, crate::gatewayapi::NAME, crate::spinapp::NAME];
+        let started_later = [
+            crate::garbagecollector::NAME,
+            crate::gatewayapi::NAME,
+            crate::spinapp::NAME,
+            crate::storageversionmigration::NAME,
+        ];
         for name in NAMES.iter().copied().filter(|name| !started_later.contains(name)) {
             let handle = Handle::default();
             let running =

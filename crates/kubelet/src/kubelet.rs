@@ -21,6 +21,7 @@ use crate::node::NodeReporter;
 use crate::node_state::NodeState;
 use crate::objects::ObjectFetcher;
 use crate::pleg::Pleg;
+use crate::pod_certificates::PodCertificates;
 use crate::pod_workers::PodWorkers;
 use crate::pods::{PodEntry, PodManager};
 use crate::probes::Prober;
@@ -97,6 +98,7 @@ impl Kubelet {
             prober: Arc::clone(&self.prober),
             mirrors: Arc::clone(&self.mirrors),
             objects: ObjectFetcher::new(self.client.clone()),
+            certificates: PodCertificates::new(self.client.clone()),
             services: self.services.clone(),
             status_writes: Default::default(),
             workers: Default::default(),

@@ -61,6 +61,7 @@ mod node;
 mod node_state;
 mod objects;
 mod pleg;
+mod pod_certificates;
 mod pod_workers;
 mod pods;
 mod probes;

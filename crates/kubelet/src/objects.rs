@@ -1,4 +1,4 @@
-//! Fetches and caches the ConfigMaps, Secrets and tokens that pods refer to.
+//! Fetches and caches the ConfigMaps, Secrets, trust bundles and tokens that pods refer to.
 //!
 //! A cached object serves every pod that this kubelet first saw before the fetch. So a pod never gets a copy
 //! older than itself, and pods starting together share one request. Tokens are cached per pod for most of
@@ -11,15 +11,18 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use coracle_client::api_message;
+use coracle_pki::pod_certificate::certificate_blocks;
+use coracle_plan::kubelet::certificates::{BundleRef, TrustBundle};
 use coracle_plan::kubelet::sources::{SourceRef, Sources, TokenRef};
 use coracle_plan::storage::claim::{is_bound, volume_of};
 use coracle_plan::storage::matching::is_prebound;
 use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::api::authentication::v1::{BoundObjectReference, TokenRequest, TokenRequestSpec};
+use k8s_openapi::api::certificates::v1::ClusterTrustBundle;
 use k8s_openapi::api::core::v1::{
     ConfigMap, PersistentVolume, PersistentVolumeClaim, Secret, ServiceAccount,
 };
-use kube::api::PostParams;
+use kube::api::{ListParams, PostParams};
 use kube::{Api, Client};
 use parking_lot::Mutex;
 use tokio::time::Instant;
@@ -57,6 +60,8 @@ pub(crate) struct ObjectFetcher {
     client: Client,
     config_maps: Cache<ConfigMap>,
     secrets: Cache<Secret>,
+    /// By field selector.
+    trust_bundles: Cache<Vec<TrustBundle>>,
     tokens: Mutex<HashMap<(String, TokenRef), Token>>,
 }
 
@@ -68,7 +73,13 @@ struct Token {
 
 impl ObjectFetcher {
     pub(crate) fn new(client: Client) -> Self {
-        Self { client, config_maps: Cache::new(), secrets: Cache::new(), tokens: Mutex::new(HashMap::new()) }
+        Self {
+            client,
+            config_maps: Cache::new(),
+            secrets: Cache::new(),
+            trust_bundles: Cache::new(),
+            tokens: Mutex::new(HashMap::new()),
+        }
     }
 
     /// Fetches `objects` of the pod's namespace, none older than `since`.
@@ -132,6 +143,28 @@ impl ObjectFetcher {
         Ok(self.secrets.put(key, found, requested_at))
     }
 
+    /// Fetches ClusterTrustBundles, none older than `since`.
+    pub(crate) async fn trust_bundles(
+        &self,
+        reference: &BundleRef,
+        since: Instant,
+    ) -> Result<Arc<Vec<TrustBundle>>, FetchError> {
+        let key = (String::new(), reference.field_selector());
+        if let Some(cached) = self.trust_bundles.get(&key, since).flatten() {
+            return Ok(cached);
+        }
+        let api: Api<ClusterTrustBundle> = Api::all(self.client.clone());
+        let (what, requested_at) = (format!("clustertrustbundles with {}", key.1), Instant::now());
+        let found = fetch_with_timeout(what.clone(), api.list(&ListParams::default().fields(&key.1))).await?;
+        let parsed = found.items.into_iter().map(|bundle| {
+            let certificates = certificate_blocks(&bundle.spec.trust_bundle);
+            certificates.map(|certificates| TrustBundle { labels: bundle.metadata.labels, certificates })
+        });
+        let bundles = parsed.collect::<Result<_, _>>();
+        let bundles = bundles.map_err(|error| FetchError::Api { what, message: error.to_string() })?;
+        Ok(self.trust_bundles.put(key, Some(bundles), requested_at).unwrap_or_default())
+    }
+
     /// Fetches the PersistentVolume bound to a claim in the pod's namespace.
     pub(crate) async fn bound_volume(
         &self,
@@ -191,6 +224,7 @@ fn token_request(pod: &PodId, token_ref: &TokenRef) -> TokenRequest {
     let audiences = (!token_ref.audience.is_empty()).then(|| vec![token_ref.audience.clone()]);
     TokenRequest {
         spec: Some(TokenRequestSpec {
+            attestations: None,
             audiences: Some(audiences.unwrap_or_default()),
             expiration_seconds: Some(token_ref.expiration_s),
             bound_object_ref: Some(BoundObjectReference {
@@ -210,7 +244,8 @@ fn renewal_time(now: Timestamp, expires: Timestamp) -> Timestamp {
     now.checked_add(SignedDuration::from_secs(life_s / 5 * 4)).unwrap_or(now)
 }
 
-async fn fetch_with_timeout<T>(
+/// Awaits the API response for `what`.
+pub(crate) async fn fetch_with_timeout<T>(
     what: String,
     response: impl Future<Output = Result<T, kube::Error>>,
 ) -> Result<T, FetchError> {

@@ -10,7 +10,7 @@ use crate::check::{self, IMMUTABLE};
 use crate::view::{at, entries, flag, has, list, restore_field, text};
 
 /// Maximum total size of an object's annotations, keys and values together.
-const ANNOTATIONS_BYTES_MAX: usize = 256 * 1024;
+pub(crate) const ANNOTATIONS_BYTES_MAX: usize = 256 * 1024;
 static METADATA: FieldPath<'static> = FieldPath::new("metadata");
 /// Fields that the server sets and clients do not.
 const SERVER_SET: [&str; 6] =

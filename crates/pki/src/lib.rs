@@ -5,7 +5,7 @@
 //! (0700, files 0600) or, for ephemeral clusters, only in memory. Certificates of components are
 //! signed at start and never stored, so there is nothing to rotate on disk but the CA.
 //!
-//! Generated keys are ECDSA P-256. This crate never opens a socket.
+//! The cluster's keys are ECDSA P-256. This crate never opens a socket.
 
 #![cfg_attr(test, allow(clippy::unwrap_used))]
 
@@ -17,12 +17,14 @@ pub mod integrity;
 mod jwt;
 mod kubeconfig;
 pub mod nodes;
+pub mod pod_certificate;
 mod rotation;
 mod subject;
 pub mod tls;
 pub mod tokens;
 mod trust_bundle;
 mod validity;
+mod version1;
 
 pub use ca::{CertRequest, Credential, Keys, Pki, Usage};
 pub use error::Error;

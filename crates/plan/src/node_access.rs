@@ -110,6 +110,15 @@ pub fn decide(
             }
             None => not_allowed("can only list/watch pods with spec.nodeName field selector"),
         },
+        // Admission restricts what a node may create.
+        ("certificates.k8s.io", "podcertificaterequests", None) => match request.verb {
+            "create" => NodeDecision::ByRole,
+            "get" => NodeDecision::IfRelated,
+            _ if selected(SelectorKey::Field("spec.nodeName")).as_deref() == Some(node) => {
+                NodeDecision::ByRole
+            }
+            _ => not_allowed("can only list/watch podcertificaterequests with nodeName field selector"),
+        },
         ("coordination.k8s.io", "leases", _) => decide_lease(node, request.verb, namespace, name),
         ("storage.k8s.io", "csinodes", _) => decide_csi_node(node, request.verb, name),
         _ => NodeDecision::ByRole,
@@ -148,7 +157,7 @@ fn not_allowed(reason: &str) -> NodeDecision {
     NodeDecision::NotAllowed(reason.to_owned())
 }
 
-/// Plural and name of each object of its namespace that a pod refers to.
+/// Plural and name of each object that a pod refers to. Namespaced ones are in its namespace.
 #[must_use]
 pub fn references(pod: &Value) -> Vec<(&'static str, String)> {
     let list = |value: &Value, pointer: &str| {
@@ -174,6 +183,9 @@ pub fn references(pod: &Value) -> Vec<(&'static str, String)> {
         for source in list(&volume, "/projected/sources") {
             add("secrets", source.pointer("/secret/name"));
             add("configmaps", source.pointer("/configMap/name"));
+            add("clustertrustbundles", source.pointer("/clusterTrustBundle/name"));
+            add("signers", source.pointer("/clusterTrustBundle/signerName"));
+            add("signers", source.pointer("/podCertificate/signerName"));
         }
         if volume.get("ephemeral").is_some() {
             let own = format!("{}-{}", coracle_api::meta::name(pod), text(&volume, "name"));

@@ -5,7 +5,6 @@ use async_trait::async_trait;
 use coracle_api::status::Status;
 use coracle_api::user::UserInfo;
 use coracle_api::{csr, meta};
-use coracle_plan::rbac::Target;
 use serde_json::Value;
 
 use crate::admission::{Attributes, Handles, Operation, Plugin};
@@ -50,30 +49,12 @@ impl Plugin for Certificates {
             "status" => return Ok(()),
             _ => return check_subject(attributes, signer, meta::text(spec, "request")),
         };
-        if is_authorized_for_signer(handles, attributes.user, verb, signer).await {
+        if handles.authorizer.is_authorized_for_signer(attributes.user, verb, signer).await {
             return Ok(());
         }
         let message = format!("user not permitted to {doing} requests with signerName {signer:?}");
         Err(attributes.forbidden(message))
     }
-}
-
-/// Whether `user` is authorized for `verb` on the signer or on its domain's wildcard.
-async fn is_authorized_for_signer(handles: &Handles, user: &UserInfo, verb: &str, signer: &str) -> bool {
-    let all = signer.split_once('/').map(|(domain, _)| format!("{domain}/*"));
-    for name in [Some(signer), all.as_deref()].into_iter().flatten() {
-        let target = Target::Resource {
-            group: GROUP,
-            plural: "signers",
-            subresource: None,
-            namespace: None,
-            name: Some(name),
-        };
-        if handles.authorizer.require(user, verb, target).await.is_ok() {
-            return true;
-        }
-    }
-    false
 }
 
 fn check_subject(attributes: &Attributes<'_>, signer: &str, request: &str) -> Result<(), Status> {

@@ -14,6 +14,7 @@ mod host_claims;
 mod limit_ranger;
 mod namespace_lifecycle;
 mod node_restriction;
+mod owner_references;
 mod pod_security;
 mod pod_topology_labels;
 mod policy;
@@ -24,6 +25,7 @@ mod runtime_class;
 mod service_account;
 mod storage_object_in_use_protection;
 mod taint_nodes_by_condition;
+mod trust_bundle_attest;
 mod webhook;
 
 use std::collections::HashMap;
@@ -237,6 +239,12 @@ pub fn admission_plugins() -> Vec<&'static str> {
     plugins().into_iter().map(|(name, _)| name).chain([RESOURCE_QUOTA]).collect()
 }
 
+/// The names of the plugins that run only on request.
+#[must_use]
+pub fn opt_in_admission_plugins() -> Vec<String> {
+    vec![owner_references::NAME.to_owned()]
+}
+
 /// Every plugin with its name, in the order in which they run.
 fn plugins() -> Vec<(&'static str, Box<dyn Plugin>)> {
     use certificates::Certificates;
@@ -252,10 +260,12 @@ fn plugins() -> Vec<(&'static str, Box<dyn Plugin>)> {
         ("DefaultTolerationSeconds", Box::new(default_toleration_seconds::DefaultTolerationSeconds)),
         ("DefaultStorageClass", Box::new(default_storage_class::DefaultStorageClass)),
         ("StorageObjectInUseProtection", Box::new(StorageObjectInUseProtection)),
+        (owner_references::NAME, Box::new(owner_references::OwnerReferencesPermissionEnforcement)),
         ("PersistentVolumeClaimResize", Box::new(claim_resize::PersistentVolumeClaimResize)),
         ("RuntimeClass", Box::new(runtime_class::RuntimeClass)),
         ("CertificateApproval", Box::new(Certificates::Approval)),
         ("CertificateSigning", Box::new(Certificates::Signing)),
+        ("ClusterTrustBundleAttest", Box::new(trust_bundle_attest::ClusterTrustBundleAttest)),
         ("CertificateSubjectRestriction", Box::new(Certificates::SubjectRestriction)),
         ("DefaultIngressClass", Box::new(default_ingress_class::DefaultIngressClass)),
         ("PodTopologyLabels", Box::new(pod_topology_labels::PodTopologyLabels)),

@@ -1,6 +1,8 @@
 //! NodeRestriction: a node may modify only itself and its own pods, and nothing that would attract pods to
 //! it.
 
+mod pod_certificates;
+
 use async_trait::async_trait;
 use coracle_api::meta::{self, text};
 use coracle_api::status::Status;
@@ -53,6 +55,7 @@ impl Plugin for NodeRestriction {
         node_of(&attributes.user.name, &attributes.user.groups).is_some()
             && (RESTRICTED_RESOURCES.iter().any(|plural| attributes.row.is("", plural))
                 || attributes.row.is("resource.k8s.io", "resourceslices")
+                || attributes.row.is("certificates.k8s.io", "podcertificaterequests")
                 || PER_NODE_RESOURCES.iter().any(|(group, plural, _)| attributes.row.is(group, plural)))
     }
 
@@ -82,6 +85,8 @@ impl Plugin for NodeRestriction {
             }
         } else if attributes.row.is("resource.k8s.io", "resourceslices") {
             slice_denial(node, attributes, object)
+        } else if attributes.row.is("certificates.k8s.io", "podcertificaterequests") {
+            pod_certificates::denial(node, attributes, object, handles).await?
         } else if attributes.row.is("", "nodes") {
             node_denial(node, attributes, object)
         } else if attributes.row.is("", "persistentvolumes") {

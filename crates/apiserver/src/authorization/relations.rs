@@ -55,7 +55,7 @@ impl NodeRelations {
         own.filter_map(|pod| pod.value()).any(|pod| scheduled_images(&pod).any(is_match))
     }
 
-    /// Whether a cluster-scoped object's `spec.nodeName` is `node`.
+    /// Whether an object's `spec.nodeName` is `node`. `name` starts with `<namespace>/` if it has one.
     pub(crate) fn is_assigned_to(&self, node: &str, group: &str, plural: &str, name: &str) -> bool {
         let objects = self.readable(group, plural, &KeyScope::Object(name.to_owned()));
         let object = objects.first().and_then(|object| object.value());

@@ -6,9 +6,9 @@
 //! constructor. Settings are named as in `k8s.io/apiserver/pkg/registry`.
 
 use crate::registry::kind_settings::{DefaultObject, GarbageCollection, KindSettings, ResetPhase, kind};
-use crate::registry::permissions::{devices, grants, parameters};
+use crate::registry::permissions::{devices, grants, parameters, pod_certificates};
 use crate::registry::{
-    binding, components, csr, custom, jobs, namespaces, pods, priority_classes, quotas, resource_slices,
+    binding, components, csr, custom, device_taints, jobs, namespaces, pods, priority_classes, quotas,
     secrets, services,
 };
 
@@ -88,6 +88,10 @@ pub(super) static KINDS: &[KindSettings] = &[
     kind("certificates.k8s.io", "certificatesigningrequests")
         .updated_through(&["approval"])
         .with(|_| Box::new(csr::CertificateSigningRequestStrategy)),
+    kind("certificates.k8s.io", "clustertrustbundles").updated_conditionally(),
+    kind("certificates.k8s.io", "podcertificaterequests")
+        .updated_conditionally()
+        .with(|_| Box::new(pod_certificates::PodCertificateRequestStrategy)),
     kind("coordination.k8s.io", "leases").created_on_update().updated_conditionally().seldom_rewritten(),
     kind("discovery.k8s.io", "endpointslices").preserving(KUBERNETES_SERVICE),
     kind("networking.k8s.io", "ingressclasses").read_by_admission(),
@@ -99,6 +103,9 @@ pub(super) static KINDS: &[KindSettings] = &[
     kind(RBAC, "rolebindings").created_on_update().with(|_| Box::new(grants::RoleBindingStrategy)),
     kind(RBAC, "roles").created_on_update().with(|_| Box::new(grants::RoleStrategy)),
     kind(DEVICES, "deviceclasses").returned_when_deleted(),
+    kind(DEVICES, "devicetaintrules")
+        .returned_when_deleted()
+        .with(|_| Box::new(device_taints::DeviceTaintRuleStrategy)),
     kind(DEVICES, "resourceclaims")
         .returned_when_deleted()
         .with(|_| Box::new(devices::ResourceClaimStrategy)),
@@ -107,10 +114,11 @@ pub(super) static KINDS: &[KindSettings] = &[
         .with(|_| Box::new(devices::ResourceClaimTemplateStrategy)),
     kind(DEVICES, "resourceslices")
         .returned_when_deleted()
-        .with(|_| Box::new(resource_slices::ResourceSliceStrategy)),
+        .with(|_| Box::new(device_taints::ResourceSliceStrategy)),
     kind("scheduling.k8s.io", "priorityclasses")
         .read_by_admission()
         .with(|_| Box::new(priority_classes::PriorityClassStrategy)),
+    kind("storagemigration.k8s.io", "storageversionmigrations").updated_conditionally(),
     kind(STORAGE, "csidrivers").updated_conditionally().returned_when_deleted(),
     kind(STORAGE, "csinodes").updated_conditionally().returned_when_deleted(),
     kind(STORAGE, "csistoragecapacities").updated_conditionally(),

@@ -6,6 +6,7 @@
 pub(super) mod devices;
 pub(super) mod grants;
 pub(super) mod parameters;
+pub(super) mod pod_certificates;
 
 use coracle_api::field::FieldErrors;
 use coracle_api::status::Status;

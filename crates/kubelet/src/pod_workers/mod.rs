@@ -28,6 +28,7 @@ use crate::cri::Runtime;
 use crate::events::EventRecorder;
 use crate::node_state::NodeState;
 use crate::objects::ObjectFetcher;
+use crate::pod_certificates::PodCertificates;
 use crate::pods::{PodEntry, PodManager};
 use crate::probes::Prober;
 use crate::static_pods::MirrorPods;
@@ -45,6 +46,7 @@ pub(crate) struct PodWorkers {
     pub(crate) prober: Arc<Prober>,
     pub(crate) mirrors: Arc<MirrorPods>,
     pub(crate) objects: ObjectFetcher,
+    pub(crate) certificates: PodCertificates,
     pub(crate) services: Informer<Service>,
     pub(crate) status_writes: StatusWrites,
     /// Worker state by pod UID.
@@ -76,6 +78,7 @@ impl PodWorkers {
     /// Stops tracking a deleted pod.
     fn forget(&self, uid: &str) {
         self.objects.forget(uid);
+        self.certificates.forget(uid);
         // Remove this before the entry, so that a re-added pod starts with fresh state.
         self.workers.lock().remove(uid);
         self.pods.forget(uid);

@@ -2,9 +2,12 @@
 
 use std::sync::Arc;
 
-use coracle_plan::kubelet::Volumes;
+use coracle_client::events::Type;
+use coracle_plan::kubelet::certificates::{bundle_references, certificate_sources};
 use coracle_plan::kubelet::sources::{Sources, volume_references};
+use coracle_plan::kubelet::{Volumes, reason};
 use coracle_plan::storage::claim::volume_claim_name;
+use futures::future::join_all;
 use k8s_openapi::api::core::v1::PodSpec;
 use tokio::task::JoinError;
 
@@ -12,6 +15,7 @@ use super::PodWorkers;
 use super::worker::PodState;
 use crate::config::Config;
 use crate::objects::{FetchError, ObjectFetcher};
+use crate::pod_certificates::{CertificateError, SOURCES_MAX, Source};
 use crate::pods::PodEntry;
 use crate::volumes::{self, MountError};
 
@@ -20,6 +24,8 @@ use crate::volumes::{self, MountError};
 pub(super) enum VolumesError {
     #[error(transparent)]
     Fetch(#[from] FetchError),
+    #[error(transparent)]
+    Certificate(#[from] CertificateError),
     #[error(transparent)]
     Mount(#[from] MountError),
     #[error("volume setup aborted: {0}")]
@@ -41,7 +47,8 @@ pub(super) async fn set_up(
         false => volume_sources(&workers.config, &workers.objects, entry, state, spec).await.map(Some),
     };
     let sources = match fetched {
-        Ok(sources) => sources,
+        Ok(Some(sources)) => Box::pin(with_certificates(workers, entry, state, spec, sources)).await?,
+        Ok(None) => None,
         // Keep using the existing contents.
         Err(error) if error.is_outage() => None,
         Err(error) => return Err(error.into()),
@@ -55,7 +62,7 @@ pub(super) async fn set_up(
     Ok(task.await??)
 }
 
-/// Fetches the ConfigMaps, Secrets, tokens and PersistentVolumes that the pod's volumes need.
+/// Fetches the ConfigMaps, Secrets, trust bundles, tokens and PersistentVolumes that the pod's volumes need.
 async fn volume_sources(
     config: &Config,
     objects: &ObjectFetcher,
@@ -67,6 +74,10 @@ async fn volume_sources(
     let bypass_cache = state.refresh_at.is_some() || matches!(state.memory.volumes, Volumes::Failed(_));
     let since = if bypass_cache { tokio::time::Instant::now() } else { state.since };
     let mut sources = objects.fetch(&entry.id, &references, since).await?;
+    for bundle in bundle_references(spec) {
+        let found = objects.trust_bundles(&bundle, since).await?;
+        sources.trust_bundles.insert(bundle, found);
+    }
     let account = spec.service_account_name.as_deref().filter(|n| !n.is_empty());
     for token in tokens {
         let now = config.server_time().unwrap_or_else(jiff::Timestamp::now);
@@ -82,4 +93,47 @@ async fn volume_sources(
         sources.volumes.insert(volume.name.clone(), Arc::new(found));
     }
     Ok(sources)
+}
+
+/// Adds the credentials of `podCertificate` sources. One that cannot be refreshed stays in use. Returns `None` if
+/// one is missing because the API server is unavailable.
+async fn with_certificates(
+    workers: &PodWorkers,
+    entry: &PodEntry,
+    state: &PodState,
+    spec: &PodSpec,
+    mut sources: Sources,
+) -> Result<Option<Sources>, CertificateError> {
+    let projections: Vec<_> = certificate_sources(spec).collect();
+    if projections.is_empty() {
+        return Ok(Some(sources));
+    }
+    if projections.len() > SOURCES_MAX {
+        return Err(CertificateError::TooMany);
+    }
+    let (config, certificates) = (&workers.config, &workers.certificates);
+    let now = config
+        .server_time()
+        .map_or_else(|| config.clock.now(), |time| config.clock.convert_system_time(time));
+    let node_uid = workers.node.uid.borrow().clone();
+    let all: Vec<Source<'_>> = projections
+        .iter()
+        .map(|(reference, projection)| Source { pod: &state.pod, reference, projection, node_uid: &node_uid })
+        .collect();
+    let outcomes = join_all(all.iter().map(|source| certificates.refresh(source, now))).await;
+    for (source, outcome) in all.iter().zip(outcomes) {
+        let current = certificates.current(source);
+        match outcome {
+            Ok(()) => {}
+            Err(error) if current.is_some() => {
+                let message =
+                    format!("failed to refresh the certificate in volume {:?}: {error}", source.reference.0);
+                workers.events.pod_event(&entry.id, None, Type::Warning, reason::FAILED_MOUNT, &message);
+            }
+            Err(CertificateError::Fetch(error)) if error.is_outage() => return Ok(None),
+            Err(error) => return Err(error),
+        }
+        sources.certificates.extend(current.map(|credential| (source.reference.clone(), credential)));
+    }
+    Ok(Some(sources))
 }

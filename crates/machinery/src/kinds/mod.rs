@@ -12,6 +12,7 @@ use coracle_api::names;
 use serde_json::Value;
 
 mod apiservice;
+mod clustertrustbundle;
 mod config;
 mod controllerrevision;
 mod counts;
@@ -46,6 +47,7 @@ mod pdb;
 mod persistentvolume;
 mod persistentvolumeclaim;
 mod pod;
+mod podcertificaterequest;
 mod policies;
 mod policy_bindings;
 mod priorityclass;
@@ -62,6 +64,7 @@ mod service;
 mod serviceaccount;
 mod statefulset;
 mod storageclass;
+mod storageversionmigration;
 mod template;
 mod tokenrequest;
 mod webhooks;
@@ -246,6 +249,9 @@ pub fn rules(group: &str, kind: &str) -> &'static dyn Kind {
         ("batch", "CronJob") => &cronjob::CronJob,
         ("batch", "Job") => &job::Job,
         ("certificates.k8s.io", "CertificateSigningRequest") => &csr::CertificateSigningRequest,
+        ("certificates.k8s.io", "ClusterTrustBundle") => &clustertrustbundle::ClusterTrustBundle,
+        ("certificates.k8s.io", "PodCertificateRequest") => &podcertificaterequest::PodCertificateRequest,
+        ("storagemigration.k8s.io", _) => &storageversionmigration::StorageVersionMigration,
         ("coordination.k8s.io", "Lease") => &lease::Lease,
         ("discovery.k8s.io", "EndpointSlice") => &endpointslice::EndpointSlice,
         ("node.k8s.io", "RuntimeClass") => &runtimeclass::RuntimeClass,
@@ -295,6 +301,7 @@ fn storage_kinds(kind: &str) -> &'static dyn Kind {
 fn dra_kinds(kind: &str) -> &'static dyn Kind {
     match kind {
         "DeviceClass" => &dra::DeviceClass,
+        "DeviceTaintRule" => &dra::DeviceTaintRule,
         "ResourceClaim" => &dra::ResourceClaim,
         "ResourceClaimTemplate" => &dra::ResourceClaimTemplate,
         "ResourceSlice" => &dra::ResourceSlice,

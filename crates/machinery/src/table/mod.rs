@@ -11,10 +11,12 @@ use crate::{managed, partial};
 
 mod age;
 mod autoscaler;
+mod certificates;
 mod cluster;
 mod config;
 mod custom;
 mod drivers;
+mod migration;
 mod network;
 mod pod;
 mod projection;
@@ -79,14 +81,14 @@ pub fn columns(resource: &Resource) -> Vec<Value> {
 /// Returns the rows in input order, except that FlowSchemas are sorted by matching precedence.
 pub fn rows(resource: &Resource, objects: &[Value], now: Timestamp) -> impl Iterator<Item = Row> {
     let kind = (&*resource.group, &*resource.kind);
-    let cells = renderer(kind.0, kind.1);
+    let cells = renderer(kind.0, kind.1).ok_or_else(|| custom::Columns::new(resource));
     let mut objects: Vec<(usize, &Value)> = objects.iter().enumerate().collect();
     if kind == ("flowcontrol.apiserver.k8s.io", "FlowSchema") {
         objects.sort_by_key(|(_, object)| requests::precedence(object));
     }
     objects.into_iter().map(move |(index, object)| Row {
         index,
-        cells: cells.map_or_else(|| custom::cells(resource, object, now), |cells| cells(object, now)),
+        cells: cells.as_ref().map_or_else(|columns| columns.cells(object, now), |cells| cells(object, now)),
         condition: (kind == POD).then(|| pod::row_condition(object)).flatten(),
     })
 }
@@ -169,11 +171,15 @@ fn renderer(group: &str, kind: &str) -> Option<Cells> {
         ("storage.k8s.io", "CSINode") => drivers::csi_node,
         ("storage.k8s.io", "VolumeAttachment") => drivers::attachment,
         ("storage.k8s.io", "VolumeAttributesClass") => drivers::attributes_class,
+        ("resource.k8s.io", "DeviceTaintRule") => drivers::taint_rule,
         ("resource.k8s.io", "ResourceClaim") => drivers::claim,
         ("resource.k8s.io", "ResourceSlice") => drivers::slice,
         ("scheduling.k8s.io", "PriorityClass") => cluster::priority_class,
         ("node.k8s.io", "RuntimeClass") => cluster::runtime_class,
         ("certificates.k8s.io", "CertificateSigningRequest") => cluster::signing_request,
+        ("certificates.k8s.io", "ClusterTrustBundle") => certificates::trust_bundle,
+        ("certificates.k8s.io", "PodCertificateRequest") => certificates::pod_certificate_request,
+        ("storagemigration.k8s.io", "StorageVersionMigration") => migration::cells,
         ("apiregistration.k8s.io", "APIService") => cluster::api_service,
         (
             "admissionregistration.k8s.io",

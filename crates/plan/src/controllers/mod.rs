@@ -2,6 +2,7 @@
 
 pub mod certificates;
 pub mod clusterroleaggregation;
+pub mod clustertrustbundle;
 pub mod cronjob;
 pub mod daemonset;
 pub mod deployment;
@@ -23,6 +24,7 @@ pub mod nodeipam;
 pub mod nodelifecycle;
 pub mod persistentvolume;
 pub mod pod_creation;
+pub mod podcertificaterequest;
 pub mod podgc;
 pub mod replicaset;
 pub mod replicationcontroller;
@@ -31,6 +33,7 @@ pub mod serviceaccount;
 pub mod serviceaccounttoken;
 pub mod spinapp;
 pub mod statefulset;
+pub mod storageversionmigration;
 #[cfg(test)]
 pub(crate) mod testing;
 pub mod validatingadmissionpolicystatus;

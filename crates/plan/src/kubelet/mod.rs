@@ -30,6 +30,7 @@
 mod action;
 pub mod admission;
 pub mod backoff;
+pub mod certificates;
 mod conditions;
 pub mod credentials;
 mod decide;

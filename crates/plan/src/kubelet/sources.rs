@@ -8,6 +8,7 @@ use k8s_openapi::api::core::v1::{
     ServiceAccountTokenProjection, Volume, VolumeProjection,
 };
 
+use super::certificates::{BundleRef, CertificateRef, PodCredential, TrustBundle};
 use super::env_file::EnvFile;
 
 /// A reference to an object in the pod's namespace.
@@ -47,6 +48,10 @@ pub struct Sources {
     pub secrets: BTreeMap<String, Option<Arc<Secret>>>,
     /// Tokens.
     pub tokens: BTreeMap<TokenRef, String>,
+    /// ClusterTrustBundles.
+    pub trust_bundles: BTreeMap<BundleRef, Arc<Vec<TrustBundle>>>,
+    /// The credentials of `podCertificate` sources.
+    pub certificates: BTreeMap<CertificateRef, PodCredential>,
     /// Files of environment variables, by volume and path; one that cannot be read is missing.
     pub env_files: BTreeMap<(String, String), EnvFile>,
     /// The volumes bound to the pod's claims, by pod volume name.

@@ -7,6 +7,7 @@ use k8s_openapi::api::core::v1::{
     ConfigMap, DownwardAPIVolumeFile, ImageVolumeSource, KeyToPath, Pod, Secret, Volume, VolumeProjection,
 };
 
+use super::certificates::{self, BundleRef};
 use super::field::{self, Addresses, FieldError};
 use super::sources::{Sources, TOKEN_EXPIRATION_DEFAULT_S, TokenRef};
 use super::view::NodeFacts;
@@ -16,6 +17,8 @@ use crate::work::WorkLimit;
 const MODE_DEFAULT: i32 = 0o644;
 /// The mode bits added if the pod has an `fsGroup`.
 const GROUP_READS: u32 = 0o440;
+/// The mode of a token or certificate, before [`GROUP_READS`] is added, if the pod has an `fsGroup`.
+const MODE_PRIVATE: i32 = 0o600;
 /// The total size of a pod's files. One key can be listed for thousands of paths. Beyond this, the volume is
 /// not set up.
 const BYTES_MAX: usize = 64 << 20;
@@ -98,9 +101,12 @@ pub enum VolumeError {
     /// The token could not be obtained.
     #[error("no token for audience {0:?}")]
     Token(String),
-    /// The projected source is not supported.
-    #[error("projected source {0} is not supported by this kubelet")]
-    Projection(&'static str),
+    /// A `clusterTrustBundle` source selects nothing and is not optional.
+    #[error("no ClusterTrustBundle matches the source of {0:?}")]
+    TrustBundle(String),
+    /// The certificate has not been issued.
+    #[error("no certificate from signer {0:?}")]
+    Certificate(String),
     /// The pod's files exceed the [`SizeLimit`].
     #[error("the files in the pod's volumes exceed {} MiB, or {} MiB for the downward API", BYTES_MAX >> 20, DOWNWARD_BYTES_MAX >> 20)]
     TooLarge,
@@ -159,16 +165,22 @@ pub fn payload<'a>(
         add_downward(v.items.as_ref(), pod, node, v.default_mode, &mut out)?;
     }
     if let Some(v) = &volume.projected {
-        for projection in v.sources.iter().flatten() {
-            add_projection(projection, pod, node, sources, v.default_mode, &mut out)?;
+        let mode = v.default_mode;
+        let credential_mode = has_fs_group(pod).then_some(MODE_PRIVATE).or(mode);
+        for (index, projection) in v.sources.iter().flatten().enumerate() {
+            add_projection(projection, pod, node, sources, mode, &mut out)?;
+            add_certificates(projection, (&volume.name, index), sources, credential_mode, &mut out)?;
         }
     }
-    let context = pod.spec.as_ref().and_then(|spec| spec.security_context.as_ref());
-    if context.is_some_and(|context| context.fs_group.is_some()) {
-        // Guests have no groups, but programs check modes, so make the files group-readable.
+    if has_fs_group(pod) {
         out.files.values_mut().for_each(|file| file.mode |= GROUP_READS);
     }
     Ok(out.files)
+}
+
+fn has_fs_group(pod: &Pod) -> bool {
+    let context = pod.spec.as_ref().and_then(|spec| spec.security_context.as_ref());
+    context.is_some_and(|context| context.fs_group.is_some())
 }
 
 /// Whether `path` is relative and names something strictly inside the directory that it is
@@ -207,13 +219,32 @@ fn add_projection<'a>(
         };
         let token = sources.tokens.get(&reference);
         let token = token.ok_or_else(|| VolumeError::Token(reference.audience.clone()))?;
-        out.put(&p.path, token.as_bytes().into(), None, mode)?;
+        out.put(&p.path, token.as_bytes().into(), has_fs_group(pod).then_some(MODE_PRIVATE), mode)?;
     }
-    if projection.cluster_trust_bundle.is_some() {
-        return Err(VolumeError::Projection("clusterTrustBundle"));
+    Ok(())
+}
+
+/// Adds the files of a `clusterTrustBundle` or `podCertificate` source.
+fn add_certificates(
+    projection: &VolumeProjection,
+    (volume, index): (&str, usize),
+    sources: &Sources,
+    mode: Option<i32>,
+    out: &mut Output<'_, '_>,
+) -> Result<(), VolumeError> {
+    if let Some(p) = &projection.cluster_trust_bundle {
+        let fetched = sources.trust_bundles.get(&BundleRef::of(p));
+        let anchors = fetched.and_then(|fetched| certificates::trust_anchors(p, fetched));
+        let anchors = anchors.or_else(|| (p.optional == Some(true)).then(String::new));
+        let anchors = anchors.ok_or_else(|| VolumeError::TrustBundle(p.path.clone()))?;
+        out.put(&p.path, anchors.into_bytes().into(), None, mode)?;
     }
-    if projection.pod_certificate.is_some() {
-        return Err(VolumeError::Projection("podCertificate"));
+    if let Some(p) = &projection.pod_certificate {
+        let credential = sources.certificates.get(&(volume.to_owned(), index));
+        let credential = credential.ok_or_else(|| VolumeError::Certificate(p.signer_name.clone()))?;
+        for (path, text) in certificates::credential_files(p, credential) {
+            out.put(path, text.into_bytes().into(), None, mode)?;
+        }
     }
     Ok(())
 }

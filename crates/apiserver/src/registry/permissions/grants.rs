@@ -13,13 +13,11 @@ use coracle_api::user::UserInfo;
 use coracle_plan::rbac::{GROUP, Rule, Target, binding_of, rules_of, uncovered_rules};
 use serde_json::Value;
 
+use crate::authorization::is_bookkeeping;
 use crate::registry::Registry;
 use crate::registry::strategy::{FieldAuthorization, Strategy, WriteRequest};
 use crate::request::Verb;
 use crate::resources::failure;
-
-/// Metadata that does not affect what is granted: garbage collection and server-managed fields.
-const BOOKKEEPING: [&str; 4] = ["finalizers", "ownerReferences", "managedFields", "resourceVersion"];
 
 /// The strategy of Roles and ClusterRoles.
 pub(crate) struct RoleStrategy;
@@ -68,7 +66,8 @@ async fn authorize_role(registry: &Registry, write: &WriteRequest<'_>) -> Result
     confirm_no_escalation(registry, write, &rules_of(write.new))
 }
 
-/// Without `bind`, the referenced role must exist: 404 otherwise.
+/// Without `bind`, the referenced role must exist. As in kube-apiserver, the 404 has the binding's resource
+/// and the role's name.
 async fn authorize_binding(registry: &Registry, write: &WriteRequest<'_>) -> Result<(), Status> {
     let (_, role) = binding_of(write.new);
     let (plural, role_namespace) = match role.kind.as_str() {
@@ -85,7 +84,7 @@ async fn authorize_binding(registry: &Registry, write: &WriteRequest<'_>) -> Res
     let granted = registry
         .authorizer()
         .role_rules(role_namespace, &role.name)
-        .ok_or_else(|| Status::not_found(GROUP, plural, &role.name))?;
+        .ok_or_else(|| Status::not_found(GROUP, &write.row.resource.plural, &role.name))?;
     confirm_no_escalation(registry, write, &granted)
 }
 
@@ -129,18 +128,6 @@ async fn is_authorized(
 /// `None` for the cluster-scoped kinds.
 fn namespace_of<'a>(write: &WriteRequest<'a>) -> Option<&'a str> {
     Some(write.namespace).filter(|namespace| !namespace.is_empty())
-}
-
-/// Whether a write leaves all but [`BOOKKEEPING`] as it is.
-fn is_bookkeeping(new: &Value, old: &Value) -> bool {
-    let rest = |object: &Value| {
-        let mut rest = object.clone();
-        if let Some(metadata) = rest.get_mut("metadata").and_then(Value::as_object_mut) {
-            metadata.retain(|name, _| !BOOKKEEPING.contains(&name.as_str()));
-        }
-        rest
-    };
-    rest(new) == rest(old)
 }
 
 /// Whether a role has aggregation selectors.

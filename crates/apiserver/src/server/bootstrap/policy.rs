@@ -86,6 +86,11 @@ fn bindings() -> Vec<(&'static str, &'static str, Vec<Value>)> {
             "system:service-account-issuer-discovery",
             vec![group("system:serviceaccounts")],
         ),
+        (
+            "system:cluster-trust-bundle-discovery",
+            "system:cluster-trust-bundle-discovery",
+            vec![group("system:serviceaccounts")],
+        ),
         ("system:monitoring", "system:monitoring", vec![group("system:monitoring")]),
         // The Node authorizer uses this role; it has no subjects.
         ("system:node", "system:node", Vec::new()),

@@ -235,3 +235,16 @@
   spec:
     targetRefs: [{group: "", kind: Service, name: "s#"}]
     validation: {hostname: a.test, wellKnownCACertificates: System}
+- apiVersion: certificates.k8s.io/v1
+  kind: PodCertificateRequest
+  spec:
+    signerName: example.com/a
+    podName: a
+    podUID: a
+    serviceAccountName: a
+    serviceAccountUID: a
+    nodeName: a
+    nodeUID: a
+    maxExpirationSeconds: 3600
+    unverifiedUserAnnotations: {"example.com/a#": a}
+    stubPKCS10Request: MH8wMwIBADAAMCowBQYDK2VwAyEAn3RM8BY11L/8OB+uj3RX/TOXMrO1d6Sx0mc5XlDqwsqgADAFBgMrZXADQQCWv4ELAYhI0snbCCubdZ6V6zN1WGHE4/tj3dj2bydc6WsraDSZmSUkNvWewd4w5VDXkfRtUTK/dehCdH2ddgYP

@@ -11,6 +11,7 @@ use serde_json::{Value, json};
 use super::{Kind, ValidationStep};
 use crate::view::{at, flag, has, list, map, text};
 
+mod certificates;
 mod containers;
 mod defaults;
 mod disks;
@@ -52,6 +53,11 @@ impl Kind for Pod {
     fn default(&self, object: &mut Value) {
         if let Some(spec) = object.get_mut("spec") {
             defaults::default_pod_spec(spec);
+            // Only for pods: templates keep a negative value, and get a warning.
+            let grace = spec.get_mut("terminationGracePeriodSeconds");
+            if let Some(grace) = grace.filter(|grace| grace.as_i64().is_some_and(i64::is_negative)) {
+                *grace = 1.into();
+            }
         }
         if let Some(status) = object.get_mut("status") {
             defaults::default_status(status);

@@ -5,8 +5,8 @@ use std::collections::HashSet;
 use coracle_api::{FieldError, FieldErrors, FieldPath, names};
 use serde_json::Value;
 
-use super::disks;
 use super::env::{VOLUME_FIELDS, validate_field_reference, validate_resource_reference};
+use super::{certificates, disks};
 use crate::check;
 use crate::kinds::{naming, persistentvolumeclaim};
 use crate::view::{at, int, list, present_fields, text};
@@ -66,7 +66,8 @@ const REQUIRED: [(&str, &[&str]); 14] = [
     ("vsphereVolume", &["volumePath"]),
 ];
 /// The source types of a projected volume.
-const PROJECTIONS: [&str; 4] = ["secret", "configMap", "downwardAPI", "serviceAccountToken"];
+const PROJECTIONS: [&str; 6] =
+    ["secret", "configMap", "downwardAPI", "serviceAccountToken", "clusterTrustBundle", "podCertificate"];
 
 /// Validates a volume's source of type `kind`.
 pub(in crate::kinds) fn validate_volume_source(
@@ -186,10 +187,12 @@ fn projected(source: &Value, path: &FieldPath<'_>, errors: &mut FieldErrors) {
         let given = present_fields(part, &PROJECTIONS);
         for kind in &given {
             let (source, here) = (at(part, kind), location.child(kind));
-            if *kind == "serviceAccountToken" {
-                token(source, path, &here, errors);
-            } else {
-                projection(kind, source, path, &here, &mut taken, errors);
+            match *kind {
+                "serviceAccountToken" => token(source, path, &here, errors),
+                "clusterTrustBundle" | "podCertificate" => {
+                    certificates::validate(kind, source, path, &here, &mut taken, errors);
+                }
+                _ => projection(kind, source, path, &here, &mut taken, errors),
             }
         }
         if given.len() > 1 {

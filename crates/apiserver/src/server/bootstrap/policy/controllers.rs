@@ -240,6 +240,20 @@ pub(super) const CONTROLLERS: &[(&str, &str)] = &[
         create | authorization.k8s.io | subjectaccessreviews
         events",
     ),
+    ("podcertificaterequestcleaner", "delete get list watch | certificates.k8s.io | podcertificaterequests"),
+    (
+        "kube-apiserver-serving-clustertrustbundle-publisher",
+        "attest | certificates.k8s.io | signers | kubernetes.io/kube-apiserver-serving
+        create delete list update watch | certificates.k8s.io | clustertrustbundles
+        events",
+    ),
+    (
+        "storage-version-migrator-controller",
+        "create list patch | * | *
+        get | apiextensions.k8s.io | customresourcedefinitions
+        patch | apiextensions.k8s.io | customresourcedefinitions/status
+        update | storagemigration.k8s.io | storageversionmigrations/status",
+    ),
     (
         "pvc-protection-controller",
         "get list update watch | core | persistentvolumeclaims

@@ -26,6 +26,11 @@ pub(super) const CLUSTER_ROLES: &[Role] = &[
         None,
         "get | /.well-known/openid-configuration /.well-known/openid-configuration/ /openid/v1/jwks /openid/v1/jwks/",
     ),
+    (
+        "system:cluster-trust-bundle-discovery",
+        None,
+        "get list watch | certificates.k8s.io | clustertrustbundles",
+    ),
     ("system:aggregate-to-admin", Some("admin"), TO_ADMIN),
     ("system:aggregate-to-edit", Some("edit"), TO_EDIT),
     ("system:aggregate-to-view", Some("view"), TO_VIEW),
@@ -201,7 +206,9 @@ const NODE: &str = "\
     get list watch | node.k8s.io | runtimeclasses
     get | resource.k8s.io | resourceclaims
     deletecollection | resource.k8s.io | resourceslices
-    get | core | serviceaccounts";
+    get list watch | certificates.k8s.io | clustertrustbundles
+    get | core | serviceaccounts
+    create get list watch | certificates.k8s.io | podcertificaterequests";
 
 const NODE_PROXIER: &str = "\
     list watch | core | endpoints services
@@ -268,6 +275,8 @@ const CORACLE_CONTROLLERS: &str = "\
     create | apiextensions.k8s.io | customresourcedefinitions
     create | gateway.networking.k8s.io | gatewayclasses
     create escalate | rbac.authorization.k8s.io | clusterroles
+    create | certificates.k8s.io | clustertrustbundles
+    attest | certificates.k8s.io | signers | kubernetes.io/kube-apiserver-serving
     approve sign | certificates.k8s.io | signers";
 
 /// The aggregated roles: name, the role it aggregates into, and its rules in the aggregation controller's

@@ -131,7 +131,26 @@ fn validates_projected_and_claim_volumes() {
             vec!["spec.volumes[0].projected.sources[0]"],
         ),
         (projected(json!([{}])), vec![]),
-        (projected(json!([{"clusterTrustBundle": {}}])), vec![]),
+        (projected(json!([{"clusterTrustBundle": {"name": "a.example:b:c", "path": "p"}}])), vec![]),
+        (
+            projected(json!([{"clusterTrustBundle": {"name": "A", "labelSelector": {}, "path": "/p"}}])),
+            vec![
+                "spec.volumes[0].projected.sources[0].clusterTrustBundle.name",
+                "spec.volumes[0].projected.sources[0].clusterTrustBundle.labelSelector",
+                "spec.volumes[0].projected.sources[0].clusterTrustBundle.path",
+            ],
+        ),
+        (
+            projected(json!([{"podCertificate": {"signerName": "kubernetes.io/a", "keyType": "RSA1024",
+                "maxExpirationSeconds": 86_401, "userAnnotations": {"plain": ""}, "keyPath": "p",
+                "certificateChainPath": "p"}}])),
+            vec![
+                "spec.volumes[0].projected.sources[0].podCertificate.userAnnotations",
+                "spec.volumes[0].projected.sources[0].podCertificate.keyType",
+                "spec.volumes[0].projected.sources[0].podCertificate.maxExpirationSeconds",
+                "spec.volumes[0].projected",
+            ],
+        ),
         (with(json!({ "volumes": volumes })), vec!["spec.volumes[1].persistentVolumeClaim.claimName"]),
     ]);
 }
@@ -187,13 +206,8 @@ fn validates_shared_namespaces_against_os() {
 
 #[test]
 fn drops_disabled_feature_fields() {
-    let mut spec = container(json!({"lifecycle": {"stopSignal": "SIGUSR1"}}));
-    spec["schedulingGroup"] = json!({});
-    let pod = prepared(spec);
-    assert!(
-        pod["spec"]["containers"][0].get("lifecycle").is_none()
-            && pod["spec"].get("schedulingGroup").is_none()
-    );
+    let pod = prepared(container(json!({"lifecycle": {"stopSignal": "SIGUSR1"}})));
+    assert!(pod["spec"]["containers"][0].get("lifecycle").is_none());
 }
 
 #[test]
