@@ -16,7 +16,7 @@ use rustls::{
 use sha2::{Digest as _, Sha256};
 use x509_parser::prelude::{FromDer, X509Certificate};
 
-use crate::{Credential, Error};
+use crate::{Credential, Error, version1};
 
 /// A certificate and key that can be rotated while in use. New connections present the new certificate.
 #[derive(Debug)]
@@ -72,7 +72,24 @@ pub fn to_certified_key(credential: &Credential) -> Result<CertifiedKey, Error> 
         .map_err(|_| Error::Pem { what: "certificate" })?;
     let key = PrivateKeyDer::from_pem_slice(credential.key_pem.as_bytes())
         .map_err(|_| Error::Pem { what: "private key" })?;
-    Ok(CertifiedKey::from_der(chain, key, &provider())?)
+    // rustls compares the key with the certificate only if that has version 3.
+    let upgraded = chain.iter().take(1).map(|leaf| version1::upgrade(leaf).into_owned()).collect();
+    Ok(CertifiedKey::new(chain, CertifiedKey::from_der(upgraded, key, &provider())?.key))
+}
+
+/// A verifier of client certificates, including those in X.509 version 1. Unless it `is_mandatory`, a client
+/// may present none.
+///
+/// # Errors
+/// If `roots` is empty.
+pub fn client_verifier(
+    roots: Arc<RootCertStore>,
+    is_mandatory: bool,
+) -> Result<Arc<dyn ClientCertVerifier>, Error> {
+    let builder =
+        WebPkiClientVerifier::builder_with_provider(roots, version1::with_algorithms(ring_provider()));
+    let builder = if is_mandatory { builder } else { builder.allow_unauthenticated() };
+    Ok(Arc::new(version1::Upgrading(builder.build()?)))
 }
 
 /// A new key with a self-signed certificate for the DNS name `name`; `None` if the name is not ASCII or the
@@ -130,9 +147,7 @@ pub fn rotating_server(
     policy: &TlsPolicy,
 ) -> Result<ServerConfig, Error> {
     let verifier = match client_ca_pem {
-        Some(ca) => WebPkiClientVerifier::builder_with_provider(Arc::new(roots(ca)?), provider())
-            .allow_unauthenticated()
-            .build()?,
+        Some(ca) => client_verifier(Arc::new(roots(ca)?), false)?,
         None => WebPkiClientVerifier::no_client_auth(),
     };
     server_with_verifier(identity, verifier, policy)

@@ -5,7 +5,6 @@ use std::sync::{Arc, PoisonError, RwLock};
 use rustls::client::WebPkiServerVerifier;
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
 use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
-use rustls::server::WebPkiClientVerifier;
 use rustls::server::danger::{ClientCertVerified, ClientCertVerifier};
 use rustls::{ClientConfig, DigitallySignedStruct, DistinguishedName, ServerConfig, SignatureScheme};
 
@@ -88,7 +87,7 @@ impl Verifiers {
         Ok(Arc::new(Self {
             pem: pem.to_owned(),
             servers: WebPkiServerVerifier::builder_with_provider(roots.clone(), tls::provider()).build()?,
-            clients: WebPkiClientVerifier::builder_with_provider(roots, tls::provider()).build()?,
+            clients: tls::client_verifier(roots, true)?,
         }))
     }
 }

@@ -9,9 +9,7 @@ use rustls::client::danger::HandshakeSignatureValid;
 use rustls::client::verify_server_name;
 use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
 use rustls::server::danger::{ClientCertVerified, ClientCertVerifier};
-use rustls::server::{
-    Accepted, Acceptor, NoServerSessionStorage, ParsedCertificate, ProducesTickets, WebPkiClientVerifier,
-};
+use rustls::server::{Accepted, Acceptor, NoServerSessionStorage, ParsedCertificate, ProducesTickets};
 use rustls::sign::{CertifiedKey, SingleCertAndKey};
 use rustls::{DigitallySignedStruct, DistinguishedName, ServerConfig, SignatureScheme};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
@@ -122,7 +120,7 @@ impl Terminator {
         let builder = match verified {
             Some(tls) => {
                 let roots = Arc::new(certificates.root_store(&tls.client_authorities));
-                let verifier = WebPkiClientVerifier::builder_with_provider(roots, provider()).build()?;
+                let verifier = coracle_pki::tls::client_verifier(roots, true)?;
                 builder.with_client_cert_verifier(if tls.allows_unverified_clients {
                     Arc::new(AcceptAnyClientCert(verifier))
                 } else {
