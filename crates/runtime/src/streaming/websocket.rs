@@ -22,6 +22,9 @@ use crate::stdio::Pipe;
 
 /// Largest message that a client may send, in bytes, as other servers of this protocol have it.
 const MESSAGE_BYTES_MAX: usize = 32 << 20;
+/// The most data in one message to a client, in bytes; more is split. Clients such as kr8s disconnect at 64 KiB,
+/// which the channel byte and base64 must fit in too.
+const PAYLOAD_BYTES_MAX: usize = 32 << 10;
 /// Ends a channel in v5.
 const CLOSE_CHANNEL: u8 = 255;
 /// Buffer size of a tunnel, per direction.
@@ -103,7 +106,12 @@ async fn write<T: AsyncRead + AsyncWrite + Unpin>(
             continue;
         }
         let Ok(channel) = u8::try_from(channel) else { continue };
-        to.send(encode_message(channel, &bytes, base64)).await?;
+        // An empty chunk is still a message, which tells the client that the channel is open.
+        for start in (0..bytes.len().max(1)).step_by(PAYLOAD_BYTES_MAX) {
+            let end = bytes.len().min(start + PAYLOAD_BYTES_MAX);
+            to.feed(encode_message(channel, &bytes[start..end], base64)).await?;
+        }
+        to.flush().await?;
     }
     to.send(normal_close()).await
 }
@@ -145,7 +153,11 @@ pub(super) fn tunnel<T: AsyncRead + AsyncWrite + Unpin + Send>(
         let writing = async {
             let mut buffer = BytesMut::with_capacity(TUNNEL_BYTES);
             while responses.read_buf(&mut buffer).await.is_ok_and(|count| count > 0) {
-                to.send(Message::Binary(buffer.split().freeze())).await?;
+                while !buffer.is_empty() {
+                    let part = buffer.split_to(buffer.len().min(PAYLOAD_BYTES_MAX));
+                    to.feed(Message::Binary(part.freeze())).await?;
+                }
+                to.flush().await?;
                 buffer.reserve(TUNNEL_BYTES);
             }
             to.send(normal_close()).await
@@ -194,5 +206,34 @@ mod tests {
         assert!(matches!(client.next().await.unwrap().unwrap(), Message::Close(_)));
         assert!(client.next().await.is_none());
         carried.await.unwrap().unwrap();
+    }
+
+    /// Reads messages until the server closes, and returns their payloads.
+    async fn read_all(io: DuplexStream, payload: impl Fn(Bytes) -> Bytes) -> Vec<u8> {
+        let (mut client, mut all) =
+            (WebSocketStream::from_raw_socket(io, Role::Client, None).await, Vec::new());
+        while let Some(message) = client.next().await.map(Result::unwrap).filter(|it| !it.is_close()) {
+            assert!(message.len() < 64 << 10, "{} bytes", message.len());
+            all.extend_from_slice(&payload(message.into_data()));
+        }
+        all
+    }
+
+    #[tokio::test]
+    async fn messages_stay_within_64_kib() {
+        let data: Bytes = (0..300_000_u32).map(|n| (n % 251) as u8).collect();
+        for base64 in [false, true] {
+            let ((near, far), (chunks, queued)) = (tokio::io::duplex(1024), super::super::channel::queue());
+            tokio::spawn(relay_channels(far, base64, HashMap::new(), queued));
+            chunks.send(ChannelChunk { channel: 1, bytes: data.clone(), is_last: true }).await.unwrap();
+            drop(chunks);
+            assert!(read_all(near, |message| decode_message(&message, base64).unwrap().1).await == data);
+        }
+        let (near, far) = tokio::io::duplex(1024);
+        let (mut stream, driver) = tunnel(far);
+        tokio::spawn(driver);
+        let sent = data.clone();
+        tokio::spawn(async move { stream.write_all(&sent).await });
+        assert!(read_all(near, |message| message).await == data);
     }
 }

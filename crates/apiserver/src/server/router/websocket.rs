@@ -26,6 +26,8 @@ const BEARER: &str = "base64url.bearer.authorization.k8s.io.";
 /// Clients have nothing to send, and a longer message closes the connection. Kept small, since the read
 /// buffer is cleared on every poll, which follows every event.
 const MESSAGE_BYTES_MAX: usize = 4096;
+/// The most log data in one message, in bytes. Some clients disconnect at 64 KiB, which base64 must fit in too.
+const LOG_PAYLOAD_BYTES_MAX: usize = 32 << 10;
 /// The delay between sends of a watch with the `as` parameter. Its events are rendered per client, which is
 /// cheaper in batches, and a person needs no faster updates.
 const BATCH_DELAY: Duration = Duration::from_millis(200);
@@ -117,7 +119,7 @@ async fn send(mut socket: WebSocket, body: Body, is_watch: bool, delay: Option<D
             buffer.extend_from_slice(&bytes);
             messages.extend(take_events(&mut buffer));
         } else {
-            messages.push(log_message(bytes, in_base64));
+            messages.extend(log_messages(&bytes, in_base64));
         }
     }
     // The client may already have disconnected.
@@ -129,6 +131,10 @@ async fn wait_until(time: Instant) {
     if time > Instant::now() {
         tokio::time::sleep_until(time).await;
     }
+}
+
+fn log_messages(bytes: &Bytes, in_base64: bool) -> impl Iterator<Item = Message> {
+    bytes.chunks(LOG_PAYLOAD_BYTES_MAX).map(move |part| log_message(bytes.slice_ref(part), in_base64))
 }
 
 fn log_message(bytes: Bytes, in_base64: bool) -> Message {
@@ -174,5 +180,13 @@ mod tests {
         let bytes = Bytes::from_static(b"hi\n");
         assert_eq!(log_message(bytes.clone(), false), Message::Binary(bytes.clone()));
         assert_eq!(log_message(bytes, true), Message::Text("aGkK".into()));
+    }
+
+    #[test]
+    fn large_log_chunks_are_split() {
+        let bytes = Bytes::from(vec![b'x'; 200_000]);
+        let sizes = |in_base64| log_messages(&bytes, in_base64).map(|message| message.into_data().len());
+        assert_eq!(sizes(false).sum::<usize>(), bytes.len());
+        assert!(sizes(false).chain(sizes(true)).all(|size| size <= 64 << 10));
     }
 }
