@@ -2,7 +2,7 @@
 
 use std::path::{Path, PathBuf};
 
-use base64::Engine as _;
+use coracle_api::encoding::decode_base64;
 use coracle_pki::{Credential, Kubeconfig, kubeconfig, tls};
 use kube::config::{AuthInfo, Cluster};
 use secrecy::ExposeSecret as _;
@@ -105,7 +105,7 @@ impl CurrentContext {
 /// Returns the PEM from an inline `NAME-data` field, or else from the file in `NAME`.
 fn pem(data: Option<&str>, file: Option<&str>) -> Result<Option<String>, Error> {
     if let Some(data) = data {
-        let bytes = base64::engine::general_purpose::STANDARD.decode(data).ok();
+        let bytes = decode_base64(data).ok();
         return bytes.and_then(|bytes| String::from_utf8(bytes).ok()).map(Some).ok_or(Error::InvalidData);
     }
     file.map(|file| std::fs::read_to_string(file).map_err(|source| Error::Read(file.to_owned(), source)))

@@ -17,7 +17,8 @@ use futures::future::join_all;
 use futures::{FutureExt as _, StreamExt as _};
 use k8s_openapi::api::core::v1::Pod;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{ObjectMeta, OwnerReference};
-use kube::api::{Api, DynamicObject};
+use kube::api::{Api, GetParams};
+use kube::core::Request;
 use kube::runtime::watcher;
 use parking_lot::Mutex;
 use tokio::sync::{Notify, oneshot};
@@ -369,12 +370,13 @@ impl Shared {
         };
         let client = self.client.clone();
         let namespace = namespace.filter(|_| served.namespaced);
-        let api: Api<DynamicObject> = match namespace {
+        let api: Api<OwnershipMetadata> = match namespace {
             Some(namespace) => Api::namespaced_with(client, namespace, &served.resource),
             None if served.namespaced => return Ok(OwnerLookup::InvalidScope),
             None => Api::all_with(client, &served.resource),
         };
-        match api.get_metadata(&owner.name).await {
+        let request = Request::new(api.resource_url()).get_metadata(&owner.name, &GetParams::default());
+        match self.client.request::<OwnershipMetadata>(request.map_err(kube::Error::BuildRequest)?).await {
             Ok(found) if found.metadata.uid.as_deref() == Some(owner.uid.as_str()) => {
                 Ok(OwnerLookup::Present)
             }

@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, HashMap};
 use std::time::Duration;
 
 use coracle_client::driver::{Controller, Driver, PlanOutcome, SnapshotError};
+use coracle_client::informer::OwnershipMetadata;
 use coracle_client::{Delta, Informer, Informers, ObjectKey};
 use coracle_plan::action::{Plan, ResourceType};
 use coracle_plan::controllers::namespace::{self, Snapshot};
@@ -14,8 +15,8 @@ use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{Namespace, Pod};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use kube::Api;
-use kube::api::{DynamicObject, ListParams};
-use kube::core::PartialObjectMeta;
+use kube::api::{ListParams, ObjectList};
+use kube::core::Request;
 use parking_lot::Mutex;
 
 use crate::discovery::{self, ServedResource};
@@ -66,12 +67,12 @@ pub(crate) fn driver(client: &kube::Client, informers: &Informers) -> Driver<Nam
 
 impl Namespaces {
     async fn list(&self, namespace: &str, served: &ServedResource) -> Result<Vec<ObjectMeta>, kube::Error> {
-        let api = Api::<PartialObjectMeta<DynamicObject>>::namespaced_with(
-            self.client.clone(),
-            namespace,
-            &served.resource,
-        );
-        let page = api.list(&ListParams::default().limit(PAGE_OBJECTS_MAX)).await?;
+        let api = Api::<OwnershipMetadata>::namespaced_with(self.client.clone(), namespace, &served.resource);
+        // Managed fields are skipped: a tenant controls their depth and times, which could fail the whole list.
+        let request =
+            Request::new(api.resource_url()).list_metadata(&ListParams::default().limit(PAGE_OBJECTS_MAX));
+        let page: ObjectList<OwnershipMetadata> =
+            self.client.request(request.map_err(kube::Error::BuildRequest)?).await?;
         Ok(page.items.into_iter().map(|object| object.metadata).collect())
     }
 }

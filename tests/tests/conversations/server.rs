@@ -7,6 +7,7 @@ use std::time::Duration;
 use anyhow::{Context as _, Result};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
+use coracle_machinery::decode;
 use coracle_pki::{Credential, tls};
 use http::header::{ACCEPT, AUTHORIZATION, CONTENT_TYPE, HOST, WARNING};
 use http::{Request, Response};
@@ -106,6 +107,6 @@ impl Server {
             (response.status().as_u16(), response.headers().get_all(WARNING).iter().count());
         let body = tokio::time::timeout(TIMEOUT, response.into_body().collect()).await??.to_bytes();
         let text = || Value::String(String::from_utf8_lossy(&body).into_owned());
-        Ok(ApiResponse { code, body: serde_json::from_slice(&body).unwrap_or_else(|_| text()), warnings })
+        Ok(ApiResponse { code, body: decode::stored(&body).unwrap_or_else(|_| text()), warnings })
     }
 }

@@ -7,6 +7,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use coracle_api::status::Status;
+use coracle_machinery::decode;
 use coracle_machinery::{protobuf, table};
 use serde::Serialize;
 use serde_json::value::RawValue;
@@ -314,7 +315,7 @@ fn list_metadata(list: &ListMeta) -> Value {
 /// # Errors
 /// 500 if it is invalid.
 fn parse(json: &[u8]) -> Result<Value, Status> {
-    serde_json::from_slice(json).map_err(Status::internal)
+    decode::stored(json).map_err(Status::internal)
 }
 
 /// A `PartialObjectMetadata` that borrows a stored object's JSON. Only the metadata is scanned, since the

@@ -55,6 +55,17 @@ impl ChunkedDocument {
         }
     }
 
+    /// Appends a newline. A small document stays in one chunk, which is cheaper to send than two.
+    pub fn end_line(&mut self) {
+        if self.current.is_empty()
+            && let Some(last) = self.chunks.pop_if(|last| last.len() < CHUNK_BYTES)
+        {
+            self.current.reserve(last.len() + 1);
+            self.current.extend_from_slice(&last);
+        }
+        self.current.extend_from_slice(b"\n");
+    }
+
     /// Puts bytes before everything that was pushed.
     pub fn prepend(&mut self, head: Bytes) {
         self.chunks.insert(0, head);

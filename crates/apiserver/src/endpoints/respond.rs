@@ -9,6 +9,7 @@ use std::io::{self, Write};
 use axum::body::Body;
 use bytes::Bytes;
 use coracle_api::status::Status;
+use coracle_machinery::decode;
 use coracle_machinery::protobuf;
 use flate2::Compression;
 use flate2::write::GzEncoder;
@@ -18,7 +19,6 @@ use http::header::{
 };
 use http::{Response, StatusCode};
 use serde::Serialize;
-use serde_json::Value;
 
 use crate::endpoints::rendered::Rendered;
 use crate::request::{Encoding, ObjectFormat};
@@ -61,7 +61,7 @@ pub(crate) fn with_body(code: StatusCode, media_type: &'static str, body: Bytes)
 pub(crate) fn object(code: StatusCode, value: &impl Serialize, format: ObjectFormat) -> Response<Body> {
     let bytes = match format.encoding {
         Encoding::Json if format.pretty => serde_json::to_vec_pretty(value).map_err(|e| e.to_string()),
-        Encoding::Json => serde_json::to_vec(value).map_err(|e| e.to_string()),
+        Encoding::Json => json_line(value).map_err(|e| e.to_string()),
         // Go through a `Value` to sort the keys, as in kube-apiserver's YAML.
         Encoding::Yaml => serde_json::to_value(value).map_err(|e| e.to_string()).and_then(|value| {
             serde_saphyr::to_string(&value).map(String::into_bytes).map_err(|e| e.to_string())
@@ -79,6 +79,13 @@ pub(crate) fn object(code: StatusCode, value: &impl Serialize, format: ObjectFor
     }
 }
 
+/// Serializes compact JSON, which kube-apiserver ends with a newline.
+pub(crate) fn json_line(value: &impl Serialize) -> serde_json::Result<Vec<u8>> {
+    let mut json = serde_json::to_vec(value)?;
+    json.push(b'\n');
+    Ok(json)
+}
+
 /// A `Status` with its code and, when it names a delay, `Retry-After`.
 pub(crate) fn status(status: &Status, format: ObjectFormat) -> Response<Body> {
     let code = StatusCode::from_u16(status.http_code()).unwrap_or(StatusCode::INTERNAL_SERVER_ERROR);
@@ -93,13 +100,16 @@ pub(crate) fn status(status: &Status, format: ObjectFormat) -> Response<Body> {
 /// Converts a rendered reply to a response.
 pub(crate) fn reply(reply: Rendered, format: ObjectFormat, compress: Compress) -> Response<Body> {
     match reply {
-        Rendered::Object { code, encoding, body, warnings } => {
+        Rendered::Object { code, encoding, mut body, warnings } => {
             let code = StatusCode::from_u16(code).unwrap_or(StatusCode::OK);
             let indented = encoding == Encoding::Json && format.pretty;
             let mut response = if encoding == format.encoding && !indented {
+                if encoding == Encoding::Json {
+                    body.end_line();
+                }
                 from_chunks(code, encoding, body.len(), body.into_vec(), compress)
             } else {
-                match serde_json::from_slice::<Value>(&body.into_bytes()) {
+                match decode::stored(&body.into_bytes()) {
                     Ok(value) => object(code, &value, format),
                     Err(error) => self::status(&Status::internal(error), ObjectFormat::default()),
                 }
@@ -214,7 +224,7 @@ mod tests {
         let bytes = packed.into_body().collect().await.unwrap().to_bytes();
         let mut unpacked = String::new();
         GzDecoder::new(&bytes[..]).read_to_string(&mut unpacked).unwrap();
-        assert_eq!(unpacked, text);
+        assert_eq!(unpacked, text + "\n");
         assert!(!respond(Compress::No).headers().contains_key(CONTENT_ENCODING));
     }
 

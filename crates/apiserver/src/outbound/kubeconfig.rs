@@ -5,8 +5,7 @@ use std::path::{Path, PathBuf};
 use std::string::FromUtf8Error;
 use std::time::Duration;
 
-use base64::Engine as _;
-use base64::engine::general_purpose::STANDARD;
+use coracle_api::encoding::{Base64Error, decode_base64};
 use coracle_api::meta::text;
 use serde_json::Value;
 
@@ -33,7 +32,7 @@ pub enum KubeconfigError {
         /// Its field, without `-data`.
         key: &'static str,
         /// The decode error.
-        source: base64::DecodeError,
+        source: Base64Error,
     },
     /// An embedded certificate or key is not UTF-8.
     #[error("{key}-data")]
@@ -119,7 +118,7 @@ impl ReviewWebhook {
 fn read_pem(section: &Value, key: &'static str, directory: &Path) -> Result<String, KubeconfigError> {
     let (data, file) = (text(section, &format!("{key}-data")), text(section, key));
     if !data.is_empty() {
-        let bytes = STANDARD.decode(data).map_err(|source| KubeconfigError::Base64 { key, source })?;
+        let bytes = decode_base64(data).map_err(|source| KubeconfigError::Base64 { key, source })?;
         return String::from_utf8(bytes).map_err(|source| KubeconfigError::Text { key, source });
     }
     if file.is_empty() {

@@ -21,6 +21,7 @@ use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
 use coracle_api::meta::text;
 use coracle_api::user::UserInfo;
+use coracle_machinery::decode;
 use futures::future::BoxFuture;
 use http::header::{ACCEPT, AUTHORIZATION, CONTENT_TYPE, HOST};
 use http::{Method, Request, Response, Uri};
@@ -306,7 +307,7 @@ impl Outbound {
             let text = String::from_utf8_lossy(&body).lines().next().unwrap_or_default().to_owned();
             return Err(CallError::HttpStatus { code, text });
         }
-        Ok(serde_json::from_slice(&body)?)
+        Ok(decode::stored(&body)?)
     }
 }
 

@@ -35,13 +35,18 @@ pub(super) fn decode_object(row: &ResourceRow, call: &Call) -> Result<Decoded, S
 /// Checks a custom object's `apiVersion` and `kind`.
 fn check_custom_type(row: &ResourceRow, object: &Value) -> Result<(), Status> {
     let (api_version, kind, expected) = (meta::api_version(object), meta::kind(object), &*row.resource.kind);
+    if kind.is_empty() {
+        return Err(Status::bad_request(format!(
+            "the object provided is unrecognized (must be of type {expected}): Object 'Kind' is missing"
+        )));
+    }
     if api_version != row.api_version {
         return Err(Status::bad_request(format!(
             "the API version in the data ({api_version}) does not match the expected API version ({})",
             row.api_version
         )));
     }
-    if !kind.is_empty() && kind != expected {
+    if kind != expected {
         let error = FieldError::invalid("kind", kind, format!("must be {expected}"));
         return Err(Status::invalid(&row.resource.group, kind, meta::name(object), vec![error]));
     }

@@ -10,6 +10,7 @@ use bytes::Bytes;
 use coracle_api::meta;
 use coracle_api::status::{Details, Status};
 use coracle_api::user::UserInfo;
+use coracle_machinery::decode;
 use serde_json::Value;
 
 use crate::admission::{AdmissionOutput, Attributes, Operation};
@@ -49,7 +50,7 @@ impl Registry {
         let mut warnings = strategy.warnings_on_delete(&options);
         warnings.extend(deleted.warnings);
         if deleted.is_removed && !settings.return_deleted_object {
-            let object: Value = serde_json::from_slice(&deleted.body).map_err(Status::internal)?;
+            let object: Value = decode::stored(&deleted.body).map_err(Status::internal)?;
             let details = Details {
                 name: key.name().to_owned(),
                 group: row.resource.group.to_string(),

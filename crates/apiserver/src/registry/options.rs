@@ -108,8 +108,7 @@ fn match_forbidden(detail: &str) -> FieldError {
 /// Resolves the revision that a list reads at, and its continue token.
 ///
 /// # Errors
-/// 400 for a token that is invalid or combined with a resourceVersion; 500 without a reason for an invalid
-/// resourceVersion.
+/// 400 for an invalid token or resourceVersion, or if both are set.
 pub(super) fn resolve_list_version(
     options: &ListOptions,
 ) -> Result<(VersionMatch, Option<Continue>), Status> {
@@ -127,7 +126,9 @@ pub(super) fn resolve_list_version(
     if version.is_empty() {
         return Ok((VersionMatch::MostRecent, None));
     }
-    let at = match (parse_resource_version(version)?, options.resource_version_match.as_deref()) {
+    let version = parse_resource_version(version)
+        .map_err(|status| Status::bad_request(format!("invalid resource version: {}", status.message)))?;
+    let at = match (version, options.resource_version_match.as_deref()) {
         (0, _) => VersionMatch::Any,
         (version, Some(EXACT)) => VersionMatch::Exact(version),
         (version, None) if options.limit > 0 => VersionMatch::Exact(version),
@@ -181,8 +182,8 @@ impl DeleteOptions {
     /// The options of a call: those in the body when there is one, else those in the query.
     ///
     /// # Errors
-    /// 500 without a reason if the body is not `DeleteOptions`, as in kube-apiserver; 400 for an invalid
-    /// number in the query; 415 for an unsupported media type; 422 for invalid values.
+    /// 400 if the body is not `DeleteOptions`, or for an invalid number in the query;
+    /// 415 for an unsupported media type; 422 for invalid values.
     pub(super) fn from_call(call: &Call) -> Result<Self, Status> {
         if call.body.is_empty() {
             return Self::from_query(&call.info.query);
@@ -190,11 +191,9 @@ impl DeleteOptions {
         let format = bodies::format(call)?;
         let schema = schema::builtin(DEFINITION)
             .ok_or_else(|| Status::internal(format!("schema {DEFINITION} not found")))?;
-        let body = decode::options(&call.body, format, schema).map_err(failure::internal_without_reason)?;
+        let body = decode::options(&call.body, format, schema).map_err(Status::bad_request)?;
         if !matches!(meta::kind(&body), "" | "DeleteOptions") {
-            return Err(failure::internal_without_reason(
-                "decoded object cannot be converted to DeleteOptions",
-            ));
+            return Err(Status::bad_request("decoded object cannot be converted to DeleteOptions"));
         }
         Self::from_body(&body)
     }
@@ -357,7 +356,7 @@ mod tests {
             assert!(check_list(&options).is_ok());
             assert_eq!(resolve_list_version(&options).unwrap().0, want, "{options:?}");
         }
-        assert_eq!(resolve_list_version(&options("1x", "", 0)).unwrap_err().code, 500);
+        assert_eq!(resolve_list_version(&options("1x", "", 0)).unwrap_err().code, 400);
     }
 
     /// Parses list options from a query string.

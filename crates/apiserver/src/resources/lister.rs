@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use arc_swap::ArcSwap;
 use coracle_api::status::Status;
+use coracle_machinery::decode;
 use serde_json::Value;
 
 use crate::resources::{ResourceIndex, ResourceRow, failure};
@@ -82,7 +83,7 @@ impl Lister {
         let row = index.find("", "v1", plural).filter(|_| !name.contains('/'));
         let row = row.ok_or_else(failure::resource_not_found)?;
         let object = self.get_latest("", plural, namespace, name).await?;
-        serde_json::from_slice(row.served(&object)?.json()).map_err(Status::internal)
+        decode::stored(row.served(&object)?.json()).map_err(Status::internal)
     }
 
     /// Lists all objects of a kind from the watch cache.

@@ -6,6 +6,7 @@
 use std::borrow::Cow;
 use std::fmt;
 
+use coracle_machinery::decode;
 use serde::de::{Deserialize, DeserializeSeed, Deserializer, IgnoredAny, MapAccess, SeqAccess, Visitor};
 use serde_json::{Map, Value};
 
@@ -24,9 +25,9 @@ pub(super) fn parse_selectable(
     // The parser does not validate the encoding of strings that it skips.
     let json = std::str::from_utf8(json).map_err(<serde_json::Error as serde::de::Error>::custom)?;
     let mut source = serde_json::Deserializer::from_str(json);
-    let outline = OutlineLevel::Root { names, custom }.deserialize(&mut source)?;
-    source.end()?;
-    Ok(outline)
+    let outline = OutlineLevel::Root { names, custom }.deserialize(&mut source);
+    let outline = outline.and_then(|outline| source.end().map(|()| outline));
+    outline.or_else(|error| decode::stored_if_too_deep(json.as_bytes(), error))
 }
 
 /// The position in the object, which determines what is kept.

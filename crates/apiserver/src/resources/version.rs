@@ -8,6 +8,7 @@ use std::sync::Arc;
 
 use coracle_api::status::Status;
 use coracle_machinery::convert::Conversion;
+use coracle_machinery::decode;
 use parking_lot::Mutex;
 
 use crate::resources::SelectableFields;
@@ -92,8 +93,7 @@ impl VersionConverter {
             };
             let count = objects.iter().take(BATCH_OBJECTS_MAX).take_while(fits).count().max(1);
             let (batch, rest) = objects.split_at(count);
-            let stored: Result<_, _> =
-                batch.iter().map(|object| serde_json::from_slice(object.json())).collect();
+            let stored: Result<_, _> = batch.iter().map(|object| decode::stored(object.json())).collect();
             let output = self.conversion.all_to_served(stored.map_err(Status::internal)?)?;
             for (object, output) in batch.iter().zip(&output) {
                 let (tail, change) = (object.key_suffix().clone(), object.frame_type());

@@ -10,9 +10,8 @@ pub(crate) mod kms;
 use std::collections::HashMap;
 use std::sync::Arc;
 
-use base64::Engine as _;
-use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
+use coracle_api::encoding::{Base64Error, decode_base64};
 use parking_lot::RwLock;
 use serde::Deserialize;
 
@@ -50,7 +49,7 @@ pub enum EncryptionError {
         /// The name of the key.
         name: String,
         /// The decode error.
-        source: base64::DecodeError,
+        source: Base64Error,
     },
     /// A secret is not a valid key for its provider.
     #[error("invalid encryption key {name:?}: {source}")]
@@ -289,7 +288,7 @@ impl Key {
     /// Builds the cipher for `method` and returns it with its key ID.
     fn into_sealing_key(self, method: Method) -> Result<(u32, Arc<SealingKey>), EncryptionError> {
         let Self { name, secret } = self;
-        let secret = match STANDARD.decode(secret) {
+        let secret = match decode_base64(&secret) {
             Ok(secret) => secret,
             Err(source) => return Err(EncryptionError::Secret { name, source }),
         };
@@ -314,6 +313,9 @@ impl WriteKey {
 
 #[cfg(test)]
 mod tests {
+    use base64::Engine as _;
+    use base64::engine::general_purpose::STANDARD;
+
     use super::*;
 
     fn keyring(providers: &str) -> Result<Arc<Keyring>, EncryptionError> {

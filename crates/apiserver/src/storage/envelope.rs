@@ -12,6 +12,7 @@
 //! (the store's revision, unknown at write time) or another apiVersion without parsing.
 
 use bytes::{BufMut, Bytes, BytesMut};
+use coracle_machinery::decode;
 use serde_json::Value;
 
 use crate::storage::Keyring;
@@ -21,8 +22,6 @@ use crate::storage::encryption::WriteKey;
 const FORMAT_JSON: u8 = 1;
 /// Bytes before the JSON.
 const HEADER_BYTES: usize = 13;
-/// The deepest nesting that serde_json parses.
-const DEPTH_MAX: usize = 127;
 
 /// Why a stored value could not be read.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -121,9 +120,10 @@ impl Stored {
         Ok(Self { schema_version: number(1), splice_at, json })
     }
 
-    /// Whether [`Self::value`] would fail on a newly serialized object. Small objects are not parsed.
+    /// Whether a newly serialized object exceeds [`decode::CUSTOM_DEPTH_MAX`]. Small objects are not parsed.
     pub(crate) fn is_nested_too_deeply(&self) -> bool {
-        memchr::memchr2_iter(b'{', b'[', &self.json).nth(DEPTH_MAX).is_some() && self.value().is_err()
+        memchr::memchr2_iter(b'{', b'[', &self.json).nth(decode::CUSTOM_DEPTH_MAX).is_some()
+            && !self.value().is_ok_and(|value| decode::depth_of(&value) <= decode::CUSTOM_DEPTH_MAX)
     }
 
     /// Parses the JSON.
@@ -131,7 +131,7 @@ impl Stored {
     /// # Errors
     /// [`EnvelopeError::Json`].
     pub(crate) fn value(&self) -> Result<Value, EnvelopeError> {
-        serde_json::from_slice(&self.json).map_err(|e| EnvelopeError::Json(e.to_string()))
+        decode::stored(&self.json).map_err(|e| EnvelopeError::Json(e.to_string()))
     }
 
     /// Appends the object with its resourceVersion to `out`. Returns the offset in `out` and the length of
@@ -300,8 +300,8 @@ mod tests {
     #[test]
     fn detects_nesting_that_cannot_be_parsed_again() {
         let nested = |depth| (0..depth).fold(Value::Null, |inner, _| serde_json::json!({"a": inner}));
-        assert!(!Stored::from_value(&nested(DEPTH_MAX), 1).is_nested_too_deeply());
-        assert!(Stored::from_value(&nested(DEPTH_MAX + 1), 1).is_nested_too_deeply());
+        assert!(!Stored::from_value(&nested(decode::CUSTOM_DEPTH_MAX), 1).is_nested_too_deeply());
+        assert!(Stored::from_value(&nested(decode::CUSTOM_DEPTH_MAX + 1), 1).is_nested_too_deeply());
     }
 
     #[test]

@@ -9,6 +9,8 @@ use std::any::Any;
 use std::collections::{BTreeMap, HashMap, HashSet};
 use std::sync::{Arc, Weak};
 
+use coracle_api::time;
+use jiff::Timestamp;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use kube::runtime::watcher::Event;
 use parking_lot::RwLock;
@@ -50,10 +52,11 @@ pub(super) fn decode<K: Object>(json: &str) -> Result<ErasedObject, serde_json::
     Ok(Arc::new(serde_json::from_str::<K>(json)?))
 }
 
-/// Fills in missing `lastTransitionTime`s. The API accepts some conditions without one, such as a Service's;
-/// k8s-openapi does not.
-fn with_transition_times(json: &str) -> Result<String, serde_json::Error> {
+/// Replaces times that the API accepts and k8s-openapi does not: a missing `lastTransitionTime`, as in a Service's
+/// conditions, and the end of the year 9999.
+fn with_decodable_times(json: &str) -> Result<String, serde_json::Error> {
     let mut object: Value = serde_json::from_str(json)?;
+    clamp_times(&mut object);
     let conditions = object.pointer_mut("/status/conditions").and_then(Value::as_array_mut);
     for condition in conditions.into_iter().flatten().filter_map(Value::as_object_mut) {
         let time = condition.entry("lastTransitionTime").or_insert(Value::Null);
@@ -62,6 +65,17 @@ fn with_transition_times(json: &str) -> Result<String, serde_json::Error> {
         }
     }
     Ok(object.to_string())
+}
+
+fn clamp_times(value: &mut Value) {
+    match value {
+        Value::Object(members) => members.values_mut().for_each(clamp_times),
+        Value::Array(items) => items.iter_mut().for_each(clamp_times),
+        Value::String(text) if time::parse(text) == Some(Timestamp::MAX) => {
+            *text = time::format_micros(Timestamp::MAX);
+        }
+        _ => {}
+    }
 }
 
 /// An index function: returns the buckets that an object belongs to.
@@ -168,7 +182,7 @@ impl Store {
         }
         if !self.has_version(&key, &raw.metadata) {
             let object =
-                (self.decode)(&raw.rest).or_else(|_| (self.decode)(&with_transition_times(&raw.rest)?))?;
+                (self.decode)(&raw.rest).or_else(|_| (self.decode)(&with_decodable_times(&raw.rest)?))?;
             self.state.write().put(key, object);
         }
         self.observe(revision_of(&raw.metadata));

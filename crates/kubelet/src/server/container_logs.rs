@@ -138,8 +138,8 @@ fn options(query: &HashMap<String, String>, now: Timestamp) -> Result<LogOptions
     let since_time = match query.get("sinceTime").filter(|text| !text.is_empty()) {
         None => None,
         Some(text) => {
-            let parsed = text.parse::<Timestamp>();
-            Some(parsed.map_err(|_| InvalidParameter { name: "sinceTime", value: text.clone() })?)
+            let parsed = coracle_api::time::parse(text);
+            Some(parsed.ok_or_else(|| InvalidParameter { name: "sinceTime", value: text.clone() })?)
         }
     };
     let since_seconds =

@@ -11,6 +11,7 @@ use cel::{Context, ExecutionError, FunctionContext, ResolveResult};
 use jiff::tz::{Offset, TimeZone};
 use jiff::{Timestamp, Zoned};
 
+use super::formats;
 use super::macros::{call, ident};
 
 /// Types that expressions can name.
@@ -107,7 +108,7 @@ fn int(context: &FunctionContext, This(value): This<Value>) -> ResolveResult {
 fn timestamp(This(value): This<Value>) -> ResolveResult {
     match value {
         Value::Timestamp(_) => Ok(value),
-        Value::String(text) => cel::functions::timestamp(text),
+        Value::String(text) => formats::timestamp(&text),
         Value::Int(seconds) => {
             let moment = Timestamp::from_second(seconds);
             let moment = moment.map_err(|_| ExecutionError::function_error("timestamp", "range error"))?;
@@ -120,7 +121,7 @@ fn timestamp(This(value): This<Value>) -> ResolveResult {
 fn duration(This(value): This<Value>) -> ResolveResult {
     match value {
         Value::Duration(_) => Ok(value),
-        Value::String(text) => cel::functions::duration(text),
+        Value::String(text) => formats::duration(&text),
         _ => Err(ExecutionError::NoSuchOverload),
     }
 }

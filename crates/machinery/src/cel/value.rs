@@ -3,13 +3,13 @@
 use std::collections::HashMap;
 use std::sync::Arc;
 
-use base64::Engine as _;
-use base64::engine::general_purpose::STANDARD;
 use cel::Value as CelValue;
 use cel::objects::OptionalValue;
+use coracle_api::encoding::decode_base64;
 use coracle_api::schema::{Schema, Type as Json};
 use serde_json::Value;
 
+use super::formats;
 use super::types::{Type, escape};
 
 /// Converts a value without a schema.
@@ -85,9 +85,11 @@ fn parse_formatted(text: &str, ty: &Type<'_>) -> CelValue {
         Type::Timestamp if text.len() == "2024-01-01".len() => {
             return parse_formatted(&format!("{text}T00:00:00Z"), ty);
         }
-        Type::Timestamp => cel::functions::timestamp(Arc::new(text.to_owned())).ok(),
-        Type::Duration => cel::functions::duration(Arc::new(text.to_owned())).ok(),
-        _ => STANDARD.decode(text).ok().map(|bytes| CelValue::Bytes(Arc::new(bytes))),
+        Type::Timestamp => formats::timestamp(&text.to_ascii_uppercase()).ok(),
+        Type::Duration => {
+            crate::duration::parse_nanos(text).and_then(|nanos| formats::duration_from_nanos(nanos).ok())
+        }
+        _ => decode_base64(text).ok().map(|bytes| CelValue::Bytes(Arc::new(bytes))),
     };
     parsed.unwrap_or_else(|| text.into())
 }

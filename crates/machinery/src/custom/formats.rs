@@ -3,23 +3,10 @@
 use std::net::Ipv6Addr;
 use std::sync::LazyLock;
 
-use base64::Engine as _;
+use coracle_api::encoding::decode_base64;
 use coracle_api::{names, time};
 use regex::Regex;
 
-/// A number and what follows it, as in `5 minutes`.
-static AMOUNT: LazyLock<Option<Regex>> = LazyLock::new(|| Regex::new(r"\d+\s*([A-Za-zµ]+)").ok());
-/// The short names of units, and what long ones begin with.
-const UNITS: [(&[&str], &str); 8] = [
-    (&["ns"], "nano"),
-    (&["us", "µs"], "micro"),
-    (&["ms"], "milli"),
-    (&["s"], "sec"),
-    (&["m"], "min"),
-    (&["h", "hr"], "hour"),
-    (&["d"], "day"),
-    (&["w", "wk"], "week"),
-];
 static UUID: LazyLock<Option<Regex>> = LazyLock::new(|| {
     Regex::new(r"(?i)^[0-9a-f]{8}-?[0-9a-f]{4}-?[0-9a-f]{4}-?[0-9a-f]{4}-?[0-9a-f]{12}$").ok()
 });
@@ -29,10 +16,10 @@ static EMAIL: LazyLock<Option<Regex>> = LazyLock::new(|| {
     let address = format!(r#"(?:{word}|"[^"]*")@(?:{word}|\[[^\s\[\]]+\])"#);
     Regex::new(&format!("^(?:{address}|[^<>@]*<{address}>)$")).ok()
 });
-/// A time of day and its zone, in lower case.
+/// A time of day and its zone, in lower case. Kubernetes accepts any character before the fraction.
 static TIME_OF_DAY: LazyLock<Option<Regex>> = LazyLock::new(|| {
     let clock = "(?:[01][0-9]|2[0-3])(?::[0-5][0-9]){2}";
-    Regex::new(&format!(r"^{clock}(?:\.[0-9]+)?(?:z|[+-][0-9]{{2}}:[0-9]{{2}})$")).ok()
+    Regex::new(&format!(r"^{clock}(?:.[0-9]+)?(?:z|[+-][0-9]{{2}}:[0-9]{{2}})$")).ok()
 });
 /// What host names consist of: digits, letters and symbols of any script, between dots and dashes.
 static HOSTNAME: LazyLock<Option<Regex>> = LazyLock::new(|| Regex::new(r"^[0-9\p{L}\p{S}.-]+$").ok());
@@ -72,7 +59,7 @@ pub(super) fn check(format: &str, text: &str) -> Option<bool> {
             .to_lowercase()
             .split_once('t')
             .is_some_and(|(date, time)| is_date(date) && is_match(&TIME_OF_DAY, time)),
-        "duration" => time::parse_duration(text).is_ok() || has_amount(text),
+        "duration" => crate::duration::parse_nanos(text).is_some(),
         "ipv4" => text.contains('.') && names::parse_ip(text).is_some(),
         "ipv6" => text.parse::<Ipv6Addr>().is_ok(),
         "cidr" => names::Cidr::parse(text).is_some(),
@@ -82,7 +69,7 @@ pub(super) fn check(format: &str, text: &str) -> Option<bool> {
         "email" => is_match(&EMAIL, text),
         "hostname" => is_hostname(text),
         "uri" => is_match(&URI, text),
-        "byte" => !text.is_empty() && base64::engine::general_purpose::STANDARD.decode(text).is_ok(),
+        "byte" => !text.is_empty() && !text.contains(['\r', '\n']) && decode_base64(text).is_ok(),
         "hexcolor" => is_match(&COLOR, text),
         "rgbcolor" => is_rgb_color(text),
         "bsonobjectid" => is_match(&HEX_ID, text),
@@ -99,7 +86,7 @@ pub(super) fn check(format: &str, text: &str) -> Option<bool> {
 }
 
 fn is_date(text: &str) -> bool {
-    text.len() == 10 && text.parse::<jiff::civil::Date>().is_ok()
+    time::UtcTime::parse(&format!("{text}T00:00:00Z")).is_some()
 }
 
 /// Dotted labels, the last of letters only; or a single label, which may have a dash only as its second
@@ -129,14 +116,6 @@ fn is_rgb_color(text: &str) -> bool {
     let Some(parts) = text.strip_prefix("rgb(").and_then(|rest| rest.strip_suffix(')')) else { return false };
     let is_part = |part: &str| part.parse::<u8>().is_ok_and(|number| number.to_string() == part);
     parts.split(',').count() == 3 && parts.split(',').all(|part| is_part(part.trim()))
-}
-
-/// Whether `text` contains a number followed by a time unit.
-fn has_amount(text: &str) -> bool {
-    let is_unit =
-        |word: &str| UNITS.iter().any(|(short, long)| short.contains(&word) || word.starts_with(long));
-    let Some(amount) = AMOUNT.as_ref() else { return true };
-    amount.captures_iter(text).any(|found| is_unit(&found[1].to_lowercase()))
 }
 
 /// Whether a UUID has the given version, and for versions 4 and 5 the right variant.

@@ -8,7 +8,6 @@
 mod costs;
 mod extensions;
 mod formats;
-mod patterns;
 mod rules;
 mod values;
 

@@ -8,9 +8,9 @@ use coracle_api::schema::{Format, ListType, Rules, Schema, Type};
 use serde_json::{Map, Number, Value};
 
 use super::extensions::item_key;
-use super::patterns::matches;
 use super::{ERRORS_MAX, NIL_PATH, formats};
 use crate::decode::exact_integer;
+use crate::pattern;
 
 /// Validates a value unless it is unchanged. Errors come in kube-apiserver's order; only a wrong property
 /// count stops the descent into an object.
@@ -207,7 +207,9 @@ fn length_or_pattern(text: &str, rules: &Rules, path: &FieldPath<'_>, value: &Va
     if let Some(min) = rules.min_length.filter(|min| length < *min) {
         return Some(invalid_in_body(path, value, format!("should be at least {min} chars long")));
     }
-    let misses = !rules.pattern.is_empty() && !matches(&rules.pattern, text);
+    // Only a CRD that an earlier version stored can have an invalid pattern, which matches nothing.
+    let misses =
+        !rules.pattern.is_empty() && !pattern::cached(&rules.pattern).is_ok_and(|it| it.is_match(text));
     misses.then(|| invalid_in_body(path, value, format!("should match '{}'", rules.pattern)))
 }
 

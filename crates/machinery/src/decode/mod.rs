@@ -2,11 +2,13 @@
 //!
 //! A value of the wrong type is rejected. Unknown fields are pruned; they and duplicate fields are errors
 //! (`Strict`), warnings (`Warn`) or ignored (`Ignore`). `null` means unset, and what Go would omit (empty
-//! lists and maps, zero values of non-pointer fields) is dropped, so stored objects have one form. Quantities
-//! are canonicalized and times are validated.
+//! lists and maps, zero values of non-pointer fields) is dropped, so stored objects have one form. Quantities,
+//! times and base64 are canonicalized.
 
 mod kind;
 mod parse;
+mod repair;
+mod stored;
 mod strict;
 mod unstructured;
 
@@ -16,11 +18,12 @@ use serde_json::{Map, Value, json};
 
 use crate::fit;
 use crate::protobuf;
-use parse::DuplicateObject;
+use parse::{DEPTH_MAX, DuplicateObject};
 
 pub(crate) use crate::fit::{exact_integer, go_json_type};
 pub use crate::fit::{normalize_numbers, prune};
 pub use kind::{check_patched_type, check_type};
+pub use stored::{CUSTOM_DEPTH_MAX, depth_of, stored, stored_if_too_deep};
 pub use strict::StrictErrors;
 pub(crate) use strict::{Shape, field_errors};
 
@@ -82,9 +85,12 @@ pub fn object(
     let expected = schema.short_definition();
     let parsed = match format {
         Format::Json => {
-            let duplicates =
-                if schema.from_crd { DuplicateObject::Replaced } else { DuplicateObject::Merged };
-            parse::json(bytes, duplicates).map_err(|error| unrecognized(expected, &error, bytes))?
+            let (duplicates, depth_max) = match schema.from_crd {
+                true => (DuplicateObject::Replaced, CUSTOM_DEPTH_MAX),
+                false => (DuplicateObject::Merged, DEPTH_MAX),
+            };
+            parse::json(bytes, duplicates, depth_max)
+                .map_err(|error| unrecognized(expected, &error, bytes))?
         }
         Format::Yaml => parse::yaml(bytes).map_err(|error| unrecognized(expected, &error, bytes))?,
         Format::Protobuf => parse::Parsed { value: from_protobuf(bytes, schema)?, has_duplicates: false },
@@ -110,7 +116,7 @@ pub fn object(
 pub fn options(bytes: &[u8], format: Format, schema: &Schema) -> Result<Value, String> {
     let parsed = match format {
         Format::Json => {
-            let parsed = parse::json(bytes, DuplicateObject::Merged);
+            let parsed = parse::json(bytes, DuplicateObject::Merged, DEPTH_MAX);
             parsed.map_err(|error| format!("couldn't get version/kind; json parse error: {error}"))?.value
         }
         Format::Yaml => parse::yaml(bytes)?.value,
@@ -192,12 +198,13 @@ pub(crate) fn matches_schema(value: &mut Value, schema: &Schema) -> bool {
 
 /// Parses JSON without a schema. Duplicate fields: the last counts.
 pub fn json(bytes: &[u8]) -> Result<Value, Status> {
-    parse::json(bytes, DuplicateObject::Replaced).map(|p| p.value).map_err(Status::bad_request)
+    parse::json(bytes, DuplicateObject::Replaced, DEPTH_MAX).map(|p| p.value).map_err(Status::bad_request)
 }
 
 /// Like [`json`], but also returns whether there are duplicate fields; [`field_errors`] lists them.
 pub(crate) fn json_document(bytes: &[u8]) -> Result<(Value, bool), String> {
-    parse::json(bytes, DuplicateObject::Replaced).map(|parsed| (parsed.value, parsed.has_duplicates))
+    parse::json(bytes, DuplicateObject::Replaced, DEPTH_MAX)
+        .map(|parsed| (parsed.value, parsed.has_duplicates))
 }
 
 /// Parses one YAML document without a schema.
@@ -262,7 +269,7 @@ fn unrecognized(expected: &str, error: &str, bytes: &[u8]) -> Status {
     ))
 }
 
-fn cannot_handle(value: &Value, schema: &Schema, error: &str) -> Status {
+pub(crate) fn cannot_handle(value: &Value, schema: &Schema, error: &str) -> Status {
     let mut parts = schema.definition.rsplit('.');
     let (expected, version) = (parts.next().unwrap_or_default(), parts.next().unwrap_or_default());
     let kind = match meta::kind(value) {

@@ -1,18 +1,23 @@
 //! Parses JSON and YAML into values, through one visitor that detects duplicate fields.
 //!
-//! The JSON parser is serde_json's, which bounds nesting at 128; the YAML parser is
+//! The JSON parser is serde_json's, with the [repairs](super::repair) that Go's makes; the YAML parser is
 //! serde-saphyr's, which bounds aliases and events. YAML is read as Kubernetes reads it, by the
 //! rules of 1.1: `yes` and `on` are booleans, `0400` is octal.
 
 use std::fmt;
 
-use serde::de::{DeserializeSeed, Error as _, MapAccess, SeqAccess, Visitor};
-use serde_json::de::{Deserializer, Read};
+use serde::de::{Deserialize as _, DeserializeSeed, Error as _, MapAccess, SeqAccess, Visitor};
+use serde_json::de::Deserializer;
 use serde_json::map::Entry;
+use serde_json::value::RawValue;
 use serde_json::{Map, Number, Value};
 
-/// The maximum YAML nesting depth; the JSON parser enforces the same limit.
-const DEPTH_MAX: usize = 128;
+use super::repair::repair_strings;
+
+/// The maximum nesting depth of most bodies. It is that of serde_json, which Rust clients parse objects with.
+pub(super) const DEPTH_MAX: usize = 128;
+/// For a higher limit, JSON is handed to a new parser at multiples of this depth.
+const LEVELS_PER_PARSER: usize = 100;
 
 /// A parsed body.
 #[derive(Debug, PartialEq)]
@@ -33,33 +38,36 @@ pub(super) enum DuplicateObject {
 }
 
 /// Parses JSON. The error is worded as Go words it where that is possible.
-pub(super) fn json(bytes: &[u8], duplicates: DuplicateObject) -> Result<Parsed, String> {
+pub(super) fn json(bytes: &[u8], duplicates: DuplicateObject, depth_max: usize) -> Result<Parsed, String> {
     // Validating UTF-8 once saves the parser from doing it for each key and value.
-    match std::str::from_utf8(bytes) {
-        Ok(text) => document(Deserializer::from_str(text), duplicates),
-        Err(_) => document(Deserializer::from_slice(bytes), duplicates),
-    }
+    let as_sent = std::str::from_utf8(bytes).ok().and_then(|text| document(text, duplicates, depth_max).ok());
+    as_sent.map_or_else(|| document(&repair_strings(bytes), duplicates, depth_max), Ok).map_err(|error| {
+        if error.is_eof() {
+            "unexpected end of JSON input".to_owned()
+        } else {
+            format!("invalid JSON: {error}")
+        }
+    })
 }
 
-fn document<'de, R: Read<'de>>(
-    mut parser: Deserializer<R>,
+/// Parses JSON without repairing it.
+pub(super) fn document(
+    text: &str,
     duplicates: DuplicateObject,
-) -> Result<Parsed, String> {
-    let mut has_duplicates = false;
-    let seed = Seed { has_duplicates: &mut has_duplicates, duplicates, depth: 0 };
-    let value = seed.deserialize(&mut parser).and_then(|value| parser.end().map(|()| value));
-    match value {
-        Ok(value) => Ok(Parsed { value, has_duplicates }),
-        Err(error) if error.is_eof() => Err("unexpected end of JSON input".to_owned()),
-        Err(error) => Err(format!("invalid JSON: {error}")),
-    }
+    depth_max: usize,
+) -> serde_json::Result<Parsed> {
+    let (mut parser, mut has_duplicates) = (Deserializer::from_str(text), false);
+    let seed = Seed { has_duplicates: &mut has_duplicates, duplicates, depth: 0, depth_max };
+    let value = seed.deserialize(&mut parser)?;
+    parser.end()?;
+    Ok(Parsed { value, has_duplicates })
 }
 
 /// Parses a YAML document.
 pub(super) fn yaml(bytes: &[u8]) -> Result<Parsed, String> {
     let mut has_duplicates = false;
     let duplicates = DuplicateObject::Replaced;
-    let seed = Seed { has_duplicates: &mut has_duplicates, duplicates, depth: 0 };
+    let seed = Seed { has_duplicates: &mut has_duplicates, duplicates, depth: 0, depth_max: DEPTH_MAX };
     let value = first_document(bytes, |document| seed.deserialize(document));
     let value = value.map_err(|error| format!("error converting YAML to JSON: {error}"))?;
     Ok(Parsed { value, has_duplicates })
@@ -91,12 +99,13 @@ struct Seed<'a> {
     has_duplicates: &'a mut bool,
     duplicates: DuplicateObject,
     depth: usize,
+    depth_max: usize,
 }
 
 impl Seed<'_> {
     /// The seed for a nested value.
     fn child(&mut self) -> Seed<'_> {
-        Seed { has_duplicates: self.has_duplicates, duplicates: self.duplicates, depth: self.depth + 1 }
+        Seed { has_duplicates: self.has_duplicates, depth: self.depth + 1, ..*self }
     }
 }
 
@@ -104,8 +113,13 @@ impl<'de> DeserializeSeed<'de> for Seed<'_> {
     type Value = Value;
 
     fn deserialize<D: serde::Deserializer<'de>>(self, deserializer: D) -> Result<Value, D::Error> {
-        if self.depth > DEPTH_MAX {
+        if self.depth > self.depth_max {
             return Err(D::Error::custom("nested too deeply"));
+        }
+        if self.depth_max > DEPTH_MAX && self.depth > 0 && self.depth.is_multiple_of(LEVELS_PER_PARSER) {
+            // Skipping over a raw value is not recursive, and has no depth limit.
+            let mut parser = Deserializer::from_str(<&RawValue>::deserialize(deserializer)?.get());
+            return serde::Deserializer::deserialize_any(&mut parser, self).map_err(D::Error::custom);
         }
         deserializer.deserialize_any(self)
     }
@@ -131,6 +145,10 @@ impl<'de> Visitor<'de> for Seed<'_> {
     }
 
     fn visit_f64<E: serde::de::Error>(self, value: f64) -> Result<Value, E> {
+        // serde_json reads `-0` as a float, and Go as an integer.
+        if value == 0.0 && value.is_sign_negative() {
+            return Ok(0.into());
+        }
         Number::from_f64(value).map(Value::Number).ok_or_else(|| E::custom("not a finite number"))
     }
 

@@ -74,11 +74,10 @@ impl Kind for StatefulSet {
             }
         }
         let Some(strategy) = object_mut(spec, "updateStrategy") else { return };
-        if strategy.get("type").and_then(Value::as_str) == Some("RollingUpdate") {
-            let rolling = strategy.entry("rollingUpdate").or_insert_with(|| json!({}));
-            if let Some(rolling) = rolling.as_object_mut() {
-                set_default(rolling, "partition", || 0.into());
-            }
+        // An explicit `RollingUpdate` gets no `rollingUpdate`.
+        if !strategy.contains_key("type") {
+            strategy.insert("type".to_owned(), "RollingUpdate".into());
+            set_default(strategy, "rollingUpdate", || json!({"partition": 0}));
         }
     }
 

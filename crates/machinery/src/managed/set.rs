@@ -278,7 +278,9 @@ impl FieldSet {
     /// Parses `FieldsV1`, given as an object or a string of JSON; `None` if invalid.
     pub(super) fn decode(fields: &Value) -> Option<Self> {
         let branch = match fields {
-            Value::String(text) => serde_json::from_str(text),
+            Value::String(text) => serde_json::from_str(text).or_else(|error| {
+                Branch::deserialize(crate::decode::stored_if_too_deep(text.as_bytes(), error)?)
+            }),
             fields => Branch::deserialize(fields),
         };
         branch.ok().map(|branch| branch.children)

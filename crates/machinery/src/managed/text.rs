@@ -11,26 +11,34 @@ use serde::de::{DeserializeSeed, Deserializer, Error, MapAccess, SeqAccess, Visi
 use serde_json::value::RawValue;
 use serde_json::{Map, Value};
 
+use crate::decode;
+
 /// Parses an object that the server stored, leaving each `fieldsV1` as a string.
 ///
 /// # Errors
 /// If `json` is not a JSON object.
 pub fn parse_stored(json: &[u8]) -> Result<Value, serde_json::Error> {
     let mut deserializer = serde_json::Deserializer::from_slice(json);
-    let object = ObjectSection::Object.deserialize(&mut deserializer)?;
-    deserializer.end()?;
-    Ok(object)
+    let object = ObjectSection::Object.deserialize(&mut deserializer);
+    object.and_then(|object| deserializer.end().map(|()| object)).or_else(|error| {
+        let mut object = decode::stored_if_too_deep(json, error)?;
+        all_fields_v1(&mut object).for_each(|fields| *fields = fields.to_string().into());
+        Ok(object)
+    })
 }
 
 /// Parses every `fieldsV1` string into a JSON object.
 pub fn parse_fields_v1(object: &mut Value) {
-    let managers = object.get_mut("metadata").and_then(|metadata| metadata.get_mut("managedFields"));
-    let entries = managers.and_then(Value::as_array_mut);
-    for fields in entries.into_iter().flatten().filter_map(|entry| entry.get_mut("fieldsV1")) {
-        if let Some(read) = fields.as_str().map(serde_json::from_str) {
+    for fields in all_fields_v1(object) {
+        if let Some(read) = fields.as_str().map(|text| decode::stored(text.as_bytes())) {
             *fields = read.unwrap_or_default();
         }
     }
+}
+
+fn all_fields_v1(object: &mut Value) -> impl Iterator<Item = &mut Value> {
+    let managers = object.get_mut("metadata").and_then(|metadata| metadata.get_mut("managedFields"));
+    managers.and_then(Value::as_array_mut).into_iter().flatten().filter_map(|entry| entry.get_mut("fieldsV1"))
 }
 
 /// A part of an object on the way to its `fieldsV1`.

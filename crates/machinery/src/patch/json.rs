@@ -5,6 +5,7 @@ use coracle_api::Status;
 use serde_json::Value;
 
 use super::{undecodable, unprocessable};
+use crate::decode::depth_of;
 use crate::decode::{Shape, field_errors, go_json_type, json_document};
 
 /// Maximum operations in a patch, as in kube-apiserver; larger patches are rejected.
@@ -16,7 +17,7 @@ const COPIED_BYTES_MAX: usize = 3 * 1024 * 1024;
 const SHIFTED_MAX: usize = 100_000_000;
 /// How often the whole object's depth may be recomputed; only patches of deep objects need that.
 const DEPTH_CHECKS_MAX: usize = 100;
-/// Maximum nesting depth: a deeper object could not be parsed again.
+/// Maximum nesting depth of the result, unless the object is already deeper.
 const DEPTH_MAX: usize = 127;
 /// The fields of an operation; all but the last are strings.
 const MEMBERS: [&str; 4] = ["op", "path", "from", "value"];
@@ -70,16 +71,17 @@ pub fn json_if_tests_pass(object: &Value, body: &[u8]) -> Result<Option<Value>, 
     }
     let mut out = object.clone();
     let (mut cost, mut depth_checks, mut depth) = (Cost::default(), 0, depth_of(object));
+    let depth_max = DEPTH_MAX.max(depth);
     for operation in operations {
         if apply(&mut out, operation, &mut cost).is_none() {
             return if text(operation, "op") == Some("test") { Ok(None) } else { Err(unprocessable()) };
         }
         depth = depth.max(depth_after(operation, depth));
-        if depth > DEPTH_MAX {
+        if depth > depth_max {
             depth_checks += 1;
             depth = depth_of(&out);
         }
-        if depth > DEPTH_MAX || depth_checks > DEPTH_CHECKS_MAX {
+        if depth > depth_max || depth_checks > DEPTH_CHECKS_MAX {
             return Err(unprocessable());
         }
     }
@@ -112,15 +114,6 @@ fn depth_after(operation: &Value, depth: usize) -> usize {
         _ => return 0,
     };
     steps("path") + inserted
-}
-
-/// The nesting depth of a value: 0 for a scalar.
-fn depth_of(value: &Value) -> usize {
-    match value {
-        Value::Object(map) => 1 + map.values().map(depth_of).max().unwrap_or_default(),
-        Value::Array(items) => 1 + items.iter().map(depth_of).max().unwrap_or_default(),
-        _ => 0,
-    }
 }
 
 /// The operations of a patch; `list` and `item` are the types into which Go reads them.

@@ -12,6 +12,7 @@ use serde_json::{Map, Number, Value};
 use super::scalar;
 use super::wire::{Reader, Wire};
 use super::{DEPTH_MAX, DecodeError, VALUES_MAX, envelope};
+use crate::decode::depth_of;
 
 /// The definition by which zero values are pruned from schemas inside unions.
 const CRD_SCHEMA: &str = "io.k8s.apiextensions-apiserver.pkg.apis.apiextensions.v1.JSONSchemaProps";
@@ -262,13 +263,4 @@ fn float(value: f64) -> Value {
     }
     // JSON has neither infinities nor NaN; Go's encoder would fail on them.
     Number::from_f64(value).map_or(Value::Null, Value::Number)
-}
-
-/// How deep a value nests: 0 for a scalar.
-fn depth_of(value: &Value) -> usize {
-    match value {
-        Value::Array(items) => 1 + items.iter().map(depth_of).max().unwrap_or(0),
-        Value::Object(map) => 1 + map.values().map(depth_of).max().unwrap_or(0),
-        _ => 0,
-    }
 }

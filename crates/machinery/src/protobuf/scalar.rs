@@ -1,8 +1,8 @@
 //! Types that are plain values in JSON but messages on the wire: times, quantities, int-or-string and wrapped
 //! string lists.
 
-use coracle_api::time;
-use jiff::Timestamp;
+use coracle_api::time::UtcTime;
+use jiff::SignedDuration;
 use serde_json::Value;
 
 use super::DecodeError;
@@ -38,9 +38,9 @@ pub(super) fn read_time(bytes: &[u8], micros: bool) -> Result<Value, DecodeError
         return Ok(Value::Null);
     }
     let known = (GO_ZERO_S..=LAST_S).contains(&seconds);
-    let at = i128::from(seconds) * NANOS_PER_S + i128::from(nanos);
-    let at = Timestamp::from_nanosecond(at).ok().filter(|_| known).ok_or(DecodeError::Time(seconds))?;
-    Ok(Value::String(if micros { time::format_micros(at) } else { time::format_seconds(at) }))
+    let at = known.then(|| SignedDuration::new(seconds, nanos)).and_then(UtcTime::from_unix);
+    let at = at.ok_or(DecodeError::Time(seconds))?;
+    Ok(Value::String(if micros { at.format_micros() } else { at.format_seconds() }))
 }
 
 /// Writes a time; `false` if `text` does not parse.
@@ -48,8 +48,8 @@ pub(super) fn write_time(out: &mut Vec<u8>, text: &str, micros: bool) -> bool {
     if text.is_empty() {
         return true;
     }
-    let Some(at) = time::parse(text) else { return false };
-    let at = at.as_nanosecond();
+    let Some(at) = UtcTime::parse_stored(text) else { return false };
+    let at = at.to_unix().as_nanos();
     let seconds = at.div_euclid(NANOS_PER_S);
     let nanos = if micros { at.rem_euclid(NANOS_PER_S) / 1000 * 1000 } else { 0 };
     put_varint_field(out, 1, seconds as u64);
@@ -185,6 +185,9 @@ mod tests {
             assert_eq!(at(seconds, 0), Err(DecodeError::Time(seconds)));
         }
         assert!(at(0, i64::from(i32::MIN)).is_ok());
+        let mut last = Vec::new();
+        assert!(write_time(&mut last, "9999-12-31T23:59:59Z", false));
+        assert_eq!(read_time(&last, false), Ok(json!("9999-12-31T23:59:59Z")));
     }
 
     #[test]

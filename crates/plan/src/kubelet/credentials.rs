@@ -4,8 +4,7 @@
 
 use std::collections::BTreeMap;
 
-use base64::Engine as _;
-use base64::engine::general_purpose::STANDARD;
+use coracle_api::encoding::decode_base64;
 use k8s_openapi::api::core::v1::Secret;
 use serde::Deserialize;
 use sha2::{Digest as _, Sha256};
@@ -78,7 +77,11 @@ impl Login {
 
     /// Decodes `auth` into the user name and password, unless one of them is set.
     fn decode_auth(mut self) -> Self {
-        let decoded = STANDARD.decode(self.auth.trim()).ok().and_then(|pair| String::from_utf8(pair).ok());
+        // The kubelet also accepts this field without padding.
+        let auth = self.auth.trim();
+        let decoded =
+            ["", "=", "=="].iter().find_map(|padding| decode_base64(&format!("{auth}{padding}")).ok());
+        let decoded = decoded.and_then(|pair| String::from_utf8(pair).ok());
         if let Some((name, password)) = decoded.as_deref().and_then(|pair| pair.split_once(':'))
             && self.username.is_empty()
             && self.password.is_empty()

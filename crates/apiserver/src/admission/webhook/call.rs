@@ -3,10 +3,10 @@
 use std::fmt::Display;
 use std::time::Duration;
 
-use base64::Engine as _;
-use base64::engine::general_purpose::STANDARD;
+use coracle_api::encoding::decode_base64;
 use coracle_api::meta::text;
 use coracle_api::status::{Details, Status};
+use coracle_machinery::decode;
 use serde_json::{Value, json};
 
 use super::{Backend, Webhook, is_review};
@@ -145,12 +145,12 @@ async fn run_component(
     let runtime = handles.policies.as_deref().ok_or(ComponentError::NoRuntime)?;
     let memory = spec.get("memoryMebibytes").and_then(Value::as_u64).unwrap_or(64);
     let reply = runtime.review(image.to_owned(), review.to_string().into(), timeout, memory << 20).await?;
-    Ok(serde_json::from_slice(&reply)?)
+    Ok(decode::stored(&reply)?)
 }
 
 /// The JSON patch of a response, if it has one.
 pub(super) fn patch_of(response: &Value) -> Option<Vec<u8>> {
-    STANDARD.decode(text(response, "patch")).ok().filter(|patch| !patch.is_empty())
+    decode_base64(text(response, "patch")).ok().filter(|patch| !patch.is_empty())
 }
 
 /// Validates a response's `patch` and `patchType`. Most checks do not apply to `v1beta1`.

@@ -4,6 +4,7 @@ use axum::body::Body;
 use coracle_api::field::{FieldError, FieldErrors};
 use coracle_api::meta;
 use coracle_api::status::Status;
+use coracle_api::time::UtcTime;
 use http::{Response, StatusCode};
 use serde_json::Value;
 
@@ -70,7 +71,11 @@ fn validate_options(query: &Query, pod: &str) -> Result<(), Status> {
     if let Some(limit) = limit.filter(|limit| *limit < 1) {
         errors.push(FieldError::invalid("limitBytes", limit, "must be greater than 0"));
     }
-    match (since_s, query.non_empty("sinceTime")) {
+    let since_time = query.non_empty("sinceTime");
+    if let Some(text) = since_time.filter(|text| UtcTime::parse(text).is_none()) {
+        return Err(Status::bad_request(format!("invalid sinceTime {text:?}: expected an RFC 3339 time")));
+    }
+    match (since_s, since_time) {
         (Some(_), Some(_)) => {
             errors.push(FieldError::forbidden(
                 "",
@@ -166,6 +171,7 @@ mod tests {
         assert_eq!(code("stream=All"), 422);
         assert_eq!(code("limitBytes=0"), 422);
         assert_eq!(code("sinceSeconds=0"), 422);
+        assert_eq!(code("sinceTime=yesterday"), 400);
         assert_eq!(code("sinceSeconds=1&sinceTime=2024-01-01T00:00:00Z"), 422);
         assert_eq!(code("tailLines=x"), 400);
     }

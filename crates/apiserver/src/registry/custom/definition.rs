@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use coracle_api::meta::{self, text};
 use coracle_api::resource::{Column, Resource, Scope, Str, Subresource};
+use coracle_machinery::jsonpath::JsonPath;
 use serde_json::Value;
 
 use crate::outbound::Outbound;
@@ -163,8 +164,10 @@ fn columns_of(version: &Value) -> Vec<Column> {
         json_path: Str::Owned(path.to_owned()),
     };
     let mut columns = vec![column("Name", "string", "name", 0, "The object's name.", ".metadata.name")];
+    // kube-apiserver accepts an invalid path, and omits its column and all later ones.
+    let has_valid_path = |column: &&Value| JsonPath::parse(text(column, "jsonPath")).is_some();
     match version.get("additionalPrinterColumns").and_then(Value::as_array) {
-        Some(own) => columns.extend(own.iter().map(|one| {
+        Some(own) => columns.extend(own.iter().take_while(has_valid_path).map(|one| {
             let priority = one.get("priority").and_then(Value::as_u64).and_then(|p| u8::try_from(p).ok());
             column(
                 text(one, "name"),

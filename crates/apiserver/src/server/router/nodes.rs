@@ -117,7 +117,7 @@ fn redact_list(json: &[u8]) -> serde_json::Result<Vec<u8>> {
         Some(items) => items.iter_mut().try_for_each(redact_pod)?,
         None => redact_pod(&mut document)?,
     }
-    serde_json::to_vec(&document)
+    crate::endpoints::respond::json_line(&document)
 }
 
 fn redact_events(lines: &[u8]) -> serde_json::Result<Bytes> {

@@ -6,6 +6,7 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
+use coracle_machinery::decode;
 use coracle_machinery::protobuf;
 use serde::Deserialize;
 use serde_json::Value;
@@ -90,7 +91,7 @@ impl Object {
 
     /// The object parsed.
     pub(crate) fn value(&self) -> Option<Value> {
-        serde_json::from_slice(self.json()).ok()
+        decode::stored(self.json()).ok()
     }
 
     /// The object's uid, without the cost of parsing more than its metadata.
@@ -143,7 +144,7 @@ const OBJECT_OVERHEAD_BYTES: usize = 256;
 
 /// Encodes a protobuf watch frame; `None` if the object has no protobuf encoding.
 pub(crate) fn protobuf_frame_of(event_type: EventType, body: &[u8]) -> Option<Bytes> {
-    let object: Value = serde_json::from_slice(body).ok()?;
+    let object: Value = decode::stored(body).ok()?;
     match protobuf::encode_object(&object) {
         Ok(sealed) => Some(protobuf::watch_event(event_type.as_str(), &sealed).into()),
         Err(error) => {

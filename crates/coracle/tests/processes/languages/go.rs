@@ -1,17 +1,14 @@
 //! Runs the Go template and `checks.go`, which exercise the standard library overlay and the host functions behind it.
 
-use std::path::PathBuf;
-use std::process::Command;
-
 use anyhow::{Context as _, Result, ensure};
-use coracle_test_support::{skip, tool};
+use coracle_test_support::{current_go, tool};
 use coracle_testkit::eventually;
 use k8s_openapi::api::core::v1::Pod;
 use kube::Api;
 use kube::api::{ListParams, LogParams, Patch, PatchParams, PostParams};
 use serde_json::json;
 
-use super::{Project, check_template, stdout};
+use super::{Project, check_template};
 
 #[tokio::test]
 async fn standard_library_has_sockets_and_sigterm() -> Result<()> {
@@ -50,17 +47,6 @@ async fn standard_library_has_sockets_and_sigterm() -> Result<()> {
     assert_eq!(tokio::try_join!(request, stop_in_flight)?.0, "terminated signal received");
     assert_eq!(exit_code(&pods, "handled").await?, 0);
     Ok(())
-}
-
-/// `CORACLE_GO`, or else `go` if that is recent enough for `checks.go`.
-fn current_go() -> Option<PathBuf> {
-    let go = std::env::var_os("CORACLE_GO").map(PathBuf::from).or_else(|| tool("go"))?;
-    let tags = stdout(Command::new(&go).args(["list", "-f", "{{context.ReleaseTags}}", "unsafe"]));
-    if !tags.contains("go1.26") {
-        skip("current-go", &format!("{} is older than Go 1.26", go.display()));
-        return None;
-    }
-    Some(go)
 }
 
 /// Stops a pod without deleting it, so that its status remains.

@@ -10,6 +10,8 @@ use coracle_api::FieldPath;
 use coracle_api::schema::{Schema, Type};
 use serde::de::{Deserialize as _, DeserializeSeed, Deserializer, IgnoredAny, MapAccess, SeqAccess, Visitor};
 
+use crate::decode::repair::repair_strings;
+
 /// Maximum number of fields reported.
 const REPORTED_MAX: usize = 100;
 
@@ -66,7 +68,7 @@ pub(crate) fn field_errors(json: &[u8], shape: Shape<'_>) -> Vec<String> {
     let mut errors = Vec::new();
     let walk = Walk { shape, path: FieldPath::ROOT, errors: &mut errors };
     // The first pass has already rejected invalid JSON.
-    let _ = walk.deserialize(&mut serde_json::Deserializer::from_slice(json));
+    let _ = walk.deserialize(&mut serde_json::Deserializer::from_str(&repair_strings(json)));
     errors
 }
 

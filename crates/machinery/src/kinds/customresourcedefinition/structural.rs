@@ -9,8 +9,6 @@ use crate::pattern;
 use crate::view::{at, entries, flag, has, list, text};
 
 const INT_OR_STRING: &str = "x-kubernetes-int-or-string";
-/// The size limit when compiling a pattern. One that exceeds it still counts as valid.
-const PATTERN_BYTES_MAX: usize = 1 << 16;
 
 /// Keywords that are forbidden inside junctors, with the state that the error message requires.
 const FORBIDDEN_IN_JUNCTORS: [(&str, &str); 13] = [
@@ -175,10 +173,9 @@ fn value_validation(schema: &Value, exempt: (bool, bool), path: &FieldPath<'_>, 
     }
     let source = text(schema, "pattern");
     if !source.is_empty()
-        && let Err(regex::Error::Syntax(detail)) = pattern::compile(source, PATTERN_BYTES_MAX)
+        && let Err(error) = pattern::check(source)
     {
-        let detail = detail.lines().next_back().unwrap_or_default().trim_start_matches("error: ").to_owned();
-        let detail = format!("must be a valid regular expression, but isn't: error parsing regexp: {detail}");
+        let detail = format!("must be a valid regular expression, but isn't: {error}");
         errors.push(FieldError::invalid(path.child("pattern"), source, detail));
     }
 }

@@ -168,8 +168,8 @@ pub(in crate::kinds) fn validate_annotations(
 
 fn name_fields(spec: &Value, fields: &[NameField], path: &FieldPath<'_>, errors: &mut FieldErrors) {
     for (name, rule) in fields {
-        let value = text(spec, name);
-        if !value.is_empty() {
+        // Decoding drops an empty string, unless the field is a pointer in Go.
+        if let Some(value) = at(spec, name).as_str() {
             check::report_invalid(value, rule(value), &path.child(name), errors);
         }
     }
