@@ -57,6 +57,11 @@ pictures() { # name, picture; serves the picture name in data.json
 tools="$(module ../prebuilt/toolbox.wasm ""),$(module ../prebuilt/coreutils.wasm /usr/bin/coreutils)"
 server=$(module agnhost.wasm /agnhost)
 mkdir -p -m 1777 "$work/agnhost/uploads"
+# The supplemental groups tests expect this account.
+mkdir -m 755 "$work/agnhost/etc"
+printf '%s\n' root:x:0:0::/:/bin/sh user-defined-in-image:x:1000:1000::/:/bin/sh > "$work/agnhost/etc/passwd"
+printf '%s\n' root:x:0: user-defined-in-image:x:1000: group-defined-in-image:x:50000:user-defined-in-image > "$work/agnhost/etc/group"
+chmod 644 "$work/agnhost/etc/passwd" "$work/agnhost/etc/group"
 # The default certificate for TLS servers.
 openssl req -x509 -newkey rsa:2048 -nodes -days 3650 -subj /CN=localhost -addext subjectAltName=DNS:localhost,IP:127.0.0.1 \
     -keyout "$work/agnhost/localhost.key" -out "$work/agnhost/localhost.crt" 2> "$work/openssl" || { cat "$work/openssl" >&2; exit 1; }

@@ -78,6 +78,14 @@ impl Response {
         Self { status, headers: Vec::new(), body: body.into() }
     }
 
+    /// A redirect with a link in its body, as Go's `http.Redirect` sends.
+    pub fn redirect(status: u16, location: &str) -> Self {
+        let link = location.replace('&', "&amp;").replace('<', "&lt;").replace('"', "&#34;");
+        let text = wstd::http::StatusCode::from_u16(status).ok().and_then(|code| code.canonical_reason());
+        Self::new(status, format!("<a href=\"{link}\">{}</a>.\n\n", text.unwrap_or_default()))
+            .with("Location", location)
+    }
+
     pub fn ok(body: impl Into<Vec<u8>>) -> Self {
         Self::new(200, body)
     }

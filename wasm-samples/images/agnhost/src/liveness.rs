@@ -19,7 +19,7 @@ fn handle_request(request: &Request, age: Duration) -> Response {
         "/started" => Response::ok(format!("{age:?}")),
         "/healthz" if age > HEALTHY_DURATION => Response::new(500, format!("error: {}", age.as_secs_f64())),
         "/healthz" => Response::ok("ok"),
-        "/redirect" => Response::new(302, "").with("Location", request.value("loc")),
+        "/redirect" => Response::redirect(302, &request.value("loc")),
         _ => Response::new(404, "404 page not found\n"),
     }
 }

@@ -103,12 +103,12 @@ async fn udp(server: Rc<Server>, address: IpAddr, port: u16) {
         log!("Started UDP server on port {address} {port}");
         server.is_ready.set(true);
     };
-    let outcome = serve_datagrams(address, port, ready, handle_datagram).await;
+    let outcome = serve_datagrams(address, port, ready, |data, from| handle_datagram(port, data, from)).await;
     eprintln!("agnhost: netexec: {}", outcome.err().unwrap_or_default());
     exit(1)
 }
 
-fn handle_datagram(data: &[u8], from: SocketAddr) -> Option<Vec<u8>> {
+fn handle_datagram(port: u16, data: &[u8], from: SocketAddr) -> Option<Vec<u8>> {
     let text = String::from_utf8_lossy(data);
     let text = text.trim();
     let (command, rest) = text.split_once(' ').unwrap_or((text, ""));
@@ -118,6 +118,7 @@ fn handle_datagram(data: &[u8], from: SocketAddr) -> Option<Vec<u8>> {
         // Upstream agnhost replies in lower case.
         "echo" if text.contains(' ') => rest.to_lowercase(),
         "clientip" => from.to_string(),
+        "serverport" => port.to_string(),
         "envvar" => std::env::var(rest).unwrap_or_default(),
         _ => return None,
     };
@@ -198,7 +199,7 @@ fn headers(request: &Request) -> Response {
 
 fn redirect(request: &Request) -> Response {
     match status(&request.value("code"), 302) {
-        Ok(status) => Response::new(status, "").with("Location", request.value("location")),
+        Ok(status) => Response::redirect(status, &request.value("location")),
         Err(reason) => Response::ok(reason),
     }
 }

@@ -4,6 +4,9 @@ use std::fs::{self, Metadata};
 use std::io::IsTerminal as _;
 use std::time::UNIX_EPOCH;
 
+use wasip2::filesystem::preopens::get_directories;
+use wasip2::filesystem::types::PathFlags;
+
 use crate::accounts::{group_name, user_name};
 use crate::files::{failed, options};
 use crate::host::permissions::{self, FilePermissions};
@@ -48,6 +51,17 @@ impl Entry {
         Self { path, name: name.to_owned(), data }
     }
 
+    /// Returns the inode column for `-i`. WASI identifies a file by a hash.
+    fn inode(&self, flags: &str) -> String {
+        if !flags.contains('i') {
+            return String::new();
+        }
+        let follow = if flags.contains('L') { PathFlags::SYMLINK_FOLLOW } else { PathFlags::empty() };
+        let root = get_directories().into_iter().find(|(_, path)| path == "/");
+        let hash = root.and_then(|(root, _)| root.metadata_hash_at(follow, &format!(".{}", self.path)).ok());
+        hash.map_or("? ".to_owned(), |hash| format!("{} ", hash.lower))
+    }
+
     /// Returns the name with its `-F` or `-p` type indicator.
     fn shown(&self, flags: &str) -> String {
         let mode = || permissions::get(&self.path, false).map_or(0, |known| known.mode);
@@ -61,11 +75,11 @@ impl Entry {
     }
 }
 
-/// `ls [-1aAdCFhHlLnprRSt] [PATH…]`
+/// `ls [-1aAdCFhHilLnprRSt] [PATH…]`
 pub fn ls(args: &[String], io: &mut Io) -> CommandResult {
     // Accept `--color` for compatibility. Output is never colored.
     let args: Vec<String> = args.iter().filter(|arg| !arg.starts_with("--color")).cloned().collect();
-    let (flags, mut paths) = options(&args, "1aAdCFhHlLnprRSt")?;
+    let (flags, mut paths) = options(&args, "1aAdCFhHilLnprRSt")?;
     if paths.is_empty() {
         paths.push(".");
     }
@@ -162,9 +176,9 @@ fn show(mut entries: Vec<Entry>, flags: &str, io: &mut Io) -> Result<(), String>
         entries.reverse();
     }
     if flags.contains(['l', 'n']) {
-        return entries.iter().try_for_each(|entry| io.println(&line(entry, flags)?));
+        return entries.iter().try_for_each(|entry| io.println(&(entry.inode(flags) + &line(entry, flags)?)));
     }
-    let names: Vec<String> = entries.iter().map(|entry| entry.shown(flags)).collect();
+    let names: Vec<String> = entries.iter().map(|entry| entry.inode(flags) + &entry.shown(flags)).collect();
     let is_terminal = matches!(io.output, Output::Standard) && std::io::stdout().is_terminal();
     if flags.contains('1') || !(is_terminal || flags.contains('C')) {
         return names.iter().try_for_each(|name| io.println(name));

@@ -14,7 +14,7 @@
 //! | [`ps`], [`signal`] | `ps`, `top`; `kill`, `killall`, `pkill`, `pgrep`, `pidof` |
 //! | [`resources`] | `du`, `df`, `free`, `nproc` |
 //! | [`tar`], [`dd`] | `tar`; `dd` |
-//! | [`net`] | `wget`, `nc`, `nslookup`, `dig`, `getent`, `ip` |
+//! | [`net`] | `wget`, `nc`, `nslookup`, `dig`, `getent`, `ip`, `netstat` |
 //! | [`system`] | `mount`, `sysctl` |
 //! | [`tools`] | `pwd`, `sleep`, `hostname`, `seq` and other small tools |
 //!
@@ -103,6 +103,7 @@ pub const TOOLS: &[(&str, Tool)] = &[
     ("mount", system::mount),
     ("mv", files::mv),
     ("nc", net::nc::nc),
+    ("netstat", net::netstat::netstat),
     ("nohup", launch::nohup),
     ("nproc", resources::nproc),
     ("nslookup", net::names::nslookup),

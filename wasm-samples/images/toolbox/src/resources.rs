@@ -7,6 +7,7 @@ use crate::files::{failed, options};
 use crate::io::Io;
 use crate::list::format_size;
 use crate::paths::{absolute, is_dir, list, resolve};
+use crate::system::MOUNTS;
 
 /// The directory that exposes the container's resource limits.
 const CGROUP: &str = "/sys/fs/cgroup";
@@ -52,17 +53,45 @@ fn usage(full_path: &str, path: &str, flags: &str, io: &mut Io) -> Result<u64, S
 }
 
 fn print_usage(bytes: u64, path: &str, flags: &str, io: &mut Io) -> Result<(), String> {
-    let size = match () {
+    io.println(&format!("{}\t{path}", format_usage(bytes, flags)))
+}
+
+fn format_usage(bytes: u64, flags: &str) -> String {
+    match () {
         () if flags.contains('h') => format_size(bytes),
         () if flags.contains('m') => bytes.div_ceil(1 << 20).to_string(),
         () => bytes.div_ceil(1024).to_string(),
-    };
-    io.println(&format!("{size}\t{path}"))
+    }
 }
 
-/// `df`: always fails, because WASI has no file system statistics.
-pub fn df(_: &[String], _: &mut Io) -> CommandResult {
-    Err("file system statistics are not available in WASI; use 'du' to show disk usage".to_owned())
+/// `df [-k] [-m] [-h] [-P]`: shows memory-backed volumes, the only file systems whose size is known. The usage is
+/// the size of the files below the mount point.
+pub fn df(args: &[String], io: &mut Io) -> CommandResult {
+    let (flags, paths) = options(args, "kmhP")?;
+    if !paths.is_empty() {
+        return Err("paths are not supported; use 'du' to show disk usage".to_owned());
+    }
+    let blocks = match () {
+        () if flags.contains('h') => "Size",
+        () if flags.contains('m') => "1M-blocks",
+        () => "1K-blocks",
+    };
+    io.println(&format!("Filesystem {blocks:>10}       Used  Available Use% Mounted on"))?;
+    for (path, size) in fs::read_to_string(MOUNTS).map_err(failed(MOUNTS))?.lines().filter_map(sized_mount) {
+        let used = usage(&path, &path, "s", io)?;
+        let percent = used.saturating_mul(100).div_ceil(size.max(1));
+        let [size, used, left] =
+            [size, used, size.saturating_sub(used)].map(|bytes| format_usage(bytes, &flags));
+        io.println(&format!("tmpfs      {size:>10} {used:>10} {left:>10} {percent:>3}% {path}"))?;
+    }
+    Ok(0)
+}
+
+/// The mount point and the size in bytes, if a line of the mount table has one.
+fn sized_mount(line: &str) -> Option<(String, u64)> {
+    let [_, path, _, options, ..] = line.split(' ').collect::<Vec<_>>()[..] else { return None };
+    let kib: u64 = options.split_once(",size=")?.1.strip_suffix('k')?.parse().ok()?;
+    Some((path.replace("\\040", " "), kib.saturating_mul(1024)))
 }
 
 /// `free [-bkmgh]`: shows the container's memory usage. The total is unknown if there is no memory limit.

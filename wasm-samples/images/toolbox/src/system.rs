@@ -7,7 +7,7 @@ use crate::files::{failed, options};
 use crate::io::Io;
 use crate::paths::{is_dir, list};
 
-const MOUNTS: &str = "/proc/mounts";
+pub const MOUNTS: &str = "/proc/mounts";
 const SYSCTLS: &str = "/proc/sys";
 
 /// `mount [-t TYPE[,TYPE…]]`

@@ -5,11 +5,12 @@
 //! | [`wget`] | `wget`, using the host's HTTP client |
 //! | [`nc`] | `nc` |
 //! | [`names`] | `dig` and `nslookup`, using [`resolver`]; `getent` |
-//! | [`ip`] | `ip` |
+//! | [`ip`], [`netstat`] | `ip`; `netstat` |
 
 pub mod ip;
 pub mod names;
 pub mod nc;
+pub mod netstat;
 mod resolver;
 pub mod wget;
 

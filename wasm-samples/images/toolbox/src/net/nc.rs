@@ -20,6 +20,8 @@ struct Options<'a> {
     /// Options without a value.
     letters: String,
     timeout_s: Option<u64>,
+    /// The value of `-p`.
+    local_port: Option<&'a str>,
     /// Host and port.
     words: Vec<&'a str>,
 }
@@ -42,7 +44,7 @@ impl<'a> Options<'a> {
             let value = Some(joined).filter(|value| !value.is_empty()).or_else(|| args.next());
             match (letter, value.ok_or(format!("-{letter} requires a number"))?) {
                 ("w", limit) => options.timeout_s = Some(seconds(limit)?),
-                (_, port) => options.words.push(port),
+                (_, port) => options.local_port = Some(port),
             }
         }
         Ok(options)
@@ -53,27 +55,30 @@ impl<'a> Options<'a> {
     }
 }
 
-/// `nc [-t] [-u] [-v] [-z] [-w SECONDS] HOST PORT`, `nc -l [-u] [-p] PORT`
+/// `nc [-t] [-u] [-v] [-z] [-w SECONDS] HOST PORT`, `nc -u -p LOCAL_PORT HOST PORT`, `nc -l [-u] [-p] PORT`
 pub fn nc(args: &[String], io: &mut Io) -> CommandResult {
     let options = Options::new(args)?;
     let port = |text: &str| text.parse().map_err(|_| format!("bad port '{text}'"));
-    let (host, number) = match (options.has('l'), options.words.as_slice()) {
-        (true, [number]) => (None, port(number)?),
-        (false, [host, number]) => (Some(*host), port(number)?),
-        _ => return Err("usage: nc HOST PORT, or nc -l PORT".to_owned()),
+    let (host, number, local) = match (options.has('l'), options.words.as_slice(), options.local_port) {
+        (true, &[number], None) | (true, &[], Some(number)) => (None, port(number)?, port(number)?),
+        (false, &[host, number], None) => (Some(host), port(number)?, 0),
+        (false, &[host, number], Some(local)) if options.has('u') => {
+            (Some(host), port(number)?, port(local)?)
+        }
+        _ => return Err("usage: nc [-u [-p PORT]] HOST PORT, or nc -l PORT".to_owned()),
     };
     if options.has('u') && options.has('z') {
         return Err("-z cannot be used with -u: closed UDP ports cannot be detected".to_owned());
     }
     if options.has('u') {
-        return exchange(host, number, options.timeout_s, io).map(|()| 0);
+        return exchange(host, number, local, options.timeout_s, io).map(|()| 0);
     }
     let connection = match host {
         None => accept(number)?,
         Some(host) => connect(host, number, options.timeout_s)?,
     };
     if options.has('v') {
-        io.eprintln(&format!("{} open", options.words.join(":")));
+        io.eprintln(&format!("{}{number} open", host.map(|host| format!("{host}:")).unwrap_or_default()));
     }
     if !options.has('z') {
         join(&connection, options.timeout_s.filter(|_| host.is_some()), options.has('t'), io)?;
@@ -82,9 +87,15 @@ pub fn nc(args: &[String], io: &mut Io) -> CommandResult {
 }
 
 /// Sends the input as datagrams and prints received ones. `limit_s` is an optional idle timeout.
-fn exchange(host: Option<&str>, port: u16, timeout_s: Option<u64>, io: &mut Io) -> Result<(), String> {
+fn exchange(
+    host: Option<&str>,
+    port: u16,
+    local: u16,
+    timeout_s: Option<u64>,
+    io: &mut Io,
+) -> Result<(), String> {
     let failed = |code: ErrorCode| format!("port {port}: {code:?}");
-    let socket = DatagramSocket::bind(if host.is_none() { port } else { 0 }).map_err(failed)?;
+    let socket = DatagramSocket::bind(local).map_err(failed)?;
     let mut remote = host.map(|host| Ok::<_, String>(at(lookup(host)?[0], port))).transpose()?;
     let send = |remote: IpSocketAddress, data: &[u8]| {
         data.chunks(DATAGRAM_BYTES).try_for_each(|piece| socket.send(remote, piece)).map_err(failed)
