@@ -1,6 +1,6 @@
 //! The `/metrics` endpoint, in OpenMetrics text format and with kube-apiserver's metric names.
 //!
-//! Labels come only from the resource table and fixed sets, never from what a client sends,
+//! Labels come only from the resource table, priority levels and fixed sets, never from what a client sends,
 //! so that the number of series is bounded.
 
 use std::sync::Arc;
@@ -74,6 +74,12 @@ struct AdmissionLabels {
     r#type: &'static str,
     operation: &'static str,
     rejected: &'static str,
+}
+
+/// Labels of a priority level.
+#[derive(Debug, Clone, PartialEq, Eq, Hash, EncodeLabelSet)]
+struct LevelLabels {
+    priority_level: String,
 }
 
 type Latency = Family<LatencyLabels, Histogram, fn() -> Histogram>;
@@ -228,8 +234,14 @@ impl Metrics {
         self.dropped.inc();
     }
 
-    /// Renders `/metrics`, including `others`. Store metrics are sampled at this point.
-    pub(crate) async fn render(&self, kv: &dyn Kv, others: Option<&OtherMetrics>) -> String {
+    /// Renders `/metrics`, including `others`. Store metrics are sampled at this point. `seats` has the
+    /// concurrency limit of each priority level.
+    pub(crate) async fn render(
+        &self,
+        kv: &dyn Kv,
+        seats: Vec<(String, usize)>,
+        others: Option<&OtherMetrics>,
+    ) -> String {
         if let Ok(StoreStatus { revision, compact_revision, db_bytes, leader, .. }) = kv.status().await {
             self.store_revision.set(revision);
             self.store_compacted.set(compact_revision);
@@ -238,7 +250,10 @@ impl Metrics {
         }
         let mut out = String::new();
         // Writing to a string cannot fail; an empty exposition is still a valid one.
-        if text::encode_registry(&mut out, &self.registry).is_err() {
+        if [&self.registry, &seat_metrics(seats)]
+            .iter()
+            .any(|one| text::encode_registry(&mut out, one).is_err())
+        {
             out.clear();
         }
         if let Some(others) = others {
@@ -247,6 +262,18 @@ impl Metrics {
         let _ = text::encode_eof(&mut out);
         out
     }
+}
+
+/// Built for each scrape, so that the series of a deleted level disappears.
+fn seat_metrics(seats: Vec<(String, usize)>) -> Registry {
+    let family = Family::<LevelLabels, Gauge>::default();
+    for (priority_level, seats) in seats {
+        family.get_or_create(&LevelLabels { priority_level }).set(i64::try_from(seats).unwrap_or(i64::MAX));
+    }
+    let mut registry = Registry::default();
+    let help = "Number of seats configured for each priority level";
+    registry.register("apiserver_flowcontrol_nominal_limit_seats", help, family);
+    registry
 }
 
 /// Increments a gauge, and decrements it on drop.

@@ -108,6 +108,8 @@ pub enum Level {
 /// A request's priority level and flow.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Flow<'a> {
+    /// Name of the `FlowSchema`.
+    pub schema: &'a str,
     /// Name of the priority level.
     pub level: &'a str,
     /// Hash of the schema name and the flow distinguisher (user or namespace).
@@ -158,7 +160,7 @@ impl Classifier {
             (Some("ByNamespace"), Target::Resource { namespace, .. }) => namespace.hash(&mut hasher),
             _ => {}
         }
-        Some(Flow { level: &spec.priority_level_configuration.name, hash: hasher.finish() })
+        Some(Flow { schema: name, level: &spec.priority_level_configuration.name, hash: hasher.finish() })
     }
 }
 

@@ -53,7 +53,7 @@ use crate::metrics::{GaugeGuard, Metrics, RequestLabels};
 use crate::registry::Registry;
 use crate::request::{Peer, RequestInfo, Verb};
 use crate::server::config::{Config, Frontend, Mount};
-use crate::server::flow_control::{FlowControl, Seat};
+use crate::server::flow_control::{Classification, FlowControl, Seat};
 use crate::server::health::Readiness;
 use crate::server::token_use::LoopbackRecorder;
 
@@ -228,7 +228,9 @@ impl HandlerChain {
             parts.extensions.insert(audit.new_context(audit_id.to_str().unwrap_or_default()));
         }
         let recipient = responses::Recipient::attach(&mut parts);
-        let filtered = AssertUnwindSafe(self.run_filters(&parts, &info, body)).catch_unwind();
+        let mut classification = None;
+        let filtered =
+            AssertUnwindSafe(self.run_filters(&parts, &info, body, &mut classification)).catch_unwind();
         let outcome = match AuditContext::from_parts(&parts) {
             Some(context) => context.clone().scope(filtered).await,
             None => filtered.await,
@@ -246,6 +248,9 @@ impl HandlerChain {
         };
         self.warn_deprecated(&info, &mut response);
         let headers = response.headers_mut();
+        if let Some(classification) = classification {
+            classification.add_headers(headers);
+        }
         headers.entry(CACHE_CONTROL).or_insert(HeaderValue::from_static("no-cache, private"));
         let elapsed = started.elapsed();
         tracing::debug!(
@@ -286,6 +291,7 @@ impl HandlerChain {
         parts: &Parts,
         info: &RequestInfo,
         body: Body,
+        classification: &mut Option<Classification>,
     ) -> Result<Response<Body>, Status> {
         if let Some(frontend) = self.frontend(parts) {
             return Ok(frontend::serve(self, frontend, parts, body).await);
@@ -298,7 +304,7 @@ impl HandlerChain {
         let user = self.identify(parts).await?;
         audit_received(parts, info, &user).await;
         self.inject_fault(&user, info).await?;
-        let mut seat = self.acquire_seat(&user, info).await?;
+        let mut seat = self.acquire_seat(&user, info, classification).await?;
         let _in_flight = self.track_in_flight(info);
         self.authorize_request(&user, info).await?;
         let Some(timeout) = timeout else { return self.serve_long_running(parts, info, user, body).await };
@@ -351,11 +357,16 @@ impl HandlerChain {
     }
 
     /// Waits for a seat of flow control (KEP-1040), unless the request is long-running.
-    async fn acquire_seat(&self, user: &UserInfo, info: &RequestInfo) -> Result<Option<Seat>, Status> {
+    async fn acquire_seat(
+        &self,
+        user: &UserInfo,
+        info: &RequestInfo,
+        classification: &mut Option<Classification>,
+    ) -> Result<Option<Seat>, Status> {
         if is_long_running(info) {
             return Ok(None);
         }
-        let seat = self.flow.acquire_seat(&attributes(user, info)).await;
+        let seat = self.flow.acquire_seat(&attributes(user, info), classification).await;
         if seat.is_err() {
             self.metrics.count_dropped();
         }

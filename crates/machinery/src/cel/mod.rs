@@ -11,6 +11,7 @@ mod authorizer;
 mod check;
 mod cost;
 mod estimate;
+mod formats;
 mod functions;
 mod lower;
 mod macros;
@@ -43,6 +44,8 @@ pub use value::{from_json, from_json_with_schema, optional};
 
 /// The cost limit of one evaluation, roughly in steps (kube-apiserver's figure).
 const COST_MAX: u64 = 1_000_000;
+/// The error of an evaluation that would exceed the cost limit.
+pub const COST_LIMIT_EXCEEDED: &str = "operation cancelled: actual cost limit exceeded";
 /// The cost budget shared by all evaluations of one request.
 const BUDGET: u64 = 10_000_000;
 
@@ -63,9 +66,14 @@ impl Budget {
         self.0.is_none()
     }
 
+    /// Prevents further evaluations.
+    pub(crate) fn exhaust(&mut self) {
+        self.0 = None;
+    }
+
     fn charge(&mut self, cost: u64) -> Result<(), String> {
         if cost > COST_MAX {
-            return Err("operation cancelled: actual cost limit exceeded".to_owned());
+            return Err(COST_LIMIT_EXCEEDED.to_owned());
         }
         self.0 = self.0.and_then(|left| left.checked_sub(cost));
         if self.is_spent() {
@@ -160,6 +168,7 @@ fn parse_and_check<'s>(
         Ok(()) => check::check(&expression, variables),
         Err(message) => Err(message.into()),
     };
+    let found = found.and_then(|ty| formats::check_literals(&mut expression).map(|()| ty));
     let ty =
         found.map_err(|error| failed(position::from_node_id(&preprocessed, error.id), &error.message))?;
     Ok((expression, ty))
@@ -231,6 +240,7 @@ thread_local! {
     static FUNCTIONS: Context<'static> = {
         let mut context = Context::default().with_all();
         authorizer::register(&mut context);
+        formats::register(&mut context);
         standard::register(&mut context);
         context
     };

@@ -237,8 +237,14 @@ impl Validator<'_> {
                 before.unwrap_or(::cel::Value::Null)
             };
             let variables = [("self", current.clone()), ("oldSelf", before)];
-            let evaluate = |program: &Program| program.evaluate(&variables, &sizes, &mut self.budget);
-            let error = rule.validate(value, path, evaluate);
+            let mut evaluate = |program: &Program| program.evaluate(&variables, &sizes, &mut self.budget);
+            let outcome = rule.program.as_ref().map_err(Clone::clone).and_then(&mut evaluate);
+            let is_too_costly = outcome.as_ref().is_err_and(|error| error == cel::COST_LIMIT_EXCEEDED);
+            let error = rule.validate(outcome, value, path, evaluate);
+            if is_too_costly {
+                self.errors.extend(error);
+                return self.budget.exhaust();
+            }
             if self.budget.is_spent() {
                 let message = "validation failed due to running out of cost budget, no further validation rules will be run";
                 self.errors.push(FieldError::invalid(path, type_name(value), message));
@@ -258,14 +264,14 @@ impl Validator<'_> {
 }
 
 impl Rule {
-    /// Evaluates the rule and returns its error, if it fails.
+    /// Returns the rule's error, if `outcome` is a failure.
     fn validate(
         &self,
+        outcome: Result<::cel::Value, String>,
         value: &Value,
         path: &FieldPath<'_>,
         mut evaluate: impl FnMut(&Program) -> Result<::cel::Value, String>,
     ) -> Option<FieldError> {
-        let outcome = self.program.as_ref().map_err(Clone::clone).and_then(&mut evaluate);
         let error = match outcome {
             Ok(::cel::Value::Bool(true)) => return None,
             Ok(_) => {
@@ -292,6 +298,9 @@ impl Rule {
             "no such overload" => format!(
                 "'{error}': call arguments did not match a supported operator, function or macro signature for rule: \
                  {which}"
+            ),
+            cel::COST_LIMIT_EXCEEDED => format!(
+                "'{error}': no further validation rules will be run due to call cost exceeds limit for rule: {which}"
             ),
             _ => format!("{error} evaluating rule: {which}"),
         };

@@ -10,17 +10,45 @@ use crate::object;
 
 /// The field manager of the status.
 const MANAGER: &str = "validatingadmissionpolicy-status";
+/// Maximum CustomResourceDefinitions read to find the kind of a policy's parameters, since schemas can be large.
+/// If it is not among them, `params` is not type-checked.
+const PARAMS_CANDIDATES_MAX: usize = 20;
 
-/// Type-checks a policy whose generation is new and plans the status update.
+/// Whether a policy's generation has not been type-checked yet.
 #[must_use]
-pub fn plan(policy: &ValidatingAdmissionPolicy, _now: Timestamp) -> Plan {
-    let mut plan = Plan::default();
-    let generation = policy.metadata.generation.unwrap_or_default();
+pub fn needs_check(policy: &ValidatingAdmissionPolicy) -> bool {
     let seen = policy.status.as_ref().and_then(|status| status.observed_generation).unwrap_or_default();
-    if generation <= seen || object::is_deleting(&policy.metadata) {
+    policy.metadata.generation.unwrap_or_default() > seen && !object::is_deleting(&policy.metadata)
+}
+
+/// Selects the CustomResourceDefinitions that type checking needs, from the names of all.
+#[must_use]
+pub fn needed_definitions<'a>(policy: &ValidatingAdmissionPolicy, names: &[&'a str]) -> Vec<&'a str> {
+    let policy = json!(policy);
+    let params_version = policy["spec"]["paramKind"]["apiVersion"].as_str().unwrap_or_default();
+    let params_group = params_version.split_once('/').map(|(group, _)| group);
+    let parsed = || names.iter().filter_map(|name| Some((*name, name.split_once('.')?)));
+    let matched =
+        parsed().filter(|(_, (plural, group))| type_checking::names_resource(&policy, group, plural));
+    // A name does not reveal the kind, so any definition in the group may be that of the parameters.
+    let params = parsed().filter(|(_, (_, group))| Some(*group) == params_group).take(PARAMS_CANDIDATES_MAX);
+    let mut needed: Vec<&str> =
+        matched.take(type_checking::KINDS_MAX).chain(params).map(|(name, _)| name).collect();
+    needed.sort_unstable();
+    needed.dedup();
+    needed
+}
+
+/// Type-checks a policy whose generation is new and plans the status update. `definitions` are those of
+/// [`needed_definitions`].
+#[must_use]
+pub fn plan(policy: &ValidatingAdmissionPolicy, definitions: &[Value], _now: Timestamp) -> Plan {
+    let mut plan = Plan::default();
+    if !needs_check(policy) {
         return plan;
     }
-    let warnings: Vec<Value> = type_checking::warnings(&json!(policy))
+    let generation = policy.metadata.generation.unwrap_or_default();
+    let warnings: Vec<Value> = type_checking::warnings(&json!(policy), definitions)
         .into_iter()
         .map(|warning| json!({ "fieldRef": warning.field, "warning": warning.text }))
         .collect();
@@ -44,7 +72,7 @@ mod tests {
             serde_json::from_value::<ValidatingAdmissionPolicy>(policy).unwrap()
         };
         let stated = |policy: &ValidatingAdmissionPolicy| {
-            let plan = plan(policy, Timestamp::UNIX_EPOCH);
+            let plan = plan(policy, &[], Timestamp::UNIX_EPOCH);
             plan.writes().next().map(|write| match write {
                 Write::Patch { patch: Patch::Apply { object, .. }, .. } => object["status"].clone(),
                 other => panic!("{other:?}"),

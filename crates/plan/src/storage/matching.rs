@@ -2,10 +2,10 @@
 
 use k8s_openapi::api::core::v1::{Node, PersistentVolume, PersistentVolumeClaim};
 
-use super::BOUND_BY_CONTROLLER;
 use super::claim::{
     capacity_bytes, class_of, class_of_volume, reference, refers_to, requested_bytes, volume_mode,
 };
+use super::{BOUND_BY_CONTROLLER, local_path};
 use crate::node_selector::matches_any;
 use crate::object;
 
@@ -18,6 +18,9 @@ pub enum Mismatch {
     /// It is of another class.
     #[error("storageClassName does not match")]
     Class,
+    /// It has another VolumeAttributesClass.
+    #[error("volumeAttributesClassName does not match")]
+    AttributesClass,
     /// One is a file system and the other a device.
     #[error("incompatible volumeMode")]
     VolumeMode,
@@ -26,7 +29,7 @@ pub enum Mismatch {
     AccessMode,
 }
 
-/// Checks a volume's size, class, volume mode and access modes against a claim.
+/// Checks a volume's size, classes, volume mode and access modes against a claim.
 ///
 /// # Errors
 /// The first mismatch.
@@ -37,6 +40,12 @@ pub fn check(volume: &PersistentVolume, claim: &PersistentVolumeClaim) -> Result
     }
     if class_of_volume(volume) != class_of(claim) {
         return Err(Mismatch::Class);
+    }
+    let offered = have.and_then(|spec| spec.volume_attributes_class_name.as_deref()).unwrap_or_default();
+    let requested = want.and_then(|spec| spec.volume_attributes_class_name.as_deref()).unwrap_or_default();
+    // Only CSI volumes can have attributes, so the built-in provisioner ignores them.
+    if offered != requested && local_path::node_of(volume).is_none() {
+        return Err(Mismatch::AttributesClass);
     }
     let modes = (have.and_then(|s| s.volume_mode.as_deref()), want.and_then(|s| s.volume_mode.as_deref()));
     if volume_mode(modes.0) != volume_mode(modes.1) {
@@ -132,6 +141,7 @@ mod tests {
             (json!({"storageClassName": "fast"}), Some("c")),
             (json!({"accessModes": ["ReadWriteMany"]}), None),
             (json!({"volumeMode": "Block"}), None),
+            (json!({"volumeAttributesClassName": "gold"}), None),
             (json!({"selector": {"matchLabels": {"tier": "gold"}}}), Some("a")),
         ];
         let mut a = volume("a", "10Gi", json!({}));

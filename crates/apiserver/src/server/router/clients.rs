@@ -138,7 +138,7 @@ impl HandlerChain {
         let share = self.bodies.try_take(&tenant_of(user), SMALL_BODY_BYTES_MAX);
         let _waiting = share.ok_or_else(|| Status::too_many_requests(message, RETRY_AFTER_S))?;
         let bytes = read.await?;
-        *seat = Box::pin(self.acquire_seat(user, info)).await?;
+        *seat = Box::pin(self.acquire_seat(user, info, &mut None)).await?;
         Ok(Body::from(bytes))
     }
 }

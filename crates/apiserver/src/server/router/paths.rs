@@ -2,7 +2,7 @@
 
 use axum::body::Body;
 use bytes::Bytes;
-use coracle_api::VERSION;
+use coracle_api::Version;
 use coracle_api::status::Status;
 use http::header::{CACHE_CONTROL, HeaderValue};
 use http::request::Parts;
@@ -50,9 +50,11 @@ impl HandlerChain {
             return self.serve_discovery(path, parts, info);
         }
         match path {
-            "/version" if info.method == Method::GET => {
-                Ok(respond::object(StatusCode::OK, &version(), negotiate::json_format(&info.query)))
-            }
+            "/version" if info.method == Method::GET => Ok(respond::object(
+                StatusCode::OK,
+                &version(self.config.served_apis.version()),
+                negotiate::json_format(&info.query),
+            )),
             "/.well-known/openid-configuration" if read => {
                 Ok(cacheable_response(&self.openid_configuration(), "application/json"))
             }
@@ -60,12 +62,18 @@ impl HandlerChain {
                 Ok(cacheable_response(&self.config.token_verifier.key_set(), "application/jwk-set+json"))
             }
             "/metrics" if read => {
-                let text = self.metrics.render(&*self.kv, self.config.other_metrics.as_ref()).await;
+                let seats = self.flow.nominal_seats();
+                let text = self.metrics.render(&*self.kv, seats, self.config.other_metrics.as_ref()).await;
                 let media_type = "application/openmetrics-text; version=1.0.0; charset=utf-8";
                 Ok(respond::with_body(StatusCode::OK, media_type, Bytes::from(text)))
             }
             "/statusz" => {
-                let page = Page::status(self.started, Timestamp::now(), &self.paths());
+                let page = Page::status(
+                    self.config.served_apis.version(),
+                    self.started,
+                    Timestamp::now(),
+                    &self.paths(),
+                );
                 page.render(&parts.headers, &info.query)
             }
             "/flagz" => Page::flags(&self.config).render(&parts.headers, &info.query),
@@ -165,7 +173,10 @@ fn method_not_allowed() -> Response<Body> {
 }
 
 /// `GET /version`. Clients parse `major`, `minor` and `gitVersion`; the rest is for people.
-fn version() -> Value {
+///
+/// Under emulation, kube-apiserver still reports its binary's version in those fields. Here they name the emulated
+/// release, so that Helm charts and version checks behave as on a cluster of that release.
+fn version(release: Version) -> Value {
     let arch = match std::env::consts::ARCH {
         "x86_64" => "amd64",
         "aarch64" => "arm64",
@@ -173,12 +184,12 @@ fn version() -> Value {
     };
     json!({
         "major": "1",
-        "minor": "36",
+        "minor": release.minor().to_string(),
         "emulationMajor": "1",
-        "emulationMinor": "36",
+        "emulationMinor": release.minor().to_string(),
         "minCompatibilityMajor": "1",
-        "minCompatibilityMinor": "35",
-        "gitVersion": VERSION,
+        "minCompatibilityMinor": release.minor().saturating_sub(1).to_string(),
+        "gitVersion": release.git_version(),
         "gitCommit": option_env!("CORACLE_GIT_COMMIT").unwrap_or("unknown"),
         "gitTreeState": "clean",
         "buildDate": option_env!("CORACLE_BUILD_DATE").unwrap_or("unknown"),

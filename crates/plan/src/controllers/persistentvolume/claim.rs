@@ -161,9 +161,13 @@ fn sync_status(volume: &PersistentVolume, claim: &PersistentVolumeClaim, plan: &
         && existing.access_modes == spec.access_modes
         && existing.capacity.is_some();
     if !is_current {
-        let status = json!({
+        let mut status = json!({
             "phase": "Bound", "accessModes": spec.access_modes, "capacity": spec.capacity,
         });
+        // After binding, this field belongs to the CSI resizer.
+        if let ("Pending", Some(class)) = (phase(claim), spec.volume_attributes_class_name) {
+            status["currentVolumeAttributesClassName"] = class.into();
+        }
         plan.write(status_patch(claim, status));
     }
 }
