@@ -17,6 +17,7 @@ use crate::peer::Peer;
 use crate::pod::{AttachSpec, Pod};
 use crate::port_owners::HostListener;
 use crate::ports::{BACKLOG_DEFAULT, PortLease};
+use crate::socket_table::SocketTable;
 use crate::stream::{Stream, reserve_socket};
 use crate::traffic::Traffic;
 
@@ -102,6 +103,11 @@ impl PodNet {
     /// The pod's address.
     pub fn ip(&self) -> IpAddr {
         self.pod.ip
+    }
+
+    /// A view of the pod's listening sockets.
+    pub fn socket_table(&self) -> SocketTable {
+        SocketTable(Arc::downgrade(&self.pod))
     }
 
     /// The pod's host name, which [`PodNet::lookup`] resolves to its address.

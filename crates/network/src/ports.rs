@@ -2,7 +2,7 @@
 //! [`PortLease`] and freed when that is dropped.
 
 use std::collections::HashMap;
-use std::net::IpAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::ops::RangeInclusive;
 use std::sync::Arc;
 
@@ -97,6 +97,18 @@ impl<T> Ports<T> {
         let queue =
             slot.queue.clone().filter(|_| !slot.inbound.as_deref().is_some_and(Inbound::is_refusing))?;
         Some((queue, slot.inbound.clone()))
+    }
+
+    /// The addresses of up to `count_max` listeners, in order.
+    pub(crate) fn listening(&self, count_max: usize) -> Vec<SocketAddr> {
+        let table = self.table.lock();
+        let addresses = table.slots.iter().flat_map(|(port, slots)| {
+            slots.iter().filter(|slot| slot.queue.is_some()).map(|slot| SocketAddr::new(slot.address, *port))
+        });
+        let mut addresses: Vec<_> = addresses.take(count_max).collect();
+        drop(table);
+        addresses.sort_unstable();
+        addresses
     }
 
     /// Closes all listeners and rejects further binds.

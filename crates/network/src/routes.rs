@@ -84,7 +84,7 @@ impl Routes {
             },
             ..Self::default()
         };
-        let states = previous.states();
+        let states = [Protocol::Tcp, Protocol::Udp].map(|protocol| previous.states(protocol));
         for service in &request.services {
             let activation = previous.activation(service, node.loads);
             routes.add_service(service, node.name, activation, &states)?;
@@ -204,8 +204,13 @@ impl Routes {
         self.nodes_by_name.get(name)
     }
 
-    fn states(&self) -> HashMap<&PortId, &Arc<PortRoute>> {
-        self.tcp_services.values().chain(self.node_ports.values()).map(|route| (&route.id, route)).collect()
+    /// The routes of one protocol, whose round-robin position and session affinity the next snapshot inherits.
+    fn states(&self, protocol: Protocol) -> HashMap<&PortId, &Arc<PortRoute>> {
+        let (services, node_ports) = match protocol {
+            Protocol::Udp => (&self.udp_services, &self.datagram_node_ports),
+            _ => (&self.tcp_services, &self.node_ports),
+        };
+        services.values().chain(node_ports.values()).map(|route| (&route.id, route)).collect()
     }
 
     fn add_service(
@@ -213,7 +218,7 @@ impl Routes {
         service: &wire::Service,
         node: &str,
         activation: Option<Activation>,
-        states: &HashMap<&PortId, &Arc<PortRoute>>,
+        [tcp_states, udp_states]: &[HashMap<&PortId, &Arc<PortRoute>>; 2],
     ) -> Result<(), Error> {
         let cluster_ips = ips(&service.cluster_ips)?;
         self.names.add(&service.namespace, &service.name, service_names(service, &cluster_ips)?);
@@ -229,8 +234,7 @@ impl Routes {
             match Protocol::try_from(wire_port.protocol) {
                 Ok(Protocol::Tcp) => {}
                 Ok(Protocol::Udp) => {
-                    // The round-robin position is not carried over between snapshots.
-                    let route = Arc::new(port_route(service, wire_port, node, &HashMap::new())?);
+                    let route = Arc::new(port_route(service, wire_port, node, udp_states)?);
                     ports.push((Protocol::Udp, Arc::clone(&route)));
                     let at = |address: &IpAddr| ((*address, route.id.port).into(), Arc::clone(&route));
                     self.udp_services.extend(cluster_ips.iter().map(at));
@@ -251,7 +255,7 @@ impl Routes {
             if cluster_ips.is_empty() && wire_port.node_port == 0 {
                 continue;
             }
-            let route = port_route(service, wire_port, node, states)?;
+            let route = port_route(service, wire_port, node, tcp_states)?;
             let route = Arc::new(PortRoute { activation: activation.clone(), ..route });
             ports.push((Protocol::Tcp, Arc::clone(&route)));
             for address in &cluster_ips {
@@ -591,6 +595,13 @@ mod tests {
         let at = "10.0.0.9:80".parse().unwrap();
         let (old, new) = (first.service(&at).unwrap(), second.service(&at).unwrap());
         assert!(Arc::ptr_eq(&old.state, &new.state));
+
+        let mut udp = request();
+        udp.services[0].ports[0].protocol = Protocol::Udp.into();
+        let third = rebuild(&udp, &second).unwrap();
+        let fourth = rebuild(&udp, &third).unwrap();
+        let [before, after] = [&third, &fourth].map(|routes| &routes.datagram_service(&at).unwrap().state);
+        assert!(Arc::ptr_eq(before, after) && !Arc::ptr_eq(before, &old.state));
     }
 
     #[test]

@@ -34,8 +34,9 @@ pub const HOST_ADDRESS: &str = "network.coracle.dev/host-address";
 /// On an EndpointSlice: the Service it belongs to.
 pub const SERVICE_NAME: &str = "kubernetes.io/service-name";
 /// Labels of Services that this proxy must not serve.
-const SKIP_PROXY_LABELS: [&str; 2] =
-    ["service.kubernetes.io/service-proxy-name", "service.kubernetes.io/headless"];
+const SKIP_PROXY_LABELS: [&str; 2] = ["service.kubernetes.io/service-proxy-name", HEADLESS];
+/// On an EndpointSlice, this label means that its endpoints are only for DNS.
+const HEADLESS: &str = "service.kubernetes.io/headless";
 /// Namespace and name of the cluster DNS Service.
 const NAME_SERVER: (&str, &str) = ("kube-system", "kube-dns");
 /// The default session affinity timeout, as in Kubernetes.
@@ -291,7 +292,13 @@ fn service(object: &core::Service, slices: &Slices<'_>, only_port: Option<u16>) 
         service.activation_timeout = Activation::of(object).map(|activation| activation.timeout);
         service.load_balancer = LoadBalancer::of(object);
     }
-    let slices = slices.get(&(namespace, name)).map(Vec::as_slice).unwrap_or_default();
+    let is_used = |slice: &&discovery::EndpointSlice| {
+        service.cluster_ips.is_empty()
+            || slice.metadata.labels.as_ref().is_none_or(|all| !all.contains_key(HEADLESS))
+    };
+    let slices: Vec<_> =
+        slices.get(&(namespace, name)).into_iter().flatten().copied().filter(is_used).collect();
+    let slices = slices.as_slice();
     let ports = spec.ports.as_deref().unwrap_or_default();
     let endpoints_max = limits::endpoints_per_port(spec);
     let routed = ports
@@ -605,6 +612,15 @@ mod tests {
             let found = &of(&[service], &slices).services[0];
             assert!(found.ports.is_empty() && found.cluster_ips.len() == 1, "{label}");
         }
+    }
+
+    #[test]
+    fn headless_slice_gets_no_traffic() {
+        let mut slices = [slice("web-1", Some(("http", 8080)), vec![at("10.128.0.2")])];
+        let count = |slices: &[_]| of(&[web()], slices).services[0].ports[0].endpoints.len();
+        assert_eq!(count(&slices), 1);
+        slices[0].metadata.labels.get_or_insert_default().insert(HEADLESS.to_owned(), String::new());
+        assert_eq!(count(&slices), 0);
     }
 
     #[test]
