@@ -31,6 +31,8 @@ pub const EPHEMERAL_STORAGE: &str = "runtime.coracle.dev/ephemeral-storage-bytes
 pub const LASTING_FILES: &str = "runtime.coracle.dev/lasting-files";
 /// Container annotation: each volume's owning group (`fsGroup`), by mount path.
 pub const VOLUME_GROUPS: &str = "runtime.coracle.dev/volume-groups";
+/// Container annotation: the names of the files that only its user and `fsGroup` may read, by mount path.
+pub const PRIVATE_FILES: &str = "runtime.coracle.dev/private-files";
 /// Container annotation: do not run as root, whatever user the image specifies.
 pub const NON_ROOT: &str = "runtime.coracle.dev/non-root";
 /// Sandbox annotation: the pod's host aliases, in hosts file format.

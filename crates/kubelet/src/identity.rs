@@ -44,14 +44,19 @@ pub(crate) fn hostname(pod: &Pod) -> String {
     name.get(..end).unwrap_or(name).trim_end_matches(['-', '.']).to_owned()
 }
 
-/// The pod's FQDN; `None` if it has no subdomain.
+/// The pod's FQDN; `None` if it has no subdomain, or if `hostnameOverride` replaces the whole name.
 pub(crate) fn fqdn(config: &Config, id: &PodId, pod: &Pod) -> Option<String> {
-    let subdomain = pod.spec.as_ref()?.subdomain.as_deref().filter(|subdomain| !subdomain.is_empty())?;
+    let spec = pod.spec.as_ref().filter(|spec| spec.hostname_override.is_none())?;
+    let subdomain = spec.subdomain.as_deref().filter(|subdomain| !subdomain.is_empty())?;
     Some(format!("{}.{subdomain}.{}.svc.{}", hostname(pod), id.namespace, config.cluster_domain))
 }
 
-/// The host name that containers see: the FQDN if there is one and `setHostnameAsFQDN` is set.
+/// The host name that containers see: the node's name with `hostNetwork`, or else the FQDN if there is one and
+/// `setHostnameAsFQDN` is set.
 pub(crate) fn kernel_hostname(config: &Config, id: &PodId, pod: &Pod) -> String {
+    if pod.spec.as_ref().is_some_and(|spec| spec.host_network == Some(true)) {
+        return config.node_name.clone();
+    }
     let name = hostname(pod);
     let is_full = pod.spec.as_ref().is_some_and(|spec| spec.set_hostname_as_fqdn == Some(true));
     if is_full { fqdn(config, id, pod).unwrap_or(name) } else { name }

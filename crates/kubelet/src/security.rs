@@ -1,10 +1,11 @@
 //! A container's effective security context: its own settings override its pod's.
 
 use std::collections::BTreeMap;
+use std::path::Path;
 
 use coracle_cri::runtime::v1 as cri;
-use coracle_cri::{NON_ROOT, VOLUME_GROUPS};
-use k8s_openapi::api::core::v1::{Container, PodSecurityContext, PodSpec, SecurityContext};
+use coracle_cri::{NON_ROOT, PRIVATE_FILES, VOLUME_GROUPS};
+use k8s_openapi::api::core::v1::{Container, PodSecurityContext, PodSpec, SecurityContext, VolumeMount};
 
 /// Builds a container's CRI security context.
 pub(crate) fn security_context(spec: &PodSpec, container: &Container) -> cri::LinuxContainerSecurityContext {
@@ -19,6 +20,10 @@ pub(crate) fn security_context(spec: &PodSpec, container: &Container) -> cri::Li
         run_as_user: number(own.run_as_user, pod_level.run_as_user),
         run_as_group: number(own.run_as_group, pod_level.run_as_group),
         supplemental_groups: groups.copied().collect(),
+        supplemental_groups_policy: match pod_level.supplemental_groups_policy.as_deref() {
+            Some("Strict") => cri::SupplementalGroupsPolicy::Strict.into(),
+            _ => cri::SupplementalGroupsPolicy::Merge.into(),
+        },
         capabilities: own.capabilities.as_ref().map(|given| cri::Capability {
             add_capabilities: given.add.clone().unwrap_or_default(),
             drop_capabilities: given.drop.clone().unwrap_or_default(),
@@ -41,12 +46,22 @@ pub(crate) fn set_image_user(context: &mut cri::LinuxContainerSecurityContext, i
     }
 }
 
-/// Annotations for what CRI has no fields for: `runAsNonRoot`, and the `fsGroup` of volumes.
+/// Annotations for what CRI has no fields for: `runAsNonRoot`, the owner of tokens, and the `fsGroup` of volumes.
 pub(crate) fn annotations(spec: &PodSpec, container: &Container) -> Vec<(String, String)> {
     let (own, pod_level) = contexts(spec, container);
     let mut annotations = Vec::new();
     if own.run_as_non_root.or(pod_level.run_as_non_root) == Some(true) {
         annotations.push((NON_ROOT.to_owned(), true.to_string()));
+    }
+    if has_single_user(spec) {
+        let mounts = container.volume_mounts.iter().flatten();
+        let tokens = mounts.map(|mount| (mount.mount_path.as_str(), token_names(spec, mount)));
+        let tokens: BTreeMap<_, _> = tokens.filter(|(_, names)| !names.is_empty()).collect();
+        if let Ok(json) = serde_json::to_string(&tokens)
+            && !tokens.is_empty()
+        {
+            annotations.push((PRIVATE_FILES.to_owned(), json));
+        }
     }
     let Some(group) = pod_level.fs_group else { return annotations };
     let is_owned = |name: &str| {
@@ -61,6 +76,25 @@ pub(crate) fn annotations(spec: &PodSpec, container: &Container) -> Vec<(String,
         annotations.push((VOLUME_GROUPS.to_owned(), json));
     }
     annotations
+}
+
+/// Whether all containers of a pod have the same `runAsUser`. That user then owns the pod's tokens.
+fn has_single_user(spec: &PodSpec) -> bool {
+    let pod_user = spec.security_context.as_ref().and_then(|context| context.run_as_user);
+    let regular = spec.containers.iter().chain(spec.init_containers.iter().flatten());
+    let ephemeral = spec.ephemeral_containers.iter().flatten().map(|one| &one.security_context);
+    let contexts = regular.map(|one| &one.security_context).chain(ephemeral);
+    let mut users = contexts.map(|own| own.as_ref().and_then(|own| own.run_as_user).or(pod_user));
+    users.next().flatten().is_some_and(|first| users.all(|user| user == Some(first)))
+}
+
+/// The file names of the ServiceAccount tokens in a mount.
+fn token_names<'a>(spec: &'a PodSpec, mount: &VolumeMount) -> Vec<&'a str> {
+    let volume = spec.volumes.iter().flatten().find(|volume| volume.name == mount.name);
+    let sources = volume.and_then(|volume| volume.projected.as_ref()?.sources.as_ref()).into_iter().flatten();
+    let paths = sources.filter_map(|source| Some(Path::new(&source.service_account_token.as_ref()?.path)));
+    let mounted = paths.filter(|path| path.starts_with(mount.sub_path.as_deref().unwrap_or_default()));
+    mounted.filter_map(|path| path.file_name()?.to_str()).collect()
 }
 
 fn contexts(spec: &PodSpec, container: &Container) -> (SecurityContext, PodSecurityContext) {

@@ -6,7 +6,7 @@ use std::fmt::Write as _;
 use coracle_cri::runtime::v1::DnsConfig;
 use coracle_network::Resolver;
 
-use crate::files::{MountPoint, MountSource};
+use crate::files::{MountPoint, MountSource, Ownership};
 
 const PATH: &str = "/etc/resolv.conf";
 /// The default of resolv.conf(5).
@@ -27,7 +27,7 @@ pub(crate) fn resolv_conf_mount(dns: &DnsConfig, others: &[MountPoint]) -> Optio
         target: PATH.to_owned(),
         source: MountSource::Text(content),
         writable: false,
-        group: None,
+        ownership: Ownership::default(),
     })
 }
 

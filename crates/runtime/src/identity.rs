@@ -1,7 +1,7 @@
 //! Resolves the user and groups that a container runs as: from its configuration, else from its image.
 
 use coracle_cri::NON_ROOT;
-use coracle_cri::runtime::v1::ContainerConfig;
+use coracle_cri::runtime::v1::{ContainerConfig, SupplementalGroupsPolicy};
 use coracle_images::Image;
 
 use crate::files::{Credentials, read_image_file};
@@ -11,6 +11,8 @@ use crate::spec::SpecError;
 const NOBODY: u32 = 65_534;
 /// Maximum size of `/etc/passwd` or `/etc/group`.
 const ACCOUNTS_BYTES_MAX: u64 = 1 << 20;
+/// Maximum groups that a user gets from `/etc/group`, since each file access searches them. Others are ignored.
+const IMAGE_GROUPS_MAX: usize = 1024;
 
 /// A container's credentials, and the owner of its image's files.
 pub(crate) struct Identity {
@@ -40,9 +42,13 @@ impl Identity {
             }
             group = number(requested.value);
         }
-        let groups =
-            security.map(|security| security.supplemental_groups.iter().map(|id| number(*id)).collect());
-        Ok(Self { credentials: Credentials { user, group, groups: groups.unwrap_or_default() }, image_owner })
+        let is_strict = security.is_some_and(|security| {
+            security.supplemental_groups_policy() == SupplementalGroupsPolicy::Strict
+        });
+        let mut groups = if is_strict { Vec::new() } else { image_groups(user, image) };
+        groups
+            .extend(security.iter().flat_map(|security| &security.supplemental_groups).map(|id| number(*id)));
+        Ok(Self { credentials: Credentials { user, group, groups }, image_owner })
     }
 }
 
@@ -70,9 +76,26 @@ fn resolve_user(text: &str, image: &Image) -> (u32, u32) {
 
 /// The user's primary group in the image's `/etc/passwd`, or 0 if not listed.
 fn primary_group(user: u32, image: &Image) -> u32 {
+    account(user, image).map_or(0, |fields| id_field(&fields, 3))
+}
+
+/// The groups that list the user as a member in the image's `/etc/group`.
+fn image_groups(user: u32, image: &Image) -> Vec<u32> {
+    let Some(name) = account(user, image).and_then(|fields| fields.into_iter().next()) else {
+        return Vec::new();
+    };
+    let text = read_accounts(image, "/etc/group").unwrap_or_default();
+    let groups = text.lines().filter_map(|line| {
+        let [_, _, id, members] = line.split(':').collect::<Vec<_>>()[..] else { return None };
+        id.parse().ok().filter(|_| members.split(',').any(|member| member == name))
+    });
+    groups.take(IMAGE_GROUPS_MAX).collect()
+}
+
+/// The fields of the user's line in the image's `/etc/passwd`.
+fn account(user: u32, image: &Image) -> Option<Vec<String>> {
     let user = user.to_string();
-    let found = find_entry(image, "/etc/passwd", |fields| fields.get(2) == Some(&user.as_str()));
-    found.map_or(0, |fields| id_field(&fields, 3))
+    find_entry(image, "/etc/passwd", |fields| fields.get(2) == Some(&user.as_str()))
 }
 
 fn id_field(fields: &[String], index: usize) -> u32 {
@@ -81,11 +104,15 @@ fn id_field(fields: &[String], index: usize) -> u32 {
 
 /// Returns the fields of the first line of `passwd` or `group` that matches `predicate`.
 fn find_entry(image: &Image, path: &str, predicate: impl Fn(&[&str]) -> bool) -> Option<Vec<String>> {
-    let text = read_image_file(image.root.as_ref()?, path, ACCOUNTS_BYTES_MAX).ok()?;
-    let text = String::from_utf8_lossy(&text).into_owned();
+    let text = read_accounts(image, path)?;
     let mut lines = text.lines().map(|line| line.split(':').collect::<Vec<_>>());
     let line = lines.find(|fields| predicate(fields))?;
     Some(line.into_iter().map(str::to_owned).collect())
+}
+
+fn read_accounts(image: &Image, path: &str) -> Option<String> {
+    let text = read_image_file(image.root.as_ref()?, path, ACCOUNTS_BYTES_MAX).ok()?;
+    Some(String::from_utf8_lossy(&text).into_owned())
 }
 
 #[cfg(test)]

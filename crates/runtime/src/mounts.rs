@@ -5,13 +5,14 @@
 //! replacing the original later has no effect, as Kubernetes specifies for `subPath`. Across file systems no
 //! link is possible, and the file is used in place.
 //!
-//! Coracle's kubelet sets four container annotations for what CRI has no field for:
+//! Coracle's kubelet sets these container annotations for what CRI has no field for:
 //!
 //! | annotation | value |
 //! |---|---|
 //! | `runtime.coracle.dev/memory-volumes` | by mount path, the volumes of the pod that are in memory: `{"/cache": {"volume": "cache", "bytes": 1048576, "path": "below/it"}}`; without `bytes` the runtime's default applies |
 //! | `runtime.coracle.dev/ephemeral-storage-bytes` | how many bytes the container may write outside its volumes |
 //! | `runtime.coracle.dev/volume-groups` | by mount path, the group to which a volume belongs (`fsGroup`): `{"/cache": 2000}` |
+//! | `runtime.coracle.dev/private-files` | by mount path, the names of the files that belong to the container's user: `{"/var/run/secrets": ["token"]}` |
 //! | `runtime.coracle.dev/lasting-files` | the mount paths of files that are never replaced during the container's life, and so need no hard link: `["/etc/hosts"]` |
 
 use std::collections::HashMap;
@@ -20,10 +21,10 @@ use std::io;
 use std::path::{Component, Path, PathBuf};
 
 use coracle_cri::runtime::v1::{ContainerConfig, Mount};
-use coracle_cri::{EPHEMERAL_STORAGE, LASTING_FILES, MEMORY_VOLUMES, VOLUME_GROUPS};
+use coracle_cri::{EPHEMERAL_STORAGE, LASTING_FILES, MEMORY_VOLUMES, PRIVATE_FILES, VOLUME_GROUPS};
 use serde::Deserialize;
 
-use crate::files::{self, HostDevice, MountPoint, MountSource, Volumes};
+use crate::files::{self, HostDevice, MountPoint, MountSource, Ownership, Volumes};
 use crate::record::mount_link_path;
 use crate::spec::SpecError;
 
@@ -62,11 +63,14 @@ impl MountResolver<'_> {
             annotation(config, MEMORY_VOLUMES)?.unwrap_or_default();
         let lasting: Vec<String> = annotation(config, LASTING_FILES)?.unwrap_or_default();
         let groups: HashMap<String, u32> = annotation(config, VOLUME_GROUPS)?.unwrap_or_default();
+        let private: HashMap<String, Vec<String>> = annotation(config, PRIVATE_FILES)?.unwrap_or_default();
         let mounts = config.mounts.iter().enumerate();
         let points = mounts.map(|(index, mount)| {
             let may_be_replaced = !lasting.contains(&mount.container_path);
             let group = groups.get(&mount.container_path).copied();
-            self.mount_point(mount, may_be_replaced.then_some(index), &in_memory, group)
+            let private_files = private.get(&mount.container_path).cloned().unwrap_or_default();
+            let ownership = Ownership { group, private_files };
+            self.mount_point(mount, may_be_replaced.then_some(index), &in_memory, ownership)
         });
         points.chain(config.devices.iter().map(device)).collect()
     }
@@ -77,19 +81,19 @@ impl MountResolver<'_> {
         mount: &Mount,
         index: Option<usize>,
         in_memory: &HashMap<String, MemoryVolume>,
-        group: Option<u32>,
+        ownership: Ownership,
     ) -> Result<MountPoint, SpecError> {
         let target = mount_path(&mount.container_path)?;
         let source = match (&mount.image, in_memory.get(&mount.container_path)) {
             (Some(image), _) => self.image_source(&image.image, &mount.image_sub_path)?,
             (None, Some(volume)) => MountSource::Memory(
-                self.volumes.get_or_create(&volume.volume, volume.bytes, group),
+                self.volumes.get_or_create(&volume.volume, volume.bytes, ownership.group),
                 volume.path.clone(),
             ),
             (None, None) => self.host_source(Path::new(&mount.host_path), index)?,
         };
         let writable = !mount.readonly && !matches!(source, MountSource::Image(..));
-        Ok(MountPoint { target, source, writable, group })
+        Ok(MountPoint { target, source, writable, ownership })
     }
 
     fn image_source(&self, name: &str, path: &str) -> Result<MountSource, SpecError> {
@@ -131,7 +135,12 @@ fn device(device: &coracle_cri::runtime::v1::Device) -> Result<MountPoint, SpecE
         is_readable,
         is_writable,
     });
-    Ok(MountPoint { target: mount_path(&device.container_path)?, source, writable: is_writable, group: None })
+    Ok(MountPoint {
+        target: mount_path(&device.container_path)?,
+        source,
+        writable: is_writable,
+        ownership: Ownership::default(),
+    })
 }
 
 /// Bytes that a container may write outside of its volumes.

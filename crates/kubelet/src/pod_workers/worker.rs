@@ -20,6 +20,7 @@ use coracle_util::clock::Clock;
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{Container, Pod};
 use tokio::time::Instant;
+use tokio_util::sync::CancellationToken;
 
 use super::status::ReportedStatus;
 use super::{PodWorkers, execute, refresh};
@@ -45,6 +46,7 @@ pub(crate) struct Worker {
 }
 
 /// A worker's view of its pod.
+#[derive(Clone)]
 pub(super) struct PodState {
     pub(super) clock: Clock,
     pub(super) pod: Arc<Pod>,
@@ -234,6 +236,9 @@ async fn execute_plan(
     // Final clean-up is a series of short calls, and must not be interrupted by the deletion update that it
     // causes itself.
     let interruptible = !next.actions.contains(&Action::DeletePod);
+    let stops = next.actions.iter().any(|action| matches!(action, Action::StopContainers(_)));
+    let probed =
+        (stops && state.is_terminating() && !state.memory.probes.is_empty()).then(|| Box::new(state.clone()));
     let outcome = {
         let mut task = Box::pin(execute::execute(workers, entry, state, &next.actions));
         tokio::select! {
@@ -241,15 +246,23 @@ async fn execute_plan(
             done = &mut task => Some(done),
             _ = urgent.changed(), if interruptible => None,
             () = tokio::time::sleep(INTERIM_DELAY) => {
+                let finished = CancellationToken::new();
                 let report = async {
                     if let Some(status) = &next.status {
                         // A failed write is retried at the end of the sync.
                         let pod = entry.observed().pod.clone();
                         let _ = written.write(workers, entry, &pod, status.clone()).await;
                     }
+                    if let Some(state) = probed {
+                        Box::pin(report_readiness(workers, entry, state, written, &finished)).await;
+                    }
+                };
+                let task = async {
+                    let _finish = finished.clone().drop_guard();
+                    task.await
                 };
                 tokio::select! {
-                    done = async { tokio::join!(&mut task, report).0 } => Some(done),
+                    done = async { tokio::join!(task, report).0 } => Some(done),
                     _ = urgent.changed(), if interruptible => None,
                 }
             }
@@ -260,6 +273,30 @@ async fn execute_plan(
         state.complete = false;
     }
     outcome.unwrap_or(true)
+}
+
+/// Reports probe results while a terminating pod's containers stop, which can take the whole grace period and must
+/// not be interrupted. `state` is a copy, so the results stay in the inbox for the next sync.
+async fn report_readiness(
+    workers: &PodWorkers,
+    entry: &PodEntry,
+    mut state: Box<PodState>,
+    written: &mut ReportedStatus,
+    finished: &CancellationToken,
+) {
+    let mut seen = 0;
+    while finished.run_until_cancelled(tokio::time::sleep(INTERIM_DELAY)).await.is_some() {
+        let probes = entry.pending_probe_results(seen);
+        if probes.is_empty() {
+            continue;
+        }
+        seen += probes.len();
+        state.apply(PodUpdate { probes, ..PodUpdate::default() });
+        if let Some(status) = next_plan(&workers.node, &workers.pods, &mut state, written).status {
+            // A failed write is retried with the next result.
+            let _ = written.write(workers, entry, &state.pod, status).await;
+        }
+    }
 }
 
 /// Writes the status, unless it is about to change again.

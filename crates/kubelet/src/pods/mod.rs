@@ -87,7 +87,7 @@ pub(crate) struct RuntimePod {
 }
 
 /// The result of one probe.
-#[derive(Debug)]
+#[derive(Debug, Clone)]
 pub(crate) struct ProbeResult {
     pub(crate) container_id: String,
     pub(crate) kind: ProbeKind,
@@ -191,7 +191,8 @@ impl PodManager {
             let failed_predicate =
                 || admission::failed_predicate(pod, &ports, allocations.ports_of_others(&id.uid), &facts);
             let no_device = || crate::devices::rejection(&self.config.settings.devices, requested, &others);
-            insufficient
+            admission::os_rejection(pod, &facts)
+                .or(insufficient)
                 .or_else(|| admission::size_rejection(spec?))
                 .or_else(no_device)
                 .or_else(failed_predicate)
@@ -354,6 +355,11 @@ impl PodEntry {
     /// The worker's latest snapshot.
     pub(crate) fn observed(&self) -> Arc<ObservedPod> {
         Arc::clone(&self.observed.lock())
+    }
+
+    /// Copies the probe results in the inbox, except for the first `skipped`.
+    pub(crate) fn pending_probe_results(&self, skipped: usize) -> Vec<ProbeResult> {
+        self.inbox.lock().update.iter().flat_map(|update| &update.probes).skip(skipped).cloned().collect()
     }
 
     /// Publishes a new snapshot.

@@ -9,6 +9,8 @@ use crate::node_selector::matches_required;
 use crate::scheduler::pod_info::HostPort;
 use crate::scheduler::resources::Resources;
 
+const OS_LABEL: &str = "kubernetes.io/os";
+
 /// Rejects a pod if `requested` does not fit alongside `pods` other pods that request `others` in total.
 /// Resources whose allocatable amount is not known yet are not checked.
 #[must_use]
@@ -48,6 +50,19 @@ pub fn resource_rejection(
 #[must_use]
 pub fn size_rejection(spec: &PodSpec) -> Option<Eviction> {
     crate::pod_limits::exceeded(spec).map(|message| rejection("PodTooLarge", &message))
+}
+
+/// Rejects a pod whose `spec.os` or own `kubernetes.io/os` label differs from the node's label.
+#[must_use]
+pub fn os_rejection(pod: &Pod, node: &NodeFacts) -> Option<Eviction> {
+    let node_os = node.object.as_ref()?.metadata.labels.as_ref()?.get(OS_LABEL)?;
+    let label = pod.metadata.labels.as_ref().and_then(|labels| labels.get(OS_LABEL));
+    if label.is_some_and(|os| os != node_os) {
+        let message = "Failed to admit pod as the `kubernetes.io/os` label doesn't match node label";
+        return Some(rejection("PodOSSelectorNodeLabelDoesNotMatch", message));
+    }
+    let message = "Failed to admit pod as the OS field doesn't match node OS";
+    (pod.spec.as_ref()?.os.as_ref()?.name != *node_os).then(|| rejection("PodOSNotSupported", message))
 }
 
 /// Rejects a pod if its device request exceeds the node's remaining capacity.

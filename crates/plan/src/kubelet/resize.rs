@@ -105,8 +105,7 @@ pub(super) fn applied_resources<'a>(
 
 /// Running containers whose resources differ from the spec.
 fn changed<'a>(cx: &Cx<'a>) -> Vec<(&'a ContainerRecord, &'a Container)> {
-    let all = containers(cx.spec).filter(|(kind, _)| *kind != ContainerKind::Init);
-    let found = all.filter_map(|(_, container)| {
+    let found = containers(cx.spec).filter_map(|(_, container)| {
         let record =
             cx.latest_record(&container.name).filter(|record| record.state == ContainerPhase::Running)?;
         let (actual, desired) = (applied_resources(cx, record, container), container.resources.as_ref());

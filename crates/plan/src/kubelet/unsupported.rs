@@ -19,6 +19,11 @@ pub fn unsupported_fields(spec: &PodSpec) -> Vec<String> {
 }
 
 fn check_container(container: &Container, path: &str, found: &mut Vec<String>) {
+    let added = container.security_context.as_ref().and_then(|own| own.capabilities.as_ref()?.add.as_ref());
+    // Listening on any port is the only thing that a capability allows and a guest can do.
+    if added.into_iter().flatten().any(|name| name.trim_start_matches("CAP_") != "NET_BIND_SERVICE") {
+        found.push(format!("{path}.securityContext.capabilities.add: Linux capabilities are not granted"));
+    }
     for (index, port) in container.ports.iter().flatten().enumerate() {
         if let (Some(host_port), Some("SCTP")) = (port.host_port, port.protocol.as_deref()) {
             found.push(format!("{path}.ports[{index}].hostPort: SCTP port {host_port} is not supported"));

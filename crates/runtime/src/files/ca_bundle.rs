@@ -29,5 +29,7 @@ pub(super) fn mount_node_bundle(root: &Directory, mounts: &[MountPoint], budget:
         return false;
     }
     let source = NODE_BUNDLE.clone().map(MountSource::File);
-    source.is_some_and(|source| mount(root, CA_BUNDLE_PATH, source, false, None, budget).is_ok())
+    source.is_some_and(|source| {
+        mount(root, CA_BUNDLE_PATH, source, false, super::Ownership::default(), budget).is_ok()
+    })
 }

@@ -20,6 +20,7 @@ use super::device::Device;
 use super::generated::GeneratedDirectory;
 use super::host_device::HostDevice;
 use super::node::{FileId, FileNode, Link, NewTimes, Result, file_times, stat_of};
+use super::ownership::Ownership;
 use super::permissions::{Credentials, Permissions};
 use super::private::{self, check_not_reserved};
 use super::system::{self, STEP};
@@ -30,8 +31,7 @@ use super::{node, tree};
 pub(super) struct Mount {
     source: MountBacking,
     writable: bool,
-    /// The group that owns its files (`fsGroup`).
-    group: Option<u32>,
+    ownership: Ownership,
     /// Mounts nested in this one; usually none.
     submounts: RwLock<Vec<Submount>>,
 }
@@ -65,8 +65,8 @@ struct Submount {
 }
 
 impl Mount {
-    pub(super) fn new(source: MountBacking, writable: bool, group: Option<u32>) -> Arc<Self> {
-        Arc::new(Self { source, writable, group, submounts: RwLock::default() })
+    pub(super) fn new(source: MountBacking, writable: bool, ownership: Ownership) -> Arc<Self> {
+        Arc::new(Self { source, writable, ownership, submounts: RwLock::default() })
     }
 
     pub(super) fn kind(&self) -> DescriptorType {
@@ -139,7 +139,6 @@ impl Mount {
             _ => credentials.user,
         };
         let group = match metadata.gid() {
-            _ if self.group.is_some() => self.group.unwrap_or_default(),
             gid if gid != own_group => gid,
             _ if is_root_owned => 0,
             _ => credentials.group,
@@ -193,7 +192,8 @@ impl Directory {
 
     /// A read-only mount of this directory, or of the `file` in it. Submounts are preserved.
     pub(super) fn read_only_mount(&self, file: Option<String>) -> Arc<Mount> {
-        let mount = Mount::new(MountBacking::Opened(Arc::clone(&self.fd), file), false, self.mount.group);
+        let mount =
+            Mount::new(MountBacking::Opened(Arc::clone(&self.fd), file), false, self.mount.ownership.clone());
         mount.submounts.write().clone_from(&self.mount.submounts.read());
         mount
     }
@@ -260,7 +260,8 @@ impl Directory {
     }
 
     pub(super) fn permissions(&self, credentials: &Credentials) -> Result<Permissions> {
-        Ok(self.mount.permissions(&self.fd.metadata()?, credentials, self.is_mount_root))
+        let stored = self.mount.permissions(&self.fd.metadata()?, credentials, self.is_mount_root);
+        Ok(self.mount.ownership.of_directory(stored))
     }
 
     pub(super) fn set_mode(&self, mode: u32) -> Result<()> {
@@ -433,7 +434,8 @@ impl File {
     pub(super) fn permissions(&self, credentials: &Credentials) -> Permissions {
         // A single-file mount is provided by the kubelet.
         let is_mount_root = matches!(self.parent.mount.source, MountBacking::File(_));
-        self.parent.mount.permissions(&self.metadata, credentials, is_mount_root)
+        let stored = self.parent.mount.permissions(&self.metadata, credentials, is_mount_root);
+        self.parent.mount.ownership.of_file((!is_mount_root).then_some(&self.name), stored, credentials)
     }
 
     pub(super) fn set_mode(&self, mode: u32) -> Result<()> {

@@ -27,6 +27,7 @@ mod host;
 mod host_device;
 mod node;
 mod operations;
+mod ownership;
 pub(crate) mod p3;
 mod path;
 mod permissions;
@@ -47,6 +48,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use coracle_network::SocketTable;
 use coracle_util::budget::Budget;
 use parking_lot::Mutex;
 use tokio::sync::Semaphore;
@@ -66,6 +68,7 @@ pub(crate) use host_device::{HostDevice, OpenDevice};
 use node::{Directory, FileNode};
 pub(crate) use node::{NewTimes, OpenFile, Result as FileResult};
 pub(crate) use operations::{DirStream, FileDescription, guest_file_id};
+pub(crate) use ownership::Ownership;
 pub(crate) use path::{BaseDirectory, PATH_BYTES_MAX};
 use path::{create_dir_all, is_within, resolve};
 pub(crate) use permissions::{Credentials, Permissions};
@@ -124,6 +127,8 @@ pub(crate) struct Layout<'a> {
     pub(crate) restrictions: Restrictions<'a>,
     /// The kernel parameters that the pod sets.
     pub(crate) sysctls: HashMap<String, String>,
+    /// The pod's listening sockets.
+    pub(crate) sockets: SocketTable,
     /// The pod's in-memory volumes.
     pub(crate) volumes: Arc<Volumes>,
     /// The user and groups that the container runs as.
@@ -138,8 +143,7 @@ pub(crate) struct MountPoint {
     pub(crate) target: String,
     pub(crate) source: MountSource,
     pub(crate) writable: bool,
-    /// The owning group (`fsGroup`), for pod volumes.
-    pub(crate) group: Option<u32>,
+    pub(crate) ownership: Ownership,
 }
 
 pub(crate) enum MountSource {
@@ -183,12 +187,13 @@ impl ContainerFs {
         mounts.sort_by_cached_key(|mount| mount.target.matches('/').count());
         for (target, device) in device::ALL {
             let failed = |code| MountFailed { target: target.to_owned(), code };
-            mount(&root, target, MountSource::Device(device), true, None, budget).map_err(failed)?;
+            mount(&root, target, MountSource::Device(device), true, Ownership::default(), budget)
+                .map_err(failed)?;
         }
         let table = MountTable::new(writable);
         let has_own_proc = mounts.iter().any(|mount| is_within(&mount.target, proc::PATH));
         if !has_own_proc {
-            let directory = proc::directory(Arc::clone(&table), layout.sysctls);
+            let directory = proc::directory(Arc::clone(&table), layout.sysctls, layout.sockets);
             let directory = directory.masked(
                 proc::PATH,
                 layout.restrictions.masked_paths_matching(|mask| is_within(mask, proc::PATH)),
@@ -198,22 +203,26 @@ impl ContainerFs {
                 proc::PATH,
                 MountSource::Generated(directory.charged_to(budget)),
                 false,
-                None,
+                Ownership::default(),
                 budget,
             )
             .map_err(|code| MountFailed { target: proc::PATH.to_owned(), code })?;
-            table.add(proc::PATH.to_owned(), "proc", false);
+            table.add(proc::PATH.to_owned(), "proc", false, None);
         }
         let has_node_ca_bundle = ca_bundle::mount_node_bundle(&root, &mounts, budget);
         let mut writable_host_dirs = Vec::new();
-        for MountPoint { target, source, writable, group } in mounts {
+        for MountPoint { target, source, writable, ownership } in mounts {
             if let (true, MountSource::Directory(path)) = (writable, &source) {
                 writable_host_dirs.push(path.clone());
             }
             let file_system = proc::fs_type(&source);
-            mount(&root, &target, source, writable, group, budget)
+            let size = match &source {
+                MountSource::Memory(volume, _) => Some(volume.bytes_max),
+                _ => None,
+            };
+            mount(&root, &target, source, writable, ownership, budget)
                 .map_err(|code| MountFailed { target: target.clone(), code })?;
-            table.add(target, file_system, writable);
+            table.add(target, file_system, writable, size);
         }
         for target in directories {
             let failed = |code| MountFailed { target: (*target).to_owned(), code };
@@ -288,8 +297,15 @@ impl ContainerFs {
             return Ok(());
         }
         let directory = cgroup::directory(account).masked(cgroup::PATH, self.0.masks.clone());
-        mount(&root, cgroup::PATH, MountSource::Generated(directory), false, None, account.budget())?;
-        self.0.mounts.add(cgroup::PATH.to_owned(), "cgroup2", false);
+        mount(
+            &root,
+            cgroup::PATH,
+            MountSource::Generated(directory),
+            false,
+            Ownership::default(),
+            account.budget(),
+        )?;
+        self.0.mounts.add(cgroup::PATH.to_owned(), "cgroup2", false, None);
         Ok(())
     }
 
@@ -385,7 +401,7 @@ fn mount(
     target: &str,
     what: MountSource,
     writable: bool,
-    group: Option<u32>,
+    ownership: Ownership,
     budget: &Budget,
 ) -> node::Result<()> {
     let source = match what {
@@ -407,7 +423,7 @@ fn mount(
             MountBacking::Tree { root: subdirectory(top, &path, false)?, _image: Some(image) }
         }
         MountSource::Memory(volume, path) => {
-            MountBacking::Tree { root: subdirectory(volume.0, &path, true)?, _image: None }
+            MountBacking::Tree { root: volume.sub_path(&path)?, _image: None }
         }
     };
     let (parent, name) = target.rsplit_once('/').ok_or(types::ErrorCode::Invalid)?;
@@ -416,7 +432,7 @@ fn mount(
     let base = BaseDirectory::root(root.clone());
     let found = resolve(&base, target.trim_start_matches('/'), true)?;
     let (parent, name) = found.entry.unwrap_or((parent, name.to_owned()));
-    parent.mount(&name, Mount::new(source, writable, group))
+    parent.mount(&name, Mount::new(source, writable, ownership))
 }
 
 /// Creates a world-writable `/tmp`.
@@ -482,7 +498,23 @@ pub(crate) fn hard_link(from: &Path, to: &Path) -> io::Result<()> {
 
 /// An in-memory volume, shared by the containers of a pod.
 #[derive(Clone)]
-pub(crate) struct Volume(Arc<tree::Directory>);
+pub(crate) struct Volume {
+    root: Arc<tree::Directory>,
+    bytes_max: u64,
+}
+
+impl Volume {
+    /// The directory at `path`. A missing one is created with the volume's mode, as for `subPath` on disk.
+    fn sub_path(&self, path: &str) -> node::Result<Arc<tree::Directory>> {
+        match subdirectory(Arc::clone(&self.root), path, false) {
+            Err(types::ErrorCode::NoEntry) => {}
+            found => return found,
+        }
+        let created = subdirectory(Arc::clone(&self.root), path, true)?;
+        created.set_mode(self.root.permissions()?.mode)?;
+        Ok(created)
+    }
+}
 
 /// A pod's in-memory volumes by name. They last until the pod or the runtime ends.
 #[derive(Default)]
@@ -501,10 +533,14 @@ impl Volumes {
     /// default), and `group` owns its files.
     pub(crate) fn get_or_create(&self, name: &str, bytes_max: Option<u64>, group: Option<u32>) -> Volume {
         let mut volumes = self.by_name.lock();
-        let mode = if group.is_some() { 0o2777 } else { 0o777 };
+        // The root of a tmpfs has the sticky bit.
+        let mode = if group.is_some() { 0o3777 } else { 0o1777 };
         let top = Permissions { group: group.unwrap_or_default(), ..Permissions::root_owned(mode) };
         let bytes_max = bytes_max.unwrap_or(MEMORY_BYTES_DEFAULT);
-        let create = || Volume(Tree::create_root(Backing::Memory, (bytes_max, &self.budget), None, top));
+        let create = || Volume {
+            root: Tree::create_root(Backing::Memory, (bytes_max, &self.budget), None, top),
+            bytes_max,
+        };
         volumes.entry(name.to_owned()).or_insert_with(create).clone()
     }
 }

@@ -15,7 +15,7 @@ pub(super) const SEARCH: u32 = 1;
 /// The sticky bit: only the owner of a file or of its directory may remove the file.
 const STICKY: u32 = 0o1000;
 /// The setgid bit: new entries inherit the directory's group.
-const SETGID: u32 = 0o2000;
+pub(super) const SETGID: u32 = 0o2000;
 
 /// The user and groups that a container runs as.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]

@@ -10,6 +10,7 @@ use super::MountFailed;
 use super::device::Device;
 use super::host::{Mount, MountBacking};
 use super::node::{Directory, File, FileNode, Result};
+use super::ownership::Ownership;
 use super::path::{BaseDirectory, is_within, resolve};
 use super::permissions::Permissions;
 use super::tree::{Backing, Tree};
@@ -68,9 +69,9 @@ fn masked(node: FileNode) -> Option<Arc<Mount>> {
                 None,
                 Permissions::root_owned(0o555),
             );
-            Some(Mount::new(MountBacking::Tree { root, _image: None }, false, None))
+            Some(Mount::new(MountBacking::Tree { root, _image: None }, false, Ownership::default()))
         }
-        FileNode::File(_) => Some(Mount::new(MountBacking::Device(Device::Null), true, None)),
+        FileNode::File(_) => Some(Mount::new(MountBacking::Device(Device::Null), true, Ownership::default())),
         FileNode::Link(_) => None,
     }
 }
@@ -81,10 +82,12 @@ fn read_only(node: FileNode) -> Option<Arc<Mount>> {
     }
     match node {
         FileNode::Directory(Directory::Tree(root, _)) => {
-            Some(Mount::new(MountBacking::Tree { root, _image: None }, false, None))
+            Some(Mount::new(MountBacking::Tree { root, _image: None }, false, Ownership::default()))
         }
         FileNode::Directory(Directory::Host(directory)) => Some(directory.read_only_mount(None)),
-        FileNode::File(File::Tree(file, _)) => Some(Mount::new(MountBacking::Text(file), false, None)),
+        FileNode::File(File::Tree(file, _)) => {
+            Some(Mount::new(MountBacking::Text(file), false, Ownership::default()))
+        }
         FileNode::File(File::Host(file)) => Some(file.read_only_mount()),
         FileNode::File(File::Device(_) | File::HostDevice(_)) | FileNode::Link(_) => None,
     }

@@ -36,6 +36,7 @@ impl Host {
             mounts,
             restrictions: Restrictions::default(),
             sysctls: HashMap::new(),
+            sockets: SocketTable::default(),
             volumes: Arc::default(),
             credentials: Credentials::default(),
             image_owner: (0, 0),
@@ -45,7 +46,7 @@ impl Host {
 }
 
 fn mounted(at: &str, source: MountSource, writable: bool) -> MountPoint {
-    MountPoint { target: at.to_owned(), source, writable, group: None }
+    MountPoint { target: at.to_owned(), source, writable, ownership: Ownership::default() }
 }
 
 /// Performs a guest's operations relative to a base directory.

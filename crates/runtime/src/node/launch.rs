@@ -129,6 +129,7 @@ impl NodeRuntime {
             mounts,
             restrictions: restrictions.unwrap_or_default(),
             sysctls: sysctls.cloned().unwrap_or_default(),
+            sockets: sandbox.net().map(|net| net.socket_table()).unwrap_or_default(),
             volumes: Arc::clone(&sandbox.volumes),
             credentials,
             image_owner,

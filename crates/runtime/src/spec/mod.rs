@@ -11,8 +11,9 @@ pub(crate) use http::HttpSettings;
 
 /// Annotation in which kubelets pass a container's ports.
 const PORTS_ANNOTATION: &str = "io.kubernetes.container.ports";
-/// The one capability that every guest has: it may listen on any port of its pod.
-const IMPLICIT_CAPABILITY: &str = "NET_BIND_SERVICE";
+/// The capabilities that a container may add. None grants anything: every guest may listen on any port of its pod,
+/// and the others are added by the profiles of `kubectl debug`, including its default one.
+const ACCEPTED_CAPABILITIES: [&str; 4] = ["NET_BIND_SERVICE", "NET_ADMIN", "NET_RAW", "SYS_PTRACE"];
 /// Pod annotation that selects the entry point of a component that has both: `command` or `http` (the
 /// default).
 const ENTRY_ANNOTATION: &str = "runtime.coracle.dev/entry";
@@ -111,7 +112,8 @@ pub(crate) fn refuse_host_access(config: &ContainerConfig, allows_privileged: bo
     }
     let capabilities = security.and_then(|security| security.capabilities.as_ref());
     let added = capabilities.into_iter().flat_map(|capabilities| &capabilities.add_capabilities);
-    if let Some(name) = added.into_iter().find(|name| name.trim_start_matches("CAP_") != IMPLICIT_CAPABILITY)
+    if let Some(name) =
+        added.into_iter().find(|name| !ACCEPTED_CAPABILITIES.contains(&name.trim_start_matches("CAP_")))
     {
         return Err(SpecError::Capability(name.clone()));
     }

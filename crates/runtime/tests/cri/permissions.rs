@@ -41,7 +41,7 @@ async fn enforces_file_modes() {
     let id = pod.run(as_user(config, 1000)).await;
     for (script, expected) in [
         ("id -u; id -g; id -G", "1000\n50\n50 2000\n"),
-        ("stat -c '%a %u %g' /data /secret/group", "777 0 2000\n440 0 2000\n"),
+        ("stat -c '%a %u %g' /data /secret/group", "2777 0 2000\n440 0 2000\n"),
         ("cat /secret/group", "group"),
         ("cat /secret/root", "cat: /secret/root: Permission denied\n"),
         ("touch /new", "touch: /new: Permission denied\n"),
