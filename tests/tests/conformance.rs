@@ -35,7 +35,7 @@ async fn cluster_with_images(dir: &Path) -> Result<Option<Cluster>> {
 }
 
 /// Creates a single-container pod that runs once. `spec` and `container` supply the other fields.
-async fn create(cluster: &Cluster, name: &str, mut spec: Value, mut container: Value) -> Result<()> {
+pub async fn create(cluster: &Cluster, name: &str, mut spec: Value, mut container: Value) -> Result<()> {
     container["name"] = json!("c");
     (spec["containers"], spec["restartPolicy"]) = (json!([container]), json!("Never"));
     let metadata = json!({"name": name, "labels": {"app": name}});
@@ -45,7 +45,7 @@ async fn create(cluster: &Cluster, name: &str, mut spec: Value, mut container: V
 }
 
 /// The log of a pod, once it has succeeded.
-async fn output(cluster: &Cluster, name: &str) -> Result<String> {
+pub async fn output(cluster: &Cluster, name: &str) -> Result<String> {
     let pods: Api<Pod> = Api::default_namespaced(cluster.client());
     eventually(&format!("{name} to succeed"), || async {
         let status = pods.get(name).await?.status.unwrap_or_default();
@@ -56,7 +56,7 @@ async fn output(cluster: &Cluster, name: &str) -> Result<String> {
     .await
 }
 
-fn shell(script: &str) -> Value {
+pub fn shell(script: &str) -> Value {
     json!({"image": TOOLBOX, "command": ["/bin/sh", "-c", format!("exec 2>&1; {script}")]})
 }
 
@@ -75,7 +75,7 @@ async fn a_container_sees_its_mounts_and_kernel_parameters() -> Result<()> {
     container["securityContext"] = json!({"readOnlyRootFilesystem": true});
     create(&cluster, "system", spec, container).await?;
     let expected = "kernel.shm_rmid_forced = 1\n1\noverlay on / type overlay (ro)\n\
-        cgroup2 on /sys/fs/cgroup type cgroup2 (ro)\ntmpfs on /cache type tmpfs (rw)\n\
+        cgroup2 on /sys/fs/cgroup type cgroup2 (ro)\ntmpfs on /cache type tmpfs (rw,size=262144k)\n\
         /bin/sh: can't create /file: Read-only file system\n\
         ip: Operation not permitted: the pod network is read-only\n1\n";
     assert_eq!(output(&cluster, "system").await?, expected);
@@ -153,7 +153,9 @@ async fn conformance_images_report_observed_state() -> Result<()> {
     let dir = tempfile::tempdir()?;
     let Some(cluster) = cluster_with_images(dir.path()).await? else { return Ok(()) };
     mounttest_reports_modes_and_types(&cluster).await?;
+    groups_of_the_image_are_merged_unless_strict(&cluster).await?;
     proxy_rewrites_page_links(&cluster).await?;
+    redirect_to_another_host_is_a_probe_warning(&cluster).await?;
     an_extension_server_runs_in_a_pod(&cluster).await?;
     cluster.stop().await;
     Ok(())
@@ -173,6 +175,17 @@ async fn mounttest_reports_modes_and_types(cluster: &Cluster) -> Result<()> {
     Ok(())
 }
 
+async fn groups_of_the_image_are_merged_unless_strict(cluster: &Cluster) -> Result<()> {
+    for (policy, expected) in [("Merge", "1000 50000 60000\n"), ("Strict", "1000 60000\n")] {
+        let context =
+            json!({"runAsUser": 1000, "supplementalGroups": [60000], "supplementalGroupsPolicy": policy});
+        let (name, container) = (policy.to_lowercase(), json!({"image": AGNHOST, "command": ["id", "-G"]}));
+        create(cluster, &name, json!({"securityContext": context}), container).await?;
+        assert_eq!(output(cluster, &name).await?, expected);
+    }
+    Ok(())
+}
+
 async fn proxy_rewrites_page_links(cluster: &Cluster) -> Result<()> {
     let env = json!([{"name": "SERVE_PORT_80", "value": "<a href=\"/next\">on</a>"}]);
     create(cluster, "porter", json!({}), json!({"image": AGNHOST, "args": ["porter"], "env": env})).await?;
@@ -182,6 +195,19 @@ async fn proxy_rewrites_page_links(cluster: &Cluster) -> Result<()> {
     });
     assert_eq!(page.await?, format!("<a href=\"{proxy}next\">on</a>"));
     Ok(())
+}
+
+async fn redirect_to_another_host_is_a_probe_warning(cluster: &Cluster) -> Result<()> {
+    let probe =
+        json!({"httpGet": {"path": "/redirect?loc=http://0.0.0.0/", "port": 8080}, "periodSeconds": 1});
+    let container = json!({"image": AGNHOST, "args": ["liveness"], "readinessProbe": probe});
+    create(cluster, "redirecting", json!({}), container).await?;
+    let warning = cluster.event("redirecting", "ProbeWarning").await?;
+    ensure!(
+        warning.contains("redirects, Response body: <a href=\"http://0.0.0.0/\">Found</a>."),
+        "{warning}"
+    );
+    cluster.ready_pod("default", "redirecting").await.map(drop)
 }
 
 const EXTENSION: &str = "

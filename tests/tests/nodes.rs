@@ -179,7 +179,8 @@ spec:
     let status = cluster.ready_pod("default", "open").await?.status.context("no status")?;
     ensure!(status.pod_ip.is_some() && status.pod_ip == status.host_ip, "{:?}", status.pod_ip);
     let (code, body) = cluster.http_get(cluster.node_ip(0), 18081, "/").await?;
-    ensure!(code == 200 && body.contains("open"), "{code} {body}");
+    // The pod has its node's host name.
+    ensure!(code == 200 && body.contains("Hello from node-1"), "{code} {body}");
     cluster.stop().await;
     Ok(())
 }
