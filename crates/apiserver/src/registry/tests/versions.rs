@@ -182,7 +182,9 @@ async fn custom_objects_outlive_the_version_that_they_were_stored_in() {
     let read = get(&registry, &format!("{}/v1beta1", path("v1"))).await.unwrap();
     assert_eq!((&read["apiVersion"], &read["spec"]), (&json!("gold.test/v1"), &json!({"watts": 5})));
     let same = send(&registry, Method::PUT, &format!("{}/v1beta1", path("v1")), read.clone()).await.unwrap();
-    assert_eq!(same, read);
+    // An update that changes nothing still stores the object in the new version.
+    assert_ne!(same["metadata"]["resourceVersion"], read["metadata"]["resourceVersion"]);
+    assert_eq!((&same["spec"], &same["metadata"]["generation"]), (&read["spec"], &json!(1)));
     let older = get(&registry, &path("v1beta1")).await.unwrap();
     assert!(older["items"].as_array().unwrap().iter().all(|lamp| lamp["apiVersion"] == "gold.test/v1beta1"));
 }
