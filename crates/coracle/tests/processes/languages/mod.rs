@@ -171,6 +171,28 @@ fn watch_rebuilds_and_survives_failed_builds() {
 }
 
 #[test]
+fn watch_rebuilds_a_spin_application() {
+    let Some(_) = tool("curl") else { return };
+    let project = Project::new("rust", Path::new(FAKE_RUST));
+    let manifest = r#"
+        spin_manifest_version = 2
+        application = { name = "hello" }
+        trigger.http = [{ route = "/...", component = "web" }]
+        component.web = { source = "built.wasm", build = { command = "cp src/module built.wasm" } }"#;
+    fs::write(project.file("spin.toml"), manifest).unwrap();
+    fs::write(project.file("src/module"), HELLO).unwrap();
+    let _cluster = project.up();
+    let mut run = project.coracle(&["run", ".", "--watch"]);
+    let mut watching = Process(run.stdout(Stdio::piped()).spawn().unwrap());
+    let mut results = BufReader::new(watching.0.stdout.take().unwrap()).lines();
+    let mut visit_next_version = || curl(&url(&results.next().unwrap().unwrap()), &[]);
+    assert!(visit_next_version().starts_with("Hello from"));
+
+    fs::write(project.file("src/module"), crate::state::GUEST_P2).unwrap();
+    assert_eq!(visit_next_version(), "ok");
+}
+
+#[test]
 fn build_writes_the_module_and_keeps_it_after_a_failure() {
     let project = Project::new("rust", Path::new(FAKE_RUST));
     fs::write(project.file("src/module"), HELLO).unwrap();
