@@ -63,7 +63,7 @@ async fn a_deployment_rolls_and_keeps_its_history() -> Result<()> {
         .await?
         .items
         .into_iter()
-        .map(|rs| rs.spec.unwrap_or_default().replicas.unwrap_or(-1))
+        .map(|rs| rs.spec.replicas.unwrap_or(-1))
         .collect();
     sizes.sort_unstable();
     ensure!(sizes == [0, 3], "{sizes:?}");

@@ -25,7 +25,7 @@ const CONCURRENCY: usize = 4;
 async fn responses_match_recorded_conversations() -> Result<()> {
     let files = files(Path::new(CONVERSATIONS))?;
     ensure!(!files.is_empty(), "there are no conversations in {CONVERSATIONS}");
-    let cluster = Cluster::start().agents(0).await?;
+    let cluster = Cluster::start().agents(0).emulated_version(36).await?;
     let server = Server::from_kubeconfig(&cluster.kubeconfig())?;
     let differing = replay(&server, &files, CONCURRENCY).await;
     // Some conversations wait for asynchronous changes and may time out on a busy machine, so retry failures

@@ -22,7 +22,7 @@
 //! In-process callers enter at [`Handle::router`] with a `UserInfo` request extension and
 //! skip TLS and authentication, never authorization. Identity is never read from a header.
 //!
-//! Wire behavior matches kube-apiserver 1.36; recorded exchanges with a real one are the reference.
+//! Wire behavior matches kube-apiserver; recorded exchanges with a real one are the reference.
 
 #![cfg_attr(test, allow(clippy::unwrap_used))]
 

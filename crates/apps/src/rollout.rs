@@ -209,18 +209,27 @@ fn rollout_blocker(snapshot: &Snapshot) -> Stage {
         return Stage::Failed(failure);
     }
     let message = |it: &DeploymentCondition| it.message.clone().unwrap_or_default();
-    if let Some(failure) = condition(snapshot, "ReplicaFailure").filter(|it| it.status == "True") {
+    if let Some(failure) =
+        condition(snapshot, "ReplicaFailure").filter(|it| it.status.as_deref() == Some("True"))
+    {
         return Stage::Stuck(format!("a pod to be created: {}", message(failure)));
     }
     let what = unready.first().map_or_else(|| "a pod".to_owned(), |pod| pod_blocker(pod));
-    match condition(snapshot, "Progressing").is_some_and(|it| it.status == "False") {
+    match condition(snapshot, "Progressing").is_some_and(|it| it.status.as_deref() == Some("False")) {
         true => Stage::Stuck(what),
         false => Stage::Waiting(what),
     }
 }
 
 fn condition<'a>(snapshot: &'a Snapshot, kind: &str) -> Option<&'a DeploymentCondition> {
-    snapshot.deployment.status.as_ref()?.conditions.as_ref()?.iter().find(|it| it.type_ == kind)
+    snapshot
+        .deployment
+        .status
+        .as_ref()?
+        .conditions
+        .as_ref()?
+        .iter()
+        .find(|it| it.type_.as_deref() == Some(kind))
 }
 
 fn pod_failure(pod: &Pod) -> Option<String> {

@@ -24,18 +24,18 @@ pub(crate) struct Snapshot {
 }
 
 impl Snapshot {
-    pub(crate) fn template(&self) -> Option<&PodTemplateSpec> {
-        self.deployment.spec.as_ref().map(|spec| &spec.template)
+    pub(crate) fn template(&self) -> &PodTemplateSpec {
+        &self.deployment.spec.template
     }
 
     /// The application's container in the current pod template.
     pub(crate) fn container(&self) -> Option<&Container> {
-        self.container_in(self.template()?)
+        self.container_in(self.template())
     }
 
     /// The application's container in a revision.
     pub(crate) fn container_of<'a>(&self, set: &'a ReplicaSet) -> Option<&'a Container> {
-        self.container_in(set.spec.as_ref()?.template.as_ref()?)
+        self.container_in(set.spec.template.as_ref()?)
     }
 
     fn container_in<'a>(&self, template: &'a PodTemplateSpec) -> Option<&'a Container> {
@@ -44,7 +44,7 @@ impl Snapshot {
     }
 
     pub(crate) fn desired_replicas(&self) -> i32 {
-        self.deployment.spec.as_ref().and_then(|spec| spec.replicas).unwrap_or(1)
+        self.deployment.spec.replicas.unwrap_or(1)
     }
 
     /// The Deployment's ReplicaSets, one for each revision.
@@ -58,11 +58,11 @@ impl Snapshot {
 
     /// Whether a revision has the Deployment's pod template.
     pub(crate) fn is_current(&self, set: &ReplicaSet) -> bool {
-        let mut template = set.spec.as_ref().and_then(|spec| spec.template.clone());
+        let mut template = set.spec.template.clone();
         if let Some(labels) = template.as_mut().and_then(|it| it.metadata.as_mut()?.labels.as_mut()) {
             labels.remove(HASH_LABEL);
         }
-        template.as_ref() == self.template()
+        template.as_ref() == Some(self.template())
     }
 
     /// The revision with this number, which it may have had before a rollback, or else the previous revision.

@@ -39,7 +39,7 @@ pub(crate) fn driver(client: &kube::Client, informers: &Informers) -> Driver<Dae
         .watch(&revisions, |change, queue| owners::enqueue_controllers(change, "DaemonSet", queue))
         .watch(&pods, move |change, queue| {
             owners::enqueue_controllers(change, "DaemonSet", queue);
-            owners::enqueue_adopters(change, &known, queue, |set| Some(&set.spec.as_ref()?.selector));
+            owners::enqueue_adopters(change, &known, queue, |set| Some(&set.spec.selector));
         })
         .watch(&nodes, move |change, queue| {
             if affects_placement(change) {

@@ -32,7 +32,7 @@ pub(crate) fn driver(client: &kube::Client, informers: &Informers) -> Driver<Dep
         .watch(&deployments, |change, queue| queue.add(ObjectKey::of(&**change.object())))
         .watch(&sets, move |change, queue| {
             owners::enqueue_controllers(change, "Deployment", queue);
-            owners::enqueue_adopters(change, &known, queue, |one| Some(&one.spec.as_ref()?.selector));
+            owners::enqueue_adopters(change, &known, queue, |one| Some(&one.spec.selector));
         })
         .watch(&pods, move |change, queue| {
             let ended = match change {
@@ -61,7 +61,7 @@ fn enqueue_recreating(
     let Some(set) = owner.and_then(|owner| sets.get(namespace, &owner.name)) else { return };
     let Some(owner) = object::controller_of(&set.metadata) else { return };
     let Some(deployment) = deployments.get(namespace, &owner.name) else { return };
-    let strategy = deployment.spec.as_ref().and_then(|spec| spec.strategy.as_ref());
+    let strategy = deployment.spec.strategy.as_ref();
     if strategy.and_then(|strategy| strategy.type_.as_deref()) == Some("Recreate") {
         queue.add(ObjectKey::of(&*deployment));
     }
@@ -81,7 +81,7 @@ impl Controller for Deployments {
         let replica_sets = owners::controlled_or_orphaned(&self.sets, uid, &key.namespace);
         let similar = self.sets.list_prefixed(&key.namespace, &format!("{}-", key.name));
         let taken_names = similar.iter().map(|set| object::name(&set.metadata).to_owned()).collect();
-        let strategy = deployment.spec.as_ref().and_then(|spec| spec.strategy.as_ref());
+        let strategy = deployment.spec.strategy.as_ref();
         let recreates = strategy.and_then(|one| one.type_.as_deref()) == Some("Recreate");
         let mut pods = Vec::new();
         if recreates {

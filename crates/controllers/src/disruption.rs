@@ -51,13 +51,13 @@ pub(crate) fn driver(client: &kube::Client, informers: &Informers) -> Driver<Dis
             });
         })
         .watch(&deployments, move |change, queue| {
-            if resized(change, |one| one.spec.as_ref()?.replicas) {
+            if resized(change, |one| one.spec.replicas) {
                 enqueue_budgets(&of_deployments, &**change.object(), queue, |_| true);
             }
         })
         .watch(&replica_sets, move |change, queue| {
             let is_standalone = object::controller_of(&change.object().metadata).is_none();
-            if is_standalone && resized(change, |one| one.spec.as_ref()?.replicas) {
+            if is_standalone && resized(change, |one| one.spec.replicas) {
                 enqueue_budgets(&of_replica_sets, &**change.object(), queue, |_| true);
             }
         })
@@ -67,7 +67,7 @@ pub(crate) fn driver(client: &kube::Client, informers: &Informers) -> Driver<Dis
             }
         })
         .watch(&stateful_sets, move |change, queue| {
-            if resized(change, |one| one.spec.as_ref()?.replicas) {
+            if resized(change, |one| one.spec.replicas) {
                 enqueue_budgets(&of_stateful_sets, &**change.object(), queue, |_| true);
             }
         })
@@ -105,8 +105,7 @@ impl Disruption {
         match owner.kind.as_str() {
             "StatefulSet" => {
                 let set = self.stateful_sets.get(namespace, &owner.name)?;
-                (object::uid(&set.metadata) == owner.uid)
-                    .then(|| scale(&owner.uid, set.spec.as_ref().and_then(|spec| spec.replicas)))
+                (object::uid(&set.metadata) == owner.uid).then(|| scale(&owner.uid, set.spec.replicas))
             }
             "ReplicationController" => {
                 let found = self.replication_controllers.get(namespace, &owner.name)?;
@@ -123,10 +122,10 @@ impl Disruption {
                 let deployment = parent.and_then(|parent| self.deployments.get(namespace, &parent.name));
                 Some(match deployment {
                     Some(found) => {
-                        let replicas = found.spec.as_ref().and_then(|spec| spec.replicas);
+                        let replicas = found.spec.replicas;
                         scale(object::uid(&found.metadata), replicas)
                     }
-                    None => scale(&owner.uid, set.spec.as_ref().and_then(|spec| spec.replicas)),
+                    None => scale(&owner.uid, set.spec.replicas),
                 })
             }
             _ => None,

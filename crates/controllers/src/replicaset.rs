@@ -48,7 +48,7 @@ pub(crate) fn driver(client: &kube::Client, informers: &Informers) -> Driver<Rep
         .watch(&sets, |change, queue| queue.add(ObjectKey::of(&**change.object())))
         .watch(&pods, move |change, queue| {
             owners::enqueue_controllers(change, "ReplicaSet", queue);
-            owners::enqueue_adopters(change, &known, queue, |set| Some(&set.spec.as_ref()?.selector));
+            owners::enqueue_adopters(change, &known, queue, |set| Some(&set.spec.selector));
         })
 }
 
@@ -67,7 +67,7 @@ impl Controller for ReplicaSets {
         };
         let uid = object::uid(&replica_set.metadata);
         let pods = owners::controlled_or_orphaned(&self.pods, uid, &key.namespace);
-        let desired = replica_set.spec.as_ref().and_then(|spec| spec.replicas).unwrap_or(1);
+        let desired = replica_set.spec.replicas.unwrap_or(1);
         let shrinks = pods.len() > usize::try_from(desired).unwrap_or(0);
         let related_per_node = if shrinks { self.related_per_node(&replica_set) } else { HashMap::new() };
         let requests = if shrinks { self.requests(&pods) } else { HashMap::new() };

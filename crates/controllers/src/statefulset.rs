@@ -41,7 +41,7 @@ pub(crate) fn driver(client: &kube::Client, informers: &Informers) -> Driver<Sta
         .watch(&revisions, |change, queue| owners::enqueue_controllers(change, "StatefulSet", queue))
         .watch(&pods, move |change, queue| {
             owners::enqueue_controllers(change, "StatefulSet", queue);
-            owners::enqueue_adopters(change, &known, queue, |set| Some(&set.spec.as_ref()?.selector));
+            owners::enqueue_adopters(change, &known, queue, |set| Some(&set.spec.selector));
         })
         .watch(&claims, |change, queue| {
             // A new pod may be waiting for its predecessor's claim to be deleted.
@@ -68,7 +68,7 @@ impl Controller for StatefulSets {
         let Some(set) = self.sets.get_key(key) else { return Ok(None) };
         let pods = owners::controlled_or_orphaned(&self.pods, object::uid(&set.metadata), &key.namespace);
         let revisions = self.revisions.list_in(&key.namespace);
-        let templates = set.spec.as_ref().and_then(|spec| spec.volume_claim_templates.as_ref());
+        let templates = set.spec.volume_claim_templates.as_ref();
         let claims = match templates.is_some_and(|templates| !templates.is_empty()) {
             true => self.claims.list_in(&key.namespace),
             false => Vec::new(),

@@ -83,6 +83,8 @@ pub type OtherMetrics = Arc<dyn Fn(&mut String) + Send + Sync>;
 /// Node settings chosen by the machine's administrator.
 #[derive(Debug, Clone, Default)]
 pub struct Settings {
+    /// The Kubernetes release that the Node reports as its kubelet version.
+    pub version: coracle_api::Version,
     /// Whether pods may mount directories of the host.
     pub allow_host_path: bool,
     /// Whether pods may use `hostNetwork`.

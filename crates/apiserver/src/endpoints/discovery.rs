@@ -188,7 +188,7 @@ impl Discovery {
         let value = aggregated_value(core, version, catalog);
         let bytes = match encoding {
             Encoding::Protobuf => protobuf::encode_object(&value).map_err(Status::internal)?,
-            Encoding::Json | Encoding::Yaml => value.to_string().into_bytes(),
+            Encoding::Json | Encoding::Yaml => respond::json_line(&value).map_err(Status::internal)?,
         };
         let etag = etag(&bytes);
         let document = Arc::new(Document { core, version, encoding, bytes: Bytes::from(bytes), etag });

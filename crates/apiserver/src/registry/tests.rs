@@ -257,8 +257,8 @@ async fn invalid_delete_options_delete_nothing() {
         ("?uid=another", Value::Null, 409),
         ("?resourceVersion=1", Value::Null, 409),
         ("", json!({"preconditions": {"uid": ""}}), 409),
-        ("", json!({"dryRun": "All"}), 500),
-        ("", json!({"kind": "Pod"}), 500),
+        ("", json!({"dryRun": "All"}), 400),
+        ("", json!({"kind": "Pod"}), 400),
     ];
     for (query, body, code) in rows {
         let rejected = send(&registry, Method::DELETE, &format!("{uri}{query}"), body).await.unwrap_err();

@@ -79,6 +79,13 @@ impl FakeNodes {
         }
     }
 
+    /// Sets the Kubernetes release that the nodes report.
+    #[must_use]
+    pub fn with_version(mut self, version: coracle_api::Version) -> Self {
+        self.template.settings.version = version;
+        self
+    }
+
     /// The name of the node with this zero-based index.
     #[must_use]
     pub fn name(index: u16) -> String {

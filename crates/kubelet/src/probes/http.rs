@@ -19,7 +19,7 @@ use super::http_target::HttpTarget;
 use crate::cri::Runtime;
 
 /// The probes' `User-Agent`.
-const AGENT: &str = "kube-probe/1.36";
+const AGENT: &str = "kube-probe/1.37";
 /// Maximum redirects that one probe follows, as upstream.
 const REDIRECTS_MAX: usize = 10;
 /// Maximum bytes of a redirect's body included in an event, as upstream.
@@ -251,7 +251,7 @@ mod tests {
         assert_eq!(request.uri(), "/healthz?full=1");
         assert_eq!(request.headers()[HOST], "x.example");
         assert_eq!(request.headers()["x-a"], "1");
-        assert_eq!(request.headers()[USER_AGENT], "kube-probe/1.36");
+        assert_eq!(request.headers()[USER_AGENT], "kube-probe/1.37");
     }
 
     #[test]

@@ -54,7 +54,7 @@ pub struct Snapshot {
 #[must_use]
 pub fn plan(snapshot: &Snapshot, now: Timestamp) -> Plan {
     let deployment = &*snapshot.deployment;
-    let Some(spec) = deployment.spec.as_ref() else { return Plan::default() };
+    let spec = &deployment.spec;
     let mut plan = Plan::default();
     if object::is_empty_selector(&spec.selector) {
         let message = "This deployment is selecting all pods. A non-empty selector is required.";
@@ -84,7 +84,7 @@ struct Claimed {
 fn claim(snapshot: &Snapshot, plan: &mut Plan) -> Claimed {
     let deployment = &*snapshot.deployment;
     let mut claimed = Claimed::default();
-    let Some(spec) = deployment.spec.as_ref() else { return claimed };
+    let spec = &deployment.spec;
     for set in &snapshot.replica_sets {
         match object::claim(deployment, &spec.selector, &**set) {
             Claim::Keep => claimed.sets.push(Arc::clone(set)),
@@ -123,8 +123,8 @@ impl PlannedSet {
     }
 
     fn set_size(&mut self, size: i32) {
-        if let Some(spec) = self.set.spec.as_mut().filter(|spec| spec.replicas != Some(size)) {
-            spec.replicas = Some(size);
+        if self.set.spec.replicas != Some(size) {
+            self.set.spec.replicas = Some(size);
             self.changed = true;
         }
     }
@@ -155,7 +155,7 @@ impl PlannedSet {
 }
 
 fn size(set: &ReplicaSet) -> i32 {
-    set.spec.as_ref().and_then(|spec| spec.replicas).unwrap_or(1)
+    set.spec.replicas.unwrap_or(1)
 }
 
 /// The Deployment's strategy, resolved to pod counts.

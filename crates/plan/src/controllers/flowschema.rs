@@ -28,7 +28,7 @@ pub struct Snapshot {
 /// The name of a schema's priority level.
 #[must_use]
 pub fn priority_level_name(schema: &FlowSchema) -> &str {
-    schema.spec.as_ref().map_or("", |spec| &spec.priority_level_configuration.name)
+    &schema.spec.priority_level_configuration.name
 }
 
 /// Plans the update of a schema's `Dangling` condition.
@@ -63,7 +63,7 @@ fn dangling_condition(schema: &FlowSchema, has_level: bool) -> FlowSchemaConditi
         priority_level_name(schema)
     );
     FlowSchemaCondition {
-        type_: Some(DANGLING.to_owned()),
+        type_: DANGLING.to_owned(),
         status: Some(status.to_owned()),
         reason: Some(reason.to_owned()),
         message: Some(message),

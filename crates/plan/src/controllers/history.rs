@@ -72,17 +72,16 @@ impl History {
         let mut all = claim(workload, existing, plan);
         all.sort_by(|a, b| (a.revision, &a.metadata.name).cmp(&(b.revision, &b.metadata.name)));
         let data = data_of(workload.template);
-        let next = all.last().map_or(0, |last| last.revision) + 1;
+        let next = all.last().and_then(|last| last.revision).unwrap_or(0) + 1;
         let mut collisions = workload.collisions;
         let mut fresh = new_revision(workload, &data, next, collisions);
-        let equal = all.iter().rposition(|one| {
-            one.metadata.name == fresh.metadata.name || one.data.as_ref().is_some_and(|held| held.0 == data)
-        });
+        let equal =
+            all.iter().rposition(|one| one.metadata.name == fresh.metadata.name || one.data.0 == data);
         match equal {
             Some(at) if at + 1 == all.len() => {}
             Some(at) => {
                 let mut restored = ControllerRevision::clone(&all.remove(at));
-                restored.revision = next;
+                restored.revision = Some(next);
                 plan.add_reason(Reason::ReturnsToRevision(object::name(&restored.metadata).to_owned()));
                 plan.write(Write::update(&restored));
                 all.push(Arc::new(restored));
@@ -126,7 +125,7 @@ impl History {
 
 /// The template that a revision holds.
 pub(super) fn template_of(revision: &ControllerRevision) -> Option<PodTemplateSpec> {
-    let template = revision.data.as_ref()?.0.pointer("/spec/template")?;
+    let template = revision.data.0.pointer("/spec/template")?;
     serde::Deserialize::deserialize(template).ok()
 }
 
@@ -181,7 +180,7 @@ fn new_revision<K: TypedObject>(
             owner_references: Some(vec![object::controller_reference(workload.owner)]),
             ..ObjectMeta::default()
         },
-        data: Some(RawExtension(data.clone())),
-        revision,
+        data: RawExtension(data.clone()),
+        revision: Some(revision),
     }
 }

@@ -283,6 +283,7 @@ impl Reconcile<'_> {
             reason: Some(reason.to_owned()),
             message: Some(message.into()),
             last_transition_time: Some(since),
+            observed_generation: None,
         };
         match existing {
             Some(existing) => *existing = condition,

@@ -74,7 +74,7 @@ pub(super) fn plan_for<O: TypedObject>(
     status_write: impl FnOnce(ReplicaSetStatus) -> Option<Write>,
 ) -> Plan {
     let set = &*snapshot.replica_set;
-    let Some(spec) = set.spec.as_ref() else { return Plan::default() };
+    let spec = &set.spec;
     let mut plan = Plan::default();
     if object::is_empty_selector(&spec.selector) {
         plan.add_reason(Reason::SelectorMatchesEverything);
@@ -121,7 +121,7 @@ pub(super) fn plan_for<O: TypedObject>(
 }
 
 fn creations<O: TypedObject>(owner: &O, set: &ReplicaSet, count: usize) -> Vec<Write> {
-    let template = set.spec.as_ref().and_then(|spec| spec.template.clone()).unwrap_or_default();
+    let template = set.spec.template.clone().unwrap_or_default();
     let pod = pod_from(&template, &set.metadata, object::controller_reference(owner));
     let write = Write::create(&pod).with_events(OutcomeEvents {
         regarding: object::reference(owner),

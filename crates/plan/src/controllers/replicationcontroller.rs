@@ -74,21 +74,21 @@ fn to_replica_set(controller: &ReplicationController) -> ReplicaSet {
     });
     let conditions = controller.status.iter().flat_map(|status| status.conditions.iter().flatten());
     let conditions = conditions.cloned().map(|condition| ReplicaSetCondition {
-        type_: condition.type_,
-        status: condition.status,
+        type_: Some(condition.type_),
+        status: Some(condition.status),
         reason: condition.reason,
         message: condition.message,
         last_transition_time: condition.last_transition_time,
     });
     let status = ReplicaSetStatus { conditions: Some(conditions.collect()), ..ReplicaSetStatus::default() };
-    ReplicaSet { metadata: controller.metadata.clone(), spec, status: Some(status) }
+    ReplicaSet { metadata: controller.metadata.clone(), spec: spec.unwrap_or_default(), status: Some(status) }
 }
 
 fn status_of(status: ReplicaSetStatus) -> ReplicationControllerStatus {
     let conditions = status.conditions.map(|conditions| {
         let conditions = conditions.into_iter().map(|condition| ReplicationControllerCondition {
-            type_: condition.type_,
-            status: condition.status,
+            type_: condition.type_.unwrap_or_default(),
+            status: condition.status.unwrap_or_default(),
             reason: condition.reason,
             message: condition.message,
             last_transition_time: condition.last_transition_time,

@@ -133,7 +133,7 @@ fn writes(snapshot: &Snapshot, desired: &Desired) -> Vec<Write> {
 
 /// Whether the number of replicas was changed by hand. Any operator would restore the same value.
 fn has_drifted(existing: &Deployment, desired: &Value) -> bool {
-    let replicas = existing.spec.as_ref().and_then(|spec| spec.replicas).map(i64::from);
+    let replicas = existing.spec.replicas.map(i64::from);
     desired["spec"]["replicas"].as_i64().is_some_and(|desired| replicas != Some(desired))
 }
 

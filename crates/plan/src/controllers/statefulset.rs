@@ -60,7 +60,10 @@ pub struct Snapshot {
 pub fn plan(snapshot: &Snapshot, now: Timestamp) -> Plan {
     let set = &*snapshot.set;
     let mut plan = Plan::default();
-    let Some(spec) = set.spec.as_ref().filter(|_| !object::is_deleting(&set.metadata)) else { return plan };
+    if object::is_deleting(&set.metadata) {
+        return plan;
+    }
+    let spec = &set.spec;
     if object::is_empty_selector(&spec.selector) {
         let message = "This StatefulSet is selecting all pods. A non-empty selector is required.";
         plan.event(object::reference(set), Severity::Warning, "SelectingAll", message);

@@ -56,12 +56,12 @@ pub(crate) fn template(pairs: &[(&str, &str)], image: &str) -> PodTemplateSpec {
 pub(crate) fn replica_set(name: &str, replicas: i32) -> ReplicaSet {
     ReplicaSet {
         metadata: meta(name),
-        spec: Some(ReplicaSetSpec {
+        spec: ReplicaSetSpec {
             replicas: Some(replicas),
             selector: selector(&[("app", "web")]),
             template: Some(template(&[("app", "web")], "v1")),
             min_ready_seconds: None,
-        }),
+        },
         status: None,
     }
 }

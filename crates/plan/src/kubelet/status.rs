@@ -210,6 +210,7 @@ fn assemble(cx: &Cx<'_>, phase: &str, statuses: Statuses) -> PodStatus {
         qos_class: stored.qos_class.clone(),
         nominated_node_name: stored.nominated_node_name.clone(),
         resize: stored.resize.clone(),
+        volume_health: stored.volume_health.clone(),
         resource_claim_statuses: stored.resource_claim_statuses.clone(),
         extended_resource_claim_status: stored.extended_resource_claim_status.clone(),
         node_allocatable_resource_claim_statuses: stored.node_allocatable_resource_claim_statuses.clone(),

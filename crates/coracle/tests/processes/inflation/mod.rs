@@ -207,7 +207,7 @@ async fn extreme_times_are_never_stored() {
     for seconds in [i64::MAX, 1] {
         let deleted = subject.send("DELETE", path, &json!({"gracePeriodSeconds": seconds})).await.unwrap();
         let time = deleted["metadata"]["deletionTimestamp"].as_str().unwrap();
-        assert!(time.starts_with('2') && coracle_api::time::is_portable(time), "{time}");
+        assert!(time.starts_with('2') && coracle_api::time::UtcTime::parse(time).is_some(), "{time}");
     }
     let lease = json!({"metadata": {"name": "l"}, "spec": {"renewTime": "2000-01-01T00:00:60.000000Z"}});
     let created =

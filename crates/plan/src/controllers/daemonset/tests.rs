@@ -21,7 +21,7 @@ impl Fixture {
             ..DaemonSetSpec::default()
         };
         change(&mut spec);
-        let set = DaemonSet { metadata: meta("log"), spec: Some(spec), status: None };
+        let set = DaemonSet { metadata: meta("log"), spec, status: None };
         let nodes = nodes.iter().map(|name| Node { metadata: meta(name), ..Node::default() }).collect();
         Fixture { set, nodes, world: World::default() }
     }
@@ -68,7 +68,7 @@ impl Fixture {
     }
 
     fn image(&mut self, image: &str) {
-        self.set.spec.as_mut().unwrap().template = template(&[("app", "web")], image);
+        self.set.spec.template = template(&[("app", "web")], image);
         self.set.metadata.generation = self.set.metadata.generation.map(|number| number + 1);
     }
 

@@ -67,12 +67,12 @@ pub(super) fn new_replica_set(deployment: &Deployment, spec: &DeploymentSpec, na
             owner_references: Some(vec![object::controller_reference(deployment)]),
             ..ObjectMeta::default()
         },
-        spec: Some(ReplicaSetSpec {
+        spec: ReplicaSetSpec {
             replicas: Some(0),
             min_ready_seconds: spec.min_ready_seconds,
             selector,
             template: Some(template),
-        }),
+        },
         status: None,
     }
 }

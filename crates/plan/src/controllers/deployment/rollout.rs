@@ -39,7 +39,7 @@ impl<'a> Rollout<'a> {
         let mut new = None;
         let mut old = Vec::new();
         for set in &sets {
-            let template = set.spec.as_ref().and_then(|spec| spec.template.as_ref());
+            let template = set.spec.template.as_ref();
             let current = template.is_some_and(|template| revision::same_template(template, &spec.template));
             if current && new.is_none() {
                 new = Some(PlannedSet::existing(set));
@@ -94,9 +94,8 @@ impl<'a> Rollout<'a> {
         let Some(new) = self.new.as_mut() else { return };
         revision::sync_annotations(new, &self.snapshot.deployment, next);
         let min_ready = self.spec.min_ready_seconds;
-        if let Some(spec) = new.set.spec.as_mut()
-            && spec.min_ready_seconds.unwrap_or(0) != min_ready.unwrap_or(0)
-        {
+        let spec = &mut new.set.spec;
+        if spec.min_ready_seconds.unwrap_or(0) != min_ready.unwrap_or(0) {
             spec.min_ready_seconds = min_ready;
             new.changed = true;
         }

@@ -83,11 +83,11 @@ fn progress(
 ) {
     let deadline_s = rollout.spec.progress_deadline_seconds.filter(|s| *s != i32::MAX);
     let Some(deadline_s) = deadline_s else {
-        conditions.retain(|existing| existing.type_ != PROGRESSING);
+        conditions.retain(|existing| existing.type_.as_deref() != Some(PROGRESSING));
         return;
     };
     let now = rollout.now;
-    let existing = conditions.iter().find(|existing| existing.type_ == PROGRESSING).cloned();
+    let existing = conditions.iter().find(|existing| existing.type_.as_deref() == Some(PROGRESSING)).cloned();
     let reason = existing.as_ref().and_then(|existing| existing.reason.clone()).unwrap_or_default();
     let progressing =
         |status: &str, reason: &str, message: String| condition(PROGRESSING, status, reason, &message, now);
@@ -128,10 +128,10 @@ fn progress(
         set_condition(conditions, progressing("True", COMPLETE, message));
     } else if has_progressed(old, next) {
         let mut moved = progressing("True", "ReplicaSetUpdated", format!("{subject} is progressing."));
-        if let Some(existing) = existing.filter(|existing| existing.status == "True") {
+        if let Some(existing) = existing.filter(|existing| existing.status.as_deref() == Some("True")) {
             moved.last_transition_time = existing.last_transition_time;
         }
-        conditions.retain(|existing| existing.type_ != PROGRESSING);
+        conditions.retain(|existing| existing.type_.as_deref() != Some(PROGRESSING));
         conditions.push(moved);
         plan.requeue(object::after(now, i64::from(deadline_s) + 1));
     } else if reason == TIMED_OUT || (existing.is_some() && reason != COMPLETE && deadline < now) {
@@ -161,14 +161,25 @@ fn has_progressed(old: &DeploymentStatus, next: &DeploymentStatus) -> bool {
 fn replica_failure(rollout: &Rollout<'_>, conditions: &mut Vec<DeploymentCondition>) {
     let failure = rollout.new.iter().chain(&rollout.old).find_map(|planned| {
         let status = planned.set.status.as_ref()?;
-        status.conditions.iter().flatten().find(|existing| existing.type_ == REPLICA_FAILURE).cloned()
+        status
+            .conditions
+            .iter()
+            .flatten()
+            .find(|existing| existing.type_.as_deref() == Some(REPLICA_FAILURE))
+            .cloned()
     });
     match failure {
-        None => conditions.retain(|existing| existing.type_ != REPLICA_FAILURE),
+        None => conditions.retain(|existing| existing.type_.as_deref() != Some(REPLICA_FAILURE)),
         Some(failure) => {
             let reason = failure.reason.unwrap_or_default();
             let message = failure.message.unwrap_or_default();
-            let copied = condition(REPLICA_FAILURE, &failure.status, &reason, &message, rollout.now);
+            let copied = condition(
+                REPLICA_FAILURE,
+                &failure.status.unwrap_or_default(),
+                &reason,
+                &message,
+                rollout.now,
+            );
             set_condition(conditions, copied);
         }
     }
@@ -176,8 +187,8 @@ fn replica_failure(rollout: &Rollout<'_>, conditions: &mut Vec<DeploymentConditi
 
 fn condition(kind: &str, status: &str, reason: &str, message: &str, now: Timestamp) -> DeploymentCondition {
     DeploymentCondition {
-        type_: kind.to_owned(),
-        status: status.to_owned(),
+        type_: Some(kind.to_owned()),
+        status: Some(status.to_owned()),
         reason: Some(reason.to_owned()),
         message: Some(message.to_owned()),
         last_update_time: Some(Time(now)),

@@ -11,7 +11,7 @@ use crate::controllers::testing::{MakePod, at, meta, selector, template};
 fn deployment(replicas: i32, image: &str) -> Deployment {
     Deployment {
         metadata: meta("web"),
-        spec: Some(DeploymentSpec {
+        spec: DeploymentSpec {
             replicas: Some(replicas),
             selector: selector(&[("app", "web")]),
             template: template(&[("app", "web")], image),
@@ -22,7 +22,7 @@ fn deployment(replicas: i32, image: &str) -> Deployment {
             progress_deadline_seconds: Some(600),
             revision_history_limit: Some(10),
             ..DeploymentSpec::default()
-        }),
+        },
         status: None,
     }
 }
@@ -30,11 +30,11 @@ fn deployment(replicas: i32, image: &str) -> Deployment {
 /// A ReplicaSet of revision `number` with `size` replicas, `available` of them available.
 fn set(of: &Deployment, image: &str, number: i64, size: i32, available: i32) -> Arc<ReplicaSet> {
     let mut of = of.clone();
-    let spec = of.spec.as_mut().unwrap();
+    let spec = &mut of.spec;
     let desired = spec.replicas.unwrap();
     spec.template = template(&[("app", "web")], image);
     let hash = revision::hash(&spec.template, 0);
-    let mut created = revision::new_replica_set(&of, of.spec.as_ref().unwrap(), &hash);
+    let mut created = revision::new_replica_set(&of, &of.spec, &hash);
     let known = meta(&format!("web-{image}"));
     created.metadata.name = known.name;
     created.metadata.uid = known.uid;
@@ -140,7 +140,7 @@ fn a_rolling_update_stays_within_its_limits() {
 #[test]
 fn recreate_scales_down_and_waits_for_old_pods() {
     let mut four = deployment(4, "v2");
-    let spec = four.spec.as_mut().unwrap();
+    let spec = &mut four.spec;
     spec.strategy = Some(DeploymentStrategy { type_: Some("Recreate".into()), rolling_update: None });
     let running = set(&four, "v1", 1, 4, 4);
     let first = plan(&snapshot(four.clone(), vec![running]), at(100));
@@ -158,7 +158,7 @@ fn recreate_scales_down_and_waits_for_old_pods() {
 fn a_paused_rollout_scales_in_proportion() {
     let mut ten = deployment(10, "v2");
     let sets = vec![set(&ten, "v1", 1, 8, 8), set(&ten, "v2", 2, 5, 2)];
-    let spec = ten.spec.as_mut().unwrap();
+    let spec = &mut ten.spec;
     spec.paused = Some(true);
     spec.replicas = Some(20);
     let plan = plan(&snapshot(ten, sets), at(100));
@@ -171,7 +171,7 @@ fn scaling_stable_deployment_updates_newest_replica_set() {
     let three = deployment(3, "v2");
     let sets = vec![set(&three, "v1", 1, 0, 0), set(&three, "v2", 2, 3, 3)];
     let mut five = three;
-    five.spec.as_mut().unwrap().replicas = Some(5);
+    five.spec.replicas = Some(5);
     assert_eq!(sizes(&plan(&snapshot(five, sets), at(100))), ["web-v2: 5"]);
 }
 
@@ -191,7 +191,7 @@ fn rolling_back_renumbers_the_old_revision() {
 #[test]
 fn completed_rollout_prunes_history_and_converges() {
     let mut three = deployment(3, "v9");
-    three.spec.as_mut().unwrap().revision_history_limit = Some(1);
+    three.spec.revision_history_limit = Some(1);
     three.metadata.annotations = Some([(REVISION.to_owned(), "9".to_owned())].into());
     let sets = vec![set(&three, "v7", 7, 0, 0), set(&three, "v8", 8, 0, 0), set(&three, "v9", 9, 3, 3)];
     let first = plan(&snapshot(three.clone(), sets.clone()), at(100));
@@ -226,7 +226,7 @@ fn reports_exceeded_progress_deadline() {
 #[test]
 fn avoids_name_collision() {
     let one = deployment(1, "v1");
-    let hash = revision::hash(&one.spec.as_ref().unwrap().template, 0);
+    let hash = revision::hash(&one.spec.template, 0);
     let mut facts = snapshot(one, vec![]);
     facts.taken_names = [format!("web-{hash}")].into();
     let plan = plan(&facts, at(10));

@@ -20,7 +20,7 @@ pub(super) fn compute(
     plan: &mut Plan,
 ) -> ReplicaSetStatus {
     let set = &*snapshot.replica_set;
-    let spec = set.spec.clone().unwrap_or_default();
+    let spec = set.spec.clone();
     let template = spec.template.and_then(|template| template.metadata);
     let template_labels = template.and_then(|meta| meta.labels).unwrap_or_default();
     let min_ready_s = spec.min_ready_seconds.unwrap_or(0);
@@ -59,7 +59,8 @@ pub(super) fn compute(
 fn conditions(snapshot: &Snapshot, now: Timestamp) -> Option<Vec<ReplicaSetCondition>> {
     let status = snapshot.replica_set.status.as_ref();
     let mut conditions = status.and_then(|status| status.conditions.clone()).unwrap_or_default();
-    let existing = conditions.iter().position(|condition| condition.type_ == REPLICA_FAILURE);
+    let existing =
+        conditions.iter().position(|condition| condition.type_.as_deref() == Some(REPLICA_FAILURE));
     match (&snapshot.failure, existing) {
         (None, None) => {}
         (None, Some(at)) => {
@@ -68,8 +69,8 @@ fn conditions(snapshot: &Snapshot, now: Timestamp) -> Option<Vec<ReplicaSetCondi
         // Already reported; updating it would only cause more writes.
         (Some(_), Some(_)) => {}
         (Some(failure), None) => conditions.push(ReplicaSetCondition {
-            type_: REPLICA_FAILURE.to_owned(),
-            status: "True".to_owned(),
+            type_: Some(REPLICA_FAILURE.to_owned()),
+            status: Some("True".to_owned()),
             reason: Some(if failure.creating { "FailedCreate" } else { "FailedDelete" }.to_owned()),
             message: Some(failure.message.clone()),
             last_transition_time: Some(Time(now)),

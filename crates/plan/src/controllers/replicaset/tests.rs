@@ -86,9 +86,7 @@ fn terminating_replica_set_only_updates_status() {
 #[test]
 fn the_status_counts_pods_and_waits_for_availability() {
     let mut set = replica_set("web", 3);
-    if let Some(spec) = set.spec.as_mut() {
-        spec.min_ready_seconds = Some(30);
-    }
+    set.spec.min_ready_seconds = Some(30);
     let pod = |name: &str| MakePod::new(name).owned_by(&set);
     let pods = vec![
         pod("a").ready(0).build(),

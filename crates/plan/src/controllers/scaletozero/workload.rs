@@ -46,7 +46,7 @@ impl Workload {
     /// Converts a Deployment. As for every kind, `None` if it lacks the annotation or is being deleted.
     #[must_use]
     pub fn from_deployment(deployment: &Deployment) -> Option<Self> {
-        let spec = deployment.spec.as_ref()?;
+        let spec = &deployment.spec;
         let workload = Self::new(
             ResourceType::of::<Deployment>(),
             &deployment.metadata,
@@ -54,7 +54,11 @@ impl Workload {
             Some(&spec.template),
         )?;
         let conditions = deployment.status.iter().flat_map(|status| status.conditions.iter().flatten());
-        let holding = |kind| conditions.clone().find(|it| it.type_ == kind && it.status == "True");
+        let holding = |kind| {
+            conditions
+                .clone()
+                .find(|it| it.type_.as_deref() == Some(kind) && it.status.as_deref() == Some("True"))
+        };
         let progress = holding("Progressing").filter(|_| spec.paused != Some(true));
         Some(Self {
             is_rolling_out: progress.is_some_and(|it| it.reason.as_deref() != Some("NewReplicaSetAvailable")),
@@ -66,14 +70,17 @@ impl Workload {
     /// Converts a StatefulSet.
     #[must_use]
     pub fn from_stateful_set(set: &StatefulSet) -> Option<Self> {
-        let spec = set.spec.as_ref()?;
+        let spec = &set.spec;
         Self::new(ResourceType::of::<StatefulSet>(), &set.metadata, spec.replicas, Some(&spec.template))
     }
 
     /// Converts a ReplicaSet, unless it has a controller: Deployments copy their annotations to theirs.
     #[must_use]
     pub fn from_replica_set(set: &ReplicaSet) -> Option<Self> {
-        let spec = set.spec.as_ref().filter(|_| object::controller_of(&set.metadata).is_none())?;
+        if object::controller_of(&set.metadata).is_some() {
+            return None;
+        }
+        let spec = &set.spec;
         let workload = Self::new(
             ResourceType::of::<ReplicaSet>(),
             &set.metadata,
@@ -81,7 +88,8 @@ impl Workload {
             spec.template.as_ref(),
         )?;
         let mut conditions = set.status.iter().flat_map(|status| status.conditions.iter().flatten());
-        let failure = conditions.find(|it| it.type_ == REPLICA_FAILURE && it.status == "True");
+        let failure = conditions
+            .find(|it| it.type_.as_deref() == Some(REPLICA_FAILURE) && it.status.as_deref() == Some("True"));
         Some(Self { failure: failure.and_then(|it| it.message.clone()), ..workload })
     }
 

@@ -83,9 +83,9 @@ fn mirrored(deployment: Option<&Deployment>, kind: &str) -> Verdict {
         return verdict("Unknown", "DeploymentNotFound", "Deployment not found");
     };
     let mut conditions = deployment.status.iter().flat_map(|status| status.conditions.iter().flatten());
-    match conditions.find(|it| it.type_ == kind) {
+    match conditions.find(|it| it.type_.as_deref() == Some(kind)) {
         Some(it) => verdict(
-            &it.status,
+            it.status.as_deref().unwrap_or("Unknown"),
             it.reason.as_deref().unwrap_or("Unknown"),
             it.message.as_deref().unwrap_or_default(),
         ),

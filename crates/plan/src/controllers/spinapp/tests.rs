@@ -68,7 +68,7 @@ fn translates_the_spec_and_comes_to_rest() {
     for (autoscales, expected) in [(false, true), (true, false)] {
         Arc::make_mut(&mut snapshot.app).spec["enableAutoscaling"] = json!(autoscales);
         reconcile(&mut snapshot);
-        Arc::make_mut(snapshot.deployment.as_mut().unwrap()).spec.as_mut().unwrap().replicas = Some(5);
+        Arc::make_mut(snapshot.deployment.as_mut().unwrap()).spec.replicas = Some(5);
         assert_eq!(reconcile(&mut snapshot).contains(&"patch Deployment".to_owned()), expected);
     }
 }

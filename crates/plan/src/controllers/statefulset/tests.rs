@@ -31,7 +31,7 @@ impl Fixture {
             ..StatefulSetSpec::default()
         };
         change(&mut spec);
-        let set = StatefulSet { metadata: meta("web"), spec: Some(spec), status: None };
+        let set = StatefulSet { metadata: meta("web"), spec, status: None };
         Fixture { set, world: World::default(), claims: Claims::new(), now: 100 }
     }
 
@@ -75,7 +75,7 @@ impl Fixture {
     }
 
     fn spec(&mut self) -> &mut StatefulSetSpec {
-        self.set.spec.as_mut().unwrap()
+        &mut self.set.spec
     }
 
     fn status(&self) -> StatefulSetStatus {
@@ -280,12 +280,12 @@ fn rollback_restores_revision_and_repairs_broken_rollout() {
     assert!(fixture.step().is_empty(), "it never gets ready");
     // What `kubectl rollout undo` sends: the data of the revision before.
     let first = fixture.world.revisions.iter().min_by_key(|one| one.revision).unwrap().clone();
-    assert_eq!(first.data.as_ref().unwrap().0["spec"]["template"]["$patch"], "replace");
+    assert_eq!(first.data.0["spec"]["template"]["$patch"], "replace");
     fixture.spec().template = history::template_of(&first).unwrap();
     assert_eq!(fixture.step(), ["delete web-1"]);
     fixture.settle();
     assert_eq!(fixture.images(), ["v1", "v1"]);
-    let numbers: Vec<i64> = fixture.world.revisions.iter().map(|one| one.revision).collect();
+    let numbers: Vec<i64> = fixture.world.revisions.iter().filter_map(|one| one.revision).collect();
     assert_eq!(numbers, [2, 3], "the old revision is the newest again");
 }
 
@@ -300,7 +300,7 @@ fn recreates_failed_pods_and_prunes_old_revisions() {
         fixture.image(image);
         fixture.settle();
     }
-    let mut numbers: Vec<i64> = fixture.world.revisions.iter().map(|one| one.revision).collect();
+    let mut numbers: Vec<i64> = fixture.world.revisions.iter().filter_map(|one| one.revision).collect();
     numbers.sort_unstable();
     assert_eq!(numbers, [3, 4]);
 }
