@@ -297,10 +297,8 @@ mod tests {
     #[tokio::test]
     async fn deletes_only_the_data_of_deleted_namespaces() {
         let api = KeyValueApi::new(Embedded::open(EmbeddedConfig::default()).await.unwrap(), 256 << 20);
-        let owners = [("kept", "1"), ("recreated", "2"), ("deleted", "3")].map(|(namespace, uid)| Owner {
-            namespace: namespace.into(),
-            namespace_uid: uid.into(),
-            application: "web".into(),
+        let owners = [("kept", "uid-1"), ("recreated", "old"), ("deleted", "old")].map(|(namespace, uid)| {
+            Owner { namespace: namespace.into(), namespace_uid: uid.into(), application: "web".into() }
         });
         let set = Some(Operation::Set("value".into()));
         let request = cluster::Request { store: "default".into(), key: "key".into(), operation: set };
@@ -312,9 +310,10 @@ mod tests {
             let responses = futures::future::try_join_all(reads).await.unwrap();
             responses.into_iter().map(|response| response.is_true).collect::<Vec<_>>()
         };
+        // The server numbers UIDs from `uid-1`.
         let server = FakeApi::default();
-        server.put("namespaces", json!({"metadata": {"name": "kept", "uid": "1"}}));
-        server.put("namespaces", json!({"metadata": {"name": "recreated", "uid": "4"}}));
+        server.put("namespaces", json!({"metadata": {"name": "kept"}}));
+        server.put("namespaces", json!({"metadata": {"name": "recreated"}}));
 
         server.set_unavailable("offline", true);
         api.collect_garbage(&server.client("offline")).await.unwrap_err();
