@@ -4,10 +4,9 @@ use std::net::{IpAddr, Ipv4Addr};
 use std::path::PathBuf;
 
 use clap::Args;
-use coracle_api::{ServedApis, Version};
+use coracle_api::Version;
 use coracle_capabilities::keyvalue::cluster::KEY_VALUE_QUOTA_BYTES;
 use coracle_images::REGISTRY_QUOTA_BYTES;
-use coracle_server::Overrides;
 use ipnet::Ipv4Net;
 
 use super::{AcmeArgs, BackupScheduleArgs, ConfigFileArg, DataDirArg, EtcdListen, SecurityArgs};
@@ -102,10 +101,12 @@ pub struct EmulationArgs {
     pub emulated_version: Version,
 }
 
+#[cfg(feature = "server")]
 impl EmulationArgs {
     /// The server settings for this flag.
-    pub fn overrides(self) -> Overrides {
-        Overrides { served_apis: ServedApis::new(self.emulated_version), ..Overrides::default() }
+    pub fn overrides(self) -> coracle_server::Overrides {
+        let served_apis = coracle_api::ServedApis::new(self.emulated_version);
+        coracle_server::Overrides { served_apis, ..Default::default() }
     }
 }
 
