@@ -112,6 +112,23 @@ async fn deeply_nested_custom_resources_can_be_read_updated_and_deleted() -> Res
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn managed_fields_cannot_make_a_built_in_object_unreadable() -> Result<()> {
+    const ROLES: &str = "/apis/rbac.authorization.k8s.io/v1/namespaces/default/roles";
+    let cluster = Cluster::start().agents(0).await?;
+    for depth in [120, 200, 262] {
+        // As a string, the field set is not subject to the nesting limit of request bodies.
+        let fields = format!("{}{{}}{}", r#"{"f:a":"#.repeat(depth), "}".repeat(depth));
+        let entry = json!({"manager": "m", "operation": "Apply", "apiVersion": "rbac.authorization.k8s.io/v1",
+            "fieldsType": "FieldsV1", "fieldsV1": fields});
+        let role = json!({"metadata": {"name": "deep", "managedFields": [entry]}});
+        let created = send(&cluster, Method::POST, ROLES, JSON, &role).await;
+        ensure!(created.is_err_and(|error| error.to_string().contains("nested too deeply")), "{depth}");
+    }
+    cluster.stop().await;
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_last_day_of_9999_is_stored_and_does_not_hide_objects_from_controllers() -> Result<()> {
     const NEVER: &str = "9999-12-31T23:59:59Z";
     let cluster = Cluster::start().agents(0).await?;

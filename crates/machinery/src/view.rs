@@ -113,6 +113,15 @@ pub(crate) fn restore_field(new: &mut Value, old: &Value, name: &str) {
     }
 }
 
+/// The number of nested objects and lists in `value`.
+pub fn depth_of(value: &Value) -> usize {
+    match value {
+        Value::Object(members) => 1 + members.values().map(depth_of).max().unwrap_or(0),
+        Value::Array(items) => 1 + items.iter().map(depth_of).max().unwrap_or(0),
+        _ => 0,
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -4,6 +4,7 @@
 //! object: a prepared write is consumed by its commit, so it cannot be replayed.
 
 use coracle_api::status::Status;
+use coracle_machinery::decode::{BUILT_IN_DEPTH_MAX, CUSTOM_DEPTH_MAX, depth_of};
 use serde_json::Value;
 
 use crate::registry::Registry;
@@ -84,11 +85,12 @@ impl<'a> Write<'a> {
         registry: &'a Registry,
         reservation: Option<Box<dyn Reservation>>,
     ) -> Result<PreparedWrite<'a>, Status> {
-        // `managedFields` repeats a custom object's structure a few levels down. If that exceeded the parser's
-        // limit, one tenant's object would make lists of the resource fail for everyone.
+        // `managedFields` can be deeper than the request body. If it exceeded a parser's limit, one tenant's object
+        // would make lists of the resource fail for everyone.
+        let depth_max = if self.row.is_custom() { CUSTOM_DEPTH_MAX } else { BUILT_IN_DEPTH_MAX };
         if let WriteOp::Put(_, stored) = &self.op
-            && self.row.is_custom()
-            && stored.is_nested_too_deeply()
+            && stored.is_deeper_than(depth_max)
+            && self.old.is_none_or(|old| depth_of(old) <= depth_max)
         {
             return Err(Status::bad_request("invalid object: nested too deeply"));
         }

@@ -22,8 +22,9 @@ use parse::{DEPTH_MAX, DuplicateObject};
 
 pub(crate) use crate::fit::{exact_integer, go_json_type};
 pub use crate::fit::{normalize_numbers, prune};
+pub use crate::view::depth_of;
 pub use kind::{check_patched_type, check_type};
-pub use stored::{CUSTOM_DEPTH_MAX, depth_of, stored, stored_if_too_deep};
+pub use stored::{BUILT_IN_DEPTH_MAX, CUSTOM_DEPTH_MAX, stored, stored_if_too_deep};
 pub use strict::StrictErrors;
 pub(crate) use strict::{Shape, field_errors};
 

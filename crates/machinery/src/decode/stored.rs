@@ -7,6 +7,9 @@ use super::parse::{self, DuplicateObject};
 /// The nesting limit of a custom resource, including its managed fields. It bounds the stack that recursive
 /// operations on objects use. A deeper object is rejected.
 pub const CUSTOM_DEPTH_MAX: usize = 256;
+/// The nesting limit of a built-in object, including its managed fields. Components read lists of these with
+/// serde_json, which accepts 127 levels. A deeper object is rejected.
+pub const BUILT_IN_DEPTH_MAX: usize = 127 - ENVELOPE_DEPTH;
 /// The levels that a list, a Table or a review adds around an object.
 const ENVELOPE_DEPTH: usize = 8;
 
@@ -29,14 +32,5 @@ pub fn stored_if_too_deep(json: &[u8], error: Error) -> Result<Value, Error> {
             parse::document(text, DuplicateObject::Replaced, depth_max).map(|parsed| parsed.value)
         }
         _ => Err(error),
-    }
-}
-
-/// The number of nested objects and lists in `value`.
-pub fn depth_of(value: &Value) -> usize {
-    match value {
-        Value::Object(members) => 1 + members.values().map(depth_of).max().unwrap_or(0),
-        Value::Array(items) => 1 + items.iter().map(depth_of).max().unwrap_or(0),
-        _ => 0,
     }
 }

@@ -12,7 +12,7 @@ use serde_json::{Map, Number, Value};
 use super::scalar;
 use super::wire::{Reader, Wire};
 use super::{DEPTH_MAX, DecodeError, VALUES_MAX, envelope};
-use crate::decode::depth_of;
+use crate::view::depth_of;
 
 /// The definition by which zero values are pruned from schemas inside unions.
 const CRD_SCHEMA: &str = "io.k8s.apiextensions-apiserver.pkg.apis.apiextensions.v1.JSONSchemaProps";
