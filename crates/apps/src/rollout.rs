@@ -215,7 +215,12 @@ fn rollout_blocker(snapshot: &Snapshot) -> Stage {
         return Stage::Stuck(format!("a pod to be created: {}", message(failure)));
     }
     let what = unready.first().map_or_else(|| "a pod".to_owned(), |pod| pod_blocker(pod));
-    match condition(snapshot, "Progressing").is_some_and(|it| it.status.as_deref() == Some("False")) {
+    // On a slow node, compiling a large module can outlast the progress deadline.
+    let mut reasons = unready.iter().flat_map(|pod| containers(pod)).filter_map(waiting_reason);
+    let is_compiling = reasons.any(|it| it.0 == reason::COMPILING);
+    let is_overdue =
+        condition(snapshot, "Progressing").is_some_and(|it| it.status.as_deref() == Some("False"));
+    match is_overdue && !is_compiling {
         true => Stage::Stuck(what),
         false => Stage::Waiting(what),
     }
@@ -312,6 +317,17 @@ mod tests {
             ("a-new", broken, Stage::Failed("pod pod failed to start: CreateContainerError: no".to_owned())),
         ] {
             assert_eq!(stage(&rollout(set, status)), expected);
+        }
+    }
+
+    #[test]
+    fn compilation_may_exceed_the_progress_deadline() {
+        for (reason, is_stuck) in [("Compiling", false), ("ContainerCreating", true)] {
+            let status = json!({"containerStatuses": [{"state": {"waiting": {"reason": reason}}}]});
+            let mut snapshot = rollout("a-new", status);
+            let overdue = json!({"conditions": [{"type": "Progressing", "status": "False"}]});
+            Arc::make_mut(&mut snapshot.deployment).status = serde_json::from_value(overdue).unwrap();
+            assert_eq!(matches!(stage(&snapshot), Stage::Stuck(_)), is_stuck, "{reason}");
         }
     }
 
