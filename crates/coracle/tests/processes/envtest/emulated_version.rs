@@ -3,7 +3,7 @@
 use super::*;
 
 /// Every discovery document of kube-apiserver 1.34.3 with default flags, one per line.
-const DISCOVERY_1_34: &str = include_str!("../fixtures/discovery-1.34.jsonl");
+const DISCOVERY_1_34: &str = include_str!("discovery-1.34.jsonl");
 const AGGREGATED: &str = "application/json;g=apidiscovery.k8s.io;v=v2;as=APIGroupDiscoveryList";
 /// kube-apiserver 1.34 stores these kinds in a beta version, which shows in their `storageVersionHash`.
 const STORED_AS_BETA: [&str; 6] = [
