@@ -1,6 +1,7 @@
 //! Input at the edges of what Go accepts must work in every component, not only in the API server's decoder.
 
 use anyhow::{Result, ensure};
+use coracle_store::{KeyRange, Op, PutRequest, RangeRequest, TxnRequest};
 use coracle_testkit::eventually;
 use http::header::{ACCEPT, CONTENT_TYPE};
 use http::{Method, Request};
@@ -10,6 +11,7 @@ use crate::cluster::Cluster;
 
 const JSON: &str = "application/json";
 const KITES: &str = "/apis/parsing.test/v1/namespaces/deep/kites";
+const ROLES: &str = "/apis/rbac.authorization.k8s.io/v1/namespaces/default/roles";
 
 async fn get(cluster: &Cluster, path: &str, accept: &str) -> Result<String> {
     Ok(cluster.client().request_text(Request::get(path).header(ACCEPT, accept).body(Vec::new())?).await?)
@@ -24,6 +26,17 @@ async fn send(
 ) -> Result<String> {
     let request = Request::builder().method(method).uri(path).header(CONTENT_TYPE, media_type);
     Ok(cluster.client().request_text(request.body(body.to_string().into_bytes())?).await?)
+}
+
+fn field_set(depth: usize) -> String {
+    format!("{}{{}}{}", r#"{"f:a":"#.repeat(depth), "}".repeat(depth))
+}
+
+fn role_with_fields(depth: usize) -> Value {
+    // As a string, the field set is not subject to the nesting limit of request bodies.
+    let entry = json!({"manager": "m", "operation": "Apply", "apiVersion": "rbac.authorization.k8s.io/v1",
+        "fieldsType": "FieldsV1", "fieldsV1": field_set(depth)});
+    json!({"metadata": {"name": "deep", "managedFields": [entry]}})
 }
 
 async fn is_deleted(cluster: &Cluster, path: &str) -> Result<()> {
@@ -113,17 +126,33 @@ async fn deeply_nested_custom_resources_can_be_read_updated_and_deleted() -> Res
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn managed_fields_cannot_make_a_built_in_object_unreadable() -> Result<()> {
-    const ROLES: &str = "/apis/rbac.authorization.k8s.io/v1/namespaces/default/roles";
     let cluster = Cluster::start().agents(0).await?;
     for depth in [120, 200, 262] {
-        // As a string, the field set is not subject to the nesting limit of request bodies.
-        let fields = format!("{}{{}}{}", r#"{"f:a":"#.repeat(depth), "}".repeat(depth));
-        let entry = json!({"manager": "m", "operation": "Apply", "apiVersion": "rbac.authorization.k8s.io/v1",
-            "fieldsType": "FieldsV1", "fieldsV1": fields});
-        let role = json!({"metadata": {"name": "deep", "managedFields": [entry]}});
-        let created = send(&cluster, Method::POST, ROLES, JSON, &role).await;
+        let created = send(&cluster, Method::POST, ROLES, JSON, &role_with_fields(depth)).await;
         ensure!(created.is_err_and(|error| error.to_string().contains("nested too deeply")), "{depth}");
     }
+    cluster.stop().await;
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn stored_object_beyond_the_nesting_limit_can_be_updated() -> Result<()> {
+    const KEY: &str = "/coracle/registry/rbac.authorization.k8s.io/roles/default/deep";
+    let cluster = Cluster::start().agents(0).await?;
+    send(&cluster, Method::POST, ROLES, JSON, &role_with_fields(1)).await?;
+    // Earlier releases had no limit.
+    let store = cluster.store()?;
+    let found = store.range(RangeRequest::new(KeyRange::prefix(KEY))).await?;
+    let value = &found.kvs[0].value;
+    let (head, json) = value.split_at(value.iter().position(|&byte| byte == b'{').unwrap());
+    let json = str::from_utf8(json)?.replace(&field_set(1), &field_set(117));
+    let success = vec![Op::Put(PutRequest::new(KEY, [head, json.as_bytes()].concat()))];
+    store.txn(TxnRequest { success, ..TxnRequest::default() }).await?;
+
+    let label = json!({"metadata": {"labels": {"a": "b"}}});
+    let path = format!("{ROLES}/deep");
+    let patched = send(&cluster, Method::PATCH, &path, "application/merge-patch+json", &label).await?;
+    ensure!(patched.contains(&field_set(117)), "{patched}");
     cluster.stop().await;
     Ok(())
 }
@@ -145,6 +174,19 @@ async fn the_last_day_of_9999_is_stored_and_does_not_hide_objects_from_controlle
         Ok(())
     })
     .await?;
+    cluster.stop().await;
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn floats_keep_every_digit() -> Result<()> {
+    const REVISIONS: &str = "/apis/apps/v1/namespaces/default/controllerrevisions";
+    const FLOATS: &str = "[31.245270191439438,121.48791195161945]";
+    let cluster = Cluster::start().agents(0).await?;
+    let floats: Value = serde_json::from_str(FLOATS)?;
+    let revision = json!({"metadata": {"name": "a"}, "revision": 1, "data": {"floats": floats}});
+    let created = send(&cluster, Method::POST, REVISIONS, JSON, &revision).await?;
+    ensure!(created.contains(FLOATS), "{created}");
     cluster.stop().await;
     Ok(())
 }

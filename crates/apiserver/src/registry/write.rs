@@ -4,7 +4,7 @@
 //! object: a prepared write is consumed by its commit, so it cannot be replayed.
 
 use coracle_api::status::Status;
-use coracle_machinery::decode::{BUILT_IN_DEPTH_MAX, CUSTOM_DEPTH_MAX, depth_of};
+use coracle_machinery::decode::{BUILT_IN_DEPTH_MAX, CUSTOM_DEPTH_MAX};
 use serde_json::Value;
 
 use crate::registry::Registry;
@@ -27,6 +27,41 @@ pub(super) fn check_headroom(stored: &Stored, old: Option<(&[u8], i64)>) -> Resu
         return Err(StorageError::Store(coracle_store::Error::RequestTooLarge).into());
     }
     Ok(())
+}
+
+/// Checks that an object can be parsed again, unless its `old` body was already too deep.
+///
+/// `managedFields` can be deeper than the request body. If it exceeded a parser's limit, one tenant's object would
+/// make lists of the resource fail for everyone.
+///
+/// # Errors
+/// 400 if the object is nested too deeply.
+pub(super) fn check_nesting(row: &ResourceRow, stored: &Stored, old: Option<&[u8]>) -> Result<(), Status> {
+    let depth_max = if row.is_custom() { CUSTOM_DEPTH_MAX } else { BUILT_IN_DEPTH_MAX };
+    if is_deeper_than(&stored.json, depth_max) && !old.is_some_and(|old| is_deeper_than(old, depth_max)) {
+        return Err(Status::bad_request("invalid object: nested too deeply"));
+    }
+    Ok(())
+}
+
+/// Whether `json` has more than `depth_max` nested objects and lists. This does not parse it.
+fn is_deeper_than(json: &[u8], depth_max: usize) -> bool {
+    if memchr::memchr2_iter(b'{', b'[', json).nth(depth_max).is_none() {
+        return false;
+    }
+    let (mut bytes, mut depth, mut is_in_string) = (json.iter(), 0_usize, false);
+    while let Some(byte) = bytes.next() {
+        match byte {
+            b'"' => is_in_string = !is_in_string,
+            b'\\' => _ = bytes.next(),
+            _ if is_in_string => {}
+            b'{' | b'[' if depth == depth_max => return true,
+            b'{' | b'[' => depth += 1,
+            b'}' | b']' => depth = depth.saturating_sub(1),
+            _ => {}
+        }
+    }
+    false
 }
 
 /// A compare and swap of one object that is admitted and valid.
@@ -79,21 +114,12 @@ impl<'a> Write<'a> {
     /// Collects what must commit with the object: claims, quota usage, and the strategy's own keys.
     ///
     /// # Errors
-    /// 403 if a quota forbids the write, or 400 if the object could not be read back.
+    /// 403 if a quota forbids the write.
     pub(super) async fn prepare(
         self,
         registry: &'a Registry,
         reservation: Option<Box<dyn Reservation>>,
     ) -> Result<PreparedWrite<'a>, Status> {
-        // `managedFields` can be deeper than the request body. If it exceeded a parser's limit, one tenant's object
-        // would make lists of the resource fail for everyone.
-        let depth_max = if self.row.is_custom() { CUSTOM_DEPTH_MAX } else { BUILT_IN_DEPTH_MAX };
-        if let WriteOp::Put(_, stored) = &self.op
-            && stored.is_deeper_than(depth_max)
-            && self.old.is_none_or(|old| depth_of(old) <= depth_max)
-        {
-            return Err(Status::bad_request("invalid object: nested too deeply"));
-        }
         let (mut transaction, mut quota_lock) = (Transaction::default(), None);
         if let Some(reservation) = &reservation {
             reservation.add_to(&mut transaction, &self.key.bytes());
@@ -175,5 +201,23 @@ impl PreparedWrite<'_> {
             registry.0.recent_writes.put(row, settings, key, revision, stored, object);
         }
         Ok(outcome)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn measures_nesting_outside_of_strings() {
+        let rows = [
+            (r#"{"a":"\"{{{[[[","b":{},"c":[]}"#, false),
+            (r#"{"a":[1],"b":{"c":2}}"#, false),
+            (r#"{"a":[{}]}"#, true),
+            (r#"{"a":"\\","b":[[]]}"#, true),
+        ];
+        for (json, expected) in rows {
+            assert_eq!(is_deeper_than(json.as_bytes(), 2), expected, "{json}");
+        }
     }
 }

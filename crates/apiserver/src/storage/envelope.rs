@@ -120,26 +120,6 @@ impl Stored {
         Ok(Self { schema_version: number(1), splice_at, json })
     }
 
-    /// Whether the JSON has more than `depth_max` nested objects and lists. This does not parse it.
-    pub(crate) fn is_deeper_than(&self, depth_max: usize) -> bool {
-        if memchr::memchr2_iter(b'{', b'[', &self.json).nth(depth_max).is_none() {
-            return false;
-        }
-        let (mut bytes, mut depth, mut is_in_string) = (self.json.iter(), 0_usize, false);
-        while let Some(byte) = bytes.next() {
-            match byte {
-                b'"' => is_in_string = !is_in_string,
-                b'\\' => _ = bytes.next(),
-                _ if is_in_string => {}
-                b'{' | b'[' if depth == depth_max => return true,
-                b'{' | b'[' => depth += 1,
-                b'}' | b']' => depth = depth.saturating_sub(1),
-                _ => {}
-            }
-        }
-        false
-    }
-
     /// Parses the JSON.
     ///
     /// # Errors
@@ -310,20 +290,6 @@ pub(crate) fn write_json<T: serde::Serialize + ?Sized>(value: &T, out: &mut Vec<
 mod tests {
     use super::*;
     use serde_json::json;
-
-    #[test]
-    fn detects_nesting_that_cannot_be_parsed_again() {
-        let nested = |depth| (0..depth).fold(Value::Null, |inner, _| serde_json::json!({"a": inner}));
-        assert!(!Stored::from_value(&json!({"a": "\"{{{[[[", "b": {}, "c": []}), 1).is_deeper_than(2));
-        assert!(
-            !Stored::from_value(&nested(decode::CUSTOM_DEPTH_MAX), 1)
-                .is_deeper_than(decode::CUSTOM_DEPTH_MAX)
-        );
-        assert!(
-            Stored::from_value(&nested(decode::CUSTOM_DEPTH_MAX + 1), 1)
-                .is_deeper_than(decode::CUSTOM_DEPTH_MAX)
-        );
-    }
 
     #[test]
     fn value_round_trips_and_gains_resource_version() {
