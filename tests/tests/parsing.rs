@@ -1,6 +1,6 @@
 //! Input at the edges of what Go accepts must work in every component, not only in the API server's decoder.
 
-use anyhow::{Result, ensure};
+use anyhow::{Context as _, Result, ensure};
 use coracle_store::{KeyRange, Op, PutRequest, RangeRequest, TxnRequest};
 use coracle_testkit::eventually;
 use http::header::{ACCEPT, CONTENT_TYPE};
@@ -144,7 +144,7 @@ async fn stored_object_beyond_the_nesting_limit_can_be_updated() -> Result<()> {
     let store = cluster.store()?;
     let found = store.range(RangeRequest::new(KeyRange::prefix(KEY))).await?;
     let value = &found.kvs[0].value;
-    let (head, json) = value.split_at(value.iter().position(|&byte| byte == b'{').unwrap());
+    let (head, json) = value.split_at(value.iter().position(|&byte| byte == b'{').context("no JSON")?);
     let json = str::from_utf8(json)?.replace(&field_set(1), &field_set(117));
     let success = vec![Op::Put(PutRequest::new(KEY, [head, json.as_bytes()].concat()))];
     store.txn(TxnRequest { success, ..TxnRequest::default() }).await?;
