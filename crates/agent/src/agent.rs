@@ -46,6 +46,8 @@ pub struct AgentConfig {
     pub image_pulls: ImagePulls,
     /// Kubelet settings.
     pub settings: Settings,
+    /// The executables of this machine that the built-in runtime may run as containers.
+    pub host_commands: coracle_runtime::HostCommands,
     /// Gateway settings.
     pub gateway: coracle_gateway::Settings,
 }
@@ -161,6 +163,12 @@ impl Agent {
         self.fabric.as_ref().map(Fabric::node_port_states)
     }
 
+    /// The node's network. `None` with an external runtime.
+    #[must_use]
+    pub fn fabric(&self) -> Option<&Fabric> {
+        self.fabric.as_ref()
+    }
+
     /// Waits until a component exits unexpectedly.
     pub async fn wait_for_failure(&mut self) -> anyhow::Error {
         let error = tokio::select! {
@@ -207,6 +215,7 @@ fn runtime_config<'a>(config: &'a AgentConfig, client: &'a kube::Client) -> Runt
         exposed_host_ports: &config.settings.exposed_host_ports,
         gateway_ports: config.gateway.reserved_ports(config.node_ip),
         allow_privileged: config.settings.allow_host_path,
+        host_commands: config.host_commands.clone(),
         joined: Some(JoinedCluster {
             identity: &config.identity,
             servers: &config.servers,

@@ -9,6 +9,7 @@ use coracle_bootstrap::live_credentials::NodeIdentity;
 use coracle_client::ApiServers;
 use coracle_images::Puller;
 use coracle_network::{Egress, Fabric, TunnelConfig};
+use coracle_runtime::HostCommands;
 use coracle_uplink::Uplink;
 use coracle_util::tasks::Tasks;
 use tokio_util::sync::CancellationToken;
@@ -27,6 +28,8 @@ pub(crate) struct RuntimeConfig<'a> {
     pub(crate) gateway_ports: Vec<SocketAddr>,
     /// Whether to accept privileged containers. Pods with `hostPath` volumes often request this.
     pub(crate) allow_privileged: bool,
+    /// The executables of this machine that may run as containers.
+    pub(crate) host_commands: HostCommands,
     /// `None` disables cross-node pod traffic and pulls from the cluster's registry.
     pub(crate) joined: Option<JoinedCluster<'a>>,
 }
@@ -88,6 +91,7 @@ impl RuntimeConfig<'_> {
             socket: self.socket(),
             state_dir: self.dir.join("runtime"),
             allow_privileged: self.allow_privileged,
+            host_commands: self.host_commands.clone(),
             cluster: self.joined.map(|to| crate::keyvalue::transport(to.client.clone())),
         };
         let runtime = coracle_runtime::Service::new(runtime, images, fabric.clone())?;

@@ -41,6 +41,10 @@ pub(crate) enum ExecError {
     Masked(String),
     #[error("too many processes in the container: the limit is {PROCESSES_MAX}")]
     TooMany,
+    #[error("exec is not allowed in this host command: its image rule does not set allowExec")]
+    NotAllowed,
+    #[error("the container has exited")]
+    Exited,
     #[error("command timed out after {0:?}")]
     TimedOut(Duration),
 }
@@ -78,6 +82,50 @@ pub(crate) struct Output {
 }
 
 impl ExecProcess {
+    /// Creates a client's pipes and calls `spawn`, whose task must drop its last argument when the process exits.
+    ///
+    /// # Errors
+    /// Those of `spawn`.
+    pub(crate) fn start(
+        stdin: bool,
+        tty: bool,
+        spawn: impl FnOnce(Stdio, Signals, Box<dyn Send>) -> Result<JoinHandle<Exit>, ExecError>,
+    ) -> Result<Self, ExecError> {
+        let stdin = stdin.then(Pipe::default);
+        let stdout = Pipe::default();
+        let stderr = if tty { stdout.clone() } else { Pipe::default() };
+        let stdio = Stdio {
+            stdin: stdin.clone().map_or(Stdin::Empty, Stdin::Pipe),
+            stdout: Sink::Pipe(stdout.clone()),
+            stderr: Sink::Pipe(stderr.clone()),
+            tty,
+        };
+        let signals = Signals::default();
+        let streams = StreamsGuard { stdin: stdin.clone(), outputs: [stdout.clone(), stderr.clone()] };
+        let task = spawn(stdio, signals.clone(), Box::new(streams))?;
+        Ok(Self { stdin, stdout, stderr, signals, guest: AbortOnDropHandle::new(task) })
+    }
+
+    /// Waits for the process to exit and captures its output. Without `timeout` it may never return.
+    ///
+    /// # Errors
+    /// [`ExecError::TimedOut`].
+    pub(crate) async fn output(mut self, timeout: Option<Duration>) -> Result<Output, ExecError> {
+        let budget = Semaphore::new(OUTPUT_BYTES_MAX);
+        let (stdout, stderr) = (self.stdout.clone(), self.stderr.clone());
+        let all = async {
+            let (stdout, stderr, exit) =
+                tokio::join!(collect(&stdout, &budget), collect(&stderr, &budget), self.wait());
+            Output { stdout, stderr, code: exit.code }
+        };
+        match timeout {
+            Some(timeout) => {
+                tokio::time::timeout(timeout, all).await.map_err(|_| ExecError::TimedOut(timeout))
+            }
+            None => Ok(all.await),
+        }
+    }
+
     /// Waits for the process to exit.
     pub(crate) async fn wait(&mut self) -> Exit {
         (&mut self.guest).await.unwrap_or_else(|_| Exit::signalled(KILLED))
@@ -169,47 +217,11 @@ impl Workload {
         stdin: bool,
         tty: bool,
     ) -> Result<ExecProcess, ExecError> {
-        let stdin = stdin.then(Pipe::default);
-        let stdout = Pipe::default();
-        let stderr = if tty { stdout.clone() } else { Pipe::default() };
-        let stdio = Stdio {
-            stdin: stdin.clone().map_or(Stdin::Empty, Stdin::Pipe),
-            stdout: Sink::Pipe(stdout.clone()),
-            stderr: Sink::Pipe(stderr.clone()),
-            tty,
-        };
         let spec = self.spec();
         let environment = Environment { variables: spec.env.clone(), working_dir: spec.working_dir.clone() };
-        let signals = Signals::default();
-        let streams = StreamsGuard { stdin: stdin.clone(), outputs: [stdout.clone(), stderr.clone()] };
-        let (_, task) =
-            self.spawn_process(command, environment, stdio, signals.clone(), 0, Box::new(streams))?;
-        Ok(ExecProcess { stdin, stdout, stderr, signals, guest: AbortOnDropHandle::new(task) })
-    }
-
-    /// Runs a command to completion and captures its output. Without `timeout` it may never return.
-    ///
-    /// # Errors
-    /// [`ExecError`].
-    pub(crate) async fn exec_sync(
-        self: &Arc<Self>,
-        command: Command,
-        timeout: Option<Duration>,
-    ) -> Result<Output, ExecError> {
-        let mut process = self.execute(command, false, false)?;
-        let budget = Semaphore::new(OUTPUT_BYTES_MAX);
-        let (stdout, stderr) = (process.stdout.clone(), process.stderr.clone());
-        let all = async {
-            let (stdout, stderr, exit) =
-                tokio::join!(collect(&stdout, &budget), collect(&stderr, &budget), process.wait());
-            Output { stdout, stderr, code: exit.code }
-        };
-        match timeout {
-            Some(timeout) => {
-                tokio::time::timeout(timeout, all).await.map_err(|_| ExecError::TimedOut(timeout))
-            }
-            None => Ok(all.await),
-        }
+        ExecProcess::start(stdin, tty, |stdio, signals, streams| {
+            Ok(self.spawn_process(command, environment, stdio, signals, 0, streams)?.1)
+        })
     }
 }
 
@@ -220,6 +232,8 @@ impl From<ExecError> for SpawnError {
             ExecError::TooMany => Self::TooMany,
             ExecError::NoProgram(_)
             | ExecError::Masked(_)
+            | ExecError::NotAllowed
+            | ExecError::Exited
             | ExecError::Unusable { .. }
             | ExecError::TimedOut(_) => Self::NotExecutable,
         }

@@ -49,6 +49,10 @@ impl Exit {
         Self::new(code, "Error", "")
     }
 
+    pub(crate) fn not_started(message: String) -> Self {
+        Self::new(NOT_STARTED, "StartError", message)
+    }
+
     pub(crate) fn out_of_memory(limit: Option<u64>) -> Self {
         let Some(limit) = limit else { return Self::node_out_of_memory() };
         Self::new(KILLED, "OOMKilled", format!("memory limit of {limit} bytes exceeded"))
@@ -76,7 +80,7 @@ impl Exit {
                 Some(I32Exit(code)) => Self::with_code(*code),
                 None if error.is::<Trap>() => Self::new(TRAPPED, "Error", describe(&error)),
                 None if error.is::<WasmBacktrace>() => Self::new(TRAPPED, "Error", describe(&error)),
-                None => Self::new(NOT_STARTED, "StartError", describe(&error)),
+                None => Self::not_started(describe(&error)),
             },
         }
     }

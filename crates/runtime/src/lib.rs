@@ -15,6 +15,7 @@
 //!   reached through `service::images`.
 //! - `workload` runs a container: a command once, an HTTP component through
 //!   `workload::server`.
+//! - `host_command` runs an executable of this machine instead, where an image rule says so; `running` is either.
 //! - `process` tracks a container's processes; `spawn` lets them start children.
 //! - `exec` starts additional processes; `streaming` connects clients to their standard streams (`stdio`) and
 //!   to the pod's ports.
@@ -59,6 +60,7 @@ mod go;
 mod guest;
 mod handles;
 mod host;
+mod host_command;
 mod http;
 mod identity;
 mod image;
@@ -77,6 +79,7 @@ mod program;
 mod record;
 mod release_candidate;
 pub mod remote;
+mod running;
 mod server;
 mod service;
 mod settings;
@@ -96,6 +99,7 @@ pub use account::Capacity;
 pub use compiler::compile_if_child;
 pub use functions::{FunctionError, Functions, Limits};
 pub use host::{HostError, WarmEngine, capacity, warm_engine};
+pub use host_command::{HostCommands, supervise_if_child};
 pub use imports::is_unimplemented;
 pub use precompile::{CompileError, compile};
 pub use record::StateError;

@@ -12,6 +12,7 @@ use tokio_util::sync::CancellationToken;
 use tonic::service::Routes;
 
 use crate::host::{Host, HostError};
+use crate::host_command::HostCommands;
 use crate::node::NodeRuntime;
 use crate::record::{Records, StateError};
 use crate::service::Cri;
@@ -34,6 +35,8 @@ pub struct Config {
     pub allow_privileged: bool,
     /// Reaches the cluster's key-value stores. Without it, guests can open only stores with another back end.
     pub cluster: Option<Arc<dyn Transport>>,
+    /// The executables of this machine that may run as containers, without a sandbox.
+    pub host_commands: HostCommands,
 }
 
 /// A runtime, ready to serve.
@@ -84,6 +87,7 @@ impl Service {
                 records,
                 config.allow_privileged,
                 config.cluster,
+                config.host_commands,
             ),
             state_dir: config.state_dir,
             streaming: StreamingServer::new(stop.clone()),

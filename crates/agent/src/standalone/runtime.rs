@@ -85,6 +85,7 @@ pub async fn start_runtime(
         exposed_host_ports: &config.exposed_host_ports,
         gateway_ports: Vec::new(),
         allow_privileged: config.allow_privileged,
+        host_commands: Default::default(),
         joined: joined.as_ref().map(|(credentials, identity, uplink, client)| JoinedCluster {
             identity,
             servers: &credentials.servers,

@@ -34,6 +34,7 @@ impl Node {
             state_dir: dir.path().join("state"),
             allow_privileged: false,
             cluster: None,
+            host_commands: Default::default(),
         };
         let socket = config.socket.clone();
         let service = Service::new(config, images.clone(), fabric.clone()).unwrap();

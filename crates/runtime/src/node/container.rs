@@ -15,6 +15,7 @@ use crate::account::PodAccount;
 use crate::exit::Exit;
 use crate::process::Signals;
 use crate::record::ContainerRecord;
+use crate::running::Running;
 use crate::workload::Workload;
 
 /// A container. Of its configuration only the resource limits ever change.
@@ -32,12 +33,12 @@ pub(crate) struct Container {
     pub(crate) log_path: Option<PathBuf>,
     pub(crate) account: Arc<Account>,
     pub(crate) resources: Mutex<cri::LinuxContainerResources>,
-    pub(super) signals: Signals,
+    pub(crate) signals: Signals,
     /// Built by CreateContainer and consumed by StartContainer; no larger than what a running container
     /// holds. `None` after a runtime restart.
     pub(super) prepared: Mutex<Option<PreparedContainer>>,
     /// Set while the container runs.
-    pub(super) workload: Mutex<Option<Arc<Workload>>>,
+    pub(super) running: Mutex<Option<Running>>,
     pub(super) phase: watch::Sender<Phase>,
 }
 
@@ -107,7 +108,7 @@ impl Container {
             resources: Mutex::new(resources),
             signals: Signals::default(),
             prepared: Mutex::new(None),
-            workload: Mutex::new(None),
+            running: Mutex::new(None),
             phase: watch::Sender::new(phase),
             config,
         }
@@ -137,9 +138,17 @@ impl Container {
         self.phase.borrow().clone()
     }
 
-    /// The container's workload, while it runs.
+    /// What runs in the container, while it runs.
+    pub(crate) fn running(&self) -> Option<Running> {
+        self.running.lock().clone()
+    }
+
+    /// The container's WebAssembly workload, while it runs.
     pub(crate) fn workload(&self) -> Option<Arc<Workload>> {
-        self.workload.lock().clone()
+        match self.running()? {
+            Running::Guest(workload) => Some(workload),
+            Running::Host(_) => None,
+        }
     }
 
     pub(crate) fn has_ended(&self) -> bool {

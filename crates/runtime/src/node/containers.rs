@@ -14,7 +14,8 @@ use super::{Container, NodeError, NodeRuntime, OBJECTS_MAX, Phase, Sandbox, new_
 use crate::exit::Exit;
 use crate::log::ContainerLog;
 use crate::record::ContainerRecord;
-use crate::spec::SpecError;
+use crate::running::Running;
+use crate::spec::{SpecError, refuse_host_access};
 use crate::stdio::Console;
 use crate::workload::{InstanceTemplate, Sockets, Workload};
 
@@ -34,23 +35,31 @@ impl NodeRuntime {
         }
         self.check_name(&sandbox, &config)?;
         let image_name = config.image.clone().unwrap_or_default().image;
-        let image = self.images.resolve(&image_name).ok_or_else(|| NodeError::NoImage(image_name.clone()))?;
-        let (id, mounts) = (new_id(), config.mounts.len());
-        let prepared = self.prepare_container(&id, &image, &image_name, config, &sandbox).await;
-        let (prepared, config) = prepared.inspect_err(|_| self.records.remove_container(&id, mounts))?;
-        let record = ContainerRecord {
+        let id = new_id();
+        let mut record = ContainerRecord {
             id: id.clone(),
             sandbox_id: sandbox.id.clone(),
-            image_id: image.id.to_string(),
-            image_ref: image.repo_tags.first().cloned().unwrap_or(image_name),
-            created_at: now_ns(),
-            config: Some(config),
+            image_ref: image_name.clone(),
             ..Default::default()
         };
+        let (prepared, config) = if self.host_commands.action_for(&config, &sandbox.config)?.is_some() {
+            refuse_host_access(&config, self.allows_privileged)?;
+            (None, config)
+        } else {
+            let image =
+                self.images.resolve(&image_name).ok_or_else(|| NodeError::NoImage(image_name.clone()))?;
+            let mounts = config.mounts.len();
+            let prepared = self.prepare_container(&id, &image, &image_name, config, &sandbox).await;
+            let (prepared, config) = prepared.inspect_err(|_| self.records.remove_container(&id, mounts))?;
+            record.image_id = image.id.to_string();
+            record.image_ref = image.repo_tags.first().cloned().unwrap_or(image_name);
+            (Some(prepared), config)
+        };
+        (record.created_at, record.config) = (now_ns(), Some(config));
         self.records.put_container(&record)?;
         let log_path = log_path(&sandbox.config, record.config.as_ref());
         let container = Arc::new(Container::from_record(record, log_path, Arc::clone(&sandbox.account)));
-        *container.prepared.lock() = Some(prepared);
+        *container.prepared.lock() = prepared;
         self.containers.write().insert(id, Arc::clone(&container));
         sandbox.containers.lock().push(Arc::clone(&container));
         self.emit_container_event(&container, ContainerEventType::ContainerCreatedEvent);
@@ -82,14 +91,27 @@ impl NodeRuntime {
             return Err(NodeError::WrongState(format!("container {} is {state}", container.id)));
         }
         let _guard = StartGuard(&container);
-        let prepared = container.signals.kill.run_until_cancelled(self.prepare_workload(&container)).await;
+        let sandbox = self.sandbox(&container.sandbox_id)?;
+        if let Some(action) = self.host_commands.action_for(&container.config, &sandbox.config)? {
+            let (host, api) = self.prepare_host_command(action, &container, &sandbox)?;
+            let guard = self.mark_running(&container, Running::Host(Arc::clone(&host)))?;
+            tokio::spawn(async move { guard.finish(host.run(api).await) });
+            return Ok(());
+        }
+        let prepared =
+            container.signals.kill.run_until_cancelled(self.prepare_workload(&container, &sandbox)).await;
         let stopped = || NodeError::WrongState(format!("container {} is being stopped", container.id));
         let (workload, sockets) = prepared.ok_or_else(stopped)??;
-        self.launch(&container, workload, sockets)
+        let guard = self.mark_running(&container, Running::Guest(Arc::clone(&workload)))?;
+        self.host.guest_runtime().spawn(async move { guard.finish(workload.run(sockets).await) });
+        Ok(())
     }
 
-    async fn prepare_workload(&self, container: &Container) -> Result<(Arc<Workload>, Sockets), NodeError> {
-        let sandbox = self.sandbox(&container.sandbox_id)?;
+    async fn prepare_workload(
+        &self,
+        container: &Container,
+        sandbox: &Sandbox,
+    ) -> Result<(Arc<Workload>, Sockets), NodeError> {
         let net = sandbox
             .net()
             .ok_or_else(|| NodeError::WrongState(format!("pod sandbox {} is not ready", sandbox.id)))?;
@@ -101,7 +123,7 @@ impl NodeRuntime {
             None => {
                 let image = self.image_of(container)?;
                 let Container { id, image_ref, config, .. } = container;
-                self.prepare_container(id, &image, image_ref, config.clone(), &sandbox).await?.0
+                self.prepare_container(id, &image, image_ref, config.clone(), sandbox).await?.0
             }
         };
         let log = ContainerLog::open(container.log_path.as_deref()).map_err(NodeError::Log)?;
@@ -110,7 +132,7 @@ impl NodeRuntime {
             images: self.images.clone(),
             image,
             main,
-            cluster: self.cluster_client(&sandbox),
+            cluster: self.cluster_client(sandbox),
             spec,
             files,
             net,
@@ -127,30 +149,23 @@ impl NodeRuntime {
         Some(cluster::Client::new(transport, &pod.namespace, &pod.name, &pod.uid))
     }
 
-    fn launch(
+    /// Returns a guard for the container's task, which records the exit even if the task panics or is dropped.
+    fn mark_running(
         self: &Arc<Self>,
         container: &Arc<Container>,
-        workload: Arc<Workload>,
-        sockets: Sockets,
-    ) -> Result<(), NodeError> {
+        running: Running,
+    ) -> Result<ExitGuard, NodeError> {
         let started_at = now_ns();
-        *container.workload.lock() = Some(Arc::clone(&workload));
+        *container.running.lock() = Some(running);
         container.phase.send_replace(Phase::Running { started_at });
         let patch = ContainerRecord { id: container.id.clone(), started_at, ..Default::default() };
         if let Err(error) = self.records.patch_container(&patch) {
-            container.workload.lock().take();
+            container.running.lock().take();
             container.phase.send_replace(Phase::Created);
             return Err(error.into());
         }
         self.emit_container_event(container, ContainerEventType::ContainerStartedEvent);
-        // Records the exit even if the task panics or is dropped.
-        let guard =
-            ExitGuard { node: Arc::clone(self), container: Arc::clone(container), started_at, exit: None };
-        self.host.guest_runtime().spawn(async move {
-            let mut guard = guard;
-            guard.exit = Some(workload.run(sockets).await);
-        });
-        Ok(())
+        Ok(ExitGuard { node: Arc::clone(self), container: Arc::clone(container), started_at, exit: None })
     }
 
     /// Asks a container to terminate, and kills it after `grace`. Succeeds if it has already exited or does
@@ -237,8 +252,7 @@ impl NodeRuntime {
         if !container.is_running() {
             return Err(NodeError::WrongState(format!("container {} is not running", container.id)));
         }
-        let workload = container.workload.lock().clone();
-        workload.map_or(Ok(()), |workload| workload.console().log().reopen()).map_err(NodeError::Log)
+        container.running().map_or(Ok(()), |running| running.console().log().reopen()).map_err(NodeError::Log)
     }
 
     /// Kills all guests and waits for them, without recording their exits. After a restart they are reported
@@ -287,11 +301,17 @@ struct ExitGuard {
     exit: Option<Exit>,
 }
 
+impl ExitGuard {
+    fn finish(mut self, exit: Exit) {
+        self.exit = Some(exit);
+    }
+}
+
 impl Drop for ExitGuard {
     fn drop(&mut self) {
         let exit = self.exit.take().unwrap_or_else(Exit::lost);
         tracing::debug!(container = %self.container.id, code = exit.code, reason = %exit.reason, "exited");
-        self.container.workload.lock().take();
+        self.container.running.lock().take();
         let exited = Phase::Exited { started_at: self.started_at, finished_at: now_ns(), exit };
         // Persist before notifying anyone, unless the node no longer tracks the container.
         let is_tracked = self.node.containers.read().contains_key(&self.container.id);

@@ -125,6 +125,7 @@ impl NodeRuntime {
             upper_dir: &upper_dir,
             bytes_max: ephemeral_limit_bytes(config)?,
             writable,
+            builtin: self.images.builtin_entries(&image.id),
             directories: &[&config.working_dir],
             mounts,
             restrictions: restrictions.unwrap_or_default(),
@@ -139,7 +140,7 @@ impl NodeRuntime {
     }
 
     /// Whether any running guest can write to a host directory.
-    fn is_guest_writable(&self, directory: &Path) -> bool {
+    pub(super) fn is_guest_writable(&self, directory: &Path) -> bool {
         let containers = self.containers.read();
         let mut running = containers.values().filter_map(|container| container.workload());
         running.any(|workload| workload.files().can_write(directory))

@@ -4,6 +4,7 @@
 mod container;
 mod containers;
 mod events;
+mod host_commands;
 mod launch;
 mod restore;
 mod sandbox;
@@ -27,6 +28,7 @@ pub(crate) use sandbox::Sandbox;
 
 use crate::exec::ExecError;
 use crate::host::Host;
+use crate::host_command::{HostCommandError, HostCommands};
 use crate::program::ProgramError;
 use crate::record::{Records, StateError};
 use crate::spec::SpecError;
@@ -47,6 +49,7 @@ pub(crate) struct NodeRuntime {
     /// Whether containers may request privileged mode.
     allows_privileged: bool,
     cluster: Option<Arc<dyn Transport>>,
+    host_commands: HostCommands,
     has_pod_cidr: AtomicBool,
     sandboxes: RwLock<BTreeMap<String, Arc<Sandbox>>>,
     /// Sandbox ids by name, including names reserved by a creation in progress.
@@ -82,6 +85,8 @@ pub(crate) enum NodeError {
     #[error(transparent)]
     Exec(#[from] ExecError),
     #[error(transparent)]
+    HostCommand(#[from] HostCommandError),
+    #[error(transparent)]
     Streaming(#[from] StreamingError),
     #[error("failed to write container log: {0}")]
     Log(std::io::Error),
@@ -97,6 +102,7 @@ impl NodeRuntime {
         records: Records,
         allows_privileged: bool,
         cluster: Option<Arc<dyn Transport>>,
+        host_commands: HostCommands,
     ) -> Arc<Self> {
         let node = Arc::new(Self {
             host,
@@ -107,6 +113,7 @@ impl NodeRuntime {
             events: Events::new(),
             allows_privileged,
             cluster,
+            host_commands,
             has_pod_cidr: AtomicBool::new(false),
             sandboxes: RwLock::default(),
             names: Mutex::default(),

@@ -66,7 +66,10 @@ impl From<NodeError> for Status {
             NodeError::Exec(ExecError::NoCommand | ExecError::NotFound(_) | ExecError::Unusable { .. }) => {
                 Code::InvalidArgument
             }
-            NodeError::Exec(ExecError::NoProgram(_) | ExecError::Masked(_)) => Code::FailedPrecondition,
+            NodeError::Exec(
+                ExecError::NoProgram(_) | ExecError::Masked(_) | ExecError::NotAllowed | ExecError::Exited,
+            )
+            | NodeError::HostCommand(_) => Code::FailedPrecondition,
             NodeError::Exec(ExecError::TimedOut(_)) => Code::DeadlineExceeded,
             NodeError::Network(coracle_network::Error::NoPodCidr) | NodeError::Compiling(_) => {
                 Code::Unavailable

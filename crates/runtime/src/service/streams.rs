@@ -7,21 +7,21 @@ use coracle_cri::runtime::v1 as cri;
 
 use super::Cri;
 use crate::node::{Container, NodeError};
+use crate::running::Running;
 use crate::streaming::{RequestedStreams, Session};
-use crate::workload::Workload;
 
 impl Cri {
-    fn running_container(&self, id: &str) -> Result<(Arc<Container>, Arc<Workload>), NodeError> {
+    fn running_container(&self, id: &str) -> Result<(Arc<Container>, Running), NodeError> {
         let container = self.node.container(id)?;
-        let workload = container.workload().filter(|_| container.is_running());
-        let workload = workload.ok_or_else(|| {
+        let running = container.running().filter(|_| container.is_running());
+        let running = running.ok_or_else(|| {
             NodeError::WrongState(format!(
                 "container {} is not running (state: {})",
                 container.id,
                 container.state().as_str_name()
             ))
         })?;
-        Ok((container, workload))
+        Ok((container, running))
     }
 
     /// Runs a command to completion (CRI `ExecSync`).
@@ -29,30 +29,30 @@ impl Cri {
         &self,
         request: cri::ExecSyncRequest,
     ) -> Result<cri::ExecSyncResponse, NodeError> {
-        let (_, workload) = self.running_container(&request.container_id)?;
-        let command = workload.resolve_command(request.cmd).await?;
+        let (_, running) = self.running_container(&request.container_id)?;
+        let command = running.prepare_exec(request.cmd).await?;
         // Zero or less means no timeout.
         let timeout = u64::try_from(request.timeout).ok().filter(|seconds| *seconds > 0);
-        let output = workload.exec_sync(command, timeout.map(Duration::from_secs)).await?;
+        let output = command.start(false, false)?.output(timeout.map(Duration::from_secs)).await?;
         Ok(cri::ExecSyncResponse { stdout: output.stdout, stderr: output.stderr, exit_code: output.code })
     }
 
     pub(super) async fn exec_url(&self, request: cri::ExecRequest) -> Result<String, NodeError> {
-        let (_, workload) = self.running_container(&request.container_id)?;
+        let (_, running) = self.running_container(&request.container_id)?;
         // Resolve the command now, while a failure can still be reported as an HTTP status.
-        let command = workload.resolve_command(request.cmd).await?;
+        let command = running.prepare_exec(request.cmd).await?;
         let requested = RequestedStreams {
             stdin: request.stdin,
             stdout: request.stdout,
             stderr: request.stderr && !request.tty,
             tty: request.tty,
         };
-        let session = Session::Exec { workload: Arc::downgrade(&workload), command, requested };
+        let session = Session::Exec { command, requested };
         Ok(self.streaming.issue_url(session).await?)
     }
 
     pub(super) async fn attach_url(&self, request: cri::AttachRequest) -> Result<String, NodeError> {
-        let (container, workload) = self.running_container(&request.container_id)?;
+        let (container, running) = self.running_container(&request.container_id)?;
         let tty = container.config.tty;
         let requested = RequestedStreams {
             stdin: request.stdin,
@@ -61,7 +61,8 @@ impl Cri {
             tty,
         };
         let stdin_once = container.config.stdin_once;
-        let session = Session::Attach { workload: Arc::downgrade(&workload), stdin_once, requested };
+        let (console, signals) = (Arc::downgrade(running.console()), container.signals.clone());
+        let session = Session::Attach { console, signals, stdin_once, requested };
         Ok(self.streaming.issue_url(session).await?)
     }
 

@@ -142,7 +142,14 @@ impl Sink {
         }
     }
 
-    fn write(&self, bytes: Bytes) {
+    /// Waits until there is capacity, or nothing reads any more.
+    pub(crate) async fn writable(&self) {
+        // Poll periodically, so that the console can detach stalled clients.
+        while tokio::time::timeout(REPOLL_PERIOD, poll_fn(|cx| self.poll_writable(cx))).await.is_err() {}
+    }
+
+    /// Writes regardless of capacity.
+    pub(crate) fn write(&self, bytes: Bytes) {
         match self {
             Self::Console(console, source) => console.write(*source, &bytes),
             Self::Lines(lines) => lines.write(bytes),
@@ -284,9 +291,7 @@ impl AsyncWrite for Output {
 #[async_trait]
 impl Pollable for Output {
     async fn ready(&mut self) {
-        // Poll periodically, so that the console can detach stalled clients.
-        let writable = || tokio::time::timeout(REPOLL_PERIOD, poll_fn(|cx| self.sink.poll_writable(cx)));
-        while writable().await.is_err() {}
+        self.sink.writable().await;
     }
 }
 

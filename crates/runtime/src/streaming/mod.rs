@@ -30,8 +30,9 @@ use tokio::net::TcpListener;
 use tokio::sync::OnceCell;
 use tokio_util::sync::CancellationToken;
 
-use crate::exec::Command;
-use crate::workload::Workload;
+use crate::process::Signals;
+use crate::running::PendingExec;
+use crate::stdio::Console;
 use handshake::{NegotiatedProtocol, Purpose, negotiate};
 pub(crate) use remote_command::RequestedStreams;
 use remote_command::SessionTarget;
@@ -48,9 +49,9 @@ const HEADER_READ_TIMEOUT: Duration = Duration::from_secs(10);
 /// What a streaming URL connects to. Does not keep an exited container alive.
 pub(crate) enum Session {
     /// A new process in the container.
-    Exec { workload: Weak<Workload>, command: Command, requested: RequestedStreams },
+    Exec { command: PendingExec, requested: RequestedStreams },
     /// The container's main process.
-    Attach { workload: Weak<Workload>, stdin_once: bool, requested: RequestedStreams },
+    Attach { console: Weak<Console>, signals: Signals, stdin_once: bool, requested: RequestedStreams },
     /// Port forwarding. `ports` applies only to plain WebSockets; SPDY clients name a port per stream.
     PortForward { net: PodNet, ports: Vec<u16> },
 }
@@ -190,15 +191,13 @@ impl StreamingServer {
 
 async fn serve(io: BoxIo, session: Session, protocol: &NegotiatedProtocol) {
     let (target, requested) = match session {
-        Session::Exec { workload, command, requested } => {
-            (workload.upgrade().map(|workload| SessionTarget::Exec { workload, command }), requested)
-        }
-        Session::Attach { workload, stdin_once, requested } => {
-            let target = |workload: Arc<Workload>| {
-                let attachment = workload.console().attach();
-                SessionTarget::Attach { workload, stdin_once, attachment }
+        Session::Exec { command, requested } => (Some(SessionTarget::Exec(command)), requested),
+        Session::Attach { console, signals, stdin_once, requested } => {
+            let target = |console: Arc<Console>| {
+                let attachment = console.attach();
+                SessionTarget::Attach { console, signals, stdin_once, attachment }
             };
-            (workload.upgrade().map(target), requested)
+            (console.upgrade().map(target), requested)
         }
         Session::PortForward { net, ports } => {
             return port_forward::serve(io, protocol.framing, net, &ports).await;

@@ -16,11 +16,10 @@ use tokio::time::{sleep, timeout};
 use super::channel::{Output, queue};
 use super::handshake::{Framing, NegotiatedProtocol};
 use super::{spdy, websocket};
-use crate::exec::Command;
 use crate::exit::Exit;
 use crate::process::Signals;
-use crate::stdio::{Attachment, PIPE_BYTES, Pipe, Terminal, process_output};
-use crate::workload::Workload;
+use crate::running::PendingExec;
+use crate::stdio::{Attachment, Console, PIPE_BYTES, Pipe, Terminal, process_output};
 
 /// How long a client may take to open its streams.
 const STREAMS_TIMEOUT: Duration = Duration::from_secs(30);
@@ -50,12 +49,10 @@ pub(crate) struct RequestedStreams {
 
 /// What a session connects the client to.
 pub(super) enum SessionTarget {
-    Exec {
-        workload: Arc<Workload>,
-        command: Command,
-    },
+    Exec(PendingExec),
     Attach {
-        workload: Arc<Workload>,
+        console: Arc<Console>,
+        signals: Signals,
         stdin_once: bool,
         /// The output since the client connected, or why attaching failed.
         attachment: Result<Attachment, &'static str>,
@@ -170,9 +167,9 @@ async fn accept_streams(
 
 async fn run_session(client: Client, version: u8, requested: RequestedStreams, target: SessionTarget) {
     let outcome = match target {
-        SessionTarget::Exec { workload, command } => execute(&client, requested, &workload, command).await,
-        SessionTarget::Attach { workload, stdin_once, attachment: Ok(attachment) } => {
-            attach(&client, &workload, stdin_once, attachment).await
+        SessionTarget::Exec(command) => execute(&client, requested, command).await,
+        SessionTarget::Attach { console, signals, stdin_once, attachment: Ok(attachment) } => {
+            attach(&client, &console, &signals, stdin_once, attachment).await
         }
         SessionTarget::Attach { attachment: Err(reason), .. } => Err(reason.to_owned()),
         SessionTarget::Gone => Err("the container has exited".to_owned()),
@@ -183,14 +180,8 @@ async fn run_session(client: Client, version: u8, requested: RequestedStreams, t
     client.error.finish(outcome_message(version, &outcome)).await;
 }
 
-async fn execute(
-    client: &Client,
-    requested: RequestedStreams,
-    workload: &Arc<Workload>,
-    command: Command,
-) -> Result<Exit, String> {
-    let mut process =
-        workload.execute(command, requested.stdin, requested.tty).map_err(|error| error.to_string())?;
+async fn execute(client: &Client, requested: RequestedStreams, command: PendingExec) -> Result<Exit, String> {
+    let mut process = command.start(requested.stdin, requested.tty).map_err(|error| error.to_string())?;
     let (stdin, stdout, stderr) = (process.stdin.clone(), process.stdout.clone(), process.stderr.clone());
     let signals = process.signals.clone();
     let input = async {
@@ -213,14 +204,14 @@ async fn execute(
 
 async fn attach(
     client: &Client,
-    workload: &Arc<Workload>,
+    console: &Console,
+    signals: &Signals,
     stdin_once: bool,
     attachment: Attachment,
 ) -> Result<Exit, String> {
-    let console = workload.console();
     let _once = console.stdin().filter(|_| stdin_once && client.stdin.is_some()).cloned().map(StdinOnceGuard);
     let input = async {
-        let is_eof = copy_input(client, console.stdin(), console.tty(), workload.signals()).await;
+        let is_eof = copy_input(client, console.stdin(), console.tty(), signals).await;
         // With `stdin_once`, stdin closes with this client. Otherwise it stays open and the client detaches.
         match console.stdin() {
             Some(stdin) if stdin_once && client.stdin.is_some() => stdin.close_write(),

@@ -49,6 +49,7 @@ impl Node {
             state_dir: dir.path().join("state"),
             allow_privileged: false,
             cluster: None,
+            host_commands: Default::default(),
         };
         let socket = config.socket.clone();
         let service = Service::new(config, store.clone(), fabric.clone()).unwrap();

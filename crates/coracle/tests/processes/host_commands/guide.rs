@@ -1,0 +1,113 @@
+//! The examples of `docs/guides/ci/host-commands.md`: an operator in Kubebuilder's layout, and PostgreSQL.
+
+use std::os::unix::fs::PermissionsExt as _;
+use std::path::Path;
+
+use coracle_test_support::{python_client, skip, tool};
+
+use super::Testbed;
+
+const OPERATOR: &str =
+    concat!(env!("CORACLE_ROOT"), "/crates/coracle/tests/processes/host_commands/operator");
+
+/// The code blocks of a section of the guide.
+fn code_blocks<const N: usize>(heading: &str) -> [String; N] {
+    let guide =
+        std::fs::read_to_string(concat!(env!("CORACLE_ROOT"), "/docs/guides/ci/host-commands.md")).unwrap();
+    let section = guide.split_once(&format!("## {heading}\n")).unwrap().1.split("\n##").next().unwrap();
+    let blocks = section.split("```").skip(1).step_by(2).map(|block| {
+        // Blocks in a list are indented.
+        let indent = block.rsplit('\n').next().unwrap();
+        block
+            .lines()
+            .skip(1)
+            .map(|line| format!("{}\n", line.strip_prefix(indent).unwrap_or(line)))
+            .collect::<String>()
+    });
+    blocks.collect::<Vec<_>>().try_into().expect("the test should use every code block")
+}
+
+fn write_executable(path: &Path, script: &str) {
+    std::fs::create_dir_all(path.parent().unwrap()).unwrap();
+    std::fs::write(path, script).unwrap();
+    std::fs::set_permissions(path, std::fs::Permissions::from_mode(0o755)).unwrap();
+}
+
+#[tokio::test]
+async fn an_operator_runs_with_leader_election_rbac_and_a_webhook() {
+    let Some(python) = python_client() else { return };
+    let [rules, _start, deploy] = code_blocks("Run an operator");
+    // The guide's rule, and addresses with which replicas and other tests do not conflict.
+    let [extra_args] = code_blocks("Port conflicts");
+    let extra_args: String = extra_args.lines().map(|line| format!("      {line}\n")).collect();
+    let Some(bed) = Testbed::start(&[rules, extra_args].concat(), &["--cert-manager"]) else { return };
+    let manager =
+        format!("#!/bin/sh\nexec '{}' -B {OPERATOR}/manager.py \"$@\"\n", Path::new(&python).display());
+    write_executable(&bed.dir.path().join("bin/manager"), &manager);
+    bed.run(&format!("cp -r {OPERATOR}/config .; {deploy}")).unwrap();
+
+    let create = |name: &str, size: i32| {
+        let widget = format!(
+            "{{apiVersion: example.com/v1, kind: Widget, metadata: {{name: {name}}}, spec: {{size: {size}}}}}"
+        );
+        format!("echo '---\n{widget}' | kubectl apply -f - 2>&1")
+    };
+    let size = |name: &str| format!("kubectl get configmap {name} -o jsonpath='{{.data.size}}'");
+    bed.until(&create("first", 3), "created").await;
+    bed.until(&size("first"), "3").await;
+    bed.until(&format!("! {}", create("negative", -1)), "size must not be negative").await;
+
+    // Another replica takes over when the leader is deleted.
+    let kubectl = "kubectl -n widget-system";
+    let holder = format!("{kubectl} get lease widget.example.com -o jsonpath='{{.spec.holderIdentity}}'");
+    let leader = bed.run(&holder).unwrap();
+    bed.run(&format!("{kubectl} scale deployment --all --replicas 2; {kubectl} rollout status deployment"))
+        .unwrap();
+    assert_eq!(bed.run(&holder).unwrap(), leader);
+    bed.run(&format!("{kubectl} delete pod {leader}")).unwrap();
+    bed.until(&create("second", 4), "widget").await;
+    bed.until(&size("second"), "4").await;
+    assert_ne!(bed.run(&holder).unwrap(), leader);
+
+    // Without its permission to create ConfigMaps, the operator stops working.
+    let account = "system:serviceaccount:widget-system:widget-controller-manager";
+    bed.run(r#"kubectl patch clusterrole widget-manager-role --type json -p '[{"op": "remove", "path": "/rules/0"}]'"#)
+        .unwrap();
+    bed.until(&format!("! kubectl auth can-i create configmaps --as {account}"), "no").await;
+    bed.until(&create("third", 5), "widget").await;
+    let logs = bed
+        .until(&format!("{kubectl} logs -l control-plane --tail 100"), "failed to reconcile third: 403")
+        .await;
+    assert!(logs.contains(account), "{logs}");
+    assert!(bed.run(&size("third")).unwrap_err().to_string().contains("NotFound"));
+}
+
+#[tokio::test]
+async fn the_kubeconfig_has_the_permissions_of_the_service_account() {
+    let Some(kubectl) = tool("kubectl") else { return };
+    let rules = serde_json::json!({"rules": [
+        {"images": ["kubectl"], "namespaces": ["default"], "hostCommand": {"command": [kubectl]}},
+    ]});
+    let Some(bed) = Testbed::start(&rules.to_string(), &[]) else { return };
+    bed.until("kubectl run app --image kubectl --restart Never -- get secrets", "created").await;
+    let denial = r#"User "system:serviceaccount:default:default" cannot list resource "secrets""#;
+    bed.until("kubectl logs app", denial).await;
+}
+
+#[tokio::test]
+async fn postgresql_serves_behind_a_service_and_keeps_its_data() {
+    if rustix::process::geteuid().is_root() || !Path::new("/usr/lib/postgresql").exists() {
+        return skip("postgresql", "the test needs Debian's postgresql package and a user other than root");
+    }
+    let [entrypoint, rules, manifest, connect] = code_blocks("Run PostgreSQL");
+    let Some(bed) = Testbed::start(&rules, &[]) else { return };
+    write_executable(&bed.dir.path().join("postgres.sh"), &entrypoint);
+    std::fs::write(bed.dir.path().join("postgres.yaml"), manifest).unwrap();
+    bed.until(&connect, "PostgreSQL").await;
+
+    let psql = "PGPASSWORD=secret psql -h $CORACLE_NODE_IP -p 30432 -U postgres -Atc";
+    bed.run(&format!("{psql} \"CREATE TABLE words AS SELECT 'persisted'\"")).unwrap();
+    bed.run("kubectl delete pod postgres-0").unwrap();
+    bed.until(&format!("{psql} 'SELECT * FROM words'"), "persisted").await;
+    bed.until("kubectl logs postgres-0", "database system was shut down at").await;
+}

@@ -1,0 +1,3 @@
+namespace: widget-system
+namePrefix: widget-
+resources: [../crd, ../rbac, ../manager, ../webhook, ../certmanager]
