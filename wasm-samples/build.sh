@@ -53,6 +53,8 @@ build wasm32-wasip2 either either.wasm
 build wasm32-wasip2 graceful graceful.wasm
 build wasm32-wasip2 hello hello.wasm
 build wasm32-wasip2 memhog memhog.wasm
+build wasm32-wasip2 nginx nginx.wasm
+build wasm32-wasip2 pause pause.wasm
 build wasm32-wasip2 policy policy.wasm
 build wasm32-wasip1 spin spin.wasm
 build wasm32-wasip2 tcp-echo tcp-echo.wasm
@@ -60,7 +62,7 @@ smallest build wasm32-wasip2 toolbox toolbox.wasm
 
 {
     echo "# <sample> <sha256 of its sources> <sha256 of its module>; written by build.sh"
-    for sample in caller cli coreutils counter crash either graceful hello memhog policy spin tcp-echo toolbox; do
+    for sample in caller cli coreutils counter crash either graceful hello memhog nginx pause policy spin tcp-echo toolbox; do
         for group in examples images test-guests; do
             [ -d "$group/$sample" ] && break
         done

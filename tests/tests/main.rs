@@ -5,6 +5,7 @@ mod apps;
 mod attacks;
 mod autonomy;
 mod autoscaling;
+mod builtin_images;
 mod certificates;
 mod clock;
 mod cluster;

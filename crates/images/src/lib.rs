@@ -79,7 +79,9 @@ pub use reference::{InvalidReference, Reference};
 pub use registry::RegistryError;
 pub use registry::auth::Credentials;
 pub use registry::hosts::HostsError;
-pub use store::{Builtin, Image, ImageInfo, LoadError, Module, ReadError, RemoveError, Root, Store, Usage};
+pub use store::{
+    Builtin, BuiltinEntry, Image, ImageInfo, LoadError, Module, ReadError, RemoveError, Root, Store, Usage,
+};
 pub use unpack::UnpackError;
 
 /// Default disk quota of the cluster registry on each server: 10 GiB.

@@ -1,7 +1,7 @@
 //! The modules from `wasm-samples/`, embedded in every binary under
 //! `coracle.local/samples/<name>:latest`.
 
-use crate::store::Builtin;
+use crate::store::{Builtin, BuiltinEntry, Module};
 use crate::{Digest, InvalidReference, Store};
 
 /// The prefix of the samples' image names.
@@ -13,8 +13,16 @@ const BUSYBOX: [&str; 3] = ["busybox:latest", "busybox:stable", "busybox:1.28"];
 
 /// The modules' precomputed digests, to avoid hashing at start-up. A test verifies them.
 const SOURCES: &str = include_str!("../../../wasm-samples/prebuilt/SOURCES");
-/// The separate module that `toolbox` delegates some tools to, and its path in the image.
-const COREUTILS: (&str, &str) = ("coreutils", "/usr/bin/coreutils");
+/// The toolbox, which runs every command that names no other module, and the module that it delegates some
+/// tools to. Each is a sample's name and its path in the image.
+const TOOLS: [(&str, &str); 2] = [("toolbox", ""), ("coreutils", "/usr/bin/coreutils")];
+/// The directories in which the toolbox lists its tools.
+const BIN: BuiltinEntry = BuiltinEntry { path: "/bin", text: None };
+const USR_BIN: BuiltinEntry = BuiltinEntry { path: "/usr/bin", text: None };
+const NGINX_INDEX: BuiltinEntry = BuiltinEntry {
+    path: "/usr/share/nginx/html/index.html",
+    text: Some(include_str!("../../../wasm-samples/images/nginx/index.html")),
+};
 
 /// A guest program.
 #[derive(Debug, Clone, Copy)]
@@ -45,6 +53,8 @@ samples![
     "graceful",
     "hello",
     "memhog",
+    "nginx",
+    "pause",
     "policy",
     "spin",
     "tcp-echo",
@@ -58,20 +68,34 @@ impl Sample {
     }
 
     fn builtin(&self) -> Builtin {
-        let alone = Builtin {
-            digest: digest(self.name).unwrap_or_else(|| Digest::of(self.module)),
-            module: self.module,
-            cmd: &[],
-            companion: None,
-        };
+        let alone =
+            Builtin::with_digest(self.module, digest(self.name).unwrap_or_else(|| Digest::of(self.module)));
+        // Entry points and commands are those of the images that these replace.
         match self.name {
-            // The default command is a shell, as in the busybox image.
+            "nginx" => Builtin {
+                cmd: &["nginx", "-g", "daemon off;"],
+                modules: with_tools(&[("nginx", "/usr/sbin/nginx")]),
+                entries: &[BIN, USR_BIN, NGINX_INDEX],
+                ..alone
+            },
+            "pause" => Builtin {
+                entrypoint: &["/pause"],
+                modules: with_tools(&[("pause", "/pause")]),
+                entries: &[BIN, USR_BIN],
+                ..alone
+            },
             "toolbox" => {
-                Builtin { cmd: &["sh"], companion: digest(COREUTILS.0).map(|id| (COREUTILS.1, id)), ..alone }
+                Builtin { cmd: &["sh"], modules: with_tools(&[]), entries: &[BIN, USR_BIN], ..alone }
             }
             _ => alone,
         }
     }
+}
+
+/// The modules of an image that has the toolbox and these samples at these paths.
+fn with_tools(samples: &[(&'static str, &'static str)]) -> Vec<Module> {
+    let all = TOOLS.iter().chain(samples);
+    all.filter_map(|(name, path)| Some(Module { path: (*path).to_owned(), digest: digest(name)? })).collect()
 }
 
 /// The digest of a sample's module, as it was recorded when that was built.

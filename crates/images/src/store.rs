@@ -4,6 +4,7 @@
 //! a store without a directory, in memory. A loaded name hides a built-in one, so that a
 //! user may replace a sample. Images from registries are in `store/content.rs`.
 
+mod builtin;
 mod content;
 mod integrity;
 
@@ -21,6 +22,7 @@ use crate::index::{self, Images, IndexedImage, OpenError, Stamp};
 use crate::module_size::module_bytes_max;
 use crate::{CodeCache, Digest, InvalidReference, Reference};
 
+pub use builtin::{Builtin, BuiltinEntry};
 pub(crate) use content::{CommitError, NewImage, Record};
 pub use content::{Image, Module, Root};
 pub(crate) use integrity::tree_checksum;
@@ -43,27 +45,6 @@ struct Inner {
     verified: Mutex<HashSet<Digest>>,
     /// Held during a check, so that pods that start together share it.
     verifying: Mutex<()>,
-}
-
-/// A module embedded in the binary.
-#[derive(Debug, Clone, Copy)]
-pub struct Builtin {
-    /// The module's digest.
-    pub digest: Digest,
-    /// Its bytes.
-    pub module: &'static [u8],
-    /// The image's default command.
-    pub cmd: &'static [&'static str],
-    /// Another built-in module in this image, and its path.
-    pub companion: Option<(&'static str, Digest)>,
-}
-
-impl Builtin {
-    /// An image that contains only this module.
-    #[must_use]
-    pub fn new(module: &'static [u8]) -> Self {
-        Self { digest: Digest::of(module), module, cmd: &[], companion: None }
-    }
 }
 
 #[derive(Debug, Default)]

@@ -5,7 +5,7 @@ use coracle_cri::runtime::v1::{ContainerConfig, KeyValue};
 use coracle_images::{Image, PATH_DEFAULT};
 
 use crate::program::ProgramSource;
-use crate::spec::SpecError;
+use crate::spec::{SpecError, UNNAMED_MODULE};
 
 /// The program that a container runs, and its effective configuration.
 pub(crate) struct ResolvedConfig {
@@ -28,7 +28,8 @@ pub(crate) fn resolve_config(
     }
     add_environment(&mut config.envs, run.env().as_deref().unwrap_or_default());
     if config.command.is_empty() {
-        config.command = run.entrypoint().clone().unwrap_or_default();
+        // Docker writes `[""]` for an entry point that was reset.
+        config.command = run.entrypoint().clone().filter(|words| *words != [""]).unwrap_or_default();
         if config.args.is_empty() {
             config.args = run.cmd().clone().unwrap_or_default();
         }
@@ -36,20 +37,30 @@ pub(crate) fn resolve_config(
     let path = config.envs.iter().rfind(|pair| pair.key == "PATH");
     let path = path.map_or_else(|| PATH_DEFAULT.to_owned(), |pair| pair.value.clone());
     let (path, working_dir) = (path.as_str(), config.working_dir.clone());
-    if config.command.is_empty() && image.root.is_some() {
-        // Without an entry point, the first argument is the program if it names one.
-        match config
-            .args
-            .first()
-            .and_then(|name| image.find_module(name.split('#').next()?, path, &working_dir))
-        {
-            Some(_) => config.command.push(config.args.remove(0)),
-            None => config.command.extend(image.modules.first().map(|module| module.path.clone())),
-        }
+    if config.command.is_empty() {
+        let program = match config.args.first() {
+            Some(word) if is_program(image, word, path, &working_dir) => config.args.remove(0),
+            _ => implicit_entrypoint(image).to_owned(),
+        };
+        config.command.push(program);
     }
     let name = config.command.first().map_or("", String::as_str);
     let module = image.resolve_command(name, path, &working_dir).map_err(SpecError::Program)?.digest;
     Ok(ResolvedConfig { source: ProgramSource::new(module, name), config })
+}
+
+/// Whether the first argument of a container without a command or entry point is its program. In Kubernetes
+/// it always is. But a plain module has no configuration that could name it, and an option names no program.
+fn is_program(image: &Image, word: &str, path: &str, working_dir: &str) -> bool {
+    let has_cmd = image.run.cmd().as_ref().is_some_and(|words| !words.is_empty());
+    let name = word.split('#').next().unwrap_or_default();
+    (has_cmd && !word.starts_with('-')) || image.find_module(name, path, working_dir).is_some()
+}
+
+/// The name of the image's first module, which runs if nothing else names a program.
+fn implicit_entrypoint(image: &Image) -> &str {
+    let path = image.modules.first().map(|module| module.path.as_str());
+    path.filter(|path| !path.is_empty()).unwrap_or(UNNAMED_MODULE)
 }
 
 /// Adds the image's environment variables that the container does not set.
@@ -72,6 +83,44 @@ mod tests {
         let module = |path: &&str| Module { path: (*path).into(), digest: Digest::of(path.as_bytes()) };
         let modules = modules.iter().map(module).collect();
         Image { id: Digest::of(b""), modules, run, platform: Default::default(), root: None, spin: None }
+    }
+
+    /// The rows with a program in `command`, `Entrypoint` or `Cmd` are the table in the Kubernetes task
+    /// "Define a Command and Arguments for a Container".
+    #[test]
+    fn command_line_follows_kubernetes() {
+        for (module, entrypoint, cmd, command, args, expected) in [
+            ("", "ep e", "cmd c", "", "", "ep e cmd c"),
+            ("", "ep e", "cmd c", "", "arg a", "ep e arg a"),
+            ("", "ep e", "cmd c", "own o", "", "own o"),
+            ("", "ep e", "cmd c", "own o", "arg a", "own o arg a"),
+            ("", "ep e", "", "", "", "ep e"),
+            ("", "ep e", "", "", "arg a", "ep e arg a"),
+            ("", "ep e", "", "own o", "", "own o"),
+            ("", "ep e", "", "own o", "arg a", "own o arg a"),
+            ("", "", "cmd c", "", "", "cmd c"),
+            ("", "", "cmd c", "", "arg a", "arg a"),
+            ("", "", "cmd c", "own o", "", "own o"),
+            ("", "", "cmd c", "own o", "arg a", "own o arg a"),
+            ("", "", "", "own o", "", "own o"),
+            ("", "", "", "own o", "arg a", "own o arg a"),
+            ("/app.wasm", "", "", "", "app a", "app a"),
+            // Kubernetes would fail to start these.
+            ("", "", "", "", "", "module.wasm"),
+            ("", "", "", "", "arg a", "module.wasm arg a"),
+            ("/app.wasm", "", "", "", "arg a", "/app.wasm arg a"),
+            ("/app.wasm", "", "/app.wasm", "", "-v", "/app.wasm -v"),
+        ] {
+            let words = |line: &str| line.split_whitespace().map(str::to_owned).collect::<Vec<_>>();
+            let mut run = RunConfig::default();
+            run.set_entrypoint(Some(words(entrypoint))).set_cmd(Some(words(cmd)));
+            let image = image(&[module], run);
+            let config = ContainerConfig { command: words(command), args: words(args), ..Default::default() };
+            let config = resolve_config(&image, config).unwrap().config;
+            assert_eq!(resolve_config(&image, config.clone()).unwrap().config, config);
+            let row = [module, entrypoint, cmd, command, args];
+            assert_eq!([config.command, config.args].concat().join(" "), expected, "{row:?}");
+        }
     }
 
     #[test]

@@ -157,24 +157,7 @@ impl Store {
     pub fn image(&self, info: &ImageInfo) -> Result<Image, ReadError> {
         let id = &info.id;
         if !info.has_manifest {
-            let builtins = self.inner.builtins.read();
-            let builtin = builtins.values().find(|builtin| builtin.digest == *id);
-            let cmd: Vec<_> =
-                builtin.iter().flat_map(|builtin| builtin.cmd).map(|word| (*word).to_owned()).collect();
-            let mut run = RunConfig::default();
-            run.set_cmd((!cmd.is_empty()).then_some(cmd));
-            let companion = builtin.and_then(|builtin| builtin.companion);
-            let companion = companion.map(|(path, digest)| Module { path: path.to_owned(), digest });
-            let modules =
-                std::iter::once(Module { path: String::new(), digest: *id }).chain(companion).collect();
-            return Ok(Image {
-                id: *id,
-                modules,
-                run,
-                platform: unspecified_platform(),
-                root: None,
-                spin: None,
-            });
+            return Ok(self.image_without_manifest(*id));
         }
         let dir = self.inner.existing_dir().ok_or(ReadError::Absent(*id))?;
         let check_again = |_: &ReadError| _ = self.inner.verified.lock().remove(id);

@@ -48,6 +48,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use coracle_images::BuiltinEntry;
 use coracle_network::SocketTable;
 use coracle_util::budget::Budget;
 use parking_lot::Mutex;
@@ -121,6 +122,8 @@ pub(crate) struct Layout<'a> {
     /// Quota of the writable layer in bytes; volumes do not count.
     pub(crate) bytes_max: u64,
     pub(crate) writable: bool,
+    /// The contents of a built-in image, which has no directory on the host.
+    pub(crate) builtin: &'a [BuiltinEntry],
     /// Absolute paths of directories to create if missing.
     pub(crate) directories: &'a [&'a str],
     pub(crate) mounts: Vec<MountPoint>,
@@ -183,6 +186,10 @@ impl ContainerFs {
         let path = image.as_ref().map(coracle_images::Root::path);
         let top = Tree::create_root(backing, (bytes_max, budget), path, permissions);
         let root = Directory::Tree(Arc::clone(&top), true);
+        for entry in layout.builtin {
+            create_builtin(&top, entry)
+                .map_err(|code| MountFailed { target: entry.path.to_owned(), code })?;
+        }
         // Mount parents before their children.
         mounts.sort_by_cached_key(|mount| mount.target.matches('/').count());
         for (target, device) in device::ALL {
@@ -444,6 +451,15 @@ fn create_tmp(root: &Directory) -> node::Result<()> {
     {
         directory.set_mode(0o1777)?;
     }
+    Ok(())
+}
+
+/// Creates a file or directory of a built-in image in the writable layer.
+fn create_builtin(top: &Arc<tree::Directory>, entry: &BuiltinEntry) -> node::Result<()> {
+    let Some(text) = entry.text else { return subdirectory(Arc::clone(top), entry.path, true).map(drop) };
+    let (parent, name) = entry.path.rsplit_once('/').unwrap_or(("", entry.path));
+    let file = subdirectory(Arc::clone(top), parent, true)?.create_file(name, None)?;
+    file.open(true, false)?.write(text.as_bytes(), None)?;
     Ok(())
 }
 

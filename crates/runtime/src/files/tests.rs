@@ -32,6 +32,7 @@ impl Host {
             upper_dir: &upper,
             bytes_max,
             writable,
+            builtin: &[],
             directories,
             mounts,
             restrictions: Restrictions::default(),

@@ -19,6 +19,8 @@ const ACCEPTED_CAPABILITIES: [&str; 4] = ["NET_BIND_SERVICE", "NET_ADMIN", "NET_
 const ENTRY_ANNOTATION: &str = "runtime.coracle.dev/entry";
 /// The port of an HTTP component whose container declares none.
 const PORT_DEFAULT: u16 = 8080;
+/// `argv[0]` of a module that has no path in its image, unless the container names a command.
+pub(crate) const UNNAMED_MODULE: &str = "module.wasm";
 /// Arguments and environment together may have this many bytes, as with `execve`.
 pub(crate) const ARGUMENT_BYTES_MAX: usize = 2 << 20;
 
@@ -123,13 +125,11 @@ pub(crate) fn refuse_host_access(config: &ContainerConfig, allows_privileged: bo
     Ok(())
 }
 
-/// Builds `argv` from the command and arguments. A module has no name, so without a command `argv[0]` is the
-/// container's name.
+/// Builds `argv` from the command and arguments. Only a Spin application has no command at this point.
 fn arguments(config: &ContainerConfig) -> Vec<String> {
     let mut args = config.command.clone();
     if args.is_empty() {
-        let name = config.metadata.as_ref().map(|metadata| metadata.name.clone());
-        args.push(name.unwrap_or_default());
+        args.push(UNNAMED_MODULE.to_owned());
     }
     args.extend_from_slice(&config.args);
     args
@@ -221,7 +221,7 @@ mod tests {
         let pair = |key: &str, value: &str| KeyValue { key: key.to_owned(), value: value.to_owned() };
         config.envs = vec![pair("A", "1"), pair("HOSTNAME", "mine"), pair("A", "2")];
         let given = spec(&config).unwrap();
-        assert_eq!(given.args, ["app", "-v"]);
+        assert_eq!(given.args, [UNNAMED_MODULE, "-v"]);
         let env: Vec<_> = given.env.iter().map(|(n, v)| (n.as_str(), v.as_str())).collect();
         assert_eq!(env, [("HOSTNAME", "mine"), ("A", "2")]);
         config.command = vec!["/bin/tool".to_owned()];

@@ -30,12 +30,12 @@ async fn root_filesystem_is_per_container() {
     }];
     assert_eq!(
         sh(&node, &ids[0], "mkdir -p /a/b /etc; echo one > /a/b/c; echo two > /tmp/x; ls /").await,
-        "0 a\ndev\netc\nproc\nsys\ntmp"
+        "0 a\nbin\ndev\netc\nproc\nsys\ntmp\nusr"
     );
     assert_eq!(sh(&node, &ids[0], "mv /a/b /tmp/moved; cat /tmp/moved/c /tmp/x").await, "0 one\ntwo");
     assert_eq!(
         sh(&node, &ids[1], "mkdir -p /etc; ls / /tmp").await,
-        "0 /:\ndev\netc\nproc\nsys\ntmp\n\n/tmp:"
+        "0 /:\nbin\ndev\netc\nproc\nsys\ntmp\nusr\n\n/tmp:"
     );
     assert_eq!(written(&node, &ids[0]).await, 8);
     assert_eq!(written(&node, &ids[1]).await, 0);

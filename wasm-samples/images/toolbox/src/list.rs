@@ -12,12 +12,14 @@ use crate::files::{failed, options};
 use crate::host::permissions::{self, FilePermissions};
 use crate::io::{Io, Output};
 use crate::modes::{describe_error, format_permissions};
-use crate::paths::{absolute, is_dir, list, resolve};
+use crate::paths::{absolute, is_dir, resolve};
 use crate::time::{YEAR_S, format_time, now_s};
 use crate::{CommandResult, process};
 
 /// Assumed terminal width, because WASI does not report it.
 const TERMINAL_COLUMNS: usize = 80;
+/// What precedes the name of a tool in the long format.
+const TOOL_COLUMNS: &str = "-rwxr-xr-x    1 root     root             0 Jan  1  1970 ";
 
 /// Formats a file type and mode, for example `drwxr-xr-x`.
 fn mode_text(data: &Metadata, mode: u32) -> String {
@@ -101,9 +103,9 @@ pub fn ls(args: &[String], io: &mut Io) -> CommandResult {
             }
             Ok(_) => files.push(Entry::new(full_path, path, &flags)),
             Err(_) if process::is_tool_directory(&full_path) => {
-                process::tools().iter().try_for_each(|name| io.println(name))?;
+                directories.push((full_path, (*path).to_owned()))
             }
-            Err(_) if process::is_tool_path(&full_path) => io.println(path)?,
+            Err(_) if process::is_tool_path(&full_path) => files.push(Entry::new(full_path, path, &flags)),
             Err(error) => {
                 io.eprintln(&format!("ls: {}", failed(path)(error)));
                 code = 1;
@@ -146,7 +148,7 @@ pub fn ls(args: &[String], io: &mut Io) -> CommandResult {
 /// Lists a directory, including hidden entries only with `-a` or `-A`.
 fn entries(path: &str, flags: &str) -> Result<Vec<Entry>, String> {
     let is_shown = |name: &String| flags.contains(['a', 'A']) || !name.starts_with('.');
-    let mut names: Vec<String> = list(path)?.into_iter().filter(is_shown).collect();
+    let mut names: Vec<String> = process::list_with_tools(path)?.into_iter().filter(is_shown).collect();
     if flags.contains('a') {
         names.splice(0..0, [".".to_owned(), "..".to_owned()]);
     }
@@ -196,7 +198,11 @@ fn show(mut entries: Vec<Entry>, flags: &str, io: &mut Io) -> Result<(), String>
 /// Formats an entry in the long format.
 fn line(entry: &Entry, flags: &str) -> Result<String, String> {
     let Entry { path, data, .. } = entry;
-    let Some(data) = data else { return Ok(entry.name.clone()) };
+    let Some(data) = data else {
+        // A tool has no file.
+        let tool = if process::is_tool_path(path) { TOOL_COLUMNS } else { "" };
+        return Ok(format!("{tool}{}", entry.name));
+    };
     let follows = flags.contains('L');
     let known = permissions::get(path, follows).unwrap_or(FilePermissions { mode: 0, user: 0, group: 0 });
     let (user, group) = match flags.contains('n') {

@@ -149,17 +149,6 @@ pub fn find(name: &str) -> Option<Tool> {
     TOOLS.iter().find(|(known, _)| *known == name).map(|(_, tool)| *tool)
 }
 
-/// Returns whether the container has no command, in which case it runs a shell like the busybox image. The
-/// runtime then passes the container name as `argv[0]`, which is recognizable for `kubectl run` and
-/// `kubectl debug`.
-fn has_no_command() -> bool {
-    let words: Vec<String> = std::env::args().collect();
-    let is_own = |name: &String| {
-        name.starts_with("debugger-") || std::env::var("HOSTNAME").is_ok_and(|host| host == *name)
-    };
-    words.len() <= 1 && words.first().is_none_or(is_own)
-}
-
 fn main() {
     let mut words: Vec<String> = std::env::args().collect();
     let base = |word: &String| word.rsplit('/').next().unwrap_or(word).trim_end_matches(".wasm").to_owned();
@@ -171,21 +160,19 @@ fn main() {
     {
         words.splice(0..0, interpreter);
     }
-    // When invoked by the module or container name, the next argument selects the tool. Any other name is an
-    // unknown command, and its arguments must not be executed.
-    if words.first().is_some_and(|word| !is_known(word) && process::is_own_name(&base(word)))
-        && words.len() > 1
-    {
+    // When invoked by the module's name, the next argument selects the tool. Any other name is an unknown
+    // command, and its arguments must not be executed.
+    if words.first().is_some_and(|word| !is_known(word) && process::is_own_name(word)) {
         process::set_module_name(&words.remove(0));
     }
-    // `busybox ls` runs `ls`, even if the container is also named `busybox`.
+    // `busybox ls` runs `ls`.
     while words.first().is_some_and(|word| base(word) == "busybox")
         && words.get(1).is_some_and(|word| !word.starts_with('-'))
     {
         process::set_module_name(&words.remove(0));
     }
-    let name =
-        words.first().map(base).filter(|name| name != "busybox" || !has_no_command()).unwrap_or_default();
+    // Without a tool, run a shell, like the busybox image.
+    let name = words.first().map_or_else(|| "sh".to_owned(), base);
     let mut io = Io::standard();
     let args = words.get(1..).unwrap_or_default();
     let code = match find(&name) {
@@ -201,7 +188,6 @@ fn main() {
             let command: Vec<String> = std::iter::once(name).chain(args.iter().cloned()).collect();
             process::run(&command, std::env::vars().collect(), &paths::absolute("."), &mut io)
         }
-        None if has_no_command() => shell::main(&[], &mut io).unwrap_or(1),
         None => {
             io.eprintln(&format!("{name}: not found"));
             127

@@ -6,7 +6,7 @@ use std::rc::Rc;
 use crate::host::{Command, ErrorCode, Pipe, Pollable, Process, processes};
 use crate::io::{Input, Io, Output};
 use crate::modes::{UMASK, UMASK_DEFAULT, umask};
-use crate::paths::{is_dir, resolve};
+use crate::paths::{is_dir, list, resolve};
 
 /// The tools provided by the `coreutils` module.
 const COREUTILS: [&str; 22] = [
@@ -45,6 +45,18 @@ pub fn is_tool_directory(path: &str) -> bool {
     TOOL_DIRECTORIES.contains(&path)
 }
 
+/// Returns the sorted entry names of a directory, including the tools that appear to be in it.
+pub fn list_with_tools(dir: &str) -> Result<Vec<String>, String> {
+    if !is_tool_directory(dir) {
+        return list(dir);
+    }
+    let mut names = if is_dir(dir) { list(dir)? } else { Vec::new() };
+    names.extend(tools().into_iter().map(str::to_owned));
+    names.sort();
+    names.dedup();
+    Ok(names)
+}
+
 /// Returns whether the `coreutils` module provides `name`.
 pub fn is_coreutil(name: &str) -> bool {
     COREUTILS.contains(&name)
@@ -60,13 +72,10 @@ pub fn set_module_name(name: &str) {
     MODULE_NAME.with(|recorded| drop(recorded.set(name.to_owned())));
 }
 
-/// Returns whether `name` refers to this module rather than to a tool. That includes the container name,
-/// which the runtime passes as `argv[0]` when a container has arguments but no command.
-pub fn is_own_name(name: &str) -> bool {
-    const MAIN: u32 = 1;
-    let is_container =
-        processes::own_id() == MAIN && name.bytes().all(|b| b == b'-' || b.is_ascii_alphanumeric());
-    [MODULE, "busybox"].contains(&name) || is_container || std::env::var(TOOLBOX).is_ok_and(|own| own == name)
+/// Returns whether a command that is not a tool refers to this module.
+pub fn is_own_name(command: &str) -> bool {
+    let is_recorded = std::env::var(TOOLBOX).is_ok_and(|own| own == command);
+    command.rsplit('/').next() == Some(MODULE) || command.ends_with(".wasm") || is_recorded
 }
 
 fn toolbox() -> String {

@@ -37,7 +37,8 @@ pub fn date(args: &[String], io: &mut Io) -> CommandResult {
                 let data = std::fs::metadata(absolute(path)).map_err(crate::files::failed(path))?;
                 seconds = seconds_of(data.modified().map_err(error_message)?);
             }
-            arg => arg.strip_prefix('+').ok_or(format!("{arg}: invalid option"))?.clone_into(&mut format),
+            option if option.starts_with('-') => return Err(format!("{option}: invalid option")),
+            arg => arg.strip_prefix('+').ok_or(format!("invalid date '{arg}'"))?.clone_into(&mut format),
         }
     }
     io.println(&format_time(seconds, now.subsec_nanos(), &format)?).map(|()| 0)

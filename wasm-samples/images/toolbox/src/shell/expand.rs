@@ -393,7 +393,7 @@ impl Shell {
                     }
                     continue;
                 }
-                let names = paths::list(&dir).unwrap_or_default().into_iter();
+                let names = crate::process::list_with_tools(&dir).unwrap_or_default().into_iter();
                 let names = names
                     .filter(|name| (!name.starts_with('.') || part.starts_with_dot()) && part.matches(name));
                 next.extend(names.map(|name| join(&name)));

@@ -1,0 +1,68 @@
+//! Images that are embedded in the binary. They have no manifest and no files on disk.
+
+use super::{Image, Module, Store};
+use crate::oci::unspecified_platform;
+use crate::{Digest, RunConfig};
+
+/// A module embedded in the binary, and the image that its digest identifies.
+#[derive(Debug, Clone)]
+pub struct Builtin {
+    /// The module's digest.
+    pub digest: Digest,
+    /// Its bytes.
+    pub module: &'static [u8],
+    /// The image's entry point.
+    pub entrypoint: &'static [&'static str],
+    /// The image's default command.
+    pub cmd: &'static [&'static str],
+    /// All modules of the image, each of which is built in.
+    pub modules: Vec<Module>,
+    /// The image's files and directories.
+    pub entries: &'static [BuiltinEntry],
+}
+
+/// A file or directory of a built-in image. Parent directories are implied.
+#[derive(Debug, Clone, Copy)]
+pub struct BuiltinEntry {
+    /// The absolute path.
+    pub path: &'static str,
+    /// A file's content; `None` for a directory.
+    pub text: Option<&'static str>,
+}
+
+impl Builtin {
+    /// An image that contains only this module.
+    #[must_use]
+    pub fn new(module: &'static [u8]) -> Self {
+        Self::with_digest(module, Digest::of(module))
+    }
+
+    /// Like [`Self::new`], for a module whose digest is known.
+    pub(crate) fn with_digest(module: &'static [u8], digest: Digest) -> Self {
+        let modules = vec![Module { path: String::new(), digest }];
+        Self { digest, module, entrypoint: &[], cmd: &[], modules, entries: &[] }
+    }
+}
+
+impl Store {
+    /// The files and directories of a built-in image; empty for any other image.
+    pub fn builtin_entries(&self, id: &Digest) -> &'static [BuiltinEntry] {
+        self.builtin(id).map(|builtin| builtin.entries).unwrap_or_default()
+    }
+
+    /// Describes an image that is built in, or is a module that was loaded as it is.
+    pub(super) fn image_without_manifest(&self, id: Digest) -> Image {
+        let Builtin { entrypoint, cmd, modules, .. } =
+            self.builtin(&id).unwrap_or_else(|| Builtin::with_digest(&[], id));
+        let words = |words: &[&str]| {
+            (!words.is_empty()).then(|| words.iter().map(|word| (*word).to_owned()).collect::<Vec<_>>())
+        };
+        let mut run = RunConfig::default();
+        run.set_entrypoint(words(entrypoint)).set_cmd(words(cmd));
+        Image { id, modules, run, platform: unspecified_platform(), root: None, spin: None }
+    }
+
+    fn builtin(&self, id: &Digest) -> Option<Builtin> {
+        self.inner.builtins.read().values().find(|builtin| builtin.digest == *id).cloned()
+    }
+}

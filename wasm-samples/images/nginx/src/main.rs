@@ -1,0 +1,54 @@
+//! `nginx`: a static web server for tests that use the nginx image as a placeholder. It serves
+//! `/usr/share/nginx/html` over HTTP/1.1, always stays in the foreground, and exits with code 0 when its
+//! container stops.
+//!
+//! Of an nginx configuration, only the ports of `listen` directives are used.
+
+mod config;
+mod connection;
+mod response;
+mod server;
+
+use std::process::ExitCode;
+
+// `wit/` contains a copy of the interface in crates/runtime/wit/lifecycle.wit.
+wit_bindgen::generate!({
+    path: "wit",
+    world: "nginx",
+    with: { "wasi:io/poll@0.2.0": wasip2::io::poll },
+    generate_all,
+});
+
+const VERSION: &str = "nginx (Coracle static web server)";
+
+fn main() -> ExitCode {
+    match run(std::env::args().skip(1)) {
+        Ok(()) => ExitCode::SUCCESS,
+        Err(error) => {
+            eprintln!("nginx: {error}");
+            ExitCode::FAILURE
+        }
+    }
+}
+
+fn run(mut args: impl Iterator<Item = String>) -> Result<(), String> {
+    let (mut file, mut serves) = (None, true);
+    while let Some(option) = args.next() {
+        let mut value = || args.next().ok_or(format!("option {option:?} requires a value"));
+        match option.as_str() {
+            "-c" => file = Some(value()?),
+            "-e" | "-g" | "-p" => drop(value()?),
+            "-q" => {}
+            // Hooks send `-s quit` or `-s reload`. There is nothing to reload, and the stop request follows.
+            "-s" => return value().map(drop),
+            "-t" | "-T" => serves = false,
+            "-v" | "-V" => {
+                eprintln!("nginx version: {VERSION}");
+                return Ok(());
+            }
+            _ => return Err(format!("invalid option: {option:?}")),
+        }
+    }
+    let ports = config::ports(file.as_deref())?;
+    if serves { server::run(&ports) } else { Ok(()) }
+}
