@@ -5,9 +5,11 @@ use std::time::Duration;
 
 use anyhow::{Context as _, Result, ensure};
 use coracle_testkit::eventually;
-use k8s_openapi::api::core::v1::{Node, Pod};
+use futures::AsyncBufReadExt as _;
+use k8s_openapi::api::coordination::v1::Lease;
+use k8s_openapi::api::core::v1::{Node, PersistentVolume, PersistentVolumeClaim, Pod};
 use kube::Api;
-use kube::api::{DeleteParams, ListParams, LogParams};
+use kube::api::{DeleteParams, ListParams, LogParams, Patch, PatchParams};
 use serde_json::{Value, json};
 
 use crate::cluster::Cluster;
@@ -112,8 +114,12 @@ spec:
     }
     ensure!(zones.values().eq(&[3, 3, 3]), "one pod on each node without the taint: {zones:?}");
     let name = web[0].metadata.name.as_deref().context("no name")?;
-    ensure!(pods.logs(name, &LogParams::default()).await.is_err());
+    let mut log = Box::pin(pods.log_stream(name, &LogParams { follow: true, ..LogParams::default() }).await?);
+    let mut line = String::new();
+    log.read_line(&mut line).await?;
+    ensure!(line.contains("simulated"), "{line}");
     pods.delete(name, &DeleteParams::default()).await?;
+    ensure!(log.read_line(&mut line).await? == 0, "the log should end with the container");
     eventually("its kubelet to delete the pod", || async {
         ensure!(pods.get_opt(name).await?.is_none());
         Ok(())
@@ -161,6 +167,98 @@ async fn containers_follow_configured_stages() -> Result<()> {
         (&*at("lastState/terminated/reason"), json!("OOMKilled")),
     ];
     wait_for_pod_fields(&cluster, "leaky", &again).await?;
+    cluster.stop().await;
+    Ok(())
+}
+
+const CLAIM_AND_TEST_POD: &str = "
+apiVersion: v1
+kind: PersistentVolumeClaim
+metadata: {name: data}
+spec: {accessModes: [ReadWriteOnce], resources: {requests: {storage: 8Gi}}}
+---
+apiVersion: v1
+kind: Pod
+metadata: {name: check}
+spec:
+  restartPolicy: Never
+  containers: [{name: main, image: example.com/check, volumeMounts: [{name: data, mountPath: /data}]}]
+  volumes: [{name: data, persistentVolumeClaim: {claimName: data}}]
+";
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn claims_bind_and_run_once_pods_complete() -> Result<()> {
+    let cluster = Cluster::start().agents(0).fake_nodes(2, "{}")?.await?;
+    cluster.apply(CLAIM_AND_TEST_POD).await?;
+    wait_for_pod_fields(&cluster, "check", &[("/status/phase", json!("Succeeded"))]).await?;
+    let pods = Api::<Pod>::default_namespaced(cluster.client());
+    ensure!(pods.logs("check", &LogParams::default()).await?.contains("simulated"));
+    let volumes = Api::<PersistentVolume>::all(cluster.client());
+    ensure!(volumes.list(&ListParams::default()).await?.items.len() == 1);
+
+    pods.delete("check", &DeleteParams::default()).await?;
+    let claims = Api::<PersistentVolumeClaim>::default_namespaced(cluster.client());
+    claims.delete("data", &DeleteParams::default()).await?;
+    eventually("the volume to be reclaimed", || async {
+        ensure!(volumes.list(&ListParams::default()).await?.items.is_empty());
+        Ok(())
+    })
+    .await?;
+    cluster.stop().await;
+    Ok(())
+}
+
+const GPU_POD: &str = "
+apiVersion: v1
+kind: Pod
+metadata: {name: train}
+spec:
+  nodeSelector: {kubernetes.io/arch: s390x}
+  tolerations: [{key: gpu, operator: Exists}]
+  containers: [{name: main, image: pytorch, resources: {limits: {cpu: 90, example.com/gpu: 1}}}]
+";
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn nodes_with_the_kwok_annotation_are_simulated_until_deleted() -> Result<()> {
+    let cluster = Cluster::start().agents(0).await?;
+    let (nodes, path) = (Api::<Node>::all(cluster.client()), "/api/v1/nodes/added");
+    let taints = json!([{"key": "gpu", "effect": "NoSchedule"}]);
+    let mut node = json!({
+        "metadata": {"name": "plain", "labels": {"kubernetes.io/arch": "s390x"}},
+        "spec": {"taints": taints},
+        "status": {"capacity": {"cpu": "4", "pods": "1M", "example.com/gpu": "2"}},
+    });
+    nodes.create(&Default::default(), &serde_json::from_value(node.clone())?).await?;
+    node["metadata"]["name"] = json!("added");
+    node["metadata"]["annotations"] = json!({"kwok.x-k8s.io/node": "fake"});
+    let node: Node = serde_json::from_value(node)?;
+    let alive = [
+        // The `not-ready` taint is removed once the node is Ready.
+        ("/spec/taints", taints),
+        ("/metadata/labels/kubernetes.io~1arch", json!("s390x")),
+        ("/status/allocatable/cpu", json!("4")),
+        ("/status/allocatable/pods", json!("253")),
+        ("/status/nodeInfo/operatingSystem", json!("linux")),
+    ];
+    nodes.create(&Default::default(), &node).await?;
+    wait_for_fields(&cluster, path, &alive).await?;
+
+    let larger = Patch::Merge(json!({"status": {"capacity": {"cpu": "96"}, "allocatable": {"cpu": "95"}}}));
+    nodes.patch_status("added", &PatchParams::default(), &larger).await?;
+    cluster.apply(GPU_POD).await?;
+    cluster.ready_pod("default", "train").await?;
+    ensure!(!nodes.get("plain").await?.metadata.labels.unwrap_or_default().contains_key("coracle.dev/fake"));
+
+    // This fails if the old kubelet registers the Node again.
+    nodes.delete("added", &DeleteParams::default()).await?;
+    eventually("the Lease to be collected", || async {
+        let leases = Api::<Lease>::namespaced(cluster.client(), "kube-node-lease");
+        ensure!(leases.get_opt("added").await?.is_none());
+        Ok(())
+    })
+    .await?;
+    nodes.create(&Default::default(), &node).await?;
+    wait_for_fields(&cluster, path, &alive).await?;
     cluster.stop().await;
     Ok(())
 }

@@ -1,11 +1,10 @@
 //! Real and fake in-process nodes. Each runs in a task that tests can power off and on.
 
-use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::Result;
 use coracle_agent::Agent;
-use coracle_kubelet::FakeNodes;
+use coracle_kubelet::Service;
 use coracle_server::test_controls::NodePower;
 use coracle_util::clock::Clock;
 use coracle_util::tasks::stop_deadline;
@@ -51,14 +50,13 @@ pub(crate) async fn run_real(
 
 /// Runs a fake node until `stop`.
 pub(crate) async fn run_fake(
-    nodes: Arc<FakeNodes>,
-    index: u16,
+    new_kubelet: impl Fn() -> Service,
     power: NodePower,
     (clock, stop): (Clock, CancellationToken),
 ) -> Result<()> {
     loop {
         let (ready, running) = {
-            let kubelet = nodes.kubelet(index);
+            let kubelet = new_kubelet();
             (kubelet.handle().ready(), kubelet.run(stop.clone()))
         };
         tokio::select! {

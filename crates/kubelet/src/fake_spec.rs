@@ -11,7 +11,7 @@ use serde::{Deserialize, Deserializer};
 use serde_json::Value;
 
 /// Maximum pods per node: the usable addresses of its pod CIDR.
-const PODS_MAX: u8 = 253;
+pub(crate) const PODS_MAX: u8 = 253;
 
 /// The file of `--fake-nodes-config`.
 #[derive(Debug, Clone, Deserialize)]

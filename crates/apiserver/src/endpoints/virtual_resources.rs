@@ -3,6 +3,7 @@
 //! They are matched by resource and subresource first; all other requests go to the registry.
 
 mod access_review;
+mod fake_log;
 mod log;
 mod rules_review;
 mod self_review;

@@ -1,7 +1,7 @@
 //! Fake nodes: the real kubelet over a simulated runtime, thousands of them in one process.
 //!
 //! Registration, Lease, admission of pods, pod workers, probes and statuses are those of any node. Whatever needs
-//! a machine is left out: volumes, logs, eviction, the node API. A fake node must own no socket, file, thread or
+//! a machine is left out: mounts, log files, eviction, the node API. A fake node must own no socket, file, thread or
 //! watch, and all of them share one client and one queue of events.
 
 mod runtime;
@@ -16,20 +16,24 @@ use coracle_client::Informers;
 use coracle_client::events::Recorder;
 use coracle_cri::{Channel, Services};
 use coracle_plan::kubelet::stage::Stage;
+use coracle_plan::object;
 use coracle_util::clock::Clock;
+use k8s_openapi::api::core::v1::Node;
 use kube::Client;
 use tokio::sync::Semaphore;
 use tokio::time::Instant;
 
 use crate::config::{Config, FakeNode};
-use crate::fake_spec::{FakeSpec, NodeGroup};
+use crate::fake_spec::{FakeSpec, NodeGroup, PODS_MAX};
 use crate::image_pulls::ImagePulls;
 use crate::informers::NodeInformers;
 use crate::service::Service;
-use runtime::FakeRuntime;
+pub(crate) use runtime::FakeRuntime;
 
 /// Maximum number of fake nodes: the number of /24 subnets in [`POD_ADDRESSES`].
 pub const FAKE_NODES_MAX: u16 = 1 << 14;
+/// The directory of every fake node: a path below a file, so that any attempt to create something there fails.
+const NOWHERE: &str = "/dev/null/fake";
 /// Base of the pod CIDRs: `100.64.0.0/10`, disjoint from those of real nodes.
 const POD_ADDRESSES: Ipv4Addr = Ipv4Addr::new(100, 64, 0, 0);
 /// First node address: `198.18.0.0/15` is reserved for benchmarks (RFC 2544).
@@ -62,8 +66,7 @@ impl FakeNodes {
     /// tokio runtime.
     #[must_use]
     pub fn new(spec: FakeSpec, client: Client, informers: Informers, clock: Clock) -> Self {
-        // A path below a file, so that any attempt to create something there fails.
-        let nowhere = PathBuf::from("/dev/null/fake");
+        let nowhere = PathBuf::from(NOWHERE);
         let groups = spec.nodes.into_iter().map(Arc::new);
         Self {
             groups: groups.flat_map(|group| vec![Arc::clone(&group); usize::from(group.weight)]).collect(),
@@ -101,8 +104,34 @@ impl FakeNodes {
         // The zone advances once per round of groups, so that every group is in every zone.
         let zone =
             (at / self.groups.len().max(1)).checked_rem(self.zones.len()).map(|at| self.zones[at].clone());
-        let mut config = self.template.clone();
+        let mut config = Config { pods_max: group.pods.into(), ..self.template.clone() };
         config.labels.extend(zone.map(|zone| ("topology.kubernetes.io/zone".to_owned(), zone)));
+        self.build(config, node_name, index, group, None)
+    }
+
+    /// Builds a kubelet for a Node that was created through the API, with the addresses of node `index`. The
+    /// kubelet keeps the Node's labels, taints and resources, and never creates the Node again.
+    #[must_use]
+    pub fn adopt(&self, node: Arc<Node>, index: u16) -> Service {
+        let node_name = object::name(&node.metadata).to_owned();
+        // The scheduler enforces the declared number of pods.
+        let config = Config { pods_max: PODS_MAX.into(), ..self.template.clone() };
+        self.build(config, node_name, index, Arc::default(), Some(node))
+    }
+
+    /// Releases the deleted volumes of all fake nodes, until the informers stop.
+    pub async fn reclaim_volumes(&self) {
+        crate::volumes::reclaim_fake(NOWHERE, &self.client, &self.informers).await;
+    }
+
+    fn build(
+        &self,
+        mut config: Config,
+        node_name: String,
+        index: u16,
+        group: Arc<NodeGroup>,
+        adopted: Option<Arc<Node>>,
+    ) -> Service {
         config.settings.allow_host_network = true;
         let pod_range = Ipv4Addr::from(u32::from(POD_ADDRESSES) + (u32::from(index) << 8));
         let informers = NodeInformers::shared(&self.informers, &node_name);
@@ -116,10 +145,10 @@ impl FakeNodes {
                 network: self.network.clone(),
             }),
             informers: Some(informers),
-            pods_max: group.pods.into(),
             image_pulls: ImagePulls::default(),
             fake: Some(FakeNode {
                 group,
+                adopted,
                 pod_cidr: format!("{pod_range}/24"),
                 recorder: self.recorder.for_instance(&node_name),
                 heartbeat_origin: self.started_at

@@ -5,6 +5,7 @@
 //! and its status decides. After that the runtime is polled every few seconds, and changes are written
 //! immediately.
 
+mod adopted;
 mod capacity;
 mod lease;
 mod object;
@@ -76,6 +77,9 @@ impl NodeReporter {
             facts.allocatable_cpu_milli = i128::from(left.cpu_milli);
             facts.allocatable_memory = i128::from(left.memory_bytes);
             facts.allocatable_ephemeral = i128::from(left.disk_bytes);
+            if let Some(node) = config.adopted_node() {
+                adopted::set_allocatable(facts, node);
+            }
         });
         Self { config, client, runtime, events, state, api_address, capacity }
     }
@@ -137,6 +141,10 @@ impl NodeReporter {
 
     async fn try_register(&self, state: &mut State) -> Result<Node, kube::Error> {
         let config = &self.config;
+        if let Some(declared) = config.adopted_node() {
+            let patch = Patch::Merge(adopted::metadata_patch(&object::node(config), declared));
+            return self.api().patch(&config.node_name, &PatchParams::default(), &patch).await;
+        }
         // A fake node has its own pod CIDR, so it registers as Ready, saving a write and its events.
         let health = if config.is_real_node() { Health::starting() } else { self.check_runtime(state).await };
         let mut node = object::node(config);
@@ -172,6 +180,7 @@ impl NodeReporter {
         loop {
             tokio::select! {
                 change = changes.next() => match change {
+                    Some(Delta::Deleted(_)) if self.config.adopted_node().is_some() => return,
                     // Someone else deleted the Node: register again.
                     Some(Delta::Deleted(_)) => {
                         Box::pin(self.register(&mut state)).await;
@@ -183,7 +192,12 @@ impl NodeReporter {
                         if is_cordoned != is_unschedulable(state.node.as_deref()) {
                             self.record_status_event(if is_cordoned { "NodeNotSchedulable" } else { "NodeSchedulable" });
                         }
-                        self.state.update_facts(|facts| facts.object = Some(Arc::clone(&node)));
+                        self.state.update_facts(|facts| {
+                            facts.object = Some(Arc::clone(&node));
+                            if self.config.adopted_node().is_some() {
+                                adopted::set_allocatable(facts, &node);
+                            }
+                        });
                         state.observe(node);
                     }
                     None => return,
@@ -229,6 +243,10 @@ impl NodeReporter {
             &state.images,
         );
         object::add_extended_allocatable(&mut status, node.status.as_ref());
+        let is_adopted = self.config.adopted_node().is_some();
+        if is_adopted {
+            adopted::keep_resources(&mut status, node.status.as_ref());
+        }
         let fingerprint = object::fingerprint(&status);
         let due = state.report.as_ref().is_none_or(|report| {
             report.fingerprint != fingerprint
@@ -242,8 +260,12 @@ impl NodeReporter {
                 .send_if_modified(|known| std::mem::replace(known, health.ready()) != health.ready());
             return Ok(());
         }
-        let patch = Patch::Strategic(object::status_patch(&status, node.status.as_ref()));
-        let params = PatchParams::default();
+        let mut patch = object::status_patch(&status, node.status.as_ref());
+        if is_adopted {
+            // Resources copied from a stale Node must not overwrite newer ones.
+            patch["metadata"] = serde_json::json!({ "resourceVersion": node.metadata.resource_version });
+        }
+        let (patch, params) = (Patch::Strategic(patch), PatchParams::default());
         let name = &self.config.node_name;
         match self.api().patch_status(name, &params, &patch).await {
             Ok(stored) => {
@@ -254,6 +276,8 @@ impl NodeReporter {
             }
             // The watch will deliver the deletion, which triggers re-registration.
             Err(kube::Error::Api(error)) if error.is_not_found() => Ok(()),
+            // The watch will deliver the newer Node.
+            Err(kube::Error::Api(error)) if is_adopted && error.code == 409 => Ok(()),
             Err(error) => Err(error),
         }
     }

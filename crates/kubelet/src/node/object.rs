@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use coracle_cri::runtime::v1 as cri;
 use coracle_plan::kubelet::eviction::Pressures;
+use coracle_plan::kubelet::stage::FAKE_NODE;
 use coracle_plan::services::{TUNNEL_ADDRESS, UPLINK};
 use coracle_plan::storage::local_path;
 use jiff::Timestamp;
@@ -25,8 +26,7 @@ use crate::volumes::local_path_dir;
 /// Maximum images listed in the Node, largest first; more would not help scheduling.
 const IMAGES_MAX: usize = 50;
 /// Labels that mark fake nodes and exclude them from load balancers, as their addresses are unreachable.
-const FAKE_LABELS: [&str; 2] =
-    ["coracle.dev/fake", "node.kubernetes.io/exclude-from-external-load-balancers"];
+const FAKE_LABELS: [&str; 2] = [FAKE_NODE, "node.kubernetes.io/exclude-from-external-load-balancers"];
 
 /// Whether the node can run pods, and why not.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -123,10 +123,9 @@ pub(super) fn node(config: &Config) -> Node {
         spec.taints = Some(fake.group.taints.clone());
         spec.pod_cidr = Some(fake.pod_cidr.clone());
         spec.pod_cidrs = Some(vec![fake.pod_cidr.clone()]);
-    } else {
-        let volumes = local_path_dir(config).to_string_lossy().into_owned();
-        annotations.insert(local_path::DIRECTORY.to_owned(), volumes);
     }
+    let volumes = local_path_dir(config).to_string_lossy().into_owned();
+    annotations.insert(local_path::DIRECTORY.to_owned(), volumes);
     if config.uplink.is_some() {
         annotations.insert(UPLINK.to_owned(), "true".to_owned());
     }

@@ -3,10 +3,11 @@
 
 use std::collections::HashSet;
 use std::io;
+use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
-use coracle_client::{Informers, api_message};
+use coracle_client::{Informer, Informers, api_message};
 use coracle_plan::storage::local_path::{self, OrphanAction};
 use k8s_openapi::api::core::v1::PersistentVolume;
 use kube::api::{Patch, PatchParams};
@@ -31,7 +32,21 @@ enum ReclaimError {
 /// Reclaims this node's volumes as they are deleted, until the informers stop.
 pub(crate) async fn run(config: &Arc<Config>, client: &Client, informers: &Informers) {
     let selector = format!("{}={}", local_path::NODE, config.node_name);
-    let volumes = informers.get_filtered::<PersistentVolume>(Some(&selector), None);
+    reclaim_all(informers.get_filtered(Some(&selector), None), Some(config), client).await;
+}
+
+/// Like [`run`], for the volumes of all fake nodes, including deleted nodes. Their paths are below `root` and
+/// do not exist.
+pub(crate) async fn run_fake(root: &'static str, client: &Client, informers: &Informers) {
+    let volumes = informers.get::<PersistentVolume>().filtered(move |volume| {
+        let local = volume.spec.as_ref().and_then(|spec| spec.local.as_ref());
+        local.is_some_and(|local| Path::new(&local.path).starts_with(root))
+    });
+    reclaim_all(volumes, None, client).await;
+}
+
+/// Reclaims `volumes`. `config` is that of the node with their directories, if they have any.
+async fn reclaim_all(volumes: Informer<PersistentVolume>, config: Option<&Arc<Config>>, client: &Client) {
     let mut changes = volumes.subscribe();
     // Resource versions of volumes already finalized, which the cache may still show briefly.
     let mut left: HashSet<Option<String>> = HashSet::new();
@@ -69,13 +84,13 @@ async fn wait_for_retry<T>(change: impl Future<Output = Option<T>>) -> bool {
 }
 
 async fn finalize(
-    config: &Arc<Config>,
+    config: Option<&Arc<Config>>,
     client: &Client,
     volume: &PersistentVolume,
     action: OrphanAction,
 ) -> Result<(), ReclaimError> {
     let name = volume.metadata.name.clone().unwrap_or_default();
-    if action == OrphanAction::Remove {
+    if let (OrphanAction::Remove, Some(config)) = (action, config) {
         let (config, volume) = (Arc::clone(config), name.clone());
         let removed = tokio::task::spawn_blocking(move || claimed::remove(&config, &volume)).await;
         removed.unwrap_or_else(|error| Err(io::Error::other(error)))?;

@@ -2,7 +2,7 @@
 //! describes what a process would do; restarts, backoff, conditions and phases follow from that.
 //!
 //! The first stage that matches a run of a container decides. Without one a container starts at once and runs
-//! until it is stopped; init containers and those of Jobs exit with 0 at once.
+//! until it is stopped; init containers and run-once containers exit with 0 at once.
 
 use std::hash::{DefaultHasher, Hash as _, Hasher as _};
 use std::time::Duration;
@@ -17,6 +17,8 @@ use crate::object::selects;
 
 /// The annotation of a pod that holds a list of stages, which come before those of the cluster.
 pub const STAGES: &str = "fake.coracle.dev/stages";
+/// The label, with the value `true`, that marks a fake node.
+pub const FAKE_NODE: &str = "coracle.dev/fake";
 /// The maximum start duration: the kubelet's call times out after two minutes.
 const START_MAX: Duration = Duration::from_secs(100);
 
@@ -63,8 +65,6 @@ pub struct Stage {
 pub fn select<'a>(stages: impl IntoIterator<Item = &'a Stage>, pod: &Pod, name: &str, attempt: u32) -> Stage {
     let mut all = pod.spec.iter().flat_map(containers);
     let is_init = all.any(|(kind, it)| it.name == name && kind == ContainerKind::Init);
-    let is_regular = pod.spec.iter().flat_map(|spec| &spec.containers).any(|it| it.name == name);
-    let is_job_pod = pod.metadata.owner_references.iter().flatten().any(|owner| owner.kind == "Job");
     let found = stages.into_iter().find(|stage| {
         stage.container.as_deref().map_or(!is_init, |desired| desired == name)
             && stage.attempts.is_none_or(|attempts| attempt < attempts)
@@ -76,7 +76,7 @@ pub fn select<'a>(stages: impl IntoIterator<Item = &'a Stage>, pod: &Pod, name: 
     (&pod.metadata.uid, name, attempt).hash(&mut hasher);
     let jitter = stage.jitter.unwrap_or_default() / 1000 * u32::try_from(hasher.finish() % 1000).unwrap_or(0);
     let vary = |time: Option<Duration>| time.map(|time| time.saturating_add(jitter));
-    let exits = is_init || (is_regular && is_job_pod) || stage.exit_code.is_some() || stage.reason.is_some();
+    let exits = is_init || runs_once(pod, name) || stage.exit_code.is_some() || stage.reason.is_some();
     Stage {
         start_after: vary(stage.start_after),
         ready_after: vary(stage.ready_after),
@@ -85,6 +85,15 @@ pub fn select<'a>(stages: impl IntoIterator<Item = &'a Stage>, pod: &Pod, name: 
         stop_after: vary(stage.stop_after),
         ..stage
     }
+}
+
+/// Whether a regular container is expected to complete: its restart policy, or else its pod's, is not `Always`.
+fn runs_once(pod: &Pod, name: &str) -> bool {
+    let policy = pod.spec.as_ref().and_then(|spec| {
+        let container = spec.containers.iter().find(|it| it.name == name)?;
+        container.restart_policy.as_deref().or(spec.restart_policy.as_deref())
+    });
+    matches!(policy, Some("Never" | "OnFailure"))
 }
 
 /// A stage whose start could exceed the kubelet's timeout.
@@ -120,16 +129,14 @@ mod tests {
 
     use super::*;
 
-    fn exit_s(stages: &Value, owner: &str, name: &str, attempt: u32) -> Option<u64> {
+    fn exit_s(stages: &Value, policy: &str, name: &str, attempt: u32) -> Option<u64> {
         let stages: Vec<Stage> = serde_json::from_value(stages.clone()).unwrap();
         let pod = json!({
-            "metadata": {
-                "namespace": "team", "labels": {"app": "a"},
-                "ownerReferences": [{"apiVersion": "v1", "kind": owner, "name": "o", "uid": "u"}],
-            },
+            "metadata": {"namespace": "team", "labels": {"app": "a"}},
             "spec": {
+                "restartPolicy": policy,
                 "initContainers": [{"name": "init"}, {"name": "sidecar", "restartPolicy": "Always"}],
-                "containers": [{"name": "main"}],
+                "containers": [{"name": "main"}, {"name": "daemon", "restartPolicy": "Always"}],
             },
         });
         select(&stages, &serde_json::from_value(pod).unwrap(), name, attempt)
@@ -146,26 +153,29 @@ mod tests {
             {"selector": {"matchLabels": {"app": "b"}}, "exitCode": 1},
             {"namespace": "team", "selector": {"matchLabels": {"app": "a"}}, "exitAfter": "7s"},
         ]);
-        for (stages, owner, name, attempt, expected) in [
-            (&none, "ReplicaSet", "main", 0, None),
-            (&none, "ReplicaSet", "init", 0, Some(0)),
-            (&none, "Job", "main", 0, Some(0)),
-            (&none, "Job", "sidecar", 0, None),
-            (&all, "Job", "main", 0, Some(60)),
-            (&all, "Job", "init", 0, Some(0)),
-            (&first, "ReplicaSet", "main", 1, Some(0)),
-            (&first, "ReplicaSet", "main", 2, None),
-            (&first, "ReplicaSet", "init", 0, Some(3)),
-            (&others, "ReplicaSet", "main", 0, Some(7)),
+        for (stages, policy, name, attempt, expected) in [
+            (&none, "Always", "main", 0, None),
+            (&none, "Always", "init", 0, Some(0)),
+            (&none, "Never", "main", 0, Some(0)),
+            (&none, "OnFailure", "main", 0, Some(0)),
+            (&none, "Never", "daemon", 0, None),
+            (&none, "Never", "sidecar", 0, None),
+            (&all, "Never", "main", 0, Some(60)),
+            (&all, "Never", "init", 0, Some(0)),
+            (&first, "Always", "main", 1, Some(0)),
+            (&first, "Always", "main", 2, None),
+            (&first, "Always", "init", 0, Some(3)),
+            (&others, "Always", "main", 0, Some(7)),
         ] {
-            assert_eq!(exit_s(stages, owner, name, attempt), expected, "{stages} {owner} {name} {attempt}");
+            assert_eq!(exit_s(stages, policy, name, attempt), expected, "{stages} {policy} {name} {attempt}");
         }
     }
 
     #[test]
     fn jitter_varies_within_its_bound() {
         let stages = json!([{"exitAfter": "10s", "jitter": "100s"}]);
-        let times: Vec<u64> = (0..20).filter_map(|attempt| exit_s(&stages, "Job", "main", attempt)).collect();
+        let times: Vec<u64> =
+            (0..20).filter_map(|attempt| exit_s(&stages, "Never", "main", attempt)).collect();
         assert!(
             times.iter().all(|time| (10..110).contains(time)) && times.iter().any(|time| *time != times[0])
         );

@@ -35,6 +35,17 @@ impl NodePowerStates {
         power
     }
 
+    /// Removes the switch of a node that has stopped for good.
+    pub fn remove(&self, name: &str) {
+        self.lock().remove(name);
+    }
+
+    /// Whether this process runs a node of this name.
+    #[must_use]
+    pub fn contains(&self, name: &str) -> bool {
+        self.lock().contains_key(name)
+    }
+
     pub(crate) fn get(&self, name: &str) -> Option<NodePower> {
         self.lock().get(name).cloned()
     }

@@ -8,6 +8,7 @@ use coracle_api::time::UtcTime;
 use http::{Response, StatusCode};
 use serde_json::Value;
 
+use super::fake_log;
 use crate::endpoints::respond;
 use crate::loopback::{self, ResourcePath};
 use crate::outbound::kubelet;
@@ -33,19 +34,25 @@ pub(super) async fn stream(registry: &Registry, info: &RequestInfo) -> Result<Re
         // Not scheduled yet: there is no log, and no error either.
         return Ok(respond::text(StatusCode::OK, ""));
     }
-    let endpoint = kubelet::Endpoint::from_node(
-        &loopback::get(registry, ResourcePath::core("nodes").named(node)).await?,
-    )?;
+    let node = loopback::get(registry, ResourcePath::core("nodes").named(node)).await?;
+    if fake_log::is_fake(&node) {
+        return fake_log::stream(registry, pod, container, &info.query).map(text_response);
+    }
+    let endpoint = kubelet::Endpoint::from_node(&node)?;
     let path = format!("/containerLogs/{namespace}/{name}/{container}{}", kubelet_query(&info.query));
     let kubelets = registry.outbound().kubelets().map_err(Status::internal)?;
     let upstream = kubelet::get(kubelets, &endpoint, &path).await?;
     if upstream.status() != StatusCode::OK {
         return Err(kubelet::error_status(upstream, "pods", name).await);
     }
-    let mut response = Response::new(Body::new(upstream.into_body()));
+    Ok(text_response(Body::new(upstream.into_body())))
+}
+
+fn text_response(body: Body) -> Response<Body> {
+    let mut response = Response::new(body);
     let text = http::HeaderValue::from_static("text/plain");
     response.headers_mut().insert(http::header::CONTENT_TYPE, text);
-    Ok(response)
+    response
 }
 
 /// The query string for the kubelet, including `?`; empty if there are no parameters.
