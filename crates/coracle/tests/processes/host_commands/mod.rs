@@ -133,7 +133,8 @@ async fn commands_get_the_pods_environment_and_volumes_but_not_the_runners() {
 #[tokio::test]
 async fn the_service_accounts_files_are_readable_at_their_usual_path() {
     let Some(bed) = Testbed::start(SHELL_RULES, &[]) else { return };
-    let script = "dir=/var/run/secrets/kubernetes.io/serviceaccount; ls $dir; stat -c %s $dir/namespace
+    // In two parts, or the path in the argument would be mapped.
+    let script = "dir=/var/run; dir=$dir/secrets/kubernetes.io/serviceaccount; ls $dir; stat -c %s $dir/namespace
         test -s $dir/token -a -r $dir/token -a ! -e $dir/other && ! touch $dir/other 2>&- && cat $dir/namespace";
     bed.apply(&pod("app", "client", script)).await;
     bed.container_status("app", "state", "terminated").await;
@@ -240,7 +241,9 @@ async fn no_descendant_outlives_its_container_or_a_killed_cluster() {
 #[tokio::test]
 async fn the_pod_network_reaches_only_the_commands_own_ports() {
     let Some(python) = python_client() else { return };
-    let rules = json!({"rules": [{"images": ["python"], "namespaces": ["default"], "hostCommand": {"command": [python]}}]});
+    let rules = json!({"rules": [
+        {"images": ["python"], "namespaces": ["default"], "hostCommand": {"command": [python]}},
+    ]});
     let Some(bed) = Testbed::start(&rules.to_string(), &[]) else { return };
     let unrelated = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
     let unrelated_port = unrelated.local_addr().unwrap().port();
