@@ -10,6 +10,7 @@ mod certificates;
 mod clusterroleaggregation;
 mod clustertrustbundle;
 mod cronjob;
+mod customdns;
 mod daemonset;
 mod deployment;
 mod discovery;
@@ -226,6 +227,7 @@ impl Service {
         group.start(clusterroleaggregation::driver(client, informers));
         group.start_volume_controllers(client, informers);
         group.start(metricsapi::driver(client, informers));
+        group.start(customdns::driver(client, informers));
         group.start(endpointslice::driver(client, informers));
         group.start(endpointslicemirroring::driver(client, informers));
         group.start(loadbalancer::driver(client, informers, self.config.load_balancer_range));

@@ -12,6 +12,7 @@ const NAMES: &[&str] = &[
     crate::certificates::NAME,
     crate::clusterroleaggregation::NAME,
     crate::cronjob::NAME,
+    crate::customdns::NAME,
     crate::daemonset::NAME,
     crate::deployment::NAME,
     crate::disruption::NAME,

@@ -319,6 +319,40 @@ impl Fabric {
         stream.into_current_runtime().map_err(|error| Error::Unreachable { to, reason: error.to_string() })
     }
 
+    /// Connects on behalf of a process on the host, which counts as an external client at the loopback address.
+    /// Names are resolved as for a pod in the `default` namespace, and each address is tried in turn.
+    ///
+    /// # Errors
+    /// As [`Self::dial_for_client`], for the first address.
+    pub async fn dial_for_host(&self, host: &str, port: u16) -> Result<Stream, Error> {
+        let mut failure = None;
+        for address in self.lookup_for_host(host).await? {
+            match self.dial_address_for_host(SocketAddr::new(address, port)).await {
+                Ok(stream) => return Ok(stream),
+                Err(error) => failure = failure.or(Some(error)),
+            }
+        }
+        Err(failure.unwrap_or_else(|| Error::NameNotFound(host.to_owned())))
+    }
+
+    /// Of the host's own ports, only the API server's and node ports are reachable, for clients that send all
+    /// their connections through a proxy.
+    async fn dial_address_for_host(&self, to: SocketAddr) -> Result<Stream, Error> {
+        let routes = self.routes();
+        let is_node_port = routes.node_by_ip(to.ip()).is_some() && routes.node_ports.contains_key(&to.port());
+        if is_node_port || routes.is_host_route_target(to) {
+            let io = self.connect_host(to, to).await?;
+            return Ok(Stream::new(io, self.node_source(Peer::Other), to, None));
+        }
+        drop(routes);
+        self.dial_for_client(Ipv4Addr::LOCALHOST.into(), &to.ip().to_string(), to.port()).await
+    }
+
+    /// Whether [`Self::run`] has returned.
+    pub fn is_stopped(&self) -> bool {
+        self.inner.stop.is_cancelled()
+    }
+
     /// Connects to a sandbox's own loopback, as `kubectl port-forward` does.
     ///
     /// # Errors

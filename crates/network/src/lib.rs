@@ -28,7 +28,7 @@
 //! | routing of connections and datagrams | `fabric` |
 //! | other nodes | `tunnel` |
 //! | DNS messages | `dns` |
-//! | state set by a sync | `routes`, `policies`, `service`, `names` |
+//! | state set by a sync | `routes`, `policies`, `service`, `names`, `custom_names` |
 //! | pods | `pod`, `conntrack`, `resolver`, `address`, `egress` |
 //! | data transport | `stream`, `datagram`, `ports`, `pipe`, `traffic`, `load`, `error` |
 //!
@@ -38,6 +38,7 @@
 
 mod address;
 mod conntrack;
+mod custom_names;
 mod datagram;
 mod dns;
 mod drain;

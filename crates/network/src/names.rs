@@ -7,8 +7,11 @@
 
 use std::collections::HashMap;
 use std::net::IpAddr;
+use std::sync::Arc;
 
 use coracle_cri::network::v1::Protocol;
+
+use crate::custom_names::CustomNames;
 
 /// Maximum length of an ExternalName chain, which breaks cycles.
 const ALIASES_MAX: usize = 8;
@@ -25,6 +28,8 @@ pub(crate) struct Names {
     namespaces: HashMap<String, HashMap<String, ServiceNames>>,
     /// Namespace and name of the built-in DNS Service, if any.
     server: Option<(String, String)>,
+    /// Takes precedence over the names of Services.
+    pub(crate) custom: Arc<CustomNames>,
 }
 
 /// The DNS data of one Service.
@@ -147,7 +152,14 @@ impl Names {
     pub(crate) fn resolve(&self, name: &str) -> Resolution<'_> {
         let mut aliases: Vec<String> = Vec::new();
         loop {
-            match self.entry(aliases.last().map_or(name, String::as_str)) {
+            let current = aliases.last().map_or(name, String::as_str);
+            let rewritten = self.custom.rewrite(current);
+            match self.entry(rewritten.as_deref().unwrap_or(current)) {
+                // A rewrite is invisible to clients, unless its target has to be resolved upstream.
+                Entry::Answer(Answer::External) => {
+                    aliases.extend(rewritten);
+                    return Resolution { aliases, answer: Answer::External };
+                }
                 Entry::Answer(answer) => return Resolution { aliases, answer },
                 Entry::Alias(_) if aliases.len() >= ALIASES_MAX => {
                     return Resolution { aliases, answer: Answer::NxDomain };
@@ -186,6 +198,10 @@ impl Names {
         if name == crate::egress::HOST_NAME {
             let host = Host { address: crate::egress::HOST_ADDRESS, port: 0, endpoint: None };
             return Entry::Answer(Answer::Hosts(vec![host]));
+        }
+        if let Some(addresses) = self.custom.addresses(name) {
+            let hosts = addresses.iter().map(|&address| Host { address, port: 0, endpoint: None });
+            return Entry::Answer(Answer::Hosts(hosts.collect()));
         }
         if self.domain.is_empty() {
             return Entry::Answer(Answer::External);

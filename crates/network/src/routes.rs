@@ -12,6 +12,7 @@ use arc_swap::ArcSwap;
 use coracle_cri::network::v1::{self as wire, Protocol};
 use ipnet::IpNet;
 
+use crate::custom_names::CustomNames;
 use crate::error::Error;
 use crate::load::Loads;
 use crate::names::{NamedEndpoint, Names, PortNames, ServiceNames};
@@ -83,6 +84,11 @@ impl Routes {
                 None => Arc::clone(&previous.policies),
             },
             ..Self::default()
+        };
+        routes.names.custom = if previous.names.custom.source == request.custom_names {
+            Arc::clone(&previous.names.custom)
+        } else {
+            Arc::new(CustomNames::new(request.custom_names.as_ref()))
         };
         let states = [Protocol::Tcp, Protocol::Udp].map(|protocol| previous.states(protocol));
         for service in &request.services {
@@ -520,7 +526,7 @@ mod tests {
                 port: 6443,
                 host_address: "127.0.0.1:7000".into(),
             }],
-            policies: None,
+            ..wire::SyncRequest::default()
         }
     }
 

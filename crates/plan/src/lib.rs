@@ -8,6 +8,7 @@ pub mod admission;
 pub mod autonomy;
 pub mod cluster_defaults;
 pub mod controllers;
+pub mod custom_dns;
 pub mod flow;
 pub mod gateway;
 pub mod health_check;

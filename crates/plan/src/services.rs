@@ -20,6 +20,7 @@ use k8s_openapi::api::core::v1 as core;
 use k8s_openapi::api::discovery::v1 as discovery;
 
 use crate::autonomy::is_autonomous;
+use crate::custom_dns::{self, CustomNames};
 use crate::object::is_deleting;
 use crate::scale_to_zero::Activation;
 use load_balancer::LoadBalancer;
@@ -38,7 +39,7 @@ const SKIP_PROXY_LABELS: [&str; 2] = ["service.kubernetes.io/service-proxy-name"
 /// On an EndpointSlice, this label means that its endpoints are only for DNS.
 const HEADLESS: &str = "service.kubernetes.io/headless";
 /// Namespace and name of the cluster DNS Service.
-const NAME_SERVER: (&str, &str) = ("kube-system", "kube-dns");
+const NAME_SERVER: (&str, &str) = (custom_dns::NAMESPACE, custom_dns::SERVICE);
 /// The default session affinity timeout, as in Kubernetes.
 const AFFINITY_TIMEOUT_DEFAULT_S: u32 = 10_800;
 
@@ -53,6 +54,8 @@ pub struct Routing {
     pub host_routes: Vec<HostRoute>,
     /// The namespaces and names of the Services that have no ports here, because their namespace has too many.
     pub unrouted: Vec<(String, String)>,
+    /// Additions to cluster DNS.
+    pub custom_names: CustomNames,
 }
 
 /// One Service.
@@ -205,6 +208,7 @@ where
         nodes: nodes.iter().filter_map(|one| node_routing(one.borrow())).collect(),
         host_routes: slices.iter().flat_map(|slice| host_routes(slice)).collect(),
         unrouted: Vec::new(),
+        custom_names: services.iter().find_map(|one| custom_names(one.borrow())).unwrap_or_default(),
     };
     routing.services.sort_by(|a, b| (&a.namespace, &a.name).cmp(&(&b.namespace, &b.name)));
     routing.unrouted = shares::enforce_namespace_shares(&mut routing.services);
@@ -248,6 +252,11 @@ pub fn slice_index_keys(slice: &discovery::EndpointSlice) -> Vec<String> {
 /// changes its status.
 pub fn affects_routing(old: &core::Node, new: &core::Node) -> bool {
     node_routing(old) != node_routing(new) || is_autonomous(old) != is_autonomous(new)
+}
+
+fn custom_names(service: &core::Service) -> Option<CustomNames> {
+    let key = (service.metadata.namespace.as_deref()?, service.metadata.name.as_deref()?);
+    (key == NAME_SERVER).then(|| CustomNames::of(service))
 }
 
 type Slices<'a> = HashMap<(&'a str, &'a str), Vec<&'a discovery::EndpointSlice>>;

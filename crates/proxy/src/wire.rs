@@ -1,6 +1,7 @@
 //! Converts routing and policies to the node network API's messages. Nothing is decided here.
 
 use coracle_cri::network::v1 as wire;
+use coracle_plan::custom_dns::{CustomNames, Rewrite};
 use coracle_plan::networkpolicy::{Allowance, Block, Peers, PodRules, PortRange, Rules};
 use coracle_plan::services::load_balancer::LoadBalancer;
 use coracle_plan::services::{Endpoint, HostRoute, NodeRouting, Port, Protocol, Routing, Service};
@@ -19,7 +20,22 @@ pub(crate) fn request(
         nodes: routing.nodes.iter().map(node).collect(),
         host_routes: routing.host_routes.iter().map(host_route).collect(),
         policies: rules.map(policies),
+        custom_names: custom_names(&routing.custom_names),
     }
+}
+
+fn custom_names(names: &CustomNames) -> Option<wire::CustomNames> {
+    let hosts = names.hosts.iter();
+    (*names != CustomNames::default()).then(|| wire::CustomNames {
+        rewrites: names.rewrites.iter().cloned().map(rewrite).collect(),
+        hosts: hosts
+            .map(|(name, ip)| wire::HostEntry { name: name.clone(), address: ip.to_string() })
+            .collect(),
+    })
+}
+
+fn rewrite(Rewrite { pattern, replacement, zones, continues }: Rewrite) -> wire::NameRewrite {
+    wire::NameRewrite { pattern, replacement, zones, continues }
 }
 
 pub(crate) fn service(service: &Service) -> wire::Service {

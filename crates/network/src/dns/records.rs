@@ -67,7 +67,9 @@ impl Response {
 
     /// Adds SRV records for the hosts' ports, with their addresses as additional records.
     fn add_srv(&mut self, name: &Name, hosts: &[Host<'_>], names: &Names) {
-        let service = name.trim_to(SERVICE_LABELS + domain_label_count(names));
+        let rewritten = names.custom.rewrite(name.to_lowercase().to_ascii().trim_end_matches('.'));
+        let rewritten = rewritten.as_deref().and_then(fqdn);
+        let service = rewritten.as_ref().unwrap_or(name).trim_to(SERVICE_LABELS + domain_label_count(names));
         let weight = u16::try_from(100 / hosts.len().max(1)).unwrap_or_default().max(1);
         let (mut seen, mut located) = (HashSet::new(), HashSet::new());
         for host in hosts.iter().filter(|host| host.port != 0).take(self.records_max()) {

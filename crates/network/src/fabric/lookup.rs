@@ -87,6 +87,21 @@ impl Fabric {
         chosen.ok_or_else(|| Error::NameNotFound(name.to_owned()))
     }
 
+    /// Resolves a name with the search domains of a pod in the `default` namespace. IPv4 addresses come first.
+    pub(super) async fn lookup_for_host(&self, name: &str) -> Result<Vec<IpAddr>, Error> {
+        if let Ok(address) = name.parse() {
+            return Ok(vec![address]);
+        }
+        let routes = self.routes();
+        for candidate in Resolver::for_namespace("default", routes.names.domain()).candidates(name) {
+            if let Some(mut addresses) = self.resolve(None, &routes, candidate).await? {
+                addresses.sort_by_key(IpAddr::is_ipv6);
+                return Ok(addresses);
+            }
+        }
+        Err(Error::NameNotFound(name.to_owned()))
+    }
+
     /// Resolves a fully qualified name, following aliases and looking up external names.
     async fn resolve(&self, pod: Option<&Pod>, routes: &Routes, name: String) -> Found {
         let Resolution { mut aliases, answer } = routes.names.resolve(&name);
