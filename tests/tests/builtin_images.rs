@@ -19,6 +19,7 @@ async fn behave_like_the_images_that_they_replace() -> Result<()> {
     let cluster = Cluster::start().await?;
     container_name_does_not_select_the_program(&cluster).await?;
     bin_is_a_directory(&cluster).await?;
+    has_the_tools_that_client_suites_run(&cluster).await?;
     nginx_serves_files(&cluster).await?;
     nginx_uses_mounted_ports_and_pages(&cluster).await?;
     nginx_and_pause_stop_with_code_zero(&cluster).await?;
@@ -52,6 +53,12 @@ async fn bin_is_a_directory(cluster: &Cluster) -> Result<()> {
                   echo /bin/wh*; ls -l /bin | grep -c '^-rwxr-xr-x.* sh$'";
     create(cluster, "bin", json!({}), shell(script)).await?;
     assert_eq!(output(cluster, "bin").await?, "bin\ncat\nmine\n/bin/whoami\n1\n");
+    Ok(())
+}
+
+async fn has_the_tools_that_client_suites_run(cluster: &Cluster) -> Result<()> {
+    create(cluster, "tools", json!({}), shell("uptime | grep -c ' up .* min'; date foo; echo $?")).await?;
+    assert_eq!(output(cluster, "tools").await?, "1\ndate: invalid date 'foo'\n1\n");
     Ok(())
 }
 

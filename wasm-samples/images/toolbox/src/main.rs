@@ -11,7 +11,7 @@
 //! | [`text`] | `grep`, `sort`, `cmp`, `hexdump`, `md5sum`, `sha1sum`, `sha256sum`, `sha512sum` |
 //! | [`printf`], [`expr`], [`time`] | `echo`, `printf`; `expr`; `date` |
 //! | [`launch`], [`xargs`] | `env`, `nohup`, `timeout`, `watch`; `xargs` |
-//! | [`ps`], [`signal`] | `ps`, `top`; `kill`, `killall`, `pkill`, `pgrep`, `pidof` |
+//! | [`ps`], [`signal`] | `ps`, `top`, `uptime`; `kill`, `killall`, `pkill`, `pgrep`, `pidof` |
 //! | [`resources`] | `du`, `df`, `free`, `nproc` |
 //! | [`tar`], [`dd`] | `tar`; `dd` |
 //! | [`net`] | `wget`, `nc`, `nslookup`, `dig`, `getent`, `ip`, `netstat` |
@@ -136,6 +136,7 @@ pub const TOOLS: &[(&str, Tool)] = &[
     ("touch", files::touch),
     ("true", |_, _| Ok(0)),
     ("uname", tools::uname),
+    ("uptime", ps::uptime),
     ("watch", launch::watch),
     ("wc", view::wc),
     ("wget", net::wget::wget),

@@ -1,4 +1,4 @@
-//! Process listing tools: `ps` and `top`.
+//! Process listing tools: `ps`, `top` and `uptime`.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
@@ -9,6 +9,7 @@ use crate::host::permissions;
 use crate::host::processes::{self, ProcessInfo};
 use crate::io::Io;
 use crate::list::format_size;
+use crate::time::{format_time, now_s};
 
 /// Returns a process's command line without the leading module name.
 pub fn command(process: &ProcessInfo) -> String {
@@ -33,6 +34,17 @@ pub fn ps(_: &[String], io: &mut Io) -> CommandResult {
         ))?;
     }
     Ok(0)
+}
+
+/// `uptime`, for the container. There is no load average.
+pub fn uptime(args: &[String], io: &mut Io) -> CommandResult {
+    if let Some(arg) = args.first() {
+        return Err(format!("{arg}: invalid option"));
+    }
+    let now = now_s();
+    let started = processes::processes().iter().map(|process| process.started_seconds).min();
+    let minutes = now.saturating_sub(started.unwrap_or(now)) / 60;
+    io.println(&format!(" {} up {minutes} min,  0 users", format_time(now, 0, "%T")?)).map(|()| 0)
 }
 
 /// `top [-b] [-d SECONDS] [-n TIMES]`
