@@ -6,10 +6,12 @@
 //! |---|---|
 //! | `VERSION` | this module: `format=<n>` and `oldest-reader=<n>`, a line each |
 //! | `LOCK` | this module: flock(2) held while a process runs; holds its pid |
+//! | `TEMPORARY` | this module: marks a directory that is removed once it is unlocked |
 //! | `pki/` | `coracle-pki` |
 //! | `store/` | `coracle-store` |
 //! | `images/` | `coracle-images` |
 //! | `image-pulls.json` | kubelets: the secrets that each image was pulled with |
+//! | `simulated-containers` | kubelets: the containers that image rules simulated |
 //! | `registry/` | `coracle-registry`; created when the first image is pushed |
 //! | `backups/` | `coracle-backup`: the default destination of backups |
 //! | `external-keys/` | `coracle-backup`: links to the key files that flags refer to, or restored copies |
@@ -24,13 +26,14 @@
 
 use std::fs::{self, File, OpenOptions};
 use std::io::{Read as _, Seek as _, Write as _};
-use std::os::unix::fs::{OpenOptionsExt as _, PermissionsExt as _};
+use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 use rustix::fs::{FlockOperation, flock};
 
 use crate::durable::{self, Ephemeral};
+use crate::temporary::TemporaryDir;
 
 /// Format that this binary writes.
 pub const FORMAT: u32 = 1;
@@ -87,9 +90,10 @@ pub enum Error {
 #[derive(Debug)]
 pub struct DataDir {
     path: PathBuf,
+    // Before the lock, so that the directory is still locked while it is removed.
+    _temporary: Option<TemporaryDir>,
     _lock: File,
     _ephemeral: Option<Ephemeral>,
-    _temporary: Option<tempfile::TempDir>,
 }
 
 impl DataDir {
@@ -121,18 +125,17 @@ impl DataDir {
         Ok(Self { _ephemeral: Some(ephemeral), ..Self::open(path)? })
     }
 
-    /// An ephemeral directory in the system's temporary directory that is removed when dropped.
+    /// An ephemeral directory in the system's temporary directory that is removed when dropped. Also removes
+    /// those that killed processes of this user left there.
     ///
     /// # Errors
     /// If the directory cannot be created.
     pub fn temporary() -> Result<Self, Error> {
         let base = std::env::temp_dir();
-        let temporary = tempfile::Builder::new()
-            .prefix("coracle-")
-            .permissions(fs::Permissions::from_mode(0o700))
-            .tempdir_in(&base)
-            .map_err(|source| Error::Io { dir: base, what: "create a temporary directory", source })?;
+        let failed = |source| Error::Io { dir: base.clone(), what: "create a temporary directory", source };
+        let temporary = TemporaryDir::create(&base).map_err(failed)?;
         let mut opened = Self::open_ephemeral(temporary.path())?;
+        temporary.mark().map_err(failed)?;
         opened._temporary = Some(temporary);
         Ok(opened)
     }

@@ -15,3 +15,4 @@ pub mod io;
 pub mod memory;
 pub mod sealed;
 pub mod tasks;
+mod temporary;
