@@ -12,7 +12,7 @@ use coracle_plan::storage::local_path;
 use coracle_util::fs::remove_tree;
 use k8s_openapi::api::core::v1::PersistentVolume;
 
-use super::{MountError, check_host_path};
+use super::{MountError, check_host_path, node_root};
 use crate::config::Config;
 
 /// Prepares the PersistentVolume for the pod's `volume` and returns its host path.
@@ -46,7 +46,7 @@ pub(super) fn prepare(
     if !config.settings.allow_host_path {
         return Err(MountError::HostPath { volume: volume.to_owned() });
     }
-    let path = PathBuf::from(path);
+    let path = node_root::resolve(config, Path::new(path)).map_err(io_error)?;
     if spec.local.is_some() && !path.exists() {
         let message = format!("path {:?} does not exist", path.display());
         return Err(io_error(io::Error::other(message)));

@@ -11,6 +11,7 @@ mod atomic;
 mod claimed;
 mod env_files;
 mod memory;
+mod node_root;
 mod pinned;
 mod reclaim;
 mod usage;
@@ -35,7 +36,7 @@ use crate::config::Config;
 
 pub(crate) use claimed::local_path_root as local_path_dir;
 pub(crate) use env_files::env_files;
-pub(crate) use reclaim::run as reclaim;
+pub(crate) use reclaim::{run as reclaim, run_fake as reclaim_fake};
 pub(crate) use usage::empty_dir_usage;
 
 /// Directory levels from the pod's down to the volume's, in the layout of `volume_dir`.
@@ -148,7 +149,8 @@ pub(crate) fn set_up(
                     return Err(MountError::HostPath { volume: volume.name.clone() });
                 }
                 let kind = volume.host_path.as_ref().and_then(|h| h.type_.as_deref()).unwrap_or_default();
-                check_host_path(kind, Path::new(path)).map_err(io_error)?;
+                let path = node_root::resolve(config, Path::new(path));
+                path.and_then(|path| check_host_path(kind, &path)).map_err(io_error)?;
             }
             VolumeKind::Unsupported(kind) => {
                 return Err(MountError::Unsupported { volume: volume.name.clone(), kind });
@@ -269,11 +271,21 @@ pub(crate) fn mounts(
         out.push(cri::Mount {
             container_path: mount.mount_path.clone(),
             host_path: host_path.to_string_lossy().into_owned(),
-            readonly: mount.read_only.unwrap_or(false) || managed,
+            readonly: mount.read_only.unwrap_or(false)
+                || managed
+                || is_in_read_only_mount(config, volume, &host_path),
             ..Default::default()
         });
     }
     Ok(out)
+}
+
+fn is_in_read_only_mount(config: &Config, volume: &Volume, resolved: &Path) -> bool {
+    match kind(volume) {
+        VolumeKind::HostPath(path) => node_root::is_read_only(config, Path::new(path)),
+        VolumeKind::Claim => node_root::is_resolved_read_only(config, resolved),
+        _ => false,
+    }
 }
 
 fn requested_sub_path(mount: &VolumeMount, environment: &[(String, String)]) -> Result<String, EnvError> {
@@ -291,7 +303,12 @@ fn host_path(
     container: &Container,
 ) -> Result<PathBuf, MountError> {
     let root = match kind(volume) {
-        VolumeKind::HostPath(path) => PathBuf::from(path),
+        // Checked again, since a volume is not set up while only simulated containers mount it.
+        VolumeKind::HostPath(_) if !config.settings.allow_host_path => {
+            return Err(MountError::HostPath { volume: volume.name.clone() });
+        }
+        VolumeKind::HostPath(path) => node_root::resolve(config, Path::new(path))
+            .map_err(|source| MountError::Io { volume: volume.name.clone(), source })?,
         VolumeKind::Claim | VolumeKind::Memory => {
             let link = fs::read_link(volume_dir(config, uid, volume));
             link.map_err(|source| MountError::Io { volume: volume.name.clone(), source })?
@@ -301,7 +318,7 @@ fn host_path(
     if sub.is_empty() {
         return Ok(root);
     }
-    let create = !matches!(kind(volume), VolumeKind::Files);
+    let create = !matches!(kind(volume), VolumeKind::Files) && !is_in_read_only_mount(config, volume, &root);
     sub_path(&root, sub, create).map_err(|source| MountError::SubPath {
         volume: volume.name.clone(),
         container: container.name.clone(),
