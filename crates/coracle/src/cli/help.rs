@@ -4,7 +4,7 @@ use clap::Command;
 
 /// The top-level commands by heading. Clap supports only one heading for subcommands.
 pub(super) const GROUPS: &[(&str, &[&str])] = &[
-    ("Cluster commands", &["up", "server", "agent"]),
+    ("Cluster commands", &["up", "cluster", "server", "agent"]),
     ("Application commands", &["new", "build", "run", "ui", "image", "volume"]),
     ("Administration commands", &["kubeconfig", "token", "backup", "certs", "secrets", "store", "upgrade"]),
     ("Troubleshooting commands", &["doctor", "debug"]),
@@ -35,6 +35,8 @@ const EXAMPLES: &[(&str, &str, &str)] = &[
     ("coracle", "In another terminal, deploy a sample application", "run coracle.local/samples/hello"),
     ("coracle up", "Start a cluster and apply a manifest", "-f app.yaml"),
     ("coracle up", "Start a temporary three-node cluster on a free port", "--ephemeral --agents 3 --port 0"),
+    ("coracle cluster", "Run tests with a temporary cluster", "run -- make test"),
+    ("coracle cluster", "Start a three-node cluster in the background", "create dev --agents 3"),
     ("coracle server", "Start the first server", "--bind-address 192.0.2.1"),
     (
         "coracle server",

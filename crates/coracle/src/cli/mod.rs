@@ -4,6 +4,7 @@
 mod acme;
 mod backup;
 mod certs;
+mod cluster;
 mod config_file;
 mod console;
 mod controls;
@@ -41,6 +42,7 @@ use crate::terminal;
 pub use acme::AcmeArgs;
 pub use backup::{BackupArgs, BackupCommand, BackupScheduleArgs, ReadArchiveArgs, RestoreArgs};
 pub use certs::{CertsArgs, CertsCommand, RotateCaCommand};
+pub use cluster::{ClusterCommand, StartArgs};
 pub use config_file::ConfigFileArg;
 pub use console::{ConsoleArgs, UiArgs};
 pub use controls::{ControlCommand, FaultCommand, MatchArgs};
@@ -136,6 +138,9 @@ pub struct Cli {
 pub enum Command {
     /// Run a complete cluster in the foreground.
     Up(Up),
+    /// Run clusters in the background, or for the duration of a command.
+    #[command(subcommand)]
+    Cluster(ClusterCommand),
     /// Create a web service project from a template.
     New(NewArgs),
     /// Compile a Rust, Go, JavaScript or Python project to WebAssembly.

@@ -30,8 +30,14 @@ const RAW_ENDPOINTS: [(&str, &str); 3] =
     [("/version", "version.json"), ("/readyz?verbose", "readyz.txt"), ("/metrics", "metrics.txt")];
 
 pub(super) async fn run(DebugCommand::Dump { cluster, output }: DebugCommand) -> Result<()> {
-    let client =
-        coracle_client::remote(&cluster.kubeconfig_path(), &coracle_client::user_agent("debug")).await;
+    dump(&cluster.kubeconfig_path(), output.clone()).await?;
+    println!("{}", output.display());
+    Ok(())
+}
+
+/// Writes the dump to `output`, which must be new or empty.
+pub(super) async fn dump(kubeconfig: &Path, output: PathBuf) -> Result<()> {
+    let client = coracle_client::remote(kubeconfig, &coracle_client::user_agent("debug")).await;
     let client = client.context(
         "failed to load the cluster configuration\n\
          hint: start a cluster with `coracle up`, or select one with --kubeconfig",
@@ -65,7 +71,6 @@ pub(super) async fn run(DebugCommand::Dump { cluster, output }: DebugCommand) ->
             dump.errors.lines().count()
         ));
     }
-    println!("{}", dump.dir.display());
     Ok(())
 }
 

@@ -122,6 +122,19 @@ async fn compile(puller: &Puller, reference: &str) -> Result<()> {
     compiled.with_context(|| format!("failed to compile {reference}"))
 }
 
+/// Imports a module or an archive into the cluster that uses `data_dir`. Returns the names of the images.
+#[cfg(feature = "server")]
+pub(super) async fn load_into(
+    data_dir: &Path,
+    file: &Path,
+    reference: Option<String>,
+) -> Result<Vec<String>> {
+    // Each node enforces its own limit when it pulls an image.
+    coracle_images::set_module_bytes_max(usize::MAX);
+    let puller = puller(open_images(Some(&data_dir.join("images")))?, data_dir);
+    Ok(load(&puller, file, reference).await?.into_iter().map(|(name, _)| name).collect())
+}
+
 /// Imports a module or an archive. Returns the imported images and their names.
 async fn load(puller: &Puller, file: &Path, reference: Option<String>) -> Result<Vec<(String, ImageInfo)>> {
     let _spinner = terminal::spinner(format!("Loading {}", file.display()));

@@ -5,6 +5,8 @@ mod backup;
 mod build;
 mod certs;
 #[cfg(feature = "server")]
+mod cluster;
+#[cfg(feature = "server")]
 mod config;
 #[cfg(feature = "server")]
 mod control_plane;
@@ -68,6 +70,7 @@ pub fn run(command: Command, matches: &ArgMatches) -> Result<()> {
     match command {
         #[cfg(not(feature = "server"))]
         Command::Up(_)
+        | Command::Cluster(_)
         | Command::Server(_)
         | Command::Apiserver(_)
         | Command::ControllerManager(_)
@@ -84,6 +87,8 @@ pub fn run(command: Command, matches: &ArgMatches) -> Result<()> {
             arguments.runtime.apply();
             block_on(up::run(arguments))
         }
+        #[cfg(feature = "server")]
+        Command::Cluster(command) => cluster::run(command),
         Command::New(arguments) => new::run(&arguments),
         Command::Build(arguments) => block_on(build::run(arguments)),
         Command::Run(arguments) => block_on(build::before_deploy(arguments, run::run)),

@@ -1,9 +1,10 @@
 //! Drop-in replacements selected by the program name: `etcd` and `kube-apiserver` for envtest; `k3s`, `ctr`
-//! and `cat` for Testcontainers. Each accepts the original's command line.
+//! and `cat` for Testcontainers; and `kind`. Each accepts the original's command line.
 
 mod etcd;
 mod flags;
 mod k3s;
+pub(super) mod kind;
 mod kube_apiserver;
 
 use std::ffi::OsString;
@@ -27,6 +28,7 @@ pub fn run(arguments: &[OsString]) -> Option<Result<()>> {
         "k3s" => Some(k3s::run(rest)),
         "ctr" => Some(k3s::ctr::run(rest)),
         "cat" => Some(k3s::cat(rest)),
+        name if kind::matches_name(name) => Some(kind::run(rest)),
         // The entry point of an image is `coracle`, whatever arguments it gets.
         _ if k3s::matches_arguments(rest) => Some(k3s::run(rest)),
         _ => None,

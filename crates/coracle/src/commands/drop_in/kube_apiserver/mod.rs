@@ -18,6 +18,7 @@ use std::path::Path;
 use std::sync::Arc;
 
 use anyhow::{Context as _, Result, ensure};
+use coracle_api::{ServedApis, Version};
 use coracle_cluster::{Cluster, ClusterConfig, LoopbackBlock};
 use coracle_pki::tls::{self, Identity};
 use coracle_pki::{CertRequest, Credential, Pki, Usage};
@@ -45,6 +46,18 @@ pub(super) fn run(arguments: &[OsString]) -> Result<()> {
     flags.start_logging();
     ignored.log();
     block_on(serve(flags, Unsupported::from_flags(&unsupported), stop))
+}
+
+/// Applies the values of `--runtime-config` and `--feature-gates`. Also returns those that are not supported.
+pub(super) fn served_apis(
+    version: Version,
+    apis: &[String],
+    gates: &[String],
+) -> Result<(ServedApis, Vec<String>)> {
+    let (mut served, mut unsupported) = (ServedApis::new(version), Unsupported::default());
+    runtime_config::apply(apis, &mut served, &mut unsupported)?;
+    feature_gates::check(gates, version, &mut unsupported)?;
+    Ok((served, unsupported.0))
 }
 
 async fn serve(flags: Flags, unsupported: Unsupported, stop: impl Future<Output = Result<()>>) -> Result<()> {

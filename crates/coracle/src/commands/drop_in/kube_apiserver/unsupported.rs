@@ -45,7 +45,7 @@ const MATCHING_VALUES: [(&str, &str); 17] = [
 
 /// The unsupported settings of one command line.
 #[derive(Debug, Default)]
-pub(super) struct Unsupported(Vec<String>);
+pub(super) struct Unsupported(pub(super) Vec<String>);
 
 impl Unsupported {
     /// Starts with those of [`FLAGS`] that would make a difference.

@@ -1,0 +1,268 @@
+//! kind's config file (`kind.x-k8s.io/v1alpha4`), and its translation to a cluster's configuration.
+//!
+//! Unknown fields are errors, as in kind. Every known field is honored, or else produces a warning or an error.
+
+use std::collections::BTreeMap;
+use std::fs::File;
+use std::io::Read as _;
+use std::net::IpAddr;
+use std::path::Path;
+
+use anyhow::{Context as _, Result, bail, ensure};
+use coracle_api::Version;
+use coracle_cluster::ClusterConfig;
+use coracle_plan::cluster_defaults::SERVICE_CIDR;
+use serde::{Deserialize, Serialize};
+use serde_json::Value;
+
+use super::nodes::{self, Node, Role};
+use crate::commands::drop_in::kube_apiserver;
+
+pub(super) const DEFAULT_NAME: &str = "kind";
+const API_VERSION: &str = "kind.x-k8s.io/v1alpha4";
+/// Larger files are rejected, so that a mistyped path cannot exhaust memory.
+const FILE_BYTES_MAX: u64 = 1 << 20;
+/// More nodes are rejected, as by `coracle up`.
+const NODES_MAX: usize = 100;
+const CONTROL_PLANES_MAX: usize = 5;
+
+/// A `Cluster` document.
+#[derive(Debug, Default, Serialize, Deserialize)]
+#[serde(default, deny_unknown_fields, rename_all = "camelCase")]
+pub(in crate::commands) struct Config {
+    kind: String,
+    api_version: String,
+    name: String,
+    nodes: Vec<Node>,
+    networking: Networking,
+    feature_gates: BTreeMap<String, bool>,
+    /// The values are often unquoted booleans.
+    runtime_config: BTreeMap<String, Value>,
+    kubeadm_config_patches: Vec<String>,
+    #[serde(rename = "kubeadmConfigPatchesJSON6902")]
+    kubeadm_json_patches: Vec<Value>,
+    containerd_config_patches: Vec<String>,
+    #[serde(rename = "containerdConfigPatchesJSON6902")]
+    containerd_json_patches: Vec<String>,
+}
+
+#[derive(Debug, Default, Serialize, Deserialize)]
+#[serde(default, deny_unknown_fields, rename_all = "camelCase")]
+struct Networking {
+    ip_family: String,
+    api_server_port: i32,
+    api_server_address: Option<IpAddr>,
+    pod_subnet: String,
+    service_subnet: String,
+    #[serde(rename = "disableDefaultCNI")]
+    disable_default_cni: bool,
+    kube_proxy_mode: String,
+    dns_search: Option<Vec<String>>,
+}
+
+impl Config {
+    pub fn read(path: &Path) -> Result<Self> {
+        let mut text = String::new();
+        let read = File::open(path).and_then(|file| file.take(FILE_BYTES_MAX + 1).read_to_string(&mut text));
+        read.with_context(|| format!("failed to read {}", path.display()))?;
+        Self::parse(&text).with_context(|| format!("invalid kind config {}", path.display()))
+    }
+
+    fn parse(text: &str) -> Result<Self> {
+        ensure!(text.len() as u64 <= FILE_BYTES_MAX, "the file is larger than {FILE_BYTES_MAX} bytes");
+        let mut config: Self = serde_saphyr::from_str(text)?;
+        ensure!(
+            config.kind == "Cluster" && config.api_version == API_VERSION,
+            "expected kind: Cluster and apiVersion: {API_VERSION}"
+        );
+        config.override_with(None, None);
+        Ok(config)
+    }
+
+    /// Applies `--name` and `--image`, and fills in the defaults.
+    pub(super) fn override_with(&mut self, name: Option<&str>, image: Option<&str>) {
+        (self.kind, self.api_version) = ("Cluster".to_owned(), API_VERSION.to_owned());
+        self.name = name.unwrap_or(self.name()).to_owned();
+        if self.nodes.is_empty() {
+            self.nodes.push(Node::default());
+        }
+        if let Some(image) = image {
+            self.nodes.iter_mut().for_each(|node| node.image = image.to_owned());
+        }
+    }
+
+    pub(super) fn name(&self) -> &str {
+        if self.name.is_empty() { DEFAULT_NAME } else { &self.name }
+    }
+
+    /// Changes `cluster` to match this file. Returns a warning for each setting that cannot be honored.
+    pub fn apply(&self, cluster: &mut ClusterConfig) -> Result<Vec<String>> {
+        let mut warnings = Vec::new();
+        let control_planes = self.nodes.iter().filter(|node| node.role == Role::ControlPlane).count();
+        ensure!(
+            (1..=CONTROL_PLANES_MAX).contains(&control_planes) && self.nodes.len() <= NODES_MAX,
+            "invalid nodes: expected 1 to {CONTROL_PLANES_MAX} control-plane nodes, and at most {NODES_MAX} in total"
+        );
+        (cluster.servers, cluster.agents) = (control_planes.try_into()?, self.nodes.len().try_into()?);
+        cluster.nodes = nodes::specs(self.name(), &self.nodes, &self.kubeadm_config_patches, &mut warnings)?;
+        self.networking.apply(cluster, &mut warnings)?;
+        // kind has no metrics-server, and suites rely on discovery listing `pods` only once.
+        cluster.overrides.controllers = "*,-metrics-api-controller".parse()?;
+
+        let version = self.version(&mut warnings).unwrap_or(cluster.overrides.served_apis.version());
+        let gates: Vec<_> =
+            self.feature_gates.iter().map(|(name, value)| format!("{name}={value}")).collect();
+        let text = |value: &Value| value.as_str().map_or_else(|| value.to_string(), str::to_owned);
+        let apis: Vec<_> =
+            self.runtime_config.iter().map(|(key, value)| format!("{key}={}", text(value))).collect();
+        let (served_apis, unsupported) = kube_apiserver::served_apis(version, &apis, &gates)?;
+        cluster.overrides.served_apis = served_apis;
+        warnings.extend(
+            unsupported.iter().map(|it| format!("ignoring {it}: Coracle does not implement this setting")),
+        );
+
+        if !self.kubeadm_json_patches.is_empty()
+            || self.nodes.iter().any(|node| !node.kubeadm_json_patches.is_empty())
+        {
+            warnings.push("ignoring kubeadmConfigPatchesJSON6902: Coracle does not use kubeadm".to_owned());
+        }
+        if !self.containerd_config_patches.is_empty() || !self.containerd_json_patches.is_empty() {
+            warnings.push("ignoring containerdConfigPatches: Coracle does not use containerd".to_owned());
+        }
+        Ok(warnings)
+    }
+
+    /// The supported version that is closest to the tag of the node image.
+    fn version(&self, warnings: &mut Vec<String>) -> Option<Version> {
+        let mut images = self.nodes.iter().map(|node| &node.image).filter(|image| !image.is_empty());
+        let image = images.next()?;
+        if images.any(|other| other != image) {
+            warnings
+                .push(format!("ignoring the images of other nodes: all nodes have the version of {image}"));
+        }
+        let name = image.split('@').next().unwrap_or_default();
+        let (repository, tag) = name.rsplit_once(':').unwrap_or((name, ""));
+        let minor =
+            tag.trim_start_matches('v').strip_prefix("1.").and_then(|it| it.split('.').next()?.parse().ok());
+        let Some(requested) = minor.map(Version::v1) else {
+            warnings.push(format!("ignoring node image {image}: its tag is not a Kubernetes version"));
+            return None;
+        };
+        if !repository.ends_with("kindest/node") {
+            warnings.push(format!("ignoring the contents of node image {image}: only its tag is used"));
+        }
+        let version = requested.clamp(Version::OLDEST, Version::CURRENT);
+        if version != requested {
+            warnings.push(format!("Kubernetes {requested} cannot be emulated; using {version} instead"));
+        }
+        Some(version)
+    }
+}
+
+impl Networking {
+    fn apply(&self, cluster: &mut ClusterConfig, warnings: &mut Vec<String>) -> Result<()> {
+        cluster.bind = self.api_server_address.unwrap_or(cluster.bind);
+        // kind picks a port for both values.
+        if !matches!(self.api_server_port, 0 | -1) {
+            cluster.port = self.api_server_port.try_into().context("invalid networking.apiServerPort")?;
+        }
+        if !matches!(&*self.ip_family, "" | "ipv4" | "dual") {
+            bail!("unsupported networking.ipFamily {:?}: expected ipv4", self.ip_family);
+        }
+        let services = SERVICE_CIDR.to_string();
+        let ignored = [
+            (self.ip_family == "dual", "ipFamily", "the cluster has only IPv4 addresses"),
+            (!self.pod_subnet.is_empty(), "podSubnet", "the range of pod addresses is fixed"),
+            (
+                !["", &services].contains(&&*self.service_subnet),
+                "serviceSubnet",
+                "the range of Services is fixed",
+            ),
+            (self.disable_default_cni, "disableDefaultCNI", "the pod network is built in"),
+            (
+                !matches!(&*self.kube_proxy_mode, "" | "iptables"),
+                "kubeProxyMode",
+                "the service proxy is built in",
+            ),
+            (self.dns_search.is_some(), "dnsSearch", "set dnsConfig in pods instead"),
+        ];
+        let ignored = ignored.into_iter().filter(|(is_set, ..)| *is_set);
+        warnings.extend(ignored.map(|(_, field, reason)| format!("ignoring networking.{field}: {reason}")));
+        Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Converts the file as `kind create cluster` does, through JSON.
+    fn apply(body: &str) -> Result<(ClusterConfig, Vec<String>)> {
+        let config = Config::parse(&format!("kind: Cluster\napiVersion: {API_VERSION}\n{body}"))?;
+        let mut cluster = ClusterConfig::ephemeral();
+        let warnings = Config::parse(&serde_json::to_string(&config)?)?.apply(&mut cluster)?;
+        Ok((cluster, warnings))
+    }
+
+    #[test]
+    fn names_nodes_as_kind_does() {
+        let (cluster, warnings) = apply("name: a\nnodes: [{role: worker}, {}, {role: worker}, {}]").unwrap();
+        let nodes: Vec<_> = cluster.nodes.iter().map(|node| (&*node.name, node.taints.len())).collect();
+        assert_eq!(
+            nodes,
+            [("a-worker", 0), ("a-control-plane", 1), ("a-worker2", 0), ("a-control-plane2", 1)]
+        );
+        assert_eq!((cluster.servers, cluster.agents, warnings.len()), (2, 4, 0));
+        assert!(apply("").unwrap().0.nodes[0].taints.is_empty());
+    }
+
+    #[test]
+    fn has_no_metrics_api() {
+        let controllers = apply("").unwrap().0.overrides.controllers;
+        assert!(!controllers.has("metrics-api-controller") && controllers.has("deployment"));
+    }
+
+    #[test]
+    fn selects_the_closest_version() {
+        for (image, minor, warnings) in [
+            ("kindest/node:v1.34.3@sha256:00", 34, 0),
+            ("kindest/node:v1.29.0", 33, 1),
+            ("localhost:5000/node:v1.35.0", 35, 1),
+            ("kindest/node:latest", Version::CURRENT.minor(), 1),
+        ] {
+            let (cluster, found) = apply(&format!("nodes: [{{image: '{image}'}}]")).unwrap();
+            assert_eq!(
+                (cluster.overrides.served_apis.version().minor(), found.len()),
+                (minor, warnings),
+                "{image}"
+            );
+        }
+    }
+
+    #[test]
+    fn reports_what_it_cannot_honor() {
+        for (body, expected) in [
+            ("featureGates: {WatchList: true}\nruntimeConfig: {batch/v1: false}\nnodes:", ""),
+            ("featureGates: {CBORServingAndStorage: true}", "ignoring --feature-gates=CBOR"),
+            ("runtimeConfig: {api/alpha: 'true'}", "ignoring --runtime-config=api/alpha"),
+            ("networking: {disableDefaultCNI: true}", "ignoring networking.disableDefaultCNI"),
+            ("containerdConfigPatches: [a]", "ignoring containerdConfigPatches"),
+            (
+                "kubeadmConfigPatches: ['{kind: ClusterConfiguration, etcd: {a: b}}']",
+                "ClusterConfiguration.etcd.a",
+            ),
+            ("nodes: [{extraPortMappings: [{containerPort: 1, protocol: sctp}]}]", "unsupported protocol"),
+            (
+                "nodes: [{extraPortMappings: [{containerPort: 80, hostPort: 8080, listenAddress: 0.0.0.0}]}]",
+                "instead of",
+            ),
+            ("networking: {ipFamily: ipv6}", "unsupported networking.ipFamily"),
+            ("nodes: [{role: worker}]", "invalid nodes"),
+            ("nodez: []", "unknown field"),
+        ] {
+            let found =
+                apply(body).map_or_else(|error| format!("{error:#}"), |(_, warnings)| warnings.concat());
+            assert!(found.contains(expected) && found.is_empty() == expected.is_empty(), "{body}: {found}");
+        }
+    }
+}

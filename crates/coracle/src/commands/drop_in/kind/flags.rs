@@ -1,0 +1,211 @@
+//! kind's command line. As in kind, an empty value is the same as none.
+
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use clap::{Args, Parser, Subcommand};
+
+/// The release of kind whose command line this is.
+pub(super) const VERSION: &str = "0.32.0";
+
+/// Coracle's drop-in replacement for kind.
+///
+/// Set `CORACLE_IMAGE_RULES` to an image rules file, and `CORACLE_UP_FLAGS` to further options of `coracle up`.
+#[derive(Debug, Parser)]
+#[command(name = "kind", version = VERSION, args_override_self = true)]
+pub(super) struct Kind {
+    /// Log verbosity of a new cluster: 1 for info, 2 for debug.
+    #[arg(short, long, global = true, default_value_t = 0, value_name = "LEVEL")]
+    pub verbosity: u32,
+    /// Print only results, warnings and errors.
+    #[arg(short, long, global = true)]
+    pub quiet: bool,
+    #[command(subcommand)]
+    pub command: Command,
+}
+
+#[derive(Debug, Subcommand)]
+pub(super) enum Command {
+    /// Create a cluster.
+    #[command(subcommand)]
+    Create(Create),
+    /// Delete clusters.
+    #[command(subcommand)]
+    Delete(Delete),
+    /// Print clusters, nodes or a kubeconfig.
+    #[command(subcommand)]
+    Get(Get),
+    /// Export a kubeconfig or logs.
+    #[command(subcommand)]
+    Export(Export),
+    /// Load images into a cluster.
+    #[command(subcommand)]
+    Load(Load),
+    /// Print the version.
+    Version,
+}
+
+#[derive(Debug, Subcommand)]
+pub(super) enum Create {
+    /// Start an ephemeral cluster in the background.
+    Cluster(CreateFlags),
+}
+
+#[derive(Debug, Args)]
+pub(super) struct CreateFlags {
+    #[command(flatten)]
+    pub name: NameFlag,
+    /// Path to a kind config file; `-` reads from stdin.
+    #[arg(long, value_name = "FILE")]
+    pub config: Option<String>,
+    /// Node image, whose tag selects the emulated Kubernetes version, e.g. `kindest/node:v1.34.0`.
+    #[arg(long)]
+    pub image: Option<String>,
+    /// If the cluster fails to start, keep its log for `kind export logs`.
+    #[arg(long, num_args = 0..=1, require_equals = true, default_missing_value = "true", value_name = "BOOL")]
+    pub retain: Option<bool>,
+    /// Time to wait for the control plane. The command always waits until all nodes are Ready.
+    #[arg(long = "wait", value_name = "DURATION", value_parser = coracle_api::time::parse_duration)]
+    _wait: Option<Duration>,
+    #[command(flatten)]
+    pub kubeconfig: KubeconfigFlag,
+}
+
+#[derive(Debug, Subcommand)]
+pub(super) enum Delete {
+    /// Delete a cluster, if it exists.
+    Cluster {
+        #[command(flatten)]
+        name: NameFlag,
+        #[command(flatten)]
+        kubeconfig: KubeconfigFlag,
+    },
+    /// Delete several clusters.
+    Clusters {
+        /// Cluster names.
+        #[arg(required_unless_present = "all")]
+        names: Vec<String>,
+        /// Delete all clusters, except for persistent ones.
+        #[arg(short = 'A', long)]
+        all: bool,
+        #[command(flatten)]
+        kubeconfig: KubeconfigFlag,
+    },
+}
+
+#[derive(Debug, Subcommand)]
+pub(super) enum Get {
+    /// List the running clusters.
+    Clusters,
+    /// List the nodes of a cluster.
+    Nodes {
+        #[command(flatten)]
+        name: NameFlag,
+        /// List the nodes of all clusters.
+        #[arg(short = 'A', long)]
+        all_clusters: bool,
+    },
+    /// Print the kubeconfig of a cluster.
+    Kubeconfig {
+        #[command(flatten)]
+        name: NameFlag,
+        /// Ignored with a warning: a cluster has only one address.
+        #[arg(long)]
+        internal: bool,
+    },
+}
+
+#[derive(Debug, Subcommand)]
+pub(super) enum Export {
+    /// Add a cluster to the kubeconfig and switch to its context.
+    Kubeconfig {
+        #[command(flatten)]
+        name: NameFlag,
+        #[command(flatten)]
+        kubeconfig: KubeconfigFlag,
+        /// Ignored with a warning: a cluster has only one address.
+        #[arg(long)]
+        internal: bool,
+    },
+    /// Save the log, objects, events and container logs of a cluster.
+    Logs {
+        #[command(flatten)]
+        name: NameFlag,
+        /// Output directory [default: a new temporary directory].
+        output: Option<PathBuf>,
+    },
+}
+
+#[derive(Debug, Subcommand)]
+pub(super) enum Load {
+    /// Load WebAssembly images from Docker. Other images are skipped if an image rule matches them.
+    DockerImage {
+        #[command(flatten)]
+        target: LoadTarget,
+        /// Image names.
+        #[arg(required = true)]
+        images: Vec<String>,
+    },
+    /// Load WebAssembly images from archives.
+    ImageArchive {
+        #[command(flatten)]
+        target: LoadTarget,
+        /// Paths to tar archives.
+        #[arg(required = true)]
+        archives: Vec<PathBuf>,
+    },
+}
+
+#[derive(Debug, Args)]
+pub(super) struct LoadTarget {
+    #[command(flatten)]
+    pub name: NameFlag,
+    /// Nodes to load the images into. All nodes get them regardless, since they share an image store.
+    #[arg(long, value_name = "NODE,...", value_delimiter = ',')]
+    pub nodes: Vec<String>,
+}
+
+#[derive(Debug, Args)]
+pub(super) struct NameFlag {
+    /// Cluster name [default: kind].
+    #[arg(short, long, env = "KIND_CLUSTER_NAME")]
+    name: Option<String>,
+}
+
+impl NameFlag {
+    pub(super) fn given(&self) -> Option<&str> {
+        self.name.as_deref().filter(|name| !name.is_empty())
+    }
+}
+
+#[derive(Debug, Args)]
+pub(super) struct KubeconfigFlag {
+    /// Kubeconfig file to update [default: `KUBECONFIG`, or `~/.kube/config`].
+    #[arg(long, value_name = "FILE")]
+    kubeconfig: Option<String>,
+}
+
+impl KubeconfigFlag {
+    pub(super) fn path(&self) -> Option<&Path> {
+        self.kubeconfig.as_deref().filter(|path| !path.is_empty()).map(Path::new)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn accepts_the_command_lines_of_kind_users() {
+        for line in [
+            "kind create cluster --name=chart-testing --wait=60s --image=kindest/node:v1.34.0 --verbosity=3",
+            "kind -v 1 create cluster -n a --name b --retain --wait 0 --config= --kubeconfig= -q",
+            "kind delete clusters -A",
+            "kind get nodes --all-clusters",
+            "kind export logs --name a dir",
+            "kind load docker-image a:v1 b:v1 --name a --nodes a-worker,a-worker2",
+        ] {
+            Kind::try_parse_from(line.split(' ')).unwrap_or_else(|error| panic!("{line}: {error}"));
+        }
+    }
+}

@@ -1,0 +1,112 @@
+//! `kind load`. Linux images cannot be loaded, but a workflow that builds one need not change if an image rule
+//! replaces it.
+
+use std::fs::File;
+use std::path::Path;
+use std::process::Command;
+
+use anyhow::{Context as _, Result, bail, ensure};
+use coracle_images::{ArchiveError, FormatError, PullError};
+use coracle_rules::ImageRules;
+use tempfile::NamedTempFile;
+
+use super::flags::{Load, LoadTarget};
+use crate::commands::cluster::block_on;
+use crate::commands::cluster::named::Record;
+use crate::commands::image;
+use crate::terminal;
+
+const RULES_HINT: &str = "hint: for a Linux image, add an image rule and create the cluster with CORACLE_IMAGE_RULES; \
+                          see docs/guides/ci/image-rules.md";
+
+pub(super) fn run(load: &Load, status: impl Fn(String)) -> Result<()> {
+    let (Load::DockerImage { target, .. } | Load::ImageArchive { target, .. }) = load;
+    let record = running(target)?;
+    let import = |archive: &Path| {
+        let names = block_on(image::load_into(&record.ready.data_dir, archive, None))?;
+        names.iter().for_each(|name| status(format!("Image: {name:?} loaded on all nodes.")));
+        anyhow::Ok(())
+    };
+    match load {
+        Load::DockerImage { images, .. } => {
+            let rules = image_rules(&record)?;
+            for image in images {
+                match save(image).and_then(|archive| import(archive.path())) {
+                    Err(error) if rules.iter().any(|rule| rule.matches_image(image)) => {
+                        terminal::warning(format!(
+                            "image {image} was not loaded, so pods will use its image rule: {}",
+                            terminal::describe(&error).0
+                        ))
+                    }
+                    other => other.with_context(|| format!("failed to load image {image}\n{RULES_HINT}"))?,
+                }
+            }
+        }
+        Load::ImageArchive { archives, .. } => {
+            for archive in archives {
+                match import(seekable(archive)?.as_ref().map_or(archive.as_path(), |copy| copy.path())) {
+                    Err(error) if is_linux_image(&error) && record.image_rules.is_some() => {
+                        terminal::warning(format!(
+                            "stopped loading {} at a Linux image, which can only run through an image rule",
+                            archive.display()
+                        ))
+                    }
+                    Err(error) if is_linux_image(&error) => {
+                        bail!("{}\n{RULES_HINT}", terminal::describe(&error).0)
+                    }
+                    other => other?,
+                }
+            }
+        }
+    }
+    Ok(())
+}
+
+fn running(target: &LoadTarget) -> Result<Record> {
+    let record = target.name.cluster()?.running()?;
+    let nodes = &record.ready.nodes;
+    if let Some(unknown) = target.nodes.iter().find(|node| !nodes.contains(node)) {
+        bail!("unknown node: {unknown:?}");
+    }
+    if !target.nodes.is_empty() && nodes.iter().any(|node| !target.nodes.contains(node)) {
+        terminal::warning("ignoring --nodes: all nodes share one image store");
+    }
+    Ok(record)
+}
+
+fn image_rules(record: &Record) -> Result<ImageRules> {
+    Ok(match &record.image_rules {
+        None => ImageRules::default(),
+        Some((name, _)) if name == Path::new(coracle_rules::BUILTIN) => ImageRules::load(name)?,
+        Some((path, dir)) => ImageRules::load(&dir.join(path))?,
+    })
+}
+
+/// Exports an image from the container engine that kind would use.
+fn save(image: &str) -> Result<NamedTempFile> {
+    let engine = std::env::var("KIND_EXPERIMENTAL_PROVIDER").ok().filter(|engine| !engine.is_empty());
+    let engine = engine.as_deref().unwrap_or("docker");
+    let archive = NamedTempFile::new().context("failed to create a temporary file")?;
+    let status = Command::new(engine).args(["save", "-o"]).arg(archive.path()).arg(image).status();
+    let status = status.with_context(|| format!("failed to run {engine}"))?;
+    ensure!(status.success(), "failed to run {engine} save: {status}");
+    Ok(archive)
+}
+
+/// Copies a pipe, such as `/dev/stdin`, to a file. Returns `None` if `path` is a file already.
+fn seekable(path: &Path) -> Result<Option<NamedTempFile>> {
+    if path.is_file() {
+        return Ok(None);
+    }
+    let mut copy = NamedTempFile::new().context("failed to create a temporary file")?;
+    let copied = File::open(path).and_then(|mut source| std::io::copy(&mut source, &mut copy));
+    copied.with_context(|| format!("failed to read {}", path.display()))?;
+    Ok(Some(copy))
+}
+
+fn is_linux_image(error: &anyhow::Error) -> bool {
+    matches!(
+        error.downcast_ref::<ArchiveError>(),
+        Some(ArchiveError::Image(PullError::NoModule | PullError::Format(FormatError::NativePlatform(_))))
+    )
+}

@@ -1,0 +1,90 @@
+//! Tests of `coracle cluster` and of the `kind` drop-in, which start clusters as separate processes.
+
+mod kind;
+mod named;
+mod run;
+
+use std::fs;
+use std::os::unix::fs::symlink;
+use std::path::PathBuf;
+use std::process::Command;
+
+use anyhow::ensure;
+use coracle_testkit::eventually;
+use rustix::process::{Pid, Signal, kill_process};
+
+const HELLO: &str = concat!(env!("CORACLE_ROOT"), "/wasm-samples/prebuilt/hello.wasm");
+
+/// A user's directories, with `coracle` and `kind` on `PATH`. Dropping it deletes the user's clusters.
+struct User(tempfile::TempDir);
+
+impl User {
+    fn new() -> Self {
+        let user = Self(tempfile::tempdir().unwrap());
+        for dir in ["bin", "tmp"] {
+            fs::create_dir(user.path(dir)).unwrap();
+        }
+        for name in ["bin/coracle", "bin/kind"] {
+            symlink(env!("CARGO_BIN_EXE_coracle"), user.path(name)).unwrap();
+        }
+        user
+    }
+
+    fn path(&self, name: &str) -> PathBuf {
+        self.0.path().join(name)
+    }
+
+    fn write(&self, name: &str, text: &str) {
+        fs::write(self.path(name), text).unwrap();
+    }
+
+    fn read(&self, name: &str) -> String {
+        fs::read_to_string(self.path(name)).unwrap()
+    }
+
+    fn shell(&self, script: &str) -> Command {
+        let mut command = Command::new("sh");
+        command.args(["-ec", script]).current_dir(&self.0).stdin(std::process::Stdio::null());
+        command.env("PATH", format!("{}:{}", self.path("bin").display(), std::env::var("PATH").unwrap()));
+        command.env("TMPDIR", self.path("tmp")).env("XDG_STATE_HOME", self.path("state"));
+        command.env("KUBECONFIG", self.path("kubeconfig"));
+        command
+    }
+
+    /// Runs a script that must exit with `code`. Returns its standard output and standard error.
+    fn expect(&self, code: i32, script: &str) -> (String, String) {
+        let output = self.shell(script).output().unwrap();
+        let [stdout, stderr] = [output.stdout, output.stderr].map(|bytes| String::from_utf8(bytes).unwrap());
+        assert_eq!(output.status.code(), Some(code), "{script}\n{stdout}\n{stderr}");
+        (stdout, stderr)
+    }
+
+    fn run(&self, script: &str) -> String {
+        self.expect(0, script).0
+    }
+
+    fn temporary_files(&self) -> Vec<PathBuf> {
+        fs::read_dir(self.path("tmp")).unwrap().map(|entry| entry.unwrap().path()).collect()
+    }
+
+    async fn client(&self) -> kube::Client {
+        coracle_client::remote(&self.path("kubeconfig"), "test").await.unwrap()
+    }
+
+    /// Kills a named cluster, and waits until that is noticed.
+    async fn kill(&self, name: &str) {
+        let pid = self.read(&format!("state/coracle/clusters/{name}/lock"));
+        kill_process(Pid::from_raw(pid.parse().unwrap()).unwrap(), Signal::KILL).unwrap();
+        let is_stopped = || async {
+            ensure!(self.run("kind get clusters").lines().all(|line| line != name));
+            Ok(())
+        };
+        eventually("the cluster to exit", is_stopped).await.unwrap();
+    }
+}
+
+impl Drop for User {
+    fn drop(&mut self) {
+        let _ = self.shell("coracle cluster delete $(ls state/coracle/clusters)").output();
+    }
+}

@@ -1,0 +1,86 @@
+//! `coracle cluster create`, `list` and `delete`.
+
+use k8s_openapi::api::core::v1::ConfigMap;
+use kube::Api;
+use kube::config::Kubeconfig;
+
+use super::User;
+
+const OTHER: &str = "{apiVersion: v1, kind: Config, current-context: work, unknown: kept,
+    contexts: [{name: work, context: {cluster: work, user: work}}]}";
+
+fn contexts(user: &User) -> Vec<String> {
+    let config = Kubeconfig::from_yaml(&user.read("kubeconfig")).unwrap();
+    let mut names: Vec<_> = config.contexts.into_iter().map(|context| context.name).collect();
+    names.sort();
+    names
+}
+
+#[test]
+fn concurrent_commands_share_names_and_the_kubeconfig() {
+    let user = User::new();
+    user.write("kubeconfig", OTHER);
+    // Descriptor 3 is the pipe whose end this test waits for.
+    let script = "export KUBECONFIG=missing:$KUBECONFIG
+        for name in a a b; do (coracle cluster create $name --agents 0 3>&1 >/dev/null && echo $name) & done; wait";
+    let (created, errors) = user.expect(0, script);
+    assert!(created.lines().count() == 2 && errors.contains("already exist"), "{created}{errors}");
+    assert_eq!(contexts(&user), ["coracle-a", "coracle-b", "work"]);
+    assert_eq!(user.run("coracle cluster list").matches("Running").count(), 2);
+    assert!(user.run("coracle cluster env b").contains("CORACLE_CLUSTER=b\n"));
+
+    user.run("export KUBECONFIG=missing; coracle cluster delete a & coracle cluster delete b; wait $!");
+    assert_eq!(contexts(&user), ["work"]);
+    assert!(user.read("kubeconfig").contains("unknown: kept") && !user.path("missing").exists());
+    assert_eq!(user.run("coracle cluster list").lines().count(), 1);
+    assert!(user.temporary_files().is_empty());
+}
+
+#[test]
+fn failed_creation_leaves_nothing_behind() {
+    let user = User::new();
+    user.write("kubeconfig", "users: [");
+    for (arguments, message) in [
+        ("../a", "invalid cluster name"),
+        ("--up-flag --bad", "--bad"),
+        ("--agents 0", "failed to update kubeconfig"),
+    ] {
+        let (_, errors) = user.expect(1, &format!("coracle cluster create {arguments}"));
+        assert!(errors.contains(message), "{errors}");
+    }
+    assert_eq!(user.read("kubeconfig"), "users: [");
+    assert_eq!(user.run("coracle cluster list").lines().count(), 1);
+    assert!(user.temporary_files().is_empty());
+}
+
+#[tokio::test]
+async fn a_later_start_removes_only_directories_of_killed_clusters() {
+    let user = User::new();
+    user.run("for name in killed live; do coracle cluster create $name --agents 0; done");
+    let dir_of = |name: &str| {
+        let dir = user.run(&format!("coracle cluster env {name} | sed -n s/^CORACLE_DATA_DIR=//p"));
+        std::path::PathBuf::from(dir.trim())
+    };
+    let (killed, live) = (dir_of("killed"), dir_of("live"));
+    user.kill("killed").await;
+    assert!(killed.exists() && user.run("coracle cluster list").contains("Stopped"));
+    user.run("coracle cluster create killed --agents 0");
+    assert!(!killed.exists() && live.join("kubeconfig").exists());
+}
+
+#[tokio::test]
+async fn persistent_cluster_restarts_with_its_state() {
+    let user = User::new();
+    user.run("coracle cluster create --persistent --agents 0");
+    let map = serde_json::from_value(serde_json::json!({"metadata": {"name": "kept"}})).unwrap();
+    Api::<ConfigMap>::default_namespaced(user.client().await)
+        .create(&Default::default(), &map)
+        .await
+        .unwrap();
+    user.kill("default").await;
+    assert!(user.expect(1, "coracle cluster create").1.contains("--persistent"));
+    user.run("kind delete clusters --all; coracle cluster create --persistent --agents 0");
+    Api::<ConfigMap>::default_namespaced(user.client().await).get("kept").await.unwrap();
+    user.run("coracle cluster delete");
+    assert!(!user.path("state/coracle/clusters/default").exists());
+}
