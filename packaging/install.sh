@@ -118,7 +118,7 @@ main() {
         mkdir -p "$prefix/share/${file%/*}"
         cp "$unpacked/share/$file" "$prefix/share/$file"
     done
-    mv -f "$unpacked/coracle" "$unpacked/coracle-ci" "$prefix/bin"
+    mv -f "$unpacked/coracle" "$prefix/bin"
     log "installed ${unpacked##*/} as $prefix/bin/coracle"
     case :$PATH: in *:"$prefix/bin":*) ;; *) log "note: $prefix/bin is not on PATH" ;; esac
 }

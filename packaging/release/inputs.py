@@ -74,7 +74,7 @@ class Release:
         return list({(binary.os, binary.arch): binary for binary in ordered}.values())
 
     def executables(self, binary: Binary) -> Files:
-        return {"coracle": binary.path, "coracle-ci": ROOT / "sdk/ci/coracle-ci"}
+        return {"coracle": binary.path}
 
     def notices(self, binary: Binary) -> Files:
         """The notices shipped with every binary. `inventory` generates the last two."""

@@ -33,7 +33,7 @@ def build(release: Release) -> None:
         _pack(release, manifest, {"bin/coracle": binary.path, **release.notices(binary)})
         main["optionalDependencies"][manifest["name"]] = release.version
     files = {name: SDK / name for name in ("README.md", "cli.js", "index.js", "index.d.ts")}
-    _pack(release, main, {**files, "coracle-ci": ROOT / "sdk/ci/coracle-ci", "LICENSE": ROOT / "LICENSE"})
+    _pack(release, main, {**files, "LICENSE": ROOT / "LICENSE"})
 
 
 def _pack(release: Release, manifest: dict, files: Files) -> None:

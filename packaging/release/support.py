@@ -13,7 +13,7 @@ from pathlib import Path
 Files = Mapping[str, Path | bytes]
 
 #: File names that are marked executable in every package.
-EXECUTABLES = ("coracle", "coracle-ci", "cli.js")
+EXECUTABLES = ("coracle", "cli.js")
 
 #: Level 9 takes three times as long and saves only 1%.
 GZIP_LEVEL = 6

@@ -1,18 +1,16 @@
-"""Tests `coracle-ci`, the GitHub Actions and the examples in docs/guides/ci/pipelines.md."""
+"""Tests `coracle cluster`, the GitHub Actions and the examples in docs/guides/ci/pipelines.md."""
 
 import os
 import re
 import shutil
 import tempfile
-import time
 from pathlib import Path
 
 import pytest
 import yaml
 from conftest import CORACLE
-from support import ROOT, TIMEOUT_SECONDS, background, example, read_until, require_tools, run, sh
+from support import ROOT, example, require_tools, run, sh
 
-SCRIPT = ROOT / "sdk/ci/coracle-ci"
 E2E = """#!/bin/sh -e
 [ "$(kubectl get deployment hello -o 'jsonpath={.status.readyReplicas}')" = 3 ]
 curl -fsS --retry 20 --retry-all-errors "http://$CORACLE_NODE_IP:30080/"
@@ -99,8 +97,8 @@ def test_github_actions_start_and_dump_cluster(checkout, scratch):
             runner.step(step)
         assert_is_dump(scratch / "coracle-dump")
     finally:
-        if "CORACLE_CI_DIR" in runner.env():
-            run(SCRIPT, "stop", env=runner.env())
+        if "CORACLE_CLUSTER" in runner.env():
+            run(CORACLE, "cluster", "delete", runner.env()["CORACLE_CLUSTER"], env=runner.env())
     assert sorted(os.listdir(scratch)) == ["coracle", "coracle-dump"]
 
 
@@ -112,7 +110,7 @@ def test_github_actions_start_and_dump_cluster(checkout, scratch):
     ],
 )
 def test_setup_failure_skips_command(scratch, flags, message):
-    assert message in run(SCRIPT, "run", *flags, "--", "touch", "ran", env={"CORACLE_BIN": CORACLE}, status=1)
+    assert message in run(CORACLE, "cluster", "run", *flags, "--", "touch", "ran", status=1)
     assert not Path("ran").exists() and os.listdir(scratch) == []
 
 
@@ -120,17 +118,5 @@ def test_rollout_timeout_fails_job(scratch):
     require_tools("kubectl")
     flags = ["--agents", "0", "--timeout", "1", "--manifest", ROOT / "wasm-samples/hello.yaml"]
     Path("coracle-dump/earlier").mkdir(parents=True)
-    assert "timed out" in run(SCRIPT, "run", *flags, "--", "touch", "ran", env={"CORACLE_BIN": CORACLE}, status=1)
+    assert "timed out" in run(CORACLE, "cluster", "run", *flags, "--", "touch", "ran", status=1)
     assert not Path("ran").exists() and len(list(Path().glob("coracle-dump/*/events.txt"))) == 1
-
-
-def test_cluster_exits_when_script_is_killed(scratch):
-    command = """sh -c 'echo "at $CORACLE_DATA_DIR"; exec cat'"""
-    with background(f"CORACLE_BIN={CORACLE} exec {SCRIPT} run --agents 0 -- {command}") as job:
-        data_dir = Path(read_until(job, "at "))
-        assert data_dir.is_dir()
-        job.kill()
-        deadline = time.monotonic() + TIMEOUT_SECONDS
-        while data_dir.exists():
-            assert time.monotonic() < deadline
-            time.sleep(0.05)

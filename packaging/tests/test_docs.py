@@ -9,14 +9,13 @@ from pathlib import Path
 
 import pytest
 from conftest import CORACLE
-from support import ROOT, background, commands, read_until, require_tools, run, sh
+from support import ROOT, background, commands, example, read_until, require_tools, run, sh
 
 
 @pytest.fixture
 def installed(home, monkeypatch):
     (home / "bin").mkdir()
     (home / "bin/coracle").symlink_to(CORACLE)
-    (home / "bin/coracle-ci").symlink_to(ROOT / "sdk/ci/coracle-ci")
     monkeypatch.setenv("PATH", str(home / "bin"), prepend=os.pathsep)
 
 
@@ -75,6 +74,26 @@ def test_readme_ci_example(installed):
     assert re.search(r"node-1 +Ready", sh(command))
 
 
+def test_named_cluster_example(installed):
+    require_tools("kubectl")
+    try:
+        assert re.search(r"node-2 +Ready", sh(example("docs/guides/ci/pipelines.md", "## Share a cluster")))
+    finally:
+        sh("coracle cluster delete dev")
+
+
+def test_kind_migration_guide(installed, home, monkeypatch):
+    require_tools("kubectl")
+    guide = "docs/guides/ci/migrate-from-kind.md"
+    monkeypatch.setenv("PATH", str(home / ".local/bin"), prepend=os.pathsep)
+    sh(example(guide, "## Install"))
+    Path("rules.yaml").write_text(example(guide, "## Add image rules"))
+    try:
+        assert re.search(r"kind-control-plane +Ready", sh(example(guide, "## Create a cluster")))
+    finally:
+        sh("kind delete clusters --all")
+
+
 def test_python_is_formatted_and_has_no_lints():
     for check in (["format", "--check"], ["check"]):
         run(sys.executable, "-m", "ruff", *check, "--no-cache", "packaging", "sdk", cwd=ROOT)
@@ -82,4 +101,4 @@ def test_python_is_formatted_and_has_no_lints():
 
 def test_shell_scripts_have_no_lints():
     require_tools("shellcheck")
-    run("shellcheck", "packaging/install.sh", "sdk/ci/coracle-ci", cwd=ROOT)
+    run("shellcheck", "packaging/install.sh", cwd=ROOT)

@@ -44,13 +44,13 @@ def run_sample():
         deploy_and_check_sample(cluster)
         cluster.send_signal(signal.SIGTERM)
         assert cluster.wait() == 0
-    assert sh("coracle-ci run -- printenv CORACLE_NODE_IP").startswith("127.")
+    assert sh("coracle cluster run -- printenv CORACLE_NODE_IP").startswith("127.")
 
 
 def test_install_script(home):
     with timed("installed"):
         sh(example(GUIDE, "### Install script"))
-    assert sorted(os.listdir(home / ".local/bin")) == ["coracle", "coracle-ci"]
+    assert sorted(os.listdir(home / ".local/bin")) == ["coracle"]
     for file in ("man/man1/coracle.1", "bash-completion/completions/coracle", "doc/coracle/THIRD-PARTY-LICENSES.txt"):
         assert (home / ".local/share" / file).is_file()
     run_sample()

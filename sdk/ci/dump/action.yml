@@ -10,13 +10,13 @@ runs:
   using: composite
   steps:
     - name: Dump the cluster
-      if: always() && env.CORACLE_CI_DIR != ''
+      if: always() && env.CORACLE_CLUSTER != ''
       shell: bash
-      run: coracle-ci dump --dump "$RUNNER_TEMP/coracle-dump"
+      run: coracle cluster dump "$CORACLE_CLUSTER" --output "$RUNNER_TEMP/coracle-dump"
 
     # Even a failed dump contains the cluster log.
     - name: Upload the dump
-      if: always() && env.CORACLE_CI_DIR != ''
+      if: always() && env.CORACLE_CLUSTER != ''
       uses: actions/upload-artifact@v5
       with:
         name: ${{ inputs.name }}

@@ -18,6 +18,8 @@ inputs:
   timeout:
     description: Seconds to wait for each workload.
     default: "120"
+  image-rules:
+    description: File with rules that substitute, simulate or run host commands for Linux images.
   up-flags:
     description: Extra arguments for `coracle up`, one per line.
 
@@ -52,8 +54,16 @@ runs:
         IMAGES: ${{ inputs.images }}
         MANIFESTS: ${{ inputs.manifests }}
         TIMEOUT: ${{ inputs.timeout }}
+        IMAGE_RULES: ${{ inputs.image-rules }}
         UP_FLAGS: ${{ inputs.up-flags }}
       # When the job finishes, the runner stops the cluster and clears the temporary directory.
       run: |
-        TMPDIR=$RUNNER_TEMP coracle-ci start --agents "$AGENTS" --image "$IMAGES" --manifest "$MANIFESTS" \
-          --timeout "$TIMEOUT" --up-flag "$UP_FLAGS" | tee -a "$GITHUB_ENV" "$GITHUB_OUTPUT"
+        flags=(--timeout "$TIMEOUT" --agents "$AGENTS")
+        add() { while IFS= read -r line; do [ -z "$line" ] || flags+=("$1=$line"); done <<< "$2"; }
+        add --image "$IMAGES"
+        add --manifest "$MANIFESTS"
+        add --up-flag "$UP_FLAGS"
+        add --image-rules "$IMAGE_RULES"
+        # Jobs on a self-hosted runner share a home directory, so the name is unique and no kubeconfig is updated.
+        TMPDIR=$RUNNER_TEMP coracle cluster create "ci-$$-$RANDOM" --kubeconfig /dev/null "${flags[@]}" \
+          | tee -a "$GITHUB_ENV" "$GITHUB_OUTPUT"
