@@ -91,6 +91,24 @@ pub fn read_kubeconfig(list: &Path) -> Result<Kubeconfig, Error> {
     })
 }
 
+/// Resolves a context. As in client-go, `HTTPS_PROXY` does not apply to a server on loopback.
+///
+/// # Errors
+/// When the context is missing or its credentials cannot be loaded.
+pub async fn load_config(
+    kubeconfig: Kubeconfig,
+    options: &KubeConfigOptions,
+) -> Result<kube::Config, kube::config::KubeconfigError> {
+    let clusters = kubeconfig.clusters.iter().filter_map(|named| named.cluster.as_ref());
+    let configured: Vec<http::Uri> = clusters.filter_map(|it| it.proxy_url.as_ref()?.parse().ok()).collect();
+    let mut config = kube::Config::from_custom_kubeconfig(kubeconfig, options).await?;
+    let host = config.cluster_url.host().unwrap_or_default().trim_matches(['[', ']']);
+    if host == "localhost" || host.parse().is_ok_and(|ip: std::net::IpAddr| ip.is_loopback()) {
+        config.proxy_url = config.proxy_url.take().filter(|url| configured.contains(url));
+    }
+    Ok(config)
+}
+
 /// A client of the server that the current context names; see [`read_kubeconfig`].
 ///
 /// Must be called inside a tokio runtime. Upgrading requests do not work through it: it speaks HTTP/2 where the
@@ -101,7 +119,7 @@ pub fn read_kubeconfig(list: &Path) -> Result<Kubeconfig, Error> {
 pub async fn remote(kubeconfig: &Path, user_agent: &str) -> Result<kube::Client, Error> {
     let unusable = |source| Error::Kubeconfig { path: kubeconfig.display().to_string(), source };
     let read = read_kubeconfig(kubeconfig)?;
-    let config = kube::Config::from_custom_kubeconfig(read, &KubeConfigOptions::default()).await;
+    let config = load_config(read, &KubeConfigOptions::default()).await;
     let config = config.map_err(unusable)?;
     let server = config.cluster_url.to_string();
     let client_error =

@@ -141,7 +141,7 @@ impl Upstream {
     async fn from_kubeconfig(kubeconfig: &Path) -> Result<Self> {
         let options = KubeConfigOptions::default();
         let mut config =
-            kube::Config::from_custom_kubeconfig(coracle_client::read_kubeconfig(kubeconfig)?, &options)
+            coracle_client::connect::load_config(coracle_client::read_kubeconfig(kubeconfig)?, &options)
                 .await?;
         config.auth_info = Default::default();
         let url = &config.cluster_url;

@@ -59,7 +59,7 @@ impl<'a> Claim<'a> {
         let client = coracle_client::remote(&path, &coracle_client::user_agent("volume")).await?;
         let options = KubeConfigOptions::default();
         let config =
-            kube::Config::from_custom_kubeconfig(coracle_client::read_kubeconfig(&path)?, &options).await?;
+            coracle_client::connect::load_config(coracle_client::read_kubeconfig(&path)?, &options).await?;
         let namespace = arguments.namespace.as_deref().unwrap_or(client.default_namespace()).to_owned();
         Ok(Self { client, config, namespace, name: &arguments.claim })
     }

@@ -161,7 +161,7 @@ pub(super) fn objects(arguments: &RunArgs, name: &str, source: Source) -> Result
 /// Unlike the components' client, this one has no deadline, which a large upload over a slow link would exceed.
 async fn client(kubeconfig: &Path) -> Result<kube::Client> {
     let kubeconfig = coracle_client::read_kubeconfig(kubeconfig)?;
-    let mut config = kube::Config::from_custom_kubeconfig(kubeconfig, &KubeConfigOptions::default()).await?;
+    let mut config = coracle_client::connect::load_config(kubeconfig, &KubeConfigOptions::default()).await?;
     // It would upload the module again after each 504.
     config.default_retry = false;
     config.headers.push((http::header::USER_AGENT, coracle_client::user_agent("run").parse()?));
