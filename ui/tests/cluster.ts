@@ -40,7 +40,7 @@ export class Cluster {
     const tokens = { admin: randomUUID(), alice: randomUUID() };
     writeFileSync(join(directory, "tokens"), `${tokens.admin},admin,1,"system:masters"\n${tokens.alice},alice,2\n`);
     const consoleDir = process.env.CORACLE_CONSOLE_DIR ?? join(import.meta.dirname, "../dist");
-    const args = "up --ephemeral --port 0 --node-ip auto --exit-with-stdin -o json".split(" ");
+    const args = "up --ephemeral --port 0 --node-ip auto --exit-with-stdin -o json --kind-compat=false".split(" ");
     args.push("--token-auth-file", join(directory, "tokens"), "--console-dir", consoleDir, ...flags);
     const child = spawn(binaryPath(), args, { stdio: ["pipe", "pipe", "inherit"] });
     for await (const line of createInterface(child.stdout))

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::time::Duration;
 
 use anyhow::{Context as _, Result, bail};
 use coracle_agent::{Agent, AgentClients, AgentConfig, open_image_pulls};
@@ -18,6 +19,7 @@ use coracle_kubelet::{FAKE_NODES_MAX, FakeNodes, ImagePulls, NodeInformers, Sett
 use coracle_network::NodePortStates;
 use coracle_pki::{TrustBundle, tls};
 use coracle_plan::controllers::certificates::CERTIFICATE_ISSUER;
+use coracle_runtime::HostCommands;
 use coracle_server::membership::{JoinTarget, MemberRecord, PeerAddress, Peering, Recovery, is_store_lost};
 use coracle_server::test_controls::{ClusterFiles, NodePower, NodePowerStates, Snapshot, TestControls};
 use coracle_server::{Progress, RegistryConfig, Server, ServerConfig};
@@ -26,17 +28,25 @@ use coracle_util::datadir::{DataDir, create_private_dir};
 use coracle_util::host::host_name;
 use coracle_util::tasks::{Tasks, stop_deadline};
 use futures::future::{BoxFuture, join_all, select_all};
-use futures::{StreamExt as _, TryFutureExt as _};
+use futures::{FutureExt as _, StreamExt as _, TryFutureExt as _};
 use k8s_openapi::api::core::v1::ServiceAccount;
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
-use crate::config::ClusterConfig;
+use crate::component_pods::ComponentPods;
+use crate::config::{ClusterConfig, KindCompat};
+use crate::host_proxy::{self, ProxyUrl};
+use crate::kwok::KwokNodes;
 use crate::nodes::{RealNode, run_fake, run_real};
+use crate::simulated_services::SimulatedServiceTracker;
+use crate::standard_class;
 
 /// Maximum number of fake nodes starting concurrently. More would only queue in the API server and use
 /// memory.
 const FAKE_STARTS_MAX: usize = 64;
+/// How long startup waits for the components' mirror pods before it continues with a warning. A webhook in a
+/// restored snapshot may reject them.
+const COMPONENT_PODS_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// A running cluster.
 #[derive(Debug)]
@@ -49,6 +59,7 @@ pub struct Cluster {
     clock: Clock,
     /// Node port states of the first node, from its initial start.
     node_ports: Option<watch::Receiver<NodePortStates>>,
+    host_proxy: Option<host_proxy::Handle>,
     renewals_stop: CancellationToken,
     images: coracle_images::Puller,
     image_pulls: ImagePulls,
@@ -66,6 +77,7 @@ impl Cluster {
     /// # Errors
     /// If a component fails to start; the error names it. Components already started are stopped.
     pub async fn start(config: ClusterConfig, progress: Progress) -> Result<Self> {
+        config.check_host_commands()?;
         // Warm up the engine while the servers start. Any failure surfaces when the first node starts.
         let _engine = (config.agents > 0 && !config.safe_mode)
             .then(|| tokio::task::spawn_blocking(coracle_runtime::warm_engine));
@@ -80,6 +92,9 @@ impl Cluster {
         }
         if config.fake_nodes > FAKE_NODES_MAX {
             bail!("too many fake nodes: expected at most {FAKE_NODES_MAX}");
+        }
+        if config.proxy_port.is_some() && (config.agents == 0 || config.safe_mode) {
+            bail!("the proxy requires a real node\nhint: start the cluster with at least one agent");
         }
         let origin = config.snapshot.as_deref().map(Snapshot::open).transpose()?;
         origin.iter().try_for_each(|snapshot| snapshot.restore_files(dir.path()))?;
@@ -97,6 +112,7 @@ impl Cluster {
         let images = puller(images, dir.path());
         // Boxed, since callers would otherwise exceed the compiler's limit on the nesting of futures.
         let servers = Box::pin(start_servers(&config, &dir, controls, progress)).await?;
+        let settings = node_settings(&config, dir.path(), images.store());
         let mut cluster = Self {
             servers,
             nodes: Tasks::default(),
@@ -104,11 +120,12 @@ impl Cluster {
             power_states,
             clock,
             node_ports: None,
+            host_proxy: None,
             renewals_stop: CancellationToken::new(),
             image_pulls: open_image_pulls(dir.path(), images.store()),
             images,
             node_ip: config.node_ip,
-            settings: Settings { version: config.overrides.served_apis.version(), ..config.node.clone() },
+            settings,
             gateway: config.gateway.clone(),
             dir,
         };
@@ -174,6 +191,12 @@ impl Cluster {
         Some((self.node_ip(0), self.node_ports.clone()?))
     }
 
+    /// The URL of the proxy for host processes, if it is enabled.
+    #[must_use]
+    pub fn proxy_url(&self) -> Option<&ProxyUrl> {
+        self.host_proxy.as_ref().map(host_proxy::Handle::url)
+    }
+
     /// Imports a module or component under a name that every node can run.
     ///
     /// # Errors
@@ -205,12 +228,25 @@ impl Cluster {
     }
 
     async fn bring_up(&mut self, config: &ClusterConfig, progress: Progress) -> Result<()> {
+        let (rules, table) = (&self.settings.image_rules, &config.overrides.simulated_services);
+        if let Some(tracker) = SimulatedServiceTracker::new(rules, table, self.server().informers()) {
+            tokio::spawn(self.renewals_stop.clone().run_until_cancelled_owned(tracker.run()));
+        }
+        if let Some(port) = config.proxy_port {
+            self.start_host_proxy(port).await?;
+        }
+        if config.cert_manager {
+            self.start_cert_manager().await?;
+        }
+        if config.kind_compat != KindCompat::Off {
+            standard_class::create(self.admin_client(), self.server().informers()).await?;
+        }
         let no_groups: [&str; 0] = [];
         let user = UserInfo::new("system:kube-proxy", no_groups);
         let proxy = self.server().client(user, &user_agent("proxy"));
         let (mut renewals, mut power_states) = (CertRenewer::default(), Vec::new());
         for index in 0..u32::from(config.agents) {
-            power_states.push(self.start_agent(index, proxy.clone(), &mut renewals).await?);
+            power_states.push(self.start_agent(index, config, proxy.clone(), &mut renewals).await?);
         }
         tokio::spawn(renewals.run(self.renewals_stop.clone()));
         progress.report_phase("started nodes");
@@ -218,9 +254,9 @@ impl Cluster {
         let ready = join_all(power_states.iter().map(NodePower::started));
         self.unless_failed(async { Ok(ready.await) }).await?;
         if self.server().has_rotated_ca() {
-            self.report_certificates(config.agents.into()).await?;
+            self.report_certificates(config).await?;
         }
-        if config.fake_nodes > 0 {
+        if config.fake_nodes > 0 || config.ephemeral {
             self.start_fake_nodes(config).await?;
         }
         if config.agents == 0 && config.overrides.controllers.has("serviceaccount") {
@@ -233,21 +269,59 @@ impl Cluster {
             })
             .await?;
         }
+        if config.kind_compat != KindCompat::Off {
+            self.start_component_pods(config).await;
+        }
         progress.report_phase("nodes are Ready");
         Ok(())
     }
 
+    async fn start_host_proxy(&mut self, port: u16) -> Result<()> {
+        let proxy = host_proxy::Service::bind(port).await;
+        let proxy = proxy.with_context(|| format!("failed to listen on proxy port {port}"))?;
+        self.host_proxy = Some(proxy.handle());
+        self.nodes.spawn("host proxy", proxy.run(self.nodes_stop.clone()).map(anyhow::Ok));
+        Ok(())
+    }
+
+    async fn start_cert_manager(&mut self) -> Result<()> {
+        let server = self.server();
+        let user = UserInfo::new("system:kube-cert-manager", [UserInfo::MASTERS]);
+        let client = server.client(user, &user_agent("cert-manager"));
+        coracle_certmanager::install(&client).await?;
+        let (informers, ca_pem) = (server.informers().clone(), server.pki().ca_pem().to_owned());
+        let service = coracle_certmanager::Service::new(client, informers, ca_pem);
+        self.nodes.spawn("cert-manager", service.run(self.nodes_stop.clone()).map(anyhow::Ok));
+        Ok(())
+    }
+
+    async fn start_component_pods(&mut self, config: &ClusterConfig) {
+        let server = self.server();
+        let user = UserInfo::new("system:kube-components", [UserInfo::MASTERS]);
+        let client = server.client(user, &user_agent("components"));
+        let nodes: Vec<_> = (0..config.agents).map(|index| config.node_name(index.into())).collect();
+        let serves_metrics = config.overrides.controllers.has("metrics-api-controller");
+        let pods = ComponentPods::new(client, server.informers(), &nodes, serves_metrics);
+        self.nodes.spawn("component pods", pods.clone().run(self.nodes_stop.clone()).map(anyhow::Ok));
+        if config.kind_compat == KindCompat::Awaited
+            && tokio::time::timeout(COMPONENT_PODS_TIMEOUT, pods.ready()).await.is_err()
+        {
+            tracing::warn!("the pods in kube-system are not ready yet");
+        }
+    }
+
     /// Marks this process's nodes as having certificates from the current CA, so that a rotation can finish.
-    async fn report_certificates(&self, nodes: u32) -> Result<()> {
+    async fn report_certificates(&self, config: &ClusterConfig) -> Result<()> {
         let client = self.admin_client();
         let issuer = tls::issuer_name(self.server().pki().ca_pem())?;
-        for index in 0..nodes {
+        for index in 0..u32::from(config.agents) {
             let annotations = [(CERTIFICATE_ISSUER, issuer.clone())].into();
-            ca_rotation::annotate(&client, &node_name(index), &annotations).await?;
+            ca_rotation::annotate(&client, &config.node_name(index), &annotations).await?;
         }
         Ok(())
     }
 
+    /// Starts the configured fake nodes, and then simulates those that are created through the API.
     async fn start_fake_nodes(&mut self, config: &ClusterConfig) -> Result<()> {
         let user = UserInfo::new("system:kube-fake-nodes", [UserInfo::MASTERS]);
         let (client, informers) =
@@ -261,20 +335,42 @@ impl Cluster {
             }
             let power = self.power_states.add(FakeNodes::name(index));
             let lifecycle = (self.clock.clone(), self.nodes_stop.child_token());
-            self.nodes.spawn("fake node", run_fake(Arc::clone(&nodes), index, power.clone(), lifecycle));
+            let nodes = Arc::clone(&nodes);
+            self.nodes.spawn("fake node", run_fake(move || nodes.kubelet(index), power.clone(), lifecycle));
             starting.push(async move { power.started().await });
         }
-        self.unless_failed(async { Ok(starting.count().await) }).await
+        self.unless_failed(async { Ok(starting.count().await) }).await?;
+        let kwok = KwokNodes::new(
+            Arc::clone(&nodes),
+            config.fake_nodes,
+            self.power_states.clone(),
+            self.clock.clone(),
+        );
+        let (watched, stop) = (self.server().informers().get(), self.nodes_stop.clone());
+        self.nodes.spawn("fake node controller", async move {
+            tokio::join!(kwok.run(watched, &stop), stop.run_until_cancelled(nodes.reclaim_volumes()));
+            anyhow::Ok(())
+        });
+        Ok(())
     }
 
     async fn start_agent(
         &mut self,
         index: u32,
+        cluster: &ClusterConfig,
         proxy: kube::Client,
         renewals: &mut CertRenewer,
     ) -> Result<NodePower> {
-        let node_name = node_name(index);
+        let node_name = cluster.node_name(index);
         let node_ip = IpAddr::V4(self.node_ip(index));
+        let mut settings = self.settings.clone();
+        if let Some(spec) = cluster.nodes.get(index as usize) {
+            spec.register(self.admin_client()).await?;
+            for mapping in &spec.port_mappings {
+                mapping.start(node_ip, self.nodes_stop.clone()).await?;
+            }
+            (settings.allow_host_path, settings.node_mounts) = (true, Some(spec.mounts.clone()));
+        }
         let node = UserInfo::new(format!("system:node:{node_name}"), ["system:nodes"]);
         let name = node_name.clone();
         let identity =
@@ -283,7 +379,8 @@ impl Cluster {
             node_ip,
             listens: true,
             uplink: Some(self.server().api().uplink_hub().attach_local_node(&node_name)),
-            dir: self.dir.path().join(&node_name),
+            // Not the node's name, which could make the path of its socket too long.
+            dir: self.dir.path().join(format!("node-{}", index + 1)),
             runtime_endpoint: None,
             identity: NodeIdentity {
                 client: identity.clone(),
@@ -292,7 +389,8 @@ impl Cluster {
             },
             servers: ApiServers::new(&self.servers.iter().map(Server::url).collect::<Vec<_>>())?,
             image_pulls: self.image_pulls.clone(),
-            settings: self.settings.clone(),
+            host_commands: self.host_commands(),
+            settings,
             gateway: self.gateway.clone(),
             node_name,
         };
@@ -306,14 +404,18 @@ impl Cluster {
         };
         let (power, images, clock) =
             (self.power_states.add(config.node_name.clone()), self.images.clone(), self.clock.clone());
+        let host_proxy = self.host_proxy.clone();
         let node = RealNode {
             start: Box::new(move || {
-                Box::pin(Agent::start_with_clock(
-                    config.clone(),
-                    clients.clone(),
-                    images.clone(),
-                    clock.clone(),
-                ))
+                let (starting, host_proxy) = (
+                    Agent::start_with_clock(config.clone(), clients.clone(), images.clone(), clock.clone()),
+                    host_proxy.clone(),
+                );
+                Box::pin(starting.inspect_ok(move |agent| {
+                    if let Some((proxy, network)) = host_proxy.zip(agent.fabric()) {
+                        proxy.set_network(index, network.clone());
+                    }
+                }))
             }),
             shutdown_grace: self.settings.shutdown_grace,
         };
@@ -324,12 +426,35 @@ impl Cluster {
         Ok(power)
     }
 
+    /// What the nodes need to run the host commands of the image rules.
+    fn host_commands(&self) -> HostCommands {
+        let variables = self.proxy_url().into_iter().flat_map(|url| url.environment(None));
+        let env = variables.map(|(name, value)| (name.to_owned(), value)).collect();
+        HostCommands { rules: self.settings.image_rules.clone(), env }
+    }
+
     /// Waits for `condition`, failing early if a component exits.
     async fn unless_failed<T>(&mut self, condition: impl Future<Output = Result<T>>) -> Result<()> {
         tokio::select! {
             done = condition => done.map(drop),
             error = self.wait_for_failure() => Err(error),
         }
+    }
+}
+
+/// Completes the kubelets' settings with what is known only once the cluster has its directory and images.
+fn node_settings(config: &ClusterConfig, dir: &Path, images: &coracle_images::Store) -> Settings {
+    let images = images.clone();
+    let is_webassembly = move |image: &str| {
+        image.split_once('/').is_some_and(|(registry, _)| registry == coracle_images::CLUSTER_REGISTRY)
+            || images.resolve(image).is_some()
+    };
+    Settings {
+        version: config.overrides.served_apis.version(),
+        image_rules: config.node.image_rules.clone().sparing(is_webassembly),
+        simulation_report: Some(dir.join(coracle_rules::report::FILE)),
+        keeps_component_pods: config.kind_compat != KindCompat::Off,
+        ..config.node.clone()
     }
 }
 
@@ -411,10 +536,6 @@ async fn start_servers(
         server.stop(deadline).await;
     }
     Err(error)
-}
-
-fn node_name(index: u32) -> String {
-    format!("node-{}", index + 1)
 }
 
 /// Returns a server's state directory. The first uses the cluster's directory itself, so that a single-server

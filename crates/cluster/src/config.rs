@@ -3,10 +3,13 @@
 use std::net::{IpAddr, Ipv4Addr};
 use std::path::PathBuf;
 
+use anyhow::{bail, ensure};
 use coracle_kubelet::{FakeSpec, Settings};
 use coracle_plan::kubelet::eviction;
 use coracle_server::{ConsoleConfig, Datastore, Overrides, RegistryConfig, SecurityConfig};
 use ipnet::Ipv4Net;
+
+use crate::node_spec::NodeSpec;
 
 /// Configuration of an in-process cluster.
 #[derive(Debug, Clone)]
@@ -25,10 +28,18 @@ pub struct ClusterConfig {
     pub servers: u16,
     /// Number of agents.
     pub agents: u16,
+    /// Individual settings of the first agents.
+    pub nodes: Vec<NodeSpec>,
     /// Number of nodes with a fake runtime.
     pub fake_nodes: u16,
     /// Configuration of the fake nodes.
     pub fake_spec: FakeSpec,
+    /// Whether to add kind's `standard` StorageClass, and mirror pods for the built-in components.
+    pub kind_compat: KindCompat,
+    /// Whether to run the cert-manager test controller.
+    pub cert_manager: bool,
+    /// The loopback port of the proxy for host processes; 0 chooses one, `None` disables it.
+    pub proxy_port: Option<u16>,
     /// The snapshot that an ephemeral cluster starts from.
     pub snapshot: Option<PathBuf>,
     /// Address of the first agent; the others take the following ones.
@@ -55,6 +66,17 @@ pub struct ClusterConfig {
     pub gateway: coracle_gateway::Settings,
 }
 
+/// Whether a cluster has the objects that test suites written for kind assume.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum KindCompat {
+    /// It does not.
+    Off,
+    /// The pods follow just after startup, so that they do not delay it.
+    Background,
+    /// Startup waits until the pods are ready.
+    Awaited,
+}
+
 impl Default for ClusterConfig {
     fn default() -> Self {
         Self {
@@ -65,8 +87,12 @@ impl Default for ClusterConfig {
             port: 6443,
             servers: 1,
             agents: 1,
+            nodes: Vec::new(),
             fake_nodes: 0,
             fake_spec: FakeSpec::default(),
+            kind_compat: KindCompat::Off,
+            cert_manager: false,
+            proxy_port: None,
             snapshot: None,
             node_ip: Ipv4Addr::LOCALHOST,
             datastore: None,
@@ -84,6 +110,34 @@ impl Default for ClusterConfig {
 }
 
 impl ClusterConfig {
+    /// Host commands give API users access to this machine, so they require a disposable cluster that no other
+    /// machine can reach.
+    pub(crate) fn check_host_commands(&self) -> anyhow::Result<()> {
+        if !self.node.image_rules.has_host_commands() {
+            return Ok(());
+        }
+        ensure!(
+            self.ephemeral && self.datastore.is_none(),
+            "host commands require an ephemeral cluster with the embedded store\n\
+             hint: use --ephemeral, or remove the hostCommand image rules"
+        );
+        let mapped = self.nodes.iter().flat_map(|node| &node.port_mappings).map(|port| port.listen.ip());
+        let mut addresses = mapped.chain([self.bind, self.node_ip.into()]).chain(self.gateway.bind_address);
+        if let Some(address) = addresses.find(|address| !address.is_loopback()) {
+            bail!(
+                "host commands require a cluster that is bound to loopback, but it would listen on {address}\n\
+                 hint: use loopback addresses in flags and in the listenAddress of kind port mappings"
+            );
+        }
+        Ok(())
+    }
+
+    /// The name of the `index`-th agent, counted from 0.
+    #[must_use]
+    pub fn node_name(&self, index: u32) -> String {
+        self.nodes.get(index as usize).map_or_else(|| format!("node-{}", index + 1), |node| node.name.clone())
+    }
+
     /// Defaults for an ephemeral cluster. Image GC and disk eviction are off: CI disks are often nearly full,
     /// and a loaded image cannot be pulled again.
     #[must_use]

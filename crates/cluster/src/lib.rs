@@ -6,11 +6,21 @@
 
 mod auto_deploy;
 mod cluster;
+mod component_pods;
 mod config;
+mod host_proxy;
+mod kwok;
 mod loopback;
+mod node_spec;
 mod nodes;
+mod port_mapping;
+mod simulated_services;
+mod standard_class;
 
 pub use auto_deploy::AutoDeployer;
 pub use cluster::Cluster;
-pub use config::ClusterConfig;
+pub use config::{ClusterConfig, KindCompat};
+pub use host_proxy::{InvalidProxyUrl, ProxyUrl};
 pub use loopback::{LoopbackBlock, ReserveError};
+pub use node_spec::NodeSpec;
+pub use port_mapping::PortMapping;

@@ -15,6 +15,7 @@ use coracle_client::Delta;
 use coracle_plan::kubelet::static_pod::{
     ManifestError, from_manifest, is_mirror, is_mirror_of, is_static, mirror_of,
 };
+use coracle_plan::object::{annotation, is_deleting};
 use k8s_openapi::api::core::v1::Pod;
 use kube::api::{DeleteParams, PostParams, Preconditions};
 use kube::{Api, Client};
@@ -26,6 +27,9 @@ use crate::api_call::{ApiError, with_timeout};
 use crate::config::Config;
 use crate::node_state::NodeState;
 use crate::pods::PodManager;
+
+/// On a mirror pod: the built-in component that it represents in place of a static pod.
+pub const COMPONENT_ANNOTATION: &str = "coracle.dev/component";
 
 /// Poll interval of the directory.
 const PERIOD: Duration = Duration::from_secs(2);
@@ -77,13 +81,25 @@ impl MirrorPods {
         };
         match self.pods.find(&key.0, &key.1).filter(|entry| is_static(&entry.observed().pod)) {
             Some(entry) => self.pods.wake(&entry.id.uid),
-            None if matches!(change, Delta::Deleted(_)) => {}
+            None if matches!(change, Delta::Deleted(_)) || self.is_component_pod(pod) => {}
             None => {
                 let (mirrors, pod) = (Arc::clone(self), Arc::clone(pod));
                 tokio::spawn(async move { mirrors.remove_orphan(&pod).await });
             }
         }
         true
+    }
+
+    /// The mirror pod of this name, if it represents a built-in component.
+    pub(crate) fn component_pod(&self, namespace: &str, name: &str) -> Option<Arc<Pod>> {
+        let pod = self.cache.lock().get(&(namespace.to_owned(), name.to_owned())).cloned();
+        pod.filter(|pod| self.is_component_pod(pod))
+    }
+
+    fn is_component_pod(&self, mirror: &Pod) -> bool {
+        self.config.settings.keeps_component_pods
+            && annotation(&mirror.metadata, COMPONENT_ANNOTATION).is_some()
+            && !is_deleting(&mirror.metadata)
     }
 
     /// Returns a static pod's mirror pod, creating or replacing it if needed.

@@ -110,6 +110,8 @@ fn to_flags(arg: &Arg, key: &str, value: &Value) -> Result<Vec<String>> {
             let count = value.as_u64().and_then(|count| u8::try_from(count).ok());
             repeated(count.context("expected a level such as 1 or 2")?.into())
         }
+        // A switch that can also be turned off.
+        (ArgAction::Set, Value::Bool(on)) if arg.is_require_equals_set() => Ok(vec![format!("--{key}={on}")]),
         (ArgAction::Append, Value::Array(values)) => values.iter().map(with_value).collect(),
         _ => Ok(vec![with_value(value)?]),
     }

@@ -39,6 +39,29 @@ pub struct Up {
     /// YAML file with the capacity, zones, labels, taints and container stages of fake nodes.
     #[arg(long, value_name = "FILE", requires = "fake_nodes", help_heading = "Testing")]
     pub fake_nodes_config: Option<PathBuf>,
+    /// YAML file with rules that substitute, simulate or run a host command in place of Linux images.
+    ///
+    /// `builtin` selects only the built-in substitutes for busybox, pause and nginx.
+    #[arg(long, env = "CORACLE_IMAGE_RULES", value_name = "FILE", help_heading = "Testing")]
+    pub image_rules: Option<PathBuf>,
+    /// kind config file that defines the nodes, with their names, labels, port mappings and mounts.
+    #[arg(long, value_name = "FILE", requires = "ephemeral", conflicts_with_all = ["agents", "servers"])]
+    #[arg(help_heading = "Testing")]
+    pub kind_config: Option<PathBuf>,
+    /// Add kind's `standard` StorageClass, and pods in `kube-system` for the built-in components.
+    ///
+    /// Ephemeral clusters with agents have both by default, but wait for the pods only with this flag.
+    #[arg(long, num_args = 0..=1, require_equals = true, default_missing_value = "true", value_name = "BOOL")]
+    #[arg(help_heading = "Testing")]
+    pub kind_compat: Option<bool>,
+    /// Run a stand-in for cert-manager, with self-signed and CA issuers and CA injection.
+    #[arg(long, help_heading = "Testing")]
+    pub cert_manager: bool,
+    /// Loopback port of an HTTP and SOCKS5 proxy for cluster IPs, pod IPs and DNS names; 0 picks a free port.
+    ///
+    /// Its URL, which includes a random password, is printed when the cluster is ready.
+    #[arg(long, value_name = "PORT", help_heading = "Testing")]
+    pub proxy_port: Option<u16>,
     /// Start from a snapshot saved by `coracle snapshot`; requires `--ephemeral`.
     #[arg(long, value_name = "SNAPSHOT", requires = "ephemeral", help_heading = "Testing")]
     pub from: Option<PathBuf>,
@@ -118,7 +141,7 @@ pub enum NodeIp {
 pub enum ReadyOutput {
     /// Human-readable text.
     Text,
-    /// One line of JSON with `kubeconfig`, `server`, `console`, `dataDir`, `nodeIPs` and `pid`, printed after
+    /// One line of JSON with `kubeconfig`, `server`, `console`, `proxy`, `dataDir`, `nodes`, `nodeIPs` and `pid`, printed after
     /// the manifests are applied.
     Json,
 }

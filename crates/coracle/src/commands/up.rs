@@ -8,7 +8,7 @@ use std::time::Duration;
 use anyhow::{Result, bail};
 use coracle_client::Informers;
 use coracle_client::manifest::{self, Document};
-use coracle_cluster::{Cluster, ClusterConfig, LoopbackBlock};
+use coracle_cluster::{Cluster, ClusterConfig, KindCompat, LoopbackBlock};
 use coracle_network::NodePortStates;
 use coracle_server::{Progress, Server};
 use futures::future::try_join_all;
@@ -19,6 +19,7 @@ use kube::api::DynamicObject;
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
+use super::drop_in::kind;
 use super::lifecycle::Foreground;
 use super::shutdown_signal;
 use crate::cli::{NodeIp, ReadyOutput, Up};
@@ -43,8 +44,12 @@ pub(super) async fn run(arguments: Up) -> Result<()> {
         NodeIp::Fixed(address) => (address, None),
         NodeIp::Auto => LoopbackBlock::reserve().map(|block| (block.first(), Some(block)))?,
     };
-    let defaults = if arguments.ephemeral { ClusterConfig::ephemeral() } else { ClusterConfig::default() };
-    let config = ClusterConfig {
+    let mut defaults =
+        if arguments.ephemeral { ClusterConfig::ephemeral() } else { ClusterConfig::default() };
+    if let Some(file) = &arguments.image_rules {
+        defaults.node.image_rules = coracle_rules::ImageRules::load(file)?;
+    }
+    let mut config = ClusterConfig {
         data_dir: (!arguments.ephemeral).then(|| arguments.dir.data_dir.clone()),
         ephemeral: arguments.ephemeral,
         safe_mode: arguments.safe_mode,
@@ -52,6 +57,7 @@ pub(super) async fn run(arguments: Up) -> Result<()> {
         port: arguments.port,
         servers: arguments.servers,
         agents: arguments.agents,
+        nodes: Vec::new(),
         fake_nodes: arguments.fake_nodes.unwrap_or(0),
         fake_spec: arguments
             .fake_nodes_config
@@ -59,6 +65,13 @@ pub(super) async fn run(arguments: Up) -> Result<()> {
             .map(read_fake_spec)
             .transpose()?
             .unwrap_or_default(),
+        kind_compat: match arguments.kind_compat {
+            Some(true) => KindCompat::Awaited,
+            None if arguments.ephemeral && arguments.agents > 0 => KindCompat::Background,
+            Some(false) | None => KindCompat::Off,
+        },
+        cert_manager: arguments.cert_manager,
+        proxy_port: arguments.proxy_port,
         snapshot: arguments.from,
         node_ip,
         datastore: arguments.datastore.config(),
@@ -72,6 +85,14 @@ pub(super) async fn run(arguments: Up) -> Result<()> {
         gateway: arguments.node.gateway.settings(),
         overrides: arguments.emulation.overrides(),
     };
+    if let Some(file) = &arguments.kind_config {
+        kind::config::Config::read(file)?.apply(&mut config)?.into_iter().for_each(crate::terminal::warning);
+    }
+    if config.node.image_rules.has_host_commands() && config.agents > 0 && !config.safe_mode {
+        // Host commands reach Services through the proxy.
+        config.proxy_port.get_or_insert(0);
+    }
+    let nodes: Vec<_> = (0..config.agents).map(|index| config.node_name(index.into())).collect();
     let shutdown = async {
         tokio::select! {
             result = shutdown_signal() => result,
@@ -84,7 +105,7 @@ pub(super) async fn run(arguments: Up) -> Result<()> {
         let (client, node_ports) = (cluster.admin_client(), cluster.node_ports());
         let ready = match arguments.output {
             ReadyOutput::Text => ready_text(cluster, progress, has_console),
-            ReadyOutput::Json => ready_json(cluster, arguments.agents, has_console),
+            ReadyOutput::Json => ready_json(cluster, &nodes, has_console),
         };
         Ok(async move { apply_and_report(&client, &documents, node_ports, arguments.output, &ready).await })
     };
@@ -104,13 +125,15 @@ async fn end_of_stdin() -> Result<()> {
     Ok(())
 }
 
-fn ready_json(cluster: &Cluster, agents: u16, has_console: bool) -> String {
+fn ready_json(cluster: &Cluster, nodes: &[String], has_console: bool) -> String {
     let ready = serde_json::json!({
         "kubeconfig": cluster.kubeconfig_path().to_string_lossy(),
         "server": cluster.servers().first().map(Server::url),
         "console": cluster.servers().first().and_then(Server::console_url).filter(|_| has_console),
+        "proxy": cluster.proxy_url().map(ToString::to_string),
         "dataDir": cluster.data_dir().to_string_lossy(),
-        "nodeIPs": (0..agents).map(|index| cluster.node_ip(index.into())).collect::<Vec<_>>(),
+        "nodes": nodes,
+        "nodeIPs": (0..).take(nodes.len()).map(|index| cluster.node_ip(index)).collect::<Vec<_>>(),
         "pid": std::process::id(),
     });
     ready.to_string()
@@ -121,7 +144,8 @@ fn ready_text(cluster: &Cluster, progress: Progress, has_console: bool) -> Strin
     let text = format!("ready in {elapsed_ms} ms\nkubeconfig: {kubeconfig}\nexport KUBECONFIG={kubeconfig}");
     let first = cluster.servers().first();
     let images = first.and_then(Server::registry_address).map(|address| format!("images: {address}"));
-    let lines = [Some(text), images, first.and_then(Server::console_banner).filter(|_| has_console)];
+    let proxy = cluster.proxy_url().map(|url| format!("proxy: {url}"));
+    let lines = [Some(text), images, proxy, first.and_then(Server::console_banner).filter(|_| has_console)];
     lines.into_iter().flatten().collect::<Vec<_>>().join("\n")
 }
 

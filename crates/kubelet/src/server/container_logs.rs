@@ -10,6 +10,7 @@ use axum::response::{IntoResponse, Response};
 use coracle_plan::kubelet::backoff::add_seconds;
 use coracle_plan::kubelet::{ContainerPhase, ContainerRecord, containers};
 use jiff::Timestamp;
+use k8s_openapi::api::core::v1::Pod;
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 
@@ -32,6 +33,9 @@ pub(super) async fn serve(
         Err(error) => return (StatusCode::BAD_REQUEST, format!("{error}\n")).into_response(),
     };
     let Some(entry) = host.pods.find(&namespace, &pod) else {
+        if let Some(mirror) = host.mirrors.component_pod(&namespace, &pod) {
+            return component_log(&mirror, &container, &options).into_response();
+        }
         let text = format!("pod \"{namespace}/{pod}\" not found\n");
         return (StatusCode::NOT_FOUND, text).into_response();
     };
@@ -46,6 +50,18 @@ pub(super) async fn serve(
     tokio::spawn(copy(LogSource { path, running }, options, sink));
     let body = Body::from_stream(ReceiverStream::new(chunks));
     ([(header::CONTENT_TYPE, "text/plain")], body).into_response()
+}
+
+/// The log of a built-in component's mirror pod: one line, which refers to the real log.
+fn component_log(mirror: &Pod, container: &str, options: &LogOptions) -> Vec<u8> {
+    let time = mirror.metadata.creation_timestamp.as_ref().map(|time| time.0).unwrap_or_default();
+    if options.tail_lines == Some(0) || options.since.is_some_and(|since| time < since) {
+        return Vec::new();
+    }
+    let prefix = if options.timestamps { format!("{time:.9} ") } else { String::new() };
+    let line = format!("{prefix}{container} runs inside the Coracle process; see the log of that process\n");
+    let limit = options.limit_bytes.and_then(|limit| usize::try_from(limit).ok());
+    line.bytes().take(limit.unwrap_or(usize::MAX)).collect()
 }
 
 fn is_running(entry: Arc<PodEntry>, id: String) -> impl Fn() -> bool + Send + 'static {

@@ -41,6 +41,7 @@ use crate::cri::Runtime;
 use crate::error::Error;
 use crate::pods::PodManager;
 use crate::probes::Prober;
+use crate::static_pods::MirrorPods;
 use crate::stats::Stats;
 
 /// Maximum concurrent connections to the port. Beyond it, those of the heaviest client are closed.
@@ -81,6 +82,7 @@ pub(crate) struct Host {
     pub(crate) config: Arc<Config>,
     pub(crate) runtime: Runtime,
     pub(crate) pods: Arc<PodManager>,
+    pub(crate) mirrors: Arc<MirrorPods>,
     pub(crate) prober: Arc<Prober>,
     pub(crate) stats: Arc<Stats>,
 }

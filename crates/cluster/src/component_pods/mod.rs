@@ -1,0 +1,156 @@
+//! Mirror pods in `kube-system` for the components that run inside this process, because test suites written for
+//! kind expect them. Kubelets do not run these pods; this controller creates them and reports their status.
+//!
+//! A control-plane pod is ready while its component passes a health check. A node's proxy and name server stop
+//! only with the node, so their pods are ready while the node is.
+
+mod pod;
+
+use std::collections::HashMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use coracle_client::driver::{Controller, Driver, Queue, SnapshotError};
+use coracle_client::{Informer, Informers, ObjectKey, api_message};
+use coracle_plan::action::Plan;
+use coracle_plan::object::{is_ready, name};
+use jiff::Timestamp;
+use k8s_openapi::api::core::v1::{ComponentStatus, Node, Pod};
+use kube::Api;
+use kube::api::ListParams;
+use parking_lot::Mutex;
+use pod::{
+    API_SERVER, COMPONENTS, CONTROLLER_MANAGER, Component, ETCD, METRICS, NAMESPACE, SCHEDULER, Snapshot,
+    pod_name,
+};
+use tokio_util::sync::CancellationToken;
+
+/// Interval between health checks while all components are healthy.
+const CHECK_INTERVAL: Duration = Duration::from_secs(5);
+/// The first interval while one is not, as before leaders are elected. It doubles up to [`CHECK_INTERVAL`].
+const CHECK_INTERVAL_MIN: Duration = Duration::from_millis(2);
+/// The names of components as ComponentStatuses.
+const STATUS_NAMES: [(Component, &str); 3] =
+    [(ETCD, "etcd-0"), (CONTROLLER_MANAGER, "controller-manager"), (SCHEDULER, "scheduler")];
+
+/// Why components are unhealthy, by their names.
+type Problems = HashMap<&'static str, String>;
+
+/// The controller. Cheap to clone.
+#[derive(Clone)]
+pub(crate) struct ComponentPods {
+    client: kube::Client,
+    /// The component and the node of each pod.
+    desired: Arc<HashMap<ObjectKey, (Component, String)>>,
+    pods: Informer<Pod>,
+    nodes: Informer<Node>,
+    /// `None` until the first health check.
+    problems: Arc<Mutex<Option<Problems>>>,
+}
+
+impl ComponentPods {
+    /// The control plane appears on the nodes that are named as kind's control-plane nodes, or else on the first.
+    pub(crate) fn new(
+        client: kube::Client,
+        informers: &Informers,
+        node_names: &[String],
+        serves_metrics: bool,
+    ) -> Self {
+        let components = COMPONENTS.into_iter().filter(|it| serves_metrics || *it != METRICS);
+        let is_named = |node: &String| node.contains("control-plane");
+        let has_named = node_names.iter().any(is_named);
+        let mut desired = HashMap::new();
+        for (index, node) in node_names.iter().enumerate() {
+            let is_control_plane = if has_named { is_named(node) } else { index == 0 };
+            for component in components.clone().filter(|it| is_control_plane || it.node_app.is_some()) {
+                desired
+                    .insert(ObjectKey::new(NAMESPACE, pod_name(component, node)), (component, node.clone()));
+            }
+        }
+        let (pods, nodes) = (informers.get(), informers.get());
+        Self { client, desired: Arc::new(desired), pods, nodes, problems: Arc::default() }
+    }
+
+    /// Maintains the pods until `shutdown`.
+    pub(crate) async fn run(self, shutdown: CancellationToken) {
+        let (for_pods, for_nodes) = (Arc::clone(&self.desired), Arc::clone(&self.desired));
+        let driver = Driver::new(self.client.clone(), self.clone())
+            .watch(&self.pods, move |change, queue| {
+                let key = ObjectKey::of(&**change.object());
+                if for_pods.contains_key(&key) {
+                    queue.add(key);
+                }
+            })
+            .watch(&self.nodes, move |change, queue| {
+                let node = name(&change.object().metadata);
+                let keys = COMPONENTS.map(|component| ObjectKey::new(NAMESPACE, pod_name(component, node)));
+                keys.into_iter().filter(|key| for_nodes.contains_key(key)).for_each(|key| queue.add(key));
+            });
+        let checks = shutdown.run_until_cancelled(self.check_health(driver.queue()));
+        tokio::join!(checks, driver.run(shutdown.clone()));
+    }
+
+    /// Waits until all pods are ready.
+    pub(crate) async fn ready(&self) {
+        let mut changes = self.pods.subscribe();
+        let is_pod_ready = |key: &ObjectKey| self.pods.get_key(key).is_some_and(|pod| is_ready(&pod));
+        while !self.desired.keys().all(is_pod_ready) && changes.next().await.is_some() {}
+    }
+
+    async fn check_health(&self, queue: Queue<ObjectKey>) {
+        let mut interval = CHECK_INTERVAL_MIN;
+        loop {
+            let problems = self.find_problems().await;
+            interval = if problems.is_empty() { CHECK_INTERVAL } else { (interval * 2).min(CHECK_INTERVAL) };
+            if self.problems.lock().replace(problems.clone()) != Some(problems) {
+                self.desired.keys().for_each(|key| queue.add(key.clone()));
+            }
+            tokio::time::sleep(interval).await;
+        }
+    }
+
+    async fn find_problems(&self) -> Problems {
+        let mut problems = Problems::new();
+        let mut readyz = hyper::Request::new(Vec::new());
+        *readyz.uri_mut() = hyper::Uri::from_static("/readyz");
+        if let Err(error) = coracle_client::send(&self.client, readyz).await {
+            problems.extend([API_SERVER, METRICS].map(|it| (it.name, api_message(&error))));
+        }
+        let statuses = Api::<ComponentStatus>::all(self.client.clone()).list(&ListParams::default()).await;
+        for (component, status_name) in STATUS_NAMES {
+            let problem = match &statuses {
+                Ok(list) => list.iter().find(|it| name(&it.metadata) == status_name).and_then(problem_of),
+                Err(error) => Some(format!("failed to check health: {}", api_message(error))),
+            };
+            problems.extend(problem.map(|problem| (component.name, problem)));
+        }
+        problems
+    }
+}
+
+fn problem_of(status: &ComponentStatus) -> Option<String> {
+    status.conditions.iter().flatten().find_map(|condition| condition.error.clone())
+}
+
+impl Controller for ComponentPods {
+    type Key = ObjectKey;
+    type Snapshot = Snapshot;
+
+    fn name(&self) -> &'static str {
+        "component-pod-controller"
+    }
+
+    async fn snapshot(&self, key: &ObjectKey) -> Result<Option<Snapshot>, SnapshotError> {
+        let snapshot = || {
+            let (component, node) = self.desired.get(key)?;
+            let problem = self.problems.lock().as_ref()?.get(component.name).cloned();
+            let (node, pod) = (self.nodes.get(None, node)?, self.pods.get_key(key));
+            Some(Snapshot { component: *component, node, pod, problem })
+        };
+        Ok(snapshot())
+    }
+
+    fn plan(&self, snapshot: &Snapshot, now: Timestamp) -> Plan {
+        pod::plan(snapshot, now)
+    }
+}
