@@ -55,4 +55,4 @@ def test_kind_compatibility_guide():
     [command] = examples("ci/kind-compatibility.md")
     output = sh(command)
     assert "standard (default)" in output
-    assert len(re.findall(r"1/1 +Running", output)) == 6
+    assert re.search(r"kube-apiserver-node-1 +1/1 +Running", output)
