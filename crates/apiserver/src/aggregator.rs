@@ -35,7 +35,7 @@ const PORT_DEFAULT: u64 = 443;
 const CHECK_TIMEOUT: Duration = Duration::from_secs(5);
 /// The check interval while all servers are available.
 const CHECK_INTERVAL: Duration = Duration::from_secs(30);
-/// The check interval while any is unavailable.
+/// The check interval while any is unavailable or simulated.
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 /// Coalesces a burst of changes into one sync.
 const DEBOUNCE: Duration = Duration::from_millis(50);
@@ -121,7 +121,7 @@ impl Aggregation {
         }
     }
 
-    /// Checks every server and publishes the results. Returns whether all are available.
+    /// Checks every server and publishes the results. Returns whether all are real and available.
     async fn sync(&self, registry: &Registry) -> bool {
         let (services, has_metrics) = match remote_services(registry).await {
             Ok(services) => services,
@@ -130,15 +130,23 @@ impl Aggregation {
                 return false;
             }
         };
+        let (simulated, services): (Vec<Value>, Vec<Value>) = services
+            .into_iter()
+            .partition(|service| registry.outbound().skips(&server_of(&service["spec"])).api_services);
+        join_all(simulated.iter().map(|service| mark_simulated(registry, service))).await;
+        // The built-in resource metrics stand in for a simulated metrics-server.
+        let has_metrics = has_metrics
+            || simulated.iter().any(|service| meta::name(service) == resource_metrics::API_SERVICE);
         let previous = self.current();
         let mut all =
             join_all(services.iter().map(|service| check_availability(registry, service, &previous))).await;
-        let are_available = all.iter().all(|one| one.is_available);
+        // A simulated server may be replaced with a real one at any time.
+        let is_settled = simulated.is_empty() && all.iter().all(|one| one.is_available);
         all.extend(has_metrics.then(metrics_extension));
         if all != previous.all {
             self.0.store(Arc::new(Extensions { generation: previous.generation + 1, all }));
         }
-        are_available
+        is_settled
     }
 }
 
@@ -191,6 +199,15 @@ async fn check_availability(registry: &Registry, service: &Value, previous: &Ext
         tracing::debug!(name = meta::name(service), %status, "failed to update APIService condition");
     }
     extension
+}
+
+/// Reports an APIService whose pods are simulated as available. It gets no [`Extension`], since clients treat a group
+/// version without resources as a failure of discovery.
+async fn mark_simulated(registry: &Registry, service: &Value) {
+    let message = "the service's pods are simulated, so requests are not forwarded to them";
+    if let Err(status) = update_condition(registry, service, true, "Simulated", message).await {
+        tracing::debug!(name = meta::name(service), %status, "failed to update APIService condition");
+    }
 }
 
 /// The resource metrics group, which this server serves from kubelet data.

@@ -17,6 +17,7 @@
 //! | [`resources`] | the resource index and version conversion |
 //! | [`storage`] | objects as bytes, in the store and in the watch cache |
 //! | [`faults`], `clock` | fault injection and an adjustable clock for tests |
+//! | [`simulated`] | Services whose webhooks and APIServices are skipped, because their pods are simulated |
 //! | [`request`] | request parsing |
 //!
 //! In-process callers enter at [`Handle::router`] with a `UserInfo` request extension and
@@ -41,6 +42,7 @@ mod registry;
 pub mod request;
 mod resources;
 mod server;
+pub mod simulated;
 mod storage;
 #[cfg(test)]
 mod testing;

@@ -139,6 +139,7 @@ fn api_config(
         event_ttl_s: overrides.event_ttl_s,
         disabled_admission_plugins: overrides.disabled_admission_plugins.clone(),
         always_allow: overrides.always_allow,
+        simulated_services: overrides.simulated_services.clone(),
         compact_every: store.is_external().then_some(COMPACT_EVERY),
         limits: overrides.limits.clone(),
         extensions: membership_api

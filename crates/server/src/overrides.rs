@@ -8,6 +8,7 @@ use coracle_apiserver::Config;
 use coracle_apiserver::config::{
     AuthenticationConfiguration, EVENT_TTL_S, Limits, ServiceRanges, opt_in_admission_plugins,
 };
+use coracle_apiserver::simulated::SimulatedServices;
 use coracle_controllers::Selection;
 use coracle_plan::cluster_defaults::{NODE_PORTS, SERVICE_CIDR};
 
@@ -30,6 +31,8 @@ pub struct Overrides {
     pub disabled_admission_plugins: Vec<String>,
     /// Whether to authorize every authenticated request (`AlwaysAllow`).
     pub always_allow: bool,
+    /// The Services whose webhooks and APIServices are skipped because of an image rule.
+    pub simulated_services: SimulatedServices,
     /// Request and connection limits.
     pub limits: Limits,
     /// Additional client CAs to publish to extension API servers, as PEM.
@@ -49,6 +52,7 @@ impl Default for Overrides {
             event_ttl_s: EVENT_TTL_S,
             disabled_admission_plugins: opt_in_admission_plugins(),
             always_allow: false,
+            simulated_services: SimulatedServices::default(),
             limits: Limits::default(),
             client_ca_pem: String::new(),
             authentication: None,

@@ -31,6 +31,7 @@ use rustls::pki_types::ServerName;
 use serde_json::Value;
 use tokio_rustls::TlsConnector;
 
+use crate::simulated::{SimulatedServices, Skips};
 use clients::Clients;
 
 pub(crate) use connect::{ChosenBy, http1_client};
@@ -142,11 +143,20 @@ pub(crate) fn parse_client_config(client_config: &Value) -> Result<(Server, Stri
 #[derive(Clone)]
 pub(crate) struct Outbound {
     clients: Arc<Clients>,
+    simulated: SimulatedServices,
 }
 
 impl Outbound {
-    pub(crate) fn new(resolver: ServiceResolver) -> Self {
-        Self { clients: Arc::new(Clients::new(resolver)) }
+    pub(crate) fn new(resolver: ServiceResolver, simulated: SimulatedServices) -> Self {
+        Self { clients: Arc::new(Clients::new(resolver)), simulated }
+    }
+
+    /// Which calls to a server are to be skipped, because its pods are simulated.
+    pub(crate) fn skips(&self, server: &Server) -> Skips {
+        match &server.location {
+            ServerLocation::Service(namespace, name, port) => self.simulated.skips(namespace, name, port),
+            ServerLocation::Host(..) => Skips::default(),
+        }
     }
 
     /// Opens a connection to a server, without TLS.

@@ -74,6 +74,7 @@ use crate::outbound::{Outbound, ReviewWebhook, ServiceResolver};
 use crate::registry::kind_settings::{KindSettings, KindTable};
 use crate::request::{Call, Verb};
 use crate::resources::{Lister, ResourceIndex, ResourceRow, failure};
+use crate::simulated::SimulatedServices;
 use crate::storage::{Encryption, OnCorrupt, Storage, StorageError};
 use strategy::{ObjectPart, Strategy};
 
@@ -112,6 +113,8 @@ pub struct Config {
     pub disabled_admission_plugins: Vec<String>,
     /// Authorizes every request.
     pub always_allow: bool,
+    /// The Services whose webhooks and APIServices are skipped.
+    pub simulated_services: SimulatedServices,
     /// The authorization webhook, consulted when no role allows a request.
     pub(crate) authorization_webhook: Option<ReviewWebhook>,
 }
@@ -140,6 +143,7 @@ impl Default for Config {
             faults: None,
             disabled_admission_plugins: crate::admission::opt_in_admission_plugins(),
             always_allow: false,
+            simulated_services: SimulatedServices::default(),
             authorization_webhook: None,
         }
     }
@@ -208,8 +212,8 @@ impl Registry {
         let storage = Storage::new(kv, config.history_bytes_per_kind);
         let lister = Lister::new(storage.clone(), index.clone());
         let event_leases = event_ttl::EventLeases::new(config.event_ttl_s);
-        let outbound =
-            Outbound::new(ServiceResolver::new(lister.clone(), config.kubelets, config.front_proxy));
+        let resolver = ServiceResolver::new(lister.clone(), config.kubelets, config.front_proxy);
+        let outbound = Outbound::new(resolver, config.simulated_services);
         let webhook =
             config.authorization_webhook.map(|remote| WebhookAuthorizer::new(remote, outbound.clone()));
         let rbac_index = Arc::new(RwLock::new(rbac::Index::default()));

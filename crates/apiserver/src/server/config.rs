@@ -117,6 +117,8 @@ pub struct Config {
     pub disabled_admission_plugins: Vec<String>,
     /// Allows all authenticated requests (`--authorization-mode=AlwaysAllow`); for tests.
     pub always_allow: bool,
+    /// The Services whose webhooks and APIServices are skipped.
+    pub simulated_services: crate::simulated::SimulatedServices,
     /// The range of node ports.
     pub node_ports: RangeInclusive<u16>,
     /// The compaction interval, which is also how much history is kept. `None` if the store compacts itself.

@@ -80,7 +80,7 @@ impl Webhook {
         text(&self.policy.spec, "reinvocationPolicy") == "IfNeeded"
     }
 
-    /// Calls the webhook and returns its response; `None` if it does not match or fails open.
+    /// Calls the webhook and returns its response; `None` if it does not match, is skipped or fails open.
     ///
     /// # Errors
     /// Its denial, or a call failure unless `failurePolicy` is `Ignore`.
@@ -112,6 +112,11 @@ impl Webhook {
                 Err(why) if self.policy.fails_closed() => return Err(attributes.forbidden(why)),
                 Err(_) => return Ok(None),
             }
+        }
+        if matches!(&self.backend, Backend::Server(Ok((server, _))) if handles.outbound.skips(server).webhooks)
+        {
+            attributes.output.warn(format!("skipped admission webhook {name:?}, whose pods are simulated"));
+            return Ok(None);
         }
         let has_effects = matches!(self.backend, Backend::Server(_))
             && !matches!(text(&self.policy.spec, "sideEffects"), "None" | "NoneOnDryRun");

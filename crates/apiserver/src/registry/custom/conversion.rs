@@ -104,9 +104,13 @@ impl Webhook {
     ///
     /// # Errors
     /// If the call fails or the response is invalid.
-    async fn convert(&self, objects: Vec<Value>, desired: &str) -> Result<Vec<Value>, ConversionError> {
+    async fn convert(&self, mut objects: Vec<Value>, desired: &str) -> Result<Vec<Value>, ConversionError> {
         let (server, path) =
             self.location.as_ref().map_err(|error| ConversionError::Address(error.clone()))?;
+        if self.outbound.skips(server).webhooks {
+            objects.iter_mut().for_each(|object| object["apiVersion"] = desired.into());
+            return Ok(objects);
+        }
         let uid = uuid::Uuid::new_v4().to_string();
         let review = json!({
             "kind": "ConversionReview",

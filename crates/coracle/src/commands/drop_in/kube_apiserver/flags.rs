@@ -189,6 +189,7 @@ impl Flags {
             event_ttl_s: self.event_ttl.as_secs().max(1),
             disabled_admission_plugins,
             always_allow,
+            simulated_services: Default::default(),
             limits: self.limits()?,
             client_ca_pem: self.client_ca_file.as_deref().map(read).transpose()?.unwrap_or_default(),
             authentication: Some(parse_authentication(&merged)?),
