@@ -47,6 +47,8 @@ jobs:
         with:
           version: v1.36.2
 
+      - uses: azure/setup-helm@v4
+
       - name: Prepare
         run: |
           rustup component add clippy rustfmt

@@ -87,6 +87,8 @@ pub struct Settings {
     pub version: coracle_api::Version,
     /// Whether pods may mount directories of the host.
     pub allow_host_path: bool,
+    /// If set, host paths refer to a private directory of the node, with these mounts in it.
+    pub node_mounts: Option<Vec<NodeMount>>,
     /// Whether pods may use `hostNetwork`.
     pub allow_host_network: bool,
     /// Whether the node is expected to lose its link; see `coracle_plan::autonomy`.
@@ -99,8 +101,15 @@ pub struct Settings {
     pub image_gc: image_gc::Policy,
     /// Container log rotation policy.
     pub log_rotation: log_rotation::Policy,
+    /// What runs in place of Linux images.
+    pub image_rules: coracle_rules::ImageRules,
+    /// The file that records simulated containers; see [`coracle_rules::report`].
+    pub simulation_report: Option<PathBuf>,
     /// Directory of static pod manifests.
     pub static_pods: Option<PathBuf>,
+    /// Whether mirror pods with [`COMPONENT_ANNOTATION`](crate::COMPONENT_ANNOTATION) belong to a controller.
+    /// If not, they are deleted like any mirror pod without a manifest.
+    pub keeps_component_pods: bool,
     /// Node-pressure eviction policy.
     pub eviction: eviction::Policy,
     /// Resources reserved for the system and for Coracle itself, not allocatable to pods.
@@ -109,6 +118,17 @@ pub struct Settings {
     pub shutdown_grace: Duration,
     /// The part of `shutdown_grace` reserved for critical pods, which terminate last.
     pub shutdown_grace_critical: Duration,
+}
+
+/// A file or directory of the machine that appears in a node's file system.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct NodeMount {
+    /// The absolute path on the machine.
+    pub source: PathBuf,
+    /// The absolute path that `hostPath` volumes use.
+    pub target: PathBuf,
+    /// Whether all containers mount it read-only.
+    pub read_only: bool,
 }
 
 /// Reserved amounts of a node's resources.
@@ -200,6 +220,8 @@ const THROTTLE_YIELDS: usize = 8;
 #[derive(Clone)]
 pub struct FakeNode {
     pub(crate) group: Arc<NodeGroup>,
+    /// The Node, if it was created through the API rather than by this kubelet.
+    pub(crate) adopted: Option<Arc<k8s_openapi::api::core::v1::Node>>,
     pub(crate) pod_cidr: String,
     pub(crate) recorder: coracle_client::events::Recorder,
     /// The Lease is renewed at multiples of the renewal period after this instant.
@@ -224,6 +246,11 @@ impl Config {
     /// Whether the node has a machine, with a disk and a network.
     pub(crate) fn is_real_node(&self) -> bool {
         self.fake.is_none()
+    }
+
+    /// The Node as it was when this kubelet adopted it; see [`FakeNodes::adopt`](crate::FakeNodes::adopt).
+    pub(crate) fn adopted_node(&self) -> Option<&k8s_openapi::api::core::v1::Node> {
+        self.fake.as_ref()?.adopted.as_deref()
     }
 
     /// The server's time, if it has been reported over the uplink.

@@ -45,6 +45,11 @@ pub(crate) fn container_name(labels: &HashMap<String, String>) -> Option<&str> {
     labels.get(CONTAINER_NAME).map(String::as_str)
 }
 
+/// The CRI form of an image name.
+pub(crate) fn image_spec(image: &str) -> cri::ImageSpec {
+    cri::ImageSpec { image: image.to_owned(), user_specified_image: image.to_owned(), ..Default::default() }
+}
+
 /// Builds the CRI config of a pod's sandbox.
 pub(crate) fn sandbox_config(
     config: &Config,

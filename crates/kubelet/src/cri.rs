@@ -2,6 +2,9 @@
 //!
 //! A hung runtime must never hang the kubelet. Concurrent create and start calls are also limited, so that a
 //! thousand pods arriving at once queue here and not in the runtime.
+//!
+//! Containers that an image rule simulates live in a [`FakeRuntime`], inside sandboxes of the real one. Calls are routed
+//! by container ID, so the rest of the kubelet sees one runtime.
 
 use std::collections::HashMap;
 use std::panic::AssertUnwindSafe;
@@ -12,11 +15,14 @@ use coracle_cri::network::v1::node_network_client::NodeNetworkClient;
 use coracle_cri::runtime::v1 as cri;
 use coracle_cri::{COMPILING, Channel, REQUESTS_FAILED, Services, TERMINATION_EVENTS_ONLY};
 use coracle_util::fair::Turns;
-use futures::FutureExt as _;
+use futures::{FutureExt as _, StreamExt as _, stream};
 use tokio::sync::Semaphore;
 use tonic::codegen::BoxStream;
 use tonic::metadata::MetadataValue;
 use tonic::{Code, Request, Response, Status};
+
+use crate::convert::image_spec;
+use crate::fake_runtime::FakeRuntime;
 
 /// Timeout of queries and other quick calls.
 const QUERY_TIMEOUT: Duration = Duration::from_secs(10);
@@ -87,6 +93,8 @@ pub(crate) struct Runtime {
     create_permits: Arc<Semaphore>,
     pulls: Arc<Turns>,
     has_machine: bool,
+    /// Holds the containers that image rules simulate.
+    simulator: Option<FakeRuntime>,
 }
 
 impl Runtime {
@@ -98,12 +106,30 @@ impl Runtime {
             create_permits: Arc::new(Semaphore::new(CONCURRENT_CREATES_MAX)),
             pulls: Arc::new(Turns::new(CONCURRENT_PULLS_MAX, NAMESPACE_PULLS_MAX)),
             has_machine,
+            simulator: None,
         }
     }
 
-    /// Whether its containers can be dialed; those of a fake node cannot.
-    pub(crate) fn is_real_node(&self) -> bool {
-        self.has_machine
+    /// Adds the runtime for containers that image rules simulate.
+    pub(crate) fn with_simulator(self, simulator: Option<FakeRuntime>) -> Self {
+        Self { simulator, ..self }
+    }
+
+    /// Whether a container only appears to run, and so cannot be dialed.
+    pub(crate) fn is_simulated(&self, id: &str) -> bool {
+        !self.has_machine || self.simulator.as_ref().is_some_and(|simulator| simulator.has_container(id))
+    }
+
+    /// The runtime that holds a container.
+    fn owner(&self, id: &str) -> &coracle_cri::Runtime {
+        self.select(self.is_simulated(id))
+    }
+
+    fn select(&self, is_simulated: bool) -> &coracle_cri::Runtime {
+        match &self.simulator {
+            Some(simulator) if is_simulated => simulator,
+            _ => &*self.runtime,
+        }
     }
 
     /// The node network API on the same socket; other runtimes do not offer it.
@@ -150,7 +176,11 @@ impl Runtime {
         });
         let request = cri::ListContainersRequest { filter };
         let response = self.runtime.list_containers(Request::new(request));
-        let reply = call("ListContainers", QUERY_TIMEOUT, response).await?;
+        let mut reply = call("ListContainers", QUERY_TIMEOUT, response).await?;
+        if let Some(simulator) = &self.simulator {
+            let selector = uid.map(crate::convert::uid_selector).unwrap_or_default();
+            reply.containers.extend(simulator.containers(&selector));
+        }
         Ok(reply.containers)
     }
 
@@ -164,7 +194,7 @@ impl Runtime {
 
     pub(crate) async fn container_status(&self, id: &str) -> Result<cri::ContainerStatus> {
         let request = cri::ContainerStatusRequest { container_id: id.to_owned(), ..Default::default() };
-        let response = self.runtime.container_status(Request::new(request));
+        let response = self.owner(id).container_status(Request::new(request));
         let reply = call("ContainerStatus", QUERY_TIMEOUT, response).await?;
         let call = "ContainerStatus";
         reply.status.ok_or(CallError::Incomplete { call, what: "a status" })
@@ -177,7 +207,7 @@ impl Runtime {
     ) -> Result<Option<serde_json::Map<String, serde_json::Value>>> {
         let request = cri::ContainerStatusRequest { container_id: id.to_owned(), verbose: true };
         let reply =
-            call("ContainerStatus", QUERY_TIMEOUT, self.runtime.container_status(Request::new(request)))
+            call("ContainerStatus", QUERY_TIMEOUT, self.owner(id).container_status(Request::new(request)))
                 .await?;
         Ok(reply.info.get(coracle_cri::MODULE_INFO).and_then(|text| serde_json::from_str(text).ok()))
     }
@@ -196,6 +226,7 @@ impl Runtime {
 
     /// Stops a sandbox. Succeeds if it does not exist.
     pub(crate) async fn stop_sandbox(&self, id: &str) -> Result<()> {
+        self.simulator.iter().for_each(|simulator| simulator.stop_sandbox(id));
         let request = cri::StopPodSandboxRequest { pod_sandbox_id: id.to_owned() };
         let response = self.runtime.stop_pod_sandbox(Request::new(request));
         ignore_not_found(call("StopPodSandbox", LIFECYCLE_TIMEOUT, response).await)
@@ -203,6 +234,7 @@ impl Runtime {
 
     /// Removes a sandbox and its containers. Succeeds if it does not exist.
     pub(crate) async fn remove_sandbox(&self, id: &str) -> Result<()> {
+        self.simulator.iter().for_each(|simulator| simulator.remove_sandbox(id));
         let request = cri::RemovePodSandboxRequest { pod_sandbox_id: id.to_owned() };
         let response = self.runtime.remove_pod_sandbox(Request::new(request));
         ignore_not_found(call("RemovePodSandbox", LIFECYCLE_TIMEOUT, response).await)
@@ -213,6 +245,7 @@ impl Runtime {
         sandbox: &str,
         config: cri::ContainerConfig,
         sandbox_config: cri::PodSandboxConfig,
+        is_simulated: bool,
     ) -> Result<String> {
         let request = cri::CreateContainerRequest {
             pod_sandbox_id: sandbox.to_owned(),
@@ -220,7 +253,7 @@ impl Runtime {
             sandbox_config: Some(sandbox_config),
         };
         let _permit = self.create_permits.acquire().await;
-        let response = self.runtime.create_container(Request::new(request));
+        let response = self.select(is_simulated).create_container(Request::new(request));
         let reply = call("CreateContainer", LIFECYCLE_TIMEOUT, response).await?;
         Ok(reply.container_id)
     }
@@ -228,7 +261,7 @@ impl Runtime {
     pub(crate) async fn start_container(&self, id: &str) -> Result<()> {
         let request = cri::StartContainerRequest { container_id: id.to_owned() };
         let _permit = self.create_permits.acquire().await;
-        call("StartContainer", LIFECYCLE_TIMEOUT, self.runtime.start_container(Request::new(request)))
+        call("StartContainer", LIFECYCLE_TIMEOUT, self.owner(id).start_container(Request::new(request)))
             .await?;
         Ok(())
     }
@@ -240,7 +273,7 @@ impl Runtime {
             linux: Some(linux),
             ..Default::default()
         };
-        let response = self.runtime.update_container_resources(Request::new(request));
+        let response = self.owner(id).update_container_resources(Request::new(request));
         call("UpdateContainerResources", QUERY_TIMEOUT, response).await?;
         Ok(())
     }
@@ -250,7 +283,7 @@ impl Runtime {
         let request = cri::StopContainerRequest { container_id: id.to_owned(), timeout: grace_s };
         let timeout = Duration::from_secs(u64::try_from(grace_s).unwrap_or(0)) + STOP_MARGIN;
         ignore_not_found(
-            call("StopContainer", timeout, self.runtime.stop_container(Request::new(request))).await,
+            call("StopContainer", timeout, self.owner(id).stop_container(Request::new(request))).await,
         )
     }
 
@@ -265,7 +298,7 @@ impl Runtime {
     /// Removes a container. Succeeds if it does not exist.
     pub(crate) async fn remove_container(&self, id: &str) -> Result<()> {
         let request = cri::RemoveContainerRequest { container_id: id.to_owned() };
-        let response = self.runtime.remove_container(Request::new(request));
+        let response = self.owner(id).remove_container(Request::new(request));
         ignore_not_found(call("RemoveContainer", LIFECYCLE_TIMEOUT, response).await)
     }
 
@@ -309,17 +342,19 @@ impl Runtime {
             timeout: i64::try_from(timeout.as_secs()).unwrap_or(i64::MAX),
         };
         let timeout = timeout + Duration::from_secs(1);
-        call("ExecSync", timeout, self.runtime.exec_sync(Request::new(request))).await
+        call("ExecSync", timeout, self.owner(id).exec_sync(Request::new(request))).await
     }
 
     /// Returns the streaming URL for executing a command (CRI `Exec`).
     pub(crate) async fn exec_url(&self, request: cri::ExecRequest) -> Result<String> {
-        Ok(call("Exec", QUERY_TIMEOUT, self.runtime.exec(Request::new(request))).await?.url)
+        let owner = self.owner(&request.container_id);
+        Ok(call("Exec", QUERY_TIMEOUT, owner.exec(Request::new(request))).await?.url)
     }
 
     /// Returns the streaming URL for attaching to a container (CRI `Attach`).
     pub(crate) async fn attach_url(&self, request: cri::AttachRequest) -> Result<String> {
-        Ok(call("Attach", QUERY_TIMEOUT, self.runtime.attach(Request::new(request))).await?.url)
+        let owner = self.owner(&request.container_id);
+        Ok(call("Attach", QUERY_TIMEOUT, owner.attach(Request::new(request))).await?.url)
     }
 
     /// Returns the streaming URL for forwarding a pod's ports (CRI `PortForward`).
@@ -332,7 +367,12 @@ impl Runtime {
     pub(crate) async fn events(&self) -> Result<BoxStream<cri::ContainerEventResponse>> {
         let mut request = Request::new(cri::GetEventsRequest::default());
         request.metadata_mut().insert(TERMINATION_EVENTS_ONLY, MetadataValue::from_static("true"));
-        call("GetContainerEvents", QUERY_TIMEOUT, self.runtime.get_container_events(request)).await
+        let events =
+            call("GetContainerEvents", QUERY_TIMEOUT, self.runtime.get_container_events(request)).await?;
+        let Some(simulator) = &self.simulator else { return Ok(events) };
+        // The simulator's stream never ends, and would hide the end of the other.
+        let closed = stream::iter([Err(Status::unavailable("container runtime event stream closed"))]);
+        Ok(Box::pin(stream::select(events.chain(closed), simulator.exits())))
     }
 
     /// The image, if the node has it.
@@ -379,10 +419,6 @@ impl Runtime {
         let reply = call("ListImages", QUERY_TIMEOUT, self.images.list_images(Request::new(request))).await?;
         Ok(reply.images)
     }
-}
-
-pub(crate) fn image_spec(image: &str) -> cri::ImageSpec {
-    cri::ImageSpec { image: image.to_owned(), user_specified_image: image.to_owned(), ..Default::default() }
 }
 
 fn ignore_not_found<T>(result: Result<T>) -> Result<()> {

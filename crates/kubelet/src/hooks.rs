@@ -44,7 +44,7 @@ pub(crate) async fn run(
             return exec(runtime, container_id, command, timeout).await;
         }
         if let Some(action) = &hook.http_get {
-            if !runtime.is_real_node() {
+            if runtime.is_simulated(container_id) {
                 return Ok(());
             }
             let (host, port) = resolve_address(container, ip, action.host.as_deref(), &action.port)?;

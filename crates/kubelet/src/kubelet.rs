@@ -6,7 +6,7 @@ use std::sync::Arc;
 use coracle_client::events::Recorder;
 use coracle_client::{Informer, Informers};
 use coracle_cri::Services;
-use k8s_openapi::api::core::v1::Service;
+use k8s_openapi::api::core::v1::{Pod, Service};
 use kube::Client;
 use tokio::sync::{mpsc, watch};
 use tokio_util::sync::CancellationToken;
@@ -15,6 +15,7 @@ use crate::config::Config;
 use crate::cri::Runtime;
 use crate::events::EventRecorder;
 use crate::eviction::EvictionManager;
+use crate::fake_runtime::FakeRuntime;
 use crate::images::ImageGc;
 use crate::logs::rotation;
 use crate::node::NodeReporter;
@@ -49,12 +50,16 @@ impl Kubelet {
     pub(crate) fn new(
         config: Config,
         client: Client,
+        pods: &Informer<Pod>,
         services: Informer<Service>,
         reported_ready: watch::Sender<bool>,
     ) -> (Self, mpsc::UnboundedReceiver<Arc<PodEntry>>) {
         let config = Arc::new(config);
         let socket = || Services::remote(coracle_cri::connect_lazy(&config.runtime_endpoint));
         let runtime = Runtime::new(config.runtime.clone().unwrap_or_else(socket), config.is_real_node());
+        let simulates = config.settings.image_rules.iter().any(|rule| rule.simulation().is_some());
+        let runtime = runtime
+            .with_simulator(simulates.then(|| FakeRuntime::without_sandboxes(pods.clone(), &config.clock)));
         let node = Arc::new(NodeState::new(&config, reported_ready));
         let spool = config.outlives_servers.then(|| config.state_dir.join("events.jsonl"));
         let own = || {
@@ -128,6 +133,7 @@ impl Kubelet {
             config: Arc::clone(&self.config),
             runtime: self.runtime.clone(),
             pods: Arc::clone(&self.pods),
+            mirrors: Arc::clone(&self.mirrors),
             prober: Arc::clone(&self.prober),
             stats: Arc::clone(&self.stats),
         })

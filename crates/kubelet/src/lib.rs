@@ -27,6 +27,7 @@
 //! | `checkpoint` | the state needed to restart pods without an API server |
 //! | `static_pods` | pods defined by manifest files on the node |
 //! | `fake`, `fake_spec` | nodes with a simulated runtime |
+//! | `fake_runtime` | the runtime of fake nodes, and of containers that image rules simulate |
 //! | `stats` | container and node resource usage |
 //! | `logs`, `server` | container logs, and the node API that serves them |
 //!
@@ -48,6 +49,7 @@ mod error;
 mod events;
 mod eviction;
 mod fake;
+mod fake_runtime;
 mod fake_spec;
 mod hooks;
 mod hosts_file;
@@ -79,7 +81,7 @@ mod termination_message;
 mod timers;
 mod volumes;
 
-pub use config::{Config, FakeNode, InvalidReservation, Reserved, Settings};
+pub use config::{Config, FakeNode, InvalidReservation, NodeMount, Reserved, Settings};
 pub use devices::{Device, InvalidDevice};
 pub use error::Error;
 pub use fake::{FAKE_NODES_MAX, FakeNodes};
@@ -88,3 +90,4 @@ pub use image_pulls::ImagePulls;
 pub use informers::NodeInformers;
 pub use node::renew_lease;
 pub use service::{Handle, Service};
+pub use static_pods::COMPONENT_ANNOTATION;

@@ -102,7 +102,7 @@ async fn serve(service: Box<Service>, shutdown: CancellationToken) -> Result<(),
         let given = config.informers.take();
         let NodeInformers { node, pods, services } =
             given.unwrap_or_else(|| NodeInformers::node_scoped(&informers, &config.node_name));
-        let (kubelet, queue) = Kubelet::new(config, client, services, reported_ready);
+        let (kubelet, queue) = Kubelet::new(config, client, &pods, services, reported_ready);
         (Box::new(kubelet), queue, node, pods)
     };
 

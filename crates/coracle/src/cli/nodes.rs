@@ -213,6 +213,7 @@ impl NodeArgs {
         Settings {
             version: defaults.version,
             allow_host_path: self.allow_host_path,
+            node_mounts: None,
             allow_host_network: self.allow_host_network,
             autonomous: self.autonomous,
             devices: self.devices.clone(),
@@ -222,6 +223,9 @@ impl NodeArgs {
                 max_bytes: self.container_log_max_size,
                 max_files: usize::from(self.container_log_max_files),
             },
+            image_rules: defaults.image_rules.clone(),
+            simulation_report: None,
+            keeps_component_pods: false,
             static_pods: self.pod_manifest_path.clone(),
             eviction: self.eviction(&defaults.eviction),
             reserved: self.kube_reserved + self.system_reserved,

@@ -1,9 +1,11 @@
 //! Tests with servers and agents as separate processes, as on several machines.
 #![allow(clippy::unwrap_used, reason = "tests panic on failure")]
 
+mod addons;
 mod agents;
 mod appliance;
 mod autonomy;
+mod background;
 mod backup;
 mod ca_rotation;
 #[cfg(target_os = "linux")]
@@ -22,6 +24,9 @@ mod edge;
 mod envtest;
 mod failover;
 mod fair_shares;
+#[cfg(target_os = "linux")]
+mod host_commands;
+mod image_rules;
 // These read the memory and CPU time of a process from /proc.
 #[cfg(target_os = "linux")]
 mod host_functions;

@@ -12,19 +12,23 @@ use coracle_plan::kubelet::image::{self, ImageStep, PullPolicy};
 use coracle_plan::kubelet::image_pulls::HashedCredential;
 use coracle_plan::kubelet::reason;
 use coracle_plan::kubelet::sources::SourceRef;
+use coracle_rules::{Action, GUIDE};
 use k8s_openapi::api::core::v1::{PodSpec, Secret};
 
-use super::PodWorkers;
 use super::execute::SyncContext;
 use super::start::{StartError, find_specs};
 use super::worker::PodState;
+use super::{PodWorkers, image_rules};
 use crate::config::Config;
-use crate::convert;
-use crate::cri::{CallError, Runtime, image_spec};
+use crate::convert::{self, image_spec};
+use crate::cri::{CallError, Runtime};
 use crate::events::EventRecorder;
 use crate::node_state::NodeState;
 use crate::objects::ObjectFetcher;
 use crate::pods::PodEntry;
+
+/// The name that Coracle's WebAssembly runtime reports.
+const BUILTIN_RUNTIME: &str = "coracle";
 
 /// Ensures that a container's image and its image volumes are present.
 pub(super) async fn ensure(
@@ -36,9 +40,24 @@ pub(super) async fn ensure(
 ) -> Result<(), StartError> {
     let (spec, container) = find_specs(state, name)?;
     let image = container.image.as_deref().unwrap_or_default();
-    let found =
-        ensure_one(workers, entry, state, name, (image_spec(image), PullPolicy::of(container))).await?;
-    sync_context.images.insert(name.to_owned(), found);
+    // A malformed name fails as it would without rules.
+    let rule = state.rules.of(name).filter(|_| image::is_valid(image));
+    if let Some(rule) = rule.filter(|_| !is_compiling(state, name)) {
+        image_rules::announce(workers, &entry.id, state, container, rule);
+    }
+    let requested = match rule.map(|rule| &rule.action) {
+        None => Some((image_spec(image), PullPolicy::of(container))),
+        Some(Action::Substitute(substitute)) => {
+            Some((image_spec(&substitute.image), PullPolicy::IfNotPresent))
+        }
+        Some(Action::HostCommand(_)) => None,
+        Some(Action::Simulate(_)) => return Ok(()),
+    };
+    if let Some(requested) = requested {
+        sync_context
+            .images
+            .insert(name.to_owned(), ensure_one(workers, entry, state, name, requested).await?);
+    }
     for mount in container.volume_mounts.iter().flatten() {
         let mut volumes = spec.volumes.iter().flatten().filter(|volume| volume.name == mount.name);
         let Some(volume) = volumes.find_map(|volume| volume.image.as_ref()) else { continue };
@@ -76,8 +95,9 @@ async fn ensure_one(
         return Err(StartError::new(reason::INVALID_IMAGE_NAME, message));
     }
     // Creation is retried while the runtime compiles the module; the image has already been pulled.
-    let is_compiling = state.memory.failures.get(name).is_some_and(|last| last.reason == reason::COMPILING);
-    if is_compiling && let Ok(Some(found)) = workers.runtime.image_status(image).await {
+    if is_compiling(state, name)
+        && let Ok(Some(found)) = workers.runtime.image_status(image).await
+    {
         return Ok(found.id);
     }
     let policy = effective_policy(&workers.config, &workers.node, state, name, policy);
@@ -115,6 +135,10 @@ async fn ensure_one(
         }
         _ => pull_with_events(workers, entry, state, name, &requested).await,
     }
+}
+
+fn is_compiling(state: &PodState, name: &str) -> bool {
+    state.memory.failures.get(name).is_some_and(|last| last.reason == reason::COMPILING)
 }
 
 /// A container that ran here must be able to restart offline, when the registry is unreachable.
@@ -166,9 +190,16 @@ async fn pull_with_events(
             Ok(found)
         }
         Err(error) => {
-            let message = format!("Failed to pull image \"{image}\": {error}");
-            event(Type::Warning, "Failed", message);
-            Err(StartError::new(reason::ERR_IMAGE_PULL, error.to_string()))
+            // Without access to the registry, a Linux image cannot be told from another.
+            let may_be_linux = workers.node.facts().runtime_name == BUILTIN_RUNTIME
+                && state.rules.of(name).is_none()
+                && !requested.annotations.contains_key(IMAGE_VOLUME);
+            let cause = match may_be_linux {
+                true => format!("{error}; if this is a Linux image, see {GUIDE}"),
+                false => error.to_string(),
+            };
+            event(Type::Warning, "Failed", format!("Failed to pull image \"{image}\": {cause}"));
+            Err(StartError::new(reason::ERR_IMAGE_PULL, cause))
         }
     }
 }

@@ -5,6 +5,7 @@
 
 mod execute;
 mod image;
+mod image_rules;
 mod mount;
 mod refresh;
 mod sandbox;
@@ -71,7 +72,7 @@ impl PodWorkers {
     /// The pod's worker state, created on first use.
     fn worker(&self, entry: &PodEntry) -> Arc<tokio::sync::Mutex<Worker>> {
         let mut workers = self.workers.lock();
-        let new = || Arc::new(tokio::sync::Mutex::new(Worker::new(entry, self.config.clock.clone())));
+        let new = || Arc::new(tokio::sync::Mutex::new(Worker::new(entry, &self.config)));
         Arc::clone(workers.entry(entry.id.uid.clone()).or_insert_with(new))
     }
 

@@ -38,7 +38,8 @@ pub(super) async fn set_up(
     entry: &PodEntry,
     state: &PodState,
 ) -> Result<(), VolumesError> {
-    let Some(spec) = state.pod.spec.as_ref() else { return Ok(()) };
+    let pod = state.rules.with_needed_volumes(&state.pod, &state.ephemeral);
+    let Some(spec) = pod.spec.as_ref() else { return Ok(()) };
     if spec.volumes.as_ref().is_none_or(Vec::is_empty) || !workers.config.is_real_node() {
         return Ok(());
     }
@@ -53,7 +54,7 @@ pub(super) async fn set_up(
         Err(error) if error.is_outage() => None,
         Err(error) => return Err(error.into()),
     };
-    let (config, pod, facts) = (workers.config.clone(), state.pod.clone(), workers.node.facts());
+    let (config, facts) = (workers.config.clone(), workers.node.facts());
     let uid = entry.id.uid.clone();
     let task = tokio::task::spawn_blocking(move || match pod.spec.as_ref() {
         Some(spec) => volumes::set_up(&config, &uid, &pod, spec, &facts, sources.as_ref()),

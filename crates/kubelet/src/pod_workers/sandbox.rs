@@ -7,8 +7,8 @@ use coracle_plan::kubelet::{Sandbox, reason, unsupported};
 use k8s_openapi::api::node::v1::RuntimeClass;
 use kube::{Api, Client};
 
-use super::PodWorkers;
 use super::worker::PodState;
+use super::{PodWorkers, image_rules};
 use crate::convert;
 use crate::cri::CallError;
 use crate::identity::FQDN_BYTES_MAX;
@@ -49,10 +49,11 @@ pub(super) async fn create(
     let Some(spec) = state.pod.spec.as_ref() else {
         return Err(SandboxError::NoSpecification);
     };
-    if spec.host_network == Some(true) && !workers.config.settings.allow_host_network {
+    let is_simulated = state.rules.simulates_all();
+    if spec.host_network == Some(true) && !workers.config.settings.allow_host_network && !is_simulated {
         return Err(SandboxError::HostNetwork);
     }
-    if attempt == 0 {
+    if attempt == 0 && !is_simulated {
         let ignored = unsupported::unsupported_fields(spec);
         if !ignored.is_empty() {
             workers.events.pod_event(
@@ -66,6 +67,9 @@ pub(super) async fn create(
     }
     let handler = runtime_handler(&workers.client, spec.runtime_class_name.as_deref()).await?;
     let mut config = convert::sandbox_config(&workers.config, &entry.id, &state.pod, spec, attempt);
+    if is_simulated {
+        image_rules::isolate_sandbox(&mut config);
+    }
     // An offline node cannot report a new address, and its saved routes lead to the old one.
     let previous = state.pod.status.as_ref().and_then(|status| status.pod_ip.clone());
     match previous.filter(|_| workers.node.is_autonomous(&workers.config)) {

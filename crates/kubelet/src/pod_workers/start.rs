@@ -9,13 +9,14 @@ use coracle_plan::kubelet::env::{EnvInput, environment, expand_all, visible_serv
 use coracle_plan::kubelet::field::Addresses;
 use coracle_plan::kubelet::sources::env_references;
 use coracle_plan::kubelet::{ContainerPhase, Sandbox, Stop, reason};
+use coracle_rules::{Action, HOST_COMMAND_RULE};
 use k8s_openapi::api::core::v1::{Container, PodSpec};
 
-use super::PodWorkers;
 use super::execute::SyncContext;
 use super::refresh::refresh_container;
 use super::stop::stop_containers;
 use super::worker::PodState;
+use super::{PodWorkers, image_rules};
 use crate::checkpoint;
 use crate::convert::{self, ContainerInput};
 use crate::cri::Runtime;
@@ -63,9 +64,13 @@ pub(super) async fn create(
         return Err(config_error(reason));
     }
     let sandbox = ready_sandbox(state)?;
-    let environment = make_environment(workers, entry, state, sandbox, container, attempt).await?;
+    let simulation = state.rules.simulation(name);
+    let environment = match simulation {
+        Some(options) if !options.check_references => Vec::new(),
+        _ => make_environment(workers, entry, state, sandbox, container, attempt).await?,
+    };
     let (mut mounts, mut managed_files) = (Vec::new(), Vec::new());
-    if workers.config.is_real_node() {
+    if workers.config.is_real_node() && simulation.is_none() {
         let input =
             MountInput { uid: &entry.id.uid, environment: &environment, images: &sync_context.volumes };
         mounts = volumes::mounts(&workers.config, spec, container, &input).map_err(config_error)?;
@@ -94,11 +99,22 @@ pub(super) async fn create(
         resources.oom_score_adj = convert::oom_score_adj(&state.pod);
     }
     config.devices = crate::devices::for_container(&workers.config.settings.devices, container);
-    default_user(&workers.runtime, &mut config).await?;
+    match state.rules.of(name).map(|rule| (rule, &rule.action)) {
+        Some((rule, Action::Simulate(_))) => {
+            let recorded =
+                image_rules::record_simulation(&workers.config, &entry.id, container, attempt, rule);
+            recorded.map_err(|error| config_error(format!("failed to record the simulation: {error}")))?;
+        }
+        Some((rule, Action::HostCommand(_))) => {
+            config.annotations.insert(HOST_COMMAND_RULE.to_owned(), rule.index.to_string());
+        }
+        None | Some((_, Action::Substitute(_))) => default_user(&workers.runtime, &mut config).await?,
+    }
     let sandbox_config =
         convert::sandbox_config(&workers.config, &entry.id, &state.pod, spec, sandbox.attempt);
     let sandbox_id = sandbox.id.clone();
-    let created = workers.runtime.create_container(&sandbox_id, config, sandbox_config).await;
+    let created =
+        workers.runtime.create_container(&sandbox_id, config, sandbox_config, simulation.is_some()).await;
     let id = created.map_err(|e| {
         let reason = if e.is_compiling() { reason::COMPILING } else { reason::CREATE_CONTAINER_ERROR };
         StartError::new(reason, e.to_string())

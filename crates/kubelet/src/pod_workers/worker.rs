@@ -22,6 +22,7 @@ use k8s_openapi::api::core::v1::{Container, Pod};
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
+use super::image_rules::PodRules;
 use super::status::ReportedStatus;
 use super::{PodWorkers, execute, refresh};
 use crate::config::Config;
@@ -51,6 +52,8 @@ pub(super) struct PodState {
     pub(super) clock: Clock,
     pub(super) pod: Arc<Pod>,
     pub(super) ephemeral: Vec<Container>,
+    /// The image rules that apply to its containers.
+    pub(super) rules: PodRules,
     pub(super) deleted: bool,
     /// When this kubelet first saw the pod.
     pub(super) since: Instant,
@@ -78,12 +81,13 @@ enum SyncResult {
 }
 
 impl Worker {
-    pub(super) fn new(entry: &PodEntry, clock: Clock) -> Self {
+    pub(super) fn new(entry: &PodEntry, config: &Config) -> Self {
         let pod = Arc::clone(&entry.observed().pod);
         let memory = PodSyncState { first_seen: Some(entry.first_seen), ..PodSyncState::default() };
-        let state = PodState {
+        let mut state = PodState {
             ephemeral: pod.spec.as_ref().map(ephemeral_containers).unwrap_or_default(),
-            clock,
+            rules: PodRules::default(),
+            clock: config.clock.clone(),
             deleted: false,
             since: entry.since,
             sandboxes: Vec::new(),
@@ -98,6 +102,7 @@ impl Worker {
             has_retained_files: false,
             pod,
         };
+        state.match_rules(config);
         Self { state, written: ReportedStatus::default() }
     }
 }
@@ -112,6 +117,7 @@ pub(super) async fn run(workers: Arc<PodWorkers>, entry: Arc<PodEntry>) {
     while let Some(update) = entry.take_update() {
         let resumes = update.resume;
         worker.state.apply(update);
+        worker.state.match_rules(&workers.config);
         if resumes && worker.state.may_resume(&workers) {
             worker.state.memory.eviction = None;
             let message = "Restarting the evicted pod, because the node is no longer under pressure";
@@ -206,6 +212,9 @@ fn next_plan(node: &NodeState, pods: &PodManager, state: &mut PodState, written:
     let uid = state.pod.metadata.uid.as_deref().unwrap_or_default();
     let others = resize::is_requested(&view).then(|| pods.requests_of_others(uid));
     let mut next = plan(&PodView { others: others.as_ref().unwrap_or(&nothing), ..view });
+    if let Some(desired) = &mut next.status {
+        state.rules.add_condition(desired, &status, now);
+    }
     let mounted = state.memory.volumes == Volumes::Mounted && !state.is_terminating();
     let refresh = state.refresh_at.filter(|_| mounted);
     next.requeue_at = earliest(next.requeue_at, refresh);
@@ -383,6 +392,14 @@ impl PodState {
             if let Some(probes) = self.memory.probes.get_mut(&result.container_id) {
                 probes.record(result.kind, probe, result.success);
             }
+        }
+    }
+
+    /// Finds the image rules of new containers, and schedules the setup of the volumes that they may need.
+    fn match_rules(&mut self, config: &Config) {
+        let may_need_volumes = self.rules.update(&config.settings.image_rules, &self.pod, &self.ephemeral);
+        if may_need_volumes && self.memory.volumes == Volumes::Mounted {
+            self.refresh_at = Some(self.clock.now());
         }
     }
 

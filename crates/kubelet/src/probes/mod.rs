@@ -295,7 +295,7 @@ async fn execute(prober: &Prober, key: &ProbeKey, target: &Target, timing: &Timi
     let probe = &target.probe;
     let timed_out = || timeout_message(probe, &target.endpoint(), timing);
     let check = async {
-        if !prober.runtime.is_real_node() {
+        if prober.runtime.is_simulated(&key.container_id) {
             return match prober
                 .runtime
                 .exec(&key.container_id, vec![key.kind.title().to_owned()], timeout)

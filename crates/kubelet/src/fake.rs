@@ -4,9 +4,6 @@
 //! a machine is left out: mounts, log files, eviction, the node API. A fake node must own no socket, file, thread or
 //! watch, and all of them share one client and one queue of events.
 
-mod runtime;
-mod service;
-
 use std::net::Ipv4Addr;
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -24,11 +21,11 @@ use tokio::sync::Semaphore;
 use tokio::time::Instant;
 
 use crate::config::{Config, FakeNode};
+use crate::fake_runtime::FakeRuntime;
 use crate::fake_spec::{FakeSpec, NodeGroup, PODS_MAX};
 use crate::image_pulls::ImagePulls;
 use crate::informers::NodeInformers;
 use crate::service::Service;
-pub(crate) use runtime::FakeRuntime;
 
 /// Maximum number of fake nodes: the number of /24 subnets in [`POD_ADDRESSES`].
 pub const FAKE_NODES_MAX: u16 = 1 << 14;

@@ -6,7 +6,7 @@ use coracle_cri::runtime::v1::runtime_service_server::RuntimeService;
 use tonic::codegen::BoxStream;
 use tonic::{Request, Response, Status};
 
-use super::runtime::FakeRuntime;
+use super::FakeRuntime;
 
 type Reply<T> = Result<Response<T>, Status>;
 
@@ -111,10 +111,7 @@ serve! {
     type GetContainerEventsStream = BoxStream<cri::ContainerEventResponse>;
 
     async fn get_container_events(&self, _: Request<cri::GetEventsRequest>) -> Reply<Self::GetContainerEventsStream> {
-        Ok(Response::new(Box::pin(futures::stream::unfold(self.clone(), |runtime| async move {
-            let (container_id, uid) = runtime.next_exit().await;
-            Some((Ok(stopped(container_id, uid)), runtime))
-        }))))
+        Ok(Response::new(self.exits()))
     }
 }
 
@@ -141,6 +138,16 @@ serve! {
     }
 }
 
+impl FakeRuntime {
+    /// The events of containers that exit on their own. They exit only while the stream is polled.
+    pub(crate) fn exits(&self) -> BoxStream<cri::ContainerEventResponse> {
+        Box::pin(futures::stream::unfold(self.clone(), |runtime| async move {
+            let (container_id, uid) = runtime.next_exit().await;
+            Some((Ok(stopped(container_id, uid)), runtime))
+        }))
+    }
+}
+
 /// An empty response.
 fn empty<T: Default>((): ()) -> T {
     T::default()
@@ -164,5 +171,5 @@ fn stopped(container_id: String, uid: String) -> cri::ContainerEventResponse {
 }
 
 fn unimplemented() -> Status {
-    Status::unimplemented("not supported on fake nodes")
+    Status::unimplemented("not supported by simulated containers")
 }

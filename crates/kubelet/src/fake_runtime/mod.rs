@@ -3,6 +3,8 @@
 //! There is no background task: containers exit while the kubelet polls the event stream. Like any runtime it
 //! reports system time; stages follow the cluster's clock.
 
+mod service;
+
 use std::collections::{HashMap, VecDeque};
 use std::net::Ipv4Addr;
 use std::sync::Arc;
@@ -32,7 +34,7 @@ type Result<T> = std::result::Result<T, Status>;
 
 /// The runtime of one node. Cheap to clone.
 #[derive(Clone)]
-pub(super) struct FakeRuntime(Arc<Shared>);
+pub(crate) struct FakeRuntime(Arc<Shared>);
 
 struct Shared {
     /// Needed because CRI carries neither a container's type nor its pod's owner.
@@ -79,12 +81,22 @@ struct Container {
 }
 
 impl FakeRuntime {
-    pub(super) fn new(pods: Informer<Pod>, stages: Arc<[Stage]>, pod_range: Ipv4Addr, clock: &Clock) -> Self {
+    pub(crate) fn new(pods: Informer<Pod>, stages: Arc<[Stage]>, pod_range: Ipv4Addr, clock: &Clock) -> Self {
         let (state, started) = (Mutex::default(), Notify::new());
         Self(Arc::new(Shared { pods, stages, pod_range, clock: clock.clone(), state, started }))
     }
 
-    pub(super) fn run_sandbox(&self, config: cri::PodSandboxConfig) -> Result<String> {
+    /// Creates the runtime for the containers that image rules simulate on a real node. Their sandboxes belong to the
+    /// node's real runtime.
+    pub(crate) fn without_sandboxes(pods: Informer<Pod>, clock: &Clock) -> Self {
+        Self::new(pods, Arc::default(), Ipv4Addr::UNSPECIFIED, clock)
+    }
+
+    pub(crate) fn has_container(&self, id: &str) -> bool {
+        self.0.state.lock().containers.iter().any(|it| it.id == id)
+    }
+
+    fn run_sandbox(&self, config: cri::PodSandboxConfig) -> Result<String> {
         let metadata = config.metadata.unwrap_or_default();
         let mut state = self.0.state.lock();
         let mut hosts = (1..=u8::MAX).map(|step| state.last_host.wrapping_add(step));
@@ -98,19 +110,19 @@ impl FakeRuntime {
         Ok(id)
     }
 
-    pub(super) fn stop_sandbox(&self, id: &str) {
+    pub(crate) fn stop_sandbox(&self, id: &str) {
         let mut state = self.0.state.lock();
         state.sandboxes.iter_mut().filter(|it| it.id == id).for_each(|it| it.host = None);
         state.containers.iter_mut().filter(|it| it.sandbox == id).for_each(|it| it.exit(KILLED, None));
     }
 
-    pub(super) fn remove_sandbox(&self, id: &str) {
+    pub(crate) fn remove_sandbox(&self, id: &str) {
         let mut state = self.0.state.lock();
         state.sandboxes.retain(|it| it.id != id);
         state.containers.retain(|it| it.sandbox != id);
     }
 
-    pub(super) fn sandbox_status(&self, id: &str) -> Result<cri::PodSandboxStatus> {
+    fn sandbox_status(&self, id: &str) -> Result<cri::PodSandboxStatus> {
         let state = self.0.state.lock();
         let sandbox = state.sandboxes.iter().find(|it| it.id == id).ok_or_else(|| Status::not_found(id))?;
         let ip = sandbox
@@ -127,7 +139,7 @@ impl FakeRuntime {
     }
 
     /// Lists all sandboxes, or those of the pod selected by `labels`.
-    pub(super) fn sandboxes(&self, labels: &HashMap<String, String>) -> Vec<cri::PodSandbox> {
+    fn sandboxes(&self, labels: &HashMap<String, String>) -> Vec<cri::PodSandbox> {
         let state = self.0.state.lock();
         let selected =
             state.sandboxes.iter().filter(|it| uid_of(labels).is_none_or(|uid| uid == it.metadata.uid));
@@ -140,7 +152,7 @@ impl FakeRuntime {
         listed.collect()
     }
 
-    pub(super) fn create(&self, request: cri::CreateContainerRequest) -> Result<String> {
+    fn create(&self, request: cri::CreateContainerRequest) -> Result<String> {
         let config = request.config.unwrap_or_default();
         let sandbox_metadata = request.sandbox_config.and_then(|it| it.metadata).unwrap_or_default();
         let cri::ContainerMetadata { name, attempt } = config.metadata.clone().unwrap_or_default();
@@ -163,14 +175,14 @@ impl FakeRuntime {
         Ok(id)
     }
 
-    pub(super) async fn start(&self, id: &str) -> Result<()> {
+    async fn start(&self, id: &str) -> Result<()> {
         self.sleep(self.with_container(id, |it| it.stage.start_after.unwrap_or_default())?).await;
         self.with_container(id, |it| it.started_at = Some(Timestamp::now()))?;
         self.0.started.notify_one();
         Ok(())
     }
 
-    pub(super) async fn stop(&self, id: &str, grace_s: i64) -> Result<()> {
+    async fn stop(&self, id: &str, grace_s: i64) -> Result<()> {
         let grace = Duration::from_secs(u64::try_from(grace_s).unwrap_or(0));
         let needed = self.with_container(id, |it| {
             it.stage.stop_after.filter(|_| it.termination.is_none()).unwrap_or_default()
@@ -179,11 +191,11 @@ impl FakeRuntime {
         self.with_container(id, |it| it.exit(if needed > grace { KILLED } else { 0 }, None))
     }
 
-    pub(super) fn remove(&self, id: &str) {
+    fn remove(&self, id: &str) {
         self.0.state.lock().containers.retain(|it| it.id != id);
     }
 
-    pub(super) fn container(&self, id: &str) -> Result<cri::ContainerStatus> {
+    fn container(&self, id: &str) -> Result<cri::ContainerStatus> {
         self.with_container(id, |container| {
             let (finished_at, exit_code, reason) = container.termination.clone().unwrap_or_default();
             cri::ContainerStatus {
@@ -195,7 +207,7 @@ impl FakeRuntime {
                 finished_at,
                 exit_code,
                 reason,
-                image: Some(crate::cri::image_spec(&container.image)),
+                image: Some(convert::image_spec(&container.image)),
                 image_ref: container.image.clone(),
                 annotations: HashMap::from([(convert::CONTAINER_HASH.to_owned(), container.hash.clone())]),
                 ..Default::default()
@@ -204,7 +216,7 @@ impl FakeRuntime {
     }
 
     /// Lists all containers, or those of the pod selected by `labels`.
-    pub(super) fn containers(&self, labels: &HashMap<String, String>) -> Vec<cri::Container> {
+    pub(crate) fn containers(&self, labels: &HashMap<String, String>) -> Vec<cri::Container> {
         let state = self.0.state.lock();
         let selected = state.containers.iter().filter(|it| uid_of(labels).is_none_or(|uid| uid == it.uid));
         let listed = selected.map(|container| cri::Container {
@@ -218,7 +230,7 @@ impl FakeRuntime {
     }
 
     /// Returns a command's exit code. A probe kind's title simulates that probe; other commands succeed.
-    pub(super) fn exec(&self, id: &str, command: &[String]) -> Result<i32> {
+    fn exec(&self, id: &str, command: &[String]) -> Result<i32> {
         let Some(probe) = ProbeKind::ALL.into_iter().find(|kind| command == [kind.title()]) else {
             return Ok(0);
         };
@@ -232,7 +244,7 @@ impl FakeRuntime {
     }
 
     /// Waits until a container exits on its own. Returns its ID and its pod's UID.
-    pub(super) async fn next_exit(&self) -> (String, String) {
+    async fn next_exit(&self) -> (String, String) {
         let Shared { clock, state, started, .. } = &*self.0;
         loop {
             let next = {
@@ -254,7 +266,7 @@ impl FakeRuntime {
         }
     }
 
-    pub(super) fn pull(&self, image: &str, sandbox_metadata: &cri::PodSandboxMetadata) -> Result<()> {
+    fn pull(&self, image: &str, sandbox_metadata: &cri::PodSandboxMetadata) -> Result<()> {
         let pod = self.pod(sandbox_metadata)?;
         let containers = pod.spec.iter().flat_map(coracle_plan::kubelet::containers);
         for (_, container) in containers.filter(|(_, it)| it.image.as_deref() == Some(image)) {
@@ -272,7 +284,7 @@ impl FakeRuntime {
         Ok(())
     }
 
-    pub(super) fn images(&self) -> Vec<cri::Image> {
+    fn images(&self) -> Vec<cri::Image> {
         let image = |name: &String| cri::Image {
             id: name.clone(),
             repo_tags: vec![name.clone()],

@@ -1,0 +1,80 @@
+//! The record of simulated containers, which outlives their pods, so that a test run can end by listing them.
+//!
+//! It is a file in the cluster's data directory with one line per start: the image and the container, separated by a
+//! space. Kubelets append whole lines with one write.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fs;
+use std::io::{self, Write as _};
+use std::path::Path;
+
+/// The file's name in the data directory.
+pub const FILE: &str = "simulated-containers";
+/// The size at which the file stops growing, in bytes. The summary then notes that it is incomplete.
+const FILE_BYTES_MAX: u64 = 4 << 20;
+/// Containers that the summary names per image; the rest are counted.
+const CONTAINERS_SHOWN_MAX: usize = 10;
+
+/// Records the start of a simulated container, named as `namespace/pod/container`, in `file`.
+///
+/// # Errors
+/// If the file cannot be written.
+pub fn append(file: &Path, image: &str, container: &str) -> io::Result<()> {
+    let mut file = fs::OpenOptions::new().create(true).append(true).open(file)?;
+    if file.metadata()?.len() >= FILE_BYTES_MAX {
+        return Ok(());
+    }
+    file.write_all(format!("{image} {container}\n").as_bytes())
+}
+
+/// Lists the containers that a cluster has simulated, by image, as a warning for the terminal. Returns `None` if there
+/// were none.
+///
+/// # Errors
+/// If the record exists but cannot be read.
+pub fn summary(data_dir: &Path) -> io::Result<Option<String>> {
+    match fs::read_to_string(data_dir.join(FILE)) {
+        Ok(text) => Ok(summarize(&text)),
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
+        Err(error) => Err(error),
+    }
+}
+
+fn summarize(text: &str) -> Option<String> {
+    let mut by_image: BTreeMap<&str, BTreeSet<&str>> = BTreeMap::new();
+    for (image, container) in text.lines().filter_map(|line| line.split_once(' ')) {
+        by_image.entry(image).or_default().insert(container);
+    }
+    let mut lines = vec!["warning: these containers were simulated, so their code did not run:".to_owned()];
+    for (image, containers) in &by_image {
+        lines.push(format!("  {image}"));
+        lines.extend(containers.iter().take(CONTAINERS_SHOWN_MAX).map(|name| format!("    {name}")));
+        if containers.len() > CONTAINERS_SHOWN_MAX {
+            lines.push(format!("    and {} more", containers.len() - CONTAINERS_SHOWN_MAX));
+        }
+    }
+    if text.len() as u64 >= FILE_BYTES_MAX {
+        lines.push("  and others that exceeded the size of the record".to_owned());
+    }
+    (!by_image.is_empty()).then(|| lines.join("\n"))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn groups_containers_by_image() {
+        let dir = tempfile::tempdir().unwrap();
+        assert_eq!(summary(dir.path()).unwrap(), None);
+        let file = dir.path().join(FILE);
+        for pod in (0..12).chain(0..2) {
+            append(&file, "redis:8", &format!("db/cache-{pod:02}/redis")).unwrap();
+        }
+        append(&file, "curl", "db/test/check").unwrap();
+        let summary = summary(dir.path()).unwrap().unwrap();
+        let lines: Vec<&str> = summary.lines().collect();
+        assert_eq!(lines[1..5], ["  curl", "    db/test/check", "  redis:8", "    db/cache-00/redis"]);
+        assert_eq!(lines[14..], ["    and 2 more"]);
+    }
+}
