@@ -8,6 +8,7 @@ import { MetricsNotice, RangeSelect, TrafficCharts, UsageCharts } from "../chart
 import { COUNT } from "../charts/units";
 import { type Metrics, useMetrics } from "../charts/useMetrics";
 import { Age, Badge, Card, DescriptionList, EmptyState, ErrorNotice, Loading, Page } from "../components";
+import { ImageRules } from "../objects/ImageRules";
 import { justDeployed } from "../wasm/DropTarget";
 import { Modules } from "../wasm/Modules";
 import { ScaleToZero } from "../wasm/ScaleToZero";
@@ -69,6 +70,7 @@ export default function ApplicationPage({ params }: { params: { namespace: strin
   return (
     <Page key={key} title={name} parent={parent} status={status} actions={actions}>
       <Problems problems={problems.filter((problem) => problem.applications.includes(object))} detailed />
+      <ImageRules pods={pods} />
       <div className="columns">
         {services.length > 0 && <Addresses application={application} />}
         {workload && idleTime !== undefined && <ScaleToZero workload={workload} state={state} idleTime={idleTime} />}

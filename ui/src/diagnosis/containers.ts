@@ -115,7 +115,7 @@ function explainPullError(image: string | undefined, message: string): FindingTe
     cause: host ? `The node cannot reach ${host} to pull ${image}.` : `The node cannot pull or use ${image}.`,
     advice: host
       ? "Check the registry hostname and the node's network connectivity."
-      : "Use a WebAssembly image that the node is allowed to run.",
+      : "Use a WebAssembly image that the node is allowed to run. In a test cluster, an image rule can replace a Linux image.",
     field: "image",
   };
 }

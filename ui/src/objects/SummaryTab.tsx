@@ -14,6 +14,7 @@ import ResourceTable, { Cell } from "../lists/ResourceTable";
 import { Modules } from "../wasm/Modules";
 import { Containers } from "./Containers";
 import { Data, LongText } from "./Data";
+import { ImageRules } from "./ImageRules";
 import { ObjectLink } from "./ObjectLink";
 import { Ports } from "./Ports";
 import type { ObjectProps } from "./tabs";
@@ -33,6 +34,7 @@ export function SummaryTab(props: ObjectProps) {
           Waiting for finalizers: {finalizers.join(", ")}.
         </Notice>
       )}
+      {resourceId(resource) === "pods" && <ImageRules pods={[object as Pod]} />}
       <div className="summary">
         <Details {...props} />
         <Metadata {...props} />
