@@ -43,6 +43,7 @@ nav:
       - TLS certificates: guides/applications/certificates.md
       - Pod certificates and trust bundles: guides/applications/pod-certificates.md
       - LoadBalancer Services: guides/applications/load-balancers.md
+      - Custom DNS names: guides/applications/dns.md
       - Scale to zero: guides/applications/scale-to-zero.md
       - Debug with the toolbox: guides/applications/toolbox.md
   - Edge guides:
@@ -54,10 +55,16 @@ nav:
       - Resource-constrained devices: guides/edge/small-devices.md
   - CI guides:
       - CI pipelines: guides/ci/pipelines.md
+      - Migrate from kind: guides/ci/migrate-from-kind.md
       - Test with pytest: python.md
       - Test operators with envtest: guides/ci/envtest.md
       - Test against several Kubernetes versions: guides/ci/kubernetes-versions.md
       - Testcontainers: guides/ci/testcontainers.md
+      - Image rules: guides/ci/image-rules.md
+      - Host commands: guides/ci/host-commands.md
+      - Reach Services and pods from the host: guides/ci/proxy.md
+      - cert-manager certificates: guides/ci/cert-manager.md
+      - System pods and the standard StorageClass: guides/ci/kind-compatibility.md
       - Fake nodes: guides/ci/fake-nodes.md
       - Fault injection and test controls: guides/ci/test-controls.md
   - Operations:
