@@ -64,6 +64,13 @@ impl NodeRuntime {
             return Ok((PreparedContainer { image: found, main, spec, files }, config));
         }
         let ResolvedConfig { source, config } = image::resolve_config(&found, config)?;
+        // Clients exec into a built-in server as soon as it runs, and could time out while its toolbox is
+        // compiled. An image with an entry point, such as pause, is not expected to have tools.
+        let has_tools = image.builtin && found.run.entrypoint().is_none();
+        if let Some(tools) = found.modules.first().filter(|first| has_tools && first.digest != source.module)
+        {
+            self.load_program(named, ProgramSource::new(tools.digest, ""), sandbox).await?;
+        }
         let main = Main::Program(self.load_program(named, source, sandbox).await?);
         let spec = GuestSpec::new(&config, &sandbox.config)?;
         let files = self.build_root_fs(id, &config, sandbox, &found)?;
