@@ -29,6 +29,8 @@ pub const MEMORY_VOLUMES: &str = "runtime.coracle.dev/memory-volumes";
 pub const EPHEMERAL_STORAGE: &str = "runtime.coracle.dev/ephemeral-storage-bytes";
 /// Container annotation: the mounted files that are never replaced during its lifetime.
 pub const LASTING_FILES: &str = "runtime.coracle.dev/lasting-files";
+/// Container annotation: the mounts whose host paths the kubelet has resolved, and so must contain no symlinks.
+pub const RESOLVED_MOUNTS: &str = "runtime.coracle.dev/resolved-mounts";
 /// Container annotation: each volume's owning group (`fsGroup`), by mount path.
 pub const VOLUME_GROUPS: &str = "runtime.coracle.dev/volume-groups";
 /// Container annotation: the names of the files that only its user and `fsGroup` may read, by mount path.

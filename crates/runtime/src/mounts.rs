@@ -14,6 +14,7 @@
 //! | `runtime.coracle.dev/volume-groups` | by mount path, the group to which a volume belongs (`fsGroup`): `{"/cache": 2000}` |
 //! | `runtime.coracle.dev/private-files` | by mount path, the names of the files that belong to the container's user: `{"/var/run/secrets": ["token"]}` |
 //! | `runtime.coracle.dev/lasting-files` | the mount paths of files that are never replaced during the container's life, and so need no hard link: `["/etc/hosts"]` |
+//! | `runtime.coracle.dev/resolved-mounts` | the mount paths whose host paths must contain no symlinks, such as those with a `subPath`: `["/data"]` |
 
 use std::collections::HashMap;
 use std::fs;
@@ -21,7 +22,9 @@ use std::io;
 use std::path::{Component, Path, PathBuf};
 
 use coracle_cri::runtime::v1::{ContainerConfig, Mount};
-use coracle_cri::{EPHEMERAL_STORAGE, LASTING_FILES, MEMORY_VOLUMES, PRIVATE_FILES, VOLUME_GROUPS};
+use coracle_cri::{
+    EPHEMERAL_STORAGE, LASTING_FILES, MEMORY_VOLUMES, PRIVATE_FILES, RESOLVED_MOUNTS, VOLUME_GROUPS,
+};
 use serde::Deserialize;
 
 use crate::files::{self, HostDevice, MountPoint, MountSource, Ownership, Volumes};
@@ -64,13 +67,17 @@ impl MountResolver<'_> {
         let lasting: Vec<String> = annotation(config, LASTING_FILES)?.unwrap_or_default();
         let groups: HashMap<String, u32> = annotation(config, VOLUME_GROUPS)?.unwrap_or_default();
         let private: HashMap<String, Vec<String>> = annotation(config, PRIVATE_FILES)?.unwrap_or_default();
+        let resolved: Vec<String> = annotation(config, RESOLVED_MOUNTS)?.unwrap_or_default();
+        // The guest that planted a symlink may have exited since the kubelet resolved the path.
+        let without_symlinks = MountResolver { is_guest_writable: &|_| true, ..*self };
         let mounts = config.mounts.iter().enumerate();
         let points = mounts.map(|(index, mount)| {
             let may_be_replaced = !lasting.contains(&mount.container_path);
             let group = groups.get(&mount.container_path).copied();
             let private_files = private.get(&mount.container_path).cloned().unwrap_or_default();
             let ownership = Ownership { group, private_files };
-            self.mount_point(mount, may_be_replaced.then_some(index), &in_memory, ownership)
+            let resolver = if resolved.contains(&mount.container_path) { &without_symlinks } else { self };
+            resolver.mount_point(mount, may_be_replaced.then_some(index), &in_memory, ownership)
         });
         points.chain(config.devices.iter().map(device)).collect()
     }
@@ -304,6 +311,19 @@ mod tests {
             let refused = points(dir.path(), vec![mount(&shared.join(path), "/x")]);
             assert!(matches!(refused, Err(SpecError::Mount { .. })), "{path}");
         }
+    }
+
+    #[test]
+    fn does_not_follow_symlinks_in_resolved_mounts() {
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().canonicalize().unwrap().join("sub-path");
+        let annotations = [(RESOLVED_MOUNTS.to_owned(), r#"["/x"]"#.to_owned())].into();
+        let config = ContainerConfig { mounts: vec![mount(&path, "/x")], annotations, ..Default::default() };
+        assert!(points_of(dir.path(), &config).is_ok());
+        fs::remove_dir(&path).unwrap();
+        symlink("/", &path).unwrap();
+        assert!(points(dir.path(), config.mounts.clone()).is_ok());
+        assert!(matches!(points_of(dir.path(), &config), Err(SpecError::Mount { .. })));
     }
 
     #[test]

@@ -85,6 +85,7 @@ pub(super) async fn create(
         let texts = expand_all(list.as_deref().unwrap_or_default(), &environment);
         texts.map_err(config_error)
     };
+    let resolved = volumes::resolved_mounts_annotation(&workers.config, spec, container, &environment);
     let input = ContainerInput {
         attempt,
         image_ref: sync_context.images.remove(name).unwrap_or_default(),
@@ -95,6 +96,7 @@ pub(super) async fn create(
         environment,
     };
     let mut config = convert::container_config(&entry.id, spec, container, input);
+    config.annotations.extend(resolved);
     if let Some(resources) = config.linux.as_mut().and_then(|linux| linux.resources.as_mut()) {
         resources.oom_score_adj = convert::oom_score_adj(&state.pod);
     }

@@ -33,7 +33,11 @@ pub(super) fn prepare(
         // A guest's fsync is worthless if the volume itself can vanish.
         coracle_util::durable::create_dir_all(&path).map_err(io_error)?;
         fs::set_permissions(&path, fs::Permissions::from_mode(0o777)).map_err(io_error)?;
-        return Ok(path);
+        return if config.settings.node_mounts.is_some() {
+            path.canonicalize().map_err(io_error)
+        } else {
+            Ok(path)
+        };
     }
     let (path, kind) = match (&spec.local, &spec.host_path) {
         (Some(local), _) => (&local.path, None),

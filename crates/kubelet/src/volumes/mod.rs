@@ -22,6 +22,7 @@ use std::io;
 use std::os::unix::fs::{FileTypeExt as _, PermissionsExt as _, symlink};
 use std::path::{Path, PathBuf};
 
+use coracle_cri::RESOLVED_MOUNTS;
 use coracle_cri::runtime::v1 as cri;
 use coracle_plan::kubelet::NodeFacts;
 use coracle_plan::kubelet::env::{EnvError, expand_path};
@@ -280,6 +281,31 @@ pub(crate) fn mounts(
     Ok(out)
 }
 
+/// The annotation that lists the mounts whose host paths [`mounts`] has resolved within a directory that pods can
+/// write to. A symlink that the runtime finds in such a path has been planted since.
+pub(crate) fn resolved_mounts_annotation(
+    config: &Config,
+    spec: &PodSpec,
+    container: &Container,
+    environment: &[(String, String)],
+) -> Option<(String, String)> {
+    let is_resolved = |mount: &&VolumeMount| {
+        let has_sub_path = requested_sub_path(mount, environment).is_ok_and(|path| !path.is_empty());
+        spec.volumes.iter().flatten().filter(|volume| volume.name == mount.name).any(|volume| {
+            is_confined(config, volume) || (has_sub_path && !matches!(kind(volume), VolumeKind::Files))
+        })
+    };
+    let resolved = container.volume_mounts.iter().flatten().filter(is_resolved);
+    let paths: Vec<&str> = resolved.map(|mount| mount.mount_path.as_str()).collect();
+    (!paths.is_empty()).then(|| (RESOLVED_MOUNTS.to_owned(), serde_json::json!(paths).to_string()))
+}
+
+/// Whether a volume's own path was resolved by [`node_root`], where pods can write to its parent.
+fn is_confined(config: &Config, volume: &Volume) -> bool {
+    config.settings.node_mounts.is_some()
+        && matches!(kind(volume), VolumeKind::HostPath(_) | VolumeKind::Claim)
+}
+
 fn is_in_read_only_mount(config: &Config, volume: &Volume, resolved: &Path) -> bool {
     match kind(volume) {
         VolumeKind::HostPath(path) => node_root::is_read_only(config, Path::new(path)),
@@ -311,6 +337,14 @@ fn host_path(
             .map_err(|source| MountError::Io { volume: volume.name.clone(), source })?,
         VolumeKind::Claim | VolumeKind::Memory => {
             let link = fs::read_link(volume_dir(config, uid, volume));
+            let link = link.and_then(|path| {
+                let is_replaced = is_confined(config, volume) && path.ancestors().any(Path::is_symlink);
+                if is_replaced {
+                    Err(io::Error::other("the volume was replaced with a symlink"))
+                } else {
+                    Ok(path)
+                }
+            });
             link.map_err(|source| MountError::Io { volume: volume.name.clone(), source })?
         }
         _ => volume_dir(config, uid, volume),
@@ -319,7 +353,11 @@ fn host_path(
         return Ok(root);
     }
     let create = !matches!(kind(volume), VolumeKind::Files) && !is_in_read_only_mount(config, volume, &root);
-    sub_path(&root, sub, create).map_err(|source| MountError::SubPath {
+    let resolved = sub_path(&root, sub, create).and_then(|path| {
+        let has_escaped = is_confined(config, volume) && !path.starts_with(&root);
+        if has_escaped { Err(SubPathError::Escapes { path: sub.to_owned() }) } else { Ok(path) }
+    });
+    resolved.map_err(|source| MountError::SubPath {
         volume: volume.name.clone(),
         container: container.name.clone(),
         source,
@@ -512,6 +550,40 @@ mod tests {
         let gone = json!({"local": {"path": "/nonexistent/x"}});
         let absent = run_with(&open, &pod, &claimed(gone, None)).unwrap_err().to_string();
         assert!(absent.contains("does not exist"), "{absent}");
+    }
+
+    #[test]
+    fn marks_the_mounts_that_pods_could_replace_with_symlinks() {
+        let mut config = Config::default();
+        let is_marked = |config: &Config, volume: &serde_json::Value, sub_path: &str| {
+            let pod = pod(volume.clone(), json!({"name": "v", "mountPath": "/x", "subPath": sub_path}));
+            let spec = pod.spec.unwrap();
+            resolved_mounts_annotation(config, &spec, &spec.containers[0], &[])
+                .is_some_and(|it| it.1 == r#"["/x"]"#)
+        };
+        let (empty, host) =
+            (json!({"name": "v", "emptyDir": {}}), json!({"name": "v", "hostPath": {"path": "/a"}}));
+        assert!(is_marked(&config, &empty, "a") && is_marked(&config, &host, "a"));
+        assert!(!is_marked(&config, &empty, "") && !is_marked(&config, &host, ""));
+        assert!(!is_marked(&config, &json!({"name": "v", "configMap": {"name": "m"}}), "a"));
+        config.settings.node_mounts = Some(Vec::new());
+        assert!(is_marked(&config, &host, ""));
+    }
+
+    #[test]
+    fn claim_cannot_be_redirected_out_of_the_node_root() {
+        let temp = tempfile::tempdir().unwrap();
+        let settings =
+            Settings { allow_host_path: true, node_mounts: Some(Vec::new()), ..Settings::default() };
+        let config = Config { settings, ..config(temp.path()) };
+        let claim = json!({"name": "v", "persistentVolumeClaim": {"claimName": "c"}});
+        let pod = pod(claim, json!({"name": "v", "mountPath": "/data"}));
+        let sources = claimed(json!({"hostPath": {"path": "/x"}}), None);
+        symlink("/etc", &run_with(&config, &pod, &sources).unwrap()[0].host_path).unwrap();
+        let (spec, images) = (pod.spec.unwrap(), HashMap::new());
+        let input = MountInput { uid: "u", environment: &[], images: &images };
+        let error = mounts(&config, &spec, &spec.containers[0], &input).unwrap_err().to_string();
+        assert!(error.contains("replaced with a symlink"), "{error}");
     }
 
     #[test]
