@@ -50,11 +50,14 @@ pub(crate) fn resolve_config(
 }
 
 /// Whether the first argument of a container without a command or entry point is its program. In Kubernetes
-/// it always is. But a plain module has no configuration that could name it, and an option names no program.
+/// it always is. But a plain module has no configuration that could name it, an option names no program, and an
+/// image with files would run its only module under any name, which would lose the argument.
 fn is_program(image: &Image, word: &str, path: &str, working_dir: &str) -> bool {
     let has_cmd = image.run.cmd().as_ref().is_some_and(|words| !words.is_empty());
+    let is_multi_call = image.modules.first().is_some_and(|module| module.path.is_empty());
     let name = word.split('#').next().unwrap_or_default();
-    (has_cmd && !word.starts_with('-')) || image.find_module(name, path, working_dir).is_some()
+    (has_cmd && is_multi_call && !word.starts_with('-'))
+        || image.find_module(name, path, working_dir).is_some()
 }
 
 /// The name of the image's first module, which runs if nothing else names a program.
@@ -110,6 +113,7 @@ mod tests {
             ("", "", "", "", "arg a", "module.wasm arg a"),
             ("/app.wasm", "", "", "", "arg a", "/app.wasm arg a"),
             ("/app.wasm", "", "/app.wasm", "", "-v", "/app.wasm -v"),
+            ("/app.wasm", "", "/app.wasm", "", "migrate", "/app.wasm migrate"),
         ] {
             let words = |line: &str| line.split_whitespace().map(str::to_owned).collect::<Vec<_>>();
             let mut run = RunConfig::default();
