@@ -96,6 +96,8 @@ impl Invocation {
         let fixed = [
             ("PATH", PATH_DEFAULT.to_owned()),
             ("HOME", root.clone()),
+            // Python would otherwise load code from mounts below `HOME`.
+            ("PYTHONNOUSERSITE", "1".to_owned()),
             ("TMPDIR", temp_dir),
             ("KUBECONFIG", kubeconfig),
             ("KUBERNETES_SERVICE_HOST", api.ip().to_string()),
@@ -235,6 +237,7 @@ mod tests {
         let from_pod = invocation.env().iter().filter(|(_, value)| value.contains("/data/x"));
         assert_eq!(from_pod.map(|(name, _)| name.as_str()).collect::<Vec<_>>(), ["A"]);
         assert_eq!(invocation.env()["LD_LIBRARY_PATH"], "/root/lib");
+        assert_eq!(invocation.env()["PYTHONNOUSERSITE"], "1");
     }
 
     #[test]
