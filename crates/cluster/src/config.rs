@@ -119,7 +119,7 @@ impl ClusterConfig {
         ensure!(
             self.ephemeral && self.datastore.is_none(),
             "host commands require an ephemeral cluster with the embedded store\n\
-             hint: use --ephemeral, or remove the hostCommand image rules"
+             hint: use `coracle up --ephemeral` or a named cluster without --persistent"
         );
         let mapped = self.nodes.iter().flat_map(|node| &node.port_mappings).map(|port| port.listen.ip());
         let mut addresses = mapped.chain([self.bind, self.node_ip.into()]).chain(self.gateway.bind_address);

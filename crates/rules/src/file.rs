@@ -25,8 +25,8 @@ pub struct LoadError {
 enum FileError {
     #[error(transparent)]
     Read(#[from] io::Error),
-    #[error(transparent)]
-    Syntax(#[from] Box<serde_saphyr::Error>),
+    #[error("{}", .0.without_snippet().render_with_formatter(&serde_saphyr::UserMessageFormatter))]
+    Syntax(Box<serde_saphyr::Error>),
     #[error("rule {0}: {1}")]
     Rule(usize, RuleError),
 }
@@ -124,7 +124,7 @@ impl ImageRules {
     }
 
     fn parse(text: &str, base_dir: &Path) -> Result<Self, FileError> {
-        let file: File = serde_saphyr::from_str(text).map_err(Box::new)?;
+        let file: File = serde_saphyr::from_str(text).map_err(|error| FileError::Syntax(Box::new(error)))?;
         let mut rules = Vec::new();
         for (number, entry) in (1..).zip(file.rules) {
             entry.append_to(&mut rules, number, base_dir).map_err(|error| FileError::Rule(number, error))?;

@@ -76,7 +76,8 @@ impl User {
         let pid = self.read(&format!("state/coracle/clusters/{name}/lock"));
         kill_process(Pid::from_raw(pid.parse().unwrap()).unwrap(), Signal::KILL).unwrap();
         let is_stopped = || async {
-            ensure!(self.run("kind get clusters").lines().all(|line| line != name));
+            let clusters = self.run("coracle cluster list");
+            ensure!(clusters.lines().any(|line| line.starts_with(name) && line.contains("Stopped")));
             Ok(())
         };
         eventually("the cluster to exit", is_stopped).await.unwrap();

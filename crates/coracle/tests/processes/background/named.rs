@@ -77,6 +77,8 @@ async fn persistent_cluster_restarts_with_its_state() {
         .create(&Default::default(), &map)
         .await
         .unwrap();
+    assert_eq!(user.run("kind get clusters"), "");
+    assert!(user.expect(1, "kind delete cluster --name default").1.contains("persistent"));
     user.kill("default").await;
     assert!(user.expect(1, "coracle cluster create").1.contains("--persistent"));
     user.run("kind delete clusters --all; coracle cluster create --persistent --agents 0");

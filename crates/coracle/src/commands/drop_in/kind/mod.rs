@@ -9,9 +9,9 @@ mod patches;
 
 use std::ffi::OsString;
 use std::io::Write as _;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
-use anyhow::{Context as _, Result};
+use anyhow::{Context as _, Result, ensure};
 use clap::Parser as _;
 
 use crate::commands::cluster::named::{Named, NewCluster, Record, Status};
@@ -40,18 +40,17 @@ pub(super) fn run(arguments: &[OsString]) -> Result<()> {
             let cluster = name.cluster()?;
             status(format!("Deleting cluster {:?} ...", cluster.name()));
             let nodes = running_nodes(&cluster).unwrap_or_default();
-            if cluster.delete(kubeconfig.path())? {
+            if delete(&cluster, kubeconfig.path())? {
                 status(format!("Deleted nodes: {}", quoted(&nodes)));
             }
         }
         Command::Delete(Delete::Clusters { names, all, kubeconfig }) => {
             let mut clusters = names.iter().map(|name| Named::new(name)).collect::<Result<Vec<_>>>()?;
             if *all {
-                // kind does not create persistent clusters.
                 clusters = Named::all()?.into_iter().filter(|cluster| !cluster.is_persistent()).collect();
             }
             let outcomes: Vec<_> =
-                clusters.iter().map(|it| it.delete(kubeconfig.path()).map(|_| it.name())).collect();
+                clusters.iter().map(|it| delete(it, kubeconfig.path()).map(|_| it.name())).collect();
             status(format!(
                 "Deleted clusters: {}",
                 quoted(&outcomes.into_iter().collect::<Result<Vec<_>>>()?)
@@ -110,6 +109,16 @@ fn create(flags: &CreateFlags, verbosity: u32, status: impl Fn(String)) -> Resul
     Ok(())
 }
 
+/// kind does not create persistent clusters, so a script that cleans up after it must not destroy one.
+fn delete(cluster: &Named, kubeconfig: Option<&Path>) -> Result<bool> {
+    let name = cluster.name();
+    ensure!(
+        !cluster.is_persistent(),
+        "failed to delete cluster {name:?}: the cluster is persistent\nhint: run `coracle cluster delete {name}`"
+    );
+    cluster.delete(kubeconfig)
+}
+
 fn print(get: &Get, status: impl Fn(String)) -> Result<()> {
     let (mut lines, if_none);
     match get {
@@ -117,7 +126,7 @@ fn print(get: &Get, status: impl Fn(String)) -> Result<()> {
             (lines, if_none) = (Vec::new(), "No kind clusters found.".to_owned());
             for cluster in Named::all()? {
                 // Scripts reuse a cluster that is listed, which is impossible once it has stopped.
-                if cluster.status()? != Status::Stopped {
+                if !cluster.is_persistent() && cluster.status()? != Status::Stopped {
                     lines.push(cluster.name().to_owned());
                 }
             }
