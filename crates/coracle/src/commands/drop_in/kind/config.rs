@@ -15,7 +15,7 @@ use coracle_plan::cluster_defaults::SERVICE_CIDR;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
-use super::nodes::{self, Node, Role};
+use super::nodes::{self, Node, Role, nullable};
 use crate::commands::drop_in::kube_apiserver;
 
 pub(super) const DEFAULT_NAME: &str = "kind";
@@ -33,16 +33,22 @@ pub(in crate::commands) struct Config {
     kind: String,
     api_version: String,
     name: String,
+    #[serde(deserialize_with = "nullable")]
     nodes: Vec<Node>,
+    #[serde(deserialize_with = "nullable")]
     networking: Networking,
+    #[serde(deserialize_with = "nullable")]
     feature_gates: BTreeMap<String, bool>,
     /// The values are often unquoted booleans.
+    #[serde(deserialize_with = "nullable")]
     runtime_config: BTreeMap<String, Value>,
+    #[serde(deserialize_with = "nullable")]
     kubeadm_config_patches: Vec<String>,
-    #[serde(rename = "kubeadmConfigPatchesJSON6902")]
+    #[serde(rename = "kubeadmConfigPatchesJSON6902", deserialize_with = "nullable")]
     kubeadm_json_patches: Vec<Value>,
+    #[serde(deserialize_with = "nullable")]
     containerd_config_patches: Vec<String>,
-    #[serde(rename = "containerdConfigPatchesJSON6902")]
+    #[serde(rename = "containerdConfigPatchesJSON6902", deserialize_with = "nullable")]
     containerd_json_patches: Vec<String>,
 }
 

@@ -9,7 +9,7 @@ use coracle_cluster::{NodeSpec, PortMapping};
 use coracle_kubelet::NodeMount;
 use coracle_plan::cluster_defaults::NODE_PORTS;
 use k8s_openapi::api::core::v1::Taint;
-use serde::{Deserialize, Serialize};
+use serde::{Deserialize, Deserializer, Serialize};
 use serde_json::Value;
 
 use super::patches;
@@ -25,11 +25,15 @@ const GATEWAY_PORTS: [u16; 2] = [8080, 8443];
 pub(super) struct Node {
     pub role: Role,
     pub image: String,
+    #[serde(deserialize_with = "nullable")]
     labels: BTreeMap<String, String>,
+    #[serde(deserialize_with = "nullable")]
     extra_mounts: Vec<Mount>,
+    #[serde(deserialize_with = "nullable")]
     extra_port_mappings: Vec<Port>,
+    #[serde(deserialize_with = "nullable")]
     kubeadm_config_patches: Vec<String>,
-    #[serde(rename = "kubeadmConfigPatchesJSON6902")]
+    #[serde(rename = "kubeadmConfigPatchesJSON6902", deserialize_with = "nullable")]
     pub kubeadm_json_patches: Vec<Value>,
 }
 
@@ -98,6 +102,13 @@ pub(super) fn specs(
         specs.push(spec);
     }
     Ok(specs)
+}
+
+/// Accepts a key without a value, which templates and commented-out entries leave behind.
+pub(super) fn nullable<'de, D: Deserializer<'de>, T: Deserialize<'de> + Default>(
+    input: D,
+) -> Result<T, D::Error> {
+    Option::deserialize(input).map(Option::unwrap_or_default)
 }
 
 impl Mount {
