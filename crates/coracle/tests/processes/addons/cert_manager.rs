@@ -79,7 +79,7 @@ async fn issues_and_reissues_certificates_through_a_ca_chain() {
     issuer("leaf");
     shell.until("kubectl get issuer leaf -o wide", "is not a CA").await;
     shell.run(&format!(
-        "kubectl create -f - <<E\n{{apiVersion: cert-manager.io/v1, kind: Certificate, metadata: {{name: rival}}, \
+        "kubectl create -f - <<E\n---\n{{apiVersion: cert-manager.io/v1, kind: Certificate, metadata: {{name: rival}}, \
          spec: {{secretName: leaf, commonName: a, {BY_SELF}}}}}\nE"
     ));
     shell.until("kubectl get cert rival -o wide", "Certificate leaf has the same secretName").await;

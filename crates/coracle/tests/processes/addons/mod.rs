@@ -57,7 +57,8 @@ impl Shell {
     }
 
     fn apply(&self, manifest: &str) {
-        self.try_run("kubectl apply -f -", manifest).unwrap();
+        // kubectl 1.32 parses input that starts with a brace as JSON.
+        self.try_run("kubectl apply -f -", &format!("---\n{manifest}")).unwrap();
     }
 
     /// Repeats a script until it succeeds and its output contains `expected`.

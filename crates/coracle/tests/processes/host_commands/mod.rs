@@ -2,6 +2,7 @@
 
 mod guide;
 
+use std::io::{BufRead as _, BufReader};
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
@@ -10,7 +11,7 @@ use coracle_test_support::{python_client, tool};
 use coracle_testkit::eventually;
 use serde_json::{Value, json};
 
-use crate::{Process, coracle, failure, spawn_until_line};
+use crate::{Process, coracle, spawn_until_line};
 
 /// Runs `sh` with different options, depending on the image.
 const SHELL_RULES: &str = "rules:
@@ -164,7 +165,11 @@ fn only_ephemeral_clusters_on_loopback_run_commands() {
     {
         let up = [&["up", "--port=0", "--exit-with-stdin", "--image-rules", rules.to_str().unwrap()], flags]
             .concat();
-        let error = failure(&dir.path().join("data"), &up);
+        let mut up = coracle(&dir.path().join("data"), &up);
+        let mut up = up.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap();
+        // Closing stdin any earlier could stop the process before it reports the error.
+        BufReader::new(up.stdout.as_mut().unwrap()).read_line(&mut String::new()).unwrap();
+        let error = String::from_utf8(up.wait_with_output().unwrap().stderr).unwrap();
         assert!(error.contains("host commands require"), "{flags:?}: {error}");
     }
 }
