@@ -33,9 +33,14 @@ pub(crate) struct Workstation {
 impl Workstation {
     /// Returns `None` if curl or kubectl is missing.
     pub(crate) fn start(flags: &[&str]) -> Option<Self> {
+        Self::start_with_env(flags, &[])
+    }
+
+    pub(crate) fn start_with_env(flags: &[&str], env: &[(&str, &str)]) -> Option<Self> {
         let (_, _, dir) = (tool("curl")?, tool("kubectl")?, tempfile::tempdir().unwrap());
         let ports = ["up", "--port", "0", "--gateway-http-port", "0", "--gateway-https-port", "0"];
-        let up = coracle(&dir.path().join("data"), &[&ports, flags].concat());
+        let mut up = coracle(&dir.path().join("data"), &[&ports, flags].concat());
+        up.envs(env.iter().copied());
         Some(Self { _cluster: spawn_until_line(up, "kubeconfig: ").0, dir })
     }
 
@@ -282,7 +287,9 @@ fn only_the_node_of_a_pod_reaches_its_stores(machines: &Machines) {
     let request = r"printf '\n\7default\22\1n\32\0'";
     let statuses = AGENTS.map(|agent| {
         let pki = machines.data(agent).join(agent).join("pki").display().to_string();
-        let curl = format!("curl -sk --noproxy '*' -o /dev/null -w '%{{http_code}}' --cert {pki}/client.crt --key {pki}/client.key");
+        // A request is rejected before its body is read. Over HTTP/2, the server then resets the stream with
+        // NO_ERROR (RFC 9113, section 8.1), which curl 7 can report as a failure.
+        let curl = format!("curl -sSk --http1.1 --noproxy '*' -o /dev/null -w '%{{http_code}}' --cert {pki}/client.crt --key {pki}/client.key");
         machines.run(agent, &format!("{request} | {curl} --data-binary @- https://192.0.2.1:6443{path}"))
     });
     assert_eq!(statuses, ["200", "404"]);
