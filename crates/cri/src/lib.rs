@@ -46,6 +46,10 @@ pub const PREVIOUS_ADDRESS: &str = "network.coracle.dev/previous-address";
 /// Prefix of the UNAVAILABLE message that CreateContainer returns while the program is compiling. This is not
 /// a failure; the caller should retry.
 pub const COMPILING: &str = "compiling ";
+/// The name that Coracle's runtime reports in its Version response.
+pub const RUNTIME_NAME: &str = "coracle";
+/// The Exec command that makes Coracle's runtime profile the container instead of starting a process.
+pub const PROFILE_COMMAND: &str = "coracle:profile";
 /// The metric that counts a container's failed HTTP requests.
 pub const REQUESTS_FAILED: &str = "container_http_requests_failed_total";
 

@@ -41,6 +41,12 @@ impl Identity {
         Ok(())
     }
 
+    /// The current certificate's expiry time, in Unix seconds.
+    #[must_use]
+    pub fn not_after(&self) -> Option<i64> {
+        not_after(self.current().cert.first()?)
+    }
+
     fn current(&self) -> Arc<CertifiedKey> {
         self.0.read().unwrap_or_else(PoisonError::into_inner).clone()
     }

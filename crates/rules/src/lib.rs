@@ -1,6 +1,6 @@
 //! Image rules: what runs in place of a Linux image in a test cluster.
 //!
-//! Whoever starts the cluster gives the rules in a file; nothing in the API can add or change one. The kubelet
+//! Rules come from a file at cluster startup; they cannot be added or changed through the API. The kubelet
 //! applies the first [`Rule`] that matches a container.
 //!
 //! | module | part |

@@ -30,6 +30,19 @@ pub enum Resource {
 
 const RESOURCES: usize = Resource::InstanceSlots as usize + 1;
 
+/// The kind of limit that rejected a reservation.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum LimitKind {
+    /// The limit of the root budget.
+    Root,
+    /// The share of a [`Budget::fair_child`].
+    FairShare,
+    /// The limit of any other budget.
+    Descendant,
+}
+
+const LIMIT_KINDS: usize = LimitKind::Descendant as usize + 1;
+
 /// A reservation would exceed a limit.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error("{} limit exceeded", .0.name())]
@@ -50,6 +63,8 @@ struct Node {
     weight: Option<u64>,
     counters: [Counter; RESOURCES],
     reclaimer: OnceLock<Reclaimer>,
+    /// Allocated only in a root, at its first rejection.
+    rejections: OnceLock<Box<[[AtomicU64; LIMIT_KINDS]; RESOURCES]>>,
 }
 
 #[derive(Debug)]
@@ -111,6 +126,13 @@ impl Budget {
         self.counter(resource).peak.load(Ordering::Relaxed)
     }
 
+    /// The number of reservations that limits of one kind have rejected in this budget's whole hierarchy.
+    #[must_use]
+    pub fn rejections(&self, resource: Resource, kind: LimitKind) -> u64 {
+        let counts = self.root().0.rejections.get();
+        counts.map_or(0, |counts| counts[resource as usize][kind as usize].load(Ordering::Relaxed))
+    }
+
     /// Whether this is `other` or one of its descendants.
     #[must_use]
     pub fn is_within(&self, other: &Self) -> bool {
@@ -160,6 +182,7 @@ impl Budget {
                 budget.0.reclaimer.get().filter(|_| resource == Resource::Memory && amount <= ceiling);
             if !reclaimer.is_some_and(|reclaim| reclaim(self, used.saturating_add(amount) - ceiling)) {
                 self.lineage().take(depth).for_each(|charged| charged.release_own(resource, amount));
+                budget.count_rejection(resource, used.saturating_add(amount));
                 return Err(Exhausted(resource));
             }
             counter.used.fetch_add(amount, Ordering::Relaxed);
@@ -169,6 +192,18 @@ impl Budget {
             budget.counter(resource).peak.fetch_max(budget.used(resource), Ordering::Relaxed);
         }
         Ok(())
+    }
+
+    /// Records that this budget's usage could not grow to `requested`.
+    fn count_rejection(&self, resource: Resource, requested: u64) {
+        let is_within_limit = self.limit(resource).is_none_or(|limit| requested <= limit);
+        let kind = match &self.0.parent {
+            None => LimitKind::Root,
+            Some(_) if is_within_limit && self.0.weight.is_some() => LimitKind::FairShare,
+            Some(_) => LimitKind::Descendant,
+        };
+        let counts = self.root().0.rejections.get_or_init(Box::default);
+        counts[resource as usize][kind as usize].fetch_add(1, Ordering::Relaxed);
     }
 
     fn release_own(&self, resource: Resource, amount: u64) {
@@ -186,8 +221,12 @@ impl Budget {
     }
 
     fn free_at_root(&self, resource: Resource) -> u64 {
-        let root = self.lineage().last().unwrap_or(self);
+        let root = self.root();
         root.limit(resource).map_or(UNLIMITED, |limit| limit.saturating_sub(root.used(resource)))
+    }
+
+    fn root(&self) -> &Self {
+        self.lineage().last().unwrap_or(self)
     }
 
     /// This budget, and then its ancestors.
@@ -322,6 +361,19 @@ mod tests {
         };
         let held = [take_all(4), take_all(1), take_all(1)];
         assert_eq!(held.each_ref().map(Reservation::amount), [800, 100, 50]);
+    }
+
+    #[test]
+    fn rejections_are_counted_by_the_limit_that_caused_them() {
+        let node = root(InstanceSlots, 100);
+        let (fair, limited) = (node.fair_child(1), node.fair_child(1));
+        limited.set_limit(InstanceSlots, Some(5));
+        let requests = [(&node.child(), 101), (&fair, 60), (&fair, 70), (&limited, 6), (&limited, 5)];
+        let granted = requests.map(|(budget, amount)| budget.reserve(InstanceSlots, amount).is_ok());
+        assert_eq!(granted, [false, false, false, false, true]);
+        let kinds = [LimitKind::Root, LimitKind::FairShare, LimitKind::Descendant];
+        assert_eq!(kinds.map(|kind| node.rejections(InstanceSlots, kind)), [1, 2, 1]);
+        assert_eq!(kinds.map(|kind| node.rejections(Memory, kind)), [0; 3]);
     }
 
     #[test]

@@ -1,4 +1,4 @@
-//! Host names: this machine's own, and those that refer to loopback.
+//! This machine's name and architecture, and the host names that refer to loopback.
 
 use std::net::{IpAddr, Ipv4Addr};
 
@@ -9,6 +9,17 @@ pub fn host_name() -> String {
     let usable =
         !name.is_empty() && name.bytes().all(|b| b.is_ascii_alphanumeric() || b == b'-' || b == b'.');
     if usable { name } else { "localhost".to_owned() }
+}
+
+/// Returns this binary's CPU architecture under its Go name, which Kubernetes uses.
+#[must_use]
+pub fn architecture() -> &'static str {
+    match std::env::consts::ARCH {
+        "x86_64" => "amd64",
+        "aarch64" => "arm64",
+        "x86" => "386",
+        other => other,
+    }
 }
 
 /// Returns the loopback address that the host of a URL refers to: `localhost`, or a loopback IP address with

@@ -19,6 +19,9 @@ const ALLOWED: &[(&str, &[&str])] = &[
     ("coracle-plan", &["coracle-api", "coracle-machinery"]),
     ("coracle-spin", &[]),
     // Components.
+    ("coracle-metrics", &[]),
+    ("coracle-telemetry", &["coracle-http", "coracle-pki", "coracle-util"]),
+    ("coracle-objectmetrics", &["coracle-api"]),
     ("coracle-rules", &[]),
     ("coracle-util", &[]),
     ("coracle-store", &["coracle-util"]),
@@ -50,6 +53,7 @@ const ALLOWED: &[(&str, &[&str])] = &[
         &[
             "coracle-api",
             "coracle-machinery",
+            "coracle-objectmetrics",
             "coracle-plan",
             "coracle-store",
             "coracle-pki",
@@ -81,15 +85,7 @@ const ALLOWED: &[(&str, &[&str])] = &[
     ("coracle-proxy", &["coracle-api", "coracle-plan", "coracle-client", "coracle-cri", "coracle-util"]),
     (
         "coracle-gateway",
-        &[
-            "coracle-http",
-            "coracle-plan",
-            "coracle-client",
-            "coracle-cri",
-            "coracle-network",
-            "coracle-pki",
-            "coracle-util",
-        ],
+        &["coracle-plan", "coracle-client", "coracle-cri", "coracle-network", "coracle-pki", "coracle-util"],
     ),
     ("coracle-capabilities", &["coracle-pki", "coracle-spin", "coracle-util"]),
     (
@@ -188,6 +184,7 @@ const ALLOWED: &[(&str, &[&str])] = &[
     // Entry points and test support.
     ("coracle-test-support", &[]),
     ("coracle", &["*"]),
+    ("coracle-bench", &[]),
     ("coracle-testkit", &[]),
     ("e2e", &["*"]),
     ("xtask", &[]),
@@ -197,8 +194,11 @@ const ALLOWED: &[(&str, &[&str])] = &[
 const CORES: [&str; 4] = ["coracle-api", "coracle-machinery", "coracle-plan", "coracle-spin"];
 const IMPURE: [&str; 8] = ["tokio", "hyper", "axum", "kube", "reqwest", "rand", "redb", "tonic"];
 
+/// Crates that any crate except the `CORES` may depend on.
+const INSTRUMENTATION: [&str; 2] = ["coracle-metrics", "coracle-telemetry"];
+
 /// The only crates that may depend on clap. Libraries accept plain configuration types.
-const COMMAND_LINES: [&str; 2] = ["coracle", "xtask"];
+const COMMAND_LINES: [&str; 3] = ["coracle", "coracle-bench", "xtask"];
 /// Crates that the agent-only build must not depend on, even indirectly.
 const CONTROL_PLANE: [&str; 3] = ["coracle-apiserver", "openraft", "redb"];
 
@@ -266,7 +266,11 @@ fn check_graph(graph: &BTreeMap<String, BTreeSet<String>>) -> Vec<String> {
         };
         for dependency in dependencies {
             let ours = graph.contains_key(dependency);
-            if ours && !allowed.contains(&"*") && !allowed.contains(&dependency.as_str()) {
+            let is_instrumentation = INSTRUMENTATION.contains(&dependency.as_str());
+            let is_allowed = allowed.contains(&"*")
+                || allowed.contains(&dependency.as_str())
+                || (is_instrumentation && !CORES.contains(&name.as_str()));
+            if ours && !is_allowed {
                 violations.push(format!("{name} must not depend on {dependency}"));
             }
             if dependency.starts_with("clap") && !COMMAND_LINES.contains(&name.as_str()) {

@@ -170,6 +170,12 @@ impl Hub {
         }
     }
 
+    /// The addresses of the other servers, as last set.
+    #[must_use]
+    pub fn peer_addresses(&self) -> Vec<SocketAddr> {
+        self.0.peers.lock().keys().copied().collect()
+    }
+
     fn peers(&self) -> Vec<Uplink> {
         let dial = |address: SocketAddr| {
             let config = Config {
