@@ -18,6 +18,7 @@ use crate::{
     datadir::{LOG_FILE, STATE_FILE},
     fault::Fault,
     kv::Error,
+    metrics::DiskMetrics,
 };
 
 /// Initial and maximum backoff between retries of a failed write.
@@ -40,6 +41,7 @@ struct Inner {
     /// When the log commit in progress started.
     commit_started: Mutex<Option<Instant>>,
     shutting_down: AtomicBool,
+    metrics: DiskMetrics,
 }
 
 /// The file that a write failed on.
@@ -59,6 +61,11 @@ impl DiskFile {
 }
 
 impl DiskHealth {
+    /// Where the writers record their latency.
+    pub(crate) fn metrics(&self) -> &DiskMetrics {
+        &self.0.metrics
+    }
+
     /// The error to reject writes with, or `None` if the disk is healthy.
     pub(crate) fn error(&self) -> Option<Error> {
         self.0.errors.read().iter().flatten().next().cloned()

@@ -57,7 +57,7 @@
 //! | keyspace | `snapshot`, `state_machine`, `mvcc`, `lessor`, `watcher` |
 //! | log | `raft` |
 //! | files | `db`, `overlay`, `checksums`, `disk_health`, `datadir` |
-//! | requests | `command`, `check`, `kv`, `codec`, `fault`, `clock` |
+//! | requests | `command`, `check`, `kv`, `codec`, `fault`, `clock`, `metrics` |
 //!
 //! # Guarantees
 //!
@@ -218,6 +218,7 @@ pub mod fuzz;
 mod kv;
 mod lessor;
 mod memory;
+mod metrics;
 mod mvcc;
 mod offline;
 mod overlay;
@@ -239,3 +240,15 @@ pub use kv::*;
 pub use mvcc::hash::HashKv;
 pub use offline::snapshot_stopped_store;
 pub use peer::{PeerNet, PeerStream, TlsPeerNet};
+
+/// The metrics that this crate defines.
+pub const METRICS: &[&[coracle_metrics::Definition]] = {
+    use coracle_metrics::MetricSet as _;
+    &[
+        metrics::MemberMetrics::DEFINITIONS,
+        metrics::ConsensusMetrics::DEFINITIONS,
+        metrics::DiskMetrics::DEFINITIONS,
+        metrics::PeerMetrics::DEFINITIONS,
+        metrics::GrpcMetrics::DEFINITIONS,
+    ]
+};

@@ -156,6 +156,35 @@ async fn rejects_malformed_messages() {
     etcd.stop().await;
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn serves_metrics_of_calls_on_the_client_port() {
+    use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+
+    let etcd = Etcd::start(EmbeddedConfig::default()).await;
+    let channel = etcd.connect().await;
+    let mut kv = KvClient::new(channel.clone());
+    kv.put(put("k", b"v".to_vec())).await.unwrap();
+    kv.range(range("")).await.unwrap_err();
+    raw(&channel, "/etcdserverpb.KV/Nothing", b"").await.unwrap_err();
+    let _watch = WatchClient::new(channel).watch(futures::stream::pending()).await.unwrap();
+
+    let mut stream = tokio::net::TcpStream::connect(etcd.url.trim_start_matches("http://")).await.unwrap();
+    stream.write_all(b"GET /metrics HTTP/1.1\r\nHost: etcd\r\n\r\n").await.unwrap();
+    let mut text = String::new();
+    stream.read_to_string(&mut text).await.unwrap();
+    for expected in [
+        r#"handled_total{grpc_code="OK",grpc_method="Put",grpc_service="etcdserverpb.KV",grpc_type="unary"} 1"#,
+        r#"{grpc_code="InvalidArgument",grpc_method="Range",grpc_service="etcdserverpb.KV",grpc_type="unary"} 1"#,
+        r#"started_total{grpc_method="Watch",grpc_service="etcdserverpb.Watch",grpc_type="bidi_stream"} 1"#,
+        r#"seconds_count{grpc_method="Watch",grpc_service="etcdserverpb.Watch",grpc_type="bidi_stream"} 0"#,
+        "\netcd_server_has_leader 1",
+    ] {
+        assert!(text.contains(&format!("{expected}\n")), "{expected}\n{text}");
+    }
+    assert!(!text.contains("Nothing") && !text.contains("_bytes_total 0\n"), "{text}");
+    etcd.stop().await;
+}
+
 fn put(key: &str, value: Vec<u8>) -> pb::PutRequest {
     pb::PutRequest { key: key.to_owned().into(), value: value.into(), ..Default::default() }
 }

@@ -193,7 +193,9 @@ impl Embedded {
         let started_at = Instant::now();
         let deadline = started_at + REQUEST_TIMEOUT;
         let mut encoded: Option<(u8, Bytes)> = None;
-        loop {
+        let is_proposal = matches!(call, Call::Propose(_));
+        let _pending = is_proposal.then(|| self.consensus_metrics.proposals_pending.with([]).track());
+        let error = loop {
             self.check_open()?;
             let leader = self.metrics.borrow_watched().current_leader;
             let attempt = match leader {
@@ -210,13 +212,15 @@ impl Embedded {
             };
             match attempt {
                 Ok(response) => return Ok(response),
-                Err(LeaderError::Failed(e)) => return Err(e),
-                Err(LeaderError::Retryable) if started_at.elapsed() >= LEADER_WAIT => {
-                    return Err(Error::NoLeader);
-                }
+                Err(LeaderError::Failed(e)) => break e,
+                Err(LeaderError::Retryable) if started_at.elapsed() >= LEADER_WAIT => break Error::NoLeader,
                 Err(LeaderError::Retryable) => tokio::time::sleep(RETRY_DELAY).await,
             }
+        };
+        if is_proposal {
+            self.consensus_metrics.proposals_failed.with([]).inc();
         }
+        Err(error)
     }
 
     /// Runs a call locally until `deadline`. Fails if this member is not the leader.

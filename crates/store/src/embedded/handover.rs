@@ -32,6 +32,7 @@ pub(super) struct Handover {
     peers: Peers,
     disk_health: DiskHealth,
     unreachable_leader: Arc<AtomicU64>,
+    unusable_leader: Arc<AtomicU64>,
 }
 
 impl Handover {
@@ -42,6 +43,7 @@ impl Handover {
             peers,
             disk_health: node.disk_health.clone(),
             unreachable_leader: node.unreachable_leader.clone(),
+            unusable_leader: node.unusable_leader.clone(),
         }
     }
 
@@ -53,15 +55,19 @@ impl Handover {
             if std::mem::replace(&mut probed, leader) != leader {
                 failures = 0;
             }
+            let mut lacks_quorum = false;
             match leader {
                 Some(id) if id == self.own_id => self.hand_over_if_unfit(&mut logged_term).await,
-                Some(id) if query_status(&self.peers, id).await.is_none() => {
-                    failures = failures.saturating_add(1)
-                }
-                _ => failures = 0,
+                Some(id) => match query_status(&self.peers, id).await {
+                    Some(status) => (failures, lacks_quorum) = (0, status.lacks_quorum),
+                    None => failures = failures.saturating_add(1),
+                },
+                None => failures = 0,
             }
             let unreachable = leader.filter(|_| failures >= PROBE_FAILURES_MAX);
             self.unreachable_leader.store(unreachable.unwrap_or(0), Ordering::Relaxed);
+            let unusable = unreachable.or(leader.filter(|_| lacks_quorum));
+            self.unusable_leader.store(unusable.unwrap_or(0), Ordering::Relaxed);
         }
     }
 

@@ -37,6 +37,8 @@ pub(super) struct MemberStatus {
     pub(super) is_cut_off: bool,
     /// Why it cannot write to its disk.
     pub(super) disk_error: Option<String>,
+    /// Whether it considers itself the leader, but a majority has stopped responding to it.
+    pub(super) lacks_quorum: bool,
 }
 
 impl Embedded {
@@ -47,7 +49,7 @@ impl Embedded {
         let newest = statuses.iter().flatten().filter_map(|status| status.applied).max().unwrap_or(0);
         let health = members.into_iter().zip(statuses).map(|(member, status)| {
             let is_reachable = status.is_some();
-            let MemberStatus { applied, is_cut_off, disk_error } = status.unwrap_or_default();
+            let MemberStatus { applied, is_cut_off, disk_error, .. } = status.unwrap_or_default();
             let alarm = alarms.iter().find(|alarm| alarm.member == member.id);
             let problem = (disk_error.map(|error| format!("cannot write to disk: {error}")))
                 .or_else(|| is_cut_off.then(|| "cannot connect to the leader".to_owned()))
@@ -70,6 +72,7 @@ impl Embedded {
             // A failure to reach the previous leader is no reason for the new one to hand over.
             is_cut_off: self.leader() == Some(self.unreachable_leader.load(Ordering::Relaxed)),
             disk_error: self.disk_health.problem(),
+            lacks_quorum: self.leader() == Some(self.member_id()) && !self.leads_quorum(),
         }
     }
 }
@@ -87,6 +90,7 @@ impl MemberStatus {
         put_varint(&mut out, self.applied.unwrap_or(0));
         out.push(u8::from(self.is_cut_off));
         put_bytes(&mut out, self.disk_error.as_deref().unwrap_or_default().as_bytes());
+        out.push(u8::from(self.lacks_quorum));
         out
     }
 
@@ -96,6 +100,28 @@ impl MemberStatus {
         reader.expect_format(DONE)?;
         let (applied, is_cut_off, error) = (Some(reader.varint()?), reader.bool()?, reader.bytes()?);
         let disk_error = (!error.is_empty()).then(|| String::from_utf8_lossy(&error).into_owned());
-        Ok(Self { applied, is_cut_off, disk_error })
+        // Earlier versions end here.
+        let lacks_quorum = reader.rest().first() == Some(&1);
+        Ok(Self { applied, is_cut_off, disk_error, lacks_quorum })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn decodes_the_status_of_earlier_and_later_versions() {
+        let earlier = [DONE, 5, 1, 1, b'e'];
+        let disk_error = Some("e".to_owned());
+        let mut status = MemberStatus { applied: Some(5), is_cut_off: true, disk_error, lacks_quorum: false };
+        assert_eq!(MemberStatus::decode(earlier.to_vec().into()).unwrap(), status);
+
+        status.lacks_quorum = true;
+        let mut later = vec![DONE];
+        later.extend(status.encode());
+        later.push(7);
+        assert!(later.starts_with(&earlier), "fields may only be appended");
+        assert_eq!(MemberStatus::decode(later.into()).unwrap(), status);
     }
 }

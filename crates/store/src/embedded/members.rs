@@ -270,17 +270,22 @@ pub(super) fn member_infos(membership: &Membership) -> Vec<MemberInfo> {
     info.collect()
 }
 
-/// Promotes and demotes the lessor as leadership changes: only the leader expires leases.
+/// Promotes and demotes the lessor as leadership changes: only the leader expires leases. Also counts
+/// leader changes.
 pub(super) async fn track_leadership(node: Weak<Embedded>) {
     let Some(first) = node.upgrade() else { return };
     let (mut metrics, mut removed) =
         (first.raft.metrics(), first.peers.as_ref().map(|peers| peers.watch_removed()));
     drop(first);
-    let mut leading = None;
+    let (mut leading, mut last_leader) = (None, None);
     loop {
         let Some(this) = node.upgrade() else { return };
         metrics.borrow_and_update();
         let (state, term) = this.observe();
+        let leader = this.leader();
+        if std::mem::replace(&mut last_leader, leader) != leader && leader.is_some() {
+            this.consensus_metrics.leader_changes.with([]).inc();
+        }
         if removed.as_mut().is_some_and(|removed| *removed.borrow_and_update()) {
             this.lessor.demote();
             this.store.hub().end_all(&Error::MemberRemoved, None);

@@ -17,11 +17,12 @@ mod open;
 mod read;
 mod reclaim;
 mod reset;
+mod scrape;
 mod serve;
 
 use std::{
     sync::{
-        Arc,
+        Arc, OnceLock,
         atomic::{AtomicBool, AtomicU64, Ordering},
     },
     time::Duration,
@@ -40,6 +41,7 @@ use crate::{
     datadir::DataDir,
     disk_health::DiskHealth,
     lessor::Lessor,
+    metrics::{ConsensusMetrics, GrpcMetrics},
     mvcc::store::Store,
     peer::pool::Peers,
     raft::{TypeConfig, log::Log, runtime::Runtime},
@@ -86,6 +88,11 @@ pub struct Embedded {
     progress: watch::Sender<Progress>,
     /// The leader that this member cannot connect to, or 0.
     unreachable_leader: Arc<AtomicU64>,
+    /// The leader that is unreachable or reports that it lacks a quorum, or 0.
+    unusable_leader: Arc<AtomicU64>,
+    consensus_metrics: ConsensusMetrics,
+    /// Set once the etcd API is served.
+    pub(crate) grpc_metrics: OnceLock<GrpcMetrics>,
     /// Serializes membership changes, since Raft rejects overlapping ones.
     reconfiguring: tokio::sync::Mutex<()>,
     /// The writes in flight on this member as the leader.

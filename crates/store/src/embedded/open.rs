@@ -5,7 +5,7 @@ use std::{
     fmt::Display,
     future::Future,
     sync::{
-        Arc,
+        Arc, OnceLock,
         atomic::{AtomicBool, Ordering},
     },
     time::Duration,
@@ -33,6 +33,7 @@ use crate::{
     db::blocking,
     disk_health::DiskHealth,
     lessor::Lessor,
+    metrics::ConsensusMetrics,
     mvcc::store::{FlushMode, Store},
     peer::{network::Network, pool::Peers},
     raft::{
@@ -111,6 +112,9 @@ impl Embedded {
             disk_health,
             progress: watch::Sender::default(),
             unreachable_leader: Arc::default(),
+            unusable_leader: Arc::default(),
+            consensus_metrics: ConsensusMetrics::default(),
+            grpc_metrics: OnceLock::new(),
             reconfiguring: tokio::sync::Mutex::default(),
             proposals: TaskTracker::new(),
             proposal_waker: Arc::default(),

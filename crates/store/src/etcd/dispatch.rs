@@ -2,7 +2,7 @@
 //! fast path without streaming, compression and routing, which account for a quarter of a write's cost. All
 //! other calls go through tonic.
 
-use std::{array, convert::Infallible, time::Duration};
+use std::{array, convert::Infallible, sync::Arc, time::Duration};
 
 use bytes::{BufMut, Bytes, BytesMut};
 use futures::{
@@ -16,7 +16,10 @@ use prost::Message;
 use tonic::{Status, metadata::MetadataMap, service::Routes};
 use tower::Service;
 
-use super::kv::KvService;
+use super::{
+    kv::KvService,
+    meter::{Meter, MeteredBody},
+};
 
 /// The gRPC message prefix: a compression flag and the length.
 const PREFIX_BYTES: usize = 5;
@@ -35,31 +38,41 @@ pub(super) struct Dispatcher {
     pub(super) routes: Routes,
     /// Maximum size of a request message.
     pub(super) request_bytes_max: usize,
+    pub(super) meter: Arc<Meter>,
 }
 
 /// One message and the trailers. It has no size hint, which saves the `content-length` header.
 type UnaryBody = StreamBody<Iter<array::IntoIter<Result<Frame<Bytes>, Infallible>, 2>>>;
 type Body = Either<UnaryBody, tonic::body::Body>;
+type RequestBody = MeteredBody<Incoming>;
 
 impl hyper::service::Service<Request<Incoming>> for Dispatcher {
-    type Response = Response<Body>;
+    type Response = Response<MeteredBody<Body>>;
     type Error = Infallible;
     type Future = BoxFuture<'static, Result<Self::Response, Infallible>>;
 
     fn call(&self, request: Request<Incoming>) -> Self::Future {
         let timeout = request.headers().get(&GRPC_TIMEOUT).and_then(parse_timeout);
-        let response = self.dispatch(request);
-        let Some(timeout) = timeout else { return response };
+        let meter = Arc::clone(&self.meter);
+        let call = meter.start(request.uri().path());
+        let response = self.dispatch(request.map(|body| meter.request_body(body)));
         Box::pin(async move {
-            tokio::time::timeout(timeout, response)
-                .await
-                .unwrap_or_else(|_| Ok(error_response(Status::deadline_exceeded("deadline exceeded"))))
+            let Ok(response) = match timeout {
+                None => response.await,
+                Some(timeout) => tokio::time::timeout(timeout, response)
+                    .await
+                    .unwrap_or_else(|_| Ok(error_response(Status::deadline_exceeded("deadline exceeded")))),
+            };
+            Ok(meter.response(call, response))
         })
     }
 }
 
 impl Dispatcher {
-    fn dispatch(&self, request: Request<Incoming>) -> BoxFuture<'static, Result<Response<Body>, Infallible>> {
+    fn dispatch(
+        &self,
+        request: Request<RequestBody>,
+    ) -> BoxFuture<'static, Result<Response<Body>, Infallible>> {
         let (kv, bytes_max) = (self.kv.clone(), self.request_bytes_max);
         if !request.headers().contains_key(&GRPC_ENCODING) {
             match request.uri().path() {
@@ -88,7 +101,7 @@ impl Dispatcher {
 
 /// Serves a unary call.
 fn unary<Q, A, F>(
-    request: Request<Incoming>,
+    request: Request<RequestBody>,
     bytes_max: usize,
     call: impl FnOnce(MetadataMap, Q) -> F + Send + 'static,
 ) -> BoxFuture<'static, Result<Response<Body>, Infallible>>
@@ -109,7 +122,7 @@ where
     })
 }
 
-async fn read_message<Q: Message + Default>(body: Incoming, bytes_max: usize) -> Result<Q, Status> {
+async fn read_message<Q: Message + Default>(body: RequestBody, bytes_max: usize) -> Result<Q, Status> {
     let body = Limited::new(body, PREFIX_BYTES + bytes_max).collect().await.map_err(|e| {
         if e.is::<LengthLimitError>() {
             Status::out_of_range(format!("the request is larger than {bytes_max} bytes"))

@@ -1,8 +1,9 @@
-//! `GET /health` over HTTP/1.1 on the client port, which probes and envtest poll.
+//! HTTP/1.1 on the client port: `GET /health`, which probes and envtest poll, and `GET /metrics`.
 
 use std::convert::Infallible;
 
 use bytes::Bytes;
+use coracle_metrics::Registry;
 use coracle_util::fair::Socket;
 use http::{HeaderValue, Request, Response, StatusCode, header::CONTENT_TYPE};
 use http_body_util::Full;
@@ -16,14 +17,26 @@ const HEAD_BYTES_MAX: usize = 16 * 1024;
 
 /// Serves one request and closes the connection.
 pub(super) async fn serve(stream: Socket, member: EtcdMember) {
-    let service = service_fn(|request: Request<Incoming>| {
-        let response = health_response(request.uri().path(), member.store.leader().is_some());
-        std::future::ready(Ok::<_, Infallible>(response))
+    let member = &member;
+    let service = service_fn(move |request: Request<Incoming>| async move {
+        Ok::<_, Infallible>(match request.uri().path() {
+            "/metrics" => metrics_response(member, request.uri().query()).await,
+            path => health_response(path, member.store.leader().is_some()),
+        })
     });
     let mut builder = http1::Builder::new();
     builder.timer(TokioTimer::new()).keep_alive(false).max_buf_size(HEAD_BYTES_MAX);
     if let Err(error) = builder.serve_connection(TokioIo::new(stream), service).await {
         tracing::debug!(%error, "health probe connection failed");
+    }
+}
+
+async fn metrics_response(member: &EtcdMember, query: Option<&str>) -> Response<Full<Bytes>> {
+    let registry = Registry::default();
+    let _registration = member.store.register_metrics(&registry);
+    match registry.scrape(query).await {
+        Ok(text) => response(StatusCode::OK, coracle_metrics::CONTENT_TYPE, text.into()),
+        Err(error) => response(StatusCode::BAD_REQUEST, "text/plain", error.to_string().into()),
     }
 }
 
@@ -33,10 +46,14 @@ fn health_response(path: &str, has_leader: bool) -> Response<Full<Bytes>> {
         ("/health", false) => {
             (StatusCode::SERVICE_UNAVAILABLE, r#"{"health":"false","reason":"RAFT NO LEADER"}"#)
         }
-        _ => (StatusCode::NOT_FOUND, r#"{"error":"only /health is served over HTTP/1.1"}"#),
+        _ => (StatusCode::NOT_FOUND, r#"{"error":"only /health and /metrics are served over HTTP/1.1"}"#),
     };
-    let mut response = Response::new(Full::from(body));
+    response(status, "application/json", body.into())
+}
+
+fn response(status: StatusCode, media_type: &'static str, body: Bytes) -> Response<Full<Bytes>> {
+    let mut response = Response::new(Full::new(body));
     *response.status_mut() = status;
-    response.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static("application/json"));
+    response.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static(media_type));
     response
 }

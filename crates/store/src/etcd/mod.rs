@@ -14,6 +14,7 @@ mod health;
 mod kv;
 mod lease;
 mod maintenance;
+mod meter;
 mod node;
 pub mod pb;
 mod server;

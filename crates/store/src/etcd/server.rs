@@ -1,5 +1,5 @@
 //! The listener: accepts and authenticates connections, and serves etcd's services, gRPC health and
-//! reflection. Without TLS it also serves `GET /health`.
+//! reflection. Without TLS it also serves `GET /health` and `GET /metrics`.
 
 use std::{io, net::SocketAddr, sync::Arc, time::Duration};
 
@@ -24,6 +24,7 @@ use super::{
     kv::KvService,
     lease::LeaseService,
     maintenance::MaintenanceService,
+    meter::Meter,
     node::EtcdMember,
     pb::{
         DESCRIPTORS,
@@ -34,7 +35,7 @@ use super::{
     },
     watch::WatchService,
 };
-use crate::{embedded::Embedded, kv::REQUEST_BYTES_MAX};
+use crate::{embedded::Embedded, kv::REQUEST_BYTES_MAX, metrics::GrpcMetrics};
 
 /// Maximum number of concurrent connections. Beyond it, those of the heaviest client are closed.
 const CONNECTIONS_MAX: usize = 8_192;
@@ -184,7 +185,8 @@ async fn build_dispatcher(node: &EtcdMember) -> Result<Dispatcher, ServeError> {
         .add_service(health_service)
         .add_service(reflection().build_v1()?)
         .add_service(reflection().build_v1alpha()?);
-    Ok(Dispatcher { kv, routes: routes.prepare(), request_bytes_max })
+    let meter = Arc::new(Meter::new(node.store.grpc_metrics.get_or_init(GrpcMetrics::default).clone()));
+    Ok(Dispatcher { kv, routes: routes.prepare(), request_bytes_max, meter })
 }
 
 /// Accepts, authenticates and serves connections. Handshakes run concurrently, so a slow one does not block

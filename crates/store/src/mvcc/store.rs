@@ -512,7 +512,9 @@ impl Store {
     }
 
     fn write(&self, memtable: &Memtable, meta: Meta) -> Result<Meta, Fault> {
+        let started_at = Instant::now();
         let written = self.disk.write(memtable, meta)?;
+        self.disk_health.metrics().state_commit.with([]).observe(started_at.elapsed());
         let view = self.disk.view()?;
         let mut state = self.state.write();
         state.meta.compacted = written.compacted;

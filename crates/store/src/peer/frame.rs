@@ -6,12 +6,16 @@
 use std::io;
 
 use bytes::{BufMut, Bytes, BytesMut};
+use coracle_metrics::{Counter, Family};
 use futures::{SinkExt, StreamExt};
 use tokio::io::{ReadHalf, WriteHalf};
 use tokio_util::codec::{FramedRead, FramedWrite, LengthDelimitedCodec};
 
 use super::{FRAME_BYTES_MAX, MESSAGE_BYTES_MAX, PeerStream};
-use crate::codec::{Reader, put_varint};
+use crate::{
+    codec::{Reader, put_varint},
+    metrics::{PeerMetrics, member_label},
+};
 
 /// Flag: the message continues in the next frame.
 const MORE: u8 = 0x80;
@@ -40,8 +44,41 @@ fn codec() -> LengthDelimitedCodec {
 /// Splits a stream into framed read and write halves.
 pub(super) fn framed(stream: Box<dyn PeerStream>) -> (FrameReader, FrameWriter) {
     let (read, write) = tokio::io::split(stream);
-    let reading = FrameReader { frames: FramedRead::new(read, codec()), partial: None };
-    (reading, FrameWriter { frames: FramedWrite::new(write, codec()) })
+    let reading = FrameReader { frames: FramedRead::new(read, codec()), partial: None, meter: None };
+    (reading, FrameWriter { frames: FramedWrite::new(write, codec()), meter: None })
+}
+
+/// Records a connection's further traffic as that of `member`.
+pub(super) fn record_traffic(
+    reader: &mut FrameReader,
+    writer: &mut FrameWriter,
+    metrics: &PeerMetrics,
+    member: u64,
+) {
+    let meter = |bytes: &Family<Counter, 1>, failures: &Family<Counter, 1>| {
+        Some(Meter { member: member_label(member), bytes: bytes.clone(), failures: failures.clone() })
+    };
+    reader.meter = meter(&metrics.received_bytes, &metrics.receive_failures);
+    writer.meter = meter(&metrics.sent_bytes, &metrics.send_failures);
+}
+
+/// Counts one direction of a connection. The series are looked up each time, because a scrape removes them
+/// while the peer is not yet in this member's copy of the membership.
+struct Meter {
+    member: String,
+    bytes: Family<Counter, 1>,
+    failures: Family<Counter, 1>,
+}
+
+impl Meter {
+    /// Records the outcome of transferring a number of bytes.
+    fn record(&self, outcome: Result<usize, &io::Error>) {
+        match outcome {
+            Ok(0) => {}
+            Ok(bytes) => self.bytes.with([&self.member]).add(bytes),
+            Err(_) => self.failures.with([&self.member]).inc(),
+        }
+    }
 }
 
 /// The receiving half of a connection.
@@ -49,14 +86,18 @@ pub(super) struct FrameReader {
     frames: FramedRead<ReadHalf<Box<dyn PeerStream>>, LengthDelimitedCodec>,
     /// The kind, id and payload so far of an incomplete multi-frame message.
     partial: Option<(u8, u64, BytesMut)>,
+    meter: Option<Meter>,
 }
 
 impl FrameReader {
     /// Reads the next message, or `None` at EOF. Cancel safe.
     pub(super) async fn next(&mut self) -> io::Result<Option<Message>> {
         loop {
-            let Some(frame) = self.frames.next().await.transpose()? else { return Ok(None) };
-            if let Some(message) = self.add(frame)? {
+            let Some(frame) = self.frames.next().await else { return Ok(None) };
+            if let Some(meter) = &self.meter {
+                meter.record(frame.as_ref().map(BytesMut::len));
+            }
+            if let Some(message) = self.add(frame?)? {
                 return Ok(Some(message));
             }
         }
@@ -97,6 +138,7 @@ fn invalid(reason: &'static str) -> io::Error {
 /// The sending half of a connection.
 pub(super) struct FrameWriter {
     frames: FramedWrite<WriteHalf<Box<dyn PeerStream>>, LengthDelimitedCodec>,
+    meter: Option<Meter>,
 }
 
 impl FrameWriter {
@@ -111,7 +153,9 @@ impl FrameWriter {
             let mut frame = BytesMut::with_capacity(head.len() + part.len());
             frame.put_slice(&head);
             frame.put_slice(&part);
-            self.frames.feed(frame.freeze()).await?;
+            let bytes = frame.len();
+            let fed = self.frames.feed(frame.freeze()).await;
+            self.record(fed, bytes)?;
             if more == 0 {
                 return Ok(());
             }
@@ -119,7 +163,8 @@ impl FrameWriter {
     }
 
     pub(super) async fn flush(&mut self) -> io::Result<()> {
-        SinkExt::<Bytes>::flush(&mut self.frames).await
+        let flushed = SinkExt::<Bytes>::flush(&mut self.frames).await;
+        self.record(flushed, 0)
     }
 
     /// Writes a message and flushes.
@@ -131,6 +176,13 @@ impl FrameWriter {
     /// Flushes and shuts down the write half.
     pub(super) async fn close(&mut self) -> io::Result<()> {
         SinkExt::<Bytes>::close(&mut self.frames).await
+    }
+
+    fn record(&self, written: io::Result<()>, bytes: usize) -> io::Result<()> {
+        if let Some(meter) = &self.meter {
+            meter.record(written.as_ref().map(|()| bytes));
+        }
+        written
     }
 }
 

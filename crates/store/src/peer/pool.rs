@@ -22,9 +22,10 @@ use tokio_util::{sync::CancellationToken, task::TaskTracker};
 pub(crate) use super::link::{AppendStream, CallError, Link};
 use super::{
     COMMAND_LEVEL, DIAL_TIMEOUT, GOODBYE_TIMEOUT, PeerNet, REDIAL_BACKOFF,
-    frame::{FrameReader, FrameWriter, Message, framed},
+    frame::{FrameReader, FrameWriter, Message, framed, record_traffic},
     wire::{self, Hello, Lane},
 };
+use crate::metrics::{PeerMetrics, member_label};
 
 /// Wire codes for why a hello was rejected.
 const REFUSED_OTHER: u8 = 0;
@@ -51,6 +52,7 @@ struct Shared {
     connections: TaskTracker,
     /// When canceled, all connections are aborted.
     closing: CancellationToken,
+    metrics: PeerMetrics,
 }
 
 #[derive(Clone)]
@@ -80,11 +82,16 @@ impl Peers {
             draining: CancellationToken::new(),
             connections: TaskTracker::new(),
             closing: CancellationToken::new(),
+            metrics: PeerMetrics::default(),
         }))
     }
 
     pub(crate) fn net(&self) -> &dyn PeerNet {
         &*self.0.net
+    }
+
+    pub(crate) fn metrics(&self) -> &PeerMetrics {
+        &self.0.metrics
     }
 
     pub(super) fn connections(&self) -> &TaskTracker {
@@ -181,7 +188,13 @@ impl Peers {
         timeout: Duration,
     ) -> Result<Bytes, CallError> {
         let link = self.link(member, Lane::Control).await?;
-        link.request(kind, payload.into(), timeout).await
+        // Unlike other requests, a status probe waits for no disk and no third member.
+        let probed_at = (kind == wire::STATUS).then(Instant::now);
+        let response = link.request(kind, payload.into(), timeout).await?;
+        if let Some(probed_at) = probed_at {
+            self.0.metrics.round_trip.with([&member_label(member)]).observe(probed_at.elapsed());
+        }
+        Ok(response)
     }
 
     /// Returns the connection to a member, dialing if needed. The dial continues if the caller is canceled.
@@ -231,6 +244,7 @@ impl Peers {
     }
 
     fn record_dial_failure(&self, member: u64, lane: Lane) {
+        self.0.metrics.send_failures.with([&member_label(member)]).inc();
         if let Some(slot) = self.0.slots.lock().get_mut(&(member, lane)) {
             let (first, max) = REDIAL_BACKOFF;
             slot.retry_at = Instant::now() + (first * 2_u32.pow(slot.failures.min(8))).min(max);
@@ -250,6 +264,7 @@ impl Peers {
             writer.send(&Message::new(wire::HELLO, 0, hello.encode())).await?;
             let reply = reader.next().await?.ok_or(io::ErrorKind::UnexpectedEof)?;
             self.check_hello_reply(member, reply)?;
+            record_traffic(&mut reader, &mut writer, &self.0.metrics, member);
             Ok((reader, writer))
         };
         tokio::select! {

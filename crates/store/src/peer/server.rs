@@ -19,7 +19,7 @@ use tokio_util::{sync::CancellationToken, task::TaskTracker};
 use super::{
     APPENDS_IN_FLIGHT_MAX, CONNECTIONS_MAX, DIAL_TIMEOUT, GOODBYE_TIMEOUT, IDLE_TIMEOUT, PeerStream,
     QUEUE_MESSAGES_MAX, REQUESTS_IN_FLIGHT_MAX,
-    frame::{FrameReader, FrameWriter, Message, framed},
+    frame::{FrameReader, FrameWriter, Message, framed, record_traffic},
     pool::Peers,
     snapshot,
     wire::{self, Hello, Lane},
@@ -102,6 +102,7 @@ async fn serve_connection(
             return frame_writer.close().await;
         }
     }
+    record_traffic(&mut reader, &mut frame_writer, peers.metrics(), hello.from);
     if hello.lane == Lane::Snapshot {
         return snapshot::receive(&node, reader, frame_writer).await;
     }

@@ -269,7 +269,9 @@ impl Committer {
         if let Some(committed) = &committed {
             batch.save_committed(committed);
         }
+        let started_at = Instant::now();
         batch.commit()?;
+        self.disk_health.metrics().log_commit.with([]).observe(started_at.elapsed());
         for job in jobs {
             match job {
                 Job::Append(batch, _) => {

@@ -2,6 +2,7 @@
 #![allow(clippy::unwrap_used)]
 
 mod harness;
+mod metrics;
 mod recovery;
 
 use std::{
