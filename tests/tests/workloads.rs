@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-use anyhow::{Context as _, Result, bail, ensure};
+use anyhow::{Result, bail, ensure};
 use coracle_test_support::tool;
 use coracle_testkit::eventually;
 use k8s_openapi::api::apps::v1::Deployment;
@@ -236,24 +236,6 @@ spec:
             None => Ok(()),
             Some(left) => bail!("{}", serde_json::to_string(&left.status)?),
         }
-    })
-    .await?;
-    cluster.stop().await;
-    Ok(())
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn controllers_are_counted_in_the_metrics() -> Result<()> {
-    let cluster = Cluster::start().agents(0).await?;
-    eventually("controllers in /metrics", || async {
-        let request = http::Request::get("/metrics").body(Vec::new())?;
-        let text = cluster.client().request_text(request).await?;
-        let line = text.lines().find(|line| {
-            line.starts_with("coracle_controller_writes_total{controller=\"serviceaccount-controller\"}")
-        });
-        let count: u64 = line.and_then(|line| line.rsplit(' ').next()).context("no such line")?.parse()?;
-        ensure!(count > 0 && text.ends_with("# EOF\n"));
-        Ok(())
     })
     .await?;
     cluster.stop().await;

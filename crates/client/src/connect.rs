@@ -6,6 +6,7 @@
 use std::convert::Infallible;
 use std::path::Path;
 use std::sync::Arc;
+use std::time::Instant;
 
 use axum::body::Body as ServerBody;
 use coracle_api::user::UserInfo;
@@ -18,6 +19,7 @@ use tower::{BoxError, ServiceBuilder};
 
 use crate::api_servers::ApiServers;
 use crate::failover::Failover;
+use crate::metrics::{ClientMetrics, IN_PROCESS_HOST};
 
 /// The namespace that a client uses when a call names none.
 const DEFAULT_NAMESPACE: &str = "default";
@@ -55,21 +57,53 @@ pub enum Error {
     },
 }
 
+/// A client's user agent, and the metrics that record its requests. A plain user agent converts to options
+/// without metrics.
+#[derive(Debug, Clone)]
+pub struct ClientOptions {
+    user_agent: HeaderValue,
+    metrics: Option<ClientMetrics>,
+}
+
+impl ClientOptions {
+    /// The options of a client that has the [`user_agent`] of `component` and records requests in `metrics`.
+    #[must_use]
+    pub fn instrumented(component: &str, metrics: &ClientMetrics) -> Self {
+        Self { metrics: Some(metrics.clone()), ..Self::from(&user_agent(component)) }
+    }
+}
+
+impl<T: AsRef<str> + ?Sized> From<&T> for ClientOptions {
+    /// Falls back to `coracle` if the user agent is not a valid header value.
+    fn from(user_agent: &T) -> Self {
+        let user_agent = HeaderValue::from_str(user_agent.as_ref());
+        Self { user_agent: user_agent.unwrap_or_else(|_| HeaderValue::from_static("coracle")), metrics: None }
+    }
+}
+
 /// A client that calls `handler` directly, as `user`.
 ///
 /// Must be called inside a tokio runtime. Upgrading requests (exec, attach, port-forward) do not
 /// work through it: a bare router has no connection to upgrade.
-pub fn in_process(handler: Handler, user: UserInfo, user_agent: &str) -> kube::Client {
-    let agent = agent_value(user_agent);
+pub fn in_process(handler: Handler, user: UserInfo, options: impl Into<ClientOptions>) -> kube::Client {
+    connect_in_process(handler, user, options.into())
+}
+
+fn connect_in_process(handler: Handler, user: UserInfo, options: ClientOptions) -> kube::Client {
     let service = tower::service_fn(move |request: Request<Body>| {
-        let (handler, user, agent) = (handler.clone(), user.clone(), agent.clone());
+        let (handler, user) = (handler.clone(), user.clone());
+        let ClientOptions { user_agent, metrics } = options.clone();
         async move {
             let (mut parts, body) = request.into_parts();
             let body = body.collect_bytes().await.map_err(BoxError::from)?;
             parts.extensions.insert(user);
-            parts.headers.insert(USER_AGENT, agent);
-            let request = Request::from_parts(parts, ServerBody::from(body));
-            handler(request).await.map_err(BoxError::from)
+            parts.headers.insert(USER_AGENT, user_agent);
+            let (method, started) = (parts.method.clone(), Instant::now());
+            let result = handler(Request::from_parts(parts, ServerBody::from(body))).await;
+            if let Some(metrics) = metrics {
+                metrics.record(&method, IN_PROCESS_HOST, started, &result);
+            }
+            result.map_err(BoxError::from)
         }
     });
     kube::Client::new(service, DEFAULT_NAMESPACE)
@@ -116,7 +150,11 @@ pub async fn load_config(
 ///
 /// # Errors
 /// When the file cannot be read or its credentials cannot be used. The server is not contacted.
-pub async fn remote(kubeconfig: &Path, user_agent: &str) -> Result<kube::Client, Error> {
+pub async fn remote(kubeconfig: &Path, options: impl Into<ClientOptions>) -> Result<kube::Client, Error> {
+    connect_with_kubeconfig(kubeconfig, options.into()).await
+}
+
+async fn connect_with_kubeconfig(kubeconfig: &Path, options: ClientOptions) -> Result<kube::Client, Error> {
     let unusable = |source| Error::Kubeconfig { path: kubeconfig.display().to_string(), source };
     let read = read_kubeconfig(kubeconfig)?;
     let config = load_config(read, &KubeConfigOptions::default()).await;
@@ -125,15 +163,32 @@ pub async fn remote(kubeconfig: &Path, user_agent: &str) -> Result<kube::Client,
     let client_error =
         |source: kube::Error| Error::Client { server: server.clone(), source: Box::new(source) };
     if config.proxy_url.is_some() {
-        // kube's own stack knows which proxy types it was built with, and reports unsupported ones.
-        return kube::Client::try_from(config).map_err(client_error);
+        return through_proxy(config, options.metrics).map_err(client_error);
     }
     let name = config.tls_server_name.clone().map(ServerName::try_from).transpose();
     let name = name.map_err(|_| Error::Url { url: config.tls_server_name.clone().unwrap_or_default() })?;
     let tls = config.rustls_client_config().map_err(client_error)?;
     let servers = ApiServers::single(&config.cluster_url)?;
     let failover = Failover::new(servers, tls, name);
-    build_client(config, failover, user_agent).map_err(client_error)
+    build_client(config, failover, options).map_err(client_error)
+}
+
+/// Uses kube's own stack, which knows which proxy types it was built with and reports unsupported ones.
+fn through_proxy(config: kube::Config, metrics: Option<ClientMetrics>) -> Result<kube::Client, kube::Error> {
+    let host = config.cluster_url.authority().map(ToString::to_string).unwrap_or_default();
+    let client = kube::Client::try_from(config)?;
+    let Some(metrics) = metrics else { return Ok(client) };
+    let namespace = client.default_namespace().to_owned();
+    let service = tower::service_fn(move |request: Request<Body>| {
+        let (client, metrics, host) = (client.clone(), metrics.clone(), host.clone());
+        async move {
+            let (method, started) = (request.method().clone(), Instant::now());
+            let result = client.send(request).await;
+            metrics.record(&method, &host, started, &result);
+            result
+        }
+    });
+    Ok(kube::Client::new(service, namespace))
 }
 
 /// A client for `servers` with this TLS config, whose certificate may rotate while in use. `token`, if given,
@@ -147,10 +202,10 @@ pub fn remote_with_tls(
     servers: &ApiServers,
     tls: rustls::ClientConfig,
     token: Option<String>,
-    user_agent: &str,
+    options: impl Into<ClientOptions>,
 ) -> Result<kube::Client, Error> {
     let auth = AuthInfo { token: token.map(Into::into), ..AuthInfo::default() };
-    authenticated(servers, tls, auth, user_agent)
+    authenticated(servers, tls, auth, options.into())
 }
 
 /// Like [`remote_with_tls`], but impersonates `user`, which the certificate's subject must be authorized to do.
@@ -161,43 +216,38 @@ pub fn remote_impersonating(
     servers: &ApiServers,
     tls: rustls::ClientConfig,
     user: &str,
-    user_agent: &str,
+    options: impl Into<ClientOptions>,
 ) -> Result<kube::Client, Error> {
     let auth = AuthInfo { impersonate: Some(user.to_owned()), ..AuthInfo::default() };
-    authenticated(servers, tls, auth, user_agent)
+    authenticated(servers, tls, auth, options.into())
 }
 
 fn authenticated(
     servers: &ApiServers,
     tls: rustls::ClientConfig,
     auth: AuthInfo,
-    user_agent: &str,
+    options: ClientOptions,
 ) -> Result<kube::Client, Error> {
     let url = servers.urls().remove(0);
     let mut config = kube::Config::new(url.parse().map_err(|_| Error::Url { url: url.clone() })?);
     config.auth_info = auth;
     let client_error = |source| Error::Client { server: url, source: Box::new(source) };
-    build_client(config, Failover::new(servers.clone(), tls, None), user_agent).map_err(client_error)
+    build_client(config, Failover::new(servers.clone(), tls, None), options).map_err(client_error)
 }
 
 fn build_client(
     mut config: kube::Config,
     failover: Failover,
-    user_agent: &str,
+    options: ClientOptions,
 ) -> Result<kube::Client, kube::Error> {
-    config.headers.push((USER_AGENT, agent_value(user_agent)));
+    config.headers.push((USER_AGENT, options.user_agent));
     let service = ServiceBuilder::new()
         .layer(config.base_uri_layer())
         .option_layer(config.auth_layer()?)
         .layer(config.extra_headers_layer()?)
         .map_err(BoxError::from)
-        .service(failover);
+        .service(failover.with_metrics(options.metrics));
     Ok(kube::Client::new(service, config.default_namespace))
-}
-
-/// Falls back to `coracle` if the user agent is not a valid header value.
-fn agent_value(user_agent: &str) -> HeaderValue {
-    HeaderValue::from_str(user_agent).unwrap_or_else(|_| HeaderValue::from_static("coracle"))
 }
 
 /// Returns a component's user agent; the part before the slash becomes its field manager. Standard components

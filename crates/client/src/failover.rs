@@ -6,7 +6,7 @@
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use coracle_uplink::Dialer;
@@ -26,6 +26,7 @@ use tower::{BoxError, Service};
 
 use crate::api_servers::ApiServers;
 use crate::connections::Connections;
+use crate::metrics::ClientMetrics;
 
 /// Idle time after which a connection is pinged.
 const PING_INTERVAL: Duration = Duration::from_secs(2);
@@ -41,6 +42,7 @@ type HttpClient = Client<TimeoutConnector<HttpsConnector<Dialer>>, Body>;
 pub(crate) struct Failover {
     servers: ApiServers,
     connections: Arc<Connections<HttpClient>>,
+    metrics: Option<ClientMetrics>,
 }
 
 impl Failover {
@@ -69,7 +71,12 @@ impl Failover {
                 .http2_keep_alive_timeout(PING_TIMEOUT)
                 .build(connector.clone())
         });
-        Self { servers, connections: Arc::new(connections) }
+        Self { servers, connections: Arc::new(connections), metrics: None }
+    }
+
+    /// Records each attempt in `metrics`, labeled with the server that it was sent to.
+    pub(crate) fn with_metrics(self, metrics: Option<ClientMetrics>) -> Self {
+        Self { metrics, ..self }
     }
 
     /// Tries the servers in order and returns the first usable response.
@@ -87,7 +94,12 @@ impl Failover {
             *request.uri_mut() = at_server(&parts.uri, server)?;
             *request.headers_mut() = parts.headers.clone();
             let (client, stream) = self.connections.acquire()?;
-            match attempt(&client, request, server).await {
+            let started = Instant::now();
+            let result = attempt(&client, request, server).await;
+            if let Some(metrics) = &self.metrics {
+                metrics.record(&parts.method, server.as_str(), started, &result);
+            }
+            match result {
                 Ok(response) if response.status() == StatusCode::SERVICE_UNAVAILABLE => {
                     unavailable = Some(ResponseBody::wrap(response, stream, &self.servers, server, false));
                 }
@@ -247,6 +259,7 @@ where
 
 #[cfg(test)]
 mod tests {
+    use coracle_metrics::{Component, Registry};
     use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
     use tokio::net::TcpListener;
 
@@ -275,10 +288,19 @@ mod tests {
                 rustls::ClientConfig::builder_with_provider(Arc::new(coracle_pki::tls::ring_provider()));
             let tls = tls.with_safe_default_protocol_versions().unwrap();
             let tls = tls.with_root_certificates(rustls::RootCertStore::empty()).with_no_client_auth();
-            let failover = Failover::new(ApiServers::new(&urls).unwrap(), tls, None);
+            let registry = Registry::default();
+            let metrics = ClientMetrics::register(&registry, Component::Proxy);
+            let failover =
+                Failover::new(ApiServers::new(&urls).unwrap(), tls, None).with_metrics(Some(metrics.clone()));
             let request =
                 Request::builder().method(method).uri("http://cluster/").body(Body::empty()).unwrap();
             assert_eq!(failover.send(request).await.ok().map(|response| response.status().as_u16()), status);
+            let text = registry.scrape(None).await.unwrap();
+            for (code, url) in ["503", "<error>"].into_iter().zip(&urls) {
+                let host = url.trim_start_matches("https://");
+                let labels = format!(r#"code="{code}",host="{host}",method="{method}",component="proxy""#);
+                assert!(text.contains(&format!("rest_client_requests_total{{{labels}}} 1\n")), "{text}");
+            }
         }
     }
 }

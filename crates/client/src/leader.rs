@@ -9,6 +9,7 @@
 use std::future::Future;
 use std::time::Duration;
 
+use coracle_metrics::{Component, Gauge, Registration, Registry, metrics};
 use jiff::Timestamp;
 use k8s_openapi::api::coordination::v1::{Lease, LeaseSpec};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{MicroTime, ObjectMeta};
@@ -57,6 +58,13 @@ pub enum Error {
     Durations,
 }
 
+metrics! {
+    pub(crate) struct ElectionMetrics {
+        /// 1 if this process holds the leader Lease of this name, and 0 if it is on standby.
+        is_leader: Gauge("leader_election_master_status", ["name"]),
+    }
+}
+
 /// A candidate for one lease.
 pub struct Elector {
     api: Api<Lease>,
@@ -65,6 +73,8 @@ pub struct Elector {
     identity: String,
     durations: Durations,
     observed: Option<Observed>,
+    is_leader: Gauge,
+    _registration: Option<Registration>,
 }
 
 /// The last observed Lease record, and when it was first observed.
@@ -97,7 +107,17 @@ impl Elector {
             identity: identity.to_owned(),
             durations,
             observed: None,
+            is_leader: Gauge::default(),
+            _registration: None,
         }
+    }
+
+    /// Reports in the metrics of `component` whether this candidate is the leader.
+    #[must_use]
+    pub fn with_metrics(self, registry: &Registry, component: Component) -> Self {
+        let metrics = ElectionMetrics::default();
+        let is_leader = metrics.is_leader.with([&self.name]);
+        Self { is_leader, _registration: Some(registry.register(component, metrics)), ..self }
     }
 
     /// Acquires the lease, runs `work` while leading, and releases the lease after `shutdown`. The token
@@ -121,11 +141,13 @@ impl Elector {
         tracing::info!(lease = %self.label(), identity = %self.identity, "acquired leader lease");
         let stop = shutdown.child_token();
         let outcome = {
+            let leading = self.is_leader.clone().track();
             let mut work = std::pin::pin!(work(stop.clone()));
             let lost = tokio::select! {
                 () = &mut work => None,
                 reason = self.renew_until_lost() => Some(reason),
             };
+            drop(leading);
             if lost.is_some() {
                 stop.cancel();
                 work.await;

@@ -26,14 +26,28 @@ pub mod informer;
 pub mod leader;
 pub mod load;
 pub mod manifest;
+mod metrics;
 
 use std::error::Error;
 
+use coracle_metrics::{Definition, MetricSet as _};
 use futures::future::BoxFuture;
 
 pub use api_servers::ApiServers;
-pub use connect::{in_process, read_kubeconfig, remote, remote_impersonating, remote_with_tls, user_agent};
+pub use connect::{
+    ClientOptions, in_process, read_kubeconfig, remote, remote_impersonating, remote_with_tls, user_agent,
+};
 pub use informer::{Delta, Informer, Informers, Object, ObjectKey, Subscription, await_condition};
+pub use metrics::{ClientMetrics, register_build_info};
+
+/// The metrics that this crate defines.
+pub const METRICS: &[&[Definition]] = &[
+    metrics::BuildInfo::DEFINITIONS,
+    metrics::RequestMetrics::DEFINITIONS,
+    leader::ElectionMetrics::DEFINITIONS,
+    driver::metrics::QueueMetrics::DEFINITIONS,
+    driver::metrics::ControllerMetrics::DEFINITIONS,
+];
 
 /// Formats an error and its causes on one line, omitting the API client's wrapper errors.
 #[must_use]

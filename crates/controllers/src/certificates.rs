@@ -99,6 +99,10 @@ impl Controller for Certificates {
         NAME
     }
 
+    fn queue_name(&self) -> &'static str {
+        "certificate"
+    }
+
     async fn snapshot(&self, key: &ObjectKey) -> Result<Option<Snapshot>, SnapshotError> {
         let Some(request) = self.requests.get_key(key) else { return Ok(None) };
         let is_allowed = match certificates::auto_approval_subresource(&request) {

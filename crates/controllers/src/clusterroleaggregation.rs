@@ -33,6 +33,10 @@ impl Controller for ClusterRoleAggregation {
         NAME
     }
 
+    fn queue_name(&self) -> &'static str {
+        "ClusterRoleAggregator"
+    }
+
     async fn snapshot(&self, key: &ObjectKey) -> Result<Option<Snapshot>, SnapshotError> {
         let Some(role) = self.roles.get_key(key) else { return Ok(None) };
         Ok(Some(Snapshot { role, roles: self.roles.list() }))

@@ -38,6 +38,10 @@ impl Controller for Publisher {
         NAME
     }
 
+    fn queue_name(&self) -> &'static str {
+        "ca_cert_publisher_cluster_trust_bundles"
+    }
+
     async fn snapshot(&self, _: &&'static str) -> Result<Option<Snapshot>, SnapshotError> {
         let snapshot = Snapshot { ca_pem: Arc::clone(&self.ca_pem), bundles: self.bundles.list() };
         Ok((!self.ca_pem.is_empty()).then_some(snapshot))

@@ -1,13 +1,14 @@
 //! CronJob: watches CronJobs and their Jobs.
 
 use coracle_client::driver::{Controller, Driver, SnapshotError};
-use coracle_client::{Informer, Informers, ObjectKey};
+use coracle_client::{Delta, Informer, Informers, ObjectKey};
 use coracle_plan::action::Plan;
 use coracle_plan::controllers::cronjob::{self, Snapshot};
 use coracle_plan::object;
 use jiff::Timestamp;
 use k8s_openapi::api::batch::v1::{CronJob, Job};
 
+use crate::metrics::CronJobMetrics;
 use crate::owners;
 
 pub(crate) const NAME: &str = "cronjob-controller";
@@ -17,14 +18,24 @@ pub(crate) struct CronJobs {
     jobs: Informer<Job>,
 }
 
-pub(crate) fn driver(client: &kube::Client, informers: &Informers) -> Driver<CronJobs> {
+pub(crate) fn driver(
+    client: &kube::Client,
+    informers: &Informers,
+    metrics: CronJobMetrics,
+    started_at: Timestamp,
+) -> Driver<CronJobs> {
     let cron_jobs = informers.get::<CronJob>();
     let jobs = informers.get::<Job>();
     owners::index_by_controller(&jobs);
     let controller = CronJobs { cron_jobs: cron_jobs.clone(), jobs: jobs.clone() };
     Driver::new(client.clone(), controller)
         .watch(&cron_jobs, |change, queue| queue.add(ObjectKey::of(&**change.object())))
-        .watch(&jobs, |change, queue| owners::enqueue_controllers(change, "CronJob", queue))
+        .watch(&jobs, move |change, queue| {
+            if let Delta::Added(job) = change {
+                metrics.record_job(job, started_at);
+            }
+            owners::enqueue_controllers(change, "CronJob", queue);
+        })
 }
 
 impl Controller for CronJobs {
@@ -33,6 +44,10 @@ impl Controller for CronJobs {
 
     fn name(&self) -> &'static str {
         NAME
+    }
+
+    fn queue_name(&self) -> &'static str {
+        "cronjob"
     }
 
     async fn snapshot(&self, key: &ObjectKey) -> Result<Option<Snapshot>, SnapshotError> {

@@ -75,6 +75,10 @@ impl Controller for Deployments {
         NAME
     }
 
+    fn queue_name(&self) -> &'static str {
+        "deployment"
+    }
+
     async fn snapshot(&self, key: &ObjectKey) -> Result<Option<Snapshot>, SnapshotError> {
         let Some(deployment) = self.deployments.get_key(key) else { return Ok(None) };
         let uid = object::uid(&deployment.metadata);

@@ -141,6 +141,10 @@ impl Controller for Disruption {
         NAME
     }
 
+    fn queue_name(&self) -> &'static str {
+        "disruption"
+    }
+
     fn event_source(&self) -> &'static str {
         "controllermanager"
     }

@@ -119,6 +119,10 @@ impl Controller for EndpointSlices {
         NAME
     }
 
+    fn queue_name(&self) -> &'static str {
+        "endpoint_slice"
+    }
+
     async fn snapshot(&self, key: &ObjectKey) -> Result<Option<Snapshot>, SnapshotError> {
         let nodes = self.nodes.list();
         let zones: BTreeMap<String, String> = nodes

@@ -48,6 +48,10 @@ impl Controller for MirroredSlices {
         NAME
     }
 
+    fn queue_name(&self) -> &'static str {
+        "endpoint_slice_mirroring"
+    }
+
     fn event_source(&self) -> &'static str {
         "endpoint-slice-mirroring-controller"
     }

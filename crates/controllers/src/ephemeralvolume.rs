@@ -44,6 +44,10 @@ impl Controller for EphemeralVolumes {
         NAME
     }
 
+    fn queue_name(&self) -> &'static str {
+        "ephemeral_volume"
+    }
+
     fn event_source(&self) -> &'static str {
         "ephemeral_volume"
     }

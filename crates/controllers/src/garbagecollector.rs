@@ -9,6 +9,7 @@ use coracle_client::driver::{BACKOFF_MAX, Executor, Queue};
 use coracle_client::events::{Recorder, Type};
 use coracle_client::informer::OwnershipMetadata;
 use coracle_client::{Delta, Informer};
+use coracle_metrics::Registry;
 use coracle_plan::action::ResourceType;
 use coracle_plan::controllers::garbagecollector::{
     self, AbsentOwner, CollectionPlan, Graph, Observed, OwnerLookups,
@@ -68,12 +69,18 @@ struct CollectorState {
 }
 
 /// Runs until shutdown.
-pub(crate) async fn run(client: kube::Client, pods: Informer<Pod>, shutdown: CancellationToken) {
+pub(crate) async fn run(
+    client: kube::Client,
+    pods: Informer<Pod>,
+    metrics: Registry,
+    shutdown: CancellationToken,
+) {
     tokio::select! {
         () = shutdown.cancelled() => return,
         () = tokio::time::sleep(START_DELAY) => {}
     }
     let shared = Arc::new(Shared::new(client, pods));
+    let _registration = shared.queue.register_metrics("garbage_collector_attempt_to_delete", &metrics);
     let mut tasks = JoinSet::new();
     let (first, synced) = oneshot::channel();
     tasks.spawn(sync_watches(Arc::clone(&shared), first).boxed());

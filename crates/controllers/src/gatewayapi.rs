@@ -46,7 +46,7 @@ pub(crate) struct Stages {
     /// Canceled once a gateway exists and installation has been attempted. Watching the kinds earlier would
     /// fail.
     pub(crate) installed: CancellationToken,
-    pub(crate) handle: crate::Handle,
+    pub(crate) metrics: coracle_metrics::Registry,
     pub(crate) stop: CancellationToken,
 }
 
@@ -116,8 +116,7 @@ impl Stages {
     }
 
     async fn drive<C: Controller>(&self, driver: Driver<C>) {
-        self.handle.metrics.lock().push((driver.name(), driver.metrics()));
-        driver.workers(1).run(self.stop.clone()).await;
+        driver.metrics(&self.metrics).workers(1).run(self.stop.clone()).await;
     }
 }
 

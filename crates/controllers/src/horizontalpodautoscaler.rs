@@ -133,6 +133,10 @@ impl Controller for Autoscaling {
         NAME
     }
 
+    fn queue_name(&self) -> &'static str {
+        "horizontalpodautoscaler"
+    }
+
     async fn snapshot(&self, key: &ObjectKey) -> Result<Option<Snapshot>, SnapshotError> {
         let Some(autoscaler) = self.autoscalers.get_key(key) else {
             self.histories.lock().remove(key);

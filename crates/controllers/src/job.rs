@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-use coracle_client::driver::{Controller, Driver, SnapshotError};
-use coracle_client::{Informer, Informers, ObjectKey};
+use coracle_client::driver::{Controller, Driver, PlanOutcome, SnapshotError};
+use coracle_client::{Delta, Informer, Informers, ObjectKey};
 use coracle_plan::action::Plan;
 use coracle_plan::controllers::job::{self, Snapshot};
 use coracle_plan::object;
@@ -11,6 +11,7 @@ use jiff::Timestamp;
 use k8s_openapi::api::batch::v1::Job;
 use k8s_openapi::api::core::v1::Pod;
 
+use crate::metrics::JobMetrics;
 use crate::{namespace_pods, owners};
 
 pub(crate) const NAME: &str = "job-controller";
@@ -23,18 +24,24 @@ const BY_TRACKING_JOB: &str = "counted-by-job";
 pub(crate) struct Jobs {
     jobs: Informer<Job>,
     pods: Informer<Pod>,
+    metrics: JobMetrics,
 }
 
-pub(crate) fn driver(client: &kube::Client, informers: &Informers) -> Driver<Jobs> {
+pub(crate) fn driver(client: &kube::Client, informers: &Informers, metrics: JobMetrics) -> Driver<Jobs> {
     let jobs = informers.get::<Job>();
     let pods = informers.get::<Pod>();
     owners::index_by_controller(&pods);
     namespace_pods::index(&pods);
     pods.add_index(BY_TRACKING_JOB, |pod| tracking_job(pod).map(|key| key.to_string()).into_iter().collect());
-    let controller = Jobs { jobs: jobs.clone(), pods: pods.clone() };
+    let controller = Jobs { jobs: jobs.clone(), pods: pods.clone(), metrics: metrics.clone() };
     let known = jobs.clone();
     Driver::new(client.clone(), controller)
-        .watch(&jobs, |change, queue| queue.add(ObjectKey::of(&**change.object())))
+        .watch(&jobs, move |change, queue| {
+            if let Delta::Updated { old, new } = change {
+                metrics.record_update(old, new);
+            }
+            queue.add(ObjectKey::of(&**change.object()));
+        })
         .watch(&pods, move |change, queue| {
             owners::enqueue_controllers(change, "Job", queue);
             if let Some(key) = tracking_job(change.object()) {
@@ -58,6 +65,10 @@ impl Controller for Jobs {
         NAME
     }
 
+    fn queue_name(&self) -> &'static str {
+        "job"
+    }
+
     fn backoff_max(&self) -> Duration {
         BACKOFF_MAX
     }
@@ -78,5 +89,11 @@ impl Controller for Jobs {
 
     fn plan(&self, snapshot: &Snapshot, now: Timestamp) -> Plan {
         job::plan(snapshot, now)
+    }
+
+    fn on_outcome(&self, key: &ObjectKey, outcome: &PlanOutcome) {
+        if let Some(job) = self.jobs.get_key(key) {
+            self.metrics.record_sync(&job, outcome);
+        }
     }
 }

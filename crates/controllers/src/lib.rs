@@ -28,6 +28,7 @@ mod job;
 mod load_reports;
 mod loadbalancer;
 mod localpath;
+mod metrics;
 mod metricsapi;
 mod namespace;
 mod namespace_pods;
@@ -56,15 +57,14 @@ use std::fmt;
 use std::sync::Arc;
 
 use coracle_client::Informers;
-use coracle_client::driver::{Controller, Driver, Metrics};
+use coracle_client::driver::{Controller, Driver};
+use coracle_metrics::{Component, Definition, MetricSet as _, Registration, Registry, Source};
 use coracle_plan::controllers::nodeipam::Range;
-use coracle_plan::controllers::nodelifecycle::Zones;
 use coracle_util::clock::Clock;
 use futures::FutureExt as _;
 use ipnet::Ipv4Net;
 use k8s_openapi::api::core::v1::Namespace;
 use k8s_openapi::api::networking::v1::Ingress;
-use parking_lot::Mutex;
 use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
 
@@ -72,9 +72,14 @@ use certificatecopies::DesiredCertificates;
 pub use certificates::Signer;
 pub use coracle_plan::controllers::certificates::SigningParams;
 pub use issuer::AcmeConfig;
+use metrics::{CronJobMetrics, JobMetrics, ZoneMetrics, ZoneSource};
 pub use nodelifecycle::LastHeartbeat;
 pub use selection::{Selection, UnknownController};
 pub use serviceaccounttoken::TokenSigner;
+
+/// The metrics that this crate defines.
+pub const METRICS: &[&[Definition]] =
+    &[JobMetrics::DEFINITIONS, CronJobMetrics::DEFINITIONS, ZoneMetrics::DEFINITIONS];
 
 /// What the controllers need to know about the cluster.
 #[derive(Clone)]
@@ -97,6 +102,8 @@ pub struct Config {
     pub clock: Clock,
     /// For a clock that can jump: adjusts the heartbeats of nodes that were running during the skipped time.
     pub last_heartbeat: Option<LastHeartbeat>,
+    /// The registry that has the controllers' metrics while they run.
+    pub metrics: Registry,
 }
 
 impl fmt::Debug for Config {
@@ -121,38 +128,12 @@ pub enum Error {
     Panicked(#[source] tokio::task::JoinError),
 }
 
-/// Counters by controller name.
-type Registry = Mutex<Vec<(&'static str, Arc<Metrics>)>>;
-
-/// A handle to the running controllers. Cheap to clone.
-#[derive(Clone, Default)]
-pub struct Handle {
-    metrics: Arc<Registry>,
-    zones: nodelifecycle::SharedZones,
-}
-
-impl Handle {
-    /// Appends every controller's counters and kube-controller-manager's zone metrics in the OpenMetrics text
-    /// format; nothing while no controller runs here.
-    pub fn render_metrics(&self, into: &mut String) {
-        let controllers = self.metrics.lock();
-        if !controllers.is_empty() {
-            let mut registry = prometheus_client::registry::Registry::default();
-            coracle_client::driver::register_metrics(&controllers, &mut registry);
-            self.zones.lock().register_metrics(&mut registry);
-            // Writing to a String cannot fail.
-            let _ = prometheus_client::encoding::text::encode_registry(into, &registry);
-        }
-    }
-}
-
 /// The controller manager. Cheap to clone: each leadership term runs a fresh copy.
 #[derive(Clone)]
 pub struct Service {
     config: Config,
     client: kube::Client,
     informers: Informers,
-    handle: Handle,
     selection: Selection,
 }
 
@@ -160,13 +141,7 @@ impl Service {
     /// Nothing is watched before [`Self::run`]; the caller handles leader election.
     #[must_use]
     pub fn new(config: Config, client: kube::Client, informers: Informers) -> Self {
-        Service { config, client, informers, handle: Handle::default(), selection: Selection::all() }
-    }
-
-    /// Exposes the controllers' metrics through `handle`.
-    #[must_use]
-    pub fn with_handle(self, handle: Handle) -> Self {
-        Service { handle, ..self }
+        Service { config, client, informers, selection: Selection::all() }
     }
 
     /// Runs only the controllers of `selection`.
@@ -188,16 +163,9 @@ impl Service {
         let range = Range { cluster: cluster_cidr, node_mask };
         // Stops all controllers if one panics.
         let stop = shutdown.child_token();
-        self.handle.metrics.lock().clear();
-        *self.handle.zones.lock() = Zones::default();
-        let zones = Arc::clone(&self.handle.zones);
-        let mut group = ControllerGroup {
-            tasks: JoinSet::new(),
-            stop,
-            handle: self.handle,
-            clock: clock.clone(),
-            selection: self.selection,
-        };
+        let mut group = ControllerGroup::new(stop, self.config.metrics, clock.clone(), self.selection);
+        let zones = nodelifecycle::SharedZones::default();
+        group.register(nodelifecycle::NAME, ZoneSource(Arc::clone(&zones)));
         let (client, informers) = (&self.client, &self.informers);
         group.start(namespace::driver(client, informers));
         let issuers = issuer::run(
@@ -239,8 +207,8 @@ impl Service {
             group.start_with_first_route(client.clone(), informers.clone(), desired);
         }
         if group.selection.has(spinapp::NAME) {
-            let (handle, clock) = (group.handle.clone(), group.clock.clone());
-            group.spawn(spinapp::run(client.clone(), informers.clone(), handle, clock));
+            let (metrics, clock) = (group.metrics.clone(), group.clock.clone());
+            group.spawn(spinapp::run(client.clone(), informers.clone(), metrics, clock));
         }
         if group.selection.has(storageversionmigration::NAME) {
             group.spawn(storageversionmigration::run(client.clone(), informers.clone(), group.clock.clone()));
@@ -249,6 +217,7 @@ impl Service {
             group.tasks.spawn(garbagecollector::run(
                 self.client.clone(),
                 informers.get(),
+                group.metrics.clone(),
                 group.stop.clone(),
             ));
         }
@@ -259,12 +228,17 @@ impl Service {
 struct ControllerGroup {
     tasks: JoinSet<()>,
     stop: CancellationToken,
-    handle: Handle,
+    metrics: Registry,
+    registrations: Vec<Registration>,
     clock: Clock,
     selection: Selection,
 }
 
 impl ControllerGroup {
+    fn new(stop: CancellationToken, metrics: Registry, clock: Clock, selection: Selection) -> Self {
+        Self { tasks: JoinSet::new(), stop, metrics, registrations: Vec::new(), clock, selection }
+    }
+
     fn start_workload_controllers(&mut self, client: &kube::Client, informers: &Informers) {
         self.start(deployment::driver(client, informers));
         self.start(replicaset::driver(client, informers));
@@ -273,8 +247,11 @@ impl ControllerGroup {
         self.start(scaletozero::driver(client, informers));
         self.start(statefulset::driver(client, informers));
         self.start(daemonset::driver(client, informers));
-        self.start(job::driver(client, informers));
-        self.start(cronjob::driver(client, informers));
+        let (jobs, cron_jobs) = (JobMetrics::default(), CronJobMetrics::default());
+        self.register(job::NAME, jobs.clone());
+        self.start(job::driver(client, informers, jobs));
+        self.register(cronjob::NAME, cron_jobs.clone());
+        self.start(cronjob::driver(client, informers, cron_jobs, self.clock.now()));
         self.start(disruption::driver(client, informers));
     }
 
@@ -289,8 +266,14 @@ impl ControllerGroup {
         if self.selection.excludes(driver.name()) {
             return;
         }
-        self.handle.metrics.lock().push((driver.name(), driver.metrics()));
-        self.tasks.spawn(driver.clock(self.clock.clone()).run(self.stop.clone()));
+        self.tasks.spawn(driver.metrics(&self.metrics).clock(self.clock.clone()).run(self.stop.clone()));
+    }
+
+    /// Reports a controller's specific metrics until the group stops, if that controller is selected.
+    fn register(&mut self, controller: &str, source: impl Source) {
+        if self.selection.has(controller) {
+            self.registrations.push(self.metrics.register(Component::ControllerManager, source));
+        }
     }
 
     /// Starts the controllers of the Gateway API, and then `issuers`, when a node runs a gateway.
@@ -302,8 +285,8 @@ impl ControllerGroup {
     ) -> DesiredCertificates {
         let ((desired, receiver), installed) = (tokio::sync::watch::channel(None), CancellationToken::new());
         self.spawn(installed.clone().cancelled_owned().then(|()| issuers));
-        let (handle, stop) = (self.handle.clone(), self.stop.clone());
-        self.spawn(gatewayapi::Stages { client, informers, desired, installed, handle, stop }.run());
+        let (metrics, stop) = (self.metrics.clone(), self.stop.clone());
+        self.spawn(gatewayapi::Stages { client, informers, desired, installed, metrics, stop }.run());
         receiver
     }
 
@@ -314,9 +297,8 @@ impl ControllerGroup {
         informers: Informers,
         mut desired: DesiredCertificates,
     ) {
-        let (stop, handle, clock) = (self.stop.clone(), self.handle.clone(), self.clock.clone());
         let mut group =
-            ControllerGroup { tasks: JoinSet::new(), stop, handle, clock, selection: Selection::all() };
+            Self::new(self.stop.clone(), self.metrics.clone(), self.clock.clone(), Selection::all());
         self.tasks.spawn(async move {
             let mut ingresses = informers.get::<Ingress>().subscribe();
             let is_gateways =

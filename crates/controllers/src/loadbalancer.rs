@@ -66,6 +66,10 @@ impl Controller for LoadBalancers {
         NAME
     }
 
+    fn queue_name(&self) -> &'static str {
+        "service"
+    }
+
     fn event_source(&self) -> &'static str {
         "service-controller"
     }

@@ -85,6 +85,10 @@ impl Controller for Namespaces {
         NAME
     }
 
+    fn queue_name(&self) -> &'static str {
+        "namespace"
+    }
+
     fn backoff_max(&self) -> Duration {
         BACKOFF_MAX
     }

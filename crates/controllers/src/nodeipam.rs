@@ -34,6 +34,10 @@ impl Controller for NodeIpam {
         NAME
     }
 
+    fn queue_name(&self) -> &'static str {
+        "cidrallocator_node"
+    }
+
     fn event_source(&self) -> &'static str {
         "cidrAllocator"
     }

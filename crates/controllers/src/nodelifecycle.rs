@@ -211,6 +211,10 @@ impl Controller for NodeLifecycle {
         NAME
     }
 
+    fn queue_name(&self) -> &'static str {
+        "node_lifecycle_controller"
+    }
+
     fn event_source(&self) -> &'static str {
         "node-controller"
     }

@@ -135,6 +135,10 @@ impl Controller for PersistentVolumes {
         NAME
     }
 
+    fn queue_name(&self) -> &'static str {
+        "claims"
+    }
+
     async fn snapshot(&self, key: &ObjectKey) -> Result<Option<Snapshot>, SnapshotError> {
         if !key.namespace.is_empty() {
             return Ok(self.claims.get_key(key).map(|claim| Snapshot::Claim(self.claim_view(claim))));

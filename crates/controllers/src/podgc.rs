@@ -63,6 +63,10 @@ impl Controller for PodGc {
         NAME
     }
 
+    fn queue_name(&self) -> &'static str {
+        "orphaned_pods_nodes"
+    }
+
     async fn snapshot(&self, key: &ObjectKey) -> Result<Option<Snapshot>, SnapshotError> {
         let node = match self.nodes.get_key(key) {
             Some(node) => Some(node),

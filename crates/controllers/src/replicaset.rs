@@ -60,6 +60,10 @@ impl Controller for ReplicaSets {
         NAME
     }
 
+    fn queue_name(&self) -> &'static str {
+        "replicaset"
+    }
+
     async fn snapshot(&self, key: &ObjectKey) -> Result<Option<Snapshot>, SnapshotError> {
         let Some(replica_set) = self.sets.get_key(key) else {
             self.failures.forget(key);

@@ -49,6 +49,10 @@ impl Controller for ReplicationControllers {
         NAME
     }
 
+    fn queue_name(&self) -> &'static str {
+        "replicationmanager"
+    }
+
     async fn snapshot(&self, key: &ObjectKey) -> Result<Option<Snapshot>, SnapshotError> {
         let Some(controller) = self.controllers.get_key(key) else {
             self.failures.forget(key);

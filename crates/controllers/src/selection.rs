@@ -126,7 +126,7 @@ mod tests {
     use tokio_util::sync::CancellationToken;
 
     use super::*;
-    use crate::{Config, Handle, Service};
+    use crate::{Config, Service};
 
     #[test]
     fn selection_syntax_matches_kube_controller_manager() {
@@ -157,8 +157,9 @@ mod tests {
             acme: None,
             clock: Default::default(),
             last_heartbeat: None,
+            metrics: Default::default(),
         };
-        let service = Service::new(config, client.clone(), Informers::new(client, stop.clone()));
+        let informers = Informers::new(client.clone(), stop.clone());
         let started_later = [
             crate::garbagecollector::NAME,
             crate::gatewayapi::NAME,
@@ -166,11 +167,14 @@ mod tests {
             crate::storageversionmigration::NAME,
         ];
         for name in NAMES.iter().copied().filter(|name| !started_later.contains(name)) {
-            let handle = Handle::default();
-            let running =
-                service.clone().only(name.parse().unwrap()).with_handle(handle.clone()).run(stop.clone());
-            assert!(futures::FutureExt::now_or_never(running).is_none());
-            let started: Vec<String> = handle.metrics.lock().iter().map(|(name, _)| key(name)).collect();
+            let metrics = coracle_metrics::Registry::default();
+            let config = Config { metrics: metrics.clone(), ..config.clone() };
+            let service = Service::new(config, client.clone(), informers.clone()).only(name.parse().unwrap());
+            let mut running = Box::pin(service.run(stop.clone()));
+            assert!(futures::poll!(&mut running).is_pending());
+            let text = metrics.scrape(None).await.unwrap();
+            let series = text.split("coracle_controller_writes_total{controller=\"").skip(1);
+            let started: Vec<String> = series.filter_map(|rest| rest.split('"').next()).map(key).collect();
             assert_eq!(started, [key(name)]);
         }
     }

@@ -55,6 +55,10 @@ impl Controller for ServiceAccounts {
         NAME
     }
 
+    fn queue_name(&self) -> &'static str {
+        "serviceaccount"
+    }
+
     async fn snapshot(&self, key: &ObjectKey) -> Result<Option<Snapshot>, SnapshotError> {
         let Some(namespace) = self.namespaces.get_key(key) else { return Ok(None) };
         Ok(Some(Snapshot {

@@ -104,6 +104,10 @@ impl Controller for ServiceAccountTokens {
         NAME
     }
 
+    fn queue_name(&self) -> &'static str {
+        "serviceaccount_tokens_service"
+    }
+
     async fn snapshot(&self, key: &Key) -> Result<Option<Snapshot>, SnapshotError> {
         if key.account.is_empty() {
             return Ok(None);

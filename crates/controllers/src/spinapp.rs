@@ -9,6 +9,7 @@ use coracle_api::names::dns1123_subdomain;
 use coracle_client::driver::{Controller, Driver, PlanOutcome, Queue, SnapshotError};
 use coracle_client::gateway_api::changes;
 use coracle_client::{Delta, Informer, Informers, Object, ObjectKey};
+use coracle_metrics::Registry;
 use coracle_plan::action::Plan;
 use coracle_plan::controllers::spinapp::{self, Snapshot, Source, SourceData, SpinApp, SpinAppExecutor};
 use coracle_plan::object;
@@ -43,7 +44,7 @@ struct Installation {
 }
 
 /// Starts and stops the controller as SpinKube is installed and removed. Runs until it is dropped.
-pub(crate) async fn run(client: kube::Client, informers: Informers, handle: crate::Handle, clock: Clock) {
+pub(crate) async fn run(client: kube::Client, informers: Informers, metrics: Registry, clock: Clock) {
     let is_spinkube = |it: &Definition| [APPS, EXECUTORS].contains(&object::name(&it.metadata));
     let definitions = informers.get::<Definition>().filtered(is_spinkube);
     if definitions.subscribe().next().await.is_none() {
@@ -66,8 +67,7 @@ pub(crate) async fn run(client: kube::Client, informers: Informers, handle: crat
         let controller = async {
             if current.has_apps && !current.has_operator {
                 let driver = driver(&client, &informers, current.has_executors, &stop);
-                register(&handle, &driver);
-                driver.clock(clock.clone()).run(stop.clone()).await;
+                driver.metrics(&metrics).clock(clock.clone()).run(stop.clone()).await;
             }
             std::future::pending::<()>().await;
         };
@@ -82,12 +82,6 @@ pub(crate) async fn run(client: kube::Client, informers: Informers, handle: crat
             changed = changed => if changed.is_none() { return },
         }
     }
-}
-
-fn register(handle: &crate::Handle, driver: &Driver<SpinApps>) {
-    let mut metrics = handle.metrics.lock();
-    metrics.retain(|(name, _)| *name != NAME);
-    metrics.push((NAME, driver.metrics()));
 }
 
 struct SpinApps {

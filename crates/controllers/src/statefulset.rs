@@ -64,6 +64,10 @@ impl Controller for StatefulSets {
         NAME
     }
 
+    fn queue_name(&self) -> &'static str {
+        "statefulset"
+    }
+
     async fn snapshot(&self, key: &ObjectKey) -> Result<Option<Snapshot>, SnapshotError> {
         let Some(set) = self.sets.get_key(key) else { return Ok(None) };
         let pods = owners::controlled_or_orphaned(&self.pods, object::uid(&set.metadata), &key.namespace);

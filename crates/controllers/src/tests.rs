@@ -208,12 +208,13 @@ async fn daemonsets() {
 #[tokio::test(start_paused = true)]
 async fn jobs() {
     let job = object("web", json!({ "spec": { "selector": { "matchLabels": { "app": "web" } } } }));
-    assert_enqueues(job::driver, &[("jobs", job)], pods_of("Job")).await;
+    let driver = |client: &_, informers: &_| job::driver(client, informers, Default::default());
+    assert_enqueues(driver, &[("jobs", job)], pods_of("Job")).await;
     // An orphaned pod that has not been counted yet.
     let orphan = json!({ "metadata": {
         "labels": { "batch.kubernetes.io/job-name": "past" }, "finalizers": ["batch.kubernetes.io/job-tracking"],
     } });
-    assert_enqueues(job::driver, &[], [(Put("pods", object("a", orphan)), &["default/past"][..])]).await;
+    assert_enqueues(driver, &[], [(Put("pods", object("a", orphan)), &["default/past"][..])]).await;
 }
 
 #[tokio::test(start_paused = true)]
@@ -223,7 +224,12 @@ async fn cronjobs() {
         (Put("jobs", owned("nightly-1", "CronJob", "nightly")), &["default/nightly"]),
         (Put("jobs", named("other")), &[]),
     ];
-    assert_enqueues(cronjob::driver, &[], steps).await;
+    assert_enqueues(
+        |client, informers| cronjob::driver(client, informers, Default::default(), Default::default()),
+        &[],
+        steps,
+    )
+    .await;
 }
 
 #[tokio::test(start_paused = true)]

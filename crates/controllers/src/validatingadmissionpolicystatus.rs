@@ -53,6 +53,10 @@ impl Controller for PolicyStatus {
         NAME
     }
 
+    fn queue_name(&self) -> &'static str {
+        "validatingadmissionpolicy-status"
+    }
+
     async fn snapshot(&self, key: &ObjectKey) -> Result<Option<Snapshot>, SnapshotError> {
         let policy = self.policies.get_key(key);
         let Some(policy) = policy.filter(|policy| validatingadmissionpolicystatus::needs_check(policy))

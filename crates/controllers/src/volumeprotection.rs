@@ -42,6 +42,10 @@ impl Controller for VolumeProtection {
         NAME
     }
 
+    fn queue_name(&self) -> &'static str {
+        "pvcprotection"
+    }
+
     async fn snapshot(&self, key: &ObjectKey) -> Result<Option<Snapshot>, SnapshotError> {
         if key.namespace.is_empty() {
             return Ok(self.volumes.get_key(key).map(Snapshot::Volume));

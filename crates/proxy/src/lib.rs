@@ -16,6 +16,7 @@
 mod checkpoint;
 mod health;
 mod load;
+mod metrics;
 mod policies;
 mod problems;
 mod restart_detector;
@@ -30,6 +31,7 @@ use coracle_client::events::Recorder;
 use coracle_client::load::Reporter;
 use coracle_client::{Delta, Informer, Informers, ObjectKey, Subscription};
 use coracle_cri::network::v1::node_network_client::NodeNetworkClient;
+use coracle_metrics::{Component, Definition, MetricSet as _, Registry};
 use coracle_plan::autonomy::is_autonomous;
 use coracle_plan::health_check::health_checks;
 use coracle_plan::networkpolicy::Rules;
@@ -38,6 +40,7 @@ use coracle_plan::scale_to_zero::ACTIVATION;
 use coracle_plan::services::{self, Routing, SERVICE_NAME, affects_routing, routing};
 use coracle_util::checkpoint::Checkpoint;
 use futures::future::OptionFuture;
+use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{Node, Service as KubeService};
 use k8s_openapi::api::discovery::v1::EndpointSlice;
 use tokio::sync::watch;
@@ -49,9 +52,13 @@ use tonic::transport::Channel;
 use tracing::{debug, info, warn};
 
 use crate::health::HealthServers;
+use crate::metrics::{Observer, ProxyMetrics};
 use crate::policies::Policies;
 use crate::problems::PortProblems;
 use crate::restart_detector::RestartDetector;
+
+/// The metrics that this crate defines.
+pub const METRICS: &[&[Definition]] = &[ProxyMetrics::DEFINITIONS];
 
 /// The interval between syncs is at least this, and [`SYNC_INTERVAL_FACTOR`] times the last sync's duration,
 /// so that a large, busy cluster costs a bounded share of a core.
@@ -83,6 +90,8 @@ pub struct Config {
     pub cluster_domain: String,
     /// Path of the routing checkpoint, for a start without an API server.
     pub checkpoint: Option<PathBuf>,
+    /// The registry that has its metrics while it runs.
+    pub metrics: Registry,
 }
 
 /// Why a proxy stopped before shutdown. Failures of the node network are retried instead.
@@ -124,6 +133,9 @@ impl Service {
         let cluster = Cluster::new(&self.informers, self.directory);
         let policies = Policies::new(&self.informers);
         let checkpoint = self.config.checkpoint.clone().map(|path| Arc::new(Checkpoint::new(path)));
+        let metrics = ProxyMetrics::default();
+        let _registration = self.config.metrics.register(Component::Proxy, metrics.clone());
+        let observer = Observer::new(metrics, Timestamp::now());
         // Boxed to keep this large future off the stack.
         let work = Box::pin(async {
             let proxy = Proxy::new(self.config, cluster, policies, self.client, checkpoint.clone());
@@ -132,7 +144,7 @@ impl Service {
                 () = proxy.cluster.synced() => {}
                 () = proxy.restore() => {}
             }
-            proxy.run().await;
+            proxy.run(observer).await;
         });
         let saving = async {
             match &checkpoint {
@@ -206,8 +218,9 @@ impl Cluster {
         addresses.iter().find(|address| address.type_ == "InternalIP")?.address.parse().ok()
     }
 
-    fn changes(&self) -> Changes {
+    fn changes(&self, observer: Observer) -> Changes {
         Changes {
+            observer,
             services: self.services.subscribe(),
             slices: self.slices.subscribe(),
             nodes: self.nodes.subscribe(),
@@ -218,6 +231,7 @@ impl Cluster {
 
 /// Subscriptions to those informers.
 struct Changes {
+    observer: Observer,
     services: Subscription<KubeService>,
     slices: Subscription<EndpointSlice>,
     nodes: Subscription<Node>,
@@ -232,8 +246,16 @@ impl Changes {
     async fn next(&mut self) -> Result<Option<Arc<EndpointSlice>>, InformersEnded> {
         loop {
             tokio::select! {
-                change = self.services.next() => return change.map(|_| None).ok_or(InformersEnded),
-                change = self.slices.next() => return Ok(Some(Arc::clone(change.ok_or(InformersEnded)?.object()))),
+                change = self.services.next() => {
+                    change.ok_or(InformersEnded)?;
+                    self.observer.service_changed(Timestamp::now());
+                    return Ok(None);
+                }
+                change = self.slices.next() => {
+                    let change = change.ok_or(InformersEnded)?;
+                    self.observer.slice_changed(&change, Timestamp::now());
+                    return Ok(Some(Arc::clone(change.object())));
+                }
                 Some(Ok(())) = OptionFuture::from(self.directory.as_mut().map(NodeDirectory::changed)) => return Ok(None),
                 change = self.nodes.next() => if is_relevant(&change.ok_or(InformersEnded)?) {
                     return Ok(None);
@@ -243,8 +265,13 @@ impl Changes {
     }
 
     fn drain(&mut self) {
-        while self.services.try_next().is_some() {}
-        while self.slices.try_next().is_some() {}
+        let now = Timestamp::now();
+        while self.services.try_next().is_some() {
+            self.observer.service_changed(now);
+        }
+        while let Some(change) = self.slices.try_next() {
+            self.observer.slice_changed(&change, now);
+        }
         while self.nodes.try_next().is_some() {}
     }
 }
@@ -322,8 +349,8 @@ impl Proxy {
         }
     }
 
-    async fn run(mut self) {
-        let mut changes = self.cluster.changes();
+    async fn run(mut self, observer: Observer) {
+        let mut changes = self.cluster.changes(observer);
         let mut failures = 0;
         loop {
             let started = Instant::now();
@@ -331,6 +358,7 @@ impl Proxy {
             let interval = match self.sync().await {
                 Ok(()) => {
                     failures = 0;
+                    changes.observer.synced(None, started.elapsed(), Timestamp::now());
                     (started.elapsed() * SYNC_INTERVAL_FACTOR).clamp(SYNC_INTERVAL_MIN, SYNC_INTERVAL_MAX)
                 }
                 Err(status) => {
@@ -365,7 +393,9 @@ impl Proxy {
         while due.is_none_or(|due| Instant::now() < due) {
             let sync_at = tokio::select! {
                 change = changes.next() => match change? {
-                    Some(slice) if self.sync_endpoints(&slice).await => Instant::now() + interval * FOLLOW_UP_INTERVALS,
+                    Some(slice) if self.sync_endpoints(&slice, &mut changes.observer).await => {
+                        Instant::now() + interval * FOLLOW_UP_INTERVALS
+                    }
                     _ => earliest,
                 },
                 change = self.policies.next() => change.map(|()| earliest).ok_or(InformersEnded)?,
@@ -393,7 +423,8 @@ impl Proxy {
     }
 
     /// Sends the endpoints of a slice's Service if it scales to zero. Returns whether they were synced.
-    async fn sync_endpoints(&mut self, slice: &EndpointSlice) -> bool {
+    async fn sync_endpoints(&mut self, slice: &EndpointSlice, observer: &mut Observer) -> bool {
+        let started = Instant::now();
         let Some(mut service) = self.load.as_ref().and_then(|_| self.cluster.activated_service(slice)) else {
             return false;
         };
@@ -402,7 +433,11 @@ impl Proxy {
         }
         self.sent = None;
         let result = tokio::time::timeout(SYNC_TIMEOUT, self.network.sync_endpoints(wire::service(&service)));
-        matches!(result.await, Ok(Ok(_)))
+        let is_synced = matches!(result.await, Ok(Ok(_)));
+        if is_synced {
+            observer.synced(Some(slice), started.elapsed(), Timestamp::now());
+        }
+        is_synced
     }
 
     /// Sends the routing and policy rules, unless they are unchanged.

@@ -2,12 +2,13 @@
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use coracle_client::{Informer, Informers};
 
 use coracle_plan::scheduler::framework::Action;
 use coracle_plan::scheduler::pod_info::PodInfo;
+use coracle_plan::scheduler::queue::Attempt;
 use coracle_plan::storage::SELECTED_NODE;
 use coracle_plan::storage::claim::{is_bound, selected_node};
 use jiff::Timestamp;
@@ -19,6 +20,8 @@ use kube::{Api, Resource as _};
 use serde_json::{Value, json};
 use tokio::task::JoinSet;
 use tracing::{debug, error, warn};
+
+use crate::metrics::Observer;
 
 /// Maximum bindings in flight. Scheduling pauses at this limit, since more would only queue in the API
 /// server.
@@ -36,11 +39,12 @@ pub(crate) struct Binder {
     tasks: JoinSet<BindOutcome>,
     /// How many of the tasks are waiting for volumes.
     waiting: Arc<AtomicUsize>,
+    observer: Observer,
 }
 
 /// The result of a binding.
 pub(crate) struct BindOutcome {
-    pub(crate) pod: Arc<PodInfo>,
+    pub(crate) attempt: Attempt,
     pub(crate) node: Arc<str>,
     pub(crate) result: Result<(), BindError>,
 }
@@ -61,9 +65,9 @@ pub(crate) enum BindError {
 }
 
 impl Binder {
-    pub(crate) fn new(client: kube::Client, informers: &Informers) -> Self {
+    pub(crate) fn new(client: kube::Client, informers: &Informers, observer: Observer) -> Self {
         let claims = informers.get::<PersistentVolumeClaim>();
-        Self { client, claims, tasks: JoinSet::new(), waiting: Arc::default() }
+        Self { client, claims, tasks: JoinSet::new(), waiting: Arc::default(), observer }
     }
 
     /// Whether another binding may start.
@@ -73,7 +77,7 @@ impl Binder {
     }
 
     /// Spawns a task that executes a pod's binding actions.
-    pub(crate) fn start(&mut self, pod: Arc<PodInfo>, node: Arc<str>, actions: Vec<Action>) {
+    pub(crate) fn start(&mut self, attempt: Attempt, node: Arc<str>, actions: Vec<Action>) {
         let task = BindingTask {
             client: self.client.clone(),
             claims: self.claims.clone(),
@@ -81,9 +85,10 @@ impl Binder {
             selected: Vec::new(),
             revision_min: 0,
         };
+        let observer = self.observer.clone();
         self.tasks.spawn(async move {
-            let result = task.execute(actions).await;
-            BindOutcome { pod, node, result }
+            let result = task.run(actions, &observer).await;
+            BindOutcome { attempt, node, result }
         });
     }
 
@@ -146,7 +151,23 @@ impl Drop for WaitingGuard {
 }
 
 impl BindingTask {
-    async fn execute(mut self, actions: Vec<Action>) -> Result<(), BindError> {
+    /// Prepares the pod's volumes, and then binds it.
+    async fn run(mut self, mut actions: Vec<Action>, observer: &Observer) -> Result<(), BindError> {
+        let bind_at = actions.iter().position(|action| matches!(action, Action::Bind { .. }));
+        let bind = actions.split_off(bind_at.unwrap_or(actions.len()));
+        for (point, actions) in [("PreBind", actions), ("Bind", bind)] {
+            if actions.is_empty() {
+                continue;
+            }
+            let started = Instant::now();
+            let result = self.execute(actions).await;
+            observer.extension_point(point, if result.is_ok() { "Success" } else { "Error" }, started);
+            result?;
+        }
+        Ok(())
+    }
+
+    async fn execute(&mut self, actions: Vec<Action>) -> Result<(), BindError> {
         for action in actions {
             match action {
                 Action::Bind { namespace, name, uid, node } => {

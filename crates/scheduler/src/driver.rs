@@ -11,7 +11,7 @@ use coracle_plan::scheduler::plugins::ALL;
 use coracle_plan::scheduler::pod_info::{PodInfo, Uid, is_terminal, node_name, uid};
 use coracle_plan::scheduler::preemption::{self, Nomination};
 use coracle_plan::scheduler::queue::{Attempt, Queue, Queued};
-use coracle_plan::scheduler::schedule::{Failure, Placement, schedule};
+use coracle_plan::scheduler::schedule::{Failure, Placement, schedule_observed};
 use k8s_openapi::api::core::v1::{Namespace, Node, PersistentVolume, PersistentVolumeClaim, Pod};
 use k8s_openapi::api::policy::v1::PodDisruptionBudget;
 use k8s_openapi::api::storage::v1::StorageClass;
@@ -19,6 +19,7 @@ use tracing::{debug, warn};
 
 use crate::DEFAULT_NAME;
 use crate::binder::{BindError, BindOutcome, Binder};
+use crate::metrics::Observer;
 use crate::reporter::Reporter;
 
 /// Pods scheduled before the loop applies new changes and yields to other tasks.
@@ -32,6 +33,7 @@ pub(crate) struct Scheduler {
     queue: Queue,
     binder: Binder,
     reporter: Reporter,
+    observer: Observer,
     budgets: Informer<PodDisruptionBudget>,
     /// The node index at which the next cycle starts in a large cluster.
     next_start_index: usize,
@@ -111,7 +113,13 @@ impl Sources {
 }
 
 impl Scheduler {
-    pub(crate) fn new(name: String, binder: Binder, reporter: Reporter, informers: &Informers) -> Self {
+    pub(crate) fn new(
+        name: String,
+        binder: Binder,
+        reporter: Reporter,
+        observer: Observer,
+        informers: &Informers,
+    ) -> Self {
         Self {
             name,
             framework: Framework::new(ALL),
@@ -119,6 +127,7 @@ impl Scheduler {
             queue: Queue::default(),
             binder,
             reporter,
+            observer,
             budgets: informers.get(),
             next_start_index: 0,
             started: Instant::now(),
@@ -135,6 +144,7 @@ impl Scheduler {
             }
             self.expire_assumed(&sources.pods);
             self.schedule_batch();
+            self.observer.queue(&mut self.queue);
             if self.has_work() {
                 tokio::task::yield_now().await;
             } else if self.sleep(&mut changes).await.is_err() {
@@ -213,13 +223,13 @@ impl Scheduler {
         }
         let name = node.metadata.name.as_deref().unwrap_or_default();
         let Some(info) = self.cluster.node(name) else { return };
-        let event = if changed == NodeChange::ADDED {
-            ClusterEvent::NodeAdded(info)
+        let (event, cause) = if changed == NodeChange::ADDED {
+            (ClusterEvent::NodeAdded(info), "NodeAdd")
         } else {
-            ClusterEvent::NodeUpdated(info, changed)
+            (ClusterEvent::NodeUpdated(info, changed), "NodeUpdate")
         };
         let now = self.started.elapsed();
-        self.queue.on_event(&self.framework, &event, now);
+        self.queue.on_event(&self.framework, &event, cause, now);
     }
 
     fn namespace_changed(&mut self, change: &Delta<Namespace>) {
@@ -234,24 +244,25 @@ impl Scheduler {
         let namespace = meta.namespace.as_deref().unwrap_or_default();
         let name = meta.name.as_deref().unwrap_or_default();
         self.cluster.storage_mut().set_claim(namespace, name, current(change));
-        self.storage_changed(Some((namespace, name)));
+        let cause = add_or_update(change, "PersistentVolumeClaimAdd", "PersistentVolumeClaimUpdate");
+        self.storage_changed(Some((namespace, name)), cause);
     }
 
     fn volume_changed(&mut self, change: &Delta<PersistentVolume>) {
         let name = change.object().metadata.name.as_deref().unwrap_or_default();
         self.cluster.storage_mut().set_volume(name, current(change));
-        self.storage_changed(None);
+        self.storage_changed(None, add_or_update(change, "PersistentVolumeAdd", "PersistentVolumeUpdate"));
     }
 
     fn class_changed(&mut self, change: &Delta<StorageClass>) {
         let name = change.object().metadata.name.as_deref().unwrap_or_default();
         self.cluster.storage_mut().set_class(name, current(change));
-        self.storage_changed(None);
+        self.storage_changed(None, add_or_update(change, "StorageClassAdd", "StorageClassUpdate"));
     }
 
-    fn storage_changed(&mut self, claim: Option<(&str, &str)>) {
+    fn storage_changed(&mut self, claim: Option<(&str, &str)>, cause: &'static str) {
         let now = self.now();
-        self.queue.on_event(&self.framework, &ClusterEvent::StorageChanged(claim), now);
+        self.queue.on_event(&self.framework, &ClusterEvent::StorageChanged(claim), cause, now);
     }
 
     /// Applies a pod change to the cache and the queue.
@@ -325,12 +336,12 @@ impl Scheduler {
 
     fn assigned_pod_added(&mut self, info: &PodInfo) {
         let now = self.now();
-        self.queue.on_event(&self.framework, &ClusterEvent::PodAssigned(info), now);
+        self.queue.on_event(&self.framework, &ClusterEvent::PodAssigned(info), "AssignedPodAdd", now);
     }
 
     fn assigned_pod_removed(&mut self, info: &PodInfo) {
         let now = self.now();
-        self.queue.on_event(&self.framework, &ClusterEvent::PodLeft(info), now);
+        self.queue.on_event(&self.framework, &ClusterEvent::PodLeft(info), "AssignedPodDelete", now);
     }
 
     /// Expires assumed pods whose binding was written but never observed, and requeues those still unbound.
@@ -357,15 +368,18 @@ impl Scheduler {
             }
             let now = self.now();
             let Some(attempt) = self.queue.pop(&self.framework, now) else { return };
-            self.schedule_one(&attempt);
+            self.schedule_one(attempt);
         }
     }
 
-    fn schedule_one(&mut self, attempt: &Attempt) {
+    fn schedule_one(&mut self, attempt: Attempt) {
         let pod = &attempt.pod;
         let tie = rand::random();
-        match schedule(&self.framework, &self.cluster, pod, &mut self.next_start_index, tie) {
-            Ok(placement) => self.assume_and_bind(pod, placement),
+        let result = self.observer.algorithm(|observe| {
+            schedule_observed(&self.framework, &self.cluster, pod, &mut self.next_start_index, tie, observe)
+        });
+        match result {
+            Ok(placement) => self.assume_and_bind(attempt, placement),
             Err(mut failure) => {
                 let now = self.now();
                 self.queue.mark_unschedulable(&pod.uid, failure.rejected_by(), now);
@@ -373,6 +387,7 @@ impl Scheduler {
                 let why = failure.to_string();
                 debug!(pod = pod.name(), attempt = attempt.number, reason = why, "pod is unschedulable");
                 self.reporter.unschedulable(pod, &why, nominated.as_deref());
+                self.observer.attempt("unschedulable", &attempt, self.now());
             }
         }
     }
@@ -380,9 +395,10 @@ impl Scheduler {
     /// Preempts lower-priority pods for this one. Returns the nominated node, if preemption helps.
     fn preempt(&mut self, pod: &Arc<PodInfo>, failure: &mut Failure) -> Option<Arc<str>> {
         let Failure::Unfit(unfit) = failure else { return None };
-        let budgets = self.budgets.list();
-        let Nomination { node, victims } =
-            preemption::find(&self.framework, &mut self.cluster, pod, unfit, &budgets)?;
+        let (budgets, started) = (self.budgets.list(), Instant::now());
+        let nomination = preemption::find(&self.framework, &mut self.cluster, pod, unfit, &budgets);
+        self.observer.preemption(nomination.as_ref().map(|found| found.victims.len()), started);
+        let Nomination { node, victims } = nomination?;
         unfit.post_filter.clear();
         self.cluster.nominate(pod, Arc::clone(&node));
         for victim in &victims {
@@ -392,20 +408,27 @@ impl Scheduler {
         Some(node)
     }
 
-    fn assume_and_bind(&mut self, pod: &Arc<PodInfo>, placement: Placement) {
+    fn assume_and_bind(&mut self, attempt: Attempt, placement: Placement) {
+        let (pod, started) = (&attempt.pod, Instant::now());
         let Placement { node, state, .. } = placement;
         let actions = self.framework.binding_actions(&state, pod, &node);
         // The state shares the cluster's counts, which would otherwise be copied on write.
         drop(state);
         self.cluster.storage_mut().assume_bindings(&pod.uid, &actions);
         self.cluster.assume(Arc::clone(pod), Arc::clone(&node));
-        self.binder.start(Arc::clone(pod), node, actions);
+        self.observer.extension_point("Reserve", "Success", started);
+        self.binder.start(attempt, node, actions);
     }
 
     /// Handles the result of a binding.
     pub(crate) fn finish_binding(&mut self, outcome: BindOutcome) {
-        let BindOutcome { pod, node, result } = outcome;
+        let BindOutcome { attempt, node, result } = outcome;
         let now = self.now();
+        match result {
+            Ok(()) => self.observer.scheduled(&attempt, now),
+            Err(_) => self.observer.attempt("error", &attempt, now),
+        }
+        let pod = attempt.pod;
         self.cluster.storage_mut().forget_assumed(&pod.uid);
         match result {
             Ok(()) => {
@@ -437,6 +460,11 @@ fn current<K>(change: &Delta<K>) -> Option<Arc<K>> {
         Delta::Added(object) | Delta::Updated { new: object, .. } => Some(Arc::clone(object)),
         Delta::Deleted(_) => None,
     }
+}
+
+/// Selects the event name for a change. A deletion counts as an update, since Kubernetes has no event for it.
+fn add_or_update<K>(change: &Delta<K>, add: &'static str, update: &'static str) -> &'static str {
+    if matches!(change, Delta::Added(_)) { add } else { update }
 }
 
 async fn sleep_until(deadline: Option<tokio::time::Instant>) {

@@ -10,15 +10,21 @@
 
 mod binder;
 mod driver;
+mod metrics;
 mod reporter;
 
 use coracle_client::Informers;
 use coracle_client::events::Recorder;
+use coracle_metrics::{Component, Definition, MetricSet as _, Registry};
 use tokio_util::sync::CancellationToken;
 
 use crate::binder::Binder;
 use crate::driver::{Scheduler, Sources};
+use crate::metrics::{Observer, SchedulerMetrics};
 use crate::reporter::Reporter;
+
+/// The metrics that this crate defines.
+pub const METRICS: &[&[Definition]] = &[SchedulerMetrics::DEFINITIONS];
 
 /// The `schedulerName` of pods that do not set one.
 pub const DEFAULT_NAME: &str = "default-scheduler";
@@ -32,11 +38,18 @@ pub struct Config {
     pub instance: String,
     /// The clock for event and condition timestamps.
     pub clock: coracle_util::clock::Clock,
+    /// The registry that has its metrics while it runs.
+    pub metrics: Registry,
 }
 
 impl Default for Config {
     fn default() -> Self {
-        Self { scheduler_name: DEFAULT_NAME.to_owned(), instance: String::new(), clock: Default::default() }
+        Self {
+            scheduler_name: DEFAULT_NAME.to_owned(),
+            instance: String::new(),
+            clock: Default::default(),
+            metrics: Registry::default(),
+        }
     }
 }
 
@@ -70,11 +83,14 @@ impl Service {
         let sources = Sources::new(&self.informers);
         let work = async {
             sources.synced().await;
-            let Config { scheduler_name, instance, clock } = self.config;
+            let Config { scheduler_name, instance, clock, metrics: registry } = self.config;
+            let metrics = SchedulerMetrics::default();
+            let _registration = registry.register(Component::Scheduler, metrics.clone());
+            let observer = Observer::new(metrics, &scheduler_name);
             let recorder = Recorder::new(self.client.clone(), &scheduler_name, &instance).with_clock(clock);
             let reporter = Reporter::new(self.client.clone(), recorder);
-            let binder = Binder::new(self.client, &self.informers);
-            Scheduler::new(scheduler_name, binder, reporter, &self.informers).run(&sources).await;
+            let binder = Binder::new(self.client, &self.informers, observer.clone());
+            Scheduler::new(scheduler_name, binder, reporter, observer, &self.informers).run(&sources).await;
         };
         match shutdown.run_until_cancelled(work).await {
             Some(()) if !shutdown.is_cancelled() => Err(Error::InformersStopped),

@@ -17,7 +17,7 @@ use serde::Deserialize;
 use serde_json::{Value, json};
 use tokio::time::Instant;
 
-use super::metrics::Metrics;
+use super::metrics::ControllerSeries;
 use crate::events::{Recorder, Type};
 use crate::informer::{Informer, Object};
 
@@ -77,6 +77,12 @@ pub struct PlanOutcome {
     pub written: usize,
     /// The first failure, if any.
     pub failure: Option<Failure>,
+    /// Whether execution reached a create, successful or not.
+    pub has_creates: bool,
+    /// Whether execution reached a delete, successful or not.
+    pub has_deletes: bool,
+    /// The time from the start of the reconcile to its last write. Only a [`Driver`](super::Driver) sets it.
+    pub duration: Duration,
     /// Whether a failure ended execution early.
     is_aborted: bool,
     expectations: Vec<Expectation>,
@@ -132,7 +138,7 @@ impl<K: Object> Observer for Informer<K> {
 pub struct Executor {
     client: kube::Client,
     recorder: Recorder,
-    metrics: Arc<Metrics>,
+    pub(super) metrics: ControllerSeries,
     observers: HashMap<(String, String), Arc<dyn Observer>>,
 }
 
@@ -145,7 +151,7 @@ impl Executor {
     /// An executor that tracks no informers: [`Self::wait_until_observed`] returns at once.
     #[must_use]
     pub fn new(client: kube::Client, recorder: Recorder) -> Self {
-        Executor { client, recorder, metrics: Arc::default(), observers: HashMap::new() }
+        Executor { client, recorder, metrics: ControllerSeries::default(), observers: HashMap::new() }
     }
 
     /// Uses `informer` to observe writes of its kind. It must cover every object that is written.
@@ -153,12 +159,6 @@ impl Executor {
         let resource = informer.resource();
         let kind = (resource.group.clone(), resource.kind.clone());
         self.observers.insert(kind, Arc::new(informer.clone()));
-    }
-
-    /// The metrics in which writes are counted.
-    #[must_use]
-    pub fn metrics(&self) -> &Arc<Metrics> {
-        &self.metrics
     }
 
     /// Carries out `actions` in order, up to the first failure.
@@ -170,6 +170,7 @@ impl Executor {
                     self.recorder.event(&regarding, event_type(severity), reason, &message);
                 }
                 Action::Write(write) => {
+                    outcome.record_verb(&write);
                     let result = self.write(write).await;
                     outcome.record(result);
                 }
@@ -187,6 +188,7 @@ impl Executor {
         let mut width = 1;
         while !writes.is_empty() && !outcome.is_aborted {
             let rest = writes.split_off(width.min(writes.len()));
+            writes.iter().for_each(|write| outcome.record_verb(write));
             for result in join_all(writes.into_iter().map(|write| self.write(write))).await {
                 outcome.record(result);
             }
@@ -219,7 +221,7 @@ impl Executor {
         };
         match result {
             Ok(response) => {
-                self.metrics.record_write();
+                self.metrics.writes.inc();
                 let name = if response.metadata.name.is_empty() || response.kind == "Status" {
                     write.name()
                 } else {
@@ -264,6 +266,11 @@ impl Executor {
 }
 
 impl PlanOutcome {
+    fn record_verb(&mut self, write: &Write) {
+        self.has_creates |= matches!(write, Write::Create { .. });
+        self.has_deletes |= matches!(write, Write::Delete { .. });
+    }
+
     fn record(&mut self, result: Result<Option<Expectation>, Failure>) {
         match result {
             Ok(expectation) => {

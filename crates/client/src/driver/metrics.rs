@@ -1,81 +1,84 @@
-//! Per-controller metrics.
+//! The metrics of a controller and its work queue. Each controller registers separate sets, so its series
+//! disappear when it stops.
 
-use std::sync::Arc;
-use std::time::Duration;
+use coracle_metrics::{Counter, Gauge, Histogram, buckets, metrics};
 
-use prometheus_client::metrics::counter::Counter;
-use prometheus_client::metrics::family::Family;
-use prometheus_client::registry::Registry;
+const DURATION_BUCKETS: [f64; 10] = buckets::exponential(1e-8, 10.0);
 
-/// Counters of one controller.
-#[derive(Debug, Default)]
-pub struct Metrics {
-    reconciles: Counter,
-    failures: Counter,
-    conflicts: Counter,
-    writes: Counter,
-    panics: Counter,
-    busy_us: Counter,
-}
-
-impl Metrics {
-    /// Records one reconcile that lasted `took`.
-    pub(super) fn record_reconcile(&self, took: Duration, failed: bool, conflicted: bool) {
-        self.reconciles.inc();
-        self.failures.inc_by(u64::from(failed));
-        self.conflicts.inc_by(u64::from(conflicted));
-        let took_us = u64::try_from(took.as_micros()).unwrap_or(u64::MAX);
-        self.busy_us.inc_by(took_us);
-    }
-
-    /// Records a reconcile that panicked.
-    pub(super) fn record_panic(&self) {
-        self.panics.inc();
-    }
-
-    /// Records one successful write.
-    pub(super) fn record_write(&self) {
-        self.writes.inc();
-    }
-
-    /// The number of reconciles.
-    #[must_use]
-    pub fn reconciles(&self) -> u64 {
-        self.reconciles.get()
-    }
-
-    /// The number of reconciles that panicked.
-    #[must_use]
-    pub fn panics(&self) -> u64 {
-        self.panics.get()
-    }
-
-    /// How many objects were written.
-    #[must_use]
-    pub fn writes(&self) -> u64 {
-        self.writes.get()
+metrics! {
+    pub(crate) struct QueueMetrics {
+        /// Number of keys waiting in a work queue.
+        depth: Gauge("workqueue_depth", ["name"]),
+        /// Number of keys added to a work queue, excluding those that were already waiting.
+        adds: Counter("workqueue_adds_total", ["name"]),
+        /// Number of keys requeued with a delay, either after a failure or for a later check.
+        retries: Counter("workqueue_retries_total", ["name"]),
+        /// Time in seconds that a key waited for a worker.
+        queue_duration: Histogram("workqueue_queue_duration_seconds", ["name"], &DURATION_BUCKETS),
+        /// Time in seconds that a worker spent on a key.
+        work_duration: Histogram("workqueue_work_duration_seconds", ["name"], &DURATION_BUCKETS),
+        /// Total time in seconds spent so far on the keys in progress. Steady growth indicates a stuck worker.
+        unfinished_work: Gauge("workqueue_unfinished_work_seconds", ["name"]),
+        /// Time in seconds spent so far on the oldest key in progress.
+        longest_running: Gauge("workqueue_longest_running_processor_seconds", ["name"]),
     }
 }
 
-/// A counter's name, help text and accessor.
-type Row = (&'static str, &'static str, fn(&Metrics) -> &Counter);
+metrics! {
+    pub(crate) struct ControllerMetrics {
+        /// Number of failed reconciles, including conflicts.
+        failures: Counter("coracle_controller_failures_total", ["controller"]),
+        /// Number of reconciles that failed because of a stale cache.
+        conflicts: Counter("coracle_controller_conflicts_total", ["controller"]),
+        /// Number of reconciles that panicked.
+        panics: Counter("coracle_controller_panics_total", ["controller"]),
+        /// Number of successful API writes.
+        writes: Counter("coracle_controller_writes_total", ["controller"]),
+    }
+}
 
-const ROWS: [Row; 6] = [
-    ("reconciles", "Number of reconciles", |all| &all.reconciles),
-    ("failures", "Number of failed reconciles", |all| &all.failures),
-    ("conflicts", "Number of reconciles that failed because of a stale cache", |all| &all.conflicts),
-    ("writes", "Number of objects written", |all| &all.writes),
-    ("panics", "Number of reconciles that panicked", |all| &all.panics),
-    ("busy_microseconds", "Time spent reconciling", |all| &all.busy_us),
-];
+/// The series of one work queue.
+#[derive(Debug)]
+pub(super) struct QueueSeries {
+    pub(super) depth: Gauge,
+    pub(super) adds: Counter,
+    pub(super) retries: Counter,
+    pub(super) queue_duration: Histogram,
+    pub(super) work_duration: Histogram,
+    pub(super) unfinished_work: Gauge,
+    pub(super) longest_running: Gauge,
+}
 
-/// Registers a snapshot of the counters of all controllers, labeled by controller name.
-pub fn register_metrics(controllers: &[(&'static str, Arc<Metrics>)], registry: &mut Registry) {
-    for (name, help, counter) in ROWS {
-        let family = Family::<_, Counter>::default();
-        for (controller, metrics) in controllers {
-            family.get_or_create(&[("controller", *controller)]).inc_by(counter(metrics).get());
+impl QueueMetrics {
+    pub(super) fn series(&self, name: &str) -> QueueSeries {
+        QueueSeries {
+            depth: self.depth.with([name]),
+            adds: self.adds.with([name]),
+            retries: self.retries.with([name]),
+            queue_duration: self.queue_duration.with([name]),
+            work_duration: self.work_duration.with([name]),
+            unfinished_work: self.unfinished_work.with([name]),
+            longest_running: self.longest_running.with([name]),
         }
-        registry.register(format!("coracle_controller_{name}"), help, family);
+    }
+}
+
+/// The series of one controller. The default counters belong to no registry.
+#[derive(Debug, Clone, Default)]
+pub(super) struct ControllerSeries {
+    pub(super) failures: Counter,
+    pub(super) conflicts: Counter,
+    pub(super) panics: Counter,
+    pub(super) writes: Counter,
+}
+
+impl ControllerMetrics {
+    pub(super) fn series(&self, controller: &str) -> ControllerSeries {
+        ControllerSeries {
+            failures: self.failures.with([controller]),
+            conflicts: self.conflicts.with([controller]),
+            panics: self.panics.with([controller]),
+            writes: self.writes.with([controller]),
+        }
     }
 }

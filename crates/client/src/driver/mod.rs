@@ -6,7 +6,7 @@
 //! back-off. Nothing polls: an idle controller costs nothing.
 
 mod execute;
-mod metrics;
+pub(crate) mod metrics;
 mod queue;
 #[cfg(test)]
 mod tests;
@@ -20,6 +20,7 @@ use std::panic::AssertUnwindSafe;
 use std::sync::Arc;
 use std::time::Duration;
 
+use coracle_metrics::{Component, Registration, Registry};
 use coracle_plan::action::Plan;
 use coracle_util::clock::Clock;
 use futures::FutureExt as _;
@@ -30,7 +31,7 @@ use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
 pub use execute::{Executor, Failure, PlanOutcome, path};
-pub use metrics::{Metrics, register_metrics};
+use metrics::ControllerMetrics;
 pub use queue::{BACKOFF_MAX, BACKOFF_MIN, Queue};
 use waits::Waits;
 
@@ -73,8 +74,13 @@ pub trait Controller: Send + Sync + 'static {
     /// All inputs of a plan, except the time.
     type Snapshot: Send + Sync + 'static;
 
-    /// Its name in logs and metrics, such as `deployment-controller`.
+    /// Its name in logs and in `coracle_controller_*` metrics, such as `deployment-controller`.
     fn name(&self) -> &'static str;
+
+    /// The name of its work queue in metrics; override it where kube-controller-manager has such a queue.
+    fn queue_name(&self) -> &'static str {
+        self.name()
+    }
 
     /// The source component of its events; override it where kube-controller-manager's differs from the name.
     fn event_source(&self) -> &'static str {
@@ -108,6 +114,7 @@ pub struct Driver<C: Controller> {
     clock: Clock,
     synced: Vec<BoxFuture<'static, ()>>,
     sources: Vec<BoxFuture<'static, ()>>,
+    registrations: Vec<Registration>,
 }
 
 impl<C: Controller> Driver<C> {
@@ -123,6 +130,7 @@ impl<C: Controller> Driver<C> {
             clock: Clock::default(),
             synced: Vec::new(),
             sources: Vec::new(),
+            registrations: Vec::new(),
         }
     }
 
@@ -162,10 +170,16 @@ impl<C: Controller> Driver<C> {
         self
     }
 
-    /// The controller's counters.
+    /// Reports the metrics of the controller and its queue in `registry` until the controller stops.
     #[must_use]
-    pub fn metrics(&self) -> Arc<Metrics> {
-        Arc::clone(self.executor.metrics())
+    pub fn metrics(mut self, registry: &Registry) -> Self {
+        let metrics = ControllerMetrics::default();
+        self.executor.metrics = metrics.series(self.name());
+        self.registrations = vec![
+            registry.register(Component::ControllerManager, metrics),
+            self.queue.register_metrics(self.controller.queue_name(), registry),
+        ];
+        self
     }
 
     /// The controller's queue, to add keys from elsewhere.
@@ -193,11 +207,11 @@ impl<C: Controller> Driver<C> {
     /// If an event handler panicked, since changes would then go unnoticed. A panic in a reconcile fails only
     /// that key.
     pub fn run(self, shutdown: CancellationToken) -> BoxFuture<'static, ()> {
-        let Driver { controller, executor, queue, workers, clock, synced, sources } = self;
+        let Driver { controller, executor, queue, workers, clock, synced, sources, registrations } = self;
         let (name, backoff_max) = (controller.name(), controller.backoff_max());
         let waits = Arc::default();
         let worker = Worker { name, backoff_max, controller, executor, queue, waits, clock, shutdown };
-        worker.run_pool(workers, synced, sources)
+        worker.run_pool(workers, synced, sources).map(move |()| drop(registrations)).boxed()
     }
 }
 
@@ -409,7 +423,7 @@ impl<'a> Attempt<'a> {
         let why = text.or_else(|| panic.downcast_ref::<&str>().copied()).unwrap_or("unknown panic payload");
         let Self { controller, key, .. } = self;
         tracing::error!(controller, %key, reason = why, "reconcile panicked, retrying");
-        self.executor.metrics().record_panic();
+        self.executor.metrics.panics.inc();
         ReconcileResult { is_done: false, requeue_after: None }
     }
 
@@ -417,7 +431,7 @@ impl<'a> Attempt<'a> {
         let Self { controller, key, .. } = self;
         let error = crate::error_chain(error);
         tracing::warn!(controller, %key, %error, "failed to read current state, retrying");
-        self.executor.metrics().record_reconcile(self.started_at.elapsed(), true, false);
+        self.executor.metrics.failures.inc();
         ReconcileResult { is_done: false, requeue_after: None }
     }
 
@@ -426,7 +440,9 @@ impl<'a> Attempt<'a> {
             let Self { controller, key, .. } = self;
             tracing::debug!(controller, %key, report = ?plan.report, "computed reconcile plan");
         }
-        self.executor.apply(plan.actions).await
+        let mut outcome = self.executor.apply(plan.actions).await;
+        outcome.duration = self.started_at.elapsed();
+        outcome
     }
 
     /// Waits until the informers have observed the writes. Returns whether the whole plan succeeded.
@@ -435,15 +451,11 @@ impl<'a> Attempt<'a> {
             () = shutdown.cancelled() => {}
             () = self.executor.wait_until_observed(&outcome) => {}
         }
-        let conflict = outcome.failure.as_ref().is_some_and(Failure::is_conflict);
-        self.executor.metrics().record_reconcile(
-            self.started_at.elapsed(),
-            outcome.failure.is_some(),
-            conflict,
-        );
         let Some(error) = outcome.failure else { return true };
         let Self { controller, key, .. } = self;
-        if conflict {
+        self.executor.metrics.failures.inc();
+        if error.is_conflict() {
+            self.executor.metrics.conflicts.inc();
             tracing::debug!(controller, %key, %error, "informer cache is stale, retrying");
         } else {
             let why = error.message();

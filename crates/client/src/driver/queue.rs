@@ -3,14 +3,18 @@
 //! A key added while it is being processed is processed again afterward, and never by two workers at once.
 //! The queue is bounded by the number of distinct keys.
 
-use std::collections::{BTreeMap, HashMap, HashSet, VecDeque};
+use std::collections::hash_map::Entry;
+use std::collections::{BTreeMap, HashMap, VecDeque};
 use std::hash::Hash;
 use std::sync::Arc;
 use std::time::Duration;
 
+use coracle_metrics::{Component, Exposition, Registration, Registry, Source, async_trait};
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 use tokio::time::Instant;
+
+use super::metrics::{QueueMetrics, QueueSeries};
 
 /// Back-off after a key's first failure; doubles with each consecutive one (as client-go's default rate
 /// limiter).
@@ -23,14 +27,16 @@ type Due = (Instant, u64);
 
 struct State<K> {
     ready: VecDeque<K>,
-    /// Keys that are in `ready`, or must be requeued when they are done.
-    dirty: HashSet<K>,
-    processing: HashSet<K>,
+    /// Keys that are in `ready`, or must be requeued when they are done, with the time they were added.
+    dirty: HashMap<K, Instant>,
+    /// Keys that a worker has taken, with the time it took them.
+    processing: HashMap<K, Instant>,
     delayed: BTreeMap<Due, K>,
     due: HashMap<K, Due>,
     failures: HashMap<K, u32>,
     sequence: u64,
     closed: bool,
+    metrics: Option<QueueSeries>,
 }
 
 struct Shared<K> {
@@ -61,20 +67,35 @@ impl<K: Clone + Eq + Hash> Queue<K> {
     pub fn new() -> Self {
         let state = State {
             ready: VecDeque::new(),
-            dirty: HashSet::new(),
-            processing: HashSet::new(),
+            dirty: HashMap::new(),
+            processing: HashMap::new(),
             delayed: BTreeMap::new(),
             due: HashMap::new(),
             failures: HashMap::new(),
             sequence: 0,
             closed: false,
+            metrics: None,
         };
         Queue { shared: Arc::new(Shared { state: Mutex::new(state), wake: Notify::new() }) }
     }
 
+    /// Reports the `workqueue_*` metrics under `name`, as part of the controller manager.
+    pub fn register_metrics(&self, name: &str, registry: &Registry) -> Registration
+    where
+        K: Send + 'static,
+    {
+        let metrics = QueueMetrics::default();
+        let series = metrics.series(name);
+        let mut state = self.shared.state.lock();
+        series.adds.add(state.dirty.len());
+        state.metrics = Some(series);
+        drop(state);
+        registry.register(Component::ControllerManager, QueueSource { queue: self.clone(), metrics })
+    }
+
     /// Enqueues a key.
     pub fn add(&self, key: K) {
-        self.shared.state.lock().add(key);
+        self.shared.state.lock().add(key, Instant::now());
         self.shared.wake.notify_one();
     }
 
@@ -85,6 +106,9 @@ impl<K: Clone + Eq + Hash> Queue<K> {
             return;
         }
         let mut state = self.shared.state.lock();
+        if let Some(metrics) = &state.metrics {
+            metrics.retries.inc();
+        }
         let at = Instant::now() + delay;
         if let Some(&existing) = state.due.get(&key) {
             if existing.0 <= at {
@@ -117,8 +141,9 @@ impl<K: Clone + Eq + Hash> Queue<K> {
     /// delayed.
     pub fn flush_delayed(&self) {
         let mut state = self.shared.state.lock();
-        let keys: Vec<K> = state.delayed.values().chain(&state.processing).cloned().collect();
-        keys.into_iter().for_each(|key| state.add(key));
+        let keys: Vec<K> = state.delayed.values().chain(state.processing.keys()).cloned().collect();
+        let now = Instant::now();
+        keys.into_iter().for_each(|key| state.add(key, now));
         drop(state);
         self.shared.wake.notify_one();
     }
@@ -138,8 +163,9 @@ impl<K: Clone + Eq + Hash> Queue<K> {
                 if state.closed {
                     return None;
                 }
-                state.release_due(Instant::now());
-                if let Some(key) = state.take() {
+                let now = Instant::now();
+                state.release_due(now);
+                if let Some(key) = state.take(now) {
                     let more = !state.ready.is_empty();
                     drop(state);
                     if more {
@@ -162,8 +188,12 @@ impl<K: Clone + Eq + Hash> Queue<K> {
     /// Marks a key as processed, and requeues it if it was added meanwhile.
     pub fn done(&self, key: &K) {
         let mut state = self.shared.state.lock();
-        state.processing.remove(key);
-        let requeue = state.dirty.contains(key);
+        if let Some(since) = state.processing.remove(key)
+            && let Some(metrics) = &state.metrics
+        {
+            metrics.work_duration.observe(since.elapsed());
+        }
+        let requeue = state.dirty.contains_key(key);
         if requeue {
             state.ready.push_back(key.clone());
         }
@@ -188,17 +218,23 @@ impl<K: Clone + Eq + Hash> Queue<K> {
 }
 
 impl<K: Clone + Eq + Hash> State<K> {
-    fn add(&mut self, key: K) {
-        if !self.dirty.insert(key.clone()) || self.processing.contains(&key) {
-            return;
+    fn add(&mut self, key: K, at: Instant) {
+        let Entry::Vacant(entry) = self.dirty.entry(key) else { return };
+        if !self.processing.contains_key(entry.key()) {
+            self.ready.push_back(entry.key().clone());
         }
-        self.ready.push_back(key);
+        entry.insert(at);
+        if let Some(metrics) = &self.metrics {
+            metrics.adds.inc();
+        }
     }
 
-    fn take(&mut self) -> Option<K> {
+    fn take(&mut self, now: Instant) -> Option<K> {
         let key = self.ready.pop_front()?;
-        self.dirty.remove(&key);
-        self.processing.insert(key.clone());
+        if let (Some(since), Some(metrics)) = (self.dirty.remove(&key), &self.metrics) {
+            metrics.queue_duration.observe(now - since);
+        }
+        self.processing.insert(key.clone(), now);
         Some(key)
     }
 
@@ -207,10 +243,29 @@ impl<K: Clone + Eq + Hash> State<K> {
             if entry.key().0 > now {
                 break;
             }
-            let key = entry.remove();
+            let ((due, _), key) = entry.remove_entry();
             self.due.remove(&key);
-            self.add(key);
+            self.add(key, due);
         }
+    }
+}
+
+/// Computes a queue's gauges on scrape, so that an idle queue needs no timer.
+struct QueueSource<K> {
+    queue: Queue<K>,
+    metrics: QueueMetrics,
+}
+
+#[async_trait]
+impl<K: Send + 'static> Source for QueueSource<K> {
+    async fn collect(&self, exposition: &mut Exposition) {
+        let state = self.queue.shared.state.lock();
+        let Some(series) = &state.metrics else { return };
+        let running = || state.processing.values().map(Instant::elapsed);
+        series.depth.set(state.dirty.len());
+        series.unfinished_work.set(running().sum::<Duration>());
+        series.longest_running.set(running().max().unwrap_or_default());
+        exposition.add(&self.metrics);
     }
 }
 
@@ -264,6 +319,35 @@ mod tests {
             queue.done(&"a");
         }
         assert!(start.elapsed() < backoff_max * 30);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn metrics_follow_keys_through_the_queue() {
+        let (queue, registry) = (Queue::new(), Registry::default());
+        queue.add("a");
+        let _registration = queue.register_metrics("q", &registry);
+        ["a", "b", "c", "d"].into_iter().for_each(|key| queue.add(key));
+        for _ in 0..3 {
+            tokio::time::advance(Duration::from_secs(1)).await;
+            queue.next().await;
+        }
+        tokio::time::advance(Duration::from_secs(1)).await;
+        queue.add_rate_limited("a", BACKOFF_MAX);
+        queue.done(&"a");
+        let text = registry.scrape(None).await.unwrap();
+        for (name, value) in [
+            ("depth", 1),
+            ("adds_total", 4),
+            ("retries_total", 1),
+            ("queue_duration_seconds_sum", 6),
+            ("work_duration_seconds_sum", 3),
+            ("unfinished_work_seconds", 3),
+            ("longest_running_processor_seconds", 2),
+        ] {
+            let series = format!("workqueue_{name}{{name=\"q\"}} ");
+            let found = text.lines().find_map(|line| line.strip_prefix(&series)?.parse::<f64>().ok());
+            assert_eq!(found, Some(f64::from(value)), "{name} in {text}");
+        }
     }
 
     #[test]

@@ -56,13 +56,13 @@ impl Controller for Copier {
 }
 
 /// Runs the controller until the returned token is canceled.
-fn run(api: &FakeApi) -> (CancellationToken, Arc<Metrics>) {
+fn run(api: &FakeApi) -> (CancellationToken, metrics::ControllerSeries) {
     let stop = CancellationToken::new();
     let maps = Informers::new(api.client("informers"), stop.clone()).get::<ConfigMap>();
     let driver = Driver::new(api.client("controller"), Copier { maps: maps.clone() })
         .workers(2)
         .watch(&maps, |change, queue| queue.add(ObjectKey::of(&**change.object())));
-    let metrics = driver.metrics();
+    let metrics = driver.executor.metrics.clone();
     tokio::spawn(driver.run(stop.clone()));
     (stop, metrics)
 }
@@ -105,12 +105,8 @@ async fn reconcile_panic_does_not_affect_other_objects() {
     tokio::time::sleep(Duration::from_secs(60)).await;
     api.put("configmaps", map("a"));
     copies(&api, "a", 1).await;
-    assert!(metrics.panics() > 2);
-    let mut registry = prometheus_client::registry::Registry::default();
-    register_metrics(&[("copier", metrics)], &mut registry);
-    let mut text = String::new();
-    prometheus_client::encoding::text::encode(&mut text, &registry).unwrap();
-    assert!(text.contains("coracle_controller_writes_total{controller=\"copier\"} 1\n"), "{text}");
+    assert!(metrics.panics.get() > 2.0);
+    assert_eq!(metrics.writes.get(), 1.0);
     stop.cancel();
 }
 
@@ -121,7 +117,7 @@ async fn retries_rejected_write() {
     api.put("configmaps", map("a"));
     let (stop, metrics) = run(&api);
     tokio::time::sleep(Duration::from_secs(60)).await;
-    assert!(metrics.reconciles() > 2 && metrics.writes() == 0);
+    assert!(metrics.failures.get() > 2.0 && metrics.writes.get() == 0.0);
     api.set_unavailable("controller", false);
     copies(&api, "a", 1).await;
     stop.cancel();

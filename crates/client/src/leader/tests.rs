@@ -88,6 +88,23 @@ async fn candidate_rejoins_election_after_api_outage() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn metric_is_one_only_while_leading() {
+    let (api, registry) = (FakeApi::default(), Registry::default());
+    let mut elector = Elector::new(api.client("a"), "default", "lease", "a", Durations::default())
+        .with_metrics(&registry, Component::Scheduler);
+    let assert_status = async |value: u8| {
+        let text = registry.scrape(None).await.unwrap();
+        assert!(
+            text.contains(&format!("leader_election_master_status{{name=\"lease\"}} {value}\n")),
+            "{text}"
+        );
+    };
+    assert_status(0).await;
+    elector.run(CancellationToken::new(), |_| assert_status(1)).await.unwrap();
+    assert_status(0).await;
+}
+
+#[tokio::test(start_paused = true)]
 async fn failed_work_stops_candidate_with_its_error() {
     let api = FakeApi::default();
     let mut elector = Elector::new(api.client("a"), "default", "lease", "a", Durations::default());

@@ -74,6 +74,12 @@ pub fn plan(snapshot: &Snapshot, now: Timestamp) -> Plan {
     plan
 }
 
+/// The time for which a CronJob scheduled this Job; `None` if the Job was created in another way.
+#[must_use]
+pub fn scheduled_at(job: &Job) -> Option<Timestamp> {
+    object::annotation(&job.metadata, SCHEDULED_AT)?.parse().ok()
+}
+
 /// Compares statuses, with active Jobs by uid only: a reference changes with each Job version.
 fn is_same_status(a: &CronJobStatus, b: &CronJobStatus) -> bool {
     let uids = |status: &CronJobStatus| -> Vec<Option<String>> {

@@ -36,6 +36,9 @@ pub const MANAGER: &str = "endpointslice-controller.k8s.io";
 pub const ENDPOINTS_MANAGED_BY: &str = "endpoints.kubernetes.io/managed-by";
 /// This controller's value for `ENDPOINTS_MANAGED_BY`.
 pub const ENDPOINTS_MANAGER: &str = "endpoint-controller";
+/// Slice annotation with the time of the pod or Service change that caused the last write, if that time is known.
+/// Proxies measure their latency from it.
+pub const LAST_CHANGE_TRIGGER_TIME: &str = "endpoints.kubernetes.io/last-change-trigger-time";
 /// Marks slices and Endpoints of headless Services.
 pub const HEADLESS: &str = "service.kubernetes.io/headless";
 

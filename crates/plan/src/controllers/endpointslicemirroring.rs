@@ -28,7 +28,7 @@ pub const SKIP: &str = "endpointslice.kubernetes.io/skip-mirror";
 const LEADER: &str = "control-plane.alpha.kubernetes.io/leader";
 /// Endpoints annotations that are not copied to slices.
 const SKIPPED_ANNOTATIONS: [&str; 2] =
-    ["endpoints.kubernetes.io/last-change-trigger-time", "kubectl.kubernetes.io/last-applied-configuration"];
+    [super::endpointslice::LAST_CHANGE_TRIGGER_TIME, "kubectl.kubernetes.io/last-applied-configuration"];
 /// Maximum addresses mirrored per set of ports (kube-controller-manager's default).
 const ADDRESSES_MAX: usize = 1000;
 /// The total decoded size of the slices' metadata, which each copies from the Endpoints. Further sets of ports are

@@ -88,8 +88,7 @@ fn is_stray(job: Option<&Job>, pod: &Pod) -> bool {
 }
 
 fn plan_job(job: &Job, spec: &JobSpec, snapshot: &Snapshot, now: Timestamp, plan: &mut Plan) {
-    let managed_by = spec.managed_by.as_deref().unwrap_or("kubernetes.io/job-controller");
-    if managed_by != "kubernetes.io/job-controller" {
+    if !is_managed(spec) {
         return;
     }
     let pods = claim(job, &snapshot.pods, spec, plan);
@@ -151,18 +150,29 @@ fn claim<'a>(job: &Job, pods: &'a [Arc<Pod>], spec: &JobSpec, plan: &mut Plan) -
     }
 }
 
+/// Whether this controller is responsible for a Job, rather than the one in `managedBy`.
+#[must_use]
+pub fn is_managed(spec: &JobSpec) -> bool {
+    spec.managed_by.as_deref().is_none_or(|manager| manager == "kubernetes.io/job-controller")
+}
+
 /// Whether the Job is `Complete` or `Failed`.
 #[must_use]
 pub fn is_finished(job: &Job) -> bool {
     finished_at(job).is_some()
 }
 
-fn finished_at(job: &Job) -> Option<Timestamp> {
+/// The `Complete` or `Failed` condition of a finished Job.
+#[must_use]
+pub fn terminal_condition(job: &Job) -> Option<&JobCondition> {
     let conditions = job.status.as_ref()?.conditions.as_ref()?;
-    let terminal = conditions.iter().find(|condition| {
+    conditions.iter().find(|condition| {
         matches!(condition.type_.as_str(), "Complete" | "Failed") && condition.status == "True"
-    })?;
-    Some(terminal.last_transition_time.as_ref().map_or(Timestamp::MIN, |time| time.0))
+    })
+}
+
+fn finished_at(job: &Job) -> Option<Timestamp> {
+    Some(terminal_condition(job)?.last_transition_time.as_ref().map_or(Timestamp::MIN, |time| time.0))
 }
 
 /// Removes the tracking finalizer from pods that no longer need to be counted.

@@ -25,6 +25,10 @@ pub const BACKOFF_MAX: Duration = Duration::from_secs(10);
 /// An unschedulable pod is retried after this long even without a relevant event, as a safety net.
 pub const UNSCHEDULABLE_MAX: Duration = Duration::from_secs(300);
 
+const POD_ADD: &str = "UnschedulablePodAdd";
+const POD_UPDATE: &str = "UnschedulablePodUpdate";
+const ATTEMPT_FAILURE: &str = "ScheduleAttemptFailure";
+
 /// A scheduling attempt.
 #[derive(Debug, Clone)]
 pub struct Attempt {
@@ -32,6 +36,32 @@ pub struct Attempt {
     pub pod: Arc<PodInfo>,
     /// The attempt number, from 1.
     pub number: u32,
+    /// When this attempt started.
+    pub started_at: Duration,
+    /// When the pod first became active.
+    pub queued_at: Duration,
+}
+
+/// The number of pods in each queue, excluding those in flight.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub struct PendingPods {
+    /// Pods that are ready for scheduling.
+    pub active: usize,
+    /// Pods in the back-off and paused queues.
+    pub backoff: usize,
+    /// Pods that no node can run.
+    pub unschedulable: usize,
+    /// Pods that may not be scheduled yet.
+    pub gated: usize,
+}
+
+/// Why pods entered a queue, in kube-scheduler's terms.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Arrival {
+    /// `active`, `backoff` or `unschedulable`. The last includes gated pods.
+    pub queue: &'static str,
+    /// The cause, such as `NodeAdd`.
+    pub event: &'static str,
 }
 
 /// The result of adding a pod to the queue.
@@ -51,6 +81,9 @@ pub struct Queue {
     backoff: BTreeMap<(Duration, u64), Uid>,
     paused: BTreeMap<(Duration, u64), Uid>,
     unschedulable: BTreeMap<(Duration, u64), Uid>,
+    gated: usize,
+    /// Counts since the last [`Queue::take_arrivals`].
+    arrivals: BTreeMap<Arrival, u64>,
     /// Makes keys distinct, and orders what is otherwise equal.
     serial: u64,
 }
@@ -61,6 +94,8 @@ struct Entry {
     attempts: u32,
     /// The time of its last attempt.
     attempted_at: Duration,
+    /// When it first became active.
+    queued_at: Option<Duration>,
     rejected_by: Vec<&'static str>,
     state: QueueState,
 }
@@ -91,6 +126,21 @@ impl Queue {
         self.entries.contains_key(uid)
     }
 
+    /// The number of pods in each queue.
+    pub fn pending(&self) -> PendingPods {
+        PendingPods {
+            active: self.active.len(),
+            backoff: self.backoff.len() + self.paused.len(),
+            unschedulable: self.unschedulable.len(),
+            gated: self.gated,
+        }
+    }
+
+    /// Returns how many pods entered each queue since the last call.
+    pub fn take_arrivals(&mut self) -> BTreeMap<Arrival, u64> {
+        std::mem::take(&mut self.arrivals)
+    }
+
     /// Whether [`Queue::pop`] would give a pod.
     pub fn is_ready(&self, now: Duration) -> bool {
         let due = self.next_deadline().is_some_and(|due| due <= now);
@@ -108,20 +158,33 @@ impl Queue {
                 entry.pod = pod;
                 match (state, &gate) {
                     (QueueState::InFlight, _) => {}
-                    (QueueState::Gated, None) => self.activate(framework, &uid, now),
+                    (QueueState::Gated, None) => self.activate(framework, &uid, POD_UPDATE, now),
                     (QueueState::Gated, Some(_)) => {}
-                    (_, Some(_)) => self.move_to(&uid, QueueState::Gated),
-                    (QueueState::Unschedulable(..), None) if is_updated => self.requeue(framework, &uid, now),
-                    (QueueState::Active(..), None) if is_updated => self.activate(framework, &uid, now),
+                    (_, Some(_)) => self.move_to(&uid, QueueState::Gated, POD_UPDATE),
+                    (QueueState::Unschedulable(..), None) if is_updated => {
+                        self.requeue(framework, &uid, POD_UPDATE, now)
+                    }
+                    (QueueState::Active(..), None) if is_updated => {
+                        self.activate(framework, &uid, POD_UPDATE, now)
+                    }
                     _ => {}
                 }
             }
             None => {
-                let state = QueueState::Gated;
-                let entry = Entry { pod, attempts: 0, attempted_at: now, rejected_by: Vec::new(), state };
+                // Not in any queue until it is moved below.
+                let state = QueueState::InFlight;
+                let entry = Entry {
+                    pod,
+                    attempts: 0,
+                    attempted_at: now,
+                    queued_at: None,
+                    rejected_by: Vec::new(),
+                    state,
+                };
                 self.entries.insert(Arc::clone(&uid), entry);
-                if gate.is_none() {
-                    self.activate(framework, &uid, now);
+                match gate {
+                    None => self.activate(framework, &uid, POD_ADD, now),
+                    Some(_) => self.move_to(&uid, QueueState::Gated, POD_ADD),
                 }
             }
         }
@@ -140,12 +203,17 @@ impl Queue {
     pub fn pop(&mut self, framework: &Framework, now: Duration) -> Option<Attempt> {
         self.flush(framework, now);
         let next = self.active.pop_first().map(|(_, uid)| uid);
-        let uid = next.or_else(|| self.backoff.pop_first().map(|(_, uid)| uid))?;
+        let uid = next.or_else(|| {
+            let (_, uid) = self.backoff.pop_first()?;
+            self.count_arrival("active", "PopFromBackoffQ");
+            Some(uid)
+        })?;
         let entry = self.entries.get_mut(&uid)?;
         entry.state = QueueState::InFlight;
         entry.attempts = entry.attempts.saturating_add(1);
         entry.attempted_at = now;
-        Some(Attempt { pod: Arc::clone(&entry.pod), number: entry.attempts })
+        let queued_at = entry.queued_at.unwrap_or(now);
+        Some(Attempt { pod: Arc::clone(&entry.pod), number: entry.attempts, started_at: now, queued_at })
     }
 
     /// Moves an in-flight pod to the unschedulable set, with the plugins that rejected it.
@@ -153,7 +221,7 @@ impl Queue {
         let Some((uid, entry)) = self.in_flight(uid) else { return };
         entry.rejected_by = rejected_by;
         let state = QueueState::Unschedulable(now, self.next_serial());
-        self.move_to(&uid, state);
+        self.move_to(&uid, state, ATTEMPT_FAILURE);
     }
 
     /// Requeues an in-flight pod after an error. It waits out its whole backoff.
@@ -161,15 +229,22 @@ impl Queue {
         let Some((uid, entry)) = self.in_flight(uid) else { return };
         let due = entry.attempted_at + backoff_delay(entry.attempts);
         if due <= now {
-            self.activate(framework, &uid, now);
+            self.activate(framework, &uid, ATTEMPT_FAILURE, now);
         } else {
             let state = QueueState::Paused(due, self.next_serial());
-            self.move_to(&uid, state);
+            self.move_to(&uid, state, ATTEMPT_FAILURE);
         }
     }
 
-    /// Requeues the unschedulable pods that an event may help. Returns their number.
-    pub fn on_event(&mut self, framework: &Framework, event: &ClusterEvent<'_>, now: Duration) -> usize {
+    /// Requeues the unschedulable pods that an event may help, and returns their number. `cause` names the
+    /// event in [`Arrival`].
+    pub fn on_event(
+        &mut self,
+        framework: &Framework,
+        event: &ClusterEvent<'_>,
+        cause: &'static str,
+        now: Duration,
+    ) -> usize {
         if self.unschedulable.is_empty() || !framework.is_interested(event) {
             return 0;
         }
@@ -183,7 +258,7 @@ impl Queue {
             .cloned()
             .collect();
         for uid in &helped {
-            self.requeue(framework, uid, now);
+            self.requeue(framework, uid, cause, now);
         }
         helped.len()
     }
@@ -198,28 +273,29 @@ impl Queue {
 
     fn flush(&mut self, framework: &Framework, now: Duration) {
         while let Some(uid) = first_due(&self.backoff, now).or_else(|| first_due(&self.paused, now)) {
-            self.activate(framework, &uid, now);
+            self.activate(framework, &uid, "BackoffComplete", now);
         }
         let timeout = now.checked_sub(UNSCHEDULABLE_MAX);
         while let Some(uid) = timeout.and_then(|since| first_due(&self.unschedulable, since)) {
-            self.requeue(framework, &uid, now);
+            self.requeue(framework, &uid, "UnschedulableTimeout", now);
         }
     }
 
     /// Activates a pod, or moves it to the backoff queue until its backoff expires.
-    fn requeue(&mut self, framework: &Framework, uid: &Uid, now: Duration) {
+    fn requeue(&mut self, framework: &Framework, uid: &Uid, cause: &'static str, now: Duration) {
         let Some(entry) = self.entries.get(uid) else { return };
         let due = entry.attempted_at + backoff_delay(entry.attempts);
         if entry.attempts == 0 || due <= now {
-            self.activate(framework, uid, now);
+            self.activate(framework, uid, cause, now);
         } else {
             let state = QueueState::Backoff(due, self.next_serial());
-            self.move_to(uid, state);
+            self.move_to(uid, state, cause);
         }
     }
 
-    fn activate(&mut self, framework: &Framework, uid: &Uid, now: Duration) {
-        let Some(entry) = self.entries.get(uid) else { return };
+    fn activate(&mut self, framework: &Framework, uid: &Uid, cause: &'static str, now: Duration) {
+        let Some(entry) = self.entries.get_mut(uid) else { return };
+        entry.queued_at.get_or_insert(now);
         // A pod that is active already keeps its turn.
         let since = match entry.state {
             QueueState::Active((_, since), _) => since,
@@ -227,7 +303,7 @@ impl Queue {
         };
         let rank = framework.rank(&entry.pod, since);
         let state = QueueState::Active(rank, self.next_serial());
-        self.move_to(uid, state);
+        self.move_to(uid, state, cause);
     }
 
     fn in_flight(&mut self, uid: &str) -> Option<(Uid, &mut Entry)> {
@@ -235,35 +311,51 @@ impl Queue {
         Some((Arc::clone(&entry.pod.uid), entry))
     }
 
-    fn move_to(&mut self, uid: &Uid, state: QueueState) {
+    fn move_to(&mut self, uid: &Uid, state: QueueState, cause: &'static str) {
         let Some(entry) = self.entries.get_mut(uid) else { return };
         let left = std::mem::replace(&mut entry.state, state);
         self.leave(left);
-        match state {
+        let queue = match state {
             QueueState::Active(rank, serial) => {
                 self.active.insert((rank, serial), Arc::clone(uid));
+                "active"
             }
             QueueState::Backoff(due, serial) => {
                 self.backoff.insert((due, serial), Arc::clone(uid));
+                "backoff"
             }
             QueueState::Paused(due, serial) => {
                 self.paused.insert((due, serial), Arc::clone(uid));
+                "backoff"
             }
             QueueState::Unschedulable(since, serial) => {
                 self.unschedulable.insert((since, serial), Arc::clone(uid));
+                "unschedulable"
             }
-            QueueState::Gated | QueueState::InFlight => {}
+            QueueState::Gated => {
+                self.gated += 1;
+                "unschedulable"
+            }
+            QueueState::InFlight => return,
+        };
+        if std::mem::discriminant(&left) != std::mem::discriminant(&state) {
+            self.count_arrival(queue, cause);
         }
     }
 
     fn leave(&mut self, state: QueueState) {
         match state {
-            QueueState::Active(rank, serial) => self.active.remove(&(rank, serial)),
-            QueueState::Backoff(due, serial) => self.backoff.remove(&(due, serial)),
-            QueueState::Paused(due, serial) => self.paused.remove(&(due, serial)),
-            QueueState::Unschedulable(since, serial) => self.unschedulable.remove(&(since, serial)),
-            QueueState::Gated | QueueState::InFlight => None,
-        };
+            QueueState::Active(rank, serial) => drop(self.active.remove(&(rank, serial))),
+            QueueState::Backoff(due, serial) => drop(self.backoff.remove(&(due, serial))),
+            QueueState::Paused(due, serial) => drop(self.paused.remove(&(due, serial))),
+            QueueState::Unschedulable(since, serial) => drop(self.unschedulable.remove(&(since, serial))),
+            QueueState::Gated => self.gated -= 1,
+            QueueState::InFlight => {}
+        }
+    }
+
+    fn count_arrival(&mut self, queue: &'static str, event: &'static str) {
+        *self.arrivals.entry(Arrival { queue, event }).or_default() += 1;
     }
 
     fn next_serial(&mut self) -> u64 {
@@ -318,7 +410,7 @@ mod tests {
         }
 
         fn event(&mut self, event: &ClusterEvent<'_>, at: u64) -> usize {
-            self.queue.on_event(&self.framework, event, seconds(at))
+            self.queue.on_event(&self.framework, event, "NodeAdd", seconds(at))
         }
     }
 
@@ -359,6 +451,15 @@ mod tests {
         assert!(bench.queue.is_ready(seconds(0)));
         assert_eq!(bench.pop(0).as_deref(), Some("p"), "no other pod is queued");
         assert!(!bench.queue.is_ready(seconds(1000)), "all are in flight");
+        let arrivals = bench.queue.take_arrivals().into_iter();
+        let arrivals: Vec<_> = arrivals.map(|(arrival, pods)| (arrival.queue, arrival.event, pods)).collect();
+        let expected = [
+            ("active", "PopFromBackoffQ", 1),
+            ("active", POD_ADD, 2),
+            ("backoff", "NodeAdd", 1),
+            ("unschedulable", ATTEMPT_FAILURE, 1),
+        ];
+        assert_eq!(arrivals, expected);
     }
 
     #[test]
@@ -423,10 +524,12 @@ mod tests {
         assert_eq!(bench.pop(0).as_deref(), Some("flying"));
         assert_eq!(bench.pop(0).as_deref(), Some("stuck"));
         bench.fail("stuck", "NodeName", 0);
+        assert_eq!(bench.queue.pending(), PendingPods { active: 1, backoff: 0, unschedulable: 1, gated: 1 });
         for name in ["active", "flying", "stuck", "gated"] {
             bench.queue.remove(&format!("default/{name}"));
         }
         assert!(bench.queue.is_empty() && bench.queue.next_deadline().is_none());
+        assert_eq!(bench.queue.pending(), PendingPods::default());
         bench.fail("flying", "NodeName", 0);
         bench.queue.retry(&bench.framework, "default/flying", seconds(0));
         assert_eq!(bench.pop(1000), None);

@@ -55,6 +55,19 @@ pub struct FitError {
     pub post_filter: String,
 }
 
+/// An extension point that has just completed during a cycle.
+#[derive(Debug, Clone, Copy)]
+pub enum Completed<'a> {
+    /// `PreFilter`, with its rejection, if any.
+    PreFilter(Option<&'a Rejection>),
+    /// `Filter`, for all evaluated nodes.
+    Filter,
+    /// `PreScore`. Scoring is skipped if only one node is feasible.
+    PreScore,
+    /// `Score`, for all feasible nodes.
+    Score,
+}
+
 /// Finds a node for `pod`. `next_start` is where the last cycle's search stopped, so that all nodes of a
 /// large cluster get evaluated; `tie` is a random tie-breaker.
 pub fn schedule(
@@ -64,19 +77,40 @@ pub fn schedule(
     next_start: &mut usize,
     tie: u64,
 ) -> Result<Placement, Failure> {
+    schedule_observed(framework, cluster, pod, next_start, tie, &mut |_| {})
+}
+
+/// Like [`schedule`], and calls `observe` after each extension point, so that the caller can time them.
+pub fn schedule_observed(
+    framework: &Framework,
+    cluster: &Cluster,
+    pod: &PodInfo,
+    next_start: &mut usize,
+    tie: u64,
+    observe: &mut dyn FnMut(Completed<'_>),
+) -> Result<Placement, Failure> {
     if cluster.is_empty() {
         return Err(Failure::NoNodes);
     }
     let mut cycle = Cycle { framework, cluster, pod, state: CycleState::default(), skipped: 0 };
-    let found = match cycle.pre_filter() {
+    let pre_filtered = cycle.pre_filter();
+    observe(Completed::PreFilter(pre_filtered.as_ref().err()));
+    let found = match pre_filtered {
         Ok(only) => cycle.filter(only.as_deref(), next_start),
         Err(rejection) => return Err(cycle.failure(Some(rejection), Vec::new())),
     };
+    observe(Completed::Filter);
     let feasible = found.feasible.len();
     let node = match found.feasible.as_slice() {
         [] => return Err(cycle.failure(None, found.rejections)),
         [only] => Arc::clone(only.name()),
-        several => cycle.select_node(several, tie),
+        several => {
+            let skipped = cycle.pre_score(several);
+            observe(Completed::PreScore);
+            let node = cycle.select_node(several, &skipped, tie);
+            observe(Completed::Score);
+            node
+        }
     };
     let evaluated = feasible + found.rejections.len();
     Ok(Placement { node, state: cycle.state, evaluated, feasible })
@@ -192,9 +226,8 @@ impl<'a> Cycle<'a> {
     }
 
     /// The node with the best score; among equals one with the fewest pods.
-    fn select_node(&mut self, nodes: &[&'a NodeInfo], tie: u64) -> Arc<str> {
+    fn select_node(&self, nodes: &[&'a NodeInfo], skipped: &[&'static str], tie: u64) -> Arc<str> {
         let mut totals = vec![0_i64; nodes.len()];
-        let skipped = self.pre_score(nodes);
         for (plugin, weight) in &self.framework.points.score {
             if skipped.contains(&plugin.name()) {
                 continue;

@@ -5,6 +5,7 @@ use std::convert::Infallible;
 
 use bytes::Bytes;
 use coracle_client::events::Recorder;
+use coracle_metrics::Exposition;
 use http::{Method, Request, Response};
 use http_body_util::{BodyExt, Full};
 use k8s_openapi::api::core::v1::{Container, NodeStatus, PodSpec, ResourceRequirements};
@@ -14,6 +15,7 @@ use parking_lot::Mutex;
 use serde_json::{Value, json};
 
 use super::*;
+use crate::metrics::SchedulerMetrics;
 
 /// The recorded write requests: path and body.
 #[derive(Clone, Default)]
@@ -56,11 +58,24 @@ fn client(code: u16, written: &Written) -> kube::Client {
 }
 
 fn scheduler(code: u16, written: &Written) -> Scheduler {
+    scheduler_with_metrics(code, written, &SchedulerMetrics::default())
+}
+
+fn scheduler_with_metrics(code: u16, written: &Written, metrics: &SchedulerMetrics) -> Scheduler {
     let client = client(code, written);
     let recorder = Recorder::new(client.clone(), DEFAULT_NAME, "");
     let reporter = Reporter::new(client.clone(), recorder);
     let informers = Informers::new(client.clone(), tokio_util::sync::CancellationToken::new());
-    Scheduler::new(DEFAULT_NAME.to_owned(), Binder::new(client, &informers), reporter, &informers)
+    let observer = Observer::new(metrics.clone(), DEFAULT_NAME);
+    let binder = Binder::new(client, &informers, observer.clone());
+    Scheduler::new(DEFAULT_NAME.to_owned(), binder, reporter, observer, &informers)
+}
+
+fn assert_metrics(metrics: &SchedulerMetrics, expected: &[&str]) {
+    let text = Exposition::of(metrics).encode().replace("profile=\"default-scheduler\",", "");
+    for line in expected {
+        assert!(text.contains(&format!("\nscheduler_{line}\n")), "{line} is not in {text}");
+    }
 }
 
 fn amounts(all: &[(&str, &str)]) -> BTreeMap<String, Quantity> {
@@ -145,13 +160,20 @@ async fn does_not_reschedule_assumed_pod() {
 #[tokio::test]
 async fn rejected_binding_frees_node_and_backs_off() {
     let written = Written::default();
-    let mut scheduler = scheduler(409, &written);
+    let metrics = SchedulerMetrics::default();
+    let mut scheduler = scheduler_with_metrics(409, &written, &metrics);
     scheduler.node_changed(&node("a", "1"));
     scheduler.pod_changed(&added(pod("p", "1")));
     settle(&mut scheduler, 1).await;
     assert_eq!(scheduler.cluster.node("a").unwrap().requested().milli_cpu, 0);
     assert!(scheduler.queue.contains("uid-p") && !scheduler.has_work());
     assert!(scheduler.queue.next_deadline().is_some(), "the pod is in backoff");
+    let expected = [
+        r#"schedule_attempts_total{result="error"} 1"#,
+        r#"framework_extension_point_duration_seconds_count{extension_point="Bind",status="Error"} 1"#,
+        "pod_scheduling_attempts_count 0",
+    ];
+    assert_metrics(&metrics, &expected);
 }
 
 #[tokio::test]
@@ -206,8 +228,8 @@ async fn queues_only_pending_pods_for_this_scheduler() {
 
 #[tokio::test]
 async fn higher_priority_pod_preempts_another() {
-    let written = Written::default();
-    let mut scheduler = scheduler(201, &written);
+    let (written, metrics) = (Written::default(), SchedulerMetrics::default());
+    let mut scheduler = scheduler_with_metrics(201, &written, &metrics);
     scheduler.node_changed(&node("a", "1"));
     let mut less = pod("less", "1");
     less.spec.as_mut().unwrap().node_name = Some("a".to_owned());
@@ -229,4 +251,16 @@ async fn higher_priority_pod_preempts_another() {
     scheduler.pod_changed(&Delta::Deleted(Arc::new(less)));
     settle(&mut scheduler, 1).await;
     assert_eq!(written.to("/binding")[0]["target"]["name"], "a");
+    scheduler.observer.queue(&mut scheduler.queue);
+    let expected = [
+        r#"schedule_attempts_total{result="unschedulable"} 1"#,
+        r#"scheduling_attempt_duration_seconds_count{result="scheduled"} 1"#,
+        r#"framework_extension_point_duration_seconds_count{extension_point="Filter",status="Success"} 2"#,
+        r#"pod_scheduling_sli_duration_seconds_count{attempts="2"} 1"#,
+        r#"queue_incoming_pods_total{event="UnschedulablePodAdd",queue="active"} 1"#,
+        "scheduling_algorithm_duration_seconds_count 2",
+        "preemption_attempts_total 1",
+        r#"preemption_victims_bucket{le="1"} 1"#,
+    ];
+    assert_metrics(&metrics, &expected);
 }

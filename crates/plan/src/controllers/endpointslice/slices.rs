@@ -1,14 +1,15 @@
 //! Distributing endpoints over slices with as few changes as possible.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use std::sync::Arc;
 
+use jiff::Timestamp;
 use k8s_openapi::api::core::v1::Service;
 use k8s_openapi::api::discovery::v1::{Endpoint, EndpointConditions, EndpointPort, EndpointSlice};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 
-use super::{Backend, MANAGED_BY, MANAGER, Port, SERVICE_NAME, Snapshot};
+use super::{Backend, LAST_CHANGE_TRIGGER_TIME, MANAGED_BY, MANAGER, Port, SERVICE_NAME, Snapshot};
 use crate::action::{Plan, Write};
 use crate::object;
 
@@ -40,13 +41,13 @@ pub(super) fn reconcile(snapshot: &Snapshot, service: &Service, backends: &[Back
             None => plan.write(Write::delete(&**slice)),
         }
     }
-    let mut to_create = Vec::new();
+    let (trigger, mut to_create) = (trigger_time(snapshot, service, backends), Vec::new());
     for (group, endpoints) in desired {
         let slices = existing.remove(&group).unwrap_or_default();
-        distribute(service, &group, endpoints, &slices, plan, &mut to_create);
+        distribute(service, &group, endpoints, &slices, trigger, plan, &mut to_create);
     }
-    for slice in &to_create {
-        plan.write(Write::create(slice));
+    for slice in to_create {
+        plan.write(Write::create(&with_trigger_time(slice, trigger)));
     }
 }
 
@@ -99,6 +100,7 @@ fn distribute(
     group: &Group,
     endpoints: Vec<Endpoint>,
     slices: &[&Arc<EndpointSlice>],
+    trigger: Option<Timestamp>,
     plan: &mut Plan,
     to_create: &mut Vec<EndpointSlice>,
 ) {
@@ -133,7 +135,7 @@ fn distribute(
             let mut changed = EndpointSlice::clone(slice);
             changed.endpoints = Some(endpoints);
             changed.metadata.labels = Some(labels.clone());
-            plan.write(Write::update(&changed));
+            plan.write(Write::update(&with_trigger_time(changed, trigger)));
         }
     }
     let rest: Vec<Endpoint> = unassigned.collect();
@@ -144,6 +146,35 @@ fn distribute(
     if remaining == 0 && !has_placeholder {
         to_create.push(new_slice(service, group, Vec::new()));
     }
+}
+
+/// The time of the earliest change that the slices do not show yet: the creation of the Service, or a pod's readiness
+/// transition. As in Kubernetes, other changes have no time.
+fn trigger_time(snapshot: &Snapshot, service: &Service, backends: &[Backend<'_>]) -> Option<Timestamp> {
+    if snapshot.slices.is_empty() {
+        return service.metadata.creation_timestamp.as_ref().map(|time| time.0);
+    }
+    let endpoints = snapshot.slices.iter().flat_map(|slice| slice.endpoints.iter().flatten());
+    let serving: BTreeSet<&str> = endpoints
+        .filter(|endpoint| endpoint.conditions.as_ref().is_some_and(|it| it.serving == Some(true)))
+        .filter_map(|endpoint| endpoint.target_ref.as_ref()?.uid.as_deref())
+        .collect();
+    backends
+        .iter()
+        .filter(|backend| backend.serving != serving.contains(object::uid(&backend.pod.metadata)))
+        .filter_map(|backend| object::pod_condition(backend.pod, "Ready")?.last_transition_time.as_ref())
+        .map(|time| time.0)
+        .min()
+}
+
+fn with_trigger_time(mut slice: EndpointSlice, trigger: Option<Timestamp>) -> EndpointSlice {
+    if let Some(time) = trigger {
+        let annotations = slice.metadata.annotations.get_or_insert_default();
+        annotations.insert(LAST_CHANGE_TRIGGER_TIME.to_owned(), time.to_string());
+    } else if let Some(annotations) = &mut slice.metadata.annotations {
+        annotations.remove(LAST_CHANGE_TRIGGER_TIME);
+    }
+    slice
 }
 
 /// An endpoint's key: its pod's uid and its addresses.

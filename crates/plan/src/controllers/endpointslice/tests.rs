@@ -98,6 +98,24 @@ fn conditions_follow_readiness_and_deletion() {
 }
 
 #[test]
+fn trigger_time_is_that_of_the_change() {
+    let first = MakePod::new("a").ip("10.128.0.2").ready(5).build();
+    let second = MakePod::new("b").ip("10.128.0.3").ready(7).build();
+    let mut facts = snapshot(service(IntOrString::Int(8080)), Vec::new());
+    // The Service is created, a pod becomes ready, and a pod is deleted.
+    for (pods, expected) in
+        [(vec![first.clone()], Some(at(0))), (vec![first.clone(), second], Some(at(7))), (vec![first], None)]
+    {
+        facts.pods = pods;
+        let plan = plan(&facts, at(60));
+        facts = applied(facts, &plan);
+        let trigger = object::annotation(&facts.slices[0].metadata, LAST_CHANGE_TRIGGER_TIME);
+        assert_eq!(trigger.map(|text| text.parse::<Timestamp>().unwrap()), expected);
+        assert!(super::plan(&facts, at(61)).actions.is_empty());
+    }
+}
+
+#[test]
 fn named_ports_are_looked_up_in_each_pod() {
     let pod = |name: &str, ip: &str, number: i32| {
         MakePod::new(name).ip(ip).ready(1).with(|pod| {

@@ -12,10 +12,6 @@ use std::sync::Arc;
 
 use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::api::core::v1::Node;
-use prometheus_client::metrics::counter::Counter;
-use prometheus_client::metrics::family::Family;
-use prometheus_client::metrics::gauge::Gauge;
-use prometheus_client::registry::Registry;
 
 use super::condition;
 use crate::autonomy::is_autonomous;
@@ -132,6 +128,19 @@ pub enum DisruptionChange {
     Resumed,
 }
 
+/// The node counts of one zone.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct ZoneStatistics<'a> {
+    /// The region and zone in kube-controller-manager's format; empty for nodes without these labels.
+    pub key: &'a str,
+    /// The number of nodes.
+    pub size: usize,
+    /// The number of nodes that are not ready.
+    pub unready: usize,
+    /// How many times the eviction of a node's pods was permitted.
+    pub evictions: u64,
+}
+
 /// The state of all zones. See the module.
 #[derive(Debug, Default)]
 pub struct Zones {
@@ -225,23 +234,14 @@ impl Zones {
         }
     }
 
-    /// Registers a snapshot of the zone metrics, under kube-controller-manager's names.
-    pub fn register_metrics(&self, registry: &mut Registry) {
-        let [health, size, unready]: [Family<_, Gauge>; 3] = Default::default();
-        let evictions = Family::<_, Counter>::default();
-        for (key, zone) in &self.zones {
-            let labels = [("zone", key.clone())];
-            let ready_percent = (100 * (zone.size - zone.unready)).checked_div(zone.size).unwrap_or(100);
-            health.get_or_create(&labels).set(ready_percent as i64);
-            size.get_or_create(&labels).set(zone.size as i64);
-            unready.get_or_create(&labels).set(zone.unready as i64);
-            evictions.get_or_create(&labels).inc_by(zone.evictions);
-        }
-        let registry = registry.sub_registry_with_prefix("node_collector");
-        registry.register("zone_health", "Percentage of ready nodes per zone", health);
-        registry.register("zone_size", "Number of registered nodes per zone", size);
-        registry.register("unhealthy_nodes_in_zone", "Number of not ready nodes per zone", unready);
-        registry.register("evictions", "Number of nodes whose pods were evicted, per zone", evictions);
+    /// The node counts of each zone, as of the last review.
+    pub fn statistics(&self) -> impl Iterator<Item = ZoneStatistics<'_>> {
+        self.zones.iter().map(|(key, zone)| ZoneStatistics {
+            key,
+            size: zone.size,
+            unready: zone.unready,
+            evictions: zone.evictions,
+        })
     }
 }
 
@@ -397,22 +397,12 @@ mod tests {
     }
 
     #[test]
-    fn metrics_report_zone_health() {
+    fn statistics_count_unready_nodes_and_evictions() {
         let mut zones = Zones::default();
         let nodes = zone("a", 4, 1);
         zones.update_eviction_rates(&nodes, at(0));
         zones.request_permit(&nodes[0], at(0));
-        let mut registry = Registry::default();
-        zones.register_metrics(&mut registry);
-        let mut text = String::new();
-        prometheus_client::encoding::text::encode(&mut text, &registry).unwrap();
-        for line in [
-            "node_collector_zone_health{zone=\":\0:a\"} 75",
-            "node_collector_zone_size{zone=\":\0:a\"} 4",
-            "node_collector_unhealthy_nodes_in_zone{zone=\":\0:a\"} 1",
-            "node_collector_evictions_total{zone=\":\0:a\"} 1",
-        ] {
-            assert!(text.lines().any(|entry| entry == line), "{line} is not in {text}");
-        }
+        let expected = ZoneStatistics { key: ":\0:a", size: 4, unready: 1, evictions: 1 };
+        assert_eq!(zones.statistics().collect::<Vec<_>>(), [expected]);
     }
 }
