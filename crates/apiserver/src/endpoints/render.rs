@@ -204,8 +204,10 @@ pub(super) fn protobuf_list(
     let objects = if shape == Shape::Object { row.served_all(objects)? } else { Cow::Borrowed(objects) };
     for object in &*objects {
         item.clear();
-        let value = parse(object.json())?;
-        list.item(&value, &mut item).map_err(Status::internal)?;
+        match (shape == Shape::Object).then(|| object.protobuf()).flatten() {
+            Some(encoded) => list.encoded_item(encoded, &mut item).map_err(Status::internal)?,
+            None => list.item(&parse(object.json())?, &mut item).map_err(Status::internal)?,
+        }
         out.push(&item);
     }
     let head = list.head(&list_metadata(meta), out.len()).map_err(Status::internal)?;

@@ -6,10 +6,10 @@ use crate::endpoints::render;
 use crate::endpoints::rendered::{ChunkedDocument, Rendered};
 use crate::endpoints::watch_encoder::WatchEncoder;
 use crate::registry::{Payload, Reply};
-use crate::request::{Encoding, ObjectFormat};
+use crate::request::{Encoding, ObjectFormat, Shape};
 
-/// Renders a reply in the negotiated shape. Watches and protobuf lists are encoded object by object;
-/// everything else is JSON.
+/// Renders a reply in the negotiated shape. Watches, lists, and cached objects are in protobuf if that
+/// was negotiated; everything else is JSON.
 ///
 /// # Errors
 /// When an object cannot be parsed or converted to the served form.
@@ -18,7 +18,15 @@ pub(crate) fn transform_reply(reply: Reply, format: ObjectFormat) -> Result<Rend
     let shape = format.shape;
     let body: ChunkedDocument = match payload {
         Payload::Object(row, json) => render::object(&row, json, shape)?.into(),
-        Payload::Cached(row, object) => render::cached_object(&row, &object, shape)?.into(),
+        Payload::Cached(row, object) => {
+            if (format.encoding, shape) == (Encoding::Protobuf, Shape::Object)
+                && let Some(encoded) = row.served(&object)?.protobuf()
+            {
+                let body = encoded.clone().into();
+                return Ok(Rendered::Object { code, encoding: Encoding::Protobuf, body, warnings });
+            }
+            render::cached_object(&row, &object, shape)?.into()
+        }
         Payload::List(row, objects, meta) if format.encoding == Encoding::Protobuf => {
             let body = render::protobuf_list(&row, &objects, &meta, shape)?;
             return Ok(Rendered::Object { code, encoding: Encoding::Protobuf, body, warnings });

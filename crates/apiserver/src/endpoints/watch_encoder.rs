@@ -13,7 +13,7 @@ use crate::endpoints::render;
 use crate::registry::FrameEncoder;
 use crate::request::{Encoding, ObjectFormat, Shape};
 use crate::resources::ResourceRow;
-use crate::storage::{Event, EventType, Object, frame_of, protobuf_frame_of};
+use crate::storage::{Event, EventType, Object, frame_of};
 
 /// Encodes the events of one client's watch.
 pub(super) struct WatchEncoder {
@@ -61,7 +61,7 @@ impl FrameEncoder for WatchEncoder {
             if self.format.encoding != Encoding::Protobuf {
                 return Ok(served.frame(EventType::Added));
             }
-            if let Some(frame) = protobuf_frame_of(EventType::Added, served.json()) {
+            if let Some(frame) = served.protobuf_frame(EventType::Added) {
                 return Ok(frame);
             }
         }

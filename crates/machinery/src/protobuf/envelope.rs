@@ -131,6 +131,15 @@ impl<'a> ListEncoder<'a> {
         put_nested(out, self.items.number, |out| encode::message(out, self.item, map))
     }
 
+    /// Appends one item that [`encode_object`] has already encoded.
+    ///
+    /// # Errors
+    /// If `object` is not an envelope.
+    pub fn encoded_item(&self, object: &[u8], out: &mut Vec<u8>) -> Result<(), DecodeError> {
+        put_bytes(out, self.items.number, decode_envelope(object)?.raw);
+        Ok(())
+    }
+
     /// Returns the bytes that precede `items_bytes` bytes of items.
     ///
     /// # Errors

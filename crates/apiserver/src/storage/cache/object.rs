@@ -1,9 +1,9 @@
 //! One version of one object, ready to be sent.
 //!
 //! The bytes are laid out as this version's watch frame, with the object as a slice of it, so GET, LIST and
-//! all watchers share one allocation.
+//! all watchers share one allocation. The protobuf form is encoded when a client first requests it.
 
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
 use bytes::Bytes;
 use coracle_machinery::decode;
@@ -24,6 +24,7 @@ pub(crate) struct Object {
     version_at: usize,
     version_len: usize,
     metadata_at: usize,
+    protobuf: OnceLock<Option<Bytes>>,
     /// This version's mod revision.
     pub(crate) revision: i64,
     /// Its labels and selectable fields.
@@ -53,6 +54,7 @@ impl Object {
             version_at: digits_at - prefix.len(),
             version_len,
             metadata_at: stored.splice_at.saturating_sub(METADATA_OPEN.len()),
+            protobuf: OnceLock::new(),
             revision,
             attributes,
         }
@@ -84,7 +86,17 @@ impl Object {
         self.frame.get(begin..end).unwrap_or_default()
     }
 
-    /// Bytes that the object occupies, for budgets.
+    /// The object in its protobuf envelope; `None` if it has no protobuf encoding.
+    pub(crate) fn protobuf(&self) -> Option<&Bytes> {
+        self.protobuf.get_or_init(|| encode_protobuf(self.json())).as_ref()
+    }
+
+    /// This object's protobuf watch frame; `None` if it has no protobuf encoding.
+    pub(crate) fn protobuf_frame(&self, event_type: EventType) -> Option<Bytes> {
+        Some(protobuf::watch_event(event_type.as_str(), self.protobuf()?).into())
+    }
+
+    /// Bytes that the object occupies, for budgets. This excludes the protobuf form, which is smaller.
     pub(crate) fn size_bytes(&self) -> usize {
         self.frame.len() + self.tail.len() + OBJECT_OVERHEAD_BYTES
     }
@@ -144,11 +156,16 @@ const OBJECT_OVERHEAD_BYTES: usize = 256;
 
 /// Encodes a protobuf watch frame; `None` if the object has no protobuf encoding.
 pub(crate) fn protobuf_frame_of(event_type: EventType, body: &[u8]) -> Option<Bytes> {
+    Some(protobuf::watch_event(event_type.as_str(), &encode_protobuf(body)?).into())
+}
+
+fn encode_protobuf(body: &[u8]) -> Option<Bytes> {
     let object: Value = decode::stored(body).ok()?;
     match protobuf::encode_object(&object) {
-        Ok(sealed) => Some(protobuf::watch_event(event_type.as_str(), &sealed).into()),
+        // Boxing releases spare capacity, which the cache would otherwise retain.
+        Ok(sealed) => Some(sealed.into_boxed_slice().into()),
         Err(error) => {
-            tracing::error!(%error, "failed to encode watch event as protobuf");
+            tracing::error!(%error, "failed to encode object as protobuf");
             None
         }
     }
