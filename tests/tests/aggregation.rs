@@ -13,6 +13,7 @@ use kube::api::{DeleteParams, DynamicObject, ListParams};
 use kube::core::{ApiResource, GroupVersionKind};
 use serde_json::{Value, json};
 
+use crate::apiserver_metrics::Scrape;
 use crate::cluster::Cluster;
 use crate::stub_server::serve;
 
@@ -79,6 +80,16 @@ async fn extension_server_is_discovered_and_receives_user_identity() -> Result<(
         "{:?}",
         boat.data
     );
+
+    let metric = async |selector: &str| Scrape::get(&cluster.client(), "/metrics").await?.sum(selector);
+    ensure!(metric("aggregator_unavailable_apiservice name=v1.boats.example").await? == 0.0);
+    cluster.apply(&manifest.replace("name: boats, port", "name: missing, port")).await?;
+    eventually("the outage to be counted", || async {
+        ensure!(metric("aggregator_unavailable_apiservice_total reason=ServiceNotFound").await? == 1.0);
+        ensure!(metric("aggregator_unavailable_apiservice name=v1.boats.example").await? == 1.0);
+        Ok(())
+    })
+    .await?;
     cluster.stop().await;
     Ok(())
 }

@@ -15,6 +15,7 @@ use http::{HeaderName, Request, Response};
 use http_body_util::BodyExt as _;
 use hyper::body::Incoming;
 use hyper_util::rt::{TokioExecutor, TokioIo};
+use k8s_openapi::api::core::v1::Secret;
 use rustls::pki_types::ServerName;
 use serde_json::{Value, json};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
@@ -194,6 +195,70 @@ async fn crafted_paths_and_headers_grant_no_access() -> Result<()> {
     let responses = String::from_utf8_lossy(&responses);
     ensure!(!responses.contains(" 200 ") && responses.starts_with("HTTP/1.1 4"), "{responses}");
     target.ensure_healthy().await?;
+    target.cluster.stop().await;
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn monitoring_token_reads_only_metrics() -> Result<()> {
+    let target = Target::start(1).await?;
+    target.cluster.apply(include_str!("../../packaging/monitoring/rbac.yaml")).await?;
+    let annotations =
+        json!({"prometheus.io/scrape": "true", "prometheus.io/port": "8080", "prometheus.io/path": "/stats"});
+    for (name, annotations) in [("open", annotations), ("closed", json!({}))] {
+        let pod =
+            json!({"apiVersion": "v1", "kind": "Pod", "metadata": {"name": name, "annotations": annotations},
+            "spec": {"containers": [{"name": "c", "image": "coracle.local/samples/hello"}]}})
+            .to_string();
+        eventually("the pod to be created", || target.cluster.apply(&pod)).await?;
+        target.cluster.ready_pod("default", name).await?;
+    }
+    let secrets = kube::Api::<Secret>::namespaced(target.cluster.client(), "kube-system");
+    let token = eventually("the token", || async {
+        let token = secrets.get("prometheus-token").await?.data.unwrap_or_default().remove("token");
+        Ok(String::from_utf8(token.context("the Secret is empty")?.0)?)
+    })
+    .await?;
+
+    let (node, pods) = ("/api/v1/nodes/node-1/proxy", "/api/v1/namespaces/default/pods");
+    let scrapes = [format!("{node}/metrics/cadvisor"), format!("{pods}/http:open:8080/proxy/stats")];
+    let bearer = format!("Bearer {token}");
+    for path in &scrapes {
+        eventually(path, || async {
+            let code = target.get_as(&token, path).await?;
+            ensure!(code == 200, "{code}");
+            Ok(())
+        })
+        .await?;
+        let upgrade = [(AUTHORIZATION, bearer.as_str()), (UPGRADE, "websocket")];
+        ensure!(target.get(None, path, &upgrade).await?.0 == 403, "{path}");
+    }
+    let (_, discovered) = target.get(None, "/metrics/targets/pods", &[(AUTHORIZATION, &bearer)]).await?;
+    let labels = json!({"instance": "default/open", "node": "node-1", "namespace": "default", "pod": "open",
+        "__metrics_path__": scrapes[1]});
+    ensure!(discovered == json!([{"targets": [target.address], "labels": labels}]), "{discovered}");
+
+    for path in [
+        format!("{node}/pods"),
+        format!("{node}/containerLogs/default/open/c"),
+        format!("{node}/exec/default/open/c?command=sh"),
+        format!("{node}/metrics/../pods"),
+        format!("{node}/metrics%2f..%2fpods"),
+        format!("{pods}/open:8080/proxy/"),
+        format!("{pods}/open:8080/proxy/stats?reset"),
+        format!("{pods}/open:8080/proxy/stats/../admin"),
+        format!("{pods}/open:8081/proxy/stats"),
+        format!("{pods}/closed/proxy/metrics"),
+        format!("{pods}/open/log"),
+        pods.to_owned(),
+        SECRETS.to_owned(),
+    ] {
+        ensure!(target.get_as(&token, &path).await? == 403, "{path}");
+    }
+    let unprivileged = target.token(json!({})).await?;
+    for path in scrapes.iter().map(String::as_str).chain(["/metrics/targets/pods"]) {
+        ensure!(target.get_as(&unprivileged, path).await? == 403, "{path}");
+    }
     target.cluster.stop().await;
     Ok(())
 }

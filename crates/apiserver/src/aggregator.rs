@@ -17,6 +17,7 @@ use coracle_api::meta::{self, text};
 use coracle_api::resource::{Resource, Scope, Str, Subresource};
 use coracle_api::status::Status;
 use coracle_api::time;
+use coracle_metrics::metrics;
 use futures::future::join_all;
 use futures::{FutureExt, StreamExt};
 use jiff::Timestamp;
@@ -39,6 +40,16 @@ const CHECK_INTERVAL: Duration = Duration::from_secs(30);
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 /// Coalesces a burst of changes into one sync.
 const DEBOUNCE: Duration = Duration::from_millis(50);
+
+metrics! {
+    /// The availability of the APIServices of extension servers.
+    pub(crate) struct AggregationMetrics {
+        /// Whether an APIService failed its last availability check.
+        unavailable: Gauge("aggregator_unavailable_apiservice", ["name"]),
+        /// Number of times that an available APIService has become unavailable.
+        outages: Counter("aggregator_unavailable_apiservice_total", ["name", "reason"]),
+    }
+}
 
 /// A group version that another server serves.
 #[derive(Debug, Clone, PartialEq)]
@@ -70,11 +81,18 @@ impl Extensions {
 
 /// The newest [`Extensions`]; cheap to clone.
 #[derive(Clone, Default)]
-pub(crate) struct Aggregation(Arc<ArcSwap<Extensions>>);
+pub(crate) struct Aggregation {
+    extensions: Arc<ArcSwap<Extensions>>,
+    metrics: AggregationMetrics,
+}
 
 impl Aggregation {
     pub(crate) fn current(&self) -> Arc<Extensions> {
-        self.0.load_full()
+        self.extensions.load_full()
+    }
+
+    pub(crate) fn metrics(&self) -> &AggregationMetrics {
+        &self.metrics
     }
 
     /// Spawns the APIService controllers, which run until `stop`. Returns once discovery lists all
@@ -88,7 +106,7 @@ impl Aggregation {
                 let unchecked =
                     services.iter().map(|service| unchecked_extension(service, &Extensions::default()));
                 let all = unchecked.chain(has_metrics.then(metrics_extension)).collect();
-                self.0.store(Arc::new(Extensions { generation: 1, all }));
+                self.extensions.store(Arc::new(Extensions { generation: 1, all }));
             }
             Err(status) => tracing::warn!(%status, "failed to list APIServices"),
         }
@@ -138,13 +156,17 @@ impl Aggregation {
         let has_metrics = has_metrics
             || simulated.iter().any(|service| meta::name(service) == resource_metrics::API_SERVICE);
         let previous = self.current();
-        let mut all =
-            join_all(services.iter().map(|service| check_availability(registry, service, &previous))).await;
+        let checks =
+            services.iter().map(|service| check_availability(registry, service, &previous, &self.metrics));
+        let mut all = join_all(checks).await;
+        let exists = |name: &str| services.iter().any(|service| meta::name(service) == name);
+        self.metrics.unavailable.retain(|[name]| exists(name));
+        self.metrics.outages.retain(|[name, _]| exists(name));
         // A simulated server may be replaced with a real one at any time.
         let is_settled = simulated.is_empty() && all.iter().all(|one| one.is_available);
         all.extend(has_metrics.then(metrics_extension));
         if all != previous.all {
-            self.0.store(Arc::new(Extensions { generation: previous.generation + 1, all }));
+            self.extensions.store(Arc::new(Extensions { generation: previous.generation + 1, all }));
         }
         is_settled
     }
@@ -183,7 +205,12 @@ fn unchecked_extension(service: &Value, previous: &Extensions) -> Extension {
 }
 
 /// Runs one server's discovery check and updates its `Available` condition.
-async fn check_availability(registry: &Registry, service: &Value, previous: &Extensions) -> Extension {
+async fn check_availability(
+    registry: &Registry,
+    service: &Value,
+    previous: &Extensions,
+    metrics: &AggregationMetrics,
+) -> Extension {
     let spec = service.get("spec").unwrap_or(&Value::Null);
     let server = server_of(spec);
     let mut extension = unchecked_extension(service, previous);
@@ -195,6 +222,12 @@ async fn check_availability(registry: &Registry, service: &Value, previous: &Ext
         }
         Err((reason, message)) => (reason, message),
     };
+    let was_available =
+        previous.find(&extension.group, &extension.version).is_some_and(|one| one.is_available);
+    metrics.unavailable.with([meta::name(service)]).set(!extension.is_available);
+    if was_available && !extension.is_available {
+        metrics.outages.with([meta::name(service), reason]).inc();
+    }
     if let Err(status) = update_condition(registry, service, extension.is_available, reason, &message).await {
         tracing::debug!(name = meta::name(service), %status, "failed to update APIService condition");
     }

@@ -42,7 +42,7 @@ use tokens::AccountTokenError;
 pub(crate) use nodes::{BoundNode, certificate_user};
 pub use oidc::{Configuration, IssuerConfig};
 pub use settings::{Authentication, SettingsError, TokenAuthenticator};
-pub(crate) use tokens::{ServiceAccountTokens, TokenUseRecorder, user_of};
+pub(crate) use tokens::{Freshness, ServiceAccountTokens, TokenUseRecorder, user_of};
 
 /// How long a verified token is cached, and so may outlive its ServiceAccount. As in kube-apiserver.
 pub(crate) const TOKEN_CACHE_TTL: Duration = Duration::from_secs(10);
@@ -67,6 +67,10 @@ pub(crate) enum TokenError {
     Session(Status),
 }
 
+/// A token's digest, and how it was verified, so that a check against the watch cache never satisfies a request
+/// that needs a consistent one.
+type CacheKey = ([u8; 32], Freshness);
+
 /// Determines the user of a request.
 pub(crate) struct Authenticator {
     lister: Lister,
@@ -77,7 +81,7 @@ pub(crate) struct Authenticator {
     webhook: Option<ReviewWebhook>,
     sessions: Option<Arc<dyn TokenAuthenticator>>,
     anonymous: Option<Anonymous>,
-    cache: Mutex<HashMap<[u8; 32], (UserInfo, Instant)>>,
+    cache: Mutex<HashMap<CacheKey, (UserInfo, Instant)>>,
 }
 
 impl Authenticator {
@@ -141,7 +145,7 @@ impl Authenticator {
                 && self.anonymous.as_ref().is_none_or(|rule| rule.allows(parts.uri.path()));
             return if allows_anonymous { Ok(UserInfo::anonymous()) } else { Err(Status::unauthorized()) };
         };
-        self.authenticate_token(token).await.map_err(|why| {
+        self.authenticate_token(token, required_freshness(parts)).await.map_err(|why| {
             tracing::debug!(reason = %why, "rejected bearer token");
             match why {
                 // A brief storage outage must not sign all users out.
@@ -155,7 +159,11 @@ impl Authenticator {
     ///
     /// # Errors
     /// Why it was rejected, for the log.
-    pub(crate) async fn authenticate_token(&self, token: &str) -> Result<UserInfo, TokenError> {
+    pub(crate) async fn authenticate_token(
+        &self,
+        token: &str,
+        freshness: Freshness,
+    ) -> Result<UserInfo, TokenError> {
         if let Some((id, secret)) = bootstrap::parse(token) {
             return Ok(Box::pin(bootstrap::authenticate(&self.lister, id, secret)).await?);
         }
@@ -165,35 +173,40 @@ impl Authenticator {
         if let Some(user) = self.sessions.as_ref().and_then(|sessions| sessions.user_of(token)) {
             return user.await.map_err(TokenError::Session);
         }
-        let digest: [u8; 32] = Sha256::digest(token.as_bytes()).into();
-        if let Some((user, at)) = self.cache.lock().get(&digest)
+        let key: CacheKey = (Sha256::digest(token.as_bytes()).into(), freshness);
+        if let Some((user, at)) = self.cache.lock().get(&key)
             && at.elapsed() < TOKEN_CACHE_TTL
         {
             return Ok(user.clone());
         }
         // Boxed: a cache miss is rare, and its future is large because it may make remote calls.
-        let user = Box::pin(self.verify_token(token)).await?;
+        let user = Box::pin(self.verify_token(token, freshness)).await?;
         let mut cache = self.cache.lock();
         if cache.len() >= CACHED_TOKENS_MAX {
             cache.clear();
         }
-        cache.insert(digest, (user.clone(), Instant::now()));
+        cache.insert(key, (user.clone(), Instant::now()));
         Ok(user)
     }
 
     /// Verifies a token, uncached: with its OIDC issuer, else as a ServiceAccount token, else by webhook.
-    async fn verify_token(&self, token: &str) -> Result<UserInfo, TokenError> {
+    async fn verify_token(&self, token: &str, freshness: Freshness) -> Result<UserInfo, TokenError> {
         let claimed = if self.issuers.is_empty() { None } else { unverified_issuer(token) };
         let issuer = self.issuers.iter().find(|issuer| claimed.as_deref() == Some(issuer.url()));
         let outbound = &self.outbound;
         if let Some(issuer) = issuer {
             return Ok(issuer.authenticate(token, outbound).await?);
         }
-        match (self.tokens.authenticate(token).await, &self.webhook) {
+        match (self.tokens.authenticate(token, freshness).await, &self.webhook) {
             (Err(_), Some(webhook)) => Ok(external_tokens::review_token(webhook, outbound, token).await?),
             (own, _) => Ok(own?),
         }
     }
+}
+
+/// A server must remain observable without a quorum, so its own metrics do not depend on a consistent read.
+fn required_freshness(parts: &Parts) -> Freshness {
+    if parts.uri.path() == "/metrics" { Freshness::Cached } else { Freshness::Latest }
 }
 
 /// The token of `Authorization: Bearer …`. Other schemes are ignored.

@@ -18,6 +18,7 @@
 //! | [`storage`] | objects as bytes, in the store and in the watch cache |
 //! | [`faults`], `clock` | fault injection and an adjustable clock for tests |
 //! | [`simulated`] | Services whose webhooks and APIServices are skipped, because their pods are simulated |
+//! | [`metrics`] | request metrics |
 //! | [`request`] | request parsing |
 //!
 //! In-process callers enter at [`Handle::router`] with a `UserInfo` request extension and
@@ -48,6 +49,21 @@ mod storage;
 mod testing;
 
 pub use server::{Config, Error, Extension, Handle, Service, config, servers};
+
+/// The metrics that this crate defines.
+pub const METRICS: &[&[coracle_metrics::Definition]] = {
+    use coracle_metrics::MetricSet as _;
+    &[
+        metrics::RequestMetrics::DEFINITIONS,
+        metrics::FilterMetrics::DEFINITIONS,
+        admission::AdmissionMetrics::DEFINITIONS,
+        aggregator::AggregationMetrics::DEFINITIONS,
+        server::FlowMetrics::DEFINITIONS,
+        server::HealthMetrics::DEFINITIONS,
+        storage::StoreRequestMetrics::DEFINITIONS,
+        storage::UsageMetrics::DEFINITIONS,
+    ]
+};
 
 /// The datastore prefix of applications' key-value data, which is followed by the namespace and a slash.
 pub const KEY_VALUE_DATA_PREFIX: &str = "/coracle/keyvalue/data/";

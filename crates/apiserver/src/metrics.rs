@@ -1,293 +1,265 @@
-//! The `/metrics` endpoint, in OpenMetrics text format and with kube-apiserver's metric names.
+//! The metrics of API requests, with kube-apiserver's names, labels and buckets. Admission, storage, flow
+//! control, aggregation and health checks define theirs alongside their code.
 //!
-//! Labels come only from the resource table, priority levels and fixed sets, never from what a client sends,
-//! so that the number of series is bounded.
+//! Labels come only from the resource index and fixed sets, never from what a client sends. Each resource caches
+//! its series in a [`SeriesCache`], so that recording a request neither allocates nor hashes.
 
-use std::sync::Arc;
-use std::sync::atomic::AtomicU64;
+use std::cell::Cell;
 use std::time::Duration;
 
-use coracle_store::{Kv, StoreStatus};
-use prometheus_client::encoding::{EncodeLabelSet, text};
-use prometheus_client::metrics::counter::Counter;
-use prometheus_client::metrics::family::Family;
-use prometheus_client::metrics::gauge::Gauge;
-use prometheus_client::metrics::histogram::Histogram;
-use prometheus_client::registry::Registry;
+use coracle_metrics::{Counter, Gauge, Histogram, OVERFLOW_LABEL, buckets, metrics};
+use http::StatusCode;
+use parking_lot::RwLock;
 
-/// Upper bounds of the latency buckets, in seconds: our aim is below a millisecond, the
-/// longest non-streaming request takes sixty seconds.
-const LATENCY_BUCKETS_S: [f64; 14] =
-    [0.0005, 0.001, 0.002, 0.005, 0.01, 0.02, 0.05, 0.1, 0.25, 0.5, 1.0, 5.0, 20.0, 60.0];
+/// The buckets of API and storage request latency, in seconds.
+pub(crate) const LATENCY_BUCKETS_S: [f64; 23] = [
+    0.005, 0.025, 0.05, 0.1, 0.2, 0.4, 0.6, 0.8, 1.0, 1.25, 1.5, 2.0, 3.0, 4.0, 5.0, 6.0, 8.0, 10.0, 15.0,
+    20.0, 30.0, 45.0, 60.0,
+];
+/// The same from 50 ms on.
+const SLI_BUCKETS_S: &[f64] = LATENCY_BUCKETS_S.split_at(2).1;
+/// From 1 kB to 1 GB.
+const SIZE_BUCKETS: [f64; 7] = buckets::exponential(1_000.0, 10.0);
+/// From 1 ms to about 16 s.
+const AUTHORIZATION_BUCKETS_S: [f64; 15] = buckets::exponential(0.001, 2.0);
+/// From zero to 360 days.
+const LIFETIME_BUCKETS_S: [f64; 14] = [
+    0.0,
+    1_800.0,
+    3_600.0,
+    7_200.0,
+    21_600.0,
+    43_200.0,
+    86_400.0,
+    172_800.0,
+    345_600.0,
+    604_800.0,
+    2_592_000.0,
+    7_776_000.0,
+    15_552_000.0,
+    31_104_000.0,
+];
 
-/// Upper bounds for stages that should take microseconds, in seconds; what waits for a webhook takes
-/// longer.
-const STAGE_BUCKETS_S: [f64; 10] =
-    [0.000_005, 0.000_01, 0.000_02, 0.000_05, 0.0001, 0.001, 0.01, 0.1, 1.0, 10.0];
-
-/// Labels of a finished request.
-#[derive(Debug, Clone, PartialEq, Eq, Hash, EncodeLabelSet)]
-pub(crate) struct RequestLabels {
-    pub(crate) verb: &'static str,
-    pub(crate) group: String,
-    pub(crate) version: String,
-    pub(crate) resource: String,
-    pub(crate) subresource: String,
-    pub(crate) scope: &'static str,
-    pub(crate) code: u16,
-}
-
-/// Labels of a request's latency: no code, so that there are fewer histograms.
-#[derive(Debug, Clone, PartialEq, Eq, Hash, EncodeLabelSet)]
-struct LatencyLabels {
-    verb: &'static str,
-    group: String,
-    version: String,
-    resource: String,
-    subresource: String,
-    scope: &'static str,
-}
-
-/// Labels of in-flight requests.
-#[derive(Debug, Clone, PartialEq, Eq, Hash, EncodeLabelSet)]
-struct InFlightLabels {
-    request_kind: &'static str,
-}
-
-/// Labels of watches and other long-running requests.
-#[derive(Debug, Clone, PartialEq, Eq, Hash, EncodeLabelSet)]
-struct LongRunningLabels {
-    verb: &'static str,
-    group: String,
-    resource: String,
-}
-
-/// Labels of an authorization decision.
-#[derive(Debug, Clone, PartialEq, Eq, Hash, EncodeLabelSet)]
-struct AuthorizationLabels {
-    result: &'static str,
-}
-
-/// Labels of a step of admission.
-#[derive(Debug, Clone, PartialEq, Eq, Hash, EncodeLabelSet)]
-struct AdmissionLabels {
-    r#type: &'static str,
-    operation: &'static str,
-    rejected: &'static str,
-}
-
-/// Labels of a priority level.
-#[derive(Debug, Clone, PartialEq, Eq, Hash, EncodeLabelSet)]
-struct LevelLabels {
-    priority_level: String,
-}
-
-type Latency = Family<LatencyLabels, Histogram, fn() -> Histogram>;
-type Stage<Labels> = Family<Labels, Histogram, fn() -> Histogram>;
-
-fn stage_histogram() -> Histogram {
-    Histogram::new(STAGE_BUCKETS_S)
-}
-
-/// Appends the metrics of other components in this process, in OpenMetrics text format.
-pub type OtherMetrics = Arc<dyn Fn(&mut String) + Send + Sync>;
-
-/// Authorization and admission latency. Clones share the histograms.
-#[derive(Clone)]
-pub(crate) struct DecisionMetrics {
-    authorization: Stage<AuthorizationLabels>,
-    admission: Stage<AdmissionLabels>,
-}
-
-impl Default for DecisionMetrics {
-    fn default() -> Self {
-        Self {
-            authorization: Stage::new_with_constructor(stage_histogram),
-            admission: Stage::new_with_constructor(stage_histogram),
-        }
-    }
-}
-
-impl DecisionMetrics {
-    /// Records an authorization decision.
-    pub(crate) fn observe_authorization(&self, is_allowed: bool, elapsed: Duration) {
-        let result = if is_allowed { "allowed" } else { "denied" };
-        self.authorization.get_or_create(&AuthorizationLabels { result }).observe(elapsed.as_secs_f64());
-    }
-
-    /// Records an admission step, `admit` or `validate`.
-    pub(crate) fn observe_admission(
-        &self,
-        step: &'static str,
-        operation: &'static str,
-        is_rejected: bool,
-        elapsed: Duration,
-    ) {
-        let rejected = if is_rejected { "true" } else { "false" };
-        let labels = AdmissionLabels { r#type: step, operation, rejected };
-        self.admission.get_or_create(&labels).observe(elapsed.as_secs_f64());
-    }
-}
-
-fn latency_histogram() -> Histogram {
-    Histogram::new(LATENCY_BUCKETS_S)
-}
-
-/// The metrics of one API server.
-pub(crate) struct Metrics {
-    registry: Registry,
-    requests: Family<RequestLabels, Counter>,
-    latency: Latency,
-    in_flight: Family<InFlightLabels, Gauge>,
-    long_running: Family<LongRunningLabels, Gauge>,
-    dropped: Counter,
-    store_revision: Gauge,
-    store_compacted: Gauge,
-    store_bytes: Gauge<f64, AtomicU64>,
-    store_leader: Gauge,
-}
-
-impl Metrics {
-    pub(crate) fn new(decisions: &DecisionMetrics) -> Self {
-        let mut new = Self {
-            registry: Registry::default(),
-            requests: Family::default(),
-            latency: Latency::new_with_constructor(latency_histogram),
-            in_flight: Family::default(),
-            long_running: Family::default(),
-            dropped: Counter::default(),
-            store_revision: Gauge::default(),
-            store_compacted: Gauge::default(),
-            store_bytes: Gauge::default(),
-            store_leader: Gauge::default(),
-        };
-        let r = &mut new.registry;
-        r.register("apiserver_request", "Number of completed API requests", new.requests.clone());
-        r.register(
+metrics! {
+    /// Metrics that are labeled with a resource.
+    pub(crate) struct RequestMetrics {
+        /// Number of API requests. Watches and streams are counted when their response starts.
+        requests: Counter(
+            "apiserver_request_total",
+            ["code", "component", "dry_run", "group", "resource", "scope", "subresource", "verb", "version"],
+        ),
+        /// Latency in seconds of API requests other than watches and streams.
+        duration: Histogram(
             "apiserver_request_duration_seconds",
-            "API request latency in seconds",
-            new.latency.clone(),
-        );
-        r.register(
-            "apiserver_current_inflight_requests",
-            "Number of in-flight requests",
-            new.in_flight.clone(),
-        );
-        r.register(
+            ["component", "dry_run", "group", "resource", "scope", "subresource", "verb", "version"],
+            &LATENCY_BUCKETS_S,
+        ),
+        /// Request latency in seconds, without the time spent in admission webhooks and flow control queues.
+        sli_duration: Histogram(
+            "apiserver_request_sli_duration_seconds",
+            ["component", "group", "resource", "scope", "subresource", "verb", "version"],
+            SLI_BUCKETS_S,
+        ),
+        /// Size in bytes of the responses to GET and LIST requests.
+        response_sizes: Histogram(
+            "apiserver_response_sizes",
+            ["component", "group", "resource", "scope", "subresource", "verb", "version"],
+            &SIZE_BUCKETS,
+        ),
+        /// Number of requests that the server rejected due to overload or that timed out.
+        terminations: Counter(
+            "apiserver_request_terminations_total",
+            ["code", "component", "group", "resource", "scope", "subresource", "verb", "version"],
+        ),
+        /// Number of open watches and streams.
+        long_running: Gauge(
             "apiserver_longrunning_requests",
-            "Number of active watches and streams",
-            new.long_running.clone(),
-        );
-        r.register(
-            "apiserver_dropped_requests",
-            "Number of requests rejected due to overload",
-            new.dropped.clone(),
-        );
-        let name = "authorization_duration_seconds";
-        r.register(name, "Authorization latency in seconds", decisions.authorization.clone());
-        let name = "apiserver_admission_step_admission_duration_seconds";
-        r.register(name, "Total admission latency of a write in seconds", decisions.admission.clone());
-        r.register("coracle_store_revision", "Current store revision", new.store_revision.clone());
-        r.register(
-            "coracle_store_compact_revision",
-            "Oldest revision retained after compaction",
-            new.store_compacted.clone(),
-        );
-        r.register("apiserver_storage_size_bytes", "Size of the store's state file", new.store_bytes.clone());
-        r.register(
-            "coracle_store_leader",
-            "Whether this store member is the leader",
-            new.store_leader.clone(),
-        );
-        new
+            ["component", "group", "resource", "scope", "subresource", "verb", "version"],
+        ),
+        /// 1 for each deprecated API that was requested since the server started.
+        deprecated: Gauge(
+            "apiserver_requested_deprecated_apis",
+            ["group", "removed_release", "resource", "subresource", "version"],
+        ),
+        /// Number of events sent to watchers.
+        pub(crate) watch_events: Counter("apiserver_watch_events_total", ["group", "resource", "version"]),
     }
+}
 
-    /// Counts a finished request.
-    pub(crate) fn observe_request(&self, labels: &RequestLabels, elapsed: Option<Duration>) {
-        self.requests.get_or_create(labels).inc();
-        let Some(elapsed) = elapsed else { return };
-        let latency = LatencyLabels {
-            verb: labels.verb,
-            group: labels.group.clone(),
-            version: labels.version.clone(),
-            resource: labels.resource.clone(),
-            subresource: labels.subresource.clone(),
-            scope: labels.scope,
-        };
-        self.latency.get_or_create(&latency).observe(elapsed.as_secs_f64());
+metrics! {
+    /// Metrics of the listener and the request filters.
+    pub(crate) struct FilterMetrics {
+        /// Number of requests being executed, other than watches and streams.
+        pub(crate) in_flight: Gauge("apiserver_current_inflight_requests", ["request_kind"]),
+        /// Authorization latency in seconds. The result is `no-opinion` if nothing allowed the request.
+        pub(crate) authorization:
+            Histogram("authorization_duration_seconds", ["result"], &AUTHORIZATION_BUCKETS_S),
+        /// Remaining lifetime in seconds of the client certificate of each request.
+        pub(crate) certificate_lifetime:
+            Histogram("apiserver_client_certificate_expiration_seconds", [], &LIFETIME_BUCKETS_S),
+        /// Number of connections whose TLS handshake failed or timed out.
+        pub(crate) handshake_errors: Counter("apiserver_tls_handshake_errors_total", []),
     }
+}
 
-    /// Counts a request as in flight until the guard is dropped.
-    pub(crate) fn track_in_flight(&self, write: bool) -> GaugeGuard {
-        let labels = InFlightLabels { request_kind: if write { "mutating" } else { "readOnly" } };
-        GaugeGuard::new(self.in_flight.get_or_create_owned(&labels))
+/// What a request does, and to what. Fields that do not apply are empty.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub(crate) struct RequestLabels<'a> {
+    pub(crate) verb: &'static str,
+    pub(crate) dry_run: &'static str,
+    pub(crate) scope: &'static str,
+    pub(crate) group: &'a str,
+    pub(crate) version: &'a str,
+    pub(crate) resource: &'a str,
+    /// The subresource, or a well-known path such as `/readyz`.
+    pub(crate) subresource: &'a str,
+    pub(crate) is_deprecated: bool,
+}
+
+impl<'a> RequestLabels<'a> {
+    /// The values of the labels that most request metrics share, in alphabetical order of their names.
+    fn values(&self) -> [&'a str; 7] {
+        let component = if self.resource.is_empty() { "" } else { "apiserver" };
+        [component, self.group, self.resource, self.scope, self.subresource, self.verb, self.version]
     }
+}
 
-    /// Counts a watch or stream as in flight until the guard is dropped.
-    pub(crate) fn track_long_running(&self, verb: &'static str, group: &str, resource: &str) -> GaugeGuard {
-        let labels = LongRunningLabels { verb, group: group.to_owned(), resource: resource.to_owned() };
-        GaugeGuard::new(self.long_running.get_or_create_owned(&labels))
+/// The series that one kind of request is recorded in.
+pub(crate) struct RequestSeries {
+    pub(crate) count: Counter,
+    pub(crate) duration: Option<Histogram>,
+    pub(crate) sli_duration: Option<Histogram>,
+    pub(crate) response_size: Option<Histogram>,
+}
+
+/// The series of one resource in one version. A resource has few kinds of request, so they are searched linearly.
+#[derive(Default)]
+pub(crate) struct SeriesCache(RwLock<Vec<(SeriesKey, RequestSeries)>>);
+
+/// The labels that differ among the requests for one resource.
+struct SeriesKey {
+    code: StatusCode,
+    verb: &'static str,
+    dry_run: &'static str,
+    scope: &'static str,
+    subresource: Box<str>,
+}
+
+impl SeriesKey {
+    fn matches(&self, labels: &RequestLabels<'_>, code: StatusCode) -> bool {
+        (self.code, self.verb, self.scope, self.dry_run, &*self.subresource)
+            == (code, labels.verb, labels.scope, labels.dry_run, labels.subresource)
     }
+}
 
-    /// Counts a request rejected because of overload.
-    pub(crate) fn count_dropped(&self) {
-        self.dropped.inc();
-    }
-
-    /// Renders `/metrics`, including `others`. Store metrics are sampled at this point. `seats` has the
-    /// concurrency limit of each priority level.
-    pub(crate) async fn render(
+impl RequestMetrics {
+    /// Calls `record` with the series of a request. `cache` must belong to the resource in `labels`.
+    pub(crate) fn with_series<T>(
         &self,
-        kv: &dyn Kv,
-        seats: Vec<(String, usize)>,
-        others: Option<&OtherMetrics>,
-    ) -> String {
-        if let Ok(StoreStatus { revision, compact_revision, db_bytes, leader, .. }) = kv.status().await {
-            self.store_revision.set(revision);
-            self.store_compacted.set(compact_revision);
-            self.store_bytes.set(db_bytes as f64);
-            self.store_leader.set(i64::from(leader));
+        cache: &SeriesCache,
+        labels: &RequestLabels<'_>,
+        code: StatusCode,
+        record: impl FnOnce(&RequestSeries) -> T,
+    ) -> T {
+        if let Some((_, series)) = cache.0.read().iter().find(|(key, _)| key.matches(labels, code)) {
+            return record(series);
         }
-        let mut out = String::new();
-        // Writing to a string cannot fail; an empty exposition is still a valid one.
-        if [&self.registry, &seat_metrics(seats)]
-            .iter()
-            .any(|one| text::encode_registry(&mut out, one).is_err())
-        {
-            out.clear();
+        let series = self.series(labels, code);
+        let result = record(&series);
+        let mut cached = cache.0.write();
+        if !cached.iter().any(|(key, _)| key.matches(labels, code)) {
+            let RequestLabels { verb, dry_run, scope, subresource, .. } = *labels;
+            cached.push((SeriesKey { code, verb, dry_run, scope, subresource: subresource.into() }, series));
         }
-        if let Some(others) = others {
-            others(&mut out);
+        result
+    }
+
+    fn series(&self, labels: &RequestLabels<'_>, code: StatusCode) -> RequestSeries {
+        let (values, dry_run) = (labels.values(), labels.dry_run);
+        let [component, group, resource, scope, subresource, verb, version] = values;
+        if labels.is_deprecated {
+            // No served API is scheduled for removal.
+            self.deprecated.with([group, "", resource, subresource, version]).set(1);
         }
-        let _ = text::encode_eof(&mut out);
-        out
+        let is_timed = !matches!(verb, "WATCH" | "CONNECT");
+        // Transfers such as image uploads must not count against the API's latency objectives.
+        let is_api = !resource.is_empty() || !subresource.is_empty();
+        let count = [code.as_str(), component, dry_run, group, resource, scope, subresource, verb, version];
+        let duration = [component, dry_run, group, resource, scope, subresource, verb, version];
+        RequestSeries {
+            count: self.requests.with(count),
+            duration: is_timed.then(|| self.duration.with(duration)),
+            sli_duration: (is_timed && is_api && dry_run.is_empty()).then(|| self.sli_duration.with(values)),
+            response_size: (is_api && matches!(verb, "GET" | "LIST"))
+                .then(|| self.response_sizes.with(values)),
+        }
+    }
+
+    /// Counts a request that the server ended to protect itself.
+    pub(crate) fn count_termination(&self, labels: &RequestLabels<'_>, code: u16) {
+        let [component, group, resource, scope, subresource, verb, version] = labels.values();
+        let code = code.to_string();
+        self.terminations.with([&code, component, group, resource, scope, subresource, verb, version]).inc();
+    }
+
+    /// The gauge of a watch or stream.
+    pub(crate) fn long_running(&self, labels: &RequestLabels<'_>) -> Gauge {
+        self.long_running.with(labels.values())
+    }
+
+    /// Removes the series of resources for which `is_served(group, version, plural)` is false.
+    pub(crate) fn retain(&self, is_served: impl Fn(&str, &str, &str) -> bool) {
+        let keep = |group: &str, version: &str, resource: &str| {
+            resource.is_empty() || resource == OVERFLOW_LABEL || is_served(group, version, resource)
+        };
+        let keep_common = |[_, group, resource, .., version]: [&str; 7]| keep(group, version, resource);
+        self.requests.retain(|[_, _, _, group, resource, .., version]| keep(group, version, resource));
+        self.duration.retain(|[_, _, group, resource, .., version]| keep(group, version, resource));
+        self.terminations.retain(|[_, _, group, resource, .., version]| keep(group, version, resource));
+        self.sli_duration.retain(keep_common);
+        self.response_sizes.retain(keep_common);
+        self.long_running.retain(keep_common);
+        self.deprecated.retain(|[group, _, resource, _, version]| keep(group, version, resource));
+        self.watch_events.retain(|[group, resource, version]| keep(group, version, resource));
     }
 }
 
-/// Built for each scrape, so that the series of a deleted level disappears.
-fn seat_metrics(seats: Vec<(String, usize)>) -> Registry {
-    let family = Family::<LevelLabels, Gauge>::default();
-    for (priority_level, seats) in seats {
-        family.get_or_create(&LevelLabels { priority_level }).set(i64::try_from(seats).unwrap_or(i64::MAX));
-    }
-    let mut registry = Registry::default();
-    let help = "Number of seats configured for each priority level";
-    registry.register("apiserver_flowcontrol_nominal_limit_seats", help, family);
-    registry
+/// What the filters and admission have found out about the current request. It is task-local, because webhooks
+/// are called many layers below the router.
+#[derive(Debug, Clone, Copy, Default)]
+pub(crate) struct Observed {
+    pub(crate) is_authorized: bool,
+    /// The time spent in admission webhooks and flow control queues.
+    pub(crate) waited: Duration,
 }
 
-/// Increments a gauge, and decrements it on drop.
-pub(crate) struct GaugeGuard(Gauge);
-
-impl GaugeGuard {
-    fn new(gauge: Gauge) -> Self {
-        gauge.inc();
-        Self(gauge)
-    }
+tokio::task_local! {
+    static OBSERVED: Cell<Observed>;
 }
 
-impl Drop for GaugeGuard {
-    fn drop(&mut self) {
-        self.0.dec();
+impl Observed {
+    /// Makes `request` the current request while it runs.
+    pub(crate) fn scope<F: Future>(request: F) -> impl Future<Output = F::Output> {
+        OBSERVED.scope(Cell::default(), request)
+    }
+
+    /// The observations so far.
+    pub(crate) fn current() -> Self {
+        OBSERVED.try_with(Cell::get).unwrap_or_default()
+    }
+
+    /// Records that the request passed authorization.
+    pub(crate) fn mark_authorized() {
+        Self::update(|observed| Self { is_authorized: true, ..observed });
+    }
+
+    /// Excludes `time` from the request's SLI latency.
+    pub(crate) fn add_wait(time: Duration) {
+        Self::update(|observed| Self { waited: observed.waited + time, ..observed });
+    }
+
+    fn update(change: impl FnOnce(Self) -> Self) {
+        // Loopback requests have no scope.
+        let _ = OBSERVED.try_with(|observed| observed.set(change(observed.get())));
     }
 }

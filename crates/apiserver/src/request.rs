@@ -61,7 +61,7 @@ pub enum Verb {
 }
 
 impl Verb {
-    /// The verb as RBAC rules and metrics spell it.
+    /// The verb as RBAC rules spell it.
     #[must_use]
     pub const fn as_str(self) -> &'static str {
         match self {

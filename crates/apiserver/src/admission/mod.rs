@@ -12,6 +12,7 @@ mod default_storage_class;
 mod default_toleration_seconds;
 mod host_claims;
 mod limit_ranger;
+mod metrics;
 mod namespace_lifecycle;
 mod node_restriction;
 mod owner_references;
@@ -40,15 +41,22 @@ use coracle_api::status::Status;
 use coracle_api::user::UserInfo;
 use coracle_machinery::decode;
 use coracle_machinery::defaults;
+use coracle_metrics::Exposition;
 use parking_lot::Mutex;
 use serde_json::Value;
 
 use crate::authorization::Authorizer;
-use crate::metrics::DecisionMetrics;
 use crate::outbound::Outbound;
 use crate::resources::{Lister, ResourceRow};
+use metrics::{Run, RunSeries};
 
+pub(crate) use metrics::AdmissionMetrics;
 pub use policy_runtime::{PolicyRuntime, PolicyRuntimeError};
+
+/// The API group of policies and webhook configurations.
+const GROUP: &str = "admissionregistration.k8s.io";
+/// The group and plural of component policies.
+const COMPONENT_POLICIES: (&str, &str) = ("admission.coracle.dev", "wasmadmissionpolicies");
 
 /// The operation being admitted.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -181,6 +189,8 @@ pub(crate) struct Handles {
     pub(crate) policies: Option<Arc<dyn PolicyRuntime>>,
     /// Fault injection, with which tests make webhooks hang.
     pub(crate) faults: Option<crate::faults::WebhookFaults>,
+    /// Where webhook calls and policy checks are recorded.
+    pub(crate) metrics: AdmissionMetrics,
 }
 
 /// An admission plugin.
@@ -188,6 +198,11 @@ pub(crate) struct Handles {
 pub(crate) trait Plugin: Send + Sync {
     /// Whether the plugin applies to this request.
     fn handles(&self, attributes: &Attributes<'_>) -> bool;
+
+    /// Its name in metrics, if that is not the name that enables it.
+    fn metrics_name(&self) -> Option<&'static str> {
+        None
+    }
 
     /// Mutates or rejects the object. On delete, `object` is the stored object.
     ///
@@ -281,22 +296,33 @@ fn plugins() -> Vec<(&'static str, Box<dyn Plugin>)> {
 
 /// The admission chain.
 pub(crate) struct Admission {
-    plugins: Vec<Box<dyn Plugin>>,
+    plugins: Vec<EnabledPlugin>,
     handles: Handles,
-    metrics: DecisionMetrics,
+    series: RunSeries,
+}
+
+struct EnabledPlugin {
+    name: &'static str,
+    plugin: Box<dyn Plugin>,
+    series: RunSeries,
 }
 
 impl Admission {
     /// Builds the default chain, without the plugins named in `disabled`.
     pub(crate) fn standard(handles: Handles, disabled: &[String]) -> Self {
         let enabled = plugins().into_iter().filter(|(name, _)| !disabled.iter().any(|one| one == name));
-        let plugins = enabled.map(|(_, plugin)| plugin).collect();
-        Self { plugins, handles, metrics: DecisionMetrics::default() }
+        let plugins = enabled.map(|(name, plugin)| EnabledPlugin {
+            name: plugin.metrics_name().unwrap_or(name),
+            plugin,
+            series: RunSeries::default(),
+        });
+        Self { plugins: plugins.collect(), handles, series: RunSeries::default() }
     }
 
-    /// The decision latency metrics, which include admission.
-    pub(crate) fn metrics(&self) -> &DecisionMetrics {
-        &self.metrics
+    /// Adds the admission metrics to a scrape.
+    pub(crate) fn collect_metrics(&self, exposition: &mut Exposition) {
+        self.handles.metrics.remove_deleted(&self.handles.lister);
+        exposition.add(&self.handles.metrics);
     }
 
     /// Runs the mutating phase, stopping at the first rejection.
@@ -304,26 +330,16 @@ impl Admission {
     /// # Errors
     /// The first plugin error.
     pub(crate) async fn admit(&self, attributes: &Attributes<'_>, object: &mut Value) -> Result<(), Status> {
-        let started_at = Instant::now();
-        let outcome = self.run_mutating(attributes, object).await;
-        self.metrics.observe_admission(
-            "admit",
-            attributes.operation.as_str(),
-            outcome.is_err(),
-            started_at.elapsed(),
-        );
-        outcome
-    }
-
-    async fn run_mutating(&self, attributes: &Attributes<'_>, object: &mut Value) -> Result<(), Status> {
-        for plugin in self.plugins.iter().filter(|plugin| plugin.handles(attributes)) {
-            plugin.admit(attributes, object, &self.handles).await?;
+        let mut timer = PhaseTimer::start(self, attributes.operation, true);
+        for enabled in self.plugins_for(attributes) {
+            timer.record(enabled, enabled.plugin.admit(attributes, object, &self.handles).await)?;
         }
         if attributes.output.is_mutated() {
-            for plugin in self.plugins.iter().filter(|plugin| plugin.handles(attributes)) {
-                plugin.reinvoke(attributes, object, &self.handles).await?;
+            for enabled in self.plugins_for(attributes) {
+                timer.record(enabled, enabled.plugin.reinvoke(attributes, object, &self.handles).await)?;
             }
         }
+        timer.finish();
         Ok(())
     }
 
@@ -332,21 +348,54 @@ impl Admission {
     /// # Errors
     /// The first plugin error.
     pub(crate) async fn validate(&self, attributes: &Attributes<'_>, object: &Value) -> Result<(), Status> {
-        let started_at = Instant::now();
-        let mut outcome = Ok(());
-        for plugin in self.plugins.iter().filter(|plugin| plugin.handles(attributes)) {
-            outcome = plugin.validate(attributes, object, &self.handles).await;
-            if outcome.is_err() {
-                break;
-            }
+        let mut timer = PhaseTimer::start(self, attributes.operation, false);
+        for enabled in self.plugins_for(attributes) {
+            timer.record(enabled, enabled.plugin.validate(attributes, object, &self.handles).await)?;
         }
-        self.metrics.observe_admission(
-            "validate",
-            attributes.operation.as_str(),
-            outcome.is_err(),
-            started_at.elapsed(),
-        );
+        timer.finish();
+        Ok(())
+    }
+
+    fn plugins_for(&self, attributes: &Attributes<'_>) -> impl Iterator<Item = &EnabledPlugin> {
+        self.plugins.iter().filter(move |enabled| enabled.plugin.handles(attributes))
+    }
+}
+
+/// Times one phase and its plugins, with one clock read per plugin.
+struct PhaseTimer<'a> {
+    admission: &'a Admission,
+    run: Run,
+    started_at: Instant,
+    /// When the previous plugin returned.
+    last_at: Instant,
+}
+
+impl<'a> PhaseTimer<'a> {
+    fn start(admission: &'a Admission, operation: Operation, is_mutating: bool) -> Self {
+        let now = Instant::now();
+        Self {
+            admission,
+            run: Run { is_mutating, operation, is_rejected: false },
+            started_at: now,
+            last_at: now,
+        }
+    }
+
+    /// Records the outcome of a plugin and returns it. A rejection finishes the phase.
+    fn record(&mut self, enabled: &EnabledPlugin, outcome: Result<(), Status>) -> Result<(), Status> {
+        let now = Instant::now();
+        let elapsed = now - std::mem::replace(&mut self.last_at, now);
+        self.run.is_rejected = outcome.is_err();
+        self.admission.handles.metrics.observe_plugin(enabled.name, &enabled.series, self.run, elapsed);
+        if outcome.is_err() {
+            self.finish();
+        }
         outcome
+    }
+
+    fn finish(&self) {
+        let Admission { handles, series, .. } = self.admission;
+        handles.metrics.observe_step(series, self.run, self.last_at - self.started_at);
     }
 }
 

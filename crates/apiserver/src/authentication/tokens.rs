@@ -61,6 +61,15 @@ pub(crate) enum LegacyTokenError {
     MarkedInvalid { namespace: String, name: String },
 }
 
+/// How the objects that a token depends on are read.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
+pub(crate) enum Freshness {
+    /// With a consistent read, which sees every revocation but needs a quorum.
+    Latest,
+    /// From this server's copy. A server that is cut off from the others can miss a revocation.
+    Cached,
+}
+
 /// Records the use of legacy tokens: the only write that authentication causes.
 pub(crate) trait TokenUseRecorder: Send + Sync {
     /// Stores a token's Secret with its new last-used label, in the background. A failure is only logged.
@@ -76,7 +85,7 @@ pub(crate) struct ServiceAccountTokens {
 }
 
 impl ServiceAccountTokens {
-    /// Bound objects are looked up in `lister`, with consistent reads: a cache could miss a revocation.
+    /// Bound objects are looked up in `lister`.
     pub(crate) fn new(
         signer: Signer,
         verifier: Verifier,
@@ -95,12 +104,16 @@ impl ServiceAccountTokens {
     ///
     /// # Errors
     /// Why it is rejected, for the log.
-    pub(super) async fn authenticate(&self, token: &str) -> Result<UserInfo, AccountTokenError> {
+    pub(super) async fn authenticate(
+        &self,
+        token: &str,
+        freshness: Freshness,
+    ) -> Result<UserInfo, AccountTokenError> {
         if unverified_issuer(token).as_deref() == Some(LEGACY_ISSUER) {
-            return self.authenticate_legacy(token).await;
+            return self.authenticate_legacy(token, freshness).await;
         }
         let audience = self.signer.issuer().to_owned();
-        Ok(user_of(&self.verify(token, &[&audience]).await?))
+        Ok(user_of(&self.verify(token, &[&audience], freshness).await?))
     }
 
     /// Returns a token's claims after checking that it is valid for one of `audiences` and that its
@@ -108,31 +121,41 @@ impl ServiceAccountTokens {
     ///
     /// # Errors
     /// Why it is rejected; safe to show.
-    pub(crate) async fn verify(&self, token: &str, audiences: &[&str]) -> Result<Claims, AccountTokenError> {
+    pub(crate) async fn verify(
+        &self,
+        token: &str,
+        audiences: &[&str],
+        freshness: Freshness,
+    ) -> Result<Claims, AccountTokenError> {
         let now_s = Timestamp::now().as_second();
         let claims = self.verifier.verify(token, audiences, now_s)?;
         let bound = &claims.kubernetes;
         let namespace = &bound.namespace;
-        self.check_bound_object("serviceaccounts", namespace, &bound.serviceaccount, now_s).await?;
+        self.check_bound_object("serviceaccounts", namespace, &bound.serviceaccount, now_s, freshness)
+            .await?;
         if let Some(pod) = &bound.pod {
-            self.check_bound_object("pods", namespace, pod, now_s).await?;
+            self.check_bound_object("pods", namespace, pod, now_s, freshness).await?;
         } else if let Some(node) = &bound.node {
             // In a pod-bound token the node claim is only informational.
-            self.check_bound_object("nodes", "", node, now_s).await?;
+            self.check_bound_object("nodes", "", node, now_s, freshness).await?;
         }
         if let Some(secret) = &bound.secret {
-            self.check_bound_object("secrets", namespace, secret, now_s).await?;
+            self.check_bound_object("secrets", namespace, secret, now_s, freshness).await?;
         }
         Ok(claims)
     }
 
     /// Authenticates a legacy token, which its Secret must still contain.
-    async fn authenticate_legacy(&self, token: &str) -> Result<UserInfo, AccountTokenError> {
+    async fn authenticate_legacy(
+        &self,
+        token: &str,
+        freshness: Freshness,
+    ) -> Result<UserInfo, AccountTokenError> {
         let claims = self.verifier.verify_legacy(token)?;
         let namespace = &claims.namespace;
-        let secret = self.lister.get_latest_served("secrets", namespace, &claims.secret).await;
+        let secret = self.get("secrets", namespace, &claims.secret, freshness).await;
         let secret = secret.map_err(|_| LegacyTokenError::Invalidated)?;
-        let account = self.lister.get_latest_served("serviceaccounts", namespace, &claims.account).await?;
+        let account = self.get("serviceaccounts", namespace, &claims.account, freshness).await?;
         validate_legacy(token, &claims, &secret, &account)?;
         self.record_last_use(secret);
         Ok(service_account(&claims.sub, &claims.namespace, &claims.account_uid))
@@ -160,14 +183,28 @@ impl ServiceAccountTokens {
         namespace: &str,
         bound: &BoundObject,
         now_s: i64,
+        freshness: Freshness,
     ) -> Result<(), AccountTokenError> {
-        let object = self.lister.get_latest_served(plural, namespace, &bound.name).await?;
+        let object = self.get(plural, namespace, &bound.name, freshness).await?;
         let (plural, name) = (plural.to_owned(), bound.name.clone());
         validate_bound(&object, bound, now_s).map_err(|reason| AccountTokenError::Bound {
             plural,
             name,
             reason,
         })
+    }
+
+    async fn get(
+        &self,
+        plural: &str,
+        namespace: &str,
+        name: &str,
+        freshness: Freshness,
+    ) -> Result<Value, Status> {
+        match freshness {
+            Freshness::Latest => self.lister.get_latest_served(plural, namespace, name).await,
+            Freshness::Cached => self.lister.get_cached_served(plural, namespace, name).await,
+        }
     }
 }
 

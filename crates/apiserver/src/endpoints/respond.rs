@@ -107,7 +107,7 @@ pub(crate) fn reply(reply: Rendered, format: ObjectFormat, compress: Compress) -
                 if encoding == Encoding::Json {
                     body.end_line();
                 }
-                from_chunks(code, encoding, body.len(), body.into_vec(), compress)
+                from_chunks(code, encoding.media_type(), body.len(), body.into_vec(), compress)
             } else {
                 match decode::stored(&body.into_bytes()) {
                     Ok(value) => object(code, &value, format),
@@ -127,14 +127,14 @@ pub(crate) fn reply(reply: Rendered, format: ObjectFormat, compress: Compress) -
     }
 }
 
-fn from_chunks(
+/// Builds a response from `chunks`, whose total size is `length`.
+pub(crate) fn from_chunks(
     code: StatusCode,
-    encoding: Encoding,
+    media_type: &'static str,
     length: usize,
     mut chunks: Vec<Bytes>,
     compress: Compress,
 ) -> Response<Body> {
-    let media_type = encoding.media_type();
     if compress == Compress::Gzip && length >= GZIP_BYTES_MIN {
         let mut response = Response::new(gzip(chunks));
         *response.status_mut() = code;

@@ -370,8 +370,12 @@ fn replace_rows(registry: &Registry, definition: &str, rows: Vec<Arc<ResourceRow
     if rows.is_empty() && index.crd_rows(definition).next().is_none() {
         return;
     }
+    let is_deleted = rows.is_empty();
     registry.0.index.store(Arc::new(index.with_definition(definition, rows)));
     registry.0.index_changes.send_replace(());
+    if is_deleted {
+        registry.remove_unserved_series();
+    }
 }
 
 /// Deletes the objects of a definition, then the definition.

@@ -25,6 +25,7 @@ mod kind_settings;
 mod kinds;
 mod managed_fields;
 mod metadata;
+mod metrics;
 mod namespaces;
 mod options;
 mod patch;
@@ -66,10 +67,10 @@ use futures::future::BoxFuture;
 use parking_lot::RwLock;
 use tokio_util::sync::CancellationToken;
 
-use crate::admission::{Admission, Handles, PolicyRuntime, RESOURCE_QUOTA};
+use crate::admission::{Admission, AdmissionMetrics, Handles, PolicyRuntime, RESOURCE_QUOTA};
 use crate::authorization::{Authorizer, NodeRelations, WebhookAuthorizer};
 use crate::faults::Faults;
-use crate::metrics::DecisionMetrics;
+use crate::metrics::RequestMetrics;
 use crate::outbound::{Outbound, ReviewWebhook, ServiceResolver};
 use crate::registry::kind_settings::{KindSettings, KindTable};
 use crate::request::{Call, Verb};
@@ -199,6 +200,7 @@ struct Inner {
     charges_quotas: bool,
     recent_writes: recent_writes::RecentWrites,
     event_leases: event_ttl::EventLeases,
+    request_metrics: RequestMetrics,
 }
 
 impl Registry {
@@ -225,6 +227,7 @@ impl Registry {
             outbound: outbound.clone(),
             policies: config.policies,
             faults: config.faults.as_ref().map(Faults::webhook_faults),
+            metrics: AdmissionMetrics::default(),
         };
         let admission = Admission::standard(handles, &config.disabled_admission_plugins);
         Self(Arc::new(Inner {
@@ -242,6 +245,7 @@ impl Registry {
             charges_quotas: !config.disabled_admission_plugins.iter().any(|name| name == RESOURCE_QUOTA),
             recent_writes: recent_writes::RecentWrites::default(),
             event_leases,
+            request_metrics: RequestMetrics::default(),
         }))
     }
 
@@ -276,11 +280,6 @@ impl Registry {
 
     fn strategy(&self, row: &ResourceRow) -> &dyn Strategy {
         self.0.kinds.strategy(&row.stored)
-    }
-
-    /// The authorization and admission latency metrics.
-    pub(crate) fn decision_metrics(&self) -> &DecisionMetrics {
-        self.0.admission.metrics()
     }
 
     /// Reads objects of any kind for internal lookups.

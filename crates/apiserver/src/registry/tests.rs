@@ -183,6 +183,12 @@ async fn protobuf_and_json_responses_agree() {
     let as_json = get(&registry, MAPS).await.unwrap();
     assert_eq!(body.into_bytes(), protobuf::encode_object(&as_json).unwrap());
 
+    let cached = protobuf_call(Method::GET, &format!("{MAPS}/a?resourceVersion=0"), &Value::Null);
+    let cached = rendered(&registry, &cached).await.unwrap();
+    let Rendered::Object { encoding, body, .. } = cached else { panic!("unexpected watch response") };
+    assert_eq!(encoding, Encoding::Protobuf);
+    assert_eq!(body.into_bytes(), protobuf::encode_object(&created).unwrap());
+
     for (shape, object) in [
         (Shape::Object, created.clone()),
         (

@@ -40,7 +40,11 @@ impl Registry {
         selection.stored.on_corrupt = on_corrupt;
         let start = watch_start(&options)?;
         let cache = self.0.storage.caches.get_or_load(&row.stored).await?;
-        let mut watch = Watch::new(self.0.storage.caches.clone(), cache, row.clone(), selection, &options);
+        let resource = &row.resource;
+        let events =
+            self.request_metrics().watch_events.with([&resource.group, &resource.plural, &resource.version]);
+        let mut watch =
+            Watch::new(self.0.storage.caches.clone(), cache, row.clone(), selection, &options, events);
         watch.expiry =
             self.0.faults.as_ref().map(|faults| faults.register_watch(&call.info, &call.user.name));
         if let Err(status) = self.start_watch(&mut watch, start, &options).await {

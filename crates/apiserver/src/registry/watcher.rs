@@ -10,6 +10,7 @@ use std::sync::Arc;
 
 use bytes::{Bytes, BytesMut};
 use coracle_api::status::Status;
+use coracle_metrics::Counter;
 use futures::future::OptionFuture;
 use futures::stream::{self, BoxStream};
 use serde_json::{Value, json};
@@ -83,6 +84,10 @@ pub(crate) struct Watch {
     next_bookmark: Instant,
     /// Fires at the deadline or the next bookmark, whichever is first.
     timer: Pin<Box<Sleep>>,
+    /// Shared with all watches of the resource, so it is updated once per chunk.
+    events_sent: Counter,
+    /// The events in the current chunk.
+    events_in_chunk: usize,
 }
 
 impl Watch {
@@ -92,6 +97,7 @@ impl Watch {
         row: Arc<ResourceRow>,
         selection: Selection,
         options: &ListOptions,
+        events_sent: Counter,
     ) -> Self {
         let now = Instant::now();
         let seconds = match options.timeout_s {
@@ -118,6 +124,8 @@ impl Watch {
             deadline,
             next_bookmark: now,
             timer: Box::pin(sleep_until(deadline)),
+            events_sent,
+            events_in_chunk: 0,
         };
         watch.schedule_bookmark(now);
         watch
@@ -179,6 +187,7 @@ impl Watch {
             }
             chunk.extend_from_slice(&frame);
         }
+        self.events_sent.add(std::mem::take(&mut self.events_in_chunk));
         Some(if chunk.is_empty() { first } else { chunk.freeze() })
     }
 
@@ -312,6 +321,7 @@ impl Watch {
         while chunk.len() < CHUNK_BYTES {
             let Some(object) = self.initial.pop_front() else { break };
             let frame = encoder.initial(&self.row, &object);
+            self.events_in_chunk += 1;
             chunk.extend_from_slice(&frame.unwrap_or_else(|status| self.terminate(&status, encoder)));
         }
         chunk.freeze()
@@ -322,6 +332,7 @@ impl Watch {
             Ok(event_type) => encoder.change(&self.row, event, event_type?),
             Err(status) => Err(status),
         };
+        self.events_in_chunk += 1;
         Some(frame.unwrap_or_else(|status| self.terminate(&status, encoder)))
     }
 
@@ -333,6 +344,7 @@ impl Watch {
         let row = &self.row;
         let object = json!({"kind": row.resource.kind, "apiVersion": row.api_version, "metadata": metadata});
         let frame = encoder.bookmark(row, object);
+        self.events_in_chunk += 1;
         frame.unwrap_or_else(|status| self.terminate(&status, encoder))
     }
 

@@ -8,7 +8,7 @@ use coracle_machinery::decode;
 use serde_json::Value;
 
 use crate::resources::{ResourceIndex, ResourceRow, failure};
-use crate::storage::{KeyScope, Object, OnCorrupt, SelectionPredicate, Storage, VersionMatch};
+use crate::storage::{Codec as _, KeyScope, Object, OnCorrupt, SelectionPredicate, Storage, VersionMatch};
 
 /// Read-only access to stored objects of any served kind; cheap to clone.
 #[derive(Clone)]
@@ -86,6 +86,25 @@ impl Lister {
         decode::stored(row.served(&object)?.json()).map_err(Status::internal)
     }
 
+    /// Like [`Lister::get_latest_served`], but needs no quorum if this server knows the object.
+    ///
+    /// # Errors
+    /// 404 if it does not exist, or the storage error.
+    pub(crate) async fn get_cached_served(
+        &self,
+        plural: &str,
+        namespace: &str,
+        name: &str,
+    ) -> Result<Value, Status> {
+        let index = self.resources();
+        let row = index.find("", "v1", plural).ok_or_else(failure::resource_not_found)?;
+        let key = row.key(namespace, name)?;
+        let Some(object) = self.storage.get_without_quorum(&row.stored, &key).await? else {
+            return self.get_latest_served(plural, namespace, name).await;
+        };
+        decode::stored(row.served(&object)?.json()).map_err(Status::internal)
+    }
+
     /// Lists all objects of a kind from the watch cache.
     ///
     /// # Errors
@@ -156,6 +175,16 @@ impl Lister {
     /// If the cache cannot be loaded.
     pub(crate) async fn list_readable(&self, group: &str, plural: &str) -> Result<Vec<Arc<Object>>, Status> {
         self.list_cached(group, plural, &KeyScope::All, OnCorrupt::Skip).await
+    }
+
+    /// Like [`Self::list_readable`], but never waits for the store: a kind whose cache is not loaded appears empty.
+    /// Only for deciding which metric series to retain.
+    pub(crate) fn list_loaded(&self, group: &str, plural: &str) -> Vec<Arc<Object>> {
+        let index = self.resources();
+        let row = index.find_storage_version(group, plural);
+        let cache = row.and_then(|row| self.storage.caches.get_if_ready(row.stored.path()));
+        let snapshot = cache.and_then(|cache| cache.snapshot(&KeyScope::All, None, OnCorrupt::Skip).ok());
+        snapshot.map(|snapshot| snapshot.objects).unwrap_or_default()
     }
 
     /// Checks that a resource is not merely unserved because its CustomResourceDefinition or APIService is corrupt.

@@ -16,6 +16,7 @@ use coracle_machinery::kinds::{self, Kind};
 use coracle_machinery::managed;
 use serde_json::Value;
 
+use crate::metrics::SeriesCache;
 use crate::request::Encoding;
 use crate::resources::custom::finalizer_warnings;
 use crate::resources::forms::{InternalObject, ServedObject, ServedView};
@@ -35,6 +36,8 @@ pub struct ResourceRow {
     pub(crate) api_version: String,
     /// What the emulated Kubernetes release lacks; `None` for the current one and for custom resources.
     pub(crate) missing: Option<Arc<Missing>>,
+    /// The metric series of its requests.
+    pub(crate) series: SeriesCache,
     /// Set if objects may be stored in another version.
     converter: Option<VersionConverter>,
     /// The CEL rules of a custom resource, compiled when they are first needed.
@@ -56,6 +59,7 @@ impl ResourceRow {
             stored,
             custom: None,
             missing,
+            series: SeriesCache::default(),
             converter: alias
                 .map(|alias| VersionConverter::new(Box::new(alias.conversion), SelectableFields::default())),
             cel_rules: OnceLock::new(),
@@ -79,6 +83,7 @@ impl ResourceRow {
             converter: conversion.map(|conversion| VersionConverter::new(conversion, custom.fields.clone())),
             custom: Some(custom),
             missing: None,
+            series: SeriesCache::default(),
             cel_rules: OnceLock::new(),
             resource,
         }

@@ -21,7 +21,6 @@ pub use crate::audit::{AuditConfig, LogConfig, Policy as AuditPolicy};
 pub use crate::authentication::{
     Authentication, Configuration as AuthenticationConfiguration, IssuerConfig, TokenAuthenticator,
 };
-pub use crate::metrics::OtherMetrics;
 pub use crate::outbound::ConfigFile;
 pub use crate::outbound::kubelet::Kubelets;
 pub use crate::registry::{EVENT_TTL_S, InvalidServiceRanges, ServiceRanges};
@@ -147,8 +146,8 @@ pub struct Config {
     pub mount_listen: Option<SocketAddr>,
     /// The web console.
     pub frontend: Option<Arc<dyn Frontend>>,
-    /// Appends the metrics of other components in this process to `/metrics`, in OpenMetrics text format.
-    pub other_metrics: Option<OtherMetrics>,
+    /// The registry that is served at `/metrics`. The API server adds its own metrics while it runs.
+    pub metrics: coracle_metrics::Registry,
 }
 
 /// The client certificate that makes extension servers trust this server's `X-Remote-*` headers.

@@ -4,11 +4,12 @@
 //! seats ([`queue`]) and watches the `FlowSchema` and `PriorityLevelConfiguration` objects. Nothing is
 //! limited until those are loaded, when only the server's own startup makes requests.
 
+mod metrics;
 mod queue;
 
 use std::collections::HashMap;
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use arc_swap::ArcSwap;
 use coracle_api::status::Status;
@@ -21,9 +22,11 @@ use serde_json::Value;
 use tokio_util::sync::CancellationToken;
 
 use crate::loopback::{self, ResourcePath};
+use crate::metrics::Observed;
 use crate::registry::{Frames, Registry};
 
-pub(crate) use queue::Seat;
+pub(crate) use metrics::FlowMetrics;
+use metrics::{FlowSeries, QueueSeries};
 use queue::{PriorityLevelQueue, QueueFull};
 
 /// The `Retry-After` of a rejected request.
@@ -59,6 +62,7 @@ pub(crate) struct FlowControl {
     seats: usize,
     /// How long a request may wait for one. Beyond it: 429.
     wait_max: Duration,
+    metrics: FlowMetrics,
 }
 
 #[derive(Default)]
@@ -67,15 +71,46 @@ struct Table {
     /// The limited levels.
     queues: HashMap<String, Arc<PriorityLevelQueue>>,
     /// By the name of the `FlowSchema`.
-    classifications: HashMap<String, Classification>,
+    schemas: HashMap<String, Arc<Schema>>,
+}
+
+/// What the requests of one `FlowSchema` need.
+struct Schema {
+    classification: Option<Classification>,
+    series: FlowSeries,
+    /// `None` if its priority level is exempt.
+    queue: Option<(Arc<PriorityLevelQueue>, QueueSeries)>,
+}
+
+/// Held while a request executes.
+pub(crate) struct Seat {
+    schema: Arc<Schema>,
+    held: Option<queue::Seat>,
+}
+
+impl Seat {
+    /// Whether it counts against the limit of a priority level.
+    pub(crate) fn is_limited(&self) -> bool {
+        self.held.is_some()
+    }
+}
+
+impl Drop for Seat {
+    fn drop(&mut self) {
+        self.schema.series.finish();
+    }
 }
 
 impl FlowControl {
     pub(crate) fn new(seats: usize, wait_max: Duration) -> Self {
-        Self { table: Arc::default(), seats, wait_max }
+        Self { table: Arc::default(), seats, wait_max, metrics: FlowMetrics::default() }
     }
 
-    /// Acquires a seat at the request's priority level, queueing if necessary. `None` if no limit applies.
+    pub(crate) fn metrics(&self) -> &FlowMetrics {
+        &self.metrics
+    }
+
+    /// Acquires a seat at the request's priority level, queueing if necessary. `None` if no schema matches.
     /// Sets `classification` even if the request is rejected.
     ///
     /// # Errors
@@ -85,33 +120,53 @@ impl FlowControl {
         attributes: &Attributes<'_>,
         classification: &mut Option<Classification>,
     ) -> Result<Option<Seat>, Status> {
-        let (level_queue, flow) = {
+        let (schema, flow) = {
             let table = self.table.load();
             let Some(flow) = table.classifier.classify(attributes) else { return Ok(None) };
-            *classification = table.classifications.get(flow.schema).cloned();
-            let Some(level_queue) = table.queues.get(flow.level) else { return Ok(None) };
-            (level_queue.clone(), flow.hash)
+            let Some(schema) = table.schemas.get(flow.schema) else { return Ok(None) };
+            (schema.clone(), flow.hash)
         };
-        let seat = match level_queue.request_seat(flow) {
-            Ok(queue::SeatOrWait::Seat(seat)) => Some(seat),
-            Ok(queue::SeatOrWait::Wait(waiter)) => {
-                tokio::time::timeout(self.wait_max, waiter).await.ok().and_then(Result::ok)
-            }
-            Err(QueueFull) => None,
-        };
+        classification.clone_from(&schema.classification);
         let rejected =
             || Status::too_many_requests("Too many requests, please try again later.", RETRY_AFTER_S);
-        seat.map(Some).ok_or_else(rejected)
+        let held = match &schema.queue {
+            Some((level, series)) => {
+                Some(self.wait_for_seat(level, series, flow).await.ok_or_else(rejected)?)
+            }
+            None => None,
+        };
+        schema.series.start();
+        Ok(Some(Seat { schema, held }))
     }
 
-    /// The number of seats of each limited priority level.
-    pub(crate) fn nominal_seats(&self) -> Vec<(String, usize)> {
-        let table = self.table.load();
-        let limited = table.classifier.levels().iter().filter_map(|(name, level)| match level {
-            Level::Limited { seats, .. } => Some((name.clone(), *seats)),
-            Level::Exempt => None,
-        });
-        limited.collect()
+    /// Returns `None` if the request is rejected.
+    async fn wait_for_seat(
+        &self,
+        level: &Arc<PriorityLevelQueue>,
+        series: &QueueSeries,
+        flow: u64,
+    ) -> Option<queue::Seat> {
+        let (seat, waited) = match level.request_seat(flow) {
+            Ok(queue::SeatOrWait::Seat(seat)) => (Some(seat), Duration::ZERO),
+            Ok(queue::SeatOrWait::Wait(waiter)) => {
+                let (_queued, queued_at) = (series.queued.clone().track(), Instant::now());
+                let seat = tokio::time::timeout(self.wait_max, waiter).await.ok().and_then(Result::ok);
+                let waited = queued_at.elapsed();
+                Observed::add_wait(waited);
+                (seat, waited)
+            }
+            Err(QueueFull) => {
+                series.rejected_at_once.inc();
+                return None;
+            }
+        };
+        if seat.is_some() {
+            series.wait_until_seated.observe(waited);
+        } else {
+            series.timed_out.inc();
+            series.wait_until_rejected.observe(waited);
+        }
+        seat
     }
 
     /// Spawns a task that watches the configuration objects until `shutdown`.
@@ -164,22 +219,42 @@ impl FlowControl {
 
     fn rebuild(&self, schemas: &HashMap<String, Value>, levels: &HashMap<String, Value>) {
         let classifier = Classifier::new(schemas.values(), levels.values(), self.seats);
-        let uid = |object: &Value| HeaderValue::from_str(object["metadata"]["uid"].as_str()?).ok();
-        let classifications = schemas.iter().filter_map(|(name, schema)| {
-            let level = levels.get(schema["spec"]["priorityLevelConfiguration"]["name"].as_str()?)?;
-            Some((name.clone(), Classification { schema: uid(schema)?, level: uid(level)? }))
-        });
-        let classifications = classifications.collect();
         let before = self.table.load();
         let queues = classifier.levels().iter().filter_map(|(name, level)| {
             let Level::Limited { seats, queuing } = *level else { return None };
             let level_queue = before.queues.get(name).cloned().unwrap_or_default();
             level_queue.set_limits(seats, queuing);
+            self.metrics.nominal_seats.with([name]).set(seats);
             Some((name.clone(), level_queue))
         });
-        let queues = queues.collect();
-        self.table.store(Arc::new(Table { classifier, queues, classifications }));
+        let queues: HashMap<_, _> = queues.collect();
+        let uid = |object: &Value| HeaderValue::from_str(object["metadata"]["uid"].as_str()?).ok();
+        let entries = schemas.iter().filter_map(|(name, schema)| {
+            let level = level_of(schema)?;
+            let uids = uid(schema).zip(uid(levels.get(level)?));
+            let queue = match classifier.levels().get(level)? {
+                Level::Limited { queuing, .. } => Some((
+                    queues.get(level)?.clone(),
+                    self.metrics.queue_series(name, level, queuing.queues > 0),
+                )),
+                Level::Exempt => None,
+            };
+            let classification = uids.map(|(schema, level)| Classification { schema, level });
+            let series = self.metrics.flow_series(name, level);
+            Some((name.clone(), Arc::new(Schema { classification, series, queue })))
+        });
+        let entries: HashMap<_, _> = entries.collect();
+        self.metrics.nominal_seats.retain(|[level]| queues.contains_key(level));
+        self.metrics.retain(|schema, level| {
+            entries.contains_key(schema) && schemas.get(schema).and_then(level_of) == Some(level)
+        });
+        self.table.store(Arc::new(Table { classifier, queues, schemas: entries }));
     }
+}
+
+/// The name of a `FlowSchema`'s priority level.
+fn level_of(schema: &Value) -> Option<&str> {
+    schema["spec"]["priorityLevelConfiguration"]["name"].as_str()
 }
 
 #[derive(Deserialize)]
@@ -202,4 +277,51 @@ fn apply_events(objects: &mut HashMap<String, Value>, frame: &[u8]) -> bool {
         }
     }
     true
+}
+
+#[cfg(test)]
+mod tests {
+    use coracle_metrics::Exposition;
+    use coracle_plan::rbac::Target;
+    use serde_json::json;
+
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn records_dispatched_and_rejected_requests_until_the_schema_is_deleted() {
+        let queuing = json!({"queues": 1, "handSize": 1, "queueLengthLimit": 1});
+        let limited =
+            json!({"nominalConcurrencyShares": 1, "limitResponse": {"type": "Queue", "queuing": queuing}});
+        let level = json!({"metadata": {"name": "l"}, "spec": {"type": "Limited", "limited": limited}});
+        let rule = json!({
+            "subjects": [{"kind": "User", "user": {"name": "ann"}}],
+            "nonResourceRules": [{"verbs": ["*"], "nonResourceURLs": ["*"]}],
+        });
+        let spec =
+            json!({"matchingPrecedence": 1, "priorityLevelConfiguration": {"name": "l"}, "rules": [rule]});
+        let schema = json!({"metadata": {"name": "s"}, "spec": spec});
+        let flow = FlowControl::new(1, Duration::from_secs(2));
+        flow.rebuild(&HashMap::from([("s".to_owned(), schema)]), &HashMap::from([("l".to_owned(), level)]));
+
+        let attributes =
+            Attributes { user: "ann", groups: &[], verb: "get", target: Target::Path("/version") };
+        let acquire = async || flow.acquire_seat(&attributes, &mut None).await;
+        let _seat = acquire().await.unwrap().unwrap();
+        let (queued, overflowed) = futures::future::join(acquire(), acquire()).await;
+        assert!(queued.is_err() && overflowed.is_err());
+        let text = Exposition::of(flow.metrics()).encode();
+        for line in [
+            "dispatched_requests_total{LABELS} 1",
+            "current_executing_requests{LABELS} 1",
+            "current_inqueue_requests{LABELS} 0",
+            "rejected_requests_total{LABELS,reason=\"queue-full\"} 1",
+            "rejected_requests_total{LABELS,reason=\"time-out\"} 1",
+            "request_wait_duration_seconds_count{execute=\"false\",LABELS} 1",
+        ] {
+            let line = line.replace("LABELS", "flow_schema=\"s\",priority_level=\"l\"");
+            assert!(text.contains(&format!("\napiserver_flowcontrol_{line}\n")), "{line}\n{text}");
+        }
+        flow.rebuild(&HashMap::new(), &HashMap::new());
+        assert_eq!(Exposition::of(flow.metrics()).encode(), "");
+    }
 }

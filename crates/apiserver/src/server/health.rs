@@ -1,4 +1,5 @@
-//! `/healthz`, `/livez`, `/readyz` and their single checks, in kube-apiserver's text form.
+//! `/healthz`, `/livez`, `/readyz` and their single checks, in kube-apiserver's text form. `/metrics/slis`
+//! reports their results.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -6,6 +7,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use axum::body::Body;
+use coracle_metrics::metrics;
 use coracle_store::{KeyRange, Kv, RangeRequest};
 use http::{Response, StatusCode};
 use tokio::sync::watch;
@@ -18,6 +20,25 @@ use crate::storage::Encryption;
 /// How long the store may take to respond to a check before it counts as failed.
 const STORE_TIMEOUT: Duration = Duration::from_secs(2);
 
+metrics! {
+    /// The results of the checks that requests to `/healthz`, `/livez` and `/readyz` have run.
+    pub(crate) struct HealthMetrics {
+        /// Whether a health check passed when it last ran. Served at `/metrics/slis`.
+        last: Gauge("kubernetes_healthcheck", ["name", "type"]),
+        /// Number of times that a health check has run. Served at `/metrics/slis`.
+        runs: Counter("kubernetes_healthchecks_total", ["name", "status", "type"]),
+    }
+}
+
+impl HealthMetrics {
+    /// Records the result of a check at `endpoint`, and returns it.
+    fn record(&self, check: Check, endpoint: &str, has_passed: bool) -> bool {
+        self.last.with([check.name(), endpoint]).set(has_passed);
+        self.runs.with([check.name(), if has_passed { "success" } else { "error" }, endpoint]).inc();
+        has_passed
+    }
+}
+
 /// Startup and shutdown progress, shared by the service, the router and its callers.
 #[derive(Clone)]
 pub(crate) struct Readiness(Arc<State>);
@@ -27,6 +48,7 @@ struct State {
     bootstrap: AtomicBool,
     stopping: CancellationToken,
     ready: watch::Sender<bool>,
+    metrics: HealthMetrics,
 }
 
 impl Readiness {
@@ -36,7 +58,13 @@ impl Readiness {
             bootstrap: AtomicBool::new(false),
             stopping: CancellationToken::new(),
             ready: watch::Sender::new(false),
+            metrics: HealthMetrics::default(),
         }))
+    }
+
+    /// The results of past checks.
+    pub(crate) fn metrics(&self) -> &HealthMetrics {
+        &self.0.metrics
     }
 
     /// Records that the watch caches are running.
@@ -158,7 +186,7 @@ pub(crate) async fn handle(path: &str, query: &Query, sources: &Sources<'_>) -> 
         let name = check.name();
         if excluded.remove(name) {
             lines.push_str(&format!("[+]{name} excluded: ok\n"));
-        } else if passes(*check, sources).await {
+        } else if sources.readiness.metrics().record(*check, endpoint, passes(*check, sources).await) {
             lines.push_str(&format!("[+]{name} ok\n"));
         } else {
             healthy = false;

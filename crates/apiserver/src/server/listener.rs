@@ -285,7 +285,11 @@ async fn finish_handshake(
 ) -> Option<Accepted> {
     let done = shared.shutdown.run_until_cancelled(tokio::time::timeout(timeout, handshake)).await?;
     let done = done.unwrap_or_else(|elapsed| Err(elapsed.into()));
-    done.inspect_err(|error| tracing::debug!(%address, %error, "TLS handshake failed")).ok()
+    if let Err(error) = &done {
+        tracing::debug!(%address, %error, "TLS handshake failed");
+        shared.router.count_handshake_error();
+    }
+    done.ok()
 }
 
 /// Accepts TLS, or plain HTTP from a local browser, which would warn about the cluster's certificate.

@@ -34,5 +34,7 @@ mod zpages;
 
 pub use config::{Config, Extension};
 pub use error::Error;
+pub(crate) use flow_control::FlowMetrics;
+pub(crate) use health::HealthMetrics;
 pub use servers::servers;
 pub use service::{Handle, Service};

@@ -9,11 +9,15 @@ mod clients;
 mod dispatch;
 mod frontend;
 mod head;
+mod metrics;
 mod mount;
 mod nodes;
+mod object_metrics;
 mod paths;
 mod proxy;
 mod responses;
+mod scrape;
+mod scrape_targets;
 mod streams;
 mod websocket;
 
@@ -29,6 +33,7 @@ use axum::body::Body;
 use bytes::Bytes;
 use coracle_api::status::Status;
 use coracle_api::user::UserInfo;
+use coracle_metrics::GaugeGuard;
 use coracle_store::Kv;
 use coracle_util::fair::{Quota, Share};
 use futures::FutureExt;
@@ -49,9 +54,10 @@ use crate::endpoints::discovery::Discovery;
 use crate::endpoints::openapi::OpenApi;
 use crate::endpoints::virtual_resources::VirtualResources;
 use crate::endpoints::{negotiate, respond};
-use crate::metrics::{GaugeGuard, Metrics, RequestLabels};
+use crate::metrics::Observed;
 use crate::registry::Registry;
 use crate::request::{Peer, RequestInfo, Verb};
+use crate::resources::ResourceRow;
 use crate::server::config::{Config, Frontend, Mount};
 use crate::server::flow_control::{Classification, FlowControl, Seat};
 use crate::server::health::Readiness;
@@ -98,7 +104,9 @@ pub(crate) struct HandlerChain {
     responses: Quota,
     long_running: Quota,
     mount_requests: Quota,
-    metrics: Metrics,
+    /// Held while the object metrics are computed.
+    object_scrapes: Arc<tokio::sync::Mutex<()>>,
+    metrics: metrics::FilterSeries,
     discovery: Discovery,
     openapi: OpenApi,
     aggregation: Aggregation,
@@ -125,7 +133,7 @@ impl Router {
         let virtual_resources = VirtualResources::new(registry.clone(), authenticator.clone());
         let chain = HandlerChain {
             started: Timestamp::now(),
-            metrics: Metrics::new(registry.decision_metrics()),
+            metrics: metrics::FilterSeries::new(),
             flow: FlowControl::new(
                 config.limits.requests_in_flight,
                 config.limits.request_timeout / QUEUE_WAIT_DIVISOR,
@@ -134,6 +142,7 @@ impl Router {
             responses: Quota::new(responses::UNREAD_BYTES_MAX),
             long_running: Quota::new(clients::WATCHES_MAX),
             mount_requests: Quota::new(clients::MOUNT_REQUESTS_MAX),
+            object_scrapes: Arc::default(),
             stopping: readiness.shutdown_token(),
             config,
             registry,
@@ -201,7 +210,9 @@ impl Service<Request<Body>> for Router {
         {
             return Box::pin(std::future::ready(Ok(respond::page_not_found())));
         }
-        Box::pin(crate::clock::scope(chain.config.clock.clone(), chain.handle(request)).map(Ok))
+        Box::pin(
+            crate::clock::scope(chain.config.clock.clone(), Observed::scope(chain.handle(request))).map(Ok),
+        )
     }
 }
 
@@ -246,7 +257,9 @@ impl HandlerChain {
                 respond::status(&status, negotiate::error_format(&parts.headers))
             }
         };
-        self.warn_deprecated(&info, &mut response);
+        let index = self.registry.resources();
+        let row = index.find(&info.group, &info.version, &info.plural).map(Arc::as_ref);
+        warn_deprecated(row, &mut response);
         let headers = response.headers_mut();
         if let Some(classification) = classification {
             classification.add_headers(headers);
@@ -262,25 +275,11 @@ impl HandlerChain {
         if let Some(context) = AuditContext::from_parts(&parts) {
             context.log_stage(stage, response.status()).await;
         }
-        let labels = self.labels(&info, response.status());
-        self.metrics.observe_request(&labels, (!is_long_running(&info)).then_some(elapsed));
+        let response = self.record_request(&parts, &info, row, elapsed, response);
         if info.method == Method::HEAD {
             return head::without_body(response);
         }
         self.track_response(recipient, response)
-    }
-
-    /// Adds a deprecated resource's warning, except to 401 and 403 responses.
-    fn warn_deprecated(&self, info: &RequestInfo, response: &mut Response<Body>) {
-        if !info.is_resource || matches!(response.status(), StatusCode::UNAUTHORIZED | StatusCode::FORBIDDEN)
-        {
-            return;
-        }
-        let index = self.registry.resources();
-        let row = index.find(&info.group, &info.version, &info.plural);
-        if let Some(row) = row.filter(|row| !row.resource.deprecation.is_empty()) {
-            respond::add_warning_headers(response, &[&*row.resource.deprecation]);
-        }
     }
 
     /// Runs the filters, then the handler; compare `DefaultBuildHandlerChain` in `k8s.io/apiserver`.
@@ -304,16 +303,22 @@ impl HandlerChain {
         let user = self.identify(parts).await?;
         audit_received(parts, info, &user).await;
         self.inject_fault(&user, info).await?;
-        let mut seat = self.acquire_seat(&user, info, classification).await?;
+        let mut seat = self.acquire_seat(parts, &user, info, classification).await?;
         let _in_flight = self.track_in_flight(info);
+        if let Some(scrape) = scrape::Scrape::parse(parts, info)
+            && Box::pin(self.authorize_scrape(&scrape, info, &user)).await?
+        {
+            return Box::pin(self.serve_scrape(parts, info, user)).await;
+        }
         self.authorize_request(&user, info).await?;
         let Some(timeout) = timeout else { return self.serve_long_running(parts, info, user, body).await };
-        let _buffered = self.reserve_body(parts, &user, &body)?;
+        let terminated = |status: &Status| self.count_termination(parts, info, status);
+        let _buffered = self.reserve_body(parts, &user, &body).inspect_err(terminated)?;
         let handler = async {
             let body = self.receive_body(parts, info, &user, body, &mut seat).await?;
             self.dispatch_with_node_restrictions(parts, info, user, body).await
         };
-        tokio::time::timeout(timeout, handler).await.unwrap_or_else(|_| Err(timed_out()))
+        tokio::time::timeout(timeout, handler).await.map_err(|_| timed_out()).inspect_err(terminated)?
     }
 
     /// The frontend, if it handles this request.
@@ -359,6 +364,7 @@ impl HandlerChain {
     /// Waits for a seat of flow control (KEP-1040), unless the request is long-running.
     async fn acquire_seat(
         &self,
+        parts: &Parts,
         user: &UserInfo,
         info: &RequestInfo,
         classification: &mut Option<Classification>,
@@ -367,31 +373,27 @@ impl HandlerChain {
             return Ok(None);
         }
         let seat = self.flow.acquire_seat(&attributes(user, info), classification).await;
-        if seat.is_err() {
-            self.metrics.count_dropped();
-        }
-        seat
+        seat.inspect_err(|status| self.count_termination(parts, info, status))
     }
 
     /// Counts a request as in flight until the guard is dropped, unless it is long-running.
     fn track_in_flight(&self, info: &RequestInfo) -> Option<GaugeGuard> {
-        (!is_long_running(info)).then(|| self.metrics.track_in_flight(info.verb.is_write()))
+        (!is_long_running(info)).then(|| self.metrics.track_in_flight(info.verb))
     }
 
-    /// Authorizes a request and records the latency.
+    /// Checks a permission that a request needs in addition to its own.
     ///
     /// # Errors
     /// 403, worded as kube-apiserver does.
     pub(super) async fn authorize(&self, user: &UserInfo, info: &RequestInfo) -> Result<(), Status> {
-        let started_at = Instant::now();
-        let outcome = self.authorizer.authorize(user, info).await;
-        self.registry.decision_metrics().observe_authorization(outcome.is_ok(), started_at.elapsed());
-        outcome
+        self.authorizer.authorize(user, info).await
     }
 
-    /// Like [`HandlerChain::authorize`], and adds the decision to the audit annotations.
+    /// Authorizes the request itself, and records the decision in the metrics and the audit annotations.
     async fn authorize_request(&self, user: &UserInfo, info: &RequestInfo) -> Result<(), Status> {
+        let started_at = Instant::now();
         let outcome = self.authorize(user, info).await;
+        self.metrics.observe_authorization(outcome.is_ok(), started_at.elapsed());
         audit::annotate(DECISION, || if outcome.is_ok() { "allow" } else { "forbid" }.to_owned());
         audit::annotate(REASON, || self.authorizer.explain_request(user, info));
         outcome
@@ -405,9 +407,9 @@ impl HandlerChain {
         user: UserInfo,
         body: Body,
     ) -> Result<Response<Body>, Status> {
-        let share = self.reserve_long_running(parts, info, &user)?;
-        let running =
-            self.metrics.track_long_running(info.verb.as_str(), &info.group, self.known_plural(info));
+        let share = self.reserve_long_running(parts, info, &user);
+        let share = share.inspect_err(|status| self.count_termination(parts, info, status))?;
+        let running = self.track_long_running(parts, info);
         let response = self.dispatch_with_node_restrictions(parts, info, user, body).await?;
         let completion =
             AuditContext::from_parts(parts).map(|context| context.completion_guard(response.status()));
@@ -423,42 +425,14 @@ impl HandlerChain {
         let stopping = Box::pin(self.stopping.clone().cancelled_owned());
         response.map(|body| Body::new(UntilStopped { body, stopping, _guards: running }))
     }
+}
 
-    /// The plural if it is served, else empty, so that client input never becomes a metric label.
-    fn known_plural<'a>(&self, info: &'a RequestInfo) -> &'a str {
-        let known = info.is_resource
-            && self.registry.resources().find(&info.group, &info.version, &info.plural).is_some();
-        if known { &info.plural } else { "" }
-    }
-
-    fn labels(&self, info: &RequestInfo, code: StatusCode) -> RequestLabels {
-        let resource = self.known_plural(info).to_owned();
-        let known = !resource.is_empty();
-        let when_known = |text: &str| if known { text.to_owned() } else { String::new() };
-        RequestLabels {
-            verb: info.verb.as_str(),
-            group: when_known(&info.group),
-            version: when_known(&info.version),
-            subresource: match info.subresource.as_deref() {
-                Some(sub) if self.is_subresource(info, sub) => sub.to_owned(),
-                _ => String::new(),
-            },
-            scope: match (known, &info.name, &info.namespace) {
-                (false, ..) => "",
-                (true, Some(_), _) => "resource",
-                (true, None, Some(_)) => "namespace",
-                (true, None, None) => "cluster",
-            },
-            code: code.as_u16(),
-            resource,
-        }
-    }
-
-    fn is_subresource(&self, info: &RequestInfo, sub: &str) -> bool {
-        let index = self.registry.resources();
-        index
-            .find(&info.group, &info.version, &info.plural)
-            .is_some_and(|row| row.resource.subresource(sub).is_some())
+/// Adds a deprecated resource's warning, except to 401 and 403 responses.
+fn warn_deprecated(row: Option<&ResourceRow>, response: &mut Response<Body>) {
+    if let Some(row) = row.filter(|row| !row.resource.deprecation.is_empty())
+        && !matches!(response.status(), StatusCode::UNAUTHORIZED | StatusCode::FORBIDDEN)
+    {
+        respond::add_warning_headers(response, &[&*row.resource.deprecation]);
     }
 }
 

@@ -103,6 +103,7 @@ impl Service {
     /// [`Error::Registry`] and [`Error::Bootstrap`] at start; afterward none.
     pub async fn run(self, shutdown: CancellationToken) -> Result<(), Error> {
         let Self { config, kv, listener, mount_listener, registry, handle } = self;
+        let _metrics = handle.router.register_metrics();
         let address = handle.local_addr;
         let listener = TcpListener::from_std(listener).map_err(|source| Error::Listen { address, source })?;
         // The registry outlives the listener, so that in-flight requests can finish. It stops when this

@@ -11,6 +11,7 @@ use crate::storage::cache::{Caches, KeyScope, KindCache, Object, OnCorrupt};
 use crate::storage::codec::Codec;
 use crate::storage::error::{CORRUPT_OBJECTS_MAX, StorageError};
 use crate::storage::key::{self, ObjectKey};
+use crate::storage::metrics::{MeteredKv, StoreRequestMetrics};
 use crate::storage::predicate::SelectionPredicate;
 use crate::storage::transaction;
 
@@ -62,12 +63,16 @@ pub(crate) struct Storage {
     pub(crate) kv: Arc<dyn Kv>,
     /// The watch caches.
     pub(crate) caches: Caches,
+    /// The requests made through `kv`.
+    pub(crate) metrics: StoreRequestMetrics,
 }
 
 impl Storage {
     /// Creates storage over `kv`, keeping at most `history_bytes_max` of past events per kind.
     pub(crate) fn new(kv: Arc<dyn Kv>, history_bytes_max: usize) -> Self {
-        Self { caches: Caches::new(kv.clone(), history_bytes_max), kv }
+        let metrics = StoreRequestMetrics::default();
+        let kv: Arc<dyn Kv> = Arc::new(MeteredKv { kv, metrics: metrics.clone() });
+        Self { caches: Caches::new(kv.clone(), history_bytes_max), kv, metrics }
     }
 
     /// Gets one object at the requested version.
@@ -86,6 +91,25 @@ impl Storage {
         }
         let found = transaction::get(&*self.kv, key.bytes()).await?;
         Ok(found.map(|kv| cache.decode(&kv)).transpose()?.map(Arc::new))
+    }
+
+    /// Gets one object without a quorum, so the result can be outdated. Loading a cache needs a quorum, so this
+    /// reads a store member's own copy unless the cache is ready.
+    ///
+    /// # Errors
+    /// [`StorageError`].
+    pub(crate) async fn get_without_quorum<C: Codec>(
+        &self,
+        kind: &Arc<C>,
+        key: &ObjectKey,
+    ) -> Result<Option<Arc<Object>>, StorageError> {
+        if let Some(cache) = self.caches.get_if_ready(kind.path()) {
+            return cache.get(key.suffix());
+        }
+        let request = RangeRequest { serializable: true, ..RangeRequest::new(KeyRange::Key(key.bytes())) };
+        let found = self.kv.range(request).await?.kvs.pop();
+        let decoder = KindCache::new(kind.clone(), 0);
+        Ok(found.map(|kv| decoder.decode(&kv)).transpose()?.map(Arc::new))
     }
 
     /// Lists at most `limit` matching objects, starting at the key suffix `start`.

@@ -9,6 +9,7 @@
 //! | the watch cache | [`cache`] |
 //! | get and list, from the cache or the store | [`interface`], [`predicate`] |
 //! | the per-kind decoder | [`codec`] |
+//! | store latency and object counts | [`metrics`] |
 //!
 //! Nothing here depends on a specific kind or on HTTP.
 
@@ -19,6 +20,7 @@ pub(crate) mod envelope;
 mod error;
 mod interface;
 pub(crate) mod key;
+mod metrics;
 mod names;
 mod predicate;
 mod transaction;
@@ -36,6 +38,7 @@ pub(crate) use error::CORRUPT_OBJECTS_MAX;
 pub use error::{CorruptObject, StorageError};
 pub(crate) use interface::{ReadSource, Storage, VersionMatch};
 pub(crate) use key::ObjectKey;
+pub(crate) use metrics::{StoreRequestMetrics, UsageMetrics};
 pub(crate) use names::{generated_name, random_suffix};
 pub(crate) use predicate::SelectionPredicate;
 pub(crate) use transaction::{Transaction, TxnOutcome, get, put};

@@ -23,7 +23,7 @@ use coracle_plan::admission::matching::{Request, matches_request};
 use serde_json::Value;
 
 use crate::admission::compiled::CompileCache;
-use crate::admission::{Attributes, Handles, Operation, items};
+use crate::admission::{Attributes, GROUP, Handles, Operation, items};
 use crate::resources::{InternalObject, ResourceRow, ServedObject};
 use crate::storage::{Codec as _, Object};
 
@@ -32,9 +32,6 @@ use params::{ParamsError, resolve_params};
 pub(super) use mutating::Mutating;
 pub(super) use scope::Scope;
 pub(super) use validating::Validating;
-
-/// The API group of policies and webhook configurations.
-pub(super) const GROUP: &str = "admissionregistration.k8s.io";
 
 /// The group's only resources that policies apply to. The rest are exempt, so a broken policy can be fixed.
 const WEBHOOKS: [&str; 2] = ["mutatingwebhookconfigurations", "validatingwebhookconfigurations"];

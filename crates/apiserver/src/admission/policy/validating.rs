@@ -1,5 +1,7 @@
 //! ValidatingAdmissionPolicy: validates objects with CEL expressions.
 
+use std::time::Instant;
+
 use async_trait::async_trait;
 use coracle_api::meta::{name, text};
 use coracle_api::status::Status;
@@ -8,6 +10,7 @@ use serde_json::{Value, json};
 
 use super::scope::{ExpressionError, Scope};
 use super::{Policies, PolicyInvocation, spec_items};
+use crate::admission::metrics::NO_ERROR;
 use crate::admission::{Attributes, Handles, Plugin, items};
 use crate::audit;
 
@@ -26,12 +29,23 @@ struct Denial {
     reason: String,
     /// The index in `spec.validations`.
     index: usize,
+    /// The kind of evaluation error, as a metric label.
+    error_type: &'static str,
 }
 
 impl Denial {
     /// A denial that is not tied to a validation.
     fn from_message(message: String) -> Self {
-        Self { message, reason: String::new(), index: 0 }
+        Self { message, reason: String::new(), index: 0, error_type: "invalid_error" }
+    }
+
+    /// An evaluation error, which denies only if the policy fails closed.
+    fn from_error(error: &ExpressionError) -> Self {
+        let denial = Self::from_message(error.to_string());
+        match error {
+            ExpressionError::Compile(_) => Self { error_type: "compile_error", ..denial },
+            _ => denial,
+        }
     }
 }
 
@@ -82,12 +96,23 @@ async fn enforce(
                 continue;
             }
         };
-        for denial in evaluate(&invocation, params, attributes, object, handles).await {
+        let started_at = Instant::now();
+        let denials = evaluate(&invocation, params, attributes, object, handles).await;
+        let (names, elapsed) = ((&*invocation.policy.name, name(&invocation.binding)), started_at.elapsed());
+        for denial in denials {
+            let observe =
+                |action| handles.metrics.observe_validation(names, action, denial.error_type, elapsed);
+            if denial.error_type != NO_ERROR && !invocation.policy.fails_closed() {
+                observe("allow");
+                continue;
+            }
             if actions.contains(&"Warn") {
+                observe("warn");
                 let warning = format!("Validation failed for {denied_by}: {}", denial.message);
                 attributes.output.warn(warning);
             }
             if actions.contains(&"Audit") {
+                observe("audit");
                 recorded.push(json!({
                     "message": denial.message,
                     "policy": invocation.policy.name,
@@ -97,6 +122,7 @@ async fn enforce(
                 }));
             }
             if actions.contains(&"Deny") {
+                observe("deny");
                 rejection.get_or_insert_with(|| denial_status(attributes, &denied_by, &denial));
             }
         }
@@ -110,7 +136,7 @@ async fn enforce(
 /// The audit annotation that lists the failures of bindings with the `Audit` action.
 const FAILURE_ANNOTATION: &str = "validation.policy.admission.k8s.io/validation_failure";
 
-/// Evaluates one policy and returns its denials.
+/// Evaluates one policy and returns its failed validations and evaluation errors.
 async fn evaluate(
     invocation: &PolicyInvocation,
     params: &Value,
@@ -118,14 +144,11 @@ async fn evaluate(
     object: &Value,
     handles: &Handles,
 ) -> Vec<Denial> {
-    let failed = |error: ExpressionError| {
-        invocation.policy.fails_closed().then(|| Denial::from_message(error.to_string()))
-    };
     let mut scope = Scope::new(invocation, params, attributes, object, handles);
     match scope.meets_conditions().await {
         Ok(true) => {}
         Ok(false) => return Vec::new(),
-        Err(error) => return failed(error).into_iter().collect(),
+        Err(error) => return vec![Denial::from_error(&error)],
     }
     scope.define_variables().await;
     let mut denials = Vec::new();
@@ -136,8 +159,9 @@ async fn evaluate(
                 message: failure_message(&mut scope, validation).await,
                 reason: text(validation, "reason").to_owned(),
                 index,
+                error_type: NO_ERROR,
             }),
-            Err(error) => denials.extend(failed(error)),
+            Err(error) => denials.push(Denial::from_error(&error)),
         }
     }
     for annotation in spec_items(&invocation.policy, "auditAnnotations") {
@@ -147,7 +171,7 @@ async fn evaluate(
                 audit::annotate(key, || value.to_string());
             }
             Ok(_) => {}
-            Err(error) => denials.extend(failed(error)),
+            Err(error) => denials.push(Denial::from_error(&error)),
         }
     }
     denials

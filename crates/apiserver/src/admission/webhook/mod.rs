@@ -4,7 +4,7 @@
 mod call;
 
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use async_trait::async_trait;
 use coracle_api::meta::{self, text};
@@ -14,9 +14,11 @@ use futures::future::join_all;
 use serde_json::{Value, json};
 
 use super::compiled::CompileCache;
-use super::policy::{GROUP, Policy, PolicyInvocation, Scope, match_resource, namespace_of};
-use super::{Attributes, Operation, Plugin, items, normalize_mutated};
+use super::metrics::WebhookOutcome;
+use super::policy::{Policy, PolicyInvocation, Scope, match_resource, namespace_of};
+use super::{Attributes, COMPONENT_POLICIES, GROUP, Operation, Plugin, items, normalize_mutated};
 use crate::admission::Handles;
+use crate::metrics::Observed;
 use crate::outbound::{self, AddressError, Server};
 
 /// One webhook of a configuration.
@@ -80,6 +82,15 @@ impl Webhook {
         text(&self.policy.spec, "reinvocationPolicy") == "IfNeeded"
     }
 
+    fn outcome_of(&self, result: &Result<Value, call::CallError>) -> WebhookOutcome {
+        match result {
+            Ok(_) => WebhookOutcome::Allowed,
+            Err(call::CallError::Denied(status)) => WebhookOutcome::Denied(status.code),
+            Err(call::CallError::Failed(_)) if self.policy.fails_closed() => WebhookOutcome::FailedClosed,
+            Err(call::CallError::Failed(_)) => WebhookOutcome::FailedOpen,
+        }
+    }
+
     /// Calls the webhook and returns its response; `None` if it does not match, is skipped or fails open.
     ///
     /// # Errors
@@ -123,7 +134,11 @@ impl Webhook {
         if attributes.dry_run && has_effects {
             return Err(Status::bad_request(format!("admission webhook {name:?} does not support dry run")));
         }
-        match call::call(self, &invocation, attributes, object, handles, is_mutating).await {
+        let started_at = Instant::now();
+        let result = call::call(self, &invocation, attributes, object, handles, is_mutating).await;
+        let (operation, outcome) = (attributes.operation.as_str(), self.outcome_of(&result));
+        handles.metrics.observe_webhook(name, operation, is_mutating, outcome, started_at.elapsed());
+        match result {
             Ok(response) => Ok(Some((invocation, response))),
             Err(call::CallError::Denied(status)) => Err(*status),
             Err(call::CallError::Failed(why)) if self.policy.fails_closed() => {
@@ -195,11 +210,10 @@ impl Mutating {
             if is_reinvocation && !attributes.output.should_reinvoke(&id, object) {
                 continue;
             }
-            let Some((invocation, response)) =
-                hook.invoke(attributes, object, &namespace, handles, true).await?
-            else {
-                continue;
-            };
+            let started_at = Instant::now();
+            let invoked = hook.invoke(attributes, object, &namespace, handles, true).await;
+            Observed::add_wait(started_at.elapsed());
+            let Some((invocation, response)) = invoked? else { continue };
             if let Some(body) = call::patch_of(&response) {
                 if attributes.operation == Operation::Delete {
                     let why = "attempted to modify the object, which is not supported for this operation";
@@ -264,8 +278,7 @@ impl Validating {
 
     /// Component policies; there are none until their CRD is installed.
     pub(super) fn components() -> Self {
-        let kind = ("admission.coracle.dev", "wasmadmissionpolicies");
-        Self { kind, compile: Webhook::from_component, compiled: CompileCache::default() }
+        Self { kind: COMPONENT_POLICIES, compile: Webhook::from_component, compiled: CompileCache::default() }
     }
 }
 
@@ -273,6 +286,10 @@ impl Validating {
 impl Plugin for Validating {
     fn handles(&self, attributes: &Attributes<'_>) -> bool {
         webhooks_apply(attributes) && !attributes.row.is(self.kind.0, self.kind.1)
+    }
+
+    fn metrics_name(&self) -> Option<&'static str> {
+        (self.kind == COMPONENT_POLICIES).then_some("WasmAdmissionPolicy")
     }
 
     async fn validate(
@@ -288,7 +305,10 @@ impl Plugin for Validating {
         let namespace = namespace_of(attributes, handles).await?;
         let all = configurations.iter().flat_map(|configuration| configuration.iter());
         let calls = all.map(|hook| hook.invoke(attributes, object, &namespace, handles, false));
-        join_all(calls).await.into_iter().try_for_each(|result| result.map(drop))
+        let started_at = Instant::now();
+        let results = join_all(calls).await;
+        Observed::add_wait(started_at.elapsed());
+        results.into_iter().try_for_each(|result| result.map(drop))
     }
 }
 

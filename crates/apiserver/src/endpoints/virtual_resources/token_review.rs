@@ -3,7 +3,7 @@
 use coracle_api::status::Status;
 use serde_json::{Value, json};
 
-use crate::authentication::{Authenticator, user_of};
+use crate::authentication::{Authenticator, Freshness, user_of};
 
 /// Authenticates the review's token and fills in its status.
 ///
@@ -21,14 +21,14 @@ pub(super) async fn create(authenticator: &Authenticator, mut review: Value) -> 
         audiences.push(issuer);
     }
     let is_for_us = audiences.contains(&issuer);
-    let status = match authenticator.tokens().verify(token, &audiences).await {
+    let status = match authenticator.tokens().verify(token, &audiences, Freshness::Latest).await {
         Ok(claims) => {
             let common: Vec<&str> =
                 audiences.iter().copied().filter(|a| claims.aud.iter().any(|b| b == a)).collect();
             json!({ "authenticated": true, "user": user_of(&claims), "audiences": common })
         }
         // Other token types implicitly have this server as their audience.
-        Err(error) => match authenticator.authenticate_token(token).await {
+        Err(error) => match authenticator.authenticate_token(token, Freshness::Latest).await {
             Ok(user) if is_for_us => {
                 json!({ "authenticated": true, "user": user, "audiences": [issuer] })
             }

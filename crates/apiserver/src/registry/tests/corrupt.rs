@@ -12,7 +12,7 @@ const BAD_KEY: &str = "core/configmaps/ns/bad";
 
 /// Edits a stored value, and waits until the watch caches have seen the write.
 async fn edit_stored(registry: &Registry, path: &str, edit: impl FnOnce(&mut Vec<u8>)) {
-    let Storage { kv, caches } = &registry.0.storage;
+    let Storage { kv, caches, .. } = &registry.0.storage;
     let key = Bytes::from(format!("{}{path}", key::ROOT));
     let mut value = storage::get(&**kv, key.clone()).await.unwrap().unwrap().value.to_vec();
     edit(&mut value);

@@ -1,6 +1,8 @@
 //! The registry over a shared store, such as an external etcd: consistent reads stay current even though
 //! foreign writes never reach the caches.
 
+use std::sync::atomic::{AtomicBool, Ordering};
+
 use coracle_store::{
     Error, Lease, LeaseInfo, Op, PutRequest, RangeRequest, RangeResponse, RevisionTracking, StoreStatus,
     TxnRequest, TxnResponse, WatchRequest, WatchStream,
@@ -15,12 +17,19 @@ struct SharedStore {
     inner: Arc<Embedded>,
     tracking: RevisionTracking,
     flowing: watch::Sender<bool>,
+    /// Without a quorum, only serializable reads succeed.
+    has_quorum: AtomicBool,
 }
 
 impl SharedStore {
     async fn open(tracking: RevisionTracking) -> Arc<Self> {
         let inner = Embedded::open(EmbeddedConfig::default()).await.unwrap();
-        Arc::new(Self { inner, tracking, flowing: watch::Sender::new(true) })
+        Arc::new(Self {
+            inner,
+            tracking,
+            flowing: watch::Sender::new(true),
+            has_quorum: AtomicBool::new(true),
+        })
     }
 
     /// Writes a key outside the registry and returns the revision.
@@ -32,6 +41,9 @@ impl SharedStore {
 
 impl Kv for SharedStore {
     fn range(&self, request: RangeRequest) -> BoxFuture<'_, Result<RangeResponse, Error>> {
+        if !request.serializable && !self.has_quorum.load(Ordering::Relaxed) {
+            return Box::pin(async { Err(Error::NoLeader) });
+        }
         self.inner.range(request)
     }
 
@@ -138,6 +150,21 @@ async fn consistent_reads_see_writes_from_any_server() {
             }
         }
     }
+}
+
+#[tokio::test]
+async fn known_objects_are_readable_without_a_quorum_or_a_loaded_cache() {
+    let store = SharedStore::open(RevisionTracking::Progress).await;
+    let (registry, _shutdown) = registry_over(store.clone()).await;
+    send(&registry, Method::POST, MAPS, map("a", "1")).await.unwrap();
+    registry.0.storage.caches.invalidate(&crate::storage::key::kind_path("", "configmaps"));
+    store.has_quorum.store(false, Ordering::Relaxed);
+
+    let lister = registry.lister();
+    let found = lister.get_cached_served("configmaps", "ns", "a").await.unwrap();
+    assert_eq!(found["metadata"]["name"], "a");
+    let unknown = lister.get_cached_served("configmaps", "ns", "b").await.unwrap_err();
+    assert!(unknown.code >= 500, "only a consistent read can show that an object is absent: {unknown}");
 }
 
 #[tokio::test]

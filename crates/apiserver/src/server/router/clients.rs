@@ -41,8 +41,11 @@ impl HandlerChain {
     /// 401 for invalid credentials, 403 for a denied impersonation.
     pub(super) async fn identify(&self, parts: &Parts) -> Result<UserInfo, Status> {
         let user = self.authenticator.identify(parts, &self.authorizer).await?;
-        if let Some(connection) = parts.extensions.get::<Peer>().and_then(|peer| peer.connection.as_ref()) {
-            connection.identify(&user);
+        if let Some(peer) = parts.extensions.get::<Peer>() {
+            self.metrics.observe_certificate(peer);
+            if let Some(connection) = &peer.connection {
+                connection.identify(&user);
+            }
         }
         Recipient::identify(parts, &user);
         Ok(user)
@@ -125,7 +128,7 @@ impl HandlerChain {
         body: Body,
         seat: &mut Option<Seat>,
     ) -> Result<Body, Status> {
-        if seat.is_none() || body.is_end_stream() || is_exempt(parts, user) {
+        if !seat.as_ref().is_some_and(Seat::is_limited) || body.is_end_stream() || is_exempt(parts, user) {
             return Ok(body);
         }
         let mut read = Box::pin(read_body(parts, body, self.body_bytes_max(user)));
@@ -136,9 +139,10 @@ impl HandlerChain {
         // Seats no longer bound the number of these requests.
         let message = "too many slow requests in flight, please try again later";
         let share = self.bodies.try_take(&tenant_of(user), SMALL_BODY_BYTES_MAX);
-        let _waiting = share.ok_or_else(|| Status::too_many_requests(message, RETRY_AFTER_S))?;
+        let waiting = share.ok_or_else(|| Status::too_many_requests(message, RETRY_AFTER_S));
+        let _waiting = waiting.inspect_err(|status| self.count_termination(parts, info, status))?;
         let bytes = read.await?;
-        *seat = Box::pin(self.acquire_seat(user, info, &mut None)).await?;
+        *seat = Box::pin(self.acquire_seat(parts, user, info, &mut None)).await?;
         Ok(Body::from(bytes))
     }
 }

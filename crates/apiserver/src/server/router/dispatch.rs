@@ -12,7 +12,7 @@ use http::{Method, Response, StatusCode};
 use serde_json::Value;
 
 use super::call::{build_call, read_body};
-use super::{HandlerChain, is_long_running, proxy, streams};
+use super::{HandlerChain, is_long_running, object_metrics, proxy, scrape_targets, streams};
 use crate::aggregator::resource_metrics;
 use crate::audit::{AuditContext, Level};
 use crate::endpoints::discovery::{self, Catalog};
@@ -55,6 +55,12 @@ impl HandlerChain {
                 Some(extension) => {
                     let body = read_body(parts, body, self.body_bytes_max(&user)).await?;
                     call_extension(&**extension, parts, info, user, body).await
+                }
+                None if info.path == object_metrics::PATH => {
+                    Box::pin(self.serve_object_metrics(parts, info, &user)).await
+                }
+                None if matches!(&*info.path, scrape_targets::NODES_PATH | scrape_targets::PODS_PATH) => {
+                    Box::pin(self.serve_scrape_targets(parts, info, &user)).await
                 }
                 None => self.serve_non_resource(parts, info).await,
             };

@@ -88,7 +88,7 @@ pub(super) async fn serve(
         audit_received(parts, info, &user).await;
     }
     let share = chain.reserve_mount_request(parts, &user)?;
-    let running = chain.metrics.track_long_running(info.verb.as_str(), "", "");
+    let running = chain.track_long_running(parts, info);
     let request = Request::from_parts(parts.clone(), body);
     let response = mount.handle(&ChainAccess { chain, user }, request).await;
     // Errors are small, and anonymous clients, who all have the same share, can provoke them.

@@ -4,6 +4,7 @@ use axum::body::Body;
 use bytes::Bytes;
 use coracle_api::Version;
 use coracle_api::status::Status;
+use coracle_metrics::Exposition;
 use http::header::{CACHE_CONTROL, HeaderValue};
 use http::request::Parts;
 use http::{Method, Response, StatusCode};
@@ -61,11 +62,10 @@ impl HandlerChain {
             JWKS_PATH if read => {
                 Ok(cacheable_response(&self.config.token_verifier.key_set(), "application/jwk-set+json"))
             }
-            "/metrics" if read => {
-                let seats = self.flow.nominal_seats();
-                let text = self.metrics.render(&*self.kv, seats, self.config.other_metrics.as_ref()).await;
-                let media_type = "application/openmetrics-text; version=1.0.0; charset=utf-8";
-                Ok(respond::with_body(StatusCode::OK, media_type, Bytes::from(text)))
+            "/metrics" if read => Box::pin(self.serve_metrics(parts, info)).await,
+            "/metrics/slis" if read => {
+                let text = Exposition::of(self.readiness.metrics()).encode();
+                Ok(respond::with_body(StatusCode::OK, coracle_metrics::CONTENT_TYPE, Bytes::from(text)))
             }
             "/statusz" => {
                 let page = Page::status(
@@ -82,7 +82,7 @@ impl HandlerChain {
                 Ok(respond::object(StatusCode::OK, &paths, negotiate::json_format(&info.query)))
             }
             "/version" => Err(Status::method_unknown()),
-            "/metrics" => Ok(method_not_allowed()),
+            "/metrics" | "/metrics/slis" => Ok(method_not_allowed()),
             _ => Ok(respond::page_not_found()),
         }
     }
@@ -147,6 +147,10 @@ impl HandlerChain {
                 "/apis/",
                 "/flagz",
                 "/metrics",
+                "/metrics/slis",
+                super::object_metrics::PATH,
+                super::scrape_targets::NODES_PATH,
+                super::scrape_targets::PODS_PATH,
                 "/openapi/v2",
                 "/openapi/v3",
                 "/openapi/v3/",
@@ -177,11 +181,7 @@ fn method_not_allowed() -> Response<Body> {
 /// Under emulation, kube-apiserver still reports its binary's version in those fields. Here they name the emulated
 /// release, so that Helm charts and version checks behave as on a cluster of that release.
 fn version(release: Version) -> Value {
-    let arch = match std::env::consts::ARCH {
-        "x86_64" => "amd64",
-        "aarch64" => "arm64",
-        other => other,
-    };
+    let arch = coracle_util::host::architecture();
     json!({
         "major": "1",
         "minor": release.minor().to_string(),

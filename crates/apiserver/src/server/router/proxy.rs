@@ -171,7 +171,7 @@ fn backend_path(parts: &Parts, info: &RequestInfo) -> String {
 }
 
 /// Host and port by which a client reached this server.
-fn host(parts: &Parts) -> Option<&str> {
+pub(super) fn host(parts: &Parts) -> Option<&str> {
     let header = || parts.headers.get(HOST).and_then(|host| host.to_str().ok());
     parts.uri.authority().map(|authority| authority.as_str()).or_else(header)
 }
@@ -274,7 +274,7 @@ const SEGMENT: &percent_encoding::AsciiSet = &percent_encoding::CONTROLS
     .add(b'?');
 
 /// Scheme, name and port of `[scheme:]name[:port]`.
-fn parse_target(text: &str) -> Option<(&str, &str, &str)> {
+pub(super) fn parse_target(text: &str) -> Option<(&str, &str, &str)> {
     let parts: Vec<&str> = text.split(':').collect();
     match parts[..] {
         [name] => Some(("", name, "")),

@@ -186,6 +186,12 @@ impl KindCache {
         }
     }
 
+    /// The number of objects, including corrupt ones; `None` unless the cache is ready.
+    pub(crate) fn object_count(&self) -> Option<usize> {
+        let state = self.state.read();
+        matches!(state.phase, Phase::Ready).then(|| state.objects.len() + state.corrupt.len())
+    }
+
     /// The newest revision that changed the kind.
     pub(crate) fn last_changed_revision(&self) -> i64 {
         self.state.read().changed_at
