@@ -4,6 +4,7 @@ use std::io;
 use std::sync::Arc;
 
 use async_trait::async_trait;
+use coracle_telemetry::Logger;
 use coracle_util::budget::Budget;
 use coracle_util::io::BoxIo;
 use rustls::ClientConfig;
@@ -40,6 +41,9 @@ pub trait Container: Send + Sync {
 
     /// Writes a line, which ends with a newline, to the container's log.
     fn log(&self, line: String);
+
+    /// Takes the guest's structured log records, if the node exports logs.
+    fn logger(&self) -> Option<&Logger>;
 
     /// Reads a file of at most `bytes_max` bytes. Returns `None` if it does not exist.
     async fn read_file(&self, path: &str, bytes_max: u64) -> io::Result<Option<Vec<u8>>>;

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use coracle_spin::AllowedHosts;
+use coracle_telemetry::InstanceTracer;
 use coracle_util::budget::{Budget, Exhausted, Reservation, Resource};
 use http::Extensions;
 use parking_lot::Mutex;
@@ -15,6 +16,13 @@ use crate::{Container, Variables};
 /// The configuration and the open back ends of one container.
 pub struct Context {
     pub(crate) container: Arc<dyn Container>,
+    /// Set in the context of a traced instance.
+    pub(crate) tracer: Option<InstanceTracer>,
+    shared: Arc<Shared>,
+}
+
+#[derive(Default)]
+struct Shared {
     config: OnceCell<RuntimeConfig>,
     /// Each capability's connections, by type.
     state: Mutex<Extensions>,
@@ -23,17 +31,26 @@ pub struct Context {
 impl Context {
     /// Creates the context of a container. This does no I/O.
     pub fn new(container: Arc<dyn Container>) -> Arc<Self> {
-        Arc::new(Self { container, config: OnceCell::new(), state: Mutex::default() })
+        Arc::new(Self { container, tracer: None, shared: Arc::default() })
+    }
+
+    /// Returns a context with the same back ends, for an instance whose calls `tracer` records.
+    #[must_use]
+    pub fn for_instance(self: &Arc<Self>, tracer: Option<InstanceTracer>) -> Arc<Self> {
+        if tracer.is_none() {
+            return Arc::clone(self);
+        }
+        Arc::new(Self { container: Arc::clone(&self.container), tracer, shared: Arc::clone(&self.shared) })
     }
 
     /// The container's value of a capability's state, which is created on first use.
     pub(crate) fn state<T: Default + Send + Sync + 'static>(&self) -> Arc<T> {
-        Arc::clone(self.state.lock().get_or_insert_default())
+        Arc::clone(self.shared.state.lock().get_or_insert_default())
     }
 
     /// The runtime configuration, which is read on first use.
     pub(crate) async fn config(&self) -> Result<&RuntimeConfig, ConfigError> {
-        self.config.get_or_try_init(|| RuntimeConfig::load(&*self.container)).await
+        self.shared.config.get_or_try_init(|| RuntimeConfig::load(&*self.container)).await
     }
 
     pub(crate) fn budget(&self) -> &Budget {

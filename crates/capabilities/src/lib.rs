@@ -1,4 +1,4 @@
-//! Host capabilities for components: key-value stores, blobs, databases, configuration and logging.
+//! Host capabilities for components: key-value stores, blobs, databases, configuration, logging and telemetry.
 //!
 //! Each capability is one module, with a thin adapter for each version of its interface. They reach files and the
 //! network only through the [`Container`] that the runtime provides.
@@ -19,6 +19,7 @@ mod context;
 pub mod files;
 pub mod keyvalue;
 mod logging;
+mod otel;
 mod postgres;
 mod redis;
 mod rows;
@@ -26,6 +27,7 @@ mod sqlite;
 mod stream;
 #[cfg(test)]
 mod testing;
+mod trace;
 mod variables;
 
 use wasmtime::component::Linker;
@@ -61,6 +63,10 @@ const INTERFACES: &[&str] = &[
     "wasi:keyvalue/batch@0.2.0-draft2",
     "wasi:keyvalue/store@0.2.0-draft",
     "wasi:keyvalue/store@0.2.0-draft2",
+    "wasi:otel/logs@0.2.0-rc.2",
+    "wasi:otel/metrics@0.2.0-rc.2",
+    "wasi:otel/tracing@0.2.0-rc.2",
+    "wasi:otel/types@0.2.0-rc.2",
 ];
 
 /// Whether [`add_to_linker`] defines the interface with this name and version.
@@ -79,6 +85,7 @@ pub fn add_to_linker<T: CapabilitiesView>(linker: &mut Linker<T>) -> wasmtime::R
     blobstore::add_to_linker(linker)?;
     keyvalue::add_to_linker(linker)?;
     logging::add_to_linker(linker)?;
+    otel::add_to_linker(linker)?;
     postgres::add_to_linker(linker)?;
     redis::add_to_linker(linker)?;
     sqlite::add_to_linker(linker)?;

@@ -71,6 +71,10 @@ impl Container for FakeContainer {
 
     fn log(&self, _: String) {}
 
+    fn logger(&self) -> Option<&coracle_telemetry::Logger> {
+        None
+    }
+
     async fn read_file(&self, path: &str, _: u64) -> io::Result<Option<Vec<u8>>> {
         std::fs::read(self.host_path(path)).map(Some)
     }

@@ -38,12 +38,17 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use coracle_client::Informers;
+use coracle_metrics::MetricSet as _;
 use tokio_util::sync::CancellationToken;
 
 pub use crate::network::Network;
 pub use crate::refusal::SERVER;
+pub use crate::server::FALLBACK_PORTS;
 pub use crate::settings::{Config, Settings};
 use crate::telemetry::Telemetry;
+
+/// The metrics that this crate defines.
+pub const METRICS: &[&[coracle_metrics::Definition]] = &[telemetry::GatewayMetrics::DEFINITIONS];
 
 /// Why a gateway did not start, or ended before its shutdown.
 #[derive(Debug, thiserror::Error)]
@@ -80,12 +85,6 @@ pub struct Service {
     telemetry: Arc<Telemetry>,
 }
 
-/// A handle to a running gateway. Cheap to clone.
-#[derive(Clone)]
-pub struct Handle {
-    telemetry: Arc<Telemetry>,
-}
-
 impl Service {
     /// Creates a gateway without starting it.
     ///
@@ -101,11 +100,6 @@ impl Service {
         Ok(Self { config, clients, telemetry })
     }
 
-    /// Returns a handle for reading metrics.
-    pub fn handle(&self) -> Handle {
-        Handle { telemetry: Arc::clone(&self.telemetry) }
-    }
-
     /// Serves until `shutdown`, then drains in-flight requests for up to three seconds.
     ///
     /// # Errors
@@ -113,12 +107,5 @@ impl Service {
     pub async fn run(self, shutdown: CancellationToken) -> Result<(), Error> {
         sync::run(self.config, self.clients, self.telemetry, &shutdown).await;
         if shutdown.is_cancelled() { Ok(()) } else { Err(Error::InformersEnded) }
-    }
-}
-
-impl Handle {
-    /// Appends the route metrics in Prometheus text format; nothing before the first request.
-    pub fn render_metrics(&self, into: &mut String) {
-        self.telemetry.metrics.render(into);
     }
 }

@@ -3,6 +3,7 @@
 use std::io;
 use std::net::{IpAddr, SocketAddr};
 use std::path::Path;
+use std::sync::Arc;
 
 use coracle_cri::Channel;
 use coracle_cri::network::v1::DialOpen;
@@ -30,6 +31,15 @@ impl Network {
     /// Uses the node network API at a unix socket. Must be called inside a tokio runtime.
     pub fn at_socket(socket: &Path) -> Self {
         Self(Transport::Socket(Channel::Socket(coracle_cri::connect_lazy(socket))))
+    }
+
+    /// Returns a dialer through which the node at `node_ip` reaches a collector in the cluster.
+    pub fn telemetry_dialer(&self, node_ip: IpAddr) -> coracle_telemetry::Dialer {
+        let network = self.clone();
+        Arc::new(move |host, port| {
+            let network = network.clone();
+            Box::pin(async move { network.connect(&host, port, node_ip, false).await })
+        })
     }
 
     /// See [`Fabric::check_gateway_port`]. A network in another process holds no ports.

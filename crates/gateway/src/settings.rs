@@ -3,7 +3,6 @@
 use std::net::{IpAddr, SocketAddr};
 use std::path::PathBuf;
 
-use http::Uri;
 use ipnet::IpNet;
 
 use crate::network::Network;
@@ -19,6 +18,10 @@ pub struct Config {
     pub network: Network,
     /// Path of the route checkpoint, for a start without an API server.
     pub checkpoint: Option<PathBuf>,
+    /// The node's registry, which gets the request metrics.
+    pub metrics: coracle_metrics::Registry,
+    /// Takes the spans of requests.
+    pub telemetry: coracle_telemetry::Telemetry,
     /// The administrator's settings.
     pub settings: Settings,
 }
@@ -40,10 +43,6 @@ pub struct Settings {
     pub expects_proxy_protocol: bool,
     /// Where a line of JSON is appended for each request; `-` is the standard output.
     pub access_log: Option<PathBuf>,
-    /// Where spans are posted: the base URL of a collector that speaks OTLP over HTTP.
-    pub otlp_endpoint: Option<Uri>,
-    /// The sampling rate, per million, for requests that are not already part of a trace.
-    pub traces_per_million: u32,
 }
 
 impl Settings {

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use coracle_util::budget::Reservation;
 
 use super::{Error, KEY_BYTES_MAX, KeyPage, Store, open_store};
+use crate::trace::TracedCall;
 use crate::{Context, Grants};
 
 /// The memory of an open store or a running operation besides its data, in bytes.
@@ -18,6 +19,7 @@ pub struct Bucket(Arc<Inner>);
 
 struct Inner {
     store: Arc<dyn Store>,
+    name: String,
     context: Arc<Context>,
     _memory: Reservation,
 }
@@ -38,40 +40,42 @@ impl Bucket {
         }
         let _memory = context.reserve(OVERHEAD_BYTES + name.len())?;
         let store = open_store(context, name).await?;
-        Ok(Self(Arc::new(Inner { store, context: Arc::clone(context), _memory })))
+        Ok(Self(Arc::new(Inner { store, name: name.to_owned(), context: Arc::clone(context), _memory })))
     }
 
     pub(super) async fn get(&self, key: &str) -> Result<Option<Vec<u8>>, Error> {
-        self.0.store.get(key, &mut self.begin(key, 0)?).await
+        self.trace("get").end(self.0.store.get(key, &mut self.begin(key, 0)?).await)
     }
 
     pub(super) async fn exists(&self, key: &str) -> Result<bool, Error> {
         let _memory = self.begin(key, 0)?;
-        self.0.store.exists(key).await
+        self.trace("exists").end(self.0.store.exists(key).await)
     }
 
     pub(super) async fn set(&self, key: &str, value: Vec<u8>) -> Result<(), Error> {
         let _memory = self.begin(key, value.len())?;
-        self.0.store.set(key, value).await
+        self.trace("set").end(self.0.store.set(key, value).await)
     }
 
     pub(super) async fn delete(&self, key: &str) -> Result<(), Error> {
         let _memory = self.begin(key, 0)?;
-        self.0.store.delete(key).await
+        self.trace("delete").end(self.0.store.delete(key).await)
     }
 
     pub(super) async fn increment(&self, key: &str, delta: i64) -> Result<i64, Error> {
         let _memory = self.begin(key, 0)?;
-        self.0.store.increment(key, delta).await
+        self.trace("increment").end(self.0.store.increment(key, delta).await)
     }
 
     pub(super) async fn keys(&self, cursor: Option<&str>) -> Result<KeyPage, Error> {
-        self.0.store.keys(cursor, &mut self.begin(cursor.unwrap_or_default(), 0)?).await
+        let mut memory = self.begin(cursor.unwrap_or_default(), 0)?;
+        self.trace("list-keys").end(self.0.store.keys(cursor, &mut memory).await)
     }
 
     /// Returns every key, and the reservation for them.
     pub(super) async fn all_keys(&self) -> Result<(Vec<String>, Reservation), Error> {
         let (mut keys, mut cursor, mut memory) = (Vec::new(), None, self.begin("", 0)?);
+        let call = self.trace("list-keys");
         loop {
             let page = self.0.store.keys(cursor.as_deref(), &mut memory).await?;
             memory.grow((ITEM_BYTES * page.keys.len()) as u64)?;
@@ -81,7 +85,7 @@ impl Bucket {
                 // Redis can return a key more than once.
                 keys.sort_unstable();
                 keys.dedup();
-                return Ok((keys, memory));
+                return call.end(Ok((keys, memory)));
             }
         }
     }
@@ -89,36 +93,43 @@ impl Bucket {
     /// Reads keys one by one.
     pub(super) async fn get_many(&self, keys: Vec<String>) -> Result<Vec<(String, Option<Vec<u8>>)>, Error> {
         let mut memory = self.begin_batch(keys.iter().map(|key| (key, 0)))?;
+        let call = self.trace("get-many");
         let mut pairs = Vec::with_capacity(keys.len());
         for key in keys {
             let value = self.0.store.get(&key, &mut memory).await?;
             pairs.push((key, value));
         }
-        Ok(pairs)
+        call.end(Ok(pairs))
     }
 
     /// Writes keys in order, up to the first failure.
     pub(super) async fn set_many(&self, pairs: Vec<(String, Vec<u8>)>) -> Result<(), Error> {
         let _memory = self.begin_batch(pairs.iter().map(|(key, value)| (key, value.len())))?;
+        let call = self.trace("set-many");
         for (key, value) in pairs {
             self.0.store.set(&key, value).await?;
         }
-        Ok(())
+        call.end(Ok(()))
     }
 
     /// Deletes keys in order, up to the first failure.
     pub(super) async fn delete_many(&self, keys: Vec<String>) -> Result<(), Error> {
         let _memory = self.begin_batch(keys.iter().map(|key| (key, 0)))?;
+        let call = self.trace("delete-many");
         for key in keys {
             self.0.store.delete(&key).await?;
         }
-        Ok(())
+        call.end(Ok(()))
     }
 
     pub(super) async fn snapshot(&self, key: String) -> Result<Snapshot, Error> {
         let mut memory = self.begin(&key, 0)?;
-        let value = self.0.store.get(&key, &mut memory).await?;
+        let value = self.trace("get").end(self.0.store.get(&key, &mut memory).await)?;
         Ok(Snapshot { bucket: self.clone(), key, value, _memory: memory })
+    }
+
+    fn trace(&self, operation: &str) -> TracedCall {
+        TracedCall::start(&self.0.context, "coracle.keyvalue", operation, Some(&self.0.name))
     }
 
     fn begin(&self, key: &str, value_bytes: usize) -> Result<Reservation, Error> {
@@ -142,7 +153,7 @@ impl Snapshot {
     pub(super) async fn swap(self, value: Vec<u8>) -> Result<Option<Self>, Error> {
         let Self { bucket, key, value: expected, _memory } = self;
         let _value_memory = bucket.begin(&key, value.len())?;
-        if bucket.0.store.swap(&key, expected, value).await? {
+        if bucket.trace("swap").end(bucket.0.store.swap(&key, expected, value).await)? {
             return Ok(None);
         }
         bucket.snapshot(key).await.map(Some)

@@ -27,6 +27,7 @@ use self::session::Session;
 use self::types::{Column, DbValue, Error, ParameterValue, QueryError};
 use self::v4::generated::spin::postgres::postgres as types;
 use crate::rows::{ResultMemory, Rows};
+use crate::trace::TracedCall;
 use crate::{CapabilitiesView, Context, Grants};
 
 /// Maximum time to open a connection, including the wait for a free one. Opening then fails.
@@ -105,6 +106,8 @@ impl Connection {
         let _memory = self.0.context.reserve(bytes).map_err(query_failed)?;
         let parameters = parameters.into_iter().map(encode::parameter).collect::<Result<Vec<_>, _>>();
         let parameters = parameters.map_err(|error| Error::BadParameter(error.to_string()))?;
+        let operation = if result.is_some() { "query" } else { "execute" };
+        let call = TracedCall::start(&self.0.context, "postgresql", operation, None);
         let mut slot = self.0.session.lock().await;
         // Taking the session closes it if this future is dropped or times out.
         let mut session = slot.take().ok_or_else(|| connection_failed("the connection is closed"))?;
@@ -112,7 +115,7 @@ impl Connection {
             .await
             .map_err(|_| query_failed(format!("the statement timed out after {STATEMENT_TIMEOUT:?}")))?;
         *slot = Some(session);
-        outcome
+        call.end(outcome)
     }
 }
 

@@ -14,11 +14,12 @@ pub(crate) mod tests;
 use std::sync::Arc;
 use std::time::Duration;
 
-use ::redis::{Cmd, Value, cmd};
+use ::redis::{Arg, Cmd, Value, cmd};
 use coracle_util::budget::{Exhausted, Reservation};
 use tokio::sync::{Mutex, OwnedSemaphorePermit, Semaphore};
 use wasmtime::component::Linker;
 
+use crate::trace::TracedCall;
 use crate::{CapabilitiesView, Context, Grants};
 pub(crate) use address::Address;
 use connection::Connection;
@@ -177,6 +178,7 @@ impl Session {
     async fn run(&self, command: Cmd, is_stateful: bool) -> Result<Value, Error> {
         let Inner { context, address, state, .. } = &*self.0;
         let _memory = context.reserve(command_bytes(&command))?;
+        let call = TracedCall::start(context, "redis", operation(&command), None);
         let mut state = state.lock().await;
         let connection = match state.connection.take().filter(Connection::is_open) {
             Some(connection) => connection,
@@ -187,7 +189,7 @@ impl Session {
             None => context.state::<Sessions>().pool.take(&*context.container, address).await?,
         };
         state.is_stateful |= is_stateful;
-        state.connection.insert(connection).run(&command, COMMAND_TIMEOUT).await
+        call.end(state.connection.insert(connection).run(&command, COMMAND_TIMEOUT).await)
     }
 }
 
@@ -207,6 +209,12 @@ pub(crate) fn command(name: &str, arguments: impl ::redis::ToRedisArgs) -> Cmd {
     let mut command = cmd(name);
     command.arg(arguments);
     command
+}
+
+/// The name of a command, unless the guest has included arguments in it.
+fn operation(command: &Cmd) -> &str {
+    let Some(Arg::Simple(name)) = command.args_iter().next() else { return "_OTHER" };
+    std::str::from_utf8(name).ok().filter(|name| !name.contains(char::is_whitespace)).unwrap_or("_OTHER")
 }
 
 pub(crate) fn integer<T: TryFrom<i64>>(reply: Value) -> Result<T, Error> {

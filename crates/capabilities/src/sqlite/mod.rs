@@ -31,6 +31,7 @@ use wasmtime::component::Linker;
 use self::database::{Counters, Database};
 use crate::config;
 use crate::rows::{ITEM_BYTES, ResultMemory, ResultTooLarge, Rows};
+use crate::trace::TracedCall;
 use crate::{CapabilitiesView, Context, Grants};
 
 /// The database that needs no configuration, and its path.
@@ -128,6 +129,7 @@ impl Connection {
         let bytes = parameters.iter().map(|value| ITEM_BYTES + database::content_bytes(value.into()));
         let memory = self.0.context.reserve(sql.len() + bytes.sum::<usize>())?;
         let request = Arc::new((sql, parameters, memory));
+        let call = TracedCall::start(&self.0.context, "sqlite", "execute", None);
         let stop = StopOnDrop::default();
         let attempts = async {
             let give_up = Instant::now() + LOCK_TIMEOUT;
@@ -153,9 +155,9 @@ impl Connection {
                 tokio::time::sleep(LOCK_RETRY_DELAY).await;
             }
         };
-        tokio::time::timeout(STATEMENT_TIMEOUT, attempts).await.unwrap_or_else(|_| {
+        call.end(tokio::time::timeout(STATEMENT_TIMEOUT, attempts).await.unwrap_or_else(|_| {
             Err(Error::Other(format!("the statement timed out after {STATEMENT_TIMEOUT:?}")))
-        })
+        }))
     }
 
     fn counters(&self) -> Counters {

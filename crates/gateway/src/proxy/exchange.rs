@@ -7,6 +7,7 @@ use std::task::{Context, Poll, ready};
 use std::time::{Duration, SystemTime};
 
 use bytes::Bytes;
+use coracle_telemetry::Span;
 use http::header::{CONNECTION, HOST, ORIGIN, SET_COOKIE, USER_AGENT};
 use http::request::Parts;
 use http::{HeaderName, HeaderValue, Response, StatusCode};
@@ -95,7 +96,11 @@ impl Exchange {
                 uri: head.uri.clone(),
                 version: head.version,
                 user_agent: head.headers.get(USER_AGENT).cloned(),
-                span: telemetry.exporter.as_ref().and_then(|exporter| exporter.start_span(&mut head.headers)),
+                span: telemetry.tracer.as_ref().and_then(|tracer| {
+                    let scheme = if connection.client_has_tls(&head.headers) { "https" } else { "http" };
+                    let client = connection.client_address(&head.headers).unwrap_or(connection.client);
+                    tracer.start_server(head, scheme, client)
+                }),
             })
         });
         Box::new(Self {
@@ -142,6 +147,10 @@ impl Exchange {
             upload,
             Box::new(move || in_flight.activity.mark_progress()),
         )
+    }
+
+    pub(super) fn span(&self) -> Option<&Span> {
+        self.summary.as_ref()?.span.as_ref()
     }
 
     pub(super) fn upload_progress(&self) -> Option<Arc<Upload>> {
@@ -228,6 +237,7 @@ impl Drop for Exchange {
         if let Some(lease) = &mut self.lease {
             lease.release(&self.connection.pool);
         }
+        let summary = self.summary.take();
         let telemetry = &self.connection.gateway.telemetry;
         let upstream = self.backend().and_then(|backend| backend.upstream().ok());
         let outcome = RequestOutcome {
@@ -240,13 +250,12 @@ impl Drop for Exchange {
             bytes_received: self.bytes_received(),
             bytes_sent: self.bytes_sent,
         };
-        let metrics = self.rule.as_ref().map_or(&telemetry.metrics.unrouted, |rule| {
-            let cached = self.backend().map_or(&rule.metrics, |backend| &backend.metrics);
-            cached.get_or_init(|| telemetry.metrics.for_route(&rule.source, outcome.service))
+        let route = self.rule.as_ref().map_or(&telemetry.metrics.unrouted, |rule| {
+            self.backend().map_or(&rule.metrics, |backend| &backend.metrics)
         });
-        metrics.observe(&outcome);
-        if let Some(summary) = &self.summary {
-            telemetry.record(summary, &outcome);
+        telemetry.metrics.observe(route, &outcome);
+        if let Some(summary) = summary {
+            telemetry.record(*summary, &outcome);
         }
     }
 }

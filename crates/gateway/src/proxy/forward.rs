@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use coracle_client::load::{BusyEndpoint, InFlight};
 use coracle_plan::gateway::table::Timeouts;
+use coracle_telemetry::Span;
 use http::header::{CONTENT_LENGTH, HOST};
 use http::request::Parts;
 use http::{Request, Response, StatusCode};
@@ -23,6 +24,7 @@ use super::headers::{self, user_agent};
 use crate::body::{RequestBody, Upload, UploadState};
 use crate::io::BoxIo;
 use crate::refusal::Refusal;
+use crate::telemetry::ColdStart;
 use crate::upstream::{AffinityKey, Endpoint, Endpoints, Failures, InUse, Pool, PoolKey, Sender, Upstream};
 
 /// The default idle timeout of an exchange. Event and gRPC streams are often idle for minutes.
@@ -51,6 +53,8 @@ pub(super) struct Forwarder<'a> {
     pub(super) upload: Option<Arc<Upload>>,
     /// Whether the request counts as load on a scale-to-zero Service, so that a pod is started for it.
     pub(super) activates: bool,
+    /// The request's span, which is the parent of a cold start's.
+    pub(super) span: Option<&'a Span>,
 }
 
 /// An endpoint's response, whose body is still to be read.
@@ -73,7 +77,15 @@ pub(super) struct Lease {
 impl<'a> Forwarder<'a> {
     /// Uses the default timeouts and no session affinity.
     pub(super) fn with_defaults(connection: &'a Connection, upstream: &'a Upstream, activates: bool) -> Self {
-        Self { connection, upstream, timeouts: Timeouts::default(), session: None, upload: None, activates }
+        Self {
+            connection,
+            upstream,
+            timeouts: Timeouts::default(),
+            session: None,
+            upload: None,
+            activates,
+            span: None,
+        }
     }
 
     /// Sends the request, retrying where safe, and waits for the response head until `deadline`.
@@ -164,7 +176,8 @@ impl<'a> Forwarder<'a> {
                 Some(sender) => sender,
                 None => {
                     // Boxed, since a handshake is large and most requests have none.
-                    let Some(sender) = Box::pin(self.handshake(&endpoint, &endpoints)).await? else {
+                    let sender = Box::pin(self.handshake(&endpoint, &endpoints)).await;
+                    let Some(sender) = sender.inspect_err(|_| attempts.finish_cold_start("error"))? else {
                         attempts.failures.refused.push(endpoint);
                         continue;
                     };
@@ -174,6 +187,7 @@ impl<'a> Forwarder<'a> {
                     sender
                 }
             };
+            attempts.finish_cold_start("success");
             // An HTTP/2 connection is shared and never left the pool.
             pool_key.take_if(|_| matches!(sender, Sender::Http2(..)));
             return Ok((sender, Lease { endpoint, deadline: None, sender: None, pool_key, _in_use }));
@@ -244,7 +258,13 @@ impl<'a> Forwarder<'a> {
             if let (Some(endpoint), None) = (endpoint, ejected) {
                 return Ok((endpoint, endpoints));
             }
+            if endpoints.usable.is_empty() && attempts.cold_start.is_none() {
+                let metrics = &self.connection.gateway.telemetry.metrics;
+                attempts.cold_start = Some(metrics.begin_cold_start(&self.upstream.port));
+                attempts.cold_start_span = self.cold_start_span();
+            }
             if remaining.is_zero() {
+                attempts.finish_cold_start("timeout");
                 // The cause is only logged: it may name files and hosts that clients should not see.
                 let unreported = self
                     .connection
@@ -261,6 +281,7 @@ impl<'a> Forwarder<'a> {
                     self.upstream
                         .waiting
                         .try_acquire()
+                        .inspect_err(|_| attempts.finish_cold_start("error"))
                         .map_err(|_| unavailable("too many requests are waiting for a pod".to_owned()))?,
                 );
                 self.connection.activity.extend_idle_timeout(wait_max);
@@ -270,6 +291,14 @@ impl<'a> Forwarder<'a> {
             let changed = futures::future::select(changed, released);
             let _ = timeout(ejected.map_or(remaining, |ejected| ejected.min(remaining)), changed).await;
         }
+    }
+
+    fn cold_start_span(&self) -> Option<Span> {
+        let tracer = self.connection.gateway.telemetry.tracer.as_ref()?;
+        let mut span = tracer.start_step("cold start", self.span?.context());
+        span.set_text("k8s.namespace.name", &self.upstream.port.namespace);
+        span.set_text("k8s.service.name", &self.upstream.port.name);
+        Some(span)
     }
 
     async fn handshake(&self, endpoint: &Endpoint, endpoints: &Endpoints) -> Result<Option<Sender>, Refusal> {
@@ -316,6 +345,20 @@ struct Attempts {
     failures: Failures,
     /// When it began to wait for a pod.
     first_wait: Option<Instant>,
+    /// Set from when the Service is found to have no pod until a connection is open.
+    cold_start: Option<Box<ColdStart>>,
+    cold_start_span: Option<Span>,
+}
+
+impl Attempts {
+    fn finish_cold_start(&mut self, result: &'static str) {
+        if let Some(cold_start) = self.cold_start.take() {
+            cold_start.finish(result);
+        }
+        if let Some(mut span) = self.cold_start_span.take().filter(|_| result != "success") {
+            span.set_error(result, "");
+        }
+    }
 }
 
 impl Lease {
@@ -337,7 +380,9 @@ pub(crate) async fn connect_stream(
     let mut attempts = Attempts::default();
     loop {
         let (endpoint, endpoints) = forwarder.next_endpoint(&mut attempts).await?;
-        if let Some(io) = forwarder.connect(&endpoint, &endpoints, false).await? {
+        let io = forwarder.connect(&endpoint, &endpoints, false).await;
+        if let Some(io) = io.inspect_err(|_| attempts.finish_cold_start("error"))? {
+            attempts.finish_cold_start("success");
             return Ok((io, load));
         }
         attempts.failures.refused.push(endpoint);

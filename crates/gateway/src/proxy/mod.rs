@@ -120,6 +120,7 @@ async fn serve(
         session,
         upload: exchange.upload_progress(),
         activates: exchange.load.is_some(),
+        span: exchange.span(),
     };
     let UpstreamResponse { mut response, lease } =
         forward.send(upstream_request(head, body, upstream)?, exchange.deadline).await?;

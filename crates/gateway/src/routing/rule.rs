@@ -1,6 +1,6 @@
 //! A compiled rule: the filters, backends and limits for a route's requests.
 
-use std::sync::{Arc, OnceLock};
+use std::sync::Arc;
 
 use coracle_plan::gateway::table::{
     self, Access, AuthServer, CookieAffinity, RuleSource, ServicePort, Timeouts,
@@ -27,8 +27,8 @@ pub(crate) struct Rule {
     pub(crate) access: Option<Arc<Access>>,
     /// The server for external authentication, unless it depends on the request.
     pub(crate) auth_upstream: Option<Arc<Upstream>>,
-    /// For requests that end before a backend is chosen. Initialized on first use.
-    pub(crate) metrics: OnceLock<Arc<RouteMetrics>>,
+    /// For requests that end before a backend is chosen.
+    pub(crate) metrics: RouteMetrics,
 }
 
 /// See [`table::Backend`].
@@ -37,8 +37,7 @@ pub(crate) struct Backend {
     weight: u64,
     target: Result<Arc<Upstream>, StatusCode>,
     pub(crate) filters: Vec<Filter>,
-    /// Initialized on first use.
-    pub(crate) metrics: OnceLock<Arc<RouteMetrics>>,
+    pub(crate) metrics: RouteMetrics,
 }
 
 impl Rule {
@@ -61,7 +60,7 @@ impl Rule {
                 }
             },
             filters: backend.filters.iter().map(|filter| Filter::new(filter, upstream)).collect(),
-            metrics: OnceLock::new(),
+            metrics: RouteMetrics::default(),
         };
         Self {
             source: rule.source.clone(),
@@ -73,7 +72,7 @@ impl Rule {
             canary: rule.canary.as_ref().and_then(|canary| Canary::new(canary, regexes)).map(Box::new),
             access: rule.access.clone(),
             auth_upstream,
-            metrics: OnceLock::new(),
+            metrics: RouteMetrics::default(),
         }
     }
 

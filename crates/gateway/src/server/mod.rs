@@ -39,7 +39,7 @@ const BACKLOG: u32 = 4096;
 /// How long in-flight requests may take at shutdown; the whole process has four seconds.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(3);
 /// Privileged ports, each with its fallback if it cannot be bound.
-const FALLBACK_PORTS: [(u16, u16); 2] = [(80, 8080), (443, 8443)];
+pub const FALLBACK_PORTS: [(u16, u16); 2] = [(80, 8080), (443, 8443)];
 
 /// Opens and closes ports to match the routers.
 pub(crate) struct Server {

@@ -346,10 +346,10 @@ impl Sync {
             Protocol::Http(routes) | Protocol::Https(_, routes) => &routes[..],
             Protocol::Tls(..) => &[],
         });
-        self.gateway
-            .telemetry
-            .metrics
-            .retain(&mut listener_routes.chain(&table.ingress_routes).map(|route| &route.rule.source));
+        let metrics = &self.gateway.telemetry.metrics;
+        metrics
+            .retain_routes(&mut listener_routes.chain(&table.ingress_routes).map(|route| &route.rule.source));
+        metrics.retain_services(|namespace, name| self.services.get(namespace, name).is_some());
         self.open_ports(server);
         let node = self.informers.get::<Node>().get(None, &self.node_name);
         self.table_to_save =

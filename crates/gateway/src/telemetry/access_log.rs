@@ -52,7 +52,7 @@ impl AccessLog {
             "endpoint": outcome.endpoint.map(|(host, port)| format!("{host}:{port}")),
             "error": outcome.error,
             "user_agent": text(request.user_agent.as_ref()),
-            "trace_id": request.span.as_ref().map(|span| format!("{:032x}", span.trace_id)),
+            "trace_id": request.span.as_ref().and_then(|span| Some(span.sampled_trace_id()?.to_string())),
         });
         // See LINES_MAX.
         let _ = self.0.try_send(format!("{line}\n"));

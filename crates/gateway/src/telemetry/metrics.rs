@@ -1,157 +1,201 @@
-//! Request counts, durations and sizes by route and backend. Names and labels are those of ingress-nginx, so
-//! existing dashboards and alerts work. Only the status label depends on the request, so clients cannot
-//! inflate cardinality.
+//! Request counts, durations and sizes by route and backend, and the duration of cold starts. The request metrics
+//! have the names and labels of ingress-nginx, so existing dashboards and alerts work. Only the status label depends
+//! on the request, so clients cannot inflate cardinality.
 
-use std::collections::{HashMap, HashSet};
-use std::fmt;
-use std::sync::Arc;
+use std::collections::HashSet;
+use std::time::Instant;
 
-use coracle_plan::gateway::table::RuleSource;
+use coracle_metrics::{
+    Component, Counter, Family, Histogram, OVERFLOW_LABEL, Registration, Registry, metrics,
+};
+use coracle_plan::gateway::table::{RuleSource, ServicePort};
 use coracle_plan::gateway::{CONTROLLER, NAMESPACE};
 use parking_lot::Mutex;
-use prometheus_client::collector::Collector;
-use prometheus_client::encoding::{DescriptorEncoder, EncodeLabelSet, NoLabelSet, prometheus_text};
-use prometheus_client::metrics::MetricType;
-use prometheus_client::registry::Registry;
 
 use super::RequestOutcome;
 
-const PREFIX: &str = "nginx_ingress_controller";
 /// Histogram bounds in seconds: the Prometheus defaults plus two smaller ones.
-const BUCKETS_S: [f64; 13] = [0.001, 0.0025, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5, 5.0, 10.0];
+const REQUEST_BUCKETS: [f64; 13] =
+    [0.001, 0.0025, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5, 5.0, 10.0];
+const COLD_START_BUCKETS: [f64; 12] = [0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5, 5.0, 10.0, 30.0, 60.0];
+
+metrics! {
+    pub(crate) struct GatewayMetrics {
+        /// Number of completed requests.
+        requests: Counter(
+            "nginx_ingress_controller_requests",
+            ["controller_class", "controller_namespace", "controller_pod", "kind", "namespace", "ingress", "service", "status"],
+        ),
+        /// Seconds until the response is complete.
+        duration: Histogram(
+            "nginx_ingress_controller_request_duration_seconds",
+            ["controller_class", "controller_namespace", "controller_pod", "kind", "namespace", "ingress", "service", "status"],
+            &REQUEST_BUCKETS,
+        ),
+        /// Request body size in bytes.
+        request_size: Histogram(
+            "nginx_ingress_controller_request_size",
+            ["controller_class", "controller_namespace", "controller_pod", "kind", "namespace", "ingress", "service", "status"],
+            &[],
+        ),
+        /// Response body size in bytes.
+        response_size: Histogram(
+            "nginx_ingress_controller_response_size",
+            ["controller_class", "controller_namespace", "controller_pod", "kind", "namespace", "ingress", "service", "status"],
+            &[],
+        ),
+        /// Seconds that a request waited for a Service to scale from zero. `result` is `success`, `timeout`, `error`,
+        /// or `canceled` if the client or the route's own timeout ended the request.
+        cold_starts:
+            Histogram("coracle_gateway_cold_start_duration_seconds", ["namespace", "service", "result"], &COLD_START_BUCKETS),
+    }
+}
 
 /// The metrics of one gateway.
 #[derive(Debug)]
 pub(crate) struct Metrics {
     node_name: String,
-    /// Keyed by route object and Service name.
-    routes: Mutex<HashMap<(RuleSource, String), Arc<RouteMetrics>>>,
+    families: GatewayMetrics,
     /// For requests that match no route.
-    pub(crate) unrouted: Arc<RouteMetrics>,
+    pub(crate) unrouted: RouteMetrics,
+    _registration: Registration,
 }
 
-/// The series for one object and one Service, by status code.
+/// Caches the series of one route and Service by status code, so that a request does not hash its labels.
 #[derive(Debug, Default)]
 pub(crate) struct RouteMetrics(Mutex<Vec<(u16, Series)>>);
 
-/// Plain numbers, so that recording a request takes one lock instead of one for each metric.
-#[derive(Debug, Clone, Default)]
+#[derive(Debug)]
 struct Series {
-    count: u64,
-    /// Not cumulative.
-    buckets: [u64; BUCKETS_S.len()],
-    seconds: f64,
-    bytes_received: u64,
-    bytes_sent: u64,
+    requests: Counter,
+    duration: Histogram,
+    request_size: Histogram,
+    response_size: Histogram,
+}
+
+/// Measures a request's wait for the first pod of a Service, and records it on drop.
+#[derive(Debug)]
+pub(crate) struct ColdStart {
+    family: Family<Histogram, 3>,
+    namespace: String,
+    service: String,
+    started_at: Instant,
+    result: &'static str,
 }
 
 impl Metrics {
-    pub(super) fn new(node_name: &str) -> Self {
-        let unrouted = Arc::default();
-        let routes = Mutex::new([(Default::default(), Arc::clone(&unrouted))].into());
-        Self { node_name: node_name.to_owned(), routes, unrouted }
+    pub(super) fn new(node_name: &str, registry: &Registry) -> Self {
+        let families = GatewayMetrics::default();
+        let _registration = registry.register(Component::Kubelet, families.clone());
+        Self { node_name: node_name.to_owned(), families, unrouted: RouteMetrics::default(), _registration }
     }
 
-    pub(crate) fn for_route(&self, source: &RuleSource, service: &str) -> Arc<RouteMetrics> {
-        Arc::clone(self.routes.lock().entry((source.clone(), service.to_owned())).or_default())
-    }
-
-    /// Drops the series of all objects except `sources`.
-    pub(crate) fn retain(&self, sources: &mut dyn Iterator<Item = &RuleSource>) {
-        let sources: HashSet<_> = sources.collect();
-        self.routes
-            .lock()
-            .retain(|(source, _), _| sources.contains(source) || *source == RuleSource::default());
-    }
-
-    /// Appends all series in the Prometheus text format.
-    pub(crate) fn render(&self, into: &mut String) {
-        let mut all = Vec::new();
-        for ((source, service), route) in self.routes.lock().iter() {
-            let labels = |status| Labels {
-                controller_class: CONTROLLER,
-                controller_namespace: NAMESPACE,
-                controller_pod: self.node_name.clone(),
-                kind: source.kind,
-                namespace: source.namespace.clone(),
-                ingress: source.name.clone(),
-                service: service.clone(),
-                status,
-            };
-            all.extend(route.0.lock().iter().map(|(status, series)| (labels(*status), series.clone())));
-        }
-        if !all.is_empty() {
-            let mut registry = Registry::with_prefix(PREFIX);
-            registry.register_collector(Box::new(Snapshot(all)));
-            // Writing to a String cannot fail.
-            let _ = prometheus_text::encode(into, &registry);
-        }
-    }
-}
-
-impl RouteMetrics {
-    pub(crate) fn observe(&self, outcome: &RequestOutcome<'_>) {
-        let mut all = self.0.lock();
+    /// Records a request. All outcomes for the same `route` must have the same source and Service.
+    pub(crate) fn observe(&self, route: &RouteMetrics, outcome: &RequestOutcome<'_>) {
+        let mut all = route.0.lock();
         let index = all.iter().position(|(status, _)| *status == outcome.status).unwrap_or_else(|| {
             all.reserve_exact(1);
-            all.push((outcome.status, Series::default()));
+            all.push((outcome.status, self.series(outcome)));
             all.len() - 1
         });
-        let (series, seconds) = (&mut all[index].1, outcome.duration.as_secs_f64());
-        series.count += 1;
-        series.seconds += seconds;
-        series.bytes_received += outcome.bytes_received;
-        series.bytes_sent += outcome.bytes_sent;
-        if let Some(bucket) = BUCKETS_S.iter().position(|bound| seconds <= *bound) {
-            series.buckets[bucket] += 1;
+        let series = &all[index].1;
+        series.requests.inc();
+        series.duration.observe(outcome.duration);
+        series.request_size.observe(outcome.bytes_received);
+        series.response_size.observe(outcome.bytes_sent);
+    }
+
+    pub(crate) fn begin_cold_start(&self, port: &ServicePort) -> Box<ColdStart> {
+        Box::new(ColdStart {
+            family: self.families.cold_starts.clone(),
+            namespace: port.namespace.clone(),
+            service: port.name.clone(),
+            started_at: Instant::now(),
+            result: "canceled",
+        })
+    }
+
+    /// Drops the request series of all objects except `sources`.
+    pub(crate) fn retain_routes(&self, sources: &mut dyn Iterator<Item = &RuleSource>) {
+        let mut kept: HashSet<_> = sources.map(source_labels).collect();
+        kept.extend([[""; 3], [OVERFLOW_LABEL; 3]]);
+        let keep = |[_, _, _, kind, namespace, name, ..]: [&str; 8]| kept.contains(&[kind, namespace, name]);
+        let GatewayMetrics { requests, duration, request_size, response_size, .. } = &self.families;
+        requests.retain(keep);
+        for family in [duration, request_size, response_size] {
+            family.retain(keep);
+        }
+    }
+
+    /// Drops the cold start series of each Service, given by namespace and name, for which `keep` returns false.
+    pub(crate) fn retain_services(&self, keep: impl Fn(&str, &str) -> bool) {
+        self.families.cold_starts.retain(|[namespace, service, _]| keep(namespace, service));
+    }
+
+    fn series(&self, outcome: &RequestOutcome<'_>) -> Series {
+        let [kind, namespace, name] = outcome.source.map_or([""; 3], source_labels);
+        let status = outcome.status.to_string();
+        let labels: [&str; 8] =
+            [CONTROLLER, NAMESPACE, &self.node_name, kind, namespace, name, outcome.service, &status];
+        Series {
+            requests: self.families.requests.with(labels),
+            duration: self.families.duration.with(labels),
+            request_size: self.families.request_size.with(labels),
+            response_size: self.families.response_size.with(labels),
         }
     }
 }
 
-#[derive(Debug, EncodeLabelSet)]
-struct Labels {
-    controller_class: &'static str,
-    controller_namespace: &'static str,
-    controller_pod: String,
-    kind: &'static str,
-    namespace: String,
-    ingress: String,
-    service: String,
-    status: u16,
+impl ColdStart {
+    pub(crate) fn finish(mut self, result: &'static str) {
+        self.result = result;
+    }
 }
 
-/// All series at the time of a scrape.
-#[derive(Debug)]
-struct Snapshot(Vec<(Labels, Series)>);
+impl Drop for ColdStart {
+    fn drop(&mut self) {
+        self.family.with([&self.namespace, &self.service, self.result]).observe(self.started_at.elapsed());
+    }
+}
 
-impl Collector for Snapshot {
-    fn encode(&self, mut encoder: DescriptorEncoder<'_>) -> fmt::Result {
-        // Untyped, because a counter would get a `_total` suffix, which the ingress-nginx name lacks.
-        let help = "Number of completed requests.";
-        let mut family = encoder.encode_descriptor("requests", help, None, MetricType::Unknown)?;
-        for (labels, series) in &self.0 {
-            family.encode_family(labels)?.encode_gauge(&series.count)?;
-        }
-        let mut histogram = |name, help, sum_and_buckets: fn(&Series) -> (f64, Vec<_>)| {
-            let mut family = encoder.encode_descriptor(name, help, None, MetricType::Histogram)?;
-            self.0.iter().try_for_each(|(labels, series)| {
-                let (sum, buckets) = sum_and_buckets(series);
-                family.encode_family(labels)?.encode_histogram::<NoLabelSet>(
-                    sum,
-                    series.count,
-                    &buckets,
-                    None,
-                )
-            })
-        };
-        histogram("request_duration_seconds", "Time until the response is complete.", |series| {
-            (series.seconds, BUCKETS_S.into_iter().zip(series.buckets).collect())
-        })?;
-        histogram("request_size", "Request body size in bytes.", |series| {
-            (series.bytes_received as f64, Vec::new())
-        })?;
-        histogram("response_size", "Response body size in bytes.", |series| {
-            (series.bytes_sent as f64, Vec::new())
-        })
+fn source_labels(source: &RuleSource) -> [&str; 3] {
+    [source.kind, &source.namespace, &source.name]
+}
+
+#[cfg(test)]
+mod tests {
+    use std::time::Duration;
+
+    use coracle_metrics::Exposition;
+
+    use super::*;
+
+    #[test]
+    fn removes_the_series_of_deleted_objects() {
+        let metrics = Metrics::new("node", &Registry::default());
+        let [kept, deleted] = ["kept", "deleted"].map(|name| {
+            let source = RuleSource { kind: "Ingress", namespace: "n".into(), name: name.into() };
+            let outcome = RequestOutcome {
+                source: Some(&source),
+                service: name,
+                endpoint: None,
+                status: 200,
+                error: None,
+                duration: Duration::from_millis(1),
+                bytes_received: 3,
+                bytes_sent: 5,
+            };
+            metrics.observe(&RouteMetrics::default(), &outcome);
+            metrics.families.cold_starts.with(["n", name, "success"]).observe(1);
+            source
+        });
+        let text = || Exposition::of(&metrics.families).encode();
+        let before = text().matches(&deleted.name).count();
+        metrics.retain_routes(&mut [&kept].into_iter());
+        metrics.retain_services(|_, name| name == kept.name);
+        let text = text();
+        assert!(before > 0 && !text.contains("deleted") && text.matches("kept").count() == before, "{text}");
+        let sent = text.lines().find(|line| line.starts_with("nginx_ingress_controller_response_size_sum"));
+        assert_eq!(sent.unwrap().rsplit(' ').next().unwrap().parse(), Ok(5.0));
     }
 }

@@ -9,19 +9,19 @@ use std::net::IpAddr;
 use std::time::{Duration, SystemTime};
 
 use coracle_plan::gateway::table::RuleSource;
+use coracle_telemetry::{Span, Tracer};
 use http::{HeaderValue, Method, Uri, Version};
 
 pub(crate) use self::access_log::AccessLog;
-pub(crate) use self::metrics::{Metrics, RouteMetrics};
-pub(crate) use self::spans::{Exporter, SpanContext};
+pub(crate) use self::metrics::{ColdStart, GatewayMetrics, Metrics, RouteMetrics};
 use crate::settings::Config;
 
-/// A gateway's metrics, access log and span exporter.
+/// A gateway's metrics, access log and tracer.
 #[derive(Debug)]
 pub(crate) struct Telemetry {
     pub(crate) metrics: Metrics,
     pub(crate) access_log: Option<AccessLog>,
-    pub(crate) exporter: Option<Exporter>,
+    pub(crate) tracer: Option<Tracer>,
 }
 
 /// A request as received, before any rewriting.
@@ -34,7 +34,7 @@ pub(crate) struct RequestSummary {
     pub(crate) uri: Uri,
     pub(crate) version: Version,
     pub(crate) user_agent: Option<HeaderValue>,
-    pub(crate) span: Option<SpanContext>,
+    pub(crate) span: Option<Span>,
 }
 
 /// The outcome of a request.
@@ -55,20 +55,24 @@ pub(crate) struct RequestOutcome<'a> {
 
 impl Telemetry {
     pub(crate) fn new(config: &Config, access_log: Option<AccessLog>) -> Self {
-        Self { metrics: Metrics::new(&config.node_name), access_log, exporter: Exporter::new(config) }
-    }
-
-    /// Whether the access log or the exporter needs a [`RequestSummary`].
-    pub(crate) fn wants_summaries(&self) -> bool {
-        self.access_log.is_some() || self.exporter.is_some()
-    }
-
-    pub(crate) fn record(&self, request: &RequestSummary, outcome: &RequestOutcome<'_>) {
-        if let Some(log) = &self.access_log {
-            log.write(request, outcome);
+        Self {
+            metrics: Metrics::new(&config.node_name, &config.metrics),
+            access_log,
+            tracer: config.telemetry.gateway(),
         }
-        if let Some(exporter) = &self.exporter {
-            exporter.export(request, outcome);
+    }
+
+    /// Whether the access log or the tracer needs a [`RequestSummary`].
+    pub(crate) fn wants_summaries(&self) -> bool {
+        self.access_log.is_some() || self.tracer.is_some()
+    }
+
+    pub(crate) fn record(&self, request: RequestSummary, outcome: &RequestOutcome<'_>) {
+        if let Some(log) = &self.access_log {
+            log.write(&request, outcome);
+        }
+        if let Some(span) = request.span {
+            spans::finish(span, &request.method, outcome);
         }
     }
 }

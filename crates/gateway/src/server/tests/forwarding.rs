@@ -206,14 +206,23 @@ async fn draining_completes_in_flight_requests_and_rejects_new_ones() {
 async fn requests_are_counted_logged_and_traced() {
     let (dir, (collector, spans)) = (tempfile::tempdir().unwrap(), backend().await);
     let log = dir.path().join("access.log");
-    let otlp_endpoint = Some(format!("http://{collector}").parse().unwrap());
-    let settings = Settings { access_log: Some(log.clone()), otlp_endpoint, ..Settings::default() };
+    let config = coracle_telemetry::Config::from_variables(&|name| match name {
+        "OTEL_EXPORTER_OTLP_ENDPOINT" => Some(format!("http://{collector}")),
+        "OTEL_BSP_SCHEDULE_DELAY" => Some("1".to_owned()),
+        _ => None,
+    });
+    let telemetry = coracle_telemetry::Service::new(config.unwrap(), "node", &Default::default());
+    let settings = Settings { access_log: Some(log.clone()), ..Settings::default() };
     let source = RuleSource { kind: "Ingress", namespace: "n".into(), name: "shop".into() };
-    let gateway = Gateway::start(
+    let gateway = Gateway::start_traced(
         vec![route(Host::Any, PathMatch::default(), Rule { source, ..rule("web") })],
         settings,
+        telemetry.handle(),
     )
     .await;
+    tokio::spawn(
+        telemetry.run(gateway.state.network.telemetry_dialer(gateway.http.ip()), Default::default()),
+    );
     let (trace, parent) = ("ab".repeat(16), "cd".repeat(8));
     let response =
         gateway.get("a", "/p?token=secret", &format!("traceparent: 00-{trace}-{parent}-01\r\n")).await;
@@ -224,19 +233,13 @@ async fn requests_are_counted_logged_and_traced() {
         (&"/p".into(), &"Ingress/n/shop".into(), &"10.0.9.1:80".into())
     );
     let (path, body) = soon(|| spans.requests.lock().first().cloned()).await;
-    let span = serde_json::from_slice::<Value>(&body).unwrap()["resourceSpans"][0]["scopeSpans"][0]["spans"]
-        [0]
-    .take();
-    assert_eq!(
-        (&*path, &span["traceId"], &span["parentSpanId"]),
-        ("/v1/traces", &trace.clone().into(), &parent.into())
-    );
-    assert_eq!(
-        field(&response, "> traceparent").unwrap(),
-        format!("00-{trace}-{}-01", span["spanId"].as_str().unwrap())
-    );
-    let mut metrics = String::new();
-    gateway.server.gateway.telemetry.metrics.render(&mut metrics);
+    let forwarded = field(&response, "> traceparent").unwrap();
+    let span = forwarded.strip_prefix(&format!("00-{trace}-")).unwrap().strip_suffix("-01").unwrap();
+    let contains = |bytes: &[u8]| body.windows(bytes.len()).any(|window| window == bytes);
+    assert_eq!((&*path, &line["trace_id"]), ("/v1/traces", &trace.as_str().into()));
+    assert!(span != parent && contains(&u64::from_str_radix(span, 16).unwrap().to_be_bytes()));
+    assert!(contains(&[0xab; 16]) && contains(&[0xcd; 8]) && contains(b"GET n/shop") && !contains(b"secret"));
+    let metrics = gateway.metrics.scrape(None).await.unwrap();
     for (name, bound) in
         [("requests", ""), ("request_duration_seconds_bucket", r#",le="+Inf""#), ("response_size_count", "")]
     {

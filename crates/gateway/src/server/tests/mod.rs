@@ -47,6 +47,7 @@ struct Gateway {
     http: SocketAddr,
     https: SocketAddr,
     seen: Arc<Seen>,
+    metrics: coracle_metrics::Registry,
 }
 
 /// The traffic that the backend has received.
@@ -77,6 +78,14 @@ impl Gateway {
     }
 
     async fn start(ingress_routes: Vec<Route>, settings: Settings) -> Self {
+        Self::start_traced(ingress_routes, settings, Default::default()).await
+    }
+
+    async fn start_traced(
+        ingress_routes: Vec<Route>,
+        settings: Settings,
+        telemetry: coracle_telemetry::Telemetry,
+    ) -> Self {
         let (backend, seen) = backend().await;
         let node_ip = Ipv4Addr::LOCALHOST.into();
         let fabric = Fabric::new(coracle_network::Config::new("node", node_ip)).unwrap();
@@ -96,6 +105,8 @@ impl Gateway {
             node_ip,
             network: Network::in_process(fabric),
             checkpoint: None,
+            telemetry,
+            metrics: Default::default(),
             settings,
         };
         let gateway = Arc::new(GatewayState {
@@ -124,7 +135,14 @@ impl Gateway {
         server.set_routers(routing::compile(&table, &mut Regexes::default(), &mut upstream));
         assert!(server.open_ports().is_empty());
         let at = |port| SocketAddr::new(node_ip, gateway.open_ports.load().0[&port].unwrap());
-        Self { http: at(80), https: at(443), server, state: Arc::clone(&gateway), seen }
+        Self {
+            http: at(80),
+            https: at(443),
+            server,
+            state: Arc::clone(&gateway),
+            seen,
+            metrics: config.metrics,
+        }
     }
 
     async fn connect(&self) -> TcpStream {
