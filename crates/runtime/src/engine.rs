@@ -52,8 +52,8 @@ pub(crate) const TABLE_ELEMENTS_MAX: usize = 100_000;
 const PASSIVE_ELEMENTS_MAX: usize = 65_536;
 /// Bytes of wasm stack. Deeper recursion traps.
 pub(crate) const STACK_BYTES: usize = 1 << 20;
-/// Maximum frames in a trap's backtrace; the innermost are kept.
-const FRAMES_MAX: usize = 16;
+/// Maximum frames in a backtrace or a profile's sample; the innermost are kept.
+pub(crate) const FRAMES_MAX: usize = 64;
 /// Code cache version. Bump it whenever the code generated for a given module changes.
 pub(crate) const FORMAT: &str = "coracle-code-5";
 /// The part of a processor's name that marks an engine without the component model's async feature.
@@ -239,7 +239,8 @@ fn config(slots: Option<u32>) -> Config {
         .max_wasm_stack(STACK_BYTES)
         .native_unwind_info(false)
         .wasm_backtrace_max_frames(NonZeroUsize::new(FRAMES_MAX))
-        .wasm_backtrace_details(WasmBacktraceDetails::Enable)
+        // A backtrace would parse the guest's DWARF on the host, without limits on recursion or memory.
+        .wasm_backtrace_details(WasmBacktraceDetails::Disable)
         .memory_init_cow(true);
     if let Some(slots) = slots {
         config.allocation_strategy(InstanceAllocationStrategy::Pooling(pool(slots)));
@@ -289,6 +290,14 @@ mod tests {
         let second = Engine::new(&config(Some(2 * SLOTS_MIN))).unwrap();
         assert_eq!(target(&first), target(&second));
         assert!(target(&first).processor.starts_with(std::env::consts::ARCH));
+    }
+
+    #[test]
+    fn compiled_code_has_no_dwarf_for_backtraces_to_parse() {
+        let marker = "untrusted debug information";
+        let module = wat::parse_str(format!(r#"(module (@custom ".debug_str" "{marker}") (func))"#)).unwrap();
+        let code = Engine::new(&compile_config()).unwrap().precompile_module(&module).unwrap();
+        assert!(!code.windows(marker.len()).any(|window| window == marker.as_bytes()));
     }
 
     #[test]
