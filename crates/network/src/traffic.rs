@@ -1,4 +1,4 @@
-//! How many bytes a container sends and receives.
+//! How many bytes a pod sends and receives.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 

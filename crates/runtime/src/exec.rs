@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use coracle_cri::MESSAGE_BYTES_MAX;
 use coracle_images::{NoProgram, PATH_DEFAULT};
+use futures::FutureExt as _;
 use tokio::sync::Semaphore;
 use tokio::task::JoinHandle;
 use tokio_util::task::AbortOnDropHandle;
@@ -16,6 +17,7 @@ use wasmtime_wasi::async_trait;
 
 use crate::exit::{Exit, KILLED};
 use crate::files::ContainerFs;
+use crate::host::SharedCompilation;
 use crate::process::{PROCESSES_MAX, ProcessTable, Signals};
 use crate::program::{Program, ProgramError, ProgramSource};
 use crate::spawn::{Container, Environment, SpawnError};
@@ -43,6 +45,8 @@ pub(crate) enum ExecError {
     TooMany,
     #[error("exec is not allowed in this host command: its image rule does not set allowExec")]
     NotAllowed,
+    #[error("a profile cannot be written to a terminal")]
+    Terminal,
     #[error("the container has exited")]
     Exited,
     #[error("command timed out after {0:?}")]
@@ -53,6 +57,37 @@ pub(crate) enum ExecError {
 pub(crate) struct Command {
     program: Arc<Program>,
     args: Vec<String>,
+}
+
+/// A command whose program may still be compiling. Dropping it cancels a compilation that nothing else waits for.
+#[derive(Clone)]
+pub(crate) struct LoadingCommand {
+    program: SharedCompilation,
+    args: Vec<String>,
+}
+
+impl LoadingCommand {
+    /// Waits for the program.
+    ///
+    /// # Errors
+    /// If the program cannot be loaded, or is not executable.
+    pub(crate) async fn load(self) -> Result<Command, ExecError> {
+        let Self { program, args } = self;
+        let name = || args.first().cloned().unwrap_or_default();
+        let program = program.await.map_err(|source| ExecError::Unusable { command: name(), source })?;
+        match program.command {
+            Some(_) => Ok(Command { program, args }),
+            None => Err(ExecError::NoProgram(name())),
+        }
+    }
+
+    /// Checks the program without waiting for it.
+    ///
+    /// # Errors
+    /// Those of [`Self::load`], if they are already known.
+    pub(crate) fn check(&self) -> Result<(), ExecError> {
+        self.clone().load().now_or_never().transpose().map(drop)
+    }
 }
 
 /// A process started by an exec request. Dropping it kills the process and its children.
@@ -133,11 +168,11 @@ impl ExecProcess {
 }
 
 impl Workload {
-    /// Resolves `args[0]` to a program of the image.
+    /// Resolves `args[0]` to a program of the image, and starts loading it.
     ///
     /// # Errors
-    /// If the image has no such program, or it is not executable.
-    pub(crate) async fn resolve_command(&self, args: Vec<String>) -> Result<Command, ExecError> {
+    /// If the image has no such program.
+    pub(crate) fn resolve_command(&self, args: Vec<String>) -> Result<LoadingCommand, ExecError> {
         let name = args.first().ok_or(ExecError::NoCommand)?;
         let spec = self.spec();
         let path = spec.env.iter().rfind(|(name, _)| name == "PATH");
@@ -147,19 +182,12 @@ impl Workload {
         if self.files().is_masked(&module.path) {
             return Err(ExecError::Masked(name.clone()));
         }
-        let program = self
-            .host()
-            .get_or_load_program(
-                self.images(),
-                ProgramSource::new(module.digest, name),
-                &self.account().pod().namespace,
-            )
-            .await;
-        let program = program.map_err(|source| ExecError::Unusable { command: name.clone(), source })?;
-        match program.command {
-            Some(_) => Ok(Command { program, args }),
-            None => Err(ExecError::NoProgram(name.clone())),
-        }
+        let program = self.host().get_or_load_program(
+            self.images(),
+            ProgramSource::new(module.digest, name),
+            &self.account().pod().namespace,
+        );
+        Ok(LoadingCommand { program, args })
     }
 
     /// Spawns a command as a child of `parent`. Returns its PID and a handle to its exit status. `streams` is
@@ -233,6 +261,7 @@ impl From<ExecError> for SpawnError {
             ExecError::NoProgram(_)
             | ExecError::Masked(_)
             | ExecError::NotAllowed
+            | ExecError::Terminal
             | ExecError::Exited
             | ExecError::Unusable { .. }
             | ExecError::TimedOut(_) => Self::NotExecutable,
@@ -258,7 +287,7 @@ impl Container for Workload {
         signals: Signals,
         parent: u32,
     ) -> Result<(u32, JoinHandle<Exit>), SpawnError> {
-        let command = self.resolve_command(args).await?;
+        let command = self.resolve_command(args)?.load().await?;
         Ok(self.spawn_process(command, environment, stdio, signals, parent, Box::new(()))?)
     }
 }

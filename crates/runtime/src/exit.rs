@@ -7,6 +7,8 @@ use wasmtime_wasi::I32Exit;
 
 /// Longest message kept, in bytes; kubelets cut at 4 KiB.
 const MESSAGE_BYTES_MAX: usize = 4096;
+/// Frames of a trap's backtrace that are reported; the innermost are kept.
+const REPORTED_FRAMES_MAX: usize = 16;
 
 /// Killed, immediately or after the grace period (128 + SIGKILL).
 pub(crate) const KILLED: i32 = 137;
@@ -97,6 +99,9 @@ pub(crate) fn describe(error: &wasmtime::Error) -> String {
     };
     // Frames by number, offset in the module and demangled name.
     let _ = write!(text, "\n{backtrace}");
+    if let Some(end) = text.find(&format!("\n  {REPORTED_FRAMES_MAX:>3}: ")) {
+        text.truncate(end);
+    }
     text
 }
 

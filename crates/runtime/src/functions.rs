@@ -136,7 +136,7 @@ async fn run(
     let process = Process::new(MAIN_PID, 0, Vec::new(), Signals::default(), Arc::clone(&account));
     let budget = account.budget().clone();
     let http_client = HttpClient::new(net.clone(), TrustStore::new(None, &[]), budget.clone());
-    let outgoing = OutgoingHttp::new(Arc::clone(&http_client));
+    let outgoing = OutgoingHttp { client: Arc::clone(&http_client), spin: None, tracer: None };
     let access = ContainerAccess {
         namespace: String::new(),
         budget,
@@ -144,6 +144,7 @@ async fn run(
         http_client,
         files: None,
         console: None,
+        logger: None,
         cluster: None,
     };
     let capabilities = Capabilities {

@@ -8,9 +8,10 @@ use std::time::{Duration, Instant};
 
 use coracle_capabilities::{CapabilitiesView, Context, Grants, View};
 use coracle_network::PodNet;
+use coracle_telemetry::Scope;
 use coracle_util::budget::{Budget, Exhausted};
-use wasmtime::component::{Linker, ResourceTable};
-use wasmtime::{CallHook, CallHookHandler, Engine, Store, StoreContextMut};
+use wasmtime::component::{GuestTaskId, Linker, ResourceTable};
+use wasmtime::{CallHook, CallHookHandler, Engine, Store, StoreContextMut, UpdateDeadline, WasmBacktrace};
 use wasmtime_wasi::cli::{WasiCli, WasiCliCtxView, WasiCliView};
 use wasmtime_wasi::clocks::{WasiClocksCtxView, WasiClocksView};
 use wasmtime_wasi::random::WasiRandom;
@@ -27,6 +28,7 @@ use crate::process::{MemoryLimiter, Overhead, Process};
 use crate::sockets::{self, Sockets};
 use crate::spawn::{self, ProcessView, Spawner};
 use crate::stacks::{self, Stacks};
+use crate::telemetry::{CALL_DEPTH_MAX, TaskScopes};
 use crate::{p3, preview1};
 
 /// Handles (files, sockets, streams, pollables …) that a guest may hold at a time. The
@@ -53,6 +55,7 @@ pub(crate) struct Guest {
     memory: MemoryLimiter,
     footprint: Footprint,
     stacks: Stacks,
+    task_scopes: TaskScopes,
     host_calls: u32,
     /// When [`HostCallMeter`] last yielded.
     yielded_at: Instant,
@@ -109,6 +112,7 @@ impl CallHookHandler<Guest> for HostCallMeter {
         if !matches!(hook, CallHook::CallingHost) {
             return Ok(());
         }
+        enter_callers_scope(&mut store)?;
         let size = usize::try_from(store.data().memory.size()).unwrap_or(usize::MAX);
         store.set_hostcall_fuel(size.saturating_add(ARGUMENT_SLACK_BYTES));
         let guest = store.data_mut();
@@ -129,6 +133,16 @@ impl CallHookHandler<Guest> for HostCallMeter {
         }
         Ok(())
     }
+}
+
+/// Attributes a host call of a WASI 0.3 instance to the request whose task makes it.
+fn enter_callers_scope(store: &mut StoreContextMut<'_, Guest>) -> wasmtime::Result<()> {
+    if !store.data().task_scopes.is_empty() {
+        let root = store.async_call_stack()?.take(CALL_DEPTH_MAX).last();
+        let guest = store.data();
+        guest.enter_scope(root.and_then(|task| guest.task_scopes.get(task)));
+    }
+    Ok(())
 }
 
 /// Ends the guest's time slice. The CPU scheduler would take Tokio's deferred wake-up for a guest that blocks.
@@ -173,6 +187,7 @@ impl Guest {
             table,
             memory,
             stacks: Stacks::default(),
+            task_scopes: TaskScopes::default(),
             footprint: Footprint::default(),
             host_calls: 0,
             yielded_at: Instant::now(),
@@ -183,7 +198,11 @@ impl Guest {
         let mut store = Store::new(engine, guest);
         store.limiter(|guest| &mut guest.memory);
         store.set_epoch_deadline(1);
-        store.epoch_deadline_async_yield_and_update(1);
+        store.epoch_deadline_callback(|store| {
+            let sampler = store.data().capabilities.process.account.cpu().sampler();
+            sampler.interrupt(|| WasmBacktrace::capture(&store));
+            Ok(UpdateDeadline::Yield(1))
+        });
         store.call_hook_async(HostCallMeter);
         if let Some(table) = store.concurrent_resource_table() {
             table.set_max_capacity(CONCURRENT_ITEMS_MAX);
@@ -200,6 +219,20 @@ impl Guest {
     /// Marks the call as having returned normally.
     pub(crate) fn mark_call_returned(&mut self) {
         self.has_finished = true;
+    }
+
+    /// Attributes the following host calls to a request, or to none.
+    pub(crate) fn enter_scope(&self, scope: Option<&Scope>) {
+        if let Some(tracer) = &self.capabilities.outgoing.tracer {
+            tracer.enter(scope);
+        }
+    }
+
+    /// Attributes the host calls of a new task to a request, or to none.
+    pub(crate) fn set_task_scope(&mut self, task: GuestTaskId, scope: Option<Scope>) {
+        self.task_scopes.set(task, scope, self.capabilities.budget());
+        // The next host call does not select a scope if this has removed the last one.
+        self.enter_scope(None);
     }
 
     /// The instance's charge against the container's memory limit.

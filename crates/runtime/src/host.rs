@@ -6,6 +6,7 @@ use std::fmt;
 use std::future::ready;
 use std::sync::{Arc, OnceLock, Weak, mpsc};
 use std::thread;
+use std::time::Instant;
 
 use coracle_images::{CompilationTarget, Digest, ModuleReport};
 use coracle_util::budget::Resource;
@@ -24,6 +25,7 @@ use crate::cost::CostError;
 use crate::cpu::CpuScheduler;
 use crate::engine::Engines;
 use crate::guest::Linkers;
+use crate::metrics::ModuleMetrics;
 use crate::program::{Code, Origin, Program, ProgramError, ProgramSource};
 use crate::remote::{self, RemoteCompiler};
 use crate::{compiler, cost, engine, instance_size};
@@ -70,6 +72,7 @@ pub(crate) struct Host {
     /// Programs that can never be loaded.
     failures: Mutex<HashMap<ProgramSource, Arc<ProgramError>>>,
     programs: Mutex<HashMap<ProgramSource, Entry>>,
+    metrics: ModuleMetrics,
 }
 
 type CompilationFuture = BoxFuture<'static, Result<Arc<Program>, Arc<ProgramError>>>;
@@ -153,11 +156,16 @@ impl Host {
             compile_queue: CompileQueue::default(),
             failures: Mutex::default(),
             programs: Mutex::default(),
+            metrics: ModuleMetrics::default(),
         })
     }
 
     pub(crate) fn account(&self) -> &NodeAccount {
         &self.account
+    }
+
+    pub(crate) fn metrics(&self) -> &ModuleMetrics {
+        &self.metrics
     }
 
     pub(crate) fn scheduler(&self) -> &CpuScheduler {
@@ -190,7 +198,10 @@ impl Host {
         }
         let mut programs = self.programs.lock();
         match programs.get(&source) {
-            Some(Entry::Compiled(program)) => return ready(Ok(Arc::clone(program))).boxed().shared(),
+            Some(Entry::Compiled(program)) => {
+                self.metrics.loads.with(["memory"]).inc();
+                return ready(Ok(Arc::clone(program))).boxed().shared();
+            }
             Some(Entry::Compiling(compilation)) => {
                 if let Some(compilation) = compilation.upgrade() {
                     return compilation;
@@ -244,7 +255,7 @@ impl Host {
         source: &ProgramSource,
         namespace: &str,
     ) -> Result<Program, ProgramError> {
-        let (started_at, module) = (std::time::Instant::now(), source.module);
+        let (started_at, module) = (Instant::now(), source.module);
         let (code, is_cached) = self.load_or_compile(images, &module, namespace).await?;
         let memory = self.account.budget().reserve(Resource::Memory, code.bytes())?;
         let origin =
@@ -281,17 +292,23 @@ impl Host {
             .read(move || Ok(Code::from_cached(&host.engines, store.code_cache(), &id, &host.target)))
             .await?;
         if let Some(code) = cached {
+            self.metrics.loads.with(["disk"]).inc();
             return Ok((code, true));
         }
         if let Some(compiler) = remote::compiler() {
             match self.compile_remotely(compiler, images, module).await {
-                Ok(code) => return Ok((code, false)),
+                Ok(code) => {
+                    self.metrics.loads.with(["server"]).inc();
+                    return Ok((code, false));
+                }
                 Err(error) => {
                     tracing::warn!(%module, %error, "failed to get compiled code from a server; compiling locally")
                 }
             }
         }
-        Ok((self.compile(images, module, namespace).await?, false))
+        let code = self.compile(images, module, namespace).await?;
+        self.metrics.loads.with(["compiler"]).inc();
+        Ok((code, false))
     }
 
     /// Runs `work`, which reads a large file. It holds a permit even if the caller is canceled.
@@ -335,15 +352,19 @@ impl Host {
         let code_bytes = self.read(move || check_module(&checked.module(&module)?)).await?;
         let _turn = self.compile_queue.wait(namespace, code_bytes).await;
         let wasm = in_thread(move || Ok(read.module(&module)?)).await?;
-        let code = if compiler::is_available() {
+        let started_at = Instant::now();
+        let compiled = if compiler::is_available() {
             compiler::compile(&wasm, None).await.map_err(|error| match error {
                 CompilerError::Rejected(reason) => ProgramError::Compile(reason),
                 CompilerError::Interrupted(reason) => ProgramError::Interrupted(reason),
-            })?
+            })
         } else {
             let host = Arc::clone(self);
-            in_thread(move || Code::compile(&host.engines.pooled, &wasm)).await?
+            in_thread(move || Code::compile(&host.engines.pooled, &wasm)).await
         };
+        let result = if compiled.is_ok() { "success" } else { "error" };
+        self.metrics.compilation.with([result]).observe(started_at.elapsed());
+        let code = compiled?;
         in_thread(move || {
             Code::load_and_cache(&host.engines, &code, images.code_cache(), &module, &host.target)
         })

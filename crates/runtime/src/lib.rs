@@ -18,16 +18,18 @@
 //! - `host_command` runs an executable of this machine instead, where an image rule says so; `running` is either.
 //! - `process` tracks a container's processes; `spawn` lets them start children.
 //! - `exec` starts additional processes; `streaming` connects clients to their standard streams (`stdio`) and
-//!   to the pod's ports.
+//!   to the pod's ports. `profile` answers an exec request with a CPU profile.
 //! - `guest` is an instance's host state: wasmtime's WASI, but with the container's file system (`files`) and
 //!   the pod network's sockets (`sockets`) and outgoing HTTP (`http`), plus `capabilities`, `lifecycle` and
 //!   `permissions`. `preview1` exposes the same to core modules, and `p3` to
 //!   components that use WASI 0.3. `identity` resolves the container's user and
 //!   groups.
 //! - `spin` prepares the components of a Spin application.
+//! - `telemetry` connects containers and their requests to `coracle-telemetry`.
 //! - `dns` provides search domains and `/etc/resolv.conf`.
 //! - `cpu` schedules guests; `account` tracks a container's usage and limits, and `footprint`, `stacks` and
 //!   `instance_size` measure what wasmtime holds for an instance.
+//! - `metrics` reports the node's budget and compilations.
 //! - `functions` runs commands outside of pods, as functions from bytes to bytes.
 //! - `host` is shared by all nodes in a process: the engine, and the guest threads, which are separate from
 //!   those that serve CRI.
@@ -68,6 +70,7 @@ mod imports;
 mod instance_size;
 mod lifecycle;
 mod log;
+mod metrics;
 mod mounts;
 mod node;
 mod p3;
@@ -75,6 +78,7 @@ mod permissions;
 mod precompile;
 mod preview1;
 mod process;
+mod profile;
 mod program;
 mod record;
 mod release_candidate;
@@ -91,12 +95,14 @@ mod stacks;
 mod static_check;
 mod stdio;
 mod streaming;
+mod telemetry;
 mod thread_usage;
 mod validate;
 mod workload;
 
 pub use account::Capacity;
 pub use compiler::compile_if_child;
+pub use coracle_cri::PROFILE_COMMAND;
 pub use functions::{FunctionError, Functions, Limits};
 pub use host::{HostError, WarmEngine, capacity, warm_engine};
 pub use host_command::{HostCommands, supervise_if_child};
@@ -106,3 +112,9 @@ pub use record::StateError;
 pub use server::{Config, Error, Service};
 pub use settings::disable_wasi_p3;
 pub use validate::{ValidationError, validate};
+
+/// The metrics that this crate defines.
+pub const METRICS: &[&[coracle_metrics::Definition]] = {
+    use coracle_metrics::MetricSet as _;
+    &[metrics::AccountMetrics::DEFINITIONS, metrics::ModuleMetrics::DEFINITIONS]
+};

@@ -3,13 +3,14 @@
 //! [`LINE_BYTES_MAX`], or final output without a newline.
 //!
 //! Writing is synchronous: a line that a guest has written is in the file, whatever
-//! happens to the guest next.
+//! happens to the guest next. If the node exports logs, each line is also queued for that.
 
 use std::fs::{File, OpenOptions};
 use std::io::{self, Write};
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 
+use coracle_telemetry::Logger;
 use parking_lot::Mutex;
 
 /// Longest piece of a line in one record, in bytes.
@@ -30,6 +31,7 @@ pub(crate) enum LogStream {
 #[derive(Debug)]
 pub(crate) struct ContainerLog {
     inner: Mutex<Inner>,
+    logger: Option<Logger>,
 }
 
 #[derive(Debug)]
@@ -57,7 +59,12 @@ impl ContainerLog {
     pub(crate) fn open(path: Option<&Path>) -> io::Result<Self> {
         let file = path.map(LogFile::open).transpose()?;
         let inner = Inner { file, stdout: Vec::new(), stderr: Vec::new(), bytes_max: FILE_BYTES_MAX };
-        Ok(Self { inner: Mutex::new(inner) })
+        Ok(Self { inner: Mutex::new(inner), logger: None })
+    }
+
+    /// Also passes each line to `logger`.
+    pub(crate) fn with_logger(self, logger: Option<Logger>) -> Self {
+        Self { logger, ..self }
     }
 
     /// Reopens the log file after rotation.
@@ -76,22 +83,23 @@ impl ContainerLog {
     /// Appends guest output. An incomplete line is buffered.
     pub(crate) fn write(&self, source: LogStream, bytes: &[u8]) {
         let mut inner = self.inner.lock();
-        let mut records = Vec::with_capacity(bytes.len() + 64);
+        let mut records =
+            Records { bytes: Vec::with_capacity(bytes.len() + 64), logger: self.logger.as_ref() };
         inner.split(source, bytes, &mut records);
-        inner.append(&records);
+        inner.append(&records.bytes);
     }
 
     /// Flushes buffered incomplete lines.
     pub(crate) fn flush_partial_lines(&self) {
         let mut inner = self.inner.lock();
-        let mut records = Vec::new();
+        let mut records = Records { bytes: Vec::new(), logger: self.logger.as_ref() };
         for source in [LogStream::Stdout, LogStream::Stderr] {
             let rest = std::mem::take(inner.partial(source));
             if !rest.is_empty() {
-                push_record(&mut records, source, false, &rest);
+                records.push(source, false, &rest);
             }
         }
-        inner.append(&records);
+        inner.append(&records.bytes);
     }
 }
 
@@ -103,7 +111,7 @@ impl Inner {
         }
     }
 
-    fn split(&mut self, source: LogStream, mut bytes: &[u8], records: &mut Vec<u8>) {
+    fn split(&mut self, source: LogStream, mut bytes: &[u8], records: &mut Records<'_>) {
         let partial = self.partial(source);
         while !bytes.is_empty() {
             let remaining = LINE_BYTES_MAX - partial.len();
@@ -111,7 +119,7 @@ impl Inner {
             match piece.iter().position(|byte| *byte == b'\n') {
                 Some(end) => {
                     partial.extend_from_slice(&piece[..end]);
-                    push_record(records, source, true, partial);
+                    records.push(source, true, partial);
                     partial.clear();
                     bytes = &bytes[end + 1..];
                 }
@@ -120,10 +128,10 @@ impl Inner {
                     bytes = &bytes[piece.len()..];
                     // A full line that ends exactly here is not a partial one.
                     if partial.len() == LINE_BYTES_MAX && bytes.first() != Some(&b'\n') {
-                        push_record(records, source, false, partial);
+                        records.push(source, false, partial);
                         partial.clear();
                     } else if partial.len() == LINE_BYTES_MAX {
-                        push_record(records, source, true, partial);
+                        records.push(source, true, partial);
                         partial.clear();
                         bytes = &bytes[1..];
                     }
@@ -182,16 +190,27 @@ impl LogFile {
     }
 }
 
-fn push_record(out: &mut Vec<u8>, source: LogStream, full: bool, text: &[u8]) {
-    let source = match source {
-        LogStream::Stdout => "stdout",
-        LogStream::Stderr => "stderr",
-    };
-    let tag = if full { 'F' } else { 'P' };
-    // Writing to a vector cannot fail.
-    let _ = write!(out, "{:.9} {source} {tag} ", jiff::Timestamp::now());
-    out.extend_from_slice(text);
-    out.push(b'\n');
+/// The records of one write to the file.
+struct Records<'a> {
+    bytes: Vec<u8>,
+    logger: Option<&'a Logger>,
+}
+
+impl Records<'_> {
+    fn push(&mut self, source: LogStream, full: bool, text: &[u8]) {
+        let source = match source {
+            LogStream::Stdout => "stdout",
+            LogStream::Stderr => "stderr",
+        };
+        let tag = if full { 'F' } else { 'P' };
+        // Writing to a vector cannot fail.
+        let _ = write!(self.bytes, "{:.9} {source} {tag} ", jiff::Timestamp::now());
+        self.bytes.extend_from_slice(text);
+        self.bytes.push(b'\n');
+        if let Some(logger) = self.logger {
+            logger.emit_line(source, text, !full);
+        }
+    }
 }
 
 #[cfg(test)]

@@ -7,13 +7,15 @@ use std::time::Duration;
 use coracle_capabilities::keyvalue::cluster::Transport;
 use coracle_cri::{Channel, Services};
 use coracle_images::Puller;
+use coracle_metrics::{Component, Exposition, Registration, Registry, Source, async_trait};
 use coracle_network::{Fabric, node_network_routes};
 use tokio_util::sync::CancellationToken;
 use tonic::service::Routes;
 
 use crate::host::{Host, HostError};
 use crate::host_command::HostCommands;
-use crate::node::NodeRuntime;
+use crate::metrics::AccountMetrics;
+use crate::node::{NodeRuntime, NodeSettings};
 use crate::record::{Records, StateError};
 use crate::service::Cri;
 use crate::streaming::StreamingServer;
@@ -37,6 +39,10 @@ pub struct Config {
     pub cluster: Option<Arc<dyn Transport>>,
     /// The executables of this machine that may run as containers, without a sandbox.
     pub host_commands: HostCommands,
+    /// Takes the spans and log records of containers.
+    pub telemetry: coracle_telemetry::Telemetry,
+    /// The node's registry, which gets the metrics of resource budgets and compilations.
+    pub metrics: Registry,
 }
 
 /// A runtime, ready to serve.
@@ -47,6 +53,7 @@ pub struct Service {
     routes: Routes,
     /// Ends long-lived streams at shutdown.
     stop: CancellationToken,
+    _metrics: Registration,
 }
 
 /// The runtime failed to start or to keep serving.
@@ -77,6 +84,7 @@ impl Service {
     /// When guests cannot run here, or the state directory cannot be used.
     pub fn new(config: Config, images: impl Into<Puller>, fabric: Fabric) -> Result<Self, Error> {
         let host = Host::shared()?;
+        let _metrics = config.metrics.register(Component::Kubelet, HostMetrics(Arc::clone(&host)));
         let records = Records::open(&config.state_dir)?;
         let stop = CancellationToken::new();
         let cri = Arc::new(Cri {
@@ -85,16 +93,19 @@ impl Service {
                 images.into(),
                 fabric.clone(),
                 records,
-                config.allow_privileged,
-                config.cluster,
-                config.host_commands,
+                NodeSettings {
+                    allows_privileged: config.allow_privileged,
+                    cluster: config.cluster,
+                    host_commands: config.host_commands,
+                    telemetry: config.telemetry,
+                },
             ),
             state_dir: config.state_dir,
             streaming: StreamingServer::new(stop.clone()),
             shutdown: stop.clone(),
         });
         let routes = coracle_cri::add_routes(node_network_routes(fabric), cri.clone(), cri.clone());
-        Ok(Self { socket: config.socket, cri, routes: routes.prepare(), stop })
+        Ok(Self { socket: config.socket, cri, routes: routes.prepare(), stop, _metrics })
     }
 
     /// Returns the services for in-process clients. They are usable while the runtime runs.
@@ -130,5 +141,15 @@ impl Service {
         };
         self.cri.node.shut_down(SHUTDOWN_TIMEOUT).await;
         served
+    }
+}
+
+struct HostMetrics(Arc<Host>);
+
+#[async_trait]
+impl Source for HostMetrics {
+    async fn collect(&self, exposition: &mut Exposition) {
+        exposition.add(self.0.metrics());
+        exposition.add(&AccountMetrics::of(self.0.account()));
     }
 }

@@ -1,5 +1,4 @@
 //! A node in this process, driven over its socket as a kubelet drives it.
-#![allow(dead_code, reason = "each benchmark uses only some of these helpers")]
 
 use std::time::Duration;
 
@@ -16,7 +15,6 @@ use tonic::transport::Channel;
 pub(crate) struct Node {
     pub(crate) client: RuntimeServiceClient<Channel>,
     pub(crate) images: Store,
-    pub(crate) fabric: Fabric,
     stop: CancellationToken,
     served: JoinHandle<()>,
     _dir: TempDir,
@@ -35,9 +33,11 @@ impl Node {
             allow_privileged: false,
             cluster: None,
             host_commands: Default::default(),
+            telemetry: Default::default(),
+            metrics: Default::default(),
         };
         let socket = config.socket.clone();
-        let service = Service::new(config, images.clone(), fabric.clone()).unwrap();
+        let service = Service::new(config, images.clone(), fabric).unwrap();
         let stop = CancellationToken::new();
         let served = tokio::spawn({
             let stop = stop.clone();
@@ -49,7 +49,7 @@ impl Node {
                 Err(_) => tokio::task::yield_now().await,
             }
         };
-        Self { client, images, fabric, stop, served, _dir: dir }
+        Self { client, images, stop, served, _dir: dir }
     }
 
     pub(crate) async fn stop(self) {
@@ -59,17 +59,14 @@ impl Node {
 
     /// Creates a pod sandbox and returns its id.
     pub(crate) async fn sandbox(&mut self, name: &str) -> String {
-        self.sandbox_with(name, PodSandboxConfig::default()).await
-    }
-
-    pub(crate) async fn sandbox_with(&mut self, name: &str, config: PodSandboxConfig) -> String {
         let metadata = PodSandboxMetadata {
             name: name.to_owned(),
             namespace: "default".to_owned(),
             uid: name.to_owned(),
             attempt: 0,
         };
-        let config = PodSandboxConfig { metadata: Some(metadata), hostname: name.to_owned(), ..config };
+        let config =
+            PodSandboxConfig { metadata: Some(metadata), hostname: name.to_owned(), ..Default::default() };
         let request = RunPodSandboxRequest { config: Some(config), runtime_handler: String::new() };
         self.client.run_pod_sandbox(request).await.unwrap().into_inner().pod_sandbox_id
     }
@@ -110,18 +107,4 @@ pub(crate) fn median(figures: &[f64]) -> f64 {
     let mut figures = figures.to_vec();
     figures.sort_by(f64::total_cmp);
     figures[figures.len() / 2]
-}
-
-/// This process's PSS, which counts shared pages once. RSS would count a module's data image once per
-/// instance.
-pub(crate) fn memory_kib() -> i64 {
-    let rollup = std::fs::read_to_string("/proc/self/smaps_rollup").unwrap();
-    let line = rollup.lines().find(|line| line.starts_with("Pss:")).unwrap();
-    line.split_whitespace().nth(1).unwrap().parse().unwrap()
-}
-
-/// CPU time used by this process.
-pub(crate) fn cpu() -> Duration {
-    let now = rustix::time::clock_gettime(rustix::time::ClockId::ProcessCPUTime);
-    Duration::new(now.tv_sec as u64, now.tv_nsec as u32)
 }

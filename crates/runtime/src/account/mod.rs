@@ -11,7 +11,6 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicI64, AtomicU64, Ordering};
 
 use coracle_cri::runtime::v1::LinuxContainerResources;
-use coracle_network::Traffic;
 use coracle_util::budget::{Budget, Resource};
 use tokio_util::sync::CancellationToken;
 
@@ -35,7 +34,6 @@ pub(crate) struct Account {
     instances: AtomicU64,
     cold_starts: AtomicU64,
     warm_starts: AtomicU64,
-    traffic: Arc<Traffic>,
 }
 
 impl Account {
@@ -52,7 +50,6 @@ impl Account {
             instances: AtomicU64::new(0),
             cold_starts: AtomicU64::new(0),
             warm_starts: AtomicU64::new(0),
-            traffic: Arc::default(),
         };
         account.set_memory_limit(memory_limit);
         account
@@ -107,6 +104,7 @@ impl Account {
     pub(crate) fn add_instance(&self) {
         self.instances.fetch_add(1, Ordering::Relaxed);
         self.cold_starts.fetch_add(1, Ordering::Relaxed);
+        self.pod.instance_starts.fetch_add(1, Ordering::Relaxed);
     }
 
     /// Number of instances ever created.
@@ -125,11 +123,6 @@ impl Account {
 
     pub(crate) fn remove_instance(&self) {
         self.instances.fetch_sub(1, Ordering::Relaxed);
-    }
-
-    /// Network traffic counters of the container's instances.
-    pub(crate) fn traffic(&self) -> &Arc<Traffic> {
-        &self.traffic
     }
 
     /// The container's budget.

@@ -1,6 +1,7 @@
 //! The budget of all guests in this process, and the OOM killer that enforces its memory limit.
 
 use std::collections::HashMap;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Weak};
 
 use coracle_util::budget::{Budget, Resource};
@@ -51,6 +52,7 @@ pub(crate) struct NodeAccount {
     budget: Budget,
     namespaces: Mutex<HashMap<String, Weak<Budget>>>,
     containers: Arc<Mutex<Vec<Weak<Account>>>>,
+    pub(super) instance_starts: Arc<AtomicU64>,
 }
 
 impl NodeAccount {
@@ -67,12 +69,17 @@ impl NodeAccount {
         }
         let running = Arc::clone(&containers);
         budget.set_reclaimer(Box::new(move |requester, bytes| reclaim(&running.lock(), requester, bytes)));
-        Self { capacity, budget, namespaces: Mutex::default(), containers }
+        Self { capacity, budget, namespaces: Mutex::default(), containers, instance_starts: Arc::default() }
     }
 
     /// The node's own budget, for what pods share.
     pub(crate) fn budget(&self) -> &Budget {
         &self.budget
+    }
+
+    /// Number of instances ever created in any pod.
+    pub(crate) fn instance_starts(&self) -> u64 {
+        self.instance_starts.load(Ordering::Relaxed)
     }
 
     /// The budget of a namespace, which exists while it has pods.

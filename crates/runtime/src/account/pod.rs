@@ -3,9 +3,11 @@
 //! containers' memory limits applies, which kubelets send only if every container has one.
 
 use std::sync::Arc;
+use std::sync::atomic::AtomicU64;
 use std::time::Duration;
 
 use coracle_cri::runtime::v1::PodSandboxConfig;
+use coracle_network::Traffic;
 use coracle_util::budget::{Budget, Resource};
 
 use super::NodeAccount;
@@ -32,6 +34,10 @@ pub(crate) struct PodAccount {
     initial_sum: Option<u64>,
     pub(crate) cpu: Arc<Quota>,
     pub(crate) threads: ThreadShare,
+    /// Shared by the pod's containers, so that the counters survive their restarts.
+    pub(crate) traffic: Arc<Traffic>,
+    /// The node's counter.
+    pub(super) instance_starts: Arc<AtomicU64>,
 }
 
 impl PodAccount {
@@ -64,7 +70,13 @@ impl PodAccount {
     pub(crate) fn unlimited(namespace: &str, node: &NodeAccount) -> Self {
         let parent = node.namespace(namespace);
         let budget = parent.fair_child(POD_WEIGHT);
-        Self { budget, namespace: namespace.to_owned(), _namespace_budget: parent, ..Self::default() }
+        Self {
+            budget,
+            namespace: namespace.to_owned(),
+            _namespace_budget: parent,
+            instance_starts: Arc::clone(&node.instance_starts),
+            ..Self::default()
+        }
     }
 
     /// The pod's budget.

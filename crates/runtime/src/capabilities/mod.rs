@@ -11,6 +11,7 @@ use async_trait::async_trait;
 use coracle_capabilities::files::Files;
 use coracle_capabilities::keyvalue::{self, cluster};
 use coracle_capabilities::{Container, HttpBody};
+use coracle_telemetry::Logger;
 use coracle_util::budget::Budget;
 use coracle_util::io::BoxIo;
 use rustls::ClientConfig;
@@ -30,6 +31,8 @@ pub(crate) struct ContainerAccess {
     pub(crate) http_client: Arc<HttpClient>,
     pub(crate) files: Option<ContainerFs>,
     pub(crate) console: Option<Arc<Console>>,
+    /// Set if the node exports logs.
+    pub(crate) logger: Option<Logger>,
     /// `None` if the node belongs to no cluster.
     pub(crate) cluster: Option<cluster::Client>,
 }
@@ -75,6 +78,10 @@ impl Container for ContainerAccess {
         if let Some(console) = &self.console {
             console.write(LogStream::Stderr, &line.into());
         }
+    }
+
+    fn logger(&self) -> Option<&Logger> {
+        self.logger.as_ref()
     }
 
     async fn read_file(&self, path: &str, bytes_max: u64) -> io::Result<Option<Vec<u8>>> {

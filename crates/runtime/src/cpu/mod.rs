@@ -1,11 +1,14 @@
 //! CPU scheduling of guests: per-container usage, measured with thread CPU clocks, and limits.
 //!
 //! A guest yields at every tick of the [`ticker`]. Whether it resumes depends on its container's quota
-//! ([`bandwidth`]) and, under contention, on CPU shares ([`run_queue`]).
+//! ([`bandwidth`]) and, under contention, on CPU shares ([`run_queue`]). Profiles are sampled at the same
+//! ticks ([`sampler`]).
 
 mod bandwidth;
+mod call_stacks;
 mod quota;
 mod run_queue;
+mod sampler;
 mod ticker;
 
 use std::future::{Future, poll_fn};
@@ -18,12 +21,19 @@ use std::time::{Duration, Instant};
 use coracle_cri::runtime::v1::LinuxContainerResources;
 use futures::task::AtomicWaker;
 use rustix::time::{ClockId, clock_gettime};
+use tokio::sync::Semaphore;
 use wasmtime::Engine;
 
 pub(crate) use bandwidth::Throttling;
+#[cfg(test)]
+pub(crate) use call_stacks::Symbol;
+pub(crate) use call_stacks::{CallStacks, FunctionId};
 pub(crate) use quota::Quota;
+pub(crate) use sampler::{Sampling, SamplingError};
+pub(crate) use ticker::FINE_TICK;
 
 use run_queue::RunQueue;
+use sampler::{PROFILES_MAX, Sampler};
 use ticker::Ticker;
 
 /// Default and minimum CPU shares of a container.
@@ -49,6 +59,7 @@ impl CpuTime {
 pub(crate) struct CpuScheduler {
     ticker: Ticker,
     run_queue: RunQueue,
+    profiles: Arc<Semaphore>,
     started_at: Instant,
 }
 
@@ -58,6 +69,7 @@ impl CpuScheduler {
         Ok(Self {
             ticker: Ticker::start(engines)?,
             run_queue: RunQueue::new(threads),
+            profiles: Arc::new(Semaphore::new(PROFILES_MAX)),
             started_at: Instant::now(),
         })
     }
@@ -73,6 +85,7 @@ pub(crate) struct Cpu {
     quota: Quota,
     /// The pod-level quota, shared with the pod's other containers.
     pod: Arc<Quota>,
+    sampler: Sampler,
 }
 
 impl Cpu {
@@ -84,6 +97,7 @@ impl Cpu {
             vruntime: AtomicU64::new(0),
             quota: Quota::default(),
             pod,
+            sampler: Sampler::default(),
         }
     }
 
@@ -107,6 +121,10 @@ impl Cpu {
     /// CPU time used by the container's guests.
     pub(crate) fn used(&self) -> Duration {
         self.used.get()
+    }
+
+    pub(crate) fn sampler(&self) -> &Sampler {
+        &self.sampler
     }
 
     pub(crate) fn throttling(&self) -> Throttling {

@@ -29,8 +29,6 @@ const POLL_PERIOD_MAX: Duration = Duration::from_millis(200);
 /// The command's processes are inspected when the machine's listeners change, and otherwise once in this many
 /// checks, in case a process that was forking has been missed.
 const POLLS_PER_INSPECTION: usize = 10;
-/// The delay after a failure to accept, such as for lack of descriptors.
-const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(100);
 
 /// Keeps the pod's listeners in step with those of the processes below `supervisor`.
 pub(super) async fn forward_ports(supervisor: Pid, net: &PodNet, stdio: &Stdio) -> Infallible {
@@ -125,10 +123,7 @@ impl ApiRelay {
     pub(super) async fn run(self, net: &PodNet) -> Infallible {
         let mut connections = JoinSet::new();
         loop {
-            let Ok((socket, _)) = self.listener.accept().await else {
-                sleep(ACCEPT_RETRY_DELAY).await;
-                continue;
-            };
+            let (socket, _) = coracle_util::fair::accept(&self.listener).await;
             while connections.try_join_next().is_some() {}
             let (net, (host, port)) = (net.clone(), self.server.clone());
             connections.spawn(async move {

@@ -14,6 +14,22 @@ pub(crate) use spin::{LocalService, SpinEgress};
 pub(crate) use trust::TrustStore;
 pub(crate) use unfinished::abort_bodies;
 
+/// Records a response in `span`, which then lasts until the body is dropped.
+pub(crate) fn traced(
+    response: http::Response<wasmtime_wasi_http::WasiBody>,
+    span: Option<coracle_telemetry::Span>,
+) -> http::Response<wasmtime_wasi_http::WasiBody> {
+    use http_body_util::BodyExt as _;
+
+    let Some(mut span) = span.filter(coracle_telemetry::Span::is_recording) else { return response };
+    span.set_http_status(response.status().as_u16(), "");
+    let record_failure = move |error| {
+        span.set_error("aborted", "the response body was interrupted");
+        error
+    };
+    response.map(|body| body.map_err(record_failure).boxed_unsync())
+}
+
 /// Keeps `held` alive until the body is dropped.
 pub(crate) fn holding<B: hyper::body::Body, T>(
     body: B,

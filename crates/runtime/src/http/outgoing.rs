@@ -10,6 +10,7 @@ use std::time::Duration;
 
 use coracle_capabilities::HttpBody;
 use coracle_network::{PodNet, Stream};
+use coracle_telemetry::InstanceTracer;
 use coracle_util::budget::{Budget, Reservation, Resource};
 use http::header::{CONTENT_TYPE, HOST};
 use http::{HeaderMap, Request, Response};
@@ -22,8 +23,8 @@ use tokio_util::sync::{CancellationToken, DropGuard};
 use wasmtime_wasi_http::{Error, RequestOptions, WasiBody, WasiHttpHooks};
 
 use super::connector::{ConnectError, Connector, OpenedAt};
-use super::spin::{Destination, SpinEgress};
-use super::{TrustStore, holding};
+use super::spin::{Destination, LocalService, SpinEgress};
+use super::{TrustStore, holding, traced};
 use crate::footprint::BODY_CHUNK_BYTES;
 
 type Driver = Box<dyn Future<Output = Result<(), Error>> + Send>;
@@ -60,12 +61,8 @@ pub(crate) struct OutgoingHttp {
     pub(crate) client: Arc<HttpClient>,
     /// Set for the components of a Spin application.
     pub(crate) spin: Option<SpinEgress>,
-}
-
-impl OutgoingHttp {
-    pub(crate) fn new(client: Arc<HttpClient>) -> Self {
-        Self { client, spin: None }
-    }
+    /// Set if the node exports traces.
+    pub(crate) tracer: Option<InstanceTracer>,
 }
 
 impl WasiHttpHooks for OutgoingHttp {
@@ -79,23 +76,27 @@ impl WasiHttpHooks for OutgoingHttp {
 
     fn send_request(
         &mut self,
-        request: Request<WasiBody>,
+        mut request: Request<WasiBody>,
         options: Option<RequestOptions>,
         _: Driver,
     ) -> Exchange {
         let client = Arc::clone(&self.client);
         let destination =
             self.spin.as_ref().map_or(Ok(Destination::Network), |spin| spin.destination(request.uri()));
+        let mut span = self.tracer.as_ref().and_then(|tracer| tracer.start_client(&mut request));
         Box::new(async move {
-            let response = match destination? {
-                Destination::Network => client.send(request, options).await?,
-                Destination::Local(service, component) => {
-                    let memory = client.reserve_exchange()?;
-                    service.call(request, component).await.map(|body| holding(body, memory).boxed_unsync())
+            let result = match destination {
+                Ok(Destination::Network) => client.send(request, options).await,
+                Ok(Destination::Local(service, component)) => {
+                    client.send_locally(service, request, component).await
                 }
+                Err(error) => Err(error),
             };
+            if let (Err(error), Some(span)) = (&result, &mut span) {
+                span.set_error(&error_kind(error), "");
+            }
             // The pool drives the connection.
-            Ok((response, Box::new(async { Ok(()) }) as Driver))
+            Ok((traced(result?, span), Box::new(async { Ok(()) }) as Driver))
         })
     }
 }
@@ -140,6 +141,17 @@ impl HttpClient {
         let request = request.map(|body| body.map_err(internal).boxed_unsync());
         let response = self.send(request, None).await.map_err(io::Error::other)?;
         Ok(response.map(|body| body.map_err(io::Error::other).boxed_unsync()))
+    }
+
+    /// Sends a request from a Spin component to its own application.
+    async fn send_locally(
+        &self,
+        service: Arc<dyn LocalService>,
+        request: Request<WasiBody>,
+        component: Option<String>,
+    ) -> Result<Response<WasiBody>, Error> {
+        let memory = self.reserve_exchange()?;
+        Ok(service.call(request, component).await.map(|body| holding(body, memory).boxed_unsync()))
     }
 
     async fn send(
@@ -221,6 +233,11 @@ fn is_grpc(headers: &HeaderMap) -> bool {
     let subtype =
         headers.get(CONTENT_TYPE).and_then(|value| value.as_bytes().strip_prefix(b"application/grpc"));
     subtype.is_some_and(|rest| !rest.starts_with(b"-"))
+}
+
+/// The name of the error's variant, such as `ConnectionRefused`.
+fn error_kind(error: &Error) -> String {
+    format!("{error:?}").chars().take_while(char::is_ascii_alphanumeric).collect()
 }
 
 fn to_http_error(error: &legacy::Error) -> Error {

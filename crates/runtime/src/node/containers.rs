@@ -126,7 +126,9 @@ impl NodeRuntime {
                 self.prepare_container(id, &image, image_ref, config.clone(), sandbox).await?.0
             }
         };
+        let telemetry = crate::telemetry::for_container(&self.telemetry, &container.config, &sandbox.config);
         let log = ContainerLog::open(container.log_path.as_deref()).map_err(NodeError::Log)?;
+        let log = log.with_logger(telemetry.logger.clone());
         let workload = Arc::new(Workload::new(InstanceTemplate {
             host: Arc::clone(&self.host),
             images: self.images.clone(),
@@ -139,6 +141,7 @@ impl NodeRuntime {
             account: Arc::clone(&container.account),
             signals: container.signals.clone(),
             console: Console::new(log, container.config.stdin, container.config.tty),
+            telemetry,
         }));
         let sockets = workload.open_sockets()?;
         Ok((workload, sockets))

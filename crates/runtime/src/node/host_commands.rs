@@ -34,7 +34,9 @@ impl NodeRuntime {
             upper_dir: &self.records.files_dir(&container.id),
             is_guest_writable: &|directory| self.is_guest_writable(directory),
         };
+        let telemetry = crate::telemetry::for_container(&self.telemetry, &container.config, &sandbox.config);
         let log = ContainerLog::open(container.log_path.as_deref()).map_err(NodeError::Log)?;
+        let log = log.with_logger(telemetry.logger);
         let (host, api) = HostContainer::new(HostContainerParts {
             action,
             default_env: &self.host_commands.env,

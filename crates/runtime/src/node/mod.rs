@@ -19,6 +19,7 @@ use coracle_cri::COMPILING;
 use coracle_cri::runtime::v1::PodSandboxMetadata;
 use coracle_images::{Puller, Store};
 use coracle_network::Fabric;
+use coracle_telemetry::Telemetry;
 use ipnet::IpNet;
 use parking_lot::{Mutex, RwLock};
 
@@ -50,11 +51,20 @@ pub(crate) struct NodeRuntime {
     allows_privileged: bool,
     cluster: Option<Arc<dyn Transport>>,
     host_commands: HostCommands,
+    telemetry: Telemetry,
     has_pod_cidr: AtomicBool,
     sandboxes: RwLock<BTreeMap<String, Arc<Sandbox>>>,
     /// Sandbox ids by name, including names reserved by a creation in progress.
     names: Mutex<HashMap<String, String>>,
     containers: RwLock<BTreeMap<String, Arc<Container>>>,
+}
+
+/// The parts of the runtime's configuration that apply to containers.
+pub(crate) struct NodeSettings {
+    pub(crate) allows_privileged: bool,
+    pub(crate) cluster: Option<Arc<dyn Transport>>,
+    pub(crate) host_commands: HostCommands,
+    pub(crate) telemetry: Telemetry,
 }
 
 /// An operation was rejected or failed.
@@ -100,10 +110,9 @@ impl NodeRuntime {
         puller: Puller,
         fabric: Fabric,
         records: Records,
-        allows_privileged: bool,
-        cluster: Option<Arc<dyn Transport>>,
-        host_commands: HostCommands,
+        settings: NodeSettings,
     ) -> Arc<Self> {
+        let NodeSettings { allows_privileged, cluster, host_commands, telemetry } = settings;
         let node = Arc::new(Self {
             host,
             images: puller.store().clone(),
@@ -114,6 +123,7 @@ impl NodeRuntime {
             allows_privileged,
             cluster,
             host_commands,
+            telemetry,
             has_pod_cidr: AtomicBool::new(false),
             sandboxes: RwLock::default(),
             names: Mutex::default(),

@@ -29,7 +29,7 @@ pub(crate) struct Sandbox {
     pub(super) net: Mutex<Option<PodNet>>,
     pub(crate) volumes: Arc<Volumes>,
     /// Pod-level limits and usage, shared by its containers.
-    pub(super) account: Arc<PodAccount>,
+    pub(crate) account: Arc<PodAccount>,
     /// Its containers, oldest first.
     pub(super) containers: Mutex<Vec<Arc<Container>>>,
     /// Compilations that the sandbox keeps alive, and when each was first requested.

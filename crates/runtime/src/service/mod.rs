@@ -63,9 +63,12 @@ impl From<NodeError> for Status {
             NodeError::TooMany
             | NodeError::Exec(ExecError::TooMany)
             | NodeError::Streaming(StreamingError::TooMany) => Code::ResourceExhausted,
-            NodeError::Exec(ExecError::NoCommand | ExecError::NotFound(_) | ExecError::Unusable { .. }) => {
-                Code::InvalidArgument
-            }
+            NodeError::Exec(
+                ExecError::NoCommand
+                | ExecError::Terminal
+                | ExecError::NotFound(_)
+                | ExecError::Unusable { .. },
+            ) => Code::InvalidArgument,
             NodeError::Exec(
                 ExecError::NoProgram(_) | ExecError::Masked(_) | ExecError::NotAllowed | ExecError::Exited,
             )

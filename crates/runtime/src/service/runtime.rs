@@ -4,9 +4,9 @@ use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use coracle_cri::TERMINATION_EVENTS_ONLY;
 use coracle_cri::runtime::v1 as cri;
 use coracle_cri::runtime::v1::runtime_service_server::RuntimeService;
+use coracle_cri::{RUNTIME_NAME, TERMINATION_EVENTS_ONLY};
 use futures::StreamExt;
 use ipnet::IpNet;
 use tokio_stream::wrappers::BroadcastStream;
@@ -15,8 +15,6 @@ use tonic::{Request, Response, Status};
 use super::{Cri, ResponseStream, filter, stats, stream_chunks};
 use crate::node::{Container, Sandbox, now_ns};
 
-/// The name reported by Version and in the node's `containerRuntimeVersion`.
-const RUNTIME_NAME: &str = "coracle";
 /// The only supported CRI version.
 const API_VERSION: &str = "v1";
 /// Accepted RuntimeClass handlers; all are aliases of the same runtime.

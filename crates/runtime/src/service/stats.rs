@@ -1,6 +1,5 @@
 //! Container and pod statistics: CPU time from guest threads' clocks, memory from linear memories and tables.
 
-use std::sync::Arc;
 use std::time::Duration;
 
 use coracle_cri::REQUESTS_FAILED;
@@ -14,6 +13,11 @@ const CPU: &str = "container_cpu_usage_seconds_total";
 const CPU_PERIODS: &str = "container_cpu_cfs_periods_total";
 const CPU_THROTTLED_PERIODS: &str = "container_cpu_cfs_throttled_periods_total";
 const CPU_THROTTLED_SECONDS: &str = "container_cpu_cfs_throttled_seconds_total";
+const CPU_PERIOD: &str = "container_spec_cpu_period";
+const CPU_QUOTA: &str = "container_spec_cpu_quota";
+const CPU_SHARES: &str = "container_spec_cpu_shares";
+const MEMORY_LIMIT: &str = "container_spec_memory_limit_bytes";
+const OOM_EVENTS: &str = "container_oom_events_total";
 const MEMORY: &str = "container_memory_usage_bytes";
 const MEMORY_PEAK: &str = "container_memory_max_usage_bytes";
 const FS_USAGE: &str = "container_fs_usage_bytes";
@@ -26,6 +30,9 @@ const REQUESTS: &str = "container_http_request_duration_seconds_bucket";
 const LABELS: [&str; 6] = ["container", "id", "image", "name", "namespace", "pod"];
 /// The extra label of [`REQUESTS`]: a bucket's upper bound in seconds.
 const BUCKET_LABEL: &str = "le";
+/// The extra label of [`RECEIVED`] and [`SENT`], and its only value.
+const INTERFACE_LABEL: &str = "interface";
+const INTERFACE: &str = "eth0";
 
 pub(super) fn container(container: &Container) -> cri::ContainerStats {
     cri::ContainerStats {
@@ -59,7 +66,7 @@ pub(super) fn sandbox(sandbox: &Sandbox) -> cri::PodSandboxStats {
         linux: Some(cri::LinuxPodSandboxStats {
             cpu: Some(cpu(used)),
             memory: Some(memory(bytes, None)),
-            network: Some(network(&containers)),
+            network: Some(network(&sandbox.account.traffic)),
             process: Some(cri::ProcessUsage {
                 timestamp: now_ns(),
                 process_count: Some(cri::UInt64Value { value: processes }),
@@ -72,15 +79,11 @@ pub(super) fn sandbox(sandbox: &Sandbox) -> cri::PodSandboxStats {
 }
 
 /// A pod's network traffic, including that between its containers.
-fn network(containers: &[Arc<Container>]) -> cri::NetworkUsage {
-    let value = |counter: fn(&Traffic) -> u64| {
-        let sum = containers.iter().map(|member| counter(member.account.traffic())).sum();
-        Some(cri::UInt64Value { value: sum })
-    };
+fn network(traffic: &Traffic) -> cri::NetworkUsage {
     let interface = cri::NetworkInterfaceUsage {
-        name: "eth0".to_owned(),
-        rx_bytes: value(Traffic::received_bytes),
-        tx_bytes: value(Traffic::sent_bytes),
+        name: INTERFACE.to_owned(),
+        rx_bytes: Some(cri::UInt64Value { value: traffic.received_bytes() }),
+        tx_bytes: Some(cri::UInt64Value { value: traffic.sent_bytes() }),
         ..Default::default()
     };
     cri::NetworkUsage { timestamp: now_ns(), default_interface: Some(interface), interfaces: Vec::new() }
@@ -115,7 +118,8 @@ fn memory(bytes: u64, limit: Option<u64>) -> cri::MemoryUsage {
         working_set_bytes: value(bytes),
         available_bytes: limit.and_then(|limit| value(limit.saturating_sub(bytes))),
         usage_bytes: value(bytes),
-        rss_bytes: None,
+        // Containers are not charged for the page cache, so all of their memory is anonymous.
+        rss_bytes: value(bytes),
         page_faults: None,
         major_page_faults: None,
         psi: None,
@@ -128,21 +132,31 @@ pub(super) fn descriptors() -> Vec<cri::MetricDescriptor> {
         help: help.to_owned(),
         label_keys: LABELS.map(str::to_owned).to_vec(),
     };
-    let mut requests = row(REQUESTS, "Number of HTTP requests by time to the start of the response.");
-    requests.label_keys.push(BUCKET_LABEL.to_owned());
+    let with_label = |label: &str, mut row: cri::MetricDescriptor| {
+        row.label_keys.push(label.to_owned());
+        row
+    };
     vec![
         row(CPU, "Cumulative CPU time consumed by the container, in whole seconds."),
         row(CPU_PERIODS, "Number of CPU quota periods in which the container ran."),
         row(CPU_THROTTLED_PERIODS, "Number of CPU quota periods in which the container was throttled."),
         row(CPU_THROTTLED_SECONDS, "Total time the container was throttled, in whole seconds."),
+        row(CPU_PERIOD, "Length of a CPU quota period, in microseconds."),
+        row(CPU_QUOTA, "CPU time that the container can use in each period, in microseconds."),
+        row(CPU_SHARES, "Weight of the container when CPUs are contended."),
+        row(MEMORY_LIMIT, "Memory limit of the container in bytes, or 0 if it has none."),
+        row(OOM_EVENTS, "Number of the container's processes that were killed for lack of memory."),
         row(MEMORY, "Current memory usage of the container, in bytes."),
         row(MEMORY_PEAK, "Peak memory usage of the container, in bytes."),
         row(FS_USAGE, "File system usage of the container excluding volumes, in bytes."),
-        row(RECEIVED, "Total network bytes received by the container."),
-        row(SENT, "Total network bytes sent by the container."),
+        with_label(INTERFACE_LABEL, row(RECEIVED, "Total network bytes received by the pod.")),
+        with_label(INTERFACE_LABEL, row(SENT, "Total network bytes sent by the pod.")),
         row(INSTANCES, "Current number of WebAssembly instances in the container."),
         row(REQUESTS_FAILED, "Number of HTTP requests that the container failed to handle."),
-        requests,
+        with_label(
+            BUCKET_LABEL,
+            row(REQUESTS, "Number of HTTP requests by time to the start of the response."),
+        ),
     ]
 }
 
@@ -150,7 +164,7 @@ pub(super) fn metrics(sandbox: &Sandbox) -> cri::PodSandboxMetrics {
     let containers = sandbox.containers();
     cri::PodSandboxMetrics {
         pod_sandbox_id: sandbox.id.clone(),
-        metrics: Vec::new(),
+        metrics: network_metrics(sandbox),
         container_metrics: containers.iter().map(|one| container_metrics(sandbox, one)).collect(),
     }
 }
@@ -163,31 +177,44 @@ fn labels(sandbox: &Sandbox, container: &Container) -> Vec<String> {
     vec![name.clone(), container.id.clone(), image, name, pod.namespace, pod.name]
 }
 
+fn network_metrics(sandbox: &Sandbox) -> Vec<cri::Metric> {
+    let (pod, traffic) = (sandbox.config.metadata.clone().unwrap_or_default(), &sandbox.account.traffic);
+    let labels = ["", sandbox.id.as_str(), "", "", pod.namespace.as_str(), pod.name.as_str(), INTERFACE]
+        .map(str::to_owned);
+    vec![
+        metric(RECEIVED, cri::MetricType::Counter, &labels, traffic.received_bytes()),
+        metric(SENT, cri::MetricType::Counter, &labels, traffic.sent_bytes()),
+    ]
+}
+
 fn container_metrics(sandbox: &Sandbox, container: &Container) -> cri::ContainerMetrics {
     let labels = labels(sandbox, container);
-    let row = |name: &str, metric_type: cri::MetricType, value| cri::Metric {
-        name: name.to_owned(),
-        // Zero means collected live.
-        timestamp: 0,
-        metric_type: metric_type.into(),
-        label_values: labels.clone(),
-        value: Some(cri::UInt64Value { value }),
-    };
+    let row = |name: &str, metric_type: cri::MetricType, value| metric(name, metric_type, &labels, value);
+    let micros = |time: Duration| u64::try_from(time.as_micros()).unwrap_or(u64::MAX);
     let account = &container.account;
-    let throttling = account.cpu().throttling();
+    let (quota, period) = account.cpu().quota();
     let written = container.workload().map_or(0, |workload| workload.files().used_bytes());
     let mut metrics = vec![
         row(CPU, cri::MetricType::Counter, account.cpu().used().as_secs()),
-        row(CPU_PERIODS, cri::MetricType::Counter, throttling.periods),
-        row(CPU_THROTTLED_PERIODS, cri::MetricType::Counter, throttling.throttled_periods),
-        row(CPU_THROTTLED_SECONDS, cri::MetricType::Counter, throttling.throttled_time.as_secs()),
+        row(CPU_PERIOD, cri::MetricType::Gauge, micros(period)),
+        row(CPU_SHARES, cri::MetricType::Gauge, account.cpu().shares()),
         row(MEMORY, cri::MetricType::Gauge, account.memory_bytes()),
         row(MEMORY_PEAK, cri::MetricType::Gauge, account.memory_peak_bytes()),
+        row(MEMORY_LIMIT, cri::MetricType::Gauge, account.memory_limit().unwrap_or(0)),
+        row(OOM_EVENTS, cri::MetricType::Counter, account.oom_kills()),
         row(FS_USAGE, cri::MetricType::Gauge, written),
-        row(RECEIVED, cri::MetricType::Counter, account.traffic().received_bytes()),
-        row(SENT, cri::MetricType::Counter, account.traffic().sent_bytes()),
         row(INSTANCES, cri::MetricType::Gauge, account.instances()),
     ];
+    // As in cAdvisor, a container without a quota has no periods.
+    if let Some(quota) = quota {
+        let throttling = account.cpu().throttling();
+        metrics.extend([
+            row(CPU_QUOTA, cri::MetricType::Gauge, micros(quota)),
+            row(CPU_PERIODS, cri::MetricType::Counter, throttling.periods),
+            row(CPU_THROTTLED_PERIODS, cri::MetricType::Counter, throttling.throttled_periods),
+            row(CPU_THROTTLED_SECONDS, cri::MetricType::Counter, throttling.throttled_time.as_secs()),
+        ]);
+    }
     let requests = account.requests();
     // Only HTTP components have request metrics.
     if requests.buckets().any(|(_, count)| count > 0) {
@@ -199,4 +226,15 @@ fn container_metrics(sandbox: &Sandbox, container: &Container) -> cri::Container
         }));
     }
     cri::ContainerMetrics { container_id: container.id.clone(), metrics }
+}
+
+fn metric(name: &str, metric_type: cri::MetricType, labels: &[String], value: u64) -> cri::Metric {
+    cri::Metric {
+        name: name.to_owned(),
+        // Zero means collected live.
+        timestamp: 0,
+        metric_type: metric_type.into(),
+        label_values: labels.to_vec(),
+        value: Some(cri::UInt64Value { value }),
+    }
 }

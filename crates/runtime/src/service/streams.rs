@@ -7,6 +7,7 @@ use coracle_cri::runtime::v1 as cri;
 
 use super::Cri;
 use crate::node::{Container, NodeError};
+use crate::profile;
 use crate::running::Running;
 use crate::streaming::{RequestedStreams, Session};
 
@@ -24,23 +25,28 @@ impl Cri {
         Ok((container, running))
     }
 
-    /// Runs a command to completion (CRI `ExecSync`).
+    /// Runs a command to completion (CRI `ExecSync`). Probes and hooks use this call without the permission to exec,
+    /// so it does not offer profiles.
     pub(super) async fn run_exec_sync(
         &self,
         request: cri::ExecSyncRequest,
     ) -> Result<cri::ExecSyncResponse, NodeError> {
         let (_, running) = self.running_container(&request.container_id)?;
-        let command = running.prepare_exec(request.cmd).await?;
+        let command = running.prepare_exec(request.cmd)?;
         // Zero or less means no timeout.
         let timeout = u64::try_from(request.timeout).ok().filter(|seconds| *seconds > 0);
-        let output = command.start(false, false)?.output(timeout.map(Duration::from_secs)).await?;
+        let output = command.start(false, false).await?.output(timeout.map(Duration::from_secs)).await?;
         Ok(cri::ExecSyncResponse { stdout: output.stdout, stderr: output.stderr, exit_code: output.code })
     }
 
     pub(super) async fn exec_url(&self, request: cri::ExecRequest) -> Result<String, NodeError> {
         let (_, running) = self.running_container(&request.container_id)?;
         // Resolve the command now, while a failure can still be reported as an HTTP status.
-        let command = running.prepare_exec(request.cmd).await?;
+        let command = if profile::is_requested(&request.cmd) {
+            running.prepare_profile(request.cmd)
+        } else {
+            running.prepare_exec(request.cmd)?
+        };
         let requested = RequestedStreams {
             stdin: request.stdin,
             stdout: request.stdout,

@@ -181,7 +181,8 @@ async fn run_session(client: Client, version: u8, requested: RequestedStreams, t
 }
 
 async fn execute(client: &Client, requested: RequestedStreams, command: PendingExec) -> Result<Exit, String> {
-    let mut process = command.start(requested.stdin, requested.tty).map_err(|error| error.to_string())?;
+    let mut process =
+        command.start(requested.stdin, requested.tty).await.map_err(|error| error.to_string())?;
     let (stdin, stdout, stderr) = (process.stdin.clone(), process.stdout.clone(), process.stderr.clone());
     let signals = process.signals.clone();
     let input = async {

@@ -12,6 +12,7 @@ use coracle_capabilities::keyvalue::cluster;
 use coracle_capabilities::{Context, Grants, Variables};
 use coracle_images::Image;
 use coracle_network::{BoundSocket, DestinationFilter, Inbound, Listener, PodNet};
+use coracle_telemetry::{ContainerTelemetry, InstanceTracer, Tracer};
 use coracle_util::budget::{Exhausted, Resource};
 use tokio_util::sync::CancellationToken;
 use wasmtime::Store;
@@ -50,6 +51,8 @@ pub(crate) struct Workload {
     net: PodNet,
     inbound: Arc<Inbound>,
     console: Arc<Console>,
+    /// Set if the node exports traces.
+    tracer: Option<Tracer>,
     /// The main process.
     process: Arc<Process>,
     processes: ProcessTable,
@@ -82,6 +85,7 @@ pub(crate) struct InstanceTemplate {
     pub(crate) account: Arc<Account>,
     pub(crate) signals: Signals,
     pub(crate) console: Console,
+    pub(crate) telemetry: ContainerTelemetry,
 }
 
 /// Sockets opened for the main process before it starts.
@@ -117,13 +121,15 @@ impl Workload {
             account,
             signals,
             console,
+            telemetry: ContainerTelemetry { tracer, logger },
         } = parts;
         if let Err(error) = files.mount_cgroup_files(&account) {
             tracing::debug!(%error, "failed to mount cgroup files in container");
         }
         host.account().register(&account);
         let inbound = Arc::<Inbound>::default();
-        let net = net.with_traffic_counter(Arc::clone(account.traffic())).with_inbound(Arc::clone(&inbound));
+        let net =
+            net.with_traffic_counter(Arc::clone(&account.pod().traffic)).with_inbound(Arc::clone(&inbound));
         let trust = TrustStore::new(Some(files.clone()), &spec.env);
         let http_client = HttpClient::new(net.clone(), trust, account.budget().clone());
         let console = Arc::new(console);
@@ -134,6 +140,7 @@ impl Workload {
             http_client: Arc::clone(&http_client),
             files: Some(files.clone()),
             console: Some(Arc::clone(&console)),
+            logger,
             cluster,
         };
         let variables = Variables::Environment(spec.env.as_slice().into());
@@ -151,6 +158,7 @@ impl Workload {
             net,
             inbound,
             console,
+            tracer,
             processes: ProcessTable::new(Arc::clone(&process)),
             process,
             ended: CancellationToken::new(),
@@ -260,11 +268,12 @@ impl Workload {
             socket_grants.allows_host(protocol, &to.ip().to_string(), to.port())
         };
         let spin = Some(SpinEgress { grants: Arc::clone(grants), service });
+        let tracer = self.tracer.clone().map(InstanceTracer::new);
         let capabilities = Capabilities {
             files: files.clone(),
             net: self.net.clone().restricted_to(DestinationFilter::new(allows)),
-            outgoing: OutgoingHttp { client: Arc::clone(&self.http_client), spin },
-            context: Arc::clone(&self.context),
+            context: self.context.for_instance(tracer.clone()),
+            outgoing: OutgoingHttp { client: Arc::clone(&self.http_client), spin, tracer },
             grants: Arc::clone(grants),
             stores_dropped_blobs: program.stores_dropped_blobs,
             process: Arc::clone(process),
@@ -280,11 +289,12 @@ impl Workload {
             process: Arc::clone(&process),
             stdio: call.stdio.clone(),
         };
+        let tracer = self.tracer.clone().map(InstanceTracer::new);
         let capabilities = Capabilities {
             files: Some(self.files.clone()),
             net: self.net.clone(),
-            outgoing: OutgoingHttp::new(self.http_client.for_env(call.variables)),
-            context: Arc::clone(&self.context),
+            context: self.context.for_instance(tracer.clone()),
+            outgoing: OutgoingHttp { client: self.http_client.for_env(call.variables), spin: None, tracer },
             grants: Arc::clone(&self.grants),
             stores_dropped_blobs: call.program.stores_dropped_blobs,
             process,

@@ -14,6 +14,7 @@ mod images;
 mod lifecycle;
 mod limits;
 mod permissions;
+mod profile;
 mod restart;
 mod serving;
 mod shell;

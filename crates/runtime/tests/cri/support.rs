@@ -50,6 +50,8 @@ impl Node {
             allow_privileged: false,
             cluster: None,
             host_commands: Default::default(),
+            telemetry: Default::default(),
+            metrics: Default::default(),
         };
         let socket = config.socket.clone();
         let service = Service::new(config, store.clone(), fabric.clone()).unwrap();
@@ -128,8 +130,9 @@ impl Node {
     pub(crate) async fn metric(&self, name: &str) -> u64 {
         let request = ListPodSandboxMetricsRequest {};
         let metrics = self.runtime.clone().list_pod_sandbox_metrics(request).await.unwrap().into_inner();
-        let metrics = &metrics.pod_metrics[0].container_metrics[0].metrics;
-        metrics.iter().rfind(|metric| metric.name == name).unwrap().value.unwrap().value
+        let pod = &metrics.pod_metrics[0];
+        let mut metrics = pod.metrics.iter().chain(&pod.container_metrics[0].metrics);
+        metrics.rfind(|metric| metric.name == name).unwrap().value.unwrap().value
     }
 
     pub(crate) async fn status(&self, container: &str) -> ContainerStatus {

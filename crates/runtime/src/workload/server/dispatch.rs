@@ -8,6 +8,7 @@ use std::sync::{Arc, Weak};
 
 use coracle_network::Peer;
 use coracle_spin::routes::CHAINED_CLIENT_ADDR;
+use coracle_telemetry::{Scope, Span};
 use futures::future::{BoxFuture, Either};
 use http::uri::Scheme;
 use http::{HeaderMap, Method, Request, Response, header};
@@ -22,7 +23,7 @@ use super::failure::{Failure, Kind};
 use super::instance::{Call, Factory, Handler};
 use super::shared::SharedInstances;
 use super::spin::{self, Routed};
-use crate::http::LocalService;
+use crate::http::{LocalService, traced};
 use crate::spin::SpinComponent;
 use crate::workload::Main;
 
@@ -102,16 +103,18 @@ impl Dispatcher {
         request: Request<WasiBody>,
         source: Source,
     ) -> Response<WasiBody> {
-        let started_at = Instant::now();
-        let response = self.dispatch(request, source).await.unwrap_or_else(Kind::response);
+        let (started_at, mut span) = (Instant::now(), None);
+        let response = self.dispatch(request, source, &mut span).await.unwrap_or_else(Kind::response);
         self.factory.workload.account().requests().record(started_at.elapsed());
-        response
+        traced(response, span)
     }
 
+    /// Stores the request's span in `span`, unless it is a probe.
     async fn dispatch(
         self: &Arc<Self>,
         mut request: Request<WasiBody>,
         source: Source,
+        span: &mut Option<Span>,
     ) -> Result<Response<WasiBody>, Kind> {
         let (factory, headers) = (&self.factory, request.headers());
         if request.uri().authority().is_none() && !headers.contains_key(header::HOST) {
@@ -125,10 +128,22 @@ impl Dispatcher {
             }
             Source::Local(component) => (Scheme::HTTP, Class::Local, CHAINED_CLIENT_ADDR, component),
         };
+        let mut scope = None;
+        if let Some(tracer) = factory.workload.tracer.as_ref().filter(|_| class != Class::Probe) {
+            let (mut head, body) = request.into_parts();
+            *span = tracer.start_server(&mut head, scheme.as_str(), client.ip());
+            scope = span.as_ref().map(|span| Scope::for_request(tracer, span, &head.headers));
+            request = Request::from_parts(head, body);
+        }
         let index = match &factory.workload.main {
             Main::Program(_) => 0,
             Main::Spin(app) => match spin::route(app, &mut request, &scheme, client, component.as_deref()) {
-                Routed::Component(index) => index,
+                Routed::Component(index) => {
+                    if let (Some(span), Some(component)) = (span, app.app.components.get(index)) {
+                        span.set_text("coracle.spin.component", &component.id);
+                    }
+                    index
+                }
                 Routed::Response(response) => return Ok(response),
             },
         };
@@ -139,6 +154,7 @@ impl Dispatcher {
             request,
             scheme,
             is_urgent: class != Class::Ordinary,
+            scope,
             reply,
             progress: progress.subscribe(),
         };

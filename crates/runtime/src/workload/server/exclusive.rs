@@ -43,12 +43,14 @@ impl ExclusiveInstances {
     ) -> Result<(), Failure> {
         // The most recently used instance, so that the others can expire.
         let reuse = |_| self.0.lock().idle.pop().map(|idle| (idle.instance, idle.requests_served));
-        let (mut instance, served) =
-            factory.acquire(handler, call.is_urgent, reuse, |instance| (instance, 0)).await?;
+        let (mut instance, served) = factory
+            .acquire(handler, call.is_urgent, call.scope.as_ref(), reuse, |instance| (instance, 0))
+            .await?;
         let Instance { store, proxy: Proxy::P2(proxy), meter, .. } = &mut instance else {
             unreachable!("the component uses WASI 0.2")
         };
         store.data_mut().mark_call_started();
+        store.data().enter_scope(call.scope.as_ref());
         let scheme = if call.scheme == Scheme::HTTPS { types::Scheme::Https } else { types::Scheme::Http };
         let (reporter, reply) = (Arc::clone(factory), call.reply);
         let respond = move |result: Result<_, types::ErrorCode>| {

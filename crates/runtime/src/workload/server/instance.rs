@@ -3,6 +3,7 @@
 use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
 
+use coracle_telemetry::Scope;
 use coracle_util::budget::{Exhausted, Resource};
 use http::uri::Scheme;
 use http::{Request, Response};
@@ -38,6 +39,8 @@ pub(super) struct Call {
     pub(super) scheme: Scheme,
     /// Probes and requests from the application itself do not wait for memory or for a busy instance.
     pub(super) is_urgent: bool,
+    /// Set if the request is traced.
+    pub(super) scope: Option<Scope>,
     /// Takes the response. A failure that is sent here has already been reported.
     pub(super) reply: oneshot::Sender<Result<Response<WasiBody>, Kind>>,
     pub(super) progress: watch::Receiver<Progress>,
@@ -136,6 +139,7 @@ impl Factory {
         &self,
         handler: &Handler,
         is_urgent: bool,
+        scope: Option<&Scope>,
         mut reuse: impl FnMut(bool) -> Option<T>,
         adopt: impl FnOnce(Instance) -> T,
     ) -> Result<T, Failure> {
@@ -152,7 +156,7 @@ impl Factory {
                     account.count_warm_start();
                     return Ok(existing);
                 }
-                Granted::New(admission) => match self.instantiate(handler, admission).await {
+                Granted::New(admission) => match self.instantiate_traced(handler, admission, scope).await {
                     Ok(instance) => return Ok(adopt(instance)),
                     Err(failure) => failure,
                 },
@@ -165,6 +169,21 @@ impl Factory {
                 return Err(failure);
             }
         }
+    }
+
+    async fn instantiate_traced(
+        &self,
+        handler: &Handler,
+        admission: Admission,
+        scope: Option<&Scope>,
+    ) -> Result<Instance, Failure> {
+        let parent = self.workload.tracer.as_ref().zip(scope.and_then(Scope::request));
+        let span = parent.map(|(tracer, request)| tracer.start_step("instantiate", request));
+        let result = self.instantiate(handler, admission).await;
+        if let (Err(failure), Some(mut span)) = (&result, span) {
+            span.set_error(&format!("{:?}", failure.kind), "");
+        }
+        result
     }
 
     async fn instantiate(&self, handler: &Handler, admission: Admission) -> Result<Instance, Failure> {

@@ -7,6 +7,7 @@ use std::future::{pending, poll_fn};
 use std::sync::Arc;
 use std::time::Duration;
 
+use coracle_telemetry::Scope;
 use futures::StreamExt as _;
 use futures::channel::oneshot;
 use futures::stream::FuturesUnordered;
@@ -31,7 +32,7 @@ const REQUESTS_DEFAULT: u32 = 128;
 /// The least time that an instance has to finish its tasks after the last response.
 const GRACE_MIN: Duration = Duration::from_secs(1);
 
-type Job = (Request, oneshot::Sender<wasmtime::Result<Response>>);
+type Job = (Request, Option<Scope>, oneshot::Sender<wasmtime::Result<Response>>);
 
 /// The instances of one container that may accept requests.
 #[derive(Default)]
@@ -93,10 +94,10 @@ impl SharedInstances {
         mut call: Call,
     ) -> Result<(), Failure> {
         let request = with_absolute_uri(call.request, call.scheme)?;
-        let mut lease = self.lease(factory, handler, call.is_urgent).await?;
+        let mut lease = self.lease(factory, handler, call.is_urgent, call.scope.as_ref()).await?;
         let (sender, response) = oneshot::channel();
         // If the instance has failed, that is noticed below.
-        let _ = lease.worker.jobs.send((request, sender));
+        let _ = lease.worker.jobs.send((request, call.scope, sender));
         let mut failure = lease.worker.failure.clone();
         let exchange = async {
             let Ok(response) = response.await else { return pending().await };
@@ -133,11 +134,12 @@ impl SharedInstances {
         factory: &Arc<Factory>,
         handler: &Handler,
         is_urgent: bool,
+        scope: Option<&Scope>,
     ) -> Result<Lease, Failure> {
         // An urgent request gets its own instance, since a shared one may be blocked.
         if is_urgent {
             return factory
-                .run(factory.acquire(handler, true, |_| None, |instance| start(factory, instance, 1)))
+                .run(factory.acquire(handler, true, scope, |_| None, |instance| start(factory, instance, 1)))
                 .await;
         }
         let adopt = |instance| {
@@ -147,7 +149,7 @@ impl SharedInstances {
             lease
         };
         let _turn = self.turn.lock().await;
-        factory.run(factory.acquire(handler, false, |fits| self.reuse(factory, fits), adopt)).await
+        factory.run(factory.acquire(handler, false, scope, |fits| self.reuse(factory, fits), adopt)).await
     }
 
     /// Leases the least busy instance. An instance uses one thread, so a new one is preferred while threads are idle.
@@ -229,9 +231,19 @@ async fn run(
     result.map_err(|error| classify(store, &error))
 }
 
-async fn call(accessor: &Accessor<Guest>, proxy: &Proxy, (request, reply): Job) -> wasmtime::Result<()> {
-    let prepared = accessor
-        .with(|mut store| Prepared::new(store.as_context_mut(), proxy, request, Guest::http, reply))?;
+async fn call(
+    accessor: &Accessor<Guest>,
+    proxy: &Proxy,
+    (request, scope, reply): Job,
+) -> wasmtime::Result<()> {
+    let prepared = accessor.with(|mut store| {
+        let prepared = Prepared::new(store.as_context_mut(), proxy, request, Guest::http, reply)?;
+        // `Prepared::task` is private.
+        if let Prepared::P3 { call, .. } = &prepared {
+            store.data_mut().set_task_scope(call.task(), scope);
+        }
+        wasmtime::Result::<_>::Ok(prepared)
+    })?;
     prepared.run(accessor, pending()).await.map(drop)
 }
 

@@ -1,0 +1,98 @@
+//! Metrics of the node's resource budget and of module compilation. Nodes in one process share both, and so report
+//! the same values. Metrics of single containers reach the kubelet through CRI instead; see `service::stats`.
+
+use coracle_metrics::{MetricSet as _, buckets, metrics};
+use coracle_util::budget::{LimitKind, Resource};
+
+use crate::account::NodeAccount;
+
+/// The values of the `resource` label.
+const RESOURCES: [(Resource, &str); 5] = [
+    (Resource::Memory, "memory"),
+    (Resource::VolumeMemory, "volume_memory"),
+    (Resource::NetworkBuffers, "network_buffers"),
+    (Resource::Descriptors, "descriptors"),
+    (Resource::InstanceSlots, "instances"),
+];
+/// The values of the `reason` label.
+const REASONS: [(LimitKind, &str); 3] = [
+    (LimitKind::Root, "node_limit"),
+    (LimitKind::FairShare, "fair_share"),
+    (LimitKind::Descendant, "workload_limit"),
+];
+
+metrics! {
+    /// Metrics of loading and compiling modules.
+    pub(crate) struct ModuleMetrics {
+        /// Number of module loads, by the source of the compiled code: the `memory` or `disk` cache, a `server`, or
+        /// the local `compiler`.
+        pub(crate) loads: Counter("coracle_runtime_module_loads_total", ["source"]),
+        /// Time to compile a module on this node in seconds, without the wait for a compiler.
+        pub(crate) compilation:
+            Histogram("coracle_runtime_compilation_duration_seconds", ["result"], &buckets::exponential::<12>(0.125, 2.0)),
+    }
+}
+
+metrics! {
+    /// A snapshot of a [`NodeAccount`].
+    pub(crate) struct AccountMetrics {
+        /// Amount of a resource that guests hold. `memory`, `volume_memory`, and `network_buffers` are in bytes, and
+        /// `descriptors` and `instances` are counts.
+        used: Gauge("coracle_runtime_budget_used", ["resource"]),
+        /// Amount of a resource that all guests of the node can hold together.
+        limit: Gauge("coracle_runtime_budget_limit", ["resource"]),
+        /// Number of rejected reservations, by the limit that was reached: the node's (`node_limit`), a pod's or
+        /// namespace's share of it (`fair_share`), or a pod's or container's own (`workload_limit`).
+        rejections: Counter("coracle_runtime_budget_rejections_total", ["resource", "reason"]),
+        /// Number of WebAssembly instances created.
+        instance_starts: Counter("coracle_runtime_instance_starts_total", []),
+    }
+}
+
+impl AccountMetrics {
+    pub(crate) fn of(account: &NodeAccount) -> Self {
+        let (metrics, budget) = (Self::for_scrape(), account.budget());
+        for (resource, name) in RESOURCES {
+            metrics.used.with([name]).set(budget.used(resource));
+            if let Some(limit) = budget.limit(resource) {
+                metrics.limit.with([name]).set(limit);
+            }
+            for (kind, reason) in REASONS {
+                metrics.rejections.with([name, reason]).add(budget.rejections(resource, kind));
+            }
+        }
+        metrics.instance_starts.with([]).add(account.instance_starts());
+        metrics
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+
+    use coracle_metrics::Exposition;
+
+    use super::*;
+    use crate::account::{Account, Capacity, PodAccount};
+
+    #[test]
+    fn reports_usage_limits_and_rejections() {
+        let node = NodeAccount::new(Capacity { memory_bytes: 1000, descriptors: 100, instances: 10 });
+        let container = Account::new(300, Arc::new(PodAccount::unlimited("a", &node)));
+        let _held = container.budget().reserve(Resource::Memory, 200).unwrap();
+        assert!(container.budget().reserve(Resource::Memory, 101).is_err());
+        assert!(container.budget().reserve(Resource::Descriptors, 51).is_err());
+        container.add_instance();
+        let text = Exposition::of(&AccountMetrics::of(&node)).encode();
+        for line in [
+            r#"coracle_runtime_budget_used{resource="memory"} 200"#,
+            r#"coracle_runtime_budget_limit{resource="volume_memory"} 500"#,
+            r#"coracle_runtime_budget_rejections_total{resource="memory",reason="workload_limit"} 1"#,
+            r#"coracle_runtime_budget_rejections_total{resource="memory",reason="node_limit"} 0"#,
+            r#"coracle_runtime_budget_rejections_total{resource="descriptors",reason="fair_share"} 1"#,
+            "coracle_runtime_instance_starts_total 1",
+        ] {
+            assert!(text.lines().any(|found| found == line), "{line}\n{text}");
+        }
+    }
+}
