@@ -146,6 +146,40 @@ async fn deploy(cluster: &Cluster, namespace: &str, image: &str) -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn server_status_needs_permission_but_no_quorum() -> Result<()> {
+    let mut cluster = Cluster::start().servers(2).agents(0).await?;
+    let (admin, ann) = (Browser::admin(&cluster, 0).await?, Browser::ann(&cluster).await?);
+    let get = async |path: &str| admin.ok(Request::get(path), json!(null)).await;
+    for path in ["/coracle/v1/server", "/coracle/v1/servers"] {
+        ensure!(ann.status(Request::get(path), json!({})).await? == 403, "{path}");
+    }
+    let members = get("/coracle/v1/masters").await?;
+    eventually("both servers to report", || async {
+        let status = get("/coracle/v1/servers").await?;
+        for member in members["masters"].as_array().context("no members")? {
+            let mut servers = status["servers"].as_array().into_iter().flatten();
+            let server = servers.find(|server| server["memberId"] == member["memberId"]);
+            let server = server.with_context(|| format!("{member} is not in {status}"))?;
+            ensure!(server["datastoreAvailable"] == true && server["backups"].is_null(), "{server}");
+            let expiry = |name: &str| server["certificates"][name].as_i64().context("no expiry time");
+            ensure!(expiry("apiserver")?.max(expiry("peer")?) < expiry("ca")?, "{server}");
+        }
+        Ok(())
+    })
+    .await?;
+
+    ensure!(cluster.stop_server(1).await);
+    eventually("the session to show the lost quorum", || async {
+        let status = get("/coracle/v1/servers").await?;
+        ensure!(status["servers"][0]["datastoreAvailable"] == false, "{status}");
+        Ok(())
+    })
+    .await?;
+    cluster.stop().await;
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn login_code_is_single_use_across_servers_and_cannot_escalate() -> Result<()> {
     let cluster = Cluster::start().servers(2).agents(0).await?;
     let (anonymous, admin) = (Browser::at(&cluster, 1, ""), Browser::admin(&cluster, 1).await?);

@@ -20,8 +20,10 @@ use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
 use tokio::net::TcpStream;
 
 use crate::cluster::Cluster;
+use crate::node_metrics::Scrape;
 
 const HOST: &str = "hello.test";
+const COLD_STARTS: &str = "coracle_gateway_cold_start_duration_seconds_count";
 
 /// Pods of the hello sample behind a Service and an Ingress. A new `version` rolls them.
 fn application(replicas: u32, version: u32, annotations: &str) -> String {
@@ -323,6 +325,7 @@ async fn requests_wake_an_application_at_zero_and_probes_do_not() -> Result<()> 
     .await?;
     let responses = try_join_all((0..100).map(|_| get(http, "/"))).await?;
     ensure!(responses.iter().all(|response| response.0 == 200), "{responses:?}");
+    ensure!(Scrape::get(&cluster, "").await?.value(COLD_STARTS, "service=hello result=success")? > 0.0);
     cluster.stop().await;
     Ok(())
 }
@@ -342,6 +345,7 @@ async fn request_reports_activation_failure() -> Result<()> {
         Ok(())
     })
     .await?;
+    ensure!(Scrape::get(&cluster, "").await?.value(COLD_STARTS, "service=hello result=timeout")? > 0.0);
     let matching = RequestMatch { user: Some("system:kube-proxy".to_owned()), ..RequestMatch::default() };
     let rejection = RequestFault {
         matching,

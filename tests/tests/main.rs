@@ -1,6 +1,7 @@
 //! End-to-end tests of a whole cluster, one module per behavior.
 
 mod aggregation;
+mod apiserver_metrics;
 mod apps;
 mod attacks;
 mod autonomy;
@@ -9,6 +10,7 @@ mod builtin_images;
 mod certificates;
 mod clock;
 mod cluster;
+mod component_metrics;
 mod conformance;
 mod console;
 mod controller_traces;
@@ -31,7 +33,9 @@ mod limits;
 mod load_balancers;
 mod network;
 mod networkpolicies;
+mod node_metrics;
 mod nodes;
+mod object_metrics;
 mod operator;
 mod parsing;
 mod pod_identity;

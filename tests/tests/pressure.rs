@@ -10,6 +10,7 @@ use kube::api::{DeleteParams, Patch, PatchParams};
 use serde_json::json;
 
 use crate::cluster::Cluster;
+use crate::node_metrics::Scrape;
 
 /// A pod that serves until it is stopped.
 fn pod(name: &str, more: &str, resources: &str) -> String {
@@ -67,6 +68,10 @@ async fn memory_pressure_is_reported_and_evicts_pod() -> Result<()> {
     })
     .await?;
     ensure!(cluster.event("hungry", "Evicted").await?.contains("low on resource: memory"));
+    ensure!(
+        Scrape::get(&cluster, "").await?.value("kubelet_evictions", "eviction_signal=memory.available")?
+            == 1.0
+    );
     eventually("the node to report the condition", || async {
         let node = nodes.get("node-1").await?;
         let conditions = node.status.and_then(|status| status.conditions).unwrap_or_default();

@@ -5,14 +5,17 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use anyhow::Result;
+use coracle_bootstrap::kubelet_metrics::CertificateLifetimes;
 use coracle_bootstrap::live_credentials::NodeIdentity;
-use coracle_client::{ApiServers, Informers};
+use coracle_client::{ApiServers, Informers, register_build_info};
 use coracle_gateway::Network;
 use coracle_images::Puller;
 use coracle_kubelet::{ImagePulls, NodeInformers, Settings};
+use coracle_metrics::{Component, Registration, Registry};
 use coracle_network::{Fabric, NodePortStates};
 use coracle_plan::cluster_defaults::{CLUSTER_DOMAIN, SERVICE_CIDR, name_server_ip};
 use coracle_plan::controllers::nodeipam::SMALL_NODE_PODS;
+use coracle_telemetry::Telemetry;
 use coracle_uplink::Uplink;
 use coracle_util::clock::Clock;
 use coracle_util::tasks::Tasks;
@@ -50,6 +53,10 @@ pub struct AgentConfig {
     pub host_commands: coracle_runtime::HostCommands,
     /// Gateway settings.
     pub gateway: coracle_gateway::Settings,
+    /// Where traces and pod logs are exported.
+    pub telemetry: coracle_telemetry::Config,
+    /// The metrics of all components of this node, which the kubelet serves.
+    pub metrics: Registry,
 }
 
 /// An agent's API clients and informers.
@@ -76,8 +83,11 @@ pub struct Agent {
     fabric: Option<Fabric>,
     tasks: Tasks,
     runtime_tasks: Tasks,
+    telemetry_tasks: Tasks,
     stop: CancellationToken,
     runtime_stop: CancellationToken,
+    telemetry_stop: CancellationToken,
+    _metrics: [Registration; 3],
 }
 
 impl Agent {
@@ -100,6 +110,9 @@ impl Agent {
         coracle_util::datadir::create_private_dir(&config.dir)?;
         let (stop, runtime_stop) = (CancellationToken::new(), CancellationToken::new());
         let (mut tasks, mut runtime_tasks) = (Tasks::default(), Tasks::default());
+        let (mut telemetry_tasks, telemetry_stop) = (Tasks::default(), CancellationToken::new());
+        let telemetry =
+            coracle_telemetry::Service::new(config.telemetry.clone(), &config.node_name, &config.metrics);
 
         let (socket, own) = match &config.runtime_endpoint {
             Some(_) if !config.settings.exposed_host_ports.is_empty() => {
@@ -109,7 +122,7 @@ impl Agent {
             }
             Some(endpoint) => (endpoint.clone(), None),
             None => {
-                let runtime = runtime_config(&config, &clients.node);
+                let runtime = runtime_config(&config, &clients.node, telemetry.handle());
                 (runtime.socket(), Some(runtime.start(images, &mut runtime_tasks, &runtime_stop)?))
             }
         };
@@ -118,15 +131,15 @@ impl Agent {
         let tunnel_address =
             fabric.as_ref().map(|own| own.tunnel_address().map(|at| at.to_string()).unwrap_or_default());
         let network = fabric.clone().map_or_else(|| Network::at_socket(&socket), Network::in_process);
-        let gateway = gateway(&config, &clients, network)?;
-        let metrics = gateway.handle();
+        let dialer = network.telemetry_dialer(config.node_ip);
+        let gateway = gateway(&config, &clients, network, telemetry.handle())?;
+        telemetry_tasks.spawn("telemetry", telemetry.run(dialer, telemetry_stop.clone()));
         tasks.spawn("gateway", gateway.run(stop.clone()));
         // A node that shares a server's informers stops with that server.
         let outlives_servers = clients.kubelet_informers.is_none();
         let mut kubelet = coracle_kubelet::Config {
             outlives_servers,
             runtime,
-            other_metrics: Some(Arc::new(move |into| metrics.render_metrics(into))),
             informers: clients.kubelet_informers,
             clock,
             ..kubelet_config(&config, &socket, tunnel_address)?
@@ -144,12 +157,31 @@ impl Agent {
             network_endpoint: socket,
             checkpoint: outlives_servers.then(|| config.dir.join("routing.pb")),
             cluster_domain: CLUSTER_DOMAIN.into(),
+            metrics: config.metrics.clone(),
         };
         let proxy = coracle_proxy::Service::new(proxy, clients.proxy, clients.proxy_informers)
             .with_directory(clients.node_routes);
         tasks.spawn("proxy", proxy.run(stop.clone()));
+        let certificates = config.identity.certificates();
+        let NodeIdentity { client, serving, .. } = config.identity;
+        let _metrics = [
+            register_build_info(&config.metrics, config.settings.version),
+            config.metrics.register(Component::Kubelet, certificates),
+            config.metrics.register(Component::Kubelet, CertificateLifetimes { client, serving }),
+        ];
         let node_name = config.node_name;
-        Ok(Self { node_name, kubelet: handle, fabric, tasks, runtime_tasks, stop, runtime_stop })
+        Ok(Self {
+            node_name,
+            kubelet: handle,
+            fabric,
+            tasks,
+            runtime_tasks,
+            stop,
+            runtime_stop,
+            telemetry_tasks,
+            telemetry_stop,
+            _metrics,
+        })
     }
 
     /// Waits until the kubelet has reported the node Ready.
@@ -174,6 +206,7 @@ impl Agent {
         let error = tokio::select! {
             error = self.tasks.first_exit() => error,
             error = self.runtime_tasks.first_exit() => error,
+            error = self.telemetry_tasks.first_exit() => error,
         };
         anyhow::Error::new(error).context(format!("node {}", self.node_name))
     }
@@ -181,6 +214,7 @@ impl Agent {
     /// Simulates a power loss. Aborts the kubelet first, so that it does not report the shutdown.
     pub async fn kill(self) {
         self.tasks.abort().await;
+        self.telemetry_tasks.abort().await;
         self.stop.cancel();
         self.runtime_stop.cancel();
         self.runtime_tasks.join_or_abort(coracle_util::tasks::stop_deadline()).await;
@@ -190,6 +224,11 @@ impl Agent {
     pub async fn stop(self, deadline: Instant) {
         self.stop.cancel();
         self.tasks.join_or_abort(deadline).await;
+        // The flush needs the pod network if the collector is in the cluster. A stalled collector must leave time to
+        // stop the guests and the servers.
+        self.telemetry_stop.cancel();
+        let reserve = deadline.saturating_duration_since(Instant::now()) / 2;
+        self.telemetry_tasks.join_or_abort(deadline - reserve).await;
         self.runtime_stop.cancel();
         self.runtime_tasks.join_or_abort(deadline).await;
         // Fails only on a panic.
@@ -206,7 +245,11 @@ fn check_device_names(settings: &Settings) -> Result<()> {
 }
 
 /// The configuration of a runtime in the agent's own process.
-fn runtime_config<'a>(config: &'a AgentConfig, client: &'a kube::Client) -> RuntimeConfig<'a> {
+fn runtime_config<'a>(
+    config: &'a AgentConfig,
+    client: &'a kube::Client,
+    telemetry: Telemetry,
+) -> RuntimeConfig<'a> {
     RuntimeConfig {
         node_name: &config.node_name,
         node_ip: config.node_ip,
@@ -216,6 +259,8 @@ fn runtime_config<'a>(config: &'a AgentConfig, client: &'a kube::Client) -> Runt
         gateway_ports: config.gateway.reserved_ports(config.node_ip),
         allow_privileged: config.settings.allow_host_path,
         host_commands: config.host_commands.clone(),
+        metrics: &config.metrics,
+        telemetry,
         joined: Some(JoinedCluster {
             identity: &config.identity,
             servers: &config.servers,
@@ -230,6 +275,7 @@ fn gateway(
     config: &AgentConfig,
     clients: &AgentClients,
     network: Network,
+    telemetry: Telemetry,
 ) -> Result<coracle_gateway::Service> {
     let (node_name, node_ip, settings) = (config.node_name.clone(), config.node_ip, config.gateway.clone());
     let checkpoint = clients.kubelet_informers.is_none().then(|| config.dir.join("gateway.json"));
@@ -239,7 +285,15 @@ fn gateway(
         node: clients.node.clone(),
     };
     Ok(coracle_gateway::Service::new(
-        coracle_gateway::Config { node_name, node_ip, network, checkpoint, settings },
+        coracle_gateway::Config {
+            node_name,
+            node_ip,
+            network,
+            checkpoint,
+            settings,
+            telemetry,
+            metrics: config.metrics.clone(),
+        },
         clients,
     )?)
 }
@@ -266,6 +320,7 @@ fn kubelet_config(
         cluster_dns: vec![name_server_ip(SERVICE_CIDR).into()],
         image_pulls: config.image_pulls.clone(),
         settings: config.settings.clone(),
+        metrics: config.metrics.clone(),
         ..defaults
     })
 }

@@ -30,6 +30,8 @@ pub(crate) struct RuntimeConfig<'a> {
     pub(crate) allow_privileged: bool,
     /// The executables of this machine that may run as containers.
     pub(crate) host_commands: HostCommands,
+    pub(crate) metrics: &'a coracle_metrics::Registry,
+    pub(crate) telemetry: coracle_telemetry::Telemetry,
     /// `None` disables cross-node pod traffic and pulls from the cluster's registry.
     pub(crate) joined: Option<JoinedCluster<'a>>,
 }
@@ -92,6 +94,8 @@ impl RuntimeConfig<'_> {
             state_dir: self.dir.join("runtime"),
             allow_privileged: self.allow_privileged,
             host_commands: self.host_commands.clone(),
+            metrics: self.metrics.clone(),
+            telemetry: self.telemetry.clone(),
             cluster: self.joined.map(|to| crate::keyvalue::transport(to.client.clone())),
         };
         let runtime = coracle_runtime::Service::new(runtime, images, fabric.clone())?;

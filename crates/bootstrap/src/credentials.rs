@@ -441,3 +441,33 @@ async fn submit_csr(
     };
     Ok(Credential { cert_pem: String::from_utf8(certificate.0)?, key_pem })
 }
+
+#[cfg(test)]
+mod tests {
+    use coracle_metrics::Exposition;
+    use coracle_pki::Pki;
+
+    use super::*;
+    use crate::live_credentials::LiveCredentials;
+    use crate::renewal::CertRenewer;
+
+    #[tokio::test]
+    async fn failed_renewals_are_counted() {
+        let (dir, pki) = (tempfile::tempdir().unwrap(), Pki::load_or_create(None).unwrap());
+        let credential = pki.issue(&client_request("a")).unwrap();
+        let saved = NodeCredentials {
+            node_name: "a".to_owned(),
+            dir: dir.path().to_owned(),
+            servers: ApiServers::new(&["https://127.0.0.1:1"]).unwrap(),
+            trust: TrustBundle::new(pki.ca_pem()).unwrap(),
+            client: credential.clone(),
+            serving: credential,
+            is_joined: true,
+        };
+        let live = LiveCredentials::new(&saved, &mut CertRenewer::default()).unwrap();
+        live.renew_unless_issued_by("another CA").await.unwrap_err();
+        let text = Exposition::of(&live.metrics()).encode();
+        assert!(text.contains("\nkubelet_certificate_manager_client_expiration_renew_errors 1\n"), "{text}");
+        assert!(text.contains("\nkubelet_server_expiration_renew_errors 0\n"), "{text}");
+    }
+}

@@ -13,10 +13,21 @@ pub mod certificates;
 pub mod credentials;
 pub mod discovery;
 pub mod expired_certs;
+pub mod expiry;
 pub mod kubeconfig;
+pub mod kubelet_metrics;
 pub mod live_credentials;
 pub mod registry;
 pub mod renewal;
 mod repair;
 pub mod server_list;
 pub mod token;
+
+use coracle_metrics::{Definition, MetricSet as _};
+
+/// The metrics that this crate defines.
+pub const METRICS: &[&[Definition]] = &[
+    expiry::CertificateMetrics::DEFINITIONS,
+    kubelet_metrics::LifetimeMetrics::DEFINITIONS,
+    kubelet_metrics::RenewalMetrics::DEFINITIONS,
+];

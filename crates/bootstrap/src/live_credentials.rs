@@ -9,6 +9,8 @@ use coracle_pki::{Credential, TrustBundle, Usage, integrity};
 use tokio::sync::{Mutex, watch};
 
 use crate::credentials::{NodeCredentials, RenewalReason};
+use crate::expiry::{Certificate, CertificatesInUse};
+use crate::kubelet_metrics::RenewalMetrics;
 use crate::renewal::CertRenewer;
 
 /// What a node's TLS configurations refer to. All parts can be replaced while in use.
@@ -30,6 +32,16 @@ impl NodeIdentity {
     pub fn client_tls(&self) -> Result<rustls::ClientConfig, coracle_pki::Error> {
         self.trust.client(Some(&self.client))
     }
+
+    /// The certificates, for reporting their expiry.
+    #[must_use]
+    pub fn certificates(&self) -> CertificatesInUse {
+        let certificates = CertificatesInUse::default();
+        certificates.insert("ca", Certificate::TrustBundle(self.trust.clone()));
+        certificates.insert("kubelet-client", Certificate::Leaf(self.client.clone()));
+        certificates.insert("kubelet-serving", Certificate::Leaf(self.serving.clone()));
+        certificates
+    }
 }
 
 /// A node's current certificates.
@@ -47,6 +59,7 @@ pub struct LiveCredentials {
     current: watch::Sender<Certificates>,
     /// Serializes changes, so that the files and the identity agree.
     changing: Mutex<()>,
+    metrics: RenewalMetrics,
 }
 
 impl LiveCredentials {
@@ -62,7 +75,13 @@ impl LiveCredentials {
             trust: saved.trust.clone(),
         };
         let current = watch::Sender::new(Certificates { client, serving });
-        let live = Arc::new(Self { saved: saved.clone(), identity, current, changing: Mutex::default() });
+        let live = Arc::new(Self {
+            saved: saved.clone(),
+            identity,
+            current,
+            changing: Mutex::default(),
+            metrics: RenewalMetrics::default(),
+        });
         for (usage, credential) in [(Usage::Client, &saved.client), (Usage::Server, &saved.serving)] {
             let live = live.clone();
             renewals.register(credential, move || {
@@ -77,6 +96,12 @@ impl LiveCredentials {
     #[must_use]
     pub fn identity(&self) -> &NodeIdentity {
         &self.identity
+    }
+
+    /// The counters of failed renewals, for the node's registry.
+    #[must_use]
+    pub fn metrics(&self) -> RenewalMetrics {
+        self.metrics.clone()
     }
 
     pub(crate) fn node_name(&self) -> &str {
@@ -123,7 +148,8 @@ impl LiveCredentials {
     async fn renew(&self, usage: Usage, reason: RenewalReason) -> Result<Credential> {
         let _changing = self.changing.lock().await;
         let presented = self.current.borrow().client.clone();
-        let renewed = self.saved.renew_certificate(usage, &presented, reason).await?;
+        let renewed = self.saved.renew_certificate(usage, &presented, reason).await;
+        let renewed = renewed.inspect_err(|_| self.metrics.record_failure(usage))?;
         if usage == Usage::Client {
             self.identity.client.replace(&renewed)?;
             self.current.send_modify(|current| current.client = renewed.clone());

@@ -10,6 +10,8 @@ use futures::future::{BoxFuture, join_all};
 use k8s_openapi::jiff::Timestamp;
 use tokio_util::sync::CancellationToken;
 
+use crate::expiry::{Certificate, CertificatesInUse};
+
 /// Exponential backoff after failed renewals. A node with an expired certificate is offline until one
 /// succeeds.
 const BACKOFF_MIN: Duration = Duration::from_millis(250);
@@ -22,7 +24,10 @@ type IssueFn = Box<dyn Fn() -> BoxFuture<'static, Result<Credential>> + Send + S
 
 /// Certificates, each with a function that issues the next one and puts it to use.
 #[derive(Default)]
-pub struct CertRenewer(Vec<Renewal>);
+pub struct CertRenewer {
+    renewals: Vec<Renewal>,
+    issued: CertificatesInUse,
+}
 
 struct Renewal {
     /// The current certificate's `notBefore` and `notAfter`, in Unix seconds.
@@ -32,7 +37,7 @@ struct Renewal {
 
 impl std::fmt::Debug for CertRenewer {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_tuple("CertRenewer").field(&self.0.len()).finish()
+        f.debug_tuple("CertRenewer").field(&self.renewals.len()).finish()
     }
 }
 
@@ -47,7 +52,7 @@ impl CertRenewer {
         issue: impl Fn() -> BoxFuture<'static, Result<Credential>> + Send + Sync + 'static,
     ) -> Result<()> {
         let validity = validity(&credential.cert_pem)?;
-        self.0.push(Renewal { validity, issue: Box::new(issue) });
+        self.renewals.push(Renewal { validity, issue: Box::new(issue) });
         Ok(())
     }
 
@@ -55,16 +60,23 @@ impl CertRenewer {
     ///
     /// # Errors
     /// If a host name is invalid.
-    pub fn issue(&mut self, pki: &Arc<Pki>, request: CertRequest) -> Result<Arc<Identity>> {
-        self.issue_with(pki, move |pki| Ok(pki.issue(&request)?))
+    pub fn issue(
+        &mut self,
+        name: &'static str,
+        pki: &Arc<Pki>,
+        request: CertRequest,
+    ) -> Result<Arc<Identity>> {
+        self.issue_with(name, pki, move |pki| Ok(pki.issue(&request)?))
     }
 
-    /// Issues a certificate by calling `issue` and registers it for renewal.
+    /// Issues a certificate by calling `issue` and registers it for renewal. `name` identifies it in
+    /// [`Self::certificates`].
     ///
     /// # Errors
     /// If `issue` fails.
     pub fn issue_with(
         &mut self,
+        name: &'static str,
         pki: &Arc<Pki>,
         issue: impl Fn(&Pki) -> Result<Credential> + Send + Sync + 'static,
     ) -> Result<Arc<Identity>> {
@@ -76,12 +88,14 @@ impl CertRenewer {
                 issue(&pki).and_then(|credential| Ok(in_use.replace(&credential).map(|()| credential)?));
             Box::pin(async { issued })
         })?;
+        self.issued.insert(name, Certificate::Leaf(identity.clone()));
         Ok(identity)
     }
 
-    /// Takes over the certificates of `others`.
-    pub fn append(&mut self, mut others: Self) {
-        self.0.append(&mut others.0);
+    /// The certificates that this renewer has issued, including later ones.
+    #[must_use]
+    pub fn certificates(&self) -> &CertificatesInUse {
+        &self.issued
     }
 
     /// Renews each certificate after two thirds of its lifetime, until `stop`.
@@ -89,7 +103,7 @@ impl CertRenewer {
     /// # Errors
     /// Never fails: failed renewals are retried.
     pub async fn run(self, stop: CancellationToken) -> Result<()> {
-        let each = join_all(self.0.into_iter().map(Renewal::run));
+        let each = join_all(self.renewals.into_iter().map(Renewal::run));
         tokio::select! {
             () = stop.cancelled() => {}
             // Completes only if there is nothing to renew; keep running anyway.
@@ -162,7 +176,7 @@ mod tests {
             sender.send(())?;
             Ok(credential)
         };
-        renewals.issue_with(&pki, issue).unwrap();
+        renewals.issue_with("client", &pki, issue).unwrap();
         issued.recv().await.unwrap();
         let stop = CancellationToken::new();
         let running = tokio::spawn(renewals.run(stop.clone()));

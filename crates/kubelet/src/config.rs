@@ -11,6 +11,7 @@ use std::time::Duration;
 
 use coracle_api::quantity::Quantity;
 use coracle_cri::Services;
+use coracle_metrics::Registry;
 use coracle_plan::kubelet::{eviction, image_gc, log_rotation};
 use coracle_util::clock::Clock;
 use rustls::ServerConfig;
@@ -69,16 +70,13 @@ pub struct Config {
     pub settings: Settings,
     /// Extra labels for the Node.
     pub labels: BTreeMap<String, String>,
-    /// Appends the metrics of the node's other components to `/metrics`.
-    pub other_metrics: Option<OtherMetrics>,
+    /// The node's registry, which gets the kubelet's metrics and is served at `/metrics`. Fake nodes ignore it.
+    pub metrics: Registry,
     /// Clock for statuses, deadlines and back-offs. Logs, tokens and statistics use the system clock.
     pub clock: Clock,
     /// Set by [`FakeNodes`](crate::FakeNodes): the node has no machine, so no file is read or written for it.
     pub fake: Option<FakeNode>,
 }
-
-/// Appends metrics in the text format of Prometheus.
-pub type OtherMetrics = Arc<dyn Fn(&mut String) + Send + Sync>;
 
 /// Node settings chosen by the machine's administrator.
 #[derive(Debug, Clone, Default)]
@@ -206,7 +204,7 @@ impl Default for Config {
             image_pulls: ImagePulls::default(),
             settings: Settings::default(),
             labels: BTreeMap::new(),
-            other_metrics: None,
+            metrics: Registry::default(),
             clock: Clock::default(),
             fake: None,
         }

@@ -23,6 +23,7 @@ use tonic::{Code, Request, Response, Status};
 
 use crate::convert::image_spec;
 use crate::fake_runtime::FakeRuntime;
+use crate::metrics::KubeletMetrics;
 
 /// Timeout of queries and other quick calls.
 const QUERY_TIMEOUT: Duration = Duration::from_secs(10);
@@ -95,10 +96,11 @@ pub(crate) struct Runtime {
     has_machine: bool,
     /// Holds the containers that image rules simulate.
     simulator: Option<FakeRuntime>,
+    metrics: Option<Arc<KubeletMetrics>>,
 }
 
 impl Runtime {
-    pub(crate) fn new(services: Services, has_machine: bool) -> Self {
+    pub(crate) fn new(services: Services, has_machine: bool, metrics: Option<Arc<KubeletMetrics>>) -> Self {
         Self {
             runtime: services.runtime,
             images: services.images,
@@ -107,6 +109,7 @@ impl Runtime {
             pulls: Arc::new(Turns::new(CONCURRENT_PULLS_MAX, NAMESPACE_PULLS_MAX)),
             has_machine,
             simulator: None,
+            metrics,
         }
     }
 
@@ -139,12 +142,12 @@ impl Runtime {
 
     pub(crate) async fn version(&self) -> Result<cri::VersionResponse> {
         let request = cri::VersionRequest { version: "v1".to_owned() };
-        call("Version", QUERY_TIMEOUT, self.runtime.version(Request::new(request))).await
+        self.call("Version", QUERY_TIMEOUT, self.runtime.version(Request::new(request))).await
     }
 
     pub(crate) async fn status(&self) -> Result<cri::StatusResponse> {
         let request = cri::StatusRequest::default();
-        call("Status", QUERY_TIMEOUT, self.runtime.status(Request::new(request))).await
+        self.call("Status", QUERY_TIMEOUT, self.runtime.status(Request::new(request))).await
     }
 
     pub(crate) async fn set_pod_cidr(&self, pod_cidr: String) -> Result<()> {
@@ -152,7 +155,7 @@ impl Runtime {
         let request =
             cri::UpdateRuntimeConfigRequest { runtime_config: Some(cri::RuntimeConfig { network_config }) };
         let response = self.runtime.update_runtime_config(Request::new(request));
-        call("UpdateRuntimeConfig", QUERY_TIMEOUT, response).await?;
+        self.call("UpdateRuntimeConfig", QUERY_TIMEOUT, response).await?;
         Ok(())
     }
 
@@ -164,7 +167,7 @@ impl Runtime {
         });
         let request = cri::ListPodSandboxRequest { filter };
         let response = self.runtime.list_pod_sandbox(Request::new(request));
-        let reply = call("ListPodSandbox", QUERY_TIMEOUT, response).await?;
+        let reply = self.call("ListPodSandbox", QUERY_TIMEOUT, response).await?;
         Ok(reply.items)
     }
 
@@ -176,7 +179,7 @@ impl Runtime {
         });
         let request = cri::ListContainersRequest { filter };
         let response = self.runtime.list_containers(Request::new(request));
-        let mut reply = call("ListContainers", QUERY_TIMEOUT, response).await?;
+        let mut reply = self.call("ListContainers", QUERY_TIMEOUT, response).await?;
         if let Some(simulator) = &self.simulator {
             let selector = uid.map(crate::convert::uid_selector).unwrap_or_default();
             reply.containers.extend(simulator.containers(&selector));
@@ -187,7 +190,7 @@ impl Runtime {
     pub(crate) async fn sandbox_status(&self, id: &str) -> Result<cri::PodSandboxStatus> {
         let request = cri::PodSandboxStatusRequest { pod_sandbox_id: id.to_owned(), ..Default::default() };
         let response = self.runtime.pod_sandbox_status(Request::new(request));
-        let reply = call("PodSandboxStatus", QUERY_TIMEOUT, response).await?;
+        let reply = self.call("PodSandboxStatus", QUERY_TIMEOUT, response).await?;
         let call = "PodSandboxStatus";
         reply.status.ok_or(CallError::Incomplete { call, what: "a status" })
     }
@@ -195,7 +198,7 @@ impl Runtime {
     pub(crate) async fn container_status(&self, id: &str) -> Result<cri::ContainerStatus> {
         let request = cri::ContainerStatusRequest { container_id: id.to_owned(), ..Default::default() };
         let response = self.owner(id).container_status(Request::new(request));
-        let reply = call("ContainerStatus", QUERY_TIMEOUT, response).await?;
+        let reply = self.call("ContainerStatus", QUERY_TIMEOUT, response).await?;
         let call = "ContainerStatus";
         reply.status.ok_or(CallError::Incomplete { call, what: "a status" })
     }
@@ -206,9 +209,9 @@ impl Runtime {
         id: &str,
     ) -> Result<Option<serde_json::Map<String, serde_json::Value>>> {
         let request = cri::ContainerStatusRequest { container_id: id.to_owned(), verbose: true };
-        let reply =
-            call("ContainerStatus", QUERY_TIMEOUT, self.owner(id).container_status(Request::new(request)))
-                .await?;
+        let reply = self
+            .call("ContainerStatus", QUERY_TIMEOUT, self.owner(id).container_status(Request::new(request)))
+            .await?;
         Ok(reply.info.get(coracle_cri::MODULE_INFO).and_then(|text| serde_json::from_str(text).ok()))
     }
 
@@ -220,7 +223,7 @@ impl Runtime {
         let request = cri::RunPodSandboxRequest { config: Some(config), runtime_handler };
         let _permit = self.create_permits.acquire().await;
         let response = self.runtime.run_pod_sandbox(Request::new(request));
-        let reply = call("RunPodSandbox", LIFECYCLE_TIMEOUT, response).await?;
+        let reply = self.call("RunPodSandbox", LIFECYCLE_TIMEOUT, response).await?;
         Ok(reply.pod_sandbox_id)
     }
 
@@ -229,7 +232,7 @@ impl Runtime {
         self.simulator.iter().for_each(|simulator| simulator.stop_sandbox(id));
         let request = cri::StopPodSandboxRequest { pod_sandbox_id: id.to_owned() };
         let response = self.runtime.stop_pod_sandbox(Request::new(request));
-        ignore_not_found(call("StopPodSandbox", LIFECYCLE_TIMEOUT, response).await)
+        ignore_not_found(self.call("StopPodSandbox", LIFECYCLE_TIMEOUT, response).await)
     }
 
     /// Removes a sandbox and its containers. Succeeds if it does not exist.
@@ -237,7 +240,7 @@ impl Runtime {
         self.simulator.iter().for_each(|simulator| simulator.remove_sandbox(id));
         let request = cri::RemovePodSandboxRequest { pod_sandbox_id: id.to_owned() };
         let response = self.runtime.remove_pod_sandbox(Request::new(request));
-        ignore_not_found(call("RemovePodSandbox", LIFECYCLE_TIMEOUT, response).await)
+        ignore_not_found(self.call("RemovePodSandbox", LIFECYCLE_TIMEOUT, response).await)
     }
 
     pub(crate) async fn create_container(
@@ -254,14 +257,14 @@ impl Runtime {
         };
         let _permit = self.create_permits.acquire().await;
         let response = self.select(is_simulated).create_container(Request::new(request));
-        let reply = call("CreateContainer", LIFECYCLE_TIMEOUT, response).await?;
+        let reply = self.call("CreateContainer", LIFECYCLE_TIMEOUT, response).await?;
         Ok(reply.container_id)
     }
 
     pub(crate) async fn start_container(&self, id: &str) -> Result<()> {
         let request = cri::StartContainerRequest { container_id: id.to_owned() };
         let _permit = self.create_permits.acquire().await;
-        call("StartContainer", LIFECYCLE_TIMEOUT, self.owner(id).start_container(Request::new(request)))
+        self.call("StartContainer", LIFECYCLE_TIMEOUT, self.owner(id).start_container(Request::new(request)))
             .await?;
         Ok(())
     }
@@ -274,7 +277,7 @@ impl Runtime {
             ..Default::default()
         };
         let response = self.owner(id).update_container_resources(Request::new(request));
-        call("UpdateContainerResources", QUERY_TIMEOUT, response).await?;
+        self.call("UpdateContainerResources", QUERY_TIMEOUT, response).await?;
         Ok(())
     }
 
@@ -283,7 +286,7 @@ impl Runtime {
         let request = cri::StopContainerRequest { container_id: id.to_owned(), timeout: grace_s };
         let timeout = Duration::from_secs(u64::try_from(grace_s).unwrap_or(0)) + STOP_MARGIN;
         ignore_not_found(
-            call("StopContainer", timeout, self.owner(id).stop_container(Request::new(request))).await,
+            self.call("StopContainer", timeout, self.owner(id).stop_container(Request::new(request))).await,
         )
     }
 
@@ -291,7 +294,7 @@ impl Runtime {
     pub(crate) async fn reopen_log(&self, id: &str) -> Result<()> {
         let request = cri::ReopenContainerLogRequest { container_id: id.to_owned() };
         let response = self.runtime.reopen_container_log(Request::new(request));
-        call("ReopenContainerLog", QUERY_TIMEOUT, response).await?;
+        self.call("ReopenContainerLog", QUERY_TIMEOUT, response).await?;
         Ok(())
     }
 
@@ -299,32 +302,37 @@ impl Runtime {
     pub(crate) async fn remove_container(&self, id: &str) -> Result<()> {
         let request = cri::RemoveContainerRequest { container_id: id.to_owned() };
         let response = self.owner(id).remove_container(Request::new(request));
-        ignore_not_found(call("RemoveContainer", LIFECYCLE_TIMEOUT, response).await)
+        ignore_not_found(self.call("RemoveContainer", LIFECYCLE_TIMEOUT, response).await)
     }
 
     /// Resource usage of each sandbox.
     pub(crate) async fn sandbox_stats(&self) -> Result<Vec<cri::PodSandboxStats>> {
         let request = cri::ListPodSandboxStatsRequest::default();
         let response = self.runtime.list_pod_sandbox_stats(Request::new(request));
-        Ok(call("ListPodSandboxStats", QUERY_TIMEOUT, response).await?.stats)
+        Ok(self.call("ListPodSandboxStats", QUERY_TIMEOUT, response).await?.stats)
     }
 
     /// Resource usage of each running container.
     pub(crate) async fn container_stats(&self) -> Result<Vec<cri::ContainerStats>> {
         let request = cri::ListContainerStatsRequest::default();
         let response = self.runtime.list_container_stats(Request::new(request));
-        Ok(call("ListContainerStats", QUERY_TIMEOUT, response).await?.stats)
+        Ok(self.call("ListContainerStats", QUERY_TIMEOUT, response).await?.stats)
+    }
+
+    /// The runtime's own metrics, by container ID.
+    pub(crate) async fn container_metrics(&self) -> Result<HashMap<String, Vec<cri::Metric>>> {
+        let request = cri::ListPodSandboxMetricsRequest::default();
+        let response = self.runtime.list_pod_sandbox_metrics(Request::new(request));
+        let pods = self.call("ListPodSandboxMetrics", QUERY_TIMEOUT, response).await?.pod_metrics;
+        let containers = pods.into_iter().flat_map(|pod| pod.container_metrics);
+        Ok(containers.map(|container| (container.container_id, container.metrics)).collect())
     }
 
     /// Failed request counts by container ID, for containers that serve requests.
     pub(crate) async fn failed_requests(&self) -> Result<HashMap<String, u64>> {
-        let request = cri::ListPodSandboxMetricsRequest::default();
-        let response = self.runtime.list_pod_sandbox_metrics(Request::new(request));
-        let pods = call("ListPodSandboxMetrics", QUERY_TIMEOUT, response).await?.pod_metrics;
-        let containers = pods.into_iter().flat_map(|pod| pod.container_metrics);
-        let failed = containers.filter_map(|container| {
-            let failed = container.metrics.iter().find(|metric| metric.name == REQUESTS_FAILED)?;
-            Some((container.container_id, failed.value?.value))
+        let failed = self.container_metrics().await?.into_iter().filter_map(|(id, metrics)| {
+            let failed = metrics.iter().find(|metric| metric.name == REQUESTS_FAILED)?;
+            Some((id, failed.value?.value))
         });
         Ok(failed.collect())
     }
@@ -342,24 +350,27 @@ impl Runtime {
             timeout: i64::try_from(timeout.as_secs()).unwrap_or(i64::MAX),
         };
         let timeout = timeout + Duration::from_secs(1);
-        call("ExecSync", timeout, self.owner(id).exec_sync(Request::new(request))).await
+        self.call("ExecSync", timeout, self.owner(id).exec_sync(Request::new(request))).await
     }
 
     /// Returns the streaming URL for executing a command (CRI `Exec`).
     pub(crate) async fn exec_url(&self, request: cri::ExecRequest) -> Result<String> {
         let owner = self.owner(&request.container_id);
-        Ok(call("Exec", QUERY_TIMEOUT, owner.exec(Request::new(request))).await?.url)
+        Ok(self.call("Exec", QUERY_TIMEOUT, owner.exec(Request::new(request))).await?.url)
     }
 
     /// Returns the streaming URL for attaching to a container (CRI `Attach`).
     pub(crate) async fn attach_url(&self, request: cri::AttachRequest) -> Result<String> {
         let owner = self.owner(&request.container_id);
-        Ok(call("Attach", QUERY_TIMEOUT, owner.attach(Request::new(request))).await?.url)
+        Ok(self.call("Attach", QUERY_TIMEOUT, owner.attach(Request::new(request))).await?.url)
     }
 
     /// Returns the streaming URL for forwarding a pod's ports (CRI `PortForward`).
     pub(crate) async fn port_forward_url(&self, request: cri::PortForwardRequest) -> Result<String> {
-        Ok(call("PortForward", QUERY_TIMEOUT, self.runtime.port_forward(Request::new(request))).await?.url)
+        Ok(self
+            .call("PortForward", QUERY_TIMEOUT, self.runtime.port_forward(Request::new(request)))
+            .await?
+            .url)
     }
 
     /// Subscribes to container events. The runtime may send only exits, as the kubelet starts containers
@@ -367,8 +378,9 @@ impl Runtime {
     pub(crate) async fn events(&self) -> Result<BoxStream<cri::ContainerEventResponse>> {
         let mut request = Request::new(cri::GetEventsRequest::default());
         request.metadata_mut().insert(TERMINATION_EVENTS_ONLY, MetadataValue::from_static("true"));
-        let events =
-            call("GetContainerEvents", QUERY_TIMEOUT, self.runtime.get_container_events(request)).await?;
+        let events = self
+            .call("GetContainerEvents", QUERY_TIMEOUT, self.runtime.get_container_events(request))
+            .await?;
         let Some(simulator) = &self.simulator else { return Ok(events) };
         // The simulator's stream never ends, and would hide the end of the other.
         let closed = stream::iter([Err(Status::unavailable("container runtime event stream closed"))]);
@@ -379,7 +391,7 @@ impl Runtime {
     pub(crate) async fn image_status(&self, image: &str) -> Result<Option<cri::Image>> {
         let request = cri::ImageStatusRequest { image: Some(image_spec(image)), ..Default::default() };
         let reply =
-            call("ImageStatus", QUERY_TIMEOUT, self.images.image_status(Request::new(request))).await?;
+            self.call("ImageStatus", QUERY_TIMEOUT, self.images.image_status(Request::new(request))).await?;
         Ok(reply.image)
     }
 
@@ -394,21 +406,22 @@ impl Runtime {
         let request =
             cri::PullImageRequest { image: Some(image), auth, sandbox_config: Some(sandbox_config) };
         let started_at = Instant::now();
-        let reply = call("PullImage", PULL_TIMEOUT, self.images.pull_image(Request::new(request))).await?;
+        let reply =
+            self.call("PullImage", PULL_TIMEOUT, self.images.pull_image(Request::new(request))).await?;
         Ok((reply.image_ref, started_at.elapsed()))
     }
 
     pub(crate) async fn remove_image(&self, image: &str) -> Result<()> {
         let request = cri::RemoveImageRequest { image: Some(image_spec(image)) };
         let response = self.images.remove_image(Request::new(request));
-        ignore_not_found(call("RemoveImage", LIFECYCLE_TIMEOUT, response).await.map(drop))
+        ignore_not_found(self.call("RemoveImage", LIFECYCLE_TIMEOUT, response).await.map(drop))
     }
 
     /// The mount point of the image file system.
     pub(crate) async fn image_mountpoint(&self) -> Result<String> {
         let request = cri::ImageFsInfoRequest::default();
         let response = self.images.image_fs_info(Request::new(request));
-        let reply = call("ImageFsInfo", QUERY_TIMEOUT, response).await?;
+        let reply = self.call("ImageFsInfo", QUERY_TIMEOUT, response).await?;
         let fs_id = reply.image_filesystems.into_iter().find_map(|filesystem| filesystem.fs_id);
         let call = "ImageFsInfo";
         fs_id.map(|id| id.mountpoint).ok_or(CallError::Incomplete { call, what: "a file system" })
@@ -416,8 +429,26 @@ impl Runtime {
 
     pub(crate) async fn list_images(&self) -> Result<Vec<cri::Image>> {
         let request = cri::ListImagesRequest::default();
-        let reply = call("ListImages", QUERY_TIMEOUT, self.images.list_images(Request::new(request))).await?;
+        let reply =
+            self.call("ListImages", QUERY_TIMEOUT, self.images.list_images(Request::new(request))).await?;
         Ok(reply.images)
+    }
+
+    /// Awaits a response, and records the call in the metrics.
+    async fn call<T>(
+        &self,
+        name: &'static str,
+        timeout: Duration,
+        response: impl Future<Output = std::result::Result<Response<T>, Status>>,
+    ) -> Result<T> {
+        let started_at = Instant::now();
+        let result = await_response(name, timeout, response).await;
+        if let Some(metrics) = &self.metrics {
+            let has_failed =
+                result.as_ref().is_err_and(|error| !error.is_compiling() && !error.is_unimplemented());
+            metrics.record_runtime_call(name, started_at.elapsed(), has_failed);
+        }
+        result
     }
 }
 
@@ -428,7 +459,7 @@ fn ignore_not_found<T>(result: Result<T>) -> Result<()> {
     }
 }
 
-async fn call<T>(
+async fn await_response<T>(
     name: &'static str,
     timeout: Duration,
     response: impl Future<Output = std::result::Result<Response<T>, Status>>,
@@ -451,7 +482,7 @@ mod tests {
 
     #[tokio::test]
     async fn panic_fails_only_the_current_call() {
-        let failed = call("Version", QUERY_TIMEOUT, frail()).await.unwrap_err();
+        let failed = await_response("Version", QUERY_TIMEOUT, frail()).await.unwrap_err();
         assert!(matches!(failed, CallError::Rpc { code: Code::Internal, .. }), "{failed}");
     }
 }

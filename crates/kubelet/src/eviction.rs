@@ -29,6 +29,8 @@ use crate::volumes;
 
 /// Monitoring interval, as upstream.
 const PERIOD: Duration = Duration::from_secs(10);
+/// The `eviction_signal` label of a pod that exceeds an `emptyDir` size limit.
+const EMPTY_DIR_SIGNAL: &str = "emptydirfs.limit";
 
 /// Evicts pods when their limits or the node's eviction thresholds are exceeded.
 pub(crate) struct EvictionManager {
@@ -44,6 +46,7 @@ pub(crate) struct EvictionManager {
 impl EvictionManager {
     /// Checks limits and thresholds periodically; never returns.
     pub(crate) async fn run(&self) {
+        self.initialize_metrics();
         let mut watch = ThresholdTracker::default();
         let mut image_dir: Option<PathBuf> = None;
         // The pods evicted since the node came under pressure.
@@ -56,7 +59,7 @@ impl EvictionManager {
             }
             for entry in self.pods.all() {
                 if let Some(message) = self.exceeded_limit(&entry).await {
-                    self.evict(&entry, message, limits::GRACE_S);
+                    self.evict(&entry, EMPTY_DIR_SIGNAL, message, limits::GRACE_S);
                 }
             }
             let policy = &self.config.settings.eviction;
@@ -70,6 +73,15 @@ impl EvictionManager {
             } else if pressures == Pressures::default() {
                 std::mem::take(&mut victims).iter().for_each(|uid| self.pods.resume(uid));
             }
+        }
+    }
+
+    /// Starts the counters at zero, without which `rate()` misses the first eviction.
+    fn initialize_metrics(&self) {
+        let Some(metrics) = &self.node.metrics else { return };
+        let thresholds = self.config.settings.eviction.thresholds.iter();
+        for signal in thresholds.map(|threshold| threshold.signal.name()).chain([EMPTY_DIR_SIGNAL]) {
+            metrics.evictions.with([signal]);
         }
     }
 
@@ -92,7 +104,11 @@ impl EvictionManager {
         measured.unwrap_or_default()
     }
 
-    fn evict(&self, entry: &PodEntry, message: String, grace_s: i64) {
+    fn evict(&self, entry: &PodEntry, signal: &str, message: String, grace_s: i64) {
+        // A pod that is slow to stop can be selected again.
+        if let Some(metrics) = self.node.metrics.as_ref().filter(|_| !entry.observed().is_evicted) {
+            metrics.evictions.with([signal]).inc();
+        }
         self.events.pod_event(&entry.id, None, Type::Warning, reason::EVICTED, &message);
         let eviction = Eviction { reason: reason::EVICTED, message, grace_s, is_rejection: false };
         self.pods.evict(&entry.id.uid, eviction);
@@ -166,7 +182,7 @@ impl EvictionManager {
                 0 => limits::GRACE_S,
                 _ => self.config.settings.eviction.pod_grace_s,
             };
-            self.evict(entry, message(shortage, victim), grace_s);
+            self.evict(entry, signal.name(), message(shortage, victim), grace_s);
         }
         Some(victim.uid.clone())
     }

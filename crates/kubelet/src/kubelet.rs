@@ -6,6 +6,7 @@ use std::sync::Arc;
 use coracle_client::events::Recorder;
 use coracle_client::{Informer, Informers};
 use coracle_cri::Services;
+use coracle_metrics::{Component, Registration};
 use k8s_openapi::api::core::v1::{Pod, Service};
 use kube::Client;
 use tokio::sync::{mpsc, watch};
@@ -27,7 +28,7 @@ use crate::pod_workers::PodWorkers;
 use crate::pods::{PodEntry, PodManager};
 use crate::probes::Prober;
 use crate::static_pods::MirrorPods;
-use crate::stats::Stats;
+use crate::stats::{StateSource, Stats};
 use crate::sync_loop::SyncLoop;
 use crate::{clock_skew, requests, server, static_pods, volumes};
 
@@ -55,12 +56,13 @@ impl Kubelet {
         reported_ready: watch::Sender<bool>,
     ) -> (Self, mpsc::UnboundedReceiver<Arc<PodEntry>>) {
         let config = Arc::new(config);
+        let node = Arc::new(NodeState::new(&config, reported_ready));
         let socket = || Services::remote(coracle_cri::connect_lazy(&config.runtime_endpoint));
-        let runtime = Runtime::new(config.runtime.clone().unwrap_or_else(socket), config.is_real_node());
+        let cri = config.runtime.clone().unwrap_or_else(socket);
+        let runtime = Runtime::new(cri, config.is_real_node(), node.metrics.clone());
         let simulates = config.settings.image_rules.iter().any(|rule| rule.simulation().is_some());
         let runtime = runtime
             .with_simulator(simulates.then(|| FakeRuntime::without_sandboxes(pods.clone(), &config.clock)));
-        let node = Arc::new(NodeState::new(&config, reported_ready));
         let spool = config.outlives_servers.then(|| config.state_dir.join("events.jsonl"));
         let own = || {
             Recorder::with_spool(client.clone(), "kubelet", &config.node_name, spool)
@@ -121,7 +123,7 @@ impl Kubelet {
         SyncLoop {
             config: Arc::clone(&self.config),
             mirrors: Arc::clone(&self.mirrors),
-            pleg: Pleg { runtime: self.runtime.clone(), node: Arc::clone(&node), pods: Arc::clone(&pods) },
+            pleg: Pleg::new(self.runtime.clone(), Arc::clone(&node), Arc::clone(&pods)),
             node,
             pods,
         }
@@ -137,6 +139,16 @@ impl Kubelet {
             prober: Arc::clone(&self.prober),
             stats: Arc::clone(&self.stats),
         })
+    }
+
+    /// Adds the kubelet's metrics to the node's registry until the result is dropped.
+    pub(crate) fn register_metrics(&self) -> Option<[Registration; 2]> {
+        let (registry, recorded) = (&self.config.metrics, self.node.metrics.as_deref()?);
+        let state = StateSource::new(Arc::clone(&self.config), Arc::clone(&self.pods));
+        Some([
+            registry.register(Component::Kubelet, recorded.clone()),
+            registry.register(Component::Kubelet, state),
+        ])
     }
 
     /// Wakes pods and runs probes when they are due, until `stop`.

@@ -28,7 +28,8 @@
 //! | `static_pods` | pods defined by manifest files on the node |
 //! | `fake`, `fake_spec` | nodes with a simulated runtime |
 //! | `fake_runtime` | the runtime of fake nodes, and of containers that image rules simulate |
-//! | `stats` | container and node resource usage |
+//! | `stats` | container, volume and node resource usage, and the metrics that are computed on scrape |
+//! | `metrics` | the counters and histograms that the other modules record |
 //! | `logs`, `server` | container logs, and the node API that serves them |
 //!
 //! Invariants: this crate reaches the API server only through `kube::Client` and the runtime only through
@@ -59,6 +60,7 @@ mod images;
 mod informers;
 mod kubelet;
 mod logs;
+mod metrics;
 mod node;
 mod node_state;
 mod objects;
@@ -91,3 +93,17 @@ pub use informers::NodeInformers;
 pub use node::renew_lease;
 pub use service::{Handle, Service};
 pub use static_pods::COMPONENT_ANNOTATION;
+
+/// The metrics that this crate defines, for `/metrics` and then for the endpoints below it.
+pub const METRICS: &[&[coracle_metrics::Definition]] = {
+    use coracle_metrics::MetricSet as _;
+    &[
+        metrics::KubeletMetrics::DEFINITIONS,
+        stats::StateMetrics::DEFINITIONS,
+        stats::ClaimMetrics::DEFINITIONS,
+        stats::CadvisorMetrics::DEFINITIONS,
+        stats::UsageMetrics::DEFINITIONS,
+        stats::ResourceMetrics::DEFINITIONS,
+        probes::ProbeMetrics::DEFINITIONS,
+    ]
+};

@@ -9,6 +9,7 @@ use parking_lot::RwLock;
 use tokio::sync::watch;
 
 use crate::config::Config;
+use crate::metrics::KubeletMetrics;
 
 /// The state of one kubelet's node.
 pub(crate) struct NodeState {
@@ -24,6 +25,8 @@ pub(crate) struct NodeState {
     pub(crate) shutting_down: watch::Sender<bool>,
     /// Whether the kubelet started without an API server and has not reached one since.
     pub(crate) standalone: AtomicBool,
+    /// `None` on a fake node, which has no endpoint to serve them.
+    pub(crate) metrics: Option<Arc<KubeletMetrics>>,
     facts: RwLock<Arc<NodeFacts>>,
 }
 
@@ -42,6 +45,7 @@ impl NodeState {
             pressures: watch::Sender::new(Pressures::default()),
             shutting_down: watch::Sender::new(false),
             standalone: AtomicBool::new(false),
+            metrics: config.is_real_node().then(Arc::default),
             facts: RwLock::new(Arc::new(facts)),
         }
     }

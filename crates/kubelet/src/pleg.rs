@@ -5,10 +5,11 @@
 
 use std::collections::HashMap;
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use coracle_cri::runtime::v1 as cri;
 use futures::StreamExt as _;
+use parking_lot::Mutex;
 use tonic::Status;
 
 use crate::convert::uid_of;
@@ -26,12 +27,17 @@ const BACKOFF: (Duration, Duration) = (Duration::from_millis(5), Duration::from_
 
 /// Notifies pod workers of container state changes.
 pub(crate) struct Pleg {
-    pub(crate) runtime: Runtime,
-    pub(crate) node: Arc<NodeState>,
-    pub(crate) pods: Arc<PodManager>,
+    runtime: Runtime,
+    node: Arc<NodeState>,
+    pods: Arc<PodManager>,
+    last_relist: Mutex<Option<Instant>>,
 }
 
 impl Pleg {
+    pub(crate) fn new(runtime: Runtime, node: Arc<NodeState>, pods: Arc<PodManager>) -> Self {
+        Self { runtime, node, pods, last_relist: Mutex::default() }
+    }
+
     /// Lists all sandboxes and containers by pod UID, retrying until the runtime responds.
     pub(crate) async fn first_list(&self) -> HashMap<String, RuntimePod> {
         let mut backoff = BACKOFF.0;
@@ -121,8 +127,22 @@ impl Pleg {
         found.map(|e| e.id.uid.clone())
     }
 
-    /// Relists, notifies pods whose state differs, and removes orphaned sandboxes.
+    /// Relists and records the duration, even of a failure: a hung runtime shows as a slow relist.
     async fn relist(&self) -> Result<(), CallError> {
+        let started_at = Instant::now();
+        let previous = self.last_relist.lock().replace(started_at);
+        let result = self.reconcile().await;
+        if let Some(metrics) = &self.node.metrics {
+            metrics.relist.with([]).observe(started_at.elapsed());
+            if let Some(previous) = previous {
+                metrics.relist_interval.with([]).observe(started_at - previous);
+            }
+        }
+        result
+    }
+
+    /// Notifies pods whose state differs from the runtime's, and removes orphaned sandboxes.
+    async fn reconcile(&self) -> Result<(), CallError> {
         let found = self.list().await?;
         let sandboxes: HashMap<String, Vec<(String, bool)>> =
             found.iter().map(|(uid, found)| (uid.clone(), found.sandboxes.clone())).collect();

@@ -115,6 +115,7 @@ async fn serve(service: Box<Service>, shutdown: CancellationToken) -> Result<(),
     };
     let machine = async {
         let Some(server) = server else { return };
+        let _metrics = kubelet.register_metrics();
         let housekeeping = Box::pin(stop.run_until_cancelled(kubelet.run_housekeeping(&informers)));
         tokio::join!(Box::pin(server.run(kubelet.server_host(), stop.clone())), housekeeping);
     };

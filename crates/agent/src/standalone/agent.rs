@@ -8,8 +8,9 @@ use coracle_bootstrap::credentials::NodeCredentials;
 use coracle_bootstrap::live_credentials::{LiveCredentials, NodeIdentity};
 use coracle_bootstrap::renewal::CertRenewer;
 use coracle_bootstrap::{ca_rotation, server_list};
-use coracle_client::{ApiServers, Informer, Informers, user_agent};
+use coracle_client::{ApiServers, ClientMetrics, ClientOptions, Informer, Informers};
 use coracle_images::local::{open_images, puller};
+use coracle_metrics::{Component, Registration, Registry};
 use coracle_uplink::{Port, Uplink};
 use coracle_util::tasks::stop_deadline;
 use futures::future::OptionFuture;
@@ -35,6 +36,8 @@ pub struct StandaloneAgentConfig {
     pub settings: coracle_kubelet::Settings,
     /// Gateway settings.
     pub gateway: coracle_gateway::Settings,
+    /// Where traces and pod logs are exported.
+    pub telemetry: coracle_telemetry::Config,
 }
 
 /// A running [`Agent`] with its uplink, server list and certificate renewal.
@@ -47,6 +50,7 @@ pub struct StandaloneAgent {
     dir: PathBuf,
     shutdown_grace: Duration,
     stop: CancellationToken,
+    _renewal_metrics: Registration,
 }
 
 impl StandaloneAgent {
@@ -59,12 +63,20 @@ impl StandaloneAgent {
         credentials: &NodeCredentials,
         config: StandaloneAgentConfig,
     ) -> Result<Self> {
-        let StandaloneAgentConfig { connectivity, runtime_endpoint, compiles_on_server, settings, gateway } =
-            config;
+        let StandaloneAgentConfig {
+            connectivity,
+            runtime_endpoint,
+            compiles_on_server,
+            settings,
+            gateway,
+            telemetry,
+        } = config;
         let node_name = credentials.node_name().to_owned();
         let shutdown_grace = settings.shutdown_grace;
+        let metrics = Registry::default();
         let mut renewals = CertRenewer::default();
         let live = LiveCredentials::new(credentials, &mut renewals)?;
+        let _renewal_metrics = metrics.register(Component::Kubelet, live.metrics());
         let identity = live.identity().clone();
         let tls = identity.client_tls()?;
         let stop = CancellationToken::new();
@@ -75,11 +87,13 @@ impl StandaloneAgent {
             tokio::spawn(stop.clone().run_until_cancelled_owned(log_reconnects(uplink.clone())));
         }
         let servers = uplink.clone().map_or_else(|| credentials.servers.clone(), ApiServers::via_uplink);
-        let node = coracle_client::remote_with_tls(&servers, tls, None, &user_agent("kubelet"))?;
+        let options =
+            ClientOptions::instrumented("kubelet", &ClientMetrics::register(&metrics, Component::Kubelet));
+        let node = coracle_client::remote_with_tls(&servers, tls, None, options)?;
         if compiles_on_server {
             use_server_compiler(&node, &identity);
         }
-        let proxy = kube_proxy_client(&servers, &identity)?;
+        let proxy = kube_proxy_client(&servers, &identity, &metrics)?;
         let proxy_informers = Informers::new(proxy.clone(), stop.clone());
         let node_routes = uplink.clone().map(|uplink| {
             proxy_informers.restrict::<Node>(&format!("metadata.name={node_name}"));
@@ -108,6 +122,8 @@ impl StandaloneAgent {
             image_pulls: open_image_pulls(data_dir, images.store()),
             settings,
             gateway,
+            telemetry,
+            metrics,
         };
         let agent = Agent::start(config, clients, images).await?;
         tokio::spawn(renewals.run(stop.clone()));
@@ -116,7 +132,7 @@ impl StandaloneAgent {
         let rotation_uplink = uplink.clone().filter(|_| credentials.is_joined);
         let rotation = ca_rotation::run(live, rotation_uplink, Informer::clone(&nodes), client.clone());
         tokio::spawn(stop.clone().run_until_cancelled_owned(rotation));
-        Ok(Self { agent, client, nodes, uplink, dir, shutdown_grace, stop })
+        Ok(Self { agent, client, nodes, uplink, dir, shutdown_grace, stop, _renewal_metrics })
     }
 
     /// A client that authenticates as the node.
@@ -179,8 +195,12 @@ async fn log_reconnects(uplink: Uplink) {
 }
 
 /// Returns a client that impersonates `system:kube-proxy`, for cluster-wide reads that a node may not make.
-pub(super) fn kube_proxy_client(servers: &ApiServers, identity: &NodeIdentity) -> Result<kube::Client> {
+pub(super) fn kube_proxy_client(
+    servers: &ApiServers,
+    identity: &NodeIdentity,
+    metrics: &Registry,
+) -> Result<kube::Client> {
     let tls = identity.client_tls()?;
-    let agent = user_agent("proxy");
-    Ok(coracle_client::remote_impersonating(servers, tls, "system:kube-proxy", &agent)?)
+    let options = ClientOptions::instrumented("proxy", &ClientMetrics::register(metrics, Component::Proxy));
+    Ok(coracle_client::remote_impersonating(servers, tls, "system:kube-proxy", options)?)
 }

@@ -9,9 +9,10 @@ use coracle_bootstrap::credentials::NodeCredentials;
 use coracle_bootstrap::live_credentials::LiveCredentials;
 use coracle_bootstrap::renewal::CertRenewer;
 use coracle_bootstrap::server_list;
-use coracle_client::{Delta, Informers, api_message, user_agent};
+use coracle_client::{ClientMetrics, ClientOptions, Delta, Informers, api_message};
 use coracle_cri::runtime::v1 as cri;
 use coracle_images::local::{open_images, puller};
+use coracle_metrics::{Component, Registry};
 use coracle_plan::services::TUNNEL_ADDRESS;
 use coracle_uplink::Port;
 use coracle_util::tasks::Tasks;
@@ -46,6 +47,10 @@ pub struct StandaloneRuntimeConfig {
     pub allow_host_network: bool,
     /// Ports on this machine's loopback that pods may connect to.
     pub exposed_host_ports: Vec<u16>,
+    /// The registry for the runtime's metrics.
+    pub metrics: Registry,
+    /// Where traces and pod logs are exported.
+    pub telemetry: coracle_telemetry::Config,
 }
 
 /// Starts the runtime in `data_dir`, which the caller has locked, and returns the path of its CRI socket.
@@ -71,12 +76,14 @@ pub async fn start_runtime(
             let connectivity = Connectivity::UplinkAndPort(config.node_ip);
             let uplink =
                 connectivity.start_uplink(&node_name, &credentials.servers, &tls, &[Port::Network], stop);
-            let client =
-                coracle_client::remote_with_tls(&credentials.servers, tls, None, &user_agent("runtime"))?;
+            let requests = ClientMetrics::register(&config.metrics, Component::Kubelet);
+            let options = ClientOptions::instrumented("runtime", &requests);
+            let client = coracle_client::remote_with_tls(&credentials.servers, tls, None, options)?;
             Some((credentials, identity, uplink, client))
         }
         None => None,
     };
+    let telemetry = coracle_telemetry::Service::new(config.telemetry, &node_name, &config.metrics);
     let runtime = RuntimeConfig {
         node_name: &node_name,
         node_ip: config.node_ip,
@@ -86,6 +93,8 @@ pub async fn start_runtime(
         gateway_ports: Vec::new(),
         allow_privileged: config.allow_privileged,
         host_commands: Default::default(),
+        metrics: &config.metrics,
+        telemetry: telemetry.handle(),
         joined: joined.as_ref().map(|(credentials, identity, uplink, client)| JoinedCluster {
             identity,
             servers: &credentials.servers,
@@ -96,6 +105,8 @@ pub async fn start_runtime(
     };
     let images = puller(open_images(Some(&data_dir.join("images")))?, data_dir);
     let (fabric, services) = runtime.start(images, tasks, stop)?;
+    let dialer = coracle_gateway::Network::in_process(fabric.clone()).telemetry_dialer(config.node_ip);
+    tasks.spawn("telemetry", telemetry.run(dialer, stop.clone()));
     if let Some(cidr) = config.pod_cidr {
         let network_config = Some(cri::NetworkConfig { pod_cidr: cidr.to_string() });
         let request =
@@ -112,7 +123,8 @@ pub async fn start_runtime(
             "tunnel address",
             advertise_tunnel_address(client.clone(), node_name, address, stop.clone()),
         );
-        let informers = Informers::new(kube_proxy_client(&credentials.servers, identity)?, stop.clone());
+        let informers =
+            Informers::new(kube_proxy_client(&credentials.servers, identity, &config.metrics)?, stop.clone());
         let servers = credentials.servers.clone();
         tasks.spawn("server list watcher", server_list::watch(servers, informers, pki_dir, stop.clone()));
         tasks.spawn("certificate renewal", renewals.run(stop.clone()));

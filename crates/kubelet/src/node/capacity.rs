@@ -7,6 +7,7 @@ use std::sync::LazyLock;
 
 use coracle_plan::kubelet::eviction::Signal;
 use coracle_plan::kubelet::quantity;
+use coracle_util::host::architecture;
 use k8s_openapi::api::core::v1::NodeSystemInfo;
 use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
 
@@ -87,16 +88,6 @@ impl Capacity {
     }
 }
 
-/// `kubernetes.io/arch` of this machine, as a `GOARCH` name.
-pub(super) fn arch() -> &'static str {
-    match std::env::consts::ARCH {
-        "x86_64" => "amd64",
-        "aarch64" => "arm64",
-        "x86" => "386",
-        other => other,
-    }
-}
-
 /// The Node's `status.nodeInfo`.
 pub(super) fn system_info(
     kubelet: coracle_api::Version,
@@ -111,7 +102,7 @@ fn read_system_info() -> NodeSystemInfo {
     let kernel = rustix::system::uname();
     let machine_id = line("/etc/machine-id");
     NodeSystemInfo {
-        architecture: arch().to_owned(),
+        architecture: architecture().to_owned(),
         boot_id: line("/proc/sys/kernel/random/boot_id"),
         kernel_version: kernel.release().to_string_lossy().into_owned(),
         kube_proxy_version: String::new(),

@@ -10,6 +10,7 @@ use coracle_plan::kubelet::eviction::Pressures;
 use coracle_plan::kubelet::stage::FAKE_NODE;
 use coracle_plan::services::{TUNNEL_ADDRESS, UPLINK};
 use coracle_plan::storage::local_path;
+use coracle_util::host::architecture;
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{
     ContainerImage, DaemonEndpoint, Node, NodeAddress, NodeCondition, NodeDaemonEndpoints, NodeSpec,
@@ -18,7 +19,7 @@ use k8s_openapi::api::core::v1::{
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{ObjectMeta, Time};
 use serde_json::{Value, json};
 
-use super::capacity::{Capacity, arch, system_info};
+use super::capacity::{Capacity, system_info};
 use crate::config::Config;
 use crate::devices;
 use crate::volumes::local_path_dir;
@@ -106,10 +107,10 @@ pub(super) fn node(config: &Config) -> Node {
     let mut labels = config.labels.clone();
     for (key, value) in [
         ("kubernetes.io/os", super::OS),
-        ("kubernetes.io/arch", arch()),
+        ("kubernetes.io/arch", architecture()),
         ("kubernetes.io/hostname", config.node_name.as_str()),
         ("beta.kubernetes.io/os", super::OS),
-        ("beta.kubernetes.io/arch", arch()),
+        ("beta.kubernetes.io/arch", architecture()),
     ] {
         labels.insert(key.to_owned(), value.to_owned());
     }

@@ -12,6 +12,7 @@ mod sandbox;
 mod start;
 mod status;
 mod stop;
+mod timing;
 mod worker;
 
 use std::collections::HashMap;

@@ -55,10 +55,9 @@ pub(super) async fn set_up(
         Err(error) => return Err(error.into()),
     };
     let (config, facts) = (workers.config.clone(), workers.node.facts());
-    let uid = entry.id.uid.clone();
-    let task = tokio::task::spawn_blocking(move || match pod.spec.as_ref() {
-        Some(spec) => volumes::set_up(&config, &uid, &pod, spec, &facts, sources.as_ref()),
-        None => Ok(()),
+    let (uid, metrics) = (entry.id.uid.clone(), workers.node.metrics.clone());
+    let task = tokio::task::spawn_blocking(move || {
+        volumes::set_up(&config, &uid, &pod, &facts, sources.as_ref(), metrics.as_deref())
     });
     Ok(task.await??)
 }

@@ -19,14 +19,14 @@ use super::worker::PodState;
 use super::{PodWorkers, image_rules};
 use crate::checkpoint;
 use crate::convert::{self, ContainerInput};
-use crate::cri::Runtime;
+use crate::cri::{CallError, Runtime};
 use crate::hooks;
 use crate::hosts_file;
 use crate::identity;
 use crate::pods::PodEntry;
 use crate::security;
 use crate::termination_message;
-use crate::volumes::{self, MountInput};
+use crate::volumes::{self, MountInput, Mounts};
 
 /// Timeout of a `postStart` hook. Kubernetes has none; deleting the pod interrupts the hook.
 const POST_START_TIMEOUT: Duration = Duration::from_secs(24 * 3600);
@@ -69,7 +69,7 @@ pub(super) async fn create(
         Some(options) if !options.check_references => Vec::new(),
         _ => make_environment(workers, entry, state, sandbox, container, attempt).await?,
     };
-    let (mut mounts, mut managed_files) = (Vec::new(), Vec::new());
+    let (mut mounts, mut managed_files) = (Mounts::default(), Vec::new());
     if workers.config.is_real_node() && simulation.is_none() {
         let input =
             MountInput { uid: &entry.id.uid, environment: &environment, images: &sync_context.volumes };
@@ -85,18 +85,18 @@ pub(super) async fn create(
         let texts = expand_all(list.as_deref().unwrap_or_default(), &environment);
         texts.map_err(config_error)
     };
-    let resolved = volumes::resolved_mounts_annotation(&workers.config, spec, container, &environment);
+    let image_mounts = mounts.list.iter().filter(|mount| mount.image.is_some()).count();
     let input = ContainerInput {
         attempt,
         image_ref: sync_context.images.remove(name).unwrap_or_default(),
         command: expanded(&container.command)?,
         args: expanded(&container.args)?,
-        mounts,
+        mounts: mounts.list,
         managed_files,
         environment,
     };
     let mut config = convert::container_config(&entry.id, spec, container, input);
-    config.annotations.extend(resolved);
+    config.annotations.extend(mounts.annotation);
     if let Some(resources) = config.linux.as_mut().and_then(|linux| linux.resources.as_mut()) {
         resources.oom_score_adj = convert::oom_score_adj(&state.pod);
     }
@@ -117,6 +117,11 @@ pub(super) async fn create(
     let sandbox_id = sandbox.id.clone();
     let created =
         workers.runtime.create_container(&sandbox_id, config, sandbox_config, simulation.is_some()).await;
+    if let Some(metrics) = &workers.node.metrics
+        && !created.as_ref().is_err_and(CallError::is_compiling)
+    {
+        metrics.record_image_mounts(image_mounts, created.is_err());
+    }
     let id = created.map_err(|e| {
         let reason = if e.is_compiling() { reason::COMPILING } else { reason::CREATE_CONTAINER_ERROR };
         StartError::new(reason, e.to_string())

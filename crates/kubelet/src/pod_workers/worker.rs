@@ -24,6 +24,7 @@ use tokio_util::sync::CancellationToken;
 
 use super::image_rules::PodRules;
 use super::status::ReportedStatus;
+use super::timing::SyncTiming;
 use super::{PodWorkers, execute, refresh};
 use crate::config::Config;
 use crate::events::EventRecorder;
@@ -44,6 +45,7 @@ const INTERIM_DELAY: Duration = Duration::from_secs(1);
 pub(crate) struct Worker {
     pub(super) state: PodState,
     pub(super) written: ReportedStatus,
+    timing: SyncTiming,
 }
 
 /// A worker's view of its pod.
@@ -103,7 +105,7 @@ impl Worker {
             pod,
         };
         state.match_rules(config);
-        Self { state, written: ReportedStatus::default() }
+        Self { timing: SyncTiming::new(&state.pod), state, written: ReportedStatus::default() }
     }
 }
 
@@ -115,7 +117,7 @@ pub(super) async fn run(workers: Arc<PodWorkers>, entry: Arc<PodEntry>) {
     let worker = workers.worker(&entry);
     let mut worker = worker.lock().await;
     while let Some(update) = entry.take_update() {
-        let resumes = update.resume;
+        let (started_at, resumes, is_update) = (Instant::now(), update.resume, update.pod.is_some());
         worker.state.apply(update);
         worker.state.match_rules(&workers.config);
         if resumes && worker.state.may_resume(&workers) {
@@ -125,6 +127,14 @@ pub(super) async fn run(workers: Arc<PodWorkers>, entry: Arc<PodEntry>) {
         }
         let result = Box::pin(sync(&workers, &entry, &mut worker)).await;
         publish(&entry, &worker.state);
+        let operation = match result {
+            SyncResult::Finished => "terminated",
+            SyncResult::Idle(_) if worker.state.is_terminating() => "kill",
+            SyncResult::Idle(_) if !worker.timing.has_synced() => "create",
+            SyncResult::Idle(_) if is_update => "update",
+            SyncResult::Idle(_) => "sync",
+        };
+        worker.timing.record_sync(&workers.node, &entry, operation, started_at);
         let until = match result {
             SyncResult::Finished => {
                 remove_logs(&workers.config, &entry).await;
@@ -154,7 +164,7 @@ async fn remove_logs(config: &Config, entry: &PodEntry) {
 }
 
 async fn sync(workers: &PodWorkers, entry: &PodEntry, worker: &mut Worker) -> SyncResult {
-    let Worker { state, written } = worker;
+    let Worker { state, written, timing } = worker;
     for _ in 0..ROUNDS_MAX {
         if let Err(error) = refresh::refresh(&workers.config, &workers.runtime, entry, state).await {
             tracing::debug!(pod = %entry.id.name, %error, "failed to query container runtime");
@@ -163,6 +173,7 @@ async fn sync(workers: &PodWorkers, entry: &PodEntry, worker: &mut Worker) -> Sy
         state.init_probes();
         let next = next_plan(&workers.node, &workers.pods, state, written);
         record_events(&workers.events, entry, state, &next);
+        timing.record_status(&workers.node, entry, next.status.as_ref());
         publish(entry, state);
         if next.finished {
             return SyncResult::Finished;
@@ -346,6 +357,9 @@ fn publish(entry: &PodEntry, state: &PodState) {
         containers: state.containers.clone(),
         probes: state.memory.probes.clone(),
         compiling,
+        // A refresh marks the volumes as unmounted, but leaves them in place.
+        has_volumes: state.memory.volumes == Volumes::Mounted || state.refresh_at.is_some(),
+        is_evicted: state.memory.eviction.is_some(),
     };
     entry.publish(observed);
 }

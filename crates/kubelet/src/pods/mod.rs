@@ -68,6 +68,9 @@ pub(crate) struct ObservedPod {
     pub(crate) probes: BTreeMap<String, ContainerProbes>,
     /// Images that the runtime is compiling for containers not yet created.
     pub(crate) compiling: Vec<String>,
+    /// Whether the pod's volumes are set up.
+    pub(crate) has_volumes: bool,
+    pub(crate) is_evicted: bool,
 }
 
 impl ObservedPod {

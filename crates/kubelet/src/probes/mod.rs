@@ -14,6 +14,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use coracle_client::events::Type;
+use coracle_metrics::{MetricSet as _, metrics};
 use coracle_plan::kubelet::probe::{ProbeKind, Timing, timeout_message, warm_up_retry_delay_ms};
 use coracle_plan::kubelet::{ContainerKind, ContainerPhase, containers, field_path};
 use coracle_util::clock::Clock;
@@ -21,10 +22,6 @@ use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{Container, Probe};
 use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
 use parking_lot::Mutex;
-use prometheus_client::encoding::prometheus_text;
-use prometheus_client::metrics::counter::Counter;
-use prometheus_client::metrics::family::Family;
-use prometheus_client::registry::Registry;
 use tokio::sync::Semaphore;
 
 pub(crate) use dial::dial_untrusted;
@@ -41,6 +38,14 @@ const RUNNING_MAX: usize = 64;
 /// How long a probe counts toward that limit. A pod chooses its probes' timeouts, so hanging ones must not block
 /// those of other pods.
 const COUNTED_FOR: Duration = Duration::from_millis(250);
+
+metrics! {
+    /// The metrics of `/metrics/probes`.
+    pub(crate) struct ProbeMetrics {
+        /// Number of times that a container's liveness, readiness, or startup probe has run.
+        probes: Counter("prober_probe_total", ["container", "namespace", "pod", "pod_uid", "probe_type", "result"]),
+    }
+}
 
 /// One probe of one container.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, PartialOrd, Ord)]
@@ -148,9 +153,9 @@ impl Prober {
         self.counts.lock().retain(|(known, _), _| known != key);
     }
 
-    /// Renders the probe counters of running containers in Prometheus' text format.
-    pub(crate) fn render_metrics(&self) -> String {
-        let probes = Family::<_, Counter>::default();
+    /// The probe counters of running containers.
+    pub(crate) fn metrics(&self) -> ProbeMetrics {
+        let metrics = ProbeMetrics::for_scrape();
         for ((key, result), count) in self.counts.lock().iter() {
             let Some(entry) = self.pods.get(&key.uid) else { continue };
             let observed = entry.observed();
@@ -158,24 +163,10 @@ impl Prober {
                 continue;
             };
             let PodId { uid, namespace, name: pod } = &entry.id;
-            let labels = [
-                ("container", record.name.clone()),
-                ("namespace", namespace.clone()),
-                ("pod", pod.clone()),
-                ("pod_uid", uid.clone()),
-                ("probe_type", key.kind.title().to_owned()),
-                ("result", (*result).to_owned()),
-            ];
-            probes.get_or_create(&labels).inc_by(*count);
+            let labels: [&str; 6] = [&record.name, namespace, pod, uid, key.kind.title(), result];
+            metrics.probes.with(labels).add(*count);
         }
-        let mut registry = Registry::default();
-        let help =
-            "[BETA] Cumulative number of a liveness, readiness or startup probe for a container by result";
-        registry.register("prober_probe", help, probes);
-        let mut text = String::new();
-        // Writing to a String cannot fail.
-        let _ = prometheus_text::encode(&mut text, &registry);
-        text
+        metrics
     }
 
     /// The retry delay after a refused connection; `None` once the warm-up is over.

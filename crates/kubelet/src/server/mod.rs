@@ -17,20 +17,16 @@ use std::time::Duration;
 
 use axum::Router;
 use axum::extract::{Request, State};
-use axum::http::{StatusCode, header};
+use axum::http::StatusCode;
 use axum::middleware::{self, Next};
 use axum::response::{IntoResponse, Response};
 use axum::routing::get;
 use axum::{Extension, Json};
-use coracle_plan::kubelet::ContainerPhase;
 use coracle_uplink::{BoxIo, Incoming, Port};
 use coracle_util::fair::{Gate, Limits, Ticket};
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
 use hyper_util::server::conn::auto;
 use hyper_util::service::TowerToHyperService;
-use prometheus_client::encoding::prometheus_text;
-use prometheus_client::metrics::gauge::ConstGauge;
-use prometheus_client::registry::Registry;
 use serde_json::{Value, json};
 use tokio::net::TcpListener;
 use tokio_rustls::TlsAcceptor;
@@ -176,7 +172,8 @@ fn router(host: Arc<Host>) -> Router {
     Router::new()
         .route("/healthz", get(|| async { "ok" }))
         .route("/pods", get(pods))
-        .route("/metrics", get(metrics))
+        .route("/metrics", get(monitoring::metrics))
+        .route("/metrics/cadvisor", get(monitoring::cadvisor_metrics))
         .route("/metrics/resource", get(monitoring::resource_metrics))
         .route("/metrics/probes", get(monitoring::probe_metrics))
         .route("/stats/summary", get(monitoring::summary))
@@ -213,28 +210,6 @@ async fn authorize(Extension(peer): Extension<Peer>, request: Request, next: Nex
 async fn pods(State(host): State<Arc<Host>>) -> Json<Value> {
     let items: Vec<Value> = host.pods.all().iter().map(|entry| json!(&*entry.observed().pod)).collect();
     Json(json!({ "kind": "PodList", "apiVersion": "v1", "metadata": {}, "items": items }))
-}
-
-async fn metrics(State(host): State<Arc<Host>>) -> Response {
-    let entries = host.pods.all();
-    let running = entries
-        .iter()
-        .map(|entry| {
-            let observed = entry.observed();
-            observed.containers.iter().filter(|c| c.state == ContainerPhase::Running).count()
-        })
-        .sum::<usize>();
-    let mut registry = Registry::with_prefix("kubelet");
-    registry.register("active_pods", "Number of pods bound to this node", ConstGauge::new(entries.len()));
-    let labeled = registry.sub_registry_with_label(("container_state".into(), "running".into()));
-    labeled.register("running_containers", "Number of running containers", ConstGauge::new(running));
-    let mut text = String::new();
-    // Writing to a String cannot fail.
-    let _ = prometheus_text::encode(&mut text, &registry);
-    if let Some(render) = &host.config.other_metrics {
-        render(&mut text);
-    }
-    ([(header::CONTENT_TYPE, prometheus_text::CONTENT_TYPE)], text).into_response()
 }
 
 #[cfg(test)]

@@ -1,19 +1,17 @@
-//! Usage and configuration endpoints: `/stats/summary`, `/metrics/resource`, `/metrics/probes` and
-//! `/configz`.
+//! Usage and configuration endpoints: `/stats/summary`, `/metrics` and the paths below it, and `/configz`.
 
-use std::collections::{BTreeMap, HashMap};
+use std::collections::HashMap;
 use std::sync::Arc;
 
 use axum::Json;
-use axum::extract::{Query, State};
+use axum::extract::{Query, RawQuery, State};
 use axum::http::{StatusCode, header};
 use axum::response::{IntoResponse, Response};
-use prometheus_client::encoding::prometheus_text;
+use coracle_metrics::{CONTENT_TYPE, Exposition};
 use serde_json::{Value, json};
 
 use super::Host;
 use crate::cri::CallError;
-use crate::stats;
 
 pub(super) async fn summary(
     State(host): State<Arc<Host>>,
@@ -26,24 +24,31 @@ pub(super) async fn summary(
     }
 }
 
-pub(super) async fn resource_metrics(State(host): State<Arc<Host>>) -> Response {
-    let pods: BTreeMap<_, _> =
-        host.pods.all().iter().map(|entry| (entry.id.uid.clone(), entry.id.clone())).collect();
-    match host.stats.usage().await {
-        Ok(usage) => {
-            ([(header::CONTENT_TYPE, prometheus_text::CONTENT_TYPE)], stats::resource_metrics(&usage, &pods))
-                .into_response()
-        }
-        Err(error) => failed(&error),
+pub(super) async fn metrics(State(host): State<Arc<Host>>, RawQuery(query): RawQuery) -> Response {
+    match host.config.metrics.scrape(query.as_deref()).await {
+        Ok(text) => metrics_response(text),
+        Err(error) => (StatusCode::BAD_REQUEST, format!("{error}\n")).into_response(),
     }
 }
 
+pub(super) async fn cadvisor_metrics(State(host): State<Arc<Host>>) -> Response {
+    metrics_response(Exposition::of(&host.stats.cadvisor_metrics().await).encode())
+}
+
+pub(super) async fn resource_metrics(State(host): State<Arc<Host>>) -> Response {
+    metrics_response(host.stats.resource_metrics().await)
+}
+
 pub(super) async fn probe_metrics(State(host): State<Arc<Host>>) -> Response {
-    ([(header::CONTENT_TYPE, prometheus_text::CONTENT_TYPE)], host.prober.render_metrics()).into_response()
+    metrics_response(Exposition::of(&host.prober.metrics()).encode())
 }
 
 pub(super) async fn configz(State(host): State<Arc<Host>>) -> Json<Value> {
     Json(json!({ "kubeletconfig": host.config.configz() }))
+}
+
+fn metrics_response(text: String) -> Response {
+    ([(header::CONTENT_TYPE, CONTENT_TYPE)], text).into_response()
 }
 
 fn failed(error: &CallError) -> Response {

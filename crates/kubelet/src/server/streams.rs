@@ -9,6 +9,7 @@ use axum::http::header::HOST;
 use axum::http::{HeaderValue, StatusCode, Uri};
 use axum::response::{IntoResponse, Response};
 use coracle_cri::runtime::v1 as cri;
+use coracle_cri::{PROFILE_COMMAND, RUNTIME_NAME};
 use coracle_plan::kubelet::ContainerPhase;
 use hyper::client::conn::http1;
 use hyper_util::rt::TokioIo;
@@ -42,6 +43,9 @@ pub(super) async fn exec(State(host): State<Arc<Host>>, path: Path<String>, requ
     let url = async {
         let (container_id, options) = parse_request(&host, &path, &query)?;
         let Options { command: cmd, stdin, stdout, stderr, tty } = options;
+        if cmd.first().is_some_and(|name| name == PROFILE_COMMAND) {
+            check_profiling(&host, &container_id).await?;
+        }
         let audit_request_id = String::new();
         let requested = cri::ExecRequest { container_id, cmd, tty, stdin, stdout, stderr, audit_request_id };
         host.runtime.exec_url(requested).await.map_err(runtime_rejection)
@@ -85,6 +89,22 @@ pub(super) async fn port_forward(
         host.runtime.port_forward_url(requested).await.map_err(runtime_rejection)
     };
     proxy(url.await, request).await
+}
+
+/// Rejects a request for a profile unless Coracle's runtime runs the container. Others would look for an executable.
+async fn check_profiling(host: &Host, container_id: &str) -> Result<(), Rejection> {
+    if host.runtime.is_simulated(container_id) {
+        let text = "the container is simulated, and only WebAssembly containers can be profiled";
+        return Err((StatusCode::BAD_REQUEST, text.to_owned()));
+    }
+    let name = host.runtime.version().await.map_err(runtime_rejection)?.runtime_name;
+    if name != RUNTIME_NAME {
+        return Err((
+            StatusCode::BAD_REQUEST,
+            format!("container runtime {name:?} does not support profiling"),
+        ));
+    }
+    Ok(())
 }
 
 fn not_found(pod: &str) -> Rejection {

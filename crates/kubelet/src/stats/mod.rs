@@ -3,8 +3,11 @@
 //! A rate needs two samples. The previous request's sample is the first; if it is missing or too old, a new
 //! one is taken a moment earlier. Nothing is sampled in the background.
 
+mod cadvisor;
+mod claims;
 mod machine;
 mod resource;
+mod state;
 mod summary;
 
 use std::collections::HashMap;
@@ -16,8 +19,11 @@ use jiff::Timestamp;
 use tokio::sync::Mutex;
 use tokio::time::Instant;
 
+pub(crate) use cadvisor::CadvisorMetrics;
+pub(crate) use claims::ClaimMetrics;
 pub(crate) use machine::{Disk, Memory, disk, memory, pid_availability};
-pub(crate) use resource::render as resource_metrics;
+pub(crate) use resource::{ResourceMetrics, UsageMetrics};
+pub(crate) use state::{StateMetrics, StateSource};
 
 use crate::config::Config;
 use crate::convert::container_name;

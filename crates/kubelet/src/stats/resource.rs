@@ -1,72 +1,88 @@
 //! `/metrics/resource`: CPU and memory of node, pods and containers, under Kubernetes' stable metric names.
 
-use std::collections::BTreeMap;
-use std::sync::atomic::AtomicU64;
+use std::time::Duration;
 
-use prometheus_client::encoding::prometheus_text;
-use prometheus_client::metrics::counter::Counter;
-use prometheus_client::metrics::family::Family;
-use prometheus_client::metrics::gauge::{ConstGauge, Gauge};
-use prometheus_client::registry::Registry;
+use coracle_metrics::{Exposition, MetricSet as _, metrics};
 
-use super::Usage;
+use super::{Stats, Usage};
 use crate::identity::PodId;
 
-const SCRAPE_ERROR: &str = "resource_scrape_error";
+metrics! {
+    /// The metrics whose samples have timestamps.
+    pub(crate) struct UsageMetrics {
+        /// CPU time used by the container in seconds.
+        container_cpu: Counter("container_cpu_usage_seconds_total", ["container", "namespace", "pod"]),
+        /// Bytes of memory that count toward the container's limit.
+        container_memory: Gauge("container_memory_working_set_bytes", ["container", "namespace", "pod"]),
+        /// CPU time used by the pod's running containers in seconds.
+        pod_cpu: Counter("pod_cpu_usage_seconds_total", ["namespace", "pod"]),
+        /// Bytes of memory used by the pod's containers.
+        pod_memory: Gauge("pod_memory_working_set_bytes", ["namespace", "pod"]),
+        /// CPU time used by the machine in seconds.
+        node_cpu: Counter("node_cpu_usage_seconds_total", []),
+        /// Bytes of the machine's memory that cannot be reclaimed.
+        node_memory: Gauge("node_memory_working_set_bytes", []),
+    }
+}
 
-/// Renders `usage` in Prometheus' text format. `pods` is keyed by UID.
-pub(crate) fn render(usage: &Usage, pods: &BTreeMap<String, PodId>) -> String {
-    let mut registry = Registry::default();
-    let [container, node, pod] =
-        ["container", "node", "pod"].map(|scope| ResourceMetrics::register(&mut registry, scope));
-    node.add(&Vec::new(), usage.node_cpu.total_ns, usage.memory.total.saturating_sub(usage.memory.available));
+metrics! {
+    /// The metrics whose samples have no timestamps.
+    pub(crate) struct ResourceMetrics {
+        /// Start time of the container in seconds since the Unix epoch.
+        start_time: Gauge("container_start_time_seconds", ["container", "namespace", "pod"]),
+        /// 1 if the container runtime failed to report statistics for this scrape, and 0 otherwise.
+        scrape_error: Gauge("resource_scrape_error", []),
+    }
+}
+
+impl Stats {
+    /// Returns the response body.
+    pub(crate) async fn resource_metrics(&self) -> String {
+        let (metrics, usage) = (ResourceMetrics::for_scrape(), self.usage().await);
+        metrics.scrape_error.with([]).set(usage.is_err());
+        let usage = match usage {
+            Ok(usage) => usage,
+            Err(error) => {
+                tracing::warn!(%error, "failed to get container statistics");
+                return Exposition::of(&metrics).encode();
+            }
+        };
+        for container in &usage.containers {
+            let Some(entry) = self.pods.get(&container.uid) else { continue };
+            let observed = entry.observed();
+            let record = observed.containers.iter().find(|record| record.id == container.id);
+            if let Some(time) = record.and_then(|record| record.started_at) {
+                let labels = [&container.name, &entry.id.namespace, &entry.id.name].map(String::as_str);
+                metrics.start_time.with(labels).set(time.as_millisecond() as f64 / 1000.0);
+            }
+        }
+        let mut text = encode_usage(&usage, |uid| Some(self.pods.get(uid)?.id.clone()));
+        text.push_str(&Exposition::of(&metrics).encode());
+        text
+    }
+}
+
+/// Encodes `usage` in Prometheus' text format. `pod` looks up a UID.
+fn encode_usage(usage: &Usage, pod: impl Fn(&str) -> Option<PodId>) -> String {
+    let metrics = UsageMetrics::for_scrape();
+    metrics.node_cpu.with([]).add(Duration::from_nanos(usage.node_cpu.total_ns));
+    metrics.node_memory.with([]).set(usage.memory.total.saturating_sub(usage.memory.available));
     for sample in &usage.containers {
-        let Some(PodId { namespace, name, .. }) = pods.get(&sample.uid) else { continue };
-        let mut labels = vec![("namespace", namespace.clone()), ("pod", name.clone())];
-        pod.add(&labels, sample.cpu.total_ns, sample.memory_bytes);
-        labels.insert(0, ("container", sample.name.clone()));
-        container.add(&labels, sample.cpu.total_ns, sample.memory_bytes);
+        let Some(pod) = pod(&sample.uid) else { continue };
+        let (namespace, pod) = (pod.namespace.as_str(), pod.name.as_str());
+        let cpu = Duration::from_nanos(sample.cpu.total_ns);
+        metrics.pod_cpu.with([namespace, pod]).add(cpu);
+        metrics.pod_memory.with([namespace, pod]).add(sample.memory_bytes);
+        metrics.container_cpu.with([&sample.name, namespace, pod]).add(cpu);
+        metrics.container_memory.with([&sample.name, namespace, pod]).add(sample.memory_bytes);
     }
-    let help = "[STABLE] 1 if there was an error while getting container metrics, 0 otherwise";
-    registry.register(SCRAPE_ERROR, help, ConstGauge::new(0_i64));
-    let mut text = String::new();
-    // Writing to a String cannot fail.
-    let _ = prometheus_text::encode(&mut text, &registry);
     // metrics-server computes CPU rates from sample timestamps, which prometheus-client cannot encode.
-    let timestamp = format!(" {}", usage.time.as_millisecond());
-    let is_usage = |line: &str| !line.starts_with('#') && !line.starts_with(SCRAPE_ERROR);
-    text.lines().flat_map(|line| [line, if is_usage(line) { &timestamp } else { "" }, "\n"]).collect()
-}
-
-type Labels = Vec<(&'static str, String)>;
-
-/// The CPU and memory metrics of containers, pods or the node.
-#[derive(Default)]
-struct ResourceMetrics {
-    cpu: Family<Labels, Counter<f64, AtomicU64>>,
-    memory: Family<Labels, Gauge<u64, AtomicU64>>,
-}
-
-impl ResourceMetrics {
-    fn register(registry: &mut Registry, scope: &str) -> Self {
-        let metrics = Self::default();
-        let help = format!("[STABLE] Cumulative cpu time consumed by the {scope} in core-seconds");
-        registry.register(format!("{scope}_cpu_usage_seconds"), help, metrics.cpu.clone());
-        let help = format!("[STABLE] Current working set of the {scope} in bytes");
-        registry.register(format!("{scope}_memory_working_set_bytes"), help, metrics.memory.clone());
-        metrics
-    }
-
-    fn add(&self, labels: &Labels, cpu_ns: u64, memory_bytes: u64) {
-        self.cpu.get_or_create(labels).inc_by(cpu_ns as f64 / 1e9);
-        self.memory.get_or_create(labels).inc_by(memory_bytes);
-    }
+    let (text, timestamp) = (Exposition::of(&metrics).encode(), format!(" {}", usage.time.as_millisecond()));
+    text.lines().flat_map(|line| [line, if line.starts_with('#') { "" } else { &timestamp }, "\n"]).collect()
 }
 
 #[cfg(test)]
 mod tests {
-    use std::time::Duration;
-
     use super::*;
     use crate::stats::{ContainerUsage, Cpu, Memory};
 
@@ -87,13 +103,12 @@ mod tests {
             containers: vec![container("a"), container("b")],
         };
         let pod = PodId { uid: "u".into(), namespace: "ns".into(), name: "p".into() };
-        let text = render(&usage, &BTreeMap::from([("u".to_owned(), pod)]));
+        let text = encode_usage(&usage, |_| Some(pod.clone()));
         for line in [
             "container_cpu_usage_seconds_total{container=\"a\",namespace=\"ns\",pod=\"p\"} 1.5 5000",
-            "pod_cpu_usage_seconds_total{namespace=\"ns\",pod=\"p\"} 3.0 5000",
+            "pod_cpu_usage_seconds_total{namespace=\"ns\",pod=\"p\"} 3 5000",
             "pod_memory_working_set_bytes{namespace=\"ns\",pod=\"p\"} 200 5000",
             "node_memory_working_set_bytes 6 5000",
-            "resource_scrape_error 0",
             "# TYPE pod_cpu_usage_seconds_total counter",
         ] {
             assert!(text.lines().any(|known| known == line), "{line}\n{text}");

@@ -21,6 +21,7 @@ use std::fs;
 use std::io;
 use std::os::unix::fs::{FileTypeExt as _, PermissionsExt as _, symlink};
 use std::path::{Path, PathBuf};
+use std::time::Instant;
 
 use coracle_cri::RESOLVED_MOUNTS;
 use coracle_cri::runtime::v1 as cri;
@@ -34,11 +35,12 @@ use k8s_openapi::api::core::v1::{Container, Pod, PodSpec, Volume, VolumeMount};
 
 use crate::checkpoint;
 use crate::config::Config;
+use crate::metrics::KubeletMetrics;
 
 pub(crate) use claimed::local_path_root as local_path_dir;
 pub(crate) use env_files::env_files;
 pub(crate) use reclaim::{run as reclaim, run_fake as reclaim_fake};
-pub(crate) use usage::empty_dir_usage;
+pub(crate) use usage::{TreeUsage, empty_dir_usage, tree_usage};
 
 /// Directory levels from the pod's down to the volume's, in the layout of `volume_dir`.
 const VOLUME_DIRS: usize = 2;
@@ -97,69 +99,86 @@ pub(crate) fn set_up(
     config: &Config,
     uid: &str,
     pod: &Pod,
-    spec: &PodSpec,
     node: &NodeFacts,
     sources: Option<&Sources>,
+    metrics: Option<&KubeletMetrics>,
 ) -> Result<(), MountError> {
-    let none = Sources::default();
     let mut size_limit = SizeLimit::default();
-    for volume in spec.volumes.iter().flatten() {
-        let dir = volume_dir(config, uid, volume);
-        let io_error = |source| MountError::Io { volume: volume.name.clone(), source };
-        if sources.is_none() && needs_sources(volume) {
-            // Follows the links of claims.
-            fs::metadata(&dir).map_err(|_| MountError::Outage { volume: volume.name.clone() })?;
-            if matches!(kind(volume), VolumeKind::Files) {
-                atomic::verify(&dir).map_err(|source| MountError::Corrupt {
-                    volume: volume.name.clone(),
-                    dir,
-                    source,
-                })?;
-            }
-            continue;
+    pod.spec.iter().flat_map(|spec| spec.volumes.iter().flatten()).try_for_each(|volume| {
+        let started_at = Instant::now();
+        let result = set_up_volume(config, uid, pod, volume, node, sources, &mut size_limit);
+        if let Some(metrics) = metrics {
+            metrics.record_volume_mount(plugin_name(volume), started_at.elapsed(), result.is_err());
         }
-        let is_new = config.outlives_servers && dir.symlink_metadata().is_err();
-        let sources = sources.unwrap_or(&none);
-        match kind(volume) {
-            VolumeKind::EmptyDir => make_dir(&dir, 0o777).map_err(io_error)?,
-            VolumeKind::Memory => {
-                let target = memory::pod_dir(config, uid).join(sanitize_name(&volume.name));
-                memory::prepare(config)
-                    .and_then(|()| make_dir(&target, 0o777))
-                    .and_then(|()| link(&dir, &target))
-                    .map_err(io_error)?;
-            }
-            VolumeKind::Claim => match sources.volumes.get(&volume.name) {
-                Some(claimed) => {
-                    let target = claimed::prepare(config, &volume.name, claimed)?;
-                    link(&dir, &target).map_err(io_error)?;
-                }
-                // A claim that is already linked is not fetched again.
-                None if is_claim_set_up(config, uid, volume) => {}
-                None => return Err(MountError::Unknown { volume: volume.name.clone() }),
-            },
-            // The runtime mounts image volumes.
-            VolumeKind::Image(_) => {}
-            VolumeKind::Files => {
-                let files = payload(volume, pod, node, sources, &mut size_limit)
-                    .map_err(|source| MountError::Content { volume: volume.name.clone(), source })?;
-                atomic::write(&dir, &files, config.outlives_servers).map_err(io_error)?;
-            }
-            VolumeKind::HostPath(path) => {
-                if !config.settings.allow_host_path {
-                    return Err(MountError::HostPath { volume: volume.name.clone() });
-                }
-                let kind = volume.host_path.as_ref().and_then(|h| h.type_.as_deref()).unwrap_or_default();
-                let path = node_root::resolve(config, Path::new(path));
-                path.and_then(|path| check_host_path(kind, &path)).map_err(io_error)?;
-            }
-            VolumeKind::Unsupported(kind) => {
-                return Err(MountError::Unsupported { volume: volume.name.clone(), kind });
-            }
+        result
+    })
+}
+
+fn set_up_volume(
+    config: &Config,
+    uid: &str,
+    pod: &Pod,
+    volume: &Volume,
+    node: &NodeFacts,
+    sources: Option<&Sources>,
+    size_limit: &mut SizeLimit,
+) -> Result<(), MountError> {
+    let dir = volume_dir(config, uid, volume);
+    let io_error = |source| MountError::Io { volume: volume.name.clone(), source };
+    if sources.is_none() && needs_sources(volume) {
+        // Follows the links of claims.
+        fs::metadata(&dir).map_err(|_| MountError::Outage { volume: volume.name.clone() })?;
+        if matches!(kind(volume), VolumeKind::Files) {
+            atomic::verify(&dir).map_err(|source| MountError::Corrupt {
+                volume: volume.name.clone(),
+                dir,
+                source,
+            })?;
         }
-        if is_new {
-            checkpoint::sync_later(config, &dir);
+        return Ok(());
+    }
+    let is_new = config.outlives_servers && dir.symlink_metadata().is_err();
+    let none = Sources::default();
+    let sources = sources.unwrap_or(&none);
+    match kind(volume) {
+        VolumeKind::EmptyDir => make_dir(&dir, 0o777).map_err(io_error)?,
+        VolumeKind::Memory => {
+            let target = memory::pod_dir(config, uid).join(sanitize_name(&volume.name));
+            memory::prepare(config)
+                .and_then(|()| make_dir(&target, 0o777))
+                .and_then(|()| link(&dir, &target))
+                .map_err(io_error)?;
         }
+        VolumeKind::Claim => match sources.volumes.get(&volume.name) {
+            Some(claimed) => {
+                let target = claimed::prepare(config, &volume.name, claimed)?;
+                link(&dir, &target).map_err(io_error)?;
+            }
+            // A claim that is already linked is not fetched again.
+            None if is_claim_set_up(config, uid, volume) => {}
+            None => return Err(MountError::Unknown { volume: volume.name.clone() }),
+        },
+        // The runtime mounts image volumes.
+        VolumeKind::Image(_) => {}
+        VolumeKind::Files => {
+            let files = payload(volume, pod, node, sources, size_limit)
+                .map_err(|source| MountError::Content { volume: volume.name.clone(), source })?;
+            atomic::write(&dir, &files, config.outlives_servers).map_err(io_error)?;
+        }
+        VolumeKind::HostPath(path) => {
+            if !config.settings.allow_host_path {
+                return Err(MountError::HostPath { volume: volume.name.clone() });
+            }
+            let kind = volume.host_path.as_ref().and_then(|h| h.type_.as_deref()).unwrap_or_default();
+            let path = node_root::resolve(config, Path::new(path));
+            path.and_then(|path| check_host_path(kind, &path)).map_err(io_error)?;
+        }
+        VolumeKind::Unsupported(kind) => {
+            return Err(MountError::Unsupported { volume: volume.name.clone(), kind });
+        }
+    }
+    if is_new {
+        checkpoint::sync_later(config, &dir);
     }
     Ok(())
 }
@@ -224,16 +243,25 @@ pub(crate) struct MountInput<'a> {
 }
 
 /// The mounts of one container.
+#[derive(Debug, Default)]
+pub(crate) struct Mounts {
+    pub(crate) list: Vec<cri::Mount>,
+    /// The container annotation that lists the mounts whose host paths were resolved within a directory that pods can
+    /// write to. A symlink that the runtime finds in such a path has been planted since.
+    pub(crate) annotation: Option<(String, String)>,
+}
+
+/// Resolves a container's volume mounts to paths on the host.
 pub(crate) fn mounts(
     config: &Config,
     spec: &PodSpec,
     container: &Container,
     input: &MountInput<'_>,
-) -> Result<Vec<cri::Mount>, MountError> {
+) -> Result<Mounts, MountError> {
     if container.volume_devices.as_ref().is_some_and(|devices| !devices.is_empty()) {
         return Err(MountError::Device);
     }
-    let mut out = Vec::new();
+    let (mut out, mut resolved) = (Vec::new(), Vec::new());
     for (index, mount) in container.volume_mounts.iter().flatten().enumerate() {
         let volume = spec
             .volumes
@@ -266,6 +294,10 @@ pub(crate) fn mounts(
             host_path = pinned::hard_link_for_mount(config, input.uid, &container.name, index, &host_path)
                 .map_err(|source| MountError::Io { volume: volume.name.clone(), source })?;
         }
+        if is_confined(config, volume) || (!sub_path.is_empty() && !matches!(kind(volume), VolumeKind::Files))
+        {
+            resolved.push(mount.mount_path.as_str());
+        }
         // Volumes whose content the kubelet manages are always read-only.
         let managed = matches!(kind(volume), VolumeKind::Files)
             || volume.persistent_volume_claim.as_ref().is_some_and(|claim| claim.read_only == Some(true));
@@ -278,26 +310,9 @@ pub(crate) fn mounts(
             ..Default::default()
         });
     }
-    Ok(out)
-}
-
-/// The annotation that lists the mounts whose host paths [`mounts`] has resolved within a directory that pods can
-/// write to. A symlink that the runtime finds in such a path has been planted since.
-pub(crate) fn resolved_mounts_annotation(
-    config: &Config,
-    spec: &PodSpec,
-    container: &Container,
-    environment: &[(String, String)],
-) -> Option<(String, String)> {
-    let is_resolved = |mount: &&VolumeMount| {
-        let has_sub_path = requested_sub_path(mount, environment).is_ok_and(|path| !path.is_empty());
-        spec.volumes.iter().flatten().filter(|volume| volume.name == mount.name).any(|volume| {
-            is_confined(config, volume) || (has_sub_path && !matches!(kind(volume), VolumeKind::Files))
-        })
-    };
-    let resolved = container.volume_mounts.iter().flatten().filter(is_resolved);
-    let paths: Vec<&str> = resolved.map(|mount| mount.mount_path.as_str()).collect();
-    (!paths.is_empty()).then(|| (RESOLVED_MOUNTS.to_owned(), serde_json::json!(paths).to_string()))
+    let annotation =
+        (!resolved.is_empty()).then(|| (RESOLVED_MOUNTS.to_owned(), serde_json::json!(resolved).to_string()));
+    Ok(Mounts { list: out, annotation })
 }
 
 /// Whether a volume's own path was resolved by [`node_root`], where pods can write to its parent.
@@ -397,20 +412,8 @@ fn sub_path(root: &Path, sub: &str, create: bool) -> Result<PathBuf, SubPathErro
 
 /// `<pod>/kubernetes.io~<plugin>~<name>`: flat, as each extra level would have to be created and removed.
 /// Volume names are DNS labels; separators in any other name are replaced.
-fn volume_dir(config: &Config, uid: &str, volume: &Volume) -> PathBuf {
-    let plugin = if volume.config_map.is_some() {
-        "kubernetes.io~configmap"
-    } else if volume.secret.is_some() {
-        "kubernetes.io~secret"
-    } else if volume.downward_api.is_some() {
-        "kubernetes.io~downward-api"
-    } else if volume.projected.is_some() {
-        "kubernetes.io~projected"
-    } else if matches!(kind(volume), VolumeKind::Claim) {
-        "kubernetes.io~local-volume"
-    } else {
-        "kubernetes.io~empty-dir"
-    };
+pub(crate) fn volume_dir(config: &Config, uid: &str, volume: &Volume) -> PathBuf {
+    let plugin = plugin_name(volume).replace('/', "~");
     let (pod, name) = (config.pod_dir(uid), sanitize_name(&volume.name));
     // Pods set up by an older version keep the nested layout.
     let legacy_dir = pod.join("volumes");
@@ -418,6 +421,21 @@ fn volume_dir(config: &Config, uid: &str, volume: &Volume) -> PathBuf {
         legacy_dir.join(plugin).join(name)
     } else {
         pod.join(format!("{plugin}~{name}"))
+    }
+}
+
+/// The name of the Kubernetes volume plugin that would handle `volume`.
+pub(crate) fn plugin_name(volume: &Volume) -> &'static str {
+    match kind(volume) {
+        VolumeKind::EmptyDir | VolumeKind::Memory => "kubernetes.io/empty-dir",
+        VolumeKind::Files if volume.config_map.is_some() => "kubernetes.io/configmap",
+        VolumeKind::Files if volume.secret.is_some() => "kubernetes.io/secret",
+        VolumeKind::Files if volume.downward_api.is_some() => "kubernetes.io/downward-api",
+        VolumeKind::Files => "kubernetes.io/projected",
+        VolumeKind::Claim => "kubernetes.io/local-volume",
+        VolumeKind::HostPath(_) => "kubernetes.io/host-path",
+        VolumeKind::Image(_) => "kubernetes.io/image",
+        VolumeKind::Unsupported(_) => "unsupported",
     }
 }
 
@@ -505,8 +523,12 @@ mod tests {
     }
 
     fn run_with(config: &Config, pod: &Pod, sources: &Sources) -> Result<Vec<cri::Mount>, MountError> {
+        Ok(mounts_of(config, pod, sources)?.list)
+    }
+
+    fn mounts_of(config: &Config, pod: &Pod, sources: &Sources) -> Result<Mounts, MountError> {
         let spec = pod.spec.as_ref().unwrap();
-        set_up(config, "u", pod, spec, &NodeFacts::default(), Some(sources))?;
+        set_up(config, "u", pod, &NodeFacts::default(), Some(sources), None)?;
         let images = HashMap::from([("v".to_owned(), "sha256:1".to_owned())]);
         let input = MountInput { uid: "u", environment: &[("X".into(), "one".into())], images: &images };
         mounts(config, spec, &spec.containers[0], &input)
@@ -554,15 +576,18 @@ mod tests {
 
     #[test]
     fn marks_the_mounts_that_pods_could_replace_with_symlinks() {
-        let mut config = Config::default();
+        let (temp, host_dir) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+        let mut config = config(temp.path());
+        config.settings.allow_host_path = true;
+        let map = serde_json::from_value(json!({"data": {"a": "1"}})).unwrap();
+        let sources =
+            Sources { config_maps: [("m".to_owned(), Some(Arc::new(map)))].into(), ..Sources::default() };
         let is_marked = |config: &Config, volume: &serde_json::Value, sub_path: &str| {
             let pod = pod(volume.clone(), json!({"name": "v", "mountPath": "/x", "subPath": sub_path}));
-            let spec = pod.spec.unwrap();
-            resolved_mounts_annotation(config, &spec, &spec.containers[0], &[])
-                .is_some_and(|it| it.1 == r#"["/x"]"#)
+            mounts_of(config, &pod, &sources).unwrap().annotation.is_some_and(|it| it.1 == r#"["/x"]"#)
         };
-        let (empty, host) =
-            (json!({"name": "v", "emptyDir": {}}), json!({"name": "v", "hostPath": {"path": "/a"}}));
+        let empty = json!({"name": "v", "emptyDir": {}});
+        let host = json!({"name": "v", "hostPath": {"path": host_dir.path()}});
         assert!(is_marked(&config, &empty, "a") && is_marked(&config, &host, "a"));
         assert!(!is_marked(&config, &empty, "") && !is_marked(&config, &host, ""));
         assert!(!is_marked(&config, &json!({"name": "v", "configMap": {"name": "m"}}), "a"));
@@ -600,8 +625,7 @@ mod tests {
             let pod = pod(volume, json!({"name": "v", "mountPath": "/x", "subPath": sub_path}));
             let first = run_with(&config, &pod, &map("old")).unwrap();
             let mounted = format!("{}{file}", first[0].host_path);
-            let spec = pod.spec.as_ref().unwrap();
-            set_up(&config, "u", &pod, spec, &NodeFacts::default(), Some(&map("new"))).unwrap();
+            set_up(&config, "u", &pod, &NodeFacts::default(), Some(&map("new")), None).unwrap();
             assert_eq!(fs::read_to_string(&mounted).unwrap(), "old", "{sub_path}");
             assert_eq!(run_with(&config, &pod, &map("new")).unwrap(), first);
             assert_eq!(fs::read_to_string(&mounted).unwrap(), "new", "{sub_path}");
@@ -614,7 +638,7 @@ mod tests {
         let config = config(temp.path());
         let fields = json!({"items": [{"path": "name", "fieldRef": {"fieldPath": "metadata.name"}}]});
         let pod = pod(json!({"name": "v", "downwardAPI": fields}), json!({"name": "v", "mountPath": "/x"}));
-        let alone = || set_up(&config, "u", &pod, pod.spec.as_ref().unwrap(), &NodeFacts::default(), None);
+        let alone = || set_up(&config, "u", &pod, &NodeFacts::default(), None, None);
         assert!(alone().unwrap_err().to_string().contains("the API server is unavailable"));
         run(&config, &pod).unwrap();
         alone().unwrap();

@@ -12,9 +12,17 @@ use super::{memory, sanitize_name, volume_dir};
 use crate::config::Config;
 
 /// Maximum files scanned per volume; the rest are not counted.
-const FILES_MAX: usize = 1_000_000;
+const FILES_MAX: u64 = 1_000_000;
 /// The unit of `st_blocks`.
 const BLOCK_BYTES: u64 = 512;
+
+/// What a directory tree occupies.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub(crate) struct TreeUsage {
+    pub(crate) bytes: u64,
+    /// Files, directories and links, without the root.
+    pub(crate) files: u64,
+}
 
 /// Bytes in each of the pod's emptyDirs, by name.
 pub(crate) fn empty_dir_usage(config: &Config, uid: &str, pod: &Pod) -> BTreeMap<String, u64> {
@@ -25,23 +33,23 @@ pub(crate) fn empty_dir_usage(config: &Config, uid: &str, pod: &Pod) -> BTreeMap
             VolumeKind::Memory => memory::pod_dir(config, uid).join(sanitize_name(&volume.name)),
             _ => return None,
         };
-        Some((volume.name.clone(), disk_usage(&dir)))
+        Some((volume.name.clone(), tree_usage(&dir).bytes))
     });
     sizes.collect()
 }
 
-/// Disk usage of a directory tree in bytes. Files deleted during the scan are skipped.
-pub(crate) fn disk_usage(dir: &Path) -> u64 {
-    let (mut sum, mut files, mut dirs) = (0_u64, 0, vec![PathBuf::from(dir)]);
+/// Disk usage of a directory tree. Files deleted during the scan are skipped.
+pub(crate) fn tree_usage(dir: &Path) -> TreeUsage {
+    let (mut sum, mut dirs) = (TreeUsage::default(), vec![PathBuf::from(dir)]);
     while let Some(dir) = dirs.pop() {
         for entry in fs::read_dir(&dir).into_iter().flatten().flatten() {
             let Ok(meta) = entry.metadata() else { continue };
-            sum = sum.saturating_add(meta.blocks().saturating_mul(BLOCK_BYTES));
+            sum.bytes = sum.bytes.saturating_add(meta.blocks().saturating_mul(BLOCK_BYTES));
             if meta.is_dir() {
                 dirs.push(entry.path());
             }
-            files += 1;
-            if files >= FILES_MAX {
+            sum.files += 1;
+            if sum.files >= FILES_MAX {
                 return sum;
             }
         }
@@ -59,8 +67,9 @@ mod tests {
         fs::create_dir(temp.path().join("d")).unwrap();
         fs::write(temp.path().join("d/a"), vec![1; 100_000]).unwrap();
         std::os::unix::fs::symlink("/usr", temp.path().join("link")).unwrap();
-        let bytes = disk_usage(temp.path());
+        let TreeUsage { bytes, files } = tree_usage(temp.path());
+        assert_eq!(files, 3);
         assert!((100_000..200_000).contains(&bytes), "{bytes}");
-        assert_eq!(disk_usage(Path::new("/nonexistent")), 0);
+        assert_eq!(tree_usage(Path::new("/nonexistent")), TreeUsage::default());
     }
 }
