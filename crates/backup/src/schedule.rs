@@ -27,6 +27,23 @@ pub struct Series {
     prefix: String,
 }
 
+/// A backup of a [`Series`].
+#[derive(Debug, Clone, Copy)]
+pub struct ScheduledBackup<'a> {
+    /// When it was created, according to its name.
+    pub time: Timestamp,
+    /// The file.
+    pub archive: &'a StoredArchive,
+}
+
+impl ScheduledBackup<'_> {
+    /// Whether it has all image blobs.
+    #[must_use]
+    pub fn is_complete(&self) -> bool {
+        !self.archive.name.contains(&format!("Z{INCOMPLETE}."))
+    }
+}
+
 impl Series {
     /// `cluster` distinguishes this cluster from earlier ones whose servers had the same names.
     #[must_use]
@@ -40,10 +57,18 @@ impl Series {
         format!("{}{}{}", self.prefix, now.strftime(TIME_FORMAT), if is_complete { "" } else { INCOMPLETE })
     }
 
+    /// The backups of this series in `stored`, newest first. Backups dated in the future are ignored.
+    #[must_use]
+    pub fn backups<'a>(&self, stored: &'a [StoredArchive], now: Timestamp) -> Vec<ScheduledBackup<'a>> {
+        let mut backups: Vec<_> = self.members(stored).filter(|backup| backup.time <= now).collect();
+        backups.sort_by_key(|backup| std::cmp::Reverse(backup.time));
+        backups
+    }
+
     /// The time until the next backup is due. Backups dated in the future are ignored.
     #[must_use]
     pub fn until_due(&self, stored: &[StoredArchive], interval: Duration, now: Timestamp) -> Duration {
-        let latest = self.members(stored).map(|(time, _)| time).filter(|time| *time <= now).max();
+        let latest = self.backups(stored, now).first().map(|backup| backup.time);
         latest.map_or(Duration::ZERO, |time| interval.saturating_sub(now.duration_since(time).unsigned_abs()))
     }
 
@@ -53,18 +78,18 @@ impl Series {
     #[must_use]
     pub fn expired<'a>(&self, stored: &'a [StoredArchive], retention: usize, now: Timestamp) -> Vec<&'a str> {
         let mut members: Vec<_> = self.members(stored).collect();
-        members.sort_by_key(|(time, _)| (*time <= now, *time));
-        let is_complete = |name: &&str| !name.contains(&format!("Z{INCOMPLETE}."));
-        let last_complete = members.iter().map(|(_, name)| *name).rfind(is_complete);
+        members.sort_by_key(|backup| (backup.time <= now, backup.time));
+        let last_complete = members.iter().rfind(|backup| backup.is_complete()).map(|backup| backup.archive);
         members.truncate(members.len().saturating_sub(retention));
-        members.into_iter().map(|(_, name)| name).filter(|name| Some(*name) != last_complete).collect()
+        let expired = members.into_iter().filter(|backup| Some(backup.archive) != last_complete);
+        expired.map(|backup| backup.archive.name.as_str()).collect()
     }
 
-    fn members<'a>(&self, stored: &'a [StoredArchive]) -> impl Iterator<Item = (Timestamp, &'a str)> {
+    fn members<'a>(&self, stored: &'a [StoredArchive]) -> impl Iterator<Item = ScheduledBackup<'a>> {
         stored.iter().filter_map(|archive| {
             let (time, _extension) = archive.name.strip_prefix(&self.prefix)?.split_once('.')?;
             let time = Offset::UTC.to_timestamp(DateTime::strptime(TIME_FORMAT, time).ok()?).ok()?;
-            Some((time, archive.name.as_str()))
+            Some(ScheduledBackup { time, archive })
         })
     }
 }

@@ -13,9 +13,10 @@ use coracle_bootstrap::ca_rotation;
 use coracle_bootstrap::credentials::node_credential;
 use coracle_bootstrap::live_credentials::NodeIdentity;
 use coracle_bootstrap::renewal::CertRenewer;
-use coracle_client::{ApiServers, ObjectKey, await_condition, user_agent};
+use coracle_client::{ApiServers, ClientMetrics, ClientOptions, ObjectKey, await_condition, user_agent};
 use coracle_images::local::{open_ephemeral_images, open_images, puller};
 use coracle_kubelet::{FAKE_NODES_MAX, FakeNodes, ImagePulls, NodeInformers, Settings};
+use coracle_metrics::{Component, Registry};
 use coracle_network::NodePortStates;
 use coracle_pki::{TrustBundle, tls};
 use coracle_plan::controllers::certificates::CERTIFICATE_ISSUER;
@@ -66,6 +67,7 @@ pub struct Cluster {
     node_ip: Ipv4Addr,
     settings: Settings,
     gateway: coracle_gateway::Settings,
+    telemetry: coracle_telemetry::Config,
     // Last, so that the directory is unlocked (and a temporary one removed) after all else.
     dir: DataDir,
 }
@@ -127,6 +129,7 @@ impl Cluster {
             node_ip: config.node_ip,
             settings,
             gateway: config.gateway.clone(),
+            telemetry: config.telemetry.clone(),
             dir,
         };
         if config.safe_mode {
@@ -241,12 +244,9 @@ impl Cluster {
         if config.kind_compat != KindCompat::Off {
             standard_class::create(self.admin_client(), self.server().informers()).await?;
         }
-        let no_groups: [&str; 0] = [];
-        let user = UserInfo::new("system:kube-proxy", no_groups);
-        let proxy = self.server().client(user, &user_agent("proxy"));
         let (mut renewals, mut power_states) = (CertRenewer::default(), Vec::new());
         for index in 0..u32::from(config.agents) {
-            power_states.push(self.start_agent(index, config, proxy.clone(), &mut renewals).await?);
+            power_states.push(self.start_agent(index, config, &mut renewals).await?);
         }
         tokio::spawn(renewals.run(self.renewals_stop.clone()));
         progress.report_phase("started nodes");
@@ -358,7 +358,6 @@ impl Cluster {
         &mut self,
         index: u32,
         cluster: &ClusterConfig,
-        proxy: kube::Client,
         renewals: &mut CertRenewer,
     ) -> Result<NodePower> {
         let node_name = cluster.node_name(index);
@@ -371,10 +370,9 @@ impl Cluster {
             }
             (settings.allow_host_path, settings.node_mounts) = (true, Some(spec.mounts.clone()));
         }
-        let node = UserInfo::new(format!("system:node:{node_name}"), ["system:nodes"]);
         let name = node_name.clone();
-        let identity =
-            renewals.issue_with(self.server().pki(), move |pki| node_credential(pki, &name, node_ip))?;
+        let identity = renewals
+            .issue_with("kubelet", self.server().pki(), move |pki| node_credential(pki, &name, node_ip))?;
         let config = AgentConfig {
             node_ip,
             listens: true,
@@ -392,16 +390,11 @@ impl Cluster {
             host_commands: self.host_commands(),
             settings,
             gateway: self.gateway.clone(),
+            telemetry: self.telemetry.clone(),
+            metrics: Registry::default(),
             node_name,
         };
-        let informers = self.server().informers();
-        let clients = AgentClients {
-            node: self.server().client(node, &user_agent("kubelet")),
-            proxy,
-            proxy_informers: informers.clone(),
-            node_routes: None,
-            kubelet_informers: Some(NodeInformers::shared(informers, &config.node_name)),
-        };
+        let clients = self.agent_clients(&config);
         let (power, images, clock) =
             (self.power_states.add(config.node_name.clone()), self.images.clone(), self.clock.clone());
         let host_proxy = self.host_proxy.clone();
@@ -424,6 +417,23 @@ impl Cluster {
         let lifecycle = (self.clock.clone(), self.nodes_stop.clone());
         self.nodes.spawn("node", run_real(started, node, power.clone(), lifecycle));
         Ok(power)
+    }
+
+    fn agent_clients(&self, config: &AgentConfig) -> AgentClients {
+        let client = |user, component: Component| {
+            let metrics = ClientMetrics::register(&config.metrics, component);
+            self.server().client(user, ClientOptions::instrumented(component.name(), &metrics))
+        };
+        let no_groups: [&str; 0] = [];
+        let node = UserInfo::new(format!("system:node:{}", config.node_name), ["system:nodes"]);
+        let informers = self.server().informers();
+        AgentClients {
+            node: client(node, Component::Kubelet),
+            proxy: client(UserInfo::new("system:kube-proxy", no_groups), Component::Proxy),
+            proxy_informers: informers.clone(),
+            node_routes: None,
+            kubelet_informers: Some(NodeInformers::shared(informers, &config.node_name)),
+        }
     }
 
     /// What the nodes need to run the host commands of the image rules.
@@ -487,6 +497,7 @@ async fn start_servers(
         backups: None,
         test_controls: controls.clone(),
         overrides: config.overrides.clone(),
+        metrics: Registry::default(),
         key_value_quota_bytes: config.key_value_quota_bytes,
         // Only one server can bind the registry port. All of them serve images on their API port.
         registry: RegistryConfig { port: config.registry.port.filter(|_| index == 0), ..config.registry },

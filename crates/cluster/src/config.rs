@@ -64,6 +64,8 @@ pub struct ClusterConfig {
     pub node: Settings,
     /// Gateway settings for all nodes.
     pub gateway: coracle_gateway::Settings,
+    /// Where the nodes export traces and pod logs.
+    pub telemetry: coracle_telemetry::Config,
 }
 
 /// Whether a cluster has the objects that test suites written for kind assume.
@@ -105,6 +107,7 @@ impl Default for ClusterConfig {
             overrides: Overrides::default(),
             node: Settings::default(),
             gateway: coracle_gateway::Settings::default(),
+            telemetry: coracle_telemetry::Config::default(),
         }
     }
 }

@@ -10,7 +10,7 @@ use kube::api::{ObjectMeta, PostParams};
 
 use crate::port_mapping::PortMapping;
 
-/// An agent with a name and a file system of its own.
+/// An agent with a custom name and a separate file system.
 #[derive(Debug, Clone, Default)]
 pub struct NodeSpec {
     /// The name of the Node.

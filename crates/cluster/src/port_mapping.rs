@@ -4,9 +4,10 @@ use std::collections::HashMap;
 use std::io;
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
-use std::time::Duration;
 
 use anyhow::Context as _;
+use coracle_gateway::FALLBACK_PORTS;
+use coracle_util::fair::accept;
 use futures::FutureExt as _;
 use futures::future::BoxFuture;
 use tokio::net::{TcpListener, TcpStream, UdpSocket};
@@ -20,8 +21,6 @@ const CONNECTIONS_MAX: usize = 4096;
 /// Maximum UDP clients per mapping, each of which takes a socket. A new one replaces the least recently active.
 const SESSIONS_MAX: usize = 256;
 const DATAGRAM_BYTES_MAX: usize = 65_535;
-/// Pause after a failed `accept`, which usually means that descriptors ran out.
-const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(100);
 
 /// A port of the machine that is forwarded to a node.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -78,20 +77,19 @@ async fn forward_tcp(listener: TcpListener, target: SocketAddr) {
     loop {
         tokio::select! {
             Some(_) = connections.join_next() => {}
-            accepted = listener.accept(), if connections.len() < CONNECTIONS_MAX => match accepted {
-                Ok((client, _)) => drop(connections.spawn(relay(client, target))),
-                Err(_) => tokio::time::sleep(ACCEPT_RETRY_DELAY).await,
-            },
+            (client, _) = accept(&listener), if connections.len() < CONNECTIONS_MAX => {
+                connections.spawn(relay(client, target));
+            }
         }
     }
 }
 
 async fn relay(mut client: TcpStream, target: SocketAddr) -> io::Result<()> {
-    let mut node = match (TcpStream::connect(target).await, target.port()) {
-        // Without privileges, the gateway serves these ports on 8080 and 8443.
-        (Err(_), port @ (80 | 443)) if client.local_addr()? != SocketAddr::new(target.ip(), 8000 + port) => {
-            TcpStream::connect((target.ip(), 8000 + port)).await?
-        }
+    // Without privileges, the gateway listens on its fallback ports.
+    let fallback = FALLBACK_PORTS.iter().find(|(port, _)| *port == target.port());
+    let fallback = fallback.map(|(_, port)| SocketAddr::new(target.ip(), *port));
+    let mut node = match (TcpStream::connect(target).await, fallback) {
+        (Err(_), Some(fallback)) if client.local_addr()? != fallback => TcpStream::connect(fallback).await?,
         (connected, _) => connected?,
     };
     client.set_nodelay(true)?;

@@ -23,6 +23,7 @@ use crate::keyvalue::KeyValueApi;
 use crate::membership::{MemberIdentity, MembershipApi, claim_fabric_ip};
 use crate::policies::Policies;
 use crate::remote_compile::Compiler;
+use crate::status::ServerStatus;
 use crate::store::Store;
 
 /// An API server that is not running yet, and the components that it shares with the rest of the server.
@@ -32,9 +33,9 @@ pub(crate) struct ApiServerParts {
     pub(crate) console: Option<Arc<Console>>,
     pub(crate) membership_api: Option<Arc<MembershipApi>>,
     pub(crate) expired_certs: Arc<ExpiredCertApi>,
-    pub(crate) controllers: coracle_controllers::Handle,
     pub(crate) key_values: Arc<KeyValueApi>,
     pub(crate) registry: coracle_registry::Service,
+    pub(crate) status: Arc<ServerStatus>,
     /// `None` unless Secrets are encrypted with the keys that Coracle generated.
     pub(crate) encryption: Option<KeyManager>,
 }
@@ -49,7 +50,6 @@ pub(crate) async fn build_api_server(
     let pki = membership.pki.clone();
     let membership_api =
         store.embedded().map(|store| Arc::new(MembershipApi::new(store.clone(), pki.clone(), has_peers)));
-    let controllers = coracle_controllers::Handle::default();
     let rotation = membership.rotation.as_ref();
     let rotation_api = Arc::new(CaRotationApi::new(store.clone(), pki.clone(), rotation));
     let retired_cas = rotation.map(Rotation::retired_cas).unwrap_or_default();
@@ -65,8 +65,7 @@ pub(crate) async fn build_api_server(
     }
     let key_values = Arc::new(KeyValueApi::new(store.kv(), config.key_value_quota_bytes));
     api.mounts.push(key_values.clone());
-    let metrics = controllers.clone();
-    api.other_metrics = Some(Arc::new(move |out| metrics.render_metrics(out)));
+    let status = ServerStatus::install(config, store, membership, &mut api);
     let console = Console::install(&config.console, &mut api, store.kv())?;
     let token_signer = legacy_token_signer(api.token_signer.clone());
     let encryption = match store.embedded().filter(|_| !config.ephemeral) {
@@ -89,9 +88,9 @@ pub(crate) async fn build_api_server(
         console,
         membership_api,
         expired_certs,
-        controllers,
         key_values,
         registry,
+        status,
         encryption,
     })
 }
@@ -106,7 +105,7 @@ fn api_config(
     let (pki, renewals) = (&membership.pki, &mut membership.renewals);
     let retired_chain = membership.rotation.as_ref().map(Rotation::retired_chain).unwrap_or_default();
     let request = serving_cert_request(config, fabric_ip);
-    let serving = renewals.issue_with(pki, move |pki| {
+    let serving = renewals.issue_with("apiserver", pki, move |pki| {
         let mut serving = pki.issue(&request)?;
         serving.cert_pem.push_str(&retired_chain);
         // Append the CA, since a joining client knows only its fingerprint.
@@ -114,9 +113,10 @@ fn api_config(
         Ok(serving)
     })?;
     let kubelet_client = CertRequest::client("system:apiserver-kubelet-client", Some("system:masters"));
-    let kubelet_client = renewals.issue(pki, kubelet_client)?;
+    let kubelet_client = renewals.issue("apiserver-kubelet-client", pki, kubelet_client)?;
     let front_proxy = CertRequest::client(FrontProxy::NAME, None);
-    let front_proxy = renewals.issue_with(pki, move |pki| Ok(pki.issue_front_proxy(&front_proxy)?))?;
+    let front_proxy = renewals
+        .issue_with("front-proxy-client", pki, move |pki| Ok(pki.issue_front_proxy(&front_proxy)?))?;
     let kubelet_tls = Arc::new(tls::rotating_client(Some(&kubelet_client), pki.ca_pem())?);
     let registry = crate::registry::service(config, store, kubelet_tls.clone());
     let overrides = &config.overrides;
@@ -155,7 +155,7 @@ fn api_config(
         ],
         mount_listen: config.registry.port.map(|port| SocketAddr::new(config.listen.ip(), port)),
         frontend: None,
-        other_metrics: None,
+        metrics: config.metrics.clone(),
         policies: Some(Arc::new(Policies::new(config.policy_images()))),
         authentication: Authentication::default(),
         authorization_webhook: None,

@@ -63,6 +63,8 @@ pub struct ServerConfig {
     pub test_controls: Option<TestControls>,
     /// Settings that differ from Coracle's defaults.
     pub overrides: Overrides,
+    /// The metrics of all components of this server, which the API server serves.
+    pub metrics: coracle_metrics::Registry,
 }
 
 impl ServerConfig {

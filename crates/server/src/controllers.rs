@@ -14,6 +14,11 @@ use coracle_util::host::host_name;
 use ipnet::Ipv4Net;
 use tokio_util::sync::CancellationToken;
 
+/// The name of the controller manager's leader Lease in `kube-system`.
+pub const CONTROLLER_MANAGER_LEASE: &str = "kube-controller-manager";
+/// The name of the scheduler's leader Lease in `kube-system`.
+pub const SCHEDULER_LEASE: &str = "kube-scheduler";
+
 /// The range for pod addresses.
 const CLUSTER_CIDR: Ipv4Net = Ipv4Net::new_assert(Ipv4Addr::new(10, 128, 0, 0), 9);
 /// Prefix length of a node's pod CIDR: 16,382 addresses.
@@ -55,6 +60,7 @@ pub fn controllers_config(root_ca_pem: &str) -> coracle_controllers::Config {
         acme: None,
         clock: Default::default(),
         last_heartbeat: None,
+        metrics: Default::default(),
     }
 }
 

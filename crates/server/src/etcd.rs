@@ -11,6 +11,7 @@ use std::sync::Arc;
 
 use anyhow::{Context as _, Result};
 use coracle_bootstrap::renewal::CertRenewer;
+use coracle_metrics::{Registration, Registry};
 use coracle_pki::{CertRequest, Credential, Pki, Usage, tls};
 use coracle_store::{Embedded, EmbeddedConfig, etcd};
 use coracle_util::host::host_name;
@@ -75,14 +76,21 @@ pub struct StandaloneStore {
     address: SocketAddr,
     tasks: Tasks,
     stop: CancellationToken,
+    _metrics: Registration,
 }
 
 impl StandaloneStore {
-    /// Opens the store and starts serving. `renewals` renews the certificate in `api`, if there is one.
+    /// Opens the store and starts serving. `renewals` renews the certificate in `api`, if there is one. The store
+    /// adds its metrics to `metrics`.
     ///
     /// # Errors
     /// If the store cannot be opened or the address is in use.
-    pub async fn start(store: EmbeddedConfig, api: etcd::Config, renewals: CertRenewer) -> Result<Self> {
+    pub async fn start(
+        store: EmbeddedConfig,
+        api: etcd::Config,
+        renewals: CertRenewer,
+        metrics: &Registry,
+    ) -> Result<Self> {
         let store = Embedded::open(store).await.context("failed to open the store")?;
         let server = match etcd::Server::new(store.clone(), api).await {
             Ok(server) => server,
@@ -95,7 +103,7 @@ impl StandaloneStore {
         let (mut tasks, stop) = (Tasks::default(), CancellationToken::new());
         tasks.spawn("etcd API", server.run(stop.clone()));
         tasks.spawn("certificate renewal", renewals.run(stop.clone()));
-        Ok(Self { store, address, tasks, stop })
+        Ok(Self { _metrics: store.register_metrics(metrics), store, address, tasks, stop })
     }
 
     /// The address of the etcd API.
@@ -151,7 +159,7 @@ pub fn api_config(pki: &Arc<Pki>, listen: EtcdListen, renewals: &mut CertRenewer
             sans.push(ip.to_string());
         }
         let request = CertRequest { cn: "etcd".into(), org: None, sans, usage: Usage::Server };
-        let identity = renewals.issue_with(pki, move |pki| Ok(pki.issue_peer(&request)?))?;
+        let identity = renewals.issue_with("etcd-server", pki, move |pki| Ok(pki.issue_peer(&request)?))?;
         Some(Arc::new(tls::rotating_mutual_server(&identity, pki.peer_ca_pem())?))
     } else {
         None

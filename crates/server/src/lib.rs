@@ -11,6 +11,7 @@ mod apiserver;
 mod apps;
 pub mod backup;
 mod ca_rotation;
+mod client_metrics;
 mod config;
 mod console;
 pub mod controllers;
@@ -31,6 +32,7 @@ mod registry;
 mod remote_compile;
 mod security;
 mod server;
+mod status;
 mod store;
 pub mod test_controls;
 
@@ -43,3 +45,9 @@ pub use overrides::Overrides;
 pub use progress::Progress;
 pub use security::{SecurityConfig, parse_authentication};
 pub use server::Server;
+
+use coracle_metrics::{Definition, MetricSet as _};
+
+/// The metrics that this crate defines.
+pub const METRICS: &[&[Definition]] =
+    &[backup::BackupMetrics::DEFINITIONS, status::UplinkMetrics::DEFINITIONS];

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use anyhow::Result;
 use coracle_api::user::UserInfo;
-use coracle_client::{Informer, Informers, api_message, user_agent};
+use coracle_client::{ClientOptions, Informer, Informers, api_message};
 use coracle_util::clock::Clock;
 use futures::StreamExt as _;
 use k8s_openapi::api::core::v1::Node;
@@ -20,7 +20,7 @@ const PERIOD_S: u64 = 10;
 /// Renewals stop for a node that has been silent this long, after one final renewal outside its slot. Nodes
 /// that fall silent together must expire together, or a partitioned server would evict the pods of the first
 /// to expire.
-const HEARTBEAT_TIMEOUT: Duration = Duration::from_secs(10);
+pub(crate) const HEARTBEAT_TIMEOUT: Duration = Duration::from_secs(10);
 /// Maximum number of concurrent renewals.
 const RENEWALS_MAX: usize = 64;
 /// Timeout for one slot's renewals, so that slow writes cannot stretch the period to a Lease's 40 s.
@@ -31,6 +31,7 @@ pub(crate) struct NodeLeaseRenewer {
     pub(crate) api: coracle_apiserver::Handle,
     pub(crate) informers: Informers,
     pub(crate) clock: Clock,
+    pub(crate) client_options: ClientOptions,
 }
 
 impl NodeLeaseRenewer {
@@ -66,7 +67,8 @@ impl NodeLeaseRenewer {
         // The kubelet creates its Node and the first Lease.
         let Some(uid) = nodes.get(None, &name).and_then(|node| node.metadata.uid.clone()) else { return };
         let node = UserInfo::new(format!("system:node:{name}"), ["system:nodes"]);
-        let client = coracle_client::in_process(self.api.router().into_fn(), node, &user_agent("kubelet"));
+        let client =
+            coracle_client::in_process(self.api.router().into_fn(), node, self.client_options.clone());
         if let Err(error) = coracle_kubelet::renew_lease(&client, &name, &uid, self.clock.now()).await {
             tracing::debug!(node = name, message = api_message(&error), "failed to renew node lease");
         }

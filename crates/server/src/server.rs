@@ -12,8 +12,9 @@ use coracle_api::user::UserInfo;
 use coracle_bootstrap::kubeconfig::kubeconfig_text;
 use coracle_client::events::Recorder;
 use coracle_client::leader::{Durations, Elector};
-use coracle_client::{Informers, user_agent};
+use coracle_client::{ClientOptions, Informers, register_build_info, user_agent};
 use coracle_controllers::TokenSigner;
+use coracle_metrics::{Component, Registration};
 use coracle_pki::{CertRequest, Credential, Pki};
 use coracle_util::durable;
 use coracle_util::tasks::Tasks;
@@ -23,9 +24,12 @@ use tokio_util::sync::CancellationToken;
 use crate::apiserver::{ApiServerParts, build_api_server};
 use crate::backup::{self, BackupScheduler, BackupSource};
 use crate::ca_rotation::{self, CaState};
+use crate::client_metrics::ServerClientMetrics;
 use crate::config::{ServerConfig, reachable};
 use crate::console::Console;
-use crate::controllers::{controllers_config, election_identity, sign_csr};
+use crate::controllers::{
+    CONTROLLER_MANAGER_LEASE, SCHEDULER_LEASE, controllers_config, election_identity, sign_csr,
+};
 use crate::crash_loop::StartRecord;
 use crate::etcd::EtcdListen;
 use crate::membership::{MemberIdentity, MemberTracker, MembershipApi, is_store_lost, recovery};
@@ -54,6 +58,11 @@ pub struct Server {
     start_record: Option<StartRecord>,
     /// Keeps alive the client that [`ExpiredCertApi`] holds weakly.
     _node_reader: Arc<kube::Client>,
+    client_metrics: ServerClientMetrics,
+    _build_info: Registration,
+    /// `None` with an external etcd, which serves its own metrics.
+    _store_metrics: Option<Registration>,
+    _status_metrics: Vec<Registration>,
     api_tasks: Tasks,
     api_stop: CancellationToken,
     tasks: Tasks,
@@ -85,9 +94,9 @@ impl Server {
             console,
             membership_api,
             expired_certs,
-            controllers,
             key_values,
             registry,
+            status,
             encryption,
         } = match build_api_server(&config, &store, &mut membership, has_peers).await {
             Ok(parts) => parts,
@@ -101,7 +110,7 @@ impl Server {
         let url = format!("https://{}", reachable(api.local_addr()));
         let kubeconfig = config.dir.join("kubeconfig");
         let (server_url, path) = (url.clone(), kubeconfig.clone());
-        renewals.issue_with(&pki, move |pki| write_kubeconfig(pki, &server_url, &path))?;
+        renewals.issue_with("admin", &pki, move |pki| write_kubeconfig(pki, &server_url, &path))?;
 
         let (api_stop, mut api_tasks) = (CancellationToken::new(), Tasks::default());
         if let (Some(embedded), Some(record)) = (store.embedded(), membership.record.take()) {
@@ -135,9 +144,10 @@ impl Server {
         }
         tasks.spawn("certificate renewal", renewals.run(stop.clone()));
         tasks.spawn("image replication", registry.clone().run(stop.clone()));
-        let user = controller_manager_user();
+        let client_metrics = ServerClientMetrics::register(&config.metrics);
+        let options = ClientOptions::instrumented("informers", &client_metrics.controller_manager);
         let watcher =
-            Arc::new(coracle_client::in_process(api.router().into_fn(), user, &user_agent("informers")));
+            Arc::new(coracle_client::in_process(api.router().into_fn(), controller_manager_user(), options));
         expired_certs.set_client(&watcher);
         let informers = Informers::new((*watcher).clone(), stop.clone());
         tasks.spawn("key-value stores", key_values.run((*watcher).clone(), informers.clone(), stop.clone()));
@@ -148,6 +158,7 @@ impl Server {
             api,
             pki,
             has_rotated_ca: membership.rotation.is_some(),
+            _store_metrics: store.embedded().map(|store| store.register_metrics(&config.metrics)),
             store,
             url,
             dir: config.dir.clone(),
@@ -155,6 +166,9 @@ impl Server {
             informers,
             start_record,
             _node_reader: watcher,
+            client_metrics,
+            _build_info: register_build_info(&config.metrics, config.overrides.served_apis.version()),
+            _status_metrics: status.register_metrics(&config.metrics),
             api_tasks,
             api_stop,
             tasks,
@@ -169,15 +183,15 @@ impl Server {
                 "failed to remove retired CAs for extension servers"
             );
         }
-        if let Some(schedule) = config.backups.clone() {
-            let client = server.client(admin(), &user_agent("backup"));
-            let scheduler =
-                BackupScheduler::new(schedule, BackupSource::new(&config, &server.store, registry), client);
+        if let Some((schedule, log)) = config.backups.clone().zip(status.backups.clone()) {
+            let client = server.client(admin(), server.client_options("backup"));
+            let source = BackupSource::new(&config, &server.store, registry);
+            let scheduler = BackupScheduler::new(schedule, source, log, client);
             server.tasks.spawn("backup scheduler", scheduler.run(server.stop.clone()));
         }
         if config.controllers && !config.overrides.controllers.is_empty() {
             let identity = election_identity((!config.ephemeral).then_some(config.dir.as_path()))?;
-            server.start_controllers(&identity, token_signer, &config, controllers);
+            server.start_controllers(&identity, token_signer, &config);
         }
         Ok(server)
     }
@@ -185,7 +199,8 @@ impl Server {
     /// Starts the tasks that serve nodes over their uplinks: Lease renewal, node routes and reports of
     /// duplicates.
     fn start_uplink_tasks(&mut self, config: &ServerConfig) {
-        let client = self.client(controller_manager_user(), &user_agent("uplink"));
+        let client = self.client(controller_manager_user(), self.client_options("uplink"));
+        let client_options = self.client_options("kubelet");
         let Self { api, informers, tasks, stop, .. } = self;
         let (duplicates, recorder) =
             (api.uplink_hub().duplicates(), Recorder::new(client, "uplink", &config.name));
@@ -194,7 +209,8 @@ impl Server {
             crate::duplicate_nodes::report(duplicates, recorder, informers.clone(), stop.clone()),
         );
         let clock = config.test_controls.as_ref().map(|controls| controls.clock.clone()).unwrap_or_default();
-        let heartbeats = NodeLeaseRenewer { api: api.clone(), informers: informers.clone(), clock };
+        let heartbeats =
+            NodeLeaseRenewer { api: api.clone(), informers: informers.clone(), clock, client_options };
         tasks.spawn("node lease renewal", heartbeats.run(stop.clone()));
         tasks.spawn(
             "node routes",
@@ -202,10 +218,15 @@ impl Server {
         );
     }
 
+    /// The options of a client whose requests count toward the API server's scrape job.
+    fn client_options(&self, component: &str) -> ClientOptions {
+        ClientOptions::instrumented(component, &self.client_metrics.api_server)
+    }
+
     /// A client in this process that acts as `user`.
     #[must_use]
-    pub fn client(&self, user: UserInfo, user_agent: &str) -> kube::Client {
-        coracle_client::in_process(self.api.router().into_fn(), user, user_agent)
+    pub fn client(&self, user: UserInfo, options: impl Into<ClientOptions>) -> kube::Client {
+        coracle_client::in_process(self.api.router().into_fn(), user, options)
     }
 
     /// An in-process client with administrator permissions.
@@ -320,16 +341,17 @@ impl Server {
         self.store.shutdown().await;
     }
 
-    fn start_controllers(
-        &mut self,
-        identity: &str,
-        token_signer: TokenSigner,
-        config: &ServerConfig,
-
-        handle: coracle_controllers::Handle,
-    ) {
+    fn start_controllers(&mut self, identity: &str, token_signer: TokenSigner, config: &ServerConfig) {
         let (informers, overrides) = (self.informers.clone(), &config.overrides);
-        let controllers = self.client(controller_manager_user(), &user_agent("controller-manager"));
+        let metrics = &config.metrics;
+        let elector = |client: &kube::Client, lease, component| {
+            Elector::new(client.clone(), "kube-system", lease, identity, Durations::default())
+                .with_metrics(metrics, component)
+        };
+        let options =
+            ClientOptions::instrumented("controller-manager", &self.client_metrics.controller_manager);
+        let client = self.client(controller_manager_user(), options);
+        let election = elector(&client, CONTROLLER_MANAGER_LEASE, Component::ControllerManager);
         let (pki, controls) = (self.pki.clone(), config.test_controls.as_ref());
         let clock = controls.map(|controls| controls.clock.clone()).unwrap_or_default();
         let config = coracle_controllers::Config {
@@ -339,40 +361,32 @@ impl Server {
             acme: config.acme.clone(),
             clock: clock.clone(),
             last_heartbeat: controls.map(TestControls::last_heartbeat),
+            metrics: metrics.clone(),
             ..controllers_config(self.pki.ca_pem())
         };
-        let service = coracle_controllers::Service::new(config, controllers.clone(), informers.clone())
-            .only(overrides.controllers.clone())
-            .with_handle(handle);
-        let component = move |stop| service.clone().run(stop);
-        self.spawn_leader_elected("kube-controller-manager", controllers, identity, component);
+        let service = coracle_controllers::Service::new(config, client, informers.clone())
+            .only(overrides.controllers.clone());
+        self.spawn_leader_elected(CONTROLLER_MANAGER_LEASE, election, move |stop| service.clone().run(stop));
         if !overrides.has_nodes {
             return;
         }
-        let scheduler =
-            self.client(UserInfo::new("system:kube-scheduler", NO_GROUPS), &user_agent("scheduler"));
-        let config = coracle_scheduler::Config { clock, ..Default::default() };
-        let service = coracle_scheduler::Service::new(config, scheduler.clone(), informers);
-        self.spawn_leader_elected("kube-scheduler", scheduler, identity, move |stop| {
-            service.clone().run(stop)
-        });
+        let options = ClientOptions::instrumented("scheduler", &self.client_metrics.scheduler);
+        let client = self.client(UserInfo::new("system:kube-scheduler", NO_GROUPS), options);
+        let election = elector(&client, SCHEDULER_LEASE, Component::Scheduler);
+        let config = coracle_scheduler::Config { clock, metrics: metrics.clone(), ..Default::default() };
+        let service = coracle_scheduler::Service::new(config, client, informers);
+        self.spawn_leader_elected(SCHEDULER_LEASE, election, move |stop| service.clone().run(stop));
     }
 
     /// Runs `component` whenever this process holds the Lease `name`. If the store rejects writes for a while
     /// (full disk, lost quorum), leadership ends but guests and the API keep running. `component` restarts
     /// once the Lease is reacquired.
-    fn spawn_leader_elected<F, Fut, E>(
-        &mut self,
-        name: &'static str,
-        client: kube::Client,
-        identity: &str,
-        component: F,
-    ) where
+    fn spawn_leader_elected<F, Fut, E>(&mut self, name: &'static str, mut elector: Elector, component: F)
+    where
         F: Fn(CancellationToken) -> Fut + Send + 'static,
         Fut: Future<Output = Result<(), E>> + Send + 'static,
         E: Into<anyhow::Error> + Send + 'static,
     {
-        let mut elector = Elector::new(client, "kube-system", name, identity, Durations::default());
         let stop = self.stop.clone();
         self.tasks.spawn(name, async move {
             let component = move |stop: CancellationToken| {

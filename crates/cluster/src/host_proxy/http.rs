@@ -108,7 +108,7 @@ fn destination(method: &Method, uri: &Uri) -> Option<(String, u16)> {
     Some((uri.host()?.trim_matches(['[', ']']).to_owned(), port))
 }
 
-/// Sends a request on a connection of its own, which closes with the response. The client's `Host` header is
+/// Sends a request on a dedicated connection, which closes with the response. The client's `Host` header is
 /// preserved, so that tests can address virtual hosts.
 async fn forward(mut request: Request<Incoming>, server: Stream) -> hyper::Result<Response<Body>> {
     let uri = std::mem::take(request.uri_mut());

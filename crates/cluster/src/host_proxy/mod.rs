@@ -15,6 +15,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use coracle_network::{Fabric, Stream};
+use coracle_util::fair::accept;
 use parking_lot::Mutex;
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::Semaphore;
@@ -26,8 +27,6 @@ pub use url::{InvalidProxyUrl, ProxyUrl};
 const CONNECTIONS_MAX: usize = 512;
 /// How long a client may take to send a request's headers or its SOCKS handshake before it is disconnected.
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(30);
-/// The pause after a failed accept, as when the process is out of file descriptors.
-const ACCEPT_RETRY: Duration = Duration::from_millis(100);
 
 /// A bound proxy that does not accept connections yet.
 pub(crate) struct Service {
@@ -60,7 +59,7 @@ impl Service {
         let slots = Arc::new(Semaphore::new(CONNECTIONS_MAX));
         let accepting = async {
             while let Ok(slot) = Arc::clone(&slots).acquire_owned().await {
-                let (socket, handle) = (self.accept().await, self.handle());
+                let (socket, handle) = (accept(&self.listener).await.0, self.handle());
                 tokio::spawn(shutdown.clone().run_until_cancelled_owned(async move {
                     if let Err(error) = serve(socket, &handle).await {
                         tracing::debug!(%error, "proxy connection failed");
@@ -70,16 +69,6 @@ impl Service {
             }
         };
         shutdown.run_until_cancelled(accepting).await;
-    }
-
-    async fn accept(&self) -> TcpStream {
-        loop {
-            match self.listener.accept().await {
-                Ok((socket, _)) => return socket,
-                Err(error) => tracing::warn!(%error, "failed to accept proxy connection"),
-            }
-            tokio::time::sleep(ACCEPT_RETRY).await;
-        }
     }
 }
 

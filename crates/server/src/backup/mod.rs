@@ -4,6 +4,7 @@
 mod api;
 mod scheduler;
 mod source;
+mod status;
 
 pub use api::{PATH, QUORUM_HEADER, SIZE_HEADER};
 pub use source::{server_name, stopped_server_contents};
@@ -11,3 +12,4 @@ pub use source::{server_name, stopped_server_contents};
 pub(crate) use api::BackupApi;
 pub(crate) use scheduler::BackupScheduler;
 pub(crate) use source::{BackupSource, prepare_data_dir};
+pub(crate) use status::{BackupLog, BackupMetrics};

@@ -2,7 +2,7 @@
 //!
 //! Every server backs up independently, so no election is needed. The schedule follows from the archives in the
 //! destination, so restarts neither postpone nor repeat a backup. Results are reported as Events on the
-//! `kube-system` namespace.
+//! `kube-system` namespace, and recorded in a [`BackupLog`].
 
 use std::time::Duration;
 
@@ -17,6 +17,7 @@ use tokio::task::spawn_blocking;
 use tokio_util::sync::CancellationToken;
 
 use super::source::BackupSource;
+use super::status::BackupLog;
 use crate::config::BackupSchedule;
 
 /// The delay after startup. It prevents a server that restarts in a loop from spending its time on backups.
@@ -32,22 +33,32 @@ const CLUSTER_ID_CHARS: usize = 8;
 pub(crate) struct BackupScheduler {
     schedule: BackupSchedule,
     source: BackupSource,
+    log: BackupLog,
     namespaces: Api<Namespace>,
     events: Recorder,
 }
 
 impl BackupScheduler {
-    pub(crate) fn new(schedule: BackupSchedule, source: BackupSource, client: kube::Client) -> Self {
+    pub(crate) fn new(
+        schedule: BackupSchedule,
+        source: BackupSource,
+        log: BackupLog,
+        client: kube::Client,
+    ) -> Self {
         let events = Recorder::new(client.clone(), "backup-scheduler", &source.server);
-        Self { schedule, source, namespaces: Api::all(client), events }
+        Self { schedule, source, log, namespaces: Api::all(client), events }
     }
 
     /// Runs until `stop`. Failed backups are reported and retried.
     pub(crate) async fn run(self, stop: CancellationToken) -> Result<()> {
         let schedule = async {
-            let mut delay = START_DELAY;
+            // If the destination cannot be listed, the first attempt reports why.
+            let until_due = self.list_stored().await.map(|(_, until_due)| until_due).unwrap_or_default();
+            let mut delay = START_DELAY.max(until_due);
             loop {
-                tokio::time::sleep(delay.min(self.schedule.interval)).await;
+                delay = delay.min(self.schedule.interval);
+                self.log.set_next_attempt(delay);
+                tokio::time::sleep(delay).await;
                 delay = self.back_up_if_due().await.unwrap_or_else(|error| {
                     let error = format!("{error:#}");
                     tracing::error!(error, "failed to create scheduled backup");
@@ -56,6 +67,7 @@ impl BackupScheduler {
                         "BackupFailed",
                         &format!("failed to create a backup: {error}"),
                     );
+                    self.log.record_failure(error);
                     RETRY_DELAY
                 });
             }
@@ -65,18 +77,19 @@ impl BackupScheduler {
 
     /// Returns the time until the next backup is due.
     async fn back_up_if_due(&self) -> Result<Duration> {
-        let (series, location) = (self.series().await?, self.schedule.destination.location().clone());
-        let stored = spawn_blocking(move || location.list()).await??;
-        let until_due = series.until_due(&stored, self.schedule.interval, Timestamp::now());
+        let (series, until_due) = self.list_stored().await?;
         if !until_due.is_zero() {
+            self.log.record_up_to_date();
             return Ok(until_due);
         }
         // Without a quorum, stale backups would displace good ones.
         let is_complete = self.source.catch_up().await?;
         self.source.check_encryption_keys().await?;
-        let (contents, schedule) = (self.source.contents().await?, self.schedule.clone());
+        let (contents, schedule, log) =
+            (self.source.contents().await?, self.schedule.clone(), self.log.clone());
         let (archive, missing) =
-            spawn_blocking(move || store(contents, &schedule, &series, is_complete)).await??;
+            spawn_blocking(move || store(contents, &schedule, &series, is_complete, &log)).await??;
+        self.log.record_success();
         tracing::info!(%archive, "created scheduled backup");
         if missing == 0 {
             self.record(Type::Normal, "BackupCreated", &format!("created backup {archive}"));
@@ -87,6 +100,15 @@ impl BackupScheduler {
             self.record(Type::Warning, "BackupIncomplete", &message);
         }
         Ok(self.schedule.interval)
+    }
+
+    /// Lists the destination and records this server's backups. Returns the time until the next one is due.
+    async fn list_stored(&self) -> Result<(Series, Duration)> {
+        let (series, location) = (self.series().await?, self.schedule.destination.location().clone());
+        let (stored, now) = (spawn_blocking(move || location.list()).await??, Timestamp::now());
+        self.log.set_stored(&series.backups(&stored, now));
+        let until_due = series.until_due(&stored, self.schedule.interval, now);
+        Ok((series, until_due))
     }
 
     async fn series(&self) -> Result<Series> {
@@ -113,15 +135,18 @@ fn store(
     schedule: &BackupSchedule,
     series: &Series,
     is_complete: bool,
+    log: &BackupLog,
 ) -> Result<(Location, usize)> {
     let now = Timestamp::now();
     let directory = schedule.destination.location();
     let prune = || {
         let stored = directory.list()?;
-        series
-            .expired(&stored, schedule.retention.get(), now)
-            .iter()
-            .try_for_each(|name| directory.join(name).remove())
+        let expired = series.expired(&stored, schedule.retention.get(), now);
+        expired.iter().try_for_each(|name| directory.join(name).remove())?;
+        let mut retained = series.backups(&stored, now);
+        retained.retain(|backup| !expired.contains(&backup.archive.name.as_str()));
+        log.set_stored(&retained);
+        anyhow::Ok(())
     };
     // Lowering the retention must free a full disk.
     prune()?;

@@ -64,7 +64,7 @@ impl PeerListener {
             sans: vec![self.advertise.to_string()],
             usage: Usage::Both,
         };
-        let identity = renewals.issue_with(pki, move |pki| Ok(pki.issue_peer(&request)?))?;
+        let identity = renewals.issue_with("peer", pki, move |pki| Ok(pki.issue_peer(&request)?))?;
         let server = Arc::new(tls::rotating_mutual_server(&identity, pki.peer_ca_pem())?);
         let client = Arc::new(tls::rotating_client(Some(&identity), pki.peer_ca_pem())?);
         let listener =
