@@ -9,6 +9,7 @@ import { ListPage } from "./lists/ListPage";
 const ObjectPage = lazyComponent(() => import("./objects/ObjectPage"));
 const CreatePage = lazyComponent(() => import("./editor/CreatePage"));
 const LogsPage = lazyComponent(() => import("./logs/LogsPage"));
+const HealthPage = lazyComponent(() => import("./health/HealthPage"));
 const ApplicationPage = lazyComponent(() => import("./applications/ApplicationPage"));
 
 /** Renders the view for the current URL. */
@@ -22,6 +23,7 @@ export function Routes() {
       <Route path="/r/:id/:namespace/:name/:tab?">{(params) => <ObjectPage params={params} />}</Route>
       <Route path="/create" component={CreatePage} />
       <Route path="/logs" component={LogsPage} />
+      <Route path="/health" component={HealthPage} />
       <Route>
         <Page title="Not found">
           <EmptyState icon={Compass} title="This page does not exist." />

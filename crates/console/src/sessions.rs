@@ -105,10 +105,16 @@ impl Sessions {
         }
     }
 
-    /// Authenticates a session token; `None` for other kinds of token.
+    /// Authenticates a session token; `None` for other kinds of token. Sessions remain usable without a
+    /// quorum, so that the console can show what is wrong.
     pub(crate) fn authenticate(&self, token: &str) -> Option<impl Future<Output = Result<UserInfo, Status>>> {
         let secret = token.strip_prefix(TOKEN_PREFIX)?;
-        Some(async move { self.vault.get(Purpose::Session, secret).await?.ok_or_else(Status::unauthorized) })
+        Some(async move {
+            self.vault
+                .get_even_without_quorum(Purpose::Session, secret)
+                .await?
+                .ok_or_else(Status::unauthorized)
+        })
     }
 
     /// Revokes the caller's session, if it authenticated with one.

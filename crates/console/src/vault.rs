@@ -10,6 +10,7 @@
 //! A store snapshot therefore reveals neither a secret nor the token behind it.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use coracle_api::status::Status;
 use coracle_store::{DeleteRequest, KeyRange, Kv, Op, OpResponse, PutRequest, RangeRequest, TxnRequest};
@@ -24,6 +25,8 @@ const OWNER_DIGITS: usize = 16;
 const RANDOM_BYTES: usize = 20;
 /// Maximum number of secrets per user and purpose; beyond it the oldest is revoked.
 const PER_OWNER_MAX: usize = 64;
+/// How long [`Vault::get_even_without_quorum`] waits for a consistent read.
+const CONSISTENT_READ_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The single purpose that a secret is valid for.
 #[derive(Debug, Clone, Copy)]
@@ -88,12 +91,24 @@ impl Vault {
         purpose: Purpose,
         secret: &str,
     ) -> Result<Option<T>, Status> {
-        if !is_secret(secret) {
-            return Ok(None);
+        self.read(purpose, secret, false).await
+    }
+
+    /// Like [`Vault::get`], but falls back to this server's copy of the store, which may lack a recent revocation.
+    pub(crate) async fn get_even_without_quorum<T: DeserializeOwned>(
+        &self,
+        purpose: Purpose,
+        secret: &str,
+    ) -> Result<Option<T>, Status> {
+        if let Ok(Ok(found)) = tokio::time::timeout(CONSISTENT_READ_TIMEOUT, self.get(purpose, secret)).await
+        {
+            return Ok(found);
         }
-        let request = RangeRequest::new(KeyRange::Key(key(purpose, secret).into()));
-        let found = self.0.range(request).await.map_err(unavailable)?;
-        Ok(found.kvs.first().and_then(|kv| unseal(secret, &kv.value)))
+        match self.read(purpose, secret, true).await? {
+            Some(value) => Ok(Some(value)),
+            // Only a consistent read can show that a secret is unknown.
+            None => self.get(purpose, secret).await,
+        }
     }
 
     /// Like [`Vault::get`], and deletes the secret. Only one concurrent caller gets the value.
@@ -111,6 +126,20 @@ impl Vault {
         let Some(deleted) = deleted.first() else { return Ok(None) };
         self.revoke(deleted.lease).await;
         Ok(Some(value))
+    }
+
+    async fn read<T: DeserializeOwned>(
+        &self,
+        purpose: Purpose,
+        secret: &str,
+        serializable: bool,
+    ) -> Result<Option<T>, Status> {
+        if !is_secret(secret) {
+            return Ok(None);
+        }
+        let request = RangeRequest::new(KeyRange::Key(key(purpose, secret).into()));
+        let found = self.0.range(RangeRequest { serializable, ..request }).await.map_err(unavailable)?;
+        Ok(found.kvs.first().and_then(|kv| unseal(secret, &kv.value)))
     }
 
     /// Revokes a lease and its key, so that leases do not outnumber secrets. If that fails, the lease still

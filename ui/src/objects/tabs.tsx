@@ -47,6 +47,12 @@ export const TABS: Tab[] = [
     applies: is("pods"),
     fill: true,
   },
+  {
+    id: "profile",
+    label: "Profile",
+    component: lazyComponent(() => import("../profile/ProfileTab")),
+    applies: is("pods"),
+  },
   { id: "events", label: "Events", component: EventsTab },
   { id: "related", label: "Related", component: RelatedTab },
   { id: "yaml", label: "YAML", component: lazyComponent(() => import("../editor/YamlTab")), fill: true },

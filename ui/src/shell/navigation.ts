@@ -9,6 +9,7 @@ import {
   FolderOpen,
   Globe,
   HardDrive,
+  HeartPulse,
   KeyRound,
   Layers,
   LayoutDashboard,
@@ -60,6 +61,7 @@ export const NAVIGATION: { heading?: string; entries: NavItem[] }[] = [
   {
     heading: "Cluster",
     entries: [
+      { label: "Health", route: "/health", icon: HeartPulse },
       { label: "Nodes", route: "/r/nodes", icon: Server },
       { label: "Namespaces", route: "/r/namespaces", icon: FolderOpen },
       { label: "API resources", route: "/r", icon: Shapes },

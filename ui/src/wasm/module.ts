@@ -91,12 +91,12 @@ const CAPABILITIES = [
     id: "basics",
     title: "Standard I/O",
     allows: "Read stdin, write logs and exit",
-    pattern: `wasi:(cli|io|logging)/|wasi:http/types|coracle:lifecycle/|${P1}`,
+    pattern: `wasi:(cli|io|logging|otel)/|wasi:http/types|coracle:lifecycle/|${P1}`,
   },
 ] as const;
 
 /** Interfaces that a component can import, but not call. */
-const STUBS = /^(fermyon:spin\/|spin:|wasi:otel\/)/;
+const STUBS = /^(fermyon:spin\/|spin:)/;
 
 /** Groups imports by capability. `unknown` lists the imports that the runtime does not provide. */
 export function getCapabilities(imports: readonly string[]): { capabilities: Capability[]; unknown: string[] } {

@@ -15,6 +15,7 @@ test.each([
   ["wasi_snapshot_preview1.fd_write", "basics"],
   ["fermyon:spin/sqlite@2.0.0", "values"],
   ["wasi:logging/logging@0.1.0-draft", "basics"],
+  ["wasi:otel/tracing@0.2.0-rc.2", "basics"],
   ["env.path_open", undefined],
 ])("%s belongs to %s", (name, id) => {
   const { capabilities, unknown } = getCapabilities([name]);
