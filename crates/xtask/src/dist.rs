@@ -10,8 +10,8 @@ use crate::compiler::Compiler;
 use crate::layers::metadata;
 use crate::{cargo_command, run};
 
-/// The training workload: pod startup, each kind of API request, and scheduling at scale.
-const BENCHMARKS: [&str; 3] = ["cluster", "api", "scale"];
+/// The training workload, as arguments of `cargo xtask bench`.
+const BENCHMARKS: [&str; 7] = ["startup", "api", "scheduling", "pods", "http", "--rounds=1", "--no-peers"];
 /// The gateway training workload and the tools that it needs.
 const GATEWAY_BENCHMARK: (&str, [&str; 5]) = ("gateway", ["nginx", "wrk", "ip", "openssl", "unshare"]);
 /// Modules from `wasm-samples/prebuilt` to compile in training, since code that never runs there is optimized
@@ -121,15 +121,15 @@ fn train(root: &Path, compiler: &Compiler) -> Result<PathBuf> {
 
     let program =
         compile(root, "build", &compiler.host, Profile::Dist, &flag("-Cprofile-generate=", &profile_data))?;
+    let output = format!("--output={}", target.join("dist-bench").display());
+    crate::bench::measure(root, &program, &[&BENCHMARKS[..], &[&output]].concat())?;
     let (gateway, tools) = GATEWAY_BENCHMARK;
-    let has_tools = tools.into_iter().all(crate::installed);
-    if !has_tools {
-        println!("warning: skipping PGO training for the gateway, which requires {}", tools.join(", "));
-    }
-    for benchmark in BENCHMARKS.into_iter().chain(has_tools.then_some(gateway)) {
-        let arguments = ["bench", "-p", "coracle", "--bench", benchmark];
+    if tools.into_iter().all(crate::installed) {
+        let arguments = ["bench", "-p", "coracle", "--bench", gateway];
         let mut command = cargo_command(root, &arguments);
         run(command.env("CORACLE_BENCH_PROGRAM", &program).env("CORACLE_BENCH_RUNS", "1"), &arguments)?;
+    } else {
+        println!("warning: skipping PGO training for the gateway, which requires {}", tools.join(", "));
     }
     compile_modules(root, &program, &target.join("dist-images"))?;
     let merged = profile_data.join("merged.profdata");

@@ -1,6 +1,7 @@
 //! `cargo xtask`: the checks that every change must pass, and build and release tasks.
 
 mod arm64;
+mod bench;
 mod compiler;
 mod conformance;
 mod dist;
@@ -41,6 +42,13 @@ enum Task {
     Fix,
     /// Run the Kubernetes conformance suite with the `e2e.test` binary on PATH
     Conformance(conformance::Conformance),
+    /// Compare a release build with the peers on PATH, or run the soak test
+    #[command(disable_help_flag = true)]
+    Bench {
+        /// Sections and options; see `cargo xtask bench --help`
+        #[arg(allow_hyphen_values = true, trailing_var_arg = true)]
+        arguments: Vec<String>,
+    },
     /// Build a binary with profile-guided optimization
     Dist {
         /// Build a portable binary for this target, as `release` does
@@ -68,6 +76,7 @@ fn main() -> Result<()> {
         Task::Verify { deny_skips, .. } => verify(&root, deny_skips),
         Task::Fix => fix(&root),
         Task::Conformance(conformance) => conformance.run(&root),
+        Task::Bench { arguments } => bench::run(&root, &arguments),
         Task::Dist { target } => dist::build(&root, target.as_deref()),
         Task::Release(release) => release.run(&root),
         Task::Arm64 => arm64::check(&root),

@@ -62,6 +62,7 @@ fn install_hint(tool: &str) -> String {
         "componentize-py" => "run `pip install componentize-py`".into(),
         "console" | "node" | "npm" => "install Node.js 20.19 or later with npm".into(),
         "current-go" => "install the current Go release, or set CORACLE_GO to its `go` binary".into(),
+        "ddapm-test-agent" => "run `pip install ddapm-test-agent`".into(),
         "helm" => "install Helm from https://helm.sh/docs/intro/install/".into(),
         "jco" => "run `npm install -g @bytecodealliance/jco hono`".into(),
         "initdb" => "install PostgreSQL and add its programs to PATH, as .ci/run does".into(),
@@ -76,6 +77,7 @@ fn install_hint(tool: &str) -> String {
         "go" => apt("golang-go"),
         "ip" => apt("iproute2"),
         "nft" => apt("nftables"),
+        "promtool" => apt("prometheus"),
         "systemd-analyze" => apt("systemd"),
         _ => apt(tool),
     }

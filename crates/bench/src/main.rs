@@ -1,0 +1,11 @@
+//! `coracle-bench`, which `cargo xtask bench` runs.
+
+#[cfg(target_os = "linux")]
+fn main() -> anyhow::Result<()> {
+    coracle_bench::run(&clap::Parser::parse())
+}
+
+#[cfg(not(target_os = "linux"))]
+fn main() -> anyhow::Result<()> {
+    anyhow::bail!("the benchmarks require Linux")
+}

@@ -1,0 +1,187 @@
+//! HTTP serving and cold starts, compared with `wasmtime serve` and nginx.
+
+use std::net::SocketAddr;
+use std::path::Path;
+use std::time::Instant;
+
+use anyhow::{Context as _, Result, ensure};
+use futures::future::try_join_all;
+use tokio::time::sleep;
+
+use super::Round;
+use crate::client::Http;
+use crate::objects::{application, idle_application};
+use crate::options::Sizes;
+use crate::programs::Build;
+use crate::results::{Comparison, Subject, Unit};
+use crate::servers::{Server, create_namespace, start_nginx, start_wasmtime};
+use crate::statistics::{elapsed_ms, median, percentile};
+use crate::system::{RELAXED, System};
+
+pub const SUMMARY: &[&str] = &[COLD_START, "HTTP request CPU, direct", "HTTP request CPU, proxied"];
+
+const COLD_START: &str = "Cold start latency";
+/// The application that is loaded, and its host name.
+const APP: &str = "hello";
+const DIRECT: &str = "direct";
+const PROXIED: &str = "proxied";
+const NATIVE: &str = "against a native server";
+
+pub async fn round(round: &Round<'_>, results: &mut Comparison) -> Result<()> {
+    let (programs, sizes) = (round.programs, round.sizes);
+    let (mut systems, mut routes) = (Vec::new(), Vec::new());
+    let mut add = |system, subject: &Subject, paths: &[(&[&'static str], SocketAddr)]| {
+        for &(names, address) in paths {
+            routes.push(Route::new(systems.len(), subject.clone(), names, address));
+        }
+        systems.push(system);
+    };
+    for build in round.order(&programs.builds) {
+        let (system, node_port, gateway) = deploy(build, sizes, results).await?;
+        add(system, &build.subject, &[(&[DIRECT, NATIVE], node_port), (&[PROXIED], gateway)]);
+    }
+    if let Some(wasmtime) = programs.peer("wasmtime") {
+        let mut system = System::new()?;
+        let address = start_wasmtime(&mut system, wasmtime).await?;
+        wasmtime_cold_starts(&mut system, wasmtime, sizes, results).await?;
+        add(system, &Subject::WASMTIME, &[(&[DIRECT], address)]);
+    }
+    if let Some((wasmtime, nginx)) = programs.peer("wasmtime").zip(programs.peer("nginx")) {
+        let mut system = System::new()?;
+        let backend = start_wasmtime(&mut system, wasmtime).await?;
+        let address = start_nginx(&mut system, nginx, Some(backend)).await?;
+        add(system, &Subject::Peer("nginx with wasmtime serve"), &[(&[PROXIED], address)]);
+    }
+    if let Some(nginx) = programs.peer("nginx") {
+        let mut system = System::new()?;
+        let address = start_nginx(&mut system, nginx, None).await?;
+        add(system, &Subject::Peer("nginx"), &[(&[NATIVE], address)]);
+    }
+    for _ in 0..sizes.turns {
+        for route in round.order(&mut routes) {
+            route.load(&systems[route.system], sizes).await?;
+        }
+    }
+    routes.iter().for_each(|route| route.report(results));
+    try_join_all(systems.into_iter().map(System::stop)).await.map(drop)
+}
+
+/// Starts a cluster and measures its cold starts. Returns it with the node port and gateway address of [`APP`].
+async fn deploy(
+    build: &Build,
+    sizes: &Sizes,
+    results: &mut Comparison,
+) -> Result<(System, SocketAddr, SocketAddr)> {
+    let (server, gateway) = Server::coracle_up(build).await?;
+    let (api, system) = (server.admin().await?, &server.system);
+    create_namespace(&api, "bench").await?;
+    let idle: Vec<_> = (0..sizes.cold_starts).map(|index| format!("idle-{index}")).collect();
+    for name in &idle {
+        for object in idle_application(name, "10m") {
+            api.create(Some("bench"), &object).await?;
+        }
+        let can_activate = async || {
+            let service = api.get(&format!("/api/v1/namespaces/bench/services/{name}")).await?;
+            ensure!(service["metadata"]["annotations"]["scale.coracle.dev/activation"].is_string());
+            Ok(())
+        };
+        system.wait_for("scale to zero", RELAXED, can_activate).await?;
+    }
+    // Once this application responds, its module is compiled and the node has seen the earlier ones.
+    let [deployment, mut service, ingress] = application(APP, 1);
+    service["spec"]["type"] = "NodePort".into();
+    api.create(Some("bench"), &deployment).await?;
+    let service = api.create(Some("bench"), &service).await?;
+    api.create(Some("bench"), &ingress).await?;
+    let port = service["spec"]["ports"][0]["nodePort"].as_u64().context("missing node port")?;
+    let node_port = SocketAddr::new(gateway.ip(), port.try_into()?);
+    for address in [gateway, node_port] {
+        system.wait_for("the application", RELAXED, async || Http::get_once(address, APP).await).await?;
+    }
+    let mut latencies = Vec::new();
+    for name in &idle {
+        sleep(sizes.ticks(0.05)).await;
+        let started_at = Instant::now();
+        Http::get_once(gateway, name).await?;
+        latencies.push(elapsed_ms(started_at));
+    }
+    results.add(&build.subject, COLD_START, Unit::Milliseconds, median(&latencies));
+    Ok((server.system, node_port, gateway))
+}
+
+async fn wasmtime_cold_starts(
+    system: &mut System,
+    wasmtime: &Path,
+    sizes: &Sizes,
+    results: &mut Comparison,
+) -> Result<()> {
+    let mut latencies = Vec::new();
+    for _ in 0..sizes.cold_starts {
+        sleep(sizes.ticks(0.05)).await;
+        let started_at = Instant::now();
+        Http::get_once(start_wasmtime(system, wasmtime).await?, APP).await?;
+        latencies.push(elapsed_ms(started_at));
+        system.kill_main();
+    }
+    results.add(&Subject::WASMTIME, COLD_START, Unit::Milliseconds, median(&latencies));
+    Ok(())
+}
+
+/// One way to reach a server, and the load that it has handled.
+struct Route {
+    /// The index of the system whose CPU time counts.
+    system: usize,
+    subject: Subject,
+    /// The comparisons that the route takes part in.
+    names: Vec<&'static str>,
+    address: SocketAddr,
+    latencies_ms: Vec<f64>,
+    seconds: f64,
+    cpu_seconds: f64,
+}
+
+impl Route {
+    fn new(system: usize, subject: Subject, names: &[&'static str], address: SocketAddr) -> Self {
+        let (names, latencies_ms) = (names.to_vec(), Vec::new());
+        Self { system, subject, names, address, latencies_ms, seconds: 0.0, cpu_seconds: 0.0 }
+    }
+
+    async fn load(&mut self, system: &System, sizes: &Sizes) -> Result<()> {
+        let address = self.address;
+        let connect = |_| async move {
+            let mut connection = Http::connect(address).await?;
+            connection.get(APP).await.map(|()| connection)
+        };
+        let mut connections = try_join_all((0..sizes.in_flight).map(connect)).await?;
+        system.lap()?;
+        let started_at = Instant::now();
+        let clients = connections.iter_mut().map(|connection| async move {
+            let mut latencies = Vec::new();
+            while latencies.is_empty() || started_at.elapsed() < sizes.ticks(0.7) {
+                let sent_at = Instant::now();
+                connection.get(APP).await?;
+                latencies.push(elapsed_ms(sent_at));
+            }
+            anyhow::Ok(latencies)
+        });
+        self.latencies_ms.extend(try_join_all(clients).await?.concat());
+        self.seconds += started_at.elapsed().as_secs_f64();
+        self.cpu_seconds += system.lap()?;
+        Ok(())
+    }
+
+    fn report(&self, results: &mut Comparison) {
+        let requests = self.latencies_ms.len() as f64;
+        for &name in &self.names {
+            let mut add = |what: &str, unit, value| {
+                results.add(&self.subject, &format!("HTTP {what}, {name}"), unit, value)
+            };
+            add("request CPU", Unit::Microseconds, self.cpu_seconds * 1e6 / requests);
+            // The load generator is slower than a native server, so only that server's CPU time is meaningful.
+            if name != NATIVE {
+                add("throughput", Unit::PerSecond, requests / self.seconds);
+                add("p99 latency", Unit::Milliseconds, percentile(&self.latencies_ms, 99.0));
+            }
+        }
+    }
+}
