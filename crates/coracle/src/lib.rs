@@ -10,5 +10,8 @@
 
 pub mod cli;
 pub mod commands;
+#[cfg(all(test, feature = "server"))]
+mod metrics_reference;
 pub mod process;
 pub mod terminal;
+mod yaml;

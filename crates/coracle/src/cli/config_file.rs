@@ -10,11 +10,10 @@ use std::fs::File;
 use std::io::Read as _;
 use std::path::{Path, PathBuf};
 
-use anyhow::{Context as _, Result, anyhow, bail, ensure};
+use anyhow::{Context as _, Result, bail, ensure};
 use clap::error::{ContextKind, ErrorKind};
 use clap::{Arg, ArgAction, ArgMatches, Args, Command};
 use serde_json::Value;
-use serde_saphyr::UserMessageFormatter;
 
 /// Larger files are rejected, so that a mistyped path cannot exhaust memory.
 const FILE_BYTES_MAX: u64 = 1 << 20;
@@ -64,10 +63,7 @@ fn read(path: &Path) -> Result<String> {
 }
 
 fn convert(text: &str, command: &Command, matches: &ArgMatches) -> Result<Vec<String>> {
-    // A source snippet could leak the join token into logs.
-    let settings: Option<BTreeMap<String, Value>> = serde_saphyr::from_str(text).map_err(|error| {
-        anyhow!("{}", error.without_snippet().render_with_formatter(&UserMessageFormatter))
-    })?;
+    let settings: Option<BTreeMap<String, Value>> = crate::yaml::parse(text)?;
     let mut all = Vec::new();
     for (key, value) in settings.unwrap_or_default() {
         let arg = find_arg(command, &key)?;

@@ -1,11 +1,10 @@
 //! Gateway flags and `coracle gateway`.
 
-use std::net::{IpAddr, Ipv4Addr, SocketAddr};
+use std::net::{IpAddr, Ipv4Addr};
 use std::path::PathBuf;
 
 use clap::Args;
 use coracle_gateway::Settings;
-use http::Uri;
 use ipnet::IpNet;
 
 /// `coracle gateway`.
@@ -23,9 +22,9 @@ pub struct StandaloneGateway {
     /// Socket of the `coracle runtime` that provides the node's pod network.
     #[arg(long, value_name = "unix:///PATH")]
     pub network_endpoint: String,
-    /// Serve `/metrics` at this address, without TLS or authentication.
-    #[arg(long, value_name = "ADDRESS:PORT")]
-    pub metrics_bind_address: Option<SocketAddr>,
+    /// The metrics endpoint.
+    #[command(flatten)]
+    pub metrics: super::MetricsArgs,
     /// Gateway flags.
     #[command(flatten)]
     pub gateway: GatewayArgs,
@@ -56,13 +55,6 @@ pub struct GatewayArgs {
     /// Append a JSON access log to this file; `-` means stdout.
     #[arg(long, value_name = "FILE")]
     pub gateway_access_log: Option<PathBuf>,
-    /// Export traces to this OTLP/HTTP collector, e.g. `http://127.0.0.1:4318`.
-    #[arg(long, value_name = "URL", value_parser = http_url)]
-    pub gateway_otlp_endpoint: Option<Uri>,
-    /// Sampling rate, per million, for requests that are not already part of a trace.
-    #[arg(long, value_name = "N", default_value_t = 1_000_000, requires = "gateway_otlp_endpoint")]
-    #[arg(value_parser = clap::value_parser!(u32).range(..=1_000_000))]
-    pub gateway_traces_per_million: u32,
 }
 
 impl GatewayArgs {
@@ -77,15 +69,8 @@ impl GatewayArgs {
             trusted_proxies: self.gateway_trusted_proxies.clone(),
             expects_proxy_protocol: self.gateway_proxy_protocol,
             access_log: self.gateway_access_log.clone(),
-            otlp_endpoint: self.gateway_otlp_endpoint.clone(),
-            traces_per_million: self.gateway_traces_per_million,
         }
     }
-}
-
-fn http_url(text: &str) -> Result<Uri, String> {
-    let url = text.parse::<Uri>().ok().filter(|url| matches!(url.scheme_str(), Some("http" | "https")));
-    url.ok_or_else(|| format!("expected an http:// or https:// URL, got {text:?}"))
 }
 
 fn cidr(text: &str) -> Result<IpNet, String> {

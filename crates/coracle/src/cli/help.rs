@@ -7,7 +7,7 @@ pub(super) const GROUPS: &[(&str, &[&str])] = &[
     ("Cluster commands", &["up", "cluster", "server", "agent"]),
     ("Application commands", &["new", "build", "run", "ui", "image", "volume"]),
     ("Administration commands", &["kubeconfig", "token", "backup", "certs", "secrets", "store", "upgrade"]),
-    ("Troubleshooting commands", &["doctor", "debug"]),
+    ("Troubleshooting commands", &["doctor", "profile", "debug"]),
     ("Testing commands", &["fault", "clock", "reset", "snapshot", "envtest"]),
     (
         "Standalone components",
@@ -57,6 +57,7 @@ const EXAMPLES: &[(&str, &str, &str)] = &[
     ("coracle run", "Deploy an image that scales to zero", "registry.example/app:v1 --scale-to-zero 5m"),
     ("coracle image", "Publish a module as coracle.local/team/app:v1", "push app.wasm team/app:v1"),
     ("coracle volume", "Back up the claim named data", "save data backup.tar.gz"),
+    ("coracle profile", "Profile the pod named shop for 30 seconds", "shop --duration 30s -o shop.pb.gz"),
     ("coracle token", "Create an agent token that expires in one hour", "create --agent --ttl 1"),
     ("coracle backup", "Back up the cluster to a file", "create --output backup.tar"),
     ("coracle backup", "Restore it on a new machine", "restore backup.tar"),

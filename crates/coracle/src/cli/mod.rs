@@ -16,6 +16,7 @@ mod image;
 mod install;
 mod kubeconfig;
 mod nodes;
+mod profile;
 mod project;
 #[cfg(test)]
 mod reference;
@@ -53,12 +54,15 @@ pub use image::{ImageArgs, ImageCommand, LoginArgs};
 pub use install::{AgentAction, AgentCommand, InstallArgs};
 pub use kubeconfig::KubeconfigFlag;
 pub use nodes::{Agent, ImageGcArgs, KubeconfigArgs, NodeArgs, RuntimeArgs, StandaloneKubelet};
+pub use profile::{ProfileArgs, ProfileFormat};
 pub use project::{BuildArgs, Language, NewArgs};
 pub use run::{DryRun, Issuer, Output, RunArgs};
 pub use secrets::{SecretsArgs, SecretsCommand};
 pub use security::SecurityArgs;
 pub use server::{ControllerArgs, DatastoreArgs, RegistryArgs, Server};
-pub use standalone::{Remote, StandaloneControllerManager, StandaloneProxy, StandaloneRuntime};
+pub use standalone::{
+    MetricsArgs, Remote, StandaloneControllerManager, StandaloneProxy, StandaloneRuntime, StandaloneScheduler,
+};
 pub use store::{AutoCompactionMode, MemberCommand, SnapshotCommand, StoreArgs, StoreCommand, StoreRun};
 pub use token::{TokenArgs, TokenCommand};
 pub use up::{NodeIp, ReadyOutput, Up};
@@ -175,7 +179,7 @@ pub enum Command {
     /// Run only the controllers, against any Kubernetes API server.
     ControllerManager(StandaloneControllerManager),
     /// Run only the scheduler, against any Kubernetes API server.
-    Scheduler(Remote),
+    Scheduler(StandaloneScheduler),
     /// Run only the kubelet, against any CRI runtime.
     Kubelet(StandaloneKubelet),
     /// Run only the service proxy, against `coracle runtime`.
@@ -214,6 +218,10 @@ pub enum Command {
     ///
     /// Checks ports, disk space, resource limits, proxies, certificates, node conditions and the clock.
     Doctor(DoctorArgs),
+    /// Record a CPU profile of a running container.
+    ///
+    /// Samples the container's call stacks without restarting it. Requires the same permission as `kubectl exec`.
+    Profile(ProfileArgs),
     /// Collect diagnostics for a bug report.
     #[command(subcommand)]
     Debug(DebugCommand),

@@ -1,6 +1,6 @@
 //! Standalone components: `coracle controller-manager`, `scheduler`, `proxy` and `runtime`.
 
-use std::net::{IpAddr, Ipv4Addr};
+use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::path::PathBuf;
 
 use clap::Args;
@@ -16,6 +16,25 @@ pub struct Remote {
     pub kubeconfig: PathBuf,
 }
 
+/// The metrics endpoint of a standalone component.
+#[derive(Debug, Args)]
+pub struct MetricsArgs {
+    /// Serve `/metrics` at this address, without TLS or authentication.
+    #[arg(long, value_name = "ADDRESS:PORT")]
+    pub metrics_bind_address: Option<SocketAddr>,
+}
+
+/// `coracle scheduler`.
+#[derive(Debug, Args)]
+pub struct StandaloneScheduler {
+    /// The API server connection.
+    #[command(flatten)]
+    pub remote: Remote,
+    /// The metrics endpoint.
+    #[command(flatten)]
+    pub metrics: MetricsArgs,
+}
+
 /// `coracle controller-manager`.
 #[derive(Debug, Args)]
 pub struct StandaloneControllerManager {
@@ -27,6 +46,9 @@ pub struct StandaloneControllerManager {
     /// The API server must trust this key. Without it, token Secrets are not populated.
     #[arg(long, value_name = "FILE")]
     pub service_account_private_key_file: Option<PathBuf>,
+    /// The metrics endpoint.
+    #[command(flatten)]
+    pub metrics: MetricsArgs,
     /// Controller flags.
     #[command(flatten)]
     pub controllers: super::ControllerArgs,
@@ -47,6 +69,9 @@ pub struct StandaloneProxy {
     /// Socket of the `coracle runtime` that provides the node's pod network.
     #[arg(long, value_name = "unix:///PATH")]
     pub network_endpoint: String,
+    /// The metrics endpoint.
+    #[command(flatten)]
+    pub metrics: MetricsArgs,
 }
 
 /// `coracle runtime`.
@@ -78,6 +103,9 @@ pub struct StandaloneRuntime {
     /// TCP ports on the host's 127.0.0.1 that pods can reach at `host.coracle.internal`.
     #[arg(long, value_name = "PORT,...", value_delimiter = ',', value_parser = clap::value_parser!(u16).range(1..))]
     pub expose_host_ports: Vec<u16>,
+    /// The metrics endpoint.
+    #[command(flatten)]
+    pub metrics: MetricsArgs,
     /// Runtime flags.
     #[command(flatten)]
     pub runtime: super::RuntimeArgs,

@@ -4,7 +4,7 @@ use std::path::PathBuf;
 
 use clap::{Args, Subcommand};
 
-use super::{BackupCommand, DataDirArg, EtcdListen, ReadArchiveArgs, RestoreArgs};
+use super::{BackupCommand, DataDirArg, EtcdListen, MetricsArgs, ReadArchiveArgs, RestoreArgs};
 
 /// `coracle store`.
 #[derive(Debug, Args)]
@@ -39,6 +39,9 @@ pub struct StoreRun {
     /// A number of revisions, or a duration such as `5m`. A duration without a unit is in hours.
     #[arg(long, value_name = "RETENTION")]
     pub auto_compaction_retention: Option<String>,
+    /// The metrics endpoint.
+    #[command(flatten)]
+    pub metrics: MetricsArgs,
 }
 
 /// The unit of `--auto-compaction-retention`.

@@ -2,21 +2,29 @@
 
 use anyhow::{Context as _, Result};
 use coracle_bootstrap::kubeconfig::CurrentContext;
+use coracle_client::Informers;
 use coracle_client::leader::{Durations, Elector};
-use coracle_client::{Informers, user_agent};
+use coracle_metrics::{Component, Registry};
 use coracle_pki::tokens::{LEGACY_ISSUER, Signer};
-use coracle_server::controllers::{controllers_config, legacy_token_signer};
+use coracle_server::controllers::{
+    CONTROLLER_MANAGER_LEASE, SCHEDULER_LEASE, controllers_config, legacy_token_signer,
+};
 use coracle_util::host::host_name;
 use coracle_util::tasks::Tasks;
 use tokio_util::sync::CancellationToken;
 
 use super::lifecycle::until_stopped;
-use crate::cli::{Remote, StandaloneControllerManager};
+use super::metrics::ComponentMetrics;
+use crate::cli::{MetricsArgs, Remote, StandaloneControllerManager, StandaloneScheduler};
 
 pub(super) async fn run_controller_manager(arguments: StandaloneControllerManager) -> Result<()> {
-    let StandaloneControllerManager { remote, service_account_private_key_file: key, controllers, acme } =
-        arguments;
-    let client = coracle_client::remote(&remote.kubeconfig, &user_agent("controller-manager")).await?;
+    let StandaloneControllerManager {
+        remote,
+        service_account_private_key_file: key,
+        metrics,
+        controllers,
+        acme,
+    } = arguments;
     let mut config = controllers_config(&CurrentContext::read(&remote.kubeconfig)?.ca_pem()?);
     config.load_balancer_range = controllers.load_balancer_range;
     config.acme = acme.config()?;
@@ -27,41 +35,44 @@ pub(super) async fn run_controller_manager(arguments: StandaloneControllerManage
             Signer::new(&pem, LEGACY_ISSUER).context("invalid --service-account-private-key-file")?;
         config.token_signer = Some(legacy_token_signer(signer));
     }
-    run_with_leader_election("kube-controller-manager", client, move |client, informers, stop| {
+    let run = move |client, informers, metrics, stop| {
+        let config = coracle_controllers::Config { metrics, ..config };
         coracle_controllers::Service::new(config, client, informers).run(stop)
-    })
-    .await
+    };
+    run_with_leader_election(Component::ControllerManager, CONTROLLER_MANAGER_LEASE, &remote, &metrics, run)
+        .await
 }
 
-pub(super) async fn run_scheduler(arguments: Remote) -> Result<()> {
-    let client = coracle_client::remote(&arguments.kubeconfig, &user_agent("scheduler")).await?;
-    run_with_leader_election("kube-scheduler", client, |client, informers, stop| {
-        coracle_scheduler::Service::new(coracle_scheduler::Config::default(), client, informers).run(stop)
-    })
-    .await
+pub(super) async fn run_scheduler(arguments: StandaloneScheduler) -> Result<()> {
+    let StandaloneScheduler { remote, metrics } = arguments;
+    let run = |client, informers, metrics, stop| {
+        let config = coracle_scheduler::Config { metrics, ..Default::default() };
+        coracle_scheduler::Service::new(config, client, informers).run(stop)
+    };
+    run_with_leader_election(Component::Scheduler, SCHEDULER_LEASE, &remote, &metrics, run).await
 }
 
-/// Runs `component` while this process holds the leader Lease.
+/// Calls `run` once this process holds the leader Lease. Metrics are also served while it is on standby.
 async fn run_with_leader_election<F, Fut, E>(
-    name: &'static str,
-    client: kube::Client,
-    component: F,
+    component: Component,
+    lease: &'static str,
+    remote: &Remote,
+    metrics: &MetricsArgs,
+    run: F,
 ) -> Result<()>
 where
-    F: FnOnce(kube::Client, Informers, CancellationToken) -> Fut + Send + 'static,
+    F: FnOnce(kube::Client, Informers, Registry, CancellationToken) -> Fut + Send + 'static,
     Fut: Future<Output = Result<(), E>> + Send + 'static,
     E: Into<anyhow::Error> + Send + 'static,
 {
-    let stop = CancellationToken::new();
+    let (mut tasks, stop) = (Tasks::default(), CancellationToken::new());
+    let metrics = ComponentMetrics::start(metrics, &mut tasks, &stop).await?;
+    let client = metrics.client(remote, component.name(), component).await?;
     let informers = Informers::new(client.clone(), stop.clone());
-    let identity = format!("{}_{}", host_name(), std::process::id());
-    let elector = Elector::new(client.clone(), "kube-system", name, &identity, Durations::default());
-    let (mut tasks, shutdown) = (Tasks::default(), stop.clone());
-    tasks.spawn(
-        name,
-        coracle_server::controllers::run_as_leader(elector, shutdown, move |stop| {
-            component(client, informers, stop)
-        }),
-    );
+    let (identity, registry) = (format!("{}_{}", host_name(), std::process::id()), metrics.registry.clone());
+    let elector = Elector::new(client.clone(), "kube-system", lease, &identity, Durations::default())
+        .with_metrics(&registry, component);
+    let run = move |stop| run(client, informers, registry, stop);
+    tasks.spawn(lease, coracle_server::controllers::run_as_leader(elector, stop.clone(), run));
     until_stopped(tasks, stop).await
 }

@@ -21,8 +21,10 @@ mod image;
 mod install;
 mod lifecycle;
 mod listener;
+mod metrics;
 mod new;
 mod nodes;
+mod profile;
 mod rotate_ca;
 mod run;
 mod runtime;
@@ -141,6 +143,7 @@ pub fn run(command: Command, matches: &ArgMatches) -> Result<()> {
             arguments.cluster.infer_data_dir(matches);
             block_on(doctor::run(arguments))
         }
+        Command::Profile(arguments) => block_on(profile::run(arguments)),
         Command::Debug(command) => block_on(debug::run(command)),
         Command::Man { dir } => std::fs::create_dir_all(&dir)
             .and_then(|()| clap_mangen::generate_to(Cli::command(), &dir))

@@ -46,6 +46,7 @@ pub(super) async fn run_agent(arguments: cli::Agent, launch: Launch) -> Result<(
         compiles_on_server: arguments.compile_on_server,
         settings: arguments.node.settings(&coracle_kubelet::Settings::default()),
         gateway: arguments.node.gateway.settings(),
+        telemetry: coracle_telemetry::Config::from_env()?,
     };
     run(&dir, &credentials, config, Some(launch)).await
 }
@@ -63,6 +64,7 @@ pub(super) async fn run_kubelet(arguments: cli::StandaloneKubelet) -> Result<()>
         compiles_on_server: false,
         settings: arguments.node.settings(&coracle_kubelet::Settings::default()),
         gateway: arguments.node.gateway.settings(),
+        telemetry: coracle_telemetry::Config::from_env()?,
     };
     run(&dir, &credentials, config, None).await
 }

@@ -8,10 +8,13 @@ use coracle_util::tasks::Tasks;
 use tokio_util::sync::CancellationToken;
 
 use super::lifecycle::until_stopped;
+use super::metrics::ComponentMetrics;
 use crate::cli::StandaloneRuntime;
 
 pub(super) async fn run(arguments: StandaloneRuntime) -> Result<()> {
     let dir = DataDir::open(&arguments.dir.data_dir)?;
+    let (mut tasks, stop) = (Tasks::default(), CancellationToken::new());
+    let metrics = ComponentMetrics::start(&arguments.metrics, &mut tasks, &stop).await?;
     let config = StandaloneRuntimeConfig {
         node_name: arguments.node_name.unwrap_or_else(host_name),
         node_ip: arguments.node_ip,
@@ -20,8 +23,9 @@ pub(super) async fn run(arguments: StandaloneRuntime) -> Result<()> {
         allow_privileged: arguments.allow_host_path,
         allow_host_network: arguments.allow_host_network,
         exposed_host_ports: arguments.expose_host_ports,
+        metrics: metrics.registry.clone(),
+        telemetry: coracle_telemetry::Config::from_env()?,
     };
-    let (mut tasks, stop) = (Tasks::default(), CancellationToken::new());
     let socket = start_runtime(dir.path(), config, &mut tasks, &stop).await?;
     let stopped = until_stopped(tasks, stop);
     println!("CRI: unix://{}", socket.display());

@@ -57,6 +57,7 @@ pub(super) async fn run(arguments: cli::Server, controllers: bool, launch: Launc
         acme: arguments.acme.config()?,
         backups,
         overrides: arguments.emulation.overrides(),
+        metrics: Default::default(),
     };
     let name = config.name.clone();
     let on_ready = |server: &Server| {

@@ -1,18 +1,22 @@
 //! `coracle store`: the standalone store and its members.
 
+use std::net::SocketAddr;
 use std::path::Path;
 use std::sync::Arc;
 
 use anyhow::{Context as _, Result, bail};
 use coracle_bootstrap::renewal::CertRenewer;
 use coracle_client::user_agent;
+use coracle_metrics::Registry;
 use coracle_pki::{Pki, tls};
 use coracle_server::etcd::{StandaloneStore, api_config, member_config};
 use coracle_server::membership::PATH;
-use coracle_store::AutoCompaction;
+use coracle_store::{AutoCompaction, EmbeddedConfig, etcd};
 use coracle_util::datadir::{DataDir, create_private_dir};
 use coracle_util::host::host_name;
+use coracle_util::tasks::Tasks;
 use serde_json::{Value, json};
+use tokio_util::sync::CancellationToken;
 
 use super::lifecycle::Foreground;
 use super::shutdown_signal;
@@ -44,12 +48,28 @@ async fn serve(data_dir: &Path, arguments: StoreRun) -> Result<()> {
     config.auto_compaction = auto_compaction(&arguments)?;
     let mut renewals = CertRenewer::default();
     let api = api_config(&pki, arguments.etcd_listen, &mut renewals)?;
-    let scheme = if arguments.etcd_listen.tls { "https" } else { "http" };
+    run_until(shutdown_signal(), config, api, renewals, arguments.metrics.metrics_bind_address).await
+}
+
+/// Runs a standalone store until `shutdown`, and serves its metrics at `metrics_address`.
+pub(super) async fn run_until(
+    shutdown: impl Future<Output = Result<()>>,
+    config: EmbeddedConfig,
+    api: etcd::Config,
+    renewals: CertRenewer,
+    metrics_address: Option<SocketAddr>,
+) -> Result<()> {
+    // The listener is aborted when `tasks` is dropped.
+    let (registry, mut tasks) = (Registry::default(), Tasks::default());
+    if let Some(address) = metrics_address {
+        super::metrics::serve(address, registry.clone(), &mut tasks, &CancellationToken::new()).await?;
+    }
+    let scheme = if api.tls.is_some() { "https" } else { "http" };
     let on_ready = |store: &StandaloneStore| {
         println!("etcd API: {scheme}://{}", store.local_addr());
-        Ok(std::future::pending())
+        Ok(async move { Err(tasks.first_exit().await.into()) })
     };
-    Foreground::until(shutdown_signal()).run(StandaloneStore::start(config, api, renewals), on_ready).await
+    Foreground::until(shutdown).run(StandaloneStore::start(config, api, renewals, &registry), on_ready).await
 }
 
 fn auto_compaction(arguments: &StoreRun) -> Result<Option<AutoCompaction>> {

@@ -83,6 +83,7 @@ pub(super) async fn run(arguments: Up) -> Result<()> {
         acme: arguments.acme.config()?,
         node: arguments.node.settings(&defaults.node),
         gateway: arguments.node.gateway.settings(),
+        telemetry: coracle_telemetry::Config::from_env()?,
         overrides: arguments.emulation.overrides(),
     };
     if let Some(file) = &arguments.kind_config {

@@ -183,8 +183,11 @@ async fn restores_a_scheduled_backup_from_s3_with_only_the_private_key() {
 }
 
 #[tokio::test]
-async fn reports_a_failed_scheduled_backup_as_an_event() {
+async fn reports_scheduled_backups_across_failures_and_restarts() {
     let Some(mut machines) = Machines::new() else { return };
+    let metric =
+        |name: &str| format!("kubectl get --raw /metrics | sed -n 's/^coracle_backup_{name} //p' | grep .");
+    let last_success = metric("last_success_timestamp_seconds");
     machines.run("server-1", "touch not-a-directory");
     machines.start_server("server-1", "--backup-interval 1s --backup-destination not-a-directory");
     machines
@@ -193,6 +196,22 @@ async fn reports_a_failed_scheduled_backup_as_an_event() {
             "kubectl events --for namespace/kube-system | grep 'BackupFailed.*not-a-directory'",
         )
         .await;
+    machines.retry("server-1", &metric("last_failure_timestamp_seconds")).await;
+    assert_ne!(machines.run("server-1", &metric("attempts_total{result=\"failure\"}")), "0");
+    failure(&machines, "server-1", &last_success);
+    let status: serde_json::Value =
+        serde_json::from_str(&machines.run("server-1", "kubectl get --raw /coracle/v1/server")).unwrap();
+    let message = status["backups"]["lastFailure"]["message"].to_string();
+    assert!(message.contains("not-a-directory"), "{status}");
+
+    machines.run("server-1", "rm not-a-directory");
+    let before: u64 = machines.retry("server-1", &last_success).await.parse().unwrap();
+    machines.stop("server-1");
+    machines.start_server("server-1", "--backup-interval 24h --backup-destination not-a-directory");
+    let after: u64 = machines.retry("server-1", &last_success).await.parse().unwrap();
+    let next: u64 = machines.retry("server-1", &metric("next_timestamp_seconds")).await.parse().unwrap();
+    assert!(after >= before && next > after + 86_000, "{before} {after} {next}");
+    assert_eq!(machines.run("server-1", &metric("attempts_total{result=\"success\"}")), "0");
 }
 
 #[tokio::test]

@@ -2,7 +2,7 @@
 
 use std::fs;
 
-use coracle_pki::{CertRequest, Pki, Usage};
+use coracle_pki::{CertRequest, Pki, Usage, tls};
 use serde_json::json;
 
 use crate::runbook::{Machines, SERVERS, Steps};
@@ -72,6 +72,25 @@ async fn rotates_cas_with_a_server_down_and_a_device_offline_throughout() {
     ] {
         machines.retry(machine, &format!("{source} > found && ! grep -F -e '{old_ca}' found")).await;
     }
+
+    // The expiry metrics follow the rotation, also on the agent that was never restarted.
+    let new_ca = fs::read_to_string(machines.data("server-1").join("pki/ca.crt")).unwrap();
+    let (_, not_after) = tls::validity(&new_ca).unwrap();
+    for path in ["/metrics", "/api/v1/nodes/agent-1/proxy/metrics"] {
+        let sample =
+            format!("coracle_certificate_expiration_timestamp_seconds{{certificate=\"ca\"}} {not_after}");
+        machines.retry("server-1", &format!("kubectl get --raw {path} | grep -xF '{sample}'")).await;
+    }
+    // Only the agent that is running has an uplink, and only to one server.
+    let connected =
+        SERVERS.map(|server| format!("kubectl -s https://{}:6443 get --raw /metrics", machines.ip(server)));
+    let connected = format!("({}) | grep ^coracle_node_connected", connected.join("; "));
+    machines
+        .retry(
+            "server-1",
+            &format!("test \"$({connected})\" = 'coracle_node_connected{{node=\"agent-1\"}} 1'"),
+        )
+        .await;
 
     // The device returns without a token, and opens a tunnel to the agent that was never restarted.
     machines.start_agent("agent-2", "");

@@ -1,6 +1,8 @@
 //! Tests that nodes, pods and controllers survive lost servers and links that silently drop packets.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::io::Write as _;
+use std::net::TcpStream;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -89,8 +91,21 @@ fn drop_connections_to(port: &str) {
     assert!(Command::new("nft").arg(rules).status().unwrap().success());
 }
 
+/// Waits until the metrics of a standalone component at `HOST:PORT/PATH` contain `expected`.
+async fn wait_for_metric(url: &str, expected: &str) {
+    let (address, path) = url.split_once('/').unwrap();
+    let scrape = || async {
+        let mut stream = TcpStream::connect(address)?;
+        stream.write_all(format!("GET /{path} HTTP/1.0\r\n\r\n").as_bytes())?;
+        let text = std::io::read_to_string(stream)?;
+        anyhow::ensure!(text.contains(expected) && text.contains("\nkubernetes_build_info{"), "{text}");
+        Ok(())
+    };
+    eventually(expected, scrape).await.unwrap();
+}
+
 /// Controllers, scheduler and node run as separate processes whose API connections go dead. Without
-/// keepalives, detecting that would take minutes.
+/// keepalives, detecting that would take minutes. Also checks that each standalone component serves metrics.
 #[test]
 fn replaces_dead_connections() {
     if !in_own_network("failover::replaces_dead_connections") {
@@ -101,13 +116,15 @@ fn replaces_dead_connections() {
     let command = coracle(&server_dir, &["apiserver", "--port", "0", "--peer-port", "0"]);
     let _server = spawn_until_line(command, "kubeconfig: ");
     let kubeconfig = server_dir.join("kubeconfig");
-    let alone = |part: &str| {
-        let part =
-            coracle(&dir.path().join(part), &[part, "--kubeconfig", kubeconfig.to_str().unwrap()]).spawn();
-        Process(part.unwrap())
+    let start = |component: &str, flags: &[&str]| {
+        let mut command =
+            coracle(&dir.path().join(component), &[component, "--metrics-bind-address=127.0.0.1:0"]);
+        command.args(flags);
+        spawn_until_line(command, "metrics: http://")
     };
-    let _controllers = alone("controller-manager");
-    let _scheduler = alone("scheduler");
+    let remote = ["--kubeconfig", kubeconfig.to_str().unwrap()];
+    let (_controllers, controllers_url) = start("controller-manager", &remote);
+    let (_scheduler, scheduler_url) = start("scheduler", &remote);
     let credential = dir.path().join("edge.kubeconfig");
     std::fs::write(&credential, output(&server_dir, &["kubeconfig", "--node", "edge"])).unwrap();
     let agent = ["agent", "--node-name", "edge", "--kubeconfig", credential.to_str().unwrap()];
@@ -136,6 +153,18 @@ fn replaces_dead_connections() {
     runtime.block_on(deploy("before"));
     drop_connections_to(url_of(&server_dir).rsplit_once(':').unwrap().1);
     runtime.block_on(deploy("after"));
+
+    runtime.block_on(wait_for_metric(&controllers_url, r#"workqueue_adds_total{name="deployment"}"#));
+    runtime.block_on(wait_for_metric(&scheduler_url, r#"result="scheduled""#));
+    let node = [&remote[..], &["--node-name=absent", "--network-endpoint=unix:///absent.sock"]].concat();
+    for (component, flags, expected) in [
+        ("proxy", &node[..], "\nkubeproxy_sync_proxy_rules_service_changes_total "),
+        ("gateway", &node[..], "\nrest_client_requests_total{"),
+        ("runtime", &["--node-name=n"][..], "\ncoracle_runtime_"),
+    ] {
+        let (_process, url) = start(component, flags);
+        runtime.block_on(wait_for_metric(&url, expected));
+    }
 }
 
 /// If all nodes appear dead, the server's own link is the more likely cause.

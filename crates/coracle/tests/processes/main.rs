@@ -7,6 +7,8 @@ mod appliance;
 mod autonomy;
 mod background;
 mod backup;
+#[cfg(target_os = "linux")]
+mod bench;
 mod ca_rotation;
 #[cfg(target_os = "linux")]
 mod capacity;
@@ -38,11 +40,14 @@ mod languages;
 mod libraries;
 mod lost_servers;
 #[cfg(target_os = "linux")]
+mod monitoring;
+#[cfg(target_os = "linux")]
 mod noisy_neighbor;
 mod offline;
 // Only debug builds can simulate a disk.
 #[cfg(debug_assertions)]
 mod power_cuts;
+mod profiling;
 mod pytest;
 mod rolling_upgrade;
 mod run;
@@ -57,6 +62,7 @@ mod state;
 mod stolen_credentials;
 mod supervised;
 mod testbed;
+mod tracing;
 mod upgrades;
 
 use std::io::{BufRead as _, BufReader};

@@ -51,7 +51,7 @@ impl Job {
         let _ = match &self.watchdog {
             // The terminal has sent these to the command as well.
             None if self.is_interactive && (signal == Signal::INT || signal == Signal::QUIT) => Ok(()),
-            // Commands such as `timeout` move to a group of their own.
+            // Commands such as `timeout` move to a separate process group.
             Some(watchdog) if rustix::process::getpgid(Some(command)) == Ok(Pid::from_child(watchdog)) => {
                 kill_process_group(Pid::from_child(watchdog), signal)
             }

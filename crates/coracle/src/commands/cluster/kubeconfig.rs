@@ -9,11 +9,10 @@ use std::os::unix::fs::{MetadataExt as _, fchown, symlink};
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
-use anyhow::{Context as _, Result, anyhow, bail, ensure};
+use anyhow::{Context as _, Result, bail, ensure};
 use coracle_util::durable;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
-use serde_saphyr::UserMessageFormatter;
 
 /// How long to wait for another program's lock file before failing.
 const LOCK_TIMEOUT: Duration = Duration::from_secs(10);
@@ -154,10 +153,7 @@ fn update(path: &Path, edit: impl FnOnce(&mut Value)) -> Result<()> {
 }
 
 fn read(path: &Path) -> Result<Value> {
-    // A source snippet could leak credentials into logs.
-    let parsed: Option<Value> = serde_saphyr::from_str(&fs::read_to_string(path)?).map_err(|error| {
-        anyhow!("{}", error.without_snippet().render_with_formatter(&UserMessageFormatter))
-    })?;
+    let parsed: Option<Value> = crate::yaml::parse(&fs::read_to_string(path)?)?;
     let config = parsed.unwrap_or_else(|| json!({}));
     ensure!(config.is_object(), "invalid kubeconfig: expected a mapping");
     match LISTS.into_iter().find(|list| !config[list].is_null() && !config[list].is_array()) {

@@ -1,4 +1,4 @@
-//! Starts `coracle up` in a session of its own, and waits for its report that the cluster is ready.
+//! Starts `coracle up` in a new session, and waits for its report that the cluster is ready.
 //!
 //! If the starting process dies before that, `coracle up` fails to write the report, and stops.
 
@@ -25,6 +25,8 @@ use crate::terminal;
 pub(super) const STOP_TIMEOUT: Duration = Duration::from_secs(60);
 /// Maximum size of the log that is printed or saved. Older output is omitted.
 const LOG_BYTES_MAX: u64 = 64 << 20;
+/// The start of the line in which a command prints the error that it exits with.
+const ERROR_PREFIX: &str = "error: ";
 /// Flags that keep the clusters of one machine apart, unless the user sets them.
 const DEFAULT_FLAGS: [[&str; 2]; 2] = [["--port", "0"], ["--node-ip", "auto"]];
 
@@ -86,11 +88,18 @@ pub(super) fn wait_until_ready(child: &mut Child, log: &File) -> Result<Ready> {
         child.kill()?;
     }
     let status = ready.is_none().then(|| child.wait()).transpose()?;
-    String::from_utf8_lossy(&read_log(log)?).lines().for_each(terminal::note);
-    match (ready, status) {
+    let log = read_log(log)?;
+    let log = String::from_utf8_lossy(&log);
+    let lines: Vec<&str> = log.lines().collect();
+    // The cluster's error and hints become this command's, so that only one error is printed.
+    let error_at = lines.iter().rposition(|line| line.starts_with(ERROR_PREFIX)).filter(|_| ready.is_none());
+    let (output, error) = lines.split_at(error_at.unwrap_or(lines.len()));
+    output.iter().for_each(terminal::note);
+    match (ready, error.join("\n").strip_prefix(ERROR_PREFIX)) {
         (Some(ready), _) => Ok(ready),
-        (None, status) => {
-            bail!("failed to start the cluster: coracle up ended with {}", status.unwrap_or_default())
+        (None, Some(error)) => bail!("failed to start the cluster: {error}"),
+        (None, None) => {
+            bail!("failed to start the cluster: coracle up exited with {}", status.unwrap_or_default())
         }
     }
 }

@@ -39,7 +39,9 @@ pub(super) fn run(command: ClusterCommand) -> Result<()> {
 fn create(cluster: &Named, is_persistent: bool, kubeconfig: Option<&Path>, start: &StartArgs) -> Result<()> {
     let (name, context) = (cluster.name(), format!("coracle-{}", cluster.name()));
     let flags = up_flags(start);
-    let record = cluster.create(&NewCluster { context, flags, is_persistent, kubeconfig, retain: false })?;
+    let duplicate_error = format!("cluster {name:?} already exists");
+    let new = NewCluster { context, flags, is_persistent, kubeconfig, retain: false, duplicate_error };
+    let record = cluster.create(&new)?;
     terminal::note(format!("created cluster {name} and switched to context {}", record.context));
     // First, so that a script can collect diagnostics if the next step fails.
     print_environment(cluster, start.proxy)?;

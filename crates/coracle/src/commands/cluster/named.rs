@@ -53,6 +53,8 @@ pub(in crate::commands) struct NewCluster<'a> {
     pub kubeconfig: Option<&'a Path>,
     /// Whether to keep the log of a cluster that fails to start.
     pub retain: bool,
+    /// The error if a running cluster has this name. Scripts match kind's wording.
+    pub duplicate_error: String,
 }
 
 /// What is known about a cluster that has been ready.
@@ -207,9 +209,7 @@ impl Named {
     fn spawn(&self, new: &NewCluster<'_>) -> Result<(Child, File)> {
         let (name, _guard) = (&self.name, self.lock_names()?);
         if self.held_lock()?.is_some() {
-            bail!(
-                "node(s) already exist for a cluster with the name {name:?}\nhint: delete that cluster, or choose another name"
-            );
+            bail!("{}\nhint: delete that cluster, or choose another name", new.duplicate_error);
         }
         ensure!(
             new.is_persistent || !self.is_persistent(),

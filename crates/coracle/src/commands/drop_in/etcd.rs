@@ -8,13 +8,11 @@ use anyhow::{Context as _, Result};
 use clap::Parser;
 use clap::builder::BoolishValueParser;
 use coracle_bootstrap::renewal::CertRenewer;
-use coracle_server::etcd::StandaloneStore;
 use coracle_store::{EmbeddedConfig, Storage, etcd};
 
 use super::flags::IgnoredFlags;
 use super::shutdown_signal_or_orphaned;
-use crate::commands::block_on;
-use crate::commands::lifecycle::Foreground;
+use crate::commands::{block_on, store};
 use crate::process::logs;
 
 /// Tuning flags and peer flags, which a single member does not need. TLS flags are rejected instead, so that
@@ -23,7 +21,7 @@ const IGNORED: IgnoredFlags = IgnoredFlags {
     switches: "debug enable-grpc-gateway enable-pprof enable-v2 pre-vote",
     with_value: "auto-compaction-mode auto-compaction-retention backend-batch-interval backend-batch-limit
         election-timeout experimental-watch-progress-notify-interval feature-gates heartbeat-interval
-        initial-advertise-peer-urls initial-cluster initial-cluster-state initial-cluster-token listen-metrics-urls
+        initial-advertise-peer-urls initial-cluster initial-cluster-state initial-cluster-token
         listen-peer-urls log-format log-level log-outputs logger max-request-bytes max-snapshots max-txn-ops max-wals
         metrics snapshot-count watch-progress-notify-interval",
 };
@@ -41,6 +39,9 @@ struct Flags {
     /// URL to listen on for client traffic; must be a single `http://` loopback URL.
     #[arg(long, value_name = "URL", default_value = "http://localhost:2379", value_parser = address)]
     listen_client_urls: SocketAddr,
+    /// Additional URL to serve `/metrics` on; must be a single `http://` URL.
+    #[arg(long, value_name = "URL", value_parser = address)]
+    listen_metrics_urls: Option<SocketAddr>,
     /// Client URLs to advertise in the member list.
     #[arg(long, value_name = "URL,...", value_delimiter = ',')]
     advertise_client_urls: Vec<String>,
@@ -72,13 +73,7 @@ async fn serve(flags: Flags, shutdown: impl Future<Output = Result<()>>) -> Resu
         tls: None,
         client_urls: flags.advertise_client_urls,
     };
-    let on_ready = |store: &StandaloneStore| {
-        println!("etcd API: http://{}", store.local_addr());
-        Ok(std::future::pending())
-    };
-    Foreground::until(shutdown)
-        .run(StandaloneStore::start(config, api, CertRenewer::default()), on_ready)
-        .await
+    store::run_until(shutdown, config, api, CertRenewer::default(), flags.listen_metrics_urls).await
 }
 
 /// Resolves a URL to a socket address, preferring IPv4 as etcd does.

@@ -75,11 +75,7 @@ fn sha512(file: &mut File) -> io::Result<String> {
 /// Builds the release index as JSON, which is valid YAML. Uses Go's platform names.
 fn index(versions: &[String], hash: &str, url: &str) -> Value {
     let os = if cfg!(target_os = "macos") { "darwin" } else { std::env::consts::OS };
-    let arch = match std::env::consts::ARCH {
-        "x86_64" => "amd64",
-        "aarch64" => "arm64",
-        other => other,
-    };
+    let arch = coracle_util::host::architecture();
     let release =
         |version| json!({format!("envtest-{version}-{os}-{arch}.tar.gz"): {"hash": hash, "selfLink": url}});
     let releases: serde_json::Map<_, _> =

@@ -23,13 +23,15 @@ use unit::{ACCOUNT, Sandbox, Unit};
 const UNIT: &str = "coracle-agent.service";
 const SYSTEM_DATA_DIR: &str = "/var/lib/coracle";
 const SYSTEM_PROGRAM: &str = "/usr/local/bin/coracle";
-/// Environment variables copied into the service's environment.
+/// Environment variables copied into the service's environment, in addition to `OTEL_*`.
 const INHERITED: [&str; 6] =
     ["HTTPS_PROXY", "https_proxy", "HTTP_PROXY", "http_proxy", "NO_PROXY", "no_proxy"];
 /// Seconds an agent has to stop, on top of its pods' shutdown grace period.
 const STOP_MARGIN_S: u64 = 30;
 
 pub(super) fn run(arguments: &InstallArgs, matches: &ArgMatches) -> Result<()> {
+    // The service inherits the variables, and would fail to start with invalid ones.
+    coracle_telemetry::Config::from_env()?;
     let is_root = rustix::process::geteuid().is_root();
     let is_system = arguments.system || (is_root && !arguments.user);
     if arguments.root.is_none() {
@@ -194,7 +196,10 @@ fn write_public(path: &Path, text: &str) -> Result<()> {
 
 /// The text of the `EnvironmentFile`.
 fn environment_file(token: Option<&str>) -> String {
-    let inherited = INHERITED.into_iter().filter_map(|name| Some((name, std::env::var(name).ok()?)));
+    let names = std::env::vars_os().filter_map(|(name, _)| name.into_string().ok());
+    let telemetry: Vec<_> = names.filter(|name| name.starts_with("OTEL_")).collect();
+    let names = INHERITED.into_iter().chain(telemetry.iter().map(String::as_str));
+    let inherited = names.filter_map(|name| Some((name, std::env::var(name).ok()?)));
     let all = token.map(|token| ("CORACLE_TOKEN", token.to_owned())).into_iter().chain(inherited);
     all.map(|(name, value)| format!("{name}=\"{}\"\n", value.replace('\\', "\\\\").replace('"', "\\\"")))
         .collect()

@@ -24,7 +24,10 @@ fn concurrent_commands_share_names_and_the_kubeconfig() {
     let script = "export KUBECONFIG=missing:$KUBECONFIG
         for name in a a b; do (coracle cluster create $name --agents 0 3>&1 >/dev/null && echo $name) & done; wait";
     let (created, errors) = user.expect(0, script);
-    assert!(created.lines().count() == 2 && errors.contains("already exist"), "{created}{errors}");
+    assert!(
+        created.lines().count() == 2 && errors.contains(r#"cluster "a" already exists"#),
+        "{created}{errors}"
+    );
     assert_eq!(contexts(&user), ["coracle-a", "coracle-b", "work"]);
     assert_eq!(user.run("coracle cluster list").matches("Running").count(), 2);
     assert!(user.run("coracle cluster env b").contains("CORACLE_CLUSTER=b\n"));
@@ -47,6 +50,7 @@ fn failed_creation_leaves_nothing_behind() {
     ] {
         let (_, errors) = user.expect(1, &format!("coracle cluster create {arguments}"));
         assert!(errors.contains(message), "{errors}");
+        assert_eq!(errors.lines().filter(|line| line.starts_with("error: ")).count(), 1, "{errors}");
     }
     assert_eq!(user.read("kubeconfig"), "users: [");
     assert_eq!(user.run("coracle cluster list").lines().count(), 1);

@@ -40,6 +40,20 @@ async fn grant(admin: &kube::Client, verb: &str, group: &str, resource: &str, na
 }
 
 #[tokio::test]
+async fn etcd_serves_metrics_at_the_requested_url() {
+    let environment = Environment::new();
+    let command = environment.command("etcd", &format!("{ETCD} --listen-metrics-urls=http://127.0.0.1:0"));
+    let (_etcd, url) = spawn_until_line(command, "metrics: http://");
+    let has_leader = || async {
+        let mut stream = std::net::TcpStream::connect(url.trim_end_matches("/metrics"))?;
+        stream.write_all(b"GET /metrics HTTP/1.0\r\n\r\n")?;
+        ensure!(std::io::read_to_string(stream)?.contains("\netcd_server_has_leader 1\n"));
+        Ok(())
+    };
+    eventually("the store's metrics", has_leader).await.unwrap();
+}
+
+#[tokio::test]
 async fn owner_references_need_permissions_only_with_the_plugin() {
     let environment = Environment::new();
     let (plane, admin) =

@@ -190,6 +190,8 @@ async fn exec_probes_hooks_and_input_require_an_opt_in() {
     bed.container_status("debug", "ready", "true").await;
     assert_eq!(bed.run("echo piped | kubectl exec -i debug -- cat").unwrap(), "piped");
     assert_eq!(bed.run("kubectl exec debug -- /entrypoint -c 'exit 7' || echo $?").unwrap(), "7");
+    let error = bed.run("kubectl exec debug -- coracle:profile").unwrap_err().to_string();
+    assert!(error.contains("the container is a host command"), "{error}");
     bed.run("echo typed | kubectl attach -i debug").unwrap();
     bed.until("kubectl logs debug", "input: typed.").await;
 

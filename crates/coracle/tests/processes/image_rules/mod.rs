@@ -148,6 +148,8 @@ async fn rules_apply_per_container() {
     assert!(cluster.kubectl("exec mixed -c shell -- wget -qO- http://127.0.0.1:8080").contains("Hello from"));
     let error = cluster.try_kubectl("exec mixed -c cache -- true").unwrap_err().to_string();
     assert!(error.contains("not supported by simulated containers"), "{error}");
+    let error = cluster.try_kubectl("exec mixed -c cache -- coracle:profile").unwrap_err().to_string();
+    assert!(error.contains("the container is simulated"), "{error}");
     let pod = cluster.kubectl("get pod mixed -ojsonpath={.status.conditions[*].message}");
     assert_eq!(pod.matches("(image rule").count(), 4, "{pod}");
     let events = "get events --field-selector=reason=ImageRuleApplied";

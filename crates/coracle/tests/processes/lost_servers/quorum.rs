@@ -22,6 +22,14 @@ async fn a_survivor_reports_quorum_loss_and_is_reset() -> Result<()> {
     let (code, checks) = trio.send(1, "GET", "/readyz", &Value::Null).await?;
     assert!(code == 500 && checks.contains("[-]etcd failed"), "{checks}");
     assert_eq!(trio.send(1, "GET", "/livez", &Value::Null).await?.0, 200);
+    coracle_testkit::eventually("the metrics to report the loss", || async {
+        let (_, metrics) = trio.send(1, "GET", "/metrics", &Value::Null).await?;
+        for line in ["coracle_store_quorum_available 0", "etcd_server_has_leader 0"] {
+            anyhow::ensure!(metrics.lines().any(|found| found == line), "missing {line}");
+        }
+        Ok(())
+    })
+    .await?;
     assert_eq!(trio.member(1, 1)?[5], "0");
     assert_eq!(trio.member(1, 2)?[4..], ["unreachable", "-"]);
     let report = String::from_utf8(coracle(&trio.data(1), &["doctor"]).output()?.stdout)?;

@@ -126,6 +126,7 @@ async fn serve(flags: ServerFlags) -> Result<()> {
 fn cluster_config(flags: &ServerFlags) -> Result<ClusterConfig> {
     let is_disabled = |component: &str| flags.disable.iter().any(|name| name == component);
     let mut config = ClusterConfig {
+        telemetry: coracle_telemetry::Config::from_env()?,
         data_dir: Some(rooted(DATA_DIR)),
         bind: flags.bind_address,
         port: flags.https_listen_port,

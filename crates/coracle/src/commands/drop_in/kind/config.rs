@@ -8,7 +8,7 @@ use std::io::Read as _;
 use std::net::IpAddr;
 use std::path::Path;
 
-use anyhow::{Context as _, Result, anyhow, bail, ensure};
+use anyhow::{Context as _, Result, bail, ensure};
 use coracle_api::Version;
 use coracle_cluster::ClusterConfig;
 use coracle_plan::cluster_defaults::SERVICE_CIDR;
@@ -76,9 +76,7 @@ impl Config {
 
     fn parse(text: &str) -> Result<Self> {
         ensure!(text.len() as u64 <= FILE_BYTES_MAX, "the file is larger than {FILE_BYTES_MAX} bytes");
-        let mut config: Self = serde_saphyr::from_str(text).map_err(|error| {
-            anyhow!("{}", error.without_snippet().render_with_formatter(&serde_saphyr::UserMessageFormatter))
-        })?;
+        let mut config: Self = crate::yaml::parse(text)?;
         ensure!(
             config.kind == "Cluster" && config.api_version == API_VERSION,
             "expected kind: Cluster and apiVersion: {API_VERSION}"

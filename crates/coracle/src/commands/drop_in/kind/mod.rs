@@ -70,7 +70,7 @@ pub(super) fn run(arguments: &[OsString]) -> Result<()> {
         Command::Version if kind.quiet => println!("{VERSION}"),
         Command::Version => {
             let os = if cfg!(target_os = "macos") { "darwin" } else { std::env::consts::OS };
-            let arch = if cfg!(target_arch = "aarch64") { "arm64" } else { "amd64" };
+            let arch = coracle_util::host::architecture();
             println!("kind v{VERSION} coracle{} {os}/{arch}", env!("CARGO_PKG_VERSION"));
         }
     }
@@ -99,6 +99,7 @@ fn create(flags: &CreateFlags, verbosity: u32, status: impl Fn(String)) -> Resul
         is_persistent: false,
         kubeconfig: flags.kubeconfig.path(),
         retain: flags.retain == Some(true),
+        duplicate_error: format!("node(s) already exist for a cluster with the name {:?}", cluster.name()),
     };
     let context = cluster.create(&new).context("failed to create cluster")?.context;
     let explicit = new.kubeconfig.map(|path| format!(" --kubeconfig {}", path.display())).unwrap_or_default();

@@ -6,6 +6,7 @@ use std::path::PathBuf;
 
 use anyhow::{Context as _, Result, bail, ensure};
 use coracle_cluster::{NodeSpec, PortMapping};
+use coracle_gateway::FALLBACK_PORTS;
 use coracle_kubelet::NodeMount;
 use coracle_plan::cluster_defaults::NODE_PORTS;
 use k8s_openapi::api::core::v1::Taint;
@@ -17,8 +18,6 @@ use super::patches;
 const CONTROL_PLANE: &str = "node-role.kubernetes.io/control-plane";
 /// The port of the API server inside kind's nodes.
 const API_SERVER_PORT: u16 = 6443;
-/// The ports of a gateway without privileges.
-const GATEWAY_PORTS: [u16; 2] = [8080, 8443];
 
 #[derive(Debug, Default, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields, rename_all = "camelCase")]
@@ -152,8 +151,9 @@ impl Port {
             text => text.parse().context("invalid listenAddress")?,
         };
         // Nodes are addresses of this machine, so they could no longer open this port.
-        let is_used_by_nodes =
-            port == node_port || NODE_PORTS.contains(&port) || GATEWAY_PORTS.contains(&port);
+        let is_used_by_nodes = port == node_port
+            || NODE_PORTS.contains(&port)
+            || FALLBACK_PORTS.iter().any(|(_, fallback)| *fallback == port);
         if address.is_unspecified() && is_used_by_nodes {
             warnings.push(format!(
                 "mapping host port {port} on {loopback} instead of {address}, because nodes use that port too\n\

@@ -1,0 +1,37 @@
+//! Runs `cargo xtask bench --quick`, so that the benchmarks keep working. No test depends on a measured value.
+
+use clap::Parser as _;
+
+/// Runs the benchmarks with tiny sizes and returns the generated page.
+fn quick(arguments: &[&str]) -> String {
+    let dir = tempfile::tempdir().unwrap();
+    let output = dir.path().to_str().unwrap();
+    let common = ["bench", "--quick", "--binary", env!("CARGO_BIN_EXE_coracle"), "--output", output];
+    coracle_bench::run(&coracle_bench::Options::parse_from(common.iter().chain(arguments))).unwrap();
+    let page = std::fs::read_to_string(dir.path().join("concepts/benchmarks.md")).unwrap();
+    assert!(!page.contains('{') && !page.contains("NaN"), "{page}");
+    page
+}
+
+#[test]
+fn comparison_measures_every_section() {
+    let page = quick(&["--no-peers", "startup", "api", "scheduling", "pods", "http"]);
+    for row in
+        ["Control plane idle memory", "Watch event CPU, protobuf", "Pod start CPU", "Cold start latency"]
+    {
+        assert!(page.contains(&format!("| {row} |")), "{row} is missing from {page}");
+    }
+}
+
+#[test]
+fn growth_reaches_its_target_on_both_stores() {
+    let Some(_) = coracle_test_support::tool("etcd") else { return };
+    let page = quick(&["growth", "--growth-minutes=8"]);
+    assert_eq!(page.matches("reached 12 pods").count(), 2, "{page}");
+}
+
+#[test]
+fn soak_completes_every_activity() {
+    let page = quick(&["soak"]);
+    assert!(page.contains("| Kill and restart a server |"), "{page}");
+}

@@ -1,0 +1,227 @@
+//! Follows `docs/operations/monitoring.md` with a real Prometheus, and checks the files in `packaging/monitoring`.
+
+use std::path::PathBuf;
+use std::process::Command;
+use std::time::Duration;
+
+use anyhow::{Result, bail};
+use coracle_test_support::{skip, tool};
+use coracle_testkit::eventually;
+use serde_json::Value;
+
+use crate::Process;
+use crate::runbook::{AGENTS, Machines, SERVERS, Steps};
+
+/// The machine that runs kubectl and Prometheus. Its server is never stopped.
+const HOME: &str = SERVERS[0];
+/// The pause between queries, each of which starts a process.
+const QUERY_INTERVAL: Duration = Duration::from_millis(500);
+
+/// A pod that serves a metric, and a fake node with a pod that asks to be scraped.
+const MANIFEST: &str = r#"
+apiVersion: v1
+kind: List
+items:
+- {apiVersion: v1, kind: ConfigMap, metadata: {name: web}, data: {metrics.txt: "web_answer 42\n"}}
+- apiVersion: v1
+  kind: Pod
+  metadata: {name: web}
+  spec:
+    nodeName: agent-1
+    containers:
+    - name: c
+      image: coracle.local/samples/nginx
+      readinessProbe: {tcpSocket: {port: 80}}
+      volumeMounts: [{name: v, mountPath: /usr/share/nginx/html}]
+    volumes: [{name: v, configMap: {name: web}}]
+- {apiVersion: v1, kind: Node, metadata: {name: fake, labels: {coracle.dev/fake: "true"}}}
+- apiVersion: v1
+  kind: Pod
+  metadata: {name: fake, annotations: {prometheus.io/scrape: "true"}}
+  spec: {nodeName: fake, containers: [{name: c, image: any}]}
+"#;
+
+#[test]
+fn alert_rules_pass_their_unit_tests() {
+    let Some(promtool) = tool("promtool") else { return };
+    let mut command = Command::new(promtool);
+    let output =
+        command.args(["test", "rules", "alerts_test.yml"]).current_dir(shipped("")).output().unwrap();
+    assert!(output.status.success(), "{output:?}");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn alerts_fire_and_clear_in_a_real_prometheus() {
+    let Some(mut machines) = start_cluster().await else { return };
+    let prometheus = Prometheus::set_up(&machines).await;
+
+    // Prometheus prefers server-3, so from here on, discovery and scrapes of nodes and pods need to fail over.
+    let on_device = r#"--overrides '{"spec": {"nodeName": "agent-1"}}'"#;
+    machines.run(HOME, &format!("kubectl run crash --image coracle.local/samples/crash {on_device}"));
+    machines.retry(HOME, "rm -rf backups && touch backups && test -f backups").await;
+    machines.kill("server-3");
+    machines.kill("agent-2");
+    machines.retry(HOME, &Steps::read("monitoring.md", "Scrape pods").next()).await;
+    prometheus.expect(r#"web_answer{namespace="default", pod="web", node="agent-1"} == 42"#).await;
+    prometheus.expect(r#"absent(count_over_time(up{node="fake"}[1h]))"#).await;
+    machines.retry(HOME, "kubectl delete node/fake pod/fake --force --ignore-not-found").await;
+
+    let alerts = [
+        ("CoracleServerDown", format!(r#"instance="{}:6443""#, machines.ip("server-3"))),
+        ("CoracleQuorumAtRisk", String::new()),
+        ("CoracleBackupFailed", format!(r#"instance="{}:6443""#, machines.ip(HOME))),
+        ("CoraclePodCrashLooping", r#"pod="crash""#.to_owned()),
+        ("CoracleNodeOffline", r#"node="agent-2""#.to_owned()),
+    ];
+    for (name, labels) in &alerts {
+        prometheus.expect(&format!(r#"ALERTS{{alertstate="firing", alertname="{name}", {labels}}}"#)).await;
+    }
+    check_endpoints(&machines).await;
+    prometheus.check_dashboard();
+    machines.retry(HOME, "kubectl delete pod crash --ignore-not-found --wait=false").await;
+    machines.run(HOME, "rm backups && mkdir -p backups");
+
+    // The server cannot have this token in its cache of verified ones.
+    let unused_token = machines.retry(HOME, "kubectl create token -n kube-system prometheus").await;
+    machines.kill("server-2");
+    prometheus.expect(r#"ALERTS{alertstate="firing", alertname="CoracleQuorumLost"}"#).await;
+    machines.retry(HOME, &fetch(&unused_token, "/metrics")).await;
+
+    machines.start_server("server-2", "");
+    machines.start_server("server-3", "");
+    machines.start("agent-2", "coracle agent");
+    let names = alerts.map(|(name, _)| name).join("|");
+    let cleared = format!(r#"absent(ALERTS{{alertname=~"{names}|CoracleQuorumLost"}})"#);
+    // An alert also clears if its metrics can no longer be scraped.
+    prometheus.expect(&format!("{cleared} and on () min(up) == 1")).await;
+}
+
+/// Starts three servers and two agents. As behind NAT, the agents accept no connections.
+async fn start_cluster() -> Option<Machines> {
+    let (_, _, unshare) = (tool("prometheus")?, tool("promtool")?, tool("unshare")?);
+    if !Command::new(unshare).args(["-Urm", "true"]).status().is_ok_and(|status| status.success()) {
+        skip("unshare", "this user cannot create mount namespaces");
+        return None;
+    }
+    let mut machines = Machines::new()?;
+    machines
+        .start_server(HOME, "--backup-interval 10s --backup-retention 1 --backup-destination $PWD/backups");
+    let token = machines.run(HOME, "coracle token create");
+    for server in &SERVERS[1..] {
+        machines.start_server(server, &format!("--join https://192.0.2.1:6443 --token {token}"));
+    }
+    let token = machines.run(HOME, "coracle token create --agent");
+    for agent in AGENTS {
+        machines.start(agent, &format!("coracle agent --server https://192.0.2.1:6443 --token {token}"));
+    }
+    machines.retry(HOME, "kubectl wait --for condition=Ready node/agent-1 node/agent-2").await;
+    std::fs::write(machines.home(HOME).join("manifest.yaml"), MANIFEST).unwrap();
+    machines.retry(HOME, "kubectl apply --validate=false -f manifest.yaml").await;
+    machines
+        .run(HOME, r#"kubectl patch pod fake --subresource status -p '{"status": {"phase": "Running"}}'"#);
+    Some(machines)
+}
+
+/// Lints the output of every endpoint, and checks that the reference lists its metrics.
+async fn check_endpoints(machines: &Machines) {
+    let reference =
+        std::fs::read_to_string(concat!(env!("CORACLE_ROOT"), "docs/reference/metrics.md")).unwrap();
+    let node = ["", "/cadvisor", "/resource", "/probes"]
+        .map(|path| format!("/api/v1/nodes/agent-1/proxy/metrics{path}"));
+    for path in node.iter().map(String::as_str).chain(["/metrics", "/metrics/objects"]) {
+        let text = machines.retry(HOME, &format!("{} | tee scrape.txt", fetch("$(cat token)", path))).await;
+        machines.try_run(HOME, "promtool check metrics < scrape.txt").expect(path);
+        assert!(text.contains("# TYPE "), "{path} has no metrics");
+        for name in text.lines().filter_map(|line| line.strip_prefix("# TYPE ")?.split(' ').next()) {
+            assert!(
+                reference.contains(&format!("\n| `{name}` | ")),
+                "{name} is not in the metrics reference"
+            );
+        }
+    }
+}
+
+/// Returns a command that prints a path of the first server, with `token` as its only credential.
+fn fetch(token: &str, path: &str) -> String {
+    let server = "--kubeconfig /dev/null --server https://192.0.2.1:6443 --certificate-authority ca.crt";
+    format!("kubectl {server} --token {token} get --raw {path}")
+}
+
+fn shipped(file: &str) -> PathBuf {
+    [env!("CORACLE_ROOT"), "packaging/monitoring", file].iter().collect()
+}
+
+/// A running Prometheus.
+struct Prometheus {
+    url: String,
+    _process: Process,
+}
+
+impl Prometheus {
+    /// Follows the guide, and waits until every server and node has been scraped.
+    async fn set_up(machines: &Machines) -> Self {
+        for file in ["rbac.yaml", "prometheus.yml", "alerts.yml"] {
+            std::fs::copy(shipped(file), machines.home(HOME).join(file)).unwrap();
+        }
+        let mut steps = Steps::read("monitoring.md", "Set up Prometheus");
+        for _ in 0..3 {
+            machines.retry(HOME, &steps.next()).await;
+        }
+        machines.run(HOME, &steps.next().replace("sudo tee -a /etc/hosts", "tac > hosts"));
+        machines.run(HOME, "promtool check config prometheus.yml && promtool check rules alerts.yml");
+        machines.run(
+            HOME,
+            r"sed -i -E 's/(_interval|for): .*/\1: 5s/; s/\[5m\]/[20s]/' prometheus.yml alerts.yml",
+        );
+
+        // A system-wide Prometheus can occupy the default port on all addresses.
+        let address = format!("{}:9091", machines.ip(HOME));
+        let start = steps.next().replace("127.0.0.1:9090", &address);
+        let script = format!(
+            "exec unshare -Urm sh -c 'mount --bind hosts /etc/hosts && exec {start} --log.level warn'"
+        );
+        let process = Process(machines.shell(HOME, &script).spawn().unwrap());
+        let prometheus = Self { url: format!("http://{address}"), _process: process };
+        // Four jobs for each server, five for each node, and the object metrics.
+        prometheus.expect("sum(max_over_time(up[1h])) == 4 * 3 + 5 * 2 + 1").await;
+        let jobs = machines.run(HOME, &steps.next().replace("127.0.0.1:9090", &address));
+        assert!(jobs.contains(r#"{job="kube-apiserver"} => "#), "{jobs}");
+        prometheus
+    }
+
+    /// Checks that Prometheus accepts every query of the dashboard.
+    fn check_dashboard(&self) {
+        let dashboard: Value =
+            serde_json::from_slice(&std::fs::read(shipped("dashboard.json")).unwrap()).unwrap();
+        let panels = dashboard["panels"].as_array().unwrap();
+        for target in panels.iter().filter_map(|panel| panel["targets"].as_array()).flatten() {
+            let query =
+                target["expr"].as_str().unwrap().replace("$__rate_interval", "1m").replace("$node", ".*");
+            self.query(&query).unwrap();
+        }
+    }
+
+    /// Waits until a query has a result.
+    async fn expect(&self, query: &str) {
+        let outcome = eventually(query, || async {
+            match self.query(query) {
+                Ok(result) if !result.is_empty() => Ok(()),
+                result => {
+                    tokio::time::sleep(QUERY_INTERVAL).await;
+                    bail!("{result:?}")
+                }
+            }
+        });
+        if let Err(error) = outcome.await {
+            panic!("{error}\n{}", self.query("up or ALERTS").unwrap_or_default());
+        }
+    }
+
+    fn query(&self, query: &str) -> Result<String> {
+        let output = Command::new("promtool").args(["query", "instant", &self.url, query]).output()?;
+        if !output.status.success() {
+            bail!("{query}: {}", String::from_utf8_lossy(&output.stderr));
+        }
+        Ok(String::from_utf8(output.stdout)?.trim().to_owned())
+    }
+}
