@@ -46,6 +46,7 @@ nav:
       - Custom DNS names: guides/applications/dns.md
       - Scale to zero: guides/applications/scale-to-zero.md
       - Debug with the toolbox: guides/applications/toolbox.md
+      - Profile an application: guides/applications/profiling.md
   - Edge guides:
       - Join edge devices: guides/edge/join-devices.md
       - NAT, firewalls, and proxies: guides/edge/networking.md
@@ -81,6 +82,8 @@ nav:
       - Embedded store: operations/embedded-store.md
       - External etcd: operations/external-etcd.md
       - Monitoring: operations/monitoring.md
+      - Alert runbooks: operations/alerts.md
+      - Tracing: operations/tracing.md
       - Upgrading: operations/upgrading.md
       - Storage version migration: operations/storage-version-migration.md
       - Power loss, corrupt files, and wrong clocks: operations/unattended-recovery.md
@@ -92,12 +95,14 @@ nav:
       - Differences from Kubernetes: concepts/differences-from-kubernetes.md
       - Conformance: concepts/conformance.md
       - Upstream end-to-end tests: concepts/upstream-tests.md
+      - Benchmarks: concepts/benchmarks.md
       - Threat model: concepts/threat-model.md
   - Reference:
       - CLI: reference/cli.md
       - Annotations: reference/annotations.md
       - Ports: reference/ports.md
       - Limits: reference/limits.md
+      - Metrics: reference/metrics.md
       - Console API: reference/console-api.md
   - Contributing:
       - Contributing guide: contributing.md
