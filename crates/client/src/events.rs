@@ -149,21 +149,22 @@ impl Recorder {
     /// Records an event about `regarding`. Never blocks and never fails; see the module docs for what is
     /// dropped.
     pub fn event(&self, regarding: &ObjectReference, kind: Type, reason: &str, message: &str) {
-        let pending = PendingEvent {
+        let queue = match kind {
+            Type::Warning => &self.warnings,
+            Type::Normal => &self.others,
+        };
+        let Ok(permit) = queue.try_reserve() else {
+            self.counters.dropped.fetch_add(1, Ordering::Relaxed);
+            return;
+        };
+        permit.send(Box::new(PendingEvent {
             regarding: regarding.clone(),
             kind,
             reason: reason.to_owned(),
             message: truncate(message).to_owned(),
             at: self.clock.now(),
             instance: self.instance.to_string(),
-        };
-        let queue = match kind {
-            Type::Warning => &self.warnings,
-            Type::Normal => &self.others,
-        };
-        if queue.try_send(Box::new(pending)).is_err() {
-            self.counters.dropped.fetch_add(1, Ordering::Relaxed);
-        }
+        }));
     }
 
     /// Counts of written and dropped events.

@@ -95,20 +95,33 @@ impl<K: Clone + Eq + Hash> Queue<K> {
 
     /// Enqueues a key.
     pub fn add(&self, key: K) {
-        self.shared.state.lock().add(key, Instant::now());
-        self.shared.wake.notify_one();
+        let mut state = self.shared.state.lock();
+        let depth = state.ready.len();
+        state.add(key, Instant::now());
+        // A key that is already queued or being processed gives an idle worker nothing to do.
+        let became_ready = state.ready.len() > depth;
+        drop(state);
+        if became_ready {
+            self.shared.wake.notify_one();
+        }
     }
 
-    /// Enqueues a key after `delay`. If it is already delayed, the earlier deadline wins.
+    /// Enqueues a key after `delay`, which counts as a retry. If it is already delayed, the earlier deadline
+    /// wins.
     pub fn add_after(&self, key: K, delay: Duration) {
         if delay.is_zero() {
             self.add(key);
             return;
         }
-        let mut state = self.shared.state.lock();
-        if let Some(metrics) = &state.metrics {
+        if let Some(metrics) = &self.shared.state.lock().metrics {
             metrics.retries.inc();
         }
+        self.add_batched(key, delay);
+    }
+
+    /// As [`Self::add_after`], but not a retry: all calls within `delay` of the first enqueue the key once.
+    pub fn add_batched(&self, key: K, delay: Duration) {
+        let mut state = self.shared.state.lock();
         let at = Instant::now() + delay;
         if let Some(&existing) = state.due.get(&key) {
             if existing.0 <= at {
@@ -295,6 +308,20 @@ mod tests {
         assert_eq!(queue.depth(), 0);
     }
 
+    #[tokio::test]
+    async fn only_a_ready_key_wakes_a_worker() {
+        let queue = Queue::new();
+        let is_notified = || futures::FutureExt::now_or_never(queue.shared.wake.notified()).is_some();
+        queue.add("a");
+        assert!(is_notified());
+        queue.add("a");
+        assert_eq!(queue.next().await, Some("a"));
+        queue.add("a");
+        assert!(!is_notified());
+        queue.done(&"a");
+        assert!(is_notified());
+    }
+
     #[tokio::test(start_paused = true)]
     async fn shortest_delay_wins() {
         let queue = Queue::new();
@@ -333,6 +360,7 @@ mod tests {
         }
         tokio::time::advance(Duration::from_secs(1)).await;
         queue.add_rate_limited("a", BACKOFF_MAX);
+        queue.add_batched("b", Duration::from_secs(1));
         queue.done(&"a");
         let text = registry.scrape(None).await.unwrap();
         for (name, value) in [

@@ -104,14 +104,25 @@ impl Index {
         }
     }
 
-    fn insert(&mut self, key: &ObjectKey, object: &ErasedObject) {
-        for bucket in (self.keys)(&**object) {
-            self.buckets.entry(bucket).or_default().insert(key.clone(), Arc::clone(object));
+    /// Adds an object, or replaces its `old` version. Most updates keep their buckets, and happen in place.
+    fn put(&mut self, key: &ObjectKey, old: Option<&ErasedObject>, object: &ErasedObject) {
+        let buckets = (self.keys)(&**object);
+        let old_buckets = old.map(|old| (self.keys)(&**old)).unwrap_or_default();
+        if old_buckets != buckets {
+            self.remove(key, old_buckets);
+        }
+        for bucket in buckets {
+            let members = self.buckets.entry(bucket).or_default();
+            if let Some(member) = members.get_mut(key) {
+                *member = Arc::clone(object);
+            } else {
+                members.insert(key.clone(), Arc::clone(object));
+            }
         }
     }
 
-    fn remove(&mut self, key: &ObjectKey, object: &ErasedObject) {
-        for bucket in (self.keys)(&**object) {
+    fn remove(&mut self, key: &ObjectKey, buckets: Vec<String>) {
+        for bucket in buckets {
             if let Some(members) = self.buckets.get_mut(&bucket) {
                 members.remove(key);
                 if members.is_empty() {
@@ -128,6 +139,9 @@ struct State {
     subscribers: Vec<Weak<DeltaQueue>>,
     /// Keys seen in the current list; all others are deleted when it ends.
     listed: HashSet<ObjectKey>,
+    /// The highest revision of any listed object. A list arrives in key order, so this counts as observed only
+    /// once a list has ended.
+    listed_revision: Option<u64>,
     closed: bool,
 }
 
@@ -147,6 +161,7 @@ impl Store {
             indexes: Vec::new(),
             subscribers: Vec::new(),
             listed: HashSet::new(),
+            listed_revision: None,
             closed: false,
         };
         Store {
@@ -161,12 +176,18 @@ impl Store {
     pub(super) fn handle_event(&self, event: Event<RawObject>) -> Result<(), serde_json::Error> {
         match event {
             Event::Init => self.state.write().listed.clear(),
-            Event::InitApply(object) => self.apply(&object, true)?,
+            Event::InitApply(object) => {
+                self.state.write().mark_listed(&object);
+                self.apply(&object)?;
+            }
             Event::InitDone => {
                 self.finish_list();
                 self.synced.send_replace(true);
             }
-            Event::Apply(object) => self.apply(&object, false)?,
+            Event::Apply(object) => {
+                self.apply(&object)?;
+                self.observe(revision_of(&object.metadata));
+            }
             Event::Delete(last) => {
                 self.state.write().remove(&ObjectKey::of(&last));
                 self.observe(revision_of(&last.metadata));
@@ -175,17 +196,13 @@ impl Store {
         Ok(())
     }
 
-    fn apply(&self, raw: &RawObject, listed: bool) -> Result<(), serde_json::Error> {
+    fn apply(&self, raw: &RawObject) -> Result<(), serde_json::Error> {
         let key = ObjectKey::of(raw);
-        if listed {
-            self.state.write().listed.insert(key.clone());
-        }
         if !self.has_version(&key, &raw.metadata) {
             let object =
                 (self.decode)(&raw.rest).or_else(|_| (self.decode)(&with_decodable_times(&raw.rest)?))?;
             self.state.write().put(key, object);
         }
-        self.observe(revision_of(&raw.metadata));
         Ok(())
     }
 
@@ -206,6 +223,9 @@ impl Store {
         for key in vanished {
             state.remove(&key);
         }
+        let revision = state.listed_revision;
+        drop(state);
+        self.observe(revision);
     }
 
     fn observe(&self, revision: Option<u64>) {
@@ -271,7 +291,7 @@ impl Store {
         let mut index = Index { name, keys, buckets: HashMap::new(), subscribers: HashMap::new() };
         for (namespace, objects) in &state.objects {
             for (name, object) in objects {
-                index.insert(&ObjectKey::new(namespace, name), object);
+                index.put(&ObjectKey::new(namespace, name), None, object);
             }
         }
         state.indexes.push(index);
@@ -331,14 +351,16 @@ impl State {
             .flat_map(|(namespace, objects)| objects.keys().map(move |name| ObjectKey::new(namespace, name)))
     }
 
+    fn mark_listed(&mut self, raw: &RawObject) {
+        self.listed.insert(ObjectKey::of(raw));
+        self.listed_revision = self.listed_revision.max(revision_of(&raw.metadata));
+    }
+
     fn put(&mut self, key: ObjectKey, object: ErasedObject) {
         let objects = self.objects.entry(key.namespace.clone()).or_default();
         let old = objects.insert(key.name.clone(), Arc::clone(&object));
         for index in &mut self.indexes {
-            if let Some(old) = &old {
-                index.remove(&key, old);
-            }
-            index.insert(&key, &object);
+            index.put(&key, old.as_ref(), &object);
         }
         self.notify(&key, old.as_ref(), Some(&object));
     }
@@ -350,7 +372,8 @@ impl State {
             self.objects.remove(&key.namespace);
         }
         for index in &mut self.indexes {
-            index.remove(key, &old);
+            let buckets = (index.keys)(&*old);
+            index.remove(key, buckets);
         }
         self.notify(key, Some(&old), None);
     }
@@ -448,6 +471,20 @@ mod tests {
     }
 
     #[test]
+    fn revision_advances_only_after_a_complete_list() {
+        let store = store();
+        take(&store, Event::Apply(object("a", 1)));
+        // The first list is interrupted. Both deliver revision 9 before revision 5.
+        let (first, second) = (Event::InitApply(object("a", 9)), Event::InitApply(object("a", 9)));
+        for event in [Event::Init, first, Event::Init, second, Event::InitApply(object("b", 5))] {
+            take(&store, event);
+            assert_eq!(*store.revision().borrow(), 1);
+        }
+        take(&store, Event::InitDone);
+        assert_eq!(*store.revision().borrow(), 9);
+    }
+
+    #[test]
     fn coalesces_pending_changes_per_object() {
         let store = store();
         take(&store, Event::Apply(object("a", 1)));
@@ -485,11 +522,17 @@ mod tests {
                 object.metadata.labels.iter().flatten().map(|(_, value)| value.clone()).collect()
             }),
         );
-        let mut labelled = object("a", 2);
-        labelled.metadata.labels = Some([("app".to_owned(), "x".to_owned())].into());
-        take(&store, Event::Apply(labelled));
-        assert_eq!(store.by_index("label", "x").len(), 1);
-        take(&store, Event::Apply(object("a", 3)));
-        assert!(store.by_index("label", "x").is_empty());
+        let revisions = |bucket: &str| -> Vec<u64> {
+            store.by_index("label", bucket).iter().filter_map(|it| revision_of(it.metadata())).collect()
+        };
+        for (revision, value) in [(2, "x"), (3, "x"), (4, "y")] {
+            let mut labeled = object("a", revision);
+            labeled.metadata.labels = Some([("app".to_owned(), value.to_owned())].into());
+            take(&store, Event::Apply(labeled));
+            assert_eq!(revisions(value), [revision]);
+        }
+        assert!(revisions("x").is_empty());
+        take(&store, Event::Delete(object("a", 5)));
+        assert!(revisions("y").is_empty());
     }
 }

@@ -77,7 +77,11 @@ impl DeltaQueue {
         let mut guard = self.state.lock();
         let state = &mut *guard;
         match state.deltas.entry(key) {
-            Entry::Occupied(mut known) => known.get_mut().new = new,
+            Entry::Occupied(mut known) => {
+                // The subscriber was notified when this entry was added.
+                known.get_mut().new = new;
+                return;
+            }
             Entry::Vacant(free) => {
                 state.order.push_back(Arc::clone(free.key()));
                 free.insert(PendingDelta { old, new });
