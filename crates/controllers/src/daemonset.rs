@@ -10,7 +10,7 @@ use jiff::Timestamp;
 use k8s_openapi::api::apps::v1::{ControllerRevision, DaemonSet};
 use k8s_openapi::api::core::v1::{Node, Pod};
 
-use crate::owners;
+use crate::{batching, owners};
 
 pub(crate) const NAME: &str = "daemonset-controller";
 
@@ -34,11 +34,15 @@ pub(crate) fn driver(client: &kube::Client, informers: &Informers) -> Driver<Dae
         revisions: revisions.clone(),
     };
     let (known, all) = (sets.clone(), sets.clone());
+    let (pods_of_set, siblings) = (pods.clone(), pods.clone());
     Driver::new(client.clone(), controller)
-        .watch(&sets, |change, queue| queue.add(ObjectKey::of(&**change.object())))
+        .watch(&sets, move |change, queue| {
+            let count = owners::count_controlled_by(&pods_of_set, object::uid(&change.object().metadata));
+            batching::enqueue_changed(change, queue, count);
+        })
         .watch(&revisions, |change, queue| owners::enqueue_controllers(change, "DaemonSet", queue))
         .watch(&pods, move |change, queue| {
-            owners::enqueue_controllers(change, "DaemonSet", queue);
+            owners::enqueue_controllers_batched(change, "DaemonSet", &siblings, queue);
             owners::enqueue_adopters(change, &known, queue, |set| Some(&set.spec.selector));
         })
         .watch(&nodes, move |change, queue| {

@@ -6,11 +6,13 @@ use coracle_client::driver::{Controller, Driver, Queue, SnapshotError};
 use coracle_client::{Delta, Informer, Informers, Object, ObjectKey};
 use coracle_plan::action::Plan;
 use coracle_plan::controllers::disruption::{self, Scale, Snapshot};
-use coracle_plan::object::{self, Labels};
+use coracle_plan::object;
 use jiff::Timestamp;
 use k8s_openapi::api::apps::v1::{Deployment, ReplicaSet, StatefulSet};
 use k8s_openapi::api::core::v1::{Pod, ReplicationController};
 use k8s_openapi::api::policy::v1::PodDisruptionBudget;
+
+use crate::batching;
 
 pub(crate) const NAME: &str = "disruption-controller";
 
@@ -41,50 +43,63 @@ pub(crate) fn driver(client: &kube::Client, informers: &Informers) -> Driver<Dis
     let known = [0; 5].map(|_| budgets.clone());
     let [of_pods, of_deployments, of_replica_sets, of_replication_controllers, of_stateful_sets] = known;
     Driver::new(client.clone(), controller)
-        .watch(&budgets, |change, queue| queue.add(ObjectKey::of(&**change.object())))
-        .watch(&pods, move |change, queue| {
-            let versions = change.old().into_iter().chain([change.object()]);
-            let labels: Vec<Option<&Labels>> = versions.map(|pod| pod.metadata.labels.as_ref()).collect();
-            enqueue_budgets(&of_pods, &**change.object(), queue, |budget| {
-                let selector = budget.spec.as_ref().and_then(|spec| spec.selector.as_ref());
-                selector.is_some_and(|wants| labels.iter().any(|labels| object::selects(wants, *labels)))
-            });
+        .watch(&budgets, |change, queue| {
+            batching::enqueue_changed(change, queue, healthy_pods(change.object()));
         })
+        .watch(&pods, move |change, queue| enqueue_selecting(&of_pods, change, queue))
         .watch(&deployments, move |change, queue| {
             if resized(change, |one| one.spec.replicas) {
-                enqueue_budgets(&of_deployments, &**change.object(), queue, |_| true);
+                enqueue_budgets(&of_deployments, &**change.object(), queue);
             }
         })
         .watch(&replica_sets, move |change, queue| {
             let is_standalone = object::controller_of(&change.object().metadata).is_none();
             if is_standalone && resized(change, |one| one.spec.replicas) {
-                enqueue_budgets(&of_replica_sets, &**change.object(), queue, |_| true);
+                enqueue_budgets(&of_replica_sets, &**change.object(), queue);
             }
         })
         .watch(&replication_controllers, move |change, queue| {
             if resized(change, |one| one.spec.as_ref()?.replicas) {
-                enqueue_budgets(&of_replication_controllers, &**change.object(), queue, |_| true);
+                enqueue_budgets(&of_replication_controllers, &**change.object(), queue);
             }
         })
         .watch(&stateful_sets, move |change, queue| {
             if resized(change, |one| one.spec.replicas) {
-                enqueue_budgets(&of_stateful_sets, &**change.object(), queue, |_| true);
+                enqueue_budgets(&of_stateful_sets, &**change.object(), queue);
             }
         })
 }
 
-/// Enqueues the budgets in the object's namespace that match `is_affected`.
-fn enqueue_budgets<K: Object>(
-    budgets: &Informer<PodDisruptionBudget>,
-    object: &K,
-    queue: &Queue<ObjectKey>,
-    is_affected: impl Fn(&PodDisruptionBudget) -> bool,
-) {
-    for budget in budgets.list_in(object.meta().namespace.as_deref().unwrap_or_default()) {
-        if is_affected(&budget) {
-            queue.add(ObjectKey::of(&*budget));
+/// Enqueues the budgets that select the old or new pod.
+fn enqueue_selecting(budgets: &Informer<PodDisruptionBudget>, change: &Delta<Pod>, queue: &Queue<ObjectKey>) {
+    for budget in budgets.list_in(change.object().metadata.namespace.as_deref().unwrap_or_default()) {
+        if !change.old().into_iter().chain([change.object()]).any(|pod| selects(&budget, pod)) {
+            continue;
+        }
+        let key = ObjectKey::of(&*budget);
+        if batching::was_serving(change) {
+            queue.add(key);
+        } else {
+            batching::enqueue(queue, key, healthy_pods(&budget));
         }
     }
+}
+
+/// Enqueues all budgets in the object's namespace.
+fn enqueue_budgets<K: Object>(budgets: &Informer<PodDisruptionBudget>, object: &K, queue: &Queue<ObjectKey>) {
+    for budget in budgets.list_in(object.meta().namespace.as_deref().unwrap_or_default()) {
+        queue.add(ObjectKey::of(&*budget));
+    }
+}
+
+fn selects(budget: &PodDisruptionBudget, pod: &Pod) -> bool {
+    let selector = budget.spec.as_ref().and_then(|spec| spec.selector.as_ref());
+    selector.is_some_and(|selector| object::selects(selector, pod.metadata.labels.as_ref()))
+}
+
+fn healthy_pods(budget: &PodDisruptionBudget) -> usize {
+    let healthy = budget.status.as_ref().and_then(|status| status.current_healthy);
+    usize::try_from(healthy.unwrap_or(0)).unwrap_or(0)
 }
 
 fn resized<K>(change: &Delta<K>, size: impl Fn(&K) -> Option<i32>) -> bool {
@@ -151,7 +166,8 @@ impl Controller for Disruption {
 
     async fn snapshot(&self, key: &ObjectKey) -> Result<Option<Snapshot>, SnapshotError> {
         let Some(budget) = self.budgets.get_key(key) else { return Ok(None) };
-        let pods = self.pods.list_in(&key.namespace);
+        let mut pods = self.pods.list_in(&key.namespace);
+        pods.retain(|pod| selects(&budget, pod));
         let scales: HashMap<String, Scale> = pods.iter().filter_map(|pod| self.scale_of(pod)).collect();
         Ok(Some(Snapshot { budget, pods, scales }))
     }

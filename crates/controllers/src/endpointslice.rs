@@ -1,6 +1,7 @@
 //! EndpointSlice: watches Services, pods, EndpointSlices and Endpoints.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
 use coracle_client::driver::{Controller, Driver, Queue, SnapshotError};
 use coracle_client::{Delta, Informer, Informers, ObjectKey};
@@ -10,11 +11,12 @@ use coracle_plan::controllers::endpointslice::{
     self, ENDPOINTS_MANAGED_BY, MANAGED_BY, MANAGER, SERVICE_NAME, Snapshot,
 };
 use coracle_plan::object;
+use coracle_plan::scheduler::pod_info::node_name;
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{Endpoints, Node, Pod, Service};
 use k8s_openapi::api::discovery::v1::EndpointSlice;
 
-use crate::selectors;
+use crate::{batching, selectors};
 
 pub(crate) const NAME: &str = "endpointslice-controller";
 
@@ -49,19 +51,20 @@ pub(crate) fn driver(client: &kube::Client, informers: &Informers) -> Driver<End
         nodes: nodes.clone(),
     };
     let known = services.clone();
+    let [for_pods, for_slices, for_endpoints] = [0; 3].map(|_| slices.clone());
     Driver::new(client.clone(), controller)
         .depends_on(&nodes)
         .watch(&services, |change, queue| queue.add(ObjectKey::of(&**change.object())))
-        .watch(&pods, move |change, queue| enqueue_services(&known, change, queue))
-        .watch(&slices, |change, queue| {
+        .watch(&pods, move |change, queue| enqueue_services(&known, &for_pods, change, queue))
+        .watch(&slices, move |change, queue| {
             if let Some(key) = service_of(change.object(), MANAGER) {
-                queue.add(key);
+                enqueue_batched(&for_slices, key, queue);
             }
         })
-        .watch(&endpoints, |change, queue| {
+        .watch(&endpoints, move |change, queue| {
             let labels = change.object().metadata.labels.as_ref();
             if labels.is_some_and(|labels| labels.contains_key(ENDPOINTS_MANAGED_BY)) {
-                queue.add(ObjectKey::of(&**change.object()));
+                enqueue_batched(&for_endpoints, ObjectKey::of(&**change.object()), queue);
             }
         })
 }
@@ -77,19 +80,54 @@ pub(crate) fn service_of(slice: &EndpointSlice, manager: &str) -> Option<ObjectK
 }
 
 /// Enqueues the Services that select the old or new pod, if the change affects endpoints.
-fn enqueue_services(services: &Informer<Service>, change: &Delta<Pod>, queue: &Queue<ObjectKey>) {
+fn enqueue_services(
+    services: &Informer<Service>,
+    slices: &Informer<EndpointSlice>,
+    change: &Delta<Pod>,
+    queue: &Queue<ObjectKey>,
+) {
     if let Delta::Updated { old, new } = change
         && is_same_endpoint(old, new)
     {
         return;
     }
     let namespace = change.object().metadata.namespace.as_deref().unwrap_or_default();
-    let pods = change.old().into_iter().chain([change.object()]);
+    let pods = change.old().into_iter().chain([change.object()]).filter(|pod| has_address(pod));
     for labels in pods.filter_map(|pod| pod.metadata.labels.as_ref()) {
         for service in selectors::services_selecting(services, namespace, labels) {
-            queue.add(ObjectKey::of(&*service));
+            let key = ObjectKey::of(&*service);
+            if batching::was_serving(change) {
+                queue.add(key);
+            } else {
+                enqueue_batched(slices, key, queue);
+            }
         }
     }
+}
+
+/// Enqueues a Service, with a delay only if many ready endpoints can take its traffic meanwhile.
+fn enqueue_batched(slices: &Informer<EndpointSlice>, service: ObjectKey, queue: &Queue<ObjectKey>) {
+    let slices = slices.by_index(BY_SERVICE, &service.to_string());
+    let endpoints = slices.iter().flat_map(|slice| slice.endpoints.iter().flatten());
+    let ready =
+        endpoints.filter(|endpoint| endpoint.conditions.as_ref().and_then(|all| all.ready) == Some(true));
+    batching::enqueue(queue, service, ready.take(batching::UNBATCHED_PODS_MAX + 1).count());
+}
+
+/// Whether a pod has an IP address, without which it is not an endpoint.
+fn has_address(pod: &Pod) -> bool {
+    pod.status.as_ref().is_some_and(|status| status.pod_ip.is_some() || status.pod_ips.is_some())
+}
+
+/// The zones of these pods' nodes, by node name.
+fn zones(nodes: &Informer<Node>, pods: &[Arc<Pod>]) -> BTreeMap<String, String> {
+    let zone = |pod: &Arc<Pod>| {
+        let name = node_name(pod)?;
+        let node = nodes.get(None, name)?;
+        let zone = node.metadata.labels.as_ref()?.get(ZONE)?;
+        Some((name.to_owned(), zone.clone()))
+    };
+    pods.iter().filter_map(zone).collect()
 }
 
 /// Whether all pod fields that endpoints depend on are unchanged.
@@ -124,14 +162,6 @@ impl Controller for EndpointSlices {
     }
 
     async fn snapshot(&self, key: &ObjectKey) -> Result<Option<Snapshot>, SnapshotError> {
-        let nodes = self.nodes.list();
-        let zones: BTreeMap<String, String> = nodes
-            .iter()
-            .filter_map(|node| {
-                let zone = node.metadata.labels.as_ref()?.get(ZONE)?;
-                Some((node.metadata.name.clone()?, zone.clone()))
-            })
-            .collect();
         let service = self.services.get_key(key);
         let selector = service.as_ref().and_then(|service| service.spec.as_ref()?.selector.as_ref());
         let mut pods = Vec::new();
@@ -140,15 +170,37 @@ impl Controller for EndpointSlices {
             pods.retain(|pod| object::has_labels(selector, pod.metadata.labels.as_ref()));
         }
         Ok(Some(Snapshot {
+            zones: zones(&self.nodes, &pods),
             pods,
             slices: self.slices.by_index(BY_SERVICE, &key.to_string()),
             endpoints: self.endpoints.get_key(key),
             service,
-            zones,
         }))
     }
 
     fn plan(&self, snapshot: &Snapshot, now: Timestamp) -> Plan {
         endpointslice::plan(snapshot, now)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+    use crate::tests::Fixture;
+
+    #[tokio::test(start_paused = true)]
+    async fn looks_up_zones_only_for_nodes_of_pods() {
+        let node =
+            |name: &str| ("nodes", json!({ "metadata": { "name": name, "labels": { ZONE: "east" } } }));
+        let fixture = Fixture::new(&[node("used"), node("other")]);
+        let nodes = fixture.informers.get::<Node>();
+        nodes.synced().await;
+        let pods = ["used", "unknown"].map(|name| {
+            let pod = json!({ "metadata": {}, "spec": { "nodeName": name, "containers": [] } });
+            Arc::new(serde_json::from_value::<Pod>(pod).unwrap())
+        });
+        assert_eq!(zones(&nodes, &pods), BTreeMap::from([("used".to_owned(), "east".to_owned())]));
     }
 }

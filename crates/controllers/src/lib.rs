@@ -5,6 +5,7 @@
 //! Architecture invariant: no decision is made here, and nothing here knows the API server's code.
 #![cfg_attr(test, allow(clippy::unwrap_used))]
 
+mod batching;
 mod certificatecopies;
 mod certificates;
 mod clusterroleaggregation;

@@ -114,7 +114,7 @@ pub(crate) fn driver(
             let name = node.metadata.name.clone().unwrap_or_default();
             match change {
                 Delta::Added(_) => {
-                    by_status.lock().retain(|other, known| *other != name || known.deleted.is_none());
+                    forget_deleted(&by_status, &name);
                     record_heartbeat(&by_status, &name, clock.now());
                 }
                 Delta::Updated { old, new } if heartbeat(old) != heartbeat(new) => {
@@ -141,6 +141,14 @@ pub(crate) fn driver(
                 queue.add(ObjectKey::of(&*node));
             }
         })
+}
+
+/// Removes the record of a deleted node, whose name a new node has taken.
+fn forget_deleted(records: &NodeRecords, name: &str) {
+    let mut records = records.lock();
+    if records.get(name).is_some_and(|known| known.deleted.is_some()) {
+        records.remove(name);
+    }
 }
 
 /// Records a heartbeat of the node at `now`.

@@ -5,7 +5,10 @@ use std::sync::Arc;
 use coracle_client::driver::Queue;
 use coracle_client::{Delta, Informer, Object, ObjectKey};
 use coracle_plan::object::{self, Labels};
+use k8s_openapi::api::core::v1::Pod;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::LabelSelector;
+
+use crate::batching;
 
 /// Index of objects by their controller's UID.
 const BY_CONTROLLER: &str = "controller";
@@ -32,6 +35,11 @@ pub(crate) fn controlled_by<K: Object>(informer: &Informer<K>, uid: &str) -> Vec
     informer.by_index(BY_CONTROLLER, uid)
 }
 
+/// The number of objects whose controller has this UID, in constant time.
+pub(crate) fn count_controlled_by<K: Object>(informer: &Informer<K>, uid: &str) -> usize {
+    informer.bucket_len(BY_CONTROLLER, uid)
+}
+
 /// The objects whose controller has this UID, plus the namespace's orphans.
 pub(crate) fn controlled_or_orphaned<K: Object>(
     informer: &Informer<K>,
@@ -45,11 +53,28 @@ pub(crate) fn controlled_or_orphaned<K: Object>(
 
 /// Enqueues the old and new controller of a changed object, if they are of `kind`.
 pub(crate) fn enqueue_controllers<K: Object>(change: &Delta<K>, kind: &str, queue: &Queue<ObjectKey>) {
+    for_each_controller(change, kind, |key, _| queue.add(key));
+}
+
+/// Like [`enqueue_controllers`], but batches the changes of controllers with many pods.
+pub(crate) fn enqueue_controllers_batched(
+    change: &Delta<Pod>,
+    kind: &str,
+    pods: &Informer<Pod>,
+    queue: &Queue<ObjectKey>,
+) {
+    for_each_controller(change, kind, |key, uid| {
+        batching::enqueue(queue, key, count_controlled_by(pods, uid))
+    });
+}
+
+/// Calls `visit` with the key and UID of a changed object's old and new controller, if they are of `kind`.
+fn for_each_controller<K: Object>(change: &Delta<K>, kind: &str, visit: impl Fn(ObjectKey, &str)) {
     for object in change.old().into_iter().chain([change.object()]) {
         let meta = object.meta();
         if let Some(owner) = object::controller_of(meta).filter(|owner| owner.kind == kind) {
             let namespace = meta.namespace.clone().unwrap_or_default();
-            queue.add(ObjectKey::new(namespace, owner.name.clone()));
+            visit(ObjectKey::new(namespace, owner.name.clone()), &owner.uid);
         }
     }
 }

@@ -14,7 +14,7 @@ use k8s_openapi::api::coordination::v1::Lease;
 use k8s_openapi::api::core::v1::Pod;
 use parking_lot::Mutex;
 
-use crate::{load_reports, namespace_pods, owners};
+use crate::{batching, load_reports, namespace_pods, owners};
 
 pub(crate) const NAME: &str = "replicaset-controller";
 
@@ -43,11 +43,15 @@ pub(crate) fn driver(client: &kube::Client, informers: &Informers) -> Driver<Rep
         reports: reports.clone(),
         failures: Failures::default(),
     };
+    let (pods_of_set, siblings) = (pods.clone(), pods.clone());
     Driver::new(client.clone(), controller)
         .depends_on(&reports)
-        .watch(&sets, |change, queue| queue.add(ObjectKey::of(&**change.object())))
+        .watch(&sets, move |change, queue| {
+            let count = owners::count_controlled_by(&pods_of_set, object::uid(&change.object().metadata));
+            batching::enqueue_changed(change, queue, count);
+        })
         .watch(&pods, move |change, queue| {
-            owners::enqueue_controllers(change, "ReplicaSet", queue);
+            owners::enqueue_controllers_batched(change, "ReplicaSet", &siblings, queue);
             owners::enqueue_adopters(change, &known, queue, |set| Some(&set.spec.selector));
         })
 }

@@ -32,6 +32,25 @@ async fn assert_enqueues<C: Controller>(
     fixture.assert_steps(&queue, steps.into_iter().collect()).await;
 }
 
+/// Like [`assert_enqueues`], but checks whether the key of each stored object waits for a batch.
+async fn assert_batches<C: Controller>(
+    driver: impl FnOnce(&kube::Client, &Informers) -> Driver<C>,
+    objects: &[(&str, Value)],
+    steps: &[(&str, Value, bool)],
+) {
+    let fixture = Fixture::new(objects);
+    let (queue, _handlers) = driver(&fixture.client, &fixture.informers).run_handlers().await;
+    for (number, (plural, object, is_batched)) in steps.iter().enumerate() {
+        tokio::time::sleep(batching::PERIOD * 2).await;
+        drain(&queue).await;
+        let start = tokio::time::Instant::now();
+        fixture.api.put(plural, object.clone());
+        let key = tokio::time::timeout(batching::PERIOD * 2, queue.next()).await.unwrap().unwrap();
+        queue.done(&key);
+        assert_eq!(start.elapsed() >= batching::PERIOD, *is_batched, "step {number}");
+    }
+}
+
 /// A fake API server and its informers, which stop on drop.
 pub(crate) struct Fixture {
     api: FakeApi,
@@ -293,7 +312,8 @@ async fn endpointslices() {
             json!({ "kubernetes.io/service-name": "web", "endpointslice.kubernetes.io/managed-by": manager });
         object("web-1", json!({ "metadata": { "labels": labels }, "addressType": "IPv4", "endpoints": [] }))
     };
-    let steps: [(Step, &[&str]); 7] = [
+    let steps: [(Step, &[&str]); 8] = [
+        (Put("pods", labelled("a", "app", "web")), &[]),
         (Put("pods", ready("10.0.0.1")), &["default/web"]),
         (Put("pods", ready("10.0.0.1")), &[]),
         (Put("pods", ready("10.0.0.2")), &["default/web"]),
@@ -303,6 +323,71 @@ async fn endpointslices() {
         (Put("endpoints", labelled("old", "endpoints.kubernetes.io/managed-by", "x")), &["default/old"]),
     ];
     assert_enqueues(endpointslice::driver, &[("services", service)], steps).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn large_workloads_batch_changes() {
+    let most = batching::UNBATCHED_PODS_MAX;
+    let mut resized = workload("web");
+    resized["metadata"]["generation"] = 2.into();
+    for (plural, kind) in [("replicasets", "ReplicaSet"), ("daemonsets", "DaemonSet")] {
+        let pod = |number: usize| {
+            let mut pod = owned(&format!("p{number}"), kind, "web");
+            // The UID that the fake API assigns to its first object.
+            pod["metadata"]["ownerReferences"][0]["uid"] = "uid-1".into();
+            pod
+        };
+        let mut objects = vec![(plural, workload("web"))];
+        objects.extend((0..most).map(|number| ("pods", pod(number))));
+        let steps = [
+            ("pods", pod(0), false),
+            (plural, workload("web"), false),
+            ("pods", pod(most), true),
+            (plural, workload("web"), true),
+            (plural, resized.clone(), false),
+        ];
+        match kind {
+            "ReplicaSet" => assert_batches(replicaset::driver, &objects, &steps).await,
+            _ => assert_batches(daemonset::driver, &objects, &steps).await,
+        }
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn large_services_and_budgets_batch_all_but_lost_pods() {
+    let many = batching::UNBATCHED_PODS_MAX + 1;
+    let pod = |ready: &str| {
+        let mut pod = labelled("a", "app", "web");
+        pod["status"] = json!({ "podIP": "10.0.0.1", "conditions": [{ "type": "Ready", "status": ready }] });
+        pod
+    };
+    let steps = |plural: &'static str, small: Value, large: Value| {
+        [
+            (plural, small, false),
+            ("pods", pod("False"), false),
+            (plural, large, true),
+            ("pods", pod("True"), true),
+            ("pods", pod("False"), false),
+        ]
+    };
+    let slice = |ready: bool| {
+        let labels = json!({
+            "kubernetes.io/service-name": "web",
+            "endpointslice.kubernetes.io/managed-by": "endpointslice-controller.k8s.io",
+        });
+        let endpoints = vec![json!({ "addresses": ["10.0.0.2"], "conditions": { "ready": ready } }); many];
+        object(
+            "web-1",
+            json!({ "metadata": { "labels": labels }, "addressType": "IPv4", "endpoints": endpoints }),
+        )
+    };
+    let services = [("services", service_selecting("web", "web"))];
+    assert_batches(endpointslice::driver, &services, &steps("endpointslices", slice(false), slice(true)))
+        .await;
+
+    let mut large = workload("web");
+    large["status"] = json!({ "currentHealthy": many });
+    assert_batches(disruption::driver, &[], &steps("poddisruptionbudgets", workload("web"), large)).await;
 }
 
 #[tokio::test(start_paused = true)]

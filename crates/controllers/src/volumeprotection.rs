@@ -4,6 +4,7 @@ use coracle_client::driver::{Controller, Driver, SnapshotError};
 use coracle_client::{Informer, Informers, ObjectKey};
 use coracle_plan::action::Plan;
 use coracle_plan::controllers::volumeprotection::{self, Snapshot};
+use coracle_plan::object;
 use coracle_plan::storage::claim::pod_claim_names;
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{PersistentVolume, PersistentVolumeClaim, Pod};
@@ -50,11 +51,36 @@ impl Controller for VolumeProtection {
         if key.namespace.is_empty() {
             return Ok(self.volumes.get_key(key).map(Snapshot::Volume));
         }
-        let claim = self.claims.get_key(key);
+        // Every pod change enqueues its claims, so avoid listing pods unless the claim is being deleted.
+        let claim = self.claims.get_key(key).filter(|claim| object::is_deleting(&claim.metadata));
         Ok(claim.map(|claim| Snapshot::Claim(claim, self.pods.list_in(&key.namespace))))
     }
 
     fn plan(&self, snapshot: &Snapshot, now: Timestamp) -> Plan {
         volumeprotection::plan(snapshot, now)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+    use crate::tests::{Fixture, named};
+
+    #[tokio::test(start_paused = true)]
+    async fn lists_pods_only_for_deleted_claims() {
+        let deleted =
+            json!({ "metadata": { "name": "deleted", "deletionTimestamp": "2026-01-01T00:00:00Z" } });
+        let fixture =
+            Fixture::new(&[("persistentvolumeclaims", named("used")), ("persistentvolumeclaims", deleted)]);
+        let informers = &fixture.informers;
+        let controller =
+            VolumeProtection { claims: informers.get(), volumes: informers.get(), pods: informers.get() };
+        controller.claims.synced().await;
+        for (name, has_snapshot) in [("used", false), ("deleted", true)] {
+            let snapshot = controller.snapshot(&ObjectKey::new("default", name)).await.unwrap();
+            assert_eq!(snapshot.is_some(), has_snapshot, "{name}");
+        }
     }
 }
