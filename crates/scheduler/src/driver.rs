@@ -279,7 +279,9 @@ impl Scheduler {
                     && was.labels == is.labels
                     && was.deletion_timestamp.is_some() == is.deletion_timestamp.is_some()
                     && is_terminal(old) == is_terminal(new);
-                if !same {
+                if same {
+                    self.cluster.refresh_pod(new);
+                } else {
                     self.upsert_pod(new);
                 }
             }

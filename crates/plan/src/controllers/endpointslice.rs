@@ -53,7 +53,7 @@ pub struct Snapshot {
     pub slices: Vec<Arc<EndpointSlice>>,
     /// The Endpoints of the Service's name.
     pub endpoints: Option<Arc<Endpoints>>,
-    /// The zones of nodes that have one.
+    /// The zones of the selected pods' nodes, by node name.
     pub zones: BTreeMap<String, String>,
 }
 

@@ -9,11 +9,11 @@ use std::collections::{BTreeSet, HashMap};
 use std::sync::Arc;
 use std::time::Duration;
 
-use k8s_openapi::api::core::v1::Node;
+use k8s_openapi::api::core::v1::{Node, Pod};
 
 use super::framework::NodeChange;
 use super::node_info::NodeInfo;
-use super::pod_info::{PodInfo, Uid};
+use super::pod_info::{self, PodInfo, Uid};
 use super::storage::Storage;
 use super::topology::{DomainCounts, Namespaces, PodSelector, Query, Topology};
 use crate::object::Labels;
@@ -150,7 +150,7 @@ impl Cluster {
             None => self.namespaces.remove(name),
         };
         if before.as_ref() != self.namespaces.get(name) {
-            self.topology.get_mut().invalidate();
+            self.topology.get_mut().invalidate_namespace_selectors();
         }
     }
 
@@ -200,6 +200,16 @@ impl Cluster {
         let known = self.remove_pod(&info.uid);
         self.place(info, node, State::Confirmed);
         known
+    }
+
+    /// Replaces a bound pod by a version that differs in nothing that is counted. The cache then shares the
+    /// informer's copy, instead of retaining an older one.
+    pub fn refresh_pod(&mut self, pod: &Arc<Pod>) {
+        let Some(placed) = self.pods.get_mut(&pod_info::uid(pod)) else { return };
+        Arc::make_mut(&mut placed.info).pod = Arc::clone(pod);
+        if let Some(&at) = self.index.get(&placed.node) {
+            self.nodes[at].refresh_pod(&placed.info);
+        }
     }
 
     /// Assumes a pod to be on a node while its binding is being written.
@@ -400,7 +410,8 @@ mod tests {
         cluster.set_node(&MakeNode::new("a").image("x:1", 10).arc());
         cluster.set_node(&MakeNode::new("b").image("x:1", 10).arc());
         assert_eq!(cluster.nodes_with_image("x:1"), 2);
-        cluster.set_node(&MakeNode::new("b").arc());
+        cluster.set_node(&MakeNode::new("b").image("empty:1", 0).arc());
+        assert!(cluster.node("b").unwrap().images().is_empty());
         assert_eq!(cluster.nodes_with_image("x:1"), 1);
         cluster.remove_node("a");
         assert_eq!(cluster.nodes_with_image("x:1"), 0);

@@ -109,7 +109,7 @@ impl NodeInfo {
         self.pods.values()
     }
 
-    /// Images that it holds, by name, with their sizes in bytes.
+    /// Images that it holds, by name, with their sizes in bytes. Empty images affect no score and are omitted.
     pub fn images(&self) -> &HashMap<String, i64> {
         &self.images
     }
@@ -142,6 +142,7 @@ impl NodeInfo {
                 let size = image.size_bytes.unwrap_or(0);
                 image.names.iter().flatten().map(move |name| (name.clone(), size))
             })
+            .filter(|(_, size)| *size > 0)
             .collect();
         self.node = node;
     }
@@ -155,6 +156,13 @@ impl NodeInfo {
             self.ports.entry(key).or_default().push(port.ip.clone());
         }
         self.pods.insert(Arc::clone(&pod.uid), pod);
+    }
+
+    /// Replaces one of its pods by a version with the same spec.
+    pub(super) fn refresh_pod(&mut self, pod: &Arc<PodInfo>) {
+        if let Some(known) = self.pods.get_mut(&pod.uid) {
+            *known = Arc::clone(pod);
+        }
     }
 
     pub(super) fn remove_pod(&mut self, uid: &str) {

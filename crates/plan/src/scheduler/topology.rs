@@ -216,9 +216,14 @@ impl Topology {
         &self.anti_affinities
     }
 
-    /// Clears the cache, after node labels or taints or namespace labels changed.
+    /// Clears the cache, after node labels or taints changed.
     pub(super) fn invalidate(&mut self) {
         self.cache.clear();
+    }
+
+    /// Drops the results that depend on namespace labels, after those changed.
+    pub(super) fn invalidate_namespace_selectors(&mut self) {
+        self.cache.retain(|(query, _)| query.selectors.iter().all(|one| one.namespace_selector.is_none()));
     }
 
     /// Updates the counts for a pod added to (1) or removed from (-1) a node.
@@ -291,6 +296,29 @@ mod tests {
                 cluster.set_pod(Arc::new(PodInfo::new(Arc::new(serde_json::from_value(pod).unwrap()))));
             }
         }
+    }
+
+    #[test]
+    fn namespace_changes_invalidate_only_namespace_selectors() {
+        let mut cluster = Cluster::default();
+        let node = json!({"metadata": {"name": "n", "labels": {"zone": "a"}}});
+        cluster.set_node(&Arc::new(serde_json::from_value(node).unwrap()));
+        let pod = json!({
+            "metadata": {"namespace": "default", "labels": {"app": "0"}},
+            "spec": {"nodeName": "n", "containers": []},
+        });
+        cluster.set_pod(Arc::new(PodInfo::new(Arc::new(serde_json::from_value(pod).unwrap()))));
+        let by_name = queries().remove(0);
+        let mut by_label = by_name.clone();
+        by_label.selectors[0].namespaces.clear();
+        by_label.selectors[0].namespace_selector =
+            Some(serde_json::from_value(json!({"matchLabels": {"team": "a"}})).unwrap());
+        let cached = cluster.count_pods(by_name.clone());
+        assert_eq!(cluster.count_pods(by_label.clone()).total(), 0);
+
+        cluster.set_namespace("default", Some(Labels::from([("team".to_owned(), "a".to_owned())])));
+        assert!(Arc::ptr_eq(&cached, &cluster.count_pods(by_name)));
+        assert_eq!(cluster.count_pods(by_label).total(), 1);
     }
 
     #[test]

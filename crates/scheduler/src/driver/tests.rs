@@ -227,6 +227,21 @@ async fn queues_only_pending_pods_for_this_scheduler() {
 }
 
 #[tokio::test]
+async fn status_update_releases_previous_pod_version() {
+    let mut scheduler = scheduler(201, &Written::default());
+    scheduler.node_changed(&node("a", "4"));
+    let mut bound = pod("p", "1");
+    bound.spec.as_mut().unwrap().node_name = Some("a".to_owned());
+    let mut running = bound.clone();
+    running.status.get_or_insert_default().phase = Some("Running".to_owned());
+    let old = Arc::new(bound);
+    scheduler.pod_changed(&Delta::Added(Arc::clone(&old)));
+    scheduler.pod_changed(&Delta::Updated { old: Arc::clone(&old), new: Arc::new(running) });
+    assert_eq!(Arc::strong_count(&old), 1);
+    assert_eq!(scheduler.cluster.node("a").unwrap().requested().milli_cpu, 1000);
+}
+
+#[tokio::test]
 async fn higher_priority_pod_preempts_another() {
     let (written, metrics) = (Written::default(), SchedulerMetrics::default());
     let mut scheduler = scheduler_with_metrics(201, &written, &metrics);
