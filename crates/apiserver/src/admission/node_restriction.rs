@@ -10,6 +10,7 @@ use coracle_plan::autonomy;
 use coracle_plan::node_access::{node_of, references};
 use coracle_plan::rbac::Target;
 use coracle_plan::storage::local_path;
+use serde::Deserialize;
 use serde_json::{Map, Value};
 
 use crate::admission::{Attributes, Handles, Operation, Plugin, items};
@@ -174,7 +175,30 @@ async fn token_denial(
     if pod.attributes.field("spec.nodeName") != Some(node) {
         return Ok(Some("node requested token bound to a pod scheduled on a different node".to_owned()));
     }
-    Ok(audience_denial(attributes, request, &pod.value().unwrap_or_default(), handles).await)
+    Ok(audience_denial(attributes, request, pod.json(), handles).await)
+}
+
+/// Whether a pod's projected volumes request a token for `audience`. Parses nothing else, since every pod start
+/// needs a token.
+fn requests_audience(pod_json: &[u8], audience: &str) -> bool {
+    #[derive(Deserialize)]
+    struct Pod {
+        spec: Spec,
+    }
+    #[derive(Deserialize)]
+    struct Spec {
+        volumes: Option<Vec<Volume>>,
+    }
+    #[derive(Deserialize)]
+    struct Volume {
+        #[serde(default)]
+        projected: Value,
+    }
+    let Ok(pod) = serde_json::from_slice::<Pod>(pod_json) else { return false };
+    let volumes = pod.spec.volumes.unwrap_or_default();
+    let sources = volumes.iter().flat_map(|volume| items(&volume.projected, "sources"));
+    let mut tokens = sources.map(|source| &source["serviceAccountToken"]).filter(|token| token.is_object());
+    tokens.any(|token| text(token, "audience") == audience)
 }
 
 /// Returns why a node may not request a token's audience, as with the `ServiceAccountNodeAudienceRestriction`
@@ -182,7 +206,7 @@ async fn token_denial(
 async fn audience_denial(
     attributes: &Attributes<'_>,
     request: &Value,
-    pod: &Value,
+    pod_json: &[u8],
     handles: &Handles,
 ) -> Option<String> {
     let audience = match items(&request["spec"], "audiences") {
@@ -190,9 +214,7 @@ async fn audience_denial(
         [only] => only.as_str().unwrap_or_default(),
         _ => return Some("node may only request 0 or 1 audiences".to_owned()),
     };
-    let sources = items(&pod["spec"], "volumes").iter().flat_map(|it| items(&it["projected"], "sources"));
-    let mut tokens = sources.map(|source| &source["serviceAccountToken"]).filter(|token| token.is_object());
-    if tokens.any(|token| text(token, "audience") == audience) {
+    if requests_audience(pod_json, audience) {
         return None;
     }
     let (namespace, name) = (Some(attributes.namespace), Some(attributes.name));

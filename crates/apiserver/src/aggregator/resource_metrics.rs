@@ -3,7 +3,7 @@
 //! Each request scrapes the kubelets; nothing is cached. The group is served while it has a local APIService,
 //! which the controllers create when a node joins.
 
-use std::collections::HashMap;
+use std::collections::{HashMap, HashSet};
 use std::time::Duration;
 
 use coracle_api::meta::{self, text};
@@ -17,6 +17,8 @@ use serde_json::{Value, json};
 
 use crate::registry::Registry;
 use crate::request::{RequestInfo, Verb};
+use crate::resources::NODE_NAME_FIELD;
+use crate::storage::{KeyScope, Object};
 
 /// The group.
 pub(crate) const GROUP: &str = "metrics.k8s.io";
@@ -69,26 +71,25 @@ pub(crate) async fn handle(registry: &Registry, info: &RequestInfo) -> Result<Va
         "pods" => "PodMetrics",
         _ => return Err(Status::no_such_path()),
     };
-    let is_selected = |object: &Value| {
-        info.name.as_deref().is_none_or(|name| meta::name(object) == name)
-            && info.namespace.as_deref().is_none_or(|namespace| meta::namespace(object) == namespace)
-            && selector.matches_object(object)
-    };
-    let mut objects: Vec<Value> =
-        registry.lister().list("", &info.plural).await?.iter().filter_map(|object| object.value()).collect();
-    objects.retain(is_selected);
-    let nodes = registry.lister().list("", "nodes").await?;
-    let mut nodes: Vec<Value> = nodes.iter().filter_map(|node| node.value()).collect();
-    let node_of = |object: &Value| match kind {
-        "NodeMetrics" => meta::name(object).to_owned(),
-        _ => object.pointer("/spec/nodeName").and_then(Value::as_str).unwrap_or_default().to_owned(),
-    };
-    nodes.retain(|node| objects.iter().any(|object| node_of(object) == meta::name(node)));
+    let scope = key_scope(info.namespace.as_deref(), info.name.as_deref());
+    let mut objects = registry.lister().list_scope("", &info.plural, &scope).await?;
+    objects.retain(|object| {
+        info.name.as_deref().is_none_or(|name| object.name() == name)
+            && selector.matches_with(|key| object.attributes.label(key))
+    });
+    let node_names: HashSet<&str> = objects.iter().map(|object| node_of(kind, object)).collect();
+    let mut nodes: Vec<Value> = Vec::new();
+    for name in node_names {
+        let scope = KeyScope::Object(name.to_owned());
+        let found = registry.lister().list_scope("", "nodes", &scope).await?;
+        nodes.extend(found.first().and_then(|node| node.value()));
+    }
     let scrapes = stream::iter(nodes).map(|node| scrape(registry, node)).buffer_unordered(SCRAPES_MAX);
     let summaries: HashMap<String, Value> = scrapes.filter_map(std::future::ready).collect().await;
     let metrics = objects.iter().filter_map(|object| {
-        let summary = summaries.get(&node_of(object))?;
-        if kind == "NodeMetrics" { node_metrics(object, summary) } else { pod_metrics(object, summary) }
+        let summary = summaries.get(node_of(kind, object))?;
+        let object = object.value()?;
+        if kind == "NodeMetrics" { node_metrics(&object, summary) } else { pod_metrics(&object, summary) }
     });
     let mut items: Vec<Value> = metrics.collect();
     if let Some(name) = &info.name {
@@ -101,6 +102,24 @@ pub(crate) async fn handle(registry: &Registry, info: &RequestInfo) -> Result<Va
         "metadata": {},
         "items": items,
     }))
+}
+
+/// The keys of the pods or nodes that a request path selects.
+fn key_scope(namespace: Option<&str>, name: Option<&str>) -> KeyScope {
+    match (namespace, name) {
+        (Some(namespace), Some(name)) => KeyScope::Object(format!("{namespace}/{name}")),
+        (Some(namespace), None) => KeyScope::Namespace(namespace.to_owned()),
+        (None, Some(name)) => KeyScope::Object(name.to_owned()),
+        (None, None) => KeyScope::All,
+    }
+}
+
+/// The node that reports an object's usage; empty for an unscheduled pod.
+fn node_of<'a>(kind: &str, object: &'a Object) -> &'a str {
+    match kind {
+        "NodeMetrics" => object.name(),
+        _ => object.attributes.field(NODE_NAME_FIELD).unwrap_or_default(),
+    }
 }
 
 /// Returns a node's name and its kubelet's stats summary; `None` if the scrape fails.
@@ -165,6 +184,13 @@ fn usage(stats: &Value) -> Option<Value> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn reads_only_the_requested_keys() {
+        assert_eq!(key_scope(Some("n"), Some("p")), KeyScope::Object("n/p".to_owned()));
+        assert_eq!(key_scope(Some("n"), None), KeyScope::Namespace("n".to_owned()));
+        assert_eq!(key_scope(None, Some("a")), KeyScope::Object("a".to_owned()));
+    }
 
     #[test]
     fn converts_summary_to_metrics() {

@@ -9,7 +9,6 @@ use coracle_plan::storage::local_path;
 use memchr::memmem;
 use serde_json::Value;
 
-use crate::resources::NODE_NAME_FIELD;
 use crate::storage::{Caches, KeyScope, Object, OnCorrupt, key};
 
 /// A view of the watch caches; cheap to clone.
@@ -29,9 +28,8 @@ impl NodeRelations {
     }
 
     fn is_referred_to(&self, node: &str, namespace: &str, plural: &str, name: &str) -> bool {
-        let pods = self.readable("", "pods", &KeyScope::Namespace(namespace.to_owned()));
-        let mut own = pods.iter().filter(|pod| pod.attributes.field(NODE_NAME_FIELD) == Some(node));
-        own.any(|pod| {
+        let pods = self.readable("", "pods", &KeyScope::Namespace(namespace.to_owned()), Some(node));
+        pods.iter().any(|pod| {
             // Avoid parsing most pods, since every pod start requests a token. Claims skip this filter: an
             // ephemeral volume's claim name is derived and does not appear in the pod.
             let may_refer =
@@ -50,14 +48,13 @@ impl NodeRelations {
     /// Whether a pod on `node` uses an image accepted by `is_match`. Mirror pods do not count, since nodes
     /// write them.
     pub(crate) fn has_image(&self, node: &str, is_match: &dyn Fn(&str) -> bool) -> bool {
-        let pods = self.readable("", "pods", &KeyScope::All);
-        let own = pods.iter().filter(|pod| pod.attributes.field(NODE_NAME_FIELD) == Some(node));
-        own.filter_map(|pod| pod.value()).any(|pod| scheduled_images(&pod).any(is_match))
+        let pods = self.readable("", "pods", &KeyScope::All, Some(node));
+        pods.iter().filter_map(|pod| pod.value()).any(|pod| scheduled_images(&pod).any(is_match))
     }
 
     /// Whether an object's `spec.nodeName` is `node`. `name` starts with `<namespace>/` if it has one.
     pub(crate) fn is_assigned_to(&self, node: &str, group: &str, plural: &str, name: &str) -> bool {
-        let objects = self.readable(group, plural, &KeyScope::Object(name.to_owned()));
+        let objects = self.readable(group, plural, &KeyScope::Object(name.to_owned()), None);
         let object = objects.first().and_then(|object| object.value());
         object.is_some_and(|object| object.pointer("/spec/nodeName").is_some_and(|own| own == node))
     }
@@ -87,13 +84,14 @@ impl NodeRelations {
     }
 
     fn volumes(&self, scope: &KeyScope) -> Vec<Arc<Object>> {
-        self.readable("", "persistentvolumes", scope)
+        self.readable("", "persistentvolumes", scope, None)
     }
 
-    /// The cached objects in `scope`. An object that cannot be read grants no access.
-    fn readable(&self, group: &str, plural: &str, scope: &KeyScope) -> Vec<Arc<Object>> {
+    /// The cached objects in `scope`, or only those assigned to `node`. An object that cannot be read grants no
+    /// access.
+    fn readable(&self, group: &str, plural: &str, scope: &KeyScope, node: Option<&str>) -> Vec<Arc<Object>> {
         let cache = self.0.get_if_ready(&key::kind_path(group, plural));
-        let snapshot = cache.and_then(|cache| cache.snapshot(scope, None, OnCorrupt::Skip).ok());
+        let snapshot = cache.and_then(|cache| cache.snapshot(scope, node, OnCorrupt::Skip).ok());
         snapshot.map(|snapshot| snapshot.objects).unwrap_or_default()
     }
 }

@@ -98,7 +98,8 @@ pub struct Config {
     pub served_apis: ServedApis,
     /// The Event TTL, in seconds.
     pub event_ttl_s: i64,
-    /// Bytes of past events that one kind's watch cache keeps for watches that resume.
+    /// Bytes of past events that one kind's watch cache keeps for watches that resume. A large kind keeps
+    /// more: up to an eighth of the size of its objects.
     pub history_bytes_per_kind: usize,
     /// The kubelet client, through which webhooks behind Services are reached.
     pub kubelets: Option<crate::outbound::kubelet::Kubelets>,

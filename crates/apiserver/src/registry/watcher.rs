@@ -135,7 +135,8 @@ impl Watch {
     pub(super) fn begin_with_cached(&mut self) -> Result<(), Status> {
         let reached = self.caches.synced_revision();
         let stored = &self.selection.stored;
-        let snapshot = self.cache.snapshot(&stored.scope, None, stored.on_corrupt)?;
+        let field_value = stored.indexed_value(self.cache.indexed_field());
+        let snapshot = self.cache.snapshot(&stored.scope, field_value, stored.on_corrupt)?;
         let objects = snapshot.objects.into_iter().filter(|object| stored.matches(object)).collect();
         self.resume = Resume::AfterRevision(snapshot.changed_at);
         self.progress = snapshot.changed_at.max(reached);

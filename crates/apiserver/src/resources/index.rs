@@ -24,7 +24,7 @@ use crate::storage::envelope::{Stored, write_type_meta};
 use crate::storage::{Codec, CorruptObject, Encryption, EnvelopeError, Keyring, SelectionAttributes, key};
 
 /// The selectable field that assigns an object to a node, in any kind that has it, custom resources included.
-/// Watchers are indexed by it, since every node watches its own objects.
+/// The watch cache is indexed by it, since every node lists and watches its own objects.
 pub(crate) const NODE_NAME_FIELD: &str = "spec.nodeName";
 
 /// Version of the built-in schemas that is stored with objects. Raise it when a default is added that older

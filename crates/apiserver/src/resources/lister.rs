@@ -60,11 +60,34 @@ impl Lister {
         namespace: &str,
         name: &str,
     ) -> Result<Arc<Object>, Status> {
+        self.get_at(VersionMatch::MostRecent, group, plural, namespace, name).await
+    }
+
+    /// Returns a version for several consistent reads with [`Self::get_at`]; see [`Storage::read_barrier`].
+    ///
+    /// # Errors
+    /// If the storage read fails.
+    pub(crate) async fn read_barrier(&self) -> Result<VersionMatch, Status> {
+        Ok(self.storage.read_barrier().await?)
+    }
+
+    /// Gets an object at the requested version.
+    ///
+    /// # Errors
+    /// 404 if it does not exist, or the storage error.
+    pub(crate) async fn get_at(
+        &self,
+        at: VersionMatch,
+        group: &str,
+        plural: &str,
+        namespace: &str,
+        name: &str,
+    ) -> Result<Arc<Object>, Status> {
         let missing = || Status::not_found(group, plural, name);
         let index = self.resources();
         let row = index.find_storage_version(group, plural).ok_or_else(missing)?;
         let key = row.key(namespace, name)?;
-        self.storage.get(&row.stored, &key, VersionMatch::MostRecent).await?.ok_or_else(missing)
+        self.storage.get(&row.stored, &key, at).await?.ok_or_else(missing)
     }
 
     /// Gets an object of the core group with a consistent read, parsed and in the form that a GET serves.

@@ -16,7 +16,7 @@ pub(crate) trait Codec: Send + Sync + 'static {
     /// The kind's key prefix.
     fn prefix(&self) -> &str;
 
-    /// The selectable field that watchers are indexed by. Objects need not have it.
+    /// The selectable field that objects and watchers are indexed by. Objects need not have it.
     fn indexed_field(&self) -> &'static str;
 
     /// Decodes a stored value into the object, upgraded to the current schema, and its selection attributes.

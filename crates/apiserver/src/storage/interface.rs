@@ -50,7 +50,7 @@ pub(crate) enum ReadSource {
 pub(crate) struct Page {
     pub(crate) objects: Vec<Arc<Object>>,
     pub(crate) revision: i64,
-    /// Whether more objects follow, matching or not.
+    /// Whether more objects follow that may match.
     pub(crate) more: bool,
     /// How many follow; known only without selectors.
     pub(crate) remaining: Option<usize>,
@@ -68,7 +68,7 @@ pub(crate) struct Storage {
 }
 
 impl Storage {
-    /// Creates storage over `kv`, keeping at most `history_bytes_max` of past events per kind.
+    /// Creates storage over `kv`, keeping `history_bytes_max` of past events per kind, or more for large kinds.
     pub(crate) fn new(kv: Arc<dyn Kv>, history_bytes_max: usize) -> Self {
         let metrics = StoreRequestMetrics::default();
         let kv: Arc<dyn Kv> = Arc::new(MeteredKv { kv, metrics: metrics.clone() });
@@ -192,6 +192,17 @@ impl Storage {
         Err(StorageError::TooLargeResourceVersion { requested: version, current })
     }
 
+    /// Returns a version at which reads of any kind see every write that completed before this call. Unless the
+    /// caches lag, those reads need no further request to the store.
+    ///
+    /// # Errors
+    /// [`StorageError`].
+    pub(crate) async fn read_barrier(&self) -> Result<VersionMatch, StorageError> {
+        let revision = self.caches.store_revision().await?;
+        let is_fresh = self.caches.wait_for_revision(revision, FRESH_WAIT).await;
+        Ok(if is_fresh { VersionMatch::NotOlderThan(revision) } else { VersionMatch::MostRecent })
+    }
+
     /// Waits briefly for the caches to reach `revision`, so that the next cached read sees that write.
     pub(crate) async fn wait_for_cache(&self, revision: i64) {
         self.caches.wait_for_revision(revision, FRESH_WAIT).await;
@@ -268,14 +279,15 @@ fn list_from_cache(
     limit: Option<usize>,
     at_least: i64,
 ) -> Result<Page, StorageError> {
-    // `at_least` was read before the snapshot, so the snapshot includes all of it.
-    let snapshot = cache.snapshot(&predicate.scope, start, predicate.on_corrupt)?;
-    let revision = snapshot.changed_at.max(at_least);
     let limit = limit.unwrap_or(usize::MAX);
+    // Selectors are evaluated outside the cache's lock, so that an expensive one cannot delay the feed.
+    let candidates_max = if predicate.is_everything() { limit } else { usize::MAX };
+    let field_value = predicate.indexed_value(cache.indexed_field());
+    // `at_least` was read before the snapshot, so the snapshot includes all of it.
+    let snapshot = cache.page(&predicate.scope, field_value, start, candidates_max, predicate.on_corrupt)?;
+    let revision = snapshot.changed_at.max(at_least);
     if predicate.is_everything() {
-        let mut objects = snapshot.objects;
-        let remaining = objects.len().saturating_sub(limit);
-        objects.truncate(limit);
+        let (objects, remaining) = (snapshot.objects, snapshot.remaining);
         return Ok(Page { objects, revision, more: remaining > 0, remaining: Some(remaining) });
     }
     let mut rest = snapshot.objects.into_iter();

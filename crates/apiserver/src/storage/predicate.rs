@@ -47,6 +47,11 @@ impl SelectionPredicate {
             && self.fields.matches_with(|field| (field == "metadata.name").then_some(name))
     }
 
+    /// The value that every match has in `indexed_field`, if the cache's index can find it.
+    pub(crate) fn indexed_value(&self, indexed_field: &str) -> Option<&str> {
+        self.fields.required_value(indexed_field).filter(|value| !value.is_empty())
+    }
+
     /// The narrowest watcher scope that covers this predicate.
     pub(crate) fn watcher_scope(&self, indexed_field: &str) -> WatcherScope {
         match (&self.scope, self.fields.required_value(indexed_field)) {

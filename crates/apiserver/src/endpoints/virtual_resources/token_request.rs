@@ -12,7 +12,7 @@ use serde_json::{Value, json};
 use super::AUTHENTICATION;
 use crate::registry::Registry;
 use crate::request::Call;
-use crate::storage::Object;
+use crate::storage::{Object, VersionMatch};
 
 /// Default time to live of a ServiceAccount token, in seconds.
 const TOKEN_TTL_S: i64 = 3600;
@@ -34,7 +34,8 @@ pub(super) async fn create(
 ) -> Result<Value, Status> {
     let namespace = call.info.namespace.as_deref().unwrap_or_default();
     let name = call.info.name.as_deref().unwrap_or_default();
-    let account = registry.lister().get_latest("", "serviceaccounts", namespace, name).await?;
+    let at = registry.lister().read_barrier().await?;
+    let account = registry.lister().get_at(at, "", "serviceaccounts", namespace, name).await?;
     check_identity(request, namespace, name)?;
     let spec = request.get("spec").unwrap_or(&Value::Null);
     let ttl_s = ttl(spec)?;
@@ -58,7 +59,7 @@ pub(super) async fn create(
         secret: None,
     };
     if let Some(reference) = bound_ref {
-        bind(&mut claims, registry, reference).await?;
+        bind(&mut claims, registry, at, reference).await?;
     }
     let now = Timestamp::now();
     let token_spec = TokenSpec {
@@ -107,7 +108,12 @@ fn ttl(spec: &Value) -> Result<i64, Status> {
 }
 
 /// Binds the token to the object that `reference` names, which must exist.
-async fn bind(claims: &mut KubernetesClaims, registry: &Registry, reference: &Value) -> Result<(), Status> {
+async fn bind(
+    claims: &mut KubernetesClaims,
+    registry: &Registry,
+    at: VersionMatch,
+    reference: &Value,
+) -> Result<(), Status> {
     let kind = meta::text(reference, "kind");
     let (api_version, name) = (meta::text(reference, "apiVersion"), meta::text(reference, "name"));
     let namespace = claims.namespace.clone();
@@ -120,7 +126,7 @@ async fn bind(claims: &mut KubernetesClaims, registry: &Registry, reference: &Va
             return Err(Status::bad_request(message));
         }
     };
-    let object = registry.lister().get_latest("", plural, namespace, name).await?;
+    let object = registry.lister().get_at(at, "", plural, namespace, name).await?;
     let (uid, requested) = (object.uid(), meta::text(reference, "uid"));
     if !requested.is_empty() && requested != uid {
         let message = format!(
@@ -141,7 +147,7 @@ async fn bind(claims: &mut KubernetesClaims, registry: &Registry, reference: &Va
                 return Err(Status::bad_request(message));
             }
             claims.pod = bound;
-            claims.node = node_of(registry, &object).await;
+            claims.node = node_of(registry, at, &object).await;
         }
         "Secret" => claims.secret = bound,
         _ => claims.node = bound,
@@ -150,9 +156,9 @@ async fn bind(claims: &mut KubernetesClaims, registry: &Registry, reference: &Va
 }
 
 /// A pod's node, for the token's informational node claim.
-async fn node_of(registry: &Registry, pod: &Object) -> Option<BoundObject> {
+async fn node_of(registry: &Registry, at: VersionMatch, pod: &Object) -> Option<BoundObject> {
     let name = pod.attributes.field("spec.nodeName").filter(|name| !name.is_empty())?;
-    let node = registry.lister().get_latest("", "nodes", "", name).await.ok();
+    let node = registry.lister().get_at(at, "", "nodes", "", name).await.ok();
     let uid = node.map(|node| node.uid()).unwrap_or_default();
     Some(BoundObject { name: name.to_owned(), uid })
 }

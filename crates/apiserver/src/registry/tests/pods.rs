@@ -72,4 +72,11 @@ async fn node_can_read_objects_referenced_by_its_pods() {
     ] {
         assert_eq!(relations.is_related("n", "ns", plural, name), want, "{plural} {name}");
     }
+    assert!(!relations.is_related("other", "ns", "secrets", "t"));
+    // The first selector is served from the cache's index, which has no entry for unscheduled pods.
+    for (selector, want) in [("spec.nodeName%3Dn", "q"), ("spec.nodeName%3D", "p")] {
+        let list = get(&registry, &format!("{PODS}?fieldSelector={selector}")).await.unwrap();
+        assert_eq!(list["items"].as_array().unwrap().len(), 1, "{selector}");
+        assert_eq!(list["items"][0]["metadata"]["name"], want);
+    }
 }

@@ -196,8 +196,12 @@ async fn serves_crd_from_another_server_before_its_watch_event() {
     let store = SharedStore::open(RevisionTracking::Reads).await;
     let (one, _shutdown) = registry_over(store.clone()).await;
     let flowing = watch::Sender::new(true);
-    let other_store =
-        Arc::new(SharedStore { inner: store.inner.clone(), tracking: RevisionTracking::Reads, flowing });
+    let other_store = Arc::new(SharedStore {
+        inner: store.inner.clone(),
+        tracking: RevisionTracking::Reads,
+        flowing,
+        has_quorum: AtomicBool::new(true),
+    });
     let other = Registry::new(other_store.clone(), Config::default());
     let shutdown = CancellationToken::new();
     other.start(shutdown.clone()).await.unwrap();

@@ -1,7 +1,6 @@
 //! The watch cache of one kind: its objects in key order, its event history and its watchers.
 
 use std::collections::BTreeMap;
-use std::ops::Bound;
 use std::sync::Arc;
 
 use coracle_store::{EventKind, KeyRange, KeyValue, Kv, RangeRequest};
@@ -11,6 +10,7 @@ use tokio::sync::{OnceCell, mpsc};
 use crate::storage::cache::event::{Event, EventType};
 use crate::storage::cache::object::Object;
 use crate::storage::cache::ring::{Resume, Ring};
+use crate::storage::cache::table::{Table, values_in};
 use crate::storage::cache::watchers::{WatcherScope, Watchers};
 use crate::storage::codec::Codec;
 use crate::storage::envelope::EnvelopeError;
@@ -56,7 +56,7 @@ pub(crate) struct KindCache {
 #[derive(Debug)]
 struct State {
     phase: Phase,
-    objects: BTreeMap<Arc<str>, Arc<Object>>,
+    objects: Table,
     /// The keys that exist but cannot be read. Disjoint from `objects`.
     corrupt: BTreeMap<Arc<str>, CorruptEntry>,
     ring: Ring,
@@ -92,6 +92,8 @@ enum Phase {
 pub(crate) struct Snapshot {
     /// The objects in key order.
     pub(crate) objects: Vec<Arc<Object>>,
+    /// How many more objects were left out because of the limit.
+    pub(crate) remaining: usize,
     /// The newest revision that changed the kind, which the snapshot includes.
     pub(crate) changed_at: i64,
 }
@@ -147,7 +149,7 @@ impl KindCache {
     pub(crate) fn new(kind: Arc<dyn Codec>, history_bytes_max: usize) -> Self {
         let state = State {
             phase: Phase::Cold,
-            objects: BTreeMap::new(),
+            objects: Table::new(kind.indexed_field()),
             corrupt: BTreeMap::new(),
             ring: Ring::new(0, history_bytes_max),
             watchers: Watchers::new(kind.indexed_field()),
@@ -163,7 +165,7 @@ impl KindCache {
         self.kind.prefix()
     }
 
-    /// The field that watchers are indexed by.
+    /// The field that objects and watchers are indexed by.
     pub(crate) fn indexed_field(&self) -> &'static str {
         self.kind.indexed_field()
     }
@@ -197,15 +199,30 @@ impl KindCache {
         self.state.read().changed_at
     }
 
-    /// The objects of `scope` from the tail `start` on, under a short read lock: only
-    /// reference counts are touched.
+    /// The objects of `scope`, under a short read lock: only reference counts are touched. `field_value`
+    /// selects those with that value in the indexed field. Empty values are not indexed and select nothing.
     ///
     /// # Errors
     /// If the cache is closed, or as `on_corrupt` specifies.
     pub(crate) fn snapshot(
         &self,
         scope: &KeyScope,
+        field_value: Option<&str>,
+        on_corrupt: OnCorrupt,
+    ) -> Result<Snapshot, StorageError> {
+        self.page(scope, field_value, None, usize::MAX, on_corrupt)
+    }
+
+    /// Like [`Self::snapshot`], but returns at most `limit` objects, from the tail `start` on.
+    ///
+    /// # Errors
+    /// Same as [`Self::snapshot`].
+    pub(crate) fn page(
+        &self,
+        scope: &KeyScope,
+        field_value: Option<&str>,
         start: Option<&str>,
+        limit: usize,
         on_corrupt: OnCorrupt,
     ) -> Result<Snapshot, StorageError> {
         let state = self.state.read();
@@ -213,8 +230,8 @@ impl KindCache {
         if on_corrupt == OnCorrupt::Fail {
             self.check_readable_in(&state, scope, start)?;
         }
-        let objects = values_in(&state.objects, scope, start).cloned().collect();
-        Ok(Snapshot { objects, changed_at: state.changed_at })
+        let (objects, remaining) = state.objects.page(scope, field_value, start, limit);
+        Ok(Snapshot { objects, remaining, changed_at: state.changed_at })
     }
 
     /// Checks that every object of `scope` can be read.
@@ -296,7 +313,7 @@ impl KindCache {
     pub(crate) fn close(&self) {
         let mut state = self.state.write();
         state.phase = Phase::Closed;
-        state.objects.clear();
+        state.objects = Table::new(self.indexed_field());
         state.corrupt.clear();
         state.watchers.clear();
     }
@@ -424,7 +441,7 @@ impl State {
     fn store(&mut self, Decoded { tail, object }: Decoded) -> Option<Arc<Object>> {
         self.corrupt.remove(&tail);
         match object {
-            Ok(Some(new)) => self.objects.insert(tail, new),
+            Ok(Some(new)) => self.objects.insert(new),
             Ok(None) => self.objects.remove(&tail),
             Err(entry) => {
                 self.corrupt.insert(tail.clone(), *entry);
@@ -451,7 +468,7 @@ impl State {
             self.sequence += 1;
             let event = Arc::new(Event::new(self.sequence, revision, object, old));
             self.watchers.deliver(&event);
-            self.ring.push(event);
+            self.ring.push(event, self.objects.size_bytes());
         }
         self.changed_at = self.changed_at.max(revision);
     }
@@ -467,29 +484,6 @@ impl Drop for LoadGuard<'_> {
             state.phase = Phase::Cold;
         }
     }
-}
-
-/// The values of `scope` from the tail `start` on, in key order.
-fn values_in<'a, V>(
-    map: &'a BTreeMap<Arc<str>, V>,
-    scope: &'a KeyScope,
-    start: Option<&str>,
-) -> impl Iterator<Item = &'a V> {
-    let first = match scope {
-        // The usual case for kinds that every write lists, such as policies and quotas.
-        _ if map.is_empty() => String::new(),
-        KeyScope::All => String::new(),
-        KeyScope::Namespace(namespace) => format!("{namespace}/"),
-        KeyScope::Object(tail) => tail.clone(),
-    };
-    let from = start.unwrap_or_default().max(first.as_str());
-    map.range::<str, _>((Bound::Included(from), Bound::Unbounded))
-        .take_while(move |(tail, _)| match scope {
-            KeyScope::All => true,
-            KeyScope::Namespace(_) => tail.starts_with(&first),
-            KeyScope::Object(_) => ***tail == *first,
-        })
-        .map(|(_, value)| value)
 }
 
 fn is_in_scope(event: &Event, scope: &WatcherScope, indexed_field: &str) -> bool {

@@ -5,6 +5,7 @@
 //! |---|---|
 //! | one object as bytes and selection attributes | [`object`] |
 //! | one watch event | [`event`] |
+//! | the current objects and their index | [`table`] |
 //! | event history, bounded in bytes | [`ring`] |
 //! | the index of watchers | [`watchers`] |
 //! | the cache of one kind | [`kind`] |
@@ -22,6 +23,7 @@ pub(crate) mod feed;
 pub(crate) mod kind;
 pub(crate) mod object;
 pub(crate) mod ring;
+mod table;
 pub(crate) mod watchers;
 
 #[cfg(test)]

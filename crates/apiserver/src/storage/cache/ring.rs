@@ -5,6 +5,10 @@ use std::sync::Arc;
 
 use crate::storage::cache::event::Event;
 
+/// The history may exceed its configured size, up to the size of the kind's current objects divided by this.
+/// Listing a large kind takes longer, and the watch that follows needs every event since the list began.
+const OBJECT_BYTES_DIVISOR: usize = 8;
+
 /// The point from which a watch resumes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Resume {
@@ -25,8 +29,8 @@ pub(crate) struct Ring {
 }
 
 impl Ring {
-    /// Creates an empty history of at most `bytes_max` that starts after revision `floor`. One event is kept
-    /// whatever its size.
+    /// Creates an empty history that starts after revision `floor`. It holds at most `bytes_max`, or more for
+    /// a large kind (see [`OBJECT_BYTES_DIVISOR`]). One event is kept whatever its size.
     pub(crate) fn new(floor: i64, bytes_max: usize) -> Self {
         Self { events: VecDeque::new(), bytes: 0, bytes_max, floor_revision: floor, floor_sequence: 0 }
     }
@@ -36,11 +40,12 @@ impl Ring {
         self.floor_revision
     }
 
-    /// Appends the newest event.
-    pub(crate) fn push(&mut self, event: Arc<Event>) {
+    /// Appends the newest event. `object_bytes` is the total size of the kind's current objects.
+    pub(crate) fn push(&mut self, event: Arc<Event>, object_bytes: usize) {
+        let bytes_max = self.bytes_max.max(object_bytes / OBJECT_BYTES_DIVISOR);
         self.bytes += event.size_bytes();
         self.events.push_back(event);
-        while self.bytes > self.bytes_max && self.events.len() > 1 {
+        while self.bytes > bytes_max && self.events.len() > 1 {
             if let Some(oldest) = self.events.pop_front() {
                 self.bytes = self.bytes.saturating_sub(oldest.size_bytes());
                 self.floor_revision = oldest.revision;
@@ -78,7 +83,7 @@ mod tests {
     fn history_is_bounded_and_tracks_oldest_revision() {
         let mut ring = Ring::new(10, 1);
         for sequence in 1..=3_u64 {
-            ring.push(Arc::new(Event::new(sequence, 10 + sequence as i64, None, None)));
+            ring.push(Arc::new(Event::new(sequence, 10 + sequence as i64, None, None)), 0);
         }
         // Events without objects cost nothing, so all of them fit.
         assert_eq!(ring.oldest_resumable_revision(), 10);

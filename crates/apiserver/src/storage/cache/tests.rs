@@ -5,6 +5,7 @@ use std::sync::Arc;
 use serde_json::{Value, json};
 
 use super::*;
+use crate::storage::cache::ring::Ring;
 use crate::storage::cache::watchers::{QUEUE_EVENTS_MAX, Watchers};
 use crate::storage::{SelectionAttributes, Stored};
 
@@ -47,6 +48,22 @@ fn events_reflect_selector_transitions() {
     );
     assert_eq!(Event::new(3, 3, None, Some(blue)).type_for(is_red), None);
     assert_eq!(Event::new(4, 3, None, Some(red)).type_for(is_red), Some(EventType::Deleted));
+}
+
+#[test]
+fn history_grows_and_shrinks_with_the_kind() {
+    let changed = object("a", 1, "red");
+    let size = changed.size_bytes();
+    for (objects, retained) in [(0, 2), (80, 10)] {
+        let mut ring = Ring::new(0, 2 * size);
+        for sequence in 1..=20_u64 {
+            let event = Event::new(sequence, sequence as i64, Some(changed.clone()), None);
+            ring.push(Arc::new(event), objects * size);
+        }
+        assert_eq!(ring.oldest_resumable_revision(), 20 - retained);
+        ring.push(Arc::new(Event::new(21, 21, None, Some(changed.clone()))), 0);
+        assert_eq!(ring.oldest_resumable_revision(), 19);
+    }
 }
 
 #[test]
