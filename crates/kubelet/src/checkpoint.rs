@@ -98,11 +98,13 @@ fn save_value(config: &Config, path: &Path, value: impl Serialize) {
 /// Failures are only logged: the file matters only after a restart.
 fn save(config: &Config, path: PathBuf, json: &[u8]) {
     let content = sealed::seal(json);
-    if fs::read(&path).is_ok_and(|saved| saved == content) {
-        // A queued write has older content.
+    let mut saved = fs::read(&path);
+    if saved.as_ref().is_ok_and(|saved| *saved == content) {
+        // A queued write has older content, and may complete before it is canceled.
         durable::cancel_writes(&path);
+        saved = fs::read(&path);
     }
-    match fs::read(&path) {
+    match saved {
         // Skip unchanged writes, so that a crash-looping container does not wear out the disk.
         Ok(saved) if saved == content => {}
         Ok(_) if config.outlives_servers => durable::write_later(path, content),

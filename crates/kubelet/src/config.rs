@@ -224,6 +224,8 @@ pub struct FakeNode {
     pub(crate) recorder: coracle_client::events::Recorder,
     /// The Lease is renewed at multiples of the renewal period after this instant.
     pub(crate) heartbeat_origin: tokio::time::Instant,
+    /// Extra delay of the first periodic status report, so that nodes that start together report at different times.
+    pub(crate) report_offset: Duration,
     /// Permits for [`FakeNode::throttle`], shared by all fake nodes.
     pub(crate) throttle_permits: Arc<tokio::sync::Semaphore>,
 }

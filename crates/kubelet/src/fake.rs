@@ -25,6 +25,7 @@ use crate::fake_runtime::FakeRuntime;
 use crate::fake_spec::{FakeSpec, NodeGroup, PODS_MAX};
 use crate::image_pulls::ImagePulls;
 use crate::informers::NodeInformers;
+use crate::node::REPORT_PERIOD;
 use crate::service::Service;
 
 /// Maximum number of fake nodes: the number of /24 subnets in [`POD_ADDRESSES`].
@@ -134,6 +135,7 @@ impl FakeNodes {
         let informers = NodeInformers::shared(&self.informers, &node_name);
         let runtime =
             FakeRuntime::new(informers.pods.clone(), Arc::clone(&self.stages), pod_range, &config.clock);
+        let batch = u32::from(index / HEARTBEAT_NEIGHBOURS % HEARTBEAT_BATCHES);
         let config = Config {
             node_ip: Ipv4Addr::from(u32::from(NODE_ADDRESSES) + u32::from(index)).into(),
             runtime: Some(Services {
@@ -148,8 +150,8 @@ impl FakeNodes {
                 adopted,
                 pod_cidr: format!("{pod_range}/24"),
                 recorder: self.recorder.for_instance(&node_name),
-                heartbeat_origin: self.started_at
-                    + HEARTBEAT_STEP * u32::from(index / HEARTBEAT_NEIGHBOURS % HEARTBEAT_BATCHES),
+                heartbeat_origin: self.started_at + HEARTBEAT_STEP * batch,
+                report_offset: REPORT_PERIOD * batch / u32::from(HEARTBEAT_BATCHES),
                 throttle_permits: Arc::clone(&self.throttle_permits),
             }),
             node_name,

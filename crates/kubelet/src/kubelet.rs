@@ -123,7 +123,12 @@ impl Kubelet {
         SyncLoop {
             config: Arc::clone(&self.config),
             mirrors: Arc::clone(&self.mirrors),
-            pleg: Pleg::new(self.runtime.clone(), Arc::clone(&node), Arc::clone(&pods)),
+            pleg: Pleg::new(
+                self.runtime.clone(),
+                Arc::clone(&node),
+                Arc::clone(&pods),
+                self.config.is_real_node(),
+            ),
             node,
             pods,
         }

@@ -1,5 +1,5 @@
 //! The pod lifecycle event generator: follows the runtime's events, and lists everything
-//! once after each (re)connection and every minute, in case an event went missing.
+//! once after each (re)connection and, on a real node, every minute, in case an event went missing.
 //!
 //! It also removes orphaned sandboxes, left by pods that were deleted while no kubelet ran.
 
@@ -30,12 +30,19 @@ pub(crate) struct Pleg {
     runtime: Runtime,
     node: Arc<NodeState>,
     pods: Arc<PodManager>,
+    /// False for a fake runtime, which reports every exit.
+    may_miss_events: bool,
     last_relist: Mutex<Option<Instant>>,
 }
 
 impl Pleg {
-    pub(crate) fn new(runtime: Runtime, node: Arc<NodeState>, pods: Arc<PodManager>) -> Self {
-        Self { runtime, node, pods, last_relist: Mutex::default() }
+    pub(crate) fn new(
+        runtime: Runtime,
+        node: Arc<NodeState>,
+        pods: Arc<PodManager>,
+        may_miss_events: bool,
+    ) -> Self {
+        Self { runtime, node, pods, may_miss_events, last_relist: Mutex::default() }
     }
 
     /// Lists all sandboxes and containers by pod UID, retrying until the runtime responds.
@@ -88,7 +95,7 @@ impl Pleg {
                     Some(event) => self.handle(&event?),
                     None => return Err(Status::unavailable("container runtime event stream closed").into()),
                 },
-                _ = timer.tick() => Box::pin(self.relist()).await?,
+                _ = timer.tick(), if self.may_miss_events => Box::pin(self.relist()).await?,
             }
         }
     }

@@ -43,7 +43,7 @@ const CHECK_TIMEOUT: Duration = Duration::from_secs(5);
 const IMAGES_PERIOD: Duration = Duration::from_secs(60);
 /// How often the status is written although nothing changed. A node with an uplink never does: its link may be
 /// metered, and every other node would get the write.
-const REPORT_PERIOD: Duration = Duration::from_secs(300);
+pub(crate) const REPORT_PERIOD: Duration = Duration::from_secs(300);
 /// Initial and maximum back-off after a failed request.
 const BACKOFF: (Duration, Duration) = (Duration::from_millis(20), Duration::from_secs(10));
 
@@ -174,6 +174,7 @@ impl NodeReporter {
         let mut changes = nodes.subscribe();
         // A fake runtime never fails.
         let period = if self.config.is_real_node() { CHECK_PERIOD } else { REPORT_PERIOD };
+        let mut offset = self.config.fake.as_ref().map_or(Duration::ZERO, |fake| fake.report_offset);
         let mut delay = Duration::ZERO;
         let mut pressures = self.state.pressures.subscribe();
         let mut shutting_down = self.state.shutting_down.subscribe();
@@ -205,7 +206,11 @@ impl NodeReporter {
                 // The senders live as long as `self`.
                 _ = pressures.changed() => {}
                 _ = shutting_down.changed() => {}
-                () = tokio::time::sleep(delay) => {}
+                () = tokio::time::sleep(delay) => {
+                    if delay >= period {
+                        offset = Duration::ZERO;
+                    }
+                }
             }
             while let Err(error) = Box::pin(self.check_and_report(&mut state)).await {
                 if state.retry_delay.is_none() {
@@ -216,7 +221,7 @@ impl NodeReporter {
             }
             // Poll frequently while the runtime is starting, rarely once it is healthy.
             let ready = *self.state.ready.borrow();
-            delay = if ready { period } else { (delay * 2).clamp(BACKOFF.0, CHECK_PERIOD) };
+            delay = if ready { period + offset } else { (delay * 2).clamp(BACKOFF.0, CHECK_PERIOD) };
         }
     }
 

@@ -72,6 +72,14 @@ impl ReportedStatus {
         }
     }
 
+    /// Frees our copy of the status if `pod` is at least as new. A static pod never has its mirror's status.
+    pub(super) fn release_if_observed(&mut self, pod: &Pod) {
+        if self.mirror.is_none() && self.version <= version(pod) {
+            self.version = 0;
+            self.status = PodStatus::default();
+        }
+    }
+
     /// When a failed write is to be tried again.
     pub(super) fn retry_at(&self) -> Option<Timestamp> {
         self.failure.as_ref().map(|f| f.retry_at)
@@ -228,6 +236,21 @@ mod tests {
             let mirror = json!({"metadata": metadata, "status": {"message": "another's"}});
             written.adopt_mirror(&serde_json::from_value(mirror).unwrap());
             assert_eq!(written.status.message.as_deref(), message, "{version}");
+        }
+    }
+
+    #[test]
+    fn releases_status_once_the_watch_delivers_it() {
+        for (mirror, version, is_kept) in [(None, "4", true), (None, "5", false), (Some("m"), "5", true)] {
+            let status = PodStatus { message: Some("ours".to_owned()), ..PodStatus::default() };
+            let mirror = mirror.map(str::to_owned);
+            let mut written = ReportedStatus { version: 5, status, mirror, ..ReportedStatus::default() };
+            let pod = json!({"metadata": {"resourceVersion": version}, "status": {"message": "watched"}});
+            let pod: Pod = serde_json::from_value(pod).unwrap();
+            let newest = written.newest(&pod).into_owned();
+            written.release_if_observed(&pod);
+            assert_eq!(written.status.message.is_some(), is_kept, "{written:?}");
+            assert_eq!(*written.newest(&pod), newest);
         }
     }
 

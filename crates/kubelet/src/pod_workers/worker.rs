@@ -165,6 +165,7 @@ async fn remove_logs(config: &Config, entry: &PodEntry) {
 
 async fn sync(workers: &PodWorkers, entry: &PodEntry, worker: &mut Worker) -> SyncResult {
     let Worker { state, written, timing } = worker;
+    written.release_if_observed(&state.pod);
     for _ in 0..ROUNDS_MAX {
         if let Err(error) = refresh::refresh(&workers.config, &workers.runtime, entry, state).await {
             tracing::debug!(pod = %entry.id.name, %error, "failed to query container runtime");
