@@ -100,6 +100,17 @@ impl Api {
         self.json(Method::GET, path, Vec::new()).await
     }
 
+    /// Counts the objects of a collection without transferring them.
+    pub async fn count(&self, path: &str) -> Result<u64> {
+        let page = self.get(&format!("{path}?limit=1")).await?;
+        let (items, metadata) = (page["items"].as_array().context("missing items")?, &page["metadata"]);
+        let remaining = match metadata["continue"].as_str() {
+            None | Some("") => 0,
+            Some(_) => metadata["remainingItemCount"].as_u64().context("missing remainingItemCount")?,
+        };
+        Ok(items.len() as u64 + remaining)
+    }
+
     /// Creates an object in the collection that its `apiVersion` and `kind` select.
     pub async fn create(&self, namespace: Option<&str>, object: &Value) -> Result<Value> {
         let version = object["apiVersion"].as_str().context("missing apiVersion")?;

@@ -189,6 +189,8 @@ impl Measure {
 #[derive(Serialize, Deserialize)]
 pub struct Growth {
     pub store: String,
+    /// The percentage of a core that the cluster used before its first pod. `None` if the run ended earlier.
+    pub idle_cpu_percent: Option<f64>,
     pub steps: Vec<Step>,
     pub end: End,
 }

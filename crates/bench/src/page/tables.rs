@@ -63,15 +63,18 @@ fn comparison(Comparison(measures): &Comparison) -> String {
 }
 
 fn growth(run: &Growth) -> String {
-    let header: Vec<_> =
-        ["Pods"].into_iter().chain(GROWTH_COLUMNS.iter().map(|column| column.label)).collect();
+    let Some(idle_percent) = run.idle_cpu_percent else { return run.outcome() + "\n" };
+    let labels = GROWTH_COLUMNS.iter().map(|column| column.label);
+    let header: Vec<_> = ["Pods"].into_iter().chain(labels).chain(["Idle CPU per pod (ms)"]).collect();
     let (count, stride) = (run.steps.len(), run.steps.len().div_ceil(GROWTH_ROWS_MAX));
     let shown = (1..).zip(&run.steps).filter(|(nth, _)| *nth == 1 || *nth == count || nth % stride == 0);
     let rows = shown.map(|(_, step)| {
         let values = GROWTH_COLUMNS.iter().map(|column| number((column.value)(step)));
-        [integer(step.pods)].into_iter().chain(values).collect()
+        let idle_ms = idle_percent / 100.0 * 1e3 / step.pods_per_second;
+        [integer(step.pods)].into_iter().chain(values).chain([number(idle_ms)]).collect()
     });
-    format!("{}\n\n{}", run.outcome(), table(&header, rows))
+    let idle = quantity(idle_percent, Unit::PercentOfCore);
+    format!("{} Without pods, the cluster used {idle}.\n\n{}", run.outcome(), table(&header, rows))
 }
 
 fn soak(soak: &Soak) -> String {

@@ -72,7 +72,8 @@ fn rising_costs_and_leaks_are_losses() {
         namespace_list_ms: 5.0,
         first_page_ms: 5.0,
     };
-    let growth = Growth { store: "Store".into(), steps: (1..=3).map(step).collect(), end: End::TimeLimit };
+    let steps = (1..=3).map(step).collect();
+    let growth = Growth { store: "Store".into(), idle_cpu_percent: Some(2.5), steps, end: End::TimeLimit };
     let activities = [("Often", 95, 5), ("Rarely", 5, 5)]
         .map(|(name, succeeded, failed)| (name.to_owned(), Attempts { succeeded, failed }));
     let mut soak = Soak { minutes: 45.0, series: Vec::new(), activities: activities.into() };
@@ -91,6 +92,9 @@ fn rising_costs_and_leaks_are_losses() {
         "Anonymous memory (MB) of leaking is not flat.",
     ];
     assert_eq!(listed_losses(&read(PATH)), losses);
+    for expected in ["used 2.50% of a core", "| 100 | 50.0 | 1.00 | 1.00 | 5.00 | 5.00 | 0.50 |"] {
+        assert!(read(PATH).contains(expected), "{expected}");
+    }
     assert!(read("benchmarks/soak.svg").contains("warming"));
 }
 

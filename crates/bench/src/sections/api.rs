@@ -173,6 +173,12 @@ fn pod_name(format: Format, index: usize) -> String {
 
 async fn list(targets: &[Target], format: Format, sizes: &Sizes, results: &mut Comparison) -> Result<()> {
     let (path, pods) = (format!("{PODS}?resourceVersion=0"), sizes.api_pods * Format::ALL.len());
+    // Coracle encodes an object as protobuf only once, so the first list is reported separately.
+    for (target, mut cost) in targets.iter().zip(begin::<Cost>(targets)?) {
+        target.measure(&mut cost, pods, target.api.call(Method::GET, &path, format, Vec::new())).await?;
+        let name = format!("First list CPU per pod, {format}");
+        results.add(&target.server.subject, &name, Unit::Microseconds, cost.cpu_us());
+    }
     let mut costs = begin::<Cost>(targets)?;
     for _ in 0..sizes.turns {
         for (target, cost) in targets.iter().zip(&mut costs) {

@@ -3,7 +3,7 @@
 use std::path::Path;
 use std::time::{Duration, Instant};
 
-use anyhow::{Context as _, Result};
+use anyhow::{Context as _, Result, ensure};
 use http::Method;
 use tokio::time::sleep;
 
@@ -15,7 +15,7 @@ use crate::programs::{Build, Programs};
 use crate::results::{End, Growth, Step, rounded};
 use crate::servers::{Server, create_namespace, start_etcd};
 use crate::statistics::{elapsed_ms, median};
-use crate::system::System;
+use crate::system::{RELAXED, System};
 
 /// How often progress and free memory are checked.
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
@@ -39,9 +39,9 @@ async fn grow(build: &Build, etcd: Option<&Path>, deadline: Instant, sizes: &Siz
         arguments.push(format!("--datastore-endpoints={}", start_etcd(&mut system, etcd).await?));
     }
     let server = Server::coracle(system, build, &arguments).await?;
-    let mut steps = Vec::new();
+    let (mut idle_cpu_percent, mut steps) = (None, Vec::new());
     let add_steps = async {
-        sleep(sizes.ticks(10.0)).await;
+        idle_cpu_percent = Some(measure_idle(&server, sizes).await?);
         for index in 0..sizes.growth_pods / sizes.growth_step {
             let step = step(&server, index, sizes).await?;
             eprintln!(
@@ -61,7 +61,23 @@ async fn grow(build: &Build, etcd: Option<&Path>, deadline: Instant, sizes: &Siz
     if end == End::Target {
         server.stop().await?;
     }
-    Ok(Growth { store: store.to_owned(), steps, end })
+    Ok(Growth { store: store.to_owned(), idle_cpu_percent, steps, end })
+}
+
+/// Returns the percentage of a core that the cluster uses without pods, over one period of Lease renewals.
+async fn measure_idle(server: &Server, sizes: &Sizes) -> Result<f64> {
+    let api = server.admin().await?;
+    let have_leases = async || {
+        let count = api.count("/apis/coordination.k8s.io/v1/namespaces/kube-node-lease/leases").await?;
+        ensure!(count >= sizes.growth_nodes as u64, "only {count} nodes have a Lease");
+        Ok(())
+    };
+    server.system.wait_for("the fake nodes", RELAXED, have_leases).await?;
+    sleep(sizes.ticks(10.0)).await;
+    server.system.lap()?;
+    let started_at = Instant::now();
+    sleep(sizes.ticks(10.0)).await;
+    Ok(rounded(server.system.lap()? * 100.0 / started_at.elapsed().as_secs_f64()))
 }
 
 async fn reach_limit(system: &System, deadline: Instant) -> Result<End> {

@@ -1,10 +1,11 @@
 //! The time, CPU, and memory that it takes to start a pod, compared with a `wasmtime serve` process.
 
+use std::cell::Cell;
 use std::collections::HashMap;
 use std::path::Path;
 use std::time::Instant;
 
-use anyhow::Result;
+use anyhow::{Result, ensure};
 use futures::StreamExt as _;
 use futures::stream::FuturesUnordered;
 use serde::Deserialize;
@@ -43,14 +44,14 @@ async fn coracle(build: &Build, sizes: &Sizes, results: &mut Comparison) -> Resu
     // The first pod compiles the module.
     start_pods(&api, "warm-up", 1, 1).await?;
     let single = start_pods(&api, "single", sizes.single_pods, 1).await?;
-    sleep(server.flush_time(sizes)).await;
+    wait_for_events(&server, &api, sizes).await?;
 
     let (before, pods) = (server.system.memory()?.proportional, sizes.burst_pods as f64);
     server.system.lap()?;
     let started_at = Instant::now();
     let burst = start_pods(&api, "burst", sizes.burst_pods, sizes.in_flight).await?;
     let seconds = started_at.elapsed().as_secs_f64();
-    sleep(server.flush_time(sizes)).await;
+    wait_for_events(&server, &api, sizes).await?;
 
     let mut add = |name, unit, value| results.add(&build.subject, name, unit, value);
     add(LATENCY, Unit::Milliseconds, median(&single));
@@ -60,6 +61,19 @@ async fn coracle(build: &Build, sizes: &Sizes, results: &mut Comparison) -> Resu
     add(MEMORY, Unit::Kilobytes, (server.system.memory()?.proportional - before) * 1e3 / pods);
     drop(api);
     server.stop().await
+}
+
+/// Waits until no Event has been created for as long as the store takes to flush. Events are rate limited, so most
+/// of them are written after their pods are Ready. This polls, because a watch would add to the cost of each write.
+async fn wait_for_events(server: &Server, api: &Api, sizes: &Sizes) -> Result<()> {
+    let last_count = Cell::new(None);
+    let have_stopped = async || {
+        let count = api.count("/api/v1/namespaces/bench/events").await?;
+        let previous = last_count.replace(Some(count));
+        ensure!(previous == Some(count), "the number of events has risen to {count}");
+        Ok(())
+    };
+    server.system.wait_for("the last event", server.flush_time(sizes), have_stopped).await
 }
 
 async fn wasmtime(program: &Path, sizes: &Sizes, results: &mut Comparison) -> Result<()> {
