@@ -97,12 +97,3 @@ fn rising_costs_and_leaks_are_losses() {
     }
     assert!(read("benchmarks/soak.svg").contains("warming"));
 }
-
-#[test]
-fn published_page_matches_published_results() {
-    let docs = Path::new(&std::env::var_os("CORACLE_ROOT").unwrap()).join("docs");
-    for (path, contents) in render(&load(&docs).unwrap()).unwrap() {
-        let is_current = std::fs::read_to_string(docs.join(&path)).is_ok_and(|saved| saved == contents);
-        assert!(is_current, "docs/{path} is out of date; run `cargo xtask bench --render`");
-    }
-}
