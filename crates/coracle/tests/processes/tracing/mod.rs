@@ -150,7 +150,7 @@ fn curl(trace: u128, url: &str) -> String {
     format!("curl -s -m 120 -H 'traceparent: 00-{trace:032x}-0123456789abcdef-01' '{url}'")
 }
 
-/// Builds `fixtures/otel.wat` as a component.
+/// Builds `guest.wat` as a component.
 fn otel_guest() -> Result<Vec<u8>> {
     const HTTP: &str = "package wasi:http@0.2.0;
         interface types { resource incoming-request; resource response-outparam; }
@@ -171,7 +171,7 @@ fn otel_guest() -> Result<Vec<u8>> {
     resolve.push_str("http.wit", HTTP)?;
     let package = resolve.push_str("world.wit", WORLD)?;
     let world = resolve.select_world(&[package], None)?;
-    let mut module = wat::parse_str(include_str!("fixtures/otel.wat"))?;
+    let mut module = wat::parse_str(include_str!("guest.wat"))?;
     embed_component_metadata(&mut module, &resolve, world, StringEncoding::UTF8)?;
     ComponentEncoder::default().module(&module)?.validate(true).encode()
 }
