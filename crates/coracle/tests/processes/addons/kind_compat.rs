@@ -47,9 +47,10 @@ async fn mirror_pods_follow_the_health_of_components() {
 
     let uid = |pod: &str| shell.run(&format!("{PODS} {pod} -o jsonpath={{.metadata.uid}}"));
     let (deleted, kept) = (uid("etcd-node-1"), uid("kube-apiserver-node-1"));
-    shell.run("kubectl -n kube-system delete pod etcd-node-1 --timeout 60s");
-    shell.until(&format!("{PODS} etcd-node-1"), "1/1").await;
-    assert_ne!(uid("etcd-node-1"), deleted);
+    // kubectl can mistake the replacement for the deleted pod and wait forever.
+    shell.run("kubectl -n kube-system delete pod etcd-node-1 --wait=false");
+    let current = format!("current=$({PODS} etcd-node-1 -o jsonpath={{.metadata.uid}})");
+    shell.until(&format!("{current}; test $current != {deleted}; {PODS} etcd-node-1"), "1/1").await;
 
     // The scheduler loses its Lease to a holder that does not renew it.
     let lease = r#"{"spec":{"holderIdentity":"x","leaseDurationSeconds":3600,"renewTime":"2000-01-01T00:00:00.000000Z"}}"#;

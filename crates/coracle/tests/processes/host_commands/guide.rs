@@ -107,7 +107,11 @@ async fn postgresql_serves_behind_a_service_and_keeps_its_data() {
 
     let psql = "PGPASSWORD=secret psql -h $CORACLE_NODE_IP -p 30432 -U postgres -Atc";
     bed.run(&format!("{psql} \"CREATE TABLE words AS SELECT 'persisted'\"")).unwrap();
-    bed.run("kubectl delete pod postgres-0").unwrap();
+    let uid = "kubectl get pod postgres-0 -o jsonpath={.metadata.uid}";
+    let deleted = bed.run(uid).unwrap();
+    // kubectl can mistake the replacement for the deleted pod and wait forever.
+    bed.run("kubectl delete pod postgres-0 --wait=false").unwrap();
+    let logs = format!("current=$({uid}) && test $current != {deleted} && kubectl logs postgres-0");
+    bed.until(&logs, "database system was shut down at").await;
     bed.until(&format!("{psql} 'SELECT * FROM words'"), "persisted").await;
-    bed.until("kubectl logs postgres-0", "database system was shut down at").await;
 }
