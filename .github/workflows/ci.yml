@@ -19,7 +19,7 @@ concurrency:
 jobs:
   test:
     runs-on: ubuntu-24.04
-    timeout-minutes: 90
+    timeout-minutes: 120
     container:
       # The minimum supported Rust version.
       image: rust:1.95-bookworm
@@ -56,7 +56,7 @@ jobs:
           echo 0 > /proc/sys/kernel/apparmor_restrict_unprivileged_userns
 
       - name: Run lints and tests
-        run: .ci/run
+        run: .ci/run ${{ github.event_name != 'pull_request' && '--slow' || '' }}
 
   simulation:
     if: github.event_name == 'schedule' || github.event_name == 'workflow_dispatch'

@@ -29,14 +29,13 @@ struct Cli {
 
 #[derive(Subcommand)]
 enum Task {
-    /// Run formatting checks, lints, architecture checks and all tests
+    /// Run formatting checks, lints, architecture checks and tests
     Verify {
         /// Run only the static checks of the Rust code
-        #[arg(long)]
+        #[arg(long, conflicts_with = "test_options")]
         no_tests: bool,
-        /// Fail if a test is skipped because a tool is missing
-        #[arg(long, conflicts_with = "no_tests")]
-        deny_skips: bool,
+        #[command(flatten)]
+        tests: test::Options,
     },
     /// Format the code and apply Clippy's automatic fixes
     Fix,
@@ -73,7 +72,7 @@ fn main() -> Result<()> {
     let root = root()?;
     match Cli::parse().task {
         Task::Verify { no_tests: true, .. } => lint(&root),
-        Task::Verify { deny_skips, .. } => verify(&root, deny_skips),
+        Task::Verify { tests, .. } => verify(&root, &tests),
         Task::Fix => fix(&root),
         Task::Conformance(conformance) => conformance.run(&root),
         Task::Bench { arguments } => bench::run(&root, &arguments),
@@ -89,14 +88,14 @@ fn main() -> Result<()> {
     }
 }
 
-fn verify(root: &Path, deny_skips: bool) -> Result<()> {
+fn verify(root: &Path, tests: &test::Options) -> Result<()> {
     lint(root)?;
     // Otherwise the browser test reports the console as skipped.
     if ui::has_toolchain() {
         ui::build(root)?;
         ui::check(root)?;
     }
-    test::run_all(root, deny_skips)
+    test::run_all(root, tests)
 }
 
 fn lint(root: &Path) -> Result<()> {

@@ -13,14 +13,46 @@ use anyhow::{Result, ensure};
 use crate::compiler::Compiler;
 use crate::{cargo_command, run};
 
-/// Runs all tests and prints the skipped ones. `CORACLE_TEST_RUNNER` sets a runner for the test binaries, which
+/// Name filters for tests that take minutes on two cores. They run only with `--slow`.
+const SLOW_TESTS: [&str; 12] = [
+    "a_large_store_stays_small_in_memory_and_on_disk",
+    "bench::soak_",
+    "edge::devices_behind_nat_",
+    "failover::partitioned_server_",
+    "host_functions::component_calls_",
+    "inflation::pairs_of_fields_",
+    "inflation::schema_fields_",
+    "kubectl::a_long_session_",
+    "languages::go::",
+    "languages::javascript_template_",
+    "languages::python_template_",
+    "toolchains::go_",
+];
+
+/// Which tests run, and which outcomes count as failures.
+#[derive(clap::Args)]
+#[group(id = "test_options")]
+pub struct Options {
+    /// Also run the tests that take minutes each
+    #[arg(long)]
+    slow: bool,
+    /// Fail if a test is skipped because a tool is missing
+    #[arg(long)]
+    deny_skips: bool,
+}
+
+/// Runs the tests and prints the skipped ones. `CORACLE_TEST_RUNNER` sets a runner for the test binaries, which
 /// CI uses to run them as an unprivileged user.
 ///
 /// # Errors
 /// If a test fails, or if a test is skipped and `deny_skips` is set.
-pub fn run_all(root: &Path, deny_skips: bool) -> Result<()> {
+pub fn run_all(root: &Path, &Options { slow, deny_skips }: &Options) -> Result<()> {
     let log = tempfile::NamedTempFile::new()?;
-    let arguments = ["test", "--workspace", "--locked", "--no-fail-fast"];
+    let mut arguments = vec!["test", "--workspace", "--locked", "--no-fail-fast"];
+    if !slow {
+        arguments.push("--");
+        arguments.extend(SLOW_TESTS.iter().flat_map(|filter| ["--skip", filter]));
+    }
     let mut command = cargo_command(root, &arguments);
     if let Some(runner) = env::var_os("CORACLE_TEST_RUNNER") {
         let host = Compiler::detect()?.host.to_ascii_uppercase().replace('-', "_");
@@ -30,6 +62,9 @@ pub fn run_all(root: &Path, deny_skips: bool) -> Result<()> {
     let result = run(command.env("CORACLE_SKIP_LOG", log.path()), &arguments);
     let skipped = fs::read_to_string(log.path())?;
     print!("\n{}", skip_report(&skipped));
+    if !slow {
+        println!("Add --slow to also run the slow tests.");
+    }
     result?;
     ensure!(!deny_skips || skipped.is_empty(), "tests were skipped, which --deny-skips does not allow");
     Ok(())
