@@ -12,7 +12,7 @@ use k8s_openapi::api::apps::v1::{Deployment, ReplicaSet, StatefulSet};
 use k8s_openapi::api::core::v1::{Pod, ReplicationController};
 use k8s_openapi::api::policy::v1::PodDisruptionBudget;
 
-use crate::batching;
+use crate::{batching, selectors};
 
 pub(crate) const NAME: &str = "disruption-controller";
 
@@ -32,6 +32,7 @@ pub(crate) fn driver(client: &kube::Client, informers: &Informers) -> Driver<Dis
     let replica_sets = informers.get::<ReplicaSet>();
     let replication_controllers = informers.get::<ReplicationController>();
     let stateful_sets = informers.get::<StatefulSet>();
+    selectors::index_by_label(&pods);
     let controller = Disruption {
         budgets: budgets.clone(),
         pods: pods.clone(),
@@ -166,7 +167,8 @@ impl Controller for Disruption {
 
     async fn snapshot(&self, key: &ObjectKey) -> Result<Option<Snapshot>, SnapshotError> {
         let Some(budget) = self.budgets.get_key(key) else { return Ok(None) };
-        let mut pods = self.pods.list_in(&key.namespace);
+        let labels = budget.spec.as_ref().and_then(|spec| spec.selector.as_ref()?.match_labels.clone());
+        let mut pods = selectors::pods_with_labels(&self.pods, &key.namespace, &labels.unwrap_or_default());
         pods.retain(|pod| selects(&budget, pod));
         let scales: HashMap<String, Scale> = pods.iter().filter_map(|pod| self.scale_of(pod)).collect();
         Ok(Some(Snapshot { budget, pods, scales }))

@@ -40,6 +40,7 @@ pub(crate) fn driver(client: &kube::Client, informers: &Informers) -> Driver<End
     let endpoints = informers.get::<Endpoints>();
     let nodes = informers.get::<Node>();
     selectors::index_by_selector(&services);
+    selectors::index_by_label(&pods);
     slices.add_index(BY_SERVICE, |slice| {
         service_of(slice, MANAGER).map(|key| key.to_string()).into_iter().collect()
     });
@@ -164,11 +165,10 @@ impl Controller for EndpointSlices {
     async fn snapshot(&self, key: &ObjectKey) -> Result<Option<Snapshot>, SnapshotError> {
         let service = self.services.get_key(key);
         let selector = service.as_ref().and_then(|service| service.spec.as_ref()?.selector.as_ref());
-        let mut pods = Vec::new();
-        if let Some(selector) = selector.filter(|selector| !selector.is_empty()) {
-            pods = self.pods.list_in(&key.namespace);
-            pods.retain(|pod| object::has_labels(selector, pod.metadata.labels.as_ref()));
-        }
+        let pods = selector
+            .filter(|selector| !selector.is_empty())
+            .map(|selector| selectors::pods_with_labels(&self.pods, &key.namespace, selector))
+            .unwrap_or_default();
         Ok(Some(Snapshot {
             zones: zones(&self.nodes, &pods),
             pods,
