@@ -23,6 +23,9 @@ const FRESH_WAIT: Duration = Duration::from_millis(500);
 const FUTURE_WAIT: Duration = Duration::from_secs(3);
 /// Keys per range request when listing from the store.
 const RANGE_PAGE_KEYS: usize = 1_000;
+/// Cached keys that one range request spans. A store counts every key in the range regardless of the limit, so
+/// paging through an unbounded range takes quadratic time. Beyond these keys, `remainingItemCount` is an estimate.
+pub(crate) const RANGE_SPAN_KEYS: usize = 5_000;
 
 /// The revision to read at, from `resourceVersion` and `resourceVersionMatch`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -52,7 +55,7 @@ pub(crate) struct Page {
     pub(crate) revision: i64,
     /// Whether more objects follow that may match.
     pub(crate) more: bool,
-    /// How many follow; known only without selectors.
+    /// How many follow; known only without selectors. See [`RANGE_SPAN_KEYS`] for its accuracy.
     pub(crate) remaining: Option<usize>,
 }
 
@@ -227,7 +230,8 @@ impl Storage {
         let limit = limit.unwrap_or(usize::MAX);
         let mut corrupt = Vec::new();
         'pages: loop {
-            let mut request = RangeRequest::new(KeyRange::Range(from, end.clone()));
+            let (span_end, beyond) = span(cache, &predicate.scope, &from).unwrap_or((end.clone(), 0));
+            let mut request = RangeRequest::new(KeyRange::Range(from, span_end.clone()));
             request.revision = page.revision;
             request.limit = if predicate.is_everything() {
                 limit.saturating_add(1).min(RANGE_PAGE_KEYS)
@@ -244,7 +248,7 @@ impl Storage {
             if page.revision == 0 {
                 page.revision = response.revision;
             }
-            let total = page.objects.len() + usize::try_from(response.count).unwrap_or_default();
+            let total = page.objects.len() + usize::try_from(response.count).unwrap_or_default() + beyond;
             let next = response.kvs.last().map(|kv| key::successor(&kv.key));
             for kv in &response.kvs {
                 // Any remaining object, matching or not, means another page.
@@ -264,6 +268,7 @@ impl Storage {
             }
             match next.filter(|_| response.more) {
                 Some(next) => from = next,
+                None if beyond > 0 => from = span_end,
                 None => break,
             }
         }
@@ -295,6 +300,17 @@ fn list_from_cache(
         rest.by_ref().filter(|object| predicate.matches(object)).take(limit).collect();
     let more = rest.next().is_some();
     Ok(Page { objects, revision, more, remaining: None })
+}
+
+/// The end of the range that spans [`RANGE_SPAN_KEYS`] cached keys starting at `from`, and the number of cached keys
+/// beyond it. `None` if there are no such keys.
+fn span(cache: &KindCache, scope: &KeyScope, from: &[u8]) -> Option<(Bytes, usize)> {
+    let start = str::from_utf8(from).ok()?.strip_prefix(cache.prefix())?;
+    // The span only bounds a request, so a closed cache costs time but does not affect the result.
+    let cached = cache.page(scope, None, Some(start), RANGE_SPAN_KEYS, OnCorrupt::Skip).ok()?;
+    let last = cached.objects.last().filter(|_| cached.remaining > 0)?;
+    let last = Bytes::from(format!("{}{}", cache.prefix(), last.key_suffix()));
+    Some((key::successor(&last), cached.remaining))
 }
 
 /// The store's key range for `scope`, from `start` on; `None` if it is empty.

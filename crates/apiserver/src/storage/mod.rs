@@ -36,6 +36,8 @@ pub use envelope::EnvelopeError;
 pub(crate) use envelope::Stored;
 pub(crate) use error::CORRUPT_OBJECTS_MAX;
 pub use error::{CorruptObject, StorageError};
+#[cfg(test)]
+pub(crate) use interface::RANGE_SPAN_KEYS;
 pub(crate) use interface::{ReadSource, Storage, VersionMatch};
 pub(crate) use key::ObjectKey;
 pub(crate) use metrics::{StoreRequestMetrics, UsageMetrics};

@@ -1,6 +1,9 @@
 //! Paginated lists, including expired continue tokens.
 
+use coracle_store::{KeyRange, Op, PutRequest, RangeRequest, TxnRequest};
+
 use super::*;
+use crate::storage::RANGE_SPAN_KEYS;
 
 #[tokio::test]
 async fn expired_list_continues_at_a_newer_revision() {
@@ -33,4 +36,39 @@ async fn expired_list_continues_at_a_newer_revision() {
     let newer = seen[0].0;
     assert!(newer > version(&first));
     assert_eq!(seen, ["b", "c", "d", "e"].map(|name| (newer, name.to_owned())));
+}
+
+#[tokio::test]
+async fn store_pages_span_a_bounded_range_and_omit_nothing() {
+    const OBJECTS: usize = RANGE_SPAN_KEYS + 600;
+    let kv = Embedded::open(EmbeddedConfig::default()).await.unwrap();
+    let (registry, _shutdown) = registry_over(kv.clone()).await;
+    send(&registry, Method::POST, MAPS, map("a", "a")).await.unwrap();
+    let maps = RangeRequest::new(KeyRange::prefix("/registry/configmaps/ns/"));
+    let stored = kv.range(maps).await.unwrap().kvs.remove(0).value;
+    let key = |number: usize| Bytes::from(format!("/registry/configmaps/ns/b{number:05}"));
+    let put = async |keys: Vec<Bytes>| {
+        for keys in keys.chunks(100) {
+            let success = keys.iter().map(|key| Op::Put(PutRequest::new(key.clone(), stored.clone())));
+            let request = TxnRequest { compare: Vec::new(), success: success.collect(), failure: Vec::new() };
+            kv.txn(request).await.unwrap();
+        }
+    };
+    put((1..OBJECTS).map(key).collect()).await;
+    let first = get(&registry, &format!("{MAPS}?limit=1")).await.unwrap();
+    let token = first["metadata"]["continue"].as_str().unwrap();
+
+    // The cache now has a key that the list's revision lacks. It affects only the estimate.
+    put(vec![key(OBJECTS)]).await;
+    get(&registry, &format!("{MAPS}?limit=1")).await.unwrap();
+    for limit in [10, RANGE_SPAN_KEYS, OBJECTS] {
+        let page = get(&registry, &format!("{MAPS}?limit={limit}&continue={token}")).await.unwrap();
+        assert_eq!(page["items"].as_array().unwrap().len(), limit.min(OBJECTS - 1));
+        let remaining = match limit {
+            10 => json!(OBJECTS - 10),
+            RANGE_SPAN_KEYS => json!(OBJECTS - 1 - RANGE_SPAN_KEYS),
+            _ => Value::Null,
+        };
+        assert_eq!(page["metadata"]["remainingItemCount"], remaining, "{limit}");
+    }
 }
