@@ -35,6 +35,8 @@ impl Process {
     pub fn spawn(command: &mut Command, log: PathBuf) -> Result<Self> {
         let file = File::options().create(true).append(true).open(&log)?;
         command.stdin(Stdio::null()).stdout(file.try_clone()?).stderr(file).process_group(0);
+        // With this variable, wasmtime captures a backtrace whenever it drops an instance.
+        command.env_remove("RUST_BACKTRACE");
         // SAFETY: the closure makes one system call and does not allocate.
         #[expect(unsafe_code, reason = "children must exit even if the benchmark is killed")]
         unsafe {

@@ -1,13 +1,13 @@
 //! Scheduling throughput, from the first pod creation to the last binding.
 
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
-use anyhow::Result;
+use anyhow::{Result, ensure};
 use serde_json::{Value, json};
 use tokio::time::sleep;
 
 use super::Round;
-use crate::client::{Api, Format, concurrently};
+use crate::client::{Api, concurrently};
 use crate::objects::{HELLO, object, pod};
 use crate::options::Sizes;
 use crate::results::{Comparison, Unit};
@@ -18,6 +18,7 @@ pub const SUMMARY: &[&str] = &["Scheduling throughput, plain pods"];
 const ZONE: &str = "topology.kubernetes.io/zone";
 const HOSTNAME: &str = "kubernetes.io/hostname";
 const ZONES: usize = 3;
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
 /// The number of applications that the pods belong to.
 const APPLICATIONS: usize = 15;
 
@@ -36,12 +37,12 @@ async fn measure(server: &Server, sizes: &Sizes, results: &mut Comparison) -> Re
         create_namespace(&api, namespace).await?;
     }
     concurrently(0..sizes.nodes, sizes.in_flight, async |index| api.create(None, &node(index)).await).await?;
-    schedule(&api, "warm-up", sizes.in_flight, sizes).await?;
+    schedule(server, &api, "warm-up", sizes.in_flight, sizes).await?;
     sleep(server.flush_time(sizes)).await;
     server.system.lap()?;
     for workload in ["plain", "constrained"] {
         let pods = sizes.scheduled_pods as f64;
-        let seconds = schedule(&api, workload, sizes.scheduled_pods, sizes).await?;
+        let seconds = schedule(server, &api, workload, sizes.scheduled_pods, sizes).await?;
         sleep(server.flush_time(sizes)).await;
         let cpu_us = server.system.lap()? * 1e6 / pods;
         let mut add = |what: &str, unit, value| {
@@ -54,15 +55,19 @@ async fn measure(server: &Server, sizes: &Sizes, results: &mut Comparison) -> Re
 }
 
 /// Creates pods in the namespace `workload`, and returns the seconds until all are bound.
-async fn schedule(api: &Api, workload: &str, count: usize, sizes: &Sizes) -> Result<f64> {
-    // A pod enters this watch when it is bound.
-    let path =
-        format!("/api/v1/namespaces/{workload}/pods?fieldSelector=spec.nodeName!%3D&resourceVersion=0");
-    let mut bound = api.watch(&path, Format::Protobuf).await?;
+async fn schedule(server: &Server, api: &Api, workload: &str, count: usize, sizes: &Sizes) -> Result<f64> {
+    // This polls, because kube-apiserver closes a watch that falls behind in such a burst.
+    let unbound = format!("/api/v1/namespaces/{workload}/pods?fieldSelector=spec.nodeName%3D&limit=1");
     let create =
         async |index| api.create(Some(workload), &pending_pod(index, workload == "constrained")).await;
     let started_at = Instant::now();
-    tokio::try_join!(concurrently(0..count, sizes.in_flight, create), bound.expect("ADDED", count))?;
+    concurrently(0..count, sizes.in_flight, create).await?;
+    let are_bound = async || {
+        let list = api.get(&unbound).await?;
+        ensure!(list["items"].as_array().is_some_and(Vec::is_empty), "some pods are not bound");
+        Ok(())
+    };
+    server.system.wait_for("the bindings", POLL_INTERVAL, are_bound).await?;
     Ok(started_at.elapsed().as_secs_f64())
 }
 
