@@ -11,7 +11,8 @@ use super::nodes::parse_duration;
 /// `coracle profile`.
 #[derive(Debug, Args)]
 pub struct ProfileArgs {
-    /// Name of the pod.
+    /// The pod, as `NAME` or `pod/NAME`.
+    #[arg(value_parser = parse_pod_name)]
     pub pod: String,
     /// Namespace of the pod [default: from the kubeconfig].
     #[arg(long, short)]
@@ -31,6 +32,14 @@ pub struct ProfileArgs {
     /// The target cluster.
     #[command(flatten)]
     pub cluster: ClusterArgs,
+}
+
+fn parse_pod_name(text: &str) -> Result<String, &'static str> {
+    match text.split_once('/') {
+        None => Ok(text.to_owned()),
+        Some(("pod" | "pods" | "po", name)) => Ok(name.to_owned()),
+        Some(_) => Err("expected NAME or pod/NAME"),
+    }
 }
 
 /// The file format of a profile.

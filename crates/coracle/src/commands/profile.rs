@@ -48,6 +48,7 @@ pub(super) async fn run(arguments: ProfileArgs) -> Result<()> {
     };
     let (pod, duration) = (&arguments.pod, arguments.duration);
     let path = arguments.output.clone().unwrap_or_else(|| PathBuf::from(format!("{pod}.{extension}")));
+    check_writable(&path).with_context(|| format!("failed to write {}", path.display()))?;
     let spinner = terminal::spinner(format!("profiling pod {pod} for {duration:?}"));
     let profile = async { receive(connect(&arguments, format).await?, &path, duration).await };
     let summary = profile.await.map_err(with_hint).with_context(|| format!("failed to profile pod {pod}"))?;
@@ -114,6 +115,17 @@ async fn receive(connection: Connection, path: &Path, duration: Duration) -> Res
 
 fn is_stdout(path: &Path) -> bool {
     path == Path::new("-")
+}
+
+/// Fails if the file cannot be written, so that no samples are collected in vain. Leaves the file as it was.
+fn check_writable(path: &Path) -> io::Result<()> {
+    match path.symlink_metadata() {
+        _ if is_stdout(path) => Ok(()),
+        Ok(file) if file.is_file() || file.is_dir() => File::options().append(true).open(path).map(drop),
+        // Opening a pipe would affect its reader.
+        Ok(_) => Ok(()),
+        Err(_) => File::create_new(path).and_then(|_| std::fs::remove_file(path)),
+    }
 }
 
 fn create(path: &Path) -> io::Result<Box<dyn Write + Send>> {

@@ -42,6 +42,8 @@ async fn profile_names_the_hot_function_and_requires_exec_permission() {
     let error = |command: &str| machines.try_run(SERVER, command).unwrap_err().to_string();
     assert!(error("coracle profile shop --duration 1h").contains("at most 300 seconds"));
     assert!(error("coracle profile shop -c other").contains("container other is not valid"));
+    assert!(error("coracle profile pod/shop -c other").contains("container other is not valid"));
+    assert!(error("coracle profile shop -c other -o missing/file").contains("failed to write missing/file"));
     machines.run(SERVER, "gzip --test shop.pb.gz");
 
     machines.run(SERVER, CREATE_DEVELOPER);

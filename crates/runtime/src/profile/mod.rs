@@ -34,7 +34,7 @@ enum ProfileError {
     HostCommand,
     #[error(transparent)]
     Sampling(#[from] SamplingError),
-    #[error("no samples were collected: the container was idle, and used {0:.1?} of CPU time")]
+    #[error("no samples were collected: the container was idle, and used {} ms of CPU time", .0.as_millis())]
     Idle(Duration),
     #[error("no samples were collected before the container exited")]
     Exited,
@@ -129,7 +129,8 @@ async fn run(
     let delivery = tokio::time::timeout(DELIVERY_TIMEOUT, profile.write(options.format, output));
     delivery.await.map_err(|_| ProfileError::Delivery)??;
     let cause = if has_exited { ", until the container exited" } else { "" };
-    Ok(format!("collected {samples} samples of {cpu_time:.1?} of CPU time in {duration:.1?}{cause}"))
+    let noun = if samples == 1 { "sample" } else { "samples" };
+    Ok(format!("collected {samples} {noun} of {cpu_time:.1?} of CPU time in {duration:.1?}{cause}"))
 }
 
 impl Options {
