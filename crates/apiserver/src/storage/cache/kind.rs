@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::time::Instant;
 
 use coracle_store::{EventKind, KeyRange, KeyValue, Kv, RangeRequest};
 use parking_lot::RwLock;
@@ -468,7 +469,7 @@ impl State {
             self.sequence += 1;
             let event = Arc::new(Event::new(self.sequence, revision, object, old));
             self.watchers.deliver(&event);
-            self.ring.push(event, self.objects.size_bytes());
+            self.ring.push(event, self.objects.size_bytes(), Instant::now());
         }
         self.changed_at = self.changed_at.max(revision);
     }

@@ -1,11 +1,12 @@
 //! Objects, events and watchers without a store.
 
 use std::sync::Arc;
+use std::time::Instant;
 
 use serde_json::{Value, json};
 
 use super::*;
-use crate::storage::cache::ring::Ring;
+use crate::storage::cache::ring::{AGE_MAX, Ring, UNEXPIRING_EVENTS};
 use crate::storage::cache::watchers::{QUEUE_EVENTS_MAX, Watchers};
 use crate::storage::{SelectionAttributes, Stored};
 
@@ -58,12 +59,26 @@ fn history_grows_and_shrinks_with_the_kind() {
         let mut ring = Ring::new(0, 2 * size);
         for sequence in 1..=20_u64 {
             let event = Event::new(sequence, sequence as i64, Some(changed.clone()), None);
-            ring.push(Arc::new(event), objects * size);
+            ring.push(Arc::new(event), objects * size, Instant::now());
         }
         assert_eq!(ring.oldest_resumable_revision(), 20 - retained);
-        ring.push(Arc::new(Event::new(21, 21, None, Some(changed.clone()))), 0);
+        ring.push(Arc::new(Event::new(21, 21, None, Some(changed.clone()))), 0, Instant::now());
         assert_eq!(ring.oldest_resumable_revision(), 19);
     }
+}
+
+#[test]
+fn history_expires_except_for_the_newest_events() {
+    let (mut ring, start) = (Ring::new(0, usize::MAX), Instant::now());
+    let mut push = |revision: i64, now| {
+        ring.push(Arc::new(Event::new(revision.unsigned_abs(), revision, None, None)), 0, now);
+        ring.oldest_resumable_revision()
+    };
+    for revision in 1..=300 {
+        assert_eq!(push(revision, start), 0);
+    }
+    assert_eq!(push(301, start + AGE_MAX), 0);
+    assert_eq!(push(302, start + AGE_MAX * 2), 302 - UNEXPIRING_EVENTS as i64);
 }
 
 #[test]
