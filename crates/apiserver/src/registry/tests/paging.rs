@@ -41,26 +41,27 @@ async fn expired_list_continues_at_a_newer_revision() {
 #[tokio::test]
 async fn store_pages_span_a_bounded_range_and_omit_nothing() {
     const OBJECTS: usize = RANGE_SPAN_KEYS + 600;
+    const PREFIX: &str = "/coracle/registry/core/configmaps/ns/";
     let kv = Embedded::open(EmbeddedConfig::default()).await.unwrap();
     let (registry, _shutdown) = registry_over(kv.clone()).await;
-    send(&registry, Method::POST, MAPS, map("a", "a")).await.unwrap();
-    let maps = RangeRequest::new(KeyRange::prefix("/registry/configmaps/ns/"));
-    let stored = kv.range(maps).await.unwrap().kvs.remove(0).value;
-    let key = |number: usize| Bytes::from(format!("/registry/configmaps/ns/b{number:05}"));
-    let put = async |keys: Vec<Bytes>| {
-        for keys in keys.chunks(100) {
-            let success = keys.iter().map(|key| Op::Put(PutRequest::new(key.clone(), stored.clone())));
-            let request = TxnRequest { compare: Vec::new(), success: success.collect(), failure: Vec::new() };
-            kv.txn(request).await.unwrap();
+    let name = |number: usize| format!("map{number:05}");
+    send(&registry, Method::POST, MAPS, map(&name(0), "a")).await.unwrap();
+    let stored = kv.range(RangeRequest::new(KeyRange::prefix(PREFIX))).await.unwrap().kvs.remove(0).value;
+    let stored = str::from_utf8(&stored).unwrap();
+    // Copying the stored object is much faster than creating each one.
+    let copy = |to: &String| Op::Put(PutRequest::new(format!("{PREFIX}{to}"), stored.replace(&name(0), to)));
+    let put = async |names: Vec<String>| {
+        for names in names.chunks(100) {
+            let success = names.iter().map(copy).collect();
+            kv.txn(TxnRequest { compare: Vec::new(), success, failure: Vec::new() }).await.unwrap();
         }
+        get(&registry, &format!("{MAPS}?limit=1")).await.unwrap()
     };
-    put((1..OBJECTS).map(key).collect()).await;
-    let first = get(&registry, &format!("{MAPS}?limit=1")).await.unwrap();
+    let first = put((1..OBJECTS).map(name).collect()).await;
     let token = first["metadata"]["continue"].as_str().unwrap();
 
     // The cache now has a key that the list's revision lacks. It affects only the estimate.
-    put(vec![key(OBJECTS)]).await;
-    get(&registry, &format!("{MAPS}?limit=1")).await.unwrap();
+    put(vec![name(OBJECTS)]).await;
     for limit in [10, RANGE_SPAN_KEYS, OBJECTS] {
         let page = get(&registry, &format!("{MAPS}?limit={limit}&continue={token}")).await.unwrap();
         assert_eq!(page["items"].as_array().unwrap().len(), limit.min(OBJECTS - 1));
@@ -71,4 +72,9 @@ async fn store_pages_span_a_bounded_range_and_omit_nothing() {
         };
         assert_eq!(page["metadata"]["remainingItemCount"], remaining, "{limit}");
     }
+
+    // The first span now contains only such keys.
+    put((0..RANGE_SPAN_KEYS).map(|number| format!("{}-{number}", name(0))).collect()).await;
+    let page = get(&registry, &format!("{MAPS}?limit=1&continue={token}")).await.unwrap();
+    assert_eq!(page["items"][0]["metadata"]["name"], name(1));
 }
