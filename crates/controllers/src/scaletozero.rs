@@ -58,6 +58,7 @@ pub(crate) fn driver(client: &kube::Client, informers: &Informers) -> Driver<Sca
     let autoscalers = informers.get::<HorizontalPodAutoscaler>();
     let reports = load_reports::informer(informers);
     selectors::index_by_selector(&services);
+    selectors::index_by_label(&pods);
     owners::index_by_controller(&sets);
     owners::index_by_controller(&pods);
     autoscalers.add_index(BY_TARGET, |autoscaler| {
@@ -212,9 +213,8 @@ impl ScaleToZero {
             return Vec::new();
         }
         if !matches!(&*workload.target.resource.group, "" | "apps") {
-            let mut pods = self.pods.list_in(workload.target.namespace.as_deref().unwrap_or_default());
-            pods.retain(|pod| object::has_labels(&workload.pod_labels, pod.metadata.labels.as_ref()));
-            return pods;
+            let namespace = workload.target.namespace.as_deref().unwrap_or_default();
+            return selectors::pods_with_labels(&self.pods, namespace, &workload.pod_labels);
         }
         let sets = owners::controlled_by(&self.sets, &workload.uid);
         let uids = sets.iter().map(|set| object::uid(&set.metadata)).chain([workload.uid.as_str()]);
