@@ -177,10 +177,8 @@ pub(crate) async fn auto_compact(
     loop {
         let now = clock.now();
         clock.sleep_until(now + compactor.interval()).await;
-        let Some(revision) = compactor.observe(clock.now(), store.revision()) else { continue };
-        if !is_leader(&raft) || revision <= store.meta().compact_revision {
-            continue;
-        }
+        let due = compactor.observe(clock.now(), store.revision(), store.meta().compact_revision);
+        let Some(revision) = due.filter(|_| is_leader(&raft)) else { continue };
         match propose(&raft, Command::Compact { revision }).await {
             Ok(Reply::Done(Ok(()))) => tracing::info!(revision, "completed automatic compaction"),
             // Already compacted by a concurrent request.
