@@ -6,6 +6,7 @@
 #![cfg(target_os = "linux")]
 
 mod client;
+mod format;
 mod machine;
 mod objects;
 mod options;

@@ -8,8 +8,9 @@ use std::path::{Path, PathBuf};
 use anyhow::{Context as _, Result};
 use serde::{Deserialize, Serialize};
 
+use crate::format::integer;
 use crate::options::Section;
-use crate::statistics::{self, JUDGED_MINUTES_MIN, Trend, WARM_UP_MINUTES, median};
+use crate::statistics::{self, JUDGED_MINUTES_MIN, Trend, WARM_UP_MINUTES, median, percentile};
 
 /// The directory for results and charts, below the output directory.
 pub const DIRECTORY: &str = "benchmarks";
@@ -183,6 +184,14 @@ impl Measure {
         let ratio = if self.unit == Unit::PerSecond { ours / theirs } else { theirs / ours };
         (ours > 0.0 && theirs > 0.0).then_some(ratio)
     }
+
+    /// Whether the ranges of Coracle's and the peer's samples overlap, in which case neither clearly wins.
+    pub fn ranges_overlap(&self) -> bool {
+        let reaches = |a: &[f64], b: &[f64]| percentile(a, 100.0) >= percentile(b, 0.0);
+        let overlaps =
+            |peer: &Peer| reaches(&self.coracle, &peer.samples) && reaches(&peer.samples, &self.coracle);
+        self.peer.as_ref().is_some_and(overlaps)
+    }
 }
 
 /// A cluster that grew on one kind of store.
@@ -217,7 +226,7 @@ pub enum End {
 
 impl Growth {
     pub fn outcome(&self) -> String {
-        let (store, pods) = (&self.store, self.steps.last().map_or(0, |step| step.pods));
+        let (store, pods) = (&self.store, integer(self.steps.last().map_or(0, |step| step.pods)));
         match &self.end {
             End::Target => format!("{store}: reached {pods} pods."),
             End::TimeLimit => format!("{store}: reached the time limit after {pods} pods."),

@@ -5,7 +5,8 @@ use plotters::coord::Shift;
 use plotters::prelude::*;
 use plotters::style::text_anchor::{HPos, Pos, VPos};
 
-use super::tables::{GROWTH_COLUMNS, integer, verdict};
+use super::tables::{GROWTH_COLUMNS, verdict};
+use crate::format::integer;
 use crate::results::{Growth, Measure, Resource, Soak};
 
 const WIDTH: i32 = 880;
@@ -25,25 +26,22 @@ type Area<'a> = DrawingArea<SVGBackend<'a>, Shift>;
 
 /// Draws a bar for each measure that has a peer, on a logarithmic scale. Returns `None` if there are none.
 pub fn ratios(measures: &[&Measure]) -> Result<Option<String>> {
-    let label = |measure: &Measure| Some(format!("{} (vs. {})", measure.name, measure.peer.as_ref()?.name));
-    let bars: Vec<_> =
-        measures.iter().filter_map(|measure| label(measure).zip(measure.advantage())).collect();
+    let bars: Vec<_> = measures.iter().filter_map(|measure| Bar::new(measure)).collect();
     if bars.is_empty() {
         return Ok(None);
     }
-    let extent = |sign: f64| bars.iter().map(|(_, advantage)| sign * advantage.ln()).fold(0.0, f64::max);
+    let extent = |sign: f64| bars.iter().map(|bar| sign * bar.length).fold(0.0, f64::max);
     let scale = f64::from(WIDTH - NAMES_WIDTH - VERDICT_WIDTH) / (extent(-1.0) + extent(1.0)).max(1.0);
     let parity = NAMES_WIDTH + (extent(-1.0) * scale) as i32;
     let height = ROW_HEIGHT * (bars.len() as i32 + 1) + 8;
     let svg = draw(height, |area| {
         let title = "Coracle relative to each peer (logarithmic scale)";
         area.draw_text(title, &text(HPos::Center), (WIDTH / 2, ROW_HEIGHT / 2))?;
-        for (row, (name, advantage)) in (1..).zip(&bars) {
-            let (y, end) = (row * ROW_HEIGHT + ROW_HEIGHT / 2, parity + (advantage.ln() * scale) as i32);
-            let color = if *advantage >= 1.0 { TEAL } else { ORANGE };
-            area.draw_text(name, &text(HPos::Right), (NAMES_WIDTH - 10, y))?;
+        for (row, Bar { label, length, color, verdict }) in (1..).zip(&bars) {
+            let (y, end) = (row * ROW_HEIGHT + ROW_HEIGHT / 2, parity + (length * scale) as i32);
+            area.draw_text(label, &text(HPos::Right), (NAMES_WIDTH - 10, y))?;
             area.draw(&Rectangle::new([(parity.min(end), y - 8), (parity.max(end), y + 8)], color.filled()))?;
-            area.draw_text(&verdict(*advantage), &text(HPos::Left), (parity.max(end) + 8, y))?;
+            area.draw_text(verdict, &text(HPos::Left), (parity.max(end) + 8, y))?;
         }
         Ok(area.draw(&PathElement::new([(parity, ROW_HEIGHT), (parity, height - 8)], TEXT))?)
     });
@@ -69,6 +67,27 @@ pub fn soak(soak: &Soak) -> Result<String> {
         Panel { title: resource.label(), lines }
     });
     lines(&panels, "Minutes")
+}
+
+struct Bar {
+    label: String,
+    /// The logarithm of Coracle's advantage, which is negative for a loss.
+    length: f64,
+    color: RGBColor,
+    verdict: String,
+}
+
+impl Bar {
+    fn new(measure: &Measure) -> Option<Self> {
+        let length = measure.advantage()?.ln();
+        let color = match length {
+            _ if measure.ranges_overlap() => TEXT,
+            0.0.. => TEAL,
+            _ => ORANGE,
+        };
+        let label = format!("{} (vs. {})", measure.name, measure.peer.as_ref()?.name);
+        Some(Self { label, length, color, verdict: verdict(measure)? })
+    }
 }
 
 struct Panel<'a> {

@@ -12,10 +12,11 @@ use anyhow::{Result, ensure};
 use clap::ValueEnum as _;
 
 pub use self::tables::tables;
-use self::tables::{GROWTH_COLUMNS, number, quantity};
+use self::tables::{GROWTH_COLUMNS, quantity};
+use crate::format::{integer, number};
 use crate::options::Section;
 use crate::results::{self, DIRECTORY, End, Growth, Measure, Record, Results};
-use crate::statistics::{median, percentile, slowdown};
+use crate::statistics::{median, slowdown};
 
 /// The page's path below the output directory.
 pub const PATH: &str = "concepts/benchmarks.md";
@@ -72,9 +73,8 @@ fn text(section: Section, record: &Record) -> String {
         Section::Growth => include_str!("text/growth.md"),
         Section::Soak => include_str!("text/soak.md"),
     };
-    let fill = |text: String, (name, size): (_, &usize)| {
-        text.replace(&format!("{{{name}}}"), &tables::integer(*size))
-    };
+    let fill =
+        |text: String, (name, size): (_, &usize)| text.replace(&format!("{{{name}}}"), &integer(*size));
     record.sizes.iter().fold(template.to_owned(), fill)
 }
 
@@ -116,10 +116,9 @@ fn losses(records: &[(Section, Record)]) -> String {
     let mut losses = Vec::new();
     for (measure, factor) in lost_measures(records) {
         let Some(peer) = &measure.peer else { continue };
-        let [ours, theirs] = [&measure.coracle, &peer.samples];
-        let reaches = |a: &[f64], b: &[f64]| percentile(a, 100.0) >= percentile(b, 0.0);
-        let caveat = if reaches(ours, theirs) && reaches(theirs, ours) { " The ranges overlap." } else { "" };
-        let [ours, theirs] = [ours, theirs].map(|samples| quantity(median(samples), measure.unit));
+        let caveat = if measure.ranges_overlap() { " The ranges overlap." } else { "" };
+        let [ours, theirs] =
+            [&measure.coracle, &peer.samples].map(|samples| quantity(median(samples), measure.unit));
         let (name, factor, peer) = (&measure.name, number(factor), &peer.name);
         losses.push(format!("{name}: {factor}× worse than {peer} ({ours} against {theirs}).{caveat}"));
     }

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 
+use crate::format::{integer, number};
 use crate::results::{Comparison, Growth, Measure, Results, Soak, Step, Unit};
 use crate::statistics::{JUDGED_MINUTES_MIN, median, percentile};
 
@@ -51,7 +52,7 @@ fn comparison(Comparison(measures): &Comparison) -> String {
                 let label = if peers.len() == 1 { String::new() } else { format!("{}: ", peer.name) };
                 label + &spread(&peer.samples, measure.unit)
             });
-            cells.extend([peer, measure.advantage().map(verdict)].map(Option::unwrap_or_default));
+            cells.extend([peer, verdict(measure)].map(Option::unwrap_or_default));
         }
         for samples in measure.baselines.values() {
             let change = (median(&measure.coracle) / median(samples) - 1.0) * 100.0;
@@ -109,12 +110,13 @@ fn spread(samples: &[f64], unit: Unit) -> String {
     if samples.len() > 1 { format!("{median} ({low}–{high})") } else { median }
 }
 
-pub fn verdict(advantage: f64) -> String {
-    if advantage >= 1.0 {
-        format!("{}× better", number(advantage))
-    } else {
-        format!("{}× worse", number(1.0 / advantage))
-    }
+/// How Coracle compares with the peer, if there is one.
+pub fn verdict(measure: &Measure) -> Option<String> {
+    Some(match measure.advantage()? {
+        _ if measure.ranges_overlap() => "similar".to_owned(),
+        advantage @ 1.0.. => format!("{}× better", number(advantage)),
+        advantage => format!("{}× worse", number(1.0 / advantage)),
+    })
 }
 
 pub fn quantity(value: f64, unit: Unit) -> String {
@@ -127,18 +129,4 @@ pub fn quantity(value: f64, unit: Unit) -> String {
         Unit::PerSecond => "/s",
     };
     number(value) + suffix
-}
-
-/// Formats a value with about three significant digits.
-pub fn number(value: f64) -> String {
-    match value {
-        99.95.. => integer(value.round() as usize),
-        9.995.. | ..=-9.995 => format!("{value:.1}"),
-        _ => format!("{value:.2}"),
-    }
-}
-
-/// Formats an integer with thousands separators.
-pub fn integer(value: usize) -> String {
-    if value < 1000 { value.to_string() } else { format!("{},{:03}", integer(value / 1000), value % 1000) }
 }

@@ -22,9 +22,8 @@ use crate::system::System;
 pub const SUMMARY: &[&str] = &[
     "ConfigMap request CPU, protobuf",
     "Pod creation CPU, protobuf",
-    "List CPU per pod, JSON",
-    "List CPU per pod, protobuf",
-    "Watch event CPU, JSON",
+    "First list CPU per pod, protobuf",
+    "Repeated list CPU per pod, protobuf",
     "Watch event CPU, protobuf",
 ];
 
@@ -190,8 +189,18 @@ async fn list(targets: &[Target], format: Format, sizes: &Sizes, results: &mut C
     }
     for (Target { server, .. }, cost) in targets.iter().zip(costs) {
         let (cpu_us, latency_ms) = (cost.cpu_us() / pods as f64, cost.seconds * 1e3 / cost.operations as f64);
-        results.add(&server.subject, &format!("List CPU per pod, {format}"), Unit::Microseconds, cpu_us);
-        results.add(&server.subject, &format!("List latency, {format}"), Unit::Milliseconds, latency_ms);
+        results.add(
+            &server.subject,
+            &format!("Repeated list CPU per pod, {format}"),
+            Unit::Microseconds,
+            cpu_us,
+        );
+        results.add(
+            &server.subject,
+            &format!("Repeated list latency, {format}"),
+            Unit::Milliseconds,
+            latency_ms,
+        );
     }
     Ok(())
 }

@@ -18,7 +18,7 @@ use crate::servers::{Server, create_namespace, start_nginx, start_wasmtime};
 use crate::statistics::{elapsed_ms, median, percentile};
 use crate::system::{RELAXED, System};
 
-pub const SUMMARY: &[&str] = &[COLD_START, "HTTP request CPU, direct", "HTTP request CPU, proxied"];
+pub const SUMMARY: &[&str] = &[COLD_START, "HTTP request CPU, direct", "HTTP p99 latency, direct"];
 
 const COLD_START: &str = "Cold start latency";
 /// The application that is loaded, and its host name.

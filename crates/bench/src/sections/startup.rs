@@ -27,7 +27,8 @@ async fn measure_idle(round: &Round<'_>, server: Server, name: &str, results: &m
     sleep(round.sizes.ticks(6.0)).await;
     server.system.lap()?;
     let started_at = Instant::now();
-    sleep(round.sizes.ticks(3.0)).await;
+    // Long enough for periodic work, such as Lease renewals, to occur several times.
+    sleep(round.sizes.ticks(30.0)).await;
     let cores = server.system.lap()? / started_at.elapsed().as_secs_f64();
     let memory = server.system.memory()?;
     let mut add =
