@@ -95,6 +95,7 @@ nav:
       - Differences from Kubernetes: concepts/differences-from-kubernetes.md
       - Conformance: concepts/conformance.md
       - Upstream end-to-end tests: concepts/upstream-tests.md
+      - Benchmarks: concepts/benchmarks.md
       - Threat model: concepts/threat-model.md
   - Reference:
       - CLI: reference/cli.md

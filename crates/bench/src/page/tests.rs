@@ -35,6 +35,7 @@ fn comparison_reports_wins_losses_and_baselines() {
     for (name, unit, ours, theirs) in [
         ("Cheap", Unit::Microseconds, [10.0, 11.0, 90.0], [150.0, 165.0, 1700.0]),
         ("Close", Unit::Megabytes, [9.0, 11.0, 12.0], [8.0, 10.0, 11.0]),
+        ("Noisy", Unit::Megabytes, [8.0, 9.0, 12.0], [10.0; 3]),
         ("Slow", Unit::PerSecond, [100.0; 3], [400.0; 3]),
     ] {
         for (ours, theirs) in ours.into_iter().zip(theirs) {
@@ -48,6 +49,7 @@ fn comparison_reports_wins_losses_and_baselines() {
     for expected in [
         "| Measure | Coracle | Kubernetes | Coracle is | Coracle (old) | Change |",
         "| Cheap | 11.0 µs (10.0–90.0) | 165 µs (150–1,700) | 15.0× better | 22.0 µs | -50.0% |",
+        "| Noisy | 9.00 MB (8.00–12.0) | 10.0 MB (10.0–10.0) | similar |",
         "1,500 ConfigMaps",
         "etcd 3.6.0",
         "**Not measured:** nginx",
@@ -96,4 +98,13 @@ fn rising_costs_and_leaks_are_losses() {
         assert!(read(PATH).contains(expected), "{expected}");
     }
     assert!(read("benchmarks/soak.svg").contains("warming"));
+}
+
+#[test]
+fn published_page_matches_published_results() {
+    let docs = Path::new(&std::env::var_os("CORACLE_ROOT").unwrap()).join("docs");
+    for (path, contents) in render(&load(&docs).unwrap()).unwrap() {
+        let is_current = std::fs::read_to_string(docs.join(&path)).is_ok_and(|saved| saved == contents);
+        assert!(is_current, "docs/{path} is out of date; run `cargo xtask bench --render`");
+    }
 }
