@@ -71,6 +71,29 @@ pub(crate) enum TokenError {
 /// that needs a consistent one.
 type CacheKey = ([u8; 32], Freshness);
 
+/// The users of recently verified tokens.
+#[derive(Default)]
+struct TokenCache(HashMap<CacheKey, (UserInfo, Instant)>);
+
+impl TokenCache {
+    fn get(&self, key: &CacheKey, now: Instant) -> Option<&UserInfo> {
+        self.0.get(key).filter(|(_, expiry)| now < *expiry).map(|(user, _)| user)
+    }
+
+    fn insert(&mut self, key: CacheKey, user: UserInfo, now: Instant) {
+        if self.0.len() >= CACHED_TOKENS_MAX {
+            self.0.clear();
+        }
+        // Every pod has a new token, so remove the expired ones before the map grows.
+        if self.0.len() == self.0.capacity() {
+            self.0.retain(|_, (_, expiry)| now < *expiry);
+            // Spreads the cost of the next scan over as many insertions.
+            self.0.reserve(self.0.len());
+        }
+        self.0.insert(key, (user, now + TOKEN_CACHE_TTL));
+    }
+}
+
 /// Determines the user of a request.
 pub(crate) struct Authenticator {
     lister: Lister,
@@ -81,7 +104,7 @@ pub(crate) struct Authenticator {
     webhook: Option<ReviewWebhook>,
     sessions: Option<Arc<dyn TokenAuthenticator>>,
     anonymous: Option<Anonymous>,
-    cache: Mutex<HashMap<CacheKey, (UserInfo, Instant)>>,
+    cache: Mutex<TokenCache>,
 }
 
 impl Authenticator {
@@ -174,18 +197,12 @@ impl Authenticator {
             return user.await.map_err(TokenError::Session);
         }
         let key: CacheKey = (Sha256::digest(token.as_bytes()).into(), freshness);
-        if let Some((user, at)) = self.cache.lock().get(&key)
-            && at.elapsed() < TOKEN_CACHE_TTL
-        {
+        if let Some(user) = self.cache.lock().get(&key, Instant::now()) {
             return Ok(user.clone());
         }
         // Boxed: a cache miss is rare, and its future is large because it may make remote calls.
         let user = Box::pin(self.verify_token(token, freshness)).await?;
-        let mut cache = self.cache.lock();
-        if cache.len() >= CACHED_TOKENS_MAX {
-            cache.clear();
-        }
-        cache.insert(key, (user.clone(), Instant::now()));
+        self.cache.lock().insert(key, user.clone(), Instant::now());
         Ok(user)
     }
 
@@ -221,6 +238,19 @@ pub(crate) fn bearer_token(parts: &Parts) -> Option<&str> {
 mod tests {
     use super::*;
     use http::Request;
+
+    #[test]
+    fn expired_tokens_do_not_accumulate() {
+        let (mut cache, mut now) = (TokenCache::default(), Instant::now());
+        let key = |index: u32| (Sha256::digest(index.to_be_bytes()).into(), Freshness::Cached);
+        for index in 0..1000 {
+            now += TOKEN_CACHE_TTL / 10;
+            cache.insert(key(index), UserInfo::default(), now);
+        }
+        assert!(cache.0.len() < 100, "{} tokens are cached", cache.0.len());
+        let valid: Vec<_> = (0..1000).filter(|index| cache.get(&key(*index), now).is_some()).collect();
+        assert_eq!(valid, Vec::from_iter(990..1000));
+    }
 
     #[test]
     fn only_bearer_tokens_are_credentials() {
