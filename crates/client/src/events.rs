@@ -12,6 +12,7 @@ mod spam;
 mod spool;
 
 use std::collections::HashMap;
+use std::hash::{BuildHasher as _, Hash};
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -207,24 +208,28 @@ fn truncate(message: &str) -> &str {
 }
 
 /// A bounded map that evicts its least recently used entries.
-struct LruCache<K, V> {
-    entries: HashMap<K, (u64, V)>,
+///
+/// It stores a randomly keyed 64-bit hash in place of each key. Keys contain names and messages, which would take
+/// megabytes per component. A collision is improbable, and would only merge or drop an event.
+struct LruCache<V> {
+    entries: HashMap<u64, (u64, V)>,
     clock: u64,
     capacity: usize,
 }
 
-impl<K: Clone + Eq + std::hash::Hash, V> LruCache<K, V> {
+impl<V> LruCache<V> {
     fn new(capacity: usize) -> Self {
         LruCache { entries: HashMap::new(), clock: 0, capacity }
     }
 
-    fn get_or_insert(&mut self, key: &K, new: impl FnOnce() -> V) -> &mut V {
+    fn get_or_insert(&mut self, key: impl Hash, new: impl FnOnce() -> V) -> &mut V {
+        let key = self.entries.hasher().hash_one(key);
         self.clock += 1;
-        if !self.entries.contains_key(key) && self.entries.len() >= self.capacity {
+        if !self.entries.contains_key(&key) && self.entries.len() >= self.capacity {
             self.evict_older_half();
         }
         let clock = self.clock;
-        let entry = self.entries.entry(key.clone()).or_insert_with(|| (clock, new()));
+        let entry = self.entries.entry(key).or_insert_with(|| (clock, new()));
         entry.0 = clock;
         &mut entry.1
     }
@@ -268,7 +273,7 @@ impl RateLimiter {
 }
 
 /// The key by which repeats are aggregated.
-#[derive(Clone, PartialEq, Eq, Hash)]
+#[derive(PartialEq, Eq, Hash)]
 struct EventKey {
     object: String,
     kind: Type,
@@ -288,16 +293,17 @@ impl EventKey {
 }
 
 /// The Event object that aggregates an event and its repeats.
-#[derive(Clone)]
+#[derive(Clone, Copy)]
 struct StoredEvent {
-    name: String,
+    /// The time of the first occurrence, which is part of the name.
+    first_at: Timestamp,
     count: i32,
 }
 
 struct Writer {
     client: kube::Client,
     component: String,
-    seen: LruCache<EventKey, Option<StoredEvent>>,
+    seen: LruCache<Option<StoredEvent>>,
     spam: SpamFilter,
     counters: Arc<Counters>,
     spool: Option<Spool>,
@@ -357,7 +363,7 @@ impl Writer {
             }
             let Some(pending) = spool.oldest() else { break };
             let key = EventKey::of(pending);
-            let existing = self.seen.get_or_insert(&key, || None).clone();
+            let existing = *self.seen.get_or_insert(&key, || None);
             if let Ok(written) = self.write_one(pending, existing).await {
                 self.record_result(&key, written);
                 spool.remove_oldest();
@@ -376,8 +382,7 @@ impl Writer {
 
     /// Writes distinct events concurrently.
     async fn write(&mut self, batch: Vec<(EventKey, PendingEvent)>) {
-        let existing: Vec<_> =
-            batch.iter().map(|(key, _)| self.seen.get_or_insert(key, || None).clone()).collect();
+        let existing: Vec<_> = batch.iter().map(|(key, _)| *self.seen.get_or_insert(key, || None)).collect();
         let writes =
             batch.iter().zip(existing).map(|((_, pending), existing)| self.write_one(pending, existing));
         let written = futures::future::join_all(writes).await;
@@ -414,7 +419,7 @@ impl Writer {
     async fn create(&self, pending: &PendingEvent) -> Result<Option<StoredEvent>, Outage> {
         let event = self.build_event(pending);
         let Ok(json) = serde_json::to_vec(&event) else { return Ok(None) };
-        let written = StoredEvent { name: event.metadata.name.unwrap_or_default(), count: 1 };
+        let written = StoredEvent { first_at: pending.at, count: 1 };
         for attempt in 1..=WRITE_TRIES_MAX {
             match self.send(events(pending).create(&PostParams::default(), json.clone())).await {
                 Ok(()) => return Ok(Some(written)),
@@ -441,8 +446,9 @@ impl Writer {
     ) -> Result<Option<StoredEvent>, Outage> {
         let count = existing.count.saturating_add(1);
         let patch = Patch::Merge(json!({ "count": count, "lastTimestamp": Time(pending.at) }));
-        match self.send(events(pending).patch(&existing.name, &PatchParams::default(), &patch)).await {
-            Ok(()) => Ok(Some(StoredEvent { name: existing.name, count })),
+        let name = event_name(&pending.regarding, existing.first_at);
+        match self.send(events(pending).patch(&name, &PatchParams::default(), &patch)).await {
+            Ok(()) => Ok(Some(StoredEvent { count, ..existing })),
             // The Event has expired or its namespace was emptied: create a new one.
             Err(kube::Error::Api(status)) if status.code == 404 => self.create(pending).await,
             Err(error) => {
@@ -458,12 +464,9 @@ impl Writer {
     }
 
     fn build_event(&self, pending: &PendingEvent) -> Event {
-        let subject = pending.regarding.name.as_deref().unwrap_or("unknown");
-        // As client-go names them: the object and the time, in hexadecimal nanoseconds.
-        let name = format!("{subject}.{:x}", pending.at.as_nanosecond());
         Event {
             metadata: ObjectMeta {
-                name: Some(name),
+                name: Some(event_name(&pending.regarding, pending.at)),
                 namespace: Some(namespace(pending).to_owned()),
                 ..ObjectMeta::default()
             },
@@ -499,6 +502,11 @@ fn events(pending: &PendingEvent) -> Request {
     Request::new(format!("/api/v1/namespaces/{}/events", namespace(pending)))
 }
 
+/// Names an Event as client-go does: the object and the time, in hexadecimal nanoseconds.
+fn event_name(regarding: &ObjectReference, first_at: Timestamp) -> String {
+    format!("{}.{:x}", regarding.name.as_deref().unwrap_or("unknown"), first_at.as_nanosecond())
+}
+
 /// Events about cluster-scoped objects live in `default`.
 fn namespace(pending: &PendingEvent) -> &str {
     match pending.regarding.namespace.as_deref() {
@@ -521,6 +529,11 @@ fn object_key(regarding: &ObjectReference) -> String {
 
 #[cfg(test)]
 mod tests {
+    use std::convert::Infallible;
+
+    use kube::client::Body;
+    use serde_json::Value;
+
     use super::*;
 
     #[tokio::test(start_paused = true)]
@@ -565,14 +578,38 @@ mod tests {
         assert!(queue.next().await.is_none());
     }
 
+    #[tokio::test]
+    async fn a_repeat_increments_the_count_of_the_first_event() {
+        let (sender, mut requests) = mpsc::unbounded_channel();
+        let server = tower::service_fn(move |request: http::Request<Body>| {
+            let sender = sender.clone();
+            async move {
+                let (parts, body) = request.into_parts();
+                let event: Value = serde_json::from_slice(&body.collect_bytes().await.unwrap()).unwrap();
+                sender.send((parts.uri.path().to_owned(), event)).unwrap();
+                Ok::<_, Infallible>(http::Response::new(Body::empty()))
+            }
+        });
+        let recorder = Recorder::new(kube::Client::new(server, "default"), "test", "");
+        let mut record = async |message| {
+            recorder.event(&ObjectReference::default(), Type::Normal, "Pulled", message);
+            requests.recv().await.unwrap()
+        };
+        let (collection, first) = record("a").await;
+        assert_eq!(record("b").await.0, collection);
+        let (path, patch) = record("a").await;
+        assert_eq!(path, format!("{collection}/{}", first["metadata"]["name"].as_str().unwrap()));
+        assert_eq!(patch["count"], 2);
+    }
+
     #[test]
     fn cache_is_bounded_and_retains_recent_events() {
         let mut memory = LruCache::new(10);
         for key in 0..1000 {
-            *memory.get_or_insert(&key, || 0) += 1;
+            *memory.get_or_insert(key, || 0) += 1;
             assert!(memory.entries.len() <= 10);
         }
-        assert_eq!(*memory.get_or_insert(&999, || 0), 1);
+        assert_eq!(*memory.get_or_insert(999, || 0), 1);
     }
 
     #[test]

@@ -17,8 +17,8 @@ const CACHED_BUCKETS_MAX: usize = 4096;
 
 /// The rate limits of one component.
 pub(super) struct SpamFilter {
-    objects: LruCache<String, TokenBucket>,
-    namespaces: LruCache<(String, Type), TokenBucket>,
+    objects: LruCache<TokenBucket>,
+    namespaces: LruCache<TokenBucket>,
 }
 
 #[derive(Clone, Copy)]
@@ -41,10 +41,10 @@ impl SpamFilter {
     /// Counts an event, and returns whether it may be written.
     pub(super) fn allows(&mut self, regarding: &ObjectReference, kind: Type, at: Timestamp) -> bool {
         let full = |rate: Rate| move || TokenBucket { tokens: rate.burst, filled: at };
-        self.objects.get_or_insert(&object_key(regarding), full(OBJECT_RATE)).take(OBJECT_RATE, at)
-            && regarding.namespace.clone().is_none_or(|namespace| {
+        self.objects.get_or_insert(object_key(regarding), full(OBJECT_RATE)).take(OBJECT_RATE, at)
+            && regarding.namespace.as_ref().is_none_or(|namespace| {
                 self.namespaces
-                    .get_or_insert(&(namespace, kind), full(NAMESPACE_RATE))
+                    .get_or_insert((namespace, kind), full(NAMESPACE_RATE))
                     .take(NAMESPACE_RATE, at)
             })
     }
