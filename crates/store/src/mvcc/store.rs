@@ -536,12 +536,27 @@ impl Store {
         let mut incoming = self.incoming.lock();
         *incoming += 1;
         self.defragmenting.store(true, Ordering::Release);
-        let done = self.disk.defragment().and_then(|()| self.disk.view());
+        let done = self.replace_file().and_then(|()| self.disk.view());
         let done = done.map(|view| self.state.write().view = view);
         self.defragmenting.store(false, Ordering::Release);
         drop((incoming, flushing));
         self.flushed.notify_waiters();
         done
+    }
+
+    /// Copies the file on a temporary thread.
+    ///
+    /// The copy fills the new file's page cache, and the allocator reserves that memory for the allocating thread
+    /// until it exits. A pooled thread would retain it long after the pages were evicted.
+    fn replace_file(&self) -> Result<(), Fault> {
+        if self.flush_mode.inline {
+            return self.disk.defragment();
+        }
+        thread::scope(|scope| {
+            let copy = thread::Builder::new().name("store-defrag".into());
+            let copy = copy.spawn_scoped(scope, || self.disk.defragment()).map_err(redb::StorageError::Io)?;
+            copy.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic))
+        })
     }
 
     /// Ends all watches, stops the flush thread, flushes, and closes the file.
