@@ -4,8 +4,8 @@ use std::time::Instant;
 
 /// The minutes of a soak that are not judged: the store retains up to ten minutes of history, and caches fill.
 pub const WARM_UP_MINUTES: f64 = 15.0;
-/// The shortest soak that is judged. Each third after the warm-up then spans a compaction period.
-pub const JUDGED_MINUTES_MIN: f64 = 30.0;
+/// The shortest soak that is judged. Each half after the warm-up then spans a defragmentation cycle.
+pub const JUDGED_MINUTES_MIN: f64 = 45.0;
 
 pub fn elapsed_ms(since: Instant) -> f64 {
     since.elapsed().as_secs_f64() * 1e3
@@ -25,21 +25,21 @@ pub fn percentile(values: &[f64], percent: f64) -> f64 {
     below + (above - below) * rank.fract()
 }
 
-/// The first and the last third of a series, or `None` if it has fewer than three values.
-fn outer_thirds(values: &[f64]) -> Option<(&[f64], &[f64])> {
-    let third = values.len() / 3;
-    (third > 0).then(|| (&values[..third], &values[values.len() - third..]))
+/// The first and the last of `parts` equal parts of a series, or `None` if it has too few values.
+fn outer_parts(values: &[f64], parts: usize) -> Option<(&[f64], &[f64])> {
+    let length = values.len() / parts;
+    (length > 0).then(|| (&values[..length], &values[values.len() - length..]))
 }
 
 /// How many times larger the last third of a series is than the first. If the values are costs per item, a factor
 /// well above one means that the total cost grows faster than the number of items.
 pub fn slowdown(values: &[f64]) -> Option<f64> {
-    outer_thirds(values).map(|(first, last)| median(last) / median(first))
+    outer_parts(values, 3).map(|(first, last)| median(last) / median(first))
 }
 
-/// How a series changed between its first and its last third.
+/// How a series changed between its first and its second half.
 pub struct Trend {
-    /// The median of the first third.
+    /// The median of the first half.
     pub level: f64,
     /// The smaller of the changes in the 10th and the 90th percentile. A leak raises both, while spikes and the
     /// phase of a sawtooth affect at most one.
@@ -47,7 +47,7 @@ pub struct Trend {
 }
 
 pub fn trend(values: &[f64]) -> Option<Trend> {
-    let (first, last) = outer_thirds(values)?;
+    let (first, last) = outer_parts(values, 2)?;
     let change = |percent| percentile(last, percent) - percentile(first, percent);
     Some(Trend { level: median(first), rise: change(10.0).min(change(90.0)) })
 }
@@ -76,11 +76,11 @@ mod tests {
             trend(&(0..120).map(|time| f64::from(value(time))).collect::<Vec<_>>())
                 .map_or(f64::NAN, |it| it.rise)
         };
-        for period in [7, 20, 33, 40] {
+        for period in [7, 20, 33, 40, 52] {
             for phase in 0..period {
                 let sawtooth = |time: u32| 100 * ((time + phase) % period) / period;
                 assert!(rise(&sawtooth) < 10.0, "period {period}, phase {phase}");
-                assert!(rise(&|time| sawtooth(time) + time) > 40.0, "period {period}, phase {phase}");
+                assert!(rise(&|time| sawtooth(time) + time) > 30.0, "period {period}, phase {phase}");
             }
         }
         assert_eq!(rise(&|time| if time > 100 && time % 2 == 0 { 900 } else { 100 }), 0.0);
