@@ -80,7 +80,7 @@ mod tests {
             for phase in 0..period {
                 let sawtooth = |time: u32| 100 * ((time + phase) % period) / period;
                 assert!(rise(&sawtooth) < 10.0, "period {period}, phase {phase}");
-                assert!(rise(&|time| sawtooth(time) + time) > 30.0, "period {period}, phase {phase}");
+                assert!(rise(&|time| sawtooth(time) + time) > 39.0, "period {period}, phase {phase}");
             }
         }
         assert_eq!(rise(&|time| if time > 100 && time % 2 == 0 { 900 } else { 100 }), 0.0);
