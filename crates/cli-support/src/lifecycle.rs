@@ -5,21 +5,11 @@ use std::pin::pin;
 use std::time::Duration;
 
 use anyhow::{Context as _, Result};
+use coracle_util::supervised::Supervised;
 use coracle_util::tasks::{Tasks, stop_deadline};
+use futures::future::LocalBoxFuture;
 use tokio::signal::unix::{SignalKind, signal};
 use tokio_util::sync::CancellationToken;
-
-/// A running component that needs an orderly shutdown.
-#[expect(
-    async_fn_in_trait,
-    reason = "components run on the main thread, so their futures need not be `Send`"
-)]
-pub trait Component {
-    /// Waits until the component fails.
-    async fn failure(&mut self) -> anyhow::Error;
-    /// Stops the component and waits for it.
-    async fn shut_down(self);
-}
 
 /// Runs a component until shutdown is requested.
 pub struct Foreground<S> {
@@ -38,7 +28,7 @@ impl<S: Future<Output = Result<()>>> Foreground<S> {
 
     /// Starts a component and calls `on_ready`, which returns a task to run alongside it. Stops the component
     /// when shutdown is requested, the task completes, or anything fails.
-    pub async fn run<C: Component, T: Future<Output = Result<()>>>(
+    pub async fn run<C: Supervised<Error = anyhow::Error>, T: Future<Output = Result<()>>>(
         self,
         start: impl Future<Output = Result<C>>,
         on_ready: impl FnOnce(&C) -> Result<T>,
@@ -94,57 +84,16 @@ struct TaskGroup {
     stop: CancellationToken,
 }
 
-impl Component for TaskGroup {
-    async fn failure(&mut self) -> anyhow::Error {
-        self.tasks.first_exit().await.into()
+impl Supervised for TaskGroup {
+    type Error = anyhow::Error;
+
+    fn failure(&mut self) -> LocalBoxFuture<'_, anyhow::Error> {
+        Box::pin(async { self.tasks.first_exit().await.into() })
     }
 
-    async fn shut_down(self) {
+    fn shut_down(self) -> LocalBoxFuture<'static, ()> {
         self.stop.cancel();
-        self.tasks.join_or_abort(stop_deadline()).await;
-    }
-}
-
-impl Component for coracle_agent::standalone::StandaloneAgent {
-    async fn failure(&mut self) -> anyhow::Error {
-        self.wait_for_failure().await
-    }
-
-    async fn shut_down(self) {
-        self.stop().await;
-    }
-}
-
-#[cfg(feature = "server")]
-impl Component for coracle_server::Server {
-    async fn failure(&mut self) -> anyhow::Error {
-        self.wait_for_failure().await
-    }
-
-    async fn shut_down(self) {
-        self.stop(stop_deadline()).await;
-    }
-}
-
-#[cfg(feature = "server")]
-impl Component for coracle_server::etcd::StandaloneStore {
-    async fn failure(&mut self) -> anyhow::Error {
-        self.wait_for_failure().await
-    }
-
-    async fn shut_down(self) {
-        self.stop().await;
-    }
-}
-
-#[cfg(feature = "server")]
-impl Component for coracle_cluster::Cluster {
-    async fn failure(&mut self) -> anyhow::Error {
-        self.wait_for_failure().await
-    }
-
-    async fn shut_down(self) {
-        self.stop().await;
+        Box::pin(self.tasks.join_or_abort(stop_deadline()))
     }
 }
 

@@ -69,7 +69,7 @@ pub struct SecurityArgs {
 }
 
 #[cfg(feature = "server")]
-impl From<SecurityArgs> for coracle_server::SecurityConfig {
+impl From<SecurityArgs> for coracle_apiserver::config::SecurityConfig {
     fn from(arguments: SecurityArgs) -> Self {
         Self {
             authentication_config: arguments.authentication_config,

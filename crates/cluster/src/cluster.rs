@@ -29,8 +29,10 @@ use coracle_server::{Progress, RegistryConfig, Server, ServerConfig};
 use coracle_util::clock::Clock;
 use coracle_util::datadir::{DataDir, create_private_dir};
 use coracle_util::host::host_name;
+use coracle_util::proxy_url::ProxyUrl;
+use coracle_util::supervised::Supervised;
 use coracle_util::tasks::{Tasks, stop_deadline};
-use futures::future::{BoxFuture, join_all, select_all};
+use futures::future::{BoxFuture, LocalBoxFuture, join_all, select_all};
 use futures::{FutureExt as _, StreamExt as _, TryFutureExt as _};
 use k8s_openapi::api::core::v1::ServiceAccount;
 use tokio::sync::watch;
@@ -38,7 +40,7 @@ use tokio_util::sync::CancellationToken;
 
 use crate::component_pods::ComponentPods;
 use crate::config::{ClusterConfig, KindCompat};
-use crate::host_proxy::{self, ProxyUrl};
+use crate::host_proxy;
 use crate::kwok::KwokNodes;
 use crate::nodes::{RealNode, run_fake, run_real};
 use crate::simulated_services::SimulatedServiceTracker;
@@ -218,7 +220,7 @@ impl Cluster {
     }
 
     /// Waits until a component exits unexpectedly.
-    pub async fn wait_for_failure(&mut self) -> anyhow::Error {
+    async fn wait_for_failure(&mut self) -> anyhow::Error {
         let servers = self.servers.iter_mut().map(Server::wait_for_failure);
         let nodes = [Box::pin(async { self.nodes.first_exit().await.into() }) as BoxFuture<'_, _>];
         let (error, ..) = select_all(servers.chain(nodes)).await;
@@ -460,6 +462,18 @@ impl Cluster {
             done = condition => done.map(drop),
             error = self.wait_for_failure() => Err(error),
         }
+    }
+}
+
+impl Supervised for Cluster {
+    type Error = anyhow::Error;
+
+    fn failure(&mut self) -> LocalBoxFuture<'_, anyhow::Error> {
+        Box::pin(self.wait_for_failure())
+    }
+
+    fn shut_down(self) -> LocalBoxFuture<'static, ()> {
+        Box::pin(self.stop())
     }
 }
 

@@ -20,7 +20,6 @@ mod standard_class;
 pub use auto_deploy::AutoDeployer;
 pub use cluster::Cluster;
 pub use config::{ClusterConfig, KindCompat};
-pub use host_proxy::{InvalidProxyUrl, ProxyUrl};
 pub use loopback::{LoopbackBlock, ReserveError};
 pub use node_spec::NodeSpec;
 pub use port_mapping::PortMapping;

@@ -16,8 +16,8 @@ use std::time::Duration;
 
 use anyhow::{Context as _, Result, bail};
 use coracle_cli_support::{DEBUG_BUILD_NOTE, terminal};
-use coracle_cluster::ProxyUrl;
 use coracle_hint::{Message, WithHint as _};
+use coracle_util::proxy_url::ProxyUrl;
 use rustix::io::{FdFlags, fcntl_setfd};
 use serde::{Deserialize, Serialize};
 

@@ -169,7 +169,7 @@ fn api_config(
         (api.clock, api.faults) = (controls.clock.clone(), Some(controls.faults.clone()));
         api.extensions.extend(controls.extensions(&store.kv(), pki));
     }
-    config.security.apply(&mut api, pki, store.is_external())?;
+    crate::security::apply(&config.security, &mut api, pki, store.is_external())?;
     overrides.apply_authentication(&mut api);
     Ok((api, registry))
 }

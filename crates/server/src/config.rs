@@ -9,13 +9,13 @@ use coracle_backup::Destination;
 use coracle_controllers::AcmeConfig;
 use ipnet::Ipv4Net;
 
+use crate::SecurityConfig;
 use crate::console::ConsoleConfig;
 use crate::datastore::Datastore;
 use crate::etcd::EtcdListen;
 use crate::membership::{Peering, Recovery};
 use crate::overrides::Overrides;
 use crate::policies::PolicyImages;
-use crate::security::SecurityConfig;
 use crate::test_controls::{Snapshot, TestControls};
 
 /// Configuration of a server.

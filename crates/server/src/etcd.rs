@@ -15,8 +15,9 @@ use coracle_metrics::{Registration, Registry};
 use coracle_pki::{CertRequest, Credential, Pki, Usage, tls};
 use coracle_store::{Embedded, EmbeddedConfig, etcd};
 use coracle_util::host::host_name;
+use coracle_util::supervised::Supervised;
 use coracle_util::tasks::{Tasks, stop_deadline};
-use futures::future::BoxFuture;
+use futures::future::{BoxFuture, LocalBoxFuture};
 use tokio_util::sync::CancellationToken;
 
 use crate::membership::MemberRecord;
@@ -123,7 +124,7 @@ impl StandaloneStore {
     }
 
     /// Waits until a component exits unexpectedly.
-    pub async fn wait_for_failure(&mut self) -> anyhow::Error {
+    async fn wait_for_failure(&mut self) -> anyhow::Error {
         self.tasks.first_exit().await.into()
     }
 
@@ -132,6 +133,18 @@ impl StandaloneStore {
         self.stop.cancel();
         self.tasks.join_or_abort(stop_deadline()).await;
         self.store.shutdown().await;
+    }
+}
+
+impl Supervised for StandaloneStore {
+    type Error = anyhow::Error;
+
+    fn failure(&mut self) -> LocalBoxFuture<'_, anyhow::Error> {
+        Box::pin(self.wait_for_failure())
+    }
+
+    fn shut_down(self) -> LocalBoxFuture<'static, ()> {
+        Box::pin(self.stop())
     }
 }
 

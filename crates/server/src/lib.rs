@@ -38,12 +38,13 @@ pub mod test_controls;
 
 pub use config::{BackupSchedule, RegistryConfig, ServerConfig};
 pub use console::ConsoleConfig;
+pub use coracle_apiserver::config::SecurityConfig;
 pub use coracle_apiserver::simulated;
 pub use coracle_host_interfaces::keyvalue::cluster::KEY_VALUE_QUOTA_BYTES;
 pub use datastore::Datastore;
 pub use overrides::Overrides;
 pub use progress::Progress;
-pub use security::{SecurityConfig, parse_authentication};
+pub use security::parse_authentication;
 pub use server::Server;
 
 use coracle_metrics::{Definition, MetricSet as _};

@@ -17,8 +17,9 @@ use coracle_controllers::TokenSigner;
 use coracle_metrics::{Component, Registration};
 use coracle_pki::{CertRequest, Credential, Pki};
 use coracle_util::durable;
+use coracle_util::supervised::Supervised;
 use coracle_util::tasks::Tasks;
-use futures::future::BoxFuture;
+use futures::future::{BoxFuture, LocalBoxFuture};
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
@@ -408,6 +409,18 @@ impl Server {
             };
             elector.run_every_term(stop, component).await
         });
+    }
+}
+
+impl Supervised for Server {
+    type Error = anyhow::Error;
+
+    fn failure(&mut self) -> LocalBoxFuture<'_, anyhow::Error> {
+        self.wait_for_failure()
+    }
+
+    fn shut_down(self) -> LocalBoxFuture<'static, ()> {
+        self.stop(coracle_util::tasks::stop_deadline())
     }
 }
 

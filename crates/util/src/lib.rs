@@ -16,6 +16,8 @@ pub mod host;
 pub mod io;
 pub mod lru;
 pub mod memory;
+pub mod proxy_url;
 pub mod sealed;
+pub mod supervised;
 pub mod tasks;
 mod temporary;

@@ -255,20 +255,15 @@ const ALLOWED: &[(&str, &[&str])] = &[
     (
         "coracle-cli-support",
         &[
-            "coracle-agent",
+            "coracle-apiserver",
             "coracle-client",
-            "coracle-cluster",
             "coracle-http-server",
             "coracle-images",
             "coracle-objects",
-            "coracle-server",
             "coracle-util",
         ],
     ),
-    (
-        "coracle-named-clusters",
-        &["coracle-cli-support", "coracle-cluster", "coracle-image-rules", "coracle-util"],
-    ),
+    ("coracle-named-clusters", &["coracle-cli-support", "coracle-image-rules", "coracle-util"]),
     (
         "coracle-drop-ins",
         &[

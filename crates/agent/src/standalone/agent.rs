@@ -13,8 +13,9 @@ use coracle_hint::WithHint as _;
 use coracle_images::local::{open_images, puller};
 use coracle_metrics::{Component, Registration, Registry};
 use coracle_uplink::{Port, Uplink};
+use coracle_util::supervised::Supervised;
 use coracle_util::tasks::stop_deadline;
-use futures::future::{BoxFuture, OptionFuture};
+use futures::future::{BoxFuture, LocalBoxFuture, OptionFuture};
 use k8s_openapi::api::core::v1::Node;
 use tokio_util::sync::CancellationToken;
 
@@ -162,7 +163,7 @@ impl StandaloneAgent {
     }
 
     /// Waits until a component exits unexpectedly, or a server rejects this agent as a clone.
-    pub async fn wait_for_failure(&mut self) -> anyhow::Error {
+    async fn wait_for_failure(&mut self) -> anyhow::Error {
         let rejected = OptionFuture::from(self.uplink.as_ref().map(Uplink::wait_until_rejected));
         tokio::select! {
             error = self.agent.wait_for_failure() => error,
@@ -181,6 +182,18 @@ impl StandaloneAgent {
     pub async fn stop(self) {
         self.agent.stop(stop_deadline() + self.shutdown_grace).await;
         self.stop.cancel();
+    }
+}
+
+impl Supervised for StandaloneAgent {
+    type Error = anyhow::Error;
+
+    fn failure(&mut self) -> LocalBoxFuture<'_, anyhow::Error> {
+        Box::pin(self.wait_for_failure())
+    }
+
+    fn shut_down(self) -> LocalBoxFuture<'static, ()> {
+        Box::pin(self.stop())
     }
 }
 

@@ -26,6 +26,7 @@ mod listener;
 mod rbac_informer;
 mod reset;
 mod router;
+mod security;
 mod servers;
 mod service;
 mod token_use;

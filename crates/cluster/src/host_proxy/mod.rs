@@ -6,7 +6,6 @@
 
 mod http;
 mod socks;
-mod url;
 
 use std::collections::BTreeMap;
 use std::io;
@@ -16,11 +15,11 @@ use std::time::Duration;
 
 use coracle_network::{Fabric, Stream};
 use coracle_util::fair::accept;
+use coracle_util::proxy_url::ProxyUrl;
 use parking_lot::Mutex;
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::Semaphore;
 use tokio_util::sync::CancellationToken;
-pub use url::{InvalidProxyUrl, ProxyUrl};
 
 /// Maximum concurrent connections, each of which takes up to two sockets. Further ones wait in the listener's
 /// backlog.

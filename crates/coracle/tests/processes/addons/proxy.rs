@@ -3,7 +3,7 @@
 use std::io::{BufRead as _, BufReader, ErrorKind, Write as _};
 use std::net::{TcpListener, TcpStream};
 
-use coracle_cluster::ProxyUrl;
+use coracle_util::proxy_url::ProxyUrl;
 
 use super::Shell;
 

@@ -1,4 +1,4 @@
-//! The proxy's URL with its credentials, and the environment variables that make clients use it.
+//! The URL and credentials of a cluster's local proxy, and the environment variables that make clients use it.
 
 use std::fmt;
 use std::net::SocketAddr;
@@ -46,12 +46,14 @@ impl ProxyUrl {
     }
 
     /// A URL with a random 128-bit password.
-    pub(super) fn generate(address: SocketAddr) -> Self {
+    #[must_use]
+    pub fn generate(address: SocketAddr) -> Self {
         Self { address, password: format!("{:032x}", rand::random::<u128>()) }
     }
 
     /// Checks a client's credentials.
-    pub(super) fn accepts(&self, user: &[u8], password: &[u8]) -> bool {
+    #[must_use]
+    pub fn accepts(&self, user: &[u8], password: &[u8]) -> bool {
         user == USER.as_bytes() && bool::from(password.ct_eq(self.password.as_bytes()))
     }
 }
