@@ -5,9 +5,10 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use coracle_metrics::{Exposition, MetricSet as _, Source, async_trait, metrics};
+use coracle_metrics::{Exposition, MetricSet as _, Source, metrics};
 use coracle_pki::TrustBundle;
 use coracle_pki::tls::{self, Identity};
+use futures::future::BoxFuture;
 use parking_lot::Mutex;
 use rustls::pki_types::CertificateDer;
 use rustls::pki_types::pem::PemObject as _;
@@ -53,14 +54,15 @@ impl CertificatesInUse {
     }
 }
 
-#[async_trait]
 impl Source for CertificatesInUse {
-    async fn collect(&self, exposition: &mut Exposition) {
-        let metrics = CertificateMetrics::for_scrape();
-        for (name, not_after) in self.expiry_times() {
-            metrics.expiration.with([name]).set(not_after);
-        }
-        exposition.add(&metrics);
+    fn collect<'a>(&'a self, exposition: &'a mut Exposition) -> BoxFuture<'a, ()> {
+        Box::pin(async move {
+            let metrics = CertificateMetrics::for_scrape();
+            for (name, not_after) in self.expiry_times() {
+                metrics.expiration.with([name]).set(not_after);
+            }
+            exposition.add(&metrics);
+        })
     }
 }
 

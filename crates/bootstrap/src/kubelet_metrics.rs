@@ -3,9 +3,10 @@
 
 use std::sync::Arc;
 
-use coracle_metrics::{Exposition, MetricSet as _, Source, async_trait, metrics};
+use coracle_metrics::{Exposition, MetricSet as _, Source, metrics};
 use coracle_pki::Usage;
 use coracle_pki::tls::Identity;
+use futures::future::BoxFuture;
 use k8s_openapi::jiff::Timestamp;
 
 metrics! {
@@ -43,15 +44,16 @@ impl RenewalMetrics {
     }
 }
 
-#[async_trait]
 impl Source for CertificateLifetimes {
-    async fn collect(&self, exposition: &mut Exposition) {
-        let (metrics, now) = (LifetimeMetrics::for_scrape(), Timestamp::now().as_second());
-        for (family, identity) in [(&metrics.client, &self.client), (&metrics.serving, &self.serving)] {
-            if let Some(not_after) = identity.not_after() {
-                family.with([]).set(not_after - now);
+    fn collect<'a>(&'a self, exposition: &'a mut Exposition) -> BoxFuture<'a, ()> {
+        Box::pin(async move {
+            let (metrics, now) = (LifetimeMetrics::for_scrape(), Timestamp::now().as_second());
+            for (family, identity) in [(&metrics.client, &self.client), (&metrics.serving, &self.serving)] {
+                if let Some(not_after) = identity.not_after() {
+                    family.with([]).set(not_after - now);
+                }
             }
-        }
-        exposition.add(&metrics);
+            exposition.add(&metrics);
+        })
     }
 }

@@ -3,10 +3,10 @@
 use std::io;
 use std::sync::Arc;
 
-use async_trait::async_trait;
 use coracle_telemetry::Logger;
 use coracle_util::budget::Budget;
 use coracle_util::io::BoxIo;
+use futures::future::BoxFuture;
 use rustls::ClientConfig;
 use tokio::sync::oneshot;
 
@@ -16,7 +16,6 @@ use crate::keyvalue;
 pub type HttpBody = http_body_util::combinators::UnsyncBoxBody<bytes::Bytes, io::Error>;
 
 /// A container's files, network and limits.
-#[async_trait]
 pub trait Container: Send + Sync {
     /// The pod's namespace, by which node-wide resources are shared.
     fn namespace(&self) -> &str;
@@ -25,19 +24,19 @@ pub trait Container: Send + Sync {
     fn budget(&self) -> &Budget;
 
     /// Opens a TCP connection from the pod. `host` is a name or an IP address.
-    async fn connect(&self, host: &str, port: u16) -> io::Result<BoxIo>;
+    fn connect<'a>(&'a self, host: &'a str, port: u16) -> BoxFuture<'a, io::Result<BoxIo>>;
 
     /// The TLS configuration with the CAs that the container trusts. It offers no ALPN protocols.
-    async fn tls_config(&self) -> io::Result<Arc<ClientConfig>>;
+    fn tls_config(&self) -> BoxFuture<'_, io::Result<Arc<ClientConfig>>>;
 
     /// Sends an HTTP request from the pod. It is not restricted to the hosts that a component may use.
-    async fn send(&self, request: http::Request<HttpBody>) -> io::Result<http::Response<HttpBody>>;
+    fn send(&self, request: http::Request<HttpBody>) -> BoxFuture<'_, io::Result<http::Response<HttpBody>>>;
 
     /// The container's file system.
     fn files(&self) -> io::Result<Arc<dyn crate::files::Files>>;
 
     /// Runs `job` on one of the pod's blocking threads. It continues if the future is dropped after it has started.
-    async fn run_blocking(&self, job: Box<dyn FnOnce() + Send>);
+    fn run_blocking(&self, job: Box<dyn FnOnce() + Send>) -> BoxFuture<'_, ()>;
 
     /// Writes a line, which ends with a newline, to the container's log.
     fn log(&self, line: String);
@@ -46,14 +45,17 @@ pub trait Container: Send + Sync {
     fn logger(&self) -> Option<&Logger>;
 
     /// Reads a file of at most `bytes_max` bytes. Returns `None` if it does not exist.
-    async fn read_file(&self, path: &str, bytes_max: u64) -> io::Result<Option<Vec<u8>>>;
+    fn read_file<'a>(&'a self, path: &'a str, bytes_max: u64) -> BoxFuture<'a, io::Result<Option<Vec<u8>>>>;
 
     /// Returns the host path of a file that stands for `path` and that no guest can access, and its directory. The
     /// path is valid while the directory is open. Fails unless `path` is on a writable volume on disk. Blocking.
     fn private_file(&self, path: &str) -> io::Result<(std::path::PathBuf, std::fs::File)>;
 
     /// Opens the key-value store in the directory at the absolute `path`, which is created if missing.
-    async fn open_directory_store(&self, path: &str) -> Result<Arc<dyn keyvalue::Store>, keyvalue::Error>;
+    fn open_directory_store<'a>(
+        &'a self,
+        path: &'a str,
+    ) -> BoxFuture<'a, Result<Arc<dyn keyvalue::Store>, keyvalue::Error>>;
 
     /// Opens one of the application's key-value stores in the cluster.
     fn open_cluster_store(&self, name: &str) -> Result<Arc<dyn keyvalue::Store>, keyvalue::Error>;

@@ -5,10 +5,10 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use async_trait::async_trait;
 use coracle_pki::Pki;
 use coracle_util::budget::Budget;
 use coracle_util::io::BoxIo;
+use futures::future::BoxFuture;
 use rustls::ClientConfig;
 use tempfile::TempDir;
 
@@ -39,7 +39,6 @@ impl FakeContainer {
     }
 }
 
-#[async_trait]
 impl Container for FakeContainer {
     fn namespace(&self) -> &str {
         self.root().to_str().unwrap()
@@ -49,24 +48,26 @@ impl Container for FakeContainer {
         &self.budget
     }
 
-    async fn connect(&self, host: &str, port: u16) -> io::Result<BoxIo> {
-        Ok(Box::new(tokio::net::TcpStream::connect((host, port)).await?))
+    fn connect<'a>(&'a self, host: &'a str, port: u16) -> BoxFuture<'a, io::Result<BoxIo>> {
+        Box::pin(async move { Ok(Box::new(tokio::net::TcpStream::connect((host, port)).await?) as _) })
     }
 
-    async fn tls_config(&self) -> io::Result<Arc<ClientConfig>> {
-        Ok(Arc::new(coracle_pki::tls::client(None, self.ca.ca_pem()).unwrap()))
+    fn tls_config(&self) -> BoxFuture<'_, io::Result<Arc<ClientConfig>>> {
+        Box::pin(async move { Ok(Arc::new(coracle_pki::tls::client(None, self.ca.ca_pem()).unwrap())) })
     }
 
-    async fn send(&self, request: http::Request<HttpBody>) -> io::Result<http::Response<HttpBody>> {
-        blobstore::testing::send(request).await
+    fn send(&self, request: http::Request<HttpBody>) -> BoxFuture<'_, io::Result<http::Response<HttpBody>>> {
+        Box::pin(blobstore::testing::send(request))
     }
 
     fn files(&self) -> io::Result<Arc<dyn Files>> {
         Ok(Arc::new(blobstore::testing::HostFiles(self.root().to_path_buf())))
     }
 
-    async fn run_blocking(&self, job: Box<dyn FnOnce() + Send>) {
-        tokio::task::spawn_blocking(job).await.unwrap();
+    fn run_blocking(&self, job: Box<dyn FnOnce() + Send>) -> BoxFuture<'_, ()> {
+        Box::pin(async move {
+            tokio::task::spawn_blocking(job).await.unwrap();
+        })
     }
 
     fn log(&self, _: String) {}
@@ -75,8 +76,8 @@ impl Container for FakeContainer {
         None
     }
 
-    async fn read_file(&self, path: &str, _: u64) -> io::Result<Option<Vec<u8>>> {
-        std::fs::read(self.host_path(path)).map(Some)
+    fn read_file<'a>(&'a self, path: &'a str, _: u64) -> BoxFuture<'a, io::Result<Option<Vec<u8>>>> {
+        Box::pin(async move { std::fs::read(self.host_path(path)).map(Some) })
     }
 
     fn private_file(&self, path: &str) -> io::Result<(PathBuf, File)> {
@@ -85,8 +86,11 @@ impl Container for FakeContainer {
         Ok((path, directory))
     }
 
-    async fn open_directory_store(&self, _: &str) -> Result<Arc<dyn keyvalue::Store>, keyvalue::Error> {
-        Err(keyvalue::Error::NoSuchStore)
+    fn open_directory_store<'a>(
+        &'a self,
+        _: &'a str,
+    ) -> BoxFuture<'a, Result<Arc<dyn keyvalue::Store>, keyvalue::Error>> {
+        Box::pin(async move { Err(keyvalue::Error::NoSuchStore) })
     }
 
     fn open_cluster_store(&self, _: &str) -> Result<Arc<dyn keyvalue::Store>, keyvalue::Error> {

@@ -35,7 +35,6 @@ mod instruments;
 mod process;
 mod registry;
 
-pub use async_trait::async_trait;
 pub use definition::{Definition, Kind, MetricSet};
 pub use exposition::{CONTENT_TYPE, Exposition};
 pub use family::{Family, OVERFLOW_LABEL, SERIES_MAX};

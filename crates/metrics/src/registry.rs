@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 use std::fmt;
 use std::sync::{Arc, Weak};
 
-use async_trait::async_trait;
+use futures::future::BoxFuture;
 use parking_lot::Mutex;
 
 use crate::{Exposition, MetricSet, process};
@@ -62,17 +62,17 @@ impl Component {
 pub struct UnknownComponent(String);
 
 /// Provides metrics on each scrape. Every [`MetricSet`] is a source of its current values.
-#[async_trait]
 pub trait Source: Send + Sync + 'static {
     /// Adds metrics to a scrape. A value that cannot be determined is omitted rather than reported as zero.
     /// This must return promptly even if the cluster is unhealthy, which is when metrics matter most.
-    async fn collect(&self, exposition: &mut Exposition);
+    fn collect<'a>(&'a self, exposition: &'a mut Exposition) -> BoxFuture<'a, ()>;
 }
 
-#[async_trait]
 impl<S: MetricSet> Source for S {
-    async fn collect(&self, exposition: &mut Exposition) {
-        exposition.add(self);
+    fn collect<'a>(&'a self, exposition: &'a mut Exposition) -> BoxFuture<'a, ()> {
+        Box::pin(async move {
+            exposition.add(self);
+        })
     }
 }
 

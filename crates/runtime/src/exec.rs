@@ -10,10 +10,10 @@ use std::time::Duration;
 use coracle_cri::MESSAGE_BYTES_MAX;
 use coracle_images::{NoProgram, PATH_DEFAULT};
 use futures::FutureExt as _;
+use futures::future::BoxFuture;
 use tokio::sync::Semaphore;
 use tokio::task::JoinHandle;
 use tokio_util::task::AbortOnDropHandle;
-use wasmtime_wasi::async_trait;
 
 use crate::exit::{Exit, KILLED};
 use crate::files::ContainerFs;
@@ -269,7 +269,6 @@ impl From<ExecError> for SpawnError {
     }
 }
 
-#[async_trait]
 impl Container for Workload {
     fn files(&self) -> &ContainerFs {
         self.files()
@@ -279,16 +278,18 @@ impl Container for Workload {
         self.processes()
     }
 
-    async fn start_program(
+    fn start_program(
         self: Arc<Self>,
         args: Vec<String>,
         environment: Environment,
         stdio: Stdio,
         signals: Signals,
         parent: u32,
-    ) -> Result<(u32, JoinHandle<Exit>), SpawnError> {
-        let command = self.resolve_command(args)?.load().await?;
-        Ok(self.spawn_process(command, environment, stdio, signals, parent, Box::new(()))?)
+    ) -> BoxFuture<'static, Result<(u32, JoinHandle<Exit>), SpawnError>> {
+        Box::pin(async move {
+            let command = self.resolve_command(args)?.load().await?;
+            Ok(self.spawn_process(command, environment, stdio, signals, parent, Box::new(()))?)
+        })
     }
 }
 

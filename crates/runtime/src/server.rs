@@ -7,7 +7,7 @@ use std::time::Duration;
 use coracle_cri::{Channel, Services};
 use coracle_host_interfaces::keyvalue::cluster::Transport;
 use coracle_images::Puller;
-use coracle_metrics::{Component, Exposition, Registration, Registry, Source, async_trait};
+use coracle_metrics::{Component, Exposition, Registration, Registry, Source};
 use coracle_network::{Fabric, node_network_routes};
 use futures::future::BoxFuture;
 use tokio_util::sync::CancellationToken;
@@ -148,10 +148,11 @@ impl Service {
 
 struct HostMetrics(Arc<Host>);
 
-#[async_trait]
 impl Source for HostMetrics {
-    async fn collect(&self, exposition: &mut Exposition) {
-        exposition.add(self.0.metrics());
-        exposition.add(&AccountMetrics::of(self.0.account()));
+    fn collect<'a>(&'a self, exposition: &'a mut Exposition) -> BoxFuture<'a, ()> {
+        Box::pin(async move {
+            exposition.add(self.0.metrics());
+            exposition.add(&AccountMetrics::of(self.0.account()));
+        })
     }
 }

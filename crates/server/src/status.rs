@@ -12,7 +12,7 @@ use coracle_api::status::Status;
 use coracle_api::user::UserInfo;
 use coracle_apiserver::Extension;
 use coracle_bootstrap::expiry::{Certificate, CertificatesInUse};
-use coracle_metrics::{Component, Exposition, MetricSet as _, Registration, Source, async_trait, metrics};
+use coracle_metrics::{Component, Exposition, MetricSet as _, Registration, Source, metrics};
 use coracle_store::{KeyRange, RangeRequest};
 use coracle_uplink::Hub;
 use futures::future::{BoxFuture, join_all};
@@ -171,13 +171,14 @@ impl Extension for StatusApi {
 
 struct ConnectedNodes(Hub);
 
-#[async_trait]
 impl Source for ConnectedNodes {
-    async fn collect(&self, exposition: &mut Exposition) {
-        let metrics = UplinkMetrics::for_scrape();
-        for node in self.0.connected_kubelets(HEARTBEAT_TIMEOUT) {
-            metrics.connected.with([&node]).set(1);
-        }
-        exposition.add(&metrics);
+    fn collect<'a>(&'a self, exposition: &'a mut Exposition) -> BoxFuture<'a, ()> {
+        Box::pin(async move {
+            let metrics = UplinkMetrics::for_scrape();
+            for node in self.0.connected_kubelets(HEARTBEAT_TIMEOUT) {
+                metrics.connected.with([&node]).set(1);
+            }
+            exposition.add(&metrics);
+        })
     }
 }

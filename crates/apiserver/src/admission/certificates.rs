@@ -1,10 +1,10 @@
 //! CertificateApproval, CertificateSigning and CertificateSubjectRestriction: approving or signing a CSR
 //! requires permission on its signer, and client CSRs for `system:masters` are rejected.
 
-use async_trait::async_trait;
 use coracle_api::status::Status;
 use coracle_api::user::UserInfo;
 use coracle_api::{csr, meta};
+use futures::future::BoxFuture;
 use serde_json::Value;
 
 use crate::admission::{Attributes, Handles, Operation, Plugin};
@@ -20,7 +20,6 @@ pub(super) enum Certificates {
     SubjectRestriction,
 }
 
-#[async_trait]
 impl Plugin for Certificates {
     fn handles(&self, attributes: &Attributes<'_>) -> bool {
         let write = match self {
@@ -32,28 +31,30 @@ impl Plugin for Certificates {
             && (attributes.operation, attributes.subresource) == write
     }
 
-    async fn validate(
-        &self,
-        attributes: &Attributes<'_>,
-        object: &Value,
-        handles: &Handles,
-    ) -> Result<(), Status> {
-        let spec = object.get("spec").unwrap_or(&Value::Null);
-        let signer = meta::text(spec, "signerName");
-        let signed = |object: &Value| {
-            ["/status/certificate", "/status/conditions"].map(|part| object.pointer(part).cloned())
-        };
-        let (verb, doing) = match attributes.subresource {
-            "approval" => ("approve", "approve"),
-            "status" if attributes.old.map(signed) != Some(signed(object)) => ("sign", "sign"),
-            "status" => return Ok(()),
-            _ => return check_subject(attributes, signer, meta::text(spec, "request")),
-        };
-        if handles.authorizer.is_authorized_for_signer(attributes.user, verb, signer).await {
-            return Ok(());
-        }
-        let message = format!("user not permitted to {doing} requests with signerName {signer:?}");
-        Err(attributes.forbidden(message))
+    fn validate<'a>(
+        &'a self,
+        attributes: &'a Attributes<'_>,
+        object: &'a Value,
+        handles: &'a Handles,
+    ) -> BoxFuture<'a, Result<(), Status>> {
+        Box::pin(async move {
+            let spec = object.get("spec").unwrap_or(&Value::Null);
+            let signer = meta::text(spec, "signerName");
+            let signed = |object: &Value| {
+                ["/status/certificate", "/status/conditions"].map(|part| object.pointer(part).cloned())
+            };
+            let (verb, doing) = match attributes.subresource {
+                "approval" => ("approve", "approve"),
+                "status" if attributes.old.map(signed) != Some(signed(object)) => ("sign", "sign"),
+                "status" => return Ok(()),
+                _ => return check_subject(attributes, signer, meta::text(spec, "request")),
+            };
+            if handles.authorizer.is_authorized_for_signer(attributes.user, verb, signer).await {
+                return Ok(());
+            }
+            let message = format!("user not permitted to {doing} requests with signerName {signer:?}");
+            Err(attributes.forbidden(message))
+        })
     }
 }
 

@@ -1,9 +1,9 @@
 //! PersistentVolumeClaimResize: a claim may grow only if its StorageClass allows volume expansion.
 
-use async_trait::async_trait;
 use coracle_api::meta::{self, text};
 use coracle_api::quantity::Quantity;
 use coracle_api::status::Status;
+use futures::future::BoxFuture;
 use serde_json::Value;
 
 use crate::admission::{Attributes, Handles, Operation, Plugin, default_storage_class};
@@ -11,32 +11,33 @@ use crate::admission::{Attributes, Handles, Operation, Plugin, default_storage_c
 /// The plugin.
 pub(super) struct PersistentVolumeClaimResize;
 
-#[async_trait]
 impl Plugin for PersistentVolumeClaimResize {
     fn handles(&self, attributes: &Attributes<'_>) -> bool {
         attributes.is(Operation::Update, "", "persistentvolumeclaims")
     }
 
-    async fn validate(
-        &self,
-        attributes: &Attributes<'_>,
-        claim: &Value,
-        handles: &Handles,
-    ) -> Result<(), Status> {
-        let Some(old) = attributes.old.filter(|old| size(claim) > size(old)) else { return Ok(()) };
-        let class = class(claim);
-        let found = if class.is_empty() || class != self::class(old) {
-            None
-        } else {
-            handles.lister.get_cached_or_latest("storage.k8s.io", "storageclasses", "", class).await?
-        };
-        let class = found.and_then(|class| class.value()).unwrap_or_default();
-        if class.get("allowVolumeExpansion") == Some(&Value::Bool(true)) {
-            return Ok(());
-        }
-        Err(attributes.forbidden(
+    fn validate<'a>(
+        &'a self,
+        attributes: &'a Attributes<'_>,
+        claim: &'a Value,
+        handles: &'a Handles,
+    ) -> BoxFuture<'a, Result<(), Status>> {
+        Box::pin(async move {
+            let Some(old) = attributes.old.filter(|old| size(claim) > size(old)) else { return Ok(()) };
+            let class = class(claim);
+            let found = if class.is_empty() || class != self::class(old) {
+                None
+            } else {
+                handles.lister.get_cached_or_latest("storage.k8s.io", "storageclasses", "", class).await?
+            };
+            let class = found.and_then(|class| class.value()).unwrap_or_default();
+            if class.get("allowVolumeExpansion") == Some(&Value::Bool(true)) {
+                return Ok(());
+            }
+            Err(attributes.forbidden(
             "only dynamically provisioned pvc can be resized and the storageclass that provisions the pvc must support resize",
         ))
+        })
     }
 }
 

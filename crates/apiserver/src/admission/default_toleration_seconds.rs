@@ -1,8 +1,8 @@
 //! DefaultTolerationSeconds: by default, pods tolerate a not-ready or unreachable node for five minutes.
 
-use async_trait::async_trait;
 use coracle_api::meta::text;
 use coracle_api::status::Status;
+use futures::future::BoxFuture;
 use serde_json::{Value, json};
 
 use crate::admission::{Attributes, Handles, Operation, Plugin, get_or_insert, items};
@@ -15,17 +15,23 @@ const TOLERATION_S: i64 = 300;
 /// The plugin.
 pub(super) struct DefaultTolerationSeconds;
 
-#[async_trait]
 impl Plugin for DefaultTolerationSeconds {
     fn handles(&self, attributes: &Attributes<'_>) -> bool {
         attributes.is(Operation::Create, "", "pods") || attributes.is(Operation::Update, "", "pods")
     }
 
-    async fn admit(&self, _: &Attributes<'_>, object: &mut Value, _: &Handles) -> Result<(), Status> {
-        if let Some(spec) = object.get_mut("spec") {
-            add_default_tolerations(spec);
-        }
-        Ok(())
+    fn admit<'a>(
+        &'a self,
+        _: &'a Attributes<'_>,
+        object: &'a mut Value,
+        _: &'a Handles,
+    ) -> BoxFuture<'a, Result<(), Status>> {
+        Box::pin(async move {
+            if let Some(spec) = object.get_mut("spec") {
+                add_default_tolerations(spec);
+            }
+            Ok(())
+        })
     }
 }
 

@@ -1,12 +1,12 @@
 //! HostClaims: records when Ingresses and Gateway API objects name a host, so that the gateway can tell which
 //! namespace was first. Whatever a client writes to the annotation is discarded.
 
-use async_trait::async_trait;
 use coracle_api::meta;
 use coracle_api::status::Status;
 use coracle_routing::gateway::api::objects::{GROUP, GatewayClass};
 use coracle_routing::gateway::claim_times::CLAIMED_AT;
 use coracle_routing::gateway::claims;
+use futures::future::BoxFuture;
 use serde_json::{Value, json};
 
 use crate::admission::{Attributes, Handles, Operation, Plugin, get_or_insert};
@@ -18,7 +18,6 @@ const GATEWAY_API: [&str; 5] = ["gateways", "listenersets", "httproutes", "grpcr
 /// The plugin.
 pub(super) struct HostClaims;
 
-#[async_trait]
 impl Plugin for HostClaims {
     fn handles(&self, attributes: &Attributes<'_>) -> bool {
         matches!(attributes.operation, Operation::Create | Operation::Update)
@@ -27,28 +26,31 @@ impl Plugin for HostClaims {
                 || GATEWAY_API.iter().any(|plural| attributes.row.is(GROUP, plural)))
     }
 
-    async fn admit(
-        &self,
-        attributes: &Attributes<'_>,
-        object: &mut Value,
-        handles: &Handles,
-    ) -> Result<(), Status> {
-        let is_ingress = attributes.row.is(NETWORKING, "ingresses");
-        let is_ours = if is_ingress { is_served(object, handles).await? } else { has_class(handles).await? };
-        let times = match is_ours {
-            true => claims::claimed_at(object, attributes.old, is_ingress, crate::clock::now()),
-            false => attributes.old.and_then(|old| meta::annotation(old, CLAIMED_AT)).map(str::to_owned),
-        };
-        if meta::annotation(object, CLAIMED_AT) != times.as_deref()
-            && let Some(metadata) = get_or_insert(object, "metadata", json!({}))
-            && let Some(Value::Object(annotations)) = get_or_insert(metadata, "annotations", json!({}))
-        {
-            match times {
-                Some(times) => annotations.insert(CLAIMED_AT.to_owned(), times.into()),
-                None => annotations.remove(CLAIMED_AT),
+    fn admit<'a>(
+        &'a self,
+        attributes: &'a Attributes<'_>,
+        object: &'a mut Value,
+        handles: &'a Handles,
+    ) -> BoxFuture<'a, Result<(), Status>> {
+        Box::pin(async move {
+            let is_ingress = attributes.row.is(NETWORKING, "ingresses");
+            let is_ours =
+                if is_ingress { is_served(object, handles).await? } else { has_class(handles).await? };
+            let times = match is_ours {
+                true => claims::claimed_at(object, attributes.old, is_ingress, crate::clock::now()),
+                false => attributes.old.and_then(|old| meta::annotation(old, CLAIMED_AT)).map(str::to_owned),
             };
-        }
-        Ok(())
+            if meta::annotation(object, CLAIMED_AT) != times.as_deref()
+                && let Some(metadata) = get_or_insert(object, "metadata", json!({}))
+                && let Some(Value::Object(annotations)) = get_or_insert(metadata, "annotations", json!({}))
+            {
+                match times {
+                    Some(times) => annotations.insert(CLAIMED_AT.to_owned(), times.into()),
+                    None => annotations.remove(CLAIMED_AT),
+                };
+            }
+            Ok(())
+        })
     }
 }
 

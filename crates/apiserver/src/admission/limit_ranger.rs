@@ -3,10 +3,10 @@
 
 use std::collections::{BTreeMap, HashSet};
 
-use async_trait::async_trait;
 use coracle_api::meta::{self, text};
 use coracle_api::quantity::Quantity;
 use coracle_api::status::Status;
+use futures::future::BoxFuture;
 use serde_json::{Value, json};
 
 use crate::admission::{Attributes, Handles, Operation, Plugin, get_or_insert, items};
@@ -22,7 +22,6 @@ type ResourceList = BTreeMap<String, Quantity>;
 /// The plugin.
 pub(super) struct LimitRanger;
 
-#[async_trait]
 impl Plugin for LimitRanger {
     fn handles(&self, attributes: &Attributes<'_>) -> bool {
         sets_pod_resources(attributes)
@@ -30,42 +29,46 @@ impl Plugin for LimitRanger {
             || attributes.is(Operation::Update, "", "persistentvolumeclaims")
     }
 
-    async fn admit(
-        &self,
-        attributes: &Attributes<'_>,
-        object: &mut Value,
-        handles: &Handles,
-    ) -> Result<(), Status> {
-        if sets_pod_resources(attributes) && !meta::is_deleting(object) {
-            for range in limit_ranges(attributes.namespace, handles).await? {
-                apply_defaults(object, &range);
+    fn admit<'a>(
+        &'a self,
+        attributes: &'a Attributes<'_>,
+        object: &'a mut Value,
+        handles: &'a Handles,
+    ) -> BoxFuture<'a, Result<(), Status>> {
+        Box::pin(async move {
+            if sets_pod_resources(attributes) && !meta::is_deleting(object) {
+                for range in limit_ranges(attributes.namespace, handles).await? {
+                    apply_defaults(object, &range);
+                }
             }
-        }
-        Ok(())
+            Ok(())
+        })
     }
 
-    async fn validate(
-        &self,
-        attributes: &Attributes<'_>,
-        object: &Value,
-        handles: &Handles,
-    ) -> Result<(), Status> {
-        if meta::is_deleting(object) {
-            return Ok(());
-        }
-        for range in limit_ranges(attributes.namespace, handles).await? {
-            let violations = if sets_pod_resources(attributes) {
-                pod_violations(object, &range)
-            } else {
-                claim_violations(object, &range)
-            };
-            match violations.as_slice() {
-                [] => {}
-                [one] => return Err(attributes.forbidden(one)),
-                more => return Err(attributes.forbidden(format!("[{}]", more.join(", ")))),
+    fn validate<'a>(
+        &'a self,
+        attributes: &'a Attributes<'_>,
+        object: &'a Value,
+        handles: &'a Handles,
+    ) -> BoxFuture<'a, Result<(), Status>> {
+        Box::pin(async move {
+            if meta::is_deleting(object) {
+                return Ok(());
             }
-        }
-        Ok(())
+            for range in limit_ranges(attributes.namespace, handles).await? {
+                let violations = if sets_pod_resources(attributes) {
+                    pod_violations(object, &range)
+                } else {
+                    claim_violations(object, &range)
+                };
+                match violations.as_slice() {
+                    [] => {}
+                    [one] => return Err(attributes.forbidden(one)),
+                    more => return Err(attributes.forbidden(format!("[{}]", more.join(", ")))),
+                }
+            }
+            Ok(())
+        })
     }
 }
 

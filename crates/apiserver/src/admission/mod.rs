@@ -34,7 +34,6 @@ use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::Instant;
 
-use async_trait::async_trait;
 use coracle_api::Gvk;
 use coracle_api::meta;
 use coracle_api::schema::Schema;
@@ -43,6 +42,7 @@ use coracle_api::user::UserInfo;
 use coracle_api_semantics::decode;
 use coracle_api_semantics::defaults;
 use coracle_metrics::Exposition;
+use futures::future::BoxFuture;
 use parking_lot::Mutex;
 use serde_json::Value;
 
@@ -195,7 +195,6 @@ pub(crate) struct Handles {
 }
 
 /// An admission plugin.
-#[async_trait]
 pub(crate) trait Plugin: Send + Sync {
     /// Whether the plugin applies to this request.
     fn handles(&self, attributes: &Attributes<'_>) -> bool;
@@ -209,13 +208,13 @@ pub(crate) trait Plugin: Send + Sync {
     ///
     /// # Errors
     /// The rejection, or the error of a failed lookup.
-    async fn admit(
-        &self,
-        _attributes: &Attributes<'_>,
-        _object: &mut Value,
-        _handles: &Handles,
-    ) -> Result<(), Status> {
-        Ok(())
+    fn admit<'a>(
+        &'a self,
+        _attributes: &'a Attributes<'_>,
+        _object: &'a mut Value,
+        _handles: &'a Handles,
+    ) -> BoxFuture<'a, Result<(), Status>> {
+        Box::pin(async move { Ok(()) })
     }
 
     /// Runs again after a policy or webhook mutated the object, so that an injected container also gets its
@@ -223,26 +222,26 @@ pub(crate) trait Plugin: Send + Sync {
     ///
     /// # Errors
     /// Same as `admit`.
-    async fn reinvoke(
-        &self,
-        attributes: &Attributes<'_>,
-        object: &mut Value,
-        handles: &Handles,
-    ) -> Result<(), Status> {
-        self.admit(attributes, object, handles).await
+    fn reinvoke<'a>(
+        &'a self,
+        attributes: &'a Attributes<'_>,
+        object: &'a mut Value,
+        handles: &'a Handles,
+    ) -> BoxFuture<'a, Result<(), Status>> {
+        self.admit(attributes, object, handles)
     }
 
     /// Accepts or rejects the final object, after it has passed API validation.
     ///
     /// # Errors
     /// The rejection, or the error of a failed lookup.
-    async fn validate(
-        &self,
-        _attributes: &Attributes<'_>,
-        _object: &Value,
-        _handles: &Handles,
-    ) -> Result<(), Status> {
-        Ok(())
+    fn validate<'a>(
+        &'a self,
+        _attributes: &'a Attributes<'_>,
+        _object: &'a Value,
+        _handles: &'a Handles,
+    ) -> BoxFuture<'a, Result<(), Status>> {
+        Box::pin(async move { Ok(()) })
     }
 }
 

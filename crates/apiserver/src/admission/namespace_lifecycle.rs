@@ -1,8 +1,8 @@
 //! NamespaceLifecycle: rejects creates in a missing or terminating namespace, and protects the system
 //! namespaces from deletion.
 
-use async_trait::async_trait;
 use coracle_api::status::Status;
+use futures::future::BoxFuture;
 use serde_json::Value;
 
 use crate::admission::{Attributes, Handles, Operation, Plugin};
@@ -13,7 +13,6 @@ const IMMORTAL: &[&str] = &["default", "kube-system", "kube-public"];
 /// The plugin.
 pub(super) struct NamespaceLifecycle;
 
-#[async_trait]
 impl Plugin for NamespaceLifecycle {
     fn handles(&self, attributes: &Attributes<'_>) -> bool {
         attributes.is(Operation::Delete, "", "namespaces")
@@ -23,36 +22,40 @@ impl Plugin for NamespaceLifecycle {
                 && attributes.row.resource.is_stored())
     }
 
-    async fn admit(
-        &self,
-        attributes: &Attributes<'_>,
-        _object: &mut Value,
-        handles: &Handles,
-    ) -> Result<(), Status> {
-        if attributes.operation == Operation::Delete {
-            if IMMORTAL.contains(&attributes.name) {
-                return Err(attributes.forbidden("this namespace may not be deleted"));
+    fn admit<'a>(
+        &'a self,
+        attributes: &'a Attributes<'_>,
+        _object: &'a mut Value,
+        handles: &'a Handles,
+    ) -> BoxFuture<'a, Result<(), Status>> {
+        Box::pin(async move {
+            if attributes.operation == Operation::Delete {
+                if IMMORTAL.contains(&attributes.name) {
+                    return Err(attributes.forbidden("this namespace may not be deleted"));
+                }
+                return Ok(());
             }
-            return Ok(());
-        }
-        let name = attributes.namespace;
-        let Some(namespace) = handles.lister.get_cached_or_latest("", "namespaces", "", name).await? else {
-            return Err(Status::not_found("", "namespaces", name));
-        };
-        let terminating = match namespace.attributes.field("status.phase") {
-            Some(phase) => phase == "Terminating",
-            None => namespace.value().is_some_and(|value| coracle_api::meta::is_deleting(&value)),
-        };
-        if terminating {
-            let message =
-                format!("unable to create new content in namespace {name} because it is being terminated");
-            let cause = format!("namespace {name} is being terminated");
-            return Err(attributes.forbidden(message).with_cause(
-                "NamespaceTerminating",
-                cause,
-                "metadata.namespace",
-            ));
-        }
-        Ok(())
+            let name = attributes.namespace;
+            let Some(namespace) = handles.lister.get_cached_or_latest("", "namespaces", "", name).await?
+            else {
+                return Err(Status::not_found("", "namespaces", name));
+            };
+            let terminating = match namespace.attributes.field("status.phase") {
+                Some(phase) => phase == "Terminating",
+                None => namespace.value().is_some_and(|value| coracle_api::meta::is_deleting(&value)),
+            };
+            if terminating {
+                let message = format!(
+                    "unable to create new content in namespace {name} because it is being terminated"
+                );
+                let cause = format!("namespace {name} is being terminated");
+                return Err(attributes.forbidden(message).with_cause(
+                    "NamespaceTerminating",
+                    cause,
+                    "metadata.namespace",
+                ));
+            }
+            Ok(())
+        })
     }
 }

@@ -3,13 +3,13 @@
 
 mod pod_certificates;
 
-use async_trait::async_trait;
 use coracle_api::meta::{self, text};
 use coracle_api::status::Status;
 use coracle_authorization::node_access::{node_of, references};
 use coracle_authorization::rbac::Target;
 use coracle_objects::autonomy;
 use coracle_objects::storage::local_path;
+use futures::future::BoxFuture;
 use serde::Deserialize;
 use serde_json::{Map, Value};
 
@@ -50,7 +50,6 @@ const PER_NODE_RESOURCES: [(&str, &str, &str); 2] =
 /// The plugin.
 pub(super) struct NodeRestriction;
 
-#[async_trait]
 impl Plugin for NodeRestriction {
     fn handles(&self, attributes: &Attributes<'_>) -> bool {
         node_of(&attributes.user.name, &attributes.user.groups).is_some()
@@ -60,55 +59,60 @@ impl Plugin for NodeRestriction {
                 || PER_NODE_RESOURCES.iter().any(|(group, plural, _)| attributes.row.is(group, plural)))
     }
 
-    async fn admit(
-        &self,
-        attributes: &Attributes<'_>,
-        object: &mut Value,
-        handles: &Handles,
-    ) -> Result<(), Status> {
-        let Some(node) = node_of(&attributes.user.name, &attributes.user.groups) else { return Ok(()) };
-        let denial = if attributes.operation == Operation::Connect {
-            None
-        } else if attributes.subresource == "eviction" {
-            let pod = handles
-                .lister
-                .get_cached_or_latest("", "pods", attributes.namespace, attributes.name)
-                .await?;
-            let node_name = pod.as_ref().and_then(|pod| pod.attributes.field("spec.nodeName"));
-            // The eviction handler reports a missing pod.
-            let is_others = pod.is_some() && node_name != Some(node);
-            is_others.then(|| format!("node {node} can only evict pods with spec.nodeName set to itself"))
-        } else if attributes.row.is("", "serviceaccounts") {
-            if attributes.subresource == "token" {
-                token_denial(node, attributes, object, handles).await?
-            } else {
+    fn admit<'a>(
+        &'a self,
+        attributes: &'a Attributes<'_>,
+        object: &'a mut Value,
+        handles: &'a Handles,
+    ) -> BoxFuture<'a, Result<(), Status>> {
+        Box::pin(async move {
+            let Some(node) = node_of(&attributes.user.name, &attributes.user.groups) else { return Ok(()) };
+            let denial = if attributes.operation == Operation::Connect {
                 None
-            }
-        } else if attributes.row.is("resource.k8s.io", "resourceslices") {
-            slice_denial(node, attributes, object)
-        } else if attributes.row.is("certificates.k8s.io", "podcertificaterequests") {
-            pod_certificates::denial(node, attributes, object, handles).await?
-        } else if attributes.row.is("", "nodes") {
-            node_denial(node, attributes, object)
-        } else if attributes.row.is("", "persistentvolumes") {
-            volume_denial(node, attributes, object)
-        } else if !attributes.row.is("", "pods") {
-            per_node_denial(node, attributes, object)
-        } else if attributes.is(Operation::Create, "", "pods") {
-            let own =
-                handles.lister.get_cached_or_latest("", "nodes", "", node).await?.and_then(|own| own.value());
-            let is_device = own.as_ref().is_some_and(is_autonomous);
-            if let Some(meta) =
-                object.get_mut("metadata").and_then(Value::as_object_mut).filter(|_| is_device)
-            {
-                // With labels, a stolen device could join any Service and match any NetworkPolicy.
-                meta.remove("labels");
-            }
-            pod_create_denial(node, own.as_ref().map(meta::uid).unwrap_or_default(), object)
-        } else {
-            pod_denial(node, attributes, object)
-        };
-        denial.map_or(Ok(()), |reason| Err(attributes.forbidden(reason)))
+            } else if attributes.subresource == "eviction" {
+                let pod = handles
+                    .lister
+                    .get_cached_or_latest("", "pods", attributes.namespace, attributes.name)
+                    .await?;
+                let node_name = pod.as_ref().and_then(|pod| pod.attributes.field("spec.nodeName"));
+                // The eviction handler reports a missing pod.
+                let is_others = pod.is_some() && node_name != Some(node);
+                is_others.then(|| format!("node {node} can only evict pods with spec.nodeName set to itself"))
+            } else if attributes.row.is("", "serviceaccounts") {
+                if attributes.subresource == "token" {
+                    token_denial(node, attributes, object, handles).await?
+                } else {
+                    None
+                }
+            } else if attributes.row.is("resource.k8s.io", "resourceslices") {
+                slice_denial(node, attributes, object)
+            } else if attributes.row.is("certificates.k8s.io", "podcertificaterequests") {
+                pod_certificates::denial(node, attributes, object, handles).await?
+            } else if attributes.row.is("", "nodes") {
+                node_denial(node, attributes, object)
+            } else if attributes.row.is("", "persistentvolumes") {
+                volume_denial(node, attributes, object)
+            } else if !attributes.row.is("", "pods") {
+                per_node_denial(node, attributes, object)
+            } else if attributes.is(Operation::Create, "", "pods") {
+                let own = handles
+                    .lister
+                    .get_cached_or_latest("", "nodes", "", node)
+                    .await?
+                    .and_then(|own| own.value());
+                let is_device = own.as_ref().is_some_and(is_autonomous);
+                if let Some(meta) =
+                    object.get_mut("metadata").and_then(Value::as_object_mut).filter(|_| is_device)
+                {
+                    // With labels, a stolen device could join any Service and match any NetworkPolicy.
+                    meta.remove("labels");
+                }
+                pod_create_denial(node, own.as_ref().map(meta::uid).unwrap_or_default(), object)
+            } else {
+                pod_denial(node, attributes, object)
+            };
+            denial.map_or(Ok(()), |reason| Err(attributes.forbidden(reason)))
+        })
     }
 }
 

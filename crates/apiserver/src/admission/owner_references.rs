@@ -5,11 +5,11 @@
 
 use std::collections::HashSet;
 
-use async_trait::async_trait;
 use coracle_api::meta::{self, text};
 use coracle_api::resource::split_api_version;
 use coracle_api::status::Status;
 use coracle_authorization::rbac::Target;
+use futures::future::BoxFuture;
 use serde_json::Value;
 
 use crate::admission::{Attributes, Handles, Operation, Plugin, items};
@@ -22,7 +22,6 @@ const NO_REASON: &str = ", <nil>";
 /// The plugin.
 pub(super) struct OwnerReferencesPermissionEnforcement;
 
-#[async_trait]
 impl Plugin for OwnerReferencesPermissionEnforcement {
     fn handles(&self, attributes: &Attributes<'_>) -> bool {
         // Kubelets may send back outdated owners with a status.
@@ -30,30 +29,32 @@ impl Plugin for OwnerReferencesPermissionEnforcement {
         matches!(attributes.operation, Operation::Create | Operation::Update) && !is_pod_status
     }
 
-    async fn validate(
-        &self,
-        attributes: &Attributes<'_>,
-        object: &Value,
-        handles: &Handles,
-    ) -> Result<(), Status> {
-        let (new, old) = (owners(object), attributes.old.map(owners).unwrap_or_default());
-        if new == old {
-            return Ok(());
-        }
-        if attributes.operation == Operation::Update {
-            require_delete(attributes, handles).await?;
-        }
-        let blocked: HashSet<&str> = blocking(old).map(|owner| text(owner, "uid")).collect();
-        let added: Vec<&Value> =
-            blocking(new).filter(|owner| !blocked.contains(text(owner, "uid"))).collect();
-        // Such a user may also refer to kinds that are not served yet.
-        if added.is_empty() || may_finalize(attributes, handles, ("*", "*"), None, "*").await {
-            return Ok(());
-        }
-        for owner in added {
-            require_finalize(attributes, handles, owner).await?;
-        }
-        Ok(())
+    fn validate<'a>(
+        &'a self,
+        attributes: &'a Attributes<'_>,
+        object: &'a Value,
+        handles: &'a Handles,
+    ) -> BoxFuture<'a, Result<(), Status>> {
+        Box::pin(async move {
+            let (new, old) = (owners(object), attributes.old.map(owners).unwrap_or_default());
+            if new == old {
+                return Ok(());
+            }
+            if attributes.operation == Operation::Update {
+                require_delete(attributes, handles).await?;
+            }
+            let blocked: HashSet<&str> = blocking(old).map(|owner| text(owner, "uid")).collect();
+            let added: Vec<&Value> =
+                blocking(new).filter(|owner| !blocked.contains(text(owner, "uid"))).collect();
+            // Such a user may also refer to kinds that are not served yet.
+            if added.is_empty() || may_finalize(attributes, handles, ("*", "*"), None, "*").await {
+                return Ok(());
+            }
+            for owner in added {
+                require_finalize(attributes, handles, owner).await?;
+            }
+            Ok(())
+        })
     }
 }
 

@@ -3,10 +3,10 @@
 
 use std::collections::BTreeMap;
 
-use async_trait::async_trait;
 use coracle_api::field::FieldErrors;
 use coracle_api::meta;
 use coracle_api::status::Status;
+use futures::future::BoxFuture;
 use serde_json::Value;
 
 use crate::admission::plan::pod_security::{Level, LevelVersion, from_namespace_labels, violations};
@@ -33,7 +33,6 @@ const PODS_MAX: usize = 3000;
 /// The plugin.
 pub(super) struct PodSecurity;
 
-#[async_trait]
 impl Plugin for PodSecurity {
     fn handles(&self, attributes: &Attributes<'_>) -> bool {
         let row = attributes.row;
@@ -46,59 +45,63 @@ impl Plugin for PodSecurity {
         }
     }
 
-    async fn validate(
-        &self,
-        attributes: &Attributes<'_>,
-        object: &Value,
-        handles: &Handles,
-    ) -> Result<(), Status> {
-        if attributes.row.is("", "namespaces") {
-            // Boxed to keep the future small for pods, which are far more common.
-            return Box::pin(validate_namespace(attributes, object, handles)).await;
-        }
-        let Some(namespace) =
-            handles.lister.get_cached_or_latest("", "namespaces", "", attributes.namespace).await?
-        else {
-            return Ok(());
-        };
-        let label = |name: &str| namespace.attributes.label(name);
-        let standard =
-            |mode: &str| from_namespace_labels(label, mode).unwrap_or_else(|(standard, _)| standard);
-        let template = template_pointer(attributes);
-        let Some(pod) = object.pointer(template.unwrap_or_default()) else { return Ok(()) };
-        if attributes.old.is_some_and(|old| template.is_none() && has_same_containers(old, object)) {
-            return Ok(());
-        }
-        let enforced = standard("enforce");
-        let failures = if template.is_none() { violations(enforced, pod) } else { Vec::new() };
-        if !failures.is_empty() {
-            let message = format!("violates PodSecurity {:?}: {}", enforced.to_string(), failures.join(", "));
-            return Err(attributes.forbidden(message));
-        }
-        if template.is_none() {
-            audit::annotate("pod-security.kubernetes.io/enforce-policy", || enforced.to_string());
-        }
-        // Fast path: most namespaces set no restrictions.
-        if enforced.level == Level::Privileged
-            && AUDIT_AND_WARN_LABELS.into_iter().all(|name| label(name).is_none())
-        {
-            return Ok(());
-        }
-        let audited = standard("audit");
-        let failures = violations(audited, pod);
-        if !failures.is_empty() {
-            let annotation =
-                || format!("would violate PodSecurity {:?}: {}", audited.to_string(), failures.join(", "));
-            audit::annotate("pod-security.kubernetes.io/audit-violations", annotation);
-        }
-        let warned = standard("warn");
-        let failures = violations(warned, pod);
-        if !failures.is_empty() {
-            let warning =
-                format!("would violate PodSecurity {:?}: {}", warned.to_string(), failures.join(", "));
-            attributes.output.warn(warning);
-        }
-        Ok(())
+    fn validate<'a>(
+        &'a self,
+        attributes: &'a Attributes<'_>,
+        object: &'a Value,
+        handles: &'a Handles,
+    ) -> BoxFuture<'a, Result<(), Status>> {
+        Box::pin(async move {
+            if attributes.row.is("", "namespaces") {
+                // Boxed to keep the future small for pods, which are far more common.
+                return Box::pin(validate_namespace(attributes, object, handles)).await;
+            }
+            let Some(namespace) =
+                handles.lister.get_cached_or_latest("", "namespaces", "", attributes.namespace).await?
+            else {
+                return Ok(());
+            };
+            let label = |name: &str| namespace.attributes.label(name);
+            let standard =
+                |mode: &str| from_namespace_labels(label, mode).unwrap_or_else(|(standard, _)| standard);
+            let template = template_pointer(attributes);
+            let Some(pod) = object.pointer(template.unwrap_or_default()) else { return Ok(()) };
+            if attributes.old.is_some_and(|old| template.is_none() && has_same_containers(old, object)) {
+                return Ok(());
+            }
+            let enforced = standard("enforce");
+            let failures = if template.is_none() { violations(enforced, pod) } else { Vec::new() };
+            if !failures.is_empty() {
+                let message =
+                    format!("violates PodSecurity {:?}: {}", enforced.to_string(), failures.join(", "));
+                return Err(attributes.forbidden(message));
+            }
+            if template.is_none() {
+                audit::annotate("pod-security.kubernetes.io/enforce-policy", || enforced.to_string());
+            }
+            // Fast path: most namespaces set no restrictions.
+            if enforced.level == Level::Privileged
+                && AUDIT_AND_WARN_LABELS.into_iter().all(|name| label(name).is_none())
+            {
+                return Ok(());
+            }
+            let audited = standard("audit");
+            let failures = violations(audited, pod);
+            if !failures.is_empty() {
+                let annotation = || {
+                    format!("would violate PodSecurity {:?}: {}", audited.to_string(), failures.join(", "))
+                };
+                audit::annotate("pod-security.kubernetes.io/audit-violations", annotation);
+            }
+            let warned = standard("warn");
+            let failures = violations(warned, pod);
+            if !failures.is_empty() {
+                let warning =
+                    format!("would violate PodSecurity {:?}: {}", warned.to_string(), failures.join(", "));
+                attributes.output.warn(warning);
+            }
+            Ok(())
+        })
     }
 }
 

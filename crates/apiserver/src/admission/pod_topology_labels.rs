@@ -1,7 +1,7 @@
 //! PodTopologyLabels: a pod carries the zone and the region of its node as labels.
 
-use async_trait::async_trait;
 use coracle_api::status::Status;
+use futures::future::BoxFuture;
 use serde_json::{Value, json};
 
 use crate::admission::{Attributes, Handles, Operation, Plugin, get_or_insert};
@@ -11,7 +11,6 @@ const LABELS: [&str; 2] = ["topology.kubernetes.io/zone", "topology.kubernetes.i
 /// The plugin.
 pub(super) struct PodTopologyLabels;
 
-#[async_trait]
 impl Plugin for PodTopologyLabels {
     fn handles(&self, attributes: &Attributes<'_>) -> bool {
         attributes.operation == Operation::Create
@@ -19,26 +18,28 @@ impl Plugin for PodTopologyLabels {
             && attributes.row.is("", "pods")
     }
 
-    async fn admit(
-        &self,
-        attributes: &Attributes<'_>,
-        object: &mut Value,
-        handles: &Handles,
-    ) -> Result<(), Status> {
-        // A Binding's labels are copied to the pod.
-        let name = match attributes.subresource {
-            "" => &object["spec"]["nodeName"],
-            _ if object["target"]["kind"] == "Node" => &object["target"]["name"],
-            _ => return Ok(()),
-        };
-        let name = name.as_str().unwrap_or_default();
-        if name.is_empty() {
-            return Ok(());
-        }
-        if let Some(node) = handles.lister.get_cached_or_latest("", "nodes", "", name).await? {
-            copy_topology_labels(|name| node.attributes.label(name), object);
-        }
-        Ok(())
+    fn admit<'a>(
+        &'a self,
+        attributes: &'a Attributes<'_>,
+        object: &'a mut Value,
+        handles: &'a Handles,
+    ) -> BoxFuture<'a, Result<(), Status>> {
+        Box::pin(async move {
+            // A Binding's labels are copied to the pod.
+            let name = match attributes.subresource {
+                "" => &object["spec"]["nodeName"],
+                _ if object["target"]["kind"] == "Node" => &object["target"]["name"],
+                _ => return Ok(()),
+            };
+            let name = name.as_str().unwrap_or_default();
+            if name.is_empty() {
+                return Ok(());
+            }
+            if let Some(node) = handles.lister.get_cached_or_latest("", "nodes", "", name).await? {
+                copy_topology_labels(|name| node.attributes.label(name), object);
+            }
+            Ok(())
+        })
     }
 }
 

@@ -3,9 +3,9 @@
 
 use std::sync::LazyLock;
 
-use async_trait::async_trait;
 use coracle_api::meta::{name, text};
 use coracle_api::status::Status;
+use futures::future::BoxFuture;
 use memchr::memmem::Finder;
 use serde_json::{Value, json};
 
@@ -22,7 +22,6 @@ const PREEMPT: &str = "PreemptLowerPriority";
 /// The plugin.
 pub(super) struct Priority;
 
-#[async_trait]
 impl Plugin for Priority {
     fn handles(&self, attributes: &Attributes<'_>) -> bool {
         attributes.is(Operation::Create, "", "pods")
@@ -31,20 +30,22 @@ impl Plugin for Priority {
             || attributes.is(Operation::Update, GROUP, PLURAL)
     }
 
-    async fn admit(
-        &self,
-        attributes: &Attributes<'_>,
-        object: &mut Value,
-        handles: &Handles,
-    ) -> Result<(), Status> {
-        match attributes.old {
-            _ if !attributes.row.is("", "pods") => admit_class(attributes, object, handles).await,
-            Some(old) => {
-                preserve_priority(object, old);
-                Ok(())
+    fn admit<'a>(
+        &'a self,
+        attributes: &'a Attributes<'_>,
+        object: &'a mut Value,
+        handles: &'a Handles,
+    ) -> BoxFuture<'a, Result<(), Status>> {
+        Box::pin(async move {
+            match attributes.old {
+                _ if !attributes.row.is("", "pods") => admit_class(attributes, object, handles).await,
+                Some(old) => {
+                    preserve_priority(object, old);
+                    Ok(())
+                }
+                None => admit_pod(attributes, object, handles).await,
             }
-            None => admit_pod(attributes, object, handles).await,
-        }
+        })
     }
 }
 

@@ -1,9 +1,9 @@
 //! RuntimeClass: a pod that names a class gets its overhead and its scheduling constraints,
 //! and may not disagree with them.
 
-use async_trait::async_trait;
 use coracle_api::meta::text;
 use coracle_api::status::Status;
+use futures::future::BoxFuture;
 use serde_json::{Map, Value, json};
 
 use crate::admission::{Attributes, Handles, Operation, Plugin, get_or_insert, items};
@@ -22,38 +22,42 @@ enum ClassError {
 /// The plugin.
 pub(super) struct RuntimeClass;
 
-#[async_trait]
 impl Plugin for RuntimeClass {
     fn handles(&self, attributes: &Attributes<'_>) -> bool {
         attributes.is(Operation::Create, "", "pods")
     }
 
-    async fn admit(
-        &self,
-        attributes: &Attributes<'_>,
-        object: &mut Value,
-        handles: &Handles,
-    ) -> Result<(), Status> {
-        let Some(spec) = object.get_mut("spec").filter(|spec| spec.is_object()) else { return Ok(()) };
-        let class = class_of(attributes, spec, handles).await?;
-        apply(spec, &class).map_err(|error| attributes.forbidden(error))
+    fn admit<'a>(
+        &'a self,
+        attributes: &'a Attributes<'_>,
+        object: &'a mut Value,
+        handles: &'a Handles,
+    ) -> BoxFuture<'a, Result<(), Status>> {
+        Box::pin(async move {
+            let Some(spec) = object.get_mut("spec").filter(|spec| spec.is_object()) else { return Ok(()) };
+            let class = class_of(attributes, spec, handles).await?;
+            apply(spec, &class).map_err(|error| attributes.forbidden(error))
+        })
     }
 
-    async fn validate(
-        &self,
-        attributes: &Attributes<'_>,
-        object: &Value,
-        handles: &Handles,
-    ) -> Result<(), Status> {
-        let Some(spec) = object.get("spec").filter(|spec| spec.get("overhead").is_some_and(is_non_empty))
-        else {
-            return Ok(());
-        };
-        if overhead(&class_of(attributes, spec, handles).await?).is_some() {
-            return Ok(());
-        }
-        Err(attributes
-            .forbidden("pod rejected: Pod Overhead set without corresponding RuntimeClass defined Overhead"))
+    fn validate<'a>(
+        &'a self,
+        attributes: &'a Attributes<'_>,
+        object: &'a Value,
+        handles: &'a Handles,
+    ) -> BoxFuture<'a, Result<(), Status>> {
+        Box::pin(async move {
+            let Some(spec) = object.get("spec").filter(|spec| spec.get("overhead").is_some_and(is_non_empty))
+            else {
+                return Ok(());
+            };
+            if overhead(&class_of(attributes, spec, handles).await?).is_some() {
+                return Ok(());
+            }
+            Err(attributes.forbidden(
+                "pod rejected: Pod Overhead set without corresponding RuntimeClass defined Overhead",
+            ))
+        })
     }
 }
 

@@ -5,10 +5,10 @@ use std::collections::HashSet;
 use std::sync::LazyLock;
 use std::time::Duration;
 
-use async_trait::async_trait;
 use coracle_api::meta;
 use coracle_api::meta::text;
 use coracle_api::status::Status;
+use futures::future::BoxFuture;
 use memchr::memmem::Finder;
 use serde::Deserialize;
 use serde_json::{Value, json};
@@ -64,65 +64,68 @@ const FREE_FORM_MAPS: [&str; 4] = ["matchLabels", "nodeSelector", "options", "vo
 /// The plugin.
 pub(super) struct ServiceAccount;
 
-#[async_trait]
 impl Plugin for ServiceAccount {
     fn handles(&self, attributes: &Attributes<'_>) -> bool {
         attributes.is(Operation::Create, "", "pods")
     }
 
-    async fn admit(
-        &self,
-        attributes: &Attributes<'_>,
-        object: &mut Value,
-        handles: &Handles,
-    ) -> Result<(), Status> {
-        // A mirror pod reflects a pod that is already running; it gets no account.
-        if meta::annotation(object, MIRROR_ANNOTATION).is_some() {
-            return self.validate(attributes, object, handles).await;
-        }
-        let Some(spec) = object.get_mut("spec").filter(|spec| spec.is_object()) else { return Ok(()) };
-        let named = [text(spec, "serviceAccountName"), text(spec, "serviceAccount"), DEFAULT];
-        let name = named.into_iter().find(|name| !name.is_empty()).unwrap_or(DEFAULT).to_owned();
-        spec["serviceAccountName"] = json!(name);
-        spec["serviceAccount"] = json!(name);
-        let account = find_account(attributes.namespace, &name, handles).await?.ok_or_else(|| {
-            attributes.forbidden(format!(
-                "error looking up service account {}/{name}: serviceaccount {name:?} not found",
-                attributes.namespace
-            ))
-        })?;
-        let mounts = spec.get("automountServiceAccountToken").and_then(Value::as_bool);
-        if mounts.or(account.automount_service_account_token).unwrap_or(true) {
-            mount_token(spec);
-        }
-        if items(spec, "imagePullSecrets").is_empty() && !account.image_pull_secrets.is_empty() {
-            spec["imagePullSecrets"] = json!(account.image_pull_secrets);
-        }
-        Ok(())
+    fn admit<'a>(
+        &'a self,
+        attributes: &'a Attributes<'_>,
+        object: &'a mut Value,
+        handles: &'a Handles,
+    ) -> BoxFuture<'a, Result<(), Status>> {
+        Box::pin(async move {
+            // A mirror pod reflects a pod that is already running; it gets no account.
+            if meta::annotation(object, MIRROR_ANNOTATION).is_some() {
+                return self.validate(attributes, object, handles).await;
+            }
+            let Some(spec) = object.get_mut("spec").filter(|spec| spec.is_object()) else { return Ok(()) };
+            let named = [text(spec, "serviceAccountName"), text(spec, "serviceAccount"), DEFAULT];
+            let name = named.into_iter().find(|name| !name.is_empty()).unwrap_or(DEFAULT).to_owned();
+            spec["serviceAccountName"] = json!(name);
+            spec["serviceAccount"] = json!(name);
+            let account = find_account(attributes.namespace, &name, handles).await?.ok_or_else(|| {
+                attributes.forbidden(format!(
+                    "error looking up service account {}/{name}: serviceaccount {name:?} not found",
+                    attributes.namespace
+                ))
+            })?;
+            let mounts = spec.get("automountServiceAccountToken").and_then(Value::as_bool);
+            if mounts.or(account.automount_service_account_token).unwrap_or(true) {
+                mount_token(spec);
+            }
+            if items(spec, "imagePullSecrets").is_empty() && !account.image_pull_secrets.is_empty() {
+                spec["imagePullSecrets"] = json!(account.image_pull_secrets);
+            }
+            Ok(())
+        })
     }
 
-    async fn validate(
-        &self,
-        attributes: &Attributes<'_>,
-        object: &Value,
-        handles: &Handles,
-    ) -> Result<(), Status> {
-        let spec = object.get("spec").unwrap_or(&Value::Null);
-        let reason = if meta::annotation(object, MIRROR_ANNOTATION).is_some() {
-            let found = REFERENCES.iter().find(|(names, _)| contains_field(spec, names));
-            found.map(|(_, what)| format!("a mirror pod may not {what}"))
-        } else {
-            let name = text(spec, "serviceAccountName");
-            let account = handles
-                .lister
-                .get_cached_or_latest("", "serviceaccounts", attributes.namespace, name)
-                .await?;
-            let strict = account.filter(|account| ENFORCE_FINDER.find(account.json()).is_some());
-            strict
-                .and_then(|account| account.value())
-                .and_then(|account| unlisted_secret_denial(&account, spec))
-        };
-        reason.map_or(Ok(()), |reason| Err(attributes.forbidden(reason)))
+    fn validate<'a>(
+        &'a self,
+        attributes: &'a Attributes<'_>,
+        object: &'a Value,
+        handles: &'a Handles,
+    ) -> BoxFuture<'a, Result<(), Status>> {
+        Box::pin(async move {
+            let spec = object.get("spec").unwrap_or(&Value::Null);
+            let reason = if meta::annotation(object, MIRROR_ANNOTATION).is_some() {
+                let found = REFERENCES.iter().find(|(names, _)| contains_field(spec, names));
+                found.map(|(_, what)| format!("a mirror pod may not {what}"))
+            } else {
+                let name = text(spec, "serviceAccountName");
+                let account = handles
+                    .lister
+                    .get_cached_or_latest("", "serviceaccounts", attributes.namespace, name)
+                    .await?;
+                let strict = account.filter(|account| ENFORCE_FINDER.find(account.json()).is_some());
+                strict
+                    .and_then(|account| account.value())
+                    .and_then(|account| unlisted_secret_denial(&account, spec))
+            };
+            reason.map_or(Ok(()), |reason| Err(attributes.forbidden(reason)))
+        })
     }
 }
 

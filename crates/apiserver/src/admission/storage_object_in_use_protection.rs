@@ -1,8 +1,8 @@
 //! StorageObjectInUseProtection: new volumes and claims get the finalizer that keeps them while they are in use.
 //! The volume protection controller removes it.
 
-use async_trait::async_trait;
 use coracle_api::status::Status;
+use futures::future::BoxFuture;
 use serde_json::{Value, json};
 
 use crate::admission::{Attributes, Handles, Operation, Plugin, get_or_insert};
@@ -10,26 +10,27 @@ use crate::admission::{Attributes, Handles, Operation, Plugin, get_or_insert};
 /// The plugin.
 pub(super) struct StorageObjectInUseProtection;
 
-#[async_trait]
 impl Plugin for StorageObjectInUseProtection {
     fn handles(&self, attributes: &Attributes<'_>) -> bool {
         finalizer(attributes).is_some()
     }
 
-    async fn admit(
-        &self,
-        attributes: &Attributes<'_>,
-        object: &mut Value,
-        _: &Handles,
-    ) -> Result<(), Status> {
-        let finalizers = get_or_insert(object, "metadata", json!({}))
-            .and_then(|it| get_or_insert(it, "finalizers", json!([])));
-        if let (Some(Value::Array(finalizers)), Some(name)) = (finalizers, finalizer(attributes))
-            && !finalizers.iter().any(|one| one == name)
-        {
-            finalizers.push(name.into());
-        }
-        Ok(())
+    fn admit<'a>(
+        &'a self,
+        attributes: &'a Attributes<'_>,
+        object: &'a mut Value,
+        _: &'a Handles,
+    ) -> BoxFuture<'a, Result<(), Status>> {
+        Box::pin(async move {
+            let finalizers = get_or_insert(object, "metadata", json!({}))
+                .and_then(|it| get_or_insert(it, "finalizers", json!([])));
+            if let (Some(Value::Array(finalizers)), Some(name)) = (finalizers, finalizer(attributes))
+                && !finalizers.iter().any(|one| one == name)
+            {
+                finalizers.push(name.into());
+            }
+            Ok(())
+        })
     }
 }
 

@@ -8,7 +8,6 @@ use std::collections::{BTreeSet, HashMap};
 use std::sync::Arc;
 use std::time::Duration;
 
-use async_trait::async_trait;
 use coracle_api::meta::{self, text};
 use coracle_api::status::Status;
 use coracle_api::time;
@@ -60,14 +59,24 @@ impl DefinitionStrategy {
     }
 }
 
-#[async_trait]
 impl Strategy for DefinitionStrategy {
-    async fn start(&self, registry: &Registry, shutdown: CancellationToken) -> Result<(), StartError> {
-        load_custom_resources(registry, shutdown).await
+    fn start<'a>(
+        &'a self,
+        registry: &'a Registry,
+        shutdown: CancellationToken,
+    ) -> BoxFuture<'a, Result<(), StartError>> {
+        Box::pin(load_custom_resources(registry, shutdown))
     }
 
-    async fn after_write(&self, registry: &Registry, key: &ObjectKey, _: Option<&Value>) {
-        definition_changed(registry, key.name()).await;
+    fn after_write<'a>(
+        &'a self,
+        registry: &'a Registry,
+        key: &'a ObjectKey,
+        _: Option<&'a Value>,
+    ) -> BoxFuture<'a, ()> {
+        Box::pin(async move {
+            definition_changed(registry, key.name()).await;
+        })
     }
 
     /// Adds the clean-up finalizer, so that the objects are deleted first.

@@ -1,9 +1,9 @@
 //! Namespaces: their phase, and `spec.finalizers`, which the `finalize` subresource removes.
 
-use async_trait::async_trait;
 use coracle_api::meta;
 use coracle_api::status::Status;
 use coracle_api::time;
+use futures::future::BoxFuture;
 use jiff::Timestamp;
 use serde_json::{Value, json};
 
@@ -12,22 +12,23 @@ use crate::registry::strategy::{DeleteAction, ObjectPart, Reservation, Strategy}
 
 pub(super) struct NamespaceStrategy;
 
-#[async_trait]
 impl Strategy for NamespaceStrategy {
     /// Blocks the removal of a namespace while a corrupt definition hides a resource from discovery. Objects of
     /// that resource would otherwise survive into the next namespace of the same name.
-    async fn reserve(
-        &self,
-        registry: &Registry,
-        _: Option<&Value>,
-        new: Option<&mut Value>,
+    fn reserve<'a>(
+        &'a self,
+        registry: &'a Registry,
+        _: Option<&'a Value>,
+        new: Option<&'a mut Value>,
         _: bool,
-    ) -> Result<Option<Box<dyn Reservation>>, Status> {
-        if new.is_none() {
-            registry.lister().list("apiextensions.k8s.io", "customresourcedefinitions").await?;
-            registry.lister().list("apiregistration.k8s.io", "apiservices").await?;
-        }
-        Ok(None)
+    ) -> BoxFuture<'a, Result<Option<Box<dyn Reservation>>, Status>> {
+        Box::pin(async move {
+            if new.is_none() {
+                registry.lister().list("apiextensions.k8s.io", "customresourcedefinitions").await?;
+                registry.lister().list("apiregistration.k8s.io", "apiservices").await?;
+            }
+            Ok(None)
+        })
     }
 
     fn prepare_for_update(&self, part: ObjectPart, new: &mut Value, old: &Value) {

@@ -2,7 +2,6 @@
 
 use std::sync::Arc;
 
-use async_trait::async_trait;
 use coracle_api::meta;
 use coracle_api::meta::text;
 use coracle_api::resource::Subresource;
@@ -36,13 +35,14 @@ const OLD_POLICY: &str = "policy/v1beta1";
 
 pub(super) struct PodStrategy;
 
-#[async_trait]
 impl Strategy for PodStrategy {
     /// Loads the pod cache, which the Node authorizer needs.
-    async fn post_start(&self, registry: &Registry) {
-        if let Err(status) = registry.0.lister.list("", "pods").await {
-            tracing::warn!(%status, "failed to list pods, retrying on the next request");
-        }
+    fn post_start<'a>(&'a self, registry: &'a Registry) -> BoxFuture<'a, ()> {
+        Box::pin(async move {
+            if let Err(status) = registry.0.lister.list("", "pods").await {
+                tracing::warn!(%status, "failed to list pods, retrying on the next request");
+            }
+        })
     }
 
     /// Unscheduled and finished pods get no grace; the kubelet completes the deletion of the others.

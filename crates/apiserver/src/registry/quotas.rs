@@ -9,9 +9,9 @@ use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
 use std::sync::Arc;
 use std::time::Duration;
 
-use async_trait::async_trait;
 use coracle_api::meta;
 use coracle_api::status::Status;
+use futures::future::BoxFuture;
 use serde_json::Value;
 use tokio::sync::{Mutex, MutexGuard};
 
@@ -57,16 +57,24 @@ impl QuotaStrategy {
     }
 }
 
-#[async_trait]
 impl Strategy for QuotaStrategy {
-    async fn post_start(&self, registry: &Registry) {
-        sync_new_quotas(registry).await;
+    fn post_start<'a>(&'a self, registry: &'a Registry) -> BoxFuture<'a, ()> {
+        Box::pin(async move {
+            sync_new_quotas(registry).await;
+        })
     }
 
-    async fn after_write(&self, registry: &Registry, _: &ObjectKey, new: Option<&Value>) {
-        if let Some(quota) = new {
-            quota_changed(registry, quota);
-        }
+    fn after_write<'a>(
+        &'a self,
+        registry: &'a Registry,
+        _: &'a ObjectKey,
+        new: Option<&'a Value>,
+    ) -> BoxFuture<'a, ()> {
+        Box::pin(async move {
+            if let Some(quota) = new {
+                quota_changed(registry, quota);
+            }
+        })
     }
 }
 

@@ -11,11 +11,11 @@ use std::ops::RangeInclusive;
 use std::sync::Arc;
 use std::time::Duration;
 
-use async_trait::async_trait;
 use bytes::Bytes;
 use coracle_api::meta::text;
 use coracle_api::status::Status;
 use coracle_store::{EventKind, KeyRange, Kv, Op, PutRequest, RangeRequest, WatchMessage, WatchRequest};
+use futures::future::BoxFuture;
 use parking_lot::Mutex;
 use serde_json::Value;
 use tokio_util::sync::CancellationToken;
@@ -77,43 +77,50 @@ impl ServiceStrategy {
     }
 }
 
-#[async_trait]
 impl Strategy for ServiceStrategy {
-    async fn start(&self, registry: &Registry, shutdown: CancellationToken) -> Result<(), StartError> {
-        start_service_allocators(registry, &self.allocators, shutdown).await
+    fn start<'a>(
+        &'a self,
+        registry: &'a Registry,
+        shutdown: CancellationToken,
+    ) -> BoxFuture<'a, Result<(), StartError>> {
+        Box::pin(start_service_allocators(registry, &self.allocators, shutdown))
     }
 
     fn may_conflict(&self) -> bool {
         true
     }
 
-    async fn reserve(
-        &self,
-        _: &Registry,
-        old: Option<&Value>,
-        new: Option<&mut Value>,
+    fn reserve<'a>(
+        &'a self,
+        _: &'a Registry,
+        old: Option<&'a Value>,
+        new: Option<&'a mut Value>,
         dry_run: bool,
-    ) -> Result<Option<Box<dyn Reservation>>, Status> {
-        let allocators = &self.allocators;
-        let reservation: Box<dyn Reservation> = match (old, new) {
-            (old, Some(new)) => Box::new(allocators.reserve(new, old, dry_run)?),
-            (Some(old), None) => allocators.free(allocators.allocation_of(old)),
-            (None, None) => return Ok(None),
-        };
-        Ok(Some(reservation))
+    ) -> BoxFuture<'a, Result<Option<Box<dyn Reservation>>, Status>> {
+        Box::pin(async move {
+            let allocators = &self.allocators;
+            let reservation: Box<dyn Reservation> = match (old, new) {
+                (old, Some(new)) => Box::new(allocators.reserve(new, old, dry_run)?),
+                (Some(old), None) => allocators.free(allocators.allocation_of(old)),
+                (None, None) => return Ok(None),
+            };
+            Ok(Some(reservation))
+        })
     }
 
-    async fn release_corrupt(
-        &self,
-        registry: &Registry,
-        key: &ObjectKey,
-        transaction: &mut Transaction,
-    ) -> Result<Option<Box<dyn Reservation>>, Status> {
-        let claimed = Allocation::claimed_by(&*registry.0.storage.kv, key).await?;
-        for address in &claimed.addresses {
-            transaction.add_delete(addresses::key_of(*address).bytes());
-        }
-        Ok(Some(self.allocators.free(claimed)))
+    fn release_corrupt<'a>(
+        &'a self,
+        registry: &'a Registry,
+        key: &'a ObjectKey,
+        transaction: &'a mut Transaction,
+    ) -> BoxFuture<'a, Result<Option<Box<dyn Reservation>>, Status>> {
+        Box::pin(async move {
+            let claimed = Allocation::claimed_by(&*registry.0.storage.kv, key).await?;
+            for address in &claimed.addresses {
+                transaction.add_delete(addresses::key_of(*address).bytes());
+            }
+            Ok(Some(self.allocators.free(claimed)))
+        })
     }
 
     fn extend_transaction(
@@ -141,7 +148,6 @@ struct Allocation {
     ports: BTreeSet<u16>,
 }
 
-#[async_trait]
 impl Reservation for ServiceReservation {
     fn add_to(&self, transaction: &mut Transaction, owner: &Bytes) {
         for claim in self.taken.claims() {
@@ -152,8 +158,8 @@ impl Reservation for ServiceReservation {
         }
     }
 
-    async fn refresh(&self, kv: &dyn Kv) -> Result<(), StorageError> {
-        self.allocators.refresh(kv).await.map(drop)
+    fn refresh<'a>(&'a self, kv: &'a dyn Kv) -> BoxFuture<'a, Result<(), StorageError>> {
+        Box::pin(async move { self.allocators.refresh(kv).await.map(drop) })
     }
 
     fn commit(mut self: Box<Self>) {

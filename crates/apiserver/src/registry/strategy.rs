@@ -6,7 +6,6 @@
 use std::any::Any;
 use std::sync::Arc;
 
-use async_trait::async_trait;
 use bytes::Bytes;
 use coracle_api::field::FieldErrors;
 use coracle_api::resource::Subresource;
@@ -27,18 +26,23 @@ use crate::storage::{ObjectKey, StorageError, Transaction};
 /// Per-kind hooks into writes. The defaults suit ordinary kinds.
 ///
 /// Each registry constructs its own strategies, so a kind keeps its state in its strategy's fields.
-#[async_trait]
 pub(crate) trait Strategy: Any + Send + Sync {
     /// Loads the kind's state before the registry serves. Tasks that it spawns end with `shutdown`.
     ///
     /// # Errors
     /// [`StartError`] if the store fails or holds undecodable objects.
-    async fn start(&self, _registry: &Registry, _shutdown: CancellationToken) -> Result<(), StartError> {
-        Ok(())
+    fn start<'a>(
+        &'a self,
+        _registry: &'a Registry,
+        _shutdown: CancellationToken,
+    ) -> BoxFuture<'a, Result<(), StartError>> {
+        Box::pin(async move { Ok(()) })
     }
 
     /// Runs once in the background after every kind has started. Requests do not wait for it.
-    async fn post_start(&self, _registry: &Registry) {}
+    fn post_start<'a>(&'a self, _registry: &'a Registry) -> BoxFuture<'a, ()> {
+        Box::pin(async move {})
+    }
 
     /// Completes a new object after mutating admission, before validation. Runs for dry runs and retries too.
     fn prepare_for_create(&self, _object: &mut Value, _user: &UserInfo) {}
@@ -71,14 +75,14 @@ pub(crate) trait Strategy: Any + Send + Sync {
     ///
     /// # Errors
     /// If allocation fails.
-    async fn reserve(
-        &self,
-        _registry: &Registry,
-        _old: Option<&Value>,
-        _new: Option<&mut Value>,
+    fn reserve<'a>(
+        &'a self,
+        _registry: &'a Registry,
+        _old: Option<&'a Value>,
+        _new: Option<&'a mut Value>,
         _dry_run: bool,
-    ) -> Result<Option<Box<dyn Reservation>>, Status> {
-        Ok(None)
+    ) -> BoxFuture<'a, Result<Option<Box<dyn Reservation>>, Status>> {
+        Box::pin(async move { Ok(None) })
     }
 
     /// Adds the writes that must commit atomically with the change from `old` to `new`. It must do nothing
@@ -100,17 +104,24 @@ pub(crate) trait Strategy: Any + Send + Sync {
     ///
     /// # Errors
     /// If the store cannot be read.
-    async fn release_corrupt(
-        &self,
-        _registry: &Registry,
-        _key: &ObjectKey,
-        _transaction: &mut Transaction,
-    ) -> Result<Option<Box<dyn Reservation>>, Status> {
-        Ok(None)
+    fn release_corrupt<'a>(
+        &'a self,
+        _registry: &'a Registry,
+        _key: &'a ObjectKey,
+        _transaction: &'a mut Transaction,
+    ) -> BoxFuture<'a, Result<Option<Box<dyn Reservation>>, Status>> {
+        Box::pin(async move { Ok(None) })
     }
 
     /// Runs after a committed write; `new` is `None` after a deletion.
-    async fn after_write(&self, _registry: &Registry, _key: &ObjectKey, _new: Option<&Value>) {}
+    fn after_write<'a>(
+        &'a self,
+        _registry: &'a Registry,
+        _key: &'a ObjectKey,
+        _new: Option<&'a Value>,
+    ) -> BoxFuture<'a, ()> {
+        Box::pin(async move {})
+    }
 
     /// Rejects the deletion of a protected object.
     ///
@@ -154,7 +165,6 @@ pub(crate) trait Strategy: Any + Send + Sync {
 }
 
 /// What a strategy holds for one attempt of a write. Dropping it without a commit rolls it back.
-#[async_trait]
 pub(crate) trait Reservation: Send + Sync {
     /// Adds the claims to the write of the object at `owner`.
     fn add_to(&self, transaction: &mut Transaction, owner: &Bytes);
@@ -163,7 +173,7 @@ pub(crate) trait Reservation: Send + Sync {
     ///
     /// # Errors
     /// The store's error, if the read fails.
-    async fn refresh(&self, kv: &dyn Kv) -> Result<(), StorageError>;
+    fn refresh<'a>(&'a self, kv: &'a dyn Kv) -> BoxFuture<'a, Result<(), StorageError>>;
 
     /// Keeps the new allocations and releases the freed ones, after a successful write.
     fn commit(self: Box<Self>);

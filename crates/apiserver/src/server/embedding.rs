@@ -3,7 +3,6 @@
 use std::convert::Infallible;
 use std::sync::Arc;
 
-use async_trait::async_trait;
 use axum::body::Body;
 use coracle_api::status::Status;
 use coracle_api::user::UserInfo;
@@ -19,7 +18,6 @@ pub type Handler =
     Arc<dyn Fn(Request<Body>) -> BoxFuture<'static, Result<Response<Body>, Infallible>> + Send + Sync>;
 
 /// The authenticated user of a request to a [`crate::config::Mount`], with the means to authorize them.
-#[async_trait]
 pub trait Access: Send + Sync {
     /// The user.
     fn user(&self) -> &UserInfo;
@@ -32,13 +30,13 @@ pub trait Access: Send + Sync {
     ///
     /// # Errors
     /// 403, worded as for every resource.
-    async fn authorize(
-        &self,
+    fn authorize<'a>(
+        &'a self,
         verb: Verb,
-        group_and_plural: (&str, &str),
-        namespace: Option<&str>,
-        name: Option<&str>,
-    ) -> Result<(), Status>;
+        group_and_plural: (&'a str, &'a str),
+        namespace: Option<&'a str>,
+        name: Option<&'a str>,
+    ) -> BoxFuture<'a, Result<(), Status>>;
 
     /// The API, for requests that are authenticated by their [`UserInfo`] extension. It keeps the server alive,
     /// so a mount must not store it.
@@ -49,26 +47,33 @@ pub trait Access: Send + Sync {
 }
 
 /// The server, as its [`crate::config::Frontend`] sees it.
-#[async_trait]
 pub trait Backend: Send + Sync {
     /// Authenticates a request and starts auditing it.
     ///
     /// # Errors
     /// 401 without credentials; 403 for a node or a cross-origin upgrade.
-    async fn identify(&self, parts: &Parts) -> Result<(UserInfo, AuthenticationMethod), Status>;
+    fn identify<'a>(
+        &'a self,
+        parts: &'a Parts,
+    ) -> BoxFuture<'a, Result<(UserInfo, AuthenticationMethod), Status>>;
 
     /// Whether the user may make such a request.
     ///
     /// # Errors
     /// 403, worded as for the request itself.
-    async fn authorize(&self, user: &UserInfo, method: &Method, path: &str) -> Result<(), Status>;
+    fn authorize<'a>(
+        &'a self,
+        user: &'a UserInfo,
+        method: &'a Method,
+        path: &'a str,
+    ) -> BoxFuture<'a, Result<(), Status>>;
 
     /// Handles a request as `user`.
-    async fn call(&self, user: UserInfo, request: Request<Body>) -> Response<Body>;
+    fn call(&self, user: UserInfo, request: Request<Body>) -> BoxFuture<'_, Response<Body>>;
 
     /// Like [`Backend::call`], for a `proxy` subresource whose root the browser sees at `prefix`. An empty
     /// prefix means that the page has its own host, and so needs no sandbox.
-    async fn proxy(&self, user: UserInfo, prefix: String, request: Request<Body>) -> Response<Body>;
+    fn proxy(&self, user: UserInfo, prefix: String, request: Request<Body>) -> BoxFuture<'_, Response<Body>>;
 
     /// Canceled when the server stops.
     fn shutdown_token(&self) -> CancellationToken;

@@ -9,7 +9,8 @@ use std::hash::Hash;
 use std::sync::Arc;
 use std::time::Duration;
 
-use coracle_metrics::{Component, Exposition, Registration, Registry, Source, async_trait};
+use coracle_metrics::{Component, Exposition, Registration, Registry, Source};
+use futures::future::BoxFuture;
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 use tokio::time::Instant;
@@ -269,16 +270,17 @@ struct QueueSource<K> {
     metrics: QueueMetrics,
 }
 
-#[async_trait]
 impl<K: Send + 'static> Source for QueueSource<K> {
-    async fn collect(&self, exposition: &mut Exposition) {
-        let state = self.queue.shared.state.lock();
-        let Some(series) = &state.metrics else { return };
-        let running = || state.processing.values().map(Instant::elapsed);
-        series.depth.set(state.dirty.len());
-        series.unfinished_work.set(running().sum::<Duration>());
-        series.longest_running.set(running().max().unwrap_or_default());
-        exposition.add(&self.metrics);
+    fn collect<'a>(&'a self, exposition: &'a mut Exposition) -> BoxFuture<'a, ()> {
+        Box::pin(async move {
+            let state = self.queue.shared.state.lock();
+            let Some(series) = &state.metrics else { return };
+            let running = || state.processing.values().map(Instant::elapsed);
+            series.depth.set(state.dirty.len());
+            series.unfinished_work.set(running().sum::<Duration>());
+            series.longest_running.set(running().max().unwrap_or_default());
+            exposition.add(&self.metrics);
+        })
     }
 }
 

@@ -1,6 +1,7 @@
 //! The node lifecycle controller's metrics, under kube-controller-manager's names.
 
-use coracle_metrics::{Exposition, MetricSet as _, Source, async_trait, metrics};
+use coracle_metrics::{Exposition, MetricSet as _, Source, metrics};
+use futures::future::BoxFuture;
 
 use super::SharedZones;
 
@@ -20,17 +21,18 @@ metrics! {
 /// Computes [`ZoneMetrics`] on scrape.
 pub(crate) struct ZoneSource(pub(crate) SharedZones);
 
-#[async_trait]
 impl Source for ZoneSource {
-    async fn collect(&self, exposition: &mut Exposition) {
-        let metrics = ZoneMetrics::for_scrape();
-        for zone in self.0.lock().statistics() {
-            let ready_percent = (100 * (zone.size - zone.unready)).checked_div(zone.size).unwrap_or(100);
-            metrics.health.with([zone.key]).set(ready_percent);
-            metrics.size.with([zone.key]).set(zone.size);
-            metrics.unready.with([zone.key]).set(zone.unready);
-            metrics.evictions.with([zone.key]).add(zone.evictions);
-        }
-        exposition.add(&metrics);
+    fn collect<'a>(&'a self, exposition: &'a mut Exposition) -> BoxFuture<'a, ()> {
+        Box::pin(async move {
+            let metrics = ZoneMetrics::for_scrape();
+            for zone in self.0.lock().statistics() {
+                let ready_percent = (100 * (zone.size - zone.unready)).checked_div(zone.size).unwrap_or(100);
+                metrics.health.with([zone.key]).set(ready_percent);
+                metrics.size.with([zone.key]).set(zone.size);
+                metrics.unready.with([zone.key]).set(zone.unready);
+                metrics.evictions.with([zone.key]).add(zone.evictions);
+            }
+            exposition.add(&metrics);
+        })
     }
 }

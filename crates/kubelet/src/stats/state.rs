@@ -2,8 +2,9 @@
 
 use std::sync::Arc;
 
-use coracle_metrics::{Exposition, MetricSet as _, Source, async_trait, metrics};
+use coracle_metrics::{Exposition, MetricSet as _, Source, metrics};
 use coracle_objects::object::is_finished;
+use futures::future::BoxFuture;
 
 use super::claims::ClaimStats;
 use crate::config::Config;
@@ -40,13 +41,14 @@ impl StateSource {
     }
 }
 
-#[async_trait]
 impl Source for StateSource {
-    async fn collect(&self, exposition: &mut Exposition) {
-        let pods: Vec<_> = self.pods.all().iter().map(|entry| entry.observed()).collect();
-        exposition.add(&StateMetrics::of(&self.config.node_name, &pods));
-        let claims = self.claims.metrics(&self.config, &pods).await;
-        exposition.add(&claims);
+    fn collect<'a>(&'a self, exposition: &'a mut Exposition) -> BoxFuture<'a, ()> {
+        Box::pin(async move {
+            let pods: Vec<_> = self.pods.all().iter().map(|entry| entry.observed()).collect();
+            exposition.add(&StateMetrics::of(&self.config.node_name, &pods));
+            let claims = self.claims.metrics(&self.config, &pods).await;
+            exposition.add(&claims);
+        })
     }
 }
 

@@ -7,7 +7,6 @@ use std::io;
 use std::path::PathBuf;
 use std::sync::Arc;
 
-use async_trait::async_trait;
 use coracle_hint::Message;
 use coracle_host_interfaces::files::Files;
 use coracle_host_interfaces::keyvalue::{self, cluster};
@@ -15,6 +14,7 @@ use coracle_host_interfaces::{Container, HttpBody};
 use coracle_telemetry::Logger;
 use coracle_util::budget::Budget;
 use coracle_util::io::BoxIo;
+use futures::future::BoxFuture;
 use rustls::ClientConfig;
 
 use self::directory_store::DirectoryStore;
@@ -38,7 +38,6 @@ pub(crate) struct ContainerAccess {
     pub(crate) cluster: Option<cluster::Client>,
 }
 
-#[async_trait]
 impl Container for ContainerAccess {
     fn namespace(&self) -> &str {
         &self.namespace
@@ -48,19 +47,23 @@ impl Container for ContainerAccess {
         &self.budget
     }
 
-    async fn connect(&self, host: &str, port: u16) -> io::Result<BoxIo> {
-        let stream = self.http_client.connect(host, port).await;
-        Ok(Box::new(stream.map_err(|error| io::Error::new(error.io_kind(), error))?))
+    fn connect<'a>(&'a self, host: &'a str, port: u16) -> BoxFuture<'a, io::Result<BoxIo>> {
+        Box::pin(async move {
+            let stream = self.http_client.connect(host, port).await;
+            Ok(Box::new(stream.map_err(|error| io::Error::new(error.io_kind(), error))?) as _)
+        })
     }
 
-    async fn tls_config(&self) -> io::Result<Arc<ClientConfig>> {
-        let mut config = ClientConfig::clone(&*self.http_client.tls_config().await?);
-        config.alpn_protocols.clear();
-        Ok(Arc::new(config))
+    fn tls_config(&self) -> BoxFuture<'_, io::Result<Arc<ClientConfig>>> {
+        Box::pin(async move {
+            let mut config = ClientConfig::clone(&*self.http_client.tls_config().await?);
+            config.alpn_protocols.clear();
+            Ok(Arc::new(config))
+        })
     }
 
-    async fn send(&self, request: http::Request<HttpBody>) -> io::Result<http::Response<HttpBody>> {
-        Arc::clone(&self.http_client).send_for_capability(request).await
+    fn send(&self, request: http::Request<HttpBody>) -> BoxFuture<'_, io::Result<http::Response<HttpBody>>> {
+        Box::pin(Arc::clone(&self.http_client).send_for_capability(request))
     }
 
     fn files(&self) -> io::Result<Arc<dyn Files>> {
@@ -71,8 +74,10 @@ impl Container for ContainerAccess {
         self.files.as_ref().ok_or(io::ErrorKind::Unsupported)?.private_file(path)
     }
 
-    async fn run_blocking(&self, job: Box<dyn FnOnce() + Send>) {
-        self.threads.scope(spawn_blocking(job)).await;
+    fn run_blocking(&self, job: Box<dyn FnOnce() + Send>) -> BoxFuture<'_, ()> {
+        Box::pin(async move {
+            self.threads.scope(spawn_blocking(job)).await;
+        })
     }
 
     fn log(&self, line: String) {
@@ -85,18 +90,25 @@ impl Container for ContainerAccess {
         self.logger.as_ref()
     }
 
-    async fn read_file(&self, path: &str, bytes_max: u64) -> io::Result<Option<Vec<u8>>> {
-        let Some(files) = self.files.clone() else { return Ok(None) };
-        let path = path.to_owned();
-        match spawn_blocking(move || files.read(&path, bytes_max)).await {
-            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
-            read => read.map(Some),
-        }
+    fn read_file<'a>(&'a self, path: &'a str, bytes_max: u64) -> BoxFuture<'a, io::Result<Option<Vec<u8>>>> {
+        Box::pin(async move {
+            let Some(files) = self.files.clone() else { return Ok(None) };
+            let path = path.to_owned();
+            match spawn_blocking(move || files.read(&path, bytes_max)).await {
+                Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
+                read => read.map(Some),
+            }
+        })
     }
 
-    async fn open_directory_store(&self, path: &str) -> Result<Arc<dyn keyvalue::Store>, keyvalue::Error> {
-        let files = self.files.clone().ok_or(keyvalue::Error::NoSuchStore)?;
-        Ok(Arc::new(DirectoryStore::open(files, self.budget.clone(), path).await?))
+    fn open_directory_store<'a>(
+        &'a self,
+        path: &'a str,
+    ) -> BoxFuture<'a, Result<Arc<dyn keyvalue::Store>, keyvalue::Error>> {
+        Box::pin(async move {
+            let files = self.files.clone().ok_or(keyvalue::Error::NoSuchStore)?;
+            Ok(Arc::new(DirectoryStore::open(files, self.budget.clone(), path).await?) as _)
+        })
     }
 
     fn open_cluster_store(&self, name: &str) -> Result<Arc<dyn keyvalue::Store>, keyvalue::Error> {

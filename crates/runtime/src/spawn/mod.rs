@@ -7,6 +7,7 @@ use std::future::Future;
 use std::sync::Arc;
 
 use coracle_util::budget::{Budget, Resource};
+use futures::future::BoxFuture;
 use tokio::task::JoinHandle;
 use wasmtime_wasi::async_trait;
 use wasmtime_wasi::p2::Pollable;
@@ -39,7 +40,6 @@ pub(crate) struct Environment {
 }
 
 /// The container operations needed to spawn processes.
-#[async_trait]
 pub(crate) trait Container: Send + Sync {
     /// The container's file system.
     fn files(&self) -> &ContainerFs;
@@ -51,14 +51,14 @@ pub(crate) trait Container: Send + Sync {
     ///
     /// # Errors
     /// [`SpawnError`].
-    async fn start_program(
+    fn start_program(
         self: Arc<Self>,
         args: Vec<String>,
         environment: Environment,
         stdio: Stdio,
         signals: Signals,
         parent: u32,
-    ) -> Result<(u32, JoinHandle<Exit>), SpawnError>;
+    ) -> BoxFuture<'static, Result<(u32, JoinHandle<Exit>), SpawnError>>;
 }
 
 /// The context for spawning children: the container, the parent process and its stdio.

@@ -7,7 +7,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use coracle_backup::schedule::ScheduledBackup;
-use coracle_metrics::{Exposition, MetricSet as _, Source, async_trait, metrics};
+use coracle_metrics::{Exposition, MetricSet as _, Source, metrics};
+use futures::future::BoxFuture;
 use jiff::Timestamp;
 use parking_lot::Mutex;
 use serde::Serialize;
@@ -126,23 +127,24 @@ impl BackupStatus {
     }
 }
 
-#[async_trait]
 impl Source for BackupLog {
-    async fn collect(&self, exposition: &mut Exposition) {
-        let (status, metrics) = (self.status(), BackupMetrics::for_scrape());
-        metrics.attempts.with(["success"]).add(status.successes);
-        metrics.attempts.with(["failure"]).add(status.failures);
-        metrics.interval.with([]).set(status.interval_seconds);
-        for (family, time) in [
-            (&metrics.last_success, status.last_success()),
-            (&metrics.last_failure, status.last_failure.as_ref().map(|failure| failure.time)),
-            (&metrics.next, status.next_attempt),
-        ] {
-            if let Some(time) = time {
-                family.with([]).set(time);
+    fn collect<'a>(&'a self, exposition: &'a mut Exposition) -> BoxFuture<'a, ()> {
+        Box::pin(async move {
+            let (status, metrics) = (self.status(), BackupMetrics::for_scrape());
+            metrics.attempts.with(["success"]).add(status.successes);
+            metrics.attempts.with(["failure"]).add(status.failures);
+            metrics.interval.with([]).set(status.interval_seconds);
+            for (family, time) in [
+                (&metrics.last_success, status.last_success()),
+                (&metrics.last_failure, status.last_failure.as_ref().map(|failure| failure.time)),
+                (&metrics.next, status.next_attempt),
+            ] {
+                if let Some(time) = time {
+                    family.with([]).set(time);
+                }
             }
-        }
-        exposition.add(&metrics);
+            exposition.add(&metrics);
+        })
     }
 }
 

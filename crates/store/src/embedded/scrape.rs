@@ -2,7 +2,8 @@
 
 use std::sync::{Arc, Weak, atomic::Ordering};
 
-use coracle_metrics::{Component, Exposition, MetricSet as _, Registration, Registry, Source, async_trait};
+use coracle_metrics::{Component, Exposition, MetricSet as _, Registration, Registry, Source};
+use futures::future::BoxFuture;
 use openraft::{Instant as _, ServerState, async_runtime::watch::WatchReceiver};
 
 use super::{Embedded, LEADER_WAIT};
@@ -74,24 +75,25 @@ impl Embedded {
 /// Does not keep the store open.
 struct StoreSource(Weak<Embedded>);
 
-#[async_trait]
 impl Source for StoreSource {
-    async fn collect(&self, exposition: &mut Exposition) {
-        let Some(node) = self.0.upgrade() else { return };
-        exposition.add(&node.member_metrics());
-        // A gauge has no series until it is first used.
-        node.consensus_metrics.proposals_pending.with([]);
-        exposition.add(&node.consensus_metrics);
-        if !node.settings.ephemeral {
-            exposition.add(node.disk_health.metrics());
-        }
-        if let Some(peers) = &node.peers {
-            let members: Vec<_> = node.members().iter().map(|member| member_label(member.id)).collect();
-            peers.metrics().retain(&members);
-            exposition.add(peers.metrics());
-        }
-        if let Some(grpc) = node.grpc_metrics.get() {
-            exposition.add(grpc);
-        }
+    fn collect<'a>(&'a self, exposition: &'a mut Exposition) -> BoxFuture<'a, ()> {
+        Box::pin(async move {
+            let Some(node) = self.0.upgrade() else { return };
+            exposition.add(&node.member_metrics());
+            // A gauge has no series until it is first used.
+            node.consensus_metrics.proposals_pending.with([]);
+            exposition.add(&node.consensus_metrics);
+            if !node.settings.ephemeral {
+                exposition.add(node.disk_health.metrics());
+            }
+            if let Some(peers) = &node.peers {
+                let members: Vec<_> = node.members().iter().map(|member| member_label(member.id)).collect();
+                peers.metrics().retain(&members);
+                exposition.add(peers.metrics());
+            }
+            if let Some(grpc) = node.grpc_metrics.get() {
+                exposition.add(grpc);
+            }
+        })
     }
 }

@@ -2,13 +2,13 @@
 
 use std::fmt::Display;
 
-use async_trait::async_trait;
 use coracle_api::meta::{self, name, text};
 use coracle_api::status::Status;
 use coracle_api_semantics::cel::CelValue;
 use coracle_api_semantics::decode;
 use coracle_api_semantics::managed::{self, ResetFields, Writer};
 use coracle_api_semantics::patch;
+use futures::future::BoxFuture;
 use serde_json::Value;
 
 use super::scope::{ExpressionError, Scope};
@@ -24,43 +24,46 @@ impl Default for Mutating {
     }
 }
 
-#[async_trait]
 impl Plugin for Mutating {
     fn handles(&self, attributes: &Attributes<'_>) -> bool {
         Policies::applies_to(attributes) && attributes.operation != Operation::Delete
     }
 
-    async fn admit(
-        &self,
-        attributes: &Attributes<'_>,
-        object: &mut Value,
-        handles: &Handles,
-    ) -> Result<(), Status> {
-        let invocations = self.0.invocations(attributes, object, handles).await?;
-        let mut failures = Vec::new();
-        for invocation in invocations {
-            Box::pin(apply_policy(&invocation, attributes, object, handles, &mut failures)).await?;
-            if text(&invocation.policy.spec, "reinvocationPolicy") == "IfNeeded" {
-                attributes.output.record_invocation(invocation.id(), object);
+    fn admit<'a>(
+        &'a self,
+        attributes: &'a Attributes<'_>,
+        object: &'a mut Value,
+        handles: &'a Handles,
+    ) -> BoxFuture<'a, Result<(), Status>> {
+        Box::pin(async move {
+            let invocations = self.0.invocations(attributes, object, handles).await?;
+            let mut failures = Vec::new();
+            for invocation in invocations {
+                Box::pin(apply_policy(&invocation, attributes, object, handles, &mut failures)).await?;
+                if text(&invocation.policy.spec, "reinvocationPolicy") == "IfNeeded" {
+                    attributes.output.record_invocation(invocation.id(), object);
+                }
             }
-        }
-        reject_failures(attributes, failures)
+            reject_failures(attributes, failures)
+        })
     }
 
-    async fn reinvoke(
-        &self,
-        attributes: &Attributes<'_>,
-        object: &mut Value,
-        handles: &Handles,
-    ) -> Result<(), Status> {
-        let invocations = self.0.invocations(attributes, object, handles).await?;
-        let mut failures = Vec::new();
-        for invocation in invocations {
-            if attributes.output.should_reinvoke(&invocation.id(), object) {
-                Box::pin(apply_policy(&invocation, attributes, object, handles, &mut failures)).await?;
+    fn reinvoke<'a>(
+        &'a self,
+        attributes: &'a Attributes<'_>,
+        object: &'a mut Value,
+        handles: &'a Handles,
+    ) -> BoxFuture<'a, Result<(), Status>> {
+        Box::pin(async move {
+            let invocations = self.0.invocations(attributes, object, handles).await?;
+            let mut failures = Vec::new();
+            for invocation in invocations {
+                if attributes.output.should_reinvoke(&invocation.id(), object) {
+                    Box::pin(apply_policy(&invocation, attributes, object, handles, &mut failures)).await?;
+                }
             }
-        }
-        reject_failures(attributes, failures)
+            reject_failures(attributes, failures)
+        })
     }
 }
 

@@ -2,10 +2,10 @@
 
 use std::time::Instant;
 
-use async_trait::async_trait;
 use coracle_api::meta::{name, text};
 use coracle_api::status::Status;
 use coracle_api_semantics::cel::CelValue;
+use futures::future::BoxFuture;
 use serde_json::{Value, json};
 
 use super::scope::{ExpressionError, Scope};
@@ -49,23 +49,24 @@ impl Denial {
     }
 }
 
-#[async_trait]
 impl Plugin for Validating {
     fn handles(&self, attributes: &Attributes<'_>) -> bool {
         Policies::applies_to(attributes)
     }
 
-    async fn validate(
-        &self,
-        attributes: &Attributes<'_>,
-        object: &Value,
-        handles: &Handles,
-    ) -> Result<(), Status> {
-        let invocations = self.0.invocations(attributes, object, handles).await?;
-        if invocations.is_empty() {
-            return Ok(());
-        }
-        Box::pin(enforce(invocations, attributes, object, handles)).await
+    fn validate<'a>(
+        &'a self,
+        attributes: &'a Attributes<'_>,
+        object: &'a Value,
+        handles: &'a Handles,
+    ) -> BoxFuture<'a, Result<(), Status>> {
+        Box::pin(async move {
+            let invocations = self.0.invocations(attributes, object, handles).await?;
+            if invocations.is_empty() {
+                return Ok(());
+            }
+            Box::pin(enforce(invocations, attributes, object, handles)).await
+        })
     }
 }
 

@@ -6,11 +6,10 @@ mod call;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use async_trait::async_trait;
 use coracle_api::meta::{self, text};
 use coracle_api::status::Status;
 use coracle_api_semantics::patch;
-use futures::future::join_all;
+use futures::future::{BoxFuture, join_all};
 use serde_json::{Value, json};
 
 use super::compiled::CompileCache;
@@ -237,28 +236,27 @@ impl Mutating {
     }
 }
 
-#[async_trait]
 impl Plugin for Mutating {
     fn handles(&self, attributes: &Attributes<'_>) -> bool {
         webhooks_apply(attributes)
     }
 
-    async fn admit(
-        &self,
-        attributes: &Attributes<'_>,
-        object: &mut Value,
-        handles: &Handles,
-    ) -> Result<(), Status> {
-        self.run(attributes, object, handles, false).await
+    fn admit<'a>(
+        &'a self,
+        attributes: &'a Attributes<'_>,
+        object: &'a mut Value,
+        handles: &'a Handles,
+    ) -> BoxFuture<'a, Result<(), Status>> {
+        Box::pin(self.run(attributes, object, handles, false))
     }
 
-    async fn reinvoke(
-        &self,
-        attributes: &Attributes<'_>,
-        object: &mut Value,
-        handles: &Handles,
-    ) -> Result<(), Status> {
-        self.run(attributes, object, handles, true).await
+    fn reinvoke<'a>(
+        &'a self,
+        attributes: &'a Attributes<'_>,
+        object: &'a mut Value,
+        handles: &'a Handles,
+    ) -> BoxFuture<'a, Result<(), Status>> {
+        Box::pin(self.run(attributes, object, handles, true))
     }
 }
 
@@ -282,7 +280,6 @@ impl Validating {
     }
 }
 
-#[async_trait]
 impl Plugin for Validating {
     fn handles(&self, attributes: &Attributes<'_>) -> bool {
         webhooks_apply(attributes) && !attributes.row.is(self.kind.0, self.kind.1)
@@ -292,23 +289,25 @@ impl Plugin for Validating {
         (self.kind == COMPONENT_POLICIES).then_some("WasmAdmissionPolicy")
     }
 
-    async fn validate(
-        &self,
-        attributes: &Attributes<'_>,
-        object: &Value,
-        handles: &Handles,
-    ) -> Result<(), Status> {
-        let configurations = load_webhooks(self.kind, &self.compiled, self.compile, handles).await?;
-        if configurations.is_empty() {
-            return Ok(());
-        }
-        let namespace = namespace_of(attributes, handles).await?;
-        let all = configurations.iter().flat_map(|configuration| configuration.iter());
-        let calls = all.map(|hook| hook.invoke(attributes, object, &namespace, handles, false));
-        let started_at = Instant::now();
-        let results = join_all(calls).await;
-        Observed::add_wait(started_at.elapsed());
-        results.into_iter().try_for_each(|result| result.map(drop))
+    fn validate<'a>(
+        &'a self,
+        attributes: &'a Attributes<'_>,
+        object: &'a Value,
+        handles: &'a Handles,
+    ) -> BoxFuture<'a, Result<(), Status>> {
+        Box::pin(async move {
+            let configurations = load_webhooks(self.kind, &self.compiled, self.compile, handles).await?;
+            if configurations.is_empty() {
+                return Ok(());
+            }
+            let namespace = namespace_of(attributes, handles).await?;
+            let all = configurations.iter().flat_map(|configuration| configuration.iter());
+            let calls = all.map(|hook| hook.invoke(attributes, object, &namespace, handles, false));
+            let started_at = Instant::now();
+            let results = join_all(calls).await;
+            Observed::add_wait(started_at.elapsed());
+            results.into_iter().try_for_each(|result| result.map(drop))
+        })
     }
 }
 

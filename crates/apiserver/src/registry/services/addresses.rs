@@ -7,10 +7,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use std::sync::Arc;
 
-use async_trait::async_trait;
 use coracle_api::meta;
 use coracle_api::status::Status;
 use coracle_api_semantics::kinds;
+use futures::future::BoxFuture;
 use serde_json::{Value, json};
 use tokio_util::sync::CancellationToken;
 
@@ -48,47 +48,57 @@ fn has_parent(object: &Value, service: &Value) -> bool {
 /// Stateless: allocates and frees addresses through the Service allocators.
 pub(crate) struct IpAddressStrategy;
 
-#[async_trait]
 impl Strategy for IpAddressStrategy {
-    async fn start(&self, registry: &Registry, _: CancellationToken) -> Result<(), StartError> {
-        match repair_ip_addresses(registry, &ServiceStrategy::of(registry).allocators).await {
-            // The IPAddress of a corrupt Service would look like an orphan.
-            Err(StartError::Store { source: error @ StorageError::CorruptList { .. }, .. }) => {
-                tracing::warn!(%error, "skipped repair of IPAddresses");
-                Ok(())
+    fn start<'a>(
+        &'a self,
+        registry: &'a Registry,
+        _: CancellationToken,
+    ) -> BoxFuture<'a, Result<(), StartError>> {
+        Box::pin(async move {
+            match repair_ip_addresses(registry, &ServiceStrategy::of(registry).allocators).await {
+                // The IPAddress of a corrupt Service would look like an orphan.
+                Err(StartError::Store { source: error @ StorageError::CorruptList { .. }, .. }) => {
+                    tracing::warn!(%error, "skipped repair of IPAddresses");
+                    Ok(())
+                }
+                other => other,
             }
-            other => other,
-        }
+        })
     }
 
-    async fn release_corrupt(
-        &self,
-        registry: &Registry,
-        key: &ObjectKey,
-        _: &mut Transaction,
-    ) -> Result<Option<Box<dyn Reservation>>, Status> {
-        let claimed = Allocation::claimed_by(&*registry.0.storage.kv, key).await?;
-        Ok(Some(ServiceStrategy::of(registry).allocators.free(claimed)))
+    fn release_corrupt<'a>(
+        &'a self,
+        registry: &'a Registry,
+        key: &'a ObjectKey,
+        _: &'a mut Transaction,
+    ) -> BoxFuture<'a, Result<Option<Box<dyn Reservation>>, Status>> {
+        Box::pin(async move {
+            let claimed = Allocation::claimed_by(&*registry.0.storage.kv, key).await?;
+            Ok(Some(ServiceStrategy::of(registry).allocators.free(claimed)))
+        })
     }
 
     /// Deleting an IPAddress frees its address, unless a Service still uses it.
-    async fn reserve(
-        &self,
-        registry: &Registry,
-        old: Option<&Value>,
-        new: Option<&mut Value>,
+    fn reserve<'a>(
+        &'a self,
+        registry: &'a Registry,
+        old: Option<&'a Value>,
+        new: Option<&'a mut Value>,
         _: bool,
-    ) -> Result<Option<Box<dyn Reservation>>, Status> {
-        let allocators = &ServiceStrategy::of(registry).allocators;
-        let address = old.filter(|_| new.is_none()).and_then(|old| meta::name(old).parse::<IpAddr>().ok());
-        let Some(address) = address.filter(|address| allocators.claim_key(*address).is_some()) else {
-            return Ok(None);
-        };
-        // Keep the claim if Services cannot be listed.
-        let Ok(services) = registry.0.lister.list("", "services").await else { return Ok(None) };
-        let mut all = services.iter().filter_map(|object| object.value());
-        let is_taken = all.any(|service| allocators.addresses_of(&service).contains(&address));
-        Ok((!is_taken).then(|| allocators.release_on_commit(address)))
+    ) -> BoxFuture<'a, Result<Option<Box<dyn Reservation>>, Status>> {
+        Box::pin(async move {
+            let allocators = &ServiceStrategy::of(registry).allocators;
+            let address =
+                old.filter(|_| new.is_none()).and_then(|old| meta::name(old).parse::<IpAddr>().ok());
+            let Some(address) = address.filter(|address| allocators.claim_key(*address).is_some()) else {
+                return Ok(None);
+            };
+            // Keep the claim if Services cannot be listed.
+            let Ok(services) = registry.0.lister.list("", "services").await else { return Ok(None) };
+            let mut all = services.iter().filter_map(|object| object.value());
+            let is_taken = all.any(|service| allocators.addresses_of(&service).contains(&address));
+            Ok((!is_taken).then(|| allocators.release_on_commit(address)))
+        })
     }
 
     /// A new object claims its address, so that no Service gets it.

@@ -3,7 +3,6 @@
 
 use std::sync::Arc;
 
-use async_trait::async_trait;
 use axum::body::Body;
 use coracle_api::status::Status;
 use coracle_api::user::UserInfo;
@@ -34,43 +33,61 @@ pub(super) fn serve<'a>(
 
 struct ChainBackend(Arc<HandlerChain>);
 
-#[async_trait]
 impl Backend for ChainBackend {
-    async fn identify(&self, parts: &Parts) -> Result<(UserInfo, AuthenticationMethod), Status> {
-        check_origin(parts)?;
-        let user = self.0.identify(parts).await?;
-        let peer = parts.extensions.get::<Peer>().filter(|peer| peer.certificate.is_some());
-        // A session would outlive the node's revocation, and be free of the limits of its certificate.
-        let cert_user = peer.and_then(|peer| peer.certificate.as_deref());
-        if cert_user.is_some_and(|own| node_of(&own.name, &own.groups).is_some()) {
-            return Err(Status::failure(403, "Forbidden", "nodes may not use the console"));
-        }
-        let method = match (peer, bearer_token(parts)) {
-            _ if parts.headers.contains_key("impersonate-user") => AuthenticationMethod::Impersonation,
-            (Some(peer), _) => AuthenticationMethod::Certificate(peer.not_after_s),
-            (None, Some(token)) => AuthenticationMethod::Token(token.to_owned()),
-            (None, None) => return Err(Status::unauthorized()),
-        };
-        if let Some(audit) = AuditContext::from_parts(parts) {
-            let info = RequestInfo::parse(&parts.method, parts.uri.path(), parts.uri.query());
-            audit.log_received(parts, &info, &user).await;
-        }
-        Ok((user, method))
+    fn identify<'a>(
+        &'a self,
+        parts: &'a Parts,
+    ) -> BoxFuture<'a, Result<(UserInfo, AuthenticationMethod), Status>> {
+        Box::pin(async move {
+            check_origin(parts)?;
+            let user = self.0.identify(parts).await?;
+            let peer = parts.extensions.get::<Peer>().filter(|peer| peer.certificate.is_some());
+            // A session would outlive the node's revocation, and be free of the limits of its certificate.
+            let cert_user = peer.and_then(|peer| peer.certificate.as_deref());
+            if cert_user.is_some_and(|own| node_of(&own.name, &own.groups).is_some()) {
+                return Err(Status::failure(403, "Forbidden", "nodes may not use the console"));
+            }
+            let method = match (peer, bearer_token(parts)) {
+                _ if parts.headers.contains_key("impersonate-user") => AuthenticationMethod::Impersonation,
+                (Some(peer), _) => AuthenticationMethod::Certificate(peer.not_after_s),
+                (None, Some(token)) => AuthenticationMethod::Token(token.to_owned()),
+                (None, None) => return Err(Status::unauthorized()),
+            };
+            if let Some(audit) = AuditContext::from_parts(parts) {
+                let info = RequestInfo::parse(&parts.method, parts.uri.path(), parts.uri.query());
+                audit.log_received(parts, &info, &user).await;
+            }
+            Ok((user, method))
+        })
     }
 
-    async fn authorize(&self, user: &UserInfo, method: &Method, path: &str) -> Result<(), Status> {
-        self.0.authorize(user, &RequestInfo::parse(method, path, None)).await
+    fn authorize<'a>(
+        &'a self,
+        user: &'a UserInfo,
+        method: &'a Method,
+        path: &'a str,
+    ) -> BoxFuture<'a, Result<(), Status>> {
+        Box::pin(async move { self.0.authorize(user, &RequestInfo::parse(method, path, None)).await })
     }
 
-    async fn call(&self, user: UserInfo, mut request: Request<Body>) -> Response<Body> {
-        request.extensions_mut().insert(user);
-        let Ok(response) = Router(self.0.clone(), Routes::All).call(request).await;
-        response
+    fn call(&self, user: UserInfo, mut request: Request<Body>) -> BoxFuture<'_, Response<Body>> {
+        Box::pin(async move {
+            request.extensions_mut().insert(user);
+            let Ok(response) = Router(self.0.clone(), Routes::All).call(request).await;
+            response
+        })
     }
 
-    async fn proxy(&self, user: UserInfo, prefix: String, mut request: Request<Body>) -> Response<Body> {
-        request.extensions_mut().insert(PagePrefix(prefix));
-        self.call(user, request).await
+    fn proxy(
+        &self,
+        user: UserInfo,
+        prefix: String,
+        mut request: Request<Body>,
+    ) -> BoxFuture<'_, Response<Body>> {
+        Box::pin(async move {
+            request.extensions_mut().insert(PagePrefix(prefix));
+            self.call(user, request).await
+        })
     }
 
     fn shutdown_token(&self) -> CancellationToken {

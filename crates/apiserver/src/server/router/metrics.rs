@@ -7,8 +7,9 @@ use axum::body::{Body, HttpBody as _};
 use bytes::Bytes;
 use coracle_api::status::Status;
 use coracle_metrics::{
-    CONTENT_TYPE, Component, Exposition, Gauge, GaugeGuard, Histogram, Registration, Source, async_trait,
+    CONTENT_TYPE, Component, Exposition, Gauge, GaugeGuard, Histogram, Registration, Source,
 };
+use futures::future::BoxFuture;
 use http::header::{self, CONTENT_LENGTH};
 use http::request::Parts;
 use http::{Method, Response, StatusCode};
@@ -90,14 +91,15 @@ impl Router {
 /// Holds the server weakly, because the server holds the registry.
 struct ServerSource(Weak<HandlerChain>);
 
-#[async_trait]
 impl Source for ServerSource {
-    async fn collect(&self, exposition: &mut Exposition) {
-        let Some(chain) = self.0.upgrade() else { return };
-        exposition.add(&chain.metrics.metrics);
-        exposition.add(chain.flow.metrics());
-        exposition.add(chain.aggregation.metrics());
-        chain.registry.collect_metrics(exposition).await;
+    fn collect<'a>(&'a self, exposition: &'a mut Exposition) -> BoxFuture<'a, ()> {
+        Box::pin(async move {
+            let Some(chain) = self.0.upgrade() else { return };
+            exposition.add(&chain.metrics.metrics);
+            exposition.add(chain.flow.metrics());
+            exposition.add(chain.aggregation.metrics());
+            chain.registry.collect_metrics(exposition).await;
+        })
     }
 }
 

@@ -3,13 +3,13 @@
 
 use std::sync::Arc;
 
-use async_trait::async_trait;
 use axum::body::Body;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use coracle_api::status::Status;
 use coracle_api::user::UserInfo;
 use coracle_authorization::node_access::node_of;
+use futures::future::BoxFuture;
 use http::header::{AUTHORIZATION, HeaderValue};
 use http::request::Parts;
 use http::{Method, Request, Response};
@@ -26,7 +26,6 @@ struct ChainAccess<'a> {
     user: UserInfo,
 }
 
-#[async_trait]
 impl Access for ChainAccess<'_> {
     fn user(&self) -> &UserInfo {
         &self.user
@@ -37,28 +36,30 @@ impl Access for ChainAccess<'_> {
         node.zip(self.chain.authorizer.relations()).is_some_and(|(node, all)| all.has_image(node, is_match))
     }
 
-    async fn authorize(
-        &self,
+    fn authorize<'a>(
+        &'a self,
         verb: Verb,
-        (group, plural): (&str, &str),
-        namespace: Option<&str>,
-        name: Option<&str>,
-    ) -> Result<(), Status> {
-        let info = RequestInfo {
-            method: Method::GET,
-            path: String::new(),
-            query: Query::default(),
-            is_resource: true,
-            verb,
-            group: group.to_owned(),
-            version: "v1".to_owned(),
-            namespace: namespace.map(str::to_owned),
-            plural: plural.to_owned(),
-            subresource: None,
-            name: name.map(str::to_owned),
-            rest: Vec::new(),
-        };
-        self.chain.authorize(&self.user, &info).await
+        (group, plural): (&'a str, &'a str),
+        namespace: Option<&'a str>,
+        name: Option<&'a str>,
+    ) -> BoxFuture<'a, Result<(), Status>> {
+        Box::pin(async move {
+            let info = RequestInfo {
+                method: Method::GET,
+                path: String::new(),
+                query: Query::default(),
+                is_resource: true,
+                verb,
+                group: group.to_owned(),
+                version: "v1".to_owned(),
+                namespace: namespace.map(str::to_owned),
+                plural: plural.to_owned(),
+                subresource: None,
+                name: name.map(str::to_owned),
+                rest: Vec::new(),
+            };
+            self.chain.authorize(&self.user, &info).await
+        })
     }
 
     fn handler(&self) -> Handler {
