@@ -147,6 +147,7 @@ impl Client {
 }
 
 /// Sends one request over an established connection. The request needs a `Host` header and a relative URI.
+/// After a `101 Switching Protocols` response, [`hyper::upgrade::on`] returns the connection.
 ///
 /// # Errors
 /// [`Error::Transport`].
@@ -164,7 +165,7 @@ fn send_over_boxed(stream: Box<dyn Io>, request: Request<Body>) -> Sending {
         let handshake = hyper::client::conn::http1::handshake(TokioIo::new(stream));
         let (mut sender, connection) = handshake.await.map_err(|error| Error::transport(&error))?;
         // The task exits when the response is dropped. Its errors surface through the response.
-        tokio::spawn(connection);
+        tokio::spawn(connection.with_upgrades());
         sender.send_request(request).await.map_err(|error| Error::transport(&error))
     })
 }

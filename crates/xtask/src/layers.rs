@@ -159,6 +159,7 @@ const ALLOWED: &[(&str, &[&str])] = &[
             "coracle-pki",
             "coracle-spin",
             "coracle-util",
+            "coracle-http-client",
             "coracle-http-server",
         ],
     ),

@@ -48,6 +48,7 @@ use clap::{ArgMatches, CommandFactory as _};
 use coracle_cli_support::lifecycle::{self, shutdown_signal};
 use coracle_cli_support::{DEBUG_BUILD_NOTE, listener};
 use coracle_upgrade::{BuildVariant, Launch, Program};
+use futures::future::LocalBoxFuture;
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 
 use self::target::Target;
@@ -215,6 +216,11 @@ fn note_debug_build() {
 
 /// Runs `task` on the control plane's runtime; guests have their own threads.
 fn block_on(task: impl Future<Output = Result<()>>) -> Result<()> {
+    block_on_boxed(Box::pin(task))
+}
+
+/// Not generic, so that Tokio's schedulers are compiled once for all commands.
+fn block_on_boxed(task: LocalBoxFuture<'_, Result<()>>) -> Result<()> {
     raise_file_limit();
     let runtime = tokio::runtime::Builder::new_multi_thread()
         .thread_name("control")

@@ -23,6 +23,7 @@ use axum::response::{IntoResponse, Response};
 use axum::routing::get;
 use axum::{Extension, Json};
 use coracle_http_server::{Limits as HttpLimits, router_handler};
+use coracle_objects::json::ToJson as _;
 use coracle_uplink::{BoxIo, Incoming, Port};
 use coracle_util::fair::{Gate, Limits, Ticket};
 use serde_json::{Value, json};
@@ -199,7 +200,7 @@ async fn authorize(Extension(peer): Extension<Peer>, request: Request, next: Nex
 }
 
 async fn pods(State(host): State<Arc<Host>>) -> Json<Value> {
-    let items: Vec<Value> = host.pods.all().iter().map(|entry| json!(&*entry.observed().pod)).collect();
+    let items: Vec<Value> = host.pods.all().iter().map(|entry| entry.observed().pod.to_value()).collect();
     Json(json!({ "kind": "PodList", "apiVersion": "v1", "metadata": {}, "items": items }))
 }
 

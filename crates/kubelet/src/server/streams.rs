@@ -10,7 +10,6 @@ use axum::http::{HeaderValue, StatusCode, Uri};
 use axum::response::{IntoResponse, Response};
 use coracle_cri::runtime::v1 as cri;
 use coracle_cri::{PROFILE_COMMAND, RUNTIME_NAME};
-use hyper::client::conn::http1;
 use hyper_util::rt::TokioIo;
 use tokio::net::TcpStream;
 use tonic::Code;
@@ -202,20 +201,14 @@ async fn forward(
     let stream = TcpStream::connect((authority.host(), authority.port_u16().unwrap_or(80))).await?;
     // Interactive traffic is small and latency-sensitive.
     stream.set_nodelay(true)?;
-    let (mut sender, connection) = http1::handshake(TokioIo::new(stream)).await?;
-    tokio::spawn(async move {
-        if let Err(error) = connection.with_upgrades().await {
-            tracing::debug!(%error, "streaming server connection failed");
-        }
-    });
     let client = hyper::upgrade::on(&mut request);
-    let mut upstream_request = axum::http::Request::new(Body::empty());
+    let mut upstream_request = axum::http::Request::default();
     *upstream_request.method_mut() = request.method().clone();
     *upstream_request.headers_mut() = std::mem::take(request.headers_mut());
     upstream_request.headers_mut().insert(HOST, HeaderValue::from_str(authority.as_str())?);
     *upstream_request.uri_mut() =
         url.path_and_query().ok_or("the streaming URL has no path")?.as_str().parse()?;
-    let mut response = sender.send_request(upstream_request).await?;
+    let mut response = coracle_http_client::send_over(stream, upstream_request).await?;
     if response.status() == StatusCode::SWITCHING_PROTOCOLS {
         let server = hyper::upgrade::on(&mut response);
         tokio::spawn(async move {

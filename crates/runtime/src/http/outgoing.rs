@@ -9,14 +9,15 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use coracle_host_interfaces::HttpBody;
+use coracle_http_client::Client;
 use coracle_network::{PodNet, Stream};
 use coracle_telemetry::InstanceTracer;
 use coracle_util::budget::{Budget, Reservation, Resource};
 use http::header::{CONTENT_TYPE, HOST};
 use http::{HeaderMap, Request, Response};
 use http_body_util::BodyExt;
+use hyper_util::client::legacy;
 use hyper_util::client::legacy::connect::{Connected, capture_connection};
-use hyper_util::client::legacy::{self, Client};
 use hyper_util::rt::TokioTimer;
 use tokio::time::timeout;
 use tokio_util::sync::{CancellationToken, DropGuard};
@@ -52,7 +53,7 @@ pub(crate) struct HttpClient {
 }
 
 struct Pool {
-    client: Client<Connector, WasiBody>,
+    client: Client,
     _close: DropGuard,
 }
 
@@ -161,11 +162,12 @@ impl HttpClient {
     ) -> Result<Response<WasiBody>, Error> {
         let memory = Arc::new(self.reserve_exchange()?);
         // An HTTP/2 connection can hold a request long after it was canceled or answered.
-        let mut request = request.map(|body| holding(body, Arc::clone(&memory)).boxed_unsync());
+        let mut request =
+            request.map(|body| holding(body, Arc::clone(&memory)).map_err(io::Error::other).boxed_unsync());
         // The client adds it for HTTP/1.1. With HTTP/2, some servers reject it.
         request.headers_mut().remove(HOST);
         let mut connection = capture_connection(&mut request);
-        let mut pending = pin!(self.pool(is_grpc(request.headers())).request(request));
+        let mut pending = pin!(self.pool(is_grpc(request.headers())).send_unchanged(request));
         let connected = async {
             tokio::select! {
                 biased;
@@ -191,10 +193,11 @@ impl HttpClient {
         Ok(response.map(|body| holding(body.map_err(Error::Hyper), (memory, self)).boxed_unsync()))
     }
 
-    fn pool(&self, is_grpc: bool) -> &Client<Connector, WasiBody> {
+    fn pool(&self, is_grpc: bool) -> &Client {
         let create = || {
             let closed = CancellationToken::new();
-            let client = Client::builder(Executor(closed.clone()))
+            let mut builder = legacy::Builder::new(Executor(closed.clone()));
+            builder
                 .timer(TokioTimer::new())
                 .pool_timer(TokioTimer::new())
                 .pool_idle_timeout(IDLE_TIMEOUT)
@@ -202,8 +205,8 @@ impl HttpClient {
                 .http1_max_buf_size(2 * BODY_CHUNK_BYTES)
                 .http2_only(is_grpc)
                 .http2_initial_stream_window_size(2 * BODY_CHUNK_BYTES as u32)
-                .http2_max_send_buf_size(BODY_CHUNK_BYTES)
-                .build(self.connector.clone());
+                .http2_max_send_buf_size(BODY_CHUNK_BYTES);
+            let client = Client::from_builder(&builder, self.connector.clone());
             Box::new(Pool { client, _close: closed.drop_guard() })
         };
         &self.pools[usize::from(is_grpc)].get_or_init(create).client
