@@ -4,25 +4,21 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::sync::Arc;
-use std::time::Duration;
 
 use anyhow::{Context as _, Result, ensure};
 use coracle_images::Digest;
 use coracle_pki::{CertRequest, Pki, Usage, tls};
 use coracle_testkit::eventually;
 use serde_json::{Value, json};
-use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
 use tokio::net::TcpStream;
 
-use crate::daemon::Daemon;
-use crate::testbed::{Testbed, send_json};
+use crate::harness::{Process, Testbed, coracle, get_web, send_json, try_stdout};
 
 pub(crate) const NAMESPACE: &str = "/api/v1/namespaces/default";
 const HTTP_PORT: u16 = 18080;
 const HTTPS_PORT: u16 = 18443;
 const NODE_PORT: u16 = 30080;
 const HOST: &str = "shop.test";
-const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// `web` is published even while it is not ready, so that every checkpoint has a route to it.
 const WORKLOAD: &str = r"
@@ -71,13 +67,13 @@ pub(crate) struct Appliance {
 
 impl Appliance {
     /// Returns the appliance with its running server and agent, once the workload works.
-    pub(crate) async fn set_up() -> Result<(Self, Daemon, Daemon)> {
+    pub(crate) async fn set_up() -> Result<(Self, Process, Process)> {
         let (testbed, shop_ca) = (Testbed::with_cold_caches(), Pki::load_or_create(None)?);
         let appliance = Self { testbed, shop_ca_pem: shop_ca.ca_pem().to_owned() };
         let testbed = &appliance.testbed;
-        let server = Daemon::start(&mut testbed.server_command()).await?;
+        let server = Process::try_start(&mut testbed.server_command())?;
         let join = ["--server", &testbed.url(), "--token", &testbed.token()];
-        let agent = Daemon::start(appliance.agent_command().args(join)).await?;
+        let agent = Process::try_start(appliance.agent_command().args(join))?;
         testbed.ready("/api/v1/nodes/edge").await?;
         let label =
             json!({"metadata": {"labels": {"node-restriction.kubernetes.io/gateway-certificates": "true"}}});
@@ -124,11 +120,11 @@ impl Appliance {
 
     /// Pushes a module file or a loaded image to the cluster's registry.
     pub(crate) fn push(&self, source: &Path, name: &str) -> Result<()> {
-        run(self.workstation(&["image", "push"]).arg(source).arg(name))
+        try_stdout(self.workstation(&["image", "push"]).arg(source).arg(name)).map(drop)
     }
 
     fn workstation(&self, arguments: &[&str]) -> Command {
-        let mut command = crate::coracle(&self.testbed.data("workstation"), arguments);
+        let mut command = coracle(&self.testbed.data("workstation"), arguments);
         command.env("KUBECONFIG", self.testbed.data("server").join("kubeconfig"));
         command
     }
@@ -154,7 +150,7 @@ impl Appliance {
         );
         let archive = self.testbed.data("reader.tar");
         fs::write(&archive, tar_of(&files)?)?;
-        run(self.workstation(&["image", "load"]).arg(archive).arg("reader:1"))?;
+        try_stdout(self.workstation(&["image", "load"]).arg(archive).arg("reader:1"))?;
         self.push(Path::new("reader:1"), "default/reader:1")
     }
 
@@ -216,19 +212,6 @@ impl Appliance {
     }
 }
 
-/// Checks that the pod `web` answers a request on `stream`.
-pub(crate) async fn get_web(mut stream: impl AsyncRead + AsyncWrite + Unpin, host: &str) -> Result<()> {
-    stream
-        .write_all(format!("GET / HTTP/1.1\r\nHost: {host}\r\nConnection: close\r\n\r\n").as_bytes())
-        .await?;
-    let mut response = Vec::new();
-    // An error may follow a complete response.
-    let _ = tokio::time::timeout(REQUEST_TIMEOUT, stream.read_to_end(&mut response)).await;
-    let response = String::from_utf8_lossy(&response);
-    ensure!(response.contains("Hello from web"), "{response}");
-    Ok(())
-}
-
 /// The regular files below `root`, relative to it and sorted.
 pub(crate) fn files_below(root: &Path) -> Vec<PathBuf> {
     let mut files = Vec::new();
@@ -246,14 +229,8 @@ pub(crate) fn files_below(root: &Path) -> Vec<PathBuf> {
     files
 }
 
-pub(crate) fn sample(name: &str) -> PathBuf {
+fn sample(name: &str) -> PathBuf {
     Path::new(env!("CORACLE_ROOT")).join(format!("wasm-samples/prebuilt/{name}.wasm"))
-}
-
-pub(crate) fn run(command: &mut Command) -> Result<()> {
-    let output = command.output()?;
-    ensure!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
-    Ok(())
 }
 
 fn tar_of(files: &[(String, Vec<u8>)]) -> Result<Vec<u8>> {

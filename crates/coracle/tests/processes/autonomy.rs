@@ -6,12 +6,12 @@ use std::path::Path;
 use anyhow::{Context as _, Result, ensure};
 use coracle_cri::runtime::v1::ListPodSandboxRequest;
 use coracle_cri::runtime::v1::runtime_service_client::RuntimeServiceClient;
-use coracle_pki::{CertRequest, Pki, Usage, tls};
+use coracle_pki::tls;
 use coracle_testkit::eventually;
 use serde_json::Value;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 
-use crate::testbed::{Testbed, send_json};
+use crate::harness::{Testbed, output, send_json};
 
 const PODS: &str = "/api/v1/namespaces/default/pods";
 const STARTS: &str = "/api/v1/events?fieldSelector=involvedObject.name=reader,reason=Started";
@@ -126,22 +126,6 @@ async fn wait_for_shop(testbed: &Testbed, reader: &Value, run: u32) -> Result<()
     .await
 }
 
-/// Replaces the certificates of `node` with expired ones.
-pub(crate) fn expire_certificates(testbed: &Testbed, node: &str, uid: &Value) -> Result<()> {
-    let pki = Pki::load_or_create(Some(&testbed.data("server").join("pki")))?;
-    let client = CertRequest::client(&format!("system:node:{node}"), Some("system:nodes"));
-    let serving = CertRequest { sans: vec![node.to_owned()], ..client.clone() };
-    for (name, request, usage) in [("client", client, Usage::Client), ("serving", serving, Usage::Server)] {
-        let request =
-            request.to_pkcs10_with(&fs::read_to_string(testbed.key_file(node, &format!("{name}.key")))?)?;
-        fs::write(
-            testbed.key_file(node, &format!("{name}.crt")),
-            pki.sign_with_uid(&request, usage, -60, uid.as_str())?,
-        )?;
-    }
-    Ok(())
-}
-
 #[tokio::test]
 async fn offline_device_reboots_and_renews_expired_certificate() -> Result<()> {
     let testbed = Testbed::new();
@@ -151,7 +135,7 @@ async fn offline_device_reboots_and_renews_expired_certificate() -> Result<()> {
     let agent = start();
     let node = testbed.ready("/api/v1/nodes/edge").await?;
     let hello = concat!(env!("CARGO_MANIFEST_DIR"), "/../../wasm-samples/prebuilt/hello.wasm");
-    crate::output(&testbed.data("server"), &["image", "push", hello, "default/web:latest"]);
+    output(&testbed.data("server"), &["image", "push", hello, "default/web:latest"]);
     testbed.apply(SHOP).await?;
     testbed.apply(WRITER).await?;
     testbed.apply(ORPHAN).await?;
@@ -174,9 +158,9 @@ async fn offline_device_reboots_and_renews_expired_certificate() -> Result<()> {
 
     // A clean shutdown saves the routing checkpoint immediately; a running agent takes a second or two.
     drop(server);
-    stop(agent)?;
+    ensure!(agent.stop().success());
     fs::remove_file(&checkpoint)?;
-    expire_certificates(&testbed, "edge", &node["metadata"]["uid"])?;
+    testbed.expire_certificates("edge", &node["metadata"]["uid"])?;
     let agent = start();
     wait_for_shop(&testbed, &reader, 1).await?;
     // Attempt 1 follows the init container and crashes. Attempt 2 follows the back-off.
@@ -216,13 +200,4 @@ async fn offline_device_reboots_and_renews_expired_certificate() -> Result<()> {
         Ok(())
     })
     .await
-}
-
-fn stop(mut process: crate::Process) -> Result<()> {
-    rustix::process::kill_process(
-        rustix::process::Pid::from_child(&process.0),
-        rustix::process::Signal::TERM,
-    )?;
-    ensure!(process.0.wait()?.success());
-    Ok(())
 }

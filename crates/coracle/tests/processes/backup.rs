@@ -6,8 +6,7 @@ use std::process::{Command, Stdio};
 
 use coracle_test_support::tool;
 
-use crate::Process;
-use crate::runbook::{Machines, SERVERS, Steps};
+use crate::harness::{Machines, Process, SERVERS, Steps};
 
 const PAGE: &str = "backup-and-restore.md";
 const HELLO: &str = concat!(env!("CORACLE_ROOT"), "wasm-samples/prebuilt/hello.wasm");
@@ -24,10 +23,6 @@ async fn count_run(machines: &Machines, name: &str, count: u32) {
     let flags = "--image coracle.local/samples/counter --labels app=counter --restart Never";
     machines.run("server-1", &format!("kubectl run {name} {flags}"));
     machines.retry("server-1", &format!("kubectl logs {name} | grep ' {count}$'")).await;
-}
-
-fn failure(machines: &Machines, machine: &str, script: &str) -> String {
-    machines.try_run(machine, script).unwrap_err().to_string()
 }
 
 #[tokio::test]
@@ -92,18 +87,18 @@ async fn backs_up_a_killed_server_without_quorum_and_without_modifying_it() {
 
     let corrupt_key =
         "cp -a .local/share/coracle copy; : > copy/pki/sa.key; coracle backup create --data-dir copy";
-    assert!(failure(&machines, "server-2", corrupt_key).contains("sa.key is corrupt"));
+    assert!(machines.failure("server-2", corrupt_key).contains("sa.key is corrupt"));
 
     let restore = |archive: &str| format!("coracle backup restore {archive}");
-    assert!(failure(&machines, "server-2", &restore(&archive)).contains("pass --force"));
+    assert!(machines.failure("server-2", &restore(&archive)).contains("pass --force"));
     machines.run("server-2", &format!("head -c -600 {archive} > truncated.tar"));
-    assert!(failure(&machines, "server-2", &restore("truncated.tar --force")).contains("truncated"));
+    assert!(machines.failure("server-2", &restore("truncated.tar --force")).contains("truncated"));
     assert_eq!(machines.run("server-2", checksums), before);
 
     machines.run("server-2", &restore(&format!("{archive} --force")));
     machines.start_server("server-2", "");
     assert_eq!(machines.run("server-2", READ_SECRET), "b");
-    assert!(failure(&machines, "server-2", &restore(&format!("{archive} --force"))).contains("in use"));
+    assert!(machines.failure("server-2", &restore(&format!("{archive} --force"))).contains("in use"));
 }
 
 /// A running SeaweedFS server.
@@ -134,7 +129,7 @@ async fn start_s3(machines: &mut Machines) -> Option<SeaweedFs> {
     command.args(["server", "-s3", "-dir=.", "-master.volumeSizeLimitMB=64", "-volume.minFreeSpace=1MiB"]);
     command.args(["-filer.localSocket=filer.sock", "-s3.localSocket=s3.sock", &format!("-ip={ip}")]);
     command.current_dir(&dir).env("TMPDIR", &dir).envs(&machines.environment);
-    let process = Process(command.stdout(Stdio::null()).stderr(Stdio::null()).spawn().unwrap());
+    let process = Process::spawn_unrecorded(command.stdout(Stdio::null()).stderr(Stdio::null()));
     let server = SeaweedFs { _process: process };
     let create_bucket = "curl -fsS -X PUT --aws-sigv4 aws:amz:us-east-1:s3 -H 'x-amz-content-sha256: UNSIGNED-PAYLOAD' \
                          -u $AWS_ACCESS_KEY_ID:$AWS_SECRET_ACCESS_KEY $AWS_ENDPOINT_URL/backups";
@@ -146,7 +141,7 @@ async fn start_s3(machines: &mut Machines) -> Option<SeaweedFs> {
 async fn restores_a_scheduled_backup_from_s3_with_only_the_private_key() {
     let (Some(mut machines), Some(_), Some(_)) = (Machines::new(), tool("age"), tool("curl")) else { return };
     let Some(_s3) = start_s3(&mut machines).await else { return };
-    let unencrypted = failure(&machines, "server-1", "coracle server --backup-destination s3://backups/prod");
+    let unencrypted = machines.failure("server-1", "coracle server --backup-destination s3://backups/prod");
     assert!(unencrypted.contains("--backup-recipient"), "{unencrypted}");
 
     let mut steps = Steps::read(PAGE, "Store encrypted backups in S3");
@@ -157,9 +152,7 @@ async fn restores_a_scheduled_backup_from_s3_with_only_the_private_key() {
     let manual = machines.retry("server-1", &steps.next().replace("PUBLIC_KEY", &key)).await;
     let manual = manual.lines().next().unwrap();
     machines.run("server-2", &steps.next().replace("ARCHIVE_URL", manual));
-    assert!(
-        failure(&machines, "server-2", &format!("coracle backup verify {manual}")).contains("--identity")
-    );
+    assert!(machines.failure("server-2", &format!("coracle backup verify {manual}")).contains("--identity"));
 
     // Once the backups that exist now have expired, the remaining ones contain the Secret.
     let scheduled = "coracle backup list --destination s3://backups/prod | grep -o 's3://.*scheduled.*'";
@@ -198,7 +191,7 @@ async fn reports_scheduled_backups_across_failures_and_restarts() {
         .await;
     machines.retry("server-1", &metric("last_failure_timestamp_seconds")).await;
     assert_ne!(machines.run("server-1", &metric("attempts_total{result=\"failure\"}")), "0");
-    failure(&machines, "server-1", &last_success);
+    machines.failure("server-1", &last_success);
     let status: serde_json::Value =
         serde_json::from_str(&machines.run("server-1", "kubectl get --raw /coracle/v1/server")).unwrap();
     let message = status["backups"]["lastFailure"]["message"].to_string();
@@ -225,7 +218,7 @@ async fn read_access_to_everything_does_not_permit_backups() {
     );
     machines.retry("server-1", "kubectl --as reader get secrets").await;
     let denied =
-        failure(&machines, "server-1", "kubectl --as reader create --raw /coracle/v1/backup -f /dev/null");
+        machines.failure("server-1", "kubectl --as reader create --raw /coracle/v1/backup -f /dev/null");
     assert!(denied.contains("Forbidden"), "{denied}");
 }
 

@@ -5,8 +5,7 @@ use std::fs;
 use coracle_pki::{CertRequest, Pki, Usage, tls};
 use serde_json::json;
 
-use crate::runbook::{Machines, SERVERS, Steps};
-use crate::testbed::send_json;
+use crate::harness::{Machines, Process, SERVERS, Steps, send_json};
 
 const PAGE: &str = "ca-rotation.md";
 
@@ -20,10 +19,6 @@ fn restart(machines: &mut Machines, servers: &[&str]) {
 /// Waits until the status contains `line`.
 async fn wait_for_status(machines: &Machines, line: &str) {
     machines.retry("server-1", &format!("coracle certs rotate-ca status | grep -xE '{line}'")).await;
-}
-
-fn failure(machines: &Machines, script: &str) -> String {
-    machines.try_run("server-1", script).unwrap_err().to_string()
 }
 
 /// A script that succeeds if the API server can connect to the node, and the node's serving certificate is valid.
@@ -47,9 +42,9 @@ async fn rotates_cas_with_a_server_down_and_a_device_offline_throughout() {
     let start = steps.next();
     machines.retry("server-1", "coracle certs rotate-ca status").await;
     machines.run("server-1", &start);
-    assert!(failure(&machines, &start).contains("already in progress"));
+    assert!(machines.failure("server-1", &start).contains("already in progress"));
     let force = Steps::read(PAGE, "Devices that are offline").next();
-    assert!(failure(&machines, &force).contains("server-3"));
+    assert!(machines.failure("server-1", &force).contains("server-3"));
     machines.start_server("server-3", "");
     restart(&mut machines, &SERVERS[..2]);
     wait_for_status(&machines, "pending nodes: +agent-2").await;
@@ -58,12 +53,12 @@ async fn rotates_cas_with_a_server_down_and_a_device_offline_throughout() {
     assert!(machines.run("agent-1", client_key) == old_client_key, "earlier backups record this key");
     machines.run("server-1", &steps.next());
 
-    assert!(failure(&machines, &steps.next()).contains("still use the old CA: agent-2"));
+    assert!(machines.failure("server-1", &steps.next()).contains("still use the old CA: agent-2"));
     machines.run("server-1", &force);
     restart(&mut machines, &SERVERS);
     machines.run("server-1", &steps.next());
     machines.retry("server-1", "kubectl --kubeconfig admin.kubeconfig logs web").await;
-    failure(&machines, "kubectl --kubeconfig old.kubeconfig get nodes");
+    machines.failure("server-1", "kubectl --kubeconfig old.kubeconfig get nodes");
     assert_old_ca_cannot_impersonate(&machines, &old_pki, "agent-2").await;
     let old_ca = old_pki.ca_pem().lines().nth(2).unwrap();
     for (machine, source) in [
@@ -128,8 +123,7 @@ async fn assert_old_ca_cannot_impersonate(machines: &Machines, old_pki: &Pki, no
 async fn new_token_lets_a_device_rejoin_a_cluster_with_an_unrelated_ca() {
     let Some(mut machines) = Machines::new() else { return };
     machines.start_server("server-1", "");
-    let token = machines.run("server-1", "coracle token create --agent");
-    machines.start_agent("agent-1", &format!("--server https://192.0.2.1:6443 --token {token}"));
+    machines.start_agent("agent-1", &machines.agent_join_flags());
     machines.retry("server-1", "kubectl get node agent-1 -o yaml | grep client-key-sha256").await;
     machines.kill("agent-1");
     machines.stop("server-1");
@@ -147,9 +141,9 @@ async fn new_token_lets_a_device_rejoin_a_cluster_with_an_unrelated_ca() {
 async fn rotates_cas_of_a_cluster_in_one_process() {
     let Some(machines) = Machines::new() else { return };
     let up = |then: &str| {
-        let command =
+        let mut command =
             machines.shell("server-1", "exec coracle up --bind-address 192.0.2.1 --node-ip 192.0.2.1");
-        let _cluster = crate::spawn_until_line(command, "kubeconfig: ").0;
+        let _cluster = Process::start(&mut command);
         machines.run("server-1", then)
     };
     up("coracle certs rotate-ca start");

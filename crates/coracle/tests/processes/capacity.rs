@@ -3,15 +3,14 @@
 use anyhow::{Context as _, Result, ensure};
 use serde_json::json;
 
-use crate::daemon::Daemon;
-use crate::testbed::Testbed;
+use crate::harness::{Process, Testbed};
 
 #[tokio::test]
 async fn node_with_a_39_bit_address_space_runs_every_pod_that_it_offers() -> Result<()> {
     let testbed = Testbed::new();
     let _server = testbed.start_server();
     let limit = format!("-v {}", (1_u64 << 39) / 1024);
-    let agent = Daemon::start(&mut testbed.limited_agent_command("small", 1, &limit)).await?;
+    let agent = Process::try_start(&mut testbed.limited_agent_command("small", 1, &limit))?;
 
     let status = testbed.ready("/api/v1/nodes/small").await?["status"].take();
     let pods: u64 = status["allocatable"]["pods"].as_str().context("no pod capacity")?.parse()?;

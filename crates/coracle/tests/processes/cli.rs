@@ -9,16 +9,11 @@ use std::sync::mpsc;
 use rustix::fs::{Mode, OFlags};
 use rustix::pty::{OpenptFlags, grantpt, openpt, ptsname, unlockpt};
 
-use crate::{coracle, failure, output, spawn_until_line, start_server};
+use crate::harness::{
+    agent_token, cold, coracle, expect_exit, failure, output, spawn_until_line, start_server,
+};
 
 const MODULE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../../wasm-samples/prebuilt/hello.wasm");
-
-/// Runs a command that must succeed. Returns its stdout and stderr.
-fn run(command: &mut Command) -> (String, String) {
-    let output = command.output().unwrap();
-    assert!(output.status.success(), "{output:?}");
-    (String::from_utf8(output.stdout).unwrap(), String::from_utf8(output.stderr).unwrap())
-}
 
 /// Runs a command that must succeed with a pseudoterminal as stderr. Returns what it wrote there.
 fn run_on_terminal(mut command: Command) -> String {
@@ -41,8 +36,8 @@ fn agent_joins_with_config_file_and_environment_takes_precedence() {
     let dir = tempfile::tempdir().unwrap();
     let [server, agent, unused, config] =
         ["server", "agent", "unused", "c.yaml"].map(|name| dir.path().join(name));
-    let (_server, url) = start_server(&server);
-    let token = output(&server, &["token", "create", "--agent"]);
+    let (_server, url) = start_server(&server, &[]);
+    let token = agent_token(&server);
     let yaml = format!("server: {url}\ntoken: {token}\nnode-name: edge\ndisable-gateway: true\n");
     fs::write(&config, format!("{yaml}data-dir: {}", unused.display())).unwrap();
     let command = coracle(&agent, &["agent", "--config", config.to_str().unwrap()]);
@@ -58,7 +53,7 @@ fn install_copies_config_file_into_unit_except_token() {
     let yaml = format!("server: https://127.0.0.1:1\ntoken: {token}\ndevice: [zeros=/dev/zero]");
     fs::write(root.join("c.yaml"), yaml).unwrap();
     let line = "agent install --system --root . --program /bin/coracle --config c.yaml";
-    run(coracle(root, &[]).args(line.split(' ')).current_dir(root));
+    expect_exit(0, coracle(root, &[]).args(line.split(' ')).current_dir(root));
     let unit = fs::read_to_string(root.join("etc/systemd/system/coracle-agent.service")).unwrap();
     assert!(
         unit.contains("--server=https://127.0.0.1:1") && unit.contains("DeviceAllow=/dev/zero"),
@@ -110,9 +105,9 @@ fn invalid_token_hint_depends_on_the_command() {
 #[test]
 fn token_kind_is_reported_on_stderr() {
     let data = tempfile::tempdir().unwrap();
-    let _server = start_server(data.path());
+    let _server = start_server(data.path(), &[]);
     for (command, kind) in [(&["token"][..], "server"), (&["token", "create", "--agent"], "agent")] {
-        let (stdout, stderr) = run(&mut coracle(data.path(), command));
+        let (stdout, stderr) = expect_exit(0, &mut coracle(data.path(), command));
         let ["c1", _, id, secret] = stdout.trim().split('.').collect::<Vec<_>>()[..] else {
             panic!("{stdout}")
         };
@@ -127,11 +122,11 @@ fn token_kind_is_reported_on_stderr() {
 fn image_commands_follow_the_kubeconfig_and_report_their_target() {
     let dir = tempfile::tempdir().unwrap();
     let [data, home, other] = ["data", "home", "other"].map(|name| dir.path().join(name));
-    let (_server, url) = start_server(&data);
+    let (_server, url) = start_server(&data, &[]);
     let image = |arguments: &[&str]| {
         let mut command = coracle(&data, &["image"]);
         command.env_remove("CORACLE_DATA_DIR").env("XDG_DATA_HOME", &home);
-        run(command.env("KUBECONFIG", data.join("kubeconfig")).args(arguments)).1
+        expect_exit(0, command.env("KUBECONFIG", data.join("kubeconfig")).args(arguments)).1
     };
     let stderr = image(&["load", MODULE, "loaded:v1"]);
     assert!(stderr.contains(data.to_str().unwrap()) && !stderr.contains("warning"), "{stderr}");
@@ -215,15 +210,15 @@ fn commands_only_read_the_version_of_another_kind_of_cluster() {
 #[test]
 fn progress_is_shown_only_on_a_terminal() {
     let data = tempfile::tempdir().unwrap();
-    let _server = start_server(data.path());
+    let _server = start_server(data.path(), &[]);
     for (arguments, message) in [
         (&["image", "push", MODULE, "app:v1"][..], "Pushing"),
         (&["image", "pull", "coracle.local/app:v1"], "Pulling"),
         (&["image", "compile", "coracle.local/app:v1"], "Compiling"),
     ] {
-        let screen = run_on_terminal(crate::cold(coracle(data.path(), arguments)));
+        let screen = run_on_terminal(cold(coracle(data.path(), arguments)));
         assert!(screen.contains(&format!("{message} coracle.local/app:v1")), "{screen:?}");
-        let (_, stderr) = run(coracle(data.path(), arguments).env("TERM", "xterm"));
+        let (_, stderr) = expect_exit(0, coracle(data.path(), arguments).env("TERM", "xterm"));
         assert!(!stderr.contains(message) && !stderr.contains('\x1b'), "{stderr:?}");
     }
 }

@@ -10,8 +10,7 @@ use coracle_testkit::eventually;
 use jiff::Timestamp;
 use serde_json::Value;
 
-use crate::daemon::Daemon;
-use crate::testbed::{Testbed, send_json};
+use crate::harness::{Process, Testbed, coracle, send_json};
 
 const HOUR_S: i64 = 3600;
 const YEAR_S: i64 = 365 * 24 * HOUR_S;
@@ -70,7 +69,7 @@ async fn device_that_is_hours_off_stays_connected_and_is_reported() -> Result<()
     let Some(clock) = FakeClock::new(&testbed, "edge", -5 * HOUR_S - 1800) else { return Ok(()) };
     let server = testbed.start_server();
     let join = ["--server", &testbed.url(), "--token", &testbed.token()];
-    let _agent = Daemon::start(clock.apply(testbed.agent_command("edge", 1)).args(join)).await?;
+    let _agent = Process::try_start(clock.apply(testbed.agent_command("edge", 1)).args(join))?;
     testbed.apply(POD).await?;
     wait_for_logs(&testbed).await?;
     wait_for_event(&testbed, "ClockSkew", "behind the server's").await?;
@@ -101,7 +100,7 @@ async fn cluster_born_in_the_future_works_once_the_clocks_are_set() -> Result<()
 async fn admin_kubeconfig_is_renewed_without_a_restart() -> Result<()> {
     let testbed = Testbed::new();
     let Some(clock) = FakeClock::new(&testbed, "server", -YEAR_S - 120 * HOUR_S) else { return Ok(()) };
-    let _server = Daemon::start(&mut clock.apply(testbed.server_command())).await?;
+    let _server = Process::try_start(&mut clock.apply(testbed.server_command()))?;
     clock.set(0);
     eventually("the kubeconfig to work", || async { Ok(testbed.admin().await.apiserver_version().await?) })
         .await?;
@@ -113,15 +112,14 @@ async fn admin_kubeconfig_is_renewed_without_a_restart() -> Result<()> {
 async fn agent_restarts_after_its_kubeconfig_has_expired() -> Result<()> {
     let testbed = Testbed::new();
     let Some(clock) = FakeClock::new(&testbed, "site", -YEAR_S - 120 * HOUR_S) else { return Ok(()) };
-    let _server = Daemon::start(&mut clock.apply(testbed.server_command())).await?;
-    let generate = crate::coracle(&testbed.data("server"), &["kubeconfig", "--node", "edge"]);
+    let _server = Process::try_start(&mut clock.apply(testbed.server_command()))?;
+    let generate = coracle(&testbed.data("server"), &["kubeconfig", "--node", "edge"]);
     let kubeconfig = testbed.data("edge.kubeconfig");
     fs::write(&kubeconfig, clock.apply(generate).output()?.stdout)?;
-    let start = async || {
-        Daemon::start(clock.apply(testbed.agent_command("edge", 1)).arg("--kubeconfig").arg(&kubeconfig))
-            .await
+    let start = || {
+        Process::try_start(clock.apply(testbed.agent_command("edge", 1)).arg("--kubeconfig").arg(&kubeconfig))
     };
-    let agent = start().await?;
+    let agent = start()?;
 
     clock.set(-YEAR_S / 12);
     let is_renewed = || async {
@@ -129,9 +127,9 @@ async fn agent_restarts_after_its_kubeconfig_has_expired() -> Result<()> {
         Ok(())
     };
     eventually("the node to renew its certificates", is_renewed).await?;
-    agent.stop().await?;
+    agent.stop();
     clock.set(0);
-    let _agent = start().await?;
+    let _agent = start()?;
     eventually("the kubeconfig to work", || async { Ok(testbed.admin().await.apiserver_version().await?) })
         .await?;
     testbed.apply(POD).await?;
@@ -142,12 +140,11 @@ async fn agent_restarts_after_its_kubeconfig_has_expired() -> Result<()> {
 async fn recovers_from(offset_s: i64) -> Result<()> {
     let testbed = Testbed::new();
     let Some(clock) = FakeClock::new(&testbed, "site", offset_s) else { return Ok(()) };
-    let on_server =
-        |arguments: &[&str]| clock.apply(crate::coracle(&testbed.data("server"), arguments)).output();
-    let server = Daemon::start(&mut clock.apply(testbed.server_command())).await?;
+    let on_server = |arguments: &[&str]| clock.apply(coracle(&testbed.data("server"), arguments)).output();
+    let server = Process::try_start(&mut clock.apply(testbed.server_command()))?;
     let token = String::from_utf8(on_server(&["token", "create", "--agent"])?.stdout)?;
     let join = ["--server", &testbed.url(), "--token", token.trim()];
-    let _agent = Daemon::start(clock.apply(testbed.agent_command("edge", 1)).args(join)).await?;
+    let _agent = Process::try_start(clock.apply(testbed.agent_command("edge", 1)).args(join))?;
     eventually("the node to become ready", || async {
         // A node has its pod CIDR only once it is registered.
         ensure!(testbed.data("edge/edge/kubelet/pod-cidr.json").exists());
@@ -167,7 +164,7 @@ async fn recovers_from(offset_s: i64) -> Result<()> {
     })
     .await?;
 
-    server.stop().await?;
+    server.stop();
     let _server = testbed.start_server();
     testbed.apply(POD).await?;
     wait_for_logs(&testbed).await

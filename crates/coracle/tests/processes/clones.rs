@@ -3,11 +3,9 @@
 use std::process::Command;
 
 use anyhow::{Result, ensure};
-use rustix::process::{Signal, kill_process};
+use rustix::process::Signal;
 
-use crate::appliance::run;
-use crate::daemon::Daemon;
-use crate::testbed::Testbed;
+use crate::harness::{Process, Testbed, try_stdout};
 
 const POD: &str = "{apiVersion: v1, kind: Pod, metadata: {name: new}, spec: {containers: [{name: c, image: coracle.local/samples/hello}]}}";
 
@@ -15,15 +13,16 @@ const POD: &str = "{apiVersion: v1, kind: Pod, metadata: {name: new}, spec: {con
 async fn cloned_device_is_rejected_until_the_original_is_gone() -> Result<()> {
     let testbed = Testbed::new();
     let _server = testbed.start_server();
-    let join = ["--server", &testbed.url(), "--token", &testbed.token()];
-    let original = Daemon::start(testbed.agent_command("edge", 1).args(join)).await?;
+    let original = testbed.start_agent("edge", 1, &testbed.token(), &[]);
     let node = testbed.ready("/api/v1/nodes/edge").await?;
     std::fs::create_dir_all(testbed.data("copy/edge"))?;
-    run(Command::new("cp").arg("-a").args([testbed.data("edge/edge/pki"), testbed.data("copy/edge")]))?;
+    try_stdout(
+        Command::new("cp").arg("-a").args([testbed.data("edge/edge/pki"), testbed.data("copy/edge")]),
+    )?;
     let clone =
-        || Daemon::spawn(testbed.agent_command("edge", 2).env("CORACLE_DATA_DIR", testbed.data("copy")));
+        || Process::spawn(testbed.agent_command("edge", 2).env("CORACLE_DATA_DIR", testbed.data("copy")));
 
-    let output = clone()?.exit().await?;
+    let output = clone().final_output()?;
     ensure!(output.contains("error: failed to connect: another agent is already connected"), "{output}");
     ensure!(output.contains("hint: if this machine is a copy, delete"), "{output}");
     let events = "/api/v1/events?fieldSelector=reason=DuplicateNode,involvedObject.name=edge";
@@ -37,8 +36,8 @@ async fn cloned_device_is_rejected_until_the_original_is_gone() -> Result<()> {
     ensure!(testbed.ready("/api/v1/nodes/edge").await?["status"]["addresses"] == node["status"]["addresses"]);
 
     // A machine that lost power leaves its connection open. Its successor is not a clone.
-    kill_process(original.pid(), Signal::STOP)?;
-    let _successor = clone()?;
+    original.signal(Signal::STOP);
+    let _successor = clone();
     testbed
         .until("/api/v1/nodes/edge", |node| node["status"]["addresses"][0]["address"] == testbed.ip(2))
         .await?;

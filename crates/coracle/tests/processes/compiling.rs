@@ -5,16 +5,18 @@ use std::process::Command;
 use std::time::Duration;
 
 use k8s_openapi::api::core::v1::Pod;
-use kube::api::{DeleteParams, PostParams};
-use kube::{Api, Client};
+use kube::Api;
+use kube::api::DeleteParams;
 use serde_json::json;
 
-use crate::failover::wait_for_pod;
-use crate::{TIMEOUT, cold, output, spawn_until_line, url_of};
+use crate::harness::{
+    IGNORE_DISK_USAGE, Process, TIMEOUT, agent_token, client_of, cold, create_pod, exponential_component,
+    output, url_of, wait_for_pod,
+};
 
 /// These tests must not find their modules in the shared code cache.
 fn coracle(data: &Path, arguments: &[&str]) -> Command {
-    cold(crate::coracle(data, arguments))
+    cold(crate::harness::coracle(data, arguments))
 }
 
 /// Encodes a number as unsigned LEB128.
@@ -77,15 +79,13 @@ fn large_module_does_not_block_other_pods() {
     let (data, file) = (dir.path().join("data"), dir.path().join("large.wasm"));
     std::fs::write(&file, large_module()).unwrap();
     output(&data, &["image", "load", file.to_str().unwrap(), "large:v1"]);
-    let (up, _) =
-        spawn_until_line(coracle(&data, &["up", "--port", "0", "--node-ip", "auto"]), "kubeconfig: ");
+    let up = Process::start(&mut coracle(&data, &["up", "--port", "0", "--node-ip", "auto"]));
     tokio::runtime::Runtime::new().unwrap().block_on(async {
-        let client: Client = coracle_client::remote(&data.join("kubeconfig"), "test").await.unwrap();
-        let pods: Api<Pod> = Api::default_namespaced(client);
+        let pods: Api<Pod> = Api::default_namespaced(client_of(&data).await);
         let create = async |name: &str, image: &str| {
             let pod =
                 json!({"metadata": {"name": name}, "spec": {"containers": [{"name": "c", "image": image}]}});
-            pods.create(&PostParams::default(), &serde_json::from_value(pod).unwrap()).await.unwrap();
+            create_pod(&data, pod).await;
         };
         create("large", "large:v1").await;
         wait_for(&pods, "large", is_compiling).await;
@@ -96,10 +96,10 @@ fn large_module_does_not_block_other_pods() {
         assert!(is_compiling(&pods.get("large").await.unwrap()), "the test needs a larger module");
 
         // Deleting the only pod that needs the module cancels the compilation.
-        assert!(has_children(up.0.id()));
+        assert!(has_children(up.child.id()));
         pods.delete("large", &DeleteParams::default().grace_period(0)).await.unwrap();
         let ended = tokio::time::timeout(TIMEOUT, async {
-            while has_children(up.0.id()) {
+            while has_children(up.child.id()) {
                 tokio::time::sleep(Duration::from_millis(20)).await;
             }
         });
@@ -112,10 +112,9 @@ fn node_flags_disable_wasi_p3_and_limit_the_module_size() {
     let dir = tempfile::tempdir().unwrap();
     let data = dir.path().join("data");
     let up = ["up", "--port", "0", "--node-ip", "auto", "--disable-wasi-p3", "--max-module-size=1Mi"];
-    let _up = spawn_until_line(coracle(&data, &up), "kubeconfig: ");
+    let _up = Process::start(&mut coracle(&data, &up));
     tokio::runtime::Runtime::new().unwrap().block_on(async {
-        let client: Client = coracle_client::remote(&data.join("kubeconfig"), "test").await.unwrap();
-        let pods: Api<Pod> = Api::default_namespaced(client);
+        let pods: Api<Pod> = Api::default_namespaced(client_of(&data).await);
         for (name, file, expected) in [
             ("p2", "crates/runtime/tests/serving/serving-p2.wasm", "Running"),
             ("p3", "crates/runtime/tests/serving/serving-p3.wasm", "--disable-wasi-p3"),
@@ -124,21 +123,10 @@ fn node_flags_disable_wasi_p3_and_limit_the_module_size() {
             output(&data, &["image", "push", &format!("{}{file}", env!("CORACLE_ROOT")), name]);
             let container = json!({"name": "c", "image": format!("coracle.local/{name}")});
             let pod = json!({"metadata": {"name": name}, "spec": {"containers": [container]}});
-            pods.create(&PostParams::default(), &serde_json::from_value(pod).unwrap()).await.unwrap();
+            create_pod(&data, pod).await;
             wait_for(&pods, name, |pod| json!(pod.status).to_string().contains(expected)).await;
         }
     });
-}
-
-/// A component of a few kilobytes, each of whose levels instantiates the one below twice.
-pub(crate) fn exponential_component() -> Vec<u8> {
-    let base = format!("(component $c0 (core module $m) {})", "(core instance (instantiate $m))".repeat(200));
-    let level = |n: usize| {
-        let twice = "(instance (instantiate $inner))".repeat(2);
-        format!("(component $c{n} (alias outer $top $c{} (component $inner)) {twice})", n - 1)
-    };
-    let levels: String = (1..=28).map(level).collect();
-    wat::parse_str(format!("(component $top {base} {levels} (instance (instantiate $c28)))")).unwrap()
 }
 
 #[tokio::test]
@@ -147,16 +135,14 @@ async fn tiny_component_cannot_exhaust_the_node_and_is_not_retried() {
     let (data, file) = (dir.path().join("data"), dir.path().join("bomb.wasm"));
     std::fs::write(&file, exponential_component()).unwrap();
     output(&data, &["image", "load", file.to_str().unwrap(), "bomb:v1"]);
-    let (up, _) =
-        spawn_until_line(coracle(&data, &["up", "--port", "0", "--node-ip", "auto"]), "kubeconfig: ");
-    let client = coracle_client::remote(&data.join("kubeconfig"), "test").await.unwrap();
-    let pods: Api<Pod> = Api::default_namespaced(client);
+    let up = Process::start(&mut coracle(&data, &["up", "--port", "0", "--node-ip", "auto"]));
+    let pods: Api<Pod> = Api::default_namespaced(client_of(&data).await);
     for name in ["first", "second"] {
         let pod =
             json!({"metadata": {"name": name}, "spec": {"containers": [{"name": "c", "image": "bomb:v1"}]}});
-        pods.create(&PostParams::default(), &serde_json::from_value(pod).unwrap()).await.unwrap();
+        create_pod(&data, pod).await;
         wait_for(&pods, name, |pod| {
-            assert!(name == "first" || !has_children(up.0.id()), "the module is compiled again");
+            assert!(name == "first" || !has_children(up.child.id()), "the module is compiled again");
             json!(pod.status).to_string().contains("failed to compile module")
         })
         .await;
@@ -169,12 +155,10 @@ async fn a_persistent_cluster_uses_the_configured_code_cache() {
     let (data, cache) = (dir.path().join("data"), dir.path().join("cache"));
     let mut up = coracle(&data, &["up", "--port", "0", "--node-ip", "auto"]);
     up.env(coracle_test_support::CODE_CACHE_VARIABLE, &cache);
-    let _up = spawn_until_line(up, "kubeconfig: ");
-    let client = coracle_client::remote(&data.join("kubeconfig"), "test").await.unwrap();
+    let _up = Process::start(&mut up);
     let container = json!({"name": "c", "image": "coracle.local/samples/pause:latest"});
     let pod = json!({"metadata": {"name": "p"}, "spec": {"containers": [container]}});
-    let pods: Api<Pod> = Api::default_namespaced(client);
-    pods.create(&PostParams::default(), &serde_json::from_value(pod).unwrap()).await.unwrap();
+    create_pod(&data, pod).await;
     wait_for_pod(&data, "p").await;
     assert!(std::fs::read_dir(cache).unwrap().any(|file| file.unwrap().file_name() != "key"));
     assert!(!data.join("images/code").exists());
@@ -185,8 +169,7 @@ async fn a_persistent_cluster_uses_the_configured_code_cache() {
 async fn a_server_compiles_for_a_device() {
     let dir = tempfile::tempdir().unwrap();
     let (server_dir, log) = (dir.path().join("server"), dir.path().join("device.log"));
-    let _up =
-        spawn_until_line(coracle(&server_dir, &["up", "--port", "0", "--node-ip", "auto"]), "kubeconfig: ");
+    let _up = Process::start(&mut coracle(&server_dir, &["up", "--port", "0", "--node-ip", "auto"]));
     let setting = |name: &str, default: &str| std::env::var(name).unwrap_or_else(|_| default.to_owned());
     let mut agent = cold(Command::new("env"));
     agent.args(setting("CORACLE_DEVICE_RUNNER", "").split_whitespace());
@@ -200,18 +183,17 @@ async fn a_server_compiles_for_a_device() {
         "--server",
         &url_of(&server_dir),
     ]);
-    agent.args(crate::IGNORE_DISK_USAGE);
-    agent.args(["--disable-gateway", "--token", &output(&server_dir, &["token", "create", "--agent"])]);
+    agent.args(IGNORE_DISK_USAGE);
+    agent.args(["--disable-gateway", "--token", &agent_token(&server_dir)]);
     agent.env("CORACLE_DATA_DIR", dir.path().join("device")).env_remove("RUST_LOG");
     agent.stderr(std::fs::File::create(&log).unwrap());
-    let _agent = spawn_until_line(agent, "node ");
+    let _agent = Process::start(&mut agent);
 
-    let client = coracle_client::remote(&server_dir.join("kubeconfig"), "test").await.unwrap();
+    let client = client_of(&server_dir).await;
     for node in ["device", "node-1"] {
         let container = json!({"name": "c", "image": "coracle.local/samples/hello:latest"});
         let pod = json!({"metadata": {"name": node}, "spec": {"nodeName": node, "containers": [container]}});
-        let pods: Api<Pod> = Api::default_namespaced(client.clone());
-        pods.create(&PostParams::default(), &serde_json::from_value(pod).unwrap()).await.unwrap();
+        create_pod(&server_dir, pod).await;
         wait_for_pod(&server_dir, node).await;
         let request = http::Request::get(format!("/api/v1/namespaces/default/pods/{node}:8080/proxy/"));
         assert!(client.request_text(request.body(Vec::new()).unwrap()).await.unwrap().contains(node));

@@ -6,7 +6,9 @@ use std::path::Path;
 
 use coracle_test_support::{home_variables, isolated, skip, tool};
 
-use crate::{coracle, failure, output, spawn_until_line, start_server};
+use crate::harness::{
+    assert_sheds_idle_connections, coracle, failure, output, spawn_until_line, start_server, url_of,
+};
 
 /// Sends a plain HTTP request to the server in a URL printed by `coracle ui`. Returns the raw response.
 fn send(url: &str, request_line: &str, body: &str) -> String {
@@ -39,7 +41,7 @@ fn ui_login_url_is_single_use_and_port_requires_credentials() {
     assert!(failure(data.path(), &["ui", "--no-open"]).contains("the web console is unavailable"));
     std::fs::write(files.path().join("index.html"), "<!doctype html>").unwrap();
 
-    let server = crate::url_of(data.path());
+    let server = url_of(data.path());
     let local = output(data.path(), &["ui", "--no-open"]);
     assert!(local.starts_with(&server.replace("https:", "http:")), "{local}");
     assert!(signs_in(&local) && !signs_in(&local));
@@ -58,13 +60,13 @@ fn ui_login_url_is_single_use_and_port_requires_credentials() {
         let response = send_with_host(port, host, "GET /ui/api/config", "");
         assert!(response.starts_with(&format!("HTTP/1.1 {status}")), "{host}: {response}");
     }
-    crate::fair_shares::assert_sheds_idle_connections(&forwarded);
+    assert_sheds_idle_connections(&forwarded);
 }
 
 #[test]
 fn serves_embedded_console_or_build_instructions() {
     let data = tempfile::tempdir().unwrap();
-    let (_server, url) = start_server(data.path());
+    let (_server, url) = start_server(data.path(), &[]);
     let local = url.replace("https:", "http:");
     let page = send(&local, "GET /ui/", "");
     if !coracle_console::EMBEDDED.is_empty() {
@@ -78,10 +80,9 @@ fn serves_embedded_console_or_build_instructions() {
 #[test]
 fn disabling_console_disables_plain_http() {
     let data = tempfile::tempdir().unwrap();
-    let server = coracle(data.path(), &["server", "--port", "0", "--peer-port", "0", "--no-console"]);
-    let _server = spawn_until_line(server, "kubeconfig: ");
+    let _server = start_server(data.path(), &["--no-console"]);
     assert!(failure(data.path(), &["ui", "--no-open"]).contains("failed to sign in to the web console"));
-    let url = crate::url_of(data.path()).replace("https:", "http:");
+    let url = url_of(data.path()).replace("https:", "http:");
     assert!(!send(&url, "GET /ui/api/config", "").starts_with("HTTP"));
 }
 

@@ -6,7 +6,7 @@ use anyhow::ensure;
 use coracle_testkit::eventually;
 use serde_json::Value;
 
-use super::{Process, cold, ephemeral_cluster, failure, output, spawn_until_json};
+use crate::harness::{Cluster, cold, ephemeral_cluster, failure, output, try_client_of};
 
 const MANIFEST: &str = "apiVersion: apiextensions.k8s.io/v1
 kind: CustomResourceDefinition
@@ -31,13 +31,16 @@ spec:
     spec: {containers: [{name: c, image: example.com/app:v1, imagePullPolicy: Never}]}
 ";
 
-/// Starts an ephemeral cluster with its data and code cache below `home`. Also returns its data directory.
-fn up(home: &Path, arguments: &[&str]) -> (Process, PathBuf) {
-    std::fs::create_dir_all(home).unwrap();
-    let mut command = cold(ephemeral_cluster(home, arguments));
-    command.env("XDG_CACHE_HOME", home);
-    let (process, ready) = spawn_until_json(command);
-    (process, ready["dataDir"].as_str().unwrap().into())
+/// Starts an ephemeral cluster with its data and code cache below `dir`. Also returns its data directory.
+fn up(dir: &Path, arguments: &[&str]) -> (Cluster, PathBuf) {
+    std::fs::create_dir_all(dir).unwrap();
+    let cluster = Cluster::start(&|_| {
+        let mut command = cold(ephemeral_cluster(dir, arguments));
+        command.env("XDG_CACHE_HOME", dir);
+        command
+    });
+    let data = cluster.data.clone();
+    (cluster, data)
 }
 
 fn kubeconfig(data: &Path) -> String {
@@ -45,8 +48,7 @@ fn kubeconfig(data: &Path) -> String {
 }
 
 async fn get(data: &Path, path: &str) -> anyhow::Result<Value> {
-    coracle_pki::tls::install();
-    let client = coracle_client::remote(&data.join("kubeconfig"), "test").await?;
+    let client = try_client_of(data).await?;
     Ok(client.request(http::Request::get(path).body(Vec::new())?).await?)
 }
 

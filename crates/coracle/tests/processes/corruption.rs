@@ -14,9 +14,8 @@ use coracle_images::Digest;
 use coracle_testkit::eventually;
 use serde_json::Value;
 
-use crate::appliance::{Appliance, NAMESPACE, files_below, run};
-use crate::daemon::Daemon;
-use crate::testbed::send_json;
+use crate::appliance::{Appliance, NAMESPACE, files_below};
+use crate::harness::{Process, is_full_sweep, send_json, try_stdout};
 
 /// A normal run takes every case with this stride, which is coprime to the number of damages.
 const SAMPLE_STRIDE: usize = 17;
@@ -56,13 +55,13 @@ struct DiskImage {
 impl DiskImage {
     fn take(data: PathBuf) -> Result<Self> {
         let copy = data.with_extension("image");
-        run(Command::new("cp").arg("-a").args([&data, &copy]))?;
+        try_stdout(Command::new("cp").arg("-a").args([&data, &copy]))?;
         Ok(Self { data, copy })
     }
 
     fn restore(&self) -> Result<()> {
         fs::remove_dir_all(&self.data)?;
-        run(Command::new("cp").arg("-a").args([&self.copy, &self.data]))
+        try_stdout(Command::new("cp").arg("-a").args([&self.copy, &self.data])).map(drop)
     }
 
     /// The files that Coracle owns: all but logs and volumes.
@@ -88,10 +87,6 @@ impl DiskImage {
     }
 }
 
-pub(crate) fn is_full_sweep() -> bool {
-    std::env::var_os("CORACLE_FULL_SWEEP").is_some()
-}
-
 /// Runs `check` for every case, and reports all failures together.
 async fn sweep(image: &DiskImage, check: impl AsyncFn(&Path, Damage) -> Result<&'static str>) -> Result<()> {
     let mut failures = Vec::new();
@@ -110,7 +105,7 @@ async fn sweep(image: &DiskImage, check: impl AsyncFn(&Path, Damage) -> Result<&
 /// Starts the agent while a server is running, and waits until everything works.
 async fn agent_recovers(appliance: &Appliance) -> Result<()> {
     appliance.clear_logs()?;
-    let agent = Daemon::start(&mut appliance.agent_command()).await?;
+    let agent = Process::try_start(&mut appliance.agent_command())?;
     appliance.wait_until_working().await.with_context(|| agent.output())?;
     let admin = appliance.testbed.admin().await;
     eventually("the server to reach the kubelet", || async {
@@ -124,10 +119,10 @@ async fn agent_recovers(appliance: &Appliance) -> Result<()> {
 #[tokio::test]
 async fn device_drops_saved_certificates_that_were_revoked_while_it_was_off() -> Result<()> {
     let (appliance, _server, agent) = Appliance::set_up().await?;
-    agent.stop().await?;
+    agent.stop();
     let labels = serde_json::json!({"node-restriction.kubernetes.io/gateway-certificates": null});
     appliance.patch("/api/v1/nodes/edge", &serde_json::json!({"metadata": {"labels": labels}})).await?;
-    let _agent = Daemon::start(&mut appliance.agent_command()).await?;
+    let _agent = Process::try_start(&mut appliance.agent_command())?;
     coracle_testkit::eventually("the private key to be removed", || async {
         ensure!(
             !std::fs::read_to_string(appliance.testbed.data("edge").join("edge/gateway.json"))?
@@ -141,7 +136,7 @@ async fn device_drops_saved_certificates_that_were_revoked_while_it_was_off() ->
 #[tokio::test]
 async fn device_repairs_every_emptied_file_at_once() -> Result<()> {
     let (appliance, _server, agent) = Appliance::set_up().await?;
-    agent.stop().await?;
+    agent.stop();
     let image = DiskImage::take(appliance.testbed.data("edge"))?;
     for file in image.owned_files().iter().filter(|file| !file.ends_with("credentials.bak")) {
         Damage::Empty.apply(&image.data.join(file))?;
@@ -151,7 +146,7 @@ async fn device_repairs_every_emptied_file_at_once() -> Result<()> {
     for file in ["client.key", "credentials.bak"] {
         Damage::Empty.apply(&appliance.testbed.key_file("edge", file))?;
     }
-    let output = Daemon::spawn(&mut appliance.agent_command())?.exit().await?;
+    let output = Process::spawn(&mut appliance.agent_command()).final_output()?;
     ensure!(
         output.contains("pki/client.key is missing or corrupt") && output.contains("new token"),
         "{output}"
@@ -163,20 +158,20 @@ async fn device_repairs_every_emptied_file_at_once() -> Result<()> {
 async fn offline_agent_rebuilds_images_from_their_layers() -> Result<()> {
     let (appliance, server, agent) = Appliance::set_up().await?;
     drop(server);
-    agent.stop().await?;
+    agent.stop();
     appliance.clear_logs()?;
     for dir in ["edge/images/roots", "edge/images/images"].map(|dir| appliance.testbed.data(dir)) {
         ensure!(!files_below(&dir).is_empty());
         files_below(&dir).iter().try_for_each(|file| Damage::FlipBit.apply(&dir.join(file)))?;
     }
-    let agent = Daemon::start(&mut appliance.agent_command()).await?;
+    let agent = Process::try_start(&mut appliance.agent_command())?;
     appliance.wait_until_working().await.map(drop).with_context(|| agent.output())
 }
 
 #[tokio::test]
 async fn agent_with_a_server_recovers_from_any_corrupt_file() -> Result<()> {
     let (appliance, _server, agent) = Appliance::set_up().await?;
-    agent.stop().await?;
+    agent.stop();
     let image = DiskImage::take(appliance.testbed.data("edge"))?;
     sweep(&image, async |_, _| agent_recovers(&appliance).await.map(|()| "recovered")).await
 }
@@ -185,7 +180,7 @@ async fn agent_with_a_server_recovers_from_any_corrupt_file() -> Result<()> {
 async fn offline_agent_recovers_or_names_the_corrupt_file() -> Result<()> {
     let (appliance, server, agent) = Appliance::set_up().await?;
     drop(server);
-    agent.stop().await?;
+    agent.stop();
     appliance.clear_logs()?;
     let image = DiskImage::take(appliance.testbed.data("edge"))?;
     sweep(&image, async |path, damage| {
@@ -195,7 +190,7 @@ async fn offline_agent_recovers_or_names_the_corrupt_file() -> Result<()> {
             // It looks like one that was never written. The other sweep checks that a server rebuilds it.
             return Ok("not applicable");
         }
-        let agent = Daemon::start(&mut appliance.agent_command()).await?;
+        let agent = Process::try_start(&mut appliance.agent_command())?;
         let is_reported = |line: &str| {
             line.contains(&*path.to_string_lossy())
                 && ["connect the node", "pulled again"].iter().any(|it| line.contains(it))
@@ -216,9 +211,9 @@ async fn offline_agent_recovers_or_names_the_corrupt_file() -> Result<()> {
 #[tokio::test]
 async fn server_recovers_or_names_the_corrupt_file() -> Result<()> {
     let (appliance, server, agent) = Appliance::set_up().await?;
-    agent.stop().await?;
+    agent.stop();
     let expected = stored_objects(&appliance).await?;
-    server.stop().await?;
+    server.stop();
     let image = DiskImage::take(appliance.testbed.data("server"))?;
     let keys = || {
         files_below(&image.data.join("pki"))
@@ -227,8 +222,8 @@ async fn server_recovers_or_names_the_corrupt_file() -> Result<()> {
     };
     sweep(&image, async |path, _| {
         let keys_before: Vec<_> = keys().collect();
-        let server = Daemon::spawn(&mut appliance.testbed.server_command())?;
-        let has_started = server.has_started().await?;
+        let server = Process::spawn(&mut appliance.testbed.server_command());
+        let has_started = server.has_started()?;
         ensure!(keys().eq(keys_before), "the keys have changed");
         if !has_started {
             let output = server.output();
@@ -260,7 +255,7 @@ async fn check_blobs(
     appliance: &Appliance,
     image: &DiskImage,
     damaged: &Path,
-    server: &Daemon,
+    server: &Process,
 ) -> Result<&'static str> {
     let (admin, mut outcome) = (appliance.testbed.admin().await, "recovered");
     for hex in files_below(&image.copy.join("registry/blobs/sha256")) {
@@ -280,8 +275,8 @@ async fn check_blobs(
             }
         }
         if !is_served {
-            let output = server.output();
-            ensure!(output.contains(&*damaged.to_string_lossy()) && output.contains("push"), "{output}");
+            server.wait_for_output(&damaged.to_string_lossy())?;
+            server.wait_for_output("push")?;
             outcome = "reported";
         }
     }

@@ -7,7 +7,7 @@ use std::path::Path;
 use anyhow::ensure;
 use coracle_testkit::eventually;
 
-use crate::{coracle, failure, output, spawn_until_line};
+use crate::harness::{Process, coracle, failure, output};
 
 const OBJECTS: &str = "
 apiVersion: v1
@@ -49,8 +49,7 @@ async fn a_broken_cluster_is_dumped_without_its_secrets() {
     let (data, manifest) = (dir.path().join("data"), dir.path().join("objects.yaml"));
     std::fs::write(&manifest, OBJECTS).unwrap();
     let mut up = coracle(&data, &["up", "--port", "0", "--node-ip", "auto", "-o", "json", "-f"]);
-    up.arg(manifest);
-    let _cluster = spawn_until_line(up, "{");
+    let _cluster = Process::start(up.arg(manifest));
     let report = doctor(&data, &[]).1;
     assert!(report.contains("ready nodes: 1") && report.contains("in sync with the API server"), "{report}");
     let mut by_kubeconfig = coracle(&data, &["doctor"]);

@@ -14,14 +14,15 @@ use http::Method;
 use k8s_openapi::api::apps::v1::Deployment;
 use k8s_openapi::api::core::v1::Pod;
 use kube::api::{Patch, PatchParams};
-use rustix::process::{Pid, Signal, kill_process};
 use serde_json::{Value, json};
 use sha2::{Digest as _, Sha512};
 
 mod emulated_version;
 mod flags;
 
-use crate::{Process, coracle, failure, output, spawn_until_line};
+use crate::harness::{
+    Process, TIMEOUT, assert_sheds_idle_connections, client_of, coracle, failure, output, spawn_until_line,
+};
 
 const ETCD: &str = "--advertise-client-urls=http://127.0.0.1:0 --data-dir=DIR/etcd \
     --listen-client-urls=http://127.0.0.1:0 --listen-peer-urls=http://127.0.0.1:0 --unsafe-no-fsync=true";
@@ -100,9 +101,8 @@ impl Environment {
             json!({"server": plane.url, "certificate-authority-data": base64(&self.serving_ca_pem)});
         let config = json!({"current-context": "c", "clusters": [{"name": "c", "cluster": cluster}],
             "users": [{"name": "u", "user": user}], "contexts": [{"name": "c", "context": {"cluster": "c", "user": "u"}}]});
-        let file = self.dir.path().join("kubeconfig");
-        fs::write(&file, config.to_string()).unwrap();
-        coracle_client::remote(&file, "test").await.unwrap()
+        fs::write(self.dir.path().join("kubeconfig"), config.to_string()).unwrap();
+        client_of(self.dir.path()).await
     }
 
     /// Equivalent to envtest's `AddUser`.
@@ -116,9 +116,8 @@ impl Environment {
 impl ControlPlane {
     /// Stops both servers as envtest does.
     fn stop(self) {
-        for mut process in [self.api_server, self.etcd] {
-            kill_process(Pid::from_child(&process.0), Signal::TERM).unwrap();
-            assert!(process.0.wait().unwrap().success());
+        for process in [self.api_server, self.etcd] {
+            assert!(process.stop().success());
         }
     }
 }
@@ -324,13 +323,13 @@ fn server_exits_when_parent_test_is_killed() {
             .arg(environment.assets.join(program))
             .args(environment.arguments(&line));
         let mut test = Process::spawn_piped(&mut test);
-        let mut printed = BufReader::new(test.0.stdout.take().unwrap());
+        let mut printed = BufReader::new(test.child.stdout.take().unwrap());
         assert_ne!(printed.read_line(&mut String::new()).unwrap(), 0);
         drop(test);
         // The pipe reaches EOF only when the server exits.
         let (ended, end) = std::sync::mpsc::channel();
         std::thread::spawn(move || ended.send(printed.read_to_end(&mut Vec::new())));
-        end.recv_timeout(crate::TIMEOUT).unwrap().unwrap();
+        end.recv_timeout(TIMEOUT).unwrap().unwrap();
     }
 }
 
@@ -360,7 +359,7 @@ fn index_references_valid_archive_and_hash() {
         &["envtest", "serve", "--as-version", "1.33", "--kubectl", curl.to_str().unwrap()],
     );
     let (_server, url) = spawn_until_line(serve, "");
-    crate::fair_shares::assert_sheds_idle_connections(&url);
+    assert_sheds_idle_connections(&url);
     let index: Value = serde_json::from_slice(&fetch(&url)).unwrap();
     let (name, entry) = index["releases"]["v1.37.0"].as_object().unwrap().iter().next().unwrap();
     assert!(name.starts_with("envtest-v1.37.0-") && name.ends_with("64.tar.gz"), "{name}");

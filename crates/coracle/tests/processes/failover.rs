@@ -8,19 +8,20 @@ use std::process::Command;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
-use coracle_test_support::tool;
 use coracle_testkit::eventually;
 use k8s_openapi::api::apps::v1::Deployment;
 use k8s_openapi::api::coordination::v1::Lease;
 use k8s_openapi::api::core::v1::{ConfigMap, Event, Node, Pod};
 use kube::Api;
 use kube::api::{ListParams, PostParams};
+use rustix::process::Signal;
 use serde_json::json;
 
-use crate::{Process, TIMEOUT, coracle, output, spawn_until_line, start_server, unique_ip, url_of};
+use crate::harness::{
+    Process, TIMEOUT, agent_token, client_of, coracle, in_own_network, output, spawn_agent, spawn_until_line,
+    start_server, unique_ip, url_of, wait_for_pod,
+};
 
-/// Set when a test runs in its own network namespace.
-const INSIDE: &str = "CORACLE_TEST_OWN_NETWORK";
 /// Delay between two writes of the background load.
 const WRITE_INTERVAL: Duration = Duration::from_millis(5);
 
@@ -28,46 +29,11 @@ const WRITE_INTERVAL: Duration = Duration::from_millis(5);
 /// one monitor pass, and time for any evictions.
 const PARTITION_DURATION: Duration = Duration::from_secs(78);
 
-async fn client(data: &Path) -> kube::Client {
-    coracle_client::remote(&data.join("kubeconfig"), "test").await.unwrap()
-}
-
 /// A pod that serves HTTP.
 fn pod(name: &str, node: &str) -> Pod {
     let container = json!({"name": "c", "image": "coracle.local/samples/hello:latest"});
     let spec = json!({"nodeName": node, "containers": [container]});
     serde_json::from_value(json!({"metadata": {"name": name}, "spec": spec})).unwrap()
-}
-
-/// Waits until a pod of the default namespace is Ready.
-pub(crate) async fn wait_for_pod(data: &Path, name: &str) {
-    let pods: Api<Pod> = Api::default_namespaced(client(data).await);
-    eventually(&format!("{name} to be Ready"), || async {
-        let pod = pods.get(name).await?;
-        anyhow::ensure!(coracle_testkit::pod_is_ready(&pod), "{:?}", pod.status);
-        Ok(())
-    })
-    .await
-    .unwrap();
-}
-
-/// Reruns the test `name` in its own network namespace. Returns whether this is the inner run. Skips the test
-/// if the machine does not allow that.
-pub(crate) fn in_own_network(name: &str) -> bool {
-    if std::env::var_os(INSIDE).is_some() {
-        assert!(Command::new("ip").args(["link", "set", "lo", "up"]).status().unwrap().success());
-        return true;
-    }
-    let (Some(unshare), Some(_), Some(_)) = (tool("unshare"), tool("ip"), tool("nft")) else { return false };
-    if !Command::new(&unshare).args(["-Urn", "true"]).status().is_ok_and(|status| status.success()) {
-        coracle_test_support::skip("unshare", "this user cannot create network namespaces");
-        return false;
-    }
-    let program = std::env::current_exe().unwrap();
-    let mut inside = Command::new(unshare);
-    inside.arg("-Urn").arg(program).args([name, "--exact", "--nocapture"]).env(INSIDE, "1");
-    assert!(Process::spawn(&mut inside).0.wait().unwrap().success());
-    false
 }
 
 /// Drops every packet of the connections to `port` that are open now; new ones work.
@@ -113,8 +79,8 @@ fn replaces_dead_connections() {
     }
     let dir = tempfile::tempdir().unwrap();
     let (server_dir, worker) = (dir.path().join("server"), dir.path().join("worker"));
-    let command = coracle(&server_dir, &["apiserver", "--port", "0", "--peer-port", "0"]);
-    let _server = spawn_until_line(command, "kubeconfig: ");
+    let mut command = coracle(&server_dir, &["apiserver", "--port", "0", "--peer-port", "0"]);
+    let _server = Process::start(&mut command);
     let kubeconfig = server_dir.join("kubeconfig");
     let start = |component: &str, flags: &[&str]| {
         let mut command =
@@ -140,7 +106,7 @@ fn replaces_dead_connections() {
             "spec": {"selector": {"matchLabels": labels}, "template": template},
         }))
         .unwrap();
-        let deployments: Api<Deployment> = Api::default_namespaced(client(&server_dir).await);
+        let deployments: Api<Deployment> = Api::default_namespaced(client_of(&server_dir).await);
         deployments.create(&PostParams::default(), &deployment).await.unwrap();
         eventually(&format!("{name} to be available"), || async {
             let status = deployments.get(name).await?.status.unwrap_or_default();
@@ -175,16 +141,15 @@ fn partitioned_server_evicts_no_pods() {
     }
     let dir = tempfile::tempdir().unwrap();
     let server_dir = dir.path().join("server");
-    let (_server, url) = start_server(&server_dir);
-    let token = output(&server_dir, &["token", "create", "--agent"]);
+    let (_server, url) = start_server(&server_dir, &[]);
+    let token = agent_token(&server_dir);
     let _agents = ["a", "b"].map(|name| {
         let ip = if name == "a" { "127.0.0.21" } else { "127.0.0.22" };
-        let own = ["agent", "--node-name", name, "--node-ip", ip, "--server", &url, "--token", &token];
-        Process::spawn(&mut coracle(&dir.path().join(name), &own))
+        spawn_agent(&dir.path().join(name), name, ip, &["--server", &url, "--token", &token])
     });
     let runtime = tokio::runtime::Runtime::new().unwrap();
     let before = runtime.block_on(async {
-        let pods: Api<Pod> = Api::default_namespaced(client(&server_dir).await);
+        let pods: Api<Pod> = Api::default_namespaced(client_of(&server_dir).await);
         for node in ["a", "b"] {
             let mut pod = pod(&format!("on-{node}"), node);
             // With this toleration the pod is evicted as soon as its node is tainted unreachable.
@@ -206,7 +171,7 @@ fn partitioned_server_evicts_no_pods() {
     assert!(Command::new("nft").arg("delete table ip cut").status().unwrap().success());
     runtime.block_on(async {
         tokio::join!(wait_for_heartbeat(&server_dir, "a"), wait_for_heartbeat(&server_dir, "b"));
-        let events: Api<Event> = Api::default_namespaced(client(&server_dir).await);
+        let events: Api<Event> = Api::default_namespaced(client_of(&server_dir).await);
         let events = events.list(&ListParams::default()).await.unwrap();
         let reasons: BTreeSet<_> = events.into_iter().filter_map(|event| event.reason).collect();
         assert!(reasons.contains("EvictionsStopped"), "{reasons:?}");
@@ -220,7 +185,7 @@ async fn write_steadily(servers: &[PathBuf], stop: &AtomicBool) -> Vec<String> {
     let mut names = Vec::new();
     let mut clients = Vec::new();
     for data in servers {
-        clients.push(Api::<ConfigMap>::default_namespaced(client(data).await));
+        clients.push(Api::<ConfigMap>::default_namespaced(client_of(data).await));
     }
     while !stop.load(Ordering::Acquire) {
         let name = format!("load-{}", names.len());
@@ -243,7 +208,7 @@ async fn write_steadily(servers: &[PathBuf], stop: &AtomicBool) -> Vec<String> {
 
 /// Returns when each node became Ready, and each pod's restarts.
 async fn cluster_state(data: &Path) -> anyhow::Result<BTreeMap<String, String>> {
-    let client = client(data).await;
+    let client = client_of(data).await;
     let mut all = BTreeMap::new();
     for node in Api::<Node>::all(client).list(&ListParams::default()).await? {
         let conditions = node.status.and_then(|status| status.conditions).unwrap_or_default();
@@ -257,7 +222,7 @@ async fn cluster_state(data: &Path) -> anyhow::Result<BTreeMap<String, String>> 
 
 /// Returns the restarts of each pod that is not terminating.
 async fn pod_restarts(data: &Path) -> anyhow::Result<BTreeMap<String, String>> {
-    let pods: Api<Pod> = Api::default_namespaced(client(data).await);
+    let pods: Api<Pod> = Api::default_namespaced(client_of(data).await);
     let live = pods.list(&ListParams::default()).await?.into_iter();
     let live = live.filter(|pod| pod.metadata.deletion_timestamp.is_none());
     let entries = live.map(|pod| {
@@ -271,7 +236,7 @@ async fn pod_restarts(data: &Path) -> anyhow::Result<BTreeMap<String, String>> {
 
 /// Waits until the node's Lease is next renewed.
 async fn wait_for_heartbeat(data: &Path, node: &str) {
-    let leases: Api<Lease> = Api::namespaced(client(data).await, "kube-node-lease");
+    let leases: Api<Lease> = Api::namespaced(client_of(data).await, "kube-node-lease");
     let started_at = k8s_openapi::jiff::Timestamp::now();
     eventually(&format!("{node} to renew its lease"), || async {
         let renewed = leases.get(node).await?.spec.and_then(|spec| spec.renew_time);
@@ -290,7 +255,7 @@ fn survives_failure_of_each_server() {
     let addresses = [(); 3].map(|()| unique_ip().to_string());
     let start = |index: usize, more: &[&str]| {
         let own = ["server", "--bind-address", &addresses[index], "--port", "6443", "--peer-port", "2380"];
-        spawn_until_line(coracle(&servers[index], &[&own, more].concat()), "kubeconfig: ").0
+        Process::start(&mut coracle(&servers[index], &[&own, more].concat()))
     };
     let first = start(0, &[]);
     let url = url_of(&servers[0]);
@@ -298,17 +263,16 @@ fn survives_failure_of_each_server() {
     let join = ["--join", &url, "--token", &token];
     let mut processes = [first, start(1, &join), start(2, &join)];
     // Agents are configured with only one server.
-    let token = output(&servers[0], &["token", "create", "--agent"]);
+    let token = agent_token(&servers[0]);
     let agents = ["a", "b"].map(|name| {
         let ip = if name == "a" { "127.0.0.21" } else { "127.0.0.22" };
-        let own = ["agent", "--node-name", name, "--node-ip", ip, "--server", &url, "--token", &token];
-        Process::spawn(&mut coracle(&dir.path().join(name), &own))
+        spawn_agent(&dir.path().join(name), name, ip, &["--server", &url, "--token", &token])
     });
 
     let runtime = tokio::runtime::Runtime::new().unwrap();
     let pods = async {
         for node in ["a", "b"] {
-            let pods: Api<Pod> = Api::default_namespaced(client(&servers[0]).await);
+            let pods: Api<Pod> = Api::default_namespaced(client_of(&servers[0]).await);
             eventually("the pod to be taken", || async {
                 Ok(pods.create(&PostParams::default(), &pod(&format!("on-{node}"), node)).await?)
             })
@@ -326,8 +290,7 @@ fn survives_failure_of_each_server() {
             runtime.block_on(write_steadily(&servers, &stop))
         });
         for index in 0..servers.len() {
-            processes[index].0.kill().unwrap();
-            processes[index].0.wait().unwrap();
+            processes[index].stop_with(Signal::KILL);
             let other = &servers[(index + 1) % servers.len()];
             runtime.block_on(async {
                 tokio::join!(wait_for_heartbeat(other, "a"), wait_for_heartbeat(other, "b"))
@@ -339,7 +302,7 @@ fn survives_failure_of_each_server() {
         load.join().unwrap()
     });
     runtime.block_on(async {
-        let maps: Api<ConfigMap> = Api::default_namespaced(client(&servers[1]).await);
+        let maps: Api<ConfigMap> = Api::default_namespaced(client_of(&servers[1]).await);
         for name in &written {
             maps.get(name).await.unwrap();
         }

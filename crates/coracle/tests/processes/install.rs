@@ -6,7 +6,7 @@ use std::process::Command;
 
 use coracle_test_support::{isolated, tool};
 
-use crate::{coracle, failure, output, spawn_until_line, start_server};
+use crate::harness::{agent_token, coracle, failure, spawn_until_line, start_server, stdout};
 
 const PROGRAM: &str = env!("CARGO_BIN_EXE_coracle");
 
@@ -15,9 +15,8 @@ fn install(root: &Path, flags: &[&str]) -> String {
     let mut command =
         coracle(root, &["agent", "install", "--program", PROGRAM, "--root", root.to_str().unwrap()]);
     command.args(flags).current_dir(root).env_remove("CORACLE_DATA_DIR").env("XDG_CONFIG_HOME", "/config");
-    let done = command.env("HTTPS_PROXY", "http://me:secret@proxy.example:3128").output().unwrap();
-    assert!(done.status.success(), "{done:?}");
-    String::from_utf8(done.stdout).unwrap().trim().strip_prefix("wrote ").unwrap().to_owned()
+    let printed = stdout(command.env("HTTPS_PROXY", "http://me:secret@proxy.example:3128"));
+    printed.trim().strip_prefix("wrote ").unwrap().to_owned()
 }
 
 /// Asserts that `systemd-analyze` succeeds without warnings about the unit.
@@ -30,8 +29,8 @@ fn analyze(root: &Path, arguments: &[&str], unit: &str) {
 #[test]
 fn system_service_is_hardened_and_protects_token() {
     let (data, root) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
-    let (root, (_server, url)) = (root.path(), start_server(data.path()));
-    let token = output(data.path(), &["token", "create", "--agent"]);
+    let (root, (_server, url)) = (root.path(), start_server(data.path(), &[]));
+    let token = agent_token(data.path());
     let nowhere = ["agent", "install", "--system", "--root", root.to_str().unwrap()];
     assert!(failure(&root.join("empty"), &nowhere).contains("--token"));
 
@@ -63,8 +62,8 @@ fn system_service_is_hardened_and_protects_token() {
 #[test]
 fn user_service_joins_cluster() {
     let (data, root) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
-    let (root, (_server, url)) = (root.path(), start_server(data.path()));
-    let token = output(data.path(), &["token", "create", "--agent"]);
+    let (root, (_server, url)) = (root.path(), start_server(data.path(), &[]));
+    let token = agent_token(data.path());
     let flags = "--user --data-dir=state --node-name=edge --gateway-http-port=0 --gateway-https-port=0";
     let flags: Vec<&str> = flags.split(' ').chain(["--server", &url, "--token", &token]).collect();
     let unit = install(root, &flags);

@@ -14,7 +14,7 @@ use k8s_openapi::api::core::v1::{ConfigMap, Pod};
 use kube::Api;
 use kube::config::Kubeconfig;
 
-use crate::{output, spawn_until_line};
+use crate::harness::{client_of, output, spawn_until_line, stdout};
 
 const HELLO: &str = concat!(env!("CORACLE_ROOT"), "/wasm-samples/prebuilt/hello.wasm");
 const POD: &str = "{apiVersion: v1, kind: Pod, metadata: {name: app},
@@ -25,12 +25,6 @@ fn named(name: &str, root: &Path, line: &str) -> Command {
     let mut command = isolated(env!("CARGO_BIN_EXE_coracle"));
     command.arg0(name).args(line.split(' ')).env("CORACLE_K3S_ROOT", root);
     command
-}
-
-fn printed(mut command: Command) -> String {
-    let output = command.output().unwrap();
-    assert!(output.status.success(), "{output:?}");
-    String::from_utf8(output.stdout).unwrap()
 }
 
 fn config_map(namespace: &str, name: &str, value: &str) -> String {
@@ -62,11 +56,11 @@ async fn supports_testcontainers_workflow() {
 
     let file = root.join("etc/rancher/k3s/k3s.yaml");
     assert_eq!(file.metadata().unwrap().permissions().mode() & 0o777, 0o644);
-    let text = printed(named("cat", root, file.to_str().unwrap()));
+    let text = stdout(&mut named("cat", root, file.to_str().unwrap()));
     assert_eq!(Kubeconfig::from_yaml(&text).unwrap().contexts[0].name, "default");
     // Like the Testcontainers modules, connect by the name passed as `--tls-san`.
     fs::write(root.join("kubeconfig"), text.replace("https://127.0.0.1:", "https://localhost:")).unwrap();
-    let client = coracle_client::remote(&root.join("kubeconfig"), "test").await.unwrap();
+    let client = client_of(root).await;
     let maps = Api::<ConfigMap>::default_namespaced(client.clone());
     for (name, is_applied) in [("first", true), ("skipped", false), ("traefik", false)] {
         assert_eq!(maps.get_opt(name).await.unwrap().is_some(), is_applied, "{name}");
@@ -75,10 +69,11 @@ async fn supports_testcontainers_workflow() {
     let (elsewhere, archive) = (root.join("elsewhere"), root.join("images.tar"));
     output(&elsewhere, &["image", "load", HELLO, "example.test/app:v1"]);
     output(&elsewhere, &["image", "save", "-o", archive.to_str().unwrap(), "example.test/app:v1"]);
-    printed(named("ctr", root, &format!("-n=k8s.io images import --all-platforms {}", archive.display())));
+    let import = format!("-n=k8s.io images import --all-platforms {}", archive.display());
+    stdout(&mut named("ctr", root, &import));
     let mut piped = named("k3s", root, "ctr -n k8s.io i import -");
     piped.stdin(File::open(&archive).unwrap());
-    assert!(printed(piped).contains("example.test/app:v1"));
+    assert!(stdout(&mut piped).contains("example.test/app:v1"));
 
     fs::write(manifests.join("a.yaml"), config_map("default", "first", "other")).unwrap();
     fs::write(

@@ -5,28 +5,22 @@ use coracle_testkit::{Cluster, eventually};
 use k8s_openapi::api::core::v1::Pod;
 use serde_json::json;
 
+use crate::harness::{get_ok, testkit_cluster};
+
 const PROGRAM: &str = env!("CARGO_BIN_EXE_coracle");
 const ROOT: &str = env!("CORACLE_ROOT");
 
 /// Starts a cluster and waits until a loaded image responds on a node port that all such clusters use.
 async fn serving() -> Cluster {
     let service = format!("{ROOT}/sdk/go/testdata/service.yaml");
-    let cluster = crate::testkit_cluster().agents(2).manifest(service).await.unwrap();
+    let cluster = testkit_cluster().agents(2).manifest(service).await.unwrap();
     cluster.load_image(format!("{ROOT}/wasm-samples/prebuilt/hello.wasm"), Some("app:v1")).await.unwrap();
     let pod = json!({"metadata": {"name": "app", "labels": {"app": "app"}},
         "spec": {"containers": [{"name": "app", "image": "app:v1", "imagePullPolicy": "Never"}]}});
     let pods = kube::Api::<Pod>::default_namespaced(cluster.client());
     pods.create(&kube::api::PostParams::default(), &serde_json::from_value(pod).unwrap()).await.unwrap();
-    let answers = || async {
-        use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
-        let mut stream = tokio::net::TcpStream::connect((cluster.node_ips()[1], 30_080)).await?;
-        stream.write_all(b"GET / HTTP/1.1\r\nHost: app\r\n\r\n").await?;
-        let mut head = [0; 12];
-        stream.read_exact(&mut head).await?;
-        anyhow::ensure!(&head == b"HTTP/1.1 200");
-        Ok(())
-    };
-    eventually("the node port", answers).await.unwrap();
+    let address = format!("{}:30080", cluster.node_ips()[1]);
+    eventually("the node port", || get_ok(&address)).await.unwrap();
     cluster
 }
 
@@ -44,7 +38,7 @@ async fn rust_clusters_run_concurrently_and_stop_on_drop() {
 
 #[tokio::test]
 async fn rust_clusters_report_startup_errors() {
-    let refused = crate::testkit_cluster().manifest("missing.yaml").await.unwrap_err();
+    let refused = testkit_cluster().manifest("missing.yaml").await.unwrap_err();
     assert!(refused.to_string().contains("missing.yaml"), "{refused}");
     let refused = Cluster::start().program("/no/such/program").await.unwrap_err();
     assert!(refused.to_string().contains("CORACLE_BIN"), "{refused}");

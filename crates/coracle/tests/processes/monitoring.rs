@@ -4,13 +4,12 @@ use std::path::PathBuf;
 use std::process::Command;
 use std::time::Duration;
 
-use anyhow::{Result, bail};
+use anyhow::{Context as _, Result, bail};
 use coracle_test_support::{skip, tool};
 use coracle_testkit::eventually;
 use serde_json::Value;
 
-use crate::Process;
-use crate::runbook::{AGENTS, Machines, SERVERS, Steps};
+use crate::harness::{AGENTS, Machines, Process, SERVERS, Steps, try_stdout};
 
 /// The machine that runs kubectl and Prometheus. Its server is never stopped.
 const HOME: &str = SERVERS[0];
@@ -106,15 +105,10 @@ async fn start_cluster() -> Option<Machines> {
     let mut machines = Machines::new()?;
     // The compiler's metrics exist only after a compilation.
     machines.environment.insert(coracle_test_support::CODE_CACHE_VARIABLE, String::new());
-    machines
-        .start_server(HOME, "--backup-interval 10s --backup-retention 1 --backup-destination $PWD/backups");
-    let token = machines.run(HOME, "coracle token create");
-    for server in &SERVERS[1..] {
-        machines.start_server(server, &format!("--join https://192.0.2.1:6443 --token {token}"));
-    }
-    let token = machines.run(HOME, "coracle token create --agent");
+    machines.start_servers("--backup-interval 10s --backup-retention 1 --backup-destination $PWD/backups");
+    let join = machines.agent_join_flags();
     for agent in AGENTS {
-        machines.start(agent, &format!("coracle agent --server https://192.0.2.1:6443 --token {token}"));
+        machines.start(agent, &format!("coracle agent {join}"));
     }
     machines.retry(HOME, "kubectl wait --for condition=Ready node/agent-1 node/agent-2").await;
     std::fs::write(machines.home(HOME).join("manifest.yaml"), MANIFEST).unwrap();
@@ -220,10 +214,7 @@ impl Prometheus {
     }
 
     fn query(&self, query: &str) -> Result<String> {
-        let output = Command::new("promtool").args(["query", "instant", &self.url, query]).output()?;
-        if !output.status.success() {
-            bail!("{query}: {}", String::from_utf8_lossy(&output.stderr));
-        }
-        Ok(String::from_utf8(output.stdout)?.trim().to_owned())
+        let result = try_stdout(Command::new("promtool").args(["query", "instant", &self.url, query]));
+        Ok(result.with_context(|| query.to_owned())?.trim().to_owned())
     }
 }

@@ -1,16 +1,14 @@
 //! Tests of an autonomous device that runs out of disk space while it is offline.
 
 use std::fs;
-use std::process::Command;
+use std::process::{Command, Stdio};
 
 use anyhow::{Result, ensure};
 use coracle_test_support::{skip, tool};
 use coracle_testkit::eventually;
 use tokio::net::TcpStream;
 
-use crate::appliance::get_web;
-use crate::daemon::Daemon;
-use crate::testbed::Testbed;
+use crate::harness::{Process, Testbed, get_web};
 
 const DISK_BYTES: usize = 64 << 20;
 /// The pod needs its volume, its init container and its old address to answer at the node port.
@@ -53,7 +51,7 @@ async fn offline_device_restarts_evicted_pod_when_the_disk_has_space_again() -> 
     command.args(["--node-name", "edge", "--node-ip", &testbed.ip(1), "--server", &testbed.url()]);
     command.args(["--token", &testbed.token(), "--eviction-hard=nodefs.available<50%"]);
     command.arg("--eviction-pressure-transition-period=1s").env("CORACLE_DATA_DIR", &data);
-    let agent = Daemon::start(&mut command).await?;
+    let agent = Process::try_start(command.stderr(Stdio::piped()))?;
     let disk = format!("/proc/{}/root{}", agent.pid().as_raw_nonzero(), data.display());
     testbed.apply(WORKLOAD).await?;
     let pod = testbed.ready("/api/v1/namespaces/default/pods/web").await?;

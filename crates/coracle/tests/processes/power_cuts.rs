@@ -18,12 +18,8 @@ use serde_json::{Value, json};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
 
-use crate::appliance::{Appliance, NAMESPACE, files_below, run};
-use crate::coracle;
-use crate::corruption::is_full_sweep;
-use crate::daemon::Daemon;
-use crate::state::GUEST_P2;
-use crate::testbed::{Testbed, send_json};
+use crate::appliance::{Appliance, NAMESPACE, files_below};
+use crate::harness::{GUEST_P2, Process, Testbed, coracle, is_full_sweep, send_json, try_stdout};
 
 /// Cuts per cluster in a long sweep. Clusters run in parallel, since they mostly wait.
 const CUTS_PER_CLUSTER: u64 = 126;
@@ -74,7 +70,7 @@ spec:
 
 /// A machine that runs on a simulated disk.
 struct Machine {
-    daemon: Daemon,
+    process: Process,
     disk: SimulatedDisk,
 }
 
@@ -83,7 +79,7 @@ impl Machine {
     fn boot(data: &Path, mut command: Command, syncs_max: u64) -> Result<Self> {
         fs::create_dir_all(data)?;
         let disk = SimulatedDisk::power_on(&data.canonicalize()?)?;
-        Ok(Self { daemon: Daemon::spawn(command.envs(disk.environment(syncs_max)))?, disk })
+        Ok(Self { process: Process::spawn(command.envs(disk.environment(syncs_max))), disk })
     }
 
     /// Kills the process, but leaves the disk as it is.
@@ -136,8 +132,8 @@ impl Sweep {
             pushed_tag: None,
         };
         sweep.wait_for_writers().await?;
-        server.stop().await?;
-        agent.stop().await?;
+        server.stop();
+        agent.stop();
         let mut rng = StdRng::seed_from_u64(seed);
         for cut in (0..cuts).step_by(2) {
             let round = async {
@@ -173,16 +169,16 @@ impl Sweep {
     /// Checks that the agent works offline, and then that the server has kept everything it acknowledged.
     async fn boot_and_verify(&mut self) -> Result<[Machine; 2]> {
         let agent = self.boot_agent(u64::MAX)?;
-        let version = self.appliance.wait_until_working().await.with_context(|| agent.daemon.output())?;
+        let version = self.appliance.wait_until_working().await.with_context(|| agent.process.output())?;
         ensure!(
             (self.mounted_version..=self.sent_version).contains(&version),
             "the pod has version {version}"
         );
         self.mounted_version = version;
-        self.wait_for_writers().await.with_context(|| agent.daemon.output())?;
+        self.wait_for_writers().await.with_context(|| agent.process.output())?;
 
         let server = self.boot_server(u64::MAX)?;
-        ensure!(server.daemon.has_started().await?, "{}", server.daemon.output());
+        ensure!(server.process.has_started()?, "{}", server.process.output());
         let testbed = &self.appliance.testbed;
         let settings = testbed.until(&format!("{NAMESPACE}/configmaps/settings"), |_| true).await?;
         let stored: u64 = settings["data"]["version"].as_str().context("no version")?.parse()?;
@@ -196,18 +192,20 @@ impl Sweep {
         let image = self.pushed_tag.take().map_or("coracle.local/samples/cli".to_owned(), tiny_image);
         let name = eventually("a pod to be created", || self.create_pod(&image)).await?;
         let succeeded = testbed.until(&name, |pod| pod["status"]["phase"] == "Succeeded");
-        succeeded.await.with_context(|| agent.daemon.output())?;
+        succeeded.await.with_context(|| agent.process.output())?;
         let churn = format!("{NAMESPACE}/pods?labelSelector=role=churn");
         send_json(&testbed.admin().await, "DELETE", &churn, &Value::Null).await?;
         Ok([agent, server])
     }
 
-    async fn cut_under_load(&mut self, machines: [Machine; 2], rng: &mut StdRng) -> Result<()> {
+    async fn cut_under_load(&mut self, mut machines: [Machine; 2], rng: &mut StdRng) -> Result<()> {
         let duration = Duration::from_millis(rng.random_range(0..LOAD_MS_MAX));
-        if machines[1].daemon.has_started().await? {
+        if machines[1].process.has_started()? {
             let load = async {
                 // A request fails once the server has lost power.
-                while !machines[0].daemon.has_exited() && self.apply_load().await.is_ok() {}
+                while machines[0].process.child.try_wait().unwrap().is_none()
+                    && self.apply_load().await.is_ok()
+                {}
             };
             let _ = tokio::time::timeout(duration, load).await;
         }
@@ -281,7 +279,7 @@ fn tiny_image(tag: u64) -> String {
 #[tokio::test]
 async fn pod_has_its_updated_config_map_after_a_power_cut() -> Result<()> {
     let (appliance, server, agent) = Appliance::set_up().await?;
-    agent.stop().await?;
+    agent.stop();
     appliance.clear_logs()?;
     let data = appliance.testbed.data("edge");
     let agent = Machine::boot(&data, appliance.agent_command(), u64::MAX)?;
@@ -300,7 +298,7 @@ async fn pod_has_its_updated_config_map_after_a_power_cut() -> Result<()> {
     agent.halt().cut_power(&mut || false)?;
 
     appliance.clear_logs()?;
-    let _agent = Daemon::start(&mut appliance.agent_command()).await?;
+    let _agent = Process::try_start(&mut appliance.agent_command())?;
     ensure!(appliance.wait_until_working().await? == 1);
     Ok(())
 }
@@ -316,13 +314,15 @@ async fn acknowledged_keys_and_blobs_survive_power_cuts() -> Result<()> {
     };
     for round in 1..=2 {
         let server = Machine::boot(&testbed.data("server"), testbed.server_command(), u64::MAX)?;
-        ensure!(server.daemon.has_started().await?, "{}", server.daemon.output());
+        ensure!(server.process.has_started()?, "{}", server.process.output());
         let mut join = testbed.agent_command("edge", 1);
         if round == 1 {
             join.args(["--server", &testbed.url(), "--token", &testbed.token()]);
             let module = testbed.data("web.wasm");
             fs::write(&module, GUEST_P2)?;
-            run(coracle(&testbed.data("server"), &["image", "push"]).arg(module).arg("default/web:v1"))?;
+            try_stdout(
+                coracle(&testbed.data("server"), &["image", "push"]).arg(module).arg("default/web:v1"),
+            )?;
             testbed.apply(STATEFUL_APPLICATION).await?;
         }
         let agent = Machine::boot(&testbed.data("edge"), join, u64::MAX)?;
@@ -347,21 +347,21 @@ async fn first_start_survives_a_power_cut_at_any_sync() -> Result<()> {
         .skip(if is_full_sweep() { 0 } else { 9 })
         .step_by(if is_full_sweep() { 1 } else { 16 })
     {
-        let mut interrupt = async |name: &str, command: Command| {
+        let mut interrupt = |name: &str, command: Command| {
             let machine = Machine::boot(&testbed.data(name), command, syncs_max)?;
-            machine.daemon.has_started().await?;
+            machine.process.has_started()?;
             cut_power(machine.halt(), &mut rng)
         };
-        interrupt("server", testbed.server_command()).await?;
-        let server = Daemon::start(&mut testbed.server_command()).await.context(syncs_max)?;
+        interrupt("server", testbed.server_command())?;
+        let server = Process::try_start(&mut testbed.server_command()).context(syncs_max)?;
         let token = testbed.token();
         let join = || {
             let mut command = testbed.agent_command("edge", 1);
             command.args(["--server", &testbed.url(), "--token", &token]);
             command
         };
-        interrupt("edge", join()).await?;
-        let agent = Daemon::start(&mut join()).await.context(syncs_max)?;
+        interrupt("edge", join())?;
+        let agent = Process::try_start(&mut join()).context(syncs_max)?;
         testbed.until("/api/v1/nodes/edge", |_| true).await.with_context(|| agent.output())?;
         drop((server, agent));
         ["server", "edge"].into_iter().try_for_each(|name| fs::remove_dir_all(testbed.data(name)))?;

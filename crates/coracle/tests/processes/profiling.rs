@@ -2,7 +2,7 @@
 
 use coracle_test_support::Go;
 
-use crate::runbook::{AGENTS, Machines, SERVERS, Steps};
+use crate::harness::{AGENTS, Machines, SERVERS, Steps};
 
 const GUIDE: &str = "../guides/applications/profiling.md";
 const SERVER: &str = SERVERS[0];
@@ -28,8 +28,7 @@ async fn profile_names_the_hot_function_and_requires_exec_permission() {
     // `go tool pprof` compiles the tool on first use, so it needs the shared build cache.
     machines.environment.extend(go.environment);
     machines.start_server(SERVER, "");
-    let token = machines.run(SERVER, "coracle token create --agent");
-    machines.start_agent(AGENTS[0], &format!("--server https://192.0.2.1:6443 --token {token}"));
+    machines.start_agent(AGENTS[0], &machines.agent_join_flags());
     std::fs::write(machines.home(SERVER).join("shop.wasm"), wat::parse_str(MODULE).unwrap()).unwrap();
     machines.run(SERVER, "coracle image push shop.wasm team/shop:v1");
     machines.retry(SERVER, &Machines::run_pod("shop", "coracle.local/team/shop:v1", AGENTS[0])).await;
@@ -43,7 +42,7 @@ async fn profile_names_the_hot_function_and_requires_exec_permission() {
     let folded = machines.retry(SERVER, &Steps::read(GUIDE, "Export folded stacks").next()).await;
     assert!(folded.lines().any(|line| line.starts_with("main;shop::checkout ")), "{folded}");
 
-    let error = |command: &str| machines.try_run(SERVER, command).unwrap_err().to_string();
+    let error = |command: &str| machines.failure(SERVER, command);
     assert!(error("coracle profile shop --duration 1h").contains("at most 300 seconds"));
     assert!(error("coracle profile shop -c other").contains("container other is not valid"));
     assert!(error("coracle profile pod/shop -c other").contains("container other is not valid"));

@@ -5,7 +5,7 @@
 
 use std::fs;
 
-use crate::runbook::{AGENTS, Machines, SERVERS};
+use crate::harness::{AGENTS, Machines, SERVERS};
 
 const HELLO: &str = concat!(env!("CORACLE_ROOT"), "wasm-samples/prebuilt/hello.wasm");
 

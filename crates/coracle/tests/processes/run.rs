@@ -4,16 +4,12 @@ use std::io::{BufRead as _, BufReader};
 use std::path::Path;
 use std::process::Command;
 
-use coracle_test_support::{home_variables, tool};
+use coracle_test_support::tool;
 
-use crate::{Process, coracle, failure, local_cluster, output, spawn_until_line, url_of};
+use crate::harness::{Cluster, Process, coracle, failure, local_cluster, output, url_of};
 
 const HELLO: &[u8] = include_bytes!("../../../../wasm-samples/prebuilt/hello.wasm");
 const CLI: &[u8] = include_bytes!("../../../../wasm-samples/prebuilt/cli.wasm");
-
-fn up(data: &Path) -> Process {
-    spawn_until_line(local_cluster(data, &[]), "kubeconfig: ").0
-}
 
 fn curl(curl: &Path, url: &str) -> String {
     let output = Command::new(curl).args(["-ksS", "--noproxy", "*", url]).output().unwrap();
@@ -34,10 +30,10 @@ fn serves_file_and_redeploys_on_change() {
         "{printed}"
     );
 
-    let _cluster = up(&data);
+    let _cluster = Process::start(&mut local_cluster(&data, &[]));
     let mut watching =
         Process::spawn_piped(&mut coracle(&data, &["run", path, "--host", "hello.localhost", "--watch"]));
-    let mut lines = BufReader::new(watching.0.stdout.take().unwrap()).lines();
+    let mut lines = BufReader::new(watching.child.stdout.take().unwrap()).lines();
     let mut next_answer = || {
         let line = lines.next().unwrap().unwrap();
         let urls: Vec<&str> = line.strip_prefix("my-app is available at ").unwrap().split(' ').collect();
@@ -58,7 +54,7 @@ fn serves_file_and_redeploys_on_change() {
 fn reports_module_that_cannot_serve() {
     let dir = tempfile::tempdir().unwrap();
     let (data, file) = (dir.path().join("data"), dir.path().join("app.wasm"));
-    let (_cluster, path) = (up(&data), file.to_str().unwrap());
+    let (_cluster, path) = (Process::start(&mut local_cluster(&data, &[])), file.to_str().unwrap());
     for (content, flags, expected) in [
         (&b"text"[..], &[][..], "is not a WebAssembly module"),
         (HELLO, &["--host", "Not A Host"], "spec.rules[0].host"),
@@ -78,28 +74,14 @@ fn reports_module_that_cannot_serve() {
 
 #[test]
 fn deploys_with_curl_and_token() {
-    let (Some(_), Some(kubectl)) = (tool("curl"), tool("kubectl")) else { return };
-    let dir = tempfile::tempdir().unwrap();
-    let data = dir.path().join("data");
-    let _cluster = up(&data);
-    std::fs::write(dir.path().join("app.wasm"), HELLO).unwrap();
+    let Some(cluster) = Cluster::local(&[], &[]) else { return };
+    std::fs::write(cluster.path("app.wasm"), HELLO).unwrap();
     let blocks = include_str!("../../../../docs/guides/applications/rest-api.md").split("```sh\n").skip(1);
     let script: String = blocks.map(|block| block.split_once("```").unwrap().0).collect();
     let script = script
-        .replace("https://127.0.0.1:6443", &url_of(&data))
-        .replace("~/.local/share/coracle", data.to_str().unwrap());
-    let mut shell = Command::new("sh");
-    shell
-        .args(["-ec", &script.replace("kubectl ", &format!("{} ", kubectl.display()))])
-        .current_dir(dir.path());
-    let ran = shell
-        .env("KUBECONFIG", data.join("kubeconfig"))
-        .envs(home_variables(dir.path()))
-        .env("no_proxy", "*")
-        .output()
-        .unwrap();
-    let printed = String::from_utf8_lossy(&ran.stdout);
-    assert!(ran.status.success(), "{ran:?}");
+        .replace("https://127.0.0.1:6443", &url_of(&cluster.data))
+        .replace("~/.local/share/coracle", cluster.data.to_str().unwrap());
+    let printed = cluster.run(&script);
     for expected in
         ["Hello from hello-", "\"readyReplicas\": 2", "\"revision\": 3", "\"status\": \"Success\""]
     {
@@ -115,7 +97,7 @@ fn hostile_uploads_are_rejected_by_a_limited_process() {
     let tokens = dir.path().join("tokens.csv");
     std::fs::write(&tokens, "secret,admin,1,system:masters\n").unwrap();
     let flags = ["--max-module-size", "1Mi", "--token-auth-file", tokens.to_str().unwrap()];
-    let _cluster = spawn_until_line(local_cluster(&data, &flags), "kubeconfig: ").0;
+    let _cluster = Process::start(&mut local_cluster(&data, &flags));
     let url = format!("{}/coracle/v1/namespaces/default/apps/app", url_of(&data));
     let upload = |content: &[u8], flags: &[&str]| {
         std::fs::write(&file, content).unwrap();

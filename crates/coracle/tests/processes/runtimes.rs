@@ -17,8 +17,9 @@ use kube::api::PostParams;
 use serde_json::json;
 use tokio::net::{UnixListener, UnixStream};
 
-use crate::agents::wait_until_ready;
-use crate::{Process, TIMEOUT, coracle, output, spawn_until_line, start_server};
+use crate::harness::{
+    TIMEOUT, agent_token, client_of, spawn_agent, start_runtime, start_server, wait_until_ready,
+};
 
 /// gRPC's `UNIMPLEMENTED`.
 const UNIMPLEMENTED: &str = "12";
@@ -51,14 +52,9 @@ async fn without_events(listener: UnixListener, socket: &Path) {
 fn polls_runtime_without_event_support() {
     let dir = tempfile::tempdir().unwrap();
     let (server_dir, worker) = (dir.path().join("server"), dir.path().join("worker"));
-    let (_server, url) = start_server(&server_dir);
-    let token = output(&server_dir, &["token", "create", "--agent"]);
-    let kubeconfig = dir.path().join("edge.kubeconfig");
-    let text = output(&server_dir, &["kubeconfig", "--node", "edge", "--node-ip", "127.0.0.12"]);
-    std::fs::write(&kubeconfig, text).unwrap();
-    let alone = ["runtime", "--node-name", "edge", "--node-ip", "127.0.0.12", "--kubeconfig"];
-    let alone = [&alone[..], &[kubeconfig.to_str().unwrap()]].concat();
-    let (_runtime, socket) = spawn_until_line(coracle(&dir.path().join("runtime"), &alone), "CRI: ");
+    let (_server, url) = start_server(&server_dir, &[]);
+    let token = agent_token(&server_dir);
+    let (_runtime, socket) = start_runtime(dir.path(), &server_dir, "127.0.0.12");
 
     let tokio = tokio::runtime::Runtime::new().unwrap();
     let less = dir.path().join("less.sock");
@@ -66,16 +62,15 @@ fn polls_runtime_without_event_support() {
     tokio.spawn(async move { without_events(listener, socket.trim_start_matches("unix://").as_ref()).await });
 
     let endpoint = format!("unix://{}", less.display());
-    let own = ["agent", "--node-name", "edge", "--node-ip", "127.0.0.12", "--container-runtime-endpoint"];
-    let join = [&own[..], &[&endpoint, "--server", &url, "--token", &token]].concat();
+    let join = ["--container-runtime-endpoint", &endpoint, "--server", &url, "--token", &token];
     let started_at = Timestamp::now();
-    let _agent = Process::spawn(&mut coracle(&worker, &join));
+    let _agent = spawn_agent(&worker, "edge", "127.0.0.12", &join);
     wait_until_ready(&server_dir, started_at);
 
     let pod = json!({"metadata": {"name": "brief"}, "spec": {"restartPolicy": "Never", "containers": [{
         "name": "c", "image": "coracle.local/samples/toolbox:latest", "command": ["sleep", "2"]}]}});
     tokio.block_on(async {
-        let client = coracle_client::remote(&server_dir.join("kubeconfig"), "test").await.unwrap();
+        let client = client_of(&server_dir).await;
         let pods: Api<Pod> = Api::default_namespaced(client);
         pods.create(&PostParams::default(), &serde_json::from_value(pod).unwrap()).await.unwrap();
         let reach = async |phases: &[&str]| {

@@ -2,18 +2,16 @@
 
 use std::fs::File;
 
-use rustix::process::{Pid, Signal, kill_process};
+use rustix::process::Signal;
 
-use crate::runbook::{AGENTS, Machines, SERVERS, Steps};
-use crate::{coracle, spawn_until_line};
+use crate::harness::{AGENTS, Machines, Process, SERVERS, Steps, coracle};
 
 #[tokio::test]
 async fn runbook_removes_a_hostile_namespace() {
     let Some(mut machines) = Machines::new() else { return };
     let (server, agent) = (SERVERS[0], AGENTS[0]);
     machines.start_server(server, "");
-    let token = machines.run(server, "coracle token create --agent");
-    let join = format!("--server https://192.0.2.1:6443 --token {token}");
+    let join = machines.agent_join_flags();
     machines.start_agent(agent, &join);
     machines.run(
         server,
@@ -49,9 +47,7 @@ fn up_points_to_safe_mode_after_repeated_crashes() {
     let logs_hint = |flags: &[&str], signal| {
         let mut command = coracle(&data, &["up", "--port=0", "--node-ip=auto"]);
         command.args(flags).stderr(File::create(&log).unwrap());
-        let (mut process, _) = spawn_until_line(command, "kubeconfig: ");
-        kill_process(Pid::from_child(&process.0), signal).unwrap();
-        process.0.wait().unwrap();
+        Process::start(&mut command).stop_with(signal);
         std::fs::read_to_string(&log).unwrap().contains("--safe-mode")
     };
     assert!(!logs_hint(&["--safe-mode"], Signal::KILL));

@@ -1,52 +1,21 @@
 //! Several servers as separate processes: joining, losing one, backups.
 
 use std::path::Path;
-use std::process::Output;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use k8s_openapi::api::core::v1::{Namespace, ServiceAccount};
 use kube::Api;
-use rustix::process::{Pid, Signal, kill_process};
+use rustix::process::Signal;
 use serde_json::json;
 
-use crate::{Process, TIMEOUT, coracle, failure, spawn_until_line, url_of};
-
-/// Runs a command to completion.
-fn run(data: &Path, arguments: &[&str]) -> Output {
-    coracle(data, arguments).output().unwrap()
-}
+use crate::harness::{
+    Process, TIMEOUT, client_of, coracle, failure, output, retry, start_server, try_stdout,
+};
 
 /// Retries a command until it succeeds and returns its output.
 fn eventually(data: &Path, arguments: &[&str]) -> String {
-    let started_at = Instant::now();
-    loop {
-        let output = run(data, arguments);
-        if output.status.success() {
-            return String::from_utf8(output.stdout).unwrap();
-        }
-        let messages = String::from_utf8_lossy(&output.stderr).into_owned();
-        assert!(started_at.elapsed() < TIMEOUT, "{arguments:?}: {messages}");
-        std::thread::sleep(Duration::from_millis(50));
-    }
-}
-
-struct Server {
-    process: Process,
-    url: String,
-}
-
-impl Server {
-    fn start(data: &Path, more: &[&str]) -> Self {
-        let mut command = coracle(data, &["server", "--port", "0", "--peer-port", "0"]);
-        command.args(more);
-        Self { process: spawn_until_line(command, "kubeconfig: ").0, url: url_of(data) }
-    }
-
-    fn signal(&mut self, signal: Signal) -> std::process::ExitStatus {
-        kill_process(Pid::from_child(&self.process.0), signal).unwrap();
-        self.process.0.wait().unwrap()
-    }
+    retry(&arguments.join(" "), || try_stdout(&mut coracle(data, arguments)))
 }
 
 /// Returns the IDs and names of the members with this role.
@@ -61,18 +30,17 @@ fn members(data: &Path, role: &str) -> Vec<String> {
 }
 
 /// Stops the leader under write load and asserts that no write fails.
-fn stop_cleanly(leader: &mut Server, other: &Path) {
+fn stop_cleanly(leader: &mut Process, other: &Path) {
     let stopped = AtomicBool::new(false);
     std::thread::scope(|scope| {
         let writing = scope.spawn(|| {
             let mut after = 0;
             while after < 3 {
                 after += usize::from(stopped.load(Ordering::Acquire));
-                let output = run(other, &["token"]);
-                assert!(output.status.success(), "{output:?}");
+                output(other, &["token"]);
             }
         });
-        assert!(leader.signal(Signal::TERM).success());
+        assert!(leader.stop_with(Signal::TERM).success());
         stopped.store(true, Ordering::Release);
         writing.join().unwrap();
     });
@@ -82,7 +50,7 @@ fn stop_cleanly(leader: &mut Server, other: &Path) {
 fn assert_controllers_run(data: &Path) {
     let runtime = tokio::runtime::Runtime::new().unwrap();
     let work = async {
-        let client = coracle_client::remote(&data.join("kubeconfig"), "test").await.unwrap();
+        let client = client_of(data).await;
         let space: Namespace = serde_json::from_value(json!({"metadata": {"name": "after"}})).unwrap();
         Api::<Namespace>::all(client.clone()).create(&Default::default(), &space).await.unwrap();
         let accounts = Api::<ServiceAccount>::namespaced(client, "after");
@@ -99,13 +67,13 @@ fn assert_controllers_run(data: &Path) {
 fn three_servers_survive_member_loss_and_replacement() {
     let dir = tempfile::tempdir().unwrap();
     let at = |n: usize| dir.path().join(format!("m{n}"));
-    let mut first = Server::start(&at(1), &["--name", "m1"]);
+    let (mut first, first_url) = start_server(&at(1), &["--name", "m1"]);
     let token = eventually(&at(1), &["token"]).trim().to_owned();
     let join = |n: usize, url: &str| {
-        Server::start(&at(n), &["--name", &format!("m{n}"), "--join", url, "--token", &token])
+        start_server(&at(n), &["--name", &format!("m{n}"), "--join", url, "--token", &token])
     };
-    let second = join(2, &first.url);
-    let third = join(3, &second.url);
+    let (second, second_url) = join(2, &first_url);
+    let (third, third_url) = join(3, &second_url);
     assert_eq!((members(&at(3), "leader").len(), members(&at(3), "voter").len()), (1, 2));
 
     // A write to one server is visible on another.
@@ -114,18 +82,18 @@ fn three_servers_survive_member_loss_and_replacement() {
 
     // Kill the leader; the others keep serving.
     let dead = members(&at(2), "leader").remove(0);
-    first.signal(Signal::KILL);
+    first.stop_with(Signal::KILL);
     eventually(&at(2), &["token"]);
     assert_eq!(eventually(&at(3), &["token", "ls"]).lines().count(), 4);
     assert_controllers_run(&at(3));
 
     // It can rejoin, or be removed and replaced.
     drop(first);
-    let mut back = Server::start(&at(1), &[]);
+    let (mut back, _) = start_server(&at(1), &[]);
     assert_eq!(eventually(&at(1), &["token", "ls"]).lines().count(), 4);
-    assert!(back.signal(Signal::TERM).success());
+    assert!(back.stop_with(Signal::TERM).success());
     eventually(&at(2), &["store", "member", "rm", &dead]);
-    let fourth = join(4, &third.url);
+    let (fourth, _) = join(4, &third_url);
     assert_eq!(members(&at(4), "voter").len(), 2);
     let all = eventually(&at(4), &["store", "member", "ls"]);
     assert!(!all.contains(&dead), "{all}");
@@ -143,7 +111,7 @@ fn three_servers_survive_member_loss_and_replacement() {
     let again: Vec<_> = [2, 3, 4]
         .map(|n| {
             let data = at(n);
-            std::thread::spawn(move || Server::start(&data, &[]))
+            std::thread::spawn(move || start_server(&data, &[]))
         })
         .into_iter()
         .map(|starting| starting.join().unwrap())
@@ -156,21 +124,21 @@ fn three_servers_survive_member_loss_and_replacement() {
 fn rejected_join_reports_reason() {
     let dir = tempfile::tempdir().unwrap();
     let (one, other, new) = (dir.path().join("a"), dir.path().join("b"), dir.path().join("c"));
-    let server = Server::start(&one, &[]);
-    let stranger = Server::start(&other, &[]);
+    let (server, server_url) = start_server(&one, &[]);
+    let stranger = start_server(&other, &[]);
     let token = eventually(&one, &["token"]).trim().to_owned();
     let foreign = eventually(&other, &["token"]).trim().to_owned();
     let with = |url: &str, token: &str| {
         failure(&new, &["server", "--port", "0", "--peer-port", "0", "--join", url, "--token", token])
     };
-    assert!(with(&server.url, "abc").contains("invalid join token"));
+    assert!(with(&server_url, "abc").contains("invalid join token"));
     assert!(with("http://127.0.0.1:1", &token).contains("https://"));
     assert!(with("https://127.0.0.1:1", &token).contains("failed to connect to the server"));
-    assert!(with(&server.url, &foreign).contains("CA pinned by the join token"));
+    assert!(with(&server_url, &foreign).contains("CA pinned by the join token"));
     let id = token.split('.').nth(2).unwrap().to_owned();
-    assert!(with(&server.url, &token.replace(&id, "aaaaaa")).contains("Unauthorized"));
+    assert!(with(&server_url, &token.replace(&id, "aaaaaa")).contains("Unauthorized"));
     eventually(&one, &["token", "rm", &id]);
-    assert!(with(&server.url, &token).contains("Unauthorized"));
+    assert!(with(&server_url, &token).contains("Unauthorized"));
     assert!(!new.join("store").exists(), "a failed join should leave no files");
     drop((server, stranger));
 }
@@ -180,15 +148,15 @@ fn backup_of_a_stopped_server_is_complete() {
     let dir = tempfile::tempdir().unwrap();
     let (old, new, file) = (dir.path().join("old"), dir.path().join("new"), dir.path().join("backup.tar"));
     let file = file.to_str().unwrap();
-    let mut server = Server::start(&old, &[]);
+    let (mut server, _) = start_server(&old, &[]);
     eventually(&old, &["token"]);
-    assert!(server.signal(Signal::TERM).success());
+    assert!(server.stop_with(Signal::TERM).success());
     eventually(&old, &["backup", "create", "--output", file]);
     assert!(eventually(&old, &["backup", "verify", file]).contains("is intact"));
     assert!(failure(&old, &["backup", "restore", file]).contains("new directory"));
     eventually(&new, &["backup", "restore", file, "--bump-revision", "1000"]);
     // Tokens are Secrets, encrypted with the old cluster's keys.
-    let restored = Server::start(&new, &[]);
+    let restored = start_server(&new, &[]);
     assert_eq!(eventually(&new, &["token", "ls"]).lines().count(), 2);
     drop(restored);
 

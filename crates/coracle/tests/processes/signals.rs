@@ -2,18 +2,14 @@
 
 use std::process::Command;
 
-use rustix::process::{Pid, Signal, kill_process};
-
-use crate::{coracle, spawn_until_line};
+use crate::harness::{coracle, spawn_until_line};
 
 /// A late handler loses the race only in some runs.
 const ATTEMPTS: usize = 20;
 
 fn assert_stops_cleanly(command: impl Fn() -> Command, ready: &str) {
     for _ in 0..ATTEMPTS {
-        let (mut process, _) = spawn_until_line(command(), ready);
-        kill_process(Pid::from_child(&process.0), Signal::TERM).unwrap();
-        let status = process.0.wait().unwrap();
+        let status = spawn_until_line(command(), ready).0.stop();
         assert!(status.success(), "{status}");
     }
 }

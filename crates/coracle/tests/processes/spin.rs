@@ -2,8 +2,7 @@
 
 use std::fs;
 
-use crate::state::{GUEST_P2, GUEST_P3, Workstation, guide};
-use crate::{failure, output};
+use crate::harness::{Cluster, GUEST_P2, GUEST_P3, failure, guide, output};
 
 const CORE_MODULE: &[u8] = include_bytes!("../../../host-interfaces/tests/guest/guest-p1.wasm");
 const MANIFEST: &str = r#"
@@ -81,7 +80,7 @@ const EXCHANGES: &[(&str, &str)] = &[
 
 #[test]
 fn components_get_what_the_manifest_grants() {
-    let Some(machine) = Workstation::start(&[]) else { return };
+    let Some(machine) = Cluster::local(&[], &[]) else { return };
     fs::create_dir(machine.path("assets")).unwrap();
     for (name, content) in [
         ("spin.toml", MANIFEST.as_bytes()),

@@ -2,104 +2,20 @@
 
 use std::collections::HashSet;
 use std::fs;
-use std::path::{Path, PathBuf};
-use std::process::{Command, Stdio};
+use std::path::Path;
+use std::process::Command;
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use anyhow::ensure;
-use coracle_test_support::{home_variables, isolated, tool};
+use coracle_test_support::tool;
 use coracle_testkit::eventually;
 
-use crate::runbook::{AGENTS, Machines, SERVERS};
-use crate::{Process, local_cluster, spawn_until_line};
-
-pub(crate) const GUEST_P2: &[u8] = include_bytes!("../../../host-interfaces/tests/guest/guest-p2.wasm");
-pub(crate) const GUEST_P3: &[u8] = include_bytes!("../../../host-interfaces/tests/guest/guest-p3.wasm");
-
-/// Returns the shell code blocks of a page in `docs/`, without their indentation.
-pub(crate) fn guide(page: &str) -> Vec<String> {
-    let text = fs::read_to_string(Path::new(env!("CORACLE_ROOT")).join("docs").join(page)).unwrap();
-    let blocks = text.split("```sh\n").skip(1).map(|block| block.split_once("```").unwrap().0);
-    blocks.map(|block| block.replace("\n    ", "\n").trim().to_owned()).collect()
-}
-
-/// A cluster from `coracle up`, and a directory in which commands run.
-pub(crate) struct Workstation {
-    _cluster: Process,
-    dir: tempfile::TempDir,
-}
-
-impl Workstation {
-    /// Returns `None` if curl or kubectl is missing.
-    pub(crate) fn start(flags: &[&str]) -> Option<Self> {
-        Self::start_with_env(flags, &[])
-    }
-
-    pub(crate) fn start_with_env(flags: &[&str], env: &[(&str, &str)]) -> Option<Self> {
-        let (_, _, dir) = (tool("curl")?, tool("kubectl")?, tempfile::tempdir().unwrap());
-        let mut up = local_cluster(&dir.path().join("data"), flags);
-        up.envs(env.iter().copied());
-        Some(Self { _cluster: spawn_until_line(up, "kubeconfig: ").0, dir })
-    }
-
-    pub(crate) fn path(&self, name: &str) -> PathBuf {
-        self.dir.path().join(name)
-    }
-
-    /// Runs a script that must succeed, and returns its stdout.
-    pub(crate) fn run(&self, script: &str) -> String {
-        let binaries = Path::new(env!("CARGO_BIN_EXE_coracle")).parent().unwrap();
-        let mut shell = isolated("sh");
-        shell
-            .args(["-ec", script])
-            .current_dir(&self.dir)
-            .envs(home_variables(self.dir.path()))
-            .env("no_proxy", "*");
-        shell.env("PATH", format!("{}:{}", binaries.display(), std::env::var("PATH").unwrap()));
-        shell.env("CORACLE_DATA_DIR", self.path("data")).env("KUBECONFIG", self.path("data/kubeconfig"));
-        let output = shell.output().unwrap();
-        assert!(output.status.success(), "{script}: {output:?}");
-        String::from_utf8(output.stdout).unwrap().trim().to_owned()
-    }
-
-    /// Runs a `coracle run` command, and returns the application's HTTP URL.
-    pub(crate) fn deploy(&self, command: &str) -> String {
-        let printed = self.run(command);
-        printed.split(' ').find(|word| word.starts_with("http://")).unwrap().trim_end_matches('/').to_owned()
-    }
-
-    /// Gives an application a persistent volume at `/data`.
-    pub(crate) fn mount_data_volume(&self, name: &str) {
-        let claim = "{apiVersion: v1, kind: PersistentVolumeClaim, metadata: {name: data}, \
-                     spec: {accessModes: [ReadWriteOnce], resources: {requests: {storage: 10Mi}}}}";
-        let pod = format!(
-            "volumes: [{{name: data, persistentVolumeClaim: {{claimName: data}}}}], \
-             containers: [{{name: {name}, volumeMounts: [{{name: data, mountPath: /data}}]}}]"
-        );
-        self.run(&format!(
-            "printf -- '---\\n%s' '{claim}' | kubectl apply -f -
-             kubectl patch deployment {name} -p 'spec: {{template: {{spec: {{{pod}}}}}}}'"
-        ));
-        self.wait_for_rollout(name);
-    }
-
-    /// Waits until only pods of the current template remain.
-    fn wait_for_rollout(&self, name: &str) {
-        self.run(&format!(
-            "kubectl rollout status deployment {name} --timeout 120s
-             while kubectl get pods | grep -q Terminating; do sleep 0.1; done"
-        ));
-    }
-
-    pub(crate) fn get(&self, url: &str) -> String {
-        self.run(&format!("curl -sg --path-as-is -m 120 '{url}'"))
-    }
-}
+use crate::harness::{AGENTS, Cluster, GUEST_P2, Machines, Process, SERVERS, guide};
 
 #[test]
 fn tutorial_keeps_links_across_replicas_and_restarts() {
-    let Some(machine) = Workstation::start(&[]) else { return };
+    let Some(machine) = Cluster::local(&[], &[]) else { return };
     let samples = Path::new(env!("CORACLE_ROOT")).join("wasm-samples");
     std::os::unix::fs::symlink(samples, machine.path("wasm-samples")).unwrap();
     let steps = guide("getting-started/stateful-application.md");
@@ -115,7 +31,7 @@ fn tutorial_keeps_links_across_replicas_and_restarts() {
 
 #[test]
 fn default_store_is_private_and_bounded() {
-    let Some(machine) = Workstation::start(&["--key-value-quota-bytes", "16000000"]) else { return };
+    let Some(machine) = Cluster::local(&["--key-value-quota-bytes", "16000000"], &[]) else { return };
     fs::write(machine.path("web.wasm"), GUEST_P2).unwrap();
     let web = machine.deploy("coracle run web.wasm");
     let other_app = machine.deploy("coracle run web.wasm --name other");
@@ -162,10 +78,11 @@ fn configuration_selects_redis_and_volumes() {
     let Some(redis) = tool("redis-server") else { return };
     let port = std::net::TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap().port().to_string();
     let mut command = Command::new(redis);
-    command.args(["--bind", "127.0.0.1", "--port", &port, "--save", ""]).stdout(Stdio::piped());
+    command.args(["--bind", "127.0.0.1", "--port", &port, "--save", ""]);
     // Redis starts first, before another test can take the port.
-    let server = spawn_until_ready(command);
-    let Some(machine) = Workstation::start(&["--expose-host-ports", &port]) else { return };
+    let server = Process::spawn(&mut command);
+    server.wait_for_output("Ready to accept connections").unwrap();
+    let Some(machine) = Cluster::local(&["--expose-host-ports", &port], &[]) else { return };
     let address = format!("redis://host.coracle.internal:{port}");
     let config = format!(
         "key_value_store.default = {{ type = 'redis', url = '{address}' }}
@@ -194,16 +111,6 @@ fn configuration_selects_redis_and_volumes() {
     assert!(machine.run("kubectl logs deployment/web").contains("WARN guest: careful"));
     drop(server);
     assert!(call("get,default,visits").starts_with("error: "));
-}
-
-/// Starts a Redis server and waits until it accepts connections.
-fn spawn_until_ready(mut command: Command) -> Process {
-    use std::io::BufRead as _;
-    let mut process = Process(command.spawn().unwrap());
-    let mut lines = std::io::BufReader::new(process.0.stdout.take().unwrap()).lines();
-    assert!(lines.any(|line| line.unwrap().contains("Ready to accept connections")));
-    std::thread::spawn(move || lines.for_each(drop));
-    process
 }
 
 const COUNTER: &str = "

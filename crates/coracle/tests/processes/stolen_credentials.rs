@@ -8,8 +8,7 @@ use coracle_testkit::eventually;
 use http::Request;
 use serde_json::{Value, json};
 
-use crate::autonomy::expire_certificates;
-use crate::testbed::{Testbed, send, send_json};
+use crate::harness::{Process, TIMEOUT, Testbed, send, send_json};
 
 const NODE: &str = "/api/v1/nodes/edge";
 const PODS: &str = "/api/v1/namespaces/default/pods";
@@ -43,7 +42,7 @@ spec:
 ";
 
 /// Sets up a site whose device `edge` was stolen. Also returns the server, the join token and the Node's UID.
-async fn testbed_with_stolen_device() -> Result<(Testbed, crate::Process, String, Value)> {
+async fn testbed_with_stolen_device() -> Result<(Testbed, Process, String, Value)> {
     let testbed = Testbed::new();
     let server = testbed.start_server();
     let token = testbed.token();
@@ -190,7 +189,7 @@ async fn deleting_a_node_revokes_its_keys_until_it_joins_with_a_new_token() -> R
     testbed
         .apply("{apiVersion: v1, kind: Service, metadata: {name: later}, spec: {ports: [{port: 80}]}}")
         .await?;
-    let seen = tokio::time::timeout(crate::TIMEOUT, watch.into_body().collect_bytes()).await??;
+    let seen = tokio::time::timeout(TIMEOUT, watch.into_body().collect_bytes()).await??;
     ensure!(!String::from_utf8_lossy(&seen).contains("later"));
     let is_denied = || async {
         for client in [&node, &proxy, &spare] {
@@ -207,7 +206,7 @@ async fn deleting_a_node_revokes_its_keys_until_it_joins_with_a_new_token() -> R
     // The device must not reuse the token on its command line; a join would have finished by now.
     drop(testbed.start_agent("edge", 1, &token, &[]));
     ensure!(code(&testbed.admin().await, NODE).await? == 404);
-    expire_certificates(&testbed, "edge", &uid)?;
+    testbed.expire_certificates("edge", &uid)?;
     let _agent = testbed.start_agent("edge", 1, &testbed.token(), &[]);
     testbed.ready(NODE).await?;
     is_denied().await

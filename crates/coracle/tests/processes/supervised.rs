@@ -6,7 +6,7 @@ use std::process::Stdio;
 
 use serde_json::Value;
 
-use crate::{Process, coracle, output};
+use crate::harness::{Process, TIMEOUT, coracle, output};
 
 #[tokio::test]
 async fn supervised_cluster_prints_json_loads_images_and_exits_on_eof() {
@@ -15,9 +15,9 @@ async fn supervised_cluster_prints_json_loads_images_and_exits_on_eof() {
     let mut up = coracle(home.path(), &line.split(' ').collect::<Vec<_>>());
     up.arg(format!("{root}wasm-samples/hello.yaml")).stdin(Stdio::piped());
     let mut up = Process::spawn_piped(&mut up);
-    let mut lines = BufReader::new(up.0.stdout.take().unwrap()).lines();
+    let mut lines = BufReader::new(up.child.stdout.take().unwrap()).lines();
     let ready: Value = serde_json::from_str(&lines.next().unwrap().unwrap()).unwrap();
-    assert_eq!(ready["pid"], up.0.id());
+    assert_eq!(ready["pid"], up.child.id());
     assert_ne!(ready["nodeIPs"][0].as_str().unwrap(), "127.0.0.1");
 
     let data = Path::new(ready["dataDir"].as_str().unwrap());
@@ -31,10 +31,10 @@ async fn supervised_cluster_prints_json_loads_images_and_exits_on_eof() {
     pods.create(&Default::default(), &serde_json::from_str(&pod).unwrap()).await.unwrap();
     let running =
         kube::runtime::wait::await_condition(pods, "p", kube::runtime::conditions::is_pod_running());
-    tokio::time::timeout(crate::TIMEOUT, running).await.unwrap().unwrap();
+    tokio::time::timeout(TIMEOUT, running).await.unwrap().unwrap();
 
-    drop(up.0.stdin.take());
+    drop(up.child.stdin.take());
     assert!(lines.next().is_none());
-    assert!(up.0.wait().unwrap().success());
+    assert!(up.child.wait().unwrap().success());
     assert!(!data.exists());
 }

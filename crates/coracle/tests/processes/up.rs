@@ -1,97 +1,49 @@
 //! End-to-end tests of `coracle up`: startup, failures and shutdown.
 
 use std::fs::File;
-use std::io::{BufRead as _, BufReader, Read as _, Write as _};
-use std::net::{Ipv4Addr, TcpListener, TcpStream};
+use std::io::Read as _;
+use std::net::{Ipv4Addr, TcpListener};
 use std::path::Path;
-use std::process::Stdio;
+use std::process::Command;
 use std::time::{Duration, Instant};
 
-use coracle_test_support::captured;
-use rustix::process::{Pid, Signal, kill_process};
+use anyhow::Context as _;
+use rustix::process::Signal;
 use rustix::pty::{OpenptFlags, grantpt, openpt, ptsname, unlockpt};
 
-use crate::{Process, TIMEOUT, coracle, failure, output, spawn_until_line, unique_ip};
+use crate::harness::{Process, coracle, failure, output, retry, unique_ip, wait_for_response};
 
 const HELLO: &str = concat!(env!("CORACLE_ROOT"), "wasm-samples/hello.yaml");
 
-struct Up {
-    process: Process,
-    ip: Ipv4Addr,
-    lines: Vec<String>,
-    stdout: BufReader<std::process::ChildStdout>,
+fn start(data: &Path, more: &[&str]) -> Process {
+    Process::start(&mut up_command(unique_ip(), data, more))
 }
 
-impl Up {
-    fn start(data: &Path, more: &[&str]) -> Self {
-        Self::start_at(unique_ip(), data, more)
-    }
-
-    fn start_at(ip: Ipv4Addr, data: &Path, more: &[&str]) -> Self {
-        Self::start_with_stderr(captured(), ip, data, more)
-    }
-
-    /// Starts `up` and reads its output to the kubeconfig line.
-    fn start_with_stderr(stderr: Stdio, ip: Ipv4Addr, data: &Path, more: &[&str]) -> Self {
-        let mut command = coracle(data, &["up", "--port", "0", "--node-ip", &ip.to_string()]);
-        command.arg("--data-dir").arg(data).args(more).stdout(Stdio::piped()).stderr(stderr);
-        let mut process = Process(command.spawn().unwrap());
-        let stdout = BufReader::new(process.0.stdout.take().unwrap());
-        let mut up = Self { process, ip, lines: Vec::new(), stdout };
-        up.read_until("kubeconfig: ");
-        up
-    }
-
-    fn read_until(&mut self, start: &str) -> String {
-        loop {
-            let mut line = String::new();
-            assert!(self.stdout.read_line(&mut line).unwrap() > 0, "no {start:?} in {:?}", self.lines);
-            let line = line.trim_end().to_owned();
-            self.lines.push(line.clone());
-            if let Some(rest) = line.strip_prefix(start) {
-                return rest.to_owned();
-            }
-        }
-    }
-
-    fn signal(&mut self, signal: Signal) -> std::process::ExitStatus {
-        let pid = Pid::from_child(&self.process.0);
-        kill_process(pid, signal).unwrap();
-        self.process.0.wait().unwrap()
-    }
-}
-
-fn get(ip: Ipv4Addr, port: u16) -> Option<String> {
-    let mut stream = TcpStream::connect((ip, port)).ok()?;
-    stream.set_read_timeout(Some(Duration::from_secs(60))).ok()?;
-    write!(stream, "GET / HTTP/1.1\r\nHost: x\r\nConnection: close\r\n\r\n").ok()?;
-    let mut response = String::new();
-    stream.read_to_string(&mut response).ok()?;
-    response.starts_with("HTTP/1.1 200").then_some(response)
+fn up_command(ip: Ipv4Addr, data: &Path, more: &[&str]) -> Command {
+    let mut command = coracle(data, &["up", "--port", "0", "--node-ip", &ip.to_string()]);
+    command.arg("--data-dir").arg(data).args(more);
+    command
 }
 
 fn wait_for_hello(ip: Ipv4Addr) {
-    let started_at = Instant::now();
-    while get(ip, 30080).is_none() {
-        assert!(started_at.elapsed() < TIMEOUT, "hello did not respond");
-        std::thread::sleep(Duration::from_millis(20));
-    }
+    wait_for_response(&format!("{ip}:30080"), &|response| response.starts_with("HTTP/1.1 200"));
 }
 
 #[test]
 fn up_prints_endpoints_and_stops_cleanly() {
     let dir = tempfile::tempdir().unwrap();
-    let mut up = Up::start(dir.path(), &["-f", HELLO]);
-    let ready = up.lines.iter().find(|l| l.starts_with("ready in ")).unwrap();
+    let ip = unique_ip();
+    let mut up = Process::start(&mut up_command(ip, dir.path(), &["-f", HELLO]));
+    let ready = up.wait_for_line("ready in ");
     assert!(ready.ends_with(" ms"), "{ready}");
-    assert!(up.lines.last().unwrap().ends_with("/kubeconfig"));
-    let export = up.read_until("export KUBECONFIG=");
+    assert!(up.wait_for_line("kubeconfig: ").ends_with("/kubeconfig"));
+    let export = up.wait_for_line("export KUBECONFIG=");
     assert!(export.ends_with("/kubeconfig"));
-    let service = up.read_until("service default/hello: ");
-    assert_eq!(service, format!("http://{}:30080/", up.ip));
-    wait_for_hello(up.ip);
+    let service = up.wait_for_line("service default/hello: ");
+    assert_eq!(service, format!("http://{ip}:30080/"));
+    wait_for_hello(ip);
     let started_at = Instant::now();
-    let status = up.signal(Signal::TERM);
+    let status = up.stop_with(Signal::TERM);
     assert_eq!(status.code(), Some(0));
     assert!(started_at.elapsed() < Duration::from_secs(60), "stopping took {:?}", started_at.elapsed());
 }
@@ -104,8 +56,8 @@ fn prints_phases_only_on_terminal() {
     unlockpt(&screen).unwrap();
     let terminal = ptsname(&screen, Vec::new()).unwrap().into_string().unwrap();
     let terminal = File::options().write(true).open(terminal).unwrap();
-    let mut up = Up::start_with_stderr(terminal.into(), unique_ip(), dir.path(), &[]);
-    assert_eq!(up.signal(Signal::TERM).code(), Some(0));
+    let mut up = Process::start(up_command(unique_ip(), dir.path(), &[]).stderr(terminal));
+    assert_eq!(up.stop_with(Signal::TERM).code(), Some(0));
     let mut printed = Vec::new();
     // Reading a pty with no writer left returns an error instead of EOF.
     let _ = File::from(screen).read_to_end(&mut printed);
@@ -118,13 +70,9 @@ fn prints_phases_only_on_terminal() {
     );
 
     let file = dir.path().join("stderr");
-    let mut up = Up::start_with_stderr(
-        File::create(&file).unwrap().into(),
-        unique_ip(),
-        dir.path(),
-        &["--no-console"],
-    );
-    assert_eq!(up.signal(Signal::TERM).code(), Some(0));
+    let log = File::create(&file).unwrap();
+    let mut up = Process::start(up_command(unique_ip(), dir.path(), &["--no-console"]).stderr(log));
+    assert_eq!(up.stop_with(Signal::TERM).code(), Some(0));
     let note = "note: this is a debug build; use `--release` for real use and for measurements\n";
     assert_eq!(std::fs::read_to_string(&file).unwrap(), if cfg!(debug_assertions) { note } else { "" });
 }
@@ -141,19 +89,15 @@ fn spinning_guests_do_not_delay_shutdown() {
         )
     };
     std::fs::write(&manifest, (0..3).map(pod).collect::<String>()).unwrap();
-    let mut up = Up::start(&dir.path().join("data"), &["-f", manifest.to_str().unwrap()]);
-    let started_at = Instant::now();
+    let mut up = start(&dir.path().join("data"), &["-f", manifest.to_str().unwrap()]);
     let logs = dir.path().join("data/node-1/logs");
     let spinning = || {
         let pods = std::fs::read_dir(&logs).into_iter().flatten().flatten();
         pods.filter(|pod| std::fs::read(pod.path().join("c/0.log")).is_ok_and(|log| !log.is_empty())).count()
     };
-    while spinning() < 3 {
-        assert!(started_at.elapsed() < TIMEOUT, "the guests did not start");
-        std::thread::sleep(Duration::from_millis(20));
-    }
+    retry("the guests to start", || (spinning() >= 3).then_some(()).context("a guest has not logged"));
     let started_at = Instant::now();
-    assert_eq!(up.signal(Signal::TERM).code(), Some(0));
+    assert_eq!(up.stop_with(Signal::TERM).code(), Some(0));
     assert!(started_at.elapsed() < Duration::from_secs(60), "stopping took {:?}", started_at.elapsed());
 }
 
@@ -161,16 +105,18 @@ fn spinning_guests_do_not_delay_shutdown() {
 fn clusters_sharing_an_address_are_not_confused() {
     let ip = unique_ip();
     let dir = tempfile::tempdir().unwrap();
-    let start = |name: &str| Up::start_at(ip, &dir.path().join(name), &["--ephemeral", "-f", HELLO]);
+    let start = |name: &str| {
+        Process::start(&mut up_command(ip, &dir.path().join(name), &["--ephemeral", "-f", HELLO]))
+    };
     let mut first = start("a");
-    assert_eq!(first.read_until("service default/hello: "), format!("http://{ip}:30080/"));
+    assert_eq!(first.wait_for_line("service default/hello: "), format!("http://{ip}:30080/"));
     let mut second = start("b");
-    let why = second.read_until("service default/hello ");
+    let why = second.wait_for_line("service default/hello ");
     assert!(why.starts_with("is not reachable yet: ") && why.contains("30080"), "{why}");
     // The second cluster takes over the port once it is free.
-    assert_eq!(first.signal(Signal::TERM).code(), Some(0));
-    assert_eq!(second.read_until("service default/hello: "), format!("http://{ip}:30080/"));
-    assert_eq!(second.signal(Signal::TERM).code(), Some(0));
+    assert_eq!(first.stop_with(Signal::TERM).code(), Some(0));
+    assert_eq!(second.wait_for_line("service default/hello: "), format!("http://{ip}:30080/"));
+    assert_eq!(second.stop_with(Signal::TERM).code(), Some(0));
 }
 
 #[test]
@@ -178,9 +124,9 @@ fn state_survives_kill_and_restart() {
     let dir = tempfile::tempdir().unwrap();
     let ip = unique_ip();
     for round in 0..3 {
-        let mut up = Up::start_at(ip, dir.path(), &["-f", HELLO]);
+        let mut up = Process::start(&mut up_command(ip, dir.path(), &["-f", HELLO]));
         wait_for_hello(ip);
-        let status = up.signal(Signal::KILL);
+        let status = up.stop_with(Signal::KILL);
         assert_eq!(status.code(), None, "round {round}");
     }
 }
@@ -192,10 +138,9 @@ fn ephemeral_leaves_nothing_behind() {
     let arguments = ["up", "--port", "0", "--ephemeral", "--agents", "0", "--node-ip", &ip];
     let mut command = coracle(temporary.path(), &arguments);
     command.env_remove("CORACLE_DATA_DIR").env("TMPDIR", temporary.path());
-    let (mut process, _) = spawn_until_line(command, "kubeconfig: ");
+    let mut process = Process::start(&mut command);
     assert!(std::fs::read_dir(temporary.path()).unwrap().next().is_some());
-    kill_process(Pid::from_child(&process.0), Signal::INT).unwrap();
-    assert_eq!(process.0.wait().unwrap().code(), Some(0));
+    assert_eq!(process.stop_with(Signal::INT).code(), Some(0));
     assert!(std::fs::read_dir(temporary.path()).unwrap().next().is_none());
 }
 
@@ -211,9 +156,9 @@ fn reports_port_in_use() {
 #[test]
 fn reports_owner_of_locked_data_directory() {
     let dir = tempfile::tempdir().unwrap();
-    let up = Up::start(dir.path(), &["--agents", "0"]);
+    let up = start(dir.path(), &["--agents", "0"]);
     let printed = failure(dir.path(), &["up", "--port", "0"]);
-    assert!(printed.contains("in use") && printed.contains(&up.process.0.id().to_string()), "{printed}");
+    assert!(printed.contains("in use") && printed.contains(&up.child.id().to_string()), "{printed}");
 }
 
 #[test]
@@ -296,7 +241,7 @@ fn loads_image_while_cluster_runs() {
     let wasm = concat!(env!("CORACLE_ROOT"), "wasm-samples/prebuilt/cli.wasm");
     let image = |arguments: &[&str]| output(dir.path(), &[&["image"][..], arguments].concat());
     image(&["load", wasm, "before:v1"]);
-    let _up = Up::start(dir.path(), &[]);
+    let _up = start(dir.path(), &[]);
     image(&["load", wasm, "during:v1"]);
     let listed = image(&["ls"]);
     assert!(listed.contains("before:v1") && listed.contains("during:v1"), "{listed}");

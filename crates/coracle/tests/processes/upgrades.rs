@@ -11,8 +11,7 @@ use coracle_test_support::tool;
 use coracle_util::datadir::FORMAT;
 use serde_json::Value;
 
-use crate::testbed::Testbed;
-use crate::{failure, output};
+use crate::harness::{Testbed, failure, output};
 
 const RUN: &str = concat!("exec '", env!("CARGO_BIN_EXE_coracle"), "' \"$@\"");
 const POD: &str = "/api/v1/namespaces/default/pods/web";

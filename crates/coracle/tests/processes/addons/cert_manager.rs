@@ -1,88 +1,92 @@
 //! `--cert-manager`. OpenSSL checks what is issued.
 
-use super::Shell;
+use super::start;
+use crate::harness::Cluster;
 
 const SELF_SIGNED: &str =
     "{apiVersion: cert-manager.io/v1, kind: ClusterIssuer, metadata: {name: self}, spec: {selfSigned: {}}}";
 const BY_SELF: &str = "issuerRef: {name: self, kind: ClusterIssuer}";
 const ECDSA: &str = "privateKey: {algorithm: ECDSA}";
 
-impl Shell {
-    /// Applies a Certificate whose Secret has the same name.
-    fn certificate(&self, name: &str, fields: &str) {
-        self.apply(&format!(
-            "{{apiVersion: cert-manager.io/v1, kind: Certificate, metadata: {{name: {name}}}, \
-             spec: {{secretName: {name}, {fields}}}}}"
-        ));
-    }
+/// Applies a Certificate whose Secret has the same name.
+fn certificate(cluster: &Cluster, name: &str, fields: &str) {
+    cluster.apply(&format!(
+        "{{apiVersion: cert-manager.io/v1, kind: Certificate, metadata: {{name: {name}}}, \
+         spec: {{secretName: {name}, {fields}}}}}"
+    ));
+}
 
-    /// Waits until a Certificate is ready at a revision, and saves its Secret as `NAME.KEY` files.
-    async fn issued(&self, name: &str, revision: u32) {
-        let status = format!(
-            "kubectl get cert {name} -o jsonpath='{{.status.conditions[0].status}} {{.status.revision}}'"
-        );
-        self.until(&status, &format!("True {revision}")).await;
-        self.run(&format!(
-            r#"for key in tls.crt tls.key ca.crt; do
-                 kubectl get secret {name} -o go-template="{{{{index .data \"$key\" | base64decode}}}}" > {name}.$key
-               done
-               [ "$(openssl pkey -in {name}.tls.key -pubout)" = "$(openssl x509 -in {name}.tls.crt -noout -pubkey)" ]"#
-        ));
-    }
+/// Waits until a Certificate is ready at a revision, and saves its Secret as `NAME.KEY` files.
+async fn issued(cluster: &Cluster, name: &str, revision: u32) {
+    let status = format!(
+        "kubectl get cert {name} -o jsonpath='{{.status.conditions[0].status}} {{.status.revision}}'"
+    );
+    cluster.until(&status, &format!("True {revision}")).await;
+    cluster.run(&format!(
+        r#"for key in tls.crt tls.key ca.crt; do
+             kubectl get secret {name} -o go-template="{{{{index .data \"$key\" | base64decode}}}}" > {name}.$key
+           done
+           [ "$(openssl pkey -in {name}.tls.key -pubout)" = "$(openssl x509 -in {name}.tls.crt -noout -pubkey)" ]"#
+    ));
 }
 
 #[tokio::test]
 async fn issues_and_reissues_certificates_through_a_ca_chain() {
-    let Some(shell) = Shell::start(&["--cert-manager", "--agents=0"], &["openssl"]) else { return };
+    let Some(cluster) = start(&["--cert-manager", "--agents=0"], &["openssl"]) else { return };
     let issuer = |name: &str| {
         let spec = format!("{{ca: {{secretName: {name}}}}}");
-        shell.apply(&format!(
+        cluster.apply(&format!(
             "{{apiVersion: cert-manager.io/v1, kind: Issuer, metadata: {{name: {name}}}, spec: {spec}}}"
         ));
     };
     // Each object is created before what it depends on.
     let leaf = "issuerRef: {name: middle}, privateKey: {algorithm: Ed25519, rotationPolicy: Never}, \
                 usages: [server auth, digital signature], secretTemplate: {labels: {team: a}}";
-    shell.certificate("leaf", &format!("{leaf}, dnsNames: [a.test], ipAddresses: [192.0.2.1]"));
-    shell.until("kubectl get cert leaf -o wide", "issuer default/middle does not exist").await;
+    certificate(&cluster, "leaf", &format!("{leaf}, dnsNames: [a.test], ipAddresses: [192.0.2.1]"));
+    cluster.until("kubectl get cert leaf -o wide", "issuer default/middle does not exist").await;
     issuer("middle");
-    shell.certificate(
+    certificate(
+        &cluster,
         "middle",
         &format!("issuerRef: {{name: root}}, commonName: middle, isCA: true, {ECDSA}"),
     );
     issuer("root");
-    shell.certificate("root", &format!("{BY_SELF}, commonName: root, isCA: true"));
-    shell.apply(SELF_SIGNED);
-    shell.issued("root", 1).await;
-    shell.issued("middle", 1).await;
-    shell.issued("leaf", 1).await;
+    certificate(&cluster, "root", &format!("{BY_SELF}, commonName: root, isCA: true"));
+    cluster.apply(SELF_SIGNED);
+    issued(&cluster, "root", 1).await;
+    issued(&cluster, "middle", 1).await;
+    issued(&cluster, "leaf", 1).await;
     let verify = "openssl verify -purpose sslserver -CAfile leaf.ca.crt -untrusted leaf.tls.crt";
-    shell.run(&format!(
+    cluster.run(&format!(
         "cmp leaf.ca.crt root.tls.crt; {verify} -verify_hostname a.test -verify_ip 192.0.2.1 leaf.tls.crt"
     ));
-    shell.run("grep 'RSA PRIVATE' root.tls.key; grep 'EC PRIVATE' middle.tls.key; cp leaf.tls.key first.key");
-    assert_eq!(shell.run("kubectl get secrets -l team=a -o jsonpath={.items[*].type}"), "kubernetes.io/tls");
-    shell.run("kubectl wait issuers,clusterissuers --all --for condition=Ready --timeout 60s");
+    cluster
+        .run("grep 'RSA PRIVATE' root.tls.key; grep 'EC PRIVATE' middle.tls.key; cp leaf.tls.key first.key");
+    assert_eq!(
+        cluster.run("kubectl get secrets -l team=a -o jsonpath={.items[*].type}"),
+        "kubernetes.io/tls"
+    );
+    cluster.run("kubectl wait issuers,clusterissuers --all --for condition=Ready --timeout 60s");
 
-    shell.certificate("leaf", &format!("{leaf}, dnsNames: [b.test]"));
-    shell.issued("leaf", 2).await;
-    shell.run(&format!("{verify} -verify_hostname b.test leaf.tls.crt; cmp leaf.tls.key first.key"));
-    shell.run(r#"kubectl patch secret leaf -p '{"stringData": {"tls.crt": "x"}}'"#);
-    shell.issued("leaf", 3).await;
-    shell.run("kubectl delete secret leaf");
-    shell.issued("leaf", 4).await;
+    certificate(&cluster, "leaf", &format!("{leaf}, dnsNames: [b.test]"));
+    issued(&cluster, "leaf", 2).await;
+    cluster.run(&format!("{verify} -verify_hostname b.test leaf.tls.crt; cmp leaf.tls.key first.key"));
+    cluster.run(r#"kubectl patch secret leaf -p '{"stringData": {"tls.crt": "x"}}'"#);
+    issued(&cluster, "leaf", 3).await;
+    cluster.run("kubectl delete secret leaf");
+    issued(&cluster, "leaf", 4).await;
 
-    shell.certificate("store", &format!("{BY_SELF}, commonName: a, keystores: {{}}"));
-    shell.until("kubectl get cert store -o wide", "does not support the field `keystores`").await;
-    shell.apply("{apiVersion: cert-manager.io/v1, kind: Issuer, metadata: {name: acme}, spec: {acme: {}}}");
-    shell.until("kubectl get issuer acme -o wide", "does not support the field `acme`").await;
+    certificate(&cluster, "store", &format!("{BY_SELF}, commonName: a, keystores: {{}}"));
+    cluster.until("kubectl get cert store -o wide", "does not support the field `keystores`").await;
+    cluster.apply("{apiVersion: cert-manager.io/v1, kind: Issuer, metadata: {name: acme}, spec: {acme: {}}}");
+    cluster.until("kubectl get issuer acme -o wide", "does not support the field `acme`").await;
     issuer("leaf");
-    shell.until("kubectl get issuer leaf -o wide", "is not a CA").await;
-    shell.run(&format!(
+    cluster.until("kubectl get issuer leaf -o wide", "is not a CA").await;
+    cluster.run(&format!(
         "kubectl create -f - <<E\n---\n{{apiVersion: cert-manager.io/v1, kind: Certificate, metadata: {{name: rival}}, \
          spec: {{secretName: leaf, commonName: a, {BY_SELF}}}}}\nE"
     ));
-    shell.until("kubectl get cert rival -o wide", "Certificate leaf has the same secretName").await;
+    cluster.until("kubectl get cert rival -o wide", "Certificate leaf has the same secretName").await;
 }
 
 const TARGETS: &str = "
@@ -132,23 +136,24 @@ spec:
 
 #[tokio::test]
 async fn injects_the_current_ca_after_the_definitions_are_replaced() {
-    let Some(shell) = Shell::start(&["--cert-manager", "--agents=0"], &["openssl"]) else { return };
-    shell.try_run("kubectl apply --server-side -f -", DEFINITION).unwrap();
-    shell.apply(SELF_SIGNED);
-    shell.certificate("serving", &format!("{BY_SELF}, dnsNames: [a.test], {ECDSA}"));
-    shell.issued("serving", 1).await;
-    shell.apply(TARGETS);
-    shell.until("kubectl events", "lacks the annotation").await;
+    let Some(cluster) = start(&["--cert-manager", "--agents=0"], &["openssl"]) else { return };
+    cluster.write("definition.yaml", DEFINITION);
+    cluster.run("kubectl apply --server-side -f definition.yaml");
+    cluster.apply(SELF_SIGNED);
+    certificate(&cluster, "serving", &format!("{BY_SELF}, dnsNames: [a.test], {ECDSA}"));
+    issued(&cluster, "serving", 1).await;
+    cluster.apply(TARGETS);
+    cluster.until("kubectl events", "lacks the annotation").await;
     let template = "secretTemplate: {annotations: {cert-manager.io/allow-direct-injection: 'true'}}";
-    shell.certificate("serving", &format!("{BY_SELF}, dnsNames: [a.test], {ECDSA}, {template}"));
-    shell.issued("serving", 2).await;
-    let ca = shell.run("openssl base64 -A -in serving.ca.crt");
+    certificate(&cluster, "serving", &format!("{BY_SELF}, dnsNames: [a.test], {ECDSA}, {template}"));
+    issued(&cluster, "serving", 2).await;
+    let ca = cluster.run("openssl base64 -A -in serving.ca.crt");
     for (object, parent) in [
         ("validatingwebhookconfiguration hook", "webhooks[1].clientConfig"),
         ("mutatingwebhookconfiguration hook", "webhooks[0].clientConfig"),
         ("crd things.example.com", "spec.conversion.webhook.clientConfig"),
         ("apiservice v1.example.org", "spec"),
     ] {
-        shell.until(&format!("kubectl get {object} -o jsonpath='{{.{parent}.caBundle}}'"), &ca).await;
+        cluster.until(&format!("kubectl get {object} -o jsonpath='{{.{parent}.caBundle}}'"), &ca).await;
     }
 }

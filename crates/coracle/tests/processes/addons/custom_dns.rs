@@ -1,6 +1,6 @@
 //! The `coredns-custom` ConfigMap.
 
-use super::Shell;
+use super::start;
 
 const MANIFEST: &str = r"
 apiVersion: v1
@@ -31,8 +31,8 @@ spec:
 
 #[tokio::test]
 async fn custom_names_take_effect_without_a_restart() {
-    let Some(shell) = Shell::start(&["--agents=2"], &[]) else { return };
-    shell.apply(MANIFEST);
+    let Some(cluster) = start(&["--agents=2"], &[]) else { return };
+    cluster.apply(MANIFEST);
     for (command, expected) in [
         ("nslookup sso.default.svc.cluster.local.", "10.0.0.1\n"),
         ("nslookup db.static.test", "192.0.2.7"),
@@ -40,13 +40,13 @@ async fn custom_names_take_effect_without_a_restart() {
         ("dig +short SRV _dns._udp.kube-dns.apps.test", "53 kube-dns.kube-system.svc.cluster.local."),
         ("sh -c 'nc -z sso 443 && echo connected'", "connected"),
     ] {
-        shell.until(&format!("kubectl exec client -- {command}; echo end"), expected).await;
+        cluster.until(&format!("kubectl exec client -- {command}; echo end"), expected).await;
     }
     let events = "kubectl -n kube-system events --for configmap/coredns-custom";
-    shell.until(events, "a.override line 6 (forward)").await;
+    cluster.until(events, "a.override line 6 (forward)").await;
 
-    shell.run("kubectl -n kube-system delete configmap coredns-custom");
-    shell
+    cluster.run("kubectl -n kube-system delete configmap coredns-custom");
+    cluster
         .until("kubectl exec client -- nslookup sso.default.svc.cluster.local. 2>&1 || true", "NXDOMAIN")
         .await;
 }

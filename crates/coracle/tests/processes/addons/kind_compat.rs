@@ -1,13 +1,13 @@
 //! The `standard` StorageClass and the mirror pods of the built-in components.
 
-use super::Shell;
+use super::start;
 
 const PODS: &str = "kubectl -n kube-system get pods";
 
 #[tokio::test]
 async fn claims_of_the_standard_class_bind() {
-    let Some(shell) = Shell::start(&[], &[]) else { return };
-    shell.apply(
+    let Some(cluster) = start(&[], &[]) else { return };
+    cluster.apply(
         "
 apiVersion: v1
 kind: PersistentVolumeClaim
@@ -21,51 +21,52 @@ spec:
   containers: [{name: c, image: coracle.local/samples/hello, volumeMounts: [{name: data, mountPath: /data}]}]
   volumes: [{name: data, persistentVolumeClaim: {claimName: data}}]",
     );
-    shell
+    cluster
         .until(
             "kubectl get pvc data -o jsonpath='{.status.phase} {.spec.storageClassName}'",
             "Bound standard",
         )
         .await;
-    assert_eq!(shell.run("kubectl get storageclasses").matches("(default)").count(), 1);
-    shell.until(&format!("{PODS} kube-apiserver-node-1"), "1/1").await;
+    assert_eq!(cluster.run("kubectl get storageclasses").matches("(default)").count(), 1);
+    cluster.until(&format!("{PODS} kube-apiserver-node-1"), "1/1").await;
 }
 
 #[tokio::test]
 async fn mirror_pods_follow_the_health_of_components() {
-    let Some(shell) = Shell::start(&["--kind-compat", "--agents=2"], &[]) else { return };
-    let names =
-        |selector: &str| shell.run(&format!("{PODS} -l {selector} -o jsonpath={{.items[*].metadata.name}}"));
-    shell.run("kubectl -n kube-system wait pods --all --for condition=Ready --timeout 60s");
+    let Some(cluster) = start(&["--kind-compat", "--agents=2"], &[]) else { return };
+    let names = |selector: &str| {
+        cluster.run(&format!("{PODS} -l {selector} -o jsonpath={{.items[*].metadata.name}}"))
+    };
+    cluster.run("kubectl -n kube-system wait pods --all --for condition=Ready --timeout 60s");
     assert_eq!(
         names("tier=control-plane"),
         "etcd-node-1 kube-apiserver-node-1 kube-controller-manager-node-1 kube-scheduler-node-1"
     );
     assert_eq!(names("component=metrics-server"), "metrics-server-node-1");
     assert_eq!(names("k8s-app=kube-dns"), "coredns-node-1 coredns-node-2");
-    shell.until("kubectl -n kube-system logs etcd-node-1", "etcd runs inside the Coracle process").await;
+    cluster.until("kubectl -n kube-system logs etcd-node-1", "etcd runs inside the Coracle process").await;
 
-    let uid = |pod: &str| shell.run(&format!("{PODS} {pod} -o jsonpath={{.metadata.uid}}"));
+    let uid = |pod: &str| cluster.run(&format!("{PODS} {pod} -o jsonpath={{.metadata.uid}}"));
     let (deleted, kept) = (uid("etcd-node-1"), uid("kube-apiserver-node-1"));
     // kubectl can mistake the replacement for the deleted pod and wait forever.
-    shell.run("kubectl -n kube-system delete pod etcd-node-1 --wait=false");
+    cluster.run("kubectl -n kube-system delete pod etcd-node-1 --wait=false");
     let current = format!("current=$({PODS} etcd-node-1 -o jsonpath={{.metadata.uid}})");
-    shell.until(&format!("{current}; test $current != {deleted}; {PODS} etcd-node-1"), "1/1").await;
+    cluster.until(&format!("{current}; test $current != {deleted}; {PODS} etcd-node-1"), "1/1").await;
 
     // The scheduler loses its Lease to a holder that does not renew it.
     let lease = r#"{"spec":{"holderIdentity":"x","leaseDurationSeconds":3600,"renewTime":"2000-01-01T00:00:00.000000Z"}}"#;
-    shell.run(&format!("kubectl -n kube-system patch lease kube-scheduler -p '{lease}'"));
-    shell.until(&format!("{PODS} kube-scheduler-node-1 -o yaml"), "no leader is elected").await;
-    assert!(shell.run(&format!("{PODS} kube-scheduler-node-1")).contains("0/1"));
-    shell.run("kubectl -n kube-system delete lease kube-scheduler");
-    shell.until(&format!("{PODS} kube-scheduler-node-1"), "1/1").await;
+    cluster.run(&format!("kubectl -n kube-system patch lease kube-scheduler -p '{lease}'"));
+    cluster.until(&format!("{PODS} kube-scheduler-node-1 -o yaml"), "no leader is elected").await;
+    assert!(cluster.run(&format!("{PODS} kube-scheduler-node-1")).contains("0/1"));
+    cluster.run("kubectl -n kube-system delete lease kube-scheduler");
+    cluster.until(&format!("{PODS} kube-scheduler-node-1"), "1/1").await;
     // Two health checks take longer than a kubelet waits before it deletes an orphaned mirror pod.
     assert_eq!(uid("kube-apiserver-node-1"), kept);
 }
 
 #[test]
 fn kind_compatibility_can_be_disabled() {
-    let Some(shell) = Shell::start(&["--kind-compat=false"], &[]) else { return };
-    assert_eq!(shell.run(&format!("{PODS} -o name")), "");
-    assert!(!shell.run("kubectl get storageclasses").contains("standard"));
+    let Some(cluster) = start(&["--kind-compat=false"], &[]) else { return };
+    assert_eq!(cluster.run(&format!("{PODS} -o name")), "");
+    assert!(!cluster.run("kubectl get storageclasses").contains("standard"));
 }

@@ -5,7 +5,8 @@ use std::net::{TcpListener, TcpStream};
 
 use coracle_util::proxy_url::ProxyUrl;
 
-use super::Shell;
+use super::start;
+use crate::harness::TIMEOUT;
 
 const WEB: &str = "
 apiVersion: v1
@@ -25,11 +26,12 @@ const PROTOCOLS: [&str; 3] = ["-x $PROXY", "-x $PROXY --proxytunnel", "-x socks5
 
 #[tokio::test]
 async fn proxy_reaches_names_cluster_ips_and_pod_ips() {
-    let Some(shell) = Shell::start(&["--proxy-port=0", "--agents=2"], &["curl", "python3"]) else { return };
-    shell.apply(WEB);
-    shell.until("curl -sSf -x $PROXY http://web.default.svc/", "Hello from web").await;
-    let field = |kind: &str, path: &str| shell.run(&format!("kubectl get {kind} web -o jsonpath={{{path}}}"));
-    let node_ip = shell.ready["nodeIPs"][0].as_str().unwrap();
+    let Some(cluster) = start(&["--proxy-port=0", "--agents=2"], &["curl", "python3"]) else { return };
+    cluster.apply(WEB);
+    cluster.until("curl -sSf -x $PROXY http://web.default.svc/", "Hello from web").await;
+    let field =
+        |kind: &str, path: &str| cluster.run(&format!("kubectl get {kind} web -o jsonpath={{{path}}}"));
+    let node_ip = cluster.ready["nodeIPs"][0].as_str().unwrap();
     let hosts = [
         "web".to_owned(),
         "web.default.svc.cluster.local".to_owned(),
@@ -39,46 +41,47 @@ async fn proxy_reaches_names_cluster_ips_and_pod_ips() {
     ];
     for protocol in PROTOCOLS {
         for host in &hosts {
-            shell.until(&format!("curl -sSf {protocol} http://{host}/"), "Hello from web").await;
+            cluster.until(&format!("curl -sSf {protocol} http://{host}/"), "Hello from web").await;
         }
     }
     // Some clients ignore NO_PROXY.
     for server in ["$SERVER", "https://kubernetes.default.svc"] {
-        assert_eq!(shell.run(&format!("curl -sSfk -x $PROXY {server}/readyz")), "ok");
+        assert_eq!(cluster.run(&format!("curl -sSfk -x $PROXY {server}/readyz")), "ok");
     }
     // kubebuilder's metrics test searches this output for "200 OK", which a denied request must not print.
-    let denied = shell.run("curl -sSvk --http1.1 -x $PROXY https://kubernetes.default.svc/metrics 2>&1");
+    let denied = cluster.run("curl -sSvk --http1.1 -x $PROXY https://kubernetes.default.svc/metrics 2>&1");
     assert!(denied.contains("< HTTP/1.1 200 Connection established"), "{denied}");
     assert!(denied.contains("< HTTP/1.1 40") && !denied.contains("200 OK"), "{denied}");
-    assert!(shell.run("curl -sS -x $PROXY http://web:81/").contains("connection refused"));
+    assert!(cluster.run("curl -sS -x $PROXY http://web:81/").contains("connection refused"));
 
-    let url: ProxyUrl = shell.ready["proxy"].as_str().unwrap().parse().unwrap();
+    let url: ProxyUrl = cluster.ready["proxy"].as_str().unwrap().parse().unwrap();
     let variables: Vec<_> =
         url.environment(None).iter().map(|(name, value)| format!("{name}={value}")).collect();
     let python = "import urllib.request as r; print(r.urlopen('http://web.default', b'x' * 1000).read())";
-    let output = shell.run(&format!("env {} python3 -c \"{python}\"", variables.join(" ")));
+    let output = cluster.run(&format!("env {} python3 -c \"{python}\"", variables.join(" ")));
     assert!(output.contains("Hello from web"), "{output}");
-    shell.run(&format!(
-        "env {} sh -ec 'kubectl get nodes; $CORACLE fault node-down node-1'",
+    cluster.run(&format!(
+        "env {} sh -ec 'kubectl get nodes; coracle fault node-down node-1'",
         variables.join(" ")
     ));
-    shell.until("curl -sSf -x $PROXY http://web/", "Hello from web").await;
+    cluster.until("curl -sSf -x $PROXY http://web/", "Hello from web").await;
 
-    shell.apply(
+    cluster.apply(
         "{apiVersion: networking.k8s.io/v1, kind: NetworkPolicy, metadata: {name: deny}, spec: {podSelector: {}}}",
     );
-    shell.until("curl -sS -x $PROXY http://web/", "connection refused").await;
+    cluster.until("curl -sS -x $PROXY http://web/", "connection refused").await;
 }
 
 #[test]
 fn proxy_requires_its_password_and_does_not_reach_the_host() {
-    let Some(shell) = Shell::start(&["--proxy-port=0"], &["curl"]) else { return };
-    let url = shell.ready["proxy"].as_str().unwrap();
+    let Some(cluster) = start(&["--proxy-port=0"], &["curl"]) else { return };
+    let url = cluster.ready["proxy"].as_str().unwrap();
     let address = url.split_once('@').unwrap().1;
     assert!(address.starts_with("127.0.0.1:"));
     for credentials in ["", "coracle:wrong@", "coracle:@"] {
-        let curl =
-            |options: &str| shell.run(&format!("curl -sSk {options}://{credentials}{address} 2>&1 || true"));
+        let curl = |options: &str| {
+            cluster.run(&format!("curl -sSk {options}://{credentials}{address} 2>&1 || true"))
+        };
         assert_eq!(curl("-o /dev/null -w %{http_code} http://kubernetes -x http"), "407");
         assert!(curl("https://kubernetes/readyz -x http").contains("407"));
         assert!(curl("https://kubernetes/readyz -x socks5h").contains("curl: (97)"));
@@ -89,7 +92,7 @@ fn proxy_requires_its_password_and_does_not_reach_the_host() {
     for protocol in PROTOCOLS {
         for host in ["127.0.0.1", "0.0.0.0", "[::ffff:127.0.0.1]", "localhost.", "host.coracle.internal"] {
             let script = format!("curl -sSf --max-time 60 {protocol} 'http://{host}:{port}/'");
-            assert!(shell.try_run(&script, "").is_err(), "{script}");
+            assert!(cluster.try_run(&script).is_err(), "{script}");
         }
     }
     service.set_nonblocking(true).unwrap();
@@ -98,7 +101,7 @@ fn proxy_requires_its_password_and_does_not_reach_the_host() {
     // More connections than the proxy serves at a time, so each must release its slot.
     for _ in 0..600 {
         let mut client = TcpStream::connect(address).unwrap();
-        client.set_read_timeout(Some(crate::TIMEOUT)).unwrap();
+        client.set_read_timeout(Some(TIMEOUT)).unwrap();
         client.write_all(b"CONNECT kubernetes:443 HTTP/1.1\r\n\r\n").unwrap();
         assert!(BufReader::new(client).lines().next().unwrap().unwrap().contains("407"));
     }

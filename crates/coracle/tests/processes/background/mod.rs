@@ -7,12 +7,13 @@ mod run;
 use std::fs;
 use std::os::unix::fs::symlink;
 use std::path::PathBuf;
-use std::process::Command;
+use std::process::{Command, Stdio};
 
 use anyhow::ensure;
-use coracle_test_support::{home_variables, isolated};
 use coracle_testkit::eventually;
 use rustix::process::{Pid, Signal, kill_process};
+
+use crate::harness::{Shell, client_of, expect_exit};
 
 const HELLO: &str = concat!(env!("CORACLE_ROOT"), "/wasm-samples/prebuilt/hello.wasm");
 
@@ -44,21 +45,17 @@ impl User {
     }
 
     fn shell(&self, script: &str) -> Command {
-        let mut command = isolated("sh");
-        command.envs(home_variables(self.0.path()));
-        command.args(["-ec", script]).current_dir(&self.0).stdin(std::process::Stdio::null());
-        command.env("PATH", format!("{}:{}", self.path("bin").display(), std::env::var("PATH").unwrap()));
-        command.env("TMPDIR", self.path("tmp")).env("XDG_STATE_HOME", self.path("state"));
-        command.env("KUBECONFIG", self.path("kubeconfig"));
+        let mut command = Shell::new(self.0.path(), &self.path("kubeconfig")).script(script);
+        command
+            .env("TMPDIR", self.path("tmp"))
+            .env("XDG_STATE_HOME", self.path("state"))
+            .stdin(Stdio::null());
         command
     }
 
     /// Runs a script that must exit with `code`. Returns its standard output and standard error.
     fn expect(&self, code: i32, script: &str) -> (String, String) {
-        let output = self.shell(script).output().unwrap();
-        let [stdout, stderr] = [output.stdout, output.stderr].map(|bytes| String::from_utf8(bytes).unwrap());
-        assert_eq!(output.status.code(), Some(code), "{script}\n{stdout}\n{stderr}");
-        (stdout, stderr)
+        expect_exit(code, &mut self.shell(script))
     }
 
     fn run(&self, script: &str) -> String {
@@ -70,7 +67,7 @@ impl User {
     }
 
     async fn client(&self) -> kube::Client {
-        coracle_client::remote(&self.path("kubeconfig"), "test").await.unwrap()
+        client_of(self.0.path()).await
     }
 
     /// Kills a named cluster, and waits until that is noticed.

@@ -1,10 +1,9 @@
 //! `coracle cluster run`. Images, manifests and dumps are covered by `packaging/tests/test_ci.py`.
 
 use coracle_test_support::tool;
-use rustix::process::{Pid, Signal, kill_process};
 
 use super::User;
-use crate::spawn_until_line;
+use crate::harness::spawn_until_line;
 
 #[test]
 fn exits_with_the_status_of_the_command() {
@@ -24,10 +23,9 @@ fn passes_signals_on_and_keeps_the_cluster_for_cleanup() {
         "test.sh",
         r#"trap 'test -f "$KUBECONFIG" && exit 9' TERM; echo ready; while :; do sleep 1; done"#,
     );
-    let (mut process, _) =
+    let (process, _) =
         spawn_until_line(user.shell("exec coracle cluster run --agents 0 -- sh test.sh"), "ready");
-    kill_process(Pid::from_child(&process.0), Signal::TERM).unwrap();
-    assert_eq!(process.0.wait().unwrap().code(), Some(9));
+    assert_eq!(process.stop().code(), Some(9));
     assert!(user.temporary_files().is_empty());
 }
 
@@ -58,6 +56,7 @@ async fn parallel_runs_leave_nothing_behind_even_when_killed() {
 
     use anyhow::ensure;
     use coracle_testkit::eventually;
+    use rustix::process::{Pid, Signal, kill_process};
 
     let Some(_) = tool("kubectl") else { return };
     let count: usize = std::env::var("CORACLE_PARALLEL").map_or(4, |count| count.parse().unwrap());
@@ -82,7 +81,7 @@ async fn parallel_runs_leave_nothing_behind_even_when_killed() {
         let mut run = user
             .shell(&format!("exec coracle cluster run --image-rules rules.yaml -- sh -e test.sh {index}"));
         run.process_group(0).stdin(std::process::Stdio::piped());
-        crate::Process::spawn(&mut run)
+        crate::harness::Process::spawn(&mut run)
     };
     let mut runs: Vec<_> = (0..count).map(spawn).collect();
     let mut addresses = Vec::new();
@@ -95,15 +94,15 @@ async fn parallel_runs_leave_nothing_behind_even_when_killed() {
     assert!(processes_with(&tmp).len() >= 6 * count);
 
     for (index, run) in runs.iter_mut().enumerate() {
-        let pid = Pid::from_child(&run.0);
+        let pid = run.pid();
         match index % 4 {
-            0 => drop(run.0.stdin.take()),
+            0 => drop(run.child.stdin.take()),
             1 => kill_process(pid, Signal::KILL).unwrap(),
             2 => rustix::process::kill_process_group(pid, Signal::KILL).unwrap(),
             // The cluster too, which is the first child.
             _ => {
                 let children =
-                    std::fs::read_to_string(format!("/proc/{0}/task/{0}/children", run.0.id())).unwrap();
+                    std::fs::read_to_string(format!("/proc/{0}/task/{0}/children", run.child.id())).unwrap();
                 let cluster = children.split(' ').next().and_then(|pid| Pid::from_raw(pid.parse().ok()?));
                 [cluster.unwrap(), pid].into_iter().for_each(|pid| kill_process(pid, Signal::KILL).unwrap());
             }

@@ -9,12 +9,15 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::{Duration, Instant};
 
+use anyhow::{Context as _, Result, bail, ensure};
 use coracle_test_support::tool;
 use serde_json::{Value, json};
 
 use self::network::{Home, sh};
-use crate::failover::in_own_network;
-use crate::{Process, coracle, output, spawn_until_line};
+use crate::harness::{
+    Cluster, IGNORE_DISK_USAGE, Process, Shell, agent_token, coracle, in_own_network, output, retry_within,
+    spawn_until_line, try_stdout,
+};
 
 /// TCP doubles its retransmission timeout with each loss, so on the worst link here a request can take a
 /// minute.
@@ -27,28 +30,16 @@ fn may_run(name: &str) -> bool {
 }
 
 /// Retries `attempt` until it succeeds.
-fn until<T>(what: &str, mut attempt: impl FnMut() -> Result<T, String>) -> T {
+fn until<T>(what: &str, mut attempt: impl FnMut() -> Result<T>) -> T {
     let started_at = Instant::now();
-    loop {
-        match attempt() {
-            Ok(value) => {
-                eprintln!("{what}: {:.1?}", started_at.elapsed());
-                return value;
-            }
-            Err(why) => assert!(started_at.elapsed() < TIMEOUT, "{what}: {why}"),
-        }
-        std::thread::sleep(Duration::from_millis(200));
-    }
+    let value = retry_within(TIMEOUT, Duration::from_millis(200), what, &mut attempt);
+    eprintln!("{what}: {:.1?}", started_at.elapsed());
+    value
 }
 
-fn run(command: &mut Command) -> Result<String, String> {
-    let output = command.output().unwrap();
-    let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
-    if output.status.success() { Ok(text(&output.stdout)) } else { Err(text(&output.stderr)) }
-}
-
-fn containing(text: String, part: &str) -> Result<(), String> {
-    if text.contains(part) { Ok(()) } else { Err(text) }
+fn containing(text: String, part: &str) -> Result<()> {
+    ensure!(text.contains(part), "{text}");
+    Ok(())
 }
 
 /// kubectl for the server with this data directory.
@@ -56,14 +47,11 @@ struct Kubectl(PathBuf);
 
 impl Kubectl {
     fn command(&self, line: &str) -> Command {
-        let mut command = Command::new("kubectl");
-        command.env("KUBECONFIG", self.0.join("kubeconfig")).env("KUBECACHEDIR", self.0.join("cache"));
-        command.args(line.split(' '));
-        command
+        Shell::new(&self.0, &self.0.join("kubeconfig")).kubectl(line)
     }
 
-    fn run(&self, line: &str) -> Result<String, String> {
-        run(&mut self.command(line))
+    fn run(&self, line: &str) -> Result<String> {
+        try_stdout(&mut self.command(line))
     }
 
     fn prints(&self, line: &str, part: &str) {
@@ -74,7 +62,7 @@ impl Kubectl {
         let path = self.0.join("objects.json");
         std::fs::write(&path, json!({"apiVersion": "v1", "kind": "List", "items": objects}).to_string())
             .unwrap();
-        until("apply", || run(self.command("apply --validate=false -f").arg(&path)));
+        until("apply", || try_stdout(self.command("apply --validate=false -f").arg(&path)));
     }
 
     /// Deploys a web server and Service `web-NODE` and a toolbox `box-NODE` on each node.
@@ -104,7 +92,7 @@ impl Kubectl {
 
     /// Fetches the Service of node `to` by name from a pod on `from`. Uses exec, so it also needs the kubelet
     /// of `from`.
-    fn fetch(&self, from: &str, to: &str) -> Result<(), String> {
+    fn fetch(&self, from: &str, to: &str) -> Result<()> {
         let response = self.run(&format!("exec box-{from} -- wget -q -T 15 -O - http://web-{to}/"))?;
         containing(response, &format!("web-{to}"))
     }
@@ -125,7 +113,7 @@ impl Kubectl {
 fn device(home: &Home, dir: &Path, name: &str, (url, token): (&str, &str)) -> Command {
     let mut agent = home.device.command(env!("CARGO_BIN_EXE_coracle"));
     agent.args(["agent", "--compile-on-server", "--node-name", name, "--server", url, "--token", token]);
-    agent.args(crate::IGNORE_DISK_USAGE).env("CORACLE_DATA_DIR", dir.join(name));
+    agent.args(IGNORE_DISK_USAGE).env("CORACLE_DATA_DIR", dir.join(name));
     agent
 }
 
@@ -138,9 +126,9 @@ fn servers(dir: &Path, addresses: &[&str], first_url: &str) -> (Vec<(Process, Ku
         if index > 0 {
             server.args(["--join", first_url, "--token", &output(&first, &["token"])]);
         }
-        (spawn_until_line(server, "kubeconfig: ").0, Kubectl(data))
+        (Process::start(&mut server), Kubectl(data))
     };
-    (addresses.iter().enumerate().map(start).collect(), output(&first, &["token", "create", "--agent"]))
+    (addresses.iter().enumerate().map(start).collect(), agent_token(&first))
 }
 
 #[test]
@@ -160,7 +148,7 @@ fn devices_behind_nat_work_as_nodes() {
         // The two devices connect to different servers.
         device(&homes[1], dir.path(), "b", ("https://192.0.2.2:443", &token)),
     ];
-    let _agents = agents.map(|agent| spawn_until_line(agent, "node ").0);
+    let _agents = agents.map(|mut agent| Process::start(&mut agent));
     let kubectl = &servers[2].1;
     kubectl.deploy(&["a", "b", "near"]);
     let pods = kubectl.pods();
@@ -173,8 +161,9 @@ fn devices_behind_nat_work_as_nodes() {
     let is_used = |host: usize| {
         homes[0].sockets("established").iter().any(|(_, peer)| *peer == format!("192.0.2.{}:443", host + 1))
     };
-    let used =
-        until("node a to connect to a server", || (0..3).find(|host| is_used(*host)).ok_or_else(String::new));
+    let used = until("node a to connect to a server", || {
+        (0..3).find(|host| is_used(*host)).context("no connection")
+    });
     drop(servers.remove(used));
     let kubectl = &servers[0].1;
     kubectl.connects("a", "b");
@@ -184,11 +173,14 @@ fn devices_behind_nat_work_as_nodes() {
     // Deleting a device's Node cuts off both its relay and the direct tunnel that it dialed.
     kubectl.connects("b", "near");
     let own_port = |port: u16| {
-        run(homes[1].device.command("curl").args(["-fsS", "-m", "3", &format!("http://127.0.0.1:{port}/")]))
+        let url = format!("http://127.0.0.1:{port}/");
+        try_stdout(homes[1].device.command("curl").args(["-fsS", "-m", "3", &url]))
     };
     own_port(30_001).and(own_port(30_003)).unwrap();
     kubectl.run("delete node b").unwrap();
-    until("node b to be disconnected", || own_port(30_001).or(own_port(30_003)).map_or(Ok(()), Err));
+    until("node b to be disconnected", || {
+        own_port(30_001).or(own_port(30_003)).map_or(Ok(()), |text| bail!(text))
+    });
 }
 
 fn assert_kubelets_reachable(kubectl: &Kubectl, dir: &Path) {
@@ -206,7 +198,8 @@ fn assert_kubelets_reachable(kubectl: &Kubectl, dir: &Path) {
     assert!(std::fs::read(sent).unwrap() == std::fs::read(back).unwrap());
 
     let _forward = spawn_until_line(kubectl.command("port-forward web-b 8080"), "Forwarding from");
-    containing(run(Command::new("curl").args(["-fsS", "http://127.0.0.1:8080/"])).unwrap(), "web-b").unwrap();
+    containing(try_stdout(Command::new("curl").args(["-fsS", "http://127.0.0.1:8080/"])).unwrap(), "web-b")
+        .unwrap();
 }
 
 fn pods_reach_each_other(kubectl: &Kubectl, homes: &[Home; 2]) {
@@ -224,9 +217,9 @@ fn pods_reach_each_other(kubectl: &Kubectl, homes: &[Home; 2]) {
 
     let curl = |url| ["-fsS", "-m", "10", url];
     until("a node port", || {
-        containing(run(Command::new("curl").args(curl("http://192.0.2.10:30001/")))?, "web-a")
+        containing(try_stdout(Command::new("curl").args(curl("http://192.0.2.10:30001/")))?, "web-a")
     });
-    let own_port = || run(homes[0].device.command("curl").args(curl("http://127.0.0.1:30002/")));
+    let own_port = || try_stdout(homes[0].device.command("curl").args(curl("http://127.0.0.1:30002/")));
     until("a device's node port", || containing(own_port()?, "web-b"));
     kubectl.run("exec box-a -- nc -z -w 10 kubernetes.default 443").unwrap();
 }
@@ -237,7 +230,9 @@ fn assert_policies_enforced(kubectl: &Kubectl) {
     kubectl.apply(&[json!({"apiVersion": "networking.k8s.io/v1", "kind": "NetworkPolicy",
         "metadata": {"name": "only-a"}, "spec": spec})]);
     let requested = || {
-        run(kubectl.command("exec box-near -- sh -c").arg("wget -q -T 3 -O - http://web-b/ || echo refused"))
+        try_stdout(
+            kubectl.command("exec box-near -- sh -c").arg("wget -q -T 3 -O - http://web-b/ || echo refused"),
+        )
     };
     until("the policy to be enforced", || containing(requested()?, "refused"));
     kubectl.connects("a", "b");
@@ -268,15 +263,18 @@ fn device_reconnects_after_an_hour_offline() {
         return;
     }
     sh("ip address add 192.0.2.1/32 dev lo");
-    let (dir, home) = (tempfile::tempdir().unwrap(), Home::new(1));
-    let mut up = coracle(dir.path(), &["up", "--ephemeral", "--bind-address", "192.0.2.1"]);
-    up.env("TMPDIR", dir.path());
-    let (_up, kubeconfig) = spawn_until_line(up, "kubeconfig: ");
-    let kubectl = Kubectl(Path::new(&kubeconfig).parent().unwrap().to_owned());
-    let token = output(&kubectl.0, &["token", "create", "--agent"]);
-    let mut agent = device(&home, dir.path(), "a", ("https://192.0.2.1:6443", &token));
+    let home = Home::new(1);
+    let cluster = Cluster::start(&|dir| {
+        let mut up = coracle(dir, &["up", "--ephemeral", "--bind-address", "192.0.2.1"]);
+        up.env("TMPDIR", dir);
+        up
+    });
+    let kubeconfig = cluster.data.join("kubeconfig").display().to_string();
+    let kubectl = Kubectl(cluster.data.clone());
+    let token = agent_token(&kubectl.0);
+    let mut agent = device(&home, &cluster.home, "a", ("https://192.0.2.1:6443", &token));
     agent.arg("--autonomous");
-    let _agent = spawn_until_line(agent, "node ");
+    let _agent = Process::start(&mut agent);
     kubectl.deploy(&["a", "node-1"]);
     kubectl.connects("a", "node-1");
     let pods = kubectl.pods();
@@ -316,8 +314,8 @@ fn servers_are_reached_over_ipv6_and_through_a_proxy() {
         .env_remove("no_proxy");
     let near =
         ["agent", "--node-name", "near", "--node-ip", "2001:db8::10", "--server", url, "--token", &token];
-    let _agents = [behind_proxy, coracle(&dir.path().join("near"), &near)]
-        .map(|agent| spawn_until_line(agent, "node ").0);
+    let _agents =
+        [behind_proxy, coracle(&dir.path().join("near"), &near)].map(|mut agent| Process::start(&mut agent));
     let kubectl = &servers[1].1;
     kubectl.deploy(&["a", "near"]);
     kubectl.connects("a", "near");

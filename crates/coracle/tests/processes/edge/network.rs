@@ -12,7 +12,7 @@ use std::time::Duration;
 
 use coracle_test_support::isolated;
 
-use crate::{Process, cold, spawn_until_line};
+use crate::harness::{Process, cold, spawn_until_line, stdout};
 
 /// NAT rules: allow outbound traffic and only the replies inbound.
 const ROUTER_RULES: &str = "
@@ -42,7 +42,7 @@ impl Namespace {
     }
 
     fn pid(&self) -> u32 {
-        self.0.0.id()
+        self.0.child.id()
     }
 
     /// Builds a command that runs in the namespace.
@@ -54,9 +54,7 @@ impl Namespace {
 
     /// Runs a shell script in the namespace and returns its output.
     pub(super) fn sh(&self, script: &str) -> String {
-        let output = self.command("sh").args(["-ec", script]).output().unwrap();
-        assert!(output.status.success(), "{script}: {output:?}");
-        String::from_utf8(output.stdout).unwrap()
+        stdout(self.command("sh").args(["-ec", script]))
     }
 }
 
@@ -130,7 +128,7 @@ impl Home {
 
     /// Sets the added round-trip latency.
     pub(super) fn set_latency(&mut self, round_trip: Duration) {
-        writeln!(self.wire.0.stdin.as_mut().unwrap(), "{}", round_trip.as_secs_f64() / 2.0).unwrap();
+        writeln!(self.wire.child.stdin.as_mut().unwrap(), "{}", round_trip.as_secs_f64() / 2.0).unwrap();
     }
 
     /// Returns the local and peer addresses of the device's non-loopback TCP sockets in this state.

@@ -5,7 +5,7 @@ use std::path::Path;
 
 use coracle_test_support::{python_client, skip, tool};
 
-use super::Testbed;
+use super::start;
 
 const OPERATOR: &str =
     concat!(env!("CORACLE_ROOT"), "/crates/coracle/tests/processes/host_commands/operator");
@@ -40,11 +40,11 @@ async fn an_operator_runs_with_leader_election_rbac_and_a_webhook() {
     // The guide's rule, and addresses with which replicas and other tests do not conflict.
     let [extra_args] = code_blocks("Port conflicts");
     let extra_args: String = extra_args.lines().map(|line| format!("      {line}\n")).collect();
-    let Some(bed) = Testbed::start(&[rules, extra_args].concat(), &["--cert-manager"]) else { return };
+    let Some(cluster) = start(&[rules, extra_args].concat(), &["--cert-manager"]) else { return };
     let manager =
         format!("#!/bin/sh\nexec '{}' -B {OPERATOR}/manager.py \"$@\"\n", Path::new(&python).display());
-    write_executable(&bed.dir.path().join("bin/manager"), &manager);
-    bed.run(&format!("cp -r {OPERATOR}/config .; {deploy}")).unwrap();
+    write_executable(&cluster.path("bin/manager"), &manager);
+    cluster.run(&format!("cp -r {OPERATOR}/config .; {deploy}"));
 
     let create = |name: &str, size: i32| {
         let widget = format!(
@@ -53,33 +53,32 @@ async fn an_operator_runs_with_leader_election_rbac_and_a_webhook() {
         format!("echo '---\n{widget}' | kubectl apply -f - 2>&1")
     };
     let size = |name: &str| format!("kubectl get configmap {name} -o jsonpath='{{.data.size}}'");
-    bed.until(&create("first", 3), "created").await;
-    bed.until(&size("first"), "3").await;
-    bed.until(&format!("! {}", create("negative", -1)), "size must not be negative").await;
+    cluster.until(&create("first", 3), "created").await;
+    cluster.until(&size("first"), "3").await;
+    cluster.until(&format!("! {}", create("negative", -1)), "size must not be negative").await;
 
     // Another replica takes over when the leader is deleted.
     let kubectl = "kubectl -n widget-system";
     let holder = format!("{kubectl} get lease widget.example.com -o jsonpath='{{.spec.holderIdentity}}'");
-    let leader = bed.run(&holder).unwrap();
-    bed.run(&format!("{kubectl} scale deployment --all --replicas 2; {kubectl} rollout status deployment"))
-        .unwrap();
-    assert_eq!(bed.run(&holder).unwrap(), leader);
-    bed.run(&format!("{kubectl} delete pod {leader}")).unwrap();
-    bed.until(&create("second", 4), "widget").await;
-    bed.until(&size("second"), "4").await;
-    assert_ne!(bed.run(&holder).unwrap(), leader);
+    let leader = cluster.run(&holder);
+    cluster
+        .run(&format!("{kubectl} scale deployment --all --replicas 2; {kubectl} rollout status deployment"));
+    assert_eq!(cluster.run(&holder), leader);
+    cluster.run(&format!("{kubectl} delete pod {leader}"));
+    cluster.until(&create("second", 4), "widget").await;
+    cluster.until(&size("second"), "4").await;
+    assert_ne!(cluster.run(&holder), leader);
 
     // Without its permission to create ConfigMaps, the operator stops working.
     let account = "system:serviceaccount:widget-system:widget-controller-manager";
-    bed.run(r#"kubectl patch clusterrole widget-manager-role --type json -p '[{"op": "remove", "path": "/rules/0"}]'"#)
-        .unwrap();
-    bed.until(&format!("! kubectl auth can-i create configmaps --as {account}"), "no").await;
-    bed.until(&create("third", 5), "widget").await;
-    let logs = bed
+    cluster.run(r#"kubectl patch clusterrole widget-manager-role --type json -p '[{"op": "remove", "path": "/rules/0"}]'"#);
+    cluster.until(&format!("! kubectl auth can-i create configmaps --as {account}"), "no").await;
+    cluster.until(&create("third", 5), "widget").await;
+    let logs = cluster
         .until(&format!("{kubectl} logs -l control-plane --tail 100"), "failed to reconcile third: 403")
         .await;
     assert!(logs.contains(account), "{logs}");
-    assert!(bed.run(&size("third")).unwrap_err().to_string().contains("NotFound"));
+    assert!(cluster.try_run(&size("third")).unwrap_err().to_string().contains("NotFound"));
 }
 
 #[tokio::test]
@@ -88,10 +87,10 @@ async fn the_kubeconfig_has_the_permissions_of_the_service_account() {
     let rules = serde_json::json!({"rules": [
         {"images": ["kubectl"], "namespaces": ["default"], "hostCommand": {"command": [kubectl]}},
     ]});
-    let Some(bed) = Testbed::start(&rules.to_string(), &[]) else { return };
-    bed.until("kubectl run app --image kubectl --restart Never -- get secrets", "created").await;
+    let Some(cluster) = start(&rules.to_string(), &[]) else { return };
+    cluster.until("kubectl run app --image kubectl --restart Never -- get secrets", "created").await;
     let denial = r#"User "system:serviceaccount:default:default" cannot list resource "secrets""#;
-    bed.until("kubectl logs app", denial).await;
+    cluster.until("kubectl logs app", denial).await;
 }
 
 #[tokio::test]
@@ -100,18 +99,18 @@ async fn postgresql_serves_behind_a_service_and_keeps_its_data() {
         return skip("postgresql", "the test needs Debian's postgresql package and a user other than root");
     }
     let [entrypoint, rules, manifest, connect] = code_blocks("Run PostgreSQL");
-    let Some(bed) = Testbed::start(&rules, &[]) else { return };
-    write_executable(&bed.dir.path().join("postgres.sh"), &entrypoint);
-    std::fs::write(bed.dir.path().join("postgres.yaml"), manifest).unwrap();
-    bed.until(&connect, "PostgreSQL").await;
+    let Some(cluster) = start(&rules, &[]) else { return };
+    write_executable(&cluster.path("postgres.sh"), &entrypoint);
+    std::fs::write(cluster.path("postgres.yaml"), manifest).unwrap();
+    cluster.until(&connect, "PostgreSQL").await;
 
     let psql = "PGPASSWORD=secret psql -h $CORACLE_NODE_IP -p 30432 -U postgres -Atc";
-    bed.run(&format!("{psql} \"CREATE TABLE words AS SELECT 'persisted'\"")).unwrap();
+    cluster.run(&format!("{psql} \"CREATE TABLE words AS SELECT 'persisted'\""));
     let uid = "kubectl get pod postgres-0 -o jsonpath={.metadata.uid}";
-    let deleted = bed.run(uid).unwrap();
+    let deleted = cluster.run(uid);
     // kubectl can mistake the replacement for the deleted pod and wait forever.
-    bed.run("kubectl delete pod postgres-0 --wait=false").unwrap();
+    cluster.run("kubectl delete pod postgres-0 --wait=false");
     let logs = format!("current=$({uid}) && test $current != {deleted} && kubectl logs postgres-0");
-    bed.until(&logs, "database system was shut down at").await;
-    bed.until(&format!("{psql} 'SELECT * FROM words'"), "persisted").await;
+    cluster.until(&logs, "database system was shut down at").await;
+    cluster.until(&format!("{psql} 'SELECT * FROM words'"), "persisted").await;
 }

@@ -2,16 +2,15 @@
 
 mod guide;
 
-use std::io::{BufRead as _, BufReader};
-use std::path::{Path, PathBuf};
-use std::process::{Command, Stdio};
+use std::path::Path;
+use std::process::Stdio;
 
-use anyhow::{Result, ensure};
-use coracle_test_support::{home_variables, python_client, tool};
+use anyhow::ensure;
+use coracle_test_support::{python_client, tool};
 use coracle_testkit::eventually;
 use serde_json::{Value, json};
 
-use crate::{Process, coracle, ephemeral_cluster, spawn_until_json};
+use crate::harness::{Cluster, Process, coracle, ephemeral_cluster};
 
 /// Runs `sh` with different options, depending on the image.
 const SHELL_RULES: &str = "rules:
@@ -20,65 +19,30 @@ const SHELL_RULES: &str = "rules:
   - {images: [client], namespaces: [default], hostCommand: {command: [/bin/sh], inClusterConfig: true}}
   - {images: [missing], namespaces: [default], hostCommand: {command: [./missing]}}";
 
-/// An ephemeral cluster with the image rules in `dir`, where scripts run too.
-struct Testbed {
-    process: Process,
-    kubeconfig: PathBuf,
-    node_ip: String,
-    dir: tempfile::TempDir,
+/// Starts an ephemeral cluster with image rules. Returns `None` if kubectl is missing.
+fn start(rules: &str, flags: &[&str]) -> Option<Cluster> {
+    tool("kubectl")?;
+    let mut cluster = Cluster::start(&|home| {
+        std::fs::write(home.join("rules.yaml"), rules).unwrap();
+        let mut up = ephemeral_cluster(home, &["--image-rules=rules.yaml"]);
+        up.args(flags).current_dir(home).env("RUNNER_SECRET", "of-the-runner");
+        up
+    });
+    cluster.shell.is_strict = true;
+    cluster.shell.export("CORACLE_NODE_IP", cluster.ready["nodeIPs"][0].as_str().unwrap());
+    Some(cluster)
 }
 
-impl Testbed {
-    /// `None` if kubectl is missing.
-    fn start(rules: &str, flags: &[&str]) -> Option<Self> {
-        tool("kubectl")?;
-        let dir = tempfile::tempdir().unwrap();
-        std::fs::write(dir.path().join("rules.yaml"), rules).unwrap();
-        let mut up = ephemeral_cluster(dir.path(), &["--image-rules=rules.yaml"]);
-        up.args(flags).current_dir(dir.path()).env("RUNNER_SECRET", "of-the-runner");
-        let (process, ready) = spawn_until_json(up);
-        let text = |value: &Value| value.as_str().unwrap().to_owned();
-        Some(Self {
-            process,
-            kubeconfig: text(&ready["kubeconfig"]).into(),
-            node_ip: text(&ready["nodeIPs"][0]),
-            dir,
-        })
-    }
+async fn apply(cluster: &Cluster, object: &Value) {
+    cluster.write("object.json", &object.to_string());
+    // A pod needs the ServiceAccount of its namespace.
+    cluster.until("kubectl apply -f object.json", "").await;
+}
 
-    /// Runs a script and returns its stdout, or an error with its stderr.
-    fn run(&self, script: &str) -> Result<String> {
-        let mut bash = Command::new("bash");
-        bash.args(["-euo", "pipefail", "-c", script])
-            .current_dir(self.dir.path())
-            .envs(home_variables(self.dir.path()));
-        let output =
-            bash.env("KUBECONFIG", &self.kubeconfig).env("CORACLE_NODE_IP", &self.node_ip).output()?;
-        ensure!(output.status.success(), "{script}: {}", String::from_utf8_lossy(&output.stderr));
-        Ok(String::from_utf8(output.stdout)?.trim().to_owned())
-    }
-
-    /// Runs a script until it succeeds and its output contains `expected`. Returns the output.
-    async fn until(&self, script: &str, expected: &str) -> String {
-        let check = || async {
-            let output = self.run(script)?;
-            ensure!(output.contains(expected), "expected {expected:?} in: {output}");
-            Ok(output)
-        };
-        eventually(script, check).await.unwrap()
-    }
-
-    async fn apply(&self, object: &Value) {
-        std::fs::write(self.dir.path().join("object.json"), object.to_string()).unwrap();
-        // A pod needs the ServiceAccount of its namespace.
-        self.until("kubectl apply -f object.json", "").await;
-    }
-
-    /// Waits until a field of the pod's first container status contains `expected`.
-    async fn container_status(&self, pod: &str, field: &str, expected: &str) {
-        let script = format!("kubectl get pod {pod} -o jsonpath='{{.status.containerStatuses[0].{field}}}'");
-        self.until(&script, expected).await;
-    }
+/// Waits until a field of the pod's first container status contains `expected`.
+async fn container_status(cluster: &Cluster, pod: &str, field: &str, expected: &str) {
+    let script = format!("kubectl get pod {pod} -o jsonpath='{{.status.containerStatuses[0].{field}}}'");
+    cluster.until(&script, expected).await;
 }
 
 /// A pod that runs a shell script once.
@@ -96,8 +60,8 @@ fn is_running(pid: &str) -> bool {
 
 #[tokio::test]
 async fn commands_get_the_pods_environment_and_volumes_but_not_the_runners() {
-    let Some(bed) = Testbed::start(SHELL_RULES, &[]) else { return };
-    bed.run("kubectl create configmap settings --from-literal key=of-the-map").unwrap();
+    let Some(cluster) = start(SHELL_RULES, &[]) else { return };
+    cluster.run("kubectl create configmap settings --from-literal key=of-the-map");
     let script = r#"env; cat /etc/app/key "$FILE" "$TMPDIR/nested/key"; touch /run/app/x /cache/x || exit; echo bye >&2
         printf 'last words' > /dev/termination-log; exit 42"#;
     let mut object = pod("app", "shell", script);
@@ -116,40 +80,40 @@ async fn commands_get_the_pods_environment_and_volumes_but_not_the_runners() {
         {"name": "scratch", "emptyDir": {}},
         {"name": "cache", "emptyDir": {"medium": "Memory"}},
     ]);
-    bed.apply(&object).await;
-    bed.container_status("app", "state.terminated.exitCode", "42").await;
-    bed.container_status("app", "state.terminated.message", "last words").await;
-    let log = bed.run("kubectl logs app").unwrap();
+    apply(&cluster, &object).await;
+    container_status(&cluster, "app", "state.terminated.exitCode", "42").await;
+    container_status(&cluster, "app", "state.terminated.message", "last words").await;
+    let log = cluster.run("kubectl logs app");
     for expected in ["WORD=of-the-pod", &"of-the-map".repeat(3), "bye", "HTTPS_PROXY=http://"] {
         assert!(log.contains(expected), "{expected} is not in {log}");
     }
     assert!(!log.contains("evil") && !log.contains("of-the-runner"), "{log}");
 
-    bed.apply(&pod("missing", "missing", "")).await;
-    bed.container_status("missing", "state.terminated.message", "failed to start host command").await;
+    apply(&cluster, &pod("missing", "missing", "")).await;
+    container_status(&cluster, "missing", "state.terminated.message", "failed to start host command").await;
 }
 
 #[tokio::test]
 async fn the_service_accounts_files_are_readable_at_their_usual_path() {
-    let Some(bed) = Testbed::start(SHELL_RULES, &[]) else { return };
+    let Some(cluster) = start(SHELL_RULES, &[]) else { return };
     // In two parts, or the path in the argument would be mapped.
     let script = "dir=/var/run; dir=$dir/secrets/kubernetes.io/serviceaccount; ls $dir; stat -c %s $dir/namespace
         test -s $dir/token -a -r $dir/token -a ! -e $dir/other && ! touch $dir/other 2>&- && cat $dir/namespace";
-    bed.apply(&pod("app", "client", script)).await;
-    bed.container_status("app", "state", "terminated").await;
-    assert_eq!(bed.run("kubectl logs app").unwrap(), "ca.crt\nnamespace\ntoken\n7\ndefault");
+    apply(&cluster, &pod("app", "client", script)).await;
+    container_status(&cluster, "app", "state", "terminated").await;
+    assert_eq!(cluster.run("kubectl logs app"), "ca.crt\nnamespace\ntoken\n7\ndefault");
 }
 
 #[tokio::test]
 async fn other_namespaces_cannot_run_the_command() {
-    let Some(bed) = Testbed::start(SHELL_RULES, &[]) else { return };
-    let marker = bed.dir.path().join("marker");
+    let Some(cluster) = start(SHELL_RULES, &[]) else { return };
+    let marker = cluster.path("marker");
     let mut object = pod("app", "shell", &format!("touch {}", marker.display()));
     object["metadata"]["namespace"] = json!("kube-public");
     object["metadata"]["annotations"] = json!({coracle_cri::HOST_COMMAND_RULE: "0"});
     object["spec"]["containers"][0]["imagePullPolicy"] = json!("Never");
-    bed.apply(&object).await;
-    bed.container_status("app -n kube-public", "state.waiting.reason", "ErrImageNeverPull").await;
+    apply(&cluster, &object).await;
+    container_status(&cluster, "app -n kube-public", "state.waiting.reason", "ErrImageNeverPull").await;
     assert!(!marker.exists());
 }
 
@@ -163,19 +127,17 @@ fn only_ephemeral_clusters_on_loopback_run_commands() {
     {
         let up = [&["up", "--port=0", "--exit-with-stdin", "--image-rules", rules.to_str().unwrap()], flags]
             .concat();
-        let mut up = coracle(&dir.path().join("data"), &up);
-        let mut up = up.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap();
-        // Closing stdin any earlier could stop the process before it reports the error.
-        BufReader::new(up.stdout.as_mut().unwrap()).read_line(&mut String::new()).unwrap();
-        let error = String::from_utf8(up.wait_with_output().unwrap().stderr).unwrap();
+        let up = Process::spawn(coracle(&dir.path().join("data"), &up).stdin(Stdio::piped()));
+        assert!(!up.has_started().unwrap(), "{flags:?}");
+        let error = up.output();
         assert!(error.contains("host commands require"), "{flags:?}: {error}");
     }
 }
 
 #[tokio::test]
 async fn exec_probes_hooks_and_input_require_an_opt_in() {
-    let Some(bed) = Testbed::start(SHELL_RULES, &[]) else { return };
-    let touch = |name: &str| json!({"exec": {"command": ["touch", bed.dir.path().join(name)]}});
+    let Some(cluster) = start(SHELL_RULES, &[]) else { return };
+    let touch = |name: &str| json!({"exec": {"command": ["touch", cluster.path(name)]}});
     for image in ["shell", "debug"] {
         let mut object = pod(image, image, "read line; echo \"input: $line.\"; sleep 600");
         let container = &mut object["spec"]["containers"][0];
@@ -183,59 +145,59 @@ async fn exec_probes_hooks_and_input_require_an_opt_in() {
         container["readinessProbe"] = touch(&format!("{image}-probe"));
         container["readinessProbe"]["timeoutSeconds"] = json!(60);
         container["lifecycle"] = json!({"preStop": touch(&format!("{image}-hook"))});
-        bed.apply(&object).await;
+        apply(&cluster, &object).await;
     }
-    bed.container_status("debug", "ready", "true").await;
-    assert_eq!(bed.run("echo piped | kubectl exec -i debug -- cat").unwrap(), "piped");
-    assert_eq!(bed.run("kubectl exec debug -- /entrypoint -c 'exit 7' || echo $?").unwrap(), "7");
-    let error = bed.run("kubectl exec debug -- coracle:profile").unwrap_err().to_string();
+    container_status(&cluster, "debug", "ready", "true").await;
+    assert_eq!(cluster.run("echo piped | kubectl exec -i debug -- cat"), "piped");
+    assert_eq!(cluster.run("kubectl exec debug -- /entrypoint -c 'exit 7' || echo $?"), "7");
+    let error = cluster.try_run("kubectl exec debug -- coracle:profile").unwrap_err().to_string();
     assert!(error.contains("the container is a host command"), "{error}");
-    bed.run("echo typed | kubectl attach -i debug").unwrap();
-    bed.until("kubectl logs debug", "input: typed.").await;
+    cluster.run("echo typed | kubectl attach -i debug");
+    cluster.until("kubectl logs debug", "input: typed.").await;
 
-    bed.until("kubectl logs shell", "input: .").await;
-    bed.until("kubectl get events --field-selector involvedObject.name=shell", "allowExec").await;
-    assert!(bed.run("kubectl exec shell -- true").unwrap_err().to_string().contains("allowExec"));
-    bed.run("kubectl delete pod shell debug").unwrap();
-    assert_eq!(bed.run("echo *-hook *-probe").unwrap(), "debug-hook debug-probe");
+    cluster.until("kubectl logs shell", "input: .").await;
+    cluster.until("kubectl get events --field-selector involvedObject.name=shell", "allowExec").await;
+    assert!(cluster.try_run("kubectl exec shell -- true").unwrap_err().to_string().contains("allowExec"));
+    cluster.run("kubectl delete pod shell debug");
+    assert_eq!(cluster.run("echo *-hook *-probe"), "debug-hook debug-probe");
 }
 
 #[tokio::test]
 async fn commands_restart_and_get_sigterm_before_sigkill() {
-    let Some(bed) = Testbed::start(SHELL_RULES, &[]) else { return };
+    let Some(cluster) = start(SHELL_RULES, &[]) else { return };
     let mut crashing = pod("crashing", "shell", "kill -SEGV $$$$");
     crashing["spec"]["restartPolicy"] = json!("Always");
-    bed.apply(&crashing).await;
-    bed.container_status("crashing", "lastState.terminated.exitCode", "139").await;
+    apply(&cluster, &crashing).await;
+    container_status(&cluster, "crashing", "lastState.terminated.exitCode", "139").await;
 
     // The main process ignores the signal, and its child reports it.
-    let marker = bed.dir.path().join("marker");
+    let marker = cluster.path("marker");
     let child = format!("trap 'touch {}' TERM; echo started; sleep 600 & wait", marker.display());
-    bed.apply(&pod("stubborn", "shell", &format!("({child}) & trap '' TERM; sleep 600"))).await;
-    bed.until("kubectl logs stubborn", "started").await;
-    bed.run("kubectl delete pod stubborn --grace-period 600 --wait=false").unwrap();
-    bed.until("ls", "marker").await;
-    bed.container_status("stubborn", "state", "running").await;
-    bed.run("kubectl delete pod stubborn --grace-period 1 --timeout 2m").unwrap();
+    apply(&cluster, &pod("stubborn", "shell", &format!("({child}) & trap '' TERM; sleep 600"))).await;
+    cluster.until("kubectl logs stubborn", "started").await;
+    cluster.run("kubectl delete pod stubborn --grace-period 600 --wait=false");
+    cluster.until("ls", "marker").await;
+    container_status(&cluster, "stubborn", "state", "running").await;
+    cluster.run("kubectl delete pod stubborn --grace-period 1 --timeout 2m");
 }
 
 #[tokio::test]
 async fn no_descendant_outlives_its_container_or_a_killed_cluster() {
-    let Some(mut bed) = Testbed::start(SHELL_RULES, &[]) else { return };
+    let Some(mut cluster) = start(SHELL_RULES, &[]) else { return };
     // A child, and a daemon that has left the process group and been orphaned.
     let script = "sleep 600 & echo $!; (setsid sleep 600 & echo $!); echo started";
-    bed.apply(&pod("exits", "shell", script)).await;
-    bed.apply(&pod("stays", "shell", &format!("echo $PPID $$$$; {script}; wait"))).await;
+    apply(&cluster, &pod("exits", "shell", script)).await;
+    apply(&cluster, &pod("stays", "shell", &format!("echo $PPID $$$$; {script}; wait"))).await;
     let pids =
         |log: String| log.replace("started", "").split_whitespace().map(str::to_owned).collect::<Vec<_>>();
 
-    bed.container_status("exits", "state.terminated.reason", "Completed").await;
-    let exited = pids(bed.run("kubectl logs exits").unwrap());
+    container_status(&cluster, "exits", "state.terminated.reason", "Completed").await;
+    let exited = pids(cluster.run("kubectl logs exits"));
     assert!(exited.len() == 2 && !exited.iter().any(|pid| is_running(pid)), "{exited:?}");
 
-    let running = pids(bed.until("kubectl logs stays", "started").await);
+    let running = pids(cluster.until("kubectl logs stays", "started").await);
     assert!(running.len() == 4 && running.iter().all(|pid| is_running(pid)), "{running:?}");
-    bed.process.0.kill().unwrap();
+    cluster.process.child.kill().unwrap();
     let have_exited = || async {
         ensure!(!running.iter().any(|pid| is_running(pid)), "{running:?}");
         Ok(())
@@ -249,7 +211,7 @@ async fn the_pod_network_reaches_only_the_commands_own_ports() {
     let rules = json!({"rules": [
         {"images": ["python"], "namespaces": ["default"], "hostCommand": {"command": [python]}},
     ]});
-    let Some(bed) = Testbed::start(&rules.to_string(), &[]) else { return };
+    let Some(cluster) = start(&rules.to_string(), &[]) else { return };
     let unrelated = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
     let unrelated_port = unrelated.local_addr().unwrap().port();
     let script = "import http.server as h; open('index.html', 'w').write('served by the host')
@@ -257,20 +219,21 @@ server = h.ThreadingHTTPServer(('127.0.0.1', 0), h.SimpleHTTPRequestHandler)
 print(server.server_port, 'is open', flush=True); server.serve_forever()";
     let mut server = pod("server", "python", script);
     server["spec"]["containers"][0]["ports"] = json!([{"containerPort": unrelated_port}]);
-    bed.apply(&server).await;
-    let log = bed.until("kubectl logs server", "is open").await;
+    apply(&cluster, &server).await;
+    let log = cluster.until("kubectl logs server", "is open").await;
     let port = log.split(' ').next().unwrap();
-    bed.run(&format!("kubectl expose pod server --port 80 --target-port {port}")).unwrap();
-    bed.until("kubectl get --raw /api/v1/namespaces/default/services/server:80/proxy/", "served by the host")
+    cluster.run(&format!("kubectl expose pod server --port 80 --target-port {port}"));
+    cluster
+        .until("kubectl get --raw /api/v1/namespaces/default/services/server:80/proxy/", "served by the host")
         .await;
 
     let request = format!("kubectl get --raw /api/v1/namespaces/default/pods/server:{unrelated_port}/proxy/");
-    let error = bed.run(&format!("{request} --request-timeout 1m")).unwrap_err().to_string();
+    let error = cluster.try_run(&format!("{request} --request-timeout 1m")).unwrap_err().to_string();
     assert!(error.contains("refused"), "{error}");
 
     let script = "import urllib.request as r; print(r.urlopen('http://server.default.svc').read())";
     let mut client = pod("client", "python", script);
     client["spec"]["restartPolicy"] = json!("OnFailure");
-    bed.apply(&client).await;
-    bed.until("kubectl logs client", "served by the host").await;
+    apply(&cluster, &client).await;
+    cluster.until("kubectl logs client", "served by the host").await;
 }

@@ -15,7 +15,7 @@ use coracle_test_support::core_imports::FUNCTIONS;
 use coracle_testkit::{Cluster, eventually};
 use serde_json::{Value, json};
 
-use crate::testbed::send_json;
+use crate::harness::{is_full_sweep, output, peak_memory_mib, pid_of, send_json, testkit_cluster};
 
 const PODS: &str = "/api/v1/namespaces/default/pods";
 const LIMIT_MIB: u64 = 32;
@@ -76,10 +76,6 @@ async fn core_module_calls_stay_within_the_memory_limit() -> Result<()> {
     Ok(())
 }
 
-fn is_full_sweep() -> bool {
-    std::env::var_os("CORACLE_FULL_SWEEP").is_some()
-}
-
 fn time_per_case() -> Duration {
     Duration::from_millis(if is_full_sweep() { 500 } else { 50 })
 }
@@ -92,10 +88,10 @@ struct Subject {
 
 impl Subject {
     async fn start(wasm: &[u8]) -> Result<Self> {
-        let cluster = crate::testkit_cluster().await?;
+        let cluster = testkit_cluster().await?;
         let file = tempfile::NamedTempFile::with_suffix(".wasm")?;
         std::fs::write(&file, wasm)?;
-        crate::output(cluster.data_dir(), &["image", "push", &file.path().to_string_lossy(), "calls:v1"]);
+        output(cluster.data_dir(), &["image", "push", &file.path().to_string_lossy(), "calls:v1"]);
         // By default, the client retries after 503 and 504.
         let mut config = cluster.config().clone();
         config.default_retry = false;
@@ -132,6 +128,6 @@ impl Subject {
     }
 
     fn peak_mib(&self) -> Result<u64> {
-        crate::peak_memory_mib(std::fs::read_to_string(self.cluster.data_dir().join("LOCK"))?.parse()?)
+        peak_memory_mib(pid_of(self.cluster.data_dir())?)
     }
 }

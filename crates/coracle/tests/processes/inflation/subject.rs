@@ -9,6 +9,7 @@ use rustix::process::{Pid, Signal, kill_process};
 use serde_json::Value;
 
 use super::generate::inflated;
+use crate::harness::{peak_memory_mib, pid_of, testkit_cluster};
 
 /// The most resident memory that one object may lead to, in MiB.
 const MEMORY_MIB_MAX: u64 = 768;
@@ -26,8 +27,8 @@ pub(super) struct Subject {
 
 impl Subject {
     pub(super) async fn start() -> Self {
-        let cluster = crate::testkit_cluster().await.unwrap();
-        let pid = std::fs::read_to_string(cluster.data_dir().join("LOCK")).unwrap().parse().unwrap();
+        let cluster = testkit_cluster().await.unwrap();
+        let pid = pid_of(cluster.data_dir()).unwrap();
         Self { cluster, pid }
     }
 
@@ -109,10 +110,7 @@ impl Subject {
     }
 
     pub(super) fn peak_memory_mib(&self) -> Result<u64> {
-        let status = std::fs::read_to_string(format!("/proc/{}/status", self.pid))?;
-        let peak =
-            status.lines().find_map(|line| line.strip_prefix("VmHWM:")).context("the cluster exited")?;
-        Ok(peak.trim_end_matches("kB").trim().parse::<u64>()? >> 10)
+        peak_memory_mib(self.pid)
     }
 
     fn cpu_ticks(&self) -> Result<u64> {

@@ -11,6 +11,7 @@ use kube::api::{ListParams, LogParams, Patch, PatchParams, PostParams};
 use serde_json::json;
 
 use super::{Project, check_template};
+use crate::harness::try_client_of;
 
 #[tokio::test]
 async fn standard_library_has_sockets_and_sigterm() -> Result<()> {
@@ -21,7 +22,7 @@ async fn standard_library_has_sockets_and_sigterm() -> Result<()> {
     let environment: Vec<_> = go.environment.iter().map(|(name, value)| (*name, value.as_str())).collect();
     check_template(&project.run(&environment), "Go");
 
-    let client = coracle_client::remote(&project.data().join("kubeconfig"), "test").await?;
+    let client = try_client_of(&project.data()).await?;
     let pods: Api<Pod> = Api::default_namespaced(client.clone());
     let template = pods.list(&ListParams::default()).await?.items.remove(0);
     let image = template.spec.unwrap().containers.remove(0).image;

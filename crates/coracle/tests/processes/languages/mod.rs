@@ -12,7 +12,7 @@ use std::process::{Command, Stdio};
 use coracle_test_support::{skip, tool};
 use tempfile::TempDir;
 
-use crate::{Process, coracle, spawn_until_line};
+use crate::harness::{GUEST_P2, Process, coracle, expect_exit, stdout};
 
 const HELLO: &[u8] = include_bytes!("../../../../../wasm-samples/prebuilt/hello.wasm");
 const FAKE_RUST: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/processes/languages/fake-rust");
@@ -57,7 +57,7 @@ impl Project {
         let mut up =
             self.coracle(&["up", "--port", "0", "--gateway-http-port", "0", "--gateway-https-port", "0"]);
         up.env("SSL_CERT_FILE", self.data().join("pki/ca.crt"));
-        spawn_until_line(up, "kubeconfig: ").0
+        Process::start(&mut up)
     }
 
     /// Builds and deploys the project, and returns its URL.
@@ -66,18 +66,6 @@ impl Project {
         let mut run = self.coracle(&["run", ".", "--env", "GREETING=hi", "--timeout", "20m"]);
         url(&stdout(run.envs(env.iter().copied())))
     }
-}
-
-fn stdout(command: &mut Command) -> String {
-    let output = command.output().unwrap();
-    assert!(output.status.success(), "{command:?}: {}", String::from_utf8_lossy(&output.stderr));
-    String::from_utf8(output.stdout).unwrap()
-}
-
-fn stderr(command: &mut Command) -> String {
-    let output = command.output().unwrap();
-    assert_eq!(output.status.code(), Some(1), "{output:?}");
-    String::from_utf8(output.stderr).unwrap()
 }
 
 fn url(printed: &str) -> String {
@@ -149,9 +137,9 @@ fn watch_rebuilds_and_survives_failed_builds() {
     let project = Project::new("rust", Path::new(FAKE_RUST));
     let _cluster = project.up();
     let mut run = project.coracle(&["run", ".", "--watch"]);
-    let mut watching = Process(run.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap());
-    let mut results = BufReader::new(watching.0.stdout.take().unwrap()).lines();
-    let mut messages = BufReader::new(watching.0.stderr.take().unwrap()).lines();
+    let mut watching = Process::spawn_unrecorded(run.stdout(Stdio::piped()).stderr(Stdio::piped()));
+    let mut results = BufReader::new(watching.child.stdout.take().unwrap()).lines();
+    let mut messages = BufReader::new(watching.child.stderr.take().unwrap()).lines();
     let mut await_failure = || assert!(messages.any(|line| line.unwrap().contains("cargo failed")));
 
     await_failure();
@@ -184,11 +172,11 @@ fn watch_rebuilds_a_spin_application() {
     let _cluster = project.up();
     let mut run = project.coracle(&["run", ".", "--watch"]);
     let mut watching = Process::spawn_piped(&mut run);
-    let mut results = BufReader::new(watching.0.stdout.take().unwrap()).lines();
+    let mut results = BufReader::new(watching.child.stdout.take().unwrap()).lines();
     let mut visit_next_version = || curl(&url(&results.next().unwrap().unwrap()), &[]);
     assert!(visit_next_version().starts_with("Hello from"));
 
-    fs::write(project.file("src/module"), crate::state::GUEST_P2).unwrap();
+    fs::write(project.file("src/module"), GUEST_P2).unwrap();
     assert_eq!(visit_next_version(), "ok");
 }
 
@@ -201,7 +189,7 @@ fn build_writes_the_module_and_keeps_it_after_a_failure() {
     assert!(fs::read(project.root.path().join("other.wasm")).unwrap() == HELLO);
 
     fs::write(project.file("no-target"), "").unwrap();
-    let printed = stderr(&mut project.coracle(&["build"]));
+    let printed = expect_exit(1, &mut project.coracle(&["build"])).1;
     assert!(printed.contains("hint: run `rustup target add wasm32-wasip2`"), "{printed}");
     assert!(fs::read(project.file("app.wasm")).unwrap() == HELLO);
 }
@@ -211,7 +199,7 @@ fn build_names_the_missing_tool() {
     for (language, missing) in [("rust", "rustc"), ("go", "go"), ("js", "npm"), ("python", "componentize-py")]
     {
         let project = Project::new(language, Path::new("/"));
-        let printed = stderr(project.coracle(&["build"]).env("PATH", "/nonexistent"));
+        let printed = expect_exit(1, project.coracle(&["build"]).env("PATH", "/nonexistent")).1;
         assert!(
             printed.contains(&format!(": {missing} is not installed or not on PATH\nhint: ")),
             "{printed}"
@@ -228,7 +216,7 @@ fn rejects_unsuitable_directories() {
         (&["build", "src"], "failed to detect the language"),
         (&["run", "./src"], "failed to detect the language"),
     ] {
-        let printed = stderr(&mut project.coracle(arguments));
+        let printed = expect_exit(1, &mut project.coracle(arguments)).1;
         assert!(printed.contains(expected), "{printed}");
     }
 }

@@ -22,7 +22,7 @@ fn corrupt(trio: &Trio, n: usize, text: &str) -> Result<()> {
 
 #[tokio::test]
 async fn the_first_server_rejoins_after_its_store_is_wiped() -> Result<()> {
-    let mut trio = Trio::new().await?;
+    let mut trio = Trio::new()?;
     trio.write(1, "precious", "kept").await?;
     for with_join in [true, false] {
         wait_until_recorded(&trio, 1, 2).await?;
@@ -31,9 +31,9 @@ async fn the_first_server_rejoins_after_its_store_is_wiped() -> Result<()> {
         std::fs::remove_dir_all(trio.data(1).join("store"))?;
         if with_join {
             std::fs::remove_file(trio.data(1).join("kubeconfig"))?;
-            trio.join(1, 2).await?
+            trio.join(1, 2)?
         } else {
-            trio.start(1, &[]).await?
+            trio.start(1, &[])?
         }
         assert_eq!(trio.read(1, "precious").await?, "kept");
         assert_ne!(trio.member(2, 1)?[0], old_id, "a member without its votes needs a new ID");
@@ -44,14 +44,14 @@ async fn the_first_server_rejoins_after_its_store_is_wiped() -> Result<()> {
 
 #[tokio::test]
 async fn a_corrupt_value_is_repaired_from_the_other_servers() -> Result<()> {
-    let mut trio = Trio::new().await?;
+    let mut trio = Trio::new()?;
     trio.write(1, "pay", "account-1000").await?;
     trio.read(3, "pay").await?;
     trio.stop(3);
     corrupt(&trio, 3, "account-1000")?;
     let etcd_listen = format!("{}:2379", trio.ip(3));
-    trio.start(3, &["--etcd-listen", &etcd_listen]).await?;
-    assert!(trio.log(3).contains("state.redb is corrupt"));
+    trio.start(3, &["--etcd-listen", &etcd_listen])?;
+    trio.process(3).wait_for_output("state.redb is corrupt")?;
     assert_eq!(trio.read(3, "pay").await?, "account-1000");
 
     // The same while the server is running, with a value that it has no reason to cache.
@@ -60,7 +60,7 @@ async fn a_corrupt_value_is_repaired_from_the_other_servers() -> Result<()> {
     let put = Op::Put(PutRequest::new("/uncached", value.clone()));
     connect().await?.txn(TxnRequest { success: vec![put], ..TxnRequest::default() }).await?;
     trio.stop(3);
-    trio.start(3, &["--etcd-listen", &etcd_listen]).await?;
+    trio.start(3, &["--etcd-listen", &etcd_listen])?;
     corrupt(&trio, 3, "account-2000")?;
     let read =
         || async { Ok(connect().await?.range(RangeRequest::new(KeyRange::Key("/uncached".into()))).await?) };
@@ -71,14 +71,14 @@ async fn a_corrupt_value_is_repaired_from_the_other_servers() -> Result<()> {
 #[tokio::test]
 async fn a_single_server_names_the_corrupt_file_and_the_remedy() -> Result<()> {
     let mut trio = Trio::empty();
-    trio.start(1, &[]).await?;
+    trio.start(1, &[])?;
     trio.write(1, "pay", "account-1000").await?;
     trio.stop(1);
     corrupt(&trio, 1, "account-1000")?;
     trio.launch(1, &[]);
-    trio.failed(1, "coracle backup restore").await?;
+    trio.failed(1, "coracle backup restore")?;
     assert!(trio.log(1).contains("store/state.redb is corrupt"));
     std::fs::remove_dir_all(trio.data(1).join("store"))?;
     trio.launch(1, &[]);
-    trio.failed(1, "coracle backup restore").await
+    trio.failed(1, "coracle backup restore")
 }

@@ -2,7 +2,7 @@
 
 use anyhow::{Result, ensure};
 use coracle_testkit::eventually;
-use rustix::process::{Resource, Rlimit, getrlimit, prlimit};
+use rustix::process::{Resource, Rlimit, Signal, getrlimit, prlimit};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::task::{JoinHandle, JoinSet};
 
@@ -10,10 +10,10 @@ use super::trio::Trio;
 
 #[tokio::test]
 async fn a_leader_with_a_full_disk_hands_over() -> Result<()> {
-    let trio = Trio::new().await?;
+    let trio = Trio::new()?;
     let leader = trio.leader().await?;
     let (other, unlimited) = (leader % 3 + 1, getrlimit(Resource::Fsize));
-    prlimit(Some(trio.pid(leader)), Resource::Fsize, Rlimit { current: Some(0), ..unlimited })?;
+    prlimit(Some(trio.process(leader).pid()), Resource::Fsize, Rlimit { current: Some(0), ..unlimited })?;
     trio.write(other, "first", "1").await?;
     eventually("the full disk to be reported", || async {
         let member = trio.member(other, leader)?;
@@ -23,7 +23,7 @@ async fn a_leader_with_a_full_disk_hands_over() -> Result<()> {
     .await?;
     trio.write(other, "second", "2").await?;
 
-    prlimit(Some(trio.pid(leader)), Resource::Fsize, unlimited)?;
+    prlimit(Some(trio.process(leader).pid()), Resource::Fsize, unlimited)?;
     assert_eq!(trio.read(leader, "second").await?, "2");
     Ok(())
 }
@@ -48,15 +48,15 @@ async fn a_leader_that_accepts_no_connections_hands_over() -> Result<()> {
     let mut trio = Trio::empty();
     let (real, advertised) = (trio.ip(1), trio.ip(5));
     let peer_port = forward(format!("{advertised}:2380"), format!("{real}:2380")).await?;
-    trio.start(1, &["--advertise-address", &advertised]).await?;
-    trio.grow().await?;
+    trio.start(1, &["--advertise-address", &advertised])?;
+    trio.grow()?;
     eventually("the first server to lead", || async {
         // On a busy machine, there may have been an election.
         let leader = trio.leader().await?;
         if leader != 1 {
-            rustix::process::kill_process(trio.pid(leader), rustix::process::Signal::STOP)?;
+            trio.process(leader).signal(Signal::STOP);
             let written = trio.write(1, "election", "").await;
-            rustix::process::kill_process(trio.pid(leader), rustix::process::Signal::CONT)?;
+            trio.process(leader).signal(Signal::CONT);
             written?;
         }
         ensure!(leader == 1);

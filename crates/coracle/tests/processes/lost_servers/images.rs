@@ -7,7 +7,7 @@ use coracle_testkit::eventually;
 use serde_json::Value;
 
 use super::trio::Trio;
-use crate::failure;
+use crate::harness::failure;
 
 /// The names of the blobs on the disk of server `n`.
 fn blobs(trio: &Trio, n: usize) -> BTreeSet<String> {
@@ -17,7 +17,7 @@ fn blobs(trio: &Trio, n: usize) -> BTreeSet<String> {
 
 #[tokio::test]
 async fn a_push_reaches_a_majority_and_new_servers_catch_up() -> Result<()> {
-    let mut trio = Trio::new().await?;
+    let mut trio = Trio::new()?;
     let module = trio.data(0);
     std::fs::write(&module, b"\0asm\x01\0\0\0")?;
     let push = ["image", "push", module.to_str().unwrap(), "team/app:v1"];
@@ -35,8 +35,8 @@ async fn a_push_reaches_a_majority_and_new_servers_catch_up() -> Result<()> {
     let pushed = blobs(&trio, 3);
     assert!(pushed.len() >= 2 && blobs(&trio, 1) == pushed);
 
-    trio.start(2, &[]).await?;
-    trio.join(4, 1).await?;
+    trio.start(2, &[])?;
+    trio.join(4, 1)?;
     eventually("the other servers to catch up", || async {
         ensure!(blobs(&trio, 2) == pushed && blobs(&trio, 4) == pushed);
         Ok(())

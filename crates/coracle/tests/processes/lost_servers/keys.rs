@@ -32,7 +32,7 @@ async fn assert_secrets_work(trio: &Trio, servers: &[usize], count: &mut usize) 
 
 #[tokio::test]
 async fn keys_are_rotated_while_servers_leave_and_join() -> Result<()> {
-    let (mut trio, mut count) = (Trio::new().await?, 0);
+    let (mut trio, mut count) = (Trio::new()?, 0);
     assert_secrets_work(&trio, &[1, 2, 3], &mut count).await?;
     let original = keys(&trio, 1)?;
 
@@ -40,7 +40,7 @@ async fn keys_are_rotated_while_servers_leave_and_join() -> Result<()> {
     let (start, resume) = (json!({"start": true}), json!({"start": false}));
     trio.until(1, ("POST", PATH, &start), &[200]).await?;
     assert_secrets_work(&trio, &[1, 2, 3], &mut count).await?;
-    trio.join(4, 2).await?;
+    trio.join(4, 2)?;
     trio.kill(3);
     trio.until(2, ("POST", PATH, &resume), &[200]).await?;
     assert_secrets_work(&trio, &[1, 2, 4], &mut count).await?;
@@ -53,7 +53,7 @@ async fn keys_are_rotated_while_servers_leave_and_join() -> Result<()> {
     assert!(
         rotated.len() == 1 && rotated[0]["name"] == "key3" && rotated[0]["secret"] != original[0]["secret"]
     );
-    trio.start(3, &[]).await?;
+    trio.start(3, &[])?;
     assert_secrets_work(&trio, &[1, 2, 3, 4], &mut count).await?;
     eventually("every server to save the new key", || async {
         (2..=4).try_for_each(|n| {

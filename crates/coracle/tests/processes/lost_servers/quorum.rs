@@ -5,19 +5,19 @@ use http::Request;
 use serde_json::Value;
 
 use super::trio::Trio;
-use crate::{TIMEOUT, coracle};
+use crate::harness::{TIMEOUT, coracle, try_client_of};
 
 const UPGRADE_STATUS: &str = "/api/v1/namespaces/kube-system/configmaps/coracle-server-m";
 const WATCH: &str = "/api/v1/configmaps?watch=true&resourceVersion=0";
 
 #[tokio::test]
 async fn a_survivor_reports_quorum_loss_and_is_reset() -> Result<()> {
-    let mut trio = Trio::new().await?;
+    let mut trio = Trio::new()?;
     trio.write(1, "precious", "kept").await?;
     let third_status = format!("{UPGRADE_STATUS}3");
     trio.until(1, ("GET", &third_status, &Value::Null), &[200]).await?;
     trio.until(1, ("GET", "/readyz", &Value::Null), &[200]).await?;
-    let client = coracle_client::remote(&trio.data(1).join("kubeconfig"), "test").await?;
+    let client = try_client_of(&trio.data(1)).await?;
     let watch = client.send(Request::get(WATCH).body(Vec::<u8>::new())?.map(Into::into)).await?;
     assert_eq!(watch.status(), 200);
     trio.kill(2);
@@ -45,8 +45,8 @@ async fn a_survivor_reports_quorum_loss_and_is_reset() -> Result<()> {
     assert_eq!(trio.send(1, "GET", WATCH, &Value::Null).await?.0, 503);
 
     trio.launch(1, &[]);
-    trio.logged(1, "coracle server --cluster-reset").await?;
-    trio.start(1, &["--cluster-reset"]).await?;
+    trio.process(1).wait_for_output("coracle server --cluster-reset")?;
+    trio.start(1, &["--cluster-reset"])?;
     assert_eq!(trio.read(1, "precious").await?, "kept");
     assert_eq!(trio.members(1).len(), 1);
     assert_eq!(trio.send(1, "GET", &third_status, &Value::Null).await?.0, 404);
@@ -56,20 +56,20 @@ async fn a_survivor_reports_quorum_loss_and_is_reset() -> Result<()> {
         trio.launch(n, &[]);
     }
     for n in [2, 3] {
-        trio.failed(n, "the cluster was reset or restored without it").await?;
+        trio.failed(n, "the cluster was reset or restored without it")?;
     }
     std::fs::remove_dir_all(trio.data(2))?;
-    trio.join(2, 1).await?;
+    trio.join(2, 1)?;
     assert_eq!(trio.read(2, "precious").await?, "kept");
 
     // A forgotten flag does not evict the new member.
     wait_until_recorded(&trio, 1, 2).await?;
     trio.launch(1, &["--cluster-reset"]);
-    trio.failed(1, "refusing to reset the cluster again").await?;
+    trio.failed(1, "refusing to reset the cluster again")?;
     // The fence holds even while the new cluster is unreachable.
     trio.kill(2);
     trio.launch(3, &[]);
-    trio.failed(3, "the cluster was reset or restored without it").await
+    trio.failed(3, "the cluster was reset or restored without it")
 }
 
 /// Waits until server `n` has recorded the address of server `other`.
@@ -84,7 +84,7 @@ pub(super) async fn wait_until_recorded(trio: &Trio, n: usize, other: usize) -> 
 
 #[tokio::test]
 async fn a_leader_is_removed_right_after_it_dies() -> Result<()> {
-    let mut trio = Trio::new().await?;
+    let mut trio = Trio::new()?;
     for n in 1..=3 {
         assert!(!trio.log(n).contains("ERROR"), "growing the cluster logged an error: {}", trio.log(n));
     }
@@ -97,7 +97,7 @@ async fn a_leader_is_removed_right_after_it_dies() -> Result<()> {
     assert_eq!(trio.members(other).len(), 2);
     assert_eq!(trio.send(other, "GET", &status, &Value::Null).await?.0, 404);
     trio.launch(leader, &[]);
-    trio.failed(leader, "was removed").await
+    trio.failed(leader, "was removed")
 }
 
 #[tokio::test]
@@ -105,14 +105,14 @@ async fn up_explains_missing_servers_and_repairs_a_wiped_one() -> Result<()> {
     let mut trio = Trio::empty();
     let up = ["up", "--no-console", "--port", "0", "--agents", "0", "--servers", "3"];
     trio.spawn(1, &up);
-    trio.logged(1, "ready in").await?;
+    trio.process(1).wait_for_output("ready in")?;
     trio.write(1, "precious", "kept").await?;
     trio.spawn(1, &up[..6]);
-    trio.logged(1, "`coracle up --servers 3`").await?;
+    trio.process(1).wait_for_output("`coracle up --servers 3`")?;
     trio.kill(1);
     std::fs::remove_dir_all(trio.data(1).join("store"))?;
     trio.spawn(1, &up);
-    trio.logged(1, "ready in").await?;
+    trio.process(1).wait_for_output("ready in")?;
     assert_eq!(trio.read(1, "precious").await?, "kept");
     Ok(())
 }

@@ -1,6 +1,6 @@
 //! The runbooks for replacing a server, quorum loss and encryption key rotation.
 
-use crate::runbook::{AGENTS, Machines, SERVERS, Steps};
+use crate::harness::{AGENTS, Machines, SERVERS, Steps};
 
 /// Runs a step that sets `TOKEN`, and makes the variable available to later steps.
 async fn create_token(machines: &mut Machines, step: &str) {

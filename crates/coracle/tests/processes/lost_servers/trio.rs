@@ -1,19 +1,14 @@
-//! Three servers as processes on dedicated loopback addresses, with their logs captured.
+//! Three servers as processes on dedicated loopback addresses.
 
-use std::io::{BufRead as _, BufReader, Read};
 use std::path::PathBuf;
-use std::process::Stdio;
-use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, ensure};
 use coracle_test_support::isolated;
 use coracle_testkit::eventually;
-use rustix::process::{Pid, Signal, kill_process};
 use serde_json::{Value, json};
 
-use crate::testbed::{Testbed, send_json};
-use crate::{Process, coracle, output};
+use crate::harness::{Process, Testbed, coracle, output, send_json, try_client_of};
 
 /// Timeout for one API request, after which it is repeated.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(15);
@@ -22,8 +17,6 @@ const CONFIG_MAPS: &str = "/api/v1/namespaces/default/configmaps";
 /// Servers are numbered from 1; a fourth can join.
 pub(super) struct Trio {
     servers: [Option<Process>; 5],
-    /// The output of each server's latest start.
-    logs: [Arc<Mutex<String>>; 5],
     bed: Testbed,
     pub(super) token: String,
 }
@@ -31,26 +24,21 @@ pub(super) struct Trio {
 impl Trio {
     /// Reserves directories and addresses without starting a server.
     pub(super) fn empty() -> Self {
-        Self {
-            servers: Default::default(),
-            logs: Default::default(),
-            bed: Testbed::new(),
-            token: String::new(),
-        }
+        Self { servers: Default::default(), bed: Testbed::new(), token: String::new() }
     }
 
-    pub(super) async fn new() -> Result<Self> {
+    pub(super) fn new() -> Result<Self> {
         let mut trio = Self::empty();
-        trio.start(1, &[]).await?;
-        trio.grow().await?;
+        trio.start(1, &[])?;
+        trio.grow()?;
         Ok(trio)
     }
 
     /// Adds servers 2 and 3 to server 1.
-    pub(super) async fn grow(&mut self) -> Result<()> {
+    pub(super) fn grow(&mut self) -> Result<()> {
         self.token = self.run(1, &["token", "create"]);
-        self.join(2, 1).await?;
-        self.join(3, 1).await
+        self.join(2, 1)?;
+        self.join(3, 1)
     }
 
     pub(super) fn ip(&self, n: usize) -> String {
@@ -75,11 +63,7 @@ impl Trio {
             .args(["-c", "trap '' XFSZ; exec \"$@\"", "sh", env!("CARGO_BIN_EXE_coracle")])
             .args(arguments);
         command.env_remove("KUBECONFIG").env("CORACLE_DATA_DIR", self.data(n));
-        let mut child = command.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap();
-        self.logs[n] = Arc::default();
-        capture(n, child.stdout.take().unwrap(), self.logs[n].clone());
-        capture(n, child.stderr.take().unwrap(), self.logs[n].clone());
-        self.servers[n] = Some(Process(child));
+        self.servers[n] = Some(Process::spawn(&mut command));
     }
 
     /// Starts server `n` without waiting for it.
@@ -88,18 +72,19 @@ impl Trio {
         self.spawn(n, &[&["server", "--no-console", "--name", &name, "--bind-address", &ip], more].concat());
     }
 
-    pub(super) async fn start(&mut self, n: usize, more: &[&str]) -> Result<()> {
+    pub(super) fn start(&mut self, n: usize, more: &[&str]) -> Result<()> {
         self.launch(n, more);
-        self.logged(n, "ready in").await
+        ensure!(self.process(n).has_started()?, "m{n} failed to start: {}", self.log(n));
+        Ok(())
     }
 
-    pub(super) async fn join(&mut self, n: usize, through: usize) -> Result<()> {
+    pub(super) fn join(&mut self, n: usize, through: usize) -> Result<()> {
         let (url, token) = (format!("https://{}:6443", self.ip(through)), self.token.clone());
-        self.start(n, &["--join", &url, "--token", &token]).await
+        self.start(n, &["--join", &url, "--token", &token])
     }
 
-    pub(super) fn pid(&self, n: usize) -> Pid {
-        Pid::from_child(&self.servers[n].as_ref().unwrap().0)
+    pub(super) fn process(&self, n: usize) -> &Process {
+        self.servers[n].as_ref().expect("the server should have been started")
     }
 
     pub(super) fn kill(&mut self, n: usize) {
@@ -108,27 +93,18 @@ impl Trio {
 
     /// Stops server `n` gracefully, which brings its state file up to date.
     pub(super) fn stop(&mut self, n: usize) {
-        kill_process(self.pid(n), Signal::TERM).unwrap();
-        assert!(self.servers[n].take().unwrap().0.wait().unwrap().success());
+        assert!(self.servers[n].take().unwrap().stop().success());
     }
 
     /// Waits until server `n` has failed with `text` in its output.
-    pub(super) async fn failed(&mut self, n: usize, text: &str) -> Result<()> {
-        self.logged(n, text).await?;
-        ensure!(self.servers[n].take().context("not running")?.0.wait()?.code() == Some(1));
+    pub(super) fn failed(&mut self, n: usize, text: &str) -> Result<()> {
+        self.process(n).wait_for_output(text)?;
+        ensure!(self.servers[n].as_mut().context("not running")?.wait().code() == Some(1));
         Ok(())
     }
 
     pub(super) fn log(&self, n: usize) -> String {
-        self.logs[n].lock().unwrap().clone()
-    }
-
-    pub(super) async fn logged(&self, n: usize, text: &str) -> Result<()> {
-        eventually(text, || async {
-            ensure!(self.log(n).contains(text), "m{n} printed: {}", self.log(n));
-            Ok(())
-        })
-        .await
+        self.process(n).output()
     }
 
     /// Sends one request to server `n`.
@@ -139,7 +115,7 @@ impl Trio {
         path: &str,
         body: &Value,
     ) -> Result<(u16, String)> {
-        let client = coracle_client::remote(&self.data(n).join("kubeconfig"), "test").await?;
+        let client = try_client_of(&self.data(n)).await?;
         tokio::time::timeout(REQUEST_TIMEOUT, send_json(&client, method, path, body)).await?
     }
 
@@ -190,13 +166,4 @@ impl Trio {
         })
         .await
     }
-}
-
-fn capture(n: usize, stream: impl Read + Send + 'static, log: Arc<Mutex<String>>) {
-    std::thread::spawn(move || {
-        for line in BufReader::new(stream).lines().map_while(Result::ok) {
-            eprintln!("m{n}: {line}");
-            log.lock().unwrap().push_str(&format!("{line}\n"));
-        }
-    });
 }

@@ -10,11 +10,7 @@ use coracle_testkit::eventually;
 use serde_json::Value;
 use tokio::net::TcpStream;
 
-use crate::compiling::exponential_component;
-use crate::daemon::Daemon;
-use crate::fair_shares::{get, serve};
-use crate::peak_memory_mib;
-use crate::testbed::{Testbed, send_json};
+use crate::harness::{Process, Testbed, exponential_component, get_ok, output, peak_memory_mib, send_json};
 
 const NAMESPACE: &str = "/api/v1/namespaces/hostile";
 /// The memory limit of each hostile pod.
@@ -44,13 +40,13 @@ async fn application_is_unaffected_by_a_hostile_namespace() -> Result<()> {
     load_images(&testbed)?;
     // 1,024 descriptors, and address space for about 100 instances.
     let limits = format!("-n 1024 && ulimit -v {}", (1_u64 << 39) / 1024);
-    let agent = Daemon::start(&mut testbed.limited_agent_command("node", 2, &limits)).await?;
-    let application = serve(&testbed, "default").await?;
+    let agent = Process::try_start(&mut testbed.limited_agent_command("node", 2, &limits))?;
+    let application = testbed.serve_hello("default").await?;
     let baseline = peak_memory_mib(agent.pid().as_raw_nonzero().get())?;
 
     let requests = async {
         loop {
-            get(&application).await.context("the application lost a request")?;
+            get_ok(&application).await.context("the application lost a request")?;
             tokio::time::sleep(Duration::from_millis(50)).await;
         }
     };
@@ -78,7 +74,7 @@ fn load_images(testbed: &Testbed) -> Result<()> {
     ] {
         let file = testbed.data("module.wasm");
         std::fs::write(&file, wasm)?;
-        crate::output(
+        output(
             &testbed.data("node"),
             &["image", "load", &file.to_string_lossy(), &format!("hostile:{name}")],
         );
@@ -88,7 +84,7 @@ fn load_images(testbed: &Testbed) -> Result<()> {
 
 async fn attack_and_delete(testbed: &Testbed) -> Result<()> {
     testbed.apply("{apiVersion: v1, kind: Namespace, metadata: {name: hostile}}").await?;
-    let flooded = serve(testbed, "hostile").await?;
+    let flooded = testbed.serve_hello("hostile").await?;
     let mut idle = Vec::new();
     for _ in 0..IDLE_CONNECTIONS {
         idle.extend(TcpStream::connect(&flooded).await);

@@ -6,7 +6,7 @@ use http::Request;
 use serde_json::{Value, json};
 
 use super::LIMIT_MIB;
-use crate::testbed::send;
+use crate::harness::send;
 
 pub(super) fn pod(name: &str, image: &str) -> Value {
     let mounts = ["disk", "memory"].map(|name| json!({"name": name, "mountPath": format!("/{name}")}));

@@ -4,7 +4,7 @@
 use std::fs;
 use std::net::TcpListener;
 use std::path::Path;
-use std::process::Command;
+use std::process::{Command, Stdio};
 
 use anyhow::{Context as _, Result, ensure};
 use base64::Engine as _;
@@ -13,8 +13,7 @@ use coracle_testkit::eventually;
 use serde_json::Value;
 use wit_component::{ComponentEncoder, StringEncoding, embed_component_metadata};
 
-use crate::state::{GUEST_P2, GUEST_P3, Workstation, guide};
-use crate::{Process, coracle};
+use crate::harness::{Cluster, GUEST_P2, GUEST_P3, Process, coracle, guide};
 
 const GUIDE: &str = "operations/tracing.md";
 /// The trace that the guide's request starts.
@@ -41,7 +40,7 @@ async fn receiver_shows_complete_traces_and_pod_logs() -> Result<()> {
         ("OTEL_BSP_SCHEDULE_DELAY", "200"),
         ("OTEL_LOGS_EXPORTER", "otlp"),
     ];
-    let Some(machine) = Workstation::start_with_env(&[], &env) else { return Ok(()) };
+    let Some(machine) = Cluster::local(&[], &env) else { return Ok(()) };
     for (name, content) in [
         ("spin.toml", SPIN_MANIFEST.as_bytes()),
         ("p3.wasm", GUEST_P3),
@@ -121,7 +120,7 @@ async fn stalled_collector_does_not_block_pods() -> Result<()> {
         ("OTEL_BLRP_EXPORT_TIMEOUT", "3600000"),
         ("OTEL_BLRP_MAX_QUEUE_SIZE", "4"),
     ];
-    let Some(machine) = Workstation::start_with_env(&[], &env) else { return Ok(()) };
+    let Some(machine) = Cluster::local(&[], &env) else { return Ok(()) };
     fs::write(machine.path("web.wasm"), GUEST_P2)?;
     let url = machine.deploy("coracle run web.wasm");
     assert_eq!(machine.run(&format!("curl -s -m 120 '{url}/?log,line-[1-20]'")), "logged".repeat(20));
@@ -195,7 +194,7 @@ impl Receiver {
             "--host 127.0.0.1 --port {port} --otlp-http-port {http_port} --otlp-grpc-port {grpc_port}"
         );
         let mut command = Command::new(program);
-        command.args(flags.split(' ')).env("LOG_LEVEL", "WARNING");
+        command.args(flags.split(' ')).env("LOG_LEVEL", "WARNING").stderr(Stdio::piped());
         let receiver = Self { _process: Process::spawn(&mut command), http_port, grpc_port };
         eventually("the receiver to start", || async { receiver.get("start") }).await?;
         Ok(Some(receiver))

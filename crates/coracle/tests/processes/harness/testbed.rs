@@ -5,13 +5,13 @@ use std::path::PathBuf;
 use std::process::Command;
 
 use anyhow::{Result, ensure};
-use coracle_pki::{Credential, tls};
+use coracle_pki::{CertRequest, Credential, Pki, Usage, tls};
 use coracle_test_support::isolated;
 use coracle_testkit::eventually;
 use http::Request;
 use serde_json::Value;
 
-use crate::{Process, cold, coracle, output, spawn_until_line, unique_ip};
+use super::{Process, agent_token, client_of, cold, coracle, get_ok, ready_condition, unique_ip};
 
 pub(crate) struct Testbed {
     pub(crate) dir: tempfile::TempDir,
@@ -50,7 +50,7 @@ impl Testbed {
     }
 
     pub(crate) fn start_server(&self) -> Process {
-        spawn_until_line(self.server_command(), "kubeconfig: ").0
+        Process::start(&mut self.server_command())
     }
 
     pub(crate) fn server_command(&self) -> Command {
@@ -59,14 +59,14 @@ impl Testbed {
     }
 
     pub(crate) fn token(&self) -> String {
-        output(&self.data("server"), &["token", "create", "--agent"])
+        agent_token(&self.data("server"))
     }
 
     /// Starts the agent of the node `name`, at the address `index`.
     pub(crate) fn start_agent(&self, name: &str, index: u8, token: &str, more: &[&str]) -> Process {
-        let mut command = self.agent_command(name, index);
-        command.args(["--server", &self.url(), "--token", token]).args(more);
-        spawn_until_line(command, "node ").0
+        Process::start(
+            self.agent_command(name, index).args(["--server", &self.url(), "--token", token]).args(more),
+        )
     }
 
     /// The command that joins an agent under a resource limit, given as arguments of `ulimit`.
@@ -85,7 +85,7 @@ impl Testbed {
     }
 
     pub(crate) async fn admin(&self) -> kube::Client {
-        coracle_client::remote(&self.data("server").join("kubeconfig"), "test").await.unwrap()
+        client_of(&self.data("server")).await
     }
 
     /// The path of a file in a node's `pki` directory.
@@ -136,28 +136,39 @@ impl Testbed {
 
     /// Waits until a Node or a pod is Ready.
     pub(crate) async fn ready(&self, path: &str) -> Result<Value> {
-        self.until(path, |object| {
-            let mut conditions = object["status"]["conditions"].as_array().into_iter().flatten();
-            conditions.any(|one| one["type"] == "Ready" && one["status"] == "True")
-        })
-        .await
+        self.until(path, |object| ready_condition(object)["status"] == "True").await
     }
-}
 
-/// Sends a request and returns the status code and body. A `PATCH` is sent as a merge patch.
-pub(crate) async fn send_json(
-    client: &kube::Client,
-    method: &str,
-    path: &str,
-    body: &Value,
-) -> Result<(u16, String)> {
-    let form = if method == "PATCH" { "application/merge-patch+json" } else { "application/json" };
-    let body = if body.is_null() { Vec::new() } else { serde_json::to_vec(body)? };
-    send(client, Request::builder().method(method).uri(path).header("content-type", form).body(body)?).await
-}
+    /// Runs the hello sample behind a node port, and returns that port on the agent at address 2.
+    pub(crate) async fn serve_hello(&self, namespace: &str) -> Result<String> {
+        let manifest = format!(
+        "{{apiVersion: v1, kind: Pod, metadata: {{namespace: {namespace}, name: web, labels: {{app: web}}}},
+  spec: {{containers: [{{name: c, image: coracle.local/samples/hello}}]}}}}
+---
+{{apiVersion: v1, kind: Service, metadata: {{namespace: {namespace}, name: web}},
+  spec: {{type: NodePort, selector: {{app: web}}, ports: [{{port: 8080}}]}}}}"
+    );
+        self.apply(&manifest).await?;
+        let service = self.until(&format!("/api/v1/namespaces/{namespace}/services/web"), |_| true).await?;
+        let address = format!("{}:{}", self.ip(2), service["spec"]["ports"][0]["nodePort"]);
+        eventually("a response", || get_ok(&address)).await?;
+        Ok(address)
+    }
 
-pub(crate) async fn send(client: &kube::Client, request: Request<Vec<u8>>) -> Result<(u16, String)> {
-    let response = client.send(request.map(Into::into)).await?;
-    let code = response.status().as_u16();
-    Ok((code, String::from_utf8_lossy(&response.into_body().collect_bytes().await?).into_owned()))
+    /// Replaces the certificates of `node` with expired ones.
+    pub(crate) fn expire_certificates(&self, node: &str, uid: &Value) -> Result<()> {
+        let pki = Pki::load_or_create(Some(&self.data("server").join("pki")))?;
+        let client = CertRequest::client(&format!("system:node:{node}"), Some("system:nodes"));
+        let serving = CertRequest { sans: vec![node.to_owned()], ..client.clone() };
+        for (name, request, usage) in [("client", client, Usage::Client), ("serving", serving, Usage::Server)]
+        {
+            let request = request
+                .to_pkcs10_with(&std::fs::read_to_string(self.key_file(node, &format!("{name}.key")))?)?;
+            std::fs::write(
+                self.key_file(node, &format!("{name}.crt")),
+                pki.sign_with_uid(&request, usage, -60, uid.as_str())?,
+            )?;
+        }
+        Ok(())
+    }
 }

@@ -1,0 +1,38 @@
+//! Deploys and calls applications on a [`Cluster::local`].
+
+use super::Cluster;
+
+impl Cluster {
+    /// Runs a `coracle run` command, and returns the application's HTTP URL.
+    pub(crate) fn deploy(&self, command: &str) -> String {
+        let printed = self.run(command);
+        printed.split(' ').find(|word| word.starts_with("http://")).unwrap().trim_end_matches('/').to_owned()
+    }
+
+    /// Gives an application a persistent volume at `/data`.
+    pub(crate) fn mount_data_volume(&self, name: &str) {
+        let claim = "{apiVersion: v1, kind: PersistentVolumeClaim, metadata: {name: data}, \
+                     spec: {accessModes: [ReadWriteOnce], resources: {requests: {storage: 10Mi}}}}";
+        let pod = format!(
+            "volumes: [{{name: data, persistentVolumeClaim: {{claimName: data}}}}], \
+             containers: [{{name: {name}, volumeMounts: [{{name: data, mountPath: /data}}]}}]"
+        );
+        self.run(&format!(
+            "printf -- '---\\n%s' '{claim}' | kubectl apply -f -
+             kubectl patch deployment {name} -p 'spec: {{template: {{spec: {{{pod}}}}}}}'"
+        ));
+        self.wait_for_rollout(name);
+    }
+
+    /// Waits until only pods of the current template remain.
+    pub(crate) fn wait_for_rollout(&self, name: &str) {
+        self.run(&format!(
+            "kubectl rollout status deployment {name} --timeout 120s
+             while kubectl get pods | grep -q Terminating; do sleep 0.1; done"
+        ));
+    }
+
+    pub(crate) fn get(&self, url: &str) -> String {
+        self.run(&format!("curl -sg --path-as-is -m 120 '{url}'"))
+    }
+}

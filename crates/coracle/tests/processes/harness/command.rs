@@ -1,0 +1,66 @@
+//! Builds `coracle` commands, and runs commands to completion.
+
+use std::path::Path;
+use std::process::Command;
+
+use anyhow::{Result, bail};
+use coracle_test_support::{CODE_CACHE_VARIABLE, isolated};
+
+/// Node flags with which a test does not depend on how full the machine's disk is.
+pub(crate) const IGNORE_DISK_USAGE: [&str; 2] = ["--eviction-hard=", "--image-gc-high-threshold=100"];
+
+/// Returns a `coracle` command for the data directory `data`. See [`isolated`] for its stderr.
+pub(crate) fn coracle(data: &Path, arguments: &[&str]) -> Command {
+    let mut command = isolated(env!("CARGO_BIN_EXE_coracle"));
+    match arguments {
+        [name @ ("up" | "agent"), flags @ ..] if flags.first().is_some_and(|flag| flag.starts_with('-')) => {
+            command.arg(name).args(IGNORE_DISK_USAGE).args(flags)
+        }
+        _ => command.args(arguments),
+    };
+    // Without `KUBECONFIG`, commands would use the current context of the user who runs the tests.
+    command.env("KUBECONFIG", data.join("kubeconfig")).env("CORACLE_DATA_DIR", data);
+    command
+}
+
+/// Makes a command use its default code cache instead of the one that tests share.
+pub(crate) fn cold(mut command: Command) -> Command {
+    command.env(CODE_CACHE_VARIABLE, "");
+    command
+}
+
+/// Runs a `coracle` command that must succeed, and returns its trimmed stdout.
+pub(crate) fn output(data: &Path, arguments: &[&str]) -> String {
+    stdout(&mut coracle(data, arguments)).trim().to_owned()
+}
+
+/// Runs a `coracle` command that must fail, and returns its stderr.
+pub(crate) fn failure(data: &Path, arguments: &[&str]) -> String {
+    expect_exit(1, &mut coracle(data, arguments)).1
+}
+
+/// Runs a command that must succeed, and returns its stdout.
+pub(crate) fn stdout(command: &mut Command) -> String {
+    expect_exit(0, command).0
+}
+
+/// Runs a command that must exit with `code`. Returns its stdout and stderr.
+pub(crate) fn expect_exit(code: i32, command: &mut Command) -> (String, String) {
+    run_to_exit(code, command).unwrap_or_else(|error| panic!("{command:?}: {error}"))
+}
+
+/// Runs a command and returns its stdout, or an error with its stderr.
+pub(crate) fn try_stdout(command: &mut Command) -> Result<String> {
+    Ok(run_to_exit(0, command)?.0)
+}
+
+/// Like [`expect_exit`], but returns an error with the command's stderr. Its stdout goes to the test's output then.
+pub(crate) fn run_to_exit(code: i32, command: &mut Command) -> Result<(String, String)> {
+    let output = command.output()?;
+    let stderr = String::from_utf8_lossy(&output.stderr).into_owned();
+    if output.status.code() != Some(code) {
+        eprint!("{}", String::from_utf8_lossy(&output.stdout));
+        bail!("{}: {stderr}", output.status);
+    }
+    Ok((String::from_utf8(output.stdout)?, stderr))
+}

@@ -1,0 +1,47 @@
+//! The cluster harness: starts `coracle` processes, waits for them, connects to them and stops them.
+//!
+//! [`Process`] owns a child process, and [`Shell`] runs scripts. [`Cluster`] combines them for `coracle up`, and
+//! [`Testbed`] and [`Machines`] for separate servers and agents. The harness imports nothing from test modules.
+
+mod api;
+mod applications;
+mod cluster;
+mod command;
+mod components;
+mod guests;
+mod guides;
+mod machines;
+mod network;
+mod process;
+#[cfg(target_os = "linux")]
+mod procfs;
+mod shell;
+mod testbed;
+mod traffic;
+mod wait;
+
+pub(crate) use self::api::{
+    client_of, create_pod, ready_condition, send, send_json, try_client_of, wait_for_node, wait_for_pod,
+    wait_until_ready,
+};
+pub(crate) use self::cluster::{Cluster, ephemeral_cluster, local_cluster, testkit_cluster};
+pub(crate) use self::command::{
+    IGNORE_DISK_USAGE, cold, coracle, expect_exit, failure, output, run_to_exit, stdout, try_stdout,
+};
+pub(crate) use self::components::{agent_token, spawn_agent, start_runtime, start_server, url_of};
+pub(crate) use self::guests::{GUEST_P2, GUEST_P3, exponential_component};
+pub(crate) use self::guides::{Steps, guide};
+pub(crate) use self::machines::{AGENTS, Machines, SERVERS};
+pub(crate) use self::network::{in_own_network, unique_ip};
+pub(crate) use self::process::{Process, spawn_until_line};
+#[cfg(target_os = "linux")]
+pub(crate) use self::procfs::{peak_memory_mib, pid_of};
+pub(crate) use self::shell::Shell;
+pub(crate) use self::testbed::Testbed;
+pub(crate) use self::traffic::{assert_sheds_idle_connections, get_ok, get_web, wait_for_response};
+pub(crate) use self::wait::{TIMEOUT, retry, retry_within};
+
+/// Whether sweeps run every case instead of a sample.
+pub(crate) fn is_full_sweep() -> bool {
+    std::env::var_os("CORACLE_FULL_SWEEP").is_some()
+}
