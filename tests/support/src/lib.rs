@@ -13,5 +13,5 @@ mod skip;
 
 pub use cache::{CODE_CACHE_VARIABLE, cache_variables, code_cache_dir, home_variables};
 pub use go::Go;
-pub use output::{Logs, captured, forward, isolated};
+pub use output::{Logs, captured, isolated};
 pub use skip::{python_client, skip, tool};

@@ -4,10 +4,10 @@
 //! to the standard streams, which child processes inherit by default.
 
 use std::ffi::OsStr;
-use std::io::{self, BufRead as _, BufReader, Read, Write};
+use std::io::{self, BufRead as _, BufReader, Write};
 use std::process::{Command, Stdio};
 use std::sync::{Arc, Weak};
-use std::thread::{self, JoinHandle};
+use std::thread;
 
 use parking_lot::Mutex;
 use tracing_subscriber::EnvFilter;
@@ -75,7 +75,7 @@ impl Write for LogWriter {
 }
 
 /// Returns a command that uses the shared cache. Its stderr is a pipe, so either wait for its `output` or
-/// [`forward`] the pipe.
+/// replace the pipe with [`captured`].
 #[must_use]
 pub fn isolated(program: impl AsRef<OsStr>) -> Command {
     let mut command = Command::new(program);
@@ -83,19 +83,14 @@ pub fn isolated(program: impl AsRef<OsStr>) -> Command {
     command
 }
 
-/// Copies `stream` to the test's output until it closes.
-pub fn forward(stream: impl Read + Send + 'static) -> JoinHandle<()> {
-    thread::spawn(move || {
-        for line in BufReader::new(stream).split(b'\n').map_while(Result::ok) {
-            eprintln!("{}", String::from_utf8_lossy(&line));
-        }
-    })
-}
-
 /// Returns a stream for a child process that leads to the test's output.
 #[must_use]
 pub fn captured() -> Stdio {
     let (reader, writer) = io::pipe().unwrap();
-    forward(reader);
+    thread::spawn(move || {
+        for line in BufReader::new(reader).split(b'\n').map_while(Result::ok) {
+            eprintln!("{}", String::from_utf8_lossy(&line));
+        }
+    });
     writer.into()
 }

@@ -1,7 +1,6 @@
 //! Several servers as separate processes: joining, losing one, backups.
 
 use std::path::Path;
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use k8s_openapi::api::core::v1::{Namespace, ServiceAccount};
@@ -31,18 +30,14 @@ fn members(data: &Path, role: &str) -> Vec<String> {
 
 /// Stops the leader under write load and asserts that no write fails.
 fn stop_cleanly(leader: &mut Process, other: &Path) {
-    let stopped = AtomicBool::new(false);
     std::thread::scope(|scope| {
-        let writing = scope.spawn(|| {
-            let mut after = 0;
-            while after < 3 {
-                after += usize::from(stopped.load(Ordering::Acquire));
-                output(other, &["token"]);
-            }
-        });
-        assert!(leader.stop_with(Signal::TERM).success());
-        stopped.store(true, Ordering::Release);
-        writing.join().unwrap();
+        let stopping = scope.spawn(|| leader.stop_with(Signal::TERM));
+        let mut after = 0;
+        while after < 3 {
+            after += usize::from(stopping.is_finished());
+            output(other, &["token"]);
+        }
+        assert!(stopping.join().unwrap().success());
     });
 }
 

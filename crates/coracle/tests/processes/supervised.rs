@@ -35,6 +35,6 @@ async fn supervised_cluster_prints_json_loads_images_and_exits_on_eof() {
 
     drop(up.child.stdin.take());
     assert!(lines.next().is_none());
-    assert!(up.child.wait().unwrap().success());
+    assert!(up.wait().success());
     assert!(!data.exists());
 }

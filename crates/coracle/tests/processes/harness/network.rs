@@ -31,6 +31,7 @@ pub(crate) fn in_own_network(name: &str) -> bool {
     let program = std::env::current_exe().unwrap();
     let mut inside = Command::new(unshare);
     inside.arg("-Urn").arg(program).args([name, "--exact", "--nocapture"]).env(INSIDE, "1");
+    // The test can take longer than the timeout of `Process::wait`.
     assert!(Process::spawn(inside.stderr(Stdio::piped())).child.wait().unwrap().success());
     false
 }

@@ -131,7 +131,7 @@ impl Process {
     }
 
     pub(crate) fn wait(&mut self) -> ExitStatus {
-        retry("the process to exit", || self.child.try_wait()?.context("still running"))
+        retry("the process to exit", || self.child.try_wait()?.with_context(|| self.output()))
     }
 
     /// Waits until `find` has a result. Returns `None` if the output ends first.

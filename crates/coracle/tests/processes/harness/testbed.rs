@@ -142,12 +142,12 @@ impl Testbed {
     /// Runs the hello sample behind a node port, and returns that port on the agent at address 2.
     pub(crate) async fn serve_hello(&self, namespace: &str) -> Result<String> {
         let manifest = format!(
-        "{{apiVersion: v1, kind: Pod, metadata: {{namespace: {namespace}, name: web, labels: {{app: web}}}},
+            "{{apiVersion: v1, kind: Pod, metadata: {{namespace: {namespace}, name: web, labels: {{app: web}}}},
   spec: {{containers: [{{name: c, image: coracle.local/samples/hello}}]}}}}
 ---
 {{apiVersion: v1, kind: Service, metadata: {{namespace: {namespace}, name: web}},
   spec: {{type: NodePort, selector: {{app: web}}, ports: [{{port: 8080}}]}}}}"
-    );
+        );
         self.apply(&manifest).await?;
         let service = self.until(&format!("/api/v1/namespaces/{namespace}/services/web"), |_| true).await?;
         let address = format!("{}:{}", self.ip(2), service["spec"]["ports"][0]["nodePort"]);
