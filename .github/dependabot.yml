@@ -13,6 +13,13 @@ updates:
         update-types: ["version-update:semver-major"]
       - dependency-name: cranelift-codegen
         update-types: ["version-update:semver-major", "version-update:semver-minor"]
+      # These only select features of the versions that wasmtime uses.
+      - dependency-name: foldhash
+        update-types: ["version-update:semver-major", "version-update:semver-minor"]
+      - dependency-name: hashbrown
+        update-types: ["version-update:semver-major", "version-update:semver-minor"]
+      - dependency-name: wasm-encoder
+        update-types: ["version-update:semver-major", "version-update:semver-minor"]
 
   - package-ecosystem: npm
     directory: /ui
