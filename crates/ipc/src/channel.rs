@@ -143,6 +143,12 @@ impl Channel {
         let _ = rustix::net::shutdown(self, Shutdown::Both);
     }
 
+    /// Tells the peer that nothing more will be sent. It can still reply.
+    pub fn close_write(&self) {
+        // Fails only if there is no connection.
+        let _ = rustix::net::shutdown(self, Shutdown::Write);
+    }
+
     async fn receive_frame(&self, bytes_max: usize) -> io::Result<Incoming> {
         let mut incoming = Incoming::new(bytes_max);
         self.retry(Interest::READABLE, &mut || incoming.receive(self.as_fd(), RecvFlags::DONTWAIT)).await?;

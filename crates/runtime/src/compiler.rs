@@ -5,28 +5,23 @@
 //! while the parent waits, and writes the compiled code to stdout. Its optional argument is the CPU type to
 //! cross-compile for, or [`CHECK`].
 
-use std::ffi::OsStr;
 use std::fs;
 use std::io::{self, Read, Write};
 use std::os::unix::process::ExitStatusExt as _;
-use std::path::PathBuf;
-use std::process::{ExitCode, Stdio};
+use std::process::Stdio;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use rustix::process::{Resource, Rlimit};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
-use tokio::process::Command;
 use wasmtime::Engine;
 
-use crate::{engine, settings, static_check};
+use crate::{engine, reexec, static_check};
 
 /// The `argv[0]` that makes this executable act as the compiler.
-const ARG0: &str = "coracle-compiler";
+pub(crate) const ARG0: &str = "coracle-compiler";
 /// The argument that makes the child check the module instead of compiling it.
 const CHECK: &str = "--check";
-/// The environment variable that passes the parent's setting to the child.
-const WASI_P3_VARIABLE: &str = "CORACLE_COMPILER_WASI_P3";
 /// The child's nice increment: running containers take priority over compilation.
 const NICENESS: i32 = 10;
 /// CPU time allowed for any module, and in addition for each MiB of it, in seconds. Real programs take about one
@@ -56,23 +51,9 @@ pub enum CompilerError {
 /// Whether this executable can be re-executed as the compiler.
 static IS_AVAILABLE: AtomicBool = AtomicBool::new(false);
 
-/// Call this first in a program that runs containers. In a compiler child it compiles the module and returns
-/// the code that the program must exit with. Programs that never call it compile in-process, and reject
-/// modules that would take too long.
-#[must_use]
-pub fn compile_if_child() -> Option<ExitCode> {
-    if std::env::args_os().next().as_deref() != Some(OsStr::new(ARG0)) {
-        IS_AVAILABLE.store(true, Ordering::Relaxed);
-        return None;
-    }
-    Some(match compile_input() {
-        Ok(()) => ExitCode::SUCCESS,
-        Err(error) => {
-            // The parent may have exited.
-            let _ = write!(io::stderr(), "{error:#}");
-            ExitCode::FAILURE
-        }
-    })
+/// Records that this executable acts as the compiler when it is started as one.
+pub(crate) fn set_available() {
+    IS_AVAILABLE.store(true, Ordering::Relaxed);
 }
 
 /// Whether modules can be compiled by a child.
@@ -80,11 +61,12 @@ pub(crate) fn is_available() -> bool {
     IS_AVAILABLE.load(Ordering::Relaxed)
 }
 
-fn compile_input() -> wasmtime::Result<()> {
+/// The main function of the child.
+pub(crate) fn compile_input() -> wasmtime::Result<()> {
+    coracle_confinement::prepare_child()?;
     // Best effort: compilation works without these.
     let _ = rustix::process::nice(NICENESS);
     let _ = fs::write("/proc/self/oom_score_adj", "1000");
-    let _ = rustix::process::setrlimit(Resource::Core, Rlimit { current: Some(0), maximum: Some(0) });
 
     let mut input = io::stdin().lock();
     let mut length = [0; 8];
@@ -98,14 +80,12 @@ fn compile_input() -> wasmtime::Result<()> {
         Resource::Cpu,
         Rlimit { current: Some(seconds), maximum: Some(seconds + 5) },
     );
+    coracle_confinement::confine(coracle_confinement::Profile::Compiler)?;
     std::thread::spawn(|| {
         // EOF on stdin means that the parent has stopped waiting.
         let _ = io::copy(&mut io::stdin(), &mut io::sink());
         std::process::exit(1);
     });
-    if std::env::var_os(WASI_P3_VARIABLE).is_some_and(|value| value == "0") {
-        settings::disable_wasi_p3();
-    }
     let argument = std::env::args().nth(1);
     if argument.as_deref() == Some(CHECK) {
         return static_check::check(&wasm).map_err(|error| wasmtime::Error::msg(error.to_string()));
@@ -138,17 +118,17 @@ pub(crate) async fn check(wasm: &[u8]) -> Result<(), CompilerError> {
 async fn run_child(wasm: &[u8], argument: Option<&str>) -> Result<Vec<u8>, CompilerError> {
     use CompilerError::{Interrupted, Rejected};
     let text = |error: io::Error| Interrupted(format!("failed to run compiler process: {error}"));
-    let mut child = Command::new(current_exe().map_err(text)?)
-        .arg0(ARG0)
+    let mut child = reexec::command(None, ARG0)
+        .map_err(text)?
         .args(argument)
-        .env(WASI_P3_VARIABLE, if settings::has_wasi_p3() { "1" } else { "0" })
+        // A confined process cannot read the limit of its cgroup.
+        .env("RAYON_NUM_THREADS", std::thread::available_parallelism().map_or(1, usize::from).to_string())
         .stdin(Stdio::piped())
         .stdout(Stdio::piped())
         .stderr(Stdio::piped())
-        .kill_on_drop(true)
         .spawn()
         .map_err(text)?;
-    let (Some(mut input), Some(mut output), Some(stderr)) =
+    let (Some(mut input), Some(output), Some(stderr)) =
         (child.stdin.take(), child.stdout.take(), child.stderr.take())
     else {
         return Err(Interrupted("failed to open pipes to the compiler process".to_owned()));
@@ -158,16 +138,23 @@ async fn run_child(wasm: &[u8], argument: Option<&str>) -> Result<Vec<u8>, Compi
     let machine_bytes = Some(coracle_util::memory::capacity_bytes() / 4 * 3).filter(|bytes| *bytes > 0);
     let memory_max =
         (MEMORY_BASE_BYTES + wasm.len() as u64 * MEMORY_PER_BYTE).min(machine_bytes.unwrap_or(u64::MAX));
+    let code_bytes_max = memory_max / 2;
     let compilation = async {
         let (mut code, mut message) = (Vec::new(), String::new());
-        let mut stderr = stderr.take(STDERR_BYTES_MAX);
+        let (mut output, mut stderr) = (output.take(code_bytes_max), stderr.take(STDERR_BYTES_MAX));
         let write = async {
             // A child that exits early reports the reason on stderr.
             let _ = input.write_all(&(wasm.len() as u64).to_le_bytes()).await;
             let _ = input.write_all(wasm).await;
         };
-        let (read, _, ()) =
-            tokio::join!(output.read_to_end(&mut code), stderr.read_to_string(&mut message), write);
+        let read = async {
+            output.read_to_end(&mut code).await?;
+            // A child that has more to write then fails.
+            let is_complete = output.limit() > 0;
+            drop(output);
+            if is_complete { Ok(()) } else { Err(io::ErrorKind::FileTooLarge.into()) }
+        };
+        let (read, _, ()) = tokio::join!(read, stderr.read_to_string(&mut message), write);
         read.map_err(text)?;
         let status = child.wait().await.map_err(text)?;
         drop(input);
@@ -199,11 +186,6 @@ fn is_shortage(message: &str) -> bool {
         || codes
             .iter()
             .any(|code| message.contains(&code.to_string()) || message.contains(&format!("{code:?}")))
-}
-
-/// The path of this executable. On Linux it works even if the file was replaced or deleted.
-fn current_exe() -> io::Result<PathBuf> {
-    if cfg!(target_os = "linux") { Ok("/proc/self/exe".into()) } else { std::env::current_exe() }
 }
 
 /// Completes once the RSS of `pid` exceeds `bytes_max`; never without `/proc`.

@@ -22,7 +22,7 @@ use crate::settings::{WASI_P3_DISABLED, has_wasi_p3};
 /// Maximum concurrent instances, if the system allows enough address space (about 4 GiB each, of 128 TiB) and
 /// mappings. Further instances fail to start with an error. Each slot costs 330 bytes of bookkeeping up
 /// front, which matters on small devices.
-const SLOTS: u32 = if cfg!(feature = "large-pool") { 10_000 } else { 1_000 };
+pub(crate) const SLOTS: u32 = if cfg!(feature = "large-pool") { 10_000 } else { 1_000 };
 /// Mappings per slot: the stack and its guard; linear memory before, in and after the initial image; and the
 /// rest of the reservation.
 const MAPS_PER_SLOT: u32 = 6;
@@ -63,6 +63,23 @@ pub(crate) const FORMAT: &str = "coracle-code-6";
 /// The part of a processor's name that marks an engine without the component model's async feature.
 const NO_ASYNC: &str = "noasync";
 
+/// The process could not be made ready to run guests.
+#[derive(Debug, thiserror::Error)]
+pub enum HostError {
+    /// The wasmtime engine could not be created.
+    #[error("failed to set up the WebAssembly engine: {0}")]
+    Engine(String),
+    /// A thread could not be spawned.
+    #[error("failed to start the threads that run WebAssembly containers")]
+    Threads(#[from] std::io::Error),
+}
+
+impl From<wasmtime::Error> for HostError {
+    fn from(error: wasmtime::Error) -> Self {
+        Self::Engine(format!("{error:#}"))
+    }
+}
+
 /// The engines of a process. They run the same code.
 pub(crate) struct Engines {
     pub(crate) pooled: Engine,
@@ -71,28 +88,28 @@ pub(crate) struct Engines {
 }
 
 impl Engines {
-    /// Creates the engines. Also returns how many instances can exist.
+    /// Creates the engines, with a pool of up to `slots` instances. Also returns how many instances can exist.
     ///
     /// # Errors
     /// When wasmtime cannot run on this machine at all.
-    pub(crate) fn new() -> wasmtime::Result<(Self, u32)> {
-        let (pooled, instances) = new_pooled()?;
+    pub(crate) fn new(slots: u32) -> wasmtime::Result<(Self, u32)> {
+        let (pooled, instances) = new_pooled(slots)?;
         Ok((Self { pooled, on_demand: Engine::new(&config(None))? }, instances))
     }
 }
 
 /// Creates an engine with as large a pool as the system allows. Also returns how many instances can exist.
-fn new_pooled() -> wasmtime::Result<(Engine, u32)> {
+fn new_pooled(wanted: u32) -> wasmtime::Result<(Engine, u32)> {
     let maps = std::fs::read_to_string("/proc/sys/vm/max_map_count");
     let maps = maps.ok().and_then(|text| text.trim().parse().ok()).unwrap_or(MAPS_DEFAULT);
-    let mut slots = SLOTS.min(maps.saturating_sub(OTHER_MAPS) / MAPS_PER_SLOT);
+    let mut slots = wanted.min(maps.saturating_sub(OTHER_MAPS) / MAPS_PER_SLOT);
     while slots >= SLOTS_MIN {
         match Engine::new(&config(Some(slots))) {
             Ok(engine) => {
-                if slots < SLOTS {
+                if slots < wanted {
                     tracing::warn!(
                         slots,
-                        wanted = SLOTS,
+                        wanted,
                         "reduced the maximum number of concurrent instances because address space or \
                          vm.max_map_count is limited"
                     );

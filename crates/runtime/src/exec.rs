@@ -53,6 +53,10 @@ pub(crate) enum ExecError {
     TimedOut(Duration),
 }
 
+/// An accepted exec request, which starts its process once the program has compiled. It does not keep an exited
+/// container alive.
+pub(crate) type PendingExec = BoxFuture<'static, Result<ExecProcess, ExecError>>;
+
 /// A resolved program and its arguments.
 pub(crate) struct Command {
     program: Arc<Program>,
@@ -109,7 +113,7 @@ impl Drop for ExecProcess {
 }
 
 /// The output and exit code of a finished process.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
 pub(crate) struct Output {
     pub(crate) stdout: Vec<u8>,
     pub(crate) stderr: Vec<u8>,
@@ -177,16 +181,16 @@ impl Workload {
         let spec = self.spec();
         let path = spec.env.iter().rfind(|(name, _)| name == "PATH");
         let path = path.map_or(PATH_DEFAULT, |(_, path)| path.as_str());
-        let module =
-            self.image().resolve_command(name, path, spec.working_dir.as_deref().unwrap_or_default())?;
+        let module = coracle_images::resolve_command(
+            self.modules(),
+            name,
+            path,
+            spec.working_dir.as_deref().unwrap_or_default(),
+        )?;
         if self.files().is_masked(&module.path) {
             return Err(ExecError::Masked(name.clone()));
         }
-        let program = self.host().get_or_load_program(
-            self.images(),
-            ProgramSource::new(module.digest, name),
-            &self.account().pod().namespace,
-        );
+        let program = self.host().get_or_load_program(self.code(), ProgramSource::new(module.digest, name));
         Ok(LoadingCommand { program, args })
     }
 

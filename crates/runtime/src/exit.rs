@@ -26,7 +26,7 @@ const NOT_STARTED: i32 = 128;
 const UNKNOWN: i32 = 255;
 
 /// The termination state reported in ContainerStatus.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
 pub struct Exit {
     pub(crate) code: i32,
     pub(crate) reason: String,
@@ -75,6 +75,22 @@ impl Exit {
     /// The runtime restarted while the container was running.
     pub(crate) fn lost() -> Self {
         Self::new(UNKNOWN, "Unknown", "the container runtime was restarted while the container was running")
+    }
+
+    /// The container's worker has failed. `what` continues the sentence "the worker process".
+    pub(crate) fn of_worker(code: i32, reason: &str, what: &str) -> Self {
+        Self::new(code, reason, format!("the worker process {what}"))
+    }
+
+    /// Checks what a worker has reported. Returns `None` for a reason that no guest has.
+    pub(crate) fn validated(self) -> Option<Self> {
+        let is_known = ["Completed", "Error", "OOMKilled", "StartError"].contains(&self.reason.as_str());
+        is_known.then(|| Self::new(self.code, &self.reason, self.message))
+    }
+
+    /// The task that ran the container has panicked.
+    pub(crate) fn panicked() -> Self {
+        Self::new(UNKNOWN, "Error", "internal error in the container runtime; see the node's log")
     }
 
     pub(crate) fn detached() -> Self {

@@ -13,9 +13,11 @@ use wasmtime_wasi::p2::pipe::{MemoryInputPipe, MemoryOutputPipe};
 
 use crate::account::{Account, PodAccount};
 use crate::capabilities::ContainerAccess;
+use crate::code::{CodeSource, Compilations};
+use crate::engine::HostError;
 use crate::exit::{Exit, KILLED};
 use crate::guest::{Capabilities, Guest};
-use crate::host::{Host, HostError};
+use crate::host::Host;
 use crate::http::{HttpClient, OutgoingHttp, TrustStore};
 use crate::process::{MAIN_PID, Process, Signals};
 use crate::program::{Program, ProgramSource};
@@ -66,6 +68,7 @@ pub enum FunctionError {
 pub struct Functions {
     host: Arc<Host>,
     images: coracle_images::Store,
+    code: Arc<dyn CodeSource>,
     net: PodNet,
 }
 
@@ -82,7 +85,8 @@ impl Functions {
     /// When the process cannot run guests.
     pub fn new(images: coracle_images::Store) -> Result<Self, HostError> {
         let net = PodNet::isolated().map_err(|error| HostError::Engine(error.to_string()))?;
-        Ok(Self { host: Host::shared()?, images, net })
+        let code = Arc::new(Compilations::shared()?.loader(&images, ""));
+        Ok(Self { host: Host::shared()?, images, code, net })
     }
 
     /// Calls an image with `input` on stdin. Dropping the future aborts the call.
@@ -103,7 +107,7 @@ impl Functions {
         let unusable = |reason: String| FunctionError::Program { image: image.to_owned(), reason };
         let program = self
             .host
-            .get_or_load_program(&self.images, ProgramSource::new(found.id, ""), "")
+            .get_or_load_program(&self.code, ProgramSource::new(found.id, ""))
             .await
             .map_err(|e| unusable(e.to_string()))?;
         if program.command.is_none() {

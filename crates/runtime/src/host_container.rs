@@ -181,6 +181,10 @@ impl HostContainer {
         &self.console
     }
 
+    pub(crate) fn signals(&self) -> &Signals {
+        &self.signals
+    }
+
     /// Whether the rule allows running other executables in the container.
     pub(crate) fn allows_exec(&self) -> bool {
         self.command.allows_exec()

@@ -2,8 +2,8 @@
 
 use coracle_cri::NON_ROOT;
 use coracle_cri::runtime::v1::{ContainerConfig, SupplementalGroupsPolicy};
-use coracle_images::Image;
 
+use crate::backend::GuestImage;
 use crate::files::{Credentials, read_image_file};
 use crate::spec::SpecError;
 
@@ -23,10 +23,10 @@ pub(crate) struct Identity {
 impl Identity {
     /// # Errors
     /// If a group is set without a user, as CRI requires.
-    pub(crate) fn new(config: &ContainerConfig, image: &Image) -> Result<Self, SpecError> {
+    pub(crate) fn new(config: &ContainerConfig, image: &GuestImage) -> Result<Self, SpecError> {
         let security = config.linux.as_ref().and_then(|linux| linux.security_context.as_ref());
         let number = |value: i64| u32::try_from(value).unwrap_or(NOBODY);
-        let image_owner = resolve_user(image.run.user().as_deref().unwrap_or_default(), image);
+        let image_owner = resolve_user(&image.user, image);
         let username =
             security.map(|security| security.run_as_username.as_str()).filter(|name| !name.is_empty());
         let (mut user, mut group) = username.map_or(image_owner, |name| resolve_user(name, image));
@@ -53,7 +53,7 @@ impl Identity {
 }
 
 /// Resolves an image's `USER` (`user[:group]`, as numbers or names) to a UID and GID.
-fn resolve_user(text: &str, image: &Image) -> (u32, u32) {
+fn resolve_user(text: &str, image: &GuestImage) -> (u32, u32) {
     let (user, group) = text.split_once(':').map_or((text, None), |(user, group)| (user, Some(group)));
     if user.is_empty() {
         return (0, 0);
@@ -75,12 +75,12 @@ fn resolve_user(text: &str, image: &Image) -> (u32, u32) {
 }
 
 /// The user's primary group in the image's `/etc/passwd`, or 0 if not listed.
-fn primary_group(user: u32, image: &Image) -> u32 {
+fn primary_group(user: u32, image: &GuestImage) -> u32 {
     account(user, image).map_or(0, |fields| id_field(&fields, 3))
 }
 
 /// The groups that list the user as a member in the image's `/etc/group`.
-fn image_groups(user: u32, image: &Image) -> Vec<u32> {
+fn image_groups(user: u32, image: &GuestImage) -> Vec<u32> {
     let Some(name) = account(user, image).and_then(|fields| fields.into_iter().next()) else {
         return Vec::new();
     };
@@ -93,7 +93,7 @@ fn image_groups(user: u32, image: &Image) -> Vec<u32> {
 }
 
 /// The fields of the user's line in the image's `/etc/passwd`.
-fn account(user: u32, image: &Image) -> Option<Vec<String>> {
+fn account(user: u32, image: &GuestImage) -> Option<Vec<String>> {
     let user = user.to_string();
     find_entry(image, "/etc/passwd", |fields| fields.get(2) == Some(&user.as_str()))
 }
@@ -103,14 +103,14 @@ fn id_field(fields: &[String], index: usize) -> u32 {
 }
 
 /// Returns the fields of the first line of `passwd` or `group` that matches `predicate`.
-fn find_entry(image: &Image, path: &str, predicate: impl Fn(&[&str]) -> bool) -> Option<Vec<String>> {
+fn find_entry(image: &GuestImage, path: &str, predicate: impl Fn(&[&str]) -> bool) -> Option<Vec<String>> {
     let text = read_accounts(image, path)?;
     let mut lines = text.lines().map(|line| line.split(':').collect::<Vec<_>>());
     let line = lines.find(|fields| predicate(fields))?;
     Some(line.into_iter().map(str::to_owned).collect())
 }
 
-fn read_accounts(image: &Image, path: &str) -> Option<String> {
+fn read_accounts(image: &GuestImage, path: &str) -> Option<String> {
     let text = read_image_file(image.root.as_ref()?, path, ACCOUNTS_BYTES_MAX).ok()?;
     Some(String::from_utf8_lossy(&text).into_owned())
 }
@@ -119,17 +119,17 @@ fn read_accounts(image: &Image, path: &str) -> Option<String> {
 mod tests {
     use super::*;
     use coracle_cri::runtime::v1::{Int64Value, LinuxContainerConfig, LinuxContainerSecurityContext};
-    use coracle_images::{Digest, RunConfig};
+    use coracle_images::Digest;
 
     #[test]
     fn container_config_overrides_image_user() {
-        let image = |user: &str| Image {
+        let image = |user: &str| GuestImage {
             id: Digest::of(b""),
             modules: Vec::new(),
-            run: RunConfig::default().set_user(Some(user.to_owned())).clone(),
-            platform: Default::default(),
+            name: String::new(),
+            user: user.to_owned(),
             root: None,
-            spin: None,
+            builtin: Vec::new(),
         };
         let who = |user: &str, requested: Option<i64>, non_root: bool| {
             let run_as_user = requested.map(|value| Int64Value { value });

@@ -9,6 +9,9 @@
 //! # How it fits together
 //!
 //! - `service` is the CRI gRPC layer; `node` implements its operations; `record` persists their state.
+//! - `backend` separates the node from `pod`, which creates and starts containers. Depending on the `isolation`,
+//!   that runs in the node's process or in a confined child process (`worker`).
+//! - `code` gets a module's native code from the cache, a server or the compiler.
 //! - `program` prepares a module for instantiation, once per process; `imports` rejects unsupported imports,
 //!   and `compiler` compiles modules in child processes. `go` patches Go's signal handling.
 //! - `image` resolves a container's module, arguments and environment; pulling is in `coracle-images`,
@@ -31,12 +34,12 @@
 //!   `instance_size` measure what wasmtime holds for an instance.
 //! - `metrics` reports the node's budget and compilations.
 //! - `functions` runs commands outside of pods, as functions from bytes to bytes.
-//! - `host` is shared by all nodes in a process: the engine, and the guest threads, which are separate from
+//! - `host` is shared by all guests in a process: the engine, and the guest threads, which are separate from
 //!   those that serve CRI.
 //!
 //! # Invariants
 //!
-//! - The only processes that this crate starts are compilers.
+//! - The only processes that this crate starts are compilers and workers. The node trusts neither.
 //! - A guest sees no host environment, directory or socket unless its pod specifies it.
 //! - Even a guest that never yields can be stopped: compiled loops check the epoch, which forces a yield, and
 //!   its future is then dropped.
@@ -46,14 +49,18 @@
 #![cfg_attr(test, allow(clippy::unwrap_used))]
 
 mod account;
+mod backend;
 mod blocking;
 mod capabilities;
+mod child;
+mod code;
 mod compile_queue;
 mod compiler;
 mod cost;
 mod cpu;
 mod dns;
 mod engine;
+mod error;
 mod exec;
 mod exit;
 mod files;
@@ -69,19 +76,23 @@ mod identity;
 mod image;
 mod imports;
 mod instance_size;
+mod isolation;
 mod lifecycle;
+mod load_cache;
 mod log;
 mod metrics;
 mod mounts;
 mod node;
 mod p3;
 mod permissions;
+mod pod;
 mod precompile;
 mod preview1;
 mod process;
 mod profile;
 mod program;
 mod record;
+mod reexec;
 mod release_candidate;
 pub mod remote;
 mod running;
@@ -98,20 +109,24 @@ mod stdio;
 mod streaming;
 mod telemetry;
 mod thread_usage;
+mod usage;
 mod validate;
+mod worker;
 mod workload;
 
 pub use account::Capacity;
-pub use compiler::compile_if_child;
+pub use child::run_if_child;
 pub use coracle_cri::PROFILE_COMMAND;
+pub use engine::HostError;
 pub use exit::Exit;
 pub use functions::{FunctionError, Functions, Limits};
-pub use host::{HostError, WarmEngine, capacity, warm_engine};
+pub use host::{WarmEngine, warm_engine};
 pub use host_container::{
     HostCommandError, HostCommandRequest, HostCommandRunner, HostMount, PreparedCommand, ProcessIo,
     ProcessOutput,
 };
 pub use imports::is_unimplemented;
+pub use isolation::{ConfinementError, Isolation, WorkerConfig};
 pub use precompile::{CompileError, compile};
 pub use record::StateError;
 pub use server::{Config, Error, Service};

@@ -27,6 +27,32 @@ pub(crate) enum LogStream {
     Stderr,
 }
 
+/// Opens and renames log files. A worker asks its node to do so.
+pub(crate) trait LogFiles: std::fmt::Debug + Send + Sync {
+    /// Opens a file for appending, creating it and its directory if needed.
+    fn open(&self, path: &Path) -> io::Result<File>;
+
+    /// Renames a file to `<name>.1`.
+    fn rotate(&self, path: &Path) -> io::Result<()>;
+}
+
+/// The log files of a process that can access them.
+#[derive(Debug)]
+pub(crate) struct LocalLogFiles;
+
+impl LogFiles for LocalLogFiles {
+    fn open(&self, path: &Path) -> io::Result<File> {
+        if let Some(dir) = path.parent() {
+            std::fs::create_dir_all(dir)?;
+        }
+        OpenOptions::new().append(true).create(true).mode(0o640).open(path)
+    }
+
+    fn rotate(&self, path: &Path) -> io::Result<()> {
+        std::fs::rename(path, path.with_added_extension("1"))
+    }
+}
+
 /// A container's log. Without a path, output is discarded.
 #[derive(Debug)]
 pub(crate) struct ContainerLog {
@@ -44,6 +70,7 @@ struct Inner {
 
 #[derive(Debug)]
 struct LogFile {
+    files: &'static dyn LogFiles,
     path: PathBuf,
     file: File,
     bytes: u64,
@@ -57,7 +84,12 @@ impl ContainerLog {
     /// # Errors
     /// If the file or its directory cannot be created.
     pub(crate) fn open(path: Option<&Path>) -> io::Result<Self> {
-        let file = path.map(LogFile::open).transpose()?;
+        Self::open_with(&LocalLogFiles, path)
+    }
+
+    /// Like [`Self::open`], through `files`.
+    pub(crate) fn open_with(files: &'static dyn LogFiles, path: Option<&Path>) -> io::Result<Self> {
+        let file = path.map(|path| LogFile::open(files, path)).transpose()?;
         let inner = Inner { file, stdout: Vec::new(), stderr: Vec::new(), bytes_max: FILE_BYTES_MAX };
         Ok(Self { inner: Mutex::new(inner), logger: None })
     }
@@ -161,19 +193,16 @@ impl Inner {
 }
 
 impl LogFile {
-    fn open(path: &Path) -> io::Result<Self> {
-        if let Some(dir) = path.parent() {
-            std::fs::create_dir_all(dir)?;
-        }
-        let file = OpenOptions::new().append(true).create(true).mode(0o640).open(path)?;
+    fn open(files: &'static dyn LogFiles, path: &Path) -> io::Result<Self> {
+        let file = files.open(path)?;
         let bytes = file.metadata()?.len();
-        Ok(Self { path: path.to_path_buf(), file, bytes, is_rotated: false })
+        Ok(Self { files, path: path.to_path_buf(), file, bytes, is_rotated: false })
     }
 
     /// Opens a new file if the current one was rotated.
     fn reopen_if_rotated(&mut self) -> io::Result<()> {
         if self.is_rotated {
-            *self = Self::open(&self.path)?;
+            *self = Self::open(self.files, &self.path)?;
         }
         Ok(())
     }
@@ -182,9 +211,7 @@ impl LogFile {
         if self.bytes < bytes_max || self.is_rotated {
             return Ok(());
         }
-        let mut older = self.path.clone().into_os_string();
-        older.push(".1");
-        std::fs::rename(&self.path, older)?;
+        self.files.rotate(&self.path)?;
         self.is_rotated = true;
         Ok(())
     }

@@ -2,24 +2,8 @@
 //! the same values. Metrics of single containers reach the kubelet through CRI instead; see `service::stats`.
 
 use coracle_metrics::{MetricSet as _, buckets, metrics};
-use coracle_util::budget::{LimitKind, Resource};
 
-use crate::account::NodeAccount;
-
-/// The values of the `resource` label.
-const RESOURCES: [(Resource, &str); 5] = [
-    (Resource::Memory, "memory"),
-    (Resource::VolumeMemory, "volume_memory"),
-    (Resource::NetworkBuffers, "network_buffers"),
-    (Resource::Descriptors, "descriptors"),
-    (Resource::InstanceSlots, "instances"),
-];
-/// The values of the `reason` label.
-const REASONS: [(LimitKind, &str); 3] = [
-    (LimitKind::Root, "node_limit"),
-    (LimitKind::FairShare, "fair_share"),
-    (LimitKind::Descendant, "workload_limit"),
-];
+use crate::account::{BudgetUsage, NodeAccount, REASONS, RESOURCES};
 
 metrics! {
     /// Metrics of loading and compiling modules.
@@ -50,18 +34,18 @@ metrics! {
 }
 
 impl AccountMetrics {
-    pub(crate) fn of(account: &NodeAccount) -> Self {
+    pub(crate) fn of(account: &NodeAccount, usage: &BudgetUsage) -> Self {
         let (metrics, budget) = (Self::for_scrape(), account.budget());
-        for (resource, name) in RESOURCES {
-            metrics.used.with([name]).set(budget.used(resource));
+        for (index, (resource, name)) in RESOURCES.into_iter().enumerate() {
+            metrics.used.with([name]).set(usage.used[index]);
             if let Some(limit) = budget.limit(resource) {
                 metrics.limit.with([name]).set(limit);
             }
-            for (kind, reason) in REASONS {
-                metrics.rejections.with([name, reason]).add(budget.rejections(resource, kind));
+            for ((_, reason), count) in REASONS.into_iter().zip(usage.rejections[index]) {
+                metrics.rejections.with([name, reason]).add(count);
             }
         }
-        metrics.instance_starts.with([]).add(account.instance_starts());
+        metrics.instance_starts.with([]).add(usage.instance_starts);
         metrics
     }
 }

@@ -27,7 +27,7 @@ use coracle_cri::{
     EPHEMERAL_STORAGE, EXISTING_MOUNTS, LASTING_FILES, MEMORY_VOLUMES, PRIVATE_FILES, RESOLVED_MOUNTS,
     VOLUME_GROUPS,
 };
-use serde::Deserialize;
+use serde::{Deserialize, Serialize};
 
 use crate::files::{self, HostDevice, MountPoint, MountSource, Ownership, Volumes};
 use crate::record::mount_link_path;
@@ -39,19 +39,60 @@ const EPHEMERAL_BYTES_DEFAULT: u64 = 1 << 30;
 const LINKS_MAX: usize = 40;
 
 /// An in-memory volume, as described by the annotation.
-#[derive(Deserialize)]
-struct MemoryVolume {
+#[derive(Clone, Serialize, Deserialize)]
+pub(crate) struct MemoryVolume {
     volume: String,
     bytes: Option<u64>,
     #[serde(default)]
     path: String,
 }
 
+/// A mount whose source the node has checked.
+#[derive(Serialize, Deserialize)]
+pub(crate) struct ResolvedMount {
+    /// The absolute path in the container.
+    pub(crate) target: String,
+    pub(crate) source: ResolvedSource,
+    pub(crate) writable: bool,
+    ownership: Ownership,
+}
+
+/// Host paths are canonical.
+#[derive(Serialize, Deserialize)]
+pub(crate) enum ResolvedSource {
+    Directory(PathBuf),
+    File(PathBuf),
+    HostDevice(HostDevice),
+    Image {
+        root: PathBuf,
+        sub_path: String,
+        /// Keeps the image's files on disk. It stays in the node.
+        #[serde(skip)]
+        lock: Option<coracle_images::Root>,
+    },
+    Memory(MemoryVolume),
+}
+
+impl ResolvedMount {
+    /// `volumes` are the pod's in-memory volumes.
+    pub(crate) fn into_mount_point(self, volumes: &Volumes) -> MountPoint {
+        let Self { target, source, writable, ownership } = self;
+        let source = match source {
+            ResolvedSource::Directory(path) => MountSource::Directory(path),
+            ResolvedSource::File(path) => MountSource::File(path),
+            ResolvedSource::HostDevice(device) => MountSource::HostDevice(device),
+            ResolvedSource::Image { root, sub_path, .. } => MountSource::Image(root, sub_path),
+            ResolvedSource::Memory(MemoryVolume { volume, bytes, path }) => {
+                MountSource::Memory(volumes.get_or_create(&volume, bytes, ownership.group), path)
+            }
+        };
+        MountPoint { target, source, writable, ownership }
+    }
+}
+
 /// Resolves the sources of a container's mounts.
 pub(crate) struct MountResolver<'a> {
     pub(crate) images: &'a coracle_images::Store,
-    /// The pod's in-memory volumes.
-    pub(crate) volumes: &'a Volumes,
     /// The container's writable layer; hard links to mounted files go next to it.
     pub(crate) upper_dir: &'a Path,
     /// Whether a running guest can write to a host directory, and so plant symlinks there.
@@ -63,7 +104,7 @@ impl MountResolver<'_> {
     ///
     /// # Errors
     /// If a path is not absolute or a source is unavailable.
-    pub(crate) fn mount_points(&self, config: &ContainerConfig) -> Result<Vec<MountPoint>, SpecError> {
+    pub(crate) fn mount_points(&self, config: &ContainerConfig) -> Result<Vec<ResolvedMount>, SpecError> {
         let in_memory: HashMap<String, MemoryVolume> =
             annotation(config, MEMORY_VOLUMES)?.unwrap_or_default();
         let lasting: Vec<String> = annotation(config, LASTING_FILES)?.unwrap_or_default();
@@ -94,26 +135,24 @@ impl MountResolver<'_> {
         may_create: bool,
         in_memory: &HashMap<String, MemoryVolume>,
         ownership: Ownership,
-    ) -> Result<MountPoint, SpecError> {
+    ) -> Result<ResolvedMount, SpecError> {
         let target = mount_path(&mount.container_path)?;
         let source = match (&mount.image, in_memory.get(&mount.container_path)) {
             (Some(image), _) => self.image_source(&image.image, &mount.image_sub_path)?,
-            (None, Some(volume)) => MountSource::Memory(
-                self.volumes.get_or_create(&volume.volume, volume.bytes, ownership.group),
-                volume.path.clone(),
-            ),
+            (None, Some(volume)) => ResolvedSource::Memory(volume.clone()),
             (None, None) => self.host_source(Path::new(&mount.host_path), index, may_create)?,
         };
-        let writable = !mount.readonly && !matches!(source, MountSource::Image(..));
-        Ok(MountPoint { target, source, writable, ownership })
+        let writable = !mount.readonly && !matches!(source, ResolvedSource::Image { .. });
+        Ok(ResolvedMount { target, source, writable, ownership })
     }
 
-    fn image_source(&self, name: &str, path: &str) -> Result<MountSource, SpecError> {
+    fn image_source(&self, name: &str, path: &str) -> Result<ResolvedSource, SpecError> {
         let failed = |problem: &str| SpecError::Mount { what: name.to_owned(), problem: problem.to_owned() };
         let found = self.images.resolve(name).ok_or_else(|| failed("the image is not on this node"))?;
         let image = self.images.image(&found).map_err(|error| failed(&error.to_string()))?;
         let root = image.root.ok_or_else(|| failed("the image is a single module and has no files"))?;
-        Ok(MountSource::Image(root, path.to_owned()))
+        let canonical = root.path().canonicalize().map_err(|error| failed(&error.to_string()))?;
+        Ok(ResolvedSource::Image { root: canonical, sub_path: path.to_owned(), lock: Some(root) })
     }
 
     fn host_source(
@@ -121,7 +160,7 @@ impl MountResolver<'_> {
         path: &Path,
         index: Option<usize>,
         may_create: bool,
-    ) -> Result<MountSource, SpecError> {
+    ) -> Result<ResolvedSource, SpecError> {
         let failed = |error: io::Error| SpecError::Mount {
             what: path.display().to_string(),
             problem: error.to_string(),
@@ -132,28 +171,28 @@ impl MountResolver<'_> {
             return Err(failed(io::Error::other("the directory of SQLite databases cannot be mounted")));
         }
         if is_directory {
-            return Ok(MountSource::Directory(path));
+            return Ok(ResolvedSource::Directory(path));
         }
-        let Some(index) = index else { return Ok(MountSource::File(path)) };
+        let Some(index) = index else { return Ok(ResolvedSource::File(path)) };
         let link = mount_link_path(self.upper_dir, index);
         match files::hard_link(&path, &link) {
-            Ok(()) => Ok(MountSource::File(link)),
+            Ok(()) => Ok(ResolvedSource::File(link)),
             Err(error) => {
                 tracing::debug!(path = %path.display(), %error, "failed to hard-link file; mounting the original path");
-                Ok(MountSource::File(path))
+                Ok(ResolvedSource::File(path))
             }
         }
     }
 }
 
-fn device(device: &coracle_cri::runtime::v1::Device) -> Result<MountPoint, SpecError> {
+fn device(device: &coracle_cri::runtime::v1::Device) -> Result<ResolvedMount, SpecError> {
     let (is_readable, is_writable) = (device.permissions.contains('r'), device.permissions.contains('w'));
-    let source = MountSource::HostDevice(HostDevice {
+    let source = ResolvedSource::HostDevice(HostDevice {
         path: device.host_path.clone().into(),
         is_readable,
         is_writable,
     });
-    Ok(MountPoint {
+    Ok(ResolvedMount {
         target: mount_path(&device.container_path)?,
         source,
         writable: is_writable,
@@ -259,16 +298,15 @@ mod tests {
         Mount { host_path, container_path, ..Default::default() }
     }
 
-    fn points(dir: &Path, mounts: Vec<Mount>) -> Result<Vec<MountPoint>, SpecError> {
+    fn points(dir: &Path, mounts: Vec<Mount>) -> Result<Vec<ResolvedMount>, SpecError> {
         points_of(dir, &ContainerConfig { mounts, ..Default::default() })
     }
 
-    fn points_of(dir: &Path, config: &ContainerConfig) -> Result<Vec<MountPoint>, SpecError> {
+    fn points_of(dir: &Path, config: &ContainerConfig) -> Result<Vec<ResolvedMount>, SpecError> {
         let images = coracle_images::Store::open(None).unwrap();
         coracle_images::samples::register(&images).unwrap();
         let sources = MountResolver {
             images: &images,
-            volumes: &Volumes::default(),
             upper_dir: &dir.join("own"),
             is_guest_writable: &|directory| directory.ends_with("shared"),
         };
@@ -285,7 +323,7 @@ mod tests {
         fs::rename(dir.path().join("new"), dir.path().join("key")).unwrap();
         // The result is the same the second time, when the container starts.
         for _ in 0..2 {
-            let MountSource::File(path) = &found[0].source else { panic!("expected a file mount") };
+            let ResolvedSource::File(path) = &found[0].source else { panic!("expected a file mount") };
             assert_eq!(fs::read_to_string(path).unwrap(), "old");
             points(dir.path(), vec![mount(&dir.path().join("key"), "/etc/key")]).unwrap();
         }
@@ -300,8 +338,8 @@ mod tests {
         let annotations = [(LASTING_FILES.to_owned(), r#"["/key"]"#.to_owned())].into();
         let config = ContainerConfig { mounts, annotations, ..Default::default() };
         let found = points_of(dir.path(), &config).unwrap();
-        assert!(matches!(&found[0].source, MountSource::File(path) if *path == key));
-        assert!(matches!(&found[1].source, MountSource::File(path) if *path != key));
+        assert!(matches!(&found[0].source, ResolvedSource::File(path) if *path == key));
+        assert!(matches!(&found[1].source, ResolvedSource::File(path) if *path != key));
     }
 
     #[test]
@@ -309,7 +347,7 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let absent = dir.path().join("some/where");
         let found = points(dir.path(), vec![mount(&absent, "/x")]).unwrap();
-        assert!(matches!(&found[0].source, MountSource::Directory(path) if path.is_dir()));
+        assert!(matches!(&found[0].source, ResolvedSource::Directory(path) if path.is_dir()));
         assert!(absent.is_dir());
     }
 
@@ -347,7 +385,7 @@ mod tests {
         symlink("/", shared.join("out")).unwrap();
         symlink("../shared/deep", own.join("in")).unwrap();
         let found = points(dir.path(), vec![mount(&own.join("in"), "/x")]).unwrap();
-        assert!(matches!(&found[0].source, MountSource::Directory(path) if path.ends_with("shared/deep")));
+        assert!(matches!(&found[0].source, ResolvedSource::Directory(path) if path.ends_with("shared/deep")));
         for path in ["out", "out/etc"] {
             let refused = points(dir.path(), vec![mount(&shared.join(path), "/x")]);
             assert!(matches!(refused, Err(SpecError::Mount { .. })), "{path}");

@@ -3,7 +3,8 @@
 use coracle_images::{ReadError, Store};
 use futures::future::BoxFuture;
 
-use crate::host::{Host, HostError};
+use crate::code::Compilations;
+use crate::engine::HostError;
 use crate::program::ProgramError;
 
 /// An image cannot be compiled.
@@ -39,9 +40,9 @@ pub fn compile<'a>(images: &'a Store, name: &'a str) -> BoxFuture<'a, Result<(),
 
 async fn compile_inner(images: &Store, name: &str) -> Result<(), CompileError> {
     let found = images.resolve(name).ok_or_else(|| CompileError::NoImage(name.to_owned()))?;
-    let host = Host::shared()?;
+    let loader = Compilations::shared()?.loader(images, "");
     for module in images.image(&found)?.modules {
-        let compiled = host.load_or_compile(images, &module.digest, "").await;
+        let compiled = loader.load(module.digest).await;
         let failed =
             |error: ProgramError| CompileError::Module { path: module.path, reason: error.to_string() };
         compiled.map_err(failed)?;

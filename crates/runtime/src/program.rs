@@ -1,10 +1,12 @@
 //! A module made ready to run: compiled (or taken from the code cache) and linked. Done once per module and process;
 //! every container of the image starts from it.
 
-use std::sync::OnceLock;
+use std::fs::File;
+use std::os::fd::AsRawFd as _;
+use std::os::unix::fs::FileExt as _;
 use std::time::Duration;
 
-use coracle_images::{CodeCache, CompilationTarget, Digest, ModuleInfo};
+use coracle_images::Digest;
 use coracle_network::BoundSocket;
 use coracle_util::budget::{Exhausted, Reservation};
 use wasmtime::component::Component;
@@ -47,8 +49,6 @@ pub(crate) struct Origin {
     pub(crate) is_cached: bool,
     /// How long compiling or loading took.
     pub(crate) load_time: Duration,
-    /// The module's metadata, parsed on first use.
-    pub(crate) info: OnceLock<Option<Box<ModuleInfo>>>,
     /// The memory of the loaded code, which is charged to the node because pods share it.
     pub(crate) memory: Reservation,
 }
@@ -111,7 +111,7 @@ impl Command {
 }
 
 /// Identifies a program: a module and its entry point.
-#[derive(Debug, Clone, PartialEq, Eq, Hash)]
+#[derive(Debug, Clone, PartialEq, Eq, Hash, serde::Serialize, serde::Deserialize)]
 pub(crate) struct ProgramSource {
     pub(crate) module: Digest,
     /// The function that starts it in place of `_start`.
@@ -154,6 +154,9 @@ pub(crate) enum ProgramError {
     NoEntryPoint,
     #[error("unsupported entry point {0}: {1}")]
     UnsupportedEntryPoint(String, &'static str),
+    /// Reported by the node to a worker.
+    #[error("{0}")]
+    Node(String),
     #[error(transparent)]
     Read(#[from] coracle_images::ReadError),
 }
@@ -161,7 +164,27 @@ pub(crate) enum ProgramError {
 impl ProgramError {
     /// Whether the failure is worth remembering: it would recur, and is not caused by a name that a guest chose.
     pub(crate) fn is_permanent(&self) -> bool {
-        !matches!(self, Self::Function(..) | Self::Interrupted(_) | Self::OutOfMemory(_) | Self::Read(_))
+        !matches!(
+            self,
+            Self::Function(..) | Self::Interrupted(_) | Self::OutOfMemory(_) | Self::Node(_) | Self::Read(_)
+        )
+    }
+}
+
+/// Compiled code that the node has verified.
+pub(crate) enum NativeCode {
+    Bytes(Vec<u8>),
+    /// A file that cannot change. All workers map the same one.
+    Shared {
+        file: File,
+        is_component: bool,
+    },
+}
+
+impl NativeCode {
+    /// The memory that this process needs for its own copy, in bytes.
+    pub(crate) fn private_bytes(&self) -> u64 {
+        if let Self::Bytes(bytes) = self { bytes.len() as u64 } else { 0 }
     }
 }
 
@@ -284,15 +307,6 @@ fn link_error(error: wasmtime::Error) -> ProgramError {
 }
 
 impl Code {
-    /// The memory that it occupies, in bytes.
-    pub(crate) fn bytes(&self) -> u64 {
-        let image = match self {
-            Self::Component(component) => component.image_range(),
-            Self::Module(module) => module.image_range(),
-        };
-        (image.end.addr() - image.start.addr()) as u64
-    }
-
     /// The engine that has loaded it.
     pub(crate) fn engine(&self) -> &Engine {
         match self {
@@ -309,43 +323,38 @@ impl Code {
         crate::engine::compile(engine, wasm).map_err(|error| ProgramError::Compile(format!("{error:#}")))
     }
 
-    /// Loads code compiled by Coracle, locally or on a server, and stores it in the cache.
+    /// Loads code into the pooled engine if it fits. Blocking.
     ///
     /// # Errors
-    /// If the code is incompatible with this engine.
-    pub(crate) fn load_and_cache(
-        engines: &Engines,
-        code: &[u8],
-        cache: &CodeCache,
-        module: &Digest,
-        target: &CompilationTarget,
-    ) -> Result<Self, ProgramError> {
-        let loaded =
-            Self::load(engines, code).map_err(|error| ProgramError::Interrupted(format!("{error:#}")))?;
-        // A failed cache write only costs a recompilation later.
-        if let Err(error) = cache.put(module, target, code) {
-            tracing::warn!(%module, %error, "failed to cache compiled code");
+    /// If the code cannot be mapped.
+    pub(crate) fn load(engines: &Engines, code: &NativeCode) -> Result<Self, ProgramError> {
+        let load = |engine| match code {
+            NativeCode::Bytes(bytes) => Self::from_bytes(engine, bytes),
+            NativeCode::Shared { file, is_component } => Self::from_file(engine, file, *is_component),
+        };
+        let loaded = load(&engines.pooled).or_else(|_| load(&engines.on_demand));
+        loaded.map_err(|error| ProgramError::Interrupted(format!("{error:#}")))
+    }
+
+    fn from_file(engine: &Engine, file: &File, is_component: bool) -> wasmtime::Result<Self> {
+        // wasmtime maps a component only by path. Where Landlock is missing, seccomp must deny all paths.
+        let path = format!("/proc/self/fd/{}", file.as_raw_fd());
+        if is_component && File::open(&path).is_err() {
+            let mut bytes = vec![0; usize::try_from(file.metadata()?.len())?];
+            file.read_exact_at(&mut bytes, 0)?;
+            return Self::from_bytes(engine, &bytes);
         }
-        Ok(loaded)
+        #[expect(unsafe_code, reason = "only code compiled by Coracle is deserialized")]
+        // SAFETY: as in `from_bytes`. The node has also sealed the file against changes.
+        unsafe {
+            match is_component {
+                true => Component::deserialize_file(engine, path).map(Self::Component),
+                false => Module::deserialize_open_file(engine, file.try_clone()?).map(Self::Module),
+            }
+        }
     }
 
-    /// Loads compiled code from the cache; `None` if it is missing or unusable.
-    pub(crate) fn from_cached(
-        engines: &Engines,
-        cache: &CodeCache,
-        module: &Digest,
-        target: &CompilationTarget,
-    ) -> Option<Self> {
-        let code = Self::load(engines, &cache.get(module, target)?);
-        code.inspect_err(|error| tracing::warn!(%module, %error, "failed to load cached code; recompiling"))
-            .ok()
-    }
-
-    fn load(engines: &Engines, code: &[u8]) -> wasmtime::Result<Self> {
-        Self::deserialize(&engines.pooled, code).or_else(|_| Self::deserialize(&engines.on_demand, code))
-    }
-
-    fn deserialize(engine: &Engine, code: &[u8]) -> wasmtime::Result<Self> {
+    pub(crate) fn from_bytes(engine: &Engine, code: &[u8]) -> wasmtime::Result<Self> {
         let kind = Engine::detect_precompiled(code);
         #[expect(unsafe_code, reason = "only code compiled by Coracle is deserialized")]
         // SAFETY: the bytes come from an engine of this identity, by way of a child process, of the cache, which

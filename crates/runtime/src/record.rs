@@ -171,7 +171,8 @@ impl Records {
         };
         let journal = Journal::write(&path, &recovered).map_err(io_error(&path))?;
         Ok(Self {
-            dir: dir.to_path_buf(),
+            // Workers are granted access by canonical path.
+            dir: dir.canonicalize().map_err(io_error(dir))?,
             open: Mutex::new(Some(OpenFiles { journal, _lock: lock })),
             recovered: Mutex::new(recovered),
         })

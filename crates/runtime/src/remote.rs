@@ -77,7 +77,7 @@ pub enum TargetError {
 /// A module was not cross-compiled.
 #[derive(Debug, thiserror::Error)]
 pub enum CrossCompileError {
-    /// The binary did not call [`compile_if_child`](crate::compile_if_child) at startup.
+    /// The binary did not call [`run_if_child`](crate::run_if_child) at startup.
     #[error("this binary cannot start compiler processes")]
     Unavailable,
     /// The compiler process failed.

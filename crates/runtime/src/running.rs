@@ -1,81 +1,135 @@
-//! A running container of either kind: WebAssembly guests, or a host command.
+//! A container that runs in this process: WebAssembly guests, or a host command.
 
+use std::future::ready;
 use std::sync::{Arc, Weak};
+use std::time::Duration;
 
-use crate::exec::{ExecError, ExecProcess, LoadingCommand};
+use futures::future::BoxFuture;
+
+use crate::backend::{ContainerLimits, RunningContainer, SessionKind};
+use crate::error::NodeError;
+use crate::exec::{ExecError, Output, PendingExec};
 use crate::host_container::HostContainer;
+use crate::process::Signals;
 use crate::profile;
 use crate::stdio::Console;
+use crate::streaming::{CommandSession, RequestedStreams, SessionTarget, serve_command};
+use crate::usage::Usage;
 use crate::workload::Workload;
 
 /// What runs in a container.
-#[derive(Debug, Clone)]
 pub(crate) enum Running {
     Guest(Arc<Workload>),
     Host(Arc<HostContainer>),
 }
 
-/// An accepted exec request. It does not keep an exited container alive.
-pub(crate) enum PendingExec {
-    Guest(Weak<Workload>, LoadingCommand),
-    Host(Weak<HostContainer>, Vec<String>),
-    /// A request for a profile. A host command has no workload.
-    Profile(Option<Weak<Workload>>, Vec<String>),
+impl RunningContainer for Running {
+    fn set_limits(&self, limits: ContainerLimits) -> BoxFuture<'_, Result<(), NodeError>> {
+        if let Some(workload) = self.workload() {
+            workload.account().set_limits(&limits.resources);
+            workload.account().pod().update_sum(limits.pod_memory_sum);
+        }
+        Box::pin(ready(Ok(())))
+    }
+
+    fn reopen_log(&self) -> BoxFuture<'_, Result<(), NodeError>> {
+        Box::pin(ready(self.console().log().reopen().map_err(NodeError::Log)))
+    }
+
+    fn usage(&self) -> BoxFuture<'_, Option<Usage>> {
+        Box::pin(ready(self.workload().map(|workload| Usage::of(workload))))
+    }
+
+    fn exec_sync(
+        &self,
+        args: Vec<String>,
+        timeout: Option<Duration>,
+    ) -> BoxFuture<'_, Result<Output, NodeError>> {
+        Box::pin(async move { Ok(self.prepare_exec(args, false, false)?.await?.output(timeout).await?) })
+    }
+
+    fn open_session(
+        &self,
+        kind: SessionKind,
+        requested: RequestedStreams,
+    ) -> BoxFuture<'_, Result<CommandSession, NodeError>> {
+        let RequestedStreams { stdin, tty, .. } = requested;
+        Box::pin(async move {
+            let command = match kind {
+                SessionKind::Attach { stdin_once } => return Ok(self.attach_session(stdin_once, requested)),
+                SessionKind::Exec(args) if profile::is_requested(&args) => self.prepare_profile(args, tty),
+                SessionKind::Exec(args) => self.prepare_exec(args, stdin, tty)?,
+            };
+            Ok(session(requested, || SessionTarget::Exec(command)))
+        })
+    }
 }
 
 impl Running {
-    pub(crate) fn console(&self) -> &Arc<Console> {
+    fn workload(&self) -> Option<&Arc<Workload>> {
+        if let Self::Guest(workload) = self { Some(workload) } else { None }
+    }
+
+    fn console(&self) -> &Arc<Console> {
         match self {
             Self::Guest(workload) => workload.console(),
             Self::Host(container) => container.console(),
         }
     }
 
+    fn signals(&self) -> &Signals {
+        match self {
+            Self::Guest(workload) => workload.signals(),
+            Self::Host(container) => container.signals(),
+        }
+    }
+
+    fn attach_session(&self, stdin_once: bool, requested: RequestedStreams) -> CommandSession {
+        let (console, signals) = (Arc::downgrade(self.console()), self.signals().clone());
+        session(requested, move || match console.upgrade() {
+            Some(console) => {
+                SessionTarget::Attach { attachment: console.attach(), console, signals, stdin_once }
+            }
+            None => SessionTarget::Gone,
+        })
+    }
+
     /// Checks that the container can execute `args`. Does not wait for the program to compile, which can take
     /// longer than the kubelet and the API server wait for a response.
-    ///
-    /// # Errors
-    /// If its image has no such program, or its image rule does not allow exec.
-    pub(crate) fn prepare_exec(&self, args: Vec<String>) -> Result<PendingExec, ExecError> {
+    fn prepare_exec(&self, args: Vec<String>, stdin: bool, tty: bool) -> Result<PendingExec, ExecError> {
         match self {
             Self::Guest(workload) => {
-                let command = workload.resolve_command(args)?;
+                let (command, workload) = (workload.resolve_command(args)?, Arc::downgrade(workload));
                 command.check()?;
-                Ok(PendingExec::Guest(Arc::downgrade(workload), command))
+                Ok(Box::pin(async move {
+                    let command = command.load().await?;
+                    upgrade(&workload)?.execute(command, stdin, tty)
+                }))
             }
             Self::Host(container) if !container.allows_exec() => Err(ExecError::NotAllowed),
             Self::Host(_) if args.is_empty() => Err(ExecError::NoCommand),
-            Self::Host(container) => Ok(PendingExec::Host(Arc::downgrade(container), args)),
+            Self::Host(container) => {
+                let container = Arc::downgrade(container);
+                Ok(Box::pin(async move { upgrade(&container)?.execute(args, stdin, tty) }))
+            }
         }
     }
 
     /// Accepts a request for a profile. Its arguments are checked when it starts.
-    pub(crate) fn prepare_profile(&self, args: Vec<String>) -> PendingExec {
-        match self {
-            Self::Guest(workload) => PendingExec::Profile(Some(Arc::downgrade(workload)), args),
-            Self::Host(_) => PendingExec::Profile(None, args),
-        }
+    fn prepare_profile(&self, args: Vec<String>, tty: bool) -> PendingExec {
+        let workload = self.workload().map(Arc::downgrade);
+        Box::pin(async move { profile::start(workload.as_ref().map(upgrade).transpose()?, args, tty) })
     }
 }
 
-impl PendingExec {
-    /// Starts the process, with piped standard streams, once its program has compiled.
-    ///
-    /// # Errors
-    /// If the container has exited or has too many processes, or the program is not executable.
-    pub(crate) async fn start(self, stdin: bool, tty: bool) -> Result<ExecProcess, ExecError> {
-        match self {
-            Self::Guest(workload, command) => {
-                let command = command.load().await?;
-                workload.upgrade().ok_or(ExecError::Exited)?.execute(command, stdin, tty)
-            }
-            Self::Host(container, args) => {
-                container.upgrade().ok_or(ExecError::Exited)?.execute(args, stdin, tty)
-            }
-            Self::Profile(workload, args) => {
-                let workload = workload.map(|workload| workload.upgrade().ok_or(ExecError::Exited));
-                profile::start(workload.transpose()?, args, tty)
-            }
-        }
-    }
+/// `target` is called when the client has connected.
+fn session(
+    requested: RequestedStreams,
+    target: impl FnOnce() -> SessionTarget + Send + 'static,
+) -> CommandSession {
+    Box::new(move |io, framing, version| Box::pin(serve_command(io, framing, version, requested, target())))
+}
+
+fn upgrade<T>(container: &Weak<T>) -> Result<Arc<T>, ExecError> {
+    container.upgrade().ok_or(ExecError::Exited)
 }

@@ -13,8 +13,12 @@ use futures::future::BoxFuture;
 use tokio_util::sync::CancellationToken;
 use tonic::service::Routes;
 
-use crate::host::{Host, HostError};
+use crate::account::Capacity;
+use crate::backend::Backend;
+use crate::code::Compilations;
+use crate::engine::HostError;
 use crate::host_container::HostCommandRunner;
+use crate::isolation::{ConfinementError, Isolation};
 use crate::metrics::AccountMetrics;
 use crate::node::{NodeRuntime, NodeSettings};
 use crate::record::{Records, StateError};
@@ -34,6 +38,8 @@ pub struct Config {
     pub socket: PathBuf,
     /// Directory for sandbox and container records; created if missing.
     pub state_dir: PathBuf,
+    /// Where guests run.
+    pub isolation: Isolation,
     /// Whether to accept privileged containers. Like others, they get their host mounts and nothing more.
     pub allow_privileged: bool,
     /// Reaches the cluster's key-value stores. Without it, guests can open only stores with another back end.
@@ -63,6 +69,9 @@ pub enum Error {
     /// Guests cannot run here.
     #[error(transparent)]
     Host(#[from] HostError),
+    /// Full confinement is required and not available.
+    #[error(transparent)]
+    Confinement(#[from] ConfinementError),
     /// The state directory cannot be used.
     #[error(transparent)]
     State(#[from] StateError),
@@ -81,13 +90,16 @@ impl Service {
     /// # Errors
     /// When guests cannot run here, or the state directory cannot be used.
     pub fn new(config: Config, images: impl Into<Puller>, fabric: Fabric) -> Result<Self, Error> {
-        let host = Host::shared()?;
-        let _metrics = config.metrics.register(Component::Kubelet, HostMetrics(Arc::clone(&host)));
+        let confinement = config.isolation.condition()?;
+        let (backend, compilations) = (config.isolation.backend()?, Compilations::shared()?);
+        let source = HostMetrics { backend: Arc::clone(&backend), compilations: Arc::clone(&compilations) };
+        let _metrics = config.metrics.register(Component::Kubelet, source);
         let records = Records::open(&config.state_dir)?;
         let stop = CancellationToken::new();
         let cri = Arc::new(Cri {
             node: NodeRuntime::new(
-                host,
+                backend,
+                compilations,
                 images.into(),
                 fabric.clone(),
                 records,
@@ -99,6 +111,7 @@ impl Service {
                 },
             ),
             state_dir: config.state_dir,
+            confinement,
             streaming: StreamingServer::new(stop.clone()),
             shutdown: stop.clone(),
         });
@@ -111,6 +124,12 @@ impl Service {
     pub fn services(&self) -> Services {
         let (runtime, images) = (Arc::clone(&self.cri), Arc::clone(&self.cri));
         Services { runtime, images, network: Channel::Direct(self.routes.clone()) }
+    }
+
+    /// What the guests of all nodes in this process can use together.
+    #[must_use]
+    pub fn capacity(&self) -> Capacity {
+        self.cri.node.backend.account().capacity
     }
 
     /// Serves until `shutdown`, then kills all guests.
@@ -146,13 +165,17 @@ impl Service {
     }
 }
 
-struct HostMetrics(Arc<Host>);
+struct HostMetrics {
+    backend: Arc<dyn Backend>,
+    compilations: Arc<Compilations>,
+}
 
 impl Source for HostMetrics {
     fn collect<'a>(&'a self, exposition: &'a mut Exposition) -> BoxFuture<'a, ()> {
         Box::pin(async move {
-            exposition.add(self.0.metrics());
-            exposition.add(&AccountMetrics::of(self.0.account()));
+            let usage = self.backend.budget_usage().await;
+            exposition.add(&self.compilations.metrics);
+            exposition.add(&AccountMetrics::of(self.backend.account(), &usage));
         })
     }
 }

@@ -13,9 +13,9 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 
 use coracle_host_interfaces::{Grants, Variables};
-use coracle_images::Image;
 use coracle_spin::{App, AppError, Component, Settings};
 
+use crate::backend::GuestImage;
 use crate::files::ContainerFs;
 use crate::program::{Program, ProgramSource};
 use crate::spec::GuestSpec;
@@ -55,7 +55,8 @@ pub(crate) enum SpinError {
 }
 
 /// Returns the part of an application that the container runs, and sets the port.
-pub(crate) fn configure(app: &Arc<App>, spec: &mut GuestSpec) -> Result<Arc<App>, SpinError> {
+pub(crate) fn configure(manifest: &[u8], spec: &mut GuestSpec) -> Result<Arc<App>, SpinError> {
+    let app = App::from_json(manifest)?;
     spec.port = match variable(spec, "SPIN_HTTP_LISTEN_ADDR") {
         Some(text) => {
             text.parse::<SocketAddr>().map_err(|_| SpinError::ListenAddress(text.to_owned()))?.port()
@@ -66,12 +67,12 @@ pub(crate) fn configure(app: &Arc<App>, spec: &mut GuestSpec) -> Result<Arc<App>
         Some(list) => {
             Ok(Arc::new(app.retain_components(&list.split(',').map(str::trim).collect::<Vec<_>>())?))
         }
-        None => Ok(Arc::clone(app)),
+        None => Ok(Arc::new(app)),
     }
 }
 
 /// Returns the program of each component, in order.
-pub(crate) fn sources(app: &App, image: &Image) -> Result<Vec<ProgramSource>, SpinError> {
+pub(crate) fn sources(app: &App, image: &GuestImage) -> Result<Vec<ProgramSource>, SpinError> {
     let source = |component: &Component| {
         let module = image.modules.iter().find(|module| module.path == component.id);
         Ok(ProgramSource::new(module.ok_or_else(|| SpinError::Missing(component.id.clone()))?.digest, ""))
@@ -84,7 +85,7 @@ impl SpinApp {
     pub(crate) fn new(
         app: Arc<App>,
         programs: Vec<Arc<Program>>,
-        image: &Image,
+        image: &GuestImage,
         spec: &GuestSpec,
         files: &ContainerFs,
     ) -> Result<Self, SpinError> {

@@ -6,6 +6,7 @@
 mod node;
 mod pod;
 mod requests;
+mod usage;
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicI64, AtomicU64, Ordering};
@@ -18,7 +19,8 @@ use crate::cpu::Cpu;
 pub use node::Capacity;
 pub(crate) use node::NodeAccount;
 pub(crate) use pod::PodAccount;
-pub(crate) use requests::RequestStats;
+pub(crate) use requests::{BUCKETS as REQUEST_BUCKETS, RequestStats};
+pub(crate) use usage::{BudgetUsage, REASONS, RESOURCES};
 
 /// A container's resource usage and limits.
 #[derive(Debug)]

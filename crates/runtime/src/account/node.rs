@@ -15,7 +15,7 @@ const RESERVED_BYTES_MIN: u64 = 96 << 20;
 const NAMESPACE_WEIGHT: u64 = 4;
 
 /// What guests can use on this machine.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
 pub struct Capacity {
     /// Memory, in bytes.
     pub memory_bytes: u64,
@@ -93,6 +93,15 @@ impl NodeAccount {
         })
     }
 
+    /// Kills the container that the OOM killer would choose first.
+    pub(crate) fn kill_one(&self) {
+        let containers: Vec<_> = self.containers.lock().iter().filter_map(Weak::upgrade).collect();
+        let candidates = containers.iter().filter(|account| !account.oom_killed().is_cancelled());
+        if let Some(victim) = candidates.max_by_key(|account| oom_rank(account)) {
+            victim.oom_killed().cancel();
+        }
+    }
+
     /// Makes a container a candidate for the OOM killer.
     pub(crate) fn register(&self, account: &Arc<Account>) {
         let mut containers = self.containers.lock();
@@ -101,6 +110,11 @@ impl NodeAccount {
         }
         containers.push(Arc::downgrade(account));
     }
+}
+
+/// Containers with a higher rank are killed first.
+fn oom_rank(account: &Account) -> (i64, u64, u64) {
+    (account.oom_score_adj(), account.pod().budget().used(Resource::Memory), account.memory_bytes())
 }
 
 /// Kills containers until `missing` bytes will be free: lowest QoS class first, and within a class the pod that uses
@@ -113,10 +127,7 @@ fn reclaim(containers: &[Weak<Account>], requester: &Budget, missing: u64) -> bo
         // Its QoS class is unknown, as when a pod starts or code is loaded.
         candidates.retain(|account| account.memory_limit().is_none());
     }
-    candidates.sort_by_cached_key(|account| {
-        let pod_bytes = account.pod().budget().used(Resource::Memory);
-        std::cmp::Reverse((account.oom_score_adj(), pod_bytes, account.memory_bytes()))
-    });
+    candidates.sort_by_cached_key(|account| std::cmp::Reverse(oom_rank(account)));
     let mut released: u64 = dying.iter().map(|account| account.memory_bytes()).sum();
     let mut victims = Vec::new();
     for candidate in candidates.iter().take_while(|account| !is_requester(account)) {

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 /// Latency histogram buckets: the upper bound in milliseconds, and the Prometheus `le` label. The last is
 /// unbounded.
-const BUCKETS: [(u64, &str); 11] = [
+pub(crate) const BUCKETS: [(u64, &str); 11] = [
     (1, "0.001"),
     (5, "0.005"),
     (10, "0.01"),

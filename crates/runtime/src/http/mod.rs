@@ -11,7 +11,7 @@ mod unfinished;
 pub(crate) use bounds::{bound_stored_data, bound_stored_data_p3};
 pub(crate) use outgoing::{HttpClient, OutgoingHttp};
 pub(crate) use spin::{LocalService, SpinEgress};
-pub(crate) use trust::TrustStore;
+pub(crate) use trust::{NODE_CERTIFICATES, TrustStore};
 pub(crate) use unfinished::abort_bodies;
 
 /// Records a response in `span`, which then lasts until the body is dropped.

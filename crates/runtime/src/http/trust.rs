@@ -23,6 +23,10 @@ const CLUSTERS_MAX: usize = 4;
 /// Lazily built TLS configurations with the node's CAs plus a cluster CA, keyed by that CA's PEM.
 static NODE_CONFIGS: Mutex<Vec<(String, Arc<ClientConfig>)>> = Mutex::const_new(Vec::new());
 
+/// Returns the node's CAs as PEM, in a process that cannot read them itself. Blocking.
+pub(crate) static NODE_CERTIFICATES: std::sync::OnceLock<fn() -> io::Result<String>> =
+    std::sync::OnceLock::new();
+
 /// A container's trusted CAs, loaded on its first HTTPS request.
 pub(crate) struct TrustStore {
     files: Option<ContainerFs>,
@@ -95,9 +99,11 @@ async fn node_config(cluster_ca: String) -> io::Result<Arc<ClientConfig>> {
         return Ok(Arc::clone(config));
     }
     let authorities = cluster_ca.clone();
-    let config =
-        spawn_blocking(move || with_alpn(coracle_pki::tls::public_client_with_ca(None, &authorities)))
-            .await?;
+    let config = spawn_blocking(move || {
+        let from_node = NODE_CERTIFICATES.get().map(|load| load()).transpose()?.unwrap_or_default();
+        with_alpn(coracle_pki::tls::public_client_with_ca(None, &(from_node + &authorities)))
+    })
+    .await?;
     if cache.len() == CLUSTERS_MAX {
         cache.remove(0);
     }

@@ -5,21 +5,20 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use coracle_cri::runtime::v1 as cri;
-use coracle_images::Reference;
+use coracle_images::{ModuleInfo, Reference};
 use parking_lot::Mutex;
 use tokio::sync::watch;
 
-use super::launch::PreparedContainer;
+use super::launch::{HostPaths, PreparedContainer};
 use crate::account::Account;
 use crate::account::PodAccount;
+use crate::backend::RunningContainer;
 use crate::exit::Exit;
 use crate::process::Signals;
 use crate::record::ContainerRecord;
-use crate::running::Running;
-use crate::workload::Workload;
+use crate::usage::Usage;
 
 /// A container. Of its configuration only the resource limits ever change.
-#[derive(Debug)]
 pub(crate) struct Container {
     pub(crate) id: String,
     pub(crate) sandbox_id: String,
@@ -31,14 +30,21 @@ pub(crate) struct Container {
     pub(crate) created_at: i64,
     /// On the host; none when the sandbox has no log directory.
     pub(crate) log_path: Option<PathBuf>,
+    /// Holds only the limits. The backend has the account that guests are charged to.
     pub(crate) account: Arc<Account>,
+    /// As last measured.
+    pub(super) usage: Mutex<Usage>,
+    /// Empty unless the container runs.
+    pub(super) paths: Mutex<HostPaths>,
+    /// The main module's metadata, parsed on first use.
+    pub(crate) module_info: tokio::sync::OnceCell<Option<Box<ModuleInfo>>>,
     pub(crate) resources: Mutex<cri::LinuxContainerResources>,
     pub(crate) signals: Signals,
     /// Built by CreateContainer and consumed by StartContainer; no larger than what a running container
     /// holds. `None` after a runtime restart.
     pub(super) prepared: Mutex<Option<PreparedContainer>>,
     /// Set while the container runs.
-    pub(super) running: Mutex<Option<Running>>,
+    pub(super) running: Mutex<Option<Arc<dyn RunningContainer>>>,
     pub(super) phase: watch::Sender<Phase>,
 }
 
@@ -109,6 +115,9 @@ impl Container {
             signals: Signals::default(),
             prepared: Mutex::new(None),
             running: Mutex::new(None),
+            usage: Mutex::default(),
+            paths: Mutex::default(),
+            module_info: Default::default(),
             phase: watch::Sender::new(phase),
             config,
         }
@@ -139,15 +148,22 @@ impl Container {
     }
 
     /// What runs in the container, while it runs.
-    pub(crate) fn running(&self) -> Option<Running> {
+    pub(crate) fn running(&self) -> Option<Arc<dyn RunningContainer>> {
         self.running.lock().clone()
     }
 
-    /// The container's WebAssembly workload, while it runs.
-    pub(crate) fn workload(&self) -> Option<Arc<Workload>> {
-        match self.running()? {
-            Running::Guest(workload) => Some(workload),
-            Running::Host(_) => None,
+    /// The usage as of the last [`Self::measure`], or of the exit.
+    pub(crate) fn usage(&self) -> Usage {
+        self.usage.lock().clone()
+    }
+
+    /// Updates the usage of a running container.
+    pub(crate) async fn measure(&self) {
+        let Some(running) = self.running() else { return };
+        if let Some(usage) = running.usage().await
+            && let Some(_still_running) = &*self.running.lock()
+        {
+            *self.usage.lock() = usage;
         }
     }
 

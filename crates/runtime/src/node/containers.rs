@@ -7,20 +7,18 @@ use std::time::Duration;
 use coracle_cri::runtime::v1::{
     ContainerConfig, ContainerEventType, LinuxContainerResources, PodSandboxConfig,
 };
-use coracle_host_interfaces::keyvalue::cluster;
 
-use super::launch::PreparedContainer;
+use super::launch::{HostPaths, PreparedContainer};
 use super::{Container, NodeError, NodeRuntime, OBJECTS_MAX, Phase, Sandbox, new_id, now_ns};
+use crate::backend::{ContainerLimits, KILL_TIMEOUT, RunningContainer, StartOptions, Started};
 use crate::exit::Exit;
-use crate::log::ContainerLog;
 use crate::record::ContainerRecord;
 use crate::running::Running;
 use crate::spec::{SpecError, refuse_host_access};
-use crate::stdio::Console;
-use crate::workload::{InstanceTemplate, Sockets, Workload};
+use crate::usage::Usage;
 
-/// How long a killed guest may take to exit: a tick, plus one bulk-memory instruction.
-const KILL_TIMEOUT: Duration = Duration::from_secs(10);
+/// How long to wait for a killed container. It leaves time to kill a worker that has failed to stop it.
+const EXIT_TIMEOUT: Duration = KILL_TIMEOUT.saturating_add(Duration::from_secs(5));
 
 impl NodeRuntime {
     /// Creates a container. Problems with its image or configuration are reported now, not at start.
@@ -69,7 +67,7 @@ impl NodeRuntime {
     fn check_name(&self, sandbox: &Sandbox, config: &ContainerConfig) -> Result<(), NodeError> {
         let metadata = config.metadata.as_ref().ok_or(SpecError::Missing("container metadata"))?;
         if self.containers.read().len() >= OBJECTS_MAX {
-            return Err(NodeError::TooMany);
+            return Err(NodeError::TooMany(OBJECTS_MAX));
         }
         let mut siblings = sandbox.containers().into_iter();
         match siblings.find(|c| c.config.metadata.as_ref() == Some(metadata)) {
@@ -92,32 +90,37 @@ impl NodeRuntime {
         }
         let _guard = StartGuard(&container);
         let sandbox = self.sandbox(&container.sandbox_id)?;
-        if let Some(selected) = self.host_command_for(&container.config, &sandbox.config)? {
-            let host = self.prepare_host_command(&selected, &container, &sandbox)?;
-            let guard = self.mark_running(&container, Running::Host(Arc::clone(&host)))?;
-            tokio::spawn(async move { guard.finish(host.run().await) });
-            return Ok(());
-        }
-        let prepared =
-            container.signals.kill.run_until_cancelled(self.prepare_workload(&container, &sandbox)).await;
-        let stopped = || NodeError::WrongState(format!("container {} is being stopped", container.id));
-        let (workload, sockets) = prepared.ok_or_else(stopped)??;
-        let guard = self.mark_running(&container, Running::Guest(Arc::clone(&workload)))?;
-        self.host.guest_runtime().spawn(async move { guard.finish(workload.run(sockets).await) });
+        let (Started { container: running, exit }, paths) =
+            match self.host_command_for(&container.config, &sandbox.config)? {
+                Some(selected) => {
+                    let host = self.prepare_host_command(&selected, &container, &sandbox)?;
+                    let container = Arc::new(Running::Host(Arc::clone(&host)));
+                    (
+                        Started { container, exit: Box::pin(async { (host.run().await, None) }) },
+                        HostPaths::default(),
+                    )
+                }
+                None => {
+                    let stopped =
+                        || NodeError::WrongState(format!("container {} is being stopped", container.id));
+                    let started =
+                        container.signals.kill.run_until_cancelled(self.start_guest(&container, &sandbox));
+                    started.await.ok_or_else(stopped)??
+                }
+            };
+        let guard = self.mark_running(&container, running)?;
+        *container.paths.lock() = paths;
+        tokio::spawn(async move { guard.finish(exit.await) });
         Ok(())
     }
 
-    async fn prepare_workload(
-        &self,
+    async fn start_guest(
+        self: &Arc<Self>,
         container: &Container,
         sandbox: &Sandbox,
-    ) -> Result<(Arc<Workload>, Sockets), NodeError> {
-        let net = sandbox
-            .net()
-            .ok_or_else(|| NodeError::WrongState(format!("pod sandbox {} is not ready", sandbox.id)))?;
-        sandbox.update_memory_limit();
+    ) -> Result<(Started, HostPaths), NodeError> {
         let prepared = container.prepared.lock().take();
-        let PreparedContainer { image, main, spec, files } = match prepared {
+        let PreparedContainer { created, paths } = match prepared {
             Some(prepared) => prepared,
             // Created before a runtime restart, or an earlier start failed.
             None => {
@@ -127,36 +130,19 @@ impl NodeRuntime {
             }
         };
         let telemetry = crate::telemetry::for_container(&self.telemetry, &container.config, &sandbox.config);
-        let log = ContainerLog::open(container.log_path.as_deref()).map_err(NodeError::Log)?;
-        let log = log.with_logger(telemetry.logger.clone());
-        let workload = Arc::new(Workload::new(InstanceTemplate {
-            host: Arc::clone(&self.host),
-            images: self.images.clone(),
-            image,
-            main,
-            cluster: self.cluster_client(sandbox),
-            spec,
-            files,
-            net,
-            account: Arc::clone(&container.account),
+        let options = StartOptions {
+            limits: update_limits(container, sandbox),
             signals: container.signals.clone(),
-            console: Console::new(log, container.config.stdin, container.config.tty),
             telemetry,
-        }));
-        let sockets = workload.open_sockets()?;
-        Ok((workload, sockets))
-    }
-
-    fn cluster_client(&self, sandbox: &Sandbox) -> Option<cluster::Client> {
-        let (transport, pod) = (self.cluster.clone()?, sandbox.config.metadata.as_ref()?);
-        Some(cluster::Client::new(transport, &pod.namespace, &pod.name, &pod.uid))
+        };
+        Ok((created.start(options).await?, paths))
     }
 
     /// Returns a guard for the container's task, which records the exit even if the task panics or is dropped.
     fn mark_running(
         self: &Arc<Self>,
         container: &Arc<Container>,
-        running: Running,
+        running: Arc<dyn RunningContainer>,
     ) -> Result<ExitGuard, NodeError> {
         let started_at = now_ns();
         *container.running.lock() = Some(running);
@@ -187,7 +173,7 @@ impl NodeRuntime {
             container.signals.kill.cancel();
             let settled = phase.wait_for(|phase| *phase != Phase::Starting);
             // A start that outlasts the timeout is handled below, or by the next call.
-            let _ = tokio::time::timeout(KILL_TIMEOUT, settled).await;
+            let _ = tokio::time::timeout(EXIT_TIMEOUT, settled).await;
         }
         if !container.is_running() {
             return Ok(());
@@ -203,7 +189,7 @@ impl NodeRuntime {
             }
         }
         container.signals.kill.cancel();
-        if exits_within(KILL_TIMEOUT).await {
+        if exits_within(EXIT_TIMEOUT).await {
             return Ok(());
         }
         Err(NodeError::WrongState(format!("timed out waiting for container {} to exit", container.id)))
@@ -231,7 +217,7 @@ impl NodeRuntime {
     }
 
     /// Updates the resource limits of a container that has not exited.
-    pub(crate) fn update_resources(
+    pub(crate) async fn update_resources(
         &self,
         id: &str,
         update: &LinuxContainerResources,
@@ -245,17 +231,20 @@ impl NodeRuntime {
             merge_resources(&mut resources, update);
             container.account.set_limits(&resources);
         }
-        self.sandbox(&container.sandbox_id)?.update_memory_limit();
+        let limits = update_limits(&container, &*self.sandbox(&container.sandbox_id)?);
+        if let Some(running) = container.running() {
+            running.set_limits(limits).await?;
+        }
         Ok(self.records.put_container(&container.to_record())?)
     }
 
     /// Reopens a container's log file after rotation.
-    pub(crate) fn reopen_log(&self, id: &str) -> Result<(), NodeError> {
+    pub(crate) async fn reopen_log(&self, id: &str) -> Result<(), NodeError> {
         let container = self.container(id)?;
-        if !container.is_running() {
+        let Some(running) = container.running() else {
             return Err(NodeError::WrongState(format!("container {} is not running", container.id)));
-        }
-        container.running().map_or(Ok(()), |running| running.console().log().reopen()).map_err(NodeError::Log)
+        };
+        running.reopen_log().await
     }
 
     /// Kills all guests and waits for them, without recording their exits. After a restart they are reported
@@ -278,6 +267,8 @@ impl NodeRuntime {
             );
         }
         self.records.release();
+        self.sandboxes.write().clear();
+        let _ = tokio::time::timeout(timeout, self.backend.shut_down()).await;
     }
 }
 
@@ -301,20 +292,23 @@ struct ExitGuard {
     node: Arc<NodeRuntime>,
     container: Arc<Container>,
     started_at: i64,
-    exit: Option<Exit>,
+    exit: Option<(Exit, Option<Usage>)>,
 }
 
 impl ExitGuard {
-    fn finish(mut self, exit: Exit) {
+    fn finish(mut self, exit: (Exit, Option<Usage>)) {
         self.exit = Some(exit);
     }
 }
 
 impl Drop for ExitGuard {
     fn drop(&mut self) {
-        let exit = self.exit.take().unwrap_or_else(Exit::lost);
+        let (exit, usage) = self.exit.take().unwrap_or_else(|| (Exit::lost(), None));
         tracing::debug!(container = %self.container.id, code = exit.code, reason = %exit.reason, "exited");
         self.container.running.lock().take();
+        *self.container.paths.lock() = HostPaths::default();
+        let usage = usage.unwrap_or_else(|| self.container.usage());
+        *self.container.usage.lock() = usage.after_exit();
         let exited = Phase::Exited { started_at: self.started_at, finished_at: now_ns(), exit };
         // Persist before notifying anyone, unless the node no longer tracks the container.
         let is_tracked = self.node.containers.read().contains_key(&self.container.id);
@@ -334,6 +328,14 @@ impl Drop for ExitGuard {
         if is_tracked {
             self.node.emit_container_event(&self.container, ContainerEventType::ContainerStoppedEvent);
         }
+    }
+}
+
+/// Applies a container's limits to its pod, and returns both for the backend.
+fn update_limits(container: &Container, sandbox: &Sandbox) -> ContainerLimits {
+    ContainerLimits {
+        pod_memory_sum: sandbox.update_memory_limit(),
+        resources: container.resources.lock().clone(),
     }
 }
 

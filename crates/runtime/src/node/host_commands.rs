@@ -6,12 +6,11 @@ use coracle_cri::runtime::v1::{ContainerConfig, PodSandboxConfig};
 use coracle_cri::{HOST_COMMAND_RULE, MEMORY_VOLUMES};
 
 use super::{Container, NodeError, NodeRuntime, Sandbox};
-use crate::files::{MountPoint, MountSource};
 use crate::host_container::{
     HostCommandError, HostCommandRequest, HostCommandRunner, HostContainer, HostMount,
 };
 use crate::log::ContainerLog;
-use crate::mounts::MountResolver;
+use crate::mounts::{ResolvedMount, ResolvedSource};
 use crate::stdio::Console;
 
 /// Characters of the container's ID in the name of its directory. The path is kept short, since that of a Unix
@@ -51,22 +50,14 @@ impl NodeRuntime {
         container: &Container,
         sandbox: &Sandbox,
     ) -> Result<Arc<HostContainer>, NodeError> {
-        let net = sandbox
-            .net()
-            .ok_or_else(|| NodeError::WrongState(format!("pod sandbox {} is not ready", sandbox.id)))?;
+        let net = sandbox.net()?;
         let mut config = container.config.clone();
         // A host process cannot reach the runtime's memory, so it gets the kubelet's directory of such a volume.
         config.annotations.remove(MEMORY_VOLUMES);
-        let resolver = MountResolver {
-            images: &self.images,
-            volumes: &sandbox.volumes,
-            upper_dir: &self.records.files_dir(&container.id),
-            is_guest_writable: &|directory| self.is_guest_writable(directory),
-        };
         let telemetry = crate::telemetry::for_container(&self.telemetry, &container.config, &sandbox.config);
         let log = ContainerLog::open(container.log_path.as_deref()).map_err(NodeError::Log)?;
         let log = log.with_logger(telemetry.logger);
-        let mounts = resolver.mount_points(&config)?.into_iter().map(host_mount);
+        let mounts = self.resolve_mounts(&container.id, &config)?.into_iter().map(host_mount);
         let command = selected.runner.prepare(HostCommandRequest {
             rule: selected.rule,
             namespace: selected.namespace,
@@ -82,11 +73,11 @@ impl NodeRuntime {
     }
 }
 
-fn host_mount(mount: MountPoint) -> Result<HostMount, HostCommandError> {
-    let MountPoint { target, source, .. } = mount;
+fn host_mount(mount: ResolvedMount) -> Result<HostMount, HostCommandError> {
+    let ResolvedMount { target, source, .. } = mount;
     match source {
-        MountSource::Directory(source) | MountSource::File(source) => Ok(HostMount { target, source }),
-        MountSource::HostDevice(device) => Ok(HostMount { target, source: device.path }),
+        ResolvedSource::Directory(source) | ResolvedSource::File(source) => Ok(HostMount { target, source }),
+        ResolvedSource::HostDevice(device) => Ok(HostMount { target, source: device.path }),
         _ => Err(HostCommandError::UnsupportedMount(target)),
     }
 }

@@ -14,7 +14,6 @@ use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use coracle_cri::COMPILING;
 use coracle_cri::runtime::v1::PodSandboxMetadata;
 use coracle_host_interfaces::keyvalue::cluster::Transport;
 use coracle_images::{Puller, Store};
@@ -27,20 +26,19 @@ pub(crate) use container::{Container, Phase};
 pub(crate) use events::Events;
 pub(crate) use sandbox::Sandbox;
 
-use crate::exec::ExecError;
-use crate::host::Host;
-use crate::host_container::{HostCommandError, HostCommandRunner};
-use crate::program::ProgramError;
+use crate::backend::Backend;
+use crate::code::Compilations;
+use crate::error::NodeError;
+use crate::host_container::HostCommandRunner;
 use crate::record::{Records, StateError};
-use crate::spec::SpecError;
-use crate::streaming::StreamingError;
 
 /// Maximum sandboxes, and maximum containers, per node, including exited ones.
 const OBJECTS_MAX: usize = 50_000;
 
 /// The runtime's state for one node.
 pub(crate) struct NodeRuntime {
-    pub(crate) host: Arc<Host>,
+    pub(crate) backend: Arc<dyn Backend>,
+    pub(crate) compilations: Arc<Compilations>,
     pub(crate) images: Store,
     /// Pulls images into the store.
     pub(crate) puller: Puller,
@@ -67,46 +65,10 @@ pub(crate) struct NodeSettings {
     pub(crate) telemetry: Telemetry,
 }
 
-/// An operation was rejected or failed.
-#[derive(Debug, thiserror::Error)]
-pub(crate) enum NodeError {
-    #[error("{kind} {id:?} does not exist")]
-    NotFound { kind: &'static str, id: String },
-    #[error("ambiguous {kind} ID {id:?}: specify a longer prefix")]
-    Ambiguous { kind: &'static str, id: String },
-    #[error("{kind} {name:?} already exists with ID {id}")]
-    Exists { kind: &'static str, name: String, id: String },
-    #[error("{0}")]
-    WrongState(String),
-    #[error("image {0:?} is not on this node: load it with `coracle image load`")]
-    NoImage(String),
-    #[error("the node has reached the limit of {OBJECTS_MAX} sandboxes or containers")]
-    TooMany,
-    #[error(transparent)]
-    Spec(#[from] SpecError),
-    #[error("invalid Spin application: {0}")]
-    Spin(#[from] crate::spin::SpinError),
-    #[error("image {image:?}: {source}")]
-    Program { image: String, source: Arc<ProgramError> },
-    #[error("{COMPILING}{0}")]
-    Compiling(String),
-    #[error(transparent)]
-    Network(#[from] coracle_network::Error),
-    #[error(transparent)]
-    Exec(#[from] ExecError),
-    #[error(transparent)]
-    HostCommand(#[from] HostCommandError),
-    #[error(transparent)]
-    Streaming(#[from] StreamingError),
-    #[error("failed to write container log: {0}")]
-    Log(std::io::Error),
-    #[error(transparent)]
-    State(#[from] StateError),
-}
-
 impl NodeRuntime {
     pub(crate) fn new(
-        host: Arc<Host>,
+        backend: Arc<dyn Backend>,
+        compilations: Arc<Compilations>,
         puller: Puller,
         fabric: Fabric,
         records: Records,
@@ -114,7 +76,8 @@ impl NodeRuntime {
     ) -> Arc<Self> {
         let NodeSettings { allows_privileged, cluster, host_commands, telemetry } = settings;
         let node = Arc::new(Self {
-            host,
+            backend,
+            compilations,
             images: puller.store().clone(),
             puller,
             fabric,

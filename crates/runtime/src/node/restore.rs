@@ -61,11 +61,11 @@ impl NodeRuntime {
                 .ok()
         });
         // The limits were validated when the sandbox was created.
-        let account = PodAccount::new(&config, self.host.account());
+        let account = PodAccount::new(&config, self.backend.account());
         Sandbox::from_record(
             record,
             net,
-            account.unwrap_or_else(|_| PodAccount::unlimited("", self.host.account())),
+            account.unwrap_or_else(|_| PodAccount::unlimited("", self.backend.account())),
         )
     }
 

@@ -1,20 +1,18 @@
 //! One pod's sandbox: its configuration and network attachment.
 
-use std::collections::HashMap;
 use std::fmt;
 use std::sync::Arc;
 
 use coracle_cri::runtime::v1 as cri;
 use coracle_network::PodNet;
 use coracle_util::budget::Resource;
+use futures::future::BoxFuture;
 use parking_lot::Mutex;
-use tokio::time::Instant;
+use tokio::task::JoinSet;
 
-use super::Container;
+use super::{Container, NodeError};
 use crate::account::PodAccount;
-use crate::files::Volumes;
-use crate::host::SharedCompilation;
-use crate::program::ProgramSource;
+use crate::backend::Pod;
 use crate::record::SandboxRecord;
 
 /// A sandbox. Its configuration never changes.
@@ -26,14 +24,20 @@ pub(crate) struct Sandbox {
     /// The pod IP; kept after the pod is detached from the network.
     pub(crate) ip: String,
     /// Set while the sandbox is ready.
-    pub(super) net: Mutex<Option<PodNet>>,
-    pub(crate) volumes: Arc<Volumes>,
+    ready: Mutex<Option<Ready>>,
     /// Pod-level limits and usage, shared by its containers.
     pub(crate) account: Arc<PodAccount>,
     /// Its containers, oldest first.
     pub(super) containers: Mutex<Vec<Arc<Container>>>,
-    /// Compilations that the sandbox keeps alive, and when each was first requested.
-    compilations: Mutex<HashMap<ProgramSource, (Instant, SharedCompilation)>>,
+}
+
+/// What a sandbox releases when it stops.
+struct Ready {
+    net: PodNet,
+    /// Created for the first guest.
+    pod: Option<Arc<dyn Pod>>,
+    /// The compilations of the images that were pulled for the sandbox.
+    compilations: JoinSet<()>,
 }
 
 impl fmt::Debug for Sandbox {
@@ -51,39 +55,35 @@ impl Sandbox {
             runtime_handler: record.runtime_handler,
             created_at: record.created_at,
             ip: record.ip,
-            net: Mutex::new(net),
-            volumes: Arc::new(Volumes::new(account.budget().clone())),
+            ready: Mutex::new(net.map(|net| Ready { net, pod: None, compilations: JoinSet::new() })),
             account: Arc::new(account),
             containers: Mutex::default(),
-            compilations: Mutex::default(),
         }
     }
 
-    /// Keeps a compilation alive while the sandbox is ready. Returns the first attempt and its start time, so
-    /// that a failure between calls is reported rather than silently retried.
-    pub(crate) fn retain_compilation(
-        &self,
-        source: &ProgramSource,
-        program: SharedCompilation,
-    ) -> (Instant, SharedCompilation) {
-        let mut compilations = self.compilations.lock();
-        let first = compilations.get(source).cloned().unwrap_or_else(|| (Instant::now(), program));
-        if self.is_ready() {
-            compilations.insert(source.clone(), first.clone());
+    /// Keeps a compilation alive while the sandbox is ready.
+    pub(crate) fn retain_compilation(&self, compilation: BoxFuture<'static, ()>) {
+        if let Some(Ready { compilations, .. }) = &mut *self.ready.lock() {
+            while compilations.try_join_next().is_some() {}
+            compilations.spawn(compilation);
         }
-        first
     }
 
-    /// Stops keeping a compilation alive.
-    pub(super) fn release_compilation(&self, source: &ProgramSource) {
-        self.compilations.lock().remove(source);
+    /// Returns the backend's pod, from `create` at the first call. Fails unless the sandbox is ready.
+    pub(super) fn pod(&self, create: impl FnOnce() -> Arc<dyn Pod>) -> Result<Arc<dyn Pod>, NodeError> {
+        self.if_ready(|ready| Arc::clone(ready.pod.get_or_insert_with(create)))
+    }
+
+    fn if_ready<T>(&self, get: impl FnOnce(&mut Ready) -> T) -> Result<T, NodeError> {
+        let not_ready = || NodeError::WrongState(format!("pod sandbox {} is not ready", self.id));
+        self.ready.lock().as_mut().map(get).ok_or_else(not_ready)
     }
 
     /// Marks the sandbox not ready and returns its network to detach; `None` if already done.
     pub(super) fn mark_not_ready(&self) -> Option<PodNet> {
-        let net = self.net.lock().take();
-        self.compilations.lock().clear();
-        net
+        let ready = self.ready.lock().take();
+        self.containers().iter().for_each(|container| drop(container.prepared.lock().take()));
+        ready.map(|ready| ready.net)
     }
 
     pub(super) fn to_record(&self) -> SandboxRecord {
@@ -97,12 +97,14 @@ impl Sandbox {
         }
     }
 
-    /// Adapts the pod's memory limit to that of its containers, which can be resized.
-    pub(super) fn update_memory_limit(&self) {
+    /// Adapts the pod's memory limit to that of its containers, which can be resized. Returns their sum.
+    pub(super) fn update_memory_limit(&self) -> u64 {
         let containers = self.containers();
         let live = containers.iter().filter(|container| !container.has_ended());
         let limits = live.filter_map(|container| container.account.budget().limit(Resource::Memory));
-        self.account.update_sum(limits.fold(0, u64::saturating_add));
+        let sum = limits.fold(0, u64::saturating_add);
+        self.account.update_sum(sum);
+        sum
     }
 
     /// Its containers, oldest first.
@@ -110,12 +112,13 @@ impl Sandbox {
         self.containers.lock().clone()
     }
 
-    pub(crate) fn net(&self) -> Option<PodNet> {
-        self.net.lock().clone()
+    /// Fails unless the sandbox is ready.
+    pub(crate) fn net(&self) -> Result<PodNet, NodeError> {
+        self.if_ready(|ready| ready.net.clone())
     }
 
     pub(crate) fn is_ready(&self) -> bool {
-        self.net.lock().is_some()
+        self.ready.lock().is_some()
     }
 
     pub(crate) fn state(&self) -> cri::PodSandboxState {

@@ -28,7 +28,7 @@ impl NodeRuntime {
         let metadata = config.metadata.as_ref().ok_or(SpecError::Missing("sandbox metadata"))?;
         refuse_host_access(&config)?;
         if self.sandboxes.read().len() >= OBJECTS_MAX {
-            return Err(NodeError::TooMany);
+            return Err(NodeError::TooMany(OBJECTS_MAX));
         }
         let id = new_id();
         let name = sandbox_name(metadata);
@@ -56,7 +56,7 @@ impl NodeRuntime {
         config: PodSandboxConfig,
         handler: String,
     ) -> Result<Arc<Sandbox>, NodeError> {
-        let account = PodAccount::new(&config, self.host.account())?;
+        let account = PodAccount::new(&config, self.backend.account())?;
         let previous = annotation(&config, PREVIOUS_ADDRESS).parse().ok();
         let reattached = previous.and_then(|address| self.attach_network(&id, &config, Some(address)).ok());
         let net = reattached.map_or_else(|| self.attach_network(&id, &config, None), Ok)?;

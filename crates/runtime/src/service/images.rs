@@ -140,14 +140,11 @@ impl Cri {
         let working_dir = image.run.working_dir().as_deref().unwrap_or_default();
         let program = image.resolve_command(&command, coracle_images::PATH_DEFAULT, working_dir);
         let Ok(source) = program.map(|module| ProgramSource::new(module.digest, &command)) else { return };
-        // Kubelets pull the same image for pod after pod.
-        if self.node.host.has_program(&source) {
-            return;
-        }
         let namespace = sandbox.and_then(|config| config.metadata.as_ref()).map_or("", |it| &it.namespace);
-        let program = self.node.host.get_or_load_program(&self.node.images, source.clone(), namespace);
+        let code = self.node.compilations.loader(&self.node.images, namespace);
+        let Some(program) = self.node.backend.precompile(code, source) else { return };
         match sandbox.and_then(|config| self.node.sandbox_of(config)) {
-            Some(sandbox) => drop(sandbox.retain_compilation(&source, program)),
+            Some(sandbox) => sandbox.retain_compilation(program),
             // Errors are reported when a container is created.
             None => drop(tokio::spawn(program)),
         }

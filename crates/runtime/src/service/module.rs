@@ -1,33 +1,29 @@
 //! Module details in a verbose ContainerStatus: imports, compilation and instance counts.
 
 use std::collections::HashMap;
-use std::sync::Arc;
 
-use coracle_images::ModuleInfo;
+use coracle_images::{ModuleInfo, Store};
 use serde_json::json;
 
 use crate::node::Container;
 
 /// The container's `info` map; empty unless it is running.
-pub(super) async fn info(container: &Container) -> HashMap<String, String> {
-    let Some(workload) = container.workload() else { return HashMap::new() };
-    let Some(program) = workload.program().map(Arc::clone) else { return HashMap::new() };
-    let images = workload.images().clone();
-    let (is_cached, load_time) = (program.origin.is_cached, program.origin.load_time);
+pub(super) async fn info(container: &Container, images: Store) -> HashMap<String, String> {
+    container.measure().await;
+    let usage = container.usage();
+    let Some(program) = usage.program else { return HashMap::new() };
     // Parsed lazily, since most modules are never inspected.
-    let module = tokio::task::spawn_blocking(move || {
-        let read = || ModuleInfo::of(&images.module(&program.origin.module).ok()?).ok().map(Box::new);
-        json!(program.origin.info.get_or_init(read))
-    });
-    let account = &container.account;
+    let read = move || ModuleInfo::of(&images.module(&program.module).ok()?).ok().map(Box::new);
+    let module =
+        container.module_info.get_or_init(|| async { tokio::task::spawn_blocking(read).await.ok()? }).await;
     let details = json!({
-        "module": module.await.unwrap_or_default(),
-        "instances": account.instances(),
-        "coldStarts": account.cold_starts(),
-        "warmStarts": account.warm_starts(),
-        "memoryBytes": account.memory_bytes(),
-        "memoryPeakBytes": account.memory_peak_bytes(),
-        "compilation": {"cached": is_cached, "seconds": load_time.as_secs_f64()},
+        "module": module,
+        "instances": usage.instances,
+        "coldStarts": usage.cold_starts,
+        "warmStarts": usage.warm_starts,
+        "memoryBytes": usage.memory_bytes,
+        "memoryPeakBytes": usage.memory_peak_bytes,
+        "compilation": {"cached": program.is_cached, "seconds": program.time.as_secs_f64()},
     });
     HashMap::from([(coracle_cri::MODULE_INFO.to_owned(), details.to_string())])
 }

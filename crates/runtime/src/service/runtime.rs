@@ -35,19 +35,23 @@ impl Cri {
         all.iter().filter(|c| filter::matches_container(filter, c)).map(|c| c.summary()).collect()
     }
 
-    fn container_stats(&self, filter: Option<&cri::ContainerStatsFilter>) -> Vec<cri::ContainerStats> {
-        let all = self.node.containers();
-        let running = all.iter().filter(|c| c.is_running());
-        running.filter(|c| filter::matches_container_stats(filter, c)).map(|c| stats::container(c)).collect()
+    async fn container_stats(&self, filter: Option<&cri::ContainerStatsFilter>) -> Vec<cri::ContainerStats> {
+        let mut containers = self.node.containers();
+        containers.retain(|c| c.is_running() && filter::matches_container_stats(filter, c));
+        stats::measure(&containers).await;
+        containers.iter().map(|c| stats::container(c)).collect()
     }
 
-    fn sandbox_stats(&self, filter: Option<&cri::PodSandboxStatsFilter>) -> Vec<cri::PodSandboxStats> {
-        let all = self.node.sandboxes();
-        let ready = all.iter().filter(|s| s.is_ready());
-        ready.filter(|s| filter::matches_sandbox_stats(filter, s)).map(|s| stats::sandbox(s)).collect()
+    async fn sandbox_stats(&self, filter: Option<&cri::PodSandboxStatsFilter>) -> Vec<cri::PodSandboxStats> {
+        let mut sandboxes = self.node.sandboxes();
+        sandboxes.retain(|s| s.is_ready() && filter::matches_sandbox_stats(filter, s));
+        let containers: Vec<_> = sandboxes.iter().flat_map(|s| s.containers()).collect();
+        stats::measure(&containers).await;
+        sandboxes.iter().map(|s| stats::sandbox(s)).collect()
     }
 
-    fn metrics(&self) -> Vec<cri::PodSandboxMetrics> {
+    async fn metrics(&self) -> Vec<cri::PodSandboxMetrics> {
+        stats::measure(&self.node.containers()).await;
         self.node.sandboxes().iter().map(|sandbox| stats::metrics(sandbox)).collect()
     }
 }
@@ -98,7 +102,7 @@ impl RuntimeService for Cri {
         }
         Ok(Response::new(cri::StatusResponse {
             status: Some(cri::RuntimeStatus {
-                conditions: vec![condition("RuntimeReady", true, "", ""), network],
+                conditions: vec![condition("RuntimeReady", true, "", ""), network, self.confinement.clone()],
             }),
             info,
             runtime_handlers: handlers.collect(),
@@ -263,7 +267,11 @@ impl RuntimeService for Cri {
         let container = self.node.container(&request.container_id)?;
         Ok(Response::new(cri::ContainerStatusResponse {
             status: Some(Container::status(&container)),
-            info: if request.verbose { super::module::info(&container).await } else { HashMap::new() },
+            info: if request.verbose {
+                super::module::info(&container, self.node.images.clone()).await
+            } else {
+                HashMap::new()
+            },
         }))
     }
 
@@ -273,7 +281,7 @@ impl RuntimeService for Cri {
     ) -> Reply<cri::UpdateContainerResourcesResponse> {
         let request = request.into_inner();
         let resources = request.linux.unwrap_or_default();
-        self.node.update_resources(&request.container_id, &resources)?;
+        self.node.update_resources(&request.container_id, &resources).await?;
         Ok(Response::new(cri::UpdateContainerResourcesResponse {}))
     }
 
@@ -281,7 +289,7 @@ impl RuntimeService for Cri {
         &self,
         request: Request<cri::ReopenContainerLogRequest>,
     ) -> Reply<cri::ReopenContainerLogResponse> {
-        self.node.reopen_log(&request.into_inner().container_id)?;
+        self.node.reopen_log(&request.into_inner().container_id).await?;
         Ok(Response::new(cri::ReopenContainerLogResponse {}))
     }
 
@@ -319,6 +327,7 @@ impl RuntimeService for Cri {
         request: Request<cri::ContainerStatsRequest>,
     ) -> Reply<cri::ContainerStatsResponse> {
         let container = self.node.container(&request.into_inner().container_id)?;
+        container.measure().await;
         let stats = Some(stats::container(&container));
         Ok(Response::new(cri::ContainerStatsResponse { stats }))
     }
@@ -327,7 +336,7 @@ impl RuntimeService for Cri {
         &self,
         request: Request<cri::ListContainerStatsRequest>,
     ) -> Reply<cri::ListContainerStatsResponse> {
-        let stats = Self::container_stats(self, request.into_inner().filter.as_ref());
+        let stats = Self::container_stats(self, request.into_inner().filter.as_ref()).await;
         Ok(Response::new(cri::ListContainerStatsResponse { stats }))
     }
 
@@ -335,7 +344,7 @@ impl RuntimeService for Cri {
         &self,
         request: Request<cri::StreamContainerStatsRequest>,
     ) -> Reply<ResponseStream<cri::StreamContainerStatsResponse>> {
-        let stats = Self::container_stats(self, request.into_inner().filter.as_ref());
+        let stats = Self::container_stats(self, request.into_inner().filter.as_ref()).await;
         let message = |container_stats| cri::StreamContainerStatsResponse { container_stats };
         Ok(Response::new(stream_chunks(stats, message)))
     }
@@ -345,6 +354,7 @@ impl RuntimeService for Cri {
         request: Request<cri::PodSandboxStatsRequest>,
     ) -> Reply<cri::PodSandboxStatsResponse> {
         let sandbox = self.node.sandbox(&request.into_inner().pod_sandbox_id)?;
+        stats::measure(&sandbox.containers()).await;
         let stats = Some(stats::sandbox(&sandbox));
         Ok(Response::new(cri::PodSandboxStatsResponse { stats }))
     }
@@ -353,7 +363,7 @@ impl RuntimeService for Cri {
         &self,
         request: Request<cri::ListPodSandboxStatsRequest>,
     ) -> Reply<cri::ListPodSandboxStatsResponse> {
-        let stats = self.sandbox_stats(request.into_inner().filter.as_ref());
+        let stats = self.sandbox_stats(request.into_inner().filter.as_ref()).await;
         Ok(Response::new(cri::ListPodSandboxStatsResponse { stats }))
     }
 
@@ -361,7 +371,7 @@ impl RuntimeService for Cri {
         &self,
         request: Request<cri::StreamPodSandboxStatsRequest>,
     ) -> Reply<ResponseStream<cri::StreamPodSandboxStatsResponse>> {
-        let stats = self.sandbox_stats(request.into_inner().filter.as_ref());
+        let stats = self.sandbox_stats(request.into_inner().filter.as_ref()).await;
         let message = |pod_sandbox_stats| cri::StreamPodSandboxStatsResponse { pod_sandbox_stats };
         Ok(Response::new(stream_chunks(stats, message)))
     }
@@ -399,7 +409,7 @@ impl RuntimeService for Cri {
         &self,
         _: Request<cri::ListPodSandboxMetricsRequest>,
     ) -> Reply<cri::ListPodSandboxMetricsResponse> {
-        let pod_metrics = self.metrics();
+        let pod_metrics = self.metrics().await;
         Ok(Response::new(cri::ListPodSandboxMetricsResponse { pod_metrics }))
     }
 
@@ -408,6 +418,6 @@ impl RuntimeService for Cri {
         _: Request<cri::StreamPodSandboxMetricsRequest>,
     ) -> Reply<ResponseStream<cri::StreamPodSandboxMetricsResponse>> {
         let message = |pod_sandbox_metrics| cri::StreamPodSandboxMetricsResponse { pod_sandbox_metrics };
-        Ok(Response::new(stream_chunks(self.metrics(), message)))
+        Ok(Response::new(stream_chunks(self.metrics().await, message)))
     }
 }

@@ -1,11 +1,13 @@
 //! Container and pod statistics: CPU time from guest threads' clocks, memory from linear memories and tables.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use coracle_cri::REQUESTS_FAILED;
 use coracle_cri::runtime::v1 as cri;
 use coracle_network::Traffic;
 
+use crate::account::REQUEST_BUCKETS;
 use crate::node::{Container, Sandbox, now_ns};
 
 /// Names of the metrics that ListPodSandboxMetrics reports.
@@ -34,7 +36,14 @@ const BUCKET_LABEL: &str = "le";
 const INTERFACE_LABEL: &str = "interface";
 const INTERFACE: &str = "eth0";
 
+/// Updates the usage that the other functions report.
+pub(super) async fn measure(containers: &[Arc<Container>]) {
+    let measurements: Vec<_> = containers.iter().map(|container| container.measure()).collect();
+    futures::future::join_all(measurements).await;
+}
+
 pub(super) fn container(container: &Container) -> cri::ContainerStats {
+    let usage = container.usage();
     cri::ContainerStats {
         attributes: Some(cri::ContainerAttributes {
             id: container.id.clone(),
@@ -42,9 +51,9 @@ pub(super) fn container(container: &Container) -> cri::ContainerStats {
             labels: container.config.labels.clone(),
             annotations: container.config.annotations.clone(),
         }),
-        cpu: Some(cpu(container.account.cpu().used())),
-        memory: Some(memory(container.account.memory_bytes(), container.account.memory_limit())),
-        writable_layer: Some(writable_layer(container)),
+        cpu: Some(cpu(usage.cpu_ns)),
+        memory: Some(memory(usage.memory_bytes, container.account.memory_limit())),
+        writable_layer: Some(writable_layer(usage.written_bytes)),
         swap: None,
         io: None,
     }
@@ -53,9 +62,9 @@ pub(super) fn container(container: &Container) -> cri::ContainerStats {
 pub(super) fn sandbox(sandbox: &Sandbox) -> cri::PodSandboxStats {
     let containers = sandbox.containers();
     let running = containers.iter().filter(|member| member.is_running());
-    let used = containers.iter().map(|member| member.account.cpu().used()).sum();
-    let bytes = containers.iter().map(|member| member.account.memory_bytes()).sum();
-    let processes = containers.iter().map(|member| member.account.instances()).sum();
+    let used = containers.iter().map(|member| member.usage().cpu_ns).fold(0, u64::saturating_add);
+    let bytes = containers.iter().map(|member| member.usage().memory_bytes).sum();
+    let processes = containers.iter().map(|member| member.usage().instances).sum();
     cri::PodSandboxStats {
         attributes: Some(cri::PodSandboxAttributes {
             id: sandbox.id.clone(),
@@ -90,8 +99,7 @@ fn network(traffic: &Traffic) -> cri::NetworkUsage {
 }
 
 /// Usage of the writable layer, which is deleted when the container exits.
-fn writable_layer(container: &Container) -> cri::FilesystemUsage {
-    let bytes = container.workload().map_or(0, |workload| workload.files().used_bytes());
+fn writable_layer(bytes: u64) -> cri::FilesystemUsage {
     cri::FilesystemUsage {
         timestamp: now_ns(),
         fs_id: None,
@@ -100,8 +108,7 @@ fn writable_layer(container: &Container) -> cri::FilesystemUsage {
     }
 }
 
-fn cpu(used: Duration) -> cri::CpuUsage {
-    let ns = u64::try_from(used.as_nanos()).unwrap_or(u64::MAX);
+fn cpu(ns: u64) -> cri::CpuUsage {
     cri::CpuUsage {
         timestamp: now_ns(),
         usage_core_nano_seconds: Some(cri::UInt64Value { value: ns }),
@@ -193,33 +200,31 @@ fn container_metrics(sandbox: &Sandbox, container: &Container) -> cri::Container
     let micros = |time: Duration| u64::try_from(time.as_micros()).unwrap_or(u64::MAX);
     let account = &container.account;
     let (quota, period) = account.cpu().quota();
-    let written = container.workload().map_or(0, |workload| workload.files().used_bytes());
+    let usage = container.usage();
     let mut metrics = vec![
-        row(CPU, cri::MetricType::Counter, account.cpu().used().as_secs()),
+        row(CPU, cri::MetricType::Counter, Duration::from_nanos(usage.cpu_ns).as_secs()),
         row(CPU_PERIOD, cri::MetricType::Gauge, micros(period)),
         row(CPU_SHARES, cri::MetricType::Gauge, account.cpu().shares()),
-        row(MEMORY, cri::MetricType::Gauge, account.memory_bytes()),
-        row(MEMORY_PEAK, cri::MetricType::Gauge, account.memory_peak_bytes()),
+        row(MEMORY, cri::MetricType::Gauge, usage.memory_bytes),
+        row(MEMORY_PEAK, cri::MetricType::Gauge, usage.memory_peak_bytes),
         row(MEMORY_LIMIT, cri::MetricType::Gauge, account.memory_limit().unwrap_or(0)),
-        row(OOM_EVENTS, cri::MetricType::Counter, account.oom_kills()),
-        row(FS_USAGE, cri::MetricType::Gauge, written),
-        row(INSTANCES, cri::MetricType::Gauge, account.instances()),
+        row(OOM_EVENTS, cri::MetricType::Counter, usage.oom_kills),
+        row(FS_USAGE, cri::MetricType::Gauge, usage.written_bytes),
+        row(INSTANCES, cri::MetricType::Gauge, usage.instances),
     ];
     // As in cAdvisor, a container without a quota has no periods.
     if let Some(quota) = quota {
-        let throttling = account.cpu().throttling();
         metrics.extend([
             row(CPU_QUOTA, cri::MetricType::Gauge, micros(quota)),
-            row(CPU_PERIODS, cri::MetricType::Counter, throttling.periods),
-            row(CPU_THROTTLED_PERIODS, cri::MetricType::Counter, throttling.throttled_periods),
-            row(CPU_THROTTLED_SECONDS, cri::MetricType::Counter, throttling.throttled_time.as_secs()),
+            row(CPU_PERIODS, cri::MetricType::Counter, usage.cpu_periods),
+            row(CPU_THROTTLED_PERIODS, cri::MetricType::Counter, usage.throttled_periods),
+            row(CPU_THROTTLED_SECONDS, cri::MetricType::Counter, usage.throttled_seconds),
         ]);
     }
-    let requests = account.requests();
     // Only HTTP components have request metrics.
-    if requests.buckets().any(|(_, count)| count > 0) {
-        metrics.push(row(REQUESTS_FAILED, cri::MetricType::Counter, requests.failed()));
-        metrics.extend(requests.buckets().map(|(bucket, count)| {
+    if usage.requests.iter().any(|count| *count > 0) {
+        metrics.push(row(REQUESTS_FAILED, cri::MetricType::Counter, usage.failed_requests));
+        metrics.extend(REQUEST_BUCKETS.into_iter().zip(usage.requests).map(|((_, bucket), count)| {
             let mut metric = row(REQUESTS, cri::MetricType::Counter, count);
             metric.label_values.push(bucket.to_owned());
             metric

@@ -6,13 +6,13 @@ use std::time::Duration;
 use coracle_cri::runtime::v1 as cri;
 
 use super::Cri;
-use crate::node::{Container, NodeError};
-use crate::profile;
-use crate::running::Running;
+use crate::backend::{RunningContainer, SessionKind};
+use crate::error::NodeError;
+use crate::node::Container;
 use crate::streaming::{RequestedStreams, Session};
 
 impl Cri {
-    fn running_container(&self, id: &str) -> Result<(Arc<Container>, Running), NodeError> {
+    fn running_container(&self, id: &str) -> Result<(Arc<Container>, Arc<dyn RunningContainer>), NodeError> {
         let container = self.node.container(id)?;
         let running = container.running().filter(|_| container.is_running());
         let running = running.ok_or_else(|| {
@@ -32,28 +32,21 @@ impl Cri {
         request: cri::ExecSyncRequest,
     ) -> Result<cri::ExecSyncResponse, NodeError> {
         let (_, running) = self.running_container(&request.container_id)?;
-        let command = running.prepare_exec(request.cmd)?;
         // Zero or less means no timeout.
         let timeout = u64::try_from(request.timeout).ok().filter(|seconds| *seconds > 0);
-        let output = command.start(false, false).await?.output(timeout.map(Duration::from_secs)).await?;
+        let output = running.exec_sync(request.cmd, timeout.map(Duration::from_secs)).await?;
         Ok(cri::ExecSyncResponse { stdout: output.stdout, stderr: output.stderr, exit_code: output.code })
     }
 
     pub(super) async fn exec_url(&self, request: cri::ExecRequest) -> Result<String, NodeError> {
         let (_, running) = self.running_container(&request.container_id)?;
-        // Resolve the command now, while a failure can still be reported as an HTTP status.
-        let command = if profile::is_requested(&request.cmd) {
-            running.prepare_profile(request.cmd)
-        } else {
-            running.prepare_exec(request.cmd)?
-        };
         let requested = RequestedStreams {
             stdin: request.stdin,
             stdout: request.stdout,
             stderr: request.stderr && !request.tty,
             tty: request.tty,
         };
-        let session = Session::Exec { command, requested };
+        let session = Session::Exec(running.open_session(SessionKind::Exec(request.cmd), requested).await?);
         Ok(self.streaming.issue_url(session).await?)
     }
 
@@ -67,8 +60,8 @@ impl Cri {
             tty,
         };
         let stdin_once = container.config.stdin_once;
-        let (console, signals) = (Arc::downgrade(running.console()), container.signals.clone());
-        let session = Session::Attach { console, signals, stdin_once, requested };
+        let session =
+            Session::Attach(running.open_session(SessionKind::Attach { stdin_once }, requested).await?);
         Ok(self.streaming.issue_url(session).await?)
     }
 
@@ -77,8 +70,7 @@ impl Cri {
         request: cri::PortForwardRequest,
     ) -> Result<String, NodeError> {
         let sandbox = self.node.sandbox(&request.pod_sandbox_id)?;
-        let not_ready = || NodeError::WrongState(format!("pod sandbox {} is not ready", sandbox.id));
-        let net = sandbox.net().ok_or_else(not_ready)?;
+        let net = sandbox.net()?;
         let ports = request.port.iter().map(|port| u16::try_from(*port).ok().filter(|port| *port > 0));
         let ports = ports.collect::<Option<Vec<u16>>>();
         let ports = ports.ok_or_else(|| {

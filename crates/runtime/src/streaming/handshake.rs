@@ -38,8 +38,8 @@ pub(super) enum Purpose {
 }
 
 /// How the connection is framed.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Framing {
+#[derive(Debug, Clone, Copy, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
+pub(crate) enum Framing {
     Spdy,
     WebSocket {
         /// Messages are text, and what they carry is in base64.

@@ -14,12 +14,13 @@ mod websocket;
 use std::collections::HashMap;
 use std::io;
 use std::net::{Ipv4Addr, SocketAddr};
-use std::sync::{Arc, Weak};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use coracle_http_server::{Body, Limits as HttpLimits, RequestBody};
 use coracle_network::{BoxIo, PodNet};
 use coracle_util::fair::{Gate, Limits, Socket};
+use futures::future::BoxFuture;
 use http::{Request, Response, StatusCode};
 use hyper_util::rt::TokioIo;
 use parking_lot::Mutex;
@@ -27,12 +28,9 @@ use tokio::net::TcpListener;
 use tokio::sync::OnceCell;
 use tokio_util::sync::CancellationToken;
 
-use crate::process::Signals;
-use crate::running::PendingExec;
-use crate::stdio::Console;
+pub(crate) use handshake::Framing;
 use handshake::{NegotiatedProtocol, Purpose, negotiate};
-pub(crate) use remote_command::RequestedStreams;
-use remote_command::SessionTarget;
+pub(crate) use remote_command::{RequestedStreams, SessionTarget, serve as serve_command};
 
 /// How long a streaming URL is valid.
 const TICKET_TTL: Duration = Duration::from_secs(60);
@@ -41,12 +39,15 @@ const TICKETS_MAX: usize = 1000;
 /// Maximum concurrent connections. Beyond it, those that have not presented a token are closed first.
 const CONNECTIONS_MAX: usize = 1024;
 
+/// Serves an exec or attach client, given its upgraded connection and the version of the remote command protocol.
+pub(crate) type CommandSession = Box<dyn FnOnce(BoxIo, Framing, u8) -> BoxFuture<'static, ()> + Send>;
+
 /// What a streaming URL connects to. Does not keep an exited container alive.
 pub(crate) enum Session {
     /// A new process in the container.
-    Exec { command: PendingExec, requested: RequestedStreams },
+    Exec(CommandSession),
     /// The container's main process.
-    Attach { console: Weak<Console>, signals: Signals, stdin_once: bool, requested: RequestedStreams },
+    Attach(CommandSession),
     /// Port forwarding. `ports` applies only to plain WebSockets; SPDY clients name a port per stream.
     PortForward { net: PodNet, ports: Vec<u16> },
 }
@@ -91,8 +92,8 @@ impl StreamingServer {
             return Err(StreamingError::TooMany);
         }
         let kind = match session {
-            Session::Exec { .. } => "exec",
-            Session::Attach { .. } => "attach",
+            Session::Exec(_) => "exec",
+            Session::Attach(_) => "attach",
             Session::PortForward { .. } => "portforward",
         };
         let path = format!("/{kind}/{secret}");
@@ -188,18 +189,8 @@ impl StreamingServer {
 }
 
 async fn serve(io: BoxIo, session: Session, protocol: &NegotiatedProtocol) {
-    let (target, requested) = match session {
-        Session::Exec { command, requested } => (Some(SessionTarget::Exec(command)), requested),
-        Session::Attach { console, signals, stdin_once, requested } => {
-            let target = |console: Arc<Console>| {
-                let attachment = console.attach();
-                SessionTarget::Attach { console, signals, stdin_once, attachment }
-            };
-            (console.upgrade().map(target), requested)
-        }
-        Session::PortForward { net, ports } => {
-            return port_forward::serve(io, protocol.framing, net, &ports).await;
-        }
-    };
-    remote_command::serve(io, protocol, requested, target.unwrap_or(SessionTarget::Gone)).await;
+    match session {
+        Session::Exec(serve) | Session::Attach(serve) => serve(io, protocol.framing, protocol.version).await,
+        Session::PortForward { net, ports } => port_forward::serve(io, protocol.framing, net, &ports).await,
+    }
 }

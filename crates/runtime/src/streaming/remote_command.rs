@@ -14,11 +14,11 @@ use serde_json::{Value, json};
 use tokio::time::{sleep, timeout};
 
 use super::channel::{Output, queue};
-use super::handshake::{Framing, NegotiatedProtocol};
+use super::handshake::Framing;
 use super::{spdy, websocket};
+use crate::exec::PendingExec;
 use crate::exit::Exit;
 use crate::process::Signals;
-use crate::running::PendingExec;
 use crate::stdio::{Attachment, Console, PIPE_BYTES, Pipe, Terminal, process_output};
 
 /// How long a client may take to open its streams.
@@ -39,7 +39,7 @@ const STDERR: u8 = 2;
 const ERROR: u8 = 3;
 
 /// The streams that a client requested.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
 pub(crate) struct RequestedStreams {
     pub(crate) stdin: bool,
     pub(crate) stdout: bool,
@@ -48,7 +48,7 @@ pub(crate) struct RequestedStreams {
 }
 
 /// What a session connects the client to.
-pub(super) enum SessionTarget {
+pub(crate) enum SessionTarget {
     Exec(PendingExec),
     Attach {
         console: Arc<Console>,
@@ -72,14 +72,14 @@ struct Client {
 }
 
 /// Serves one session until the client disconnects or the process exits.
-pub(super) async fn serve(
+pub(crate) async fn serve(
     io: BoxIo,
-    protocol: &NegotiatedProtocol,
+    framing: Framing,
+    version: u8,
     requested: RequestedStreams,
     target: SessionTarget,
 ) {
-    let version = protocol.version;
-    let Framing::WebSocket { base64 } = protocol.framing else {
+    let Framing::WebSocket { base64 } = framing else {
         let (mut streams, driver) = spdy::serve(io);
         let session = async move {
             match timeout(STREAMS_TIMEOUT, accept_streams(&mut streams, version, requested)).await {
@@ -181,8 +181,7 @@ async fn run_session(client: Client, version: u8, requested: RequestedStreams, t
 }
 
 async fn execute(client: &Client, requested: RequestedStreams, command: PendingExec) -> Result<Exit, String> {
-    let mut process =
-        command.start(requested.stdin, requested.tty).await.map_err(|error| error.to_string())?;
+    let mut process = command.await.map_err(|error| error.to_string())?;
     let (stdin, stdout, stderr) = (process.stdin.clone(), process.stdout.clone(), process.stderr.clone());
     let signals = process.signals.clone();
     let input = async {

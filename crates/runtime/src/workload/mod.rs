@@ -10,8 +10,8 @@ use std::sync::{Arc, Weak};
 
 use coracle_host_interfaces::keyvalue::cluster;
 use coracle_host_interfaces::{Context, Grants, Variables};
-use coracle_images::Image;
-use coracle_network::{BoundSocket, DestinationFilter, Inbound, Listener, PodNet};
+use coracle_images::Module;
+use coracle_network::{BoundSocket, DestinationFilter, Listener, PodNet};
 use coracle_telemetry::{ContainerTelemetry, InstanceTracer, Tracer};
 use coracle_util::budget::{Exhausted, Resource};
 use tokio_util::sync::CancellationToken;
@@ -20,6 +20,7 @@ use wasmtime_wasi::{WasiCtx, WasiCtxBuilder};
 
 use crate::account::Account;
 use crate::capabilities::ContainerAccess;
+use crate::code::CodeSource;
 use crate::exit::{Exit, KILLED, TERMINATED};
 use crate::files::ContainerFs;
 use crate::guest::{Capabilities, Guest};
@@ -40,8 +41,8 @@ const RANDOM_BYTES_MAX: u64 = 1 << 20;
 /// State shared by the instances of one container.
 pub(crate) struct Workload {
     host: Arc<Host>,
-    images: coracle_images::Store,
-    image: Image,
+    code: Arc<dyn CodeSource>,
+    modules: Vec<Module>,
     main: Main,
     spec: GuestSpec,
     files: ContainerFs,
@@ -49,7 +50,6 @@ pub(crate) struct Workload {
     context: Arc<Context>,
     grants: Arc<Grants>,
     net: PodNet,
-    inbound: Arc<Inbound>,
     console: Arc<Console>,
     /// Set if the node exports traces.
     tracer: Option<Tracer>,
@@ -75,8 +75,8 @@ pub(crate) enum Main {
 /// The template from which a container's instances are created.
 pub(crate) struct InstanceTemplate {
     pub(crate) host: Arc<Host>,
-    pub(crate) images: coracle_images::Store,
-    pub(crate) image: Image,
+    pub(crate) code: Arc<dyn CodeSource>,
+    pub(crate) modules: Vec<Module>,
     pub(crate) main: Main,
     pub(crate) cluster: Option<cluster::Client>,
     pub(crate) spec: GuestSpec,
@@ -111,8 +111,8 @@ impl Workload {
     pub(crate) fn new(parts: InstanceTemplate) -> Self {
         let InstanceTemplate {
             host,
-            images,
-            image,
+            code,
+            modules,
             main,
             cluster,
             spec,
@@ -127,9 +127,6 @@ impl Workload {
             tracing::debug!(%error, "failed to mount cgroup files in container");
         }
         host.account().register(&account);
-        let inbound = Arc::<Inbound>::default();
-        let net =
-            net.with_traffic_counter(Arc::clone(&account.pod().traffic)).with_inbound(Arc::clone(&inbound));
         let trust = TrustStore::new(Some(files.clone()), &spec.env);
         let http_client = HttpClient::new(net.clone(), trust, account.budget().clone());
         let console = Arc::new(console);
@@ -147,8 +144,8 @@ impl Workload {
         let process = Process::new(MAIN_PID, 0, spec.args.clone(), signals, account);
         Self {
             host,
-            images,
-            image,
+            code,
+            modules,
             main,
             http_client,
             context: Context::new(Arc::new(access)),
@@ -156,7 +153,6 @@ impl Workload {
             spec,
             files,
             net,
-            inbound,
             console,
             tracer,
             processes: ProcessTable::new(Arc::clone(&process)),
@@ -177,12 +173,13 @@ impl Workload {
         }
     }
 
-    pub(crate) fn images(&self) -> &coracle_images::Store {
-        &self.images
+    pub(crate) fn code(&self) -> &Arc<dyn CodeSource> {
+        &self.code
     }
 
-    pub(crate) fn image(&self) -> &Image {
-        &self.image
+    /// The modules of the container's image.
+    pub(crate) fn modules(&self) -> &[Module] {
+        &self.modules
     }
 
     pub(crate) fn spec(&self) -> &GuestSpec {
@@ -373,7 +370,7 @@ impl Workload {
     async fn wait_for_fatal_signal(&self) -> Exit {
         let exit = self.signals().wait_for_fatal().await;
         if exit.code == TERMINATED
-            && self.signals().kill.run_until_cancelled(self.inbound.drain()).await.is_none()
+            && self.signals().kill.run_until_cancelled(self.net.drain()).await.is_none()
         {
             return Exit::signalled(KILLED);
         }

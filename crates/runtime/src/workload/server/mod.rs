@@ -84,7 +84,7 @@ impl Server {
         let _kill = kill.clone().drop_guard();
         let drained = async {
             workload.signals().terminate.cancelled().await;
-            workload.inbound.drain().await;
+            workload.net.drain().await;
         };
         let outcome = tokio::select! {
             biased;

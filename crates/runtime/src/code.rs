@@ -1,0 +1,226 @@
+//! Gets the native code of a module: from the code cache, a server or the compiler. This is the node's task, since it
+//! holds the image store and the keys that verify code.
+
+use std::sync::{Arc, Weak};
+use std::time::Instant;
+use std::{fmt, thread};
+
+use coracle_images::{CompilationTarget, Digest, ModuleReport, Store};
+use futures::future::BoxFuture;
+use parking_lot::Mutex;
+use tokio::sync::{Semaphore, oneshot};
+use wasmtime::Engine;
+
+use crate::compile_queue::{CompileQueue, SMALL_BYTES_MAX};
+use crate::compiler::CompilerError;
+use crate::cost::CostError;
+use crate::engine::HostError;
+use crate::metrics::ModuleMetrics;
+use crate::program::{Code, NativeCode, ProgramError};
+use crate::remote::{self, RemoteCompiler};
+use crate::{compiler, cost, engine, instance_size};
+
+/// Modules and cached code that are read at a time, which bounds the memory of those that wait.
+const READING_MAX: usize = 2;
+/// Larger modules queue by their whole size, since estimating their cost takes several times that much memory.
+const ESTIMATED_BYTES_MAX: usize = 8 << 20;
+/// Where a process that runs guests gets their code.
+pub(crate) trait CodeSource: Send + Sync {
+    /// Returns a module's code, and whether it was in the code cache.
+    fn code(&self, module: Digest) -> BoxFuture<'_, Result<(NativeCode, bool), ProgramError>>;
+
+    /// See [`instance_size::estimate`].
+    fn instance_bytes(&self, module: Digest) -> BoxFuture<'_, Result<u64, ProgramError>>;
+
+    /// Records that a module was needed and already loaded.
+    fn count_reuse(&self) {}
+}
+
+/// The queues and metrics that all nodes in a process share.
+pub(crate) struct Compilations {
+    /// Never runs a guest.
+    engine: Engine,
+    target: CompilationTarget,
+    read_permits: Arc<Semaphore>,
+    queue: CompileQueue,
+    pub(crate) metrics: ModuleMetrics,
+}
+
+/// Gets the code of the modules in one store. It takes the turns of `namespace` in the compiler's queue.
+#[derive(Clone)]
+pub(crate) struct CodeLoader {
+    shared: Arc<Compilations>,
+    images: Store,
+    namespace: String,
+}
+
+static SHARED: Mutex<Weak<Compilations>> = Mutex::new(Weak::new());
+
+impl Compilations {
+    /// Returns those of this process, creating them if needed.
+    pub(crate) fn shared() -> Result<Arc<Self>, HostError> {
+        let mut shared = SHARED.lock();
+        if let Some(existing) = shared.upgrade() {
+            return Ok(existing);
+        }
+        let engine = Engine::new(&engine::compile_config())?;
+        let created = Arc::new(Self {
+            target: engine::target(&engine),
+            engine,
+            read_permits: Arc::new(Semaphore::new(READING_MAX)),
+            queue: CompileQueue::default(),
+            metrics: ModuleMetrics::default(),
+        });
+        *shared = Arc::downgrade(&created);
+        Ok(created)
+    }
+
+    pub(crate) fn loader(self: &Arc<Self>, images: &Store, namespace: &str) -> CodeLoader {
+        CodeLoader { shared: Arc::clone(self), images: images.clone(), namespace: namespace.to_owned() }
+    }
+}
+
+impl CodeSource for CodeLoader {
+    fn code(&self, module: Digest) -> BoxFuture<'_, Result<(NativeCode, bool), ProgramError>> {
+        Box::pin(async move {
+            let (code, is_cached) = self.load(module).await?;
+            Ok((NativeCode::Bytes(code), is_cached))
+        })
+    }
+
+    fn instance_bytes(&self, module: Digest) -> BoxFuture<'_, Result<u64, ProgramError>> {
+        Box::pin(self.read(move |loader| {
+            instance_size::estimate(&loader.images.module(&module)?)
+                .map_err(|error| ProgramError::Invalid(error.to_string()))
+        }))
+    }
+
+    fn count_reuse(&self) {
+        self.shared.metrics.loads.with(["memory"]).inc();
+    }
+}
+
+impl CodeLoader {
+    /// Returns a module's code, from the cache or freshly compiled, and whether it was cached.
+    ///
+    /// # Errors
+    /// If the module is invalid or too expensive to compile.
+    pub(crate) async fn load(&self, module: Digest) -> Result<(Vec<u8>, bool), ProgramError> {
+        let count = |source| self.shared.metrics.loads.with([source]).inc();
+        let cached =
+            self.read(move |loader| Ok(loader.images.code_cache().get(&module, &loader.shared.target)));
+        if let Some(code) = cached.await? {
+            count("disk");
+            return Ok((code, true));
+        }
+        if let Some(compiler) = remote::compiler() {
+            match self.compile_remotely(compiler, module).await {
+                Ok(code) => {
+                    count("server");
+                    return Ok((code, false));
+                }
+                Err(error) => {
+                    tracing::warn!(%module, %error, "failed to get compiled code from a server; compiling locally")
+                }
+            }
+        }
+        let code = self.compile(module).await?;
+        count("compiler");
+        Ok((code, false))
+    }
+
+    /// Runs `work`, which reads a large file. It holds a permit even if the caller is canceled.
+    async fn read<T: Send + 'static>(
+        &self,
+        work: impl FnOnce(&Self) -> Result<T, ProgramError> + Send + 'static,
+    ) -> Result<T, ProgramError> {
+        let (permit, loader) = (Arc::clone(&self.shared.read_permits).acquire_owned().await, self.clone());
+        in_thread(move || {
+            let _permit = permit;
+            work(&loader)
+        })
+        .await
+    }
+
+    async fn compile_remotely(
+        &self,
+        compiler: &dyn RemoteCompiler,
+        module: Digest,
+    ) -> Result<Vec<u8>, ProgramError> {
+        let code = compiler
+            .compile(&self.images, module, &remote::target_name(&self.shared.target))
+            .await
+            .map_err(|error| ProgramError::Compile(error.reason))?;
+        let loader = self.clone();
+        in_thread(move || {
+            // The server may have another version of wasmtime.
+            Code::from_bytes(&loader.shared.engine, &code)
+                .map_err(|error| compile_error(&format!("{error:#}")))?;
+            Ok(loader.cache(module, code))
+        })
+        .await
+    }
+
+    async fn compile(&self, module: Digest) -> Result<Vec<u8>, ProgramError> {
+        let code_bytes = self.read(move |loader| check_module(&loader.images.module(&module)?)).await?;
+        let _turn = self.shared.queue.wait(&self.namespace, code_bytes).await;
+        let images = self.images.clone();
+        let wasm = in_thread(move || Ok(images.module(&module)?)).await?;
+        let started_at = Instant::now();
+        let compiled = if compiler::is_available() {
+            compiler::compile(&wasm, None).await.map_err(|error| match error {
+                CompilerError::Rejected(reason) => ProgramError::Compile(reason),
+                CompilerError::Interrupted(reason) => ProgramError::Interrupted(reason),
+            })
+        } else {
+            let engine = self.shared.engine.clone();
+            in_thread(move || Code::compile(&engine, &wasm)).await
+        };
+        let result = if compiled.is_ok() { "success" } else { "error" };
+        self.shared.metrics.compilation.with([result]).observe(started_at.elapsed());
+        let (code, loader) = (compiled?, self.clone());
+        in_thread(move || Ok(loader.cache(module, code))).await
+    }
+
+    fn cache(&self, module: Digest, code: Vec<u8>) -> Vec<u8> {
+        // A failed cache write only costs a recompilation later.
+        if let Err(error) = self.images.code_cache().put(&module, &self.shared.target, &code) {
+            tracing::warn!(%module, %error, "failed to cache compiled code");
+        }
+        code
+    }
+}
+
+/// Returns the amount of code to queue a module by. Only a compiler process may try one that looks too expensive.
+fn check_module(wasm: &[u8]) -> Result<usize, ProgramError> {
+    if compiler::is_available() {
+        // This parser is bounded for any input, unlike the estimate.
+        ModuleReport::of(wasm).map_err(|error| ProgramError::Invalid(error.to_string()))?;
+        if wasm.len() > ESTIMATED_BYTES_MAX {
+            return Ok(wasm.len());
+        }
+    }
+    match cost::check_compile_cost(wasm) {
+        Ok(code_bytes) => Ok(code_bytes),
+        Err(CostError::Invalid(error)) => Err(ProgramError::Invalid(error.to_string())),
+        Err(_) if compiler::is_available() => Ok(wasm.len().max(SMALL_BYTES_MAX + 1)),
+        Err(error) => Err(error.into()),
+    }
+}
+
+/// Runs slow work on a dedicated thread.
+pub(crate) async fn in_thread<T: Send + 'static>(
+    work: impl FnOnce() -> Result<T, ProgramError> + Send + 'static,
+) -> Result<T, ProgramError> {
+    let (sender, receiver) = oneshot::channel();
+    let thread = thread::Builder::new().name("compile".to_owned()).spawn(move || {
+        // The caller may have been canceled; the code is cached regardless.
+        let _ = sender.send(work());
+    });
+    thread.map_err(|error| compile_error(&error))?;
+    receiver.await.map_err(|_| compile_error(&"the compiler panicked"))?
+}
+
+fn compile_error(reason: &dyn fmt::Display) -> ProgramError {
+    ProgramError::Interrupted(reason.to_string())
+}

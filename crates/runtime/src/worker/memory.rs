@@ -1,0 +1,113 @@
+//! Decides how much memory a worker may use, and which worker gives way when the node runs out.
+
+use std::time::Duration;
+
+/// What a worker may use besides its pods' allowance, in bytes: the engine, threads and unused instance slots.
+const BASE_BYTES: u64 = 64 << 20;
+
+/// Workers are killed outright once they exceed the node's capacity by one part in this many. The node's reserve is
+/// more than twice that.
+const HARD_MARGIN_DIVISOR: u64 = 16;
+
+/// About how many bytes a thread can touch in a millisecond.
+const BYTES_PER_MS: u64 = 1 << 20;
+
+/// The shortest and the longest time between two measurements, in milliseconds.
+const PERIOD_MS: (u64, u64) = (20, 1000);
+
+/// What the kernel reports about a process.
+#[derive(Debug, Default, PartialEq, Eq)]
+pub(super) struct Sample {
+    /// Anonymous memory, including swapped pages and page tables. Shared code is not anonymous.
+    pub(super) bytes: u64,
+    pub(super) threads: u64,
+}
+
+/// What to do about the worker at an index.
+#[derive(Debug, PartialEq, Eq)]
+pub(super) enum Relief {
+    KillContainer(usize),
+    KillWorker(usize),
+}
+
+impl Sample {
+    /// Parses `/proc/PID/status`. The kernel escapes line breaks in the name of the process.
+    pub(super) fn parse(status: &str) -> Self {
+        let field = |name| {
+            let value = status.lines().find_map(|line| line.strip_prefix(name)?.split_whitespace().next());
+            value.and_then(|value| value.parse::<u64>().ok()).unwrap_or(0)
+        };
+        Self {
+            bytes: (field("RssAnon:") + field("VmSwap:") + field("VmPTE:")) << 10,
+            threads: field("Threads:"),
+        }
+    }
+}
+
+/// The memory that a worker's pods and their code entitle it to, in bytes; `u64::MAX` if a pod has no limit.
+///
+/// Half of each limit is added for socket buffers and the arguments of host calls.
+pub(super) fn allowance(pod_limits: impl Iterator<Item = Option<u64>>, code_bytes: u64) -> u64 {
+    let pods = pod_limits.map(|limit| limit.map_or(u64::MAX, |bytes| bytes.saturating_add(bytes / 2)));
+    pods.fold(BASE_BYTES + code_bytes, u64::saturating_add)
+}
+
+/// The limit that follows `previous`. After a pod has left, it falls only as fast as the memory is released.
+pub(super) fn next_limit(previous: u64, allowance: u64, used: u64) -> u64 {
+    previous.min(used.saturating_add(allowance)).max(allowance)
+}
+
+/// Chooses among workers, given as the highest `oom_score_adj` of their containers and their size in bytes.
+pub(super) fn relieve(workers: &[(Option<i64>, u64)], capacity: u64) -> Option<Relief> {
+    let total: u64 = workers.iter().map(|(_, bytes)| bytes).sum();
+    // A worker without containers has nothing to lose.
+    let (index, (score, _)) =
+        workers.iter().enumerate().max_by_key(|(_, (score, bytes))| (score.unwrap_or(i64::MAX), *bytes))?;
+    match total.saturating_sub(capacity) {
+        0 => None,
+        excess if score.is_some() && excess <= capacity / HARD_MARGIN_DIVISOR => {
+            Some(Relief::KillContainer(index))
+        }
+        _ => Some(Relief::KillWorker(index)),
+    }
+}
+
+/// How long it takes to use up `headroom` bytes, and so when to measure again.
+pub(super) fn period(headroom: u64) -> Duration {
+    Duration::from_millis((headroom / BYTES_PER_MS).clamp(PERIOD_MS.0, PERIOD_MS.1))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn sample_excludes_shared_memory_and_ignores_the_name() {
+        let status = "Name:\tRssAnon: 0\nRssAnon:\t 8 kB\nRssShmem:\t99 kB\nVmPTE:\t2 kB\nVmSwap:\t1 kB\nThreads:\t4\n";
+        assert_eq!(Sample::parse(status), Sample { bytes: 11 << 10, threads: 4 });
+    }
+
+    #[test]
+    fn one_pod_without_a_limit_lifts_the_allowance() {
+        assert_eq!(allowance([Some(32 << 20), Some(64 << 20)].into_iter(), 1 << 20), 209 << 20);
+        assert_eq!(allowance([Some(32 << 20), None].into_iter(), 0), u64::MAX);
+    }
+
+    #[test]
+    fn limit_follows_released_memory_down_but_never_up() {
+        for (previous, used, expected) in
+            [(0, 500, 100), (100, 99, 100), (u64::MAX, 500, 600), (600, 5, 105), (105, 900, 105)]
+        {
+            assert_eq!(next_limit(previous, 100, used), expected, "{previous} {used}");
+        }
+    }
+
+    #[test]
+    fn pressure_hits_the_lowest_class_and_then_the_largest() {
+        let workers = [(Some(-997), 1000), (Some(1000), 200), (Some(1000), 400)];
+        assert_eq!(relieve(&workers, 1600), None);
+        assert_eq!(relieve(&workers, 1590), Some(Relief::KillContainer(2)));
+        assert_eq!(relieve(&workers, 1400), Some(Relief::KillWorker(2)));
+        assert_eq!(relieve(&[(Some(1000), 1000), (None, 5)], 1000), Some(Relief::KillWorker(1)));
+    }
+}

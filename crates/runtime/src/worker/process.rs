@@ -1,0 +1,229 @@
+//! What the node knows about one worker, and its calls to it.
+
+use std::collections::{HashMap, HashSet};
+use std::io;
+use std::os::fd::BorrowedFd;
+use std::path::PathBuf;
+use std::sync::atomic::{AtomicI64, Ordering};
+use std::sync::{Arc, OnceLock, Weak};
+use std::time::Duration;
+
+use coracle_file_broker::Grants;
+use coracle_images::Digest;
+use coracle_ipc::{Channel, is_violation};
+use futures::future::BoxFuture;
+use parking_lot::Mutex;
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+use tokio::sync::Semaphore;
+use tokio::task::JoinHandle;
+use tokio::time::{sleep, timeout};
+use tokio_util::sync::CancellationToken;
+use tonic::Code;
+
+use super::protocol::{MESSAGE_BYTES_MAX, Reply, WorkerCall};
+use super::shared_code::SharedCode;
+use crate::account::BudgetUsage;
+use crate::backend::PodParts;
+use crate::error::NodeError;
+use crate::exit::{Exit, KILLED};
+
+/// How long a worker may take to reply. It is then killed.
+pub(super) const REPLY_TIMEOUT: Duration = Duration::from_secs(30);
+
+/// How long statistics wait for a worker. They then use its previous values.
+pub(super) const STATS_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// Requests for statistics that one worker gets at a time. Further ones wait.
+const STATS_CALLS_MAX: usize = 8;
+
+/// How long a worker that has closed a channel may take to exit, before it is assumed to continue.
+const EXIT_DELAY_MAX: Duration = Duration::from_secs(2);
+
+pub(super) struct WorkerProcess {
+    pub(super) namespace: String,
+    pub(super) control: Channel,
+    pub(super) grants: Grants,
+    /// The code that the worker has mapped.
+    pub(super) code: Mutex<HashMap<Digest, Arc<SharedCode>>>,
+    /// As of the last ping.
+    pub(super) budget_usage: Mutex<BudgetUsage>,
+    pub(super) stats_calls: Semaphore,
+    /// Canceled when the process must be killed, or has exited.
+    pub(super) ending: CancellationToken,
+    /// Canceled when the process has exited.
+    pub(super) exited: CancellationToken,
+    pods: Mutex<Vec<Weak<PodEntry>>>,
+    /// The exit status of its containers, if it has failed.
+    failure: OnceLock<Exit>,
+}
+
+/// One of a worker's pods. The worker's requests are checked against these.
+pub(super) struct PodEntry {
+    pub(super) parts: Arc<PodParts>,
+    /// The modules of its containers' images.
+    pub(super) modules: Mutex<HashSet<Digest>>,
+    pub(super) containers: Mutex<Vec<Weak<ContainerEntry>>>,
+}
+
+/// A container that has started and not exited.
+pub(super) struct ContainerEntry {
+    pub(super) log_path: Option<PathBuf>,
+    pub(super) oom_score_adj: AtomicI64,
+}
+
+impl WorkerProcess {
+    pub(super) fn new(namespace: &str, control: Channel) -> Arc<Self> {
+        let exited = CancellationToken::new();
+        Arc::new(Self {
+            namespace: namespace.to_owned(),
+            control,
+            grants: Grants::default(),
+            code: Mutex::default(),
+            budget_usage: Mutex::default(),
+            stats_calls: Semaphore::new(STATS_CALLS_MAX),
+            ending: exited.child_token(),
+            exited,
+            pods: Mutex::default(),
+            failure: OnceLock::new(),
+        })
+    }
+
+    /// Adds a pod until the result is dropped.
+    pub(super) fn add_pod(&self, parts: Arc<PodParts>) -> Arc<PodEntry> {
+        let entry = Arc::new(PodEntry { parts, modules: Mutex::default(), containers: Mutex::default() });
+        self.pods.lock().push(Arc::downgrade(&entry));
+        entry
+    }
+
+    pub(super) fn pods(&self) -> Vec<Arc<PodEntry>> {
+        live(&self.pods)
+    }
+
+    pub(super) fn containers(&self) -> Vec<Arc<ContainerEntry>> {
+        self.pods().iter().flat_map(|pod| live(&pod.containers)).collect()
+    }
+
+    /// The highest value of its containers; `None` if none runs.
+    pub(super) fn oom_score_adj(&self) -> Option<i64> {
+        self.containers().iter().map(|container| container.oom_score_adj.load(Ordering::Relaxed)).max()
+    }
+
+    /// Releases the code that no remaining pod can run.
+    pub(super) fn release_code(&self) {
+        let pods = self.pods();
+        self.code.lock().retain(|module, _| pods.iter().any(|pod| pod.modules.lock().contains(module)));
+    }
+
+    /// Kills the process. Its containers report the first failure.
+    pub(super) fn fail(&self, code: i32, reason: &str, what: &str) {
+        if !self.ending.is_cancelled() && self.failure.set(Exit::of_worker(code, reason, what)).is_ok() {
+            tracing::warn!(namespace = %self.namespace, reason, "the worker process {what}");
+        }
+        self.ending.cancel();
+    }
+
+    /// Kills the process after `limit`, unless the future is dropped first. `task` is what it failed to do.
+    pub(super) async fn fail_after(&self, limit: Duration, task: &str) {
+        // In steps, so that time in which the node was suspended too does not count.
+        for _ in 0..limit.as_secs() {
+            sleep(Duration::from_secs(1)).await;
+        }
+        self.fail(KILLED, "WorkerUnresponsive", &format!("did not {task} within {limit:?}"));
+    }
+
+    pub(super) fn fail_if_violation(&self, error: &io::Error) {
+        if is_violation(error) {
+            self.fail(KILLED, "WorkerProtocolError", &format!("sent an invalid message: {error}"));
+        }
+    }
+
+    /// Returns the failure of the process that explains the `error` of a channel, if there is one.
+    pub(super) async fn diagnose(&self, error: &io::Error) -> Option<Exit> {
+        self.fail_if_violation(error);
+        // Channels close a moment before the exit status is known.
+        let _ = timeout(EXIT_DELAY_MAX, self.ending.cancelled()).await;
+        self.failure.get().cloned()
+    }
+
+    /// Waits for the process to exit, and returns the exit status of its containers.
+    pub(super) async fn wait(&self) -> Exit {
+        self.exited.cancelled().await;
+        self.failure.get().cloned().unwrap_or_else(Exit::killed)
+    }
+
+    /// Runs a service until the process ends.
+    pub(super) fn spawn_service(
+        self: &Arc<Self>,
+        service: BoxFuture<'static, io::Result<()>>,
+    ) -> JoinHandle<()> {
+        let process = Arc::clone(self);
+        tokio::spawn(async move {
+            if let Some(Err(error)) = process.ending.run_until_cancelled(service).await {
+                process.fail_if_violation(&error);
+            }
+        })
+    }
+
+    pub(super) async fn ping(&self) {
+        if let Ok(usage) = self.call(&self.control, &WorkerCall::Ping).await {
+            *self.budget_usage.lock() = usage;
+        }
+    }
+
+    /// Makes a call on a new channel, which it dials on `parent`.
+    pub(super) async fn call<T: DeserializeOwned>(
+        &self,
+        parent: &Channel,
+        request: &impl Serialize,
+    ) -> Result<T, NodeError> {
+        self.exchange(&self.checked(parent.dial()).await?, request, &[]).await
+    }
+
+    /// Sends a request and receives its reply.
+    pub(super) async fn exchange<T: DeserializeOwned>(
+        &self,
+        channel: &Channel,
+        request: &impl Serialize,
+        descriptors: &[BorrowedFd<'_>],
+    ) -> Result<T, NodeError> {
+        let exchange = async {
+            channel.send(request, descriptors).await?;
+            channel.receive::<Reply<T>>(MESSAGE_BYTES_MAX).await
+        };
+        Ok(self.checked(exchange).await?.0?)
+    }
+
+    /// Runs an operation that waits for the worker, within the [`REPLY_TIMEOUT`].
+    pub(super) async fn checked<T>(
+        &self,
+        operation: impl Future<Output = io::Result<T>>,
+    ) -> Result<T, NodeError> {
+        let error = tokio::select! {
+            result = operation => match result {
+                Ok(value) => return Ok(value),
+                Err(error) => error,
+            },
+            () = self.fail_after(REPLY_TIMEOUT, "respond") => io::ErrorKind::TimedOut.into(),
+        };
+        Err(self.call_error(error).await)
+    }
+
+    pub(super) async fn call_error(&self, error: io::Error) -> NodeError {
+        match self.diagnose(&error).await {
+            Some(failure) => NodeError::Worker { code: Code::Internal, message: failure.message },
+            None => channel_error(error),
+        }
+    }
+}
+
+pub(super) fn channel_error(error: io::Error) -> NodeError {
+    NodeError::Worker { code: Code::Internal, message: format!("failed to call the worker process: {error}") }
+}
+
+/// Returns the items that still exist, and forgets the others.
+fn live<T>(items: &Mutex<Vec<Weak<T>>>) -> Vec<Arc<T>> {
+    let mut items = items.lock();
+    items.retain(|item| item.strong_count() > 0);
+    items.iter().filter_map(Weak::upgrade).collect()
+}

@@ -1,0 +1,275 @@
+//! Starts, measures and kills the workers of all nodes in this process.
+//!
+//! It has its own thread, so that a busy node still enforces limits. The kernel kills the workers when that thread
+//! ends. Without workers, it does not wake up.
+
+use std::fs::File;
+use std::io;
+use std::os::unix::fs::FileExt as _;
+use std::os::unix::process::ExitStatusExt as _;
+use std::process::Stdio;
+use std::sync::{Arc, Weak};
+use std::time::Duration;
+
+use coracle_confinement::{Level, Support};
+use coracle_images::Digest;
+use coracle_util::budget::Resource;
+use parking_lot::Mutex;
+use tokio::io::{AsyncBufReadExt as _, AsyncReadExt as _, BufReader};
+use tokio::process::{Child, ChildStderr, Command};
+use tokio::runtime::Handle;
+use tokio::time::{Instant, sleep, timeout};
+use tokio_util::sync::{CancellationToken, DropGuard};
+
+use super::memory::{self, Relief, Sample};
+use super::process::{STATS_TIMEOUT, WorkerProcess};
+use super::protocol::WorkerCall;
+use super::shared_code::SharedCode;
+use crate::account::{BudgetUsage, Capacity, NodeAccount};
+use crate::code::{CodeLoader, CodeSource as _};
+use crate::engine::SLOTS;
+use crate::exit::KILLED;
+use crate::load_cache::{LoadCache, SharedLoad};
+
+/// The node's descriptors for a pod with one listening container, with a margin.
+const DESCRIPTORS_PER_POD: u64 = 5;
+
+/// The time between two checks that a worker responds.
+const PING_PERIOD: Duration = Duration::from_secs(5);
+
+/// The time that a killed container gets to release its memory, before the next one is killed.
+const RECLAIM_PERIOD: Duration = Duration::from_millis(250);
+
+/// Maximum threads of a worker, far more than it needs. It is then killed, before the user's limit is reached.
+const THREADS_MAX: u64 = 1024;
+
+/// A worker can add this many lines of this many bytes to the node's log per [`PING_PERIOD`]. Others are dropped.
+const LOG_LINES_MAX: u32 = 100;
+const LOG_LINE_BYTES_MAX: u64 = 2048;
+
+static SHARED: Mutex<Weak<Supervisor>> = Mutex::new(Weak::new());
+
+pub(super) struct Supervisor {
+    pub(super) account: NodeAccount,
+    pub(super) confinement: Level,
+    pub(super) code: Arc<LoadCache<Digest, SharedCode>>,
+    runtime: Handle,
+    state: Mutex<State>,
+    _stop: DropGuard,
+}
+
+#[derive(Default)]
+struct State {
+    workers: Vec<Measured>,
+    /// The counters of the workers that have exited.
+    retired: BudgetUsage,
+    reclaimed_at: Option<Instant>,
+}
+
+struct Measured {
+    process: Arc<WorkerProcess>,
+    oom_score_adj: Option<i64>,
+    bytes: u64,
+}
+
+impl Supervisor {
+    /// Returns the supervisor of this process, starting it if needed.
+    pub(super) fn shared() -> io::Result<Arc<Self>> {
+        let mut shared = SHARED.lock();
+        if let Some(existing) = shared.upgrade() {
+            return Ok(existing);
+        }
+        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
+        let (mut capacity, stop) = (Capacity::detect(SLOTS), CancellationToken::new());
+        capacity.instances = capacity.instances.min(capacity.descriptors / DESCRIPTORS_PER_POD);
+        let supervisor = Arc::new(Self {
+            account: NodeAccount::new(capacity),
+            confinement: Support::detect().level(),
+            code: LoadCache::new(capacity.memory_bytes, SharedCode::bytes),
+            runtime: runtime.handle().clone(),
+            state: Mutex::default(),
+            _stop: stop.clone().drop_guard(),
+        });
+        std::thread::Builder::new()
+            .name("supervisor".to_owned())
+            .spawn(move || runtime.block_on(stop.cancelled()))?;
+        *shared = Arc::downgrade(&supervisor);
+        Ok(supervisor)
+    }
+
+    pub(super) fn load_code(&self, loader: CodeLoader, module: Digest) -> SharedLoad<SharedCode> {
+        if self.code.is_loaded(&module) {
+            loader.count_reuse();
+        }
+        let load = SharedCode::load(loader, module, self.account.budget().clone());
+        self.code.get_or_load(module, &Handle::current(), Box::pin(load))
+    }
+
+    pub(super) async fn budget_usage(&self) -> BudgetUsage {
+        let processes: Vec<_> = self.state.lock().workers.iter().map(|it| Arc::clone(&it.process)).collect();
+        let pings: Vec<_> = processes.iter().map(|process| timeout(STATS_TIMEOUT, process.ping())).collect();
+        futures::future::join_all(pings).await;
+        let (mut usage, state) = (BudgetUsage::of(&self.account), self.state.lock());
+        usage.add(state.retired);
+        state.workers.iter().for_each(|worker| usage.add(*worker.process.budget_usage.lock()));
+        usage
+    }
+
+    /// Runs `command` as `process`, until it exits or is to be killed.
+    pub(super) fn spawn(self: &Arc<Self>, mut command: Command, process: Arc<WorkerProcess>) {
+        let supervisor = Arc::clone(self);
+        self.runtime.spawn(async move {
+            let _exited = process.exited.clone().drop_guard();
+            // In its own group, it gets no signals from the terminal.
+            let spawned = command.stdout(Stdio::null()).stderr(Stdio::piped()).process_group(0).spawn();
+            drop(command);
+            match spawned {
+                Ok(child) => supervisor.supervise(child, &process).await,
+                Err(error) => process.fail(KILLED, "WorkerCrashed", &format!("failed to start: {error}")),
+            }
+        });
+    }
+
+    async fn supervise(&self, mut child: Child, process: &Arc<WorkerProcess>) {
+        let pid = child.id().unwrap_or_default();
+        tracing::debug!(namespace = %process.namespace, pid, "started worker process");
+        if let Some(stderr) = child.stderr.take() {
+            tokio::spawn(forward_log(stderr, process.namespace.clone()));
+        }
+        self.state.lock().workers.push(Measured {
+            process: Arc::clone(process),
+            oom_score_adj: None,
+            bytes: 0,
+        });
+        let ping = async {
+            loop {
+                sleep(PING_PERIOD).await;
+                process.ping().await;
+            }
+        };
+        tokio::select! {
+            biased;
+            () = process.ending.cancelled() => {}
+            Ok(status) = child.wait() => {
+                // A zero would report the containers as successful.
+                let code = status.signal().map_or_else(|| status.code().unwrap_or(0).max(1), |signal| 128 + signal);
+                process.fail(code, "WorkerCrashed", &format!("exited unexpectedly ({status})"));
+            }
+            Err(error) = self.enforce_limits(pid, process) => {
+                process.fail(KILLED, "WorkerCrashed", &format!("could not be measured: {error}"));
+            }
+            () = ping => {}
+        }
+        self.retire(process);
+        // Fails only if it has already exited.
+        let _ = child.kill().await;
+    }
+
+    fn retire(&self, process: &Arc<WorkerProcess>) {
+        process.code.lock().clear();
+        let mut state = self.state.lock();
+        state.workers.retain(|worker| !Arc::ptr_eq(&worker.process, process));
+        state.retired.add(BudgetUsage { used: Default::default(), ..*process.budget_usage.lock() });
+    }
+
+    /// Measures a worker periodically, and more often the closer it is to a limit.
+    async fn enforce_limits(&self, pid: u32, process: &Arc<WorkerProcess>) -> io::Result<()> {
+        // Kept open, so that measuring works even when the node has run out of descriptors.
+        let status = File::open(format!("/proc/{pid}/status"))?;
+        let (mut buffer, mut limit, mut kernel_score) = (vec![0; 16 << 10], 0, 0);
+        loop {
+            let length = status.read_at(&mut buffer, 0)?;
+            let Sample { bytes, threads } = Sample::parse(&String::from_utf8_lossy(&buffer[..length]));
+            limit = memory::next_limit(limit, self.allowance(process), bytes);
+            if bytes > limit {
+                let what = format!(
+                    "used {} MiB of memory, but its pods' limits allow {} MiB",
+                    bytes.div_ceil(1 << 20),
+                    limit >> 20
+                );
+                process.fail(KILLED, "OOMKilled", &what);
+            } else if threads > THREADS_MAX {
+                process.fail(KILLED, "WorkerCrashed", &format!("started more than {THREADS_MAX} threads"));
+            }
+            let score = process.oom_score_adj();
+            // The kernel must prefer any worker to the node, and keep the order among workers.
+            let wanted = 750 + score.unwrap_or(1000).clamp(-1000, 1000) / 4;
+            if std::mem::replace(&mut kernel_score, wanted) != wanted
+                && let Err(error) = std::fs::write(format!("/proc/{pid}/oom_score_adj"), wanted.to_string())
+            {
+                tracing::debug!(pid, %error, "failed to set oom_score_adj of worker process");
+            }
+            let free =
+                self.relieve_pressure(Measured { process: Arc::clone(process), oom_score_adj: score, bytes });
+            sleep(memory::period(free.min(limit.saturating_sub(bytes)))).await;
+        }
+    }
+
+    fn allowance(&self, process: &WorkerProcess) -> u64 {
+        let code: u64 = process.code.lock().values().map(|code| code.bytes()).sum();
+        // A worker decodes the metadata of shared code. Without Landlock, it must also copy components.
+        let private = if self.confinement == Level::Partial { code * 2 } else { code / 4 };
+        memory::allowance(
+            process.pods().iter().map(|pod| pod.parts.account.budget().limit(Resource::Memory)),
+            private,
+        )
+    }
+
+    /// Records a measurement, and acts if the node is out of memory. Returns the free memory in bytes.
+    fn relieve_pressure(&self, measured: Measured) -> u64 {
+        let State { workers, reclaimed_at, .. } = &mut *self.state.lock();
+        if let Some(entry) = workers.iter_mut().find(|it| Arc::ptr_eq(&it.process, &measured.process)) {
+            *entry = measured;
+        }
+        let alive: Vec<_> = workers.iter().filter(|it| !it.process.ending.is_cancelled()).collect();
+        let sizes: Vec<_> = alive.iter().map(|it| (it.oom_score_adj, it.bytes)).collect();
+        let capacity = || {
+            self.account.capacity.memory_bytes.saturating_sub(self.account.budget().used(Resource::Memory))
+        };
+        if memory::relieve(&sizes, capacity()).is_some() {
+            self.code.evict_unused();
+        }
+        match memory::relieve(&sizes, capacity()) {
+            Some(Relief::KillWorker(index)) => {
+                alive[index].process.fail(
+                    KILLED,
+                    "OOMKilled",
+                    "was killed because the node is out of memory",
+                );
+            }
+            Some(Relief::KillContainer(index))
+                if reclaimed_at.is_none_or(|at| at.elapsed() > RECLAIM_PERIOD) =>
+            {
+                *reclaimed_at = Some(Instant::now());
+                let process = Arc::clone(&alive[index].process);
+                tokio::spawn(async move { process.call::<()>(&process.control, &WorkerCall::Reclaim).await });
+            }
+            _ => {}
+        }
+        capacity().saturating_sub(sizes.iter().map(|(_, bytes)| bytes).sum())
+    }
+}
+
+/// Copies a worker's warnings and panics to the node's log.
+async fn forward_log(stderr: ChildStderr, namespace: String) {
+    let (mut stderr, mut line) = (BufReader::new(stderr), Vec::new());
+    let (mut since, mut lines) = (Instant::now(), 0);
+    while (&mut stderr)
+        .take(LOG_LINE_BYTES_MAX)
+        .read_until(b'\n', &mut line)
+        .await
+        .is_ok_and(|count| count > 0)
+    {
+        if since.elapsed() > PING_PERIOD {
+            (since, lines) = (Instant::now(), 0);
+        }
+        if lines < LOG_LINES_MAX {
+            lines += 1;
+            tracing::warn!(%namespace, output = ?String::from_utf8_lossy(line.trim_ascii()), "worker process reported a problem");
+        } else {
+            stderr.consume(stderr.buffer().len());
+        }
+        line.clear();
+        tokio::task::yield_now().await;
+    }
+}
