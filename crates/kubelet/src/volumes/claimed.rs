@@ -111,7 +111,7 @@ pub(super) fn prepare(
     // `resolve` requires the path to exist.
     let kind = kind.filter(|kind| !kind.is_empty());
     let default_kind = if path.try_exists().map_err(io_error)? { "" } else { "DirectoryOrCreate" };
-    check_host_path(kind.unwrap_or(default_kind), &path).map_err(io_error)?;
+    check_host_path(config, kind.unwrap_or(default_kind), &path).map_err(io_error)?;
     Ok(path)
 }
 

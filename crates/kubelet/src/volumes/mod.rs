@@ -11,6 +11,7 @@ mod atomic;
 mod claimed;
 mod env_files;
 mod memory;
+mod no_follow;
 mod node_root;
 mod pinned;
 mod reclaim;
@@ -182,7 +183,7 @@ fn set_up_volume(
             }
             let kind = volume.host_path.as_ref().and_then(|h| h.type_.as_deref()).unwrap_or_default();
             let path = node_root::resolve(config, Path::new(path));
-            path.and_then(|path| check_host_path(kind, &path)).map_err(io_error)?;
+            path.and_then(|path| check_host_path(config, kind, &path)).map_err(io_error)?;
         }
         VolumeKind::Unsupported(kind) => {
             return Err(MountError::Unsupported { volume: volume.name.clone(), kind });
@@ -388,10 +389,9 @@ fn host_path(
         return Ok(root);
     }
     let create = !matches!(kind(volume), VolumeKind::Files) && !is_in_read_only_mount(config, volume, &root);
-    let resolved = sub_path(&root, sub, create).and_then(|path| {
-        let has_escaped = is_confined(config, volume) && !path.starts_with(&root);
-        if has_escaped { Err(SubPathError::Escapes { path: sub.to_owned() }) } else { Ok(path) }
-    });
+    // A confined root is already canonical, so any symlink in it was planted since.
+    let root = if is_confined(config, volume) { Ok(root) } else { root.canonicalize() };
+    let resolved = root.map_err(SubPathError::Volume).and_then(|root| sub_path(&root, sub, create));
     resolved.map_err(|source| MountError::SubPath {
         volume: volume.name.clone(),
         container: container.name.clone(),
@@ -399,30 +399,28 @@ fn host_path(
     })
 }
 
-/// Resolves `sub` below `root`, following symlinks only while they stay inside. Creates missing directories
-/// if `create`.
+/// Resolves `sub` below the canonical path `root`, following symlinks only while they stay inside. Creates
+/// missing directories if `create`. A pod can still plant a symlink in the result; see [`Mounts::annotations`].
 fn sub_path(root: &Path, sub: &str, create: bool) -> Result<PathBuf, SubPathError> {
     let io_error = |source| SubPathError::Io { path: sub.to_owned(), source };
     if !is_local_path(sub) {
         return Err(SubPathError::NotInside { path: sub.to_owned() });
     }
-    let root = root.canonicalize().map_err(SubPathError::Volume)?;
-    let mut at = root.clone();
+    let mut at = root.to_owned();
     for part in sub.split('/').filter(|part| !part.is_empty()) {
         at.push(part);
         match fs::symlink_metadata(&at) {
             Ok(meta) if meta.is_symlink() => {
                 at = at.canonicalize().map_err(io_error)?;
-                if !at.starts_with(&root) {
+                if !at.starts_with(root) {
                     return Err(SubPathError::Escapes { path: sub.to_owned() });
                 }
             }
             Ok(_) => {}
             Err(error) if error.kind() == io::ErrorKind::NotFound && create => {
                 // Inherit the volume's permissions.
-                let mode = fs::metadata(&root).map_err(SubPathError::Volume)?.permissions();
-                let made = fs::create_dir(&at).and_then(|()| fs::set_permissions(&at, mode));
-                made.map_err(io_error)?;
+                let mode = fs::metadata(root).map_err(SubPathError::Volume)?.permissions();
+                no_follow::create_dir(&at, mode).map_err(io_error)?;
             }
             Err(error) => return Err(io_error(error)),
         }
@@ -493,14 +491,21 @@ fn make_dir(dir: &Path, mode: u32) -> io::Result<()> {
 }
 
 /// Checks `path` against a `hostPath` type, creating it for the two `…OrCreate` types.
-fn check_host_path(kind: &str, path: &Path) -> io::Result<()> {
+fn check_host_path(config: &Config, kind: &str, path: &Path) -> io::Result<()> {
     let is = |what: fn(&fs::FileType) -> bool| fs::metadata(path).is_ok_and(|meta| what(&meta.file_type()));
     let wrong = |what: &str| {
         Err(io::Error::other(format!("hostPath type check failed: {} is not {what}", path.display())))
     };
+    // Only `node_root` returns canonical paths. Others may lead through an administrator's symlinks.
+    let is_canonical = config.settings.node_mounts.is_some();
     match kind {
+        "DirectoryOrCreate" if is_canonical && !path.exists() => no_follow::create_dir_all(path),
+        "FileOrCreate" if is_canonical && !path.exists() => no_follow::create_file(path),
         "DirectoryOrCreate" if !path.exists() => fs::create_dir_all(path),
-        "FileOrCreate" if !path.exists() => fs::File::create(path).map(drop),
+        "FileOrCreate" if !path.exists() => match fs::File::create_new(path) {
+            Err(_) if path.is_file() => Ok(()),
+            created => created.map(drop),
+        },
         "DirectoryOrCreate" | "Directory" if !path.is_dir() => wrong("a directory"),
         "FileOrCreate" | "File" if !path.is_file() => wrong("a file"),
         "Socket" if !is(fs::FileType::is_socket) => wrong("a socket"),
@@ -737,7 +742,10 @@ mod tests {
     fn checks_host_path_types() {
         let temp = tempfile::tempdir().unwrap();
         let (dir, file) = (temp.path().join("new/dir"), temp.path().join("file"));
+        let (config, dangling) = (config(temp.path()), temp.path().join("dangling"));
+        symlink(&file, &dangling).unwrap();
         let rows = [
+            ("FileOrCreate", &dangling, false),
             ("Directory", &dir, false),
             ("DirectoryOrCreate", &dir, true),
             ("Directory", &dir, true),
@@ -750,9 +758,9 @@ mod tests {
             ("", &file, true),
         ];
         for (kind, path, fits) in rows {
-            assert_eq!(check_host_path(kind, path).is_ok(), fits, "{kind} {}", path.display());
+            assert_eq!(check_host_path(&config, kind, path).is_ok(), fits, "{kind} {}", path.display());
         }
-        assert!(check_host_path("CharDevice", Path::new("/dev/null")).is_ok());
+        assert!(check_host_path(&config, "CharDevice", Path::new("/dev/null")).is_ok());
     }
 
     #[test]
@@ -776,7 +784,7 @@ mod tests {
     #[test]
     fn sub_path_cannot_escape_the_volume() {
         let temp = tempfile::tempdir().unwrap();
-        let root = temp.path().join("v");
+        let root = temp.path().canonicalize().unwrap().join("v");
         fs::create_dir(&root).unwrap();
         symlink("/etc", root.join("out")).unwrap();
         fs::create_dir(root.join("in")).unwrap();
@@ -786,6 +794,10 @@ mod tests {
         assert!(sub_path(&root, "/x", true).is_err());
         assert!(sub_path(&root, "link", false).unwrap().ends_with("in"));
         assert!(sub_path(&root, "absent", false).is_err());
+        assert_eq!(sub_path(&root, "link/new", true).unwrap(), root.join("in/new"));
+        // A directory was replaced with a symlink after it was checked.
+        assert!(sub_path(&root.join("link"), "planted", true).is_err());
+        assert!(!root.join("in/planted").exists());
     }
 
     #[test]
