@@ -1,18 +1,19 @@
 //! Disk usage of pod volumes.
 
 use std::collections::BTreeMap;
-use std::fs;
-use std::os::unix::fs::MetadataExt as _;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 
 use k8s_openapi::api::core::v1::Pod;
+use rustix::fs::{AtFlags, Dir, FileType, Mode, OFlags, open, openat, statat};
 
-use super::{memory, sanitize_name, volume_dir};
+use super::{memory, no_follow, sanitize_name, volume_dir};
 use crate::config::Config;
 use crate::plan::volume::{VolumeKind, kind};
 
 /// Maximum files scanned per volume; the rest are not counted.
 const FILES_MAX: u64 = 1_000_000;
+/// Maximum directory levels scanned, each of which holds a descriptor; deeper files are not counted.
+const DEPTH_MAX: usize = 128;
 /// The unit of `st_blocks`.
 const BLOCK_BYTES: u64 = 512;
 
@@ -39,19 +40,31 @@ pub(crate) fn empty_dir_usage(config: &Config, uid: &str, pod: &Pod) -> BTreeMap
 }
 
 /// Disk usage of a directory tree. Files deleted during the scan are skipped.
-pub(crate) fn tree_usage(dir: &Path) -> TreeUsage {
-    let (mut sum, mut dirs) = (TreeUsage::default(), vec![PathBuf::from(dir)]);
-    while let Some(dir) = dirs.pop() {
-        for entry in fs::read_dir(&dir).into_iter().flatten().flatten() {
-            let Ok(meta) = entry.metadata() else { continue };
-            sum.bytes = sum.bytes.saturating_add(meta.blocks().saturating_mul(BLOCK_BYTES));
-            if meta.is_dir() {
-                dirs.push(entry.path());
-            }
-            sum.files += 1;
-            if sum.files >= FILES_MAX {
-                return sum;
-            }
+///
+/// Pods may change the tree meanwhile, so each directory is opened relative to its parent, and no symlink in the
+/// tree is followed.
+pub(crate) fn tree_usage(root: &Path) -> TreeUsage {
+    let mut sum = TreeUsage::default();
+    let root = open(root, OFlags::DIRECTORY | OFlags::CLOEXEC, Mode::empty()).and_then(Dir::new);
+    let mut dirs: Vec<Dir> = root.into_iter().collect();
+    while sum.files < FILES_MAX {
+        let depth = dirs.len();
+        let Some(dir) = dirs.last_mut() else { break };
+        let (Some(Ok(entry)), Ok(parent)) = (dir.read(), dir.fd()) else {
+            dirs.pop();
+            continue;
+        };
+        let name = entry.file_name();
+        if name == c"." || name == c".." {
+            continue;
+        }
+        // Counted even if it has vanished, so that the scan always terminates.
+        sum.files += 1;
+        let Ok(stat) = statat(parent, name, AtFlags::SYMLINK_NOFOLLOW) else { continue };
+        sum.bytes = sum.bytes.saturating_add((stat.st_blocks as u64).saturating_mul(BLOCK_BYTES));
+        if FileType::from_raw_mode(stat.st_mode).is_dir() && depth < DEPTH_MAX {
+            let below = openat(parent, name, no_follow::DIRECTORY, Mode::empty()).and_then(Dir::new);
+            dirs.extend(below.ok());
         }
     }
     sum
@@ -59,6 +72,8 @@ pub(crate) fn tree_usage(dir: &Path) -> TreeUsage {
 
 #[cfg(test)]
 mod tests {
+    use std::fs;
+
     use super::*;
 
     #[test]
@@ -71,5 +86,17 @@ mod tests {
         assert_eq!(files, 3);
         assert!((100_000..200_000).contains(&bytes), "{bytes}");
         assert_eq!(tree_usage(Path::new("/nonexistent")), TreeUsage::default());
+    }
+
+    #[test]
+    fn scans_beyond_the_path_length_limit_up_to_a_bounded_depth() {
+        let temp = tempfile::tempdir().unwrap();
+        let name = "d".repeat(200);
+        let mut dir = open(temp.path(), no_follow::DIRECTORY, Mode::empty()).unwrap();
+        for _ in 0..DEPTH_MAX + 2 {
+            rustix::fs::mkdirat(&dir, &name, Mode::RWXU).unwrap();
+            dir = openat(&dir, &name, no_follow::DIRECTORY, Mode::empty()).unwrap();
+        }
+        assert_eq!(tree_usage(temp.path()).files, DEPTH_MAX as u64);
     }
 }
