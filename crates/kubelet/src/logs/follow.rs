@@ -12,13 +12,11 @@ use tokio::sync::mpsc;
 
 use super::line::LogLine;
 use super::tail::tail_offset;
-use super::{LogOptions, LogSource};
+use super::{LINE_BYTES_MAX, LogOptions, LogSource};
 
 /// A bounded channel to the client, so that a slow reader slows only its own stream.
 pub(super) type LogSink = mpsc::Sender<io::Result<Bytes>>;
 
-/// Maximum size of one entry; longer ones are truncated.
-const LINE_BYTES_MAX: u64 = 1 << 20;
 /// Bytes buffered before a chunk is sent.
 const CHUNK_BYTES: usize = 32 << 10;
 /// Initial and maximum poll interval at the end of a followed log.
@@ -27,7 +25,12 @@ const POLL_INTERVAL: (Duration, Duration) = (Duration::from_millis(20), Duration
 /// Copies the log until EOF or, when following, until the container exits. Errors are sent to the sink; the
 /// copy stops if the reader disconnects.
 pub(crate) async fn copy<F: Fn() -> bool>(source: LogSource<F>, options: LogOptions, sink: LogSink) {
-    if let Err(error) = try_copy(source, &options, &sink).await {
+    // A log without valid entries sends nothing, so a disconnect would otherwise go unnoticed.
+    let copied = tokio::select! {
+        copied = try_copy(source, &options, &sink) => copied,
+        () = sink.closed() => return,
+    };
+    if let Err(error) = copied {
         // Fails only if the reader has disconnected.
         let _ = sink.send(Err(error)).await;
     }
@@ -96,10 +99,7 @@ async fn follow<F: Fn() -> bool>(
         if progressed {
             backoff.reset();
         }
-        tokio::select! {
-            () = backoff.sleep() => {}
-            () = sink.closed() => return Ok(()),
-        }
+        backoff.sleep().await;
     }
 }
 
@@ -346,5 +346,19 @@ mod tests {
         running.store(false, Ordering::SeqCst);
         assert!(chunks.recv().await.is_none());
         task.await.unwrap();
+    }
+
+    #[tokio::test]
+    async fn huge_sparse_log_is_not_read_to_its_end() {
+        let log = tempfile::NamedTempFile::new().unwrap();
+        log.as_file().set_len(1 << 40).unwrap();
+        let requests = async {
+            let tail = LogOptions { tail_lines: Some(1), ..LogOptions::default() };
+            assert_eq!(read(log.path(), tail).await, "");
+            let (disconnected, _) = mpsc::channel(1);
+            let source = LogSource { path: log.path().to_owned(), running: || false };
+            copy(source, LogOptions::default(), disconnected).await;
+        };
+        tokio::time::timeout(Duration::from_secs(60), requests).await.unwrap();
     }
 }

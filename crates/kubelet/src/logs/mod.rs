@@ -1,6 +1,8 @@
 //! Container logs in the format that CRI runtimes write: one entry per line,
 //! `<RFC 3339 time> <stdout|stderr> <P|F> <content>`, where `P` entries continue in the
 //! next one.
+//!
+//! A compromised worker process controls the content and size of its logs, including sparse files of terabytes.
 
 pub(crate) mod files;
 mod follow;
@@ -13,6 +15,9 @@ use std::path::PathBuf;
 use jiff::Timestamp;
 
 pub(crate) use follow::copy;
+
+/// Maximum size of one entry; longer ones are truncated.
+const LINE_BYTES_MAX: u64 = 1 << 20;
 
 /// Options of a log request.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]

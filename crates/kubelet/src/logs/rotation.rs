@@ -2,7 +2,7 @@
 //! `plan::log_rotation`.
 
 use std::fs::{self, File};
-use std::io;
+use std::io::{self, Read as _};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -19,6 +19,8 @@ use crate::pods::PodManager;
 
 /// How often log sizes are checked (upstream's `containerLogMonitorInterval`).
 const PERIOD: Duration = Duration::from_secs(10);
+/// Larger logs stay uncompressed, since compression delays the rotation of all other logs.
+const COMPRESSION_BYTES_MAX: u64 = 128 << 20;
 
 /// Rotates the logs of all pods periodically; never returns.
 pub(crate) async fn run(config: &Config, runtime: &Runtime, pods: &PodManager) {
@@ -87,6 +89,9 @@ fn rotate(path: &Path, policy: Policy) -> io::Result<PathBuf> {
 }
 
 fn compress(path: &Path) -> io::Result<()> {
+    if fs::metadata(path)?.len() > COMPRESSION_BYTES_MAX {
+        return Ok(());
+    }
     let with_suffix = |suffix: &str| {
         let mut name = path.to_owned().into_os_string();
         name.push(suffix);
@@ -104,14 +109,13 @@ fn compress(path: &Path) -> io::Result<()> {
 
 fn write_compressed(path: &Path, to: &Path) -> io::Result<()> {
     let mut encoder = GzEncoder::new(File::create(to)?, Compression::default());
-    io::copy(&mut File::open(path)?, &mut encoder)?;
+    // A worker process that still has the file open can extend it.
+    io::copy(&mut File::open(path)?.take(COMPRESSION_BYTES_MAX), &mut encoder)?;
     encoder.finish()?.set_permissions(fs::metadata(path)?.permissions())
 }
 
 #[cfg(test)]
 mod tests {
-    use std::io::Read as _;
-
     use flate2::read::GzDecoder;
 
     use super::*;
@@ -143,5 +147,14 @@ mod tests {
         let rotated = rotate(&path, Policy::default()).unwrap();
         assert_eq!(fs::read_to_string(rotated).unwrap(), "new");
         assert_eq!(fs::read_dir(dir.path()).unwrap().count(), 2);
+    }
+
+    #[test]
+    fn oversized_log_stays_uncompressed() {
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("0.log.20260101-000000");
+        File::create(&path).unwrap().set_len(COMPRESSION_BYTES_MAX + 1).unwrap();
+        compress(&path).unwrap();
+        assert!(path.exists());
     }
 }

@@ -5,16 +5,19 @@ use std::io;
 use tokio::fs::File;
 use tokio::io::{AsyncReadExt as _, AsyncSeekExt as _, SeekFrom};
 
+use super::LINE_BYTES_MAX;
+
 /// Block size of the backward scan.
 const BLOCK_BYTES: u64 = 64 << 10;
 
 /// The offset of the last `lines` lines before `end`. As upstream, a final line without a newline is included
-/// but not counted.
+/// but not counted. The scan stops after [`LINE_BYTES_MAX`] per line.
 pub(super) async fn tail_offset(file: &mut File, end: u64, lines: u64) -> io::Result<u64> {
+    let earliest = end.saturating_sub(lines.saturating_add(1).saturating_mul(LINE_BYTES_MAX));
     let mut at = end;
     let mut newlines = 0;
     let mut block = Vec::new();
-    while at > 0 {
+    while at > earliest {
         let begin = at.saturating_sub(BLOCK_BYTES);
         file.seek(SeekFrom::Start(begin)).await?;
         block.clear();
@@ -28,7 +31,7 @@ pub(super) async fn tail_offset(file: &mut File, end: u64, lines: u64) -> io::Re
         }
         at = begin;
     }
-    Ok(0)
+    Ok(earliest)
 }
 
 #[cfg(test)]
