@@ -29,6 +29,7 @@ use std::path::{Path, PathBuf};
 
 use coracle_cri::runtime::v1 as cri;
 use coracle_util::durable;
+use coracle_util::fs::remove_tree;
 use parking_lot::Mutex;
 use prost::Message;
 
@@ -223,7 +224,7 @@ impl Records {
     pub(crate) fn remove_container(&self, id: &str, mounts: usize) {
         let dir = self.files_dir(id);
         // These usually do not exist: few containers write anything, and few mounts are files.
-        let _ = fs::remove_dir_all(&dir);
+        let _ = remove_tree(&dir);
         for index in 0..mounts {
             let _ = fs::remove_file(mount_link_path(&dir, index));
         }
@@ -248,8 +249,7 @@ impl Records {
             if path.file_stem().and_then(|id| id.to_str()).is_some_and(&is_kept) {
                 continue;
             }
-            let removed = if path.is_dir() { fs::remove_dir_all(&path) } else { fs::remove_file(&path) };
-            if let Err(error) = removed {
+            if let Err(error) = remove_tree(&path) {
                 tracing::warn!(path = %path.display(), %error, "failed to remove stale runtime files");
             }
         }
@@ -525,5 +525,27 @@ mod tests {
         let found: Vec<_> = replay(journal).into_values().collect();
         let record = ContainerRecord::decode(&found[0][..]).unwrap();
         assert_eq!((found.len(), record.id.as_str(), record.started_at), (1, "a", 2));
+    }
+
+    #[test]
+    fn removes_deep_writable_layers_without_recursion() {
+        let dir = tempfile::tempdir().unwrap();
+        let records = Records::open(dir.path()).unwrap();
+        let next = dir.path().join("next");
+        for layer in ["removed", "stale"].map(|id| records.files_dir(id)) {
+            fs::create_dir(&layer).unwrap();
+            for _ in 0..3000 {
+                fs::create_dir(&next).unwrap();
+                fs::rename(&layer, next.join("d")).unwrap();
+                fs::rename(&next, &layer).unwrap();
+            }
+        }
+        let remove = move || {
+            records.remove_container("removed", 0);
+            assert!(!records.files_dir("removed").exists());
+            records.retain_files(|_| false);
+            assert!(!records.files_dir("stale").exists());
+        };
+        std::thread::Builder::new().stack_size(128 << 10).spawn(remove).unwrap().join().unwrap();
     }
 }
