@@ -93,7 +93,7 @@ impl Supervised for TaskGroup {
 
     fn shut_down(self) -> LocalBoxFuture<'static, ()> {
         self.stop.cancel();
-        Box::pin(self.tasks.join_or_abort(stop_deadline()))
+        self.tasks.join_or_abort(stop_deadline())
     }
 }
 
