@@ -23,9 +23,10 @@ use axum::response::{IntoResponse, Response};
 use axum::routing::get;
 use axum::{Extension, Json};
 use coracle_http_server::{Limits as HttpLimits, router_handler};
-use coracle_objects::json::ToJson as _;
 use coracle_uplink::{BoxIo, Incoming, Port};
 use coracle_util::fair::{Gate, Limits, Ticket};
+use k8s_openapi::api::core::v1::Pod;
+use serde::Serialize;
 use serde_json::{Value, json};
 use tokio::net::TcpListener;
 use tokio_rustls::TlsAcceptor;
@@ -199,9 +200,19 @@ async fn authorize(Extension(peer): Extension<Peer>, request: Request, next: Nex
     }
 }
 
-async fn pods(State(host): State<Arc<Host>>) -> Json<Value> {
-    let items: Vec<Value> = host.pods.all().iter().map(|entry| entry.observed().pod.to_value()).collect();
-    Json(json!({ "kind": "PodList", "apiVersion": "v1", "metadata": {}, "items": items }))
+#[derive(Serialize)]
+#[serde(rename_all = "camelCase")]
+struct PodList {
+    kind: &'static str,
+    api_version: &'static str,
+    metadata: Value,
+    #[serde(with = "coracle_objects::json::vec")]
+    items: Vec<Pod>,
+}
+
+async fn pods(State(host): State<Arc<Host>>) -> Json<PodList> {
+    let items = host.pods.all().iter().map(|entry| Pod::clone(&entry.observed().pod)).collect();
+    Json(PodList { kind: "PodList", api_version: "v1", metadata: json!({}), items })
 }
 
 #[cfg(test)]
