@@ -11,9 +11,9 @@ use coracle_pki::Credential;
 use coracle_pki::tls::{self, Identity};
 use http::{HeaderName, HeaderValue, Uri};
 use opentelemetry::KeyValue;
-use opentelemetry_sdk::trace::Sampler;
 use percent_encoding::percent_decode_str;
 use rustls::ClientConfig;
+use serde::{Deserialize, Serialize};
 
 use crate::propagation::Propagators;
 
@@ -33,7 +33,16 @@ pub struct Config {
 #[derive(Debug, Clone)]
 pub(crate) struct TraceConfig {
     pub(crate) export: ExportConfig,
-    pub(crate) sampler: Sampler,
+    pub(crate) settings: TraceSettings,
+}
+
+/// How spans are sampled and propagated. Worker processes receive it, so it must not contain secrets.
+#[derive(Debug, Clone, Copy, Serialize, Deserialize)]
+pub(crate) struct TraceSettings {
+    /// Whether a span with a parent is sampled exactly if the parent is.
+    pub(crate) follows_parent: bool,
+    /// The fraction of other spans that are sampled.
+    pub(crate) ratio: f64,
     pub(crate) propagators: Propagators,
 }
 
@@ -85,9 +94,7 @@ impl Config {
             return Ok(Self::default());
         }
         let traces = match traces {
-            Some(export) => {
-                Some(TraceConfig { export, sampler: env.sampler()?, propagators: env.propagators()? })
-            }
+            Some(export) => Some(TraceConfig { export, settings: env.trace_settings()? }),
             None => None,
         };
         Ok(Self { traces, logs, resource: env.resource()? })
@@ -186,7 +193,7 @@ impl Environment<'_> {
         }
     }
 
-    fn sampler(&self) -> Result<Sampler, ConfigError> {
+    fn trace_settings(&self) -> Result<TraceSettings, ConfigError> {
         // Whether the sampler follows the parent span, and its fixed decision, if any.
         let samplers = [
             ("always_on", (false, Some(true))),
@@ -198,17 +205,17 @@ impl Environment<'_> {
         ];
         let (follows_parent, decision) =
             self.get("OTEL_TRACES_SAMPLER").choice(&samplers)?.unwrap_or((true, Some(true)));
-        let root = match decision {
-            Some(true) => Sampler::AlwaysOn,
-            Some(false) => Sampler::AlwaysOff,
+        let ratio = match decision {
+            Some(true) => 1.0,
+            Some(false) => 0.0,
             None => {
                 let argument = self.get("OTEL_TRACES_SAMPLER_ARG");
                 let ratio =
                     argument.number(|ratio: &f64| (0.0..=1.0).contains(ratio), "a number from 0 to 1")?;
-                Sampler::TraceIdRatioBased(ratio.unwrap_or(1.0))
+                ratio.unwrap_or(1.0)
             }
         };
-        Ok(if follows_parent { Sampler::ParentBased(Box::new(root)) } else { root })
+        Ok(TraceSettings { follows_parent, ratio, propagators: self.propagators()? })
     }
 
     fn propagators(&self) -> Result<Propagators, ConfigError> {

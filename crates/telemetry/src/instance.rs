@@ -34,7 +34,8 @@ impl Scope {
     /// Creates the scope of a request that has these headers and this server span.
     #[must_use]
     pub fn for_request(tracer: &Tracer, span: &Span, headers: &HeaderMap) -> Self {
-        let (request, baggage) = (Some(span.context().clone()), tracer.propagators.extract_baggage(headers));
+        let (request, baggage) =
+            (Some(span.context().clone()), tracer.settings.propagators.extract_baggage(headers));
         Self(Arc::new(ScopeState { request, baggage, open: Mutex::default() }))
     }
 
@@ -110,7 +111,7 @@ impl InstanceTracer {
     /// A `traceparent` that the guest has set is the parent, and is not replaced, since a signature may cover it.
     pub fn start_client<B>(&self, request: &mut Request<B>) -> Option<Span> {
         let (tracer, scope) = (&self.0.tracer, self.scope());
-        let explicit = tracer.propagators.extract(request.headers());
+        let explicit = tracer.settings.propagators.extract(request.headers());
         let is_explicit = explicit.is_some();
         let parent = explicit.or_else(|| scope.parent())?;
         let mut span = tracer.start_http(request.method(), SpanKind::Client, Some(parent));
@@ -120,7 +121,7 @@ impl InstanceTracer {
             span.set_server(authority, Some(if scheme == "http" { 80 } else { 443 }));
         }
         if !is_explicit {
-            tracer.propagators.inject(span.context(), request.headers_mut());
+            tracer.settings.propagators.inject(span.context(), request.headers_mut());
         }
         if let Some(baggage) = &scope.0.baggage {
             inject_baggage(baggage, request.headers_mut());

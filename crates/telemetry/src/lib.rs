@@ -7,7 +7,8 @@
 //! |---|---|
 //! | the node's handle and export task | `service` |
 //! | the current span of a guest | `instance` |
-//! | creating spans and log records | `tracer`, `logger`, `propagation` |
+//! | creating spans and log records | `tracer`, `logger`, `propagation`, `sink` |
+//! | passing them from a worker process to the node | `relay` |
 //! | batching and sending | `pipeline`, `queue`, `transport` |
 //! | `OTEL_*` variables | `config` |
 //!
@@ -26,7 +27,9 @@ mod logger;
 mod pipeline;
 mod propagation;
 mod queue;
+mod relay;
 mod service;
+mod sink;
 #[cfg(test)]
 mod tests;
 mod tracer;
@@ -36,7 +39,8 @@ use coracle_metrics::{Definition, MetricSet as _};
 
 pub use config::{Config, ConfigError};
 pub use instance::{InstanceTracer, Scope};
-pub use logger::{LogRecord, Logger};
+pub use logger::{LogRecord, Logger, SEVERITIES};
+pub use relay::{Relay, RelaySettings};
 pub use service::{ContainerIdentity, ContainerTelemetry, Service, Telemetry};
 pub use tracer::{Span, Tracer};
 pub use transport::Dialer;

@@ -1,26 +1,33 @@
 //! The log records of a container: lines of its output, and records that it emits through `wasi:otel`.
 
-use std::sync::Arc;
 use std::time::SystemTime;
 
 use opentelemetry::logs::{AnyValue, LogRecord as _, Logger as _, LoggerProvider as _, Severity};
 use opentelemetry::trace::SpanContext;
 use opentelemetry::{Array, InstrumentationScope, KeyValue, Value};
-use opentelemetry_sdk::Resource;
 use opentelemetry_sdk::logs::{SdkLogRecord, SdkLoggerProvider};
 
-use crate::queue::{Queue, attribute_bytes, value_bytes};
+use crate::queue::{attribute_bytes, value_bytes};
+use crate::sink::Sink;
 use crate::tracer::{SCOPE_NAME, scope_bytes};
+
+/// The levels by severity number, from 1.
+pub const SEVERITIES: [Severity; 24] = {
+    use Severity::*;
+    [
+        Trace, Trace2, Trace3, Trace4, Debug, Debug2, Debug3, Debug4, Info, Info2, Info3, Info4, Warn, Warn2,
+        Warn3, Warn4, Error, Error2, Error3, Error4, Fatal, Fatal2, Fatal3, Fatal4,
+    ]
+};
 
 /// Queues the log records of one container. Cheap to clone.
 #[derive(Debug, Clone)]
 pub struct Logger {
-    pub(crate) resource: Arc<Resource>,
-    pub(crate) queue: Arc<Queue<LogRecord>>,
+    pub(crate) sink: Sink<LogRecord>,
 }
 
 /// A log record. It is smaller than the SDK's, into which it is converted for export.
-#[derive(Debug)]
+#[derive(Debug, PartialEq)]
 pub struct LogRecord {
     /// When the event occurred.
     pub time: SystemTime,
@@ -59,7 +66,7 @@ impl Logger {
         let bytes = record.body.as_ref().map_or(0, value_bytes)
             + attribute_bytes(&record.attributes)
             + record.scope.as_deref().map_or(0, scope_bytes);
-        self.queue.push(&self.resource, record, bytes);
+        self.sink.push(record, bytes);
     }
 }
 

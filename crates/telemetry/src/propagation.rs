@@ -5,6 +5,7 @@ use opentelemetry::Context;
 use opentelemetry::propagation::{Extractor, Injector, TextMapPropagator as _};
 use opentelemetry::trace::{SpanContext, TraceContextExt as _};
 use opentelemetry_sdk::propagation::TraceContextPropagator;
+use serde::{Deserialize, Serialize};
 
 const TRACEPARENT: &str = "traceparent";
 const TRACESTATE: &str = "tracestate";
@@ -15,7 +16,7 @@ const TRACESTATE_BYTES_MAX: usize = 512;
 const BAGGAGE_BYTES_MAX: usize = 8192;
 
 /// The formats that `OTEL_PROPAGATORS` selects.
-#[derive(Debug, Clone, Copy)]
+#[derive(Debug, Clone, Copy, Serialize, Deserialize)]
 pub(crate) struct Propagators {
     pub(crate) trace_context: bool,
     pub(crate) baggage: bool,

@@ -15,6 +15,7 @@ use crate::config::{Config, ExportConfig, TraceConfig};
 use crate::logger::{LogRecord, Logger};
 use crate::pipeline::{self, Signal as _};
 use crate::queue::{Queue, QueueMetrics};
+use crate::sink::Sink;
 use crate::tracer::{Tracer, truncated};
 use crate::transport::Dialer;
 
@@ -148,7 +149,8 @@ impl Telemetry {
         let inherited = node.attributes.iter().filter(|pair| !pair.key.as_str().starts_with("service."));
         let resource = node.resource(inherited.cloned().chain(own).chain([restarts]));
         let tracer = node.tracer(&resource);
-        let logger = node.logs.as_ref().map(|(_, queue)| Logger { resource, queue: Arc::clone(queue) });
+        let logger =
+            node.logs.as_ref().map(|(_, queue)| Logger { sink: Sink::Node(resource, Arc::clone(queue)) });
         ContainerTelemetry { tracer, logger }
     }
 }
@@ -163,6 +165,6 @@ impl Node {
 
     fn tracer(&self, resource: &Arc<Resource>) -> Option<Tracer> {
         let (config, queue) = self.traces.as_ref()?;
-        Some(Tracer::new(config, Arc::clone(resource), Arc::clone(queue)))
+        Some(Tracer::new(config.settings, Sink::Node(Arc::clone(resource), Arc::clone(queue))))
     }
 }

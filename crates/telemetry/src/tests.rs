@@ -25,7 +25,7 @@ use crate::config::tests::parse;
 use crate::{ContainerIdentity, Dialer, InstanceTracer, Scope, Service, Span, Tracer};
 
 const HOST: &str = "otel.monitoring.svc";
-const POD: ContainerIdentity<'_> = ContainerIdentity {
+pub(crate) const POD: ContainerIdentity<'_> = ContainerIdentity {
     service: "shop",
     namespace: "team",
     pod: "shop-0",
@@ -130,13 +130,13 @@ fn outgoing_requests_continue_the_incoming_trace() {
     }
 }
 
-fn start(variables: &str) -> (Service, Registry) {
+pub(crate) fn start(variables: &str) -> (Service, Registry) {
     let registry = Registry::default();
     (Service::new(parse(variables).unwrap(), "node", &registry), registry)
 }
 
 /// Starts a server span, and returns it with the headers that the handler gets.
-fn serve(tracer: &Tracer, headers: &[(&str, &str)]) -> (Span, HeaderMap) {
+pub(crate) fn serve(tracer: &Tracer, headers: &[(&str, &str)]) -> (Span, HeaderMap) {
     let request = Request::get("http://user:secret@shop/cart?token=secret");
     let request = headers.iter().fold(request, |request, (name, value)| request.header(*name, *value));
     let (mut head, ()) = request.body(()).unwrap().into_parts();

@@ -5,7 +5,6 @@
 
 use std::borrow::Cow;
 use std::net::IpAddr;
-use std::sync::Arc;
 use std::time::Duration;
 
 use http::header::{HOST, USER_AGENT};
@@ -17,15 +16,14 @@ use opentelemetry::trace::{
     Tracer as _, TracerProvider as _,
 };
 use opentelemetry::{Context, InstrumentationScope, KeyValue};
-use opentelemetry_sdk::Resource;
 use opentelemetry_sdk::error::OTelSdkResult;
 use opentelemetry_sdk::trace::{
-    self as sdk, SdkTracer, SdkTracerProvider, SpanData, SpanLimits, SpanProcessor,
+    self as sdk, Sampler, SdkTracer, SdkTracerProvider, SpanData, SpanLimits, SpanProcessor,
 };
 
-use crate::config::TraceConfig;
-use crate::propagation::Propagators;
-use crate::queue::{Queue, attribute_bytes};
+use crate::config::TraceSettings;
+use crate::queue::attribute_bytes;
+use crate::sink::Sink;
 
 /// The instrumentation scope of the records that Coracle creates.
 pub(crate) const SCOPE_NAME: &str = "coracle";
@@ -40,19 +38,20 @@ const KNOWN_METHODS: [&str; 9] =
 #[derive(Debug, Clone)]
 pub struct Tracer {
     sdk: SdkTracer,
-    pub(crate) sink: Sink,
-    pub(crate) propagators: Propagators,
+    pub(crate) sink: Sink<SpanData>,
+    pub(crate) settings: TraceSettings,
 }
 
 impl Tracer {
-    pub(crate) fn new(config: &TraceConfig, resource: Arc<Resource>, queue: Arc<Queue<SpanData>>) -> Self {
-        let sink = Sink { resource, queue };
+    pub(crate) fn new(settings: TraceSettings, sink: Sink<SpanData>) -> Self {
+        let root = Sampler::TraceIdRatioBased(settings.ratio);
+        let sampler = if settings.follows_parent { Sampler::ParentBased(Box::new(root)) } else { root };
         let provider = SdkTracerProvider::builder()
-            .with_sampler(config.sampler.clone())
+            .with_sampler(sampler)
             .with_span_limits(SpanLimits::default())
             .with_span_processor(sink.clone())
             .build();
-        Self { sdk: provider.tracer(SCOPE_NAME), sink, propagators: config.propagators }
+        Self { sdk: provider.tracer(SCOPE_NAME), sink, settings }
     }
 
     /// Starts the span of an incoming request, and updates its headers so that the handler's spans are children.
@@ -62,7 +61,7 @@ impl Tracer {
         if agent.is_some_and(|agent| agent.as_bytes().starts_with(EXPORTER_AGENT)) {
             return None;
         }
-        let parent = self.propagators.extract(&head.headers);
+        let parent = self.settings.propagators.extract(&head.headers);
         let mut span = self.start_http(&head.method, SpanKind::Server, parent);
         if span.is_recording() {
             let host = || Authority::try_from(head.headers.get(HOST)?.as_bytes()).ok();
@@ -77,7 +76,7 @@ impl Tracer {
             span.set_text("client.address", &client.to_string());
             span.set_text("network.protocol.version", protocol_version(head.version));
         }
-        self.propagators.inject(span.context(), &mut head.headers);
+        self.settings.propagators.inject(span.context(), &mut head.headers);
         Some(span)
     }
 
@@ -168,19 +167,12 @@ impl Span {
     }
 }
 
-/// Queues the finished spans of one resource.
-#[derive(Debug, Clone)]
-pub(crate) struct Sink {
-    resource: Arc<Resource>,
-    queue: Arc<Queue<SpanData>>,
-}
-
-impl SpanProcessor for Sink {
+impl SpanProcessor for Sink<SpanData> {
     fn on_start(&self, _: &mut sdk::Span, _: &Context) {}
 
     fn on_end(&self, span: SpanData) {
         let bytes = span_bytes(&span);
-        self.queue.push(&self.resource, span, bytes);
+        self.push(span, bytes);
     }
 
     // The queue outlives the provider, and its pipeline flushes it.

@@ -23,7 +23,7 @@ const ALLOWED: &[(&str, &[&str])] = &[
     ("coracle-spin", &[]),
     // Components.
     ("coracle-metrics", &[]),
-    ("coracle-telemetry", &["coracle-http-client", "coracle-pki", "coracle-util"]),
+    ("coracle-telemetry", &["coracle-http-client", "coracle-ipc", "coracle-pki", "coracle-util"]),
     ("coracle-objectmetrics", &["coracle-api"]),
     ("coracle-image-rules", &[]),
     ("coracle-util", &[]),

@@ -1,9 +1,10 @@
 //! Converts a guest's spans and log records, and bounds their size. Invalid input never traps.
+//!
+//! The node checks the records of worker processes again, in `relay::limits` of `coracle-telemetry`.
 
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-use coracle_telemetry::LogRecord;
-use opentelemetry::logs::Severity;
+use coracle_telemetry::{LogRecord, SEVERITIES};
 use opentelemetry::trace::{
     Event, Link, SpanContext, SpanId, SpanKind, Status, TraceFlags, TraceId, TraceState,
 };
@@ -27,15 +28,6 @@ const ATTRIBUTE_BYTES_MAX: usize = 64 << 10;
 const ATTRIBUTE_OVERHEAD_BYTES: usize = 64;
 /// OTLP's timestamps end in the year 2554.
 const SECONDS_MAX: u64 = u64::MAX / 1_000_000_000 - 5;
-
-/// The levels by severity number, from 1.
-const SEVERITIES: [Severity; 24] = {
-    use Severity::*;
-    [
-        Trace, Trace2, Trace3, Trace4, Debug, Debug2, Debug3, Debug4, Info, Info2, Info3, Info4, Warn, Warn2,
-        Warn3, Warn4, Error, Error2, Error3, Error4, Fatal, Fatal2, Fatal3, Fatal4,
-    ]
-};
 
 /// Returns `None` if the span has invalid IDs.
 pub(super) fn span(span: &tracing::SpanData) -> Option<SpanData> {
