@@ -6,9 +6,11 @@ use std::sync::Arc;
 use coracle_telemetry::Logger;
 use coracle_util::budget::Budget;
 use coracle_util::io::BoxIo;
+use futures::FutureExt as _;
 use futures::future::BoxFuture;
 use rustls::ClientConfig;
 use tokio::sync::oneshot;
+use tokio_util::task::AbortOnDropHandle;
 
 use crate::keyvalue;
 
@@ -17,9 +19,6 @@ pub type HttpBody = http_body_util::combinators::UnsyncBoxBody<bytes::Bytes, io:
 
 /// A container's files, network and limits.
 pub trait Container: Send + Sync {
-    /// The pod's namespace, by which node-wide resources are shared.
-    fn namespace(&self) -> &str;
-
     /// The budget that memory is charged to.
     fn budget(&self) -> &Budget;
 
@@ -37,6 +36,13 @@ pub trait Container: Send + Sync {
 
     /// Runs `job` on one of the pod's blocking threads. It continues if the future is dropped after it has started.
     fn run_blocking(&self, job: Box<dyn FnOnce() + Send>) -> BoxFuture<'_, ()>;
+
+    /// Charges the CPU time of the calling [`Self::run_blocking`] job. If the container is at its CPU limit, sleeps
+    /// briefly and returns `true`. A long job calls this periodically, and repeats the call while it returns `true`.
+    fn throttle_job(&self) -> bool;
+
+    /// Wraps a background task so that it runs within the container's CPU limit.
+    fn run_task(&self, task: BoxFuture<'static, ()>) -> BoxFuture<'static, ()>;
 
     /// Writes a line, which ends with a newline, to the container's log.
     fn log(&self, line: String);
@@ -71,4 +77,13 @@ impl dyn Container {
         self.run_blocking(Box::new(move || drop(sender.send(operation())))).await;
         receiver.await.map_err(|_| io::Error::other("the operation was canceled"))
     }
+}
+
+/// Spawns `task` with [`Container::run_task`].
+pub(crate) fn spawn<T: Send + 'static>(
+    container: &dyn Container,
+    task: BoxFuture<'static, T>,
+) -> AbortOnDropHandle<T> {
+    let (task, output) = task.remote_handle();
+    AbortOnDropHandle::new(tokio::spawn(container.run_task(Box::pin(task)).then(|()| output)))
 }

@@ -7,6 +7,7 @@
 //!
 //! - Connections use the pod's network, so its DNS configuration and NetworkPolicies apply.
 //! - Whatever the host holds for a guest is charged to the container's budget.
+//! - Blocking jobs and connection tasks count against the container's CPU limit.
 //! - A back end that fails returns an error, never an empty result.
 //! - Nothing is read, opened or connected before a guest uses it.
 

@@ -9,8 +9,10 @@ use coracle_pki::Pki;
 use coracle_util::budget::Budget;
 use coracle_util::io::BoxIo;
 use futures::future::BoxFuture;
+use parking_lot::Mutex;
 use rustls::ClientConfig;
 use tempfile::TempDir;
+use tokio_util::sync::CancellationToken;
 
 use crate::files::Files;
 use crate::{Container, HttpBody, blobstore, config, keyvalue};
@@ -20,12 +22,19 @@ pub(crate) struct FakeContainer {
     budget: Budget,
     /// The only CA that it trusts.
     pub(crate) ca: Pki,
+    /// While set, jobs are throttled, and cancel the token to report that.
+    pub(crate) throttled: Mutex<Option<CancellationToken>>,
 }
 
 impl FakeContainer {
     pub(crate) fn new(runtime_config: &str) -> Arc<Self> {
         let ca = Pki::load_or_create(None).unwrap();
-        let container = Self { root: tempfile::tempdir().unwrap(), budget: Budget::default(), ca };
+        let container = Self {
+            root: tempfile::tempdir().unwrap(),
+            budget: Budget::default(),
+            ca,
+            throttled: Mutex::default(),
+        };
         std::fs::write(container.host_path(config::PATH), runtime_config).unwrap();
         Arc::new(container)
     }
@@ -40,10 +49,6 @@ impl FakeContainer {
 }
 
 impl Container for FakeContainer {
-    fn namespace(&self) -> &str {
-        self.root().to_str().unwrap()
-    }
-
     fn budget(&self) -> &Budget {
         &self.budget
     }
@@ -68,6 +73,14 @@ impl Container for FakeContainer {
         Box::pin(async move {
             tokio::task::spawn_blocking(job).await.unwrap();
         })
+    }
+
+    fn throttle_job(&self) -> bool {
+        self.throttled.lock().as_ref().inspect(|token| token.cancel()).is_some()
+    }
+
+    fn run_task(&self, task: BoxFuture<'static, ()>) -> BoxFuture<'static, ()> {
+        task
     }
 
     fn log(&self, _: String) {}

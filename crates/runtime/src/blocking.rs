@@ -1,32 +1,37 @@
 //! Runs operations on the blocking pool as one type of task. Tokio compiles its task machinery again for
 //! each type of closure and result, and guests' file operations have dozens.
+//!
+//! An operation counts against the CPU limit of the [current](Account::current) container.
 
 use std::any::Any;
 use std::sync::Arc;
 
 use tokio::sync::Semaphore;
+use tokio_util::task::TaskTracker;
+
+use crate::account::Account;
 
 /// Blocking threads that one pod can occupy. Its further operations wait.
 const POD_THREADS_MAX: usize = 8;
 
-tokio::task_local! {
-    static CURRENT: ThreadShare;
+/// A pod's share of the blocking pool.
+#[derive(Debug)]
+pub(crate) struct ThreadShare {
+    permits: Arc<Semaphore>,
+    running: TaskTracker,
 }
-
-/// A pod's share of the blocking pool. Clones are the same share.
-#[derive(Debug, Clone)]
-pub(crate) struct ThreadShare(Arc<Semaphore>);
 
 impl Default for ThreadShare {
     fn default() -> Self {
-        Self(Arc::new(Semaphore::new(POD_THREADS_MAX)))
+        Self { permits: Arc::new(Semaphore::new(POD_THREADS_MAX)), running: TaskTracker::new() }
     }
 }
 
 impl ThreadShare {
-    /// Runs a guest, whose blocking operations count toward this share.
-    pub(crate) fn scope<F: Future>(&self, guest: F) -> impl Future<Output = F::Output> + use<F> {
-        CURRENT.scope(self.clone(), guest)
+    pub(crate) async fn wait_until_idle(&self) {
+        // A closed tracker still accepts jobs.
+        self.running.close();
+        self.running.wait().await;
     }
 }
 
@@ -36,17 +41,29 @@ pub(crate) async fn spawn_blocking<T: Send + 'static>(operation: impl FnOnce() -
     job.output().downcast_mut::<Option<T>>().and_then(Option::take).expect("a completed job has an output")
 }
 
+/// Charges `operation` to the current container. Callers that cannot await [`spawn_blocking`] pass the result to
+/// the blocking pool themselves.
+pub(crate) fn charged<T>(operation: impl FnOnce() -> T) -> impl FnOnce() -> T {
+    let account = Account::current();
+    move || {
+        let Some(account) = account else { return operation() };
+        let _running = account.pod().threads.running.token();
+        account.cpu().run_job(operation)
+    }
+}
+
 async fn run_job(mut job: Box<dyn Job>) -> Box<dyn Job> {
-    let permit = match CURRENT.try_with(ThreadShare::clone) {
-        Ok(share) => share.0.acquire_owned().await.ok(),
-        Err(_) => None,
-    };
-    wasmtime_wasi::runtime::spawn_blocking(move || {
+    let mut permit = None;
+    if let Some(account) = Account::current() {
+        permit = Arc::clone(&account.pod().threads.permits).acquire_owned().await.ok();
+        account.cpu().wait_for_quota().await;
+    }
+    wasmtime_wasi::runtime::spawn_blocking(charged(move || {
         // The operation continues if its guest is killed.
         let _permit = permit;
         job.run();
         job
-    })
+    }))
     .await
 }
 
@@ -68,5 +85,31 @@ impl<F: FnOnce() -> T + Send, T: Send + 'static> Job for TypedJob<F, T> {
 
     fn output(&mut self) -> &mut dyn Any {
         &mut self.output
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use futures::FutureExt as _;
+    use tokio::sync::oneshot;
+
+    use super::*;
+
+    #[tokio::test]
+    async fn abandoned_job_is_awaited_and_charged() {
+        let account = Arc::new(Account::new(0, Arc::default()));
+        let ((start, started), (finish, finished)) = (oneshot::channel(), oneshot::channel());
+        let job = spawn_blocking(move || {
+            start.send(()).unwrap();
+            finished.blocking_recv().unwrap()
+        });
+        tokio::select! {
+            () = account.scope(job) => panic!("the job finished early"),
+            _ = started => {}
+        }
+        assert!(account.pod().wait_for_host_calls().now_or_never().is_none());
+        finish.send(()).unwrap();
+        account.pod().wait_for_host_calls().await;
+        assert!(!account.cpu().used().is_zero());
     }
 }

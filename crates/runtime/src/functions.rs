@@ -138,13 +138,10 @@ async fn run(
     let account =
         Arc::new(Account::new(limits.memory_bytes, Arc::new(PodAccount::unlimited("", host.account()))));
     let process = Process::new(MAIN_PID, 0, Vec::new(), Signals::default(), Arc::clone(&account));
-    let budget = account.budget().clone();
-    let http_client = HttpClient::new(net.clone(), TrustStore::new(None, &[]), budget.clone());
+    let http_client = HttpClient::new(net.clone(), TrustStore::new(None, &[]), Arc::clone(&account));
     let outgoing = OutgoingHttp { client: Arc::clone(&http_client), spin: None, tracer: None };
     let access = ContainerAccess {
-        namespace: String::new(),
-        budget,
-        threads: account.pod().threads.clone(),
+        account: Arc::clone(&account),
         http_client,
         files: None,
         console: None,

@@ -7,9 +7,6 @@ use crate::locked::Variable;
 
 /// The prefix of the environment variables that set application variables.
 pub const ENV_PREFIX: &str = "SPIN_VARIABLE_";
-/// Maximum total size of an application's expanded templates, in bytes, because a template can repeat a large
-/// value. An application that exceeds it does not start.
-const EXPANDED_BYTES_MAX: usize = 16 << 20;
 
 /// A variable or template is invalid, or has no value.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -29,9 +26,6 @@ pub enum VariableError {
     /// A variable has neither a value nor a default.
     #[error("required variable {0:?} is not set; set the environment variable {env}", env = env_name(.0))]
     Required(String),
-    /// The expanded templates are too large.
-    #[error("the expanded variables exceed the limit of {EXPANDED_BYTES_MAX} bytes")]
-    TooLarge,
 }
 
 /// Checks the name of an application or component variable.
@@ -96,10 +90,9 @@ fn split_at_placeholder(text: &str) -> Result<Option<(&str, &str, &str)>, Variab
     Ok(Some((before, name.trim(), after)))
 }
 
-/// The values of an application's variables. Expands templates within a shared size limit.
+/// The values of an application's variables.
 pub(crate) struct Resolver {
     values: BTreeMap<String, String>,
-    expanded_bytes: usize,
 }
 
 impl Resolver {
@@ -113,11 +106,11 @@ impl Resolver {
             let value = env(&env_name(name)).or_else(|| variable.default.clone());
             values.insert(name.clone(), value.ok_or_else(|| VariableError::Required(name.clone()))?);
         }
-        Ok(Self { values, expanded_bytes: 0 })
+        Ok(Self { values })
     }
 
     /// Replaces the placeholders. Placeholders inside values are not expanded.
-    pub(crate) fn expand(&mut self, template: &Template) -> Result<String, VariableError> {
+    pub(crate) fn expand(&self, template: &Template) -> Result<String, VariableError> {
         let mut pieces: Vec<&str> = Vec::new();
         let mut rest = template.as_str();
         while let Some((before, name, after)) = split_at_placeholder(rest)? {
@@ -126,11 +119,6 @@ impl Resolver {
             rest = after;
         }
         pieces.push(rest);
-        self.expanded_bytes =
-            pieces.iter().fold(self.expanded_bytes, |sum, piece| sum.saturating_add(piece.len()));
-        if self.expanded_bytes > EXPANDED_BYTES_MAX {
-            return Err(VariableError::TooLarge);
-        }
         Ok(pieces.concat())
     }
 }
@@ -161,7 +149,7 @@ mod tests {
     #[test]
     fn expands_templates_from_the_environment_and_defaults() {
         let declared = declared(&[("api_key", None), ("host", Some("a.io")), ("port", Some("1"))]);
-        let mut resolver = Resolver::new(&declared, |name| match name {
+        let resolver = Resolver::new(&declared, |name| match name {
             "SPIN_VARIABLE_API_KEY" => Some("{{ host }}".to_owned()),
             "SPIN_VARIABLE_PORT" => Some("2".to_owned()),
             _ => None,
@@ -184,14 +172,5 @@ mod tests {
     fn names_the_environment_variable_of_a_missing_value() {
         let error = Resolver::new(&declared(&[("api_key", None)]), |_| None).err().unwrap();
         assert!(error.to_string().ends_with("SPIN_VARIABLE_API_KEY"), "{error}");
-    }
-
-    #[test]
-    fn bounds_the_total_size_of_expansions() {
-        let declared = declared(&[("a", None)]);
-        let mut resolver = Resolver::new(&declared, |_| Some("x".repeat(EXPANDED_BYTES_MAX / 4))).unwrap();
-        let template = Template::parse(&"{{a}}".repeat(3), &declared).unwrap();
-        assert!(resolver.expand(&template).is_ok());
-        assert_eq!(resolver.expand(&template).err(), Some(VariableError::TooLarge));
     }
 }

@@ -17,6 +17,7 @@ use wasmtime_wasi::p2::{DynOutputStream, OutputStream, Pollable, StreamError, St
 use super::open_store;
 use super::store::{Error, ObjectId, Result};
 use crate::Context;
+use crate::container::spawn;
 
 /// The bytes that are passed to the back end in one step. The stream is not writable while that many are waiting.
 const CHUNK_BYTES: usize = 128 << 10;
@@ -65,7 +66,7 @@ impl Upload {
             failure: None,
         });
         let shared = Arc::new(Shared { state, changed: Notify::new(), _memory });
-        let task = AbortOnDropHandle::new(tokio::spawn(run(Arc::clone(context), Arc::clone(&shared))));
+        let task = spawn(&*context.container, Box::pin(run(Arc::clone(context), Arc::clone(&shared))));
         Ok(Self { shared, task, has_stream: false })
     }
 

@@ -21,6 +21,7 @@ use super::meter::{Meter, Metered};
 use super::types::{self, Column, DbValue, Error, QueryError};
 use super::{connection_failed, decode, query_failed, tls};
 use crate::Context;
+use crate::container::spawn;
 use crate::rows::Rows;
 
 /// The memory of a connection's task, TLS state and initial buffers, in bytes.
@@ -75,9 +76,9 @@ impl Session {
             .await
             .map_err(|error| io::Error::other(describe(&error)))?;
         // Awaiting the connection instead would write the server's notices to the node's log.
-        let driver = AbortOnDropHandle::new(tokio::spawn(async move {
-            while let Some(Ok(_)) = poll_fn(|cx| connection.poll_message(cx)).await {}
-        }));
+        let driver =
+            async move { while let Some(Ok(_)) = poll_fn(|cx| connection.poll_message(cx)).await {} };
+        let driver = spawn(&*context.container, Box::pin(driver));
         Ok(Self { key: Arc::clone(&address.key), client, meter, driver, lacks_statements: false })
     }
 

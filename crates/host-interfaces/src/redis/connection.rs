@@ -18,7 +18,7 @@ use tokio_util::task::AbortOnDropHandle;
 
 use super::meter::{Meter, Metered};
 use super::{Address, Error};
-use crate::Container;
+use crate::container::{Container, spawn};
 
 /// Timeout for connecting, the TLS handshake and authentication together.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
@@ -96,7 +96,7 @@ impl Connection {
         Ok(Self {
             address: address.clone(),
             client,
-            driver: AbortOnDropHandle::new(tokio::spawn(driver)),
+            driver: spawn(container, Box::pin(driver)),
             meter,
             opened_at: Instant::now(),
             is_awaiting_reply: false,

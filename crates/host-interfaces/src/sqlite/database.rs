@@ -3,13 +3,13 @@
 use std::fs::File;
 use std::path::PathBuf;
 use std::sync::Arc;
-use std::sync::atomic::AtomicBool;
 
 use coracle_util::budget::Reservation;
 use rusqlite::fallible_iterator::FallibleIterator as _;
 use rusqlite::types::{Value, ValueRef};
 use rusqlite::{Batch, Connection, OpenFlags, TransactionState, params_from_iter};
 
+use super::control::Control;
 use super::descriptors::Descriptors;
 use super::heap::{self, Heap};
 use super::{Error, policy, vfs};
@@ -58,16 +58,16 @@ impl Database {
         Ok(Self { connection, is_restricted: false, heap, _directory: directory, _files })
     }
 
-    /// Runs one statement until it is complete or `stop` is set.
+    /// Runs one statement until it is complete or stopped.
     pub(super) fn execute(
         &mut self,
         sql: &str,
         parameters: &[Value],
         memory: ResultMemory,
-        stop: Arc<AtomicBool>,
+        control: Arc<Control>,
     ) -> Result<Rows<String, Value>, Error> {
         let Self { connection, is_restricted, heap, .. } = self;
-        heap.run(stop, || {
+        heap.run(control, || {
             if !*is_restricted {
                 policy::restrict_file(connection)?;
                 *is_restricted = true;

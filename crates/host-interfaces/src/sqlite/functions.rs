@@ -19,7 +19,9 @@ const COMPARISONS_MAX: usize = 1 << 30;
 const PATTERN_BYTES_MAX: i32 = 256;
 
 /// Names, argument counts, and statements that call the original.
-const SEARCHES: [(&str, i32, &str); 9] = [
+const SEARCHES: [(&str, i32, &str); 10] = [
+    // It takes linear time but allocates nothing, so a series of calls could not be throttled or interrupted.
+    ("length", 1, "SELECT length(?)"),
     ("glob", 2, "SELECT glob(?, ?)"),
     ("like", 2, "SELECT like(?, ?)"),
     ("like", 3, "SELECT like(?, ?, ?)"),
@@ -52,11 +54,13 @@ fn search(
     sql: &str,
     call: &Context<'_>,
 ) -> rusqlite::Result<Value> {
-    if heap::is_stopped() {
+    if heap::should_stop() {
         return Err(Error::UserFunctionError("interrupted".into()));
     }
     let arguments: Vec<_> = heap::exempt(|| (0..call.len()).map(|index| call.get_raw(index)).collect());
-    if content_bytes(arguments[0]).saturating_mul(content_bytes(arguments[1])) > COMPARISONS_MAX {
+    if let [first, second, ..] = arguments[..]
+        && content_bytes(first).saturating_mul(content_bytes(second)) > COMPARISONS_MAX
+    {
         return Err(Error::UserFunctionError(format!("the arguments of {name}() are too long").into()));
     }
     let originals = match originals {

@@ -9,14 +9,15 @@
 use std::cell::RefCell;
 use std::ffi::{c_int, c_void};
 use std::ptr;
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, LazyLock, OnceLock};
+use std::time::{Duration, Instant};
 
 use coracle_util::budget::{Budget, Reservation, Resource};
 use parking_lot::Mutex;
 use rusqlite::ffi;
 
 use super::Error;
+use super::control::Control;
 
 /// Maximum heap of one connection. A statement that needs more fails with `out of memory`.
 const HEAP_BYTES_MAX: u64 = 256 << 20;
@@ -24,6 +25,10 @@ const HEAP_BYTES_MAX: u64 = 256 << 20;
 const STACK_BYTES_MAX: usize = 512 << 10;
 /// The granularity of charges. An interrupted statement can still allocate this much at once, to roll back.
 const STEP_BYTES: u64 = 128 << 10;
+/// The smallest allocation at which a statement is throttled. SQLite makes smaller ones while holding global locks.
+const THROTTLED_BYTES_MIN: u64 = 16 << 10;
+/// The time between checks of the CPU limit, each of which takes a system call.
+const THROTTLE_INTERVAL: Duration = Duration::from_millis(1);
 
 thread_local! {
     static CURRENT: RefCell<Option<Scope>> = const { RefCell::new(None) };
@@ -42,7 +47,8 @@ struct Usage {
 
 struct Scope {
     usage: Arc<Mutex<Usage>>,
-    stop: Arc<AtomicBool>,
+    control: Arc<Control>,
+    throttled_at: Instant,
     stack_start: usize,
     is_exempt: bool,
 }
@@ -66,8 +72,8 @@ impl Heap {
         Ok(Self(Arc::new(Mutex::new(Usage { bytes: 0, memory }))))
     }
 
-    /// Runs `operation`, and charges what SQLite allocates meanwhile. Setting `stop` interrupts it.
-    pub(super) fn run<T>(&self, stop: Arc<AtomicBool>, operation: impl FnOnce() -> T) -> T {
+    /// Runs `operation`, and charges what SQLite allocates meanwhile.
+    pub(super) fn run<T>(&self, control: Arc<Control>, operation: impl FnOnce() -> T) -> T {
         struct Leave;
         impl Drop for Leave {
             fn drop(&mut self) {
@@ -75,15 +81,25 @@ impl Heap {
             }
         }
         let usage = Arc::clone(&self.0);
-        CURRENT.set(Some(Scope { usage, stop, stack_start: stack_position(), is_exempt: false }));
+        CURRENT.set(Some(Scope {
+            usage,
+            control,
+            throttled_at: Instant::now(),
+            stack_start: stack_position(),
+            is_exempt: false,
+        }));
         let _leave = Leave;
         operation()
     }
 }
 
-/// Whether the current thread's statement should end.
-pub(super) fn is_stopped() -> bool {
-    with_scope(|scope| scope.stop.load(Ordering::Relaxed)).unwrap_or(false)
+/// Pauses the current thread's statement while it is at its CPU limit. Returns whether it should end.
+pub(super) fn should_stop() -> bool {
+    let check = |scope: &mut Scope| {
+        scope.throttle();
+        scope.control.is_stopped()
+    };
+    with_scope(check).unwrap_or(false)
 }
 
 /// Runs `operation` without failing its allocations, because rusqlite panics if it cannot read a value. They still
@@ -98,14 +114,24 @@ pub(super) fn exempt<T>(operation: impl FnOnce() -> T) -> T {
 impl Scope {
     /// Whether SQLite may allocate `more` bytes.
     fn admit(&mut self, more: u64) -> bool {
+        if more >= THROTTLED_BYTES_MIN {
+            self.throttle();
+        }
         let mut usage = self.usage.lock();
         let total = usage.bytes + more;
         let is_allowed = total <= HEAP_BYTES_MAX
             && self.stack_start.abs_diff(stack_position()) <= STACK_BYTES_MAX
-            && (more <= STEP_BYTES || !self.stop.load(Ordering::Relaxed))
+            && (more <= STEP_BYTES || !self.control.is_stopped())
             && (total <= usage.memory.amount()
                 || usage.memory.resize(total.next_multiple_of(STEP_BYTES)).is_ok());
         is_allowed || self.is_exempt
+    }
+
+    fn throttle(&mut self) {
+        if self.throttled_at.elapsed() >= THROTTLE_INTERVAL {
+            self.control.throttle();
+            self.throttled_at = Instant::now();
+        }
     }
 
     fn record(&mut self, freed: u64, allocated: u64) {

@@ -5,6 +5,7 @@
 //!
 //! [`Container::private_file`]: crate::Container::private_file
 
+mod control;
 mod database;
 mod descriptors;
 mod functions;
@@ -17,18 +18,17 @@ mod v3;
 mod vfs;
 
 use std::io;
-use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, LazyLock};
+use std::sync::Arc;
 use std::time::Duration;
 
 use coracle_hint::Message;
 use coracle_util::budget::{Exhausted, Resource};
-use coracle_util::fair::Turns;
 use rusqlite::types::Value;
 use serde::Deserialize;
 use tokio::time::Instant;
 use wasmtime::component::Linker;
 
+use self::control::StopOnDrop;
 use self::database::{Counters, Database};
 use crate::config;
 use crate::rows::{ITEM_BYTES, ResultMemory, ResultTooLarge, Rows};
@@ -47,10 +47,6 @@ const LOCK_TIMEOUT: Duration = Duration::from_secs(5);
 const LOCK_RETRY_DELAY: Duration = Duration::from_millis(10);
 /// The open files of a connection: the directory, the database and the journal.
 const CONNECTION_FILES: u64 = 3;
-
-/// The statements that run at a time in this process and per namespace. Further ones wait, so that long statements
-/// cannot take the threads that other pods need for file I/O.
-static RUNNING: LazyLock<Turns> = LazyLock::new(|| Turns::new(8, 2));
 
 /// A `[sqlite_database.NAME]` table.
 #[derive(Deserialize)]
@@ -133,18 +129,16 @@ impl Connection {
         let memory = self.0.context.reserve(sql.len() + bytes.sum::<usize>())?;
         let request = Arc::new((sql, parameters, memory));
         let call = TracedCall::start(&self.0.context, "sqlite", "execute", None);
-        let stop = StopOnDrop::default();
+        let stop = StopOnDrop::new(Arc::clone(&self.0.context.container));
         let attempts = async {
             let give_up = Instant::now() + LOCK_TIMEOUT;
             let mut database = Arc::clone(&self.0.database).lock_owned().await;
             loop {
-                let (request, stop) = (Arc::clone(&request), Arc::clone(&stop.0));
+                let (request, control) = (Arc::clone(&request), Arc::clone(&stop.0));
                 let memory = ResultMemory::new(self.0.context.budget());
-                let turn = RUNNING.wait(self.0.context.container.namespace()).await;
                 let attempt = move || {
-                    let _turn = turn;
                     let result = match database.as_mut() {
-                        Some(open) => open.execute(&request.0, &request.1, memory, stop),
+                        Some(open) => open.execute(&request.0, &request.1, memory, control),
                         None => Err(Error::Other("the connection is closed".to_owned())),
                     };
                     (database, result)
@@ -195,16 +189,6 @@ async fn configured_path(context: &Context, name: &str) -> Result<String, Error>
     };
     let message = Message::new(format!("failed to open database {name:?}: {problem}"));
     Err(Error::Other(message.hint("set `type = \"spin\"` and a `path` on a volume").to_string()))
-}
-
-/// Interrupts a statement when its caller stops waiting.
-#[derive(Default)]
-struct StopOnDrop(Arc<AtomicBool>);
-
-impl Drop for StopOnDrop {
-    fn drop(&mut self) {
-        self.0.store(true, Ordering::Relaxed);
-    }
 }
 
 impl From<rusqlite::Error> for Error {

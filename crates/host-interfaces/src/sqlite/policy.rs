@@ -1,4 +1,6 @@
 //! What a guest's SQL may do. This follows <https://sqlite.org/security.html>.
+//!
+//! `.cargo/config.toml` omits the denied modules from the build. Not every build reads it, so they are denied here too.
 
 use std::time::Duration;
 
@@ -74,7 +76,7 @@ pub(super) fn restrict_connection(connection: &mut Connection) -> rusqlite::Resu
         connection.set_limit(limit, value)?;
     }
     connection.busy_timeout(BUSY_TIMEOUT)?;
-    connection.progress_handler(PROGRESS_INTERVAL, Some(heap::is_stopped))?;
+    connection.progress_handler(PROGRESS_INTERVAL, Some(heap::should_stop))?;
     functions::bound_searches(connection)
 }
 

@@ -1,5 +1,7 @@
 //! Tests databases through the operations that guests use, without running a guest.
 
+use tokio_util::sync::CancellationToken;
+
 use super::*;
 use crate::Container as _;
 use crate::testing::FakeContainer;
@@ -133,6 +135,34 @@ async fn abandoned_statement_is_interrupted() {
 }
 
 #[tokio::test]
+async fn statement_is_throttled_and_can_then_be_interrupted() {
+    let (container, context) = container_with_volume("");
+    let connection = open(&context, "default").await.unwrap();
+    run(&connection, "CREATE TABLE t AS SELECT hex(zeroblob(2000000)) a").await.unwrap();
+    let repeated = |term: &str| format!("SELECT {} FROM t", [term; 20].join(" + "));
+    for sql in [format!("{ENDLESS} SELECT count(*) FROM n"), repeated("length(a)"), repeated("lower(a)")] {
+        let throttled = CancellationToken::new();
+        *container.throttled.lock() = Some(throttled.clone());
+        assert_eq!(throttled.run_until_cancelled(run(&connection, &sql)).await, None, "{sql}");
+        // The statement holds this lock until it ends.
+        drop(connection.0.database.lock().await);
+    }
+}
+
+#[tokio::test]
+async fn sqlite_is_compiled_with_only_the_offered_modules() {
+    let (_container, context) = container_with_volume("");
+    let connection = open(&context, "default").await.unwrap();
+    let sql = format!(
+        "{ENDLESS} SELECT group_concat(name, ' ') FROM (SELECT sqlite_compileoption_get(i - 1) name FROM n LIMIT 200)
+         WHERE name GLOB 'ENABLE_*' OR name GLOB 'OMIT_*'"
+    );
+    let expected =
+        "ENABLE_API_ARMOR ENABLE_COLUMN_METADATA ENABLE_FTS5 ENABLE_RTREE ENABLE_STAT4 OMIT_LOAD_EXTENSION";
+    assert_eq!(run(&connection, &sql).await.unwrap(), [[Value::Text(expected.into())]]);
+}
+
+#[tokio::test]
 async fn quadratic_searches_are_bounded() {
     let (_container, context) = container_with_volume("");
     let connection = open(&context, "default").await.unwrap();
@@ -144,6 +174,8 @@ async fn quadratic_searches_are_bounded() {
     assert_eq!(rows.unwrap(), [[1, 1, 0].map(Value::Integer)]);
     let error = run(&connection, "SELECT hex(zeroblob(4000000)) LIKE hex(zeroblob(100))").await.unwrap_err();
     assert_eq!(error.to_string(), "the arguments of like() are too long");
+    let rows = run(&connection, "SELECT length('üb'), length(x'000102'), length(x''), length(1.5)").await;
+    assert_eq!(rows.unwrap(), [[2, 3, 0, 3].map(Value::Integer)]);
     assert!(run(&connection, "SELECT json_patch('{}', '{}')").await.is_err());
 }
 

@@ -3,6 +3,7 @@
 //! Everything that the host holds for a guest is reserved from a [`Budget`] first. Budgets form a hierarchy: the
 //! [`NodeAccount`], a namespace, the [`PodAccount`], and the container's [`Account`].
 
+mod current;
 mod node;
 mod pod;
 mod requests;

@@ -84,6 +84,11 @@ impl PodAccount {
         &self.budget
     }
 
+    /// Completes when none of the pod's blocking jobs is running. A job can outlive the guest that started it.
+    pub(crate) async fn wait_for_host_calls(&self) {
+        self.threads.wait_until_idle().await;
+    }
+
     /// Follows an in-place resize, after which the containers' memory limits add up to `sum`.
     pub(crate) fn update_sum(&self, sum: u64) {
         if let Some(initial) = self.initial_sum {

@@ -18,17 +18,16 @@ use futures::future::BoxFuture;
 use rustls::ClientConfig;
 
 use self::directory_store::DirectoryStore;
-use crate::blocking::{ThreadShare, spawn_blocking};
+use crate::account::Account;
+use crate::blocking::spawn_blocking;
 use crate::files::ContainerFs;
 use crate::http::HttpClient;
 use crate::log::LogStream;
 use crate::stdio::Console;
 
-/// The resources of one container. Functions have only a budget and an isolated network.
+/// The resources of one container. Functions have only an account and an isolated network.
 pub(crate) struct ContainerAccess {
-    pub(crate) namespace: String,
-    pub(crate) budget: Budget,
-    pub(crate) threads: ThreadShare,
+    pub(crate) account: Arc<Account>,
     pub(crate) http_client: Arc<HttpClient>,
     pub(crate) files: Option<ContainerFs>,
     pub(crate) console: Option<Arc<Console>>,
@@ -39,12 +38,8 @@ pub(crate) struct ContainerAccess {
 }
 
 impl Container for ContainerAccess {
-    fn namespace(&self) -> &str {
-        &self.namespace
-    }
-
     fn budget(&self) -> &Budget {
-        &self.budget
+        self.account.budget()
     }
 
     fn connect<'a>(&'a self, host: &'a str, port: u16) -> BoxFuture<'a, io::Result<BoxIo>> {
@@ -76,8 +71,16 @@ impl Container for ContainerAccess {
 
     fn run_blocking(&self, job: Box<dyn FnOnce() + Send>) -> BoxFuture<'_, ()> {
         Box::pin(async move {
-            self.threads.scope(spawn_blocking(job)).await;
+            self.account.scope(spawn_blocking(job)).await;
         })
+    }
+
+    fn throttle_job(&self) -> bool {
+        self.account.cpu().throttle_job()
+    }
+
+    fn run_task(&self, task: BoxFuture<'static, ()>) -> BoxFuture<'static, ()> {
+        Box::pin(Arc::clone(&self.account).run_task(task))
     }
 
     fn log(&self, line: String) {
@@ -107,7 +110,7 @@ impl Container for ContainerAccess {
     ) -> BoxFuture<'a, Result<Arc<dyn keyvalue::Store>, keyvalue::Error>> {
         Box::pin(async move {
             let files = self.files.clone().ok_or(keyvalue::Error::NoSuchStore)?;
-            Ok(Arc::new(DirectoryStore::open(files, self.budget.clone(), path).await?) as _)
+            Ok(Arc::new(DirectoryStore::open(files, self.budget().clone(), path).await?) as _)
         })
     }
 

@@ -2,10 +2,11 @@
 //!
 //! A guest yields at every tick of the [`ticker`]. Whether it resumes depends on its container's quota
 //! ([`bandwidth`]) and, under contention, on CPU shares ([`run_queue`]). Profiles are sampled at the same
-//! ticks ([`sampler`]).
+//! ticks ([`sampler`]). What other tasks and threads do for a guest uses the same quota ([`host_work`]).
 
 mod bandwidth;
 mod call_stacks;
+mod host_work;
 mod quota;
 mod run_queue;
 mod sampler;
@@ -58,7 +59,6 @@ pub(crate) struct CpuScheduler {
     ticker: Ticker,
     run_queue: RunQueue,
     profiles: Arc<Semaphore>,
-    started_at: Instant,
 }
 
 impl CpuScheduler {
@@ -68,7 +68,6 @@ impl CpuScheduler {
             ticker: Ticker::start(engines)?,
             run_queue: RunQueue::new(threads),
             profiles: Arc::new(Semaphore::new(PROFILES_MAX)),
-            started_at: Instant::now(),
         })
     }
 }
@@ -76,7 +75,10 @@ impl CpuScheduler {
 /// A container's CPU usage and limits. Shared by all its instances.
 #[derive(Debug)]
 pub(crate) struct Cpu {
-    used: CpuTime,
+    /// Time in [`Self::run`].
+    guest_time: CpuTime,
+    /// Time in other tasks and on blocking threads.
+    host_time: CpuTime,
     shares: AtomicU64,
     /// CPU time weighted by shares; advances only under contention.
     vruntime: AtomicU64,
@@ -90,7 +92,8 @@ impl Cpu {
     /// `pod` is the quota of the container's pod as a whole.
     pub(crate) fn new(pod: Arc<Quota>) -> Self {
         Self {
-            used: CpuTime::default(),
+            guest_time: CpuTime::default(),
+            host_time: CpuTime::default(),
             shares: AtomicU64::new(SHARES_DEFAULT),
             vruntime: AtomicU64::new(0),
             quota: Quota::default(),
@@ -116,9 +119,9 @@ impl Cpu {
         self.shares.load(Ordering::Relaxed)
     }
 
-    /// CPU time used by the container's guests.
+    /// CPU time used by the container's guests, and by the host on their behalf.
     pub(crate) fn used(&self) -> Duration {
-        self.used.get()
+        self.guest_time.get() + self.host_time.get()
     }
 
     pub(crate) fn sampler(&self) -> &Sampler {
@@ -148,7 +151,7 @@ impl Cpu {
                 poll_fn(|cx| position.poll(cx, &self.vruntime, cost)).await;
             }
             let slice = poll_fn(|cx| {
-                if let Some(delay) = self.throttle_delay(scheduler) {
+                if let Some(delay) = self.throttle_delay() {
                     return Poll::Ready(SliceOutcome::Throttled(delay));
                 }
                 detector.task.register(cx.waker());
@@ -171,9 +174,7 @@ impl Cpu {
                 SliceOutcome::Finished(output) => return output,
                 SliceOutcome::Throttled(delay) => {
                     position.leave();
-                    let started_at = Instant::now();
-                    tokio::time::sleep(delay).await;
-                    self.quota.record_throttled(started_at.elapsed());
+                    self.sleep_throttled(delay).await;
                 }
                 SliceOutcome::Yielded(spent) => {
                     let shares = self.shares.load(Ordering::Relaxed);
@@ -185,23 +186,36 @@ impl Cpu {
         }
     }
 
-    fn throttle_delay(&self, scheduler: &CpuScheduler) -> Option<Duration> {
-        let now = || scheduler.started_at.elapsed();
+    async fn sleep_throttled(&self, delay: Duration) {
+        let started_at = Instant::now();
+        tokio::time::sleep(delay).await;
+        self.quota.record_throttled(started_at.elapsed());
+    }
+
+    fn throttle_delay(&self) -> Option<Duration> {
+        let now = || Duration::from_nanos(clock_ns(ClockId::Monotonic));
         self.quota.throttle_delay(now).max(self.pod.throttle_delay(now))
     }
 
     /// Runs `guest` with the ticker active. Charges and returns the thread CPU time used, in nanoseconds.
     fn poll<T>(&self, scheduler: &CpuScheduler, guest: impl FnOnce() -> T) -> (u64, T) {
-        let is_limited = self.quota.is_limited() || self.pod.is_limited();
-        let running = scheduler.ticker.enter(is_limited);
+        let running = scheduler.ticker.enter(self.is_limited());
         let before = thread_cpu_ns();
         let polled = guest();
         let spent = thread_cpu_ns().saturating_sub(before);
         drop(running);
-        self.used.add(spent);
-        self.quota.spend(Duration::from_nanos(spent));
-        self.pod.spend(Duration::from_nanos(spent));
+        self.charge(&self.guest_time, spent);
         (spent, polled)
+    }
+
+    fn is_limited(&self) -> bool {
+        self.quota.is_limited() || self.pod.is_limited()
+    }
+
+    fn charge(&self, total: &CpuTime, ns: u64) {
+        total.add(ns);
+        self.quota.spend(Duration::from_nanos(ns));
+        self.pod.spend(Duration::from_nanos(ns));
     }
 }
 
@@ -233,6 +247,10 @@ impl Wake for YieldDetector {
 }
 
 fn thread_cpu_ns() -> u64 {
-    let now = clock_gettime(ClockId::ThreadCPUTime);
+    clock_ns(ClockId::ThreadCPUTime)
+}
+
+fn clock_ns(clock: ClockId) -> u64 {
+    let now = clock_gettime(clock);
     now.tv_sec as u64 * 1_000_000_000 + now.tv_nsec as u64
 }

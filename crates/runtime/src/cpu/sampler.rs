@@ -106,13 +106,13 @@ impl<'a> Sampling<'a> {
             ticks_to_skip: 0,
             cost: Duration::ZERO,
         }));
-        Ok(Self { cpu, used_before: cpu.used(), is_finished: false, _permit: permit })
+        Ok(Self { cpu, used_before: cpu.guest_time.get(), is_finished: false, _permit: permit })
     }
 
-    /// Stops sampling. Returns the stacks, and the CPU time that the container used apart from sampling. Keep `self`
+    /// Stops sampling. Returns the stacks, and the CPU time that the guests used apart from sampling. Keep `self`
     /// for as long as the stacks, so that their memory stays bounded.
     pub(crate) fn finish(&mut self) -> (CallStacks, Duration) {
-        let used = self.cpu.used().saturating_sub(self.used_before);
+        let used = self.cpu.guest_time.get().saturating_sub(self.used_before);
         self.stop()
             .map(|recording| (recording.stacks, used.saturating_sub(recording.cost)))
             .unwrap_or_default()

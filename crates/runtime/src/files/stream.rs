@@ -11,6 +11,7 @@ use wasmtime_wasi::runtime::{AbortOnDropJoinHandle, spawn, spawn_blocking};
 
 use super::node::{OpenFile, Result};
 use super::permit::OpenPermit;
+use crate::blocking::charged;
 
 /// Maximum bytes per read or write, and so the most that a stream buffers.
 pub(super) const CHUNK_BYTES: usize = 64 << 10;
@@ -80,9 +81,9 @@ impl Reader {
         self.state = match (file.host_device(), try_read(&file, offset, size)) {
             (Some(device), _) => ReadState::Waiting(spawn(device.read(size.min(CHUNK_BYTES)))),
             (None, Some(chunk)) => ReadState::Done(charge(permit.as_ref(), chunk)),
-            (None, None) => ReadState::Waiting(spawn_blocking(move || {
+            (None, None) => ReadState::Waiting(spawn_blocking(charged(move || {
                 charge(permit.as_ref(), read(&file, offset, size)?)
-            })),
+            }))),
         };
     }
 }
@@ -210,7 +211,9 @@ impl OutputStream for Writer {
             None => match (self.permit.charge(bytes), file.host_device()) {
                 (Err(code), _) => WriteState::Failed(code),
                 (Ok(bytes), Some(device)) => WriteState::Waiting(spawn(device.write(bytes))),
-                (Ok(bytes), None) => WriteState::Waiting(spawn_blocking(move || file.write(&bytes, offset))),
+                (Ok(bytes), None) => {
+                    WriteState::Waiting(spawn_blocking(charged(move || file.write(&bytes, offset))))
+                }
             },
         };
         Ok(())

@@ -2,7 +2,6 @@
 
 mod bounds;
 mod connector;
-mod error_codes;
 mod outgoing;
 mod spin;
 mod trust;

@@ -12,7 +12,7 @@ use coracle_host_interfaces::HttpBody;
 use coracle_http_client::Client;
 use coracle_network::{PodNet, Stream};
 use coracle_telemetry::InstanceTracer;
-use coracle_util::budget::{Budget, Reservation, Resource};
+use coracle_util::budget::{Reservation, Resource};
 use http::header::{CONTENT_TYPE, HOST};
 use http::{HeaderMap, Request, Response};
 use http_body_util::BodyExt;
@@ -26,6 +26,7 @@ use wasmtime_wasi_http::{Error, RequestOptions, WasiBody, WasiHttpHooks};
 use super::connector::{ConnectError, Connector, OpenedAt};
 use super::spin::{Destination, LocalService, SpinEgress};
 use super::{TrustStore, holding, traced};
+use crate::account::Account;
 use crate::footprint::BODY_CHUNK_BYTES;
 
 type Driver = Box<dyn Future<Output = Result<(), Error>> + Send>;
@@ -48,6 +49,7 @@ const EXCHANGE_BYTES: u64 = 4 * BODY_CHUNK_BYTES as u64;
 /// A container's HTTP client. Dropping it closes its connections.
 pub(crate) struct HttpClient {
     connector: Connector,
+    account: Arc<Account>,
     /// The pools for ordinary requests and for gRPC, created on first use.
     pools: [OnceLock<Box<Pool>>; 2],
 }
@@ -85,7 +87,7 @@ impl WasiHttpHooks for OutgoingHttp {
         let destination =
             self.spin.as_ref().map_or(Ok(Destination::Network), |spin| spin.destination(request.uri()));
         let mut span = self.tracer.as_ref().and_then(|tracer| tracer.start_client(&mut request));
-        Box::new(async move {
+        let exchange = async move {
             let result = match destination {
                 Ok(Destination::Network) => client.send(request, options).await,
                 Ok(Destination::Local(service, component)) => {
@@ -97,22 +99,24 @@ impl WasiHttpHooks for OutgoingHttp {
                 span.set_error(&error_kind(error), "");
             }
             // The pool drives the connection.
-            Ok((traced(result?, span), Box::new(async { Ok(()) }) as Driver))
-        })
+            Ok::<_, Error>((traced(result?, span), Box::new(async { Ok(()) }) as Driver))
+        };
+        Box::new(Arc::clone(&self.client.account).run_task(Box::pin(exchange)))
     }
 }
 
 impl HttpClient {
-    pub(crate) fn new(net: PodNet, trust: Arc<TrustStore>, budget: Budget) -> Arc<Self> {
-        Arc::new(Self { connector: Connector { net, trust, budget }, pools: Default::default() })
+    pub(crate) fn new(net: PodNet, trust: Arc<TrustStore>, account: Arc<Account>) -> Arc<Self> {
+        let budget = account.budget().clone();
+        Arc::new(Self { connector: Connector { net, trust, budget }, account, pools: Default::default() })
     }
 
     /// Returns the client for a process with these environment variables, which may select other CAs.
     pub(crate) fn for_env(self: &Arc<Self>, env: &[(String, String)]) -> Arc<Self> {
-        let Connector { net, trust, budget } = &self.connector;
+        let Connector { net, trust, .. } = &self.connector;
         match trust.for_env(env) {
             own if Arc::ptr_eq(&own, trust) => Arc::clone(self),
-            own => Self::new(net.clone(), own, budget.clone()),
+            own => Self::new(net.clone(), own, Arc::clone(&self.account)),
         }
     }
 
@@ -196,7 +200,8 @@ impl HttpClient {
     fn pool(&self, is_grpc: bool) -> &Client {
         let create = || {
             let closed = CancellationToken::new();
-            let mut builder = legacy::Builder::new(Executor(closed.clone()));
+            let executor = Executor { closed: closed.clone(), account: Arc::clone(&self.account) };
+            let mut builder = legacy::Builder::new(executor);
             builder
                 .timer(TokioTimer::new())
                 .pool_timer(TokioTimer::new())
@@ -215,11 +220,15 @@ impl HttpClient {
 
 /// Runs the tasks of a pool until it is dropped.
 #[derive(Clone)]
-struct Executor(CancellationToken);
+struct Executor {
+    closed: CancellationToken,
+    account: Arc<Account>,
+}
 
 impl<F: Future<Output = ()> + Send + 'static> hyper::rt::Executor<F> for Executor {
     fn execute(&self, task: F) {
-        tokio::spawn(self.0.clone().run_until_cancelled_owned(task));
+        let task = Arc::clone(&self.account).run_task(Box::pin(task));
+        tokio::spawn(self.closed.clone().run_until_cancelled_owned(task));
     }
 }
 

@@ -26,6 +26,7 @@ pub(crate) use lines::LineBuffer;
 pub(crate) use pipe::{Closed, PIPE_BYTES, Pipe, PipeReader, PipeWriter, pipe_pair};
 pub(crate) use terminal::{Terminal, process_output};
 
+use crate::blocking::charged;
 use crate::files::{OpenFile, OpenPermit};
 use crate::log::LogStream;
 
@@ -158,7 +159,7 @@ impl Sink {
             Self::File(file, _) => {
                 let file = file.clone();
                 // Not awaited, to avoid blocking on the disk; a reader may briefly miss the data.
-                tokio::task::spawn_blocking(move || file.write(&bytes, None));
+                tokio::task::spawn_blocking(charged(move || file.write(&bytes, None)));
             }
             Self::Discarded => {}
         }

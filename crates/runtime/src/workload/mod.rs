@@ -128,12 +128,10 @@ impl Workload {
         }
         host.account().register(&account);
         let trust = TrustStore::new(Some(files.clone()), &spec.env);
-        let http_client = HttpClient::new(net.clone(), trust, account.budget().clone());
+        let http_client = HttpClient::new(net.clone(), trust, Arc::clone(&account));
         let console = Arc::new(console);
         let access = ContainerAccess {
-            namespace: account.pod().namespace.clone(),
-            budget: account.budget().clone(),
-            threads: account.pod().threads.clone(),
+            account: Arc::clone(&account),
             http_client: Arc::clone(&http_client),
             files: Some(files.clone()),
             console: Some(Arc::clone(&console)),
@@ -384,7 +382,7 @@ impl Workload {
         sockets: Vec<BoundSocket>,
     ) -> Exit {
         let cpu = self.account().cpu();
-        let run = self.account().pod().threads.scope(self.invoke(call, sockets));
+        let run = self.process.account.scope(self.invoke(call, sockets));
         cpu.run(self.host.scheduler(), &call.process.cpu, run).await
     }
 

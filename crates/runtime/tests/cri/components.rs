@@ -33,12 +33,6 @@ async fn p3_streams_futures_and_tasks_count_against_the_memory_limit() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn p3_errors_that_the_host_stores_are_truncated() {
-    let (status, log) = run(P3, container("app", &["error"])).await;
-    assert_eq!(log.first().map(String::as_str), Some("stdout F 512"), "{}", status.message);
-}
-
-#[tokio::test(flavor = "multi_thread")]
 async fn imports_of_only_types_need_no_implementation() {
     let status = run_text(
         r#"(component

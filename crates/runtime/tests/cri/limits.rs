@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 use coracle_cri::runtime::v1::*;
 use futures::future::join_all;
 
-use crate::support::{Node, Pod, container, with_memory_limit};
+use crate::support::{Node, Pod, container, with_memory_limit, with_mount};
 
 const MEBIBYTE: i64 = 1 << 20;
 
@@ -220,6 +220,25 @@ async fn cpu_quota_is_enforced_and_can_be_updated() {
     let throttled = of("container_cpu_cfs_throttled_periods_total");
     assert!(throttled > 0 && throttled <= of("container_cpu_cfs_periods_total"), "{throttled}");
     node.stop_container(&id, 0).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn sql_counts_against_the_cpu_quota() {
+    let _guard = CPU_LOCK.lock().await;
+    let node = Node::start().await;
+    let wasm = wat::parse_str(include_str!("endless_sql.wat")).unwrap();
+    node.store.load(&wasm, "coracle.local/samples/sql:latest").unwrap();
+    std::fs::create_dir(node.path("data")).unwrap();
+    let mut config = with_mount(container("sql", &[]), &node.path("data"), "/data", false);
+    let quota = LinuxContainerResources { cpu_quota: 5_000, cpu_period: PERIOD_US, ..Default::default() };
+    config.linux = Some(LinuxContainerConfig { resources: Some(quota), security_context: None });
+    let id = node.sandbox("p").await.run(config).await;
+    // The first measurement includes the container's startup.
+    for _ in 0..2 {
+        assert_quota(&node, slice::from_ref(&id), 0.05).await;
+    }
+    node.stop_container(&id, 0).await;
+    assert_eq!(node.exited(&id).await.exit_code, 137);
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -112,7 +112,7 @@ impl Component {
         AllowedHosts::parse(literals.map(Template::as_str))
     }
 
-    pub(super) fn settings(&self, resolver: &mut Resolver) -> Result<Settings, AppError> {
+    pub(super) fn settings(&self, resolver: &Resolver) -> Result<Settings, AppError> {
         let mut variables = BTreeMap::new();
         for (name, template) in &self.variables {
             variables.insert(name.clone(), resolver.expand(template)?);

@@ -98,10 +98,10 @@ impl App {
         &self,
         env: impl Fn(&str) -> Option<String>,
     ) -> Result<BTreeMap<String, Settings>, AppError> {
-        let mut resolver = Resolver::new(&self.variables, env)?;
+        let resolver = Resolver::new(&self.variables, env)?;
         let mut settings = BTreeMap::new();
         for component in &self.components {
-            settings.insert(component.id.clone(), component.settings(&mut resolver)?);
+            settings.insert(component.id.clone(), component.settings(&resolver)?);
         }
         Ok(settings)
     }

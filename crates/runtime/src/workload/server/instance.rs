@@ -122,7 +122,7 @@ impl Factory {
     /// Runs guest code within the container's CPU limit.
     pub(super) async fn run<T>(&self, work: impl Future<Output = T>) -> T {
         let (workload, account) = (&self.workload, self.workload.account());
-        let work = account.pod().threads.scope(work);
+        let work = workload.process().account.scope(work);
         account.cpu().run(workload.host().scheduler(), &workload.process().cpu, work).await
     }
 

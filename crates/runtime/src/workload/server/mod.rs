@@ -108,10 +108,11 @@ impl Server {
         let mut last_crowded = Instant::now();
         while let Some((stream, permit)) = self.accept(listener, &mut last_crowded).await {
             let server = Arc::clone(self);
-            self.factory.spawn(async move {
+            let account = Arc::clone(&self.factory.workload.process().account);
+            self.factory.spawn(account.run_task(Box::pin(async move {
                 server.serve_connection(stream).await;
                 drop(permit);
-            });
+            })));
         }
     }
 

@@ -20,10 +20,8 @@ struct Command;
 
 impl Guest for Command {
     async fn run() -> Result<(), ()> {
-        match wasip3::cli::environment::get_arguments().get(1).map(String::as_str) {
-            Some("error") => large_error().await,
-            Some(kind) => hoard(kind).await,
-            None => {}
+        if let Some(kind) = wasip3::cli::environment::get_arguments().get(1) {
+            hoard(kind).await;
         }
         let before = monotonic_clock::now();
         monotonic_clock::wait_for(1_000_000).await;
@@ -91,18 +89,6 @@ async fn udp() {
         send().await;
     });
     assert!(one.unwrap().0 == b"ping" && other.unwrap().0 == b"ping");
-}
-
-/// Prints how much of an error's text the host has stored.
-async fn large_error() {
-    let (_trailers_writer, trailers) = wit_future::new(|| Ok(None));
-    let (request, sent) = Request::new(Fields::new(), None, trailers, None);
-    let (writer, outcome) = wit_future::new(|| Ok(()));
-    let _body = Request::consume_body(request, outcome);
-    let error = wasip3::http::types::ErrorCode::InternalError(Some("x".repeat(1 << 20)));
-    writer.write(Err(error)).await.unwrap();
-    let Err(wasip3::http::types::ErrorCode::InternalError(Some(text))) = sent.await else { panic!() };
-    print(&format!("{}\n", text.len())).await;
 }
 
 async fn hoard(kind: &str) {
