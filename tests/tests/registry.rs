@@ -1,6 +1,7 @@
 //! Image pulls from a password-protected `docker-registry` and from the built-in registry.
 
 mod docker;
+mod namespaces;
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -388,11 +389,12 @@ async fn pulls_are_deduplicated_resumed_and_verified() -> Result<()> {
     outside.push_module(module.clone().into(), &image, &registry.login(), &Progress::default()).await?;
 
     // Simulate a half-finished earlier download.
+    let scope = Digest::of(image.parse::<coracle_images::Reference>()?.repository().as_bytes()).to_hex();
     let dir = tempfile::tempdir()?;
     let store = Store::open(Some(dir.path()))?;
     std::fs::create_dir_all(dir.path().join("ingest"))?;
     std::fs::write(
-        dir.path().join("ingest").join(format!("{}.part", digest.to_hex())),
+        dir.path().join("ingest").join(format!("{}-{scope}.part", digest.to_hex())),
         &module[..2_000_000],
     )?;
     let puller = Puller::from(store.clone());
@@ -437,10 +439,12 @@ async fn image_pushed_to_builtin_registry_runs_on_every_node() -> Result<()> {
     let cluster = Cluster::start().agents(2).await?;
     let (own, credentials) = registry_of(&CurrentContext::read(&cluster.kubeconfig())?)?;
     let puller = puller_of(&own)?;
-    let image = "coracle.local/team/app:v1";
-    puller.push_module(CLI.into(), image, &credentials, &Progress::default()).await?;
+    let (image, shared) = ("coracle.local/team/app:v1", "coracle.local/app:v1");
+    for name in [image, shared] {
+        puller.push_module(CLI.into(), name, &credentials, &Progress::default()).await?;
+    }
     for node in ["node-1", "node-2"] {
-        cluster.apply(&pod(node, image, &format!("nodeName: {node}"))).await?;
+        cluster.apply(&pod(node, shared, &format!("nodeName: {node}"))).await?;
         wait_for_log(&cluster, node, &format!("from-{node}")).await?;
     }
 

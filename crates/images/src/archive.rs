@@ -166,7 +166,8 @@ impl Puller {
             session: None,
             progress: &progress,
             purpose: Purpose::Run,
-            private: Default::default(),
+            reusable: Default::default(),
+            scope: None,
         };
         let image = assemble(&fetcher, body.into(), id, references_to_store(name, top_digest, id)).await?;
         let ingest = self.store().ingest_dir()?;

@@ -69,7 +69,7 @@ pub use module_size::{module_bytes_max, set_module_bytes_max};
 pub use oci::{Document, ManifestError, media};
 pub use oci_spec::image::{Config as RunConfig, Platform};
 pub use pack::{PackError, SpinArtifact};
-pub use program::{NoProgram, PATH_DEFAULT};
+pub use program::{NoProgram, PATH_DEFAULT, find_module, resolve_command};
 pub use pull::assemble::verify;
 pub use pull::{
     CLUSTER_REGISTRY, ClusterRegistry, Progress, Pull, PullConfig, PullError, Puller, SignatureError,
@@ -80,7 +80,8 @@ pub use registry::RegistryError;
 pub use registry::auth::Credentials;
 pub use registry::hosts::HostsError;
 pub use store::{
-    Builtin, BuiltinEntry, Image, ImageInfo, LoadError, Module, ReadError, RemoveError, Root, Store, Usage,
+    Builtin, BuiltinEntry, Image, ImageInfo, LoadError, Module, PrivateImage, ReadError, RemoveError, Root,
+    Store, Usage,
 };
 pub use unpack::UnpackError;
 

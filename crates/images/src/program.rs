@@ -18,9 +18,7 @@ pub struct NoProgram {
 }
 
 impl Image {
-    /// Resolves `command`: a path, or a name searched in `working_dir`, the root and `search_path`. `.wasm`
-    /// is optional, and a `#function` suffix is left to the caller. Without a match, falls back to the
-    /// image's only module, or to its first if that has no path.
+    /// Calls [`resolve_command`] with the image's modules.
     ///
     /// # Errors
     /// If nothing matches and there is no fallback.
@@ -30,44 +28,69 @@ impl Image {
         search_path: &str,
         working_dir: &str,
     ) -> Result<&Module, NoProgram> {
-        let name = command.split('#').next().unwrap_or_default();
-        if let Some(module) = self.find_module(name, search_path, working_dir) {
-            return Ok(module);
-        }
-        match self.modules.as_slice() {
-            [first, rest @ ..]
-                if first.path.is_empty() || rest.iter().all(|module| module.digest == first.digest) =>
-            {
-                Ok(first)
-            }
-            modules => {
-                let names: Vec<&str> =
-                    modules.iter().take(LISTED_MAX).map(|module| module.path.as_str()).collect();
-                let available = if names.is_empty() { "none".to_owned() } else { names.join(", ") };
-                Err(NoProgram { command: command.to_owned(), available })
-            }
-        }
+        resolve_command(&self.modules, command, search_path, working_dir)
     }
 
-    /// Like [`Image::resolve_command`], but without the fallback.
+    /// Calls [`find_module`] with the image's modules.
     pub fn find_module(&self, name: &str, search_path: &str, working_dir: &str) -> Option<&Module> {
-        if name.is_empty() {
-            return None;
-        }
-        let directories: Vec<&str> = match (name.starts_with('/'), name.contains('/')) {
-            (true, _) => vec![""],
-            (false, true) => vec![working_dir, ""],
-            (false, false) => [working_dir, ""].into_iter().chain(search_path.split(':')).collect(),
-        };
-        directories.into_iter().find_map(|directory| {
-            let path = normalize(&format!("{directory}/{name}"));
-            self.modules.iter().find(|module| {
-                // A layer's title has no leading slash.
-                let own = module.path.trim_start_matches('/');
-                !own.is_empty() && (own == path || own.strip_suffix(".wasm") == Some(&path))
-            })
-        })
+        find_module(&self.modules, name, search_path, working_dir)
     }
+}
+
+/// Resolves `command`: a path, or a name searched in `working_dir`, the root and `search_path`. `.wasm`
+/// is optional, and a `#function` suffix is left to the caller. Without a match, falls back to the
+/// image's only module, or to its first if that has no path.
+///
+/// # Errors
+/// If nothing matches and there is no fallback.
+pub fn resolve_command<'a>(
+    modules: &'a [Module],
+    command: &str,
+    search_path: &str,
+    working_dir: &str,
+) -> Result<&'a Module, NoProgram> {
+    let name = command.split('#').next().unwrap_or_default();
+    if let Some(module) = find_module(modules, name, search_path, working_dir) {
+        return Ok(module);
+    }
+    match modules {
+        [first, rest @ ..]
+            if first.path.is_empty() || rest.iter().all(|module| module.digest == first.digest) =>
+        {
+            Ok(first)
+        }
+        modules => {
+            let names: Vec<&str> =
+                modules.iter().take(LISTED_MAX).map(|module| module.path.as_str()).collect();
+            let available = if names.is_empty() { "none".to_owned() } else { names.join(", ") };
+            Err(NoProgram { command: command.to_owned(), available })
+        }
+    }
+}
+
+/// Like [`resolve_command`], but without the fallback.
+pub fn find_module<'a>(
+    modules: &'a [Module],
+    name: &str,
+    search_path: &str,
+    working_dir: &str,
+) -> Option<&'a Module> {
+    if name.is_empty() {
+        return None;
+    }
+    let directories: Vec<&str> = match (name.starts_with('/'), name.contains('/')) {
+        (true, _) => vec![""],
+        (false, true) => vec![working_dir, ""],
+        (false, false) => [working_dir, ""].into_iter().chain(search_path.split(':')).collect(),
+    };
+    directories.into_iter().find_map(|directory| {
+        let path = normalize(&format!("{directory}/{name}"));
+        modules.iter().find(|module| {
+            // A layer's title has no leading slash.
+            let own = module.path.trim_start_matches('/');
+            !own.is_empty() && (own == path || own.strip_suffix(".wasm") == Some(&path))
+        })
+    })
 }
 
 /// A path without its first slash, and without `.` and `..`.
@@ -93,6 +116,13 @@ mod tests {
             paths.iter().map(|path| Module { path: (*path).into(), digest: Digest::of(path.as_bytes()) });
         let (run, platform) = Default::default();
         Image { id: Digest::of(b""), modules: modules.collect(), run, platform, root: None, spin: None }
+    }
+
+    #[test]
+    fn modules_round_trip_through_postcard() {
+        let modules = image(&["", "/app.wasm"]).modules;
+        let bytes = postcard::to_allocvec(&modules).unwrap();
+        assert_eq!(postcard::from_bytes::<Vec<Module>>(&bytes).unwrap(), modules);
     }
 
     #[test]

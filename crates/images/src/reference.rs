@@ -4,7 +4,7 @@
 use std::fmt;
 use std::str::FromStr;
 
-use crate::Digest;
+use crate::{CLUSTER_REGISTRY, Digest};
 
 /// Maximum name length (domain and path), in bytes. Registries also reject longer names.
 const NAME_BYTES_MAX: usize = 255;
@@ -61,6 +61,12 @@ impl Reference {
     /// Domain and path.
     pub fn repository(&self) -> String {
         format!("{}/{}", self.domain, self.path)
+    }
+
+    /// The Kubernetes namespace that owns the repository: its prefix in the cluster registry.
+    pub(crate) fn owner(&self) -> Option<&str> {
+        let (prefix, _) = self.path.split_once('/')?;
+        (self.domain == CLUSTER_REGISTRY).then_some(prefix)
     }
 
     /// Returns `repository@digest`, dropping any tag.

@@ -4,6 +4,7 @@
 //! a store without a directory, in memory. A loaded name hides a built-in one, so that a
 //! user may replace a sample. Images from registries are in `store/content.rs`.
 
+mod access;
 mod builtin;
 mod content;
 mod integrity;
@@ -22,6 +23,8 @@ use crate::index::{self, Images, IndexedImage, OpenError, Stamp};
 use crate::module_size::module_bytes_max;
 use crate::{CodeCache, Digest, InvalidReference, Reference};
 
+pub use access::PrivateImage;
+pub(crate) use access::Reusable;
 pub use builtin::{Builtin, BuiltinEntry};
 pub(crate) use content::{CommitError, NewImage, Record};
 pub use content::{Image, Module, Root};

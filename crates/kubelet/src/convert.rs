@@ -18,7 +18,7 @@ use crate::resolver::dns_config;
 use crate::{hosts_file, security};
 
 const POD_NAME: &str = "io.kubernetes.pod.name";
-const POD_NAMESPACE: &str = "io.kubernetes.pod.namespace";
+pub(crate) const POD_NAMESPACE: &str = "io.kubernetes.pod.namespace";
 const POD_UID: &str = "io.kubernetes.pod.uid";
 const CONTAINER_NAME: &str = "io.kubernetes.container.name";
 /// Annotation with the hash of the container's spec, used to detect outdated containers.

@@ -21,7 +21,7 @@ use tonic::codegen::BoxStream;
 use tonic::metadata::MetadataValue;
 use tonic::{Code, Request, Response, Status};
 
-use crate::convert::image_spec;
+use crate::convert::{POD_NAMESPACE, image_spec};
 use crate::fake_runtime::FakeRuntime;
 use crate::metrics::KubeletMetrics;
 
@@ -389,7 +389,18 @@ impl Runtime {
 
     /// The image, if the node has it.
     pub(crate) async fn image_status(&self, image: &str) -> Result<Option<cri::Image>> {
-        let request = cri::ImageStatusRequest { image: Some(image_spec(image)), ..Default::default() };
+        self.inspect_image(image_spec(image)).await
+    }
+
+    /// The image, if the node has it and it is not private to another namespace.
+    pub(crate) async fn image_status_for(&self, image: &str, namespace: &str) -> Result<Option<cri::Image>> {
+        let mut image = image_spec(image);
+        image.annotations.insert(POD_NAMESPACE.to_owned(), namespace.to_owned());
+        self.inspect_image(image).await
+    }
+
+    async fn inspect_image(&self, image: cri::ImageSpec) -> Result<Option<cri::Image>> {
+        let request = cri::ImageStatusRequest { image: Some(image), ..Default::default() };
         let reply =
             self.call("ImageStatus", QUERY_TIMEOUT, self.images.image_status(Request::new(request))).await?;
         Ok(reply.image)

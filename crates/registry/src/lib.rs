@@ -15,9 +15,9 @@
 //! For RBAC, a repository is the virtual resource `repositories` in the API group `registry.coracle.dev`; it
 //! has no API objects. The first segment of a name is its namespace: `team/app` is the repository `app` in
 //! `team`, so a Role in `team` gives a team its own images. A single-segment name is cluster-scoped. Pulling
-//! is `get`, pushing `update`, deleting `delete`, and the catalog a cluster-wide `list`. Nodes may pull
-//! everything, so anyone who can create a pod can run any of the cluster's images, as with images already
-//! cached on a node.
+//! is `get`, pushing `update`, deleting `delete`, and the catalog a cluster-wide `list`. Nodes pull with
+//! their own credentials, and let only a namespace's pods use its images: see
+//! [`coracle_images::Store::resolve_for`].
 //!
 //! # On disk
 //!

@@ -58,7 +58,7 @@ impl Mount for RegistryMount {
 struct Authorizer<'a>(&'a dyn Access);
 
 impl Authorizer<'_> {
-    /// Whether the caller is a node that needs this repository. Anyone who can create a pod controls that.
+    /// Whether the caller is a node that needs this repository for a pod that may use it.
     fn is_for_node(&self, namespace: Option<&str>, name: &str) -> bool {
         let path = namespace.map_or_else(|| name.to_owned(), |namespace| format!("{namespace}/{name}"));
         let is_in_repository = |image: &str| {
@@ -70,7 +70,7 @@ impl Authorizer<'_> {
         user.in_group("system:nodes")
             && (user.uid.is_empty()
                 || path == coracle_upgrade::REPOSITORY
-                || self.0.runs_image(&is_in_repository))
+                || self.0.runs_image(namespace, &is_in_repository))
     }
 }
 

@@ -3,6 +3,7 @@
 //! - [`manifest`] turns a `spin.toml` into a locked application and lists the files that belong to it.
 //! - [`locked`] is the JSON form of an application in an OCI artifact.
 //! - [`App`] is a validated locked application that Coracle can run.
+//! - [`ComponentLayout`] is the part of it that is needed to unpack an image.
 //! - [`routes`] selects the component for a request and computes Spin's request headers.
 //! - [`variables`] expands templates.
 //! - [`outbound`] evaluates `allowed_outbound_hosts`.
@@ -18,7 +19,7 @@ pub mod outbound;
 pub mod routes;
 pub mod variables;
 
-pub use app::{App, AppError, Component, Content, Settings};
+pub use app::{App, AppError, Component, ComponentLayout, Content, Settings};
 pub use manifest::Manifest;
 pub use outbound::AllowedHosts;
 pub use routes::{Match, Router, StaticResponse, Target};

@@ -3,8 +3,8 @@
 
 use std::collections::BTreeMap;
 
-use serde::{Deserialize, Serialize};
-use serde_json::{Map, Value};
+use serde::{Deserialize, Deserializer, Serialize};
+use serde_json::{Map, Value, json};
 
 /// An application.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
@@ -15,7 +15,7 @@ pub struct LockedApp {
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub must_understand: Vec<String>,
     /// The name, the version and the settings of each trigger type.
-    #[serde(default)]
+    #[serde(default, deserialize_with = "used_metadata")]
     pub metadata: Map<String, Value>,
     /// Host features by name, each `required` or `optional`.
     #[serde(default, skip_serializing_if = "Map::is_empty")]
@@ -123,4 +123,25 @@ pub struct LockedFile {
     /// The content of a small file in base64. It takes precedence over `digest`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub inline: Option<String>,
+}
+
+/// Reads the metadata that Coracle uses. The rest is free-form, and could take a hundred times its size as a [`Value`].
+fn used_metadata<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Map<String, Value>, D::Error> {
+    #[derive(Serialize, Deserialize)]
+    struct Metadata {
+        name: Option<String>,
+        version: Option<String>,
+        trigger: Option<Http>,
+        triggers: Option<Triggers>,
+    }
+    #[derive(Serialize, Deserialize)]
+    struct Triggers {
+        http: Option<Http>,
+    }
+    #[derive(Serialize, Deserialize)]
+    struct Http {
+        base: Option<String>,
+    }
+    let used = Metadata::deserialize(deserializer)?;
+    Ok(json!(used).as_object().cloned().unwrap_or_default())
 }

@@ -46,9 +46,15 @@ impl NodeRelations {
     }
 
     /// Whether a pod on `node` uses an image accepted by `is_match`. Mirror pods do not count, since nodes
-    /// write them.
-    pub(crate) fn has_image(&self, node: &str, is_match: &dyn Fn(&str) -> bool) -> bool {
-        let pods = self.readable("", "pods", &KeyScope::All, Some(node));
+    /// write them. With a `namespace`, only its pods count.
+    pub(crate) fn has_image(
+        &self,
+        node: &str,
+        namespace: Option<&str>,
+        is_match: &dyn Fn(&str) -> bool,
+    ) -> bool {
+        let scope = namespace.map_or(KeyScope::All, |namespace| KeyScope::Namespace(namespace.to_owned()));
+        let pods = self.readable("", "pods", &scope, Some(node));
         pods.iter().filter_map(|pod| pod.value()).any(|pod| scheduled_images(&pod).any(is_match))
     }
 

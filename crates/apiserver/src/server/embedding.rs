@@ -22,8 +22,9 @@ pub trait Access: Send + Sync {
     /// The user.
     fn user(&self) -> &UserInfo;
 
-    /// Whether the user is a node with a bound pod whose image `is_match` accepts.
-    fn runs_image(&self, is_match: &dyn Fn(&str) -> bool) -> bool;
+    /// Whether the user is a node with a bound pod whose image `is_match` accepts. With a `namespace`, only its
+    /// pods count.
+    fn runs_image(&self, namespace: Option<&str>, is_match: &dyn Fn(&str) -> bool) -> bool;
 
     /// Authorizes `verb` on a resource, which need not exist in the API. No namespace means cluster scope,
     /// and no name means any object.

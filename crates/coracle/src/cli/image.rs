@@ -38,7 +38,7 @@ pub enum ImageCommand {
         ///
         /// A name without a registry host, such as `team/app:v1`, is pushed to the cluster registry.
         ///
-        /// Pods on any node can then use it as `coracle.local/team/app:v1`.
+        /// Pods in the `team` namespace can then use it as `coracle.local/team/app:v1`.
         reference: Option<String>,
         /// Registry credentials.
         #[command(flatten)]

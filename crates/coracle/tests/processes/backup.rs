@@ -28,7 +28,7 @@ async fn count_run(machines: &Machines, name: &str, count: u32) {
 #[tokio::test]
 async fn restores_a_cluster_that_lost_every_server() {
     let Some(mut machines) = Machines::cluster().await else { return };
-    machines.run("server-1", &format!("{CREATE_SECRET}; coracle image push {HELLO} team/app:v1"));
+    machines.run("server-1", &format!("{CREATE_SECRET}; coracle image push {HELLO} default/app:v1"));
     for pod in ["kept", "deleted-later"] {
         machines.retry("server-1", &Machines::run_pod(pod, "coracle.local/samples/hello", "agent-1")).await;
     }
@@ -61,7 +61,7 @@ async fn restores_a_cluster_that_lost_every_server() {
     assert_eq!(machines.run("server-3", READ_SECRET), "b");
     machines.retry("server-3", "kubectl logs kept && kubectl logs deleted-later").await;
     machines.retry("agent-1", &format!("! {}", has_pod("created-later"))).await;
-    machines.retry("server-2", &Machines::run_pod("pushed", "coracle.local/team/app:v1", "agent-2")).await;
+    machines.retry("server-2", &Machines::run_pod("pushed", "coracle.local/default/app:v1", "agent-2")).await;
     count_run(&machines, "after-restore", 2).await;
     let restarts = "kubectl get pod kept -o jsonpath={.status.containerStatuses[0].restartCount}";
     assert_eq!(machines.run("server-1", restarts), "0");

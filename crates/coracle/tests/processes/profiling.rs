@@ -30,8 +30,8 @@ async fn profile_names_the_hot_function_and_requires_exec_permission() {
     machines.start_server(SERVER, "");
     machines.start_agent(AGENTS[0], &machines.agent_join_flags());
     std::fs::write(machines.home(SERVER).join("shop.wasm"), wat::parse_str(MODULE).unwrap()).unwrap();
-    machines.run(SERVER, "coracle image push shop.wasm team/shop:v1");
-    machines.retry(SERVER, &Machines::run_pod("shop", "coracle.local/team/shop:v1", AGENTS[0])).await;
+    machines.run(SERVER, "coracle image push shop.wasm default/shop:v1");
+    machines.retry(SERVER, &Machines::run_pod("shop", "coracle.local/default/shop:v1", AGENTS[0])).await;
 
     let mut steps = Steps::read(GUIDE, "Record a profile");
     assert_eq!(machines.retry(SERVER, &steps.next()).await, "wrote shop.pb.gz");

@@ -39,8 +39,8 @@ async fn cluster_keeps_working_while_its_binaries_are_replaced() {
         std::os::unix::fs::symlink(&previous, machines.bin_dir(machine).join("coracle")).unwrap();
     }
     let mut machines = machines.with_cluster().await;
-    machines.run("server-1", &format!("coracle image push {HELLO} team/app:v1"));
-    machines.retry("server-1", &Machines::run_pod("web", "coracle.local/team/app:v1", "agent-1")).await;
+    machines.run("server-1", &format!("coracle image push {HELLO} default/app:v1"));
+    machines.retry("server-1", &Machines::run_pod("web", "coracle.local/default/app:v1", "agent-1")).await;
 
     for machine in SERVERS.iter().chain(&AGENTS) {
         machines.stop(machine);
@@ -52,7 +52,7 @@ async fn cluster_keeps_working_while_its_binaries_are_replaced() {
             machines.start_agent(machine, "");
         }
     }
-    machines.retry("server-2", &Machines::run_pod("new", "coracle.local/team/app:v1", "agent-2")).await;
+    machines.retry("server-2", &Machines::run_pod("new", "coracle.local/default/app:v1", "agent-2")).await;
     machines.retry("server-3", "kubectl wait --for condition=Ready pod/web && kubectl logs web").await;
     machines.run("server-3", "coracle backup verify $(coracle backup create)");
 }

@@ -47,7 +47,8 @@ async fn import(store: &Store, manifest: Bytes, blobs: &[(Digest, Bytes)]) -> Re
         session: None,
         progress: &progress,
         purpose: Purpose::Run,
-        private: HashSet::new(),
+        reusable: HashSet::new(),
+        scope: None,
     };
     let id = Digest::of(&manifest);
     assemble(&fetcher, manifest, id, vec!["app".parse().unwrap()]).await
@@ -88,7 +89,7 @@ async fn packed_application_survives_restart_and_is_removed_completely() {
     let store = Store::open(Some(dir.path())).unwrap();
     crate::verify(&store, &info);
     let image = store.image(&info).unwrap();
-    assert_eq!(image.spin.as_ref().unwrap().name, "app");
+    assert_eq!(App::from_json(&store.module(&image.spin.unwrap()).unwrap()).unwrap().name, "app");
     assert_eq!(image.modules, [crate::Module { path: "web".to_owned(), digest: Digest::of(COMPONENT) }]);
     assert_eq!(read(&image, "static/css/a.css"), "assets/css/a.css");
     assert_eq!([read(&image, "one.txt"), read(&image, "b/two.txt")], ["one.txt", "one.txt"]);

@@ -9,8 +9,8 @@ use bytes::Bytes;
 use futures::{FutureExt, StreamExt, TryStreamExt, stream};
 use oci_spec::image::{ANNOTATION_TITLE, Descriptor, ImageConfiguration, ImageManifest};
 
+use super::PullError;
 use super::blobs::{self, Fetcher};
-use super::{Inner, PullError};
 use crate::form::{FormatError, ImageFormat, LayerKind, Purpose};
 use crate::module_size::module_bytes_max;
 use crate::oci::{self, DOCUMENT_BYTES_MAX, Document, digest_of, media};
@@ -40,7 +40,7 @@ pub(crate) async fn assemble(
     let size = check_sizes(&manifest)? + body.len() as u64;
     fetcher.progress.add_total(oci::blobs(&manifest).map(Descriptor::size).sum());
     fetcher.fetch(manifest.config()).await?;
-    let config = read_blob(inner, &digest_of(manifest.config())?)?;
+    let config = read_blob(fetcher, &digest_of(manifest.config())?)?;
     let purpose = fetcher.purpose;
     if oci::spin_application(&manifest).is_none() {
         ImageFormat::of(&manifest, &config, purpose)?;
@@ -50,14 +50,17 @@ pub(crate) async fn assemble(
 
     let scratch = inner.store.ingest_dir()?.join(format!("unpack-{:016x}", rand::random::<u64>()));
     let store = inner.store.clone();
-    let opened = manifest.layers().iter().map(|layer| Ok(blobs::open(inner, &digest_of(layer)?)?.1));
+    let opened = manifest.layers().iter().map(|layer| Ok(fetcher.open(&digest_of(layer)?)?.1));
     let paths: Vec<PathBuf> = opened.collect::<Result<_, PullError>>()?;
     let staged: Vec<(Digest, PathBuf)> = oci::blobs(&manifest)
-        .map(|blob| Ok((digest_of(blob)?, blobs::open(inner, &digest_of(blob)?)?.1)))
+        .map(|blob| Ok((digest_of(blob)?, fetcher.open(&digest_of(blob)?)?.1)))
         .collect::<Result<_, PullError>>()?;
-    let ingest = inner.store.ingest_dir()?;
-    let (is_local, is_private) =
-        (fetcher.session.is_none(), fetcher.session.is_some_and(|it| it.has_credentials()));
+    let downloads: Vec<PathBuf> =
+        staged.iter().map(|(digest, _)| fetcher.download_path(digest)).collect::<Result<_, _>>()?;
+    let is_local = fetcher.session.is_none();
+    // A copy in a namespace's repository must not expose an image that was pulled with credentials.
+    let is_private = fetcher.session.is_some_and(|it| it.has_credentials())
+        || store.record(&id).is_some_and(|record| record.is_private);
     let work = move || {
         let (manifest, config) = (&manifest, &config);
         let work = Assembly {
@@ -77,9 +80,9 @@ pub(crate) async fn assemble(
         });
         let _ = std::fs::remove_dir_all(&scratch);
         if done.is_ok() {
-            for blob in oci::blobs(manifest) {
+            for download in &downloads {
                 // The blob is in the store now.
-                disk::remove(&ingest.join(digest_of(blob)?.to_hex()))?;
+                disk::remove(download)?;
             }
         }
         done
@@ -148,8 +151,8 @@ fn check_sizes(manifest: &ImageManifest) -> Result<u64, PullError> {
     Ok(bytes)
 }
 
-fn read_blob(inner: &Inner, digest: &Digest) -> Result<Vec<u8>, PullError> {
-    let (mut file, path) = blobs::open(inner, digest)?;
+fn read_blob(fetcher: &Fetcher<'_>, digest: &Digest) -> Result<Vec<u8>, PullError> {
+    let (mut file, path) = fetcher.open(digest)?;
     let mut bytes = Vec::new();
     file.read_to_end(&mut bytes).map_err(DiskError::new("read", &path))?;
     Ok(bytes)

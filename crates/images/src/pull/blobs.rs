@@ -66,25 +66,28 @@ pub(crate) struct Fetcher<'a> {
     pub(crate) session: Option<&'a Session>,
     pub(crate) progress: &'a Progress,
     pub(crate) purpose: Purpose,
-    /// Blobs that are downloaded even if they are present.
-    pub(crate) private: HashSet<Digest>,
+    /// The stored blobs that need not be downloaded. An archive may use any.
+    pub(crate) reusable: HashSet<Digest>,
+    /// The repository, if it is private. Pulls from other repositories do not see its unfinished downloads.
+    pub(crate) scope: Option<String>,
 }
 
 impl Fetcher<'_> {
-    /// Downloads a blob unless it is already present; [`open`] then finds it.
+    /// Downloads a blob unless it is already present; [`Self::open`] then finds it.
     pub(crate) async fn fetch(&self, descriptor: &Descriptor) -> Result<(), PullError> {
         let blob = Blob { digest: digest_of(descriptor)?, size: descriptor.size() };
-        let store = &self.inner.store;
-        let ingest = store.ingest_dir()?;
         let lock = self.inner.blob_locks.for_digest(blob.digest);
         let _guard = lock.lock().await;
-        let complete = ingest.join(blob.digest.to_hex());
-        let candidates: Vec<_> =
-            store.existing_blob_path(&blob.digest).into_iter().chain([complete.clone()]).collect();
-        let is_present = tokio::task::spawn_blocking(move || remove_corrupt(&candidates, &blob.digest)).await;
-        if is_present.map_err(|error| PullError::Aborted(error.to_string()))??
-            && !self.private.contains(&blob.digest)
-        {
+        let complete = self.download_path(&blob.digest)?;
+        let stored = self.inner.store.existing_blob_path(&blob.digest);
+        let may_reuse = self.session.is_none() || self.reusable.contains(&blob.digest);
+        let downloaded = complete.clone();
+        let is_present = tokio::task::spawn_blocking(move || {
+            // Checked even if it may not be reused, because a commit does not replace a stored blob.
+            let is_stored = remove_corrupt(stored.as_slice(), &blob.digest)?;
+            Ok::<_, DiskError>(remove_corrupt(&[downloaded], &blob.digest)? || (is_stored && may_reuse))
+        });
+        if is_present.await.map_err(|error| PullError::Aborted(error.to_string()))?? {
             self.progress.add_done(blob.size);
             return Ok(());
         }
@@ -95,13 +98,31 @@ impl Fetcher<'_> {
                 found: "nothing".to_owned(),
             });
         };
-        let (part, file) = open_partial(&ingest, &blob.digest)?;
+        let (part, file) = open_partial(&complete)?;
         let fetched = self.download(session, blob, &part, file).await;
         if matches!(fetched, Ok(()) | Err(PullError::Corrupt { .. } | PullError::TooLarge { .. })) {
             let done = if fetched.is_ok() { fs::rename(&part, &complete) } else { fs::remove_file(&part) };
             done.map_err(DiskError::new("write", &part))?;
         }
         fetched
+    }
+
+    /// Opens a fetched blob in the ingest directory or the store, where a concurrent pull may have moved it.
+    pub(crate) fn open(&self, digest: &Digest) -> Result<(File, PathBuf), PullError> {
+        let fetched = self.download_path(digest)?;
+        let candidates = [Some(fetched.clone()), self.inner.store.existing_blob_path(digest), Some(fetched)];
+        let opened =
+            candidates.into_iter().flatten().find_map(|path| File::open(&path).ok().map(|file| (file, path)));
+        opened.ok_or(PullError::Removed)
+    }
+
+    /// Where a downloaded blob stays until its image is committed.
+    pub(crate) fn download_path(&self, digest: &Digest) -> Result<PathBuf, DiskError> {
+        let name = match &self.scope {
+            Some(scope) => format!("{}-{}", digest.to_hex(), Digest::of(scope.as_bytes()).to_hex()),
+            None => digest.to_hex(),
+        };
+        Ok(self.inner.store.ingest_dir()?.join(name))
     }
 
     /// Downloads the rest of a possibly partial file, with retries, and verifies it.
@@ -223,22 +244,11 @@ pub(crate) async fn download_to(session: &Session, blob: Blob, to: &Path) -> Res
     Ok(())
 }
 
-/// Opens a fetched blob in the ingest directory or the store, where a concurrent pull may have moved it.
-pub(crate) fn open(inner: &Inner, digest: &Digest) -> Result<(File, PathBuf), PullError> {
-    let fetched = inner.store.ingest_dir()?.join(digest.to_hex());
-    let candidates = [Some(fetched.clone()), inner.store.existing_blob_path(digest), Some(fetched)];
-    let opened =
-        candidates.into_iter().flatten().find_map(|path| File::open(&path).ok().map(|file| (file, path)));
-    opened.ok_or(PullError::Removed)
-}
-
 /// Opens and locks a blob's `.part` file, or a private one if another process holds the lock.
-fn open_partial(ingest: &Path, digest: &Digest) -> Result<(PathBuf, File), DiskError> {
-    let name = digest.to_hex();
-    let names = [format!("{name}.part"), format!("{name}.{:016x}.part", rand::random::<u64>())];
+fn open_partial(complete: &Path) -> Result<(PathBuf, File), DiskError> {
     let mut opened = None;
-    for name in names {
-        let path = ingest.join(name);
+    for extension in ["part".to_owned(), format!("{:016x}.part", rand::random::<u64>())] {
+        let path = complete.with_extension(extension);
         let mut options = OpenOptions::new();
         options.read(true).write(true).create(true).truncate(false).mode(0o600);
         let file = options.open(&path).map_err(DiskError::new("write", &path))?;
@@ -248,7 +258,7 @@ fn open_partial(ingest: &Path, digest: &Digest) -> Result<(PathBuf, File), DiskE
             break;
         }
     }
-    opened.ok_or_else(|| DiskError::new("write", ingest)(std::io::ErrorKind::Other.into()))
+    opened.ok_or_else(|| DiskError::new("write", complete)(std::io::ErrorKind::Other.into()))
 }
 
 /// Hashes a partial file to resume from; also returns its length.

@@ -25,7 +25,7 @@ use crate::oci::Document;
 use crate::registry::hosts::{self, Capability, Endpoint, TlsSettings};
 use crate::registry::http::HttpClient;
 use crate::registry::{RegistryError, Session};
-use crate::store::NewImage;
+use crate::store::{NewImage, Reusable};
 use crate::{Credentials, Digest, ImageInfo, Reference, Store};
 use blobs::Fetcher;
 pub use error::PullError;
@@ -346,8 +346,8 @@ async fn pull_from(
         (body, id) = session.manifest(chosen.digest().as_ref()).await?;
     }
     let names = references_to_store(name, top_digest, id);
-    let private = store.private_content(name);
-    if let Some(existing) = store.resolve(&id.to_string()).filter(|_| !private.contains(&id))
+    let Reusable { images, blobs: reusable } = store.reusable_content(name);
+    if let Some(existing) = store.resolve(&id.to_string()).filter(|_| images.contains(&id))
         && let Some(record) = store.record(&id)
     {
         let (staged, size) = (Vec::new(), existing.size);
@@ -357,7 +357,8 @@ async fn pull_from(
     if let Some(reason) = inner.rejected.lock().get(&(id, purpose)) {
         return Err(PullError::Rejected(reason.clone()));
     }
-    let fetcher = Fetcher { inner, session: Some(session), progress, purpose, private };
+    let scope = (name.owner().is_some() || session.has_credentials()).then(|| name.repository());
+    let fetcher = Fetcher { inner, session: Some(session), progress, purpose, reusable, scope };
     let assembled = assemble::assemble(&fetcher, body, id, names).await;
     if let Some(error) = assembled.as_ref().err().filter(|error| error.is_caused_by_layers()) {
         inner.rejected.lock().insert((id, purpose), error.to_string());

@@ -1,5 +1,7 @@
 //! Tests the client against a fake registry with injected faults.
 
+mod namespaces;
+
 use std::collections::HashMap;
 use std::convert::Infallible;
 use std::net::Ipv4Addr;
@@ -39,7 +41,7 @@ fn status(code: StatusCode) -> TestResponse {
 }
 
 /// Serves a registry with one image, whose responses `intercept` may override. Returns its address and a log
-/// of each request, its credentials and its range.
+/// of each request, its credentials and its range. The image is `app:v1`, also under the prefixes `a` and `b`.
 async fn serve(intercept: fn(&str, &Request<Incoming>) -> Option<TestResponse>) -> (String, RequestLog) {
     let parts = OciImage::of_module(Bytes::from_static(MODULE));
     let mut files = HashMap::from([("/v2/app/manifests/v1".to_owned(), parts.manifest)]);
@@ -59,7 +61,9 @@ async fn serve(intercept: fn(&str, &Request<Incoming>) -> Option<TestResponse>) 
                 let header = |name| request.headers().get(name).and_then(|v| v.to_str().ok()).unwrap_or("-");
                 let (user, range) = (header(AUTHORIZATION), header(RANGE));
                 noted.lock().push(format!("{} {user} {range}", request.uri()));
-                let found = files.get(request.uri().path()).cloned();
+                let found = files
+                    .get(&request.uri().path().replace("/v2/a/", "/v2/").replace("/v2/b/", "/v2/"))
+                    .cloned();
                 let response = intercept(&own, &request).unwrap_or_else(|| match found {
                     Some(bytes) => Response::new(body(bytes)),
                     None => status(StatusCode::NOT_FOUND),

@@ -10,7 +10,6 @@ use std::fs::{self, File};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use coracle_spin::App;
 use coracle_util::{durable, sealed};
 use rustix::fs::{FlockOperation, flock};
 use serde::{Deserialize, Serialize};
@@ -45,8 +44,8 @@ pub struct Image {
     pub platform: Platform,
     /// Its files, if it has any besides modules that are layers.
     pub root: Option<Root>,
-    /// The application, if the image is a Spin artifact.
-    pub spin: Option<Arc<App>>,
+    /// The locked application of a Spin artifact, for [`Store::module`]. The pull validated only its layout.
+    pub spin: Option<Digest>,
 }
 
 /// An image's unpacked, read-only files. They are not deleted while a handle exists.
@@ -83,7 +82,7 @@ pub(crate) struct Record {
     pub(crate) blobs: Vec<Digest>,
     pub(crate) modules: Vec<Module>,
     pub(crate) has_root: bool,
-    /// Whether it was pulled with credentials.
+    /// Whether it was ever pulled with credentials.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(crate) is_private: bool,
     /// The [`tree_checksum`](super::tree_checksum) of the root, if there is one and it could be read.
@@ -161,41 +160,12 @@ impl Store {
         let Record { modules, has_root, platform, run, spin, .. } =
             read_record(&dir, id).inspect_err(check_again)?;
         let root = has_root.then(|| open_root(root_path(&dir, id))).transpose().inspect_err(check_again)?;
-        let spin = spin.map(|digest| self.spin_app(&dir, &digest)).transpose()?;
         Ok(Image { id: *id, modules, run, platform, root, spin })
-    }
-
-    /// Reads a locked application that was validated during its pull. A corrupt blob is handled like a corrupt
-    /// module.
-    fn spin_app(&self, dir: &Path, digest: &Digest) -> Result<Arc<App>, ReadError> {
-        App::from_json(&self.module(digest)?).map(Arc::new).map_err(|error| {
-            tracing::warn!(%digest, %error, "failed to read stored Spin application");
-            ReadError::Corrupt(blob_path(dir, digest))
-        })
     }
 
     /// The record of an image with a manifest.
     pub(crate) fn record(&self, id: &Digest) -> Option<Record> {
         read_record(&self.inner.existing_dir()?, id).ok()
-    }
-
-    /// The manifests, blobs and modules of private images that are not known in the repository of `name`. Any registry
-    /// can claim to have them, so a pull of `name` must prove that by downloading them.
-    pub(crate) fn private_content(&self, name: &Reference) -> HashSet<Digest> {
-        let images = self.loaded_images();
-        let mut ids: HashSet<Digest> =
-            images.values().filter(|it| it.has_record).map(|it| it.digest).collect();
-        for (known, entry) in images.iter() {
-            if (known.domain(), known.path()) == (name.domain(), name.path()) {
-                ids.remove(&entry.digest);
-            }
-        }
-        let records =
-            ids.into_iter().filter_map(|id| Some((id, self.record(&id).filter(|it| it.is_private)?)));
-        let content = |(id, record): (Digest, Record)| {
-            record.blobs.into_iter().chain(record.modules.into_iter().map(|module| module.digest)).chain([id])
-        };
-        records.flat_map(content).collect()
     }
 
     /// The path of a blob, if it is in the store.

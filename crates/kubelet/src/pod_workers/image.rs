@@ -30,6 +30,8 @@ use crate::pods::PodEntry;
 
 /// The name that Coracle's WebAssembly runtime reports.
 const BUILTIN_RUNTIME: &str = "coracle";
+/// The prefix of the images in the cluster registry.
+const CLUSTER_REGISTRY_PREFIX: &str = "coracle.local/";
 
 /// Ensures that a container's image and its image volumes are present.
 pub(super) async fn ensure(
@@ -95,9 +97,11 @@ async fn ensure_one(
         event(Type::Warning, "InspectFailed", message.clone());
         return Err(StartError::new(reason::INVALID_IMAGE_NAME, message));
     }
-    // Creation is retried while the runtime compiles the module; the image has already been pulled.
+    // Creation is retried while the runtime compiles the module; the image has already been pulled, unless
+    // the pod was changed to name another.
     if is_compiling(state, name)
-        && let Ok(Some(found)) = workers.runtime.image_status(image).await
+        && let Ok(Some(found)) = workers.runtime.image_status_for(image, &entry.id.namespace).await
+        && may_use(workers, entry, state, name, (image, found.id.as_str())).await
     {
         return Ok(found.id);
     }
@@ -106,7 +110,7 @@ async fn ensure_one(
         // Pulled whether or not it is present.
         PullPolicy::Always => None,
         PullPolicy::IfNotPresent | PullPolicy::Never => {
-            let found = workers.runtime.image_status(image).await;
+            let found = workers.runtime.image_status_for(image, &entry.id.namespace).await;
             found.map_err(|e| {
                 let message = format!("Failed to inspect image \"{image}\": {e}");
                 event(Type::Warning, "InspectFailed", message.clone());
@@ -194,6 +198,7 @@ async fn pull_with_events(
             // Without access to the registry, a Linux image cannot be told from another.
             let may_be_linux = workers.node.facts().runtime_name == BUILTIN_RUNTIME
                 && state.rules.of(name).is_none()
+                && !image.starts_with(CLUSTER_REGISTRY_PREFIX)
                 && !requested.annotations.contains_key(IMAGE_VOLUME);
             let cause = match may_be_linux {
                 true => format!("{error}; if this is a Linux image, see {GUIDE}"),

@@ -14,6 +14,9 @@ use super::{Cri, ResponseStream, stream_chunks, with_causes};
 use crate::node::now_ns;
 use crate::program::ProgramSource;
 
+/// `ImageSpec` annotation: the namespace of the pod that an ImageStatus call is for. CRI has no field for this.
+const POD_NAMESPACE: &str = "io.kubernetes.pod.namespace";
+
 impl Cri {
     /// Looks up an image. One that is corrupt beyond repair counts as absent, so that it is pulled again.
     async fn resolve_intact(&self, name: &str) -> Option<ImageInfo> {
@@ -63,7 +66,13 @@ impl ImageService for Cri {
         request: Request<cri::ImageStatusRequest>,
     ) -> Result<Response<cri::ImageStatusResponse>, Status> {
         let request = request.into_inner();
-        let found = self.resolve_intact(&image_name(request.image)?).await;
+        let namespace =
+            request.image.as_ref().and_then(|image| image.annotations.get(POD_NAMESPACE)).cloned();
+        let name = image_name(request.image)?;
+        let mut found = self.resolve_intact(&name).await;
+        if let Some(namespace) = namespace {
+            found = self.node.images.resolve_for(&name, &namespace);
+        }
         let info = found.as_ref().filter(|_| request.verbose).map(|image| self.verbose_info(image));
         Ok(Response::new(cri::ImageStatusResponse {
             image: found.map(|image| self.to_cri_image(image)),
@@ -79,6 +88,10 @@ impl ImageService for Cri {
         let is_volume =
             request.image.as_ref().is_some_and(|image| image.annotations.contains_key(IMAGE_VOLUME));
         let name = image_name(request.image)?;
+        if let Some(pod) = request.sandbox_config.as_ref().and_then(|config| config.metadata.as_ref()) {
+            let allowed = self.node.images.check_pull(&name, &pod.namespace);
+            allowed.map_err(|error| Status::permission_denied(error.to_string()))?;
+        }
         let credentials = credentials(request.auth.unwrap_or_default(), &name)?;
         let purpose = if is_volume { Purpose::Files } else { Purpose::Run };
         self.resolve_intact(&name).await;

@@ -59,7 +59,7 @@ impl Component {
     /// component has files.
     #[must_use]
     pub fn files_dir(&self) -> String {
-        format!("/components/{}", self.id)
+        files_dir(&self.id)
     }
 
     pub(super) fn from_locked(
@@ -68,12 +68,7 @@ impl Component {
     ) -> Result<Self, AppError> {
         let LockedComponent { id, metadata, source, env, .. } = locked;
         let malformed = |problem: &str| AppError::Malformed(format!("component {id:?}: {problem}"));
-        let is_allowed = |b: u8| b.is_ascii_alphanumeric() || b == b'-' || b == b'_';
-        if id.is_empty() || id.len() > ID_BYTES_MAX || !id.bytes().all(is_allowed) {
-            return Err(malformed(
-                "expected an id that consists of letters, digits, hyphens and underscores",
-            ));
-        }
+        check_id(&id).map_err(malformed)?;
         if !locked.dependencies.is_empty() || super::has_dependencies(&locked.trigger_dependencies) {
             return Err(AppError::NotComposed(id.clone()));
         }
@@ -130,8 +125,20 @@ impl Component {
     }
 }
 
+pub(super) fn files_dir(id: &str) -> String {
+    format!("/components/{id}")
+}
+
+pub(super) fn check_id(id: &str) -> Result<(), &'static str> {
+    let is_allowed = |b: u8| b.is_ascii_alphanumeric() || b == b'-' || b == b'_';
+    if id.is_empty() || id.len() > ID_BYTES_MAX || !id.bytes().all(is_allowed) {
+        return Err("expected an id that consists of letters, digits, hyphens and underscores");
+    }
+    Ok(())
+}
+
 /// Returns a file's normalized path and its content.
-fn to_file(file: LockedFile) -> Result<(String, Content), String> {
+pub(super) fn to_file(file: LockedFile) -> Result<(String, Content), String> {
     let LockedFile { path, digest, inline } = file;
     let segments: Vec<&str> = path.split('/').filter(|segment| !matches!(*segment, "" | ".")).collect();
     if segments.is_empty() || segments.contains(&"..") || path.contains('\0') {

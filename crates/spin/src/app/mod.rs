@@ -2,6 +2,7 @@
 
 mod component;
 mod error;
+mod layout;
 mod trigger;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -13,6 +14,7 @@ use crate::routes::{Route, Router, Target};
 use crate::variables::{self, Resolver};
 pub use component::{Component, Content, Settings};
 pub use error::AppError;
+pub use layout::ComponentLayout;
 
 /// Maximum components per application, each of which is compiled and kept in memory. More are rejected.
 const COMPONENTS_MAX: usize = 256;

@@ -110,6 +110,7 @@ fn rejects_component_ids_that_are_paths() {
         locked["components"][0]["id"] = json!(id);
         locked["triggers"][0]["trigger_config"]["component"] = json!(id);
         assert!(parse(&locked).unwrap_err().to_string().contains("expected an id"), "{id}");
+        assert!(ComponentLayout::list(locked.to_string().as_bytes()).is_err(), "{id}");
     }
 }
 
@@ -122,4 +123,25 @@ fn retains_selected_components() {
     assert!(app.retain_components(&["web", "api"]).unwrap().router.route("/").is_some());
     assert!(matches!(app.retain_components(&["web"]), Err(AppError::ChainsToUnselected { .. })));
     assert!(matches!(app.retain_components(&["nope"]), Err(AppError::NoComponent(_))));
+}
+
+#[test]
+fn layout_matches_the_application_and_skips_its_settings() {
+    let mut locked = locked();
+    let app = parse(&locked).unwrap();
+    locked["triggers"][0]["trigger_config"]["route"] = json!(7);
+    locked["components"][0]["config"] = json!(7);
+    let layouts = ComponentLayout::list(locked.to_string().as_bytes()).unwrap();
+    let found: Vec<_> = layouts.into_iter().map(|it| (it.files_dir, it.id, it.digest, it.files)).collect();
+    let expected = app.components.into_iter().map(|it| (it.files_dir(), it.id, it.digest, it.files));
+    assert_eq!(found, expected.collect::<Vec<_>>());
+}
+
+#[test]
+fn skips_unused_metadata() {
+    let mut locked = locked();
+    locked["metadata"] = json!({"x": [{}], "triggers": {"http": {"base": "/shop", "x": [{}]}}});
+    let LockedApp { metadata, .. } = serde_json::from_value(locked).unwrap();
+    assert!(!metadata.contains_key("x"));
+    assert_eq!(metadata["triggers"], json!({"http": {"base": "/shop"}}));
 }

@@ -31,9 +31,10 @@ impl Access for ChainAccess<'_> {
         &self.user
     }
 
-    fn runs_image(&self, is_match: &dyn Fn(&str) -> bool) -> bool {
+    fn runs_image(&self, namespace: Option<&str>, is_match: &dyn Fn(&str) -> bool) -> bool {
         let node = node_of(&self.user.name, &self.user.groups);
-        node.zip(self.chain.authorizer.relations()).is_some_and(|(node, all)| all.has_image(node, is_match))
+        node.zip(self.chain.authorizer.relations())
+            .is_some_and(|(node, all)| all.has_image(node, namespace, is_match))
     }
 
     fn authorize<'a>(

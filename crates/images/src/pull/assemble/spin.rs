@@ -7,7 +7,7 @@ use std::collections::HashSet;
 use std::io::Read as _;
 use std::path::Path;
 
-use coracle_spin::{App, AppError, Content};
+use coracle_spin::{AppError, ComponentLayout, Content};
 use oci_spec::image::Descriptor;
 
 use super::Assembly;
@@ -24,9 +24,9 @@ impl Assembly<'_> {
         locked: &Descriptor,
         root: &Path,
     ) -> Result<(Vec<Module>, Option<Unpacker>), PullError> {
-        let app = self.read_app(locked)?;
+        let components = self.read_components(locked)?;
         let (mut modules, mut checked) = (Vec::new(), HashSet::new());
-        for component in &app.components {
+        for component in &components {
             let (layer, path) = self.find_layer(&component.digest).ok_or_else(|| {
                 AppError::Malformed(format!("no layer contains the source of component {:?}", component.id))
             })?;
@@ -36,24 +36,24 @@ impl Assembly<'_> {
             }
             modules.push(Module { path: component.id.clone(), digest });
         }
-        let has_files = app.components.iter().any(|component| !component.files.is_empty());
-        let unpacker = if has_files { Some(self.unpack_files(&app, root)?) } else { None };
+        let has_files = components.iter().any(|component| !component.files.is_empty());
+        let unpacker = if has_files { Some(self.unpack_files(&components, root)?) } else { None };
         Ok((modules, unpacker))
     }
 
-    fn read_app(&self, locked: &Descriptor) -> Result<App, PullError> {
+    fn read_components(&self, locked: &Descriptor) -> Result<Vec<ComponentLayout>, PullError> {
         let Some((_, path)) = self.find_layer(locked.digest().as_ref()) else {
-            return Ok(App::from_json(self.config)?);
+            return Ok(ComponentLayout::list(self.config)?);
         };
         let (mut json, max) = (Vec::new(), DOCUMENT_BYTES_MAX as u64);
         unpack::open(path)?.take(max + 1).read_to_end(&mut json).map_err(DiskError::new("read", path))?;
         if json.len() > DOCUMENT_BYTES_MAX {
             return Err(PullError::TooLarge { what: "configuration", bytes: locked.size(), max });
         }
-        Ok(App::from_json(&json)?)
+        Ok(ComponentLayout::list(&json)?)
     }
 
-    fn unpack_files(&self, app: &App, root: &Path) -> Result<Unpacker, PullError> {
+    fn unpack_files(&self, components: &[ComponentLayout], root: &Path) -> Result<Unpacker, PullError> {
         let mut files = DigestUnpacker::new(self.scratch.join("contents"), Limits::default())?;
         for (layer, path) in self.manifest.layers().iter().zip(self.paths) {
             let media_type: &str = layer.media_type().as_ref();
@@ -61,7 +61,7 @@ impl Assembly<'_> {
                 files.add_archive(unpack::open(path)?)?;
             }
         }
-        for component in &app.components {
+        for component in components {
             for (name, content) in &component.files {
                 let digest = match content {
                     Content::Inline(bytes) => files.add(bytes.as_slice())?,
@@ -75,7 +75,7 @@ impl Assembly<'_> {
                         digest
                     }
                 };
-                files.place(&format!("{}/{name}", component.files_dir()), &digest)?;
+                files.place(&format!("{}/{name}", component.files_dir), &digest)?;
             }
         }
         Ok(files.write(root)?)

@@ -1,0 +1,93 @@
+//! Decides which cached images a namespace may use, and which cached content a pull may reuse.
+//!
+//! Privacy is a property of names, not of content. A name that was pulled from `coracle.local/<namespace>/` is
+//! visible only to that namespace, and an image is visible if one of its names is. The index is therefore all that
+//! a decision needs, even offline. An image gains a name only from a source that can see it or supplies its bytes.
+
+use std::collections::HashSet;
+
+use super::{ImageInfo, Store};
+use crate::index::{Images, IndexedImage};
+use crate::{CLUSTER_REGISTRY, Digest, Reference};
+
+/// A pod named a repository of another namespace.
+#[derive(Debug, thiserror::Error, PartialEq, Eq)]
+#[error(
+    "images under {registry}/{owner}/ are private to namespace {owner:?}; push the image under \
+     {registry}/{namespace}/, or without a prefix to share it with all namespaces",
+    registry = CLUSTER_REGISTRY
+)]
+pub struct PrivateImage {
+    owner: String,
+    namespace: String,
+}
+
+/// The cached content that a pull need not download. Any registry can claim to have any digest, so it must prove
+/// that it has the rest.
+#[derive(Default)]
+pub(crate) struct Reusable {
+    /// Image ids. They are separate from blobs, because a blob can be a copy of a private image's manifest.
+    pub(crate) images: HashSet<Digest>,
+    pub(crate) blobs: HashSet<Digest>,
+}
+
+impl Store {
+    /// Checks that pods in `namespace` may pull `reference`. The result does not reveal whether it was pushed.
+    ///
+    /// # Errors
+    /// If it has another namespace's prefix, and is neither built in nor loaded locally.
+    pub fn check_pull(&self, reference: &str, namespace: &str) -> Result<(), PrivateImage> {
+        let name = reference.parse::<Reference>().ok();
+        match name.as_ref().and_then(Reference::owner) {
+            Some(owner) if owner != namespace && self.resolve_local(reference).is_none() => {
+                Err(PrivateImage { owner: owner.to_owned(), namespace: namespace.to_owned() })
+            }
+            _ => Ok(()),
+        }
+    }
+
+    /// Like [`Store::resolve`], but without the images and names that are private to other namespaces.
+    pub fn resolve_for(&self, reference: &str, namespace: &str) -> Option<ImageInfo> {
+        self.check_pull(reference, namespace).ok()?;
+        let loaded = self.loaded_images();
+        let id = self.find(&loaded, reference)?.id;
+        let visible: Images = loaded
+            .iter()
+            .filter(|(name, entry)| entry.digest == id && is_visible(name, entry, Some(namespace)))
+            .map(|(name, entry)| (name.clone(), *entry))
+            .collect();
+        self.by_digest(&visible, id)
+    }
+
+    /// What a pull of `name` may reuse: the images of its repository, and those that are visible to its owner and
+    /// needed no credentials.
+    pub(crate) fn reusable_content(&self, name: &Reference) -> Reusable {
+        let (mut visible, mut in_repository) = (HashSet::new(), HashSet::new());
+        for (known, entry) in self.loaded_images().iter() {
+            if is_visible(known, entry, name.owner()) {
+                visible.insert((entry.digest, entry.has_record));
+            }
+            if (known.domain(), known.path()) == (name.domain(), name.path()) {
+                in_repository.insert(entry.digest);
+            }
+        }
+        let mut reusable = Reusable::default();
+        for (id, has_record) in visible {
+            if !has_record {
+                reusable.blobs.insert(id);
+            } else if let Some(record) = self.record(&id)
+                && (!record.is_private || in_repository.contains(&id))
+            {
+                reusable.images.insert(id);
+                reusable.blobs.extend(record.blobs);
+                reusable.blobs.extend(record.modules.iter().map(|module| module.digest));
+            }
+        }
+        reusable
+    }
+}
+
+/// Whether a name is visible to `namespace` or, without one, to all namespaces.
+fn is_visible(name: &Reference, entry: &IndexedImage, namespace: Option<&str>) -> bool {
+    entry.is_local || name.owner().is_none_or(|owner| Some(owner) == namespace)
+}

@@ -1,0 +1,56 @@
+//! Images pushed under a namespace's prefix are private to it.
+
+use super::*;
+
+const PRIVATE: &str = "coracle.local/team/app:v1";
+const DENIED: &str = "private to namespace";
+
+fn pod_with_policy(name: &str, image: &str, policy: &str) -> String {
+    pod(name, image, "").replace("args:", &format!("imagePullPolicy: {policy}, args:"))
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn cached_image_is_private_to_its_namespace() -> Result<()> {
+    let cluster = Cluster::start().await?;
+    let (registry, credentials) = registry_of(&CurrentContext::read(&cluster.kubeconfig())?)?;
+    let (puller, progress) = (puller_of(&registry)?, Progress::default());
+    let id = puller.push_module(CLI.into(), PRIVATE, &credentials, &progress).await?;
+    cluster.apply("{apiVersion: v1, kind: Namespace, metadata: {name: team}}").await?;
+    let owner = pod("owner", PRIVATE, "").replace("name: owner", "name: owner, namespace: team");
+    eventually("the namespace to accept pods", || cluster.apply(&owner)).await?;
+    let pods: Api<Pod> = Api::namespaced(cluster.client(), "team");
+    eventually("the owner's pod to run", || async {
+        ensure!(pods.logs("owner", &LogParams::default()).await?.contains("from-owner"));
+        Ok(())
+    })
+    .await?;
+
+    for (name, image, message) in [
+        ("tag", PRIVATE.to_owned(), DENIED),
+        ("digest", format!("coracle.local/team/app@{id}"), DENIED),
+        ("own", format!("coracle.local/default/app@{id}"), "not found"),
+        ("external", format!("127.0.0.1:1/app@{id}"), "failed to reach"),
+    ] {
+        for policy in ["Always", "IfNotPresent"] {
+            let name = format!("{name}-{}", policy.to_lowercase());
+            cluster.apply(&pod_with_policy(&name, &image, policy)).await?;
+            event(&cluster, &name, "Failed", message).await?;
+        }
+        let volume = format!("volumes: [{{name: v, image: {{reference: '{image}'}}}}]");
+        let mounting = pod(name, "coracle.local/samples/cli", &volume);
+        cluster.apply(&mounting.replace("args:", "volumeMounts: [{name: v, mountPath: /v}], args:")).await?;
+        event(&cluster, name, "Failed", message).await?;
+    }
+    for (name, image) in [("never", PRIVATE.to_owned()), ("id", id.to_string())] {
+        cluster.apply(&pod_with_policy(name, &image, "Never")).await?;
+        waits_for(&cluster, name, "ErrImageNeverPull").await?;
+    }
+
+    // A namespace that has the same content can run it.
+    let copy = "coracle.local/default/copy:v1";
+    ensure!(puller.push_module(CLI.into(), copy, &credentials, &progress).await? == id);
+    cluster.apply(&pod("copy", copy, "")).await?;
+    wait_for_log(&cluster, "copy", "from-copy").await?;
+    cluster.stop().await;
+    Ok(())
+}
