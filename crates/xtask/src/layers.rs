@@ -148,10 +148,12 @@ const ALLOWED: &[(&str, &[&str])] = &[
             "coracle-util",
         ],
     ),
-    ("coracle-host-interfaces", &["coracle-pki", "coracle-spin", "coracle-util"]),
+    ("coracle-file-broker", &["coracle-ipc"]),
+    ("coracle-host-interfaces", &["coracle-file-broker", "coracle-pki", "coracle-spin", "coracle-util"]),
     (
         "coracle-runtime",
         &[
+            "coracle-file-broker",
             "coracle-host-interfaces",
             "coracle-cri",
             "coracle-network",

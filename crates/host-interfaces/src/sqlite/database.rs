@@ -54,7 +54,7 @@ impl Database {
             policy::restrict_connection(&mut connection)?;
             Ok(connection)
         })?;
-        let _files = Descriptors::new(path.as_ref(), files)?;
+        let _files = Descriptors::new(path.as_ref(), &directory, files)?;
         Ok(Self { connection, is_restricted: false, heap, _directory: directory, _files })
     }
 

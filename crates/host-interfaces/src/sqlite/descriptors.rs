@@ -4,11 +4,13 @@
 //! lock, and reuses it for the next connection. Its charge therefore lasts until the file's last connection closes.
 
 use std::collections::BTreeMap;
+use std::fs::File;
 use std::io;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::Path;
 use std::sync::{Arc, Weak};
 
+use coracle_file_broker::{self as broker, Location, Open};
 use coracle_util::budget::{Reservation, Resource};
 use parking_lot::Mutex;
 
@@ -24,9 +26,16 @@ pub(super) struct Descriptors {
 }
 
 impl Descriptors {
-    /// Registers a connection that has opened the database at `path`.
-    pub(super) fn new(path: &Path, charge: Reservation) -> io::Result<Self> {
-        let (metadata, mut files) = (path.metadata()?, FILES.lock());
+    /// Registers a connection that has opened the database at `path`, which is in `directory`.
+    pub(super) fn new(path: &Path, directory: &File, charge: Reservation) -> io::Result<Self> {
+        let metadata = match path.file_name() {
+            Some(name) if broker::is_connected() => {
+                broker::open(Location::entry(directory, name), Open::Inspect)?.metadata()?
+            }
+            // On macOS, inspecting the file through a descriptor would release its locks.
+            _ => path.metadata()?,
+        };
+        let mut files = FILES.lock();
         files.retain(|_, retained| retained.strong_count() > 0);
         let entry = files.entry((metadata.dev(), metadata.ino())).or_default();
         let retained = entry.upgrade().unwrap_or_default();

@@ -6,6 +6,8 @@
 //! [`Container::private_file`]: crate::Container::private_file
 
 mod control;
+#[cfg(target_os = "linux")]
+mod brokered;
 mod database;
 mod descriptors;
 mod functions;

@@ -1,4 +1,4 @@
-//! SQLite's default file system layer, except that it uses paths as given.
+//! SQLite's default file system layer, except that it uses paths as given, and the file broker in a worker.
 //!
 //! A database's path leads through an open directory, such as `/proc/self/fd/7`. By default SQLite would resolve
 //! that link once and open each journal by the resulting path, in which a guest can replace a directory with a
@@ -24,7 +24,8 @@ pub(super) fn name() -> Result<&'static CStr, Error> {
 }
 
 fn register() -> bool {
-    // SAFETY: The default VFS is a static that only registration modifies. The copy is never freed.
+    // SAFETY: The default VFS is a static that only registration modifies. The copy is never freed. Databases
+    // are opened only after this, and keep their directories open.
     unsafe {
         let default = ffi::sqlite3_vfs_find(ptr::null());
         if default.is_null() {
@@ -34,7 +35,12 @@ fn register() -> bool {
         vfs.zName = NAME.as_ptr();
         vfs.pNext = ptr::null_mut();
         vfs.xFullPathname = Some(copy_path);
-        ffi::sqlite3_vfs_register(Box::into_raw(Box::new(vfs)), 0) == ffi::SQLITE_OK
+        #[cfg(target_os = "linux")]
+        if coracle_file_broker::is_connected() && !super::brokered::install(&mut vfs) {
+            return false;
+        }
+        // SQLite seeds its random numbers from the default VFS.
+        ffi::sqlite3_vfs_register(Box::into_raw(Box::new(vfs)), 1) == ffi::SQLITE_OK
     }
 }
 

@@ -10,17 +10,19 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use coracle_file_broker::{self as broker, Direction, Location, Open};
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
-use rustix::fs::{Mode, OFlags};
+use serde::{Deserialize, Serialize};
 use tokio::io::Interest;
 use tokio::io::unix::AsyncFd;
 use wasmtime_wasi::p2::bindings::filesystem::types::{DescriptorStat, DescriptorType, ErrorCode};
 
+use super::host::error_code;
 use super::node::{FileId, Result, stat};
 use crate::blocking::spawn_blocking;
 
 /// A device that may be opened. It need not be plugged in.
-#[derive(Debug)]
+#[derive(Debug, Clone, Serialize, Deserialize)]
 pub(crate) struct HostDevice {
     pub(crate) path: PathBuf,
     pub(crate) is_readable: bool,
@@ -42,21 +44,19 @@ pub(super) fn device_stat() -> DescriptorStat {
 
 impl HostDevice {
     pub(super) fn identity(&self) -> Result<FileId> {
-        let data = self.path.metadata()?;
+        let data = broker::metadata(&self.path)?;
         Ok((data.dev(), data.ino()))
     }
 
     /// Must be called inside a tokio runtime.
     pub(super) fn open(&self, write: bool) -> Result<OpenDevice> {
         let access = match (self.is_readable, write) {
-            (true, false) => OFlags::RDONLY,
-            (true, true) => OFlags::RDWR,
-            (false, true) => OFlags::WRONLY,
+            (true, false) => Direction::Read,
+            (true, true) => Direction::ReadWrite,
+            (false, true) => Direction::Write,
             (false, false) => return Err(ErrorCode::Access),
         };
-        // A terminal must not become this process's controlling terminal.
-        let flags = access | OFlags::NONBLOCK | OFlags::NOCTTY | OFlags::CLOEXEC;
-        let file = File::from(rustix::fs::open(&self.path, flags, Mode::empty()).map_err(io::Error::from)?);
+        let file = broker::open(Location::Trusted(&self.path), Open::Device(access)).map_err(error_code)?;
         if !file.metadata()?.file_type().is_char_device() {
             return Err(ErrorCode::NoDevice);
         }

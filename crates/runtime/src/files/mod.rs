@@ -15,6 +15,8 @@
 //!
 //! A container's writable layer is deleted when it exits, since nothing can read it afterward. Leftovers of
 //! a killed runtime are deleted at the next start.
+//!
+//! A worker process cannot use host paths, so every operation on one goes through [`coracle_file_broker`].
 
 mod bucket;
 mod ca_bundle;
@@ -48,7 +50,8 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use coracle_images::BuiltinEntry;
+use coracle_file_broker::Location;
+pub(crate) use coracle_file_broker::stat_without_links;
 use coracle_network::SocketTable;
 use coracle_util::budget::Budget;
 use parking_lot::Mutex;
@@ -59,12 +62,11 @@ use wasmtime_wasi::p2::bindings::filesystem::{preopens, types};
 
 use crate::account::Account;
 pub(crate) use bucket::Bucket;
-pub(crate) use ca_bundle::CA_BUNDLE_PATH;
+pub(crate) use ca_bundle::{CA_BUNDLE_PATH, node_ca_bundle};
 use device::Device;
 pub(crate) use device::StandardStream;
 use generated::GeneratedDirectory;
-pub(crate) use host::stat_without_links;
-use host::{Mount, MountBacking};
+use host::{Mount, MountBacking, Place};
 pub(crate) use host_device::{HostDevice, OpenDevice};
 use node::{Directory, FileNode};
 pub(crate) use node::{NewTimes, OpenFile, Result as FileResult};
@@ -99,8 +101,6 @@ struct Inner {
     /// `None` only during drop.
     top: Option<Arc<tree::Directory>>,
     writable: bool,
-    /// Canonical paths of the host directories that guests can write to.
-    writable_host_dirs: Vec<PathBuf>,
     mounts: Arc<MountTable>,
     /// Masked paths outside `/proc`, for what mounts cannot mask: programs, and the later `/sys/fs/cgroup`
     /// mount.
@@ -110,20 +110,21 @@ struct Inner {
     credentials: Arc<Credentials>,
     /// The pod's in-memory volumes.
     volumes: Arc<Volumes>,
-    /// Keeps the image's files on disk.
-    _image: Option<coracle_images::Root>,
 }
 
 /// The parameters of a container's file system.
 pub(crate) struct Layout<'a> {
-    pub(crate) image: Option<coracle_images::Root>,
-    /// Host directory of the writable layer; created with its first file.
+    /// The image's directory. The caller keeps it, and those of mounted images, on disk.
+    pub(crate) image: Option<PathBuf>,
+    /// Host directory of the writable layer; created with its first file. Its parent must exist.
     pub(crate) upper_dir: &'a Path,
     /// Quota of the writable layer in bytes; volumes do not count.
     pub(crate) bytes_max: u64,
     pub(crate) writable: bool,
-    /// The contents of a built-in image, which has no directory on the host.
-    pub(crate) builtin: &'a [BuiltinEntry],
+    /// The contents of a built-in image, which has no directory on the host: paths, with the text of each file.
+    pub(crate) builtin: &'a [(String, Option<String>)],
+    /// The result of [`node_ca_bundle`].
+    pub(crate) ca_bundle: Option<PathBuf>,
     /// Absolute paths of directories to create if missing.
     pub(crate) directories: &'a [&'a str],
     pub(crate) mounts: Vec<MountPoint>,
@@ -160,7 +161,7 @@ pub(crate) enum MountSource {
     HostDevice(HostDevice),
     Generated(GeneratedDirectory),
     /// A directory of an image.
-    Image(coracle_images::Root, String),
+    Image(PathBuf, String),
     /// A directory of an in-memory volume.
     Memory(Volume, String),
 }
@@ -183,12 +184,11 @@ impl ContainerFs {
         let backing = Backing::Disk(upper_dir.to_path_buf());
         let (user, group) = layout.image_owner;
         let permissions = Permissions { mode: 0o755, user, group };
-        let path = image.as_ref().map(coracle_images::Root::path);
-        let top = Tree::create_root(backing, (bytes_max, budget), path, permissions);
+        let top = Tree::create_root(backing, (bytes_max, budget), image.as_deref(), permissions);
         let root = Directory::Tree(Arc::clone(&top), true);
-        for entry in layout.builtin {
-            create_builtin(&top, entry)
-                .map_err(|code| MountFailed { target: entry.path.to_owned(), code })?;
+        for (path, text) in layout.builtin {
+            create_builtin(&top, path, text.as_deref())
+                .map_err(|code| MountFailed { target: path.clone(), code })?;
         }
         // Mount parents before their children.
         mounts.sort_by_cached_key(|mount| mount.target.matches('/').count());
@@ -216,12 +216,8 @@ impl ContainerFs {
             .map_err(|code| MountFailed { target: proc::PATH.to_owned(), code })?;
             table.add(proc::PATH.to_owned(), "proc", false, None);
         }
-        let has_node_ca_bundle = ca_bundle::mount_node_bundle(&root, &mounts, budget);
-        let mut writable_host_dirs = Vec::new();
+        let has_node_ca_bundle = ca_bundle::mount_node_bundle(&root, layout.ca_bundle, &mounts, budget);
         for MountPoint { target, source, writable, ownership } in mounts {
-            if let (true, MountSource::Directory(path)) = (writable, &source) {
-                writable_host_dirs.push(path.clone());
-            }
             let file_system = proc::fs_type(&source);
             let size = match &source {
                 MountSource::Memory(volume, _) => Some(volume.bytes_max),
@@ -242,14 +238,12 @@ impl ContainerFs {
             Arc::new(Inner {
                 top: Some(top),
                 writable,
-                writable_host_dirs,
                 mounts: table,
                 masks: layout.restrictions.masked_paths_matching(|mask| !is_within(mask, proc::PATH)),
                 has_node_ca_bundle,
                 open_permits,
                 credentials,
                 volumes,
-                _image: image,
             }),
             None,
         ))
@@ -346,11 +340,6 @@ impl ContainerFs {
         })
     }
 
-    /// Whether the container's guests can write to this host directory.
-    pub(crate) fn can_write(&self, directory: &Path) -> bool {
-        self.0.writable_host_dirs.iter().any(|writable_host_dirs| directory.starts_with(writable_host_dirs))
-    }
-
     /// Whether the file at [`CA_BUNDLE_PATH`] is the node's.
     pub(crate) fn has_node_ca_bundle(&self) -> bool {
         self.0.has_node_ca_bundle
@@ -361,15 +350,11 @@ impl ContainerFs {
 ///
 /// # Errors
 /// If the file cannot be read or is larger than `bytes_max`.
-pub(crate) fn read_image_file(
-    image: &coracle_images::Root,
-    path: &str,
-    bytes_max: u64,
-) -> FileResult<Vec<u8>> {
+pub(crate) fn read_image_file(image: &Path, path: &str, bytes_max: u64) -> FileResult<Vec<u8>> {
     let top = Tree::create_root(
         Backing::Memory,
         (0, &Budget::default()),
-        Some(image.path()),
+        Some(image),
         Permissions::root_owned(0o755),
     );
     let base = BaseDirectory::root(Directory::Tree(top, false));
@@ -413,7 +398,7 @@ fn mount(
 ) -> node::Result<()> {
     let source = match what {
         MountSource::Directory(path) => MountBacking::Directory(path),
-        MountSource::File(path) => MountBacking::File(path),
+        MountSource::File(path) => MountBacking::File(Place::Path(path)),
         MountSource::Text(text) => {
             let top = Permissions::root_owned(0o755);
             let file = Tree::create_root(Backing::Memory, (text.len() as u64, budget), None, top)
@@ -426,12 +411,10 @@ fn mount(
         MountSource::Generated(directory) => MountBacking::Generated(directory),
         MountSource::Image(image, path) => {
             let top = Permissions::root_owned(0o755);
-            let top = Tree::create_root(Backing::Memory, (0, budget), Some(image.path()), top);
-            MountBacking::Tree { root: subdirectory(top, &path, false)?, _image: Some(image) }
+            let top = Tree::create_root(Backing::Memory, (0, budget), Some(image.as_path()), top);
+            MountBacking::Tree(subdirectory(top, &path, false)?)
         }
-        MountSource::Memory(volume, path) => {
-            MountBacking::Tree { root: volume.sub_path(&path)?, _image: None }
-        }
+        MountSource::Memory(volume, path) => MountBacking::Tree(volume.sub_path(&path)?),
     };
     let (parent, name) = target.rsplit_once('/').ok_or(types::ErrorCode::Invalid)?;
     let parent = create_dir_all(root, parent)?;
@@ -455,9 +438,9 @@ fn create_tmp(root: &Directory) -> node::Result<()> {
 }
 
 /// Creates a file or directory of a built-in image in the writable layer.
-fn create_builtin(top: &Arc<tree::Directory>, entry: &BuiltinEntry) -> node::Result<()> {
-    let Some(text) = entry.text else { return subdirectory(Arc::clone(top), entry.path, true).map(drop) };
-    let (parent, name) = entry.path.rsplit_once('/').unwrap_or(("", entry.path));
+fn create_builtin(top: &Arc<tree::Directory>, path: &str, text: Option<&str>) -> node::Result<()> {
+    let Some(text) = text else { return subdirectory(Arc::clone(top), path, true).map(drop) };
+    let (parent, name) = path.rsplit_once('/').unwrap_or(("", path));
     let file = subdirectory(Arc::clone(top), parent, true)?.create_file(name, None)?;
     file.open(true, false)?.write(text.as_bytes(), None)?;
     Ok(())
@@ -502,11 +485,7 @@ impl fmt::Debug for ContainerFs {
 /// # Errors
 /// If the link cannot be created, for example across file systems.
 pub(crate) fn hard_link(from: &Path, to: &Path) -> io::Result<()> {
-    let (Some(parent), Some(name)) = (from.parent(), from.file_name()) else {
-        return Err(io::ErrorKind::InvalidInput.into());
-    };
-    let parent = host::open_directory(parent).map_err(io::Error::other)?;
-    match rustix::fs::linkat(&parent, name, rustix::fs::CWD, to, rustix::fs::AtFlags::empty()) {
+    match coracle_file_broker::hard_link(Location::Canonical(from), Location::Trusted(to)) {
         Err(rustix::io::Errno::EXIST) => Ok(()),
         linked => Ok(linked?),
     }

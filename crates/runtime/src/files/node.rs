@@ -392,7 +392,7 @@ impl OpenFile {
     pub(crate) fn set_times(&self, times: NewTimes) -> Result<()> {
         match self {
             Self::Tree(file) => file.set_times(times),
-            Self::Host(file) => Ok(file.set_times(file_times(times))?),
+            Self::Host(file) => host::set_times(file, times),
             Self::Device(_) | Self::HostDevice(_) => Ok(()),
         }
     }
@@ -424,17 +424,6 @@ impl OpenFile {
             Self::Host(file) => Ok(coracle_util::durable::sync_file(file)?),
         }
     }
-}
-
-pub(super) fn file_times((accessed, modified): NewTimes) -> fs::FileTimes {
-    let mut times = fs::FileTimes::new();
-    if let Some(accessed) = accessed {
-        times = times.set_accessed(accessed);
-    }
-    if let Some(modified) = modified {
-        times = times.set_modified(modified);
-    }
-    times
 }
 
 /// Builds metadata with all three timestamps set to `modified`.

@@ -1,6 +1,8 @@
 //! The owners of a volume's files. Upstream's kubelet changes them on disk, which needs root. Here they apply to the
 //! guest's view only.
 
+use serde::{Deserialize, Serialize};
+
 use super::permissions::{Credentials, Permissions, SETGID};
 
 /// The mode of a private file, without and with a volume group.
@@ -8,7 +10,7 @@ const PRIVATE_MODE: u32 = 0o600;
 const PRIVATE_GROUP_MODE: u32 = 0o640;
 
 /// Overrides for the owners of the files in a mount.
-#[derive(Clone, Default)]
+#[derive(Debug, Clone, Default, Serialize, Deserialize)]
 pub(crate) struct Ownership {
     /// The group of all files (`fsGroup`).
     pub(crate) group: Option<u32>,

@@ -69,7 +69,7 @@ fn masked(node: FileNode) -> Option<Arc<Mount>> {
                 None,
                 Permissions::root_owned(0o555),
             );
-            Some(Mount::new(MountBacking::Tree { root, _image: None }, false, Ownership::default()))
+            Some(Mount::new(MountBacking::Tree(root), false, Ownership::default()))
         }
         FileNode::File(_) => Some(Mount::new(MountBacking::Device(Device::Null), true, Ownership::default())),
         FileNode::Link(_) => None,
@@ -82,9 +82,9 @@ fn read_only(node: FileNode) -> Option<Arc<Mount>> {
     }
     match node {
         FileNode::Directory(Directory::Tree(root, _)) => {
-            Some(Mount::new(MountBacking::Tree { root, _image: None }, false, Ownership::default()))
+            Some(Mount::new(MountBacking::Tree(root), false, Ownership::default()))
         }
-        FileNode::Directory(Directory::Host(directory)) => Some(directory.read_only_mount(None)),
+        FileNode::Directory(Directory::Host(directory)) => Some(directory.read_only_mount()),
         FileNode::File(File::Tree(file, _)) => {
             Some(Mount::new(MountBacking::Text(file), false, Ownership::default()))
         }

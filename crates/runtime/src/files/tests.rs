@@ -33,6 +33,7 @@ impl Host {
             bytes_max,
             writable,
             builtin: &[],
+            ca_bundle: node_ca_bundle(),
             directories,
             mounts,
             restrictions: Restrictions::default(),

@@ -9,21 +9,24 @@
 //! locks one directory.
 
 use std::collections::BTreeMap;
-use std::fs::{self, OpenOptions};
+use std::fs;
 use std::io;
 use std::ops::Bound;
-use std::os::unix::fs::{DirBuilderExt, FileExt, MetadataExt, OpenOptionsExt};
+use std::os::unix::fs::{FileExt, MetadataExt};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, AtomicU64, Ordering};
 use std::time::{Duration, Instant, SystemTime};
 
+use coracle_file_broker::{self as broker, Direction, Location, Open};
 use coracle_util::budget::Budget;
 use parking_lot::{Mutex, MutexGuard, RwLock};
+use rustix::fs::{Dir, FileType, RawMode};
+use rustix::io::Errno;
 use wasmtime_wasi::p2::bindings::filesystem::types::{DescriptorStat, DescriptorType, ErrorCode};
 
-use super::host::Mount;
-use super::node::{FileId, Link, NewTimes, Result, file_times, stat, stat_of};
+use super::host::{self, Mount, error_code};
+use super::node::{FileId, Link, NewTimes, Result, stat, stat_of};
 use super::permissions::{Credentials, Permissions};
 use super::quota::Quota;
 use crate::thread_usage::blocked_count;
@@ -114,21 +117,22 @@ impl Tree {
             return Ok(Content::Memory { bytes: Vec::new(), modified: SystemTime::now() });
         };
         let path = dir.join(self.allocate_inode().to_string());
-        let create = || OpenOptions::new().read(true).write(true).create_new(true).mode(0o600).open(&path);
-        let file = match create() {
-            Err(error) if error.kind() == io::ErrorKind::NotFound => {
-                fs::DirBuilder::new().recursive(true).mode(0o700).create(dir)?;
-                create()?
-            }
-            created => created?,
+        let create = || broker::open(Location::Trusted(&path), Open::Create(0o600));
+        let created = match create() {
+            Err(Errno::NOENT) => match broker::create_directory(Location::Trusted(dir), 0o700) {
+                Ok(()) | Err(Errno::EXIST) => create(),
+                Err(error) => Err(error),
+            },
+            created => created,
         };
+        let file = created.map_err(error_code)?;
         Ok(Content::Stored { path, is_owned: true, open: Some(Arc::new(file)), size: Some(0) })
     }
 }
 
 /// The permissions of an image file: its mode on disk, with the given owner.
 fn image_permissions(path: &Path, (user, group): (u32, u32)) -> Result<Permissions> {
-    Ok(Permissions { mode: fs::metadata(path)?.mode() & MODE_BITS, user, group })
+    Ok(Permissions { mode: broker::metadata(path)?.mode() & MODE_BITS, user, group })
 }
 
 /// A directory entry.
@@ -184,18 +188,29 @@ impl DirectoryState {
     fn load(&mut self, tree: &Arc<Tree>) -> Result<()> {
         let Some(path) = &self.unloaded else { return Ok(()) };
         let (mut nodes, mut charge) = (BTreeMap::new(), tree.quota.begin_load());
-        for entry in fs::read_dir(path)? {
-            let entry = entry?;
+        let directory = broker::open(Location::Trusted(path), Open::List).map_err(error_code)?;
+        for entry in Dir::new(directory).map_err(error_code)? {
+            let entry = entry.map_err(error_code)?;
             // WASI names are UTF-8; skip any others.
-            let Ok(name) = entry.file_name().into_string() else { continue };
-            let kind = entry.file_type()?;
-            let path = entry.path();
+            let Some(name) = entry.file_name().to_str().ok().filter(|name| !matches!(*name, "." | ".."))
+            else {
+                continue;
+            };
+            let path = path.join(name);
+            let kind = match entry.file_type() {
+                FileType::Unknown => {
+                    let found = broker::open(Location::Trusted(&path), Open::Inspect).map_err(error_code)?;
+                    FileType::from_raw_mode(found.metadata()?.mode() as RawMode)
+                }
+                kind => kind,
+            };
             charge.add_entry(path.as_os_str().len())?;
             let node = if kind.is_dir() {
                 let permissions = image_permissions(&path, tree.owner)?;
                 TreeInode::Directory(Directory::new(tree, Some(path.into()), permissions))
             } else if kind.is_symlink() {
-                let Ok(target) = fs::read_link(path)?.into_os_string().into_string() else { continue };
+                let target = broker::read_link(Location::Trusted(&path)).map_err(error_code)?;
+                let Ok(target) = String::from_utf8(target) else { continue };
                 TreeInode::Link(tree.new_link(target)?)
             } else {
                 let content = Content::Stored { path, is_owned: false, open: None, size: None };
@@ -481,7 +496,7 @@ pub(super) struct File {
 
 struct Inner {
     content: Content,
-    /// `None` while the image file's permissions apply.
+    /// `None` until the image file's permissions are first needed.
     permissions: Option<Permissions>,
     links: u64,
     /// Number of open handles. The backing host file is closed when it drops to zero.
@@ -521,7 +536,7 @@ impl File {
                 return Ok(stat(DescriptorType::RegularFile, inner.links, bytes, Some(*modified)));
             }
             Content::Stored { open: Some(file), .. } => file.metadata()?,
-            Content::Stored { path, .. } => fs::metadata(path)?,
+            Content::Stored { path, .. } => broker::metadata(path)?,
         };
         Ok(DescriptorStat { link_count: inner.links, ..stat_of(&data) })
     }
@@ -559,8 +574,8 @@ impl Drop for File {
         match &inner.content {
             Content::Stored { is_owned: false, .. } => return,
             Content::Stored { path, .. } => {
-                if let Err(error) = fs::remove_file(path)
-                    && error.kind() != io::ErrorKind::NotFound
+                if let Err(error) = broker::remove_file(Location::Trusted(path))
+                    && error != Errno::NOENT
                 {
                     tracing::debug!(path = %path.display(), %error, "failed to delete file; deferring cleanup until the container is removed");
                 }
@@ -572,9 +587,11 @@ impl Drop for File {
 }
 
 impl Inner {
-    fn permissions(&self, owner: (u32, u32)) -> Result<Permissions> {
+    fn permissions(&mut self, owner: (u32, u32)) -> Result<Permissions> {
         match (self.permissions, &self.content) {
-            (None, Content::Stored { path, .. }) => image_permissions(path, owner),
+            (None, Content::Stored { path, .. }) => {
+                Ok(*self.permissions.insert(image_permissions(path, owner)?))
+            }
             (known, _) => Ok(known.unwrap_or(Permissions::root_owned(0o644))),
         }
     }
@@ -583,7 +600,8 @@ impl Inner {
     fn file(&mut self) -> Result<Option<Arc<fs::File>>> {
         let Content::Stored { path, is_owned, open, .. } = &mut self.content else { return Ok(None) };
         if open.is_none() {
-            *open = Some(Arc::new(OpenOptions::new().read(true).write(*is_owned).open(path)?));
+            let how = Open::File(if *is_owned { Direction::ReadWrite } else { Direction::Read });
+            *open = Some(Arc::new(broker::open(Location::Trusted(path), how).map_err(error_code)?));
         }
         Ok(open.clone())
     }
@@ -593,7 +611,7 @@ impl Inner {
             Content::Memory { bytes, .. } => bytes.len() as u64,
             Content::Stored { size: Some(size), .. } => *size,
             Content::Stored { open: Some(file), .. } => file.metadata()?.len(),
-            Content::Stored { path, .. } => fs::metadata(path)?.len(),
+            Content::Stored { path, .. } => broker::metadata(path)?.len(),
         })
     }
 
@@ -637,7 +655,7 @@ impl Inner {
                 })
             });
             if let (Err(error), Content::Stored { path, .. }) = (copied, &copy.content) {
-                let _ = fs::remove_file(path);
+                let _ = broker::remove_file(Location::Trusted(path));
                 return Err(error);
             }
             copy.remember_size(None);
@@ -763,7 +781,7 @@ impl OpenFile {
             *modified = times.1.unwrap_or(*modified);
         }
         match inner.file()? {
-            Some(file) => Ok(file.set_times(file_times(times))?),
+            Some(file) => host::set_times(&file, times),
             None => Ok(()),
         }
     }

@@ -1,0 +1,59 @@
+//! The worker's side: a pool of channels, each used by one thread at a time.
+
+use std::io;
+use std::sync::OnceLock;
+use std::sync::atomic::{AtomicUsize, Ordering};
+
+use coracle_ipc::Channel;
+use parking_lot::Mutex;
+use rustix::io::{Errno, Result};
+
+use crate::protocol::{CHANNELS_MAX, MESSAGE_BYTES_MAX, Operation, Output, Request, Response};
+use crate::{Location, system};
+
+static CLIENT: OnceLock<Client> = OnceLock::new();
+
+/// Sends all later operations of this process to the node that serves `channel`. Only the first call has an effect.
+pub fn connect(channel: Channel) {
+    CLIENT.get_or_init(|| Client::new(channel));
+}
+
+/// Whether this process has called [`connect`].
+#[must_use]
+pub fn is_connected() -> bool {
+    CLIENT.get().is_some()
+}
+
+pub(crate) fn run(operation: Operation<'_>, locations: &[Location<'_>]) -> Result<Output> {
+    match CLIENT.get() {
+        Some(client) => client.call(operation, locations),
+        None => system::perform(&operation, locations),
+    }
+}
+
+pub(crate) struct Client {
+    node: Channel,
+    /// Dialed on first use, and again after an error.
+    channels: [Mutex<Option<Channel>>; CHANNELS_MAX],
+    /// Spreads the threads that find all channels busy.
+    waits: AtomicUsize,
+}
+
+impl Client {
+    pub(crate) fn new(node: Channel) -> Self {
+        Self { node, channels: Default::default(), waits: AtomicUsize::new(0) }
+    }
+
+    pub(crate) fn call(&self, operation: Operation<'_>, locations: &[Location<'_>]) -> Result<Output> {
+        let (request, descriptors) = Request::new(operation, locations)?;
+        let wait = || self.channels[self.waits.fetch_add(1, Ordering::Relaxed) % CHANNELS_MAX].lock();
+        let mut slot = self.channels.iter().find_map(Mutex::try_lock).unwrap_or_else(wait);
+        let failed = |error: io::Error| Errno::from_io_error(&error).unwrap_or(Errno::IO);
+        let channel = slot.take().map_or_else(|| self.node.dial_blocking(), Ok).map_err(failed)?;
+        channel.send_blocking(&request, &descriptors).map_err(failed)?;
+        let (response, mut files) =
+            channel.receive_blocking::<Response>(MESSAGE_BYTES_MAX).map_err(failed)?;
+        *slot = Some(channel);
+        Ok(Output { bytes: response.map_err(Errno::from_raw_os_error)?, file: files.pop().map(Into::into) })
+    }
+}
