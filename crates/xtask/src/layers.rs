@@ -22,6 +22,7 @@ const ALLOWED: &[(&str, &[&str])] = &[
     ("coracle-routing", &["coracle-api", "coracle-objects"]),
     ("coracle-spin", &[]),
     // Components.
+    ("coracle-confinement", &[]),
     ("coracle-metrics", &[]),
     ("coracle-telemetry", &["coracle-http-client", "coracle-ipc", "coracle-pki", "coracle-util"]),
     ("coracle-objectmetrics", &["coracle-api"]),
