@@ -265,7 +265,8 @@ impl NodeReporter {
         });
         // The node lifecycle controller overwrites the Ready condition after missed heartbeats.
         let overwritten = node.status.as_ref().map(object::readiness) != Some(object::readiness(&status));
-        if !due && !overwritten {
+        let annotations = object::confinement_patch(&health, &node);
+        if !due && !overwritten && annotations.is_none() {
             self.state
                 .reported_ready
                 .send_if_modified(|known| std::mem::replace(known, health.ready()) != health.ready());
@@ -275,6 +276,9 @@ impl NodeReporter {
         if is_adopted {
             // Resources copied from a stale Node must not overwrite newer ones.
             patch["metadata"] = serde_json::json!({ "resourceVersion": node.metadata.resource_version });
+        }
+        if let Some(annotations) = annotations {
+            patch["metadata"]["annotations"] = annotations;
         }
         let (patch, params) = (Patch::Strategic(patch), PatchParams::default());
         let name = &self.config.node_name;

@@ -29,30 +29,34 @@ use crate::volumes::local_path_dir;
 const IMAGES_MAX: usize = 50;
 /// Labels that mark fake nodes and exclude them from load balancers, as their addresses are unreachable.
 const FAKE_LABELS: [&str; 2] = [FAKE_NODE, "node.kubernetes.io/exclude-from-external-load-balancers"];
+/// The annotation with the reason of the runtime's `WorkloadsConfined` condition. It is not a Node condition,
+/// because tools treat every true condition except `Ready` as a problem.
+const CONFINEMENT: &str = "coracle.dev/workload-confinement";
 
 /// Whether the node can run pods, and why not.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Health {
     problem: Option<String>,
     runtime_version: Option<String>,
+    confinement: Option<String>,
 }
 
 impl Health {
     /// The runtime has not been checked yet.
     pub(super) fn starting() -> Self {
         let problem = Some("the kubelet is starting".to_owned());
-        Self { problem, runtime_version: None }
+        Self { problem, runtime_version: None, confinement: None }
     }
 
     /// The runtime is unreachable or returned an error.
     pub(super) fn down(message: &str) -> Self {
         let problem = Some(format!("container runtime is down: {message}"));
-        Self { problem, runtime_version: None }
+        Self { problem, runtime_version: None, confinement: None }
     }
 
     /// The node is shutting down.
     pub(super) fn shutting_down() -> Self {
-        Self { problem: Some("node is shutting down".to_owned()), runtime_version: None }
+        Self { problem: Some("node is shutting down".to_owned()), runtime_version: None, confinement: None }
     }
 
     /// The health check timed out.
@@ -76,7 +80,8 @@ impl Health {
             })
             .collect();
         let problem = (!problems.is_empty()).then(|| problems.join(", "));
-        Self { problem, runtime_version }
+        let confined = conditions.iter().find(|c| c.r#type == "WorkloadsConfined");
+        Self { problem, runtime_version, confinement: confined.map(|c| c.reason.clone()) }
     }
 
     pub(super) fn ready(&self) -> bool {
@@ -152,6 +157,13 @@ pub(super) fn metadata_patch(node: &Node) -> Value {
         "labels": node.metadata.labels,
         "annotations": node.metadata.annotations,
     }})
+}
+
+/// The patch for the Node's annotations, if its confinement level differs from that of a ready runtime.
+pub(super) fn confinement_patch(health: &Health, node: &Node) -> Option<Value> {
+    let stored = node.metadata.annotations.as_ref().and_then(|all| all.get(CONFINEMENT));
+    (health.ready() && stored != health.confinement.as_ref())
+        .then(|| json!({ CONFINEMENT: health.confinement }))
 }
 
 /// Builds the Node's status, keeping the transition times of `previous`.
@@ -417,5 +429,30 @@ mod tests {
         let first = status_with(&ready, None);
         assert_eq!(fingerprint(&first), fingerprint(&status_with(&ready, Some(&first))));
         assert_ne!(fingerprint(&first), fingerprint(&status_with(&Health::down("x"), Some(&first))));
+    }
+
+    #[test]
+    fn confinement_annotation_follows_the_runtime() {
+        let mut response = answer(true);
+        let unreported = Health::from_status(&response, None);
+        response.status.as_mut().unwrap().conditions.push(cri::RuntimeCondition {
+            r#type: "WorkloadsConfined".into(),
+            reason: "Partial".into(),
+            ..Default::default()
+        });
+        let partial = Health::from_status(&response, None);
+        for (health, stored, expected) in [
+            (&partial, None, Some(json!("Partial"))),
+            (&partial, Some("Full"), Some(json!("Partial"))),
+            (&partial, Some("Partial"), None),
+            (&unreported, Some("Full"), Some(Value::Null)),
+            (&unreported, None, None),
+            (&Health::down("x"), Some("Full"), None),
+        ] {
+            let mut node = Node::default();
+            node.metadata.annotations =
+                stored.map(|level: &str| [(CONFINEMENT.to_owned(), level.to_owned())].into());
+            assert_eq!(confinement_patch(health, &node), expected.map(|level| json!({ CONFINEMENT: level })));
+        }
     }
 }

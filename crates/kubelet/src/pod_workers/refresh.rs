@@ -1,5 +1,7 @@
 //! Refreshes a pod's cached runtime state, querying only what may have changed.
 
+use jiff::Timestamp;
+
 use super::worker::PodState;
 use crate::config::Config;
 use crate::cri::{CallError, Runtime};
@@ -7,6 +9,9 @@ use crate::identity::PodId;
 use crate::plan::{ContainerPhase, ContainerRecord};
 use crate::pods::{PodEntry, RuntimePod};
 use crate::{convert, termination_message};
+
+/// How the runtime's message starts for a container whose worker process died.
+const WORKER_EXIT_PREFIX: &str = "the worker process ";
 
 /// Fetches the statuses that are known to be stale.
 pub(super) async fn refresh(
@@ -57,6 +62,10 @@ pub(super) async fn refresh_container(
         Ok(status) => {
             let mut record = convert::container_record(&status, &sandbox, &state.clock);
             let before = at.map(|at| &state.containers[at]);
+            // This precedes the termination message, with which a guest could forge the event.
+            if is_new_worker_exit(&record, before.map(|before| before.state), state.memory.first_seen) {
+                state.worker_exits.push(record.clone());
+            }
             match before.filter(|before| before.state == ContainerPhase::Exited) {
                 // Keep the earlier message: the files of a terminated pod may have been removed.
                 Some(before) => record.message.clone_from(&before.message),
@@ -74,6 +83,17 @@ pub(super) async fn refresh_container(
         (None, None) => {}
     }
     Ok(())
+}
+
+/// Whether a container exited with its worker process, and neither this kubelet nor an earlier one has seen that.
+fn is_new_worker_exit(
+    record: &ContainerRecord,
+    before: Option<ContainerPhase>,
+    pod_first_seen: Option<Timestamp>,
+) -> bool {
+    record.state == ContainerPhase::Exited
+        && record.message.starts_with(WORKER_EXIT_PREFIX)
+        && before.map_or(record.finished_at >= pod_first_seen, |phase| phase != ContainerPhase::Exited)
 }
 
 /// Appends an exited container's termination message to its record.
@@ -158,4 +178,33 @@ async fn list(runtime: &Runtime, uid: &str) -> Result<RuntimePod, CallError> {
         found.add_container(container);
     }
     Ok(found)
+}
+
+#[cfg(test)]
+mod tests {
+    use coracle_cri::runtime::v1 as cri;
+    use coracle_util::clock::Clock;
+
+    use super::*;
+
+    #[test]
+    fn worker_exit_is_reported_once() {
+        let at = |second| Timestamp::from_second(second).ok();
+        let crashed = "the worker process crashed";
+        for (message, before, finished_s, expected) in [
+            (crashed, Some(ContainerPhase::Running), 11, true),
+            (crashed, Some(ContainerPhase::Exited), 11, false),
+            (crashed, None, 11, true),
+            (crashed, None, 9, false),
+            ("out of memory", Some(ContainerPhase::Running), 11, false),
+        ] {
+            let record = ContainerRecord {
+                state: ContainerPhase::Exited,
+                message: message.to_owned(),
+                finished_at: at(finished_s),
+                ..convert::container_record(&cri::ContainerStatus::default(), "sandbox", &Clock::default())
+            };
+            assert_eq!(is_new_worker_exit(&record, before, at(10)), expected, "{before:?} {record:?}");
+        }
+    }
 }

@@ -67,6 +67,8 @@ pub(super) struct PodState {
     pub(super) complete: bool,
     pub(super) relisted: Option<RuntimePod>,
     pub(super) stale_containers: BTreeSet<String>,
+    /// Containers that exited with their worker process. The next plan records their events.
+    pub(super) worker_exits: Vec<ContainerRecord>,
     /// Containers that are being stopped or have been.
     pub(super) stopping: BTreeSet<String>,
     /// When the volumes' contents are next refreshed.
@@ -100,6 +102,7 @@ impl Worker {
             complete: !is_static(&pod),
             relisted: None,
             stale_containers: BTreeSet::new(),
+            worker_exits: Vec::new(),
             stopping: BTreeSet::new(),
             refresh_at: None,
             has_retained_files: false,
@@ -341,6 +344,9 @@ async fn report_status(
 }
 
 fn record_events(events: &EventRecorder, entry: &PodEntry, state: &mut PodState, next: &Plan) {
+    for exit in std::mem::take(&mut state.worker_exits) {
+        events.pod_event(&entry.id, state.field_path(&exit.name), Type::Warning, &exit.reason, &exit.message);
+    }
     for event in &next.events {
         let path = state.field_path(&event.container);
         let kind = if event.is_warning { Type::Warning } else { Type::Normal };
