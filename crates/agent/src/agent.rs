@@ -15,6 +15,7 @@ use coracle_kubelet::{ImagePulls, NodeInformers, Settings};
 use coracle_metrics::{Component, Registration, Registry};
 use coracle_network::{Fabric, NodePortStates};
 use coracle_objects::cluster_defaults::{CLUSTER_DOMAIN, SERVICE_CIDR, SMALL_NODE_PODS, name_server_ip};
+use coracle_runtime::Isolation;
 use coracle_telemetry::Telemetry;
 use coracle_uplink::Uplink;
 use coracle_util::clock::Clock;
@@ -52,6 +53,8 @@ pub struct AgentConfig {
     pub settings: Settings,
     /// Lets the built-in runtime run executables of this machine as containers.
     pub host_commands: Option<Arc<dyn coracle_runtime::HostCommandRunner>>,
+    /// Where the built-in runtime runs guests.
+    pub isolation: Isolation,
     /// Gateway settings.
     pub gateway: coracle_gateway::Settings,
     /// Where traces and pod logs are exported.
@@ -128,17 +131,19 @@ impl Agent {
         let telemetry =
             coracle_telemetry::Service::new(config.telemetry.clone(), &config.node_name, &config.metrics);
 
-        let (socket, own) = match &config.runtime_endpoint {
+        let (socket, own, capacity) = match &config.runtime_endpoint {
             Some(_) if !config.settings.exposed_host_ports.is_empty() => {
                 anyhow::bail!(
                     anyhow!("--expose-host-ports cannot be used with an external runtime")
                         .hint("pass the flag to `coracle runtime`")
                 )
             }
-            Some(endpoint) => (endpoint.clone(), None),
+            Some(endpoint) => (endpoint.clone(), None, None),
             None => {
                 let runtime = runtime_config(&config, &clients.node, telemetry.handle());
-                (runtime.socket(), Some(runtime.start(images, &mut runtime_tasks, &runtime_stop)?))
+                let (fabric, services, capacity) =
+                    runtime.start(images, &mut runtime_tasks, &runtime_stop)?;
+                (runtime.socket(), Some((fabric, services)), Some(capacity))
             }
         };
         let (fabric, runtime) = own.unzip();
@@ -159,8 +164,7 @@ impl Agent {
             clock,
             ..kubelet_config(&config, &socket, tunnel_address)?
         };
-        if fabric.is_some() {
-            let capacity = coracle_runtime::capacity()?;
+        if let Some(capacity) = capacity {
             kubelet.pods_max = kubelet.pods_max.min(capacity.pods());
             kubelet.pod_memory_bytes_max = capacity.memory_bytes;
         }
@@ -269,6 +273,10 @@ fn runtime_config<'a>(
     client: &'a kube::Client,
     telemetry: Telemetry,
 ) -> RuntimeConfig<'a> {
+    let mut isolation = config.isolation.clone();
+    if let Isolation::Workers(workers) = &mut isolation {
+        workers.pods_max = pods_max(config);
+    }
     RuntimeConfig {
         node_name: &config.node_name,
         node_ip: config.node_ip,
@@ -278,6 +286,7 @@ fn runtime_config<'a>(
         gateway_ports: config.gateway.reserved_ports(config.node_ip),
         allow_privileged: config.settings.allow_host_path,
         host_commands: config.host_commands.clone(),
+        isolation,
         metrics: &config.metrics,
         telemetry,
         joined: Some(JoinedCluster {
@@ -331,8 +340,7 @@ fn kubelet_config(
         log_dir: config.dir.join("logs"),
         tunnel_address,
         node_api_port: config.listens.then_some(0),
-        // Dial-out nodes get a small pod CIDR, so that a cluster can hold thousands of them.
-        pods_max: if config.listens { defaults.pods_max } else { SMALL_NODE_PODS },
+        pods_max: pods_max(config),
         uplink: config.uplink.clone().filter(|uplink| !uplink.is_local()),
         tls: Arc::new(config.identity.trust.server(&config.identity.serving)?),
         cluster_domain: CLUSTER_DOMAIN.into(),
@@ -342,6 +350,11 @@ fn kubelet_config(
         metrics: config.metrics.clone(),
         ..defaults
     })
+}
+
+/// Dial-out nodes get a small pod CIDR, so that a cluster can hold thousands of them.
+fn pods_max(config: &AgentConfig) -> u32 {
+    if config.listens { coracle_kubelet::Config::default().pods_max } else { SMALL_NODE_PODS }
 }
 
 /// Opens a data directory's record of which pull secrets each image was pulled with.

@@ -9,7 +9,7 @@ use coracle_bootstrap::live_credentials::NodeIdentity;
 use coracle_client::ApiServers;
 use coracle_images::Puller;
 use coracle_network::{Egress, Fabric, TunnelConfig};
-use coracle_runtime::HostCommandRunner;
+use coracle_runtime::{Capacity, HostCommandRunner, Isolation};
 use coracle_uplink::Uplink;
 use coracle_util::tasks::Tasks;
 use tokio_util::sync::CancellationToken;
@@ -30,6 +30,7 @@ pub(crate) struct RuntimeConfig<'a> {
     pub(crate) allow_privileged: bool,
     /// Runs executables of this machine as containers.
     pub(crate) host_commands: Option<Arc<dyn HostCommandRunner>>,
+    pub(crate) isolation: Isolation,
     pub(crate) metrics: &'a coracle_metrics::Registry,
     pub(crate) telemetry: coracle_telemetry::Telemetry,
     /// `None` disables cross-node pod traffic and pulls from the cluster's registry.
@@ -64,7 +65,7 @@ impl RuntimeConfig<'_> {
         images: Puller,
         tasks: &mut Tasks,
         stop: &CancellationToken,
-    ) -> Result<(Fabric, coracle_cri::Services)> {
+    ) -> Result<(Fabric, coracle_cri::Services, Capacity)> {
         let tunnel = |to: JoinedCluster<'_>| -> Result<TunnelConfig> {
             Ok(TunnelConfig {
                 listen: to.listens.then(|| SocketAddr::new(self.node_ip, 0)),
@@ -94,13 +95,14 @@ impl RuntimeConfig<'_> {
             state_dir: self.dir.join("runtime"),
             allow_privileged: self.allow_privileged,
             host_commands: self.host_commands.clone(),
+            isolation: self.isolation.clone(),
             metrics: self.metrics.clone(),
             telemetry: self.telemetry.clone(),
             cluster: self.joined.map(|to| crate::keyvalue::transport(to.client.clone())),
         };
         let runtime = coracle_runtime::Service::new(runtime, images, fabric.clone())?;
-        let services = runtime.services();
+        let (services, capacity) = (runtime.services(), runtime.capacity());
         tasks.spawn("runtime", runtime.run(stop.clone()));
-        Ok((fabric, services))
+        Ok((fabric, services, capacity))
     }
 }

@@ -22,7 +22,7 @@ use coracle_metrics::{Component, Registry};
 use coracle_network::NodePortStates;
 use coracle_objects::well_known::CERTIFICATE_ISSUER;
 use coracle_pki::{TrustBundle, tls};
-use coracle_runtime::HostCommandRunner;
+use coracle_runtime::{HostCommandRunner, Isolation};
 use coracle_server::membership::{JoinTarget, MemberRecord, PeerAddress, Peering, Recovery, is_store_lost};
 use coracle_server::test_controls::{ClusterFiles, NodePower, NodePowerStates, Snapshot, TestControls};
 use coracle_server::{Progress, RegistryConfig, Server, ServerConfig};
@@ -70,6 +70,7 @@ pub struct Cluster {
     image_pulls: ImagePulls,
     node_ip: Ipv4Addr,
     settings: Settings,
+    isolation: Isolation,
     gateway: coracle_gateway::Settings,
     telemetry: coracle_telemetry::Config,
     // Last, so that the directory is unlocked (and a temporary one removed) after all else.
@@ -89,7 +90,7 @@ impl Cluster {
     async fn start_inner(config: ClusterConfig, progress: Progress) -> Result<Self> {
         config.check_host_commands()?;
         // Warm up the engine while the servers start. Any failure surfaces when the first node starts.
-        let _engine = (config.agents > 0 && !config.safe_mode)
+        let _engine = (config.agents > 0 && !config.safe_mode && config.isolation == Isolation::InProcess)
             .then(|| tokio::task::spawn_blocking(coracle_runtime::warm_engine));
         let dir = match (&config.data_dir, config.ephemeral) {
             (Some(path), true) => DataDir::open_ephemeral(path)?,
@@ -138,6 +139,7 @@ impl Cluster {
             images,
             node_ip: config.node_ip,
             settings,
+            isolation: config.isolation.clone(),
             gateway: config.gateway.clone(),
             telemetry: config.telemetry.clone(),
             dir,
@@ -398,6 +400,7 @@ impl Cluster {
             servers: ApiServers::new(&self.servers.iter().map(Server::url).collect::<Vec<_>>())?,
             image_pulls: self.image_pulls.clone(),
             host_commands: self.host_commands(),
+            isolation: self.isolation.clone(),
             settings,
             gateway: self.gateway.clone(),
             telemetry: self.telemetry.clone(),

@@ -7,6 +7,7 @@ use anyhow::{anyhow, bail, ensure};
 use coracle_hint::WithHint as _;
 use coracle_kubelet::plan::eviction;
 use coracle_kubelet::{FakeSpec, Settings};
+use coracle_runtime::{Isolation, WorkerConfig};
 use coracle_server::{ConsoleConfig, Datastore, Overrides, RegistryConfig, SecurityConfig};
 use ipnet::Ipv4Net;
 
@@ -63,6 +64,8 @@ pub struct ClusterConfig {
     pub overrides: Overrides,
     /// Kubelet settings for all nodes.
     pub node: Settings,
+    /// Where the nodes run guests. Workers need a binary that calls [`coracle_runtime::run_if_child`].
+    pub isolation: Isolation,
     /// Gateway settings for all nodes.
     pub gateway: coracle_gateway::Settings,
     /// Where the nodes export traces and pod logs.
@@ -107,6 +110,11 @@ impl Default for ClusterConfig {
             acme: None,
             overrides: Overrides::default(),
             node: Settings::default(),
+            isolation: if cfg!(target_os = "linux") {
+                Isolation::Workers(WorkerConfig::default())
+            } else {
+                Isolation::InProcess
+            },
             gateway: coracle_gateway::Settings::default(),
             telemetry: coracle_telemetry::Config::default(),
         }
@@ -152,6 +160,6 @@ impl ClusterConfig {
         let mut node = Settings::default();
         node.image_gc.high_percent = 100;
         node.eviction.thresholds.retain(|threshold| threshold.signal == eviction::Signal::MemoryAvailable);
-        Self { ephemeral: true, node, ..Self::default() }
+        Self { ephemeral: true, node, isolation: Isolation::InProcess, ..Self::default() }
     }
 }

@@ -6,7 +6,7 @@ use coracle::process::logs;
 use coracle::{cli, commands, terminal};
 
 fn main() -> ExitCode {
-    if let Some(code) = coracle_runtime::compile_if_child() {
+    if let Some(code) = coracle_runtime::run_if_child() {
         return code;
     }
     #[cfg(feature = "server")]

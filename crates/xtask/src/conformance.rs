@@ -143,6 +143,7 @@ fn start_cluster(binary: &Path, version: &str, data_dir: &Path, reports: &Path) 
     let mut command = Command::new(binary);
     // The host port test needs a node address other than 127.0.0.1.
     command.args(["up", "--port=0", "--agents=2", "--node-ip=127.0.0.2", "--emulated-version", version]);
+    command.args(cfg!(target_os = "linux").then_some("--workload-isolation=process"));
     command.args(["--allow-host-path", "--allow-host-network", "--data-dir"]).arg(data_dir);
     let log = reports.join("coracle.log");
     Daemon::start(command, &log, || fs::read_to_string(&log).is_ok_and(|text| text.contains("kubeconfig: ")))

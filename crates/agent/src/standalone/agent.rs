@@ -34,6 +34,8 @@ pub struct StandaloneAgentConfig {
     pub runtime_endpoint: Option<PathBuf>,
     /// Whether to send modules to a server for compilation.
     pub compiles_on_server: bool,
+    /// Where the built-in runtime runs guests.
+    pub isolation: coracle_runtime::Isolation,
     /// Kubelet settings.
     pub settings: coracle_kubelet::Settings,
     /// Gateway settings.
@@ -77,6 +79,7 @@ impl StandaloneAgent {
             connectivity,
             runtime_endpoint,
             compiles_on_server,
+            isolation,
             settings,
             gateway,
             telemetry,
@@ -121,6 +124,7 @@ impl StandaloneAgent {
         let dir = data_dir.join(&node_name);
         let config = AgentConfig {
             host_commands: None,
+            isolation,
             dir: dir.clone(),
             node_name,
             node_ip: connectivity.node_ip(),

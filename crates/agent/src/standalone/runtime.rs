@@ -47,6 +47,8 @@ pub struct StandaloneRuntimeConfig {
     pub allow_host_network: bool,
     /// Ports on this machine's loopback that pods may connect to.
     pub exposed_host_ports: Vec<u16>,
+    /// Where the runtime runs guests.
+    pub isolation: coracle_runtime::Isolation,
     /// The registry for the runtime's metrics.
     pub metrics: Registry,
     /// Where traces and pod logs are exported.
@@ -102,6 +104,7 @@ async fn start_runtime_inner(
         gateway_ports: Vec::new(),
         allow_privileged: config.allow_privileged,
         host_commands: None,
+        isolation: config.isolation,
         metrics: &config.metrics,
         telemetry: telemetry.handle(),
         joined: joined.as_ref().map(|(credentials, identity, uplink, client)| JoinedCluster {
@@ -113,7 +116,7 @@ async fn start_runtime_inner(
         }),
     };
     let images = puller(open_images(Some(&data_dir.join("images")))?, data_dir);
-    let (fabric, services) = runtime.start(images, tasks, stop)?;
+    let (fabric, services, _) = runtime.start(images, tasks, stop)?;
     let dialer = coracle_gateway::Network::in_process(fabric.clone()).telemetry_dialer(config.node_ip);
     tasks.spawn("telemetry", telemetry.run(dialer, stop.clone()));
     if let Some(cidr) = config.pod_cidr {

@@ -86,25 +86,34 @@ impl Up {
 
     /// Proportional set size: shared pages are divided among the processes that map them.
     pub fn pss_mb(&self) -> f64 {
-        let rollup = self.proc_file("smaps_rollup");
-        let line = rollup.lines().find_map(|l| l.strip_prefix("Pss:")).unwrap();
-        line.trim().trim_end_matches(" kB").parse::<f64>().unwrap() / 1000.0 * 1.024
+        self.memory_mb("smaps_rollup", "Pss:", "Pss:")
     }
 
-    fn proc_file(&self, name: &str) -> String {
-        std::fs::read_to_string(format!("/proc/{}/{name}", self.0.id())).unwrap()
-    }
-
-    /// Resident set size.
+    /// Resident set size. Only the anonymous memory of workers is added, because they map the same binary.
     pub fn rss_mb(&self) -> f64 {
-        let status = self.proc_file("status");
-        let line = status.lines().find_map(|l| l.strip_prefix("VmRSS:")).unwrap();
-        line.trim().trim_end_matches(" kB").parse::<f64>().unwrap() / 1000.0 * 1.024
+        self.memory_mb("status", "VmRSS:", "RssAnon:")
     }
 
-    /// User and system time of the process so far, in seconds.
+    /// User and system time of the process and its workers so far, in seconds.
     pub fn cpu_s(&self) -> f64 {
-        cpu_s(self.0.id())
+        cpu_s(self.0.id()) + self.children().into_iter().filter_map(try_cpu_s).sum::<f64>()
+    }
+
+    fn memory_mb(&self, file: &str, field: &str, child_field: &str) -> f64 {
+        let read = |pid: u32, field: &str| {
+            let text = std::fs::read_to_string(format!("/proc/{pid}/{file}")).ok()?;
+            let line = text.lines().find_map(|line| line.strip_prefix(field))?;
+            line.trim().trim_end_matches(" kB").parse::<f64>().ok()
+        };
+        let children: f64 = self.children().into_iter().filter_map(|pid| read(pid, child_field)).sum();
+        (read(self.0.id(), field).unwrap() + children) / 1000.0 * 1.024
+    }
+
+    /// The child processes, which may exit at any time.
+    fn children(&self) -> Vec<u32> {
+        let threads = std::fs::read_dir(format!("/proc/{}/task", self.0.id())).unwrap().flatten();
+        let lists = threads.filter_map(|thread| std::fs::read_to_string(thread.path().join("children")).ok());
+        lists.collect::<String>().split_whitespace().map(|pid| pid.parse().unwrap()).collect()
     }
 
     /// Sends SIGTERM and waits for a clean exit.
@@ -121,12 +130,16 @@ impl Drop for Up {
     }
 }
 
-/// User and system time of a process so far, in seconds.
+/// User and system time of a process and its exited children so far, in seconds.
 pub fn cpu_s(pid: u32) -> f64 {
-    let stat = std::fs::read_to_string(format!("/proc/{pid}/stat")).unwrap();
+    try_cpu_s(pid).unwrap()
+}
+
+fn try_cpu_s(pid: u32) -> Option<f64> {
+    let stat = std::fs::read_to_string(format!("/proc/{pid}/stat")).ok()?;
     let fields: Vec<&str> = stat.rsplit(')').next().unwrap().split_whitespace().collect();
-    let ticks: f64 = fields[11].parse::<f64>().unwrap() + fields[12].parse::<f64>().unwrap();
-    ticks / rustix::param::clock_ticks_per_second() as f64
+    let ticks: f64 = fields[11..15].iter().map(|field| field.parse::<f64>().unwrap()).sum();
+    Some(ticks / rustix::param::clock_ticks_per_second() as f64)
 }
 
 /// Median of 50 appends of 4 KiB, each with fdatasync.

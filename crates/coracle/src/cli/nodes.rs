@@ -4,11 +4,13 @@ use std::net::{IpAddr, Ipv4Addr};
 use std::path::PathBuf;
 use std::time::Duration;
 
-use clap::Args;
+use anyhow::ensure;
+use clap::{Args, ValueEnum};
 use coracle_api::quantity::Quantity;
 use coracle_kubelet::plan::eviction::{Threshold, Thresholds};
 use coracle_kubelet::plan::{eviction, image_gc, log_rotation};
 use coracle_kubelet::{Device, Reserved, Settings};
+use coracle_runtime::{Isolation, WorkerConfig};
 
 use super::{ConfigFileArg, DataDirArg, GatewayArgs};
 
@@ -49,6 +51,7 @@ pub struct Agent {
     pub compile_on_server: bool,
     /// Socket of an external CRI runtime to use instead of the built-in runtime.
     #[arg(long, value_name = "unix:///PATH", help_heading = "Node")]
+    #[arg(conflicts_with_all = ["workload_isolation", "require_confinement"])]
     pub container_runtime_endpoint: Option<String>,
     /// Kubelet and gateway flags.
     #[command(flatten)]
@@ -192,9 +195,51 @@ pub struct RuntimeArgs {
     /// Maximum size of a WebAssembly module. Images with larger modules fail to pull.
     #[arg(long, value_name = "QUANTITY", default_value = "256Mi", value_parser = bytes)]
     pub max_module_size: u64,
+    /// Run pods in a confined worker process per namespace, or in the node's process.
+    ///
+    /// Defaults to `process` on Linux, except in ephemeral clusters.
+    ///
+    /// `none` uses less memory, but a bug in the runtime can then affect the whole node.
+    #[arg(long, value_name = "MODE")]
+    workload_isolation: Option<WorkloadIsolation>,
+    /// Fail to start unless both seccomp and Landlock can confine worker processes.
+    ///
+    /// Implies `--workload-isolation=process`.
+    #[arg(long)]
+    require_confinement: bool,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
+enum WorkloadIsolation {
+    Process,
+    None,
 }
 
 impl RuntimeArgs {
+    /// Where the node runs guests.
+    ///
+    /// # Errors
+    /// If the flags conflict, or request workers on a platform without them.
+    pub fn isolation(self, is_ephemeral: bool) -> anyhow::Result<Isolation> {
+        let is_linux = cfg!(target_os = "linux");
+        let uses_workers = match self.workload_isolation {
+            Some(mode) => mode == WorkloadIsolation::Process,
+            None => self.require_confinement || (is_linux && !is_ephemeral),
+        };
+        if !uses_workers {
+            ensure!(
+                !self.require_confinement,
+                "--require-confinement cannot be used with --workload-isolation=none"
+            );
+            return Ok(Isolation::InProcess);
+        }
+        ensure!(is_linux, "--workload-isolation=process and --require-confinement require Linux");
+        Ok(Isolation::Workers(WorkerConfig {
+            require_full_confinement: self.require_confinement,
+            ..WorkerConfig::default()
+        }))
+    }
+
     /// Applies the settings to this process.
     pub fn apply(self) {
         coracle_images::set_module_bytes_max(usize::try_from(self.max_module_size).unwrap_or(usize::MAX));
@@ -306,5 +351,26 @@ mod tests {
             of(&["--image-gc-high-threshold", "85", "--eviction-hard", eviction::HARD_DEFAULT]),
             (85, 3)
         );
+    }
+
+    #[test]
+    #[cfg(target_os = "linux")]
+    fn flags_select_workload_isolation() {
+        let workers = |require_full_confinement| {
+            Some(Isolation::Workers(WorkerConfig { require_full_confinement, ..WorkerConfig::default() }))
+        };
+        for (line, expected) in [
+            ("coracle up", workers(false)),
+            ("coracle up --workload-isolation=none", Some(Isolation::InProcess)),
+            ("coracle up --ephemeral", Some(Isolation::InProcess)),
+            ("coracle up --ephemeral --workload-isolation=process", workers(false)),
+            ("coracle up --ephemeral --require-confinement", workers(true)),
+            ("coracle up --workload-isolation=none --require-confinement", None),
+        ] {
+            let Command::Up(up) = Cli::parse_from(line.split(' ')).command else { panic!() };
+            assert_eq!(up.runtime.isolation(up.ephemeral).ok(), expected, "{line}");
+        }
+        let external = "coracle agent --container-runtime-endpoint=unix:///a --require-confinement";
+        assert!(Cli::try_parse_from(external.split(' ')).is_err());
     }
 }

@@ -20,6 +20,7 @@ use crate::cli;
 
 pub(super) async fn run_agent(arguments: cli::Agent, launch: Launch) -> Result<()> {
     let endpoint = arguments.container_runtime_endpoint.as_deref().map(unix_path).transpose()?;
+    let isolation = arguments.runtime.isolation(false)?;
     let dir = DataDir::open(&arguments.dir.data_dir)?;
     let node_name = arguments.node_name.unwrap_or_else(host_name);
     let pki_dir = dir.path().join(&node_name).join("pki");
@@ -44,6 +45,7 @@ pub(super) async fn run_agent(arguments: cli::Agent, launch: Launch) -> Result<(
         connectivity: Connectivity::for_agent(arguments.node_ip),
         runtime_endpoint: endpoint,
         compiles_on_server: arguments.compile_on_server,
+        isolation,
         settings: arguments.node.settings(&coracle_kubelet::Settings::default()),
         gateway: arguments.node.gateway.settings(),
         telemetry: coracle_telemetry::Config::from_env()?,
@@ -62,6 +64,7 @@ pub(super) async fn run_kubelet(arguments: cli::StandaloneKubelet) -> Result<()>
         connectivity: Connectivity::Port(arguments.node_ip),
         runtime_endpoint: Some(endpoint),
         compiles_on_server: false,
+        isolation: coracle_runtime::Isolation::default(),
         settings: arguments.node.settings(&coracle_kubelet::Settings::default()),
         gateway: arguments.node.gateway.settings(),
         telemetry: coracle_telemetry::Config::from_env()?,

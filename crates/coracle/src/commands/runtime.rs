@@ -23,6 +23,7 @@ pub(super) async fn run(arguments: StandaloneRuntime) -> Result<()> {
         allow_privileged: arguments.allow_host_path,
         allow_host_network: arguments.allow_host_network,
         exposed_host_ports: arguments.expose_host_ports,
+        isolation: arguments.runtime.isolation(false)?,
         metrics: metrics.registry.clone(),
         telemetry: coracle_telemetry::Config::from_env()?,
     };

@@ -80,6 +80,7 @@ pub(super) async fn run(arguments: Up) -> Result<()> {
         load_balancer_range: arguments.controllers.load_balancer_range,
         acme: arguments.acme.config()?,
         node: arguments.node.settings(&defaults.node),
+        isolation: arguments.runtime.isolation(arguments.ephemeral)?,
         gateway: arguments.node.gateway.settings(),
         telemetry: coracle_telemetry::Config::from_env()?,
         overrides: arguments.emulation.overrides(),

@@ -66,6 +66,7 @@ async fn a_broken_cluster_is_dumped_without_its_secrets() {
             ("logs/default/crashing/c.previous.log", "last words"),
             ("events.txt", "Scheduled Pod default/crashing"),
             ("objects/core/pods.yaml", "kind: Pod"),
+            ("objects/core/nodes.yaml", "coracle.dev/workload-confinement"),
             ("errors.txt", "/apis/away.test/v1: 503"),
             ("metrics.txt", "apiserver_request_total"),
         ] {

@@ -5,6 +5,7 @@ use std::path::Path;
 
 use coracle_api::meta::{self, text};
 use coracle_bootstrap::certificates::Certificate;
+use coracle_confinement::Support;
 use hyper_util::client::proxy::matcher::Matcher;
 use jiff::Timestamp;
 use serde_json::Value;
@@ -204,6 +205,17 @@ pub(super) fn check_clock_skew(now: Timestamp, server: Option<Timestamp>) -> Fin
     }
 }
 
+/// Reports the confinement level that worker processes reach on this machine.
+pub(super) fn check_confinement(support: Support) -> Finding {
+    let text = format!("{}: {support}", format!("{:?}", support.level()).to_lowercase());
+    let hint = match (support.has_seccomp, support.landlock_abi) {
+        (true, Some(_)) => return ok("confinement", text),
+        (true, None) => "Use Linux 5.13 or later, and add `landlock` to the `lsm=` boot parameter.",
+        (false, _) => "Run untrusted pods only on Linux, with the seccomp and Landlock system calls allowed.",
+    };
+    finding(Level::Warning, "confinement", text, hint)
+}
+
 /// Checks certificate validity. Node certificates are normally renewed well before the last tenth of their
 /// lifetime.
 pub(super) fn check_certificates(certificates: &[Certificate], now: Timestamp) -> Vec<Finding> {
@@ -330,6 +342,9 @@ mod tests {
             (check_clock_skew(Timestamp::UNIX_EPOCH, None), Level::Problem, "timedatectl"),
             (check_clock_skew(at(0), Some(at(31))), Level::Problem, "timedatectl"),
             (check_clock_skew(at(1), Some(at(0))), Level::Ok, ""),
+            (check_confinement(Support { has_seccomp: true, landlock_abi: Some(1) }), Level::Ok, ""),
+            (check_confinement(Support { has_seccomp: true, landlock_abi: None }), Level::Warning, "lsm="),
+            (check_confinement(Support::default()), Level::Warning, "seccomp"),
             (certificate(99), Level::Problem, "timedatectl"),
             (certificate(180), Level::Ok, ""),
             (certificate(195), Level::Warning, "certs rotate"),

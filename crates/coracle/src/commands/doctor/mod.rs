@@ -47,6 +47,7 @@ pub(super) async fn run(arguments: DoctorArgs) -> Result<()> {
     }
     all.push(findings::check_disk(dir, disk(dir)));
     all.extend(findings::check_limits(&limits()));
+    all.push(findings::check_confinement(coracle_confinement::Support::detect()));
     let own = || format!("https://{}", SocketAddr::new(arguments.bind_address, arguments.port));
     let server = target.as_ref().map_or_else(|_| own(), |target| target.context.server.clone());
     all.push(findings::check_proxy(&server, &Matcher::from_env()));

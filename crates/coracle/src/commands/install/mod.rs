@@ -31,8 +31,9 @@ const INHERITED: [&str; 6] =
 const STOP_MARGIN_S: u64 = 30;
 
 pub(super) fn run(arguments: &InstallArgs, matches: &ArgMatches) -> Result<()> {
-    // The service inherits the variables, and would fail to start with invalid ones.
+    // The service inherits the variables and flags, and would fail to start with invalid ones.
     coracle_telemetry::Config::from_env()?;
+    arguments.agent.runtime.isolation(false)?;
     let is_root = rustix::process::geteuid().is_root();
     let is_system = arguments.system || (is_root && !arguments.user);
     if arguments.root.is_none() {

@@ -22,7 +22,7 @@ const COMMON_SETTINGS: &str = "\
 Restart=always
 RestartSec=2
 KillMode=mixed
-# The compiler runs in a child process, which the kernel kills first when memory runs out.
+# Workers and the compiler are child processes, which the kernel kills first when memory runs out.
 OOMPolicy=continue
 NoNewPrivileges=yes
 LockPersonality=yes
@@ -32,6 +32,8 @@ RestrictAddressFamilies=AF_UNIX AF_INET AF_INET6 AF_NETLINK
 SystemCallArchitectures=native
 SystemCallFilter=@system-service
 SystemCallFilter=~@privileged
+# Child processes confine themselves with these calls.
+SystemCallFilter=capset seccomp landlock_create_ruleset landlock_restrict_self
 SystemCallErrorNumber=EPERM
 # MemoryDenyWriteExecute is not set: WebAssembly is compiled to native code at run time.
 # RestrictSUIDSGID is not set: it blocks openat2, which confines containers to their volumes.
