@@ -6,7 +6,7 @@ use coracle_cri::runtime::v1::runtime_service_client::RuntimeServiceClient;
 use coracle_cri::runtime::v1::*;
 use coracle_images::{Store, samples};
 use coracle_network::{Config as FabricConfig, Fabric};
-use coracle_runtime::{Config, Service};
+use coracle_runtime::{Config, Isolation, Service};
 use tempfile::TempDir;
 use tokio::task::JoinHandle;
 use tokio_util::sync::CancellationToken;
@@ -33,6 +33,7 @@ impl Node {
             allow_privileged: false,
             cluster: None,
             host_commands: None,
+            isolation: Isolation::InProcess,
             telemetry: Default::default(),
             metrics: Default::default(),
         };

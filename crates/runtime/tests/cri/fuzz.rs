@@ -59,10 +59,15 @@ fn run(
     let runtime = Runtime::new().unwrap();
     // The compiler is under test, and generated modules would fill the shared cache.
     let node = runtime.block_on(Node::start_with_code_cache(None));
+    // This container exits if an input makes the worker panic, crash, or violate the protocol.
+    let witness =
+        runtime.block_on(async { node.sandbox("witness").await.run(container("pause", &[])).await });
     coracle_test_support::corpus::run_over(name, seeds, change, |data| {
         let panics = PANICS.load(Ordering::Relaxed);
         runtime.block_on(fuzz(&node, data));
         assert_eq!(PANICS.load(Ordering::Relaxed), panics, "a runtime thread panicked");
+        let status = runtime.block_on(node.status(&witness));
+        assert_eq!(status.state(), ContainerState::ContainerRunning, "{}", status.message);
     });
     runtime.block_on(node.stop());
 }

@@ -7,7 +7,7 @@ use coracle_cri::{Services, TERMINATION_EVENTS_ONLY};
 use futures::StreamExt;
 use tonic::{Code, Request};
 
-use crate::support::{Node, TIMEOUT, container};
+use crate::support::{Node, TIMEOUT, container, uses_workers};
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_node_without_addresses_is_not_ready() {
@@ -17,7 +17,10 @@ async fn a_node_without_addresses_is_not_ready() {
     let status = runtime.status(StatusRequest { verbose: true }).await.unwrap().into_inner();
     let conditions = status.status.unwrap().conditions;
     let ready: HashMap<_, _> = conditions.iter().map(|c| (c.r#type.as_str(), c.status)).collect();
-    assert_eq!(ready, HashMap::from([("RuntimeReady", true), ("NetworkReady", false)]));
+    assert_eq!((ready["RuntimeReady"], ready["NetworkReady"]), (true, false));
+    let confined = conditions.iter().find(|c| c.r#type == "WorkloadsConfined").unwrap();
+    assert_eq!(confined.status, confined.reason == "Full", "{confined:?}");
+    assert_eq!(confined.reason != "InProcess", uses_workers(), "{confined:?}");
     assert!(status.info.contains_key("objects"));
     let config = PodSandboxConfig {
         metadata: Some(PodSandboxMetadata { name: "p".to_owned(), ..Default::default() }),

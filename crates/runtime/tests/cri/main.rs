@@ -1,4 +1,6 @@
 //! Tests the runtime as a kubelet uses it: over its unix socket, with the sample images, on a real fabric.
+//!
+//! On Linux, guests run in worker processes unless `CORACLE_TEST_IN_PROCESS=1` is set.
 #![allow(clippy::unwrap_used, missing_docs)]
 // CRI messages are large, and tests do not box their futures.
 #![allow(clippy::large_futures)]
@@ -23,3 +25,5 @@ mod soak;
 mod sockets;
 mod support;
 mod toolchains;
+#[cfg(target_os = "linux")]
+mod workers;

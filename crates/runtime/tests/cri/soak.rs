@@ -1,7 +1,7 @@
 //! Runs a dozen malicious guests at a time next to one that serves requests.
 //!
 //! `SOAK_SECONDS=60 cargo test -p coracle-runtime --test cri soak` runs for a minute and also checks the
-//! process for leaks, so no other test may run in it.
+//! process and its worker for leaks, so no other test may run in it.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 use coracle_cri::runtime::v1::*;
 use futures::future::join_all;
 
-use crate::support::{Node, container, exec, idle_container, with_memory_limit};
+use crate::support::{Node, container, exec, idle_container, uses_workers, with_memory_limit, workers_of};
 
 /// The default number of rounds.
 const ROUNDS: usize = 3;
@@ -68,11 +68,17 @@ async fn run_scenario(node: &Node, round: usize, number: usize, (sample, args, e
     node.runtime.clone().remove_pod_sandbox(remove).await.unwrap();
 }
 
-/// Open files and pages of memory of this process.
+/// Open files and pages of memory of this process and its worker.
 fn resource_usage() -> (usize, u64) {
-    let files = std::fs::read_dir("/proc/self/fd").unwrap().count();
-    let memory = std::fs::read_to_string("/proc/self/statm").unwrap();
-    (files, memory.split(' ').nth(1).unwrap().parse().unwrap())
+    let workers = workers_of("default");
+    assert_eq!(workers.len(), usize::from(uses_workers()), "{workers:?}");
+    let (mut files, mut pages) = (0, 0);
+    for pid in workers.into_iter().chain([std::process::id().cast_signed()]) {
+        files += std::fs::read_dir(format!("/proc/{pid}/fd")).unwrap().count();
+        let memory = std::fs::read_to_string(format!("/proc/{pid}/statm")).unwrap();
+        pages += memory.split(' ').nth(1).unwrap().parse::<u64>().unwrap();
+    }
+    (files, pages)
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -101,7 +107,7 @@ async fn hostile_guests_do_not_affect_others() {
             let actions = SCENARIOS.into_iter().enumerate();
             join_all(actions.map(|(number, scenario)| run_scenario(&node, round, number, scenario))).await;
             round += 1;
-            if round == ROUNDS {
+            if round == ROUNDS && duration.is_some() {
                 before = Some(resource_usage());
             }
         }
@@ -112,7 +118,7 @@ async fn hostile_guests_do_not_affect_others() {
     assert!(answers >= rounds, "{answers} responses in {rounds} rounds");
     let left = node.runtime.clone().list_containers(ListContainersRequest::default()).await.unwrap();
     assert_eq!(left.into_inner().containers.len(), 2);
-    if let (Some(_), Some((files, pages))) = (duration, before) {
+    if let Some((files, pages)) = before {
         let (files_now, pages_now) = resource_usage();
         println!(
             "{rounds} rounds, {answers} responses, files {files} -> {files_now}, pages {pages} -> {pages_now}"

@@ -11,7 +11,7 @@ use coracle_cri::runtime::v1::*;
 use coracle_cri::{COMPILING, Services};
 use coracle_images::{Store, samples};
 use coracle_network::{Config as FabricConfig, Fabric, Stream};
-use coracle_runtime::{Config, Service};
+use coracle_runtime::{Config, Isolation, Service, WorkerConfig};
 use tempfile::TempDir;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::task::JoinHandle;
@@ -39,15 +39,31 @@ impl Node {
         Self::start_with_code_cache(Some(coracle_test_support::code_cache_dir())).await
     }
 
+    /// Like [`Node::start`], but ignores `CORACLE_TEST_IN_PROCESS`.
+    #[cfg(target_os = "linux")]
+    pub(crate) async fn start_with_workers() -> Self {
+        Self::start_with_samples(Some(coracle_test_support::code_cache_dir()), true).await
+    }
+
     pub(crate) async fn start_with_code_cache(dir: Option<&Path>) -> Self {
-        let store = Store::ephemeral(None, dir).unwrap();
+        Self::start_with_samples(dir, uses_workers()).await
+    }
+
+    async fn start_with_samples(code_cache: Option<&Path>, has_workers: bool) -> Self {
+        let store = Store::ephemeral(None, code_cache).unwrap();
         samples::register(&store).unwrap();
-        let node = Self::start_in(tempfile::tempdir().unwrap(), store).await;
+        let node = Self::serve(tempfile::tempdir().unwrap(), store, has_workers).await;
         node.assign_pod_cidr().await;
         node
     }
 
     pub(crate) async fn start_in(dir: TempDir, store: Store) -> Self {
+        Self::serve(dir, store, uses_workers()).await
+    }
+
+    async fn serve(dir: TempDir, store: Store, has_workers: bool) -> Self {
+        let executable = Some(env!("CARGO_BIN_EXE_coracle-test-worker").into());
+        let workers = WorkerConfig { executable, ..Default::default() };
         let fabric = Fabric::new(FabricConfig::new("node", "127.0.0.1".parse().unwrap())).unwrap();
         let config = Config {
             socket: dir.path().join("runtime.sock"),
@@ -55,6 +71,7 @@ impl Node {
             allow_privileged: false,
             cluster: None,
             host_commands: None,
+            isolation: if has_workers { Isolation::Workers(workers) } else { Isolation::InProcess },
             telemetry: Default::default(),
             metrics: Default::default(),
         };
@@ -166,6 +183,22 @@ impl Node {
         let request = StopContainerRequest { container_id, timeout };
         self.runtime.clone().stop_container(request).await.unwrap();
     }
+}
+
+/// Whether nodes run their guests in worker processes.
+pub(crate) fn uses_workers() -> bool {
+    cfg!(target_os = "linux") && std::env::var_os("CORACLE_TEST_IN_PROCESS").is_none_or(|value| value != "1")
+}
+
+/// The process IDs of a namespace's workers, on all nodes in this process.
+pub(crate) fn workers_of(namespace: &str) -> Vec<i32> {
+    let is_worker = |pid: &i32| {
+        let read = |file: &str| std::fs::read_to_string(format!("/proc/{pid}/{file}")).unwrap_or_default();
+        read("status").contains(&format!("\nPPid:\t{}\n", std::process::id()))
+            && read("cmdline").starts_with(&format!("coracle-worker\0{namespace}\0"))
+    };
+    let all = std::fs::read_dir("/proc").unwrap().flatten();
+    all.filter_map(|entry| entry.file_name().to_str()?.parse().ok()).filter(is_worker).collect()
 }
 
 pub(crate) struct Pod<'a> {
