@@ -50,7 +50,6 @@ mod scale_to_zero;
 mod scheduler;
 mod security;
 mod servers;
-mod serving;
 mod smoke;
 mod spinkube;
 mod static_pods;

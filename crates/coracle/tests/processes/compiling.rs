@@ -10,8 +10,8 @@ use kube::api::DeleteParams;
 use serde_json::json;
 
 use crate::harness::{
-    IGNORE_DISK_USAGE, Process, TIMEOUT, agent_token, client_of, cold, create_pod, exponential_component,
-    output, url_of, wait_for_pod,
+    IGNORE_DISK_USAGE, Process, TIMEOUT, agent_token, children_of, client_of, cold, create_pod,
+    exponential_component, output, url_of, wait_for_pod,
 };
 
 /// These tests must not find their modules in the shared code cache.
@@ -48,13 +48,8 @@ fn large_module() -> Vec<u8> {
     .concat()
 }
 
-/// Whether a process has child processes.
-fn has_children(process: u32) -> bool {
-    let parent = |path: std::path::PathBuf| {
-        let stat = std::fs::read_to_string(path.join("stat")).ok()?;
-        stat.rsplit(')').next()?.split_whitespace().nth(1)?.parse::<u32>().ok()
-    };
-    std::fs::read_dir("/proc").unwrap().flatten().any(|entry| parent(entry.path()) == Some(process))
+fn has_compiler(node: &Process) -> bool {
+    !children_of(node, "coracle-compiler").is_empty()
 }
 
 async fn wait_for(pods: &Api<Pod>, name: &str, holds: impl Fn(&Pod) -> bool) {
@@ -96,10 +91,10 @@ fn large_module_does_not_block_other_pods() {
         assert!(is_compiling(&pods.get("large").await.unwrap()), "the test needs a larger module");
 
         // Deleting the only pod that needs the module cancels the compilation.
-        assert!(has_children(up.child.id()));
+        assert!(has_compiler(&up));
         pods.delete("large", &DeleteParams::default().grace_period(0)).await.unwrap();
         let ended = tokio::time::timeout(TIMEOUT, async {
-            while has_children(up.child.id()) {
+            while has_compiler(&up) {
                 tokio::time::sleep(Duration::from_millis(20)).await;
             }
         });
@@ -142,7 +137,7 @@ async fn tiny_component_cannot_exhaust_the_node_and_is_not_retried() {
             json!({"metadata": {"name": name}, "spec": {"containers": [{"name": "c", "image": "bomb:v1"}]}});
         create_pod(&data, pod).await;
         wait_for(&pods, name, |pod| {
-            assert!(name == "first" || !has_children(up.child.id()), "the module is compiled again");
+            assert!(name == "first" || !has_compiler(&up), "the module is compiled again");
             json!(pod.status).to_string().contains("failed to compile module")
         })
         .await;
@@ -184,6 +179,8 @@ async fn a_server_compiles_for_a_device() {
         &url_of(&server_dir),
     ]);
     agent.args(IGNORE_DISK_USAGE);
+    // An emulated binary cannot execute itself.
+    agent.args(std::env::var_os("CORACLE_DEVICE_RUNNER").map(|_| "--workload-isolation=none"));
     agent.args(["--disable-gateway", "--token", &agent_token(&server_dir)]);
     agent.env("CORACLE_DATA_DIR", dir.path().join("device")).env_remove("RUST_LOG");
     agent.stderr(std::fs::File::create(&log).unwrap());

@@ -11,7 +11,7 @@ use kube::Api;
 use rustix::pty::{OpenptFlags, grantpt, openpt, ptsname, unlockpt};
 use serde_json::{Value, json};
 
-use crate::harness::{failure, output, testkit_cluster};
+use crate::harness::{WITH_WORKERS, failure, output, testkit_cluster};
 
 /// A pod that runs a script once.
 fn pod(name: &str, script: &str) -> Value {
@@ -55,7 +55,7 @@ async fn device_is_exclusive_to_requesting_pod() -> Result<()> {
     let path = ptsname(&line, Vec::new())?.into_string()?;
     // A pty cannot be read from the server side unless its slave side is open.
     let _held = rustix::fs::open(&path, rustix::fs::OFlags::NOCTTY, rustix::fs::Mode::empty())?;
-    let cluster = testkit_cluster().arg(format!("--device=serial={path}"));
+    let cluster = testkit_cluster().arg(WITH_WORKERS).arg(format!("--device=serial={path}"));
     let cluster = cluster.arg("--device=zeros=/dev/zero,readonly").await?;
     let with = |mut pod: Value, device: &str| {
         pod["spec"]["containers"][0]["resources"] =
@@ -113,7 +113,7 @@ async fn pods_reach_only_exposed_host_ports() -> Result<()> {
     std::thread::spawn(move || {
         listed.incoming().flatten().for_each(|mut client| drop(client.write_all(b"database\n")))
     });
-    let cluster = testkit_cluster().arg(format!("--expose-host-ports={port}")).await?;
+    let cluster = testkit_cluster().arg(WITH_WORKERS).arg(format!("--expose-host-ports={port}")).await?;
     let script = format!(
         "nc host.coracle.internal {port}; nc host.coracle.internal {other_port} || echo refused
          nslookup host.coracle.internal."
@@ -136,7 +136,7 @@ async fn pods_reach_only_exposed_host_ports() -> Result<()> {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_saved_volume_is_restored_on_another_node() -> Result<()> {
-    let cluster = testkit_cluster().agents(2).await?;
+    let cluster = testkit_cluster().arg(WITH_WORKERS).agents(2).await?;
     let (data, dir) = (cluster.data_dir(), tempfile::tempdir()?);
     let file = dir.path().join("data.tar.gz");
     let file = file.to_str().context("no text")?;

@@ -54,6 +54,7 @@ mod run;
 mod runtimes;
 mod safe_mode;
 mod servers;
+mod serving;
 mod signals;
 mod spin;
 mod state;
@@ -62,3 +63,6 @@ mod supervised;
 mod tracing;
 mod up;
 mod upgrades;
+// Only debug builds can inject faults into a worker.
+#[cfg(all(target_os = "linux", debug_assertions))]
+mod workers;

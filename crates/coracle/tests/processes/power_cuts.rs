@@ -27,6 +27,8 @@ const CUTS_PER_CLUSTER: u64 = 126;
 const LOAD_MS_MAX: u64 = 2000;
 /// More syncs than the first start of a server or an agent makes.
 const FIRST_START_SYNCS: u64 = 48;
+/// For agents whose guests sync files: a confined worker cannot record its syncs in the simulated disk's journal.
+const WITHOUT_WORKERS: &str = "--workload-isolation=none";
 /// A module that exits immediately.
 const TINY_MODULE: &[u8] = b"\0asm\x01\0\0\0\x01\x04\x01\x60\0\0\x03\x02\x01\0\x05\x03\x01\0\x01\x07\x13\x02\x06_start\0\0\x06memory\x02\0\x0a\x04\x01\x02\0\x0b";
 
@@ -155,7 +157,9 @@ impl Sweep {
 
     fn boot_agent(&self, syncs_max: u64) -> Result<Machine> {
         self.appliance.clear_logs()?;
-        Machine::boot(&self.appliance.testbed.data("edge"), self.appliance.agent_command(), syncs_max)
+        let mut command = self.appliance.agent_command();
+        command.arg(WITHOUT_WORKERS);
+        Machine::boot(&self.appliance.testbed.data("edge"), command, syncs_max)
     }
 
     fn boot_server(&self, syncs_max: u64) -> Result<Machine> {
@@ -316,6 +320,7 @@ async fn acknowledged_keys_and_blobs_survive_power_cuts() -> Result<()> {
         let server = Machine::boot(&testbed.data("server"), testbed.server_command(), u64::MAX)?;
         ensure!(server.process.has_started()?, "{}", server.process.output());
         let mut join = testbed.agent_command("edge", 1);
+        join.arg(WITHOUT_WORKERS);
         if round == 1 {
             join.args(["--server", &testbed.url(), "--token", &testbed.token()]);
             let module = testbed.data("web.wasm");

@@ -10,6 +10,10 @@ use tempfile::TempDir;
 
 use super::{Process, Shell, coracle};
 
+/// The flag that gives an ephemeral cluster worker processes, on systems that support them.
+pub(crate) const WITH_WORKERS: &str =
+    if cfg!(target_os = "linux") { "--workload-isolation=process" } else { "--workload-isolation=none" };
+
 /// A running cluster. It dereferences to its administrator's [`Shell`].
 pub(crate) struct Cluster {
     #[cfg_attr(not(target_os = "linux"), allow(dead_code, reason = "only Linux tests read it"))]

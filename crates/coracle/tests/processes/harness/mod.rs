@@ -13,7 +13,6 @@ mod guides;
 mod machines;
 mod network;
 mod process;
-#[cfg(target_os = "linux")]
 mod procfs;
 mod shell;
 mod testbed;
@@ -24,7 +23,7 @@ pub(crate) use self::api::{
     client_of, create_pod, ready_condition, send, send_json, try_client_of, wait_for_node, wait_for_pod,
     wait_until_ready,
 };
-pub(crate) use self::cluster::{Cluster, ephemeral_cluster, local_cluster, testkit_cluster};
+pub(crate) use self::cluster::{Cluster, WITH_WORKERS, ephemeral_cluster, local_cluster, testkit_cluster};
 pub(crate) use self::command::{
     IGNORE_DISK_USAGE, cold, coracle, expect_exit, failure, output, run_to_exit, stdout, try_stdout,
 };
@@ -34,8 +33,11 @@ pub(crate) use self::guides::{Steps, guide};
 pub(crate) use self::machines::{AGENTS, Machines, SERVERS};
 pub(crate) use self::network::{in_own_network, unique_ip};
 pub(crate) use self::process::{Process, spawn_until_line};
+pub(crate) use self::procfs::children_of;
+#[cfg(all(target_os = "linux", debug_assertions))]
+pub(crate) use self::procfs::stat_field;
 #[cfg(target_os = "linux")]
-pub(crate) use self::procfs::{peak_memory_mib, pid_of};
+pub(crate) use self::procfs::{peak_memory_mib, pid_of, worker_of};
 pub(crate) use self::shell::Shell;
 pub(crate) use self::testbed::Testbed;
 pub(crate) use self::traffic::{assert_sheds_idle_connections, get_ok, get_web, wait_for_response};

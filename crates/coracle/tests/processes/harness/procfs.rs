@@ -1,8 +1,12 @@
-//! The memory use of a process, from `/proc`.
+//! The memory use and the children of a process, from `/proc`.
+#![cfg_attr(not(target_os = "linux"), allow(dead_code, reason = "mostly Linux tests use it"))]
 
 use std::path::Path;
+use std::str::FromStr;
 
-use anyhow::{Context as _, Result};
+use anyhow::{Context as _, Result, bail};
+
+use super::Process;
 
 /// The ID of the process that has locked a data directory.
 pub(crate) fn pid_of(data: &Path) -> Result<i32> {
@@ -15,4 +19,29 @@ pub(crate) fn peak_memory_mib(pid: i32) -> Result<u64> {
     let peak = status.lines().find_map(|line| line.strip_prefix("VmHWM:"));
     let peak = peak.context("the process has exited")?;
     Ok(peak.trim_end_matches("kB").trim().parse::<u64>()? >> 10)
+}
+
+/// The ID of a namespace's worker. Fails unless the node has exactly one.
+pub(crate) fn worker_of(node: &Process, namespace: &str) -> Result<i32> {
+    match children_of(node, &format!("coracle-worker\0{namespace}\0"))[..] {
+        [worker] => Ok(worker),
+        ref workers => bail!("expected one worker for namespace {namespace}, found {workers:?}"),
+    }
+}
+
+/// The IDs of the running children whose command line starts with `prefix`.
+pub(crate) fn children_of(parent: &Process, prefix: &str) -> Vec<i32> {
+    let matches = |pid: &i32| {
+        stat_field::<u32>(*pid, 4) == Some(parent.child.id())
+            && std::fs::read_to_string(format!("/proc/{pid}/cmdline"))
+                .is_ok_and(|line| line.starts_with(prefix))
+    };
+    let all = std::fs::read_dir("/proc").unwrap().flatten();
+    all.filter_map(|entry| entry.file_name().to_str()?.parse().ok()).filter(matches).collect()
+}
+
+/// A field of `/proc/PID/stat` after the name, numbered as in proc(5). `None` if the process does not exist.
+pub(crate) fn stat_field<T: FromStr>(pid: i32, number: usize) -> Option<T> {
+    let stat = std::fs::read_to_string(format!("/proc/{pid}/stat")).ok()?;
+    stat.rsplit(')').next()?.split_whitespace().nth(number - 3)?.parse().ok()
 }

@@ -10,12 +10,14 @@ use coracle_testkit::eventually;
 use serde_json::Value;
 use tokio::net::TcpStream;
 
-use crate::harness::{Process, Testbed, exponential_component, get_ok, output, peak_memory_mib, send_json};
+use crate::harness::{
+    Process, Testbed, exponential_component, get_ok, output, peak_memory_mib, send_json, worker_of,
+};
 
 const NAMESPACE: &str = "/api/v1/namespaces/hostile";
 /// The memory limit of each hostile pod.
 const LIMIT_MIB: u64 = 32;
-/// What the agent may use besides: compiled code, and the parts of its binary that these workloads load.
+/// What the agent and the worker may use besides: compiled code, and the parts of the binary that these workloads load.
 const OVERHEAD_MIB: u64 = 64;
 /// More connections than the agent has descriptors for.
 const IDLE_CONNECTIONS: usize = 600;
@@ -42,7 +44,9 @@ async fn application_is_unaffected_by_a_hostile_namespace() -> Result<()> {
     let limits = format!("-n 1024 && ulimit -v {}", (1_u64 << 39) / 1024);
     let agent = Process::try_start(&mut testbed.limited_agent_command("node", 2, &limits))?;
     let application = testbed.serve_hello("default").await?;
-    let baseline = peak_memory_mib(agent.pid().as_raw_nonzero().get())?;
+    let agent_peak = || peak_memory_mib(agent.pid().as_raw_pid());
+    // The application's worker shows what a worker needs without hostile pods.
+    let baseline = agent_peak()? + peak_memory_mib(worker_of(&agent, "default")?)?;
 
     let requests = async {
         loop {
@@ -50,16 +54,13 @@ async fn application_is_unaffected_by_a_hostile_namespace() -> Result<()> {
             tokio::time::sleep(Duration::from_millis(50)).await;
         }
     };
-    let outcome: Result<()> = tokio::select! {
+    let outcome: Result<u64> = tokio::select! {
         lost = requests => lost,
-        done = attack_and_delete(&testbed) => done,
+        done = attack_and_delete(&testbed, &agent) => done,
     };
-    outcome.with_context(|| agent.output())?;
-    let (peak, allowed) = (
-        peak_memory_mib(agent.pid().as_raw_nonzero().get())?,
-        OVERHEAD_MIB + PODS.len() as u64 * LIMIT_MIB * 5 / 4,
-    );
-    ensure!(peak <= baseline + allowed, "the agent grew from {baseline} to {peak} MiB");
+    let peak = outcome.with_context(|| agent.output())? + agent_peak()?;
+    let allowed = OVERHEAD_MIB + PODS.len() as u64 * LIMIT_MIB * 5 / 4;
+    ensure!(peak <= baseline + allowed, "the agent and the worker grew from {baseline} to {peak} MiB");
     Ok(())
 }
 
@@ -82,9 +83,11 @@ fn load_images(testbed: &Testbed) -> Result<()> {
     Ok(())
 }
 
-async fn attack_and_delete(testbed: &Testbed) -> Result<()> {
+/// Returns the peak memory of the hostile namespace's worker in MiB.
+async fn attack_and_delete(testbed: &Testbed, agent: &Process) -> Result<u64> {
     testbed.apply("{apiVersion: v1, kind: Namespace, metadata: {name: hostile}}").await?;
     let flooded = testbed.serve_hello("hostile").await?;
+    let worker = worker_of(agent, "hostile")?;
     let mut idle = Vec::new();
     for _ in 0..IDLE_CONNECTIONS {
         idle.extend(TcpStream::connect(&flooded).await);
@@ -104,12 +107,13 @@ async fn attack_and_delete(testbed: &Testbed) -> Result<()> {
     for expected in ["volumes exceed", "used up its share", "TooManyHosts"] {
         testbed.until(&format!("{NAMESPACE}/events"), |events| events.to_string().contains(expected)).await?;
     }
+    let peak = peak_memory_mib(worker).context("a guest has crashed its worker")?;
 
     send_json(&admin, "DELETE", NAMESPACE, &Value::Null).await?;
     eventually("the namespace and its volumes to be deleted", || async {
         ensure!(send_json(&admin, "GET", NAMESPACE, &Value::Null).await?.0 == 404);
         ensure!(std::fs::read_dir(testbed.data("node/node/kubelet/pods"))?.count() == 1);
-        Ok(())
+        Ok(peak)
     })
     .await
 }

@@ -1,4 +1,4 @@
-//! Real traffic through the gateways of two nodes: rollouts, bursts from zero, uploads and HTTPS.
+//! Real traffic through the gateways and workers of two nodes: rollouts, bursts from zero, uploads and HTTPS.
 
 use std::collections::HashSet;
 use std::net::SocketAddr;
@@ -19,16 +19,33 @@ use tempfile::TempDir;
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
 use tokio::net::TcpStream;
 
-use crate::cluster::Cluster;
+use crate::harness::{self, WITH_WORKERS, client_of, ephemeral_cluster, output};
 
 const GUESTS: [(&str, &[u8]); 3] = [
-    ("p2", include_bytes!("../../crates/runtime/tests/serving/serving-p2.wasm")),
-    ("p3", include_bytes!("../../crates/runtime/tests/serving/serving-p3.wasm")),
-    ("sockets", include_bytes!("../../crates/runtime/tests/serving/serving-sockets.wasm")),
+    ("p2", include_bytes!("../../../runtime/tests/serving/serving-p2.wasm")),
+    ("p3", include_bytes!("../../../runtime/tests/serving/serving-p3.wasm")),
+    ("sockets", include_bytes!("../../../runtime/tests/serving/serving-sockets.wasm")),
 ];
 
 /// The file in which guests record the IDs of requests.
 const EXECUTIONS: &str = "ids";
+
+/// A running cluster and its administrator's client.
+struct Cluster {
+    up: harness::Cluster,
+    client: kube::Client,
+}
+
+impl Cluster {
+    /// Applies a manifest. Running kubectl would block the test's clients.
+    async fn apply(&self, manifest: &str) -> Result<()> {
+        self.up.write("manifest.yaml", manifest);
+        for document in coracle_client::manifest::read(&self.up.path("manifest.yaml"))? {
+            coracle_client::manifest::apply(&self.client, &document).await?;
+        }
+        Ok(())
+    }
+}
 
 /// A Deployment, Service and Ingress for a guest, whose name is also the host.
 fn application(name: &str, version: u32, workload: &Value, pod: &Value, executions: &Path) -> String {
@@ -65,17 +82,18 @@ fn application(name: &str, version: u32, workload: &Value, pod: &Value, executio
 async fn start(workload: &Value, pod: &Value) -> Result<(Cluster, Vec<[SocketAddr; 2]>, TempDir)> {
     let executions = tempfile::tempdir()?;
     std::fs::write(executions.path().join(EXECUTIONS), "")?;
-    let cluster = Cluster::start()
-        .agents(2)
-        .node(|node| node.allow_host_path = true)
-        .gateway(|it| (it.http_port, it.https_port) = (Some(0), Some(0)))
-        .await?;
+    let flags =
+        [WITH_WORKERS, "--agents=2", "--allow-host-path", "--gateway-http-port=0", "--gateway-https-port=0"];
+    let up = harness::Cluster::start(&|home| ephemeral_cluster(home, &flags));
+    let cluster = Cluster { client: client_of(&up.data).await, up };
     for (name, wasm) in GUESTS {
-        cluster.load_image(wasm, &format!("guests/{name}:v1"))?;
+        let file = cluster.up.path("guest.wasm");
+        std::fs::write(&file, wasm)?;
+        output(&cluster.up.data, &["image", "load", &file.to_string_lossy(), &format!("guests/{name}:v1")]);
         cluster.apply(&application(name, 0, workload, pod, executions.path())).await?;
     }
     let nodes = eventually("both gateways to serve all guests", || async {
-        let status = Api::<Ingress>::default_namespaced(cluster.client()).get("p3").await?.status;
+        let status = Api::<Ingress>::default_namespaced(cluster.client.clone()).get("p3").await?.status;
         let mut nodes = Vec::new();
         for node in status.and_then(|it| it.load_balancer?.ingress).unwrap_or_default() {
             let (ip, ports) = (node.ip.unwrap_or_default(), node.ports.unwrap_or_default());
@@ -119,7 +137,10 @@ async fn post(address: SocketAddr, host: &str, path: &str, body_bytes: usize) ->
 }
 
 async fn pods(cluster: &Cluster, labels: &str) -> Result<Vec<Pod>> {
-    Ok(Api::default_namespaced(cluster.client()).list(&ListParams::default().labels(labels)).await?.items)
+    Ok(Api::default_namespaced(cluster.client.clone())
+        .list(&ListParams::default().labels(labels))
+        .await?
+        .items)
 }
 
 /// Each round starts from zero pods and has two rollouts. `CORACLE_SERVING_REQUESTS` adds rounds, and fast clients, until
@@ -181,7 +202,6 @@ async fn mixed_traffic_survives_rollouts_and_scaling_to_zero() -> Result<()> {
         executed == distinct && executed as u64 == sent.into_inner(),
         "{executed} executions of {distinct} IDs"
     );
-    cluster.stop().await;
     Ok(())
 }
 
@@ -198,7 +218,7 @@ async fn wait_for_rollout(cluster: &Cluster, labels: &str) -> Result<()> {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn guests_see_the_scheme_and_clients_see_early_responses() -> Result<()> {
-    let (cluster, nodes, _executions) = start(&json!({}), &json!({})).await?;
+    let (_cluster, nodes, _executions) = start(&json!({}), &json!({})).await?;
     let connector = tokio_rustls::TlsConnector::from(Arc::new(coracle_pki::tls::insecure_client(None)?));
     for ([http, https], name) in nodes.iter().flat_map(|node| ["p2", "p3"].map(|name| (node, name))) {
         let head = format!("POST / HTTP/1.1\r\nhost: {name}\r\nx-forwarded-proto: https");
@@ -212,7 +232,6 @@ async fn guests_see_the_scheme_and_clients_see_early_responses() -> Result<()> {
     let unrouted =
         exchange(TcpStream::connect(nodes[0][0]).await?, "POST / HTTP/1.1\r\nhost: other", 16_000_000);
     ensure!(unrouted.await?.starts_with("HTTP/1.1 404"));
-    cluster.stop().await;
     Ok(())
 }
 
@@ -222,7 +241,7 @@ async fn burst_from_zero_is_spread_over_the_pods_that_it_starts() -> Result<()> 
     let (cluster, nodes, _executions) =
         start(&scaling, &json!({"http.coracle.dev/concurrency": "1"})).await?;
     eventually("the workload to scale to zero", || async {
-        let service = Api::<Service>::default_namespaced(cluster.client()).get("p2").await?;
+        let service = Api::<Service>::default_namespaced(cluster.client.clone()).get("p2").await?;
         ensure!(Activation::of(&service).is_some() && pods(&cluster, "app=p2").await?.is_empty());
         Ok(())
     })
@@ -232,8 +251,9 @@ async fn burst_from_zero_is_spread_over_the_pods_that_it_starts() -> Result<()> 
     let spread = eventually("four pods to handle a request", || async {
         let mut busy = Vec::new();
         for name in pods(&cluster, "app=p2").await?.into_iter().filter_map(|pod| pod.metadata.name) {
-            let log =
-                Api::<Pod>::default_namespaced(cluster.client()).logs(&name, &LogParams::default()).await?;
+            let log = Api::<Pod>::default_namespaced(cluster.client.clone())
+                .logs(&name, &LogParams::default())
+                .await?;
             busy.extend(log.contains("start").then_some(name));
         }
         ensure!(busy.len() == 4, "{busy:?}");
@@ -243,7 +263,6 @@ async fn burst_from_zero_is_spread_over_the_pods_that_it_starts() -> Result<()> 
         ended = burst => anyhow::bail!("the requests ended: {ended:?}"),
         spread = spread => spread?,
     }
-    cluster.stop().await;
     Ok(())
 }
 
@@ -255,7 +274,7 @@ async fn scale_down_removes_idle_pods() -> Result<()> {
     let [http, _] = nodes[0];
     // Succeeds if there are `count` pods, and one of them is handling the slow request.
     let is_busy = async |count: usize| {
-        let (api, mut logs) = (Api::<Pod>::default_namespaced(cluster.client()), String::new());
+        let (api, mut logs) = (Api::<Pod>::default_namespaced(cluster.client.clone()), String::new());
         let pods = pods(&cluster, "app=p2").await?;
         ensure!(pods.len() == count, "{} pods", pods.len());
         for name in pods.into_iter().filter_map(|pod| pod.metadata.name) {
@@ -281,6 +300,5 @@ async fn scale_down_removes_idle_pods() -> Result<()> {
         ended = post(http, "p2", "/sleep/3600000", 1) => anyhow::bail!("the request ended: {ended:?}"),
         done = scale_down => done?,
     }
-    cluster.stop().await;
     Ok(())
 }
