@@ -273,10 +273,6 @@ fn runtime_config<'a>(
     client: &'a kube::Client,
     telemetry: Telemetry,
 ) -> RuntimeConfig<'a> {
-    let mut isolation = config.isolation.clone();
-    if let Isolation::Workers(workers) = &mut isolation {
-        workers.pods_max = pods_max(config);
-    }
     RuntimeConfig {
         node_name: &config.node_name,
         node_ip: config.node_ip,
@@ -286,7 +282,7 @@ fn runtime_config<'a>(
         gateway_ports: config.gateway.reserved_ports(config.node_ip),
         allow_privileged: config.settings.allow_host_path,
         host_commands: config.host_commands.clone(),
-        isolation,
+        isolation: config.isolation.clone(),
         metrics: &config.metrics,
         telemetry,
         joined: Some(JoinedCluster {
@@ -340,7 +336,8 @@ fn kubelet_config(
         log_dir: config.dir.join("logs"),
         tunnel_address,
         node_api_port: config.listens.then_some(0),
-        pods_max: pods_max(config),
+        // Dial-out nodes get a small pod CIDR, so that a cluster can hold thousands of them.
+        pods_max: if config.listens { defaults.pods_max } else { SMALL_NODE_PODS },
         uplink: config.uplink.clone().filter(|uplink| !uplink.is_local()),
         tls: Arc::new(config.identity.trust.server(&config.identity.serving)?),
         cluster_domain: CLUSTER_DOMAIN.into(),
@@ -350,11 +347,6 @@ fn kubelet_config(
         metrics: config.metrics.clone(),
         ..defaults
     })
-}
-
-/// Dial-out nodes get a small pod CIDR, so that a cluster can hold thousands of them.
-fn pods_max(config: &AgentConfig) -> u32 {
-    if config.listens { coracle_kubelet::Config::default().pods_max } else { SMALL_NODE_PODS }
 }
 
 /// Opens a data directory's record of which pull secrets each image was pulled with.

@@ -18,8 +18,8 @@ use crate::guest::Linkers;
 use crate::load_cache::{LoadCache, SharedLoad};
 use crate::program::{Code, Origin, Program, ProgramError, ProgramSource};
 
-/// Threads for guests' blocking file operations; more operations wait.
-const BLOCKING_THREADS_MAX: usize = 32;
+/// Threads for guests' blocking file operations; more operations wait. A throttled SQL statement holds one.
+const BLOCKING_THREADS_MAX: usize = 256;
 /// Task polls between checks of timers and sockets. Low, because a CPU-bound guest holds the thread for a
 /// whole tick.
 const EVENT_INTERVAL: u32 = 3;

@@ -11,9 +11,6 @@ use crate::spec::SpecError;
 const NOBODY: u32 = 65_534;
 /// Maximum size of `/etc/passwd` or `/etc/group`.
 const ACCOUNTS_BYTES_MAX: u64 = 1 << 20;
-/// Maximum groups that a user gets from `/etc/group`, since each file access searches them. Others are ignored.
-const IMAGE_GROUPS_MAX: usize = 1024;
-
 /// A container's credentials, and the owner of its image's files.
 pub(crate) struct Identity {
     pub(crate) credentials: Credentials,
@@ -89,7 +86,7 @@ fn image_groups(user: u32, image: &GuestImage) -> Vec<u32> {
         let [_, _, id, members] = line.split(':').collect::<Vec<_>>()[..] else { return None };
         id.parse().ok().filter(|_| members.split(',').any(|member| member == name))
     });
-    groups.take(IMAGE_GROUPS_MAX).collect()
+    groups.collect()
 }
 
 /// The fields of the user's line in the image's `/etc/passwd`.

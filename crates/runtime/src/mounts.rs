@@ -93,6 +93,8 @@ impl ResolvedMount {
 /// Resolves the sources of a container's mounts.
 pub(crate) struct MountResolver<'a> {
     pub(crate) images: &'a coracle_images::Store,
+    /// The pod's namespace, which must have access to the images.
+    pub(crate) namespace: &'a str,
     /// The container's writable layer; hard links to mounted files go next to it.
     pub(crate) upper_dir: &'a Path,
     /// Whether a running guest can write to a host directory, and so plant symlinks there.
@@ -148,7 +150,10 @@ impl MountResolver<'_> {
 
     fn image_source(&self, name: &str, path: &str) -> Result<ResolvedSource, SpecError> {
         let failed = |problem: &str| SpecError::Mount { what: name.to_owned(), problem: problem.to_owned() };
-        let found = self.images.resolve(name).ok_or_else(|| failed("the image is not on this node"))?;
+        let found = self
+            .images
+            .resolve_for(name, self.namespace)
+            .ok_or_else(|| failed("the image is not on this node"))?;
         let image = self.images.image(&found).map_err(|error| failed(&error.to_string()))?;
         let root = image.root.ok_or_else(|| failed("the image is a single module and has no files"))?;
         let canonical = root.path().canonicalize().map_err(|error| failed(&error.to_string()))?;
@@ -245,7 +250,7 @@ fn resolve_or_create(
     match fs::symlink_metadata(&path) {
         Ok(found) => Ok((path, found.is_dir())),
         Err(error) if may_create && error.kind() == io::ErrorKind::NotFound => {
-            fs::create_dir_all(&path)?;
+            coracle_util::no_follow::create_dir_all(&path)?;
             Ok((path, true))
         }
         Err(error) => Err(error),
@@ -307,6 +312,7 @@ mod tests {
         coracle_images::samples::register(&images).unwrap();
         let sources = MountResolver {
             images: &images,
+            namespace: "default",
             upper_dir: &dir.join("own"),
             is_guest_writable: &|directory| directory.ends_with("shared"),
         };

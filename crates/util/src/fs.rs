@@ -76,14 +76,27 @@ fn open_accessible(
     let flags = OFlags::RDONLY | OFlags::DIRECTORY | OFlags::NOFOLLOW | OFlags::CLOEXEC;
     let open = || rustix::fs::openat(parent, name, flags, Mode::empty());
     let directory = match open() {
-        Err(Errno::ACCESS) => {
-            rustix::fs::chmodat(parent, name, Mode::RWXU, AtFlags::empty()).and_then(|()| open())
-        }
+        Err(Errno::ACCESS) => grant_access(parent, name).and_then(|()| open()),
         opened => opened,
     }?;
     // This fails for another user's directory, which may be writable anyway.
     let _ = rustix::fs::fchmod(&directory, Mode::RWXU);
     Ok(directory)
+}
+
+/// Gives the owner of an unreadable directory full access. Fails if a guest has replaced it with a symlink.
+#[cfg(target_os = "linux")]
+fn grant_access(parent: BorrowedFd<'_>, name: impl rustix::path::Arg) -> rustix::io::Result<()> {
+    use std::os::fd::AsRawFd as _;
+
+    let directory =
+        rustix::fs::openat(parent, name, crate::no_follow::DIRECTORY | OFlags::PATH, Mode::empty())?;
+    rustix::fs::chmod(format!("/proc/self/fd/{}", directory.as_raw_fd()), Mode::RWXU)
+}
+
+#[cfg(not(target_os = "linux"))]
+fn grant_access(parent: BorrowedFd<'_>, name: impl rustix::path::Arg) -> rustix::io::Result<()> {
+    rustix::fs::chmodat(parent, name, Mode::RWXU, AtFlags::SYMLINK_NOFOLLOW)
 }
 
 /// Copies a file, symlink or tree. Copies are owner-writable even if the source is read-only. Large files
@@ -116,6 +129,15 @@ pub fn copy_tree(from: &Path, to: &Path) -> io::Result<()> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn access_is_not_granted_through_a_symlink() {
+        let (dir, outside) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+        fs::set_permissions(&outside, fs::Permissions::from_mode(0o500)).unwrap();
+        std::os::unix::fs::symlink(&outside, dir.path().join("link")).unwrap();
+        let _ = grant_access(CWD, dir.path().join("link"));
+        assert_eq!(outside.path().metadata().unwrap().permissions().mode() & 0o777, 0o500);
+    }
 
     #[test]
     fn removes_trees_of_any_depth_without_following_links() {

@@ -16,6 +16,7 @@ pub mod host;
 pub mod io;
 pub mod lru;
 pub mod memory;
+pub mod no_follow;
 pub mod proxy_url;
 pub mod sealed;
 pub mod supervised;

@@ -23,6 +23,7 @@ const ALLOWED: &[(&str, &[&str])] = &[
     ("coracle-spin", &[]),
     // Components.
     ("coracle-confinement", &[]),
+    ("coracle-ipc", &[]),
     ("coracle-metrics", &[]),
     ("coracle-telemetry", &["coracle-http-client", "coracle-ipc", "coracle-pki", "coracle-util"]),
     ("coracle-objectmetrics", &["coracle-api"]),
@@ -154,7 +155,9 @@ const ALLOWED: &[(&str, &[&str])] = &[
     (
         "coracle-runtime",
         &[
+            "coracle-confinement",
             "coracle-file-broker",
+            "coracle-ipc",
             "coracle-host-interfaces",
             "coracle-cri",
             "coracle-network",

@@ -41,7 +41,8 @@ pub(crate) fn confine(profile: Profile, support: Support) -> Result<(), Error> {
         }
     }
     if support.has_seccomp {
-        seccomp::apply(profile).map_err(|cause| error("install the seccomp filter", cause))?;
+        seccomp::apply(profile, support.landlock_abi.is_some())
+            .map_err(|cause| error("install the seccomp filter", cause))?;
     }
     Ok(())
 }

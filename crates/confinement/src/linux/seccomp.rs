@@ -140,11 +140,12 @@ const PAGEMAP_SCAN: c_int = 0xc060_6610_u32.cast_signed();
 type Rule = (c_long, Vec<Condition>);
 type Condition = Result<SeccompCondition, BackendError>;
 
-pub(super) fn apply(profile: Profile) -> Result<(), seccompiler::Error> {
+pub(super) fn apply(profile: Profile, has_landlock: bool) -> Result<(), seccompiler::Error> {
     let (mut calls, mut rules) = (COMMON.to_vec(), common_rules());
     if profile == Profile::Worker {
         calls.extend_from_slice(WORKER);
         rules.extend(worker_rules());
+        rules.extend(code_loading_rules(has_landlock));
     }
     let mut allowed: BTreeMap<c_long, Vec<SeccompRule>> =
         calls.into_iter().map(|call| (call, Vec::new())).collect();
@@ -201,6 +202,23 @@ fn worker_rules() -> Vec<Rule> {
     rules.extend(one_of(libc::SYS_fcntl, 1, FCNTL_COMMANDS));
     rules.extend(one_of(libc::SYS_ioctl, 1, &[PAGEMAP_SCAN, libc::FIONBIO as _, libc::FIONREAD as _]));
     rules
+}
+
+/// wasmtime maps a component only by path. Landlock limits that to reopening the memory files in `/proc/self/fd`.
+/// Without Landlock, a worker copies the code, and wasmtime creates a memory file for its initial memory.
+fn code_loading_rules(has_landlock: bool) -> Vec<Rule> {
+    if !has_landlock {
+        return vec![
+            (libc::SYS_memfd_create, vec![lacks(1, libc::MFD_HUGETLB.cast_signed())]),
+            (libc::SYS_fcntl, vec![equals(1, libc::F_ADD_SEALS)]),
+        ];
+    }
+    let for_reading = |argument| vec![masked(argument, !libc::O_LARGEFILE, libc::O_RDONLY | libc::O_CLOEXEC)];
+    vec![
+        (libc::SYS_openat, for_reading(2)),
+        #[cfg(target_arch = "x86_64")]
+        (libc::SYS_open, for_reading(1)),
+    ]
 }
 
 fn one_of(call: c_long, argument: u8, values: &[c_int]) -> Vec<Rule> {

@@ -125,7 +125,10 @@ fn confined_code_cannot_perform_forbidden_actions() {
     }
     for &(name, _) in ATTEMPTS.iter().chain(HOST_DEPENDENT_ATTEMPTS) {
         for profile in ["worker", "compiler"] {
-            assert_eq!(errno(profile, name), Some(ENOSYS), "{profile}: {name}");
+            // Without Landlock, a worker needs memory files to load code.
+            let is_needed = (profile, name) == ("worker", "memfd_create")
+                && coracle_confinement::Support::detect().landlock_abi.is_none();
+            assert_eq!(errno(profile, name), Some(if is_needed { 0 } else { ENOSYS }), "{profile}: {name}");
         }
     }
 }

@@ -43,6 +43,24 @@ fn other_layers_apply_without_seccomp() {
 }
 
 #[test]
+fn worker_can_reopen_only_its_memory_files() {
+    in_child("setup::worker_can_reopen_only_its_memory_files", || {
+        fs::write("key", "secret").unwrap();
+        let key = File::open("key").unwrap().into_raw_fd();
+        let code = rustix::fs::memfd_create("code", rustix::fs::MemfdFlags::empty()).unwrap().into_raw_fd();
+        let parent = std::os::unix::process::parent_id();
+        let level = confine(Profile::Worker).unwrap();
+        assert_eq!(File::open(format!("/proc/self/fd/{code}")).is_ok(), level == Level::Full);
+        let of_parent = ["fd/1", "mem", "environ"].map(|name| format!("/proc/{parent}/{name}"));
+        for path in
+            ["key".to_owned(), ".".to_owned(), format!("/proc/self/fd/{key}")].iter().chain(&of_parent)
+        {
+            assert!(File::open(path).is_err(), "{path}");
+        }
+    });
+}
+
+#[test]
 fn seccomp_applies_without_landlock() {
     in_child("setup::seccomp_applies_without_landlock", || {
         disable(libc::SYS_landlock_create_ruleset);

@@ -5,9 +5,9 @@
 //!
 //! [`Container::private_file`]: crate::Container::private_file
 
-mod control;
 #[cfg(target_os = "linux")]
 mod brokered;
+mod control;
 mod database;
 mod descriptors;
 mod functions;

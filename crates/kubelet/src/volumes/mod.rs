@@ -11,7 +11,6 @@ mod atomic;
 mod claimed;
 mod env_files;
 mod memory;
-mod no_follow;
 mod node_root;
 mod pinned;
 mod reclaim;
@@ -26,8 +25,8 @@ use std::{fs, io};
 use coracle_cri::runtime::v1 as cri;
 use coracle_cri::{EXISTING_MOUNTS, RESOLVED_MOUNTS};
 use coracle_objects::storage::local_path;
-use coracle_util::durable;
 use coracle_util::fs::remove_tree;
+use coracle_util::{durable, no_follow};
 use k8s_openapi::api::core::v1::{Container, Pod, PodSpec, Volume, VolumeMount};
 
 pub(crate) use self::claimed::{InitializeError, initialize, local_path_root as local_path_dir};

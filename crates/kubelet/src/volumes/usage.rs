@@ -3,10 +3,11 @@
 use std::collections::BTreeMap;
 use std::path::Path;
 
+use coracle_util::no_follow;
 use k8s_openapi::api::core::v1::Pod;
 use rustix::fs::{AtFlags, Dir, FileType, Mode, OFlags, open, openat, statat};
 
-use super::{memory, no_follow, sanitize_name, volume_dir};
+use super::{memory, sanitize_name, volume_dir};
 use crate::config::Config;
 use crate::plan::volume::{VolumeKind, kind};
 

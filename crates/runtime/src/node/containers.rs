@@ -44,8 +44,10 @@ impl NodeRuntime {
             refuse_host_access(&config, self.allows_privileged)?;
             (None, config)
         } else {
-            let image =
-                self.images.resolve(&image_name).ok_or_else(|| NodeError::NoImage(image_name.clone()))?;
+            let image = self
+                .images
+                .resolve_for(&image_name, &sandbox.account.namespace)
+                .ok_or_else(|| NodeError::NoImage(image_name.clone()))?;
             let mounts = config.mounts.len();
             let prepared = self.prepare_container(&id, &image, &image_name, config, &sandbox).await;
             let (prepared, config) = prepared.inspect_err(|_| self.records.remove_container(&id, mounts))?;
@@ -196,7 +198,7 @@ impl NodeRuntime {
     }
 
     /// Kills and removes a container.
-    pub(crate) async fn remove_container(&self, id: &str) -> Result<(), NodeError> {
+    pub(crate) async fn remove_container(self: &Arc<Self>, id: &str) -> Result<(), NodeError> {
         let container = match self.container(id) {
             Ok(container) => container,
             Err(NodeError::NotFound { .. }) => return Ok(()),
@@ -205,7 +207,11 @@ impl NodeRuntime {
         while !container.mark_removing() {
             self.stop(&container, Duration::ZERO).await?;
         }
-        self.records.remove_container(&container.id, container.config.mounts.len());
+        // Revokes a worker's access to the writable layer, which can be slow to delete.
+        container.prepared.lock().take();
+        let (node, id, mounts) = (Arc::clone(self), container.id.clone(), container.config.mounts.len());
+        // Fails only on a panic or at shutdown.
+        let _ = tokio::task::spawn_blocking(move || node.records.remove_container(&id, mounts)).await;
         let removed = self.containers.write().remove(&container.id);
         if let Ok(sandbox) = self.sandbox(&container.sandbox_id) {
             sandbox.containers.lock().retain(|member| member.id != container.id);

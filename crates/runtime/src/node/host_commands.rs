@@ -57,7 +57,7 @@ impl NodeRuntime {
         let telemetry = crate::telemetry::for_container(&self.telemetry, &container.config, &sandbox.config);
         let log = ContainerLog::open(container.log_path.as_deref()).map_err(NodeError::Log)?;
         let log = log.with_logger(telemetry.logger);
-        let mounts = self.resolve_mounts(&container.id, &config)?.into_iter().map(host_mount);
+        let mounts = self.resolve_mounts(&container.id, &config, sandbox)?.into_iter().map(host_mount);
         let command = selected.runner.prepare(HostCommandRequest {
             rule: selected.rule,
             namespace: selected.namespace,

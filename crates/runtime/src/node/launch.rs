@@ -57,7 +57,7 @@ impl NodeRuntime {
                 (MainSource::Program { source, tools }, config)
             }
         };
-        let mounts = self.resolve_mounts(id, &config)?;
+        let mounts = self.resolve_mounts(id, &config, sandbox)?;
         let paths = HostPaths::new(&found, &mounts);
         let named = config.image.as_ref().map(|image| image.user_specified_image.as_str());
         let launch = Launch {
@@ -118,9 +118,11 @@ impl NodeRuntime {
         &self,
         id: &str,
         config: &ContainerConfig,
+        sandbox: &Sandbox,
     ) -> Result<Vec<ResolvedMount>, SpecError> {
         let resolver = MountResolver {
             images: &self.images,
+            namespace: &sandbox.account.namespace,
             upper_dir: &self.records.files_dir(id),
             is_guest_writable: &|directory| self.is_guest_writable(directory),
         };

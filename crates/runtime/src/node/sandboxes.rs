@@ -126,7 +126,7 @@ impl NodeRuntime {
     }
 
     /// Stops and removes a sandbox and its containers.
-    pub(crate) async fn remove_sandbox(&self, id: &str) -> Result<(), NodeError> {
+    pub(crate) async fn remove_sandbox(self: &Arc<Self>, id: &str) -> Result<(), NodeError> {
         self.stop_sandbox(id).await?;
         let sandbox = match self.sandbox(id) {
             Ok(sandbox) => sandbox,

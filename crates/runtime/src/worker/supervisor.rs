@@ -120,8 +120,7 @@ impl Supervisor {
         let supervisor = Arc::clone(self);
         self.runtime.spawn(async move {
             let _exited = process.exited.clone().drop_guard();
-            // In its own group, it gets no signals from the terminal.
-            let spawned = command.stdout(Stdio::null()).stderr(Stdio::piped()).process_group(0).spawn();
+            let spawned = command.stdout(Stdio::null()).stderr(Stdio::piped()).spawn();
             drop(command);
             match spawned {
                 Ok(child) => supervisor.supervise(child, &process).await,

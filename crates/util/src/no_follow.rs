@@ -1,6 +1,6 @@
 //! Creates files and directories where pods can write.
 //!
-//! A pod can replace any component of a path with a symlink after the kubelet has resolved it. These functions
+//! A pod can replace any component of a path with a symlink after the node has resolved it. These functions
 //! accept canonical paths, open each component relative to its parent, and fail if one is a symlink.
 
 use std::ffi::OsStr;
@@ -13,7 +13,7 @@ use rustix::fs::{Mode, OFlags, mkdirat, open, openat};
 use rustix::io::Errno;
 
 /// Opens a directory for reading, unless it is a symlink.
-pub(super) const DIRECTORY: OFlags = OFlags::DIRECTORY.union(OFlags::NOFOLLOW).union(OFlags::CLOEXEC);
+pub const DIRECTORY: OFlags = OFlags::DIRECTORY.union(OFlags::NOFOLLOW).union(OFlags::CLOEXEC);
 /// Opens an ancestor. On Linux, this needs no read permission.
 #[cfg(target_os = "linux")]
 const ANCESTOR: OFlags = DIRECTORY.union(OFlags::PATH);
@@ -21,19 +21,28 @@ const ANCESTOR: OFlags = DIRECTORY.union(OFlags::PATH);
 const ANCESTOR: OFlags = DIRECTORY;
 
 /// Creates a directory with exactly these permissions.
-pub(super) fn create_dir(path: &Path, permissions: Permissions) -> io::Result<()> {
+///
+/// # Errors
+/// If a component is a symlink, or the error of the file system.
+pub fn create_dir(path: &Path, permissions: Permissions) -> io::Result<()> {
     let (parent, name) = open_parent(path)?;
     mkdirat(&parent, name, Mode::from_raw_mode(0o777))?;
     File::from(openat(&parent, name, DIRECTORY, Mode::empty())?).set_permissions(permissions)
 }
 
 /// Creates a directory and its ancestors, unless they exist.
-pub(super) fn create_dir_all(path: &Path) -> io::Result<()> {
+///
+/// # Errors
+/// If a component is a symlink, or the error of the file system.
+pub fn create_dir_all(path: &Path) -> io::Result<()> {
     open_dir(path, true).map(drop)
 }
 
 /// Creates an empty file, unless it exists.
-pub(super) fn create_file(path: &Path) -> io::Result<()> {
+///
+/// # Errors
+/// If a component is a symlink, or the error of the file system.
+pub fn create_file(path: &Path) -> io::Result<()> {
     let (parent, name) = open_parent(path)?;
     let flags = OFlags::CREATE | OFlags::NOFOLLOW | OFlags::NONBLOCK | OFlags::CLOEXEC;
     openat(&parent, name, flags, Mode::from_raw_mode(0o666))?;
