@@ -17,7 +17,7 @@ const ACCEPT_PERIOD_MAX: Duration = Duration::from_secs(5);
 
 /// The connections to a container from outside its pod, including those in a listen backlog.
 #[derive(Debug, Default)]
-pub struct Inbound {
+pub(crate) struct Inbound {
     state: watch::Sender<State>,
     is_refusing: AtomicBool,
     /// Whether the container has ever accepted a connection. If not, its backlog is not worth waiting for.
@@ -36,7 +36,7 @@ pub(crate) struct Accepted(Arc<Inbound>);
 
 impl Inbound {
     /// Stops accepting connections, and waits until all are closed. Returns immediately if there were none recently.
-    pub async fn drain(&self) {
+    pub(crate) async fn drain(&self) {
         if !self.is_serving.load(Ordering::Relaxed) {
             self.is_refusing.store(true, Ordering::Relaxed);
             return;

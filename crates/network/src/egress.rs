@@ -27,7 +27,7 @@ pub enum Egress {
 impl Egress {
     /// Checks that a guest may connect to `to`, for which the fabric has no route.
     pub(crate) fn check(self, to: SocketAddr, cluster: &[IpNet]) -> Result<(), Error> {
-        let denied = |reason| Err(Error::AccessDenied { to, reason });
+        let denied = |reason: &'static str| Err(Error::AccessDenied { to, reason: reason.into() });
         if let Some(reason) = forbidden_reason(to.ip()) {
             return denied(reason);
         }

@@ -1,13 +1,16 @@
 //! The fabric's errors, in socket terms. All operations share one enum because a guest's socket call can hit
 //! any of them; the variants follow the `wasi:sockets` error codes.
 
+use std::borrow::Cow;
 use std::io;
 use std::net::{IpAddr, SocketAddr};
 
+use coracle_util::budget::{Exhausted, Resource};
 use ipnet::IpNet;
+use serde::{Deserialize, Serialize};
 
 /// An operation of the fabric failed.
-#[derive(Debug, thiserror::Error)]
+#[derive(Debug, thiserror::Error, Serialize, Deserialize)]
 pub enum Error {
     /// There is no listener, or the Service has no usable endpoint (`connection-refused`).
     #[error("connect to {0}: connection refused")]
@@ -29,7 +32,7 @@ pub enum Error {
         /// The destination.
         to: SocketAddr,
         /// The rule that forbids it.
-        reason: &'static str,
+        reason: Cow<'static, str>,
     },
     /// Another socket of the pod, or another pod, has the address (`address-in-use`).
     #[error("address {0} is in use")]
@@ -42,18 +45,11 @@ pub enum Error {
     PortsExhausted(IpAddr),
     /// The pod may not open more sockets.
     #[error("failed to open socket: {0}")]
-    Exhausted(#[from] coracle_util::budget::Exhausted),
-    /// Every address of the node's pod range is taken.
-    #[error("no free pod address in {0}")]
-    AddressesExhausted(IpNet),
-    /// The requested pod address is outside the node's range, or reserved.
-    #[error("{address} is not a pod address in pod CIDR {cidr}")]
-    AddressOutOfRange {
-        /// The requested address.
-        address: IpAddr,
-        /// The node's pod range.
-        cidr: IpNet,
-    },
+    Exhausted(
+        #[from]
+        #[serde(with = "ExhaustedDef")]
+        Exhausted,
+    ),
     /// The node has no pod range yet; it comes with the runtime configuration.
     #[error("the node has no pod CIDR yet")]
     NoPodCidr,
@@ -99,7 +95,25 @@ pub enum Error {
          --allow-host-network"
     )]
     HostNetwork,
+    /// The fabric was created outside of a Tokio runtime, or its runtime has shut down.
+    #[error("the node network requires a running Tokio runtime")]
+    NoRuntime,
+    // Workers never get the remaining errors. They come last, because skipping shifts the numbers of later variants.
+    /// Every address of the node's pod range is taken.
+    #[serde(skip)]
+    #[error("no free pod address in {0}")]
+    AddressesExhausted(IpNet),
+    /// The requested pod address is outside the node's range, or reserved.
+    #[serde(skip)]
+    #[error("{address} is not a pod address in pod CIDR {cidr}")]
+    AddressOutOfRange {
+        /// The requested address.
+        address: IpAddr,
+        /// The node's pod range.
+        cidr: IpNet,
+    },
     /// A host socket could not be bound at startup.
+    #[serde(skip)]
     #[error("failed to listen on {address}")]
     Listen {
         /// The host address to bind.
@@ -107,9 +121,20 @@ pub enum Error {
         /// The OS error.
         source: io::Error,
     },
-    /// The fabric was created outside of a Tokio runtime, or its runtime has shut down.
-    #[error("the node network requires a running Tokio runtime")]
-    NoRuntime,
+}
+
+#[derive(Serialize, Deserialize)]
+#[serde(remote = "Exhausted")]
+struct ExhaustedDef(#[serde(with = "ResourceDef")] Resource);
+
+#[derive(Serialize, Deserialize)]
+#[serde(remote = "Resource")]
+enum ResourceDef {
+    Memory,
+    VolumeMemory,
+    NetworkBuffers,
+    Descriptors,
+    InstanceSlots,
 }
 
 impl Error {

@@ -47,7 +47,7 @@ use crate::routes::{LocalNode, Routes};
 use crate::stream::{Io, Stream};
 use crate::tunnel::{TunnelConfig, Tunnels};
 use admission::Originator;
-pub use datagram_socket::DatagramSocket;
+pub(crate) use datagram_socket::LocalDatagramSocket;
 pub use node_ports::NodePortStates;
 use node_ports::NodePorts;
 
@@ -453,10 +453,10 @@ impl Fabric {
     }
 
     /// Binds a UDP socket at the node's own address, for sending to pods.
-    pub(crate) fn bind_node_socket(&self) -> Result<DatagramSocket, Error> {
+    pub(crate) fn bind_node_socket(&self) -> Result<LocalDatagramSocket, Error> {
         let node = self.inner.pods.read().node.clone().ok_or(Error::NoPodCidr)?;
         let lease = node.datagram_ports.bind(node.ip, 0)?;
-        DatagramSocket::new(self.clone(), node, lease, None)
+        LocalDatagramSocket::new(self.clone(), node, lease, None)
     }
 
     pub(crate) fn routes(&self) -> Arc<Routes> {

@@ -31,7 +31,7 @@ pub(crate) fn check_destination(
     to: SocketAddr,
 ) -> Result<(), Error> {
     if filter.is_some_and(|DestinationFilter(allows)| !allows(protocol, to)) {
-        return Err(Error::AccessDenied { to, reason: "not an allowed outbound host" });
+        return Err(Error::AccessDenied { to, reason: "not an allowed outbound host".into() });
     }
     Ok(())
 }

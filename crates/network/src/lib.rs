@@ -3,6 +3,7 @@
 //! identity known, and never reaches the host's network stack.
 //!
 //! - Streams between pods of one node are in-memory pipes ([`Stream`]).
+//! - A guest in a worker process uses [`PodNet::remote`], and the node relays its traffic ([`PodNet::serve`]).
 //! - Streams to pods of other nodes share one mutual-TLS connection per peer.
 //! - A ClusterIP is an endpoint chosen at connect time from a routing snapshot that
 //!   [`Fabric::sync`] replaces as a whole.
@@ -25,12 +26,13 @@
 //! | layer | modules |
 //! |---|---|
 //! | public interfaces | `grpc`, `pod_net` |
+//! | a pod's sockets, in the node and in a worker | `local_net`, `remote` |
 //! | routing of connections and datagrams | `fabric` |
 //! | other nodes | `tunnel` |
 //! | DNS messages | `dns` |
 //! | state set by a sync | `routes`, `policies`, `service`, `names`, `custom_names` |
 //! | pods | `pod`, `conntrack`, `resolver`, `address`, `egress` |
-//! | data transport | `stream`, `datagram`, `ports`, `pipe`, `traffic`, `load`, `error` |
+//! | data transport | `stream`, `datagram`, `ports`, `pipe`, `socket_pair`, `traffic`, `load`, `error` |
 //!
 //! UDP ([`DatagramSocket`]) reaches pods, Services and, if egress is allowed, external hosts. SCTP is
 //! unsupported: its node ports are reported as problems, and policies for it have no effect.
@@ -50,6 +52,7 @@ mod filter;
 mod fixtures;
 mod grpc;
 mod load;
+mod local_net;
 mod names;
 mod peer;
 mod pipe;
@@ -58,9 +61,11 @@ mod pod_net;
 mod policies;
 mod port_owners;
 mod ports;
+mod remote;
 mod resolver;
 mod routes;
 mod service;
+mod socket_pair;
 mod socket_table;
 mod stream;
 mod traffic;
@@ -69,16 +74,15 @@ mod tunnel;
 pub use coracle_uplink::BoxIo;
 pub use coracle_uplink::connect_untrusted;
 pub use datagram::{DATAGRAM_BYTES_MAX, Datagram};
-pub use drain::Inbound;
 pub use egress::Egress;
 pub use error::Error;
-pub use fabric::{Config, DatagramSocket, Fabric, NodePortStates};
+pub use fabric::{Config, Fabric, NodePortStates};
 pub use filter::DestinationFilter;
 pub use grpc::{SYNC_BYTES_MAX, node_network_routes};
 pub use load::LoadWatch;
 pub use peer::Peer;
 pub use pod::{AttachSpec, HostPort};
-pub use pod_net::{BoundSocket, Listener, PodNet};
+pub use pod_net::{BoundSocket, DatagramSocket, Listener, PodNet};
 pub use ports::{BACKLOG_DEFAULT, BACKLOG_MAX};
 pub use resolver::Resolver;
 pub use socket_table::SocketTable;

@@ -9,7 +9,7 @@ use std::ops::RangeInclusive;
 use crate::ports::EPHEMERAL;
 
 /// Who opened a connection.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
 pub enum Peer {
     /// A gateway that proxies HTTP, and so has set the forwarding headers.
     Gateway,

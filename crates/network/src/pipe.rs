@@ -14,7 +14,7 @@ use tokio::io::ReadBuf;
 /// is neither starved nor able to tie up much host memory.
 pub(crate) const PIPE_BYTES_MAX: usize = 64 * 1024;
 /// A drained buffer larger than this is freed; a smaller one is reused.
-const KEPT_BYTES_MAX: usize = 4 * 1024;
+pub(crate) const KEPT_BYTES_MAX: usize = 4 * 1024;
 
 /// Makes a connected pair.
 pub(crate) fn pair() -> (PipeEnd, PipeEnd) {

@@ -2,36 +2,41 @@
 //! sandbox; everything they may do to the network goes through it.
 
 use std::fmt;
+use std::io;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::sync::Arc;
-use std::task::{Context, Poll, ready};
+use std::task::{Context, Poll};
 
-use coracle_util::budget::{Budget, Reservation, Resource};
+use bytes::Bytes;
+use coracle_ipc::Channel;
+use coracle_util::budget::Budget;
 use futures::future::BoxFuture;
-use tokio::sync::mpsc;
 
-use crate::drain::Inbound;
+use self::Side::{Local, Remote};
+use crate::datagram::Datagram;
 use crate::error::Error;
-use crate::fabric::{Config, DatagramSocket, Fabric};
+use crate::fabric::{Config, Fabric, LocalDatagramSocket};
 use crate::filter::{DestinationFilter, check_destination};
+use crate::local_net::{LocalListener, LocalNet, LocalPort};
 use crate::peer::Peer;
 use crate::pod::{AttachSpec, Pod};
-use crate::port_owners::HostListener;
-use crate::ports::{BACKLOG_DEFAULT, PortLease};
-use crate::socket_table::SocketTable;
-use crate::stream::{Stream, reserve_socket};
+use crate::ports::BACKLOG_DEFAULT;
+use crate::remote::{self, RemoteDatagramSocket, RemoteListener, RemoteNet, RemotePort};
+use crate::socket_table::{SocketTable, Source};
+use crate::stream::Stream;
 use crate::traffic::Traffic;
 
-/// Retries when the ephemeral port chosen for a `hostNetwork` pod is already in use on the host.
-const HOST_BIND_RETRIES_MAX: usize = 16;
+/// An object in the node's process, or its proxy in a worker.
+#[derive(Debug, Clone)]
+enum Side<L, R> {
+    Local(L),
+    Remote(R),
+}
 
 /// One sandbox's handle to the network. Clones refer to the same sandbox.
 #[derive(Clone)]
 pub struct PodNet {
-    fabric: Fabric,
-    pod: Arc<Pod>,
-    traffic: Option<Arc<Traffic>>,
-    inbound: Option<Arc<Inbound>>,
+    side: Side<LocalNet, Arc<RemoteNet>>,
     filter: Option<DestinationFilter>,
 }
 
@@ -49,19 +54,56 @@ impl Fabric {
 
 impl PodNet {
     pub(crate) fn new(fabric: Fabric, pod: Arc<Pod>) -> Self {
-        Self { fabric, pod, traffic: None, inbound: None, filter: None }
+        Self { side: Local(LocalNet { fabric, pod, traffic: None, inbound: None }), filter: None }
+    }
+
+    /// A worker's handle to the network of the container that the node [serves](Self::serve) on `channel`. Buffers in
+    /// this process are charged to `budget`.
+    ///
+    /// Synchronous operations block until the node responds, and so does dropping a bound socket. Once the node stops
+    /// serving, operations fail with [`Error::Detached`]. Methods that configure or detach the pod have no effect.
+    pub fn remote(channel: Channel, ip: IpAddr, budget: Budget) -> Self {
+        Self { side: Remote(Arc::new(RemoteNet::new(channel, ip, budget))), filter: None }
+    }
+
+    /// Lets an untrusted worker use this handle, until it closes `channel`.
+    ///
+    /// Dropping the future frees the worker's ports. Its connections get a limited time to deliver their output.
+    ///
+    /// # Errors
+    /// A [violation](coracle_ipc::is_violation), or if this handle is remote or restricted.
+    pub fn serve(self, channel: Channel) -> BoxFuture<'static, io::Result<()>> {
+        match self {
+            Self { side: Local(net), filter: None } => Box::pin(remote::serve(net, channel)),
+            _ => Box::pin(async { Err(io::Error::other("cannot serve a remote or restricted pod network")) }),
+        }
     }
 
     /// Counts the bytes of all sockets created from this handle in `traffic`.
     #[must_use]
-    pub fn with_traffic_counter(self, traffic: Arc<Traffic>) -> Self {
-        Self { traffic: Some(traffic), ..self }
+    pub fn with_traffic_counter(mut self, traffic: Arc<Traffic>) -> Self {
+        if let Local(net) = &mut self.side {
+            net.traffic = Some(traffic);
+        }
+        self
     }
 
-    /// Lets `inbound` drain the listeners that are created from this handle.
+    /// A handle for one container, whose listeners are [drained](Self::drain) together.
     #[must_use]
-    pub fn with_inbound(self, inbound: Arc<Inbound>) -> Self {
-        Self { inbound: Some(inbound), ..self }
+    pub fn for_container(mut self) -> Self {
+        if let Local(net) = &mut self.side {
+            net.inbound = Some(Arc::default());
+        }
+        self
+    }
+
+    /// Stops accepting connections to the container, and waits until all are closed. Returns immediately if there
+    /// were none recently.
+    pub async fn drain(&self) {
+        match &self.side {
+            Local(net) => net.drain().await,
+            Remote(net) => Box::pin(net.drain()).await,
+        }
     }
 
     /// Lets sockets that are created from this handle send only to the destinations that `filter` accepts. They cannot
@@ -72,21 +114,27 @@ impl PodNet {
     }
 
     /// Waits until connections have stopped arriving at the listeners of a container that is being stopped. Unlike
-    /// [`Inbound::drain`], this refuses none.
+    /// [`PodNet::drain`], this refuses none.
     pub async fn wait_until_unrouted(&self) {
-        if let Some(inbound) = &self.inbound {
-            inbound.wait_until_unrouted().await;
+        match &self.side {
+            Local(net) => net.wait_until_unrouted().await,
+            Remote(net) => Box::pin(net.wait_until_unrouted()).await,
         }
     }
 
     /// Who opened a connection that the pod has accepted.
     pub fn peer(&self, stream: &Stream) -> Peer {
-        self.fabric.identify(stream.peer_addr())
+        match &self.side {
+            Local(net) => net.fabric.identify(stream.peer_addr()),
+            Remote(_) => stream.relayed_peer(),
+        }
     }
 
     /// Charges the pod's sockets and their buffers to `budget`. Only the first call has an effect.
     pub fn set_budget(&self, budget: Budget) {
-        let _ = self.pod.budget.set(budget);
+        if let Local(net) = &self.side {
+            let _ = net.pod.budget.set(budget);
+        }
     }
 
     /// A handle for a guest without networking: it can neither listen nor connect.
@@ -103,17 +151,26 @@ impl PodNet {
 
     /// The pod's address.
     pub fn ip(&self) -> IpAddr {
-        self.pod.ip
+        match &self.side {
+            Local(net) => net.pod.ip,
+            Remote(net) => net.ip,
+        }
     }
 
     /// A view of the pod's listening sockets.
     pub fn socket_table(&self) -> SocketTable {
-        SocketTable(Arc::downgrade(&self.pod))
+        match &self.side {
+            Local(net) => net.socket_table(),
+            Remote(net) => SocketTable(Some(Source::Remote(Arc::downgrade(net)))),
+        }
     }
 
-    /// The pod's host name, which [`PodNet::lookup`] resolves to its address.
+    /// The pod's host name, which [`PodNet::lookup`] resolves to its address. Empty in a worker.
     pub fn hostname(&self) -> &str {
-        &self.pod.spec.hostname
+        match &self.side {
+            Local(net) => &net.pod.spec.hostname,
+            Remote(_) => "",
+        }
     }
 
     /// Reserves a port at one of the pod's own addresses (its IP, any loopback address, or
@@ -124,11 +181,11 @@ impl PodNet {
     /// [`Error::AddressInUse`], [`Error::AddressNotAvailable`], [`Error::PortsExhausted`],
     /// [`Error::Detached`].
     pub fn bind(&self, address: IpAddr, port: u16) -> Result<BoundSocket, Error> {
-        if !self.pod.is_own_address(address) {
-            return Err(Error::AddressNotAvailable(address));
-        }
-        let lease = self.pod.ports.bind(address, port)?;
-        Ok(BoundSocket { net: self.clone(), lease })
+        let side = match &self.side {
+            Local(net) => Local(net.bind(address, port)?),
+            Remote(net) => Remote(net.bind(address, port)?),
+        };
+        Ok(BoundSocket { side, filter: self.filter.clone() })
     }
 
     /// Binds a UDP socket at one of the pod's own addresses; see [`PodNet::bind`].
@@ -136,28 +193,20 @@ impl PodNet {
     /// # Errors
     /// As [`PodNet::bind`]; [`Error::HostPort`] if a `hostNetwork` pod's port is in use on the host.
     pub fn bind_datagrams(&self, address: IpAddr, port: u16) -> Result<DatagramSocket, Error> {
-        if !self.pod.is_own_address(address) {
-            return Err(Error::AddressNotAvailable(address));
-        }
-        let open = || {
-            let lease = self.pod.datagram_ports.bind(address, port)?;
-            DatagramSocket::new(self.fabric.clone(), Arc::clone(&self.pod), lease, self.traffic.clone())
-                .map(|socket| socket.restricted_to(self.filter.clone()))
+        let side = match &self.side {
+            Local(net) => Local(net.bind_datagrams(address, port)?),
+            Remote(net) => Remote(net.bind_datagrams(address, port)?),
         };
-        let mut opened = open();
-        for _ in 0..HOST_BIND_RETRIES_MAX {
-            if port != 0 || !matches!(opened, Err(Error::HostPort { .. })) {
-                break;
-            }
-            opened = open();
-        }
-        opened
+        Ok(DatagramSocket { side, filter: self.filter.clone() })
     }
 
     /// Waits up to a few seconds for the pod's NetworkPolicies to be known. Call this before sending
     /// datagrams: until then, a new pod's are dropped.
     pub async fn wait_for_policies(&self) {
-        self.fabric.wait_for_policies(&self.pod).await;
+        match &self.side {
+            Local(net) => net.fabric.wait_for_policies(&net.pod).await,
+            Remote(net) => Box::pin(net.wait_for_policies()).await,
+        }
     }
 
     /// Listens at `address`, or where it is `None` at every address of the pod's family,
@@ -166,7 +215,7 @@ impl PodNet {
     /// # Errors
     /// As [`PodNet::bind`].
     pub fn listen(&self, address: Option<IpAddr>, port: u16) -> Result<Listener, Error> {
-        let wildcard = match self.pod.ip {
+        let wildcard = match self.ip() {
             IpAddr::V4(_) => IpAddr::V4(Ipv4Addr::UNSPECIFIED),
             IpAddr::V6(_) => IpAddr::V6(Ipv6Addr::UNSPECIFIED),
         };
@@ -179,19 +228,11 @@ impl PodNet {
     /// [`Error::ConnectionRefused`], [`Error::TimedOut`], [`Error::Unreachable`],
     /// [`Error::AccessDenied`], [`Error::PortsExhausted`], [`Error::Detached`].
     pub async fn connect(&self, to: SocketAddr) -> Result<Stream, Error> {
-        self.connect_from(to, None).await
-    }
-
-    async fn connect_from(
-        &self,
-        to: SocketAddr,
-        lease: Option<PortLease<Box<Stream>>>,
-    ) -> Result<Stream, Error> {
         check_destination(self.filter.as_ref(), "tcp", to)?;
-        let budget = self.pod.budget();
-        let (buffers, descriptor) = (reserve_socket(&budget)?, budget.reserve(Resource::Descriptors, 1)?);
-        let stream = self.fabric.connect_from(&self.pod, to, lease).await?;
-        Ok(stream.with_charge(buffers, Some(descriptor)).with_traffic_counter(self.traffic.as_ref()))
+        match &self.side {
+            Local(net) => net.connect_from(to, None).await,
+            Remote(net) => Box::pin(net.connect(to)).await,
+        }
     }
 
     /// Resolves a name as this pod's resolver would: addresses as text, `localhost`, the
@@ -200,33 +241,44 @@ impl PodNet {
     /// # Errors
     /// [`Error::NameNotFound`], [`Error::LookupTimedOut`], [`Error::Detached`].
     pub fn lookup<'a>(&'a self, name: &'a str) -> BoxFuture<'a, Result<Vec<IpAddr>, Error>> {
-        Box::pin(async move { self.fabric.lookup_from(&self.pod, name).await })
+        match &self.side {
+            Local(net) => Box::pin(net.fabric.lookup_from(&net.pod, name)),
+            Remote(net) => Box::pin(net.lookup(name)),
+        }
     }
 
     /// Detaches the pod: its address is released, listeners close, and further binds and connects fail.
     /// Established streams live until their owners drop them.
     pub fn detach(&self) {
-        self.fabric.detach(&self.pod);
+        if let Local(net) = &self.side {
+            net.fabric.detach(&net.pod);
+        }
     }
 }
 
 impl fmt::Debug for PodNet {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "PodNet({} {})", self.pod.spec.sandbox_id, self.pod.ip)
+        match &self.side {
+            Local(net) => net.fmt(f),
+            Remote(net) => write!(f, "PodNet(remote {})", net.ip),
+        }
     }
 }
 
 /// A bound port that neither listens nor is connected yet.
 #[derive(Debug)]
 pub struct BoundSocket {
-    net: PodNet,
-    lease: PortLease<Box<Stream>>,
+    side: Side<LocalPort, RemotePort>,
+    filter: Option<DestinationFilter>,
 }
 
 impl BoundSocket {
     /// The bound address, with the port that was chosen.
     pub fn local_addr(&self) -> SocketAddr {
-        (self.lease.address(), self.lease.port()).into()
+        match &self.side {
+            Local(socket) => socket.local_addr(),
+            Remote(socket) => socket.local_addr(),
+        }
     }
 
     /// Starts listening; `backlog` is kept within 1 and [`crate::BACKLOG_MAX`].
@@ -234,18 +286,17 @@ impl BoundSocket {
     /// # Errors
     /// [`Error::Detached`]; [`Error::HostPort`] if a `hostNetwork` pod's port is in use on the host.
     pub fn listen(self, backlog: usize) -> Result<Listener, Error> {
-        if self.net.filter.is_some() {
+        if self.filter.is_some() {
             return Err(Error::AccessDenied {
                 to: self.local_addr(),
-                reason: "the application may not listen",
+                reason: "the application may not listen".into(),
             });
         }
-        let charge = reserve_socket(&self.net.pod.budget())?;
-        let queue = self.lease.listen(backlog, self.net.inbound.clone())?;
-        let PodNet { fabric, pod, traffic, inbound, .. } = self.net;
-        let listening = SocketAddr::new(self.lease.address(), self.lease.port());
-        let host_port = pod.spec.host_network.then(|| fabric.listen_on_host(&pod, listening)).transpose()?;
-        Ok(Listener { queue, lease: self.lease, traffic, inbound, charge, _host_port: host_port })
+        let side = match self.side {
+            Local(port) => Local(port.listen(backlog)?),
+            Remote(port) => Remote(port.listen(backlog)?),
+        };
+        Ok(Listener { side })
     }
 
     /// Connects from this port.
@@ -253,27 +304,27 @@ impl BoundSocket {
     /// # Errors
     /// As [`PodNet::connect`].
     pub async fn connect(self, to: SocketAddr) -> Result<Stream, Error> {
-        let Self { net, lease } = self;
-        net.connect_from(to, Some(lease)).await
+        check_destination(self.filter.as_ref(), "tcp", to)?;
+        match self.side {
+            Local(port) => port.connect(to).await,
+            Remote(port) => Box::pin(port.connect(to)).await,
+        }
     }
 }
 
 /// A listening port of a pod. Dropping it resets the connections that were not accepted.
 #[derive(Debug)]
 pub struct Listener {
-    queue: mpsc::Receiver<Box<Stream>>,
-    lease: PortLease<Box<Stream>>,
-    traffic: Option<Arc<Traffic>>,
-    inbound: Option<Arc<Inbound>>,
-    charge: Reservation,
-    /// Keeps the port open on the host for a `hostNetwork` pod.
-    _host_port: Option<Box<HostListener>>,
+    side: Side<LocalListener, RemoteListener>,
 }
 
 impl Listener {
     /// The listening address.
     pub fn local_addr(&self) -> SocketAddr {
-        (self.lease.address(), self.lease.port()).into()
+        match &self.side {
+            Local(socket) => socket.local_addr(),
+            Remote(socket) => socket.local_addr(),
+        }
     }
 
     /// The next connection. Cancel safe.
@@ -286,17 +337,55 @@ impl Listener {
 
     /// Polls for the next connection.
     pub fn poll_accept(&mut self, cx: &mut Context<'_>) -> Poll<Result<Stream, Error>> {
-        loop {
-            let next = ready!(self.queue.poll_recv(cx)).ok_or(Error::Detached)?;
-            self.inbound.iter().for_each(|inbound| inbound.set_serving());
-            // A socket that exceeds the budget or cannot be registered is closed; its client can retry.
-            if let (Ok(buffers), Ok(stream)) =
-                (reserve_socket(self.charge.budget()), next.into_current_runtime())
-            {
-                return Poll::Ready(Ok(stream
-                    .with_charge(buffers, None)
-                    .with_traffic_counter(self.traffic.as_ref())));
-            }
+        match &mut self.side {
+            Local(listener) => listener.poll_accept(cx),
+            Remote(listener) => listener.poll_accept(cx),
+        }
+    }
+}
+
+/// A bound UDP socket of a pod. Dropping it frees its port.
+#[derive(Debug)]
+pub struct DatagramSocket {
+    side: Side<LocalDatagramSocket, RemoteDatagramSocket>,
+    filter: Option<DestinationFilter>,
+}
+
+impl DatagramSocket {
+    /// The bound address, with the port that was chosen.
+    pub fn local_addr(&self) -> SocketAddr {
+        match &self.side {
+            Local(socket) => socket.local_addr(),
+            Remote(socket) => socket.local_addr(),
+        }
+    }
+
+    /// Sends a datagram; it may be lost.
+    ///
+    /// # Errors
+    /// [`Error::ConnectionRefused`] if there is no receiver, [`Error::Unreachable`], [`Error::AccessDenied`],
+    /// [`Error::Detached`].
+    pub fn send(&mut self, bytes: Bytes, to: SocketAddr) -> Result<(), Error> {
+        check_destination(self.filter.as_ref(), "udp", to)?;
+        match &mut self.side {
+            Local(socket) => socket.send(bytes, to),
+            Remote(socket) => socket.send(bytes, to),
+        }
+    }
+
+    /// The next datagram. Cancel safe.
+    ///
+    /// # Errors
+    /// [`Error::Detached`] once the pod is detached.
+    pub async fn receive(&mut self) -> Result<Datagram, Error> {
+        std::future::poll_fn(|cx| self.poll_receive(cx)).await
+    }
+
+    /// Polls for the next datagram.
+    pub fn poll_receive(&mut self, cx: &mut Context<'_>) -> Poll<Result<Datagram, Error>> {
+        match &mut self.side {
+            Local(socket) => socket.poll_receive(cx),
+            Remote(socket) => socket.poll_receive(cx),
         }
     }
 }

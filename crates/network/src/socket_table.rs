@@ -4,24 +4,39 @@ use std::net::SocketAddr;
 use std::sync::Weak;
 
 use crate::pod::Pod;
+use crate::remote::RemoteNet;
 
 /// Maximum addresses listed per protocol, since a guest can request the list repeatedly. Others are omitted.
 const LISTED_MAX: usize = 1024;
 
 /// Lists where the containers of one pod listen. It does not keep the pod alive, and is empty by default.
 #[derive(Debug, Clone, Default)]
-pub struct SocketTable(pub(crate) Weak<Pod>);
+pub struct SocketTable(pub(crate) Option<Source>);
+
+#[derive(Debug, Clone)]
+pub(crate) enum Source {
+    Local(Weak<Pod>),
+    Remote(Weak<RemoteNet>),
+}
 
 impl SocketTable {
     /// The addresses of TCP listeners, in order.
     #[must_use]
     pub fn tcp(&self) -> Vec<SocketAddr> {
-        self.0.upgrade().map(|pod| pod.ports.listening(LISTED_MAX)).unwrap_or_default()
+        self.list(false).unwrap_or_default()
     }
 
     /// The addresses of bound UDP sockets, in order.
     #[must_use]
     pub fn udp(&self) -> Vec<SocketAddr> {
-        self.0.upgrade().map(|pod| pod.datagram_ports.listening(LISTED_MAX)).unwrap_or_default()
+        self.list(true).unwrap_or_default()
+    }
+
+    pub(crate) fn list(&self, is_udp: bool) -> Option<Vec<SocketAddr>> {
+        match self.0.as_ref()? {
+            Source::Local(pod) if is_udp => Some(pod.upgrade()?.datagram_ports.listening(LISTED_MAX)),
+            Source::Local(pod) => Some(pod.upgrade()?.ports.listening(LISTED_MAX)),
+            Source::Remote(net) => net.upgrade()?.list_sockets(is_udp).ok(),
+        }
     }
 }

@@ -1,5 +1,5 @@
-//! A connected stream as seen by a guest, a probe or a node port: an in-memory pipe, or a host socket for
-//! traffic that leaves the cluster. Its addresses are always the fabric's, never the host's.
+//! A connected stream as seen by a guest, a probe or a node port: an in-memory pipe, a worker's socket pair, or a host
+//! socket for traffic that leaves the cluster. Its addresses are always the fabric's, never the host's.
 
 use std::fmt;
 use std::io::{self, IoSlice};
@@ -15,8 +15,10 @@ use tokio::net::TcpStream;
 
 use crate::drain::Accepted;
 use crate::load::ConnectionGuard;
+use crate::peer::Peer;
 use crate::pipe::PipeEnd;
 use crate::ports::PortLease;
+use crate::socket_pair::WorkerEnd;
 use crate::traffic::Traffic;
 
 /// What an idle socket is charged, in bytes.
@@ -56,6 +58,8 @@ pub(crate) enum Io {
     },
     /// A connection from the host network.
     Inbound(Socket),
+    /// A connection that the node relays to this worker, and who opened it.
+    Relayed(WorkerEnd, Peer),
 }
 
 impl Stream {
@@ -106,6 +110,21 @@ impl Stream {
         self
     }
 
+    /// Separates the source port from the stream.
+    pub(crate) fn take_lease(&mut self) -> Option<PortLease<Box<Self>>> {
+        self._lease.take()
+    }
+
+    /// Stops counting as an open connection, and frees the source port.
+    pub(crate) fn release_guards(&mut self) {
+        (self._lease, self._load, self._accepted) = (None, None, None);
+    }
+
+    /// Who opened a relayed connection, according to the node.
+    pub(crate) fn relayed_peer(&self) -> Peer {
+        if let Io::Relayed(_, peer) = self.io { peer } else { Peer::Other }
+    }
+
     /// Re-registers a host socket with the current Tokio runtime, to avoid cross-thread wake-ups.
     ///
     /// # Errors
@@ -131,6 +150,7 @@ impl Stream {
     pub fn abort(self) {
         match self.io {
             Io::Pipe(end) => end.abort(),
+            Io::Relayed(end, _) => end.abort(),
             // If these fail, the peer gets a graceful close instead.
             Io::Host(ref socket) | Io::Api { ref socket, .. } => _ = socket.set_zero_linger(),
             Io::Inbound(socket) => _ = socket.with_stream(TcpStream::set_zero_linger),
@@ -150,6 +170,7 @@ impl AsyncRead for Stream {
         let before = buf.filled().len();
         let polled = match &mut this.io {
             Io::Pipe(end) => end.poll_read(cx, buf),
+            Io::Relayed(end, _) => end.poll_read(cx, buf),
             Io::Host(socket) | Io::Api { socket, .. } => Pin::new(socket).poll_read(cx, buf),
             Io::Inbound(socket) => Pin::new(socket).poll_read(cx, buf),
         };
@@ -173,6 +194,7 @@ impl AsyncWrite for Stream {
         let this = self.get_mut();
         let polled = match (&mut this.io, parts) {
             (Io::Pipe(end), _) => end.poll_write(cx, parts),
+            (Io::Relayed(end, _), _) => end.poll_write(cx, parts),
             (Io::Host(socket) | Io::Api { socket, .. }, [only]) => Pin::new(socket).poll_write(cx, only),
             (Io::Inbound(socket), [only]) => Pin::new(socket).poll_write(cx, only),
             (Io::Host(socket) | Io::Api { socket, .. }, _) => Pin::new(socket).poll_write_vectored(cx, parts),
@@ -190,7 +212,7 @@ impl AsyncWrite for Stream {
 
     fn poll_flush(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         match &mut self.get_mut().io {
-            Io::Pipe(_) => Poll::Ready(Ok(())),
+            Io::Pipe(_) | Io::Relayed(..) => Poll::Ready(Ok(())),
             Io::Host(socket) | Io::Api { socket, .. } => Pin::new(socket).poll_flush(cx),
             Io::Inbound(socket) => Pin::new(socket).poll_flush(cx),
         }
@@ -199,6 +221,10 @@ impl AsyncWrite for Stream {
     fn poll_shutdown(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         match &mut self.get_mut().io {
             Io::Pipe(end) => {
+                end.close_write();
+                Poll::Ready(Ok(()))
+            }
+            Io::Relayed(end, _) => {
                 end.close_write();
                 Poll::Ready(Ok(()))
             }

@@ -54,7 +54,7 @@ const ALLOWED: &[(&str, &[&str])] = &[
         ],
     ),
     ("coracle-console", &["coracle-http-client", "coracle-api", "coracle-pki", "coracle-store"]),
-    ("coracle-network", &["coracle-cri", "coracle-pki", "coracle-uplink", "coracle-util"]),
+    ("coracle-network", &["coracle-cri", "coracle-ipc", "coracle-pki", "coracle-uplink", "coracle-util"]),
     (
         "coracle-client",
         &[

@@ -303,7 +303,7 @@ impl Fabric {
             {
                 return Err(Error::AccessDenied {
                     to,
-                    reason: "the node does not list this port in --expose-host-ports",
+                    reason: "the node does not list this port in --expose-host-ports".into(),
                 });
             }
             return self.connect_host((Ipv4Addr::LOCALHOST, to.port()).into(), to).await;

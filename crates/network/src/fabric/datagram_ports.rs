@@ -15,7 +15,7 @@ use tokio::net::UdpSocket;
 use tokio::sync::mpsc::{self, Receiver, Sender};
 use tokio_util::sync::DropGuard;
 
-use super::datagram_socket::{DatagramSocket, ERROR_BACKOFF, bind_host_socket};
+use super::datagram_socket::{ERROR_BACKOFF, LocalDatagramSocket, bind_host_socket};
 use super::node_ports::ForwardTarget;
 use super::{Fabric, Inner};
 use crate::conntrack::UDP_FLOW_TIMEOUT;
@@ -100,7 +100,7 @@ struct UdpSession {
     fabric: Fabric,
     target: ForwardTarget,
     /// The node's socket, toward the pod.
-    pod_socket: DatagramSocket,
+    pod_socket: LocalDatagramSocket,
     /// The host's socket, toward the client.
     client_socket: Arc<UdpSocket>,
     client: SocketAddr,

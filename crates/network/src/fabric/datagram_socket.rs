@@ -25,7 +25,6 @@ use super::{Fabric, Originator};
 use crate::conntrack::UDP_FLOW_TIMEOUT;
 use crate::datagram::{DATAGRAM_BYTES_MAX, Datagram};
 use crate::error::Error;
-use crate::filter::{DestinationFilter, check_destination};
 use crate::pod::Pod;
 use crate::ports::PortLease;
 use crate::service::Origin;
@@ -46,7 +45,7 @@ pub(crate) const ERROR_BACKOFF: Duration = Duration::from_millis(10);
 
 /// A bound socket of a pod. Dropping it frees its port.
 #[derive(Debug)]
-pub struct DatagramSocket {
+pub(crate) struct LocalDatagramSocket {
     fabric: Fabric,
     pod: Arc<Pod>,
     lease: PortLease<Datagram>,
@@ -55,11 +54,10 @@ pub struct DatagramSocket {
     services: LruCache<SocketAddr, (SocketAddr, Instant)>,
     host: Option<HostSocket>,
     traffic: Option<Arc<Traffic>>,
-    filter: Option<DestinationFilter>,
     _charge: Reservation,
 }
 
-impl DatagramSocket {
+impl LocalDatagramSocket {
     /// Creates a socket on a bound port. For a `hostNetwork` pod it also binds the port on the host.
     pub(crate) fn new(
         fabric: Fabric,
@@ -76,36 +74,16 @@ impl DatagramSocket {
         } else {
             None
         };
-        Ok(Self {
-            fabric,
-            pod,
-            lease,
-            queue,
-            services: lru::new(PEERS_MAX),
-            host,
-            traffic,
-            filter: None,
-            _charge,
-        })
-    }
-
-    pub(crate) fn restricted_to(mut self, filter: Option<DestinationFilter>) -> Self {
-        self.filter = filter;
-        self
+        Ok(Self { fabric, pod, lease, queue, services: lru::new(PEERS_MAX), host, traffic, _charge })
     }
 
     /// The bound address, with the port that was chosen.
-    pub fn local_addr(&self) -> SocketAddr {
+    pub(crate) fn local_addr(&self) -> SocketAddr {
         (self.lease.address(), self.lease.port()).into()
     }
 
     /// Sends a datagram; it may be lost.
-    ///
-    /// # Errors
-    /// [`Error::ConnectionRefused`] if there is no receiver, [`Error::Unreachable`], [`Error::AccessDenied`],
-    /// [`Error::Detached`].
-    pub fn send(&mut self, bytes: Bytes, to: SocketAddr) -> Result<(), Error> {
-        check_destination(self.filter.as_ref(), "udp", to)?;
+    pub(crate) fn send(&mut self, bytes: Bytes, to: SocketAddr) -> Result<(), Error> {
         let length = bytes.len();
         self.dispatch(bytes, to)?;
         if let Some(traffic) = &self.traffic {
@@ -243,7 +221,7 @@ impl DatagramSocket {
     }
 
     /// Polls for the next datagram.
-    pub fn poll_receive(&mut self, cx: &mut Context<'_>) -> Poll<Result<Datagram, Error>> {
+    pub(crate) fn poll_receive(&mut self, cx: &mut Context<'_>) -> Poll<Result<Datagram, Error>> {
         let datagram = ready!(self.poll_next(cx))?;
         if let Some(traffic) = &self.traffic {
             traffic.add_received(datagram.bytes.len());
@@ -264,10 +242,7 @@ impl DatagramSocket {
     }
 
     /// The next datagram. Cancel safe.
-    ///
-    /// # Errors
-    /// [`Error::Detached`] once the pod is detached.
-    pub async fn receive(&mut self) -> Result<Datagram, Error> {
+    pub(crate) async fn receive(&mut self) -> Result<Datagram, Error> {
         std::future::poll_fn(|cx| self.poll_receive(cx)).await
     }
 }
@@ -356,8 +331,10 @@ mod tests {
 
     #[tokio::test]
     async fn accepts_external_datagrams_only_from_contacted_peers() {
-        let (_, pod) = node_and_pod();
-        let mut socket = pod.bind_datagrams(pod.ip(), 0).unwrap();
+        let (fabric, pod) = node_and_pod();
+        let pod = fabric.local_pod(pod.ip()).unwrap();
+        let lease = pod.datagram_ports.bind(pod.ip, 0).unwrap();
+        let mut socket = LocalDatagramSocket::new(fabric, pod, lease, None).unwrap();
         let [friend, stranger] = [(), ()].map(|()| std::net::UdpSocket::bind("127.0.0.1:0").unwrap());
         let to = friend.local_addr().unwrap();
         assert!(

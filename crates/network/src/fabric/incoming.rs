@@ -95,7 +95,7 @@ fn destination_pod(fabric: &Fabric, peer: &Identity, header: &Header) -> Result<
     let Header { source, destination: to, client } = *header;
     let routes = fabric.routes();
     if !peer.is_known_node(&routes) {
-        return Err(Error::AccessDenied { to, reason: "the peer is not a node in this cluster" });
+        return Err(Error::AccessDenied { to, reason: "the peer is not a node in this cluster".into() });
     }
     let is_spoofed = |address: IpAddr| {
         let owner = routes.node_by_pod_ip(&address);
@@ -105,7 +105,10 @@ fn destination_pod(fabric: &Fabric, peer: &Identity, header: &Header) -> Result<
     let is_localhost =
         [IpAddr::V4(Ipv4Addr::LOCALHOST), IpAddr::V6(Ipv6Addr::LOCALHOST)].contains(&source.ip());
     if is_localhost || is_spoofed(source.ip()) || client.is_some_and(is_spoofed) {
-        return Err(Error::AccessDenied { to, reason: "the source address does not belong to the peer" });
+        return Err(Error::AccessDenied {
+            to,
+            reason: "the source address does not belong to the peer".into(),
+        });
     }
     fabric
         .local_pod(to.ip())

@@ -228,7 +228,7 @@ impl Tunnels {
             Verdict::TimedOut => Err(Error::TimedOut(to)),
             Verdict::Unreachable => Err(unreachable(format!("no such pod on node {}", node.name))),
             Verdict::Denied => {
-                Err(Error::AccessDenied { to, reason: "the remote node rejected the source address" })
+                Err(Error::AccessDenied { to, reason: "the remote node rejected the source address".into() })
             }
         }
     }

@@ -8,5 +8,7 @@ mod load_balancers;
 mod local;
 mod names;
 mod policies;
+#[cfg(target_os = "linux")]
+mod remote;
 mod services;
 mod tunnel;

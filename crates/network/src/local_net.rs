@@ -1,0 +1,154 @@
+//! A pod's sockets in the node's process. [`crate::PodNet`] documents the operations.
+
+use std::fmt;
+use std::net::{IpAddr, SocketAddr};
+use std::sync::Arc;
+use std::task::{Context, Poll, ready};
+
+use coracle_util::budget::{Reservation, Resource};
+use tokio::sync::mpsc;
+
+use crate::drain::Inbound;
+use crate::error::Error;
+use crate::fabric::{Fabric, LocalDatagramSocket};
+use crate::pod::Pod;
+use crate::port_owners::HostListener;
+use crate::ports::PortLease;
+use crate::socket_table::{SocketTable, Source};
+use crate::stream::{Stream, reserve_socket};
+use crate::traffic::Traffic;
+
+/// Retries when the ephemeral port chosen for a `hostNetwork` pod is already in use on the host.
+const HOST_BIND_RETRIES_MAX: usize = 16;
+
+#[derive(Clone)]
+pub(crate) struct LocalNet {
+    pub(crate) fabric: Fabric,
+    pub(crate) pod: Arc<Pod>,
+    pub(crate) traffic: Option<Arc<Traffic>>,
+    pub(crate) inbound: Option<Arc<Inbound>>,
+}
+
+impl LocalNet {
+    pub(crate) async fn drain(&self) {
+        if let Some(inbound) = &self.inbound {
+            inbound.drain().await;
+        }
+    }
+
+    pub(crate) async fn wait_until_unrouted(&self) {
+        if let Some(inbound) = &self.inbound {
+            inbound.wait_until_unrouted().await;
+        }
+    }
+
+    pub(crate) fn socket_table(&self) -> SocketTable {
+        SocketTable(Some(Source::Local(Arc::downgrade(&self.pod))))
+    }
+
+    pub(crate) fn bind(&self, address: IpAddr, port: u16) -> Result<LocalPort, Error> {
+        if !self.pod.is_own_address(address) {
+            return Err(Error::AddressNotAvailable(address));
+        }
+        let lease = self.pod.ports.bind(address, port)?;
+        Ok(LocalPort { net: self.clone(), lease })
+    }
+
+    pub(crate) fn bind_datagrams(&self, address: IpAddr, port: u16) -> Result<LocalDatagramSocket, Error> {
+        if !self.pod.is_own_address(address) {
+            return Err(Error::AddressNotAvailable(address));
+        }
+        let open = || {
+            let lease = self.pod.datagram_ports.bind(address, port)?;
+            LocalDatagramSocket::new(self.fabric.clone(), Arc::clone(&self.pod), lease, self.traffic.clone())
+        };
+        let mut opened = open();
+        for _ in 0..HOST_BIND_RETRIES_MAX {
+            if port != 0 || !matches!(opened, Err(Error::HostPort { .. })) {
+                break;
+            }
+            opened = open();
+        }
+        opened
+    }
+
+    pub(crate) async fn connect_from(
+        &self,
+        to: SocketAddr,
+        lease: Option<PortLease<Box<Stream>>>,
+    ) -> Result<Stream, Error> {
+        let budget = self.pod.budget();
+        let (buffers, descriptor) = (reserve_socket(&budget)?, budget.reserve(Resource::Descriptors, 1)?);
+        let stream = self.fabric.connect_from(&self.pod, to, lease).await?;
+        Ok(stream.with_charge(buffers, Some(descriptor)).with_traffic_counter(self.traffic.as_ref()))
+    }
+}
+
+impl fmt::Debug for LocalNet {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "PodNet({} {})", self.pod.spec.sandbox_id, self.pod.ip)
+    }
+}
+
+#[derive(Debug)]
+pub(crate) struct LocalPort {
+    net: LocalNet,
+    lease: PortLease<Box<Stream>>,
+}
+
+impl LocalPort {
+    pub(crate) fn local_addr(&self) -> SocketAddr {
+        (self.lease.address(), self.lease.port()).into()
+    }
+
+    pub(crate) fn listen(self, backlog: usize) -> Result<LocalListener, Error> {
+        let charge = reserve_socket(&self.net.pod.budget())?;
+        let queue = self.lease.listen(backlog, self.net.inbound.clone())?;
+        let LocalNet { fabric, pod, traffic, inbound } = self.net;
+        let listening = SocketAddr::new(self.lease.address(), self.lease.port());
+        let host_port = pod.spec.host_network.then(|| fabric.listen_on_host(&pod, listening)).transpose()?;
+        Ok(LocalListener { queue, lease: self.lease, traffic, inbound, charge, _host_port: host_port })
+    }
+
+    pub(crate) async fn connect(self, to: SocketAddr) -> Result<Stream, Error> {
+        let Self { net, lease } = self;
+        net.connect_from(to, Some(lease)).await
+    }
+}
+
+#[derive(Debug)]
+pub(crate) struct LocalListener {
+    queue: mpsc::Receiver<Box<Stream>>,
+    lease: PortLease<Box<Stream>>,
+    traffic: Option<Arc<Traffic>>,
+    inbound: Option<Arc<Inbound>>,
+    charge: Reservation,
+    /// Keeps the port open on the host for a `hostNetwork` pod.
+    _host_port: Option<Box<HostListener>>,
+}
+
+impl LocalListener {
+    pub(crate) fn local_addr(&self) -> SocketAddr {
+        (self.lease.address(), self.lease.port()).into()
+    }
+
+    /// Makes accepting no longer imply that the container is serving, for a node that accepts ahead of the guest.
+    pub(crate) fn ahead_of_guest(self) -> Self {
+        Self { inbound: None, ..self }
+    }
+
+    pub(crate) fn poll_accept(&mut self, cx: &mut Context<'_>) -> Poll<Result<Stream, Error>> {
+        loop {
+            let next = ready!(self.queue.poll_recv(cx)).ok_or(Error::Detached)?;
+            self.inbound.iter().for_each(|inbound| inbound.set_serving());
+            // A socket that exceeds the budget or cannot be registered is closed; its client can retry.
+            if let (Ok(buffers), Ok(stream)) =
+                (reserve_socket(self.charge.budget()), next.into_current_runtime())
+            {
+                return Poll::Ready(Ok(stream
+                    .with_charge(buffers, None)
+                    .with_traffic_counter(self.traffic.as_ref())));
+            }
+        }
+    }
+}
