@@ -14,7 +14,7 @@ use tar::{Builder, EntryType, Header};
 use crate::form::{self, Purpose};
 use crate::oci::{DOCUMENT_BYTES_MAX, Document, annotation, digest_of};
 use crate::pull::assemble::assemble;
-use crate::pull::blobs::{Fetcher, open};
+use crate::pull::blobs::Fetcher;
 use crate::pull::{Progress, PullError, Puller, references_to_store};
 use crate::push::{OciImage, PushError};
 use crate::registry::http::Payload;
@@ -154,12 +154,6 @@ impl Puller {
     }
 
     async fn import_image(&self, entry: &Descriptor, name: &Reference) -> Result<ImageInfo, PullError> {
-        let top_digest = digest_of(entry)?;
-        let (mut id, mut body) = (top_digest, self.read_document(&top_digest)?);
-        if let Document::Index(index) = Document::parse(&body)? {
-            id = digest_of(form::select_manifest(&index)?)?;
-            body = self.read_document(&id)?;
-        }
         let progress = Progress::default();
         let fetcher = Fetcher {
             inner: self.inner(),
@@ -169,6 +163,12 @@ impl Puller {
             reusable: Default::default(),
             scope: None,
         };
+        let top_digest = digest_of(entry)?;
+        let (mut id, mut body) = (top_digest, Self::read_document(&fetcher, &top_digest)?);
+        if let Document::Index(index) = Document::parse(&body)? {
+            id = digest_of(form::select_manifest(&index)?)?;
+            body = Self::read_document(&fetcher, &id)?;
+        }
         let image = assemble(&fetcher, body.into(), id, references_to_store(name, top_digest, id)).await?;
         let ingest = self.store().ingest_dir()?;
         for digest in [top_digest, id] {
@@ -177,8 +177,8 @@ impl Puller {
         Ok(image)
     }
 
-    fn read_document(&self, digest: &Digest) -> Result<Vec<u8>, PullError> {
-        let (mut file, path) = open(self.inner(), digest)?;
+    fn read_document(fetcher: &Fetcher<'_>, digest: &Digest) -> Result<Vec<u8>, PullError> {
+        let (mut file, path) = fetcher.open(digest)?;
         let mut bytes = Vec::new();
         let read = Read::by_ref(&mut file).take(DOCUMENT_BYTES_MAX as u64 + 1).read_to_end(&mut bytes);
         read.map_err(DiskError::new("read", &path))?;

@@ -14,6 +14,12 @@ const RESERVED_BYTES_MIN: u64 = 96 << 20;
 /// A namespace may hold this many times what is still free, which is at most four fifths of a resource.
 const NAMESPACE_WEIGHT: u64 = 4;
 
+/// The smallest limit on a pod's network buffers, in bytes. It allows for 1,024 connections under pressure.
+const NETWORK_BYTES_MIN: u64 = 8 << 20;
+
+/// The same where the node relays connections to workers, which takes kernel buffers too.
+const RELAYED_NETWORK_BYTES_MIN: u64 = 32 << 20;
+
 /// What guests can use on this machine.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
 pub struct Capacity {
@@ -53,6 +59,7 @@ pub(crate) struct NodeAccount {
     namespaces: Mutex<HashMap<String, Weak<Budget>>>,
     containers: Arc<Mutex<Vec<Weak<Account>>>>,
     pub(super) instance_starts: Arc<AtomicU64>,
+    pub(super) pod_network_bytes_min: u64,
 }
 
 impl NodeAccount {
@@ -69,7 +76,19 @@ impl NodeAccount {
         }
         let running = Arc::clone(&containers);
         budget.set_reclaimer(Box::new(move |requester, bytes| reclaim(&running.lock(), requester, bytes)));
-        Self { capacity, budget, namespaces: Mutex::default(), containers, instance_starts: Arc::default() }
+        Self {
+            capacity,
+            budget,
+            namespaces: Mutex::default(),
+            containers,
+            instance_starts: Arc::default(),
+            pod_network_bytes_min: NETWORK_BYTES_MIN,
+        }
+    }
+
+    /// The account of a node whose guests run in workers. It pays for their connections and shared code.
+    pub(crate) fn for_workers(capacity: Capacity) -> Self {
+        Self { pod_network_bytes_min: RELAYED_NETWORK_BYTES_MIN, ..Self::new(capacity) }
     }
 
     /// The node's own budget, for what pods share.

@@ -21,9 +21,6 @@ const CPU: &str = "cpu.max";
 const NO_LIMIT: &str = "max";
 /// A pod may hold as much of a resource as is still free, which is at most half.
 const POD_WEIGHT: u64 = 1;
-/// The smallest limit on a pod's network buffers, in bytes. It allows for 1,024 connections under pressure.
-const NETWORK_BYTES_MIN: u64 = 8 << 20;
-
 /// A pod's limits and usage.
 #[derive(Debug, Default)]
 pub(crate) struct PodAccount {
@@ -32,6 +29,7 @@ pub(crate) struct PodAccount {
     _namespace_budget: Arc<Budget>,
     /// The sum of the containers' memory limits when the pod was created, if that is the pod's limit.
     initial_sum: Option<u64>,
+    network_bytes_min: u64,
     pub(crate) cpu: Arc<Quota>,
     pub(crate) threads: ThreadShare,
     /// Shared by the pod's containers, so that the counters survive their restarts.
@@ -74,6 +72,7 @@ impl PodAccount {
             budget,
             namespace: namespace.to_owned(),
             _namespace_budget: parent,
+            network_bytes_min: node.pod_network_bytes_min,
             instance_starts: Arc::clone(&node.instance_starts),
             ..Self::default()
         }
@@ -99,7 +98,7 @@ impl PodAccount {
     fn set_memory_limit(&self, bytes: Option<u64>) {
         self.budget.set_limit(Resource::Memory, bytes);
         self.budget
-            .set_limit(Resource::NetworkBuffers, bytes.map(|bytes| (bytes / 4).max(NETWORK_BYTES_MIN)));
+            .set_limit(Resource::NetworkBuffers, bytes.map(|bytes| (bytes / 4).max(self.network_bytes_min)));
     }
 }
 

@@ -10,6 +10,7 @@ use coracle_ipc::Channel;
 use coracle_network::PodNet;
 use coracle_telemetry::ContainerTelemetry;
 use futures::future::BoxFuture;
+use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use serde::Serialize;
 
 use super::node_client;
@@ -39,6 +40,9 @@ pub(crate) fn main() -> wasmtime::Result<()> {
     coracle_file_broker::connect(last_channel(&mut descriptors)?);
     node_client::connect(last_channel(&mut descriptors)?);
 
+    // Linux compares all of a user's descriptors in transit with the sender's limit, so the node's must be higher.
+    let files = getrlimit(Resource::Nofile).current.map(|files| files / 4 * 3);
+    setrlimit(Resource::Nofile, Rlimit { current: files, maximum: files })?;
     // These two read files in /proc and /sys.
     let (engines, instances) = Engines::new(u32::try_from(init.capacity.instances)?)?;
     let threads = std::thread::available_parallelism().map_or(1, usize::from);

@@ -83,7 +83,7 @@ impl Supervisor {
         let (mut capacity, stop) = (Capacity::detect(SLOTS), CancellationToken::new());
         capacity.instances = capacity.instances.min(capacity.descriptors / DESCRIPTORS_PER_POD);
         let supervisor = Arc::new(Self {
-            account: NodeAccount::new(capacity),
+            account: NodeAccount::for_workers(capacity),
             confinement: Support::detect().level(),
             code: LoadCache::new(capacity.memory_bytes, SharedCode::bytes),
             runtime: runtime.handle().clone(),

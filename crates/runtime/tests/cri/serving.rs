@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
 use coracle_cri::runtime::v1::ContainerState;
-use coracle_network::{AttachSpec, Inbound, Peer, Stream};
+use coracle_network::{AttachSpec, Peer, Stream};
 use futures::future::join_all;
 use hyper_util::rt::{TokioExecutor, TokioIo};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
@@ -172,16 +172,16 @@ async fn unresponsive_http2_connection_is_replaced() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn draining_waits_for_the_listen_backlog() {
-    let (node, inbound) = (Node::start().await, Arc::new(Inbound::default()));
+    let node = Node::start().await;
     let spec = AttachSpec { sandbox_id: "server".to_owned(), ..Default::default() };
-    let server = node.fabric.attach(spec).unwrap().with_inbound(Arc::clone(&inbound));
+    let server = node.fabric.attach(spec).unwrap().for_container();
     let mut listener = server.listen(None, 80).unwrap();
     let _clients =
         [node.fabric.dial(server.ip(), 80).await.unwrap(), node.fabric.dial(server.ip(), 80).await.unwrap()];
     drop(listener.accept().await.unwrap());
-    assert!(tokio::time::timeout(Duration::from_secs(1), inbound.drain()).await.is_err());
+    assert!(tokio::time::timeout(Duration::from_secs(1), server.drain()).await.is_err());
     drop(listener.accept().await.unwrap());
-    inbound.drain().await;
+    server.drain().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
