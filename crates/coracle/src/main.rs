@@ -2,11 +2,11 @@
 
 use std::process::ExitCode;
 
-use coracle::process::logs;
+use coracle::process::{heap, logs};
 use coracle::{cli, commands, terminal};
 
 fn main() -> ExitCode {
-    if let Some(code) = coracle_runtime::run_if_child() {
+    if let Some(code) = coracle_runtime::run_if_child(heap::purge) {
         return code;
     }
     #[cfg(feature = "server")]

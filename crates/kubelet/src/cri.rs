@@ -16,7 +16,6 @@ use coracle_cri::runtime::v1 as cri;
 use coracle_cri::{COMPILING, Channel, REQUESTS_FAILED, Services, TERMINATION_EVENTS_ONLY};
 use coracle_util::fair::Turns;
 use futures::{FutureExt as _, StreamExt as _, stream};
-use tokio::sync::Semaphore;
 use tonic::codegen::BoxStream;
 use tonic::metadata::MetadataValue;
 use tonic::{Code, Request, Response, Status};
@@ -91,7 +90,7 @@ pub(crate) struct Runtime {
     runtime: Arc<coracle_cri::Runtime>,
     images: Arc<coracle_cri::Images>,
     network: Arc<NodeNetworkClient<Channel>>,
-    create_permits: Arc<Semaphore>,
+    creations: Arc<Turns>,
     pulls: Arc<Turns>,
     has_machine: bool,
     /// Holds the containers that image rules simulate.
@@ -105,7 +104,8 @@ impl Runtime {
             runtime: services.runtime,
             images: services.images,
             network: Arc::new(NodeNetworkClient::new(services.network)),
-            create_permits: Arc::new(Semaphore::new(CONCURRENT_CREATES_MAX)),
+            // A namespace whose worker hangs must leave turns for the others.
+            creations: Arc::new(Turns::new(CONCURRENT_CREATES_MAX, CONCURRENT_CREATES_MAX / 2)),
             pulls: Arc::new(Turns::new(CONCURRENT_PULLS_MAX, NAMESPACE_PULLS_MAX)),
             has_machine,
             simulator: None,
@@ -220,8 +220,8 @@ impl Runtime {
         config: cri::PodSandboxConfig,
         runtime_handler: String,
     ) -> Result<String> {
+        let _turn = self.creations.wait(namespace_of(&config)).await;
         let request = cri::RunPodSandboxRequest { config: Some(config), runtime_handler };
-        let _permit = self.create_permits.acquire().await;
         let response = self.runtime.run_pod_sandbox(Request::new(request));
         let reply = self.call("RunPodSandbox", LIFECYCLE_TIMEOUT, response).await?;
         Ok(reply.pod_sandbox_id)
@@ -250,20 +250,20 @@ impl Runtime {
         sandbox_config: cri::PodSandboxConfig,
         is_simulated: bool,
     ) -> Result<String> {
+        let _turn = self.creations.wait(namespace_of(&sandbox_config)).await;
         let request = cri::CreateContainerRequest {
             pod_sandbox_id: sandbox.to_owned(),
             config: Some(config),
             sandbox_config: Some(sandbox_config),
         };
-        let _permit = self.create_permits.acquire().await;
         let response = self.select(is_simulated).create_container(Request::new(request));
         let reply = self.call("CreateContainer", LIFECYCLE_TIMEOUT, response).await?;
         Ok(reply.container_id)
     }
 
-    pub(crate) async fn start_container(&self, id: &str) -> Result<()> {
+    pub(crate) async fn start_container(&self, id: &str, namespace: &str) -> Result<()> {
+        let _turn = self.creations.wait(namespace).await;
         let request = cri::StartContainerRequest { container_id: id.to_owned() };
-        let _permit = self.create_permits.acquire().await;
         self.call("StartContainer", LIFECYCLE_TIMEOUT, self.owner(id).start_container(Request::new(request)))
             .await?;
         Ok(())
@@ -461,6 +461,10 @@ impl Runtime {
         }
         result
     }
+}
+
+fn namespace_of(sandbox: &cri::PodSandboxConfig) -> &str {
+    sandbox.metadata.as_ref().map_or("", |metadata| &metadata.namespace)
 }
 
 fn ignore_not_found<T>(result: Result<T>) -> Result<()> {

@@ -10,18 +10,18 @@ use crate::{compiler, reexec, worker};
 ///
 /// Programs that never call it cannot be their own workers. They compile in-process, and reject modules that would
 /// take too long.
+///
+/// A worker calls `purge_heap` to return free memory to the system, since it is killed for what it retains.
 #[must_use]
-pub fn run_if_child() -> Option<ExitCode> {
-    let main = match std::env::args_os().next().unwrap_or_default().to_str() {
-        Some(compiler::ARG0) => compiler::compile_input,
-        Some(worker::ARG0) => worker::main,
-        _ => {
-            compiler::set_available();
-            return None;
-        }
-    };
+pub fn run_if_child(purge_heap: fn()) -> Option<ExitCode> {
+    let role = std::env::args_os().next().unwrap_or_default();
+    if role != compiler::ARG0 && role != worker::ARG0 {
+        compiler::set_available();
+        return None;
+    }
     reexec::inherit_settings();
-    let Err(error) = main() else { return Some(ExitCode::SUCCESS) };
+    let result = if role == worker::ARG0 { worker::main(purge_heap) } else { compiler::compile_input() };
+    let Err(error) = result else { return Some(ExitCode::SUCCESS) };
     // The parent may have exited.
     let _ = write!(std::io::stderr(), "{error:#}");
     Some(ExitCode::FAILURE)

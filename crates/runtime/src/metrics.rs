@@ -56,6 +56,8 @@ mod tests {
 
     use coracle_metrics::Exposition;
 
+    use coracle_util::budget::Resource;
+
     use super::*;
     use crate::account::{Account, Capacity, PodAccount};
 
@@ -67,7 +69,7 @@ mod tests {
         assert!(container.budget().reserve(Resource::Memory, 101).is_err());
         assert!(container.budget().reserve(Resource::Descriptors, 51).is_err());
         container.add_instance();
-        let text = Exposition::of(&AccountMetrics::of(&node)).encode();
+        let text = Exposition::of(&AccountMetrics::of(&node, &BudgetUsage::of(&node))).encode();
         for line in [
             r#"coracle_runtime_budget_used{resource="memory"} 200"#,
             r#"coracle_runtime_budget_limit{resource="volume_memory"} 500"#,

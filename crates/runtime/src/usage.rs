@@ -14,6 +14,9 @@ const AMOUNT_MAX: u64 = 1 << 44;
 /// Counters since the container started, and current amounts.
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
 pub(crate) struct Usage {
+    /// When the node received it, in nanoseconds since 1970.
+    #[serde(skip)]
+    pub(crate) measured_at: Option<i64>,
     pub(crate) cpu_ns: u64,
     pub(crate) cpu_periods: u64,
     pub(crate) throttled_periods: u64,
@@ -46,6 +49,7 @@ impl Usage {
         let (throttling, mut buckets) = (account.cpu().throttling(), account.requests().buckets());
         let origin = workload.program().map(|program| &program.origin);
         Self {
+            measured_at: None,
             cpu_ns: u64::try_from(account.cpu().used().as_nanos()).unwrap_or(u64::MAX),
             cpu_periods: throttling.periods,
             throttled_periods: throttling.throttled_periods,

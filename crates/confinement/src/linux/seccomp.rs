@@ -61,7 +61,6 @@ const WORKER: &[c_long] = &[
     libc::SYS_dup,
     libc::SYS_fadvise64,
     libc::SYS_fdatasync,
-    libc::SYS_flock,
     libc::SYS_fstat,
     libc::SYS_fstatfs,
     libc::SYS_fsync,

@@ -7,7 +7,7 @@ use std::time::Duration;
 use std::{ptr, thread};
 
 use coracle_confinement::{Profile, Support, confine};
-use rustix::fs::{Dir, FlockOperation, fcntl_lock, flock};
+use rustix::fs::{Dir, FlockOperation, fcntl_lock};
 use rustix::mm::{self, Advice, MapFlags, MprotectFlags, ProtFlags};
 use rustix::process::{Resource, getrlimit};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
@@ -52,7 +52,6 @@ fn worker_uses_open_files_and_maps_code() {
         file.try_clone().unwrap().write_all_at(&[7], 0).unwrap();
         file.sync_all().unwrap();
         assert_eq!(file.metadata().unwrap().len(), 100);
-        flock(&file, FlockOperation::LockExclusive).unwrap();
         fcntl_lock(&file, FlockOperation::NonBlockingLockExclusive).unwrap();
         assert!(Dir::new(dir).unwrap().any(|entry| entry.unwrap().file_name() == c"db"));
         let (bytes, access) = (rustix::param::page_size(), ProtFlags::READ | ProtFlags::WRITE);

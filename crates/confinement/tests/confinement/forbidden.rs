@@ -43,6 +43,7 @@ const ATTEMPTS: &[Attempt] = &[
     ("open with O_PATH", |_| call!(SYS_openat, AT_FDCWD, KEY, O_PATH)),
     ("leave a passed directory", |t| call!(SYS_openat, t.dir, c"..".as_ptr(), O_RDONLY)),
     ("create a file", |t| call!(SYS_openat, t.dir, NEW, O_CREAT | O_WRONLY, 0o600)),
+    ("lock an image against the node", |t| call!(SYS_flock, t.dir, libc::LOCK_EX)),
     ("openat2", |t| call!(SYS_openat2, t.dir, KEY, t.zeros, 24)),
     ("stat", |t| call!(SYS_newfstatat, t.dir, KEY, t.zeros)),
     ("statx", |t| call!(SYS_statx, t.dir, KEY, 0, 0, t.zeros)),

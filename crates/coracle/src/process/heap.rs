@@ -74,7 +74,7 @@ pub async fn purge_after_startup(is_device: bool) {
 
 /// Returns free memory to the OS. A thread can only release its own pages: the caller does so now, and others
 /// at their next [`purge_if_requested`].
-fn purge() {
+pub fn purge() {
     PURGES.fetch_add(1, Ordering::Relaxed);
     purge_if_requested();
 }

@@ -27,13 +27,22 @@ pub(crate) async fn run(config: &Config, runtime: &Runtime, pods: &PodManager) {
     let policy = config.settings.log_rotation;
     loop {
         tokio::time::sleep(PERIOD).await;
+        // The namespaces that were slow to fail in this pass, as when their worker hangs.
+        let mut stalled = std::collections::HashSet::new();
         for entry in pods.all() {
             let observed = entry.observed();
             for record in observed.containers.iter().filter(|record| record.state == ContainerPhase::Running)
             {
+                if stalled.contains(&entry.id.namespace) {
+                    break;
+                }
+                let started_at = tokio::time::Instant::now();
                 let path = entry.id.log_dir(&config.log_dir).join(log_path(&record.name, record.attempt));
                 if let Err(error) = rotate_if_needed(runtime, policy, &record.id, &path).await {
                     tracing::warn!(path = %path.display(), %error, "failed to rotate container log");
+                    if started_at.elapsed() > PERIOD / 2 {
+                        stalled.insert(entry.id.namespace.clone());
+                    }
                 }
             }
         }

@@ -169,7 +169,7 @@ pub(super) async fn start(
     let Some(id) = sync_context.created.remove(name) else {
         return Err(run_error(&"the container was not created"));
     };
-    let started = workers.runtime.start_container(&id).await;
+    let started = workers.runtime.start_container(&id, &entry.id.namespace).await;
     // The container exists whether or not it started.
     let refreshed = refresh_container(&workers.config, &workers.runtime, state, &id, Some(&sandbox_id)).await;
     started.map_err(|e| run_error(&e))?;

@@ -72,7 +72,8 @@ fn pod_stats(entry: &PodEntry, containers: &[&ContainerUsage], time: &str) -> Va
         let record = observed.containers.iter().find(|record| record.id == id);
         record.and_then(|record| record.started_at).map(format_time)
     };
-    let sum = |of: fn(&ContainerUsage) -> u64| containers.iter().map(|one| of(one)).sum::<u64>();
+    let sum =
+        |of: fn(&ContainerUsage) -> u64| containers.iter().map(|one| of(one)).fold(0, u64::saturating_add);
     let all = Cpu { total_ns: sum(|one| one.cpu.total_ns), nano_cores: sum(|one| one.cpu.nano_cores) };
     let container_stats = |one: &&ContainerUsage| {
         json!({

@@ -44,6 +44,10 @@ impl Capacity {
         Self { memory_bytes: memory_bytes - reserved, descriptors: files / 2, instances }
     }
 
+    fn volume_bytes(&self) -> u64 {
+        self.memory_bytes / 2
+    }
+
     /// How many single-instance pods can run, even if all are in one namespace.
     #[must_use]
     pub fn pods(&self) -> u32 {
@@ -67,7 +71,7 @@ impl NodeAccount {
         let (budget, containers) = (Budget::default(), Arc::<Mutex<Vec<Weak<Account>>>>::default());
         for (resource, limit) in [
             (Resource::Memory, capacity.memory_bytes),
-            (Resource::VolumeMemory, capacity.memory_bytes / 2),
+            (Resource::VolumeMemory, capacity.volume_bytes()),
             (Resource::NetworkBuffers, capacity.memory_bytes / 8),
             (Resource::Descriptors, capacity.descriptors),
             (Resource::InstanceSlots, capacity.instances),
@@ -112,13 +116,24 @@ impl NodeAccount {
         })
     }
 
-    /// Kills the container that the OOM killer would choose first.
-    pub(crate) fn kill_one(&self) {
-        let containers: Vec<_> = self.containers.lock().iter().filter_map(Weak::upgrade).collect();
-        let candidates = containers.iter().filter(|account| !account.oom_killed().is_cancelled());
-        if let Some(victim) = candidates.max_by_key(|account| oom_rank(account)) {
-            victim.oom_killed().cancel();
+    /// Kills containers of the lowest QoS class until `bytes` will be free. The next class may be in another worker.
+    pub(crate) fn kill_lowest_class(&self, bytes: u64) {
+        let mut containers: Vec<_> = self.containers.lock().iter().filter_map(Weak::upgrade).collect();
+        // Those that are already dying count first.
+        containers.sort_by_cached_key(|it| std::cmp::Reverse((it.oom_killed().is_cancelled(), oom_rank(it))));
+        let (lowest, mut released) = (containers.iter().map(|it| it.oom_score_adj()).max(), 0);
+        for victim in containers.iter().filter(|it| Some(it.oom_score_adj()) == lowest) {
+            if released < bytes {
+                released += victim.memory_bytes();
+                victim.oom_killed().cancel();
+            }
         }
+    }
+
+    /// Lowers the limit of memory-backed volumes by the `bytes` that those of other processes take.
+    pub(crate) fn set_foreign_volume_bytes(&self, bytes: u64) {
+        self.budget
+            .set_limit(Resource::VolumeMemory, Some(self.capacity.volume_bytes().saturating_sub(bytes)));
     }
 
     /// Makes a container a candidate for the OOM killer.

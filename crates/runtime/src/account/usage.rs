@@ -39,6 +39,10 @@ impl BudgetUsage {
         }
     }
 
+    pub(crate) fn used(&self, resource: Resource) -> u64 {
+        RESOURCES.iter().position(|(it, _)| *it == resource).map_or(0, |index| self.used[index])
+    }
+
     pub(crate) fn add(&mut self, mut other: Self) {
         for (sum, value) in self.values().zip(other.values()) {
             *sum = sum.saturating_add(*value);

@@ -22,6 +22,7 @@ mod bucket;
 mod ca_bundle;
 mod capability;
 mod cgroup;
+mod chunks;
 mod descriptor;
 mod device;
 mod generated;

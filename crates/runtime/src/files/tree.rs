@@ -25,6 +25,7 @@ use rustix::fs::{Dir, FileType, RawMode};
 use rustix::io::Errno;
 use wasmtime_wasi::p2::bindings::filesystem::types::{DescriptorStat, DescriptorType, ErrorCode};
 
+use super::chunks::Chunks;
 use super::host::{self, Mount, error_code};
 use super::node::{FileId, Link, NewTimes, Result, stat, stat_of};
 use super::permissions::{Credentials, Permissions};
@@ -114,7 +115,7 @@ impl Tree {
     /// Allocates storage for a new file.
     fn new_content(&self) -> Result<Content> {
         let Backing::Disk(dir) = &self.backing else {
-            return Ok(Content::Memory { bytes: Vec::new(), modified: SystemTime::now() });
+            return Ok(Content::Memory { bytes: Chunks::default(), modified: SystemTime::now() });
         };
         let path = dir.join(self.allocate_inode().to_string());
         let create = || broker::open(Location::Trusted(&path), Open::Create(0o600));
@@ -513,7 +514,7 @@ enum Content {
         size: Option<u64>,
     },
     Memory {
-        bytes: Vec<u8>,
+        bytes: Chunks,
         modified: SystemTime,
     },
 }
@@ -570,9 +571,11 @@ impl File {
 impl Drop for File {
     fn drop(&mut self) {
         let inner = self.inner.get_mut();
+        if matches!(inner.content, Content::Stored { is_owned: false, .. }) {
+            return;
+        }
         let bytes = inner.bytes().unwrap_or(0);
         match &inner.content {
-            Content::Stored { is_owned: false, .. } => return,
             Content::Stored { path, .. } => {
                 if let Err(error) = broker::remove_file(Location::Trusted(path))
                     && error != Errno::NOENT
@@ -667,11 +670,7 @@ impl Inner {
     fn write(&mut self, data: &[u8], offset: u64) -> Result<()> {
         if let Content::Memory { bytes, modified } = &mut self.content {
             *modified = SystemTime::now();
-            let end = offset + data.len() as u64;
-            if end > bytes.len() as u64 {
-                resize_memory(bytes, end)?;
-            }
-            bytes[usize::try_from(offset)?..usize::try_from(end)?].copy_from_slice(data);
+            bytes.write(data, usize::try_from(offset)?);
             return Ok(());
         }
         self.file()?.map_or(Ok(()), |file| Ok(file.write_all_at(data, offset)?))
@@ -684,7 +683,7 @@ impl Inner {
         let resized = match &mut self.content {
             Content::Memory { bytes, modified } => {
                 *modified = SystemTime::now();
-                resize_memory(bytes, size)
+                usize::try_from(size).map(|size| bytes.resize(size)).map_err(ErrorCode::from)
             }
             Content::Stored { .. } => match self.file()? {
                 Some(file) => file.set_len(size).map_err(ErrorCode::from),
@@ -700,21 +699,6 @@ impl Inner {
     }
 }
 
-fn resize_memory(bytes: &mut Vec<u8>, size: u64) -> Result<()> {
-    let size = usize::try_from(size)?;
-    let more = size.saturating_sub(bytes.len());
-    // Grown by an eighth at least, so that many small writes do not copy everything each time.
-    if size > bytes.capacity() && bytes.try_reserve_exact(more.max(bytes.len() / 8)).is_err() {
-        return Err(ErrorCode::InsufficientMemory);
-    }
-    bytes.resize(size, 0);
-    // Only the length is charged.
-    if bytes.capacity() - size > size / 8 {
-        bytes.shrink_to_fit();
-    }
-    Ok(())
-}
-
 /// An open file, which stays usable after being unlinked.
 pub(crate) struct OpenFile(Arc<File>);
 
@@ -722,11 +706,7 @@ impl OpenFile {
     pub(super) fn read(&self, buffer: &mut [u8], offset: u64) -> Result<usize> {
         let mut inner = self.0.inner.lock();
         if let Content::Memory { bytes, .. } = &inner.content {
-            let rest =
-                usize::try_from(offset).ok().and_then(|offset| bytes.get(offset..)).unwrap_or_default();
-            let count = rest.len().min(buffer.len());
-            buffer[..count].copy_from_slice(&rest[..count]);
-            return Ok(count);
+            return Ok(bytes.read(buffer, usize::try_from(offset).unwrap_or(usize::MAX)));
         }
         let file = inner.file()?;
         drop(inner);

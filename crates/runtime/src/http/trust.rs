@@ -101,7 +101,7 @@ async fn node_config(cluster_ca: String) -> io::Result<Arc<ClientConfig>> {
     let authorities = cluster_ca.clone();
     let config = spawn_blocking(move || {
         let from_node = NODE_CERTIFICATES.get().map(|load| load()).transpose()?.unwrap_or_default();
-        with_alpn(coracle_pki::tls::public_client_with_ca(None, &(from_node + &authorities)))
+        with_alpn(coracle_pki::tls::public_client_with_ca(None, &format!("{from_node}{authorities}")))
     })
     .await?;
     if cache.len() == CLUSTERS_MAX {

@@ -163,7 +163,7 @@ impl Container {
         if let Some(usage) = running.usage().await
             && let Some(_still_running) = &*self.running.lock()
         {
-            *self.usage.lock() = usage;
+            *self.usage.lock() = Usage { measured_at: Some(super::now_ns()), ..usage };
         }
     }
 

@@ -10,7 +10,7 @@ use coracle_cri::runtime::v1::{
 
 use super::launch::{HostPaths, PreparedContainer};
 use super::{Container, NodeError, NodeRuntime, OBJECTS_MAX, Phase, Sandbox, new_id, now_ns};
-use crate::backend::{ContainerLimits, KILL_TIMEOUT, RunningContainer, StartOptions, Started};
+use crate::backend::{ContainerLimits, KILL_TIMEOUT, StartOptions, Started};
 use crate::exit::Exit;
 use crate::record::ContainerRecord;
 use crate::running::Running;
@@ -90,37 +90,37 @@ impl NodeRuntime {
             let state = container.state().as_str_name();
             return Err(NodeError::WrongState(format!("container {} is {state}", container.id)));
         }
-        let _guard = StartGuard(&container);
-        let sandbox = self.sandbox(&container.sandbox_id)?;
-        let (Started { container: running, exit }, paths) =
-            match self.host_command_for(&container.config, &sandbox.config)? {
-                Some(selected) => {
-                    let host = self.prepare_host_command(&selected, &container, &sandbox)?;
-                    let container = Arc::new(Running::Host(Arc::clone(&host)));
-                    (
-                        Started { container, exit: Box::pin(async { (host.run().await, None) }) },
-                        HostPaths::default(),
-                    )
-                }
-                None => {
-                    let stopped =
-                        || NodeError::WrongState(format!("container {} is being stopped", container.id));
-                    let started =
-                        container.signals.kill.run_until_cancelled(self.start_guest(&container, &sandbox));
-                    started.await.ok_or_else(stopped)??
-                }
-            };
-        let guard = self.mark_running(&container, running)?;
-        *container.paths.lock() = paths;
-        tokio::spawn(async move { guard.finish(exit.await) });
+        let _guard = StartGuard(self, &container);
+        // Recorded first, so that a container never runs twice.
+        let started_at = now_ns();
+        self.records.patch_container(&ContainerRecord {
+            id: container.id.clone(),
+            started_at,
+            ..Default::default()
+        })?;
+        let stopped = || NodeError::WrongState(format!("container {} is being stopped", container.id));
+        let started = container
+            .signals
+            .kill
+            .run_until_cancelled(self.launch(&container))
+            .await
+            .ok_or_else(stopped)??;
+        *container.running.lock() = Some(started.container);
+        container.phase.send_replace(Phase::Running { started_at });
+        self.emit_container_event(&container, ContainerEventType::ContainerStartedEvent);
+        let guard =
+            ExitGuard { node: Arc::clone(self), container: Arc::clone(&container), started_at, exit: None };
+        tokio::spawn(async move { guard.finish(started.exit.await) });
         Ok(())
     }
 
-    async fn start_guest(
-        self: &Arc<Self>,
-        container: &Container,
-        sandbox: &Sandbox,
-    ) -> Result<(Started, HostPaths), NodeError> {
+    async fn launch(self: &Arc<Self>, container: &Container) -> Result<Started, NodeError> {
+        let sandbox = &*self.sandbox(&container.sandbox_id)?;
+        if let Some(selected) = self.host_command_for(&container.config, &sandbox.config)? {
+            let host = self.prepare_host_command(&selected, container, sandbox)?;
+            let container = Arc::new(Running::Host(Arc::clone(&host)));
+            return Ok(Started { container, exit: Box::pin(async { (host.run().await, None) }) });
+        }
         let prepared = container.prepared.lock().take();
         let PreparedContainer { created, paths } = match prepared {
             Some(prepared) => prepared,
@@ -137,26 +137,8 @@ impl NodeRuntime {
             signals: container.signals.clone(),
             telemetry,
         };
-        Ok((created.start(options).await?, paths))
-    }
-
-    /// Returns a guard for the container's task, which records the exit even if the task panics or is dropped.
-    fn mark_running(
-        self: &Arc<Self>,
-        container: &Arc<Container>,
-        running: Arc<dyn RunningContainer>,
-    ) -> Result<ExitGuard, NodeError> {
-        let started_at = now_ns();
-        *container.running.lock() = Some(running);
-        container.phase.send_replace(Phase::Running { started_at });
-        let patch = ContainerRecord { id: container.id.clone(), started_at, ..Default::default() };
-        if let Err(error) = self.records.patch_container(&patch) {
-            container.running.lock().take();
-            container.phase.send_replace(Phase::Created);
-            return Err(error.into());
-        }
-        self.emit_container_event(container, ContainerEventType::ContainerStartedEvent);
-        Ok(ExitGuard { node: Arc::clone(self), container: Arc::clone(container), started_at, exit: None })
+        *container.paths.lock() = paths;
+        created.start(options).await
     }
 
     /// Asks a container to terminate, and kills it after `grace`. Succeeds if it has already exited or does
@@ -229,6 +211,8 @@ impl NodeRuntime {
         update: &LinuxContainerResources,
     ) -> Result<(), NodeError> {
         let container = self.container(id)?;
+        // A start in progress has already read the limits.
+        let _ = container.phase.subscribe().wait_for(|phase| *phase != Phase::Starting).await;
         if matches!(container.phase(), Phase::Exited { .. }) {
             return Err(NodeError::WrongState(format!("container {} has exited", container.id)));
         }
@@ -279,17 +263,19 @@ impl NodeRuntime {
 }
 
 /// Guard for a start in progress. Reverts the container to `Created` if the start fails or is canceled.
-struct StartGuard<'a>(&'a Container);
+struct StartGuard<'a>(&'a NodeRuntime, &'a Container);
 
 impl Drop for StartGuard<'_> {
     fn drop(&mut self) {
-        self.0.phase.send_if_modified(|phase| {
-            let starting = *phase == Phase::Starting;
-            if starting {
-                *phase = Phase::Created;
-            }
-            starting
-        });
+        let Self(node, container) = self;
+        if container.phase() != Phase::Starting {
+            return;
+        }
+        *container.paths.lock() = HostPaths::default();
+        if let Err(error) = node.records.put_container(&container.to_record()) {
+            tracing::warn!(container = %container.id, %error, "failed to record that a container has not started");
+        }
+        container.phase.send_replace(Phase::Created);
     }
 }
 

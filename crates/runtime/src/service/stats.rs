@@ -51,7 +51,7 @@ pub(super) fn container(container: &Container) -> cri::ContainerStats {
             labels: container.config.labels.clone(),
             annotations: container.config.annotations.clone(),
         }),
-        cpu: Some(cpu(usage.cpu_ns)),
+        cpu: Some(cri::CpuUsage { timestamp: usage.measured_at.unwrap_or_else(now_ns), ..cpu(usage.cpu_ns) }),
         memory: Some(memory(usage.memory_bytes, container.account.memory_limit())),
         writable_layer: Some(writable_layer(usage.written_bytes)),
         swap: None,

@@ -24,11 +24,11 @@ use crate::pod::LocalPod;
 use crate::process::Signals;
 
 /// Runs until the node closes standard input.
-pub(crate) fn main() -> wasmtime::Result<()> {
+pub(crate) fn main(purge_heap: fn()) -> wasmtime::Result<()> {
     coracle_confinement::prepare_child()?;
     coracle_confinement::die_with_parent()?;
     // A service manager signals all processes at once, but the node must first drain the pods.
-    coracle_confinement::ignore_termination_signals()?;
+    coracle_confinement::ignore_termination_signals();
     #[cfg(target_os = "linux")]
     rustix::thread::set_name(c"coracle-worker")?;
     let format = tracing_subscriber::fmt().with_max_level(tracing::Level::WARN).with_writer(io::stderr);
@@ -55,19 +55,23 @@ pub(crate) fn main() -> wasmtime::Result<()> {
     let host =
         Arc::new(Host::new(engines, Capacity { instances: instances.into(), ..init.capacity }, threads)?);
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
-    runtime.block_on(spawn_calls(&control, &|call| Box::pin(serve_worker_call(Arc::clone(&host), call))));
+    runtime.block_on(spawn_calls(&control, &|call| {
+        Box::pin(serve_worker_call(Arc::clone(&host), purge_heap, call))
+    }));
     // Destructors could wait for a guest.
     std::process::exit(0)
 }
 
-async fn serve_worker_call(host: Arc<Host>, call: Channel) -> io::Result<()> {
+async fn serve_worker_call(host: Arc<Host>, purge_heap: fn(), call: Channel) -> io::Result<()> {
     match call.receive(UNLIMITED).await?.0 {
-        WorkerCall::Ping => {
-            host.guest_runtime().spawn(async {}).await?;
+        WorkerCall::Ping { foreign_volume_bytes } => {
+            host.account().set_foreign_volume_bytes(foreign_volume_bytes);
+            purge_heap();
+            host.guest_runtime().spawn(async move { purge_heap() }).await?;
             reply(&call, Ok(BudgetUsage::of(host.account()))).await
         }
-        WorkerCall::Reclaim => {
-            host.account().kill_one();
+        WorkerCall::Reclaim(bytes) => {
+            host.account().kill_lowest_class(bytes);
             reply(&call, Ok(())).await
         }
         WorkerCall::Pod(setup) => serve_pod(host, *setup, call).await,
@@ -98,7 +102,7 @@ async fn serve_container(
 ) -> io::Result<()> {
     let (launch, mut descriptors) = channel.receive(UNLIMITED).await?;
     let net = PodNet::remote(last_channel(&mut descriptors)?, ip, account.budget().clone());
-    let created = acknowledge(&channel, pod.create(launch, net).await).await?;
+    let created = acknowledge(&channel, off_thread(pod.create(launch, net)).await?).await?;
 
     let (Start { limits, telemetry }, mut descriptors) = channel.receive(UNLIMITED).await?;
     let telemetry = match telemetry {
@@ -106,7 +110,8 @@ async fn serve_container(
         None => ContainerTelemetry::default(),
     };
     let signals = Signals::default();
-    let started = created.start(StartOptions { limits, signals: signals.clone(), telemetry }).await;
+    let options = StartOptions { limits, signals: signals.clone(), telemetry };
+    let started = off_thread(async { created.start(options).await }).await?;
     let Started { container, mut exit } = acknowledge(&channel, started).await?;
 
     let serve = |call| Box::pin(serve_container_call(Arc::clone(&container), signals.clone(), call)) as _;
@@ -135,7 +140,9 @@ async fn serve_container_call(
             reply(&call, Ok(())).await
         }
         ContainerCall::SetLimits(limits) => reply(&call, container.set_limits(limits).await).await,
-        ContainerCall::ReopenLog => reply(&call, container.reopen_log().await).await,
+        ContainerCall::ReopenLog => {
+            reply(&call, off_thread(async move { container.reopen_log().await }).await?).await
+        }
         ContainerCall::Usage => reply(&call, Ok(container.usage().await)).await,
         ContainerCall::ExecSync(args, timeout) => tokio::select! {
             output = container.exec_sync(args, timeout) => reply(&call, output).await,
@@ -163,6 +170,11 @@ async fn spawn_calls(
     if let Err(error) = channel.serve(UNLIMITED, &spawn).await {
         tracing::error!(%error, "received an invalid message from the node");
     }
+}
+
+/// Runs a step that waits for the disk, so that this thread keeps responding to the node.
+async fn off_thread<T: Send + 'static>(step: impl Future<Output = T> + Send + 'static) -> io::Result<T> {
+    Ok(tokio::task::spawn_blocking(|| tokio::runtime::Handle::current().block_on(step)).await?)
 }
 
 async fn reply<T: Serialize>(call: &Channel, result: Result<T, NodeError>) -> io::Result<()> {

@@ -62,11 +62,13 @@ pub(super) async fn create(
     net: PodNet,
 ) -> Result<Box<dyn CreatedContainer>, NodeError> {
     pod.modules.lock().extend(launch.image.modules.iter().map(|module| module.digest));
+    let resources = launch.config.linux.as_ref().and_then(|linux| linux.resources.as_ref());
+    pod.oom_score_adj.store(resources.map_or(0, |it| it.oom_score_adj), Ordering::Relaxed);
     let grants = grant_files(&process.grants, &launch);
     let (near, far) = Channel::pair().map_err(channel_error)?;
     let network = AbortOnDropHandle::new(process.spawn_service(net.serve(near)));
     process.exchange::<()>(&channel, &launch, &[far.as_fd()]).await?;
-    let entry = Arc::new(ContainerEntry { log_path: launch.log_path, oom_score_adj: 0.into() });
+    let entry = Arc::new(ContainerEntry { log_path: launch.log_path });
     let container = RemoteContainer { process, pod, entry, channel, exited: CancellationToken::new() };
     Ok(Box::new(Created { container, network, grants, upper_dir: launch.upper_dir }))
 }
@@ -121,7 +123,6 @@ impl CreatedContainer for Created {
 impl RemoteContainer {
     /// Returns the task that relays telemetry, if the node exports any.
     async fn start(&self, options: StartOptions) -> Result<Option<AbortOnDropHandle<()>>, NodeError> {
-        self.entry.oom_score_adj.store(options.limits.resources.oom_score_adj, Ordering::Relaxed);
         self.pod.containers.lock().push(Arc::downgrade(&self.entry));
         let mut start = Start { limits: options.limits, telemetry: None };
         let Some(relay) = options.telemetry.relay().map_err(channel_error)? else {
@@ -185,7 +186,6 @@ impl RemoteContainer {
 
 impl RunningContainer for RemoteContainer {
     fn set_limits(&self, limits: ContainerLimits) -> BoxFuture<'_, Result<(), NodeError>> {
-        self.entry.oom_score_adj.store(limits.resources.oom_score_adj, Ordering::Relaxed);
         Box::pin(self.call(ContainerCall::SetLimits(limits)))
     }
 
@@ -214,6 +214,8 @@ impl RunningContainer for RemoteContainer {
         let call = async move {
             let call = self.channel.dial().await?;
             call.send(&ContainerCall::ExecSync(args, limit), &[]).await?;
+            call.readable().await;
+            let _permit = self.process.receiving_output.acquire().await;
             call.receive::<Reply<Output>>(coracle_cri::MESSAGE_BYTES_MAX).await
         };
         Box::pin(async {

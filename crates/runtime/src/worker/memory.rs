@@ -23,32 +23,44 @@ pub(super) struct Sample {
     pub(super) threads: u64,
 }
 
+/// A worker as a possible victim. Scores are `oom_score_adj` values, so a lower QoS class has a higher score.
+#[derive(Debug, Default, Clone, Copy)]
+pub(super) struct Candidate {
+    pub(super) bytes: u64,
+    /// The highest score of its running pods.
+    pub(super) container_score: Option<i64>,
+    /// The lowest score of all its pods. `None` if it has none, or uses more than they allow.
+    pub(super) worker_score: Option<i64>,
+}
+
 /// What to do about the worker at an index.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum Relief {
-    KillContainer(usize),
+    KillContainers { index: usize, bytes: u64 },
     KillWorker(usize),
 }
 
 impl Sample {
     /// Parses `/proc/PID/status`. The kernel escapes line breaks in the name of the process.
-    pub(super) fn parse(status: &str) -> Self {
+    /// Returns `None` once the main thread has exited, which hides the memory of the others.
+    pub(super) fn parse(status: &str) -> Option<Self> {
         let field = |name| {
             let value = status.lines().find_map(|line| line.strip_prefix(name)?.split_whitespace().next());
-            value.and_then(|value| value.parse::<u64>().ok()).unwrap_or(0)
+            value.and_then(|value| value.parse::<u64>().ok())
         };
-        Self {
-            bytes: (field("RssAnon:") + field("VmSwap:") + field("VmPTE:")) << 10,
-            threads: field("Threads:"),
-        }
+        // gVisor reports only the total.
+        let kib = field("RssAnon:").or_else(|| field("VmRSS:"))?
+            + field("VmSwap:").unwrap_or(0)
+            + field("VmPTE:").unwrap_or(0);
+        Some(Self { bytes: kib << 10, threads: field("Threads:")? })
     }
 }
 
 /// The memory that a worker's pods and their code entitle it to, in bytes; `u64::MAX` if a pod has no limit.
 ///
-/// Half of each limit is added for socket buffers and the arguments of host calls.
+/// Each limit counts twice, because a host call can copy all of its guest's memory.
 pub(super) fn allowance(pod_limits: impl Iterator<Item = Option<u64>>, code_bytes: u64) -> u64 {
-    let pods = pod_limits.map(|limit| limit.map_or(u64::MAX, |bytes| bytes.saturating_add(bytes / 2)));
+    let pods = pod_limits.map(|limit| limit.map_or(u64::MAX, |bytes| bytes.saturating_mul(2)));
     pods.fold(BASE_BYTES + code_bytes, u64::saturating_add)
 }
 
@@ -57,19 +69,21 @@ pub(super) fn next_limit(previous: u64, allowance: u64, used: u64) -> u64 {
     previous.min(used.saturating_add(allowance)).max(allowance)
 }
 
-/// Chooses among workers, given as the highest `oom_score_adj` of their containers and their size in bytes.
-pub(super) fn relieve(workers: &[(Option<i64>, u64)], capacity: u64) -> Option<Relief> {
-    let total: u64 = workers.iter().map(|(_, bytes)| bytes).sum();
-    // A worker without containers has nothing to lose.
-    let (index, (score, _)) =
-        workers.iter().enumerate().max_by_key(|(_, (score, bytes))| (score.unwrap_or(i64::MAX), *bytes))?;
-    match total.saturating_sub(capacity) {
-        0 => None,
-        excess if score.is_some() && excess <= capacity / HARD_MARGIN_DIVISOR => {
-            Some(Relief::KillContainer(index))
-        }
-        _ => Some(Relief::KillWorker(index)),
+/// Decides what to kill if workers exceed `capacity` bytes. Single containers are tried first.
+pub(super) fn relieve(workers: &[Candidate], capacity: u64) -> Option<Relief> {
+    let bytes =
+        workers.iter().map(|it| it.bytes).sum::<u64>().checked_sub(capacity).filter(|excess| *excess > 0)?;
+    if let Some(index) = workers.iter().position(|it| it.worker_score.is_none()) {
+        return Some(Relief::KillWorker(index));
     }
+    let (index, first) = workers.iter().enumerate().max_by_key(|(_, it)| (it.container_score, it.bytes))?;
+    if first.container_score.is_some() && bytes <= capacity / HARD_MARGIN_DIVISOR {
+        return Some(Relief::KillContainers { index, bytes });
+    }
+    // Killing a small worker would only delay the decision.
+    let victim =
+        workers.iter().enumerate().max_by_key(|(_, it)| (it.bytes >= bytes, it.worker_score, it.bytes))?;
+    Some(Relief::KillWorker(victim.0))
 }
 
 /// How long it takes to use up `headroom` bytes, and so when to measure again.
@@ -84,12 +98,13 @@ mod tests {
     #[test]
     fn sample_excludes_shared_memory_and_ignores_the_name() {
         let status = "Name:\tRssAnon: 0\nRssAnon:\t 8 kB\nRssShmem:\t99 kB\nVmPTE:\t2 kB\nVmSwap:\t1 kB\nThreads:\t4\n";
-        assert_eq!(Sample::parse(status), Sample { bytes: 11 << 10, threads: 4 });
+        assert_eq!(Sample::parse(status), Some(Sample { bytes: 11 << 10, threads: 4 }));
+        assert_eq!(Sample::parse("State:\tZ (zombie)\nThreads:\t4\n"), None);
     }
 
     #[test]
     fn one_pod_without_a_limit_lifts_the_allowance() {
-        assert_eq!(allowance([Some(32 << 20), Some(64 << 20)].into_iter(), 1 << 20), 209 << 20);
+        assert_eq!(allowance([Some(32 << 20), Some(64 << 20)].into_iter(), 1 << 20), 257 << 20);
         assert_eq!(allowance([Some(32 << 20), None].into_iter(), 0), u64::MAX);
     }
 
@@ -104,10 +119,14 @@ mod tests {
 
     #[test]
     fn pressure_hits_the_lowest_class_and_then_the_largest() {
-        let workers = [(Some(-997), 1000), (Some(1000), 200), (Some(1000), 400)];
+        let worker =
+            |bytes, high, low| Candidate { bytes, container_score: Some(high), worker_score: Some(low) };
+        let workers =
+            [worker(900, -997, -997), worker(400, 1000, -997), worker(290, 500, 500), worker(10, 1000, 1000)];
         assert_eq!(relieve(&workers, 1600), None);
-        assert_eq!(relieve(&workers, 1590), Some(Relief::KillContainer(2)));
+        assert_eq!(relieve(&workers, 1590), Some(Relief::KillContainers { index: 1, bytes: 10 }));
         assert_eq!(relieve(&workers, 1400), Some(Relief::KillWorker(2)));
-        assert_eq!(relieve(&[(Some(1000), 1000), (None, 5)], 1000), Some(Relief::KillWorker(1)));
+        let unused = Candidate { bytes: 5, ..Candidate::default() };
+        assert_eq!(relieve(&[workers[0], unused], 900), Some(Relief::KillWorker(1)));
     }
 }

@@ -109,16 +109,16 @@ impl WorkerPool {
             it.namespace == *namespace && !it.ending.is_cancelled() && it.pods().len() < PODS_MAX
         };
         let existing = workers.iter().filter_map(Weak::upgrade).find(|worker| fits(&worker.0));
-        let worker = match existing {
-            Some(worker) => worker,
-            None => self.start_worker(namespace).inspect(|worker| workers.push(Arc::downgrade(worker)))?,
+        let Some(worker) = existing else {
+            return self.start_worker(parts).inspect(|(worker, _)| workers.push(Arc::downgrade(worker)));
         };
         let entry = worker.0.add_pod(Arc::clone(parts));
         Ok((worker, entry))
     }
 
     /// Returns at once. Calls wait in the control channel until the worker is ready.
-    fn start_worker(&self, namespace: &str) -> io::Result<Arc<Lease>> {
+    fn start_worker(&self, parts: &Arc<PodParts>) -> io::Result<(Arc<Lease>, Arc<PodEntry>)> {
+        let namespace = &parts.account.namespace;
         let ((control, stdin), (calls, far_calls), (files, far_files)) =
             (Channel::pair()?, Channel::pair()?, Channel::pair()?);
         let capacity = Capacity { instances: INSTANCES, ..self.account().capacity };
@@ -130,6 +130,7 @@ impl WorkerPool {
         let mut command = reexec::command(self.executable.as_deref(), ARG0)?;
         command.arg(namespace).stdin(stdin);
         let process = WorkerProcess::new(namespace, control);
+        let entry = process.add_pod(Arc::clone(parts));
         self.supervisor.spawn(command, Arc::clone(&process));
         process.spawn_service(Box::pin(services::serve(
             Arc::clone(&self.supervisor),
@@ -137,7 +138,7 @@ impl WorkerPool {
             calls,
         )));
         process.spawn_service(coracle_file_broker::serve(files, process.grants.clone()));
-        Ok(Arc::new(Lease(process)))
+        Ok((Arc::new(Lease(process)), entry))
     }
 }
 

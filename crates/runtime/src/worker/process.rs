@@ -4,7 +4,7 @@ use std::collections::{HashMap, HashSet};
 use std::io;
 use std::os::fd::BorrowedFd;
 use std::path::PathBuf;
-use std::sync::atomic::{AtomicI64, Ordering};
+use std::sync::atomic::AtomicI64;
 use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 
@@ -49,6 +49,8 @@ pub(super) struct WorkerProcess {
     /// As of the last ping.
     pub(super) budget_usage: Mutex<BudgetUsage>,
     pub(super) stats_calls: Semaphore,
+    /// Held while the output of a command is received, which can be large.
+    pub(super) receiving_output: Semaphore,
     /// Canceled when the process must be killed, or has exited.
     pub(super) ending: CancellationToken,
     /// Canceled when the process has exited.
@@ -63,13 +65,14 @@ pub(super) struct PodEntry {
     pub(super) parts: Arc<PodParts>,
     /// The modules of its containers' images.
     pub(super) modules: Mutex<HashSet<Digest>>,
+    /// That of its newest container, which reflects its QoS class.
+    pub(super) oom_score_adj: AtomicI64,
     pub(super) containers: Mutex<Vec<Weak<ContainerEntry>>>,
 }
 
 /// A container that has started and not exited.
 pub(super) struct ContainerEntry {
     pub(super) log_path: Option<PathBuf>,
-    pub(super) oom_score_adj: AtomicI64,
 }
 
 impl WorkerProcess {
@@ -82,6 +85,7 @@ impl WorkerProcess {
             code: Mutex::default(),
             budget_usage: Mutex::default(),
             stats_calls: Semaphore::new(STATS_CALLS_MAX),
+            receiving_output: Semaphore::new(1),
             ending: exited.child_token(),
             exited,
             pods: Mutex::default(),
@@ -91,7 +95,12 @@ impl WorkerProcess {
 
     /// Adds a pod until the result is dropped.
     pub(super) fn add_pod(&self, parts: Arc<PodParts>) -> Arc<PodEntry> {
-        let entry = Arc::new(PodEntry { parts, modules: Mutex::default(), containers: Mutex::default() });
+        let entry = Arc::new(PodEntry {
+            parts,
+            oom_score_adj: 0.into(),
+            modules: Mutex::default(),
+            containers: Mutex::default(),
+        });
         self.pods.lock().push(Arc::downgrade(&entry));
         entry
     }
@@ -101,12 +110,7 @@ impl WorkerProcess {
     }
 
     pub(super) fn containers(&self) -> Vec<Arc<ContainerEntry>> {
-        self.pods().iter().flat_map(|pod| live(&pod.containers)).collect()
-    }
-
-    /// The highest value of its containers; `None` if none runs.
-    pub(super) fn oom_score_adj(&self) -> Option<i64> {
-        self.containers().iter().map(|container| container.oom_score_adj.load(Ordering::Relaxed)).max()
+        self.pods().iter().flat_map(|pod| pod.containers()).collect()
     }
 
     /// Releases the code that no remaining pod can run.
@@ -165,8 +169,8 @@ impl WorkerProcess {
         })
     }
 
-    pub(super) async fn ping(&self) {
-        if let Ok(usage) = self.call(&self.control, &WorkerCall::Ping).await {
+    pub(super) async fn ping(&self, foreign_volume_bytes: u64) {
+        if let Ok(usage) = self.call(&self.control, &WorkerCall::Ping { foreign_volume_bytes }).await {
             *self.budget_usage.lock() = usage;
         }
     }
@@ -214,6 +218,12 @@ impl WorkerProcess {
             Some(failure) => NodeError::Worker { code: Code::Internal, message: failure.message },
             None => channel_error(error),
         }
+    }
+}
+
+impl PodEntry {
+    pub(super) fn containers(&self) -> Vec<Arc<ContainerEntry>> {
+        live(&self.containers)
     }
 }
 

@@ -51,10 +51,13 @@ pub(super) struct Init {
 
 #[derive(Serialize, Deserialize)]
 pub(super) enum WorkerCall {
-    /// Returns a `BudgetUsage` from a guest thread.
-    Ping,
-    /// Kills one container, because the node is short of memory.
-    Reclaim,
+    /// Returns a `BudgetUsage`, once a guest thread has purged the heap.
+    Ping {
+        /// The size of the other workers' memory-backed volumes.
+        foreign_volume_bytes: u64,
+    },
+    /// Kills containers, because the node lacks this many bytes.
+    Reclaim(u64),
     /// Turns the channel into that of a pod.
     Pod(Box<PodSetup>),
 }

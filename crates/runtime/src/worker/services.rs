@@ -172,8 +172,7 @@ mod tests {
             cluster: Some(Arc::new(Echo)),
             on_volumes_lost: Box::new(|| {}),
         }));
-        let container =
-            Arc::new(ContainerEntry { log_path: Some("/logs/a".into()), oom_score_adj: 0.into() });
+        let container = Arc::new(ContainerEntry { log_path: Some("/logs/a".into()) });
         pod.containers.lock().push(Arc::downgrade(&container));
         pod.modules.lock().insert(Digest::of(b"own"));
         let supervisor = Supervisor::shared().unwrap();

@@ -7,7 +7,8 @@ use std::fs::File;
 use std::io;
 use std::os::unix::fs::FileExt as _;
 use std::os::unix::process::ExitStatusExt as _;
-use std::process::Stdio;
+use std::process::{ExitStatus, Stdio};
+use std::sync::atomic::Ordering;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
@@ -18,11 +19,12 @@ use parking_lot::Mutex;
 use tokio::io::{AsyncBufReadExt as _, AsyncReadExt as _, BufReader};
 use tokio::process::{Child, ChildStderr, Command};
 use tokio::runtime::Handle;
+use tokio::sync::Notify;
 use tokio::time::{Instant, sleep, timeout};
 use tokio_util::sync::{CancellationToken, DropGuard};
 
-use super::memory::{self, Relief, Sample};
-use super::process::{STATS_TIMEOUT, WorkerProcess};
+use super::memory::{self, Candidate, Relief, Sample};
+use super::process::{PodEntry, STATS_TIMEOUT, WorkerProcess};
 use super::protocol::WorkerCall;
 use super::shared_code::SharedCode;
 use crate::account::{BudgetUsage, Capacity, NodeAccount};
@@ -37,8 +39,11 @@ const DESCRIPTORS_PER_POD: u64 = 5;
 /// The time between two checks that a worker responds.
 const PING_PERIOD: Duration = Duration::from_secs(5);
 
+/// A worker is also pinged when its size has changed by this many bytes, so that it releases what it no longer uses.
+const PING_GROWTH_BYTES: u64 = 16 << 20;
+
 /// The time that a killed container gets to release its memory, before the next one is killed.
-const RECLAIM_PERIOD: Duration = Duration::from_millis(250);
+const RECLAIM_PERIOD: Duration = Duration::from_millis(40);
 
 /// Maximum threads of a worker, far more than it needs. It is then killed, before the user's limit is reached.
 const THREADS_MAX: u64 = 1024;
@@ -68,8 +73,7 @@ struct State {
 
 struct Measured {
     process: Arc<WorkerProcess>,
-    oom_score_adj: Option<i64>,
-    bytes: u64,
+    candidate: Candidate,
 }
 
 impl Supervisor {
@@ -107,7 +111,8 @@ impl Supervisor {
 
     pub(super) async fn budget_usage(&self) -> BudgetUsage {
         let processes: Vec<_> = self.state.lock().workers.iter().map(|it| Arc::clone(&it.process)).collect();
-        let pings: Vec<_> = processes.iter().map(|process| timeout(STATS_TIMEOUT, process.ping())).collect();
+        let pings: Vec<_> =
+            processes.iter().map(|process| timeout(STATS_TIMEOUT, self.ping(process))).collect();
         futures::future::join_all(pings).await;
         let (mut usage, state) = (BudgetUsage::of(&self.account), self.state.lock());
         usage.add(state.retired);
@@ -135,33 +140,47 @@ impl Supervisor {
         if let Some(stderr) = child.stderr.take() {
             tokio::spawn(forward_log(stderr, process.namespace.clone()));
         }
-        self.state.lock().workers.push(Measured {
-            process: Arc::clone(process),
-            oom_score_adj: None,
-            bytes: 0,
-        });
+        let candidate = Candidate { worker_score: Some(0), ..Candidate::default() };
+        self.state.lock().workers.push(Measured { process: Arc::clone(process), candidate });
+        let (grown, mut oom_kills) = (Notify::new(), kernel_oom_kills());
         let ping = async {
             loop {
-                sleep(PING_PERIOD).await;
-                process.ping().await;
+                self.ping(process).await;
+                let _ = timeout(PING_PERIOD, grown.notified()).await;
+                oom_kills = kernel_oom_kills();
             }
         };
         tokio::select! {
             biased;
             () = process.ending.cancelled() => {}
-            Ok(status) = child.wait() => {
-                // A zero would report the containers as successful.
-                let code = status.signal().map_or_else(|| status.code().unwrap_or(0).max(1), |signal| 128 + signal);
-                process.fail(code, "WorkerCrashed", &format!("exited unexpectedly ({status})"));
-            }
-            Err(error) = self.enforce_limits(pid, process) => {
+            _ = child.wait() => {}
+            measured = self.enforce_limits(pid, process, &grown) => if let Err(error) = measured {
                 process.fail(KILLED, "WorkerCrashed", &format!("could not be measured: {error}"));
-            }
+            },
             () = ping => {}
         }
         self.retire(process);
         // Fails only if it has already exited.
-        let _ = child.kill().await;
+        let _ = child.start_kill();
+        if let Ok(status) = child.wait().await {
+            report_exit(process, status, kernel_oom_kills() > oom_kills);
+        }
+    }
+
+    async fn ping(&self, process: &Arc<WorkerProcess>) {
+        // A worker cannot claim more than it was measured to have.
+        let volumes = |it: &Measured| {
+            it.process.budget_usage.lock().used(Resource::VolumeMemory).min(it.candidate.bytes)
+        };
+        let foreign = self
+            .state
+            .lock()
+            .workers
+            .iter()
+            .filter(|it| !Arc::ptr_eq(&it.process, process))
+            .map(volumes)
+            .sum();
+        process.ping(foreign).await;
     }
 
     fn retire(&self, process: &Arc<WorkerProcess>) {
@@ -171,15 +190,25 @@ impl Supervisor {
         state.retired.add(BudgetUsage { used: Default::default(), ..*process.budget_usage.lock() });
     }
 
-    /// Measures a worker periodically, and more often the closer it is to a limit.
-    async fn enforce_limits(&self, pid: u32, process: &Arc<WorkerProcess>) -> io::Result<()> {
+    /// Measures a worker periodically, and more often the closer it is to a limit. Returns when it exits.
+    async fn enforce_limits(&self, pid: u32, process: &Arc<WorkerProcess>, grown: &Notify) -> io::Result<()> {
         // Kept open, so that measuring works even when the node has run out of descriptors.
         let status = File::open(format!("/proc/{pid}/status"))?;
-        let (mut buffer, mut limit, mut kernel_score) = (vec![0; 16 << 10], 0, 0);
+        let node_score: i64 = std::fs::read_to_string("/proc/self/oom_score_adj")
+            .map_or(0, |text| text.trim().parse().unwrap_or(0).max(0));
+        let (mut buffer, mut limit, mut kernel_score, mut pinged_at_bytes) = (vec![0; 16 << 10], 0, 0, 0);
         loop {
             let length = status.read_at(&mut buffer, 0)?;
-            let Sample { bytes, threads } = Sample::parse(&String::from_utf8_lossy(&buffer[..length]));
-            limit = memory::next_limit(limit, self.allowance(process), bytes);
+            let Some(Sample { bytes, threads }) = Sample::parse(&String::from_utf8_lossy(&buffer[..length]))
+            else {
+                return Ok(());
+            };
+            if bytes.abs_diff(pinged_at_bytes) > PING_GROWTH_BYTES {
+                pinged_at_bytes = bytes;
+                grown.notify_one();
+            }
+            let allowance = self.allowance(process);
+            limit = memory::next_limit(limit, allowance, bytes);
             if bytes > limit {
                 let what = format!(
                     "used {} MiB of memory, but its pods' limits allow {} MiB",
@@ -190,16 +219,16 @@ impl Supervisor {
             } else if threads > THREADS_MAX {
                 process.fail(KILLED, "WorkerCrashed", &format!("started more than {THREADS_MAX} threads"));
             }
-            let score = process.oom_score_adj();
-            // The kernel must prefer any worker to the node, and keep the order among workers.
-            let wanted = 750 + score.unwrap_or(1000).clamp(-1000, 1000) / 4;
+            let candidate = candidate(&process.pods(), bytes, allowance);
+            // The kernel must prefer any worker to the node, and a compiler to any worker.
+            let wanted =
+                node_score + (1000 - node_score) * (1500 + candidate.worker_score.unwrap_or(1000)) / 4000;
             if std::mem::replace(&mut kernel_score, wanted) != wanted
                 && let Err(error) = std::fs::write(format!("/proc/{pid}/oom_score_adj"), wanted.to_string())
             {
                 tracing::debug!(pid, %error, "failed to set oom_score_adj of worker process");
             }
-            let free =
-                self.relieve_pressure(Measured { process: Arc::clone(process), oom_score_adj: score, bytes });
+            let free = self.relieve_pressure(Measured { process: Arc::clone(process), candidate });
             sleep(memory::period(free.min(limit.saturating_sub(bytes)))).await;
         }
     }
@@ -221,7 +250,7 @@ impl Supervisor {
             *entry = measured;
         }
         let alive: Vec<_> = workers.iter().filter(|it| !it.process.ending.is_cancelled()).collect();
-        let sizes: Vec<_> = alive.iter().map(|it| (it.oom_score_adj, it.bytes)).collect();
+        let sizes: Vec<_> = alive.iter().map(|it| it.candidate).collect();
         let capacity = || {
             self.account.capacity.memory_bytes.saturating_sub(self.account.budget().used(Resource::Memory))
         };
@@ -236,17 +265,44 @@ impl Supervisor {
                     "was killed because the node is out of memory",
                 );
             }
-            Some(Relief::KillContainer(index))
+            Some(Relief::KillContainers { index, bytes })
                 if reclaimed_at.is_none_or(|at| at.elapsed() > RECLAIM_PERIOD) =>
             {
                 *reclaimed_at = Some(Instant::now());
                 let process = Arc::clone(&alive[index].process);
-                tokio::spawn(async move { process.call::<()>(&process.control, &WorkerCall::Reclaim).await });
+                tokio::spawn(async move {
+                    process.call::<()>(&process.control, &WorkerCall::Reclaim(bytes)).await
+                });
             }
             _ => {}
         }
-        capacity().saturating_sub(sizes.iter().map(|(_, bytes)| bytes).sum())
+        capacity().saturating_sub(sizes.iter().map(|it| it.bytes).sum())
     }
+}
+
+fn candidate(pods: &[Arc<PodEntry>], bytes: u64, allowance: u64) -> Candidate {
+    let score = |pod: &Arc<PodEntry>| pod.oom_score_adj.load(Ordering::Relaxed).clamp(-1000, 1000);
+    Candidate {
+        bytes,
+        container_score: pods.iter().filter(|pod| !pod.containers().is_empty()).map(score).max(),
+        worker_score: pods.iter().map(score).min().filter(|_| bytes <= allowance),
+    }
+}
+
+/// Records why a worker has exited, unless the node has killed it.
+fn report_exit(process: &WorkerProcess, status: ExitStatus, has_kernel_oom_kill: bool) {
+    if status.signal() == Some(libc::SIGKILL) && has_kernel_oom_kill {
+        return process.fail(KILLED, "OOMKilled", "was killed by the kernel for lack of memory");
+    }
+    // A zero would report the containers as successful.
+    let code = status.signal().map_or_else(|| status.code().unwrap_or(0).max(1), |signal| 128 + signal);
+    process.fail(code, "WorkerCrashed", &format!("exited unexpectedly ({status})"));
+}
+
+/// How many processes the kernel's OOM killer has killed since boot.
+fn kernel_oom_kills() -> Option<u64> {
+    let counters = std::fs::read_to_string("/proc/vmstat").ok()?;
+    counters.lines().find_map(|line| line.strip_prefix("oom_kill ")?.parse().ok())
 }
 
 /// Copies a worker's warnings and panics to the node's log.
@@ -267,8 +323,9 @@ async fn forward_log(stderr: ChildStderr, namespace: String) {
             tracing::warn!(%namespace, output = ?String::from_utf8_lossy(line.trim_ascii()), "worker process reported a problem");
         } else {
             stderr.consume(stderr.buffer().len());
+            // A flood must not keep this thread busy.
+            sleep(Duration::from_millis(10)).await;
         }
         line.clear();
-        tokio::task::yield_now().await;
     }
 }

@@ -10,5 +10,5 @@ fn main() -> ExitCode {
         report(info);
         process::abort();
     }));
-    coracle_runtime::run_if_child().unwrap_or(ExitCode::FAILURE)
+    coracle_runtime::run_if_child(|| {}).unwrap_or(ExitCode::FAILURE)
 }
