@@ -71,6 +71,7 @@ nav:
   - Operations:
       - Configuration file: operations/configuration-file.md
       - Node configuration: operations/node-configuration.md
+      - Workload isolation: operations/workload-isolation.md
       - High availability: operations/high-availability.md
       - Replace a server: operations/replace-a-server.md
       - Quorum loss: operations/quorum-loss.md

@@ -4,6 +4,7 @@ use std::fs;
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, ensure};
+use coracle_confinement::{Level, Support};
 use coracle_testkit::eventually;
 use k8s_openapi::api::core::v1::Pod;
 use kube::Api;
@@ -13,8 +14,8 @@ use serde_json::{Value, json};
 use tokio::time::timeout;
 
 use crate::harness::{
-    Cluster, GUEST_P2, Process, Testbed, children_of, get_ok, send_json, spawn_until_line, stat_field,
-    worker_of,
+    AGENTS, Cluster, GUEST_P2, Machines, Process, SERVERS, Steps, Testbed, children_of, get_ok, send_json,
+    spawn_until_line, stat_field, worker_of,
 };
 
 /// Less than the node waits for a ping, so that a request fails if a hung worker blocks it.
@@ -150,6 +151,34 @@ async fn state_and_streams_work_after_a_worker_is_killed() -> Result<()> {
     assert_eq!(cluster.run(failing), "oops\ncommand terminated with exit code 3");
     assert!(cluster.run("echo typed | kubectl attach -i prepared").ends_with("read typed"));
     Ok(())
+}
+
+#[tokio::test]
+async fn guide_checks_requires_and_turns_off_isolation() {
+    let Some(mut machines) = Machines::new() else { return };
+    let (server, agent, level) = (SERVERS[0], AGENTS[0], Support::detect().level());
+    let section = |heading: &str| Steps::read("workload-isolation.md", heading);
+    machines.start_server(server, "");
+    let flags = format!("--node-ip {} {}", machines.ip(agent), machines.agent_join_flags());
+
+    let require = format!("{} {flags}", section("Require full confinement").next());
+    if level == Level::Full {
+        machines.start(agent, &require);
+    } else {
+        let error = machines.failure(agent, &format!("{require} --node-name {agent}"));
+        assert!(error.contains("full confinement of workloads is required"), "{error}");
+        machines.start(agent, &format!("coracle agent {flags}"));
+    }
+    let mut check = section("Check the confinement level");
+    let levels = check.next();
+    machines.retry(server, &format!("{levels} | grep {level:?}")).await;
+    // Unrelated findings, such as a full disk, also fail the command.
+    assert!(machines.run(server, &format!("{} || true", check.next())).contains("confinement"));
+
+    machines.stop(agent);
+    machines.start(agent, &format!("{} {flags}", section("Turn off isolation").next()));
+    machines.retry(server, &format!("{levels} | grep InProcess")).await;
+    machines.run(server, &section("Diagnose a worker exit").next());
 }
 
 /// Checks that a fault is reported with `reason`, and that the container restarts.
