@@ -49,8 +49,8 @@ pub(crate) fn confine(profile: Profile, support: Support) -> Result<(), Error> {
 
 /// Also clears the ambient set. With `no_new_privs`, not even root regains capabilities from the bounding set.
 fn drop_capabilities() -> rustix::io::Result<()> {
-    // Service managers often deny `capset` to unprivileged services.
-    if capabilities(None)?.permitted.is_empty() {
+    // Service managers often deny `capset` to unprivileged services. Without sockets, this capability is useless.
+    if (capabilities(None)?.permitted - CapabilitySet::NET_BIND_SERVICE).is_empty() {
         return Ok(());
     }
     let none = CapabilitySet::empty();

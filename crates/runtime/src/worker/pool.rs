@@ -23,16 +23,14 @@ use super::supervisor::Supervisor;
 use crate::account::{BudgetUsage, Capacity, NodeAccount};
 use crate::backend::{Backend, CreatedContainer, Launch, Pod, PodParts};
 use crate::code::CodeLoader;
+use crate::engine::HostError;
 use crate::error::NodeError;
 use crate::mounts::ResolvedSource;
 use crate::program::ProgramSource;
 use crate::reexec;
 
-/// The size of a worker's instance pool. Each slot adds to its memory and its startup time.
-const INSTANCES: u64 = 1000;
-
-/// Maximum pods of one worker, so that they fit its pool. A namespace with more gets another worker.
-const PODS_MAX: usize = 250;
+/// A worker takes one pod for this many slots of its pool. A namespace with more pods gets another worker.
+const SLOTS_PER_POD: u32 = 4;
 
 /// How long an unused worker waits for another pod.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(5);
@@ -97,7 +95,7 @@ impl Backend for WorkerPool {
 }
 
 impl WorkerPool {
-    pub(crate) fn new(executable: Option<PathBuf>) -> io::Result<Self> {
+    pub(crate) fn new(executable: Option<PathBuf>) -> Result<Self, HostError> {
         Ok(Self { supervisor: Supervisor::shared()?, executable, workers: Mutex::default() })
     }
 
@@ -105,8 +103,9 @@ impl WorkerPool {
     fn assign(&self, parts: &Arc<PodParts>) -> io::Result<(Arc<Lease>, Arc<PodEntry>)> {
         let (namespace, mut workers) = (&parts.account.namespace, self.workers.lock());
         workers.retain(|worker| worker.strong_count() > 0);
+        let pods_max = (self.supervisor.worker_slots / SLOTS_PER_POD).max(1) as usize;
         let fits = |it: &WorkerProcess| {
-            it.namespace == *namespace && !it.ending.is_cancelled() && it.pods().len() < PODS_MAX
+            it.namespace == *namespace && !it.ending.is_cancelled() && it.pods().len() < pods_max
         };
         let existing = workers.iter().filter_map(Weak::upgrade).find(|worker| fits(&worker.0));
         let Some(worker) = existing else {
@@ -121,7 +120,7 @@ impl WorkerPool {
         let namespace = &parts.account.namespace;
         let ((control, stdin), (calls, far_calls), (files, far_files)) =
             (Channel::pair()?, Channel::pair()?, Channel::pair()?);
-        let capacity = Capacity { instances: INSTANCES, ..self.account().capacity };
+        let capacity = Capacity { instances: self.supervisor.worker_slots.into(), ..self.account().capacity };
         // The socket is empty, so this does not block.
         control.send_blocking(
             &Init { capacity, confinement: self.supervisor.confinement },

@@ -29,9 +29,12 @@ use super::protocol::WorkerCall;
 use super::shared_code::SharedCode;
 use crate::account::{BudgetUsage, Capacity, NodeAccount};
 use crate::code::{CodeLoader, CodeSource as _};
-use crate::engine::SLOTS;
+use crate::engine::{Engines, HostError, SLOTS};
 use crate::exit::KILLED;
 use crate::load_cache::{LoadCache, SharedLoad};
+
+/// The size of a worker's instance pool. Each slot adds to its memory and its startup time.
+const WORKER_SLOTS: u32 = 1000;
 
 /// The node's descriptors for a pod with one listening container, with a margin.
 const DESCRIPTORS_PER_POD: u64 = 5;
@@ -56,6 +59,7 @@ static SHARED: Mutex<Weak<Supervisor>> = Mutex::new(Weak::new());
 
 pub(super) struct Supervisor {
     pub(super) account: NodeAccount,
+    pub(super) worker_slots: u32,
     pub(super) confinement: Level,
     pub(super) code: Arc<LoadCache<Digest, SharedCode>>,
     runtime: Handle,
@@ -78,16 +82,20 @@ struct Measured {
 
 impl Supervisor {
     /// Returns the supervisor of this process, starting it if needed.
-    pub(super) fn shared() -> io::Result<Arc<Self>> {
+    pub(super) fn shared() -> Result<Arc<Self>, HostError> {
         let mut shared = SHARED.lock();
         if let Some(existing) = shared.upgrade() {
             return Ok(existing);
         }
+        // Workers inherit the limits of this process, and a small address space indicates a small device.
+        let (_, worker_slots) = Engines::new(WORKER_SLOTS)?;
+        let slots = if worker_slots < WORKER_SLOTS { worker_slots } else { SLOTS };
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
-        let (mut capacity, stop) = (Capacity::detect(SLOTS), CancellationToken::new());
+        let (mut capacity, stop) = (Capacity::detect(slots), CancellationToken::new());
         capacity.instances = capacity.instances.min(capacity.descriptors / DESCRIPTORS_PER_POD);
         let supervisor = Arc::new(Self {
             account: NodeAccount::for_workers(capacity),
+            worker_slots,
             confinement: Support::detect().level(),
             code: LoadCache::new(capacity.memory_bytes, SharedCode::bytes),
             runtime: runtime.handle().clone(),
