@@ -233,7 +233,11 @@ async fn start_victim(testbed: &Testbed, namespace: &str) -> Result<Api<Pod>> {
     testbed.apply(&format!("{{apiVersion: v1, kind: Namespace, metadata: {{name: {namespace}}}}}")).await?;
     testbed.apply(&pod.to_string()).await?;
     testbed.ready(&format!("/api/v1/namespaces/{namespace}/pods/victim")).await?;
-    let pods = Api::namespaced(testbed.admin().await, namespace);
+    // Exec needs HTTP/1.1, which is what kube's own client uses.
+    let kubeconfig = kube::config::Kubeconfig::read_from(testbed.data("server").join("kubeconfig"))?;
+    let mut config = kube::Config::from_custom_kubeconfig(kubeconfig, &Default::default()).await?;
+    config.proxy_url = None;
+    let pods = Api::namespaced(kube::Client::try_from(config)?, namespace);
     run_command(&pods).await?;
     Ok(pods)
 }
