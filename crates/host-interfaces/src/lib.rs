@@ -34,6 +34,7 @@ mod variables;
 use wasmtime::component::Linker;
 
 pub use blobstore::never_finishes_blobs;
+use container::spawn;
 pub use container::{Container, HttpBody};
 pub use context::{CapabilitiesView, Context, Grants, View};
 pub use variables::Variables;

@@ -14,7 +14,6 @@ use crate::fabric::{Fabric, LocalDatagramSocket};
 use crate::pod::Pod;
 use crate::port_owners::HostListener;
 use crate::ports::PortLease;
-use crate::socket_table::{SocketTable, Source};
 use crate::stream::{Stream, reserve_socket};
 use crate::traffic::Traffic;
 
@@ -40,10 +39,6 @@ impl LocalNet {
         if let Some(inbound) = &self.inbound {
             inbound.wait_until_unrouted().await;
         }
-    }
-
-    pub(crate) fn socket_table(&self) -> SocketTable {
-        SocketTable(Some(Source::Local(Arc::downgrade(&self.pod))))
     }
 
     pub(crate) fn bind(&self, address: IpAddr, port: u16) -> Result<LocalPort, Error> {

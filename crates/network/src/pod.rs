@@ -20,6 +20,9 @@ pub(crate) const DNS_CONCURRENCY_MAX: usize = 64;
 /// Concurrent lookups of a pod through the host's resolver. Further ones wait.
 const LOOKUPS_MAX: usize = 8;
 
+/// Maximum addresses listed per protocol, since a guest can request the list repeatedly. Others are omitted.
+const LISTED_MAX: usize = 1024;
+
 /// Describes a sandbox to attach to the network.
 #[derive(Debug, Clone, Default)]
 pub struct AttachSpec {
@@ -110,6 +113,11 @@ impl Pod {
     /// The pod's budget; unlimited unless one was set.
     pub(crate) fn budget(&self) -> Budget {
         self.budget.get().cloned().unwrap_or_default()
+    }
+
+    /// The addresses of its UDP sockets (`is_udp`) or TCP listeners, in order.
+    pub(crate) fn listening(&self, is_udp: bool) -> Vec<SocketAddr> {
+        if is_udp { self.datagram_ports.listening(LISTED_MAX) } else { self.ports.listening(LISTED_MAX) }
     }
 
     /// Whether the pod has a UDP socket (`is_udp`) or a TCP listener at `to`.

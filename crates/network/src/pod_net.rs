@@ -160,7 +160,7 @@ impl PodNet {
     /// A view of the pod's listening sockets.
     pub fn socket_table(&self) -> SocketTable {
         match &self.side {
-            Local(net) => net.socket_table(),
+            Local(net) => SocketTable(Some(Source::Local(Arc::downgrade(&net.pod)))),
             Remote(net) => SocketTable(Some(Source::Remote(Arc::downgrade(net)))),
         }
     }

@@ -6,9 +6,6 @@ use std::sync::Weak;
 use crate::pod::Pod;
 use crate::remote::RemoteNet;
 
-/// Maximum addresses listed per protocol, since a guest can request the list repeatedly. Others are omitted.
-const LISTED_MAX: usize = 1024;
-
 /// Lists where the containers of one pod listen. It does not keep the pod alive, and is empty by default.
 #[derive(Debug, Clone, Default)]
 pub struct SocketTable(pub(crate) Option<Source>);
@@ -32,10 +29,9 @@ impl SocketTable {
         self.list(true).unwrap_or_default()
     }
 
-    pub(crate) fn list(&self, is_udp: bool) -> Option<Vec<SocketAddr>> {
+    fn list(&self, is_udp: bool) -> Option<Vec<SocketAddr>> {
         match self.0.as_ref()? {
-            Source::Local(pod) if is_udp => Some(pod.upgrade()?.datagram_ports.listening(LISTED_MAX)),
-            Source::Local(pod) => Some(pod.upgrade()?.ports.listening(LISTED_MAX)),
+            Source::Local(pod) => Some(pod.upgrade()?.listening(is_udp)),
             Source::Remote(net) => net.upgrade()?.list_sockets(is_udp).ok(),
         }
     }

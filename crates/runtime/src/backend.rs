@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use coracle_cri::runtime::v1::{ContainerConfig, LinuxContainerResources, PodSandboxConfig};
 use coracle_host_interfaces::keyvalue::cluster::Transport;
-use coracle_images::{Digest, Module};
+use coracle_images::Digest;
 use coracle_network::PodNet;
 use coracle_telemetry::ContainerTelemetry;
 use futures::future::BoxFuture;
@@ -19,6 +19,7 @@ use crate::code::CodeLoader;
 use crate::error::NodeError;
 use crate::exec::Output;
 use crate::exit::Exit;
+use crate::image::GuestImage;
 use crate::mounts::ResolvedMount;
 use crate::process::Signals;
 use crate::program::ProgramSource;
@@ -136,20 +137,6 @@ pub(crate) struct Launch {
     pub(crate) log_path: Option<PathBuf>,
     /// The node's CA certificates.
     pub(crate) ca_bundle: Option<PathBuf>,
-}
-
-/// The parts of an image that a container needs.
-#[derive(Serialize, Deserialize)]
-pub(crate) struct GuestImage {
-    pub(crate) id: Digest,
-    /// As the user specified it, for error messages.
-    pub(crate) name: String,
-    pub(crate) modules: Vec<Module>,
-    /// The image's `USER`; empty if it has none.
-    pub(crate) user: String,
-    pub(crate) root: Option<PathBuf>,
-    /// The paths in a built-in image, with the text of those that are files.
-    pub(crate) builtin: Vec<(String, Option<String>)>,
 }
 
 /// What a container runs.

@@ -6,34 +6,7 @@
 use std::any::Any;
 use std::sync::Arc;
 
-use tokio::sync::Semaphore;
-use tokio_util::task::TaskTracker;
-
 use crate::account::Account;
-
-/// Blocking threads that one pod can occupy. Its further operations wait.
-const POD_THREADS_MAX: usize = 8;
-
-/// A pod's share of the blocking pool.
-#[derive(Debug)]
-pub(crate) struct ThreadShare {
-    permits: Arc<Semaphore>,
-    running: TaskTracker,
-}
-
-impl Default for ThreadShare {
-    fn default() -> Self {
-        Self { permits: Arc::new(Semaphore::new(POD_THREADS_MAX)), running: TaskTracker::new() }
-    }
-}
-
-impl ThreadShare {
-    pub(crate) async fn wait_until_idle(&self) {
-        // A closed tracker still accepts jobs.
-        self.running.close();
-        self.running.wait().await;
-    }
-}
 
 /// Runs `operation`. If it panics, so does the caller. Dropping the future cancels an operation that has not started.
 pub(crate) async fn spawn_blocking<T: Send + 'static>(operation: impl FnOnce() -> T + Send + 'static) -> T {

@@ -3,8 +3,8 @@
 use coracle_cri::NON_ROOT;
 use coracle_cri::runtime::v1::{ContainerConfig, SupplementalGroupsPolicy};
 
-use crate::backend::GuestImage;
 use crate::files::{Credentials, read_image_file};
+use crate::image::GuestImage;
 use crate::spec::SpecError;
 
 /// The UID and GID of `nobody` on Linux.

@@ -15,8 +15,8 @@ use std::sync::Arc;
 use coracle_host_interfaces::{Grants, Variables};
 use coracle_spin::{App, AppError, Component, Settings};
 
-use crate::backend::GuestImage;
 use crate::files::ContainerFs;
+use crate::image::GuestImage;
 use crate::program::{Program, ProgramSource};
 use crate::spec::GuestSpec;
 

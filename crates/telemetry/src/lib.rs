@@ -7,7 +7,7 @@
 //! |---|---|
 //! | the node's handle and export task | `service` |
 //! | the current span of a guest | `instance` |
-//! | creating spans and log records | `tracer`, `logger`, `propagation`, `sink` |
+//! | creating spans and log records | `tracer`, `logger`, `propagation` |
 //! | passing them from a worker process to the node | `relay` |
 //! | batching and sending | `pipeline`, `queue`, `transport` |
 //! | `OTEL_*` variables | `config` |
@@ -29,7 +29,6 @@ mod propagation;
 mod queue;
 mod relay;
 mod service;
-mod sink;
 #[cfg(test)]
 mod tests;
 mod tracer;

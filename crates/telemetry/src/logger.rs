@@ -8,7 +8,7 @@ use opentelemetry::{Array, InstrumentationScope, KeyValue, Value};
 use opentelemetry_sdk::logs::{SdkLogRecord, SdkLoggerProvider};
 
 use crate::queue::{attribute_bytes, value_bytes};
-use crate::sink::Sink;
+use crate::relay::Sink;
 use crate::tracer::{SCOPE_NAME, scope_bytes};
 
 /// The levels by severity number, from 1.

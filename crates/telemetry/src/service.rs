@@ -15,7 +15,7 @@ use crate::config::{Config, ExportConfig, TraceConfig};
 use crate::logger::{LogRecord, Logger};
 use crate::pipeline::{self, Signal as _};
 use crate::queue::{Queue, QueueMetrics};
-use crate::sink::Sink;
+use crate::relay::Sink;
 use crate::tracer::{Tracer, truncated};
 use crate::transport::Dialer;
 

@@ -23,7 +23,7 @@ use opentelemetry_sdk::trace::{
 
 use crate::config::TraceSettings;
 use crate::queue::attribute_bytes;
-use crate::sink::Sink;
+use crate::relay::Sink;
 
 /// The instrumentation scope of the records that Coracle creates.
 pub(crate) const SCOPE_NAME: &str = "coracle";

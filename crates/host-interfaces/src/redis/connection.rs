@@ -18,7 +18,7 @@ use tokio_util::task::AbortOnDropHandle;
 
 use super::meter::{Meter, Metered};
 use super::{Address, Error};
-use crate::container::{Container, spawn};
+use crate::{Container, spawn};
 
 /// Timeout for connecting, the TLS handshake and authentication together.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);

@@ -97,9 +97,7 @@ impl Server {
                 let addresses = unless_closed(call, net.fabric.lookup_from(&net.pod, &name)).await??;
                 self.respond_with_list(call, &addresses).await
             }
-            Request::ListSockets { is_udp } => {
-                self.respond_with_list(call, &net.socket_table().list(is_udp).unwrap_or_default()).await
-            }
+            Request::ListSockets { is_udp } => self.respond_with_list(call, &net.pod.listening(is_udp)).await,
             Request::WaitForPolicies => respond_after(call, net.fabric.wait_for_policies(&net.pod)).await,
             Request::WaitUntilUnrouted { .. } => respond_after(call, net.wait_until_unrouted()).await,
             Request::Drain { .. } => respond_after(call, net.drain()).await,

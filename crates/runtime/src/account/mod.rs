@@ -7,6 +7,7 @@ mod current;
 mod node;
 mod pod;
 mod requests;
+mod threads;
 mod usage;
 
 use std::sync::Arc;

@@ -11,7 +11,7 @@ use coracle_network::Traffic;
 use coracle_util::budget::{Budget, Resource};
 
 use super::NodeAccount;
-use crate::blocking::ThreadShare;
+use super::threads::ThreadShare;
 use crate::cpu::Quota;
 use crate::spec::SpecError;
 

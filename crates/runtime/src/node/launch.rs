@@ -8,9 +8,9 @@ use coracle_images::{Image, ImageInfo, ReadError, Root};
 
 use super::containers::log_path;
 use super::{Container, NodeError, NodeRuntime, Sandbox};
-use crate::backend::{CreatedContainer, GuestImage, Launch, MainSource, Pod, PodParts};
+use crate::backend::{CreatedContainer, Launch, MainSource, Pod, PodParts};
 use crate::files;
-use crate::image::{self, ResolvedConfig};
+use crate::image::{self, GuestImage, ResolvedConfig};
 use crate::mounts::{MountResolver, ResolvedMount, ResolvedSource};
 use crate::spec::{SpecError, refuse_host_access};
 

@@ -5,6 +5,7 @@
 //! for a guest in the node's process.
 
 mod limits;
+mod sink;
 #[cfg(test)]
 mod tests;
 mod wire;
@@ -20,9 +21,9 @@ use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use tokio::sync::mpsc;
 
+pub(crate) use self::sink::Sink;
 pub(crate) use self::wire::Relayed;
 use crate::config::TraceSettings;
-use crate::sink::Sink;
 use crate::{ContainerTelemetry, Logger, Tracer};
 
 /// Maximum encoded bytes that wait in a worker for one container and signal. Further records are dropped. The largest

@@ -4,8 +4,8 @@ use std::sync::Arc;
 
 use opentelemetry_sdk::Resource;
 
+use super::{Outbox, Relayed};
 use crate::queue::Queue;
-use crate::relay::{Outbox, Relayed};
 
 /// Accepts the finished records of one resource and signal, without waiting.
 #[derive(Debug)]
