@@ -32,7 +32,8 @@ const LIFECYCLE_TIMEOUT: Duration = Duration::from_secs(120);
 /// Timeout of image pulls.
 const PULL_TIMEOUT: Duration = Duration::from_secs(15 * 60);
 /// Added to the grace period to give the timeout of `StopContainer`.
-const STOP_MARGIN: Duration = Duration::from_secs(10);
+/// It covers the time that the runtime needs to kill a worker that hangs.
+const STOP_MARGIN: Duration = Duration::from_secs(20);
 /// Maximum concurrent create and start calls; further ones queue.
 const CONCURRENT_CREATES_MAX: usize = 16;
 /// Maximum concurrent image pulls; further ones queue.
