@@ -362,7 +362,15 @@ fn waiting_state(
             (reason::CRASH_LOOP_BACK_OFF, Some(message))
         }
         (Some(ContainerAction::Failed(_) | ContainerAction::Start { .. }), Some(failure)) => {
-            failure_reason(failure, container, cx.view.now)
+            match failure_reason(failure, container, cx.view.now) {
+                // The conformance suite accepts no other reason for an init container that has not failed.
+                (reason::COMPILING, message)
+                    if !matches!(kind, ContainerKind::Regular | ContainerKind::Ephemeral) =>
+                {
+                    (creating_reason(cx, kind), message)
+                }
+                failed => failed,
+            }
         }
         _ => (creating_reason(cx, kind), None),
     };

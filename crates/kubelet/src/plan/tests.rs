@@ -235,6 +235,7 @@ impl World {
             }
             Action::EnsureImage { container } => self.step("pull", container, reason::ERR_IMAGE_PULL),
             Action::CreateContainer { container, attempt } => {
+                self.step("compile", container, reason::COMPILING)?;
                 self.step("create", container, reason::CREATE_CONTAINER_ERROR)?;
                 self.create(container, *attempt);
                 Ok(())
@@ -443,6 +444,19 @@ fn probes_control_readiness_and_restarts() {
                                "livenessProbe": {"httpGet": {"port": 80}, "failureThreshold": 2,
                                                  "terminationGracePeriodSeconds": 3}}]}),
     );
+}
+
+#[test]
+fn only_regular_containers_show_that_they_are_compiling() {
+    let mut spec = one_container("Never");
+    let status = |spec: &Value, name| {
+        let mut world = World::new(spec.clone());
+        world.command(&format!("fail compile {name}"));
+        world.command("run")
+    };
+    assert!(status(&spec, "web").contains("web waiting=Compiling"));
+    spec["initContainers"] = json!([{"name": "first", "image": "first"}]);
+    assert!(status(&spec, "first").contains("first waiting=PodInitializing"));
 }
 
 #[test]
