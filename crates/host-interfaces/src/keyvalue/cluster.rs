@@ -194,13 +194,16 @@ impl ClusterStore {
         let request = Request { store: self.name.clone(), key: key.to_owned(), operation: Some(operation) };
         let request = Bytes::from(request.encode_to_vec());
         let mut backoff = Backoff::new(RETRY_DELAYS.0, RETRY_DELAYS.1);
+        let mut timed_out = "timed out".to_owned();
         loop {
             let sent = timeout_at(deadline, transport.post(path, request.clone())).await;
-            let (error, is_retryable) = match sent.map_err(|_| unavailable(&"timed out"))? {
+            let (error, is_retryable) = match sent.map_err(|_| unavailable(&timed_out))? {
                 Ok((StatusCode::OK, body)) => return Response::decode(body).map_err(Error::other),
                 Ok((StatusCode::FORBIDDEN, _)) => return Err(Error::AccessDenied),
                 Ok((status, body)) => {
-                    (Error::other(String::from_utf8_lossy(&body)), matches!(status.as_u16(), 404 | 429 | 503))
+                    let reason = String::from_utf8_lossy(&body);
+                    timed_out = format!("timed out after an earlier attempt failed: {reason}");
+                    (Error::other(reason), matches!(status.as_u16(), 404 | 429 | 503))
                 }
                 Err(error) => (unavailable(&error), !is_write),
             };
@@ -288,6 +291,24 @@ mod tests {
             assert!(has_failed);
             assert_eq!(transport.1.load(Ordering::Relaxed) > 1, is_repeated, "{status:?} {is_write}");
         }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn timeout_during_a_retry_keeps_the_reason() {
+        #[derive(Debug)]
+        struct Slow;
+
+        #[async_trait]
+        impl Transport for Slow {
+            async fn post(&self, _: &str, _: Bytes) -> io::Result<(StatusCode, Bytes)> {
+                sleep(TIMEOUT * 2 / 3).await;
+                Ok((StatusCode::TOO_MANY_REQUESTS, Bytes::from_static(b"over quota")))
+            }
+        }
+
+        let store = Client::new(Arc::new(Slow), "default", "pod", "uid").open("default").unwrap();
+        let error = format!("{:?}", store.delete("key").await);
+        assert!(error.contains("timed out") && error.contains("over quota"), "{error}");
     }
 
     #[test]
