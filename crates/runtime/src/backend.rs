@@ -148,7 +148,7 @@ pub(crate) enum MainSource {
         tools: Option<Digest>,
     },
     /// A locked Spin application, as JSON.
-    Spin(Vec<u8>),
+    Spin(#[serde(with = "serde_bytes")] Vec<u8>),
 }
 
 /// Serializes a CRI message as its protobuf encoding.

@@ -115,7 +115,9 @@ impl Drop for ExecProcess {
 /// The output and exit code of a finished process.
 #[derive(Debug, Clone, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
 pub(crate) struct Output {
+    #[serde(with = "serde_bytes")]
     pub(crate) stdout: Vec<u8>,
+    #[serde(with = "serde_bytes")]
     pub(crate) stderr: Vec<u8>,
     pub(crate) code: i32,
 }

@@ -82,8 +82,8 @@ impl Transport for NodeClient {
             return Ok((StatusCode::PAYLOAD_TOO_LARGE, Bytes::from_static(b"the request is too large")));
         }
         let ((status, body), _) =
-            call::<(u16, Vec<u8>)>(NodeCall::KeyValue(path.to_owned()), Some(&body)).await?;
-        Ok((StatusCode::from_u16(status).map_err(io::Error::other)?, body.into()))
+            call::<(u16, serde_bytes::ByteBuf)>(NodeCall::KeyValue(path.to_owned()), Some(&body)).await?;
+        Ok((StatusCode::from_u16(status).map_err(io::Error::other)?, body.into_vec().into()))
     }
 }
 
@@ -92,7 +92,7 @@ async fn call<T: DeserializeOwned>(request: NodeCall, body: Option<&[u8]>) -> io
     let call = SERVICES.get().ok_or(io::ErrorKind::NotConnected)?.dial().await?;
     call.send(&request, &[]).await?;
     if let Some(body) = body {
-        call.send(&body, &[]).await?;
+        call.send(&serde_bytes::Bytes::new(body), &[]).await?;
     }
     into_result(call.receive(UNLIMITED).await?)
 }

@@ -11,6 +11,7 @@ use coracle_host_interfaces::keyvalue::cluster::{self, Transport};
 use coracle_images::Digest;
 use coracle_ipc::Channel;
 use serde::Serialize;
+use serde_bytes::ByteBuf;
 use tokio::sync::Semaphore;
 
 use super::process::{PodEntry, WorkerProcess};
@@ -101,10 +102,11 @@ impl Services {
         operation(path.ok_or(DENIED)?).map_err(|error| error.to_string())
     }
 
-    async fn post(&self, path: &str, body: Vec<u8>) -> Result<(u16, Vec<u8>), String> {
+    async fn post(&self, path: &str, body: ByteBuf) -> Result<(u16, ByteBuf), String> {
         let transport = self.process.pods().iter().find_map(|pod| transport_for(pod, path)).ok_or(DENIED)?;
-        let (status, body) = transport.post(path, body.into()).await.map_err(|error| error.to_string())?;
-        Ok((status.as_u16(), body.into()))
+        let (status, body) =
+            transport.post(path, body.into_vec().into()).await.map_err(|error| error.to_string())?;
+        Ok((status.as_u16(), ByteBuf::from(body)))
     }
 }
 
@@ -182,7 +184,7 @@ mod tests {
             [
                 services.loader(&Digest::of(module.as_bytes())).is_ok(),
                 services.on_log(Path::new(log), |_| Ok(())).is_ok(),
-                services.post(&format!("{}{store}", cluster::PATH_PREFIX), Vec::new()).await.is_ok(),
+                services.post(&format!("{}{store}", cluster::PATH_PREFIX), ByteBuf::new()).await.is_ok(),
             ]
         };
         assert_eq!(allowed("own", "/logs/a", "a/web/1").await, [true; 3]);
