@@ -74,6 +74,12 @@ async fn serving_pod(cluster: &Cluster, app: &Value) -> Result<String> {
     Ok(pod.with_context(|| response.clone())?.to_owned())
 }
 
+/// The states of the releases of `default/web`, newest first.
+async fn release_states(user: &User) -> Result<Vec<Value>> {
+    let list = user.expect(200, "GET default/apps/web/releases", b"").await?;
+    Ok(list["items"].as_array().context("no items")?.iter().map(|it| it["state"].clone()).collect())
+}
+
 /// The resource versions of all objects that belong to applications.
 async fn versions(cluster: &Cluster) -> Result<Vec<Option<String>>> {
     let managed = ListParams::default().labels("app.kubernetes.io/managed-by=coracle-run");
@@ -98,7 +104,7 @@ async fn deploys_updates_rolls_back_and_deletes() -> Result<()> {
     let deploy = "PUT default/apps/web?wait=true&env=A%3Db&secret=keys&memory=64Mi&cpu=500m&arg=-v&port=81";
     let first = admin.expect(201, deploy, HELLO).await?;
     let pod = serving_pod(&cluster, &first).await?;
-    let options = json!({"host": ["web.localhost"], "port": 81, "env": ["A=b"], "secret": ["keys"], "arg": ["-v"],
+    let options = json!({"port": 81, "env": ["A=b"], "secret": ["keys"], "arg": ["-v"],
         "cpu": "500m", "memory": "64Mi"});
     ensure!(first["state"] == "Serving" && first["options"] == options, "{first}");
     let labels = cluster.ready_pod("default", &pod).await?.metadata.labels.unwrap_or_default();
@@ -108,18 +114,18 @@ async fn deploys_updates_rolls_back_and_deletes() -> Result<()> {
     ensure!(admin.expect(200, deploy, HELLO).await? == first && versions(&cluster).await? == before);
     ensure!(admin.expect(200, "GET default/apps/web", b"").await? == first);
     ensure!(admin.expect(200, "GET default/apps", b"").await? == json!({"items": [first]}));
-    ensure!(admin.error(404, "POST default/apps/web/rollback", b"").await?.contains("no previous revision"));
+    ensure!(admin.error(404, "POST default/apps/web/rollback", b"").await?.contains("no previous release"));
 
     let by_image = "PUT default/apps/web?wait=true&image=coracle.local/samples/hello";
     let second = admin.expect(200, &format!("{by_image}&replicas=2"), b"").await?;
-    ensure!(second["readyReplicas"] == 2 && second["revisions"][1] == first["revisions"][0], "{second}");
+    ensure!(second["readyReplicas"] == 2 && second["servingRelease"] == 2, "{second}");
     for _ in 0..2 {
-        let restored = admin.expect(200, "POST default/apps/web/rollback?revision=1&wait=true", b"").await?;
+        let restored = admin.expect(200, "POST default/apps/web/rollback?release=1&wait=true", b"").await?;
         ensure!(restored["image"] == first["image"] && restored["options"] == options, "{restored}");
-        ensure!(restored["revisions"][0]["revision"] == 3 && restored["replicas"] == 2, "{restored}");
+        ensure!(restored["release"] == 3 && restored["replicas"] == 1, "{restored}");
     }
     let third = admin.expect(200, by_image, b"").await?;
-    ensure!(third["options"] == second["options"] && third["replicas"] == 2, "{third}");
+    ensure!(third["options"] == second["options"] && third["replicas"] == 1, "{third}");
 
     admin.expect(200, "DELETE default/apps/web", b"").await?;
     admin.expect(404, "DELETE default/apps/web", b"").await?;
@@ -142,7 +148,8 @@ async fn failures_leave_the_running_version_untouched() -> Result<()> {
         ("default/apps/web", MISSING_IMPORT, 422, "env#missing"),
         ("default/apps/web?image=a", HELLO, 400, "cannot be combined"),
         ("default/apps/web?replica=2", HELLO, 400, "unknown parameter"),
-        ("default/apps/web?env=A=b&host=Not_A_Host", HELLO, 422, "spec.rules[0].host"),
+        ("default/apps/web?env=A=b&host=Not_A_Host", HELLO, 400, "invalid host"),
+("default/apps/web?secret=absent", HELLO, 400, "invalid secret \"absent\""),
         ("default/apps/..%2Fweb", HELLO, 400, "invalid application name"),
         ("default/apps/kubernetes", HELLO, 409, "Service kubernetes already exists"),
         ("default/apps/other?host=web.localhost", HELLO, 409, "Ingress default/web"),
@@ -154,8 +161,8 @@ async fn failures_leave_the_running_version_untouched() -> Result<()> {
     admin.expect(404, "DELETE default/apps/kubernetes", b"").await?;
     ensure!(versions(&cluster).await? == before);
 
-    let message = admin.error(422, "PUT default/apps/web?wait=true&secret=absent", HELLO).await?;
-    ensure!(message.contains("\"absent\" not found"), "{message}");
+    let traps = "PUT default/apps/web?wait=true&memory=1Mi&healthTimeout=2s&host=other.test";
+    ensure!(admin.error(422, traps, HELLO).await?.contains("failed its health check"));
     admin.error(504, "PUT default/apps/web?wait=true&cpu=1000&timeout=100ms", HELLO).await?;
     let message = admin.error(422, "PUT default/apps/web?wait=true&arg=echo:bye", CLI).await?;
     ensure!(message.contains("exited with exit code"), "{message}");
@@ -170,9 +177,48 @@ async fn failures_leave_the_running_version_untouched() -> Result<()> {
     })
     .await?;
     admin.expect(422, "GET default/apps/web/logs?tailLines=-1", b"").await?;
-    ensure!(serving_pod(&cluster, &app).await? == pod);
-    let restored = admin.expect(200, "POST default/apps/web/rollback?revision=1&wait=true", b"").await?;
+    ensure!(serving_pod(&cluster, &app).await? == pod && versions(&cluster).await? == before);
+    ensure!(release_states(&admin).await? == ["Failed", "Superseded", "Failed", "Serving"]);
+    admin.expect(400, "POST default/apps/web/rollback?release=2", b"").await?;
+    let restored = admin.expect(200, "POST default/apps/web/rollback?wait=true", b"").await?;
     ensure!(serving_pod(&cluster, &restored).await? == pod);
+    cluster.stop().await;
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn concurrent_changes_do_not_mix() -> Result<()> {
+    let cluster = Cluster::start().await?;
+    let admin = User::new(&cluster, &[]);
+    let put = |it| format!("PUT default/apps/web?image=coracle.local/samples/hello&env=V={it}&host={it}.test");
+    let patch = |it| format!("PATCH default/apps/web?env={it}=1");
+    for lines in [["a", "b", "c"].map(put), ["A", "B", "C"].map(patch)] {
+        let responses = futures::future::try_join_all(lines.iter().map(|it| admin.send(it, b""))).await?;
+        ensure!(responses.iter().all(|it| it.0 < 300), "{responses:?}");
+    }
+    ensure!(admin.expect(200, "GET default/apps/web?wait=true", b"").await?["servingRelease"] == 6);
+    let deployment = json!(Api::<Deployment>::default_namespaced(cluster.client()).get("web").await?);
+    let ingress = json!(Api::<Ingress>::default_namespaced(cluster.client()).get("web").await?);
+    let env = deployment["spec"]["template"]["spec"]["containers"][0]["env"].as_array().context("no env")?;
+    ensure!(env.len() == 5 && env[0] == json!({"name": "PORT", "value": "8080"}), "{env:?}");
+    let host = format!("{}.test", env[1]["value"].as_str().context("no value")?);
+    ensure!(ingress["spec"]["rules"][0]["host"] == host, "{env:?} {ingress}");
+    cluster.stop().await;
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn release_that_fails_after_its_trial_is_reverted() -> Result<()> {
+    let cluster = Cluster::start().await?;
+    let admin = User::new(&cluster, &[]);
+    let app = admin.expect(201, "PUT default/apps/web?wait=true", HELLO).await?;
+    // No ACME server is configured, which shows only after the pods and the hosts have changed.
+    let change = "PATCH default/apps/web?wait=true&issuer=acme&host=shop.test&env=A=b";
+    ensure!(admin.error(422, change, b"").await?.contains("gave up waiting for a certificate"));
+    let restored = admin.expect(200, "GET default/apps/web?wait=true&release=1", b"").await?;
+    ensure!(restored["state"] == "Failed" && restored["servingRelease"] == 1, "{restored}");
+    let pod = cluster.ready_pod("default", &serving_pod(&cluster, &app).await?).await?;
+    ensure!(json!(pod)["spec"]["containers"][0]["env"][1].is_null());
     cluster.stop().await;
     Ok(())
 }

@@ -1,6 +1,7 @@
 //! Requests to the API server on behalf of the user who called the applications API.
 
 use std::convert::Infallible;
+use std::ops::Deref;
 use std::sync::Arc;
 
 use axum::body::Body;
@@ -13,11 +14,12 @@ use http::header::{CONTENT_TYPE, USER_AGENT};
 use http::{Request, Response, request};
 use http_body_util::{BodyExt as _, Limited};
 use k8s_openapi::Resource;
+use k8s_openapi::api::apps::v1::Deployment;
 use kube::api::ObjectList;
 use serde_json::Value;
 use tokio_util::sync::CancellationToken;
 
-use crate::objects::{AppId, MANAGED_BY};
+use crate::id::{AppId, MANAGED_BY};
 
 /// Maximum size of a response from the API server, in bytes. A larger one fails the request.
 const RESPONSE_BYTES_MAX: usize = 128 << 20;
@@ -53,26 +55,22 @@ pub trait ApiServer: Send + Sync {
     fn stopping(&self) -> CancellationToken;
 }
 
-/// A user's connection to the API server.
+/// The user of a request. Dereferences to a [`Client`] for that user.
 pub(crate) struct Caller<'a> {
     pub(crate) server: &'a dyn ApiServer,
+    client: Client,
+}
+
+/// A user's connection to the API server, which can outlive the request.
+#[derive(Clone)]
+pub(crate) struct Client {
     handler: Handler,
     user: UserInfo,
 }
 
 impl<'a> Caller<'a> {
     pub(crate) fn new(server: &'a dyn ApiServer) -> Self {
-        Self { server, handler: server.handler(), user: server.user().clone() }
-    }
-
-    /// A caller that can read all namespaces. What it reads must not be returned to the user.
-    pub(crate) fn privileged(&self) -> Self {
-        Self { user: UserInfo::new("system:apps-api", [UserInfo::MASTERS]), ..Self::new(self.server) }
-    }
-
-    /// A client for watches.
-    pub(crate) fn client(&self) -> kube::Client {
-        coracle_client::in_process(self.handler.clone(), self.user.clone(), AGENT)
+        Self { server, client: Client { handler: server.handler(), user: server.user().clone() } }
     }
 
     /// Checks a permission in advance; 403 if it is missing.
@@ -85,9 +83,52 @@ impl<'a> Caller<'a> {
         self.server.authorize(verb, (K::GROUP, K::URL_PATH_SEGMENT), namespace, name).await
     }
 
+    /// Checks that the user may access the application's data. A user who can deploy code can do that anyway.
+    pub(crate) async fn may_access_data(&self, id: &AppId) -> Result<(), Status> {
+        self.may::<Deployment>("patch", &id.namespace, Some(&id.name)).await
+    }
+}
+
+impl Deref for Caller<'_> {
+    type Target = Client;
+
+    fn deref(&self) -> &Client {
+        &self.client
+    }
+}
+
+impl Client {
+    /// A client with all permissions.
+    pub(crate) fn system(handler: Handler) -> Self {
+        Self { handler, user: UserInfo::new("system:apps-api", [UserInfo::MASTERS]) }
+    }
+
+    /// A client with all permissions. Authorize the user before returning what it reads.
+    pub(crate) fn privileged(&self) -> Self {
+        Self::system(self.handler.clone())
+    }
+
+    pub(crate) fn as_user(&self, user: UserInfo) -> Self {
+        Self { handler: self.handler.clone(), user }
+    }
+
+    pub(crate) fn user(&self) -> &UserInfo {
+        &self.user
+    }
+
+    /// A client for watches.
+    pub(crate) fn client(&self) -> kube::Client {
+        coracle_client::in_process(self.handler.clone(), self.user.clone(), AGENT)
+    }
+
     /// Reads the object with the application's name; `None` if there is none.
     pub(crate) async fn get<K: Resource + FromJson>(&self, id: &AppId) -> Result<Option<K>, Status> {
-        match self.send(Request::get(object_path::<K>(id)), Body::empty()).await {
+        self.read(&object_path::<K>(id)).await
+    }
+
+    /// Reads the object at a path; `None` if there is none.
+    pub(crate) async fn read<K: FromJson>(&self, path: &str) -> Result<Option<K>, Status> {
+        match self.send(Request::get(path), Body::empty()).await {
             Ok(body) => decode(&body).map(Some),
             Err(status) if status.code == 404 => Ok(None),
             Err(status) => Err(status),
@@ -131,9 +172,32 @@ impl<'a> Caller<'a> {
         is_dry_run: bool,
     ) -> Result<Arc<K>, Status> {
         let dry_run = if is_dry_run { "&dryRun=All" } else { "" };
-        let path = format!("{}?fieldManager={}&force=true{dry_run}", object_path::<K>(id), MANAGED_BY.1);
+        let path = named_path::<K>(id, object["metadata"]["name"].as_str().unwrap_or_default());
+        let path = format!("{path}?fieldManager={}&force=true{dry_run}", MANAGED_BY.1);
         let request = Request::patch(path).header(CONTENT_TYPE, "application/apply-patch+yaml");
         decode(&self.send(request, object.to_string().into()).await?).map(Arc::new)
+    }
+
+    /// Creates an object in the application's namespace.
+    pub(crate) async fn create<K: Resource>(&self, id: &AppId, object: &Value, is_dry_run: bool) -> Result<(), Status> {
+        let path = collection_path::<K>(Some(&id.namespace)) + if is_dry_run { "?dryRun=All" } else { "" };
+        let request = Request::post(path).header(CONTENT_TYPE, "application/json");
+        self.send(request, object.to_string().into()).await.map(drop)
+    }
+
+    /// Applies a JSON merge patch to the object at a path.
+    pub(crate) async fn merge(&self, path: &str, patch: &Value) -> Result<(), Status> {
+        let request = Request::patch(path).header(CONTENT_TYPE, "application/merge-patch+json");
+        self.send(request, patch.to_string().into()).await.map(drop)
+    }
+
+    /// Deletes the object at a path, if it exists. `options` are `DeleteOptions`.
+    pub(crate) async fn delete(&self, path: &str, options: &Value) -> Result<(), Status> {
+        let request = Request::delete(path).header(CONTENT_TYPE, "application/json");
+        match self.send(request, options.to_string().into()).await {
+            Err(status) if status.code != 404 => Err(status),
+            _ => Ok(()),
+        }
     }
 
     /// Sends a request and returns the response's body.
@@ -166,7 +230,12 @@ impl<'a> Caller<'a> {
 
 /// The path of the object with the application's name.
 pub(crate) fn object_path<K: Resource>(id: &AppId) -> String {
-    format!("{}/{}", collection_path::<K>(Some(&id.namespace)), id.name)
+    named_path::<K>(id, &id.name)
+}
+
+/// The path of an object in the application's namespace.
+pub(crate) fn named_path<K: Resource>(id: &AppId, name: &str) -> String {
+    format!("{}/{name}", collection_path::<K>(Some(&id.namespace)))
 }
 
 /// The path of a resource, in one namespace or all.

@@ -1,159 +1,218 @@
-//! Deploys an application. Everything that can be checked is checked before the first write.
+//! Turns a request into a release, and adds it to the journal. Everything that can be checked is checked before the
+//! first write.
 
 use std::sync::Arc;
-use std::time::Duration;
 
-use axum::body::{Body, HttpBody as _};
+use coracle_api::quantity::Quantity;
 use coracle_api::status::Status;
-use coracle_images::Reference;
 use coracle_objects::json::FromJson;
-use coracle_util::fair::Turns;
-use http::StatusCode;
+use coracle_objects::object;
+use futures::FutureExt as _;
+use jiff::Timestamp;
 use k8s_openapi::api::apps::v1::Deployment;
-use k8s_openapi::api::core::v1::Service;
-use k8s_openapi::api::networking::v1::{Ingress, IngressClass};
+use k8s_openapi::api::batch::v1::CronJob;
+use k8s_openapi::api::core::v1::{ConfigMap, PersistentVolumeClaim, Pod, Service};
+use k8s_openapi::api::networking::v1::Ingress;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use k8s_openapi::{Metadata, Resource};
-use serde_json::Value;
+use serde_json::{Value, json};
 
-use crate::caller::Caller;
-use crate::objects::{AppId, is_managed};
-use crate::options::Options;
-use crate::query::Query;
+use crate::app::App;
+use crate::caller::{Caller, Client, named_path};
+use crate::change::{Change, Draft};
+use crate::id::{AppId, is_managed};
+use crate::journal::{Journal, Lock, Operation, Phase};
 use crate::reason::NAME_CONFLICT;
-use crate::rollout::App;
-use crate::snapshot::Snapshot;
-use crate::upload::Uploads;
-use crate::{hosts, wait};
+use crate::release::{History, Record};
+use crate::snapshot::{Snapshot, applied_release};
+use crate::steps::{self, Verdict};
+use crate::{hosts, manage, objects, sources};
 
-/// The parameters of a deployment.
-pub(crate) struct DeployRequest {
-    options: Options,
-    /// Replaces the body.
-    image: Option<String>,
-    is_dry_run: bool,
-    wait: Option<Duration>,
+/// The result of an accepted request.
+pub(crate) struct Accepted {
+    /// The number of the release. It is that of the latest one if the request changes nothing.
+    pub(crate) release: u64,
+    /// Whether the request created the application.
+    pub(crate) is_new: bool,
 }
 
-impl DeployRequest {
-    pub(crate) fn parse(mut query: Query) -> Result<Self, Status> {
-        let image = |text: &str| text.parse::<Reference>().is_ok().then(|| text.to_owned());
-        let request = Self {
-            options: Options::parse(&mut query)?,
-            image: query.one("image", "an image reference", image)?,
-            is_dry_run: query.one("dryRun", "All", |text| (text == "All").then_some(()))?.is_some(),
-            wait: query.wait()?,
-        };
-        if request.is_dry_run && request.wait.is_some() {
-            return Err(Status::bad_request("parameters dryRun and wait cannot be combined"));
-        }
-        query.finish().map(|()| request)
-    }
-}
-
-/// Creates or updates an application. `lists` limits concurrent lists.
-pub(crate) async fn deploy(
-    caller: &Caller<'_>,
-    (uploads, lists): (&Uploads, &Turns),
-    id: &AppId,
-    request: DeployRequest,
-    body: &mut Body,
-) -> Result<(StatusCode, App), Status> {
-    let DeployRequest { options, image, is_dry_run, wait } = request;
+/// Checks the permissions that every deployment needs, including those for its later steps.
+pub(crate) async fn authorize(caller: &Caller<'_>, id: &AppId) -> Result<(), Status> {
     caller.may::<Deployment>("patch", &id.namespace, Some(&id.name)).await?;
-    if wait.is_some() {
-        wait::authorize(caller, id).await?;
+    caller.may::<Service>("patch", &id.namespace, Some(&id.name)).await?;
+    caller.may::<Ingress>("patch", &id.namespace, Some(&id.name)).await?;
+    for verb in ["list", "create", "delete"] {
+        caller.may::<Pod>(verb, &id.namespace, None).await?;
+        caller.may::<ConfigMap>(verb, &id.namespace, None).await?;
     }
-    let source = async {
-        if let Some(image) = image {
-            return ensure_empty(body).map(|()| (image, None));
+    caller.may::<ConfigMap>("patch", &id.namespace, None).await
+}
+
+/// Creates a release and starts to deploy it.
+pub(crate) async fn submit(client: &Client, journal: &Journal, id: &AppId, change: Change) -> Result<Accepted, Status> {
+    let (client, app) = (client.clone(), id.clone());
+    journal.with_lock(id, None, |lock| async move { submit_locked(&client, &app, &lock, change).await }.boxed()).await
+}
+
+/// Checks a change, and describes the application as it would be afterward.
+pub(crate) async fn dry_run(client: &Client, id: &AppId, change: Change) -> Result<App, Status> {
+    let live = Live::read(client, id).await?;
+    let draft = change.draft(client, id, live.snapshot.as_ref()).await?;
+    Ok(App::planned(&check(client, id, &draft, &live).await?, &draft.record))
+}
+
+async fn submit_locked(client: &Client, id: &AppId, lock: &Lock, change: Change) -> Result<Accepted, Status> {
+    // A server may have failed after it accepted a release, but before it recorded it.
+    if let Some(interrupted) = lock.operation().await?.filter(|it| it.phase == Phase::Start) {
+        let _ = steps::advance(client, id, lock, interrupted, Verdict::Passed).boxed().await;
+    }
+    let mut live = Live::read(client, id).await?;
+    live.repair_history(client, id).await?;
+    let mut draft = change.draft(client, id, live.snapshot.as_ref()).await?;
+    let desired = check(client, id, &draft, &live).await?;
+    draft.store_image(client, id).await?;
+    ensure_claim(client, id, &draft.record, &desired, false).await?;
+    if let Some(release) = live.equivalent_release(&draft, &desired, lock.operation().await?) {
+        return Ok(Accepted { release, is_new: false });
+    }
+    let owner = live.snapshot.and_then(|it| it.deployment.metadata.uid.clone());
+    for copy in &mut draft.copies {
+        copy.1["metadata"]["ownerReferences"] = owner.as_deref().map_or(Value::Null, |uid| id.owners(uid));
+        sources::create(client, id, copy, false).await?;
+    }
+    let accepted = Accepted { release: draft.record.number, is_new: owner.is_none() };
+    let Draft { record, needs_digest, .. } = draft;
+    let user = client.user().clone();
+    let operation = Operation { record, user, owner, needs_digest, trials: 0, phase: Phase::Start };
+    lock.save(Some(&operation)).await?;
+    steps::advance(client, id, lock, operation, Verdict::Passed).boxed().await.map(|()| accepted)
+}
+
+/// The current objects of an application.
+struct Live {
+    /// `None` if it has no Deployment. Pods and ReplicaSets are not read.
+    snapshot: Option<Snapshot>,
+    has_service: bool,
+    /// Records of a deleted application with the same name, which the garbage collector has not deleted yet.
+    stale_records: Vec<Arc<ConfigMap>>,
+}
+
+impl Live {
+    /// 409 if unrelated objects have the application's name.
+    async fn read(client: &Client, id: &AppId) -> Result<Self, Status> {
+        let deployment = check_name::<Deployment>(client, id, &id.name).await?;
+        let has_service = check_name::<Service>(client, id, &id.name).await?.is_some();
+        let ingress = check_name::<Ingress>(client, id, &id.name).await?;
+        let mut records = client.list::<ConfigMap>(Some(&id.namespace), &manage::release_selector(id)).await?;
+        let snapshot = deployment.map(|deployment| {
+            let history = History::new(&records, object::uid(&deployment.metadata));
+            records.retain(|it| !object::is_controlled_by(&it.metadata, object::uid(&deployment.metadata)));
+            Snapshot { deployment, ingress, history, ..Snapshot::default() }
+        });
+        if snapshot.as_ref().is_some_and(|it| object::is_deleting(&it.deployment.metadata)) {
+            return Err(Status::failure(409, "Conflict", format!("application {} is being deleted", id.name)));
         }
-        let package = uploads.package(caller, id, uploads.receive(caller, id, body).await?).await?;
-        Ok((package.image.clone(), Some(package)))
+        Ok(Self { snapshot, has_service, stale_records: records })
+    }
+
+    /// Ensures that what is serving has a record to return to. The objects may have been applied with kubectl, or the
+    /// first release may have recovered after it failed.
+    async fn repair_history(&mut self, client: &Client, id: &AppId) -> Result<(), Status> {
+        for stale in self.stale_records.drain(..) {
+            client.delete(&named_path::<ConfigMap>(id, object::name(&stale.metadata)), &json!({})).await?;
+        }
+        let Some(snapshot) = self.snapshot.as_mut().filter(|it| it.history.serving().is_none()) else { return Ok(()) };
+        let applied = applied_release(&snapshot.deployment).and_then(|number| snapshot.history.get(number));
+        if snapshot.history.latest().is_none() {
+            let (spec, description) = (snapshot.base_spec(), "Adopt existing objects".to_owned());
+            let record = Record { number: 1, spec, description, created_at: Timestamp::now(), ..Record::default() };
+            let object = record.encode(id, snapshot.deployment.metadata.uid.as_deref());
+            client.create::<ConfigMap>(id, &object, false).await?;
+            steps::mark_served(client, id, &record).await?;
+        } else if let Some(record) = applied.filter(|it| it.outcome.is_some() && snapshot.ready_replicas() > 0) {
+            steps::mark_served(client, id, record).await?;
+        }
+        snapshot.history = manage::history(client, id, &snapshot.deployment).await?;
+        Ok(())
+    }
+
+    /// The latest release, if it equals the draft and is being deployed or is in effect. This makes retries safe.
+    fn equivalent_release(&self, draft: &Draft, desired: &Snapshot, operation: Option<Operation>) -> Option<u64> {
+        let current = self.snapshot.as_ref()?;
+        let latest = current.history.latest().filter(|it| it.spec == draft.record.spec && !draft.needs_digest)?;
+        let ingress = |it: &Snapshot| it.ingress.as_ref().map(|it| it.spec.clone());
+        let is_equivalent = match operation {
+            Some(it) => it.record.number == latest.number && !matches!(it.phase, Phase::Revert(_)),
+            None => {
+                latest.has_served()
+                    && self.has_service
+                    && current.template() == desired.template()
+                    && ingress(current) == ingress(desired)
+                    && latest.spec.options.replicas.is_none_or(|it| current.desired_replicas() == i32::from(it))
+            }
+        };
+        is_equivalent.then_some(latest.number)
+    }
+}
+
+/// Sends the release's objects as dry runs, and returns the result.
+async fn check(client: &Client, id: &AppId, draft: &Draft, live: &Live) -> Result<Snapshot, Status> {
+    let (record, current) = (&draft.record, live.snapshot.as_ref().map(|it| &*it.deployment));
+    let options = &record.spec.options;
+    let deployment = client.apply::<Deployment>(id, &objects::deployment(id, record, current), true).await?;
+    client.apply::<Service>(id, &objects::service(id), true).await?;
+    let ingress = Some(client.apply::<Ingress>(id, &objects::ingress(id, options), true).await?);
+    hosts::check_available(client, id, options).await?;
+    for cron_job in objects::cron_jobs(id, options, None) {
+        check_name::<CronJob>(client, id, cron_job["metadata"]["name"].as_str().unwrap_or_default()).await?;
+        client.apply::<CronJob>(id, &cron_job, true).await?;
+    }
+    for copy in &draft.copies {
+        sources::create(client, id, copy, true).await?;
+    }
+    if live.stale_records.is_empty() {
+        client.create::<ConfigMap>(id, &record.encode(id, None), true).await?;
+    }
+    let desired = Snapshot { deployment, ingress, ..Snapshot::default() };
+    ensure_claim(client, id, record, &desired, true).await.map(|()| desired)
+}
+
+/// Creates or expands the application's claim. It never shrinks, so that a rollback can have a smaller size.
+async fn ensure_claim(
+    client: &Client,
+    id: &AppId,
+    record: &Record,
+    desired: &Snapshot,
+    is_dry_run: bool,
+) -> Result<(), Status> {
+    let name = id.claim_name();
+    let Some(size) = record.spec.options.volume_size().filter(|_| desired.claim_name() == Some(&name)) else {
+        return Ok(());
     };
-    // An upload can take minutes, so the current state is read afterward. A conflict is reported first.
-    let source = source.await;
-    let existing = check_names(caller, id).await?;
-    let (image, package) = source?;
-    let mut objects = id.objects(&image, &options);
-    objects[0]["spec"]["replicas"] = replicas(existing.clone(), &image, &options).into();
-    let mut snapshot = apply(caller, id, &objects, true).await?;
-    check_hosts(caller, lists, id, &options).await?;
-    if !is_dry_run {
-        if let Some(package) = package {
-            package.push(caller, id).await?;
-        }
-        snapshot = apply(caller, id, &objects, false).await?;
+    let Some(existing) = check_name::<PersistentVolumeClaim>(client, id, &name).await? else {
+        return client.create::<PersistentVolumeClaim>(id, &objects::claim(id, size), is_dry_run).await;
+    };
+    if object::is_deleting(&existing.metadata) {
+        return Err(Status::failure(409, "Conflict", format!("PersistentVolumeClaim {name} is being deleted")));
     }
-    let code = if existing.is_none() && !is_dry_run { StatusCode::CREATED } else { StatusCode::OK };
-    Ok((code, wait::finish(caller, id, snapshot, wait).await?))
-}
-
-/// The number of pods: as requested, or else the current number. An idle application is started to try a new image.
-pub(crate) fn replicas(existing: Option<Arc<Deployment>>, image: &str, options: &Options) -> i32 {
-    let existing = existing.map(|deployment| Snapshot { deployment, ..Snapshot::default() });
-    match (options.replicas, existing) {
-        (Some(replicas), _) => replicas.into(),
-        (None, None) => 1,
-        (None, Some(existing)) => {
-            let is_same = existing.container().and_then(|it| it.image.as_deref()) == Some(image);
-            existing.desired_replicas().max(if is_same && options.scale_to_zero.is_some() { 0 } else { 1 })
-        }
+    let requested = existing.spec.as_ref().and_then(|it| it.resources.as_ref()?.requests.as_ref()?.get("storage"));
+    if requested.and_then(|it| it.0.parse::<Quantity>().ok()) >= size.parse().ok() {
+        return Ok(());
     }
+    let path = named_path::<PersistentVolumeClaim>(id, &name) + if is_dry_run { "?dryRun=All" } else { "" };
+    let expanded = client.merge(&path, &json!({"spec": {"resources": {"requests": {"storage": size}}}})).await;
+    expanded.map_err(|status| Status { message: format!("failed to expand the volume: {status}"), ..status })
 }
 
-fn ensure_empty(body: &Body) -> Result<(), Status> {
-    match body.size_hint().lower() {
-        0 => Ok(()),
-        _ => Err(Status::bad_request("parameter image cannot be combined with a body")),
-    }
-}
-
-/// 409 if unrelated objects have the application's name. Returns its Deployment, if it has one.
-async fn check_names(caller: &Caller<'_>, id: &AppId) -> Result<Option<Arc<Deployment>>, Status> {
-    let deployment = check_name::<Deployment>(caller, id).await?;
-    check_name::<Service>(caller, id).await?;
-    check_name::<Ingress>(caller, id).await?;
-    Ok(deployment.map(Arc::new))
-}
-
-async fn check_name<K>(caller: &Caller<'_>, id: &AppId) -> Result<Option<K>, Status>
+async fn check_name<K>(client: &Client, id: &AppId, name: &str) -> Result<Option<Arc<K>>, Status>
 where
     K: Resource + Metadata<Ty = ObjectMeta> + FromJson,
 {
-    match caller.get::<K>(id).await? {
+    match client.read::<K>(&named_path::<K>(id, name)).await? {
         Some(existing) if !is_managed(existing.metadata()) => {
-            let message = format!("{} {} already exists and is not part of an application", K::KIND, id.name);
+            let message = format!("{} {name} already exists and is not part of an application", K::KIND);
             Err(Status::failure(409, NAME_CONFLICT, message))
         }
-        existing => Ok(existing),
+        existing => Ok(existing.map(Arc::new)),
     }
-}
-
-/// Reads the Ingresses of all namespaces, so the caller must be known to be allowed to write one.
-async fn check_hosts(
-    caller: &Caller<'_>,
-    lists: &Turns,
-    id: &AppId,
-    options: &Options,
-) -> Result<(), Status> {
-    let (_turn, reader) = (lists.wait(&id.namespace).await, caller.privileged());
-    let wanted = id.hosts(options);
-    let ingresses = reader.find(|ingress| hosts::may_overlap(ingress, &wanted)).await?;
-    hosts::check(id, &wanted, &ingresses, &reader.list::<IngressClass>(None, "").await?)
-}
-
-async fn apply(
-    caller: &Caller<'_>,
-    id: &AppId,
-    [deployment, service, ingress]: &[Value; 3],
-    is_dry_run: bool,
-) -> Result<Snapshot, Status> {
-    // Unlike `try_join!`, this does not cancel writes halfway.
-    let (deployment, service, ingress) = tokio::join!(
-        caller.apply::<Deployment>(id, deployment, is_dry_run),
-        caller.apply::<Service>(id, service, is_dry_run),
-        caller.apply::<Ingress>(id, ingress, is_dry_run),
-    );
-    Ok(Snapshot { deployment: deployment?, ingress: Some(service.and(ingress)?), ..Snapshot::default() })
 }

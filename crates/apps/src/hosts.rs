@@ -1,19 +1,34 @@
 //! Decides whether an application may have its hosts. Kubernetes accepts a conflicting Ingress, but the gateway
 //! would send its requests to the older one.
 
-use std::sync::Arc;
+use std::sync::{Arc, LazyLock};
 
 use coracle_api::status::Status;
 use coracle_objects::object;
 use coracle_routing::gateway::owners::Claimant;
 use coracle_routing::gateway::{claims, ingress};
+use coracle_util::fair::Turns;
 use k8s_openapi::api::networking::v1::{Ingress, IngressClass};
 
-use crate::objects::AppId;
+use crate::caller::Client;
+use crate::id::AppId;
+use crate::options::Options;
 use crate::reason::HOST_CONFLICT;
 
+/// Checks that list all Ingresses at a time, in total and for one namespace. Others wait.
+static CHECKS: LazyLock<Turns> = LazyLock::new(|| Turns::new(8, 2));
+
 /// 409 if a host is unavailable. The message does not identify other namespaces or their objects.
-pub(crate) fn check(
+///
+/// This reads the Ingresses of all namespaces, so the user must be known to be allowed to write one.
+pub(crate) async fn check_available(client: &Client, id: &AppId, options: &Options) -> Result<(), Status> {
+    let (_turn, reader) = (CHECKS.wait(&id.namespace).await, client.privileged());
+    let hosts = options.hosts_of(&id.name);
+    let ingresses = reader.find(|ingress| may_overlap(ingress, &hosts)).await?;
+    check(id, &hosts, &ingresses, &reader.list::<IngressClass>(None, "").await?)
+}
+
+fn check(
     id: &AppId,
     hosts: &[String],
     ingresses: &[Arc<Ingress>],
@@ -47,7 +62,7 @@ pub(crate) fn check(
 }
 
 /// Whether an Ingress has one of the hosts, a parent domain or a subdomain, and so can affect [`check`].
-pub(crate) fn may_overlap(ingress: &Ingress, hosts: &[String]) -> bool {
+fn may_overlap(ingress: &Ingress, hosts: &[String]) -> bool {
     let Some(spec) = &ingress.spec else { return false };
     let in_rules = spec.rules.iter().flatten().filter_map(|rule| rule.host.as_ref());
     let in_tls = spec.tls.iter().flatten().flat_map(|tls| tls.hosts.iter().flatten());

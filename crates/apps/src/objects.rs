@@ -1,184 +1,215 @@
-//! The Deployment, the Service and the Ingress of an application.
+//! The Kubernetes objects of a release.
 
-use coracle_api::names::dns1123_label;
-use coracle_api::status::Status;
-use coracle_images::{CLUSTER_REGISTRY, Digest};
-use coracle_objects::object;
+use std::time::Duration;
+
 use coracle_objects::scale_to_zero::IDLE_TIME;
+use coracle_objects::well_known::ACCEPT_CLIENT_ERRORS;
 use coracle_routing::gateway::ISSUER;
-use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
+use k8s_openapi::api::apps::v1::Deployment;
+use k8s_openapi::api::batch::v1::CronJob;
+use k8s_openapi::api::core::v1::{PersistentVolumeClaim, Pod, Service};
+use k8s_openapi::api::networking::v1::Ingress;
 use serde_json::{Value, json};
 
+use crate::id::{AppId, NAME_LABEL};
 use crate::options::Options;
-use crate::query::invalid;
+use crate::release::{RELEASE, Record, SourceKind, Spec};
+use crate::schedules;
+use crate::snapshot::{DATA_PATH, OPTIONS, data_volume};
+use crate::upload::FILES_DIR;
 
-/// The label that has the application's name on all of its objects and pods.
-pub const NAME_LABEL: &str = "app.kubernetes.io/name";
-/// The label and value that mark an application's objects. The value is also their field manager.
-pub(crate) const MANAGED_BY: (&str, &str) = ("app.kubernetes.io/managed-by", "coracle-run");
+/// How often the kubelet runs a readiness probe by default.
+pub(crate) const READINESS_PERIOD: Duration = Duration::from_secs(10);
 const PORT_DEFAULT: u16 = 8080;
-/// Number of digest digits in a module's tag.
-const TAG_DIGITS: usize = 16;
-
-/// An application's namespace and name, which are valid in paths and selectors without escaping.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct AppId {
-    pub(crate) namespace: String,
-    pub(crate) name: String,
-}
+/// The name of the volume in the pod.
+const VOLUME: &str = "application-data";
+/// A readiness gate that nothing sets, so that no Service sends requests to a trial pod.
+const TRIAL_GATE: &str = "apps.coracle.dev/serving";
+/// The taints of a lost node, which it gets after about 50 seconds.
+const LOST_NODE_TAINTS: [&str; 2] = ["node.kubernetes.io/not-ready", "node.kubernetes.io/unreachable"];
+/// How long pods without a volume tolerate those taints. The default is 300.
+const LOST_NODE_SECONDS: u32 = 15;
 
 impl AppId {
-    /// Identifies an application.
-    ///
-    /// # Errors
-    /// 400 unless both are DNS labels.
-    pub fn new(namespace: &str, name: &str) -> Result<Self, Status> {
-        let name = valid_label("application name", name)?.to_owned();
-        Ok(Self { namespace: valid_label("namespace", namespace)?.to_owned(), name })
-    }
-
-    /// The application's namespace.
+    /// The objects of an application, for use without the API. The first is its Deployment.
     #[must_use]
-    pub fn namespace(&self) -> &str {
-        &self.namespace
-    }
-
-    /// The application's name.
-    #[must_use]
-    pub fn name(&self) -> &str {
-        &self.name
-    }
-
-    /// The application's path in the API.
-    #[must_use]
-    pub fn path(&self) -> String {
-        format!("/coracle/v1/namespaces/{}/apps/{}", self.namespace, self.name)
-    }
-
-    /// The image of an uploaded module. It is tagged by its digest, so only a changed module causes a rollout.
-    #[must_use]
-    pub fn image(&self, module: &Digest) -> String {
-        format!("{CLUSTER_REGISTRY}/{}/{}:{}", self.namespace, self.name, tag(module))
-    }
-
-    /// The Deployment, the Service and the Ingress, for server-side apply.
-    #[must_use]
-    pub fn objects(&self, image: &str, options: &Options) -> [Value; 3] {
-        [self.deployment(image, options), self.service(), self.ingress(options)]
-    }
-
-    /// The hosts to serve, with the default applied.
-    pub(crate) fn hosts(&self, options: &Options) -> Vec<String> {
-        if options.hosts.is_empty() {
-            vec![format!("{}.localhost", self.name)]
-        } else {
-            options.hosts.clone()
-        }
-    }
-
-    /// The label selector of the application's pods and ReplicaSets.
-    pub(crate) fn selector(&self) -> String {
-        format!("{NAME_LABEL}={}", self.name)
-    }
-
-    /// The Secret with the certificate, if an issuer is set.
-    pub(crate) fn secret_name(&self) -> String {
-        format!("{}-tls", self.name)
-    }
-
-    pub(crate) fn deployment(&self, image: &str, options: &Options) -> Value {
-        let labels = json!({NAME_LABEL: self.name});
-        // With hundreds of Services, the service link variables are too large for many programs.
-        let pod = json!({"containers": [self.container(image, options)], "enableServiceLinks": false});
-        let spec = json!({
-            "selector": {"matchLabels": labels},
-            // A version that does not start must not take pods away from the one that is serving.
-            "strategy": {"type": "RollingUpdate", "rollingUpdate": {"maxUnavailable": 0}},
-            "template": {"metadata": {"labels": self.pod_labels()}, "spec": pod},
-        });
-        let mut deployment = self.object("apps/v1", "Deployment", spec);
-        if let Some(replicas) = options.replicas {
-            deployment["spec"]["replicas"] = json!(replicas);
-        }
-        if let Some(idle_time) = &options.scale_to_zero {
-            deployment["metadata"]["annotations"] = json!({IDLE_TIME: idle_time});
-        }
-        deployment
-    }
-
-    fn container(&self, image: &str, options: &Options) -> Value {
-        let mut container = json!({
-            "name": self.name,
-            "image": image,
-            "ports": [{"name": "http", "containerPort": options.port.unwrap_or(PORT_DEFAULT)}],
-            "readinessProbe": {"tcpSocket": {"port": "http"}},
-        });
-        let variables = options.env.iter().filter_map(|variable| variable.split_once('='));
-        let env: Vec<_> = variables.map(|(name, value)| json!({"name": name, "value": value})).collect();
-        // Later sources take precedence.
-        let config_maps = options.config_maps.iter().map(|name| json!({"configMapRef": {"name": name}}));
-        let secrets = options.secrets.iter().map(|name| json!({"secretRef": {"name": name}}));
-        let arguments = options.arguments.iter().map(|argument| json!(argument)).collect();
-        for (field, items) in
-            [("env", env), ("envFrom", config_maps.chain(secrets).collect()), ("args", arguments)]
-        {
-            if !items.is_empty() {
-                container[field] = Value::Array(items);
-            }
-        }
-        for (resource, limit) in [("cpu", &options.cpu), ("memory", &options.memory)] {
-            if let Some(limit) = limit {
-                container["resources"]["limits"][resource] = json!(limit);
-            }
-        }
-        container
-    }
-
-    /// The name alone would also select the pods of a Helm release with the same chart name.
-    fn pod_labels(&self) -> Value {
-        json!({NAME_LABEL: self.name, MANAGED_BY.0: MANAGED_BY.1})
-    }
-
-    fn service(&self) -> Value {
-        let ports = json!([{"name": "http", "port": 80, "targetPort": "http"}]);
-        self.object("v1", "Service", json!({"selector": self.pod_labels(), "ports": ports}))
-    }
-
-    fn ingress(&self, options: &Options) -> Value {
-        let backend = json!({"service": {"name": self.name, "port": {"name": "http"}}});
-        let paths = json!([{"path": "/", "pathType": "Prefix", "backend": backend}]);
-        let hosts = self.hosts(options);
-        let rules: Value = hosts.iter().map(|host| json!({"host": host, "http": {"paths": paths}})).collect();
-        let spec = json!({"ingressClassName": coracle_routing::gateway::CLASS, "rules": rules});
-        let mut ingress = self.object("networking.k8s.io/v1", "Ingress", spec);
-        if let Some(issuer) = options.issuer {
-            ingress["metadata"]["annotations"] = json!({ISSUER: issuer.as_str()});
-            ingress["spec"]["tls"] = json!([{"hosts": hosts, "secretName": self.secret_name()}]);
-        }
-        ingress
-    }
-
-    fn object(&self, api_version: &str, kind: &str, spec: Value) -> Value {
-        let labels = json!({NAME_LABEL: self.name, MANAGED_BY.0: MANAGED_BY.1});
-        let metadata = json!({"name": self.name, "namespace": self.namespace, "labels": labels});
-        json!({"apiVersion": api_version, "kind": kind, "metadata": metadata, "spec": spec})
+    pub fn objects(&self, image: &str, options: &Options) -> Vec<Value> {
+        let record = Record { number: 1, spec: Spec::new(image, options.clone()), ..Record::default() };
+        let mut objects = vec![deployment(self, &record, None), service(self), ingress(self, options)];
+        objects.extend(options.volume_size().map(|size| claim(self, size)));
+        objects.extend(cron_jobs(self, options, None));
+        objects
     }
 }
 
-/// Whether an object belongs to an application.
-pub(crate) fn is_managed(metadata: &ObjectMeta) -> bool {
-    object::label(metadata, MANAGED_BY.0) == Some(MANAGED_BY.1)
-}
-
-/// The tag of an uploaded module.
-pub(crate) fn tag(module: &Digest) -> String {
-    module.to_hex()[..TAG_DIGITS].to_owned()
-}
-
-/// 400 unless `text` is a DNS label.
-pub(crate) fn valid_label<'a>(what: &str, text: &'a str) -> Result<&'a str, Status> {
-    match dns1123_label(text).is_empty() {
-        true => Ok(text),
-        false => Err(invalid(what, text, "up to 63 lowercase letters, digits and dashes")),
+/// The Deployment, for server-side apply. `live` is the existing one, which the result cannot recreate.
+pub(crate) fn deployment(id: &AppId, record: &Record, live: Option<&Deployment>) -> Value {
+    let options = &record.spec.options;
+    let mut deployment = id.object::<Deployment>(&id.name, None);
+    // An idle application is started, so that its rollout shows whether its pods become ready.
+    let current = live.and_then(|it| it.spec.replicas).unwrap_or(0).max(1);
+    deployment["spec"] = json!({
+        "replicas": options.replicas.map_or(current, i32::from),
+        "selector": {"matchLabels": {NAME_LABEL: id.name}},
+        // A release that does not start must not take pods away from the one that is serving.
+        "strategy": {"type": "RollingUpdate", "rollingUpdate": {"maxUnavailable": 0}},
+        // The history is in the releases. More ReplicaSets would only retain images.
+        "revisionHistoryLimit": 1,
+        "template": template(id, &record.spec, live),
+    });
+    let metadata = &mut deployment["metadata"];
+    metadata["annotations"] = json!({RELEASE: record.number.to_string(), OPTIONS: json!(options).to_string()});
+    if let Some(idle_time) = &options.scale_to_zero {
+        metadata["annotations"][IDLE_TIME] = json!(idle_time);
     }
+    if let Some(live) = live {
+        metadata["uid"] = json!(live.metadata.uid);
+    }
+    deployment
+}
+
+fn template(id: &AppId, spec: &Spec, live: Option<&Deployment>) -> Value {
+    let options = &spec.options;
+    let mut annotations = json!({RETAIN_LOGS_AS: id.name});
+    if let Some(directory) = &options.migrations {
+        annotations[MIGRATIONS] = image_path(directory).into();
+        annotations[DATABASE] = options.sqlite.as_deref().unwrap_or("default").into();
+    }
+    // With hundreds of Services, the service link variables are too large for many programs.
+    let mut pod = json!({"containers": [container(id, spec)], "enableServiceLinks": false});
+    // A claim that was mounted with kubectl already has the application's data.
+    if options.volume_size().is_some() && live.and_then(data_volume).is_none_or(|it| it.name == VOLUME) {
+        pod["volumes"] = json!([{"name": VOLUME, "persistentVolumeClaim": {"claimName": id.claim_name()}}]);
+        pod["containers"][0]["volumeMounts"] = json!([{"name": VOLUME, "mountPath": DATA_PATH}]);
+    }
+    pod["tolerations"] = tolerations(options, live).into();
+    json!({"metadata": {"labels": id.labels(), "annotations": annotations}, "spec": pod})
+}
+
+/// Server-side apply replaces the whole list, so this includes the tolerations that other tools have added.
+fn tolerations(options: &Options, live: Option<&Deployment>) -> Vec<Value> {
+    let own = LOST_NODE_TAINTS.map(
+        |key| json!({"key": key, "operator": "Exists", "effect": "NoExecute", "tolerationSeconds": LOST_NODE_SECONDS}),
+    );
+    let pod = live.and_then(|it| it.spec.template.spec.as_ref());
+    let existing = pod.into_iter().flat_map(|it| it.tolerations.iter().flatten()).map(|it| json!(it));
+    let others: Vec<_> = existing.filter(|it| !own.contains(it)).collect();
+    let mut volumes = pod.into_iter().flat_map(|it| it.volumes.iter().flatten());
+    let is_stateless =
+        options.volume_size().is_none() && !volumes.any(|it| it.name != VOLUME && it.persistent_volume_claim.is_some());
+    let own = own.iter().filter(|own| is_stateless && !others.iter().any(|it| it["key"] == own["key"]));
+    own.chain(&others).cloned().collect()
+}
+
+fn container(id: &AppId, Spec { image, options, sources, .. }: &Spec) -> Value {
+    let port = options.port.unwrap_or(PORT_DEFAULT);
+    let probe = options.health_path.as_ref().map(|path| http_probe(id, options, path));
+    let mut container = json!({
+        "name": id.name,
+        "image": image,
+        "imagePullPolicy": "IfNotPresent",
+        "ports": [{"name": "http", "containerPort": port}],
+        "readinessProbe": probe.unwrap_or_else(|| json!({"tcpSocket": {"port": "http"}})),
+    });
+    let port = port.to_string();
+    let fallback = (options.spa == Some(true)).then_some(("STATIC_FALLBACK", "/index.html"));
+    let defaults = [("PORT", port.as_str())].into_iter().chain(fallback);
+    let defaults = defaults.filter(|default| !options.variables().any(|it| it.0 == default.0));
+    let env = defaults.chain(options.variables()).map(|(name, value)| json!({"name": name, "value": value}));
+    let sources = sources.iter().map(|source| match source.kind {
+        SourceKind::ConfigMap => json!({"configMapRef": {"name": source.name}}),
+        SourceKind::Secret => json!({"secretRef": {"name": source.name}}),
+    });
+    let arguments: Vec<_> = options.arguments.iter().map(|argument| json!(argument)).collect();
+    for (field, items) in [("args", arguments), ("env", env.collect()), ("envFrom", sources.collect())] {
+        if !items.is_empty() {
+            container[field] = Value::Array(items);
+        }
+    }
+    for (resource, limit) in [("cpu", &options.cpu), ("memory", &options.memory)] {
+        if let Some(limit) = limit {
+            container["resources"]["limits"][resource] = json!(limit);
+        }
+    }
+    container
+}
+
+/// Frameworks such as Django reject requests for unknown hosts, so the probe uses one of the application's.
+fn http_probe(id: &AppId, options: &Options, path: &str) -> Value {
+    let headers = json!([{"name": "Host", "value": main_host(id, options)}]);
+    let timeout = options.health_timeout().as_secs();
+    json!({"httpGet": {"port": "http", "path": path, "httpHeaders": headers}, "timeoutSeconds": timeout})
+}
+
+fn main_host(id: &AppId, options: &Options) -> String {
+    options.hosts_of(&id.name).first().map(|host| host.replace('*', "any")).unwrap_or_default()
+}
+
+/// The pod in which a release is checked before it gets requests. `desired` is the Deployment as it will be.
+pub(crate) fn trial_pod(id: &AppId, record: &Record, desired: &Deployment, needs_digest: bool) -> Value {
+    let (options, mut template) = (&record.spec.options, json!(desired.spec.template));
+    let mut pod = id.object::<Pod>(&format!("{}-trial-{}", id.name, record.number), desired.metadata.uid.as_deref());
+    for field in ["labels", "annotations"] {
+        pod["metadata"][field] = template["metadata"][field].take();
+    }
+    pod["metadata"]["labels"][RELEASE] = record.number.to_string().into();
+    if options.health_path.is_none() {
+        pod["metadata"]["annotations"][ACCEPT_CLIENT_ERRORS] = "true".into();
+    }
+    pod["spec"] = template["spec"].take();
+    pod["spec"]["readinessGates"] = json!([{"conditionType": TRIAL_GATE}]);
+    let mut containers = pod["spec"]["containers"].as_array_mut().into_iter().flatten();
+    if let Some(container) = containers.find(|it| it["name"] == id.name) {
+        container["readinessProbe"] = http_probe(id, options, options.health_path.as_deref().unwrap_or("/"));
+        container["readinessProbe"]["periodSeconds"] = 1.into();
+        if needs_digest {
+            container["imagePullPolicy"] = "Always".into();
+        }
+    }
+    pod
+}
+
+pub(crate) fn service(id: &AppId) -> Value {
+    let mut service = id.object::<Service>(&id.name, None);
+    service["spec"] = json!({"selector": id.labels(), "ports": [{"name": "http", "port": 80, "targetPort": "http"}]});
+    service
+}
+
+pub(crate) fn ingress(id: &AppId, options: &Options) -> Value {
+    let backend = json!({"service": {"name": id.name, "port": {"name": "http"}}});
+    let paths = json!([{"path": "/", "pathType": "Prefix", "backend": backend}]);
+    let hosts = options.hosts_of(&id.name);
+    let rules: Value = hosts.iter().map(|host| json!({"host": host, "http": {"paths": paths}})).collect();
+    let mut ingress = id.object::<Ingress>(&id.name, None);
+    ingress["spec"] = json!({"ingressClassName": coracle_routing::gateway::CLASS, "rules": rules});
+    if let Some(issuer) = options.issuer {
+        ingress["metadata"]["annotations"] = json!({ISSUER: issuer.as_str()});
+        ingress["spec"]["tls"] = json!([{"hosts": hosts, "secretName": id.secret_name()}]);
+    }
+    ingress
+}
+
+/// The claim has no owner, so that it remains when the application is deleted.
+pub(crate) fn claim(id: &AppId, size: &str) -> Value {
+    let mut claim = id.object::<PersistentVolumeClaim>(&id.claim_name(), None);
+    claim["metadata"]["annotations"] = json!({BACKUP_ENABLED: "true"});
+    claim["spec"] = json!({"accessModes": ["ReadWriteOnce"], "resources": {"requests": {"storage": size}}});
+    claim
+}
+
+/// One CronJob for each schedule. `owner` is the UID of the Deployment.
+pub(crate) fn cron_jobs(id: &AppId, options: &Options, owner: Option<&str>) -> Vec<Value> {
+    let cron_job = |schedule: &String| {
+        let (name, spec) = schedules::cron_job(&id.name, &main_host(id, options), schedule);
+        let mut object = id.object::<CronJob>(&name, owner);
+        object["spec"] = spec;
+        object
+    };
+    options.schedules.iter().map(cron_job).collect()
+}
+
+/// Resolves a path that may be relative to the project's files.
+pub(crate) fn image_path(path: &str) -> String {
+    let path = std::path::Path::new(FILES_DIR).join(path);
+    path.components().collect::<std::path::PathBuf>().display().to_string()
 }

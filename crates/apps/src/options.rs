@@ -1,23 +1,36 @@
-//! The options of an application, as query parameters and as read back from its objects.
+//! The options of an application: parsing, validation and partial changes.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::IpAddr;
+use std::ops::RangeInclusive;
 use std::time::Duration;
 
+use coracle_api::names::{dns1123_subdomain, wildcard_dns1123_subdomain};
 use coracle_api::quantity::Quantity;
 use coracle_api::status::Status;
-use coracle_objects::object;
-use coracle_objects::scale_to_zero::IDLE_TIME;
-use coracle_routing::gateway::ISSUER;
+use coracle_api::time::parse_duration;
+use http::uri::PathAndQuery;
 use jiff::SignedDuration;
-use k8s_openapi::api::apps::v1::Deployment;
-use k8s_openapi::api::core::v1::Container;
-use k8s_openapi::api::networking::v1::Ingress;
 use serde::{Deserialize, Serialize};
+use serde_json::{Value, json};
 
 use crate::query::{Query, invalid};
+use crate::schedules;
 
+/// The size of the volume of an application that has a database but no `volume` option.
+pub(crate) const VOLUME_DEFAULT: &str = "1Gi";
+const HEALTH_TIMEOUT_DEFAULT: Duration = Duration::from_secs(15);
+const HEALTH_TIMEOUTS: RangeInclusive<Duration> = Duration::from_secs(1)..=Duration::from_secs(600);
+/// Maximum hosts, and maximum Secrets, ConfigMaps and schedules. Each takes further requests to deploy.
+const HOSTS_MAX: usize = 100;
+const OBJECTS_MAX: usize = 16;
+/// The maximum size of all options as JSON, which must fit in an annotation.
+const OPTIONS_BYTES_MAX: usize = 128 << 10;
+const COUNT: &str = "a number from 1 to 65535";
+/// The names of all options.
+pub(crate) const NAMES: [&str; 18] = ["host", "port", "env", "secret", "configMap", "arg", "cpu", "memory", "replicas", "scaleToZero", "issuer", "healthPath", "healthTimeout", "volume", "sqlite", "migrations", "spa", "schedule"];
 /// The range of idle times that the scale-to-zero controller accepts.
-const IDLE_TIMES: std::ops::RangeInclusive<Duration> =
+const IDLE_TIMES: RangeInclusive<Duration> =
     Duration::from_secs(1)..=Duration::from_secs(365 * 24 * 3600);
 
 /// Everything about an application except its name and image. Serialized under the names of the query parameters.
@@ -57,6 +70,27 @@ pub struct Options {
     /// The issuer of the TLS certificate; it is self-signed without one.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub issuer: Option<Issuer>,
+    /// The path that must return a status below 400. By default, `/` must return one below 500.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub health_path: Option<String>,
+    /// How long a started pod may take to pass its health check, as a duration; 15 seconds by default.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub health_timeout: Option<String>,
+    /// The size of the volume at `/data`, as a quantity.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub volume: Option<String>,
+    /// The label of the application's SQLite database. Implies a volume.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub sqlite: Option<String>,
+    /// The directory in the image that contains SQL migration files. Implies a volume.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub migrations: Option<String>,
+    /// Whether a static site serves `index.html` for paths without a file.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub spa: Option<bool>,
+    /// Scheduled requests, each as a cron expression followed by a path.
+    #[serde(rename = "schedule", skip_serializing_if = "Vec::is_empty")]
+    pub schedules: Vec<String>,
 }
 
 /// The issuer of an application's TLS certificate.
@@ -95,7 +129,7 @@ impl Options {
     pub fn to_query(&self, image: Option<&str>) -> String {
         let mut query = form_urlencoded::Serializer::new(String::new());
         query.extend_pairs(image.map(|image| ("image", image)));
-        for (name, value) in serde_json::json!(self).as_object().into_iter().flatten() {
+        for (name, value) in json!(self).as_object().into_iter().flatten() {
             for item in value.as_array().map_or(std::slice::from_ref(value), Vec::as_slice) {
                 query.append_pair(name, &item.as_str().map_or_else(|| item.to_string(), str::to_owned));
             }
@@ -103,72 +137,160 @@ impl Options {
         query.finish()
     }
 
-    /// Consumes the options of a request. The API server validates the rest when the objects are applied.
+    /// Consumes and validates the options of a request.
     pub(crate) fn parse(query: &mut Query) -> Result<Self, Status> {
-        let count = |text: &str| text.parse().ok().filter(|count: &u16| *count > 0);
-        let limit = |text: &str| {
-            let is_positive = |it: Quantity| !it.is_zero() && !it.is_negative();
-            text.parse().is_ok_and(is_positive).then(|| text.to_owned())
-        };
-        let idle_time = |text: &str| Self::idle_time(coracle_api::time::parse_duration(text).ok()?);
+        let idle_time = |text: &str| Self::idle_time(parse_duration(text).ok()?);
         let options = Self {
             hosts: query.all("host"),
-            port: query.one("port", "a number from 1 to 65535", count)?,
+            port: query.one("port", COUNT, |text| text.parse().ok())?,
             env: query.all("env"),
             secrets: query.all("secret"),
             config_maps: query.all("configMap"),
             arguments: query.all("arg"),
-            cpu: query.one("cpu", "a quantity such as 500m", limit)?,
-            memory: query.one("memory", "a quantity such as 128Mi", limit)?,
-            replicas: query.one("replicas", "a number from 1 to 65535", count)?,
-            scale_to_zero: query.one("scaleToZero", "a duration of at least 1s, such as 5m", idle_time)?,
+            cpu: query.text("cpu")?,
+            memory: query.text("memory")?,
+            replicas: query.one("replicas", COUNT, |text| text.parse().ok())?,
+            scale_to_zero: query.text("scaleToZero")?.map(|text| idle_time(&text).unwrap_or(text)),
             issuer: query.one("issuer", "cluster or acme", Issuer::parse)?,
+            health_path: query.text("healthPath")?,
+            health_timeout: query.text("healthTimeout")?,
+            volume: query.text("volume")?,
+            sqlite: query.text("sqlite")?,
+            migrations: query.text("migrations")?,
+            spa: query.one("spa", "true or false", |text| text.parse().ok())?,
+            schedules: query.all("schedule"),
         };
         options.validate().map(|()| options)
     }
 
-    fn validate(&self) -> Result<(), Status> {
+    /// Checks all options.
+    ///
+    /// # Errors
+    /// 400 with a message that names the query parameter, such as `invalid memory "64": expected ...`.
+    pub fn validate(&self) -> Result<(), Status> {
         if self.replicas.is_some() && self.scale_to_zero.is_some() {
             return Err(Status::bad_request("parameters replicas and scaleToZero cannot be combined"));
         }
-        // A rule without a host would receive the requests for all hosts.
-        if let Some(host) = self.hosts.iter().find(|host| host.is_empty() || host.contains([':', '/'])) {
-            return Err(invalid("host", host, "a name without scheme, port or path"));
+        if json!(self).to_string().len() > OPTIONS_BYTES_MAX {
+            return Err(Status::bad_request(format!("the options are larger than {OPTIONS_BYTES_MAX} bytes")));
         }
-        let mut names = BTreeSet::new();
-        for variable in &self.env {
-            let name = variable.split_once('=').map(|(name, _)| name).filter(|name| !name.is_empty());
-            let name = name.ok_or_else(|| invalid("env", variable, "NAME=VALUE"))?;
-            if !names.insert(name) {
-                return Err(Status::bad_request(format!("environment variable {name} is set twice")));
+        let is_name = |text: &str| dns1123_subdomain(text).is_empty();
+        let at_least = |min: &'static str| move |text: &str| text.parse::<Quantity>().ok() >= min.parse().ok();
+        let within = |range: RangeInclusive<_>| move |text: &str| parse_duration(text).is_ok_and(|it| range.contains(&it));
+        for (name, count) in [("port", self.port), ("replicas", self.replicas)] {
+            check(name, count.map(|it| it.to_string()).as_slice(), COUNT, |text| text != "0")?;
+        }
+        check("host", &self.hosts, "a lowercase DNS name without scheme, port or path", |text| {
+            (is_name(text) || wildcard_dns1123_subdomain(text).is_empty()) && text.parse::<IpAddr>().is_err()
+        })?;
+        check("env", &self.env, "NAME=VALUE", |text| {
+            text.split_once('=').is_some_and(|(name, value)| {
+                !name.is_empty() && name.bytes().all(|it| it.is_ascii_graphic()) && !value.contains('\0')
+            })
+        })?;
+        check("secret", &self.secrets, "the name of a Secret", is_name)?;
+        check("configMap", &self.config_maps, "the name of a ConfigMap", is_name)?;
+        check("cpu", self.cpu.as_slice(), "a quantity of at least 1m, such as 500m", at_least("1m"))?;
+        check("memory", self.memory.as_slice(), "a quantity of at least 1Mi, such as 128Mi", at_least("1Mi"))?;
+        check("volume", self.volume.as_slice(), "a size of at least 1Mi, such as 1Gi", at_least("1Mi"))?;
+        check("scaleToZero", self.scale_to_zero.as_slice(), "a duration of at least 1s, such as 5m", within(IDLE_TIMES))?;
+        check("healthTimeout", self.health_timeout.as_slice(), "a duration from 1s to 10m", within(HEALTH_TIMEOUTS))?;
+        check("healthPath", self.health_path.as_slice(), "a path such as /healthz", |text| {
+            text.starts_with('/') && text.parse::<PathAndQuery>().is_ok()
+        })?;
+        check("sqlite", self.sqlite.as_slice(), "a database label such as default", |text| {
+            (1..=63).contains(&text.len()) && text.bytes().all(|it| it.is_ascii_alphanumeric() || b"-_".contains(&it))
+        })?;
+        check("migrations", self.migrations.as_slice(), "a directory within the project", |text| {
+            !text.is_empty() && text.split('/').all(|it| it != "..")
+        })?;
+        self.schedules.iter().try_for_each(|it| schedules::validate(it))?;
+        self.validate_lists()
+    }
+
+    fn validate_lists(&self) -> Result<(), Status> {
+        for (name, items, max) in [
+            ("host", &self.hosts, HOSTS_MAX),
+            ("env", &self.env, usize::MAX),
+            ("secret", &self.secrets, OBJECTS_MAX),
+            ("configMap", &self.config_maps, OBJECTS_MAX),
+            ("schedule", &self.schedules, OBJECTS_MAX),
+        ] {
+            if let Some(excess) = items.get(max) {
+                return Err(invalid(name, excess, format!("at most {max} values")));
+            }
+            let mut seen = BTreeSet::new();
+            if let Some(key) = items.iter().map(|it| item_key(name, it)).find(|key| !seen.insert(*key)) {
+                return Err(Status::bad_request(format!("invalid {name} {key:?}: set twice")));
             }
         }
         Ok(())
     }
 
-    /// Reads the options back from an application's objects. `container` may be that of an earlier revision.
-    pub(crate) fn of(container: &Container, deployment: &Deployment, ingress: Option<&Ingress>) -> Self {
-        let rules = ingress.and_then(|it| it.spec.as_ref()?.rules.as_ref()).into_iter().flatten();
-        let sources = || container.env_from.iter().flatten();
-        let literals = container.env.iter().flatten().filter(|it| it.value_from.is_none());
-        let limit = |name| Some(container.resources.as_ref()?.limits.as_ref()?.get(name)?.0.clone());
-        let port = container.ports.iter().flatten().find(|it| it.name.as_deref() == Some("http"));
-        Self {
-            hosts: rules.filter_map(|rule| rule.host.clone()).collect(),
-            port: port.and_then(|it| it.container_port.try_into().ok()),
-            env: literals
-                .map(|it| format!("{}={}", it.name, it.value.as_deref().unwrap_or_default()))
-                .collect(),
-            secrets: sources().filter_map(|it| Some(it.secret_ref.as_ref()?.name.clone())).collect(),
-            config_maps: sources().filter_map(|it| Some(it.config_map_ref.as_ref()?.name.clone())).collect(),
-            arguments: container.args.clone().unwrap_or_default(),
-            cpu: limit("cpu"),
-            memory: limit("memory"),
-            replicas: None,
-            scale_to_zero: object::annotation(&deployment.metadata, IDLE_TIME).map(str::to_owned),
-            issuer: ingress.and_then(|it| Issuer::parse(object::annotation(&it.metadata, ISSUER)?)),
+    /// Applies a partial change. Each of `unset` is `OPTION` or `OPTION:ITEM`, and is removed first. Then `changes`
+    /// extends the lists and replaces the other options, including the arguments.
+    pub(crate) fn merge(&self, unset: &[String], changes: &Self) -> Result<Self, Status> {
+        let fields = |options: &Self| json!(options).as_object().cloned().unwrap_or_default();
+        let key = |name: &str, item: &Value| item_key(name, item.as_str().unwrap_or_default()).to_owned();
+        let mut merged = fields(self);
+        for text in unset {
+            let (name, item) = text.split_once(':').map_or((text.as_str(), None), |it| (it.0, Some(it.1)));
+            match (merged.get_mut(name), item) {
+                _ if !NAMES.contains(&name) => return Err(invalid("unset", text, "the name of an option")),
+                (Some(Value::Array(items)), Some(item)) => items.retain(|it| key(name, it) != item),
+                (Some(_), Some(_)) => return Err(invalid("unset", text, format!("{name} without a value"))),
+                _ => drop(merged.remove(name)),
+            }
         }
+        if changes.replicas.is_some() || changes.scale_to_zero.is_some() {
+            merged.retain(|name, _| name != "replicas" && name != "scaleToZero");
+        }
+        for (name, value) in fields(changes) {
+            match (merged.get_mut(&name), value) {
+                (Some(Value::Array(items)), Value::Array(added)) if name != "arg" => {
+                    let positions: BTreeMap<_, _> = items.iter().map(|it| key(&name, it)).zip(0_usize..).collect();
+                    for item in added {
+                        match positions.get(&key(&name, &item)) {
+                            Some(at) => items[*at] = item,
+                            None => items.push(item),
+                        }
+                    }
+                }
+                (_, value) => drop(merged.insert(name, value)),
+            }
+        }
+        let merged: Self = serde_json::from_value(merged.into()).map_err(Status::internal)?;
+        merged.validate().map(|()| merged)
     }
+
+    /// The hosts of the application with this name, with the default applied.
+    pub(crate) fn hosts_of(&self, name: &str) -> Vec<String> {
+        if self.hosts.is_empty() { vec![format!("{name}.localhost")] } else { self.hosts.clone() }
+    }
+
+    /// The names and values of the environment variables.
+    pub(crate) fn variables(&self) -> impl Iterator<Item = (&str, &str)> {
+        self.env.iter().filter_map(|variable| variable.split_once('='))
+    }
+
+    pub(crate) fn health_timeout(&self) -> Duration {
+        let timeout = self.health_timeout.as_ref().and_then(|text| parse_duration(text).ok());
+        timeout.filter(|it| HEALTH_TIMEOUTS.contains(it)).unwrap_or(HEALTH_TIMEOUT_DEFAULT)
+    }
+
+    /// The size of the volume, if the application has one.
+    pub(crate) fn volume_size(&self) -> Option<&str> {
+        self.volume.as_deref().or((self.sqlite.is_some() || self.migrations.is_some()).then_some(VOLUME_DEFAULT))
+    }
+}
+
+fn check(name: &str, values: &[String], expected: &str, is_valid: impl Fn(&str) -> bool) -> Result<(), Status> {
+    values.iter().find(|it| !is_valid(it)).map_or(Ok(()), |text| Err(invalid(name, text, expected)))
+}
+
+/// The part that identifies an item within its option: the name of a variable, or else the whole item.
+fn item_key<'a>(option: &str, item: &'a str) -> &'a str {
+    item.split_once('=').filter(|_| option == "env").map_or(item, |it| it.0)
 }
 
 #[cfg(test)]
@@ -191,6 +313,21 @@ mod tests {
     }
 
     #[test]
+    fn partial_changes_keep_other_options() {
+        for (base, unset, changes, expected) in [
+            ("env=A=1&env=B=2&secret=a", "", "env=A=3&secret=b", "env=A=3&env=B=2&secret=a&secret=b"),
+            ("env=A=1&env=B=2&cpu=1", "env:A cpu memory", "", "env=B=2"),
+            ("host=a&host=b&arg=1", "host", "host=c&arg=2", "host=c&arg=2"),
+            ("replicas=2", "", "scaleToZero=1m", "scaleToZero=1m"),
+        ] {
+            let unset: Vec<_> = unset.split_whitespace().map(str::to_owned).collect();
+            let merged = parse(base).unwrap().merge(&unset, &parse(changes).unwrap());
+            assert_eq!(merged.unwrap(), parse(expected).unwrap());
+        }
+        assert!(Options::default().merge(&["hots".to_owned()], &Options::default()).is_err());
+    }
+
+    #[test]
     fn rejects_invalid_options() {
         for (query, expected) in [
             ("replica=2", "unknown parameter \"replica\""),
@@ -199,6 +336,12 @@ mod tests {
             ("replicas=2&scaleToZero=5m", "cannot be combined"),
             ("scaleToZero=10ms", "invalid scaleToZero"),
             ("memory=-1", "invalid memory"),
+            ("memory=64", "invalid memory"),
+            ("host=10.0.0.1", "invalid host"),
+            ("secret=../a", "invalid secret"),
+            ("healthPath=up", "invalid healthPath"),
+            ("migrations=../a", "invalid migrations"),
+            ("schedule=often+/a", "invalid schedule"),
             ("host=", "invalid host"),
             ("env=A", "expected NAME=VALUE"),
             ("env=A=1&env=A=2", "set twice"),

@@ -37,6 +37,11 @@ impl Query {
         }
     }
 
+    /// Consumes a parameter with any value. 400 if it is repeated.
+    pub(crate) fn text(&mut self, name: &str) -> Result<Option<String>, Status> {
+        self.one(name, "", |text| Some(text.to_owned()))
+    }
+
     /// Consumes a Boolean parameter, which is true if it has no value.
     pub(crate) fn flag(&mut self, name: &str) -> Result<bool, Status> {
         let parse = |text: &str| if text.is_empty() { Some(true) } else { text.parse().ok() };

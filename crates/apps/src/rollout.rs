@@ -1,15 +1,15 @@
-//! Derives an application's state and URLs from its objects.
+//! Decides how far a trial or a rollout has come.
 
-use std::net::SocketAddr;
+use std::fmt;
 
 use coracle_objects::object;
 use coracle_objects::pod::reason;
 use k8s_openapi::api::apps::v1::DeploymentCondition;
 use k8s_openapi::api::core::v1::{ContainerStatus, Pod};
-use serde::{Deserialize, Serialize};
+use jiff::Timestamp;
 
-use crate::options::Options;
-use crate::snapshot::{Snapshot, revision};
+use crate::snapshot::Snapshot;
+use crate::urls::gateway;
 
 /// Container waiting reasons that fail a rollout.
 const FATAL_REASONS: [&str; 7] = [
@@ -24,65 +24,6 @@ const FATAL_REASONS: [&str; 7] = [
 /// The reasons of events that explain a missing certificate.
 const ISSUANCE_FAILURES: [&str; 4] = ["CannotIssue", "IssuingFailed", "OrderDelayed", "HostConflict"];
 
-/// An application, as the API returns it.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(default, rename_all = "camelCase")]
-pub struct App {
-    /// Its name.
-    pub name: String,
-    /// Its namespace.
-    pub namespace: String,
-    /// The state of its latest version.
-    pub state: State,
-    /// Why that version is not serving.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub message: Option<String>,
-    /// The URL of its first host: HTTPS if an issuer is set, otherwise HTTP.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub url: Option<String>,
-    /// The HTTPS and HTTP URLs of each host, once a gateway has opened its ports.
-    pub urls: Vec<String>,
-    /// The image of its latest version.
-    pub image: String,
-    /// The generation of its Deployment.
-    pub generation: i64,
-    /// The desired number of pods.
-    pub replicas: i32,
-    /// The number of ready pods, of any version.
-    pub ready_replicas: i32,
-    /// Its options, except for the number of pods.
-    pub options: Options,
-    /// Its revisions, newest first. Omitted from the response to a change that does not wait.
-    #[serde(skip_serializing_if = "Vec::is_empty")]
-    pub revisions: Vec<Revision>,
-    /// What could not be verified.
-    #[serde(skip_serializing_if = "Vec::is_empty")]
-    pub warnings: Vec<String>,
-}
-
-/// The state of an application's latest version.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub enum State {
-    /// It is being rolled out.
-    #[default]
-    Progressing,
-    /// All pods run it and are ready.
-    Serving,
-    /// It is scaled to zero.
-    Idle,
-    /// It does not start. An earlier version may still be serving.
-    Failed,
-}
-
-/// A version that an application can be rolled back to.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Revision {
-    /// Its number, as in `kubectl rollout history`.
-    pub revision: u64,
-    /// Its image.
-    pub image: String,
-}
-
 /// The progress of a rollout.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum Stage {
@@ -90,95 +31,67 @@ pub(crate) enum Stage {
     Waiting(String),
     /// Waiting for something that will not happen automatically, unless the report is outdated.
     Stuck(String),
-    /// The new version does not start, for this reason.
+    /// Waiting for the running pod with this name to pass its health check.
+    Unhealthy(String),
+    /// The release does not start, for this reason.
     Failed(String),
     /// Complete.
     Done,
 }
 
-impl App {
-    pub(crate) fn of(snapshot: &Snapshot) -> Self {
-        let (deployment, container) =
-            (&*snapshot.deployment, snapshot.container().cloned().unwrap_or_default());
-        let (state, message) = match stage(snapshot) {
-            Stage::Waiting(what) | Stage::Stuck(what) => {
-                (State::Progressing, Some(format!("waiting for {what}")))
-            }
-            Stage::Failed(reason) => (State::Failed, Some(reason)),
-            Stage::Done if snapshot.desired_replicas() == 0 => (State::Idle, None),
-            Stage::Done => (State::Serving, None),
-        };
-        let options = Options::of(&container, deployment, snapshot.ingress.as_deref());
-        let urls = gateway(snapshot).map(|gateway| urls(&options.hosts, gateway)).unwrap_or_default();
-        let revisions = snapshot.revisions().filter_map(|set| {
-            Some(Revision { revision: revision(set), image: snapshot.container_of(set)?.image.clone()? })
-        });
-        let mut revisions: Vec<_> = revisions.collect();
-        revisions.sort_by_key(|it| std::cmp::Reverse(it.revision));
-        Self {
-            name: object::name(&deployment.metadata).to_owned(),
-            namespace: deployment.metadata.namespace.clone().unwrap_or_default(),
-            state,
-            message,
-            url: urls.get(usize::from(options.issuer.is_none())).cloned(),
-            urls,
-            image: container.image.unwrap_or_default(),
-            generation: deployment.metadata.generation.unwrap_or(0),
-            replicas: snapshot.desired_replicas(),
-            ready_replicas: deployment.status.as_ref().and_then(|status| status.ready_replicas).unwrap_or(0),
-            options,
-            revisions,
-            warnings: Vec::new(),
+impl fmt::Display for Stage {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Waiting(what) | Self::Stuck(what) => write!(f, "waiting for {what}"),
+            Self::Unhealthy(pod) => write!(f, "waiting for pod {pod} to pass its health check"),
+            Self::Failed(reason) => f.write_str(reason),
+            Self::Done => f.write_str("complete"),
         }
     }
 }
 
-/// Decides how far the rollout has come.
+/// Decides whether the pods are ready and have a gateway.
 pub(crate) fn stage(snapshot: &Snapshot) -> Stage {
+    match (pods_stage(snapshot), snapshot.ingress.as_deref().map(gateway)) {
+        (Stage::Done, None) => Stage::Failed("the application's Ingress was deleted".to_owned()),
+        (Stage::Done, Some(None)) => Stage::Stuck("a gateway: none is running, or its ports are in use".to_owned()),
+        (stage, _) => stage,
+    }
+}
+
+/// Decides whether a trial pod is healthy. The pod as a whole never becomes ready.
+pub(crate) fn trial_stage(pod: &Pod) -> Stage {
+    let has = |kind, status| object::pod_condition(pod, kind).is_some_and(|it| it.status == status);
+    match (pod_failure(pod), pod_blocker(pod)) {
+        _ if has("ContainersReady", "True") => Stage::Done,
+        (Some(failure), _) => Stage::Failed(failure),
+        (None, Stage::Waiting(what)) if has("PodScheduled", "False") => Stage::Stuck(what),
+        (None, stage) => stage,
+    }
+}
+
+/// Decides whether the Deployment has replaced its pods.
+pub(crate) fn pods_stage(snapshot: &Snapshot) -> Stage {
     if !is_rolled_out(snapshot) {
-        return rollout_blocker(snapshot);
+        rollout_blocker(snapshot)
+    } else if has_outdated_endpoints(snapshot) {
+        Stage::Waiting("the previous release to leave the Service".to_owned())
+    } else {
+        Stage::Done
     }
-    if has_outdated_endpoints(snapshot) {
-        return Stage::Waiting("the previous version to leave the Service".to_owned());
-    }
-    if snapshot.ingress.is_none() {
-        return Stage::Failed("the application's Ingress was deleted".to_owned());
-    }
-    if gateway(snapshot).is_none() {
-        return Stage::Stuck("a gateway: none is running, or its ports are in use".to_owned());
-    }
-    if !snapshot.lacks_certificate {
-        return Stage::Done;
-    }
-    let events = snapshot.ingress_events.iter();
-    let failures = events.filter(|it| ISSUANCE_FAILURES.contains(&it.reason.as_deref().unwrap_or_default()));
+}
+
+/// Decides whether the certificate has been issued. Failures before `since` belong to earlier releases.
+pub(crate) fn certificate_stage(snapshot: &Snapshot, since: Timestamp) -> Stage {
+    let failures = snapshot.ingress_events.iter().filter(|it| {
+        ISSUANCE_FAILURES.contains(&it.reason.as_deref().unwrap_or_default())
+            && it.last_timestamp.as_ref().is_none_or(|time| time.0.as_second() >= since.as_second())
+    });
     match failures.max_by_key(|event| &event.last_timestamp) {
-        Some(event) => {
-            Stage::Stuck(format!("a certificate: {}", event.message.as_deref().unwrap_or_default()))
-        }
+        _ if !snapshot.lacks_certificate => Stage::Done,
+        Some(event) => Stage::Stuck(format!("a certificate: {}", event.message.as_deref().unwrap_or_default())),
         None => Stage::Waiting("a certificate".to_owned()),
     }
-}
-
-/// Returns the HTTP address and the HTTPS port of the first gateway that has opened both ports.
-pub(crate) fn gateway(snapshot: &Snapshot) -> Option<(SocketAddr, u16)> {
-    let nodes = snapshot.ingress.as_ref()?.status.as_ref()?.load_balancer.as_ref()?.ingress.as_ref()?;
-    nodes.iter().find_map(|node| {
-        let open = node.ports.iter().flatten().filter(|it| it.error.is_none());
-        let mut ports = open.filter_map(|it| u16::try_from(it.port).ok());
-        Some((SocketAddr::new(node.ip.as_ref()?.parse().ok()?, ports.next()?), ports.next()?))
-    })
-}
-
-fn urls(hosts: &[String], (http, https_port): (SocketAddr, u16)) -> Vec<String> {
-    let url = |scheme: &str, host: &str, port: u16, default_port: u16| match port == default_port {
-        true => format!("{scheme}://{host}/"),
-        false => format!("{scheme}://{host}:{port}/"),
-    };
-    hosts
-        .iter()
-        .flat_map(|host| [url("https", host, https_port, 443), url("http", host, http.port(), 80)])
-        .collect()
 }
 
 /// Whether the rollout is complete, by the rules of `kubectl rollout status`.
@@ -215,15 +128,16 @@ fn rollout_blocker(snapshot: &Snapshot) -> Stage {
     {
         return Stage::Stuck(format!("a pod to be created: {}", message(failure)));
     }
-    let what = unready.first().map_or_else(|| "a pod".to_owned(), |pod| pod_blocker(pod));
+    let first = unready.iter().min_by_key(|pod| &pod.metadata.name);
+    let stage = first.map_or_else(|| Stage::Waiting("a pod".to_owned()), |pod| pod_blocker(pod));
     // On a slow node, compiling a large module can outlast the progress deadline.
     let mut reasons = unready.iter().flat_map(|pod| containers(pod)).filter_map(waiting_reason);
     let is_compiling = reasons.any(|it| it.0 == reason::COMPILING);
     let is_overdue =
         condition(snapshot, "Progressing").is_some_and(|it| it.status.as_deref() == Some("False"));
-    match is_overdue && !is_compiling {
-        true => Stage::Stuck(what),
-        false => Stage::Waiting(what),
+    match stage {
+        Stage::Waiting(what) if is_overdue && !is_compiling => Stage::Stuck(what),
+        stage => stage,
     }
 }
 
@@ -244,18 +158,18 @@ fn pod_failure(pod: &Pod) -> Option<String> {
     Some(format!("pod {} failed to start: {reason}: {message}", object::name(&pod.metadata)))
 }
 
-fn pod_blocker(pod: &Pod) -> String {
+fn pod_blocker(pod: &Pod) -> Stage {
     if let Some(unscheduled) = object::pod_condition(pod, "PodScheduled").filter(|it| it.status == "False") {
-        return format!("a node: {}", unscheduled.message.as_deref().unwrap_or_default());
+        return Stage::Waiting(format!("a node: {}", unscheduled.message.as_deref().unwrap_or_default()));
     }
     match containers(pod).find_map(waiting_reason) {
-        Some((reason, message)) => format!("the pod: {reason} {message}").trim_end().to_owned(),
-        None if containers(pod).next().is_none() => "the pod to start".to_owned(),
-        None => "the application to listen on its port".to_owned(),
+        Some((reason, message)) => Stage::Waiting(format!("the pod: {reason} {message}").trim_end().to_owned()),
+        None if containers(pod).next().is_none() => Stage::Waiting("the pod to start".to_owned()),
+        None => Stage::Unhealthy(object::name(&pod.metadata).to_owned()),
     }
 }
 
-fn containers(pod: &Pod) -> impl Iterator<Item = &ContainerStatus> {
+pub(crate) fn containers(pod: &Pod) -> impl Iterator<Item = &ContainerStatus> {
     pod.status.iter().flat_map(|status| status.container_statuses.iter().flatten())
 }
 
@@ -315,7 +229,7 @@ mod tests {
         let waiting = |what: &str| Stage::Waiting(what.to_owned());
         for (set, status, expected) in [
             ("a-new", json!({"phase": "Pending"}), waiting("the pod to start")),
-            ("a-new", state(json!({"running": {}})), waiting("the application to listen on its port")),
+            ("a-new", state(json!({"running": {}})), Stage::Unhealthy("pod".to_owned())),
             ("a-old", broken.clone(), waiting("a pod")),
             ("a-new", broken, Stage::Failed("pod pod failed to start: CreateContainerError: no".to_owned())),
         ] {

@@ -1,19 +1,28 @@
-//! The objects that make up an application at one time, and its revisions.
+//! The objects that make up an application at one time.
 
 use std::sync::Arc;
 
 use coracle_objects::object;
-use coracle_objects::well_known::{HASH_LABEL, REVISION, REVISION_HISTORY};
+use coracle_objects::well_known::HASH_LABEL;
 use k8s_openapi::api::apps::v1::{Deployment, ReplicaSet};
-use k8s_openapi::api::core::v1::{Container, Event, Pod, PodTemplateSpec};
+use k8s_openapi::api::core::v1::{Container, Event, PersistentVolumeClaim, Pod, PodTemplateSpec, Volume};
 use k8s_openapi::api::discovery::v1::EndpointSlice;
 use k8s_openapi::api::networking::v1::Ingress;
+
+use crate::release::{History, RELEASE, Spec};
+
+/// Where the application's volume is mounted.
+pub(crate) const DATA_PATH: &str = "/data";
+/// On the Deployment: its options as JSON. They are read only if it has no releases, as after `kubectl apply`.
+pub(crate) const OPTIONS: &str = "apps.coracle.dev/options";
 
 /// What is known about an application. Lists that were not read are empty.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Snapshot {
     pub(crate) deployment: Arc<Deployment>,
     pub(crate) ingress: Option<Arc<Ingress>>,
+    pub(crate) history: History,
+    pub(crate) claim: Option<Arc<PersistentVolumeClaim>>,
     /// May include those of other Deployments.
     pub(crate) replica_sets: Vec<Arc<ReplicaSet>>,
     /// May include those of other workloads.
@@ -30,17 +39,33 @@ impl Snapshot {
 
     /// The application's container in the current pod template.
     pub(crate) fn container(&self) -> Option<&Container> {
-        self.container_in(self.template())
+        container(&self.deployment)
     }
 
-    /// The application's container in a revision.
-    pub(crate) fn container_of<'a>(&self, set: &'a ReplicaSet) -> Option<&'a Container> {
-        self.container_in(set.spec.template.as_ref()?)
+    /// The name of the claim that is mounted at [`DATA_PATH`].
+    pub(crate) fn claim_name(&self) -> Option<&str> {
+        Some(&data_volume(&self.deployment)?.persistent_volume_claim.as_ref()?.claim_name)
     }
 
-    fn container_in<'a>(&self, template: &'a PodTemplateSpec) -> Option<&'a Container> {
-        let name = object::name(&self.deployment.metadata);
-        template.spec.as_ref()?.containers.iter().find(|container| container.name == name)
+    /// The spec that a partial change builds on.
+    pub(crate) fn base_spec(&self) -> Spec {
+        let unrecorded = || {
+            let options = object::annotation(&self.deployment.metadata, OPTIONS);
+            let options = options.and_then(|it| serde_json::from_str(it).ok()).unwrap_or_default();
+            Spec::new(self.container().and_then(|it| it.image.as_deref()).unwrap_or_default(), options)
+        };
+        let base = self.history.base();
+        let mut spec = base.map_or_else(unrecorded, |it| it.spec.clone());
+        // An autoscaler or `kubectl scale` may have changed the number of pods since the release was applied.
+        let is_applied = base.is_none_or(|it| Some(it.number) == applied_release(&self.deployment));
+        if is_applied && spec.options.scale_to_zero.is_none() && self.desired_replicas() > 0 {
+            spec.options.replicas = Some(self.desired_replicas().try_into().unwrap_or(u16::MAX));
+        }
+        spec
+    }
+
+    pub(crate) fn ready_replicas(&self) -> i32 {
+        self.deployment.status.as_ref().and_then(|status| status.ready_replicas).unwrap_or(0)
     }
 
     pub(crate) fn desired_replicas(&self) -> i32 {
@@ -65,14 +90,13 @@ impl Snapshot {
         template.as_ref() == Some(self.template())
     }
 
-    /// The revision with this number, which it may have had before a rollback, or else the previous revision.
-    pub(crate) fn rollback_target(&self, number: Option<u64>) -> Option<&ReplicaSet> {
-        let Some(number) = number else {
-            return self.revisions().filter(|set| !self.is_current(set)).max_by_key(|set| revision(set));
-        };
-        self.revisions().find(|set| {
-            let earlier = object::annotation(&set.metadata, REVISION_HISTORY).unwrap_or_default();
-            revision(set) == number || earlier.split(',').any(|it| it.parse() == Ok(number))
+    /// The trial pod of a release, unless it has terminated.
+    pub(crate) fn trial_pod(&self, number: u64) -> Option<&Pod> {
+        let (uid, number) = (object::uid(&self.deployment.metadata), number.to_string());
+        self.pods.iter().map(Arc::as_ref).find(|pod| {
+            object::is_controlled_by(&pod.metadata, uid)
+                && object::label(&pod.metadata, RELEASE) == Some(&number)
+                && object::is_active(pod)
         })
     }
 
@@ -83,7 +107,19 @@ impl Snapshot {
     }
 }
 
-/// A revision's number; 0 if it has none.
-pub(crate) fn revision(set: &ReplicaSet) -> u64 {
-    object::annotation(&set.metadata, REVISION).and_then(|text| text.parse().ok()).unwrap_or(0)
+/// The number of the release that was last applied to a Deployment.
+pub(crate) fn applied_release(deployment: &Deployment) -> Option<u64> {
+    object::annotation(&deployment.metadata, RELEASE)?.parse().ok()
+}
+
+/// The volume that is mounted at [`DATA_PATH`], if it is a claim.
+pub(crate) fn data_volume(deployment: &Deployment) -> Option<&Volume> {
+    let mount = container(deployment)?.volume_mounts.iter().flatten().find(|it| it.mount_path == DATA_PATH)?;
+    let mut volumes = deployment.spec.template.spec.as_ref()?.volumes.iter().flatten();
+    volumes.find(|it| it.name == mount.name && it.persistent_volume_claim.is_some())
+}
+
+fn container(deployment: &Deployment) -> Option<&Container> {
+    let name = object::name(&deployment.metadata);
+    deployment.spec.template.spec.as_ref()?.containers.iter().find(|container| container.name == name)
 }

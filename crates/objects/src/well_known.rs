@@ -20,6 +20,9 @@ pub const CLIENT_KEY_SHA256: &str = "coracle.dev/client-key-sha256";
 /// Proxies measure their latency from it.
 pub const LAST_CHANGE_TRIGGER_TIME: &str = "endpoints.kubernetes.io/last-change-trigger-time";
 
+/// Pod annotation. If it is `true`, the pod's HTTP probes succeed on any status below 500.
+pub const ACCEPT_CLIENT_ERRORS: &str = "probes.coracle.dev/accept-client-errors";
+
 /// The label, with the value `true`, that marks a fake node.
 pub const FAKE_NODE: &str = "coracle.dev/fake";
 

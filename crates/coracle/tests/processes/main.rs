@@ -49,6 +49,7 @@ mod offline;
 mod power_cuts;
 mod profiling;
 mod pytest;
+mod releases;
 mod rolling_upgrade;
 mod run;
 mod runtimes;

@@ -15,6 +15,8 @@ use std::time::{Duration, Instant};
 
 use coracle_client::events::Type;
 use coracle_metrics::{MetricSet as _, metrics};
+use coracle_objects::object;
+use coracle_objects::well_known::ACCEPT_CLIENT_ERRORS;
 use coracle_util::clock::Clock;
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{Container, Probe};
@@ -185,6 +187,7 @@ struct Target {
     probe: Probe,
     ip: Option<String>,
     started_at: Timestamp,
+    accepts_client_errors: bool,
 }
 
 async fn run_one(prober: &Prober, key: ProbeKey) {
@@ -277,6 +280,7 @@ fn target(entry: &PodEntry, key: &ProbeKey) -> Option<Target> {
             .and_then(|s| s.ips.first().cloned())
             .or_else(|| observed.pod.status.as_ref()?.pod_ip.clone()),
         started_at: record.started_at.unwrap_or(record.created_at),
+ accepts_client_errors: object::annotation(&observed.pod.metadata, ACCEPT_CLIENT_ERRORS) == Some("true"),
     })
 }
 
@@ -298,7 +302,7 @@ async fn execute(prober: &Prober, key: &ProbeKey, target: &Target, timing: &Timi
         }
         if let Some(action) = &probe.http_get {
             return match target.address(action.host.as_deref(), &action.port) {
-                Ok((host, port)) => http::probe(&prober.runtime, action, &host, port).await,
+                Ok((host, port)) => http::probe(&prober.runtime, action, &host, port, target.accepts_client_errors).await,
                 Err(error) => ProbeOutcome::Unknown(error.to_string()),
             };
         }

@@ -1,0 +1,264 @@
+//! Releases and their records. A record is an immutable ConfigMap, whose annotations hold the outcome.
+
+use std::sync::Arc;
+
+use coracle_objects::object;
+use jiff::Timestamp;
+use k8s_openapi::api::core::v1::ConfigMap;
+use serde::{Deserialize, Serialize};
+use serde_json::{Value, json};
+
+use crate::id::AppId;
+use crate::options::Options;
+
+/// A release's number. It is a label on records and trial pods, and an annotation on the Deployment.
+pub(crate) const RELEASE: &str = "apps.coracle.dev/release";
+/// On a record: its [`Outcome`] as JSON.
+const OUTCOME: &str = "apps.coracle.dev/outcome";
+const RECORD_KEY: &str = "release.json";
+/// How many of the latest releases are retained among those that served, and among the others.
+const SERVED_MAX: usize = 10;
+const UNSERVED_MAX: usize = 3;
+
+/// A release, as the API returns it.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+pub struct Release {
+    /// Its number. The first release is 1.
+    pub number: u64,
+    /// Whether it serves or has served.
+    pub state: ReleaseState,
+    /// Why it failed.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub message: Option<String>,
+    /// Its image. This has a digest, unless the image is built in or has not been pulled.
+    pub image: String,
+    /// Its options.
+    pub options: Options,
+    /// The names of its secret variables.
+    pub secret_names: Vec<String>,
+    /// The kind of change that created it.
+    pub description: String,
+    /// The user who created it.
+    pub author: String,
+    /// When it was created.
+    pub created_at: Option<Timestamp>,
+    /// When it started to serve.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub served_at: Option<Timestamp>,
+}
+
+/// The state of a release.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub enum ReleaseState {
+    /// It is being deployed.
+    #[default]
+    Pending,
+    /// It is the latest release that became healthy.
+    Serving,
+    /// It served until a later release replaced it.
+    Retired,
+    /// It did not become healthy.
+    Failed,
+    /// A later release was created while it was pending.
+    Superseded,
+}
+
+/// Everything that determines an application's objects.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+pub(crate) struct Spec {
+    pub(crate) image: String,
+    pub(crate) options: Options,
+    /// Later ones take precedence.
+    pub(crate) sources: Vec<EnvSource>,
+    pub(crate) secret_names: Vec<String>,
+}
+
+/// A Secret or ConfigMap whose keys become environment variables.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct EnvSource {
+    pub(crate) kind: SourceKind,
+    pub(crate) name: String,
+    /// The object that it is a copy of; `None` for the application's secret variables.
+    pub(crate) original: Option<String>,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) enum SourceKind {
+    ConfigMap,
+    Secret,
+}
+
+/// A release, as it is stored.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub(crate) struct Record {
+    pub(crate) number: u64,
+    pub(crate) spec: Spec,
+    pub(crate) description: String,
+    pub(crate) author: String,
+    pub(crate) created_at: Timestamp,
+    /// `None` while it is pending.
+    #[serde(skip)]
+    pub(crate) outcome: Option<Outcome>,
+}
+
+/// The result of deploying a release.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(tag = "result")]
+pub(crate) enum Outcome {
+    /// `image` includes the digest, even if only a node could resolve the tag.
+    Served { at: Timestamp, image: String },
+    Failed { message: String },
+    Superseded,
+}
+
+/// The retained releases of an application, newest first.
+#[derive(Debug, Clone, Default)]
+pub(crate) struct History(Vec<Record>);
+
+impl Spec {
+    /// A spec that uses the Secrets and ConfigMaps of its options directly, rather than copies.
+    pub(crate) fn new(image: &str, options: Options) -> Self {
+        let config_maps = options.config_maps.iter().map(|name| (SourceKind::ConfigMap, name));
+        let all = config_maps.chain(options.secrets.iter().map(|name| (SourceKind::Secret, name)));
+        let sources = all.map(|(kind, name)| EnvSource { kind, name: name.clone(), original: Some(name.clone()) });
+        Self { image: image.to_owned(), sources: sources.collect(), options, secret_names: Vec::new() }
+    }
+}
+
+impl Record {
+    /// Decodes a ConfigMap; `None` if it is not a record.
+    pub(crate) fn decode(object: &ConfigMap) -> Option<Self> {
+        let mut record: Self = serde_json::from_str(object.data.as_ref()?.get(RECORD_KEY)?).ok()?;
+        record.outcome = object::annotation(&object.metadata, OUTCOME).and_then(|it| serde_json::from_str(it).ok());
+        if let Some(Outcome::Served { image, .. }) = &record.outcome {
+            record.spec.image.clone_from(image);
+        }
+        Some(record)
+    }
+
+    /// The ConfigMap. `owner` is the UID of the Deployment.
+    pub(crate) fn encode(&self, id: &AppId, owner: Option<&str>) -> Value {
+        let mut object = id.object::<ConfigMap>(&id.record_name(self.number), owner);
+        object["metadata"]["labels"][RELEASE] = self.number.to_string().into();
+        object["immutable"] = true.into();
+        object["data"] = json!({"image": self.spec.image, RECORD_KEY: json!(self).to_string()});
+        object
+    }
+
+    pub(crate) fn has_served(&self) -> bool {
+        matches!(self.outcome, Some(Outcome::Served { .. }))
+    }
+}
+
+impl Outcome {
+    /// The merge patch that adds the outcome to a record.
+    pub(crate) fn to_patch(&self) -> Value {
+        json!({"metadata": {"annotations": {OUTCOME: json!(self).to_string()}}})
+    }
+}
+
+impl History {
+    /// Decodes the records that belong to the Deployment with this UID.
+    pub(crate) fn new(objects: &[Arc<ConfigMap>], owner: &str) -> Self {
+        let owned = objects.iter().filter(|it| object::is_controlled_by(&it.metadata, owner));
+        let mut records: Vec<_> = owned.filter_map(|it| Record::decode(it)).collect();
+        records.sort_by_key(|it| std::cmp::Reverse(it.number));
+        Self(records)
+    }
+
+    pub(crate) fn get(&self, number: u64) -> Option<&Record> {
+        self.0.iter().find(|it| it.number == number)
+    }
+
+    pub(crate) fn latest(&self) -> Option<&Record> {
+        self.0.first()
+    }
+
+    pub(crate) fn serving(&self) -> Option<&Record> {
+        self.0.iter().find(|it| it.has_served())
+    }
+
+    pub(crate) fn pending(&self) -> impl Iterator<Item = &Record> {
+        self.0.iter().filter(|it| it.outcome.is_none())
+    }
+
+    /// The release that a partial change builds on. This is a failed release only if none has served.
+    pub(crate) fn base(&self) -> Option<&Record> {
+        self.latest().filter(|it| it.outcome.is_none()).or(self.serving()).or(self.latest())
+    }
+
+    /// The release that a rollback returns to by default: the last one that served before the latest one.
+    pub(crate) fn previous(&self) -> Option<&Record> {
+        let (latest, earlier) = self.0.split_first()?;
+        earlier.iter().find(|it| it.has_served() && (it.spec != latest.spec || !latest.has_served()))
+    }
+
+    /// Splits the releases into those to retain and those to delete.
+    pub(crate) fn partition(&self) -> (Vec<&Record>, Vec<&Record>) {
+        let (mut served, mut unserved) = (0..SERVED_MAX, 0..UNSERVED_MAX);
+        self.0.iter().partition(|it| if it.has_served() { served.next() } else { unserved.next() }.is_some())
+    }
+
+    pub(crate) fn describe(&self) -> Vec<Release> {
+        let serving = self.serving().map(|it| it.number);
+        let describe = |record: &Record| {
+            let Record { number, spec, description, author, created_at, outcome } = record.clone();
+            let (state, served_at, message) = match outcome {
+                None => (ReleaseState::Pending, None, None),
+                Some(Outcome::Served { at, .. }) if Some(number) == serving => (ReleaseState::Serving, Some(at), None),
+                Some(Outcome::Served { at, .. }) => (ReleaseState::Retired, Some(at), None),
+                Some(Outcome::Failed { message }) => (ReleaseState::Failed, None, Some(message)),
+                Some(Outcome::Superseded) => (ReleaseState::Superseded, None, None),
+            };
+            let (Spec { image, options, secret_names, .. }, created_at) = (spec, Some(created_at));
+            Release { number, state, message, image, options, secret_names, description, author, created_at, served_at }
+        };
+        self.0.iter().map(describe).collect()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Each word is a release, oldest first: its image, and `+` if it served, `-` if it failed or `?` if it is pending.
+    fn history(text: &str) -> History {
+        let record = |(word, number): (&str, u64)| {
+            let (image, result) = word.split_at(1);
+            let outcome = match result {
+                "+" => Some(Outcome::Served { at: Timestamp::UNIX_EPOCH, image: image.to_owned() }),
+                "-" => Some(Outcome::Failed { message: String::new() }),
+                _ => None,
+            };
+            Record { number, spec: Spec::new(image, Options::default()), outcome, ..Record::default() }
+        };
+        let mut records: Vec<_> = text.split_whitespace().zip(1..).map(record).collect();
+        records.reverse();
+        History(records)
+    }
+
+    #[test]
+    fn changes_and_rollbacks_skip_failed_releases() {
+        for (text, base, previous) in [
+            ("a-", 1, None),
+            ("a+", 1, None),
+            ("a+ b- c-", 1, Some(1)),
+            ("a+ b- c+", 3, Some(1)),
+            ("a+ b+ c?", 3, Some(2)),
+            ("a+ b+ c- b+", 4, Some(1)),
+        ] {
+            let history = history(text);
+            let numbers = [history.base(), history.previous()].map(|it| it.map(|it| it.number));
+            assert_eq!(numbers, [Some(base), previous], "{text}");
+        }
+    }
+
+    #[test]
+    fn failed_releases_do_not_displace_those_that_served() {
+        let history = history(&("a+ ".repeat(11) + &"b- ".repeat(5)));
+        assert_eq!(history.partition().1.iter().map(|it| it.number).collect::<Vec<_>>(), [13, 12, 1]);
+    }
+}
