@@ -30,6 +30,7 @@ mod rollout;
 mod service;
 mod snapshot;
 mod upload;
+mod volume;
 mod wait;
 
 pub use caller::{ApiServer, Handler};

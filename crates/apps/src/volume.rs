@@ -1,0 +1,86 @@
+//! Finds the `local-path` volume that holds an application's data.
+
+use coracle_api::status::Status;
+use coracle_objects::object::{name, uid};
+use coracle_objects::storage::local_path;
+use k8s_openapi::api::core::v1::{PersistentVolume, PersistentVolumeClaim};
+
+use crate::caller::{Client, collection_path};
+use crate::objects::AppId;
+use crate::snapshot::Snapshot;
+
+/// A volume that is bound to an application's claim.
+pub(crate) struct AppVolume {
+    /// The name of the PersistentVolume.
+    pub(crate) name: String,
+    pub(crate) node: String,
+}
+
+impl AppVolume {
+    /// Finds the volume of a claim, with a privileged client. 409 unless they are bound to each other.
+    pub(crate) async fn bound_to(client: &Client, claim: &PersistentVolumeClaim) -> Result<Self, Status> {
+        let problem =
+            |what: &str| conflict(format!("PersistentVolumeClaim {:?} {what}", name(&claim.metadata)));
+        let unbound = || problem("is not bound to a volume");
+        let wanted = claim.spec.as_ref().and_then(|spec| spec.volume_name.as_deref());
+        let wanted = wanted.filter(|it| !it.is_empty()).ok_or_else(unbound)?;
+        let volume: PersistentVolume = read(client, None, wanted).await?.ok_or_else(unbound)?;
+        // A claim can name any volume, including that of another namespace.
+        let owner = volume.spec.as_ref().and_then(|spec| spec.claim_ref.as_ref()?.uid.as_deref());
+        if owner != Some(uid(&claim.metadata)) {
+            return Err(unbound());
+        }
+        let node =
+            local_path::node_of(&volume).ok_or_else(|| problem("is not bound to a local-path volume"))?;
+        Ok(Self { name: name(&volume.metadata).to_owned(), node: node.to_owned() })
+    }
+
+    /// The API path of the volume's archive on its node.
+    pub(crate) fn proxy_path(&self) -> String {
+        format!("/api/v1/nodes/{}/proxy/volumes/{}", self.node, self.name)
+    }
+}
+
+/// Reads the claim that an application mounts at `/data`. 409 if there is none.
+pub(crate) async fn claim(
+    client: &Client,
+    id: &AppId,
+    snapshot: &Snapshot,
+) -> Result<PersistentVolumeClaim, Status> {
+    let name =
+        snapshot.claim_name().ok_or_else(|| conflict(format!("application {:?} has no volume", id.name)))?;
+    named_claim(client, id, name).await
+}
+
+/// Reads a claim in an application's namespace. 409 if it does not exist.
+pub(crate) async fn named_claim(
+    client: &Client,
+    id: &AppId,
+    name: &str,
+) -> Result<PersistentVolumeClaim, Status> {
+    let claim = read(client, Some(&id.namespace), name).await?;
+    claim.ok_or_else(|| conflict(format!("PersistentVolumeClaim {name:?} does not exist")))
+}
+
+/// Reads an object whose name a user chose, and which may therefore contain any character.
+pub(crate) async fn read<K: k8s_openapi::Resource + coracle_objects::json::FromJson>(
+    client: &Client,
+    namespace: Option<&str>,
+    name: &str,
+) -> Result<Option<K>, Status> {
+    let is_name = name.starts_with(|it: char| it.is_ascii_alphanumeric())
+        && name.bytes().all(|it| it.is_ascii_alphanumeric() || b".-".contains(&it));
+    if !is_name {
+        return Ok(None);
+    }
+    let request = http::Request::get(format!("{}/{name}", collection_path::<K>(namespace)));
+    match client.send(request, axum::body::Body::empty()).await {
+        Ok(body) => K::from_slice(&body).map(Some).map_err(Status::internal),
+        Err(status) if status.code == 404 => Ok(None),
+        Err(status) => Err(status),
+    }
+}
+
+pub(crate) fn conflict(message: String) -> Status {
+    Status::failure(409, "Conflict", message)
+}
