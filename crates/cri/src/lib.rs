@@ -3,6 +3,7 @@
 //!
 //! - [`runtime::v1`] is the Container Runtime Interface, version 1, of Kubernetes 1.36.
 //! - [`network::v1`] is Coracle's own node network API, served on the same socket.
+//! - [`databases::v1`] is Coracle's API for the SQLite databases of volumes, also on that socket.
 //! - [`health::v1`] is the gRPC health checking protocol, used by probes.
 //! - [`kms::v2`] is the API server's protocol for KMS plugins.
 //! - [`connect`] and [`bind`] open the socket's two ends; a [`Channel`] reaches a runtime over a socket or
@@ -51,6 +52,8 @@ pub const PREVIOUS_ADDRESS: &str = "network.coracle.dev/previous-address";
 /// Prefix of the UNAVAILABLE message that CreateContainer returns while the program is compiling. This is not
 /// a failure; the caller should retry.
 pub const COMPILING: &str = "compiling ";
+/// The directories of a volume in which the runtime stores SQLite databases, and which no guest can access.
+pub const DATABASE_DIRECTORY: &str = ".coracle-db";
 /// The name that Coracle's runtime reports in its Version response.
 pub const RUNTIME_NAME: &str = "coracle";
 /// The Exec command that makes Coracle's runtime profile the container instead of starting a process.
@@ -95,6 +98,15 @@ pub mod kms {
     #[allow(missing_docs, unreachable_pub, clippy::all, clippy::unwrap_used)]
     pub mod v2 {
         tonic::include_proto!("v2");
+    }
+}
+
+/// `coracle.databases.v1`: backups and commands for the SQLite databases of volumes.
+pub mod databases {
+    /// Messages, clients and servers of `coracle.databases.v1`.
+    #[allow(missing_docs, unreachable_pub, clippy::all, clippy::unwrap_used)]
+    pub mod v1 {
+        tonic::include_proto!("coracle.databases.v1");
     }
 }
 

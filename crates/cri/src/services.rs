@@ -34,7 +34,7 @@ pub struct Services {
     pub runtime: Arc<Runtime>,
     /// Images.
     pub images: Arc<Images>,
-    /// The channel to the node network API, which not every runtime implements.
+    /// The channel to the node network and database APIs, which not every runtime implements.
     pub network: Channel,
 }
 

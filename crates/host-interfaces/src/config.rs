@@ -9,9 +9,9 @@ use toml::{Table, Value};
 use crate::Container;
 
 /// The path of the file in a container. SpinKube mounts it there.
-pub(crate) const PATH: &str = "/runtime-config.toml";
+pub const PATH: &str = "/runtime-config.toml";
 /// Maximum size of the file. A larger one is an error.
-const FILE_BYTES_MAX: u64 = 64 << 10;
+pub const FILE_BYTES_MAX: u64 = 64 << 10;
 
 /// The content of the file. Unknown tables are errors, since ignoring one could put data in the wrong place.
 #[derive(Default, Deserialize)]
@@ -35,7 +35,11 @@ impl RuntimeConfig {
     /// Reads a container's file. A missing file is the same as an empty one.
     pub(crate) async fn load(container: &dyn Container) -> Result<Self, ConfigError> {
         let text = container.read_file(PATH, FILE_BYTES_MAX).await?.unwrap_or_default();
-        toml::from_slice(&text).map_err(|error| ConfigError::Invalid(error.message().to_owned()))
+        Self::parse(&text)
+    }
+
+    pub(crate) fn parse(text: &[u8]) -> Result<Self, ConfigError> {
+        toml::from_slice(text).map_err(|error| ConfigError::Invalid(error.message().to_owned()))
     }
 }
 

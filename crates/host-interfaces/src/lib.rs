@@ -37,6 +37,7 @@ pub use blobstore::never_finishes_blobs;
 use container::spawn;
 pub use container::{Container, HttpBody};
 pub use context::{CapabilitiesView, Context, Grants, View};
+pub use sqlite::maintenance;
 pub use variables::Variables;
 
 /// The interfaces that [`add_to_linker`] defines, besides `wasi:config` and `wasi:logging`.

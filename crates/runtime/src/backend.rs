@@ -16,6 +16,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::account::{BudgetUsage, NodeAccount, PodAccount};
 use crate::code::CodeLoader;
+use crate::databases::DatabaseJob;
 use crate::error::NodeError;
 use crate::exec::Output;
 use crate::exit::Exit;
@@ -41,6 +42,10 @@ pub(crate) trait Backend: Send + Sync {
     fn precompile(&self, code: CodeLoader, source: ProgramSource) -> Option<BoxFuture<'static, ()>>;
 
     fn new_pod(self: Arc<Self>, parts: PodParts) -> Arc<dyn Pod>;
+
+    /// Runs a job as a pod without containers. Dropping the future interrupts it.
+    fn run_database_job(&self, parts: PodParts, job: DatabaseJob)
+    -> BoxFuture<'_, Result<String, NodeError>>;
 
     /// Releases what outlives containers.
     fn shut_down(&self) -> BoxFuture<'_, ()>;

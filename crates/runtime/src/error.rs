@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use coracle_cri::COMPILING;
+use coracle_host_interfaces::maintenance::MaintenanceError;
 use tonic::{Code, Status};
 
 use crate::exec::ExecError;
@@ -47,6 +48,8 @@ pub(crate) enum NodeError {
     Log(std::io::Error),
     #[error(transparent)]
     State(#[from] StateError),
+    #[error(transparent)]
+    Database(#[from] MaintenanceError),
     /// Reported by a worker, or a failure of the worker itself.
     #[error("{message}")]
     Worker { code: Code, message: String },
@@ -58,7 +61,8 @@ impl From<NodeError> for Status {
             NodeError::Worker { code, .. } => *code,
             NodeError::NotFound { .. } | NodeError::NoImage(_) => Code::NotFound,
             NodeError::Exists { .. } => Code::AlreadyExists,
-            NodeError::WrongState(_) => Code::FailedPrecondition,
+            NodeError::Database(MaintenanceError::Corrupt(_)) => Code::DataLoss,
+            NodeError::WrongState(_) | NodeError::Database(_) => Code::FailedPrecondition,
             NodeError::Spec(_)
             | NodeError::Spin(_)
             | NodeError::Ambiguous { .. }

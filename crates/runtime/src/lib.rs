@@ -27,6 +27,7 @@
 //!   `permissions`. `preview1` exposes the same to core modules, and `p3` to
 //!   components that use WASI 0.3. `identity` resolves the container's user and
 //!   groups.
+//! - `databases` backs up the SQLite databases of a volume and runs commands on them, without a pod.
 //! - `spin` prepares the components of a Spin application.
 //! - `telemetry` connects containers and their requests to `coracle-telemetry`.
 //! - `dns` provides search domains and `/etc/resolv.conf`.
@@ -58,6 +59,7 @@ mod compile_queue;
 mod compiler;
 mod cost;
 mod cpu;
+mod databases;
 mod dns;
 mod engine;
 mod error;

@@ -17,6 +17,7 @@ use tokio_util::task::AbortOnDropHandle;
 use crate::account::{Account, BudgetUsage, NodeAccount, PodAccount};
 use crate::backend::{Backend, CreatedContainer, Launch, MainSource, Pod, PodParts, StartOptions, Started};
 use crate::code::{CodeLoader, CodeSource};
+use crate::databases::DatabaseJob;
 use crate::dns;
 use crate::error::NodeError;
 use crate::exit::Exit;
@@ -83,6 +84,10 @@ impl Backend for InProcess {
     fn new_pod(self: Arc<Self>, parts: PodParts) -> Arc<dyn Pod> {
         let node = NodeServices { code: Arc::new(parts.code), cluster: parts.cluster, logs: &LocalLogFiles };
         LocalPod::new(Arc::clone(&self.0), node, parts.config, parts.account)
+    }
+
+    fn run_database_job(&self, _: PodParts, job: DatabaseJob) -> BoxFuture<'_, Result<String, NodeError>> {
+        Box::pin(async move { Ok(job.run(self.account(), std::future::pending()).await?) })
     }
 
     fn shut_down(&self) -> BoxFuture<'_, ()> {

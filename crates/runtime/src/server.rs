@@ -4,6 +4,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
+use coracle_cri::databases::v1::databases_server::DatabasesServer;
 use coracle_cri::{Channel, Services};
 use coracle_host_interfaces::keyvalue::cluster::Transport;
 use coracle_images::Puller;
@@ -22,7 +23,7 @@ use crate::isolation::{ConfinementError, Isolation};
 use crate::metrics::AccountMetrics;
 use crate::node::{NodeRuntime, NodeSettings};
 use crate::record::{Records, StateError};
-use crate::service::Cri;
+use crate::service::{Cri, DatabaseService};
 use crate::streaming::StreamingServer;
 
 /// How long to wait for guests to exit at shutdown.
@@ -115,7 +116,8 @@ impl Service {
             streaming: StreamingServer::new(stop.clone()),
             shutdown: stop.clone(),
         });
-        let routes = coracle_cri::add_routes(node_network_routes(fabric), cri.clone(), cri.clone());
+        let routes = coracle_cri::add_routes(node_network_routes(fabric), cri.clone(), cri.clone())
+            .add_service(DatabasesServer::new(DatabaseService::new(Arc::clone(&cri.node))));
         Ok(Self { socket: config.socket, cri, routes: routes.prepare(), stop, _metrics })
     }
 

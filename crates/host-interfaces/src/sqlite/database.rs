@@ -1,7 +1,7 @@
 //! An open database. Everything here blocks.
 
 use std::fs::File;
-use std::path::PathBuf;
+use std::path::Path;
 use std::sync::Arc;
 
 use coracle_util::budget::Reservation;
@@ -16,16 +16,16 @@ use super::{Error, policy, vfs};
 use crate::rows::{ResultMemory, Rows};
 
 /// Appended to a file's name, so that no database can be named like another's journal.
-const SUFFIX: &str = ".sqlite";
+pub const SUFFIX: &str = ".sqlite";
 
 pub(super) struct Database {
-    connection: Connection,
+    pub(super) connection: Connection,
     /// Whether [`policy::restrict_file`] has succeeded. It needs a lock, so it is retried with the first statement.
     is_restricted: bool,
-    heap: Heap,
+    pub(super) heap: Heap,
     /// Keeps the connection's path valid, so it must be dropped after the connection.
     _directory: File,
-    _files: Descriptors,
+    pub(super) files: Descriptors,
 }
 
 /// What a connection's latest statements did.
@@ -37,25 +37,23 @@ pub(super) struct Counters {
 
 impl Database {
     /// Opens or creates a database. `path` is valid while `directory` is open.
-    pub(super) fn open(path: PathBuf, directory: File, files: Reservation) -> Result<Self, Error> {
+    pub(super) fn open(path: &Path, directory: File, files: Reservation) -> Result<Self, Error> {
         let heap = Heap::new(files.budget())?;
-        let mut path = path.into_os_string();
-        path.push(SUFFIX);
         let flags = OpenFlags::SQLITE_OPEN_READ_WRITE
             | OpenFlags::SQLITE_OPEN_CREATE
             | OpenFlags::SQLITE_OPEN_NO_MUTEX;
         let vfs = vfs::name()?;
         let connection = heap.run(Arc::default(), || -> Result<Connection, Error> {
             // rusqlite's message includes the host path.
-            let mut connection = Connection::open_with_flags_and_vfs(&path, flags, vfs).map_err(|error| {
+            let mut connection = Connection::open_with_flags_and_vfs(path, flags, vfs).map_err(|error| {
                 let cause = error.sqlite_error().map(ToString::to_string).unwrap_or_default();
                 Error::Other(format!("failed to open the database: {cause}"))
             })?;
             policy::restrict_connection(&mut connection)?;
             Ok(connection)
         })?;
-        let _files = Descriptors::new(path.as_ref(), &directory, files)?;
-        Ok(Self { connection, is_restricted: false, heap, _directory: directory, _files })
+        let files = Descriptors::new(path, &directory, files)?;
+        Ok(Self { connection, is_restricted: false, heap, _directory: directory, files })
     }
 
     /// Runs one statement until it is complete or stopped.

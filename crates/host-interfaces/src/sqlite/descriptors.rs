@@ -1,4 +1,4 @@
-//! Charges for the descriptors of closed connections.
+//! Charges for the descriptors of closed connections, and tracks which files are under maintenance.
 //!
 //! Closing a descriptor would release all POSIX locks on its file, so SQLite keeps it while another connection holds a
 //! lock, and reuses it for the next connection. Its charge therefore lasts until the file's last connection closes.
@@ -14,7 +14,13 @@ use coracle_file_broker::{self as broker, Location, Open};
 use coracle_util::budget::{Reservation, Resource};
 use parking_lot::Mutex;
 
-type Retained = Mutex<Vec<Reservation>>;
+/// What the connections to one file share.
+#[derive(Default)]
+struct Retained {
+    charges: Mutex<Vec<Reservation>>,
+    /// Each maintenance connection holds a clone.
+    maintenance: Arc<()>,
+}
 
 /// The charges of each open database, by device and inode.
 static FILES: Mutex<BTreeMap<(u64, u64), Weak<Retained>>> = Mutex::new(BTreeMap::new());
@@ -23,6 +29,7 @@ static FILES: Mutex<BTreeMap<(u64, u64), Weak<Retained>>> = Mutex::new(BTreeMap:
 pub(super) struct Descriptors {
     charge: Reservation,
     retained: Arc<Retained>,
+    _maintenance: Option<Arc<()>>,
 }
 
 impl Descriptors {
@@ -40,8 +47,17 @@ impl Descriptors {
         let entry = files.entry((metadata.dev(), metadata.ino())).or_default();
         let retained = entry.upgrade().unwrap_or_default();
         *entry = Arc::downgrade(&retained);
-        retained.lock().pop();
-        Ok(Self { charge, retained })
+        retained.charges.lock().pop();
+        Ok(Self { charge, retained, _maintenance: None })
+    }
+
+    /// Marks the file as under maintenance until this connection closes.
+    pub(super) fn begin_maintenance(&mut self) {
+        self._maintenance = Some(Arc::clone(&self.retained.maintenance));
+    }
+
+    pub(super) fn is_under_maintenance(&self) -> bool {
+        Arc::strong_count(&self.retained.maintenance) > 1
     }
 }
 
@@ -50,6 +66,6 @@ impl Drop for Descriptors {
         let empty = self.charge.budget().empty(Resource::Descriptors);
         let mut charge = std::mem::replace(&mut self.charge, empty);
         charge.shrink(charge.amount().saturating_sub(1));
-        self.retained.lock().push(charge);
+        self.retained.charges.lock().push(charge);
     }
 }

@@ -12,6 +12,7 @@ mod database;
 mod descriptors;
 mod functions;
 mod heap;
+pub mod maintenance;
 mod policy;
 #[cfg(test)]
 mod tests;
@@ -19,7 +20,9 @@ mod v2;
 mod v3;
 mod vfs;
 
+use std::fs::File;
 use std::io;
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -32,10 +35,10 @@ use wasmtime::component::Linker;
 
 use self::control::StopOnDrop;
 use self::database::{Counters, Database};
-use crate::config;
+use crate::config::{self, RuntimeConfig};
 use crate::rows::{ITEM_BYTES, ResultMemory, ResultTooLarge, Rows};
 use crate::trace::TracedCall;
-use crate::{CapabilitiesView, Context, Grants};
+use crate::{CapabilitiesView, Container, Context, Grants};
 
 /// The database that needs no configuration, and its path.
 const DEFAULT_NAME: &str = "default";
@@ -109,16 +112,8 @@ impl Connection {
         let files = context.budget().reserve(Resource::Descriptors, CONNECTION_FILES)?;
         let (container, name) = (Arc::clone(&context.container), name.to_owned());
         let open = move || {
-            let (file, directory) = container.private_file(&path).map_err(|error| {
-                let hint = format!(
-                    "mount a PersistentVolumeClaim at the directory of that path, or \
-                     set `path` in [sqlite_database.{name}] in {}",
-                    config::PATH
-                );
-                let message = Message::new(format!("failed to open database {name:?} at {path}: {error}"));
-                Error::Other(message.hint(hint).to_string())
-            })?;
-            Database::open(file, directory, files)
+            let (file, directory) = private_file(&*container, &name, &path)?;
+            Database::open(&file, directory, files)
         };
         let database = context.container.blocking(open).await??;
         let database = Arc::new(tokio::sync::Mutex::new(Some(database)));
@@ -133,7 +128,7 @@ impl Connection {
         let call = TracedCall::start(&self.0.context, "sqlite", "execute", None);
         let stop = StopOnDrop::new(Arc::clone(&self.0.context.container));
         let attempts = async {
-            let give_up = Instant::now() + LOCK_TIMEOUT;
+            let mut give_up = Instant::now() + LOCK_TIMEOUT;
             let mut database = Arc::clone(&self.0.database).lock_owned().await;
             loop {
                 let (request, control) = (Arc::clone(&request), Arc::clone(&stop.0));
@@ -148,6 +143,10 @@ impl Connection {
                 let (returned, result) = self.0.context.container.blocking(attempt).await?;
                 database = returned;
                 *self.0.counters.lock() = database.as_ref().map(Database::counters).unwrap_or_default();
+                // A backup or a migration delays a statement instead of failing it.
+                if database.as_ref().is_some_and(|open| open.files.is_under_maintenance()) {
+                    give_up = Instant::now() + LOCK_TIMEOUT;
+                }
                 if !matches!(result, Err(Error::Locked)) || Instant::now() >= give_up {
                     return result;
                 }
@@ -178,9 +177,28 @@ impl Drop for Shared {
     }
 }
 
+/// Returns the file of the database at `path` in the container, and its directory. Blocking.
+fn private_file(container: &dyn Container, name: &str, path: &str) -> Result<(PathBuf, File), Error> {
+    let (mut file, directory) = container.private_file(path).map_err(|error| {
+        let hint = format!(
+            "mount a PersistentVolumeClaim at the directory of that path, or \
+             set `path` in [sqlite_database.{name}] in {}",
+            config::PATH
+        );
+        let message = Message::new(format!("failed to open database {name:?} at {path}: {error}"));
+        Error::Other(message.hint(hint).to_string())
+    })?;
+    file.as_mut_os_string().push(database::SUFFIX);
+    Ok((file, directory))
+}
+
 /// Returns the path of a database in the container.
 async fn configured_path(context: &Context, name: &str) -> Result<String, Error> {
     let config = context.config().await.map_err(|error| Error::Other(error.to_string()))?;
+    path_in(config, name)
+}
+
+fn path_in(config: &RuntimeConfig, name: &str) -> Result<String, Error> {
     let entry = config::entry(config.sqlite_database.get(name));
     let problem = match entry.map_err(|error| Error::Other(error.to_string()))? {
         None if name == DEFAULT_NAME => return Ok(DEFAULT_PATH.to_owned()),

@@ -15,6 +15,8 @@ use super::{functions, heap};
 const DATABASE_BYTES_MAX: i64 = 1 << 30;
 /// Maximum size of a text, blob or row. A larger one fails the statement.
 pub(super) const VALUE_BYTES_MAX: i32 = 8 << 20;
+/// Maximum size of the SQL in one call or file. A larger one fails.
+pub(super) const SQL_BYTES_MAX: i32 = 1 << 20;
 /// Instructions between checks for an interruption.
 const PROGRESS_INTERVAL: i32 = 100;
 /// How long SQLite itself waits for a lock. A writer keeps new readers out only during that time.
@@ -23,7 +25,7 @@ const BUSY_TIMEOUT: Duration = Duration::from_millis(20);
 /// A statement that exceeds one of these fails.
 const LIMITS: [(Limit, i32); 7] = [
     (Limit::SQLITE_LIMIT_LENGTH, VALUE_BYTES_MAX),
-    (Limit::SQLITE_LIMIT_SQL_LENGTH, 1 << 20),
+    (Limit::SQLITE_LIMIT_SQL_LENGTH, SQL_BYTES_MAX),
     (Limit::SQLITE_LIMIT_EXPR_DEPTH, 250),
     (Limit::SQLITE_LIMIT_COMPOUND_SELECT, 100),
     (Limit::SQLITE_LIMIT_TRIGGER_DEPTH, 100),
@@ -94,7 +96,7 @@ pub(super) fn restrict_file(connection: &mut Connection) -> rusqlite::Result<()>
     connection.authorizer(Some(authorize))
 }
 
-fn authorize(context: AuthContext<'_>) -> Authorization {
+pub(super) fn authorize(context: AuthContext<'_>) -> Authorization {
     let is_in = |names: &[&str], name: &str| names.iter().any(|listed| listed.eq_ignore_ascii_case(name));
     let is_allowed = match context.action {
         // `VACUUM` attaches a database too. With a computed file name, the action is unknown.

@@ -3,7 +3,6 @@
 use tokio_util::sync::CancellationToken;
 
 use super::*;
-use crate::Container as _;
 use crate::testing::FakeContainer;
 
 const ENDLESS: &str = "WITH RECURSIVE n(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n)";
@@ -213,8 +212,8 @@ fn journal_stays_in_a_directory_that_is_replaced_by_a_link() {
     std::fs::create_dir(&own).unwrap();
     std::fs::create_dir(&other).unwrap();
     let (directory, budget) = (std::fs::File::open(&own).unwrap(), coracle_util::budget::Budget::default());
-    let path = format!("/proc/self/fd/{}/db", directory.as_raw_fd());
-    let mut database = Database::open(path.into(), directory, budget.empty(Resource::Descriptors)).unwrap();
+    let path = format!("/proc/self/fd/{}/db.sqlite", directory.as_raw_fd());
+    let mut database = Database::open(path.as_ref(), directory, budget.empty(Resource::Descriptors)).unwrap();
     std::fs::rename(&own, &moved).unwrap();
     std::os::unix::fs::symlink(&other, &own).unwrap();
     database.execute("CREATE TABLE t (a)", &[], ResultMemory::new(&budget), Arc::default()).unwrap();

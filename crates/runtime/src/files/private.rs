@@ -16,7 +16,7 @@ use super::path::resolve;
 use super::{ContainerFs, system};
 
 /// The reserved name. Unicode case folding maps no other character to any of its letters.
-pub(super) const DIRECTORY: &str = ".coracle-db";
+pub(crate) const DIRECTORY: &str = coracle_cri::DATABASE_DIRECTORY;
 
 /// Whether a name is reserved. Some file systems ignore case.
 pub(super) fn is_reserved(name: impl AsRef<OsStr>) -> bool {

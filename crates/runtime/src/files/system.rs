@@ -1,6 +1,6 @@
 //! File system calls that differ between Linux and macOS.
 
-pub(super) use self::calls::{append_once, path_of_open, read_nowait};
+pub(crate) use self::calls::{append_once, path_of_open, read_nowait};
 
 #[cfg(target_os = "linux")]
 mod calls {

@@ -1,6 +1,7 @@
 //! The CRI v1 gRPC layer of a node: filters, status codes and message conversion. The operations themselves
 //! are in `node`.
 
+mod databases;
 mod filter;
 mod images;
 mod module;
@@ -17,6 +18,7 @@ use futures::stream;
 use tokio_util::sync::CancellationToken;
 use tonic::Status;
 
+pub(crate) use self::databases::DatabaseService;
 use crate::error::with_causes;
 use crate::node::NodeRuntime;
 use crate::streaming::StreamingServer;

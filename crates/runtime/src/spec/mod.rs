@@ -17,6 +17,9 @@ const ACCEPTED_CAPABILITIES: [&str; 4] = ["NET_BIND_SERVICE", "NET_ADMIN", "NET_
 /// Pod annotation that selects the entry point of a component that has both: `command` or `http` (the
 /// default).
 const ENTRY_ANNOTATION: &str = "runtime.coracle.dev/entry";
+/// Pod annotations: the directory of the SQL migrations, and the name of their database.
+const MIGRATIONS_ANNOTATION: &str = "sqlite.coracle.dev/migrations";
+const DATABASE_ANNOTATION: &str = "sqlite.coracle.dev/database";
 /// The port of an HTTP component whose container declares none.
 const PORT_DEFAULT: u16 = 8080;
 /// `argv[0]` of a module that has no path in its image, unless the container names a command.
@@ -69,6 +72,14 @@ pub(crate) struct GuestSpec {
     /// The requested entry point, for a component that has both.
     pub(crate) entry: Option<EntryPoint>,
     pub(crate) http: HttpSettings,
+    pub(crate) migrations: Option<Box<Migrations>>,
+}
+
+/// The SQL migrations to apply before a guest runs.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) struct Migrations {
+    pub(crate) directory: String,
+    pub(crate) database: String,
 }
 
 /// A program's entry point.
@@ -95,6 +106,7 @@ impl GuestSpec {
             ports,
             entry: entry(sandbox)?,
             http: HttpSettings::new(&sandbox.annotations)?,
+            migrations: migrations(sandbox)?,
         };
         let args = spec.args.iter().map(String::len);
         let env = spec.env.iter().map(|(name, value)| name.len() + value.len());
@@ -149,6 +161,16 @@ fn environment(config: &ContainerConfig, hostname: &str) -> Vec<(String, String)
         }
     }
     env
+}
+
+fn migrations(sandbox: &PodSandboxConfig) -> Result<Option<Box<Migrations>>, SpecError> {
+    let Some(directory) = sandbox.annotations.get(MIGRATIONS_ANNOTATION).cloned() else { return Ok(None) };
+    if !directory.starts_with('/') {
+        let problem = format!("invalid value {directory:?}: expected an absolute path");
+        return Err(SpecError::Annotation { name: MIGRATIONS_ANNOTATION, problem });
+    }
+    let database = sandbox.annotations.get(DATABASE_ANNOTATION).map_or("default", String::as_str).to_owned();
+    Ok(Some(Box::new(Migrations { directory, database })))
 }
 
 fn entry(sandbox: &PodSandboxConfig) -> Result<Option<EntryPoint>, SpecError> {

@@ -74,6 +74,10 @@ async fn serve_worker_call(host: Arc<Host>, purge_heap: fn(), call: Channel) -> 
             host.account().kill_lowest_class(bytes);
             reply(&call, Ok(())).await
         }
+        WorkerCall::Database(job) => {
+            let result = job.run(host.account(), call.readable()).await;
+            reply(&call, result.map_err(Into::into)).await
+        }
         WorkerCall::Pod(setup) => serve_pod(host, *setup, call).await,
     }
 }

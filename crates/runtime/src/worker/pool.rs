@@ -8,6 +8,8 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
+use coracle_file_broker::Access;
+use coracle_host_interfaces::maintenance::RESULT_BYTES_MAX;
 use coracle_ipc::Channel;
 use coracle_network::PodNet;
 use futures::FutureExt as _;
@@ -17,12 +19,13 @@ use tokio::sync::oneshot;
 
 use super::container;
 use super::process::{PodEntry, REPLY_TIMEOUT, WorkerProcess, channel_error};
-use super::protocol::{ARG0, Init, PodSetup, WorkerCall};
+use super::protocol::{ARG0, Init, MESSAGE_BYTES_MAX, PodSetup, Reply, WorkerCall};
 use super::services;
 use super::supervisor::Supervisor;
 use crate::account::{BudgetUsage, Capacity, NodeAccount};
 use crate::backend::{Backend, CreatedContainer, Launch, Pod, PodParts};
 use crate::code::CodeLoader;
+use crate::databases::{COPY_TIMEOUT, DatabaseJob, Operation};
 use crate::engine::HostError;
 use crate::error::NodeError;
 use crate::mounts::ResolvedSource;
@@ -34,6 +37,9 @@ const SLOTS_PER_POD: u32 = 4;
 
 /// How long an unused worker waits for another pod.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// The `oom_score_adj` of a database job: that of a `BestEffort` pod.
+const JOB_OOM_SCORE_ADJ: i64 = 1000;
 
 /// The workers of one node.
 pub(crate) struct WorkerPool {
@@ -80,6 +86,35 @@ impl Backend for WorkerPool {
             parts: Arc::new(parts),
             has_memory_volumes: Arc::default(),
             placement: Default::default(),
+        })
+    }
+
+    fn run_database_job(
+        &self,
+        parts: PodParts,
+        job: DatabaseJob,
+    ) -> BoxFuture<'_, Result<String, NodeError>> {
+        Box::pin(async move {
+            let (lease, entry) = self.assign(&Arc::new(parts)).map_err(channel_error)?;
+            entry.oom_score_adj.store(JOB_OOM_SCORE_ADJ, Ordering::Relaxed);
+            let process = Arc::clone(&lease.0);
+            let mut grants = vec![process.grants.add(&job.volume, Access::Write)];
+            if let Operation::Backup { destination, .. } = &job.operation {
+                grants.extend(
+                    destination.parent().map(|directory| process.grants.add(directory, Access::Write)),
+                );
+            }
+            let channel = Arc::new(process.checked(process.control.dial()).await?);
+            let ((_removal, removed), call) = (oneshot::channel::<()>(), Arc::clone(&channel));
+            tokio::spawn(async move {
+                let _ = removed.await;
+                remove_pod(lease, (entry, grants), channel).await;
+            });
+            process.checked(call.send(&WorkerCall::Database(Box::new(job)), &[])).await?;
+            // The worker enforces the job's time limit, and then has the usual time to reply.
+            let _ = tokio::time::timeout(COPY_TIMEOUT, call.readable()).await;
+            let reply = call.receive::<Reply<String>>(RESULT_BYTES_MAX + MESSAGE_BYTES_MAX);
+            Ok(process.checked(reply).await?.0?)
         })
     }
 
@@ -199,15 +234,15 @@ impl RemotePod {
     }
 }
 
-/// Ensures that nothing of a pod continues to run, and then releases its worker.
-async fn remove_pod(lease: Arc<Lease>, entry: Arc<PodEntry>, channel: Arc<Channel>) {
+/// Ensures that nothing of a pod continues to run, and then releases what it has `held` and its worker.
+async fn remove_pod(lease: Arc<Lease>, held: impl Send, channel: Arc<Channel>) {
     let process = &lease.0;
     channel.close_write();
     tokio::select! {
         () = channel.readable() => {}
         () = process.fail_after(REPLY_TIMEOUT, "stop the host calls of a deleted pod") => {}
     }
-    drop((entry, channel));
+    drop((held, channel));
     process.release_code();
     process.ending.run_until_cancelled(tokio::time::sleep(IDLE_TIMEOUT)).await;
 }

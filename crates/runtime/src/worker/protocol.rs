@@ -23,6 +23,7 @@ use tonic::{Code, Status};
 
 use crate::account::Capacity;
 use crate::backend::{ContainerLimits, SessionKind, protobuf};
+use crate::databases::DatabaseJob;
 use crate::error::NodeError;
 use crate::streaming::RequestedStreams;
 
@@ -60,6 +61,8 @@ pub(super) enum WorkerCall {
     Reclaim(u64),
     /// Turns the channel into that of a pod.
     Pod(Box<PodSetup>),
+    /// Returns a `String`. To interrupt the job, the node half-closes the channel.
+    Database(Box<DatabaseJob>),
 }
 
 #[derive(Serialize, Deserialize)]

@@ -9,7 +9,7 @@ use std::sync::atomic::Ordering;
 use std::sync::{Arc, Weak};
 
 use coracle_host_interfaces::keyvalue::cluster;
-use coracle_host_interfaces::{Context, Grants, Variables};
+use coracle_host_interfaces::{Context, Grants, Variables, maintenance};
 use coracle_images::Module;
 use coracle_network::{BoundSocket, DestinationFilter, Listener, PodNet};
 use coracle_telemetry::{ContainerTelemetry, InstanceTracer, Tracer};
@@ -30,7 +30,7 @@ use crate::log::LogStream;
 use crate::process::{MAIN_PID, Process, ProcessTable, Signals};
 use crate::program::{Command, Program};
 use crate::spawn::Spawner;
-use crate::spec::{EntryPoint, GuestSpec};
+use crate::spec::{EntryPoint, GuestSpec, Migrations};
 use crate::spin::{SpinApp, SpinComponent};
 use crate::stdio::{Console, LineBuffer, Sink, Stdin, Stdio};
 use server::{Server, ServerExit};
@@ -56,6 +56,8 @@ pub(crate) struct Workload {
     /// The main process.
     process: Arc<Process>,
     processes: ProcessTable,
+    /// Canceled when the migrations are applied, if there are any.
+    migrated: Option<CancellationToken>,
     /// Canceled when the main process exits.
     ended: CancellationToken,
 }
@@ -148,6 +150,7 @@ impl Workload {
             http_client,
             context: Context::new(Arc::new(access)),
             grants: Arc::new(Grants { variables, ..Grants::default() }),
+            migrated: spec.migrations.is_some().then(CancellationToken::new),
             spec,
             files,
             net,
@@ -337,6 +340,11 @@ impl Workload {
     }
 
     async fn run_main(self: &Arc<Self>, sockets: Sockets) -> Exit {
+        if let Some(migrations) = &self.spec.migrations
+            && let Err(exit) = Box::pin(self.migrate(migrations)).await
+        {
+            return exit;
+        }
         let signals = self.process.signals.clone();
         match (&self.main, sockets) {
             (_, Sockets::Http(listener)) => {
@@ -363,6 +371,22 @@ impl Workload {
         }
     }
 
+    /// Applies pending migrations. Connections and exec commands wait meanwhile.
+    async fn migrate(&self, migrations: &Migrations) -> Result<(), Exit> {
+        let Migrations { directory, database } = migrations;
+        let result = tokio::select! {
+            exit = self.signals().wait_for_fatal() => return Err(exit),
+            result = maintenance::migrate(&self.context, database, directory) => result,
+        };
+        if let Err(error) = result {
+            let exit = Exit::not_started(format!("failed to migrate database {database:?}: {error}"));
+            self.log_error(&exit.message);
+            return Err(exit);
+        }
+        self.migrated.iter().for_each(CancellationToken::cancel);
+        Ok(())
+    }
+
     /// Waits for a signal that ends the main process. If the process has no handler for a stop request, it continues
     /// until its connections are drained.
     async fn wait_for_fatal_signal(&self) -> Exit {
@@ -381,6 +405,9 @@ impl Workload {
         call: &Invocation<'_>,
         sockets: Vec<BoundSocket>,
     ) -> Exit {
+        if let Some(migrated) = &self.migrated {
+            migrated.cancelled().await;
+        }
         let cpu = self.account().cpu();
         let run = self.process.account.scope(self.invoke(call, sockets));
         cpu.run(self.host.scheduler(), &call.process.cpu, run).await

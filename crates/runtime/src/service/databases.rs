@@ -1,0 +1,75 @@
+//! The `Databases` service, which passes jobs to the backend.
+
+use std::sync::Arc;
+
+use coracle_cri::databases::v1::databases_server::Databases;
+use coracle_cri::databases::v1::{RunRequest, RunResponse, run_request};
+use coracle_host_interfaces::maintenance::{CONFIG_BYTES_MAX, CONFIG_PATH};
+use coracle_images::Store;
+use coracle_util::fair::Turns;
+use tonic::{Request, Response, Status};
+use wasmtime_wasi::p2::bindings::filesystem::types::ErrorCode;
+
+use crate::backend::PodParts;
+use crate::databases::{DatabaseJob, Operation};
+use crate::files::read_image_file;
+use crate::node::NodeRuntime;
+
+/// Jobs that run at a time, in total and for one namespace. Others wait.
+const JOBS_MAX: usize = 8;
+const NAMESPACE_JOBS_MAX: usize = 2;
+
+pub(crate) struct DatabaseService {
+    node: Arc<NodeRuntime>,
+    turns: Turns,
+}
+
+impl DatabaseService {
+    pub(crate) fn new(node: Arc<NodeRuntime>) -> Self {
+        Self { node, turns: Turns::new(JOBS_MAX, NAMESPACE_JOBS_MAX) }
+    }
+}
+
+#[tonic::async_trait]
+impl Databases for DatabaseService {
+    async fn run(&self, request: Request<RunRequest>) -> Result<Response<RunResponse>, Status> {
+        let RunRequest { namespace, volume, operation } = request.into_inner();
+        let _turn = self.turns.wait(&namespace).await;
+        let operation = match operation.ok_or_else(|| Status::invalid_argument("the operation is missing"))? {
+            run_request::Operation::Backup(backup) => {
+                Operation::Backup { path: backup.path.into(), destination: backup.destination.into() }
+            }
+            run_request::Operation::Command(command) => {
+                let (images, image) = (self.node.images.clone(), command.image);
+                let read = tokio::task::spawn_blocking(move || image_config(&images, &image)).await;
+                Operation::Command { json: command.json, image_config: read.map_err(unreadable)?? }
+            }
+        };
+        let job = DatabaseJob { namespace, volume: volume.into(), operation };
+        let parts = PodParts {
+            config: Default::default(),
+            account: Arc::new(job.account(self.node.backend.account())),
+            code: self.node.compilations.loader(&self.node.images, &job.namespace),
+            cluster: None,
+            on_volumes_lost: Box::new(|| {}),
+        };
+        Ok(Response::new(RunResponse { json: self.node.backend.run_database_job(parts, job).await? }))
+    }
+}
+
+/// Reads an image's runtime configuration file. A missing file is the same as an empty one.
+fn image_config(images: &Store, id: &str) -> Result<Vec<u8>, Status> {
+    if id.is_empty() {
+        return Ok(Vec::new());
+    }
+    let info = images.resolve(id).ok_or_else(|| unreadable("the image is not on this node"))?;
+    let Some(root) = images.image(&info).map_err(unreadable)?.root else { return Ok(Vec::new()) };
+    match read_image_file(&root.path().canonicalize().map_err(unreadable)?, CONFIG_PATH, CONFIG_BYTES_MAX) {
+        Err(ErrorCode::NoEntry) => Ok(Vec::new()),
+        read => read.map_err(unreadable),
+    }
+}
+
+fn unreadable(error: impl std::fmt::Display) -> Status {
+    Status::internal(format!("failed to read {CONFIG_PATH} from the image: {error}"))
+}
