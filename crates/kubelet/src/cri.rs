@@ -11,6 +11,8 @@ use std::panic::AssertUnwindSafe;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use coracle_cri::databases::v1::RunRequest;
+use coracle_cri::databases::v1::databases_client::DatabasesClient;
 use coracle_cri::network::v1::node_network_client::NodeNetworkClient;
 use coracle_cri::runtime::v1 as cri;
 use coracle_cri::{COMPILING, Channel, REQUESTS_FAILED, Services, TERMINATION_EVENTS_ONLY};
@@ -29,6 +31,8 @@ const QUERY_TIMEOUT: Duration = Duration::from_secs(10);
 /// Timeout of calls that create, start or remove something. Creating a container includes compiling its
 /// module, which may be large.
 const LIFECYCLE_TIMEOUT: Duration = Duration::from_secs(120);
+/// Timeout of database jobs, including the wait for other jobs.
+const DATABASE_TIMEOUT: Duration = Duration::from_secs(300);
 /// Timeout of image pulls.
 const PULL_TIMEOUT: Duration = Duration::from_secs(15 * 60);
 /// Added to the grace period to give the timeout of `StopContainer`.
@@ -91,6 +95,7 @@ pub(crate) struct Runtime {
     runtime: Arc<coracle_cri::Runtime>,
     images: Arc<coracle_cri::Images>,
     network: Arc<NodeNetworkClient<Channel>>,
+    databases: Arc<DatabasesClient<Channel>>,
     creations: Arc<Turns>,
     pulls: Arc<Turns>,
     has_machine: bool,
@@ -104,6 +109,7 @@ impl Runtime {
         Self {
             runtime: services.runtime,
             images: services.images,
+            databases: Arc::new(DatabasesClient::new(services.network.clone())),
             network: Arc::new(NodeNetworkClient::new(services.network)),
             // A namespace whose worker hangs must leave turns for the others.
             creations: Arc::new(Turns::new(CONCURRENT_CREATES_MAX, CONCURRENT_CREATES_MAX / 2)),
@@ -139,6 +145,13 @@ impl Runtime {
     /// The node network API on the same socket; other runtimes do not offer it.
     pub(crate) fn network(&self) -> NodeNetworkClient<Channel> {
         (*self.network).clone()
+    }
+
+    /// Runs an operation on a volume's SQLite database. Other runtimes do not offer this.
+    pub(crate) async fn run_database_job(&self, request: RunRequest) -> Result<String> {
+        let mut client = (*self.databases).clone().max_decoding_message_size(coracle_cri::MESSAGE_BYTES_MAX);
+        // An error in a user's SQL must not count as a runtime error in the metrics.
+        Ok(await_response("RunDatabaseJob", DATABASE_TIMEOUT, Box::pin(client.run(request))).await?.json)
     }
 
     pub(crate) async fn version(&self) -> Result<cri::VersionResponse> {

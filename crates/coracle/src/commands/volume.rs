@@ -69,7 +69,7 @@ impl<'a> Claim<'a> {
         let (node, path) = self.volume().await?;
         if let Some(pod) = self.mounting_pod(false).await? {
             terminal::warning(format!(
-                "the volume is in use by pod {pod}, so the backup may be inconsistent"
+                "the volume is in use by pod {pod}, so files other than SQLite databases may be inconsistent"
             ));
         }
         let directory =

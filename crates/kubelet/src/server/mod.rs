@@ -5,6 +5,7 @@
 
 mod connect;
 mod container_logs;
+mod databases;
 mod log_files;
 mod modules;
 mod monitoring;
@@ -20,7 +21,7 @@ use axum::extract::{Request, State};
 use axum::http::StatusCode;
 use axum::middleware::{self, Next};
 use axum::response::{IntoResponse, Response};
-use axum::routing::get;
+use axum::routing::{get, post};
 use axum::{Extension, Json};
 use coracle_http_server::{Limits as HttpLimits, router_handler};
 use coracle_uplink::{BoxIo, Incoming, Port};
@@ -73,6 +74,7 @@ type Accepted = (BoxIo, Option<(Ticket, IpAddr)>);
 
 /// The kubelet components that the node API's handlers use.
 pub(crate) struct Host {
+    pub(crate) client: kube::Client,
     pub(crate) config: Arc<Config>,
     pub(crate) runtime: Runtime,
     pub(crate) pods: Arc<PodManager>,
@@ -120,6 +122,7 @@ impl Server {
 
     /// Serves until shutdown.
     pub(crate) async fn run(mut self, host: Arc<Host>, shutdown: CancellationToken) {
+        crate::volumes::databases::remove_leftovers(&host.config.state_dir);
         let acceptor = TlsAcceptor::from(Arc::clone(&host.config.tls));
         let router = router(host);
         let gate =
@@ -172,6 +175,7 @@ fn router(host: Arc<Host>) -> Router {
         .route("/stats/summary", get(monitoring::summary))
         .route("/modules/{namespace}/{pod}", get(modules::serve))
         .route("/volumes/{name}", get(volumes::save).put(volumes::restore))
+        .route("/volumes/{name}/sql", post(volumes::sql))
         .route("/configz", get(monitoring::configz))
         .route("/containerLogs/{namespace}/{pod}/{container}", get(container_logs::serve))
         .route("/logs", get(log_files::serve))

@@ -1,4 +1,5 @@
 //! `/volumes/<name>`: a `local-path` volume as an archive, which `GET` saves and `PUT` restores.
+//! `POST /volumes/<name>/sql` runs a command on one of its SQLite databases.
 
 use std::collections::HashMap;
 use std::io::{self, BufWriter, Read, Write};
@@ -16,9 +17,13 @@ use tokio::runtime::Handle;
 use tokio::sync::{Mutex, mpsc};
 use tokio::task::spawn_blocking;
 use tokio_stream::wrappers::ReceiverStream;
+use tonic::Code;
 
 use super::Host;
+use super::databases::{self, DatabaseError};
+use crate::cri::CallError;
 use crate::stats;
+use crate::volumes::databases::Databases;
 use crate::volumes::{archive, local_path_dir};
 
 /// The size of a chunk, and how many chunks are buffered for a slow link.
@@ -47,7 +52,11 @@ pub(super) async fn save(
     let (sender, chunks) = mpsc::channel(CHUNKS_MAX);
     spawn_blocking(move || {
         let mut to = BufWriter::with_capacity(CHUNK_BYTES, BodyWriter(Some(sender.clone())));
-        if let Err(error) = archive::save(&directory, &mut to) {
+        let back_up = |path: &std::path::Path, copy: &std::path::Path| {
+            Handle::current().block_on(databases::back_up(&host, &name, path, copy)).map_err(io::Error::other)
+        };
+        let copier = Databases { state_dir: &host.config.state_dir, back_up: &back_up };
+        if let Err(error) = archive::save(&directory, &copier, &mut to) {
             tracing::warn!(name, %error, "failed to archive volume");
             // Abort the response, so that the client cannot mistake a partial archive for a complete one.
             to.get_mut().0 = None;
@@ -85,6 +94,29 @@ pub(super) async fn restore(
     match restored.await.unwrap_or_else(|error| Err(io::Error::other(error))) {
         Ok(()) => Ok(StatusCode::NO_CONTENT),
         Err(error) => Err((StatusCode::UNPROCESSABLE_ENTITY, format!("failed to restore volume: {error}\n"))),
+    }
+}
+
+/// Runs a command of the applications API. The parameter `image` names the application's image.
+pub(super) async fn sql(
+    State(host): State<Arc<Host>>,
+    Path(name): Path<String>,
+    Query(query): Query<HashMap<String, String>>,
+    body: String,
+) -> Result<Response, Rejection> {
+    directory(&host, &name)?;
+    match databases::run_command(&host, &name, query.get("image").map(String::as_str), body).await {
+        Ok(json) => Ok(([(header::CONTENT_TYPE, "application/json")], json).into_response()),
+        Err(error) => {
+            let code = match error {
+                DatabaseError::Runtime(CallError::Rpc {
+                    code: Code::FailedPrecondition | Code::DataLoss,
+                    ..
+                }) => StatusCode::UNPROCESSABLE_ENTITY,
+                _ => StatusCode::SERVICE_UNAVAILABLE,
+            };
+            Err((code, format!("failed to run the database command: {error}\n")))
+        }
     }
 }
 

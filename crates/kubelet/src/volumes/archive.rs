@@ -18,18 +18,25 @@ use rustix::fs::{AtFlags, Dir, FileType, Mode, OFlags, openat, readlinkat, stata
 use rustix::io::Errno;
 use tar::{Archive, Builder, EntryType, Header};
 
+use super::databases::Databases;
+
 /// Maximum directory depth; saving a deeper volume fails.
 const DEPTH_MAX: usize = 128;
 
 /// Writes the archive. Fails if the directory is missing, since an empty archive would pass for a backup.
-pub(crate) fn save(directory: &Path, to: impl Write) -> io::Result<()> {
+pub(crate) fn save(directory: &Path, databases: &Databases<'_>, to: impl Write) -> io::Result<()> {
     let top = File::open(directory)?;
     let mut archive = Builder::new(GzEncoder::new(to, Compression::fast()));
-    append_directory(&mut archive, &top, Path::new(""))?;
+    append_directory(&mut archive, databases, &top, Path::new(""))?;
     archive.into_inner()?.finish()?.flush()
 }
 
-fn append_directory(archive: &mut Builder<impl Write>, directory: &File, path: &Path) -> io::Result<()> {
+fn append_directory(
+    archive: &mut Builder<impl Write>,
+    databases: &Databases<'_>,
+    directory: &File,
+    path: &Path,
+) -> io::Result<()> {
     if path.components().count() > DEPTH_MAX {
         return Err(io::Error::other(format!("path is more than {DEPTH_MAX} directories deep")));
     }
@@ -40,8 +47,8 @@ fn append_directory(archive: &mut Builder<impl Write>, directory: &File, path: &
             continue;
         }
         let path = path.join(name);
-        match append(archive, directory, name, &path) {
-            Ok(Some(below)) => append_directory(archive, &below, &path)?,
+        match append(archive, databases, directory, name, &path) {
+            Ok(Some(below)) => append_directory(archive, databases, &below, &path)?,
             Ok(None) => {}
             // Removed meanwhile.
             Err(error) if error.kind() == io::ErrorKind::NotFound => {}
@@ -54,10 +61,18 @@ fn append_directory(archive: &mut Builder<impl Write>, directory: &File, path: &
 /// Appends one entry, and returns its handle if it is a directory.
 fn append(
     archive: &mut Builder<impl Write>,
+    databases: &Databases<'_>,
     parent: &File,
     name: &Path,
     path: &Path,
 ) -> io::Result<Option<File>> {
+    // No failure to copy a database may pass for a removed file.
+    if let Some(copies) = databases.substitute(parent, path).map_err(io::Error::other)? {
+        for (name, copy) in copies {
+            append_open(archive, copy, &path.with_file_name(name))?;
+        }
+        return Ok(None);
+    }
     match FileType::from_raw_mode(statat(parent, name, AtFlags::SYMLINK_NOFOLLOW)?.st_mode) {
         FileType::RegularFile | FileType::Directory => {}
         FileType::Symlink => return append_symlink(archive, parent, name, path).map(|()| None),
@@ -65,7 +80,10 @@ fn append(
         _ => return Ok(None),
     }
     let flags = OFlags::RDONLY | OFlags::NOFOLLOW | OFlags::NONBLOCK | OFlags::CLOEXEC;
-    let file = File::from(openat(parent, name, flags, Mode::empty())?);
+    append_open(archive, openat(parent, name, flags, Mode::empty())?.into(), path)
+}
+
+fn append_open(archive: &mut Builder<impl Write>, file: File, path: &Path) -> io::Result<Option<File>> {
     let data = file.metadata()?;
     let mut header = Header::new_gnu();
     header.set_metadata(&data);
@@ -154,8 +172,9 @@ mod tests {
         fs::set_permissions(from.join(&long).join("file"), fs::Permissions::from_mode(0o4640)).unwrap();
         symlink(dir.path(), from.join("out")).unwrap();
         let mut archive = Vec::new();
-        save(&from, &mut archive).unwrap();
-        assert_eq!(save(&to, io::sink()).unwrap_err().kind(), io::ErrorKind::NotFound);
+        let databases = Databases { state_dir: dir.path(), back_up: &|_, _| Ok(false) };
+        save(&from, &databases, &mut archive).unwrap();
+        assert_eq!(save(&to, &databases, io::sink()).unwrap_err().kind(), io::ErrorKind::NotFound);
 
         fs::create_dir(&to).unwrap();
         fs::write(to.join("before"), "").unwrap();
@@ -170,6 +189,39 @@ mod tests {
         assert_eq!(fs::read_link(to.join("out")).unwrap(), dir.path());
         assert!(!to.join("before").exists());
         assert_eq!(fs::read_dir(dir.path()).unwrap().count(), 2, "no temporary directories remain");
+    }
+
+    #[test]
+    fn databases_are_replaced_by_copies() {
+        let dir = tempfile::tempdir().unwrap();
+        let (from, to) = (dir.path().join("from"), dir.path().join("to"));
+        let files = [
+            (".coracle-db/a.sqlite", "live", Some("copy")),
+            (".coracle-db/a.sqlite-journal", "journal", None),
+            (".coracle-db/corrupt.sqlite", "raw", Some("raw")),
+            (".coracle-db/corrupt.sqlite-journal", "journal", Some("journal")),
+            ("embedded", "SQLite format 3\0", Some("SQLite format 3\0")),
+            ("embedded-wal", "log", Some("log")),
+            ("embedded-shm", "index", None),
+            ("travel-journal", "text", Some("text")),
+        ];
+        fs::create_dir_all(from.join(".coracle-db")).unwrap();
+        fs::create_dir(from.join("embedded.lock")).unwrap();
+        for (name, content, _) in files {
+            fs::write(from.join(name), content).unwrap();
+        }
+        let copy = |path: &Path, to: &Path| fs::write(to, "copy").map(|()| path.ends_with("a.sqlite"));
+        let mut archive = Vec::new();
+        save(&from, &Databases { state_dir: dir.path(), back_up: &copy }, &mut archive).unwrap();
+        restore(&to, &archive[..], u64::MAX).unwrap();
+        for (name, _, expected) in files {
+            assert_eq!(fs::read_to_string(to.join(name)).ok().as_deref(), expected, "{name}");
+        }
+        assert!(!to.join("embedded.lock").exists());
+
+        let link = |_: &Path, to: &Path| symlink(from.join("embedded"), to).map(|()| true);
+        save(&from, &Databases { state_dir: dir.path(), back_up: &link }, io::sink()).unwrap_err();
+        assert!(is_empty(&dir.path().join("database-copies")));
     }
 
     #[test]

@@ -9,6 +9,7 @@
 pub(crate) mod archive;
 mod atomic;
 mod claimed;
+pub(crate) mod databases;
 mod env_files;
 mod memory;
 mod node_root;
