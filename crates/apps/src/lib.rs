@@ -29,6 +29,7 @@ mod query;
 mod rollout;
 mod service;
 mod snapshot;
+mod sql;
 mod upload;
 mod volume;
 mod wait;

@@ -20,6 +20,7 @@ use crate::logs::{self, LogRequest};
 use crate::objects::{AppId, valid_label};
 use crate::query::Query;
 use crate::snapshot::Snapshot;
+use crate::sql::Sql;
 use crate::upload::Uploads;
 use crate::{manage, wait};
 
@@ -38,11 +39,16 @@ const DISCARD_TIMEOUT: Duration = Duration::from_secs(30);
 pub struct Service {
     uploads: Uploads,
     lists: Turns,
+    sql: Sql,
 }
 
 impl Default for Service {
     fn default() -> Self {
-        Self { uploads: Uploads::new(), lists: Turns::new(LISTS_MAX, LISTS_PER_NAMESPACE_MAX) }
+        Self {
+            uploads: Uploads::new(),
+            lists: Turns::new(LISTS_MAX, LISTS_PER_NAMESPACE_MAX),
+            sql: Sql::default(),
+        }
     }
 }
 
@@ -122,6 +128,14 @@ impl Service {
             ("POST", [namespace, "apps", name, "rollback"]) => {
                 self.roll_back(caller, &AppId::new(namespace, name)?, query).await
             }
+            ("POST", [namespace, "apps", name, "sql"]) => {
+                let result = self.sql.execute(caller, &AppId::new(namespace, name)?, query, body).await?;
+                Ok(respond(StatusCode::OK, "application/json", result))
+            }
+            ("POST", [namespace, "apps", name, "sql", "revert"]) => {
+                Ok(ok(&self.sql.revert(caller, &AppId::new(namespace, name)?, query).await?))
+            }
+            (_, [_, "apps", _, "sql"] | [_, "apps", _, "sql", "revert"]) => Err(Status::method_unknown()),
             ("POST", [namespace, "modules", name, "inspect"]) => {
                 query.finish()?;
                 let module = self.uploads.receive(caller, &AppId::new(namespace, name)?, body).await?;

@@ -19,6 +19,7 @@ mod compiling;
 mod console;
 mod controls;
 mod corruption;
+mod databases;
 mod devices;
 mod diagnostics;
 mod edge;

@@ -1,0 +1,183 @@
+//! `POST sql` and `POST sql/revert`. The volume's node runs them in the namespace's worker, which needs no pod.
+//!
+//! The worker resolves the database's name. It gets the mounts and the runtime configuration of the pod template.
+
+use std::time::Duration;
+
+use axum::body::Body;
+use coracle_api::status::Status;
+use coracle_util::fair::Turns;
+use http::Request;
+use http_body_util::BodyExt as _;
+use k8s_openapi::api::core::v1::{ConfigMap, KeyToPath, Secret, Volume, VolumeMount};
+use serde::{Deserialize, Serialize};
+use serde_json::value::RawValue;
+use serde_json::{Value, json};
+
+use crate::caller::{Caller, Client};
+use crate::manage;
+use crate::objects::AppId;
+use crate::query::Query;
+use crate::volume::{self, AppVolume, conflict};
+
+const DEFAULT_DATABASE: &str = "default";
+const CONFIG_PATH: &str = "/runtime-config.toml";
+/// Maximum size of a request body, in bytes. A larger one gets 413.
+const REQUEST_BYTES_MAX: usize = 1 << 20;
+/// How long a client may take to send the body.
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(30);
+/// Requests in progress, in total and for one namespace. Others wait before their body is read.
+const REQUESTS_MAX: usize = 32;
+const REQUESTS_PER_NAMESPACE_MAX: usize = 2;
+
+/// The SQL endpoints of one server.
+pub(crate) struct Sql(Turns);
+
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+struct SqlRequest<'a> {
+    database: Option<String>,
+    sql: String,
+    #[serde(borrow)]
+    parameters: Option<Vec<&'a RawValue>>,
+}
+
+/// What the runtime's `databases` module expects.
+#[derive(Serialize)]
+struct Command<'a> {
+    database: &'a str,
+    config: Option<String>,
+    mounts: Vec<(&'a str, Option<&'a str>)>,
+    action: Action<'a>,
+}
+
+#[derive(Serialize)]
+#[serde(rename_all = "camelCase")]
+enum Action<'a> {
+    Execute { sql: String, parameters: Vec<&'a RawValue> },
+    Revert,
+}
+
+impl Default for Sql {
+    fn default() -> Self {
+        Self(Turns::new(REQUESTS_MAX, REQUESTS_PER_NAMESPACE_MAX))
+    }
+}
+
+impl Sql {
+    /// Runs the statements in a request's body, and returns the result as JSON.
+    pub(crate) async fn execute(
+        &self,
+        caller: &Caller<'_>,
+        id: &AppId,
+        query: Query,
+        body: &mut Body,
+    ) -> Result<Body, Status> {
+        query.finish()?;
+        caller.may_access_data(id).await?;
+        let _turn = self.0.wait(&id.namespace).await;
+        let body = receive(body).await?;
+        let SqlRequest { database, sql, parameters } = serde_json::from_slice(&body)
+            .map_err(|error| Status::bad_request(format!("invalid request body: {error}")))?;
+        send(caller, id, database, Action::Execute { sql, parameters: parameters.unwrap_or_default() }).await
+    }
+
+    /// Restores the copy taken before the last migration, and returns a success Status.
+    pub(crate) async fn revert(
+        &self,
+        caller: &Caller<'_>,
+        id: &AppId,
+        mut query: Query,
+    ) -> Result<Value, Status> {
+        let database = query.one("database", "a name", |text| Some(text.to_owned()))?;
+        query.finish()?;
+        caller.may_access_data(id).await?;
+        let _turn = self.0.wait(&id.namespace).await;
+        drop(send(caller, id, database, Action::Revert).await?);
+        let message = "restored the copy taken before the last migration";
+        Ok(
+            json!({"apiVersion": "v1", "kind": "Status", "metadata": {}, "status": "Success", "code": 200, "message": message}),
+        )
+    }
+}
+
+async fn receive(body: &mut Body) -> Result<Vec<u8>, Status> {
+    let (mut bytes, deadline) = (Vec::new(), tokio::time::Instant::now() + REQUEST_TIMEOUT);
+    let timed_out = |_| Status::failure(408, "Timeout", "timed out reading the request body");
+    while let Some(frame) = tokio::time::timeout_at(deadline, body.frame()).await.map_err(timed_out)? {
+        let frame = frame
+            .map_err(|error| Status::bad_request(format!("failed to read the request body: {error}")))?;
+        bytes.extend_from_slice(&frame.into_data().unwrap_or_default());
+        if bytes.len() > REQUEST_BYTES_MAX {
+            return Err(Status::too_large(format!("limit is {REQUEST_BYTES_MAX} bytes")));
+        }
+    }
+    Ok(bytes)
+}
+
+async fn send(
+    caller: &Caller<'_>,
+    id: &AppId,
+    database: Option<String>,
+    action: Action<'_>,
+) -> Result<Body, Status> {
+    let (snapshot, privileged) = (manage::get(caller, id).await?, caller.privileged());
+    let claim = volume::claim(&privileged, id, &snapshot).await?;
+    let mut path = format!("{}/sql", AppVolume::bound_to(&privileged, &claim).await?.proxy_path());
+    let container =
+        snapshot.container().ok_or_else(|| conflict(format!("container {:?} does not exist", id.name)))?;
+    let volumes =
+        snapshot.template().spec.as_ref().and_then(|spec| spec.volumes.as_deref()).unwrap_or_default();
+
+    let database = database.as_deref().unwrap_or(DEFAULT_DATABASE);
+    let mut command = Command { database, config: None, mounts: Vec::new(), action };
+    for mount in container.volume_mounts.as_deref().unwrap_or_default() {
+        let Some(volume) = volumes.iter().find(|volume| volume.name == mount.name) else { continue };
+        if mount.mount_path == CONFIG_PATH {
+            command.config = Some(mounted_config(&privileged, id, mount, volume).await?);
+        }
+        let claim_name = volume.persistent_volume_claim.as_ref().map(|source| source.claim_name.as_str());
+        // An expression can select another directory for each pod.
+        let is_data = claim_name == snapshot.claim_name() && mount.sub_path_expr.is_none();
+        command.mounts.push((
+            mount.mount_path.as_str(),
+            is_data.then_some(mount.sub_path.as_deref().unwrap_or_default()),
+        ));
+    }
+    if let (None, Some(image)) = (&command.config, &container.image) {
+        path.push_str("?image=");
+        path.extend(form_urlencoded::byte_serialize(image.as_bytes()));
+    }
+    let body = serde_json::to_vec(&command).map_err(Status::internal)?;
+    privileged.open(Request::post(path), body.into()).await
+}
+
+/// Reads the runtime configuration file from the Secret or ConfigMap that provides it.
+async fn mounted_config(
+    client: &Client,
+    id: &AppId,
+    mount: &VolumeMount,
+    source: &Volume,
+) -> Result<String, Status> {
+    let (namespace, file) = (Some(id.namespace.as_str()), mount.sub_path.as_deref().unwrap_or_default());
+    let text = if let Some(source) = &source.secret {
+        let secret =
+            volume::read::<Secret>(client, namespace, source.secret_name.as_deref().unwrap_or_default())
+                .await?;
+        secret.and_then(|secret| {
+            String::from_utf8(secret.data?.remove(key_of(source.items.as_deref(), file))?.0).ok()
+        })
+    } else if let Some(source) = &source.config_map {
+        let map = volume::read::<ConfigMap>(client, namespace, &source.name).await?;
+        map.and_then(|map| map.data?.remove(key_of(source.items.as_deref(), file)))
+    } else {
+        None
+    };
+    text.ok_or_else(|| {
+        conflict(format!("failed to read {CONFIG_PATH}: expected a key of a Secret or ConfigMap"))
+    })
+}
+
+fn key_of<'a>(items: Option<&'a [KeyToPath]>, file: &'a str) -> &'a str {
+    items.unwrap_or_default().iter().find(|item| item.path == file).map_or(file, |item| item.key.as_str())
+}
