@@ -58,8 +58,9 @@ impl User {
 /// Sends one request to an application's URL, without retries, and returns the whole response.
 async fn visit(cluster: &Cluster, app: &Value, method: &str, header: &str) -> Result<String> {
     let url: http::Uri = app["url"].as_str().context("no URL")?.parse()?;
-    let mut stream = TcpStream::connect((cluster.node_ip(0), url.port_u16().unwrap_or(80))).await?;
     let host = url.host().context("no host")?;
+    let address = if host.ends_with(".localhost") { [127, 0, 0, 1].into() } else { cluster.node_ip(0) };
+    let mut stream = TcpStream::connect((address, url.port_u16().unwrap_or(80))).await?;
     let request = format!("{method} / HTTP/1.1\r\nhost: {host}\r\n{header}connection: close\r\n\r\n");
     stream.write_all(request.as_bytes()).await?;
     let mut response = String::new();

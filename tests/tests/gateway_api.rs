@@ -36,7 +36,7 @@ pub async fn address(cluster: &Cluster, port: u16) -> Result<SocketAddr> {
     eventually("the gateway to open the port", || async {
         let node = Api::<Node>::all(cluster.client()).get("node-1").await?;
         let node = GatewayNode::of(&node).context("no gateway")?;
-        Ok(SocketAddr::new(node.address, node.ports.0.get(&port).copied().flatten().context("not open")?))
+        Ok(SocketAddr::new(node.address, node.ports.node.get(&port).copied().flatten().context("not open")?))
     })
     .await
 }

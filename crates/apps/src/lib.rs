@@ -32,6 +32,7 @@ mod snapshot;
 mod sql;
 mod upload;
 mod volume;
+mod urls;
 mod wait;
 
 pub use caller::{ApiServer, Handler};

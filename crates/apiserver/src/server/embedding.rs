@@ -1,6 +1,7 @@
 //! The server operations available to the embedding application's handlers. Implemented by the router.
 
 use std::convert::Infallible;
+use std::net::IpAddr;
 use std::sync::Arc;
 
 use axum::body::Body;
@@ -21,6 +22,9 @@ pub type Handler =
 pub trait Access: Send + Sync {
     /// The user.
     fn user(&self) -> &UserInfo;
+
+    /// The address that the request came from; `None` for a request from this process.
+    fn client_address(&self) -> Option<IpAddr>;
 
     /// Whether the user is a node with a bound pod whose image `is_match` accepts. With a `namespace`, only its
     /// pods count.

@@ -90,10 +90,11 @@ pub fn plan_class(classes: &[Arc<IngressClass>], has_gateway: bool) -> Plan {
 }
 
 /// The nodes that have opened the ports of Ingresses, or tried to. Each has the port for HTTP, then that for HTTPS.
+/// If the node has additional ports on 127.0.0.1, they follow in the same order.
 fn addresses(nodes: &[GatewayNode]) -> Vec<IngressLoadBalancerIngress> {
     let address = |node: &GatewayNode| {
         let port = |requested: u16| {
-            let open = *node.ports.0.get(&requested)?;
+            let open = *node.ports.node.get(&requested)?;
             let error = open.is_none().then(|| PORT_UNAVAILABLE.to_owned());
             Some(IngressPortStatus {
                 port: open.unwrap_or(requested).into(),
@@ -101,7 +102,12 @@ fn addresses(nodes: &[GatewayNode]) -> Vec<IngressLoadBalancerIngress> {
                 error,
             })
         };
-        let ports = INGRESS_PORTS.into_iter().map(port).collect::<Option<_>>()?;
+        let local_port = |requested: u16| {
+            let port = i32::from(*node.ports.localhost.get(&requested)?);
+            Some(IngressPortStatus { port, protocol: "TCP".to_owned(), error: None })
+        };
+        let mut ports = INGRESS_PORTS.into_iter().map(port).collect::<Option<Vec<_>>>()?;
+        ports.extend(INGRESS_PORTS.into_iter().map_while(local_port));
         Some(IngressLoadBalancerIngress {
             ip: Some(node.address.to_string()),
             hostname: None,

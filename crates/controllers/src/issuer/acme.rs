@@ -182,7 +182,7 @@ impl AcmeIssuer {
     async fn wait_for_propagation(&self, transport: &Transport, challenge: &Challenge) {
         loop {
             let nodes = self.informers.get::<Node>().list();
-            let has_it = async |node: GatewayNode| match node.ports.0.get(&80) {
+            let has_it = async |node: GatewayNode| match node.ports.node.get(&80) {
                 Some(Some(port)) => {
                     challenge.is_served_at(transport, SocketAddr::new(node.address, *port)).await
                 }

@@ -38,7 +38,7 @@ pub(super) async fn run(arguments: Up) -> Result<()> {
     }
     let has_console = super::server::check_console(&arguments.console);
     let progress = Progress::on_terminal();
-    let (node_ip, _block) = match arguments.node_ip {
+    let (node_ip, block) = match arguments.node_ip {
         NodeIp::Fixed(address) => (address, None),
         NodeIp::Auto => LoopbackBlock::reserve().map(|block| (block.first(), Some(block)))?,
     };
@@ -88,6 +88,12 @@ pub(super) async fn run(arguments: Up) -> Result<()> {
     if let Some(file) = &arguments.kind_config {
         let warnings = coracle_drop_ins::KindConfig::read(file)?.apply(&mut config)?;
         warnings.into_iter().for_each(crate::terminal::warning);
+    }
+    // Where loopback has a single address, as on macOS, clusters would compete for the gateway's default ports.
+    let shares_address = block.is_some() && node_ip == std::net::Ipv4Addr::LOCALHOST;
+    if shares_address && config.nodes.iter().all(|node| node.port_mappings.is_empty()) {
+        config.gateway.http_port.get_or_insert(0);
+        config.gateway.https_port.get_or_insert(0);
     }
     if config.node.image_rules.has_host_commands() && config.agents > 0 && !config.safe_mode {
         // Host commands reach Services through the proxy.

@@ -30,7 +30,8 @@ fn serves_file_and_redeploys_on_change() {
         "{printed}"
     );
 
-    let _cluster = Process::start(&mut local_cluster(&data, &[]));
+    // As in a named cluster, the node is not at the address that `*.localhost` resolves to.
+    let _cluster = Process::start(&mut local_cluster(&data, &["--node-ip=auto"]));
     let mut watching =
         Process::spawn_piped(&mut coracle(&data, &["run", path, "--host", "hello.localhost", "--watch"]));
     let mut lines = BufReader::new(watching.child.stdout.take().unwrap()).lines();
@@ -48,6 +49,14 @@ fn serves_file_and_redeploys_on_change() {
     std::fs::write(&file, [HELLO, b"\0\x02\x01x"].concat()).unwrap();
     let after = next_answer();
     assert!(after.starts_with("Hello from my-app-") && after != before, "{before} {after}");
+
+    for (namespace, host) in
+        [("default", "//twin.localhost:"), ("kube-public", "//twin.kube-public.localhost:")]
+    {
+        let printed = output(&data, &["run", path, "--name=twin", "-n", namespace]);
+        let url = printed.split_whitespace().find(|word| word.starts_with("http:")).unwrap();
+        assert!(url.contains(host) && curl(&program, url).starts_with("Hello from twin-"), "{printed}");
+    }
 }
 
 #[test]

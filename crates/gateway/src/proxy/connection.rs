@@ -47,6 +47,8 @@ pub(crate) struct Port {
     pub(crate) number: u16,
     /// The port actually bound on the host.
     pub(crate) bound_port: u16,
+    /// The additional port on 127.0.0.1, if any.
+    pub(crate) localhost_port: Option<u16>,
     pub(crate) router: ArcSwap<Router>,
 }
 
@@ -140,7 +142,11 @@ impl Connection {
     /// Maps `port` to the port that the client can reach, given the one in its `Host`. A client that used
     /// 8080 for 80 finds 443 at 8443; one that used 80 is behind a port mapping.
     pub(super) fn reachable_port(&self, port: u16, requested_port: Option<u16>) -> u16 {
-        let open = self.gateway.open_ports.load().0.get(&port).copied().flatten();
+        let ports = self.gateway.open_ports.load();
+        if requested_port.is_some() && requested_port == self.port.localhost_port {
+            return ports.localhost.get(&port).copied().unwrap_or(port);
+        }
+        let open = ports.node.get(&port).copied().flatten();
         open.filter(|_| requested_port == Some(self.port.bound_port)).unwrap_or(port)
     }
 }

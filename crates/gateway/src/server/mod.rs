@@ -3,6 +3,7 @@
 
 mod accept;
 mod http;
+mod localhost;
 mod proxy_protocol;
 #[cfg(test)]
 mod tests;
@@ -23,6 +24,8 @@ use coracle_http_server::{MemoryLimits, MemoryPool};
 use coracle_routing::gateway::INGRESS_PORTS;
 use coracle_routing::gateway::nodes::OpenPorts;
 use coracle_util::fair::{self, Gate, Limits, Share};
+use futures::FutureExt as _;
+use futures::future::join_all;
 use tokio::net::{TcpListener, TcpSocket};
 use tokio::task::JoinHandle;
 use tokio_util::sync::{CancellationToken, DropGuard};
@@ -130,7 +133,9 @@ impl Server {
             .filter(|bind| bind.0.is_none() && !self.acceptors.contains_key(bind))
             .map(|(_, number)| (*number, None));
         let open = self.open.values().rev().map(|(port, _)| (port.number, Some(port.bound_port)));
-        self.gateway.open_ports.store(Arc::new(OpenPorts(open.chain(closed).collect())));
+        let localhost = self.open.values().filter_map(|(port, _)| Some((port.number, port.localhost_port?)));
+        let ports = OpenPorts { node: open.chain(closed).collect(), localhost: localhost.collect() };
+        self.gateway.open_ports.store(Arc::new(ports));
         let address = |((ip, _), (port, _)): (&Bind, &(Arc<Port>, _))| {
             SocketAddr::new(ip.unwrap_or(self.address), port.bound_port)
         };
@@ -163,10 +168,7 @@ impl Server {
         // its listeners may need it.
         let is_served = |error: &io::Error| address.is_some() && error.kind() == io::ErrorKind::AddrInUse;
         let (address, settings) = (address.unwrap_or(self.address), &self.gateway.settings);
-        let bind = |port| {
-            let address = SocketAddr::new(address, port);
-            self.gateway.network.check_port(address).and_then(|()| workers.in_runtime(|| bind(address)))
-        };
+        let bind = |port| self.bind_checked(SocketAddr::new(address, port), &workers);
         let configured =
             [(80, settings.http_port), (443, settings.https_port)].into_iter().find(|it| it.0 == number);
         let fallback = FALLBACK_PORTS.into_iter().find(|it| it.0 == number);
@@ -194,6 +196,17 @@ impl Server {
         Ok((listener?, workers))
     }
 
+    fn bind_checked(&self, address: SocketAddr, workers: &Workers) -> io::Result<TcpListener> {
+        self.gateway.network.check_port(address).and_then(|()| workers.in_runtime(|| bind(address)))
+    }
+
+    /// A failure is only logged, because the gateway's own port still serves.
+    fn listen_on_localhost(&self, (address, number): Bind, workers: &Workers) -> Option<TcpListener> {
+        let [preferred, any] = localhost::candidates(self.address, number).filter(|_| address.is_none())?;
+        let listener = self.bind_checked(preferred, workers).or_else(|_| self.bind_checked(any, workers));
+        listener.inspect_err(|error| tracing::warn!(%error, "gateway failed to listen on localhost")).ok()
+    }
+
     fn serve(
         &mut self,
         bind: Bind,
@@ -202,12 +215,19 @@ impl Server {
         workers: Arc<Workers>,
     ) {
         let bound_port = listener.local_addr().map_or(bind.1, |address| address.port());
-        let port = Arc::new(Port { number: bind.1, bound_port, router: ArcSwap::from_pointee(router) });
+        let local = self.listen_on_localhost(bind, &workers);
+        let localhost_port = local.as_ref().and_then(|it| it.local_addr().ok()).map(|address| address.port());
+        let port = Arc::new(Port {
+            number: bind.1,
+            bound_port,
+            localhost_port,
+            router: ArcSwap::from_pointee(router),
+        });
         let stop = CancellationToken::new();
         self.open.insert(bind, (Arc::clone(&port), stop.clone().drop_guard()));
         let (gateway, tls) = (Arc::clone(&self.gateway), Arc::clone(&self.tls));
         let (gate, connections) = (self.gate.clone(), self.connections.clone());
-        let acceptor = Acceptor {
+        let acceptor = Arc::new(Acceptor {
             gateway,
             port,
             tls,
@@ -218,8 +238,9 @@ impl Server {
             _share: share,
             workers: workers.handles(),
             stop,
-        };
-        self.acceptors.insert(bind, workers.in_runtime(|| tokio::spawn(Arc::new(acceptor).run(listener))));
+        });
+        let accepting = join_all(local.into_iter().chain([listener]).map(|it| Arc::clone(&acceptor).run(it)));
+        self.acceptors.insert(bind, workers.in_runtime(|| tokio::spawn(accepting.map(drop))));
     }
 }
 

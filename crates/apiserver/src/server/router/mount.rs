@@ -1,6 +1,7 @@
 //! Paths handled by another component of this binary, with its own protocol. Authentication and RBAC are the
 //! same as for API requests.
 
+use std::net::IpAddr;
 use std::sync::Arc;
 
 use axum::body::Body;
@@ -17,18 +18,23 @@ use http_body_util::BodyExt as _;
 use tokio_util::sync::CancellationToken;
 
 use super::{HandlerChain, Router, Routes, audit_received};
-use crate::request::{Query, RequestInfo, Verb};
+use crate::request::{Peer, Query, RequestInfo, Verb};
 use crate::server::config::Mount;
 use crate::server::embedding::{Access, Handler};
 
 struct ChainAccess<'a> {
     chain: &'a Arc<HandlerChain>,
     user: UserInfo,
+    client_address: Option<IpAddr>,
 }
 
 impl Access for ChainAccess<'_> {
     fn user(&self) -> &UserInfo {
         &self.user
+    }
+
+    fn client_address(&self) -> Option<IpAddr> {
+        self.client_address
     }
 
     fn runs_image(&self, namespace: Option<&str>, is_match: &dyn Fn(&str) -> bool) -> bool {
@@ -92,7 +98,8 @@ pub(super) async fn serve(
     let share = chain.reserve_mount_request(parts, &user)?;
     let running = chain.track_long_running(parts, info);
     let request = Request::from_parts(parts.clone(), body);
-    let response = mount.handle(&ChainAccess { chain, user }, request).await;
+    let client_address = parts.extensions.get::<Peer>().map(|peer| peer.address.ip());
+    let response = mount.handle(&ChainAccess { chain, user, client_address }, request).await;
     // Errors are small, and anonymous clients, who all have the same share, can provoke them.
     let response = match share.filter(|_| response.status().is_success()) {
         // The response may be a blob that the client is slow to read.

@@ -135,7 +135,7 @@ impl Gateway {
         };
         server.set_routers(routing::compile(&table, &mut Regexes::default(), &mut upstream));
         assert!(server.open_ports().is_empty());
-        let at = |port| SocketAddr::new(node_ip, gateway.open_ports.load().0[&port].unwrap());
+        let at = |port| SocketAddr::new(node_ip, gateway.open_ports.load().node[&port].unwrap());
         Self {
             http: at(80),
             https: at(443),

@@ -101,3 +101,20 @@ async fn cors_allows_only_configured_origins() {
     }
     assert!(!gateway.paths_seen().contains(&"/preflight".to_owned()));
 }
+
+#[cfg(target_os = "linux")]
+#[tokio::test]
+async fn gateways_on_other_addresses_have_separate_localhost_ports() {
+    let start = || {
+        let rule = Rule { filters: vec![Filter::RequireTls], ..rule("web") };
+        let settings = Settings { bind_address: Some([127, 0, 0, 2].into()), ..Settings::default() };
+        Gateway::start(vec![route(Host::Any, PathMatch::default(), rule)], settings)
+    };
+    // Both prefer the same ports.
+    for mut gateway in [start().await, start().await] {
+        let ports = gateway.state.open_ports.load_full();
+        gateway.http = (Ipv4Addr::LOCALHOST, ports.localhost[&80]).into();
+        let response = gateway.get(&format!("a:{}", gateway.http.port()), "/", "").await;
+        assert_eq!(field(&response, "location"), Some(&*format!("https://a:{}/", ports.localhost[&443])));
+    }
+}

@@ -106,7 +106,7 @@ fn listener_status(translation: &Translation<'_>, index: usize, nodes: &[Gateway
 fn closed_port(listener: &ResolvedListener<'_>, parent: &Parent<'_>, nodes: &[GatewayNode]) -> Option<Fault> {
     let port = listener.spec.port;
     // A node that has not tried yet has no entry, which orders before a failure.
-    match nodes.iter().map(|node| node.ports.0.get(&port)).max().flatten() {
+    match nodes.iter().map(|node| node.ports.node.get(&port)).max().flatten() {
         Some(Some(_)) => None,
         Some(None) => Some(Fault::new("AddressNotUsable", format!("No node can listen on port {port}"))),
         None => {
