@@ -230,6 +230,7 @@ async fn namespace_user_deploys_file_without_access_to_other_namespaces() -> Res
         ensure!(ann.send(request("team"), "#!/bin/sh").await?.status() == 422);
     }
     let module = json_of(ann.send(inspect("team"), HELLO).await?).await?;
+    ensure!(module["httpHandler"] == true && module["problem"].is_null(), "{module}");
     let pushed = json_of(ann.send(put("team"), HELLO).await?).await?;
     deploy(&cluster, "team", pushed["image"].as_str().context("no image")?).await?;
     deploy(&cluster, "default", "coracle.local/samples/hello").await?;

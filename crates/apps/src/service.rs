@@ -139,7 +139,7 @@ impl Service {
             ("POST", [namespace, "modules", name, "inspect"]) => {
                 query.finish()?;
                 let module = self.uploads.receive(caller, &AppId::new(namespace, name)?, body).await?;
-                Ok(ok(&json!(self.uploads.inspect(namespace, module).await?)))
+                Ok(ok(&self.uploads.inspect(caller, namespace, module).await?))
             }
             (_, [""] | [_, "apps"] | [_, "apps", _] | [_, "apps", _, "logs" | "rollback"]) => {
                 Err(Status::method_unknown())

@@ -92,14 +92,25 @@ impl Uploads {
         Ok(())
     }
 
-    /// Reads a module's metadata, without validating it.
-    pub(crate) async fn inspect(&self, namespace: &str, module: Bytes) -> Result<ModuleInfo, Status> {
+    /// Describes a module. The field `problem` is set if a deployment would reject it.
+    pub(crate) async fn inspect(
+        &self,
+        caller: &Caller<'_>,
+        namespace: &str,
+        module: Bytes,
+    ) -> Result<serde_json::Value, Status> {
         let turn = self.checks.wait(namespace).await;
-        let read = tokio::task::spawn_blocking(move || (ModuleInfo::of(&module), turn).0);
-        let info = read.await.map_err(Status::internal)?;
-        info.map_err(|error| {
+        let read = tokio::task::spawn_blocking(move || (ModuleInfo::of(&module), module, turn));
+        let (info, module, _turn) = read.await.map_err(Status::internal)?;
+        let info = info.map_err(|error| {
             Status::failure(422, INVALID_MODULE, format!("invalid WebAssembly module: {error}"))
-        })
+        })?;
+        let mut description = caller.server.describe(&info);
+        match caller.server.validate(module).await {
+            Err(status) if status.code == 422 => description["problem"] = status.message.into(),
+            result => result?,
+        }
+        Ok(description)
     }
 
     /// Validates a module and packages it as an image.

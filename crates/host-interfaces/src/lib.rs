@@ -41,7 +41,7 @@ pub use sqlite::maintenance;
 pub use variables::Variables;
 
 /// The interfaces that [`add_to_linker`] defines, besides `wasi:config` and `wasi:logging`.
-const INTERFACES: &[&str] = &[
+pub const INTERFACES: &[&str] = &[
     "fermyon:spin/key-value@2.0.0",
     "fermyon:spin/postgres@2.0.0",
     "fermyon:spin/rdbms-types@2.0.0",

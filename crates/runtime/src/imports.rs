@@ -11,7 +11,7 @@ use crate::preview1;
 use crate::settings::{WASI_P3_DISABLED, has_wasi_p3};
 
 /// The interfaces that the linker defines, without versions.
-const SUPPORTED: [&str; 28] = [
+pub(crate) const SUPPORTED: [&str; 28] = [
     "coracle:lifecycle/stop",
     "coracle:permissions/permissions",
     "coracle:process/processes",

@@ -14,6 +14,7 @@
 //! - `code` gets a module's native code from the cache, a server or the compiler.
 //! - `program` prepares a module for instantiation, once per process; `imports` rejects unsupported imports,
 //!   and `compiler` compiles modules in child processes. `go` patches Go's signal handling.
+//! - `describe` reports what a module's imports allow.
 //! - `image` resolves a container's module, arguments and environment; pulling is in `coracle-images`,
 //!   reached through `service::images`.
 //! - `workload` runs a container: a command once, an HTTP component through
@@ -60,6 +61,7 @@ mod compiler;
 mod cost;
 mod cpu;
 mod databases;
+mod describe;
 mod dns;
 mod engine;
 mod error;
@@ -119,6 +121,7 @@ mod workload;
 pub use account::Capacity;
 pub use child::run_if_child;
 pub use coracle_cri::PROFILE_COMMAND;
+pub use describe::describe;
 pub use engine::HostError;
 pub use exit::Exit;
 pub use functions::{FunctionError, Functions, Limits};

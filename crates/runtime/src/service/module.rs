@@ -5,6 +5,7 @@ use std::collections::HashMap;
 use coracle_images::{ModuleInfo, Store};
 use serde_json::json;
 
+use crate::describe::describe;
 use crate::node::Container;
 
 /// The container's `info` map; empty unless it is running.
@@ -17,7 +18,7 @@ pub(super) async fn info(container: &Container, images: Store) -> HashMap<String
     let module =
         container.module_info.get_or_init(|| async { tokio::task::spawn_blocking(read).await.ok()? }).await;
     let details = json!({
-        "module": module,
+        "module": module.as_deref().map(describe),
         "instances": usage.instances,
         "coldStarts": usage.cold_starts,
         "warmStarts": usage.warm_starts,
