@@ -1,9 +1,9 @@
 /** Tests for module deployment, traffic metrics, scale to zero and namespace-scoped users. */
 import { MISSING_IMPORT_MODULE } from "./faults";
 import { expect, expectAccessible, test } from "./fixtures";
-import { drop, HELLO, visit } from "./modules";
+import { drop, visit } from "./modules";
 
-test("a namespace-scoped user deploys the same objects as `coracle run` by drag and drop", async ({
+test("a namespace-scoped user deploys by drag and drop, and new code retains the settings", async ({
   page,
   open,
   cluster,
@@ -18,25 +18,7 @@ test("a namespace-scoped user deploys the same objects as `coracle run` by drag 
   await open("/", { token: cluster.tokens.alice });
   await expect(page.getByText(`No applications in ${namespace}`)).toBeVisible();
 
-  const expectObjectsOf = async (flags: string) => {
-    const printed = await cluster.run(
-      "run",
-      HELLO,
-      "--dry-run=client",
-      "-o",
-      "json",
-      "-n",
-      namespace,
-      ...flags.split(" "),
-    );
-    for (const object of JSON.parse(printed).items) {
-      const root = object.apiVersion === "v1" ? "/api" : "/apis";
-      const plural = object.kind === "Ingress" ? "ingresses" : `${object.kind.toLowerCase()}s`;
-      const path = `${root}/${object.apiVersion}/namespaces/${namespace}/${plural}/hello`;
-      expect(await cluster.api("GET", path)).toMatchObject(object);
-    }
-  };
-
+  const options = async () => (await cluster.api("GET", `/coracle/v1/namespaces/${namespace}/apps/hello`)).options;
   const dialog = await drop(page, "hello.wasm");
   const host = `${namespace}.localhost`;
   await dialog.getByText("Port, scaling").click();
@@ -52,18 +34,17 @@ test("a namespace-scoped user deploys the same objects as `coracle run` by drag 
   await dialog.getByRole("button", { name: "Deploy" }).click();
   await expect(page.getByRole("status", { name: "Response" })).toContainText("Hello from hello-");
   await expect(page.getByRole("link", { name: `b.${host}` })).toHaveAttribute("href", /^https:/);
-  await expectObjectsOf(
-    `--host ${host} --host b.${host} -e A=b=c -e D=e&f --port 81 --scale-to-zero 90m --issuer cluster -- -v x`,
-  );
+  const retained = { env: ["A=b=c", "D=e&f"], port: 81, issuer: "cluster", arg: ["-v", "x"] };
+  expect(await options()).toMatchObject({ ...retained, host: [host, `b.${host}`], scaleToZero: "1h30m" });
 
-  await expect(await drop(page, "hello.wasm")).toContainText("This replaces the existing hello application");
+  await expect(await drop(page, "hello.wasm")).toContainText("This updates the existing hello application");
   await dialog.getByText("Port, scaling").click();
   await dialog.getByRole("textbox", { name: "Host" }).fill(host);
   await dialog.getByRole("textbox", { name: "Replicas" }).fill("3");
   await dialog.getByRole("button", { name: "Deploy" }).click();
   await expect(dialog).toHaveCount(0);
   await expect(page.getByRole("region", { name: "Module: hello" })).toContainText("in 3 pods");
-  await expectObjectsOf(`--host ${host} --replicas 3`);
+  expect(await options()).toMatchObject({ ...retained, host: [host] });
 });
 
 test("reports deployment errors before creating any objects", async ({
@@ -84,7 +65,7 @@ test("reports deployment errors before creating any objects", async ({
   );
   await page.getByRole("button", { name: "Close" }).click();
   const dialog = await drop(page, "missing-import.wasm", MISSING_IMPORT_MODULE);
-  await expect(dialog).toContainText(/does not provide.*env\.missing/);
+  await expect(dialog).toContainText(/cannot start.*env#missing/);
   await dialog.getByRole("button", { name: "Deploy" }).click();
   await expect(dialog.getByRole("alert")).toContainText("Service missing-import already exists");
   expect((await cluster.api("GET", `/apis/apps/v1/namespaces/${namespace}/deployments`)).items).toEqual([]);
@@ -99,8 +80,7 @@ test("shows scale-to-zero phases and traffic charts", async ({ page, open, clust
 
   let isBusy = true;
   const load = (async () => {
-    while (isBusy)
-      for (const path of ["", "trap"]) await visit(cluster, url + path).then(() => page.waitForTimeout(50));
+    while (isBusy) for (const path of ["", "trap"]) await visit(url + path).then(() => page.waitForTimeout(50));
   })();
   try {
     await expect(phase).toContainText("Serving");

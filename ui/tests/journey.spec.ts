@@ -1,11 +1,18 @@
 /** An end-to-end user journey, from signing in to deleting a deployed application. */
 import { confirm, expect, expectAccessible, test } from "./fixtures";
-import { drop, visit } from "./modules";
+import { drop, HELLO, visit } from "./modules";
 
-test("sign in, deploy a module, break it, fix it, roll back, exec, delete", async ({ page, cluster, namespace }) => {
+test("sign in, deploy a module, break it, fix it, roll back, exec, delete", async ({
+  page,
+  cluster,
+  namespace,
+  expectedErrors,
+}) => {
   const button = (name: string) => page.getByRole("main").getByRole("button", { name, exact: true });
   const state = page.getByRole("status", { name: "Status" });
   const problems = page.getByRole("region", { name: "Needs attention" });
+  const release = (number: number) =>
+    page.getByRole("table", { name: "Releases" }).getByRole("row", { name: new RegExp(`^${number} `) });
   const openOverview = () => page.getByRole("navigation").getByRole("link", { name: "Applications" }).click();
   const openApplication = async () => {
     await openOverview();
@@ -35,17 +42,41 @@ test("sign in, deploy a module, break it, fix it, roll back, exec, delete", asyn
     await expect(state).toHaveText("Running");
     await expect(page.getByRole("status", { name: "Response" })).toContainText("Hello from the first version");
     const url = await page.getByRole("link", { name: `${namespace}.localhost` }).getAttribute("href");
-    await expect.poll(() => visit(cluster, url ?? "")).toContain("Hello from the first version");
+    await expect.poll(() => visit(url ?? "")).toContain("Hello from the first version");
     await expect(page.getByRole("region", { name: "Module: greeter" })).toContainText(/Cold starts[1-9]/);
     await expectAccessible(page);
   });
 
+  await test.step("edit the settings and secrets", async () => {
+    await button("Edit settings").click();
+    await page.getByRole("textbox", { name: "Environment" }).fill("HOSTNAME=the second version");
+    await confirm(page, "Update");
+    await expect(release(2)).toContainText("Serving");
+    await button("Edit secrets").click();
+    await page.getByRole("textbox", { name: "Name" }).fill("API_KEY");
+    await page.getByRole("textbox", { name: "Value" }).fill("hidden");
+    await confirm(page, "Update");
+    await expect(release(3)).toContainText("Serving");
+    await expect(page.getByRole("region", { name: "Settings" })).toContainText("API_KEY");
+  });
+
+  await test.step("upload code that fails", async () => {
+    const chooser = page.waitForEvent("filechooser");
+    await button("Upload new code").click();
+    await (await chooser).setFiles(HELLO.replace(/hello\.wasm$/, "cli.wasm"));
+    await confirm(page, "Deploy");
+    await expect(page.getByText("Release 4 failed. Release 3 is still serving.")).toBeVisible();
+    await expect(release(4)).toContainText("Failed");
+    await expectResponse("the second version");
+  });
+
   const { image } = await container();
   await test.step("break the application and check the diagnosis", async () => {
-    await change({ image: `${image}-typo`, env: [{ name: "HOSTNAME", value: "the second version" }] });
+    const typo = `${image.split(/[@:]/)[0]}:typo`;
+    await change({ image: typo });
     await expect(state).toHaveText("Degraded");
     await openOverview();
-    await expect(problems).toContainText(`Image ${image}-typo was not found in the registry.`);
+    await expect(problems).toContainText(`Image ${typo} was not found in the registry.`);
   });
 
   await test.step("fix the YAML", async () => {
@@ -62,9 +93,9 @@ test("sign in, deploy a module, break it, fix it, roll back, exec, delete", asyn
 
   await test.step("roll back", async () => {
     await button("Roll back").click();
-    await page.getByLabel("To revision").selectOption("1");
+    await page.getByLabel("To release").selectOption("1");
     await confirm(page, "Roll back");
-    await expect.poll(async () => (await container()).env[0].value).toBe("the first version");
+    await expect.poll(async () => JSON.stringify(await container())).toContain("the first version");
     await expectResponse("the first version");
   });
 
@@ -82,7 +113,9 @@ test("sign in, deploy a module, break it, fix it, roll back, exec, delete", asyn
   await test.step("delete", async () => {
     await openApplication();
     await button("Delete").click();
-    await expect(page.getByRole("checkbox", { name: "Ingress greeter" })).toBeChecked();
+    await expect(page.getByRole("checkbox", { name: "Also delete its volume" })).not.toBeChecked();
+    // The page may poll while the application is being deleted.
+    expectedErrors.push(/404.*apps\/greeter/);
     await confirm(page, "Delete");
     await expect(page.getByRole("heading", { level: 1 })).toHaveText("Applications");
     await expect(page.getByRole("link", { name: "greeter", exact: true })).toHaveCount(0);

@@ -4,7 +4,6 @@ import { get, type IncomingMessage } from "node:http";
 import { join } from "node:path";
 import { text } from "node:stream/consumers";
 import type { Locator, Page } from "@playwright/test";
-import type { Cluster } from "./cluster";
 
 /** The sample that responds with its pod name. */
 export const HELLO = join(import.meta.dirname, "../../wasm-samples/prebuilt/hello.wasm");
@@ -26,9 +25,9 @@ export async function drop(page: Page, name: string, bytes: Buffer = readFileSyn
   return page.getByRole("dialog", { name: `Deploy ${name}` });
 }
 
-/** Requests a URL through the node's gateway and returns the response body. */
-export async function visit(cluster: Cluster, url: string): Promise<string> {
+/** Requests a `*.localhost` URL as a browser would, and returns the response body. */
+export async function visit(url: string): Promise<string> {
   const { host, port, pathname: path } = new URL(url);
-  const options = { host: cluster.report.nodeIPs[0], port, path, headers: { host }, agent: false };
+  const options = { host: "127.0.0.1", port, path, headers: { host }, agent: false };
   return text(await new Promise<IncomingMessage>((resolve, reject) => get(options, resolve).on("error", reject)));
 }

@@ -7,6 +7,8 @@ import { useAsync } from "../api/hooks";
 import { resourceId } from "../api/resources";
 import { Button } from "../components";
 import type { ObjectProps } from "../objects/tabs";
+import { isManaged } from "../releases/api";
+import { DeleteAppDialog, RollbackAppDialog, ScaleAppDialog } from "../releases/dialogs";
 import { useViewCommands } from "../shell/commands";
 import type { ActionProps } from "./ConfirmDialog";
 import { DeleteDialog } from "./DeleteDialog";
@@ -18,6 +20,8 @@ interface Action {
   label: string;
   icon: LucideIcon;
   dialog: ComponentType<ActionProps>;
+  /** Replaces `dialog` for a Deployment that the applications API manages. */
+  appDialog?: ComponentType<ActionProps>;
   applies: (props: ObjectProps) => boolean;
   /** The RBAC verb required on the object or its subresource. */
   verb: string;
@@ -33,12 +37,20 @@ const ACTIONS: Action[] = [
     label: "Scale",
     icon: Scaling,
     dialog: ScaleDialog,
+    appDialog: ScaleAppDialog,
     verb: "patch",
     subresource: "scale",
     applies: ({ resource }) => resource.subresources.includes("scale"),
   },
   { label: "Restart", icon: RotateCw, dialog: RestartDialog, verb: "patch", applies: supportsRollout },
-  { label: "Roll back", icon: History, dialog: RollbackDialog, verb: "patch", applies: supportsRollout },
+  {
+    label: "Roll back",
+    icon: History,
+    dialog: RollbackDialog,
+    appDialog: RollbackAppDialog,
+    verb: "patch",
+    applies: supportsRollout,
+  },
   {
     label: "Cordon",
     icon: Ban,
@@ -58,6 +70,7 @@ const ACTIONS: Action[] = [
     label: "Delete",
     icon: Trash2,
     dialog: DeleteDialog,
+    appDialog: DeleteAppDialog,
     verb: "delete",
     applies: ({ resource }) => resource.verbs.includes("delete"),
   },
@@ -83,6 +96,8 @@ export function Actions({
     [applicable, allowed, name],
   );
   useViewCommands(commands);
+  const isApp = resourceId(resource) === "deployments.apps" && isManaged(object);
+  const OpenDialog = (isApp && open?.appDialog) || open?.dialog;
   const close = () => setOpen(undefined);
   return (
     <div className="row object-actions">
@@ -91,12 +106,8 @@ export function Actions({
           {label}
         </Button>
       ))}
-      {open &&
-        (open.dialog === DeleteDialog && renderDelete ? (
-          renderDelete(close)
-        ) : (
-          <open.dialog {...props} onClose={close} />
-        ))}
+      {OpenDialog &&
+        (OpenDialog === DeleteDialog && renderDelete ? renderDelete(close) : <OpenDialog {...props} onClose={close} />)}
     </div>
   );
 }

@@ -1,14 +1,18 @@
-/** The application page: problems, addresses, traffic, modules and pods. */
+/** The application page: problems, addresses, releases, settings, traffic, modules and pods. */
 import "./applications.css";
 import { PackageOpen } from "lucide-react";
-import { memo } from "react";
+import { memo, useEffect, useState } from "react";
 import { Link } from "wouter";
+import { usePolled } from "../api/usePolled";
 import { Chart } from "../charts/Chart";
 import { MetricsNotice, RangeSelect, TrafficCharts, UsageCharts } from "../charts/panels";
 import { COUNT } from "../charts/units";
 import { type Metrics, useMetrics } from "../charts/useMetrics";
 import { Age, Badge, Card, DescriptionList, EmptyState, ErrorNotice, Loading, Page } from "../components";
 import { ImageRules } from "../objects/ImageRules";
+import { type App, appPath, changeCount, isManaged } from "../releases/api";
+import { LogsCard, ReleaseNotice, ReleasesCard, SettingsCard } from "../releases/cards";
+import { useStore } from "../store";
 import { justDeployed } from "../wasm/DropTarget";
 import { Modules } from "../wasm/Modules";
 import { ScaleToZero } from "../wasm/ScaleToZero";
@@ -29,6 +33,9 @@ import { RequestForm } from "./RequestForm";
 import { routeSeries } from "./traffic";
 import { useAnalysis } from "./useAnalysis";
 
+/** Polling interval while a release is being deployed. */
+const ROLLOUT_REFRESH_MS = 500;
+
 /** The route `/applications/NAMESPACE/KIND/NAME`. */
 export default function ApplicationPage({ params }: { params: { namespace: string; kind: string; name: string } }) {
   const { namespace, name } = params;
@@ -36,6 +43,7 @@ export default function ApplicationPage({ params }: { params: { namespace: strin
   const { applications, problems, loading, error } = useAnalysis(namespace);
   const metrics = useMetrics(["route", "pod"], namespace);
   const application = applications.find(({ object }) => applicationKey(object) === key);
+  const { app, error: appError } = useApp(application);
   const parent = (
     <>
       <Link href="/">Applications</Link> / {namespace}
@@ -69,21 +77,41 @@ export default function ApplicationPage({ params }: { params: { namespace: strin
   );
   return (
     <Page key={key} title={name} parent={parent} status={status} actions={actions}>
+      <ErrorNotice error={appError} action="view releases and settings" />
+      {app && <ReleaseNotice app={app} />}
       <Problems problems={problems.filter((problem) => problem.applications.includes(object))} detailed />
       <ImageRules pods={pods} />
       <div className="columns">
-        {services.length > 0 && <Addresses application={application} />}
+        {services.length > 0 && <Addresses application={application} app={app} />}
         {workload && idleTime !== undefined && <ScaleToZero workload={workload} state={state} idleTime={idleTime} />}
         <Details application={application} state={state} />
+        {app && <SettingsCard app={app} />}
       </div>
+      {app && <ReleasesCard app={app} />}
       <Pods pods={pods} />
+      {app && <LogsCard app={app} />}
       <Charts application={application} metrics={metrics} hasRoutes={routes.length > 0} />
       <Modules pods={pods} />
     </Page>
   );
 }
 
-function Addresses({ application }: { application: Application }) {
+/** Polls the applications API, if it manages the application. */
+function useApp(application: Application | undefined) {
+  const workload = application?.object.kind === "Deployment" ? application.workload : undefined;
+  const path = workload && isManaged(workload) ? appPath(workload.metadata) : undefined;
+  const [intervalMs, setIntervalMs] = useState<number>();
+  const { value, error } = usePolled<App>(
+    path,
+    `${useStore(changeCount)} ${workload?.metadata.generation}`,
+    intervalMs,
+  );
+  useEffect(() => setIntervalMs(value?.state === "Progressing" ? ROLLOUT_REFRESH_MS : undefined), [value?.state]);
+  // After navigating, the value belongs to the previous application until the first response.
+  return { app: value && appPath(value) === path ? value : undefined, error };
+}
+
+function Addresses({ application, app }: { application: Application; app?: App }) {
   const service = application.services.find(({ spec }) => spec.ports?.[0]?.protocol === "TCP");
   return (
     <Card title="Addresses">
@@ -97,7 +125,7 @@ function Addresses({ application }: { application: Application }) {
           </li>
         ))}
       </ul>
-      {service && <RequestForm application={application} service={service} />}
+      {service && <RequestForm application={application} service={service} app={app} />}
     </Card>
   );
 }

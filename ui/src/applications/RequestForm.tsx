@@ -12,6 +12,7 @@ import { SECONDS } from "../charts/units";
 import { Badge, Button, ErrorNotice, TextField } from "../components";
 import type { Pod, Service } from "../diagnosis/objects";
 import { isPodReady } from "../diagnosis/workloads";
+import type { App } from "../releases/api";
 import { useStore } from "../store";
 import { justDeployed } from "../wasm/DropTarget";
 import { type Application, applicationKey, isRolledOut, updatedPod } from "./application";
@@ -21,7 +22,7 @@ const MAX_BODY_CHARS = 4096;
 const REQUEST_TIMEOUT_MS = 15_000;
 
 /** The test request form. Sends a request automatically when a newly deployed application becomes ready. */
-export function RequestForm({ application, service }: { application: Application; service: Service }) {
+export function RequestForm({ application, service, app }: { application: Application; service: Service; app?: App }) {
   const { object, workload, pods } = application;
   const isAllowed = useCan("get", PODS, { namespace: object.namespace, subresource: "proxy" });
   const [path, setPath] = useState("/");
@@ -31,7 +32,10 @@ export function RequestForm({ application, service }: { application: Application
   const pod = newest ?? pods.find(isPodReady);
   const proxy = pod && proxyPath(pod, service);
   const deployed = useStore(justDeployed);
-  const isNew = deployed?.key === applicationKey(object) && (workload?.metadata.generation ?? 0) >= deployed.generation;
+  const isNew =
+    deployed?.key === applicationKey(object) &&
+    app?.servingRelease === deployed.release &&
+    (workload?.metadata.generation ?? 0) >= app.generation;
   const shouldAutoSend = isNew && isAllowed && newest !== undefined && isRolledOut(application);
   useEffect(() => {
     if (!shouldAutoSend) return;

@@ -16,9 +16,10 @@ export function ingressTargets(ingress: Ingress): RouteTarget[] {
   const via = referenceTo("networking.k8s.io/v1", "Ingress", ingress);
   const gateways = ingress.status?.loadBalancer?.ingress ?? [];
   const gateway = gateways.find(({ ports = [] }) => ports.every((port) => !port.error)) ?? gateways[0];
-  // Coracle gateways report the HTTP port first, then the HTTPS port.
-  const [http = 80, https = 443] = gateway?.ports?.map(({ port }) => port) ?? [];
+  // Coracle gateways report the HTTP and HTTPS ports, followed by those on 127.0.0.1 if they differ.
+  const ports = gateway?.ports?.map(({ port }) => port) ?? [];
   return ingressBackends(ingress).map(({ host, path, backend }) => {
+    const [http = 80, https = 443] = ports.length === 4 && /(^|\.)localhost$/.test(host ?? "") ? ports.slice(2) : ports;
     const isSecure = ingress.spec.tls?.some(({ hosts }) => hosts?.some((pattern) => matchesHost(pattern, host)));
     const name = host ?? gateway?.hostname ?? gateway?.ip;
     const address =

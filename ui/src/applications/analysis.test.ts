@@ -153,3 +153,10 @@ test("used node capacity is the greater of requests and usage", () => {
     },
   ]);
 });
+
+test("ignores the trial pod of a release", () => {
+  const labels = { "app.kubernetes.io/name": "web", "app.kubernetes.io/managed-by": "coracle-run" };
+  const trial = object<Pod>("web-trial-2", { spec: podSpec(), status: BROKEN }, { labels });
+  const { applications, problems } = runAnalysis({ deployments: [deployment(1)], pods: [replica(READY), trial] });
+  expect([applications.map((it) => applicationState(it).label), problems]).toEqual([["Running"], []]);
+});

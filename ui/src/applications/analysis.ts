@@ -25,6 +25,7 @@ import {
 import { diagnoseGateway, diagnoseHttpRoute, diagnoseIngress, diagnoseService } from "../diagnosis/routes";
 import { diagnoseClaim } from "../diagnosis/volumes";
 import { diagnosePods, diagnoseWorkload } from "../diagnosis/workloads";
+import { isTrialPod } from "../releases/api";
 import { httpRouteTargets, ingressTargets, type RouteTarget, serviceAddresses } from "./addresses";
 import { type Application, applicationKey, desiredPods } from "./application";
 import { memoize } from "./memoize";
@@ -151,6 +152,7 @@ function* group(inventory: Inventory): Steps<Application[]> {
   }
   for (const [index, pod] of (inventory.pods ?? []).entries()) {
     if (index % PODS_PER_STEP === 0) yield;
+    if (isTrialPod(pod)) continue;
     const { owner, key } = ownerOf(pod);
     const known = byOwner.get(key);
     // Ignore terminating pods of a deleted workload.

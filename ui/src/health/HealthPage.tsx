@@ -3,6 +3,7 @@ import type { Lease } from "kubernetes-types/coordination/v1";
 import { useMemo } from "react";
 import { useList } from "../api/hooks";
 import { builtIn, NODES } from "../api/resources";
+import { usePolled } from "../api/usePolled";
 import { Badge, ErrorNotice, Loading, Notice, Page } from "../components";
 import type { Node } from "../diagnosis/objects";
 import { BackupsCard } from "./BackupsCard";
@@ -10,7 +11,6 @@ import { DevicesCard } from "./DevicesCard";
 import { describeDevices, diagnoseDevices } from "./devices";
 import { ServersCard } from "./ServersCard";
 import { diagnoseServers, type Member, mergeServers, type Problem, type Report } from "./servers";
-import { usePolled } from "./usePolled";
 
 const LEASES = builtIn("coordination.k8s.io", "leases", "Lease");
 

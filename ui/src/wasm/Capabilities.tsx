@@ -14,15 +14,16 @@ import {
   Variable,
 } from "lucide-react";
 import { Notice } from "../components";
-import { type Capability, getCapabilities, type Module } from "./module";
+import type { Module } from "./module";
 
-const ICONS: Record<Capability["id"], LucideIcon> = {
+const ICONS: Record<string, LucideIcon> = {
   files: FolderOpen,
   sockets: Network,
   accept: Plug,
   http: Globe,
   environment: Variable,
   values: Database,
+  databases: Database,
   processes: SquareTerminal,
   clocks: Clock,
   random: Dices,
@@ -31,18 +32,18 @@ const ICONS: Record<Capability["id"], LucideIcon> = {
 
 /** Each capability expands to show the imports that grant it. */
 export function Capabilities({ module }: { module: Module }) {
-  const { capabilities, unknown } = getCapabilities(module.imports);
+  const { capabilities, problem } = module;
   const absent = capabilities.filter(({ imports }) => imports.length === 0);
   return (
     <div className="capabilities">
-      {unknown.length > 0 && (
-        <Notice tone="warn" title="This module cannot start because the runtime does not provide these imports:">
-          <code>{unknown.slice(0, 8).join(", ")}</code>
+      {problem && (
+        <Notice tone="warn" title="This module cannot start.">
+          {problem}
         </Notice>
       )}
       <ul aria-label="Capabilities">
         {capabilities.map(({ id, title, allows, imports }) => {
-          const Icon = ICONS[id];
+          const Icon = ICONS[id] ?? Plug;
           return (
             imports.length > 0 && (
               <li key={id}>

@@ -1,40 +1,50 @@
 /** The deploy dialog: shows a module's capabilities and offers the same options as `coracle run`. */
 import { type FormEvent, useState } from "react";
 import { useLocation } from "wouter";
-import { useAction, useAsync, useMetadata } from "../api/hooks";
+import { json } from "../api/client";
+import { useAction, useAsync } from "../api/hooks";
 import { DEPLOYMENTS } from "../api/resources";
 import { applicationKey, applicationRoute } from "../applications/application";
 import { BYTES } from "../charts/units";
-import { Button, Dialog, ErrorNotice, Loading, Notice, Select, TextField } from "../components";
+import { Button, Dialog, ErrorNotice, Loading, Notice, TextField } from "../components";
+import { type AppId, createRelease, findApp } from "../releases/api";
+import { SettingsFields } from "../releases/SettingsFields";
+import { NO_EDITS, nameFromFile, toParameters, validateName } from "../releases/settings";
 import { useNamespace } from "../session/namespace";
 import { Capabilities } from "./Capabilities";
 import { justDeployed } from "./DropTarget";
-import { deploy, inspect } from "./deploy";
-import { canServe, describeModule } from "./module";
-import { MANAGED_BY, nameFromFile, type Settings, validateSettings } from "./settings";
+import { describeModule, type Module } from "./module";
 
-const ISSUERS = [
-  { id: "", label: "None (self-signed certificate)" },
-  { id: "cluster", label: "Cluster (.localhost, .test)" },
-  { id: "acme", label: "ACME" },
-];
-const DEFAULTS = { hosts: "", port: "", environment: "", args: "", replicas: "", idleTime: "", issuer: "" };
+/** The first bytes of every module and component. */
+const MAGIC = "\0asm";
 
-/** Deploys a module, then navigates to its application page. */
-export default function DeployDialog({ file, onClose }: { file: File; onClose: () => void }) {
-  const namespace = useNamespace() || "default";
+/** Deploys a module or an archive, then navigates to its application page. Existing settings are retained. */
+export default function DeployDialog({ file, target, onClose }: { file: File; target?: AppId; onClose: () => void }) {
+  const selectedNamespace = useNamespace() || "default";
+  const { name, namespace = selectedNamespace }: AppId = target ?? { name: nameFromFile(file.name) };
   const [, navigate] = useLocation();
-  const [settings, setSettings] = useState<Settings>({ ...DEFAULTS, name: nameFromFile(file.name), namespace });
-  const { value: module, error, loading } = useAsync(namespace, (signal) => inspect(file, namespace, signal));
+  const [id, setId] = useState({ name, namespace });
+  const [edits, setEdits] = useState(NO_EDITS);
+  const { value: module, error, loading } = useAsync(namespace, (signal) => inspect(file, namespace, name, signal));
   const action = useAction();
-  const isValid = !Object.values(validateSettings(settings)).some(Boolean);
+  const isValid = !validateName(id.name) && !validateName(id.namespace);
+  const existing = useAsync(isValid ? JSON.stringify(id) : undefined, (signal) => findApp(id, signal)).value;
+  const idField = (field: keyof AppId) => ({
+    value: id[field],
+    validate: validateName,
+    onChange: (value: string) => {
+      setId({ ...id, [field]: value });
+      // The user has not seen the other application's settings, so the edits must not remove any of them.
+      setEdits({ ...edits, before: {} });
+    },
+  });
   const submit = (event: FormEvent) => {
     event.preventDefault();
     if (!isValid || action.pending) return;
     void action.run(async () => {
-      const generation = await deploy(file, settings);
-      const application = { ...settings, kind: DEPLOYMENTS.kind };
-      justDeployed.set({ key: applicationKey(application), generation });
+      const { release } = await createRelease(id, { body: file, query: toParameters(edits) });
+      const application = { ...id, kind: DEPLOYMENTS.kind };
+      justDeployed.set({ key: applicationKey(application), release });
       onClose();
       navigate(applicationRoute(application));
     });
@@ -46,14 +56,20 @@ export default function DeployDialog({ file, onClose }: { file: File; onClose: (
       <ErrorNotice error={error} action={`push modules in ${namespace}`} />
       {!isFatalError && (
         <form className="stack" onSubmit={submit} noValidate>
-          {module && !canServe(module) && (
+          {module && !module.canServe && !module.problem && (
             <Notice tone="warn" title="This module cannot serve requests.">
               It has no HTTP handler and does not use sockets. To run it as a Job, use <code>coracle image push</code>{" "}
               followed by <code>kubectl create job</code>.
             </Notice>
           )}
           <div className="deploy">
-            <Fields settings={settings} onChange={setSettings} />
+            <div className="stack">
+              <div className="field-pair">
+                <TextField label="Name" autoFocus {...idField("name")} />
+                <TextField label="Namespace" {...idField("namespace")} />
+              </div>
+              <SettingsFields options={existing?.options} edits={edits} onChange={setEdits} />
+            </div>
             <section className="deploy-module" aria-label="Module details">
               {loading && <Loading />}
               {module && (
@@ -65,8 +81,10 @@ export default function DeployDialog({ file, onClose }: { file: File; onClose: (
               )}
             </section>
           </div>
-          {isValid && !action.pending && <ReplaceNotice settings={settings} />}
-          <ErrorNotice error={action.error} action={`deploy in ${settings.namespace}`} />
+          {existing && (
+            <Notice tone="info">This updates the existing {id.name} application and retains its settings.</Notice>
+          )}
+          <ErrorNotice error={action.error} action={`deploy in ${id.namespace}`} />
           <div className="dialog-actions">
             <Button onPress={onClose}>Cancel</Button>
             <Button variant="primary" type="submit" isDisabled={!isValid} isPending={action.pending}>
@@ -79,52 +97,11 @@ export default function DeployDialog({ file, onClose }: { file: File; onClose: (
   );
 }
 
-function Fields({ settings, onChange }: { settings: Settings; onChange: (settings: Settings) => void }) {
-  const errors = validateSettings(settings);
-  const field = (name: keyof Settings) => ({
-    value: settings[name],
-    onChange: (value: string) => onChange({ ...settings, [name]: value }),
-    validate: () => errors[name],
-  });
-  return (
-    <div className="stack">
-      <div className="field-pair">
-        <TextField label="Name" autoFocus {...field("name")} />
-        <TextField label="Namespace" {...field("namespace")} />
-      </div>
-      <TextField label="Host" placeholder={`${settings.name}.localhost`} {...field("hosts")} />
-      <TextField label="Environment" multiline placeholder="NAME=VALUE, one per line" {...field("environment")} />
-      <details className="deploy-more">
-        <summary>Port, scaling, certificate, arguments</summary>
-        <div className="stack">
-          <div className="field-pair">
-            <TextField label="Port" placeholder="8080" inputMode="numeric" {...field("port")} />
-            <TextField label="Replicas" placeholder="1" inputMode="numeric" {...field("replicas")} />
-          </div>
-          <TextField label="Scale to zero after" placeholder="e.g. 5m (default: never)" {...field("idleTime")} />
-          <Select
-            label="Certificate issuer"
-            showLabel
-            options={ISSUERS}
-            value={settings.issuer}
-            onChange={field("issuer").onChange}
-          />
-          <TextField label="Arguments" multiline placeholder="One per line" {...field("args")} />
-        </div>
-      </details>
-    </div>
-  );
-}
-
-/** Warns that redeploying removes any existing settings that are not in the form. */
-function ReplaceNotice({ settings }: { settings: Settings }) {
-  // Watch the globally selected namespace, so that typing in the form does not start new watches.
-  const { items } = useMetadata(DEPLOYMENTS, { namespace: useNamespace(), labelSelector: MANAGED_BY.join("=") });
-  if (!items.some(({ metadata }) => metadata.name === settings.name && metadata.namespace === settings.namespace))
-    return null;
-  return (
-    <Notice tone="info">
-      This replaces the existing {settings.name} application, including its hosts, environment and other settings.
-    </Notice>
-  );
+/** Describes a module without storing it. An archive is checked only when it is deployed. */
+async function inspect(file: File, namespace: string, name: string, signal: AbortSignal): Promise<Module | undefined> {
+  if (/\.(tar|tar\.gz|tgz)$/i.test(file.name)) return undefined;
+  if ((await file.slice(0, MAGIC.length).text()) !== MAGIC)
+    throw new Error(`${file.name} is not a WebAssembly module.`);
+  const path = `/coracle/v1/namespaces/${encodeURIComponent(namespace)}/modules/${name || "module"}/inspect`;
+  return json<Module>(path, { method: "POST", body: file, signal });
 }

@@ -3,18 +3,24 @@ import "./wasm.css";
 import { Upload } from "lucide-react";
 import { useEffect, useState } from "react";
 import { Button, lazyComponent } from "../components";
+import type { AppId } from "../releases/api";
 import { Store, useStore } from "../store";
 
 const DeployDialog = lazyComponent(() => import("./DeployDialog"));
-const selected = new Store<File | undefined>(undefined);
+const selected = new Store<{ file: File; target?: AppId } | undefined>(undefined);
 
 /** The most recently deployed application. Cleared once its page sends the first test request. */
-export const justDeployed = new Store<{ key: string; generation: number } | undefined>(undefined);
+export const justDeployed = new Store<{ key: string; release: number } | undefined>(undefined);
 
 /** Opens the file picker. */
 export function chooseModule(): void {
-  const input = Object.assign(document.createElement("input"), { type: "file", accept: ".wasm" });
-  input.onchange = () => selected.set(input.files?.[0]);
+  chooseCode(undefined);
+}
+
+/** Opens the file picker to update `target`, or else the application that is named like the file. */
+export function chooseCode(target: AppId | undefined): void {
+  const input = Object.assign(document.createElement("input"), { type: "file", accept: ".wasm,.tar,.tgz,.gz" });
+  input.onchange = () => selected.set(input.files?.[0] && { file: input.files[0], target });
   input.click();
 }
 
@@ -29,7 +35,7 @@ export function DeployButton() {
 
 /** Rendered once, by the shell. */
 export function DropTarget() {
-  const file = useStore(selected);
+  const { file, target } = useStore(selected) ?? {};
   const [isOver, setOver] = useState(false);
   useEffect(() => {
     const abort = new AbortController();
@@ -50,7 +56,7 @@ export function DropTarget() {
     listen("dragover", () => {});
     listen("drop", ({ dataTransfer }) => {
       depth = 0;
-      selected.set(dataTransfer?.files[0]);
+      selected.set(dataTransfer?.files[0] && { file: dataTransfer.files[0] });
     });
     return () => {
       abort.abort();
@@ -66,7 +72,12 @@ export function DropTarget() {
         </div>
       )}
       {file && (
-        <DeployDialog key={`${file.name} ${file.lastModified}`} file={file} onClose={() => selected.set(undefined)} />
+        <DeployDialog
+          key={`${file.name} ${file.lastModified}`}
+          file={file}
+          target={target}
+          onClose={() => selected.set(undefined)}
+        />
       )}
     </>
   );

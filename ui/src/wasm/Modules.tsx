@@ -5,7 +5,7 @@ import { BYTES, COUNT, formatValue, SECONDS } from "../charts/units";
 import { Card, ErrorNotice } from "../components";
 import type { Pod } from "../diagnosis/objects";
 import { Capabilities } from "./Capabilities";
-import { describeModule, isHttpHandler, mergeContainers, type RunningContainer } from "./module";
+import { describeModule, mergeContainers, type RunningContainer } from "./module";
 
 /** Polling interval while the page is visible. Module statistics cannot be watched. */
 const REFRESH_MS = 2000;
@@ -42,10 +42,10 @@ function ModuleCard({ container, scope }: { container: RunningContainer; scope?:
     [
       "Instances",
       COUNT.format(instances),
-      scope ? `active in ${scope}` : isHttpHandler(module) ? "active, created on demand" : "active",
+      scope ? `active in ${scope}` : module.httpHandler ? "active, created on demand" : "active",
     ],
     ["Cold starts", COUNT.format(coldStarts), "new instances"],
-    ["Warm starts", COUNT.format(warmStarts), isHttpHandler(module) ? "reused instances" : "HTTP components only"],
+    ["Warm starts", COUNT.format(warmStarts), module.httpHandler ? "reused instances" : "HTTP components only"],
     ["Memory", BYTES.format(memoryBytes), `peak ${BYTES.format(memoryPeakBytes)}${scope ? " per pod" : ""}`],
     [
       compilation?.cached ? "Loaded in" : "Compiled in",

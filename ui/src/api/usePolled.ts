@@ -1,6 +1,6 @@
 /** Polls an endpoint that cannot be watched. */
 import { useEffect, useState } from "react";
-import { type ApiError, json, toApiError } from "../api/client";
+import { type ApiError, json, toApiError } from "./client";
 
 const REFRESH_MS = 5000;
 /** A server that takes longer is reported as not responding. Without a quorum, a response takes several seconds. */
@@ -12,10 +12,12 @@ export interface Polled<T> {
   error?: ApiError;
 }
 
-/** Requests `path` repeatedly while the tab is visible. Stops after a 403 or 404. */
-export function usePolled<T>(path: string): Polled<T> {
+/** Requests `path` repeatedly while the tab is visible, and when `version` changes. Stops after a 403 or 404. */
+export function usePolled<T>(path: string | undefined, version?: string, intervalMs = REFRESH_MS): Polled<T> {
   const [state, setState] = useState<Polled<T>>({});
+  // biome-ignore lint/correctness/useExhaustiveDependencies: a new version restarts polling
   useEffect(() => {
+    if (!path) return setState({});
     const abort = new AbortController();
     let timer: ReturnType<typeof setTimeout>;
     const poll = async (isFirst: boolean) => {
@@ -28,13 +30,13 @@ export function usePolled<T>(path: string): Polled<T> {
         if (error.code === 403 || error.code === 404) return setState({ error });
         setState(({ value }) => ({ value, error }));
       }
-      if (!abort.signal.aborted) timer = setTimeout(poll, REFRESH_MS, false);
+      if (!abort.signal.aborted) timer = setTimeout(poll, intervalMs, false);
     };
     void poll(true);
     return () => {
       abort.abort();
       clearTimeout(timer);
     };
-  }, [path]);
+  }, [path, version, intervalMs]);
   return state;
 }

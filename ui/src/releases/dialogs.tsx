@@ -1,0 +1,144 @@
+/** Dialogs that change an application through the applications API. */
+import { useState } from "react";
+import { useLocation } from "wouter";
+import { type ActionProps, ConfirmDialog } from "../actions/ConfirmDialog";
+import { json, request } from "../api/client";
+import { useAsync } from "../api/hooks";
+import { Checkbox, ErrorNotice, Loading, Notice, Select, TextField } from "../components";
+import { justDeployed } from "../wasm/DropTarget";
+import { type App, type AppId, appPath, createRelease, type Release } from "./api";
+import { SettingsFields } from "./SettingsFields";
+import { NO_EDITS, toParameters } from "./settings";
+
+interface Props<T = App> {
+  app: T;
+  onClose: () => void;
+}
+
+const started = ({ name, release }: App) => `Deploying release ${release} of ${name}.`;
+
+/** Edits options, variables and hosts. */
+export function SettingsDialog({ app, onClose }: Props) {
+  const [edits, setEdits] = useState(NO_EDITS);
+  const query = toParameters(edits);
+  const run = () => createRelease(app, { query }).then(started);
+  return (
+    <ConfirmDialog
+      verb="Update"
+      name={app.name}
+      wide
+      isDisabled={Object.keys(query).length === 0}
+      run={run}
+      onClose={onClose}
+    >
+      <SettingsFields options={app.options} edits={edits} onChange={setEdits} isExpanded />
+    </ConfirmDialog>
+  );
+}
+
+/** Sets a secret and removes others. */
+export function SecretsDialog({ app, onClose }: Props) {
+  const [name, setName] = useState("");
+  const [value, setValue] = useState("");
+  const [removed, setRemoved] = useState<string[]>([]);
+  const body = { ...Object.fromEntries(removed.map((key) => [key, null])), ...(name && { [name.trim()]: value }) };
+  const isComplete = name || value ? name && value : removed.length > 0;
+  const run = () => createRelease(app, { body }, "/secrets").then(started);
+  return (
+    <ConfirmDialog verb="Update" name={`secrets of ${app.name}`} isDisabled={!isComplete} run={run} onClose={onClose}>
+      <TextField label="Name" autoFocus value={name} onChange={setName} description="Adds or replaces this variable." />
+      <TextField
+        label="Value"
+        multiline
+        autoComplete="off"
+        spellCheck="false"
+        value={value}
+        onChange={setValue}
+        description="The value is not shown again."
+      />
+      {app.secretNames?.map((key) => (
+        <Checkbox
+          key={key}
+          isSelected={removed.includes(key)}
+          onChange={(isSelected) => setRemoved(isSelected ? [...removed, key] : removed.filter((it) => it !== key))}
+        >
+          Remove {key}
+        </Checkbox>
+      ))}
+    </ConfirmDialog>
+  );
+}
+
+/** Rolls back to a release that has served: `release`, or by default the previous one. */
+export function RollbackReleaseDialog({ app, release, onClose }: Props<AppId> & { release?: number }) {
+  const path = `${appPath(app)}/releases`;
+  const { value, error, loading } = useAsync(path, (signal) => json<{ items: Release[] }>(path, { signal }));
+  const earlier = value?.items.filter(({ state }) => state === "Retired") ?? [];
+  const [selected, setSelected] = useState(release);
+  const target = earlier.find(({ number }) => number === (selected ?? number));
+  const run = () =>
+    createRelease(app, { method: "POST", query: { release: target?.number } }, "/rollback").then(started);
+  return (
+    <ConfirmDialog verb="Roll back" name={app.name} isDisabled={!target} run={run} onClose={onClose}>
+      <ErrorNotice error={error} action="list releases" />
+      {loading && <Loading />}
+      {value && !target && <p>No earlier release to roll back to.</p>}
+      {target && (
+        <>
+          <Select
+            label="To release"
+            showLabel
+            value={String(target.number)}
+            onChange={(number) => setSelected(Number(number))}
+            options={earlier.map(({ number, description }) => ({
+              id: String(number),
+              label: `${number} · ${description}`,
+            }))}
+          />
+          <p>This restores the release's code and settings. Data and database migrations are not rolled back.</p>
+        </>
+      )}
+    </ConfirmDialog>
+  );
+}
+
+/** The rollback action of a managed Deployment. */
+export function RollbackAppDialog({ object, onClose }: ActionProps) {
+  return <RollbackReleaseDialog app={object.metadata} onClose={onClose} />;
+}
+
+/** The scale action of a managed Deployment. */
+export function ScaleAppDialog({ object: { metadata }, onClose }: ActionProps) {
+  const path = appPath(metadata);
+  const { value: app, error } = useAsync(path, (signal) => json<App>(path, { signal }));
+  const [input, setInput] = useState<string>();
+  const replicas = input ?? String(app?.replicas ?? "");
+  const run = () => createRelease(metadata, { query: { replicas } }).then(started);
+  return (
+    <ConfirmDialog verb="Scale" name={metadata.name} isDisabled={!replicas} run={run} onClose={onClose}>
+      <TextField label="Replicas" type="number" autoFocus value={replicas} onChange={setInput} />
+      {app?.options.scaleToZero && <Notice tone="warn">A fixed number of replicas disables scale to zero.</Notice>}
+      <ErrorNotice error={error} />
+    </ConfirmDialog>
+  );
+}
+
+/** The delete action of a managed Deployment. */
+export function DeleteAppDialog({ object: { metadata }, onClose }: ActionProps) {
+  const [, navigate] = useLocation();
+  const [deleteData, setDeleteData] = useState(false);
+  const run = async () => {
+    await request(appPath(metadata), { method: "DELETE", query: { deleteData: deleteData || undefined } });
+    justDeployed.set(undefined);
+    navigate("/");
+    return `${metadata.name} is being deleted.`;
+  };
+  return (
+    <ConfirmDialog verb="Delete" name={metadata.name} danger run={run} onClose={onClose}>
+      <p>The application will be permanently deleted, along with its releases, pods and routes.</p>
+      <Checkbox isSelected={deleteData} onChange={setDeleteData}>
+        Also delete its volume and key-value data
+      </Checkbox>
+    </ConfirmDialog>
+  );
+}
