@@ -4,6 +4,7 @@
 //! - [`Destination`] and [`Location`] store archives in a directory or an S3 bucket, encrypted to [`Recipient`]s.
 //! - [`Archive`] verifies or restores one.
 //! - [`schedule`] names scheduled backups and decides which ones to delete.
+//! - [`volumes`] stores the backups of volumes in the same destinations.
 //!
 //! Archives are streamed, so memory use does not depend on their size. All I/O blocks: call it from
 //! `spawn_blocking`, inside a Tokio runtime.
@@ -34,6 +35,7 @@ mod s3;
 pub mod schedule;
 #[cfg(test)]
 mod tests;
+pub mod volumes;
 
 pub use archive::{Archive, Summary};
 pub use contents::{Contents, EXTERNAL_KEYS_DIR, KeyFiles, link_external_key};

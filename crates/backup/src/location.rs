@@ -9,10 +9,14 @@ use std::path::{Path, PathBuf};
 use std::str::FromStr;
 
 use age::stream::StreamWriter;
+use bytes::Bytes;
 use coracle_util::durable::{self, parent};
+use futures::StreamExt as _;
+use futures::stream::BoxStream;
 use jiff::Timestamp;
 use rustix::fs::{FlockOperation, flock};
 use tempfile::NamedTempFile;
+use tokio_util::io::ReaderStream;
 
 use crate::Error;
 use crate::encryption::{self, Recipient};
@@ -102,22 +106,32 @@ impl Location {
         opened.map_err(Error::io("open", self))
     }
 
+    /// Reads the archive at this location without blocking.
+    ///
+    /// # Errors
+    /// If it does not exist or cannot be read.
+    pub async fn stream(&self) -> Result<BoxStream<'static, io::Result<Bytes>>, Error> {
+        let opened = match self {
+            Self::Local(path) => tokio::fs::File::open(path)
+                .await
+                .map(|file| ReaderStream::with_capacity(file, BUFFER_BYTES).boxed()),
+            Self::S3(path) => path.stream().await,
+        };
+        opened.map_err(Error::io("open", self))
+    }
+
     /// Lists the archives in this directory, oldest first. A directory that does not exist is empty.
     ///
     /// # Errors
     /// If the directory cannot be read.
     pub fn list(&self) -> Result<Vec<StoredArchive>, Error> {
-        let listed = match self {
-            Self::Local(dir) => list_dir(dir),
-            Self::S3(prefix) => prefix.list(),
-        };
-        let mut archives = listed.map_err(Error::io("list", self))?;
+        let mut archives = self.files()?;
         archives.retain(|file| file.name.ends_with(EXTENSION) || file.name.ends_with(ENCRYPTED_EXTENSION));
         archives.sort_by(|a, b| (a.modified, &a.name).cmp(&(b.modified, &b.name)));
         Ok(archives)
     }
 
-    /// Deletes the archive at this location.
+    /// Deletes the archive at this location, if it exists.
     ///
     /// # Errors
     /// If it cannot be deleted.
@@ -126,7 +140,43 @@ impl Location {
             Self::Local(path) => fs::remove_file(path),
             Self::S3(path) => path.remove(),
         };
-        removed.map_err(Error::io("delete", self))
+        match removed {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
+            removed => removed.map_err(Error::io("delete", self)),
+        }
+    }
+
+    /// Lists this directory, in no particular order.
+    pub(crate) fn files(&self) -> Result<Vec<StoredArchive>, Error> {
+        let listed = match self {
+            Self::Local(dir) => list_dir(dir),
+            Self::S3(prefix) => prefix.list(),
+        };
+        listed.map_err(Error::io("list", self))
+    }
+
+    /// The names of this directory's subdirectories.
+    pub(crate) fn directories(&self) -> Result<Vec<String>, Error> {
+        match self {
+            Self::Local(dir) => Ok(self
+                .files()?
+                .into_iter()
+                .map(|file| file.name)
+                .filter(|name| dir.join(name).is_dir())
+                .collect()),
+            Self::S3(prefix) => prefix.directories().map_err(Error::io("list", self)),
+        }
+    }
+
+    /// Fails if this is a local directory with less than `needed` bytes of free space.
+    pub(crate) fn check_free_space(&self, needed: u64) -> Result<(), Error> {
+        let Self::Local(dir) = self else { return Ok(()) };
+        let disk = rustix::fs::statvfs(dir).map_err(Error::io("write to", self))?;
+        let available = disk.f_bavail.saturating_mul(disk.f_frsize);
+        if available < needed {
+            return Err(Error::NoSpace { dir: dir.clone(), needed, available });
+        }
+        Ok(())
     }
 }
 
@@ -181,10 +231,16 @@ impl Destination {
     #[must_use]
     pub fn join(&self, stem: &str) -> Self {
         let extension = if self.recipients.is_empty() { EXTENSION } else { ENCRYPTED_EXTENSION };
-        Self {
-            location: self.location.join(&format!("{stem}{extension}")),
-            recipients: self.recipients.clone(),
-        }
+        self.at(self.location.join(&format!("{stem}{extension}")))
+    }
+
+    /// The destination of a file below this directory.
+    pub(crate) fn at(&self, location: Location) -> Self {
+        Self { location, recipients: self.recipients.clone() }
+    }
+
+    pub(crate) fn is_encrypted(&self) -> bool {
+        !self.recipients.is_empty()
     }
 
     /// Starts writing an archive of about `bytes`. A local file gets mode 0600.
@@ -284,14 +340,10 @@ impl PartialFile {
             remove_abandoned(dir)?;
             let file = tempfile::Builder::new().prefix(PARTIAL_PREFIX).tempfile_in(dir)?;
             flock(&file, FlockOperation::LockExclusive)?;
-            let disk = rustix::fs::statvfs(dir)?;
-            io::Result::Ok((file, disk.f_bavail.saturating_mul(disk.f_frsize)))
+            io::Result::Ok(file)
         };
-        let (file, available) = prepare().map_err(Error::io("write to", dir.display()))?;
-        let needed = bytes.saturating_add(bytes.max(RESERVE_BYTES));
-        if available < needed {
-            return Err(Error::NoSpace { dir: dir.to_owned(), needed, available });
-        }
+        let file = prepare().map_err(Error::io("write to", dir.display()))?;
+        Location::Local(dir.to_owned()).check_free_space(bytes.saturating_add(bytes.max(RESERVE_BYTES)))?;
         Ok(Self { file, path: path.to_owned(), unsynced_bytes: 0 })
     }
 

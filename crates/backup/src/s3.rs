@@ -5,8 +5,10 @@ use std::io::{self, Read};
 use std::time::Duration;
 
 use async_trait::async_trait;
+use bytes::Bytes;
 use coracle_uplink::Dialer;
 use futures::TryStreamExt as _;
+use futures::stream::BoxStream;
 use http_body_util::BodyExt as _;
 use jiff::Timestamp;
 use object_store::aws::{AmazonS3, AmazonS3Builder};
@@ -57,6 +59,17 @@ impl S3Path {
         let object = block_on(bucket.get(&self.path))?;
         let size = object.meta.size;
         Ok((Box::new(SyncIoBridge::new(StreamReader::new(object.into_stream().map_err(to_io)))), size))
+    }
+
+    pub(crate) async fn stream(&self) -> io::Result<BoxStream<'static, io::Result<Bytes>>> {
+        let bucket = self.bucket()?;
+        let object = bucket.get(&self.path).await.map_err(to_io)?;
+        Ok(Box::pin(object.into_stream().map_err(to_io)))
+    }
+
+    pub(crate) fn directories(&self) -> io::Result<Vec<String>> {
+        let prefixes = block_on(self.bucket()?.list_with_delimiter(Some(&self.path)))?.common_prefixes;
+        Ok(prefixes.iter().filter_map(Path::filename).map(str::to_owned).collect())
     }
 
     pub(crate) fn list(&self) -> io::Result<Vec<StoredArchive>> {
