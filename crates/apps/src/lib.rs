@@ -17,6 +17,7 @@
 
 #![cfg_attr(test, allow(clippy::unwrap_used))]
 
+mod backups;
 mod caller;
 mod deploy;
 mod hosts;
@@ -35,6 +36,7 @@ mod volume;
 mod urls;
 mod wait;
 
+pub use backups::{Backup, BackupList, VolumeBackups};
 pub use caller::{ApiServer, Handler};
 pub use objects::{AppId, NAME_LABEL};
 pub use options::{Issuer, Options};

@@ -14,6 +14,7 @@ use http_body_util::{BodyExt as _, Limited};
 use k8s_openapi::api::apps::v1::Deployment;
 use serde_json::{Value, json};
 
+use crate::backups::{BackupList, authorized_claim};
 use crate::caller::{ApiServer, Caller};
 use crate::deploy::{DeployRequest, deploy};
 use crate::logs::{self, LogRequest};
@@ -136,6 +137,10 @@ impl Service {
                 Ok(ok(&self.sql.revert(caller, &AppId::new(namespace, name)?, query).await?))
             }
             (_, [_, "apps", _, "sql"] | [_, "apps", _, "sql", "revert"]) => Err(Status::method_unknown()),
+            (method, [namespace, "apps", name, "backups", rest @ ..]) => {
+                query.finish()?;
+                self.route_backups(caller, &AppId::new(namespace, name)?, method, rest).await
+            }
             ("POST", [namespace, "modules", name, "inspect"]) => {
                 query.finish()?;
                 let module = self.uploads.receive(caller, &AppId::new(namespace, name)?, body).await?;
@@ -163,6 +168,32 @@ impl Service {
         let timeout = wait_parameters(caller, id, query).await?;
         let snapshot = manage::roll_back(caller, id, self.read(caller, id).await?, revision).await?;
         Ok(ok(&json!(wait::finish(caller, id, snapshot, timeout).await?)))
+    }
+
+    async fn route_backups(
+        &self,
+        caller: &Caller<'_>,
+        id: &AppId,
+        method: &str,
+        path: &[&str],
+    ) -> Result<Response<Body>, Status> {
+        let (namespace, claim) = (&id.namespace, &authorized_claim(caller, id).await?);
+        match (method, path) {
+            ("GET", []) => {
+                let items = self.backups.list(namespace, claim).await?;
+                Ok(ok(&json!(BackupList { items })))
+            }
+            ("POST", []) => {
+                let backup = self.backups.create(namespace, claim).await?;
+                Ok(encode(StatusCode::CREATED, &json!(backup)))
+            }
+            ("GET", [name]) => {
+                let archive = self.backups.open(namespace, claim, name).await?;
+                Ok(respond(StatusCode::OK, "application/octet-stream", archive))
+            }
+            (_, [] | [_]) => Err(Status::method_unknown()),
+            _ => Err(Status::no_such_path()),
+        }
     }
 
     async fn read(&self, caller: &Caller<'_>, id: &AppId) -> Result<Snapshot, Status> {

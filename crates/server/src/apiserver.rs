@@ -12,7 +12,7 @@ use coracle_controllers::TokenSigner;
 use coracle_pki::{CertRequest, Rotation, Usage, tls};
 use coracle_uplink::Hub;
 
-use crate::backup::{BackupApi, BackupSource};
+use crate::backup::{BackupApi, BackupSource, VolumeBackupApi, VolumeBackupService};
 use crate::ca_rotation::CaRotationApi;
 use crate::config::ServerConfig;
 use crate::console::Console;
@@ -36,6 +36,7 @@ pub(crate) struct ApiServerParts {
     pub(crate) key_values: Arc<KeyValueApi>,
     pub(crate) registry: coracle_registry::Service,
     pub(crate) status: Arc<ServerStatus>,
+    pub(crate) volume_backups: Arc<VolumeBackupService>,
     /// `None` unless Secrets are encrypted with the keys that Coracle generated.
     pub(crate) encryption: Option<KeyManager>,
 }
@@ -65,6 +66,9 @@ pub(crate) async fn build_api_server(
     }
     let key_values = Arc::new(KeyValueApi::new(store.kv(), config.key_value_quota_bytes));
     api.mounts.push(key_values.clone());
+    let volume_backups = Arc::new(VolumeBackupService::new(config)?);
+    let volume_backup_api = Arc::new(VolumeBackupApi::new(volume_backups.clone(), &api.kubelets));
+    api.mounts.push(volume_backup_api);
     let status = ServerStatus::install(config, store, membership, &mut api);
     let console = Console::install(&config.console, &mut api, store.kv())?;
     let token_signer = legacy_token_signer(api.token_signer.clone());
@@ -91,6 +95,7 @@ pub(crate) async fn build_api_server(
         key_values,
         registry,
         status,
+        volume_backups,
         encryption,
     })
 }

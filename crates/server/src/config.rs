@@ -57,7 +57,7 @@ pub struct ServerConfig {
     pub load_balancer_range: Option<Ipv4Net>,
     /// ACME settings for Ingress and Gateway certificates.
     pub acme: Option<AcmeConfig>,
-    /// Scheduled backups; `None` disables them.
+    /// With `None`, nothing is scheduled, and manual backups of volumes are stored in the data directory.
     pub backups: Option<BackupSchedule>,
     /// Test controls; set only for an ephemeral cluster.
     pub test_controls: Option<TestControls>,
@@ -68,6 +68,11 @@ pub struct ServerConfig {
 }
 
 impl ServerConfig {
+    /// The backup settings, if backups are scheduled.
+    pub(crate) fn backup_schedule(&self) -> Option<&BackupSchedule> {
+        self.backups.as_ref().filter(|schedule| !schedule.interval.is_zero())
+    }
+
     /// The snapshot to restore. `None` for a joining server, which replicates the state from its peers.
     pub(crate) fn origin(&self) -> Option<&Snapshot> {
         self.test_controls.as_ref()?.origin.as_deref().filter(|_| !matches!(self.peering, Peering::Join(..)))
@@ -90,7 +95,7 @@ impl ServerConfig {
 /// When and where a server stores backups.
 #[derive(Debug, Clone)]
 pub struct BackupSchedule {
-    /// The time between backups.
+    /// The time between scheduled backups; zero disables them.
     pub interval: Duration,
     /// The number of this server's scheduled backups to retain.
     pub retention: NonZeroUsize,

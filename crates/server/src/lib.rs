@@ -50,5 +50,8 @@ pub use server::Server;
 use coracle_metrics::{Definition, MetricSet as _};
 
 /// The metrics that this crate defines.
-pub const METRICS: &[&[Definition]] =
-    &[backup::BackupMetrics::DEFINITIONS, status::UplinkMetrics::DEFINITIONS];
+pub const METRICS: &[&[Definition]] = &[
+    backup::BackupMetrics::DEFINITIONS,
+    backup::VolumeBackupMetrics::DEFINITIONS,
+    status::UplinkMetrics::DEFINITIONS,
+];

@@ -24,7 +24,7 @@ use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
 use crate::apiserver::{ApiServerParts, build_api_server};
-use crate::backup::{self, BackupScheduler, BackupSource};
+use crate::backup::{self, BackupScheduler, BackupSource, VolumeScheduler};
 use crate::ca_rotation::{self, CaState};
 use crate::client_metrics::ServerClientMetrics;
 use crate::config::{ServerConfig, reachable};
@@ -103,6 +103,7 @@ impl Server {
             key_values,
             registry,
             status,
+            volume_backups,
             encryption,
         } = match build_api_server(&config, &store, &mut membership, has_peers).await {
             Ok(parts) => parts,
@@ -189,8 +190,10 @@ impl Server {
                 "failed to remove retired CAs for extension servers"
             );
         }
+        let client = server.client(admin(), server.client_options("backup"));
+        let volumes = VolumeScheduler::new(volume_backups, client.clone(), &config);
+        server.tasks.spawn("volume backups", volumes.run(server.informers.clone(), server.stop.clone()));
         if let Some((schedule, log)) = config.backups.clone().zip(status.backups.clone()) {
-            let client = server.client(admin(), server.client_options("backup"));
             let source = BackupSource::new(&config, &server.store, registry);
             let scheduler = BackupScheduler::new(schedule, source, log, client);
             server.tasks.spawn("backup scheduler", scheduler.run(server.stop.clone()));

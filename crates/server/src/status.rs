@@ -77,7 +77,7 @@ impl ServerStatus {
             store: store.clone(),
             hub: api.kubelets.hub.clone(),
             certificates,
-            backups: config.backups.as_ref().map(BackupLog::new),
+            backups: config.backup_schedule().map(BackupLog::new),
             peer_client: coracle_http_client::Client::direct((*api.kubelets.tls).clone()),
         });
         for path in [OWN_PATH, ALL_PATH] {

@@ -41,6 +41,9 @@ pub enum BackupCommand {
         /// Directory or `s3://BUCKET/PATH` to list [default: `backups` in the data directory].
         #[arg(long, value_name = "LOCATION")]
         destination: Option<String>,
+        /// List the backups of volumes instead of the cluster.
+        #[arg(long)]
+        volumes: bool,
     },
     /// Check that an archive is complete and intact, and describe its contents.
     Verify(ReadArchiveArgs),
@@ -83,7 +86,7 @@ pub struct BackupScheduleArgs {
     #[arg(long, default_value = "12h", value_name = "DURATION", value_parser = parse_interval)]
     #[arg(help_heading = "Backups")]
     pub backup_interval: Duration,
-    /// Number of scheduled backups of this server to retain.
+    /// Number of scheduled backups that this server retains of the cluster, and of each volume.
     #[arg(long, default_value = "5", value_name = "N", help_heading = "Backups")]
     pub backup_retention: NonZeroUsize,
     /// Directory or `s3://BUCKET/PATH` for scheduled backups [default: `backups` in the data directory].

@@ -5,6 +5,7 @@ use std::path::Path;
 
 use anyhow::{Context as _, Result, bail};
 use coracle_backup::schedule::manual_name;
+use coracle_backup::volumes::ClaimId;
 use coracle_backup::{
     Archive, Destination, EXTERNAL_KEYS_DIR, Identities, Location, RestoreOptions, Summary,
 };
@@ -39,8 +40,8 @@ pub(super) async fn run(arguments: BackupArgs) -> Result<()> {
             };
             create(data_dir, &destination).await.context("failed to create a backup")
         }
-        BackupCommand::List { destination } => {
-            block_in_place(|| list(&backup_location(destination.as_deref(), data_dir)?))
+        BackupCommand::List { destination, volumes } => {
+            block_in_place(|| list(&backup_location(destination.as_deref(), data_dir)?, volumes))
         }
         BackupCommand::Verify(archive) => block_in_place(|| verify(&archive)),
         BackupCommand::Restore(arguments) => block_in_place(|| restore(data_dir, &arguments)),
@@ -56,7 +57,8 @@ async fn create(data_dir: &Path, destination: &Destination) -> Result<()> {
         false => copy_stopped(data_dir, destination).await?,
     };
     warn_if_incomplete(&summary);
-    terminal::note("the archive does not include volumes; back those up with `coracle volume save`");
+    terminal::note("the archive does not include volumes");
+    terminal::hint("back up volumes with `coracle app backup create` or `coracle volume save`");
     println!("{}", destination.location());
     Ok(())
 }
@@ -129,16 +131,25 @@ impl<R: Read, W: Write> Read for Tee<R, W> {
     }
 }
 
-fn list(location: &Location) -> Result<()> {
-    let archives = location.list()?;
+fn list(location: &Location, volumes: bool) -> Result<()> {
+    let mut archives = Vec::new();
+    if volumes {
+        for claim in ClaimId::all_in(location)? {
+            let (directory, backups) = (claim.directory_in(location), claim.backups_in(location)?);
+            archives.extend(backups.iter().map(|it| (it.time, it.bytes, directory.join(&it.name))));
+        }
+        archives.sort_by_key(|(time, ..)| *time);
+    } else {
+        archives.extend(location.list()?.iter().map(|it| (it.modified, it.bytes, location.join(&it.name))));
+    }
     if archives.is_empty() {
         terminal::note(format!("no backups found in {location}"));
         return Ok(());
     }
     println!("{:<21} {:>11}  ARCHIVE", "CREATED", "SIZE");
-    for archive in archives {
-        let (created, size) = (format!("{:.0}", archive.modified), HumanBytes(archive.bytes).to_string());
-        println!("{created:<21} {size:>11}  {}", location.join(&archive.name));
+    for (time, bytes, archive) in archives {
+        let (created, size) = (format!("{time:.0}"), HumanBytes(bytes).to_string());
+        println!("{created:<21} {size:>11}  {archive}");
     }
     Ok(())
 }
@@ -174,6 +185,8 @@ fn restore(data_dir: &Path, arguments: &RestoreArgs) -> Result<()> {
         None => println!("restored keys and images to {}", data_dir.display()),
     }
     terminal::hint("start the server at one of the cluster's previous addresses, without --join");
+    terminal::note("the archive does not include volumes, and pods whose volume is lost do not start");
+    terminal::hint("restore lost volumes with `coracle app restore` or `coracle volume restore`");
     // Each file is named after its flag.
     for key in std::fs::read_dir(dir.path().join(EXTERNAL_KEYS_DIR)).into_iter().flatten().flatten() {
         terminal::hint(format!(

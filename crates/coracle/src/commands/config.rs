@@ -40,16 +40,14 @@ impl DatastoreArgs {
 }
 
 impl BackupScheduleArgs {
-    /// Builds the backup schedule of the server in `data_dir`; `None` if scheduled backups are disabled.
+    /// Builds the backup schedule of the server in `data_dir`.
     ///
     /// # Errors
     /// If the destination or a recipient is invalid.
-    pub(crate) fn config(&self, data_dir: &Path) -> Result<Option<BackupSchedule>> {
+    pub(crate) fn config(&self, data_dir: &Path) -> Result<BackupSchedule> {
         let location = backup_location(self.backup_destination.as_deref(), data_dir)?;
         let destination = backup_destination(location, &self.backup_recipient, "--backup-recipient")?;
-        let schedule =
-            BackupSchedule { interval: self.backup_interval, retention: self.backup_retention, destination };
-        Ok(Some(schedule).filter(|schedule| !schedule.interval.is_zero()))
+        Ok(BackupSchedule { interval: self.backup_interval, retention: self.backup_retention, destination })
     }
 }
 

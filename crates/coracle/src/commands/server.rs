@@ -28,9 +28,10 @@ pub(super) async fn run(arguments: cli::Server, controllers: bool, launch: Launc
             .hint("pass the flag to `coracle controller-manager`")
     );
     let peering = peering_mode(&arguments)?;
-    // New backups would displace those from before the incident.
-    let backups = arguments.backups.config(&arguments.dir.data_dir)?.filter(|_| !arguments.safe_mode);
+    let mut backups = arguments.backups.config(&arguments.dir.data_dir)?;
     if arguments.safe_mode {
+        // New backups would displace those from before the incident.
+        backups.interval = std::time::Duration::ZERO;
         terminal::warning("safe mode: controllers, the scheduler and scheduled backups do not run");
     }
     let has_console = check_console(&arguments.console);
@@ -56,7 +57,7 @@ pub(super) async fn run(arguments: cli::Server, controllers: bool, launch: Launc
         console: arguments.console.into(),
         load_balancer_range: arguments.controllers.load_balancer_range,
         acme: arguments.acme.config()?,
-        backups,
+        backups: Some(backups),
         overrides: arguments.emulation.overrides(),
         metrics: Default::default(),
     };

@@ -101,6 +101,33 @@ async fn backs_up_a_killed_server_without_quorum_and_without_modifying_it() {
     assert!(machines.failure("server-2", &restore(&format!("{archive} --force"))).contains("in use"));
 }
 
+#[tokio::test]
+async fn every_server_serves_scheduled_and_manual_volume_backups() {
+    let Some(mut machines) = Machines::new() else { return };
+    machines.start_server("server-1", "--backup-interval 2s");
+    let token = machines.run("server-1", "coracle token create");
+    machines.start_server(
+        "server-2",
+        &format!("--join https://192.0.2.1:6443 --token {token} --backup-interval 0s"),
+    );
+    let join = machines.agent_join_flags();
+    machines.start_agent("agent-1", &join);
+    machines.run("server-1", &format!("coracle run {HELLO} --name web --volume 1Mi"));
+    let annotate = Steps::read("volume-backups.md", "Scheduled backups").next();
+    machines.run("server-1", &annotate.replace("pvc data", "--overwrite pvc web-data"));
+    machines.retry("server-1", "kubectl get pvc web-data -o yaml | grep last-backup").await;
+    machines.run("server-1", "coracle backup list --volumes | grep web-data");
+
+    let mut steps = Steps::read("volume-backups.md", "Back up an application");
+    let (create, list, download) = (steps.next(), steps.next(), steps.next());
+    let name = machines.run("server-2", &create);
+    machines.kill("agent-1");
+    machines.retry("server-1", &format!("{list} | grep {name}")).await;
+    machines.retry("server-2", &format!("{list} | grep scheduled-server-1")).await;
+    machines.run("server-1", &format!("{download} {name} && tar tzf web.tar.gz"));
+    machines.retry("server-1", "kubectl events --for pvc/web-data | grep BackupFailed").await;
+}
+
 /// A running SeaweedFS server.
 struct SeaweedFs {
     _process: Process,

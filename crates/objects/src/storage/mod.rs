@@ -27,6 +27,10 @@ pub const PROVISIONED_BY: &str = "pv.kubernetes.io/provisioned-by";
 pub const PROVISIONER: &str = "volume.kubernetes.io/storage-provisioner";
 /// The beta key of the same annotation, which some provisioners still read.
 pub const PROVISIONER_BETA: &str = "volume.beta.kubernetes.io/storage-provisioner";
+/// On a claim: `"true"` includes its volume in scheduled backups.
+pub const BACKUP_ENABLED: &str = "backup.coracle.dev/enabled";
+/// On a claim: when its last successful backup began, in RFC 3339 format.
+pub const LAST_BACKUP: &str = "backup.coracle.dev/last-backup";
 /// Marks the default StorageClass.
 pub const DEFAULT_CLASS: &str = "storageclass.kubernetes.io/is-default-class";
 

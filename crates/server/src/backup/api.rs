@@ -26,7 +26,7 @@ pub const SIZE_HEADER: &str = "coracle-backup-size";
 pub const QUORUM_HEADER: &str = "coracle-backup-quorum";
 
 /// The API group and resource that represent a backup in RBAC rules.
-const RESOURCE: (&str, &str) = ("backup.coracle.dev", "backups");
+pub(super) const RESOURCE: (&str, &str) = ("backup.coracle.dev", "backups");
 /// Maximum number of concurrent downloads, each of which occupies two threads. Further requests get 429.
 const DOWNLOADS_MAX: usize = 2;
 const BUFFER_BYTES: usize = 256 << 10;

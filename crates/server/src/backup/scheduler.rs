@@ -21,9 +21,9 @@ use super::status::BackupLog;
 use crate::config::BackupSchedule;
 
 /// The delay after startup. It prevents a server that restarts in a loop from spending its time on backups.
-const START_DELAY: Duration = Duration::from_secs(60);
+pub(super) const START_DELAY: Duration = Duration::from_secs(60);
 /// The delay after a failed backup.
-const RETRY_DELAY: Duration = Duration::from_secs(600);
+pub(super) const RETRY_DELAY: Duration = Duration::from_secs(600);
 /// The namespace whose UID identifies the cluster, and that Events refer to.
 const NAMESPACE: &str = "kube-system";
 /// The length of the cluster's ID in archive names.
@@ -112,9 +112,7 @@ impl BackupScheduler {
     }
 
     async fn series(&self) -> Result<Series> {
-        let namespace = self.namespaces.get(NAMESPACE).await.context("failed to read the cluster's ID")?;
-        let cluster: String =
-            namespace.metadata.uid.unwrap_or_default().chars().take(CLUSTER_ID_CHARS).collect();
+        let cluster = cluster_id(&self.namespaces).await.context("failed to read the cluster's ID")?;
         Ok(Series::new(&cluster, &self.source.server))
     }
 
@@ -127,6 +125,12 @@ impl BackupScheduler {
         };
         self.events.event(&namespace, kind, reason, &format!("Server {} {message}", self.source.server));
     }
+}
+
+/// Identifies the cluster in a shared destination. A restored cluster has the same ID.
+pub(super) async fn cluster_id(namespaces: &Api<Namespace>) -> kube::Result<String> {
+    let uid = namespaces.get(NAMESPACE).await?.metadata.uid.unwrap_or_default();
+    Ok(uid.chars().take(CLUSTER_ID_CHARS).collect())
 }
 
 /// Writes an archive and deletes expired ones. Returns it with the number of blobs that it lacks.

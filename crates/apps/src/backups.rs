@@ -1,0 +1,63 @@
+//! Lists, creates and downloads the backups of an application's volume. The server stores them.
+
+use axum::body::Body;
+use coracle_api::status::Status;
+use futures::future::BoxFuture;
+use jiff::Timestamp;
+use serde::{Deserialize, Serialize};
+
+use crate::caller::Caller;
+use crate::manage;
+use crate::objects::AppId;
+
+/// A backup of a volume: the kubelet's `.tar.gz` archive, which may be encrypted with age.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub struct Backup {
+    /// Identifies the backup among those of its claim, and is suitable as a file name.
+    pub name: String,
+    /// When the backup began.
+    pub created_at: Timestamp,
+    /// The stored size.
+    pub bytes: u64,
+    /// Whether reading it requires an age identity, which servers do not have.
+    pub encrypted: bool,
+}
+
+/// The response to `GET backups`.
+#[derive(Debug, Serialize, Deserialize)]
+pub struct BackupList {
+    /// The backups, newest first.
+    pub items: Vec<Backup>,
+}
+
+/// The volume backups of the whole cluster. Callers must have authorized the request.
+///
+/// Backups belong to a claim's name, so they can be listed and opened after the claim is deleted or recreated.
+pub trait VolumeBackups: Send + Sync {
+    /// Lists a claim's backups, newest first.
+    fn list<'a>(&'a self, namespace: &'a str, claim: &'a str) -> BoxFuture<'a, Result<Vec<Backup>, Status>>;
+
+    /// Backs up a claim's volume now.
+    fn create<'a>(&'a self, namespace: &'a str, claim: &'a str) -> BoxFuture<'a, Result<Backup, Status>>;
+
+    /// Streams a backup as it is stored; 404 if there is none with that name.
+    fn open<'a>(
+        &'a self,
+        namespace: &'a str,
+        claim: &'a str,
+        name: &'a str,
+    ) -> BoxFuture<'a, Result<Body, Status>>;
+}
+
+/// Authorizes access to an application's backups, and returns the name of their claim. Backups remain accessible
+/// after the application or its volume has been removed.
+pub(crate) async fn authorized_claim(caller: &Caller<'_>, id: &AppId) -> Result<String, Status> {
+    caller.may_access_data(id).await?;
+    let mounted = match manage::get(caller, id).await {
+        Ok(snapshot) => snapshot.claim_name().map(str::to_owned),
+        Err(status) if status.code == 404 => None,
+        Err(status) => return Err(status),
+    };
+    Ok(mounted.unwrap_or_else(|| format!("{}-data", id.name)))
+}

@@ -1,0 +1,191 @@
+//! Copies a volume from its node to this server's destination.
+//!
+//! Tenants see the errors, so those about the destination are only logged in full.
+
+use std::sync::{Arc, OnceLock, Weak};
+use std::time::Duration;
+
+use axum::body::{Body, to_bytes};
+use bytes::Bytes;
+use coracle_api::status::Status;
+use coracle_backup::volumes::{ClaimId, Kind, VolumeBackup, VolumeStore};
+use coracle_backup::{Destination, Error, Location};
+use coracle_client::{Api, error_chain};
+use coracle_util::fair::Turns;
+use futures::TryStreamExt as _;
+use jiff::Timestamp;
+use k8s_openapi::api::core::v1::Namespace;
+use kube::Client;
+use tokio::sync::{Semaphore, mpsc};
+use tokio::time::timeout;
+
+use super::claims::{Volume, is_name, unavailable};
+use crate::backup::scheduler::cluster_id;
+use crate::config::ServerConfig;
+
+/// Concurrent transfers, each with a thread and up to 16 MiB. Others wait. The limits are staggered so that no
+/// volume, node or namespace can hold up the rest.
+const TRANSFERS_MAX: usize = 8;
+const TRANSFERS_PER_NAMESPACE_MAX: usize = 4;
+const TRANSFERS_PER_NODE_MAX: usize = 3;
+const TRANSFERS_PER_NAMESPACE_AND_NODE_MAX: usize = 2;
+/// How long a node may send nothing, such as while it copies a database, and how long it may take in total.
+const STALL_TIMEOUT: Duration = Duration::from_secs(300);
+const TRANSFER_TIMEOUT: Duration = Duration::from_secs(6 * 3600);
+/// Chunks buffered for a slow destination.
+const CHUNKS_MAX: usize = 8;
+/// Other concurrent operations on the destination, each with a thread. Others wait.
+const OPERATIONS_MAX: usize = 8;
+/// Maximum size of a node's error message. A longer one is omitted.
+const ERROR_BYTES_MAX: usize = 1 << 10;
+/// The retention of a server without backup flags.
+const DEFAULT_RETENTION: usize = 5;
+
+/// This server's volume backups.
+pub(crate) struct VolumeBackupService {
+    pub(super) store: VolumeStore,
+    /// Weak, since the API server that it calls holds this.
+    client: OnceLock<Weak<Client>>,
+    by_namespace_and_node: Turns,
+    by_node: Turns,
+    by_namespace: Turns,
+    operations: Arc<Semaphore>,
+}
+
+impl VolumeBackupService {
+    pub(crate) fn new(config: &ServerConfig) -> Result<Self, Error> {
+        let (destination, retention) = match &config.backups {
+            Some(schedule) => (schedule.destination.clone(), schedule.retention.get()),
+            None => (Destination::new(Location::default_in(&config.dir), Vec::new())?, DEFAULT_RETENTION),
+        };
+        Ok(Self {
+            store: VolumeStore::new(destination, &config.name, retention),
+            client: OnceLock::new(),
+            by_namespace_and_node: Turns::new(Semaphore::MAX_PERMITS, TRANSFERS_PER_NAMESPACE_AND_NODE_MAX),
+            by_node: Turns::new(Semaphore::MAX_PERMITS, TRANSFERS_PER_NODE_MAX),
+            by_namespace: Turns::new(TRANSFERS_MAX, TRANSFERS_PER_NAMESPACE_MAX),
+            operations: Arc::new(Semaphore::new(OPERATIONS_MAX)),
+        })
+    }
+
+    pub(super) fn set_client(&self, client: &Arc<Client>) {
+        let _ = self.client.set(Arc::downgrade(client));
+    }
+
+    pub(super) fn client(&self) -> Result<Client, Status> {
+        let client = self.client.get().and_then(Weak::upgrade).map(Arc::unwrap_or_clone);
+        client.ok_or_else(|| Status::service_unavailable("this server is starting or stopping"))
+    }
+
+    /// Identifies the backups of a claim, which need not exist.
+    pub(super) async fn identify(&self, namespace: &str, claim: &str) -> Result<ClaimId, Status> {
+        if !is_name(namespace) || !is_name(claim) {
+            return Err(Status::bad_request(format!(
+                "invalid PersistentVolumeClaim name {namespace}/{claim}"
+            )));
+        }
+        let namespaces = Api::<Namespace>::all(self.client()?);
+        let found = namespaces.get_opt(namespace).await.map_err(unavailable)?;
+        let uid = found.and_then(|found| found.metadata.uid);
+        let namespace_uid = uid.ok_or_else(|| Status::not_found("", "namespaces", namespace))?;
+        let cluster = cluster_id(&namespaces).await.map_err(unavailable)?;
+        Ok(ClaimId { cluster, namespace: namespace.to_owned(), namespace_uid, claim: claim.to_owned() })
+    }
+
+    /// Runs a short, blocking operation on the destination.
+    pub(super) async fn with_store<T: Send + 'static>(
+        &self,
+        operation: impl FnOnce(&VolumeStore) -> Result<T, Error> + Send + 'static,
+    ) -> Result<T, Status> {
+        let (permit, store) = (self.operations.clone().acquire_owned().await, self.store.clone());
+        let task = tokio::task::spawn_blocking(move || {
+            let _permit = permit;
+            operation(&store)
+        });
+        task.await.map_err(Status::internal)?.map_err(storage_error)
+    }
+
+    /// Backs up a claim's volume. Dropping the future discards an incomplete backup.
+    pub(super) async fn back_up(&self, id: &ClaimId, kind: Kind) -> Result<VolumeBackup, Status> {
+        let client = self.client()?;
+        let volume = Volume::of(&client, &id.namespace, &id.claim).await?;
+        let turns = [
+            self.by_namespace_and_node.wait(&format!("{}/{}", id.namespace, volume.node)).await,
+            self.by_node.wait(&volume.node).await,
+            self.by_namespace.wait(&id.namespace).await,
+        ];
+        check_current(&client, id, &volume).await?;
+        let failed = |error: anyhow::Error| {
+            Status::service_unavailable(format!(
+                "failed to read the volume from node {}: {error:#}",
+                volume.node
+            ))
+        };
+        let time = Timestamp::now();
+        let archive = open_archive(&client, &volume).await.map_err(failed)?;
+
+        // `None` commits the backup.
+        let (sender, mut chunks) = mpsc::channel::<Option<Bytes>>(CHUNKS_MAX);
+        let (store, claim) = (self.store.clone(), id.clone());
+        let writer = tokio::task::spawn_blocking(move || {
+            let _turns = turns;
+            let mut backup = store.create(&claim, kind, time)?;
+            let interrupted = || Error::Corrupt("the transfer was interrupted".to_owned());
+            while let Some(chunk) = chunks.blocking_recv().ok_or_else(interrupted)? {
+                backup.append(&chunk)?;
+            }
+            backup.commit()
+        });
+        let forwarded = timeout(TRANSFER_TIMEOUT, forward(archive, &sender)).await;
+        forwarded.unwrap_or_else(|elapsed| Err(elapsed.into())).map_err(failed)?;
+        check_current(&client, id, &volume).await?;
+        // If the writer has stopped, it reports why.
+        let _ = sender.send(None).await;
+        writer.await.map_err(Status::internal)?.map_err(storage_error)
+    }
+}
+
+/// Fails if a restore has replaced the volume, whose stale contents must not become the newest backup.
+async fn check_current(client: &Client, id: &ClaimId, volume: &Volume) -> Result<(), Status> {
+    if Volume::of(client, &id.namespace, &id.claim).await? == *volume {
+        return Ok(());
+    }
+    Err(Status::failure(409, "Conflict", "the volume was replaced during the backup"))
+}
+
+async fn open_archive(client: &Client, volume: &Volume) -> anyhow::Result<Body> {
+    let path = format!("/api/v1/nodes/{}/proxy/volumes/{}", volume.node, volume.name);
+    let request = http::Request::get(path).body(kube::client::Body::from(Vec::new()))?;
+    let response = timeout(STALL_TIMEOUT, client.send(request)).await??;
+    let (code, body) = (response.status(), Body::new(response.into_body()));
+    if code.is_success() {
+        return Ok(body);
+    }
+    let text = timeout(STALL_TIMEOUT, to_bytes(body, ERROR_BYTES_MAX)).await?.unwrap_or_default();
+    match serde_json::from_slice::<Status>(&text) {
+        Ok(status) => Err(status.into()),
+        Err(_) => Err(anyhow::anyhow!("{code}: {}", String::from_utf8_lossy(&text).trim())),
+    }
+}
+
+/// Passes an archive on until it ends or the writer stops.
+async fn forward(archive: Body, writer: &mpsc::Sender<Option<Bytes>>) -> anyhow::Result<()> {
+    let mut chunks = archive.into_data_stream();
+    while let Some(chunk) = timeout(STALL_TIMEOUT, chunks.try_next()).await?? {
+        if writer.send(Some(chunk)).await.is_err() {
+            break;
+        }
+    }
+    Ok(())
+}
+
+pub(super) fn storage_error(error: Error) -> Status {
+    tracing::warn!(error = error_chain(&error), "failed to access volume backups");
+    match error {
+        Error::NoSpace { .. } => {
+            Status::failure(507, "InsufficientStorage", "not enough free space for this namespace's backups")
+        }
+        Error::Corrupt(_) => Status::service_unavailable(format!("failed to read the volume: {error}")),
+        _ => Status::service_unavailable("failed to access the backup destination; see the server's log"),
+    }
+}
