@@ -76,6 +76,7 @@ nav:
       - Replace a server: operations/replace-a-server.md
       - Quorum loss: operations/quorum-loss.md
       - Backup and restore: operations/backup-and-restore.md
+      - Volume backups: operations/volume-backups.md
       - Authentication and authorization: operations/authentication-and-authorization.md
       - Certificate and key rotation: operations/key-rotation.md
       - CA rotation: operations/ca-rotation.md

@@ -83,6 +83,20 @@ groups:
       description: No server has completed a backup for {{ $value | humanizeDuration }}.
       runbook_url: https://docs.example.com/operations/alerts.html#coraclebackuptooold
 
+  - alert: CoracleVolumeBackupTooOld
+    expr: |
+      max without (instance) (coracle_volume_backup_last_success_timestamp_seconds{job="kube-apiserver"})
+      < ignoring (namespace, persistentvolumeclaim) group_left ()
+      time() - 2 * min without (instance) (coracle_backup_interval_seconds{job="kube-apiserver"})
+    for: 30m
+    labels: {severity: warning}
+    annotations:
+      summary: A volume has no recent backup.
+      description: >-
+        The claim {{ $labels.namespace }}/{{ $labels.persistentvolumeclaim }} has
+        {{ if $value }}not been backed up since {{ $value | humanizeTimestamp }}{{ else }}never been backed up{{ end }}.
+      runbook_url: https://docs.example.com/operations/alerts.html#coraclevolumebackuptooold
+
 - name: coracle-certificates
   rules:
   - alert: CoracleCertificateExpiring

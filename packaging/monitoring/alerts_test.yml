@@ -60,6 +60,45 @@ tests:
     - {labels: '{alertname="CoracleBackupTooOld", cluster="hanging"}', value: 1}
     - {labels: '{alertname="CoracleBackupFailed", cluster="never"}', value: 1}
 
+- name: volume backups
+  interval: 1m
+  input_series:
+  - {series: 'coracle_backup_interval_seconds{job="kube-apiserver", instance="a"}', values: 600x60}
+  - series: >-
+      coracle_volume_backup_last_success_timestamp_seconds{job="kube-apiserver", instance="a",
+      namespace="n", persistentvolumeclaim="never"}
+    values: 0x60
+  - series: >-
+      coracle_volume_backup_last_success_timestamp_seconds{job="kube-apiserver", instance="a",
+      namespace="n", persistentvolumeclaim="old"}
+    values: 60x60
+  - series: >-
+      coracle_volume_backup_last_success_timestamp_seconds{job="kube-apiserver", instance="a",
+      namespace="n", persistentvolumeclaim="current"}
+    values: 0+60x60
+  - series: >-
+      coracle_volume_backup_last_success_timestamp_seconds{job="kube-apiserver", instance="b",
+      namespace="n", persistentvolumeclaim="current"}
+    values: 60x60
+  - series: >-
+      coracle_volume_backup_last_success_timestamp_seconds{job="kube-apiserver", instance="a",
+      namespace="n", persistentvolumeclaim="new"}
+    values: _x50 0x10
+  alert_rule_test:
+  - alertname: CoracleVolumeBackupTooOld
+    eval_time: 60m
+    exp_alerts:
+    - exp_labels: {job: kube-apiserver, severity: warning, namespace: "n", persistentvolumeclaim: never}
+      exp_annotations:
+        summary: A volume has no recent backup.
+        description: The claim n/never has never been backed up.
+        runbook_url: https://docs.example.com/operations/alerts.html#coraclevolumebackuptooold
+    - exp_labels: {job: kube-apiserver, severity: warning, namespace: "n", persistentvolumeclaim: old}
+      exp_annotations:
+        summary: A volume has no recent backup.
+        description: The claim n/old has not been backed up since 1970-01-01 00:01:00 +0000 UTC.
+        runbook_url: https://docs.example.com/operations/alerts.html#coraclevolumebackuptooold
+
 # 1e6 seconds are 12 days, 1e7 are 116 days, and 1e8 are 3 years.
 - name: certificates
   interval: 1m
