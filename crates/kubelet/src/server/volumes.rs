@@ -68,6 +68,7 @@ pub(super) async fn save(
 }
 
 /// Restores a volume. A non-empty one requires `overwrite`; `dryRun` checks only that, before the upload.
+/// `maxBytes` limits the decompressed size, and is for a new volume that receives no other archive.
 pub(super) async fn restore(
     State(host): State<Arc<Host>>,
     Path(name): Path<String>,
@@ -75,7 +76,11 @@ pub(super) async fn restore(
     body: Body,
 ) -> Result<StatusCode, Rejection> {
     let directory = directory(&host, &name)?;
-    let guard = RESTORING.lock().await;
+    let limit = query.get("maxBytes").map(|text| text.parse::<u64>()).transpose();
+    let limit = limit.map_err(|error| (StatusCode::BAD_REQUEST, format!("invalid maxBytes: {error}\n")))?;
+    // A tenant's slow upload must not delay the restores of others.
+    let is_exclusive = limit.is_none() && !query.contains_key("dryRun");
+    let guard = if is_exclusive { Some(RESTORING.lock().await) } else { None };
     if query.get("overwrite").is_none_or(|value| value != "true") && !archive::is_empty(&directory) {
         return Err((StatusCode::CONFLICT, "the volume is not empty\n".to_owned()));
     }
@@ -88,7 +93,7 @@ pub(super) async fn restore(
         archive::restore(
             &directory,
             BodyReader { body: body.into_data_stream(), rest: Bytes::new() },
-            bytes_max,
+            bytes_max.min(limit.unwrap_or(u64::MAX)),
         )
     });
     match restored.await.unwrap_or_else(|error| Err(io::Error::other(error))) {

@@ -15,7 +15,6 @@ use flate2::Compression;
 use flate2::read::GzDecoder;
 use flate2::write::GzEncoder;
 use rustix::fs::{AtFlags, Dir, FileType, Mode, OFlags, openat, readlinkat, statat};
-use rustix::io::Errno;
 use tar::{Archive, Builder, EntryType, Header};
 
 use super::databases::Databases;
@@ -120,7 +119,7 @@ pub(crate) fn is_empty(directory: &Path) -> bool {
 /// `bytes_max` limits the decompressed size.
 pub(crate) fn restore(directory: &Path, from: impl Read, bytes_max: u64) -> io::Result<()> {
     let (new, old) = (sibling_path(directory, "new"), sibling_path(directory, "old"));
-    remove(&new).and_then(|()| remove(&old))?;
+    remove_partial(directory)?;
     fs::create_dir_all(&new)?;
     if let Err(error) = unpack(&new, from, bytes_max) {
         return remove(&new).and(Err(error));
@@ -132,6 +131,11 @@ pub(crate) fn restore(directory: &Path, from: impl Read, bytes_max: u64) -> io::
     remove(&old)
 }
 
+/// Removes what an interrupted [`restore`] has left.
+pub(super) fn remove_partial(directory: &Path) -> io::Result<()> {
+    ["new", "old"].into_iter().try_for_each(|role| remove(&sibling_path(directory, role)))
+}
+
 /// The `tar` crate keeps every entry inside `into`, and drops set-user-ID bits.
 fn unpack(into: &Path, from: impl Read, bytes_max: u64) -> io::Result<()> {
     let mut archive = Archive::new(GzDecoder::new(from).take(bytes_max));
@@ -140,7 +144,8 @@ fn unpack(into: &Path, from: impl Read, bytes_max: u64) -> io::Result<()> {
     // Read up to the trailing checksum to detect a truncated archive.
     let checked = unpacked.and_then(|()| io::copy(&mut rest, &mut io::sink()));
     if rest.limit() == 0 {
-        return Err(Errno::NOSPC.into());
+        let message = format!("the archive exceeds the {bytes_max} bytes that are available to the volume");
+        return Err(io::Error::new(io::ErrorKind::StorageFull, message));
     }
     checked?;
     fs::set_permissions(into, fs::Permissions::from_mode(0o777))?;

@@ -179,7 +179,9 @@ pub(super) fn remove(config: &Config, name: &str) -> io::Result<()> {
     if !crate::plan::volume::is_local_path(name) || name.contains('/') {
         return Ok(());
     }
-    match remove_tree(&local_path_root(config).join(name)) {
+    let directory = local_path_root(config).join(name);
+    super::archive::remove_partial(&directory)?;
+    match remove_tree(&directory) {
         Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
         _ => Ok(()),
     }
