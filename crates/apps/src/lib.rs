@@ -27,6 +27,7 @@ mod objects;
 mod options;
 mod probe;
 mod query;
+mod restore;
 mod rollout;
 mod service;
 mod snapshot;
@@ -40,6 +41,7 @@ pub use backups::{Backup, BackupList, VolumeBackups};
 pub use caller::{ApiServer, Handler};
 pub use objects::{AppId, NAME_LABEL};
 pub use options::{Issuer, Options};
+pub use restore::Restored;
 pub use rollout::{App, Revision, State};
 pub use service::Service;
 

@@ -140,6 +140,11 @@ impl Service {
             (method, [namespace, "apps", name, "backups", rest @ ..]) => {
                 query.finish()?;
                 self.route_backups(caller, &AppId::new(namespace, name)?, method, rest).await
+            ("POST", [namespace, "apps", name, "restore"]) => {
+                let (id, shared) = (AppId::new(namespace, name)?, (&self.journal, &self.backups));
+                let restore = crate::restore::handle(caller, shared, &id, query, (&parts.headers, body));
+                let restored = Box::pin(restore).await?;
+                Ok(ok(&json!(restored)))
             }
             ("POST", [namespace, "modules", name, "inspect"]) => {
                 query.finish()?;

@@ -55,7 +55,10 @@ impl Identities {
     }
 
     /// Returns the plaintext of an encrypted file. Reads fail if the file was modified or truncated.
-    pub(crate) fn decrypt(&self, source: impl BufRead) -> Result<impl Read, Error> {
+    ///
+    /// # Errors
+    /// If the header is corrupt, or the file is encrypted to none of these keys.
+    pub fn decrypt(&self, source: impl BufRead) -> Result<impl Read, Error> {
         if self.0.is_empty() {
             return Err(Error::IdentityRequired("pass the age identity file with --identity".into()));
         }

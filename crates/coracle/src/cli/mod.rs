@@ -2,6 +2,7 @@
 //! arguments; the implementations are in [`crate::commands`].
 
 mod acme;
+mod app_restore;
 mod backup;
 mod certs;
 mod cluster;
@@ -39,6 +40,7 @@ use crate::process::logs::Format;
 use crate::terminal;
 
 pub use acme::AcmeArgs;
+pub use app_restore::AppRestoreArgs;
 pub use backup::{BackupArgs, BackupCommand, BackupScheduleArgs, ReadArchiveArgs, RestoreArgs};
 pub use certs::{CertsArgs, CertsCommand, RotateCaCommand};
 pub use cluster::{ClusterCommand, StartArgs};

@@ -3,6 +3,7 @@
 
 mod addons;
 mod agents;
+mod app_restore;
 mod appliance;
 mod autonomy;
 mod background;

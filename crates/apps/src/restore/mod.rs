@@ -1,0 +1,232 @@
+//! Restores an application's data: fills a new volume, and then recreates the claim so that it binds to that volume.
+//!
+//! - `plan` selects nodes, builds objects and decides which volumes to delete.
+//! - `volumes` creates, fills and deletes PersistentVolumes, with the server's permissions.
+//! - `switch` replaces the claim and its pods, as the caller.
+//!
+//! # Invariants
+//!
+//! - No claim can bind to the new volume before its contents are on disk. Until then, the application is untouched.
+//! - The previous volume is marked as retained before its claim is deleted.
+//! - Progress is recorded on the PersistentVolumes, which tenants cannot change, so any server can [`resume`].
+
+mod plan;
+mod switch;
+mod volumes;
+
+use std::sync::{Arc, LazyLock};
+use std::time::Duration;
+
+use axum::body::Body;
+use coracle_api::status::Status;
+use coracle_objects::object;
+use coracle_objects::pod::node_name;
+use coracle_objects::storage::claim::volume_of;
+use coracle_objects::storage::local_path;
+use coracle_util::fair::Turns;
+use http::HeaderMap;
+use http::header::CONTENT_TYPE;
+use k8s_openapi::api::core::v1::{PersistentVolumeClaim, Pod};
+use serde::{Deserialize, Serialize};
+
+pub(crate) use self::switch::resume;
+pub(crate) use self::volumes::delete_copies;
+use crate::backups::VolumeBackups;
+use crate::caller::{Caller, Client};
+use crate::journal::Journal;
+use crate::objects::{AppId, NAME_LABEL};
+use crate::probe::{Route, probe};
+use crate::query::Query;
+use crate::reason::{ROLLOUT_FAILED, ROLLOUT_TIMEOUT};
+use crate::snapshot::Snapshot;
+use crate::volume::{conflict, named_claim};
+use crate::{manage, rollout};
+
+/// The media type of an uploaded archive.
+const ARCHIVE_TYPE: &str = "application/gzip";
+
+/// Restores at a time on this server, in total and for one namespace. Each occupies a thread on its node. Others wait.
+static RESTORES: LazyLock<Turns> = LazyLock::new(|| Turns::new(8, 2));
+
+/// The result of a restore.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub struct Restored {
+    /// The backup that was restored, unless an archive was uploaded.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub backup: Option<String>,
+    /// The node that now has the data.
+    pub node: String,
+    /// The new PersistentVolume.
+    pub volume: String,
+    /// The PersistentVolume that retains the replaced data.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub previous_volume: Option<String>,
+}
+
+/// Handles `POST restore`.
+pub(crate) async fn handle(
+    caller: &Caller<'_>,
+    (journal, backups): (&Journal, &Arc<dyn VolumeBackups>),
+    id: &AppId,
+    mut query: Query,
+    (headers, body): (&HeaderMap, &mut Body),
+) -> Result<Restored, Status> {
+    let mut name = |key: &str| query.one(key, "a name", |text| (!text.is_empty()).then(|| text.to_owned()));
+    let (node, backup) = (name("node")?, name("backup")?);
+    let timeout = query.wait()?;
+    query.finish()?;
+    caller.may_access_data(id).await?;
+    // A missing permission must not surface after the claim is deleted.
+    for verb in ["create", "delete"] {
+        caller.may::<PersistentVolumeClaim>(verb, &id.namespace, None).await?;
+    }
+    caller.may::<Pod>("delete", &id.namespace, None).await?;
+    let source = Source::of(backup, headers, std::mem::take(body)).await?;
+    let (client, admin) = (Client::clone(caller), caller.privileged());
+    let restore = Restore { client, admin, backups: Arc::clone(backups), id: id.clone(), node };
+    let turn = RESTORES.wait(&id.namespace).await;
+    let work = async move {
+        let _turn = turn;
+        restore.run(source).await
+    };
+    let restored = journal.exclusive(id, Box::pin(work)).await?;
+    if let Some(timeout) = timeout {
+        wait(caller, id, &restored.node, timeout).await.map_err(|status| Status {
+            message: format!("the data was restored on node {}, but {}", restored.node, status.message),
+            ..status
+        })?;
+    }
+    Ok(restored)
+}
+
+/// Where the archive comes from.
+enum Source {
+    /// The backup with this name, or the latest.
+    Backup(Option<String>),
+    Upload(Body),
+}
+
+impl Source {
+    /// Decides by the media type, so that an empty upload is not mistaken for a request for the latest backup.
+    async fn of(backup: Option<String>, headers: &HeaderMap, body: Body) -> Result<Self, Status> {
+        if headers.get(CONTENT_TYPE).is_none_or(|it| it != ARCHIVE_TYPE) {
+            axum::body::to_bytes(body, 0)
+                .await
+                .map_err(|_| Status::unsupported_media_type(&[ARCHIVE_TYPE]))?;
+            return Ok(Self::Backup(backup));
+        }
+        match backup {
+            Some(_) => Err(Status::bad_request("parameter backup cannot be combined with an archive")),
+            None => Ok(Self::Upload(body)),
+        }
+    }
+}
+
+/// The part of a request that runs under the application's lock.
+struct Restore {
+    client: Client,
+    admin: Client,
+    backups: Arc<dyn VolumeBackups>,
+    id: AppId,
+    node: Option<String>,
+}
+
+impl Restore {
+    async fn run(self, source: Source) -> Result<Restored, Status> {
+        let Self { client, admin, id, .. } = &self;
+        let snapshot = manage::get(client, id).await?;
+        let name = snapshot.claim_name();
+        let name = name.ok_or_else(|| conflict(format!("application {:?} has no volume", id.name)))?;
+        resume(client, admin, id, name).await?;
+        let claim = named_claim(client, id, name).await?;
+        self.check_unshared(name).await?;
+        let pod = snapshot.template().spec.clone().unwrap_or_default();
+        let volume = volumes::place(admin, &claim, &pod, self.node.as_deref()).await?;
+        switch::check(client, id, &volume).await?;
+        let node = local_path::node_of(&volume).unwrap_or_default();
+        let (backup, archive) = self.open(source, name).await?;
+        // Capacity is not enforced, so a stored backup can be larger than its claim. It must still be restorable.
+        let bytes_max = backup.is_none().then(|| plan::upload_bytes_max(&claim));
+        volumes::prune(admin, &claim, node).await?;
+        volumes::fill(admin, &volume, archive, bytes_max).await?;
+        let new = object::name(&volume.metadata);
+        switch::run(client, admin, id, new).await?;
+        volumes::prune(admin, &claim, node).await?;
+        let previous_volume = Some(volume_of(&claim).to_owned()).filter(|it| !it.is_empty());
+        Ok(Restored { backup, node: node.to_owned(), volume: new.to_owned(), previous_volume })
+    }
+
+    /// The switch deletes the claim's pods, which only the application is sure to replace.
+    async fn check_unshared(&self, claim: &str) -> Result<(), Status> {
+        for pod in switch::scheduled_pods(&self.client, &self.id, claim).await? {
+            if object::is_active(&pod) && object::label(&pod.metadata, NAME_LABEL) != Some(self.id.name()) {
+                let pod = object::name(&pod.metadata);
+                return Err(conflict(format!("the volume is in use by pod {pod} of another workload")));
+            }
+        }
+        Ok(())
+    }
+
+    /// Returns the archive, with its name if it is a stored backup.
+    async fn open(&self, source: Source, claim: &str) -> Result<(Option<String>, Body), Status> {
+        let wanted = match source {
+            Source::Upload(body) => return Ok((None, body)),
+            Source::Backup(wanted) => wanted,
+        };
+        let all = self.backups.list(&self.id.namespace, claim).await?;
+        let found = all.into_iter().find(|it| wanted.as_ref().is_none_or(|name| *name == it.name));
+        let backup = found.ok_or_else(|| match &wanted {
+            Some(name) => Status::not_found("", "backups", name),
+            None => {
+                Status::failure(404, "NotFound", format!("application {:?} has no backups", self.id.name))
+            }
+        })?;
+        if backup.encrypted {
+            let message = format!("backup {} is encrypted: decrypt it and upload the archive", backup.name);
+            return Err(Status::bad_request(message));
+        }
+        let archive = self.backups.open(&self.id.namespace, claim, &backup.name).await?;
+        Ok((Some(backup.name), archive))
+    }
+}
+
+/// Waits until the application serves from `node`. The Deployment's status may still count the deleted pods.
+async fn wait(caller: &Caller<'_>, id: &AppId, node: &str, timeout: Duration) -> Result<(), Status> {
+    let serving = async {
+        let mut backoff = switch::backoff();
+        loop {
+            let snapshot = manage::get(caller, id).await?;
+            if is_serving(&snapshot, node).await? {
+                return Ok::<(), Status>(());
+            }
+            backoff.sleep().await;
+        }
+    };
+    let stopping = caller.server.stopping();
+    match tokio::time::timeout(timeout, stopping.run_until_cancelled(serving)).await {
+        Ok(Some(result)) => result,
+        Ok(None) => Err(Status::service_unavailable("the server is shutting down")),
+        Err(_) => Err(Status::failure(504, ROLLOUT_TIMEOUT, "the application did not become ready in time")),
+    }
+}
+
+async fn is_serving(snapshot: &Snapshot, node: &str) -> Result<bool, Status> {
+    if snapshot.deployment.spec.replicas == Some(0) {
+        return Ok(true);
+    }
+    let (claim, mut is_ready, mut failure) = (snapshot.claim_name().unwrap_or_default(), false, None);
+    for pod in &snapshot.pods {
+        if object::is_active(pod) && node_name(pod) == Some(node) && plan::mounts(pod, claim) {
+            is_ready |= object::is_ready(pod);
+            failure = failure.or_else(|| rollout::pod_failure(pod));
+        }
+    }
+    if !is_ready {
+        return failure.map_or(Ok(false), |message| Err(Status::failure(422, ROLLOUT_FAILED, message)));
+    }
+    let host =
+        snapshot.ingress.as_ref().and_then(|it| it.spec.as_ref()?.rules.as_ref()?.first()?.host.as_ref());
+    let Some(((address, _), host)) = rollout::gateway(snapshot).zip(host) else { return Ok(true) };
+    Ok(probe(address, host).await != Route::Missing)
+}

@@ -1,0 +1,190 @@
+//! The decisions of a restore: which node gets the data, what the new claim is, and which volumes are deleted.
+
+use std::cmp::Reverse;
+use std::sync::Arc;
+
+use coracle_objects::autonomy::is_autonomous;
+use coracle_objects::node_selector::matches_required;
+use coracle_objects::object;
+use coracle_objects::storage::claim::{capacity_bytes, pod_claim_names, requested_bytes, volume_of};
+use coracle_objects::storage::{BIND_COMPLETED, BOUND_BY_CONTROLLER, SELECTED_NODE, local_path};
+use coracle_objects::taint::tolerates;
+use jiff::Timestamp;
+use k8s_openapi::api::core::v1::{
+    Node, ObjectReference, PersistentVolume, PersistentVolumeClaim, Pod, PodSpec,
+};
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
+
+/// The label with a volume's role in a restore: one of the following four values.
+pub(super) const STATE: &str = "apps.coracle.dev/restore";
+/// The volume receives an archive. It is reserved for a claim UID that does not exist.
+pub(super) const FILLING: &str = "filling";
+/// The volume is complete, and reserved for the next claim with the name.
+pub(super) const SWITCHING: &str = "switching";
+/// The volume has the data from before a restore.
+pub(super) const REPLACED: &str = "replaced";
+/// The volume is about to be deleted.
+pub(super) const DISCARDED: &str = "discarded";
+/// The annotation of a new volume with the claim to create for it, as JSON.
+pub(super) const CLAIM: &str = "apps.coracle.dev/restore-claim";
+
+/// Time to transfer an archive, in seconds. The restore fails after that.
+pub(super) const FILL_TIMEOUT_S: i64 = 3600;
+/// Replaced volumes per claim, which no ResourceQuota counts. Further restores delete one each.
+const REPLACED_MAX: usize = 3;
+/// Allowance for tar headers in the archive of a small claim, in bytes.
+const ARCHIVE_OVERHEAD_BYTES: i128 = 16 << 20;
+
+pub(super) fn state(volume: &PersistentVolume) -> Option<&str> {
+    object::label(&volume.metadata, STATE)
+}
+
+pub(super) fn claim_ref(volume: &PersistentVolume) -> Option<&ObjectReference> {
+    volume.spec.as_ref()?.claim_ref.as_ref()
+}
+
+/// The namespace and name of the claim that a volume is, was or will be bound to.
+pub(super) fn owner(volume: &PersistentVolume) -> (&str, &str) {
+    claim_ref(volume).and_then(|it| it.namespace.as_deref().zip(it.name.as_deref())).unwrap_or_default()
+}
+
+/// A claim's namespace and name.
+pub(super) fn key(claim: &PersistentVolumeClaim) -> (&str, &str) {
+    (claim.metadata.namespace.as_deref().unwrap_or_default(), object::name(&claim.metadata))
+}
+
+pub(super) fn reclaim_policy(volume: &PersistentVolume) -> &str {
+    volume.spec.as_ref().and_then(|it| it.persistent_volume_reclaim_policy.as_deref()).unwrap_or("Retain")
+}
+
+pub(super) fn mounts(pod: &Pod, claim: &str) -> bool {
+    pod_claim_names(pod).any(|name| name == claim)
+}
+
+/// The size to which an uploaded archive may decompress.
+pub(super) fn upload_bytes_max(claim: &PersistentVolumeClaim) -> u64 {
+    let bytes = requested_bytes(claim).saturating_mul(2).saturating_add(ARCHIVE_OVERHEAD_BYTES);
+    u64::try_from(bytes).unwrap_or(u64::MAX)
+}
+
+/// Sorts nodes by preference: the current one, then those that are not autonomous, then by unreserved space.
+pub(super) fn rank(nodes: &mut [Arc<Node>], current: Option<&str>, volumes: &[Arc<PersistentVolume>]) {
+    nodes.sort_by_cached_key(|node| {
+        let free = local_path::free_bytes(node, volumes.iter().map(Arc::as_ref));
+        (Some(object::name(&node.metadata)) != current, is_autonomous(node), Reverse(free))
+    });
+}
+
+/// Why the application's pods cannot run on a node.
+pub(super) fn node_problem(node: &Node, pod: &PodSpec) -> Option<&'static str> {
+    let mut conditions = node.status.iter().flat_map(|it| it.conditions.iter().flatten());
+    let taints = node.spec.iter().flat_map(|it| it.taints.iter().flatten());
+    let mut taints = taints.filter(|it| it.effect != "PreferNoSchedule");
+    if !conditions.any(|it| it.type_ == "Ready" && it.status == "True") {
+        Some("is not ready")
+    } else if node.spec.as_ref().is_some_and(|it| it.unschedulable == Some(true)) {
+        Some("is cordoned")
+    } else if taints.any(|taint| !pod.tolerations.iter().flatten().any(|it| tolerates(it, taint))) {
+        Some("has a taint that the application does not tolerate")
+    } else if !matches_required(pod, node) || (pod.node_name.is_some() && pod.node_name != node.metadata.name)
+    {
+        Some("does not match the application's node selector")
+    } else {
+        None
+    }
+}
+
+/// The claim that replaces `claim` and binds to `volume`.
+pub(super) fn successor(claim: &PersistentVolumeClaim, volume: &str) -> PersistentVolumeClaim {
+    let ObjectMeta { name, namespace, labels, mut annotations, owner_references, .. } =
+        claim.metadata.clone();
+    if let Some(all) = &mut annotations {
+        all.retain(|key, _| ![BIND_COMPLETED, BOUND_BY_CONTROLLER, SELECTED_NODE].contains(&key.as_str()));
+    }
+    let metadata =
+        ObjectMeta { name, namespace, labels, annotations, owner_references, ..ObjectMeta::default() };
+    let mut spec = claim.spec.clone().unwrap_or_default();
+    spec.volume_name = Some(volume.to_owned());
+    PersistentVolumeClaim { metadata, spec: Some(spec), status: None }
+}
+
+/// Which of a namespace's `volumes` to delete before and after restoring `claim` on `node`: those of abandoned restores,
+/// those of deleted claims, and this claim's beyond [`REPLACED_MAX`].
+pub(super) fn surplus<'a>(
+    volumes: &'a [Arc<PersistentVolume>],
+    claim: &PersistentVolumeClaim,
+    node: &str,
+    now: Timestamp,
+) -> Vec<&'a PersistentVolume> {
+    let all = || volumes.iter().map(Arc::as_ref).filter(|it| !object::is_deleting(&it.metadata));
+    let is_bound =
+        |it: &PersistentVolume| it.status.as_ref().and_then(|it| it.phase.as_deref()) == Some("Bound");
+    let created = |it: &PersistentVolume| it.metadata.creation_timestamp.as_ref().map_or(now, |time| time.0);
+    // A smaller claim with the same name must not keep large copies alive.
+    let has_successor = |old: &PersistentVolume| {
+        let mut live = all().filter(|it| is_bound(it) || matches!(state(it), None | Some(SWITCHING)));
+        live.any(|it| owner(it) == owner(old) && capacity_bytes(it) >= capacity_bytes(old))
+    };
+    let (mut surplus, mut replaced) = (Vec::new(), Vec::new());
+    for volume in all() {
+        let is_own = owner(volume) == key(claim);
+        match state(volume) {
+            Some(FILLING) if is_own || object::after(created(volume), FILL_TIMEOUT_S) < now => {
+                surplus.push(volume)
+            }
+            Some(REPLACED) if is_own => replaced.push(volume),
+            Some(REPLACED) if !has_successor(volume) => surplus.push(volume),
+            Some(DISCARDED) => surplus.push(volume),
+            _ => {}
+        }
+    }
+    let excess = replaced.len().saturating_sub(REPLACED_MAX);
+    replaced.retain(|it| object::name(&it.metadata) != volume_of(claim));
+    // Trying one backup after another must not displace the copy on a lost node, which has the latest writes.
+    replaced.sort_by_key(|it| (local_path::node_of(it) != Some(node), created(it)));
+    surplus.extend(replaced.into_iter().take(excess));
+    surplus
+}
+
+#[cfg(test)]
+mod tests {
+    use coracle_objects::json::FromJson as _;
+    use coracle_objects::storage::PROVISIONED_BY;
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn repeated_restores_retain_a_bounded_number_of_volumes() {
+        // Oldest first.
+        let rows = [
+            ("on-lost-node", "web", REPLACED, "a", "1Gi"),
+            ("first", "web", REPLACED, "b", "1Gi"),
+            ("second", "web", REPLACED, "b", "1Gi"),
+            ("previous", "web", REPLACED, "b", "1Gi"),
+            ("abandoned", "web", FILLING, "b", "1Gi"),
+            ("in-flight", "blog", FILLING, "b", "1Gi"),
+            ("of-deleted-claim", "old", REPLACED, "b", "1Gi"),
+            ("of-larger-claim", "shop", REPLACED, "b", "9Gi"),
+            ("of-other-claim", "shop", REPLACED, "b", "1Gi"),
+            ("successor", "shop", SWITCHING, "b", "1Gi"),
+        ];
+        let volumes = rows.map(|(name, claim, state, node, size)| {
+            let volume = json!({
+                "metadata": {
+                    "name": name,
+                    "labels": {STATE: state, local_path::NODE: node},
+                    "annotations": {PROVISIONED_BY: local_path::PROVISIONER},
+                },
+                "spec": {"claimRef": {"namespace": "ns", "name": claim}, "capacity": {"storage": size}},
+            });
+            Arc::new(PersistentVolume::from_value(&volume).unwrap())
+        });
+        let claim =
+            json!({"metadata": {"namespace": "ns", "name": "web"}, "spec": {"volumeName": "previous"}});
+        let claim = PersistentVolumeClaim::from_value(&claim).unwrap();
+        let surplus = surplus(&volumes, &claim, "b", Timestamp::UNIX_EPOCH);
+        let names: Vec<_> = surplus.iter().map(|it| object::name(&it.metadata)).collect();
+        assert_eq!(names, ["abandoned", "of-deleted-claim", "of-larger-claim", "first"]);
+    }
+}

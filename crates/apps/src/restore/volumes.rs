@@ -1,0 +1,230 @@
+//! The PersistentVolumes of restores. All functions need a privileged client.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use axum::body::Body;
+use coracle_api::status::Status;
+use coracle_objects::json::ToJson as _;
+use coracle_objects::object;
+use coracle_objects::storage::claim::{class_of, volume_of};
+use coracle_objects::storage::local_path;
+use coracle_objects::storage::matching::is_prebound;
+use http::header::CONTENT_TYPE;
+use http::{Request, request};
+use jiff::Timestamp;
+use k8s_openapi::api::core::v1::{Node, PersistentVolume, PersistentVolumeClaim, PodSpec};
+use k8s_openapi::api::storage::v1::StorageClass;
+use serde_json::{Value, json};
+use tokio::time::timeout;
+
+use super::plan::{self, CLAIM, DISCARDED, FILL_TIMEOUT_S, FILLING, REPLACED, STATE, SWITCHING};
+use crate::caller::{Client, collection_path};
+use crate::volume::{AppVolume, conflict, read};
+
+/// Time for a node to respond before the next one is tried. A lost node remains Ready for almost a minute.
+const NODE_TIMEOUT: Duration = Duration::from_secs(10);
+/// Unresponsive nodes after which a restore fails.
+const UNRESPONSIVE_MAX: usize = 5;
+/// Interrupted switches per namespace, each of which holds a volume. Further restores get 409.
+const SWITCHING_MAX: usize = 8;
+
+/// Deletes the volumes that restores of a claim have left.
+pub(crate) async fn delete_copies(admin: &Client, namespace: &str, claim: &str) -> Result<(), Status> {
+    for volume in labeled(admin, namespace, claim).await? {
+        discard(admin, &volume).await?;
+    }
+    Ok(())
+}
+
+/// A claim's volumes that have a [`STATE`] and are not being deleted.
+pub(super) async fn labeled(
+    admin: &Client,
+    namespace: &str,
+    claim: &str,
+) -> Result<Vec<Arc<PersistentVolume>>, Status> {
+    let mut volumes = admin.list::<PersistentVolume>(None, STATE).await?;
+    volumes.retain(|it| plan::owner(it) == (namespace, claim) && !object::is_deleting(&it.metadata));
+    Ok(volumes)
+}
+
+/// Builds the new volume, on the `wanted` node or else on the best one that responds.
+pub(super) async fn place(
+    admin: &Client,
+    claim: &PersistentVolumeClaim,
+    pod: &PodSpec,
+    wanted: Option<&str>,
+) -> Result<PersistentVolume, Status> {
+    let (namespace, name) = plan::key(claim);
+    let class = read::<StorageClass>(admin, None, class_of(claim)).await?;
+    let class = class.filter(|it| it.provisioner == local_path::PROVISIONER);
+    let mut class = class
+        .ok_or_else(|| conflict(format!("PersistentVolumeClaim {name:?} does not use local-path storage")))?;
+    let mut volumes = admin.find::<PersistentVolume>(|it| local_path::node_of(it).is_some()).await?;
+    let unfinished = volumes
+        .iter()
+        .filter(|it| plan::owner(it).0 == namespace && plan::state(it) == Some(SWITCHING))
+        .count();
+    if unfinished >= SWITCHING_MAX {
+        return Err(conflict(format!(
+            "the namespace has {unfinished} unfinished restores: repeat them first"
+        )));
+    }
+    let current = volumes
+        .iter()
+        .find(|it| object::name(&it.metadata) == volume_of(claim) && is_prebound(it, claim))
+        .cloned();
+    if let Some(current) = current.as_deref().filter(|it| plan::state(it).is_none()) {
+        class.reclaim_policy = Some(plan::reclaim_policy(current).to_owned());
+    }
+    // The reservation of a lost volume must not block its replacement. The node checks the actual free space.
+    volumes.retain(|it| plan::owner(it) != (namespace, name));
+    let mut nodes =
+        admin.find::<Node>(|it| wanted.is_none_or(|name| name == object::name(&it.metadata))).await?;
+    plan::rank(&mut nodes, current.as_deref().and_then(local_path::node_of), &volumes);
+    let (mut problems, mut unresponsive) = (Vec::new(), 0);
+    for node in &nodes {
+        match build(claim, &class, (node, pod), &volumes) {
+            Ok(volume) if responds(admin, &volume).await => return Ok(volume),
+            Ok(_) => {
+                problems.push(format!("node {:?} does not respond", object::name(&node.metadata)));
+                unresponsive += 1;
+            }
+            Err(problem) => problems.push(problem),
+        }
+        if unresponsive == UNRESPONSIVE_MAX {
+            break;
+        }
+    }
+    problems.truncate(UNRESPONSIVE_MAX);
+    Err(match (wanted, problems.is_empty()) {
+        (Some(name), true) => Status::not_found("", "nodes", name),
+        (None, true) => conflict("the cluster has no nodes".to_owned()),
+        (_, false) => conflict(format!("no suitable node: {}", problems.join("; "))),
+    })
+}
+
+/// Builds a volume in the state [`FILLING`], or explains why the node is unsuitable.
+fn build(
+    claim: &PersistentVolumeClaim,
+    class: &StorageClass,
+    (node, pod): (&Arc<Node>, &PodSpec),
+    others: &[Arc<PersistentVolume>],
+) -> Result<PersistentVolume, String> {
+    if let Some(problem) = plan::node_problem(node, pod) {
+        return Err(format!("node {:?} {problem}", object::name(&node.metadata)));
+    }
+    let mut placeholder = claim.clone();
+    placeholder.metadata.uid = Some(uuid::Uuid::new_v4().to_string());
+    let volume = local_path::provision(&placeholder, class, node, others.iter().map(Arc::as_ref));
+    let mut volume = volume.map_err(|error| error.to_string())?;
+    let successor = plan::successor(claim, object::name(&volume.metadata));
+    volume.metadata.labels.get_or_insert_default().insert(STATE.to_owned(), FILLING.to_owned());
+    let annotations = volume.metadata.annotations.get_or_insert_default();
+    annotations.insert(CLAIM.to_owned(), successor.to_value().to_string());
+    // Only a complete archive may create the directory.
+    annotations.remove(local_path::CREATE_DIRECTORY);
+    Ok(volume)
+}
+
+async fn responds(admin: &Client, volume: &PersistentVolume) -> bool {
+    let response = timeout(NODE_TIMEOUT, admin.send(upload(volume, "?dryRun=All"), Body::empty())).await;
+    matches!(response, Ok(Ok(_)))
+}
+
+/// Creates a volume from [`place`], unpacks the archive in it, and makes it available to its claim.
+pub(super) async fn fill(
+    admin: &Client,
+    volume: &PersistentVolume,
+    archive: Body,
+    bytes_max: Option<u64>,
+) -> Result<(), Status> {
+    let mut object = volume.to_value();
+    // The volume counts as released, so it would otherwise be deleted at once.
+    object["spec"]["persistentVolumeReclaimPolicy"] = json!("Retain");
+    let request = Request::post(collection_path::<PersistentVolume>(None));
+    admin.send(request.header(CONTENT_TYPE, "application/json"), object.to_string().into()).await?;
+    let query = bytes_max.map(|bytes| format!("?maxBytes={bytes}")).unwrap_or_default();
+    let sent = timeout(
+        Duration::from_secs(FILL_TIMEOUT_S.unsigned_abs()),
+        admin.send(upload(volume, &query), archive),
+    )
+    .await;
+    if let Err(status) =
+        sent.unwrap_or_else(|_| Err(Status::failure(408, "Timeout", "timed out transferring the archive")))
+    {
+        // If this fails too, the next restore deletes the volume.
+        let _ = discard(admin, volume).await;
+        return Err(status);
+    }
+    let mut operations = transition(volume, SWITCHING, plan::reclaim_policy(volume));
+    operations.push(json!({"op": "remove", "path": "/spec/claimRef/uid"}));
+    patch(admin, volume, operations.into()).await
+}
+
+/// Makes a claim's volume outlive the claim. One that an administrator already retains is never pruned.
+pub(super) async fn retain(admin: &Client, claim: &PersistentVolumeClaim) -> Result<(), Status> {
+    let volume = read::<PersistentVolume>(admin, None, volume_of(claim)).await?;
+    // A claim can name any volume, including that of another namespace.
+    let Some(volume) = volume.filter(|it| is_prebound(it, claim) && plan::reclaim_policy(it) != "Retain")
+    else {
+        return Ok(());
+    };
+    let change = json!({"metadata": {"labels": {STATE: REPLACED}}, "spec": {"persistentVolumeReclaimPolicy": "Retain"}});
+    patch(admin, &volume, change).await
+}
+
+/// Turns a restored volume into an ordinary one.
+pub(super) async fn finish(admin: &Client, volume: &PersistentVolume) -> Result<(), Status> {
+    patch(admin, volume, json!({"metadata": {"labels": {STATE: null}, "annotations": {CLAIM: null}}})).await
+}
+
+/// Deletes the [`plan::surplus`] of a claim's namespace.
+pub(super) async fn prune(admin: &Client, claim: &PersistentVolumeClaim, node: &str) -> Result<(), Status> {
+    let volumes = admin.find::<PersistentVolume>(|it| plan::owner(it).0 == plan::key(claim).0).await?;
+    for volume in plan::surplus(&volumes, claim, node, Timestamp::now()) {
+        discard(admin, volume).await?;
+    }
+    Ok(())
+}
+
+/// Deletes a volume and its data, unless its state has changed.
+pub(super) async fn discard(admin: &Client, volume: &PersistentVolume) -> Result<(), Status> {
+    let deleted = async {
+        patch(admin, volume, transition(volume, DISCARDED, "Delete").into()).await?;
+        admin.send(Request::delete(path(volume)), Body::empty()).await
+    };
+    match deleted.await {
+        Err(status) if !matches!(status.code, 404 | 422) => Err(status),
+        _ => Ok(()),
+    }
+}
+
+/// A JSON patch that sets the state and the reclaim policy. It gets 422 if the state has changed.
+fn transition(volume: &PersistentVolume, state: &str, policy: &str) -> Vec<Value> {
+    let label = format!("/metadata/labels/{}", STATE.replace('/', "~1"));
+    vec![
+        json!({"op": "test", "path": label, "value": plan::state(volume)}),
+        json!({"op": "replace", "path": label, "value": state}),
+        json!({"op": "replace", "path": "/spec/persistentVolumeReclaimPolicy", "value": policy}),
+    ]
+}
+
+/// Applies a JSON patch or a merge patch.
+async fn patch(admin: &Client, volume: &PersistentVolume, patch: Value) -> Result<(), Status> {
+    let kind = if patch.is_array() { "application/json-patch+json" } else { "application/merge-patch+json" };
+    admin
+        .send(Request::patch(path(volume)).header(CONTENT_TYPE, kind), patch.to_string().into())
+        .await
+        .map(drop)
+}
+
+fn path(volume: &PersistentVolume) -> String {
+    format!("{}/{}", collection_path::<PersistentVolume>(None), object::name(&volume.metadata))
+}
+
+fn upload(volume: &PersistentVolume, query: &str) -> request::Builder {
+    let node = local_path::node_of(volume).unwrap_or_default().to_owned();
+    let volume = AppVolume { name: object::name(&volume.metadata).to_owned(), node };
+    Request::put(format!("{}{query}", volume.proxy_path()))
+}

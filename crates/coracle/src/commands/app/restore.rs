@@ -1,0 +1,119 @@
+//! `coracle app restore`. Servers have no decryption key, so an encrypted backup passes through this process.
+
+use std::fs::File;
+use std::io::{BufRead as _, BufReader, Seek as _, Write as _};
+use std::path::Path;
+
+use anyhow::{Context as _, Result};
+use coracle_apps::{Backup, Restored};
+use coracle_hint::WithHint as _;
+use coracle_http_client::Body;
+use futures::TryStreamExt as _;
+use http::Method;
+use http::header::CONTENT_TYPE;
+use http_body_util::{BodyExt as _, StreamBody};
+use hyper::body::Frame;
+use serde_json::Value;
+use tokio_util::io::ReaderStream;
+
+use super::client::{AppClient, decode, escape};
+use super::output;
+use crate::cli::{AppOutput, AppRestoreArgs};
+use crate::terminal;
+
+/// The start of an encrypted file.
+const AGE_MAGIC: &[u8] = b"age-encryption.org/";
+/// Upload chunk size.
+const CHUNK_BYTES: usize = 64 << 10;
+
+pub(super) async fn run(client: &AppClient, flags: &AppRestoreArgs, format: AppOutput) -> Result<()> {
+    let name = client.id.name();
+    let spinner = terminal::spinner(format!("restoring {name}"));
+    let restored = restore(client, flags).await;
+    spinner.finish_and_clear();
+    let restored = restored.with_context(|| format!("failed to restore {name}"))?;
+    let source = restored.backup.as_ref().map(|it| format!(" from backup {it}")).unwrap_or_default();
+    output::print(format, &restored, &format!("restored {name} on node {}{source}", restored.node))?;
+    if let Some(volume) = &restored.previous_volume {
+        terminal::note(format_args!("the previous volume is retained as PersistentVolume {volume}"));
+    }
+    Ok(())
+}
+
+async fn restore(client: &AppClient, flags: &AppRestoreArgs) -> Result<Restored> {
+    let node = flags.node.as_ref().map(|node| format!("&node={}", escape(node))).unwrap_or_default();
+    let suffix = format!("/restore?wait=true&timeout={}ms{node}", flags.timeout.as_millis());
+    if let Some(path) = &flags.file {
+        let file = File::open(path).with_context(|| format!("failed to open {}", path.display()))?;
+        return upload(client, &suffix, plaintext(file, flags)?).await;
+    }
+    let backup = find(client, flags.backup.as_deref()).await?;
+    if !backup.encrypted {
+        return client.call(Method::POST, &format!("{suffix}&backup={}", escape(&backup.name))).await;
+    }
+    identity(flags)?;
+    let file = download(client, &backup.name).await.context("failed to download the backup")?;
+    let restored = upload(client, &suffix, plaintext(file, flags)?).await?;
+    Ok(Restored { backup: Some(backup.name), ..restored })
+}
+
+/// Returns the backup with this name, or the latest.
+async fn find(client: &AppClient, name: Option<&str>) -> Result<Backup> {
+    let list: Value = client.call(Method::GET, "/backups").await?;
+    let backups: Vec<Backup> = serde_json::from_value(list["items"].clone())?;
+    let found = backups.into_iter().find(|it| name.is_none_or(|name| name == it.name));
+    match name {
+        Some(name) => found.with_context(|| format!("backup {name:?} not found")),
+        None => found.context("the application has no backups").hint("to restore an archive, pass --file"),
+    }
+}
+
+async fn download(client: &AppClient, name: &str) -> Result<File> {
+    let mut body = client.send(Method::GET, &format!("/backups/{name}"), Body::default()).await?;
+    let mut file = tempfile::tempfile()?;
+    while let Some(frame) = body.frame().await {
+        file.write_all(&frame?.into_data().unwrap_or_default())?;
+    }
+    file.rewind()?;
+    Ok(file)
+}
+
+async fn upload(client: &AppClient, suffix: &str, archive: File) -> Result<Restored> {
+    let chunks = ReaderStream::with_capacity(tokio::fs::File::from_std(archive), CHUNK_BYTES);
+    let body = Body::new(StreamBody::new(chunks.map_ok(Frame::data)));
+    let request = client.request(Method::POST, suffix).header(CONTENT_TYPE, "application/gzip");
+    decode(client.connection.send(request.body(body)?).await?.into_body()).await
+}
+
+/// Decrypts an archive if necessary.
+fn plaintext(file: File, flags: &AppRestoreArgs) -> Result<File> {
+    let mut reader = BufReader::new(file);
+    let mut file = match reader.fill_buf().context("failed to read the archive")?.starts_with(AGE_MAGIC) {
+        true => decrypt(reader, identity(flags)?)?,
+        false => reader.into_inner(),
+    };
+    file.rewind()?;
+    Ok(file)
+}
+
+fn identity(flags: &AppRestoreArgs) -> Result<&Path> {
+    flags
+        .identity
+        .as_deref()
+        .context("the backup is encrypted")
+        .hint("pass the age identity file with --identity")
+}
+
+/// The result has no name, so it disappears even if this process is killed.
+#[cfg(feature = "server")]
+fn decrypt(source: BufReader<File>, identity: &Path) -> Result<File> {
+    let identities = coracle_backup::Identities::read(identity)?;
+    let mut file = tempfile::tempfile().context("failed to create a temporary file")?;
+    std::io::copy(&mut identities.decrypt(source)?, &mut file).context("failed to decrypt the backup")?;
+    Ok(file)
+}
+
+#[cfg(not(feature = "server"))]
+fn decrypt(_source: BufReader<File>, _identity: &Path) -> Result<File> {
+    Err(anyhow::anyhow!("the agent-only binary cannot decrypt backups").hint("use the full binary"))
+}

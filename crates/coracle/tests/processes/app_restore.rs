@@ -1,0 +1,85 @@
+//! Tests of `coracle app restore` with a lost node that returns.
+
+use std::fs;
+
+use crate::harness::{AGENTS, GUEST_P2, Machines, SERVERS};
+
+const SERVER: &str = SERVERS[0];
+const RESTORE: &str = "KUBECONFIG=editor coracle app restore -a web --file";
+const VOLUME: &str = "kubectl get pvc web-data -o jsonpath={.spec.volumeName}";
+
+/// Writes a kubeconfig that has only the role `edit`, in a namespace whose quota has no space for a second claim.
+const TENANT: &str = "kubectl create rolebinding editor --clusterrole edit --serviceaccount default:default
+    kubectl create quota claims --hard persistentvolumeclaims=1
+    kubectl config view --flatten > editor
+    kubectl config --kubeconfig editor set-credentials editor --token $(kubectl create token default)
+    kubectl config --kubeconfig editor set-context --current --user editor";
+
+#[tokio::test]
+async fn data_moves_to_another_node_and_the_stale_copy_is_retained() {
+    let Some(mut machines) = Machines::new() else { return };
+    let [old, new] = AGENTS;
+    machines.start_server(SERVER, "");
+    let join =
+        format!("{} --gateway-http-port 18080 --gateway-https-port 18443", machines.agent_join_flags());
+    let autonomous = format!("{join} --autonomous");
+    // Each request inserts a row and returns the number of rows.
+    let [via_old, via_new] = AGENTS.map(|node| {
+        format!(
+            "curl -fsS -m 30 -H 'Host: web.localhost' 'http://{}:18080/?sqlite,default'",
+            machines.ip(node)
+        )
+    });
+    machines.start_agent(old, &autonomous);
+    fs::write(machines.home(SERVER).join("web.wasm"), GUEST_P2).unwrap();
+    machines.run(SERVER, "coracle run web.wasm --volume 10Mi");
+    machines.run(SERVER, TENANT);
+    assert_eq!(machines.run(SERVER, &via_old), "1");
+    machines.run(SERVER, "coracle volume save web-data good.tgz");
+    let stale = machines.run(SERVER, VOLUME);
+
+    machines.run(SERVER, "head -c 100 good.tgz > cut.tgz; head -c 40000000 /dev/zero | gzip > huge.tgz");
+    for (file, message) in [("cut.tgz", "failed to restore volume"), ("huge.tgz", "exceeds")] {
+        let error = machines.failure(SERVER, &format!("{RESTORE} {file}"));
+        assert!(error.contains(message), "{error}");
+    }
+    assert_eq!(machines.run(SERVER, VOLUME), stale);
+    machines.retry(SERVER, "test $(kubectl get pv -o name | wc -l) = 1").await;
+    for rows in 2..=9 {
+        assert_eq!(machines.run(SERVER, &via_old), rows.to_string());
+    }
+
+    // The lost node is still Ready, and its pod is still Running.
+    machines.start_agent(new, &join);
+    machines.retry(SERVER, "kubectl wait --for condition=Ready node/agent-2").await;
+    let pod =
+        machines.run(SERVER, "kubectl get pods -l pod-template-hash -o jsonpath={.items[0].metadata.uid}");
+    let pod_dir = machines.data(old).join(old).join("kubelet/pods").join(pod);
+    machines.kill(old);
+    let printed = machines.run(SERVER, &format!("{RESTORE} good.tgz -o json"));
+    assert!(printed.contains(new) && printed.contains(&stale), "{printed}");
+    assert_eq!(machines.retry(SERVER, &via_new).await, "2");
+
+    assert!(pod_dir.exists());
+    machines.start_agent(old, &autonomous);
+    machines.retry(SERVER, &format!("test ! -e {}", pod_dir.display())).await;
+    assert_eq!(machines.retry(SERVER, &via_old).await, "3");
+
+    // Leave what a server leaves if it fails right after deleting the claim.
+    machines.run(
+        SERVER,
+        &format!(
+            r#"volume=$({VOLUME}) spec=$(kubectl get pvc web-data -o jsonpath={{.spec}})
+            kubectl patch pv $volume -p 'spec: {{persistentVolumeReclaimPolicy: Retain}}'
+            kubectl scale deployment web --replicas 0
+            kubectl delete pvc web-data
+            kubectl patch pv $volume -p 'spec: {{claimRef: {{uid: null}}}}'
+            kubectl label pv $volume apps.coracle.dev/restore=switching
+            kubectl annotate pv $volume apps.coracle.dev/restore-claim='{{"metadata":{{"name":"web-data"}},"spec":'"$spec}}""#
+        ),
+    );
+    let save = format!("kubectl get --raw /api/v1/nodes/{old}/proxy/volumes/{stale} > stale.tgz");
+    machines.retry(SERVER, &save).await;
+    machines.run(SERVER, &format!("{RESTORE} stale.tgz; kubectl scale deployment web --replicas 1"));
+    assert_eq!(machines.retry(SERVER, &via_new).await, "10");
+}
