@@ -82,15 +82,21 @@ pub(crate) async fn handle(
         caller.may::<PersistentVolumeClaim>(verb, &id.namespace, None).await?;
     }
     caller.may::<Pod>("delete", &id.namespace, None).await?;
-    let source = Source::of(backup, headers, std::mem::take(body)).await?;
+    let mut source = Source::of(backup, headers, std::mem::take(body)).await?;
     let (client, admin) = (Client::clone(caller), caller.privileged());
     let restore = Restore { client, admin, backups: Arc::clone(backups), id: id.clone(), node };
     let turn = RESTORES.wait(&id.namespace).await;
     let work = async move {
         let _turn = turn;
-        restore.run(source).await
+        let result = restore.run(&mut source).await;
+        Ok::<_, Status>((result, source))
     };
-    let restored = journal.exclusive(id, Box::pin(work)).await?;
+    let (result, source) = journal.exclusive(id, Box::pin(work)).await?;
+    if let Source::Upload(unread) = source {
+        // The service discards it, so that the client receives the error.
+        *body = unread;
+    }
+    let restored = result?;
     if let Some(timeout) = timeout {
         wait(caller, id, &restored.node, timeout).await.map_err(|status| Status {
             message: format!("the data was restored on node {}, but {}", restored.node, status.message),
@@ -133,7 +139,7 @@ struct Restore {
 }
 
 impl Restore {
-    async fn run(self, source: Source) -> Result<Restored, Status> {
+    async fn run(self, source: &mut Source) -> Result<Restored, Status> {
         let Self { client, admin, id, .. } = &self;
         let snapshot = manage::get(client, id).await?;
         let name = snapshot.claim_name();
@@ -169,10 +175,10 @@ impl Restore {
     }
 
     /// Returns the archive, with its name if it is a stored backup.
-    async fn open(&self, source: Source, claim: &str) -> Result<(Option<String>, Body), Status> {
+    async fn open(&self, source: &mut Source, claim: &str) -> Result<(Option<String>, Body), Status> {
         let wanted = match source {
-            Source::Upload(body) => return Ok((None, body)),
-            Source::Backup(wanted) => wanted,
+            Source::Upload(body) => return Ok((None, std::mem::take(body))),
+            Source::Backup(wanted) => wanted.take(),
         };
         let all = self.backups.list(&self.id.namespace, claim).await?;
         let found = all.into_iter().find(|it| wanted.as_ref().is_none_or(|name| *name == it.name));

@@ -31,6 +31,8 @@ const CHUNK_BYTES: usize = 64 << 10;
 const CHUNKS_MAX: usize = 4;
 /// How long an archive may stall before its thread gives up.
 const STALL_TIMEOUT: Duration = Duration::from_secs(120);
+/// How much of a rejected archive is discarded. A client that is still sending would miss the response.
+const DISCARDED_BYTES_MAX: u64 = 1 << 30;
 /// Tenths of the free disk that a restored volume may take.
 const FREE_TENTHS_MAX: u64 = 9;
 
@@ -90,11 +92,12 @@ pub(super) async fn restore(
     let restored = spawn_blocking(move || {
         let _guard = guard;
         let bytes_max = stats::disk(&host.config.state_dir).available / 10 * FREE_TENTHS_MAX;
-        archive::restore(
-            &directory,
-            BodyReader { body: body.into_data_stream(), rest: Bytes::new() },
-            bytes_max.min(limit.unwrap_or(u64::MAX)),
-        )
+        let mut from = BodyReader { body: body.into_data_stream(), rest: Bytes::new() };
+        let result = archive::restore(&directory, &mut from, bytes_max.min(limit.unwrap_or(u64::MAX)));
+        if result.is_err() {
+            let _ = io::copy(&mut from.take(DISCARDED_BYTES_MAX), &mut io::sink());
+        }
+        result
     });
     match restored.await.unwrap_or_else(|error| Err(io::Error::other(error))) {
         Ok(()) => Ok(StatusCode::NO_CONTENT),
