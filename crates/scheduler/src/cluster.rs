@@ -13,6 +13,7 @@ use coracle_objects::object::Labels;
 use k8s_openapi::api::core::v1::{Node, Pod};
 
 use super::framework::NodeChange;
+use super::label_index::LabelIndex;
 use super::node_info::NodeInfo;
 use super::pod_info::{self, PodInfo, Uid};
 use super::storage::Storage;
@@ -21,6 +22,8 @@ use super::topology::{DomainCounts, Namespaces, PodSelector, Query, Topology};
 /// How long a written binding may remain unconfirmed. Informers lag by milliseconds; a
 /// confirmation that takes this long will not come.
 pub const ASSUMED_TTL: Duration = Duration::from_secs(30);
+/// Up to this many pods are counted again in every cycle. The counts of larger groups are cached.
+const UNCACHED_PODS_MAX: usize = 64;
 
 /// The scheduler's cache of the cluster.
 #[derive(Debug, Default)]
@@ -30,6 +33,7 @@ pub struct Cluster {
     /// The number of `nodes` whose Node object is known.
     node_count: usize,
     pods: HashMap<Uid, Placed>,
+    by_label: LabelIndex,
     /// Written, unconfirmed bindings by deadline.
     deadlines: BTreeSet<(Duration, Uid)>,
     /// The number of nodes that have each image.
@@ -92,6 +96,19 @@ impl Cluster {
     /// Counts pods by topology domain. Drop the result before the cluster changes, or it must be copied.
     pub fn count_pods(&self, query: Query) -> Arc<DomainCounts> {
         self.topology.borrow_mut().counts(query, self.nodes_from(0), &self.namespaces)
+    }
+
+    /// Like [`Self::count_pods`], and faster for small groups, but [`DomainCounts::min_count`] is meaningless.
+    pub fn count_pods_for_scoring(&self, query: Query) -> Arc<DomainCounts> {
+        let required = query.selectors.first().and_then(PodSelector::required_labels);
+        let candidates = required
+            .and_then(|(namespace, labels)| self.by_label.candidates(namespace, labels, UNCACHED_PODS_MAX));
+        let Some(candidates) = candidates else { return self.count_pods(query) };
+        let pods = candidates.into_iter().filter_map(|uid| {
+            let placed = self.pods.get(uid)?;
+            Some((&*placed.info, self.node(&placed.node)?))
+        });
+        Arc::new(query.count_among(pods, &self.namespaces))
     }
 
     /// For each existing anti-affinity term that matches `pod`: its topology key and its pods per domain.
@@ -240,6 +257,7 @@ impl Cluster {
     /// Removes a deleted or finished pod.
     pub fn remove_pod(&mut self, uid: &str) -> Option<Arc<PodInfo>> {
         let placed = self.pods.remove(uid)?;
+        self.by_label.remove(&placed.info);
         if let State::Written { deadline } = placed.state {
             self.deadlines.remove(&(deadline, Arc::clone(&placed.info.uid)));
         }
@@ -271,6 +289,7 @@ impl Cluster {
 
     fn place(&mut self, info: Arc<PodInfo>, node: Arc<str>, state: State) {
         self.nominated.remove(&info.uid);
+        self.by_label.insert(&info);
         let at = self.slot(&node);
         self.nodes[at].add_pod(Arc::clone(&info));
         self.topology.get_mut().update(&info, &self.nodes[at], 1, &self.namespaces);

@@ -102,7 +102,13 @@ pub trait PostFilter: Plugin {
 /// Runs once per pod before the feasible nodes are scored.
 pub trait PreScore: Plugin {
     /// [`PreScored::Skip`] when every node would score the same.
-    fn pre_score(&self, state: &mut CycleState, pod: &PodInfo, nodes: &[&NodeInfo]) -> PreScored;
+    fn pre_score(
+        &self,
+        state: &mut CycleState,
+        pod: &PodInfo,
+        nodes: &[&NodeInfo],
+        cluster: &Cluster,
+    ) -> PreScored;
 }
 
 /// What a [`PreScore`] found.

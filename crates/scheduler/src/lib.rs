@@ -4,11 +4,11 @@
 //! schedules one pod at a time. Bindings are written concurrently by other tasks, so no decision waits for
 //! the API. The task is event-driven: no timer runs while no pod is pending.
 //!
-//! `driver`, `binder` and `reporter` talk to the API. The other modules are pure:
+//! `driver`, `binder`, `reporter` and `default_spread` talk to the API. The other modules are pure:
 //!
 //! - `cluster` caches the nodes and their pods, updated incrementally;
 //! - `storage` holds claims, volumes and classes;
-//! - `topology` counts pods by zone or host;
+//! - `topology` counts pods by zone or host, and `label_index` finds them by label;
 //! - `queue` holds the pending pods and decides when to retry them;
 //! - `schedule` finds a node for one pod through the plugins of a `framework`;
 //! - `preemption` finds lower-priority pods to evict;
@@ -22,8 +22,10 @@
 mod binder;
 mod cluster;
 mod condition;
+mod default_spread;
 mod driver;
 mod framework;
+mod label_index;
 mod metrics;
 mod node_info;
 mod plugins;

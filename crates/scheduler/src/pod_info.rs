@@ -5,6 +5,7 @@ use std::sync::Arc;
 use coracle_objects::pod::resources::{Resources, pod_non_zero_requests, pod_requests};
 use coracle_objects::pod::{HostPort, host_ports, node_name};
 use k8s_openapi::api::core::v1::{Affinity, Pod, PodAffinityTerm, PodSpec, Toleration};
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::LabelSelector;
 
 /// Identifies a pod by uid, so that a recreated pod of the same name is distinct.
 pub type Uid = Arc<str>;
@@ -24,6 +25,8 @@ pub struct PodInfo {
     pub usage: Resources,
     /// Its host ports.
     pub host_ports: Vec<HostPort>,
+    /// The selector of the default topology spread constraints. Set only during a scheduling cycle.
+    pub default_spread: Option<Box<LabelSelector>>,
 }
 
 impl PodInfo {
@@ -37,6 +40,7 @@ impl PodInfo {
             requests: pod_requests(spec),
             usage: pod_non_zero_requests(spec),
             host_ports: host_ports(spec),
+            default_spread: None,
             pod,
         }
     }

@@ -233,7 +233,7 @@ impl<'a> Cycle<'a> {
     fn pre_score(&mut self, nodes: &[&NodeInfo]) -> Vec<&'static str> {
         let mut skipped = Vec::new();
         for plugin in &self.framework.points.pre_score {
-            if plugin.pre_score(&mut self.state, self.pod, nodes) == PreScored::Skip {
+            if plugin.pre_score(&mut self.state, self.pod, nodes, self.cluster) == PreScored::Skip {
                 skipped.push(plugin.name());
             }
         }

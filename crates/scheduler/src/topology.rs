@@ -102,6 +102,12 @@ impl PodSelector {
         Self { labels, namespaces: vec![namespace.to_owned()], namespace_selector: None }
     }
 
+    /// The namespace and labels that every matching pod has, if the selector has only one namespace.
+    pub(super) fn required_labels(&self) -> Option<(&str, &Labels)> {
+        let ([namespace], None) = (&self.namespaces[..], &self.namespace_selector) else { return None };
+        Some((namespace.as_str(), self.labels.as_ref()?.match_labels.as_ref()?))
+    }
+
     pub(super) fn matches(&self, pod: &PodInfo, namespaces: &Namespaces) -> bool {
         let namespace = pod.namespace();
         let by_labels = |selector| selects(selector, namespaces.get(namespace));
@@ -112,6 +118,18 @@ impl PodSelector {
 }
 
 impl Query {
+    /// Counts the matches among `pods`, without determining the empty domains.
+    pub(super) fn count_among<'a>(
+        &self,
+        pods: impl Iterator<Item = (&'a PodInfo, &'a NodeInfo)>,
+        namespaces: &Namespaces,
+    ) -> DomainCounts {
+        let mut counts = DomainCounts::default();
+        let matching = pods.filter(|(pod, _)| self.matches(pod, namespaces));
+        matching.filter_map(|(_, node)| self.domain(node)).for_each(|domain| counts.add(domain, 1));
+        counts
+    }
+
     fn count<'a>(&self, nodes: impl Iterator<Item = &'a NodeInfo>, namespaces: &Namespaces) -> DomainCounts {
         let (mut counts, mut domains) = (DomainCounts::default(), HashSet::new());
         for node in nodes {
@@ -162,11 +180,6 @@ impl DomainCounts {
     /// Whether no domain has a pod.
     pub fn is_empty(&self) -> bool {
         self.pods.is_empty()
-    }
-
-    /// The pods in all domains.
-    pub fn total(&self) -> usize {
-        self.histogram.iter().map(|(pods, domains)| pods * domains).sum()
     }
 
     /// The minimum count over the eligible domains; 0 if there are fewer than `domains_min`.
@@ -314,11 +327,11 @@ mod tests {
         by_label.selectors[0].namespace_selector =
             Some(serde_json::from_value(json!({"matchLabels": {"team": "a"}})).unwrap());
         let cached = cluster.count_pods(by_name.clone());
-        assert_eq!(cluster.count_pods(by_label.clone()).total(), 0);
+        assert_eq!(cluster.count_pods(by_label.clone()).get("a"), 0);
 
         cluster.set_namespace("default", Some(Labels::from([("team".to_owned(), "a".to_owned())])));
         assert!(Arc::ptr_eq(&cached, &cluster.count_pods(by_name)));
-        assert_eq!(cluster.count_pods(by_label).total(), 1);
+        assert_eq!(cluster.count_pods(by_label).get("a"), 1);
     }
 
     #[test]
@@ -332,6 +345,7 @@ mod tests {
             for query in queries() {
                 let fresh = query.count(cluster.nodes_from(0), &Namespaces::new());
                 fullest = fullest.max(fresh.min_count(1));
+                assert_eq!(cluster.count_pods_for_scoring(query.clone()).pods, fresh.pods, "step {step}");
                 assert_eq!(*cluster.count_pods(query), fresh, "step {step}");
             }
             let mut owners = DomainCounts::default();

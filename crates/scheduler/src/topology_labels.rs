@@ -4,7 +4,9 @@
 
 use coracle_objects::object::Labels;
 
-const KEYS: [&str; 2] = ["kubernetes.io/hostname", "topology.kubernetes.io/zone"];
+pub(super) const HOSTNAME: &str = "kubernetes.io/hostname";
+pub(super) const ZONE: &str = "topology.kubernetes.io/zone";
+const KEYS: [&str; 2] = [HOSTNAME, ZONE];
 /// Bytes of the longest value that the API allows a label.
 const VALUE_BYTES_MAX: usize = 63;
 

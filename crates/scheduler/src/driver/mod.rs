@@ -14,6 +14,7 @@ use tracing::{debug, warn};
 
 use crate::binder::{BindError, BindOutcome, Binder};
 use crate::cluster::Cluster;
+use crate::default_spread::DefaultSpread;
 use crate::framework::{ClusterEvent, Framework, NodeChange};
 use crate::metrics::Observer;
 use crate::plugins::ALL;
@@ -37,6 +38,7 @@ pub(crate) struct Scheduler {
     reporter: Reporter,
     observer: Observer,
     budgets: Informer<PodDisruptionBudget>,
+    default_spread: DefaultSpread,
     /// The node index at which the next cycle starts in a large cluster.
     next_start_index: usize,
     /// The epoch of the queue's timestamps.
@@ -131,6 +133,7 @@ impl Scheduler {
             reporter,
             observer,
             budgets: informers.get(),
+            default_spread: DefaultSpread::new(informers),
             next_start_index: 0,
             started: Instant::now(),
         }
@@ -138,6 +141,7 @@ impl Scheduler {
 
     /// Runs until the informers end.
     pub(crate) async fn run(mut self, sources: &Sources) {
+        self.default_spread.synced().await;
         let mut changes = sources.subscribe();
         loop {
             self.apply_changes(&mut changes);
@@ -380,6 +384,10 @@ impl Scheduler {
         let pod = &attempt.pod;
         let tie = rand::random();
         let result = self.observer.algorithm(|observe| {
+            let selector = self.default_spread.selector(pod).map(Box::new);
+            let with_selector =
+                selector.map(|it| PodInfo { default_spread: Some(it), ..PodInfo::clone(pod) });
+            let pod = with_selector.as_ref().unwrap_or(pod);
             schedule_observed(&self.framework, &self.cluster, pod, &mut self.next_start_index, tie, observe)
         });
         match result {

@@ -98,7 +98,13 @@ impl Filter for InterPodAffinity {
 }
 
 impl PreScore for InterPodAffinity {
-    fn pre_score(&self, state: &mut CycleState, _pod: &PodInfo, _nodes: &[&NodeInfo]) -> PreScored {
+    fn pre_score(
+        &self,
+        state: &mut CycleState,
+        _pod: &PodInfo,
+        _nodes: &[&NodeInfo],
+        _cluster: &Cluster,
+    ) -> PreScored {
         let preferences =
             state.read::<AffinityCounts>(NAME).is_some_and(|counts| !counts.preferred.is_empty());
         if preferences { PreScored::Score } else { PreScored::Skip }
@@ -113,7 +119,7 @@ impl Score for InterPodAffinity {
     }
 
     fn normalize(&self, scores: &mut [i64]) {
-        normalize_range(scores, false);
+        normalize_range(scores);
     }
 }
 

@@ -51,10 +51,10 @@ fn normalize(scores: &mut [i64], reverse: bool) {
 }
 
 /// As [`normalize`], after shifting the lowest score, which may be negative, to zero.
-fn normalize_range(scores: &mut [i64], reverse: bool) {
+fn normalize_range(scores: &mut [i64]) {
     let min = scores.iter().copied().min().unwrap_or(0);
     scores.iter_mut().for_each(|score| *score -= min);
-    normalize(scores, reverse);
+    normalize(scores, false);
 }
 
 #[cfg(test)]

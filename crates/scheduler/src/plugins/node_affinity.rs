@@ -75,7 +75,13 @@ impl Filter for NodeAffinity {
 }
 
 impl PreScore for NodeAffinity {
-    fn pre_score(&self, _state: &mut CycleState, pod: &PodInfo, _nodes: &[&NodeInfo]) -> PreScored {
+    fn pre_score(
+        &self,
+        _state: &mut CycleState,
+        pod: &PodInfo,
+        _nodes: &[&NodeInfo],
+        _cluster: &Cluster,
+    ) -> PreScored {
         if preferred(pod).is_empty() { PreScored::Skip } else { PreScored::Score }
     }
 }

@@ -1,33 +1,39 @@
 //! PodTopologySpread: keeps the counts of matching pods across topology domains within `maxSkew`.
 //! `DoNotSchedule` filters out nodes that would exceed it; `ScheduleAnyway` only prefers emptier domains.
+//! A pod without constraints gets kube-scheduler's system defaults.
 
+use std::collections::HashSet;
 use std::sync::Arc;
 
 use coracle_objects::object::selects;
 use k8s_openapi::api::core::v1::{Affinity, PodSpec, TopologySpreadConstraint};
 
-use super::normalize_range;
 use crate::cluster::Cluster;
 use crate::framework::{
     ClusterEvent, CycleState, EventMask, ExtensionPoints, Filter, Plugin, PreFilter, PreFiltered, PreScore,
-    PreScored, Rejection, Score,
+    PreScored, Rejection, SCORE_MAX, Score,
 };
 use crate::node_info::NodeInfo;
 use crate::pod_info::PodInfo;
 use crate::topology::{DomainCounts, EligibleNodes, PodSelector, Query};
+use crate::topology_labels::{HOSTNAME, ZONE};
 
 const NAME: &str = "PodTopologySpread";
 const SKEW: &str = "node(s) didn't match pod topology spread constraints";
 const NO_LABEL: &str = "node(s) didn't match pod topology spread constraints (missing required label)";
 const WEIGHT: i64 = 2;
+/// The topology key and `maxSkew` of each default constraint.
+const DEFAULTS: [(&str, i32); 2] = [(HOSTNAME, 3), (ZONE, 5)];
+const SOFT: &str = "ScheduleAnyway";
+/// The raw score of a node that lacks a required label.
+const UNRANKED: i64 = -1;
 
 /// The plugin.
 pub(super) struct PodTopologySpread;
 
-/// A constraint with its current counts.
+/// A `DoNotSchedule` constraint with its current counts.
 struct Spread {
     key: String,
-    is_hard: bool,
     max_skew: usize,
     /// Matching pods per domain.
     counts: Arc<DomainCounts>,
@@ -35,6 +41,16 @@ struct Spread {
     min_count: usize,
     /// 1 if the pod matches its own selector.
     self_match: usize,
+}
+
+/// A `ScheduleAnyway` constraint with its current counts.
+struct Preference {
+    key: String,
+    counts: Arc<DomainCounts>,
+    /// The cost of each matching pod in a node's domain. It grows with the number of domains.
+    pod_cost: f64,
+    /// The cost of every node, which makes differences matter less when `maxSkew` is large.
+    base_cost: f64,
 }
 
 impl Plugin for PodTopologySpread {
@@ -74,21 +90,20 @@ impl PreFilter for PodTopologySpread {
         pod: &PodInfo,
         cluster: &Cluster,
     ) -> Result<PreFiltered, Rejection> {
-        let constraints = constraints(pod);
-        if constraints.is_empty() {
+        let hard = constraints(pod).iter().filter(|one| one.when_unsatisfiable != SOFT);
+        let spreads: Vec<Spread> = hard.map(|one| Spread::of(one, pod, cluster)).collect();
+        if spreads.is_empty() {
             return Ok(PreFiltered::Skip);
         }
-        let spreads: Vec<Spread> = constraints.iter().map(|one| Spread::of(one, pod, cluster)).collect();
-        let is_hard = spreads.iter().any(|spread| spread.is_hard);
         state.write(NAME, spreads);
-        Ok(if is_hard { PreFiltered::Any } else { PreFiltered::Skip })
+        Ok(PreFiltered::Any)
     }
 }
 
 impl Filter for PodTopologySpread {
     fn filter(&self, state: &CycleState, _pod: &PodInfo, node: &NodeInfo) -> Result<(), Rejection> {
         let spreads = state.read::<Vec<Spread>>(NAME).map(Vec::as_slice).unwrap_or_default();
-        for spread in spreads.iter().filter(|spread| spread.is_hard) {
+        for spread in spreads {
             let Some(value) = node.label(&spread.key) else {
                 return Err(Rejection::unresolvable(NAME, NO_LABEL));
             };
@@ -102,42 +117,76 @@ impl Filter for PodTopologySpread {
 }
 
 impl PreScore for PodTopologySpread {
-    fn pre_score(&self, state: &mut CycleState, _pod: &PodInfo, _nodes: &[&NodeInfo]) -> PreScored {
-        let spreads = state.read::<Vec<Spread>>(NAME);
-        let has_soft = spreads.is_some_and(|all| all.iter().any(|spread| !spread.is_hard));
-        if has_soft { PreScored::Score } else { PreScored::Skip }
+    fn pre_score(
+        &self,
+        state: &mut CycleState,
+        pod: &PodInfo,
+        nodes: &[&NodeInfo],
+        cluster: &Cluster,
+    ) -> PreScored {
+        let explicit = || constraints(pod).iter().filter(|one| one.when_unsatisfiable == SOFT);
+        let defaults = default_constraints(pod, nodes);
+        if defaults.is_empty() && explicit().next().is_none() {
+            return PreScored::Skip;
+        }
+        let mut ranked = nodes.to_vec();
+        ranked.retain(|node| explicit().all(|one| node.label(&one.topology_key).is_some()));
+        let preferences = explicit().chain(&defaults).map(|one| Preference::of(one, pod, &ranked, cluster));
+        state.write(NAME, preferences.collect::<Vec<_>>());
+        PreScored::Score
     }
 }
 
 impl Score for PodTopologySpread {
-    /// Counts the matching pods in the node's domains. A node without the label counts as the fullest.
-    fn score(&self, state: &CycleState, _pod: &PodInfo, node: &NodeInfo, _cluster: &Cluster) -> i64 {
-        let spreads = state.read::<Vec<Spread>>(NAME).map(Vec::as_slice).unwrap_or_default();
-        let per_constraint =
-            spreads.iter().filter(|spread| !spread.is_hard).map(|spread| match node.label(&spread.key) {
-                Some(value) => spread.counts.get(value),
-                None => spread.counts.total() + 1,
-            });
-        i64::try_from(per_constraint.sum::<usize>()).unwrap_or(i64::MAX)
+    /// The cost of the matching pods in the node's domains, as in kube-scheduler.
+    fn score(&self, state: &CycleState, pod: &PodInfo, node: &NodeInfo, _cluster: &Cluster) -> i64 {
+        let mut cost = 0.0_f64;
+        for one in state.read::<Vec<Preference>>(NAME).into_iter().flatten() {
+            match node.label(&one.key) {
+                Some(domain) => cost += one.base_cost + one.pod_cost * one.counts.get(domain) as f64,
+                // The defaults spread pods over hosts even without zones.
+                None if constraints(pod).is_empty() => {}
+                None => return UNRANKED,
+            }
+        }
+        cost.round() as i64
     }
 
     fn normalize(&self, scores: &mut [i64]) {
-        normalize_range(scores, true);
+        let lowest = scores.iter().copied().filter(|cost| *cost != UNRANKED).min().unwrap_or(0);
+        let highest = scores.iter().copied().max().unwrap_or(0).max(1);
+        for score in scores {
+            *score = if *score == UNRANKED { 0 } else { SCORE_MAX * (highest - (*score - lowest)) / highest };
+        }
+    }
+}
+
+impl Preference {
+    fn of(
+        constraint: &TopologySpreadConstraint,
+        pod: &PodInfo,
+        nodes: &[&NodeInfo],
+        cluster: &Cluster,
+    ) -> Self {
+        let domains = match constraint.topology_key.as_str() {
+            HOSTNAME => nodes.len(),
+            key => nodes.iter().map(|node| node.label(key).unwrap_or_default()).collect::<HashSet<_>>().len(),
+        };
+        Self {
+            key: constraint.topology_key.clone(),
+            counts: cluster.count_pods_for_scoring(query(constraint, pod)),
+            pod_cost: (domains as f64 + 2.0).ln(),
+            base_cost: f64::from(constraint.max_skew) - 1.0,
+        }
     }
 }
 
 impl Spread {
     fn of(constraint: &TopologySpreadConstraint, pod: &PodInfo, cluster: &Cluster) -> Self {
-        let is_hard = constraint.when_unsatisfiable != "ScheduleAnyway";
-        let matching = cluster.count_pods(Query {
-            selectors: vec![PodSelector::in_namespace(pod.namespace(), constraint.label_selector.clone())],
-            topology_key: constraint.topology_key.clone(),
-            eligible: Some(eligible(constraint, pod, is_hard)),
-        });
+        let matching = cluster.count_pods(query(constraint, pod));
         let min_domains = constraint.min_domains.and_then(|least| usize::try_from(least).ok()).unwrap_or(1);
         Spread {
             key: constraint.topology_key.clone(),
-            is_hard,
             max_skew: usize::try_from(constraint.max_skew).unwrap_or(1),
             min_count: matching.min_count(min_domains),
             counts: matching,
@@ -150,6 +199,32 @@ fn constraints(pod: &PodInfo) -> &[TopologySpreadConstraint] {
     pod.spec().and_then(|spec| spec.topology_spread_constraints.as_deref()).unwrap_or_default()
 }
 
+/// The default constraints that apply to a pod and can affect the score of one of `nodes`.
+fn default_constraints(pod: &PodInfo, nodes: &[&NodeInfo]) -> Vec<TopologySpreadConstraint> {
+    let Some(selector) = pod.default_spread.as_deref().filter(|_| constraints(pod).is_empty()) else {
+        return Vec::new();
+    };
+    DEFAULTS
+        .into_iter()
+        .filter(|(key, _)| nodes.iter().any(|node| node.label(key).is_some()))
+        .map(|(key, max_skew)| TopologySpreadConstraint {
+            topology_key: key.to_owned(),
+            max_skew,
+            when_unsatisfiable: SOFT.to_owned(),
+            label_selector: Some(selector.clone()),
+            ..TopologySpreadConstraint::default()
+        })
+        .collect()
+}
+
+fn query(constraint: &TopologySpreadConstraint, pod: &PodInfo) -> Query {
+    Query {
+        selectors: vec![PodSelector::in_namespace(pod.namespace(), constraint.label_selector.clone())],
+        topology_key: constraint.topology_key.clone(),
+        eligible: Some(eligible(constraint, pod)),
+    }
+}
+
 /// Whether `other` is one of the pods that a constraint of `pod` spreads.
 fn matches_constraint(constraint: &TopologySpreadConstraint, pod: &PodInfo, other: &PodInfo) -> bool {
     let meta = &other.pod.metadata;
@@ -159,8 +234,9 @@ fn matches_constraint(constraint: &TopologySpreadConstraint, pod: &PodInfo, othe
 }
 
 /// The nodes over which the pods are spread.
-fn eligible(constraint: &TopologySpreadConstraint, pod: &PodInfo, is_hard: bool) -> EligibleNodes {
-    let binding = constraints(pod).iter().filter(|one| is_hard && one.when_unsatisfiable != "ScheduleAnyway");
+fn eligible(constraint: &TopologySpreadConstraint, pod: &PodInfo) -> EligibleNodes {
+    let binding =
+        constraints(pod).iter().filter(|one| one.when_unsatisfiable == constraint.when_unsatisfiable);
     let spec = pod.spec().filter(|_| constraint.node_affinity_policy.as_deref() != Some("Ignore"));
     // Keep only the fields that select nodes, so that otherwise different pods share a cached count.
     let affinity = spec.map(|spec| {
@@ -191,9 +267,9 @@ mod tests {
     fn cluster(nodes: &[(&str, &str, usize)]) -> Cluster {
         let mut cluster = Cluster::default();
         for (name, zone, pods) in nodes {
-            let mut node = MakeNode::new(name);
+            let mut node = MakeNode::new(name).label(HOSTNAME, name);
             if !zone.is_empty() {
-                node = node.label("zone", zone);
+                node = node.label("zone", zone).label(ZONE, zone);
             }
             for at in 0..*pods {
                 node = node.pod(MakePod::new(&format!("{name}-{at}")).label("app", "web"));
@@ -260,6 +336,25 @@ mod tests {
             let placed = schedule(&framework, &uneven, &pod, &mut 0, tie).ok().unwrap();
             assert_eq!(&*placed.node, "b1");
         }
+    }
+
+    #[test]
+    fn scores_default_and_explicit_constraints_like_kube_scheduler() {
+        let scores = |pod: &PodInfo, nodes: &[(&str, &str, usize)]| {
+            let (cluster, mut state) = (cluster(nodes), CycleState::default());
+            let nodes: Vec<_> = cluster.nodes_from(0).collect();
+            PodTopologySpread.pre_score(&mut state, pod, &nodes, &cluster);
+            let mut scores: Vec<_> =
+                nodes.iter().map(|node| PodTopologySpread.score(&state, pod, node, &cluster)).collect();
+            PodTopologySpread.normalize(&mut scores);
+            scores
+        };
+        let selector = constraints(&web(SOFT, |_| {}).info())[0].label_selector.clone().map(Box::new);
+        let [default, explicit] = [MakePod::new("p"), web(SOFT, |_| {})]
+            .map(|pod| PodInfo { default_spread: selector.clone(), ..Arc::unwrap_or_clone(pod.info()) });
+        assert_eq!(scores(&default, &[("x", "", 1), ("y", "", 0)]), [66, 100]);
+        assert_eq!(scores(&default, &[("x", "a", 1), ("y", "a", 0), ("z", "b", 0)]), [66, 88, 100]);
+        assert_eq!(scores(&explicit, &[("x", "a", 2), ("y", "b", 1), ("z", "", 0)]), [33, 100, 0]);
     }
 
     #[test]

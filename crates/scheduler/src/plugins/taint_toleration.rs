@@ -50,7 +50,13 @@ impl Filter for TaintToleration {
 }
 
 impl PreScore for TaintToleration {
-    fn pre_score(&self, _state: &mut CycleState, _pod: &PodInfo, nodes: &[&NodeInfo]) -> PreScored {
+    fn pre_score(
+        &self,
+        _state: &mut CycleState,
+        _pod: &PodInfo,
+        nodes: &[&NodeInfo],
+        _cluster: &Cluster,
+    ) -> PreScored {
         let some = nodes.iter().any(|node| node.taints().iter().any(is_preference));
         if some { PreScored::Score } else { PreScored::Skip }
     }
