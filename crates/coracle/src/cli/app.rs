@@ -1,0 +1,273 @@
+//! `coracle app`. The flags of [`AppArgs`] are global, so subcommands do not declare them.
+
+use std::path::PathBuf;
+use std::time::Duration;
+
+use clap::builder::NonEmptyStringValueParser;
+use clap::{ArgGroup, Args, Subcommand, ValueEnum};
+
+use super::nodes::parse_duration;
+use super::run::{ScaleArgs, WaitArgs, host, variable};
+
+/// The flags of every `coracle app` command.
+#[derive(Debug, Clone, Args)]
+pub struct AppArgs {
+    /// Application name [default: from coracle.toml].
+    #[arg(long, short, global = true, value_name = "NAME")]
+    pub app: Option<String>,
+    /// Namespace of the application [default: from coracle.toml or the kubeconfig].
+    #[arg(long, short, global = true)]
+    pub namespace: Option<String>,
+    /// Output format.
+    #[arg(long, short, global = true, value_enum, default_value = "text", value_name = "FORMAT")]
+    pub output: AppOutput,
+    /// The target cluster.
+    #[command(flatten)]
+    pub cluster: super::ClusterArgs,
+}
+
+/// The output format of `coracle app`.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
+pub enum AppOutput {
+    /// Text and tables.
+    Text,
+    /// JSON.
+    Json,
+}
+
+/// The subcommands of `coracle app`.
+#[derive(Debug, Subcommand)]
+pub enum AppCommand {
+    /// List the applications in a namespace.
+    #[command(visible_alias = "ls")]
+    List,
+    /// Show an application's state, URLs and settings.
+    Status(AppName),
+    /// Print the logs of an application's current and recent pods.
+    ///
+    /// With `-o json`, prints one JSON object per line.
+    Logs(LogsArgs),
+    /// List an application's releases, newest first.
+    Releases(AppName),
+    /// Deploy the code and settings of an earlier release.
+    ///
+    /// A rollback does not change data or undo SQL migrations.
+    Rollback {
+        /// The application.
+        #[command(flatten)]
+        name: AppName,
+        /// Number of the release to return to [default: the previous release that served].
+        #[arg(long, value_name = "NUMBER")]
+        release: Option<u64>,
+        /// How long to wait.
+        #[command(flatten)]
+        wait: WaitArgs,
+    },
+    /// Set the number of pods or their resource limits.
+    #[command(group(ArgGroup::new("size").required(true).multiple(true).args(["replicas", "scale_to_zero", "cpu", "memory"])))]
+    Scale {
+        /// The application.
+        #[command(flatten)]
+        name: AppName,
+        /// The new size.
+        #[command(flatten)]
+        scale: ScaleArgs,
+        /// How long to wait.
+        #[command(flatten)]
+        wait: WaitArgs,
+    },
+    /// Delete an application and its releases, but not its data.
+    #[command(visible_alias = "rm")]
+    Delete {
+        /// The application.
+        #[command(flatten)]
+        name: AppName,
+        /// Also permanently delete the volume and the key-value data.
+        #[arg(long)]
+        delete_data: bool,
+    },
+    /// Manage environment variables.
+    #[command(subcommand)]
+    Env(EnvCommand),
+    /// Manage secrets: environment variables whose values are not shown.
+    #[command(subcommand)]
+    Secret(SecretCommand),
+    /// Manage host names.
+    #[command(subcommand)]
+    Host(HostCommand),
+    /// Read and write key-value data.
+    Kv {
+        /// Name of the key-value store.
+        #[arg(long, global = true, default_value = "default", value_name = "NAME")]
+        store: String,
+        /// The subcommand.
+        #[command(subcommand)]
+        command: KvCommand,
+    },
+    /// Run SQL in an application's SQLite database.
+    Sql(SqlArgs),
+}
+
+/// The operand that commands without other operands accept in place of `--app`.
+#[derive(Debug, Args)]
+pub struct AppName {
+    /// Application name [default: from `--app` or coracle.toml].
+    pub name: Option<String>,
+}
+
+/// `coracle app logs`.
+#[derive(Debug, Args)]
+pub struct LogsArgs {
+    /// The application.
+    #[command(flatten)]
+    pub name: AppName,
+    /// Stream new lines until the current pods exit.
+    #[arg(long, short)]
+    pub follow: bool,
+    /// Number of recent lines to print for each pod [default: all].
+    #[arg(long, value_name = "LINES")]
+    pub tail: Option<u32>,
+    /// Print only lines newer than this duration, e.g. `10m`.
+    #[arg(long, value_name = "DURATION", value_parser = parse_duration)]
+    pub since: Option<Duration>,
+    /// Print the time of each line.
+    #[arg(long)]
+    pub timestamps: bool,
+    /// Print the logs from before each container's last restart.
+    #[arg(long, short)]
+    pub previous: bool,
+}
+
+/// `coracle app env`.
+#[derive(Debug, Subcommand)]
+pub enum EnvCommand {
+    /// List environment variables.
+    #[command(visible_alias = "ls")]
+    List,
+    /// Set environment variables in a new release.
+    Set {
+        /// Variables to set.
+        #[arg(required = true, value_name = "NAME=VALUE", value_parser = variable)]
+        variables: Vec<String>,
+        /// How long to wait.
+        #[command(flatten)]
+        wait: WaitArgs,
+    },
+    /// Remove environment variables in a new release.
+    Unset(UnsetArgs),
+}
+
+/// `coracle app secret`.
+#[derive(Debug, Subcommand)]
+pub enum SecretCommand {
+    /// List the names of secrets.
+    #[command(visible_alias = "ls")]
+    List,
+    /// Set secrets in a new release.
+    Set {
+        /// Secrets to set. If one has no value, it is read from stdin, without the final line break.
+        #[arg(required_unless_present = "from_file", value_name = "NAME[=VALUE]")]
+        secrets: Vec<String>,
+        /// Set a secret to the exact contents of a text file (repeatable).
+        #[arg(long, value_name = "NAME=FILE")]
+        from_file: Vec<String>,
+        /// How long to wait.
+        #[command(flatten)]
+        wait: WaitArgs,
+    },
+    /// Remove secrets in a new release.
+    Unset(UnsetArgs),
+}
+
+/// `coracle app env unset` and `coracle app secret unset`.
+#[derive(Debug, Args)]
+pub struct UnsetArgs {
+    /// Names to remove.
+    #[arg(required = true, value_name = "NAME")]
+    pub names: Vec<String>,
+    /// How long to wait.
+    #[command(flatten)]
+    pub wait: WaitArgs,
+}
+
+/// `coracle app host`.
+#[derive(Debug, Subcommand)]
+pub enum HostCommand {
+    /// List host names.
+    #[command(visible_alias = "ls")]
+    List,
+    /// Add host names in a new release.
+    Add(HostArgs),
+    /// Remove host names in a new release.
+    ///
+    /// An application without host names is served at NAME.localhost.
+    #[command(visible_alias = "rm")]
+    Remove(HostArgs),
+}
+
+/// `coracle app host add` and `coracle app host remove`.
+#[derive(Debug, Args)]
+pub struct HostArgs {
+    /// Host names, e.g. `shop.example.com`.
+    #[arg(required = true, value_name = "HOST", value_parser = host)]
+    pub hosts: Vec<String>,
+    /// How long to wait.
+    #[command(flatten)]
+    pub wait: WaitArgs,
+}
+
+/// `coracle app kv`.
+#[derive(Debug, Subcommand)]
+pub enum KvCommand {
+    /// List the keys in a store.
+    #[command(visible_alias = "ls")]
+    List {
+        /// List the application's stores instead of keys.
+        #[arg(long)]
+        stores: bool,
+    },
+    /// Print the value of a key.
+    Get {
+        /// Key to read.
+        #[arg(value_parser = NonEmptyStringValueParser::new())]
+        key: String,
+    },
+    /// Set the value of a key.
+    Set {
+        /// Key to write.
+        #[arg(value_parser = NonEmptyStringValueParser::new())]
+        key: String,
+        /// Value to store [default: the contents of stdin].
+        #[arg(allow_negative_numbers = true)]
+        value: Option<String>,
+        /// Read the value from a file.
+        #[arg(long, value_name = "FILE", conflicts_with = "value")]
+        from_file: Option<PathBuf>,
+    },
+    /// Delete a key.
+    #[command(visible_alias = "rm")]
+    Delete {
+        /// Key to delete.
+        #[arg(value_parser = NonEmptyStringValueParser::new())]
+        key: String,
+    },
+}
+
+/// `coracle app sql`.
+#[derive(Debug, Args)]
+pub struct SqlArgs {
+    /// SQL to run [default: the contents of stdin].
+    pub sql: Option<String>,
+    /// Read the SQL from a file.
+    #[arg(long, value_name = "FILE", conflicts_with = "sql")]
+    pub from_file: Option<PathBuf>,
+    /// Text to bind to the next `?` placeholder (repeatable).
+    #[arg(long = "param", value_name = "VALUE", allow_hyphen_values = true)]
+    pub parameters: Vec<String>,
+    /// Label of the database [default: the application's `sqlite` setting, or `default`].
+    #[arg(long, value_name = "LABEL")]
+    pub database: Option<String>,
+    /// Restore the copy of the database from before the last migration, discarding all later writes.
+    #[arg(long, conflicts_with_all = ["sql", "from_file", "parameters"])]
+    pub revert_migration: bool,
+}

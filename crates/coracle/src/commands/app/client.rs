@@ -1,0 +1,64 @@
+//! The client of the applications API, for `coracle app` and `coracle run`.
+
+use anyhow::{Context as _, Result};
+use coracle_apps::{App, AppId};
+use coracle_http_client::{Body, Incoming, full, read_body};
+use http::header::CONTENT_TYPE;
+use http::{Method, Request};
+use serde::de::DeserializeOwned;
+use serde_json::Value;
+
+use crate::commands::connection::Connection;
+
+/// Maximum size of a response that is held in memory. A larger one fails the command.
+pub(super) const RESPONSE_BYTES_MAX: usize = 256 << 20;
+
+/// Sends requests about one application. Each `suffix` follows its path, e.g. `/releases` or `?wait=true`.
+pub(in crate::commands) struct AppClient {
+    pub(in crate::commands) connection: Connection,
+    pub(in crate::commands) id: AppId,
+}
+
+impl AppClient {
+    /// Reads the application.
+    pub(in crate::commands) async fn app(&self) -> Result<App> {
+        self.call(Method::GET, "").await
+    }
+
+    /// Sends a request without a body, and decodes the JSON response.
+    pub(super) async fn call<T: DeserializeOwned>(&self, method: Method, suffix: &str) -> Result<T> {
+        decode(self.send(method, suffix, full("")).await?).await
+    }
+
+    /// Sends JSON, and decodes the JSON response.
+    pub(super) async fn call_with<T: DeserializeOwned>(&self, method: Method, suffix: &str, body: &Value) -> Result<T> {
+        let request = self.request(method, suffix).header(CONTENT_TYPE, "application/json");
+        decode(self.connection.send(request.body(full(body.to_string()))?).await?.into_body()).await
+    }
+
+    /// Sends a request. Both bodies can be streams.
+    pub(in crate::commands) async fn send(&self, method: Method, suffix: &str, body: Body) -> Result<Incoming> {
+        Ok(self.connection.send(self.request(method, suffix).body(body)?).await?.into_body())
+    }
+
+    /// Starts a request that needs headers.
+    pub(in crate::commands) fn request(&self, method: Method, suffix: &str) -> http::request::Builder {
+        Request::builder().method(method).uri(format!("{}{suffix}", self.id.path()))
+    }
+
+    /// Formats a `coracle app` command for this application, for hints.
+    pub(super) fn command(&self, subcommand: &str) -> String {
+        format!("`coracle app {subcommand} -a {} -n {}`", self.id.name(), self.id.namespace())
+    }
+}
+
+/// Reads a JSON response.
+pub(in crate::commands) async fn decode<T: DeserializeOwned>(body: Incoming) -> Result<T> {
+    let bytes = read_body(body, RESPONSE_BYTES_MAX).await.context("failed to read the response")?;
+    serde_json::from_slice(&bytes).context("invalid response from the applications API")
+}
+
+/// Percent-encodes a path segment or a query value.
+pub(super) fn escape(text: &str) -> String {
+    percent_encoding::utf8_percent_encode(text, percent_encoding::NON_ALPHANUMERIC).to_string()
+}
