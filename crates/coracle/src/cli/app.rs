@@ -121,15 +121,18 @@ pub struct LogsArgs {
     /// The application.
     #[command(flatten)]
     pub name: AppName,
-    /// Stream new lines until the current pods exit.
+    /// Stream new lines, including those of later pods.
     #[arg(long, short)]
     pub follow: bool,
-    /// Number of recent lines to print for each pod [default: all].
+    /// Number of recent lines to print [default: all].
     #[arg(long, value_name = "LINES")]
     pub tail: Option<u32>,
     /// Print only lines newer than this duration, e.g. `10m`.
     #[arg(long, value_name = "DURATION", value_parser = parse_duration)]
     pub since: Option<Duration>,
+    /// Print only the log of this pod.
+    #[arg(long, value_name = "NAME")]
+    pub pod: Option<String>,
     /// Print the time of each line.
     #[arg(long)]
     pub timestamps: bool,

@@ -5,7 +5,7 @@ use clap::Command;
 /// The top-level commands by heading. Clap supports only one heading for subcommands.
 pub(super) const GROUPS: &[(&str, &[&str])] = &[
     ("Cluster commands", &["up", "cluster", "server", "agent"]),
-    ("Application commands", &["new", "build", "run", "ui", "image", "volume"]),
+    ("Application commands", &["new", "build", "run", "app", "ui", "image", "volume"]),
     ("Administration commands", &["kubeconfig", "token", "backup", "certs", "secrets", "store", "upgrade"]),
     ("Troubleshooting commands", &["doctor", "profile", "debug"]),
     ("Testing commands", &["fault", "clock", "reset", "snapshot", "envtest"]),
@@ -17,7 +17,8 @@ pub(super) const GROUPS: &[(&str, &[&str])] = &[
 ];
 
 /// The commands that `coracle -h` shows.
-const COMMON_COMMANDS: &[&str] = &["up", "new", "run", "ui", "image", "server", "agent", "token", "doctor"];
+const COMMON_COMMANDS: &[&str] =
+    &["up", "new", "run", "app", "ui", "image", "server", "agent", "token", "doctor"];
 
 /// The flags that `-h` shows, for commands that have too many for one screen.
 const COMMON_FLAGS: &[(&str, &str)] = &[
@@ -52,9 +53,13 @@ const EXAMPLES: &[(&str, &str, &str)] = &[
     ),
     ("coracle new", "Create a Go project in the directory hello", "hello --language go"),
     ("coracle build", "Build the project in the current directory", "--output app.wasm"),
-    ("coracle run", "Build and deploy a project, and repeat after every change", ". --watch"),
+    ("coracle run", "Build and deploy a project, and repeat after every change", "--watch"),
     ("coracle run", "Deploy a module and redeploy it after every build", "app.wasm --watch"),
     ("coracle run", "Deploy an image that scales to zero", "registry.example/app:v1 --scale-to-zero 5m"),
+    ("coracle run", "Serve a single-page application", "./dist --spa"),
+    ("coracle app", "Show the application named shop", "status shop"),
+    ("coracle app", "Set a variable of the application in coracle.toml", "env set MODE=live"),
+    ("coracle app", "Return to the previous release", "rollback shop"),
     ("coracle image", "Publish a module as coracle.local/team/app:v1", "push app.wasm team/app:v1"),
     ("coracle volume", "Back up the claim named data", "save data backup.tar.gz"),
     ("coracle profile", "Profile the pod named shop for 30 seconds", "shop --duration 30s -o shop.pb.gz"),

@@ -3,6 +3,7 @@
 
 mod acme;
 mod app_restore;
+mod app;
 mod backup;
 mod certs;
 mod cluster;
@@ -41,6 +42,10 @@ use crate::terminal;
 
 pub use acme::AcmeArgs;
 pub use app_restore::AppRestoreArgs;
+pub use app::{
+    AppArgs, AppCommand, AppName, AppOutput, EnvCommand, HostArgs, HostCommand, KvCommand, LogsArgs,
+    SecretCommand, SqlArgs, UnsetArgs,
+};
 pub use backup::{BackupArgs, BackupCommand, BackupScheduleArgs, ReadArchiveArgs, RestoreArgs};
 pub use certs::{CertsArgs, CertsCommand, RotateCaCommand};
 pub use cluster::{ClusterCommand, StartArgs};
@@ -58,7 +63,7 @@ pub use kubeconfig::KubeconfigFlag;
 pub use nodes::{Agent, ImageGcArgs, KubeconfigArgs, NodeArgs, RuntimeArgs, StandaloneKubelet};
 pub use profile::{ProfileArgs, ProfileFormat};
 pub use project::{BuildArgs, Language, NewArgs};
-pub use run::{DryRun, Issuer, Output, RunArgs};
+pub use run::{DryRun, Issuer, Output, RunArgs, SETTINGS, ScaleArgs, SettingArgs, WaitArgs};
 pub use secrets::{SecretsArgs, SecretsCommand};
 pub use server::{ControllerArgs, DatastoreArgs, RegistryArgs, Server};
 pub use standalone::{
@@ -134,6 +139,7 @@ fn from_matches(matches: &ArgMatches) -> Result<Cli, clap::Error> {
             (&mut cluster.kubeconfig, false)
         }
         Command::Run(RunArgs { cluster, .. })
+        | Command::App { arguments: AppArgs { cluster, .. }, .. }
         | Command::Ui(UiArgs { cluster, .. })
         | Command::Upgrade(UpgradeArgs { cluster, .. })
         | Command::Profile(ProfileArgs { cluster, .. })
@@ -206,10 +212,20 @@ pub enum Command {
     ///
     /// Detects the language, runs its toolchain, and prints the path of the module.
     Build(BuildArgs),
-    /// Deploy a project, a .wasm file or an image and print its URL.
+    /// Deploy a project, a static site, a .wasm file or an image.
     ///
-    /// Creates or updates a Deployment, a Service and an Ingress, and waits for the application to respond.
+    /// Creates a release, waits until it is serving, and prints its URLs. Flags override the project's coracle.toml.
+    /// An existing application keeps the settings that neither specifies.
     Run(RunArgs),
+    /// Inspect, configure and roll back deployed applications.
+    App {
+        /// The flags of all subcommands.
+        #[command(flatten)]
+        arguments: AppArgs,
+        /// The subcommand.
+        #[command(subcommand)]
+        command: AppCommand,
+    },
     /// Open the web console, signed in as the kubeconfig user.
     Ui(UiArgs),
     /// Run a server (control-plane node).

@@ -75,6 +75,7 @@ pub(super) fn status_of(error: &anyhow::Error) -> Option<&Status> {
 
 /// A request body that streams a file.
 pub(super) async fn file_body(path: &Path) -> Result<Body> {
-    let file = tokio::fs::File::open(path).await.with_context(|| format!("failed to open {}", path.display()))?;
+    let file =
+        tokio::fs::File::open(path).await.with_context(|| format!("failed to open {}", path.display()))?;
     Ok(Body::new(StreamBody::new(ReaderStream::with_capacity(file, CHUNK_BYTES).map_ok(Frame::data))))
 }

@@ -1,5 +1,6 @@
 //! Implementations of the subcommands.
 
+mod app;
 #[cfg(feature = "server")]
 mod backup;
 mod build;
@@ -8,6 +9,7 @@ mod certs;
 mod cluster;
 #[cfg(feature = "server")]
 mod config;
+mod connection;
 #[cfg(feature = "server")]
 mod control_plane;
 mod controls;
@@ -21,6 +23,7 @@ mod metrics;
 mod new;
 mod nodes;
 mod profile;
+mod project_file;
 mod rotate_ca;
 mod run;
 mod runtime;
@@ -94,9 +97,10 @@ pub fn run(command: Command, matches: &ArgMatches) -> Result<()> {
         }
         #[cfg(feature = "server")]
         Command::Cluster(command) => cluster::run(command),
+        Command::App { arguments, command } => block_on(app::run(arguments, command)),
         Command::New(arguments) => new::run(&arguments),
         Command::Build(arguments) => block_on(build::run(arguments)),
-        Command::Run(arguments) => block_on(build::before_deploy(arguments, run::run)),
+        Command::Run(arguments) => block_on(run::run(arguments)),
         Command::Ui(arguments) => block_on(ui::run(arguments)),
         #[cfg(feature = "server")]
         Command::Server(arguments) => {

@@ -5,6 +5,7 @@ use std::path::Path;
 
 use anyhow::{Context as _, Result, bail, ensure};
 
+use super::project_file;
 use crate::cli::{Language, NewArgs};
 use crate::terminal;
 
@@ -27,7 +28,8 @@ pub(super) fn run(NewArgs { dir, language }: &NewArgs) -> Result<()> {
         "invalid project name {name:?}: expected lowercase letters, digits and dashes, starting with a letter"
     );
     check_empty(dir).with_context(context)?;
-    for (path, content) in template(*language) {
+    let settings = (project_file::FILE_NAME, include_str!("../../assets/templates/coracle.toml.in"));
+    for (path, content) in template(*language).into_iter().chain([settings]) {
         let path = dir.join(path);
         std::fs::create_dir_all(path.parent().unwrap_or(dir))
             .and_then(|()| std::fs::write(&path, content.replace("{{name}}", &name)))

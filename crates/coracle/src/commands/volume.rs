@@ -8,21 +8,17 @@ use std::time::Duration;
 use anyhow::{Context as _, Result, anyhow, bail, ensure};
 use coracle_client::{Api, ObjectKey, api_message, await_condition};
 use coracle_hint::WithHint as _;
-use coracle_http_client::{Body, Client, Incoming};
+use coracle_http_client::{Body, Incoming};
 use coracle_objects::pod::reason;
 use coracle_objects::storage::{SELECTED_NODE, local_path};
 use coracle_util::durable;
-use futures::TryStreamExt as _;
 use http::{Request, Response};
-use http_body_util::{BodyExt as _, StreamBody};
-use hyper::body::Frame;
+use http_body_util::BodyExt as _;
 use k8s_openapi::api::core::v1::{Node, PersistentVolume, PersistentVolumeClaim, Pod};
 use kube::api::{ListParams, Patch, PatchParams};
-use kube::client::ConfigExt as _;
-use serde_json::{Value, json};
-use tokio_util::io::ReaderStream;
-use tower::{BoxError, ServiceBuilder, ServiceExt as _};
+use serde_json::json;
 
+use super::connection::{Connection, file_body, status_of};
 use super::target::Target;
 use crate::cli::{VolumeArgs, VolumeCommand};
 use crate::terminal;
@@ -31,10 +27,6 @@ use crate::terminal;
 const BINDING_TIMEOUT: Duration = Duration::from_secs(60);
 /// How long an archive download may stall.
 const STALL_TIMEOUT: Duration = Duration::from_secs(120);
-/// Maximum size of an error response body.
-const ERROR_BYTES_MAX: usize = 64 << 10;
-/// Upload chunk size.
-const CHUNK_BYTES: usize = 64 << 10;
 
 pub(super) async fn run(command: VolumeCommand) -> Result<()> {
     let done = match &command {
@@ -49,7 +41,7 @@ pub(super) async fn run(command: VolumeCommand) -> Result<()> {
 /// A PersistentVolumeClaim in a cluster.
 struct Claim<'a> {
     client: kube::Client,
-    config: kube::Config,
+    connection: Connection,
     namespace: String,
     name: &'a str,
 }
@@ -59,9 +51,9 @@ impl<'a> Claim<'a> {
         let target = Target::resolve(&arguments.cluster)?;
         let client =
             if is_change { target.announce("volume").await? } else { target.check("volume").await? };
-        let config = target.config().await?;
+        let connection = Connection::new(target.config().await?, "volume")?;
         let namespace = arguments.namespace.as_deref().unwrap_or(client.default_namespace()).to_owned();
-        Ok(Self { client, config, namespace, name: &arguments.claim })
+        Ok(Self { client, connection, namespace, name: &arguments.claim })
     }
 
     /// Downloads the archive. `file` is created only once it is complete and verified.
@@ -119,8 +111,7 @@ impl<'a> Claim<'a> {
         );
         let path = format!("{path}?overwrite={overwrite}");
         self.send(Request::put(format!("{path}&dryRun=All")).body(Body::default())?).await?;
-        let archive = ReaderStream::with_capacity(tokio::fs::File::open(file).await?, CHUNK_BYTES);
-        self.send(Request::put(path).body(Body::new(StreamBody::new(archive.map_ok(Frame::data))))?).await?;
+        self.send(Request::put(path).body(file_body(file).await?)?).await?;
         println!("restored {}/{} on node {node}", self.namespace, self.name);
         Ok(())
     }
@@ -176,29 +167,13 @@ impl<'a> Claim<'a> {
         Ok(found.and_then(|pod| pod.metadata.name))
     }
 
-    /// Sends a request with a streaming body, which `kube::Client` does not support. Fails on a non-2xx
-    /// status.
     async fn send(&self, request: Request<Body>) -> Result<Response<Incoming>> {
-        let client = Client::from_https_connector(self.config.rustls_https_connector()?);
-        let service = ServiceBuilder::new()
-            .layer(self.config.base_uri_layer())
-            .layer(self.config.extra_headers_layer()?)
-            .option_layer(self.config.auth_layer()?)
-            .map_err(BoxError::from)
-            .service_fn(|request| client.send(request));
-        let response = service.oneshot(request).await.map_err(anyhow::Error::from_boxed)?;
-        let status = response.status();
-        if status.is_success() {
-            return Ok(response);
-        }
-        let text = coracle_http_client::read_body(response.into_body(), ERROR_BYTES_MAX).await;
-        let text = String::from_utf8_lossy(&text.unwrap_or_default()).into_owned();
-        let api_status = serde_json::from_str::<Value>(&text).unwrap_or_default();
-        let error = anyhow!("{}", api_status["message"].as_str().unwrap_or(text.trim()));
-        if status == http::StatusCode::CONFLICT {
-            return Err(error.hint("use --overwrite to replace the contents of the volume"));
-        }
-        Err(error)
+        self.connection.send(request).await.map_err(|error| {
+            match status_of(&error).map(|status| status.code) {
+                Some(409) => error.hint("use --overwrite to replace the contents of the volume"),
+                _ => error,
+            }
+        })
     }
 }
 

@@ -5,13 +5,24 @@ use coracle_apps::{App, AppId};
 use coracle_http_client::{Body, Incoming, full, read_body};
 use http::header::CONTENT_TYPE;
 use http::{Method, Request};
+use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
 use crate::commands::connection::Connection;
 
 /// Maximum size of a response that is held in memory. A larger one fails the command.
 pub(super) const RESPONSE_BYTES_MAX: usize = 256 << 20;
+
+/// A list, or one page of it.
+#[derive(Serialize, Deserialize)]
+pub(super) struct List<T> {
+    pub(super) items: Vec<T>,
+    /// The token of the next page.
+    #[serde(rename = "continue", skip_serializing)]
+    pub(super) next: Option<String>,
+}
 
 /// Sends requests about one application. Each `suffix` follows its path, e.g. `/releases` or `?wait=true`.
 pub(in crate::commands) struct AppClient {
@@ -31,13 +42,23 @@ impl AppClient {
     }
 
     /// Sends JSON, and decodes the JSON response.
-    pub(super) async fn call_with<T: DeserializeOwned>(&self, method: Method, suffix: &str, body: &Value) -> Result<T> {
+    pub(super) async fn call_with<T: DeserializeOwned>(
+        &self,
+        method: Method,
+        suffix: &str,
+        body: &Value,
+    ) -> Result<T> {
         let request = self.request(method, suffix).header(CONTENT_TYPE, "application/json");
         decode(self.connection.send(request.body(full(body.to_string()))?).await?.into_body()).await
     }
 
     /// Sends a request. Both bodies can be streams.
-    pub(in crate::commands) async fn send(&self, method: Method, suffix: &str, body: Body) -> Result<Incoming> {
+    pub(in crate::commands) async fn send(
+        &self,
+        method: Method,
+        suffix: &str,
+        body: Body,
+    ) -> Result<Incoming> {
         Ok(self.connection.send(self.request(method, suffix).body(body)?).await?.into_body())
     }
 
@@ -47,7 +68,7 @@ impl AppClient {
     }
 
     /// Formats a `coracle app` command for this application, for hints.
-    pub(super) fn command(&self, subcommand: &str) -> String {
+    pub(in crate::commands) fn command(&self, subcommand: &str) -> String {
         format!("`coracle app {subcommand} -a {} -n {}`", self.id.name(), self.id.namespace())
     }
 }
@@ -60,5 +81,6 @@ pub(in crate::commands) async fn decode<T: DeserializeOwned>(body: Incoming) -> 
 
 /// Percent-encodes a path segment or a query value.
 pub(super) fn escape(text: &str) -> String {
-    percent_encoding::utf8_percent_encode(text, percent_encoding::NON_ALPHANUMERIC).to_string()
+    const ESCAPED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'_');
+    utf8_percent_encode(text, ESCAPED).to_string()
 }

@@ -2,6 +2,7 @@
 //!
 //! Results go to stdout. Progress goes to stderr, so that `-o json` can be piped.
 
+pub(super) mod change;
 pub(super) mod client;
 mod data;
 mod input;
@@ -23,7 +24,9 @@ use self::client::AppClient;
 use super::connection::{Connection, status_of};
 use super::project_file::ProjectFile;
 use super::target::Target;
-use crate::cli::{AppArgs, AppCommand, AppOutput, EnvCommand, HostCommand, KvCommand, LogsArgs, SecretCommand};
+use crate::cli::{
+    AppArgs, AppCommand, AppOutput, EnvCommand, HostCommand, KvCommand, LogsArgs, SecretCommand,
+};
 use crate::terminal;
 
 pub(super) async fn run(arguments: AppArgs, command: AppCommand) -> Result<()> {
@@ -43,7 +46,8 @@ pub(super) async fn run(arguments: AppArgs, command: AppCommand) -> Result<()> {
 async fn dispatch(arguments: &AppArgs, command: AppCommand) -> Result<()> {
     let (name, namespace) = select(arguments, &command)?;
     let target = Target::resolve(&arguments.cluster)?;
-    let cluster = if only_reads(&command) { target.check("app").await? } else { target.announce("app").await? };
+    let cluster =
+        if only_reads(&command) { target.check("app").await? } else { target.announce("app").await? };
     let namespace = namespace.as_deref().unwrap_or(cluster.default_namespace());
     let connection = Connection::new(target.config().await?, "app")?;
     let client = || -> Result<AppClient> {
@@ -57,7 +61,9 @@ async fn dispatch(arguments: &AppArgs, command: AppCommand) -> Result<()> {
         AppCommand::Status(_) => status::show(&client()?, output).await,
         AppCommand::Releases(_) => status::releases(&client()?, output).await,
         AppCommand::Logs(flags) => logs::print(&client()?, &flags, output).await,
-        AppCommand::Rollback { release, wait, .. } => settings::roll_back(&client()?, release, wait, output).await,
+        AppCommand::Rollback { release, wait, .. } => {
+            settings::roll_back(&client()?, release, wait, output).await
+        }
         AppCommand::Scale { scale, wait, .. } => settings::scale(&client()?, &scale, wait, output).await,
         AppCommand::Delete { delete_data, .. } => delete(&client()?, delete_data, output).await,
         AppCommand::Env(command) => settings::env(&client()?, command, output).await,

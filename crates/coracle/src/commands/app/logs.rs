@@ -1,0 +1,69 @@
+//! `coracle app logs`, and the log lines that explain a failed release.
+
+use anyhow::{Context as _, Result};
+use coracle_http_client::full;
+use http::Method;
+use http_body_util::BodyExt as _;
+use serde_json::{Value, json};
+use tokio::io::{AsyncBufReadExt as _, AsyncReadExt as _};
+use tokio_util::io::StreamReader;
+
+use super::client::{AppClient, escape};
+use super::output;
+use crate::cli::{AppOutput, LogsArgs};
+use crate::terminal;
+
+/// Longer lines are split. The server's limit is lower.
+const LINE_BYTES_MAX: u64 = 64 << 10;
+/// Number of lines that are shown when a release fails.
+const FAILURE_LINES: usize = 20;
+
+pub(super) async fn print(client: &AppClient, flags: &LogsArgs, format: AppOutput) -> Result<()> {
+    let switches = [
+        ("follow", flags.follow),
+        ("previous", flags.previous),
+        ("timestamps", flags.timestamps || format == AppOutput::Json),
+    ];
+    let mut query: Vec<_> =
+        switches.iter().filter(|(_, is_set)| *is_set).map(|(name, _)| format!("{name}=true")).collect();
+    query.extend(flags.pod.as_deref().map(|pod| format!("pod={}", escape(pod))));
+    query.extend(flags.tail.map(|lines| format!("tailLines={lines}")));
+    query.extend(flags.since.map(|time| format!("sinceSeconds={}", time.as_secs().max(1))));
+    let print_line = |line: &str| match format {
+        AppOutput::Text => output::write(format!("{line}\n").as_bytes()),
+        AppOutput::Json => output::write(format!("{}\n", record(line)).as_bytes()),
+    };
+    let printed = read(client, &query.join("&"), print_line).await;
+    printed.with_context(|| format!("failed to read the logs of {}", client.id.name()))
+}
+
+/// Prints the last lines of a failed release on stderr. If no release is serving, there may have been no trial pod, and
+/// the newest lines are those of the failed release.
+pub(super) async fn print_failed(client: &AppClient, release: u64, is_down: bool) -> Result<()> {
+    let pod = if is_down { String::new() } else { format!("&pod={}-trial-{release}", client.id.name()) };
+    let print_line = |line: &str| {
+        terminal::note(line);
+        Ok(())
+    };
+    read(client, &format!("tailLines={FAILURE_LINES}{pod}"), print_line).await
+}
+
+async fn read(client: &AppClient, query: &str, on_line: impl Fn(&str) -> Result<()>) -> Result<()> {
+    let body = client.send(Method::GET, &format!("/logs?{query}"), full("")).await?;
+    let mut reader = StreamReader::new(body.map_err(std::io::Error::other).into_data_stream());
+    let mut line = Vec::new();
+    while (&mut reader).take(LINE_BYTES_MAX).read_until(b'\n', &mut line).await? > 0 {
+        on_line(String::from_utf8_lossy(&line).trim_end_matches('\n'))?;
+        line.clear();
+    }
+    Ok(())
+}
+
+/// Converts `[POD] TIME MESSAGE`. The server's own notes have no time.
+fn record(line: &str) -> Value {
+    let (pod, text) = line.strip_prefix('[').and_then(|rest| rest.split_once("] ")).unwrap_or(("", line));
+    match text.split_once(' ').filter(|(time, _)| time.parse::<jiff::Timestamp>().is_ok()) {
+        Some((time, message)) => json!({"pod": pod, "time": time, "message": message}),
+        None => json!({"pod": pod, "message": text}),
+    }
+}
