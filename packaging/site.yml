@@ -28,6 +28,7 @@ nav:
   - Application guides:
       - Build an application: guides/applications/languages.md
       - Deploy an application: guides/applications/deploy.md
+      - Operate an application: guides/applications/operate.md
       - Deploy with the REST API: guides/applications/rest-api.md
       - Spin and wasmCloud applications: guides/applications/spin.md
       - Run SpinKube manifests: guides/applications/spinkube.md
@@ -101,6 +102,7 @@ nav:
       - Threat model: concepts/threat-model.md
   - Reference:
       - CLI: reference/cli.md
+      - coracle.toml: reference/coracle-toml.md
       - Cluster selection: reference/cluster-selection.md
       - Annotations: reference/annotations.md
       - Ports: reference/ports.md

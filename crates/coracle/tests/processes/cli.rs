@@ -171,6 +171,7 @@ fn commands_only_read_the_version_of_another_kind_of_cluster() {
     fs::copy(MODULE, home.join("app.wasm")).unwrap();
     for line in [
         "run app.wasm",
+        "app delete shop",
         "image push app.wasm app:v1",
         "volume restore data data.tar.gz",
         "upgrade --rollback 0.1.0",

@@ -46,6 +46,7 @@ mod monitoring;
 #[cfg(target_os = "linux")]
 mod noisy_neighbor;
 mod offline;
+mod operate;
 // Only debug builds can simulate a disk.
 #[cfg(debug_assertions)]
 mod power_cuts;

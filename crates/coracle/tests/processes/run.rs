@@ -34,20 +34,27 @@ fn serves_file_and_redeploys_on_change() {
     let _cluster = Process::start(&mut local_cluster(&data, &["--node-ip=auto"]));
     let mut watching =
         Process::spawn_piped(&mut coracle(&data, &["run", path, "--host", "hello.localhost", "--watch"]));
+    let _cluster = Process::start(&mut local_cluster(&data, &[]));
+    let write_settings = |host: &str| {
+        std::fs::write(dir.path().join("coracle.toml"), format!("name = 'my-app'\nhosts = ['{host}']"))
+            .unwrap();
+    };
+    write_settings("hello.localhost");
+    let mut watching = Process::spawn_piped(&mut coracle(&data, &["run", path, "--watch"]));
     let mut lines = BufReader::new(watching.child.stdout.take().unwrap()).lines();
-    let mut next_answer = || {
+    let mut next_answer = |host: &str| {
         let line = lines.next().unwrap().unwrap();
         let urls: Vec<&str> = line.strip_prefix("my-app is available at ").unwrap().split(' ').collect();
         assert!(
-            urls[0].starts_with("https://hello.localhost:") && curl(&program, urls[1]).starts_with("Hello"),
+            urls[0].starts_with(&format!("https://{host}:")) && curl(&program, urls[1]).starts_with("Hello"),
             "{line}"
         );
         curl(&program, urls[0])
     };
-    let before = next_answer();
+    let before = next_answer("hello.localhost");
     // Change the module by appending a custom section.
     std::fs::write(&file, [HELLO, b"\0\x02\x01x"].concat()).unwrap();
-    let after = next_answer();
+    let after = next_answer("hello.localhost");
     assert!(after.starts_with("Hello from my-app-") && after != before, "{before} {after}");
 
     for (namespace, host) in
@@ -57,6 +64,8 @@ fn serves_file_and_redeploys_on_change() {
         let url = printed.split_whitespace().find(|word| word.starts_with("http:")).unwrap();
         assert!(url.contains(host) && curl(&program, url).starts_with("Hello from twin-"), "{printed}");
     }
+    write_settings("renamed.localhost");
+    next_answer("renamed.localhost");
 }
 
 #[test]
@@ -64,14 +73,16 @@ fn reports_module_that_cannot_serve() {
     let dir = tempfile::tempdir().unwrap();
     let (data, file) = (dir.path().join("data"), dir.path().join("app.wasm"));
     let (_cluster, path) = (Process::start(&mut local_cluster(&data, &[])), file.to_str().unwrap());
+    std::fs::write(&file, HELLO).unwrap();
+    output(&data, &["run", path]);
     for (content, flags, expected) in [
         (&b"text"[..], &[][..], "is not a WebAssembly module"),
-        (HELLO, &["--host", "Not A Host"], "spec.rules[0].host"),
+        (HELLO, &["--host", "Not A Host"], "invalid --host"),
         (b"\0asm\x01\0\0\0", &[], "invalid module: no entry point"),
         (HELLO, &["--kubeconfig", "/no/such"], "hint: to use the cluster on this machine"),
         (HELLO, &["--name", "kubernetes"], "is not part of an application"),
-        (HELLO, &["--cpu", "1000", "--timeout", "1500ms"], "timed out waiting for"),
-        (CLI, &[], "the container exited with exit code"),
+        (HELLO, &["--name", "large", "--cpu", "1000", "--timeout", "1500ms"], "timed out waiting for"),
+        (CLI, &["--name", "cli"], "the container exited with exit code"),
         (HELLO, &["--name", "other", "--host", "app.localhost"], "already used by Ingress default/app"),
         (HELLO, &["--issuer", "acme"], "gave up waiting for a certificate"),
     ] {
