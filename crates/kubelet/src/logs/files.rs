@@ -1,16 +1,18 @@
 //! Clean-up of log files (`<root>/<namespace>_<pod>_<uid>/<container>/<attempt>.log`): a log is deleted with
-//! its container, the directory with its pod.
+//! its container, the directory with its pod. Their ends are retained first, if the pod asks for that.
 
 use std::collections::HashSet;
 use std::fs;
 use std::io;
 use std::path::Path;
 
+use super::retained;
 use crate::convert::log_path;
 
 /// Removes the log of one attempt of a container, rotated parts included.
 pub(crate) fn remove_attempt(pod_dir: &Path, container: &str, attempt: u32) -> io::Result<()> {
     let path = pod_dir.join(log_path(container, attempt));
+    retained::retain(pod_dir, &path);
     let (Some(dir), Some(name)) = (path.parent(), path.file_name()) else { return Ok(()) };
     let rotated = format!("{}.", name.to_string_lossy());
     let entries = match fs::read_dir(dir) {
@@ -28,6 +30,7 @@ pub(crate) fn remove_attempt(pod_dir: &Path, container: &str, attempt: u32) -> i
 
 /// Removes everything that a pod has logged.
 pub(crate) fn remove_pod(pod_dir: &Path) -> io::Result<()> {
+    retained::retain(pod_dir, pod_dir);
     match fs::remove_dir_all(pod_dir) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
         removed => removed,

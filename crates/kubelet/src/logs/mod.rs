@@ -7,6 +7,7 @@
 pub(crate) mod files;
 mod follow;
 mod line;
+pub(crate) mod retained;
 pub(crate) mod rotation;
 mod tail;
 

@@ -3,13 +3,16 @@
 use coracle_client::Api;
 use coracle_client::events::Type;
 use coracle_cri::PREVIOUS_ADDRESS;
+use coracle_objects::object;
 use coracle_objects::pod::reason;
+use coracle_objects::well_known::RETAIN_LOGS_AS;
 use k8s_openapi::api::node::v1::RuntimeClass;
 
 use super::worker::PodState;
 use super::{PodWorkers, image_rules};
 use crate::cri::CallError;
 use crate::identity::FQDN_BYTES_MAX;
+use crate::logs::retained;
 use crate::objects::{FetchError, fetch_with_timeout};
 use crate::plan::{Sandbox, unsupported};
 use crate::pods::PodEntry;
@@ -79,6 +82,13 @@ pub(super) async fn create(
     };
     if config.hostname.len() > FQDN_BYTES_MAX {
         return Err(SandboxError::HostnameTooLong { name: config.hostname });
+    }
+    if let Some(group) = object::annotation(&state.pod.metadata, RETAIN_LOGS_AS)
+        && workers.config.is_real_node()
+        && let Err(error) = retained::mark(&entry.id.log_dir(&workers.config.log_dir), group)
+    {
+        let message = format!("Failed to apply {RETAIN_LOGS_AS}: {error}");
+        workers.events.pod_event(&entry.id, None, Type::Warning, "FailedLogRetention", &message);
     }
     let id = workers.runtime.run_sandbox(config, handler).await?;
     let status = workers.runtime.sandbox_status(&id).await?;

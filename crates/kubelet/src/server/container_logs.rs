@@ -1,12 +1,14 @@
-//! `GET /containerLogs/{namespace}/{pod}/{container}`.
+//! `GET /containerLogs/{namespace}/{pod}/{container}` and `GET /retainedLogs/{namespace}/{group}/{container}`.
 
 use std::collections::HashMap;
-use std::sync::Arc;
+use std::sync::{Arc, LazyLock};
 
 use axum::body::Body;
 use axum::extract::{Path, Query, State};
 use axum::http::{StatusCode, header};
 use axum::response::{IntoResponse, Response};
+use coracle_util::fair::{Quota, Turns};
+use coracle_util::io::guarded;
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::Pod;
 use tokio::sync::mpsc;
@@ -14,13 +16,18 @@ use tokio_stream::wrappers::ReceiverStream;
 
 use super::Host;
 use crate::convert::log_path;
-use crate::logs::{LogOptions, LogSource, copy};
+use crate::logs::{LogOptions, LogSource, copy, retained};
 use crate::plan::backoff::add_seconds;
 use crate::plan::{ContainerPhase, ContainerRecord, containers};
 use crate::pods::{ObservedPod, PodEntry};
 
 /// Maximum chunks buffered for one reader.
 const CHUNKS_MAX: usize = 4;
+
+/// Reads of retained logs take turns, since they exclude each other anyway.
+static RETAINED_READS: LazyLock<Turns> = LazyLock::new(|| Turns::new(1, 1));
+/// The bytes of retained logs that are being sent. A namespace gets up to half, and 429 beyond that.
+static RETAINED_BYTES: LazyLock<Quota> = LazyLock::new(|| Quota::new(32 << 20));
 
 /// Streams a container's log.
 pub(super) async fn serve(
@@ -50,6 +57,30 @@ pub(super) async fn serve(
     tokio::spawn(copy(LogSource { path, running }, options, sink));
     let body = Body::from_stream(ReceiverStream::new(chunks));
     ([(header::CONTENT_TYPE, "text/plain")], body).into_response()
+}
+
+/// Sends the retained logs of a group of pods, or of the one that the parameter `pod` names.
+pub(super) async fn serve_retained(
+    State(host): State<Arc<Host>>,
+    Path((namespace, name, container)): Path<(String, String, String)>,
+    Query(query): Query<HashMap<String, String>>,
+) -> Response {
+    let options = match options(&query, Timestamp::now()) {
+        Ok(options) => options,
+        Err(error) => return (StatusCode::BAD_REQUEST, format!("{error}\n")).into_response(),
+    };
+    let turn = RETAINED_READS.wait(&namespace).await;
+    let read = tokio::task::spawn_blocking(move || {
+        let _turn = turn;
+        let group = retained::Group { namespace: &namespace, name: &name, container: &container };
+        retained::read(&host.config.log_dir, &group, query.get("pod").map(String::as_str), &options)
+            .map(|text| RETAINED_BYTES.try_take(&namespace, text.len()).map(|share| guarded(text, share)))
+    });
+    match read.await.unwrap_or_else(|error| Err(error.into())) {
+        Ok(Some(text)) => ([(header::CONTENT_TYPE, "text/plain")], text).into_response(),
+        Ok(None) => (StatusCode::TOO_MANY_REQUESTS, "too many log requests in flight\n").into_response(),
+        Err(error) => (StatusCode::INTERNAL_SERVER_ERROR, format!("{error}\n")).into_response(),
+    }
 }
 
 /// The log of a built-in component's mirror pod: one line, which refers to the real log.

@@ -178,6 +178,7 @@ fn router(host: Arc<Host>) -> Router {
         .route("/volumes/{name}/sql", post(volumes::sql))
         .route("/configz", get(monitoring::configz))
         .route("/containerLogs/{namespace}/{pod}/{container}", get(container_logs::serve))
+        .route("/retainedLogs/{namespace}/{group}/{container}", get(container_logs::serve_retained))
         .route("/logs", get(log_files::serve))
         .route("/logs/", get(log_files::serve))
         .route("/logs/{*path}", get(log_files::serve))
