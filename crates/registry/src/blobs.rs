@@ -23,11 +23,11 @@ use crate::response::RegistryError;
 /// How long an upload may stall.
 const STALL_TIMEOUT: Duration = Duration::from_secs(60);
 /// Largest blob, in bytes.
-const BLOB_BYTES_MAX: u64 = 2 << 30;
+pub(crate) const BLOB_BYTES_MAX: u64 = 2 << 30;
 /// Unfinished uploads are removed after this long without a write.
 const UPLOAD_AGE_MAX: Duration = Duration::from_secs(24 * 3600);
-/// Minimum age before a blob is garbage collected: its link may not be written yet.
-const BLOB_AGE_MIN: Duration = Duration::from_secs(3600);
+/// Minimum age before a blob is garbage collected, unless its space is needed.
+pub(crate) const BLOB_AGE_MIN: Duration = Duration::from_secs(3600);
 /// For how long a blob is served without being checked against its digest again.
 const VERIFIED_FOR: Duration = Duration::from_secs(60);
 
@@ -230,8 +230,8 @@ impl Blobs {
         Ok(())
     }
 
-    /// Removes old blobs for which `is_needed` is false, and abandoned uploads.
-    pub(crate) fn sweep(&self, is_needed: impl Fn(&Digest) -> bool) {
+    /// Removes blobs for which `is_needed` is false, unless they are younger than `age_min`, and abandoned uploads.
+    pub(crate) fn sweep(&self, age_min: Option<Duration>, is_needed: impl Fn(&Digest) -> bool) {
         let old = |entry: &fs::DirEntry, age: Duration| {
             let modified = entry.metadata().and_then(|meta| meta.modified());
             modified.is_ok_and(|at| SystemTime::now().duration_since(at).is_ok_and(|since| since > age))
@@ -239,7 +239,7 @@ impl Blobs {
         let entries = |sub: &str| fs::read_dir(self.dir.join(sub)).into_iter().flatten().flatten();
         let blobs = entries("blobs/sha256").filter(|entry| {
             let digest = format!("sha256:{}", entry.file_name().to_string_lossy()).parse::<Digest>();
-            old(entry, BLOB_AGE_MIN) && digest.is_ok_and(|digest| !is_needed(&digest))
+            age_min.is_none_or(|age| old(entry, age)) && digest.is_ok_and(|digest| !is_needed(&digest))
         });
         for entry in blobs.chain(entries("uploads").filter(|entry| old(entry, UPLOAD_AGE_MAX))) {
             if let Err(error) = fs::remove_file(entry.path()) {

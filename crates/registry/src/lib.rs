@@ -8,7 +8,7 @@
 //! - `blobs` stores content by digest on this server's disk.
 //! - `replication` copies blobs between servers: to a majority before a push succeeds, and to the rest in the
 //!   background.
-//! - `garbage` decides what can be deleted.
+//! - `garbage` decides what can be deleted, and `prune` deletes one image at once.
 //!
 //! # Authorization
 //!
@@ -34,6 +34,7 @@ mod blobs;
 mod garbage;
 mod manifests;
 mod metadata;
+mod prune;
 mod pulls;
 mod quota;
 mod replication;

@@ -11,10 +11,10 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use coracle_images::Digest;
+use coracle_images::{Digest, Document};
 use coracle_store::{
     Compare, CompareResult, CompareTarget, DeleteRequest, KeyRange, Kv, Op, OpResponse, PutRequest,
-    RangeRequest, TxnRequest,
+    RangeRequest, TXN_OPS_MAX, TxnRequest,
 };
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
@@ -83,6 +83,24 @@ pub(crate) fn link_keys() -> KeyRange {
     KeyRange::prefix(format!("{PREFIX}blobs/"))
 }
 
+/// The keys of a repository's tags, manifests and links.
+pub(crate) fn repository_keys(repository: &str) -> [KeyRange; 3] {
+    [
+        tag_key(repository, ""),
+        format!("{PREFIX}manifests/{repository}@"),
+        format!("{LINK_PREFIX}{repository}@"),
+    ]
+    .map(KeyRange::prefix)
+}
+
+fn exists(key: String) -> Compare {
+    Compare {
+        range: KeyRange::Key(key.into()),
+        result: CompareResult::Greater,
+        target: CompareTarget::Version(0),
+    }
+}
+
 fn put(key: String, value: impl Into<Bytes>) -> Op {
     Op::Put(PutRequest::new(key, value))
 }
@@ -141,7 +159,20 @@ impl MetadataStore {
         let name = repository.as_str();
         let mut writes = vec![put(manifest_key(name, digest), json(stored))];
         writes.extend(tag.map(|tag| put(tag_key(name, tag), json(digest))));
-        self.write(writes).await.map(drop)
+        // What the manifest references may have been pruned since the caller checked it.
+        let mut compare = Vec::new();
+        if let Ok(document) = Document::parse(stored.text.as_bytes()) {
+            let key = if matches!(document, Document::Index(_)) { manifest_key } else { link_key };
+            let references = document.references().unwrap_or_default();
+            compare.extend(references.iter().take(TXN_OPS_MAX).map(|digest| exists(key(name, digest))));
+        }
+        match self.0.txn(TxnRequest { compare, success: writes, failure: Vec::new() }).await?.succeeded {
+            true => Ok(()),
+            false => Err(RegistryError::bad_request(
+                "MANIFEST_BLOB_UNKNOWN",
+                "a part of the image was deleted during the push; push it again",
+            )),
+        }
     }
 
     /// Restarts the grace period of the manifest that `tag` points at, if any. Call this before the tag is
@@ -157,13 +188,9 @@ impl MetadataStore {
         let key = manifest_key(name, &digest);
         let Some(stored) = self.get::<StoredManifest>(key.clone()).await? else { return Ok(()) };
         // Do not restore a manifest that was deleted in the meantime.
-        let exists = Compare {
-            range: KeyRange::Key(key.clone().into()),
-            result: CompareResult::Greater,
-            target: CompareTarget::Version(0),
-        };
+        let compare = vec![exists(key.clone())];
         let success = vec![put(key, json(&StoredManifest { at: now, ..stored }))];
-        self.0.txn(TxnRequest { compare: vec![exists], success, failure: Vec::new() }).await?;
+        self.0.txn(TxnRequest { compare, success, failure: Vec::new() }).await?;
         Ok(())
     }
 
@@ -264,7 +291,7 @@ impl MetadataStore {
 }
 
 /// Decodes a record. A corrupt record is an error: if it counted as absent, its blobs would be garbage collected.
-fn decode<T: DeserializeOwned>(kv: &coracle_store::KeyValue) -> Result<T, RegistryError> {
+pub(crate) fn decode<T: DeserializeOwned>(kv: &coracle_store::KeyValue) -> Result<T, RegistryError> {
     serde_json::from_slice(&kv.value).map_err(|error| {
         let key = String::from_utf8_lossy(&kv.key);
         RegistryError::internal("decode image metadata")(format!("{key}: {error}").into())

@@ -4,9 +4,9 @@
 //! limit by their own size.
 
 use coracle_images::Digest;
-use coracle_store::{KeyRange, RangeRequest};
+use coracle_store::{KeyRange, RangeRequest, RangeResponse};
 use http::StatusCode;
-use tokio::sync::Semaphore;
+use tokio::sync::{Semaphore, SemaphorePermit};
 
 use crate::metadata::{MetadataStore, link_key, manifest_key, tag_key};
 use crate::response::RegistryError;
@@ -37,11 +37,7 @@ impl MetadataStore {
         }
         let key = manifest_key(repository.as_str(), digest);
         let Some(range) = namespace_range(repository, &key) else { return Ok(()) };
-        let (permit, store) = (SCANS.acquire().await, self.clone());
-        // The store continues a scan if the request is canceled, so a task holds the permit.
-        let scan = tokio::spawn(async move { (store.0.range(RangeRequest::new(range)).await, permit) }).await;
-        let (found, _permit) = scan.map_err(|error| RegistryError::internal("check quota")(error.into()))?;
-        let found = found?;
+        let (found, _permit) = self.scan(range).await?;
         if found.kvs.iter().any(|kv| kv.key == key.as_bytes()) {
             return Ok(());
         }
@@ -52,6 +48,18 @@ impl MetadataStore {
             return Err(exceeded(&format!("{MANIFEST_BYTES_MAX} bytes of manifests")));
         }
         Ok(())
+    }
+
+    /// Reads a range of manifests. Hold the permit while they are in memory.
+    pub(crate) async fn scan(
+        &self,
+        range: KeyRange,
+    ) -> Result<(RangeResponse, Option<SemaphorePermit<'static>>), RegistryError> {
+        let (permit, store) = (SCANS.acquire().await, self.clone());
+        // The store continues a scan if the request is canceled, so a task holds the permit.
+        let scan = tokio::spawn(async move { (store.0.range(RangeRequest::new(range)).await, permit) }).await;
+        let (found, permit) = scan.map_err(|error| RegistryError::internal("check quota")(error.into()))?;
+        Ok((found?, permit.ok()))
     }
 
     /// Checks that the namespace may link a blob to the repository.

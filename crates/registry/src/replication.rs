@@ -17,6 +17,7 @@ use http::StatusCode;
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 use tokio_util::sync::CancellationToken;
 
+use crate::blobs::BLOB_AGE_MIN;
 use crate::metadata::link_keys;
 use crate::response::RegistryError;
 use crate::service::Service;
@@ -48,9 +49,11 @@ impl Service {
         let catching_up = async {
             loop {
                 let changes = self.0.metadata.0.watch(WatchRequest::new(link_keys())).await;
+                self.note_link_change();
                 match (self.catch_up().await, changes) {
                     (Ok(()), Ok(mut changes)) => {
                         changes.recv().await;
+                        self.note_link_change();
                         sleep(SETTLE_DELAY).await;
                     }
                     (result, _) => {
@@ -95,8 +98,9 @@ impl Service {
             }
             // A server that receives no pushes would otherwise never delete a blob.
             if !std::mem::replace(&mut is_swept, true) {
-                self.remove_unlinked_blobs().await?;
+                self.remove_unlinked_blobs(Some(BLOB_AGE_MIN)).await?;
             }
+            self.reclaim(link.size).await?;
             result = result.and(if self.0.blobs.fits_quota(link.size) {
                 self.fetch_from_peers(&repository, &digest, link.size).await
             } else {
@@ -166,6 +170,7 @@ impl Service {
         if self.0.blobs.find(digest, size).is_some() {
             return Ok(());
         }
+        self.reclaim(size).await?;
         let servers = self.0.peers.servers().await?;
         // Concurrently, so that a server that is down does not delay the others.
         let mut lookups: FuturesUnordered<_> =
@@ -181,6 +186,7 @@ impl Service {
             let mut partial = RemoveOnDrop(Some(upload.clone()));
             match server.download(repository, digest, size, &upload, FROM_SERVER).await {
                 Ok(()) => {
+                    let _commit = self.0.commit_lock.read().await;
                     // The commit continues if the caller is canceled, so it needs the file.
                     partial.0 = None;
                     self.0.blobs.add_usage(size);

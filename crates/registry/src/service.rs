@@ -2,6 +2,7 @@
 
 use std::path::PathBuf;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use axum::body::Body;
@@ -11,11 +12,11 @@ use futures::future::BoxFuture;
 use http::{HeaderValue, Method, Request, Response, StatusCode};
 use parking_lot::Mutex;
 
-use crate::blobs::Blobs;
+use crate::blobs::{BLOB_AGE_MIN, Blobs};
 use crate::garbage;
-use crate::metadata::MetadataStore;
+use crate::metadata::{MetadataStore, link_keys};
 use crate::response::{HandlerResult, RegistryError, empty};
-use crate::route::{Repository, Route};
+use crate::route::{ManifestReference, Repository, Route};
 
 /// Where the API is served.
 const PREFIX: &str = "/v2";
@@ -81,6 +82,10 @@ pub(crate) struct Inner {
     pub(crate) peers: Arc<dyn Peers>,
     /// Serializes peer fetches, so that each blob is fetched only once.
     pub(crate) fetch_lock: tokio::sync::Mutex<()>,
+    /// Shared from the commit of a blob until it is linked, and exclusive while new blobs may be removed.
+    pub(crate) commit_lock: tokio::sync::RwLock<()>,
+    /// Whether a link may have been deleted since [`Service::reclaim`] last ran.
+    have_links_changed: AtomicBool,
     last_gc: Mutex<Option<Instant>>,
     /// Locked during a collection that a full disk caused.
     last_urgent_gc: tokio::sync::Mutex<Option<Instant>>,
@@ -102,6 +107,8 @@ impl Service {
             blobs: Blobs::new(dir, durable, quota_bytes),
             peers,
             fetch_lock: tokio::sync::Mutex::default(),
+            commit_lock: tokio::sync::RwLock::default(),
+            have_links_changed: AtomicBool::new(false),
             last_gc: Mutex::default(),
             last_urgent_gc: tokio::sync::Mutex::default(),
         }))
@@ -144,6 +151,11 @@ impl Service {
         match route {
             Route::Catalog if is_read => self.catalog(&parts).await,
             Route::Tags(repository) if is_read => self.list_tags(&repository, &parts).await,
+            Route::Manifest(repository, ManifestReference::Tag(tag))
+                if parts.method == Method::DELETE && parts.uri.query() == Some("prune=true") =>
+            {
+                self.prune(&repository, &tag).await
+            }
             Route::Manifest(repository, reference) => match parts.method {
                 Method::GET | Method::HEAD => self.get_manifest(&repository, &reference, &parts).await,
                 Method::PUT => self.put_manifest(&repository, &reference, &parts, body).await,
@@ -202,17 +214,39 @@ impl Service {
             tracing::info!(count = garbage_keys.len(), "removing metadata of unused images");
             self.0.metadata.delete_keys(garbage_keys).await?;
         }
-        self.remove_unlinked_blobs().await
+        self.remove_unlinked_blobs(Some(BLOB_AGE_MIN)).await
+    }
+
+    pub(crate) fn note_link_change(&self) {
+        self.0.have_links_changed.store(true, Ordering::Relaxed);
+    }
+
+    /// Deletes unlinked blobs of any age, if `bytes` more do not fit the quota and the links have changed.
+    pub(crate) async fn reclaim(&self, bytes: u64) -> Result<(), RegistryError> {
+        if self.0.blobs.fits_quota(bytes) {
+            return Ok(());
+        }
+        // A concurrent upload must wait for the space. The task finishes even if the request is canceled.
+        let service = self.clone();
+        let task = tokio::spawn(async move {
+            let _collecting = service.0.last_urgent_gc.lock().await;
+            if !service.0.have_links_changed.swap(false, Ordering::Relaxed) {
+                return Ok(());
+            }
+            let _commits = service.0.commit_lock.write().await;
+            service.remove_unlinked_blobs(None).await.inspect_err(|_| service.note_link_change())
+        });
+        task.await.map_err(|error| RegistryError::internal("remove blobs")(error.into()))?
     }
 
     /// Deletes this server's blobs that no repository links to.
-    pub(crate) async fn remove_unlinked_blobs(&self) -> Result<(), RegistryError> {
-        let linked = self.0.metadata.inventory().await?;
+    pub(crate) async fn remove_unlinked_blobs(&self, age_min: Option<Duration>) -> Result<(), RegistryError> {
+        let linked = self.0.metadata.inventory_of(link_keys()).await?;
         let needed: std::collections::HashSet<_> =
             linked.links.iter().map(|(_, digest, _)| *digest).collect();
         let inner = self.0.clone();
         let sweeping =
-            tokio::task::spawn_blocking(move || inner.blobs.sweep(|digest| needed.contains(digest)));
+            tokio::task::spawn_blocking(move || inner.blobs.sweep(age_min, |digest| needed.contains(digest)));
         sweeping.await.map_err(|error| RegistryError::internal("remove blobs")(error.into()))
     }
 }

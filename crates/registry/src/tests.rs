@@ -316,3 +316,19 @@ async fn metadata_is_limited_per_namespace() {
     assert_eq!(registry.push("a/x", "again", b"layer").await, 201);
     assert_eq!(registry.push("ab/x", "v1", b"layer").await, 201);
 }
+
+#[tokio::test]
+async fn pruning_frees_quota_at_once_and_spares_what_is_shared() {
+    let registry = Registry::new(100).await;
+    assert_eq!(registry.push("a", "old", &[1; 60]).await, 201);
+    for tag in ["new", "alias"] {
+        assert_eq!(registry.push("a", tag, &[2; 10]).await, 201);
+    }
+    let more = format!("/v2/a/blobs/uploads/?digest={}", Digest::of(&[3; 60]));
+    assert_eq!(registry.send("POST", &more, vec![3; 60]).await.0, 507);
+    for (tag, code) in [("new", 409), ("old", 202), ("old", 404)] {
+        assert_eq!(registry.send("DELETE", &format!("/v2/a/manifests/{tag}?prune=true"), "").await.0, code);
+    }
+    assert_eq!(registry.send("POST", &more, vec![3; 60]).await.0, 201);
+    assert_eq!(registry.send("GET", &format!("/v2/a/blobs/{}", Digest::of(b"{}")), "").await.0, 200);
+}

@@ -1,11 +1,13 @@
 //! Blob uploads, monolithic or chunked. An upload is local to the server that started it.
 
-use axum::body::Body;
+use axum::body::{Body, HttpBody as _};
 use coracle_images::Digest;
 use http::header::{CONTENT_LENGTH, CONTENT_RANGE};
 use http::request::Parts;
 use http::{Method, StatusCode};
+use tokio::sync::RwLockReadGuard;
 
+use crate::blobs::BLOB_BYTES_MAX;
 use crate::metadata::Link;
 use crate::response::{HandlerResult, RegistryError, created, empty};
 use crate::route::Repository;
@@ -50,10 +52,11 @@ impl Service {
                 && (self.0.blobs.find(&mount, link.size).is_some()
                     || self.is_on_any_server(from.as_str(), &mount).await?)
             {
-                return self.link_blob(repository, &mount, link.size).await;
+                return self.link_blob(repository, &mount, link.size, None).await;
             }
         }
-        self.ensure_quota(parts).await?;
+        let body_bytes = body.size_hint().exact();
+        self.ensure_quota(parts, body_bytes).await?;
         let id = format!("{:032x}", rand::random::<u128>());
         let path = self.0.blobs.create_upload(&id)?;
         match parameter(parts, "digest") {
@@ -61,15 +64,18 @@ impl Service {
             Some(expected) => {
                 let expected = digest(&expected)?;
                 self.0.blobs.append(&path, body).await?;
+                let commit = self.0.commit_lock.read().await;
                 let size = self.0.blobs.commit_upload(path, expected).await?;
-                self.link_blob(repository, &expected, size).await
+                self.link_blob(repository, &expected, size, Some(commit)).await
             }
         }
     }
 
     /// Collects garbage if the request's body would exceed the quota, and fails if it still would.
-    async fn ensure_quota(&self, parts: &Parts) -> Result<(), RegistryError> {
+    async fn ensure_quota(&self, parts: &Parts, body_bytes: Option<u64>) -> Result<(), RegistryError> {
         let length = parts.headers.get(CONTENT_LENGTH).and_then(|value| value.to_str().ok()?.parse().ok());
+        let length = length.or(body_bytes);
+        self.reclaim(length.unwrap_or(BLOB_BYTES_MAX)).await?;
         let length = length.unwrap_or(0);
         if !self.0.blobs.fits_quota(length) {
             self.make_room().await?;
@@ -116,7 +122,8 @@ impl Service {
             error.headers.remove(CONTENT_LENGTH);
             return Err(error);
         }
-        self.ensure_quota(parts).await?;
+        let body_bytes = body.size_hint().exact();
+        self.ensure_quota(parts, body_bytes).await?;
         let length = self.0.blobs.append(&path, body).await?;
         if parts.method == Method::PATCH {
             return Ok(upload_status(StatusCode::ACCEPTED, repository, id, length));
@@ -125,13 +132,21 @@ impl Service {
         let expected = expected
             .ok_or_else(|| RegistryError::bad_request("DIGEST_INVALID", "missing digest parameter"))?;
         let expected = digest(&expected)?;
+        let commit = self.0.commit_lock.read().await;
         let size = self.0.blobs.commit_upload(path, expected).await?;
-        self.link_blob(repository, &expected, size).await
+        self.link_blob(repository, &expected, size, Some(commit)).await
     }
 
-    async fn link_blob(&self, repository: &Repository, digest: &Digest, size: u64) -> HandlerResult {
+    async fn link_blob(
+        &self,
+        repository: &Repository,
+        digest: &Digest,
+        size: u64,
+        commit: Option<RwLockReadGuard<'_, ()>>,
+    ) -> HandlerResult {
         self.0.metadata.ensure_room_for_link(repository, digest).await?;
         self.0.metadata.put_link(repository, digest, Link { size, at: now_s() }).await?;
+        drop(commit);
         self.trigger_gc();
         self.replicate(repository.as_str(), digest, size).await?;
         Ok(created(format!("/v2/{}/blobs/{digest}", repository.as_str()), digest))
