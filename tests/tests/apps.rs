@@ -248,6 +248,46 @@ async fn waiting_does_not_wake_an_idle_application() -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn logs_outlive_pods_but_not_the_application() -> Result<()> {
+    let cluster = Cluster::start().await?;
+    let admin = User::new(&cluster, &[]);
+    let failing = "PUT default/apps/web?wait=true&image=coracle.local/samples/cli&arg=echo:";
+    for word in ["first", "second"] {
+        admin.expect(422, &format!("{failing}{word}"), b"").await?;
+        eventually("the log of the deleted pod", || async {
+            let pods = Api::<k8s_openapi::api::core::v1::Pod>::namespaced(cluster.client(), "default");
+            ensure!(pods.list(&ListParams::default()).await?.items.is_empty());
+            let logs = admin.expect(200, "GET default/apps/web/logs", b"").await?;
+            let lines: Vec<_> = logs.as_str().unwrap_or_default().lines().collect();
+            ensure!(matches!(lines[..], [line] if line.ends_with(word)), "{logs}");
+            Ok(())
+        })
+        .await?;
+        ensure!(admin.expect(200, "GET default/apps/web/logs?pod=other", b"").await? == "");
+        admin.expect(200, "DELETE default/apps/web", b"").await?;
+    }
+    cluster.stop().await;
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn edits_key_value_data() -> Result<()> {
+    let cluster = Cluster::start().await?;
+    let (admin, stores) = (User::new(&cluster, &[]), "default/apps/web/keyvalue");
+    admin.expect(201, "PUT default/apps/web?image=coracle.local/samples/hello", b"").await?;
+    for path in ["a/x%2Fy", "a/z", "a0/z"] {
+        admin.expect(200, &format!("PUT {stores}/{path}"), b"value").await?;
+    }
+    ensure!(admin.expect(200, &format!("GET {stores}"), b"").await? == json!({"items": ["a", "a0"]}));
+    admin.expect(200, &format!("DELETE {stores}/a/z"), b"").await?;
+    admin.expect(404, &format!("GET {stores}/a/z"), b"").await?;
+    ensure!(admin.expect(200, &format!("GET {stores}/a"), b"").await? == json!({"items": ["x/y"]}));
+    ensure!(admin.expect(200, &format!("GET {stores}/a/x%2Fy"), b"").await? == "value");
+    cluster.stop().await;
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn requests_have_only_the_callers_permissions() -> Result<()> {
     let cluster = Cluster::start().await?;
     let rbac = "apiVersion: rbac.authorization.k8s.io/v1";

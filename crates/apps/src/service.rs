@@ -17,6 +17,7 @@ use serde_json::{Value, json};
 use crate::backups::{BackupList, authorized_claim};
 use crate::caller::{ApiServer, Caller};
 use crate::deploy::{DeployRequest, deploy};
+use crate::keyvalue::{self, KeyValueRequest};
 use crate::logs::{self, LogRequest};
 use crate::objects::{AppId, valid_label};
 use crate::query::Query;
@@ -125,6 +126,16 @@ impl Service {
                 let (id, request) = (AppId::new(namespace, name)?, LogRequest::parse(query)?);
                 let logs = logs::open(caller, &id, self.read(caller, &id).await?, &request).await?;
                 Ok(respond(StatusCode::OK, "text/plain; charset=utf-8", logs))
+            }
+            (_, [namespace, "apps", name, "keyvalue", rest @ ..]) => {
+                let id = AppId::new(namespace, name)?;
+                caller.may_access_data(&id).await?;
+                let request = KeyValueRequest::parse(&parts.method, rest, query, body).await?;
+                let snapshot = self.read(caller, &id).await?;
+                let (content_type, body) =
+                    keyvalue::execute(&*self.key_values, &caller.privileged(), &id, snapshot, request)
+                        .await?;
+                Ok(respond(StatusCode::OK, content_type, body))
             }
             ("POST", [namespace, "apps", name, "rollback"]) => {
                 self.roll_back(caller, &AppId::new(namespace, name)?, query).await

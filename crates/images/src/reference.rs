@@ -64,7 +64,7 @@ impl Reference {
     }
 
     /// The Kubernetes namespace that owns the repository: its prefix in the cluster registry.
-    pub(crate) fn owner(&self) -> Option<&str> {
+    pub fn owner(&self) -> Option<&str> {
         let (prefix, _) = self.path.split_once('/')?;
         (self.domain == CLUSTER_REGISTRY).then_some(prefix)
     }

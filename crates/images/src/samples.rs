@@ -2,7 +2,7 @@
 //! `coracle.local/samples/<name>:latest`.
 
 use crate::store::{Builtin, BuiltinEntry, Module};
-use crate::{Digest, InvalidReference, Store};
+use crate::{Digest, InvalidReference, Reference, Store};
 
 /// The prefix of the samples' image names.
 pub const REPOSITORY: &str = "coracle.local/samples";
@@ -104,6 +104,14 @@ fn digest(name: &str) -> Option<Digest> {
     lines
         .find_map(|mut words| (words.next() == Some(name)).then(|| words.nth(1))?)
         .and_then(|digest| format!("sha256:{digest}").parse().ok())
+}
+
+/// Whether `image` names a sample, by tag or by digest.
+pub fn is_builtin(image: &Reference) -> bool {
+    let names = ALL.iter().map(Sample::reference).chain(BUSYBOX.map(str::to_owned));
+    names
+        .filter_map(|name| name.parse::<Reference>().ok())
+        .any(|name| name == *image || (image.digest().is_some() && name.repository() == image.repository()))
 }
 
 /// Makes every sample an image of `store`.

@@ -8,6 +8,7 @@
 //! | `DELETE /coracle/v1/keyvalue/{namespace}/{application}` | `delete` | 204 once all its stores are deleted |
 
 mod application;
+mod apps;
 mod batch;
 mod quota;
 mod storage;

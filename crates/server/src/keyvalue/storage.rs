@@ -85,6 +85,18 @@ impl Storage {
         Ok((Response { keys, next_key, ..Response::default() }, found.count.unsigned_abs()))
     }
 
+    /// Finds the first store with a `{store}/{key}` at or after `from`. Also returns how many keys the datastore visited.
+    pub(super) async fn next_store(&self, owner: &Owner, from: &str) -> Result<Option<(String, u64)>, Error> {
+        let prefix = format!("{DATA}{}/", owner.path());
+        let range =
+            KeyRange::Range(format!("{prefix}{from}").into(), [prefix.as_bytes(), b"\xff"].concat().into());
+        let found =
+            self.0.range(RangeRequest { keys_only: true, limit: 1, ..RangeRequest::new(range) }).await?;
+        let store =
+            found.kvs.first().and_then(|first| first.key[prefix.len()..].split(|byte| *byte == b'/').next());
+        Ok(store.map(|store| (String::from_utf8_lossy(store).into_owned(), found.count.unsigned_abs())))
+    }
+
     /// Returns the size of every application's data, in bytes.
     pub(super) async fn usage(&self) -> Result<Vec<(Owner, u64)>, Error> {
         let found = self.0.range(RangeRequest::new(KeyRange::prefix(USAGE))).await?.kvs;

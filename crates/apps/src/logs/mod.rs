@@ -1,0 +1,261 @@
+//! Merges the logs of an application's current and deleted pods. Each line starts with its pod's name.
+//!
+//! Pods have their Deployment's UID in the annotation [`RETAIN_LOGS_AS`], and kubelets retain their logs under it. An
+//! earlier application with the same name therefore has separate logs.
+//!
+//! - `nodes` records which nodes have an application's logs.
+//! - `sources` reads the logs of pods and nodes, which overlap.
+//! - `lines` parses them and removes the duplicates.
+
+mod lines;
+mod nodes;
+mod sources;
+
+use std::collections::{BTreeMap, HashSet};
+use std::convert::Infallible;
+use std::future::ready;
+use std::sync::Arc;
+
+use axum::body::Body;
+use bytes::Bytes;
+use coracle_api::status::Status;
+use coracle_client::{ObjectKey, await_condition, watch_objects};
+use coracle_objects::object;
+use coracle_objects::well_known::RETAIN_LOGS_AS;
+use futures::FutureExt as _;
+use futures::future::join_all;
+use futures::stream::{self, BoxStream, SelectAll, StreamExt as _};
+use jiff::{SignedDuration, Timestamp};
+use k8s_openapi::api::apps::v1::Deployment;
+use k8s_openapi::api::core::v1::Pod;
+use kube::runtime::watcher::{Config, Event};
+use tokio::sync::mpsc;
+
+use self::lines::{Cursors, Line, Log, Tail};
+pub(crate) use self::nodes::record_nodes;
+use self::sources::{Range, Sources};
+use crate::caller::{Caller, PAGE_OBJECTS};
+use crate::id::{AppId, is_managed};
+use crate::query::Query;
+use crate::snapshot::Snapshot;
+
+/// Maximum pods whose logs are read at a time. Older pods are omitted, with a note.
+const PODS_MAX: usize = 10;
+/// Maximum pods that wait to be followed. Further ones are ignored until they change again.
+const WAITING_MAX: usize = 1024;
+/// Lines that are buffered for a client.
+const BUFFERED_LINES: usize = 16;
+
+/// The parameters of a log request.
+#[derive(Clone)]
+pub(crate) struct LogRequest {
+    follows: bool,
+    previous: bool,
+    timestamps: bool,
+    pod: Option<String>,
+    range: Range,
+}
+
+impl LogRequest {
+    pub(crate) fn parse(mut query: Query) -> Result<Self, Status> {
+        let mut number =
+            |name: &str, min: i64| match query.one(name, "a number", |text| text.parse::<i64>().ok())? {
+                Some(value) if value < min => Err(Status::failure(
+                    422,
+                    "Invalid",
+                    format!("invalid {name} {value}: expected at least {min}"),
+                )),
+                value => Ok(value),
+            };
+        let ago = |seconds| Timestamp::now().checked_sub(SignedDuration::from_secs(seconds)).ok();
+        let range = Range {
+            since: number("sinceSeconds", 1)?.and_then(ago).filter(|time| *time > Timestamp::UNIX_EPOCH),
+            tail_lines: number("tailLines", 0)?.and_then(|count| usize::try_from(count).ok()),
+        };
+        let pod =
+            query.one("pod", "the name of a pod", |text| lines::is_name(text).then(|| text.to_owned()))?;
+        let (previous, timestamps) = (query.flag("previous")?, query.flag("timestamps")?);
+        let follows = query.flag("follow")? && !previous;
+        query.finish().map(|()| Self { follows, previous, timestamps, pod, range })
+    }
+}
+
+/// Opens the application's logs. 403 unless the caller may read the logs of the namespace's pods.
+pub(crate) async fn open(
+    caller: &Caller<'_>,
+    id: &AppId,
+    snapshot: Snapshot,
+    request: &LogRequest,
+) -> Result<Body, Status> {
+    let sources = Arc::new(Sources::new(caller, id, object::uid(&snapshot.deployment.metadata)));
+    sources.authorize(request.pod.as_deref()).await?;
+    let nodes = nodes::read(&sources.privileged, &id.namespace, &sources.group).await?;
+    let (output, mut lines) = mpsc::channel(BUFFERED_LINES);
+    let (deployment, request) = (Arc::clone(&snapshot.deployment), request.clone());
+    let mut session = Session { sources, deployment, request, cursors: Cursors::default(), output };
+    let logs = session.open_history(&snapshot.pods, nodes);
+    let writer = async move {
+        session.write_history(logs).await;
+        if session.request.follows {
+            session.follow().await;
+        }
+    };
+    // The body drives the writer, which therefore stops when the client disconnects.
+    let writer = writer.boxed().into_stream().filter_map(|()| ready(None));
+    let chunks = stream::select(stream::poll_fn(move |context| lines.poll_recv(context)), writer)
+        .ready_chunks(BUFFERED_LINES)
+        .map(|lines: Vec<Vec<u8>>| Ok::<_, Infallible>(Bytes::from(lines.concat())));
+    Ok(Body::from_stream(chunks.take_until(caller.server.stopping().cancelled_owned())))
+}
+
+/// The state of one response.
+struct Session {
+    sources: Arc<Sources>,
+    deployment: Arc<Deployment>,
+    request: LogRequest,
+    cursors: Cursors,
+    output: mpsc::Sender<Vec<u8>>,
+}
+
+impl Session {
+    fn open_history(&mut self, pods: &[Arc<Pod>], mut nodes: Vec<String>) -> Vec<Log> {
+        let mut pods: Vec<_> = pods
+            .iter()
+            .filter_map(|pod| Some((&pod.metadata.creation_timestamp, self.locate(pod)?)))
+            .collect();
+        pods.sort();
+        let (omitted, newest) = pods.split_at(pods.len().saturating_sub(PODS_MAX));
+        let mut logs = Vec::new();
+        if !omitted.is_empty() {
+            let text = format!(
+                "the logs of {} older pods are incomplete; select a pod to read its log",
+                omitted.len()
+            );
+            logs.push(stream::iter([Line::note(&self.sources.id.name, &text)]).boxed());
+        }
+        // Even if no line is wanted, the last one shows where following starts.
+        let range = Range {
+            tail_lines: self.request.range.tail_lines.map(|count| count.max(1)),
+            ..self.request.range
+        };
+        for (_, (pod, node)) in newest {
+            logs.push(self.sources.pod(pod, node, range, self.request.previous.then_some("previous")));
+            if !nodes.contains(node) {
+                nodes.push(node.clone());
+            }
+        }
+        if !self.request.previous {
+            logs.extend(
+                nodes.iter().map(|node| self.sources.retained(node, self.request.pod.as_deref(), range)),
+            );
+        }
+        self.cursors
+            .skip_history(omitted.iter().map(|(_, (pod, _))| pod.clone()).collect(), Timestamp::now());
+        logs
+    }
+
+    /// Merges the logs in order of time.
+    async fn write_history(&mut self, logs: Vec<Log>) {
+        let opening: Vec<_> = logs.into_iter().map(stream::StreamExt::into_future).collect();
+        let mut heads = join_all(opening).await;
+        let mut tail = self.request.range.tail_lines.map(Tail::new);
+        while let Some(source) = earliest(&heads) {
+            let (head, log) = &mut heads[source];
+            let Some(line) = std::mem::replace(head, log.next().await) else { continue };
+            match (self.format(source, &line), &mut tail) {
+                (Some(text), Some(tail)) if line.time.is_some() => tail.push(text),
+                (Some(text), _) => self.write(text).await,
+                (None, _) => {}
+            }
+        }
+        for text in tail.map(|tail| tail.finish(&self.sources.id.name)).unwrap_or_default() {
+            self.write(text).await;
+        }
+    }
+
+    /// Continues each pod's log whenever the pod changes, until the application is deleted.
+    async fn follow(&mut self) {
+        let (client, id) = (self.sources.privileged.client(), self.sources.id.clone());
+        let config = Config::default().labels(&id.selector()).page_size(PAGE_OBJECTS);
+        let mut events = watch_objects::<Pod>(client.clone(), &id.namespace, config);
+        let key = ObjectKey::new(id.namespace, id.name);
+        let mut deleted = await_condition::<Deployment>(client, key, |found| found.is_none()).boxed();
+        let (mut waiting, mut active) = (BTreeMap::<String, String>::new(), HashSet::<String>::new());
+        let mut logs = SelectAll::<BoxStream<'static, Followed>>::new();
+        // Counts down, to differ from the sources of the history.
+        let mut source = usize::MAX;
+        loop {
+            tokio::select! {
+                _ = &mut deleted => return,
+                Some(event) = events.next() => {
+                    if let Ok(Event::Apply(pod) | Event::InitApply(pod) | Event::Delete(pod)) = event
+                        && waiting.len() < WAITING_MAX
+                    {
+                        waiting.extend(self.locate(&pod));
+                    }
+                }
+                Some(item) = logs.next() => match item {
+                    Followed::Line(source, line) => {
+                        if let Some(text) = self.format(source, &line) {
+                            self.write(text).await;
+                        }
+                        continue;
+                    }
+                    Followed::End(pod) => _ = active.remove(&pod),
+                },
+            }
+            waiting.retain(|pod, node| {
+                if active.len() == PODS_MAX || !active.insert(pod.clone()) {
+                    return true;
+                }
+                source -= 2;
+                logs.push(self.continue_log(pod, node, source));
+                false
+            });
+        }
+    }
+
+    /// Follows a pod's container, and then reads what its node has retained, in case the pod was deleted first.
+    fn continue_log(&self, pod: &str, node: &str, source: usize) -> BoxStream<'static, Followed> {
+        let range =
+            Range { since: self.cursors.position(pod).or(self.request.range.since), tail_lines: None };
+        let live =
+            self.sources.pod(pod, node, range, Some("follow")).map(move |line| Followed::Line(source, line));
+        let rest =
+            self.sources.retained(node, Some(pod), range).map(move |line| Followed::Line(source + 1, line));
+        live.chain(rest).chain(stream::iter([Followed::End(pod.to_owned())])).boxed()
+    }
+
+    /// The name and the node of a pod, if it is scheduled and the request covers it.
+    fn locate(&self, pod: &Pod) -> Option<(String, String)> {
+        let (metadata, name) = (&pod.metadata, object::name(&pod.metadata));
+        let is_earlier = object::annotation(metadata, RETAIN_LOGS_AS)
+            .is_some_and(|it| it != self.sources.group)
+            && metadata.creation_timestamp <= self.deployment.metadata.creation_timestamp;
+        let is_wanted = self.request.pod.as_deref().is_none_or(|wanted| wanted == name);
+        let node = pod.spec.as_ref()?.node_name.clone()?;
+        (is_managed(metadata) && is_wanted && !is_earlier).then(|| (name.to_owned(), node))
+    }
+
+    /// `None` for a duplicate.
+    fn format(&mut self, source: usize, line: &Line) -> Option<Vec<u8>> {
+        self.cursors.advance(source, line).then(|| line.format(self.request.timestamps))
+    }
+
+    async fn write(&self, text: Vec<u8>) {
+        // The receiver is dropped together with this session.
+        let _ = self.output.send(text).await;
+    }
+}
+
+enum Followed {
+    Line(usize, Line),
+    /// This pod's log has no more lines for now.
+    End(String),
+}
+
+/// The index of the log whose next line is the oldest.
+fn earliest(heads: &[(Option<Line>, Log)]) -> Option<usize> {
+    let times = heads.iter().enumerate().filter_map(|(index, (line, _))| Some((line.as_ref()?.time, index)));
+    times.min().map(|(_, index)| index)
+}

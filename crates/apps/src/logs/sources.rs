@@ -1,0 +1,180 @@
+//! Reads the logs of pods and the logs that nodes retain. A failure becomes a note, so that it hides no other log.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use axum::body::Body;
+use bytes::Bytes;
+use coracle_api::status::Status;
+use coracle_objects::json::FromJson as _;
+use coracle_objects::well_known::FAKE_NODE;
+use futures::FutureExt as _;
+use futures::future::BoxFuture;
+use futures::stream::{self, StreamExt as _};
+use http::Request;
+use http::header::CONTENT_TYPE;
+use jiff::Timestamp;
+use serde_json::{Value, json};
+use tokio::time::timeout;
+
+use super::lines::{Line, Log, Parser};
+use crate::caller::{Caller, Client};
+use crate::id::AppId;
+
+/// How long a node may take to respond, and to send more of a log that is not followed.
+const NODE_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// The part of a log to read.
+#[derive(Clone, Copy)]
+pub(super) struct Range {
+    pub(super) since: Option<Timestamp>,
+    pub(super) tail_lines: Option<usize>,
+}
+
+impl Range {
+    fn query(self) -> String {
+        let since = self.since.map(|time| format!("&sinceTime={time:.0}")).unwrap_or_default();
+        let tail = self.tail_lines.map(|count| format!("&tailLines={count}")).unwrap_or_default();
+        format!("timestamps=true{since}{tail}")
+    }
+}
+
+/// Opens the logs of one application for one caller. No request is sent until a log is polled.
+pub(super) struct Sources {
+    caller: Client,
+    pub(super) privileged: Client,
+    pub(super) id: AppId,
+    /// The name under which kubelets retain the logs.
+    pub(super) group: String,
+}
+
+impl Sources {
+    pub(super) fn new(caller: &Caller<'_>, id: &AppId, group: &str) -> Self {
+        Self {
+            caller: Client::clone(caller),
+            privileged: caller.privileged(),
+            id: id.clone(),
+            group: group.to_owned(),
+        }
+    }
+
+    /// 403 unless the caller may read the log of this pod, or of all pods in the namespace.
+    pub(super) async fn authorize(&self, pod: Option<&str>) -> Result<(), Status> {
+        let (namespace, name) = (&self.id.namespace, pod.unwrap_or_default());
+        let review = json!({
+            "apiVersion": "authorization.k8s.io/v1",
+            "kind": "SelfSubjectAccessReview",
+            "spec": {"resourceAttributes":
+                {"verb": "get", "resource": "pods", "subresource": "log", "namespace": namespace, "name": name}},
+        });
+        let request = Request::post("/apis/authorization.k8s.io/v1/selfsubjectaccessreviews")
+            .header(CONTENT_TYPE, "application/json");
+        let response = self.caller.send(request, review.to_string().into()).await?;
+        if Value::from_slice(&response).map_err(Status::internal)?["status"]["allowed"].as_bool()
+            == Some(true)
+        {
+            return Ok(());
+        }
+        let message = format!("the user cannot get resource \"pods/log\" in the namespace {namespace:?}");
+        Err(Status::forbidden("", "pods", name, message))
+    }
+
+    /// A pod's log. `flag` is `follow` or `previous`.
+    pub(super) fn pod(
+        self: &Arc<Self>,
+        pod: &str,
+        node: &str,
+        range: Range,
+        flag: Option<&'static str>,
+    ) -> Log {
+        let (AppId { namespace, name }, query) = (&self.id, range.query());
+        let extra = flag.map(|flag| format!("&{flag}=true")).unwrap_or_default();
+        let path = format!("/api/v1/namespaces/{namespace}/pods/{pod}/log?container={name}&{query}{extra}");
+        let (this, node) = (Arc::clone(self), node.to_owned());
+        let opening = async move {
+            this.online_node(&node).await?;
+            match this.caller.open(Request::get(path), Body::empty()).await {
+                // The container has not started yet, or its log is now a retained one.
+                Err(status) if matches!(status.code, 400 | 404) && flag != Some("previous") => {
+                    Ok(Body::empty())
+                }
+                opened => opened,
+            }
+        };
+        let patience = if flag == Some("follow") { Duration::MAX } else { NODE_TIMEOUT };
+        let subject = pod.to_owned();
+        let note = move |error: String| Line::note(&subject, &format!("failed to read the log: {error}"));
+        read(opening.boxed(), Parser::new(Some(pod.to_owned())), patience, note)
+    }
+
+    /// The recent lines of the current and deleted pods of a node, or of one of them.
+    pub(super) fn retained(self: &Arc<Self>, node: &str, pod: Option<&str>, range: Range) -> Log {
+        let (AppId { namespace, name }, group, query) = (&self.id, &self.group, range.query());
+        let filter = pod.map(|pod| format!("&pod={pod}")).unwrap_or_default();
+        let path =
+            format!("/api/v1/nodes/{node}/proxy/retainedLogs/{namespace}/{group}/{name}?{query}{filter}");
+        let (subject, failure) = (name.clone(), format!("failed to read the retained logs of node {node}"));
+        let (this, node, pod) = (Arc::clone(self), node.to_owned(), pod.map(str::to_owned));
+        let opening = async move {
+            // A client that follows the logs may have lost its permission since.
+            if pod.is_some() {
+                this.authorize(pod.as_deref()).await?;
+            }
+            match this.online_node(&node).await? {
+                Some(node) if node["metadata"]["labels"][FAKE_NODE] != "true" => {
+                    this.privileged.open(Request::get(path), Body::empty()).await
+                }
+                _ => Ok(Body::empty()),
+            }
+        };
+        let note = move |error: String| Line::note(&subject, &format!("{failure}: {error}"));
+        read(opening.boxed(), Parser::new(None), NODE_TIMEOUT, note)
+    }
+
+    /// Reads a Node; `None` if it was deleted. Fails if the node is known to be offline.
+    async fn online_node(&self, name: &str) -> Result<Option<Value>, Status> {
+        let node =
+            match self.privileged.send(Request::get(format!("/api/v1/nodes/{name}")), Body::empty()).await {
+                Err(status) if status.code == 404 => return Ok(None),
+                node => Value::from_slice(&node?).map_err(Status::internal)?,
+            };
+        let mut conditions = node["status"]["conditions"].as_array().into_iter().flatten();
+        if conditions.any(|it| it["type"] == "Ready" && it["status"] == "Unknown") {
+            return Err(Status::service_unavailable("the node is offline"));
+        }
+        Ok(Some(node))
+    }
+}
+
+/// Parses a response, waiting up to `patience` for each chunk. `note` describes a failure.
+fn read(
+    opening: BoxFuture<'static, Result<Body, Status>>,
+    parser: Parser,
+    patience: Duration,
+    note: impl Fn(String) -> Line + Send + 'static,
+) -> Log {
+    const TIMED_OUT: &str = "timed out waiting for the node";
+    let lines = async move {
+        let body = match timeout(NODE_TIMEOUT, opening).await {
+            Ok(Ok(body)) => body.into_data_stream(),
+            Ok(Err(status)) => return stream::iter([Err(status.message)]).boxed(),
+            Err(_) => return stream::iter([Err(TIMED_OUT.to_owned())]).boxed(),
+        };
+        let lines = stream::unfold(Some((body, parser, Bytes::new())), move |state| async move {
+            let (mut body, mut parser, mut chunk) = state?;
+            loop {
+                if let Some(line) = parser.next_line(&mut chunk) {
+                    return Some((Ok(line), Some((body, parser, chunk))));
+                }
+                chunk = match timeout(patience, body.next()).await {
+                    Ok(Some(Ok(chunk))) => chunk,
+                    Ok(None) => return Some((Ok(parser.take_line()?), None)),
+                    Ok(Some(Err(error))) => return Some((Err(error.to_string()), None)),
+                    Err(_) => return Some((Err(TIMED_OUT.to_owned()), None)),
+                };
+            }
+        });
+        lines.boxed()
+    };
+    lines.flatten_stream().map(move |line: Result<Line, String>| line.unwrap_or_else(&note)).boxed()
+}
