@@ -150,7 +150,7 @@ async fn failures_leave_the_running_version_untouched() -> Result<()> {
         ("default/apps/web?image=a", HELLO, 400, "cannot be combined"),
         ("default/apps/web?replica=2", HELLO, 400, "unknown parameter"),
         ("default/apps/web?env=A=b&host=Not_A_Host", HELLO, 400, "invalid host"),
-("default/apps/web?secret=absent", HELLO, 400, "invalid secret \"absent\""),
+        ("default/apps/web?secret=absent", HELLO, 400, "invalid secret \"absent\""),
         ("default/apps/..%2Fweb", HELLO, 400, "invalid application name"),
         ("default/apps/kubernetes", HELLO, 409, "Service kubernetes already exists"),
         ("default/apps/other?host=web.localhost", HELLO, 409, "Ingress default/web"),
@@ -191,7 +191,8 @@ async fn failures_leave_the_running_version_untouched() -> Result<()> {
 async fn concurrent_changes_do_not_mix() -> Result<()> {
     let cluster = Cluster::start().await?;
     let admin = User::new(&cluster, &[]);
-    let put = |it| format!("PUT default/apps/web?image=coracle.local/samples/hello&env=V={it}&host={it}.test");
+    let put =
+        |it| format!("PUT default/apps/web?image=coracle.local/samples/hello&env=V={it}&host={it}.test");
     let patch = |it| format!("PATCH default/apps/web?env={it}=1");
     for lines in [["a", "b", "c"].map(put), ["A", "B", "C"].map(patch)] {
         let responses = futures::future::try_join_all(lines.iter().map(|it| admin.send(it, b""))).await?;

@@ -1,6 +1,7 @@
 //! Describes an application, based on its objects.
 
 use coracle_objects::object;
+use coracle_objects::storage::LAST_BACKUP;
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 
@@ -88,9 +89,10 @@ impl App {
         Self { release: record.number, ..Self::with_spec(snapshot, record.spec.clone()) }
     }
 
-    fn with_spec(snapshot: &Snapshot, Spec { image, options, secret_names, .. }: Spec) -> Self {
+    fn with_spec(snapshot: &Snapshot, spec: Spec) -> Self {
         let metadata = &snapshot.deployment.metadata;
-        let hosts = options.hosts_of(object::name(metadata));
+        let hosts = spec.hosts(object::name(metadata));
+        let Spec { image, options, secret_names, .. } = spec;
         let urls = snapshot.ingress.as_ref().map(|ingress| urls(&hosts, ingress)).unwrap_or_default();
         Self {
             name: object::name(metadata).to_owned(),
@@ -107,7 +109,10 @@ impl App {
             serving_release: snapshot.history.serving().map(|it| it.number),
             secret_names,
             volume_claim: snapshot.claim_name().map(str::to_owned),
-            last_backup: snapshot.claim.as_ref().and_then(|it| object::annotation(&it.metadata, LAST_BACKUP)?.parse().ok()),
+            last_backup: snapshot
+                .claim
+                .as_ref()
+                .and_then(|it| object::annotation(&it.metadata, LAST_BACKUP)?.parse().ok()),
             ..Self::default()
         }
     }
@@ -120,10 +125,14 @@ fn stage(snapshot: &Snapshot) -> Stage {
     match &latest.outcome {
         // Only the recorded outcome ends a deployment.
         None => match snapshot.trial_pod(latest.number).map_or(stage, rollout::trial_stage) {
-            Stage::Done | Stage::Failed(_) => Stage::Waiting(format!("release {} to be deployed", latest.number)),
+            Stage::Done | Stage::Failed(_) => {
+                Stage::Waiting(format!("release {} to be deployed", latest.number))
+            }
             stage => stage,
         },
-        Some(Outcome::Failed { message }) if !has_recovered(snapshot, latest.number) => Stage::Failed(message.clone()),
+        Some(Outcome::Failed { message }) if !has_recovered(snapshot, latest.number) => {
+            Stage::Failed(message.clone())
+        }
         Some(_) => stage,
     }
 }

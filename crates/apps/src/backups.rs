@@ -7,8 +7,8 @@ use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 
 use crate::caller::Caller;
+use crate::id::AppId;
 use crate::manage;
-use crate::objects::AppId;
 
 /// A backup of a volume: the kubelet's `.tar.gz` archive, which may be encrypted with age.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]

@@ -51,6 +51,12 @@ pub trait ApiServer: Send + Sync {
     /// Checks that the runtime can run a module: 422 with the problem if not. Memory and time are bounded.
     fn validate<'a>(&'a self, module: Bytes) -> BoxFuture<'a, Result<(), Status>>;
 
+    /// Describes what a module can do in the runtime, as the fields that `inspect` adds to its metadata.
+    fn describe(&self, module: &coracle_images::ModuleInfo) -> Value;
+
+    /// The address that the request came from; `None` within the server's process.
+    fn client_address(&self) -> Option<std::net::IpAddr>;
+
     /// Canceled when the server stops.
     fn stopping(&self) -> CancellationToken;
 }
@@ -179,7 +185,12 @@ impl Client {
     }
 
     /// Creates an object in the application's namespace.
-    pub(crate) async fn create<K: Resource>(&self, id: &AppId, object: &Value, is_dry_run: bool) -> Result<(), Status> {
+    pub(crate) async fn create<K: Resource>(
+        &self,
+        id: &AppId,
+        object: &Value,
+        is_dry_run: bool,
+    ) -> Result<(), Status> {
         let path = collection_path::<K>(Some(&id.namespace)) + if is_dry_run { "?dryRun=All" } else { "" };
         let request = Request::post(path).header(CONTENT_TYPE, "application/json");
         self.send(request, object.to_string().into()).await.map(drop)

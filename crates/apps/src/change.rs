@@ -1,5 +1,7 @@
 //! The changes that a request can make, and the release that results from each.
 
+use std::net::IpAddr;
+
 use coracle_api::status::Status;
 use jiff::Timestamp;
 use serde_json::Value;
@@ -12,7 +14,7 @@ use crate::release::{Record, SourceKind, Spec};
 use crate::snapshot::Snapshot;
 use crate::sources::{self, SecretChanges};
 use crate::upload::{self, Package};
-use crate::{images, manage, objects};
+use crate::{images, manage, objects, urls};
 
 /// A requested change of an application.
 pub(crate) enum Change {
@@ -34,6 +36,8 @@ pub(crate) struct Update {
     pub(crate) replaces_options: bool,
     /// The values of the `unset` parameter.
     pub(crate) unset: Vec<String>,
+    /// The address that the request came from, which determines the default hosts.
+    pub(crate) client_address: Option<IpAddr>,
     pub(crate) secrets: SecretChanges,
 }
 
@@ -50,14 +54,20 @@ pub(crate) struct Draft {
 
 impl Change {
     /// Derives the next release. `current` is `None` if the application does not exist.
-    pub(crate) async fn draft(self, client: &Client, id: &AppId, current: Option<&Snapshot>) -> Result<Draft, Status> {
+    pub(crate) async fn draft(
+        self,
+        client: &Client,
+        id: &AppId,
+        current: Option<&Snapshot>,
+    ) -> Result<Draft, Status> {
         let mut draft = match self {
             Self::Update(update) => update.draft(client, id, current).await?,
             Self::Rollback(number) => roll_back(id, current.ok_or_else(|| manage::not_found(id))?, number)?,
         };
         let record = &mut draft.record;
         record.spec.options.validate()?;
-        record.number = current.and_then(|it| it.history.latest()).map_or(1, |it| it.number.saturating_add(1));
+        record.number =
+            current.and_then(|it| it.history.latest()).map_or(1, |it| it.number.saturating_add(1));
         record.author.clone_from(&client.user().name);
         record.created_at = Timestamp::now();
         Ok(draft)
@@ -88,7 +98,8 @@ impl Update {
             false => base.options.merge(&self.unset, &self.options)?,
         };
         if options.scale_to_zero.is_none() {
-            options.replicas = options.replicas.or(base.options.replicas.filter(|_| self.replaces_options)).or(Some(1));
+            options.replicas =
+                options.replicas.or(base.options.replicas.filter(|_| self.replaces_options)).or(Some(1));
         }
         let requested = self.image.as_ref().unwrap_or(&base.image);
         let (pinned, declares_sqlite) = match &self.package {
@@ -99,7 +110,8 @@ impl Update {
             None => {
                 let system = client.privileged();
                 let pinned = images::resolve(&system, &id.namespace, requested).await?;
-                let declares_sqlite = upload::declares_sqlite(&system, pinned.as_ref().unwrap_or(requested)).await?;
+                let declares_sqlite =
+                    upload::declares_sqlite(&system, pinned.as_ref().unwrap_or(requested)).await?;
                 (pinned, declares_sqlite)
             }
         };
@@ -107,10 +119,20 @@ impl Update {
             options.volume.get_or_insert_with(|| VOLUME_DEFAULT.to_owned());
         }
         let mut spec = Spec::new(pinned.as_ref().unwrap_or(requested), options);
+        if spec.options.hosts.is_empty() {
+            spec.default_hosts = match current.is_some() && base.options.hosts.is_empty() {
+                true => base.hosts(&id.name),
+                false => urls::default_hosts(client, id, &spec.options, self.client_address).await?,
+            };
+        }
         let copies = sources::copy(client, id, &mut spec, &base, self.secrets).await?;
         // The variable would hide the secret without any sign.
-        if let Some((name, _)) = spec.options.variables().find(|it| spec.secret_names.iter().any(|name| name == it.0)) {
-            return Err(Status::bad_request(format!("{name} cannot be both a variable and a secret: unset it first")));
+        if let Some((name, _)) =
+            spec.options.variables().find(|it| spec.secret_names.iter().any(|name| name == it.0))
+        {
+            return Err(Status::bad_request(format!(
+                "{name} cannot be both a variable and a secret: unset it first"
+            )));
         }
         let record = Record { spec, description: description.to_owned(), ..Record::default() };
         Ok(Draft { record, copies, needs_digest: pinned.is_none(), package: self.package })
@@ -127,12 +149,16 @@ fn check_migrations(package: &Package, options: &Options) -> Result<(), Status> 
 fn roll_back(id: &AppId, current: &Snapshot, number: Option<u64>) -> Result<Draft, Status> {
     let target = number.map_or_else(|| current.history.previous(), |number| current.history.get(number));
     let target = target.ok_or_else(|| {
-        let missing = number.map_or("previous release that served".to_owned(), |number| format!("release {number}"));
+        let missing =
+            number.map_or("previous release that served".to_owned(), |number| format!("release {number}"));
         Status::failure(404, "NotFound", format!("application {} has no {missing}", id.name))
     })?;
     if !target.has_served() {
         return Err(invalid("release", &target.number.to_string(), "a release that has served"));
     }
     let description = format!("Roll back to release {}", target.number);
-    Ok(Draft { record: Record { spec: target.spec.clone(), description, ..Record::default() }, ..Draft::default() })
+    Ok(Draft {
+        record: Record { spec: target.spec.clone(), description, ..Record::default() },
+        ..Draft::default()
+    })
 }

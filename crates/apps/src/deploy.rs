@@ -26,7 +26,7 @@ use crate::reason::NAME_CONFLICT;
 use crate::release::{History, Record};
 use crate::snapshot::{Snapshot, applied_release};
 use crate::steps::{self, Verdict};
-use crate::{hosts, manage, objects, sources};
+use crate::{hosts, manage, objects, restore, sources};
 
 /// The result of an accepted request.
 pub(crate) struct Accepted {
@@ -49,9 +49,16 @@ pub(crate) async fn authorize(caller: &Caller<'_>, id: &AppId) -> Result<(), Sta
 }
 
 /// Creates a release and starts to deploy it.
-pub(crate) async fn submit(client: &Client, journal: &Journal, id: &AppId, change: Change) -> Result<Accepted, Status> {
+pub(crate) async fn submit(
+    client: &Client,
+    journal: &Journal,
+    id: &AppId,
+    change: Change,
+) -> Result<Accepted, Status> {
     let (client, app) = (client.clone(), id.clone());
-    journal.with_lock(id, None, |lock| async move { submit_locked(&client, &app, &lock, change).await }.boxed()).await
+    journal
+        .with_lock(id, None, |lock| async move { submit_locked(&client, &app, &lock, change).await }.boxed())
+        .await
 }
 
 /// Checks a change, and describes the application as it would be afterward.
@@ -68,6 +75,10 @@ async fn submit_locked(client: &Client, id: &AppId, lock: &Lock, change: Change)
     }
     let mut live = Live::read(client, id).await?;
     live.repair_history(client, id).await?;
+    // An interrupted restore can leave the application without a claim, which must not be replaced by an empty one.
+    if let Some(claim) = live.snapshot.as_ref().and_then(Snapshot::claim_name) {
+        restore::resume(client, &client.privileged(), id, claim).await?;
+    }
     let mut draft = change.draft(client, id, live.snapshot.as_ref()).await?;
     let desired = check(client, id, &draft, &live).await?;
     draft.store_image(client, id).await?;
@@ -103,14 +114,19 @@ impl Live {
         let deployment = check_name::<Deployment>(client, id, &id.name).await?;
         let has_service = check_name::<Service>(client, id, &id.name).await?.is_some();
         let ingress = check_name::<Ingress>(client, id, &id.name).await?;
-        let mut records = client.list::<ConfigMap>(Some(&id.namespace), &manage::release_selector(id)).await?;
+        let mut records =
+            client.list::<ConfigMap>(Some(&id.namespace), &manage::release_selector(id)).await?;
         let snapshot = deployment.map(|deployment| {
             let history = History::new(&records, object::uid(&deployment.metadata));
             records.retain(|it| !object::is_controlled_by(&it.metadata, object::uid(&deployment.metadata)));
             Snapshot { deployment, ingress, history, ..Snapshot::default() }
         });
         if snapshot.as_ref().is_some_and(|it| object::is_deleting(&it.deployment.metadata)) {
-            return Err(Status::failure(409, "Conflict", format!("application {} is being deleted", id.name)));
+            return Err(Status::failure(
+                409,
+                "Conflict",
+                format!("application {} is being deleted", id.name),
+            ));
         }
         Ok(Self { snapshot, has_service, stale_records: records })
     }
@@ -121,15 +137,20 @@ impl Live {
         for stale in self.stale_records.drain(..) {
             client.delete(&named_path::<ConfigMap>(id, object::name(&stale.metadata)), &json!({})).await?;
         }
-        let Some(snapshot) = self.snapshot.as_mut().filter(|it| it.history.serving().is_none()) else { return Ok(()) };
+        let Some(snapshot) = self.snapshot.as_mut().filter(|it| it.history.serving().is_none()) else {
+            return Ok(());
+        };
         let applied = applied_release(&snapshot.deployment).and_then(|number| snapshot.history.get(number));
         if snapshot.history.latest().is_none() {
             let (spec, description) = (snapshot.base_spec(), "Adopt existing objects".to_owned());
-            let record = Record { number: 1, spec, description, created_at: Timestamp::now(), ..Record::default() };
+            let record =
+                Record { number: 1, spec, description, created_at: Timestamp::now(), ..Record::default() };
             let object = record.encode(id, snapshot.deployment.metadata.uid.as_deref());
             client.create::<ConfigMap>(id, &object, false).await?;
             steps::mark_served(client, id, &record).await?;
-        } else if let Some(record) = applied.filter(|it| it.outcome.is_some() && snapshot.ready_replicas() > 0) {
+        } else if let Some(record) =
+            applied.filter(|it| it.outcome.is_some() && snapshot.ready_replicas() > 0)
+        {
             steps::mark_served(client, id, record).await?;
         }
         snapshot.history = manage::history(client, id, &snapshot.deployment).await?;
@@ -137,9 +158,15 @@ impl Live {
     }
 
     /// The latest release, if it equals the draft and is being deployed or is in effect. This makes retries safe.
-    fn equivalent_release(&self, draft: &Draft, desired: &Snapshot, operation: Option<Operation>) -> Option<u64> {
+    fn equivalent_release(
+        &self,
+        draft: &Draft,
+        desired: &Snapshot,
+        operation: Option<Operation>,
+    ) -> Option<u64> {
         let current = self.snapshot.as_ref()?;
-        let latest = current.history.latest().filter(|it| it.spec == draft.record.spec && !draft.needs_digest)?;
+        let latest =
+            current.history.latest().filter(|it| it.spec == draft.record.spec && !draft.needs_digest)?;
         let ingress = |it: &Snapshot| it.ingress.as_ref().map(|it| it.spec.clone());
         let is_equivalent = match operation {
             Some(it) => it.record.number == latest.number && !matches!(it.phase, Phase::Revert(_)),
@@ -148,7 +175,11 @@ impl Live {
                     && self.has_service
                     && current.template() == desired.template()
                     && ingress(current) == ingress(desired)
-                    && latest.spec.options.replicas.is_none_or(|it| current.desired_replicas() == i32::from(it))
+                    && latest
+                        .spec
+                        .options
+                        .replicas
+                        .is_none_or(|it| current.desired_replicas() == i32::from(it))
             }
         };
         is_equivalent.then_some(latest.number)
@@ -158,12 +189,12 @@ impl Live {
 /// Sends the release's objects as dry runs, and returns the result.
 async fn check(client: &Client, id: &AppId, draft: &Draft, live: &Live) -> Result<Snapshot, Status> {
     let (record, current) = (&draft.record, live.snapshot.as_ref().map(|it| &*it.deployment));
-    let options = &record.spec.options;
+    let spec = &record.spec;
     let deployment = client.apply::<Deployment>(id, &objects::deployment(id, record, current), true).await?;
     client.apply::<Service>(id, &objects::service(id), true).await?;
-    let ingress = Some(client.apply::<Ingress>(id, &objects::ingress(id, options), true).await?);
-    hosts::check_available(client, id, options).await?;
-    for cron_job in objects::cron_jobs(id, options, None) {
+    let ingress = Some(client.apply::<Ingress>(id, &objects::ingress(id, spec), true).await?);
+    hosts::check_available(client, id, &spec.hosts(&id.name)).await?;
+    for cron_job in objects::cron_jobs(id, spec, None) {
         check_name::<CronJob>(client, id, cron_job["metadata"]["name"].as_str().unwrap_or_default()).await?;
         client.apply::<CronJob>(id, &cron_job, true).await?;
     }
@@ -193,14 +224,20 @@ async fn ensure_claim(
         return client.create::<PersistentVolumeClaim>(id, &objects::claim(id, size), is_dry_run).await;
     };
     if object::is_deleting(&existing.metadata) {
-        return Err(Status::failure(409, "Conflict", format!("PersistentVolumeClaim {name} is being deleted")));
+        return Err(Status::failure(
+            409,
+            "Conflict",
+            format!("PersistentVolumeClaim {name} is being deleted"),
+        ));
     }
-    let requested = existing.spec.as_ref().and_then(|it| it.resources.as_ref()?.requests.as_ref()?.get("storage"));
+    let requested =
+        existing.spec.as_ref().and_then(|it| it.resources.as_ref()?.requests.as_ref()?.get("storage"));
     if requested.and_then(|it| it.0.parse::<Quantity>().ok()) >= size.parse().ok() {
         return Ok(());
     }
     let path = named_path::<PersistentVolumeClaim>(id, &name) + if is_dry_run { "?dryRun=All" } else { "" };
-    let expanded = client.merge(&path, &json!({"spec": {"resources": {"requests": {"storage": size}}}})).await;
+    let expanded =
+        client.merge(&path, &json!({"spec": {"resources": {"requests": {"storage": size}}}})).await;
     expanded.map_err(|status| Status { message: format!("failed to expand the volume: {status}"), ..status })
 }
 

@@ -12,7 +12,6 @@ use k8s_openapi::api::networking::v1::{Ingress, IngressClass};
 
 use crate::caller::Client;
 use crate::id::AppId;
-use crate::options::Options;
 use crate::reason::HOST_CONFLICT;
 
 /// Checks that list all Ingresses at a time, in total and for one namespace. Others wait.
@@ -21,11 +20,10 @@ static CHECKS: LazyLock<Turns> = LazyLock::new(|| Turns::new(8, 2));
 /// 409 if a host is unavailable. The message does not identify other namespaces or their objects.
 ///
 /// This reads the Ingresses of all namespaces, so the user must be known to be allowed to write one.
-pub(crate) async fn check_available(client: &Client, id: &AppId, options: &Options) -> Result<(), Status> {
+pub(crate) async fn check_available(client: &Client, id: &AppId, hosts: &[String]) -> Result<(), Status> {
     let (_turn, reader) = (CHECKS.wait(&id.namespace).await, client.privileged());
-    let hosts = options.hosts_of(&id.name);
-    let ingresses = reader.find(|ingress| may_overlap(ingress, &hosts)).await?;
-    check(id, &hosts, &ingresses, &reader.list::<IngressClass>(None, "").await?)
+    let ingresses = reader.find(|ingress| may_overlap(ingress, hosts)).await?;
+    check(id, hosts, &ingresses, &reader.list::<IngressClass>(None, "").await?)
 }
 
 fn check(

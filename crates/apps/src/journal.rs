@@ -42,7 +42,12 @@ pub trait JournalStore: Send + Sync {
     fn get<'a>(&'a self, key: &'a str) -> BoxFuture<'a, Result<Option<(Bytes, i64)>, Status>>;
 
     /// Writes or deletes a key if it has `revision`, which is 0 for an absent key. Returns whether it did.
-    fn swap<'a>(&'a self, key: &'a str, revision: i64, value: Option<Bytes>) -> BoxFuture<'a, Result<bool, Status>>;
+    fn swap<'a>(
+        &'a self,
+        key: &'a str,
+        revision: i64,
+        value: Option<Bytes>,
+    ) -> BoxFuture<'a, Result<bool, Status>>;
 
     /// Yields all keys, and then their changes. The stream closes if the watch fails.
     fn watch(&self) -> BoxFuture<'_, Result<BoxStream<'static, JournalChange>, Status>>;
@@ -126,7 +131,11 @@ impl Journal {
     ) -> Result<T, Status> {
         let busy = || Status::too_many_requests("too many changes in flight, please try again later", 1);
         let share = self.tasks.try_take(&id.namespace, 1).ok_or_else(busy)?;
-        let lock = Lock { journal: self.clone(), key: format!("{}/{}", id.namespace, id.name), holder: rand::random() };
+        let lock = Lock {
+            journal: self.clone(),
+            key: format!("{}/{}", id.namespace, id.name),
+            holder: rand::random(),
+        };
         let work = work(lock.clone());
         let task = tokio::spawn(async move {
             let _share = share;
@@ -147,7 +156,8 @@ impl Journal {
         let decode = |(key, value): JournalChange| {
             let (namespace, name) = key.split_once('/')?;
             let entry = value.map(|value| serde_json::from_slice::<Entry>(&value)).transpose();
-            let entry = entry.inspect_err(|error| tracing::error!(key, %error, "invalid deployment journal entry"));
+            let entry =
+                entry.inspect_err(|error| tracing::error!(key, %error, "invalid deployment journal entry"));
             Some((AppId::new(namespace, name).ok()?, entry.ok()?.and_then(|entry| entry.operation)))
         };
         Ok(self.store.watch().await?.filter_map(move |change| std::future::ready(decode(change))).boxed())
@@ -251,7 +261,12 @@ mod tests {
             ready(if is_broken { Err(lost()) } else { Ok(self.key.lock().unwrap().clone()) }).boxed()
         }
 
-        fn swap<'a>(&'a self, _: &'a str, revision: i64, value: Option<Bytes>) -> BoxFuture<'a, Result<bool, Status>> {
+        fn swap<'a>(
+            &'a self,
+            _: &'a str,
+            revision: i64,
+            value: Option<Bytes>,
+        ) -> BoxFuture<'a, Result<bool, Status>> {
             let mut key = self.key.lock().unwrap();
             let is_current = key.as_ref().map_or(0, |it| it.1) == revision;
             if is_current {
@@ -269,7 +284,8 @@ mod tests {
     async fn lock_expires_only_after_its_holder_has_stopped() {
         let (id, connection) = (AppId::new("a", "b").unwrap(), Arc::new(Connection::default()));
         let first = Journal::new(connection.clone());
-        let second = Journal::new(Arc::new(Connection { key: connection.key.clone(), ..Connection::default() }));
+        let second =
+            Journal::new(Arc::new(Connection { key: connection.key.clone(), ..Connection::default() }));
         let (running, mut stopped) = tokio::sync::mpsc::channel(1);
         let work = async move {
             running.send(()).await.unwrap();

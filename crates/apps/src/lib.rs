@@ -1,27 +1,33 @@
 //! The applications API: deploys a WebAssembly module with one request. `coracle run` and the console are its
 //! clients, and `openapi.json` describes it.
 //!
-//! An application is a Deployment, a Service and an Ingress with the same name.
+//! An application is a Deployment, a Service and an Ingress with the same name. Every change creates a `release`:
 //!
-//! - [`Service`] routes requests; `deploy`, `manage` and `logs` handle them.
-//! - `upload` receives modules and pushes them to the cluster's registry.
-//! - `wait` watches a rollout, and `probe` confirms that a gateway routes to it.
-//! - `caller` sends requests to the API server.
-//! - `query`, `options`, `objects`, `hosts`, `snapshot` and `rollout` are pure.
+//! 1. `change` derives the release from the request, using `upload`, `images` and `sources`.
+//! 2. `deploy` checks it with dry runs, and adds it to the `journal`.
+//! 3. On every server, `runner` watches its trial pod and then its rollout. `steps` makes the writes in between.
+//! 4. If the client asks for it, `wait` waits for the outcome, and `probe` confirms that a gateway routes to it.
+//!
+//! [`Service`] accepts requests, and `routes` passes them to these modules and to those for logs and data.
 //!
 //! # Invariants
 //!
-//! - Nothing is stored except ordinary objects and images, so any server can handle any request.
-//! - All writes, and all reads whose result is returned, are made as the caller.
+//! - Any server can handle any request, and can continue any deployment.
+//! - An application's objects are written as the caller, and only with the application's lock.
 //! - A request that fails validation, authorization or admission changes no object.
+//! - The pod template of an existing application changes only to one that has passed a trial.
 
 #![cfg_attr(test, allow(clippy::unwrap_used))]
 
+mod app;
 mod backups;
 mod caller;
+mod change;
 mod deploy;
 mod hosts;
+mod id;
 mod images;
+mod journal;
 mod keyvalue;
 mod logs;
 mod manage;
@@ -29,25 +35,34 @@ mod objects;
 mod options;
 mod probe;
 mod query;
+mod release;
+mod response;
 mod restore;
 mod rollout;
+mod routes;
+mod runner;
 mod schedules;
 mod service;
 mod snapshot;
+mod sources;
 mod sql;
+mod steps;
 mod upload;
-mod volume;
 mod urls;
+mod volume;
 mod wait;
+mod watch;
 
+pub use app::{App, State};
 pub use backups::{Backup, BackupList, VolumeBackups};
 pub use caller::{ApiServer, Handler};
+pub use id::{AppId, NAME_LABEL};
+pub use journal::{JournalChange, JournalStore};
 pub use keyvalue::{KeyValueOperation, KeyValueRequest, KeyValueResponse, KeyValues};
-pub use objects::{AppId, NAME_LABEL};
 pub use options::{Issuer, Options};
+pub use release::{Release, ReleaseState};
 pub use restore::Restored;
-pub use rollout::{App, Revision, State};
-pub use service::Service;
+pub use service::{Config, Service};
 
 /// The `reason` of errors that clients can act on, in addition to those of Kubernetes.
 pub mod reason {
@@ -57,8 +72,8 @@ pub mod reason {
     pub const NAME_CONFLICT: &str = "NameConflict";
     /// 409: another Ingress or namespace has one of the hosts.
     pub const HOST_CONFLICT: &str = "HostConflict";
-    /// 422: the objects were applied, but the new version does not start.
+    /// 422: the release did not become healthy. An earlier one continues to serve.
     pub const ROLLOUT_FAILED: &str = "RolloutFailed";
-    /// 504: the objects were applied, and the rollout continues.
+    /// 504: the release was accepted, and its deployment continues.
     pub const ROLLOUT_TIMEOUT: &str = "RolloutTimeout";
 }

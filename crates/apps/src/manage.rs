@@ -3,7 +3,6 @@
 use std::collections::HashMap;
 use std::sync::Arc;
 
-use coracle_api::names::dns1123_subdomain;
 use coracle_api::status::Status;
 use coracle_objects::json::FromJson;
 use coracle_objects::object;
@@ -19,6 +18,7 @@ use crate::caller::{Caller, Client, named_path};
 use crate::id::{AppId, MANAGED_BY, NAME_LABEL, is_managed};
 use crate::release::{History, RELEASE};
 use crate::snapshot::Snapshot;
+use crate::volume;
 
 /// Reads an application; 404 if there is none.
 pub(crate) async fn get(client: &Client, id: &AppId) -> Result<Snapshot, Status> {
@@ -33,9 +33,8 @@ pub(crate) async fn get(client: &Client, id: &AppId) -> Result<Snapshot, Status>
     )?;
     let history = History::new(&records, object::uid(&deployment.metadata));
     let mut snapshot = Snapshot { deployment, ingress, history, replica_sets, pods, ..Snapshot::default() };
-    // A pod template can have any text as the name of a claim.
-    if let Some(name) = snapshot.claim_name().filter(|it| dns1123_subdomain(it).is_empty()) {
-        snapshot.claim = client.read(&named_path::<PersistentVolumeClaim>(id, name)).await?.map(Arc::new);
+    if let Some(name) = snapshot.claim_name() {
+        snapshot.claim = volume::read(client, namespace, name).await?.map(Arc::new);
     }
     Ok(snapshot)
 }
@@ -63,7 +62,10 @@ pub(crate) async fn list(caller: &Caller<'_>, namespace: &str) -> Result<Vec<App
     let describe = |deployment: Arc<Deployment>| {
         let name = object::name(&deployment.metadata);
         let mut snapshot = Snapshot {
- history: History::new(&records.remove(name).unwrap_or_default(), object::uid(&deployment.metadata)),
+            history: History::new(
+                &records.remove(name).unwrap_or_default(),
+                object::uid(&deployment.metadata),
+            ),
             ingress: ingresses
                 .remove(name)
                 .into_iter()
@@ -74,14 +76,19 @@ pub(crate) async fn list(caller: &Caller<'_>, namespace: &str) -> Result<Vec<App
             deployment: Arc::clone(&deployment),
             ..Snapshot::default()
         };
-        snapshot.claim = claims.iter().find(|it| it.metadata.name.as_deref() == snapshot.claim_name()).cloned();
+        snapshot.claim =
+            claims.iter().find(|it| it.metadata.name.as_deref() == snapshot.claim_name()).cloned();
         App::of(&snapshot)
     };
     Ok(deployments.into_iter().map(describe).collect())
 }
 
 /// Checks the permissions to delete an application, so that a request fails before it changes anything.
-pub(crate) async fn authorize_deletion(caller: &Caller<'_>, id: &AppId, deletes_data: bool) -> Result<(), Status> {
+pub(crate) async fn authorize_deletion(
+    caller: &Caller<'_>,
+    id: &AppId,
+    deletes_data: bool,
+) -> Result<(), Status> {
     caller.may::<Ingress>("delete", &id.namespace, Some(&id.name)).await?;
     caller.may::<Service>("delete", &id.namespace, Some(&id.name)).await?;
     caller.may::<Deployment>("delete", &id.namespace, Some(&id.name)).await?;
@@ -114,7 +121,8 @@ where
     K: Resource + Metadata<Ty = ObjectMeta> + FromJson,
 {
     let Some(existing) = get_managed::<K>(client, id, name).await? else { return Ok(false) };
-    let options = json!({"preconditions": {"uid": existing.metadata().uid}, "propagationPolicy": "Background"});
+    let options =
+        json!({"preconditions": {"uid": existing.metadata().uid}, "propagationPolicy": "Background"});
     client.delete(&named_path::<K>(id, name), &options).await.map(|()| true)
 }
 
@@ -122,7 +130,11 @@ async fn get_managed<K>(client: &Client, id: &AppId, name: &str) -> Result<Optio
 where
     K: Resource + Metadata<Ty = ObjectMeta> + FromJson,
 {
-    Ok(client.read::<K>(&named_path::<K>(id, name)).await?.filter(|it| is_managed(it.metadata())).map(Arc::new))
+    Ok(client
+        .read::<K>(&named_path::<K>(id, name))
+        .await?
+        .filter(|it| is_managed(it.metadata()))
+        .map(Arc::new))
 }
 
 fn by_application<K: Metadata<Ty = ObjectMeta>>(objects: Vec<Arc<K>>) -> HashMap<String, Vec<Arc<K>>> {

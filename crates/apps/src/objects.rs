@@ -2,8 +2,10 @@
 
 use std::time::Duration;
 
+use coracle_images::Digest;
 use coracle_objects::scale_to_zero::IDLE_TIME;
-use coracle_objects::well_known::ACCEPT_CLIENT_ERRORS;
+use coracle_objects::storage::BACKUP_ENABLED;
+use coracle_objects::well_known::{ACCEPT_CLIENT_ERRORS, RETAIN_LOGS_AS};
 use coracle_routing::gateway::ISSUER;
 use k8s_openapi::api::apps::v1::Deployment;
 use k8s_openapi::api::batch::v1::CronJob;
@@ -15,7 +17,7 @@ use crate::id::{AppId, NAME_LABEL};
 use crate::options::Options;
 use crate::release::{RELEASE, Record, SourceKind, Spec};
 use crate::schedules;
-use crate::snapshot::{DATA_PATH, OPTIONS, data_volume};
+use crate::snapshot::{DATA_PATH, OPTIONS, data_volume, log_group};
 use crate::upload::FILES_DIR;
 
 /// How often the kubelet runs a readiness probe by default.
@@ -23,6 +25,9 @@ pub(crate) const READINESS_PERIOD: Duration = Duration::from_secs(10);
 const PORT_DEFAULT: u16 = 8080;
 /// The name of the volume in the pod.
 const VOLUME: &str = "application-data";
+/// The pod annotations with which the runtime applies a directory of SQL migrations to a database.
+const MIGRATIONS: &str = "sqlite.coracle.dev/migrations";
+const DATABASE: &str = "sqlite.coracle.dev/database";
 /// A readiness gate that nothing sets, so that no Service sends requests to a trial pod.
 const TRIAL_GATE: &str = "apps.coracle.dev/serving";
 /// The taints of a lost node, which it gets after about 50 seconds.
@@ -35,9 +40,9 @@ impl AppId {
     #[must_use]
     pub fn objects(&self, image: &str, options: &Options) -> Vec<Value> {
         let record = Record { number: 1, spec: Spec::new(image, options.clone()), ..Record::default() };
-        let mut objects = vec![deployment(self, &record, None), service(self), ingress(self, options)];
+        let mut objects = vec![deployment(self, &record, None), service(self), ingress(self, &record.spec)];
         objects.extend(options.volume_size().map(|size| claim(self, size)));
-        objects.extend(cron_jobs(self, options, None));
+        objects.extend(cron_jobs(self, &record.spec, None));
         objects
     }
 }
@@ -55,10 +60,11 @@ pub(crate) fn deployment(id: &AppId, record: &Record, live: Option<&Deployment>)
         "strategy": {"type": "RollingUpdate", "rollingUpdate": {"maxUnavailable": 0}},
         // The history is in the releases. More ReplicaSets would only retain images.
         "revisionHistoryLimit": 1,
-        "template": template(id, &record.spec, live),
+        "template": template(id, record, live),
     });
     let metadata = &mut deployment["metadata"];
-    metadata["annotations"] = json!({RELEASE: record.number.to_string(), OPTIONS: json!(options).to_string()});
+    metadata["annotations"] =
+        json!({RELEASE: record.number.to_string(), OPTIONS: json!(options).to_string()});
     if let Some(idle_time) = &options.scale_to_zero {
         metadata["annotations"][IDLE_TIME] = json!(idle_time);
     }
@@ -68,9 +74,12 @@ pub(crate) fn deployment(id: &AppId, record: &Record, live: Option<&Deployment>)
     deployment
 }
 
-fn template(id: &AppId, spec: &Spec, live: Option<&Deployment>) -> Value {
+fn template(id: &AppId, Record { spec, created_at, .. }: &Record, live: Option<&Deployment>) -> Value {
     let options = &spec.options;
-    let mut annotations = json!({RETAIN_LOGS_AS: id.name});
+    // The group differs from that of an earlier application with the same name.
+    let new_group = || format!("{:.32}", Digest::of(format!("{} {created_at}", id.name).as_bytes()).to_hex());
+    let mut annotations =
+        json!({RETAIN_LOGS_AS: live.and_then(log_group).map_or_else(new_group, str::to_owned)});
     if let Some(directory) = &options.migrations {
         annotations[MIGRATIONS] = image_path(directory).into();
         annotations[DATABASE] = options.sqlite.as_deref().unwrap_or("default").into();
@@ -95,15 +104,16 @@ fn tolerations(options: &Options, live: Option<&Deployment>) -> Vec<Value> {
     let existing = pod.into_iter().flat_map(|it| it.tolerations.iter().flatten()).map(|it| json!(it));
     let others: Vec<_> = existing.filter(|it| !own.contains(it)).collect();
     let mut volumes = pod.into_iter().flat_map(|it| it.volumes.iter().flatten());
-    let is_stateless =
-        options.volume_size().is_none() && !volumes.any(|it| it.name != VOLUME && it.persistent_volume_claim.is_some());
+    let is_stateless = options.volume_size().is_none()
+        && !volumes.any(|it| it.name != VOLUME && it.persistent_volume_claim.is_some());
     let own = own.iter().filter(|own| is_stateless && !others.iter().any(|it| it["key"] == own["key"]));
     own.chain(&others).cloned().collect()
 }
 
-fn container(id: &AppId, Spec { image, options, sources, .. }: &Spec) -> Value {
+fn container(id: &AppId, spec: &Spec) -> Value {
+    let Spec { image, options, sources, .. } = spec;
     let port = options.port.unwrap_or(PORT_DEFAULT);
-    let probe = options.health_path.as_ref().map(|path| http_probe(id, options, path));
+    let probe = options.health_path.as_ref().map(|path| http_probe(id, spec, path));
     let mut container = json!({
         "name": id.name,
         "image": image,
@@ -135,20 +145,21 @@ fn container(id: &AppId, Spec { image, options, sources, .. }: &Spec) -> Value {
 }
 
 /// Frameworks such as Django reject requests for unknown hosts, so the probe uses one of the application's.
-fn http_probe(id: &AppId, options: &Options, path: &str) -> Value {
-    let headers = json!([{"name": "Host", "value": main_host(id, options)}]);
-    let timeout = options.health_timeout().as_secs();
+fn http_probe(id: &AppId, spec: &Spec, path: &str) -> Value {
+    let headers = json!([{"name": "Host", "value": main_host(id, spec)}]);
+    let timeout = spec.options.health_timeout().as_secs();
     json!({"httpGet": {"port": "http", "path": path, "httpHeaders": headers}, "timeoutSeconds": timeout})
 }
 
-fn main_host(id: &AppId, options: &Options) -> String {
-    options.hosts_of(&id.name).first().map(|host| host.replace('*', "any")).unwrap_or_default()
+fn main_host(id: &AppId, spec: &Spec) -> String {
+    spec.hosts(&id.name).first().map(|host| host.replace('*', "any")).unwrap_or_default()
 }
 
 /// The pod in which a release is checked before it gets requests. `desired` is the Deployment as it will be.
 pub(crate) fn trial_pod(id: &AppId, record: &Record, desired: &Deployment, needs_digest: bool) -> Value {
     let (options, mut template) = (&record.spec.options, json!(desired.spec.template));
-    let mut pod = id.object::<Pod>(&format!("{}-trial-{}", id.name, record.number), desired.metadata.uid.as_deref());
+    let mut pod =
+        id.object::<Pod>(&format!("{}-trial-{}", id.name, record.number), desired.metadata.uid.as_deref());
     for field in ["labels", "annotations"] {
         pod["metadata"][field] = template["metadata"][field].take();
     }
@@ -160,7 +171,8 @@ pub(crate) fn trial_pod(id: &AppId, record: &Record, desired: &Deployment, needs
     pod["spec"]["readinessGates"] = json!([{"conditionType": TRIAL_GATE}]);
     let mut containers = pod["spec"]["containers"].as_array_mut().into_iter().flatten();
     if let Some(container) = containers.find(|it| it["name"] == id.name) {
-        container["readinessProbe"] = http_probe(id, options, options.health_path.as_deref().unwrap_or("/"));
+        container["readinessProbe"] =
+            http_probe(id, &record.spec, options.health_path.as_deref().unwrap_or("/"));
         container["readinessProbe"]["periodSeconds"] = 1.into();
         if needs_digest {
             container["imagePullPolicy"] = "Always".into();
@@ -171,18 +183,19 @@ pub(crate) fn trial_pod(id: &AppId, record: &Record, desired: &Deployment, needs
 
 pub(crate) fn service(id: &AppId) -> Value {
     let mut service = id.object::<Service>(&id.name, None);
-    service["spec"] = json!({"selector": id.labels(), "ports": [{"name": "http", "port": 80, "targetPort": "http"}]});
+    service["spec"] =
+        json!({"selector": id.labels(), "ports": [{"name": "http", "port": 80, "targetPort": "http"}]});
     service
 }
 
-pub(crate) fn ingress(id: &AppId, options: &Options) -> Value {
+pub(crate) fn ingress(id: &AppId, spec: &Spec) -> Value {
     let backend = json!({"service": {"name": id.name, "port": {"name": "http"}}});
     let paths = json!([{"path": "/", "pathType": "Prefix", "backend": backend}]);
-    let hosts = options.hosts_of(&id.name);
+    let hosts = spec.hosts(&id.name);
     let rules: Value = hosts.iter().map(|host| json!({"host": host, "http": {"paths": paths}})).collect();
     let mut ingress = id.object::<Ingress>(&id.name, None);
     ingress["spec"] = json!({"ingressClassName": coracle_routing::gateway::CLASS, "rules": rules});
-    if let Some(issuer) = options.issuer {
+    if let Some(issuer) = spec.options.issuer {
         ingress["metadata"]["annotations"] = json!({ISSUER: issuer.as_str()});
         ingress["spec"]["tls"] = json!([{"hosts": hosts, "secretName": id.secret_name()}]);
     }
@@ -198,14 +211,14 @@ pub(crate) fn claim(id: &AppId, size: &str) -> Value {
 }
 
 /// One CronJob for each schedule. `owner` is the UID of the Deployment.
-pub(crate) fn cron_jobs(id: &AppId, options: &Options, owner: Option<&str>) -> Vec<Value> {
+pub(crate) fn cron_jobs(id: &AppId, spec: &Spec, owner: Option<&str>) -> Vec<Value> {
     let cron_job = |schedule: &String| {
-        let (name, spec) = schedules::cron_job(&id.name, &main_host(id, options), schedule);
+        let (name, spec) = schedules::cron_job(&id.name, &main_host(id, spec), schedule);
         let mut object = id.object::<CronJob>(&name, owner);
         object["spec"] = spec;
         object
     };
-    options.schedules.iter().map(cron_job).collect()
+    spec.options.schedules.iter().map(cron_job).collect()
 }
 
 /// Resolves a path that may be relative to the project's files.

@@ -20,6 +20,8 @@ use crate::schedules;
 /// The size of the volume of an application that has a database but no `volume` option.
 pub(crate) const VOLUME_DEFAULT: &str = "1Gi";
 const HEALTH_TIMEOUT_DEFAULT: Duration = Duration::from_secs(15);
+/// The default with migrations, which run before a pod responds.
+const MIGRATING_HEALTH_TIMEOUT: Duration = Duration::from_secs(60);
 const HEALTH_TIMEOUTS: RangeInclusive<Duration> = Duration::from_secs(1)..=Duration::from_secs(600);
 /// Maximum hosts, and maximum Secrets, ConfigMaps and schedules. Each takes further requests to deploy.
 const HOSTS_MAX: usize = 100;
@@ -28,16 +30,34 @@ const OBJECTS_MAX: usize = 16;
 const OPTIONS_BYTES_MAX: usize = 128 << 10;
 const COUNT: &str = "a number from 1 to 65535";
 /// The names of all options.
-pub(crate) const NAMES: [&str; 18] = ["host", "port", "env", "secret", "configMap", "arg", "cpu", "memory", "replicas", "scaleToZero", "issuer", "healthPath", "healthTimeout", "volume", "sqlite", "migrations", "spa", "schedule"];
+pub(crate) const NAMES: [&str; 18] = [
+    "host",
+    "port",
+    "env",
+    "secret",
+    "configMap",
+    "arg",
+    "cpu",
+    "memory",
+    "replicas",
+    "scaleToZero",
+    "issuer",
+    "healthPath",
+    "healthTimeout",
+    "volume",
+    "sqlite",
+    "migrations",
+    "spa",
+    "schedule",
+];
 /// The range of idle times that the scale-to-zero controller accepts.
-const IDLE_TIMES: RangeInclusive<Duration> =
-    Duration::from_secs(1)..=Duration::from_secs(365 * 24 * 3600);
+const IDLE_TIMES: RangeInclusive<Duration> = Duration::from_secs(1)..=Duration::from_secs(365 * 24 * 3600);
 
 /// Everything about an application except its name and image. Serialized under the names of the query parameters.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, rename_all = "camelCase")]
 pub struct Options {
-    /// The host names to serve; `NAME.localhost` if there are none.
+    /// The host names to serve; the server chooses one if there are none.
     #[serde(rename = "host", skip_serializing_if = "Vec::is_empty")]
     pub hosts: Vec<String>,
     /// The port that the application listens on; 8080 by default.
@@ -73,7 +93,8 @@ pub struct Options {
     /// The path that must return a status below 400. By default, `/` must return one below 500.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub health_path: Option<String>,
-    /// How long a started pod may take to pass its health check, as a duration; 15 seconds by default.
+    /// How long a started pod may take to pass its health check, as a duration. The default is 15 seconds, or a
+    /// minute with migrations.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub health_timeout: Option<String>,
     /// The size of the volume at `/data`, as a quantity.
@@ -172,11 +193,16 @@ impl Options {
             return Err(Status::bad_request("parameters replicas and scaleToZero cannot be combined"));
         }
         if json!(self).to_string().len() > OPTIONS_BYTES_MAX {
-            return Err(Status::bad_request(format!("the options are larger than {OPTIONS_BYTES_MAX} bytes")));
+            return Err(Status::bad_request(format!(
+                "the options are larger than {OPTIONS_BYTES_MAX} bytes"
+            )));
         }
         let is_name = |text: &str| dns1123_subdomain(text).is_empty();
-        let at_least = |min: &'static str| move |text: &str| text.parse::<Quantity>().ok() >= min.parse().ok();
-        let within = |range: RangeInclusive<_>| move |text: &str| parse_duration(text).is_ok_and(|it| range.contains(&it));
+        let at_least =
+            |min: &'static str| move |text: &str| text.parse::<Quantity>().ok() >= min.parse().ok();
+        let within = |range: RangeInclusive<_>| {
+            move |text: &str| parse_duration(text).is_ok_and(|it| range.contains(&it))
+        };
         for (name, count) in [("port", self.port), ("replicas", self.replicas)] {
             check(name, count.map(|it| it.to_string()).as_slice(), COUNT, |text| text != "0")?;
         }
@@ -191,15 +217,31 @@ impl Options {
         check("secret", &self.secrets, "the name of a Secret", is_name)?;
         check("configMap", &self.config_maps, "the name of a ConfigMap", is_name)?;
         check("cpu", self.cpu.as_slice(), "a quantity of at least 1m, such as 500m", at_least("1m"))?;
-        check("memory", self.memory.as_slice(), "a quantity of at least 1Mi, such as 128Mi", at_least("1Mi"))?;
+        check(
+            "memory",
+            self.memory.as_slice(),
+            "a quantity of at least 1Mi, such as 128Mi",
+            at_least("1Mi"),
+        )?;
         check("volume", self.volume.as_slice(), "a size of at least 1Mi, such as 1Gi", at_least("1Mi"))?;
-        check("scaleToZero", self.scale_to_zero.as_slice(), "a duration of at least 1s, such as 5m", within(IDLE_TIMES))?;
-        check("healthTimeout", self.health_timeout.as_slice(), "a duration from 1s to 10m", within(HEALTH_TIMEOUTS))?;
+        check(
+            "scaleToZero",
+            self.scale_to_zero.as_slice(),
+            "a duration of at least 1s, such as 5m",
+            within(IDLE_TIMES),
+        )?;
+        check(
+            "healthTimeout",
+            self.health_timeout.as_slice(),
+            "a duration from 1s to 10m",
+            within(HEALTH_TIMEOUTS),
+        )?;
         check("healthPath", self.health_path.as_slice(), "a path such as /healthz", |text| {
             text.starts_with('/') && text.parse::<PathAndQuery>().is_ok()
         })?;
         check("sqlite", self.sqlite.as_slice(), "a database label such as default", |text| {
-            (1..=63).contains(&text.len()) && text.bytes().all(|it| it.is_ascii_alphanumeric() || b"-_".contains(&it))
+            (1..=63).contains(&text.len())
+                && text.bytes().all(|it| it.is_ascii_alphanumeric() || b"-_".contains(&it))
         })?;
         check("migrations", self.migrations.as_slice(), "a directory within the project", |text| {
             !text.is_empty() && text.split('/').all(|it| it != "..")
@@ -248,7 +290,8 @@ impl Options {
         for (name, value) in fields(changes) {
             match (merged.get_mut(&name), value) {
                 (Some(Value::Array(items)), Value::Array(added)) if name != "arg" => {
-                    let positions: BTreeMap<_, _> = items.iter().map(|it| key(&name, it)).zip(0_usize..).collect();
+                    let positions: BTreeMap<_, _> =
+                        items.iter().map(|it| key(&name, it)).zip(0_usize..).collect();
                     for item in added {
                         match positions.get(&key(&name, &item)) {
                             Some(at) => items[*at] = item,
@@ -263,28 +306,32 @@ impl Options {
         merged.validate().map(|()| merged)
     }
 
-    /// The hosts of the application with this name, with the default applied.
-    pub(crate) fn hosts_of(&self, name: &str) -> Vec<String> {
-        if self.hosts.is_empty() { vec![format!("{name}.localhost")] } else { self.hosts.clone() }
-    }
-
     /// The names and values of the environment variables.
     pub(crate) fn variables(&self) -> impl Iterator<Item = (&str, &str)> {
         self.env.iter().filter_map(|variable| variable.split_once('='))
     }
 
     pub(crate) fn health_timeout(&self) -> Duration {
+        let default =
+            if self.migrations.is_some() { MIGRATING_HEALTH_TIMEOUT } else { HEALTH_TIMEOUT_DEFAULT };
         let timeout = self.health_timeout.as_ref().and_then(|text| parse_duration(text).ok());
-        timeout.filter(|it| HEALTH_TIMEOUTS.contains(it)).unwrap_or(HEALTH_TIMEOUT_DEFAULT)
+        timeout.filter(|it| HEALTH_TIMEOUTS.contains(it)).unwrap_or(default)
     }
 
     /// The size of the volume, if the application has one.
     pub(crate) fn volume_size(&self) -> Option<&str> {
-        self.volume.as_deref().or((self.sqlite.is_some() || self.migrations.is_some()).then_some(VOLUME_DEFAULT))
+        self.volume
+            .as_deref()
+            .or((self.sqlite.is_some() || self.migrations.is_some()).then_some(VOLUME_DEFAULT))
     }
 }
 
-fn check(name: &str, values: &[String], expected: &str, is_valid: impl Fn(&str) -> bool) -> Result<(), Status> {
+fn check(
+    name: &str,
+    values: &[String],
+    expected: &str,
+    is_valid: impl Fn(&str) -> bool,
+) -> Result<(), Status> {
     values.iter().find(|it| !is_valid(it)).map_or(Ok(()), |text| Err(invalid(name, text, expected)))
 }
 

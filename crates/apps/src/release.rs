@@ -70,6 +70,8 @@ pub enum ReleaseState {
 pub(crate) struct Spec {
     pub(crate) image: String,
     pub(crate) options: Options,
+    /// The hosts to serve if `options` has none. They depend on the client that first deployed without any.
+    pub(crate) default_hosts: Vec<String>,
     /// Later ones take precedence.
     pub(crate) sources: Vec<EnvSource>,
     pub(crate) secret_names: Vec<String>,
@@ -109,8 +111,13 @@ pub(crate) struct Record {
 #[serde(tag = "result")]
 pub(crate) enum Outcome {
     /// `image` includes the digest, even if only a node could resolve the tag.
-    Served { at: Timestamp, image: String },
-    Failed { message: String },
+    Served {
+        at: Timestamp,
+        image: String,
+    },
+    Failed {
+        message: String,
+    },
     Superseded,
 }
 
@@ -123,8 +130,15 @@ impl Spec {
     pub(crate) fn new(image: &str, options: Options) -> Self {
         let config_maps = options.config_maps.iter().map(|name| (SourceKind::ConfigMap, name));
         let all = config_maps.chain(options.secrets.iter().map(|name| (SourceKind::Secret, name)));
-        let sources = all.map(|(kind, name)| EnvSource { kind, name: name.clone(), original: Some(name.clone()) });
-        Self { image: image.to_owned(), sources: sources.collect(), options, secret_names: Vec::new() }
+        let sources =
+            all.map(|(kind, name)| EnvSource { kind, name: name.clone(), original: Some(name.clone()) });
+        Self { image: image.to_owned(), sources: sources.collect(), options, ..Self::default() }
+    }
+
+    /// The hosts of the application with this name.
+    pub(crate) fn hosts(&self, name: &str) -> Vec<String> {
+        let hosts = [&self.options.hosts, &self.default_hosts].into_iter().find(|it| !it.is_empty());
+        hosts.cloned().unwrap_or_else(|| vec![format!("{name}.localhost")])
     }
 }
 
@@ -132,7 +146,8 @@ impl Record {
     /// Decodes a ConfigMap; `None` if it is not a record.
     pub(crate) fn decode(object: &ConfigMap) -> Option<Self> {
         let mut record: Self = serde_json::from_str(object.data.as_ref()?.get(RECORD_KEY)?).ok()?;
-        record.outcome = object::annotation(&object.metadata, OUTCOME).and_then(|it| serde_json::from_str(it).ok());
+        record.outcome =
+            object::annotation(&object.metadata, OUTCOME).and_then(|it| serde_json::from_str(it).ok());
         if let Some(Outcome::Served { image, .. }) = &record.outcome {
             record.spec.image.clone_from(image);
         }
@@ -208,13 +223,26 @@ impl History {
             let Record { number, spec, description, author, created_at, outcome } = record.clone();
             let (state, served_at, message) = match outcome {
                 None => (ReleaseState::Pending, None, None),
-                Some(Outcome::Served { at, .. }) if Some(number) == serving => (ReleaseState::Serving, Some(at), None),
+                Some(Outcome::Served { at, .. }) if Some(number) == serving => {
+                    (ReleaseState::Serving, Some(at), None)
+                }
                 Some(Outcome::Served { at, .. }) => (ReleaseState::Retired, Some(at), None),
                 Some(Outcome::Failed { message }) => (ReleaseState::Failed, None, Some(message)),
                 Some(Outcome::Superseded) => (ReleaseState::Superseded, None, None),
             };
             let (Spec { image, options, secret_names, .. }, created_at) = (spec, Some(created_at));
-            Release { number, state, message, image, options, secret_names, description, author, created_at, served_at }
+            Release {
+                number,
+                state,
+                message,
+                image,
+                options,
+                secret_names,
+                description,
+                author,
+                created_at,
+                served_at,
+            }
         };
         self.0.iter().map(describe).collect()
     }

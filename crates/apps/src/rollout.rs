@@ -4,9 +4,9 @@ use std::fmt;
 
 use coracle_objects::object;
 use coracle_objects::pod::reason;
+use jiff::Timestamp;
 use k8s_openapi::api::apps::v1::DeploymentCondition;
 use k8s_openapi::api::core::v1::{ContainerStatus, Pod};
-use jiff::Timestamp;
 
 use crate::snapshot::Snapshot;
 use crate::urls::gateway;
@@ -54,7 +54,9 @@ impl fmt::Display for Stage {
 pub(crate) fn stage(snapshot: &Snapshot) -> Stage {
     match (pods_stage(snapshot), snapshot.ingress.as_deref().map(gateway)) {
         (Stage::Done, None) => Stage::Failed("the application's Ingress was deleted".to_owned()),
-        (Stage::Done, Some(None)) => Stage::Stuck("a gateway: none is running, or its ports are in use".to_owned()),
+        (Stage::Done, Some(None)) => {
+            Stage::Stuck("a gateway: none is running, or its ports are in use".to_owned())
+        }
         (stage, _) => stage,
     }
 }
@@ -89,7 +91,9 @@ pub(crate) fn certificate_stage(snapshot: &Snapshot, since: Timestamp) -> Stage 
     });
     match failures.max_by_key(|event| &event.last_timestamp) {
         _ if !snapshot.lacks_certificate => Stage::Done,
-        Some(event) => Stage::Stuck(format!("a certificate: {}", event.message.as_deref().unwrap_or_default())),
+        Some(event) => {
+            Stage::Stuck(format!("a certificate: {}", event.message.as_deref().unwrap_or_default()))
+        }
         None => Stage::Waiting("a certificate".to_owned()),
     }
 }
@@ -152,7 +156,7 @@ fn condition<'a>(snapshot: &'a Snapshot, kind: &str) -> Option<&'a DeploymentCon
         .find(|it| it.type_.as_deref() == Some(kind))
 }
 
-fn pod_failure(pod: &Pod) -> Option<String> {
+pub(crate) fn pod_failure(pod: &Pod) -> Option<String> {
     let (reason, message) =
         containers(pod).filter_map(waiting_reason).find(|it| FATAL_REASONS.contains(&it.0))?;
     Some(format!("pod {} failed to start: {reason}: {message}", object::name(&pod.metadata)))
@@ -163,7 +167,9 @@ fn pod_blocker(pod: &Pod) -> Stage {
         return Stage::Waiting(format!("a node: {}", unscheduled.message.as_deref().unwrap_or_default()));
     }
     match containers(pod).find_map(waiting_reason) {
-        Some((reason, message)) => Stage::Waiting(format!("the pod: {reason} {message}").trim_end().to_owned()),
+        Some((reason, message)) => {
+            Stage::Waiting(format!("the pod: {reason} {message}").trim_end().to_owned())
+        }
         None if containers(pod).next().is_none() => Stage::Waiting("the pod to start".to_owned()),
         None => Stage::Unhealthy(object::name(&pod.metadata).to_owned()),
     }

@@ -51,12 +51,14 @@ async fn dispatch(system: &Client, journal: &Journal, collector: &Collector) -> 
         if previous == operation.as_ref() {
             continue;
         }
-        if previous.is_some_and(|it| Some(it.record.number) != operation.as_ref().map(|it| it.record.number)) {
+        if previous.is_some_and(|it| Some(it.record.number) != operation.as_ref().map(|it| it.record.number))
+        {
             collector.notify(&id);
         }
         running.remove(&id);
         if let Some(operation) = operation {
-            let task = tokio::spawn(run_phase(system.clone(), journal.clone(), id.clone(), operation.clone()));
+            let task =
+                tokio::spawn(run_phase(system.clone(), journal.clone(), id.clone(), operation.clone()));
             running.insert(id, (operation, AbortOnDropHandle::new(task)));
         }
     }
@@ -73,7 +75,8 @@ async fn run_phase(system: Client, journal: Journal, id: AppId, operation: Opera
                 _ => Verdict::Failed(format!("timed out: {obstacle}")),
             };
             let (client, app, current) = (system.clone(), id.clone(), operation.clone());
-            let step = |lock| async move { steps::advance(&client, &app, &lock, current, verdict).await }.boxed();
+            let step =
+                |lock| async move { steps::advance(&client, &app, &lock, current, verdict).await }.boxed();
             journal.with_lock(&id, Some(operation.clone()), step).await
         };
         let Err(error) = attempt.await else { return };
@@ -85,7 +88,12 @@ async fn run_phase(system: Client, journal: Journal, id: AppId, operation: Opera
 }
 
 /// Waits until the phase is over, and keeps `obstacle` up to date with the reason that it is not.
-async fn observe(system: &Client, id: &AppId, operation: &Operation, obstacle: &mut String) -> Result<Verdict, Status> {
+async fn observe(
+    system: &Client,
+    id: &AppId,
+    operation: &Operation,
+    obstacle: &mut String,
+) -> Result<Verdict, Status> {
     let Operation { record, phase, .. } = operation;
     let kinds: &[Kind] = match phase {
         Phase::Start | Phase::Revert(_) => return Ok(Verdict::Passed),
@@ -105,7 +113,9 @@ async fn observe(system: &Client, id: &AppId, operation: &Operation, obstacle: &
             (Phase::Trial, Some(pod)) => match rollout::trial_stage(pod) {
                 Stage::Done => {
                     let image = &record.spec.image;
-                    return Ok(Verdict::Healthy(pinned_image(id, image, pod).unwrap_or_else(|| image.clone())));
+                    return Ok(Verdict::Healthy(
+                        pinned_image(id, image, pod).unwrap_or_else(|| image.clone()),
+                    ));
                 }
                 stage => stage,
             },
@@ -117,7 +127,9 @@ async fn observe(system: &Client, id: &AppId, operation: &Operation, obstacle: &
         match stage {
             Stage::Done => return Ok(Verdict::Passed),
             Stage::Failed(reason) => return Ok(Verdict::Failed(reason)),
-            Stage::Unhealthy(pod) if is_overdue => return Ok(Verdict::Failed(health_failure(system, id, &pod).await?)),
+            Stage::Unhealthy(pod) if is_overdue => {
+                return Ok(Verdict::Failed(health_failure(system, id, &pod).await?));
+            }
             _ if is_overdue => return Ok(Verdict::Failed(format!("gave up {obstacle}"))),
             _ => watcher.changed().await?,
         }

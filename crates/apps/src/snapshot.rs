@@ -2,8 +2,9 @@
 
 use std::sync::Arc;
 
+use coracle_api::names::dns1123_label;
 use coracle_objects::object;
-use coracle_objects::well_known::HASH_LABEL;
+use coracle_objects::well_known::{HASH_LABEL, RETAIN_LOGS_AS};
 use k8s_openapi::api::apps::v1::{Deployment, ReplicaSet};
 use k8s_openapi::api::core::v1::{Container, Event, PersistentVolumeClaim, Pod, PodTemplateSpec, Volume};
 use k8s_openapi::api::discovery::v1::EndpointSlice;
@@ -112,9 +113,16 @@ pub(crate) fn applied_release(deployment: &Deployment) -> Option<u64> {
     object::annotation(&deployment.metadata, RELEASE)?.parse().ok()
 }
 
+/// The name under which nodes retain the logs of a Deployment's pods.
+pub(crate) fn log_group(deployment: &Deployment) -> Option<&str> {
+    let group = object::annotation(deployment.spec.template.metadata.as_ref()?, RETAIN_LOGS_AS);
+    group.filter(|it| dns1123_label(it).is_empty())
+}
+
 /// The volume that is mounted at [`DATA_PATH`], if it is a claim.
 pub(crate) fn data_volume(deployment: &Deployment) -> Option<&Volume> {
-    let mount = container(deployment)?.volume_mounts.iter().flatten().find(|it| it.mount_path == DATA_PATH)?;
+    let mount =
+        container(deployment)?.volume_mounts.iter().flatten().find(|it| it.mount_path == DATA_PATH)?;
     let mut volumes = deployment.spec.template.spec.as_ref()?.volumes.iter().flatten();
     volumes.find(|it| it.name == mount.name && it.persistent_volume_claim.is_some())
 }

@@ -34,8 +34,9 @@ pub(crate) async fn read_changes(body: &mut Body) -> Result<SecretChanges, Statu
     let body = Limited::new(body, CHANGES_BYTES_MAX).collect().await;
     let body = body.map_err(|error| Status::bad_request(format!("failed to read the secrets: {error}")))?;
     // The parser's message could contain a value.
-    let changes: SecretChanges = serde_json::from_slice(&body.to_bytes())
-        .map_err(|_| Status::bad_request("invalid secrets: expected a JSON object with strings or null as values"))?;
+    let changes: SecretChanges = serde_json::from_slice(&body.to_bytes()).map_err(|_| {
+        Status::bad_request("invalid secrets: expected a JSON object with strings or null as values")
+    })?;
     match changes.keys().find(|name| !config_map_key(name).is_empty()) {
         Some(name) => Err(invalid("variable name", name, "letters, digits, underscores, dashes and dots")),
         None => Ok(changes),
@@ -64,7 +65,8 @@ pub(crate) async fn copy(
 
     let mut objects = Vec::new();
     for (kind, original, data) in desired {
-        let previous = base.sources.iter().find(|it| it.kind == kind && it.original == original && is_copy(it));
+        let previous =
+            base.sources.iter().find(|it| it.kind == kind && it.original == original && is_copy(it));
         if let Some(previous) = previous
             && read(client, id, previous).await?.as_ref() == Some(&data)
         {
@@ -108,21 +110,36 @@ pub(crate) async fn adopt(client: &Client, id: &AppId, spec: &Spec, owner: &str)
 }
 
 /// Deletes a copy. A record can name any object, so this checks that the application owns it.
-pub(crate) async fn delete(client: &Client, id: &AppId, source: &EnvSource, owner: &str) -> Result<(), Status> {
+pub(crate) async fn delete(
+    client: &Client,
+    id: &AppId,
+    source: &EnvSource,
+    owner: &str,
+) -> Result<(), Status> {
     let path = path(id, source)?;
     match client.read::<kube::core::PartialObjectMeta>(&path).await? {
-        Some(copy) if object::is_controlled_by(&copy.metadata, owner) => client.delete(&path, &json!({})).await,
+        Some(copy) if object::is_controlled_by(&copy.metadata, owner) => {
+            client.delete(&path, &json!({})).await
+        }
         _ => Ok(()),
     }
 }
 
-async fn secret_variables(client: &Client, id: &AppId, base: &Spec, changes: SecretChanges) -> Result<Data, Status> {
+async fn secret_variables(
+    client: &Client,
+    id: &AppId,
+    base: &Spec,
+    changes: SecretChanges,
+) -> Result<Data, Status> {
     let mut data = match base.sources.iter().find(|it| it.original.is_none()) {
         Some(source) => read(client, id, source).await?.unwrap_or_default(),
         None => Data::new(),
     };
-    if let Some(name) = base.secret_names.iter().find(|it| !data.contains_key(*it) && !changes.contains_key(*it)) {
-        let message = format!("the Secret with the value of {name} was deleted: set or unset all secret variables");
+    if let Some(name) =
+        base.secret_names.iter().find(|it| !data.contains_key(*it) && !changes.contains_key(*it))
+    {
+        let message =
+            format!("the Secret with the value of {name} was deleted: set or unset all secret variables");
         return Err(Status::failure(409, "Conflict", message));
     }
     for (name, value) in changes {

@@ -15,8 +15,8 @@ use serde_json::value::RawValue;
 use serde_json::{Value, json};
 
 use crate::caller::{Caller, Client};
+use crate::id::AppId;
 use crate::manage;
-use crate::objects::AppId;
 use crate::query::Query;
 use crate::volume::{self, AppVolume, conflict};
 

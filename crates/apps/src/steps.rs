@@ -66,7 +66,13 @@ pub(crate) fn is_transient(status: &Status) -> bool {
 
 /// Records that a release has started to serve.
 pub(crate) async fn mark_served(client: &Client, id: &AppId, record: &Record) -> Result<(), Status> {
-    mark(client, id, record.number, &Outcome::Served { at: Timestamp::now(), image: record.spec.image.clone() }).await
+    mark(
+        client,
+        id,
+        record.number,
+        &Outcome::Served { at: Timestamp::now(), image: record.spec.image.clone() },
+    )
+    .await
 }
 
 async fn mark(client: &Client, id: &AppId, number: u64, outcome: &Outcome) -> Result<(), Status> {
@@ -87,7 +93,9 @@ impl Step<'_> {
             true => Some(self.create_application().await?),
             false => self.client.privileged().get::<Deployment>(self.id).await?.map(Arc::new),
         };
-        let is_owner = |it: &Arc<Deployment>| it.metadata.uid == self.operation.owner && !object::is_deleting(&it.metadata);
+        let is_owner = |it: &Arc<Deployment>| {
+            it.metadata.uid == self.operation.owner && !object::is_deleting(&it.metadata)
+        };
         let Some(live) = live.filter(is_owner) else { return Ok(None) };
         match (self.operation.phase.clone(), verdict) {
             (Phase::Revert(reason), _) => self.revert(&live, reason).await.map(|()| None),
@@ -121,7 +129,8 @@ impl Step<'_> {
             return Ok(Phase::Rollout);
         }
         // The result includes the fields that other tools have added to the template.
-        let desired = client.apply::<Deployment>(id, &objects::deployment(id, record, Some(live)), true).await?;
+        let desired =
+            client.apply::<Deployment>(id, &objects::deployment(id, record, Some(live)), true).await?;
         if desired.spec.template == live.spec.template && !needs_digest {
             return self.apply_deployment(record, live).await.map(|()| Phase::Rollout);
         }
@@ -168,7 +177,7 @@ impl Step<'_> {
     async fn switch_hosts(&self, live: &Deployment) -> Result<Option<Phase>, Status> {
         let spec = &self.operation.record.spec;
         // Another application may have claimed a host since the request.
-        hosts::check_available(&self.client, self.id, &spec.options).await?;
+        hosts::check_available(&self.client, self.id, &spec.hosts(&self.id.name)).await?;
         self.apply_routes(spec).await?;
         match spec.options.issuer {
             Some(_) => Ok(Some(Phase::Certificate)),
@@ -191,7 +200,9 @@ impl Step<'_> {
         if let Some(serving) = history.serving().filter(|it| Some(it.number) != applied_release(live)) {
             match self.restore(serving, live).await {
                 Err(status) if is_transient(&status) => return Err(status),
-                Err(status) => message += &format!("; failed to restore release {}: {status}", serving.number),
+                Err(status) => {
+                    message += &format!("; failed to restore release {}: {status}", serving.number)
+                }
                 Ok(()) => {}
             }
         }
@@ -219,12 +230,12 @@ impl Step<'_> {
 
     async fn apply_routes(&self, spec: &Spec) -> Result<(), Status> {
         self.client.apply::<Service>(self.id, &objects::service(self.id), false).await?;
-        self.client.apply::<Ingress>(self.id, &objects::ingress(self.id, &spec.options), false).await.map(drop)
+        self.client.apply::<Ingress>(self.id, &objects::ingress(self.id, spec), false).await.map(drop)
     }
 
     async fn apply_schedules(&self, spec: &Spec, live: &Deployment) -> Result<(), Status> {
         let (client, id, owner) = (&self.client, self.id, object::uid(&live.metadata));
-        let desired = objects::cron_jobs(id, &spec.options, Some(owner));
+        let desired = objects::cron_jobs(id, spec, Some(owner));
         for object in &desired {
             client.apply::<CronJob>(id, object, false).await?;
         }
@@ -265,7 +276,9 @@ impl Step<'_> {
                         sources::delete(client, id, source, object::uid(&live.metadata)).await?;
                     }
                 }
-                client.delete(&named_path::<ConfigMap>(id, &id.record_name(record.number)), &json!({})).await?;
+                client
+                    .delete(&named_path::<ConfigMap>(id, &id.record_name(record.number)), &json!({}))
+                    .await?;
             }
             Ok::<_, Status>(())
         };

@@ -13,7 +13,7 @@ use http::header::CONTENT_TYPE;
 use http_body_util::BodyExt as _;
 
 use crate::caller::Caller;
-use crate::objects::{AppId, tag};
+use crate::id::{AppId, tag};
 use crate::reason::INVALID_MODULE;
 
 /// The API group and resource that represent a repository in RBAC rules.

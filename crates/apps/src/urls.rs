@@ -25,16 +25,16 @@ const LOCALHOST: &str = "localhost";
 /// A public DNS service that resolves `NAME.192-0-2-1.sslip.io` to 192.0.2.1.
 const ADDRESS_DOMAIN: &str = "sslip.io";
 
-/// Chooses the host of an application that specifies none: `NAME.DOMAIN`, or `NAME.NAMESPACE.DOMAIN` if that is
-/// taken. `client` is the address that the request came from.
+/// Chooses the hosts of an application that specifies none. The first is for `client`, the address that the request
+/// came from. One of them is always under `localhost`.
 ///
 /// The result depends on the client, so later releases should retain it.
-pub(crate) async fn default_host(
+pub(crate) async fn default_hosts(
     caller: &Client,
     id: &AppId,
     options: &Options,
     client: Option<IpAddr>,
-) -> Result<String, Status> {
+) -> Result<Vec<String>, Status> {
     let reader = caller.privileged();
     let classes = reader.list::<IngressClass>(None, "").await?;
     let class = classes.iter().find(|class| object::name(&class.metadata) == CLASS);
@@ -46,9 +46,17 @@ pub(crate) async fn default_host(
         }
         (None, _) => LOCALHOST.to_owned(),
     };
+    let mut hosts = vec![available_host(caller, id, &domain).await?];
+    if domain != LOCALHOST {
+        hosts.push(available_host(caller, id, LOCALHOST).await?);
+    }
+    Ok(hosts)
+}
+
+/// Returns `NAME.DOMAIN`, or `NAME.NAMESPACE.DOMAIN` if that is taken.
+async fn available_host(caller: &Client, id: &AppId, domain: &str) -> Result<String, Status> {
     let host = format!("{}.{domain}", id.name);
-    let candidate = Options { hosts: vec![host.clone()], ..Options::default() };
-    match hosts::check_available(caller, id, &candidate).await {
+    match hosts::check_available(caller, id, std::slice::from_ref(&host)).await {
         Err(status) if status.reason == HOST_CONFLICT => Ok(format!("{}.{}.{domain}", id.name, id.namespace)),
         result => result.map(|()| host),
     }

@@ -1,12 +1,13 @@
 //! Finds the `local-path` volume that holds an application's data.
 
+use coracle_api::names::dns1123_subdomain;
 use coracle_api::status::Status;
 use coracle_objects::object::{name, uid};
 use coracle_objects::storage::local_path;
 use k8s_openapi::api::core::v1::{PersistentVolume, PersistentVolumeClaim};
 
 use crate::caller::{Client, collection_path};
-use crate::objects::AppId;
+use crate::id::AppId;
 use crate::snapshot::Snapshot;
 
 /// A volume that is bound to an application's claim.
@@ -68,17 +69,10 @@ pub(crate) async fn read<K: k8s_openapi::Resource + coracle_objects::json::FromJ
     namespace: Option<&str>,
     name: &str,
 ) -> Result<Option<K>, Status> {
-    let is_name = name.starts_with(|it: char| it.is_ascii_alphanumeric())
-        && name.bytes().all(|it| it.is_ascii_alphanumeric() || b".-".contains(&it));
-    if !is_name {
+    if !dns1123_subdomain(name).is_empty() {
         return Ok(None);
     }
-    let request = http::Request::get(format!("{}/{name}", collection_path::<K>(namespace)));
-    match client.send(request, axum::body::Body::empty()).await {
-        Ok(body) => K::from_slice(&body).map(Some).map_err(Status::internal),
-        Err(status) if status.code == 404 => Ok(None),
-        Err(status) => Err(status),
-    }
+    client.read(&format!("{}/{name}", collection_path::<K>(namespace))).await
 }
 
 pub(crate) fn conflict(message: String) -> Status {

@@ -50,7 +50,11 @@ pub(crate) async fn finish(
     let current = App::of(&snapshot);
     let release = release.unwrap_or(current.release);
     if release > current.release {
-        return Err(Status::failure(404, "NotFound", format!("application {} has no release {release}", id.name)));
+        return Err(Status::failure(
+            404,
+            "NotFound",
+            format!("application {} has no release {release}", id.name),
+        ));
     }
     let Some(limit) = limit else { return Ok(App { release, ..current }) };
     let needs_outcome = current.release > 0 && !has_recovered(&snapshot, release);
@@ -81,16 +85,22 @@ async fn until_served(client: &Client, id: &AppId, number: u64) -> Result<(), St
         match watcher.snapshot.history.get(number).map(|it| &it.outcome) {
             Some(None) => watcher.changed().await?,
             Some(Some(Outcome::Served { .. })) => return Ok(()),
-            Some(Some(Outcome::Failed { message })) => return Err(failed(format!("release {number} failed: {message}"))),
+            Some(Some(Outcome::Failed { message })) => {
+                return Err(failed(format!("release {number} failed: {message}")));
+            }
             Some(Some(Outcome::Superseded)) | None => {
-                return Err(Status::failure(409, "Conflict", format!("release {number} was superseded by a later one")));
+                return Err(Status::failure(
+                    409,
+                    "Conflict",
+                    format!("release {number} was superseded by a later one"),
+                ));
             }
         }
     }
 }
 
 /// Waits until the pods are ready and the gateway routes to them.
-pub(crate) async fn until_routed(client: &Client, id: &AppId) -> Result<App, Status> {
+async fn until_routed(client: &Client, id: &AppId) -> Result<App, Status> {
     let Snapshot { history, claim, .. } = manage::get(client, id).await?;
     let kinds = [Kind::Deployment, Kind::Ingress, Kind::ReplicaSets, Kind::Pods];
     let mut watcher = Watcher::start(client, id, &kinds).await?;
@@ -139,7 +149,9 @@ async fn confirm_routes(snapshot: &Snapshot) -> Option<App> {
             Route::Ready => {}
             Route::Missing => return None,
             Route::Unreachable => {
-                app.warnings.push(format!("the pods are ready, but the server cannot reach the gateway at {address}"));
+                app.warnings.push(format!(
+                    "the pods are ready, but the server cannot reach the gateway at {address}"
+                ));
                 break;
             }
         }
@@ -155,4 +167,3 @@ async fn may_watch<K: k8s_openapi::Resource>(
     caller.may::<K>("list", &id.namespace, name).await?;
     caller.may::<K>("watch", &id.namespace, name).await
 }
-

@@ -66,7 +66,11 @@ impl Watcher {
         for watch in &mut watches {
             watch.next().await.ok_or_else(closed)??(&mut snapshot);
         }
-        Ok(Self { snapshot, updates: select_all(watches).ready_chunks(COALESCED_MAX).boxed(), deadline: None })
+        Ok(Self {
+            snapshot,
+            updates: select_all(watches).ready_chunks(COALESCED_MAX).boxed(),
+            deadline: None,
+        })
     }
 
     /// Whether the current stage has lasted too long. Call this after every change.
@@ -110,15 +114,20 @@ fn watch_kind(source: &(kube::Client, &str), id: &AppId, kind: Kind) -> BoxStrea
             it.history = History::new(&all, object::uid(&it.deployment.metadata));
         }),
         Kind::Ingress => watch::<Ingress>(source, named(&id.name), |it, mut all| it.ingress = all.pop()),
-        Kind::ReplicaSets => watch::<ReplicaSet>(source, labeled(&id.selector()), |it, all| it.replica_sets = all),
+        Kind::ReplicaSets => {
+            watch::<ReplicaSet>(source, labeled(&id.selector()), |it, all| it.replica_sets = all)
+        }
         Kind::Pods => watch::<Pod>(source, labeled(&id.selector()), |it, all| it.pods = all),
         Kind::EndpointSlices => {
             let config = labeled(&format!("kubernetes.io/service-name={}", id.name));
             watch::<EndpointSlice>(source, config, |it, all| it.endpoint_slices = all)
         }
-        Kind::Certificate => watch::<Secret>(source, named(&id.secret_name()), |it, all| it.lacks_certificate = all.is_empty()),
+        Kind::Certificate => {
+            watch::<Secret>(source, named(&id.secret_name()), |it, all| it.lacks_certificate = all.is_empty())
+        }
         Kind::IngressEvents => {
-            let config = Config::default().fields(&format!("involvedObject.kind=Ingress,involvedObject.name={}", id.name));
+            let config = Config::default()
+                .fields(&format!("involvedObject.kind=Ingress,involvedObject.name={}", id.name));
             watch::<Event>(source, config, |it, all| it.ingress_events = all)
         }
     }

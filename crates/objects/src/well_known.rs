@@ -22,6 +22,7 @@ pub const LAST_CHANGE_TRIGGER_TIME: &str = "endpoints.kubernetes.io/last-change-
 
 /// Pod annotation. If it is `true`, the pod's HTTP probes succeed on any status below 500.
 pub const ACCEPT_CLIENT_ERRORS: &str = "probes.coracle.dev/accept-client-errors";
+
 /// Pod annotation with a DNS label, under which the kubelet retains the ends of the pod's logs after its deletion.
 pub const RETAIN_LOGS_AS: &str = "logs.coracle.dev/retain-as";
 

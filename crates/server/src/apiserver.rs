@@ -12,6 +12,8 @@ use coracle_controllers::TokenSigner;
 use coracle_pki::{CertRequest, Rotation, Usage, tls};
 use coracle_uplink::Hub;
 
+use crate::apps::AppsMount;
+use crate::apps_journal::AppsJournal;
 use crate::backup::{BackupApi, BackupSource, VolumeBackupApi, VolumeBackupService};
 use crate::ca_rotation::CaRotationApi;
 use crate::config::ServerConfig;
@@ -30,6 +32,7 @@ use crate::store::Store;
 pub(crate) struct ApiServerParts {
     pub(crate) service: coracle_apiserver::Service,
     pub(crate) token_signer: TokenSigner,
+    pub(crate) apps: Arc<AppsMount>,
     pub(crate) console: Option<Arc<Console>>,
     pub(crate) membership_api: Option<Arc<MembershipApi>>,
     pub(crate) expired_certs: Arc<ExpiredCertApi>,
@@ -68,7 +71,13 @@ pub(crate) async fn build_api_server(
     api.mounts.push(key_values.clone());
     let volume_backups = Arc::new(VolumeBackupService::new(config)?);
     let volume_backup_api = Arc::new(VolumeBackupApi::new(volume_backups.clone(), &api.kubelets));
-    api.mounts.push(volume_backup_api);
+    api.mounts.push(volume_backup_api.clone());
+    let apps = Arc::new(AppsMount(coracle_apps::Service::new(coracle_apps::Config {
+        journal: Arc::new(AppsJournal(store.kv())),
+        key_values: key_values.clone(),
+        backups: volume_backup_api,
+    })));
+    api.mounts.push(apps.clone());
     let status = ServerStatus::install(config, store, membership, &mut api);
     let console = Console::install(&config.console, &mut api, store.kv())?;
     let token_signer = legacy_token_signer(api.token_signer.clone());
@@ -89,6 +98,7 @@ pub(crate) async fn build_api_server(
     Ok(ApiServerParts {
         service,
         token_signer,
+        apps,
         console,
         membership_api,
         expired_certs,
@@ -155,7 +165,6 @@ fn api_config(
         faults: None,
         mounts: vec![
             crate::registry::mount(registry.clone()),
-            crate::apps::mount(),
             Arc::new(Compiler::new(pki.clone(), config.dir.join("compiled"))),
         ],
         mount_listen: config.registry.port.map(|port| SocketAddr::new(config.listen.ip(), port)),

@@ -1,6 +1,6 @@
 //! The applications API, mounted in the API server: the same port, the same credentials, the same roles.
 
-use std::sync::Arc;
+use std::net::IpAddr;
 
 use axum::body::Body;
 use bytes::Bytes;
@@ -17,11 +17,7 @@ use http::{Request, Response};
 use tokio_util::sync::CancellationToken;
 
 /// Serves the applications API on the API server's port.
-pub(crate) fn mount() -> Arc<dyn Mount> {
-    Arc::new(AppsMount(Service::default()))
-}
-
-struct AppsMount(Service);
+pub(crate) struct AppsMount(pub(crate) Service);
 
 impl Mount for AppsMount {
     fn serves(&self, path: &str) -> bool {
@@ -51,7 +47,8 @@ impl ApiServer for Api<'_> {
         namespace: &'a str,
         name: Option<&'a str>,
     ) -> BoxFuture<'a, Result<(), Status>> {
-        let verbs = [Verb::Get, Verb::List, Verb::Watch, Verb::Update, Verb::Patch, Verb::Delete];
+        let verbs =
+            [Verb::Get, Verb::List, Verb::Watch, Verb::Create, Verb::Update, Verb::Patch, Verb::Delete];
         async move {
             let known = verbs.into_iter().find(|known| known.as_str() == verb);
             let verb = known.ok_or_else(|| Status::internal(format!("unknown verb {verb}")))?;
@@ -72,6 +69,14 @@ impl ApiServer for Api<'_> {
             interrupted => Status::service_unavailable(interrupted.to_string()),
         };
         coracle_runtime::validate(module).map(move |result| result.map_err(to_status)).boxed()
+    }
+
+    fn describe(&self, module: &coracle_images::ModuleInfo) -> serde_json::Value {
+        coracle_runtime::describe(module)
+    }
+
+    fn client_address(&self) -> Option<IpAddr> {
+        self.0.client_address()
     }
 
     fn stopping(&self) -> CancellationToken {

@@ -9,6 +9,7 @@
 
 mod apiserver;
 mod apps;
+mod apps_journal;
 pub mod backup;
 mod ca_rotation;
 mod client_metrics;

@@ -1,6 +1,6 @@
 //! Merges the logs of an application's current and deleted pods. Each line starts with its pod's name.
 //!
-//! Pods have their Deployment's UID in the annotation [`RETAIN_LOGS_AS`], and kubelets retain their logs under it. An
+//! Pods have a log group in the annotation [`RETAIN_LOGS_AS`], and kubelets retain their logs under it. An
 //! earlier application with the same name therefore has separate logs.
 //!
 //! - `nodes` records which nodes have an application's logs.
@@ -37,7 +37,7 @@ use self::sources::{Range, Sources};
 use crate::caller::{Caller, PAGE_OBJECTS};
 use crate::id::{AppId, is_managed};
 use crate::query::Query;
-use crate::snapshot::Snapshot;
+use crate::snapshot::{Snapshot, log_group};
 
 /// Maximum pods whose logs are read at a time. Older pods are omitted, with a note.
 const PODS_MAX: usize = 10;
@@ -87,7 +87,7 @@ pub(crate) async fn open(
     snapshot: Snapshot,
     request: &LogRequest,
 ) -> Result<Body, Status> {
-    let sources = Arc::new(Sources::new(caller, id, object::uid(&snapshot.deployment.metadata)));
+    let sources = Arc::new(Sources::new(caller, id, log_group(&snapshot.deployment).unwrap_or(&id.name)));
     sources.authorize(request.pod.as_deref()).await?;
     let nodes = nodes::read(&sources.privileged, &id.namespace, &sources.group).await?;
     let (output, mut lines) = mpsc::channel(BUFFERED_LINES);

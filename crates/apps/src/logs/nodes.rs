@@ -1,14 +1,13 @@
 //! Records the nodes that have recently run an application, so that a log request queries only those.
 //!
-//! The list is an annotation of the Lease `logs-<Deployment UID>`, which the Deployment owns. An annotation of the
+//! The list is an annotation of the Lease `logs-<log group>`, which the Deployment owns. An annotation of the
 //! Deployment itself would change its generation. Every server maintains the list, which rarely changes.
 
 use std::time::Duration;
 
-use axum::body::Body;
 use coracle_api::status::Status;
 use coracle_client::{Delta, Informers};
-use coracle_objects::json::{FromJson as _, ToJson as _};
+use coracle_objects::json::ToJson as _;
 use coracle_objects::object;
 use coracle_objects::well_known::RETAIN_LOGS_AS;
 use coracle_util::backoff::Backoff;
@@ -22,6 +21,7 @@ use tokio_util::sync::CancellationToken;
 use super::lines::is_name;
 use crate::caller::{Client, collection_path};
 use crate::id::{AppId, MANAGED_BY, NAME_LABEL};
+use crate::snapshot::log_group;
 
 /// The annotation with the nodes, separated by commas, most recent first.
 const NODES: &str = "logs.coracle.dev/nodes";
@@ -54,18 +54,19 @@ pub(crate) async fn record_nodes(privileged: Client) {
     }
 }
 
-/// The nodes that may have logs of the Deployment with this UID.
-pub(super) async fn read(privileged: &Client, namespace: &str, uid: &str) -> Result<Vec<String>, Status> {
-    Ok(nodes_of(&get(privileged, &path(namespace, uid)).await?))
+/// The nodes that may have logs of a group.
+pub(super) async fn read(privileged: &Client, namespace: &str, group: &str) -> Result<Vec<String>, Status> {
+    Ok(nodes_of(&get(privileged, &path(namespace, group)).await?))
 }
 
 async fn record(client: &Client, pod: &Pod) -> Result<(), Status> {
-    let uid = object::annotation(&pod.metadata, RETAIN_LOGS_AS).filter(|uid| is_name(uid));
-    let (Some(uid), Some(node)) = (uid, pod.spec.as_ref().and_then(|spec| spec.node_name.as_ref())) else {
+    let group = object::annotation(&pod.metadata, RETAIN_LOGS_AS).filter(|group| is_name(group));
+    let (Some(group), Some(node)) = (group, pod.spec.as_ref().and_then(|spec| spec.node_name.as_ref()))
+    else {
         return Ok(());
     };
     let namespace = pod.metadata.namespace.as_deref().unwrap_or_default();
-    let mut lease = get(client, &path(namespace, uid)).await?;
+    let mut lease = get(client, &path(namespace, group)).await?;
     let mut nodes = nodes_of(&lease);
     // A node moves to the front only when it is at risk of being forgotten.
     if nodes.iter().take(NODES_MAX / 2).any(|known| known == node) {
@@ -73,19 +74,18 @@ async fn record(client: &Client, pod: &Pod) -> Result<(), Status> {
     }
     let id = AppId::new(namespace, object::label(&pod.metadata, NAME_LABEL).unwrap_or_default())?;
     let owner = client.get::<Deployment>(&id).await?;
-    let Some(owner) =
-        owner.filter(|it| object::uid(&it.metadata) == uid && !object::is_deleting(&it.metadata))
+    let Some(owner) = owner.filter(|it| log_group(it) == Some(group) && !object::is_deleting(&it.metadata))
     else {
         return Ok(());
     };
     nodes.retain(|known| known != node);
     nodes.insert(0, node.clone());
     nodes.truncate(NODES_MAX);
-    lease.metadata.name = Some(format!("logs-{uid}"));
+    lease.metadata.name = Some(format!("logs-{group}"));
     lease.metadata.owner_references = Some(vec![object::controller_reference(&owner)]);
     lease.metadata.annotations.get_or_insert_default().insert(NODES.to_owned(), nodes.join(","));
     let request = match lease.metadata.resource_version {
-        Some(_) => Request::put(path(namespace, uid)),
+        Some(_) => Request::put(path(namespace, group)),
         None => Request::post(collection_path::<Lease>(Some(namespace))),
     };
     let body = lease.to_json().map_err(Status::internal)?;
@@ -94,14 +94,11 @@ async fn record(client: &Client, pod: &Pod) -> Result<(), Status> {
 
 /// An empty Lease if there is none.
 async fn get(client: &Client, path: &str) -> Result<Lease, Status> {
-    match client.send(Request::get(path), Body::empty()).await {
-        Err(status) if status.code == 404 => Ok(Lease::default()),
-        body => Lease::from_slice(&body?).map_err(Status::internal),
-    }
+    Ok(client.read(path).await?.unwrap_or_default())
 }
 
-fn path(namespace: &str, uid: &str) -> String {
-    format!("{}/logs-{uid}", collection_path::<Lease>(Some(namespace)))
+fn path(namespace: &str, group: &str) -> String {
+    format!("{}/logs-{group}", collection_path::<Lease>(Some(namespace)))
 }
 
 /// Users of the namespace can edit the Lease, and the names become part of privileged requests.

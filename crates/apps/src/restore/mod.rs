@@ -33,14 +33,14 @@ pub(crate) use self::switch::resume;
 pub(crate) use self::volumes::delete_copies;
 use crate::backups::VolumeBackups;
 use crate::caller::{Caller, Client};
+use crate::id::{AppId, NAME_LABEL};
 use crate::journal::Journal;
-use crate::objects::{AppId, NAME_LABEL};
 use crate::probe::{Route, probe};
 use crate::query::Query;
 use crate::reason::{ROLLOUT_FAILED, ROLLOUT_TIMEOUT};
 use crate::snapshot::Snapshot;
 use crate::volume::{conflict, named_claim};
-use crate::{manage, rollout};
+use crate::{manage, rollout, urls};
 
 /// The media type of an uploaded archive.
 const ARCHIVE_TYPE: &str = "application/gzip";
@@ -233,6 +233,8 @@ async fn is_serving(snapshot: &Snapshot, node: &str) -> Result<bool, Status> {
     }
     let host =
         snapshot.ingress.as_ref().and_then(|it| it.spec.as_ref()?.rules.as_ref()?.first()?.host.as_ref());
-    let Some(((address, _), host)) = rollout::gateway(snapshot).zip(host) else { return Ok(true) };
+    let Some(((address, _), host)) = snapshot.ingress.as_deref().and_then(urls::gateway).zip(host) else {
+        return Ok(true);
+    };
     Ok(probe(address, host).await != Route::Missing)
 }

@@ -23,7 +23,7 @@ use tokio::time::Instant;
 
 use super::{plan, volumes};
 use crate::caller::{Client, collection_path};
-use crate::objects::AppId;
+use crate::id::AppId;
 use crate::volume::{conflict, read};
 
 /// How long a switch is retried. It remains unfinished after that.
@@ -153,9 +153,5 @@ async fn delete_pods(
 async fn delete<K: Resource>(client: &Client, metadata: &ObjectMeta) -> Result<(), Status> {
     let path = format!("{}/{}", collection_path::<K>(metadata.namespace.as_deref()), object::name(metadata));
     let options = json!({"gracePeriodSeconds": 0, "preconditions": {"uid": metadata.uid}});
-    let request = Request::delete(path).header(CONTENT_TYPE, "application/json");
-    match client.send(request, options.to_string().into()).await {
-        Err(status) if status.code != 404 => Err(status),
-        _ => Ok(()),
-    }
+    client.delete(&path, &options).await
 }

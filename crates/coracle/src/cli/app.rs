@@ -6,6 +6,8 @@ use std::time::Duration;
 use clap::builder::NonEmptyStringValueParser;
 use clap::{ArgGroup, Args, Subcommand, ValueEnum};
 
+use super::app_backup::AppBackupCommand;
+use super::app_restore::AppRestoreArgs;
 use super::nodes::parse_duration;
 use super::run::{ScaleArgs, WaitArgs, host, variable};
 
@@ -106,6 +108,18 @@ pub enum AppCommand {
     },
     /// Run SQL in an application's SQLite database.
     Sql(SqlArgs),
+    /// Manage the backups of an application's volume.
+    #[command(subcommand)]
+    Backup(AppBackupCommand),
+    /// Restore an application's volume from a backup, on any node.
+    Restore {
+        /// The application.
+        #[command(flatten)]
+        name: AppName,
+        /// What to restore, and where.
+        #[command(flatten)]
+        flags: AppRestoreArgs,
+    },
 }
 
 /// The operand that commands without other operands accept in place of `--app`.

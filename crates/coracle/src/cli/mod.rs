@@ -4,6 +4,7 @@
 mod acme;
 mod app_restore;
 mod app;
+mod app_backup;
 mod backup;
 mod certs;
 mod cluster;
@@ -41,6 +42,7 @@ use crate::process::logs::Format;
 use crate::terminal;
 
 pub use acme::AcmeArgs;
+pub use app_backup::AppBackupCommand;
 pub use app_restore::AppRestoreArgs;
 pub use app::{
     AppArgs, AppCommand, AppName, AppOutput, EnvCommand, HostArgs, HostCommand, KvCommand, LogsArgs,

@@ -58,7 +58,9 @@ async fn only_healthy_releases_respond() -> Result<()> {
     };
     for seed in seeds {
         let Some(machines) = Machines::new() else { return Ok(()) };
-        run(machines, StdRng::seed_from_u64(seed)).await.with_context(|| format!("CORACLE_SIM_SEED={seed}"))?;
+        run(machines, StdRng::seed_from_u64(seed))
+            .await
+            .with_context(|| format!("CORACLE_SIM_SEED={seed}"))?;
     }
     Ok(())
 }
@@ -74,7 +76,9 @@ async fn run(machines: Machines, mut random: StdRng) -> Result<()> {
             site.until_idle().await?;
         }
         println!("step {step}: {action:?} on server {server}, which is killed after {kill_after:?}");
-        site.step(step, action, server, kill_after).await.with_context(|| format!("step {step}: {action:?}"))?;
+        site.step(step, action, server, kill_after)
+            .await
+            .with_context(|| format!("step {step}: {action:?}"))?;
     }
     Ok(())
 }
@@ -101,13 +105,21 @@ impl Site {
         site.step(1, Action::Deploy, 0, None).await.map(|()| site)
     }
 
-    async fn step(&mut self, step: u32, action: Action, server: usize, kill_after: Option<Duration>) -> Result<()> {
+    async fn step(
+        &mut self,
+        step: u32,
+        action: Action,
+        server: usize,
+        kill_after: Option<Duration>,
+    ) -> Result<()> {
         let patch = format!(r#"kubectl patch secret keys -p '{{"stringData":{{"KEY":"{step}"}}}}'"#);
         self.machines.retry(SERVERS[server], &patch).await;
         let current = *self.served.last().unwrap();
         let expected = match action {
             Action::Deploy | Action::ChangeSettings => Some(step),
-            Action::RollBack => self.served.iter().copied().rfind(|it| self.has_failed_last || *it != current),
+            Action::RollBack => {
+                self.served.iter().copied().rfind(|it| self.has_failed_last || *it != current)
+            }
             _ => None,
         };
         let (allowed, stop) = (Arc::new(Mutex::new(vec![current])), CancellationToken::new());
@@ -130,7 +142,13 @@ impl Site {
     }
 
     /// Requests a change without waiting, and returns its release once that has an outcome.
-    async fn submit(&mut self, step: u32, action: Action, server: usize, kill_after: Option<Duration>) -> Result<Release> {
+    async fn submit(
+        &mut self,
+        step: u32,
+        action: Action,
+        server: usize,
+        kill_after: Option<Duration>,
+    ) -> Result<Release> {
         let settings = format!("?env=STEP={step}&unset=host&host={step}.test");
         let (good, bad) = (format!("{settings}&host={HOST}"), format!("{settings}&healthTimeout=1s"));
         let (method, path, body) = match action {
@@ -159,7 +177,8 @@ impl Site {
     async fn check_hosts(&self, serving: u32, last: u32) -> Result<()> {
         for step in 0..=last {
             let response = get(&self.gateway, &format!("{step}.test")).await?;
-            let is_expected = if step == serving { is_from(&response, step) } else { response.starts_with("HTTP/1.1 404") };
+            let is_expected =
+                if step == serving { is_from(&response, step) } else { response.starts_with("HTTP/1.1 404") };
             ensure!(is_expected, "{step}.test: {response}");
         }
         Ok(())
@@ -188,7 +207,10 @@ async fn traffic(gateway: String, allowed: Arc<Mutex<Vec<u32>>>, stop: Cancellat
     for _ in (0..REQUESTS_MAX).take_while(|_| !stop.is_cancelled()) {
         let allowed = allowed.lock().unwrap().clone();
         let response = get(&gateway, HOST).await?;
-        ensure!(allowed.iter().any(|step| is_from(&response, *step)), "expected one of {allowed:?}: {response}");
+        ensure!(
+            allowed.iter().any(|step| is_from(&response, *step)),
+            "expected one of {allowed:?}: {response}"
+        );
         tokio::time::sleep(REQUEST_PAUSE).await;
     }
     Ok(())

@@ -32,9 +32,6 @@ fn serves_file_and_redeploys_on_change() {
 
     // As in a named cluster, the node is not at the address that `*.localhost` resolves to.
     let _cluster = Process::start(&mut local_cluster(&data, &["--node-ip=auto"]));
-    let mut watching =
-        Process::spawn_piped(&mut coracle(&data, &["run", path, "--host", "hello.localhost", "--watch"]));
-    let _cluster = Process::start(&mut local_cluster(&data, &[]));
     let write_settings = |host: &str| {
         std::fs::write(dir.path().join("coracle.toml"), format!("name = 'my-app'\nhosts = ['{host}']"))
             .unwrap();
@@ -56,16 +53,16 @@ fn serves_file_and_redeploys_on_change() {
     std::fs::write(&file, [HELLO, b"\0\x02\x01x"].concat()).unwrap();
     let after = next_answer("hello.localhost");
     assert!(after.starts_with("Hello from my-app-") && after != before, "{before} {after}");
+    write_settings("renamed.localhost");
+    next_answer("renamed.localhost");
 
     for (namespace, host) in
         [("default", "//twin.localhost:"), ("kube-public", "//twin.kube-public.localhost:")]
     {
-        let printed = output(&data, &["run", path, "--name=twin", "-n", namespace]);
+        let printed = output(&data, &["run", path, "--no-project", "--name=twin", "-n", namespace]);
         let url = printed.split_whitespace().find(|word| word.starts_with("http:")).unwrap();
         assert!(url.contains(host) && curl(&program, url).starts_with("Hello from twin-"), "{printed}");
     }
-    write_settings("renamed.localhost");
-    next_answer("renamed.localhost");
 }
 
 #[test]

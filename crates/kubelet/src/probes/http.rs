@@ -26,7 +26,13 @@ const REDIRECTS_MAX: usize = 10;
 const BODY_BYTES_MAX: usize = 10 << 10;
 
 /// Runs the probe against `host:port`. With `accepts_client_errors`, any status below 500 is a success.
-pub(super) async fn probe(runtime: &Runtime, action: &HTTPGetAction, host: &str, port: u16, accepts_client_errors: bool) -> ProbeOutcome {
+pub(super) async fn probe(
+    runtime: &Runtime,
+    action: &HTTPGetAction,
+    host: &str,
+    port: u16,
+    accepts_client_errors: bool,
+) -> ProbeOutcome {
     match get(runtime, action, host, port).await {
         Ok(status) if accepts_client_errors && status.as_u16() < 500 => ProbeOutcome::Success,
         // The status line alone has no `Location`.

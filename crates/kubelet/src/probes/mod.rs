@@ -280,7 +280,8 @@ fn target(entry: &PodEntry, key: &ProbeKey) -> Option<Target> {
             .and_then(|s| s.ips.first().cloned())
             .or_else(|| observed.pod.status.as_ref()?.pod_ip.clone()),
         started_at: record.started_at.unwrap_or(record.created_at),
- accepts_client_errors: object::annotation(&observed.pod.metadata, ACCEPT_CLIENT_ERRORS) == Some("true"),
+        accepts_client_errors: object::annotation(&observed.pod.metadata, ACCEPT_CLIENT_ERRORS)
+            == Some("true"),
     })
 }
 
@@ -302,7 +303,9 @@ async fn execute(prober: &Prober, key: &ProbeKey, target: &Target, timing: &Timi
         }
         if let Some(action) = &probe.http_get {
             return match target.address(action.host.as_deref(), &action.port) {
-                Ok((host, port)) => http::probe(&prober.runtime, action, &host, port, target.accepts_client_errors).await,
+                Ok((host, port)) => {
+                    http::probe(&prober.runtime, action, &host, port, target.accepts_client_errors).await
+                }
                 Err(error) => ProbeOutcome::Unknown(error.to_string()),
             };
         }
