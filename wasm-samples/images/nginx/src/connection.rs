@@ -6,7 +6,9 @@ use wasip2::io::poll::Pollable;
 use wasip2::io::streams::{InputStream, OutputStream};
 use wasip2::sockets::tcp::TcpSocket;
 
+use crate::headers::Headers;
 use crate::response::Response;
+use crate::site::Site;
 
 /// Maximum size of a request line and its headers in bytes. Larger requests get status 400.
 const HEAD_BYTES_MAX: usize = 32 << 10;
@@ -44,10 +46,10 @@ impl Connection {
     }
 
     /// Transfers one chunk. Returns whether the connection stays open.
-    pub fn advance(&mut self) -> bool {
+    pub fn advance(&mut self, site: &mut Site) -> bool {
         let transferred = if self.is_responding() { self.send() } else { self.receive() };
         if transferred.is_some() && !self.is_responding() && self.keep_alive {
-            self.start_response();
+            self.start_response(site);
         }
         transferred.is_some() && (self.is_responding() || self.keep_alive)
     }
@@ -72,7 +74,7 @@ impl Connection {
     }
 
     /// Starts responding to the next request, if its head is complete.
-    fn start_response(&mut self) {
+    fn start_response(&mut self, site: &mut Site) {
         let skipped = self.body_bytes.min(self.received.len());
         self.received.drain(..skipped);
         self.body_bytes -= skipped;
@@ -87,19 +89,16 @@ impl Connection {
                 return;
             }
         };
-        let header = |name: &str| {
-            let found = request.headers.iter().find(|header| header.name.eq_ignore_ascii_case(name))?;
-            std::str::from_utf8(found.value).ok()
-        };
+        let headers = Headers(request.headers);
         // The end of a chunked body is not searched for, so no request can follow it.
-        let body_bytes = header("content-length").map_or(Some(0), |length| length.parse().ok());
-        let body_bytes = body_bytes.filter(|_| header("transfer-encoding").is_none());
-        let closes = header("connection").is_some_and(|value| value.eq_ignore_ascii_case("close"));
+        let body_bytes = headers.get("content-length").map_or(Some(0), |length| length.parse().ok());
+        let body_bytes = body_bytes.filter(|_| headers.get("transfer-encoding").is_none());
+        let closes = headers.get("connection").is_some_and(|value| value.eq_ignore_ascii_case("close"));
         self.keep_alive = request.version == Some(1) && body_bytes.is_some() && !closes;
         self.body_bytes = body_bytes.unwrap_or(0);
         let (method, target) = (request.method.unwrap_or_default(), request.path.unwrap_or_default());
-        let response = Response::to(method, target);
-        let (version, agent) = (request.version.unwrap_or(1), header("user-agent").unwrap_or("-"));
+        let response = site.respond(method, target, &headers);
+        let (version, agent) = (request.version.unwrap_or(1), headers.get("user-agent").unwrap_or("-"));
         println!("\"{method} {target} HTTP/1.{version}\" {} {} {agent:?}", response.status, response.length);
         self.sending = Some(response.into_reader(method != "HEAD", self.keep_alive));
         self.received.drain(..head_bytes);

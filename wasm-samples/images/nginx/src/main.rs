@@ -3,11 +3,17 @@
 //! container stops.
 //!
 //! Of an nginx configuration, only the ports of `listen` directives are used.
+//!
+//! The images of static sites pass `--site`, which enables what nginx does not do: listening on `PORT`, serving
+//! `a.html` for `/a`, and using `404.html`.
 
+mod cache;
 mod config;
 mod connection;
+mod headers;
 mod response;
 mod server;
+mod site;
 
 use std::process::ExitCode;
 
@@ -32,10 +38,11 @@ fn main() -> ExitCode {
 }
 
 fn run(mut args: impl Iterator<Item = String>) -> Result<(), String> {
-    let (mut file, mut serves) = (None, true);
+    let (mut file, mut serves, mut is_site) = (None, true, false);
     while let Some(option) = args.next() {
         let mut value = || args.next().ok_or(format!("option {option:?} requires a value"));
         match option.as_str() {
+            "--site" => is_site = true,
             "-c" => file = Some(value()?),
             "-e" | "-g" | "-p" => drop(value()?),
             "-q" => {}
@@ -49,6 +56,9 @@ fn run(mut args: impl Iterator<Item = String>) -> Result<(), String> {
             _ => return Err(format!("invalid option: {option:?}")),
         }
     }
-    let ports = config::ports(file.as_deref())?;
-    if serves { server::run(&ports) } else { Ok(()) }
+    let ports = match std::env::var("PORT").ok().filter(|_| is_site) {
+        Some(port) => [port.parse().map_err(|_| format!("invalid PORT {port:?}: expected a number"))?].into(),
+        None => config::ports(file.as_deref())?,
+    };
+    if serves { server::run(&ports, &mut site::Site::new(!is_site)) } else { Ok(()) }
 }

@@ -10,12 +10,13 @@ use wasip2::sockets::tcp_create_socket::create_tcp_socket;
 
 use crate::connection::Connection;
 use crate::coracle::lifecycle::stop;
+use crate::site::Site;
 
 /// Maximum open connections, to bound memory. A new one beyond that replaces the oldest.
 const CONNECTIONS_MAX: usize = 512;
 
 /// Serves until the container stops, and then finishes the responses in flight.
-pub fn run(ports: &BTreeSet<u16>) -> Result<(), String> {
+pub fn run(ports: &BTreeSet<u16>, site: &mut Site) -> Result<(), String> {
     let stop = stop::subscribe();
     let mut listeners = Vec::new();
     for port in ports {
@@ -31,11 +32,11 @@ pub fn run(ports: &BTreeSet<u16>) -> Result<(), String> {
             }
             connections.push(Connection::new(accepted));
         }
-        connections.retain_mut(Connection::advance);
+        connections.retain_mut(|connection| connection.advance(site));
     }
     drop(listeners);
     loop {
-        connections.retain_mut(|connection| connection.advance() && connection.is_responding());
+        connections.retain_mut(|connection| connection.advance(site) && connection.is_responding());
         if connections.is_empty() {
             return Ok(());
         }
