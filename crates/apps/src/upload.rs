@@ -1,26 +1,40 @@
-//! Receives modules within a memory budget, validates them, and pushes them to the cluster's registry.
+//! Receives modules and archives within a memory budget, validates them, and pushes them to the cluster's registry.
 
 use std::time::Duration;
 
 use axum::body::{Body, HttpBody as _};
 use bytes::Bytes;
 use coracle_api::status::Status;
-use coracle_images::{ModuleArtifact, ModuleInfo, module_bytes_max};
+use coracle_images::{
+    AppImage, AppKind, CLUSTER_REGISTRY, Document, ModuleInfo, PackError, Reference, media, module_bytes_max,
+    samples, spin_application,
+};
 use coracle_util::fair::{Quota, Share, Turns};
 use futures::future::try_join_all;
 use http::Request;
 use http::header::CONTENT_TYPE;
-use http_body_util::BodyExt as _;
+use http_body_util::{BodyExt as _, Limited};
+use serde::Deserialize;
 
 use crate::caller::Caller;
 use crate::id::{AppId, tag};
+use crate::caller::{Caller, Client};
+use crate::objects::AppId;
 use crate::reason::INVALID_MODULE;
 
+/// The directory of a project's files in its container.
+pub(crate) const FILES_DIR: &str = "/";
+/// The prefix of the tags of uploaded images, which marks them for collection.
+pub(crate) const TAG_PREFIX: &str = "upload-";
+/// Blobs of one image that are pushed at a time.
+const PUSHES_MAX: usize = 4;
+/// Maximum size of a locked Spin application in bytes, as on nodes. A larger one fails the request.
+const LOCKED_APP_BYTES_MAX: usize = 4 << 20;
 /// The API group and resource that represent a repository in RBAC rules.
 const REPOSITORIES: (&str, &str) = ("registry.coracle.dev", "repositories");
 /// Time to receive a module; 408 on expiry.
 const UPLOAD_TIMEOUT: Duration = Duration::from_secs(300);
-/// Modules that are parsed at a time, each from a different namespace. Others wait.
+/// Uploads that are parsed at a time, each from a different namespace, which bounds the memory for unpacking. Others wait.
 const CHECKS_MAX: usize = 2;
 
 /// The uploads in flight on this server.
@@ -48,7 +62,7 @@ impl Uploads {
         Self { memory: Quota::new(module_bytes_max().saturating_mul(2)), checks: Turns::new(CHECKS_MAX, 1) }
     }
 
-    /// Reads a module, if the caller may push it to the application's repository.
+    /// Reads a module or archive, if the caller may push it to the application's repository.
     pub(crate) async fn receive(
         &self,
         caller: &Caller<'_>,
@@ -58,9 +72,11 @@ impl Uploads {
         caller.server.authorize("update", REPOSITORIES, &id.namespace, Some(&id.name)).await?;
         let buffer = tokio::time::timeout(UPLOAD_TIMEOUT, self.read(&id.namespace, body)).await;
         let buffer =
-            buffer.map_err(|_| Status::failure(408, "Timeout", "timed out receiving the module"))??;
+            buffer.map_err(|_| Status::failure(408, "Timeout", "timed out receiving the upload"))??;
         if buffer.bytes.is_empty() {
-            return Err(Status::bad_request("the request has no body: expected a WebAssembly module"));
+            return Err(Status::bad_request(
+                "the request has no body: expected a WebAssembly module or a tar archive",
+            ));
         }
         Ok(Bytes::from_owner(buffer))
     }
@@ -71,7 +87,7 @@ impl Uploads {
         check_size(usize::try_from(body.size_hint().lower()).unwrap_or(usize::MAX))?;
         while let Some(frame) = body.frame().await {
             let frame =
-                frame.map_err(|error| Status::bad_request(format!("failed to read the module: {error}")))?;
+                frame.map_err(|error| Status::bad_request(format!("failed to read the upload: {error}")))?;
             let Some(data) = frame.data_ref() else { continue };
             let needed = buffer.bytes.len() + data.len();
             self.reserve(namespace, &mut buffer, needed)?;
@@ -85,7 +101,6 @@ impl Uploads {
         check_size(needed)?;
         if needed > held {
             let capacity = held.saturating_mul(2).clamp(needed, max);
-            let busy = || Status::too_many_requests("too many uploads in flight, please try again later", 1);
             buffer.shares.push(self.memory.try_take(namespace, capacity - held).ok_or_else(busy)?);
             buffer.bytes.reserve_exact(capacity - buffer.bytes.len());
         }
@@ -113,55 +128,133 @@ impl Uploads {
         Ok(description)
     }
 
-    /// Validates a module and packages it as an image.
+    /// Validates a module or archive and packages it as an image.
     pub(crate) async fn package(
         &self,
         caller: &Caller<'_>,
         id: &AppId,
-        module: Bytes,
+        body: Bytes,
     ) -> Result<Package, Status> {
-        let _turn = self.checks.wait(&id.namespace).await;
-        let validation = caller.server.validate(module.clone());
-        let packaging = tokio::task::spawn_blocking(move || ModuleArtifact::of(module));
-        let (validated, artifact) = tokio::join!(validation, packaging);
-        validated?;
-        let artifact = artifact.map_err(Status::internal)?;
-        let [_, (digest, _)] = &artifact.blobs;
-        Ok(Package { image: id.image(digest), tag: tag(digest), artifact })
+        let is_archive = coracle_images::Bundle::is_archive(&body);
+        // The task holds the turn, because it continues if the client disconnects.
+        let turn = self.checks.wait(&id.namespace).await;
+        let packaging = tokio::task::spawn_blocking(move || (AppImage::from_body(body), turn));
+        let (app, _turn) = packaging.await.map_err(Status::internal)?;
+        let app = app.map_err(|error| match error {
+            PackError::TooLarge { .. } | PackError::TooMany(_) => {
+                Status::failure(413, "RequestEntityTooLarge", error.to_string())
+            }
+            _ => Status::failure(422, INVALID_MODULE, error.to_string()),
+        })?;
+        // An archive's buffer has been released by now, while a module's is part of the image.
+        let memory = is_archive
+            .then(|| self.memory.try_take(&id.namespace, app.size()).ok_or_else(busy))
+            .transpose()?;
+        let mut declares_sqlite = false;
+        match &app.kind {
+            AppKind::Module(module) => caller.server.validate(module.clone()).await?,
+            AppKind::Spin(spin) => {
+                declares_sqlite = spin.components.iter().any(|it| !it.databases.is_empty())
+            }
+            AppKind::Site => {}
+        }
+        let is_static = matches!(app.kind, AppKind::Site);
+        Ok(Package { image: id.image(&app.digest()), declares_sqlite, is_static, app, _memory: memory })
     }
+}
+
+fn busy() -> Status {
+    Status::too_many_requests("too many uploads in flight, please try again later", 1)
 }
 
 fn check_size(bytes: usize) -> Result<(), Status> {
     let max = module_bytes_max();
     if bytes > max {
-        let message = format!("the module is larger than the limit of {max} bytes");
+        let message = format!("the upload is larger than the limit of {max} bytes");
         return Err(Status::failure(413, "RequestEntityTooLarge", message));
     }
     Ok(())
 }
 
-/// A valid module that is ready to be pushed.
+/// An image that is ready to be pushed.
 pub(crate) struct Package {
     /// The reference that it will have.
     pub(crate) image: String,
-    tag: String,
-    artifact: ModuleArtifact,
+    /// Whether it is a Spin application that lists a SQLite database.
+    pub(crate) declares_sqlite: bool,
+    /// Whether it is a static site.
+    pub(crate) is_static: bool,
+    app: AppImage,
+    _memory: Option<Share>,
 }
 
 impl Package {
-    /// Pushes the image as the caller.
-    pub(crate) async fn push(self, caller: &Caller<'_>, id: &AppId) -> Result<(), Status> {
-        let (repository, artifact) = (format!("/v2/{}/{}", id.namespace, id.name), self.artifact);
-        let uploads = artifact.blobs.map(|(digest, blob)| {
-            caller.send(Request::post(format!("{repository}/blobs/uploads/?digest={digest}")), blob.into())
-        });
-        try_join_all(uploads).await?;
-        let request = Request::put(format!("{repository}/manifests/{}", self.tag));
-        caller
-            .send(request.header(CONTENT_TYPE, artifact.media_type), artifact.manifest.into())
-            .await
-            .map(drop)
+    /// Whether the image has files below `path`, which is absolute or relative to [`FILES_DIR`].
+    pub(crate) fn has_directory(&self, path: &str) -> bool {
+        self.app.has_directory(path)
     }
+
+    /// Pushes the image as the caller.
+    pub(crate) async fn push(self, client: &Client, id: &AppId) -> Result<(), Status> {
+        let repository = format!("/v2/{}/{}", id.namespace, id.name);
+        for blobs in self.app.blobs.chunks(PUSHES_MAX) {
+            let mut uploads = Vec::new();
+            for (digest, blob) in blobs {
+                let request = Request::post(format!("{repository}/blobs/uploads/?digest={digest}"));
+                uploads.push(client.send(request, blob.clone().into()));
+            }
+            try_join_all(uploads).await?;
+        }
+        let request =
+            Request::put(format!("{repository}/manifests/{TAG_PREFIX}{:.16}", self.app.digest().to_hex()));
+        client.send(request.header(CONTENT_TYPE, media::MANIFEST), self.app.manifest.into()).await.map(drop)
+    }
+}
+
+/// Whether `image` is a Spin application in the cluster registry that lists a SQLite database.
+pub(crate) async fn declares_sqlite(client: &Client, image: &str) -> Result<bool, Status> {
+    let Ok(image) = image.parse::<Reference>() else { return Ok(false) };
+    let is_builtin = image.repository().starts_with(&format!("{}/", samples::REPOSITORY));
+    if image.domain() != CLUSTER_REGISTRY || !image.path().contains('/') || is_builtin {
+        return Ok(false);
+    }
+    let version =
+        image.digest().map_or_else(|| image.tag().unwrap_or("latest").to_owned(), |it| it.to_string());
+    let request = Request::get(format!("/v2/{}/manifests/{version}", image.path()));
+    let document = match client.send(request, Body::empty()).await {
+        // The image may have been loaded on the nodes.
+        Err(status) if status.code == 404 => return Ok(false),
+        response => Document::parse(&response?).map_err(invalid_image)?,
+    };
+    let Document::Image(manifest) = document else { return Ok(false) };
+    let Some(locked) = spin_application(&manifest) else { return Ok(false) };
+    let request = Request::get(format!("/v2/{}/blobs/{}", image.path(), locked.digest()));
+    let body = Limited::new(client.open(request, Body::empty()).await?, LOCKED_APP_BYTES_MAX);
+    let json = body.collect().await.map_err(Status::internal)?.to_bytes();
+    let app: LockedApp = serde_json::from_slice(&json).map_err(invalid_image)?;
+    Ok(app.components.iter().any(|component| !component.metadata.databases.is_empty()))
+}
+
+fn invalid_image(problem: impl std::fmt::Display) -> Status {
+    Status::failure(422, INVALID_MODULE, format!("invalid image: {problem}"))
+}
+
+/// The databases of a locked Spin application. Its other fields could take far more memory than their text.
+#[derive(Deserialize)]
+struct LockedApp {
+    components: Vec<LockedComponent>,
+}
+
+#[derive(Deserialize)]
+struct LockedComponent {
+    #[serde(default)]
+    metadata: Permissions,
+}
+
+#[derive(Default, Deserialize)]
+struct Permissions {
+    #[serde(default)]
+    databases: Vec<serde::de::IgnoredAny>,
 }
 
 #[cfg(test)]

@@ -7,7 +7,7 @@
 //! - [`Puller`] pulls from and pushes to registries, and loads archives; [`save`] writes them. See `form` for
 //!   image formats, `registry::hosts` for registry configuration, and `pull::signatures` for the signature
 //!   policy.
-//! - [`SpinArtifact`] packs a Spin application for a push.
+//! - [`AppImage`] packs a module with its files, a static site or a Spin application for a push.
 //! - [`ModuleReport`] is a module's metadata.
 //! - [`CodeCache`] keeps compiled code by module and engine, and hands it out only when
 //!   its authentication code proves that this node wrote it.
@@ -66,15 +66,15 @@ pub use form::{FormatError, Purpose};
 pub use index::OpenError;
 pub use inspect::{InspectError, ModuleInfo, ModuleReport};
 pub use module_size::{module_bytes_max, set_module_bytes_max};
-pub use oci::{Document, ManifestError, media};
+pub use oci::{Document, ManifestError, media, spin_application};
 pub use oci_spec::image::{Config as RunConfig, Platform};
-pub use pack::{PackError, SpinArtifact};
+pub use pack::{AppImage, AppKind, Bundle, PackError, Selector};
 pub use program::{NoProgram, PATH_DEFAULT, find_module, resolve_command};
 pub use pull::assemble::verify;
 pub use pull::{
     CLUSTER_REGISTRY, ClusterRegistry, Progress, Pull, PullConfig, PullError, Puller, SignatureError,
 };
-pub use push::{ModuleArtifact, PushError};
+pub use push::PushError;
 pub use reference::{InvalidReference, Reference};
 pub use registry::RegistryError;
 pub use registry::auth::Credentials;

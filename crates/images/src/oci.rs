@@ -42,6 +42,8 @@ pub mod media {
     pub const WASM_CONFIG: &str = "application/vnd.wasm.config.v0+json";
     /// A layer that is a module or component itself.
     pub const WASM: &str = "application/wasm";
+    /// A layer of files.
+    pub const FILES: &str = "application/vnd.oci.image.layer.v1.tar+gzip";
     /// An image's configuration.
     pub const CONFIG: &str = "application/vnd.oci.image.config.v1+json";
     /// The locked application of a Spin artifact.
@@ -214,7 +216,8 @@ pub(crate) fn blobs(manifest: &ImageManifest) -> impl Iterator<Item = &Descripto
 }
 
 /// The blob that holds the locked application, if the image is a Spin artifact.
-pub(crate) fn spin_application(manifest: &ImageManifest) -> Option<&Descriptor> {
+#[must_use]
+pub fn spin_application(manifest: &ImageManifest) -> Option<&Descriptor> {
     blobs(manifest).find(|blob| {
         let media_type: &str = blob.media_type().as_ref();
         media_type == media::SPIN_APPLICATION

@@ -79,7 +79,7 @@ impl OciImage {
 
 /// A module packaged as an OCI artifact (CNCF TAG Runtime, "Wasm OCI Artifact").
 #[derive(Debug)]
-pub struct ModuleArtifact {
+pub(crate) struct ModuleArtifact {
     /// The manifest's media type.
     pub media_type: String,
     /// The manifest's text.

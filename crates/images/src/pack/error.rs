@@ -1,4 +1,4 @@
-//! Errors from packing a Spin application.
+//! Errors from packing an application.
 
 use std::path::PathBuf;
 
@@ -6,7 +6,7 @@ use coracle_hint::Hints;
 
 use crate::{DiskError, InspectError};
 
-/// A Spin application could not be packed.
+/// An application could not be packed.
 #[derive(Debug, thiserror::Error)]
 pub enum PackError {
     /// The manifest is invalid or unsupported.
@@ -53,6 +53,30 @@ pub enum PackError {
         /// The reason.
         problem: String,
     },
+    /// A component's source needs a download or conversion, which only clients perform.
+    #[error(
+        "the source of component {0:?} is a URL or a core module: create the archive with `coracle build --output app.tar`"
+    )]
+    Unresolved(String),
+    /// An archive is corrupt.
+    #[error("invalid archive: {0}")]
+    Archive(String),
+    /// An archive has nothing to run or serve.
+    #[error(
+        "invalid archive: expected app.wasm, spin.toml, or an index.html without source code at the top level"
+    )]
+    NoApplication,
+    /// A file cannot be part of an application.
+    #[error("invalid file path {path:?}: {problem}")]
+    Path {
+        /// The file.
+        path: String,
+        /// The reason.
+        problem: &'static str,
+    },
+    /// The application has more files than this.
+    #[error("the application exceeds the limit of {0} files")]
+    TooMany(usize),
     /// No node would accept the application.
     #[error("the application's {what} exceeds the limit of {max} bytes")]
     TooLarge {
@@ -61,4 +85,10 @@ pub enum PackError {
         /// The limit in bytes.
         max: u64,
     },
+}
+
+impl PackError {
+    pub(super) fn pattern(pattern: &str, problem: impl std::fmt::Display) -> Self {
+        Self::Pattern { pattern: pattern.to_owned(), problem: problem.to_string() }
+    }
 }

@@ -1,105 +1,87 @@
 //! Finds the static files that a component's `files` and `exclude_files` select, by Spin's rules.
 
 use std::collections::BTreeMap;
-use std::path::{Component, Path, PathBuf};
 
 use coracle_spin::manifest::{Inputs, Mount};
-use glob::Pattern;
+use globset::{GlobBuilder, GlobSet, GlobSetBuilder};
 
 use super::PackError;
-use crate::DiskError;
+use super::bundle::{ENTRIES_MAX, normalize};
 
-/// Returns the host path of each file, by its relative path in the guest. `dir` is the absolute path of the
-/// manifest's directory.
-pub(super) fn find(dir: &Path, inputs: &Inputs) -> Result<BTreeMap<String, PathBuf>, PackError> {
-    let excluded =
-        inputs.exclude_files.iter().map(|text| Pattern::new(text).map_err(|error| invalid(text, error)));
-    let mut finder = Finder { dir, excluded: excluded.collect::<Result<_, _>>()?, found: BTreeMap::new() };
+/// Maximum length of a pattern or destination, in bytes. Longer ones are rejected.
+const PATTERN_BYTES_MAX: usize = 256;
+/// Maximum sum of pattern length times path length, which bounds the time to match an untrusted manifest.
+const COST_MAX: usize = 1 << 30;
+
+/// The files below a directory by relative path, or a single file with an empty path. `None` if neither exists.
+pub(super) type Listing<T> = Result<Option<BTreeMap<String, T>>, PackError>;
+
+/// Returns the files by their relative paths in the guest. `list` gets a normalized path that is relative to the
+/// manifest. `cost` is the work so far for the application.
+pub(super) fn find<T>(
+    inputs: &Inputs,
+    cost: &mut usize,
+    list: impl Fn(&str) -> Listing<T>,
+) -> Result<BTreeMap<String, T>, PackError> {
+    let excluded = compile(&inputs.exclude_files, false)?;
+    let weight = PATTERN_BYTES_MAX + inputs.exclude_files.iter().map(String::len).sum::<usize>();
+    let mut found = BTreeMap::new();
     for mount in &inputs.files {
-        match mount {
-            Mount::Pattern(pattern) => finder.add_pattern(pattern)?,
-            Mount::Placement { source, destination } => finder.add_placement(source, destination)?,
+        let (Mount::Pattern(source) | Mount::Placement { source, .. }) = mount;
+        if source.starts_with('/') {
+            return Err(PackError::pattern(source, "expected a path relative to the manifest"));
         }
-    }
-    Ok(finder.found)
-}
-
-struct Finder<'a> {
-    dir: &'a Path,
-    excluded: Vec<Pattern>,
-    found: BTreeMap<String, PathBuf>,
-}
-
-impl Finder<'_> {
-    fn add_pattern(&mut self, pattern: &str) -> Result<(), PackError> {
-        let dir = self.dir;
-        let path = self.resolve(pattern)?;
-        if path.is_dir() {
-            // Spin repeats the directory's name: `assets/a` becomes `/assets/assets/a`.
-            self.add_matches(&path, "**/*", dir, Path::new(pattern))
-        } else if path.exists() {
-            self.add_file(path, Path::new(pattern))
-        } else if pattern.contains(['*', '?', '[']) {
-            self.add_matches(dir, pattern, dir, Path::new(""))
-        } else {
-            Err(invalid(pattern, "no such file or directory"))
-        }
-    }
-
-    fn add_placement(&mut self, source: &str, destination: &str) -> Result<(), PackError> {
-        let path = self.resolve(source)?;
-        if path.metadata().map_err(DiskError::new("read", &path))?.is_dir() {
-            self.add_matches(&path, "**/*", &path, Path::new(destination))
-        } else if destination.ends_with('/') {
-            Err(invalid(destination, "expected a file name, because the source is a file"))
-        } else {
-            self.add_file(path, Path::new(destination))
-        }
-    }
-
-    fn resolve(&self, relative: &str) -> Result<PathBuf, PackError> {
-        if Path::new(relative).is_absolute() {
-            return Err(invalid(relative, "expected a path relative to the manifest"));
-        }
-        // Collecting the components drops `.` and a trailing slash.
-        Ok(self.dir.join(relative).components().collect())
-    }
-
-    /// Adds the files below `start` that match `pattern`. In the guest, `destination` replaces `prefix`.
-    fn add_matches(
-        &mut self,
-        start: &Path,
-        pattern: &str,
-        prefix: &Path,
-        destination: &Path,
-    ) -> Result<(), PackError> {
-        let start = start.to_str().ok_or_else(|| invalid(pattern, "the directory's path is not UTF-8"))?;
-        let full = format!("{}/{pattern}", Pattern::escape(start));
-        for path in glob::glob(&full).map_err(|error| invalid(pattern, error))? {
-            let path =
-                path.map_err(|error| DiskError::new("read", error.path())(error.error().kind().into()))?;
-            let in_app = path.strip_prefix(self.dir).map_err(|error| invalid(pattern, error))?;
-            if path.is_file() && !self.excluded.iter().any(|excluded| excluded.matches_path(in_app)) {
-                let guest =
-                    destination.join(path.strip_prefix(prefix).map_err(|error| invalid(pattern, error))?);
-                self.add_file(path, &guest)?;
+        let path = normalize(bounded(source)?);
+        let (start, files, glob) = match (list(&path)?, path.find(['*', '?', '[']), mount) {
+            (Some(files), ..) => (path.as_str(), files, None),
+            (None, Some(wildcard), Mount::Pattern(_)) => {
+                let start = path[..wildcard].rsplit_once('/').map_or("", |(dir, _)| dir);
+                (start, list(start)?.unwrap_or_default(), Some(compile(std::slice::from_ref(&path), true)?))
             }
+            _ => return Err(PackError::pattern(source, "no such file or directory")),
+        };
+        for (name, file) in files {
+            let in_app = normalize(&format!("{start}/{name}"));
+            *cost = cost.saturating_add(weight.saturating_mul(in_app.len()));
+            if *cost > COST_MAX || found.len() > ENTRIES_MAX {
+                return Err(PackError::pattern(source, "too many patterns or files"));
+            }
+            let is_named = name.is_empty();
+            if glob.as_ref().is_some_and(|it| !it.is_match(&in_app))
+                || (!is_named && excluded.is_match(&in_app))
+            {
+                continue;
+            }
+            let guest = match mount {
+                Mount::Placement { destination, .. } if is_named && destination.ends_with('/') => {
+                    return Err(PackError::pattern(
+                        destination,
+                        "expected a file name, because the source is a file",
+                    ));
+                }
+                Mount::Placement { destination, .. } => format!("{}/{name}", bounded(destination)?),
+                Mount::Pattern(_) if is_named || glob.is_some() => in_app,
+                // Spin repeats the directory's name: `assets/a` becomes `/assets/assets/a`.
+                Mount::Pattern(_) => format!("{start}/{in_app}"),
+            };
+            found.insert(normalize(&guest), file);
         }
-        Ok(())
     }
-
-    fn add_file(&mut self, host: PathBuf, guest: &Path) -> Result<(), PackError> {
-        let relative: PathBuf = guest
-            .components()
-            .filter(|part| !matches!(part, Component::RootDir | Component::CurDir))
-            .collect();
-        let name =
-            relative.to_str().ok_or_else(|| invalid(&guest.to_string_lossy(), "the path is not UTF-8"))?;
-        self.found.insert(name.to_owned(), host);
-        Ok(())
-    }
+    Ok(found)
 }
 
-fn invalid(pattern: &str, problem: impl std::fmt::Display) -> PackError {
-    PackError::Pattern { pattern: pattern.to_owned(), problem: problem.to_string() }
+fn compile(patterns: &[String], is_separator_literal: bool) -> Result<GlobSet, PackError> {
+    let mut set = GlobSetBuilder::new();
+    for pattern in patterns {
+        let glob = GlobBuilder::new(bounded(pattern)?).literal_separator(is_separator_literal).build();
+        set.add(glob.map_err(|error| PackError::pattern(pattern, error.kind()))?);
+    }
+    set.build().map_err(|error| PackError::pattern(&patterns.join(", "), error.kind()))
+}
+
+fn bounded(pattern: &str) -> Result<&str, PackError> {
+    if pattern.len() > PATTERN_BYTES_MAX {
+        return Err(PackError::pattern(pattern, format!("expected at most {PATTERN_BYTES_MAX} bytes")));
+    }
+    Ok(pattern)
 }

@@ -1,90 +1,102 @@
-//! Packs a `spin.toml` and its files into the kind of OCI artifact that `spin registry push` publishes: a layer
-//! per module, one archive layer with all static files, and the locked application. The same inputs give the same
-//! digest.
+//! Builds the image of an application: a module with its files, a static site, or a Spin application.
+//!
+//! A client chooses files with a [`Selector`] and collects them in a [`Bundle`], from which it or the server builds an
+//! [`AppImage`]. The same names and contents give the same digest. Each module is a separate layer, so that unchanged
+//! code is neither stored nor compiled again.
 
+mod bundle;
 mod componentize;
 mod error;
 mod files;
+mod select;
+mod spin;
 
 use std::collections::BTreeMap;
-use std::io::{self, Read as _};
-use std::path::Path;
-use std::time::Duration;
 
 use bytes::Bytes;
-use coracle_spin::manifest::{Digests, Inputs, Source};
-use coracle_spin::{App, Manifest};
-use flate2::Compression;
-use flate2::write::GzEncoder;
+use coracle_spin::App;
+use coracle_spin::manifest::FILE_NAME;
 use futures::future::BoxFuture;
-use http::{HeaderMap, Method, Uri};
 use serde_json::{Value, json};
 
-use crate::oci::{DOCUMENT_BYTES_MAX, media};
-use crate::pull::assemble::IMAGE_BYTES_MAX;
+use crate::oci::media;
 use crate::pull::{Progress, Puller};
-use crate::push::{OciImage, PushError};
-use crate::registry::hosts::TlsSettings;
-use crate::registry::http::{HttpClient, Payload};
-use crate::{Credentials, Digest, DiskError, ModuleInfo, module_bytes_max, unpack};
+use crate::push::{ModuleArtifact, OciImage, PushError};
+use crate::registry::http::Payload;
+use crate::{Credentials, Digest, module_bytes_max, samples};
+pub use bundle::Bundle;
+use bundle::{METADATA_DIR, MODULE, gzip, normalize, to_tar};
 pub use error::PackError;
+pub use select::Selector;
 
-/// How long the download of a component's source may take before it fails.
-const DOWNLOAD_TIMEOUT: Duration = Duration::from_secs(600);
 /// The label that makes the image configuration unique, since some runtimes identify images by it.
 const LOCKED_APP_LABEL: &str = "com.fermyon.spin.lockedAppDigest";
+/// The document root of the static server.
+const SITE_DIR: &str = "usr/share/nginx/html";
 
-/// A Spin application packaged as an OCI artifact.
+/// An application packaged as an OCI image.
 #[derive(Debug)]
-pub struct SpinArtifact {
-    /// The application.
-    pub app: App,
+pub struct AppImage {
+    /// What the image runs.
+    pub kind: AppKind,
     /// The manifest's text, of type [`media::MANIFEST`].
     pub manifest: Bytes,
     /// The configuration and the layers.
     pub blobs: Vec<(Digest, Bytes)>,
+    /// The relative paths of the files in the tar layer.
+    names: Vec<String>,
 }
 
-impl SpinArtifact {
-    /// Packs the application whose manifest is at `path`. Downloads the sources that are URLs, but builds
-    /// nothing. Blocks while it reads files.
+/// What an [`AppImage`] runs.
+#[derive(Debug)]
+pub enum AppKind {
+    /// This module, which has not been validated.
+    Module(Bytes),
+    /// The built-in static server.
+    Site,
+    /// A Spin application.
+    Spin(Box<App>),
+}
+
+impl AppImage {
+    /// Packages an untrusted module, or an archive of up to [`module_bytes_max`] bytes after decompression.
     ///
     /// # Errors
     /// See [`PackError`].
-    pub fn pack(path: &Path) -> BoxFuture<'_, Result<Self, PackError>> {
-        Box::pin(Self::pack_inner(path))
+    pub fn from_body(body: Bytes) -> Result<Self, PackError> {
+        if !Bundle::is_archive(&body) {
+            return Self::of_module(body, BTreeMap::new());
+        }
+        let bundle = Bundle::from_archive(&body, module_bytes_max() as u64)?;
+        drop(body);
+        Self::from_bundle(bundle)
     }
 
-    async fn pack_inner(path: &Path) -> Result<Self, PackError> {
-        let manifest =
-            Manifest::parse(&std::fs::read_to_string(path).map_err(DiskError::new("read", path))?)?;
-        let dir = path.parent().filter(|dir| !dir.as_os_str().is_empty()).unwrap_or(Path::new("."));
-        let dir = dir.canonicalize().map_err(DiskError::new("read", dir))?;
-        let mut packer = Packer::default();
-        let mut digests = BTreeMap::new();
-        for inputs in &manifest.components {
-            digests.insert(inputs.id.clone(), packer.add_component(&dir, inputs).await?);
+    /// Packages a bundle. Does no I/O.
+    ///
+    /// # Errors
+    /// See [`PackError`].
+    pub fn from_bundle(bundle: Bundle) -> Result<Self, PackError> {
+        let is_marked = bundle.files.contains_key(Bundle::SITE_MARKER);
+        let manifest = bundle.files.get(FILE_NAME).filter(|_| !is_marked);
+        let packed = manifest.map(|text| spin::pack(&bundle, text)).transpose()?;
+        let mut files = bundle.files;
+        files.retain(|name, _| !name.starts_with(METADATA_DIR));
+        if let Some(spin::Packed { app, digest, layers }) = packed {
+            // Components see only the files that the manifest lists, so nothing but migrations can use others.
+            files.retain(|name, _| name.ends_with(".sql"));
+            let run = json!({"Labels": {LOCKED_APP_LABEL: digest}});
+            return Self::new(AppKind::Spin(Box::new(app)), &run, layers, files);
         }
-        let locked = Bytes::from(json!(manifest.lock(&digests)).to_string());
-        if locked.len() > DOCUMENT_BYTES_MAX {
-            return Err(PackError::TooLarge { what: "list of files", max: DOCUMENT_BYTES_MAX as u64 });
+        let top: Vec<String> = files.keys().filter(|name| !name.contains('/')).cloned().collect();
+        let modules: Vec<&str> =
+            top.iter().map(String::as_str).filter(|name| name.ends_with(".wasm")).collect();
+        if is_marked || (modules.is_empty() && Bundle::is_site(&top)) {
+            return Self::of_site(files);
         }
-        let app = App::from_json(&locked)?;
-        let mut layers: Vec<(&str, Bytes)> =
-            packer.modules.into_values().map(|module| (media::SPIN_MODULE, module)).collect();
-        if !packer.files.is_empty() {
-            let archive = archive(packer.files).map_err(DiskError::new("archive the files of", path))?;
-            layers.push((media::SPIN_ARCHIVE, archive));
-        }
-        let config = json!({
-            "architecture": "wasm",
-            "os": "wasip1",
-            "rootfs": {"type": "layers", "diff_ids": []},
-            "config": {"Labels": {LOCKED_APP_LABEL: Digest::of(&locked)}},
-        });
-        layers.push((media::SPIN_APPLICATION, locked));
-        let (manifest, blobs) = describe((media::CONFIG, Bytes::from(config.to_string())), layers);
-        Ok(Self { app, manifest, blobs })
+        let name = if let [only] = modules[..] { only } else { MODULE };
+        let module = files.remove(name).ok_or(PackError::NoApplication)?;
+        Self::of_module(module, files)
     }
 
     /// The digest of the manifest.
@@ -92,125 +104,85 @@ impl SpinArtifact {
     pub fn digest(&self) -> Digest {
         Digest::of(&self.manifest)
     }
+
+    /// Whether there are files below `path`, which is absolute or relative to the image's root.
+    #[must_use]
+    pub fn has_directory(&self, path: &str) -> bool {
+        let path = normalize(path);
+        let prefix = if path.is_empty() { path } else { format!("{path}/") };
+        self.names.iter().any(|name| name.starts_with(&prefix))
+    }
+
+    /// The approximate size in memory, in bytes.
+    #[must_use]
+    pub fn size(&self) -> usize {
+        self.blobs.iter().map(|(_, blob)| blob.len()).chain(self.names.iter().map(String::len)).sum()
+    }
+
+    /// Puts the files in the root, because wasi-libc resolves relative paths there, whatever the working directory.
+    fn of_module(module: Bytes, files: BTreeMap<String, Bytes>) -> Result<Self, PackError> {
+        let kind = AppKind::Module(module.clone());
+        if files.is_empty() {
+            let ModuleArtifact { manifest, blobs, .. } = ModuleArtifact::of(module);
+            return Ok(Self { kind, manifest, blobs: blobs.into(), names: Vec::new() });
+        }
+        // The entry point names no file, so it selects the module's layer even if some files are modules too.
+        let run = json!({"Entrypoint": [format!("/{MODULE}")], "WorkingDir": "/"});
+        Self::new(kind, &run, vec![(media::WASM, module)], files)
+    }
+
+    fn of_site(mut files: BTreeMap<String, Bytes>) -> Result<Self, PackError> {
+        files.remove("coracle.toml");
+        let server = samples::ALL.iter().filter(|sample| sample.name == "nginx");
+        let layers = server.map(|sample| (media::WASM, Bytes::from_static(sample.module))).collect();
+        let files =
+            files.into_iter().map(|(name, content)| (format!("{SITE_DIR}/{name}"), content)).collect();
+        Self::new(AppKind::Site, &json!({"Entrypoint": ["nginx", "--site"]}), layers, files)
+    }
+
+    fn new(
+        kind: AppKind,
+        run: &Value,
+        mut layers: Vec<(&str, Bytes)>,
+        files: BTreeMap<String, Bytes>,
+    ) -> Result<Self, PackError> {
+        let (names, mut diff_ids) = (files.keys().cloned().collect(), Vec::new());
+        if !files.is_empty() {
+            let tar = to_tar(files)?;
+            diff_ids.push(Digest::of(&tar));
+            layers.push((media::FILES, gzip(&tar)?.into()));
+        }
+        let config = json!({
+            "architecture": "wasm",
+            "os": "wasip1",
+            "rootfs": {"type": "layers", "diff_ids": diff_ids},
+            "config": run,
+        });
+        let (manifest, blobs) = describe((media::CONFIG, Bytes::from(config.to_string())), layers);
+        Ok(Self { kind, manifest, blobs, names })
+    }
 }
 
 impl Puller {
-    /// Pushes a Spin application, and returns its manifest digest.
+    /// Pushes an application, and returns its manifest digest.
     ///
     /// # Errors
     /// See [`PushError`].
-    pub fn push_spin<'a>(
+    pub fn push_app<'a>(
         &'a self,
-        artifact: &'a SpinArtifact,
+        app: AppImage,
         target: &'a str,
         credentials: &'a Credentials,
         progress: &'a Progress,
     ) -> BoxFuture<'a, Result<Digest, PushError>> {
-        Box::pin(self.push_spin_inner(artifact, target, credentials, progress))
-    }
-
-    async fn push_spin_inner(
-        &self,
-        artifact: &SpinArtifact,
-        target: &str,
-        credentials: &Credentials,
-        progress: &Progress,
-    ) -> Result<Digest, PushError> {
         let image = OciImage {
-            digest: artifact.digest(),
+            digest: app.digest(),
             media_type: media::MANIFEST.to_owned(),
-            manifest: artifact.manifest.clone(),
-            blobs: artifact
-                .blobs
-                .iter()
-                .map(|(digest, blob)| (*digest, Payload::Bytes(blob.clone())))
-                .collect(),
+            manifest: app.manifest,
+            blobs: app.blobs.into_iter().map(|(digest, blob)| (digest, Payload::Bytes(blob))).collect(),
         };
-        self.push_image(image, target, credentials, progress).await
+        Box::pin(self.push_image(image, target, credentials, progress))
     }
-}
-
-/// The distinct contents of an application.
-#[derive(Default)]
-struct Packer {
-    modules: BTreeMap<Digest, Bytes>,
-    files: BTreeMap<Digest, Bytes>,
-    /// The total size of everything that was read.
-    bytes: u64,
-}
-
-impl Packer {
-    async fn add_component(&mut self, dir: &Path, inputs: &Inputs) -> Result<Digests, PackError> {
-        let module = match &inputs.source {
-            Source::Path(source) => {
-                let path = dir.join(source);
-                if !path.try_exists().map_err(DiskError::new("read", &path))? {
-                    return Err(PackError::NotBuilt(path, "build the application first".into()));
-                }
-                self.read(&path)?
-            }
-            Source::Url { url, digest } => {
-                let module = download(url, digest).await;
-                let module = module.map_err(|problem| PackError::Download { url: url.clone(), problem })?;
-                self.count(module)?
-            }
-        };
-        let module = componentize::componentize(module)
-            .map_err(|problem| PackError::Componentize { component: inputs.id.clone(), problem })?;
-        let info = ModuleInfo::of(&module)
-            .map_err(|problem| PackError::NotWasm { component: inputs.id.clone(), problem })?;
-        self.modules.insert(info.digest, module);
-        let mut digests = Digests { source: info.digest.to_string(), files: BTreeMap::new() };
-        for (name, path) in files::find(dir, inputs)? {
-            let content = self.read(&path)?;
-            let digest = Digest::of(&content);
-            self.files.insert(digest, content);
-            digests.files.insert(name, digest.to_string());
-        }
-        Ok(digests)
-    }
-
-    fn read(&mut self, path: &Path) -> Result<Bytes, PackError> {
-        let mut content = Vec::new();
-        let mut file = unpack::open(path)?.take(IMAGE_BYTES_MAX.saturating_sub(self.bytes) + 1);
-        file.read_to_end(&mut content).map_err(DiskError::new("read", path))?;
-        self.count(Bytes::from(content))
-    }
-
-    fn count(&mut self, content: Bytes) -> Result<Bytes, PackError> {
-        self.bytes += content.len() as u64;
-        if self.bytes > IMAGE_BYTES_MAX {
-            return Err(PackError::TooLarge { what: "size", max: IMAGE_BYTES_MAX });
-        }
-        Ok(content)
-    }
-}
-
-async fn download(url: &str, expected: &str) -> Result<Bytes, String> {
-    let uri = url.parse::<Uri>().map_err(|error| error.to_string())?;
-    let client = HttpClient::new(&TlsSettings::default())?;
-    let response = client.send(&Method::GET, &uri, &HeaderMap::new(), &Payload::Empty).await?;
-    if !response.status().is_success() {
-        return Err(format!("the server returned {}", response.status()));
-    }
-    let body = coracle_http_client::read_body(response.into_body(), module_bytes_max());
-    let module =
-        coracle_http_client::timeout(DOWNLOAD_TIMEOUT, body).await.map_err(|error| error.to_string())?;
-    let found = Digest::of(&module).to_string();
-    if found == expected { Ok(module) } else { Err(format!("expected {expected}, got {found}")) }
-}
-
-/// Creates an archive layer. Readers identify its members by content, so they are named after their digests.
-fn archive(files: BTreeMap<Digest, Bytes>) -> io::Result<Bytes> {
-    let mut tar = tar::Builder::new(GzEncoder::new(Vec::new(), Compression::fast()));
-    for (digest, content) in files {
-        let mut header = tar::Header::new_ustar();
-        header.set_entry_type(tar::EntryType::Regular);
-        header.set_size(content.len() as u64);
-        header.set_mode(0o644);
-        tar.append_data(&mut header, digest.to_hex(), &content[..])?;
-    }
-    Ok(Bytes::from(tar.into_inner()?.finish()?))
 }
 
 /// Returns the manifest and the blobs for a configuration and layers, each with its media type.

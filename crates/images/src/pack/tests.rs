@@ -1,4 +1,4 @@
-//! Tests Spin artifacts: packing, and assembling both our artifacts and those that Spin publishes.
+//! Tests packing, and assembling both our images and those that Spin publishes.
 
 use std::collections::HashSet;
 use std::fs;
@@ -32,8 +32,9 @@ fn project(component: &str, files: &[&str]) -> tempfile::TempDir {
     dir
 }
 
-async fn pack(dir: &tempfile::TempDir) -> Result<SpinArtifact, PackError> {
-    SpinArtifact::pack(&dir.path().join("spin.toml")).await
+async fn pack(dir: &tempfile::TempDir) -> Result<AppImage, PackError> {
+    let bundle = Bundle::of_spin(&dir.path().join("spin.toml"), &[]).await?;
+    AppImage::from_body(bundle.into_body()?.into())
 }
 
 /// Stores an artifact as `app`, as a pull does after its downloads.
@@ -74,11 +75,12 @@ async fn packed_application_survives_restart_and_is_removed_completely() {
     let project = project(
         "source = 'web.wasm'\nexclude_files = ['**/*.key']\nfiles = ['./*.html', 'one.txt', \
          { source = 'assets/', destination = '/static' }, { source = 'one.txt', destination = '/b/two.txt' }]",
-        &["index.html", "one.txt", "other.txt", "assets/css/a.css", "assets/tls.key"],
+        &["index.html", "one.txt", "other.txt", "assets/css/a.css", "assets/tls.key", "assets/.env"],
     );
     let artifact = pack(&project).await.unwrap();
     assert_eq!(artifact.digest(), pack(&project).await.unwrap().digest());
-    let names: Vec<&str> = artifact.app.components[0].files.keys().map(String::as_str).collect();
+    let AppKind::Spin(app) = &artifact.kind else { panic!("expected a Spin application") };
+    let names: Vec<&str> = app.components[0].files.keys().map(String::as_str).collect();
     assert_eq!(names, ["b/two.txt", "index.html", "one.txt", "static/css/a.css"]);
 
     let dir = tempfile::tempdir().unwrap();
@@ -170,4 +172,70 @@ async fn verifies_downloaded_sources() {
         let packed = pack(&project).await;
         assert_eq!(packed.is_ok(), is_valid, "{packed:?}");
     }
+}
+
+/// An archive of files that contain their names, except for modules and `spin.toml`, which has this component.
+fn archive(names: &str, component: &str) -> Vec<u8> {
+    let content = |name: &str| match name {
+        FILE_NAME => Bytes::from(fs::read(project(component, &[]).path().join(FILE_NAME)).unwrap()),
+        _ if name.ends_with(".wasm") => Bytes::from_static(COMPONENT),
+        _ => Bytes::from(name.to_owned()),
+    };
+    to_tar(names.split(' ').map(|name| (name.to_owned(), content(name))).collect()).unwrap()
+}
+
+#[tokio::test]
+async fn builds_images_from_plain_archives() {
+    let (site, spin) = ("usr/share/nginx/html/", "source = './web.wasm'\nfiles = ['a/**/*']");
+    for (names, dir, present, absent) in [
+        ("web.wasm index.html a/b.wasm .env", "", "index.html a/b.wasm", ".env web.wasm"),
+        ("app.wasm .rc .coracle/keep-hidden", "", ".rc", ".coracle"),
+        ("d/index.html d/.well-known/a d/.git/a ._d", site, "index.html .well-known/a", ".git"),
+        ("app.wasm .env .coracle/static", site, "app.wasm", ".env .coracle"),
+        (
+            "spin.toml web.wasm a/b a/.env m/1.sql",
+            "",
+            "components/web/a/b m/1.sql",
+            "a components/web/a/.env",
+        ),
+    ] {
+        let tar = archive(names, spin);
+        let app = AppImage::from_body(gzip(&tar).unwrap().into()).unwrap();
+        assert_eq!(app.digest(), AppImage::from_body(tar.into()).unwrap().digest());
+        assert_eq!(app.has_directory("/./m/"), names.ends_with(".sql"));
+        let store = Store::open(None).unwrap();
+        let image = store.image(&import(&store, app.manifest, &app.blobs).await.unwrap()).unwrap();
+        let exists = |name: &str| image.root.as_ref().unwrap().path().join(dir).join(name).exists();
+        assert!(present.split(' ').all(exists) && !absent.split(' ').any(exists), "{names}");
+    }
+}
+
+#[test]
+fn rejects_hostile_and_ambiguous_archives() {
+    let entry = |name: &str, kind| {
+        let mut header = tar::Header::new_gnu();
+        header.as_old_mut().name[..name.len()].copy_from_slice(name.as_bytes());
+        header.set_entry_type(kind);
+        header.set_size(0);
+        header.set_cksum();
+        header.as_bytes().to_vec()
+    };
+    for (body, message) in [
+        (entry("../a", tar::EntryType::Regular), "expected a relative path"),
+        (entry("/a", tar::EntryType::Regular), "expected a relative path"),
+        (entry("a", tar::EntryType::Symlink), "links"),
+        (entry("a", tar::EntryType::Link), "links"),
+        (entry("index.html", tar::EntryType::Regular), "unexpected end"),
+        (entry("a", tar::EntryType::Directory).repeat(bundle::ENTRIES_MAX + 1), "50000 files"),
+        (archive("app.wasm a a.b a/b", ""), "both a file and a directory"),
+        (archive("index.html app.py", ""), "expected app.wasm"),
+        (archive("index.html a.wasm b.wasm", ""), "expected app.wasm"),
+        (archive("spin.toml", "source = '/etc/passwd'"), "not in the archive"),
+        (archive("spin.toml", "source = { url = 'http://a.test', digest = '' }"), "coracle build"),
+    ] {
+        let error = AppImage::from_body(body.into()).unwrap_err().to_string();
+        assert!(error.contains(message), "{message}: {error}");
+    }
+    let bomb = gzip(&to_tar([("a".to_owned(), vec![0_u8; 1 << 16].into())].into()).unwrap()).unwrap();
+    assert!(matches!(Bundle::from_archive(&bomb, 1 << 15), Err(PackError::TooLarge { .. })));
 }

@@ -57,6 +57,11 @@ impl DigestUnpacker {
         Ok(())
     }
 
+    /// Adds the files of an ordinary layer at their own paths.
+    pub(crate) fn apply_layer(&mut self, source: impl Read) -> Result<(), UnpackError> {
+        self.unpacker.apply_layer(source).map(drop)
+    }
+
     /// Creates the file `path` with a content that was added.
     pub(crate) fn place(&mut self, path: &str, digest: &Digest) -> Result<(), UnpackError> {
         let invalid = |problem: String| UnpackError::Name { name: printable(path), problem };

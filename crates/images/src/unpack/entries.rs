@@ -38,8 +38,16 @@ struct Extension {
 /// Calls `visit` with each member and its content.
 pub(crate) fn for_each_member(
     source: impl Read,
-    mut visit: impl FnMut(Member, &mut dyn Read) -> Result<(), UnpackError>,
+    visit: impl FnMut(Member, &mut dyn Read) -> Result<(), UnpackError>,
 ) -> Result<(), UnpackError> {
+    try_for_each_member(source, visit)
+}
+
+/// Like [`for_each_member`], with the caller's error type.
+pub(crate) fn try_for_each_member<E: From<UnpackError>>(
+    source: impl Read,
+    mut visit: impl FnMut(Member, &mut dyn Read) -> Result<(), E>,
+) -> Result<(), E> {
     let mut archive = Archive::new(source);
     let mut extension = Extension::default();
     for entry in archive.entries().map_err(corrupt)?.raw(true) {
@@ -55,7 +63,7 @@ pub(crate) fn for_each_member(
                 // Only files of 8 GiB or more need a pax size. A mismatch would make tar readers disagree on
                 // the contents.
                 if size.is_some_and(|size| size != entry.size()) {
-                    return Err(UnpackError::Archive("tar entry has conflicting sizes".to_owned()));
+                    return Err(UnpackError::Archive("tar entry has conflicting sizes".to_owned()).into());
                 }
                 let header = entry.header();
                 let member = Member {

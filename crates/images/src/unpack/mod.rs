@@ -24,7 +24,7 @@ use crate::{Digest, DiskError};
 
 pub(crate) use by_digest::DigestUnpacker;
 pub(crate) use compression::decompress;
-pub(crate) use entries::for_each_member;
+pub(crate) use entries::{for_each_member, try_for_each_member};
 pub(crate) use tree::PathError;
 use tree::{Tree, TreeEntry};
 
@@ -97,7 +97,7 @@ impl UnpackError {
 }
 
 /// Truncates `text` and replaces unprintable characters with `?`.
-fn printable(text: &str) -> String {
+pub(crate) fn printable(text: &str) -> String {
     let is_readable = |c: &char| !c.is_control() && *c != char::REPLACEMENT_CHARACTER;
     text.chars().map(|c| if is_readable(&c) { c } else { '?' }).take(QUOTE_CHARS_MAX).collect()
 }

@@ -1,14 +1,15 @@
 //! Assembles a Spin application, as `spin registry push` publishes it.
 //!
 //! The locked application is a layer or, in older artifacts, the configuration. It refers to modules and static
-//! files by digest. A file's content is inline, a layer, or a member of an archive layer.
+//! files by digest. A file's content is inline, a layer, or a member of an archive layer. Coracle adds an ordinary
+//! layer for SQL migrations.
 
 use std::collections::HashSet;
 use std::io::Read as _;
 use std::path::Path;
 
 use coracle_spin::{AppError, ComponentLayout, Content};
-use oci_spec::image::Descriptor;
+use oci_spec::image::{Descriptor, MediaType};
 
 use super::Assembly;
 use crate::oci::{DOCUMENT_BYTES_MAX, media};
@@ -36,7 +37,8 @@ impl Assembly<'_> {
             }
             modules.push(Module { path: component.id.clone(), digest });
         }
-        let has_files = components.iter().any(|component| !component.files.is_empty());
+        let has_files = components.iter().any(|component| !component.files.is_empty())
+            || self.manifest.layers().iter().any(|layer| *layer.media_type() == MediaType::ImageLayerGzip);
         let unpacker = if has_files { Some(self.unpack_files(&components, root)?) } else { None };
         Ok((modules, unpacker))
     }
@@ -59,6 +61,8 @@ impl Assembly<'_> {
             let media_type: &str = layer.media_type().as_ref();
             if media_type == media::SPIN_ARCHIVE {
                 files.add_archive(unpack::open(path)?)?;
+            } else if media_type == media::FILES {
+                files.apply_layer(unpack::open(path)?)?;
             }
         }
         for component in components {
