@@ -32,7 +32,7 @@ pub enum ImageCommand {
     },
     /// Push a .wasm file, a Spin application or a local image to the cluster registry or another registry.
     Push {
-        /// Path to a .wasm file or a spin.toml, or the name of a local image.
+        /// Path to a .wasm file, a spin.toml or an archive from `coracle build`, or the name of a local image.
         source: String,
         /// Target image name; required when pushing a file.
         ///

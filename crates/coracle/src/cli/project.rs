@@ -20,7 +20,7 @@ pub struct BuildArgs {
     /// Project directory.
     #[arg(default_value = ".")]
     pub dir: PathBuf,
-    /// File to write the module to [default: DIR/app.wasm].
+    /// File to write the module to. A .tar or .tar.gz file also gets the project's files [default: DIR/app.wasm].
     #[arg(long, short, value_name = "FILE")]
     pub output: Option<PathBuf>,
 }

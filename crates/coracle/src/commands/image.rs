@@ -9,7 +9,8 @@ use coracle_bootstrap::registry::use_cluster_registry;
 use coracle_hint::WithHint as _;
 use coracle_images::local::{open_images, puller};
 use coracle_images::{
-    CLUSTER_REGISTRY, Credentials, ImageInfo, ModuleReport, Progress, Puller, Reference, SpinArtifact,
+    AppImage, AppKind, Bundle, CLUSTER_REGISTRY, Credentials, ImageInfo, ModuleReport, Progress, Puller,
+    Reference,
 };
 use coracle_kubelet::plan::credentials;
 use k8s_openapi::ByteString;
@@ -185,18 +186,8 @@ async fn push(
     };
     let credentials = registry_credentials(puller, &target, login, cluster, true).await?;
     let (message, progress) = (format!("Pushing {target}"), Progress::default());
-    let digest = if file && source.ends_with(".toml") {
-        let artifact = SpinArtifact::pack(Path::new(source))
-            .await
-            .with_context(|| format!("failed to pack {source}"))?;
-        let push = puller.push_spin(&artifact, &target, &credentials, &progress);
-        terminal::with_progress(message, &progress, push).await
-    } else if file {
-        let module = std::fs::read(source).with_context(|| format!("failed to read {source}"))?;
-        if let Err(error) = ModuleReport::of(&module) {
-            bail!("{source} is not a WebAssembly module: {error}");
-        }
-        let push = puller.push_module(module.into(), &target, &credentials, &progress);
+    let digest = if file {
+        let push = puller.push_app(pack(source).await?, &target, &credentials, &progress);
         terminal::with_progress(message, &progress, push).await
     } else {
         let push = puller.push(source, &target, &credentials, &progress);
@@ -204,6 +195,22 @@ async fn push(
     };
     println!("{target} {}", digest.with_context(|| format!("failed to push {target}"))?);
     Ok(())
+}
+
+/// Packages a module, a Spin manifest or an application archive.
+async fn pack(file: &str) -> Result<AppImage> {
+    let app = if file.ends_with(".toml") {
+        Bundle::of_spin(Path::new(file), &[]).await.and_then(AppImage::from_bundle)
+    } else {
+        AppImage::from_body(std::fs::read(file).with_context(|| format!("failed to read {file}"))?.into())
+    };
+    let app = app.with_context(|| format!("failed to pack {file}"))?;
+    if let AppKind::Module(module) = &app.kind
+        && let Err(error) = ModuleReport::of(module)
+    {
+        bail!("{file} is not a WebAssembly module: {error}");
+    }
+    Ok(app)
 }
 
 fn is_in_cluster_registry(image: &str) -> bool {

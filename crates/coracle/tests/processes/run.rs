@@ -142,3 +142,36 @@ fn hostile_uploads_are_rejected_by_a_limited_process() {
     }
     assert!(upload(b"", &[]).contains("\"code\": 404"));
 }
+
+#[test]
+fn serves_static_site() {
+    let Some(cluster) = Cluster::local(&[], &[]) else { return };
+    let blocks = include_str!("../../../../docs/guides/applications/files.md").split("```sh\n").skip(1);
+    let guide: String = blocks.map(|block| block.split_once("```").unwrap().0).collect();
+    let files = "mkdir -p dist/docs; touch dist/.env dist/docs/index.html; seq 1000 > dist/a.css";
+    let printed = cluster.run(&guide.replace("mkdir dist", files));
+    let line = printed.lines().find(|line| line.starts_with("site is available at ")).unwrap();
+    let url = line.rsplit(' ').next().unwrap().trim_end_matches('/');
+    let get = |path: &str, header: &str| {
+        let output = Command::new("curl")
+            .args(["-iks", "--noproxy", "*", "-H", header, &format!("{url}{path}")])
+            .output();
+        String::from_utf8_lossy(&output.unwrap().stdout).to_lowercase()
+    };
+    let first = get("/a.css", "Accept:");
+    let etag = first.lines().find_map(|line| line.strip_prefix("etag: ")).unwrap();
+    let cached = format!("If-None-Match: {etag}");
+    for (path, header, expected) in [
+        ("/a.css", "Accept:", "content-type: text/css"),
+        ("/a.css", cached.as_str(), " 304 "),
+        ("/a.css", "Accept-Encoding: gzip", "content-encoding: gzip"),
+        ("/a.css", "Range: bytes=-5", "\r\n\r\n1000\n"),
+        ("/a.css", "Range: bytes=9999-", " 416 "),
+        ("/docs", "Accept:", "location: /docs/"),
+        ("/users/1", cached.as_str(), "<h1>hello</h1>"),
+        ("/.env", "Accept:", " 404 "),
+    ] {
+        let response = get(path, header);
+        assert!(response.contains(expected), "{path} {header}: {response}");
+    }
+}

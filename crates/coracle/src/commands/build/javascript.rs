@@ -6,9 +6,12 @@ use anyhow::{Context as _, Result};
 use coracle_hint::WithHint as _;
 use serde_json::Value;
 
-use super::tool::{Tool, generate, read_optional, world};
+use super::tool::{Tool, WORLD, generate, read_optional, world};
 
 const ENTRY: &str = include_str!("../../../assets/javascript/entry.js");
+const FS: &str = include_str!("../../../assets/javascript/fs.js");
+const FS_WIT: &str = include_str!("../../../assets/javascript/filesystem.wit");
+const BUNDLE_CONFIG: &str = include_str!("../../../assets/javascript/bundle.mjs");
 /// The version of WASI whose HTTP handler the JavaScript engine implements.
 const WASI_VERSION: &str = "0.2.10";
 /// Where the handler is if package.json names no existing `main`.
@@ -21,7 +24,7 @@ pub(super) async fn build(dir: &Path, work: &Path) -> Result<PathBuf> {
     let main = main
         .find(|file| file.is_file())
         .context("failed to find the main module")
-        .hint("create src/index.js, or set \"main\" in package.json")?;
+        .hint("create src/index.js, or set \"main\" in package.json; for a static site, deploy the build output, such as ./dist")?;
     let sections =
         ["dependencies", "devDependencies"].into_iter().filter_map(|key| manifest[key].as_object());
     let modified = |file: &str| dir.join(file).metadata().and_then(|file| file.modified()).ok();
@@ -36,7 +39,11 @@ pub(super) async fn build(dir: &Path, work: &Path) -> Result<PathBuf> {
     let (jco, module) = (installed(dir, ".bin/jco").unwrap_or_else(|| "jco".into()), work.join("module"));
     let jco = Tool::new(jco, dir, "run `npm install --save-dev @bytecodealliance/jco`");
     let jco = jco.option("componentize", &entry).args(["--bundle"]);
-    jco.option("--wit", &world(dir, work, WASI_VERSION)?).option("--out", &module).run().await?;
+    generate(work, "fs.js", FS)?;
+    let jco = jco.option("--bundle-config", &generate(work, "bundle.mjs", BUNDLE_CONFIG)?);
+    let default =
+        WORLD.replace("world app {", "world app {\n  import wasi:filesystem/preopens@0.2.0;") + FS_WIT;
+    jco.option("--wit", &world(dir, work, WASI_VERSION, &default)?).option("--out", &module).run().await?;
     Ok(module)
 }
 

@@ -1,86 +1,63 @@
 //! `coracle build`, and the build step of `coracle run DIR`. Each language has a module that runs its toolchain.
 
+pub(super) mod files;
 mod go;
 mod javascript;
-mod project;
+pub(super) mod project;
 mod python;
 mod rust;
-mod sources;
-mod spin;
+pub(super) mod sources;
+pub(super) mod spin;
 mod tool;
 
-use std::path::{Path, PathBuf};
+use std::path::Path;
 
 use anyhow::{Context as _, Result, ensure};
+use coracle_images::Bundle;
 
+use self::files::Selection;
 use self::project::Project;
-use self::sources::Sources;
-use crate::cli::{BuildArgs, DryRun, RunArgs};
-use crate::terminal;
+use super::project_file::ProjectFile;
+use crate::cli::BuildArgs;
 
 pub(super) async fn run(BuildArgs { dir, output }: BuildArgs) -> Result<()> {
-    if let Some(manifest) = spin::manifest_in(&dir) {
-        ensure!(
-            output.is_none(),
-            "--output cannot be used with a Spin application, whose manifest names its modules"
-        );
+    let extension = output.as_deref().and_then(Path::extension).and_then(|it| it.to_str());
+    let is_compressed = matches!(extension, Some("gz" | "tgz"));
+    let is_archive = is_compressed || extension == Some("tar");
+    if let Some(manifest) = spin::manifest_in(&dir).filter(|_| !is_archive) {
+        ensure!(output.is_none(), "invalid --output for a Spin application: expected a .tar or .tar.gz file");
         return spin::build(&manifest).await;
     }
     let output = output.unwrap_or_else(|| dir.join("app.wasm"));
-    Project::open(&dir)?.build(&output).await?;
+    let content = if is_archive {
+        bundle(&dir, &output).await?.into_archive(is_compressed)?
+    } else {
+        Project::open(&dir)?.build().await?
+    };
+    std::fs::write(&output, content).with_context(|| format!("failed to write {}", output.display()))?;
     println!("{}", output.display());
     Ok(())
 }
 
-/// Calls `deploy`. If the source is a project directory, builds it first and passes the module instead. With
-/// `--watch`, keeps rebuilding that file, which `deploy` watches.
-pub(super) async fn before_deploy(
-    mut arguments: RunArgs,
-    deploy: impl AsyncFn(RunArgs) -> Result<()>,
-) -> Result<()> {
-    ensure!(!arguments.watch || arguments.dry_run == DryRun::None, "--watch cannot be used with --dry-run");
-    let source = PathBuf::from(&arguments.source);
-    if let Some(manifest) = spin::manifest_in(&source) {
-        return spin::run(arguments, &manifest, false, deploy).await;
-    }
-    if arguments.source.ends_with(".toml") {
-        return spin::run(arguments, &source, true, deploy).await;
-    }
-    if !is_project(&arguments.source) {
-        return deploy(arguments).await;
-    }
-    let project = Project::open(Path::new(&arguments.source))?;
-    // The application is named after the file.
-    let module = project.work_dir()?.join(format!("{}.wasm", project.name()));
-    module.to_str().context("invalid project path: expected UTF-8")?.clone_into(&mut arguments.source);
-    if !arguments.watch {
-        project.build(&module).await?;
-        return deploy(arguments).await;
-    }
-    let mut sources = Sources::read(project.source_root());
-    build_until_success(&project, &module, &mut sources).await;
-    let rebuild = async {
-        loop {
-            sources.changed().await;
-            build_until_success(&project, &module, &mut sources).await;
+/// Builds the application in `dir`, and collects its files except for an earlier `output`.
+async fn bundle(dir: &Path, output: &Path) -> Result<Bundle> {
+    let mut dir = dir.canonicalize().with_context(|| format!("failed to open {}", dir.display()))?;
+    let mut selection = Selection { base: dir.clone(), files: Vec::new(), exclude: Vec::new() };
+    if let Some(file) = ProjectFile::nearest(&dir)?.filter(|file| file.describes(&dir)) {
+        if let Some(source) = &file.source {
+            dir = file.dir.join(source).canonicalize().with_context(|| format!("failed to open {source}"))?;
         }
-    };
-    tokio::select! {
-        deployed = deploy(arguments) => deployed,
-        never = rebuild => never,
+        selection = Selection { base: file.dir, files: file.files, exclude: file.exclude };
+        selection.files.extend(file.migrations.map(|path| path.trim_start_matches('/').to_owned()));
     }
-}
-
-/// A bare name can also be an image, so an unrelated directory of that name does not count.
-fn is_project(source: &str) -> bool {
-    let is_path = source.starts_with(['.', '/']) || source.ends_with('/');
-    Path::new(source).is_dir() && (is_path || Project::open(Path::new(source)).is_ok())
-}
-
-async fn build_until_success(project: &Project, module: &Path, sources: &mut Sources) {
-    while let Err(error) = project.build(module).await {
-        terminal::error(&error);
-        terminal::note("Waiting for changes");
-        sources.changed().await;
+    selection.exclude.extend(output.file_name().map(|name| name.to_string_lossy().into_owned()));
+    if files::is_site(&dir)? {
+        return files::of_site(&dir, &selection);
     }
+    if let Some(manifest) = spin::manifest_in(&dir) {
+        spin::build(&manifest).await?;
+        return files::of_spin(&manifest, &selection).await;
+    }
+    let project = Project::open(&dir)?;
+    files::of_project(&project, project.build().await?, &selection)
 }

@@ -11,34 +11,51 @@ use crate::terminal;
 
 const WORK_DIR: &str = ".coracle";
 
-pub(super) struct Project {
+pub(in crate::commands) struct Project {
     /// An absolute path.
     dir: PathBuf,
     language: Language,
 }
 
 impl Project {
-    pub(super) fn open(dir: &Path) -> Result<Self> {
+    pub(in crate::commands) fn open(dir: &Path) -> Result<Self> {
         let dir = dir.canonicalize().with_context(|| format!("failed to open {}", dir.display()))?;
         let expected = "expected Cargo.toml, go.mod, app.py or package.json";
         let language = detect(&dir)
             .with_context(|| format!("failed to detect the language of {}: {expected}", dir.display()))
-            .hint("create a project with `coracle new`")?;
+            .hint(
+                "create a project with `coracle new`; a static site needs an index.html and no source code",
+            )?;
         Ok(Self { dir, language })
     }
 
-    pub(super) fn name(&self) -> String {
+    pub(in crate::commands) fn dir(&self) -> &Path {
+        &self.dir
+    }
+
+    /// The files that only the build reads, in `.gitignore` syntax. Python can import modules at run time, and a
+    /// JavaScript file can be an asset.
+    pub(in crate::commands) fn compiled_files(&self) -> &'static [&'static str] {
+        match self.language {
+            Language::Rust => &["*.rs", "Cargo.toml", "Cargo.lock", "/wit/"],
+            Language::Go => &["*.go", "go.mod", "go.sum", "/vendor/"],
+            Language::JavaScript => &["package-lock.json", "/wit/"],
+            Language::Python => &["/wit/"],
+        }
+    }
+
+    pub(in crate::commands) fn name(&self) -> String {
         self.dir.file_name().unwrap_or_default().to_string_lossy().into_owned()
     }
 
     /// The directory whose files the build reads. A Go command, such as `cmd/server`, uses its whole module.
-    pub(super) fn source_root(&self) -> &Path {
+    pub(in crate::commands) fn source_root(&self) -> &Path {
         let mut modules = self.dir.ancestors().filter(|dir| dir.join("go.mod").is_file());
         modules.next().filter(|_| self.language == Language::Go).unwrap_or(&self.dir)
     }
 
     /// Creates the directory for generated files.
-    pub(super) fn work_dir(&self) -> Result<PathBuf> {
+    fn work_dir(&self) -> Result<PathBuf> {
         let work = self.dir.join(WORK_DIR);
         std::fs::create_dir_all(&work)
             .and_then(|()| std::fs::write(work.join(".gitignore"), "*\n"))
@@ -46,11 +63,10 @@ impl Project {
         Ok(work)
     }
 
-    /// Builds the module. If the build fails, `output` is left as it is.
-    pub(super) async fn build(&self, output: &Path) -> Result<()> {
+    /// Builds and returns the module.
+    pub(in crate::commands) async fn build(&self) -> Result<Vec<u8>> {
         terminal::note(format_args!("Building {}", self.name()));
-        let module = self.compile().await.with_context(|| format!("failed to build {}", self.name()))?;
-        std::fs::write(output, module).with_context(|| format!("failed to write {}", output.display()))
+        self.compile().await.with_context(|| format!("failed to build {}", self.name()))
     }
 
     async fn compile(&self) -> Result<Vec<u8>> {

@@ -4,7 +4,7 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, Result};
 
-use super::tool::{Tool, generate, read_optional, world};
+use super::tool::{Tool, WORLD, generate, read_optional, world};
 
 const ADAPTER: &str = include_str!("../../../assets/python/coracle_wsgi.py");
 /// The oldest version, so that the toolchain completes the default world from its own, newer definitions.
@@ -18,8 +18,9 @@ pub(super) async fn build(dir: &Path, work: &Path) -> Result<PathBuf> {
     let packages = install_dependencies(dir, work).await?;
     generate(work, "coracle_wsgi.py", ADAPTER)?;
     let module = work.join("module");
-    let mut tool = componentize().option("--wit-path", &world(dir, work, WASI_VERSION)?);
+    let mut tool = componentize().option("--wit-path", &world(dir, work, WASI_VERSION, WORLD)?);
     tool = tool.args(["componentize", "coracle_wsgi"]).option("--output", &module);
+    // The adapter depends on this order.
     for path in [work, dir, &packages] {
         tool = tool.option("--python-path", path);
     }

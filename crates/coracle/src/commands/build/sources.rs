@@ -1,33 +1,37 @@
 //! Detects changes to a project's source files by polling, which also works on network and container file systems.
 
 use std::hash::{DefaultHasher, Hash as _, Hasher as _};
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::time::Duration;
 
 use walkdir::{DirEntry, WalkDir};
 
 /// The files must be unchanged for one period, so that saving several of them causes one build.
 const POLL_PERIOD: Duration = Duration::from_millis(200);
+/// The period if no directory is watched, which makes polling cheap.
+const FILE_POLL_PERIOD: Duration = Duration::from_millis(50);
 /// What builds write. Watching these would start another build.
 const GENERATED: [&str; 5] = ["Cargo.lock", "__pycache__", "app.wasm", "node_modules", "package-lock.json"];
 
-/// The last seen state of a directory tree.
-pub(super) struct Sources {
-    root: PathBuf,
+/// The last seen state of files and directory trees.
+pub(in crate::commands) struct Sources {
+    roots: Vec<PathBuf>,
     fingerprint: u64,
 }
 
 impl Sources {
-    pub(super) fn read(root: &Path) -> Self {
-        Self { root: root.to_owned(), fingerprint: fingerprint(root) }
+    pub(in crate::commands) fn read(roots: &[PathBuf]) -> Self {
+        Self { roots: roots.to_vec(), fingerprint: fingerprint(roots) }
     }
 
     /// Waits until the files differ from the last seen state.
-    pub(super) async fn changed(&mut self) {
+    pub(in crate::commands) async fn changed(&mut self) {
         let mut previous = self.fingerprint;
+        let period =
+            if self.roots.iter().all(|root| root.is_file()) { FILE_POLL_PERIOD } else { POLL_PERIOD };
         loop {
-            tokio::time::sleep(POLL_PERIOD).await;
-            let current = fingerprint(&self.root);
+            tokio::time::sleep(period).await;
+            let current = fingerprint(&self.roots);
             if current != self.fingerprint && current == previous {
                 self.fingerprint = current;
                 return;
@@ -38,9 +42,11 @@ impl Sources {
 }
 
 /// Hashes the paths, sizes and modification times. Files that cannot be read are left for the toolchain to report.
-fn fingerprint(root: &Path) -> u64 {
+fn fingerprint(roots: &[PathBuf]) -> u64 {
     let mut hasher = DefaultHasher::new();
-    let entries = WalkDir::new(root).min_depth(1).sort_by_file_name().into_iter().filter_entry(is_source);
+    let entries = roots.iter().flat_map(|root| {
+        WalkDir::new(root).sort_by_file_name().into_iter().filter_entry(|it| it.depth() == 0 || is_source(it))
+    });
     for entry in entries.flatten().filter(|entry| !entry.file_type().is_dir()) {
         let version = entry.path().metadata().ok().map(|file| (file.len(), file.modified().ok()));
         (entry.path(), version).hash(&mut hasher);
@@ -50,7 +56,7 @@ fn fingerprint(root: &Path) -> u64 {
 
 fn is_source(entry: &DirEntry) -> bool {
     let name = entry.file_name().to_string_lossy();
-    let is_hidden_or_backup = name.starts_with(['.', '#']) || name.ends_with('~');
+    let is_hidden_or_backup = (name.starts_with(['.', '#']) && name != ".well-known") || name.ends_with('~');
     // Go packages can have these names too.
     let is_output = (name == "target" && entry.depth() == 1) || entry.path().join("pyvenv.cfg").exists();
     !is_hidden_or_backup && !is_output && !GENERATED.contains(&&*name)
@@ -72,10 +78,10 @@ mod tests {
             ("target/release/a", false),
             ("Cargo.lock", false),
         ] {
-            let (before, path) = (fingerprint(dir.path()), dir.path().join(file));
+            let (before, path) = (fingerprint(&[dir.path().into()]), dir.path().join(file));
             std::fs::create_dir_all(path.parent().unwrap()).unwrap();
             std::fs::write(path, "").unwrap();
-            assert_eq!(fingerprint(dir.path()) != before, is_watched, "{file}");
+            assert_eq!(fingerprint(&[dir.path().into()]) != before, is_watched, "{file}");
         }
     }
 }

@@ -11,7 +11,7 @@ use coracle_hint::WithHint as _;
 use tokio::process::Command;
 
 /// The default world of JavaScript and Python projects, with this version of WASI.
-const WORLD: &str = include_str!("../../../assets/http.wit");
+pub(super) const WORLD: &str = include_str!("../../../assets/http.wit");
 const WORLD_VERSION: &str = "@0.2.0";
 
 /// One invocation of a program.
@@ -81,10 +81,10 @@ pub(super) fn read_optional(path: &Path) -> Result<Option<String>> {
 }
 
 /// Returns the project's `wit` directory, or else a file with the default world for a version of WASI.
-pub(super) fn world(dir: &Path, work: &Path, version: &str) -> Result<PathBuf> {
+pub(super) fn world(dir: &Path, work: &Path, version: &str, default: &str) -> Result<PathBuf> {
     let own = dir.join("wit");
     if own.is_dir() {
         return Ok(own);
     }
-    generate(work, "http.wit", &WORLD.replace(WORLD_VERSION, &format!("@{version}")))
+    generate(work, "http.wit", &default.replace(WORLD_VERSION, &format!("@{version}")))
 }

@@ -62,6 +62,8 @@ impl Project {
 
     /// Builds and deploys the project, and returns its URL.
     fn run(&self, env: &[(&str, &str)]) -> String {
+        fs::create_dir_all(self.file("static")).unwrap();
+        fs::write(self.file("static/a.txt"), "asset").unwrap();
         // An interpreter has tens of megabytes to compile.
         let mut run = self.coracle(&["run", ".", "--env", "GREETING=hi", "--timeout", "20m"]);
         url(&stdout(run.envs(env.iter().copied())))
@@ -95,6 +97,7 @@ fn check_added_routes(url: &str) {
         );
     }
     assert_eq!(curl(&format!("{url}/env"), &[]), "hi");
+    assert_eq!(curl(&format!("{url}/static/a.txt"), &[]), "asset");
     assert_eq!(curl(url, &["--head", "-o", "/dev/null", "-w", "%{http_code}"]), "200");
     for (path, status) in [("fail", "500"), ("missing", "404")] {
         assert_eq!(curl(&format!("{url}/{path}"), &["-o", "/dev/null", "-w", "%{http_code}"]), status);
