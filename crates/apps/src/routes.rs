@@ -24,7 +24,7 @@ use crate::logs::{self, LogRequest};
 use crate::options::Options;
 use crate::query::Query;
 use crate::response::{encode, ok, respond};
-use crate::snapshot::Snapshot;
+use crate::snapshot::{DATA_PATH, Snapshot};
 use crate::sql::Sql;
 use crate::upload::Uploads;
 use crate::{deploy, manage, restore, sources, wait};
@@ -218,9 +218,14 @@ impl Routes {
         change: Change,
         timeout: Option<Duration>,
     ) -> Result<Response<Body>, Status> {
+        let has_data_files = matches!(&change, Change::Update(update) if update.package.as_ref().is_some_and(|it| it.has_directory(DATA_PATH)));
         let accepted = deploy::submit(caller, &self.journal, id, change).await?;
-        let app =
+        let mut app =
             wait::finish(caller, id, self.read(caller, id).await?, Some(accepted.release), timeout).await?;
+        if has_data_files && (app.volume_claim.is_some() || app.options.volume_size().is_some()) {
+            app.warnings
+                .push(format!("the volume at {DATA_PATH} hides the uploaded files in that directory"));
+        }
         Ok(encode(if accepted.is_new { StatusCode::CREATED } else { StatusCode::OK }, &json!(app)))
     }
 

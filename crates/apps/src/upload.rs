@@ -16,16 +16,13 @@ use http::header::CONTENT_TYPE;
 use http_body_util::{BodyExt as _, Limited};
 use serde::Deserialize;
 
-use crate::caller::Caller;
-use crate::id::{AppId, tag};
 use crate::caller::{Caller, Client};
-use crate::objects::AppId;
+use crate::id::AppId;
+use crate::images::upload_tag;
 use crate::reason::INVALID_MODULE;
 
 /// The directory of a project's files in its container.
 pub(crate) const FILES_DIR: &str = "/";
-/// The prefix of the tags of uploaded images, which marks them for collection.
-pub(crate) const TAG_PREFIX: &str = "upload-";
 /// Blobs of one image that are pushed at a time.
 const PUSHES_MAX: usize = 4;
 /// Maximum size of a locked Spin application in bytes, as on nodes. A larger one fails the request.
@@ -158,8 +155,7 @@ impl Uploads {
             }
             AppKind::Site => {}
         }
-        let is_static = matches!(app.kind, AppKind::Site);
-        Ok(Package { image: id.image(&app.digest()), declares_sqlite, is_static, app, _memory: memory })
+        Ok(Package { image: id.image(&app.digest()), declares_sqlite, app, _memory: memory })
     }
 }
 
@@ -182,8 +178,6 @@ pub(crate) struct Package {
     pub(crate) image: String,
     /// Whether it is a Spin application that lists a SQLite database.
     pub(crate) declares_sqlite: bool,
-    /// Whether it is a static site.
-    pub(crate) is_static: bool,
     app: AppImage,
     _memory: Option<Share>,
 }
@@ -205,8 +199,7 @@ impl Package {
             }
             try_join_all(uploads).await?;
         }
-        let request =
-            Request::put(format!("{repository}/manifests/{TAG_PREFIX}{:.16}", self.app.digest().to_hex()));
+        let request = Request::put(format!("{repository}/manifests/{}", upload_tag(&self.app.digest())));
         client.send(request.header(CONTENT_TYPE, media::MANIFEST), self.app.manifest.into()).await.map(drop)
     }
 }

@@ -2,9 +2,9 @@
 //! arguments; the implementations are in [`crate::commands`].
 
 mod acme;
-mod app_restore;
 mod app;
 mod app_backup;
+mod app_restore;
 mod backup;
 mod certs;
 mod cluster;
@@ -42,12 +42,12 @@ use crate::process::logs::Format;
 use crate::terminal;
 
 pub use acme::AcmeArgs;
-pub use app_backup::AppBackupCommand;
-pub use app_restore::AppRestoreArgs;
 pub use app::{
     AppArgs, AppCommand, AppName, AppOutput, EnvCommand, HostArgs, HostCommand, KvCommand, LogsArgs,
     SecretCommand, SqlArgs, UnsetArgs,
 };
+pub use app_backup::AppBackupCommand;
+pub use app_restore::AppRestoreArgs;
 pub use backup::{BackupArgs, BackupCommand, BackupScheduleArgs, ReadArchiveArgs, RestoreArgs};
 pub use certs::{CertsArgs, CertsCommand, RotateCaCommand};
 pub use cluster::{ClusterCommand, StartArgs};

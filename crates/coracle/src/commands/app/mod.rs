@@ -2,14 +2,14 @@
 //!
 //! Results go to stdout. Progress goes to stderr, so that `-o json` can be piped.
 
+mod backup;
 pub(super) mod change;
 pub(super) mod client;
-mod backup;
-mod restore;
 mod data;
 mod input;
 mod logs;
 mod output;
+mod restore;
 pub(super) mod rollout;
 mod settings;
 mod status;
@@ -27,7 +27,8 @@ use super::connection::{Connection, status_of};
 use super::project_file::ProjectFile;
 use super::target::Target;
 use crate::cli::{
-    AppArgs, AppBackupCommand, AppCommand, AppOutput, EnvCommand, HostCommand, KvCommand, LogsArgs, SecretCommand,
+    AppArgs, AppBackupCommand, AppCommand, AppOutput, EnvCommand, HostCommand, KvCommand, LogsArgs,
+    SecretCommand,
 };
 use crate::terminal;
 
@@ -72,8 +73,8 @@ async fn dispatch(arguments: &AppArgs, command: AppCommand) -> Result<()> {
         AppCommand::Secret(command) => settings::secret(&client()?, command, output).await,
         AppCommand::Host(command) => settings::host(&client()?, command, output).await,
         AppCommand::Kv { store, command } => data::key_value(&client()?, &store, command, output).await,
-AppCommand::Backup(command) => backup::run(&client()?, command, output).await,
-AppCommand::Restore { flags, .. } => restore::run(&client()?, &flags, output).await,
+        AppCommand::Backup(command) => backup::run(&client()?, command, output).await,
+        AppCommand::Restore { flags, .. } => restore::run(&client()?, &flags, output).await,
         AppCommand::Sql(flags) => data::sql(&client()?, flags, output).await,
     }
 }
@@ -86,7 +87,7 @@ fn select(arguments: &AppArgs, command: &AppCommand) -> Result<(Option<String>, 
         | AppCommand::Logs(LogsArgs { name, .. })
         | AppCommand::Rollback { name, .. }
         | AppCommand::Scale { name, .. }
-| AppCommand::Restore { name, .. }
+        | AppCommand::Restore { name, .. }
         | AppCommand::Delete { name, .. } => name.name.clone(),
         _ => None,
     };
@@ -108,7 +109,8 @@ fn only_reads(command: &AppCommand) -> bool {
         AppCommand::List
             | AppCommand::Status(_)
             | AppCommand::Releases(_)
-| AppCommand::Logs(_) | AppCommand::Backup(AppBackupCommand::List | AppBackupCommand::Download { .. })
+            | AppCommand::Logs(_)
+            | AppCommand::Backup(AppBackupCommand::List | AppBackupCommand::Download { .. })
             | AppCommand::Env(EnvCommand::List)
             | AppCommand::Secret(SecretCommand::List)
             | AppCommand::Host(HostCommand::List)
