@@ -93,6 +93,7 @@ impl Update {
             (false, Some(_)) => "Change secrets",
         };
         let base = current.map(Snapshot::base_spec).unwrap_or_default();
+        let only_scales = self.only_scales();
         let mut options = match self.replaces_options {
             true => self.options,
             false => base.options.merge(&self.unset, &self.options)?,
@@ -100,6 +101,15 @@ impl Update {
         if options.scale_to_zero.is_none() {
             options.replicas =
                 options.replicas.or(base.options.replicas.filter(|_| self.replaces_options)).or(Some(1));
+        }
+        // Scaling must work even if a Secret has since been deleted or given a bad value.
+        if only_scales && current.is_some_and(|it| it.history.base().is_some_and(Record::has_served)) {
+            let record = Record {
+                spec: Spec { options, ..base },
+                description: "Scale".to_owned(),
+                ..Record::default()
+            };
+            return Ok(Draft { record, ..Draft::default() });
         }
         let requested = self.image.as_ref().unwrap_or(&base.image);
         let (pinned, declares_sqlite) = match &self.package {
@@ -136,6 +146,12 @@ impl Update {
         }
         let record = Record { spec, description: description.to_owned(), ..Record::default() };
         Ok(Draft { record, copies, needs_digest: pinned.is_none(), package: self.package })
+    }
+
+    fn only_scales(&self) -> bool {
+        let others = Options { replicas: None, scale_to_zero: None, ..self.options.clone() };
+        let has_code = self.package.is_some() || self.image.is_some();
+        !has_code && self.unset.is_empty() && others == Options::default() && others != self.options
     }
 }
 

@@ -69,9 +69,12 @@ pub(crate) async fn dry_run(client: &Client, id: &AppId, change: Change) -> Resu
 }
 
 async fn submit_locked(client: &Client, id: &AppId, lock: &Lock, change: Change) -> Result<Accepted, Status> {
-    // A server may have failed after it accepted a release, but before it recorded it.
-    if let Some(interrupted) = lock.operation().await?.filter(|it| it.phase == Phase::Start) {
-        let _ = steps::advance(client, id, lock, interrupted, Verdict::Passed).boxed().await;
+    // The records must be complete, but a server may have failed before it wrote the last one or its outcome.
+    while let Some(unfinished) =
+        lock.operation().await?.filter(|it| matches!(it.phase, Phase::Start | Phase::Revert(_)))
+    {
+        let result = steps::advance(client, id, lock, unfinished, Verdict::Passed).boxed().await;
+        result.err().filter(steps::is_transient).map_or(Ok(()), Err)?;
     }
     let mut live = Live::read(client, id).await?;
     live.repair_history(client, id).await?;
@@ -83,9 +86,12 @@ async fn submit_locked(client: &Client, id: &AppId, lock: &Lock, change: Change)
     let desired = check(client, id, &draft, &live).await?;
     draft.store_image(client, id).await?;
     ensure_claim(client, id, &draft.record, &desired, false).await?;
-    if let Some(release) = live.equivalent_release(&draft, &desired, lock.operation().await?) {
+    let pending = lock.operation().await?;
+    if let Some(release) = live.equivalent_release(&draft, &desired, pending.as_ref()) {
         return Ok(Accepted { release, is_new: false });
     }
+    let replicas = live.snapshot.as_ref().and_then(|it| it.desired_replicas().max(1).try_into().ok());
+    let previous_replicas = pending.map_or(replicas, |it| it.previous_replicas);
     let owner = live.snapshot.and_then(|it| it.deployment.metadata.uid.clone());
     for copy in &mut draft.copies {
         copy.1["metadata"]["ownerReferences"] = owner.as_deref().map_or(Value::Null, |uid| id.owners(uid));
@@ -94,7 +100,8 @@ async fn submit_locked(client: &Client, id: &AppId, lock: &Lock, change: Change)
     let accepted = Accepted { release: draft.record.number, is_new: owner.is_none() };
     let Draft { record, needs_digest, .. } = draft;
     let user = client.user().clone();
-    let operation = Operation { record, user, owner, needs_digest, trials: 0, phase: Phase::Start };
+    let operation =
+        Operation { record, user, owner, needs_digest, trials: 0, previous_replicas, phase: Phase::Start };
     lock.save(Some(&operation)).await?;
     steps::advance(client, id, lock, operation, Verdict::Passed).boxed().await.map(|()| accepted)
 }
@@ -162,14 +169,14 @@ impl Live {
         &self,
         draft: &Draft,
         desired: &Snapshot,
-        operation: Option<Operation>,
+        operation: Option<&Operation>,
     ) -> Option<u64> {
         let current = self.snapshot.as_ref()?;
         let latest =
             current.history.latest().filter(|it| it.spec == draft.record.spec && !draft.needs_digest)?;
         let ingress = |it: &Snapshot| it.ingress.as_ref().map(|it| it.spec.clone());
         let is_equivalent = match operation {
-            Some(it) => it.record.number == latest.number && !matches!(it.phase, Phase::Revert(_)),
+            Some(it) => it.record.number == latest.number,
             None => {
                 latest.has_served()
                     && self.has_service
@@ -190,6 +197,9 @@ impl Live {
 async fn check(client: &Client, id: &AppId, draft: &Draft, live: &Live) -> Result<Snapshot, Status> {
     let (record, current) = (&draft.record, live.snapshot.as_ref().map(|it| &*it.deployment));
     let spec = &record.spec;
+    if current.is_some_and(|it| it.spec.paused == Some(true)) {
+        return Err(Status::failure(409, "Conflict", format!("Deployment {} is paused", id.name)));
+    }
     let deployment = client.apply::<Deployment>(id, &objects::deployment(id, record, current), true).await?;
     client.apply::<Service>(id, &objects::service(id), true).await?;
     let ingress = Some(client.apply::<Ingress>(id, &objects::ingress(id, spec), true).await?);

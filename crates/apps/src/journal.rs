@@ -66,6 +66,8 @@ pub(crate) struct Operation {
     pub(crate) needs_digest: bool,
     /// How many trial pods were created.
     pub(crate) trials: u32,
+    /// The number of pods before the release, which an autoscaler may have set.
+    pub(crate) previous_replicas: Option<u16>,
     pub(crate) phase: Phase,
 }
 

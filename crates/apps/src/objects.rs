@@ -202,6 +202,19 @@ pub(crate) fn ingress(id: &AppId, spec: &Spec) -> Value {
     ingress
 }
 
+/// The Ingress while the certificate of `spec` is being issued. It retains the hosts of the release that is serving.
+pub(crate) fn transitional_ingress(id: &AppId, spec: &Spec, serving: &Spec) -> Value {
+    let (hosts, mut both) = (spec.hosts(&id.name), spec.clone());
+    both.options.hosts.clone_from(&hosts);
+    both.options.hosts.extend(serving.hosts(&id.name).into_iter().filter(|it| !hosts.contains(it)));
+    let mut ingress = ingress(id, &both);
+    // Another issuer may be unable to sign the previous hosts.
+    if serving.options.issuer != spec.options.issuer {
+        ingress["spec"]["tls"][0]["hosts"] = hosts.into();
+    }
+    ingress
+}
+
 /// The claim has no owner, so that it remains when the application is deleted.
 pub(crate) fn claim(id: &AppId, size: &str) -> Value {
     let mut claim = id.object::<PersistentVolumeClaim>(&id.claim_name(), None);

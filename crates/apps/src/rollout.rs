@@ -4,11 +4,12 @@ use std::fmt;
 
 use coracle_objects::object;
 use coracle_objects::pod::reason;
-use jiff::Timestamp;
 use k8s_openapi::api::apps::v1::DeploymentCondition;
 use k8s_openapi::api::core::v1::{ContainerStatus, Pod};
 
-use crate::snapshot::Snapshot;
+use crate::options::Issuer;
+use crate::release::Record;
+use crate::snapshot::{Snapshot, applied_release};
 use crate::urls::gateway;
 
 /// Container waiting reasons that fail a rollout.
@@ -63,11 +64,10 @@ pub(crate) fn stage(snapshot: &Snapshot) -> Stage {
 
 /// Decides whether a trial pod is healthy. The pod as a whole never becomes ready.
 pub(crate) fn trial_stage(pod: &Pod) -> Stage {
-    let has = |kind, status| object::pod_condition(pod, kind).is_some_and(|it| it.status == status);
     match (pod_failure(pod), pod_blocker(pod)) {
-        _ if has("ContainersReady", "True") => Stage::Done,
+        _ if has_condition(pod, "ContainersReady", "True") => Stage::Done,
         (Some(failure), _) => Stage::Failed(failure),
-        (None, Stage::Waiting(what)) if has("PodScheduled", "False") => Stage::Stuck(what),
+        (None, Stage::Waiting(what)) if has_condition(pod, "PodScheduled", "False") => Stage::Stuck(what),
         (None, stage) => stage,
     }
 }
@@ -83,14 +83,23 @@ pub(crate) fn pods_stage(snapshot: &Snapshot) -> Stage {
     }
 }
 
-/// Decides whether the certificate has been issued. Failures before `since` belong to earlier releases.
-pub(crate) fn certificate_stage(snapshot: &Snapshot, since: Timestamp) -> Stage {
+/// Decides whether a release's certificate has been issued.
+pub(crate) fn certificate_stage(snapshot: &Snapshot, record: &Record) -> Stage {
+    let (hosts, since) = (record.spec.hosts(object::name(&snapshot.deployment.metadata)), record.created_at);
+    let is_issued = snapshot.certificate.as_ref().is_some_and(|secret| {
+        let annotation = |key| object::annotation(&secret.metadata, key);
+        // A certificate that the user has provided is never replaced.
+        annotation("cert-manager.io/alt-names").is_none_or(|names| {
+            hosts.iter().all(|host| names.split(',').any(|it| it == host))
+                && annotation("cert-manager.io/issuer-name") == record.spec.options.issuer.map(Issuer::as_str)
+        })
+    });
     let failures = snapshot.ingress_events.iter().filter(|it| {
         ISSUANCE_FAILURES.contains(&it.reason.as_deref().unwrap_or_default())
             && it.last_timestamp.as_ref().is_none_or(|time| time.0.as_second() >= since.as_second())
     });
     match failures.max_by_key(|event| &event.last_timestamp) {
-        _ if !snapshot.lacks_certificate => Stage::Done,
+        _ if is_issued => Stage::Done,
         Some(event) => {
             Stage::Stuck(format!("a certificate: {}", event.message.as_deref().unwrap_or_default()))
         }
@@ -139,8 +148,11 @@ fn rollout_blocker(snapshot: &Snapshot) -> Stage {
     let is_compiling = reasons.any(|it| it.0 == reason::COMPILING);
     let is_overdue =
         condition(snapshot, "Progressing").is_some_and(|it| it.status.as_deref() == Some("False"));
+    // A new application may wait for a node to join, but an update must not stay half complete.
+    let lacks_node = applied_release(&snapshot.deployment) > Some(1)
+        && first.is_some_and(|pod| has_condition(pod, "PodScheduled", "False"));
     match stage {
-        Stage::Waiting(what) if is_overdue && !is_compiling => Stage::Stuck(what),
+        Stage::Waiting(what) if (is_overdue && !is_compiling) || lacks_node => Stage::Stuck(what),
         stage => stage,
     }
 }
@@ -160,6 +172,10 @@ pub(crate) fn pod_failure(pod: &Pod) -> Option<String> {
     let (reason, message) =
         containers(pod).filter_map(waiting_reason).find(|it| FATAL_REASONS.contains(&it.0))?;
     Some(format!("pod {} failed to start: {reason}: {message}", object::name(&pod.metadata)))
+}
+
+fn has_condition(pod: &Pod, kind: &str, status: &str) -> bool {
+    object::pod_condition(pod, kind).is_some_and(|it| it.status == status)
 }
 
 fn pod_blocker(pod: &Pod) -> Stage {

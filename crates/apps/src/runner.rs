@@ -22,6 +22,7 @@ use crate::images::Collector;
 use crate::journal::{Journal, Operation, Phase};
 use crate::objects::READINESS_PERIOD;
 use crate::rollout::{self, Stage};
+use crate::snapshot::applied_release;
 use crate::steps::{self, Verdict};
 use crate::watch::{Kind, Watcher};
 
@@ -119,7 +120,10 @@ async fn observe(
                 }
                 stage => stage,
             },
-            (Phase::Certificate, _) => rollout::certificate_stage(snapshot, record.created_at),
+            (Phase::Certificate, _) => rollout::certificate_stage(snapshot, record),
+            _ if applied_release(&snapshot.deployment) != Some(record.number) => {
+                Stage::Failed("another tool changed the Deployment during the rollout".to_owned())
+            }
             _ => rollout::pods_stage(snapshot),
         };
         let is_overdue = watcher.is_overdue(&stage, record.spec.options.health_timeout() + probe_delay);

@@ -6,7 +6,9 @@ use coracle_api::names::dns1123_label;
 use coracle_objects::object;
 use coracle_objects::well_known::{HASH_LABEL, RETAIN_LOGS_AS};
 use k8s_openapi::api::apps::v1::{Deployment, ReplicaSet};
-use k8s_openapi::api::core::v1::{Container, Event, PersistentVolumeClaim, Pod, PodTemplateSpec, Volume};
+use k8s_openapi::api::core::v1::{
+    Container, Event, PersistentVolumeClaim, Pod, PodTemplateSpec, Secret, Volume,
+};
 use k8s_openapi::api::discovery::v1::EndpointSlice;
 use k8s_openapi::api::networking::v1::Ingress;
 
@@ -30,7 +32,7 @@ pub(crate) struct Snapshot {
     pub(crate) pods: Vec<Arc<Pod>>,
     pub(crate) endpoint_slices: Vec<Arc<EndpointSlice>>,
     pub(crate) ingress_events: Vec<Arc<Event>>,
-    pub(crate) lacks_certificate: bool,
+    pub(crate) certificate: Option<Arc<Secret>>,
 }
 
 impl Snapshot {

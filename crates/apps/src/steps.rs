@@ -98,7 +98,9 @@ impl Step<'_> {
         };
         let Some(live) = live.filter(is_owner) else { return Ok(None) };
         match (self.operation.phase.clone(), verdict) {
-            (Phase::Revert(reason), _) => self.revert(&live, reason).await.map(|()| None),
+            (Phase::Revert(reason), verdict) => {
+                self.revert(&live, reason, verdict == Verdict::Passed).await.map(|()| None)
+            }
             (_, Verdict::Failed(reason)) => Ok(Some(Phase::Revert(reason))),
             (_, Verdict::Healthy(image)) => self.promote(&live, image).await.map(Some),
             (Phase::Start | Phase::Trial, _) => self.start(&live, is_first).await.map(Some),
@@ -116,6 +118,7 @@ impl Step<'_> {
         }
         let live = client.apply::<Deployment>(id, &deployment, false).await?;
         self.operation.owner.clone_from(&live.metadata.uid);
+        self.create_record(&live).await?;
         sources::adopt(client, id, &record.spec, object::uid(&live.metadata)).await?;
         self.apply_routes(&record.spec).await?;
         Ok(live)
@@ -178,28 +181,31 @@ impl Step<'_> {
         let spec = &self.operation.record.spec;
         // Another application may have claimed a host since the request.
         hosts::check_available(&self.client, self.id, &spec.hosts(&self.id.name)).await?;
-        self.apply_routes(spec).await?;
-        match spec.options.issuer {
-            Some(_) => Ok(Some(Phase::Certificate)),
-            None => self.finish(live).await.map(|()| None),
+        if spec.options.issuer.is_none() {
+            return self.finish(live).await.map(|()| None);
         }
+        let history = manage::history(&self.client, self.id, live).await?;
+        let ingress =
+            objects::transitional_ingress(self.id, spec, history.serving().map_or(spec, |it| &it.spec));
+        self.client.apply::<Ingress>(self.id, &ingress, false).await.map(|_| Some(Phase::Certificate))
     }
 
     async fn finish(&self, live: &Deployment) -> Result<(), Status> {
         self.apply_schedules(&self.operation.record.spec, live).await?;
+        self.apply_routes(&self.operation.record.spec).await?;
         mark_served(&self.client, self.id, &self.operation.record).await?;
         self.prune(live).await;
         Ok(())
     }
 
-    async fn revert(&self, live: &Deployment, mut message: String) -> Result<(), Status> {
+    async fn revert(&self, live: &Deployment, mut message: String, may_retry: bool) -> Result<(), Status> {
         // The failure must be recorded even if its cause is that the user has lost a permission.
         let (system, number) = (self.client.privileged(), self.operation.record.number);
         let history = manage::history(&system, self.id, live).await?;
         self.delete_trials(&system).await?;
         if let Some(serving) = history.serving().filter(|it| Some(it.number) != applied_release(live)) {
             match self.restore(serving, live).await {
-                Err(status) if is_transient(&status) => return Err(status),
+                Err(status) if may_retry && is_transient(&status) => return Err(status),
                 Err(status) => {
                     message += &format!("; failed to restore release {}: {status}", serving.number)
                 }
@@ -214,13 +220,17 @@ impl Step<'_> {
         Ok(())
     }
 
-    /// The Deployment is last, because its annotation shows that the release is restored.
-    async fn restore(&self, record: &Record, live: &Deployment) -> Result<(), Status> {
-        let others = [self.apply_routes(&record.spec).await, self.apply_schedules(&record.spec, live).await];
-        if !others.iter().any(|it| it.as_ref().is_err_and(is_transient)) {
-            self.apply_deployment(record, live).await?;
+    /// Restores as many objects as possible. The Deployment's annotation shows whether all of them are restored.
+    async fn restore(&self, serving: &Record, live: &Deployment) -> Result<(), Status> {
+        let others =
+            self.apply_routes(&serving.spec).await.and(self.apply_schedules(&serving.spec, live).await);
+        let mut record = serving.clone();
+        if others.is_err() {
+            record.number = self.operation.record.number;
         }
-        others.into_iter().collect()
+        let replicas = &mut record.spec.options.replicas;
+        *replicas = replicas.map(|recorded| self.operation.previous_replicas.unwrap_or(recorded));
+        self.apply_deployment(&record, live).await.and(others)
     }
 
     async fn apply_deployment(&self, record: &Record, live: &Deployment) -> Result<(), Status> {

@@ -123,7 +123,7 @@ fn watch_kind(source: &(kube::Client, &str), id: &AppId, kind: Kind) -> BoxStrea
             watch::<EndpointSlice>(source, config, |it, all| it.endpoint_slices = all)
         }
         Kind::Certificate => {
-            watch::<Secret>(source, named(&id.secret_name()), |it, all| it.lacks_certificate = all.is_empty())
+            watch::<Secret>(source, named(&id.secret_name()), |it, mut all| it.certificate = all.pop())
         }
         Kind::IngressEvents => {
             let config = Config::default()
