@@ -109,11 +109,11 @@ impl Step<'_> {
         }
     }
 
-    /// The first release has no earlier one to protect, so it starts without a trial unless it needs a digest.
+    /// The first release has no earlier one to protect, so it usually starts without a trial.
     async fn create_application(&mut self) -> Result<Arc<Deployment>, Status> {
         let (client, id, record) = (&self.client, self.id, &self.operation.record);
         let mut deployment = objects::deployment(id, record, None);
-        if self.operation.needs_digest {
+        if self.needs_first_trial() {
             deployment["spec"]["replicas"] = 0.into();
         }
         let live = client.apply::<Deployment>(id, &deployment, false).await?;
@@ -124,17 +124,23 @@ impl Step<'_> {
         Ok(live)
     }
 
+    /// A pod accepts connections while its migrations run, so only a response shows that they have succeeded.
+    fn needs_first_trial(&self) -> bool {
+        self.operation.needs_digest || self.operation.record.spec.options.migrations.is_some()
+    }
+
     async fn start(&mut self, live: &Deployment, is_first: bool) -> Result<Phase, Status> {
         self.create_record(live).await?;
         self.delete_trials(&self.client).await?;
         let (client, id, Operation { record, needs_digest, .. }) = (&self.client, self.id, &self.operation);
-        if is_first && !needs_digest {
+        if is_first && !self.needs_first_trial() {
             return Ok(Phase::Rollout);
         }
         // The result includes the fields that other tools have added to the template.
         let desired =
             client.apply::<Deployment>(id, &objects::deployment(id, record, Some(live)), true).await?;
-        if desired.spec.template == live.spec.template && !needs_digest {
+        let has_served = manage::history(client, id, live).await?.serving().is_some();
+        if desired.spec.template == live.spec.template && has_served && !needs_digest {
             return self.apply_deployment(record, live).await.map(|()| Phase::Rollout);
         }
         if self.operation.trials == TRIALS_MAX {
