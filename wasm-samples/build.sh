@@ -70,9 +70,12 @@ smallest build wasm32-wasip2 toolbox toolbox.wasm
     done
 } > prebuilt/SOURCES
 
-# The tutorial's application is not embedded either.
-cargo build --quiet --locked --release --target wasm32-wasip2 --manifest-path tutorial/shortener/Cargo.toml \
-    --target-dir "${CARGO_TARGET_DIR:-target}"
+# The tutorials' applications are not embedded either.
+for application in guestbook shortener; do
+    cargo build --quiet --locked --release --target wasm32-wasip2 --manifest-path "tutorial/$application/Cargo.toml" \
+        --target-dir "${CARGO_TARGET_DIR:-target}"
+done
+install_module wasm32-wasip2/release/guestbook.wasm tutorial/guestbook/guestbook.wasm
 install_module wasm32-wasip2/release/shortener.wasm tutorial/shortener.wasm
 
 # agnhost is used only by the conformance tests and is not embedded.

@@ -65,6 +65,7 @@ mod state;
 mod stolen_credentials;
 mod supervised;
 mod tracing;
+mod tutorial;
 mod up;
 mod upgrades;
 // Only debug builds can inject faults into a worker.
