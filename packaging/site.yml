@@ -24,11 +24,14 @@ nav:
   - Getting started:
       - Quick start: getting-started/quick-start.md
       - "Tutorial: A stateful application": getting-started/stateful-application.md
+      - "Tutorial: Deploy and recover a site": getting-started/deploy-and-recover.md
       - Installation: getting-started/installation.md
   - Application guides:
       - Build an application: guides/applications/languages.md
+      - Files and static sites: guides/applications/files.md
       - Deploy an application: guides/applications/deploy.md
       - Operate an application: guides/applications/operate.md
+      - Releases and health checks: guides/applications/releases.md
       - Deploy with the REST API: guides/applications/rest-api.md
       - Spin and wasmCloud applications: guides/applications/spin.md
       - Run SpinKube manifests: guides/applications/spinkube.md

@@ -18,7 +18,7 @@ export const FIELDS = {
   cpu: ["CPU limit", "e.g. 500m"],
   memory: ["Memory limit", "e.g. 128Mi"],
   healthPath: ["Health check path", "e.g. /healthz"],
-  healthTimeout: ["Health check timeout", "15s"],
+  healthTimeout: ["Health check timeout", "15s, or 60s with migrations"],
   secret: ["Variables from Secrets", "Secret names"],
   configMap: ["Variables from ConfigMaps", "ConfigMap names"],
   volume: ["Volume size", "e.g. 1Gi"],

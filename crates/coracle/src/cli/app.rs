@@ -217,7 +217,7 @@ pub enum HostCommand {
     Add(HostArgs),
     /// Remove host names in a new release.
     ///
-    /// An application without host names is served at NAME.localhost.
+    /// An application without host names gets a default one, such as NAME.localhost.
     #[command(visible_alias = "rm")]
     Remove(HostArgs),
 }

@@ -78,7 +78,7 @@ pub struct RunArgs {
 /// The settings of `coracle run`.
 #[derive(Debug, Clone, Args)]
 pub struct SettingArgs {
-    /// Add a host name to serve (repeatable) [default: NAME.localhost].
+    /// Add a host name to serve (repeatable) [default: chosen by the server, e.g. NAME.localhost].
     #[arg(long = "host", value_name = "HOST", value_parser = host)]
     pub hosts: Vec<String>,
     /// Port that the application listens on, which it receives in `PORT` [default: 8080].
@@ -87,10 +87,10 @@ pub struct SettingArgs {
     /// Set an environment variable in the container (repeatable).
     #[arg(long, short, value_name = "NAME=VALUE", value_parser = variable)]
     pub env: Vec<String>,
-    /// Set environment variables from the keys of a Secret (repeatable).
+    /// Set environment variables from a copy of an existing Secret (repeatable).
     #[arg(long = "secret", value_name = "NAME")]
     pub secrets: Vec<String>,
-    /// Set environment variables from the keys of a ConfigMap (repeatable).
+    /// Set environment variables from a copy of an existing ConfigMap (repeatable).
     #[arg(long = "config-map", value_name = "NAME")]
     pub config_maps: Vec<String>,
     /// The number and size of pods.
@@ -102,7 +102,7 @@ pub struct SettingArgs {
     /// Path that must respond successfully before a release receives traffic, e.g. `/healthz`.
     #[arg(long, value_name = "PATH")]
     pub health_path: Option<String>,
-    /// How long a release may take to pass its health check [default: 15s].
+    /// How long a release may take to pass its health check [default: 15s, or 60s with migrations].
     #[arg(long, value_name = "DURATION")]
     pub health_timeout: Option<String>,
     /// Mount a persistent volume of this size at `/data`, e.g. `1Gi`.
@@ -117,7 +117,7 @@ pub struct SettingArgs {
     /// Serve `/index.html` for paths that match no file of a static site.
     #[arg(long)]
     pub spa: bool,
-    /// Request a path on a cron schedule, e.g. `"0 3 * * * /cleanup"` (repeatable).
+    /// Request a path on a cron schedule in UTC, e.g. `"0 3 * * * /cleanup"` (repeatable).
     #[arg(long = "schedule", value_name = "CRON PATH")]
     pub schedules: Vec<String>,
     /// Remove a setting or one item of it, e.g. `memory`, `env:DEBUG` or `host:old.example.com` (repeatable).

@@ -6,7 +6,7 @@ use std::process::Command;
 
 use coracle_test_support::tool;
 
-use crate::harness::{Cluster, Process, coracle, failure, local_cluster, output, url_of};
+use crate::harness::{Cluster, Process, coracle, failure, guide, local_cluster, output, url_of};
 
 const HELLO: &[u8] = include_bytes!("../../../../wasm-samples/prebuilt/hello.wasm");
 const CLI: &[u8] = include_bytes!("../../../../wasm-samples/prebuilt/cli.wasm");
@@ -93,15 +93,20 @@ fn reports_module_that_cannot_serve() {
 fn deploys_with_curl_and_token() {
     let Some(cluster) = Cluster::local(&[], &[]) else { return };
     std::fs::write(cluster.path("app.wasm"), HELLO).unwrap();
-    let blocks = include_str!("../../../../docs/guides/applications/rest-api.md").split("```sh\n").skip(1);
-    let script: String = blocks.map(|block| block.split_once("```").unwrap().0).collect();
-    let script = script
+    let script = guide("guides/applications/rest-api.md")
+        .join("\n")
         .replace("https://127.0.0.1:6443", &url_of(&cluster.data))
         .replace("~/.local/share/coracle", cluster.data.to_str().unwrap());
-    let printed = cluster.run(&script);
-    for expected in
-        ["Hello from hello-", "\"readyReplicas\": 2", "\"revision\": 3", "\"status\": \"Success\""]
-    {
+    let printed: String = cluster.run(&script).split_whitespace().collect();
+    for expected in [
+        "Hellofromhello-",
+        r#""readyReplicas":2"#,
+        r#""env":["MODE=test"]"#,
+        r#""secretNames":["API_KEY"]"#,
+        r#""state":"Retired""#,
+        r#""servingRelease":5"#,
+        r#""status":"Success""#,
+    ] {
         assert!(printed.contains(expected), "{expected}: {printed}");
     }
 }

@@ -92,7 +92,6 @@ fn components_get_what_the_manifest_grants() {
         fs::write(machine.path(name), content).unwrap();
     }
     let url = machine.deploy(&guide("guides/applications/spin.md")[0]);
-    machine.mount_data_volume("shop");
     let unexpected =
         EXCHANGES.iter().map(|(path, expected)| (path, expected, machine.get(&format!("{url}{path}"))));
     let unexpected: Vec<_> =
