@@ -40,9 +40,9 @@ use crate::rows::{ITEM_BYTES, ResultMemory, ResultTooLarge, Rows};
 use crate::trace::TracedCall;
 use crate::{CapabilitiesView, Container, Context, Grants};
 
-/// The database that needs no configuration, and its path.
-const DEFAULT_NAME: &str = "default";
-const DEFAULT_PATH: &str = "/data/default.db";
+/// The directory of the databases that are not configured, and the maximum length of their names.
+const DEFAULT_DIRECTORY: &str = "/data";
+const NAME_BYTES_MAX: usize = 63;
 /// Maximum duration of a statement. It is then interrupted.
 const STATEMENT_TIMEOUT: Duration = Duration::from_secs(30);
 /// How long a statement waits for another connection's lock, as in Spin. It then fails.
@@ -199,9 +199,11 @@ async fn configured_path(context: &Context, name: &str) -> Result<String, Error>
 }
 
 fn path_in(config: &RuntimeConfig, name: &str) -> Result<String, Error> {
+    let is_file_name = (1..=NAME_BYTES_MAX).contains(&name.len())
+        && name.bytes().all(|it| it.is_ascii_alphanumeric() || b"-_".contains(&it));
     let entry = config::entry(config.sqlite_database.get(name));
     let problem = match entry.map_err(|error| Error::Other(error.to_string()))? {
-        None if name == DEFAULT_NAME => return Ok(DEFAULT_PATH.to_owned()),
+        None if is_file_name => return Ok(format!("{DEFAULT_DIRECTORY}/{name}.db")),
         None => return Err(Error::NoSuchDatabase),
         Some(DatabaseConfig::Spin(FileConfig { path: Some(path) })) => return Ok(path),
         Some(DatabaseConfig::Spin(_)) => "in-memory databases are not supported",

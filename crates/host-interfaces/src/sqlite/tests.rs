@@ -55,8 +55,9 @@ async fn explains_why_a_database_cannot_be_opened() {
         remote = { type = "libsql", url = "https://example.com", token = "secret" }"#,
     );
     open(&context, "named").await.unwrap();
+    open(&context, "unconfigured").await.unwrap();
     for (name, expected) in [
-        ("other", "no such database"),
+        ("../other", "no such database"),
         ("unmounted", "hint: mount a PersistentVolumeClaim"),
         ("memory", "in-memory databases are not supported"),
         ("remote", "libSQL is not supported"),
