@@ -153,6 +153,14 @@ impl VolumeScheduler {
             .as_ref()
             .filter(|_| last_backup(claim).is_none())
             .map(|time| time.0);
+        if let Some(created) = created.filter(|time| age(*time) < interval) {
+            let listed = id.clone();
+            let all = self.service.with_store(move |store| listed.backups_in(store.location())).await?;
+            // A recreated claim is empty, and must not become the latest backup before its owner can restore.
+            if all.iter().any(|backup| backup.time < created) {
+                return Ok(interval.saturating_sub(age(created)));
+            }
+        }
         let time = match series.first() {
             Some(last) if Some(last.time) >= created && age(last.time) < interval => last.time,
             _ => self.service.back_up(&id, Kind::Scheduled).await?.time,

@@ -11,13 +11,15 @@ use coracle_api::status::Status;
 use coracle_backup::volumes::{ClaimId, Kind, VolumeBackup, VolumeStore};
 use coracle_backup::{Destination, Error, Location};
 use coracle_client::{Api, error_chain};
+use coracle_objects::storage::claim::volume_of;
+use coracle_util::backoff::Backoff;
 use coracle_util::fair::Turns;
 use futures::TryStreamExt as _;
 use jiff::Timestamp;
-use k8s_openapi::api::core::v1::Namespace;
+use k8s_openapi::api::core::v1::{Namespace, PersistentVolumeClaim};
 use kube::Client;
 use tokio::sync::{Semaphore, mpsc};
-use tokio::time::timeout;
+use tokio::time::{Instant, timeout};
 
 use super::claims::{Volume, is_name, unavailable};
 use crate::backup::scheduler::cluster_id;
@@ -32,6 +34,8 @@ const TRANSFERS_PER_NAMESPACE_AND_NODE_MAX: usize = 2;
 /// How long a node may send nothing, such as while it copies a database, and how long it may take in total.
 const STALL_TIMEOUT: Duration = Duration::from_secs(300);
 const TRANSFER_TIMEOUT: Duration = Duration::from_secs(6 * 3600);
+/// How long reading the claim is retried, so that a leader election does not discard a finished transfer.
+const CHECK_TIMEOUT: Duration = Duration::from_secs(60);
 /// Chunks buffered for a slow destination.
 const CHUNKS_MAX: usize = 8;
 /// Other concurrent operations on the destination, each with a thread. Others wait.
@@ -114,7 +118,10 @@ impl VolumeBackupService {
             self.by_node.wait(&volume.node).await,
             self.by_namespace.wait(&id.namespace).await,
         ];
-        check_current(&client, id, &volume).await?;
+        // The node may have gone offline during the wait.
+        if Volume::of(&client, &id.namespace, &id.claim).await? != volume {
+            return Err(replaced());
+        }
         let failed = |error: anyhow::Error| {
             Status::service_unavailable(format!(
                 "failed to read the volume from node {}: {error:#}",
@@ -147,10 +154,22 @@ impl VolumeBackupService {
 
 /// Fails if a restore has replaced the volume, whose stale contents must not become the newest backup.
 async fn check_current(client: &Client, id: &ClaimId, volume: &Volume) -> Result<(), Status> {
-    if Volume::of(client, &id.namespace, &id.claim).await? == *volume {
-        return Ok(());
+    let claims = Api::<PersistentVolumeClaim>::namespaced(client.clone(), &id.namespace);
+    let deadline = Instant::now() + CHECK_TIMEOUT;
+    let mut backoff = Backoff::new(Duration::from_millis(100), Duration::from_secs(5));
+    loop {
+        match claims.get_opt(&id.claim).await {
+            Ok(Some(claim)) if volume_of(&claim) == volume.name => return Ok(()),
+            Ok(_) => return Err(replaced()),
+            Err(error) if Instant::now() >= deadline => return Err(unavailable(error)),
+            Err(_) => {}
+        }
+        backoff.sleep().await;
     }
-    Err(Status::failure(409, "Conflict", "the volume was replaced during the backup"))
+}
+
+fn replaced() -> Status {
+    Status::failure(409, "Conflict", "the volume was replaced during the backup")
 }
 
 async fn open_archive(client: &Client, volume: &Volume) -> anyhow::Result<Body> {
