@@ -149,7 +149,9 @@ impl Routes {
                 "application/json",
                 self.sql.execute(caller, id, query, body).await?,
             )),
-            ("POST", ["sql", "revert"]) => Ok(ok(&self.sql.revert(caller, id, query).await?)),
+            ("POST", ["sql", "revert"]) => {
+                Ok(ok(&self.sql.revert(caller, &*self.backups, id, query).await?))
+            }
             (method, ["backups", rest @ ..]) => {
                 query.finish()?;
                 self.route_backups(caller, id, method, rest).await

@@ -19,7 +19,7 @@ use crate::journal::{Journal, JournalStore};
 use crate::keyvalue::KeyValues;
 use crate::response::failure;
 use crate::routes::{PREFIX, Routes};
-use crate::{logs, runner};
+use crate::{logs, restore, runner};
 
 const OPENAPI_PATH: &str = "/coracle/v1/openapi.json";
 /// How much of a rejected body is discarded, and for how long. A client that is still sending when the
@@ -49,12 +49,13 @@ impl Service {
         Self { routes: Routes::new(Journal::new(config.journal), config.key_values, config.backups) }
     }
 
-    /// Continues deployments, collects images and tracks the nodes that have logs, until `shutdown` is canceled.
+    /// Continues deployments and restores, collects images and tracks the nodes that have logs, until `shutdown` is canceled.
     pub fn run(&self, handler: Handler, shutdown: CancellationToken) -> BoxFuture<'static, ()> {
         let (system, Routes { journal, collector, .. }) = (Client::system(handler), &self.routes);
-        let tasks = futures::future::join3(
+        let tasks = futures::future::join4(
             runner::run(system.clone(), journal.clone(), collector.clone()),
             collector.clone().run(system.clone(), journal.clone()),
+            restore::resume_interrupted(system.clone(), journal.clone()),
             logs::record_nodes(system),
         );
         Box::pin(async move {

@@ -14,6 +14,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::value::RawValue;
 use serde_json::{Value, json};
 
+use crate::backups::VolumeBackups;
 use crate::caller::{Caller, Client};
 use crate::id::AppId;
 use crate::manage;
@@ -82,22 +83,35 @@ impl Sql {
         send(caller, id, database, Action::Execute { sql, parameters: parameters.unwrap_or_default() }).await
     }
 
-    /// Restores the copy taken before the last migration, and returns a success Status.
+    /// Backs up the volume, restores the copy taken before the last migration, and returns a success Status.
     pub(crate) async fn revert(
         &self,
         caller: &Caller<'_>,
+        backups: &dyn VolumeBackups,
         id: &AppId,
         mut query: Query,
     ) -> Result<Value, Status> {
         let database = query.one("database", "a name", |text| Some(text.to_owned()))?;
+        let backs_up = query.one("backup", "true or false", |text| text.parse::<bool>().ok())?;
         query.finish()?;
         caller.may_access_data(id).await?;
+        let mut message = "restored the copy taken before the last migration".to_owned();
+        let mut status =
+            json!({"apiVersion": "v1", "kind": "Status", "metadata": {}, "status": "Success", "code": 200});
+        if backs_up.unwrap_or(true) {
+            let claim = volume::claim(caller, id, &manage::get(caller, id).await?).await?;
+            let claim = claim.metadata.name.unwrap_or_default();
+            let backup = backups.create(&id.namespace, &claim).await.map_err(|status| Status {
+                message: format!("failed to back up the volume first: {}", status.message),
+                ..status
+            })?;
+            message = format!("{message}; the previous data is in backup {}", backup.name);
+            status["details"] = json!({"kind": "backups", "name": backup.name});
+        }
         let _turn = self.0.wait(&id.namespace).await;
         drop(send(caller, id, database, Action::Revert).await?);
-        let message = "restored the copy taken before the last migration";
-        Ok(
-            json!({"apiVersion": "v1", "kind": "Status", "metadata": {}, "status": "Success", "code": 200, "message": message}),
-        )
+        status["message"] = message.into();
+        Ok(status)
     }
 }
 
@@ -129,6 +143,7 @@ async fn send(
     let volumes =
         snapshot.template().spec.as_ref().and_then(|spec| spec.volumes.as_deref()).unwrap_or_default();
 
+    let database = database.or_else(|| snapshot.base_spec().options.sqlite);
     let database = database.as_deref().unwrap_or(DEFAULT_DATABASE);
     let mut command = Command { database, config: None, mounts: Vec::new(), action };
     for mount in container.volume_mounts.as_deref().unwrap_or_default() {

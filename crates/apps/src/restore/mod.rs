@@ -3,6 +3,7 @@
 //! - `plan` selects nodes, builds objects and decides which volumes to delete.
 //! - `volumes` creates, fills and deletes PersistentVolumes, with the server's permissions.
 //! - `switch` replaces the claim and its pods, as the caller.
+//! - `recovery` resumes interrupted switches.
 //!
 //! # Invariants
 //!
@@ -11,6 +12,7 @@
 //! - Progress is recorded on the PersistentVolumes, which tenants cannot change, so any server can [`resume`].
 
 mod plan;
+mod recovery;
 mod switch;
 mod volumes;
 
@@ -26,9 +28,11 @@ use coracle_objects::storage::local_path;
 use coracle_util::fair::Turns;
 use http::HeaderMap;
 use http::header::CONTENT_TYPE;
+use http_body_util::Limited;
 use k8s_openapi::api::core::v1::{PersistentVolumeClaim, Pod};
 use serde::{Deserialize, Serialize};
 
+pub(crate) use self::recovery::resume_interrupted;
 pub(crate) use self::switch::resume;
 pub(crate) use self::volumes::delete_copies;
 use crate::backups::VolumeBackups;
@@ -52,7 +56,7 @@ static RESTORES: LazyLock<Turns> = LazyLock::new(|| Turns::new(8, 2));
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Restored {
-    /// The backup that was restored, unless an archive was uploaded.
+    /// The backup that was restored, unless another archive was uploaded.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub backup: Option<String>,
     /// The node that now has the data.
@@ -92,7 +96,7 @@ pub(crate) async fn handle(
         Ok::<_, Status>((result, source))
     };
     let (result, source) = journal.exclusive(id, Box::pin(work)).await?;
-    if let Source::Upload(unread) = source {
+    if let Some(unread) = source.upload {
         // The service discards it, so that the client receives the error.
         *body = unread;
     }
@@ -107,10 +111,11 @@ pub(crate) async fn handle(
 }
 
 /// Where the archive comes from.
-enum Source {
-    /// The backup with this name, or the latest.
-    Backup(Option<String>),
-    Upload(Body),
+struct Source {
+    /// The name of a backup. Without an upload, the default is the latest.
+    backup: Option<String>,
+    /// An archive, which is the decrypted backup if one is named.
+    upload: Option<Body>,
 }
 
 impl Source {
@@ -120,12 +125,9 @@ impl Source {
             axum::body::to_bytes(body, 0)
                 .await
                 .map_err(|_| Status::unsupported_media_type(&[ARCHIVE_TYPE]))?;
-            return Ok(Self::Backup(backup));
+            return Ok(Self { backup, upload: None });
         }
-        match backup {
-            Some(_) => Err(Status::bad_request("parameter backup cannot be combined with an archive")),
-            None => Ok(Self::Upload(body)),
-        }
+        Ok(Self { backup, upload: Some(body) })
     }
 }
 
@@ -148,16 +150,21 @@ impl Restore {
         let claim = named_claim(client, id, name).await?;
         self.check_unshared(name).await?;
         let pod = snapshot.template().spec.clone().unwrap_or_default();
-        let volume = volumes::place(admin, &claim, &pod, self.node.as_deref()).await?;
-        switch::check(client, id, &volume).await?;
+        let mut volume = volumes::place(admin, &claim, &pod, self.node.as_deref()).await?;
+        let request = plan::RestoreRequest { app: id.name.clone(), user: client.user().clone() };
+        let request = serde_json::to_string(&request).map_err(Status::internal)?;
+        volume.metadata.annotations.get_or_insert_default().insert(plan::REQUEST.to_owned(), request);
+        switch::check(client, admin, id, &volume).await?;
         let node = local_path::node_of(&volume).unwrap_or_default();
         let (backup, archive) = self.open(source, name).await?;
         // Capacity is not enforced, so a stored backup can be larger than its claim. It must still be restorable.
-        let bytes_max = backup.is_none().then(|| plan::upload_bytes_max(&claim));
+        let bytes_max = if backup.is_some() { u64::MAX } else { plan::upload_bytes_max(&claim) };
+        // Without a limit, a slow upload would delay the node's other restores.
+        let bytes_max = source.upload.is_some().then_some(bytes_max);
         volumes::prune(admin, &claim, node).await?;
         volumes::fill(admin, &volume, archive, bytes_max).await?;
         let new = object::name(&volume.metadata);
-        switch::run(client, admin, id, new).await?;
+        switch::run(client, admin, id, new, switch::SWITCH_TIMEOUT).await?;
         volumes::prune(admin, &claim, node).await?;
         let previous_volume = Some(volume_of(&claim).to_owned()).filter(|it| !it.is_empty());
         Ok(Restored { backup, node: node.to_owned(), volume: new.to_owned(), previous_volume })
@@ -176,10 +183,10 @@ impl Restore {
 
     /// Returns the archive, with its name if it is a stored backup.
     async fn open(&self, source: &mut Source, claim: &str) -> Result<(Option<String>, Body), Status> {
-        let wanted = match source {
-            Source::Upload(body) => return Ok((None, std::mem::take(body))),
-            Source::Backup(wanted) => wanted.take(),
-        };
+        let wanted = source.backup.take();
+        if let (None, Some(body)) = (&wanted, &mut source.upload) {
+            return Ok((None, std::mem::take(body)));
+        }
         let all = self.backups.list(&self.id.namespace, claim).await?;
         let found = all.into_iter().find(|it| wanted.as_ref().is_none_or(|name| *name == it.name));
         let backup = found.ok_or_else(|| match &wanted {
@@ -188,6 +195,15 @@ impl Restore {
                 Status::failure(404, "NotFound", format!("application {:?} has no backups", self.id.name))
             }
         })?;
+        if let Some(body) = &mut source.upload {
+            if !backup.encrypted {
+                return Err(Status::bad_request("only an encrypted backup can be combined with an archive"));
+            }
+            // Decryption makes an archive smaller.
+            let body =
+                Limited::new(std::mem::take(body), usize::try_from(backup.bytes).unwrap_or(usize::MAX));
+            return Ok((Some(backup.name), Body::new(body)));
+        }
         if backup.encrypted {
             let message = format!("backup {} is encrypted: decrypt it and upload the archive", backup.name);
             return Err(Status::bad_request(message));

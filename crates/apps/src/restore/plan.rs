@@ -3,6 +3,8 @@
 use std::cmp::Reverse;
 use std::sync::Arc;
 
+use coracle_api::quantity::Quantity;
+use coracle_api::user::UserInfo;
 use coracle_objects::autonomy::is_autonomous;
 use coracle_objects::node_selector::matches_required;
 use coracle_objects::object;
@@ -11,9 +13,10 @@ use coracle_objects::storage::{BIND_COMPLETED, BOUND_BY_CONTROLLER, SELECTED_NOD
 use coracle_objects::taint::tolerates;
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{
-    Node, ObjectReference, PersistentVolume, PersistentVolumeClaim, Pod, PodSpec,
+    Node, ObjectReference, PersistentVolume, PersistentVolumeClaim, Pod, PodSpec, ResourceQuota,
 };
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
+use serde::{Deserialize, Serialize};
 
 /// The label with a volume's role in a restore: one of the following four values.
 pub(super) const STATE: &str = "apps.coracle.dev/restore";
@@ -27,13 +30,26 @@ pub(super) const REPLACED: &str = "replaced";
 pub(super) const DISCARDED: &str = "discarded";
 /// The annotation of a new volume with the claim to create for it, as JSON.
 pub(super) const CLAIM: &str = "apps.coracle.dev/restore-claim";
+/// The annotation of a new volume with its [`RestoreRequest`], as JSON.
+pub(super) const REQUEST: &str = "apps.coracle.dev/restore-request";
+/// The annotation with the time at which a volume was replaced.
+pub(super) const REPLACED_AT: &str = "apps.coracle.dev/replaced-at";
 
 /// Time to transfer an archive, in seconds. The restore fails after that.
 pub(super) const FILL_TIMEOUT_S: i64 = 3600;
 /// Replaced volumes per claim, which no ResourceQuota counts. Further restores delete one each.
 const REPLACED_MAX: usize = 3;
+/// Use beyond this many seconds does not protect a replaced volume further, or old ones would displace recent data.
+const USE_MAX_S: i64 = 24 * 3600;
 /// Allowance for tar headers in the archive of a small claim, in bytes.
 const ARCHIVE_OVERHEAD_BYTES: i128 = 16 << 20;
+
+/// What another server needs to resume a switch.
+#[derive(Serialize, Deserialize)]
+pub(super) struct RestoreRequest {
+    pub(super) app: String,
+    pub(super) user: UserInfo,
+}
 
 pub(super) fn state(volume: &PersistentVolume) -> Option<&str> {
     object::label(&volume.metadata, STATE)
@@ -65,6 +81,18 @@ pub(super) fn mounts(pod: &Pod, claim: &str) -> bool {
 pub(super) fn upload_bytes_max(claim: &PersistentVolumeClaim) -> u64 {
     let bytes = requested_bytes(claim).saturating_mul(2).saturating_add(ARCHIVE_OVERHEAD_BYTES);
     u64::try_from(bytes).unwrap_or(u64::MAX)
+}
+
+/// A resource that is above its limit, so that the quota rejects even the replacement of a claim of `class`.
+pub(super) fn exceeded_resource<'a>(quota: &'a ResourceQuota, class: &str) -> Option<&'a str> {
+    let (status, prefix) = (quota.status.as_ref()?, format!("{class}.storageclass.storage.k8s.io/"));
+    status.hard.as_ref()?.iter().find_map(|(name, hard)| {
+        let resource = name.trim_start_matches(prefix.as_str()).trim_start_matches("count/");
+        let used: Quantity = status.used.as_ref()?.get(name)?.0.parse().ok()?;
+        let hard: Quantity = hard.0.parse().ok()?;
+        (matches!(resource, "persistentvolumeclaims" | "requests.storage") && used > hard)
+            .then_some(name.as_str())
+    })
 }
 
 /// Sorts nodes by preference: the current one, then those that are not autonomous, then by unreserved space.
@@ -140,8 +168,13 @@ pub(super) fn surplus<'a>(
     }
     let excess = replaced.len().saturating_sub(REPLACED_MAX);
     replaced.retain(|it| object::name(&it.metadata) != volume_of(claim));
-    // Trying one backup after another must not displace the copy on a lost node, which has the latest writes.
-    replaced.sort_by_key(|it| (local_path::node_of(it) != Some(node), created(it)));
+    // Trying one backup after another must not displace the original data, which has the latest writes.
+    replaced.sort_by_key(|it| {
+        let until =
+            object::annotation(&it.metadata, REPLACED_AT).and_then(|time| time.parse::<Timestamp>().ok());
+        let used_s = until.unwrap_or(now).as_second() - created(it).as_second();
+        (used_s.min(USE_MAX_S), local_path::node_of(it) != Some(node), created(it))
+    });
     surplus.extend(replaced.into_iter().take(excess));
     surplus
 }
@@ -153,6 +186,45 @@ mod tests {
     use serde_json::json;
 
     use super::*;
+
+    #[test]
+    fn trying_backups_retains_the_original_data() {
+        let time = |hour: i64| Timestamp::from_second(hour * 3600).unwrap();
+        let claim = json!({"metadata": {"namespace": "ns", "name": "web"}, "spec": {"volumeName": "3"}});
+        let claim = PersistentVolumeClaim::from_value(&claim).unwrap();
+        // Each volume is in use from one of these hours to the next.
+        for (hours, evicted) in [([0, 9, 11, 12, 12], "2"), ([0, 900, 1800, 1900, 1901], "0")] {
+            let volumes = [0_usize, 1, 2, 3].map(|index| {
+                let volume = json!({
+                    "metadata": {
+                        "name": index.to_string(),
+                        "creationTimestamp": time(hours[index]),
+                        "labels": {STATE: REPLACED},
+                        "annotations": {REPLACED_AT: time(hours[index + 1])},
+                    },
+                    "spec": {"claimRef": {"namespace": "ns", "name": "web"}},
+                });
+                Arc::new(PersistentVolume::from_value(&volume).unwrap())
+            });
+            assert_eq!(object::name(&surplus(&volumes, &claim, "a", time(2000))[0].metadata), evicted);
+        }
+    }
+
+    #[test]
+    fn only_an_exceeded_storage_quota_prevents_a_restore() {
+        for (name, used, is_exceeded) in [
+            ("requests.storage", "1000", false),
+            ("requests.storage", "1Ki", true),
+            ("count/persistentvolumeclaims", "2k", true),
+            ("own.storageclass.storage.k8s.io/requests.storage", "2k", true),
+            ("other.storageclass.storage.k8s.io/requests.storage", "2k", false),
+            ("pods", "2k", false),
+        ] {
+            let quota = json!({"metadata": {}, "status": {"hard": {name: "1k"}, "used": {name: used}}});
+            let quota = ResourceQuota::from_value(&quota).unwrap();
+            assert_eq!(exceeded_resource(&quota, "own"), is_exceeded.then_some(name));
+        }
+    }
 
     #[test]
     fn repeated_restores_retain_a_bounded_number_of_volumes() {

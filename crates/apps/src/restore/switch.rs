@@ -16,7 +16,7 @@ use coracle_util::backoff::Backoff;
 use http::Request;
 use http::header::CONTENT_TYPE;
 use k8s_openapi::Resource;
-use k8s_openapi::api::core::v1::{PersistentVolume, PersistentVolumeClaim, Pod};
+use k8s_openapi::api::core::v1::{PersistentVolume, PersistentVolumeClaim, Pod, ResourceQuota};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use serde_json::json;
 use tokio::time::Instant;
@@ -27,39 +27,71 @@ use crate::id::AppId;
 use crate::volume::{conflict, read};
 
 /// How long a switch is retried. It remains unfinished after that.
-const SWITCH_TIMEOUT: Duration = Duration::from_secs(60);
+pub(super) const SWITCH_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Completes an interrupted restore that has deleted `claim`, and cancels one that has not. Call it with the
 /// application's lock before creating the claim, which could otherwise get an empty volume.
 pub(crate) async fn resume(client: &Client, admin: &Client, id: &AppId, claim: &str) -> Result<(), Status> {
     for volume in volumes::labeled(admin, &id.namespace, claim).await? {
-        if plan::state(&volume) != Some(plan::SWITCHING) {
-            continue;
-        }
-        let name = object::name(&volume.metadata);
-        let current = read::<PersistentVolumeClaim>(client, Some(id.namespace()), claim).await?;
-        let is_untouched = current
-            .is_some_and(|it| !object::is_deleting(&it.metadata) && !["", name].contains(&volume_of(&it)));
-        if is_untouched && !is_claimed(&volume) {
-            volumes::discard(admin, &volume).await?;
-        } else {
-            run(client, admin, id, name).await?;
+        resume_volume(client, admin, id, &volume, SWITCH_TIMEOUT).await?;
+    }
+    Ok(())
+}
+
+/// Like [`resume`], for one volume.
+pub(super) async fn resume_volume(
+    client: &Client,
+    admin: &Client,
+    id: &AppId,
+    volume: &PersistentVolume,
+    timeout: Duration,
+) -> Result<(), Status> {
+    if plan::state(volume) != Some(plan::SWITCHING) || object::is_deleting(&volume.metadata) {
+        return Ok(());
+    }
+    let name = object::name(&volume.metadata);
+    let current = read::<PersistentVolumeClaim>(client, Some(id.namespace()), plan::owner(volume).1).await?;
+    let is_untouched =
+        current.is_some_and(|it| !object::is_deleting(&it.metadata) && !["", name].contains(&volume_of(&it)));
+    if is_untouched && !is_claimed(volume) {
+        volumes::discard(admin, volume).await
+    } else {
+        run(client, admin, id, name, timeout).await
+    }
+}
+
+/// Checks that admission accepts the new claim. The current one still occupies the name and the quota.
+pub(super) async fn check(
+    client: &Client,
+    admin: &Client,
+    id: &AppId,
+    volume: &PersistentVolume,
+) -> Result<(), Status> {
+    match create_claim(client, id, volume, "?dryRun=All").await {
+        Err(status) if status.message.contains("exceeded quota") => {}
+        Err(status) if status.code != 409 => return Err(status),
+        _ => return Ok(()),
+    }
+    let class = volume.spec.as_ref().and_then(|it| it.storage_class_name.as_deref()).unwrap_or_default();
+    for quota in admin.list::<ResourceQuota>(Some(id.namespace()), "").await? {
+        if let Some(resource) = plan::exceeded_resource(&quota, class) {
+            let quota = object::name(&quota.metadata);
+            let message = format!("the claim cannot be recreated: {resource} already exceeds quota {quota}");
+            return Err(Status::failure(403, "Forbidden", message));
         }
     }
     Ok(())
 }
 
-/// Checks that admission accepts the new claim. The current one still occupies the name and the quota.
-pub(super) async fn check(client: &Client, id: &AppId, volume: &PersistentVolume) -> Result<(), Status> {
-    match create_claim(client, id, volume, "?dryRun=All").await {
-        Err(status) if status.code != 409 && !status.message.contains("exceeded quota") => Err(status),
-        _ => Ok(()),
-    }
-}
-
 /// Switches to a filled volume. Errors are retried: a quota, for example, briefly counts the deleted claim.
-pub(super) async fn run(client: &Client, admin: &Client, id: &AppId, volume: &str) -> Result<(), Status> {
-    let (deadline, mut backoff) = (Instant::now() + SWITCH_TIMEOUT, backoff());
+pub(super) async fn run(
+    client: &Client,
+    admin: &Client,
+    id: &AppId,
+    volume: &str,
+    timeout: Duration,
+) -> Result<(), Status> {
+    let (deadline, mut backoff) = (Instant::now() + timeout, backoff());
     loop {
         let status = match step(client, admin, id, volume).await {
             Ok(true) => return Ok(()),
@@ -67,7 +99,7 @@ pub(super) async fn run(client: &Client, admin: &Client, id: &AppId, volume: &st
             Err(status) => status,
         };
         if Instant::now() >= deadline {
-            let message = format!("the restore is unfinished and must be repeated: {}", status.message);
+            let message = format!("the restore is unfinished: {}", status.message);
             return Err(Status { message, ..status });
         }
         backoff.sleep().await;

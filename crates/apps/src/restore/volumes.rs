@@ -18,7 +18,9 @@ use k8s_openapi::api::storage::v1::StorageClass;
 use serde_json::{Value, json};
 use tokio::time::timeout;
 
-use super::plan::{self, CLAIM, DISCARDED, FILL_TIMEOUT_S, FILLING, REPLACED, STATE, SWITCHING};
+use super::plan::{
+    self, CLAIM, DISCARDED, FILL_TIMEOUT_S, FILLING, REPLACED, REPLACED_AT, REQUEST, STATE, SWITCHING,
+};
 use crate::caller::{Client, collection_path};
 use crate::volume::{AppVolume, conflict, read};
 
@@ -165,18 +167,27 @@ pub(super) async fn fill(
 /// Makes a claim's volume outlive the claim. One that an administrator already retains is never pruned.
 pub(super) async fn retain(admin: &Client, claim: &PersistentVolumeClaim) -> Result<(), Status> {
     let volume = read::<PersistentVolume>(admin, None, volume_of(claim)).await?;
+    let is_managed =
+        |it: &PersistentVolume| plan::reclaim_policy(it) != "Retain" || plan::state(it) == Some(REPLACED);
     // A claim can name any volume, including that of another namespace.
-    let Some(volume) = volume.filter(|it| is_prebound(it, claim) && plan::reclaim_policy(it) != "Retain")
-    else {
+    let Some(volume) = volume.filter(|it| is_prebound(it, claim) && is_managed(it)) else {
         return Ok(());
     };
-    let change = json!({"metadata": {"labels": {STATE: REPLACED}}, "spec": {"persistentVolumeReclaimPolicy": "Retain"}});
+    let change = json!({
+        "metadata": {"labels": {STATE: REPLACED}, "annotations": {REPLACED_AT: format!("{:.0}", Timestamp::now())}},
+        "spec": {"persistentVolumeReclaimPolicy": "Retain"},
+    });
     patch(admin, &volume, change).await
 }
 
 /// Turns a restored volume into an ordinary one.
 pub(super) async fn finish(admin: &Client, volume: &PersistentVolume) -> Result<(), Status> {
-    patch(admin, volume, json!({"metadata": {"labels": {STATE: null}, "annotations": {CLAIM: null}}})).await
+    patch(
+        admin,
+        volume,
+        json!({"metadata": {"labels": {STATE: null}, "annotations": {CLAIM: null, REQUEST: null}}}),
+    )
+    .await
 }
 
 /// Deletes the [`plan::surplus`] of a claim's namespace.

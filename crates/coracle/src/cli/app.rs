@@ -287,4 +287,7 @@ pub struct SqlArgs {
     /// Restore the copy of the database from before the last migration, discarding all later writes.
     #[arg(long, conflicts_with_all = ["sql", "from_file", "parameters"])]
     pub revert_migration: bool,
+    /// Revert the migration without backing up the volume first.
+    #[arg(long, requires = "revert_migration")]
+    pub no_backup: bool,
 }

@@ -74,10 +74,12 @@ async fn data_moves_to_another_node_and_the_stale_copy_is_retained() {
             kubectl scale deployment web --replicas 0
             kubectl delete pvc web-data
             kubectl patch pv $volume -p 'spec: {{claimRef: {{uid: null}}}}'
-            kubectl label pv $volume apps.coracle.dev/restore=switching
-            kubectl annotate pv $volume apps.coracle.dev/restore-claim='{{"metadata":{{"name":"web-data"}},"spec":'"$spec}}""#
+            kubectl annotate pv $volume apps.coracle.dev/restore-claim='{{"metadata":{{"name":"web-data"}},"spec":'"$spec}}"
+            kubectl annotate pv $volume apps.coracle.dev/restore-request='{{"app":"web","user":{{"username":"system:serviceaccount:default:default"}}}}'
+            kubectl label pv $volume apps.coracle.dev/restore=switching"#
         ),
     );
+    machines.retry(SERVER, "kubectl get pvc web-data | grep Bound").await;
     let save = format!("kubectl get --raw /api/v1/nodes/{old}/proxy/volumes/{stale} > stale.tgz");
     machines.retry(SERVER, &save).await;
     machines.run(SERVER, &format!("{RESTORE} stale.tgz; kubectl scale deployment web --replicas 1"));

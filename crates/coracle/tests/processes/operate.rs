@@ -45,7 +45,9 @@ fn operates_an_application_without_kubectl() {
     let printed = stderr(0, "coracle run app.wasm --migrations sql");
     assert!(printed.contains("not in coracle.toml: host:store.localhost, env:MODE"), "{printed}");
     assert_eq!(app("sql 'SELECT * FROM items'")["rows"], json!([]));
-    cluster.run("coracle app rollback shop; coracle app sql --revert-migration");
+    cluster.run("coracle app rollback shop");
+    let reverted = app("sql --revert-migration");
+    assert!(cluster.run("coracle app backup list").contains(reverted["details"]["name"].as_str().unwrap()));
     assert_eq!(app("sql 'SELECT * FROM items'")["rows"], json!([["teapot"]]));
 
     let status = app("status");

@@ -48,25 +48,19 @@ pub(super) async fn key_value(
 }
 
 pub(super) async fn sql(client: &AppClient, flags: SqlArgs, format: AppOutput) -> Result<()> {
-    let database = match flags.database {
-        Some(label) => label,
-        None => client.app().await?.options.sqlite.unwrap_or_else(|| "default".to_owned()),
-    };
     if flags.revert_migration {
-        let status =
-            client.call::<Value>(Method::POST, &format!("/sql/revert?database={}", escape(&database))).await;
-        let status = status.with_context(|| format!("failed to revert database {database}"))?;
-        return output::print(
-            format,
-            &status,
-            &format!("restored database {database} from before the last migration"),
-        );
+        let database =
+            flags.database.map(|label| format!("&database={}", escape(&label))).unwrap_or_default();
+        let suffix = format!("/sql/revert?backup={}{database}", !flags.no_backup);
+        let status: Value =
+            client.call(Method::POST, &suffix).await.context("failed to revert the migration")?;
+        return output::print(format, &status, status["message"].as_str().unwrap_or_default());
     }
     let sql = match flags.sql {
         Some(sql) => sql,
         None => input::text("the SQL", flags.from_file.as_deref())?,
     };
-    let request = json!({"database": database, "sql": sql, "parameters": flags.parameters});
+    let request = json!({"database": flags.database, "sql": sql, "parameters": flags.parameters});
     let result: Value =
         client.call_with(Method::POST, "/sql", &request).await.context("failed to run SQL")?;
     output::print(format, &result, &format_result(&result))

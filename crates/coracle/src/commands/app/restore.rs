@@ -48,13 +48,13 @@ async fn restore(client: &AppClient, flags: &AppRestoreArgs) -> Result<Restored>
         return upload(client, &suffix, plaintext(file, flags)?).await;
     }
     let backup = find(client, flags.backup.as_deref()).await?;
+    let suffix = format!("{suffix}&backup={}", escape(&backup.name));
     if !backup.encrypted {
-        return client.call(Method::POST, &format!("{suffix}&backup={}", escape(&backup.name))).await;
+        return client.call(Method::POST, &suffix).await;
     }
     identity(flags)?;
     let file = download(client, &backup.name).await.context("failed to download the backup")?;
-    let restored = upload(client, &suffix, plaintext(file, flags)?).await?;
-    Ok(Restored { backup: Some(backup.name), ..restored })
+    upload(client, &suffix, plaintext(file, flags)?).await
 }
 
 /// Returns the backup with this name, or the latest.
