@@ -64,13 +64,19 @@ impl Database {
         memory: ResultMemory,
         control: Arc<Control>,
     ) -> Result<Rows<String, Value>, Error> {
-        let Self { connection, is_restricted, heap, .. } = self;
+        let Self { connection, is_restricted, heap, files, .. } = self;
         heap.run(control, || {
             if !*is_restricted {
                 policy::restrict_file(connection)?;
                 *is_restricted = true;
             }
-            match query(connection, sql, parameters, memory) {
+            let result = query(connection, sql, parameters, memory);
+            // A transaction waits at its start. After a read it could not wait, and at its commit it would block readers.
+            if !files.admit(!connection.is_autocommit()) {
+                connection.execute_batch("ROLLBACK")?;
+                return Err(Error::Locked);
+            }
+            match result {
                 // The writer that holds the lock waits for this reader, so retrying would deadlock.
                 Err(Error::Locked)
                     if connection.transaction_state(Some("main"))? == TransactionState::Read =>

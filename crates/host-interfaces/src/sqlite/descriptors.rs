@@ -20,6 +20,8 @@ struct Retained {
     charges: Mutex<Vec<Reservation>>,
     /// Each maintenance connection holds a clone.
     maintenance: Arc<()>,
+    /// Each guest connection in a transaction holds a clone. The lock orders its start with that of maintenance.
+    transactions: Mutex<Arc<()>>,
 }
 
 /// The charges of each open database, by device and inode.
@@ -30,6 +32,7 @@ pub(super) struct Descriptors {
     charge: Reservation,
     retained: Arc<Retained>,
     _maintenance: Option<Arc<()>>,
+    transaction: Option<Arc<()>>,
 }
 
 impl Descriptors {
@@ -48,12 +51,30 @@ impl Descriptors {
         let retained = entry.upgrade().unwrap_or_default();
         *entry = Arc::downgrade(&retained);
         retained.charges.lock().pop();
-        Ok(Self { charge, retained, _maintenance: None })
+        Ok(Self { charge, retained, _maintenance: None, transaction: None })
     }
 
     /// Marks the file as under maintenance until this connection closes.
     pub(super) fn begin_maintenance(&mut self) {
         self._maintenance = Some(Arc::clone(&self.retained.maintenance));
+    }
+
+    /// Records whether a guest's connection is in a transaction. Returns `false` for a new one during maintenance.
+    pub(super) fn admit(&mut self, is_in_transaction: bool) -> bool {
+        if !is_in_transaction {
+            self.transaction = None;
+        } else if self.transaction.is_none() {
+            let transactions = self.retained.transactions.lock();
+            if self.is_under_maintenance() {
+                return false;
+            }
+            self.transaction = Some(Arc::clone(&transactions));
+        }
+        true
+    }
+
+    pub(super) fn has_transactions(&self) -> bool {
+        Arc::strong_count(&self.retained.transactions.lock()) > 1
     }
 
     pub(super) fn is_under_maintenance(&self) -> bool {

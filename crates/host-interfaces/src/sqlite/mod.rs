@@ -44,6 +44,10 @@ use crate::{CapabilitiesView, Container, Context, Grants};
 const DEFAULT_DIRECTORY: &str = "/data";
 const NAME_BYTES_MAX: usize = 63;
 /// Maximum duration of a statement. It is then interrupted.
+/// The database that needs no configuration, and its path.
+const DEFAULT_NAME: &str = "default";
+const DEFAULT_PATH: &str = "/data/default.db";
+/// Maximum duration of a statement, not counting waits for maintenance. It is then interrupted.
 const STATEMENT_TIMEOUT: Duration = Duration::from_secs(30);
 /// How long a statement waits for another connection's lock, as in Spin. It then fails.
 const LOCK_TIMEOUT: Duration = Duration::from_secs(5);
@@ -128,8 +132,8 @@ impl Connection {
         let call = TracedCall::start(&self.0.context, "sqlite", "execute", None);
         let stop = StopOnDrop::new(Arc::clone(&self.0.context.container));
         let attempts = async {
-            let mut give_up = Instant::now() + LOCK_TIMEOUT;
             let mut database = Arc::clone(&self.0.database).lock_owned().await;
+            let mut start = Instant::now();
             loop {
                 let (request, control) = (Arc::clone(&request), Arc::clone(&stop.0));
                 let memory = ResultMemory::new(self.0.context.budget());
@@ -140,22 +144,24 @@ impl Connection {
                     };
                     (database, result)
                 };
-                let (returned, result) = self.0.context.container.blocking(attempt).await?;
+                let running = self.0.context.container.blocking(attempt);
+                let Ok(finished) = tokio::time::timeout_at(start + STATEMENT_TIMEOUT, running).await else {
+                    return Err(Error::Other(format!("the statement timed out after {STATEMENT_TIMEOUT:?}")));
+                };
+                let (returned, result) = finished?;
                 database = returned;
                 *self.0.counters.lock() = database.as_ref().map(Database::counters).unwrap_or_default();
-                // A backup or a migration delays a statement instead of failing it.
+                // Maintenance has its own time limits, and delays a statement instead of failing it.
                 if database.as_ref().is_some_and(|open| open.files.is_under_maintenance()) {
-                    give_up = Instant::now() + LOCK_TIMEOUT;
+                    start = Instant::now();
                 }
-                if !matches!(result, Err(Error::Locked)) || Instant::now() >= give_up {
+                if !matches!(result, Err(Error::Locked)) || start.elapsed() >= LOCK_TIMEOUT {
                     return result;
                 }
                 tokio::time::sleep(LOCK_RETRY_DELAY).await;
             }
         };
-        call.end(tokio::time::timeout(STATEMENT_TIMEOUT, attempts).await.unwrap_or_else(|_| {
-            Err(Error::Other(format!("the statement timed out after {STATEMENT_TIMEOUT:?}")))
-        }))
+        call.end(attempts.await)
     }
 
     fn counters(&self) -> Counters {

@@ -22,9 +22,15 @@ impl Maintenance {
     pub fn execute(&self, file: &DatabaseFile, sql: &str, parameters: Vec<Json>) -> Result<String> {
         check_text(sql)?;
         let parameters = parameters.into_iter().map(from_json).collect::<Result<Vec<_>>>()?;
-        self.run(&mut self.open_restricted(file)?, |connection| {
+        let mut database = self.open_restricted(file)?;
+        let is_query = self.run(&mut database, |connection| {
+            confined(connection, |_| false, |connection| is_query(connection, sql))
+        })?;
+        if !is_query {
+            self.wait_for_transactions(&database)?;
+        }
+        self.run(&mut database, |connection| {
             // A transaction that has read cannot wait for the write lock, so a writer takes it first.
-            let is_query = confined(connection, |_| false, |connection| is_query(connection, sql))?;
             connection.execute_batch(if is_query { "BEGIN" } else { "BEGIN IMMEDIATE" })?;
             let result =
                 confined(connection, |_| false, |connection| run_all(connection, sql, &parameters))??;

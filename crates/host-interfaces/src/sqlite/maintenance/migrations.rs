@@ -51,12 +51,18 @@ impl Maintenance {
         let mut database = self.open_restricted(file)?;
         let pending = self.run(&mut database, |connection| {
             connection.execute_batch("BEGIN")?;
-            if find_pending(connection, all)?.is_empty() {
-                return Ok(Vec::new());
-            }
+            let pending = find_pending(connection, all)?;
+            connection.execute_batch("COMMIT")?;
+            Ok(pending)
+        })?;
+        if pending.is_empty() {
+            return Ok(pending);
+        }
+        self.wait_for_transactions(&database)?;
+        let pending = self.run(&mut database, |connection| {
             // Rebuilding a table must not cascade to other tables, and a transaction cannot change this setting.
             connection.set_db_config(DbConfig::SQLITE_DBCONFIG_ENABLE_FKEY, false)?;
-            connection.execute_batch("COMMIT; BEGIN IMMEDIATE")?;
+            connection.execute_batch("BEGIN IMMEDIATE")?;
             // Another pod may have been faster.
             find_pending(connection, all)
         })?;
@@ -82,6 +88,7 @@ impl Maintenance {
     pub fn revert(&self, file: &DatabaseFile) -> Result<()> {
         let no_copy = || failed("no copy from before the last migration exists");
         let mut database = self.open_restricted(file)?;
+        self.wait_for_transactions(&database)?;
         let batch = self.run(&mut database, |connection| {
             // The destination of a backup cannot be in a transaction. This mode retains the lock without one.
             connection.authorizer(None::<fn(AuthContext<'_>) -> Authorization>)?;

@@ -33,6 +33,8 @@ pub use crate::config::{FILE_BYTES_MAX as CONFIG_BYTES_MAX, PATH as CONFIG_PATH}
 const LOCK_RETRY_DELAY: Duration = Duration::from_millis(1);
 /// Pages that are copied between checks for an interruption.
 const STEP_PAGES: i32 = 256;
+/// Maximum size of uncommitted changes in memory. More are written to the file, which blocks readers until the commit.
+const CHANGED_BYTES_MAX: u64 = 64 << 20;
 
 /// An operation failed.
 #[derive(Debug, thiserror::Error)]
@@ -128,8 +130,25 @@ impl Maintenance {
     /// Opens a database with the limits and the durability that a guest gets.
     fn open_restricted(&self, file: &DatabaseFile) -> Result<Database> {
         let mut database = self.open(file)?;
-        self.run(&mut database, |connection| Ok(policy::restrict_file(connection)?))?;
+        // Sorting and statement journals need memory too.
+        let kib = CHANGED_BYTES_MAX.min(self.budget.limit(Resource::Memory).unwrap_or(u64::MAX) / 4) >> 10;
+        self.run(&mut database, |connection| {
+            // SQLite also reads the size as a Boolean.
+            connection.execute_batch(&format!("PRAGMA cache_spill = -{kib}; PRAGMA cache_spill = ON"))?;
+            Ok(policy::restrict_file(connection)?)
+        })?;
         Ok(database)
+    }
+
+    /// Precedes taking the write lock, which would fail a guest's transaction that has read and then writes.
+    fn wait_for_transactions(&self, database: &Database) -> Result<()> {
+        while database.files.has_transactions() {
+            if self.control.is_stopped() {
+                return Err(Error::Locked.into());
+            }
+            std::thread::sleep(LOCK_RETRY_DELAY);
+        }
+        Ok(())
     }
 
     fn run<T>(

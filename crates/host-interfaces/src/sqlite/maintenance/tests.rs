@@ -5,8 +5,8 @@ use std::fs;
 use serde_json::{Value, json};
 
 use super::*;
-use crate::Context;
 use crate::testing::FakeContainer;
+use crate::{Context, Grants, sqlite};
 
 const FIRST: (&str, &str) = ("1.sql", "CREATE TABLE t (id INTEGER PRIMARY KEY); INSERT INTO t VALUES (1);");
 
@@ -32,6 +32,11 @@ impl Fixture {
 
     fn rows(&self, sql: &str) -> Value {
         self.execute(sql, &[]).unwrap()["rows"].take()
+    }
+
+    async fn guest(&self) -> sqlite::Connection {
+        let context = Context::new(Arc::<FakeContainer>::clone(&self.container));
+        sqlite::Connection::open(context, &Grants::default(), "default").await.unwrap()
     }
 
     async fn start(&self, files: &[(&str, &str)]) -> Result<()> {
@@ -105,6 +110,29 @@ async fn rebuilding_a_table_does_not_cascade() {
                DROP TABLE t; ALTER TABLE u RENAME TO t";
     fixture.start(&[FIRST, ("2.sql", sql)]).await.unwrap();
     assert_eq!(fixture.rows("SELECT * FROM child"), json!([[1]]));
+}
+
+#[tokio::test(start_paused = true)]
+async fn guests_read_during_maintenance_and_wait_to_write() {
+    let fixture = Fixture::new();
+    fixture.rows("CREATE TABLE t (a)");
+    let guest = fixture.guest().await;
+    let run = |sql: &str| guest.execute(sql.to_owned(), Vec::new());
+    run("BEGIN").await.unwrap();
+    let writer = fixture.maintenance.open_restricted(&fixture.file).unwrap();
+    assert!(writer.files.has_transactions());
+    run("COMMIT").await.unwrap();
+    fixture.maintenance.wait_for_transactions(&writer).unwrap();
+
+    // This exceeds SQLite's default cache.
+    writer.connection.execute_batch("BEGIN; INSERT INTO t VALUES (zeroblob(4000000))").unwrap();
+    tokio::time::timeout(Duration::from_secs(1), run("SELECT * FROM t")).await.unwrap().unwrap();
+    let mut begin = std::pin::pin!(run("BEGIN"));
+    assert!(
+        tokio::time::timeout(sqlite::STATEMENT_TIMEOUT + Duration::from_secs(1), &mut begin).await.is_err()
+    );
+    drop(writer);
+    begin.await.unwrap();
 }
 
 #[test]
