@@ -14,24 +14,27 @@ use coracle_util::fs::remove_tree;
 use flate2::Compression;
 use flate2::read::GzDecoder;
 use flate2::write::GzEncoder;
-use rustix::fs::{AtFlags, Dir, FileType, Mode, OFlags, openat, readlinkat, statat};
-use tar::{Archive, Builder, EntryType, Header};
+use rustix::fs::{AtFlags, Dir, FileType, Mode, OFlags, fstatvfs, openat, readlinkat, statat};
+use tar::{Builder, EntryType, Header};
 
 use super::databases::Databases;
-
-/// Maximum directory depth; saving a deeper volume fails.
-const DEPTH_MAX: usize = 128;
+use super::unpack::{self, DEPTH_MAX};
 
 /// Writes the archive. Fails if the directory is missing, since an empty archive would pass for a backup.
 pub(crate) fn save(directory: &Path, databases: &Databases<'_>, to: impl Write) -> io::Result<()> {
     let top = File::open(directory)?;
     let mut archive = Builder::new(GzEncoder::new(to, Compression::fast()));
-    append_directory(&mut archive, databases, &top, Path::new(""))?;
+    // Sparse files and hard links cost a guest nothing, but could take hours to read.
+    let disk = fstatvfs(&top)?;
+    let mut bytes_left =
+        if disk.f_blocks == 0 { u64::MAX } else { disk.f_blocks.saturating_mul(disk.f_frsize) };
+    append_directory(&mut archive, &mut bytes_left, databases, &top, Path::new(""))?;
     archive.into_inner()?.finish()?.flush()
 }
 
 fn append_directory(
     archive: &mut Builder<impl Write>,
+    bytes_left: &mut u64,
     databases: &Databases<'_>,
     directory: &File,
     path: &Path,
@@ -46,8 +49,8 @@ fn append_directory(
             continue;
         }
         let path = path.join(name);
-        match append(archive, databases, directory, name, &path) {
-            Ok(Some(below)) => append_directory(archive, databases, &below, &path)?,
+        match append(archive, bytes_left, databases, directory, name, &path) {
+            Ok(Some(below)) => append_directory(archive, bytes_left, databases, &below, &path)?,
             Ok(None) => {}
             // Removed meanwhile.
             Err(error) if error.kind() == io::ErrorKind::NotFound => {}
@@ -60,6 +63,7 @@ fn append_directory(
 /// Appends one entry, and returns its handle if it is a directory.
 fn append(
     archive: &mut Builder<impl Write>,
+    bytes_left: &mut u64,
     databases: &Databases<'_>,
     parent: &File,
     name: &Path,
@@ -68,7 +72,7 @@ fn append(
     // No failure to copy a database may pass for a removed file.
     if let Some(copies) = databases.substitute(parent, path).map_err(io::Error::other)? {
         for (name, copy) in copies {
-            append_open(archive, copy, &path.with_file_name(name))?;
+            append_open(archive, bytes_left, copy, &path.with_file_name(name))?;
         }
         return Ok(None);
     }
@@ -79,10 +83,15 @@ fn append(
         _ => return Ok(None),
     }
     let flags = OFlags::RDONLY | OFlags::NOFOLLOW | OFlags::NONBLOCK | OFlags::CLOEXEC;
-    append_open(archive, openat(parent, name, flags, Mode::empty())?.into(), path)
+    append_open(archive, bytes_left, openat(parent, name, flags, Mode::empty())?.into(), path)
 }
 
-fn append_open(archive: &mut Builder<impl Write>, file: File, path: &Path) -> io::Result<Option<File>> {
+fn append_open(
+    archive: &mut Builder<impl Write>,
+    bytes_left: &mut u64,
+    file: File,
+    path: &Path,
+) -> io::Result<Option<File>> {
     let data = file.metadata()?;
     let mut header = Header::new_gnu();
     header.set_metadata(&data);
@@ -90,6 +99,9 @@ fn append_open(archive: &mut Builder<impl Write>, file: File, path: &Path) -> io
         archive.append_data(&mut header, path, io::empty())?;
         return Ok(Some(file));
     }
+    *bytes_left = bytes_left.checked_sub(data.len()).ok_or_else(|| {
+        io::Error::other("the volume's apparent size exceeds the capacity of its file system")
+    })?;
     // Pad or truncate to the size in the header, in case the file changes.
     archive.append_data(&mut header, path, (&file).chain(io::repeat(0)).take(data.len()))?;
     Ok(None)
@@ -116,12 +128,12 @@ pub(crate) fn is_empty(directory: &Path) -> bool {
 }
 
 /// Replaces the directory with the archive's content, but only once all of it is unpacked and on disk.
-/// `bytes_max` limits the decompressed size.
+/// `bytes_max` limits the decompressed size, plus a charge for each inode.
 pub(crate) fn restore(directory: &Path, from: impl Read, bytes_max: u64) -> io::Result<()> {
     let (new, old) = (sibling_path(directory, "new"), sibling_path(directory, "old"));
     remove_partial(directory)?;
     fs::create_dir_all(&new)?;
-    if let Err(error) = unpack(&new, from, bytes_max) {
+    if let Err(error) = fill(&new, from, bytes_max) {
         return remove(&new).and(Err(error));
     }
     match fs::rename(directory, &old) {
@@ -136,18 +148,8 @@ pub(super) fn remove_partial(directory: &Path) -> io::Result<()> {
     ["new", "old"].into_iter().try_for_each(|role| remove(&sibling_path(directory, role)))
 }
 
-/// The `tar` crate keeps every entry inside `into`, and drops set-user-ID bits.
-fn unpack(into: &Path, from: impl Read, bytes_max: u64) -> io::Result<()> {
-    let mut archive = Archive::new(GzDecoder::new(from).take(bytes_max));
-    let unpacked = archive.unpack(into);
-    let mut rest = archive.into_inner();
-    // Read up to the trailing checksum to detect a truncated archive.
-    let checked = unpacked.and_then(|()| io::copy(&mut rest, &mut io::sink()));
-    if rest.limit() == 0 {
-        let message = format!("the archive exceeds the {bytes_max} bytes that are available to the volume");
-        return Err(io::Error::new(io::ErrorKind::StorageFull, message));
-    }
-    checked?;
+fn fill(into: &Path, from: impl Read, bytes_max: u64) -> io::Result<()> {
+    unpack::unpack(into, &mut GzDecoder::new(from), bytes_max)?;
     fs::set_permissions(into, fs::Permissions::from_mode(0o777))?;
     durable::sync_file_system(into)
 }
@@ -194,6 +196,17 @@ mod tests {
         assert_eq!(fs::read_link(to.join("out")).unwrap(), dir.path());
         assert!(!to.join("before").exists());
         assert_eq!(fs::read_dir(dir.path()).unwrap().count(), 2, "no temporary directories remain");
+    }
+
+    #[test]
+    fn huge_sparse_file_is_not_read() {
+        let dir = tempfile::tempdir().unwrap();
+        let file = File::create(dir.path().join("sparse")).unwrap();
+        let disk = fstatvfs(&file).unwrap();
+        file.set_len(disk.f_blocks * disk.f_frsize + (1 << 30)).unwrap();
+        let databases = Databases { state_dir: dir.path(), back_up: &|_, _| Ok(false) };
+        let error = save(dir.path(), &databases, &mut [0_u8; 1024][..]).unwrap_err();
+        assert!(error.to_string().contains("apparent size"), "{error}");
     }
 
     #[test]

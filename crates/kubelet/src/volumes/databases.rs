@@ -89,18 +89,21 @@ impl Databases<'_> {
         while Instant::now() < give_up {
             let scratch = Scratch::new(self.state_dir)?;
             let (mut copies, mut first, mut second) = (Vec::new(), Vec::new(), Vec::new());
+            // A guest could make a file huge between the passes.
+            let mut bytes_max = 0;
             for name in &names {
                 let Some(file) = open_file(parent, name)? else { continue };
                 let (metadata, mut copy) = (file.metadata()?, File::create_new(scratch.0.join(name))?);
                 scratch.check_space(metadata.len())?;
-                first.push((name, fingerprint(&file, &mut copy)?));
+                first.push((name, fingerprint(&file, metadata.len(), &mut copy)?));
+                bytes_max = metadata.len().max(bytes_max);
                 copy.set_modified(metadata.modified()?)?;
                 copies.push((name.clone(), File::open(scratch.0.join(name))?));
                 copy.set_permissions(metadata.permissions())?;
             }
             for name in &names {
                 let Some(file) = open_file(parent, name)? else { continue };
-                second.push((name, fingerprint(&file, &mut io::sink())?));
+                second.push((name, fingerprint(&file, bytes_max + 1, &mut io::sink())?));
             }
             if first == second {
                 return Ok(copies);
@@ -142,9 +145,9 @@ impl Drop for Scratch {
 }
 
 /// Copies a file, and returns its size, change time and checksum.
-fn fingerprint(file: &File, to: &mut impl Write) -> io::Result<(u64, i64, i64, u32)> {
+fn fingerprint(file: &File, bytes_max: u64, to: &mut impl Write) -> io::Result<(u64, i64, i64, u32)> {
     let metadata = file.metadata()?;
-    let mut reader = CrcReader::new(file.take(metadata.len()));
+    let mut reader = CrcReader::new(file.take(metadata.len().min(bytes_max)));
     let bytes = io::copy(&mut reader, to)?;
     Ok((bytes, metadata.ctime(), metadata.ctime_nsec(), reader.crc().sum()))
 }

@@ -15,6 +15,7 @@ mod memory;
 mod node_root;
 mod pinned;
 mod reclaim;
+mod unpack;
 mod usage;
 
 use std::collections::HashMap;
