@@ -522,7 +522,13 @@ async fn start_servers(
         load_balancer_range: config.load_balancer_range,
         acme: config.acme.clone(),
         console: config.console.clone(),
-        backups: None,
+        backups: config.backups.clone().map(|mut schedule| {
+            // The servers share a machine. In safe mode, new backups would displace those from before the incident.
+            if index > 0 || config.safe_mode {
+                schedule.interval = std::time::Duration::ZERO;
+            }
+            schedule
+        }),
         test_controls: controls.clone(),
         overrides: config.overrides.clone(),
         metrics: Registry::default(),

@@ -8,7 +8,7 @@ use coracle_hint::WithHint as _;
 use coracle_kubelet::plan::eviction;
 use coracle_kubelet::{FakeSpec, Settings};
 use coracle_runtime::{Isolation, WorkerConfig};
-use coracle_server::{ConsoleConfig, Datastore, Overrides, RegistryConfig, SecurityConfig};
+use coracle_server::{BackupSchedule, ConsoleConfig, Datastore, Overrides, RegistryConfig, SecurityConfig};
 use ipnet::Ipv4Net;
 
 use crate::node_spec::NodeSpec;
@@ -60,6 +60,8 @@ pub struct ClusterConfig {
     pub load_balancer_range: Option<Ipv4Net>,
     /// ACME settings for Ingress and Gateway certificates.
     pub acme: Option<coracle_controllers::AcmeConfig>,
+    /// The backups of the cluster and its volumes; `None` schedules none.
+    pub backups: Option<BackupSchedule>,
     /// Server settings that differ from the defaults of `coracle up`.
     pub overrides: Overrides,
     /// Kubelet settings for all nodes.
@@ -108,6 +110,7 @@ impl Default for ClusterConfig {
             console: ConsoleConfig::default(),
             load_balancer_range: None,
             acme: None,
+            backups: None,
             overrides: Overrides::default(),
             node: Settings::default(),
             isolation: if cfg!(target_os = "linux") {

@@ -235,6 +235,10 @@ impl Named {
             true => flags.extend(["--data-dir".into(), self.dir.join(DATA).into()]),
             false => flags.push("--ephemeral".into()),
         }
+        // Named clusters are for tests, so they schedule backups only on request.
+        if new.is_persistent && !flags.iter().any(|flag| flag.as_encoded_bytes().starts_with(b"--backup-")) {
+            flags.push("--backup-interval=0s".into());
+        }
         let files = || {
             fs::create_dir_all(if new.is_persistent { self.dir.join(DATA) } else { self.dir.clone() })?;
             [RECORD, LOCK, LOG]

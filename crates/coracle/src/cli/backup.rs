@@ -1,4 +1,4 @@
-//! `coracle backup`, and the scheduled backup flags of `coracle server`.
+//! `coracle backup`, and the scheduled backup flags of `coracle server` and `coracle up`.
 
 use std::num::NonZeroUsize;
 use std::path::PathBuf;

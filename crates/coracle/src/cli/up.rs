@@ -73,10 +73,11 @@ pub struct Up {
     /// State is stored in memory and in a temporary directory, without fsync, and `--data-dir` is not used.
     /// Enables the test controls.
     #[arg(long, conflicts_with = "endpoints", help_heading = "Cluster")]
+    #[arg(conflicts_with_all = ["backup_interval", "backup_retention", "backup_destination", "backup_recipient"])]
     pub ephemeral: bool,
     /// Start only the store and the API, so that you can delete a workload that crashes the cluster.
     ///
-    /// Controllers, the scheduler and nodes do not run, and manifests are not applied.
+    /// Controllers, the scheduler, scheduled backups and nodes do not run, and manifests are not applied.
     #[arg(long, conflicts_with = "ephemeral", help_heading = "Cluster")]
     pub safe_mode: bool,
     /// The emulated Kubernetes version.
@@ -119,6 +120,9 @@ pub struct Up {
     /// ACME flags.
     #[command(flatten)]
     pub acme: AcmeArgs,
+    /// Scheduled backup flags.
+    #[command(flatten)]
+    pub backups: super::BackupScheduleArgs,
     /// Kubelet and gateway flags.
     #[command(flatten)]
     pub node: NodeArgs,

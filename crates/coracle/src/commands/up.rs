@@ -79,6 +79,9 @@ pub(super) async fn run(arguments: Up) -> Result<()> {
         console: arguments.console.into(),
         load_balancer_range: arguments.controllers.load_balancer_range,
         acme: arguments.acme.config()?,
+        backups: (!arguments.ephemeral)
+            .then(|| arguments.backups.config(&arguments.dir.data_dir))
+            .transpose()?,
         node: arguments.node.settings(&defaults.node),
         isolation: arguments.runtime.isolation(arguments.ephemeral)?,
         gateway: arguments.node.gateway.settings(),

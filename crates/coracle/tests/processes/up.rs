@@ -258,3 +258,17 @@ fn apiserver_rejects_acme_flags() {
         failure(dir.path(), &["apiserver", "--port", "0", "--datastore-endpoints", "127.0.0.1:1", acme]);
     assert!(printed.contains("does not support --acme-directory"), "{printed}");
 }
+
+#[test]
+fn only_a_persistent_cluster_schedules_backups() {
+    let dir = tempfile::tempdir().unwrap();
+    assert!(
+        failure(dir.path(), &["up", "--ephemeral", "--backup-interval=1s"]).contains("cannot be used with")
+    );
+    let _up = start(dir.path(), &["--agents=0", "--backup-interval=1s"]);
+    retry("a scheduled backup", || {
+        let listed = coracle(dir.path(), &["backup", "list"]).output()?;
+        anyhow::ensure!(String::from_utf8_lossy(&listed.stdout).contains("scheduled"), "{listed:?}");
+        Ok(())
+    });
+}
