@@ -32,10 +32,11 @@ impl User {
         Self { client: cluster.client(), headers: headers.to_vec() }
     }
 
-    /// Sends a request such as `GET default/apps`. A response that is not JSON becomes a string.
+    /// Sends a request such as `GET default/apps` or `GET /v2/`. A response that is not JSON becomes a string.
     async fn send(&self, line: &str, body: &[u8]) -> Result<(u16, Value)> {
         let (method, path) = line.split_once(' ').context("no path")?;
-        let request = Request::builder().method(method).uri(format!("/coracle/v1/namespaces/{path}"));
+        let prefix = if path.starts_with('/') { "" } else { "/coracle/v1/namespaces/" };
+        let request = Request::builder().method(method).uri(format!("{prefix}{path}"));
         let request =
             self.headers.iter().fold(request, |request, (name, value)| request.header(*name, *value));
         let response = self.client.send(request.body(body.to_vec().into())?).await?;
@@ -183,6 +184,69 @@ async fn failures_leave_the_running_version_untouched() -> Result<()> {
     admin.expect(400, "POST default/apps/web/rollback?release=2", b"").await?;
     let restored = admin.expect(200, "POST default/apps/web/rollback?wait=true", b"").await?;
     ensure!(serving_pod(&cluster, &restored).await? == pod);
+    cluster.stop().await;
+    Ok(())
+}
+
+/// Returns a module that behaves like `HELLO`, but has another digest.
+fn other_hello() -> Vec<u8> {
+    [HELLO, b"\0\x02\x01x".as_slice()].concat()
+}
+
+/// Points a tag of `default/web` at an uploaded image.
+async fn tag(user: &User, app: &Value, tag: &str) -> Result<()> {
+    let manifest = user.client.request_text(Request::get(manifest_path(app)?).body(Vec::new())?).await?;
+    user.expect(201, &format!("PUT /v2/default/web/manifests/{tag}"), manifest.as_bytes()).await.map(drop)
+}
+
+fn manifest_path(app: &Value) -> Result<String> {
+    let (_, digest) = app["image"].as_str().and_then(|it| it.split_once('@')).context("no digest")?;
+    Ok(format!("/v2/default/web/manifests/{digest}"))
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn deploying_follows_a_moved_tag_and_rollback_does_not() -> Result<()> {
+    let cluster = Cluster::start().await?;
+    let (admin, other) = (User::new(&cluster, &[]), other_hello());
+    let old = admin.expect(201, "PUT default/apps/web", HELLO).await?;
+    let new = admin.expect(200, "PUT default/apps/web", &other).await?;
+    // The server resolves the tag of a pushed image, and the node that of a loaded one.
+    for (name, image) in [("pushed", "coracle.local/default/web:v1"), ("loaded", "web:v1")] {
+        let (deploy, mut images) = (format!("PUT default/apps/{name}?wait=true&image={image}"), Vec::new());
+        for (code, upload, module) in [(201, &old, HELLO), (200, &new, other.as_slice())] {
+            match name {
+                "pushed" => tag(&admin, upload, "v1").await?,
+                _ => cluster.load_image(module, image)?,
+            }
+            images.push(admin.expect(code, &deploy, b"").await?["image"].take());
+        }
+        let app = admin.expect(200, &format!("POST default/apps/{name}/rollback?wait=true"), b"").await?;
+        ensure!(images[0] != images[1] && app["image"] == images[0], "{images:?} {app}");
+        let pod = cluster.ready_pod("default", &serving_pod(&cluster, &app).await?).await?;
+        ensure!(json!(pod)["spec"]["containers"][0]["image"] == images[0]);
+    }
+    cluster.stop().await;
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn collects_only_uploaded_images_without_another_use() -> Result<()> {
+    let cluster = Cluster::start().agents(0).await?;
+    let admin = User::new(&cluster, &[]);
+    let unused = admin.expect(201, "PUT default/apps/web", HELLO).await?;
+    let tagged = admin.expect(200, "PUT default/apps/web", &other_hello()).await?;
+    tag(&admin, &tagged, "mine").await?;
+    let used = admin.expect(200, "PUT default/apps/web", CLI).await?;
+    let image = used["image"].as_str().context("no image")?;
+    admin.expect(201, &format!("PUT default/apps/other?image={image}"), b"").await?;
+
+    let read_unused = format!("GET {}", manifest_path(&unused)?);
+    admin.expect(200, &read_unused, b"").await?;
+    admin.expect(200, "DELETE default/apps/web", b"").await?;
+    eventually("the unused image to be deleted", || admin.expect(404, &read_unused, b"")).await?;
+    for app in [&tagged, &used] {
+        admin.expect(200, &format!("GET {}", manifest_path(app)?), b"").await?;
+    }
     cluster.stop().await;
     Ok(())
 }

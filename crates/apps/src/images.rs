@@ -3,7 +3,7 @@
 //! An image counts as uploaded if its only tag is `upload-` and the start of its digest. It is private to its
 //! namespace, so only that namespace is searched for uses. Nothing is deleted after a failed read.
 
-use std::collections::{BTreeSet, HashMap};
+use std::collections::{BTreeSet, HashMap, HashSet};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -18,7 +18,7 @@ use serde_json::Value;
 use tokio::sync::Notify;
 use tokio::time::{Instant, sleep, timeout_at};
 
-use crate::caller::{Client, PAGE_OBJECTS};
+use crate::caller::{Client, Handler, PAGE_OBJECTS};
 use crate::id::AppId;
 use crate::journal::Journal;
 use crate::query::invalid;
@@ -83,6 +83,37 @@ pub(crate) async fn resolve(
         }
         _ => Ok(None),
     }
+}
+
+/// Lists the images of the cluster's registry that releases use. The registry must keep them after their tags move.
+///
+/// # Errors
+/// If the releases cannot be read.
+pub async fn release_images(handler: Handler) -> Result<HashSet<Reference>, Status> {
+    let (client, (api, resource, selector)) = (Client::system(handler), RELEASES);
+    let (mut images, mut token) = (HashSet::new(), String::new());
+    loop {
+        let path =
+            format!("/{api}/{resource}?labelSelector={selector}&limit={PAGE_OBJECTS}&continue={token}");
+        let page = client.send(Request::get(path), Body::empty()).await?;
+        let page = Value::from_slice(&page).map_err(Status::internal)?;
+        images.extend(page["items"].as_array().into_iter().flatten().filter_map(release_image));
+        let Some(next) = next_token(&page) else { return Ok(images) };
+        token = next;
+    }
+}
+
+/// Tenants can write records, so a record cannot retain the images of another namespace.
+fn release_image(record: &Value) -> Option<Reference> {
+    let image: Reference = record["data"]["image"].as_str()?.parse().ok()?;
+    let is_visible = image.owner().is_none_or(|owner| record["metadata"]["namespace"] == owner);
+    (image.domain() == CLUSTER_REGISTRY && is_visible).then_some(image)
+}
+
+/// The percent-encoded token of a list's next page.
+fn next_token(page: &Value) -> Option<String> {
+    let next = page["metadata"]["continue"].as_str().filter(|next| !next.is_empty())?;
+    Some(form_urlencoded::byte_serialize(next.as_bytes()).collect())
 }
 
 /// Deletes unused images. Clones share their queue.
@@ -231,8 +262,8 @@ async fn retain_unused(
             page => Value::from_slice(&page?).map_err(Status::internal)?,
         };
         remove_used(&page["items"], &repository, tags);
-        let Some(next) = page["metadata"]["continue"].as_str().filter(|next| !next.is_empty()) else { break };
-        token = form_urlencoded::byte_serialize(next.as_bytes()).collect();
+        let Some(next) = next_token(&page) else { break };
+        token = next;
     }
     Ok(())
 }
@@ -293,6 +324,20 @@ mod tests {
     use serde_json::json;
 
     use super::*;
+
+    #[test]
+    fn a_release_retains_only_own_and_shared_images() {
+        for (name, expected) in [
+            ("coracle.local/a/x", true),
+            ("coracle.local/x", true),
+            ("coracle.local/b/x", false),
+            ("c.test/b/x", false),
+        ] {
+            let image = format!("{name}@{}", Digest::of(b""));
+            let record = json!({"metadata": {"namespace": "a"}, "data": {"image": image}});
+            assert_eq!(release_image(&record).is_some(), expected, "{name}");
+        }
+    }
 
     #[test]
     fn finds_uses_by_tag_and_digest() {

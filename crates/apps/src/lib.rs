@@ -57,6 +57,7 @@ pub use app::{App, State};
 pub use backups::{Backup, BackupList, VolumeBackups};
 pub use caller::{ApiServer, Handler};
 pub use id::{AppId, NAME_LABEL};
+pub use images::release_images;
 pub use journal::{JournalChange, JournalStore};
 pub use keyvalue::{KeyValueOperation, KeyValueRequest, KeyValueResponse, KeyValues};
 pub use options::{Issuer, Options};

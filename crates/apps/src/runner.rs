@@ -7,7 +7,7 @@ use std::collections::HashMap;
 use std::time::Duration;
 
 use coracle_api::status::Status;
-use coracle_images::Reference;
+use coracle_images::{Digest, Reference};
 use coracle_objects::object;
 use coracle_util::backoff::Backoff;
 use futures::{FutureExt as _, StreamExt as _};
@@ -140,11 +140,12 @@ async fn observe(
     }
 }
 
-/// Adds the digest that the pod's node reports to `image`.
+/// Adds the digest that the pod's node reports to `image`. The tag remains, because image rules can match it.
 fn pinned_image(id: &AppId, image: &str, pod: &Pod) -> Option<String> {
     let status = rollout::containers(pod).find(|it| it.name == id.name)?;
-    let digest = status.image_id.rsplit('@').next()?.parse().ok()?;
-    Some(image.parse::<Reference>().ok()?.with_digest(digest).to_string())
+    let digest: Digest = status.image_id.rsplit('@').next()?.parse().ok()?;
+    let tagged = image.parse::<Reference>().ok().filter(|it| it.digest().is_none())?;
+    Some(format!("{tagged}@{digest}"))
 }
 
 /// Explains a failed health check. The result of a probe is only in the pod's events.

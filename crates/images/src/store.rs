@@ -254,6 +254,27 @@ impl Store {
             .ok_or_else(|| OpenError::Corrupt { path: PathBuf::from("index.json") }.into())
     }
 
+    /// If `reference` names a loaded module by digest, stores that name, so that the module remains when its tag moves.
+    /// Other images have such a name from the start.
+    ///
+    /// # Errors
+    /// When the store cannot be written.
+    pub fn retain_by_digest(&self, reference: &str) -> Result<(), OpenError> {
+        let name =
+            reference.parse::<Reference>().ok().and_then(|name| Some(name.with_digest(name.digest()?)));
+        let Some(name) = name.filter(|name| !self.loaded_images().contains_key(name)) else { return Ok(()) };
+        let mut loaded = self.inner.loaded.lock();
+        let _lock = self.inner.write_lock()?;
+        self.inner.refresh(&mut loaded)?;
+        let tagged =
+            loaded.images.iter().find(|(tag, entry)| entry.is_local && tag.with_digest(entry.digest) == name);
+        if let Some((_, &entry)) = tagged {
+            Arc::make_mut(&mut loaded.images).insert(name, entry);
+            self.inner.save(&mut loaded)?;
+        }
+        Ok(())
+    }
+
     /// Looks up an image by reference or id (`sha256:…`).
     pub fn resolve(&self, reference: &str) -> Option<ImageInfo> {
         self.find(&self.loaded_images(), reference)

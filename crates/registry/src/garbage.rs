@@ -1,9 +1,9 @@
-//! Finds garbage: manifests unreachable from any tag, and blobs that no manifest references. Both get a grace
-//! period, since a pull or push may be in progress. Pure.
+//! Finds garbage: manifests unreachable from any tag or retained image, and blobs that no manifest references. Both get
+//! a grace period, since a pull or push may be in progress. Pure.
 
 use std::collections::{HashMap, HashSet};
 
-use coracle_images::{Digest, Document};
+use coracle_images::{Digest, Document, Reference};
 
 use crate::metadata::{Inventory, StoredManifest, link_key, manifest_key};
 
@@ -20,9 +20,15 @@ pub(crate) fn references(stored: &StoredManifest) -> Vec<Digest> {
 }
 
 /// Returns the store keys that can be deleted at `now`, keeping untagged manifests for `untagged_s`.
-pub(crate) fn find(inventory: &Inventory, untagged_s: i64, now: i64) -> Vec<String> {
+pub(crate) fn find(
+    inventory: &Inventory,
+    retained: &HashSet<Reference>,
+    untagged_s: i64,
+    now: i64,
+) -> Vec<String> {
     let mut live: HashSet<(&str, Digest)> =
         inventory.tags.iter().map(|(repository, _, digest)| (repository.as_str(), *digest)).collect();
+    live.extend(retained.iter().filter_map(|image| Some((image.path(), image.digest()?))));
     for (repository, digest, stored) in &inventory.manifests {
         if now.saturating_sub(stored.at) < untagged_s {
             live.insert((repository, *digest));
@@ -80,12 +86,12 @@ mod tests {
             ],
             links: ["c1", "c2", "c3", "shared", "orphan"].map(|name| (repository(), d(name), link)).to_vec(),
         };
-        let gone = find(&inventory, 50_000, 100_000);
+        let gone = find(&inventory, &HashSet::new(), 50_000, 100_000);
         assert_eq!(
             gone,
             [manifest_key("a", &d("old")), link_key("a", &d("c2")), link_key("a", &d("orphan"))]
         );
-        assert!(find(&inventory, 200_000, 3000).is_empty());
+        assert!(find(&inventory, &HashSet::new(), 200_000, 3000).is_empty());
     }
 
     /// Repeated passes over the inventory would parse 50 million manifests.
@@ -98,6 +104,6 @@ mod tests {
         };
         let tags = vec![("a".to_owned(), "v1".to_owned(), digest(9_999))];
         let inventory = Inventory { tags, manifests: (0..=10_000).map(index).collect(), links: Vec::new() };
-        assert_eq!(find(&inventory, 1, 100), [manifest_key("a", &digest(10_000))]);
+        assert_eq!(find(&inventory, &HashSet::new(), 1, 100), [manifest_key("a", &digest(10_000))]);
     }
 }

@@ -46,4 +46,4 @@ mod tests;
 mod uploads;
 
 pub use metadata::{LINK_PREFIX, linked_blob};
-pub use service::{Access, AccessDenied, Config, Peers, Service};
+pub use service::{Access, AccessDenied, Config, Peers, RetainedImages, Service};

@@ -1,12 +1,14 @@
 //! The registry service: configuration, authorization and request dispatch.
 
+use std::collections::HashSet;
+use std::error::Error;
 use std::path::PathBuf;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, OnceLock, Weak};
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use axum::body::Body;
-use coracle_images::ClusterRegistry;
+use coracle_images::{ClusterRegistry, Reference};
 use coracle_store::Kv;
 use futures::future::BoxFuture;
 use http::{HeaderValue, Method, Request, Response, StatusCode};
@@ -57,6 +59,12 @@ pub trait Peers: Send + Sync {
     fn voters(&self) -> Option<usize>;
 }
 
+/// The images that garbage collection must keep even without a tag.
+pub trait RetainedImages: Send + Sync {
+    /// Lists them by digest. After an error, nothing is collected.
+    fn list(&self) -> BoxFuture<'_, Result<HashSet<Reference>, Box<dyn Error + Send + Sync>>>;
+}
+
 /// The registry's configuration.
 #[derive(Clone)]
 pub struct Config {
@@ -86,6 +94,8 @@ pub(crate) struct Inner {
     pub(crate) commit_lock: tokio::sync::RwLock<()>,
     /// Whether a link may have been deleted since [`Service::reclaim`] last ran.
     have_links_changed: AtomicBool,
+    /// Weak, since it calls the API server, which holds the registry.
+    retained: OnceLock<Weak<dyn RetainedImages>>,
     last_gc: Mutex<Option<Instant>>,
     /// Locked during a collection that a full disk caused.
     last_urgent_gc: tokio::sync::Mutex<Option<Instant>>,
@@ -109,9 +119,15 @@ impl Service {
             fetch_lock: tokio::sync::Mutex::default(),
             commit_lock: tokio::sync::RwLock::default(),
             have_links_changed: AtomicBool::new(false),
+            retained: OnceLock::new(),
             last_gc: Mutex::default(),
             last_urgent_gc: tokio::sync::Mutex::default(),
         }))
+    }
+
+    /// Exempts images from garbage collection, which stops once `images` is dropped. Call it once, before serving.
+    pub fn set_retained(&self, images: &Arc<dyn RetainedImages>) {
+        let _ = self.0.retained.set(Arc::downgrade(images));
     }
 
     /// Whether `path` belongs to the registry API.
@@ -207,7 +223,17 @@ impl Service {
     /// Collects garbage: first metadata, then blobs that are no longer linked.
     pub(crate) async fn remove_unreferenced(&self, untagged_s: i64) -> Result<(), RegistryError> {
         let all = self.0.metadata.inventory().await?;
-        let finding = tokio::task::spawn_blocking(move || garbage::find(&all, untagged_s, now_s()));
+        let now = now_s();
+        let any_expired =
+            all.manifests.iter().any(|(_, _, stored)| now.saturating_sub(stored.at) >= untagged_s);
+        let retained = match self.0.retained.get().filter(|_| any_expired).map(Weak::upgrade) {
+            Some(Some(images)) => {
+                images.list().await.map_err(RegistryError::internal("list retained images"))?
+            }
+            Some(None) => return Ok(()),
+            None => HashSet::new(),
+        };
+        let finding = tokio::task::spawn_blocking(move || garbage::find(&all, &retained, untagged_s, now));
         let garbage_keys =
             finding.await.map_err(|error| RegistryError::internal("find unused images")(error.into()))?;
         if !garbage_keys.is_empty() {
@@ -242,8 +268,7 @@ impl Service {
     /// Deletes this server's blobs that no repository links to.
     pub(crate) async fn remove_unlinked_blobs(&self, age_min: Option<Duration>) -> Result<(), RegistryError> {
         let linked = self.0.metadata.inventory_of(link_keys()).await?;
-        let needed: std::collections::HashSet<_> =
-            linked.links.iter().map(|(_, digest, _)| *digest).collect();
+        let needed: HashSet<_> = linked.links.iter().map(|(_, digest, _)| *digest).collect();
         let inner = self.0.clone();
         let sweeping =
             tokio::task::spawn_blocking(move || inner.blobs.sweep(age_min, |digest| needed.contains(digest)));

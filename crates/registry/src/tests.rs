@@ -1,20 +1,24 @@
 //! Tests the registry as clients use it: chunked uploads, mounts, deletions and a full disk.
 
+use std::collections::HashSet;
+use std::error::Error;
+use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
 use axum::body::Body;
-use coracle_images::{ClusterRegistry, Digest};
+use coracle_images::{ClusterRegistry, Digest, Reference};
 use coracle_store::{Embedded, EmbeddedConfig, Op, PutRequest, TxnRequest};
 use futures::FutureExt;
 use futures::future::BoxFuture;
 use http::{Request, Response};
 use http_body_util::BodyExt;
+use parking_lot::Mutex;
 use serde_json::json;
 
 use crate::garbage::UNTAGGED_S;
 use crate::metadata::{StoredManifest, tag_key};
 use crate::route::Repository;
-use crate::{Access, AccessDenied, Config, Peers, Service};
+use crate::{Access, AccessDenied, Config, Peers, RetainedImages, Service};
 
 struct NoPeers;
 
@@ -331,4 +335,29 @@ async fn pruning_frees_quota_at_once_and_spares_what_is_shared() {
     }
     assert_eq!(registry.send("POST", &more, vec![3; 60]).await.0, 201);
     assert_eq!(registry.send("GET", &format!("/v2/a/blobs/{}", Digest::of(b"{}")), "").await.0, 200);
+}
+
+/// Fails to list if it holds `None`.
+struct Releases(Mutex<Option<HashSet<Reference>>>);
+
+impl RetainedImages for Releases {
+    fn list(&self) -> BoxFuture<'_, Result<HashSet<Reference>, Box<dyn Error + Send + Sync>>> {
+        Box::pin(std::future::ready(self.0.lock().clone().ok_or_else(|| "unavailable".into())))
+    }
+}
+
+#[tokio::test]
+async fn a_retained_image_outlives_its_tag() {
+    let (registry, releases) = (Registry::new(100).await, Arc::new(Releases(Mutex::default())));
+    registry.service.set_retained(&(Arc::clone(&releases) as Arc<dyn RetainedImages>));
+    assert_eq!(registry.push("a/x", "v1", b"old").await, 201);
+    let old = Digest::of(&registry.send("GET", "/v2/a/x/manifests/v1", "").await.2);
+    assert_eq!(registry.push("a/x", "v1", b"new").await, 201);
+    let pinned = HashSet::from([format!("coracle.local/a/x@{old}").parse::<Reference>().unwrap()]);
+    for (retained, code) in [(None, 200), (Some(pinned), 200), (Some(HashSet::new()), 404)] {
+        releases.0.lock().clone_from(&retained);
+        assert_eq!(registry.service.remove_unreferenced(0).await.is_ok(), retained.is_some());
+        assert_eq!(registry.send("GET", &format!("/v2/a/x/manifests/{old}"), "").await.0, code);
+        assert_eq!(registry.send("GET", "/v2/a/x/manifests/v1", "").await.0, 200);
+    }
 }

@@ -1,13 +1,15 @@
 //! The cluster's own image registry, mounted in the API server: the same port, the same credentials, the
 //! same roles. So it costs nothing at start-up, and agents behind NAT reach it as they reach the server.
 
+use std::collections::HashSet;
+use std::error::Error;
 use std::sync::Arc;
 
 use axum::body::Body;
 use coracle_apiserver::config::{Access, Mount};
 use coracle_apiserver::request::Verb;
 use coracle_images::{CLUSTER_REGISTRY, ClusterRegistry, Reference};
-use coracle_registry::{AccessDenied, Config, Peers, Service};
+use coracle_registry::{AccessDenied, Config, Peers, RetainedImages, Service};
 use futures::FutureExt as _;
 use futures::future::BoxFuture;
 use http::{Request, Response};
@@ -32,6 +34,21 @@ pub(crate) fn service(config: &ServerConfig, store: &Store, tls: Arc<rustls::Cli
 /// Serves a registry on the API server's port.
 pub(crate) fn mount(service: Service) -> Arc<dyn Mount> {
     Arc::new(RegistryMount(service))
+}
+
+/// Makes a registry keep the images of applications' releases. The result must live as long as the server.
+pub(crate) fn retain_releases(service: &Service, handler: coracle_apps::Handler) -> Arc<dyn RetainedImages> {
+    let images: Arc<dyn RetainedImages> = Arc::new(ReleaseImages(handler));
+    service.set_retained(&images);
+    images
+}
+
+struct ReleaseImages(coracle_apps::Handler);
+
+impl RetainedImages for ReleaseImages {
+    fn list(&self) -> BoxFuture<'_, Result<HashSet<Reference>, Box<dyn Error + Send + Sync>>> {
+        Box::pin(async move { coracle_apps::release_images(self.0.clone()).await.map_err(Into::into) })
+    }
 }
 
 struct RegistryMount(Service);

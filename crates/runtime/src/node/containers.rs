@@ -48,6 +48,13 @@ impl NodeRuntime {
                 .images
                 .resolve_for(&image_name, &sandbox.account.namespace)
                 .ok_or_else(|| NodeError::NoImage(image_name.clone()))?;
+            if !image.has_manifest
+                && !image.builtin
+                && let Some(spec) = &config.image
+                && let Err(error) = self.images.retain_by_digest(&spec.user_specified_image)
+            {
+                tracing::warn!(image = spec.user_specified_image, %error, "failed to retain a loaded image");
+            }
             let mounts = config.mounts.len();
             let prepared = self.prepare_container(&id, &image, &image_name, config, &sandbox).await;
             let (prepared, config) = prepared.inspect_err(|_| self.records.remove_container(&id, mounts))?;
