@@ -98,7 +98,7 @@ fn read_secrets<'a>(operands: &'a [String], files: &'a [String]) -> Result<BTree
             secrets.insert(name, value.to_owned());
             continue;
         }
-        let text = input::text(&format!("the value of {operand}"), None)?;
+        let text = input::secret(&format!("the value of {operand}"))?;
         let value = text.strip_suffix("\r\n").or(text.strip_suffix('\n')).unwrap_or(&text);
         // A failed command in a pipeline must not erase a secret.
         ensure!(!value.is_empty(), "failed to read the value of {operand}: stdin is empty");
