@@ -9,6 +9,7 @@ use serde::{Deserialize, Serialize};
 use crate::caller::Caller;
 use crate::id::AppId;
 use crate::manage;
+use crate::volume::conflict;
 
 /// A backup of a volume: the kubelet's `.tar.gz` archive, which may be encrypted with age.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -22,6 +23,23 @@ pub struct Backup {
     pub bytes: u64,
     /// Whether reading it requires an age identity, which servers do not have.
     pub encrypted: bool,
+}
+
+impl Backup {
+    /// Checks that the newest listed backup is not older than the last one that its claim records, to the second.
+    ///
+    /// # Errors
+    /// 409 if a newer backup is unavailable.
+    pub fn check_latest(&self, last_backup: Option<Timestamp>) -> Result<(), Status> {
+        match last_backup.filter(|last| last.as_second() > self.created_at.as_second()) {
+            Some(last) => Err(conflict(format!(
+                "the latest backup, from {last}, is unavailable, and its server may be down: \
+                 specify the older backup {} to restore it instead",
+                self.name
+            ))),
+            None => Ok(()),
+        }
+    }
 }
 
 /// The response to `GET backups`.

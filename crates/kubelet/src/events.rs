@@ -21,6 +21,11 @@ impl EventRecorder {
         Self { recorder, node_name: node_name.into(), node }
     }
 
+    /// Records an event about any object.
+    pub(crate) fn event(&self, object: &ObjectReference, kind: Type, reason: &str, message: &str) {
+        self.recorder.event(object, kind, reason, message);
+    }
+
     /// Records an event about the node.
     pub(crate) fn node_event(&self, kind: Type, reason: &str, message: &str) {
         let reference = ObjectReference {

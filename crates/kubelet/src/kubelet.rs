@@ -137,6 +137,7 @@ impl Kubelet {
     /// The state that the node API's handlers use.
     pub(crate) fn server_host(&self) -> Arc<server::Host> {
         Arc::new(server::Host {
+            events: self.events.clone(),
             client: self.client.clone(),
             config: Arc::clone(&self.config),
             runtime: self.runtime.clone(),

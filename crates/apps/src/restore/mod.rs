@@ -24,7 +24,7 @@ use coracle_api::status::Status;
 use coracle_objects::object;
 use coracle_objects::pod::node_name;
 use coracle_objects::storage::claim::volume_of;
-use coracle_objects::storage::local_path;
+use coracle_objects::storage::{LAST_BACKUP, local_path};
 use coracle_util::fair::Turns;
 use http::HeaderMap;
 use http::header::CONTENT_TYPE;
@@ -156,7 +156,7 @@ impl Restore {
         volume.metadata.annotations.get_or_insert_default().insert(plan::REQUEST.to_owned(), request);
         switch::check(client, admin, id, &volume).await?;
         let node = local_path::node_of(&volume).unwrap_or_default();
-        let (backup, archive) = self.open(source, name).await?;
+        let (backup, archive) = self.open(source, &claim).await?;
         // Capacity is not enforced, so a stored backup can be larger than its claim. It must still be restorable.
         let bytes_max = if backup.is_some() { u64::MAX } else { plan::upload_bytes_max(&claim) };
         // Without a limit, a slow upload would delay the node's other restores.
@@ -187,6 +187,17 @@ impl Restore {
         if let (None, Some(body)) = (&wanted, &mut source.upload) {
             return Ok((None, std::mem::take(body)));
         }
+    async fn open(
+        &self,
+        source: &mut Source,
+        claim: &PersistentVolumeClaim,
+    ) -> Result<(Option<String>, Body), Status> {
+        let wanted = match source {
+            Source::Upload(body) => return Ok((None, std::mem::take(body))),
+            Source::Backup(wanted) => wanted.take(),
+        };
+        let last_backup = object::annotation(&claim.metadata, LAST_BACKUP).and_then(|it| it.parse().ok());
+        let claim = object::name(&claim.metadata);
         let all = self.backups.list(&self.id.namespace, claim).await?;
         let found = all.into_iter().find(|it| wanted.as_ref().is_none_or(|name| *name == it.name));
         let backup = found.ok_or_else(|| match &wanted {
@@ -203,6 +214,8 @@ impl Restore {
             let body =
                 Limited::new(std::mem::take(body), usize::try_from(backup.bytes).unwrap_or(usize::MAX));
             return Ok((Some(backup.name), Body::new(body)));
+        if wanted.is_none() {
+            backup.check_latest(last_backup)?;
         }
         if backup.encrypted {
             let message = format!("backup {} is encrypted: decrypt it and upload the archive", backup.name);

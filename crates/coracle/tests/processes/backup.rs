@@ -120,7 +120,10 @@ async fn every_server_serves_scheduled_and_manual_volume_backups() {
 
     let mut steps = Steps::read("volume-backups.md", "Back up an application");
     let (create, list, download) = (steps.next(), steps.next(), steps.next());
+    let corrupt = "cd .local/share/coracle/*/kubelet/local-path/* && mkdir -p .coracle-db && seq 999 > .coracle-db/a.sqlite";
+    machines.run("agent-1", corrupt);
     let name = machines.run("server-2", &create);
+    machines.retry("server-1", "kubectl events --for pvc/web-data | grep CorruptDatabase").await;
     machines.kill("agent-1");
     machines.retry("server-1", &format!("{list} | grep {name}")).await;
     machines.retry("server-2", &format!("{list} | grep scheduled-server-1")).await;
@@ -198,8 +201,44 @@ async fn restores_a_scheduled_backup_from_s3_with_only_the_private_key() {
     machines.destroy("server-1");
     machines.run("server-2", &format!("coracle backup verify {manual} -i backup-key.txt"));
     machines.run("server-2", &format!("coracle backup restore $({scheduled} | tail -1) -i backup-key.txt"));
-    machines.start_server("server-2", "");
+    let flags =
+        format!("--backup-interval 0s --backup-destination s3://backups/prod --backup-recipient {key}");
+    machines.start_server("server-2", &flags);
     assert_eq!(machines.run("server-2", READ_SECRET), "b");
+    restore_an_encrypted_volume(&mut machines).await;
+}
+
+/// Requires `server-2` to store encrypted backups in S3, and to have the private key.
+async fn restore_an_encrypted_volume(machines: &mut Machines) {
+    let token = machines.run("server-2", "coracle token create --agent");
+    machines.start_agent("agent-1", &format!("--server https://192.0.2.2:6443 --token {token}"));
+    let sql = |sql: &str| format!("coracle app sql -a web '{sql}'");
+    machines.retry("server-2", "kubectl wait --for condition=Ready node/agent-1").await;
+    machines.run("server-2", &format!("coracle run {HELLO} --name web --sqlite default"));
+    machines.run("server-2", &sql("CREATE TABLE t AS SELECT 42 AS a"));
+    let name = machines.run("server-2", "coracle app backup create -a web");
+    machines.run(
+        "server-2",
+        &format!("coracle backup list --volumes --destination s3://backups/prod | grep {name}"),
+    );
+    machines.run("server-2", &sql("DROP TABLE t"));
+
+    assert!(machines.failure("server-2", "coracle app restore -a web").contains("--identity"));
+    let restore = "coracle app restore -a web --identity backup-key.txt";
+    machines.run("server-2", restore);
+    assert!(machines.run("server-2", &sql("SELECT a FROM t")).contains("42"));
+
+    // The claim records a newer backup than the available one, as it does while a server is down.
+    machines.run(
+        "server-2",
+        "kubectl annotate --overwrite pvc web-data backup.coracle.dev/last-backup=2100-01-01T00:00:00Z",
+    );
+    for command in
+        [restore, "kubectl create --raw /coracle/v1/namespaces/default/apps/web/restore -f /dev/null"]
+    {
+        let error = machines.failure("server-2", command);
+        assert!(error.contains(&format!("the older backup {name}")), "{error}");
+    }
 }
 
 #[tokio::test]

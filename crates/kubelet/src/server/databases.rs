@@ -5,10 +5,11 @@ use std::path::Path;
 use std::time::Duration;
 
 use coracle_client::Api;
+use coracle_client::events::Type;
 use coracle_cri::databases::v1::run_request::Operation;
 use coracle_cri::databases::v1::{Backup, Command, RunRequest};
 use coracle_cri::runtime::v1::{PodSandboxConfig, PodSandboxMetadata};
-use k8s_openapi::api::core::v1::PersistentVolume;
+use k8s_openapi::api::core::v1::{ObjectReference, PersistentVolume};
 use tonic::Code;
 
 use super::Host;
@@ -40,13 +41,17 @@ pub(super) async fn back_up(
     to: &Path,
 ) -> Result<bool, DatabaseError> {
     let backup = Backup { path: path.display().to_string(), destination: to.display().to_string() };
-    let request =
-        RunRequest { operation: Some(Operation::Backup(backup)), ..request_for(host, volume).await? };
+    let (mut request, claim) = request_for(host, volume).await?;
+    request.operation = Some(Operation::Backup(backup));
     match host.runtime.run_database_job(request).await {
         Ok(_) => Ok(true),
         Err(error) if error.is_unimplemented() => Ok(false),
         Err(CallError::Rpc { code: Code::DataLoss, message }) => {
             tracing::warn!(volume, ?path, error = ?message, "saving the files of a corrupt SQLite database unchanged");
+            if let Some(claim) = claim {
+                let message = format!("A backup contains the corrupt SQLite database {path:?}: {message}");
+                host.events.event(&claim, Type::Warning, "CorruptDatabase", &message);
+            }
             Ok(false)
         }
         Err(error) => Err(error.into()),
@@ -60,7 +65,7 @@ pub(super) async fn run_command(
     image: Option<&str>,
     json: String,
 ) -> Result<String, DatabaseError> {
-    let mut request = request_for(host, volume).await?;
+    let (mut request, _) = request_for(host, volume).await?;
     let image = match image {
         Some(name) => image_id(host, name, &request.namespace).await.map_err(DatabaseError::Image)?,
         None => String::new(),
@@ -69,16 +74,21 @@ pub(super) async fn run_command(
     Ok(host.runtime.run_database_job(request).await?)
 }
 
-async fn request_for(host: &Host, name: &str) -> Result<RunRequest, DatabaseError> {
+/// Also returns the volume's claim.
+async fn request_for(
+    host: &Host,
+    name: &str,
+) -> Result<(RunRequest, Option<ObjectReference>), DatabaseError> {
     let directory = tokio::fs::canonicalize(local_path_dir(&host.config).join(name)).await?;
     let api = Api::<PersistentVolume>::all(host.client.clone());
     let volume = with_timeout(GET_TIMEOUT, api.get(name))
         .await
         .map_err(|error| DatabaseError::Volume(Box::new(error)))?;
+    let claim = volume.spec.and_then(|spec| spec.claim_ref);
     // An unclaimed volume gets a separate worker.
     let namespace =
-        volume.spec.and_then(|spec| spec.claim_ref?.namespace).unwrap_or_else(|| format!("volume:{name}"));
-    Ok(RunRequest { namespace, volume: directory.display().to_string(), operation: None })
+        claim.as_ref().and_then(|claim| claim.namespace.clone()).unwrap_or_else(|| format!("volume:{name}"));
+    Ok((RunRequest { namespace, volume: directory.display().to_string(), operation: None }, claim))
 }
 
 /// Pulls an image if it is missing, as it can be while an application is scaled to zero.

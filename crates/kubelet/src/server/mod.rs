@@ -36,6 +36,7 @@ use tokio_util::sync::CancellationToken;
 use crate::config::Config;
 use crate::cri::Runtime;
 use crate::error::Error;
+use crate::events::EventRecorder;
 use crate::pods::PodManager;
 use crate::probes::Prober;
 use crate::static_pods::MirrorPods;
@@ -77,6 +78,7 @@ pub(crate) struct Host {
     pub(crate) client: kube::Client,
     pub(crate) config: Arc<Config>,
     pub(crate) runtime: Runtime,
+    pub(crate) events: EventRecorder,
     pub(crate) pods: Arc<PodManager>,
     pub(crate) mirrors: Arc<MirrorPods>,
     pub(crate) prober: Arc<Prober>,

@@ -59,12 +59,20 @@ async fn restore(client: &AppClient, flags: &AppRestoreArgs) -> Result<Restored>
 
 /// Returns the backup with this name, or the latest.
 async fn find(client: &AppClient, name: Option<&str>) -> Result<Backup> {
+    // Read first, so that a backup in between does not count as missing.
+    let last_backup = client.app().await?.last_backup;
     let list: Value = client.call(Method::GET, "/backups").await?;
     let backups: Vec<Backup> = serde_json::from_value(list["items"].clone())?;
     let found = backups.into_iter().find(|it| name.is_none_or(|name| name == it.name));
     match name {
         Some(name) => found.with_context(|| format!("backup {name:?} not found")),
-        None => found.context("the application has no backups").hint("to restore an archive, pass --file"),
+        None => {
+            let backup =
+                found.context("the application has no backups").hint("to restore an archive, pass --file")?;
+            let checked = backup.check_latest(last_backup).map_err(anyhow::Error::new);
+            checked.hint(format!("start that server, or pass --backup {}", backup.name))?;
+            Ok(backup)
+        }
     }
 }
 
