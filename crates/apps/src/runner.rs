@@ -145,7 +145,9 @@ fn pinned_image(id: &AppId, image: &str, pod: &Pod) -> Option<String> {
     let status = rollout::containers(pod).find(|it| it.name == id.name)?;
     let digest: Digest = status.image_id.rsplit('@').next()?.parse().ok()?;
     let tagged = image.parse::<Reference>().ok().filter(|it| it.digest().is_none())?;
-    Some(format!("{tagged}@{digest}"))
+    // The spelling also remains, because nodes record the access to an image under it.
+    let tag = format!(":{}", tagged.tag()?);
+    Some(format!("{}{tag}@{digest}", image.strip_suffix(tag.as_str()).unwrap_or(image)))
 }
 
 /// Explains a failed health check. The result of a probe is only in the pod's events.
