@@ -124,6 +124,7 @@ impl_json! {
     core::v1::Pod,
     core::v1::PodTemplateSpec,
     core::v1::ReplicationController,
+    core::v1::ResourceQuota,
     core::v1::Secret,
     core::v1::Service,
     core::v1::ServiceAccount,
