@@ -9,7 +9,7 @@ use coracle_objects::json::FromJson;
 use coracle_objects::object;
 use futures::FutureExt as _;
 use jiff::Timestamp;
-use k8s_openapi::api::apps::v1::Deployment;
+use k8s_openapi::api::apps::v1::{Deployment, ReplicaSet};
 use k8s_openapi::api::batch::v1::CronJob;
 use k8s_openapi::api::core::v1::{ConfigMap, PersistentVolumeClaim, Pod, Service};
 use k8s_openapi::api::networking::v1::Ingress;
@@ -41,6 +41,7 @@ pub(crate) async fn authorize(caller: &Caller<'_>, id: &AppId) -> Result<(), Sta
     caller.may::<Deployment>("patch", &id.namespace, Some(&id.name)).await?;
     caller.may::<Service>("patch", &id.namespace, Some(&id.name)).await?;
     caller.may::<Ingress>("patch", &id.namespace, Some(&id.name)).await?;
+    caller.may::<ReplicaSet>("list", &id.namespace, None).await?;
     for verb in ["list", "create", "delete"] {
         caller.may::<Pod>(verb, &id.namespace, None).await?;
         caller.may::<ConfigMap>(verb, &id.namespace, None).await?;

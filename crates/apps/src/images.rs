@@ -20,7 +20,7 @@ use tokio::time::{Instant, sleep, timeout_at};
 
 use crate::caller::{Client, Handler, PAGE_OBJECTS};
 use crate::id::AppId;
-use crate::journal::Journal;
+use crate::journal::{Journal, Lock};
 use crate::query::invalid;
 
 const TAG_PREFIX: &str = "upload-";
@@ -210,20 +210,29 @@ async fn try_collect(
         retain_unused(client, id, collection, &mut tags).await?;
     }
     if !tags.is_empty() {
-        journal.exclusive(id, Box::pin(delete(client.clone(), id.clone(), tags, deadline))).await?;
+        journal
+            .with_lock(id, None, |lock| Box::pin(delete(client.clone(), id.clone(), lock, tags, deadline)))
+            .await?;
     }
     Ok(false)
 }
 
-/// Requires the application's lock.
 async fn delete(
     client: Client,
     id: AppId,
+    lock: Lock,
     mut tags: BTreeSet<String>,
     deadline: Instant,
 ) -> Result<(), Status> {
     // A deployment may have been between its push and its record.
     retain_unused(&client, &id, RELEASES, &mut tags).await?;
+    if let Some(operation) = lock.operation().await? {
+        remove_used(
+            &operation.record.spec.image.into(),
+            &format!("{CLUSTER_REGISTRY}/{}", repository(&id)),
+            &mut tags,
+        );
+    }
     for tag in tags {
         if Instant::now() >= deadline {
             break;

@@ -182,20 +182,15 @@ impl Restore {
     }
 
     /// Returns the archive, with its name if it is a stored backup.
-    async fn open(&self, source: &mut Source, claim: &str) -> Result<(Option<String>, Body), Status> {
-        let wanted = source.backup.take();
-        if let (None, Some(body)) = (&wanted, &mut source.upload) {
-            return Ok((None, std::mem::take(body)));
-        }
     async fn open(
         &self,
         source: &mut Source,
         claim: &PersistentVolumeClaim,
     ) -> Result<(Option<String>, Body), Status> {
-        let wanted = match source {
-            Source::Upload(body) => return Ok((None, std::mem::take(body))),
-            Source::Backup(wanted) => wanted.take(),
-        };
+        let wanted = source.backup.take();
+        if let (None, Some(body)) = (&wanted, &mut source.upload) {
+            return Ok((None, std::mem::take(body)));
+        }
         let last_backup = object::annotation(&claim.metadata, LAST_BACKUP).and_then(|it| it.parse().ok());
         let claim = object::name(&claim.metadata);
         let all = self.backups.list(&self.id.namespace, claim).await?;
@@ -214,6 +209,7 @@ impl Restore {
             let body =
                 Limited::new(std::mem::take(body), usize::try_from(backup.bytes).unwrap_or(usize::MAX));
             return Ok((Some(backup.name), Body::new(body)));
+        }
         if wanted.is_none() {
             backup.check_latest(last_backup)?;
         }

@@ -43,10 +43,6 @@ use crate::{CapabilitiesView, Container, Context, Grants};
 /// The directory of the databases that are not configured, and the maximum length of their names.
 const DEFAULT_DIRECTORY: &str = "/data";
 const NAME_BYTES_MAX: usize = 63;
-/// Maximum duration of a statement. It is then interrupted.
-/// The database that needs no configuration, and its path.
-const DEFAULT_NAME: &str = "default";
-const DEFAULT_PATH: &str = "/data/default.db";
 /// Maximum duration of a statement, not counting waits for maintenance. It is then interrupted.
 const STATEMENT_TIMEOUT: Duration = Duration::from_secs(30);
 /// How long a statement waits for another connection's lock, as in Spin. It then fails.
