@@ -59,6 +59,13 @@ async fn bin_is_a_directory(cluster: &Cluster) -> Result<()> {
 async fn has_the_tools_that_client_suites_run(cluster: &Cluster) -> Result<()> {
     create(cluster, "tools", json!({}), shell("uptime | grep -c ' up .* min'; date foo; echo $?")).await?;
     assert_eq!(output(cluster, "tools").await?, "1\ndate: invalid date 'foo'\n1\n");
+
+    // Scheduled requests also rely on this header.
+    let script = r"printf 'HTTP/1.0 200 OK\r\n\r\nbody\n' | nc -l 8000 > /tmp/request &
+        until wget -qO- --header 'Host: a.test' localhost:8000 2> /dev/null; do sleep 0.05; done
+        wait; grep -c '^Host: a.test' /tmp/request";
+    create(cluster, "host-header", json!({}), shell(script)).await?;
+    assert_eq!(output(cluster, "host-header").await?, "body\n1\n");
     Ok(())
 }
 

@@ -33,13 +33,13 @@ pub(crate) fn validate(text: &str) -> Result<(), Status> {
     Schedule::parse(&cron).map(drop).map_err(|error| expected(&format!("a valid cron schedule ({error})")))
 }
 
-/// The name and the spec of the CronJob for a valid schedule. `host` is sent as `X-Forwarded-Host`.
+/// The name and the spec of the CronJob for a valid schedule. `host` is sent as `Host`.
 pub(crate) fn cron_job(app_name: &str, host: &str, text: &str) -> (String, Value) {
     let (cron, path) = split(text);
     let hash = Digest::of(format!("{app_name} {cron} {path}").as_bytes()).to_hex();
     // No shell is involved, but the kubelet would expand `$(NAME)`.
     let url = format!("http://{app_name}{}", path.replace('$', "$$"));
-    let header = format!("X-Forwarded-Host: {host}");
+    let header = format!("Host: {host}");
     let container = json!({
         "name": "request",
         "image": format!("{}/toolbox:latest", samples::REPOSITORY),

@@ -1,4 +1,6 @@
 //! `wget`, using the host's HTTP client through `wasi:http`.
+//!
+//! That client derives the `Host` header from the URL, so plain HTTP requests with another host use a socket.
 
 use std::io::Write as _;
 
@@ -7,15 +9,17 @@ use wasip2::http::types::{
     ErrorCode as HttpError, Fields, IncomingResponse, Method, OutgoingBody, OutgoingRequest, RequestOptions,
     Scheme,
 };
-use wasip2::io::streams::StreamError;
+use wasip2::io::streams::{InputStream, StreamError};
 
-use super::{CHUNK_BYTES, WRITE_BYTES, seconds};
+use super::{CHUNK_BYTES, Connection, WRITE_BYTES, connect, seconds, wait};
 use crate::io::{Io, Output};
 use crate::paths::absolute;
 use crate::{CommandResult, process};
 
 /// Maximum number of redirects to follow.
 const REDIRECTS_MAX: usize = 10;
+/// Maximum size of the response headers that are read from a socket.
+const HEAD_BYTES_MAX: usize = 64 << 10;
 /// The environment variable that holds the path of the trusted CA bundle.
 const CA_FILE_VAR: &str = "SSL_CERT_FILE";
 
@@ -28,6 +32,8 @@ struct Options {
     show_headers: bool,
     file: Option<String>,
     headers: Vec<(String, String)>,
+    /// The value of a `Host` header, which is not in `headers`.
+    host: Option<String>,
     body: Option<Vec<u8>>,
     timeout_s: Option<u64>,
     ca_file: Option<String>,
@@ -60,7 +66,10 @@ impl Options {
                     let (name, value) = text
                         .split_once(':')
                         .ok_or(format!("invalid header '{text}': expected NAME: VALUE"))?;
-                    options.headers.push((name.to_owned(), value.trim().to_owned()));
+                    match name.eq_ignore_ascii_case("host") {
+                        true => options.host = Some(value.trim().to_owned()),
+                        false => options.headers.push((name.to_owned(), value.trim().to_owned())),
+                    }
                 }
                 "--post-data" => options.body = Some(value()?.into_bytes()),
                 "--post-file" => {
@@ -80,35 +89,58 @@ impl Options {
         }
         if options.url.is_empty() { Err("missing URL".to_owned()) } else { Ok(options) }
     }
+
+    /// The request headers, except for `Host`.
+    fn fields(&self) -> Result<Fields, String> {
+        let mut all = vec![("User-Agent", "Wget".to_owned())];
+        if let Some(body) = &self.body {
+            all.push(("Content-Type", "application/x-www-form-urlencoded".to_owned()));
+            all.push(("Content-Length", body.len().to_string()));
+        }
+        all.retain(|(name, _)| !self.headers.iter().any(|(given, _)| given.eq_ignore_ascii_case(name)));
+        all.extend(self.headers.iter().map(|(name, value)| (name.as_str(), value.clone())));
+        let fields = Fields::new();
+        for (name, value) in all {
+            fields.append(name, value.as_bytes()).map_err(|error| format!("{name}: {error}"))?;
+        }
+        Ok(fields)
+    }
+}
+
+/// A response whose body has not been read.
+struct Response {
+    status: u16,
+    headers: Vec<(String, Vec<u8>)>,
+    body: Body,
+}
+
+enum Body {
+    Client(IncomingResponse),
+    Socket(Connection),
+}
+
+/// Splits a URL into its scheme, authority and path.
+fn split_url(url: &str) -> (&str, &str, &str) {
+    let (scheme, rest) = url.split_once("://").unwrap_or(("http", url));
+    let (authority, path) = rest.find('/').map_or((rest, "/"), |at| rest.split_at(at));
+    (scheme, authority, path)
 }
 
 /// Sends a request and waits for the response headers.
-fn fetch(options: &Options, url: &str) -> Result<IncomingResponse, String> {
-    let (scheme, rest) = url.split_once("://").unwrap_or(("http", url));
+fn fetch(options: &Options, url: &str) -> Result<Response, String> {
+    let ((scheme, authority, path), (_, server, _)) = (split_url(url), split_url(&options.url));
+    // A redirect to the host in the header stays on the same server.
+    if let Some(host) =
+        options.host.as_deref().filter(|host| scheme == "http" && [server, host].contains(&authority))
+    {
+        return fetch_as(options, server, host, path);
+    }
     let scheme = match scheme {
         "http" => Scheme::Http,
         "https" => Scheme::Https,
         other => return Err(format!("unsupported URL scheme '{other}': expected http or https")),
     };
-    let (authority, path) = rest.find('/').map_or((rest, "/"), |at| rest.split_at(at));
-    let headers = Fields::new();
-    let defaults = [("User-Agent".to_owned(), "Wget".to_owned())];
-    let has = |name: &str| options.headers.iter().any(|(given, _)| given.eq_ignore_ascii_case(name));
-    let form = ("Content-Type".to_owned(), "application/x-www-form-urlencoded".to_owned());
-    let form = options.body.iter().map(|_| form.clone()).filter(|(name, _)| !has(name));
-    for (name, value) in
-        defaults.iter().filter(|(name, _)| !has(name)).cloned().chain(form).chain(options.headers.clone())
-    {
-        // `wasi:http` derives the `Host` header from the URL.
-        if !name.eq_ignore_ascii_case("host") {
-            headers.append(&name, value.as_bytes()).map_err(|error| format!("{name}: {error}"))?;
-        }
-    }
-    if let Some(body) = &options.body {
-        headers
-            .append("Content-Length", body.len().to_string().as_bytes())
-            .map_err(|error| error.to_string())?;
-    }
+    let headers = options.fields()?;
     let request = OutgoingRequest::new(headers);
     let invalid = |()| format!("bad URL '{url}'");
     request.set_method(if options.body.is_some() { &Method::Post } else { &Method::Get }).map_err(invalid)?;
@@ -141,7 +173,35 @@ fn fetch(options: &Options, url: &str) -> Result<IncomingResponse, String> {
     }
     OutgoingBody::finish(body, None).map_err(failed)?;
     pending.subscribe().block();
-    pending.get().and_then(Result::ok).ok_or("no response from server")?.map_err(failed)
+    let response = pending.get().and_then(Result::ok).ok_or("no response from server")?.map_err(failed)?;
+    let (status, headers) = (response.status(), response.headers().entries());
+    Ok(Response { status, headers, body: Body::Client(response) })
+}
+
+/// Sends a request for `host` to `server`. In HTTP/1.0, the body is not chunked and lasts until the connection closes.
+fn fetch_as(options: &Options, server: &str, host: &str, path: &str) -> Result<Response, String> {
+    let (name, port) = server.rsplit_once(':').unwrap_or((server, "80"));
+    let connection =
+        connect(name, port.parse().map_err(|_| format!("bad port '{port}'"))?, options.timeout_s)?;
+    let method = if options.body.is_some() { "POST" } else { "GET" };
+    let mut request = format!("{method} {path} HTTP/1.0\r\nHost: {host}\r\nConnection: close\r\n");
+    for (name, value) in options.fields()?.entries() {
+        request += &format!("{name}: {}\r\n", String::from_utf8_lossy(&value));
+    }
+    connection.send(&[request.as_bytes(), b"\r\n", options.body.as_deref().unwrap_or_default()].concat())?;
+    let mut head = Vec::new();
+    while !head.ends_with(b"\n\r\n") && !head.ends_with(b"\n\n") {
+        if head.len() == HEAD_BYTES_MAX {
+            return Err("the response headers are too large".to_owned());
+        }
+        head.extend(read(&connection.input, 1, options)?.ok_or("no response from server")?);
+    }
+    let head = String::from_utf8_lossy(&head);
+    let status =
+        head.split_whitespace().nth(1).and_then(|it| it.parse().ok()).ok_or("invalid HTTP response")?;
+    let headers = head.lines().skip(1).filter_map(|line| line.split_once(':'));
+    let headers = headers.map(|(name, value)| (name.to_owned(), value.trim().into())).collect();
+    Ok(Response { status, headers, body: Body::Socket(connection) })
 }
 
 /// `wget [-q] [-S] [-T SECONDS] [-O FILE] [--header TEXT] [--post-data TEXT] [--post-file FILE] [--spider]
@@ -162,8 +222,7 @@ pub fn wget(args: &[String], io: &mut Io) -> CommandResult {
         if !options.quiet {
             io.eprintln(&format!("Connecting to {url}"));
         }
-        let response = fetch(&options, &url)?;
-        let (status, headers) = (response.status(), response.headers().entries());
+        let Response { status, headers, body } = fetch(&options, &url)?;
         if options.show_headers {
             io.eprintln(&format!("  HTTP/1.1 {status}"));
             for (name, value) in &headers {
@@ -176,7 +235,7 @@ pub fn wget(args: &[String], io: &mut Io) -> CommandResult {
                 url = resolve_redirect(&url, &String::from_utf8_lossy(location))
             }
             (200..=299, _) if options.spider => return Ok(0),
-            (200..=299, _) => return save(&options, &url, &response, io),
+            (200..=299, _) => return save(&options, &url, &body, io),
             _ => return Err(format!("server returned error: HTTP/1.1 {status}")),
         }
     }
@@ -199,7 +258,7 @@ fn resolve_redirect(url: &str, location: &str) -> String {
     }
 }
 
-fn save(options: &Options, url: &str, response: &IncomingResponse, io: &mut Io) -> CommandResult {
+fn save(options: &Options, url: &str, body: &Body, io: &mut Io) -> CommandResult {
     let path =
         url.split_once("://").map_or(url, |(_, rest)| rest).split(['?', '#']).next().unwrap_or_default();
     let name =
@@ -213,15 +272,30 @@ fn save(options: &Options, url: &str, response: &IncomingResponse, io: &mut Io) 
             Output::File { file: file.into(), path: path.into() }
         }
     };
-    let body = response.consume().map_err(|()| "failed to open the response body")?;
-    let stream = body.stream().map_err(|()| "failed to open the response body")?;
-    loop {
-        match stream.blocking_read(CHUNK_BYTES) {
-            Ok(bytes) => out.write_all(&bytes).map_err(|error| error.to_string())?,
-            Err(StreamError::Closed) => return Ok(0),
-            Err(StreamError::LastOperationFailed(error)) => {
-                return Err(format!("failed to read the response body: {}", error.to_debug_string()));
-            }
+    let mut copy = |stream: &InputStream| {
+        while let Some(bytes) = read(stream, CHUNK_BYTES, options)? {
+            out.write_all(&bytes).map_err(|error| error.to_string())?;
+        }
+        Ok(0)
+    };
+    match body {
+        Body::Socket(connection) => copy(&connection.input),
+        Body::Client(response) => {
+            let body = response.consume().map_err(|()| "failed to open the response body")?;
+            let stream = body.stream().map_err(|()| "failed to open the response body")?;
+            copy(&stream)
+        }
+    }
+}
+
+/// Waits for a part of the response; `None` at its end.
+fn read(stream: &InputStream, bytes_max: u64, options: &Options) -> Result<Option<Vec<u8>>, String> {
+    wait(&stream.subscribe(), options.timeout_s).map_err(|_| "download timed out")?;
+    match stream.read(bytes_max) {
+        Ok(bytes) => Ok(Some(bytes)),
+        Err(StreamError::Closed) => Ok(None),
+        Err(StreamError::LastOperationFailed(error)) => {
+            Err(format!("failed to read the response: {}", error.to_debug_string()))
         }
     }
 }
