@@ -670,8 +670,7 @@ impl Inner {
     fn write(&mut self, data: &[u8], offset: u64) -> Result<()> {
         if let Content::Memory { bytes, modified } = &mut self.content {
             *modified = SystemTime::now();
-            bytes.write(data, usize::try_from(offset)?);
-            return Ok(());
+            return bytes.write(data, usize::try_from(offset)?).map_err(|_| ErrorCode::InsufficientMemory);
         }
         self.file()?.map_or(Ok(()), |file| Ok(file.write_all_at(data, offset)?))
     }
@@ -683,7 +682,8 @@ impl Inner {
         let resized = match &mut self.content {
             Content::Memory { bytes, modified } => {
                 *modified = SystemTime::now();
-                usize::try_from(size).map(|size| bytes.resize(size)).map_err(ErrorCode::from)
+                let size = usize::try_from(size).map_err(ErrorCode::from);
+                size.and_then(|size| bytes.resize(size).map_err(|_| ErrorCode::InsufficientMemory))
             }
             Content::Stored { .. } => match self.file()? {
                 Some(file) => file.set_len(size).map_err(ErrorCode::from),
