@@ -107,9 +107,7 @@ impl CodeLoader {
     /// If the module is invalid or too expensive to compile.
     pub(crate) async fn load(&self, module: Digest) -> Result<(Vec<u8>, bool), ProgramError> {
         let count = |source| self.shared.metrics.loads.with([source]).inc();
-        let cached =
-            self.read(move |loader| Ok(loader.images.code_cache().get(&module, &loader.shared.target)));
-        if let Some(code) = cached.await? {
+        if let Some(code) = self.read(move |loader| Ok(loader.cached(module))).await? {
             count("disk");
             return Ok((code, true));
         }
@@ -182,6 +180,17 @@ impl CodeLoader {
         in_thread(move || Ok(loader.cache(module, code))).await
     }
 
+    /// Returns cached code if it loads. The node checks that itself, since a worker's report of a failure could force
+    /// any number of compilations.
+    fn cached(&self, module: Digest) -> Option<Vec<u8>> {
+        let code = self.images.code_cache().get(&module, &self.shared.target)?;
+        if let Err(error) = Code::from_bytes(&self.shared.engine, &code) {
+            tracing::warn!(%module, %error, "failed to load cached code; recompiling");
+            return None;
+        }
+        Some(code)
+    }
+
     fn cache(&self, module: Digest, code: Vec<u8>) -> Vec<u8> {
         // A failed cache write only costs a recompilation later.
         if let Err(error) = self.images.code_cache().put(&module, &self.shared.target, &code) {
@@ -223,4 +232,21 @@ pub(crate) async fn in_thread<T: Send + 'static>(
 
 fn compile_error(reason: &dyn fmt::Display) -> ProgramError {
     ProgramError::Interrupted(reason.to_string())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn cached_code_that_fails_to_load_is_replaced() {
+        let (dir, wasm) = (tempfile::tempdir().unwrap(), wat::parse_str("(module)").unwrap());
+        let (store, module) = (Store::ephemeral(None, Some(dir.path())).unwrap(), Digest::of(&wasm));
+        store.load(&wasm, "coracle.local/app:latest").unwrap();
+        let loader = Compilations::shared().unwrap().loader(&store, "a");
+        loader.cache(module, b"authentic, but not code".to_vec());
+        for is_cached in [false, true] {
+            assert_eq!(loader.load(module).await.unwrap().1, is_cached);
+        }
+    }
 }
