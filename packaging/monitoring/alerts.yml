@@ -138,13 +138,16 @@ groups:
       runbook_url: https://docs.example.com/operations/alerts.html#coraclenodeoffline
 
   - alert: CoracleResourceBudgetHigh
-    expr: coracle_runtime_budget_used{job="kubelet"} / (coracle_runtime_budget_limit{job="kubelet"} > 0) > 0.9
+    expr: >-
+      coracle_runtime_budget_used{job="kubelet"} / (coracle_runtime_budget_limit{job="kubelet"} > 0) > 0.9
+      or coracle_runtime_worker_budget_ratio{job="kubelet"} > 0.9
     for: 15m
     labels: {severity: warning}
     annotations:
       summary: A node is running out of a resource.
       description: >-
-        Pods on {{ $labels.node }} use {{ $value | humanizePercentage }} of its {{ $labels.resource }} budget.
+        Pods on {{ $labels.node }} use {{ $value | humanizePercentage }} of the {{ $labels.resource }} budget of the node
+        or of a worker process.
       runbook_url: https://docs.example.com/operations/alerts.html#coracleresourcebudgethigh
 
   - alert: CoracleResourceBudgetExhausted

@@ -125,6 +125,7 @@ tests:
   - {series: 'coracle_runtime_budget_used{job="kubelet", node="full", resource="memory"}', values: 95x20}
   - {series: 'coracle_runtime_budget_rejections_total{job="kubelet", node="full", reason="node_limit"}', values: 0+1x20}
   - {series: 'coracle_telemetry_dropped_total{job="kubelet", node="full", signal="logs"}', values: 0+1x20}
+  - {series: 'coracle_runtime_worker_budget_ratio{job="kubelet", node="worker", resource="instances"}', values: 1x20}
   - {series: 'coracle_runtime_budget_limit{job="kubelet", node="ok", resource="memory"}', values: 100x20}
   - {series: 'coracle_runtime_budget_used{job="kubelet", node="ok", resource="memory"}', values: 85x20}
   - {series: 'coracle_runtime_budget_rejections_total{job="kubelet", node="ok", reason="fair_share"}', values: 0+1x20}
@@ -134,6 +135,7 @@ tests:
     eval_time: 20m
     exp_samples:
     - {labels: '{alertname="CoracleResourceBudgetHigh", node="full"}', value: 1}
+    - {labels: '{alertname="CoracleResourceBudgetHigh", node="worker"}', value: 1}
     - {labels: '{alertname="CoracleResourceBudgetExhausted", node="full"}', value: 1}
     - {labels: '{alertname="CoracleTelemetryDropped", node="full"}', value: 1}
 

@@ -3,7 +3,7 @@
 
 use coracle_metrics::{MetricSet as _, buckets, metrics};
 
-use crate::account::{BudgetUsage, NodeAccount, REASONS, RESOURCES};
+use crate::account::{BudgetUsage, NodeAccount, REASONS, RESOURCES, WORKER_RESOURCES};
 
 metrics! {
     /// Metrics of loading and compiling modules.
@@ -25,6 +25,8 @@ metrics! {
         used: Gauge("coracle_runtime_budget_used", ["resource"]),
         /// Amount of a resource that all guests of the node can hold together.
         limit: Gauge("coracle_runtime_budget_limit", ["resource"]),
+        /// Fraction of its `descriptors` or `instances` that the fullest worker process uses.
+        worker_ratio: Gauge("coracle_runtime_worker_budget_ratio", ["resource"]),
         /// Number of rejected reservations, by the limit that was reached: the node's (`node_limit`), a pod's or
         /// namespace's share of it (`fair_share`), or a pod's or container's own (`workload_limit`).
         rejections: Counter("coracle_runtime_budget_rejections_total", ["resource", "reason"]),
@@ -45,6 +47,9 @@ impl AccountMetrics {
                 metrics.rejections.with([name, reason]).add(count);
             }
         }
+        for ((_, name), ratio) in WORKER_RESOURCES.into_iter().zip(usage.worker_ratios) {
+            metrics.worker_ratio.with([name]).set(ratio);
+        }
         metrics.instance_starts.with([]).add(usage.instance_starts);
         metrics
     }
@@ -60,6 +65,22 @@ mod tests {
 
     use super::*;
     use crate::account::{Account, Capacity, PodAccount};
+
+    #[test]
+    fn reports_a_full_worker_on_a_node_with_spare_capacity() {
+        let account =
+            |instances| NodeAccount::new(Capacity { memory_bytes: 1000, descriptors: 100, instances });
+        let (mut usage, worker) = (BudgetUsage::default(), account(10));
+        for (count, expected) in [(4, 0.5), (2, 0.5), (8, 1.0)] {
+            let _held = worker.namespace("a").reserve(Resource::InstanceSlots, count).unwrap();
+            usage.add(BudgetUsage::of_worker(&worker));
+            let text = Exposition::of(&AccountMetrics::of(&account(100), &usage)).encode();
+            assert!(
+                text.contains(&format!(r#"worker_budget_ratio{{resource="instances"}} {expected}"#)),
+                "{text}"
+            );
+        }
+    }
 
     #[test]
     fn reports_usage_limits_and_rejections() {

@@ -22,7 +22,7 @@ pub use node::Capacity;
 pub(crate) use node::NodeAccount;
 pub(crate) use pod::PodAccount;
 pub(crate) use requests::{BUCKETS as REQUEST_BUCKETS, RequestStats};
-pub(crate) use usage::{BudgetUsage, REASONS, RESOURCES};
+pub(crate) use usage::{BudgetUsage, REASONS, RESOURCES, WORKER_RESOURCES};
 
 /// A container's resource usage and limits.
 #[derive(Debug)]

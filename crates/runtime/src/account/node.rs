@@ -100,6 +100,12 @@ impl NodeAccount {
         &self.budget
     }
 
+    /// How much of a fairly shared resource is used, relative to what a single namespace can hold.
+    pub(crate) fn namespace_ratio(&self, resource: Resource) -> f64 {
+        let limit = self.budget.limit(resource).unwrap_or(u64::MAX);
+        self.budget.used(resource) as f64 / (limit - limit / (NAMESPACE_WEIGHT + 1)).max(1) as f64
+    }
+
     /// Number of instances ever created in any pod.
     pub(crate) fn instance_starts(&self) -> u64 {
         self.instance_starts.load(Ordering::Relaxed)

@@ -13,6 +13,9 @@ pub(crate) const RESOURCES: [(Resource, &str); 5] = [
     (Resource::Descriptors, "descriptors"),
     (Resource::InstanceSlots, "instances"),
 ];
+/// The resources that a worker can run out of while the node has more.
+pub(crate) const WORKER_RESOURCES: [(Resource, &str); 2] =
+    [(Resource::Descriptors, "descriptors"), (Resource::InstanceSlots, "instances")];
 /// The values of the `reason` label.
 pub(crate) const REASONS: [(LimitKind, &str); 3] = [
     (LimitKind::Root, "node_limit"),
@@ -26,6 +29,8 @@ pub(crate) struct BudgetUsage {
     pub(crate) used: [u64; RESOURCES.len()],
     pub(crate) rejections: [[u64; REASONS.len()]; RESOURCES.len()],
     pub(crate) instance_starts: u64,
+    /// How full the fullest worker is. Indexed as [`WORKER_RESOURCES`].
+    pub(crate) worker_ratios: [f64; WORKER_RESOURCES.len()],
 }
 
 impl BudgetUsage {
@@ -36,7 +41,20 @@ impl BudgetUsage {
             rejections: RESOURCES
                 .map(|(resource, _)| REASONS.map(|(kind, _)| budget.rejections(resource, kind))),
             instance_starts: account.instance_starts(),
+            worker_ratios: Default::default(),
         }
+    }
+
+    pub(crate) fn of_worker(account: &NodeAccount) -> Self {
+        Self {
+            worker_ratios: WORKER_RESOURCES.map(|(resource, _)| account.namespace_ratio(resource)),
+            ..Self::of(account)
+        }
+    }
+
+    /// What remains when the process has exited.
+    pub(crate) fn counters(&self) -> Self {
+        Self { rejections: self.rejections, instance_starts: self.instance_starts, ..Self::default() }
     }
 
     pub(crate) fn used(&self, resource: Resource) -> u64 {
@@ -44,6 +62,9 @@ impl BudgetUsage {
     }
 
     pub(crate) fn add(&mut self, mut other: Self) {
+        for (highest, ratio) in self.worker_ratios.iter_mut().zip(other.worker_ratios) {
+            *highest = highest.max(ratio).min(1.0);
+        }
         for (sum, value) in self.values().zip(other.values()) {
             *sum = sum.saturating_add(*value);
         }

@@ -68,7 +68,7 @@ async fn serve_worker_call(host: Arc<Host>, purge_heap: fn(), call: Channel) -> 
             host.account().set_foreign_volume_bytes(foreign_volume_bytes);
             purge_heap();
             host.guest_runtime().spawn(async move { purge_heap() }).await?;
-            reply(&call, Ok(BudgetUsage::of(host.account()))).await
+            reply(&call, Ok(BudgetUsage::of_worker(host.account()))).await
         }
         WorkerCall::Reclaim(bytes) => {
             host.account().kill_lowest_class(bytes);

@@ -195,7 +195,7 @@ impl Supervisor {
         process.code.lock().clear();
         let mut state = self.state.lock();
         state.workers.retain(|worker| !Arc::ptr_eq(&worker.process, process));
-        state.retired.add(BudgetUsage { used: Default::default(), ..*process.budget_usage.lock() });
+        state.retired.add(process.budget_usage.lock().counters());
     }
 
     /// Measures a worker periodically, and more often the closer it is to a limit. Returns when it exits.
