@@ -137,6 +137,22 @@ impl Channel {
         let _ = self.retry(Interest::READABLE, &mut peek).await;
     }
 
+    /// Runs `work` for a peer that is waiting for the reply.
+    ///
+    /// # Errors
+    /// If the peer closes the channel or sends something first, which cancels `work`.
+    pub fn unless_closed<T>(&self, work: impl Future<Output = T>) -> impl Future<Output = io::Result<T>> {
+        // Boxed, so that a large operation does not inflate every call.
+        let work = Box::pin(work);
+        async {
+            tokio::select! {
+                biased;
+                output = work => Ok(output),
+                () = self.readable() => Err(io::ErrorKind::ConnectionAborted.into()),
+            }
+        }
+    }
+
     /// Closes the connection, which also ends the operations of other tasks and threads.
     pub fn close(&self) {
         // Fails only if there is no connection.

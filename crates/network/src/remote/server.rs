@@ -87,14 +87,14 @@ impl Server {
         };
         match request {
             Request::Connect(to) => {
-                self.pass(call, unless_closed(call, net.connect_from(to, None)).await??).await
+                self.pass(call, call.unless_closed(net.connect_from(to, None)).await??).await
             }
             Request::Bind(at) => self.serve_port(call, net.bind(at.ip(), at.port())?).await,
             Request::BindDatagrams(at) => {
                 self.serve_datagrams(call, net.bind_datagrams(at.ip(), at.port())?).await
             }
             Request::Lookup(name) => {
-                let addresses = unless_closed(call, net.fabric.lookup_from(&net.pod, &name)).await??;
+                let addresses = call.unless_closed(net.fabric.lookup_from(&net.pod, &name)).await??;
                 self.respond_with_list(call, &addresses).await
             }
             Request::ListSockets { is_udp } => self.respond_with_list(call, &net.pod.listening(is_udp)).await,
@@ -115,7 +115,7 @@ impl Server {
                 self.serve_listener(call, listener, offered_max).await
             }
             Request::Connect(to) => {
-                let mut stream = unless_closed(call, port.connect(to)).await??;
+                let mut stream = call.unless_closed(port.connect(to)).await??;
                 let _lease = stream.take_lease();
                 self.pass(call, stream).await?;
                 call.readable().await;
@@ -225,24 +225,8 @@ async fn respond(call: &Channel, value: impl Serialize, socket: Option<OwnedFd>)
 }
 
 async fn respond_after(call: &Channel, operation: impl Future<Output = ()>) -> Outcome {
-    unless_closed(call, operation).await?;
+    call.unless_closed(operation).await?;
     respond(call, (), None).await
-}
-
-/// Cancels an operation if the worker closes the call.
-fn unless_closed<T>(
-    call: &Channel,
-    operation: impl Future<Output = T>,
-) -> impl Future<Output = io::Result<T>> {
-    // Boxed, so that a large operation does not inflate every call.
-    let operation = Box::pin(operation);
-    async {
-        tokio::select! {
-            biased;
-            output = operation => Ok(output),
-            () = call.readable() => Err(io::ErrorKind::ConnectionAborted.into()),
-        }
-    }
 }
 
 fn unexpected() -> Failure {

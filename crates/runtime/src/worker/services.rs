@@ -31,6 +31,8 @@ struct Services {
     key_value_calls: Semaphore,
     /// Leaves the threads that read files to other workers too.
     reading: Semaphore,
+    /// The same for logs, which must not wait for a large module to be read.
+    log_calls: Semaphore,
 }
 
 /// Serves until the worker closes `channel`, or fails with its violation.
@@ -44,6 +46,7 @@ pub(super) async fn serve(
         process,
         key_value_calls: Semaphore::new(NODE_CALLS_MAX / 4),
         reading: Semaphore::new(1),
+        log_calls: Semaphore::new(1),
     };
     channel.serve(NODE_CALLS_MAX, &|call| Box::pin(services.handle(call))).await
 }
@@ -52,17 +55,17 @@ impl Services {
     async fn handle(&self, call: Channel) -> io::Result<()> {
         let (request, _) = call.receive(MESSAGE_BYTES_MAX).await?;
         match request {
-            NodeCall::Code(module) => match unless_canceled(&call, self.code(module)).await? {
+            NodeCall::Code(module) => match call.unless_closed(self.code(module)).await? {
                 Ok(code) => reply(&call, Ok(code.info), &[code.file.as_fd()]).await,
                 Err(error) => reply::<()>(&call, Err(error), &[]).await,
             },
             NodeCall::InstanceBytes(module) => reply(&call, self.instance_bytes(module).await, &[]).await,
-            NodeCall::OpenLog(path) => match self.on_log(&path, |path| LocalLogFiles.open(path)) {
+            NodeCall::OpenLog(path) => match self.on_log(&path, |path| LocalLogFiles.open(path)).await {
                 Ok(file) => reply(&call, Ok(()), &[file.as_fd()]).await,
                 Err(error) => reply::<()>(&call, Err(error), &[]).await,
             },
             NodeCall::RotateLog(path) => {
-                reply(&call, self.on_log(&path, |path| LocalLogFiles.rotate(path)), &[]).await
+                reply(&call, self.on_log(&path, |path| LocalLogFiles.rotate(path)).await, &[]).await
             }
             NodeCall::Certificates => {
                 let _permit = self.reading.acquire().await;
@@ -71,7 +74,7 @@ impl Services {
             NodeCall::KeyValue(path) => {
                 let _permit = self.key_value_calls.acquire().await;
                 let (body, _) = call.receive(KEY_VALUE_BYTES_MAX + MESSAGE_BYTES_MAX).await?;
-                reply(&call, unless_canceled(&call, self.post(&path, body)).await?, &[]).await
+                reply(&call, call.unless_closed(self.post(&path, body)).await?, &[]).await
             }
         }
     }
@@ -93,13 +96,17 @@ impl Services {
         self.loader(&module)?.instance_bytes(module).await.map_err(|error| with_causes(&error))
     }
 
-    fn on_log<T>(&self, requested: &Path, operation: fn(&Path) -> io::Result<T>) -> Result<T, String> {
-        let containers = self.process.containers();
-        let path = containers
-            .iter()
-            .filter_map(|container| container.log_path.as_deref())
-            .find(|path| *path == requested);
-        operation(path.ok_or(DENIED)?).map_err(|error| error.to_string())
+    async fn on_log<T: Send + 'static>(
+        &self,
+        requested: &Path,
+        operation: fn(&Path) -> io::Result<T>,
+    ) -> Result<T, String> {
+        let containers = self.process.containers().into_iter();
+        let path =
+            containers.filter_map(|it| it.log_path.clone()).find(|path| path == requested).ok_or(DENIED)?;
+        let _permit = self.log_calls.acquire().await;
+        let result = tokio::task::spawn_blocking(move || operation(&path)).await;
+        result.map_err(|error| error.to_string())?.map_err(|error| error.to_string())
     }
 
     async fn post(&self, path: &str, body: ByteBuf) -> Result<(u16, ByteBuf), String> {
@@ -124,13 +131,6 @@ fn transport_for(pod: &PodEntry, path: &str) -> Option<Arc<dyn Transport>> {
 fn system_certificates() -> String {
     let certificates = rustls_native_certs::load_native_certs().certs;
     certificates.iter().map(|der| pem::encode(&pem::Pem::new("CERTIFICATE", der.to_vec()))).collect()
-}
-
-async fn unless_canceled<T>(call: &Channel, work: impl Future<Output = T>) -> io::Result<T> {
-    tokio::select! {
-        output = work => Ok(output),
-        () = call.readable() => Err(io::ErrorKind::ConnectionAborted.into()),
-    }
 }
 
 async fn reply<T: Serialize>(
@@ -178,18 +178,25 @@ mod tests {
         pod.containers.lock().push(Arc::downgrade(&container));
         pod.modules.lock().insert(Digest::of(b"own"));
         let supervisor = Supervisor::shared().unwrap();
-        let services =
-            Services { supervisor, process, key_value_calls: Semaphore::new(1), reading: Semaphore::new(1) };
+        let services = Services {
+            supervisor,
+            process,
+            key_value_calls: Semaphore::new(1),
+            reading: Semaphore::new(1),
+            log_calls: Semaphore::new(1),
+        };
         let allowed = async |module: &str, log: &str, store: &str| {
             [
                 services.loader(&Digest::of(module.as_bytes())).is_ok(),
-                services.on_log(Path::new(log), |_| Ok(())).is_ok(),
+                services.on_log(Path::new(log), |_| Ok(())).await.is_ok(),
                 services.post(&format!("{}{store}", cluster::PATH_PREFIX), ByteBuf::new()).await.is_ok(),
             ]
         };
         assert_eq!(allowed("own", "/logs/a", "a/web/1").await, [true; 3]);
         assert_eq!(allowed("other", "/logs/b", "b/web/1").await, [false; 3]);
         assert_eq!(allowed("", "/logs/a/../b", "a/web/1/../../../b/web/1").await, [false; 3]);
+        let thread = services.on_log(Path::new("/logs/a"), |_| Ok(std::thread::current().id())).await;
+        assert_ne!(thread.unwrap(), std::thread::current().id(), "log files must not block the runtime");
         drop(pod);
         assert_eq!(allowed("own", "/logs/a", "a/web/1").await, [false; 3]);
     }
