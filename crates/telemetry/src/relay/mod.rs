@@ -139,6 +139,7 @@ impl Outbox {
 #[derive(Debug, Default, Serialize, Deserialize)]
 struct Backlog {
     /// Concatenated encodings, so that the node decodes one record at a time.
+    #[serde(with = "serde_bytes")]
     records: Vec<u8>,
     dropped: u32,
 }
