@@ -75,7 +75,7 @@ pub const INTERFACES: &[&str] = &[
 /// Whether [`add_to_linker`] defines the interface with this name and version.
 #[must_use]
 pub fn implements(interface: &str) -> bool {
-    [INTERFACES, &logging::INTERFACES, &variables::CONFIG_INTERFACES]
+    [INTERFACES, &logging::INTERFACES, &variables::CONFIG_INTERFACES, &variables::SPIN1_INTERFACES]
         .iter()
         .any(|names| names.contains(&interface))
 }

@@ -8,6 +8,9 @@ use wasmtime::component::{Accessor, ComponentType, Linker, Lower};
 
 use crate::CapabilitiesView;
 
+/// The names of Spin 1's interface for variables.
+pub(crate) const SPIN1_INTERFACES: [&str; 2] = ["spin-config", "fermyon:spin/config"];
+
 /// The names under which `wasi:config` has been published. They have the same functions.
 pub(crate) const CONFIG_INTERFACES: [&str; 4] = [
     "wasi:config/store@0.2.0-rc.1",
@@ -60,6 +63,31 @@ enum SpinError {
     Other(String),
 }
 
+/// The error type of Spin 1's interface.
+#[derive(ComponentType, Lower)]
+#[component(variant)]
+enum Spin1Error {
+    #[component(name = "provider")]
+    Provider(String),
+    #[component(name = "invalid-key")]
+    InvalidKey(String),
+    #[component(name = "invalid-schema")]
+    #[expect(dead_code, reason = "variables are resolved before the container starts")]
+    InvalidSchema(String),
+    #[component(name = "other")]
+    Other(String),
+}
+
+impl From<SpinError> for Spin1Error {
+    fn from(error: SpinError) -> Self {
+        match error {
+            SpinError::InvalidName(text) => Self::InvalidKey(text),
+            SpinError::Undefined(text) | SpinError::Provider(text) => Self::Provider(text),
+            SpinError::Other(text) => Self::Other(text),
+        }
+    }
+}
+
 impl Variables {
     fn all(&self) -> &[(String, String)] {
         let (Self::Environment(pairs) | Self::Declared(pairs)) = self;
@@ -92,6 +120,14 @@ pub(crate) fn add_to_linker<T: CapabilitiesView>(linker: &mut Linker<T>) -> wasm
         interface.func_wrap("get-all", |mut store: StoreContextMut<'_, T>, (): ()| {
             Ok((Ok::<_, ConfigError>(variables(store.data_mut()).all().to_vec()),))
         })?;
+    }
+    for name in SPIN1_INTERFACES {
+        linker.instance(name)?.func_wrap(
+            "get-config",
+            |mut store: StoreContextMut<'_, T>, (name,): (String,)| {
+                Ok((variables(store.data_mut()).get_for_spin(&name).map_err(Spin1Error::from),))
+            },
+        )?;
     }
     linker.instance("fermyon:spin/variables@2.0.0")?.func_wrap(
         "get",

@@ -107,14 +107,16 @@ impl CallHookHandler<Guest> for HostCallMeter {
                 return Ok(guest.memory.use_stacks(guest.stacks.enter(stacks::current_address()))?);
             }
             CallHook::ReturningFromWasm => guest.stacks.leave(stacks::current_address()),
-            CallHook::CallingHost | CallHook::ReturningFromHost => {}
+            CallHook::CallingHost => {}
+            CallHook::ReturningFromHost => return Ok(()),
         }
+        // This also bounds the results of an export.
+        let size = usize::try_from(store.data().memory.size()).unwrap_or(usize::MAX);
+        store.set_hostcall_fuel(size.saturating_add(ARGUMENT_SLACK_BYTES));
         if !matches!(hook, CallHook::CallingHost) {
             return Ok(());
         }
         enter_callers_scope(&mut store)?;
-        let size = usize::try_from(store.data().memory.size()).unwrap_or(usize::MAX);
-        store.set_hostcall_fuel(size.saturating_add(ARGUMENT_SLACK_BYTES));
         let guest = store.data_mut();
         guest.host_calls = guest.host_calls.wrapping_add(1);
         if !guest.host_calls.is_multiple_of(CALLS_PER_CHECK) {

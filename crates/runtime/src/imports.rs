@@ -6,7 +6,9 @@ use std::future::ready;
 use wasmtime::Engine;
 use wasmtime::component::types::ComponentItem;
 use wasmtime::component::{Component, Linker, ResourceType};
+use wasmtime_wasi_http::WasiHttpView;
 
+use crate::http::candidate;
 use crate::preview1;
 use crate::settings::{WASI_P3_DISABLED, has_wasi_p3};
 
@@ -54,10 +56,13 @@ const P3_PACKAGES: [&str; 6] =
     ["wasi:cli", "wasi:clocks", "wasi:filesystem", "wasi:http", "wasi:random", "wasi:sockets"];
 
 /// The dates of the WASI release candidates that Spin's SDKs import along with the released versions.
-const RELEASE_CANDIDATES: [&str; 2] = ["@0.2.0-rc-2023-10-18", "@0.2.0-rc-2023-11-10"];
+const RELEASE_CANDIDATES: [&str; 2] = [candidate::VERSION, "@0.2.0-rc-2023-11-10"];
 
 /// The prefixes of other interfaces that SDKs import whether or not an application uses them.
 const OPTIONAL_PREFIXES: [&str; 3] = ["fermyon:spin/", "spin:", "wasi:otel/"];
+
+const NEEDS_MANIFEST: &str =
+    "only components can handle requests; deploy the module with a spin.toml, which converts it";
 
 /// A guest has an import that this runtime does not provide.
 #[derive(Debug, thiserror::Error, PartialEq, Eq)]
@@ -102,7 +107,8 @@ pub(crate) fn check_component(engine: &Engine, component: &Component) -> Result<
     needed.try_for_each(|(import, _)| check_interface(import))
 }
 
-/// Whether a component can import this interface, but traps if it calls one of its functions.
+/// Whether a component can import this interface, but traps if it calls one of its functions. The exceptions are
+/// those that a handler of WASI `0.2.0-rc-2023-10-18` needs.
 #[must_use]
 pub fn is_unimplemented(import: &str) -> bool {
     let is_candidate =
@@ -112,7 +118,7 @@ pub fn is_unimplemented(import: &str) -> bool {
 }
 
 /// Returns `linker` with the component's [unimplemented](is_unimplemented) imports added.
-pub(crate) fn with_stubs<'a, T>(
+pub(crate) fn with_stubs<'a, T: WasiHttpView + 'static>(
     linker: &'a Linker<T>,
     component: &Component,
 ) -> wasmtime::Result<Cow<'a, Linker<T>>> {
@@ -121,6 +127,15 @@ pub(crate) fn with_stubs<'a, T>(
         let ComponentItem::ComponentInstance(interface) = item.ty else { continue };
         let mut instance = linker.to_mut().instance(import)?;
         for (name, item) in interface.exports(engine) {
+            let defined = match item.ty {
+                _ if !import.ends_with(candidate::VERSION) => None,
+                ComponentItem::ComponentFunc(_) => candidate::define_function(&mut instance, name),
+                ComponentItem::Resource(_) => candidate::define_resource(&mut instance, name),
+                _ => None,
+            };
+            if defined.transpose()?.is_some() {
+                continue;
+            }
             let message = format!("the component called {import}#{name}, which Coracle does not implement");
             let fail = move || Err(wasmtime::Error::msg(message.clone()));
             match item.ty {
@@ -143,14 +158,13 @@ pub(crate) fn with_stubs<'a, T>(
 pub(crate) fn unsupported_entry_point(export: &str) -> Option<&'static str> {
     let name = export.split('@').next().unwrap_or_default();
     match name {
-        "handle-http-request" | "fermyon:spin/inbound-http" => {
-            Some("applications for Spin 1 are not supported; rebuild with a current Spin SDK")
-        }
+        "handle-http-request" | "fermyon:spin/inbound-http#handle-request" => Some(NEEDS_MANIFEST),
+        "wasi:http/incoming-handler" if export.contains('#') => Some(NEEDS_MANIFEST),
         "handle-redis-message" | "fermyon:spin/inbound-redis" | "spin:redis/inbound-redis" => {
             Some("Spin's Redis trigger is not supported")
         }
         _ if name.starts_with("wasi:") && export.contains("-rc-") => {
-            Some("release candidates of WASI are not supported; update the SDK")
+            Some("this release candidate of WASI is not supported; update the SDK")
         }
         _ => None,
     }

@@ -18,7 +18,7 @@
 //! - `image` resolves a container's module, arguments and environment; pulling is in `coracle-images`,
 //!   reached through `service::images`.
 //! - `workload` runs a container: a command once, an HTTP component through
-//!   `workload::server`.
+//!   `workload::server`, which calls the export that `handler` finds.
 //! - `host_container` delegates a container to a [`HostCommandRunner`] instead; `running` is either kind.
 //! - `process` tracks a container's processes; `spawn` lets them start children.
 //! - `exec` starts additional processes; `streaming` connects clients to their standard streams (`stdio`) and
@@ -72,6 +72,7 @@ mod footprint;
 mod functions;
 mod go;
 mod guest;
+mod handler;
 mod handles;
 mod host;
 mod host_container;

@@ -12,11 +12,11 @@ use coracle_util::budget::{Exhausted, Reservation};
 use wasmtime::component::Component;
 use wasmtime::{Engine, ExternType, InstancePre, Module, Precompiled, Store};
 use wasmtime_wasi::{p2, p3};
-use wasmtime_wasi_http::handler::ProxyPre;
 
 use crate::cost::CostError;
 use crate::engine::Engines;
 use crate::guest::{Guest, Linkers};
+use crate::handler::HandlerExport;
 use crate::imports::{self, UnsupportedImport};
 use crate::preview1;
 use crate::process::Overhead;
@@ -32,8 +32,8 @@ const FUNCTION_BYTES_MAX: usize = 256;
 pub(crate) struct Program {
     /// The entry point that runs to completion, if any.
     pub(crate) command: Option<Command>,
-    /// The `wasi:http` handler, if any.
-    pub(crate) http: Option<ProxyPre<Guest>>,
+    /// The HTTP handler, if any.
+    pub(crate) http: Option<HandlerExport>,
     pub(crate) origin: Origin,
     /// The engine that has loaded it.
     pub(crate) engine: Engine,
@@ -231,10 +231,9 @@ impl Program {
             |interface: &str| names().any(|name| name.starts_with(interface) && !name.contains("-rc-"));
         let exports_p3 = |interface| engine.get_concurrency_support() && exports(interface);
         let http = if exports_p3("wasi:http/handler@0.3.") {
-            Some(wasmtime_wasi_http::p3::bindings::ServicePre::new(linked.clone()).map(ProxyPre::P3))
+            Some(wasmtime_wasi_http::p3::bindings::ServicePre::new(linked.clone()).map(HandlerExport::P3))
         } else {
-            let new = || wasmtime_wasi_http::p2::bindings::ProxyPre::new(linked.clone()).map(ProxyPre::P2);
-            exports("wasi:http/incoming-handler@0.2.").then(new)
+            HandlerExport::find_synchronous(&linked).map(Ok)
         };
         let command = if exports_p3("wasi:cli/run@0.3.") {
             Some(p3::bindings::CommandPre::new(linked).map(Command::P3))

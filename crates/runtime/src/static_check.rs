@@ -8,6 +8,7 @@ use wasmparser::component_types::ComponentEntityType;
 use wasmparser::types::TypesRef;
 use wasmparser::{Validator, WasmFeatures};
 
+use crate::handler::OLDER_EXPORTS;
 use crate::imports;
 use crate::program::{ProgramError, check_exports};
 use crate::release_candidate::as_release;
@@ -40,7 +41,7 @@ pub(crate) fn check(wasm: &[u8]) -> Result<(), ProgramError> {
     report.imports.iter().filter(is_needed).try_for_each(|name| imports::check_interface(name))?;
     let is_entry_point =
         |name: &str| ENTRY_POINTS.iter().any(|it| name.starts_with(it)) && !name.contains("-rc-");
-    if exports().any(is_entry_point) {
+    if exports().any(|name| is_entry_point(name) || OLDER_EXPORTS.contains(&name)) {
         Ok(())
     } else {
         check_exports(exports()).and(Err(ProgramError::NoEntryPoint))

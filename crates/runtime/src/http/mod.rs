@@ -1,9 +1,11 @@
-//! HTTP requests that guests send.
+//! HTTP requests that guests send, and the HTTP interfaces that precede WASI 0.2.
 
 mod bounds;
+pub(crate) mod candidate;
 mod connector;
 mod outgoing;
 mod spin;
+pub(crate) mod spin1;
 mod trust;
 mod unfinished;
 

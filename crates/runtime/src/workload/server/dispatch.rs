@@ -15,7 +15,6 @@ use http::{HeaderMap, Method, Request, Response, header};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, oneshot, watch};
 use tokio::time::{Instant, sleep, sleep_until};
 use wasmtime_wasi_http::WasiBody;
-use wasmtime_wasi_http::handler::ProxyPre;
 
 use super::bodies::{self, Progress};
 use super::exclusive::ExclusiveInstances;
@@ -23,6 +22,7 @@ use super::failure::{Failure, Kind};
 use super::instance::{Call, Factory, Handler};
 use super::shared::SharedInstances;
 use super::spin::{self, Routed};
+use crate::handler::HandlerExport;
 use crate::http::{LocalService, traced};
 use crate::spin::SpinComponent;
 use crate::workload::Main;
@@ -258,8 +258,8 @@ impl LocalService for Dispatcher {
 
 fn with_instances(handler: Handler) -> (Handler, Instances) {
     let instances = match handler.component {
-        ProxyPre::P2(_) => Instances::Exclusive(Arc::default()),
-        ProxyPre::P3(_) => Instances::Shared(SharedInstances::default()),
+        HandlerExport::P2(..) | HandlerExport::Spin1(..) => Instances::Exclusive(Arc::default()),
+        HandlerExport::P3(_) => Instances::Shared(SharedInstances::default()),
     };
     (handler, instances)
 }

@@ -1,4 +1,4 @@
-//! Runs WASI 0.2 handlers, which need an instance for each concurrent request.
+//! Runs WASI 0.2 and older handlers, which need an instance for each concurrent request.
 //!
 //! By default each request gets a new instance, so requests share nothing and a trap affects only one. A pod can opt in
 //! to reuse. Idle instances expire, so a container without traffic uses no memory.
@@ -9,11 +9,12 @@ use std::time::Instant;
 use http::uri::Scheme;
 use parking_lot::Mutex;
 use wasmtime_wasi_http::WasiHttpView;
-use wasmtime_wasi_http::handler::Proxy;
 use wasmtime_wasi_http::p2::bindings::http::types;
 
 use super::failure::Failure;
 use super::instance::{Call, Factory, Handler, IDLE_TIMEOUT, Instance, classify, metered};
+use crate::handler::HandlerFunction;
+use crate::http::spin1;
 
 /// The idle instances of one container.
 #[derive(Default)]
@@ -46,9 +47,7 @@ impl ExclusiveInstances {
         let (mut instance, served) = factory
             .acquire(handler, call.is_urgent, call.scope.as_ref(), reuse, |instance| (instance, 0))
             .await?;
-        let Instance { store, proxy: Proxy::P2(proxy), meter, .. } = &mut instance else {
-            unreachable!("the component uses WASI 0.2")
-        };
+        let Instance { store, function, meter, .. } = &mut instance;
         store.data_mut().mark_call_started();
         store.data().enter_scope(call.scope.as_ref());
         let scheme = if call.scheme == Scheme::HTTPS { types::Scheme::Https } else { types::Scheme::Http };
@@ -58,9 +57,18 @@ impl ExclusiveInstances {
             let _ = reply.send(result.map_err(|code| reporter.report(Failure::from_error_code(&code))));
         };
         let handled = async {
+            let function = match function {
+                HandlerFunction::P2(function) => function,
+                HandlerFunction::Spin1(function) => {
+                    let budget = factory.workload.account().budget();
+                    respond(Ok(Box::pin(spin1::call(store, function, call.request, budget)).await?));
+                    return Ok(());
+                }
+                HandlerFunction::P3(_) => unreachable!("WASI 0.3 uses shared instances"),
+            };
             let request = store.data_mut().http().new_incoming_request(scheme, call.request)?;
             let out = store.data_mut().http().new_response_outparam_from_callback(respond)?;
-            proxy.wasi_http_incoming_handler().call_handle(&mut *store, request, out).await
+            function.call_async(&mut *store, (request, out)).await
         };
         metered(meter.as_ref(), handled).await.map_err(|error| classify(store, &error))?;
         store.data_mut().mark_call_returned();

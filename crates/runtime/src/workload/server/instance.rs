@@ -13,12 +13,12 @@ use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 use wasmtime::Store;
 use wasmtime_wasi_http::WasiBody;
-use wasmtime_wasi_http::handler::{Proxy, ProxyPre};
 
 use super::bodies::Progress;
 use super::failure::{Failure, Kind};
 use super::memory_gate::{Admission, Granted, MemoryGate};
 use crate::guest::Guest;
+use crate::handler::{HandlerExport, HandlerFunction};
 use crate::http::LocalService;
 use crate::process::{PageMeter, SharedImage};
 use crate::program::Program;
@@ -49,7 +49,7 @@ pub(super) struct Call {
 /// An instantiated component.
 pub(super) struct Instance {
     pub(super) store: Store<Guest>,
-    pub(super) proxy: Proxy,
+    pub(super) function: HandlerFunction,
     /// Set if it shares its initial memory.
     pub(super) meter: Option<PageMeter>,
     /// Dropped after the store, whose memory is then free.
@@ -64,7 +64,7 @@ impl Drop for Instance {
 
 /// A component that handles requests.
 pub(super) struct Handler {
-    pub(super) component: ProxyPre<Guest>,
+    pub(super) component: HandlerExport,
     program: Arc<Program>,
     /// Set in a Spin application, with the service for its requests to other components.
     pub(super) spin: Option<(Arc<SpinComponent>, Weak<dyn LocalService>)>,
@@ -75,11 +75,8 @@ pub(super) struct Handler {
 impl Handler {
     /// Returns `None` if the program exports no handler.
     pub(super) fn new(program: &Arc<Program>) -> Option<Self> {
-        let (linked, component) = match program.http.as_ref()? {
-            ProxyPre::P2(component) => (component.instance_pre(), ProxyPre::P2(component.clone())),
-            ProxyPre::P3(component) => (component.instance_pre(), ProxyPre::P3(component.clone())),
-        };
-        let required = linked.component().resources_required();
+        let component = program.http.clone()?;
+        let required = component.linked().component().resources_required();
         let pages = required.and_then(|required| required.max_initial_memory_size).unwrap_or(0);
         let image = (PageMeter::IS_SUPPORTED && pages >= SHARED_PAGES_MIN).then(SharedImage::default);
         Some(Self { component, program: Arc::clone(program), spin: None, image })
@@ -193,14 +190,14 @@ impl Factory {
         };
         let meter =
             handler.image.as_ref().map(|image| store.data_mut().memory_limiter_mut().share_image(image));
-        let proxy = metered(meter.as_ref(), handler.component.instantiate_async(&mut store)).await;
-        let proxy = proxy.map_err(|error| classify(&store, &error))?;
+        let function = metered(meter.as_ref(), handler.component.instantiate(&mut store)).await;
+        let function = function.map_err(|error| classify(&store, &error))?;
         // The meter lets work that has completed exceed the limit.
         if meter.is_some() && store.data().memory_limiter().was_denied_memory() {
             return Err(Exhausted(Resource::Memory).into());
         }
         store.data_mut().memory_limiter_mut().finish_sharing();
-        Ok(Instance { store, proxy, meter, admission })
+        Ok(Instance { store, function, meter, admission })
     }
 }
 

@@ -25,6 +25,7 @@ use super::bodies::Progress;
 use super::failure::{Failure, Kind};
 use super::instance::{Call, Factory, Handler, IDLE_TIMEOUT, Instance, classify, metered};
 use crate::guest::Guest;
+use crate::handler::HandlerFunction;
 
 /// The default of `requests-per-instance`, as in `wasmtime serve`.
 const REQUESTS_DEFAULT: u32 = 128;
@@ -213,7 +214,9 @@ async fn run(
     mut queue: mpsc::UnboundedReceiver<Job>,
     closed: &CancellationToken,
 ) -> Result<(), Failure> {
-    let Instance { store, proxy, meter, .. } = instance;
+    let Instance { store, function: HandlerFunction::P3(proxy), meter, .. } = instance else {
+        unreachable!("the component uses WASI 0.3")
+    };
     let serve = store.run_concurrent(async |accessor| {
         let mut calls = FuturesUnordered::new();
         loop {

@@ -4,7 +4,7 @@ use std::fs;
 
 use crate::harness::{Cluster, GUEST_P2, GUEST_P3, failure, guide, output};
 
-const CORE_MODULE: &[u8] = include_bytes!("../../../host-interfaces/tests/guest/guest-p1.wasm");
+const CORE_MODULE: &[u8] = include_bytes!("../../../../host-interfaces/tests/guest/guest-p1.wasm");
 const MANIFEST: &str = r#"
 spin_manifest_version = 2
 application = { name = "shop" }
@@ -15,6 +15,8 @@ http = [
     { route = "/sync/:id/...", component = "sync" },
     { route = "/async/...", component = "async" },
     { route = { private = true }, component = "private" },
+    { route = "/candidate", component = "candidate" },
+    { route = "/redirect", component = "redirect" },
     { route = "/fixed", static_response = { status_code = 200, body = "fixed" } },
 ]
 
@@ -34,6 +36,13 @@ variables = { message = "{{ greeting }}" }
 key_value_stores = ["default"]
 sqlite_databases = ["default"]
 allowed_outbound_hosts = ["http://private.spin.internal", "http://self"]
+
+[component.candidate]
+source = "candidate.wasm"
+
+[component.redirect]
+source = "redirect.wasm"
+variables = { message = "/{{ greeting }}" }
 
 [component.private]
 source = "p1.wasm"
@@ -87,6 +96,8 @@ fn components_get_what_the_manifest_grants() {
         ("p1.wasm", CORE_MODULE),
         ("p2.wasm", GUEST_P2),
         ("p3.wasm", GUEST_P3),
+        ("candidate.wasm", candidate().as_slice()),
+        ("redirect.wasm", wat::parse_str(include_str!("redirect.wat")).unwrap().as_slice()),
         ("assets/index.html", b"welcome"),
     ] {
         fs::write(machine.path(name), content).unwrap();
@@ -114,8 +125,32 @@ fn components_get_what_the_manifest_grants() {
     let message = failure(&data, &["run", &path("spin.toml"), "--name", "unset"]);
     assert!(message.contains("greeting"), "{message}");
 
-    let spin_1 = r#"(module (memory (export "memory") 1) (func (export "_start")) (func (export "handle-http-request")))"#;
-    fs::write(machine.path("old.wasm"), wat::parse_str(spin_1).unwrap()).unwrap();
-    let message = failure(&data, &["run", &path("old.wasm")]);
-    assert!(message.contains("applications for Spin 1 are not supported"), "{message}");
+    // The interfaces of Spin's `static-fileserver` and `redirect` templates.
+    for (options, path, expected) in [
+        ("-H 'content-type: a/b' -w ' %{http_code} %{content_type}'", "/candidate?a", "/candidate?a 201 a/b"),
+        ("-w ' %{http_code}'", "/redirect?a", "/redirect?a 302"),
+        ("-w ' %{redirect_url}' -d body", "/redirect", format!("body {url}/hello").as_str()),
+        ("-w '%{http_code}' -X PURGE", "/redirect", "405"),
+    ] {
+        assert_eq!(machine.run(&format!("curl -s {options} '{url}{path}'")), expected);
+    }
+    let message = failure(&data, &["run", &path("redirect.wasm")]);
+    assert!(message.contains("deploy the module with a spin.toml"), "{message}");
+}
+
+/// A core module that describes its types, as those of Spin's SDK 2.0 do.
+fn candidate() -> Vec<u8> {
+    let [wat, wit] = [include_str!("candidate.wat"), include_str!("candidate.wit")]
+        .map(|text| text.replace("@RC", "@0.2.0-rc-2023-10-18"));
+    let (mut module, mut resolve) = (wat::parse_str(wat).unwrap(), wit_parser::Resolve::default());
+    let package = resolve.push_str("candidate.wit", &wit).unwrap();
+    let world = resolve.select_world(&[package], None).unwrap();
+    wit_component::embed_component_metadata(
+        &mut module,
+        &resolve,
+        world,
+        wit_component::StringEncoding::UTF8,
+    )
+    .unwrap();
+    module
 }
