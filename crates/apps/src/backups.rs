@@ -77,5 +77,5 @@ pub(crate) async fn authorized_claim(caller: &Caller<'_>, id: &AppId) -> Result<
         Err(status) if status.code == 404 => None,
         Err(status) => return Err(status),
     };
-    Ok(mounted.unwrap_or_else(|| format!("{}-data", id.name)))
+    Ok(mounted.unwrap_or_else(|| id.claim_name()))
 }

@@ -22,6 +22,7 @@ use crate::caller::{Client, Handler, PAGE_OBJECTS};
 use crate::id::AppId;
 use crate::journal::{Journal, Lock};
 use crate::query::invalid;
+use crate::release::RELEASE;
 
 const TAG_PREFIX: &str = "upload-";
 /// The seconds before each pass that follows a notification. Pods and ReplicaSets take a while to disappear.
@@ -36,7 +37,7 @@ const SWEEP_DELAYS: (Duration, Duration) = (Duration::from_secs(60), Duration::f
 /// An API path, a resource and a label selector.
 type Collection = (&'static str, &'static str, &'static str);
 
-const RELEASES: Collection = ("api/v1", "configmaps", "apps.coracle.dev/release");
+const RELEASES: Collection = ("api/v1", "configmaps", RELEASE);
 const SPIN_APPS: Collection = ("apis/core.spinkube.dev/v1alpha1", "spinapps", "");
 /// Owners come before the objects that they create, so an image that is handed on is not missed.
 const USERS: [Collection; 12] = [

@@ -9,7 +9,6 @@ use axum::body::Body;
 use coracle_api::names::{config_map_key, dns1123_subdomain};
 use coracle_api::status::Status;
 use coracle_objects::object;
-use http_body_util::{BodyExt as _, Limited};
 use k8s_openapi::ByteString;
 use k8s_openapi::api::core::v1::{ConfigMap, Secret};
 use serde_json::{Map, Value, json};
@@ -18,9 +17,8 @@ use crate::caller::{Client, named_path};
 use crate::id::{AppId, NAME_LABEL};
 use crate::query::invalid;
 use crate::release::{EnvSource, SourceKind, Spec};
+use crate::request;
 
-/// The maximum size of a request that changes secret variables, which is that of a Secret.
-const CHANGES_BYTES_MAX: usize = 1 << 20;
 /// How much of the original's name appears in that of a copy.
 const ORIGINAL_CHARS_MAX: usize = 100;
 
@@ -31,10 +29,9 @@ type Data = Map<String, Value>;
 
 /// Reads the body of a request that changes secret variables.
 pub(crate) async fn read_changes(body: &mut Body) -> Result<SecretChanges, Status> {
-    let body = Limited::new(body, CHANGES_BYTES_MAX).collect().await;
-    let body = body.map_err(|error| Status::bad_request(format!("failed to read the secrets: {error}")))?;
+    let body = request::read_body(body).await?;
     // The parser's message could contain a value.
-    let changes: SecretChanges = serde_json::from_slice(&body.to_bytes()).map_err(|_| {
+    let changes: SecretChanges = serde_json::from_slice(&body).map_err(|_| {
         Status::bad_request("invalid secrets: expected a JSON object with strings or null as values")
     })?;
     match changes.keys().find(|name| !config_map_key(name).is_empty()) {

@@ -2,31 +2,22 @@
 //!
 //! The worker resolves the database's name. It gets the mounts and the runtime configuration of the pod template.
 
-use std::time::Duration;
-
 use axum::body::Body;
 use coracle_api::status::Status;
 use coracle_util::fair::Turns;
 use http::Request;
-use http_body_util::BodyExt as _;
-use k8s_openapi::api::core::v1::{ConfigMap, KeyToPath, Secret, Volume, VolumeMount};
 use serde::{Deserialize, Serialize};
 use serde_json::value::RawValue;
 use serde_json::{Value, json};
 
 use crate::backups::VolumeBackups;
-use crate::caller::{Caller, Client};
+use crate::caller::Caller;
 use crate::id::AppId;
-use crate::manage;
 use crate::query::Query;
 use crate::volume::{self, AppVolume, conflict};
+use crate::{manage, request, runtime_config};
 
 const DEFAULT_DATABASE: &str = "default";
-const CONFIG_PATH: &str = "/runtime-config.toml";
-/// Maximum size of a request body, in bytes. A larger one gets 413.
-const REQUEST_BYTES_MAX: usize = 1 << 20;
-/// How long a client may take to send the body.
-const REQUEST_TIMEOUT: Duration = Duration::from_secs(30);
 /// Requests in progress, in total and for one namespace. Others wait before their body is read.
 const REQUESTS_MAX: usize = 32;
 const REQUESTS_PER_NAMESPACE_MAX: usize = 2;
@@ -77,7 +68,7 @@ impl Sql {
         query.finish()?;
         caller.may_access_data(id).await?;
         let _turn = self.0.wait(&id.namespace).await;
-        let body = receive(body).await?;
+        let body = request::read_body(body).await?;
         let SqlRequest { database, sql, parameters } = serde_json::from_slice(&body)
             .map_err(|error| Status::bad_request(format!("invalid request body: {error}")))?;
         send(caller, id, database, Action::Execute { sql, parameters: parameters.unwrap_or_default() }).await
@@ -91,7 +82,7 @@ impl Sql {
         id: &AppId,
         mut query: Query,
     ) -> Result<Value, Status> {
-        let database = query.one("database", "a name", |text| Some(text.to_owned()))?;
+        let database = query.text("database")?;
         let backs_up = query.one("backup", "true or false", |text| text.parse::<bool>().ok())?;
         query.finish()?;
         caller.may_access_data(id).await?;
@@ -115,20 +106,6 @@ impl Sql {
     }
 }
 
-async fn receive(body: &mut Body) -> Result<Vec<u8>, Status> {
-    let (mut bytes, deadline) = (Vec::new(), tokio::time::Instant::now() + REQUEST_TIMEOUT);
-    let timed_out = |_| Status::failure(408, "Timeout", "timed out reading the request body");
-    while let Some(frame) = tokio::time::timeout_at(deadline, body.frame()).await.map_err(timed_out)? {
-        let frame = frame
-            .map_err(|error| Status::bad_request(format!("failed to read the request body: {error}")))?;
-        bytes.extend_from_slice(&frame.into_data().unwrap_or_default());
-        if bytes.len() > REQUEST_BYTES_MAX {
-            return Err(Status::too_large(format!("limit is {REQUEST_BYTES_MAX} bytes")));
-        }
-    }
-    Ok(bytes)
-}
-
 async fn send(
     caller: &Caller<'_>,
     id: &AppId,
@@ -148,8 +125,14 @@ async fn send(
     let mut command = Command { database, config: None, mounts: Vec::new(), action };
     for mount in container.volume_mounts.as_deref().unwrap_or_default() {
         let Some(volume) = volumes.iter().find(|volume| volume.name == mount.name) else { continue };
-        if mount.mount_path == CONFIG_PATH {
-            command.config = Some(mounted_config(&privileged, id, mount, volume).await?);
+        if mount.mount_path == runtime_config::PATH {
+            let file = runtime_config::read(&privileged, id, &snapshot).await?;
+            command.config = Some(file.and_then(|it| String::from_utf8(it).ok()).ok_or_else(|| {
+                conflict(format!(
+                    "failed to read {}: expected a key of a Secret or ConfigMap",
+                    mount.mount_path
+                ))
+            })?);
         }
         let claim_name = volume.persistent_volume_claim.as_ref().map(|source| source.claim_name.as_str());
         // An expression can select another directory for each pod.
@@ -165,34 +148,4 @@ async fn send(
     }
     let body = serde_json::to_vec(&command).map_err(Status::internal)?;
     privileged.open(Request::post(path), body.into()).await
-}
-
-/// Reads the runtime configuration file from the Secret or ConfigMap that provides it.
-async fn mounted_config(
-    client: &Client,
-    id: &AppId,
-    mount: &VolumeMount,
-    source: &Volume,
-) -> Result<String, Status> {
-    let (namespace, file) = (Some(id.namespace.as_str()), mount.sub_path.as_deref().unwrap_or_default());
-    let text = if let Some(source) = &source.secret {
-        let secret =
-            volume::read::<Secret>(client, namespace, source.secret_name.as_deref().unwrap_or_default())
-                .await?;
-        secret.and_then(|secret| {
-            String::from_utf8(secret.data?.remove(key_of(source.items.as_deref(), file))?.0).ok()
-        })
-    } else if let Some(source) = &source.config_map {
-        let map = volume::read::<ConfigMap>(client, namespace, &source.name).await?;
-        map.and_then(|map| map.data?.remove(key_of(source.items.as_deref(), file)))
-    } else {
-        None
-    };
-    text.ok_or_else(|| {
-        conflict(format!("failed to read {CONFIG_PATH}: expected a key of a Secret or ConfigMap"))
-    })
-}
-
-fn key_of<'a>(items: Option<&'a [KeyToPath]>, file: &'a str) -> &'a str {
-    items.unwrap_or_default().iter().find(|item| item.path == file).map_or(file, |item| item.key.as_str())
 }

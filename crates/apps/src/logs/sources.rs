@@ -133,11 +133,8 @@ impl Sources {
 
     /// Reads a Node; `None` if it was deleted. Fails if the node is known to be offline.
     async fn online_node(&self, name: &str) -> Result<Option<Value>, Status> {
-        let node =
-            match self.privileged.send(Request::get(format!("/api/v1/nodes/{name}")), Body::empty()).await {
-                Err(status) if status.code == 404 => return Ok(None),
-                node => Value::from_slice(&node?).map_err(Status::internal)?,
-            };
+        let node = self.privileged.read::<Value>(&format!("/api/v1/nodes/{name}")).await?;
+        let Some(node) = node else { return Ok(None) };
         let mut conditions = node["status"]["conditions"].as_array().into_iter().flatten();
         if conditions.any(|it| it["type"] == "Ready" && it["status"] == "Unknown") {
             return Err(Status::service_unavailable("the node is offline"));

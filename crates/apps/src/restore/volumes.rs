@@ -69,7 +69,7 @@ pub(super) async fn place(
         .count();
     if unfinished >= SWITCHING_MAX {
         return Err(conflict(format!(
-            "the namespace has {unfinished} unfinished restores: repeat them first"
+            "the namespace has {unfinished} unfinished restores: wait for them to complete"
         )));
     }
     let current = volumes
