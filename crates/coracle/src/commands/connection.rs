@@ -1,7 +1,6 @@
 //! Requests to the API server with streaming bodies, which `kube::Client` does not support. They are never retried, and
 //! have no deadline, which a large transfer over a slow link would exceed.
 
-use std::path::Path;
 use std::time::Duration;
 
 use anyhow::{Context as _, Result};
@@ -74,8 +73,6 @@ pub(super) fn status_of(error: &anyhow::Error) -> Option<&Status> {
 }
 
 /// A request body that streams a file.
-pub(super) async fn file_body(path: &Path) -> Result<Body> {
-    let file =
-        tokio::fs::File::open(path).await.with_context(|| format!("failed to open {}", path.display()))?;
-    Ok(Body::new(StreamBody::new(ReaderStream::with_capacity(file, CHUNK_BYTES).map_ok(Frame::data))))
+pub(super) fn file_body(file: tokio::fs::File) -> Body {
+    Body::new(StreamBody::new(ReaderStream::with_capacity(file, CHUNK_BYTES).map_ok(Frame::data)))
 }

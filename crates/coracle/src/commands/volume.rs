@@ -111,7 +111,10 @@ impl<'a> Claim<'a> {
         );
         let path = format!("{path}?overwrite={overwrite}");
         self.send(Request::put(format!("{path}&dryRun=All")).body(Body::default())?).await?;
-        self.send(Request::put(path).body(file_body(file).await?)?).await?;
+        let archive = tokio::fs::File::open(file)
+            .await
+            .with_context(|| format!("failed to open {}", file.display()))?;
+        self.send(Request::put(path).body(file_body(archive))?).await?;
         println!("restored {}/{} on node {node}", self.namespace, self.name);
         Ok(())
     }

@@ -1,6 +1,6 @@
 //! `coracle app backup`: creates, lists and downloads the backups of an application's volume.
 
-use std::io::Write as _;
+use std::io::Write;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -55,20 +55,29 @@ pub(super) async fn run(client: &AppClient, command: AppBackupCommand, format: A
     }
 }
 
-async fn list(client: &AppClient) -> Result<BackupList> {
+pub(super) async fn list(client: &AppClient) -> Result<BackupList> {
     client.call(Method::GET, "/backups").await.context("failed to list backups")
 }
 
 /// `file` is created only once it is complete.
 async fn download(client: &AppClient, backup: &Backup, file: &Path) -> Result<()> {
     let mut partial = tempfile::NamedTempFile::new_in(durable::parent(file))?;
-    let mut body = client.send(Method::GET, &format!("/backups/{}", backup.name), full("")).await?;
     let bar = terminal::transfer("Downloading".to_owned(), backup.bytes);
-    while let Some(frame) = tokio::time::timeout(STALL_TIMEOUT, body.frame()).await? {
-        bar.wrap_write(&mut partial).write_all(&frame?.into_data().unwrap_or_default())?;
-    }
-    ensure!(partial.as_file().metadata()?.len() == backup.bytes, "the archive is truncated");
+    copy(client, backup, bar.wrap_write(&mut partial)).await?;
     durable::sync_file(partial.as_file())?;
     partial.persist(file)?;
     Ok(durable::sync_path(durable::parent(file))?)
+}
+
+/// Writes a backup's archive to `writer`.
+pub(super) async fn copy(client: &AppClient, backup: &Backup, mut writer: impl Write) -> Result<()> {
+    let mut body = client.send(Method::GET, &format!("/backups/{}", backup.name), full("")).await?;
+    let mut bytes = 0_u64;
+    while let Some(frame) = tokio::time::timeout(STALL_TIMEOUT, body.frame()).await? {
+        let data = frame?.into_data().unwrap_or_default();
+        writer.write_all(&data)?;
+        bytes += u64::try_from(data.len())?;
+    }
+    ensure!(bytes == backup.bytes, "the archive is truncated");
+    Ok(())
 }

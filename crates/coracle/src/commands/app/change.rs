@@ -93,9 +93,7 @@ impl Change {
             names.dedup();
             names
         };
-        let (mut specified, remaining) = (names(&self.options), names(after));
-        // The server records this default.
-        specified.extend((before.replicas == Some(1)).then(|| "replicas".to_owned()));
+        let (specified, remaining) = (names(&self.options), names(after));
         names(before)
             .into_iter()
             .filter(|name| !specified.contains(name))

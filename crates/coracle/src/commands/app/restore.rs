@@ -1,30 +1,23 @@
 //! `coracle app restore`. Servers have no decryption key, so an encrypted backup passes through this process.
 
 use std::fs::File;
-use std::io::{BufRead as _, BufReader, Seek as _, Write as _};
+use std::io::{BufRead as _, BufReader, Seek as _};
 use std::path::Path;
 
 use anyhow::{Context as _, Result};
 use coracle_apps::{Backup, Restored};
 use coracle_hint::WithHint as _;
-use coracle_http_client::Body;
-use futures::TryStreamExt as _;
 use http::Method;
 use http::header::CONTENT_TYPE;
-use http_body_util::{BodyExt as _, StreamBody};
-use hyper::body::Frame;
-use serde_json::Value;
-use tokio_util::io::ReaderStream;
 
 use super::client::{AppClient, decode, escape};
-use super::output;
+use super::{backup, output};
 use crate::cli::{AppOutput, AppRestoreArgs};
+use crate::commands::connection::file_body;
 use crate::terminal;
 
 /// The start of an encrypted file.
 const AGE_MAGIC: &[u8] = b"age-encryption.org/";
-/// Upload chunk size.
-const CHUNK_BYTES: usize = 64 << 10;
 
 pub(super) async fn run(client: &AppClient, flags: &AppRestoreArgs, format: AppOutput) -> Result<()> {
     let name = client.id.name();
@@ -53,7 +46,9 @@ async fn restore(client: &AppClient, flags: &AppRestoreArgs) -> Result<Restored>
         return client.call(Method::POST, &suffix).await;
     }
     identity(flags)?;
-    let file = download(client, &backup.name).await.context("failed to download the backup")?;
+    let mut file = tempfile::tempfile().context("failed to create a temporary file")?;
+    backup::copy(client, &backup, &mut file).await.context("failed to download the backup")?;
+    file.rewind()?;
     upload(client, &suffix, plaintext(file, flags)?).await
 }
 
@@ -61,8 +56,7 @@ async fn restore(client: &AppClient, flags: &AppRestoreArgs) -> Result<Restored>
 async fn find(client: &AppClient, name: Option<&str>) -> Result<Backup> {
     // Read first, so that a backup in between does not count as missing.
     let last_backup = client.app().await?.last_backup;
-    let list: Value = client.call(Method::GET, "/backups").await?;
-    let backups: Vec<Backup> = serde_json::from_value(list["items"].clone())?;
+    let backups = backup::list(client).await?.items;
     let found = backups.into_iter().find(|it| name.is_none_or(|name| name == it.name));
     match name {
         Some(name) => found.with_context(|| format!("backup {name:?} not found")),
@@ -76,19 +70,8 @@ async fn find(client: &AppClient, name: Option<&str>) -> Result<Backup> {
     }
 }
 
-async fn download(client: &AppClient, name: &str) -> Result<File> {
-    let mut body = client.send(Method::GET, &format!("/backups/{name}"), Body::default()).await?;
-    let mut file = tempfile::tempfile()?;
-    while let Some(frame) = body.frame().await {
-        file.write_all(&frame?.into_data().unwrap_or_default())?;
-    }
-    file.rewind()?;
-    Ok(file)
-}
-
 async fn upload(client: &AppClient, suffix: &str, archive: File) -> Result<Restored> {
-    let chunks = ReaderStream::with_capacity(tokio::fs::File::from_std(archive), CHUNK_BYTES);
-    let body = Body::new(StreamBody::new(chunks.map_ok(Frame::data)));
+    let body = file_body(tokio::fs::File::from_std(archive));
     let request = client.request(Method::POST, suffix).header(CONTENT_TYPE, "application/gzip");
     decode(client.connection.send(request.body(body)?).await?.into_body()).await
 }

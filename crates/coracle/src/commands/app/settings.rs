@@ -64,7 +64,13 @@ pub(super) async fn host(client: &AppClient, command: HostCommand, format: AppOu
             set(client, Options { hosts, ..Options::default() }, wait, format).await
         }
         HostCommand::Remove(HostArgs { hosts, wait }) => {
-            warn_if_missing("host", &hosts, &app.options.hosts);
+            warn_if_missing("host", &hosts, &app.hosts);
+            // Default hosts are not among the options, so the remaining ones have to be set.
+            if app.options.hosts.is_empty() && hosts.iter().any(|host| app.hosts.contains(host)) {
+                let hosts: Vec<_> = app.hosts.into_iter().filter(|host| !hosts.contains(host)).collect();
+                ensure!(!hosts.is_empty(), "cannot remove all default hosts: add another host first");
+                return set(client, Options { hosts, ..Options::default() }, wait, format).await;
+            }
             unset(client, "host", &hosts, wait, format).await
         }
     }
