@@ -286,7 +286,7 @@ mod tests {
 
     #[test]
     fn failed_releases_do_not_displace_those_that_served() {
-        let history = history(&("a+ ".repeat(11) + &"b- ".repeat(5)));
+        let history = history(&["a+ ".repeat(11), "b- ".repeat(5)].concat());
         assert_eq!(history.partition().1.iter().map(|it| it.number).collect::<Vec<_>>(), [13, 12, 1]);
     }
 }
