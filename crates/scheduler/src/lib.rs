@@ -4,7 +4,7 @@
 //! schedules one pod at a time. Bindings are written concurrently by other tasks, so no decision waits for
 //! the API. The task is event-driven: no timer runs while no pod is pending.
 //!
-//! `driver`, `binder`, `reporter` and `default_spread` talk to the API. The other modules are pure:
+//! `driver`, `binder` and `reporter` talk to the API. The other modules are pure:
 //!
 //! - `cluster` caches the nodes and their pods, updated incrementally;
 //! - `storage` holds claims, volumes and classes;
@@ -22,7 +22,6 @@
 mod binder;
 mod cluster;
 mod condition;
-mod default_spread;
 mod driver;
 mod framework;
 mod label_index;

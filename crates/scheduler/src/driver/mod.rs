@@ -1,6 +1,8 @@
 //! The scheduling loop: applies changes, schedules pods while the binder has capacity, then sleeps until the
 //! next event.
 
+mod default_spread;
+
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -12,9 +14,9 @@ use k8s_openapi::api::policy::v1::PodDisruptionBudget;
 use k8s_openapi::api::storage::v1::StorageClass;
 use tracing::{debug, warn};
 
+use self::default_spread::DefaultSpread;
 use crate::binder::{BindError, BindOutcome, Binder};
 use crate::cluster::Cluster;
-use crate::default_spread::DefaultSpread;
 use crate::framework::{ClusterEvent, Framework, NodeChange};
 use crate::metrics::Observer;
 use crate::plugins::ALL;

@@ -13,7 +13,7 @@ use crate::pod_info::PodInfo;
 const BY_SELECTOR: &str = "scheduler-selector";
 
 /// The objects whose selectors group pods.
-pub(crate) struct DefaultSpread {
+pub(super) struct DefaultSpread {
     services: Informer<Service>,
     replication_controllers: Informer<ReplicationController>,
     replica_sets: Informer<ReplicaSet>,
@@ -21,7 +21,7 @@ pub(crate) struct DefaultSpread {
 }
 
 impl DefaultSpread {
-    pub(crate) fn new(informers: &Informers) -> Self {
+    pub(super) fn new(informers: &Informers) -> Self {
         let services = informers.get::<Service>();
         services.add_index(BY_SELECTOR, |service| {
             let namespace = service.metadata.namespace.as_deref().unwrap_or_default();
@@ -37,7 +37,7 @@ impl DefaultSpread {
     }
 
     /// Waits for all informers to sync.
-    pub(crate) async fn synced(&self) {
+    pub(super) async fn synced(&self) {
         tokio::join!(
             self.services.synced(),
             self.replication_controllers.synced(),
@@ -47,7 +47,7 @@ impl DefaultSpread {
     }
 
     /// The combined selector; `None` if nothing selects the pod.
-    pub(crate) fn selector(&self, pod: &PodInfo) -> Option<LabelSelector> {
+    pub(super) fn selector(&self, pod: &PodInfo) -> Option<LabelSelector> {
         let mut selector = self.controller_selector(pod).unwrap_or_default();
         let labels = pod.pod.metadata.labels.as_ref();
         for label in labels.into_iter().flatten() {
