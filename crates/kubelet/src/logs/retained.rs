@@ -31,9 +31,9 @@ const GROUP_BYTES_MAX: usize = 1 << 20;
 /// Beyond these sizes, the largest namespace loses its least recently written files.
 const NAMESPACE_BYTES_MAX: u64 = 8 << 20;
 const NODE_BYTES_MAX: u64 = 64 << 20;
-/// What a smaller file counts as, which bounds the number of files.
+/// The minimum size that a file is charged, which bounds the number of files.
 const FILE_BYTES_MIN: u64 = 64 << 10;
-/// The most recently written files of existing pods that a read includes.
+/// Maximum number of log files of existing pods that a read includes. Older files are skipped.
 const LIVE_FILES_MAX: usize = 16;
 
 /// Held while lines move, so that a reader sees each exactly once.
@@ -78,7 +78,7 @@ pub(crate) fn read(
     options: &LogOptions,
 ) -> io::Result<Vec<u8>> {
     let is_wanted = |name: &str| pod.is_none_or(|pod| pod == name);
-    let _moving = MOVING.lock();
+    let moving = MOVING.lock();
     let (mut text, mut live) = (read_end(&group.path(root)?, GROUP_BYTES_MAX)?, Vec::new());
     for Entry { path, .. } in list(root)? {
         if let Some((namespace, pod)) = pod_of(&path)
@@ -93,6 +93,7 @@ pub(crate) fn read(
     for (file, pod) in &live[live.len().saturating_sub(LIVE_FILES_MAX)..] {
         text.extend(tail(&file.path, pod)?);
     }
+    drop(moving);
     let time_of = |line: &[u8]| {
         let mut words = line.splitn(3, |byte| *byte == b' ').map(std::str::from_utf8);
         let (pod, time) = (words.next()?.ok()?, words.next()?.ok()?.parse::<Timestamp>().ok()?);
@@ -210,12 +211,12 @@ fn log_files(dir: &Path) -> io::Result<impl Iterator<Item = Entry> + use<>> {
     Ok(list(dir)?.into_iter().filter(is_text))
 }
 
-/// The namespace and the name.
+/// Returns the pod's namespace and name.
 fn pod_of(pod_dir: &Path) -> Option<(&str, &str)> {
     file_name(pod_dir).rsplit_once('_')?.0.split_once('_')
 }
 
-/// Empty if the pod is in no group.
+/// Returns the pod's group, which is empty if it has none.
 fn group_of(pod_dir: &Path) -> io::Result<String> {
     let text = if_exists(fs::read(pod_dir.join(MARKER)))?.unwrap_or_default();
     Ok(String::from_utf8_lossy(&text).into_owned())

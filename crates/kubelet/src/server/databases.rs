@@ -74,7 +74,7 @@ pub(super) async fn run_command(
     Ok(host.runtime.run_database_job(request).await?)
 }
 
-/// Also returns the volume's claim.
+/// Returns a request for the volume without an operation, and the volume's claim.
 async fn request_for(
     host: &Host,
     name: &str,

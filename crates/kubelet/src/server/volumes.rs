@@ -70,7 +70,7 @@ pub(super) async fn save(
 }
 
 /// Restores a volume. A non-empty one requires `overwrite`; `dryRun` checks only that, before the upload.
-/// `maxBytes` limits the decompressed size, and is for a new volume that receives no other archive.
+/// `maxBytes` limits the decompressed size. Such restores run concurrently, so each must have a separate volume.
 pub(super) async fn restore(
     State(host): State<Arc<Host>>,
     Path(name): Path<String>,
@@ -90,10 +90,10 @@ pub(super) async fn restore(
         return Ok(StatusCode::NO_CONTENT);
     }
     let restored = spawn_blocking(move || {
-        let _guard = guard;
         let bytes_max = stats::disk(&host.config.state_dir).available / 10 * FREE_TENTHS_MAX;
         let mut from = BodyReader { body: body.into_data_stream(), rest: Bytes::new() };
         let result = archive::restore(&directory, &mut from, bytes_max.min(limit.unwrap_or(u64::MAX)));
+        drop(guard);
         if result.is_err() {
             let _ = io::copy(&mut from.take(DISCARDED_BYTES_MAX), &mut io::sink());
         }

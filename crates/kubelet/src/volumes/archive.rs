@@ -69,7 +69,7 @@ fn append(
     name: &Path,
     path: &Path,
 ) -> io::Result<Option<File>> {
-    // No failure to copy a database may pass for a removed file.
+    // Hide the kind of the error, because the caller skips entries that fail with `NotFound`.
     if let Some(copies) = databases.substitute(parent, path).map_err(io::Error::other)? {
         for (name, copy) in copies {
             append_open(archive, bytes_left, copy, &path.with_file_name(name))?;
