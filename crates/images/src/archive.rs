@@ -202,7 +202,7 @@ const OLD_DOCKER: &str =
 fn stage(path: &Path, ingest: &Path) -> Result<Vec<u8>, ArchiveError> {
     let source = unpack::decompress(unpack::open(path)?).map_err(DiskError::new("read", path))?;
     let (mut index, mut is_old_docker, mut is_archive) = (None, false, false);
-    let read = unpack::for_each_member(source.take(ARCHIVE_BYTES_MAX), |member, content| {
+    let read = unpack::for_each_member::<UnpackError>(source.take(ARCHIVE_BYTES_MAX), |member, content| {
         is_archive = true;
         let name = String::from_utf8_lossy(&member.name).trim_start_matches("./").to_owned();
         if !matches!(member.kind, EntryType::Regular | EntryType::Continuous) {

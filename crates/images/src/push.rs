@@ -71,27 +71,24 @@ impl OciImage {
     }
 
     pub(crate) fn of_module(module: Bytes) -> Self {
-        let ModuleArtifact { media_type, manifest, blobs } = ModuleArtifact::of(module);
+        let ModuleArtifact { manifest, blobs } = ModuleArtifact::of(module);
         let blobs = blobs.into_iter().map(|(digest, blob)| (digest, Payload::Bytes(blob))).collect();
-        Self { digest: Digest::of(&manifest), media_type, manifest, blobs }
+        Self { digest: Digest::of(&manifest), media_type: media::MANIFEST.to_owned(), manifest, blobs }
     }
 }
 
 /// A module packaged as an OCI artifact (CNCF TAG Runtime, "Wasm OCI Artifact").
 #[derive(Debug)]
 pub(crate) struct ModuleArtifact {
-    /// The manifest's media type.
-    pub media_type: String,
     /// The manifest's text.
-    pub manifest: Bytes,
+    pub(crate) manifest: Bytes,
     /// The configuration and the module.
-    pub blobs: [(Digest, Bytes); 2],
+    pub(crate) blobs: [(Digest, Bytes); 2],
 }
 
 impl ModuleArtifact {
     /// Packages a module. Deterministic.
-    #[must_use]
-    pub fn of(module: Bytes) -> Self {
+    pub(crate) fn of(module: Bytes) -> Self {
         let digest = Digest::of(&module);
         let config = wasm_config(&module, digest);
         let config_digest = Digest::of(&config);
@@ -103,7 +100,6 @@ impl ModuleArtifact {
             .build()
             .expect("all required fields are set");
         Self {
-            media_type: media::MANIFEST.to_owned(),
             // `json!` sorts the keys, so the digest does not depend on the field order in `oci-spec`.
             manifest: json!(manifest).to_string().into(),
             blobs: [(config_digest, config), (digest, module)],

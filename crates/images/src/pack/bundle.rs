@@ -145,7 +145,7 @@ impl Bundle {
 
     fn read_members(&mut self, tar: &mut dyn Read) -> Result<(), PackError> {
         let mut count = 0;
-        unpack::try_for_each_member(&mut *tar, |member, content| {
+        unpack::for_each_member(&mut *tar, |member, content| {
             count += 1;
             if count > ENTRIES_MAX {
                 return Err(PackError::TooMany(ENTRIES_MAX));

@@ -83,7 +83,7 @@ impl AppImage {
         let mut files = bundle.files;
         files.retain(|name, _| !name.starts_with(METADATA_DIR));
         if let Some(spin::Packed { app, digest, layers }) = packed {
-            // Components see only the files that the manifest lists, so nothing but migrations can use others.
+            // Components see only the files that the manifest lists, so the other files are useless, except migrations.
             files.retain(|name, _| name.ends_with(".sql"));
             let run = json!({"Labels": {LOCKED_APP_LABEL: digest}});
             return Self::new(AppKind::Spin(Box::new(app)), &run, layers, files);
@@ -123,7 +123,7 @@ impl AppImage {
     fn of_module(module: Bytes, files: BTreeMap<String, Bytes>) -> Result<Self, PackError> {
         let kind = AppKind::Module(module.clone());
         if files.is_empty() {
-            let ModuleArtifact { manifest, blobs, .. } = ModuleArtifact::of(module);
+            let ModuleArtifact { manifest, blobs } = ModuleArtifact::of(module);
             return Ok(Self { kind, manifest, blobs: blobs.into(), names: Vec::new() });
         }
         // The entry point names no file, so it selects the module's layer even if some files are modules too.

@@ -93,7 +93,7 @@ impl Selector {
         walker.filter_entry(move |entry| {
             let is_dir = entry.file_type().is_some_and(|kind| kind.is_dir());
             let is_left_out = is_hidden(&entry.file_name().to_string_lossy())
-                || is_generated(entry.path(), entry.depth())
+                || ((is_dir || entry.path_is_symlink()) && is_generated(entry.path(), entry.depth()))
                 || rules.iter().any(|rules| rules.matched(entry.path(), is_dir).is_ignore());
             entry.depth() == 0 || !is_left_out
         });

@@ -46,7 +46,7 @@ impl DigestUnpacker {
     /// Adds the contents of the regular files in a tar archive, which may be compressed.
     pub(crate) fn add_archive(&mut self, source: impl Read) -> Result<(), UnpackError> {
         let mut meter = self.meter(decompress(source).map_err(UnpackError::from_read_error)?);
-        for_each_member(&mut meter, |member, content| {
+        for_each_member::<UnpackError>(&mut meter, |member, content| {
             self.unpacker.count_member()?;
             if matches!(member.kind, EntryType::Regular | EntryType::Continuous) {
                 self.stage(content)?;

@@ -36,15 +36,7 @@ struct Extension {
 }
 
 /// Calls `visit` with each member and its content.
-pub(crate) fn for_each_member(
-    source: impl Read,
-    visit: impl FnMut(Member, &mut dyn Read) -> Result<(), UnpackError>,
-) -> Result<(), UnpackError> {
-    try_for_each_member(source, visit)
-}
-
-/// Like [`for_each_member`], with the caller's error type.
-pub(crate) fn try_for_each_member<E: From<UnpackError>>(
+pub(crate) fn for_each_member<E: From<UnpackError>>(
     source: impl Read,
     mut visit: impl FnMut(Member, &mut dyn Read) -> Result<(), E>,
 ) -> Result<(), E> {

@@ -24,7 +24,7 @@ use crate::{Digest, DiskError};
 
 pub(crate) use by_digest::DigestUnpacker;
 pub(crate) use compression::decompress;
-pub(crate) use entries::{for_each_member, try_for_each_member};
+pub(crate) use entries::for_each_member;
 pub(crate) use tree::PathError;
 use tree::{Tree, TreeEntry};
 
