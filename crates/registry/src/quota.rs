@@ -58,7 +58,8 @@ impl MetadataStore {
         let (permit, store) = (SCANS.acquire().await, self.clone());
         // The store continues a scan if the request is canceled, so a task holds the permit.
         let scan = tokio::spawn(async move { (store.0.range(RangeRequest::new(range)).await, permit) }).await;
-        let (found, permit) = scan.map_err(|error| RegistryError::internal("check quota")(error.into()))?;
+        let (found, permit) =
+            scan.map_err(|error| RegistryError::internal("list manifests")(error.into()))?;
         Ok((found?, permit.ok()))
     }
 
