@@ -3,6 +3,7 @@
 use std::path::{Component, Path, PathBuf};
 use std::time::Duration;
 
+use coracle_cri::DATABASE_DIRECTORY;
 use coracle_file_broker::{self as broker, Location, Open};
 use coracle_host_interfaces::maintenance::{self, DatabaseFile, Maintenance, MaintenanceError};
 use coracle_util::budget::Resource;
@@ -10,7 +11,7 @@ use rustix::io::Errno;
 use serde::{Deserialize, Serialize};
 
 use crate::account::{NodeAccount, PodAccount};
-use crate::files::{PRIVATE_DIRECTORY, is_private, path_of_open};
+use crate::files::{is_private, path_of_open};
 
 /// Maximum memory of a job, in bytes. A job that needs more fails.
 const MEMORY_BYTES_MAX: u64 = 256 << 20;
@@ -96,7 +97,7 @@ impl DatabaseJob {
             result = &mut task => return result.map_err(failed)?,
             _ = tokio::time::timeout(limit, canceled) => drop(stop),
         }
-        // It may still commit.
+        // A job that is already committing cannot be interrupted, so it may still succeed.
         task.await.map_err(failed)?.map_err(|error| failed(format!("timed out after {limit:?}: {error}")))
     }
 }
@@ -145,14 +146,14 @@ fn private_path(path: &Path) -> std::io::Result<PathBuf> {
         Err(Errno::NOENT) => {}
         Err(error) => return Err(error.into()),
     }
-    match broker::create_directory(Location::entry(&directory, PRIVATE_DIRECTORY), 0o700) {
+    match broker::create_directory(Location::entry(&directory, DATABASE_DIRECTORY), 0o700) {
         Err(Errno::EXIST) => {}
         Err(error) => return Err(error.into()),
         Ok(()) => directory.sync_all()?,
     }
     let mut name = name.to_owned();
     name.push(maintenance::SUFFIX);
-    Ok(parent.join(PRIVATE_DIRECTORY).join(name))
+    Ok(parent.join(DATABASE_DIRECTORY).join(name))
 }
 
 /// Opens the directory of a file, without following any symlink.

@@ -43,7 +43,7 @@ enum StoreConfig {
 /// Whether the cluster holds a store, given the text of a runtime configuration; `None` if that is invalid.
 #[must_use]
 pub fn is_cluster_store(runtime_config: &[u8], name: &str) -> Option<bool> {
-    let file: config::RuntimeConfig = toml::from_slice(runtime_config).ok()?;
+    let file = config::RuntimeConfig::parse(runtime_config).ok()?;
     let store = config::entry::<StoreConfig>(file.key_value_store.get(name)).ok()?;
     Some(matches!(store, None | Some(StoreConfig::Cluster {} | StoreConfig::Spin { path: None })))
 }

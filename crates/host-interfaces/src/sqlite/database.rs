@@ -71,7 +71,8 @@ impl Database {
                 *is_restricted = true;
             }
             let result = query(connection, sql, parameters, memory);
-            // A transaction waits at its start. After a read it could not wait, and at its commit it would block readers.
+            // During maintenance, a new transaction is rolled back and retried. Waiting any later would deadlock once
+            // it has read, or block readers while it commits.
             if !files.admit(!connection.is_autocommit()) {
                 connection.execute_batch("ROLLBACK")?;
                 return Err(Error::Locked);

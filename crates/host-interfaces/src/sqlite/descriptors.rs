@@ -16,21 +16,22 @@ use parking_lot::Mutex;
 
 /// What the connections to one file share.
 #[derive(Default)]
-struct Retained {
+struct SharedState {
     charges: Mutex<Vec<Reservation>>,
     /// Each maintenance connection holds a clone.
     maintenance: Arc<()>,
-    /// Each guest connection in a transaction holds a clone. The lock orders its start with that of maintenance.
+    /// Each guest connection in a transaction holds a clone. The lock ensures that a new transaction is either
+    /// rejected or visible to a maintenance connection.
     transactions: Mutex<Arc<()>>,
 }
 
-/// The charges of each open database, by device and inode.
-static FILES: Mutex<BTreeMap<(u64, u64), Weak<Retained>>> = Mutex::new(BTreeMap::new());
+/// The state of each open database, by device and inode.
+static FILES: Mutex<BTreeMap<(u64, u64), Weak<SharedState>>> = Mutex::new(BTreeMap::new());
 
 /// The charge for one connection's descriptors.
 pub(super) struct Descriptors {
     charge: Reservation,
-    retained: Arc<Retained>,
+    shared: Arc<SharedState>,
     _maintenance: Option<Arc<()>>,
     transaction: Option<Arc<()>>,
 }
@@ -46,17 +47,17 @@ impl Descriptors {
             _ => path.metadata()?,
         };
         let mut files = FILES.lock();
-        files.retain(|_, retained| retained.strong_count() > 0);
+        files.retain(|_, shared| shared.strong_count() > 0);
         let entry = files.entry((metadata.dev(), metadata.ino())).or_default();
-        let retained = entry.upgrade().unwrap_or_default();
-        *entry = Arc::downgrade(&retained);
-        retained.charges.lock().pop();
-        Ok(Self { charge, retained, _maintenance: None, transaction: None })
+        let shared = entry.upgrade().unwrap_or_default();
+        *entry = Arc::downgrade(&shared);
+        shared.charges.lock().pop();
+        Ok(Self { charge, shared, _maintenance: None, transaction: None })
     }
 
     /// Marks the file as under maintenance until this connection closes.
     pub(super) fn begin_maintenance(&mut self) {
-        self._maintenance = Some(Arc::clone(&self.retained.maintenance));
+        self._maintenance = Some(Arc::clone(&self.shared.maintenance));
     }
 
     /// Records whether a guest's connection is in a transaction. Returns `false` for a new one during maintenance.
@@ -64,7 +65,7 @@ impl Descriptors {
         if !is_in_transaction {
             self.transaction = None;
         } else if self.transaction.is_none() {
-            let transactions = self.retained.transactions.lock();
+            let transactions = self.shared.transactions.lock();
             if self.is_under_maintenance() {
                 return false;
             }
@@ -74,11 +75,11 @@ impl Descriptors {
     }
 
     pub(super) fn has_transactions(&self) -> bool {
-        Arc::strong_count(&self.retained.transactions.lock()) > 1
+        Arc::strong_count(&self.shared.transactions.lock()) > 1
     }
 
     pub(super) fn is_under_maintenance(&self) -> bool {
-        Arc::strong_count(&self.retained.maintenance) > 1
+        Arc::strong_count(&self.shared.maintenance) > 1
     }
 }
 
@@ -87,6 +88,6 @@ impl Drop for Descriptors {
         let empty = self.charge.budget().empty(Resource::Descriptors);
         let mut charge = std::mem::replace(&mut self.charge, empty);
         charge.shrink(charge.amount().saturating_sub(1));
-        self.retained.charges.lock().push(charge);
+        self.shared.charges.lock().push(charge);
     }
 }

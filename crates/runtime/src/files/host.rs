@@ -11,6 +11,7 @@ use std::os::unix::fs::{FileExt, MetadataExt};
 use std::path::PathBuf;
 use std::sync::{Arc, LazyLock};
 
+use coracle_cri::DATABASE_DIRECTORY;
 use coracle_file_broker::{self as broker, Direction, Location, Open};
 use parking_lot::{Mutex, RwLock};
 use rustix::fs::{Dir, FileType};
@@ -262,12 +263,12 @@ impl Directory {
 
     /// Opens the reserved directory in this one, creating it if it is missing.
     pub(super) fn open_private(&self) -> Result<fs::File> {
-        match broker::create_directory(self.entry(private::DIRECTORY), 0o700) {
+        match broker::create_directory(self.entry(DATABASE_DIRECTORY), 0o700) {
             Ok(()) => self.sync()?,
             Err(Errno::EXIST) => {}
             Err(error) => return Err(error_code(error)),
         }
-        broker::open(self.entry(private::DIRECTORY), Open::List).map_err(error_code)
+        broker::open(self.entry(DATABASE_DIRECTORY), Open::List).map_err(error_code)
     }
 
     pub(super) fn create_link(&self, name: &str, target: &str) -> Result<()> {

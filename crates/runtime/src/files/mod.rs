@@ -77,7 +77,7 @@ pub(crate) use path::{BaseDirectory, PATH_BYTES_MAX};
 use path::{create_dir_all, is_within, resolve};
 pub(crate) use permissions::{Credentials, Permissions};
 pub(crate) use permit::OpenPermit;
-pub(crate) use private::{DIRECTORY as PRIVATE_DIRECTORY, is_private};
+pub(crate) use private::is_private;
 use proc::MountTable;
 pub(crate) use restrictions::Restrictions;
 pub(crate) use system::path_of_open;

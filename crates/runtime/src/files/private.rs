@@ -1,7 +1,7 @@
 //! Files on volumes that the runtime keeps for guests, and that no guest can access.
 //!
 //! Native code parses these files, so a guest must not be able to write them, even from another pod that mounts the
-//! same volume. They are in directories named [`DIRECTORY`]. That name is reserved at every depth of every host
+//! same volume. They are in directories named [`DATABASE_DIRECTORY`]. That name is reserved at every depth of every host
 //! mount, because with `subPath` any directory can be the root of a mount.
 
 use std::ffi::OsStr;
@@ -9,18 +9,17 @@ use std::fs;
 use std::io;
 use std::path::{Path, PathBuf};
 
+use coracle_cri::DATABASE_DIRECTORY;
 use wasmtime_wasi::p2::bindings::filesystem::types::ErrorCode;
 
 use super::node::{Directory, Result};
 use super::path::resolve;
 use super::{ContainerFs, system};
 
-/// The reserved name. Unicode case folding maps no other character to any of its letters.
-pub(crate) const DIRECTORY: &str = coracle_cri::DATABASE_DIRECTORY;
-
-/// Whether a name is reserved. Some file systems ignore case.
+/// Whether a name is reserved. Some file systems ignore case, but Unicode case folding maps no other character to any
+/// letter of the reserved name.
 pub(super) fn is_reserved(name: impl AsRef<OsStr>) -> bool {
-    name.as_ref().eq_ignore_ascii_case(DIRECTORY)
+    name.as_ref().eq_ignore_ascii_case(DATABASE_DIRECTORY)
 }
 
 pub(super) fn check_not_reserved(name: &str) -> Result<()> {

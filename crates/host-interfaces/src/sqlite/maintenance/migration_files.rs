@@ -33,7 +33,7 @@ pub async fn migrate(context: &Context, name: &str, directory: &str) -> Result<(
         let files = container.files().map_err(failed)?;
         let unreadable = |path: &str, error: io::Error| failed(format!("failed to read {path}: {error}"));
         let names = match list(&*files, &directory) {
-            // Another container of the pod, such as that of `kubectl debug`.
+            // A container with neither migrations nor a volume, such as that of `kubectl debug`, has nothing to do.
             Err(error) if error.kind() == io::ErrorKind::NotFound && file.is_err() => return Ok(()),
             names => names.map_err(|error| unreadable(&directory, error))?,
         };

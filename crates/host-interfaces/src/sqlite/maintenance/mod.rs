@@ -133,14 +133,15 @@ impl Maintenance {
         // Sorting and statement journals need memory too.
         let kib = CHANGED_BYTES_MAX.min(self.budget.limit(Resource::Memory).unwrap_or(u64::MAX) / 4) >> 10;
         self.run(&mut database, |connection| {
-            // SQLite also reads the size as a Boolean.
+            // SQLite also interprets the size as a Boolean, which can turn spilling off.
             connection.execute_batch(&format!("PRAGMA cache_spill = -{kib}; PRAGMA cache_spill = ON"))?;
             Ok(policy::restrict_file(connection)?)
         })?;
         Ok(database)
     }
 
-    /// Precedes taking the write lock, which would fail a guest's transaction that has read and then writes.
+    /// Waits for the open transactions of guests. Call this before taking the write lock, which would fail a
+    /// transaction that has read and then writes.
     fn wait_for_transactions(&self, database: &Database) -> Result<()> {
         while database.files.has_transactions() {
             if self.control.is_stopped() {
