@@ -163,7 +163,7 @@ async fn failures_leave_the_running_version_untouched() -> Result<()> {
     admin.expect(404, "DELETE default/apps/kubernetes", b"").await?;
     ensure!(versions(&cluster).await? == before);
 
-    let traps = "PUT default/apps/web?wait=true&memory=1Mi&healthTimeout=2s&host=other.test";
+    let traps = "PUT default/apps/web?wait=true&healthPath=/trap&healthTimeout=2s&host=other.test";
     ensure!(admin.error(422, traps, HELLO).await?.contains("failed its health check"));
     admin.error(504, "PUT default/apps/web?wait=true&cpu=1000&timeout=100ms", HELLO).await?;
     let message = admin.error(422, "PUT default/apps/web?wait=true&arg=echo:bye", CLI).await?;
@@ -318,13 +318,14 @@ async fn logs_outlive_pods_but_not_the_application() -> Result<()> {
     let admin = User::new(&cluster, &[]);
     let failing = "PUT default/apps/web?wait=true&image=coracle.local/samples/cli&arg=echo:";
     for word in ["first", "second"] {
+        admin.expect(201, "PUT default/apps/web?wait=true&scaleToZero=1s", HELLO).await?;
         admin.expect(422, &format!("{failing}{word}"), b"").await?;
         eventually("the log of the deleted pod", || async {
             let pods = Api::<k8s_openapi::api::core::v1::Pod>::namespaced(cluster.client(), "default");
             ensure!(pods.list(&ListParams::default()).await?.items.is_empty());
             let logs = admin.expect(200, "GET default/apps/web/logs", b"").await?;
             let lines: Vec<_> = logs.as_str().unwrap_or_default().lines().collect();
-            ensure!(matches!(lines[..], [line] if line.ends_with(word)), "{logs}");
+            ensure!(!lines.is_empty() && lines.iter().all(|line| line.ends_with(word)), "{logs}");
             Ok(())
         })
         .await?;

@@ -171,7 +171,12 @@ fn condition<'a>(snapshot: &'a Snapshot, kind: &str) -> Option<&'a DeploymentCon
 pub(crate) fn pod_failure(pod: &Pod) -> Option<String> {
     let (reason, message) =
         containers(pod).filter_map(waiting_reason).find(|it| FATAL_REASONS.contains(&it.0))?;
-    Some(format!("pod {} failed to start: {reason}: {message}", object::name(&pod.metadata)))
+    let advice = if reason == reason::VOLUME_MISSING {
+        "; to restore a stored backup, run `coracle app restore`"
+    } else {
+        ""
+    };
+    Some(format!("pod {} failed to start: {reason}: {message}{advice}", object::name(&pod.metadata)))
 }
 
 fn has_condition(pod: &Pod, kind: &str, status: &str) -> bool {
@@ -265,7 +270,7 @@ mod tests {
             "state": {"waiting": {"reason": "VolumeMissing", "message": "restore it"}},
             "lastState": {"terminated": {"exitCode": 137}},
         }]});
-        let expected = Stage::Failed("pod pod failed to start: VolumeMissing: restore it".to_owned());
+        let expected = Stage::Failed("pod pod failed to start: VolumeMissing: restore it; to restore a stored backup, run `coracle app restore`".to_owned());
         assert_eq!(stage(&rollout("a-new", status)), expected);
     }
 
