@@ -163,6 +163,9 @@ fn serves_static_site() {
             .output();
         String::from_utf8_lossy(&output.unwrap().stdout).to_lowercase()
     };
+    // No connection reaches this pod, but it must still get past `listen`.
+    cluster.try_run("coracle app env set -a site PORT=9001").unwrap_err();
+    assert!(cluster.run("coracle app logs site").contains("listening on port 9001"));
     let first = get("/a.css", "Accept:");
     let etag = first.lines().find_map(|line| line.strip_prefix("etag: ")).unwrap();
     let cached = format!("If-None-Match: {etag}");

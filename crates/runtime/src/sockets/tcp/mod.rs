@@ -195,7 +195,8 @@ impl Socket {
                     Poll::Ready(())
                 }
             },
-            State::Listening(incoming) if incoming.waiting.is_none() => {
+            // Until `finish-listen`, the guest waits for that operation rather than for a connection.
+            State::Listening(incoming) if incoming.waiting.is_none() && self.in_progress.is_none() => {
                 incoming.listener.poll_accept(cx).map(|next| incoming.waiting = Some(next.map(Box::new)))
             }
             _ => Poll::Ready(()),
