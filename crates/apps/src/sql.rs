@@ -47,6 +47,7 @@ struct Command<'a> {
 #[serde(rename_all = "camelCase")]
 enum Action<'a> {
     Execute { sql: String, parameters: Vec<&'a RawValue> },
+    CheckRevert,
     Revert,
 }
 
@@ -90,6 +91,10 @@ impl Sql {
         let mut status =
             json!({"apiVersion": "v1", "kind": "Status", "metadata": {}, "status": "Success", "code": 200});
         if backs_up.unwrap_or(true) {
+            // A needless backup would rotate away an earlier one.
+            let turn = self.0.wait(&id.namespace).await;
+            drop(send(caller, id, database.clone(), Action::CheckRevert).await?);
+            drop(turn);
             let claim = volume::claim(caller, id, &manage::get(caller, id).await?).await?;
             let claim = claim.metadata.name.unwrap_or_default();
             let backup = backups.create(&id.namespace, &claim).await.map_err(|status| Status {

@@ -55,6 +55,7 @@ struct Command {
 #[serde(rename_all = "camelCase")]
 enum Action {
     Execute { sql: String, parameters: Vec<serde_json::Value> },
+    CheckRevert,
     Revert,
 }
 
@@ -115,6 +116,7 @@ impl Command {
         let file = locate(&private)?;
         match self.action {
             Action::Execute { sql, parameters } => maintenance.execute(&file, &sql, parameters),
+            Action::CheckRevert => maintenance.check_revert(&file).map(|()| "{}".to_owned()),
             Action::Revert => maintenance.revert(&file).map(|()| "{}".to_owned()),
         }
     }

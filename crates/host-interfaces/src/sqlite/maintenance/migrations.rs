@@ -20,6 +20,7 @@ use sha2::{Digest as _, Sha256};
 
 use super::{DatabaseFile, Maintenance, Result, check_text, confined, failed};
 
+const NO_COPY: &str = "no copy from before the last migration exists";
 const TABLE: &str = "_coracle_migrations";
 const CREATE_TABLE: &str = "CREATE TABLE IF NOT EXISTS main._coracle_migrations (
     name TEXT NOT NULL, checksum TEXT NOT NULL, batch INTEGER NOT NULL,
@@ -80,13 +81,22 @@ impl Maintenance {
         Ok(pending)
     }
 
+    /// Checks that [`Maintenance::revert`] has a copy to restore, without changing the database.
+    ///
+    /// # Errors
+    /// If it has none.
+    pub fn check_revert(&self, file: &DatabaseFile) -> Result<()> {
+        let batch = self.run(&mut self.open_restricted(file)?, |connection| last_batch(connection))?;
+        if batch >= 1 && file.copy_before(batch)?.exists()? { Ok(()) } else { Err(failed(NO_COPY)) }
+    }
+
     /// Replaces the content of a database with the copy taken before its last batch of migrations. Open connections
     /// see this as one transaction.
     ///
     /// # Errors
     /// If there is no such copy, which includes a repeated call.
     pub fn revert(&self, file: &DatabaseFile) -> Result<()> {
-        let no_copy = || failed("no copy from before the last migration exists");
+        let no_copy = || failed(NO_COPY);
         let mut database = self.open_restricted(file)?;
         self.wait_for_transactions(&database)?;
         let batch = self.run(&mut database, |connection| {

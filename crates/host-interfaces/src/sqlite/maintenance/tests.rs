@@ -90,7 +90,9 @@ async fn migrations_apply_once_and_failures_retain_the_copy() {
     assert!(fixture.start(&[FIRST, corrected]).await.unwrap_err().to_string().contains("modified"));
     assert_eq!(fixture.rows("SELECT * FROM t"), json!([[1], [2]]));
 
+    fixture.maintenance.check_revert(&fixture.file).unwrap();
     fixture.maintenance.revert(&fixture.file).unwrap();
+    fixture.maintenance.check_revert(&fixture.file).unwrap_err();
     fixture.maintenance.revert(&fixture.file).unwrap_err();
     fixture.start(&[FIRST, corrected]).await.unwrap();
 
