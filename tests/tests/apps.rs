@@ -130,7 +130,7 @@ async fn deploys_updates_rolls_back_and_deletes() -> Result<()> {
     ensure!(third["options"] == second["options"] && third["replicas"] == 1, "{third}");
 
     admin.expect(200, "DELETE default/apps/web", b"").await?;
-    admin.expect(404, "DELETE default/apps/web", b"").await?;
+    admin.expect(404, "DELETE default/apps/web?deleteData=true", b"").await?;
     ensure!(versions(&cluster).await?.is_empty());
     cluster.stop().await;
     Ok(())

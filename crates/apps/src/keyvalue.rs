@@ -25,8 +25,8 @@ pub trait KeyValues: Send + Sync {
         request: KeyValueRequest,
     ) -> BoxFuture<'a, Result<KeyValueResponse, Status>>;
 
-    /// Deletes the stores under the application's name, if there are any. Shared ones with other names remain.
-    fn delete_all<'a>(&'a self, id: &'a AppId) -> BoxFuture<'a, Result<(), Status>>;
+    /// Deletes the stores under the application's name, and returns whether there were any. Shared ones remain.
+    fn delete_all<'a>(&'a self, id: &'a AppId) -> BoxFuture<'a, Result<bool, Status>>;
 }
 
 /// A request to [`KeyValues`].

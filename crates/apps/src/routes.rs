@@ -242,13 +242,13 @@ impl Routes {
         manage::authorize_deletion(caller, id, deletes_data).await?;
         let (client, app, key_values) = (Client::clone(caller), id.clone(), Arc::clone(&self.key_values));
         let delete = move |lock: Lock| async move {
-            let has_existed = manage::delete(&client, &app, deletes_data).await?;
+            let mut has_existed = manage::delete(&client, &app, deletes_data).await?;
             lock.save(None).await?;
             if deletes_data {
                 restore::delete_copies(&client.privileged(), &app.namespace, &app.claim_name()).await?;
-                key_values.delete_all(&app).await?;
+                has_existed |= key_values.delete_all(&app).await?;
             }
-            if has_existed || deletes_data { Ok(()) } else { Err(manage::not_found(&app)) }
+            if has_existed { Ok(()) } else { Err(manage::not_found(&app)) }
         };
         self.journal.with_lock(id, None, |lock| delete(lock).boxed()).await?;
         self.collector.notify(id);

@@ -30,10 +30,10 @@ impl KeyValues for KeyValueApi {
         .boxed()
     }
 
-    fn delete_all<'a>(&'a self, id: &'a AppId) -> BoxFuture<'a, Result<(), Status>> {
+    fn delete_all<'a>(&'a self, id: &'a AppId) -> BoxFuture<'a, Result<bool, Status>> {
         async move {
             let owner = self.owner(id.namespace(), id.name().to_owned()).await.map_err(to_status)?;
-            self.storage.delete(&owner).await.map(drop).map_err(write_failure).map_err(to_status)
+            self.storage.delete(&owner).await.map_err(write_failure).map_err(to_status)
         }
         .boxed()
     }
