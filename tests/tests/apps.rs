@@ -252,6 +252,27 @@ async fn collects_only_uploaded_images_without_another_use() -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn release_with_server_errors_fails_and_custom_probes_remain() -> Result<()> {
+    let cluster = Cluster::start().await?;
+    let (admin, deployments) =
+        (User::new(&cluster, &[]), Api::<Deployment>::default_namespaced(cluster.client()));
+    admin.expect(201, "PUT default/apps/web?wait=true", HELLO).await?;
+    let bad = "PATCH default/apps/web?wait=true&image=coracle.local/samples/caller&env=TARGET_URL=x&healthTimeout=2s";
+    let message = admin.error(422, bad, b"").await?;
+    ensure!(message.contains("failed its health check"), "{message}");
+
+    let container = json!({"name": "web", "readinessProbe": {"tcpSocket": null, "httpGet": {"port": 8080}}});
+    let patch = json!({"spec": {"template": {"spec": {"containers": [container]}}}});
+    deployments.patch("web", &kube::api::PatchParams::default(), &kube::api::Patch::Strategic(patch)).await?;
+    admin.expect(200, "PATCH default/apps/web?wait=true&env=A=$(PORT)", b"").await?;
+    let container = &json!(deployments.get("web").await?)["spec"]["template"]["spec"]["containers"][0];
+    ensure!(container["readinessProbe"]["httpGet"]["port"] == 8080, "{container}");
+    ensure!(container["env"][1]["value"] == "$$(PORT)", "{container}");
+    cluster.stop().await;
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn concurrent_changes_do_not_mix() -> Result<()> {
     let cluster = Cluster::start().await?;
     let admin = User::new(&cluster, &[]);

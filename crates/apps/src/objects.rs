@@ -17,7 +17,7 @@ use crate::id::{AppId, NAME_LABEL};
 use crate::options::Options;
 use crate::release::{RELEASE, Record, SourceKind, Spec};
 use crate::schedules;
-use crate::snapshot::{DATA_PATH, OPTIONS, data_volume, log_group};
+use crate::snapshot::{DATA_PATH, OPTIONS, data_volume, has_custom_probe, log_group};
 use crate::upload::FILES_DIR;
 
 /// How often the kubelet runs a readiness probe by default.
@@ -86,6 +86,10 @@ fn template(id: &AppId, Record { spec, created_at, .. }: &Record, live: Option<&
     }
     // With hundreds of Services, the service link variables are too large for many programs.
     let mut pod = json!({"containers": [container(id, spec)], "enableServiceLinks": false});
+    // A probe has only one handler, so the default cannot be merged with one that was set with kubectl.
+    if options.health_path.is_none() && live.is_some_and(has_custom_probe) {
+        pod["containers"][0]["readinessProbe"] = json!({});
+    }
     // A claim that was mounted with kubectl already has the application's data.
     if options.volume_size().is_some() && live.and_then(data_volume).is_none_or(|it| it.name == VOLUME) {
         pod["volumes"] = json!([{"name": VOLUME, "persistentVolumeClaim": {"claimName": id.claim_name()}}]);
@@ -125,12 +129,16 @@ fn container(id: &AppId, spec: &Spec) -> Value {
     let fallback = (options.spa == Some(true)).then_some(("STATIC_FALLBACK", "/index.html"));
     let defaults = [("PORT", port.as_str())].into_iter().chain(fallback);
     let defaults = defaults.filter(|default| !options.variables().any(|it| it.0 == default.0));
-    let env = defaults.chain(options.variables()).map(|(name, value)| json!({"name": name, "value": value}));
+    // The kubelet would expand `$(NAME)` and `$$`.
+    let escape = |text: &str| text.replace('$', "$$");
+    let env = defaults
+        .chain(options.variables())
+        .map(|(name, value)| json!({"name": name, "value": escape(value)}));
     let sources = sources.iter().map(|source| match source.kind {
         SourceKind::ConfigMap => json!({"configMapRef": {"name": source.name}}),
         SourceKind::Secret => json!({"secretRef": {"name": source.name}}),
     });
-    let arguments: Vec<_> = options.arguments.iter().map(|argument| json!(argument)).collect();
+    let arguments: Vec<_> = options.arguments.iter().map(|argument| json!(escape(argument))).collect();
     for (field, items) in [("args", arguments), ("env", env.collect()), ("envFrom", sources.collect())] {
         if !items.is_empty() {
             container[field] = Value::Array(items);

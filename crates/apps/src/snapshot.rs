@@ -12,11 +12,12 @@ use k8s_openapi::api::core::v1::{
 use k8s_openapi::api::discovery::v1::EndpointSlice;
 use k8s_openapi::api::networking::v1::Ingress;
 
+use crate::options::Options;
 use crate::release::{History, RELEASE, Spec};
 
 /// Where the application's volume is mounted.
 pub(crate) const DATA_PATH: &str = "/data";
-/// On the Deployment: its options as JSON. They are read only if it has no releases, as after `kubectl apply`.
+/// On the Deployment: its options as JSON. They stand in for its releases if it has none, as after `kubectl apply`.
 pub(crate) const OPTIONS: &str = "apps.coracle.dev/options";
 
 /// What is known about an application. Lists that were not read are empty.
@@ -53,8 +54,7 @@ impl Snapshot {
     /// The spec that a partial change builds on.
     pub(crate) fn base_spec(&self) -> Spec {
         let unrecorded = || {
-            let options = object::annotation(&self.deployment.metadata, OPTIONS);
-            let options = options.and_then(|it| serde_json::from_str(it).ok()).unwrap_or_default();
+            let options = applied_options(&self.deployment);
             Spec::new(self.container().and_then(|it| it.image.as_deref()).unwrap_or_default(), options)
         };
         let base = self.history.base();
@@ -127,6 +127,17 @@ pub(crate) fn data_volume(deployment: &Deployment) -> Option<&Volume> {
         container(deployment)?.volume_mounts.iter().flatten().find(|it| it.mount_path == DATA_PATH)?;
     let mut volumes = deployment.spec.template.spec.as_ref()?.volumes.iter().flatten();
     volumes.find(|it| it.name == mount.name && it.persistent_volume_claim.is_some())
+}
+
+/// Whether another tool has replaced the default readiness probe.
+pub(crate) fn has_custom_probe(deployment: &Deployment) -> bool {
+    let probe = container(deployment).and_then(|it| it.readiness_probe.as_ref());
+    probe.is_some_and(|it| it.tcp_socket.is_none()) && applied_options(deployment).health_path.is_none()
+}
+
+fn applied_options(deployment: &Deployment) -> Options {
+    let text = object::annotation(&deployment.metadata, OPTIONS);
+    text.and_then(|it| serde_json::from_str(it).ok()).unwrap_or_default()
 }
 
 fn container(deployment: &Deployment) -> Option<&Container> {

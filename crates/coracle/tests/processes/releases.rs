@@ -100,8 +100,12 @@ impl Site {
         machines.run(SERVERS[0], "kubectl create secret generic keys --from-literal KEY=0");
         let gateway = format!("{}:8080", machines.ip(AGENTS[0]));
         let mut site = Self { machines, gateway, served: vec![0], has_failed_last: false };
-        let options = "secret=keys&env=STEP=0&env=STAMP=$(STEP)/$(KEY)&scaleToZero=2s&host=0.test";
+        let options = "secret=keys&env=STEP=0&scaleToZero=2s&host=0.test";
         site.request(0, "PUT", &format!("?wait=true&host={HOST}&{options}"), GUEST_P2.to_vec()).await?;
+        // One response then shows both the variable and the Secret.
+        site.machines.run(SERVERS[0], "kubectl set env deployment/web 'STAMP=$(STEP)/$(KEY)'");
+        site.request(0, "GET", "?wait=true", Vec::new()).await?;
+        eventually("the variable to be set", || site.check_hosts(0, 0)).await?;
         site.step(1, Action::Deploy, 0, None).await.map(|()| site)
     }
 
