@@ -54,7 +54,7 @@ test("reports deployment errors before creating any objects", async ({
   namespace,
   expectedErrors,
 }) => {
-  expectedErrors.push(/409.*apps\/missing-import/);
+  expectedErrors.push(/(409|422).*apps\/missing-import/);
   await cluster.api("POST", `/api/v1/namespaces/${namespace}/services`, {
     metadata: { name: "missing-import" },
     spec: { ports: [{ port: 80 }] },
@@ -66,6 +66,11 @@ test("reports deployment errors before creating any objects", async ({
   await page.getByRole("button", { name: "Close" }).click();
   const dialog = await drop(page, "missing-import.wasm", MISSING_IMPORT_MODULE);
   await expect(dialog).toContainText(/cannot start.*env#missing/);
+  await dialog.getByRole("button", { name: "Deploy" }).click();
+  await expect(dialog.getByRole("alert")).toContainText("unsupported import env#missing");
+  await page.reload();
+  // This module is valid, but its name is taken.
+  await drop(page, "missing-import.wasm");
   await dialog.getByRole("button", { name: "Deploy" }).click();
   await expect(dialog.getByRole("alert")).toContainText("Service missing-import already exists");
   expect((await cluster.api("GET", `/apis/apps/v1/namespaces/${namespace}/deployments`)).items).toEqual([]);
