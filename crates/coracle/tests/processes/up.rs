@@ -11,7 +11,7 @@ use anyhow::Context as _;
 use rustix::process::Signal;
 use rustix::pty::{OpenptFlags, grantpt, openpt, ptsname, unlockpt};
 
-use crate::harness::{Process, coracle, failure, output, retry, unique_ip, wait_for_response};
+use crate::harness::{Process, coracle, expect_exit, failure, output, retry, unique_ip, wait_for_response};
 
 const HELLO: &str = concat!(env!("CORACLE_ROOT"), "wasm-samples/hello.yaml");
 
@@ -262,9 +262,8 @@ fn apiserver_rejects_acme_flags() {
 #[test]
 fn only_a_persistent_cluster_schedules_backups() {
     let dir = tempfile::tempdir().unwrap();
-    assert!(
-        failure(dir.path(), &["up", "--ephemeral", "--backup-interval=1s"]).contains("cannot be used with")
-    );
+    let mut ephemeral = coracle(dir.path(), &["up", "--ephemeral", "--backup-interval=1s"]);
+    assert!(expect_exit(2, &mut ephemeral).1.contains("cannot be used with"));
     let _up = start(dir.path(), &["--agents=0", "--backup-interval=1s"]);
     retry("a scheduled backup", || {
         let listed = coracle(dir.path(), &["backup", "list"]).output()?;
