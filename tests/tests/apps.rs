@@ -256,8 +256,11 @@ async fn release_with_server_errors_fails_and_custom_probes_remain() -> Result<(
     let cluster = Cluster::start().await?;
     let (admin, deployments) =
         (User::new(&cluster, &[]), Api::<Deployment>::default_namespaced(cluster.client()));
-    admin.expect(201, "PUT default/apps/web?wait=true", HELLO).await?;
-    let bad = "PATCH default/apps/web?wait=true&image=coracle.local/samples/caller&env=TARGET_URL=x&healthTimeout=2s";
+    let bad = "PATCH default/apps/web?wait=true&image=coracle.local/samples/caller&env=TARGET_URL=x&healthTimeout=1s";
+    admin.expect(422, &format!("{bad}&scaleToZero=1m"), b"").await?;
+    admin.expect(200, "PUT default/apps/web?wait=true", HELLO).await?;
+    ensure!(release_states(&admin).await? == ["Serving", "Failed"]);
+    admin.expect(404, "POST default/apps/web/rollback", b"").await?;
     let message = admin.error(422, bad, b"").await?;
     ensure!(message.contains("failed its health check"), "{message}");
 

@@ -23,7 +23,7 @@ use crate::change::{Change, Draft};
 use crate::id::{AppId, is_managed};
 use crate::journal::{Journal, Lock, Operation, Phase};
 use crate::reason::NAME_CONFLICT;
-use crate::release::{History, Record};
+use crate::release::{History, NO_RELEASE, Record};
 use crate::snapshot::{Snapshot, applied_release};
 use crate::steps::{self, Verdict};
 use crate::{hosts, manage, objects, restore, sources};
@@ -140,7 +140,7 @@ impl Live {
     }
 
     /// Ensures that what is serving has a record to return to. The objects may have been applied with kubectl, or the
-    /// first release may have recovered after it failed.
+    /// first release may have passed its trial, failed later, and then recovered.
     async fn repair_history(&mut self, client: &Client, id: &AppId) -> Result<(), Status> {
         for stale in self.stale_records.drain(..) {
             client.delete(&named_path::<ConfigMap>(id, object::name(&stale.metadata)), &json!({})).await?;
@@ -149,7 +149,7 @@ impl Live {
             return Ok(());
         };
         let applied = applied_release(&snapshot.deployment).and_then(|number| snapshot.history.get(number));
-        if snapshot.history.latest().is_none() {
+        if snapshot.history.latest().is_none() && applied_release(&snapshot.deployment) != Some(NO_RELEASE) {
             let (spec, description) = (snapshot.base_spec(), "Adopt existing objects".to_owned());
             let record =
                 Record { number: 1, spec, description, created_at: Timestamp::now(), ..Record::default() };

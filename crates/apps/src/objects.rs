@@ -15,7 +15,7 @@ use serde_json::{Value, json};
 
 use crate::id::{AppId, NAME_LABEL};
 use crate::options::Options;
-use crate::release::{RELEASE, Record, SourceKind, Spec};
+use crate::release::{NO_RELEASE, RELEASE, Record, SourceKind, Spec};
 use crate::schedules;
 use crate::snapshot::{DATA_PATH, OPTIONS, data_volume, has_custom_probe, log_group};
 use crate::upload::FILES_DIR;
@@ -71,6 +71,15 @@ pub(crate) fn deployment(id: &AppId, record: &Record, live: Option<&Deployment>)
     if let Some(live) = live {
         metadata["uid"] = json!(live.metadata.uid);
     }
+    deployment
+}
+
+/// The Deployment of a new application. Its template is untested, so it has no pods, and requests do not start any.
+pub(crate) fn initial_deployment(id: &AppId, record: &Record) -> Value {
+    let mut record = Record { number: NO_RELEASE, ..record.clone() };
+    record.spec.options.scale_to_zero = None;
+    let mut deployment = deployment(id, &record, None);
+    deployment["spec"]["replicas"] = 0.into();
     deployment
 }
 

@@ -13,6 +13,8 @@ use crate::options::Options;
 
 /// A release's number. It is a label on records and trial pods, and an annotation on the Deployment.
 pub(crate) const RELEASE: &str = "apps.coracle.dev/release";
+/// The number on a Deployment until one of its releases has passed a trial.
+pub(crate) const NO_RELEASE: u64 = 0;
 /// On a record: its [`Outcome`] as JSON.
 const OUTCOME: &str = "apps.coracle.dev/outcome";
 const RECORD_KEY: &str = "release.json";

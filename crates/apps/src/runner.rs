@@ -118,6 +118,8 @@ async fn observe(
                         pinned_image(id, image, pod).unwrap_or_else(|| image.clone()),
                     ));
                 }
+                // A new application may wait for a node to join.
+                Stage::Stuck(what) if record.number == 1 => Stage::Waiting(what),
                 stage => stage,
             },
             (Phase::Certificate, _) => rollout::certificate_stage(snapshot, record),

@@ -109,14 +109,10 @@ impl Step<'_> {
         }
     }
 
-    /// The first release has no earlier one to protect, so it usually starts without a trial.
+    /// Creates a Deployment without pods, which owns the records and the trial pod.
     async fn create_application(&mut self) -> Result<Arc<Deployment>, Status> {
         let (client, id, record) = (&self.client, self.id, &self.operation.record);
-        let mut deployment = objects::deployment(id, record, None);
-        if self.needs_first_trial() {
-            deployment["spec"]["replicas"] = 0.into();
-        }
-        let live = client.apply::<Deployment>(id, &deployment, false).await?;
+        let live = client.apply::<Deployment>(id, &objects::initial_deployment(id, record), false).await?;
         self.operation.owner.clone_from(&live.metadata.uid);
         self.create_record(&live).await?;
         sources::adopt(client, id, &record.spec, object::uid(&live.metadata)).await?;
@@ -124,18 +120,12 @@ impl Step<'_> {
         Ok(live)
     }
 
-    /// A pod accepts connections while its migrations run, so only a response shows that they have succeeded.
-    fn needs_first_trial(&self) -> bool {
-        self.operation.needs_digest || self.operation.record.spec.options.migrations.is_some()
-    }
-
     async fn start(&mut self, live: &Deployment, is_first: bool) -> Result<Phase, Status> {
-        self.create_record(live).await?;
+        if !is_first {
+            self.create_record(live).await?;
+        }
         self.delete_trials(&self.client).await?;
         let (client, id, Operation { record, needs_digest, .. }) = (&self.client, self.id, &self.operation);
-        if is_first && !self.needs_first_trial() {
-            return Ok(Phase::Rollout);
-        }
         // The result includes the fields that other tools have added to the template.
         let desired =
             client.apply::<Deployment>(id, &objects::deployment(id, record, Some(live)), true).await?;

@@ -77,6 +77,7 @@ test.each([
   ["Degraded", deployment(1), [READY, BROKEN]],
   ["Failing", deployment(1), [BROKEN]],
   ["Stopped", deployment(0), []],
+  ["Not serving yet", deployment(0, { annotations: { "apps.coracle.dev/release": "0" } }), []],
   ["Idle", deployment(0, scaleToZero), []],
   ["Activating", deployment(1, scaleToZero), [{}]],
 ])("%s", (label, workload, statuses) => {

@@ -7,6 +7,8 @@ import { isPodFinished, isPodReady } from "../diagnosis/workloads";
 
 /** The annotation that enables scale to zero. */
 export const IDLE_TIME_ANNOTATION = "scale.coracle.dev/idle-time";
+/** On a Deployment of the applications API. It is 0 until a release has passed its trial. */
+const RELEASE_ANNOTATION = "apps.coracle.dev/release";
 
 /** An address at which an application is reachable. */
 export interface Address {
@@ -105,6 +107,7 @@ export function applicationState(application: Application): ApplicationState {
     if (object.kind === "CronJob") return state("neutral", "Scheduled");
     if (object.kind === "Job" || !workload)
       return state("neutral", pods.every(isPodFinished) ? "Completed" : "Terminating");
+    if (workload.metadata.annotations?.[RELEASE_ANNOTATION] === "0") return state("info", "Not serving yet");
     return state("neutral", scalesToZero ? "Idle" : "Stopped");
   }
   if (ready < desired && pods.some(isCompiling)) return state("info", "Compiling");

@@ -37,8 +37,8 @@ pub(super) async fn print(client: &AppClient, flags: &LogsArgs, format: AppOutpu
     printed.with_context(|| format!("failed to read the logs of {}", client.id.name()))
 }
 
-/// Prints the last lines of a failed release on stderr. If no release is serving, there may have been no trial pod, and
-/// the newest lines are those of the failed release.
+/// Prints the last lines of a failed release on stderr. If no release is serving, the newest lines of all pods are
+/// those of the failed release.
 pub(super) async fn print_failed(client: &AppClient, release: u64, is_down: bool) -> Result<()> {
     let pod = if is_down { String::new() } else { format!("&pod={}-trial-{release}", client.id.name()) };
     let print_line = |line: &str| {

@@ -50,7 +50,13 @@ async fn receiver_shows_complete_traces_and_pod_logs() -> Result<()> {
         fs::write(machine.path(name), content)?;
     }
     let stock = machine.deploy("coracle run stock.wasm");
-    let till = machine.deploy("coracle run till.wasm --env OTEL_SERVICE_NAME=payments");
+    // This guest never responds, so it fails its trial and has to be started manually.
+    machine
+        .try_run("coracle run till.wasm --env OTEL_SERVICE_NAME=payments --health-timeout 1s")
+        .unwrap_err();
+    machine.run("kubectl scale deployment till --replicas 1");
+    machine.wait_for_rollout("till");
+    let till = stock.replace("stock", "till");
     let shop = machine.deploy("coracle run spin.toml");
 
     // One instance handles several of these at a time, and each waits between its two calls.
