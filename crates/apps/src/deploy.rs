@@ -26,7 +26,7 @@ use crate::reason::NAME_CONFLICT;
 use crate::release::{History, NO_RELEASE, Record};
 use crate::snapshot::{Snapshot, applied_release};
 use crate::steps::{self, Verdict};
-use crate::{hosts, manage, objects, restore, sources};
+use crate::{hosts, manage, objects, ownership, restore, sources};
 
 /// The result of an accepted request.
 pub(crate) struct Accepted {
@@ -84,6 +84,9 @@ async fn submit_locked(client: &Client, id: &AppId, lock: &Lock, change: Change)
         restore::resume(client, &client.privileged(), id, claim).await?;
     }
     let mut draft = change.draft(client, id, live.snapshot.as_ref()).await?;
+    if let Some(snapshot) = &live.snapshot {
+        ownership::take_over(client, id, snapshot).await?;
+    }
     let desired = check(client, id, &draft, &live).await?;
     draft.store_image(client, id).await?;
     ensure_claim(client, id, &draft.record, &desired, false).await?;

@@ -33,6 +33,7 @@ mod logs;
 mod manage;
 mod objects;
 mod options;
+mod ownership;
 mod probe;
 mod query;
 mod release;

@@ -53,18 +53,20 @@ impl Snapshot {
 
     /// The spec that a partial change builds on.
     pub(crate) fn base_spec(&self) -> Spec {
-        let unrecorded = || {
-            let options = applied_options(&self.deployment);
-            Spec::new(self.container().and_then(|it| it.image.as_deref()).unwrap_or_default(), options)
-        };
         let base = self.history.base();
-        let mut spec = base.map_or_else(unrecorded, |it| it.spec.clone());
+        let mut spec = base.map_or_else(|| self.applied_spec(), |it| it.spec.clone());
         // An autoscaler or `kubectl scale` may have changed the number of pods since the release was applied.
         let is_applied = base.is_none_or(|it| Some(it.number) == applied_release(&self.deployment));
         if is_applied && spec.options.scale_to_zero.is_none() && self.desired_replicas() > 0 {
             spec.options.replicas = Some(self.desired_replicas().try_into().unwrap_or(u16::MAX));
         }
         spec
+    }
+
+    /// The spec according to the Deployment, for when it has no record.
+    pub(crate) fn applied_spec(&self) -> Spec {
+        let image = self.container().and_then(|it| it.image.as_deref());
+        Spec::new(image.unwrap_or_default(), applied_options(&self.deployment))
     }
 
     pub(crate) fn ready_replicas(&self) -> i32 {

@@ -15,7 +15,7 @@ use k8s_openapi::api::networking::v1::Ingress;
 use serde_json::json;
 
 use crate::caller::{Client, named_path};
-use crate::id::AppId;
+use crate::id::{AppId, is_managed};
 use crate::journal::{Lock, Operation, Phase};
 use crate::release::{History, Outcome, Record, Spec};
 use crate::snapshot::applied_release;
@@ -249,7 +249,9 @@ impl Step<'_> {
         for existing in client.privileged().list::<CronJob>(Some(&id.namespace), &id.selector()).await? {
             let name = object::name(&existing.metadata);
             let is_desired = desired.iter().any(|it| it["metadata"]["name"] == name);
-            if !is_desired && object::is_controlled_by(&existing.metadata, owner) {
+            // Those from `kubectl apply` have no owner.
+            let is_applied = is_managed(&existing.metadata) && existing.metadata.owner_references.is_none();
+            if !is_desired && (is_applied || object::is_controlled_by(&existing.metadata, owner)) {
                 client.delete(&named_path::<CronJob>(id, name), &json!({})).await?;
             }
         }

@@ -90,6 +90,30 @@ fn reports_module_that_cannot_serve() {
 }
 
 #[test]
+fn changes_settings_that_kubectl_has_written() {
+    let Some(cluster) = Cluster::local(&[], &[]) else { return };
+    let run = |rest: &str| cluster.run(&format!("coracle run coracle.local/samples/hello --name web {rest}"));
+    run(
+        "-e OLD=1 --memory 64Mi --issuer cluster --schedule '0 3 1 1 * /' --dry-run=client | kubectl apply -f -",
+    );
+    cluster.run("kubectl set env deployment/web CUSTOM=1");
+    cluster.wait_for_rollout("web");
+    run("--replace --port 81 --health-path /");
+    let specs = cluster.run("kubectl get deployment,ingress,cronjob -o 'jsonpath={.items[*].spec}'");
+    for removed in ["OLD", "64Mi", "8080", "tcpSocket", "web-tls", "jobTemplate"] {
+        assert!(!specs.contains(removed) && specs.contains("CUSTOM"), "{removed}: {specs}");
+    }
+    let undo_and_redeploy = || {
+        cluster.run("kubectl rollout undo deployment/web");
+        cluster.wait_for_rollout("web");
+        run("");
+    };
+    undo_and_redeploy();
+    run("--unset health-path");
+    undo_and_redeploy();
+}
+
+#[test]
 fn deploys_with_curl_and_token() {
     let Some(cluster) = Cluster::local(&[], &[]) else { return };
     std::fs::write(cluster.path("app.wasm"), HELLO).unwrap();
