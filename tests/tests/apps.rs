@@ -385,10 +385,16 @@ async fn requests_have_only_the_callers_permissions() -> Result<()> {
         "{{apiVersion: v1, kind: Namespace, metadata: {{name: team}}}}\n---\n\
          {{{rbac}, kind: ClusterRole, metadata: {{name: push}}, \
            rules: [{{apiGroups: [registry.coracle.dev], resources: [repositories], verbs: [update]}}]}}\n---\n\
+         {{{rbac}, kind: ClusterRole, metadata: {{name: configmaps}}, \
+           rules: [{{apiGroups: [''], resources: [configmaps], verbs: ['*']}}]}}\n---\n\
          {{{rbac}, kind: ClusterRole, metadata: {{name: deployments}}, \
            rules: [{{apiGroups: [apps], resources: [deployments], verbs: ['*']}}]}}"
     );
-    let bindings = [("view", "[{kind: User, name: cy}]"), ("deployments", "[{kind: User, name: cy}]")];
+    let bindings = [
+        ("configmaps", "[{kind: User, name: dee}]"),
+        ("view", "[{kind: User, name: cy}]"),
+        ("deployments", "[{kind: User, name: cy}]"),
+    ];
     let editors = "[{kind: User, name: ann}, {kind: User, name: bob}]";
     for (role, subjects) in
         bindings.into_iter().chain([("edit", editors), ("push", "[{kind: User, name: ann}]")])
@@ -423,6 +429,21 @@ async fn requests_have_only_the_callers_permissions() -> Result<()> {
     cy.expect(200, "GET team/apps/web", b"").await?;
     cy.expect(403, "DELETE team/apps/web", b"").await?;
     ensure!(versions(&cluster).await?.len() == 6, "a rejected request deleted an object");
+
+    let dee =
+        |content_type| User::new(&cluster, &[("impersonate-user", "dee"), ("content-type", content_type)]);
+    let (creator, patcher) = (dee("application/json"), dee("application/merge-patch+json"));
+    let labels = json!({"app.kubernetes.io/name": "web", "apps.coracle.dev/release": "9"});
+    for (user, method, path, body) in [
+        (&creator, "POST", "", json!({"metadata": {"name": "forged", "labels": labels}})),
+        (&patcher, "PATCH", "/web-release-1", json!({"metadata": {"annotations": null}})),
+        (&patcher, "PATCH", "/web-release-1", json!({"metadata": {"labels": null}})),
+        (&creator, "DELETE", "/web-release-1", json!({})),
+    ] {
+        let line = format!("{method} /api/v1/namespaces/team/configmaps{path}");
+        let message = user.error(403, &line, body.to_string().as_bytes()).await?;
+        ensure!(message.contains("release record"), "{line}: {message}");
+    }
 
     let node = [("impersonate-user", "system:node:node-1"), ("impersonate-group", "system:nodes")];
     ensure!(User::new(&cluster, &node).error(403, "GET team/apps", b"").await?.contains("nodes may not"));

@@ -1,4 +1,6 @@
 //! Releases and their records. A record is an immutable ConfigMap, whose annotations hold the outcome.
+//!
+//! Records are trusted because the `ReleaseRecords` admission plugin protects ConfigMaps with the label [`RELEASE`].
 
 use std::sync::Arc;
 

@@ -21,6 +21,7 @@ use tokio::time::{Instant, sleep_until};
 
 use crate::caller::{Client, PAGE_OBJECTS};
 use crate::id::AppId;
+use crate::manage::release_selector;
 use crate::release::History;
 use crate::rollout::Stage;
 use crate::snapshot::Snapshot;
@@ -110,9 +111,13 @@ fn watch_kind(source: &(kube::Client, &str), id: &AppId, kind: Kind) -> BoxStrea
         Kind::Deployment => watch::<Deployment>(source, named(&id.name), |it, mut all| {
             it.deployment = all.pop().unwrap_or_default();
         }),
-        Kind::Release(number) => watch::<ConfigMap>(source, named(&id.record_name(number)), |it, all| {
-            it.history = History::new(&all, object::uid(&it.deployment.metadata));
-        }),
+        Kind::Release(number) => watch::<ConfigMap>(
+            source,
+            named(&id.record_name(number)).labels(&release_selector(id)),
+            |it, all| {
+                it.history = History::new(&all, object::uid(&it.deployment.metadata));
+            },
+        ),
         Kind::Ingress => watch::<Ingress>(source, named(&id.name), |it, mut all| it.ingress = all.pop()),
         Kind::ReplicaSets => {
             watch::<ReplicaSet>(source, labeled(&id.selector()), |it, all| it.replica_sets = all)
