@@ -455,3 +455,26 @@ async fn requests_have_only_the_callers_permissions() -> Result<()> {
     cluster.stop().await;
     Ok(())
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn old_releases_yield_to_a_quota() -> Result<()> {
+    let cluster = Cluster::start().await?;
+    let admin = User::new(&cluster, &[]);
+    // One ConfigMap is `kube-root-ca.crt`.
+    cluster
+        .apply("{apiVersion: v1, kind: ResourceQuota, metadata: {name: q}, spec: {hard: {configmaps: '4'}}}")
+        .await?;
+    eventually("the quota's usage", || async {
+        let quota = admin.expect(200, "GET /api/v1/namespaces/default/resourcequotas/q", b"").await?;
+        ensure!(quota["status"]["used"]["configmaps"] == "1", "{quota}");
+        Ok(())
+    })
+    .await?;
+    admin.expect(201, "PUT default/apps/web?wait=true", HELLO).await?;
+    for number in 2..=5 {
+        admin.expect(200, &format!("PATCH default/apps/web?wait=true&host={number}.test"), b"").await?;
+    }
+    ensure!(release_states(&admin).await? == ["Serving", "Retired", "Retired"]);
+    cluster.stop().await;
+    Ok(())
+}

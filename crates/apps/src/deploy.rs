@@ -23,10 +23,10 @@ use crate::change::{Change, Draft};
 use crate::id::{AppId, is_managed};
 use crate::journal::{Journal, Lock, Operation, Phase};
 use crate::reason::NAME_CONFLICT;
-use crate::release::{History, NO_RELEASE, Record};
+use crate::release::{History, NO_RELEASE, Record, SourceKind};
 use crate::snapshot::{Snapshot, applied_release};
 use crate::steps::{self, Verdict};
-use crate::{hosts, manage, objects, ownership, restore, sources};
+use crate::{hosts, manage, objects, ownership, restore, retention};
 
 /// The result of an accepted request.
 pub(crate) struct Accepted {
@@ -96,10 +96,11 @@ async fn submit_locked(client: &Client, id: &AppId, lock: &Lock, change: Change)
     }
     let replicas = live.snapshot.as_ref().and_then(|it| it.desired_replicas().max(1).try_into().ok());
     let previous_replicas = pending.map_or(replicas, |it| it.previous_replicas);
-    let owner = live.snapshot.and_then(|it| it.deployment.metadata.uid.clone());
+    let current = live.snapshot.as_ref().map(|it| &*it.deployment);
+    let owner = current.and_then(|it| it.metadata.uid.clone());
     for copy in &mut draft.copies {
         copy.1["metadata"]["ownerReferences"] = owner.as_deref().map_or(Value::Null, |uid| id.owners(uid));
-        sources::create(client, id, copy, false).await?;
+        retention::create(client, id, current, &draft.record.spec, copy).await?;
     }
     let accepted = Accepted { release: draft.record.number, is_new: owner.is_none() };
     let Draft { record, needs_digest, .. } = draft;
@@ -213,10 +214,11 @@ async fn check(client: &Client, id: &AppId, draft: &Draft, live: &Live) -> Resul
         client.apply::<CronJob>(id, &cron_job, true).await?;
     }
     for copy in &draft.copies {
-        sources::create(client, id, copy, true).await?;
+        retention::check(client, id, live.snapshot.as_ref(), copy).await?;
     }
     if live.stale_records.is_empty() {
-        client.create::<ConfigMap>(id, &record.encode(id, None), true).await?;
+        let object = (SourceKind::ConfigMap, record.encode(id, None));
+        retention::check(client, id, live.snapshot.as_ref(), &object).await?;
     }
     let desired = Snapshot { deployment, ingress, ..Snapshot::default() };
     ensure_claim(client, id, record, &desired, true).await.map(|()| desired)

@@ -40,6 +40,7 @@ mod release;
 mod request;
 mod response;
 mod restore;
+mod retention;
 mod rollout;
 mod routes;
 mod runner;

@@ -221,6 +221,20 @@ impl History {
         self.0.iter().partition(|it| if it.has_served() { served.next() } else { unserved.next() }.is_some())
     }
 
+    /// The releases that can be deleted early, least useful first. The latest one determines the next number.
+    pub(crate) fn expendable(&self, applied: Option<u64>) -> Vec<&Record> {
+        let needed = [applied, self.serving().map(|it| it.number)];
+        let mut records: Vec<_> =
+            self.0.iter().skip(1).filter(|it| !needed.contains(&Some(it.number))).collect();
+        records.sort_by_key(|it| (it.has_served(), it.number));
+        records
+    }
+
+    /// The sources of all releases other than these.
+    pub(crate) fn sources_without(&self, excluded: &[&Record]) -> Vec<&EnvSource> {
+        self.0.iter().filter(|it| !excluded.contains(it)).flat_map(|it| &it.spec.sources).collect()
+    }
+
     pub(crate) fn describe(&self) -> Vec<Release> {
         let serving = self.serving().map(|it| it.number);
         let describe = |record: &Record| {
@@ -286,6 +300,12 @@ mod tests {
             let numbers = [history.base(), history.previous()].map(|it| it.map(|it| it.number));
             assert_eq!(numbers, [Some(base), previous], "{text}");
         }
+    }
+
+    #[test]
+    fn a_quota_never_displaces_the_serving_applied_or_latest_release() {
+        let history = history("a+ b+ c- d+ e+ f-");
+        assert_eq!(history.expendable(Some(2)).iter().map(|it| it.number).collect::<Vec<_>>(), [3, 1, 4]);
     }
 
     #[test]

@@ -84,7 +84,7 @@ pub(crate) async fn copy(
     Ok(objects)
 }
 
-/// Creates an object that [`copy`] returned.
+/// Creates a Secret or ConfigMap, such as one that [`copy`] returned.
 pub(crate) async fn create(
     client: &Client,
     id: &AppId,

@@ -17,9 +17,9 @@ use serde_json::json;
 use crate::caller::{Client, named_path};
 use crate::id::{AppId, is_managed};
 use crate::journal::{Lock, Operation, Phase};
-use crate::release::{History, Outcome, Record, Spec};
+use crate::release::{History, Outcome, Record, SourceKind, Spec};
 use crate::snapshot::applied_release;
-use crate::{hosts, manage, objects, sources};
+use crate::{hosts, manage, objects, retention, sources};
 
 /// A release fails once this many of its trial pods were deleted or evicted.
 const TRIALS_MAX: u32 = 3;
@@ -146,7 +146,8 @@ impl Step<'_> {
         let (client, id, record) = (&self.client, self.id, &self.operation.record);
         let history = manage::history(client, id, live).await?;
         if history.get(record.number).is_none() {
-            client.create::<ConfigMap>(id, &record.encode(id, live.metadata.uid.as_deref()), false).await?;
+            let object = (SourceKind::ConfigMap, record.encode(id, live.metadata.uid.as_deref()));
+            retention::create(client, id, Some(live), &record.spec, &object).await?;
         }
         if self.supersede(client, &history).await? {
             self.prune(live).await;
@@ -270,27 +271,7 @@ impl Step<'_> {
     /// Deletes old releases and the copies that only they use. After a failure, the next deployment deletes them.
     async fn prune(&self, live: &Deployment) {
         let (client, id) = (&self.client, self.id);
-        let prune = async {
-            let history = manage::history(client, id, live).await?;
-            let (retained, expired) = history.partition();
-            let applied = applied_release(live).and_then(|number| history.get(number));
-            let used: Vec<_> = retained.into_iter().chain(applied).flat_map(|it| &it.spec.sources).collect();
-            for record in expired {
-                if Some(record) == applied {
-                    continue;
-                }
-                for source in &record.spec.sources {
-                    if !used.contains(&source) {
-                        sources::delete(client, id, source, object::uid(&live.metadata)).await?;
-                    }
-                }
-                client
-                    .delete(&named_path::<ConfigMap>(id, &id.record_name(record.number)), &json!({}))
-                    .await?;
-            }
-            Ok::<_, Status>(())
-        };
-        if let Err(error) = prune.await {
+        if let Err(error) = retention::prune(client, id, live).await {
             tracing::warn!(namespace = id.namespace, name = id.name, %error, "failed to delete old releases");
         }
     }
