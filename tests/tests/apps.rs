@@ -166,6 +166,7 @@ async fn failures_leave_the_running_version_untouched() -> Result<()> {
     let traps = "PUT default/apps/web?wait=true&healthPath=/trap&healthTimeout=2s&host=other.test";
     ensure!(admin.error(422, traps, HELLO).await?.contains("failed its health check"));
     admin.error(504, "PUT default/apps/web?wait=true&cpu=1000&timeout=100ms", HELLO).await?;
+    ensure!(admin.error(409, "POST default/apps/web/sql/revert", b"").await?.contains("being deployed"));
     let message = admin.error(422, "PUT default/apps/web?wait=true&arg=echo:bye", CLI).await?;
     ensure!(message.contains("exited with exit code"), "{message}");
     eventually("the failed version's log", || async {
@@ -332,6 +333,11 @@ async fn waiting_does_not_wake_an_idle_application() -> Result<()> {
     let response = visit(&cluster, &app, "OPTIONS", "max-forwards: 0\r\n").await?;
     ensure!(response.starts_with("HTTP/1.1 204") && response.contains("coracle-gateway"), "{response}");
     ensure!(visit(&cluster, &app, "OPTIONS", "").await?.contains("Hello from web-"));
+
+    let read_certificate = "GET /api/v1/namespaces/default/secrets/web-tls";
+    admin.expect(200, read_certificate, b"").await?;
+    admin.expect(200, "DELETE default/apps/web", b"").await?;
+    admin.expect(404, read_certificate, b"").await?;
     cluster.stop().await;
     Ok(())
 }

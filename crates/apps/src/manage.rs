@@ -4,10 +4,11 @@ use std::collections::HashMap;
 use std::sync::Arc;
 
 use coracle_api::status::Status;
+use coracle_images::Digest;
 use coracle_objects::json::FromJson;
 use coracle_objects::object;
 use k8s_openapi::api::apps::v1::{Deployment, ReplicaSet};
-use k8s_openapi::api::core::v1::{ConfigMap, PersistentVolumeClaim, Pod, Service};
+use k8s_openapi::api::core::v1::{ConfigMap, PersistentVolumeClaim, Pod, Secret, Service};
 use k8s_openapi::api::networking::v1::Ingress;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use k8s_openapi::{Metadata, Resource};
@@ -17,8 +18,11 @@ use crate::app::App;
 use crate::caller::{Caller, Client, named_path};
 use crate::id::{AppId, MANAGED_BY, NAME_LABEL, is_managed};
 use crate::release::{History, RELEASE};
-use crate::snapshot::Snapshot;
+use crate::snapshot::{Snapshot, applied_options};
 use crate::volume;
+
+/// On a Secret: the digest of the certificate that the issuer stored in it.
+const ISSUED_DIGEST: &str = "gateway.coracle.dev/certificate-sha256";
 
 /// Reads an application; 404 if there is none.
 pub(crate) async fn get(client: &Client, id: &AppId) -> Result<Snapshot, Status> {
@@ -103,9 +107,16 @@ pub(crate) async fn authorize_deletion(
 /// Deployment owns.
 pub(crate) async fn delete(client: &Client, id: &AppId, deletes_data: bool) -> Result<bool, Status> {
     // The data of an unrelated workload with the same name must not be deleted.
-    if client.get::<Deployment>(id).await?.is_some_and(|it| !is_managed(&it.metadata)) {
+    let deployment = client.get::<Deployment>(id).await?;
+    if deployment.as_ref().is_some_and(|it| !is_managed(&it.metadata)) {
         return Err(not_found(id));
     }
+    let had_issuer = match &deployment {
+        Some(it) => {
+            applied_options(it).issuer.is_some() || history(&client.privileged(), id, it).await?.has_issuer()
+        }
+        None => false,
+    };
     // The Deployment is last, so that the application is still listed after a failure.
     let found = [
         delete_managed::<Ingress>(client, id, &id.name).await?,
@@ -113,7 +124,40 @@ pub(crate) async fn delete(client: &Client, id: &AppId, deletes_data: bool) -> R
         deletes_data && delete_managed::<PersistentVolumeClaim>(client, id, &id.claim_name()).await?,
         delete_managed::<Deployment>(client, id, &id.name).await?,
     ];
+    // The issuer would replace the certificate while the Ingress exists.
+    if had_issuer {
+        delete_certificate(client, id).await?;
+    }
     Ok(found.contains(&true))
+}
+
+/// Deletes the certificate, unless a user provided it, another Ingress uses it, or the caller may not delete Secrets.
+async fn delete_certificate(client: &Client, id: &AppId) -> Result<(), Status> {
+    let (system, name) = (client.privileged(), id.secret_name());
+    let path = named_path::<Secret>(id, &name);
+    let Some(secret) = system.read::<Secret>(&path).await?.filter(is_issued) else { return Ok(()) };
+    let ingresses = system.list::<Ingress>(Some(&id.namespace), "").await?;
+    if ingresses.iter().any(|it| object::name(&it.metadata) != id.name && uses_secret(it, &name)) {
+        return Ok(());
+    }
+    match client.delete(&path, &json!({"preconditions": {"uid": secret.metadata.uid}})).await {
+        Err(status) if status.code == 403 => Ok(()),
+        result => result,
+    }
+}
+
+fn is_issued(secret: &Secret) -> bool {
+    let chain = secret.data.as_ref().and_then(|data| data.get("tls.crt"));
+    let recorded = object::annotation(&secret.metadata, ISSUED_DIGEST);
+    chain.zip(recorded).is_some_and(|(chain, recorded)| Digest::of(&chain.0).to_hex() == recorded)
+}
+
+fn uses_secret(ingress: &Ingress, name: &str) -> bool {
+    ingress
+        .spec
+        .iter()
+        .flat_map(|it| it.tls.iter().flatten())
+        .any(|it| it.secret_name.as_deref() == Some(name))
 }
 
 async fn delete_managed<K>(client: &Client, id: &AppId, name: &str) -> Result<bool, Status>

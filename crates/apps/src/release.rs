@@ -200,6 +200,11 @@ impl History {
         self.0.iter().find(|it| it.has_served())
     }
 
+    /// Whether any release has requested a certificate.
+    pub(crate) fn has_issuer(&self) -> bool {
+        self.0.iter().any(|it| it.spec.options.issuer.is_some())
+    }
+
     pub(crate) fn pending(&self) -> impl Iterator<Item = &Record> {
         self.0.iter().filter(|it| it.outcome.is_none())
     }

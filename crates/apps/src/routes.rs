@@ -150,7 +150,7 @@ impl Routes {
                 self.sql.execute(caller, id, query, body).await?,
             )),
             ("POST", ["sql", "revert"]) => {
-                Ok(ok(&self.sql.revert(caller, &*self.backups, id, query).await?))
+                Ok(ok(&self.sql.revert(caller, &self.journal, Arc::clone(&self.backups), id, query).await?))
             }
             (method, ["backups", rest @ ..]) => {
                 query.finish()?;

@@ -137,7 +137,8 @@ pub(crate) fn has_custom_probe(deployment: &Deployment) -> bool {
     probe.is_some_and(|it| it.tcp_socket.is_none()) && applied_options(deployment).health_path.is_none()
 }
 
-fn applied_options(deployment: &Deployment) -> Options {
+/// The options that were last applied to a Deployment.
+pub(crate) fn applied_options(deployment: &Deployment) -> Options {
     let text = object::annotation(&deployment.metadata, OPTIONS);
     text.and_then(|it| serde_json::from_str(it).ok()).unwrap_or_default()
 }

@@ -2,17 +2,21 @@
 //!
 //! The worker resolves the database's name. It gets the mounts and the runtime configuration of the pod template.
 
+use std::sync::Arc;
+
 use axum::body::Body;
 use coracle_api::status::Status;
 use coracle_util::fair::Turns;
+use futures::FutureExt as _;
 use http::Request;
 use serde::{Deserialize, Serialize};
 use serde_json::value::RawValue;
 use serde_json::{Value, json};
 
 use crate::backups::VolumeBackups;
-use crate::caller::Caller;
+use crate::caller::{Caller, Client};
 use crate::id::AppId;
+use crate::journal::{Journal, Lock};
 use crate::query::Query;
 use crate::volume::{self, AppVolume, conflict};
 use crate::{manage, request, runtime_config};
@@ -23,7 +27,8 @@ const REQUESTS_MAX: usize = 32;
 const REQUESTS_PER_NAMESPACE_MAX: usize = 2;
 
 /// The SQL endpoints of one server.
-pub(crate) struct Sql(Turns);
+#[derive(Clone)]
+pub(crate) struct Sql(Arc<Turns>);
 
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
@@ -53,7 +58,7 @@ enum Action<'a> {
 
 impl Default for Sql {
     fn default() -> Self {
-        Self(Turns::new(REQUESTS_MAX, REQUESTS_PER_NAMESPACE_MAX))
+        Self(Arc::new(Turns::new(REQUESTS_MAX, REQUESTS_PER_NAMESPACE_MAX)))
     }
 }
 
@@ -79,7 +84,8 @@ impl Sql {
     pub(crate) async fn revert(
         &self,
         caller: &Caller<'_>,
-        backups: &dyn VolumeBackups,
+        journal: &Journal,
+        backups: Arc<dyn VolumeBackups>,
         id: &AppId,
         mut query: Query,
     ) -> Result<Value, Status> {
@@ -87,10 +93,31 @@ impl Sql {
         let backs_up = query.one("backup", "true or false", |text| text.parse::<bool>().ok())?;
         query.finish()?;
         caller.may_access_data(id).await?;
+        let (this, client, app) = (self.clone(), Client::clone(caller), id.clone());
+        let backups = backs_up.unwrap_or(true).then_some(backups);
+        let revert = move |lock: Lock| async move {
+            // A deployment does not hold the lock while its pods run migrations.
+            if lock.operation().await?.is_some() {
+                return Err(conflict(
+                    "cannot revert a migration while a release is being deployed".to_owned(),
+                ));
+            }
+            this.revert_locked(&client, backups, &app, database).await
+        };
+        journal.with_lock(id, None, |lock| revert(lock).boxed()).await
+    }
+
+    async fn revert_locked(
+        &self,
+        caller: &Client,
+        backups: Option<Arc<dyn VolumeBackups>>,
+        id: &AppId,
+        database: Option<String>,
+    ) -> Result<Value, Status> {
         let mut message = "restored the copy taken before the last migration".to_owned();
         let mut status =
             json!({"apiVersion": "v1", "kind": "Status", "metadata": {}, "status": "Success", "code": 200});
-        if backs_up.unwrap_or(true) {
+        if let Some(backups) = backups {
             // A needless backup would rotate away an earlier one.
             let turn = self.0.wait(&id.namespace).await;
             drop(send(caller, id, database.clone(), Action::CheckRevert).await?);
@@ -112,7 +139,7 @@ impl Sql {
 }
 
 async fn send(
-    caller: &Caller<'_>,
+    caller: &Client,
     id: &AppId,
     database: Option<String>,
     action: Action<'_>,
