@@ -220,14 +220,22 @@ async fn may_use(
 ) -> bool {
     let pulls = &workers.config.image_pulls;
     // Offline, no registry can confirm the access again if its record was lost.
-    let ran_it = || last_image_id(state, container).is_some_and(|last| last.ends_with(id));
-    if pulls.may_use_cached(id, image, &[]) || (workers.node.is_standalone() && ran_it()) {
+    if pulls.may_use_cached(id, image, &[])
+        || (workers.node.is_standalone()
+            && has_run(&workers.runtime, last_image_id(state, container), id).await)
+    {
         return true;
     }
     let secrets = fetch_pull_secrets(&workers.objects, &workers.events, entry, state, container).await;
     let mut presented = secrets.unavailable.clone();
     presented.extend(secrets.logins(image).iter().map(|(login, secret)| HashedCredential::of(secret, login)));
     pulls.may_use_cached(id, image, &presented)
+}
+
+/// Whether `last`, from a container's status, is the image with this ID. It can have the digest of an index instead.
+async fn has_run(runtime: &Runtime, last: Option<&str>, id: &str) -> bool {
+    let Some(last) = last else { return false };
+    last.ends_with(id) || matches!(runtime.image_status(last).await, Ok(Some(image)) if image.id == id)
 }
 
 /// Tries each login in turn, or pulls anonymously if there are none. Records which one succeeded.

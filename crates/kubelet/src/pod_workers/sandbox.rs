@@ -85,7 +85,7 @@ pub(super) async fn create(
     }
     if let Some(group) = object::annotation(&state.pod.metadata, RETAIN_LOGS_AS)
         && workers.config.is_real_node()
-        && let Err(error) = retained::mark(&entry.id.log_dir(&workers.config.log_dir), group)
+        && let Err(error) = retain_logs(entry.id.log_dir(&workers.config.log_dir), group.to_owned()).await
     {
         let message = format!("Failed to apply {RETAIN_LOGS_AS}: {error}");
         workers.events.pod_event(&entry.id, None, Type::Warning, "FailedLogRetention", &message);
@@ -93,6 +93,10 @@ pub(super) async fn create(
     let id = workers.runtime.run_sandbox(config, handler).await?;
     let status = workers.runtime.sandbox_status(&id).await?;
     Ok(convert::sandbox(&status, &state.clock))
+}
+
+async fn retain_logs(pod_dir: std::path::PathBuf, group: String) -> std::io::Result<()> {
+    tokio::task::spawn_blocking(move || retained::mark(&pod_dir, &group)).await?
 }
 
 /// The handler of a pod's RuntimeClass; empty for the default. Uses the pod's checkpoint if the API server is

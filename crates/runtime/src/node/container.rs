@@ -268,15 +268,49 @@ impl Container {
     }
 }
 
+/// Returns `repository@digest` of the index, if `requested` is a multi-platform image. As with containerd, the status
+/// reports that digest, which is the one that is signed and that works on every platform.
+pub(super) fn index_reference(image: &coracle_images::ImageInfo, requested: &str) -> Option<String> {
+    let requested: Reference = requested.parse().ok()?;
+    let mut names = image.repo_digests.iter().filter_map(|it| it.parse::<Reference>().ok());
+    let index = names.find(|it| {
+        it.repository() == requested.repository()
+            && it.digest() != Some(image.id)
+            && requested.digest().is_none_or(|digest| it.digest() == Some(digest))
+    });
+    index.map(|it| it.to_string())
+}
+
 /// Returns `repository@digest`, or only the digest for an unnamed image.
 fn digest_reference(image_ref: &str, image_id: &str) -> String {
     let named = image_ref.parse::<Reference>().ok().zip(image_id.parse().ok());
-    named.map_or_else(|| image_id.to_owned(), |(name, id)| name.with_digest(id).to_string())
+    named.map_or_else(
+        || image_id.to_owned(),
+        |(name, id)| name.with_digest(name.digest().unwrap_or(id)).to_string(),
+    )
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn reports_the_index_of_a_multi_platform_image() {
+        let [id, index] = [b"a", b"b"].map(|it| coracle_images::Digest::of(it));
+        let names = [id, index].map(|digest| format!("a.test/web@{digest}"));
+        let image = coracle_images::ImageInfo {
+            id,
+            repo_tags: Vec::new(),
+            repo_digests: names.to_vec(),
+            size: 0,
+            builtin: false,
+            has_manifest: true,
+        };
+        let found = index_reference(&image, "a.test/web:v1").unwrap();
+        assert_eq!(digest_reference(&found, &id.to_string()), names[1]);
+        assert_eq!(index_reference(&image, &names[0]), None);
+        assert_eq!(index_reference(&image, "a.test/other:v1"), None);
+    }
 
     #[test]
     fn remove_and_start_are_mutually_exclusive() {

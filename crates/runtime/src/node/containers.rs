@@ -8,6 +8,7 @@ use coracle_cri::runtime::v1::{
     ContainerConfig, ContainerEventType, LinuxContainerResources, PodSandboxConfig,
 };
 
+use super::container::index_reference;
 use super::launch::{HostPaths, PreparedContainer};
 use super::{Container, NodeError, NodeRuntime, OBJECTS_MAX, Phase, Sandbox, new_id, now_ns};
 use crate::backend::{ContainerLimits, KILL_TIMEOUT, StartOptions, Started};
@@ -51,7 +52,7 @@ impl NodeRuntime {
             if !image.has_manifest
                 && !image.builtin
                 && let Some(spec) = &config.image
-                && let Err(error) = self.images.retain_by_digest(&spec.user_specified_image)
+                && let Err(error) = self.retain_image(&spec.user_specified_image).await
             {
                 tracing::warn!(image = spec.user_specified_image, %error, "failed to retain a loaded image");
             }
@@ -59,7 +60,9 @@ impl NodeRuntime {
             let prepared = self.prepare_container(&id, &image, &image_name, config, &sandbox).await;
             let (prepared, config) = prepared.inspect_err(|_| self.records.remove_container(&id, mounts))?;
             record.image_id = image.id.to_string();
-            record.image_ref = image.repo_tags.first().cloned().unwrap_or(image_name);
+            let index =
+                config.image.as_ref().and_then(|it| index_reference(&image, &it.user_specified_image));
+            record.image_ref = index.or_else(|| image.repo_tags.first().cloned()).unwrap_or(image_name);
             (Some(prepared), config)
         };
         (record.created_at, record.config) = (now_ns(), Some(config));
@@ -71,6 +74,13 @@ impl NodeRuntime {
         sandbox.containers.lock().push(Arc::clone(&container));
         self.emit_container_event(&container, ContainerEventType::ContainerCreatedEvent);
         Ok(container)
+    }
+
+    async fn retain_image(&self, name: &str) -> std::io::Result<()> {
+        let (images, name) = (self.images.clone(), name.to_owned());
+        tokio::task::spawn_blocking(move || images.retain_by_digest(&name))
+            .await?
+            .map_err(std::io::Error::other)
     }
 
     fn check_name(&self, sandbox: &Sandbox, config: &ContainerConfig) -> Result<(), NodeError> {
