@@ -359,7 +359,8 @@ async fn logs_outlive_pods_but_not_the_application() -> Result<()> {
             Ok(())
         })
         .await?;
-        ensure!(admin.expect(200, "GET default/apps/web/logs?pod=other", b"").await? == "");
+        admin.expect(404, "GET default/apps/web/logs?pod=other", b"").await?;
+        admin.expect(200, "GET default/apps/web/logs?pod=web-trial-2", b"").await?;
         admin.expect(200, "DELETE default/apps/web", b"").await?;
     }
     cluster.stop().await;
@@ -478,7 +479,10 @@ async fn old_releases_yield_to_a_quota() -> Result<()> {
     .await?;
     admin.expect(201, "PUT default/apps/web?wait=true", HELLO).await?;
     for number in 2..=5 {
-        admin.expect(200, &format!("PATCH default/apps/web?wait=true&host={number}.test"), b"").await?;
+        let app =
+            admin.expect(200, &format!("PATCH default/apps/web?wait=true&host={number}.test"), b"").await?;
+        let has_warning = app["warnings"].to_string().contains("default host web.localhost");
+        ensure!(has_warning == (number == 2), "{app}");
     }
     ensure!(release_states(&admin).await? == ["Serving", "Retired", "Retired"]);
     cluster.stop().await;

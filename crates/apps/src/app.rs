@@ -54,7 +54,7 @@ pub struct App {
     /// When that volume was last backed up.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub last_backup: Option<Timestamp>,
-    /// What could not be verified.
+    /// What could not be verified, and side effects of the request.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub warnings: Vec<String>,
 }

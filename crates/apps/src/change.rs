@@ -14,7 +14,7 @@ use crate::release::{Record, SourceKind, Spec};
 use crate::snapshot::Snapshot;
 use crate::sources::{self, SecretChanges};
 use crate::upload::{self, Package};
-use crate::{images, manage, objects, urls};
+use crate::{images, manage, objects, staged, urls};
 
 /// A requested change of an application.
 pub(crate) enum Change {
@@ -75,6 +75,24 @@ impl Change {
 }
 
 impl Draft {
+    /// Describes what the application loses although the request may not have named it.
+    pub(crate) fn warnings(&self, id: &AppId, base: &Spec) -> Vec<String> {
+        let (spec, mut warnings) = (&self.record.spec, Vec::new());
+        let hosts = spec.hosts(&id.name);
+        for host in base.hosts(&id.name) {
+            if base.options.hosts.is_empty() && !hosts.contains(&host) {
+                warnings.push(format!("this release does not serve the default host {host}"));
+            }
+        }
+        if base.options.volume_size().is_some() && spec.options.volume_size().is_none() {
+            warnings.push(format!(
+                "this release has no volume; the data remains in PersistentVolumeClaim {}",
+                id.claim_name()
+            ));
+        }
+        warnings
+    }
+
     /// Pushes the image, if it was uploaded.
     pub(crate) async fn store_image(&mut self, client: &Client, id: &AppId) -> Result<(), Status> {
         match self.package.take() {
@@ -92,7 +110,10 @@ impl Update {
             (false, Some(_)) if self.secrets.is_empty() => "Change settings",
             (false, Some(_)) => "Change secrets",
         };
-        let base = current.map(Snapshot::base_spec).unwrap_or_default();
+        let mut base = current.map(Snapshot::base_spec).unwrap_or_default();
+        if current.is_none_or(|it| it.history.latest().is_none()) {
+            base.sources.extend(staged::source(client, id).await?);
+        }
         let only_scales = self.only_scales();
         let mut options = match self.replaces_options {
             true => self.options,

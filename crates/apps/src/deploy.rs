@@ -26,7 +26,7 @@ use crate::reason::NAME_CONFLICT;
 use crate::release::{History, NO_RELEASE, Record, SourceKind};
 use crate::snapshot::{Snapshot, applied_release};
 use crate::steps::{self, Verdict};
-use crate::{hosts, manage, objects, ownership, restore, retention};
+use crate::{hosts, manage, objects, ownership, restore, retention, staged};
 
 /// The result of an accepted request.
 pub(crate) struct Accepted {
@@ -34,6 +34,7 @@ pub(crate) struct Accepted {
     pub(crate) release: u64,
     /// Whether the request created the application.
     pub(crate) is_new: bool,
+    pub(crate) warnings: Vec<String>,
 }
 
 /// Checks the permissions that every deployment needs, including those for its later steps.
@@ -92,7 +93,7 @@ async fn submit_locked(client: &Client, id: &AppId, lock: &Lock, change: Change)
     ensure_claim(client, id, &draft.record, &desired, false).await?;
     let pending = lock.operation().await?;
     if let Some(release) = live.equivalent_release(&draft, &desired, pending.as_ref()) {
-        return Ok(Accepted { release, is_new: false });
+        return Ok(Accepted { release, is_new: false, warnings: Vec::new() });
     }
     let replicas = live.snapshot.as_ref().and_then(|it| it.desired_replicas().max(1).try_into().ok());
     let previous_replicas = pending.map_or(replicas, |it| it.previous_replicas);
@@ -102,13 +103,20 @@ async fn submit_locked(client: &Client, id: &AppId, lock: &Lock, change: Change)
         copy.1["metadata"]["ownerReferences"] = owner.as_deref().map_or(Value::Null, |uid| id.owners(uid));
         retention::create(client, id, current, &draft.record.spec, copy).await?;
     }
-    let accepted = Accepted { release: draft.record.number, is_new: owner.is_none() };
+    let warnings = live.snapshot.as_ref().map(|it| draft.warnings(id, &it.base_spec())).unwrap_or_default();
+    let accepted = Accepted { release: draft.record.number, is_new: owner.is_none(), warnings };
     let Draft { record, needs_digest, .. } = draft;
     let user = client.user().clone();
     let operation =
         Operation { record, user, owner, needs_digest, trials: 0, previous_replicas, phase: Phase::Start };
     lock.save(Some(&operation)).await?;
-    steps::advance(client, id, lock, operation, Verdict::Passed).boxed().await.map(|()| accepted)
+    steps::advance(client, id, lock, operation, Verdict::Passed).boxed().await?;
+    if accepted.release == 1
+        && let Err(error) = staged::delete(client, id).await
+    {
+        tracing::warn!(namespace = id.namespace, name = id.name, %error, "failed to delete staged secrets");
+    }
+    Ok(accepted)
 }
 
 /// The current objects of an application.

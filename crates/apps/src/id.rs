@@ -66,6 +66,11 @@ impl AppId {
         format!("{}-tls", self.name)
     }
 
+    /// The Secret with the secret variables that were set before the first release.
+    pub(crate) fn staged_name(&self) -> String {
+        format!("{}-staged-secrets", self.name)
+    }
+
     /// The PersistentVolumeClaim of the `volume` option.
     pub(crate) fn claim_name(&self) -> String {
         format!("{}-data", self.name)

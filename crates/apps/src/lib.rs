@@ -50,6 +50,7 @@ mod service;
 mod snapshot;
 mod sources;
 mod sql;
+mod staged;
 mod steps;
 mod upload;
 mod urls;

@@ -19,7 +19,7 @@ use crate::caller::{Caller, Client, named_path};
 use crate::id::{AppId, MANAGED_BY, NAME_LABEL, is_managed};
 use crate::release::{History, RELEASE};
 use crate::snapshot::{Snapshot, applied_options};
-use crate::volume;
+use crate::{staged, volume};
 
 /// On a Secret: the digest of the certificate that the issuer stored in it.
 const ISSUED_DIGEST: &str = "gateway.coracle.dev/certificate-sha256";
@@ -119,6 +119,7 @@ pub(crate) async fn delete(client: &Client, id: &AppId, deletes_data: bool) -> R
     };
     // The Deployment is last, so that the application is still listed after a failure.
     let found = [
+        staged::delete(client, id).await?,
         delete_managed::<Ingress>(client, id, &id.name).await?,
         delete_managed::<Service>(client, id, &id.name).await?,
         deletes_data && delete_managed::<PersistentVolumeClaim>(client, id, &id.claim_name()).await?,

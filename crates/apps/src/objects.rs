@@ -214,7 +214,8 @@ pub(crate) fn ingress(id: &AppId, spec: &Spec) -> Value {
     ingress["spec"] = json!({"ingressClassName": coracle_routing::gateway::CLASS, "rules": rules});
     if let Some(issuer) = spec.options.issuer {
         ingress["metadata"]["annotations"] = json!({ISSUER: issuer.as_str()});
-        ingress["spec"]["tls"] = json!([{"hosts": hosts, "secretName": id.secret_name()}]);
+        ingress["spec"]["tls"] =
+            json!([{"hosts": spec.certificate_hosts(&id.name), "secretName": id.secret_name()}]);
     }
     ingress
 }
@@ -227,7 +228,7 @@ pub(crate) fn transitional_ingress(id: &AppId, spec: &Spec, serving: &Spec) -> V
     let mut ingress = ingress(id, &both);
     // Another issuer may be unable to sign the previous hosts.
     if serving.options.issuer != spec.options.issuer {
-        ingress["spec"]["tls"][0]["hosts"] = hosts.into();
+        ingress["spec"]["tls"][0]["hosts"] = spec.certificate_hosts(&id.name).into();
     }
     ingress
 }

@@ -302,7 +302,11 @@ impl Options {
                 (_, value) => drop(merged.insert(name, value)),
             }
         }
-        let merged: Self = serde_json::from_value(merged.into()).map_err(Status::internal)?;
+        let mut merged: Self = serde_json::from_value(merged.into()).map_err(Status::internal)?;
+        // The application still needs its data after the option that implied the volume is removed.
+        if merged.volume_size().is_none() && !unset.iter().any(|it| it == "volume") {
+            merged.volume = self.volume_size().map(str::to_owned);
+        }
         merged.validate().map(|()| merged)
     }
 
@@ -365,6 +369,8 @@ mod tests {
             ("env=A=1&env=B=2&secret=a", "", "env=A=3&secret=b", "env=A=3&env=B=2&secret=a&secret=b"),
             ("env=A=1&env=B=2&cpu=1", "env:A cpu memory", "", "env=B=2"),
             ("host=a&host=b&arg=1", "host", "host=c&arg=2", "host=c&arg=2"),
+            ("migrations=sql", "migrations", "", "volume=1Gi"),
+            ("migrations=sql", "migrations volume", "", ""),
             ("replicas=2", "", "scaleToZero=1m", "scaleToZero=1m"),
         ] {
             let unset: Vec<_> = unset.split_whitespace().map(str::to_owned).collect();

@@ -11,7 +11,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
 use crate::id::AppId;
-use crate::options::Options;
+use crate::options::{Issuer, Options};
 
 /// A release's number. It is a label on records and trial pods, and an annotation on the Deployment.
 pub(crate) const RELEASE: &str = "apps.coracle.dev/release";
@@ -143,6 +143,15 @@ impl Spec {
     pub(crate) fn hosts(&self, name: &str) -> Vec<String> {
         let hosts = [&self.options.hosts, &self.default_hosts].into_iter().find(|it| !it.is_empty());
         hosts.cloned().unwrap_or_else(|| vec![format!("{name}.localhost")])
+    }
+
+    /// The hosts of its certificate. No ACME server can validate `*.localhost`, which must not block the others.
+    pub(crate) fn certificate_hosts(&self, name: &str) -> Vec<String> {
+        let (mut hosts, is_public) = (self.hosts(name), |host: &String| !host.ends_with(".localhost"));
+        if self.options.issuer == Some(Issuer::Acme) && hosts.iter().any(is_public) {
+            hosts.retain(is_public);
+        }
+        hosts
     }
 }
 
@@ -311,6 +320,15 @@ mod tests {
     fn a_quota_never_displaces_the_serving_applied_or_latest_release() {
         let history = history("a+ b+ c- d+ e+ f-");
         assert_eq!(history.expendable(Some(2)).iter().map(|it| it.number).collect::<Vec<_>>(), [3, 1, 4]);
+    }
+
+    #[test]
+    fn acme_certificates_omit_local_hosts() {
+        let hosts = ["a.test", "a.localhost"].map(str::to_owned);
+        for (issuer, count) in [(Issuer::Acme, 1), (Issuer::Cluster, 2)] {
+            let options = Options { hosts: hosts.to_vec(), issuer: Some(issuer), ..Options::default() };
+            assert_eq!(Spec::new("", options).certificate_hosts("a"), hosts[..count]);
+        }
     }
 
     #[test]

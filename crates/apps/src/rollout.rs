@@ -85,7 +85,8 @@ pub(crate) fn pods_stage(snapshot: &Snapshot) -> Stage {
 
 /// Decides whether a release's certificate has been issued.
 pub(crate) fn certificate_stage(snapshot: &Snapshot, record: &Record) -> Stage {
-    let (hosts, since) = (record.spec.hosts(object::name(&snapshot.deployment.metadata)), record.created_at);
+    let (hosts, since) =
+        (record.spec.certificate_hosts(object::name(&snapshot.deployment.metadata)), record.created_at);
     let is_issued = snapshot.certificate.as_ref().is_some_and(|secret| {
         let annotation = |key| object::annotation(&secret.metadata, key);
         // A certificate that the user has provided is never replaced.
@@ -188,6 +189,9 @@ fn pod_blocker(pod: &Pod) -> Stage {
         return Stage::Waiting(format!("a node: {}", unscheduled.message.as_deref().unwrap_or_default()));
     }
     match containers(pod).find_map(waiting_reason) {
+        Some((reason::COMPILING, message)) if !message.is_empty() => {
+            Stage::Waiting(format!("the pod: {message}"))
+        }
         Some((reason, message)) => {
             Stage::Waiting(format!("the pod: {reason} {message}").trim_end().to_owned())
         }
@@ -257,6 +261,11 @@ mod tests {
         for (set, status, expected) in [
             ("a-new", json!({"phase": "Pending"}), waiting("the pod to start")),
             ("a-new", state(json!({"running": {}})), Stage::Unhealthy("pod".to_owned())),
+            (
+                "a-new",
+                state(json!({"waiting": {"reason": "Compiling", "message": "compiling a"}})),
+                waiting("the pod: compiling a"),
+            ),
             ("a-old", broken.clone(), waiting("a pod")),
             ("a-new", broken, Stage::Failed("pod pod failed to start: CreateContainerError: no".to_owned())),
         ] {

@@ -13,6 +13,7 @@ use http::{Response, StatusCode};
 use k8s_openapi::api::apps::v1::Deployment;
 use serde_json::json;
 
+use crate::app::App;
 use crate::backups::{BackupList, VolumeBackups, authorized_claim};
 use crate::caller::{Caller, Client};
 use crate::change::{Change, Update};
@@ -27,7 +28,7 @@ use crate::response::{encode, ok, respond};
 use crate::snapshot::{DATA_PATH, Snapshot};
 use crate::sql::Sql;
 use crate::upload::Uploads;
-use crate::{deploy, manage, restore, sources, wait};
+use crate::{deploy, manage, restore, sources, staged, wait};
 
 pub(crate) const PREFIX: &str = "/coracle/v1/namespaces/";
 const OPENAPI: &str = include_str!("openapi.json");
@@ -125,12 +126,15 @@ impl Routes {
                 deploy::authorize(caller, id).await?;
                 self.submit(caller, id, Change::Rollback(release), timeout).await
             }
-            ("PATCH", ["secrets"]) => {
-                let timeout = wait_parameters(caller, id, query).await?;
-                deploy::authorize(caller, id).await?;
-                let update = Update { secrets: sources::read_changes(body).await?, ..Update::default() };
-                self.submit(caller, id, Change::Update(Box::new(update)), timeout).await
+            ("GET", ["secrets"]) => {
+                query.finish()?;
+                let names = match self.read(caller, id).await {
+                    Err(status) if status.code == 404 => staged::names(caller, id).await?.ok_or(status)?,
+                    snapshot => snapshot?.base_spec().secret_names,
+                };
+                Ok(ok(&json!({"items": names})))
             }
+            ("PATCH", ["secrets"]) => self.update_secrets(caller, id, query, body).boxed().await,
             ("GET", ["logs"]) => {
                 let request = LogRequest::parse(query)?;
                 let logs = logs::open(caller, id, self.read(caller, id).await?, &request).await?;
@@ -213,6 +217,30 @@ impl Routes {
         self.submit(caller, id, Change::Update(update), timeout).await
     }
 
+    /// Creates a release, or stages the secret variables if the application does not exist yet.
+    async fn update_secrets(
+        &self,
+        caller: &Caller<'_>,
+        id: &AppId,
+        query: Query,
+        body: &mut Body,
+    ) -> Result<Response<Body>, Status> {
+        let timeout = wait_parameters(caller, id, query).await?;
+        deploy::authorize(caller, id).await?;
+        let secrets = sources::read_changes(body).await?;
+        if caller.get::<Deployment>(id).await?.is_none() {
+            let (client, app, changes) = (Client::clone(caller), id.clone(), secrets.clone());
+            let stage = async move { staged::update(&client, &app, changes).await };
+            if let Some(secret_names) = self.journal.exclusive(id, stage.boxed()).await? {
+                let AppId { namespace, name } = id.clone();
+                let app = App { name, namespace, secret_names, ..App::default() };
+                return Ok(encode(StatusCode::ACCEPTED, &json!(app)));
+            }
+        }
+        self.submit(caller, id, Change::Update(Box::new(Update { secrets, ..Update::default() })), timeout)
+            .await
+    }
+
     async fn submit(
         &self,
         caller: &Caller<'_>,
@@ -224,6 +252,7 @@ impl Routes {
         let accepted = deploy::submit(caller, &self.journal, id, change).await?;
         let mut app =
             wait::finish(caller, id, self.read(caller, id).await?, Some(accepted.release), timeout).await?;
+        app.warnings.extend(accepted.warnings);
         if has_data_files && (app.volume_claim.is_some() || app.options.volume_size().is_some()) {
             app.warnings
                 .push(format!("the volume at {DATA_PATH} hides the uploaded files in that directory"));
@@ -332,7 +361,6 @@ mod tests {
     use serde_json::Value;
 
     use super::*;
-    use crate::app::App;
     use crate::options::NAMES;
     use crate::release::Release;
 

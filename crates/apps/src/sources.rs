@@ -65,6 +65,7 @@ pub(crate) async fn copy(
         let previous =
             base.sources.iter().find(|it| it.kind == kind && it.original == original && is_copy(it));
         if let Some(previous) = previous
+            && previous.name != id.staged_name()
             && read(client, id, previous).await?.as_ref() == Some(&data)
         {
             spec.sources.push(previous.clone());
@@ -139,13 +140,18 @@ async fn secret_variables(
             format!("the Secret with the value of {name} was deleted: set or unset all secret variables");
         return Err(Status::failure(409, "Conflict", message));
     }
+    apply_changes(&mut data, changes);
+    Ok(data)
+}
+
+/// Applies changes to the encoded data of a Secret.
+pub(crate) fn apply_changes(data: &mut Data, changes: SecretChanges) {
     for (name, value) in changes {
         match value {
             Some(value) => data.insert(name, json!(ByteString(value.into_bytes()))),
             None => data.remove(&name),
         };
     }
-    Ok(data)
 }
 
 /// Reads the data of a source; `None` if it does not exist.

@@ -93,6 +93,7 @@ pub(crate) async fn open(
     let (output, mut lines) = mpsc::channel(BUFFERED_LINES);
     let (deployment, request) = (Arc::clone(&snapshot.deployment), request.clone());
     let mut session = Session { sources, deployment, request, cursors: Cursors::default(), output };
+    session.check_pod(&snapshot.pods, &nodes).await?;
     let logs = session.open_history(&snapshot.pods, nodes);
     let writer = async move {
         session.write_history(logs).await;
@@ -118,6 +119,22 @@ struct Session {
 }
 
 impl Session {
+    /// 404 if the request selects an unknown pod. A node that cannot be read yields a note, so it does not cause that.
+    async fn check_pod(&self, pods: &[Arc<Pod>], nodes: &[String]) -> Result<(), Status> {
+        let Some(name) = self.request.pod.as_deref() else { return Ok(()) };
+        if pods.iter().any(|pod| object::name(&pod.metadata) == name) {
+            return Ok(());
+        }
+        let last_line = Range { since: None, tail_lines: Some(1) };
+        // The recorded nodes can lag behind the pods.
+        let nodes: HashSet<_> =
+            pods.iter().filter_map(|pod| pod.spec.as_ref()?.node_name.as_ref()).chain(nodes).collect();
+        let mut lines =
+            stream::select_all(nodes.iter().map(|node| self.sources.retained(node, Some(name), last_line)));
+        let message = format!("pod {name} is not part of the application and has no retained logs");
+        lines.next().await.map(drop).ok_or_else(|| Status::failure(404, "NotFound", message))
+    }
+
     fn open_history(&mut self, pods: &[Arc<Pod>], mut nodes: Vec<String>) -> Vec<Log> {
         let mut pods: Vec<_> = pods
             .iter()

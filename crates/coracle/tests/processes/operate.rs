@@ -25,7 +25,12 @@ fn operates_an_application_without_kubectl() {
     };
     let stderr = |code: i32, script: &str| expect_exit(code, &mut cluster.script(script)).1;
 
+    assert!(cluster.run("coracle app secret set -a shop EARLY=1 UNUSED=2").contains("first release"));
+    cluster.run("coracle app secret unset -a shop UNUSED");
+    assert_eq!(app("secret list -a shop")["items"], json!(["EARLY"]));
     step("shop is available at");
+    assert_eq!(cluster.get(&format!("{}?env,EARLY", app("status")["url"].as_str().unwrap())), "1");
+    assert!(!cluster.run("kubectl get secrets").contains("staged"));
     step("shop   1         Serving");
     step("\nMODE=live");
     step("\nAPI_KEY");
@@ -45,7 +50,7 @@ fn operates_an_application_without_kubectl() {
     let printed = stderr(0, "coracle run app.wasm --migrations sql");
     assert!(printed.contains("not in coracle.toml: host:store.localhost, env:MODE"), "{printed}");
     assert_eq!(app("sql 'SELECT * FROM items'")["rows"], json!([]));
-    cluster.run("coracle app rollback shop");
+    assert!(stderr(0, "coracle app rollback shop").contains("Roll back to release "));
     let reverted = app("sql --revert-migration");
     assert!(cluster.run("coracle app backup list").contains(reverted["details"]["name"].as_str().unwrap()));
     assert_eq!(app("sql 'SELECT * FROM items'")["rows"], json!([["teapot"]]));

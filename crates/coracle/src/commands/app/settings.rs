@@ -4,12 +4,12 @@ use std::collections::BTreeMap;
 use std::path::Path;
 
 use anyhow::{Context as _, Result, ensure};
-use coracle_apps::{App, Options};
+use coracle_apps::{App, Options, Release};
 use http::Method;
 use serde_json::{Value, json};
 
 use super::change::{Change, item_name};
-use super::client::AppClient;
+use super::client::{AppClient, List};
 use super::{input, output, rollout};
 use crate::cli::{
     AppOutput, EnvCommand, HostArgs, HostCommand, ScaleArgs, SecretCommand, UnsetArgs, WaitArgs,
@@ -23,7 +23,19 @@ pub(super) async fn roll_back(
     format: AppOutput,
 ) -> Result<()> {
     let query = release.map(|number| format!("?release={number}")).unwrap_or_default();
-    finish(client, client.call(Method::POST, &format!("/rollback{query}")).await, wait, format).await
+    let response = client.call::<App>(Method::POST, &format!("/rollback{query}")).await;
+    // The description names the target. The rollback continues even if that cannot be read.
+    if let Ok(app) = &response
+        && let Ok(releases) = client.call::<List<Release>>(Method::GET, "/releases").await
+        && let Some(created) = releases.items.iter().find(|it| it.number == app.release)
+    {
+        terminal::note(format_args!(
+            "release {}: {}",
+            created.number,
+            output::printable(&created.description)
+        ));
+    }
+    finish(client, response, wait, format).await
 }
 
 pub(super) async fn scale(
@@ -77,16 +89,28 @@ pub(super) async fn host(client: &AppClient, command: HostCommand, format: AppOu
 }
 
 pub(super) async fn secret(client: &AppClient, command: SecretCommand, format: AppOutput) -> Result<()> {
-    let current = client.app().await?.secret_names;
     let (patch, wait): (Value, _) = match command {
-        SecretCommand::List => return output::print_items(format, &current),
+        SecretCommand::List => return output::print_items(format, &secret_names(client).await?),
         SecretCommand::Set { secrets, from_file, wait } => (json!(read_secrets(&secrets, &from_file)?), wait),
         SecretCommand::Unset(UnsetArgs { names, wait }) => {
-            warn_if_missing("secret", &names, &current);
+            warn_if_missing("secret", &names, &secret_names(client).await?);
             (Value::Object(names.into_iter().map(|name| (name, Value::Null)).collect()), wait)
         }
     };
-    finish(client, client.call_with(Method::PATCH, "/secrets", &patch).await, wait, format).await
+    match client.call_with::<App>(Method::PATCH, "/secrets", &patch).await {
+        Ok(app) if app.release == 0 => {
+            let text = format!(
+                "application {} does not exist yet; saved the secrets for its first release",
+                app.name
+            );
+            output::print(format, &app, &text)
+        }
+        response => finish(client, response, wait, format).await,
+    }
+}
+
+async fn secret_names(client: &AppClient) -> Result<Vec<String>> {
+    Ok(client.call::<List<String>>(Method::GET, "/secrets").await?.items)
 }
 
 fn read_secrets<'a>(operands: &'a [String], files: &'a [String]) -> Result<BTreeMap<&'a str, String>> {
