@@ -28,6 +28,8 @@ const VOLUME: &str = "application-data";
 /// The pod annotations with which the runtime applies a directory of SQL migrations to a database.
 const MIGRATIONS: &str = "sqlite.coracle.dev/migrations";
 const DATABASE: &str = "sqlite.coracle.dev/database";
+/// The pod annotation that controls the reuse of instances.
+const REQUESTS_PER_INSTANCE: &str = "http.coracle.dev/requests-per-instance";
 /// A readiness gate that nothing sets, so that no Service sends requests to a trial pod.
 const TRIAL_GATE: &str = "apps.coracle.dev/serving";
 /// The taints of a lost node, which it gets after about 50 seconds.
@@ -92,6 +94,9 @@ fn template(id: &AppId, Record { spec, created_at, .. }: &Record, live: Option<&
     if let Some(directory) = &options.migrations {
         annotations[MIGRATIONS] = image_path(directory).into();
         annotations[DATABASE] = options.sqlite.as_deref().unwrap_or("default").into();
+    }
+    if let Some(count) = options.requests_per_instance {
+        annotations[REQUESTS_PER_INSTANCE] = count.to_string().into();
     }
     // With hundreds of Services, the service link variables are too large for many programs.
     let mut pod = json!({"containers": [container(id, spec)], "enableServiceLinks": false});

@@ -29,8 +29,11 @@ const OBJECTS_MAX: usize = 16;
 /// The maximum size of all options as JSON, which must fit in an annotation.
 const OPTIONS_BYTES_MAX: usize = 128 << 10;
 const COUNT: &str = "a number from 1 to 65535";
+/// The numbers of requests per instance that the runtime accepts.
+const REQUEST_COUNTS: RangeInclusive<u32> = 1..=1_000_000;
+const REQUEST_COUNT: &str = "a number from 1 to 1000000";
 /// The names of all options.
-pub(crate) const NAMES: [&str; 18] = [
+pub(crate) const NAMES: [&str; 19] = [
     "host",
     "port",
     "env",
@@ -41,6 +44,7 @@ pub(crate) const NAMES: [&str; 18] = [
     "memory",
     "replicas",
     "scaleToZero",
+    "requestsPerInstance",
     "issuer",
     "healthPath",
     "healthTimeout",
@@ -87,6 +91,9 @@ pub struct Options {
     /// The idle time after which the application scales to zero, as from [`Options::idle_time`].
     #[serde(skip_serializing_if = "Option::is_none")]
     pub scale_to_zero: Option<String>,
+    /// How many requests an instance of an HTTP component handles. The default depends on the component.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub requests_per_instance: Option<u32>,
     /// The issuer of the TLS certificate; it is self-signed without one.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub issuer: Option<Issuer>,
@@ -172,6 +179,8 @@ impl Options {
             memory: query.text("memory")?,
             replicas: query.one("replicas", COUNT, |text| text.parse().ok())?,
             scale_to_zero: query.text("scaleToZero")?.map(|text| idle_time(&text).unwrap_or(text)),
+            requests_per_instance: query
+                .one("requestsPerInstance", REQUEST_COUNT, |text| text.parse().ok())?,
             issuer: query.one("issuer", "cluster or acme", Issuer::parse)?,
             health_path: query.text("healthPath")?,
             health_timeout: query.text("healthTimeout")?,
@@ -205,6 +214,9 @@ impl Options {
         };
         for (name, count) in [("port", self.port), ("replicas", self.replicas)] {
             check(name, count.map(|it| it.to_string()).as_slice(), COUNT, |text| text != "0")?;
+        }
+        if let Some(count) = self.requests_per_instance.filter(|it| !REQUEST_COUNTS.contains(it)) {
+            return Err(invalid("requestsPerInstance", &count.to_string(), REQUEST_COUNT));
         }
         check("host", &self.hosts, "a lowercase DNS name without scheme, port or path", |text| {
             (is_name(text) || wildcard_dns1123_subdomain(text).is_empty()) && text.parse::<IpAddr>().is_err()
@@ -388,6 +400,8 @@ mod tests {
             ("port=1&port=2", "cannot be repeated"),
             ("replicas=2&scaleToZero=5m", "cannot be combined"),
             ("scaleToZero=10ms", "invalid scaleToZero"),
+            ("requestsPerInstance=0", "invalid requestsPerInstance"),
+            ("requestsPerInstance=1000001", "invalid requestsPerInstance"),
             ("memory=-1", "invalid memory"),
             ("memory=64", "invalid memory"),
             ("host=10.0.0.1", "invalid host"),

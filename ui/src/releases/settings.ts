@@ -17,6 +17,7 @@ export const FIELDS = {
   issuer: ["Certificate issuer", ""],
   cpu: ["CPU limit", "e.g. 500m"],
   memory: ["Memory limit", "e.g. 128Mi"],
+  requestsPerInstance: ["Requests per instance", "Automatic; 1 turns reuse off"],
   healthPath: ["Health check path", "e.g. /healthz"],
   healthTimeout: ["Health check timeout", "15s, or 60s with migrations"],
   secret: ["Variables from Secrets", "Secret names"],

@@ -20,6 +20,7 @@ pub const SETTINGS: &[(&str, &str, &str)] = &[
     ("memory", "memory", "memory"),
     ("replicas", "replicas", "replicas"),
     ("scaleToZero", "scale-to-zero", "scale-to-zero"),
+    ("requestsPerInstance", "requests-per-instance", "requests-per-instance"),
     ("issuer", "issuer", "issuer"),
     ("healthPath", "health-path", "health-path"),
     ("healthTimeout", "health-timeout", "health-timeout"),
@@ -96,6 +97,9 @@ pub struct SettingArgs {
     /// The number and size of pods.
     #[command(flatten)]
     pub scale: ScaleArgs,
+    /// Requests that an instance of an HTTP component handles; 1 turns reuse off [default: depends on the component].
+    #[arg(long, value_name = "COUNT")]
+    pub requests_per_instance: Option<u32>,
     /// Issuer of the TLS certificate [default: self-signed].
     #[arg(long, value_enum)]
     pub issuer: Option<Issuer>,
@@ -140,6 +144,7 @@ impl SettingArgs {
             secrets: self.secrets.clone(),
             config_maps: self.config_maps.clone(),
             arguments: self.arguments.clone(),
+            requests_per_instance: self.requests_per_instance,
             issuer: self.issuer.map(|issuer| match issuer {
                 Issuer::Cluster => coracle_apps::Issuer::Cluster,
                 Issuer::Acme => coracle_apps::Issuer::Acme,

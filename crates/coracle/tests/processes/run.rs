@@ -98,19 +98,22 @@ fn changes_settings_that_kubectl_has_written() {
     );
     cluster.run("kubectl set env deployment/web CUSTOM=1");
     cluster.wait_for_rollout("web");
-    run("--replace --port 81 --health-path /");
+    run("--replace --port 81 --health-path / --requests-per-instance 5");
     let specs = cluster.run("kubectl get deployment,ingress,cronjob -o 'jsonpath={.items[*].spec}'");
     for removed in ["OLD", "64Mi", "8080", "tcpSocket", "web-tls", "jobTemplate"] {
         assert!(!specs.contains(removed) && specs.contains("CUSTOM"), "{removed}: {specs}");
     }
+    let annotations = || cluster.run("kubectl get deployment web -o 'jsonpath={.spec.template.metadata}'");
+    assert!(annotations().contains(r#""http.coracle.dev/requests-per-instance":"5""#));
     let undo_and_redeploy = || {
         cluster.run("kubectl rollout undo deployment/web");
         cluster.wait_for_rollout("web");
         run("");
     };
     undo_and_redeploy();
-    run("--unset health-path");
+    run("--unset health-path --unset requests-per-instance");
     undo_and_redeploy();
+    assert!(!annotations().contains("requests-per-instance"));
 }
 
 #[test]
