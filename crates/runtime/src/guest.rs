@@ -34,6 +34,8 @@ use crate::{p3, preview1};
 /// Handles (files, sockets, streams, pollables …) that a guest may hold at a time. The
 /// next one traps, as running out of table space does.
 const HANDLES_MAX: usize = 16_384;
+/// An instance that keeps more handles between requests is taken to leak them.
+const IDLE_HANDLES_MAX: usize = 1024;
 /// Tasks, streams and futures that a component may have at a time. A stream counts three times. The next one traps.
 const CONCURRENT_ITEMS_MAX: usize = 65_536;
 /// Bytes of header names and values that one message may carry.
@@ -221,6 +223,14 @@ impl Guest {
     /// Marks the call as having returned normally.
     pub(crate) fn mark_call_returned(&mut self) {
         self.has_finished = true;
+    }
+
+    /// Whether the instance can handle another request. After a denied allocation its state may be inconsistent, and an
+    /// open body ends only when the instance is dropped.
+    pub(crate) fn is_reusable(&mut self) -> bool {
+        !self.memory.was_denied_memory()
+            && !http::has_open_body(&mut self.table)
+            && self.table.iter_mut().count() <= IDLE_HANDLES_MAX
     }
 
     /// Attributes the following host calls to a request, or to none.

@@ -1,10 +1,10 @@
 //! The exports through which a component can handle HTTP requests.
 
 use wasmtime::Store;
-use wasmtime::component::{ComponentExportIndex, InstancePre, Resource, TypedFunc};
+use wasmtime::component::{ComponentExportIndex, Instance, InstancePre, Resource, TypedFunc};
 use wasmtime_wasi_http::handler::Proxy;
 use wasmtime_wasi_http::p2::bindings::http::types::{IncomingRequest, ResponseOutparam};
-use wasmtime_wasi_http::p3::bindings::ServicePre;
+use wasmtime_wasi_http::p3::bindings::{Service, ServicePre};
 
 use crate::guest::Guest;
 use crate::http::spin1;
@@ -15,6 +15,11 @@ const CANDIDATE: &str = "wasi:http/incoming-handler@0.2.0-rc-2023-10-18";
 const SPIN1_INTERFACE: &str = "fermyon:spin/inbound-http";
 /// The export of a Spin 1 module that Coracle, rather than Spin, has converted to a component.
 const SPIN1_FUNCTION: &str = "handle-http-request";
+/// A component exports this interface to have its instances reused. See `docs/concepts/runtime.md`.
+const REUSABLE: &str = "coracle:http/reusable@0.1.0";
+
+/// The function that prepares an instance for its first request.
+pub(crate) type Initializer = TypedFunc<(), (Result<(), String>,)>;
 
 /// The handler of a linked component.
 #[derive(Clone)]
@@ -55,15 +60,27 @@ impl HandlerExport {
         }
     }
 
-    pub(crate) async fn instantiate(&self, store: &mut Store<Guest>) -> wasmtime::Result<HandlerFunction> {
-        Ok(match self {
-            Self::P3(service) => HandlerFunction::P3(Proxy::P3(service.instantiate_async(store).await?)),
-            Self::P2(linked, index) => HandlerFunction::P2(
-                linked.instantiate_async(&mut *store).await?.get_typed_func(store, index)?,
-            ),
-            Self::Spin1(linked, index) => HandlerFunction::Spin1(
-                linked.instantiate_async(&mut *store).await?.get_typed_func(store, index)?,
-            ),
-        })
+    /// Whether the component declares that an instance can handle any number of requests.
+    pub(crate) fn is_reusable(&self) -> bool {
+        self.linked().component().get_export_index(None, REUSABLE).is_some()
+    }
+
+    /// The export of the component's [`Initializer`], if it has one.
+    pub(crate) fn initializer(&self) -> Option<ComponentExportIndex> {
+        let component = self.linked().component();
+        component.get_export_index(Some(&component.get_export_index(None, REUSABLE)?), "initialize")
+    }
+
+    pub(crate) async fn instantiate(
+        &self,
+        store: &mut Store<Guest>,
+    ) -> wasmtime::Result<(Instance, HandlerFunction)> {
+        let instance = self.linked().instantiate_async(&mut *store).await?;
+        let function = match self {
+            Self::P3(_) => HandlerFunction::P3(Proxy::P3(Service::new(store, &instance)?)),
+            Self::P2(_, index) => HandlerFunction::P2(instance.get_typed_func(store, index)?),
+            Self::Spin1(_, index) => HandlerFunction::Spin1(instance.get_typed_func(store, index)?),
+        };
+        Ok((instance, function))
     }
 }

@@ -115,6 +115,17 @@ impl Cpu {
         self.quota.get()
     }
 
+    /// How many threads the container can keep busy within its quota.
+    pub(crate) fn parallelism(&self, scheduler: &CpuScheduler) -> usize {
+        let threads = |(quota, period): (Option<Duration>, Duration)| {
+            Some(quota?.div_duration_f64(period).ceil() as usize)
+        };
+        [self.quota.get(), self.pod.get()]
+            .into_iter()
+            .filter_map(threads)
+            .fold(scheduler.run_queue.threads, usize::min)
+    }
+
     pub(crate) fn shares(&self) -> u64 {
         self.shares.load(Ordering::Relaxed)
     }

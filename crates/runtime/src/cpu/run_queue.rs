@@ -11,7 +11,7 @@ use parking_lot::Mutex;
 /// Hands out time slices on a fixed number of threads.
 #[derive(Debug)]
 pub(crate) struct RunQueue {
-    threads: usize,
+    pub(super) threads: usize,
     queue: Mutex<QueueState>,
 }
 

@@ -13,7 +13,7 @@ pub(crate) use bounds::{bound_stored_data, bound_stored_data_p3};
 pub(crate) use outgoing::{HttpClient, OutgoingHttp};
 pub(crate) use spin::{LocalService, SpinEgress};
 pub(crate) use trust::{NODE_CERTIFICATES, TrustStore};
-pub(crate) use unfinished::abort_bodies;
+pub(crate) use unfinished::{abort_bodies, has_open_body, take_unused_outparam};
 
 /// Records a response in `span`, which then lasts until the body is dropped.
 pub(crate) fn traced(

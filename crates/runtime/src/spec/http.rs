@@ -2,7 +2,7 @@
 //!
 //! | annotation | value |
 //! |---|---|
-//! | `http.coracle.dev/requests-per-instance` | how many requests an instance serves; default 1 for WASI 0.2, so that requests share no state, and 128 for WASI 0.3 |
+//! | `http.coracle.dev/requests-per-instance` | how many requests an instance serves; default 1 for WASI 0.2, so that requests share no state, 128 for WASI 0.3, and unlimited for a reusable WASI 0.2 component |
 //! | `http.coracle.dev/instance-concurrency` | maximum concurrent requests of one WASI 0.3 instance; default 16 |
 //! | `http.coracle.dev/concurrency` | maximum concurrent requests; default 128 |
 //! | `http.coracle.dev/disconnect-grace-seconds` | how long a handler may continue after its client has disconnected; default 30 |
@@ -18,7 +18,7 @@ use super::SpecError;
 /// A container's HTTP serving settings.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct HttpSettings {
-    /// `None` selects the default for the version of WASI.
+    /// `None` selects the default for the component.
     pub(crate) requests_per_instance: Option<u32>,
     pub(crate) instance_concurrency: u32,
     pub(crate) disconnect_grace: Duration,

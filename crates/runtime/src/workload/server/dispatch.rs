@@ -36,7 +36,7 @@ const LOCAL_REQUESTS_MAX: usize = 1024;
 pub(super) struct Dispatcher {
     factory: Arc<Factory>,
     /// One for each component.
-    handlers: Vec<(Handler, Instances)>,
+    handlers: Vec<Instances>,
     /// Permits for admitted requests, both running and queued.
     admitted: Arc<Semaphore>,
     running: Arc<Semaphore>,
@@ -47,8 +47,8 @@ pub(super) struct Dispatcher {
 }
 
 enum Instances {
-    Exclusive(Arc<ExclusiveInstances>),
-    Shared(SharedInstances),
+    Exclusive(ExclusiveInstances),
+    Shared(SharedInstances, Arc<Handler>),
 }
 
 /// Where a request comes from.
@@ -87,7 +87,7 @@ impl Dispatcher {
                 Main::Program(program) => Vec::from_iter(Handler::new(program)),
                 Main::Spin(app) => app.components.iter().filter_map(spin_handler).collect(),
             };
-            let handlers = handlers.into_iter().map(with_instances).collect();
+            let handlers = handlers.into_iter().map(|handler| start_instances(&factory, handler)).collect();
             Self { factory, handlers, admitted, running, probes, local, abandoned }
         })
     }
@@ -195,12 +195,13 @@ impl Dispatcher {
         deadline: Option<Instant>,
     ) -> Result<(), Kind> {
         let (factory, progress, is_probe) = (&self.factory, call.progress.clone(), class == Class::Probe);
-        let (handler, instances) = &self.handlers[index];
-        let handled = match instances {
+        let handled = match &self.handlers[index] {
             Instances::Exclusive(instances) => {
-                Either::Left(factory.run(Box::pin(instances.handle(factory, handler, call))))
+                Either::Left(factory.run(Box::pin(instances.handle(factory, call))))
             }
-            Instances::Shared(instances) => Either::Right(Box::pin(instances.handle(factory, handler, call))),
+            Instances::Shared(instances, handler) => {
+                Either::Right(Box::pin(instances.handle(factory, handler, call)))
+            }
         };
         let timed_out = async {
             let (Some(deadline), Some(timeout)) = (deadline, factory.settings.timeout) else {
@@ -256,12 +257,14 @@ impl LocalService for Dispatcher {
     }
 }
 
-fn with_instances(handler: Handler) -> (Handler, Instances) {
-    let instances = match handler.component {
-        HandlerExport::P2(..) | HandlerExport::Spin1(..) => Instances::Exclusive(Arc::default()),
-        HandlerExport::P3(_) => Instances::Shared(SharedInstances::default()),
-    };
-    (handler, instances)
+fn start_instances(factory: &Arc<Factory>, handler: Handler) -> Instances {
+    let handler = Arc::new(handler);
+    match handler.component {
+        HandlerExport::P2(..) | HandlerExport::Spin1(..) => {
+            Instances::Exclusive(ExclusiveInstances::start(factory, &handler))
+        }
+        HandlerExport::P3(_) => Instances::Shared(SharedInstances::default(), handler),
+    }
 }
 
 /// The scheme that the client used. Only a gateway can vouch for it.

@@ -6,8 +6,8 @@ use http::{HeaderValue, Response, StatusCode, header};
 use http_body_util::{BodyExt as _, Full};
 use wasmtime_wasi_http::{Error, WasiBody};
 
-/// Maximum length of an error code's description in the log, in bytes. Guests choose it.
-const ERROR_CODE_BYTES_MAX: usize = 4096;
+/// Maximum length of a guest's error message in the log, in bytes.
+const MESSAGE_BYTES_MAX: usize = 4096;
 
 #[derive(Debug, Clone)]
 pub(super) struct Failure {
@@ -58,10 +58,13 @@ impl Kind {
 
 impl Failure {
     pub(super) fn from_error_code(code: &impl std::fmt::Debug) -> Self {
-        let code = format!("{code:?}");
-        let code = &code[..code.floor_char_boundary(ERROR_CODE_BYTES_MAX)];
-        Kind::Error.because(format!("the handler returned {code}"))
+        Kind::Error.because(format!("the handler returned {}", truncate(&format!("{code:?}"))))
     }
+}
+
+/// Shortens a guest's error message for the log.
+pub(super) fn truncate(message: &str) -> &str {
+    &message[..message.floor_char_boundary(MESSAGE_BYTES_MAX)]
 }
 
 impl From<Exhausted> for Failure {

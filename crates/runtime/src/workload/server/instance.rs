@@ -5,6 +5,7 @@ use std::time::{Duration, Instant};
 
 use coracle_telemetry::Scope;
 use coracle_util::budget::{Exhausted, Resource};
+use futures::future::BoxFuture;
 use http::uri::Scheme;
 use http::{Request, Response};
 use tokio::sync::{oneshot, watch};
@@ -12,13 +13,14 @@ use tokio::task::JoinHandle;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 use wasmtime::Store;
+use wasmtime::component::{self, ComponentExportIndex};
 use wasmtime_wasi_http::WasiBody;
 
 use super::bodies::Progress;
-use super::failure::{Failure, Kind};
+use super::failure::{Failure, Kind, truncate};
 use super::memory_gate::{Admission, Granted, MemoryGate};
 use crate::guest::Guest;
-use crate::handler::{HandlerExport, HandlerFunction};
+use crate::handler::{HandlerExport, HandlerFunction, Initializer};
 use crate::http::LocalService;
 use crate::process::{PageMeter, SharedImage};
 use crate::program::Program;
@@ -30,6 +32,8 @@ use crate::workload::Workload;
 pub(super) const IDLE_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long an urgent request waits for memory. The instances that hold it may be waiting for this request.
 const URGENT_WAIT_MAX: Duration = Duration::from_secs(3);
+/// How long an initializer can take.
+const INITIALIZE_TIMEOUT: Duration = Duration::from_secs(120);
 /// The smallest initial memory, in 64 KiB pages, that is worth the cost of counting page faults.
 const SHARED_PAGES_MIN: u64 = 32;
 
@@ -56,15 +60,42 @@ pub(super) struct Instance {
     admission: Admission,
 }
 
+impl Instance {
+    /// What it counts toward the memory limit, in bytes.
+    pub(super) fn charged_bytes(&self) -> u64 {
+        self.store.data().memory_limiter().charged_bytes()
+    }
+
+    async fn initialize(
+        &mut self,
+        exports: component::Instance,
+        index: ComponentExportIndex,
+    ) -> Result<(), Failure> {
+        let Self { store, meter, .. } = self;
+        let call = metered(meter.as_ref(), async {
+            let initializer: Initializer = exports.get_typed_func(&mut *store, index)?;
+            let (result,) = initializer.call_async(&mut *store, ()).await?;
+            result.map_err(|message| wasmtime::format_err!("{}", truncate(&message)))
+        });
+        let Failure { kind, reason } = match tokio::time::timeout(INITIALIZE_TIMEOUT, call).await {
+            Ok(Ok(())) => return Ok(()),
+            Ok(Err(error)) => classify(store, &error),
+            Err(_) => Kind::TimedOut.because(format!("timed out after {}s", INITIALIZE_TIMEOUT.as_secs())),
+        };
+        Err(kind.because(format!("failed to initialize the application: {reason}")))
+    }
+}
+
 impl Drop for Instance {
     fn drop(&mut self) {
-        self.admission.record(self.store.data().memory_limiter().charged_bytes());
+        self.admission.record(self.charged_bytes());
     }
 }
 
 /// A component that handles requests.
 pub(super) struct Handler {
     pub(super) component: HandlerExport,
+    initializer: Option<ComponentExportIndex>,
     program: Arc<Program>,
     /// Set in a Spin application, with the service for its requests to other components.
     pub(super) spin: Option<(Arc<SpinComponent>, Weak<dyn LocalService>)>,
@@ -79,7 +110,13 @@ impl Handler {
         let required = component.linked().component().resources_required();
         let pages = required.and_then(|required| required.max_initial_memory_size).unwrap_or(0);
         let image = (PageMeter::IS_SUPPORTED && pages >= SHARED_PAGES_MIN).then(SharedImage::default);
-        Some(Self { component, program: Arc::clone(program), spin: None, image })
+        let initializer = component.initializer();
+        Some(Self { component, initializer, program: Arc::clone(program), spin: None, image })
+    }
+
+    /// Whether new instances run an initializer, which can take seconds.
+    pub(super) fn has_initializer(&self) -> bool {
+        self.initializer.is_some()
     }
 }
 
@@ -114,6 +151,11 @@ impl Factory {
         task: F,
     ) -> JoinHandle<Option<F::Output>> {
         self.tasks.spawn(self.kill.clone().run_until_cancelled_owned(task))
+    }
+
+    /// Starts a task that is dropped when the server ends.
+    pub(super) fn spawn_background(&self, task: BoxFuture<'static, ()>) {
+        tokio::spawn(self.kill.clone().run_until_cancelled_owned(task));
     }
 
     /// Runs guest code within the container's CPU limit.
@@ -160,12 +202,22 @@ impl Factory {
             };
             let is_overdue = deadline.is_some_and(|deadline| Instant::now() > deadline);
             if failure.kind == Kind::Trapped || is_overdue || !self.gate.wait_for_others().await {
-                if failure.kind == Kind::OutOfMemory && account.instances() == 0 {
-                    self.out_of_memory.cancel();
-                }
-                return Err(failure);
+                return Err(self.give_up(failure));
             }
         }
+    }
+
+    /// Creates an instance without waiting for memory. Must be called within [`Self::run`].
+    pub(super) async fn create(&self, handler: &Handler) -> Result<Instance, Failure> {
+        self.instantiate(handler, self.gate.admit()).await.map_err(|failure| self.give_up(failure))
+    }
+
+    /// Ends the server if `failure` shows that no instance fits.
+    fn give_up(&self, failure: Failure) -> Failure {
+        if failure.kind == Kind::OutOfMemory && self.workload.account().instances() == 0 {
+            self.out_of_memory.cancel();
+        }
+        failure
     }
 
     async fn instantiate_traced(
@@ -190,14 +242,18 @@ impl Factory {
         };
         let meter =
             handler.image.as_ref().map(|image| store.data_mut().memory_limiter_mut().share_image(image));
-        let function = metered(meter.as_ref(), handler.component.instantiate(&mut store)).await;
-        let function = function.map_err(|error| classify(&store, &error))?;
+        let created = metered(meter.as_ref(), handler.component.instantiate(&mut store)).await;
+        let (exports, function) = created.map_err(|error| classify(&store, &error))?;
         // The meter lets work that has completed exceed the limit.
         if meter.is_some() && store.data().memory_limiter().was_denied_memory() {
             return Err(Exhausted(Resource::Memory).into());
         }
         store.data_mut().memory_limiter_mut().finish_sharing();
-        Ok(Instance { store, function, meter, admission })
+        let mut instance = Instance { store, function, meter, admission };
+        if let Some(index) = handler.initializer {
+            Box::pin(instance.initialize(exports, index)).await?;
+        }
+        Ok(instance)
     }
 }
 

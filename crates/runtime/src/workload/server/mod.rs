@@ -1,5 +1,5 @@
 //! Serves a `wasi:http` component on the pod's network, with HTTP/1.1 and HTTP/2 with prior knowledge. A container
-//! without traffic has no instances.
+//! without traffic has no instances, unless its component has an initializer.
 //!
 //! This module handles connections. [`dispatch`] admits, supervises and cancels requests. WASI 0.2 runs each in an
 //! [`exclusive`] instance, and WASI 0.3 in a [`shared`] one. [`spin`] routes the requests of a Spin
