@@ -19,6 +19,7 @@ use wasmtime_wasi::sockets::{WasiSockets, WasiSocketsView};
 use wasmtime_wasi::{WasiCtx, WasiCtxView, WasiView, async_trait};
 use wasmtime_wasi_http::{WasiHttpCtx, WasiHttpCtxView, WasiHttpView};
 
+use crate::cpu::has_used_time_slice;
 use crate::files::{self, ContainerFs, Files};
 use crate::footprint::Footprint;
 use crate::http::{self, OutgoingHttp};
@@ -131,7 +132,7 @@ impl CallHookHandler<Guest> for HostCallMeter {
             guest.memory.set_handle_bytes(bytes)?;
         }
         let guest = store.data_mut();
-        if guest.yielded_at.elapsed() > YIELD_INTERVAL {
+        if guest.yielded_at.elapsed() > YIELD_INTERVAL && has_used_time_slice() {
             yield_time_slice().await;
             guest.yielded_at = Instant::now();
         }
@@ -205,7 +206,7 @@ impl Guest {
         store.epoch_deadline_callback(|store| {
             let sampler = store.data().capabilities.process.account.cpu().sampler();
             sampler.interrupt(|| WasmBacktrace::capture(&store));
-            Ok(UpdateDeadline::Yield(1))
+            Ok(if has_used_time_slice() { UpdateDeadline::Yield(1) } else { UpdateDeadline::Continue(1) })
         });
         store.call_hook_async(HostCallMeter);
         if let Some(table) = store.concurrent_resource_table() {

@@ -29,7 +29,7 @@ pub(crate) use bandwidth::Throttling;
 pub(crate) use call_stacks::{CallStacks, FunctionId, Symbol};
 pub(crate) use quota::Quota;
 pub(crate) use sampler::{Sampling, SamplingError};
-pub(crate) use ticker::FINE_TICK;
+pub(crate) use ticker::{FINE_TICK, has_used_time_slice};
 
 use run_queue::RunQueue;
 use sampler::{PROFILES_MAX, Sampler};

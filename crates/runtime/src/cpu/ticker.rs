@@ -21,6 +21,14 @@ const LINGER: Duration = Duration::from_millis(200);
 thread_local! {
     /// The number of ticks when the guest on this thread resumed or was last interrupted.
     static TICKS_SEEN: Cell<u64> = const { Cell::new(0) };
+    /// Until when the guest on this thread does not yield.
+    static PROTECTED_UNTIL: Cell<Option<Instant>> = const { Cell::new(None) };
+}
+
+/// Whether the guest on this thread has run long enough to yield. A tick while it was waiting also interrupts it, and
+/// yielding then would put a short request behind every guest that computes.
+pub(crate) fn has_used_time_slice() -> bool {
+    PROTECTED_UNTIL.get().is_none_or(|until| Instant::now() >= until)
 }
 
 /// Tracks running guests. Dropping it stops the ticker thread.
@@ -63,6 +71,7 @@ impl Ticker {
 
     /// Call before polling a guest, and hold the guard until it yields.
     pub(crate) fn enter(&self, is_limited: bool) -> RunningGuest<'_> {
+        PROTECTED_UNTIL.set(Some(Instant::now() + if is_limited { FINE_TICK } else { TICK } / 4));
         TICKS_SEEN.set(self.shared.ticks.load(Ordering::SeqCst));
         self.shared.running.fetch_add(1, Ordering::SeqCst);
         if is_limited {
@@ -143,6 +152,15 @@ impl Shared {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn guest_that_has_just_resumed_does_not_yield() {
+        let ticker = Ticker { shared: Arc::default(), thread: thread::current() };
+        let resumed_at = Instant::now();
+        let _running = ticker.enter(false);
+        while !has_used_time_slice() {}
+        assert!(resumed_at.elapsed() >= TICK / 4);
+    }
 
     #[test]
     fn ticks_while_a_guest_waits_are_not_sampled() {
