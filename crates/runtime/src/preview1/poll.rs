@@ -124,6 +124,8 @@ async fn wait(descriptors: &mut Descriptors, subscribed: &BTreeSet<Event>) -> Re
     let open_fds: BTreeSet<u32> = descriptors.iter_mut().map(|(fd, _)| fd).collect();
     for event in subscribed {
         match event {
+            // Tokio would round the deadline up to the next millisecond.
+            Event::Deadline(time) if *time <= Instant::now() => ready.extend([*event]),
             Event::Deadline(time) => waiting.push((*event, Box::pin(tokio::time::sleep_until(*time)))),
             Event::Readable(fd) | Event::Writable(fd) if !open_fds.contains(fd) => {
                 return Err(Errno::Badf.into());

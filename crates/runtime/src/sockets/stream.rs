@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 
-use bytes::{Buf, Bytes, BytesMut};
+use bytes::{Buf, Bytes};
 use coracle_network::Stream;
 use coracle_util::budget::{Budget, Resource};
 use parking_lot::Mutex;
@@ -89,8 +89,8 @@ impl Input {
         if !buffered.is_empty() {
             return Poll::Ready(());
         }
-        let mut chunk = BytesMut::zeroed(chunk_bytes(budget));
-        let mut buffer = ReadBuf::new(&mut chunk);
+        let mut chunk = Box::new_uninit_slice(chunk_bytes(budget));
+        let mut buffer = ReadBuf::uninit(&mut chunk);
         let polled = Pin::new(half).poll_read(cx, &mut buffer);
         let count = buffer.filled().len();
         match polled {
@@ -98,7 +98,7 @@ impl Input {
             Poll::Ready(Ok(())) if count == 0 => *self = Self::Closed,
             Poll::Ready(Ok(())) => {
                 // Copy to an exact-size buffer: the guest may leave it unread for a long time.
-                match charge(budget, Bytes::copy_from_slice(&chunk[..count])) {
+                match charge(budget, Bytes::copy_from_slice(buffer.filled())) {
                     Ok(bytes) => *buffered = bytes,
                     Err(error) => *self = Self::Failed(error),
                 }
