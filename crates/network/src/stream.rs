@@ -125,6 +125,11 @@ impl Stream {
         if let Io::Relayed(_, peer) = self.io { peer } else { Peer::Other }
     }
 
+    /// The Tokio runtime on which an in-memory connection was opened.
+    pub(crate) fn client_runtime(&self) -> Option<tokio::runtime::Handle> {
+        if let Io::Pipe(end) = &self.io { end.client_runtime() } else { None }
+    }
+
     /// Re-registers a host socket with the current Tokio runtime, to avoid cross-thread wake-ups.
     ///
     /// # Errors

@@ -13,10 +13,12 @@ use std::task::{Context, Poll, ready};
 use coracle_util::budget::{Budget, Reservation, Resource};
 use rustix::net::{RecvFlags, Shutdown};
 use tokio::io::{AsyncRead as _, AsyncWrite as _, ReadBuf};
+use tokio::runtime::Handle;
 use tokio_util::sync::CancellationToken;
 
 use super::protocol::NO_DESCRIPTOR;
 use crate::error::Error;
+use crate::peer::Peer;
 use crate::socket_pair::{End, FramedSocket, LINGER_TIMEOUT, Unsent, with_scratch};
 use crate::stream::Stream;
 
@@ -62,7 +64,10 @@ impl SendBuffer {
 }
 
 /// Starts a relay, and returns the worker's end. After `stopped`, the relay only delivers output, for a limited time.
-pub(super) fn start(stream: Stream, stopped: CancellationToken) -> Result<OwnedFd, Error> {
+pub(super) fn start(stream: Stream, peer: Peer, stopped: CancellationToken) -> Result<OwnedFd, Error> {
+    // On the gateway's thread, requests need fewer wake-ups and do not wait for the control plane.
+    let runtime = stream.client_runtime().filter(|_| peer == Peer::Gateway);
+    let _runtime = runtime.as_ref().map(Handle::enter);
     let budget = stream.budget();
     let _charge =
         [budget.reserve(Resource::Descriptors, 1)?, budget.reserve(Resource::NetworkBuffers, RELAY_BYTES)?];

@@ -154,9 +154,9 @@ impl Server {
     async fn pass(&self, call: &Channel, stream: Stream) -> Outcome {
         let (local, remote) = (stream.local_addr(), stream.peer_addr());
         let _far_end = self.reserve(Resource::Descriptors, 1)?;
-        let socket = relay::start(stream, self.stopped.child_token())?;
-        respond(call, Connection { local, remote, peer: self.net.fabric.identify(remote) }, Some(socket))
-            .await
+        let peer = self.net.fabric.identify(remote);
+        let socket = relay::start(stream, peer, self.stopped.child_token())?;
+        respond(call, Connection { local, remote, peer }, Some(socket)).await
     }
 
     async fn serve_datagrams(&self, call: &mut Channel, socket: LocalDatagramSocket) -> Outcome {
