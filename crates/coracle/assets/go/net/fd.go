@@ -17,6 +17,8 @@ type netFD struct {
 	isConnected    bool
 	net            string
 	laddr, raddr   Addr
+	// isDrained is set if the last read returned all the data that had arrived.
+	isDrained bool
 }
 
 // newPollFD is also how FileListener and FileConn wrap a descriptor.
@@ -69,8 +71,24 @@ func (fd *netFD) Read(p []byte) (int, error) {
 		n, _, err := fd.receive(p)
 		return n, err
 	}
+	if fd.isDrained && len(p) > 0 {
+		if err := fd.waitForInput(); err != nil {
+			return 0, wrapSyscallError("read", err)
+		}
+	}
 	n, err := fd.pfd.Read(p)
+	fd.isDrained = n > 0 && n < len(p)
 	return n, wrapSyscallError("read", err)
+}
+
+// waitForInput blocks in the poller even if there is input. Go polls only when no goroutine is runnable, so a client
+// that always has its next request ready would otherwise starve all other connections.
+func (fd *netFD) waitForInput() error {
+	attempts := 0
+	return fd.pfd.RawRead(func(uintptr) bool {
+		attempts++
+		return attempts > 1
+	})
 }
 
 func (fd *netFD) Write(p []byte) (int, error) {

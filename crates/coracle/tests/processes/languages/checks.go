@@ -11,6 +11,7 @@ import (
 	"net/http"
 	"os"
 	"os/signal"
+	"runtime"
 	"strings"
 	"sync"
 	"syscall"
@@ -39,6 +40,7 @@ func network() {
 	expect(must(os.Hostname()) == "network")
 	cluster()
 	tcp()
+	fairness()
 	udp()
 	fmt.Println("passed")
 }
@@ -106,6 +108,28 @@ func tcp() {
 	listener.Close()
 	_, err = net.Dial("tcp", address)
 	expect(errors.Is(err, syscall.ECONNREFUSED), err)
+}
+
+// fairness checks that a connection that always has input does not starve another one.
+func fairness() {
+	listener := must(net.Listen("tcp", "localhost:0"))
+	connect := func() (net.Conn, net.Conn) {
+		return must(net.Dial("tcp", listener.Addr().String())), must(listener.Accept())
+	}
+	busyClient, busyServer := connect()
+	client, server := connect()
+	received := make(chan int, 1)
+	go func() { received <- must(server.Read(make([]byte, 8))) }()
+	runtime.Gosched()
+	must(client.Write([]byte("x")))
+	for round := 0; len(received) == 0; round++ {
+		expect(round < 100, "starved")
+		must(busyClient.Write([]byte("x")))
+		// Compute until the input has arrived.
+		for start := time.Now(); time.Since(start) < 50*time.Millisecond; {
+		}
+		must(busyServer.Read(make([]byte, 8)))
+	}
 }
 
 func udp() {
