@@ -248,25 +248,30 @@ fn has_type(event: &[u8], kind: &str) -> bool {
 }
 
 /// A persistent HTTP/1.1 connection.
-pub struct Http(http1::SendRequest<Empty<Bytes>>);
+pub struct Http {
+    sender: http1::SendRequest<Empty<Bytes>>,
+    address: SocketAddr,
+}
 
 impl Http {
     pub async fn connect(address: SocketAddr) -> Result<Self> {
         let (sender, connection) = http1::handshake(TokioIo::new(dial(address).await?)).await?;
         tokio::spawn(connection);
-        Ok(Self(sender))
+        Ok(Self { sender, address })
     }
 
     /// Sends one request on a new connection.
     pub async fn get_once(address: SocketAddr, host: &str) -> Result<()> {
-        Self::connect(address).await?.get(host).await
+        Self::connect(address).await?.get(host, "/").await
     }
 
-    /// Requests `/` and expects a successful response.
-    pub async fn get(&mut self, host: &str) -> Result<()> {
-        self.0.ready().await?;
-        let request = Request::get("/").header(HOST, host).body(Empty::new())?;
-        let response = timeout(TIMEOUT, self.0.send_request(request)).await??;
+    /// Expects a successful response. Reconnects if the server has closed the connection.
+    pub async fn get(&mut self, host: &str, path: &str) -> Result<()> {
+        if self.sender.ready().await.is_err() {
+            *self = Self::connect(self.address).await?;
+        }
+        let request = Request::get(path).header(HOST, host).body(Empty::new())?;
+        let response = timeout(TIMEOUT, self.sender.send_request(request)).await??;
         ensure!(response.status().is_success(), "{host} responded with {}", response.status());
         drain(response.into_body()).await
     }

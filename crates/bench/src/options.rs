@@ -11,7 +11,7 @@ use serde::Serialize;
 #[derive(Parser)]
 #[command(bin_name = "cargo xtask bench")]
 pub struct Options {
-    /// Sections to measure. Default: all except `soak`, or all with `--quick`
+    /// Sections to measure. Default: all except `templates` and `soak`. `--quick` adds `soak`
     #[arg(value_name = "SECTION")]
     sections: Vec<Section>,
     /// Coracle binary to measure, instead of building one
@@ -48,7 +48,8 @@ impl Options {
         if !self.sections.is_empty() {
             return self.sections.clone();
         }
-        Section::value_variants().iter().copied().filter(|it| self.quick || *it != Section::Soak).collect()
+        let is_default = |it: &Section| *it != Section::Templates && (self.quick || *it != Section::Soak);
+        Section::value_variants().iter().copied().filter(is_default).collect()
     }
 
     pub(crate) fn output(&self) -> PathBuf {
@@ -95,6 +96,8 @@ pub(crate) enum Section {
     Pods,
     /// HTTP serving and cold starts
     Http,
+    /// The application templates and their usual hosts
+    Templates,
     /// Growth toward 150,000 pods on 5,000 fake nodes
     Growth,
     /// Resource use under churn, traffic, and faults

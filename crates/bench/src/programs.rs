@@ -10,7 +10,8 @@ use coracle_hint::WithHint as _;
 use crate::options::{Options, Section};
 use crate::results::Subject;
 
-const PEERS: [&str; 5] = ["etcd", "kube-apiserver", "kube-scheduler", "nginx", "wasmtime"];
+const PEERS: [&str; 9] =
+    ["cargo", "etcd", "go", "gunicorn", "kube-apiserver", "kube-scheduler", "nginx", "wasmtime", "workerd"];
 
 pub struct Programs {
     /// The build under test, followed by the baselines.
@@ -50,6 +51,7 @@ impl Programs {
             Section::Scheduling => (&self.builds[..], &["etcd", "kube-apiserver", "kube-scheduler"]),
             Section::Pods => (&self.builds[..], &["wasmtime"]),
             Section::Http => (&self.builds[..], &["nginx", "wasmtime"]),
+            Section::Templates => (&self.builds[..], &["cargo", "go", "gunicorn", "wasmtime", "workerd"]),
             Section::Growth => (&self.builds[..1], &["etcd"]),
             Section::Soak => (&self.builds[..1], &[]),
         };
@@ -62,8 +64,12 @@ impl Programs {
                 missing.push(name.to_owned());
                 continue;
             };
-            versions
-                .insert(name.to_owned(), version(path, if name == "nginx" { "-v" } else { "--version" })?);
+            let flag = match name {
+                "nginx" => "-v",
+                "go" => "version",
+                _ => "--version",
+            };
+            versions.insert(name.to_owned(), version(path, flag)?);
         }
         Ok((versions, missing))
     }
@@ -83,9 +89,10 @@ fn find_on_path(name: &str) -> Option<PathBuf> {
     std::path::absolute(found).ok()
 }
 
-/// Returns the first line of a binary's version message, from its first digit on.
+/// Returns the version number in a binary's version message.
 fn version(program: &Path, flag: &str) -> Result<String> {
     let text = output(Command::new(program).arg(flag))?;
     let line = text.lines().next().unwrap_or_default();
-    Ok(line.trim_start_matches(|character: char| !character.is_ascii_digit()).to_owned())
+    let rest = line.trim_start_matches(|character: char| !character.is_ascii_digit());
+    Ok(rest.split([' ', ')']).next().unwrap_or_default().to_owned())
 }

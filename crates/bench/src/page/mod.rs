@@ -73,6 +73,7 @@ fn text(section: Section, record: &Record) -> String {
         Section::Scheduling => include_str!("text/scheduling.md"),
         Section::Pods => include_str!("text/pods.md"),
         Section::Http => include_str!("text/http.md"),
+        Section::Templates => include_str!("text/templates.md"),
         Section::Growth => include_str!("text/growth.md"),
         Section::Soak => include_str!("text/soak.md"),
     };

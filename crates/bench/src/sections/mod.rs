@@ -2,11 +2,13 @@
 
 mod api;
 mod growth;
+mod load;
 mod pods;
 mod scheduling;
 mod serving;
 mod soak;
 mod startup;
+mod templates;
 
 use anyhow::Result;
 
@@ -23,6 +25,7 @@ pub async fn measure(section: Section, programs: &Programs, sizes: &Sizes) -> Re
         }
         Section::Pods => compare(section, programs, sizes, pods::round, pods::SUMMARY).await,
         Section::Http => compare(section, programs, sizes, serving::round, serving::SUMMARY).await,
+        Section::Templates => templates::measure(programs, sizes).await,
         Section::Growth => growth::measure(programs, sizes).await.map(Results::Growth),
         Section::Soak => soak::run(&programs.builds[0], sizes).await.map(Results::Soak),
     }

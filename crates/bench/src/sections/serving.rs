@@ -9,6 +9,7 @@ use futures::future::try_join_all;
 use tokio::time::sleep;
 
 use super::Round;
+use super::load::{Load, Samples};
 use crate::client::Http;
 use crate::objects::{application, idle_application};
 use crate::options::Sizes;
@@ -135,52 +136,31 @@ struct Route {
     /// The comparisons that the route takes part in.
     names: Vec<&'static str>,
     address: SocketAddr,
-    latencies_ms: Vec<f64>,
-    seconds: f64,
-    cpu_seconds: f64,
+    samples: Samples,
 }
 
 impl Route {
     fn new(system: usize, subject: Subject, names: &[&'static str], address: SocketAddr) -> Self {
-        let (names, latencies_ms) = (names.to_vec(), Vec::new());
-        Self { system, subject, names, address, latencies_ms, seconds: 0.0, cpu_seconds: 0.0 }
+        Self { system, subject, names: names.to_vec(), address, samples: Samples::default() }
     }
 
     async fn load(&mut self, system: &System, sizes: &Sizes) -> Result<()> {
-        let address = self.address;
-        let connect = |_| async move {
-            let mut connection = Http::connect(address).await?;
-            connection.get(APP).await.map(|()| connection)
-        };
-        let mut connections = try_join_all((0..sizes.in_flight).map(connect)).await?;
-        system.lap()?;
-        let started_at = Instant::now();
-        let clients = connections.iter_mut().map(|connection| async move {
-            let mut latencies = Vec::new();
-            while latencies.is_empty() || started_at.elapsed() < sizes.ticks(0.7) {
-                let sent_at = Instant::now();
-                connection.get(APP).await?;
-                latencies.push(elapsed_ms(sent_at));
-            }
-            anyhow::Ok(latencies)
-        });
-        self.latencies_ms.extend(try_join_all(clients).await?.concat());
-        self.seconds += started_at.elapsed().as_secs_f64();
-        self.cpu_seconds += system.lap()?;
-        Ok(())
+        let (address, connections, duration) = (self.address, sizes.in_flight, sizes.ticks(0.7));
+        Load { address, host: APP, path: "/", connections, duration, rate: None }
+            .run(system, &mut self.samples)
+            .await
     }
 
     fn report(&self, results: &mut Comparison) {
-        let requests = self.latencies_ms.len() as f64;
         for &name in &self.names {
             let mut add = |what: &str, unit, value| {
                 results.add(&self.subject, &format!("HTTP {what}, {name}"), unit, value)
             };
-            add("request CPU", Unit::Microseconds, self.cpu_seconds * 1e6 / requests);
+            add("request CPU", Unit::Microseconds, self.samples.cpu_us());
             // The load generator is slower than a native server, so only that server's CPU time is meaningful.
             if name != NATIVE {
-                add("throughput", Unit::PerSecond, requests / self.seconds);
-                add("p99 latency", Unit::Milliseconds, percentile(&self.latencies_ms, 99.0));
+                add("throughput", Unit::PerSecond, self.samples.rate());
+                add("p99 latency", Unit::Milliseconds, percentile(&self.samples.latencies_ms, 99.0));
             }
         }
     }

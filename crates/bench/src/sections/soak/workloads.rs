@@ -97,7 +97,7 @@ impl Workload {
 async fn send_requests(cluster: &Cluster) -> Result<()> {
     let mut connection = Http::connect(cluster.gateway).await?;
     for _ in 0..20 {
-        connection.get("web").await?;
+        connection.get("web", "/").await?;
     }
     Ok(())
 }
