@@ -19,6 +19,7 @@ mod limits;
 mod permissions;
 mod profile;
 mod restart;
+mod reuse;
 mod serving;
 mod shell;
 mod soak;

@@ -15,11 +15,11 @@ use crate::support::{Node, Pod, TIMEOUT, container, with_memory_limit};
 
 pub(crate) const P2: &[u8] = include_bytes!("../serving/serving-p2.wasm");
 pub(crate) const P3: &[u8] = include_bytes!("../serving/serving-p3.wasm");
-const FOREVER_MS: u32 = 3_600_000;
+pub(crate) const FOREVER_MS: u32 = 3_600_000;
 const CONCURRENCY: &str = "http.coracle.dev/concurrency";
 
 /// Runs a scenario with each guest. It gets the pod and the container's ID.
-async fn with_guests(
+pub(crate) async fn with_guests(
     guests: &[&[u8]],
     annotations: &[(&str, &str)],
     limit_mib: i64,
@@ -35,13 +35,13 @@ async fn with_guests(
     }
 }
 
-async fn send(mut stream: Stream, path: &str, headers: &str) -> Stream {
+pub(crate) async fn send(mut stream: Stream, path: &str, headers: &str) -> Stream {
     stream.write_all(format!("GET {path} HTTP/1.1\r\nHost: p\r\n{headers}\r\n").as_bytes()).await.unwrap();
     stream
 }
 
 /// Reads until the response contains `end`, and returns it.
-async fn read_until(stream: &mut Stream, end: &str) -> String {
+pub(crate) async fn read_until(stream: &mut Stream, end: &str) -> String {
     let mut response = Vec::new();
     while !String::from_utf8_lossy(&response).contains(end) {
         assert_ne!(
@@ -54,7 +54,7 @@ async fn read_until(stream: &mut Stream, end: &str) -> String {
     String::from_utf8(response).unwrap()
 }
 
-async fn logged(pod: &Pod<'_>, text: &str) {
+pub(crate) async fn logged(pod: &Pod<'_>, text: &str) {
     while !pod.log("app").concat().contains(text) {
         tokio::time::sleep(Duration::from_millis(5)).await;
     }

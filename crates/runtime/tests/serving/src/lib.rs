@@ -9,6 +9,9 @@
 //! | `/stream/MS` | Sends `first`, sleeps, and sends `last` |
 //! | `/error` | Returns an error code |
 //! | `/trap` | Traps |
+//! | `/leak/MIB` | 0.2 only: leaks that much memory, and responds like `/` |
+//! | `/once` | 0.2 only: returns without a response, unless this is the instance's first request |
+//! | `/unfinished` | 0.2 only: returns without finishing the response's body |
 //! | `/fetch/HOST`, `/grpc/HOST` | 0.3 only: responds with the status of a request to that host |
 //! | `/echo` | 0.3 only: responds with the request body |
 //!

@@ -27,6 +27,8 @@ impl Guest for Handler {
                 let _held = allocate(number);
                 sleep(Duration::from_millis(HOLD_MS));
             }
+            "leak" => std::mem::forget(allocate(number)),
+            "once" if !text.ends_with(" 1\n") => return std::mem::forget(out),
             "error" => return ResponseOutparam::set(out, Err(ErrorCode::InternalError(Some(ERROR.into())))),
             "trap" => std::process::abort(),
             _ => {}
@@ -34,6 +36,9 @@ impl Guest for Handler {
         let response = OutgoingResponse::new(Fields::new());
         let body = response.body().unwrap();
         ResponseOutparam::set(out, Ok(response));
+        if action == "unfinished" {
+            return std::mem::forget(body);
+        }
         let stream = body.write().unwrap();
         if action == "stream" {
             let _ = stream.blocking_write_and_flush(b"first");
