@@ -8,6 +8,7 @@
 #![cfg_attr(test, allow(clippy::unwrap_used))]
 
 mod client;
+mod database_lock;
 mod grants;
 mod policy;
 mod protocol;
@@ -28,6 +29,7 @@ use serde::{Deserialize, Serialize};
 
 use client::run;
 pub use client::{connect, is_connected};
+pub use database_lock::DatabaseLock;
 pub use grants::{Access, Grant, Grants};
 use protocol::{Operation, Output};
 pub use server::serve;

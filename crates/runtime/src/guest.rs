@@ -21,6 +21,7 @@ use wasmtime_wasi_http::{WasiHttpCtx, WasiHttpCtxView, WasiHttpView};
 
 use crate::cpu::has_used_time_slice;
 use crate::files::{self, ContainerFs, Files};
+use crate::files::{self, ContainerFs, Files, SqliteLocks};
 use crate::footprint::Footprint;
 use crate::http::{self, OutgoingHttp};
 use crate::lifecycle::{self, Lifecycle};
@@ -64,6 +65,7 @@ pub(crate) struct Guest {
     yielded_at: Instant,
     /// A core module's file descriptors; components use `table`.
     preview1: preview1::State,
+    sqlite_locks: SqliteLocks,
     /// Whether the current call has returned normally.
     has_finished: bool,
 }
@@ -198,6 +200,7 @@ impl Guest {
             yielded_at: Instant::now(),
             capabilities,
             preview1: preview1::State::default(),
+            sqlite_locks: SqliteLocks::default(),
             has_finished: false,
         };
         let mut store = Store::new(engine, guest);
@@ -274,7 +277,12 @@ impl Guest {
     }
 
     fn files(&mut self) -> Files<'_> {
-        Files { root: self.capabilities.files.as_ref(), cli: self.wasi.cli(), table: &mut self.table }
+        Files {
+            root: self.capabilities.files.as_ref(),
+            cli: self.wasi.cli(),
+            table: &mut self.table,
+            sqlite_locks: &mut self.sqlite_locks,
+        }
     }
 }
 

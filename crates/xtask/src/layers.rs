@@ -116,6 +116,7 @@ const ALLOWED: &[(&str, &[&str])] = &[
             "coracle-api",
             "coracle-client",
             "coracle-cri",
+            "coracle-file-broker",
             "coracle-http-client",
             "coracle-http-server",
             "coracle-image-rules",

@@ -1,8 +1,9 @@
 //! Takes consistent copies of the SQLite databases in a volume, for its archive. All functions block.
 //!
-//! The runtime copies the databases that it manages, and the kubelet never interprets one. A guest that embeds SQLite
-//! has no file locks, and its files must not reach native SQLite. Those are copied with their journals at a moment when
-//! none of them changes. SQLite recovers such a copy as it does after a crash.
+//! The runtime copies the databases that it manages, and the kubelet never interprets one. The files of a guest that
+//! embeds SQLite must not reach native SQLite, so they are copied as they are, with their journals. SQLite recovers such a
+//! copy as it does after a crash. A lock pauses the guest's transactions, but not every guest takes or releases it, so
+//! the copy is also checked for changes.
 //!
 //! Copies are stored outside the volume, and are unlinked before they are read.
 
@@ -10,10 +11,12 @@ use std::fs::{self, File};
 use std::io::{self, Read as _, Write};
 use std::os::unix::fs::{DirBuilderExt as _, FileExt as _, MetadataExt as _};
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 use coracle_cri::DATABASE_DIRECTORY;
+use coracle_file_broker::DatabaseLock;
 use coracle_util::fs::remove_tree;
 use coracle_util::no_follow;
 use flate2::CrcReader;
@@ -28,6 +31,8 @@ const MAGIC: &[u8; 16] = b"SQLite format 3\0";
 const PARTS: [&str; 3] = ["", "-journal", "-wal"];
 /// How long to try to copy an embedded database between two writes. Saving then fails.
 const QUIET_TIMEOUT: Duration = Duration::from_secs(30);
+/// How long each attempt waits for a transaction to finish. It then copies the database without the lock.
+const LOCK_TIMEOUT: Duration = Duration::from_secs(2);
 const RETRY_DELAY: Duration = Duration::from_millis(10);
 /// Tenths of the free disk that a copy may take.
 const FREE_TENTHS_MAX: u64 = 9;
@@ -86,7 +91,13 @@ impl Databases<'_> {
     fn copy_unchanged(&self, parent: &File, name: &str) -> io::Result<Copies> {
         let (names, give_up) =
             (PARTS.map(|suffix| format!("{name}{suffix}")), Instant::now() + QUIET_TIMEOUT);
+        let lock = open_file(parent, name)?.map(|file| DatabaseLock::new(Arc::new(file), false));
         while Instant::now() < give_up {
+            if let Some(lock) = &lock
+                && let Err(error) = pause_transactions(lock)
+            {
+                tracing::debug!(name, %error, "failed to lock a database");
+            }
             let scratch = Scratch::new(self.state_dir)?;
             let (mut copies, mut first, mut second) = (Vec::new(), Vec::new(), Vec::new());
             // A guest could make a file huge between the passes.
@@ -144,6 +155,18 @@ impl Drop for Scratch {
     }
 }
 
+/// Prevents new transactions, and waits for the current one for up to [`LOCK_TIMEOUT`].
+fn pause_transactions(lock: &DatabaseLock) -> io::Result<()> {
+    let give_up = Instant::now() + LOCK_TIMEOUT;
+    while Instant::now() < give_up {
+        if lock.try_lock_gate()? && lock.try_lock_data()? {
+            break;
+        }
+        std::thread::sleep(RETRY_DELAY);
+    }
+    Ok(())
+}
+
 /// Copies a file, and returns its size, change time and checksum.
 fn fingerprint(file: &File, bytes_max: u64, to: &mut impl Write) -> io::Result<(u64, i64, i64, u32)> {
     let metadata = file.metadata()?;
@@ -160,7 +183,7 @@ fn is_embedded(parent: &File, name: &str) -> io::Result<bool> {
 
 /// Whether an entry is a journal, the index or the lock of an embedded database.
 fn is_auxiliary(parent: &File, name: &str) -> io::Result<bool> {
-    // On WASI, the lock is an empty directory. Restoring it would lock the database forever.
+    // The lock of a WASI 0.1 module is an empty directory. Restoring it would lock the database forever.
     if let Some(database) = name.strip_suffix(".lock") {
         let entries = openat(parent, name, no_follow::DIRECTORY, Mode::empty()).and_then(Dir::new);
         return Ok(

@@ -18,8 +18,9 @@ use super::Files;
 use super::device::StandardStream;
 use super::node::{FileId, NewTimes, OpenFile, Result};
 use super::operations::{self, DirStream, FileDescription};
-use super::path::BaseDirectory;
+use super::path::{BaseDirectory, check_path};
 use super::permit::OpenPermit;
+use super::sqlite_locks::Database;
 use super::stream::{self, Reader, Writer};
 use crate::blocking::spawn_blocking;
 use crate::handles::{retag, retag_owned};
@@ -165,7 +166,8 @@ impl HostDescriptor for Files<'_> {
 
     async fn set_size(&mut self, fd: Resource<Descriptor>, size: Filesize) -> FsResult<()> {
         let file = self.writable(&fd)?;
-        blocking(move || file.set_size(size)).await
+        let locks = self.sqlite_locks.clone();
+        blocking(move || locks.hold_during(|| file.set_size(size))).await
     }
 
     async fn set_times(
@@ -213,9 +215,10 @@ impl HostDescriptor for Files<'_> {
         if let Some(device) = file.host_device() {
             return Ok(device.write(bytes).await.map(|()| length)?);
         }
+        let locks = self.sqlite_locks.clone();
         match file.try_write(&bytes, Some(offset)) {
             Some(written) => written?,
-            None => blocking(move || file.write(&bytes, Some(offset))).await?,
+            None => blocking(move || locks.hold_during(|| file.write(&bytes, Some(offset)))).await?,
         }
         Ok(length)
     }
@@ -234,6 +237,9 @@ impl HostDescriptor for Files<'_> {
 
     async fn create_directory_at(&mut self, fd: Resource<Descriptor>, path: String) -> FsResult<()> {
         let base = self.directory(&fd)?;
+        if base.is_root && self.sqlite_locks.lock(&path).await? {
+            return Ok(());
+        }
         blocking(move || base.create_directory(&path)).await
     }
 
@@ -288,14 +294,24 @@ impl HostDescriptor for Files<'_> {
         flags: DescriptorFlags,
     ) -> FsResult<Resource<Descriptor>> {
         let (base, permit) = (self.directory(&fd)?, self.acquire_permit()?);
+        check_path(&path)?;
+        let database_path = (base.is_root && !follows(path_flags)).then(|| path.clone());
         let opened = base
             .run_at(path, move |base, path| base.open(path, follows(path_flags), open_flags, flags))
             .await?;
-        self.push_descriptor(opened, permit)
+        let fd = self.push_descriptor(opened, permit)?;
+        if let Some(path) = database_path
+            && let FileDescription::File { file, write, .. } = self.description(&fd)?
+        {
+            let database = Database { file, is_writable: write, permit: self.permit(&fd)? };
+            self.sqlite_locks.register(fd.rep(), path, database);
+        }
+        Ok(fd)
     }
 
     fn drop(&mut self, fd: Resource<Descriptor>) -> wasmtime::Result<()> {
         self.table.delete(retag_owned::<_, DescriptorEntry>(&fd))?;
+        self.sqlite_locks.unregister(fd.rep());
         Ok(())
     }
 
@@ -306,6 +322,9 @@ impl HostDescriptor for Files<'_> {
 
     async fn remove_directory_at(&mut self, fd: Resource<Descriptor>, path: String) -> FsResult<()> {
         let base = self.directory(&fd)?;
+        if base.is_root && self.sqlite_locks.unlock(&path) {
+            return Ok(());
+        }
         blocking(move || base.remove_directory(&path)).await
     }
 
@@ -327,7 +346,8 @@ impl HostDescriptor for Files<'_> {
 
     async fn unlink_file_at(&mut self, fd: Resource<Descriptor>, path: String) -> FsResult<()> {
         let base = self.directory(&fd)?;
-        Ok(base.run_at(path, BaseDirectory::remove_file).await?)
+        let locks = self.sqlite_locks.clone();
+        Ok(base.run_at(path, move |base, path| locks.remove_file(base, path)).await?)
     }
 
     fn read_via_stream(
@@ -352,7 +372,8 @@ impl HostDescriptor for Files<'_> {
         if let Some(standard) = file.standard_stream() {
             return self.output(standard);
         }
-        let writer: DynOutputStream = Box::new(Writer::new(file, Some(offset), self.permit(&fd)?));
+        let writer: DynOutputStream =
+            Box::new(Writer::new(file, Some(offset), self.permit(&fd)?).holding(self.sqlite_locks.clone()));
         Ok(self.table.push(writer)?)
     }
 

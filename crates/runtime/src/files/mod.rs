@@ -39,6 +39,7 @@ mod private;
 pub(crate) mod proc;
 mod quota;
 mod restrictions;
+mod sqlite_locks;
 mod stream;
 mod system;
 #[cfg(test)]
@@ -80,6 +81,7 @@ pub(crate) use permit::OpenPermit;
 pub(crate) use private::is_private;
 use proc::MountTable;
 pub(crate) use restrictions::Restrictions;
+pub(crate) use sqlite_locks::SqliteLocks;
 pub(crate) use system::path_of_open;
 use tree::{Backing, Tree};
 
@@ -554,6 +556,7 @@ pub(crate) struct Files<'a> {
     /// The guest's standard streams, for `/dev/stdin` and its siblings.
     pub(crate) cli: &'a mut WasiCliCtx,
     pub(crate) table: &'a mut ResourceTable,
+    pub(crate) sqlite_locks: &'a mut SqliteLocks,
 }
 
 struct HasFiles;

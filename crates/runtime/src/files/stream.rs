@@ -11,6 +11,7 @@ use wasmtime_wasi::runtime::{AbortOnDropJoinHandle, spawn, spawn_blocking};
 
 use super::node::{OpenFile, Result};
 use super::permit::OpenPermit;
+use super::sqlite_locks::SqliteLocks;
 use crate::blocking::charged;
 
 /// Maximum bytes per read or write, and so the most that a stream buffers.
@@ -153,6 +154,7 @@ pub(super) struct Writer {
     offset: Option<u64>,
     state: WriteState,
     permit: OpenPermit,
+    locks: SqliteLocks,
 }
 
 enum WriteState {
@@ -164,7 +166,12 @@ enum WriteState {
 
 impl Writer {
     pub(super) fn new(file: OpenFile, offset: Option<u64>, permit: OpenPermit) -> Self {
-        Self { file, offset, state: WriteState::Idle, permit }
+        Self { file, offset, state: WriteState::Idle, permit, locks: SqliteLocks::default() }
+    }
+
+    /// Makes each write hold the instance's locks until it finishes.
+    pub(super) fn holding(self, locks: SqliteLocks) -> Self {
+        Self { locks, ..self }
     }
 
     /// Reports a failed write once; the stream is closed afterward.
@@ -212,7 +219,9 @@ impl OutputStream for Writer {
                 (Err(code), _) => WriteState::Failed(code),
                 (Ok(bytes), Some(device)) => WriteState::Waiting(spawn(device.write(bytes))),
                 (Ok(bytes), None) => {
-                    WriteState::Waiting(spawn_blocking(charged(move || file.write(&bytes, offset))))
+                    let locks = self.locks.clone();
+                    let write = move || locks.hold_during(|| file.write(&bytes, offset));
+                    WriteState::Waiting(spawn_blocking(charged(write)))
                 }
             },
         };
