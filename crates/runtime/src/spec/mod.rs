@@ -14,8 +14,7 @@ const PORTS_ANNOTATION: &str = "io.kubernetes.container.ports";
 /// The capabilities that a container may add. None grants anything: every guest may listen on any port of its pod,
 /// and the others are added by the profiles of `kubectl debug`, including its default one.
 const ACCEPTED_CAPABILITIES: [&str; 4] = ["NET_BIND_SERVICE", "NET_ADMIN", "NET_RAW", "SYS_PTRACE"];
-/// Pod annotation that selects the entry point of a component that has both: `command` or `http` (the
-/// default).
+/// Pod annotation that selects the entry point of a component that has both: `command` or `http`.
 const ENTRY_ANNOTATION: &str = "runtime.coracle.dev/entry";
 /// Pod annotations: the directory of the SQL migrations, and the name of their database.
 const MIGRATIONS_ANNOTATION: &str = "sqlite.coracle.dev/migrations";
@@ -98,13 +97,16 @@ impl GuestSpec {
     /// See [`SpecError`].
     pub(crate) fn new(config: &ContainerConfig, sandbox: &PodSandboxConfig) -> Result<Self, SpecError> {
         let ports = tcp_ports(config)?;
+        let args = arguments(config);
+        // For example, a Job that runs `python manage.py migrate` in the image of a web application.
+        let implied_entry = (args.len() > 1 && ports.is_empty()).then_some(EntryPoint::Command);
         let spec = Self {
-            args: arguments(config),
+            args,
             env: environment(config, &sandbox.hostname),
             working_dir: Some(config.working_dir.clone()).filter(|dir| !dir.is_empty()),
             port: ports.first().copied().unwrap_or(PORT_DEFAULT),
             ports,
-            entry: entry(sandbox)?,
+            entry: entry(sandbox)?.or(implied_entry),
             http: HttpSettings::new(&sandbox.annotations)?,
             migrations: migrations(sandbox)?,
         };

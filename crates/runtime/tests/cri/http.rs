@@ -33,6 +33,16 @@ async fn pod_selects_mode_of_dual_mode_component() {
     let command = node.annotated("command", &[("runtime.coracle.dev/entry", "command")]).await;
     assert_eq!(command.complete(container("either", &[])).await.exit_code, 0);
     assert_eq!(command.log("either"), ["stdout F run as a command"]);
+    let job = node.sandbox("job").await;
+    let mut config = container("either", &[]);
+    config.command = vec!["python".to_owned(), "manage.py".to_owned()];
+    assert_eq!(job.complete(config.clone()).await.exit_code, 0);
+    let with_port = node.sandbox("with-port").await;
+    config
+        .annotations
+        .insert("io.kubernetes.container.ports".to_owned(), r#"[{"containerPort":80}]"#.to_owned());
+    with_port.run(config).await;
+    assert!(with_port.get(80, "/").await.contains("served as a handler\n"));
 }
 
 #[tokio::test(flavor = "multi_thread")]
