@@ -61,6 +61,12 @@ impl AppId {
         format!("{NAME_LABEL}={}", self.name)
     }
 
+    /// The label selector of the Deployment's pods.
+    #[must_use]
+    pub fn replica_selector(&self) -> String {
+        format!("{},{}={},pod-template-hash", self.selector(), MANAGED_BY.0, MANAGED_BY.1)
+    }
+
     /// The Secret with the certificate, if an issuer is set.
     pub(crate) fn secret_name(&self) -> String {
         format!("{}-tls", self.name)

@@ -68,6 +68,7 @@ pub use keyvalue::{KeyValueOperation, KeyValueRequest, KeyValueResponse, KeyValu
 pub use options::{Issuer, Options};
 pub use release::{Release, ReleaseState};
 pub use restore::Restored;
+pub use rollout::pod_failure;
 pub use service::{Config, Service};
 
 /// The `reason` of errors that clients can act on, in addition to those of Kubernetes.

@@ -31,7 +31,10 @@ const DATABASE: &str = "sqlite.coracle.dev/database";
 /// The pod annotation that controls the reuse of instances.
 const REQUESTS_PER_INSTANCE: &str = "http.coracle.dev/requests-per-instance";
 /// A readiness gate that nothing sets, so that no Service sends requests to a trial pod.
+/// A readiness gate that nothing sets, so that no Service sends requests to a trial or command pod.
 const TRIAL_GATE: &str = "apps.coracle.dev/serving";
+/// When a command pod is stopped, in case its client was killed before it could delete the pod.
+const COMMAND_POD_SECONDS: u32 = 6 * 3600;
 /// The taints of a lost node, which it gets after about 50 seconds.
 const LOST_NODE_TAINTS: [&str; 2] = ["node.kubernetes.io/not-ready", "node.kubernetes.io/unreachable"];
 /// How long pods without a volume tolerate those taints. The default is 300.
@@ -46,6 +49,17 @@ impl AppId {
         objects.extend(options.volume_size().map(|size| claim(self, size)));
         objects.extend(cron_jobs(self, &record.spec, None));
         objects
+    }
+
+    /// A temporary pod in which to execute a command. It is like the Deployment's pods, but gets no requests.
+    #[must_use]
+    pub fn command_pod(&self, deployment: &Deployment) -> Value {
+        let mut pod = unrouted_pod(self, "", deployment);
+        pod["metadata"]["name"] = Value::Null;
+        pod["metadata"]["generateName"] = format!("{}-exec-", self.name).into();
+        pod["spec"]["restartPolicy"] = "Never".into();
+        pod["spec"]["activeDeadlineSeconds"] = COMMAND_POD_SECONDS.into();
+        pod
     }
 }
 
@@ -179,18 +193,12 @@ fn main_host(id: &AppId, spec: &Spec) -> String {
 
 /// The pod in which a release is checked before it gets requests. `desired` is the Deployment as it will be.
 pub(crate) fn trial_pod(id: &AppId, record: &Record, desired: &Deployment, needs_digest: bool) -> Value {
-    let (options, mut template) = (&record.spec.options, json!(desired.spec.template));
-    let mut pod =
-        id.object::<Pod>(&format!("{}-trial-{}", id.name, record.number), desired.metadata.uid.as_deref());
-    for field in ["labels", "annotations"] {
-        pod["metadata"][field] = template["metadata"][field].take();
-    }
+    let options = &record.spec.options;
+    let mut pod = unrouted_pod(id, &format!("{}-trial-{}", id.name, record.number), desired);
     pod["metadata"]["labels"][RELEASE] = record.number.to_string().into();
     if options.health_path.is_none() {
         pod["metadata"]["annotations"][ACCEPT_CLIENT_ERRORS] = "true".into();
     }
-    pod["spec"] = template["spec"].take();
-    pod["spec"]["readinessGates"] = json!([{"conditionType": TRIAL_GATE}]);
     let mut containers = pod["spec"]["containers"].as_array_mut().into_iter().flatten();
     if let Some(container) = containers.find(|it| it["name"] == id.name) {
         container["readinessProbe"] =
@@ -200,6 +208,18 @@ pub(crate) fn trial_pod(id: &AppId, record: &Record, desired: &Deployment, needs
             container["imagePullPolicy"] = "Always".into();
         }
     }
+    pod
+}
+
+/// A pod from the Deployment's template that never becomes ready.
+fn unrouted_pod(id: &AppId, name: &str, deployment: &Deployment) -> Value {
+    let mut template = json!(deployment.spec.template);
+    let mut pod = id.object::<Pod>(name, deployment.metadata.uid.as_deref());
+    for field in ["labels", "annotations"] {
+        pod["metadata"][field] = template["metadata"][field].take();
+    }
+    pod["spec"] = template["spec"].take();
+    pod["spec"]["readinessGates"] = json!([{"conditionType": TRIAL_GATE}]);
     pod
 }
 

@@ -169,7 +169,9 @@ fn condition<'a>(snapshot: &'a Snapshot, kind: &str) -> Option<&'a DeploymentCon
         .find(|it| it.type_.as_deref() == Some(kind))
 }
 
-pub(crate) fn pod_failure(pod: &Pod) -> Option<String> {
+/// Describes why a pod cannot start, if waiting will not help.
+#[must_use]
+pub fn pod_failure(pod: &Pod) -> Option<String> {
     let (reason, message) =
         containers(pod).filter_map(waiting_reason).find(|it| FATAL_REASONS.contains(&it.0))?;
     let advice = if reason == reason::VOLUME_MISSING {

@@ -106,6 +106,15 @@ pub enum AppCommand {
         #[command(subcommand)]
         command: KvCommand,
     },
+    /// Run a command with an application's code, environment and volume.
+    ///
+    /// Forwards stdin, and exits with the command's exit code. If the application scales to zero or has no ready pod, the
+    /// command runs in a temporary pod.
+    Exec {
+        /// Command and arguments, e.g. `python manage.py migrate`.
+        #[arg(required = true, trailing_var_arg = true, value_name = "COMMAND")]
+        command: Vec<String>,
+    },
     /// Run SQL in an application's SQLite database.
     Sql(SqlArgs),
     /// Manage the backups of an application's volume.

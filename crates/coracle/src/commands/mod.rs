@@ -24,6 +24,7 @@ mod new;
 mod nodes;
 mod profile;
 mod project_file;
+mod remote_command;
 mod rotate_ca;
 mod run;
 mod runtime;

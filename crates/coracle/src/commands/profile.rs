@@ -6,17 +6,14 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, anyhow, bail};
-use coracle_client::api_message;
 use coracle_hint::WithHint as _;
 use coracle_runtime::PROFILE_COMMAND;
 use futures::StreamExt as _;
-use http::header::USER_AGENT;
-use k8s_openapi::api::core::v1::Pod;
-use kube::Resource as _;
 use kube::api::AttachParams;
 use kube::client::Connection;
 use serde_json::Value;
 
+use super::remote_command::{self, STATUS, STDERR, STDOUT};
 use super::target::Target;
 use crate::cli::{ProfileArgs, ProfileFormat};
 use crate::terminal;
@@ -25,11 +22,6 @@ use crate::terminal;
 const STALL_TIMEOUT: Duration = Duration::from_secs(120);
 /// The node's message is truncated to this many bytes.
 const MESSAGE_BYTES_MAX: usize = 4096;
-
-/// Channels of the remote command protocol.
-const STDOUT: u8 = 1;
-const STDERR: u8 = 2;
-const STATUS: u8 = 3;
 
 /// Parts of error messages from the cluster, and their hints.
 const HINTS: [(&str, &str); 4] = [
@@ -64,20 +56,12 @@ pub(super) async fn run(arguments: ProfileArgs) -> Result<()> {
 async fn connect(arguments: &ProfileArgs, format: &str) -> Result<Connection> {
     let target = Target::resolve(&arguments.cluster)?;
     target.check("profile").await?;
-    let mut config = target.config().await?;
-    config.headers.push((USER_AGENT, coracle_client::user_agent("profile").parse()?));
-    let namespace = arguments.namespace.as_deref().unwrap_or(&config.default_namespace);
-    let pods = kube::core::Request::new(Pod::url_path(&(), Some(namespace)));
+    let client = remote_command::client(target.config().await?, "profile")?;
+    let namespace = arguments.namespace.as_deref().unwrap_or(client.default_namespace());
     let seconds = format!("--seconds={}", arguments.duration.as_secs_f64());
     let command = [PROFILE_COMMAND.to_owned(), seconds, format!("--format={format}")];
     let streams = AttachParams { container: arguments.container.clone(), ..AttachParams::default() };
-    let mut request = pods.exec(&arguments.pod, command, &streams)?;
-    // A GET would also require the `get` permission, which kubectl does not.
-    *request.method_mut() = http::Method::POST;
-    // Unlike Coracle's client, kube's uses HTTP/1.1, whose connections can be upgraded.
-    let client = kube::Client::try_from(config)?;
-    let connected = tokio::time::timeout(STALL_TIMEOUT, client.connect(request)).await;
-    connected.context("timed out waiting for the API server")?.map_err(|error| anyhow!(api_message(&error)))
+    remote_command::connect(&client, namespace, &arguments.pod, &command, &streams).await
 }
 
 /// Writes the session's output to `path`, and returns the node's summary. A session that fails before it has output

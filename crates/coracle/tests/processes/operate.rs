@@ -11,6 +11,9 @@ const BROKEN: &str = r#"(module
     (data (i32.const 0) "\08\00\00\00\07\00\00\00broken\n")
     (func (export "_start") (drop (call $write (i32.const 1) (i32.const 0) (i32.const 1) (i32.const 16)))))"#;
 
+/// Exports both an HTTP handler and a command.
+const EITHER: &[u8] = include_bytes!("../../../../wasm-samples/prebuilt/either.wasm");
+
 #[test]
 fn operates_an_application_without_kubectl() {
     let Some(cluster) = Cluster::local(&[], &[]) else { return };
@@ -66,6 +69,13 @@ fn operates_an_application_without_kubectl() {
     let logs = cluster.run("coracle app logs -o json");
     let mut records = logs.lines().map(|line| serde_json::from_str::<Value>(line).unwrap());
     assert!(records.any(|it| it["message"] == "broken" && it["time"].is_string()), "{logs}");
+
+    std::fs::write(cluster.path("app.wasm"), EITHER).unwrap();
+    cluster.run("coracle run --replace --replicas 1");
+    step("run as a command");
+    cluster.run("coracle app scale --scale-to-zero 1h; kubectl scale deployment shop --replicas 0");
+    assert_eq!(cluster.run("coracle app exec either --flag"), "run as a command");
+    assert_eq!(cluster.run("kubectl get pods | grep shop-exec | grep Running || true"), "");
 
     step("deleted shop");
     step("deleted shop and its data");

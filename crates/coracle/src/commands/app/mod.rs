@@ -1,4 +1,4 @@
-//! `coracle app`: operates applications through the applications API, and through no other API.
+//! `coracle app`: operates applications through the applications API. Only `exec` also uses the Kubernetes API.
 //!
 //! Results go to stdout. Progress goes to stderr, so that `-o json` can be piped.
 
@@ -6,6 +6,7 @@ mod backup;
 pub(super) mod change;
 pub(super) mod client;
 mod data;
+mod exec;
 mod input;
 mod logs;
 mod output;
@@ -75,6 +76,11 @@ async fn dispatch(arguments: &AppArgs, command: AppCommand) -> Result<()> {
         AppCommand::Kv { store, command } => data::key_value(&client()?, &store, command, output).await,
         AppCommand::Backup(command) => backup::run(&client()?, command, output).await,
         AppCommand::Restore { flags, .. } => restore::run(&client()?, &flags, output).await,
+        AppCommand::Exec { command } => {
+            ensure!(output == AppOutput::Text, "`coracle app exec` does not support --output json");
+            let code = exec::run(&client()?, target.config().await?, &command).await;
+            std::process::exit(code.context("failed to run the command")?)
+        }
         AppCommand::Sql(flags) => data::sql(&client()?, flags, output).await,
     }
 }

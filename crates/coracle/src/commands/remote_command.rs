@@ -1,0 +1,44 @@
+//! Opens exec sessions, which use Kubernetes' remote command protocol: each message starts with its channel.
+
+use std::time::Duration;
+
+use anyhow::{Context as _, Result, anyhow};
+use coracle_client::api_message;
+use http::header::USER_AGENT;
+use k8s_openapi::api::core::v1::Pod;
+use kube::Resource as _;
+use kube::api::AttachParams;
+use kube::client::Connection;
+
+pub(super) const STDIN: u8 = 0;
+pub(super) const STDOUT: u8 = 1;
+pub(super) const STDERR: u8 = 2;
+pub(super) const STATUS: u8 = 3;
+/// Closes the channel that the message names.
+pub(super) const CLOSE: u8 = 255;
+
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(120);
+
+/// Unlike Coracle's client, this one uses HTTP/1.1, whose connections can be upgraded.
+pub(super) fn client(mut config: kube::Config, component: &str) -> Result<kube::Client> {
+    config.headers.push((USER_AGENT, coracle_client::user_agent(component).parse()?));
+    // A command can be silent, or ignore its input, for any time.
+    (config.read_timeout, config.write_timeout) = (None, None);
+    Ok(kube::Client::try_from(config)?)
+}
+
+/// Starts a command in a pod.
+pub(super) async fn connect(
+    client: &kube::Client,
+    namespace: &str,
+    pod: &str,
+    command: &[String],
+    streams: &AttachParams,
+) -> Result<Connection> {
+    let pods = kube::core::Request::new(Pod::url_path(&(), Some(namespace)));
+    let mut request = pods.exec(pod, command, streams)?;
+    // A GET would also require the `get` permission, which kubectl does not.
+    *request.method_mut() = http::Method::POST;
+    let connected = tokio::time::timeout(CONNECT_TIMEOUT, client.connect(request)).await;
+    connected.context("timed out waiting for the API server")?.map_err(|error| anyhow!(api_message(&error)))
+}
