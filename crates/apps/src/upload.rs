@@ -5,15 +5,18 @@ use std::time::Duration;
 use axum::body::{Body, HttpBody as _};
 use bytes::Bytes;
 use coracle_api::status::Status;
+use coracle_hint::Message;
 use coracle_images::{
-    AppImage, AppKind, CLUSTER_REGISTRY, Document, ModuleInfo, PackError, Reference, media, module_bytes_max,
-    samples, spin_application,
+    AppImage, AppKind, CLUSTER_REGISTRY, Digest, Document, ModuleInfo, PackError, Reference, embedded, media,
+    module_bytes_max, samples, spin_application,
 };
 use coracle_util::fair::{Quota, Share, Turns};
+use coracle_util::lru::{self, LruCache};
 use futures::future::try_join_all;
 use http::Request;
 use http::header::CONTENT_TYPE;
 use http_body_util::{BodyExt as _, Limited};
+use parking_lot::Mutex;
 use serde::Deserialize;
 
 use crate::caller::{Caller, Client};
@@ -33,12 +36,16 @@ const REPOSITORIES: (&str, &str) = ("registry.coracle.dev", "repositories");
 const UPLOAD_TIMEOUT: Duration = Duration::from_secs(300);
 /// Uploads that are parsed at a time, each from a different namespace, which bounds the memory for unpacking. Others wait.
 const CHECKS_MAX: usize = 2;
+/// Valid modules that are remembered. The least recently used is evicted.
+const VALID_MAX: usize = 256;
 
 /// The uploads in flight on this server.
 pub(crate) struct Uploads {
     /// Twice the maximum size of a module. A namespace gets up to half of what is free, and 429 beyond that.
     memory: Quota,
     checks: Turns,
+    /// An interpreter is the same in each release, and takes long to validate.
+    valid: Mutex<LruCache<Digest, ()>>,
 }
 
 /// A module in memory, which counts against the quota until its last reference is dropped.
@@ -56,7 +63,11 @@ impl AsRef<[u8]> for Buffer {
 
 impl Uploads {
     pub(crate) fn new() -> Self {
-        Self { memory: Quota::new(module_bytes_max().saturating_mul(2)), checks: Turns::new(CHECKS_MAX, 1) }
+        Self {
+            memory: Quota::new(module_bytes_max().saturating_mul(2)),
+            checks: Turns::new(CHECKS_MAX, 1),
+            valid: Mutex::new(lru::new(VALID_MAX)),
+        }
     }
 
     /// Reads a module or archive, if the caller may push it to the application's repository.
@@ -112,11 +123,13 @@ impl Uploads {
         module: Bytes,
     ) -> Result<serde_json::Value, Status> {
         let turn = self.checks.wait(namespace).await;
-        let read = tokio::task::spawn_blocking(move || (ModuleInfo::of(&module), module, turn));
-        let (info, module, _turn) = read.await.map_err(Status::internal)?;
+        let read =
+            tokio::task::spawn_blocking(move || (ModuleInfo::of(&module), embedded::split(module), turn));
+        let (info, parts, _turn) = read.await.map_err(Status::internal)?;
         let info = info.map_err(|error| {
             Status::failure(422, INVALID_MODULE, format!("invalid WebAssembly module: {error}"))
         })?;
+        let (module, _) = parts.map_err(|error| Status::failure(422, INVALID_MODULE, error.to_string()))?;
         let mut description = caller.server.describe(&info);
         match caller.server.validate(module).await {
             Err(status) if status.code == 422 => description["problem"] = status.message.into(),
@@ -141,7 +154,7 @@ impl Uploads {
             PackError::TooLarge { .. } | PackError::TooMany(_) => {
                 Status::failure(413, "RequestEntityTooLarge", error.to_string())
             }
-            _ => Status::failure(422, INVALID_MODULE, error.to_string()),
+            _ => Status::failure(422, INVALID_MODULE, Message::from_error(&error).to_string()),
         })?;
         // An archive's buffer has been released by now, while a module's is part of the image.
         let memory = is_archive
@@ -149,7 +162,12 @@ impl Uploads {
             .transpose()?;
         let mut declares_sqlite = false;
         match &app.kind {
-            AppKind::Module(module) => caller.server.validate(module.clone()).await?,
+            AppKind::Module(digest, module) => {
+                if self.valid.lock().get(digest).is_none() {
+                    caller.server.validate(module.clone()).await?;
+                    self.valid.lock().insert(*digest, ());
+                }
+            }
             AppKind::Spin(spin) => {
                 declares_sqlite = spin.components.iter().any(|it| !it.databases.is_empty())
             }
@@ -194,7 +212,9 @@ impl Package {
         for blobs in self.app.blobs.chunks(PUSHES_MAX) {
             let mut uploads = Vec::new();
             for (digest, blob) in blobs {
-                let request = Request::post(format!("{repository}/blobs/uploads/?digest={digest}"));
+                // If the repository has the blob, the registry does not read the body.
+                let query = format!("digest={digest}&mount={digest}&from={}/{}", id.namespace, id.name);
+                let request = Request::post(format!("{repository}/blobs/uploads/?{query}"));
                 uploads.push(client.send(request, blob.clone().into()));
             }
             try_join_all(uploads).await?;

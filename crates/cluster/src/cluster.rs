@@ -217,7 +217,7 @@ impl Cluster {
     /// # Errors
     /// If the bytes are not WebAssembly, the reference is malformed, or the write fails.
     pub fn load_image(&self, wasm: &[u8], reference: &str) -> Result<()> {
-        self.images.store().load(wasm, reference)?;
+        self.images.load_module(wasm.to_vec().into(), reference)?;
         Ok(())
     }
 

@@ -172,12 +172,9 @@ impl OnDisk {
             return false;
         }
         let (header, code) = file.split_at(HEADER_BYTES);
-        let mut signed = Vec::with_capacity(64 + code.len());
-        signed.extend_from_slice(module.as_bytes());
-        signed.extend_from_slice(target.engine.as_bytes());
-        signed.extend_from_slice(code);
-        // Compares in constant time.
-        hmac::verify(&self.key, &signed, &header[MAGIC.len()..]).is_ok()
+        // Signing both tags compares them in constant time, without a copy of the code.
+        let expected = hmac::sign(&self.key, self.tag(module, target, code).as_ref());
+        hmac::verify(&self.key, &header[MAGIC.len()..], expected.as_ref()).is_ok()
     }
 
     /// Every file of code with its metadata.

@@ -7,6 +7,8 @@ use wasmparser::{BinaryReaderError, Encoding, KnownCustom, Parser, Payload};
 
 use crate::Digest;
 
+/// The name of the custom sections that hold embedded layers.
+pub const LAYER_SECTION: &str = "coracle:layer";
 /// Maximum languages, and tools, read from the `producers` sections.
 const PRODUCERS_MAX: usize = 64;
 /// Maximum imports, and exports, that are reported. Further ones are omitted.
@@ -46,6 +48,9 @@ pub struct ModuleReport {
     pub languages: Vec<String>,
     /// Compilers and tools that made it.
     pub tools: Vec<String>,
+    /// Whether it has an embedded layer at any depth.
+    #[serde(skip)]
+    pub has_layers: bool,
 }
 
 /// A [`ModuleReport`] with the module's digest and size.
@@ -115,6 +120,7 @@ impl ModuleReport {
                     }
                 }
                 Payload::CustomSection(section) => {
+                    facts.has_layers |= section.name() == LAYER_SECTION;
                     if let KnownCustom::Producers(fields) = section.as_known() {
                         read_producers(fields, &mut languages, &mut tools);
                     }

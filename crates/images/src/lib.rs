@@ -8,6 +8,7 @@
 //!   image formats, `registry::hosts` for registry configuration, and `pull::signatures` for the signature
 //!   policy.
 //! - [`AppImage`] packs a module with its files, a static site or a Spin application for a push.
+//! - [`embedded`] separates a module from the layers of files inside it.
 //! - [`ModuleReport`] is a module's metadata.
 //! - [`CodeCache`] keeps compiled code by module and engine, and hands it out only when
 //!   its authentication code proves that this node wrote it.
@@ -24,7 +25,8 @@
 //! <dir>/index.json          {"format":2,"images":[{"reference","digest","size"}…]}
 //! <dir>/images/<hex>.json   what else is known of an image with a manifest
 //! <dir>/blobs/sha256/<hex>  modules, manifests, configurations and layers, exactly as they came
-//! <dir>/roots/<hex>/        an image's files; modules among them are links to blobs
+//! <dir>/roots/<hex>/        an image's files; modules among them are links to blobs, and unchanged files are
+//!                           links to those of the repository's previous image
 //! <dir>/ingest/             what is being fetched; removed after a day
 //! <dir>/code/key            32 random bytes, mode 0600
 //! <dir>/code/<hex>-<hex>    compiled code: see [`CodeCache`] for its byte table
@@ -40,6 +42,7 @@ mod archive;
 mod code_cache;
 mod digest;
 mod disk;
+pub mod embedded;
 mod form;
 #[cfg(test)]
 mod fuzz;

@@ -58,13 +58,16 @@ fn configured_code_dir() -> Option<PathBuf> {
     CODE_CACHE_DIR.get().cloned().or_else(|| path_variable(CODE_CACHE_VARIABLE))
 }
 
-/// The code cache shared by ephemeral clusters, so that each module is compiled once. By default it is
-/// `$XDG_CACHE_HOME/coracle/code` or `~/.cache/coracle/code`.
+/// The code cache shared by ephemeral clusters, so that each module is compiled once.
 fn shared_code_dir() -> Option<PathBuf> {
-    configured_code_dir().or_else(|| {
-        let base = path_variable("XDG_CACHE_HOME").or_else(|| Some(path_variable("HOME")?.join(".cache")))?;
-        Some(base.join("coracle/code"))
-    })
+    configured_code_dir().or_else(|| Some(cache_dir()?.join("code")))
+}
+
+/// The directory of this user's caches: `$XDG_CACHE_HOME/coracle` or `~/.cache/coracle`.
+#[must_use]
+pub fn cache_dir() -> Option<PathBuf> {
+    let base = path_variable("XDG_CACHE_HOME").or_else(|| Some(path_variable("HOME")?.join(".cache")))?;
+    Some(base.join("coracle"))
 }
 
 fn path_variable(name: &str) -> Option<PathBuf> {

@@ -8,10 +8,10 @@ mod access;
 mod builtin;
 mod content;
 mod integrity;
+mod usage;
 
 use std::collections::{HashMap, HashSet};
 use std::fs;
-use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
@@ -29,6 +29,7 @@ pub use builtin::{Builtin, BuiltinEntry};
 pub(crate) use content::{CommitError, NewImage, Record};
 pub use content::{Image, Module, Root};
 pub(crate) use integrity::tree_checksum;
+pub use usage::Usage;
 
 /// Modules under their names. Clones share one store.
 #[derive(Clone, Debug)]
@@ -48,6 +49,8 @@ struct Inner {
     verified: Mutex<HashSet<Digest>>,
     /// Held during a check, so that pods that start together share it.
     verifying: Mutex<()>,
+    /// The disk usage of blobs and roots, and the index that it was measured for.
+    measured: Mutex<Option<(Arc<Images>, Usage)>>,
 }
 
 #[derive(Debug, Default)]
@@ -77,15 +80,6 @@ pub struct ImageInfo {
     pub has_manifest: bool,
 }
 
-/// The store's disk usage.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub struct Usage {
-    /// Bytes in blobs and compiled code.
-    pub bytes: u64,
-    /// Files.
-    pub inodes: u64,
-}
-
 /// A module could not be loaded.
 #[derive(Debug, thiserror::Error)]
 pub enum LoadError {
@@ -111,6 +105,9 @@ pub enum LoadError {
         /// Its size in bytes.
         size: usize,
     },
+    /// Its embedded layers are invalid, or could not be stored.
+    #[error(transparent)]
+    Layers(Box<dyn std::error::Error + Send + Sync>),
     /// The store could not be written.
     #[error(transparent)]
     Open(#[from] OpenError),
@@ -200,6 +197,7 @@ impl Store {
             code,
             verified: Mutex::default(),
             verifying: Mutex::default(),
+            measured: Mutex::default(),
         };
         inner.refresh(&mut inner.loaded.lock())?;
         Ok(Self { inner: Arc::new(inner) })
@@ -219,16 +217,12 @@ impl Store {
         Ok(())
     }
 
-    /// Stores a module under `reference`, retagging if that name exists. It is on disk on return.
+    /// Stores a module without embedded layers under `reference`, retagging if that name exists. It is on disk on return.
     ///
     /// # Errors
     /// See [`LoadError`]; nothing has changed then.
     pub fn load(&self, module: &[u8], reference: &str) -> Result<ImageInfo, LoadError> {
-        let name: Reference = reference.parse()?;
-        if name.digest().is_some() {
-            return Err(LoadError::ByDigest(name));
-        }
-        check_module(module, reference)?;
+        let name = check_load(module, reference)?;
         let entry = IndexedImage {
             digest: Digest::of(module),
             size: module.len() as u64,
@@ -430,32 +424,6 @@ impl Store {
         self.inner.dir.as_deref()
     }
 
-    /// The disk usage of images and compiled code.
-    pub fn usage(&self) -> Usage {
-        let Some(dir) = self.inner.existing_dir() else {
-            return Usage::default();
-        };
-        let mut usage = Usage::default();
-        // Count hard links once: a module is both a blob and a file of its image.
-        let mut seen = HashSet::new();
-        let mut rest: Vec<PathBuf> =
-            ["blobs/sha256", "code", "roots", "ingest"].iter().map(|sub| dir.join(sub)).collect();
-        while let Some(dir) = rest.pop() {
-            for entry in fs::read_dir(dir).into_iter().flatten().flatten() {
-                // Does not follow symlinks.
-                let Ok(meta) = entry.metadata() else { continue };
-                if meta.is_dir() {
-                    rest.push(entry.path());
-                } else if meta.nlink() > 1 && !seen.insert(meta.ino()) {
-                    continue;
-                }
-                usage.bytes += meta.blocks() * 512;
-                usage.inodes += 1;
-            }
-        }
-        usage
-    }
-
     fn by_digest(&self, loaded: &Images, digest: Digest) -> Option<ImageInfo> {
         self.select(loaded, |one| *one == digest).pop()
     }
@@ -530,6 +498,17 @@ fn image(images: &mut HashMap<Digest, ImageInfo>, id: Digest, size: u64) -> &mut
         builtin: false,
         has_manifest: false,
     })
+}
+
+/// Checks a module and the name to load it under.
+pub(crate) fn check_load(module: &[u8], reference: &str) -> Result<Reference, LoadError> {
+    let name: Reference = reference.parse()?;
+    if name.digest().is_some() {
+        return Err(LoadError::ByDigest(name));
+    }
+    check_module(module, reference)?;
+    crate::embedded::check_absent(module).map_err(|error| LoadError::Layers(error.into()))?;
+    Ok(name)
 }
 
 /// Parses and validates the whole module, so that an invalid module is rejected before it reaches a node.

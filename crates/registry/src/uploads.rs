@@ -49,10 +49,15 @@ impl Service {
             // Without read access to the source repository, respond as if the blob were not there.
             if check_access(access, "get", Some(&from)).await.is_ok()
                 && let Some(link) = self.0.metadata.get_link(&from, &mount).await?
-                && (self.0.blobs.find(&mount, link.size).is_some()
-                    || self.is_on_any_server(from.as_str(), &mount).await?)
             {
-                return self.link_blob(repository, &mount, link.size, None).await;
+                let is_stored = || self.0.blobs.find(&mount, link.size).is_some();
+                if is_stored() {
+                    // A corrupt blob is removed, so that it is uploaded again.
+                    self.0.blobs.verify_if_due(&mount).await?;
+                }
+                if is_stored() || self.is_on_any_server(from.as_str(), &mount).await? {
+                    return self.link_blob(repository, &mount, link.size, None).await;
+                }
             }
         }
         let body_bytes = body.size_hint().exact();

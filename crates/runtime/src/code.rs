@@ -5,7 +5,7 @@ use std::sync::{Arc, Weak};
 use std::time::Instant;
 use std::{fmt, thread};
 
-use coracle_images::{CompilationTarget, Digest, ModuleReport, Store};
+use coracle_images::{CompilationTarget, Digest, ModuleReport, Store, embedded};
 use futures::future::BoxFuture;
 use parking_lot::Mutex;
 use tokio::sync::{Semaphore, oneshot};
@@ -202,6 +202,7 @@ impl CodeLoader {
 
 /// Returns the amount of code to queue a module by. Only a compiler process may try one that looks too expensive.
 fn check_module(wasm: &[u8]) -> Result<usize, ProgramError> {
+    embedded::check_absent(wasm).map_err(|error| ProgramError::Invalid(error.to_string()))?;
     if compiler::is_available() {
         // This parser is bounded for any input, unlike the estimate.
         ModuleReport::of(wasm).map_err(|error| ProgramError::Invalid(error.to_string()))?;

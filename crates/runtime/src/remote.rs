@@ -119,6 +119,8 @@ impl ForeignTarget {
             if !compiler::is_available() {
                 return Err(CrossCompileError::Unavailable);
             }
+            coracle_images::embedded::check_absent(wasm)
+                .map_err(|error| CrossCompileError::Compiler(CompilerError::Rejected(error.to_string())))?;
             compiler::compile(wasm, Some(&self.0.processor)).await.map_err(CrossCompileError::Compiler)
         })
     }

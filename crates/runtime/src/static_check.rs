@@ -3,7 +3,7 @@
 //!
 //! It never rejects what a node would run. Imports of the wrong type are found only when the module is linked.
 
-use coracle_images::ModuleReport;
+use coracle_images::{ModuleReport, embedded};
 use wasmparser::component_types::ComponentEntityType;
 use wasmparser::types::TypesRef;
 use wasmparser::{Validator, WasmFeatures};
@@ -22,6 +22,7 @@ pub(crate) fn check(wasm: &[u8]) -> Result<(), ProgramError> {
     if !wasm.starts_with(b"\0asm") {
         return Err(ProgramError::Invalid("the file does not start with the magic number \\0asm".to_owned()));
     }
+    embedded::check_absent(wasm).map_err(|error| ProgramError::Invalid(error.to_string()))?;
     let wasm = &*as_release(wasm).map_err(|error| ProgramError::Invalid(error.to_string()))?;
     let report = ModuleReport::of(wasm).map_err(|error| ProgramError::Invalid(error.to_string()))?;
     let types = Validator::new_with_features(WasmFeatures::all()).validate_all(wasm);

@@ -157,8 +157,7 @@ async fn load(puller: &Puller, file: &Path, reference: Option<String>) -> Result
         };
         let wasm = std::fs::read(file).with_context(|| format!("failed to read {}", file.display()))?;
         let image = puller
-            .store()
-            .load(&wasm, &reference)
+            .load_module(wasm.into(), &reference)
             .with_context(|| format!("failed to load {}", file.display()))?;
         return Ok(vec![(reference, image)]);
     }
@@ -200,12 +199,13 @@ async fn push(
 /// Packages a module, a Spin manifest or an application archive.
 async fn pack(file: &str) -> Result<AppImage> {
     let app = if file.ends_with(".toml") {
-        Bundle::of_spin(Path::new(file), &[]).await.and_then(AppImage::from_bundle)
+        let bundle = Bundle::of_spin(Path::new(file), &[]).await;
+        bundle.inspect(|it| it.warnings.iter().for_each(terminal::warning)).and_then(AppImage::from_bundle)
     } else {
         AppImage::from_body(std::fs::read(file).with_context(|| format!("failed to read {file}"))?.into())
     };
     let app = app.with_context(|| format!("failed to pack {file}"))?;
-    if let AppKind::Module(module) = &app.kind
+    if let AppKind::Module(_, module) = &app.kind
         && let Err(error) = ModuleReport::of(module)
     {
         bail!("{file} is not a WebAssembly module: {error}");

@@ -26,7 +26,7 @@ const HIDDEN_MARKER: &str = ".coracle/keep-hidden";
 /// Maximum entries of an archive. More are rejected.
 pub(super) const ENTRIES_MAX: usize = 50_000;
 /// Maximum bytes of all paths together, to bound memory. More are rejected.
-const NAMES_BYTES_MAX: usize = 8 << 20;
+pub(super) const NAMES_BYTES_MAX: usize = 8 << 20;
 /// Maximum bytes of a path, bytes of a file name, and depth, which every node can unpack. More are rejected.
 const PATH_BYTES_MAX: usize = 768;
 const NAME_BYTES_MAX: usize = 255;
@@ -41,6 +41,8 @@ const SOURCE_FILES: &str = "Cargo.toml go.mod package.json deno.json pyproject.t
 #[derive(Debug, Default)]
 pub struct Bundle {
     pub(super) files: BTreeMap<String, Bytes>,
+    /// What to tell the user about files that were left out.
+    pub warnings: Vec<String>,
     /// The sizes of all contents and names that were inserted.
     bytes: u64,
     name_bytes: usize,
@@ -116,12 +118,26 @@ impl Bundle {
         if is_compressed { gzip(&tar) } else { Ok(tar) }
     }
 
+    /// Reads files from disk into a layer that can be embedded in a module.
+    ///
+    /// # Errors
+    /// As [`Self::add_files`].
+    pub fn layer(files: BTreeMap<String, PathBuf>) -> Result<Vec<u8>, PackError> {
+        let mut bundle = Self::default();
+        bundle.add_files(files)?;
+        gzip(&to_tar(bundle.files)?)
+    }
+
     /// Reads an archive of up to `bytes_max` bytes after decompression.
     pub(super) fn from_archive(body: &[u8], bytes_max: u64) -> Result<Self, PackError> {
         let tar: Box<dyn Read + '_> =
             if body.starts_with(GZIP_MAGIC) { Box::new(GzDecoder::new(body)) } else { Box::new(body) };
         let (mut tar, mut bundle) = (tar.take(bytes_max.saturating_add(1)), Self::default());
-        let result = bundle.read_members(&mut tar);
+        let result = for_each_file(&mut tar, |name, content| {
+            let mut bytes = Vec::new();
+            content.read_to_end(&mut bytes).map_err(corrupt)?;
+            bundle.insert(name, bytes.into_boxed_slice().into())
+        });
         if tar.limit() == 0 {
             return Err(PackError::TooLarge { what: "uncompressed size", max: bytes_max });
         }
@@ -143,43 +159,8 @@ impl Bundle {
         }
     }
 
-    fn read_members(&mut self, tar: &mut dyn Read) -> Result<(), PackError> {
-        let mut count = 0;
-        unpack::for_each_member(&mut *tar, |member, content| {
-            count += 1;
-            if count > ENTRIES_MAX {
-                return Err(PackError::TooMany(ENTRIES_MAX));
-            }
-            let lossy = String::from_utf8_lossy(&member.name);
-            match (member.kind, std::str::from_utf8(&member.name)) {
-                (EntryType::Directory, _) => Ok(()),
-                (EntryType::Regular, Ok(name)) => {
-                    let mut bytes = Vec::new();
-                    content.read_to_end(&mut bytes).map_err(corrupt)?;
-                    self.insert(name, bytes.into_boxed_slice().into())
-                }
-                (EntryType::Regular, Err(_)) => Err(invalid_path(&lossy, "expected UTF-8")),
-                _ => Err(invalid_path(&lossy, "links and special files are not supported")),
-            }
-        })?;
-        // This verifies gzip's checksum. Of the two empty blocks that end an archive, one is still unread.
-        if io::copy(tar, &mut io::sink()).map_err(corrupt)? == 0 {
-            return Err(corrupt(io::ErrorKind::UnexpectedEof.into()));
-        }
-        Ok(())
-    }
-
     pub(super) fn insert(&mut self, name: &str, content: Bytes) -> Result<(), PackError> {
-        let path = normalize(name);
-        // In a layer, `.wh.NAME` deletes a file.
-        let is_invalid = |part: &str| part.is_empty() || part == ".." || part.starts_with(".wh.");
-        if name.starts_with('/') || path.contains('\0') || path.split('/').any(is_invalid) {
-            return Err(invalid_path(name, "expected a relative path inside the application"));
-        }
-        let exceeds = |(depth, part): (usize, &str)| depth >= DEPTH_MAX || part.len() > NAME_BYTES_MAX;
-        if path.len() > PATH_BYTES_MAX || path.split('/').enumerate().any(exceeds) {
-            return Err(invalid_path(name, "too long or too deeply nested"));
-        }
+        let path = check_path(name)?;
         self.bytes += content.len() as u64;
         self.name_bytes += path.len();
         if self.bytes > IMAGE_BYTES_MAX {
@@ -215,6 +196,47 @@ impl From<UnpackError> for PackError {
             other => Self::Archive(other.to_string()),
         }
     }
+}
+
+/// Calls `visit` with each file's name and content. Returns the number of entries, including directories.
+pub(super) fn for_each_file(
+    tar: &mut dyn Read,
+    mut visit: impl FnMut(&str, &mut dyn Read) -> Result<(), PackError>,
+) -> Result<usize, PackError> {
+    let mut count = 0;
+    unpack::for_each_member(&mut *tar, |member, content| {
+        count += 1;
+        if count > ENTRIES_MAX {
+            return Err(PackError::TooMany(ENTRIES_MAX));
+        }
+        let lossy = String::from_utf8_lossy(&member.name);
+        match (member.kind, std::str::from_utf8(&member.name)) {
+            (EntryType::Directory, _) => Ok(()),
+            (EntryType::Regular, Ok(name)) => visit(name, content),
+            (EntryType::Regular, Err(_)) => Err(invalid_path(&lossy, "expected UTF-8")),
+            _ => Err(invalid_path(&lossy, "links and special files are not supported")),
+        }
+    })?;
+    // This verifies gzip's checksum. Of the two empty blocks that end an archive, one is still unread.
+    if io::copy(tar, &mut io::sink()).map_err(corrupt)? == 0 {
+        return Err(corrupt(io::ErrorKind::UnexpectedEof.into()));
+    }
+    Ok(count)
+}
+
+/// Returns the normalized path of a file, if every node can unpack it.
+pub(super) fn check_path(name: &str) -> Result<String, PackError> {
+    let path = normalize(name);
+    // In a layer, `.wh.NAME` deletes a file.
+    let is_invalid = |part: &str| part.is_empty() || part == ".." || part.starts_with(".wh.");
+    if name.starts_with('/') || path.contains('\0') || path.split('/').any(is_invalid) {
+        return Err(invalid_path(name, "expected a relative path inside the application"));
+    }
+    let exceeds = |(depth, part): (usize, &str)| depth >= DEPTH_MAX || part.len() > NAME_BYTES_MAX;
+    if path.len() > PATH_BYTES_MAX || path.split('/').enumerate().any(exceeds) {
+        return Err(invalid_path(name, "too long or too deeply nested"));
+    }
+    Ok(path)
 }
 
 /// Whether a file or directory of this name is left out by default.

@@ -54,10 +54,11 @@ pub enum PackError {
         problem: String,
     },
     /// A component's source needs a download or conversion, which only clients perform.
-    #[error(
-        "the source of component {0:?} is a URL or a core module: create the archive with `coracle build --output app.tar`"
-    )]
-    Unresolved(String),
+    #[error("the source of component {0:?} is a URL or a core module")]
+    Unresolved(String, #[source] Hints),
+    /// A module's embedded layers cannot be used.
+    #[error(transparent)]
+    Layers(#[from] crate::embedded::LayerError),
     /// An archive is corrupt.
     #[error("invalid archive: {0}")]
     Archive(String),

@@ -2,12 +2,13 @@
 //!
 //! A client chooses files with a [`Selector`] and collects them in a [`Bundle`], from which it or the server builds an
 //! [`AppImage`]. The same names and contents give the same digest. Each module is a separate layer, so that unchanged
-//! code is neither stored nor compiled again.
+//! code is neither stored nor compiled again. The [`embedded`] layers of a module become layers of the image as they are.
 
 mod bundle;
 mod componentize;
 mod error;
 mod files;
+mod layers;
 mod select;
 mod spin;
 
@@ -20,10 +21,11 @@ use futures::future::BoxFuture;
 use serde_json::{Value, json};
 
 use crate::oci::media;
-use crate::pull::{Progress, Puller};
+use crate::pull::{Progress, Puller, assemble, references_to_store};
 use crate::push::{ModuleArtifact, OciImage, PushError};
 use crate::registry::http::Payload;
-use crate::{Credentials, Digest, module_bytes_max, samples};
+use crate::store::check_load;
+use crate::{Credentials, Digest, ImageInfo, LoadError, embedded, module_bytes_max, samples};
 pub use bundle::Bundle;
 use bundle::{METADATA_DIR, MODULE, gzip, normalize, to_tar};
 pub use error::PackError;
@@ -43,15 +45,15 @@ pub struct AppImage {
     pub manifest: Bytes,
     /// The configuration and the layers.
     pub blobs: Vec<(Digest, Bytes)>,
-    /// The relative paths of the files in the tar layer.
+    /// The relative paths of the files in the tar layer, and of the directories in embedded layers.
     names: Vec<String>,
 }
 
 /// What an [`AppImage`] runs.
 #[derive(Debug)]
 pub enum AppKind {
-    /// This module, which has not been validated.
-    Module(Bytes),
+    /// This module without its embedded layers, and its digest. It has not been validated.
+    Module(Digest, Bytes),
     /// The built-in static server.
     Site,
     /// A Spin application.
@@ -86,7 +88,8 @@ impl AppImage {
             // Components see only the files that the manifest lists, so the other files are useless, except migrations.
             files.retain(|name, _| name.ends_with(".sql"));
             let run = json!({"Labels": {LOCKED_APP_LABEL: digest}});
-            return Self::new(AppKind::Spin(Box::new(app)), &run, layers, files);
+            let layers = layers.into_iter().map(hashed).collect();
+            return Self::new(AppKind::Spin(Box::new(app)), &run, layers, Vec::new(), files);
         }
         let top: Vec<String> = files.keys().filter(|name| !name.contains('/')).cloned().collect();
         let modules: Vec<&str> =
@@ -121,36 +124,53 @@ impl AppImage {
 
     /// Puts the files in the root, because wasi-libc resolves relative paths there, whatever the working directory.
     fn of_module(module: Bytes, files: BTreeMap<String, Bytes>) -> Result<Self, PackError> {
-        let kind = AppKind::Module(module.clone());
-        if files.is_empty() {
-            let ModuleArtifact { manifest, blobs } = ModuleArtifact::of(module);
+        let (module, embedded) = embedded::split(module)?;
+        if files.is_empty() && embedded.is_empty() {
+            let ModuleArtifact { manifest, blobs } = ModuleArtifact::of(module.clone());
+            let kind = AppKind::Module(blobs[1].0, module);
             return Ok(Self { kind, manifest, blobs: blobs.into(), names: Vec::new() });
         }
         // The entry point names no file, so it selects the module's layer even if some files are modules too.
         let run = json!({"Entrypoint": [format!("/{MODULE}")], "WorkingDir": "/"});
-        Self::new(kind, &run, vec![(media::WASM, module)], files)
+        let digest = Digest::of(&module);
+        Self::new(
+            AppKind::Module(digest, module.clone()),
+            &run,
+            vec![(media::WASM, digest, module)],
+            embedded,
+            files,
+        )
     }
 
     fn of_site(mut files: BTreeMap<String, Bytes>) -> Result<Self, PackError> {
         files.remove("coracle.toml");
         let server = samples::ALL.iter().filter(|sample| sample.name == "nginx");
-        let layers = server.map(|sample| (media::WASM, Bytes::from_static(sample.module))).collect();
+        let layers = server.map(|sample| hashed((media::WASM, Bytes::from_static(sample.module)))).collect();
         let files =
             files.into_iter().map(|(name, content)| (format!("{SITE_DIR}/{name}"), content)).collect();
-        Self::new(AppKind::Site, &json!({"Entrypoint": ["nginx", "--site"]}), layers, files)
+        Self::new(AppKind::Site, &json!({"Entrypoint": ["nginx", "--site"]}), layers, Vec::new(), files)
     }
 
     fn new(
         kind: AppKind,
         run: &Value,
-        mut layers: Vec<(&str, Bytes)>,
+        mut blobs: Vec<Blob<'_>>,
+        embedded: Vec<Bytes>,
         files: BTreeMap<String, Bytes>,
     ) -> Result<Self, PackError> {
-        let (names, mut diff_ids) = (files.keys().cloned().collect(), Vec::new());
+        let mut names: Vec<String> = files.keys().cloned().collect();
+        let (mut diff_ids, mut total) = (Vec::new(), layers::Size::default());
+        for layer in embedded {
+            let digest = Digest::of(&layer);
+            let summary = layers::summarize(digest, &layer, &mut total, module_bytes_max() as u64)?;
+            names.extend(summary.directories.iter().cloned());
+            diff_ids.push(summary.diff_id);
+            blobs.push((media::FILES, digest, layer));
+        }
         if !files.is_empty() {
             let tar = to_tar(files)?;
             diff_ids.push(Digest::of(&tar));
-            layers.push((media::FILES, gzip(&tar)?.into()));
+            blobs.push(hashed((media::FILES, gzip(&tar)?.into())));
         }
         let config = json!({
             "architecture": "wasm",
@@ -158,12 +178,30 @@ impl AppImage {
             "rootfs": {"type": "layers", "diff_ids": diff_ids},
             "config": run,
         });
-        let (manifest, blobs) = describe((media::CONFIG, Bytes::from(config.to_string())), layers);
+        let (manifest, blobs) = describe(hashed((media::CONFIG, config.to_string().into())), blobs);
         Ok(Self { kind, manifest, blobs, names })
     }
 }
 
 impl Puller {
+    /// Like [`Store::load`](crate::Store::load), but a module with embedded layers becomes an image with those files.
+    ///
+    /// # Errors
+    /// See [`LoadError`].
+    pub fn load_module(&self, wasm: Bytes, reference: &str) -> Result<ImageInfo, LoadError> {
+        let (module, layers) =
+            embedded::split(wasm.clone()).map_err(|error| LoadError::Layers(error.into()))?;
+        if layers.is_empty() {
+            return self.store().load(&module, reference);
+        }
+        let name = check_load(&module, reference)?;
+        let app =
+            AppImage::of_module(wasm, BTreeMap::new()).map_err(|error| LoadError::Layers(error.into()))?;
+        let names = references_to_store(&name, app.digest(), app.digest());
+        assemble::load(self.store(), &app.manifest, &app.blobs, names)
+            .map_err(|error| LoadError::Layers(error.into()))
+    }
+
     /// Pushes an application, and returns its manifest digest.
     ///
     /// # Errors
@@ -185,12 +223,18 @@ impl Puller {
     }
 }
 
-/// Returns the manifest and the blobs for a configuration and layers, each with its media type.
-fn describe(config: (&str, Bytes), layers: Vec<(&str, Bytes)>) -> (Bytes, Vec<(Digest, Bytes)>) {
+/// A media type, a digest and the content.
+type Blob<'a> = (&'a str, Digest, Bytes);
+
+fn hashed((media_type, content): (&str, Bytes)) -> Blob<'_> {
+    (media_type, Digest::of(&content), content)
+}
+
+/// Returns the manifest and the blobs for a configuration and layers.
+fn describe(config: Blob<'_>, layers: Vec<Blob<'_>>) -> (Bytes, Vec<(Digest, Bytes)>) {
     let mut blobs = Vec::new();
     let mut descriptors: Vec<Value> = Vec::new();
-    for (media_type, blob) in std::iter::once(config).chain(layers) {
-        let digest = Digest::of(&blob);
+    for (media_type, digest, blob) in std::iter::once(config).chain(layers) {
         descriptors.push(json!({"mediaType": media_type, "digest": digest, "size": blob.len()}));
         blobs.push((digest, blob));
     }

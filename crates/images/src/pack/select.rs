@@ -3,11 +3,12 @@
 //! Hidden files and installed dependencies are left out, unless they are named themselves. A symbolic link only gives
 //! another name to files that are selected anyway, so it cannot expose anything else.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 
 use ignore::WalkBuilder;
 use ignore::gitignore::{Gitignore, GitignoreBuilder};
+use parking_lot::Mutex;
 
 use super::PackError;
 use super::bundle::{ENTRIES_MAX, invalid_path, is_hidden, normalize};
@@ -21,6 +22,7 @@ type Files = BTreeMap<String, PathBuf>;
 pub struct Selector {
     base: PathBuf,
     excluded: Gitignore,
+    skipped_links: Mutex<BTreeSet<PathBuf>>,
 }
 
 impl Selector {
@@ -30,7 +32,7 @@ impl Selector {
     /// If `base` does not exist, or a pattern is invalid.
     pub fn new(base: &Path, exclude: &[String]) -> Result<Self, PackError> {
         let base = canonical(&Path::new(".").join(base))?;
-        Ok(Self { excluded: matcher(&base, exclude)?, base })
+        Ok(Self { excluded: matcher(&base, exclude)?, base, skipped_links: Mutex::default() })
     }
 
     /// The canonical path of the base directory.
@@ -78,6 +80,14 @@ impl Selector {
         Ok(files)
     }
 
+    /// What to tell the user about the files that were left out so far.
+    #[must_use]
+    pub fn into_warnings(self) -> Vec<String> {
+        let describe =
+            |link: PathBuf| format!("skipping symbolic link {}: its target is not packaged", link.display());
+        self.skipped_links.into_inner().into_iter().map(describe).collect()
+    }
+
     /// Returns the files below `path` regardless of Git's rules, or the file itself with an empty name.
     pub(super) fn all(&self, path: &Path) -> Result<Files, PackError> {
         let path = canonical(path)?;
@@ -114,12 +124,16 @@ impl Selector {
             }
             check_count(files.len() + links.len())?;
         }
-        files.extend(resolve_links(links, &files)?);
+        files.extend(resolve_links(links, &files, &mut self.skipped_links.lock())?);
         Ok(files)
     }
 }
 
-fn resolve_links(links: Vec<(String, PathBuf)>, files: &Files) -> Result<Files, PackError> {
+fn resolve_links(
+    links: Vec<(String, PathBuf)>,
+    files: &Files,
+    skipped: &mut BTreeSet<PathBuf>,
+) -> Result<Files, PackError> {
     let mut linked = Files::new();
     for (name, link) in links {
         let (target, count) = (link.canonicalize().ok(), linked.len());
@@ -130,7 +144,7 @@ fn resolve_links(links: Vec<(String, PathBuf)>, files: &Files) -> Result<Files, 
             Some((normalize(&format!("{name}/{}", rest.display())), path.clone()))
         }));
         if linked.len() == count {
-            tracing::warn!("skipping symbolic link {}: its target is not packaged", link.display());
+            skipped.insert(link);
         }
         check_count(linked.len())?;
     }
@@ -180,7 +194,7 @@ fn is_generated(path: &Path, depth: usize) -> bool {
         // Some bundlers write assets to `assets/node_modules`.
         Some("node_modules") => depth == 1 || path.with_file_name("package.json").exists(),
         Some("target") if path.with_file_name("Cargo.toml").exists() => true,
-        _ => ["pyvenv.cfg", "CACHEDIR.TAG"].iter().any(|marker| path.join(marker).exists()),
+        _ => ["pyvenv.cfg", "conda-meta", "CACHEDIR.TAG"].iter().any(|marker| path.join(marker).exists()),
     }
 }
 
@@ -237,6 +251,9 @@ mod tests {
             for path in ["etc", "..", "missing"] {
                 assert!(selector.named(&[path.to_owned()]).is_err(), "{path}");
             }
+            assert!(
+                selector.into_warnings().iter().any(|it| it.contains("leak: its target is not packaged"))
+            );
         }
     }
 }

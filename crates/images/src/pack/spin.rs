@@ -18,6 +18,7 @@ use serde_json::json;
 use super::bundle::{Bundle, METADATA_DIR, gzip, invalid_path, normalize, to_tar};
 use super::select::Selector;
 use super::{PackError, componentize, files};
+use crate::embedded::LayerError;
 use crate::oci::{DOCUMENT_BYTES_MAX, media};
 use crate::registry::hosts::TlsSettings;
 use crate::registry::http::{HttpClient, Payload};
@@ -69,6 +70,7 @@ async fn read(path: &Path, exclude: &[String]) -> Result<Bundle, PackError> {
         })?;
         bundle.add_files(found.into_iter().map(|(name, path)| (format!("{dir}/{name}"), path)).collect())?;
     }
+    bundle.warnings = selector.into_warnings();
     Ok(bundle)
 }
 
@@ -95,6 +97,9 @@ pub(super) fn pack(bundle: &Bundle, text: &[u8]) -> Result<Packed, PackError> {
         uses.insert(&inputs.id, module.clone())?;
         let info = ModuleInfo::of(&module)
             .map_err(|problem| PackError::NotWasm { component: inputs.id.clone(), problem })?;
+        if info.facts.has_layers {
+            return Err(LayerError::Unsupported.into());
+        }
         modules.insert(info.digest, module);
         let mut own = Digests { source: info.digest.to_string(), files: BTreeMap::new() };
         for (name, content) in files {
@@ -133,7 +138,8 @@ fn component(
     if let Some(module) = bundle.files.get(&format!("{dir}.wasm")) {
         return Ok((module.clone(), list(&dir)));
     }
-    let unresolved = || PackError::Unresolved(inputs.id.clone());
+    let hint = "create the archive with `coracle build --output app.tar`";
+    let unresolved = || PackError::Unresolved(inputs.id.clone(), hint.into());
     let Source::Path(path) = &inputs.source else { return Err(unresolved()) };
     let module =
         bundle.files.get(&normalize(path)).ok_or_else(|| invalid_path(path, "not in the archive"))?;

@@ -1,5 +1,7 @@
 //! Tests packing, and assembling both our images and those that Spin publishes.
 
+mod embedded_layers;
+
 use std::collections::HashSet;
 use std::fs;
 
@@ -8,7 +10,7 @@ use tokio::io::{AsyncBufReadExt as _, AsyncWriteExt as _, BufReader};
 use super::*;
 use crate::pull::assemble::assemble;
 use crate::pull::blobs::Fetcher;
-use crate::{Image, ImageInfo, PullError, Purpose, Store};
+use crate::{Image, PullError, Purpose, Store};
 
 /// The smallest valid component.
 const COMPONENT: &[u8] = b"\0asm\x0d\0\x01\0";
@@ -35,6 +37,10 @@ fn project(component: &str, files: &[&str]) -> tempfile::TempDir {
 async fn pack(dir: &tempfile::TempDir) -> Result<AppImage, PackError> {
     let bundle = Bundle::of_spin(&dir.path().join("spin.toml"), &[]).await?;
     AppImage::from_body(bundle.into_body()?.into())
+}
+
+fn describe(config: (&str, Bytes), layers: Vec<(&str, Bytes)>) -> (Bytes, Vec<(Digest, Bytes)>) {
+    super::describe(hashed(config), layers.into_iter().map(hashed).collect())
 }
 
 /// Stores an artifact as `app`, as a pull does after its downloads.
@@ -231,7 +237,7 @@ fn rejects_hostile_and_ambiguous_archives() {
         (archive("index.html app.py", ""), "expected app.wasm"),
         (archive("index.html a.wasm b.wasm", ""), "expected app.wasm"),
         (archive("spin.toml", "source = '/etc/passwd'"), "not in the archive"),
-        (archive("spin.toml", "source = { url = 'http://a.test', digest = '' }"), "coracle build"),
+        (archive("spin.toml", "source = { url = 'http://a.test', digest = '' }"), "is a URL"),
     ] {
         let error = AppImage::from_body(body.into()).unwrap_err().to_string();
         assert!(error.contains(message), "{message}: {error}");

@@ -1,5 +1,6 @@
 //! Turns a manifest into a stored image: fetches its blobs, validates module layers and unpacks tar layers.
 
+mod contents;
 mod spin;
 
 use std::io::Read;
@@ -7,16 +8,16 @@ use std::path::{Path, PathBuf};
 
 use bytes::Bytes;
 use futures::{FutureExt, StreamExt, TryStreamExt, stream};
-use oci_spec::image::{ANNOTATION_TITLE, Descriptor, ImageConfiguration, ImageManifest};
+use oci_spec::image::{Descriptor, ImageManifest};
 
 use super::PullError;
 use super::blobs::{self, Fetcher};
-use crate::form::{FormatError, ImageFormat, LayerKind, Purpose};
+use crate::form::{FormatError, ImageFormat, Purpose};
 use crate::module_size::module_bytes_max;
 use crate::oci::{self, DOCUMENT_BYTES_MAX, Document, digest_of, media};
-use crate::store::{CommitError, Module, NewImage, Record, tree_checksum};
-use crate::unpack::{Limits, UnpackError, Unpacker};
-use crate::{Digest, DiskError, ImageInfo, ModuleInfo, Reference, Store, disk};
+use crate::store::{CommitError, NewImage, Record, Root, tree_checksum};
+use crate::unpack::Unpacker;
+use crate::{Digest, DiskError, ImageInfo, InspectError, ModuleReport, Reference, Store, disk};
 
 /// Maximum total size of an image's blobs, in bytes. Larger images are rejected.
 pub(crate) const IMAGE_BYTES_MAX: u64 = 2 << 30;
@@ -72,6 +73,7 @@ pub(crate) async fn assemble(
             is_local,
             is_private,
             purpose,
+            previous: names.first().and_then(|name| store.newest_root(name)),
         };
         let done = work.build(&body, id, names, size, staged).and_then(|(image, unpacker)| {
             let info = store.commit(image)?;
@@ -88,6 +90,40 @@ pub(crate) async fn assemble(
         done
     };
     tokio::task::spawn_blocking(work).await.map_err(|error| PullError::Aborted(error.to_string()))?
+}
+
+/// Commits a local image under `names`. `blobs` are its configuration and layers, in the manifest's order. Blocking.
+pub(crate) fn load(
+    store: &Store,
+    body: &[u8],
+    blobs: &[(Digest, Bytes)],
+    names: Vec<Reference>,
+) -> Result<ImageInfo, PullError> {
+    let (Document::Image(manifest), Some((_, config))) = (Document::parse(body)?, blobs.first()) else {
+        return Err(FormatError::EmptyIndex.into());
+    };
+    let size = check_sizes(&manifest)? + body.len() as u64;
+    let ingest = store.ingest_dir()?;
+    let scratch = tempfile::tempdir_in(&ingest).map_err(DiskError::new("create directory in", &ingest))?;
+    let mut staged = Vec::new();
+    for (digest, blob) in blobs {
+        let path = scratch.path().join(digest.to_hex());
+        std::fs::write(&path, blob).map_err(DiskError::new("write", &path))?;
+        staged.push((*digest, path));
+    }
+    let assembly = Assembly {
+        media_type: media::MANIFEST,
+        manifest: &manifest,
+        config,
+        paths: &staged.iter().skip(1).map(|(_, path)| path.clone()).collect::<Vec<_>>(),
+        scratch: &scratch.path().join("unpack"),
+        is_local: true,
+        is_private: false,
+        purpose: Purpose::Run,
+        previous: names.first().and_then(|name| store.newest_root(name)),
+    };
+    let (image, _unpacker) = assembly.build(body, Digest::of(body), names, size, staged)?;
+    Ok(store.commit(image)?)
 }
 
 /// Checks an image's record and unpacked files, and rebuilds them from its layers if they are corrupt. If that fails,
@@ -123,6 +159,7 @@ fn rebuild(store: &Store, image: &ImageInfo, purpose: Purpose) -> Result<(), Pul
         is_local: false,
         is_private: store.record(&image.id).is_none_or(|record| record.is_private),
         purpose,
+        previous: None,
     };
     let (rebuilt, _unpacker) = assembly.build(&body, image.id, Vec::new(), image.size, Vec::new())?;
     store.remove_root_if_corrupt(&image.id, rebuilt.record.root_checksum)?;
@@ -169,6 +206,8 @@ struct Assembly<'a> {
     is_local: bool,
     is_private: bool,
     purpose: Purpose,
+    /// The root to share unchanged files with.
+    previous: Option<Root>,
 }
 
 impl Assembly<'_> {
@@ -208,70 +247,18 @@ impl Assembly<'_> {
         let image = NewImage { id, record, size, names, is_local: self.is_local, staged, root };
         Ok((image, unpacker))
     }
+}
 
-    /// Returns the image's modules, and writes the files of its tar layers to `root` if it has any.
-    fn contents(
-        &self,
-        config: &ImageConfiguration,
-        root: &Path,
-        staged: &mut Vec<(Digest, PathBuf)>,
-    ) -> Result<(Vec<Module>, Option<Unpacker>), PullError> {
-        let form = ImageFormat::of(self.manifest, self.config, self.purpose)?;
-        let mut modules = Vec::new();
-        let mut files = Vec::new();
-        for (index, layer, kind) in form.layers {
-            match kind {
-                LayerKind::Module => modules.push(self.module(layer, &self.paths[index])?),
-                LayerKind::Files => files.push(index),
-            }
-        }
-        let mut unpacker = None;
-        if !files.is_empty() {
-            let unpacked = self.unpack(&files, config)?;
-            for found in unpacked.write(root)? {
-                staged.push((found.digest, found.content));
-                modules.push(Module { path: found.path, digest: found.digest });
-            }
-            unpacker = Some(unpacked);
-        }
-        if modules.is_empty() && self.purpose == Purpose::Run {
-            let os = config.os().to_string();
-            let is_native = !os.is_empty() && !os.starts_with("wasi");
-            return Err(if is_native {
-                FormatError::native_platform(config).into()
-            } else {
-                PullError::NoModule
-            });
-        }
-        Ok((modules, unpacker))
+/// Parses a layer that is a module.
+fn inspect_layer(layer: &Descriptor, path: &Path) -> Result<ModuleReport, PullError> {
+    let max = module_bytes_max() as u64;
+    if layer.size() > max {
+        return Err(PullError::TooLarge { what: "modules", bytes: layer.size(), max });
     }
-
-    fn module(&self, layer: &Descriptor, path: &Path) -> Result<Module, PullError> {
-        if layer.size() > module_bytes_max() as u64 {
-            let max = module_bytes_max() as u64;
-            return Err(PullError::TooLarge { what: "modules", bytes: layer.size(), max });
-        }
-        let bytes = std::fs::read(path).map_err(DiskError::new("read", path))?;
-        // Full validation can take far more memory than the module's size, so it is left to the compiler process.
-        ModuleInfo::of(&bytes).map_err(PullError::NotWasm)?;
-        let title = oci::annotation(layer, ANNOTATION_TITLE).unwrap_or_default().to_owned();
-        Ok(Module { path: title, digest: digest_of(layer)? })
+    let bytes = std::fs::read(path).map_err(DiskError::new("read", path))?;
+    if !bytes.starts_with(b"\0asm") {
+        return Err(PullError::NotWasm(InspectError::MissingMagic));
     }
-
-    fn unpack(&self, layers: &[usize], config: &ImageConfiguration) -> Result<Unpacker, PullError> {
-        let mut unpacker = Unpacker::new(self.scratch.join("contents"), Limits::default())?;
-        for (order, index) in layers.iter().enumerate() {
-            let path = &self.paths[*index];
-            let tar = unpacker.apply_layer(crate::unpack::open(path)?)?;
-            // Verify the diff id only if the configuration lists exactly one per tar layer.
-            let diff_id = config.rootfs().diff_ids().get(order);
-            if let Some(diff_id) = diff_id.filter(|_| config.rootfs().diff_ids().len() == layers.len())
-                && *diff_id != tar.to_string()
-            {
-                let problem = format!("diff ID mismatch: expected {diff_id}, got {tar}");
-                return Err(UnpackError::Archive(problem).into());
-            }
-        }
-        Ok(unpacker)
-    }
+    // Full validation can take far more memory than the module's size, so it is left to the compiler process.
+    ModuleReport::of(&bytes).map_err(PullError::NotWasm)
 }

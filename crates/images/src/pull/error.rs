@@ -39,6 +39,9 @@ pub enum PullError {
     /// A module layer is not valid WebAssembly.
     #[error("invalid WebAssembly layer: {0}")]
     NotWasm(InspectError),
+    /// A module's embedded layers cannot be used.
+    #[error(transparent)]
+    Layers(#[from] crate::embedded::LayerError),
     /// An earlier pull found the image's layers to be invalid or too large.
     #[error("{0}")]
     Rejected(String),
@@ -85,6 +88,7 @@ impl PullError {
         matches!(
             self,
             Self::NotWasm(_)
+                | Self::Layers(_)
                 | Self::Spin(_)
                 | Self::Unpack(
                     UnpackError::Name { .. } | UnpackError::TooLarge { .. } | UnpackError::Archive(_)

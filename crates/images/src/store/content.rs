@@ -168,6 +168,18 @@ impl Store {
         read_record(&self.inner.existing_dir()?, id).ok()
     }
 
+    /// The newest root in the repository of `name`. Files are not shared between repositories, because a
+    /// modification time would reveal that another tenant has the same file.
+    pub(crate) fn newest_root(&self, name: &Reference) -> Option<Root> {
+        let (dir, images) = (self.inner.existing_dir()?, self.loaded_images());
+        let related =
+            images.iter().filter(|(known, _)| (known.domain(), known.path()) == (name.domain(), name.path()));
+        let roots = related.map(|(_, image)| root_path(&dir, &image.digest));
+        let (_, newest) =
+            roots.filter_map(|root| Some((root.metadata().ok()?.modified().ok()?, root))).max()?;
+        open_root(newest).ok()
+    }
+
     /// The path of a blob, if it is in the store.
     pub(crate) fn existing_blob_path(&self, digest: &Digest) -> Option<PathBuf> {
         Some(blob_path(&self.inner.existing_dir()?, digest)).filter(|path| path.exists())

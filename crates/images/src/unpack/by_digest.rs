@@ -94,9 +94,9 @@ impl DigestUnpacker {
 
     /// Stages a content whose size the caller limits.
     fn stage(&mut self, source: &mut dyn Read) -> Result<Digest, UnpackError> {
-        let mut meter = Meter { source, hasher: Hasher::default(), read: 0, max: u64::MAX };
+        let mut meter = Meter::new(source, u64::MAX);
         let index = self.unpacker.stage_content(&mut meter, FILE_MODE)?;
-        let (bytes, digest) = (meter.read, meter.hasher.finish());
+        let (digest, bytes) = meter.finish();
         self.contents.insert(digest, (index, bytes));
         Ok(digest)
     }

@@ -13,7 +13,7 @@ use super::tree::PATH_BYTES_MAX;
 const EXTENSION_BYTES_MAX: u64 = 1 << 20;
 
 /// Permissions and the sticky bit. Setuid and setgid are meaningless to a guest.
-const MODE_BITS: u32 = 0o1777;
+pub(super) const MODE_BITS: u32 = 0o1777;
 
 /// The mode of a member without a valid one.
 const MODE_DEFAULT: u32 = 0o755;
@@ -25,6 +25,8 @@ pub(crate) struct Member {
     pub(crate) kind: EntryType,
     /// The permission bits and the sticky bit.
     pub(crate) mode: u32,
+    /// The declared size of the content in bytes.
+    pub(crate) size: u64,
 }
 
 /// Overrides from extension headers, for the next member.
@@ -63,6 +65,7 @@ pub(crate) fn for_each_member<E: From<UnpackError>>(
                     link: link.or_else(|| link_of(header)).unwrap_or_default(),
                     kind,
                     mode: header.mode().unwrap_or(MODE_DEFAULT) & MODE_BITS,
+                    size: entry.size(),
                 };
                 visit(member, &mut entry)?;
             }

@@ -8,6 +8,7 @@
 mod by_digest;
 mod compression;
 mod entries;
+mod reuse;
 mod tree;
 
 use std::ffi::OsStr;
@@ -117,18 +118,34 @@ pub(crate) struct Unpacker {
     /// A private directory that holds file contents until the unpacker is dropped.
     scratch: PathBuf,
     tree: Tree,
-    /// For each content file, its digest if it is a module.
-    contents: Vec<Option<Digest>>,
+    contents: Vec<Content>,
+    /// The root of an earlier image; see [`reuse`].
+    previous: Option<PathBuf>,
     limits: Limits,
     bytes: u64,
     members: usize,
+}
+
+/// The content of one or more files.
+struct Content {
+    path: PathBuf,
+    /// Its digest, if it is a module.
+    module: Option<Digest>,
 }
 
 impl Unpacker {
     /// `scratch` must not exist.
     pub(crate) fn new(scratch: PathBuf, limits: Limits) -> Result<Self, UnpackError> {
         make_dir(&scratch)?;
-        Ok(Self { scratch, tree: Tree::default(), contents: Vec::new(), limits, bytes: 0, members: 0 })
+        Ok(Self {
+            scratch,
+            tree: Tree::default(),
+            contents: Vec::new(),
+            previous: None,
+            limits,
+            bytes: 0,
+            members: 0,
+        })
     }
 
     /// Applies a layer on top of the previous ones. Returns the digest of its uncompressed tar.
@@ -172,7 +189,7 @@ impl Unpacker {
                 EntryType::Symlink => self.tree.put(name, TreeEntry::Link(member.link.clone())),
                 EntryType::Link => self.tree.hard_link(name, &member.link),
                 EntryType::Regular | EntryType::Continuous => {
-                    let content = self.stage_content(content, member.mode)?;
+                    let content = self.reuse_or_stage(member, content)?;
                     self.tree.put(name, TreeEntry::File(content))
                 }
                 // Devices and pipes: a guest has no use for them.
@@ -200,7 +217,7 @@ impl Unpacker {
     /// Writes a file's content to the scratch directory and returns its index.
     fn stage_content(&mut self, content: &mut dyn Read, mode: u32) -> Result<usize, UnpackError> {
         let index = self.contents.len();
-        let path = self.content_path(index);
+        let path = self.scratch.join(index.to_string());
         let mut file = OpenOptions::new()
             .write(true)
             .create_new(true)
@@ -226,8 +243,8 @@ impl Unpacker {
         file.set_permissions(Permissions::from_mode(mode | OWNER_FILE_BITS))
             .map_err(DiskError::new("write", &path))?;
         // A module too large to run is treated as an ordinary file.
-        self.contents
-            .push(hasher.filter(|_| size <= crate::module_size::module_bytes_max()).map(Hasher::finish));
+        let module = hasher.filter(|_| size <= crate::module_size::module_bytes_max()).map(Hasher::finish);
+        self.contents.push(Content { path, module });
         Ok(index)
     }
 
@@ -235,7 +252,6 @@ impl Unpacker {
     /// unpacker's scratch files.
     pub(crate) fn write(&self, root: &Path) -> Result<Vec<FoundModule>, UnpackError> {
         make_dir(root)?;
-        let mut found = Vec::new();
         for (path, node) in self.tree.iter() {
             let target = root.join(OsStr::from_bytes(path));
             let written = match node {
@@ -243,29 +259,33 @@ impl Unpacker {
                 TreeEntry::Directory(mode) => fs::create_dir(&target).and_then(|()| {
                     fs::set_permissions(&target, Permissions::from_mode(mode | OWNER_DIRECTORY_BITS))
                 }),
-                TreeEntry::File(index) => link_or_copy(&self.content_path(*index), &target),
+                TreeEntry::File(index) => link_or_copy(&self.contents[*index].path, &target),
                 TreeEntry::Link(to) => {
                     symlink(OsStr::from_bytes(&self.tree.symlink_target_on_disk(path, to)), &target)
                 }
             };
             written.map_err(DiskError::new("write", &target))?;
+        }
+        Ok(self.modules())
+    }
+
+    /// The modules in the tree.
+    pub(crate) fn modules(&self) -> Vec<FoundModule> {
+        let mut found = Vec::new();
+        for (path, node) in self.tree.iter() {
             let resolved = if matches!(node, TreeEntry::Link(_)) {
                 self.tree.resolve_symlinks(path)
             } else {
                 Some(node)
             };
             if let Some(TreeEntry::File(index)) = resolved
-                && let (Some(digest), Ok(path)) = (self.contents[*index], std::str::from_utf8(path))
+                && let (Some(digest), Ok(path)) = (self.contents[*index].module, std::str::from_utf8(path))
             {
-                let content = self.content_path(*index);
+                let content = self.contents[*index].path.clone();
                 found.push(FoundModule { path: format!("/{path}"), digest, content });
             }
         }
-        Ok(found)
-    }
-
-    fn content_path(&self, index: usize) -> PathBuf {
-        self.scratch.join(index.to_string())
+        found
     }
 }
 
@@ -307,11 +327,22 @@ fn read_full(source: &mut dyn Read, buffer: &mut [u8]) -> io::Result<usize> {
 }
 
 /// A reader that counts and hashes its data, and fails beyond `max` bytes.
-struct Meter<R> {
+pub(crate) struct Meter<R> {
     source: R,
     hasher: Hasher,
     read: u64,
     max: u64,
+}
+
+impl<R> Meter<R> {
+    pub(crate) fn new(source: R, max: u64) -> Self {
+        Self { source, hasher: Hasher::default(), read: 0, max }
+    }
+
+    /// The digest and the number of the bytes that were read.
+    pub(crate) fn finish(self) -> (Digest, u64) {
+        (self.hasher.finish(), self.read)
+    }
 }
 
 #[derive(Debug, thiserror::Error)]

@@ -127,7 +127,9 @@ impl ImageService for Cri {
         _: Request<cri::ImageFsInfoRequest>,
     ) -> Result<Response<cri::ImageFsInfoResponse>, Status> {
         let store = &self.node.images;
-        let usage = store.usage();
+        let measured = store.clone();
+        let usage = tokio::task::spawn_blocking(move || measured.usage()).await;
+        let usage = usage.map_err(|error| Status::internal(error.to_string()))?;
         // An in-memory store has no file system; report the state directory's instead.
         let mountpoint = store.dir().unwrap_or(&self.state_dir).display().to_string();
         let filesystem = cri::FilesystemUsage {

@@ -11,7 +11,8 @@ use std::path::Path;
 use coracle_spin::{AppError, ComponentLayout, Content};
 use oci_spec::image::{Descriptor, MediaType};
 
-use super::Assembly;
+use super::{Assembly, inspect_layer};
+use crate::embedded::LayerError;
 use crate::oci::{DOCUMENT_BYTES_MAX, media};
 use crate::pull::PullError;
 use crate::store::Module;
@@ -33,7 +34,9 @@ impl Assembly<'_> {
             })?;
             let digest = parse_digest(&component.digest)?;
             if checked.insert(digest) {
-                self.module(layer, path)?;
+                if inspect_layer(layer, path)?.has_layers {
+                    return Err(LayerError::Unsupported.into());
+                }
             }
             modules.push(Module { path: component.id.clone(), digest });
         }

@@ -1,0 +1,87 @@
+//! Checks the untrusted layers that are embedded in a module. Together, they have the limits of an archive.
+//!
+//! Most layers are the same in each release, so the results are cached by digest.
+
+use std::collections::BTreeSet;
+use std::sync::{Arc, LazyLock};
+
+use coracle_util::lru::{self, LruCache};
+use flate2::bufread::MultiGzDecoder;
+use parking_lot::Mutex;
+
+use super::PackError;
+use super::bundle::{ENTRIES_MAX, NAMES_BYTES_MAX, check_path, for_each_file};
+use crate::Digest;
+use crate::unpack::Meter;
+
+/// Maximum cached summaries. The least recently used is evicted.
+const CACHED_MAX: usize = 16;
+/// The summary of a layer with more bytes of paths is not cached.
+const CACHED_NAMES_BYTES_MAX: usize = 2 << 20;
+
+static CACHE: LazyLock<Mutex<LruCache<Digest, Arc<Summary>>>> =
+    LazyLock::new(|| Mutex::new(lru::new(CACHED_MAX)));
+
+/// What an image needs to know about a layer.
+pub(super) struct Summary {
+    /// The digest of the uncompressed archive.
+    pub(super) diff_id: Digest,
+    /// The directories that directly contain files, with a trailing slash. The root is the empty string.
+    pub(super) directories: BTreeSet<String>,
+    size: Size,
+}
+
+/// The uncompressed size of one or more layers.
+#[derive(Default)]
+pub(super) struct Size {
+    bytes: u64,
+    entries: usize,
+    name_bytes: usize,
+}
+
+/// Reads a layer, and adds it to `total`, which may reach `bytes_max`.
+pub(super) fn summarize(
+    digest: Digest,
+    layer: &[u8],
+    total: &mut Size,
+    bytes_max: u64,
+) -> Result<Arc<Summary>, PackError> {
+    let cached = CACHE.lock().get(&digest).cloned();
+    let summary = cached.map_or_else(|| read(layer, bytes_max).map(Arc::new), Ok)?;
+    total.bytes += summary.size.bytes;
+    total.entries += summary.size.entries;
+    total.name_bytes += summary.size.name_bytes;
+    total.check(bytes_max)?;
+    if summary.size.name_bytes <= CACHED_NAMES_BYTES_MAX {
+        CACHE.lock().insert(digest, Arc::clone(&summary));
+    }
+    Ok(summary)
+}
+
+fn read(layer: &[u8], bytes_max: u64) -> Result<Summary, PackError> {
+    let mut tar = Meter::new(MultiGzDecoder::new(layer), bytes_max);
+    let (mut size, mut directories) = (Size::default(), BTreeSet::new());
+    let entries = for_each_file(&mut tar, |name, _| {
+        let path = check_path(name)?;
+        directories.insert(path.trim_end_matches(|it: char| it != '/').to_owned());
+        size.name_bytes += path.len();
+        size.check(bytes_max)
+    });
+    let (diff_id, bytes) = tar.finish();
+    size.bytes = bytes;
+    size.check(bytes_max)?;
+    size.entries = entries?;
+    Ok(Summary { diff_id, directories, size })
+}
+
+impl Size {
+    fn check(&self, bytes_max: u64) -> Result<(), PackError> {
+        if self.bytes > bytes_max {
+            return Err(PackError::TooLarge { what: "uncompressed size", max: bytes_max });
+        }
+        if self.name_bytes > NAMES_BYTES_MAX {
+            return Err(PackError::TooLarge { what: "list of files", max: NAMES_BYTES_MAX as u64 });
+        }
+        if self.entries > ENTRIES_MAX { Err(PackError::TooMany(ENTRIES_MAX)) } else { Ok(()) }
+    }
+}
