@@ -1,14 +1,21 @@
 //! Selects the files that are deployed with each kind of application.
 
+use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, Result};
+use coracle_hint::Message;
 use coracle_images::{Bundle, Selector};
 
-use super::project::Project;
+use crate::terminal;
 
 /// Files that configure or result from a deployment, in `.gitignore` syntax.
 const NEVER_DATA: [&str; 4] = ["coracle.toml", "/app.tar", "/app.tar.gz", "/app.tgz"];
+/// The ends of the names of SQLite databases.
+const DATABASES: [&str; 3] = [".sqlite3", ".sqlite", ".db"];
+
+/// Host paths, by relative path in the container.
+pub(super) type Files = BTreeMap<String, PathBuf>;
 
 /// The user's changes to the default selection.
 pub(in crate::commands) struct Selection {
@@ -26,40 +33,49 @@ impl Selection {
     }
 
     fn add_named(&self, mut bundle: Bundle) -> Result<Bundle> {
-        bundle.add_files(self.selector()?.named(&self.files)?)?;
+        let selector = self.selector()?;
+        bundle.add_files(selector.named(&self.files)?)?;
+        bundle.warnings.iter().chain(&selector.into_warnings()).for_each(terminal::warning);
         Ok(bundle)
     }
-}
-
-/// Whether `dir` can be published as a static site.
-pub(in crate::commands) fn is_site(dir: &Path) -> Result<bool> {
-    let list = || -> std::io::Result<Vec<String>> {
-        dir.read_dir()?.map(|entry| Ok(entry?.file_name().to_string_lossy().into_owned())).collect()
-    };
-    let names = list().with_context(|| format!("failed to list {}", dir.display()))?;
-    let is_site = Bundle::is_site(&names) && Project::open(dir).is_err();
-    Ok(is_site || dir.join(Bundle::SITE_MARKER).is_file())
 }
 
 pub(in crate::commands) fn of_module(module: Vec<u8>, selection: &Selection) -> Result<Bundle> {
     selection.add_named(Bundle::of_module(module.into())?)
 }
 
-pub(in crate::commands) fn of_project(
-    project: &Project,
-    module: Vec<u8>,
-    selection: &Selection,
-) -> Result<Bundle> {
-    let omitted = [&NEVER_DATA[..], &["/*.wasm", "/spin.toml"], project.compiled_files()].concat();
+/// Lists the files of the project in `dir`, except those that `omitted` matches in `.gitignore` syntax.
+pub(super) fn selected(dir: &Path, selection: &Selection, omitted: &[&str]) -> Result<Files> {
+    select(&selection.selector()?, &[dir], selection, omitted)
+}
+
+/// Like [`selected`], but merges several directories and prints warnings.
+pub(super) fn of_project(dirs: &[&Path], selection: &Selection, omitted: &[&str]) -> Result<Files> {
     let selector = selection.selector()?;
-    let mut files = selector.unignored(project.source_root(), &omitted)?;
-    // A Go command can be written to run in its module's directory or in its own.
-    if project.dir() != project.source_root() {
-        files.extend(selector.unignored(project.dir(), &omitted)?);
+    let files = select(&selector, dirs, selection, omitted)?;
+    let named = selector.named(&selection.files)?;
+    selector.into_warnings().into_iter().for_each(terminal::warning);
+    // This may be a development database with real accounts, or read-only data that the application needs.
+    let is_database = |name: &&String| DATABASES.iter().any(|end| name.ends_with(end));
+    for name in files.keys().filter(is_database).filter(|name| !named.contains_key(*name)) {
+        let text = format!("packaging the database {name}: changes to it are lost when a container stops");
+        terminal::warning(Message::new(text).hint([
+            "store the database in a volume, and add the file to .gitignore",
+            "if the data is read-only, list the file under `files` in coracle.toml",
+        ]));
     }
-    let mut bundle = Bundle::of_module(module.into())?;
-    bundle.add_files(files)?;
-    selection.add_named(bundle)
+    Ok(files)
+}
+
+fn select(selector: &Selector, dirs: &[&Path], selection: &Selection, omitted: &[&str]) -> Result<Files> {
+    let omitted = [&NEVER_DATA[..], &["/*.wasm", "/spin.toml"], omitted].concat();
+    let mut files = selector.named(&selection.files)?;
+    for dir in dirs {
+        files.extend(selector.unignored(dir, &omitted)?);
+    }
+    // Even if it is named, the result of an earlier build must not replace the module.
+    files.remove("app.wasm");
+    Ok(files)
 }
 
 /// `dir` is absolute. Named paths outside it belong to an enclosing project, and are not published.
@@ -71,6 +87,7 @@ pub(in crate::commands) fn of_site(dir: &Path, selection: &Selection) -> Result<
             files.insert(name.to_string_lossy().into_owned(), path);
         }
     }
+    selector.into_warnings().into_iter().for_each(terminal::warning);
     let mut bundle = Bundle::of_site();
     bundle.add_files(files)?;
     Ok(bundle)

@@ -1,5 +1,7 @@
 //! `coracle build`, and the build step of `coracle run DIR`. Each language has a module that runs its toolchain.
 
+mod artifact;
+mod cache;
 pub(super) mod files;
 mod go;
 mod javascript;
@@ -28,36 +30,38 @@ pub(super) async fn run(BuildArgs { dir, output }: BuildArgs) -> Result<()> {
         ensure!(output.is_none(), "invalid --output for a Spin application: expected a .tar or .tar.gz file");
         return spin::build(&manifest).await;
     }
+    let absolute = dir.canonicalize().with_context(|| format!("failed to open {}", dir.display()))?;
+    let mut selection = Selection { base: absolute.clone(), files: Vec::new(), exclude: Vec::new() };
+    let mut source = absolute.clone();
+    if let Some(file) = ProjectFile::nearest(&absolute)?.filter(|file| file.describes(&absolute)) {
+        source = file.source.map_or(source, |path| file.dir.join(path));
+        selection = Selection { base: file.dir, files: file.files, exclude: file.exclude };
+        selection.files.extend(file.migrations.map(|path| path.trim_start_matches('/').to_owned()));
+    }
+    // An earlier output is not one of the project's files.
+    selection
+        .exclude
+        .extend(output.as_deref().and_then(Path::file_name).map(|name| name.to_string_lossy().into_owned()));
     let output = output.unwrap_or_else(|| dir.join("app.wasm"));
     let content = if is_archive {
-        bundle(&dir, &output).await?.into_archive(is_compressed)?
+        bundle(&source, &selection).await?.into_archive(is_compressed)?
     } else {
-        Project::open(&dir)?.build().await?
+        Project::open(&dir)?.module(&selection).await?
     };
     std::fs::write(&output, content).with_context(|| format!("failed to write {}", output.display()))?;
     println!("{}", output.display());
     Ok(())
 }
 
-/// Builds the application in `dir`, and collects its files except for an earlier `output`.
-async fn bundle(dir: &Path, output: &Path) -> Result<Bundle> {
-    let mut dir = dir.canonicalize().with_context(|| format!("failed to open {}", dir.display()))?;
-    let mut selection = Selection { base: dir.clone(), files: Vec::new(), exclude: Vec::new() };
-    if let Some(file) = ProjectFile::nearest(&dir)?.filter(|file| file.describes(&dir)) {
-        if let Some(source) = &file.source {
-            dir = file.dir.join(source).canonicalize().with_context(|| format!("failed to open {source}"))?;
-        }
-        selection = Selection { base: file.dir, files: file.files, exclude: file.exclude };
-        selection.files.extend(file.migrations.map(|path| path.trim_start_matches('/').to_owned()));
-    }
-    selection.exclude.extend(output.file_name().map(|name| name.to_string_lossy().into_owned()));
-    if files::is_site(&dir)? {
-        return files::of_site(&dir, &selection);
+/// Builds the application in `dir`, and collects its files.
+async fn bundle(dir: &Path, selection: &Selection) -> Result<Bundle> {
+    let dir = dir.canonicalize().with_context(|| format!("failed to open {}", dir.display()))?;
+    if project::is_site(&dir)? {
+        return files::of_site(&dir, selection);
     }
     if let Some(manifest) = spin::manifest_in(&dir) {
         spin::build(&manifest).await?;
-        return files::of_spin(&manifest, &selection).await;
+        return files::of_spin(&manifest, selection).await;
     }
-    let project = Project::open(&dir)?;
-    files::of_project(&project, project.build().await?, &selection)
+    Project::open(&dir)?.bundle(selection).await
 }

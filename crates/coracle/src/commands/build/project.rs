@@ -4,8 +4,10 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, Result, anyhow, ensure};
 use coracle_hint::WithHint as _;
+use coracle_images::Bundle;
 
-use super::{go, javascript, python, rust};
+use super::files::{self, Files, Selection};
+use super::{artifact, go, javascript, python, rust};
 use crate::cli::Language;
 use crate::terminal;
 
@@ -20,7 +22,8 @@ pub(in crate::commands) struct Project {
 impl Project {
     pub(in crate::commands) fn open(dir: &Path) -> Result<Self> {
         let dir = dir.canonicalize().with_context(|| format!("failed to open {}", dir.display()))?;
-        let expected = "expected Cargo.toml, go.mod, app.py or package.json";
+        let expected =
+            "expected Cargo.toml, go.mod, package.json, pyproject.toml, requirements.txt or app.py";
         let language = detect(&dir)
             .with_context(|| format!("failed to detect the language of {}: {expected}", dir.display()))
             .hint(
@@ -35,7 +38,7 @@ impl Project {
 
     /// The files that only the build reads, in `.gitignore` syntax. Python can import modules at run time, and a
     /// JavaScript file can be an asset.
-    pub(in crate::commands) fn compiled_files(&self) -> &'static [&'static str] {
+    fn compiled_files(&self) -> &'static [&'static str] {
         match self.language {
             Language::Rust => &["*.rs", "Cargo.toml", "Cargo.lock", "/wit/"],
             Language::Go => &["*.go", "go.mod", "go.sum", "/vendor/"],
@@ -63,21 +66,42 @@ impl Project {
         Ok(work)
     }
 
-    /// Builds and returns the module.
-    pub(in crate::commands) async fn build(&self) -> Result<Vec<u8>> {
-        terminal::note(format_args!("Building {}", self.name()));
-        self.compile().await.with_context(|| format!("failed to build {}", self.name()))
+    /// Builds the module, and collects it with the project's files.
+    pub(in crate::commands) async fn bundle(&self, selection: &Selection) -> Result<Bundle> {
+        let mut bundle = Bundle::of_module(self.build(selection).await?.into())?;
+        bundle.add_files(self.files(selection)?)?;
+        Ok(bundle)
     }
 
-    async fn compile(&self) -> Result<Vec<u8>> {
+    /// Builds a module that can be deployed on its own. For an interpreter, that includes the project's files.
+    pub(super) async fn module(&self, selection: &Selection) -> Result<Vec<u8>> {
+        let mut module = self.build(selection).await?;
+        if matches!(self.language, Language::JavaScript | Language::Python) {
+            artifact::embed(&mut module, &Bundle::layer(self.files(selection)?)?);
+        }
+        Ok(module)
+    }
+
+    fn files(&self, selection: &Selection) -> Result<Files> {
+        // A Go command can be written to run in its module's directory or in its own.
+        let mut dirs = vec![self.source_root(), self.dir()];
+        dirs.dedup();
+        files::of_project(&dirs, selection, self.compiled_files())
+    }
+
+    async fn build(&self, selection: &Selection) -> Result<Vec<u8>> {
+        terminal::note(format_args!("Building {}", self.name()));
+        self.compile(selection).await.with_context(|| format!("failed to build {}", self.name()))
+    }
+
+    async fn compile(&self, selection: &Selection) -> Result<Vec<u8>> {
         let (dir, work) = (&self.dir, &self.work_dir()?);
-        let built = match self.language {
+        let module = match self.language {
             Language::Rust => rust::build(dir).await?,
-            Language::Go => go::build(dir, work).await?,
-            Language::JavaScript => javascript::build(dir, work).await?,
-            Language::Python => python::build(dir, work).await?,
+            Language::Go => artifact::read(&go::build(dir, work).await?)?,
+            Language::JavaScript => javascript::build(dir, work, selection).await?.read()?,
+            Language::Python => python::build(dir, work, selection).await?.read()?,
         };
-        let module = std::fs::read(&built).with_context(|| format!("failed to read {}", built.display()))?;
         ensure!(
             module.starts_with(b"\0asm"),
             anyhow!("the toolchain produced a library instead of a WebAssembly module")
@@ -87,7 +111,18 @@ impl Project {
     }
 }
 
-/// JavaScript comes last, because projects in any language use npm for their front end.
+/// Whether `dir` can be published as a static site.
+pub(in crate::commands) fn is_site(dir: &Path) -> Result<bool> {
+    let list = || -> std::io::Result<Vec<String>> {
+        dir.read_dir()?.map(|entry| Ok(entry?.file_name().to_string_lossy().into_owned())).collect()
+    };
+    let names = list().with_context(|| format!("failed to list {}", dir.display()))?;
+    let is_site = Bundle::is_site(&names) && Project::open(dir).is_err();
+    Ok(is_site || dir.join(Bundle::SITE_MARKER).is_file())
+}
+
+/// Projects in any language use npm for their front end, so `package.json` comes late. It precedes only the files that
+/// a JavaScript project can have for its Python tools.
 fn detect(dir: &Path) -> Option<Language> {
     let markers = [
         ("Cargo.toml", Language::Rust),
@@ -95,7 +130,34 @@ fn detect(dir: &Path) -> Option<Language> {
         ("main.go", Language::Go),
         ("app.py", Language::Python),
         ("app/__init__.py", Language::Python),
+        ("manage.py", Language::Python),
+        ("wsgi.py", Language::Python),
+        ("asgi.py", Language::Python),
         ("package.json", Language::JavaScript),
+        ("main.py", Language::Python),
+        ("pyproject.toml", Language::Python),
+        ("requirements.txt", Language::Python),
     ];
     markers.into_iter().find(|(file, _)| dir.join(file).is_file()).map(|(_, language)| language)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn detects_the_language_of_mixed_projects() {
+        for (names, language) in [
+            ("manage.py package.json", Some(Language::Python)),
+            ("pyproject.toml", Some(Language::Python)),
+            ("main.py index.html", Some(Language::Python)),
+            ("requirements.txt main.py package.json", Some(Language::JavaScript)),
+            ("pyproject.toml Cargo.toml", Some(Language::Rust)),
+            ("index.html", None),
+        ] {
+            let dir = tempfile::tempdir().unwrap();
+            names.split(' ').for_each(|name| std::fs::write(dir.path().join(name), "").unwrap());
+            assert_eq!(detect(dir.path()), language, "{names}");
+        }
+    }
 }

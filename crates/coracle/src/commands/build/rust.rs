@@ -2,16 +2,24 @@
 
 use std::path::{Path, PathBuf};
 
-use anyhow::{Result, anyhow, bail, ensure};
+use anyhow::{Context as _, Result, anyhow, bail, ensure};
 use coracle_hint::WithHint as _;
+use coracle_images::ModuleReport;
 use serde_json::Value;
+use wasm_encoder::{
+    ComponentExportKind, ComponentExportSection, ComponentInstanceSection, ComponentSection as _,
+};
+use wasmparser::{Validator, WasmFeatures};
 
+use super::artifact;
 use super::tool::Tool;
 
 const TARGET: &str = "wasm32-wasip2";
 const INSTALL: &str = "install Rust from https://rustup.rs";
+/// The export that lets one instance serve many requests.
+const REUSABLE: &str = "coracle:http/reusable@0.1.0";
 
-pub(super) async fn build(dir: &Path) -> Result<PathBuf> {
+pub(super) async fn build(dir: &Path) -> Result<Vec<u8>> {
     let rustc = std::env::var_os("RUSTC").unwrap_or_else(|| "rustc".into());
     let libraries = Tool::new(rustc, dir, INSTALL).args(["--print", "target-libdir", "--target", TARGET]);
     ensure!(
@@ -20,7 +28,25 @@ pub(super) async fn build(dir: &Path) -> Result<PathBuf> {
             .hint(format!("run `rustup target add {TARGET}`"))
     );
     let arguments = ["build", "--release", "--target", TARGET, "--message-format", "json-render-diagnostics"];
-    module(&Tool::new("cargo", dir, INSTALL).args(arguments).output().await?, &dir.join("Cargo.toml"))
+    let messages = Tool::new("cargo", dir, INSTALL).args(arguments).output().await?;
+    let path = module(&messages, &dir.join("Cargo.toml"))?;
+    mark_reusable(artifact::read(&path)?).with_context(|| format!("invalid component {}", path.display()))
+}
+
+/// Exports an empty instance named [`REUSABLE`] from an HTTP component. Anything else is returned unchanged.
+fn mark_reusable(mut wasm: Vec<u8>) -> Result<Vec<u8>> {
+    let report = ModuleReport::of(&wasm).unwrap_or_default();
+    let exports = |prefix: &str| report.exports.iter().any(|name| name.starts_with(prefix));
+    if report.kind == "component" && exports("wasi:http/incoming-handler@") && !exports(REUSABLE) {
+        let types = Validator::new_with_features(WasmFeatures::all()).validate_all(&wasm)?;
+        let index = types.as_ref().component_instance_count();
+        let items: [(&str, ComponentExportKind, u32); 0] = [];
+        ComponentInstanceSection::new().export_items(items).append_to_component(&mut wasm);
+        ComponentExportSection::new()
+            .export(REUSABLE, ComponentExportKind::Instance, index, None)
+            .append_to_component(&mut wasm);
+    }
+    Ok(wasm)
 }
 
 /// Finds the module in Cargo's messages. Dependencies can produce modules too, so the package's own take precedence.
@@ -50,6 +76,17 @@ mod tests {
     use serde_json::json;
 
     use super::*;
+
+    #[test]
+    fn marks_only_http_components_as_reusable() {
+        for (export, is_marked) in [("wasi:http/incoming-handler@0.2.0", true), ("wasi:cli/run@0.2.0", false)]
+        {
+            let text = format!(r#"(component (instance) (export "{export}" (instance 0)))"#);
+            let wasm = mark_reusable(wat::parse_str(text).unwrap()).and_then(mark_reusable).unwrap();
+            Validator::new().validate_all(&wasm).unwrap();
+            assert_eq!(ModuleReport::of(&wasm).unwrap().exports.contains(&REUSABLE.to_owned()), is_marked);
+        }
+    }
 
     #[test]
     fn selects_the_only_module_of_the_package() {

@@ -51,9 +51,12 @@ impl Plan {
             files: file.iter().flat_map(|file| &file.files).chain(&arguments.files).cloned().collect(),
             exclude: file.iter().flat_map(|file| &file.exclude).chain(&arguments.exclude).cloned().collect(),
         };
-        selection
-            .files
-            .extend(change.options.migrations.iter().map(|dir| dir.trim_start_matches('/').to_owned()));
+        let migrations = change.options.migrations.iter().map(|dir| dir.trim_start_matches('/').to_owned());
+        // A module can have the directory among its embedded files, which the server checks.
+        let is_embedded = |dir: &String| {
+            matches!(source, Source::File(_)) && matches!(base.join(dir).try_exists(), Ok(false))
+        };
+        selection.files.extend(migrations.filter(|dir| !is_embedded(dir)));
         let name = arguments.name.clone().or_else(|| Some(file?.name.clone()));
         Ok(Self {
             name: name.map_or_else(|| source.default_name(), Ok)?,

@@ -12,7 +12,7 @@ use coracle_hint::WithHint as _;
 use coracle_images::{AppImage, Bundle, Digest};
 
 pub(super) use crate::commands::build::files::Selection;
-use crate::commands::build::project::Project;
+use crate::commands::build::project::{self, Project};
 use crate::commands::build::sources::Sources;
 use crate::commands::build::{files, spin};
 use crate::terminal;
@@ -48,7 +48,7 @@ impl Source {
     }
 
     fn of_directory(dir: &Path) -> Result<Self> {
-        if files::is_site(dir)? {
+        if project::is_site(dir)? {
             let absolute = dir.canonicalize().with_context(|| format!("failed to open {}", dir.display()))?;
             return Ok(Self::Site(absolute));
         }
@@ -100,7 +100,7 @@ impl Source {
                 );
                 files::of_module(body, selection)?
             }
-            Self::Project(project) => files::of_project(project, project.build().await?, selection)?,
+            Self::Project(project) => project.bundle(selection).await?,
             Self::Site(dir) => files::of_site(dir, selection)?,
             Self::Spin { manifest, is_built } => {
                 if !is_built {

@@ -189,12 +189,12 @@ fn build_writes_the_module_and_keeps_it_after_a_failure() {
     fs::write(project.file("src/module"), HELLO).unwrap();
     assert_eq!(stdout(&mut project.coracle(&["build"])), "./app.wasm\n");
     stdout(project.coracle(&["build", "hello", "-o", "other.wasm"]).current_dir(&project.root));
-    assert!(fs::read(project.root.path().join("other.wasm")).unwrap() == HELLO);
+    assert!(fs::read(project.root.path().join("other.wasm")).unwrap().starts_with(HELLO));
 
     fs::write(project.file("no-target"), "").unwrap();
     let printed = expect_exit(1, &mut project.coracle(&["build"])).1;
     assert!(printed.contains("hint: run `rustup target add wasm32-wasip2`"), "{printed}");
-    assert!(fs::read(project.file("app.wasm")).unwrap() == HELLO);
+    assert!(fs::read(project.file("app.wasm")).unwrap().starts_with(HELLO));
 }
 
 #[test]
