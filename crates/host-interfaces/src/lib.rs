@@ -1,4 +1,5 @@
-//! Host capabilities for components: key-value stores, blobs, databases, configuration, logging and telemetry.
+//! Host capabilities for components: key-value stores, blobs, databases, cryptography, configuration, logging and
+//! telemetry.
 //!
 //! Each capability is one module, with a thin adapter for each version of its interface. They reach files and the
 //! network only through the [`Container`] that the runtime provides.
@@ -17,6 +18,7 @@ mod blobstore;
 mod config;
 mod container;
 mod context;
+mod crypto;
 pub mod files;
 pub mod keyvalue;
 mod logging;
@@ -42,6 +44,7 @@ pub use variables::Variables;
 
 /// The interfaces that [`add_to_linker`] defines, besides `wasi:config` and `wasi:logging`.
 pub const INTERFACES: &[&str] = &[
+    "coracle:crypto/primitives@0.1.0",
     "fermyon:spin/key-value@2.0.0",
     "fermyon:spin/postgres@2.0.0",
     "fermyon:spin/rdbms-types@2.0.0",
@@ -86,6 +89,7 @@ pub fn implements(interface: &str) -> bool {
 /// If `linker` already defines one.
 pub fn add_to_linker<T: CapabilitiesView>(linker: &mut Linker<T>) -> wasmtime::Result<()> {
     blobstore::add_to_linker(linker)?;
+    crypto::add_to_linker(linker)?;
     keyvalue::add_to_linker(linker)?;
     logging::add_to_linker(linker)?;
     otel::add_to_linker(linker)?;
