@@ -30,7 +30,6 @@ const MIGRATIONS: &str = "sqlite.coracle.dev/migrations";
 const DATABASE: &str = "sqlite.coracle.dev/database";
 /// The pod annotation that controls the reuse of instances.
 const REQUESTS_PER_INSTANCE: &str = "http.coracle.dev/requests-per-instance";
-/// A readiness gate that nothing sets, so that no Service sends requests to a trial pod.
 /// A readiness gate that nothing sets, so that no Service sends requests to a trial or command pod.
 const TRIAL_GATE: &str = "apps.coracle.dev/serving";
 /// When a command pod is stopped, in case its client was killed before it could delete the pod.

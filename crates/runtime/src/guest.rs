@@ -20,7 +20,6 @@ use wasmtime_wasi::{WasiCtx, WasiCtxView, WasiView, async_trait};
 use wasmtime_wasi_http::{WasiHttpCtx, WasiHttpCtxView, WasiHttpView};
 
 use crate::cpu::has_used_time_slice;
-use crate::files::{self, ContainerFs, Files};
 use crate::files::{self, ContainerFs, Files, SqliteLocks};
 use crate::footprint::Footprint;
 use crate::http::{self, OutgoingHttp};
