@@ -1,0 +1,34 @@
+"""Adapts asyncio, `ssl` and HTTP clients to WASI. Each library is patched when it is imported."""
+
+import importlib
+import sys
+
+from . import tls
+from .hooks import after_import
+
+# A module, and the function in this package that patches it.
+PATCHES = {
+    "anyio._backends._asyncio": "threads.patch_anyio",
+    "asyncio": "event_loop.patch_asyncio",
+    "concurrent.futures.thread": "threads.patch_executor",
+    "http.client": "http_socket.patch_http_client",
+    "httpcore": "http_core.patch_httpcore",
+    "multiprocessing": "threads.patch_multiprocessing",
+    "socket": "sockets.patch_socket",
+    "ssl": "http_socket.patch_ssl",
+    "threading": "threads.patch_threading",
+    "urllib.request": "http_socket.patch_urllib",
+    "urllib3.connection": "http_socket.patch_urllib3",
+    "urllib3.util.wait": "http_socket.patch_urllib3_wait",
+}
+
+
+def install():
+    sys.modules["_ssl"] = tls
+    for name, patch in PATCHES.items():
+        after_import(name, lambda module, patch=patch: apply(patch, module))
+
+
+def apply(patch, module):
+    source, function = patch.split(".")
+    getattr(importlib.import_module(f".{source}", __package__), function)(module)
