@@ -40,24 +40,26 @@ pub(super) fn run(NewArgs { dir, language }: &NewArgs) -> Result<()> {
     Ok(())
 }
 
-fn template(language: Language) -> [(&'static str, &'static str); 3] {
+fn template(language: Language) -> Vec<(&'static str, &'static str)> {
     match language {
-        Language::Rust => [
+        Language::Rust => vec![
             template_file!("rust", "Cargo.toml", ".in"),
             template_file!("rust", "src/main.rs"),
             (".gitignore", "/app.wasm\n/target/\n"),
         ],
-        Language::Go => [
+        Language::Go => vec![
             template_file!("go", "go.mod", ".in"),
             template_file!("go", "main.go"),
             (".gitignore", "/app.wasm\n"),
         ],
-        Language::JavaScript => [
+        Language::JavaScript => vec![
             template_file!("javascript", "package.json", ".in"),
             template_file!("javascript", "src/index.js"),
+            template_file!("javascript", "tsconfig.json", ".in"),
+            template_file!("javascript", "coracle.d.ts"),
             (".gitignore", "/app.wasm\n/node_modules/\n"),
         ],
-        Language::Python => [
+        Language::Python => vec![
             template_file!("python", "requirements.txt"),
             template_file!("python", "app.py"),
             (".gitignore", "/app.wasm\n__pycache__/\n"),
