@@ -109,6 +109,7 @@ nav:
       - Cluster selection: reference/cluster-selection.md
       - Annotations: reference/annotations.md
       - Ports: reference/ports.md
+      - JavaScript APIs: reference/javascript.md
       - Limits: reference/limits.md
       - Metrics: reference/metrics.md
       - Console API: reference/console-api.md

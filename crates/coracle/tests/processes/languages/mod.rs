@@ -2,6 +2,7 @@
 //! `docs/guides/applications/languages.md`. Rust's toolchain is simulated, since the tests need no WebAssembly target.
 
 mod go;
+mod javascript_apis;
 
 use std::ffi::OsString;
 use std::fs;
