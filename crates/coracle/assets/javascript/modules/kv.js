@@ -48,10 +48,7 @@ class Store {
   }
 
   increment(key, delta = 1) {
-    const step = toInteger(delta);
-    if (step >= 0) return fromInteger(this.#use('write', key, (bucket) => increment(bucket, key, step)));
-    // The engine aborts if a host function gets a negative 64-bit argument.
-    return fromInteger(BigInt(this.update(key, (current) => `${toInteger(BigInt(current ?? 0) + step)}`)));
+    return fromInteger(this.#use('write', key, (bucket) => increment(bucket, key, toInteger(delta))));
   }
 
   update(key, change) {
