@@ -35,7 +35,7 @@
 //! - `cpu` schedules guests; `account` tracks a container's usage and limits, and `footprint`, `stacks` and
 //!   `instance_size` measure what wasmtime holds for an instance.
 //! - `metrics` reports the node's budget and compilations.
-//! - `functions` runs commands outside of pods, as functions from bytes to bytes.
+//! - `functions` runs commands outside of pods, as functions from bytes to bytes. `build_tool` runs one for a build.
 //! - `host` is shared by all guests in a process: the engine, and the guest threads, which are separate from
 //!   those that serve CRI.
 //!
@@ -53,6 +53,7 @@
 mod account;
 mod backend;
 mod blocking;
+mod build_tool;
 mod capabilities;
 mod child;
 mod code;
@@ -120,6 +121,7 @@ mod worker;
 mod workload;
 
 pub use account::Capacity;
+pub use build_tool::{BuildTool, BuildToolError};
 pub use child::run_if_child;
 pub use coracle_cri::PROFILE_COMMAND;
 pub use describe::describe;
