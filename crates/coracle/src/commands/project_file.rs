@@ -24,6 +24,8 @@ pub(super) struct ProjectFile {
     pub(super) name: String,
     pub(super) namespace: Option<String>,
     pub(super) source: Option<String>,
+    /// The `module:attribute` of a Python application.
+    pub(super) entry_point: Option<String>,
     #[serde(default)]
     pub(super) files: Vec<String>,
     #[serde(default)]

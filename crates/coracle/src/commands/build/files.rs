@@ -25,6 +25,8 @@ pub(in crate::commands) struct Selection {
     pub(in crate::commands) files: Vec<String>,
     /// Patterns to leave out, in `.gitignore` syntax.
     pub(in crate::commands) exclude: Vec<String>,
+    /// The `module:attribute` of a Python application.
+    pub(in crate::commands) entry_point: Option<String>,
 }
 
 impl Selection {

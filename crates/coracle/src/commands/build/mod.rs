@@ -31,11 +31,17 @@ pub(super) async fn run(BuildArgs { dir, output }: BuildArgs) -> Result<()> {
         return spin::build(&manifest).await;
     }
     let absolute = dir.canonicalize().with_context(|| format!("failed to open {}", dir.display()))?;
-    let mut selection = Selection { base: absolute.clone(), files: Vec::new(), exclude: Vec::new() };
+    let mut selection =
+        Selection { base: absolute.clone(), files: Vec::new(), exclude: Vec::new(), entry_point: None };
     let mut source = absolute.clone();
     if let Some(file) = ProjectFile::nearest(&absolute)?.filter(|file| file.describes(&absolute)) {
         source = file.source.map_or(source, |path| file.dir.join(path));
-        selection = Selection { base: file.dir, files: file.files, exclude: file.exclude };
+        selection = Selection {
+            base: file.dir,
+            files: file.files,
+            exclude: file.exclude,
+            entry_point: file.entry_point,
+        };
         selection.files.extend(file.migrations.map(|path| path.trim_start_matches('/').to_owned()));
     }
     // An earlier output is not one of the project's files.

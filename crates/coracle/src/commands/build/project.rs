@@ -95,6 +95,10 @@ impl Project {
     }
 
     async fn compile(&self, selection: &Selection) -> Result<Vec<u8>> {
+        ensure!(
+            selection.entry_point.is_none() || self.language == Language::Python,
+            "invalid coracle.toml: entry-point applies only to Python projects"
+        );
         let (dir, work) = (&self.dir, &self.work_dir()?);
         let module = match self.language {
             Language::Rust => rust::build(dir).await?,

@@ -10,10 +10,6 @@ use anyhow::{Context as _, Result, anyhow, bail, ensure};
 use coracle_hint::WithHint as _;
 use tokio::process::Command;
 
-/// The default world of JavaScript and Python projects, with this version of WASI.
-pub(super) const WORLD: &str = include_str!("../../../assets/http.wit");
-const WORLD_VERSION: &str = "@0.2.0";
-
 /// One invocation of a program.
 pub(super) struct Tool {
     pub(super) command: Command,
@@ -78,13 +74,4 @@ pub(super) fn read_optional(path: &Path) -> Result<Option<String>> {
         Err(error) if error.kind() == ErrorKind::NotFound => Ok(None),
         read => read.map(Some).with_context(|| format!("failed to read {}", path.display())),
     }
-}
-
-/// Returns the project's `wit` directory, or else a file with the default world for a version of WASI.
-pub(super) fn world(dir: &Path, work: &Path, version: &str, default: &str) -> Result<PathBuf> {
-    let own = dir.join("wit");
-    if own.is_dir() {
-        return Ok(own);
-    }
-    generate(work, "http.wit", &default.replace(WORLD_VERSION, &format!("@{version}")))
 }

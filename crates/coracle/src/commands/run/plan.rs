@@ -50,6 +50,7 @@ impl Plan {
             base: base.to_owned(),
             files: file.iter().flat_map(|file| &file.files).chain(&arguments.files).cloned().collect(),
             exclude: file.iter().flat_map(|file| &file.exclude).chain(&arguments.exclude).cloned().collect(),
+            entry_point: file.and_then(|file| file.entry_point.clone()),
         };
         let migrations = change.options.migrations.iter().map(|dir| dir.trim_start_matches('/').to_owned());
         // A module can have the directory among its embedded files, which the server checks.

@@ -1,0 +1,1 @@
+"""Runs Python applications and commands in a WebAssembly component. Not a public API."""

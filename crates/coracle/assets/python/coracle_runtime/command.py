@@ -1,0 +1,70 @@
+"""The command line of `python`, for management commands."""
+
+import atexit
+import gc
+import io
+import os
+import runpy
+import sys
+import traceback
+
+USAGE = "usage: python [-V | -i | -c COMMAND | -m MODULE | SCRIPT | -] [ARGUMENT]..."
+
+
+def main():
+    """Runs `sys.argv` and returns the exit status."""
+    try:
+        status = run(sys.argv[1:])
+    except SystemExit as error:
+        status = error.code
+    except BaseException:
+        traceback.print_exc()
+        status = 1
+    if not isinstance(status, int | None):
+        print(status, file=sys.stderr)
+        status = 1
+    atexit._run_exitfuncs()
+    # The interpreter is never finalized, so nothing else flushes the files that the command left open.
+    for file in (sys.stdout, sys.stderr, *gc.get_objects()):
+        if issubclass(type(file), (io.TextIOWrapper, io.BufferedWriter, io.BufferedRandom)):
+            try:
+                file.flush()
+            except ValueError:
+                pass  # The file is closed or detached.
+            except OSError:
+                traceback.print_exc()
+                status = status or 1
+    return (status or 0) & 255
+
+
+def run(arguments):
+    namespace = vars(sys.modules["__main__"])
+    sys.path.insert(0, os.getcwd())
+    match arguments or ["-i" if sys.stdin.isatty() else "-"]:
+        # Output is always unbuffered, and bytecode is never written.
+        case ["-u" | "-B", *rest]:
+            return run(rest)
+        case ["-V" | "--version"]:
+            print("Python", sys.version.split()[0])
+        case ["-i"]:
+            import code
+
+            code.interact(local=namespace)
+        case ["-c", source, *rest]:
+            sys.argv[:] = ["-c", *rest]
+            exec(source, namespace)
+        case ["-m", module, *rest]:
+            sys.argv[:] = ["-m", *rest]
+            runpy._run_module_as_main(module)
+        case ["-", *rest]:
+            sys.argv[:] = ["-", *rest]
+            exec(compile(sys.stdin.read(), "<stdin>", "exec"), namespace)
+        case [script, *_] if os.path.isfile(script):
+            sys.argv[:] = arguments
+            namespace["__file__"] = path = os.path.abspath(script)
+            sys.path[0] = os.path.dirname(path)
+            with open(path, "rb") as file:
+                exec(compile(file.read(), path, "exec"), namespace)
+        case [other, *_]:
+            print(f"invalid argument {other!r}: expected a script or a supported option\n{USAGE}", file=sys.stderr)
+            return 2

@@ -1,0 +1,68 @@
+"""The bindings that componentize-py generates. Their names depend on the other interfaces of the world."""
+
+import importlib
+import importlib.util
+import weakref
+
+import _coracle_send
+from componentize_py_types import Err, Ok  # noqa: F401
+
+
+def interface(package, name):
+    modules = (f"wit_world.imports.{it}" for it in (f"wasi_{package}_{name}_0_2_12", f"wasi_{package}_{name}", name))
+    return importlib.import_module(next(filter(importlib.util.find_spec, modules)))
+
+
+http, outgoing_handler = interface("http", "types"), interface("http", "outgoing_handler")
+poll, streams = interface("io", "poll"), interface("io", "streams")
+environment, cli_exit = interface("cli", "environment"), interface("cli", "exit")
+monotonic_clock = interface("clocks", "monotonic_clock")
+
+HEADER_ERRORS = (http.HeaderError_InvalidSyntax, http.HeaderError_Forbidden, http.HeaderError_Immutable)
+
+
+def write(stream, data):
+    if _coracle_send.write(stream.handle, data):
+        raise Err(streams.StreamError_Closed())
+
+
+def append(fields, name, value):
+    if error := _coracle_send.append(fields.handle, name, value):
+        raise Err(HEADER_ERRORS[error - 1]())
+
+
+def from_list(entries, create=http.Fields.from_list):
+    fields = create([])
+    for name, value in entries:
+        append(fields, name, value)
+    return fields
+
+
+# The generated methods leak their arguments: see send.wat.
+streams.OutputStream.write, http.Fields.append, http.Fields.from_list = write, append, staticmethod(from_list)
+
+
+class Finalizer:
+    """Drops a resource with the object that owns it, at a fraction of the cost of `weakref.finalize`."""
+
+    __slots__ = ("state",)
+
+    def __init__(self, owner, drop, kind, handle):
+        self.state = None, drop, (kind, handle), None
+
+    def detach(self):
+        state, self.state = self.state, None
+        return state
+
+    def __del__(self):
+        if state := self.state:
+            state[1](*state[2])
+
+
+def replace_finalizer():
+    """componentize-py looks up `weakref.finalize` once, just before it takes the snapshot."""
+    weakref.finalize = Finalizer
+
+
+def restore_finalizer(original=weakref.finalize):
+    weakref.finalize = original
