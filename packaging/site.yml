@@ -28,6 +28,7 @@ nav:
       - Installation: getting-started/installation.md
   - Application guides:
       - Build an application: guides/applications/languages.md
+      - Python: guides/applications/python.md
       - Files and static sites: guides/applications/files.md
       - Deploy an application: guides/applications/deploy.md
       - Operate an application: guides/applications/operate.md

@@ -15,7 +15,7 @@ use crate::compiler::Compiler;
 use crate::{cargo_command, run};
 
 /// Name filters for tests that take minutes on two cores. They run only with `--slow`.
-const SLOW_TESTS: [&str; 10] = [
+const SLOW_TESTS: [&str; 11] = [
     "a_large_store_stays_small_in_memory_and_on_disk",
     "bench::soak_",
     "host_functions::component_calls_",
@@ -24,7 +24,8 @@ const SLOW_TESTS: [&str; 10] = [
     "kubectl::a_long_session_",
     "languages::go::",
     "languages::javascript_template_",
-    "languages::python_template_",
+    "languages::load::",
+    "languages::python::",
     "toolchains::go_",
 ];
 

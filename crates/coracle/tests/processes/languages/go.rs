@@ -20,7 +20,9 @@ async fn standard_library_has_sockets_and_sigterm() -> Result<()> {
     std::fs::write(project.file("checks.go"), include_str!("checks.go"))?;
     let _cluster = project.up();
     let environment: Vec<_> = go.environment.iter().map(|(name, value)| (*name, value.as_str())).collect();
-    check_template(&project.run(&environment), "Go");
+    let url = project.run(&environment);
+    check_template(&url, "Go");
+    super::load::check(&project, &url);
 
     let client = try_client_of(&project.data()).await?;
     let pods: Api<Pod> = Api::default_namespaced(client.clone());

@@ -1,0 +1,164 @@
+//! Tests `docs/guides/applications/python.md`. All checks share one cluster and one compiled interpreter.
+
+use std::fs::{self, File};
+use std::path::{Path, PathBuf};
+use std::process::Command;
+
+use coracle_test_support::{skip, tool};
+use flate2::read::GzDecoder;
+
+use super::{Project, check_added_routes, check_template, curl};
+use crate::harness::{expect_exit, stdout};
+
+type Environment<'a> = &'a [(&'a str, &'a str)];
+
+#[test]
+fn applications_serve_requests() {
+    let (Some(componentize), Some(_)) = (tool("componentize-py"), tool("curl")) else { return };
+    let Ok(wheels) = std::env::var("CORACLE_WHEELS") else {
+        return skip("wheels", "CORACLE_WHEELS is not set");
+    };
+    let env = &[("PIP_NO_INDEX", "1"), ("PIP_FIND_LINKS", wheels.as_str())];
+    let project = Project::new("python", componentize.parent().unwrap());
+    project.append("app.py", include_str!("python/routes.py"));
+    project.append("coracle.toml", "volume = \"100Mi\"\n");
+    fs::write(project.file("library_checks.py"), include_str!("python/library_checks.py")).unwrap();
+    fs::write(project.file("hashing_checks.py"), include_str!("python/hashing_checks.py")).unwrap();
+    let _cluster = project.up();
+    let url = project.run(env);
+    check_template(&url, "Python");
+    check_added_routes(&url);
+    check_wsgi(&url);
+    for module in ["library", "hashing"] {
+        assert_eq!(curl(&format!("{url}/checks/{module}"), &[]), "ok", "{module}");
+    }
+    check_commands(&project);
+    check_build_messages(&project, env);
+    check_flask_tutorial(&project, env, &wheels);
+    check_django_admin(&project, env, &wheels);
+    super::python_http::check(&project, env);
+    super::load::check(&project, &url);
+    // This is more than the memory limit, which only works if the adapter frees what it sends.
+    assert_eq!(
+        curl(&format!("{url}/wsgi/large"), &["-o", "/dev/null", "-w", "%{size_download}"]),
+        "300000000"
+    );
+    super::python_sqlite::check(&project);
+}
+
+fn check_wsgi(url: &str) {
+    let failed = "Internal Server Error\n500";
+    for (case, expected) in [
+        ("write", "ab201"),
+        ("replaced", "later503"),
+        ("long", "ab200"),
+        ("header", failed),
+        ("text", failed),
+    ] {
+        assert_eq!(curl(&format!("{url}/wsgi/{case}"), &["-w", "%{http_code}"]), expected, "{case}");
+    }
+    curl(&format!("{url}/wsgi/endless"), &["--head", "--fail"]);
+    let aborted =
+        Command::new("curl").args(["-fks", "--noproxy", "*", &format!("{url}/wsgi/abort")]).output();
+    assert!(!aborted.unwrap().status.success());
+}
+
+fn check_commands(project: &Project) {
+    let python = |code: &str| project.coracle(&["app", "exec", "--", "python", "-c", code]);
+    expect_exit(7, &mut python("raise SystemExit(7)"));
+    let code = "import random, tempfile, uuid; print(random.random(), tempfile.mktemp(), uuid.uuid4())";
+    let [first, second] = [code; 2].map(|code| stdout(&mut python(code)));
+    assert!(first.split(' ').zip(second.split(' ')).all(|(a, b)| a != b), "{first}{second}");
+}
+
+fn check_build_messages(project: &Project, env: Environment) {
+    let app = App::new(project, "messages", "");
+    for (file, content, status, expected) in [
+        ("main.py", "def app(:", 1, "SyntaxError"),
+        ("main.py", "", 1, "failed to find the application"),
+        ("src/shop/__init__.py", "def create_app(): pass", 0, ""),
+        ("requirements.txt", "bcrypt\nmarkupsafe", 0, "cannot be imported: bcrypt\n"),
+        ("coracle.toml", "name = 'a'\nentry-point = 'shop:create_app(x)'", 1, "invalid entry point"),
+    ] {
+        app.write(file, content);
+        let printed = expect_exit(status, app.coracle("build").envs(env.iter().copied())).1;
+        assert!(printed.contains(expected), "{printed}");
+    }
+}
+
+fn check_flask_tutorial(project: &Project, env: Environment, wheels: &str) {
+    let root = project.root.path();
+    let sdist = File::open(find(Path::new(wheels), "flask-*.tar.gz")).unwrap();
+    tar::Archive::new(GzDecoder::new(sdist)).unpack(root).unwrap();
+    fs::rename(find(root, "flask-*/examples/tutorial"), root.join("flaskr")).unwrap();
+    let app = App::new(project, "flaskr", "health-path = '/hello'\nenv.FLASK_INSTANCE_PATH = '/data'");
+    let visit = app.deploy(env);
+    stdout(&mut app.coracle("app exec -- python -m flask --app flaskr init-db"));
+    stdout(&mut app.coracle("app exec -- python -c open('/data/flaskr.sqlite')"));
+    visit("auth/register", &["-d", "username=a&password=b"]);
+    assert!(visit("auth/login", &["-d", "username=a&password=c"]).contains("Incorrect password"));
+    visit("auth/login", &["-d", "username=a&password=b"]);
+    assert!(visit("create", &["-d", "title=Ahoy&body=b"]).contains("<h1>Ahoy</h1>"));
+    visit("static/style.css", &[]);
+}
+
+fn check_django_admin(project: &Project, env: Environment, wheels: &str) {
+    let app = App::new(project, "mysite", "env.DJANGO_SUPERUSER_PASSWORD = 'secret'");
+    let mut start = Command::new("python3");
+    start.env("PATH", &project.path).args(["-c", include_str!("python/start_django.py")]);
+    stdout(start.arg(find(Path::new(wheels), "django-*.whl")).current_dir(&app.dir));
+    app.write("requirements.txt", "django");
+    let visit = app.deploy(env);
+    stdout(&mut app.coracle("app exec -- python manage.py migrate"));
+    stdout(&mut app.coracle(
+        "app exec -- python manage.py createsuperuser --noinput --username a --email a@example.com",
+    ));
+    let page = visit("admin/", &[]);
+    let token = page.split_once("csrfmiddlewaretoken\" value=\"").unwrap().1.split_once('"').unwrap().0;
+    let form = format!("username=a&password=secret&csrfmiddlewaretoken={token}");
+    assert!(visit("admin/login/?next=/admin/", &["-d", &form]).contains("Site administration"));
+    visit("admin/auth/user/1/change/", &[]);
+    visit("static/admin/css/base.css", &[]);
+}
+
+fn find(dir: &Path, pattern: &str) -> PathBuf {
+    glob::glob(dir.join(pattern).to_str().unwrap()).unwrap().last().expect(pattern).unwrap()
+}
+
+/// Another application in the project's cluster.
+struct App<'a> {
+    project: &'a Project,
+    dir: PathBuf,
+}
+
+impl<'a> App<'a> {
+    fn new(project: &'a Project, name: &str, settings: &str) -> Self {
+        let app = Self { project, dir: project.root.path().join(name) };
+        app.write("coracle.toml", &format!("name = '{name}'\nvolume = '100Mi'\n{settings}"));
+        app
+    }
+
+    fn write(&self, file: &str, content: &str) {
+        let path = self.dir.join(file);
+        fs::create_dir_all(path.parent().unwrap()).unwrap();
+        fs::write(path, content).unwrap();
+    }
+
+    fn coracle(&self, arguments: &str) -> Command {
+        let mut command = self.project.coracle(&arguments.split(' ').collect::<Vec<_>>());
+        command.current_dir(&self.dir);
+        command
+    }
+
+    /// Returns a function that requests a path like a browser, and expects success.
+    fn deploy(&self, env: Environment) -> impl Fn(&str, &[&str]) -> String {
+        let printed = stdout(self.coracle("run . --timeout 20m").envs(env.iter().copied()));
+        let url = printed.split_whitespace().find(|word| word.starts_with("https://")).unwrap().to_owned();
+        let jar = self.dir.join(".cookies").display().to_string();
+        move |path, flags| {
+            let browser =
+                ["--fail", "--location", "--referer", url.as_str(), "-b", jar.as_str(), "-c", jar.as_str()];
+            curl(&format!("{url}{path}"), &[&browser[..], flags].concat())
+        }
+    }
+}

@@ -1,0 +1,67 @@
+
+
+# Appended to the Python template.
+import os
+
+from flask import render_template_string, request
+
+
+@app.post("/echo")
+def echo():
+    return request.get_data()
+
+
+@app.get("/env")
+def env():
+    return render_template_string("{{ value }}", value=os.environ["GREETING"])
+
+
+@app.get("/fail")
+def fail():
+    raise ValueError
+
+
+GREETING_AT_IMPORT = os.environ["GREETING"]
+
+
+@app.get("/checks/<module>")
+def checks(module):
+    assert GREETING_AT_IMPORT == "hi"
+    return __import__(module + "_checks").check()
+
+
+def with_protocol_cases(environ, start_response, flask_app=app.wsgi_app):
+    def fail_later():
+        yield b"partial"
+        raise ValueError
+
+    match environ["PATH_INFO"]:
+        case "/wsgi/write":
+            start_response("201 Created", [("Connection", "close")])(b"a")
+            return [b"", b"b"]
+        case "/wsgi/replaced":
+            start_response("200 OK", [])
+            start_response("503 Unavailable", [], (ValueError, ValueError(), None))
+            return [b"later"]
+        case "/wsgi/long":
+            start_response("200 OK", [("Content-Length", "2")])
+            return [b"abc", b"d"]
+        case "/wsgi/large":
+            start_response("200 OK", [("Content-Length", "300000000")])
+            return [b"x" * 5000000] * 60
+        case "/wsgi/endless":
+            start_response("200 OK", [])
+            return iter(lambda: b"x" * 1000, None)
+        case "/wsgi/header":
+            start_response("200 OK", [("A", "b\r\nC: d")])
+            return [b"a"]
+        case "/wsgi/text":
+            start_response("200 OK", [])
+            return ["text"]
+        case "/wsgi/abort":
+            start_response("200 OK", [])
+            return fail_later()
+    return flask_app(environ, start_response)
+
+
+app.wsgi_app = with_protocol_cases
