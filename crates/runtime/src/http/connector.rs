@@ -77,7 +77,7 @@ impl Connector {
         let _memory = self.budget.reserve(Resource::Memory, CONNECTION_BYTES).map_err(NetworkError::from)?;
         let host = uri.host().ok_or(ConnectError::InvalidHost)?.trim_start_matches('[').trim_end_matches(']');
         let is_secure = uri.scheme() == Some(&Scheme::HTTPS);
-        let stream = self.connect(host, uri.port_u16().unwrap_or(if is_secure { 443 } else { 80 })).await?;
+        let stream = self.connect(host, port(uri).ok_or(ConnectError::InvalidHost)?).await?;
         if !is_secure {
             return Ok(Transport { io: Box::new(stream), is_http2: false, _memory });
         }
@@ -158,5 +158,25 @@ impl AsyncWrite for Transport {
 
     fn poll_shutdown(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         Pin::new(&mut self.io).poll_shutdown(cx)
+    }
+}
+
+/// Returns `None` for an invalid port, which [`Uri::port_u16`] treats as a missing one.
+fn port(uri: &Uri) -> Option<u16> {
+    let after_host = uri.authority()?.as_str().rsplit(['@', ']']).next()?;
+    match after_host.split_once(':') {
+        None | Some((_, "")) => Some(if uri.scheme() == Some(&Scheme::HTTPS) { 443 } else { 80 }),
+        Some((_, port)) => port.parse().ok(),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn invalid_port_is_not_the_default_port() {
+        let uris = ["http://a:b@web", "https://[::1]", "http://[::1]:81", "http://web:99999"];
+        assert_eq!(uris.map(|uri| port(&Uri::from_static(uri))), [Some(80), Some(443), Some(81), None]);
     }
 }
