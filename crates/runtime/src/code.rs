@@ -180,6 +180,11 @@ impl CodeLoader {
         in_thread(move || Ok(loader.cache(module, code))).await
     }
 
+    /// Whether [`Self::load`] would find the code in the cache. Blocking.
+    pub(crate) fn is_cached(&self, module: Digest) -> bool {
+        self.images.code_cache().get(&module, &self.shared.target).is_some()
+    }
+
     /// Returns cached code if it loads. The node checks that itself, since a worker's report of a failure could force
     /// any number of compilations.
     fn cached(&self, module: Digest) -> Option<Vec<u8>> {

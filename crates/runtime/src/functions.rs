@@ -135,8 +135,28 @@ async fn run(
     let (output, stderr) = (MemoryOutputPipe::new(RESULT_BYTES_MAX), MemoryOutputPipe::new(STDERR_BYTES_MAX));
     let mut wasi = WasiCtxBuilder::new();
     wasi.stdin(MemoryInputPipe::new(input)).stdout(output.clone()).stderr(stderr.clone());
-    let account =
-        Arc::new(Account::new(limits.memory_bytes, Arc::new(PodAccount::unlimited("", host.account()))));
+    let capabilities = capabilities(&host, net, limits.memory_bytes);
+    let process = Arc::clone(&capabilities.process);
+    let mut store = Guest::new_store(&program.engine, program.overhead, wasi.build(), capabilities)
+        .map_err(|error| FunctionError::Failed { code: KILLED, message: error.to_string() })?;
+    let Some(command) = &program.command else { return Ok(Bytes::new()) };
+    let called = command.run(&mut store, Vec::new());
+    let exit = Exit::from_result(process.account.cpu().run(host.scheduler(), &process.cpu, called).await);
+    if exit.code == 0 {
+        return Ok(output.contents());
+    }
+    let stderr_text = String::from_utf8_lossy(&stderr.contents()).trim().to_owned();
+    let message = match (store.data().memory_limiter().was_denied_memory(), stderr_text.is_empty()) {
+        (true, _) => format!("memory limit of {} bytes exceeded", limits.memory_bytes),
+        (false, true) => exit.message,
+        (false, false) => stderr_text,
+    };
+    Err(FunctionError::Failed { code: exit.code, message })
+}
+
+/// The capabilities of a guest outside any pod, without files. `memory_bytes` is its limit, or 0 for none.
+pub(crate) fn capabilities(host: &Host, net: PodNet, memory_bytes: u64) -> Capabilities {
+    let account = Arc::new(Account::new(memory_bytes, Arc::new(PodAccount::unlimited("", host.account()))));
     let process = Process::new(MAIN_PID, 0, Vec::new(), Signals::default(), Arc::clone(&account));
     let http_client = HttpClient::new(net.clone(), TrustStore::new(None, &[]), Arc::clone(&account));
     let outgoing = OutgoingHttp { client: Arc::clone(&http_client), spin: None, tracer: None };
@@ -148,29 +168,14 @@ async fn run(
         logger: None,
         cluster: None,
     };
-    let capabilities = Capabilities {
+    Capabilities {
         files: None,
         net,
         outgoing,
         context: coracle_host_interfaces::Context::new(Arc::new(access)),
         grants: Arc::default(),
         stores_dropped_blobs: false,
-        process: Arc::clone(&process),
+        process,
         spawner: None,
-    };
-    let mut store = Guest::new_store(&program.engine, program.overhead, wasi.build(), capabilities)
-        .map_err(|error| FunctionError::Failed { code: KILLED, message: error.to_string() })?;
-    let Some(command) = &program.command else { return Ok(Bytes::new()) };
-    let called = command.run(&mut store, Vec::new());
-    let exit = Exit::from_result(account.cpu().run(host.scheduler(), &process.cpu, called).await);
-    if exit.code == 0 {
-        return Ok(output.contents());
     }
-    let stderr_text = String::from_utf8_lossy(&stderr.contents()).trim().to_owned();
-    let message = match (store.data().memory_limiter().was_denied_memory(), stderr_text.is_empty()) {
-        (true, _) => format!("memory limit of {} bytes exceeded", limits.memory_bytes),
-        (false, true) => exit.message,
-        (false, false) => stderr_text,
-    };
-    Err(FunctionError::Failed { code: exit.code, message })
 }
