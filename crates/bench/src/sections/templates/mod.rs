@@ -13,10 +13,11 @@ use anyhow::Result;
 use super::Round;
 use super::load::{Load, Samples};
 use crate::client::Http;
+use crate::machine::free_address;
 use crate::options::Sizes;
 use crate::programs::{Build, Programs, output};
 use crate::results::{Comparison, Results, Subject, Unit};
-use crate::servers::{DATA_DIR, Server, free_address};
+use crate::servers::{DATA_DIR, Server};
 use crate::statistics::{elapsed_ms, percentile};
 use crate::system::{RELAXED, System};
 

@@ -33,10 +33,8 @@ impl Assembly<'_> {
                 AppError::Malformed(format!("no layer contains the source of component {:?}", component.id))
             })?;
             let digest = parse_digest(&component.digest)?;
-            if checked.insert(digest) {
-                if inspect_layer(layer, path)?.has_layers {
-                    return Err(LayerError::Unsupported.into());
-                }
+            if checked.insert(digest) && inspect_layer(layer, path)?.has_layers {
+                return Err(LayerError::Unsupported.into());
             }
             modules.push(Module { path: component.id.clone(), digest });
         }
