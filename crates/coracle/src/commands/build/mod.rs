@@ -5,6 +5,7 @@ mod cache;
 pub(super) mod files;
 mod go;
 mod javascript;
+mod javascript_modules;
 pub(super) mod project;
 mod python;
 mod rust;
