@@ -7,6 +7,7 @@ mod load;
 mod python;
 mod python_http;
 mod python_sqlite;
+mod javascript;
 
 use std::ffi::OsString;
 use std::fs;
@@ -122,6 +123,16 @@ fn javascript_template_serves_requests() {
     let _cluster = project.up();
     let url = project.run(&[]);
     check_template(&url, "JavaScript");
+fn python_template_serves_requests() {
+    let (Some(componentize), Some(_)) = (tool("componentize-py"), tool("curl")) else { return };
+    let Ok(wheels) = std::env::var("CORACLE_WHEELS") else {
+        return skip("wheels", "CORACLE_WHEELS is not set");
+    };
+    let project = Project::new("python", componentize.parent().unwrap());
+    project.append("app.py", include_str!("routes.py"));
+    let _cluster = project.up();
+    let url = project.run(&[("PIP_NO_INDEX", "1"), ("PIP_FIND_LINKS", &wheels)]);
+    check_template(&url, "Python");
     check_added_routes(&url);
 }
 
