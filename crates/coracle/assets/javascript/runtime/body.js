@@ -1,7 +1,7 @@
 // The body of a request or response. A stream is created only if the application uses it, since streams are slow.
 import { decodeForm, encodeForm } from './form.js';
 import { find } from './headers.js';
-import { toBytes } from './wire.js';
+import { release, toBytes } from './wire.js';
 
 /** The `Body` of a message, or of a stream that stands for one. */
 export const BODY = Symbol('body');
@@ -138,6 +138,9 @@ async function readAll(message) {
     length += bytes.length;
   }
   const all = new Uint8Array(length);
-  for (const { bytes, offset } of chunks) all.set(bytes, offset);
+  for (const { bytes, offset } of chunks) {
+    all.set(bytes, offset);
+    release(reader, bytes);
+  }
   return all;
 }

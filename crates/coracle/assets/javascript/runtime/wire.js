@@ -165,6 +165,7 @@ export class Writer {
         else this.writeStaged(stageContent(rest.subarray(0, capacity)));
         rest = rest.subarray(capacity);
       }
+      release(reader, next.value);
     }
     return true;
   }
@@ -178,6 +179,11 @@ export class Writer {
     if (isComplete) free(outgoingBody.finish(this.body, 0, 0));
     else outgoingBody.drop(this.body);
   }
+}
+
+/** Frees a chunk that the application has not seen. The engine would first accumulate about 60 MB of them. */
+export function release(reader, chunk) {
+  if (reader instanceof Reader) chunk.buffer.transfer(0);
 }
 
 export function toBytes(chunk) {
