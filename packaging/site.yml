@@ -29,6 +29,7 @@ nav:
   - Application guides:
       - Build an application: guides/applications/languages.md
       - Python: guides/applications/python.md
+      - ASGI and networking in Python: guides/applications/python-http.md
       - JavaScript and TypeScript: guides/applications/javascript.md
       - Files and static sites: guides/applications/files.md
       - Deploy an application: guides/applications/deploy.md

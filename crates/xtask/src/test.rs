@@ -23,7 +23,7 @@ const SLOW_TESTS: [&str; 11] = [
     "inflation::schema_fields_",
     "kubectl::a_long_session_",
     "languages::go::",
-    "languages::javascript_template_",
+    "languages::javascript::",
     "languages::load::",
     "languages::python::",
     "toolchains::go_",

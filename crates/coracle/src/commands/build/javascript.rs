@@ -9,7 +9,6 @@ use serde_json::Value;
 use walkdir::WalkDir;
 
 use super::artifact::{self, Artifact};
-use super::files::Selection;
 use super::tool::{Tool, generate, read_optional};
 use super::{cache, javascript_modules};
 
@@ -48,7 +47,7 @@ const NODE_HINT: &str = "install Node.js from https://nodejs.org";
 /// Where the handler is if package.json names no existing `main`.
 const MAIN_FILES: [&str; 4] = ["src/index.ts", "src/index.js", "index.ts", "index.js"];
 
-pub(super) async fn build(dir: &Path, work: &Path, _selection: &Selection) -> Result<Artifact> {
+pub(super) async fn build(dir: &Path, work: &Path) -> Result<Artifact> {
     let manifest = read_manifest(dir)?;
     let mut main = manifest["main"].as_str().into_iter().chain(MAIN_FILES).map(|file| dir.join(file));
     let main = main

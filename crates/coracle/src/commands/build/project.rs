@@ -103,7 +103,7 @@ impl Project {
         let module = match self.language {
             Language::Rust => rust::build(dir).await?,
             Language::Go => artifact::read(&go::build(dir, work).await?)?,
-            Language::JavaScript => javascript::build(dir, work, selection).await?.read()?,
+            Language::JavaScript => javascript::build(dir, work).await?.read()?,
             Language::Python => python::build(dir, work, selection).await?.read()?,
         };
         ensure!(

@@ -8,7 +8,7 @@ use super::{Project, check_added_routes, check_template, curl, javascript_apis};
 use crate::harness::expect_exit;
 
 #[test]
-fn javascript_template_serves_requests() {
+fn applications_serve_requests() {
     let (Some(jco), Some(_)) = (tool("jco"), tool("curl")) else { return };
     let package = jco.canonicalize().unwrap();
     let Some(modules) = package.ancestors().find(|dir| dir.join("hono").is_dir()) else {
@@ -20,6 +20,7 @@ fn javascript_template_serves_requests() {
     fs::create_dir(project.file("wit")).unwrap();
     for (path, text) in [
         ("src/crypto-checks.js", include_str!("javascript/crypto-checks.js")),
+        ("src/crypto-answers.js", include_str!("javascript/crypto-answers.js")),
         ("src/runtime.ts", include_str!("javascript/runtime.ts")),
         ("wit/world.wit", include_str!("javascript/world.wit")),
     ] {

@@ -15,7 +15,7 @@ use std::io::{BufRead as _, BufReader};
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
-use coracle_test_support::{skip, tool};
+use coracle_test_support::tool;
 use tempfile::TempDir;
 
 use crate::harness::{GUEST_P2, Process, coracle, expect_exit, stdout};
@@ -108,32 +108,6 @@ fn check_added_routes(url: &str) {
     for (path, status) in [("fail", "500"), ("missing", "404")] {
         assert_eq!(curl(&format!("{url}/{path}"), &["-o", "/dev/null", "-w", "%{http_code}"]), status);
     }
-}
-
-#[test]
-fn javascript_template_serves_requests() {
-    let (Some(jco), Some(_)) = (tool("jco"), tool("curl")) else { return };
-    let package = jco.canonicalize().unwrap();
-    let Some(modules) = package.ancestors().find(|dir| dir.join("hono").is_dir()) else {
-        return skip("jco", "hono is not installed alongside jco");
-    };
-    let project = Project::new("javascript", jco.parent().unwrap());
-    std::os::unix::fs::symlink(modules, project.file("node_modules")).unwrap();
-    project.append("src/index.js", include_str!("routes.js"));
-    let _cluster = project.up();
-    let url = project.run(&[]);
-    check_template(&url, "JavaScript");
-fn python_template_serves_requests() {
-    let (Some(componentize), Some(_)) = (tool("componentize-py"), tool("curl")) else { return };
-    let Ok(wheels) = std::env::var("CORACLE_WHEELS") else {
-        return skip("wheels", "CORACLE_WHEELS is not set");
-    };
-    let project = Project::new("python", componentize.parent().unwrap());
-    project.append("app.py", include_str!("routes.py"));
-    let _cluster = project.up();
-    let url = project.run(&[("PIP_NO_INDEX", "1"), ("PIP_FIND_LINKS", &wheels)]);
-    check_template(&url, "Python");
-    check_added_routes(&url);
 }
 
 #[test]
