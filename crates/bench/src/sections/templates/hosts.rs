@@ -60,8 +60,8 @@ pub fn tokio(system: &mut System, cargo: &Path, project: &Path, address: SocketA
 }
 
 pub fn wasmtime(system: &mut System, wasmtime: &Path, project: &Path, address: SocketAddr) -> Result<()> {
-    let module = project.join("app.wasm");
-    for payload in Parser::new(0).parse_all(&fs::read(&module)?) {
+    let module = fs::read(project.join("app.wasm"))?;
+    for payload in Parser::new(0).parse_all(&module) {
         if let Payload::CustomSection(section) = payload?
             && section.name() == "coracle:layer"
         {
@@ -70,7 +70,8 @@ pub fn wasmtime(system: &mut System, wasmtime: &Path, project: &Path, address: S
         }
     }
     let mut command = Command::new(wasmtime);
-    command.args(["serve", "-Scli", "-Wunknown-imports-trap", "--dir=.::/", &format!("--addr={address}")]);
-    command.args(["--max-instance-reuse-count=1000000", "--idle-instance-timeout=600s"]).arg(module);
+    command.args(["serve", "-Scli", "--dir=.::/", &format!("--addr={address}")]);
+    command.args(["--max-instance-reuse-count=1000000", "--idle-instance-timeout=600s"]);
+    command.arg(super::stubs::link(system, &module)?);
     system.spawn("wasmtime", &mut command)
 }

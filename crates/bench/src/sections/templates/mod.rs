@@ -1,6 +1,7 @@
 //! The templates of `coracle new`, compared with their usual hosts and `wasmtime serve`.
 
 mod hosts;
+mod stubs;
 
 use std::fs;
 use std::net::SocketAddr;
