@@ -15,7 +15,7 @@ def interface(package, name):
 
 http, outgoing_handler = interface("http", "types"), interface("http", "outgoing_handler")
 poll, streams = interface("io", "poll"), interface("io", "streams")
-environment, cli_exit = interface("cli", "environment"), interface("cli", "exit")
+cli_exit = interface("cli", "exit")
 monotonic_clock = interface("clocks", "monotonic_clock")
 
 HEADER_ERRORS = (http.HeaderError_InvalidSyntax, http.HeaderError_Forbidden, http.HeaderError_Immutable)
