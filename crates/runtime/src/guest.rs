@@ -228,12 +228,22 @@ impl Guest {
         self.has_finished = true;
     }
 
-    /// Whether the instance can handle another request. After a denied allocation its state may be inconsistent, and an
-    /// open body ends only when the instance is dropped.
-    pub(crate) fn is_reusable(&mut self) -> bool {
-        !self.memory.was_denied_memory()
-            && !http::has_open_body(&mut self.table)
-            && self.table.iter_mut().count() <= IDLE_HANDLES_MAX
+    /// Checks that the instance can wait for another request.
+    ///
+    /// # Errors
+    /// With what it did, if its state may be inconsistent or if it would keep others waiting.
+    pub(crate) fn check_reusable(&mut self) -> Result<(), &'static str> {
+        if self.memory.was_denied_memory() {
+            Err("ran out of memory")
+        } else if http::has_open_body(&mut self.table) {
+            Err("left an HTTP body unfinished")
+        } else if self.sqlite_locks.holds_any() {
+            Err("left a SQLite transaction or cursor open")
+        } else if self.table.iter_mut().count() > IDLE_HANDLES_MAX {
+            Err("left too many handles open")
+        } else {
+            Ok(())
+        }
     }
 
     /// Attributes the following host calls to a request, or to none.

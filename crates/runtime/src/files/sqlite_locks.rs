@@ -114,6 +114,11 @@ impl SqliteLocks {
         parent.sync()
     }
 
+    /// Whether the instance has locked a database.
+    pub(crate) fn holds_any(&self) -> bool {
+        self.0.as_ref().is_some_and(|state| !state.lock().held.is_empty())
+    }
+
     fn holds(&self, path: &str) -> bool {
         self.0.as_ref().is_some_and(|state| state.lock().held.contains_key(path))
     }

@@ -348,8 +348,8 @@ impl Workload {
         let signals = self.process.signals.clone();
         match (&self.main, sockets) {
             (_, Sockets::Http(listener)) => {
-                let server = Server::new(Arc::clone(self));
-                let serving = server.run(listener);
+                // A server starts tasks, which end only if it is polled.
+                let serving = async { Server::new(Arc::clone(self)).run(listener).await };
                 match signals.kill.run_until_cancelled(Box::pin(serving)).await {
                     Some(ServerExit::Drained) => Exit::signalled(TERMINATED),
                     Some(ServerExit::OutOfMemory) => Exit::out_of_memory(self.account().memory_limit()),

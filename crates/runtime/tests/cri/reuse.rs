@@ -1,8 +1,9 @@
 //! Long-lived WASI 0.2 instances: initialization, growth of the pool, recycling and replacement.
 
+use coracle_network::Peer;
 use futures::future::join_all;
 
-use crate::serving::{FOREVER_MS, P2, logged, read_until, send, with_guests};
+use crate::serving::{FOREVER_MS, P2, dial_as, logged, read_until, send, with_guests};
 use crate::support::Pod;
 
 const REUSE: [(&str, &str); 1] = [("http.coracle.dev/requests-per-instance", "1000")];
@@ -111,6 +112,32 @@ async fn handler_that_returns_early_does_not_hang_its_request() {
         assert!(pod.get(8080, "/unfinished").await.starts_with("HTTP/1.1 200"));
         while !pod.get(8080, "/once").await.contains("no response") {}
         request_until(pod, "/", 5).await;
+    })
+    .await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn reuse_ends_if_second_requests_trap() {
+    with_guests(&[P2], &REUSE, 0, async |pod, _| {
+        while !pod.log("app").concat().contains("no longer reused") {
+            request_until(pod, "/", 1).await;
+            // The first of these might not get the used instance.
+            for _ in 0..3 {
+                assert!(pod.get(8080, "/trap").await.starts_with("HTTP/1.1 500"));
+            }
+        }
+    })
+    .await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn initialized_instance_outlasts_a_late_probe() {
+    with_guests(&[&with_initializer("")], &[], 0, async |pod, _| {
+        let probe =
+            send(dial_as(pod, Peer::Kubelet).await, "/sleep/1000", "User-Agent: kube-probe/1\r\n").await;
+        logged(pod, "start").await;
+        drop(probe);
+        logged(pod, "end").await;
     })
     .await;
 }

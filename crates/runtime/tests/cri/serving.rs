@@ -60,7 +60,7 @@ pub(crate) async fn logged(pod: &Pod<'_>, text: &str) {
     }
 }
 
-async fn dial_as(pod: &Pod<'_>, peer: Peer) -> Stream {
+pub(crate) async fn dial_as(pod: &Pod<'_>, peer: Peer) -> Stream {
     let client = Ipv4Addr::new(192, 0, 2, 1).into();
     pod.node.fabric.dial_as(peer, client, &pod.ip().await.to_string(), 8080).await.unwrap()
 }

@@ -2,12 +2,12 @@
 //! `docs/guides/applications/languages.md`. Rust's toolchain is simulated, since the tests need no WebAssembly target.
 
 mod go;
+mod javascript;
 mod javascript_apis;
 mod load;
 mod python;
 mod python_http;
 mod python_sqlite;
-mod javascript;
 
 use std::ffi::OsString;
 use std::fs;

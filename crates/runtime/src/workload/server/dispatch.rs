@@ -17,7 +17,7 @@ use tokio::time::{Instant, sleep, sleep_until};
 use wasmtime_wasi_http::WasiBody;
 
 use super::bodies::{self, Progress};
-use super::exclusive::ExclusiveInstances;
+use super::exclusive::{ExclusiveInstances, Reserved};
 use super::failure::{Failure, Kind};
 use super::instance::{Call, Factory, Handler};
 use super::shared::SharedInstances;
@@ -148,17 +148,17 @@ impl Dispatcher {
             },
         };
         let slot = self.admit(class).await.map_err(|failure| factory.report(failure))?;
+        let is_urgent = class != Class::Ordinary;
+        let reserved = match &self.handlers[index] {
+            Instances::Exclusive(instances) => {
+                instances.reserve(is_urgent).await.map_err(|failure| factory.report(failure))?
+            }
+            Instances::Shared(..) => None,
+        };
         let deadline = factory.settings.timeout.map(|timeout| Instant::now() + timeout);
         let ((reply, response), progress) = (oneshot::channel(), watch::Sender::new(Progress::Waiting));
-        let call = Call {
-            request,
-            scheme,
-            is_urgent: class != Class::Ordinary,
-            scope,
-            reply,
-            progress: progress.subscribe(),
-        };
-        let handler = factory.spawn(Arc::clone(self).supervise(index, call, class, slot, deadline));
+        let call = Call { request, scheme, is_urgent, scope, reply, progress: progress.subscribe() };
+        let handler = factory.spawn(Arc::clone(self).supervise(index, call, class, slot, reserved, deadline));
         let kind = match response.await {
             Ok(Ok(response)) => return Ok(bodies::track(response, is_head, progress, deadline)),
             Ok(Err(kind)) => kind,
@@ -192,12 +192,15 @@ impl Dispatcher {
         call: Call,
         class: Class,
         mut slot: Slot,
+        reserved: Option<Reserved>,
         deadline: Option<Instant>,
     ) -> Result<(), Kind> {
-        let (factory, progress, is_probe) = (&self.factory, call.progress.clone(), class == Class::Probe);
+        let (factory, progress) = (&self.factory, call.progress.clone());
+        // An initialized instance outlasts a late probe. Otherwise, its replacement would be just as late.
+        let is_probe = class == Class::Probe && reserved.is_none();
         let handled = match &self.handlers[index] {
             Instances::Exclusive(instances) => {
-                Either::Left(factory.run(Box::pin(instances.handle(factory, call))))
+                Either::Left(factory.run(Box::pin(instances.handle(factory, call, reserved))))
             }
             Instances::Shared(instances, handler) => {
                 Either::Right(Box::pin(instances.handle(factory, handler, call)))

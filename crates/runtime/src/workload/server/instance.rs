@@ -127,6 +127,8 @@ pub(super) struct Factory {
     pub(super) gate: Arc<MemoryGate>,
     /// Connections and guests that have not ended.
     pub(super) tasks: TaskTracker,
+    /// Tasks that a stop request does not wait for.
+    pub(super) background: TaskTracker,
     /// Ends all tasks at once.
     pub(super) kill: CancellationToken,
     /// Canceled if not even one instance fits the memory limit.
@@ -140,6 +142,7 @@ impl Factory {
             gate: MemoryGate::new(Arc::clone(workload.process())),
             workload,
             tasks: TaskTracker::new(),
+            background: TaskTracker::new(),
             kill: CancellationToken::new(),
             out_of_memory: CancellationToken::new(),
         }
@@ -155,7 +158,7 @@ impl Factory {
 
     /// Starts a task that is dropped when the server ends.
     pub(super) fn spawn_background(&self, task: BoxFuture<'static, ()>) {
-        tokio::spawn(self.kill.clone().run_until_cancelled_owned(task));
+        self.background.spawn(self.kill.clone().run_until_cancelled_owned(task));
     }
 
     /// Runs guest code within the container's CPU limit.

@@ -80,7 +80,7 @@ impl Server {
 
     /// Serves until the container is asked to stop, and then drains. Dropping the future aborts all requests.
     pub(super) async fn run(self: Arc<Self>, mut listener: Listener) -> ServerExit {
-        let Factory { workload, tasks, kill, out_of_memory, .. } = &*self.factory;
+        let Factory { workload, tasks, background, kill, out_of_memory, .. } = &*self.factory;
         let _kill = kill.clone().drop_guard();
         let drained = async {
             workload.signals().terminate.cancelled().await;
@@ -97,10 +97,14 @@ impl Server {
             kill.cancel();
         }
         tasks.close();
-        tokio::select! {
+        let outcome = tokio::select! {
             () = tasks.wait() => outcome,
             () = out_of_memory.cancelled() => ServerExit::OutOfMemory,
-        }
+        };
+        kill.cancel();
+        background.close();
+        background.wait().await;
+        outcome
     }
 
     /// Returns if the pod leaves the network.

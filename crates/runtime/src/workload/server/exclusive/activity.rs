@@ -10,15 +10,12 @@ use std::time::{Duration, Instant};
 use futures::task::AtomicWaker;
 use parking_lot::Mutex;
 
-/// A request that has taken this long might not end soon, so others do not wait for its instance.
-const LONG_REQUEST: Duration = Duration::from_millis(250);
-
 /// The activity of one instance.
 #[derive(Default)]
 pub(super) struct Activity {
-    /// When the current call started.
-    started_at: Mutex<Option<Instant>>,
-    is_polling: AtomicBool,
+    /// How long the current call has run on a thread.
+    busy: Mutex<Duration>,
+    is_suspended: AtomicBool,
     is_woken: AtomicBool,
     task: AtomicWaker,
 }
@@ -27,24 +24,25 @@ impl Activity {
     /// Runs a call of the instance.
     pub(super) async fn observe<T>(self: &Arc<Self>, call: impl Future<Output = T>) -> T {
         let (mut call, waker) = (pin!(call), Waker::from(Arc::clone(self)));
-        *self.started_at.lock() = Some(Instant::now());
         let output = poll_fn(|cx| {
             self.task.register(cx.waker());
-            self.is_polling.store(true, Ordering::Relaxed);
+            self.is_suspended.store(false, Ordering::Relaxed);
             self.is_woken.store(false, Ordering::Relaxed);
+            let resumed_at = Instant::now();
             let polled = call.as_mut().poll(&mut Context::from_waker(&waker));
-            self.is_polling.store(false, Ordering::Relaxed);
+            *self.busy.lock() += resumed_at.elapsed();
+            self.is_suspended.store(polled.is_pending(), Ordering::Relaxed);
             polled
         })
         .await;
-        *self.started_at.lock() = None;
+        *self.busy.lock() = Duration::ZERO;
         output
     }
 
-    /// Whether the instance needs only a little CPU time to become free, as far as can be known.
-    pub(super) fn is_computing(&self) -> bool {
-        let is_runnable = self.is_polling.load(Ordering::Relaxed) || self.is_woken.load(Ordering::Relaxed);
-        self.started_at.lock().is_none_or(|at| is_runnable && at.elapsed() < LONG_REQUEST)
+    /// How long the current call has computed, or `None` if it is waiting for something other than the CPU.
+    pub(super) fn computing_time(&self) -> Option<Duration> {
+        let is_runnable = !self.is_suspended.load(Ordering::Relaxed) || self.is_woken.load(Ordering::Relaxed);
+        is_runnable.then(|| *self.busy.lock())
     }
 }
 

@@ -1,5 +1,11 @@
 //! Decides when to add an instance and when to recycle one. Decision 47 explains the rules.
 
+use std::time::Duration;
+
+/// A request that has computed for this long might not end soon, so others do not wait for its instance.
+const LONG_REQUEST: Duration = Duration::from_millis(250);
+/// How many long requests can share a thread before other requests wait for them.
+const LONG_REQUESTS_PER_THREAD: usize = 3;
 /// How much an instance can grow in a container without a memory limit, in bytes.
 const UNLIMITED_GROWTH_BYTES: u64 = 512 << 20;
 
@@ -20,28 +26,31 @@ impl Memory {
         }
     }
 
-    /// Whether new instances can take `bytes`. A quarter of the limit is left for growth and for urgent requests.
-    pub(super) fn fits(self, bytes: u64, is_urgent: bool) -> bool {
-        self.limit.is_none_or(|limit| self.used + bytes <= if is_urgent { limit } else { limit / 4 * 3 })
+    /// Whether new instances can take `bytes`. A quarter of the limit is left for growth.
+    pub(super) fn fits(self, bytes: u64) -> bool {
+        self.limit.is_none_or(|limit| self.used + bytes <= limit / 4 * 3)
     }
 }
 
 /// The load on instances that are expensive to create.
-#[derive(Debug, Clone, Copy)]
+#[derive(Debug)]
 pub(super) struct Load {
     /// Requests without an instance.
     pub(super) waiting: usize,
     pub(super) initializing: usize,
-    /// Instances that are computing a response, and that are likely to be free soon.
-    pub(super) computing: usize,
+    /// For each instance that is computing a response, how long it has done so.
+    pub(super) computing: Vec<Duration>,
     /// How many instances can compute at a time.
     pub(super) parallelism: usize,
 }
 
 impl Load {
     /// Whether another instance would shorten the queue. It would not if the others use all the CPU.
-    pub(super) fn needs_instance(self) -> bool {
-        self.initializing < self.waiting && self.computing + self.initializing < self.parallelism
+    pub(super) fn needs_instance(&self) -> bool {
+        let short = self.computing.iter().filter(|time| **time < LONG_REQUEST).count();
+        self.initializing < self.waiting
+            && short + self.initializing < self.parallelism
+            && self.computing.len() + self.initializing < self.parallelism * LONG_REQUESTS_PER_THREAD
     }
 }
 
@@ -73,17 +82,17 @@ mod tests {
     }
 
     #[test]
-    fn only_urgent_requests_use_the_last_quarter() {
-        let memory = Memory { limit: Some(100), used: 50 };
-        let cases = [(25, false), (26, false), (50, true), (51, true)];
-        assert_eq!(cases.map(|(bytes, is_urgent)| memory.fits(bytes, is_urgent)), [true, false, true, false]);
-    }
-
-    #[test]
     fn instances_are_added_only_for_unused_threads() {
-        for (waiting, initializing, computing, expected) in
-            [(0, 0, 0, false), (1, 0, 1, true), (1, 1, 0, false), (99, 0, 2, false), (99, 1, 1, false)]
-        {
+        for (waiting, initializing, seconds, expected) in [
+            (0, 0, &[][..], false),
+            (1, 0, &[0], true),
+            (1, 1, &[], false),
+            (99, 0, &[0, 0], false),
+            (99, 1, &[0], false),
+            (99, 0, &[0, 1, 1], true),
+            (99, 0, &[1; 6], false),
+        ] {
+            let computing = seconds.iter().copied().map(Duration::from_secs).collect();
             let load = Load { waiting, initializing, computing, parallelism: 2 };
             assert_eq!(load.needs_instance(), expected, "{load:?}");
         }

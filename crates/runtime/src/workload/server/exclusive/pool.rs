@@ -12,7 +12,7 @@ use parking_lot::Mutex;
 use tokio::sync::{Notify, oneshot};
 use tokio::time::{Instant, timeout_at};
 
-use super::super::failure::Failure;
+use super::super::failure::{Failure, Kind};
 use super::super::instance::{Factory, Handler, IDLE_TIMEOUT, Instance};
 use super::activity::Activity;
 use super::policy::{Load, Memory};
@@ -23,6 +23,10 @@ const INITIALIZED_IDLE_TIMEOUT: Duration = Duration::from_secs(60);
 const SAMPLE_PERIOD: Duration = Duration::from_millis(10);
 /// Consecutive samples that must show a shortage, so that a short wait does not cost an instance.
 const SHORTAGE_SAMPLES: u32 = 3;
+/// How long a request waits while no instance becomes free. The instances may all be waiting for it.
+const STALL_TIMEOUT: Duration = Duration::from_secs(30);
+/// When memory runs low, instances that have been idle this long are dropped first.
+const SURPLUS_IDLE_TIME: Duration = Duration::from_secs(1);
 /// The pause after a failed initialization, while other instances are serving.
 const RETRY_DELAY: Duration = Duration::from_secs(1);
 
@@ -43,6 +47,8 @@ struct State {
     next_check: Option<Instant>,
     /// Bounded by the requests that the dispatcher admits.
     waiting: VecDeque<Waiter>,
+    /// When a waiting request last got an instance.
+    progress_at: Option<Instant>,
     initialized: Vec<Weak<Member>>,
     initializing: usize,
     /// The size of the most recent instance after its initializer, in bytes.
@@ -55,6 +61,7 @@ struct State {
 struct Waiter {
     reply: oneshot::Sender<Result<Pooled, Failure>>,
     is_urgent: bool,
+    since: Instant,
 }
 
 /// An instance and its history.
@@ -97,19 +104,24 @@ impl Pool {
         pool
     }
 
-    /// Returns an instance for a request. Prefers the most recently used one, so that the others can expire.
+    /// Returns an idle instance or a new one. Prefers the most recently used, so that the others can expire.
     pub(super) async fn take(&self, is_urgent: bool, scope: Option<&Scope>) -> Result<Pooled, Failure> {
+        let reuse = |_| self.state.lock().idle.pop().map(|(pooled, _)| pooled);
+        self.factory.acquire(&self.handler, is_urgent, scope, reuse, Pooled::new).await
+    }
+
+    /// Waits for an initialized instance. Returns `None` if the component has no initializer.
+    pub(super) async fn wait(&self, is_urgent: bool) -> Result<Option<Pooled>, Failure> {
         if !self.handler.has_initializer() {
-            let reuse = |_| self.state.lock().idle.pop().map(|(pooled, _)| pooled);
-            return self.factory.acquire(&self.handler, is_urgent, scope, reuse, Pooled::new).await;
+            return Ok(None);
         }
-        let Ok(pooled) = self.enqueue(is_urgent).await else {
-            unreachable!("the pool replies to every request that is still waiting")
-        };
-        if pooled.as_ref().is_ok_and(|pooled| pooled.requests_served > 0) {
+        let pooled = self.enqueue(is_urgent).await.map_err(|_| {
+            Kind::Overloaded.because(format!("no instance became free within {}s", STALL_TIMEOUT.as_secs()))
+        })??;
+        if pooled.requests_served > 0 {
             self.factory.workload.account().count_warm_start();
         }
-        pooled
+        Ok(Some(pooled))
     }
 
     fn enqueue(&self, is_urgent: bool) -> oneshot::Receiver<Result<Pooled, Failure>> {
@@ -120,7 +132,7 @@ impl Pool {
             return receiver;
         }
         let position = state.waiting.partition_point(|other| other.is_urgent || !is_urgent);
-        state.waiting.insert(position, Waiter { reply, is_urgent });
+        state.waiting.insert(position, Waiter { reply, is_urgent, since: Instant::now() });
         self.check_within(&mut state, SAMPLE_PERIOD);
         receiver
     }
@@ -132,10 +144,24 @@ impl Pool {
         if pooled.member.is_some() && pooled.requests_served == 1 {
             pooled.baseline_bytes = bytes;
         }
-        let instances = self.factory.workload.account().instances();
-        if !self.memory().is_outgrown(bytes.saturating_sub(pooled.baseline_bytes), instances) {
+        let (account, growth) =
+            (self.factory.workload.account(), bytes.saturating_sub(pooled.baseline_bytes));
+        let is_outgrown = || self.memory().is_outgrown(growth, account.instances());
+        if is_outgrown() {
+            self.drop_surplus();
+        }
+        if !is_outgrown() {
             self.offer(&mut self.state.lock(), pooled);
         }
+    }
+
+    /// Frees the memory of instances that the current load does not need.
+    pub(super) fn drop_surplus(&self) {
+        let mut state = self.state.lock();
+        let expirable = &state.idle[..self.expirable(&state)];
+        let count = expirable.partition_point(|(_, since)| since.elapsed() >= SURPLUS_IDLE_TIME);
+        let _surplus: Vec<_> = state.idle.drain(..count).collect();
+        drop(state);
     }
 
     /// Drops all idle instances.
@@ -146,6 +172,7 @@ impl Pool {
     /// Gives an instance to the first waiting request, or keeps it.
     fn offer(&self, state: &mut State, mut pooled: Pooled) {
         while let Some(waiter) = state.waiting.pop_front() {
+            state.progress_at = Some(Instant::now());
             let Err(Ok(unused)) = waiter.reply.send(Ok(pooled)) else { return };
             pooled = unused;
         }
@@ -177,7 +204,9 @@ impl Pool {
     /// Returns when to check again.
     fn check(self: &Arc<Self>) -> Option<Instant> {
         let (mut state, now) = (self.state.lock(), Instant::now());
-        state.waiting.retain(|waiter| !waiter.reply.is_closed());
+        let is_recent = |at: Instant| now < at + STALL_TIMEOUT;
+        let is_moving = state.initialized.is_empty() || state.progress_at.is_some_and(is_recent);
+        state.waiting.retain(|waiter| !waiter.reply.is_closed() && (is_moving || is_recent(waiter.since)));
         state.initialized.retain(|member| member.strong_count() > 0);
         if self.handler.has_initializer() && self.needs_instance(&mut state) {
             state.initializing += 1;
@@ -204,7 +233,7 @@ impl Pool {
         let load = Load {
             waiting: state.waiting.len(),
             initializing: state.initializing,
-            computing: members.filter(|member| member.activity.is_computing()).count(),
+            computing: members.filter_map(|member| member.activity.computing_time()).collect(),
             parallelism: workload.account().cpu().parallelism(workload.host().scheduler()),
         };
         state.shortage_samples =
@@ -212,7 +241,7 @@ impl Pool {
         let bytes = (state.initializing as u64 + 1) * state.initial_bytes.unwrap_or(0);
         state.shortage_samples >= SHORTAGE_SAMPLES
             && state.failed_at.is_none_or(|at| at.elapsed() >= RETRY_DELAY)
-            && self.memory().fits(bytes, state.waiting.front().is_some_and(|waiter| waiter.is_urgent))
+            && self.memory().fits(bytes)
     }
 
     async fn add_instance(self: Arc<Self>) {
