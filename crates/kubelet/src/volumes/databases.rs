@@ -87,10 +87,13 @@ impl Databases<'_> {
         copy.map(Some).ok_or_else(|| io::Error::other("the runtime did not create a copy"))
     }
 
-    /// Reads a database and its journals twice. If nothing differs, they all had that content between the passes.
+    /// Copies a database and its journals. Pauses transactions only if the first attempt meets a write.
     fn copy_unchanged(&self, parent: &File, name: &str) -> io::Result<Copies> {
-        let (names, give_up) =
-            (PARTS.map(|suffix| format!("{name}{suffix}")), Instant::now() + QUIET_TIMEOUT);
+        let names = PARTS.map(|suffix| format!("{name}{suffix}"));
+        if let Some(copies) = self.try_copy(parent, &names)? {
+            return Ok(copies);
+        }
+        let give_up = Instant::now() + QUIET_TIMEOUT;
         let lock = open_file(parent, name)?.map(|file| DatabaseLock::new(Arc::new(file), false));
         while Instant::now() < give_up {
             if let Some(lock) = &lock
@@ -98,30 +101,35 @@ impl Databases<'_> {
             {
                 tracing::debug!(name, %error, "failed to lock a database");
             }
-            let scratch = Scratch::new(self.state_dir)?;
-            let (mut copies, mut first, mut second) = (Vec::new(), Vec::new(), Vec::new());
-            // A guest could make a file huge between the passes.
-            let mut bytes_max = 0;
-            for name in &names {
-                let Some(file) = open_file(parent, name)? else { continue };
-                let (metadata, mut copy) = (file.metadata()?, File::create_new(scratch.0.join(name))?);
-                scratch.check_space(metadata.len())?;
-                first.push((name, fingerprint(&file, metadata.len(), &mut copy)?));
-                bytes_max = metadata.len().max(bytes_max);
-                copy.set_modified(metadata.modified()?)?;
-                copies.push((name.clone(), File::open(scratch.0.join(name))?));
-                copy.set_permissions(metadata.permissions())?;
-            }
-            for name in &names {
-                let Some(file) = open_file(parent, name)? else { continue };
-                second.push((name, fingerprint(&file, bytes_max + 1, &mut io::sink())?));
-            }
-            if first == second {
+            if let Some(copies) = self.try_copy(parent, &names)? {
                 return Ok(copies);
             }
             std::thread::sleep(RETRY_DELAY);
         }
         Err(io::Error::other("the SQLite database changes too often to be copied while its workload runs"))
+    }
+
+    /// Reads files twice. If nothing differs, they all had that content between the passes.
+    fn try_copy(&self, parent: &File, names: &[String]) -> io::Result<Option<Copies>> {
+        let scratch = Scratch::new(self.state_dir)?;
+        let (mut copies, mut first, mut second) = (Vec::new(), Vec::new(), Vec::new());
+        // A guest could make a file huge between the passes.
+        let mut bytes_max = 0;
+        for name in names {
+            let Some(file) = open_file(parent, name)? else { continue };
+            let (metadata, mut copy) = (file.metadata()?, File::create_new(scratch.0.join(name))?);
+            scratch.check_space(metadata.len())?;
+            first.push((name, fingerprint(&file, metadata.len(), &mut copy)?));
+            bytes_max = metadata.len().max(bytes_max);
+            copy.set_modified(metadata.modified()?)?;
+            copies.push((name.clone(), File::open(scratch.0.join(name))?));
+            copy.set_permissions(metadata.permissions())?;
+        }
+        for name in names {
+            let Some(file) = open_file(parent, name)? else { continue };
+            second.push((name, fingerprint(&file, bytes_max + 1, &mut io::sink())?));
+        }
+        Ok((first == second).then_some(copies))
     }
 }
 
