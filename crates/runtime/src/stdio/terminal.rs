@@ -3,7 +3,7 @@
 //!
 //! The terminal is always in canonical mode, since WASI cannot request raw input. Nor can WASI report the
 //! window size or an interrupt, so Ctrl-C discards a partial line, or terminates the program if the line is
-//! empty.
+//! empty. A program hides a password by printing [`ECHO_OFF`].
 
 /// Maximum line length in bytes, as in Linux; further input is dropped.
 const LINE_BYTES_MAX: usize = 4095;
@@ -17,12 +17,17 @@ const ERASE_WORD: u8 = 0x17;
 const ERASE_LINE: u8 = 0x15;
 const ESCAPE: u8 = 0x1b;
 const ESCAPE_INTRODUCERS: &[u8] = b"[O";
+/// ECMA-48's "local echo off", which here lasts for one line. The user's terminal is already in that mode.
+const ECHO_OFF: &[u8] = b"\x1b[12h";
 
 /// One user's terminal.
 #[derive(Debug, Default)]
 pub(crate) struct Terminal {
     line: Vec<u8>,
     escape: Escape,
+    is_line_hidden: bool,
+    /// How many bytes of [`ECHO_OFF`] the output ends with.
+    matched: usize,
 }
 
 /// The state of escape sequence parsing.
@@ -57,6 +62,15 @@ impl Terminal {
         typed
     }
 
+    /// Looks for [`ECHO_OFF`] in a program's output.
+    pub(crate) fn observe_output(&mut self, output: &[u8]) {
+        for byte in output {
+            let continues = ECHO_OFF.get(self.matched) == Some(byte);
+            self.matched = if continues { self.matched + 1 } else { usize::from(*byte == ESCAPE) };
+            self.is_line_hidden |= self.matched == ECHO_OFF.len();
+        }
+    }
+
     fn process_key(&mut self, key: u8, typed: &mut TerminalInput) {
         if self.escape != Escape::None || key == ESCAPE {
             // Ignore escape sequences such as arrow keys.
@@ -70,11 +84,13 @@ impl Terminal {
         }
         match key {
             b'\r' | b'\n' => {
+                self.is_line_hidden = false;
                 typed.input.append(&mut self.line);
                 typed.input.push(b'\n');
                 typed.echo.extend_from_slice(b"\r\n");
             }
             INTERRUPT | QUIT => {
+                self.is_line_hidden = false;
                 typed.echo.extend_from_slice(if key == INTERRUPT { b"^C\r\n" } else { b"^\\\r\n" });
                 typed.is_interrupt |= self.line.is_empty();
                 if !self.line.is_empty() {
@@ -83,7 +99,10 @@ impl Terminal {
                     typed.input.push(b'\n');
                 }
             }
-            EOF if self.line.is_empty() => typed.is_eof = true,
+            EOF if self.line.is_empty() => {
+                self.is_line_hidden = false;
+                typed.is_eof = true;
+            }
             EOF => typed.input.append(&mut self.line),
             BACKSPACE | DELETE => {
                 self.erase_character(typed);
@@ -95,7 +114,9 @@ impl Terminal {
             }
             b'\t' | b' '..=b'~' | 0x80.. if self.line.len() < LINE_BYTES_MAX => {
                 self.line.push(key);
-                typed.echo.push(key);
+                if !self.is_line_hidden {
+                    typed.echo.push(key);
+                }
             }
             _ => {}
         }
@@ -108,7 +129,7 @@ impl Terminal {
             self.line.pop();
         }
         let erased = self.line.pop().is_some();
-        if erased {
+        if erased && !self.is_line_hidden {
             typed.echo.extend_from_slice(b"\x08 \x08");
         }
         erased
@@ -161,6 +182,16 @@ mod tests {
         assert!(terminal.process_input(b"\x04").is_eof);
         assert!(!terminal.process_input(b"a\x03").is_interrupt);
         assert!(terminal.process_input(b"\x03").is_interrupt);
+    }
+
+    #[test]
+    fn program_hides_one_line() {
+        let mut terminal = Terminal::default();
+        terminal.observe_output(b"\x1b\x1b[1");
+        terminal.observe_output(b"2hPassword: ");
+        let typed = terminal.process_input(b"abx\x7f\rc\r");
+        assert_eq!(typed.input, b"ab\nc\n");
+        assert_eq!(typed.echo, b"\r\nc\r\n");
     }
 
     #[test]

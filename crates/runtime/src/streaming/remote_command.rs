@@ -10,6 +10,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use coracle_network::BoxIo;
+use parking_lot::Mutex;
 use serde_json::{Value, json};
 use tokio::time::{sleep, timeout};
 
@@ -184,8 +185,9 @@ async fn execute(client: &Client, requested: RequestedStreams, command: PendingE
     let mut process = command.await.map_err(|error| error.to_string())?;
     let (stdin, stdout, stderr) = (process.stdin.clone(), process.stdout.clone(), process.stderr.clone());
     let signals = process.signals.clone();
+    let terminal = requested.tty.then(Mutex::<Terminal>::default);
     let input = async {
-        copy_input(client, stdin.as_ref(), requested.tty, &signals).await;
+        copy_input(client, stdin.as_ref(), terminal.as_ref(), &signals).await;
         if let Some(stdin) = &stdin {
             stdin.close_write();
         }
@@ -194,10 +196,11 @@ async fn execute(client: &Client, requested: RequestedStreams, command: PendingE
     let output = async {
         let errors = async {
             if !requested.tty {
-                copy_output(&stderr, client.stderr.as_ref(), false).await
+                copy_output(&stderr, client.stderr.as_ref(), None).await
             }
         };
-        tokio::join!(copy_output(&stdout, client.stdout.as_ref(), requested.tty), errors, process.wait()).2
+        tokio::join!(copy_output(&stdout, client.stdout.as_ref(), terminal.as_ref()), errors, process.wait())
+            .2
     };
     Ok(until_output_ends(input, output).await)
 }
@@ -209,9 +212,10 @@ async fn attach(
     stdin_once: bool,
     attachment: Attachment,
 ) -> Result<Exit, String> {
+    let terminal = console.tty().then(Mutex::<Terminal>::default);
     let _once = console.stdin().filter(|_| stdin_once && client.stdin.is_some()).cloned().map(StdinOnceGuard);
     let input = async {
-        let is_eof = copy_input(client, console.stdin(), console.tty(), signals).await;
+        let is_eof = copy_input(client, console.stdin(), terminal.as_ref(), signals).await;
         // With `stdin_once`, stdin closes with this client. Otherwise it stays open and the client detaches.
         match console.stdin() {
             Some(stdin) if stdin_once && client.stdin.is_some() => stdin.close_write(),
@@ -222,8 +226,8 @@ async fn attach(
     };
     let output = async {
         tokio::join!(
-            copy_output(&attachment.stdout, client.stdout.as_ref(), console.tty()),
-            copy_output(&attachment.stderr, client.stderr.as_ref(), false),
+            copy_output(&attachment.stdout, client.stdout.as_ref(), terminal.as_ref()),
+            copy_output(&attachment.stderr, client.stderr.as_ref(), None),
         );
     };
     tokio::select! {
@@ -255,19 +259,23 @@ async fn until_output_ends<T>(input: impl Future<Output = ()>, output: impl Futu
     }
 }
 
-/// Copies the client's input to a process, through the line discipline if `tty`. Returns `true` if it reached
+/// Copies the client's input to a process, through the terminal if there is one. Returns `true` if it reached
 /// the client's EOF.
-async fn copy_input(client: &Client, program: Option<&Pipe>, tty: bool, signals: &Signals) -> bool {
+async fn copy_input(
+    client: &Client,
+    program: Option<&Pipe>,
+    terminal: Option<&Mutex<Terminal>>,
+    signals: &Signals,
+) -> bool {
     let (Some(client_input), Some(program)) = (&client.stdin, program) else { return false };
-    let mut terminal = Terminal::default();
     while let Some(bytes) = client_input.recv(PIPE_BYTES).await {
-        if !tty {
+        let Some(terminal) = terminal else {
             if program.send(bytes).await.is_err() {
                 return false;
             }
             continue;
-        }
-        let typed = terminal.process_input(&bytes);
+        };
+        let typed = terminal.lock().process_input(&bytes);
         if let Some(screen) = client.stdout.as_ref().filter(|_| !typed.echo.is_empty()) {
             let _ = screen.send(typed.echo.into()).await;
         }
@@ -285,10 +293,15 @@ async fn copy_input(client: &Client, program: Option<&Pipe>, tty: bool, signals:
 }
 
 /// Copies a process's output to the client until EOF; discards it if the stream was not requested.
-async fn copy_output(program: &Pipe, client: Option<&Output>, tty: bool) {
+async fn copy_output(program: &Pipe, client: Option<&Output>, terminal: Option<&Mutex<Terminal>>) {
     while let Some(bytes) = program.recv(PIPE_BYTES).await {
         let Some(client) = client else { continue };
-        let bytes = if tty { process_output(&bytes).into() } else { bytes };
+        let bytes = if let Some(terminal) = terminal {
+            terminal.lock().observe_output(&bytes);
+            process_output(&bytes).into()
+        } else {
+            bytes
+        };
         if client.send(bytes).await.is_err() {
             program.close_read();
         }

@@ -8,11 +8,17 @@ import runpy
 import sys
 import traceback
 
+from . import hooks
+
+# Makes the node's terminal hide the next line of input.
+ECHO_OFF = "\x1b[12h"
 USAGE = "usage: python [-V | -i | -c COMMAND | -m MODULE | SCRIPT | -] [ARGUMENT]..."
 
 
 def main():
     """Runs `sys.argv` and returns the exit status."""
+    if sys.stdin.isatty() and sys.stderr.isatty():
+        hooks.after_import("getpass", hide_passwords)
     try:
         status = run(sys.argv[1:])
     except SystemExit as error:
@@ -35,6 +41,16 @@ def main():
                 traceback.print_exc()
                 status = status or 1
     return (status or 0) & 255
+
+
+def hide_passwords(module):
+    def getpass(prompt="Password: ", stream=None, *, echo_char=None):
+        if echo_char:
+            raise NotImplementedError("echo_char is not supported")
+        print(ECHO_OFF, end="", file=sys.__stderr__, flush=True)
+        return module._raw_input(prompt, stream)
+
+    module.getpass = getpass
 
 
 def run(arguments):
