@@ -18,9 +18,9 @@ use super::Files;
 use super::device::StandardStream;
 use super::node::{FileId, NewTimes, OpenFile, Result};
 use super::operations::{self, DirStream, FileDescription};
-use super::path::{BaseDirectory, check_path};
+use super::path::BaseDirectory;
 use super::permit::OpenPermit;
-use super::sqlite_locks::Database;
+use super::sqlite_locks::SqliteLocks;
 use super::stream::{self, Reader, Writer};
 use crate::blocking::spawn_blocking;
 use crate::handles::{retag, retag_owned};
@@ -83,7 +83,19 @@ impl Files<'_> {
         root.open_file_permit().ok_or(ErrorCode::InsufficientMemory)
     }
 
-    pub(super) fn push_descriptor(
+    pub(super) fn push_opened(
+        &mut self,
+        opened: FileDescription,
+        permit: OpenPermit,
+        database_path: Option<String>,
+    ) -> FsResult<Resource<Descriptor>> {
+        let Some(path) = database_path else { return self.push_descriptor(opened, permit) };
+        let fd = self.push_descriptor(opened.clone(), permit.clone())?;
+        self.sqlite_locks.register(fd.rep(), path, opened, permit);
+        Ok(fd)
+    }
+
+    fn push_descriptor(
         &mut self,
         description: FileDescription,
         permit: OpenPermit,
@@ -236,11 +248,8 @@ impl HostDescriptor for Files<'_> {
     }
 
     async fn create_directory_at(&mut self, fd: Resource<Descriptor>, path: String) -> FsResult<()> {
-        let base = self.directory(&fd)?;
-        if base.is_root && self.sqlite_locks.lock(&path).await? {
-            return Ok(());
-        }
-        blocking(move || base.create_directory(&path)).await
+        let (base, permit) = (self.directory(&fd)?, self.permit(&fd)?);
+        Ok(self.sqlite_locks.create_directory(base, path, permit).await?)
     }
 
     async fn stat(&mut self, fd: Resource<Descriptor>) -> FsResult<DescriptorStat> {
@@ -294,19 +303,11 @@ impl HostDescriptor for Files<'_> {
         flags: DescriptorFlags,
     ) -> FsResult<Resource<Descriptor>> {
         let (base, permit) = (self.directory(&fd)?, self.acquire_permit()?);
-        check_path(&path)?;
-        let database_path = (base.is_root && !follows(path_flags)).then(|| path.clone());
+        let database_path = SqliteLocks::database_path(&base, &path, follows(path_flags));
         let opened = base
             .run_at(path, move |base, path| base.open(path, follows(path_flags), open_flags, flags))
             .await?;
-        let fd = self.push_descriptor(opened, permit)?;
-        if let Some(path) = database_path
-            && let FileDescription::File { file, write, .. } = self.description(&fd)?
-        {
-            let database = Database { file, is_writable: write, permit: self.permit(&fd)? };
-            self.sqlite_locks.register(fd.rep(), path, database);
-        }
-        Ok(fd)
+        self.push_opened(opened, permit, database_path)
     }
 
     fn drop(&mut self, fd: Resource<Descriptor>) -> wasmtime::Result<()> {
@@ -322,7 +323,7 @@ impl HostDescriptor for Files<'_> {
 
     async fn remove_directory_at(&mut self, fd: Resource<Descriptor>, path: String) -> FsResult<()> {
         let base = self.directory(&fd)?;
-        if base.is_root && self.sqlite_locks.unlock(&path) {
+        if self.sqlite_locks.unlock(&base, &path) {
             return Ok(());
         }
         blocking(move || base.remove_directory(&path)).await

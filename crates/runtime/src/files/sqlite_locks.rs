@@ -1,24 +1,28 @@
-//! Replaces the lock directories of a SQLite that is embedded in a WASI 0.2 component with locks owned by the instance.
+//! Replaces the lock directories of a SQLite that is embedded in a guest with locks owned by the instance.
 //!
 //! WASI has no file locks, so SQLite locks `NAME` by creating the directory `NAME.lock`, which would outlive a killed
 //! instance. SQLite opens its files with `O_NOFOLLOW`. While an instance has `NAME` open that way, creating and
 //! removing `NAME.lock` takes and releases a lock instead, and no directory appears.
 //!
 //! Instances of one process queue for a database in order. A [`DatabaseLock`] excludes other processes and backups.
+//! Other guests still create the directory, so the directory and the lock exclude each other.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use coracle_file_broker::DatabaseLock;
+use coracle_util::budget::Resource;
 use parking_lot::Mutex;
 use tokio::sync::OwnedMutexGuard;
 use tokio::time::{Instant, sleep, timeout};
-use wasmtime_wasi::p2::bindings::filesystem::types::ErrorCode;
+use wasmtime_wasi::p2::bindings::filesystem::types::{DescriptorFlags, DescriptorType, ErrorCode, OpenFlags};
 
 use super::node::{FileId, OpenFile, Result};
-use super::path::{BaseDirectory, resolve};
+use super::operations::FileDescription;
+use super::path::{BaseDirectory, check_path, resolve};
 use super::permit::OpenPermit;
+use crate::blocking::spawn_blocking;
 
 const LOCK_SUFFIX: &str = ".lock";
 const JOURNAL_SUFFIX: &str = "-journal";
@@ -49,10 +53,10 @@ struct State {
 
 /// An open file that may be a database.
 #[derive(Clone)]
-pub(super) struct Database {
-    pub(super) file: OpenFile,
-    pub(super) is_writable: bool,
-    pub(super) permit: OpenPermit,
+struct Database {
+    file: OpenFile,
+    is_writable: bool,
+    permit: OpenPermit,
 }
 
 struct Lock {
@@ -63,23 +67,78 @@ struct Lock {
 }
 
 impl SqliteLocks {
-    /// Registers a file that was opened with `O_NOFOLLOW`. All paths here are relative to the root directory.
-    pub(super) fn register(&mut self, descriptor: u32, path: String, database: Database) {
-        self.0.get_or_insert_default().lock().open.push((descriptor, path, database));
+    /// Returns the path to register a file with, if it is being opened as SQLite would.
+    pub(crate) fn database_path(base: &BaseDirectory, path: &str, follow: bool) -> Option<String> {
+        (base.is_root && !follow && check_path(path).is_ok()).then(|| path.to_owned())
+    }
+
+    /// Registers a file under its [`Self::database_path`].
+    pub(crate) fn register(
+        &mut self,
+        descriptor: u32,
+        path: String,
+        opened: FileDescription,
+        permit: OpenPermit,
+    ) {
+        if let FileDescription::File { file, write, .. } = opened {
+            let database = Database { file, is_writable: write, permit };
+            self.0.get_or_insert_default().lock().open.push((descriptor, path, database));
+        }
     }
 
     /// Does not release the file's lock, which may belong to another connection.
-    pub(super) fn unregister(&self, descriptor: u32) {
+    pub(crate) fn unregister(&self, descriptor: u32) {
         if let Some(state) = &self.0 {
             state.lock().open.retain(|(open, ..)| *open != descriptor);
         }
+    }
+
+    /// Creates a directory, or takes the lock that it stands for. `permit` is that of `base`.
+    pub(crate) async fn create_directory(
+        &self,
+        base: BaseDirectory,
+        path: String,
+        permit: OpenPermit,
+    ) -> Result<()> {
+        let memory = permit.budget().reserve(Resource::Memory, path.len() as u64);
+        let memory = memory.map_err(|_| ErrorCode::InsufficientMemory)?;
+        // Blocking operations keep the path charged if the call is canceled.
+        let target = Arc::new((base, path, permit, memory));
+        let ((base, path, permit, _), shared) = (&*target, Arc::clone(&target));
+        if base.is_root && self.lock(path).await? {
+            let error = match spawn_blocking(move || shared.0.stat_at(&shared.1, false)).await {
+                Err(ErrorCode::NoEntry) => return Ok(()),
+                Err(error) => error,
+                Ok(_) => ErrorCode::Exist,
+            };
+            self.release(path);
+            return Err(error);
+        }
+        let lock = if path.ends_with(LOCK_SUFFIX)
+            && let Some(FileDescription::File { file, .. }) =
+                spawn_blocking(move || open_locked_file(&shared.0, &shared.1)).await?
+        {
+            let database = Database { file, is_writable: false, permit: permit.clone() };
+            match database.lock().await {
+                Err(ErrorCode::Exist) => return Err(ErrorCode::Exist),
+                // Directories must also work on a file system without locks.
+                lock => lock.ok(),
+            }
+        } else {
+            None
+        };
+        spawn_blocking(move || {
+            let _lock = lock;
+            target.0.create_directory(&target.1)
+        })
+        .await
     }
 
     /// Takes the lock that `directory` stands for. Returns `false` if it is an ordinary directory.
     ///
     /// # Errors
     /// `Exist` if the database is busy.
-    pub(super) async fn lock(&self, directory: &str) -> Result<bool> {
+    async fn lock(&self, directory: &str) -> Result<bool> {
         let (Some(state), Some(path)) = (&self.0, directory.strip_suffix(LOCK_SUFFIX)) else {
             return Ok(false);
         };
@@ -93,19 +152,23 @@ impl SqliteLocks {
     }
 
     /// Releases the lock that `directory` stands for. Returns `false` if there is none.
-    pub(super) fn unlock(&self, directory: &str) -> bool {
+    pub(crate) fn unlock(&self, base: &BaseDirectory, directory: &str) -> bool {
+        base.is_root && self.release(directory)
+    }
+
+    fn release(&self, directory: &str) -> bool {
         let (Some(state), Some(path)) = (&self.0, directory.strip_suffix(LOCK_SUFFIX)) else { return false };
         state.lock().held.remove(path).is_some()
     }
 
     /// Runs an operation that changes a file. One that continues after its instance is killed must own a clone, or it
     /// could run during the next holder's recovery.
-    pub(super) fn hold_during<T>(&self, operation: impl FnOnce() -> T) -> T {
+    pub(crate) fn hold_during<T>(&self, operation: impl FnOnce() -> T) -> T {
         operation()
     }
 
     /// Removes a file. Removing a journal commits a transaction, which SQLite by default does not make durable.
-    pub(super) fn remove_file(&self, base: &BaseDirectory, path: &str) -> Result<()> {
+    pub(crate) fn remove_file(&self, base: &BaseDirectory, path: &str) -> Result<()> {
         if !path.strip_suffix(JOURNAL_SUFFIX).is_some_and(|database| self.holds(database)) {
             return base.remove_file(path);
         }
@@ -160,6 +223,19 @@ impl Database {
     }
 }
 
+/// Opens the regular file that `directory` would lock, if the guest can read one.
+fn open_locked_file(base: &BaseDirectory, directory: &str) -> Result<Option<FileDescription>> {
+    let Some(path) = directory.strip_suffix(LOCK_SUFFIX) else { return Ok(None) };
+    let opened = base.stat_at(path, true).and_then(|(stat, _)| {
+        let open = || base.open(path, true, OpenFlags::empty(), DescriptorFlags::READ);
+        (stat.type_ == DescriptorType::RegularFile).then(open).transpose()
+    });
+    match opened {
+        Err(ErrorCode::NoEntry | ErrorCode::Access | ErrorCode::NotPermitted | ErrorCode::Loop) => Ok(None),
+        opened => opened,
+    }
+}
+
 fn queue(file: FileId) -> Arc<Queue> {
     let mut queues = QUEUES.lock();
     queues.retain(|_, queue| queue.strong_count() > 0);
@@ -184,7 +260,7 @@ mod tests {
         let permit = OpenPermit::acquire(&Arc::new(Semaphore::new(1)), &Budget::default()).unwrap();
         let file = OpenFile::Host(Arc::new(file.reopen().unwrap()));
         let mut locks = SqliteLocks::default();
-        locks.register(1, "db".to_owned(), Database { file, is_writable: true, permit });
+        locks.register(1, "db".to_owned(), FileDescription::File { file, read: true, write: true }, permit);
         locks
     }
 
@@ -194,7 +270,7 @@ mod tests {
         let (first, second) = (instance(&file), instance(&file));
         assert_eq!(first.lock("db.lock").await, Ok(true));
         assert_eq!(first.lock("db.lock").await, Err(ErrorCode::Exist));
-        assert!(!second.unlock("db.lock"));
+        assert!(!second.release("db.lock"));
         let pending_write = first.clone();
         drop(first);
         assert_eq!(second.lock("db.lock").await, Err(ErrorCode::Exist));
@@ -216,7 +292,7 @@ mod tests {
         let (guest, backup) = (instance(&file), DatabaseLock::new(Arc::new(file.reopen().unwrap()), false));
         assert_eq!(guest.lock("db.lock").await, Ok(true));
         assert!(backup.try_lock_gate().unwrap() && !backup.try_lock_data().unwrap());
-        assert!(guest.unlock("db.lock"));
+        assert!(guest.release("db.lock"));
         let mut next = pin!(guest.lock("db.lock"));
         timeout(QUEUE_TIMEOUT * 2, &mut next).await.unwrap_err();
         assert!(backup.try_lock_data().unwrap());

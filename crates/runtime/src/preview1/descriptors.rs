@@ -93,7 +93,7 @@ pub(super) struct Directory {
     pub(super) preopened_as: Option<&'static str>,
     /// The state of `fd_readdir`.
     pub(super) listing: Option<Listing>,
-    _permit: OpenPermit,
+    pub(super) permit: OpenPermit,
 }
 
 /// An open file.
@@ -128,7 +128,7 @@ impl Descriptors {
             && let Some(permit) = root.open_file_permit()
         {
             let base = root.root_directory();
-            let root = Directory { base, preopened_as: Some("/"), listing: None, _permit: permit };
+            let root = Directory { base, preopened_as: Some("/"), listing: None, permit };
             all.push(Descriptor::Directory(root));
         }
         Ok(Self((0..).zip(all).collect()))
@@ -174,7 +174,7 @@ impl Descriptors {
     ) -> Result<u32> {
         self.add(match opened {
             FileDescription::Directory(base) => {
-                Descriptor::Directory(Directory { base, preopened_as: None, listing: None, _permit: permit })
+                Descriptor::Directory(Directory { base, preopened_as: None, listing: None, permit })
             }
             FileDescription::File { file: open, read, write } => {
                 Descriptor::File(File { open, read, write, position: 0, flags, permit })

@@ -11,7 +11,7 @@ use super::descriptors::{Descriptor, File};
 use super::paths::new_times;
 use super::{Call, Failure, Result};
 use crate::blocking::spawn_blocking;
-use crate::files::{self, FileDescription, OpenDevice, guest_file_id};
+use crate::files::{self, FileDescription, OpenDevice, SqliteLocks, guest_file_id};
 
 /// Maximum bytes per read or write, which bounds buffering. Guests continue after a short count.
 const CHUNK_BYTES: usize = 64 << 10;
@@ -90,7 +90,7 @@ async fn read_file(file: &File, out: &mut [u8], offset: u64) -> Result<usize> {
 }
 
 /// Writes all of `bytes` at `offset`, or appends if that is `None`.
-async fn write_file(file: &File, bytes: Vec<u8>, offset: Option<u64>) -> Result<usize> {
+async fn write_file(file: &File, locks: SqliteLocks, bytes: Vec<u8>, offset: Option<u64>) -> Result<usize> {
     if !file.write {
         return Err(Errno::Badf.into());
     }
@@ -102,7 +102,7 @@ async fn write_file(file: &File, bytes: Vec<u8>, offset: Option<u64>) -> Result<
         Some(written) => written?,
         None => {
             let open = file.open.clone();
-            blocking(move || open.write(&bytes, offset)).await?;
+            blocking(move || locks.hold_during(|| open.write(&bytes, offset))).await?;
         }
     }
     Ok(count)
@@ -160,11 +160,12 @@ pub(super) async fn fd_write(
     written: u32,
 ) -> Result<()> {
     let bytes = call.memory.gather(&call.memory.buffers(buffers, count)?, CHUNK_BYTES)?;
+    let locks = call.sqlite_locks().clone();
     let count = match call.descriptors().get_mut(fd)? {
         Descriptor::Output { stream, .. } => write_stream(&mut **stream, bytes).await?,
         Descriptor::File(file) => {
             let appends = file.flags & fdflags::APPEND != 0;
-            let count = write_file(file, bytes, (!appends).then_some(file.position)).await?;
+            let count = write_file(file, locks, bytes, (!appends).then_some(file.position)).await?;
             if appends {
                 let open = file.open.clone();
                 file.position = blocking(move || open.stat()).await?.size;
@@ -189,9 +190,10 @@ pub(super) async fn fd_pwrite(
     written: u32,
 ) -> Result<()> {
     let bytes = call.memory.gather(&call.memory.buffers(buffers, count)?, CHUNK_BYTES)?;
+    let locks = call.sqlite_locks().clone();
     let file = &*call.descriptors().seekable(fd)?;
     let appends = file.flags & fdflags::APPEND != 0;
-    let count = write_file(file, bytes, (!appends).then_some(offset)).await?;
+    let count = write_file(file, locks, bytes, (!appends).then_some(offset)).await?;
     call.memory.write_u32(written, count as u32)
 }
 
@@ -225,6 +227,7 @@ pub(super) fn fd_tell(call: &mut Call<'_>, fd: u32, position: u32) -> Result<()>
 }
 
 pub(super) fn fd_close(call: &mut Call<'_>, fd: u32) -> Result<()> {
+    call.sqlite_locks().unregister(fd);
     call.descriptors().remove(fd).map(drop)
 }
 
@@ -236,6 +239,8 @@ pub(super) fn fd_renumber(call: &mut Call<'_>, from: u32, to: u32) -> Result<()>
     if from != to {
         let moved = descriptors.remove(from)?;
         descriptors.replace(to, moved);
+        call.sqlite_locks().unregister(from);
+        call.sqlite_locks().unregister(to);
     }
     Ok(())
 }
@@ -383,7 +388,8 @@ pub(super) async fn fd_filestat_set_size(call: &mut Call<'_>, fd: u32, size: u64
         return Err(Errno::Badf.into());
     }
     let open = file.open.clone();
-    blocking(move || open.set_size(size)).await
+    let locks = call.sqlite_locks().clone();
+    blocking(move || locks.hold_during(|| open.set_size(size))).await
 }
 
 pub(super) async fn fd_filestat_set_times(

@@ -31,7 +31,7 @@ use wasmtime_wasi::cli::WasiCliCtxView;
 use wasmtime_wasi::clocks::WasiClocksCtxView;
 use wasmtime_wasi::p2::bindings::filesystem::types::ErrorCode;
 
-use crate::files::ContainerFs;
+use crate::files::{ContainerFs, SqliteLocks};
 use crate::spawn::Spawner;
 pub(crate) use abi::Errno;
 use abi::Version;
@@ -71,6 +71,7 @@ pub(crate) struct State {
     descriptors: Descriptors,
     /// Number of preopened listening sockets; their descriptors precede the directories.
     listen_fds: u32,
+    sqlite_locks: SqliteLocks,
 }
 
 impl State {
@@ -85,7 +86,11 @@ impl State {
     /// If a standard stream cannot be opened.
     pub(crate) fn new(guest: &mut dyn View, sockets: Vec<BoundSocket>) -> wasmtime::Result<Self> {
         let listen_fds = u32::try_from(sockets.len()).unwrap_or(u32::MAX);
-        Ok(Self { descriptors: Descriptors::new(guest, sockets)?, listen_fds })
+        Ok(Self {
+            descriptors: Descriptors::new(guest, sockets)?,
+            listen_fds,
+            sqlite_locks: SqliteLocks::default(),
+        })
     }
 }
 
@@ -126,6 +131,10 @@ impl<'a> Call<'a> {
         };
         let (bytes, guest) = memory.data_and_store_mut(caller);
         Ok(Self { memory: Memory(bytes), guest, version })
+    }
+
+    fn sqlite_locks(&mut self) -> &mut SqliteLocks {
+        &mut self.guest.state().sqlite_locks
     }
 
     fn descriptors(&mut self) -> &mut Descriptors {

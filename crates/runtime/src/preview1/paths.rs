@@ -9,7 +9,7 @@ use super::abi::{Errno, fdflags, filestat, rights};
 use super::descriptors::Descriptor;
 use super::io::blocking;
 use super::{Call, Failure, Result};
-use crate::files::{BaseDirectory, FileDescription, NewTimes, PATH_BYTES_MAX, guest_file_id};
+use crate::files::{BaseDirectory, FileDescription, NewTimes, PATH_BYTES_MAX, SqliteLocks, guest_file_id};
 
 /// `lookupflags`: a link at the end of a path is followed.
 const SYMLINK_FOLLOW: u32 = 1;
@@ -52,7 +52,8 @@ pub(super) fn new_times(accessed: u64, modified: u64, flags: u32) -> Result<NewT
 
 pub(super) async fn path_create_directory(call: &mut Call<'_>, fd: u32, ptr: u32, length: u32) -> Result<()> {
     let (base, path) = base_and_path(call, fd, ptr, length)?;
-    blocking(move || base.create_directory(&path)).await
+    let permit = call.descriptors().directory(fd)?.permit.clone();
+    Ok(call.sqlite_locks().create_directory(base, path, permit).await?)
 }
 
 pub(super) async fn path_filestat_get(
@@ -133,6 +134,7 @@ pub(super) async fn path_open(
     }
     let base = call.descriptors().directory(fd)?.base.clone();
     let permit = call.guest.root().and_then(|root| root.open_file_permit()).ok_or(Errno::Nomem)?;
+    let database_path = SqliteLocks::database_path(&base, &path, follow);
     let found = base.run_at(path, move |base, path| base.open(path, follow, oflags, access)).await?;
     let standard =
         if let FileDescription::File { file, .. } = &found { file.standard_stream() } else { None };
@@ -141,7 +143,13 @@ pub(super) async fn path_open(
             let descriptor = Descriptor::standard(call.guest, stream).map_err(Failure::Trap)?;
             call.descriptors().add(descriptor)?
         }
-        None => call.descriptors().add_opened(found, flags, permit)?,
+        None => {
+            let new_fd = call.descriptors().add_opened(found.clone(), flags, permit.clone())?;
+            if let Some(path) = database_path {
+                call.sqlite_locks().register(new_fd, path, found, permit);
+            }
+            new_fd
+        }
     };
     call.memory.write_u32(opened, new_fd)
 }
@@ -164,6 +172,9 @@ pub(super) async fn path_readlink(
 
 pub(super) async fn path_remove_directory(call: &mut Call<'_>, fd: u32, ptr: u32, length: u32) -> Result<()> {
     let (base, path) = base_and_path(call, fd, ptr, length)?;
+    if call.sqlite_locks().unlock(&base, &path) {
+        return Ok(());
+    }
     blocking(move || base.remove_directory(&path)).await
 }
 
@@ -196,5 +207,6 @@ pub(super) async fn path_symlink(
 
 pub(super) async fn path_unlink_file(call: &mut Call<'_>, fd: u32, ptr: u32, length: u32) -> Result<()> {
     let (base, path) = base_and_path(call, fd, ptr, length)?;
-    Ok(base.run_at(path, BaseDirectory::remove_file).await?)
+    let locks = call.sqlite_locks().clone();
+    Ok(base.run_at(path, move |base, path| locks.remove_file(base, path)).await?)
 }

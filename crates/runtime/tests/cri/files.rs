@@ -1,8 +1,10 @@
 //! File system writes, and the restrictions on them.
 
 use std::path::Path;
+use std::sync::Arc;
 
 use coracle_cri::runtime::v1::*;
+use coracle_file_broker::DatabaseLock;
 
 use crate::support::{Node, container, exec, idle_container, with_mount};
 
@@ -158,4 +160,40 @@ async fn guest_cannot_escape_filesystem() {
     pod.start(&late).await.unwrap();
     assert_eq!(node.exited(&late).await.exit_code, 1);
     node.stop_container(&id, 0).await;
+}
+
+/// Opens `/data/db` with the flags `LOOKUP`, and exits with the result of creating `/data/db.lock`.
+const LOCKER: &str = r#"(module
+    (import "wasi_snapshot_preview1" "path_open" (func $open (param i32 i32 i32 i32 i32 i64 i64 i32 i32) (result i32)))
+    (import "wasi_snapshot_preview1" "path_create_directory" (func $mkdir (param i32 i32 i32) (result i32)))
+    (import "wasi_snapshot_preview1" "proc_exit" (func $exit (param i32)))
+    (memory (export "memory") 1)
+    (data (i32.const 0) "data/db.lock")
+    (func (export "_start")
+        (if (call $open (i32.const 3) (i32.const LOOKUP) (i32.const 0) (i32.const 7) (i32.const 0)
+                (i64.const 66) (i64.const 0) (i32.const 0) (i32.const 16))
+            (then unreachable))
+        (call $exit (call $mkdir (i32.const 3) (i32.const 0) (i32.const 12)))))"#;
+
+#[tokio::test(flavor = "multi_thread")]
+async fn sqlite_locks_and_lock_directories_exclude_each_other() {
+    const EXIST: i32 = 20;
+    let node = Node::start().await;
+    let (pod, data) = (node.sandbox("p").await, node.path("data"));
+    std::fs::create_dir(&data).unwrap();
+    let file = Arc::new(std::fs::File::create(data.join("db")).unwrap());
+    for (name, lookup, is_held, expected) in [
+        ("lock-while-locked", "0", true, (EXIST, false)),
+        ("directory-while-locked", "1", true, (EXIST, false)),
+        ("lock", "0", false, (0, false)),
+        ("directory", "1", false, (0, true)),
+        ("lock-after-directory", "0", false, (EXIST, true)),
+    ] {
+        let other = DatabaseLock::new(Arc::clone(&file), true);
+        assert!(!is_held || other.try_lock_data().unwrap());
+        node.store.load(&wat::parse_str(LOCKER.replace("LOOKUP", lookup)).unwrap(), name).unwrap();
+        let image = Some(ImageSpec { image: name.to_owned(), ..Default::default() });
+        let config = with_mount(ContainerConfig { image, ..container(name, &[]) }, &data, "/data", false);
+        assert_eq!((pod.complete(config).await.exit_code, data.join("db.lock").exists()), expected, "{name}");
+    }
 }

@@ -20,6 +20,7 @@ use super::descriptor::{hash, times};
 use super::node::Result;
 use super::operations::{DirStream, FileDescription};
 use super::path::BaseDirectory;
+use super::sqlite_locks::SqliteLocks;
 use super::{Files, HasFiles};
 use crate::blocking::spawn_blocking;
 use crate::p3::{Completion, ReadStream, read_bytes, read_items, write_bytes};
@@ -132,7 +133,8 @@ impl<T> types::HostDescriptorWithStore<T> for HasFiles {
 
     async fn set_size(store: &Store<T>, fd: Fd, size: u64) -> Outcome<()> {
         let file = with(store, |files| files.writable(&fd))?;
-        on_descriptor(store, &fd, move |_| file.set_size(size)).await
+        let locks = with(store, |files| Ok(files.sqlite_locks.clone()))?;
+        on_descriptor(store, &fd, move |_| locks.hold_during(|| file.set_size(size))).await
     }
 
     async fn set_times(
@@ -159,7 +161,9 @@ impl<T> types::HostDescriptorWithStore<T> for HasFiles {
     }
 
     async fn create_directory_at(store: &Store<T>, fd: Fd, path: String) -> Outcome<()> {
-        in_directory(store, &fd, path.len(), move |base| base.create_directory(&path)).await
+        let locks = with(store, |files| Ok(files.sqlite_locks.clone()))?;
+        let (base, permit) = with(store, |files| Ok((files.directory(&fd)?, files.permit(&fd)?)))?;
+        Ok(locks.create_directory(base, path, permit).await.map_err(convert::error_code)?)
     }
 
     async fn stat_at(store: &Store<T>, fd: Fd, flags: PathFlags, path: String) -> Outcome<DescriptorStat> {
@@ -219,10 +223,11 @@ impl<T> types::HostDescriptorWithStore<T> for HasFiles {
         let (open_flags, flags) = (convert::open_flags(open_flags), convert::requested_flags(flags));
         let permit = with(store, |files| Ok(files.acquire_permit()?))?;
         let opened = in_directory(store, &fd, path.len(), move |base| {
-            base.open(&path, follows(path_flags), open_flags, flags)
+            let opened = base.open(&path, follows(path_flags), open_flags, flags)?;
+            Ok((opened, SqliteLocks::database_path(&base, &path, follows(path_flags))))
         });
-        let opened = opened.await?;
-        with(store, |files| files.push_descriptor(opened, permit))
+        let (opened, database_path) = opened.await?;
+        with(store, |files| files.push_opened(opened, permit, database_path))
     }
 
     async fn readlink_at(store: &Store<T>, fd: Fd, path: String) -> Outcome<String> {
@@ -230,6 +235,9 @@ impl<T> types::HostDescriptorWithStore<T> for HasFiles {
     }
 
     async fn remove_directory_at(store: &Store<T>, fd: Fd, path: String) -> Outcome<()> {
+        if with(store, |files| Ok(files.sqlite_locks.unlock(&files.directory(&fd)?, &path)))? {
+            return Ok(());
+        }
         in_directory(store, &fd, path.len(), move |base| base.remove_directory(&path)).await
     }
 
@@ -244,7 +252,8 @@ impl<T> types::HostDescriptorWithStore<T> for HasFiles {
     }
 
     async fn unlink_file_at(store: &Store<T>, fd: Fd, path: String) -> Outcome<()> {
-        in_directory(store, &fd, path.len(), move |base| base.remove_file(&path)).await
+        let locks = with(store, |files| Ok(files.sqlite_locks.clone()))?;
+        in_directory(store, &fd, path.len(), move |base| locks.remove_file(&base, &path)).await
     }
 }
 
