@@ -24,7 +24,7 @@ fn applications_serve_requests() {
     project.append("coracle.toml", "volume = \"100Mi\"\n");
     fs::write(project.file("library_checks.py"), include_str!("python/library_checks.py")).unwrap();
     fs::write(project.file("hashing_checks.py"), include_str!("python/hashing_checks.py")).unwrap();
-    let _cluster = project.up();
+    let cluster = project.up();
     let url = project.run(env);
     check_template(&url, "Python");
     check_added_routes(&url);
@@ -43,7 +43,7 @@ fn applications_serve_requests() {
         curl(&format!("{url}/wsgi/large"), &["-o", "/dev/null", "-w", "%{size_download}"]),
         "300000000"
     );
-    super::python_sqlite::check(&project);
+    super::python_sqlite::check(&project, &cluster, &url);
 }
 
 fn check_wsgi(url: &str) {

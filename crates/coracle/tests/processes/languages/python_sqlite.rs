@@ -5,17 +5,18 @@ use std::io::{BufRead as _, BufReader};
 use std::process::{Command, Stdio};
 
 use flate2::read::GzDecoder;
+use rustix::process::{Pid, Signal, kill_process};
 
-use super::Project;
-use crate::harness::{Process, expect_exit, stdout};
+use super::{Project, curl};
+use crate::harness::{Process, children_of, expect_exit, stdout};
 
 const SCHEMA: &str = "CREATE TABLE t (count, pad);
     WITH RECURSIVE n(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n LIMIT 30)
     INSERT INTO t SELECT 0, zeroblob(3000) FROM n";
 const TRAPPED: i32 = 139;
 
-/// Requires a deployed Python application with a volume, and replaces its pod.
-pub(super) fn check(project: &Project) {
+/// Requires a deployed Python application with a volume, replaces its pod, and kills its worker.
+pub(super) fn check(project: &Project, cluster: &Process, url: &str) {
     let schema = project.root.path().join("schema.sql");
     fs::write(&schema, SCHEMA).unwrap();
     stdout(command(project, "create").stdin(File::open(schema).unwrap()));
@@ -31,7 +32,7 @@ pub(super) fn check(project: &Project) {
     assert!(saved[0] >= 2 && saved.is_sorted(), "{saved:?}");
     stdout(&mut command(project, "stop"));
     let commits = writers.map(|(_process, mut lines)| lines.next().unwrap().unwrap().parse::<i64>().unwrap());
-    let commits: i64 = commits.iter().sum();
+    let commits = write_over_http(url, commits.iter().sum());
     let recover = || assert_eq!(stdout(&mut command(project, "recover")), format!("{commits}\n"));
 
     expect_exit(TRAPPED, &mut command(project, "trap"));
@@ -42,6 +43,32 @@ pub(super) fn check(project: &Project) {
     stdout(&mut project.coracle(&["app", "env", "set", "REPLACED=1", "-a", "hello"]));
     assert!(!hanging.wait().success());
     recover();
+
+    if cfg!(target_os = "linux") {
+        let (mut hanging, _output) = start("hang");
+        let worker = children_of(cluster, "coracle-worker\0default\0")[0];
+        kill_process(Pid::from_raw(worker).unwrap(), Signal::KILL).unwrap();
+        assert!(!hanging.wait().success());
+        curl(url, &["--fail", "--retry", "120", "--retry-delay", "1", "--retry-all-errors"]);
+        recover();
+    }
+}
+
+/// Commits from concurrent requests, around one that leaves its transaction open. Returns the new number of commits.
+fn write_over_http(url: &str, before: i64) -> i64 {
+    let post = |ending: &str| -> i64 {
+        curl(&format!("{url}/sqlite/{ending}"), &["--fail", "-d", ""]).parse().unwrap()
+    };
+    let mut counts = std::thread::scope(|scope| {
+        let clients = [(); 4].map(|()| scope.spawn(|| ["commit"; 10].map(post)));
+        post("abandon");
+        clients.map(|client| client.join().unwrap()).concat()
+    });
+    counts.sort_unstable();
+    counts.push(post("commit"));
+    let after = before + 41;
+    assert_eq!(counts, (before + 1..=after).collect::<Vec<_>>());
+    after
 }
 
 fn command(project: &Project, action: &str) -> Command {

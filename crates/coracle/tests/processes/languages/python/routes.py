@@ -1,7 +1,10 @@
 
 
 # Appended to the Python template.
+import functools
 import os
+import sqlite3
+import time
 
 from flask import render_template_string, request
 
@@ -28,6 +31,24 @@ GREETING_AT_IMPORT = os.environ["GREETING"]
 def checks(module):
     assert GREETING_AT_IMPORT == "hi"
     return __import__(module + "_checks").check()
+
+
+@functools.cache
+def database():
+    return sqlite3.connect("/data/locks.db", timeout=60, isolation_level=None)
+
+
+@app.post("/sqlite/<ending>")
+def increment(ending):
+    db = database()
+    db.execute("BEGIN")
+    [(count,)] = db.execute("SELECT DISTINCT count FROM t")
+    # The pool grows only while its instances are waiting.
+    time.sleep(0.02)
+    db.execute("UPDATE t SET count = ?", [count + 1])
+    if ending == "commit":
+        db.execute("COMMIT")
+    return str(count + 1)
 
 
 def with_protocol_cases(environ, start_response, flask_app=app.wsgi_app):
