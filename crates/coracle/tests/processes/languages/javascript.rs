@@ -16,6 +16,8 @@ fn applications_serve_requests() {
     };
     let project = Project::new("javascript", jco.parent().unwrap());
     std::os::unix::fs::symlink(modules, project.file("node_modules")).unwrap();
+    // A newer manifest would make the build download the dependencies.
+    fs::File::open(project.file("package.json")).unwrap().set_modified(std::time::UNIX_EPOCH).unwrap();
     project.append("src/index.js", include_str!("javascript/routes.js"));
     fs::create_dir(project.file("wit")).unwrap();
     for (path, text) in [
