@@ -187,9 +187,9 @@ def scope_of(request):
     method = request.method()
     path, _, query = (request.path_with_query() or "/").partition("?")
     headers = [header for header in headers_of(request) if header[0] != b"host"]
-    # The gateway terminates TLS, and replaces this header.
+    # Only the host knows whether this header came from the gateway.
     forwarded = dict(headers).get(b"x-forwarded-proto")
-    is_https = forwarded == b"https" if forwarded else isinstance(request.scheme(), http.Scheme_Https)
+    is_https = forwarded != b"http" and isinstance(request.scheme(), http.Scheme_Https)
     authority = request.authority() or "localhost"
     name, _, port = authority.rpartition(":")
     if not port.isdecimal() or len(port) > 5:

@@ -73,9 +73,8 @@ def environ(request, body):
             if key in variables:
                 value = variables[key] + ("; " if key == "HTTP_COOKIE" else ",") + value
             variables[key] = value
-    # The gateway terminates TLS, and reports that in this header.
-    forwarded = variables.get("HTTP_X_FORWARDED_PROTO")
-    is_https = forwarded == "https" if forwarded else isinstance(request.scheme(), http.Scheme_Https)
+    # Only the host knows whether this header came from the gateway.
+    is_https = variables.get("HTTP_X_FORWARDED_PROTO") != "http" and isinstance(request.scheme(), http.Scheme_Https)
     variables["wsgi.url_scheme"] = "https" if is_https else "http"
     variables["HTTP_HOST"] = authority = request.authority() or "localhost"
     name, colon, port = authority.rpartition(":")

@@ -66,6 +66,9 @@ fn check_wsgi(url: &str) {
 fn check_commands(project: &Project) {
     let python = |code: &str| project.coracle(&["app", "exec", "--", "python", "-c", code]);
     expect_exit(7, &mut python("raise SystemExit(7)"));
+    let forged = "from urllib.request import *; \
+        print(urlopen(Request('http://hello/scheme', None, {'X-Forwarded-Proto': 'https'})).read())";
+    assert_eq!(stdout(&mut python(forged)), "b'http'\n");
     let code = "import random, tempfile, uuid; print(random.random(), tempfile.mktemp(), uuid.uuid4())";
     let [first, second] = [code; 2].map(|code| stdout(&mut python(code)));
     assert!(first.split(' ').zip(second.split(' ')).all(|(a, b)| a != b), "{first}{second}");

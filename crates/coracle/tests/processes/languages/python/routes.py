@@ -19,6 +19,11 @@ def env():
     return render_template_string("{{ value }}", value=os.environ["GREETING"])
 
 
+@app.get("/scheme")
+def scheme():
+    return request.scheme
+
+
 @app.get("/fail")
 def fail():
     raise ValueError
