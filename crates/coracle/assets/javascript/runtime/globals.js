@@ -41,6 +41,10 @@ Object.defineProperty(URL.prototype, 'searchParams', {
   },
 });
 
+// The engine's value is not relative to the Unix epoch.
+let timeOrigin;
+Object.defineProperty(performance, 'timeOrigin', { get: () => (timeOrigin ??= Date.now() - performance.now()) });
+
 Blob.prototype.stream = function () {
   return new Body(this).toStream();
 };

@@ -24,6 +24,8 @@ export const reusable = {
 export const incomingHandler = { handle() {} };
 scope.export_incomingHandler_0_2_10$handle = (request, responseOut) => {
   allocateBuffers();
+  // Microtasks of the previous request can have started work after it ended.
+  if (handler) endRequest();
   if (handler && !hasDueTimer()) return serve(handler, request, responseOut) ?? DONE;
   return (handler ? runDueTimers() : initialize()).then(() => serve(handler, request, responseOut));
 };

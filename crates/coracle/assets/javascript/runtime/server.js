@@ -34,6 +34,9 @@ export async function finishBackgroundIo() {
 
 /** Owns the resources of a request, and is the state of its `Request`. */
 class Exchange {
+  /** A forwarded request returns redirects, and their cookies, to the client. */
+  redirect = 'manual';
+
   constructor(handle, responseOut) {
     this.handle = handle;
     this.responseOut = responseOut;
@@ -79,7 +82,9 @@ class Exchange {
     const isHead = this.method === 'HEAD';
     const staged = body && stageContent(body.content);
     const emptySize = isHead || status === 304 ? undefined : null;
-    const message = outgoing.new(createFields(list, body ? (staged ?? body.size()) : emptySize));
+    // A length that was copied from another response would truncate a transformed stream.
+    const size = body && (body.reader || body.content !== undefined) ? (staged ?? body.size()) : emptySize;
+    const message = outgoing.new(createFields(list, size));
     if (status !== 200) outgoing.setStatusCode(message, status);
     const writer = body && !isHead ? (this.writer = new Writer(outgoing, message)) : undefined;
     outparam.set(this.responseOut, 0, message, 0, 0n, 0, 0, 0, 0);

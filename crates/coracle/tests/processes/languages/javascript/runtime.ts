@@ -26,6 +26,8 @@ const routes = {
   cookies: () => new Response(null, { status: 204, headers: [['set-cookie', 'a=1'], ['Set-Cookie', 'b=é']] }),
   gzip: () => new Response(streamOf(LARGE).pipeThrough(new CompressionStream('gzip')), { headers: { 'content-encoding': 'gzip' } }),
   corrupt: () => new Response('this is not gzip', { headers: { 'content-encoding': 'gzip' } }),
+  forward: (request, query) => fetch(query.get('to'), request),
+  resized: () => new Response(streamOf('a', 'b'), { headers: { 'content-length': '1' } }),
   never: () => new Promise(() => {}),
   stalled: () => new Response(new ReadableStream()),
   events() {
@@ -35,6 +37,7 @@ const routes = {
   },
   abandon(request) {
     setInterval(() => (state = 'leaked'), 1);
+    queueMicrotask(() => setTimeout(() => (state = 'leaked late')));
     fetch(new URL('seed', request.url));
     return new Response(state);
   },
@@ -50,6 +53,7 @@ const checks = {
   async topLevel(call) {
     equal(getRandomBytes(3n).length, 3);
     equal(greeting, 'hi');
+    equal(Math.abs(performance.timeOrigin + performance.now() - Date.now()) < 60_000, true);
     equal((await (await call('seed')).json()) === seed, false);
   },
   async redirects(call) {
@@ -58,7 +62,9 @@ const checks = {
       equal([response.redirected, response.url.endsWith('/describe')], [true, true]);
       equal(await response.json(), status > 303 ? ['POST', 'a', 'text/plain;charset=UTF-8'] : ['GET', '', null]);
     }
-    equal((await call('redirect?status=302', { redirect: 'manual' })).status, 302);
+    const { status, url } = await call('redirect?status=302', { redirect: 'manual' });
+    const forwarded = await call(`forward?to=${url}`, { method: 'POST', body: 'a', redirect: 'manual' });
+    equal([status, forwarded.status], [302, 302]);
     await rejects(call('redirect?status=302', { redirect: 'error' }));
     await rejects(call('redirect?status=307', { method: 'POST', body: streamOf('a') }));
     await rejects(call('loop'));
@@ -74,6 +80,7 @@ const checks = {
       equal([(await response.text()) === LARGE, response.bodyUsed], [true, true]);
       await rejects(response.text());
     }
+    equal(await (await call('resized')).text(), 'ab');
     const chunks = [];
     for await (const chunk of new Response('a').clone().body) chunks.push(...chunk);
     equal(chunks, [97]);
