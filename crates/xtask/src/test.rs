@@ -99,7 +99,7 @@ fn install_hint(tool: &str) -> String {
     let apt = |package| format!("on Debian or Ubuntu, run `apt install {package}`");
     match tool {
         "client-go" => "run `go mod download` in sdk/go and crates/api-semantics/tests/go".into(),
-        "componentize-py" => "run `pip install componentize-py`".into(),
+        "componentize-py" => "run `pip install componentize-py==0.25.1`".into(),
         "console" | "node" | "npm" => "install Node.js 20.19 or later with npm".into(),
         "ddapm-test-agent" => "run `pip install ddapm-test-agent`".into(),
         "go" => "install Go 1.26 or later from https://go.dev/dl/".into(),

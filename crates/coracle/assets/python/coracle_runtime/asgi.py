@@ -190,6 +190,8 @@ def scope_of(request):
     # Only the host knows whether this header came from the gateway.
     forwarded = dict(headers).get(b"x-forwarded-proto")
     is_https = forwarded != b"http" and isinstance(request.scheme(), http.Scheme_Https)
+    # Only the gateway's requests have this scheme, and it adds its peer last.
+    client = dict(headers).get(b"x-forwarded-for", b"").rpartition(b",")[2].strip() if is_https else b""
     authority = request.authority() or "localhost"
     name, _, port = authority.rpartition(":")
     if not port.isdecimal() or len(port) > 5:
@@ -209,7 +211,6 @@ def scope_of(request):
         "query_string": query.encode(),
         "root_path": "",
         "headers": [(b"host", authority.encode()), *headers],
-        # WASI does not provide the address, but applications expect a pair.
-        "client": ("", 0),
+        "client": (client.decode("latin-1"), 0),
         "server": (name, int(port)),
     }

@@ -27,6 +27,22 @@ def with_static_files(app):
     if any(name.startswith(("whitenoise.", "servestatic.")) for name in settings.MIDDLEWARE):
         return app
     from django.contrib.staticfiles import handlers
+    from django.core.exceptions import SuspiciousFileOperation
+    from django.http import Http404, HttpResponseBadRequest
+    from django.views import static
 
     is_wsgi = isinstance(app, handlers.WSGIHandler)
-    return handlers.StaticFilesHandler(app) if is_wsgi else handlers.ASGIStaticFilesHandler(app)
+
+    class Handler(handlers.StaticFilesHandler if is_wsgi else handlers.ASGIStaticFilesHandler):
+        def serve(self, request):
+            try:
+                return super().serve(request)
+            except SuspiciousFileOperation:
+                return HttpResponseBadRequest()
+            except Http404:
+                if not settings.STATIC_ROOT:
+                    raise
+            # Files with hashed names exist only in the output of `collectstatic`.
+            return static.serve(request, self.file_path(request.path), settings.STATIC_ROOT)
+
+    return Handler(app)

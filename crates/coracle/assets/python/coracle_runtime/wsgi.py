@@ -35,7 +35,7 @@ def adapt(app):
                     chunks.close()
         except Disconnected:
             pass
-        except (Exception, SystemExit):
+        except BaseException:
             traceback.print_exc()
             response.fail()
         finally:
@@ -76,6 +76,9 @@ def environ(request, body):
     # Only the host knows whether this header came from the gateway.
     is_https = variables.get("HTTP_X_FORWARDED_PROTO") != "http" and isinstance(request.scheme(), http.Scheme_Https)
     variables["wsgi.url_scheme"] = "https" if is_https else "http"
+    if is_https:
+        # Only the gateway's requests have this scheme, and it adds its peer last.
+        variables["REMOTE_ADDR"] = variables.get("HTTP_X_FORWARDED_FOR", "").rpartition(",")[2].strip()
     variables["HTTP_HOST"] = authority = request.authority() or "localhost"
     name, colon, port = authority.rpartition(":")
     if not (colon and port.isdigit()):

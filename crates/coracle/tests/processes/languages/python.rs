@@ -54,10 +54,13 @@ fn check_wsgi(url: &str) {
         ("long", "ab200"),
         ("header", failed),
         ("text", failed),
+        ("canceled", failed),
     ] {
         assert_eq!(curl(&format!("{url}/wsgi/{case}"), &["-w", "%{http_code}"]), expected, "{case}");
     }
     curl(&format!("{url}/wsgi/endless"), &["--head", "--fail"]);
+    let peer = curl(&format!("{url}/scheme"), &["-H", "X-Forwarded-For: 192.0.2.1"]);
+    assert!(["https,127.0.0.1", "https,::1"].contains(&peer.as_str()), "{peer}");
     let aborted =
         Command::new("curl").args(["-fks", "--noproxy", "*", &format!("{url}/wsgi/abort")]).output();
     assert!(!aborted.unwrap().status.success());
@@ -66,9 +69,10 @@ fn check_wsgi(url: &str) {
 fn check_commands(project: &Project) {
     let python = |code: &str| project.coracle(&["app", "exec", "--", "python", "-c", code]);
     expect_exit(7, &mut python("raise SystemExit(7)"));
+    assert_eq!(stdout(&mut python("print('x' * 300000)")).len(), 300_001);
     let forged = "from urllib.request import *; \
-        print(urlopen(Request('http://hello/scheme', None, {'X-Forwarded-Proto': 'https'})).read())";
-    assert_eq!(stdout(&mut python(forged)), "b'http'\n");
+        print(urlopen(Request('http://hello/scheme', None, {'X-Forwarded-Proto': 'https', 'X-Forwarded-For': 'a'})).read())";
+    assert_eq!(stdout(&mut python(forged)), "b'http,'\n");
     let code = "import random, tempfile, uuid; print(random.random(), tempfile.mktemp(), uuid.uuid4())";
     let [first, second] = [code; 2].map(|code| stdout(&mut python(code)));
     assert!(first.split(' ').zip(second.split(' ')).all(|(a, b)| a != b), "{first}{second}");
@@ -111,6 +115,7 @@ fn check_django_admin(project: &Project, env: Environment, wheels: &str) {
     start.env("PATH", &project.path).args(["-c", include_str!("python/start_django.py")]);
     stdout(start.arg(find(Path::new(wheels), "django-*.whl")).current_dir(&app.dir));
     app.write("requirements.txt", "django");
+    app.write("collected/a.0123.css", "a {}");
     let visit = app.deploy(env);
     stdout(&mut app.coracle("app exec -- python manage.py migrate"));
     stdout(&mut app.coracle(
@@ -122,6 +127,7 @@ fn check_django_admin(project: &Project, env: Environment, wheels: &str) {
     assert!(visit("admin/login/?next=/admin/", &["-d", &form]).contains("Site administration"));
     visit("admin/auth/user/1/change/", &[]);
     visit("static/admin/css/base.css", &[]);
+    visit("static/a.0123.css", &[]);
 }
 
 fn find(dir: &Path, pattern: &str) -> PathBuf {

@@ -2,7 +2,8 @@
 
 use std::path::{Path, PathBuf};
 
-use anyhow::{Context as _, Result};
+use anyhow::{Context as _, Result, anyhow};
+use coracle_hint::WithHint as _;
 
 use super::interpreter::{Interpreter, host_python};
 use super::{create_dir, temporary_dir};
@@ -14,18 +15,27 @@ const INSTALL_SCRIPT: &str = include_str!("../../../../assets/python/install.py"
 const REQUIREMENTS: &str = "requirements.txt";
 /// Levels of `-r` and `-c` to follow. Dependencies with more, or with a cycle, are left to pip in every build.
 const INCLUDE_DEPTH_MAX: usize = 4;
+const UV_HINT: &str =
+    "run `uv export --no-dev --no-emit-project --no-editable --no-hashes -o requirements.txt`";
+const POETRY_HINT: &str = "run `poetry export -o requirements.txt`";
+const LIST_HINT: &str =
+    "list the dependencies in requirements.txt, which can be empty or include files with `-r`";
+/// Files that declare dependencies in a form that the build does not read.
+const OTHER_FILES: [(&str, &str); 6] = [
+    ("Pipfile", "run `pipenv requirements > requirements.txt`"),
+    ("environment.yml", LIST_HINT),
+    ("requirements", LIST_HINT),
+    ("requirements.in", LIST_HINT),
+    ("setup.cfg", LIST_HINT),
+    ("setup.py", LIST_HINT),
+];
 
 /// Returns the layer, which is built again whenever the list of dependencies changes.
 pub(super) async fn layer(interpreter: &Interpreter, dir: &Path, work: &Path) -> Result<PathBuf> {
     let state = create_dir(work.join("dependencies"))?;
     let mut file = dir.join(REQUIREMENTS);
     if read_optional(&file)?.is_none() {
-        let pyproject = read_optional(&dir.join("pyproject.toml"))?.unwrap_or_default();
-        file = generate(
-            &state,
-            REQUIREMENTS,
-            &of_pyproject(&pyproject).context("failed to parse pyproject.toml")?,
-        )?;
+        file = generate(&state, REQUIREMENTS, &of_project(dir)?)?;
     }
     let listed = expand(&file, INCLUDE_DEPTH_MAX)?;
     let inputs = listed.as_ref().map(|listed| format!("{}\n{listed}", interpreter.dir.display()));
@@ -85,13 +95,43 @@ fn is_local(line: &str) -> bool {
     line.contains("file:") || (is_path && !line.contains("://"))
 }
 
-/// Converts `project.dependencies` of a pyproject.toml to a requirements file.
-fn of_pyproject(pyproject: &str) -> Result<String> {
-    let pyproject: toml::Table = toml::from_str(pyproject)?;
-    let Some(list) = pyproject.get("project").and_then(|project| project.get("dependencies")) else {
-        return Ok(String::new());
+/// Converts `project.dependencies` of pyproject.toml to a requirements file. Fails if they are declared elsewhere.
+fn of_project(dir: &Path) -> Result<String> {
+    let text = read_optional(&dir.join("pyproject.toml"))?.unwrap_or_default();
+    let pyproject = toml::Value::Table(toml::from_str(&text).context("failed to parse pyproject.toml")?);
+    let get = |key: &str| key.split('.').try_fold(&pyproject, |value, name| value.get(name));
+    let unsupported = |source: &str, hint: &'static str| -> Result<String> {
+        Err(anyhow!("unsupported source of dependencies: {source}").hint(hint))
     };
-    Ok(list.clone().try_into::<Vec<String>>()?.join("\n"))
+    // pip would install unrelated public packages that have the same names.
+    for (key, hint) in
+        [("tool.uv.sources", UV_HINT), ("tool.uv.index", UV_HINT), ("tool.poetry.source", POETRY_HINT)]
+    {
+        if get(key).is_some() {
+            return unsupported(key, hint);
+        }
+    }
+    let poetry = get("tool.poetry.dependencies").and_then(toml::Value::as_table);
+    if poetry.is_some_and(|table| table.keys().any(|name| name != "python")) {
+        return unsupported("tool.poetry.dependencies", POETRY_HINT);
+    }
+    let dynamic = get("project.dynamic").and_then(toml::Value::as_array);
+    if dynamic.is_some_and(|keys| keys.iter().any(|key| key.as_str() == Some("dependencies"))) {
+        return unsupported("project.dynamic", LIST_HINT);
+    }
+    let Some(list) = get("project.dependencies") else {
+        return match OTHER_FILES.into_iter().find(|(name, _)| dir.join(name).exists()) {
+            Some((name, hint)) => unsupported(name, hint),
+            None => Ok(String::new()),
+        };
+    };
+    for lock in ["uv.lock", "poetry.lock", "pdm.lock", "pylock.toml"] {
+        if dir.join(lock).exists() {
+            terminal::warning(format!("{lock} is ignored: to use its versions, export it to {REQUIREMENTS}"));
+        }
+    }
+    let list = list.clone().try_into::<Vec<String>>();
+    Ok(list.context("invalid project.dependencies in pyproject.toml")?.join("\n"))
 }
 
 #[cfg(test)]
@@ -100,10 +140,24 @@ mod tests {
 
     #[test]
     fn reads_dependencies_from_pyproject() {
+        let dir = tempfile::tempdir().unwrap();
+        let of_pyproject = |text: &str| {
+            generate(dir.path(), "pyproject.toml", text).unwrap();
+            of_project(dir.path())
+        };
         let listed = of_pyproject("[project]\ndependencies = ['flask>=3', 'idna']").unwrap();
         assert_eq!(listed, "flask>=3\nidna");
         assert_eq!(of_pyproject("[tool.ruff]").unwrap(), "");
         assert!(of_pyproject("[project]\ndependencies = 1").is_err());
+        generate(dir.path(), "Pipfile", "").unwrap();
+        for (text, source) in [
+            ("", "Pipfile"),
+            ("project.dynamic = ['dependencies']", "project.dynamic"),
+            ("tool.poetry.dependencies.flask = '^3'", "tool.poetry.dependencies"),
+            ("project.dependencies = ['own']\ntool.uv.sources.own.path = 'own'", "tool.uv.sources"),
+        ] {
+            assert!(format!("{:#}", of_pyproject(text).unwrap_err()).contains(source), "{source}");
+        }
     }
 
     #[test]

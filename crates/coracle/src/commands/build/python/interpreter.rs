@@ -3,7 +3,8 @@
 use std::fs;
 use std::path::{Path, PathBuf};
 
-use anyhow::{Context as _, Result, ensure};
+use anyhow::{Context as _, Result, anyhow, ensure};
+use coracle_hint::WithHint as _;
 use coracle_runtime::BuildTool;
 
 use super::world::World;
@@ -47,6 +48,7 @@ const EXTENSION: &[u8] = include_bytes!("../../../../assets/python/send.wasm");
 const EXTENSION_FILE: &str = "_coracle_send.cpython-314-wasm32-wasi.so";
 /// The time zone database. A project can depend on a later version.
 const TZDATA: &str = "tzdata==2026.6";
+const INSTALL_HINT: &str = "run `pip install componentize-py==0.25.1`";
 const MODULE: &str = "python.wasm";
 const STDLIB_LAYER: &str = "stdlib.tar.gz";
 
@@ -59,6 +61,7 @@ pub(super) struct Interpreter {
 impl Interpreter {
     pub(super) async fn for_project(project: &Path, work: &Path) -> Result<Self> {
         let version = componentize(project).args(["--version"]).output().await?;
+        check_version(version.trim())?;
         let world = World::of_project(project, work)?;
         let mut inputs = vec![version.as_bytes(), world.text.as_bytes(), BUILD_SCRIPT.as_bytes(), EXTENSION];
         inputs.extend(SOURCES.iter().map(|(_, content)| content.as_bytes()));
@@ -118,7 +121,16 @@ pub(super) fn host_python(dir: &Path) -> Tool {
 }
 
 fn componentize(project: &Path) -> Tool {
-    Tool::new("componentize-py", project, "run `pip install componentize-py`")
+    Tool::new("componentize-py", project, INSTALL_HINT)
+}
+
+/// The snapshot and the extension depend on the internals of one release series.
+fn check_version(printed: &str) -> Result<()> {
+    let version = printed.trim_start_matches("componentize-py ");
+    if version.starts_with("0.25.") {
+        return Ok(());
+    }
+    Err(anyhow!("unsupported componentize-py version {version}: expected 0.25").hint(INSTALL_HINT))
 }
 
 async fn snapshot(project: &Path, world: &World, dir: &Path) -> Result<()> {
@@ -151,6 +163,12 @@ async fn snapshot(project: &Path, world: &World, dir: &Path) -> Result<()> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn rejects_other_toolchain_versions() {
+        check_version("componentize-py 0.25.1").unwrap();
+        assert!(check_version("componentize-py 0.26.0").is_err());
+    }
 
     #[test]
     fn embedded_files_are_current() {

@@ -5,6 +5,7 @@ import importlib.metadata
 import importlib.resources
 import inspect
 import mimetypes
+import pathlib
 import pkgutil
 import tempfile
 import weakref
@@ -23,6 +24,7 @@ def check():
     assert "cli" in [module.name for module in pkgutil.iter_modules(flask.__path__)]
     assert inspect.getsource(tempfile.mkdtemp).startswith("def mkdtemp")
     assert weakref.finalize.__module__ == "weakref"
+    assert pathlib.Path.home().is_absolute()
     with tempfile.TemporaryFile() as file:
         file.write(b"a")
 

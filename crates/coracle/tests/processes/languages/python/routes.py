@@ -1,6 +1,7 @@
 
 
 # Appended to the Python template.
+import asyncio
 import functools
 import os
 import sqlite3
@@ -21,7 +22,7 @@ def env():
 
 @app.get("/scheme")
 def scheme():
-    return request.scheme
+    return f"{request.scheme},{request.remote_addr}"
 
 
 @app.get("/fail")
@@ -84,6 +85,8 @@ def with_protocol_cases(environ, start_response, flask_app=app.wsgi_app):
         case "/wsgi/text":
             start_response("200 OK", [])
             return ["text"]
+        case "/wsgi/canceled":
+            raise asyncio.CancelledError
         case "/wsgi/abort":
             start_response("200 OK", [])
             return fail_later()

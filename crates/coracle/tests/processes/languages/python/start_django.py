@@ -14,3 +14,4 @@ for name in wheel.namelist():
 
 with open("mysite/settings.py", "a") as settings:
     settings.write('DATABASES["default"]["NAME"] = "/data/db.sqlite3"\n')
+    settings.write('STATIC_ROOT = BASE_DIR / "collected"\n')
