@@ -56,5 +56,16 @@ fn generate(system: &System) -> Result<Vec<u8>> {
 fn print(component: &[u8]) -> Result<String> {
     let mut text = String::new();
     Config::new().name_unnamed(true).indent_text(" ").print(component, &mut PrintFmtWrite(&mut text))?;
-    Ok(text.split_off(text.find('\n').unwrap_or_default()))
+    Ok(text
+        .lines()
+        .skip(1)
+        .map(|line| move_export_id(line).unwrap_or_else(|| line.to_owned()) + "\n")
+        .collect())
+}
+
+/// In a type, wasmprinter 0.254 prints an export's identifier before its name, where parsers reject it.
+fn move_export_id(line: &str) -> Option<String> {
+    let words: Vec<_> = line.trim_start().strip_prefix("(export $#")?.splitn(5, ' ').collect();
+    let [id, _index, name, kind @ ("(type" | "(func"), rest] = words[..] else { return None };
+    rest.starts_with('(').then(|| format!("(export {name} {kind} $#{id} {rest}"))
 }
