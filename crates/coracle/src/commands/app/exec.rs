@@ -6,15 +6,15 @@ use std::time::Duration;
 use anyhow::{Context as _, Result, anyhow, bail};
 use coracle_apps::{AppId, pod_failure};
 use coracle_cli_support::lifecycle::shutdown_signal;
-use coracle_client::api_message;
+use coracle_client::{Api, api_message};
 use coracle_objects::object;
 use coracle_objects::scale_to_zero::IDLE_TIME;
 use futures::{SinkExt as _, StreamExt as _};
 use k8s_openapi::api::apps::v1::Deployment;
 use k8s_openapi::api::core::v1::Pod;
+use kube::Client;
 use kube::api::{AttachParams, DeleteParams, ListParams, PostParams};
 use kube::client::Connection;
-use kube::{Api, Client};
 use rustix::termios::{OptionalActions, Termios, tcgetattr, tcsetattr};
 use serde_json::Value;
 use tokio_util::io::ReaderStream;
@@ -82,7 +82,7 @@ async fn wait_until_running(pods: &Api<Pod>, name: &str) -> Result<()> {
 
 async fn delete(pods: &Api<Pod>, name: &str) -> Result<()> {
     let deleted = tokio::time::timeout(DELETE_TIMEOUT, pods.delete(name, &DeleteParams::default())).await?;
-    deleted.map(drop).map_err(api_error)
+    deleted.map_err(api_error)
 }
 
 async fn execute(client: &Client, id: &AppId, pod: &str, command: &[String]) -> Result<i32> {
