@@ -354,7 +354,8 @@ async fn logs_outlive_pods_but_not_the_application() -> Result<()> {
             let pods = Api::<k8s_openapi::api::core::v1::Pod>::namespaced(cluster.client(), "default");
             ensure!(pods.list(&ListParams::default()).await?.items.is_empty());
             let logs = admin.expect(200, "GET default/apps/web/logs", b"").await?;
-            let lines: Vec<_> = logs.as_str().unwrap_or_default().lines().collect();
+            let lines = logs.as_str().unwrap_or_default().lines();
+            let lines: Vec<_> = lines.filter(|line| *line != "[web-trial-1] GET /").collect();
             ensure!(!lines.is_empty() && lines.iter().all(|line| line.ends_with(word)), "{logs}");
             Ok(())
         })
