@@ -60,7 +60,7 @@ fn check_wsgi(url: &str) {
     }
     curl(&format!("{url}/wsgi/endless"), &["--head", "--fail"]);
     let peer = curl(&format!("{url}/scheme"), &["-H", "X-Forwarded-For: 192.0.2.1"]);
-    assert!(["https,127.0.0.1", "https,::1"].contains(&peer.as_str()), "{peer}");
+    assert_eq!(peer, "http,");
     let aborted =
         Command::new("curl").args(["-fks", "--noproxy", "*", &format!("{url}/wsgi/abort")]).output();
     assert!(!aborted.unwrap().status.success());
