@@ -10,12 +10,12 @@ use coracle_network::PodNet;
 use futures::future::BoxFuture;
 use wasmtime_wasi::{I32Exit, WasiCtx};
 
-use crate::code::{CodeSource, Compilations};
+use crate::code::{CodeLoader, CodeSource, Compilations};
 use crate::files::{ContainerFs, Layout, MountPoint, MountSource, Ownership};
 use crate::guest::{Capabilities, Guest};
 use crate::host::Host;
-use crate::program::{Program, ProgramSource};
-use crate::{exit, functions};
+use crate::program::{NativeCode, Program, ProgramError, ProgramSource};
+use crate::{exit, functions, instance_size};
 
 /// A build tool failed to load, or trapped.
 #[derive(Debug, thiserror::Error)]
@@ -36,12 +36,8 @@ impl BuildTool {
     pub fn load(images: Store, wasm: Vec<u8>) -> BoxFuture<'static, Result<Self, BuildToolError>> {
         Box::pin(async move {
             let loader = Compilations::shared().map_err(failed)?.loader(&images, "");
-            let module = Digest::of(&wasm);
-            // Only the compiler needs the module, and storing it validates it.
-            if !loader.is_cached(module) {
-                images.load(&wasm, "coracle.local/tool:latest").map_err(failed)?;
-            }
-            let (host, code): (_, Arc<dyn CodeSource>) = (Host::shared().map_err(failed)?, Arc::new(loader));
+            let (host, module) = (Host::shared().map_err(failed)?, Digest::of(&wasm));
+            let code: Arc<dyn CodeSource> = Arc::new(ToolCode { loader, images, wasm });
             let program =
                 host.get_or_load_program(&code, ProgramSource::new(module, "")).await.map_err(failed)?;
             Ok(Self { host, program })
@@ -75,6 +71,34 @@ impl BuildTool {
                 Err(error) if !error.is::<I32Exit>() => Err(failed(exit::describe(&error))),
                 result => Ok(exit::Exit::from_result(result).code == 0),
             }
+        })
+    }
+}
+
+/// Stores the module only if it must be compiled, because storing includes a slow validation. Blocks a guest thread,
+/// which a build has no other use for.
+struct ToolCode {
+    loader: CodeLoader,
+    images: Store,
+    wasm: Vec<u8>,
+}
+
+impl CodeSource for ToolCode {
+    fn code(&self, module: Digest) -> BoxFuture<'_, Result<(NativeCode, bool), ProgramError>> {
+        Box::pin(async move {
+            if let Some(code) = self.loader.cached(module) {
+                return Ok((NativeCode::Bytes(code), true));
+            }
+            self.images
+                .load(&self.wasm, "coracle.local/tool:latest")
+                .map_err(|error| ProgramError::Interrupted(error.to_string()))?;
+            self.loader.code(module).await
+        })
+    }
+
+    fn instance_bytes(&self, _: Digest) -> BoxFuture<'_, Result<u64, ProgramError>> {
+        Box::pin(async move {
+            instance_size::estimate(&self.wasm).map_err(|error| ProgramError::Invalid(error.to_string()))
         })
     }
 }

@@ -180,14 +180,9 @@ impl CodeLoader {
         in_thread(move || Ok(loader.cache(module, code))).await
     }
 
-    /// Whether [`Self::load`] would find the code in the cache. Blocking.
-    pub(crate) fn is_cached(&self, module: Digest) -> bool {
-        self.images.code_cache().get(&module, &self.shared.target).is_some()
-    }
-
     /// Returns cached code if it loads. The node checks that itself, since a worker's report of a failure could force
-    /// any number of compilations.
-    fn cached(&self, module: Digest) -> Option<Vec<u8>> {
+    /// any number of compilations. Blocking.
+    pub(crate) fn cached(&self, module: Digest) -> Option<Vec<u8>> {
         let code = self.images.code_cache().get(&module, &self.shared.target)?;
         if let Err(error) = Code::from_bytes(&self.shared.engine, &code) {
             tracing::warn!(%module, %error, "failed to load cached code; recompiling");
