@@ -191,7 +191,7 @@ fn is_embedded(parent: &File, name: &str) -> io::Result<bool> {
 
 /// Whether an entry is a journal, the index or the lock of an embedded database.
 fn is_auxiliary(parent: &File, name: &str) -> io::Result<bool> {
-    // The lock of a WASI 0.1 module is an empty directory. Restoring it would lock the database forever.
+    // Some guests lock with an empty directory. Restoring it would lock the database forever.
     if let Some(database) = name.strip_suffix(".lock") {
         let entries = openat(parent, name, no_follow::DIRECTORY, Mode::empty()).and_then(Dir::new);
         return Ok(

@@ -8,7 +8,7 @@ use std::path::Path;
 use k8s_openapi::api::core::v1::{Container, Pod};
 use rustix::fs::{Mode, OFlags};
 
-use super::host_path;
+use super::container_mounts::host_path;
 use crate::config::Config;
 use crate::plan::env_file::EnvFile;
 

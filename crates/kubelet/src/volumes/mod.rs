@@ -3,12 +3,12 @@
 //! A volume stored elsewhere (in memory, or a claim's) is a symlink there, so that a restarted kubelet finds
 //! it without the API server.
 //!
-//! No pod spec can escape the pod's directory: volume names are sanitized, and `subPath` is resolved
-//! component by component, rejecting symlinks that leave the volume.
+//! No pod spec can escape the pod's directory: volume names are sanitized, and [`container_mounts`] confines `subPath`.
 
 pub(crate) mod archive;
 mod atomic;
 mod claimed;
+mod container_mounts;
 pub(crate) mod databases;
 mod env_files;
 mod memory;
@@ -18,20 +18,18 @@ mod reclaim;
 mod unpack;
 mod usage;
 
-use std::collections::HashMap;
 use std::os::unix::fs::{FileTypeExt as _, PermissionsExt as _, symlink};
 use std::path::{Path, PathBuf};
 use std::time::Instant;
 use std::{fs, io};
 
-use coracle_cri::runtime::v1 as cri;
-use coracle_cri::{EXISTING_MOUNTS, RESOLVED_MOUNTS};
 use coracle_objects::storage::local_path;
 use coracle_util::fs::remove_tree;
 use coracle_util::{durable, no_follow};
-use k8s_openapi::api::core::v1::{Container, Pod, PodSpec, Volume, VolumeMount};
+use k8s_openapi::api::core::v1::{Pod, Volume};
 
 pub(crate) use self::claimed::{InitializeError, initialize, local_path_root as local_path_dir};
+pub(crate) use self::container_mounts::{MountInput, Mounts, mounts};
 pub(crate) use self::env_files::env_files;
 pub(crate) use self::reclaim::{run as reclaim, run_fake as reclaim_fake};
 pub(crate) use self::usage::{TreeUsage, empty_dir_usage, tree_usage};
@@ -39,7 +37,7 @@ use crate::checkpoint;
 use crate::config::Config;
 use crate::metrics::KubeletMetrics;
 use crate::plan::NodeFacts;
-use crate::plan::env::{EnvError, expand_path};
+use crate::plan::env::EnvError;
 use crate::plan::sources::Sources;
 use crate::plan::volume::{SizeLimit, VolumeError, VolumeKind, is_local_path, kind, payload};
 
@@ -245,190 +243,6 @@ pub(crate) fn pod_uids_on_disk(config: &Config) -> Vec<String> {
     uids
 }
 
-/// What a container's mounts depend on, besides its specification.
-pub(crate) struct MountInput<'a> {
-    /// The pod's uid.
-    pub(crate) uid: &'a str,
-    /// Names the claims in errors.
-    pub(crate) pod: &'a Pod,
-    /// For `subPathExpr`.
-    pub(crate) environment: &'a [(String, String)],
-    /// Image references of image volumes, by volume name.
-    pub(crate) images: &'a HashMap<String, String>,
-}
-
-/// The mounts of one container.
-#[derive(Debug, Default)]
-pub(crate) struct Mounts {
-    pub(crate) list: Vec<cri::Mount>,
-    /// Container annotations with which the runtime detects changes since the paths were checked.
-    ///
-    /// [`RESOLVED_MOUNTS`] lists the mounts that were resolved within a directory that pods can write to, where a
-    /// symlink may be planted. [`EXISTING_MOUNTS`] lists those of claims, whose directory may be deleted.
-    pub(crate) annotations: HashMap<String, String>,
-}
-
-/// Resolves a container's volume mounts to paths on the host.
-pub(crate) fn mounts(
-    config: &Config,
-    spec: &PodSpec,
-    container: &Container,
-    input: &MountInput<'_>,
-) -> Result<Mounts, MountError> {
-    if container.volume_devices.as_ref().is_some_and(|devices| !devices.is_empty()) {
-        return Err(MountError::Device);
-    }
-    let (mut out, mut resolved, mut existing) = (Vec::new(), Vec::new(), Vec::new());
-    for (index, mount) in container.volume_mounts.iter().flatten().enumerate() {
-        let volume = spec
-            .volumes
-            .iter()
-            .flatten()
-            .find(|v| v.name == mount.name)
-            .ok_or_else(|| MountError::Unknown { volume: mount.name.clone() })?;
-        let sub_path = requested_sub_path(mount, input.environment).map_err(|error| MountError::SubPath {
-            volume: mount.name.clone(),
-            container: container.name.clone(),
-            source: error.into(),
-        })?;
-        if let VolumeKind::Image(image) = kind(volume) {
-            let reference = image.reference.clone().unwrap_or_default();
-            out.push(cri::Mount {
-                container_path: mount.mount_path.clone(),
-                readonly: true,
-                image: Some(cri::ImageSpec {
-                    image: input.images.get(&volume.name).cloned().unwrap_or_else(|| reference.clone()),
-                    user_specified_image: reference,
-                    ..Default::default()
-                }),
-                image_sub_path: sub_path,
-                ..Default::default()
-            });
-            continue;
-        }
-        let mut host_path = host_path(config, input.uid, input.pod, volume, &sub_path, container)?;
-        if matches!(kind(volume), VolumeKind::Files) && !sub_path.is_empty() {
-            host_path = pinned::hard_link_for_mount(config, input.uid, &container.name, index, &host_path)
-                .map_err(|source| MountError::Io { volume: volume.name.clone(), source })?;
-        }
-        if is_confined(config, volume) || (!sub_path.is_empty() && !matches!(kind(volume), VolumeKind::Files))
-        {
-            resolved.push(mount.mount_path.as_str());
-        }
-        if matches!(kind(volume), VolumeKind::Claim) {
-            existing.push(mount.mount_path.as_str());
-        }
-        // Volumes whose content the kubelet manages are always read-only.
-        let managed = matches!(kind(volume), VolumeKind::Files)
-            || volume.persistent_volume_claim.as_ref().is_some_and(|claim| claim.read_only == Some(true));
-        out.push(cri::Mount {
-            container_path: mount.mount_path.clone(),
-            host_path: host_path.to_string_lossy().into_owned(),
-            readonly: mount.read_only.unwrap_or(false)
-                || managed
-                || is_in_read_only_mount(config, volume, &host_path),
-            ..Default::default()
-        });
-    }
-    let annotations = [(RESOLVED_MOUNTS, resolved), (EXISTING_MOUNTS, existing)]
-        .into_iter()
-        .filter(|(_, paths)| !paths.is_empty())
-        .map(|(name, paths)| (name.to_owned(), serde_json::json!(paths).to_string()))
-        .collect();
-    Ok(Mounts { list: out, annotations })
-}
-
-/// Whether a volume's own path was resolved by [`node_root`], where pods can write to its parent.
-fn is_confined(config: &Config, volume: &Volume) -> bool {
-    config.settings.node_mounts.is_some()
-        && matches!(kind(volume), VolumeKind::HostPath(_) | VolumeKind::Claim)
-}
-
-fn is_in_read_only_mount(config: &Config, volume: &Volume, resolved: &Path) -> bool {
-    match kind(volume) {
-        VolumeKind::HostPath(path) => node_root::is_read_only(config, Path::new(path)),
-        VolumeKind::Claim => node_root::is_resolved_read_only(config, resolved),
-        _ => false,
-    }
-}
-
-fn requested_sub_path(mount: &VolumeMount, environment: &[(String, String)]) -> Result<String, EnvError> {
-    match (&mount.sub_path_expr, &mount.sub_path) {
-        (Some(expr), _) if !expr.is_empty() => expand_path(expr, environment),
-        (_, path) => Ok(path.clone().unwrap_or_default()),
-    }
-}
-
-fn host_path(
-    config: &Config,
-    uid: &str,
-    pod: &Pod,
-    volume: &Volume,
-    sub: &str,
-    container: &Container,
-) -> Result<PathBuf, MountError> {
-    let root = match kind(volume) {
-        // Checked again, since a volume is not set up while only simulated containers mount it.
-        VolumeKind::HostPath(_) if !config.settings.allow_host_path => {
-            return Err(MountError::HostPath { volume: volume.name.clone() });
-        }
-        VolumeKind::HostPath(path) => node_root::resolve(config, Path::new(path))
-            .map_err(|source| MountError::Io { volume: volume.name.clone(), source })?,
-        VolumeKind::Claim => {
-            let path = claimed::resolve(config, uid, pod, volume)?;
-            if is_confined(config, volume) && path.ancestors().any(Path::is_symlink) {
-                let source = io::Error::other("the volume was replaced with a symlink");
-                return Err(MountError::Io { volume: volume.name.clone(), source });
-            }
-            path
-        }
-        VolumeKind::Memory => fs::read_link(volume_dir(config, uid, volume))
-            .map_err(|source| MountError::Io { volume: volume.name.clone(), source })?,
-        _ => volume_dir(config, uid, volume),
-    };
-    if sub.is_empty() {
-        return Ok(root);
-    }
-    let create = !matches!(kind(volume), VolumeKind::Files) && !is_in_read_only_mount(config, volume, &root);
-    // A confined root is already canonical, so any symlink in it was planted since.
-    let root = if is_confined(config, volume) { Ok(root) } else { root.canonicalize() };
-    let resolved = root.map_err(SubPathError::Volume).and_then(|root| sub_path(&root, sub, create));
-    resolved.map_err(|source| MountError::SubPath {
-        volume: volume.name.clone(),
-        container: container.name.clone(),
-        source,
-    })
-}
-
-/// Resolves `sub` below the canonical path `root`, following symlinks only while they stay inside. Creates
-/// missing directories if `create`. A pod can still plant a symlink in the result; see [`Mounts::annotations`].
-fn sub_path(root: &Path, sub: &str, create: bool) -> Result<PathBuf, SubPathError> {
-    let io_error = |source| SubPathError::Io { path: sub.to_owned(), source };
-    if !is_local_path(sub) {
-        return Err(SubPathError::NotInside { path: sub.to_owned() });
-    }
-    let mut at = root.to_owned();
-    for part in sub.split('/').filter(|part| !part.is_empty()) {
-        at.push(part);
-        match fs::symlink_metadata(&at) {
-            Ok(meta) if meta.is_symlink() => {
-                at = at.canonicalize().map_err(io_error)?;
-                if !at.starts_with(root) {
-                    return Err(SubPathError::Escapes { path: sub.to_owned() });
-                }
-            }
-            Ok(_) => {}
-            Err(error) if error.kind() == io::ErrorKind::NotFound && create => {
-                // Inherit the volume's permissions.
-                let mode = fs::metadata(root).map_err(SubPathError::Volume)?.permissions();
-                no_follow::create_dir(&at, mode).map_err(io_error)?;
-            }
-            Err(error) => return Err(io_error(error)),
-        }
-    }
-    Ok(at)
-}
-
 /// `<pod>/kubernetes.io~<plugin>~<name>`: flat, as each extra level would have to be created and removed.
 /// Volume names are DNS labels; separators in any other name are replaced.
 pub(crate) fn volume_dir(config: &Config, uid: &str, volume: &Volume) -> PathBuf {
@@ -518,8 +332,11 @@ fn check_host_path(config: &Config, kind: &str, path: &Path) -> io::Result<()> {
 
 #[cfg(test)]
 mod tests {
+    use std::collections::HashMap;
     use std::sync::Arc;
 
+    use coracle_cri::runtime::v1 as cri;
+    use coracle_cri::{EXISTING_MOUNTS, RESOLVED_MOUNTS};
     use k8s_openapi::api::core::v1::PersistentVolume;
     use serde_json::json;
 
@@ -780,25 +597,6 @@ mod tests {
         tear_down(&config, "u").unwrap();
         assert!(pod_uids_on_disk(&config).is_empty());
         tear_down(&config, "../..").unwrap();
-    }
-
-    #[test]
-    fn sub_path_cannot_escape_the_volume() {
-        let temp = tempfile::tempdir().unwrap();
-        let root = temp.path().canonicalize().unwrap().join("v");
-        fs::create_dir(&root).unwrap();
-        symlink("/etc", root.join("out")).unwrap();
-        fs::create_dir(root.join("in")).unwrap();
-        symlink("in", root.join("link")).unwrap();
-        assert!(sub_path(&root, "out/passwd", false).unwrap_err().to_string().contains("escapes the volume"));
-        assert!(sub_path(&root, "../x", true).is_err());
-        assert!(sub_path(&root, "/x", true).is_err());
-        assert!(sub_path(&root, "link", false).unwrap().ends_with("in"));
-        assert!(sub_path(&root, "absent", false).is_err());
-        assert_eq!(sub_path(&root, "link/new", true).unwrap(), root.join("in/new"));
-        // A directory was replaced with a symlink after it was checked.
-        assert!(sub_path(&root.join("link"), "planted", true).is_err());
-        assert!(!root.join("in/planted").exists());
     }
 
     #[test]
