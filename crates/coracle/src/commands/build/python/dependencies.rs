@@ -90,8 +90,8 @@ fn expand(file: &Path, depth: usize) -> Result<Option<String>> {
 
 fn is_local(line: &str) -> bool {
     let is_path = line.contains('/')
-        || line.ends_with(".whl")
-        || [".", "-e", "--editable"].iter().any(|it| line.starts_with(it));
+        || [".whl", ".tar.gz", ".zip"].iter().any(|it| line.contains(it))
+        || [".", "-e", "--editable", "-f", "--find-links"].iter().any(|it| line.starts_with(it));
     line.contains("file:") || (is_path && !line.contains("://"))
 }
 
@@ -169,6 +169,8 @@ mod tests {
             ("-r base.txt", Some("flask\n-r base.txt\n")),
             ("idna \\\n  --hash=sha256:0", Some("idna \\\n--hash=sha256:0\n")),
             ("libs/own", None),
+            ("own-1.0.tar.gz", None),
+            ("--find-links wheels", None),
             ("own @ file:///own", None),
             ("-r requirements.txt", None),
         ] {
