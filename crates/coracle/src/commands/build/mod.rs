@@ -46,9 +46,7 @@ pub(super) async fn run(BuildArgs { dir, output }: BuildArgs) -> Result<()> {
         selection.files.extend(file.migrations.map(|path| path.trim_start_matches('/').to_owned()));
     }
     // An earlier output is not one of the project's files.
-    selection
-        .exclude
-        .extend(output.as_deref().and_then(Path::file_name).map(|name| name.to_string_lossy().into_owned()));
+    selection.exclude.extend(output.as_deref().and_then(|output| pattern_for(output, &selection.base)));
     let output = output.unwrap_or_else(|| dir.join("app.wasm"));
     let content = if is_archive {
         bundle(&source, &selection).await?.into_archive(is_compressed)?
@@ -71,4 +69,24 @@ async fn bundle(dir: &Path, selection: &Selection) -> Result<Bundle> {
         return files::of_spin(&manifest, selection).await;
     }
     Project::open(&dir)?.bundle(selection).await
+}
+
+/// Returns a `.gitignore` pattern for exactly this file, if it exists in `base`.
+fn pattern_for(file: &Path, base: &Path) -> Option<String> {
+    Some(format!("/{}", file.canonicalize().ok()?.strip_prefix(base).ok()?.display()))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn output_does_not_exclude_other_files_with_its_name() {
+        let dir = tempfile::tempdir().unwrap();
+        let base = dir.path().canonicalize().unwrap();
+        let output = base.join("app");
+        std::fs::write(&output, "").unwrap();
+        assert_eq!(pattern_for(&output, &base).as_deref(), Some("/app"));
+        assert_eq!(pattern_for(&output, &base.join("project")), None);
+    }
 }
