@@ -14,7 +14,7 @@
 //!
 //! - Any server can handle any request, and can continue any deployment.
 //! - An application's objects are written as the caller, and only with the application's lock.
-//! - A request that fails validation, authorization or admission changes no object.
+//! - A request that fails validation, authorization or admission changes nothing but `managedFields`.
 //! - A Deployment gets pods only from a template that has passed a trial.
 
 #![cfg_attr(test, allow(clippy::unwrap_used))]
