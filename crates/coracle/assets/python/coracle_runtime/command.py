@@ -60,6 +60,10 @@ def run(arguments):
         # Output is always unbuffered, and bytecode is never written.
         case ["-u" | "-B", *rest]:
             return run(rest)
+        case [options, *rest] if options.startswith(("-u", "-B")):
+            return run(["-" + options[2:], *rest])
+        case [option, *rest] if option.startswith(("-c", "-m")) and option[2:]:
+            return run([option[:2], option[2:], *rest])
         case ["-V" | "--version"]:
             print("Python", sys.version.split()[0])
         case ["-i"]:
