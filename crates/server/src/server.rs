@@ -312,6 +312,19 @@ impl Server {
         self.store.embedded()
     }
 
+    /// Returns the check that precedes a restart for an upgrade. It always passes with an external etcd.
+    #[must_use]
+    pub fn quorum_check(&self) -> coracle_upgrade::QuorumCheck {
+        let store = self.store().cloned();
+        Box::new(move || {
+            let store = store.clone();
+            Box::pin(async move {
+                let Some(store) = store else { return Ok(()) };
+                crate::membership::quorum::check_restart(&store).await
+            })
+        })
+    }
+
     /// The API server's URL.
     #[must_use]
     pub fn url(&self) -> &str {

@@ -18,7 +18,7 @@ use tokio::signal::unix::{SignalKind, signal};
 
 use crate::backup;
 use crate::release::{BuildVariant, Version};
-use crate::state::{Program, Releases, State, Trial};
+use crate::state::{OrderOutcome, Program, Releases, State, Trial};
 
 /// Set in a process started by the launcher, to the path of the installed binary.
 const LAUNCHER: &str = "CORACLE_LAUNCHER";
@@ -161,18 +161,19 @@ impl Launch {
         let _lock = datadir::lock(data_dir)?;
         self.releases.update(|state| {
             // The trial may have been confirmed at the last moment.
-            if state.trial.take_if(|pending| pending.order == trial.order).is_none() {
+            let Some(trial) = state.trial.take_if(|pending| pending.order == trial.order) else {
                 return Ok(());
-            }
+            };
+            let problem = trial.problem.map(|problem| format!(": {problem}")).unwrap_or_default();
             if !datadir::is_readable_by(data_dir, state.current.data_format) {
                 backup::restore(&self.releases).context("failed to restore the data backup")?;
             }
             let error = format!(
-                "{} failed and was rolled back to {}: {cause:#}",
+                "{} failed and was rolled back to {}: {cause:#}{problem}",
                 trial.program.version, state.current.version
             );
             tracing::error!("{error}");
-            state.record_outcome(&trial.order, Some(error));
+            state.record_outcome(OrderOutcome { order: trial.order, error: Some(error), is_rejected: false });
             self.releases.prune(state);
             Ok(())
         })

@@ -7,7 +7,8 @@
 //! | module | what it does |
 //! |---|---|
 //! | `reconciler` | in a running server or agent: executes upgrade orders and reports status |
-//! | [`rollout`] | sends upgrade orders to a cluster in waves |
+//! | `pods` | checks that a node's pods are ready again under a new binary |
+//! | [`rollout`] | sends upgrade orders to a cluster, starting with a canary |
 //! | [`local`] | upgrades one machine without a cluster |
 //! | `launcher` | before either starts: selects the binary, and supervises a trial run |
 //! | `staging` | stages a release or a rollback as the next trial |
@@ -21,6 +22,7 @@
 mod backup;
 mod launcher;
 pub mod local;
+mod pods;
 mod reconciler;
 mod release;
 pub mod rollout;
@@ -30,7 +32,7 @@ mod transfer;
 mod wire;
 
 pub use launcher::{Launch, launch};
-pub use reconciler::{watch_node_upgrades, watch_server_upgrades};
+pub use reconciler::{NodeHealth, QuorumCheck, watch_node_upgrades, watch_server_upgrades};
 pub use release::BuildVariant;
 pub use staging::Target;
 pub use state::Program;

@@ -1,15 +1,16 @@
 //! The upgrade loop of a running server or agent. It confirms this binary if it is on trial, executes upgrade
 //! orders, and keeps the status report current. It returns when another binary should start.
 
-use std::time::Duration;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
 
-use anyhow::Result;
+use anyhow::{Result, bail, ensure};
 use coracle_client::{Api, Delta, Informer, Informers, Object};
-use coracle_objects::object::annotation;
 use coracle_util::backoff::Backoff;
 use coracle_util::datadir::create_private_dir;
 use futures::future::BoxFuture;
-use k8s_openapi::api::core::v1::{ConfigMap, Node};
+use k8s_openapi::api::core::v1::{ConfigMap, Node, Pod};
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use kube::api::{Patch, PatchParams};
 use serde_json::json;
 use tokio::signal::unix::{SignalKind, signal};
@@ -17,49 +18,67 @@ use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
 use crate::launcher::Launch;
+use crate::pods::ReadyPods;
 use crate::staging::{self, TrialRequest};
-use crate::state::{State, Trial};
-use crate::wire::{self, Action, Order, Phase, Report};
+use crate::state::{OrderOutcome, State, Trial};
+use crate::wire::{self, Action, Annotations, Order, Phase, Report};
 use crate::{backup, release, transfer};
 
 /// Initial and maximum backoff before rewriting a report that has not been observed.
 const REPORT_BACKOFF: (Duration, Duration) = (Duration::from_secs(1), Duration::from_secs(60));
+/// How often a binary on trial checks the pods.
+const HEALTH_INTERVAL: Duration = Duration::from_millis(100);
+/// The error of an order that was removed, or replaced by a rollback.
+const WITHDRAWN: &str = "the release was withdrawn";
 
-/// The parsed annotations of this machine's object; malformed ones are `None`.
-#[derive(Debug, Clone, Default, PartialEq)]
-struct UpgradeAnnotations {
-    order: Option<Order>,
-    report: Option<Report>,
+/// What shows that an agent works.
+pub struct NodeHealth {
+    /// Completes once the node has reported Ready.
+    pub ready: BoxFuture<'static, ()>,
+    /// Lists the node's pods with the status that this process has observed. Returns `None` until all are known.
+    pub pods: PodLister,
 }
 
-/// Writes a report, which is JSON.
-type ReportWriter = Box<dyn Fn(String) -> BoxFuture<'static, Result<(), kube::Error>> + Send + Sync>;
+type PodLister = Box<dyn Fn() -> Option<Vec<Arc<Pod>>> + Send + Sync>;
 
-/// Runs the upgrade loop on the Node `name`, reading from `nodes` and writing through `client`. `ready`
-/// completes once the node has reported Ready.
+/// Fails if the store would lose its quorum without this server.
+pub type QuorumCheck = Box<dyn Fn() -> BoxFuture<'static, Result<()>> + Send + Sync>;
+
+/// The checks that differ between agents and servers.
+enum Role {
+    Agent(PodLister),
+    Server(QuorumCheck),
+}
+
+/// Writes a report, which is JSON, and returns the object's current metadata.
+type ReportWriter = Box<dyn Fn(String) -> BoxFuture<'static, Result<ObjectMeta, kube::Error>> + Send + Sync>;
+
+/// Runs the upgrade loop on the Node `name`, reading from `nodes` and writing through `client`.
 pub fn watch_node_upgrades<'a>(
     launch: &'a Launch,
     node: (kube::Client, Informer<Node>),
     name: &'a str,
-    ready: BoxFuture<'static, ()>,
+    health: NodeHealth,
 ) -> BoxFuture<'a, Result<()>> {
-    Box::pin(watch_node_upgrades_inner(launch, node, name, ready))
+    Box::pin(watch_node_upgrades_inner(launch, node, name, health))
 }
 
 async fn watch_node_upgrades_inner(
     launch: &Launch,
     (client, nodes): (kube::Client, Informer<Node>),
     name: &str,
-    ready: impl Future<Output = ()>,
+    health: NodeHealth,
 ) -> Result<()> {
     let informer = nodes.partition("name", |node| node.metadata.name.as_deref(), name);
     let (api, name) = (Api::<Node>::all(client.clone()), name.to_owned());
     let write: ReportWriter = Box::new(move |report| {
         let (api, name) = (api.clone(), name.clone());
         let patch = Patch::Merge(json!({"metadata": {"annotations": {wire::REPORT: report}}}));
-        Box::pin(async move { api.patch_metadata(&name, &PatchParams::default(), &patch).await.map(drop) })
+        Box::pin(async move {
+            api.patch_metadata(&name, &PatchParams::default(), &patch).await.map(|object| object.metadata)
+        })
     });
-    watch_upgrades(launch, client, informer, write, ready).await
+    watch_upgrades(launch, client, informer, write, Role::Agent(health.pods), health.ready).await
 }
 
 /// Runs the upgrade loop on the ConfigMap of the server `name`, creating it if needed.
@@ -67,11 +86,17 @@ pub fn watch_server_upgrades<'a>(
     launch: &'a Launch,
     client: kube::Client,
     name: &'a str,
+    quorum: QuorumCheck,
 ) -> BoxFuture<'a, Result<()>> {
-    Box::pin(watch_server_upgrades_inner(launch, client, name))
+    Box::pin(watch_server_upgrades_inner(launch, client, name, quorum))
 }
 
-async fn watch_server_upgrades_inner(launch: &Launch, client: kube::Client, name: &str) -> Result<()> {
+async fn watch_server_upgrades_inner(
+    launch: &Launch,
+    client: kube::Client,
+    name: &str,
+    quorum: QuorumCheck,
+) -> Result<()> {
     let (_, name) = wire::server_config_map(name);
     let stop = CancellationToken::new();
     let _stop = stop.clone().drop_guard();
@@ -83,10 +108,12 @@ async fn watch_server_upgrades_inner(launch: &Launch, client: kube::Client, name
         let metadata = json!({"name": name, "labels": {wire::SERVER_LABEL: "true"}, "annotations": {wire::REPORT: report}});
         let patch = Patch::Apply(json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": metadata}));
         Box::pin(async move {
-            api.patch(&name, &PatchParams::apply("coracle-server").force(), &patch).await.map(drop)
+            api.patch(&name, &PatchParams::apply("coracle-server").force(), &patch)
+                .await
+                .map(|object| object.metadata)
         })
     });
-    watch_upgrades(launch, client, informer, write, std::future::ready(())).await
+    watch_upgrades(launch, client, informer, write, Role::Server(quorum), std::future::ready(())).await
 }
 
 async fn watch_upgrades<K: Object>(
@@ -94,20 +121,23 @@ async fn watch_upgrades<K: Object>(
     client: kube::Client,
     informer: Informer<K>,
     write: ReportWriter,
+    role: Role,
     ready: impl Future<Output = ()>,
 ) -> Result<()> {
-    let upgrader =
-        Upgrader { launch, client, observed: watch::Sender::default(), report: watch::Sender::default() };
+    let upgrader = Upgrader {
+        launch,
+        client,
+        write,
+        role,
+        observed: watch::Sender::default(),
+        report: watch::Sender::default(),
+    };
     let watching = async {
         let mut changes = informer.subscribe();
         while let Some(change) = changes.next().await {
-            let text = |key| {
-                annotation(change.object().meta(), key).filter(|_| !matches!(change, Delta::Deleted(_)))
-            };
-            let order = text(wire::ORDER).and_then(|text| serde_json::from_str(text).ok());
-            let observed = UpgradeAnnotations {
-                order,
-                report: text(wire::REPORT).and_then(|text| serde_json::from_str(text).ok()),
+            let observed = match change {
+                Delta::Deleted(_) => Annotations::default(),
+                _ => Annotations::parse(change.object().meta()),
             };
             upgrader
                 .observed
@@ -117,7 +147,7 @@ async fn watch_upgrades<K: Object>(
     };
     let reporting = async {
         informer.synced().await;
-        upgrader.sync_report(&write).await
+        upgrader.sync_report().await
     };
     tokio::select! {
         biased;
@@ -130,7 +160,9 @@ async fn watch_upgrades<K: Object>(
 struct Upgrader<'a> {
     launch: &'a Launch,
     client: kube::Client,
-    observed: watch::Sender<UpgradeAnnotations>,
+    write: ReportWriter,
+    role: Role,
+    observed: watch::Sender<Annotations>,
     /// The desired report.
     report: watch::Sender<Option<Report>>,
 }
@@ -148,7 +180,8 @@ impl Upgrader<'_> {
         loop {
             let state = releases.load()?;
             if state.trial.is_some() {
-                return Ok(());
+                let ready_pods = ReadyPods::of(&self.pods().unwrap_or_default());
+                return self.update_trial(|trial| trial.ready_pods = ready_pods);
             }
             let order = observed.borrow_and_update().order.clone();
             let execution = async {
@@ -164,15 +197,15 @@ impl Upgrader<'_> {
         }
     }
 
-    /// Confirms the trial once this binary is ready, its report is visible, and it has run for the minimum
+    /// Confirms the trial once this binary is ready, its report is visible, and the pods have been ready for the minimum
     /// time.
     async fn confirm_trial(&self, trial: &Trial, ready: impl Future<Output = ()>) -> Result<()> {
-        let report = self.set_report(&trial.program.version, &trial.order, Phase::Trying, "");
+        let report = self.set_report(&trial.program.version, &trial.order, Phase::Trying);
         if !trial.is_local {
             ready.await;
             self.observed.subscribe().wait_for(|observed| observed.report.as_ref() == Some(&report)).await?;
         }
-        tokio::time::sleep(Duration::from_secs(trial.terms.min_ready_seconds)).await;
+        self.wait_until_healthy(trial).await?;
         let releases = &self.launch.releases;
         let state = releases.update(|state| {
             state.confirm_trial();
@@ -187,45 +220,107 @@ impl Upgrader<'_> {
         Ok(())
     }
 
+    /// Fails if the release is withdrawn meanwhile. The launcher enforces the timeout.
+    async fn wait_until_healthy(&self, trial: &Trial) -> Result<()> {
+        let min_ready = Duration::from_secs(trial.terms.min_ready_seconds);
+        if trial.is_rollback {
+            // A broken pod must not keep a machine on a withdrawn release.
+            tokio::time::sleep(min_ready).await;
+            return Ok(());
+        }
+        let (mut healthy_since, mut recorded) = (Instant::now(), None);
+        loop {
+            let is_ordered =
+                matches!(self.observed.borrow().order, Some(Order { action: Action::Install { .. }, .. }));
+            if !trial.is_local && !is_ordered {
+                self.update_trial(|trial| trial.problem = Some(WITHDRAWN.to_owned()))?;
+                bail!(WITHDRAWN);
+            }
+            let problem = match self.pods() {
+                Some(pods) => {
+                    trial.ready_pods.find_regression(&pods).map(|pod| format!("pod {pod} is no longer ready"))
+                }
+                None => Some("the kubelet has not synchronized its pods".to_owned()),
+            };
+            if problem.is_some() {
+                healthy_since = Instant::now();
+                if problem != recorded {
+                    self.update_trial(|trial| trial.problem.clone_from(&problem))?;
+                    recorded = problem;
+                }
+            } else if healthy_since.elapsed() >= min_ready {
+                return Ok(());
+            }
+            tokio::time::sleep(HEALTH_INTERVAL).await;
+        }
+    }
+
+    fn pods(&self) -> Option<Vec<Arc<Pod>>> {
+        match &self.role {
+            Role::Agent(list) => list(),
+            Role::Server(_) => Some(Vec::new()),
+        }
+    }
+
+    fn update_trial(&self, change: impl FnOnce(&mut Trial)) -> Result<()> {
+        self.launch.releases.update(|state| {
+            state.trial.as_mut().map(change);
+            Ok(())
+        })
+    }
+
     /// Executes an order unless it already has an outcome. Returns whether a trial is now staged.
     async fn execute(&self, state: &State, order: Option<&Order>) -> bool {
         let version = &state.current.version;
         let Some(order) = order else {
-            self.set_report(version, "", Phase::Idle, "");
+            self.set_report(version, "", Phase::Idle);
             return false;
         };
-        let error = match state.outcome(&order.id) {
-            Some(outcome) => outcome.error.clone(),
+        let outcome = match state.outcome(&order.id) {
+            Some(outcome) => outcome.clone(),
             None => {
-                self.set_report(version, &order.id, Phase::Fetching, "");
-                let error = match self.stage(order).await {
+                self.set_report(version, &order.id, Phase::Fetching);
+                let error = match self.stage(version, order).await {
                     Ok(true) => return true,
                     Ok(false) => None,
                     Err(error) => Some(format!("{error:#}")),
                 };
+                let outcome = OrderOutcome { order: order.id.clone(), is_rejected: error.is_some(), error };
                 let releases = &self.launch.releases;
                 releases.prune(state);
                 // If the disk is full, the order is retried at the next start. The outcome is reported either
                 // way.
                 let _ = releases.update(|state| {
-                    state.record_outcome(&order.id, error.clone());
+                    state.record_outcome(outcome.clone());
                     Ok(())
                 });
-                error
+                outcome
             }
         };
+        let OrderOutcome { order, error, is_rejected } = outcome;
         let phase = if error.is_some() { Phase::Failed } else { Phase::Done };
-        self.set_report(version, &order.id, phase, &error.unwrap_or_default());
+        let message = error.unwrap_or_default();
+        self.report.send_replace(Some(Report {
+            version: version.clone(),
+            order,
+            phase,
+            message,
+            is_rejected,
+        }));
         false
     }
 
     /// Stages the order's binary for a trial. Returns `false` if there is nothing to do.
-    async fn stage(&self, order: &Order) -> Result<bool> {
+    async fn stage(&self, version: &str, order: &Order) -> Result<bool> {
         let releases = &self.launch.releases;
         let request = TrialRequest { order: order.id.clone(), criteria: order.terms, is_local: false };
         let (checksums, signature) = match &order.action {
-            Action::RollBack { from } => return staging::roll_back(releases, from, request, false),
-            Action::Install { checksums, signature } => (checksums, signature),
+            Action::RollBack { from } if from != version => return Ok(false),
+            Action::RollBack { from } => {
+                self.announce_restart(version, order).await?;
+                return staging::roll_back(releases, from, request, false);
+            }
+            Action::Install { checksums, signature, .. } => (checksums, signature),
         };
         let checksums = transfer::fetch_checksums(&self.client, *checksums).await?;
         let tarball =
@@ -237,19 +332,38 @@ impl Upgrader<'_> {
         create_private_dir(&dir)?;
         let file = dir.join("download");
         transfer::fetch(&self.client, tarball.digest, &file).await?;
+        self.announce_restart(version, order).await?;
         let installed = staging::install(releases, &tarball, &file, request).await;
         std::fs::remove_file(file)?;
         installed.map(|()| true)
     }
 
-    fn set_report(&self, version: &str, order: &str, phase: Phase, message: &str) -> Report {
-        let report = Report { version: version.into(), order: order.into(), phase, message: message.into() };
+    /// Reports that the trial begins, and checks that it still may. The response has the current order, whereas the
+    /// informer can be out of date after an outage.
+    async fn announce_restart(&self, version: &str, order: &Order) -> Result<()> {
+        let report = serde_json::to_string(&self.set_report(version, &order.id, Phase::Trying))?;
+        let mut backoff = Backoff::new(REPORT_BACKOFF.0, REPORT_BACKOFF.1);
+        let stored = loop {
+            match tokio::time::timeout(REPORT_BACKOFF.1, (self.write)(report.clone())).await {
+                Ok(Ok(meta)) => break Annotations::parse(&meta),
+                Ok(Err(_)) | Err(_) => backoff.sleep().await,
+            }
+        };
+        ensure!(stored.order.is_some_and(|stored| stored.action == order.action), WITHDRAWN);
+        match &self.role {
+            Role::Agent(_) => Ok(()),
+            Role::Server(check_quorum) => check_quorum().await,
+        }
+    }
+
+    fn set_report(&self, version: &str, order: &str, phase: Phase) -> Report {
+        let report = Report { version: version.into(), order: order.into(), phase, ..Report::default() };
         self.report.send_replace(Some(report.clone()));
         report
     }
 
     /// Rewrites the report whenever the stored one differs. Runs forever.
-    async fn sync_report(&self, write: &ReportWriter) -> Result<()> {
+    async fn sync_report(&self) -> Result<()> {
         let (mut observed, mut desired) = (self.observed.subscribe(), self.report.subscribe());
         let mut backoff = Backoff::new(REPORT_BACKOFF.0, REPORT_BACKOFF.1);
         loop {
@@ -257,7 +371,8 @@ impl Upgrader<'_> {
             let due = desired.borrow_and_update().clone().filter(|report| Some(report) != stored.as_ref());
             if let Some(report) = &due {
                 let written =
-                    tokio::time::timeout(REPORT_BACKOFF.1, write(serde_json::to_string(report)?)).await;
+                    tokio::time::timeout(REPORT_BACKOFF.1, (self.write)(serde_json::to_string(report)?))
+                        .await;
                 if let Ok(Err(error)) = written {
                     tracing::debug!(%error, "failed to report upgrade status");
                 }

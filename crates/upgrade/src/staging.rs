@@ -7,6 +7,7 @@ use std::time::Duration;
 use anyhow::{Context as _, Result, ensure};
 use coracle_util::datadir::{self, create_private_dir};
 
+use crate::pods::ReadyPods;
 use crate::release::{self, Tarball};
 use crate::state::{Program, Releases, State, Trial};
 use crate::wire::TrialCriteria;
@@ -86,7 +87,16 @@ pub(crate) fn roll_back(
 fn stage_trial(state: &mut State, program: Program, request: TrialRequest, is_rollback: bool) -> Result<()> {
     ensure!(state.trial.as_ref().is_none_or(|trial| !trial.has_started), "another upgrade is in progress");
     let TrialRequest { order, criteria, is_local } = request;
-    state.trial = Some(Trial { order, program, terms: criteria, is_local, is_rollback, has_started: false });
+    state.trial = Some(Trial {
+        order,
+        program,
+        terms: criteria,
+        is_local,
+        is_rollback,
+        has_started: false,
+        ready_pods: ReadyPods::default(),
+        problem: None,
+    });
     Ok(())
 }
 

@@ -14,6 +14,7 @@ use coracle_util::{durable, sealed};
 use rustix::fs::{FlockOperation, flock};
 use serde::{Deserialize, Serialize};
 
+use crate::pods::ReadyPods;
 use crate::wire::TrialCriteria;
 
 /// Number of recent outcomes kept, so that no order is executed twice.
@@ -68,13 +69,23 @@ pub(crate) struct Trial {
     pub(crate) is_rollback: bool,
     /// Whether its single attempt has started.
     pub(crate) has_started: bool,
+    /// The pods that were ready under the previous binary.
+    #[serde(default)]
+    pub(crate) ready_pods: ReadyPods,
+    /// Why the new binary has not confirmed the trial, for the launcher's error message.
+    #[serde(default)]
+    pub(crate) problem: Option<String>,
 }
 
 /// The result of an order.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
 pub(crate) struct OrderOutcome {
     pub(crate) order: String,
     pub(crate) error: Option<String>,
+    /// Whether it failed before the trial.
+    #[serde(default)]
+    pub(crate) is_rejected: bool,
 }
 
 impl State {
@@ -82,8 +93,8 @@ impl State {
         self.outcomes.iter().find(|one| one.order == order)
     }
 
-    pub(crate) fn record_outcome(&mut self, order: &str, error: Option<String>) {
-        self.outcomes.push(OrderOutcome { order: order.to_owned(), error });
+    pub(crate) fn record_outcome(&mut self, outcome: OrderOutcome) {
+        self.outcomes.push(outcome);
         self.outcomes.drain(..self.outcomes.len().saturating_sub(OUTCOMES_MAX));
     }
 
@@ -92,7 +103,7 @@ impl State {
         let Some(trial) = self.trial.take() else { return };
         let before = std::mem::replace(&mut self.current, trial.program);
         self.previous = (!trial.is_rollback).then_some(before);
-        self.record_outcome(&trial.order, None);
+        self.record_outcome(OrderOutcome { order: trial.order, error: None, is_rejected: false });
     }
 }
 

@@ -1,6 +1,8 @@
 //! Upgrade orders and status reports: JSON annotations on a Node, or on a ConfigMap for a server. Different
 //! versions exchange them, so fields may only be added.
 
+use coracle_objects::object::annotation;
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use serde::{Deserialize, Serialize};
 
 /// The annotation that `coracle upgrade` writes.
@@ -19,6 +21,22 @@ pub fn server_config_map(name: &str) -> (&'static str, String) {
     (SERVERS_NAMESPACE, format!("{SERVER_PREFIX}{}", plain.trim_end_matches('-')))
 }
 
+/// The parsed annotations of a machine's object; malformed ones are `None`.
+#[derive(Debug, Clone, Default, PartialEq)]
+pub(crate) struct Annotations {
+    pub(crate) order: Option<Order>,
+    pub(crate) report: Option<Report>,
+}
+
+impl Annotations {
+    pub(crate) fn parse(meta: &ObjectMeta) -> Self {
+        Self {
+            order: annotation(meta, ORDER).and_then(|text| serde_json::from_str(text).ok()),
+            report: annotation(meta, REPORT).and_then(|text| serde_json::from_str(text).ok()),
+        }
+    }
+}
+
 /// A one-time instruction to a machine to upgrade or roll back.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub(crate) struct Order {
@@ -33,7 +51,12 @@ pub(crate) struct Order {
 #[serde(rename_all = "camelCase")]
 pub(crate) enum Action {
     /// Install a release from the cluster's registry, given the digest and signature of its `SHA256SUMS`.
-    Install { checksums: coracle_images::Digest, signature: String },
+    Install {
+        checksums: coracle_images::Digest,
+        signature: String,
+        /// Lets a rollback find this order. Machines use the signed version instead.
+        version: String,
+    },
     /// Return to the previous binary if version `from` is running.
     RollBack { from: String },
 }
@@ -49,7 +72,8 @@ pub struct TrialCriteria {
 }
 
 /// A machine's running version and the status of its order.
-#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
 pub struct Report {
     /// The running version.
     pub version: String,
@@ -61,16 +85,20 @@ pub struct Report {
     /// The error message, if the order failed.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub message: String,
+    /// Whether the order failed before the trial, so that the machine was not disrupted.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) is_rejected: bool,
 }
 
 /// The progress of an order.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Phase {
     /// There is no order.
+    #[default]
     Idle,
     /// The release is being downloaded.
     Fetching,
-    /// The new binary is running on trial.
+    /// The new binary is about to start, or is running on trial.
     Trying,
     /// The order succeeded.
     Done,
@@ -93,10 +121,13 @@ mod tests {
         let digest = coracle_images::Digest::of(b"");
         let terms = r#""terms":{"minReadySeconds":5,"timeoutSeconds":120},"later":1"#;
         let install = format!(
-            r#"{{"id":"a","action":{{"install":{{"checksums":"{digest}","signature":"s"}}}},{terms}}}"#
+            r#"{{"id":"a","action":{{"install":{{"checksums":"{digest}","signature":"s","version":"1"}}}},{terms}}}"#
         );
         let order: Order = serde_json::from_str(&install).unwrap();
-        assert_eq!(order.action, Action::Install { checksums: digest, signature: "s".into() });
+        assert_eq!(
+            order.action,
+            Action::Install { checksums: digest, signature: "s".into(), version: "1".into() }
+        );
         let back = format!(r#"{{"id":"a","action":{{"rollBack":{{"from":"0.2.0"}}}},{terms}}}"#);
         assert_eq!(serde_json::from_str::<Order>(&back).unwrap().terms.timeout_seconds, 120);
         let report: Report = serde_json::from_str(r#"{"version":"0.1.0","phase":"Idle","later":1}"#).unwrap();

@@ -46,13 +46,20 @@ pub struct UpgradeArgs {
     /// Servers are always upgraded one at a time.
     #[arg(long, value_name = "N", default_value = "10")]
     pub wave_size: NonZeroUsize,
-    /// How long the new version must run after becoming ready to count as successful.
+    /// Number of agents that may fail with the new version before the upgrade stops.
+    ///
+    /// A failure of the canary or of a server always stops it.
+    #[arg(long, value_name = "N", default_value = "1", conflicts_with_all = ["local", "rollback"])]
+    pub max_failures: usize,
+    /// How long the new version and the previously ready pods must stay ready to count as successful.
     #[arg(long, value_name = "DURATION", default_value = "5s", value_parser = parse_duration)]
     pub min_ready: Duration,
     /// Time allowed for the new version to become ready and pass `--min-ready` before it is rolled back.
     #[arg(long, value_name = "DURATION", default_value = "2m", value_parser = parse_duration)]
     pub timeout: Duration,
-    /// Maximum time to wait for each wave, including downloads.
+    /// Maximum time to wait for each machine, including its download.
+    ///
+    /// An agent that is still downloading after this time upgrades later, and the rollout continues.
     #[arg(long, value_name = "DURATION", default_value = "30m", value_parser = parse_duration)]
     pub wait: Duration,
     /// The target cluster.

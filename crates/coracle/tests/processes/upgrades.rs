@@ -8,10 +8,11 @@ use std::process::Command;
 use anyhow::{Result, ensure};
 use coracle_images::Digest;
 use coracle_test_support::tool;
+use coracle_testkit::eventually;
 use coracle_util::datadir::FORMAT;
 use serde_json::Value;
 
-use crate::harness::{Testbed, failure, output};
+use crate::harness::{Testbed, failure, get_ok, output};
 
 const RUN: &str = concat!("exec '", env!("CARGO_BIN_EXE_coracle"), "' \"$@\"");
 const POD: &str = "/api/v1/namespaces/default/pods/web";
@@ -71,7 +72,13 @@ fn version(ahead: u32) -> String {
 }
 
 fn upgrade<'a>(arguments: &[&'a str]) -> Vec<&'a str> {
-    [&["upgrade", "--min-ready", "0s", "--wait", "2m"], arguments].concat()
+    let mut all = [&["upgrade"], arguments].concat();
+    for (flag, default) in [("--min-ready", "0s"), ("--wait", "2m")] {
+        if !arguments.iter().any(|argument| argument.starts_with(flag)) {
+            all.extend([flag, default]);
+        }
+    }
+    all
 }
 
 async fn reports(testbed: &Testbed, path: &str, text: &str) -> Result<()> {
@@ -98,7 +105,8 @@ async fn a_cluster_is_upgraded_in_waves_and_rolled_back() -> Result<()> {
     }
     reports(&testbed, "/api/v1/namespaces/kube-system/configmaps/coracle-server-m", "Idle").await?;
     let pod = "{apiVersion: v1, kind: Pod, metadata: {name: web},
-        spec: {nodeName: a, containers: [{name: c, image: coracle.local/samples/hello}]}}";
+        spec: {nodeName: a, containers: [{name: c, image: coracle.local/samples/hello,
+            ports: [{containerPort: 8080, hostPort: 18080}]}]}}";
     testbed.apply(pod).await?;
     let pod = testbed.ready(POD).await?;
     let (old, new) = (version(0), version(1));
@@ -119,6 +127,26 @@ async fn a_cluster_is_upgraded_in_waves_and_rolled_back() -> Result<()> {
         failure(&data, &upgrade(&["--from", &signer.release(&new, FORMAT, "exit 3")?, "--nodes-only"]));
     ensure!(printed.contains(&format!("node/a: {new} failed and was rolled back to {old}")), "{printed}");
     ensure!(!testbed.data("b").join("releases").exists());
+
+    // Under this release, the agent works but the pod is never ready.
+    let address = format!("{}:18080", testbed.ip(1));
+    eventually("the pod to respond", || get_ok(&address)).await?;
+    let broken = signer.release(&new, FORMAT, &format!("ulimit -v 3000000; {RUN}"))?;
+    let printed =
+        failure(&data, &upgrade(&["--from", &broken, "--nodes-only", "--timeout=20s", "--min-ready=15s"]));
+    ensure!(printed.contains("pod default/web is no longer ready"), "{printed}");
+    ensure!(!testbed.data("b").join("releases").exists());
+
+    // A node that does not respond delays no other node, and never installs a release that is withdrawn meanwhile.
+    drop(b);
+    ensure!(
+        output(&data, &upgrade(&["--from", &good, "--nodes-only", "--nodes=b", "--wait=1s"]))
+            .contains("updated later")
+    );
+    output(&data, &upgrade(&["--rollback", &new, "--nodes-only"]));
+    let b = testbed.start_agent("b", 2, &token, &[]);
+    reports(&testbed, "/api/v1/nodes/b", "Done").await?;
+    ensure!(fs::read_to_string(testbed.data("started"))? == "server\n");
 
     testbed.ready("/api/v1/nodes/a").await?;
     let printed = output(&data, &upgrade(&["--from", &good]));

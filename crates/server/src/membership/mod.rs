@@ -12,6 +12,7 @@ mod join;
 pub(crate) mod key_files;
 mod peers;
 mod promotion;
+pub(crate) mod quorum;
 mod record;
 pub(crate) mod recovery;
 mod tracker;

@@ -42,7 +42,15 @@ pub(super) async fn run(arguments: UpgradeArgs) -> Result<()> {
     let rollout = Rollout::new(client, print_event);
     let machines = rollout.machines(&Selection { nodes, selector, servers_only, nodes_only }).await?;
     match target {
-        Some(target) => rollout.run(&machines, target, Options { criteria, wave_size, wait }).await?,
+        Some(target) => {
+            rollout
+                .run(
+                    &machines,
+                    target,
+                    Options { criteria, wave_size, failures_max: arguments.max_failures, wait },
+                )
+                .await?
+        }
         None => print_status(&machines),
     }
     Ok(())
@@ -55,7 +63,15 @@ fn print_event(event: Event<'_>) {
              version"
         )),
         Event::Upgraded(machine, version) => println!("{machine} runs {version}"),
-        Event::Deferred(machine) => println!("{machine} is offline and will be updated when it reconnects"),
+        Event::Incompatible(machine, error) => {
+            terminal::warning(format!("skipping {machine}: {}", terminal::describe(error).0))
+        }
+        Event::Deferred(machine) if machine.is_offline => {
+            println!("{machine} is offline and will be updated when it reconnects")
+        }
+        Event::Deferred(machine) => {
+            println!("{machine} is unreachable or still downloading, and will be updated later")
+        }
     }
 }
 

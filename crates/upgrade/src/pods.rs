@@ -1,0 +1,80 @@
+//! Compares the readiness of a node's pods before and after an upgrade.
+//!
+//! Pods are counted by controller, because a graceful node shutdown replaces them.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use coracle_objects::object;
+use k8s_openapi::api::core::v1::Pod;
+use serde::{Deserialize, Serialize};
+
+/// The number of ready pods, by the UID of their controller or, without one, of the pod.
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
+pub(crate) struct ReadyPods(BTreeMap<String, usize>);
+
+impl ReadyPods {
+    pub(crate) fn of(pods: &[Arc<Pod>]) -> Self {
+        let mut counts = BTreeMap::new();
+        for pod in pods.iter().filter(|pod| object::is_active(pod) && object::is_ready(pod)) {
+            *counts.entry(workload(pod).to_owned()).or_default() += 1;
+        }
+        Self(counts)
+    }
+
+    /// Returns the namespace and name of a pod that should be ready again, but is not.
+    pub(crate) fn find_regression(&self, pods: &[Arc<Pod>]) -> Option<String> {
+        let now = Self::of(pods);
+        pods.iter()
+            .filter(|pod| object::is_active(pod) && !object::is_ready(pod))
+            .filter(|pod| now.0.get(workload(pod)) < self.0.get(workload(pod)))
+            .map(|pod| {
+                format!(
+                    "{}/{}",
+                    pod.metadata.namespace.as_deref().unwrap_or_default(),
+                    object::name(&pod.metadata)
+                )
+            })
+            .min()
+    }
+}
+
+fn workload(pod: &Pod) -> &str {
+    object::controller_of(&pod.metadata).map_or(object::uid(&pod.metadata), |owner| &owner.uid)
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    /// The first letter of a pod's name is its controller. A ready pod ends in `+`.
+    fn pods(names: &str) -> Vec<Arc<Pod>> {
+        let pod = |name: &str| {
+            let ready = if name.ends_with('+') { "True" } else { "False" };
+            let owner = json!({"uid": name[..1], "controller": true});
+            let pod = json!({
+                "metadata": {"namespace": "n", "name": name, "ownerReferences": [owner]},
+                "status": {"phase": "Running", "conditions": [{"type": "Ready", "status": ready}]},
+            });
+            Arc::new(serde_json::from_value(pod).unwrap())
+        };
+        names.split_whitespace().map(pod).collect()
+    }
+
+    #[test]
+    fn only_previously_ready_pods_and_their_replacements_count() {
+        for (before, after, expected) in [
+            ("a1+ b1", "a1+ b1 c1", None),
+            ("a1+ b1+", "a1+ b1", Some("n/b1")),
+            ("a1+ a2+", "a1+ a2", Some("n/a2")),
+            ("a1+ a2", "a1+ a2", None),
+            ("a1+", "a2", Some("n/a2")),
+            ("a1+ b1+", "a1+", None),
+        ] {
+            let found = ReadyPods::of(&pods(before)).find_regression(&pods(after));
+            assert_eq!(found.as_deref(), expected, "{before} -> {after}");
+        }
+    }
+}
