@@ -1,6 +1,8 @@
 //! Tests of devices without inbound connectivity: behind NAT, on lossy links, behind a proxy. They are driven
 //! with kubectl.
 
+#[cfg(debug_assertions)]
+mod fleet;
 mod network;
 
 use std::io::{BufRead as _, BufReader, Write as _};

@@ -1,0 +1,226 @@
+//! The fleet sweep: agents go through random link losses, power cuts, and good and bad releases of a DaemonSet.
+//!
+//! `CORACLE_FLEET_SEED` selects the choices, and `CORACLE_FLEET_RELEASES` the length. Where a fault lands also depends on
+//! timing.
+
+use std::collections::BTreeSet;
+use std::path::PathBuf;
+use std::time::Duration;
+
+use anyhow::Result;
+use coracle_util::durable::simulation::SimulatedDisk;
+use rand::rngs::StdRng;
+use rand::{RngExt as _, SeedableRng as _};
+use serde_json::{Value, json};
+
+use super::network::{Home, sh};
+use super::{Kubectl, containing, may_run, until};
+use crate::harness::{
+    IGNORE_DISK_USAGE, Process, agent_token, coracle, is_full_sweep, run_to_exit, try_stdout,
+};
+
+const DEVICES: u8 = 4;
+/// The DaemonSet's `maxUnavailable`.
+const BUDGET: usize = 2;
+const FAULTS_PER_RELEASE: usize = 4;
+/// The longest time between faults, in milliseconds.
+const PAUSE_MS_MAX: u64 = 4000;
+const SERVER: &str = "192.0.2.1";
+const ROLLOUT_STATUS: [&str; 3] = ["rollout", "status", "daemonset/web"];
+
+#[derive(Clone, Copy, Debug, PartialEq)]
+enum Release {
+    Good,
+    Crashes,
+    NeverReady,
+    MissingImage,
+}
+
+struct Device {
+    name: String,
+    data: PathBuf,
+    home: Home,
+    is_linked: bool,
+    /// `None` without power.
+    running: Option<(Process, SimulatedDisk)>,
+}
+
+impl Device {
+    fn power_on(&mut self, flags: &[&str]) -> Result<()> {
+        std::fs::create_dir_all(&self.data)?;
+        let disk = SimulatedDisk::power_on(&self.data.canonicalize()?)?;
+        let agent = coracle(&self.data, &[]);
+        let mut command = self.home.device.command(agent.get_program());
+        command
+            .envs(agent.get_envs().filter_map(|(name, value)| Some((name, value?))))
+            .envs(disk.environment(u64::MAX));
+        command
+            .args(["agent", "--autonomous", "--node-name", &self.name])
+            .args(IGNORE_DISK_USAGE)
+            .args(flags);
+        self.running = Some((Process::try_start(&mut command)?, disk));
+        Ok(())
+    }
+
+    fn set_linked(&mut self, is_linked: bool) {
+        self.is_linked = is_linked;
+        self.home.set_loss(if is_linked { 0 } else { 100 });
+    }
+
+    /// Toggles the link or the power. Half of the power cuts end immediately.
+    fn disturb(&mut self, rng: &mut StdRng) -> Result<()> {
+        // The number of unsynced changes depends on timing, and must not affect later choices.
+        let mut luck = StdRng::seed_from_u64(rng.random());
+        if rng.random_bool(0.5) {
+            self.set_linked(!self.is_linked);
+        } else if let Some((process, disk)) = self.running.take() {
+            drop(process);
+            disk.cut_power(&mut || luck.random_bool(0.25))?;
+            eprintln!("{} lost power", self.name);
+            if rng.random_bool(0.5) {
+                self.power_on(&[])?;
+            }
+        } else {
+            self.power_on(&[])?;
+        }
+        eprintln!("{}: linked {}, powered {}", self.name, self.is_linked, self.running.is_some());
+        Ok(())
+    }
+
+    /// Returns the response of the local application, through its Service. Only good releases respond.
+    fn get(&self) -> Result<String> {
+        try_stdout(self.home.device.command("curl").args([
+            "-fsSm5",
+            "--noproxy",
+            "*",
+            "http://127.0.0.1:30080/",
+        ]))
+    }
+
+    fn wait_until_working(&self) {
+        until(&format!("{} to run a working version", self.name), || self.get());
+    }
+}
+
+/// The container's name identifies the release.
+fn daemon_set(number: u64, release: Release) -> Value {
+    let probe = json!({"httpGet": {"port": 8080}, "periodSeconds": 1, "timeoutSeconds": 5});
+    let mut container = match release {
+        Release::Good => json!({"image": "coracle.local/samples/hello", "readinessProbe": probe}),
+        Release::Crashes => json!({"image": "coracle.local/samples/crash"}),
+        Release::NeverReady => {
+            json!({"image": "coracle.local/samples/cli", "args": ["sleep:3600000"], "readinessProbe": probe})
+        }
+        Release::MissingImage => json!({"image": "coracle.local/default/missing:v1"}),
+    };
+    container["name"] = json!(format!("{}-{number}", if release == Release::Good { "good" } else { "bad" }));
+    let deadline = if release == Release::Good { "120" } else { "10" };
+    json!({
+        "apiVersion": "apps/v1", "kind": "DaemonSet",
+        "metadata": {"name": "web", "annotations": {"coracle.dev/update-deadline-seconds": deadline}},
+        "spec": {
+            "selector": {"matchLabels": {"app": "web"}},
+            "updateStrategy": {"rollingUpdate": {"maxUnavailable": BUDGET}},
+            "template": {
+                "metadata": {"labels": {"app": "web"}},
+                "spec": {"terminationGracePeriodSeconds": 1, "containers": [container]},
+            },
+        },
+    })
+}
+
+/// Checks lines of the form `CONTAINER NODE`, one for each change of a pod.
+fn assert_within_budget(history: &str) {
+    let lines = history.lines().filter_map(|line| line.split_once(' '));
+    let bad: BTreeSet<_> =
+        lines.filter(|(release, node)| release.starts_with("bad") && !node.is_empty()).collect();
+    assert!(!bad.is_empty(), "no bad release reached a device: {history}");
+    for (release, _) in &bad {
+        assert!(bad.iter().filter(|(other, _)| other == release).count() <= BUDGET, "{bad:?}");
+    }
+}
+
+fn setting(name: &str, default: u64) -> u64 {
+    std::env::var(name).map_or(default, |text| text.parse().unwrap())
+}
+
+#[test]
+fn fleet_survives_faults_and_bad_releases() -> Result<()> {
+    if !may_run("fleet::fleet_survives_faults_and_bad_releases") {
+        return Ok(());
+    }
+    let mut rng = StdRng::seed_from_u64(setting("CORACLE_FLEET_SEED", 1));
+    let releases = setting("CORACLE_FLEET_RELEASES", if is_full_sweep() { 60 } else { 4 });
+    let dir = tempfile::tempdir()?;
+    let kubectl = Kubectl(dir.path().join("server"));
+    sh(&format!("ip address add {SERVER}/32 dev lo"));
+    let _server = Process::start(&mut coracle(&kubectl.0, &["server", "--bind-address", SERVER]));
+    let mut devices = Vec::new();
+    for number in 1..=DEVICES {
+        let name = format!("device-{number}");
+        let mut device = Device {
+            data: dir.path().join(&name),
+            name,
+            home: Home::new(number),
+            is_linked: true,
+            running: None,
+        };
+        device.power_on(&[
+            "--server",
+            &format!("https://{SERVER}:6443"),
+            "--token",
+            &agent_token(&kubectl.0),
+        ])?;
+        devices.push(device);
+    }
+    let converge = |number| {
+        kubectl.apply(&[daemon_set(number, Release::Good)]);
+        let done = format!("{DEVICES} updated, 0 pending, 0 offline, 0 failed");
+        until("all devices to be updated", || {
+            containing(try_stdout(&mut coracle(&kubectl.0, &ROLLOUT_STATUS))?, &done)
+        });
+    };
+    kubectl.apply(&[json!({"apiVersion": "v1", "kind": "Service", "metadata": {"name": "web"}, "spec": {
+        "type": "NodePort", "externalTrafficPolicy": "Local", "selector": {"app": "web"},
+        "ports": [{"port": 8080, "nodePort": 30080}],
+    }})]);
+    let format = r#"jsonpath={.spec.containers[0].name} {.spec.nodeName}{"\n"}"#;
+    let mut history = Process::spawn(kubectl.command("get pods --watch --request-timeout=0 -o").arg(format));
+    converge(0);
+
+    kubectl.apply(&[daemon_set(1, Release::Crashes)]);
+    let (status, _) = run_to_exit(1, coracle(&kubectl.0, &ROLLOUT_STATUS).args(["--wait", "--timeout=2m"]))?;
+    containing(status, "Failed")?;
+    for number in 2..releases + 2 {
+        let bad = [Release::Crashes, Release::NeverReady, Release::MissingImage][rng.random_range(0..3)];
+        let release = if rng.random_bool(0.4) { Release::Good } else { bad };
+        eprintln!("release {number}: {release:?}");
+        kubectl.apply(&[daemon_set(number, release)]);
+        for _ in 0..FAULTS_PER_RELEASE {
+            std::thread::sleep(Duration::from_millis(rng.random_range(0..PAUSE_MS_MAX)));
+            devices[usize::from(rng.random_range(0..DEVICES))].disturb(&mut rng)?;
+        }
+        devices.iter().filter(|device| device.running.is_some()).for_each(Device::wait_until_working);
+    }
+
+    for device in &mut devices {
+        if device.running.is_none() {
+            device.power_on(&[])?;
+        }
+        device.wait_until_working();
+        device.set_linked(true);
+    }
+    converge(releases + 2);
+    for device in &devices {
+        let pods = format!(
+            "get pods --field-selector spec.nodeName={} -o jsonpath={{.items[*].metadata.name}}",
+            device.name
+        );
+        until("only the last release to remain", || {
+            containing(device.get()?, &format!("from {}\n", kubectl.run(&pods)?))
+        });
+    }
+    assert!(history.child.try_wait()?.is_none(), "the watch ended early");
+    assert_within_budget(&history.output());
+    Ok(())
+}
