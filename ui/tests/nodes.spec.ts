@@ -1,4 +1,4 @@
-/** Cordon and drain tests, run in a dedicated cluster. */
+/** Cordon, drain and DaemonSet tests, run in a dedicated cluster. */
 import { confirm, expect, test } from "./fixtures";
 import { shellPod, web } from "./manifests";
 
@@ -39,4 +39,13 @@ test("drain requires confirmation for unmanaged pods and respects disruption bud
   await page.getByRole("button", { name: "Uncordon" }).click();
   await confirm(page, "Uncordon");
   await expect(page.getByRole("button", { name: "Cordon", exact: true })).toBeVisible();
+});
+
+test("a DaemonSet shows its rollout on each node", async ({ page, open, cluster, namespace }) => {
+  await cluster.apply(web("one", "DaemonSet"), namespace);
+  await open(`/r/daemonsets.apps/${namespace}/web`);
+  await expect(page.getByRole("table", { name: "Rollout" }).getByRole("row", { name: /node-1/ })).toContainText(
+    "Updated",
+  );
+  await expect(page.getByText("1 updated, 0 pending, 0 offline, 0 failed")).toBeVisible();
 });

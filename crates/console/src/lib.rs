@@ -20,6 +20,7 @@ mod modules;
 mod oidc;
 mod outbound;
 mod pages;
+mod rollouts;
 mod service;
 mod sessions;
 mod vault;

@@ -19,6 +19,7 @@ use crate::history::{History, Prometheus};
 use crate::modules;
 use crate::oidc::{Oidc, RelyingParty};
 use crate::pages::{self, TicketedRequest};
+use crate::rollouts;
 use crate::sessions::Sessions;
 use crate::vault::Vault;
 use crate::wire::{self, HandlerResult, read_json, valid_name};
@@ -164,6 +165,10 @@ impl Service {
             }
             ("GET", ["namespaces", namespace, "pods", pod, "modules"]) => {
                 modules::pod_modules(&*api, caller.user, valid_name(namespace)?, valid_name(pod)?).await?
+            }
+            ("GET", ["namespaces", namespace, "daemonsets", name, "rollout"]) => {
+                rollouts::daemon_set_rollout(&*api, caller.user, valid_name(namespace)?, valid_name(name)?)
+                    .await?
             }
             _ => return Err(Status::no_such_path()),
         };

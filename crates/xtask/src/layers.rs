@@ -53,7 +53,10 @@ const ALLOWED: &[(&str, &[&str])] = &[
             "coracle-util",
         ],
     ),
-    ("coracle-console", &["coracle-http-client", "coracle-api", "coracle-pki", "coracle-store"]),
+    (
+        "coracle-console",
+        &["coracle-http-client", "coracle-api", "coracle-objects", "coracle-pki", "coracle-store"],
+    ),
     ("coracle-network", &["coracle-cri", "coracle-ipc", "coracle-pki", "coracle-uplink", "coracle-util"]),
     (
         "coracle-client",

@@ -10,6 +10,7 @@ import { COUNT } from "../charts/units";
 import { type Metrics, useMetrics } from "../charts/useMetrics";
 import { Age, Badge, Card, DescriptionList, EmptyState, ErrorNotice, Loading, Page } from "../components";
 import { ImageRules } from "../objects/ImageRules";
+import { Rollout } from "../objects/Rollout";
 import { type App, appPath, changeCount, isManaged } from "../releases/api";
 import { LogsCard, ReleaseNotice, ReleasesCard, SettingsCard } from "../releases/cards";
 import { useStore } from "../store";
@@ -88,6 +89,7 @@ export default function ApplicationPage({ params }: { params: { namespace: strin
         {app && <SettingsCard app={app} />}
       </div>
       {app && <ReleasesCard app={app} />}
+      {workload && object.kind === "DaemonSet" && <Rollout daemonSet={workload} />}
       <Pods pods={pods} />
       {app && <LogsCard app={app} />}
       <Charts application={application} metrics={metrics} hasRoutes={routes.length > 0} />

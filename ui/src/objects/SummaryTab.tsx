@@ -17,6 +17,7 @@ import { Data, LongText } from "./Data";
 import { ImageRules } from "./ImageRules";
 import { ObjectLink } from "./ObjectLink";
 import { Ports } from "./Ports";
+import { Rollout } from "./Rollout";
 import type { ObjectProps } from "./tabs";
 
 /** Condition types that indicate a problem when true. */
@@ -39,6 +40,7 @@ export function SummaryTab(props: ObjectProps) {
         <Details {...props} />
         <Metadata {...props} />
       </div>
+      {resourceId(resource) === "daemonsets.apps" && <Rollout daemonSet={object} />}
       <ObjectCharts {...props} />
       {pods && <Pods selection={pods} />}
       <Containers {...props} />

@@ -5,7 +5,7 @@ use clap::Command;
 /// The top-level commands by heading. Clap supports only one heading for subcommands.
 pub(super) const GROUPS: &[(&str, &[&str])] = &[
     ("Cluster commands", &["up", "cluster", "server", "agent"]),
-    ("Application commands", &["new", "build", "run", "app", "ui", "image", "volume"]),
+    ("Application commands", &["new", "build", "run", "app", "ui", "image", "volume", "rollout"]),
     ("Administration commands", &["kubeconfig", "token", "backup", "certs", "secrets", "store", "upgrade"]),
     ("Troubleshooting commands", &["doctor", "profile", "debug"]),
     ("Testing commands", &["fault", "clock", "reset", "snapshot", "envtest"]),
@@ -62,6 +62,11 @@ const EXAMPLES: &[(&str, &str, &str)] = &[
     ("coracle app", "Return to the previous release", "rollback shop"),
     ("coracle image", "Publish a module as coracle.local/team/app:v1", "push app.wasm team/app:v1"),
     ("coracle volume", "Back up the claim named data", "save data backup.tar.gz"),
+    (
+        "coracle rollout",
+        "Wait until the online devices run the new version",
+        "status daemonset/sensor --wait",
+    ),
     ("coracle profile", "Profile the pod named shop for 30 seconds", "shop --duration 30s -o shop.pb.gz"),
     ("coracle token", "Create an agent token that expires in one hour", "create --agent --ttl 1"),
     ("coracle backup", "Back up the cluster to a file", "create --output backup.tar"),

@@ -22,6 +22,7 @@ mod profile;
 mod project;
 #[cfg(all(test, feature = "server"))]
 mod reference;
+mod rollout;
 mod run;
 mod secrets;
 mod server;
@@ -65,6 +66,7 @@ pub use kubeconfig::KubeconfigFlag;
 pub use nodes::{Agent, ImageGcArgs, KubeconfigArgs, NodeArgs, RuntimeArgs, StandaloneKubelet};
 pub use profile::{ProfileArgs, ProfileFormat};
 pub use project::{BuildArgs, Language, NewArgs};
+pub use rollout::{RolloutCommand, RolloutStatusArgs};
 pub use run::{DryRun, Issuer, Output, RunArgs, SETTINGS, ScaleArgs, SettingArgs, WaitArgs};
 pub use secrets::{SecretsArgs, SecretsCommand};
 pub use server::{ControllerArgs, DatastoreArgs, RegistryArgs, Server};
@@ -144,6 +146,7 @@ fn from_matches(matches: &ArgMatches) -> Result<Cli, clap::Error> {
         | Command::App { arguments: AppArgs { cluster, .. }, .. }
         | Command::Ui(UiArgs { cluster, .. })
         | Command::Upgrade(UpgradeArgs { cluster, .. })
+        | Command::Rollout(RolloutCommand::Status(RolloutStatusArgs { cluster, .. }))
         | Command::Profile(ProfileArgs { cluster, .. })
         | Command::Debug(DebugCommand::Dump { cluster, .. })
         | Command::Volume(
@@ -284,6 +287,9 @@ pub enum Command {
     /// Back up or restore a local-path volume.
     #[command(subcommand)]
     Volume(VolumeCommand),
+    /// Follow the rollout of a DaemonSet across devices.
+    #[command(subcommand)]
+    Rollout(RolloutCommand),
     /// Control an ephemeral cluster.
     #[command(flatten)]
     Control(ControlCommand),

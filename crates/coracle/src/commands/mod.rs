@@ -22,9 +22,11 @@ mod install;
 mod metrics;
 mod new;
 mod nodes;
+mod output;
 mod profile;
 mod project_file;
 mod remote_command;
+mod rollout;
 mod rotate_ca;
 mod run;
 mod runtime;
@@ -145,6 +147,9 @@ pub fn run(command: Command, matches: &ArgMatches) -> Result<()> {
         #[cfg(feature = "server")]
         Command::Backup(arguments) => block_on(backup::run(arguments)),
         Command::Token(arguments) => block_on(token::run(arguments)),
+        Command::Rollout(crate::cli::RolloutCommand::Status(arguments)) => {
+            block_on(rollout::status(arguments))
+        }
         Command::Volume(command) => block_on(volume::run(command)),
         Command::Control(command) => block_on(controls::run(command)),
         Command::Doctor(mut arguments) => {

@@ -9,7 +9,6 @@ mod data;
 mod exec;
 mod input;
 mod logs;
-mod output;
 mod restore;
 pub(super) mod rollout;
 mod settings;
@@ -25,6 +24,7 @@ use serde_json::Value;
 
 use self::client::AppClient;
 use super::connection::{Connection, status_of};
+use super::output;
 use super::project_file::ProjectFile;
 use super::target::Target;
 use crate::cli::{

@@ -1,4 +1,4 @@
-//! Prints the results of `coracle app` on stdout.
+//! Prints tables and JSON on stdout.
 
 use std::io::Write as _;
 

@@ -1,0 +1,65 @@
+//! `coracle rollout status`.
+
+use std::time::{Duration, Instant};
+
+use anyhow::{Context as _, Result, anyhow, ensure};
+use coracle_client::Api;
+use coracle_hint::WithHint as _;
+use coracle_objects::rollout_status::{RolloutStatus, label_selector};
+use k8s_openapi::api::apps::v1::{ControllerRevision, DaemonSet};
+use k8s_openapi::api::core::v1::Pod;
+use kube::api::ListParams;
+
+use super::output;
+use super::target::Target;
+use crate::cli::RolloutStatusArgs;
+use crate::terminal;
+
+const POLL_INTERVAL: Duration = Duration::from_secs(2);
+
+pub(super) async fn status(arguments: RolloutStatusArgs) -> Result<()> {
+    let RolloutStatusArgs { name, namespace, wait, timeout, output, cluster } = arguments;
+    let client = Target::resolve(&cluster)?.check("rollout").await?;
+    let namespace = namespace.as_deref().unwrap_or(client.default_namespace());
+    let fetch = async || {
+        fetch(&client, namespace, &name)
+            .await
+            .with_context(|| format!("failed to get the rollout of DaemonSet {name}"))
+    };
+    let must_wait =
+        |status: &RolloutStatus| wait && status.failed == 0 && (!status.observed || status.pending > 0);
+
+    let (mut status, started_at) = (fetch().await?, Instant::now());
+    let spinner = terminal::spinner(String::new());
+    while must_wait(&status) && timeout.is_none_or(|timeout| started_at.elapsed() < timeout) {
+        spinner.set_message(summary(&status));
+        tokio::time::sleep(POLL_INTERVAL).await;
+        status = fetch().await?;
+    }
+    drop(spinner);
+
+    let rows =
+        status.nodes.iter().map(|node| vec![node.name.clone(), node.state.to_owned(), node.message.clone()]);
+    let table = output::table(&["NODE", "STATE", "MESSAGE"], rows);
+    output::print(output, &status, &format!("{table}\n\n{}", summary(&status)))?;
+    ensure!(
+        status.failed == 0,
+        anyhow!("the rollout of DaemonSet {name} has failed").hint(format!(
+            "apply a fixed version, or run `kubectl rollout undo daemonset/{name} -n {namespace}`"
+        ))
+    );
+    ensure!(!must_wait(&status), "timed out waiting for the rollout of DaemonSet {name}");
+    Ok(())
+}
+
+async fn fetch(client: &kube::Client, namespace: &str, name: &str) -> Result<RolloutStatus> {
+    let set = Api::<DaemonSet>::namespaced(client.clone(), namespace).get(name).await?;
+    let selected = ListParams::default().labels(&label_selector(&set));
+    let revisions = Api::<ControllerRevision>::namespaced(client.clone(), namespace).list(&selected).await?;
+    let pods = Api::<Pod>::namespaced(client.clone(), namespace).list(&selected).await?;
+    Ok(RolloutStatus::new(&set, &revisions.items, &pods.items))
+}
+
+fn summary(RolloutStatus { updated, pending, offline, failed, .. }: &RolloutStatus) -> String {
+    format!("{updated} updated, {pending} pending, {offline} offline, {failed} failed")
+}

@@ -1,0 +1,112 @@
+//! The progress of a DaemonSet's rollout on each node, as the CLI and the console show it.
+//!
+//! It is derived from namespaced objects only, so users need no permission to read Nodes.
+
+use std::collections::BTreeMap;
+
+use k8s_openapi::api::apps::v1::{ControllerRevision, DaemonSet};
+use k8s_openapi::api::core::v1::Pod;
+use serde::Serialize;
+
+use crate::object;
+use crate::rollout::{NodeUpdate, REVISION_LABEL, classify};
+
+/// The number of nodes in each state, and the nodes themselves.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize)]
+pub struct RolloutStatus {
+    /// Whether the controller has processed the latest spec. Until then, no node counts as updated or failed.
+    pub observed: bool,
+    /// Nodes that run the current revision.
+    pub updated: usize,
+    /// Nodes that are waiting or updating. Includes those without a pod, which `nodes` does not list.
+    pub pending: usize,
+    /// Offline nodes that are not known to run the current revision.
+    pub offline: usize,
+    /// Nodes on which the current revision failed.
+    pub failed: usize,
+    /// The nodes that have a pod, sorted by state and name.
+    pub nodes: Vec<NodeStatus>,
+}
+
+/// The progress on one node.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
+pub struct NodeStatus {
+    /// The name of the Node.
+    pub name: String,
+    /// `Failed`, `Offline`, `Pending` or `Updated`.
+    pub state: &'static str,
+    /// The cause of a failure; otherwise empty.
+    pub message: String,
+}
+
+impl RolloutStatus {
+    /// Describes the rollout of `set`. Revisions and pods of other controllers are ignored.
+    #[must_use]
+    pub fn new(set: &DaemonSet, revisions: &[ControllerRevision], pods: &[Pod]) -> Self {
+        let uid = object::uid(&set.metadata);
+        let reported = set.status.clone().unwrap_or_default();
+        let observed = reported.observed_generation >= set.metadata.generation;
+        let revisions =
+            revisions.iter().filter(|one| observed && object::is_controlled_by(&one.metadata, uid));
+        let hash = revisions
+            .max_by_key(|one| one.revision)
+            .and_then(|one| object::label(&one.metadata, REVISION_LABEL));
+        let mut by_node = BTreeMap::<&str, Vec<&Pod>>::new();
+        for pod in pods.iter().filter(|pod| object::is_controlled_by(&pod.metadata, uid)) {
+            if let Some(node) = crate::pod::node_name(pod) {
+                by_node.entry(node).or_default().push(pod);
+            }
+        }
+
+        let pending =
+            usize::try_from(reported.desired_number_scheduled).unwrap_or(0).saturating_sub(by_node.len());
+        let mut status = Self { observed, pending, ..Self::default() };
+        for (name, pods) in by_node {
+            let (count, state, message) = match classify(&pods, hash.unwrap_or_default()) {
+                NodeUpdate::Updated => (&mut status.updated, "Updated", String::new()),
+                NodeUpdate::Pending => (&mut status.pending, "Pending", String::new()),
+                NodeUpdate::Offline => (&mut status.offline, "Offline", String::new()),
+                NodeUpdate::Failed(message) => (&mut status.failed, "Failed", message),
+            };
+            *count += 1;
+            status.nodes.push(NodeStatus { name: name.to_owned(), state, message });
+        }
+        status.nodes.sort_by_key(|node| node.state);
+        status
+    }
+}
+
+/// A label selector that matches at least the pods and revisions of `set`.
+#[must_use]
+pub fn label_selector(set: &DaemonSet) -> String {
+    let labels = set.spec.iter().flat_map(|spec| spec.selector.match_labels.iter().flatten());
+    let terms: Vec<String> =
+        labels.map(|(key, value)| format!("{key}={value}")).chain([REVISION_LABEL.to_owned()]).collect();
+    terms.join(",")
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::{from_value, json};
+
+    use super::*;
+
+    #[test]
+    fn counts_offline_nodes_and_nodes_without_a_pod() {
+        let meta = |hash| json!({"labels": {REVISION_LABEL: hash}, "ownerReferences": [{"uid": "s", "controller": true}]});
+        let revisions = [(2, "new"), (1, "old")]
+            .map(|(number, hash)| from_value(json!({"metadata": meta(hash), "revision": number})).unwrap());
+        let pods = [("a", "new", "True"), ("b", "old", "True"), ("c", "old", "False")].map(|(node, hash, ready)| {
+            let conditions = json!([{"type": "Ready", "status": ready, "reason": crate::autonomy::AWAY}]);
+            from_value(json!({"metadata": meta(hash), "spec": {"nodeName": node}, "status": {"conditions": conditions}})).unwrap()
+        });
+        for (generation, expected) in [(2, (1, 2, 1)), (3, (0, 3, 1))] {
+            let status = json!({"observedGeneration": 2, "desiredNumberScheduled": 4});
+            let set =
+                from_value(json!({"metadata": {"uid": "s", "generation": generation}, "status": status}))
+                    .unwrap();
+            let status = RolloutStatus::new(&set, &revisions, &pods);
+            assert_eq!((status.updated, status.pending, status.offline), expected);
+        }
+    }
+}
