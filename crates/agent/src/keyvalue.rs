@@ -1,11 +1,13 @@
 //! Carries guests' key-value requests to the servers, with the node's credentials.
 
 use std::sync::Arc;
+use std::time::Duration;
 use std::{fmt, io};
 
 use async_trait::async_trait;
 use bytes::Bytes;
 use coracle_host_interfaces::keyvalue::cluster::Transport;
+use coracle_uplink::Uplink;
 use http::{Request, StatusCode};
 use tokio::runtime::Handle;
 use tokio::sync::Semaphore;
@@ -13,15 +15,23 @@ use tokio_util::task::AbortOnDropHandle;
 
 /// Requests of all pods in flight, so that they leave streams for the kubelet. Further ones wait.
 const REQUESTS_MAX: usize = 128;
+/// How often a waiting request checks whether the node has gone offline.
+const OUTAGE_POLL: Duration = Duration::from_millis(250);
 
 /// Returns a transport that runs requests on the current Tokio runtime, and not on the guests' threads, where the
 /// connection that the kubelet shares could be starved.
-pub(crate) fn transport(client: kube::Client) -> Arc<dyn Transport> {
-    Arc::new(NodeTransport { client, runtime: Handle::current(), requests: Semaphore::new(REQUESTS_MAX) })
+pub(crate) fn transport(client: kube::Client, uplink: Option<Uplink>) -> Arc<dyn Transport> {
+    Arc::new(NodeTransport {
+        client,
+        uplink,
+        runtime: Handle::current(),
+        requests: Semaphore::new(REQUESTS_MAX),
+    })
 }
 
 struct NodeTransport {
     client: kube::Client,
+    uplink: Option<Uplink>,
     runtime: Handle,
     requests: Semaphore,
 }
@@ -29,6 +39,28 @@ struct NodeTransport {
 #[async_trait]
 impl Transport for NodeTransport {
     async fn post(&self, path: &str, body: Bytes) -> io::Result<(StatusCode, Bytes)> {
+        tokio::select! {
+            biased;
+            () = self.wait_until_offline() => {
+                let text = b"failed to reach the key-value store: the node is offline";
+                Ok((StatusCode::BAD_GATEWAY, Bytes::from_static(text)))
+            }
+            response = self.send(path, body) => response,
+        }
+    }
+}
+
+impl NodeTransport {
+    async fn wait_until_offline(&self) {
+        let Some(uplink) = self.uplink.as_ref().filter(|uplink| !uplink.is_local()) else {
+            return std::future::pending().await;
+        };
+        while uplink.outage().is_none() {
+            tokio::time::sleep(OUTAGE_POLL).await;
+        }
+    }
+
+    async fn send(&self, path: &str, body: Bytes) -> io::Result<(StatusCode, Bytes)> {
         let request = Request::post(path).body(body.into()).map_err(io::Error::other)?;
         let (client, _permit) = (self.client.clone(), self.requests.acquire().await);
         let exchange = self.runtime.spawn(async move {

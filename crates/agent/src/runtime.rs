@@ -98,7 +98,7 @@ impl RuntimeConfig<'_> {
             isolation: self.isolation.clone(),
             metrics: self.metrics.clone(),
             telemetry: self.telemetry.clone(),
-            cluster: self.joined.map(|to| crate::keyvalue::transport(to.client.clone())),
+            cluster: self.joined.map(|to| crate::keyvalue::transport(to.client.clone(), to.uplink.cloned())),
         };
         let runtime = coracle_runtime::Service::new(runtime, images, fabric.clone())?;
         let (services, capacity) = (runtime.services(), runtime.capacity());

@@ -54,6 +54,8 @@ pub const PREVIOUS_ADDRESS: &str = "network.coracle.dev/previous-address";
 pub const COMPILING: &str = "compiling ";
 /// The directories of a volume in which the runtime stores SQLite databases, and which no guest can access.
 pub const DATABASE_DIRECTORY: &str = ".coracle-db";
+/// A container with a mount at this path has its default key-value stores there, instead of in the cluster.
+pub const NODE_STORES_PATH: &str = "/.key-value";
 /// The name that Coracle's runtime reports in its Version response.
 pub const RUNTIME_NAME: &str = "coracle";
 /// The Exec command that makes Coracle's runtime profile the container instead of starting a process.

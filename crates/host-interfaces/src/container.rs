@@ -63,6 +63,11 @@ pub trait Container: Send + Sync {
         path: &'a str,
     ) -> BoxFuture<'a, Result<Arc<dyn keyvalue::Store>, keyvalue::Error>>;
 
+    /// The directory in the container that holds its node-local key-value stores, if it has any.
+    fn node_stores(&self) -> Option<&'static str> {
+        None
+    }
+
     /// Opens one of the application's key-value stores in the cluster.
     fn open_cluster_store(&self, name: &str) -> Result<Arc<dyn keyvalue::Store>, keyvalue::Error>;
 }

@@ -7,6 +7,7 @@ pub mod action;
 pub mod autonomy;
 pub mod cluster_defaults;
 pub mod json;
+pub mod keyvalue;
 pub mod node_selector;
 pub mod object;
 pub mod pod;

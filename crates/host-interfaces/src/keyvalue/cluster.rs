@@ -8,6 +8,7 @@
 //! | 200 | the body is a [`Response`] |
 //! | 403 | the caller may not use stores |
 //! | 404, 429, 503 | nothing was changed, and the request can be repeated |
+//! | 502 | from the node itself: it is offline |
 //! | any other | the body explains the failure |
 
 use std::sync::Arc;
@@ -279,6 +280,7 @@ mod tests {
             (Some(429), true, true),
             (Some(503), true, true),
             (Some(500), true, false),
+            (Some(502), false, false),
             (Some(403), false, false),
         ] {
             let transport = Arc::new(Failing(status, AtomicUsize::new(0)));

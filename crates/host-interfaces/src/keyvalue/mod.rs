@@ -5,7 +5,7 @@
 //! | in the runtime configuration | the configured back end |
 //! | empty | the same as `default`; wasmCloud's components use it |
 //! | an absolute path | that directory in the container |
-//! | any other | in the [`cluster`]; shared by the application's pods |
+//! | any other | in the [`cluster`], or on the node if the pod selects that; shared by the application's pods |
 
 mod bucket;
 pub mod cluster;
@@ -41,11 +41,15 @@ enum StoreConfig {
 }
 
 /// Whether the cluster holds a store, given the text of a runtime configuration; `None` if that is invalid.
+/// `is_node_local` is whether the pod selects the node-local stores.
 #[must_use]
-pub fn is_cluster_store(runtime_config: &[u8], name: &str) -> Option<bool> {
+pub fn is_cluster_store(runtime_config: &[u8], name: &str, is_node_local: bool) -> Option<bool> {
     let file = config::RuntimeConfig::parse(runtime_config).ok()?;
     let store = config::entry::<StoreConfig>(file.key_value_store.get(name)).ok()?;
-    Some(matches!(store, None | Some(StoreConfig::Cluster {} | StoreConfig::Spin { path: None })))
+    Some(match store {
+        None | Some(StoreConfig::Spin { path: None }) => !is_node_local,
+        Some(configured) => matches!(configured, StoreConfig::Cluster {}),
+    })
 }
 
 /// The configured stores that a container has opened, which share their connections.
@@ -70,9 +74,12 @@ async fn open_store(context: &Context, name: &str) -> Result<Arc<dyn Store>, Err
         None if name.starts_with('/') => container.open_directory_store(name).await,
         None if !cluster::is_valid_name(name) => Err(Error::NoSuchStore),
         // Spin's store without a path is temporary. The cluster's is a superset that also works with replicas.
-        None | Some(StoreConfig::Cluster {} | StoreConfig::Spin { path: None }) => {
-            container.open_cluster_store(name)
-        }
+        None | Some(StoreConfig::Spin { path: None }) => match container.node_stores() {
+            // The suffix makes `.` and `..` ordinary names.
+            Some(dir) => container.open_directory_store(&format!("{dir}/{name}.store")).await,
+            None => container.open_cluster_store(name),
+        },
+        Some(StoreConfig::Cluster {}) => container.open_cluster_store(name),
         Some(StoreConfig::Volume { path } | StoreConfig::Spin { path: Some(path) }) => {
             if !path.starts_with('/') {
                 return Err(Error::other(format!(

@@ -74,6 +74,8 @@ pub(super) async fn create(
             images: &sync_context.volumes,
         };
         mounts = volumes::mounts(&workers.config, spec, container, &input).map_err(mount_error)?;
+        let stores = volumes::node_stores::mount(&workers.config.state_dir, &state.pod.metadata);
+        mounts.list.extend(stores.map_err(config_error)?);
         let message = termination_message::create_mount(&workers.config, &entry.id.uid, container, attempt);
         managed_files.extend(message.map_err(config_error)?);
         let facts = workers.node.facts();

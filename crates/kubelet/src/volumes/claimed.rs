@@ -64,7 +64,7 @@ pub(crate) async fn initialize(
 }
 
 /// Durably creates a volume's directory. An existing one keeps its contents.
-fn create_directory(path: &Path) -> io::Result<()> {
+pub(super) fn create_directory(path: &Path) -> io::Result<()> {
     durable::create_dir_all(path)?;
     fs::set_permissions(path, fs::Permissions::from_mode(0o777))?;
     // Sync even what existed: a concurrent or interrupted call may not have done so.

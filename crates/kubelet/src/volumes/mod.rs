@@ -13,6 +13,7 @@ pub(crate) mod databases;
 mod env_files;
 mod memory;
 mod node_root;
+pub(crate) mod node_stores;
 mod pinned;
 mod reclaim;
 mod unpack;

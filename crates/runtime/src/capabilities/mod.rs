@@ -35,6 +35,7 @@ pub(crate) struct ContainerAccess {
     pub(crate) logger: Option<Logger>,
     /// `None` if the node belongs to no cluster.
     pub(crate) cluster: Option<cluster::Client>,
+    pub(crate) has_node_stores: bool,
 }
 
 impl Container for ContainerAccess {
@@ -112,6 +113,10 @@ impl Container for ContainerAccess {
             let files = self.files.clone().ok_or(keyvalue::Error::NoSuchStore)?;
             Ok(Arc::new(DirectoryStore::open(files, self.budget().clone(), path).await?) as _)
         })
+    }
+
+    fn node_stores(&self) -> Option<&'static str> {
+        self.has_node_stores.then_some(coracle_cri::NODE_STORES_PATH)
     }
 
     fn open_cluster_store(&self, name: &str) -> Result<Arc<dyn keyvalue::Store>, keyvalue::Error> {

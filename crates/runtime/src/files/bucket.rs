@@ -162,7 +162,12 @@ impl super::ContainerFs {
                 if let Some(credentials) = &found.credentials {
                     credentials.check(parent.permissions(credentials)?, WRITE | SEARCH)?;
                 }
-                parent.create_directory(&name, found.credentials.as_deref())?;
+                // A concurrent request may have created it.
+                if let Err(error) = parent.create_directory(&name, found.credentials.as_deref())
+                    && !matches!(error, ErrorCode::Exist)
+                {
+                    return Err(error);
+                }
                 parent.sync()?;
                 match parent.look_up(&name)? {
                     Some(FileNode::Directory(directory)) => Ok(Bucket(directory, found.credentials)),

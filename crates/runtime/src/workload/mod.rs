@@ -81,6 +81,7 @@ pub(crate) struct InstanceTemplate {
     pub(crate) modules: Vec<Module>,
     pub(crate) main: Main,
     pub(crate) cluster: Option<cluster::Client>,
+    pub(crate) has_node_stores: bool,
     pub(crate) spec: GuestSpec,
     pub(crate) files: ContainerFs,
     pub(crate) net: PodNet,
@@ -117,6 +118,7 @@ impl Workload {
             modules,
             main,
             cluster,
+            has_node_stores,
             spec,
             files,
             net,
@@ -139,6 +141,7 @@ impl Workload {
             console: Some(Arc::clone(&console)),
             logger,
             cluster,
+            has_node_stores,
         };
         let variables = Variables::Environment(spec.env.as_slice().into());
         let process = Process::new(MAIN_PID, 0, spec.args.clone(), signals, account);

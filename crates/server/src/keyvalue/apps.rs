@@ -4,6 +4,7 @@ use coracle_api::status::Status;
 use coracle_apps::{AppId, KeyValueOperation, KeyValueRequest, KeyValueResponse, KeyValues};
 use coracle_host_interfaces::keyvalue::cluster::{self, Operation};
 use coracle_host_interfaces::keyvalue::{KEY_BYTES_MAX, is_cluster_store};
+use coracle_objects::keyvalue::{application_name, is_node_local};
 use futures::FutureExt as _;
 use futures::future::BoxFuture;
 use http::StatusCode;
@@ -11,7 +12,7 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use prost::Message as _;
 
 use super::storage::{Owner, read_failure, write_failure};
-use super::{Failure, KeyValueApi, VISITED_KEY_BYTES, application};
+use super::{Failure, KeyValueApi, VISITED_KEY_BYTES};
 
 /// The number of stores in a page. Each takes one scan.
 const STORES_PER_PAGE: usize = 32;
@@ -24,8 +25,8 @@ impl KeyValues for KeyValueApi {
         request: KeyValueRequest,
     ) -> BoxFuture<'a, Result<KeyValueResponse, Status>> {
         async move {
-            let owner = self.owner(namespace, application::name(pod)).await.map_err(to_status)?;
-            self.execute_for(owner, request).await.map_err(to_status)
+            let owner = self.owner(namespace, application_name(pod)).await.map_err(to_status)?;
+            self.execute_for(owner, request, is_node_local(pod) == Ok(true)).await.map_err(to_status)
         }
         .boxed()
     }
@@ -40,7 +41,12 @@ impl KeyValues for KeyValueApi {
 }
 
 impl KeyValueApi {
-    async fn execute_for(&self, owner: Owner, request: KeyValueRequest) -> Result<KeyValueResponse, Failure> {
+    async fn execute_for(
+        &self,
+        owner: Owner,
+        request: KeyValueRequest,
+        is_local: bool,
+    ) -> Result<KeyValueResponse, Failure> {
         let KeyValueRequest { store, key, operation, runtime_config } = request;
         let operation = match operation {
             KeyValueOperation::ListStores => return self.list_stores(&owner, store).await,
@@ -49,7 +55,7 @@ impl KeyValueApi {
             KeyValueOperation::Set(value) => Operation::Set(value),
             KeyValueOperation::Delete => Operation::Delete(()),
         };
-        check(&store, &key, &runtime_config)?;
+        check(&store, &key, &runtime_config, is_local)?;
         let missing = (StatusCode::NOT_FOUND, format!("key {key:?} not found in store {store:?}"));
         let request = cluster::Request { store, key, operation: Some(operation) };
         let encoded = self.operate(owner, request.encode_to_vec().into()).await?;
@@ -81,7 +87,7 @@ impl KeyValueApi {
     }
 }
 
-fn check(store: &str, key: &str, runtime_config: &[u8]) -> Result<(), Failure> {
+fn check(store: &str, key: &str, runtime_config: &[u8], is_local: bool) -> Result<(), Failure> {
     if !cluster::is_valid_name(store) {
         let message =
             format!("invalid store {store:?}: expected up to 128 letters, digits, '-', '_' and '.'");
@@ -93,8 +99,9 @@ fn check(store: &str, key: &str, runtime_config: &[u8]) -> Result<(), Failure> {
             format!("invalid key: expected at most {KEY_BYTES_MAX} bytes"),
         ));
     }
-    let problem = match is_cluster_store(runtime_config, store) {
+    let problem = match is_cluster_store(runtime_config, store, is_local) {
         Some(true) => return Ok(()),
+        Some(false) if is_local => "does not assign it to the cluster, and its pods use node-local stores",
         Some(false) => "assigns it to Redis or a volume, and this API serves only the cluster's stores",
         None => "is invalid",
     };

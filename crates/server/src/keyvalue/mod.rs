@@ -7,7 +7,6 @@
 //! | `GET /coracle/v1/keyvalue/{namespace}` | `list` | the quota, and the size of each application's data |
 //! | `DELETE /coracle/v1/keyvalue/{namespace}/{application}` | `delete` | 204 once all its stores are deleted |
 
-mod application;
 mod apps;
 mod batch;
 mod quota;
@@ -28,6 +27,7 @@ use coracle_client::Informers;
 use coracle_host_interfaces::keyvalue::KEY_BYTES_MAX;
 use coracle_host_interfaces::keyvalue::cluster::{self, Operation, PATH_PREFIX, VALUE_BYTES_MAX};
 use coracle_kubelet::plan::static_pod::is_mirror;
+use coracle_objects::keyvalue::application_name;
 use coracle_store::Kv;
 use coracle_util::fair::Turns;
 use coracle_util::io::guarded;
@@ -177,7 +177,7 @@ impl KeyValueApi {
                 Err(forbidden("static pods may not use the cluster's key-value stores"))
             }
             Some(pod) if pod.metadata.uid.as_deref() == Some(uid) => {
-                self.owner(namespace, application::name(&pod.metadata)).await
+                self.owner(namespace, application_name(&pod.metadata)).await
             }
             _ => Err((StatusCode::NOT_FOUND, format!("pod {namespace}/{name} is not bound to node {node}"))),
         }

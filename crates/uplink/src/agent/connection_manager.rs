@@ -79,6 +79,7 @@ pub(super) async fn maintain_connection(config: Config, endpoint: &NodeEndpoint)
         manager.is_accepted.store(true, Ordering::Relaxed);
         let (opener, uplinks) = (session.opener.clone(), session.uplinks);
         tracing::info!(server = %opener.server, "connected to server");
+        endpoint.set_reachable(true);
         endpoint.state.send_replace(State::Connected(opener.clone()));
         let (health, health_rx) = watch::channel(Health::Good);
         let mut replacement = Box::pin(manager.replacement(&opener, health_rx));
@@ -111,6 +112,7 @@ pub(super) async fn maintain_connection(config: Config, endpoint: &NodeEndpoint)
             tracing::warn!(error = %reason, "disconnected by server");
             sleep(jittered(DUPLICATE_RETRY)).await;
         }
+        endpoint.set_reachable(false);
         endpoint.state.send_replace(State::Connecting);
         sleep((SPREAD_PER_UPLINK * uplinks).min(SPREAD_MAX).mul_f32(rand::random())).await;
         session = manager.connect(|| ()).await;
@@ -151,6 +153,7 @@ impl ConnectionManager<'_> {
     async fn replacement(&self, current: &Opener, mut health_rx: watch::Receiver<Health>) -> Session {
         loop {
             let health = *health_rx.borrow_and_update();
+            self.endpoint.set_reachable(health != Health::Silent);
             let has_changed = async { while health_rx.changed().await.is_ok() && self.is_committed() {} };
             tokio::select! {
                 next = self.find_better_session(current, health) => return next,

@@ -31,6 +31,8 @@ const CONNECTING_WAIT_MAX: Duration = Duration::from_secs(20);
 const FALLBACK_TIMEOUT: Duration = Duration::from_secs(5);
 /// Delay before reopening a failed directory stream on a live connection.
 const DIRECTORY_RETRY: Duration = Duration::from_secs(5);
+/// How long a node can be without a responsive server, as during a failover, before it counts as offline.
+const OUTAGE_GRACE: Duration = Duration::from_secs(3);
 
 /// How an uplink is dialed.
 #[derive(Clone)]
@@ -69,6 +71,15 @@ struct NodeEndpoint {
     server_clock: Mutex<Option<Reading>>,
     /// Canceled if a server rejects this process as a duplicate before any has accepted it.
     rejected: CancellationToken,
+    /// Since when no server has been responsive.
+    unreachable_since: Mutex<Option<tokio::time::Instant>>,
+}
+
+impl NodeEndpoint {
+    fn set_reachable(&self, is_reachable: bool) {
+        let mut since = self.unreachable_since.lock();
+        *since = (!is_reachable).then(|| since.unwrap_or_else(tokio::time::Instant::now));
+    }
 }
 
 /// The accept queue of each port.
@@ -124,7 +135,14 @@ impl Uplink {
 
     fn from_state(state: State, listeners: Listeners) -> Self {
         let (server_clock, rejected) = Default::default();
-        Self(Arc::new(NodeEndpoint { state: watch::Sender::new(state), listeners, server_clock, rejected }))
+        let unreachable_since = Mutex::new(Some(tokio::time::Instant::now()));
+        Self(Arc::new(NodeEndpoint {
+            state: watch::Sender::new(state),
+            listeners,
+            server_clock,
+            rejected,
+            unreachable_since,
+        }))
     }
 
     /// Listens on one of [`Config::ports`], replacing any earlier listener.
@@ -146,6 +164,18 @@ impl Uplink {
     pub fn server(&self) -> Option<String> {
         match &*self.0.state.borrow() {
             State::Connected(opener) => Some(opener.server.to_string()),
+            _ => None,
+        }
+    }
+
+    /// Why the node is offline; `None` if it is connected, or may only be switching servers.
+    #[must_use]
+    pub fn outage(&self) -> Option<String> {
+        let is_overdue = self.0.unreachable_since.lock().is_some_and(|since| since.elapsed() > OUTAGE_GRACE);
+        match &*self.0.state.borrow() {
+            State::Offline(reason) => Some(reason.clone()),
+            State::Connected(opener) if is_overdue => Some(format!("{} is not responding", opener.server)),
+            State::Connecting if is_overdue => Some("no server has responded yet".to_owned()),
             _ => None,
         }
     }

@@ -1,16 +1,32 @@
-//! Determines the application that a pod belongs to. Pods of one application share their stores.
+//! Determines which key-value stores a pod uses. Pods of one application share their stores.
 
-use coracle_objects::object::controller_of;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 
+use crate::object::controller_of;
+
+/// Pod annotation: where stores without a configured back end are, either `cluster` or `node`.
+pub const STORE: &str = "keyvalue.coracle.dev/store";
 /// The labels that name an application, in order of precedence.
 const NAME_LABELS: [&str; 4] = [OVERRIDE, "core.spinkube.dev/app-name", "app.kubernetes.io/name", "app"];
 const OVERRIDE: &str = "keyvalue.coracle.dev/application";
 /// Distinguishes installations of one application, such as Helm releases.
 const INSTANCE: &str = "app.kubernetes.io/instance";
 
-/// Returns a name without slashes.
-pub(super) fn name(pod: &ObjectMeta) -> String {
+/// Whether a pod selects the node-local stores.
+///
+/// # Errors
+/// A message, if [`STORE`] has an unknown value.
+pub fn is_node_local(pod: &ObjectMeta) -> Result<bool, String> {
+    match pod.annotations.as_ref().and_then(|all| all.get(STORE)).map(String::as_str) {
+        None | Some("cluster") => Ok(false),
+        Some("node") => Ok(true),
+        Some(other) => Err(format!("invalid annotation {STORE}={other:.64}: expected cluster or node")),
+    }
+}
+
+/// Returns the name of a pod's application, which has no slashes.
+#[must_use]
+pub fn application_name(pod: &ObjectMeta) -> String {
     let label =
         |key: &str| pod.labels.as_ref()?.get(key).map(String::as_str).filter(|value| !value.is_empty());
     if let Some(name) = NAME_LABELS.into_iter().find_map(label) {
@@ -51,7 +67,7 @@ mod tests {
         ] {
             let owner = |name| json!([{"apiVersion": "v1", "kind": "K", "uid": "u", "name": name, "controller": true}]);
             let pod = json!({"name": "pod", "labels": labels, "ownerReferences": controller.map(owner)});
-            assert_eq!(name(&serde_json::from_value(pod).unwrap()), expected);
+            assert_eq!(application_name(&serde_json::from_value(pod).unwrap()), expected);
         }
     }
 }
