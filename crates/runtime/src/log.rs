@@ -3,14 +3,13 @@
 //! [`LINE_BYTES_MAX`], or final output without a newline.
 //!
 //! Writing is synchronous: a line that a guest has written is in the file, whatever
-//! happens to the guest next. If the node exports logs, each line is also queued for that.
+//! happens to the guest next.
 
 use std::fs::{File, OpenOptions};
 use std::io::{self, Write};
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 
-use coracle_telemetry::Logger;
 use parking_lot::Mutex;
 
 /// Longest piece of a line in one record, in bytes.
@@ -57,7 +56,6 @@ impl LogFiles for LocalLogFiles {
 #[derive(Debug)]
 pub(crate) struct ContainerLog {
     inner: Mutex<Inner>,
-    logger: Option<Logger>,
 }
 
 #[derive(Debug)]
@@ -91,12 +89,7 @@ impl ContainerLog {
     pub(crate) fn open_with(files: &'static dyn LogFiles, path: Option<&Path>) -> io::Result<Self> {
         let file = path.map(|path| LogFile::open(files, path)).transpose()?;
         let inner = Inner { file, stdout: Vec::new(), stderr: Vec::new(), bytes_max: FILE_BYTES_MAX };
-        Ok(Self { inner: Mutex::new(inner), logger: None })
-    }
-
-    /// Also passes each line to `logger`.
-    pub(crate) fn with_logger(self, logger: Option<Logger>) -> Self {
-        Self { logger, ..self }
+        Ok(Self { inner: Mutex::new(inner) })
     }
 
     /// Reopens the log file after rotation.
@@ -115,8 +108,7 @@ impl ContainerLog {
     /// Appends guest output. An incomplete line is buffered.
     pub(crate) fn write(&self, source: LogStream, bytes: &[u8]) {
         let mut inner = self.inner.lock();
-        let mut records =
-            Records { bytes: Vec::with_capacity(bytes.len() + 64), logger: self.logger.as_ref() };
+        let mut records = Records { bytes: Vec::with_capacity(bytes.len() + 64) };
         inner.split(source, bytes, &mut records);
         inner.append(&records.bytes);
     }
@@ -124,7 +116,7 @@ impl ContainerLog {
     /// Flushes buffered incomplete lines.
     pub(crate) fn flush_partial_lines(&self) {
         let mut inner = self.inner.lock();
-        let mut records = Records { bytes: Vec::new(), logger: self.logger.as_ref() };
+        let mut records = Records { bytes: Vec::new() };
         for source in [LogStream::Stdout, LogStream::Stderr] {
             let rest = std::mem::take(inner.partial(source));
             if !rest.is_empty() {
@@ -143,7 +135,7 @@ impl Inner {
         }
     }
 
-    fn split(&mut self, source: LogStream, mut bytes: &[u8], records: &mut Records<'_>) {
+    fn split(&mut self, source: LogStream, mut bytes: &[u8], records: &mut Records) {
         let partial = self.partial(source);
         while !bytes.is_empty() {
             let remaining = LINE_BYTES_MAX - partial.len();
@@ -218,12 +210,11 @@ impl LogFile {
 }
 
 /// The records of one write to the file.
-struct Records<'a> {
+struct Records {
     bytes: Vec<u8>,
-    logger: Option<&'a Logger>,
 }
 
-impl Records<'_> {
+impl Records {
     fn push(&mut self, source: LogStream, full: bool, text: &[u8]) {
         let source = match source {
             LogStream::Stdout => "stdout",
@@ -234,9 +225,6 @@ impl Records<'_> {
         let _ = write!(self.bytes, "{:.9} {source} {tag} ", jiff::Timestamp::now());
         self.bytes.extend_from_slice(text);
         self.bytes.push(b'\n');
-        if let Some(logger) = self.logger {
-            logger.emit_line(source, text, !full);
-        }
     }
 }
 

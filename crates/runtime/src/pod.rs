@@ -204,7 +204,6 @@ impl LocalContainer {
         pod.account.update_sum(limits.pod_memory_sum);
         let log =
             ContainerLog::open_with(pod.node.logs, launch.log_path.as_deref()).map_err(NodeError::Log)?;
-        let log = log.with_logger(telemetry.logger.clone());
         let has_node_stores =
             launch.config.mounts.iter().any(|mount| mount.container_path == coracle_cri::NODE_STORES_PATH);
         let workload = Arc::new(Workload::new(InstanceTemplate {

@@ -96,6 +96,7 @@ impl Service {
         let source = HostMetrics { backend: Arc::clone(&backend), compilations: Arc::clone(&compilations) };
         let _metrics = config.metrics.register(Component::Kubelet, source);
         let records = Records::open(&config.state_dir)?;
+        config.telemetry.resume_log_export(&config.state_dir.join("log-export"));
         let stop = CancellationToken::new();
         let cri = Arc::new(Cri {
             node: NodeRuntime::new(

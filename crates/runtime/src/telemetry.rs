@@ -1,23 +1,27 @@
 //! Identifies a container in traces and exported logs, and finds the request that a host call belongs to.
 
 use std::collections::HashMap;
+use std::path::Path;
 
 use coracle_cri::runtime::v1::{ContainerConfig, PodSandboxConfig};
 use coracle_telemetry::{ContainerIdentity, ContainerTelemetry, Scope, Telemetry};
 use coracle_util::budget::{Budget, Reservation, Resource};
 use wasmtime::component::GuestTaskId;
 
+use crate::log::{LocalLogFiles, LogFiles as _};
+
 /// The pod labels that name an application, in order of precedence.
 const SERVICE_LABELS: [&str; 2] = ["app.kubernetes.io/name", "app"];
 /// How many calls between composed components are followed back to their request.
 pub(crate) const CALL_DEPTH_MAX: usize = 64;
 
-/// Returns a container's tracer and logger. Its service name is its `OTEL_SERVICE_NAME`, one of the
-/// [`SERVICE_LABELS`], or its own name.
-pub(crate) fn for_container(
+/// Starts to export a container's log, and returns its tracer and logger. Its service name is its
+/// `OTEL_SERVICE_NAME`, one of the [`SERVICE_LABELS`], or its own name.
+pub(crate) fn start(
     telemetry: &Telemetry,
     container: &ContainerConfig,
     sandbox: &PodSandboxConfig,
+    log_path: Option<&Path>,
 ) -> ContainerTelemetry {
     let (Some(own), Some(pod)) = (&container.metadata, &sandbox.metadata) else {
         return ContainerTelemetry::default();
@@ -26,14 +30,21 @@ pub(crate) fn for_container(
     let labels = SERVICE_LABELS.iter().filter_map(|label| sandbox.labels.get(*label));
     let service =
         variable.map(|variable| &variable.value).into_iter().chain(labels).find(|name| !name.is_empty());
-    telemetry.container(ContainerIdentity {
+    let identity = ContainerIdentity {
         service: service.unwrap_or(&own.name),
         namespace: &pod.namespace,
         pod: &pod.name,
         pod_uid: &pod.uid,
         container: &own.name,
         restart_count: own.attempt,
-    })
+    };
+    let signals = telemetry.container(identity);
+    if let Some(path) = log_path.filter(|_| signals.logger.is_some())
+        && let Err(error) = LocalLogFiles.open(path).and_then(|_| telemetry.export_log(identity, path))
+    {
+        tracing::warn!(path = %path.display(), %error, "failed to export container log");
+    }
+    signals
 }
 
 /// The requests of a WASI 0.3 instance, by the task that handles them.

@@ -9,6 +9,7 @@
 //! | the current span of a guest | `instance` |
 //! | creating spans and log records | `tracer`, `logger`, `propagation` |
 //! | passing them from a worker process to the node | `relay` |
+//! | reading containers' output from their log files | `log_files` |
 //! | batching and sending | `pipeline`, `queue`, `transport` |
 //! | `OTEL_*` variables | `config` |
 //!
@@ -23,6 +24,7 @@
 
 mod config;
 mod instance;
+mod log_files;
 mod logger;
 mod pipeline;
 mod propagation;

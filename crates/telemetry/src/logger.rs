@@ -43,24 +43,19 @@ pub struct LogRecord {
     pub scope: Option<Box<InstrumentationScope>>,
 }
 
-impl Logger {
-    /// Queues a line of output from `stream`, which is `stdout` or `stderr`. A partial line lacks its end.
-    pub fn emit_line(&self, stream: &'static str, text: &[u8], is_partial: bool) {
+impl LogRecord {
+    /// A line of output from `stream`, which is `stdout` or `stderr`. A partial line lacks its end.
+    pub(crate) fn line(time: SystemTime, stream: &'static str, text: &[u8], is_partial: bool) -> Self {
         let mut attributes = vec![KeyValue::new("log.iostream", stream)];
         if is_partial {
             attributes.push(KeyValue::new("coracle.log.partial", true));
         }
         let body = Some(String::from_utf8_lossy(text).into_owned().into());
-        self.emit(LogRecord {
-            time: SystemTime::now(),
-            severity: None,
-            body,
-            attributes,
-            span: None,
-            scope: None,
-        });
+        Self { time, severity: None, body, attributes, span: None, scope: None }
     }
+}
 
+impl Logger {
     /// Queues a record, whose size the caller has bounded.
     pub fn emit(&self, record: LogRecord) {
         let bytes = record.body.as_ref().map_or(0, value_bytes)

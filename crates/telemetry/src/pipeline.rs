@@ -19,9 +19,9 @@ use crate::queue::{Batch, Queue};
 use crate::transport::{Dialer, Transport};
 
 /// Export requests at a time for each signal. Each carries the records of one resource.
-const REQUESTS_MAX: usize = 8;
+pub(crate) const REQUESTS_MAX: usize = 8;
 /// How long the remaining records may take at shutdown. The whole process has four seconds.
-const FLUSH_TIMEOUT: Duration = Duration::from_secs(2);
+pub(crate) const FLUSH_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// A record of one of OpenTelemetry's signals.
 pub(crate) trait Signal: Sized + Send + 'static {
@@ -47,8 +47,7 @@ pub(crate) async fn run<R: Signal>(
     dialer: Dialer,
     shutdown: CancellationToken,
 ) {
-    let transport = Transport::new(&config, dialer);
-    let collector = Collector { config, transport, is_failing: AtomicBool::new(false) };
+    let collector = Collector::new(config, dialer);
     let export = async {
         while shutdown.run_until_cancelled(queue.wait_until_due(collector.config.delay)).await.is_some() {
             collector.drain(&queue).await;
@@ -66,25 +65,30 @@ pub(crate) async fn run<R: Signal>(
 }
 
 impl Collector {
+    pub(crate) fn new(config: ExportConfig, dialer: Dialer) -> Self {
+        Self { transport: Transport::new(&config, dialer), config, is_failing: AtomicBool::new(false) }
+    }
+
     async fn drain<R: Signal>(&self, queue: &Queue<R>) {
         stream::iter(queue.take()).for_each_concurrent(REQUESTS_MAX, |batch| self.send(batch, queue)).await;
     }
 
     async fn send<R: Signal>(&self, batch: Batch<R>, queue: &Queue<R>) {
         let count = batch.records.len();
+        match self.export(batch).await {
+            Ok(()) => queue.exported.add(count),
+            Err(_) => queue.dropped.add(count),
+        }
+    }
+
+    /// Sends a batch within the timeout. Logs the first of consecutive failures.
+    pub(crate) async fn export<R: Signal>(&self, batch: Batch<R>) -> Result<(), BoxError> {
         let result = tokio::time::timeout(self.config.timeout, R::export(batch, self)).await;
         let result = result.unwrap_or_else(|elapsed| Err(elapsed.into()));
-        let was_failing = self.is_failing.swap(result.is_err(), Ordering::Relaxed);
-        match result {
-            Ok(()) => queue.exported.add(count),
-            Err(error) => {
-                queue.dropped.add(count);
-                if !was_failing {
-                    let host = self.config.url.host();
-                    tracing::warn!(%error, host, "failed to export {}; dropping them until exports succeed", R::NAME);
-                }
-            }
+        if let (Err(error), false) = (&result, self.is_failing.swap(result.is_err(), Ordering::Relaxed)) {
+            tracing::warn!(%error, host = self.config.url.host(), "failed to export {}", R::NAME);
         }
+        result
     }
 }
 

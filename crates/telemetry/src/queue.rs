@@ -50,6 +50,13 @@ pub(crate) struct Batch<R> {
     size: Size,
 }
 
+impl<R> Batch<R> {
+    /// A batch that bypasses the queue.
+    pub(crate) fn new(resource: Arc<Resource>, records: Vec<R>) -> Self {
+        Self { resource, records, size: Size::default() }
+    }
+}
+
 #[derive(Debug)]
 struct State<R> {
     /// By the address of the resource, which the batches keep alive.

@@ -22,7 +22,7 @@ use tokio_rustls::TlsAcceptor;
 use tokio_util::sync::CancellationToken;
 
 use crate::config::tests::parse;
-use crate::{ContainerIdentity, Dialer, InstanceTracer, Scope, Service, Span, Tracer};
+use crate::{ContainerIdentity, Dialer, InstanceTracer, LogRecord, Scope, Service, Span, Tracer};
 
 const HOST: &str = "otel.monitoring.svc";
 pub(crate) const POD: ContainerIdentity<'_> = ContainerIdentity {
@@ -83,7 +83,7 @@ async fn counts_records_lost_to_a_stalled_collector() {
         start(&format!("*ENDPOINT=http://{HOST} LOGS_EXPORTER=otlp BLRP_MAX_QUEUE_SIZE=8"));
     let (logger, stop) = (service.handle().container(POD).logger.unwrap(), CancellationToken::new());
     let running = tokio::spawn(service.run(Arc::new(|_, _| Box::pin(std::future::pending())), stop.clone()));
-    (0..10).for_each(|_| logger.emit_line("stdout", b"line", false));
+    (0..10).for_each(|_| logger.emit(LogRecord::line(std::time::UNIX_EPOCH, "stdout", b"line", false)));
     // First the queue overflows, and then the export times out.
     for dropped in [6, 10] {
         let metrics = registry.scrape(None).await.unwrap();
@@ -93,7 +93,7 @@ async fn counts_records_lost_to_a_stalled_collector() {
         );
         tokio::time::sleep(Duration::from_secs(12)).await;
     }
-    logger.emit_line("stdout", b"last", false);
+    logger.emit(LogRecord::line(std::time::UNIX_EPOCH, "stdout", b"last", false));
     stop.cancel();
     tokio::time::timeout(Duration::from_secs(3), running).await.unwrap().unwrap().unwrap();
 }

@@ -148,7 +148,12 @@ impl NodeRuntime {
                 self.prepare_container(id, &image, image_ref, config.clone(), sandbox).await?.0
             }
         };
-        let telemetry = crate::telemetry::for_container(&self.telemetry, &container.config, &sandbox.config);
+        let telemetry = crate::telemetry::start(
+            &self.telemetry,
+            &container.config,
+            &sandbox.config,
+            container.log_path.as_deref(),
+        );
         let options = StartOptions {
             limits: update_limits(container, sandbox),
             signals: container.signals.clone(),

@@ -54,9 +54,13 @@ impl NodeRuntime {
         let mut config = container.config.clone();
         // A host process cannot reach the runtime's memory, so it gets the kubelet's directory of such a volume.
         config.annotations.remove(MEMORY_VOLUMES);
-        let telemetry = crate::telemetry::for_container(&self.telemetry, &container.config, &sandbox.config);
+        crate::telemetry::start(
+            &self.telemetry,
+            &container.config,
+            &sandbox.config,
+            container.log_path.as_deref(),
+        );
         let log = ContainerLog::open(container.log_path.as_deref()).map_err(NodeError::Log)?;
-        let log = log.with_logger(telemetry.logger);
         let mounts = self.resolve_mounts(&container.id, &config, sandbox)?.into_iter().map(host_mount);
         let command = selected.runner.prepare(HostCommandRequest {
             rule: selected.rule,

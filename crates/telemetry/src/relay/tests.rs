@@ -67,7 +67,14 @@ async fn log_flood_is_counted_while_the_container_runs_and_spares_its_spans() {
     for (variables, accepted) in [("", 10), ("BLRP_MAX_QUEUE_SIZE=8", 4)] {
         let node = node(variables);
         let ((worker, _served), logs) = (connect(&node), node.logger.unwrap().sink);
-        (0..20).for_each(|_| worker.logger.as_ref().unwrap().emit_line("stdout", &[255; 16 << 10], true));
+        (0..20).for_each(|_| {
+            worker.logger.as_ref().unwrap().emit(LogRecord::line(
+                std::time::UNIX_EPOCH,
+                "stdout",
+                &[255; 16 << 10],
+                true,
+            ))
+        });
         drop(serve(worker.tracer.as_ref().unwrap(), &[]));
         queue(&logs).wait_until_due(Duration::ZERO).await;
         let (records, dropped) = take(&logs);

@@ -131,7 +131,7 @@ async fn stalled_collector_does_not_block_pods() -> Result<()> {
     let url = machine.deploy("coracle run web.wasm");
     assert_eq!(machine.run(&format!("curl -s -m 120 '{url}/?log,line-[1-20]'")), "logged".repeat(20));
     assert_eq!(machine.run("kubectl logs deployment/web").matches("guest: line-").count(), 20);
-    eventually("exported spans and dropped logs", || async {
+    eventually("exported spans and no dropped logs", || async {
         ensure!(machine.get(&url) == "ok");
         let metrics = machine.run(&guide(GUIDE)[3]);
         let value = |series: &str| -> Option<u32> {
@@ -139,7 +139,7 @@ async fn stalled_collector_does_not_block_pods() -> Result<()> {
         };
         let (spans, logs) =
             (value(r#"exported_total{signal="spans"}"#), value(r#"dropped_total{signal="logs"}"#));
-        ensure!(spans >= Some(1) && logs >= Some(16), "{metrics}");
+        ensure!(spans >= Some(1) && logs == Some(0), "{metrics}");
         Ok(())
     })
     .await?;
