@@ -334,6 +334,7 @@ fn kubelet_config(
         runtime_endpoint: socket.to_owned(),
         state_dir: config.dir.join("kubelet"),
         log_dir: config.dir.join("logs"),
+        local_socket: Some(config.dir.join(coracle_kubelet::local_api::SOCKET)),
         tunnel_address,
         node_api_port: config.listens.then_some(0),
         // Dial-out nodes get a small pod CIDR, so that a cluster can hold thousands of them.

@@ -54,6 +54,8 @@ pub struct Config {
     pub state_dir: PathBuf,
     /// Where the runtime writes container logs, as `<ns>_<pod>_<uid>/<container>/<n>.log`.
     pub log_dir: PathBuf,
+    /// The Unix socket for `coracle device`, in a directory that only the owner can access.
+    pub local_socket: Option<PathBuf>,
     /// Tunnel listen address, published as a Node annotation; empty if the node opens no port.
     pub tunnel_address: Option<String>,
     /// DNS suffix of the cluster.
@@ -196,6 +198,7 @@ impl Default for Config {
             outlives_servers: false,
             state_dir: PathBuf::from("kubelet"),
             log_dir: PathBuf::from("logs"),
+            local_socket: None,
             tunnel_address: None,
             cluster_domain: "cluster.local".to_owned(),
             cluster_dns: Vec::new(),

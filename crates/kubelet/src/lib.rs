@@ -30,6 +30,7 @@
 //! | `fake_runtime` | the runtime of fake nodes, and of containers that image rules simulate |
 //! | `stats` | container, volume and node resource usage, and the metrics that are computed on scrape |
 //! | `metrics` | the counters and histograms that the other modules record |
+//! | [`local_api`] | the messages of the Unix socket for `coracle device` |
 //! | `logs`, `server` | container logs, and the node API that serves them |
 //!
 //! Invariants: this crate reaches the API server only through `kube::Client` and the runtime only through
@@ -59,6 +60,7 @@ mod image_pulls;
 mod images;
 mod informers;
 mod kubelet;
+pub mod local_api;
 mod logs;
 mod metrics;
 mod node;

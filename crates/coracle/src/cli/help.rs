@@ -7,7 +7,7 @@ pub(super) const GROUPS: &[(&str, &[&str])] = &[
     ("Cluster commands", &["up", "cluster", "server", "agent"]),
     ("Application commands", &["new", "build", "run", "app", "ui", "image", "volume", "rollout"]),
     ("Administration commands", &["kubeconfig", "token", "backup", "certs", "secrets", "store", "upgrade"]),
-    ("Troubleshooting commands", &["doctor", "profile", "debug"]),
+    ("Troubleshooting commands", &["doctor", "device", "profile", "debug"]),
     ("Testing commands", &["fault", "clock", "reset", "snapshot", "envtest"]),
     (
         "Standalone components",
@@ -67,6 +67,7 @@ const EXAMPLES: &[(&str, &str, &str)] = &[
         "Wait until the online devices run the new version",
         "status daemonset/sensor --wait",
     ),
+    ("coracle device", "Follow the log of a pod on this machine", "logs sensor --follow"),
     ("coracle profile", "Profile the pod named shop for 30 seconds", "shop --duration 30s -o shop.pb.gz"),
     ("coracle token", "Create an agent token that expires in one hour", "create --agent --ttl 1"),
     ("coracle backup", "Back up the cluster to a file", "create --output backup.tar"),

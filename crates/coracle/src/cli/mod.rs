@@ -11,6 +11,7 @@ mod cluster;
 mod config_file;
 mod console;
 mod controls;
+mod device;
 mod diagnosis;
 mod gateway;
 mod help;
@@ -58,6 +59,7 @@ pub use controls::{ControlCommand, FaultCommand, MatchArgs};
 pub use coracle_cli_support::security::SecurityArgs;
 #[cfg(feature = "server")]
 pub use coracle_drop_ins::envtest::EnvtestArgs;
+pub use device::{DeviceArgs, DeviceCommand, DeviceContainer};
 pub use diagnosis::{ClusterArgs, DebugCommand, DoctorArgs};
 pub use gateway::{GatewayArgs, StandaloneGateway};
 pub use image::{ImageArgs, ImageCommand, LoginArgs};
@@ -295,8 +297,13 @@ pub enum Command {
     Control(ControlCommand),
     /// Check this machine and the cluster for common problems.
     ///
-    /// Checks ports, disk space, resource limits, proxies, certificates, node conditions and the clock.
+    /// Checks ports, disk space, resource limits, proxies, certificates, the agent's connection, node conditions and
+    /// the clock.
     Doctor(DoctorArgs),
+    /// Inspect and restart the containers on this machine, without a server.
+    ///
+    /// Run it as root or as the agent's user.
+    Device(DeviceArgs),
     /// Record a CPU profile of a running container.
     ///
     /// Samples the container's call stacks without restarting it. Requires the same permission as `kubectl exec`.

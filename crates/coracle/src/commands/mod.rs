@@ -14,6 +14,7 @@ mod connection;
 mod control_plane;
 mod controls;
 mod debug;
+mod device;
 mod doctor;
 #[cfg(feature = "server")]
 pub mod drop_in;
@@ -154,7 +155,12 @@ pub fn run(command: Command, matches: &ArgMatches) -> Result<()> {
         Command::Control(command) => block_on(controls::run(command)),
         Command::Doctor(mut arguments) => {
             infer_data_dir(&mut arguments.cluster, matches)?;
+            device::infer_data_dir(&mut arguments.cluster.dir, matches);
             block_on(doctor::run(arguments))
+        }
+        Command::Device(mut arguments) => {
+            device::infer_data_dir(&mut arguments.dir, matches);
+            block_on(device::run(arguments))
         }
         Command::Profile(arguments) => block_on(profile::run(arguments)),
         Command::Debug(command) => block_on(debug::run(command)),

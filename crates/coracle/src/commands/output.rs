@@ -8,7 +8,7 @@ use serde::Serialize;
 use crate::cli::AppOutput;
 
 /// Prints `value` as JSON, or else `text`, which has no final line break.
-pub(super) fn print(output: AppOutput, value: &impl Serialize, text: &str) -> Result<()> {
+pub(crate) fn print(output: AppOutput, value: &impl Serialize, text: &str) -> Result<()> {
     match output {
         AppOutput::Json => write(format!("{}\n", serde_json::to_string_pretty(value)?).as_bytes()),
         AppOutput::Text if text.is_empty() => Ok(()),
@@ -23,14 +23,14 @@ pub(super) fn print_items(output: AppOutput, items: &[String]) -> Result<()> {
 }
 
 /// Unlike `print!`, does not panic if stdout is closed.
-pub(super) fn write(bytes: &[u8]) -> Result<()> {
+pub(crate) fn write(bytes: &[u8]) -> Result<()> {
     let mut out = std::io::stdout().lock();
     out.write_all(bytes)?;
     Ok(out.flush()?)
 }
 
 /// Aligns cells in columns. `header` may be empty.
-pub(super) fn table(header: &[&str], rows: impl IntoIterator<Item = Vec<String>>) -> String {
+pub(crate) fn table(header: &[&str], rows: impl IntoIterator<Item = Vec<String>>) -> String {
     /// Longer cells do not widen their column.
     const WIDTH_MAX: usize = 80;
     let header = header.iter().map(ToString::to_string).collect::<Vec<_>>();
@@ -54,7 +54,7 @@ pub(super) fn time(time: Option<jiff::Timestamp>) -> String {
 }
 
 /// Escapes control characters, with which an application's visitors could otherwise control the terminal.
-pub(super) fn printable(text: &str) -> String {
+pub(crate) fn printable(text: &str) -> String {
     let mut escaped = String::with_capacity(text.len());
     for character in text.chars() {
         if character.is_control() && character != '\t' {

@@ -214,6 +214,12 @@ impl<'a> Cx<'a> {
         if !record.hash.is_empty() && record.hash != spec_hash(container) {
             return stop(None, format!("Container {name} definition changed, will be restarted"));
         }
+        if self.view.state.restart_requests.contains(&record.id) {
+            return stop(
+                None,
+                format!("Container {name} will be restarted at the request of a user on the node"),
+            );
+        }
         let restart = self.view.state.probes.get(&record.id).and_then(|p| p.restart.as_ref());
         match restart {
             Some(restart) => {
@@ -241,7 +247,7 @@ impl<'a> Cx<'a> {
         let finished = record.finished_at.unwrap_or(record.created_at);
         let crash = self.view.state.crashes.get(&container.name);
         let due = crash.and_then(|c| c.restart_at(finished).map(|until| (until, c.delay_s)));
-        match due {
+        match due.filter(|_| !self.view.state.restart_requests.contains(&record.id)) {
             Some((until, delay_s)) if is_waiting(self.view.now, until, delay_s) => {
                 ContainerAction::CrashBackoff { until, delay_s }
             }

@@ -148,6 +148,8 @@ pub struct PodSyncState {
     pub eviction: Option<Eviction>,
     /// Whether to remove a finished pod's containers and logs to reclaim disk space.
     pub prune: bool,
+    /// The ids of containers that an operator has asked to restart.
+    pub restart_requests: std::collections::BTreeSet<String>,
     /// The resources that containers were given, by their ids.
     pub applied: BTreeMap<String, ResourceRequirements>,
     /// The pod-level resources that were last applied.

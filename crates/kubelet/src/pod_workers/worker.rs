@@ -402,6 +402,7 @@ impl PodState {
         }
         self.stale_containers.extend(update.stale_containers);
         self.memory.prune |= update.prune;
+        self.memory.restart_requests.extend(update.restarts);
         if update.eviction.is_some() {
             self.memory.eviction = update.eviction;
         }
@@ -429,6 +430,7 @@ impl PodState {
     fn init_probes(&mut self) {
         self.memory.retain_probes(&self.containers);
         self.memory.applied.retain(|id, _| self.containers.iter().any(|c| c.id == *id));
+        self.memory.restart_requests.retain(|id| self.containers.iter().any(|c| c.id == *id));
         self.stopping.retain(|id| self.containers.iter().any(|c| c.id == *id));
         let pod = Arc::clone(&self.pod);
         for record in self.containers.iter().filter(|c| c.state == ContainerPhase::Running) {

@@ -116,6 +116,8 @@ pub(crate) struct PodUpdate {
     /// Whether to undo an eviction that the API server has not recorded.
     pub(crate) resume: bool,
     pub(crate) prune: bool,
+    /// The ids of containers to restart.
+    pub(crate) restarts: Vec<String>,
 }
 
 impl PodManager {
@@ -251,6 +253,11 @@ impl PodManager {
         if let Some(entry) = self.get(uid) {
             self.update(&entry, false, |update| update.prune = true);
         }
+    }
+
+    /// Requests that a container is stopped, and started again without a backoff.
+    pub(crate) fn request_restart(&self, entry: &Arc<PodEntry>, container_id: String) {
+        self.update(entry, false, |update| update.restarts.push(container_id));
     }
 
     /// The total requests of the node's other pods.

@@ -6,6 +6,7 @@
 mod connect;
 mod container_logs;
 mod databases;
+mod local;
 mod log_files;
 mod modules;
 mod monitoring;
@@ -32,6 +33,7 @@ use serde_json::{Value, json};
 use tokio::net::TcpListener;
 use tokio_rustls::TlsAcceptor;
 use tokio_util::sync::CancellationToken;
+use tokio_util::task::AbortOnDropHandle;
 
 use crate::config::Config;
 use crate::cri::Runtime;
@@ -126,6 +128,7 @@ impl Server {
     pub(crate) async fn run(mut self, host: Arc<Host>, shutdown: CancellationToken) {
         crate::volumes::databases::remove_leftovers(&host.config.state_dir);
         let acceptor = TlsAcceptor::from(Arc::clone(&host.config.tls));
+        let _local = AbortOnDropHandle::new(tokio::spawn(local::serve(Arc::clone(&host))));
         let router = router(host);
         let gate =
             Gate::new(Limits { buffering: Some(BUFFERING_MAX), ..Limits::connections(CONNECTIONS_MAX) });

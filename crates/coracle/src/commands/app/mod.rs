@@ -9,6 +9,7 @@ mod data;
 mod exec;
 mod input;
 mod logs;
+pub(super) mod output;
 mod restore;
 pub(super) mod rollout;
 mod settings;

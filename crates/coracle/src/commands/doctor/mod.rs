@@ -1,6 +1,7 @@
 //! `coracle doctor`: read-only checks for problems that would keep a cluster from working on this machine.
 //! This module gathers facts; `findings` evaluates them.
 
+mod connection;
 mod findings;
 mod members;
 
@@ -21,6 +22,7 @@ use rustix::process::{Resource, getrlimit};
 use serde_json::Value;
 
 use self::findings::{Disk, Finding, Level, Limits, PortUse};
+use super::device;
 use super::target::{Source, Target};
 use crate::cli::DoctorArgs;
 use crate::terminal;
@@ -32,6 +34,11 @@ pub(super) async fn run(arguments: DoctorArgs) -> Result<()> {
     let target = Target::resolve(&arguments.cluster);
     let (dir, now) = (&arguments.cluster.dir.data_dir, Timestamp::now());
     let is_running = is_locked(dir);
+    let is_agent = !dir.join("kubeconfig").exists()
+        && match device::node_dirs(dir) {
+            Ok(nodes) => !nodes.is_empty(),
+            Err(error) => error.kind() == std::io::ErrorKind::PermissionDenied,
+        };
     let mut all = Vec::new();
     if !is_running {
         let bind = |port| TcpListener::bind(SocketAddr::new(arguments.bind_address, port)).map(drop);
@@ -57,6 +64,12 @@ pub(super) async fn run(arguments: DoctorArgs) -> Result<()> {
         None => {}
     }
     let mut server_time = None;
+    if is_agent {
+        let nodes = device::running_nodes(dir).await.map(|mut nodes| nodes.pop().map(|(_, node)| node));
+        let seconds = nodes.iter().flatten().find_map(|node| node.server_time_s);
+        server_time = seconds.and_then(|seconds| Timestamp::from_second(seconds).ok());
+        all.extend(connection::check(nodes));
+    }
     match (Source::find(&arguments.cluster), target) {
         (Ok(Source::DataDir(kubeconfig)), _) if !is_running || !kubeconfig.exists() => {}
         (source, Ok(target)) => {

@@ -22,7 +22,7 @@ use crate::terminal;
 use unit::{ACCOUNT, Sandbox, Unit};
 
 const UNIT: &str = "coracle-agent.service";
-const SYSTEM_DATA_DIR: &str = "/var/lib/coracle";
+pub(super) const SYSTEM_DATA_DIR: &str = "/var/lib/coracle";
 const SYSTEM_PROGRAM: &str = "/usr/local/bin/coracle";
 /// Environment variables copied into the service's environment, in addition to `OTEL_*`.
 const INHERITED: [&str; 6] =

@@ -1,0 +1,158 @@
+//! `coracle device`: a client of the [local API](coracle_kubelet::local_api) of the nodes in a data directory.
+
+use std::io::{self, IsTerminal as _};
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use anyhow::{Context as _, Result, anyhow, bail};
+use clap::ArgMatches;
+use coracle_hint::WithHint as _;
+use coracle_http_client::{full, read_body};
+use coracle_kubelet::local_api::{ContainerStatus, NodeStatus, SOCKET};
+use http::{Method, Request};
+use http_body_util::BodyExt as _;
+use hyper::body::Incoming;
+use hyper::client::conn::http2;
+use hyper_util::rt::{TokioExecutor, TokioIo};
+use tokio::net::UnixStream;
+
+use super::app::output;
+use super::install::SYSTEM_DATA_DIR;
+use crate::cli::{self, DataDirArg, DeviceArgs, DeviceCommand, DeviceContainer};
+
+/// Maximum size of a response other than a log, in bytes.
+const RESPONSE_BYTES_MAX: usize = 16 << 20;
+const STATUS_TIMEOUT: Duration = Duration::from_secs(10);
+
+pub(super) async fn run(DeviceArgs { dir, namespace, command }: DeviceArgs) -> Result<()> {
+    let hint = "run this command as root or as the agent's user, with the agent's --data-dir";
+    let nodes = running_nodes(&dir.data_dir).await.hint(hint)?;
+    if nodes.is_empty() {
+        bail!(anyhow!("no agent is running in {}", dir.data_dir.display()).hint(hint));
+    }
+    let mut all: Vec<(&Path, &ContainerStatus)> = nodes
+        .iter()
+        .flat_map(|(socket, node)| node.containers.iter().map(move |it| (socket.as_path(), it)))
+        .filter(|(_, it)| namespace.as_ref().is_none_or(|namespace| *namespace == it.namespace))
+        .collect();
+    all.sort_by_key(|&(_, it)| (&it.namespace, &it.pod));
+    match command {
+        DeviceCommand::Pods { output: format } => {
+            let items: Vec<_> = all.iter().map(|&(_, it)| it).collect();
+            let rows = items.iter().map(|it| {
+                let (ready, restarts) = (it.ready.to_string(), it.restarts.to_string());
+                Vec::from(
+                    [&it.namespace, &it.pod, &it.container, &ready, &it.state, &restarts, &it.image]
+                        .map(String::clone),
+                )
+            });
+            let header = ["NAMESPACE", "POD", "CONTAINER", "READY", "STATE", "RESTARTS", "IMAGE"];
+            output::print(format, &serde_json::json!({"items": items}), &output::table(&header, rows))
+        }
+        DeviceCommand::Logs { target, follow, previous, tail, timestamps } => {
+            let (socket, name) = select(&all, &target)?;
+            let tail = tail.map(|lines| lines.to_string()).unwrap_or_default();
+            let query =
+                format!("follow={follow}&previous={previous}&timestamps={timestamps}&tailLines={tail}");
+            let log = send(socket, Method::GET, &format!("/containerLogs/{name}?{query}")).await;
+            print_log(log.with_context(|| format!("failed to read the log of {name}"))?).await
+        }
+        DeviceCommand::Restart(target) => {
+            let (socket, name) = select(&all, &target)?;
+            let sent = send(socket, Method::POST, &format!("/restart/{name}")).await;
+            sent.map(drop).with_context(|| format!("failed to restart {name}"))?;
+            output::write(format!("restarted {name}\n").as_bytes())
+        }
+    }
+}
+
+/// Selects the system service's data directory, unless the user has set or used another one.
+pub(super) fn infer_data_dir(dir: &mut DataDirArg, matches: &ArgMatches) {
+    if !cli::is_explicit(matches, "data_dir")
+        && !dir.data_dir.join("VERSION").exists()
+        && Path::new(SYSTEM_DATA_DIR).symlink_metadata().is_ok()
+    {
+        dir.data_dir = SYSTEM_DATA_DIR.into();
+    }
+}
+
+/// Lists the directories of the nodes that have run in a data directory.
+pub(super) fn node_dirs(data_dir: &Path) -> io::Result<Vec<PathBuf>> {
+    let entries = match std::fs::read_dir(data_dir) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Vec::new()),
+        entries => entries?.collect::<io::Result<Vec<_>>>()?,
+    };
+    Ok(entries.iter().map(std::fs::DirEntry::path).filter(|dir| dir.join("kubelet").is_dir()).collect())
+}
+
+/// Returns the socket and the status of each running node.
+pub(super) async fn running_nodes(data_dir: &Path) -> Result<Vec<(PathBuf, NodeStatus)>> {
+    let mut nodes = Vec::new();
+    let is_stopped = |error: &io::Error| {
+        matches!(error.kind(), io::ErrorKind::NotFound | io::ErrorKind::ConnectionRefused)
+    };
+    for dir in node_dirs(data_dir).with_context(|| format!("failed to read {}", data_dir.display()))? {
+        let socket = dir.join(SOCKET);
+        let response = tokio::time::timeout(STATUS_TIMEOUT, status(&socket)).await;
+        match response.context("request timed out").flatten() {
+            Ok(node) => nodes.push((socket, node)),
+            Err(error) if error.downcast_ref::<io::Error>().is_some_and(is_stopped) => {}
+            Err(error) => {
+                return Err(error.context(format!("failed to query the agent at {}", socket.display())));
+            }
+        }
+    }
+    Ok(nodes)
+}
+
+async fn status(socket: &Path) -> Result<NodeStatus> {
+    let body = send(socket, Method::GET, "/status").await?;
+    Ok(serde_json::from_slice(&read_body(body, RESPONSE_BYTES_MAX).await?)?)
+}
+
+/// Returns the socket of a container's node, and `NAMESPACE/POD/CONTAINER`.
+fn select<'a>(all: &[(&'a Path, &ContainerStatus)], target: &DeviceContainer) -> Result<(&'a Path, String)> {
+    let DeviceContainer { pod, container } = target;
+    let mut found = all.iter().filter(|(_, it)| {
+        it.pod == *pod && container.as_ref().map_or(!it.init, |name| *name == it.container)
+    });
+    let error = match (found.next(), found.next(), container) {
+        (Some(&(socket, it)), None, _) => {
+            return Ok((socket, format!("{}/{pod}/{}", it.namespace, it.container)));
+        }
+        (Some(_), Some(_), _) => {
+            anyhow!("several containers match pod {pod:?}; specify --container or --namespace")
+        }
+        (None, _, Some(name)) => anyhow!("container {name:?} of pod {pod:?} not found on this machine"),
+        (None, _, None) => anyhow!("pod {pod:?} not found on this machine"),
+    };
+    bail!(error.hint("list the containers with `coracle device pods`"))
+}
+
+async fn send(socket: &Path, method: Method, path: &str) -> Result<Incoming> {
+    let request = Request::builder().method(method).uri(format!("http://localhost{path}")).body(full(""))?;
+    let stream = TokioIo::new(UnixStream::connect(socket).await?);
+    let (mut sender, connection) =
+        http2::handshake::<_, _, coracle_http_client::Body>(TokioExecutor::new(), stream).await?;
+    tokio::spawn(connection);
+    let (head, body) = sender.send_request(request).await?.into_parts();
+    if !head.status.is_success() {
+        let text = read_body(body, RESPONSE_BYTES_MAX).await?;
+        bail!("{}", String::from_utf8_lossy(&text).trim());
+    }
+    Ok(body)
+}
+
+async fn print_log(mut body: Incoming) -> Result<()> {
+    let is_terminal = io::stdout().is_terminal();
+    while let Some(frame) = body.frame().await {
+        let Ok(bytes) = frame?.into_data() else { continue };
+        if is_terminal {
+            let lines: Vec<_> = String::from_utf8_lossy(&bytes).split('\n').map(output::printable).collect();
+            output::write(lines.join("\n").as_bytes())?;
+        } else {
+            output::write(&bytes)?;
+        }
+    }
+    Ok(())
+}
