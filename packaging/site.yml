@@ -59,6 +59,7 @@ nav:
       - NAT, firewalls, and proxies: guides/edge/networking.md
       - Run the agent as a systemd service: guides/edge/systemd.md
       - Offline operation: guides/edge/offline-operation.md
+      - Troubleshoot a device: guides/edge/troubleshoot-a-device.md
       - Access hardware and host services: guides/edge/host-access.md
       - Resource-constrained devices: guides/edge/small-devices.md
   - CI guides:

@@ -65,6 +65,7 @@ mod state;
 mod stolen_credentials;
 mod supervised;
 mod tracing;
+mod troubleshooting;
 mod tutorial;
 mod up;
 mod upgrades;

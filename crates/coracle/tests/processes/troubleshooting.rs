@@ -1,0 +1,86 @@
+//! An offline device: the commands of `docs/guides/edge/troubleshoot-a-device.md`, key-value stores, and log export.
+
+use std::sync::{Arc, Mutex};
+
+use anyhow::{Result, ensure};
+use axum::Router;
+use bytes::Bytes;
+use coracle_testkit::eventually;
+use tokio::net::TcpListener;
+
+use crate::harness::{Process, Testbed, coracle, failure, guide, output, try_stdout};
+
+const PODS: &str = "
+apiVersion: v1
+kind: Pod
+metadata: {name: sensor, annotations: {keyvalue.coracle.dev/store: node}}
+spec:
+  nodeName: edge
+  terminationGracePeriodSeconds: 0
+  containers:
+  - {name: web, image: coracle.local/samples/hello}
+  - {name: counter, image: coracle.local/samples/counter, env: [{name: GREETING, value: reading}]}
+---
+apiVersion: v1
+kind: Pod
+metadata: {name: shared}
+spec: {nodeName: edge, containers: [{name: counter, image: coracle.local/samples/counter}]}
+";
+
+#[tokio::test]
+async fn offline_device_is_operated_locally_and_exports_its_logs_later() -> Result<()> {
+    let testbed = Testbed::new();
+    let (server, data) = (testbed.start_server(), testbed.data("edge"));
+    let collector = format!("{}:4318", testbed.ip(0));
+    let mut command = testbed.agent_command("edge", 1);
+    command.args(["--autonomous", "--server", &testbed.url(), "--token", &testbed.token()]);
+    command
+        .env("OTEL_LOGS_EXPORTER", "otlp")
+        .env("OTEL_EXPORTER_OTLP_LOGS_ENDPOINT", format!("http://{collector}"));
+    let agent = Process::start(&mut command);
+    testbed.apply(PODS).await?;
+    let prints = async |line: &str, expected: &str| {
+        eventually(line, || async {
+            let printed = coracle(&data, &line.split(' ').collect::<Vec<_>>()).output()?;
+            ensure!(String::from_utf8_lossy(&printed.stdout).contains(expected), "{printed:?}");
+            Ok(())
+        })
+        .await
+    };
+    prints("device logs sensor -c counter", "reading").await?;
+    prints("device logs shared", "runs/so far").await?;
+    prints("doctor", "node edge is connected").await?;
+
+    drop(server);
+    prints("doctor", "node edge is offline").await?;
+    // The first command is `coracle doctor`, which fails.
+    for block in &guide("guides/edge/troubleshoot-a-device.md")[1..] {
+        let arguments: Vec<_> = block.split_whitespace().skip(1).collect();
+        eventually(block, || async { try_stdout(&mut coracle(&data, &arguments)) }).await?;
+    }
+    assert!(failure(&data, &["device", "restart", "sensor"]).contains("--container"));
+    output(&data, &["device", "restart", "shared"]);
+    prints("device logs shared", "the node is offline").await?;
+    // The kubelet deletes the log of the first run.
+    for _ in 0..3 {
+        output(&data, &["device", "restart", "sensor", "-c", "counter"]);
+        prints("device logs sensor -c counter", "runs/so far").await?;
+    }
+
+    drop(agent);
+    let received = Arc::new(Mutex::new(String::new()));
+    let sink = Arc::clone(&received);
+    let router: Router = Router::new().fallback(move |body: Bytes| {
+        sink.lock().unwrap().push_str(&String::from_utf8_lossy(&body));
+        std::future::ready(())
+    });
+    tokio::spawn(axum::serve(TcpListener::bind(&collector).await?, router).into_future());
+    let _agent = Process::start(&mut command);
+    eventually("the lines from the outage", || async {
+        let text = received.lock().unwrap().clone();
+        ensure!((1..=3).all(|run| text.contains(&format!("reading {run}"))), "{text}");
+        Ok(())
+    })
+    .await?;
+    Ok(())
+}
