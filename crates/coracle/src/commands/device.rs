@@ -16,7 +16,7 @@ use hyper::client::conn::http2;
 use hyper_util::rt::{TokioExecutor, TokioIo};
 use tokio::net::UnixStream;
 
-use super::app::output;
+use super::output;
 use super::install::SYSTEM_DATA_DIR;
 use crate::cli::{self, DataDirArg, DeviceArgs, DeviceCommand, DeviceContainer};
 

@@ -9,7 +9,6 @@ mod data;
 mod exec;
 mod input;
 mod logs;
-pub(super) mod output;
 mod restore;
 pub(super) mod rollout;
 mod settings;
