@@ -9,7 +9,9 @@ use coracle_util::io::BoxIo;
 use futures::FutureExt as _;
 use futures::future::BoxFuture;
 use rustls::ClientConfig;
+use rustls::pki_types::ServerName;
 use tokio::sync::oneshot;
+use tokio_rustls::TlsConnector;
 use tokio_util::task::AbortOnDropHandle;
 
 use crate::keyvalue;
@@ -82,6 +84,22 @@ impl dyn Container {
         self.run_blocking(Box::new(move || drop(sender.send(operation())))).await;
         receiver.await.map_err(|_| io::Error::other("the operation was canceled"))
     }
+}
+
+/// Opens a connection from the pod. With TLS, the server is verified with the CAs that the container trusts.
+pub(crate) async fn connect(
+    container: &dyn Container,
+    host: &str,
+    port: u16,
+    uses_tls: bool,
+) -> io::Result<BoxIo> {
+    let io = container.connect(host, port).await?;
+    if !uses_tls {
+        return Ok(io);
+    }
+    let name = ServerName::try_from(host.to_owned()).map_err(io::Error::other)?;
+    let connector = TlsConnector::from(container.tls_config().await?);
+    Ok(Box::new(connector.connect(name, io).await?))
 }
 
 /// Spawns `task` with [`Container::run_task`].

@@ -1,5 +1,5 @@
-//! Host capabilities for components: key-value stores, blobs, databases, cryptography, configuration, logging and
-//! telemetry.
+//! Host capabilities for components: key-value stores, blobs, databases, MQTT, cryptography, configuration, logging
+//! and telemetry.
 //!
 //! Each capability is one module, with a thin adapter for each version of its interface. They reach files and the
 //! network only through the [`Container`] that the runtime provides.
@@ -10,7 +10,7 @@
 //! - Whatever the host holds for a guest is charged to the container's budget.
 //! - Blocking jobs and connection tasks count against the container's CPU limit.
 //! - A back end that fails returns an error, never an empty result.
-//! - Nothing is read, opened or connected before a guest uses it.
+//! - Nothing is read, opened or connected before a guest uses it, except for the MQTT outbox.
 
 #![cfg_attr(test, allow(clippy::unwrap_used))]
 
@@ -22,6 +22,7 @@ mod crypto;
 pub mod files;
 pub mod keyvalue;
 mod logging;
+pub mod mqtt;
 mod otel;
 mod postgres;
 mod redis;
@@ -46,12 +47,14 @@ pub use variables::Variables;
 pub const INTERFACES: &[&str] = &[
     "coracle:crypto/primitives@0.1.0",
     "fermyon:spin/key-value@2.0.0",
+    "fermyon:spin/mqtt@2.0.0",
     "fermyon:spin/postgres@2.0.0",
     "fermyon:spin/rdbms-types@2.0.0",
     "fermyon:spin/redis@2.0.0",
     "fermyon:spin/sqlite@2.0.0",
     "fermyon:spin/variables@2.0.0",
     "spin:key-value/key-value@3.0.0",
+    "spin:mqtt/mqtt@3.0.0",
     "spin:postgres/postgres@3.0.0",
     "spin:postgres/postgres@4.0.0",
     "spin:postgres/postgres@4.1.0",
@@ -92,6 +95,7 @@ pub fn add_to_linker<T: CapabilitiesView>(linker: &mut Linker<T>) -> wasmtime::R
     crypto::add_to_linker(linker)?;
     keyvalue::add_to_linker(linker)?;
     logging::add_to_linker(linker)?;
+    mqtt::add_to_linker(linker)?;
     otel::add_to_linker(linker)?;
     postgres::add_to_linker(linker)?;
     redis::add_to_linker(linker)?;

@@ -12,6 +12,7 @@ use futures::future::BoxFuture;
 use parking_lot::Mutex;
 use rustls::ClientConfig;
 use tempfile::TempDir;
+use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
 use crate::files::Files;
@@ -24,6 +25,8 @@ pub(crate) struct FakeContainer {
     pub(crate) ca: Pki,
     /// While set, jobs are throttled, and cancel the token to report that.
     pub(crate) throttled: Mutex<Option<CancellationToken>>,
+    /// The latest line of the log.
+    pub(crate) last_line: watch::Sender<String>,
 }
 
 impl FakeContainer {
@@ -34,6 +37,7 @@ impl FakeContainer {
             budget: Budget::default(),
             ca,
             throttled: Mutex::default(),
+            last_line: watch::Sender::default(),
         };
         std::fs::write(container.host_path(config::PATH), runtime_config).unwrap();
         Arc::new(container)
@@ -83,7 +87,9 @@ impl Container for FakeContainer {
         task
     }
 
-    fn log(&self, _: String) {}
+    fn log(&self, line: String) {
+        self.last_line.send_replace(line);
+    }
 
     fn logger(&self) -> Option<&coracle_telemetry::Logger> {
         None

@@ -17,7 +17,7 @@ const CAPABILITIES: [(&str, &str, &str); 11] = [
     ("http", "Outgoing HTTP", "Send requests, subject to NetworkPolicies"),
     ("environment", "Environment", "Read environment variables and arguments, including Secret values"),
     ("values", "Data stores", "Use key-value stores, blob storage or SQLite"),
-    ("databases", "Database servers", "Connect to PostgreSQL or Redis"),
+    ("databases", "Databases and brokers", "Connect to PostgreSQL, Redis or an MQTT broker"),
     ("processes", "Subprocesses", "Run other modules in the image, each with its own capabilities"),
     ("clocks", "Clocks", "Read the time and sleep"),
     ("random", "Random numbers", "Generate random bytes"),
@@ -63,7 +63,8 @@ fn capability(import: &str) -> Option<&'static str> {
         | ("fermyon:spin", "variables" | "config") => "environment",
         ("wasi:keyvalue" | "wasi:blobstore" | "spin:key-value" | "spin:sqlite", _)
         | ("fermyon:spin", "key-value" | "sqlite") => "values",
-        ("spin:postgres" | "spin:redis", _) | ("fermyon:spin", "postgres" | "redis") => "databases",
+        ("spin:postgres" | "spin:redis" | "spin:mqtt", _)
+        | ("fermyon:spin", "postgres" | "redis" | "mqtt") => "databases",
         ("coracle:process", _) => "processes",
         ("wasi:clocks", _) => "clocks",
         ("wasi:random", _) => "random",

@@ -40,6 +40,7 @@ pub(crate) struct Program {
     pub(crate) overhead: Overhead,
     /// See [`coracle_host_interfaces::never_finishes_blobs`].
     pub(crate) stores_dropped_blobs: bool,
+    pub(crate) imports_mqtt: bool,
 }
 
 /// Where the code of a program came from.
@@ -252,6 +253,7 @@ impl Program {
             engine: engine.clone(),
             overhead: Overhead { is_concurrent, ..Overhead::default() },
             stores_dropped_blobs: coracle_host_interfaces::never_finishes_blobs(component),
+            imports_mqtt: coracle_host_interfaces::mqtt::is_imported_by(component),
         })
     }
 
@@ -290,6 +292,7 @@ impl Program {
             engine: module.engine().clone(),
             overhead: Overhead::default(),
             stores_dropped_blobs: false,
+            imports_mqtt: false,
         })
     }
 }

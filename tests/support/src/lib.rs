@@ -8,10 +8,12 @@ pub mod core_imports;
 pub mod corpus;
 pub mod fake_api;
 mod go;
+mod mosquitto;
 mod output;
 mod skip;
 
 pub use cache::{CODE_CACHE_VARIABLE, cache_variables, code_cache_dir, home_variables};
 pub use go::Go;
+pub use mosquitto::Mosquitto;
 pub use output::{Logs, captured, isolated};
 pub use skip::{python_client, skip, tool};

@@ -70,7 +70,7 @@ struct FileConfig {
 
 /// A database operation failed.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
-enum Error {
+pub(crate) enum Error {
     #[error("no such database")]
     NoSuchDatabase,
     #[error("access denied")]
@@ -109,10 +109,28 @@ impl Connection {
             return Err(Error::AccessDenied);
         }
         let path = configured_path(&context, name).await?;
+        let name = name.to_owned();
+        Self::open_file(context, move |container| private_file(container, &name, &path)).await
+    }
+
+    /// Opens a database for the host's use, at `path` in the container.
+    pub(crate) async fn open_path(context: Arc<Context>, path: String) -> Result<Self, Error> {
+        Self::open_file(context, move |container| {
+            let (mut file, directory) = container.private_file(&path)?;
+            file.as_mut_os_string().push(database::SUFFIX);
+            Ok((file, directory))
+        })
+        .await
+    }
+
+    async fn open_file(
+        context: Arc<Context>,
+        locate: impl FnOnce(&dyn Container) -> Result<(PathBuf, File), Error> + Send + 'static,
+    ) -> Result<Self, Error> {
         let files = context.budget().reserve(Resource::Descriptors, CONNECTION_FILES)?;
-        let (container, name) = (Arc::clone(&context.container), name.to_owned());
+        let container = Arc::clone(&context.container);
         let open = move || {
-            let (file, directory) = private_file(&*container, &name, &path)?;
+            let (file, directory) = locate(&*container)?;
             Database::open(&file, directory, files)
         };
         let database = context.container.blocking(open).await??;
@@ -121,7 +139,11 @@ impl Connection {
     }
 
     /// Runs one statement. Dropping the future interrupts it.
-    async fn execute(&self, sql: String, parameters: Vec<Value>) -> Result<Rows<String, Value>, Error> {
+    pub(crate) async fn execute(
+        &self,
+        sql: String,
+        parameters: Vec<Value>,
+    ) -> Result<Rows<String, Value>, Error> {
         let bytes = parameters.iter().map(|value| ITEM_BYTES + database::content_bytes(value.into()));
         let memory = self.0.context.reserve(sql.len() + bytes.sum::<usize>())?;
         let request = Arc::new((sql, parameters, memory));

@@ -9,6 +9,7 @@ use std::sync::atomic::Ordering;
 use std::sync::{Arc, Weak};
 
 use coracle_host_interfaces::keyvalue::cluster;
+use coracle_host_interfaces::mqtt::OutboxDelivery;
 use coracle_host_interfaces::{Context, Grants, Variables, maintenance};
 use coracle_images::Module;
 use coracle_network::{BoundSocket, DestinationFilter, Listener, PodNet};
@@ -72,6 +73,15 @@ impl fmt::Debug for Workload {
 pub(crate) enum Main {
     Program(Arc<Program>),
     Spin(Arc<SpinApp>),
+}
+
+impl Main {
+    fn imports_mqtt(&self) -> bool {
+        match self {
+            Self::Program(program) => program.imports_mqtt,
+            Self::Spin(app) => app.components.iter().any(|component| component.program.imports_mqtt),
+        }
+    }
 }
 
 /// The template from which a container's instances are created.
@@ -333,6 +343,7 @@ impl Workload {
     /// Runs the container until it exits, which may be never. The guest is fully dropped on return.
     pub(crate) async fn run(self: Arc<Self>, sockets: Sockets) -> Exit {
         let _ended = self.ended.clone().drop_guard();
+        let _outbox = OutboxDelivery::new(&self.context, self.main.imports_mqtt());
         let exit = self.account().oom_killed().run_until_cancelled(self.run_main(sockets)).await;
         self.console.finish();
         exit.unwrap_or_else(|| {

@@ -1,0 +1,244 @@
+//! One connection to a broker.
+//!
+//! rumqttc's event loop opens host sockets, so a task here runs its codec and state machine over the pod's network.
+//! The task stops reading while its events are not consumed, but continues to send pings.
+
+use std::io;
+use std::time::Duration;
+
+use bytes::BytesMut;
+use coracle_util::budget::{Budget, Reservation, Resource};
+use coracle_util::io::BoxIo;
+use rumqttc::{
+    Connect, ConnectReturnCode, MqttState, Packet, PubAck, PubComp, PubRec, Publish, QoS, Request,
+    SubscribeReasonCode,
+};
+use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+use tokio::sync::mpsc;
+use tokio::time::{Instant, sleep_until, timeout};
+use tokio_util::task::AbortOnDropHandle;
+
+use super::Broker;
+use super::decoder::{Decoder, Frame, PACKET_BYTES_MAX};
+use crate::{Container, spawn};
+
+/// Maximum messages that are published before waiting for their acknowledgments.
+pub(super) const IN_FLIGHT_MAX: u16 = 16;
+/// How long connecting may take, and how long a broker may take to respond. The connection is then closed.
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(20);
+/// The memory of a connection's TLS buffers and protocol state, in bytes.
+const CONNECTION_BYTES: u64 = 128 << 10;
+const READ_BYTES: usize = 4096;
+
+/// The timeout for sending `bytes`, which allows for links as slow as 8 kbit/s.
+pub(super) fn transfer_timeout(bytes: usize) -> Duration {
+    RESPONSE_TIMEOUT + Duration::from_millis(bytes as u64)
+}
+
+pub(super) enum Event {
+    /// A request is complete: the broker has acknowledged it, or it needs no response and has been written.
+    Completed,
+    Received(Received),
+}
+
+pub(super) struct Received {
+    pub(super) topic: String,
+    /// `None` if the message is too large.
+    pub(super) payload: Option<Vec<u8>>,
+    pub(super) acknowledgment: Option<Request>,
+    pub(super) memory: Reservation,
+}
+
+/// An authenticated connection. Dropping it closes it.
+pub(super) struct Connection {
+    pub(super) requests: mpsc::Sender<Request>,
+    events: mpsc::Receiver<io::Result<Event>>,
+    _driver: AbortOnDropHandle<()>,
+}
+
+impl Connection {
+    /// With a `session_id`, the broker retains subscriptions and messages between connections.
+    pub(super) async fn open(
+        container: &dyn Container,
+        broker: &Broker,
+        session_id: Option<&str>,
+    ) -> io::Result<Self> {
+        let mut driver =
+            timeout(RESPONSE_TIMEOUT, Box::pin(Driver::connect(container, broker, session_id))).await??;
+        let (requests, receiver) = mpsc::channel(IN_FLIGHT_MAX.into());
+        let (sender, events) = mpsc::channel(1);
+        let task = async move {
+            let result = driver.run(receiver, &sender).await;
+            drop(driver);
+            if let Err(error) = result {
+                let _ = sender.send(Err(error)).await;
+            }
+        };
+        Ok(Self { requests, events, _driver: spawn(container, Box::pin(task)) })
+    }
+
+    /// Queues a request. If the connection has failed, [`Self::next_event`] returns the cause.
+    pub(super) async fn send(&self, request: Request) {
+        let _ = self.requests.send(request).await;
+    }
+
+    pub(super) async fn next_event(&mut self) -> io::Result<Event> {
+        self.events.recv().await.ok_or(io::ErrorKind::NotConnected)?
+    }
+
+    pub(super) fn is_open(&self) -> bool {
+        !self.requests.is_closed()
+    }
+}
+
+struct Driver {
+    io: BoxIo,
+    decoder: Decoder,
+    state: MqttState,
+    keep_alive: Duration,
+    memory: Reservation,
+}
+
+impl Driver {
+    async fn connect(
+        container: &dyn Container,
+        broker: &Broker,
+        session_id: Option<&str>,
+    ) -> io::Result<Self> {
+        let mut driver = Self {
+            memory: reserve(container.budget(), CONNECTION_BYTES)?,
+            io: crate::container::connect(container, &broker.host, broker.port, broker.uses_tls).await?,
+            decoder: Decoder::new(container.budget()),
+            state: MqttState::new(IN_FLIGHT_MAX, true),
+            keep_alive: Duration::from_secs(broker.keep_alive_seconds.into()),
+        };
+        let random_id = format!("coracle{:016x}", rand::random::<u64>());
+        let mut connect = Connect::new(session_id.or(broker.client_id.as_deref()).unwrap_or(&random_id));
+        connect.clean_session = session_id.is_none();
+        connect.keep_alive = broker.keep_alive_seconds;
+        connect.set_login(&broker.username, &broker.password);
+        driver.write(Packet::Connect(connect)).await?;
+        loop {
+            match driver.decoder.pop()? {
+                None => driver.read().await?,
+                Some(Frame::Packet(Packet::ConnAck(response))) => {
+                    return match response.code {
+                        ConnectReturnCode::Success => Ok(driver),
+                        code => Err(io::Error::other(format!("the broker rejected the client: {code:?}"))),
+                    };
+                }
+                Some(_) => return Err(io::Error::other("unexpected packet")),
+            }
+        }
+    }
+
+    async fn run(
+        &mut self,
+        mut requests: mpsc::Receiver<Request>,
+        events: &mpsc::Sender<io::Result<Event>>,
+    ) -> io::Result<()> {
+        let mut pending = None;
+        let mut ping_at = Instant::now() + self.keep_alive;
+        let mut response_due = None;
+        loop {
+            self.state.events.clear();
+            if pending.is_none()
+                && let Some(frame) = self.decoder.pop()?
+            {
+                pending = self.receive(frame).await?;
+                continue;
+            }
+            // A ping's response can be queued behind messages. Publishing has a separate timeout.
+            if pending.is_some() || self.state.inflight() > 0 {
+                response_due = None;
+            }
+            tokio::select! {
+                request = requests.recv() => {
+                    let Some(request) = request else { return Ok(()) };
+                    let is_complete = matches!(&request, Request::Publish(it) if it.qos == QoS::AtMostOnce);
+                    if let Some(packet) = self.state.handle_outgoing_packet(request).map_err(io::Error::other)? {
+                        self.write(packet).await?;
+                    }
+                    if is_complete {
+                        let _ = events.send(Ok(Event::Completed)).await;
+                    }
+                }
+                permit = events.reserve(), if pending.is_some() => {
+                    let (Ok(permit), Some(event)) = (permit, pending.take()) else { return Ok(()) };
+                    permit.send(Ok(event));
+                }
+                () = sleep_until(ping_at), if !self.keep_alive.is_zero() => {
+                    self.write(Packet::PingReq).await?;
+                    ping_at = Instant::now() + self.keep_alive;
+                    response_due.get_or_insert(Instant::now() + RESPONSE_TIMEOUT);
+                }
+                () = sleep_until(response_due.unwrap_or(ping_at)), if response_due.is_some() => {
+                    return Err(io::ErrorKind::TimedOut.into());
+                }
+                read = self.read(), if pending.is_none() => {
+                    read?;
+                    response_due = None;
+                }
+            }
+        }
+    }
+
+    async fn receive(&mut self, frame: Frame) -> io::Result<Option<Event>> {
+        let packet = match frame {
+            Frame::Oversized(message) => return self.received(message, false).map(Some),
+            Frame::Packet(packet) => packet,
+        };
+        let is_complete = matches!(packet, Packet::PubAck(_) | Packet::PubComp(_) | Packet::SubAck(_));
+        let response = match packet {
+            Packet::Publish(message) => return self.received(message, true).map(Some),
+            // The state machine would reject this for a message from an earlier connection.
+            Packet::PubRel(release) => Some(Packet::PubComp(PubComp::new(release.pkid))),
+            Packet::SubAck(response) if response.return_codes.contains(&SubscribeReasonCode::Failure) => {
+                return Err(io::Error::other("the broker rejected the subscription"));
+            }
+            packet => self.state.handle_incoming_packet(packet).map_err(io::Error::other)?,
+        };
+        if let Some(response) = response {
+            self.write(response).await?;
+        }
+        Ok(is_complete.then_some(Event::Completed))
+    }
+
+    fn received(&self, message: Publish, has_payload: bool) -> io::Result<Event> {
+        Ok(Event::Received(Received {
+            memory: reserve(self.memory.budget(), message.size() as u64)?,
+            topic: message.topic,
+            payload: has_payload.then(|| message.payload.to_vec()),
+            acknowledgment: match message.qos {
+                QoS::AtMostOnce => None,
+                QoS::AtLeastOnce => Some(Request::PubAck(PubAck::new(message.pkid))),
+                QoS::ExactlyOnce => Some(Request::PubRec(PubRec::new(message.pkid))),
+            },
+        }))
+    }
+
+    /// Cancel safe.
+    async fn read(&mut self) -> io::Result<()> {
+        let mut bytes = [0; READ_BYTES];
+        match self.io.read(&mut bytes).await? {
+            0 => Err(io::Error::other("closed by the broker")),
+            count => self.decoder.push(&bytes[..count]),
+        }
+    }
+
+    async fn write(&mut self, packet: Packet) -> io::Result<()> {
+        let _memory = reserve(self.memory.budget(), packet.size() as u64)?;
+        let mut bytes = BytesMut::with_capacity(packet.size());
+        packet.write(&mut bytes, PACKET_BYTES_MAX).map_err(io::Error::other)?;
+        let writing = async {
+            self.io.write_all(&bytes).await?;
+            self.io.flush().await
+        };
+        // Earlier packets may still fill the socket's buffer.
+        timeout(transfer_timeout(PACKET_BYTES_MAX), writing).await?
+    }
+}
+
+fn reserve(budget: &Budget, bytes: u64) -> io::Result<Reservation> {
+    budget.reserve(Resource::Memory, bytes).map_err(io::Error::other)
+}

@@ -1,0 +1,205 @@
+//! Tests publishing, subscribing and the outbox against Mosquitto.
+
+use coracle_pki::{CertRequest, Usage};
+use coracle_test_support::Mosquitto;
+use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+
+use super::decoder::{Decoder, Frame};
+use super::*;
+use crate::testing::FakeContainer;
+
+const ANONYMOUS: &str = "allow_anonymous true";
+
+struct Fixture {
+    server: Mosquitto,
+    container: Arc<FakeContainer>,
+}
+
+impl Fixture {
+    fn new() -> Option<Self> {
+        let container = FakeContainer::new("");
+        Some(Self { server: Mosquitto::new(container.root())?, container })
+    }
+
+    /// The context of a new container with the same volume.
+    fn context(&self) -> Arc<Context> {
+        Context::new(Arc::clone(&self.container) as _)
+    }
+
+    fn broker(&self) -> Broker {
+        Broker::new(format!("mqtt://{}", self.server.address), String::new(), String::new(), 30).unwrap()
+    }
+
+    fn write(&self, name: &str, content: impl AsRef<[u8]>) -> String {
+        let path = self.container.root().join(name);
+        std::fs::write(&path, content).unwrap();
+        path.display().to_string()
+    }
+
+    fn subscriber(&self) -> Subscriber {
+        Subscriber::new(&self.context(), self.broker(), "test", "#", 2).unwrap()
+    }
+
+    /// Starts the broker, and waits until it has confirmed a subscription.
+    async fn start_subscribed(&mut self) -> Subscriber {
+        self.server.start(ANONYMOUS).await;
+        let mut subscriber = self.subscriber();
+        let mut log = self.container.last_line.subscribe();
+        tokio::select! {
+            _ = subscriber.receive() => panic!("unexpected message"),
+            _ = log.wait_for(|line| line.starts_with("subscribed")) => {}
+        }
+        subscriber
+    }
+}
+
+async fn publish(context: &Arc<Context>, broker: Broker, byte: u8, qos: QoS) -> Result<(), Error> {
+    let session = Session::open(Arc::clone(context), &Grants::default(), broker).await?;
+    session.publish("t".to_owned(), vec![byte], qos).await
+}
+
+async fn consume(subscriber: &mut Subscriber) -> u8 {
+    let message = subscriber.receive().await;
+    let byte = message.payload[0];
+    message.acknowledge().await;
+    byte
+}
+
+#[tokio::test]
+async fn only_unacknowledged_messages_are_delivered_again() {
+    let Some(mut test) = Fixture::new() else { return };
+    let (mut subscriber, context) = (test.start_subscribed().await, test.context());
+    for qos in [QoS::AtMostOnce, QoS::ExactlyOnce, QoS::AtLeastOnce] {
+        publish(&context, test.broker(), qos as u8, qos).await.unwrap();
+        assert_eq!(consume(&mut subscriber).await, qos as u8);
+    }
+    publish(&context, test.broker(), 3, QoS::AtLeastOnce).await.unwrap();
+    assert_eq!(subscriber.receive().await.payload, [3]);
+    drop(subscriber);
+    publish(&context, test.broker(), 4, QoS::AtLeastOnce).await.unwrap();
+    let mut subscriber = test.subscriber();
+    assert_eq!([consume(&mut subscriber).await, consume(&mut subscriber).await], [3, 4]);
+
+    test.server.kill();
+    let result = publish(&context, test.broker(), 5, QoS::AtLeastOnce).await;
+    assert!(matches!(result, Err(Error::ConnectionFailed(_))), "{result:?}");
+    test.server.start(ANONYMOUS).await;
+    publish(&context, test.broker(), 5, QoS::AtLeastOnce).await.unwrap();
+}
+
+#[tokio::test]
+async fn outbox_delivers_in_order_after_an_outage_and_a_restart() {
+    let Some(mut test) = Fixture::new() else { return };
+    let address = test.server.address;
+    // Each message counts as 34 bytes.
+    let config = format!("[mqtt_outbox]\npath = '/outbox'\naddress = 'mqtt://{address}'\nmax_bytes = 1360");
+    test.write("runtime-config.toml", config);
+    let pods = [test.context(), test.context()];
+    for byte in 0..40 {
+        publish(&pods[usize::from(byte % 2)], test.broker(), byte, QoS::AtMostOnce).await.unwrap();
+    }
+    let other_user = Broker { username: "other".to_owned(), ..test.broker() };
+    for (broker, qos, expected) in [
+        (test.broker(), QoS::AtLeastOnce, "outbox is full"),
+        (test.broker(), QoS::ExactlyOnce, "QoS 2"),
+        (other_user, QoS::AtLeastOnce, "credentials"),
+    ] {
+        let error = publish(&pods[0], broker, 99, qos).await.unwrap_err().to_string();
+        assert!(error.contains(expected), "{error}");
+    }
+    let task = OutboxDelivery::new(&pods[0], false);
+    Session::open(Arc::clone(&pods[0]), &Grants::default(), test.broker()).await.unwrap();
+    test.container.last_line.subscribe().wait_for(|line| line.contains("retrying")).await.unwrap();
+    drop((task, pods));
+
+    let (mut subscriber, context) = (test.start_subscribed().await, test.context());
+    let _task = OutboxDelivery::new(&context, true);
+    for byte in 0..40 {
+        assert_eq!(consume(&mut subscriber).await, byte);
+    }
+    publish(&context, test.broker(), 40, QoS::AtLeastOnce).await.unwrap();
+    assert_eq!(consume(&mut subscriber).await, 40);
+}
+
+#[tokio::test]
+async fn verifies_the_broker_certificate_and_logs_in() {
+    let Some(mut test) = Fixture::new() else { return };
+    let sans = vec![test.server.address.ip().to_string()];
+    let request = CertRequest { cn: "broker".into(), org: None, sans, usage: Usage::Server };
+    let credential = test.container.ca.issue(&request).unwrap();
+    let (cert, key) =
+        (test.write("tls.crt", &credential.cert_pem), test.write("tls.key", &credential.key_pem));
+    let users = test.write("users", "app:s3cret\n");
+    assert!(
+        std::process::Command::new("mosquitto_passwd")
+            .args(["-U", &users])
+            .output()
+            .unwrap()
+            .status
+            .success()
+    );
+    test.server.start(&format!("certfile {cert}\nkeyfile {key}\npassword_file {users}")).await;
+
+    let attempt = async |context, password: &str| {
+        let broker =
+            Broker::new(format!("mqtts://{}", test.server.address), "app".into(), password.into(), 0)?;
+        publish(&context, broker, 0, QoS::AtLeastOnce).await
+    };
+    let context = test.context();
+    attempt(Arc::clone(&context), "s3cret").await.unwrap();
+    assert!(attempt(context, "wrong").await.is_err());
+    let error = attempt(Context::new(FakeContainer::new("")), "s3cret").await.unwrap_err().to_string();
+    assert!(error.contains("invalid peer certificate"), "{error}");
+}
+
+#[tokio::test]
+async fn a_silent_broker_is_pinged_and_then_disconnected() {
+    let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let url = format!("mqtt://{}", listener.local_addr().unwrap());
+    let (broker, container) =
+        (Broker::new(url, String::new(), String::new(), 60).unwrap(), FakeContainer::new(""));
+    let (connection, mut socket) =
+        tokio::join!(connection::Connection::open(&*container, &broker, None), async {
+            let (mut socket, _) = listener.accept().await.unwrap();
+            socket.write_all(&[0x20, 2, 0, 0]).await.unwrap();
+            socket
+        });
+    tokio::time::pause();
+    assert_eq!(connection.unwrap().next_event().await.err().unwrap().kind(), std::io::ErrorKind::TimedOut);
+    let mut sent = Vec::new();
+    socket.read_to_end(&mut sent).await.unwrap();
+    assert!(sent.ends_with(&[0xc0, 0]));
+}
+
+#[test]
+fn oversized_mqtt_messages_are_skipped_in_bounded_memory() {
+    let mut stream = bytes::BytesMut::new();
+    for (pkid, bytes) in [(1, MESSAGE_BYTES_MAX + 10), (2, 3 * MESSAGE_BYTES_MAX), (3, 1)] {
+        Publish { pkid, ..Publish::new("t", QoS::AtLeastOnce, vec![0; bytes]) }.write(&mut stream).unwrap();
+    }
+    let budget = coracle_util::budget::Budget::default();
+    budget.set_limit(coracle_util::budget::Resource::Memory, Some(256 << 10));
+    let (mut decoder, mut frames) = (Decoder::new(&budget), Vec::new());
+    for chunk in stream.chunks(4096) {
+        decoder.push(chunk).unwrap();
+        frames.extend(std::iter::from_fn(|| decoder.pop().unwrap()));
+    }
+    let [Frame::Oversized(first), Frame::Oversized(second), Frame::Packet(_)] = &frames[..] else {
+        panic!("unexpected frames");
+    };
+    assert_eq!([first.pkid, second.pkid], [1, 2]);
+}
+
+#[tokio::test]
+async fn rejects_unlisted_brokers_and_invalid_topics() {
+    let context = Context::new(FakeContainer::new(""));
+    let broker = Broker::new("mqtt://broker".to_owned(), String::new(), String::new(), 0).unwrap();
+    let grants = Grants { outbound_hosts: Some(coracle_spin::AllowedHosts::default()), ..Grants::default() };
+    let denied = Session::open(Arc::clone(&context), &grants, broker.clone()).await;
+    assert_eq!(denied.err(), Some(Error::InvalidAddress));
+    let session = Session::open(context, &Grants::default(), broker).await.unwrap();
+    for topic in ["", "a/#", "a\n", "\u{ffff}", &"a".repeat(65536)] {
+        let error = session.publish(topic.to_owned(), Vec::new(), QoS::AtMostOnce).await.unwrap_err();
+        assert!(error.to_string().starts_with("invalid MQTT topic"));
+    }
+}
