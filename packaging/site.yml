@@ -61,6 +61,7 @@ nav:
       - Offline operation: guides/edge/offline-operation.md
       - Troubleshoot a device: guides/edge/troubleshoot-a-device.md
       - Access hardware and host services: guides/edge/host-access.md
+      - MQTT: guides/edge/mqtt.md
       - Resource-constrained devices: guides/edge/small-devices.md
   - CI guides:
       - CI pipelines: guides/ci/pipelines.md
