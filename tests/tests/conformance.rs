@@ -103,7 +103,7 @@ const NAMED: &str = "
 apiVersion: v1
 kind: Service
 metadata: {name: web}
-spec: {clusterIP: 10.0.7.7, ports: [{name: http, port: 80}]}
+spec: {clusterIP: 10.47.7.7, ports: [{name: http, port: 80}]}
 ---
 apiVersion: v1
 kind: Service
@@ -118,14 +118,14 @@ async fn dig_and_nslookup_get_the_records_of_services() -> Result<()> {
     let script = "until nslookup alias > /dev/null; do sleep 0.05; done
         dig +notcp +noall +answer +search web A | tr -s '\\t' ' ' | cut -d' ' -f1,3-
         dig +tcp +short +search _http._tcp.web SRV | cut -d' ' -f3-
-        dig +short -x 10.0.7.7
+        dig +short -x 10.47.7.7
         dig +short alias.default.svc.cluster.local CNAME
         dig none.default.svc.cluster.local | grep -o 'status: [A-Z]*'
         nslookup alias | tail -n 3
         nslookup none.default.svc.cluster.local. | tail -n 1";
     create(&cluster, "asker", json!({}), shell(script)).await?;
-    let expected = "WEB. IN A 10.0.7.7\n80 WEB.\nWEB.\nWEB.\nstatus: NXDOMAIN\n\
-        alias.default.svc.cluster.local\tcanonical name = WEB.\nName:\tWEB\nAddress: 10.0.7.7\n\
+    let expected = "WEB. IN A 10.47.7.7\n80 WEB.\nWEB.\nWEB.\nstatus: NXDOMAIN\n\
+        alias.default.svc.cluster.local\tcanonical name = WEB.\nName:\tWEB\nAddress: 10.47.7.7\n\
         ** server can't find none.default.svc.cluster.local.: NXDOMAIN\n";
     assert_eq!(output(&cluster, "asker").await?, expected.replace("WEB", "web.default.svc.cluster.local"));
     cluster.stop().await;

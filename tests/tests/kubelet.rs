@@ -102,7 +102,7 @@ stringData: {token: s3cret}
         "POD=show\n",
         "MEM=67108864\n",
         "HOSTNAME=show\n",
-        "KUBERNETES_SERVICE_HOST=10.0.0.1\n",
+        "KUBERNETES_SERVICE_HOST=10.47.0.1\n",
         "hello from a file",
         "written",
     ] {

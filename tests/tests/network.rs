@@ -165,9 +165,9 @@ spec:
       length='\000\070'
       while true; do
         echo udp
-        printf "$query" | nc -u -w 1 10.0.0.10 53 | tail -c 4 | hexdump -C
+        printf "$query" | nc -u -w 1 10.47.0.10 53 | tail -c 4 | hexdump -C
         echo tcp
-        printf "$length$query" | nc 10.0.0.10 53 | tail -c 4 | hexdump -C
+        printf "$length$query" | nc 10.47.0.10 53 | tail -c 4 | hexdump -C
         sleep 1
       done
 "#;
@@ -186,7 +186,7 @@ async fn guest_sends_raw_dns_queries() -> Result<()> {
         Ok(log)
     })
     .await?;
-    ensure!(log.contains("\nnameserver 10.0.0.10\n"), "{log}");
+    ensure!(log.contains("\nnameserver 10.47.0.10\n"), "{log}");
     cluster.stop().await;
     Ok(())
 }

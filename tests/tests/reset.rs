@@ -10,7 +10,7 @@ use crate::fake_nodes::{wait_for_fields, wait_for_pod_fields};
 const CONTENT: &str = "apiVersion: v1
 kind: Service
 metadata: {name: web, finalizers: [example.com/never]}
-spec: {type: NodePort, clusterIP: 10.0.0.77, ports: [{port: 80, nodePort: 30077}]}
+spec: {type: NodePort, clusterIP: 10.47.0.77, ports: [{port: 80, nodePort: 30077}]}
 ---
 {apiVersion: v1, kind: ConfigMap, metadata: {name: kube-root-ca.crt.old, finalizers: [example.com/never]}}
 ---

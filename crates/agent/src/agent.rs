@@ -14,7 +14,8 @@ use coracle_images::Puller;
 use coracle_kubelet::{ImagePulls, NodeInformers, Settings};
 use coracle_metrics::{Component, Registration, Registry};
 use coracle_network::{Fabric, NodePortStates};
-use coracle_objects::cluster_defaults::{CLUSTER_DOMAIN, SERVICE_CIDR, SMALL_NODE_PODS, name_server_ip};
+use coracle_objects::address_ranges::AddressRanges;
+use coracle_objects::cluster_defaults::{CLUSTER_DOMAIN, SMALL_NODE_PODS, name_server_ip};
 use coracle_runtime::Isolation;
 use coracle_telemetry::Telemetry;
 use coracle_uplink::Uplink;
@@ -34,6 +35,8 @@ pub struct AgentConfig {
     pub node_name: String,
     /// The node's address: node ports listen there.
     pub node_ip: IpAddr,
+    /// The cluster's pod and Service ranges.
+    pub ranges: AddressRanges,
     /// Whether the node API and tunnels listen on `node_ip`. If not, the node is reachable only through
     /// `uplink`.
     pub listens: bool,
@@ -276,6 +279,7 @@ fn runtime_config<'a>(
     RuntimeConfig {
         node_name: &config.node_name,
         node_ip: config.node_ip,
+        ranges: config.ranges,
         dir: &config.dir,
         allow_host_network: config.settings.allow_host_network,
         exposed_host_ports: &config.settings.exposed_host_ports,
@@ -337,12 +341,16 @@ fn kubelet_config(
         local_socket: Some(config.dir.join(coracle_kubelet::local_api::SOCKET)),
         tunnel_address,
         node_api_port: config.listens.then_some(0),
-        // Dial-out nodes get a small pod CIDR, so that a cluster can hold thousands of them.
-        pods_max: if config.listens { defaults.pods_max } else { SMALL_NODE_PODS },
+        // Dial-out and autonomous nodes get a small pod CIDR, so that a cluster can hold thousands of them.
+        pods_max: if config.listens && !config.settings.autonomous {
+            defaults.pods_max.min(config.ranges.pods_per_node())
+        } else {
+            SMALL_NODE_PODS
+        },
         uplink: config.uplink.clone().filter(|uplink| !uplink.is_local()),
         tls: Arc::new(config.identity.trust.server(&config.identity.serving)?),
         cluster_domain: CLUSTER_DOMAIN.into(),
-        cluster_dns: vec![name_server_ip(SERVICE_CIDR).into()],
+        cluster_dns: vec![name_server_ip(config.ranges.services).into()],
         image_pulls: config.image_pulls.clone(),
         settings: config.settings.clone(),
         metrics: config.metrics.clone(),

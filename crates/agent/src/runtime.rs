@@ -9,6 +9,7 @@ use coracle_bootstrap::live_credentials::NodeIdentity;
 use coracle_client::ApiServers;
 use coracle_images::Puller;
 use coracle_network::{Egress, Fabric, TunnelConfig};
+use coracle_objects::address_ranges::AddressRanges;
 use coracle_runtime::{Capacity, HostCommandRunner, Isolation};
 use coracle_uplink::Uplink;
 use coracle_util::tasks::Tasks;
@@ -18,6 +19,7 @@ use tokio_util::sync::CancellationToken;
 pub(crate) struct RuntimeConfig<'a> {
     pub(crate) node_name: &'a str,
     pub(crate) node_ip: IpAddr,
+    pub(crate) ranges: AddressRanges,
     /// The node's directory, already restricted to its owner.
     pub(crate) dir: &'a Path,
     /// Whether `hostNetwork` pods are allowed.
@@ -77,6 +79,7 @@ impl RuntimeConfig<'_> {
         let fabric = Fabric::new(coracle_network::Config {
             tunnel: self.joined.map(tunnel).transpose()?,
             egress: Egress::Allow,
+            cluster_ranges: self.ranges.all().map(ipnet::IpNet::V4).to_vec(),
             allow_host_network: self.allow_host_network,
             exposed_host_ports: self.exposed_host_ports.to_vec(),
             gateway_ports: self.gateway_ports.clone(),

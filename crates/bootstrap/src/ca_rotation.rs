@@ -17,8 +17,10 @@ use coracle_uplink::Uplink;
 use coracle_util::backoff::Backoff;
 use futures::future::{BoxFuture, OptionFuture};
 use k8s_openapi::api::core::v1::Node;
+use k8s_openapi::jiff::fmt::rfc2822::DateTimeParser;
 use kube::ResourceExt as _;
 use kube::api::{Patch, PatchParams};
+use kube::client::Body;
 use serde::{Deserialize, Serialize};
 use serde_json::json;
 use tokio::time::{sleep, timeout};
@@ -139,6 +141,7 @@ async fn follow(credentials: &LiveCredentials, uplink: &Uplink, client: &kube::C
 
 /// Applies the cluster's latest rotation. Returns `false` if it has to be checked again later.
 async fn sync(credentials: &LiveCredentials, client: Option<&kube::Client>) -> Result<bool> {
+    let is_disconnected = client.is_none();
     let client = match client {
         Some(client) => client.clone(),
         None => remote_with_tls(
@@ -148,8 +151,18 @@ async fn sync(credentials: &LiveCredentials, client: Option<&kube::Client>) -> R
             &user_agent("renewal"),
         )?,
     };
-    let request =
-        client.request::<Option<NodeTrust>>(http::Request::get(expired_certs::PATH).body(Vec::new())?);
+    let request = async {
+        let response = client.send(http::Request::get(expired_certs::PATH).body(Body::empty())?).await?;
+        // A node whose clock is behind has no other way to learn that its certificate has expired.
+        let date = response.headers().get(http::header::DATE).filter(|_| is_disconnected);
+        if let Some(time) = date.and_then(|date| DateTimeParser::new().parse_timestamp(date.as_bytes()).ok())
+        {
+            credentials.identity().trust.clock().observe(time.into());
+        }
+        anyhow::ensure!(response.status().is_success(), "the server responded with {}", response.status());
+        let body = response.into_body().collect_bytes().await?;
+        anyhow::Ok(serde_json::from_slice::<Option<NodeTrust>>(&body)?)
+    };
     let Some(trust) = timeout(REQUEST_TIMEOUT, request).await?? else { return Ok(true) };
     let apply = async {
         credentials.set_ca_bundle(&trust.ca_bundle).await?;

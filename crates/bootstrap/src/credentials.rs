@@ -53,6 +53,8 @@ pub struct NodeCredentials {
     pub(crate) serving: Credential,
     /// Whether the node joined with a token, as opposed to using a kubeconfig.
     pub is_joined: bool,
+    /// Whether the node joined in this run, so that its other files may be from another cluster.
+    pub(crate) is_new: bool,
 }
 
 /// Why a certificate is renewed.
@@ -96,7 +98,23 @@ impl NodeCredentials {
             client: read_pair(dir, "client")?,
             serving: read_pair(dir, "serving")?,
             is_joined: true,
+            is_new: false,
         }))
+    }
+
+    /// Whether a node has used `dir` for its credentials, even if some files have been lost since.
+    ///
+    /// # Errors
+    /// If the directory cannot be searched.
+    pub fn exist_in(dir: &Path) -> std::io::Result<bool> {
+        for file in ["server", repair::COPY_FILE, server_list::FILE] {
+            match dir.join(file).try_exists() {
+                Ok(false) => {}
+                Err(error) if error.kind() == std::io::ErrorKind::NotADirectory => {}
+                found => return found,
+            }
+        }
+        Ok(false)
     }
 
     /// Decides whether to rejoin with `token`: it differs from the last token used, and this node's credentials
@@ -107,7 +125,7 @@ impl NodeCredentials {
             return Ok(None);
         }
         let probe = async {
-            anyhow::Ok(match is_outside_validity(&self.client) {
+            anyhow::Ok(match is_outside_validity(&self.client, &self.trust) {
                 true => self.renew_expired(&self.client).await?.err(),
                 false => self.api_client(Some(&self.client))?.apiserver_version().await.err(),
             })
@@ -126,8 +144,8 @@ impl NodeCredentials {
     }
 
     /// A client that connects directly, and is anonymous without `credential`.
-    fn api_client(&self, credential: Option<&Credential>) -> Result<kube::Client> {
-        let tls = tls::client(credential, &self.trust.pem())?;
+    pub(crate) fn api_client(&self, credential: Option<&Credential>) -> Result<kube::Client> {
+        let tls = self.trust.client(credential.map(tls::Identity::new).transpose()?.as_ref())?;
         Ok(remote_with_tls(&self.servers, tls, None, &user_agent("renewal"))?)
     }
 
@@ -147,7 +165,7 @@ impl NodeCredentials {
         reason: RenewalReason,
     ) -> Result<Credential> {
         let is_client = usage == Usage::Client;
-        let is_rejected = reason == RenewalReason::CaRetired || is_outside_validity(presented);
+        let is_rejected = reason == RenewalReason::CaRetired || is_outside_validity(presented, &self.trust);
         let renewed = if is_client && is_rejected {
             let response = tokio::time::timeout(REQUEST_TIMEOUT, self.renew_expired(presented)).await;
             response
@@ -182,27 +200,25 @@ impl NodeCredentials {
         let token: JoinToken = token.parse()?;
         let servers = ApiServers::new(urls)?;
         let (server, ca_pem) = discover_ca(&servers, &token).await?;
-        let bootstrap_client = remote_with_tls(
-            &servers,
-            tls::client(None, &ca_pem)?,
-            Some(token.bearer()),
-            &user_agent("join"),
-        )?;
+        let trust = TrustBundle::new(&ca_pem)?;
+        let bootstrap_client =
+            remote_with_tls(&servers, trust.client(None)?, Some(token.bearer()), &user_agent("join"))?;
         let client = submit_csr(&bootstrap_client, &client_request(node_name), key_pem).await;
         let client = client
             .context("failed to join the cluster")
             .hint("run `coracle token create --agent` on a server to create an agent token")?;
-        let node_client =
-            remote_with_tls(&servers, tls::client(Some(&client), &ca_pem)?, None, &user_agent("join"))?;
+        let tls = trust.client(Some(&tls::Identity::new(&client)?))?;
+        let node_client = remote_with_tls(&servers, tls, None, &user_agent("join"))?;
         let serving = submit_csr(&node_client, &serving_request(node_name), None).await?;
         let joined = Self {
             node_name: node_name.to_owned(),
             dir: dir.to_owned(),
             servers,
-            trust: TrustBundle::new(&ca_pem)?,
+            trust,
             client,
             serving,
             is_joined: true,
+            is_new: true,
         };
         joined.save()?;
         durable::write(&dir.join(TOKEN_ID_FILE), &token.id)
@@ -226,11 +242,13 @@ impl NodeCredentials {
             .credential()?
             .with_context(|| format!("kubeconfig {} has no client certificate", path.display()))?;
         let trust = TrustBundle::new(&context.ca_pem()?)?;
-        let current =
-            |name: &str| match is_outside_validity(&client) && dir.join(format!("{name}.crt")).exists() {
-                true => finish_saving(dir, name).and_then(|()| read_pair(dir, name)),
-                false => Ok(client.clone()),
-            };
+        let current = |name: &str| match is_outside_validity(&client, &trust)
+            && dir.join(format!("{name}.crt")).exists()
+        {
+            true => finish_saving(dir, name).and_then(|()| read_pair(dir, name)),
+            false => Ok(client.clone()),
+        };
+        let (client, serving) = (current("client")?, current("serving")?);
         let urls = [urls, &[context.server]].concat();
         let servers = server_list::load(dir, &urls).with_context(|| path.display().to_string())?;
         Ok(Self {
@@ -238,9 +256,10 @@ impl NodeCredentials {
             dir: dir.to_owned(),
             servers,
             trust,
-            client: current("client")?,
-            serving: current("serving")?,
+            client,
+            serving,
             is_joined: false,
+            is_new: false,
         })
     }
 
@@ -336,8 +355,8 @@ pub fn node_credential(pki: &Pki, node_name: &str, node_ip: IpAddr) -> Result<Cr
 }
 
 /// Whether a certificate has expired, or is not valid yet because it was issued while a clock was ahead.
-fn is_outside_validity(credential: &Credential) -> bool {
-    let now = k8s_openapi::jiff::Timestamp::now().as_second();
+fn is_outside_validity(credential: &Credential, trust: &TrustBundle) -> bool {
+    let now = trust.clock().now_s();
     tls::validity(&credential.cert_pem)
         .is_ok_and(|(not_before, not_after)| !(not_before..not_after).contains(&now))
 }
@@ -478,6 +497,7 @@ mod tests {
             client: credential.clone(),
             serving: credential,
             is_joined: true,
+            is_new: false,
         };
         let live = LiveCredentials::new(&saved, &mut CertRenewer::default()).unwrap();
         live.renew_unless_issued_by("another CA").await.unwrap_err();

@@ -8,6 +8,7 @@
 
 #![cfg_attr(test, allow(clippy::unwrap_used))]
 
+pub mod address_ranges;
 pub mod ca_rotation;
 pub mod certificates;
 pub mod credentials;

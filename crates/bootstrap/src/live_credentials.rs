@@ -74,6 +74,7 @@ impl LiveCredentials {
             serving: Identity::new(&serving)?,
             trust: saved.trust.clone(),
         };
+        renewals.clock = Arc::clone(saved.trust.clock());
         let current = watch::Sender::new(Certificates { client, serving });
         let live = Arc::new(Self {
             saved: saved.clone(),

@@ -5,10 +5,9 @@ use std::time::Duration;
 
 use anyhow::Result;
 use coracle_pki::tls::{Identity, validity};
-use coracle_pki::{CertRequest, Credential, Pki};
+use coracle_pki::{CertRequest, Credential, NodeClock, Pki};
 use coracle_util::backoff::Backoff;
 use futures::future::{BoxFuture, join_all};
-use k8s_openapi::jiff::Timestamp;
 use tokio_util::sync::CancellationToken;
 
 use crate::expiry::{Certificate, CertificatesInUse};
@@ -28,6 +27,8 @@ type IssueFn = Box<dyn Fn() -> BoxFuture<'static, Result<Credential>> + Send + S
 pub struct CertRenewer {
     renewals: Vec<Renewal>,
     issued: CertificatesInUse,
+    /// Determines when certificates are due.
+    pub(crate) clock: Arc<NodeClock>,
 }
 
 struct Renewal {
@@ -108,7 +109,7 @@ impl CertRenewer {
     }
 
     async fn run_inner(self, stop: CancellationToken) -> Result<()> {
-        let each = join_all(self.renewals.into_iter().map(Renewal::run));
+        let each = join_all(self.renewals.into_iter().map(|renewal| renewal.run(&self.clock)));
         tokio::select! {
             () = stop.cancelled() => {}
             // Completes only if there is nothing to renew; keep running anyway.
@@ -119,10 +120,10 @@ impl CertRenewer {
 }
 
 impl Renewal {
-    async fn run(mut self) {
+    async fn run(mut self, clock: &NodeClock) {
         let mut backoff = Backoff::new(BACKOFF_MIN, BACKOFF_MAX);
         loop {
-            let wait = until_due(self.validity, Timestamp::now().as_second());
+            let wait = until_due(self.validity, clock.now_s());
             if !wait.is_zero() {
                 tokio::time::sleep(wait.min(CLOCK_CHECK)).await;
                 continue;
@@ -133,7 +134,7 @@ impl Renewal {
                     self.validity = validity;
                     backoff.reset();
                     // Avoid a busy loop: with a clock far ahead, the new certificate is due immediately.
-                    let is_due = until_due(validity, Timestamp::now().as_second()).is_zero();
+                    let is_due = until_due(validity, clock.now_s()).is_zero();
                     tokio::time::sleep(if is_due { BACKOFF_MAX } else { CLOCK_CHECK }).await;
                 }
                 Err(error) => {

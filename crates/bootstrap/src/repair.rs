@@ -13,7 +13,7 @@ use coracle_pki::{Credential, integrity, tls};
 use coracle_util::{durable, sealed};
 use serde::{Deserialize, Serialize};
 
-const COPY_FILE: &str = "credentials.bak";
+pub(crate) const COPY_FILE: &str = "credentials.bak";
 /// The file that marks a join as complete.
 const SERVER_FILE: &str = "server";
 const FILES: [&str; 6] = ["ca.crt", "client.key", "client.crt", "serving.key", "serving.crt", SERVER_FILE];

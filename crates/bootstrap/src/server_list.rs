@@ -13,7 +13,7 @@ use k8s_openapi::api::discovery::v1::EndpointSlice;
 use tokio_util::sync::CancellationToken;
 
 /// One URL per line, most recently used first.
-const FILE: &str = "servers";
+pub(crate) const FILE: &str = "servers";
 /// Selects the EndpointSlices of the `kubernetes` Service.
 const SELECTOR: &str = "kubernetes.io/service-name=kubernetes";
 

@@ -387,6 +387,7 @@ impl Cluster {
             .issue_with("kubelet", self.server().pki(), move |pki| node_credential(pki, &name, node_ip))?;
         let config = AgentConfig {
             node_ip,
+            ranges: self.server().address_ranges(),
             listens: true,
             uplink: Some(self.server().api().uplink_hub().attach_local_node(&node_name)),
             // Not the node's name, which could make the path of its socket too long.

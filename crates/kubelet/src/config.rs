@@ -70,8 +70,6 @@ pub struct Config {
     pub image_pulls: ImagePulls,
     /// Settings chosen by the machine's administrator.
     pub settings: Settings,
-    /// Extra labels for the Node.
-    pub labels: BTreeMap<String, String>,
     /// The node's registry, which gets the kubelet's metrics and is served at `/metrics`. Fake nodes ignore it.
     pub metrics: Registry,
     /// Clock for statuses, deadlines and back-offs. Logs, tokens and statistics use the system clock.
@@ -95,6 +93,10 @@ pub struct Settings {
     pub autonomous: bool,
     /// Character devices that pods may request.
     pub devices: Vec<Device>,
+    /// Labels that are set on the Node at every start.
+    pub labels: BTreeMap<String, String>,
+    /// Taints that the Node first registers with.
+    pub taints: Vec<k8s_openapi::api::core::v1::Taint>,
     /// TCP ports of the host's loopback that pods reach at `host.coracle.internal`.
     pub exposed_host_ports: Vec<u16>,
     /// Image garbage collection policy.
@@ -206,7 +208,6 @@ impl Default for Config {
             pod_memory_bytes_max: u64::MAX,
             image_pulls: ImagePulls::default(),
             settings: Settings::default(),
-            labels: BTreeMap::new(),
             metrics: Registry::default(),
             clock: Clock::default(),
             fake: None,

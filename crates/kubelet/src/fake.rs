@@ -104,7 +104,7 @@ impl FakeNodes {
         let zone =
             (at / self.groups.len().max(1)).checked_rem(self.zones.len()).map(|at| self.zones[at].clone());
         let mut config = Config { pods_max: group.pods.into(), ..self.template.clone() };
-        config.labels.extend(zone.map(|zone| ("topology.kubernetes.io/zone".to_owned(), zone)));
+        config.settings.labels.extend(zone.map(|zone| ("topology.kubernetes.io/zone".to_owned(), zone)));
         self.build(config, node_name, index, group, None)
     }
 

@@ -85,11 +85,7 @@ impl Service {
 
 /// Thousands of fake nodes each hold this future, so the parts that only real nodes need are boxed.
 async fn serve(service: Box<Service>, shutdown: CancellationToken) -> Result<(), Error> {
-    let server = if service.config.is_real_node() {
-        Some(Box::pin(Server::bind(&service.config)).await?)
-    } else {
-        None
-    };
+    let server = if service.config.is_real_node() { Some(Server::bind(&service.config)?) } else { None };
     let port = server.as_ref().map_or(service.config.node_api_port.unwrap_or(0), Server::port);
     let address = SocketAddr::new(service.config.node_ip, port);
 

@@ -136,9 +136,8 @@ struct PodTable {
 }
 
 impl Config {
-    /// A node without a tunnel and without egress, in the usual cluster ranges.
+    /// A node without a tunnel and without egress, in a cluster that occupies 10.0.0.0/8.
     pub fn new(node_name: impl Into<String>, node_ip: IpAddr) -> Self {
-        let range = |a, b, length| IpNet::V4(Ipv4Net::new_assert(Ipv4Addr::new(10, a, b, 0), length));
         Self {
             node_name: node_name.into(),
             node_ip,
@@ -146,8 +145,7 @@ impl Config {
             egress: Egress::default(),
             allow_host_network: false,
             exposed_host_ports: Vec::new(),
-            // Services, servers, pods.
-            cluster_ranges: vec![range(0, 0, 16), range(127, 255, 24), range(128, 0, 9)],
+            cluster_ranges: vec![Ipv4Net::new_assert(Ipv4Addr::new(10, 0, 0, 0), 8).into()],
             name_servers: Vec::new(),
             gateway_ports: Vec::new(),
             port_owners_file: None,

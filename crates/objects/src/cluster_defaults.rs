@@ -7,8 +7,12 @@ use ipnet::Ipv4Net;
 
 /// DNS suffix of the cluster.
 pub const CLUSTER_DOMAIN: &str = "cluster.local";
-/// The range for cluster IPs.
-pub const SERVICE_CIDR: Ipv4Net = Ipv4Net::new_assert(Ipv4Addr::new(10, 0, 0, 0), 16);
+/// The default range for pod IPs.
+pub const CLUSTER_CIDR: Ipv4Net = Ipv4Net::new_assert(Ipv4Addr::new(10, 48, 0, 0), 12);
+/// The servers' addresses in the cluster network.
+pub const SERVER_CIDR: Ipv4Net = Ipv4Net::new_assert(Ipv4Addr::new(10, 127, 255, 0), 24);
+/// The default range for cluster IPs.
+pub const SERVICE_CIDR: Ipv4Net = Ipv4Net::new_assert(Ipv4Addr::new(10, 47, 0, 0), 16);
 /// The range for node ports.
 pub const NODE_PORTS: RangeInclusive<u16> = 30_000..=32_767;
 

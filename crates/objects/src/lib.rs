@@ -4,10 +4,12 @@
 #![cfg_attr(test, allow(clippy::unwrap_used))]
 
 pub mod action;
+pub mod address_ranges;
 pub mod autonomy;
 pub mod cluster_defaults;
 pub mod json;
 pub mod keyvalue;
+pub mod node_registration;
 pub mod node_selector;
 pub mod object;
 pub mod pod;

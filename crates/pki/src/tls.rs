@@ -16,6 +16,7 @@ use rustls::{
 use sha2::{Digest as _, Sha256};
 use x509_parser::prelude::{FromDer, X509Certificate};
 
+use crate::validity::verify_from;
 use crate::{Credential, Error, version1};
 
 /// A certificate and key that can be rotated while in use. New connections present the new certificate.
@@ -45,6 +46,13 @@ impl Identity {
     #[must_use]
     pub fn not_after(&self) -> Option<i64> {
         not_after(self.current().cert.first()?)
+    }
+
+    /// The start of the current certificate's validity, in Unix seconds.
+    pub(crate) fn not_before(&self) -> Option<i64> {
+        let current = self.current();
+        let (_, parsed) = X509Certificate::from_der(current.cert.first()?.as_ref()).ok()?;
+        Some(parsed.validity().not_before.timestamp())
     }
 
     fn current(&self) -> Arc<CertifiedKey> {
@@ -378,10 +386,12 @@ impl ServerCertVerifier for PolicyVerifier {
             .ok_or(rustls::Error::InvalidCertificate(rustls::CertificateError::UnknownIssuer))?;
         let mut roots = RootCertStore::empty();
         roots.add(authority.clone().into_owned())?;
-        WebPkiServerVerifier::builder_with_provider(Arc::new(roots), self.provider.clone())
+        let verifier = WebPkiServerVerifier::builder_with_provider(Arc::new(roots), self.provider.clone())
             .build()
-            .map_err(|e| rustls::Error::General(e.to_string()))?
-            .verify_server_cert(end_entity, intermediates, server_name, ocsp_response, now)
+            .map_err(|e| rustls::Error::General(e.to_string()))?;
+        verify_from(now, |at| {
+            verifier.verify_server_cert(end_entity, intermediates, server_name, ocsp_response, at)
+        })
     }
 
     fn verify_tls12_signature(

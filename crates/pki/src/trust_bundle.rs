@@ -9,11 +9,16 @@ use rustls::server::danger::{ClientCertVerified, ClientCertVerifier};
 use rustls::{ClientConfig, DigitallySignedStruct, DistinguishedName, ServerConfig, SignatureScheme};
 
 use crate::Error;
+use crate::node_clock::NodeClock;
 use crate::tls::{self, Identity, TlsPolicy};
+use crate::validity::verify_from;
 
 /// The cluster CAs that a node trusts. A replacement applies to new TLS sessions.
 #[derive(Debug)]
-pub struct TrustBundle(RwLock<Arc<Verifiers>>);
+pub struct TrustBundle {
+    verifiers: RwLock<Arc<Verifiers>>,
+    clock: Arc<NodeClock>,
+}
 
 #[derive(Debug)]
 struct Verifiers {
@@ -28,7 +33,7 @@ impl TrustBundle {
     /// # Errors
     /// If `pem` has no certificate, or a malformed one.
     pub fn new(pem: &str) -> Result<Arc<Self>, Error> {
-        Ok(Arc::new(Self(RwLock::new(Verifiers::new(pem)?))))
+        Ok(Arc::new(Self { verifiers: RwLock::new(Verifiers::new(pem)?), clock: Arc::default() }))
     }
 
     /// Replaces the CAs.
@@ -36,8 +41,14 @@ impl TrustBundle {
     /// # Errors
     /// As [`TrustBundle::new`]. The previous CAs are then retained.
     pub fn replace(&self, pem: &str) -> Result<(), Error> {
-        *self.0.write().unwrap_or_else(PoisonError::into_inner) = Verifiers::new(pem)?;
+        *self.verifiers.write().unwrap_or_else(PoisonError::into_inner) = Verifiers::new(pem)?;
         Ok(())
+    }
+
+    /// The clock by which certificates are checked.
+    #[must_use]
+    pub fn clock(&self) -> &Arc<NodeClock> {
+        &self.clock
     }
 
     /// The current CAs, as PEM.
@@ -77,7 +88,7 @@ impl TrustBundle {
     }
 
     fn current(&self) -> Arc<Verifiers> {
-        self.0.read().unwrap_or_else(PoisonError::into_inner).clone()
+        self.verifiers.read().unwrap_or_else(PoisonError::into_inner).clone()
     }
 }
 
@@ -109,7 +120,15 @@ impl ServerCertVerifier for Verifier {
         ocsp_response: &[u8],
         now: UnixTime,
     ) -> Result<ServerCertVerified, rustls::Error> {
-        self.bundle.current().servers.verify_server_cert(end_entity, intermediates, name, ocsp_response, now)
+        verify_from(self.bundle.clock.earliest(now), |at| {
+            self.bundle.current().servers.verify_server_cert(
+                end_entity,
+                intermediates,
+                name,
+                ocsp_response,
+                at,
+            )
+        })
     }
 
     fn verify_tls12_signature(
@@ -151,7 +170,14 @@ impl ClientCertVerifier for Verifier {
         intermediates: &[CertificateDer<'_>],
         now: UnixTime,
     ) -> Result<ClientCertVerified, rustls::Error> {
-        self.bundle.current().clients.verify_client_cert(end_entity, intermediates, now)
+        let (current, clock) = (self.bundle.current(), &self.bundle.clock);
+        let verify = |at| current.clients.verify_client_cert(end_entity, intermediates, at);
+        match clock.server_time() {
+            Some(time) => verify(time),
+            // Only tunnels require a certificate. Users of the kubelet API get no allowance.
+            None if self.is_mandatory => verify_from(clock.earliest(now), verify),
+            None => verify(now),
+        }
     }
 
     fn verify_tls12_signature(
@@ -211,5 +237,40 @@ mod tests {
         assert!(!connects(&server, &anonymous).await);
         assert!(connects(&of_server.server(&identity).unwrap(), &anonymous).await);
         assert!(of_client.replace("").is_err() && of_client.pem() == new.ca_pem());
+    }
+
+    #[test]
+    fn tolerates_wrong_clocks_but_not_foreign_or_expired_certificates() {
+        use std::time::{Duration, SystemTime};
+
+        let [own, foreign] = [(); 2].map(|()| crate::Pki::load_or_create(None).unwrap());
+        let request = crate::CertRequest {
+            cn: "a".into(),
+            org: None,
+            sans: vec!["a".into()],
+            usage: crate::Usage::Both,
+        };
+        let [credential, forged] = [&own, &foreign].map(|pki| pki.issue(&request).unwrap());
+        let bundle = TrustBundle::new(own.ca_pem()).unwrap();
+        // As a server, as a tunnel's client, and as a client of the kubelet API.
+        let accepted = |credential: &crate::Credential, since_epoch| {
+            let chain = tls::to_certified_key(credential).unwrap().cert;
+            let (name, now) = (ServerName::try_from("a").unwrap(), UnixTime::since_unix_epoch(since_epoch));
+            [
+                bundle.verifier(true).verify_server_cert(&chain[0], &[], &name, &[], now).is_ok(),
+                bundle.verifier(true).verify_client_cert(&chain[0], &[], now).is_ok(),
+                bundle.verifier(false).verify_client_cert(&chain[0], &[], now).is_ok(),
+            ]
+        };
+        let (behind, ahead) = (Duration::ZERO, SystemTime::UNIX_EPOCH.elapsed().unwrap() * 2);
+        assert_eq!(accepted(&credential, behind), [true, true, false]);
+        assert_eq!(accepted(&credential, ahead), [false; 3]);
+        bundle.clock().distrust_local_clock(Identity::new(&credential).unwrap());
+        assert_eq!(accepted(&credential, ahead), [true, true, false]);
+        assert_eq!([accepted(&forged, behind), accepted(&forged, ahead)], [[false; 3]; 2]);
+        bundle.clock().observe(SystemTime::now());
+        assert_eq!([accepted(&credential, behind), accepted(&credential, ahead)], [[true; 3]; 2]);
+        bundle.clock().observe(SystemTime::UNIX_EPOCH + ahead);
+        assert_eq!(accepted(&credential, ahead), [false; 3]);
     }
 }

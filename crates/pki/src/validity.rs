@@ -4,6 +4,8 @@
 //! time even if the clock is decades off when it is created.
 
 use rcgen::CertificateParams;
+use rustls::CertificateError::NotValidYetContext;
+use rustls::pki_types::UnixTime;
 use time::{Duration, OffsetDateTime};
 
 /// How far a short-lived certificate is backdated, as by the Kubernetes signers.
@@ -15,6 +17,25 @@ const BACKDATE: Duration = Duration::days(30);
 const LONG_LIFETIME_MIN: Duration = Duration::days(180);
 /// A time that has certainly passed, in Unix seconds: the start of 2025.
 const KNOWN_PAST_S: i64 = 1_735_689_600;
+/// How many certificates of a chain may each postpone the time of verification.
+const POSTPONEMENTS_MAX: usize = 4;
+
+/// Verifies a chain at the first time from `earliest` on at which it has become valid. The cluster's CA never
+/// postdates a certificate, so one that is not valid yet only shows that a clock is wrong.
+pub(crate) fn verify_from<T>(
+    mut earliest: UnixTime,
+    verify: impl Fn(UnixTime) -> Result<T, rustls::Error>,
+) -> Result<T, rustls::Error> {
+    for _ in 0..POSTPONEMENTS_MAX {
+        match verify(earliest) {
+            Err(rustls::Error::InvalidCertificate(NotValidYetContext { not_before, .. })) => {
+                earliest = not_before
+            }
+            result => return result,
+        }
+    }
+    verify(earliest)
+}
 
 /// Makes a leaf certificate valid for `lifetime` from now.
 pub(crate) fn set_validity(params: &mut CertificateParams, lifetime: Duration) {

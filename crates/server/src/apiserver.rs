@@ -6,12 +6,14 @@ use std::sync::Arc;
 use anyhow::Result;
 use coracle_apiserver::Extension;
 use coracle_apiserver::config::{
-    Authentication, COMPACT_EVERY, Encryption, FrontProxy, Kubelets, TOKEN_ISSUER,
+    Authentication, COMPACT_EVERY, Encryption, FrontProxy, Kubelets, ServiceRanges, TOKEN_ISSUER,
 };
 use coracle_controllers::TokenSigner;
+use coracle_objects::address_ranges::AddressRanges;
 use coracle_pki::{CertRequest, Rotation, Usage, tls};
 use coracle_uplink::Hub;
 
+use crate::address_ranges::{self, AddressRangesApi};
 use crate::apps::AppsMount;
 use crate::apps_journal::AppsJournal;
 use crate::backup::{BackupApi, BackupSource, VolumeBackupApi, VolumeBackupService};
@@ -31,6 +33,7 @@ use crate::store::Store;
 /// An API server that is not running yet, and the components that it shares with the rest of the server.
 pub(crate) struct ApiServerParts {
     pub(crate) service: coracle_apiserver::Service,
+    pub(crate) ranges: AddressRanges,
     pub(crate) token_signer: TokenSigner,
     pub(crate) apps: Arc<AppsMount>,
     pub(crate) console: Option<Arc<Console>>,
@@ -61,8 +64,15 @@ pub(crate) async fn build_api_server(
     if let Some(snapshot) = config.origin() {
         snapshot.restore_store(&*store.kv()).await?;
     }
+    let ranges = address_ranges::load_or_store(&*store.kv(), &config.overrides).await?;
+    if config.overrides.has_nodes {
+        coracle_bootstrap::address_ranges::warn_about_overlaps(ranges);
+    }
+    let service_ranges = config.overrides.service_ranges.unwrap_or_else(|| ranges.services.into());
     let fabric_ip = claim_fabric_ip(&*store.kv(), &membership.claim_owner()).await?;
-    let (mut api, registry) = api_config(config, fabric_ip, store, membership_api.clone(), membership)?;
+    let (mut api, registry) =
+        api_config(config, fabric_ip, service_ranges, store, membership_api.clone(), membership)?;
+    api.extensions.push(Arc::new(AddressRangesApi(ranges)));
     api.extensions.push(expired_certs.clone());
     if !config.ephemeral {
         api.extensions.push(rotation_api);
@@ -97,6 +107,7 @@ pub(crate) async fn build_api_server(
     let service = coracle_apiserver::Service::new(api, kv)?;
     Ok(ApiServerParts {
         service,
+        ranges,
         token_signer,
         apps,
         console,
@@ -113,13 +124,14 @@ pub(crate) async fn build_api_server(
 fn api_config(
     config: &ServerConfig,
     fabric_ip: Ipv4Addr,
+    service_ranges: ServiceRanges,
     store: &Store,
     membership_api: Option<Arc<MembershipApi>>,
     membership: &mut MemberIdentity,
 ) -> Result<(coracle_apiserver::Config, coracle_registry::Service)> {
     let (pki, renewals) = (&membership.pki, &mut membership.renewals);
     let retired_chain = membership.rotation.as_ref().map(Rotation::retired_chain).unwrap_or_default();
-    let request = serving_cert_request(config, fabric_ip);
+    let request = serving_cert_request(config, fabric_ip, service_ranges);
     let serving = renewals.issue_with("apiserver", pki, move |pki| {
         let mut serving = pki.issue(&request)?;
         serving.cert_pem.push_str(&retired_chain);
@@ -147,7 +159,7 @@ fn api_config(
         front_proxy: FrontProxy { ca_pem: pki.front_proxy_ca_pem().to_owned(), identity: front_proxy },
         server_fabric_ip: fabric_ip,
         advertise_address: config.advertise(),
-        service_ranges: overrides.service_ranges,
+        service_ranges,
         node_ports: overrides.node_ports.clone(),
         has_name_server: overrides.has_nodes,
         served_apis: overrides.served_apis.clone(),
@@ -189,7 +201,11 @@ fn api_config(
 }
 
 /// The request for the API server's certificate, with every name and address that clients use.
-fn serving_cert_request(config: &ServerConfig, fabric_ip: Ipv4Addr) -> CertRequest {
+fn serving_cert_request(
+    config: &ServerConfig,
+    fabric_ip: Ipv4Addr,
+    service_ranges: ServiceRanges,
+) -> CertRequest {
     let mut sans: Vec<String> = [
         "localhost",
         coracle_images::CLUSTER_REGISTRY,
@@ -199,10 +215,10 @@ fn serving_cert_request(config: &ServerConfig, fabric_ip: Ipv4Addr) -> CertReque
         "kubernetes.default.svc.cluster.local",
         "127.0.0.1",
         "::1",
-        "10.0.0.1",
     ]
     .map(str::to_owned)
     .to_vec();
+    sans.push(service_ranges.first_address().to_string());
     sans.push(fabric_ip.to_string());
     sans.push(config.advertise().to_string());
     sans.push(config.listen.ip().to_string());

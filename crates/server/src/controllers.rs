@@ -1,28 +1,22 @@
 //! Configuration, signers and leader election for the controller manager and the scheduler.
 
-use std::net::Ipv4Addr;
 use std::path::Path;
 use std::sync::Arc;
 
 use anyhow::{Context as _, Result};
 use coracle_client::leader::Elector;
 use coracle_controllers::{SigningParams, TokenSigner};
+use coracle_objects::address_ranges::AddressRanges;
 use coracle_pki::tokens::{self, LegacyClaims};
 use coracle_pki::{Pki, Usage};
 use coracle_util::durable;
 use coracle_util::host::host_name;
-use ipnet::Ipv4Net;
 use tokio_util::sync::CancellationToken;
 
 /// The name of the controller manager's leader Lease in `kube-system`.
 pub const CONTROLLER_MANAGER_LEASE: &str = "kube-controller-manager";
 /// The name of the scheduler's leader Lease in `kube-system`.
 pub const SCHEDULER_LEASE: &str = "kube-scheduler";
-
-/// The range for pod addresses.
-const CLUSTER_CIDR: Ipv4Net = Ipv4Net::new_assert(Ipv4Addr::new(10, 128, 0, 0), 9);
-/// Prefix length of a node's pod CIDR: 16,382 addresses.
-const NODE_MASK: u8 = 18;
 
 /// Runs `component` while `elector` holds the leadership.
 ///
@@ -49,10 +43,10 @@ where
 
 /// The default controller configuration of a Coracle cluster.
 #[must_use]
-pub fn controllers_config(root_ca_pem: &str) -> coracle_controllers::Config {
+pub fn controllers_config(root_ca_pem: &str, ranges: AddressRanges) -> coracle_controllers::Config {
     coracle_controllers::Config {
-        cluster_cidr: CLUSTER_CIDR,
-        node_mask: NODE_MASK,
+        cluster_cidr: ranges.pods,
+        node_mask: ranges.node_mask(),
         load_balancer_range: None,
         root_ca_pem: root_ca_pem.to_owned(),
         signer: None,

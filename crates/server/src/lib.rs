@@ -7,6 +7,7 @@
 
 #![cfg_attr(test, allow(clippy::unwrap_used))]
 
+mod address_ranges;
 mod apiserver;
 mod apps;
 mod apps_journal;

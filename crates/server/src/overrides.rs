@@ -10,17 +10,23 @@ use coracle_apiserver::config::{
 };
 use coracle_apiserver::simulated::SimulatedServices;
 use coracle_controllers::Selection;
-use coracle_objects::cluster_defaults::{NODE_PORTS, SERVICE_CIDR};
+use coracle_objects::cluster_defaults::NODE_PORTS;
+use ipnet::Ipv4Net;
 
-/// The default changes nothing. Of these settings, `coracle up` and `coracle server` offer only the emulated version.
+/// The default changes nothing. Of these settings, `coracle up` and `coracle server` offer only the emulated version
+/// and the CIDRs.
 #[derive(Debug, Clone)]
 pub struct Overrides {
     /// Which controllers run.
     pub controllers: Selection,
     /// Whether there will be nodes. If not, the scheduler and the DNS Service are omitted.
     pub has_nodes: bool,
-    /// The ranges for cluster IPs.
-    pub service_ranges: ServiceRanges,
+    /// The range for pod IPs. `None` uses the stored range, or the default in a new cluster.
+    pub cluster_cidr: Option<Ipv4Net>,
+    /// The range for cluster IPs. `None` uses the stored range, or the default in a new cluster.
+    pub service_cidr: Option<Ipv4Net>,
+    /// kube-apiserver's ranges for cluster IPs. They are used instead of the CIDRs above, and are not stored.
+    pub service_ranges: Option<ServiceRanges>,
     /// The range for node ports.
     pub node_ports: RangeInclusive<u16>,
     /// The Kubernetes release to report, and the built-in resources to serve.
@@ -46,7 +52,9 @@ impl Default for Overrides {
         Self {
             controllers: Selection::all(),
             has_nodes: true,
-            service_ranges: SERVICE_CIDR.into(),
+            cluster_cidr: None,
+            service_cidr: None,
+            service_ranges: None,
             node_ports: NODE_PORTS,
             served_apis: ServedApis::default(),
             event_ttl_s: EVENT_TTL_S,

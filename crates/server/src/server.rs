@@ -15,6 +15,7 @@ use coracle_client::leader::{Durations, Elector};
 use coracle_client::{ClientOptions, Informers, register_build_info, user_agent};
 use coracle_controllers::TokenSigner;
 use coracle_metrics::{Component, Registration};
+use coracle_objects::address_ranges::AddressRanges;
 use coracle_pki::{CertRequest, Credential, Pki};
 use coracle_util::durable;
 use coracle_util::supervised::Supervised;
@@ -51,6 +52,7 @@ pub struct Server {
     api: coracle_apiserver::Handle,
     pki: Arc<Pki>,
     has_rotated_ca: bool,
+    ranges: AddressRanges,
     store: Store,
     url: String,
     dir: PathBuf,
@@ -98,6 +100,7 @@ impl Server {
         let etcd = bind_etcd(&config, &store, &mut membership).await?;
         let ApiServerParts {
             service,
+            ranges,
             token_signer,
             apps,
             console,
@@ -170,6 +173,7 @@ impl Server {
             etcd_url,
             api,
             pki,
+            ranges,
             has_rotated_ca: membership.rotation.is_some(),
             _store_metrics: store.embedded().map(|store| store.register_metrics(&config.metrics)),
             store,
@@ -288,6 +292,12 @@ impl Server {
         &self.pki
     }
 
+    /// The cluster's pod and Service ranges.
+    #[must_use]
+    pub fn address_ranges(&self) -> AddressRanges {
+        self.ranges
+    }
+
     /// Whether the cluster's CAs have ever been rotated.
     #[must_use]
     pub fn has_rotated_ca(&self) -> bool {
@@ -399,7 +409,7 @@ impl Server {
             clock: clock.clone(),
             last_heartbeat: controls.map(TestControls::last_heartbeat),
             metrics: metrics.clone(),
-            ..controllers_config(self.pki.ca_pem())
+            ..controllers_config(self.pki.ca_pem(), self.ranges)
         };
         let service = coracle_controllers::Service::new(config, client, informers.clone())
             .only(overrides.controllers.clone());

@@ -14,6 +14,7 @@ pub mod fs;
 pub mod grpc;
 pub mod host;
 pub mod io;
+pub mod listen;
 pub mod lru;
 pub mod memory;
 pub mod no_follow;

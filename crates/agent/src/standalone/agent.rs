@@ -7,7 +7,7 @@ use anyhow::Result;
 use coracle_bootstrap::credentials::NodeCredentials;
 use coracle_bootstrap::live_credentials::{LiveCredentials, NodeIdentity};
 use coracle_bootstrap::renewal::CertRenewer;
-use coracle_bootstrap::{ca_rotation, server_list};
+use coracle_bootstrap::{address_ranges, ca_rotation, server_list};
 use coracle_client::{ApiServers, ClientMetrics, ClientOptions, Informer, Informers};
 use coracle_hint::WithHint as _;
 use coracle_images::local::{open_images, puller};
@@ -17,8 +17,10 @@ use coracle_util::supervised::Supervised;
 use coracle_util::tasks::stop_deadline;
 use futures::future::{BoxFuture, LocalBoxFuture, OptionFuture};
 use k8s_openapi::api::core::v1::Node;
+use tokio::task::JoinHandle;
 use tokio_util::sync::CancellationToken;
 
+use super::machine;
 use crate::agent::{Agent, AgentClients, AgentConfig, open_image_pulls};
 use crate::connectivity::Connectivity;
 
@@ -53,6 +55,8 @@ pub struct StandaloneAgent {
     /// The node's state directory.
     dir: PathBuf,
     shutdown_grace: Duration,
+    /// Completes if the node runs with the wrong address ranges.
+    range_check: JoinHandle<Option<anyhow::Error>>,
     stop: CancellationToken,
     _renewal_metrics: Registration,
 }
@@ -93,10 +97,18 @@ impl StandaloneAgent {
         let identity = live.identity().clone();
         let tls = identity.client_tls()?;
         let stop = CancellationToken::new();
+        for address in [connectivity.node_ip()].into_iter().chain(gateway.bind_address) {
+            machine::tolerate_missing_address(address, &stop);
+        }
+        if settings.autonomous {
+            identity.trust.clock().distrust_local_clock(identity.client.clone());
+        }
+        let ranges = address_ranges::load(credentials).await;
         let ports =
             if runtime_endpoint.is_some() { &[Port::Kubelet][..] } else { &[Port::Kubelet, Port::Network] };
         let uplink = connectivity.start_uplink(&node_name, &credentials.servers, &tls, ports, &stop);
         if let Some(uplink) = &uplink {
+            machine::follow_server_clock(&identity, uplink.clone());
             tokio::spawn(stop.clone().run_until_cancelled_owned(log_reconnects(uplink.clone())));
         }
         let servers = uplink.clone().map_or_else(|| credentials.servers.clone(), ApiServers::via_uplink);
@@ -124,6 +136,7 @@ impl StandaloneAgent {
         let dir = data_dir.join(&node_name);
         let config = AgentConfig {
             host_commands: None,
+            ranges,
             isolation,
             dir: dir.clone(),
             node_name,
@@ -146,7 +159,10 @@ impl StandaloneAgent {
         let rotation_uplink = uplink.clone().filter(|_| credentials.is_joined);
         let rotation = ca_rotation::run(live, rotation_uplink, Informer::clone(&nodes), client.clone());
         tokio::spawn(stop.clone().run_until_cancelled_owned(rotation));
-        Ok(Self { agent, client, nodes, uplink, dir, shutdown_grace, stop, _renewal_metrics })
+        let range_check =
+            address_ranges::wait_for_mismatch(client.clone(), credentials.dir().to_owned(), ranges);
+        let range_check = tokio::spawn(stop.clone().run_until_cancelled_owned(range_check));
+        Ok(Self { agent, client, range_check, nodes, uplink, dir, shutdown_grace, stop, _renewal_metrics })
     }
 
     /// A client that authenticates as the node.
@@ -171,6 +187,7 @@ impl StandaloneAgent {
         let rejected = OptionFuture::from(self.uplink.as_ref().map(Uplink::wait_until_rejected));
         tokio::select! {
             error = self.agent.wait_for_failure() => error,
+            Ok(Some(error)) = &mut self.range_check => error,
             Some(()) = rejected => {
                 let if_copy = format!(
                     "if this machine is a copy, delete {} and start the agent with a unique --node-name and a token",

@@ -1,7 +1,9 @@
 //! Node components that run in a separate process from their servers.
 
 mod agent;
+mod machine;
 mod runtime;
 
 pub use agent::{StandaloneAgent, StandaloneAgentConfig};
+pub use machine::node_name;
 pub use runtime::{StandaloneRuntimeConfig, start_runtime};

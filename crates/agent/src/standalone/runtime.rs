@@ -8,11 +8,12 @@ use anyhow::{Context as _, Result};
 use coracle_bootstrap::credentials::NodeCredentials;
 use coracle_bootstrap::live_credentials::LiveCredentials;
 use coracle_bootstrap::renewal::CertRenewer;
-use coracle_bootstrap::server_list;
+use coracle_bootstrap::{address_ranges, server_list};
 use coracle_client::{Api, ClientMetrics, ClientOptions, Delta, Informers, api_message};
 use coracle_cri::runtime::v1 as cri;
 use coracle_images::local::{open_images, puller};
 use coracle_metrics::{Component, Registry};
+use coracle_objects::address_ranges::AddressRanges;
 use coracle_routing::services::TUNNEL_ADDRESS;
 use coracle_uplink::Port;
 use coracle_util::tasks::Tasks;
@@ -94,10 +95,15 @@ async fn start_runtime_inner(
         }
         None => None,
     };
+    let ranges = match &joined {
+        Some((credentials, ..)) => address_ranges::load(credentials).await,
+        None => AddressRanges::default(),
+    };
     let telemetry = coracle_telemetry::Service::new(config.telemetry, &node_name, &config.metrics);
     let runtime = RuntimeConfig {
         node_name: &node_name,
         node_ip: config.node_ip,
+        ranges,
         dir: &node_dir,
         allow_host_network: config.allow_host_network,
         exposed_host_ports: &config.exposed_host_ports,
@@ -137,6 +143,9 @@ async fn start_runtime_inner(
         );
         let informers =
             Informers::new(kube_proxy_client(&credentials.servers, identity, &config.metrics)?, stop.clone());
+        let mismatch = address_ranges::wait_for_mismatch(client.clone(), pki_dir.clone(), ranges);
+        let mismatch = stop.clone().run_until_cancelled_owned(mismatch);
+        tasks.spawn("address range check", async move { mismatch.await.map_or(Ok(()), Err) });
         let servers = credentials.servers.clone();
         tasks.spawn("server list watcher", server_list::watch(servers, informers, pki_dir, stop.clone()));
         tasks.spawn("certificate renewal", renewals.run(stop.clone()));

@@ -8,6 +8,7 @@ use coracle_api::status::Status;
 use coracle_authorization::node_access::{node_of, references};
 use coracle_authorization::rbac::Target;
 use coracle_objects::autonomy;
+use coracle_objects::node_registration::may_set_label;
 use coracle_objects::storage::local_path;
 use futures::future::BoxFuture;
 use serde::Deserialize;
@@ -17,22 +18,6 @@ use crate::admission::{Attributes, Handles, Operation, Plugin, items};
 
 /// The annotation that marks a mirror pod.
 pub(super) const MIRROR_ANNOTATION: &str = "kubernetes.io/config.mirror";
-/// Reserved labels that nodes may set on themselves.
-const KUBELET_LABELS: [&str; 11] = [
-    "kubernetes.io/hostname",
-    "kubernetes.io/os",
-    "kubernetes.io/arch",
-    "beta.kubernetes.io/os",
-    "beta.kubernetes.io/arch",
-    "beta.kubernetes.io/instance-type",
-    "node.kubernetes.io/instance-type",
-    "topology.kubernetes.io/zone",
-    "topology.kubernetes.io/region",
-    "failure-domain.beta.kubernetes.io/zone",
-    "failure-domain.beta.kubernetes.io/region",
-];
-/// Reserved label prefixes that nodes may use.
-const KUBELET_LABEL_PREFIXES: [&str; 2] = ["kubelet.kubernetes.io", "node.kubernetes.io"];
 
 /// Core resources on which nodes are restricted beyond their role.
 const RESTRICTED_RESOURCES: [&str; 4] = ["pods", "nodes", "persistentvolumes", "serviceaccounts"];
@@ -313,7 +298,7 @@ fn node_denial(node: &str, attributes: &Attributes<'_>, object: &Value) -> Optio
         return None;
     }
     let taints = |object: &Value| object.pointer("/spec/taints").filter(|taints| !taints.is_null()).cloned();
-    if attributes.old.is_some_and(|old| taints(old) != taints(object)) {
+    if attributes.old.is_some_and(|old| taints(old) != taints(object) && !adds_initial_taints(old, object)) {
         return Some(format!("node {node:?} is not allowed to modify taints"));
     }
     // With another node's pod CIDR it would receive the traffic of that node's pods.
@@ -350,18 +335,16 @@ fn node_denial(node: &str, attributes: &Attributes<'_>, object: &Value) -> Optio
         .then(|| format!("node {node:?} is not allowed to modify ownerReferences"))
 }
 
-fn is_autonomous(node: &Value) -> bool {
-    meta::labels(node).and_then(|labels| labels.get(autonomy::LABEL)).is_some_and(|value| value == "true")
+/// Joining creates the Node, so its kubelet cannot register with taints as in Kubernetes. It may append them until
+/// the Node has a pod CIDR, which no node can remove.
+fn adds_initial_taints(old: &Value, new: &Value) -> bool {
+    text(&old["spec"], "podCIDR").is_empty()
+        && text(&old["status"]["nodeInfo"], "kubeletVersion").is_empty()
+        && items(&new["spec"], "taints").starts_with(items(&old["spec"], "taints"))
 }
 
-/// Whether a node may set this label on itself.
-fn may_set_label(key: &str) -> bool {
-    let Some((domain, _)) = key.split_once('/') else { return true };
-    let within = |parent: &str| domain == parent || domain.ends_with(&format!(".{parent}"));
-    let is_reserved = within("kubernetes.io") || within("k8s.io");
-    !is_reserved
-        || KUBELET_LABELS.contains(&key)
-        || KUBELET_LABEL_PREFIXES.iter().any(|prefix| within(prefix))
+fn is_autonomous(node: &Value) -> bool {
+    meta::labels(node).and_then(|labels| labels.get(autonomy::LABEL)).is_some_and(|value| value == "true")
 }
 
 #[cfg(test)]
@@ -417,6 +400,14 @@ mod tests {
             assert_eq!(denial.is_some(), want.is_some(), "{denial:?}");
             assert!(denial.unwrap_or_default().contains(want.unwrap_or_default()));
         }
+    }
+
+    #[test]
+    fn nodes_can_only_append_taints_before_they_register() {
+        let node = |taints: &[&str], cidr: &str| json!({"spec": {"taints": taints, "podCIDR": cidr}});
+        assert!(adds_initial_taints(&node(&["a"], ""), &node(&["a", "b"], "")));
+        assert!(!adds_initial_taints(&node(&["a"], ""), &node(&["b"], "")));
+        assert!(!adds_initial_taints(&node(&[], "10.48.0.0/24"), &node(&["b"], "10.48.0.0/24")));
     }
 
     #[test]

@@ -377,7 +377,7 @@ async fn compacted_revision_yields_error_event() {
 async fn services_get_addresses_that_deletion_frees() {
     let (registry, _shutdown) = registry().await;
     let uri = "/api/v1/namespaces/ns/services";
-    let fixed = |name: &str| json!({"metadata": {"name": name}, "spec": {"clusterIP": "10.0.0.77", "ports": [{"port": 80}]}});
+    let fixed = |name: &str| json!({"metadata": {"name": name}, "spec": {"clusterIP": "10.47.0.77", "ports": [{"port": 80}]}});
     send(&registry, Method::POST, uri, fixed("one")).await.unwrap();
     let rejected = send(&registry, Method::POST, uri, fixed("two")).await.unwrap_err();
     assert_eq!(rejected.details.unwrap().causes[0].field, "spec.clusterIPs");

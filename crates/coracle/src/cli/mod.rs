@@ -71,7 +71,7 @@ pub use project::{BuildArgs, Language, NewArgs};
 pub use rollout::{RolloutCommand, RolloutStatusArgs};
 pub use run::{DryRun, Issuer, Output, RunArgs, SETTINGS, ScaleArgs, SettingArgs, WaitArgs};
 pub use secrets::{SecretsArgs, SecretsCommand};
-pub use server::{ControllerArgs, DatastoreArgs, RegistryArgs, Server};
+pub use server::{ControllerArgs, DatastoreArgs, NetworkArgs, RegistryArgs, Server};
 pub use standalone::{
     MetricsArgs, Remote, StandaloneControllerManager, StandaloneProxy, StandaloneRuntime, StandaloneScheduler,
 };

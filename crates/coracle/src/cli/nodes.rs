@@ -10,7 +10,9 @@ use coracle_api::quantity::Quantity;
 use coracle_kubelet::plan::eviction::{Threshold, Thresholds};
 use coracle_kubelet::plan::{eviction, image_gc, log_rotation};
 use coracle_kubelet::{Device, Reserved, Settings};
+use coracle_objects::node_registration;
 use coracle_runtime::{Isolation, WorkerConfig};
+use k8s_openapi::api::core::v1::Taint;
 
 use super::{ConfigFileArg, DataDirArg, GatewayArgs};
 
@@ -34,7 +36,7 @@ pub struct Agent {
     /// Node kubeconfig from `coracle kubeconfig --node`, instead of `--server` and `--token`.
     #[arg(long, value_name = "FILE", help_heading = "Cluster")]
     pub kubeconfig: Option<PathBuf>,
-    /// Node name [default: the host name].
+    /// Node name [default: the name in the data directory, or else the host name].
     #[arg(long, value_name = "NAME", help_heading = "Node")]
     pub node_name: Option<String>,
     /// IP address for node ports, the gateway, the kubelet API and pod traffic.
@@ -70,7 +72,7 @@ pub struct StandaloneKubelet {
     /// The API server connection.
     #[command(flatten)]
     pub remote: super::Remote,
-    /// Node name [default: the host name].
+    /// Node name [default: the name in the data directory, or else the host name].
     #[arg(long, value_name = "NAME")]
     pub node_name: Option<String>,
     /// IP address of the node.
@@ -115,9 +117,16 @@ pub struct NodeArgs {
     ///
     /// Rollouts do not wait for the offline node, and its Service traffic prefers local pods.
     ///
-    /// Sets the node label `coracle.dev/autonomous=true`.
+    /// Sets the node label `coracle.dev/autonomous=true`. The node runs at most 250 pods.
     #[arg(long)]
     pub autonomous: bool,
+    /// Label to set on the node at every start (repeatable).
+    #[arg(long, value_name = "KEY=VALUE", value_delimiter = ',', value_parser = node_registration::parse_label)]
+    pub node_label: Vec<(String, String)>,
+    /// Taint to add when the node first registers (repeatable).
+    #[arg(long, value_name = "KEY[=VALUE]:EFFECT", value_delimiter = ',')]
+    #[arg(value_parser = node_registration::parse_taint)]
+    pub node_taint: Vec<Taint>,
     /// TCP ports on the host's 127.0.0.1 that pods can reach at `host.coracle.internal`.
     #[arg(long, value_name = "PORT,...", value_delimiter = ',', value_parser = clap::value_parser!(u16).range(1..))]
     #[arg(help_heading = "Host access")]
@@ -260,6 +269,8 @@ impl NodeArgs {
             allow_host_network: self.allow_host_network,
             autonomous: self.autonomous,
             devices: self.devices.clone(),
+            labels: self.node_label.iter().cloned().collect(),
+            taints: self.node_taint.clone(),
             exposed_host_ports: self.expose_host_ports.clone(),
             image_gc: self.image_gc.policy(defaults.image_gc),
             log_rotation: log_rotation::Policy {

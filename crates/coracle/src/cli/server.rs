@@ -85,6 +85,9 @@ pub struct Server {
     /// Controller flags.
     #[command(flatten)]
     pub controllers: ControllerArgs,
+    /// Address range flags.
+    #[command(flatten)]
+    pub network: NetworkArgs,
     /// ACME flags.
     #[command(flatten)]
     pub acme: AcmeArgs,
@@ -103,11 +106,24 @@ pub struct EmulationArgs {
 
 #[cfg(feature = "server")]
 impl EmulationArgs {
-    /// The server settings for this flag.
-    pub fn overrides(self) -> coracle_server::Overrides {
+    /// The server settings for this flag and those in `network`.
+    pub fn overrides(self, network: NetworkArgs) -> coracle_server::Overrides {
         let served_apis = coracle_api::ServedApis::new(self.emulated_version);
-        coracle_server::Overrides { served_apis, ..Default::default() }
+        let NetworkArgs { cluster_cidr, service_cidr } = network;
+        coracle_server::Overrides { served_apis, cluster_cidr, service_cidr, ..Default::default() }
     }
+}
+
+/// The address ranges of a new cluster.
+#[derive(Debug, Clone, Copy, Default, Args)]
+#[command(next_help_heading = "Cluster network")]
+pub struct NetworkArgs {
+    /// IPv4 range for pod IPs, fixed when the cluster is created [default: 10.48.0.0/12].
+    #[arg(long, value_name = "CIDR")]
+    pub cluster_cidr: Option<Ipv4Net>,
+    /// IPv4 range for Service IPs, fixed when the cluster is created [default: 10.47.0.0/16].
+    #[arg(long, value_name = "CIDR")]
+    pub service_cidr: Option<Ipv4Net>,
 }
 
 /// Controller flags.

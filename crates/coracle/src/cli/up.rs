@@ -117,6 +117,9 @@ pub struct Up {
     /// Controller flags.
     #[command(flatten)]
     pub controllers: ControllerArgs,
+    /// Address range flags.
+    #[command(flatten)]
+    pub network: super::NetworkArgs,
     /// ACME flags.
     #[command(flatten)]
     pub acme: AcmeArgs,

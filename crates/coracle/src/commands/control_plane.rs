@@ -1,10 +1,12 @@
 //! `coracle controller-manager` and `coracle scheduler`: standalone control-plane components.
 
 use anyhow::{Context as _, Result};
+use coracle_bootstrap::address_ranges;
 use coracle_bootstrap::kubeconfig::CurrentContext;
 use coracle_client::Informers;
 use coracle_client::leader::{Durations, Elector};
 use coracle_metrics::{Component, Registry};
+use coracle_objects::address_ranges::AddressRanges;
 use coracle_pki::tokens::{LEGACY_ISSUER, Signer};
 use coracle_server::controllers::{
     CONTROLLER_MANAGER_LEASE, SCHEDULER_LEASE, controllers_config, legacy_token_signer,
@@ -25,7 +27,8 @@ pub(super) async fn run_controller_manager(arguments: StandaloneControllerManage
         controllers,
         acme,
     } = arguments;
-    let mut config = controllers_config(&CurrentContext::read(&remote.kubeconfig)?.ca_pem()?);
+    let mut config =
+        controllers_config(&CurrentContext::read(&remote.kubeconfig)?.ca_pem()?, AddressRanges::default());
     config.load_balancer_range = controllers.load_balancer_range;
     config.acme = acme.config()?;
     if let Some(key) = key {
@@ -35,9 +38,14 @@ pub(super) async fn run_controller_manager(arguments: StandaloneControllerManage
             Signer::new(&pem, LEGACY_ISSUER).context("invalid --service-account-private-key-file")?;
         config.token_signer = Some(legacy_token_signer(signer));
     }
-    let run = move |client, informers, metrics, stop| {
-        let config = coracle_controllers::Config { metrics, ..config };
-        coracle_controllers::Service::new(config, client, informers).run(stop)
+    let run = move |client: kube::Client, informers, metrics, stop| async move {
+        let ranges = address_ranges::fetch(&client).await.context("failed to fetch the address ranges")?;
+        let (cluster_cidr, node_mask) = (ranges.pods, ranges.node_mask());
+        let config = coracle_controllers::Config { cluster_cidr, node_mask, metrics, ..config };
+        coracle_controllers::Service::new(config, client, informers)
+            .run(stop)
+            .await
+            .map_err(anyhow::Error::from)
     };
     run_with_leader_election(Component::ControllerManager, CONTROLLER_MANAGER_LEASE, &remote, &metrics, run)
         .await

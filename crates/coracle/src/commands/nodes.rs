@@ -4,14 +4,13 @@ use std::path::PathBuf;
 
 use anyhow::{Context as _, Result, anyhow, bail};
 use coracle_agent::Connectivity;
-use coracle_agent::standalone::{StandaloneAgent, StandaloneAgentConfig};
+use coracle_agent::standalone::{StandaloneAgent, StandaloneAgentConfig, node_name};
 use coracle_bootstrap::credentials::{NodeCredentials, node_credential};
 use coracle_bootstrap::kubeconfig::{CurrentContext, kubeconfig_text};
 use coracle_hint::WithHint as _;
 use coracle_pki::Pki;
 use coracle_upgrade::{Launch, watch_node_upgrades};
 use coracle_util::datadir::DataDir;
-use coracle_util::host::host_name;
 
 use super::lifecycle::Foreground;
 use super::shutdown_signal;
@@ -22,7 +21,7 @@ pub(super) async fn run_agent(arguments: cli::Agent, launch: Launch) -> Result<(
     let endpoint = arguments.container_runtime_endpoint.as_deref().map(unix_path).transpose()?;
     let isolation = arguments.runtime.isolation(false)?;
     let dir = DataDir::open(&arguments.dir.data_dir)?;
-    let node_name = arguments.node_name.unwrap_or_else(host_name);
+    let node_name = node_name(dir.path(), arguments.node_name)?;
     let pki_dir = dir.path().join(&node_name).join("pki");
     let urls = &arguments.server;
     let credentials = match &arguments.kubeconfig {
@@ -56,7 +55,7 @@ pub(super) async fn run_agent(arguments: cli::Agent, launch: Launch) -> Result<(
 pub(super) async fn run_kubelet(arguments: cli::StandaloneKubelet) -> Result<()> {
     let endpoint = unix_path(&arguments.container_runtime_endpoint)?;
     let dir = DataDir::open(&arguments.dir.data_dir)?;
-    let node_name = arguments.node_name.unwrap_or_else(host_name);
+    let node_name = node_name(dir.path(), arguments.node_name)?;
     let pki_dir = dir.path().join(&node_name).join("pki");
     let credentials =
         NodeCredentials::from_kubeconfig(&arguments.remote.kubeconfig, &pki_dir, &node_name, &[])?;

@@ -1,9 +1,8 @@
 //! `coracle runtime`: the container runtime and the network of one node, for a kubelet in another process.
 
 use anyhow::Result;
-use coracle_agent::standalone::{StandaloneRuntimeConfig, start_runtime};
+use coracle_agent::standalone::{StandaloneRuntimeConfig, node_name, start_runtime};
 use coracle_util::datadir::DataDir;
-use coracle_util::host::host_name;
 use coracle_util::tasks::Tasks;
 use tokio_util::sync::CancellationToken;
 
@@ -16,7 +15,7 @@ pub(super) async fn run(arguments: StandaloneRuntime) -> Result<()> {
     let (mut tasks, stop) = (Tasks::default(), CancellationToken::new());
     let metrics = ComponentMetrics::start(&arguments.metrics, &mut tasks, &stop).await?;
     let config = StandaloneRuntimeConfig {
-        node_name: arguments.node_name.unwrap_or_else(host_name),
+        node_name: node_name(dir.path(), arguments.node_name)?,
         node_ip: arguments.node_ip,
         kubeconfig: arguments.kubeconfig,
         pod_cidr: arguments.pod_cidr,

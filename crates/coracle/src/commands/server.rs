@@ -58,7 +58,7 @@ pub(super) async fn run(arguments: cli::Server, controllers: bool, launch: Launc
         load_balancer_range: arguments.controllers.load_balancer_range,
         acme: arguments.acme.config()?,
         backups: Some(backups),
-        overrides: arguments.emulation.overrides(),
+        overrides: arguments.emulation.overrides(arguments.network),
         metrics: Default::default(),
     };
     let name = config.name.clone();

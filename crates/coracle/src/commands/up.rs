@@ -86,7 +86,7 @@ pub(super) async fn run(arguments: Up) -> Result<()> {
         isolation: arguments.runtime.isolation(arguments.ephemeral)?,
         gateway: arguments.node.gateway.settings(),
         telemetry: coracle_telemetry::Config::from_env()?,
-        overrides: arguments.emulation.overrides(),
+        overrides: arguments.emulation.overrides(arguments.network),
     };
     if let Some(file) = &arguments.kind_config {
         let warnings = coracle_drop_ins::KindConfig::read(file)?.apply(&mut config)?;

@@ -180,7 +180,7 @@ impl Appliance {
             return Ok(None);
         }
         let expected =
-            ["of-the-secret", "of-the-image", "WORD=of-the-map", "KUBERNETES_SERVICE_HOST=10.0.0.1"];
+            ["of-the-secret", "of-the-image", "WORD=of-the-map", "KUBERNETES_SERVICE_HOST=10.47.0.1"];
         let version =
             log.split_once("version\n").and_then(|(_, rest)| rest.split_once(';')?.0.trim().parse().ok());
         ensure!(version.is_some() && expected.iter().all(|text| log.contains(text)), "wrong data: {log}");

@@ -105,7 +105,7 @@ async fn fetch_via_pod(testbed: &Testbed, port: u16) -> Result<String> {
 
 /// Whether the reader has printed a token, its two files and the address of a Service.
 fn has_expected_output(log: &str) -> bool {
-    ["eyJ", "of-the-map", "of-the-secret", "KUBERNETES_SERVICE_HOST=10.0.0.1"]
+    ["eyJ", "of-the-map", "of-the-secret", "KUBERNETES_SERVICE_HOST=10.47.0.1"]
         .iter()
         .all(|text| log.contains(text))
 }

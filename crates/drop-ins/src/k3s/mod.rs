@@ -14,9 +14,12 @@ use clap::{Args, Parser};
 use coracle_cli_support::lifecycle::{Foreground, shutdown_signal};
 use coracle_cli_support::logs;
 use coracle_cluster::{AutoDeployer, Cluster, ClusterConfig};
+use coracle_objects::node_registration::{parse_label, parse_taint};
 use coracle_pki::{CertRequest, Kubeconfig};
 use coracle_server::{Progress, Server};
 use coracle_util::durable;
+use ipnet::Ipv4Net;
+use k8s_openapi::api::core::v1::Taint;
 
 use super::flags::IgnoredFlags;
 use crate::Cli;
@@ -67,6 +70,18 @@ struct ServerFlags {
     /// IP address that node ports listen on [default: the source address of the default route].
     #[arg(long, value_name = "ADDRESS")]
     node_ip: Option<Ipv4Addr>,
+    /// IPv4 range for pod IPs.
+    #[arg(long, value_name = "CIDR")]
+    cluster_cidr: Option<Ipv4Net>,
+    /// IPv4 range for Service IPs.
+    #[arg(long, value_name = "CIDR")]
+    service_cidr: Option<Ipv4Net>,
+    /// Label to set on the node (repeatable).
+    #[arg(long, value_name = "KEY=VALUE", value_delimiter = ',', value_parser = parse_label)]
+    node_label: Vec<(String, String)>,
+    /// Taint to register the node with (repeatable).
+    #[arg(long, value_name = "KEY[=VALUE]:EFFECT", value_delimiter = ',', value_parser = parse_taint)]
+    node_taint: Vec<Taint>,
     /// Write the admin kubeconfig to this file [default: /etc/rancher/k3s/k3s.yaml].
     #[arg(long, short = 'o', env = "K3S_KUBECONFIG_OUTPUT", value_name = "FILE")]
     write_kubeconfig: Option<PathBuf>,
@@ -134,6 +149,10 @@ fn cluster_config(flags: &ServerFlags) -> Result<ClusterConfig> {
         ..ClusterConfig::default()
     };
     config.security.tls_sans.clone_from(&flags.tls_san);
+    config.overrides.cluster_cidr = flags.cluster_cidr;
+    config.overrides.service_cidr = flags.service_cidr;
+    config.node.labels.extend(flags.node_label.iter().cloned());
+    config.node.taints.clone_from(&flags.node_taint);
     config.gateway.is_disabled = is_disabled("traefik");
     let disabled = COMPONENTS.into_iter().filter(|(component, _)| is_disabled(component));
     config.overrides.controllers =

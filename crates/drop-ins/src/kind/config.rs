@@ -12,7 +12,7 @@ use anyhow::{Context as _, Result, bail, ensure};
 use coracle_api::Version;
 use coracle_cluster::ClusterConfig;
 use coracle_hint::Message;
-use coracle_objects::cluster_defaults::SERVICE_CIDR;
+use ipnet::Ipv4Net;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
@@ -187,15 +187,12 @@ impl Networking {
         if !matches!(&*self.ip_family, "" | "ipv4" | "dual") {
             bail!("unsupported networking.ipFamily {:?}: expected ipv4", self.ip_family);
         }
-        let services = SERVICE_CIDR.to_string();
+        let overrides = &mut cluster.overrides;
+        overrides.cluster_cidr = ipv4_subnet("podSubnet", &self.pod_subnet)?.or(overrides.cluster_cidr);
+        overrides.service_cidr =
+            ipv4_subnet("serviceSubnet", &self.service_subnet)?.or(overrides.service_cidr);
         let ignored = [
             (self.ip_family == "dual", "ipFamily", "the cluster has only IPv4 addresses"),
-            (!self.pod_subnet.is_empty(), "podSubnet", "the range of pod addresses is fixed"),
-            (
-                !["", &services].contains(&&*self.service_subnet),
-                "serviceSubnet",
-                "the range of Services is fixed",
-            ),
             (self.disable_default_cni, "disableDefaultCNI", "the pod network is built in"),
             (
                 !matches!(&*self.kube_proxy_mode, "" | "iptables"),
@@ -210,6 +207,13 @@ impl Networking {
         );
         Ok(())
     }
+}
+
+/// The IPv4 range in a field that can also list an IPv6 range; `None` if the field is empty.
+fn ipv4_subnet(field: &str, text: &str) -> Result<Option<Ipv4Net>> {
+    let found = text.split(',').find_map(|range| range.trim().parse().ok());
+    ensure!(found.is_some() || text.is_empty(), "invalid networking.{field} {text:?}: expected an IPv4 CIDR");
+    Ok(found)
 }
 
 #[cfg(test)]

@@ -186,7 +186,9 @@ impl Flags {
         Ok(Overrides {
             controllers: coracle_controllers::Selection::default(),
             has_nodes: false,
-            service_ranges: self.service_cluster_ip_range,
+            cluster_cidr: None,
+            service_cidr: None,
+            service_ranges: Some(self.service_cluster_ip_range),
             node_ports: self.service_node_port_range.clone(),
             served_apis,
             event_ttl_s: self.event_ttl.as_secs().max(1),
@@ -262,7 +264,7 @@ mod tests {
              --disable-admission-plugins=ServiceAccount --disable-admission-plugins=Priority,PodSecurity",
         )
         .unwrap();
-        assert_eq!(parsed.service_ranges.to_string(), "fd00::/108,10.96.0.0/12");
+        assert_eq!(parsed.service_ranges.unwrap().to_string(), "fd00::/108,10.96.0.0/12");
         assert_eq!((parsed.node_ports, parsed.event_ttl_s), (20_000..=20_010, 5400));
         assert_eq!((parsed.limits.request_timeout.as_millis(), parsed.limits.requests_in_flight), (500, 205));
         assert_eq!(parsed.disabled_admission_plugins[..3], ["ServiceAccount", "Priority", "PodSecurity"]);

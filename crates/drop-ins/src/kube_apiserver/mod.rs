@@ -21,7 +21,6 @@ use anyhow::{Context as _, Result, ensure};
 use coracle_api::{ServedApis, Version};
 use coracle_cli_support::lifecycle::Foreground;
 use coracle_cluster::{Cluster, ClusterConfig, LoopbackBlock};
-use coracle_objects::cluster_defaults::SERVICE_CIDR;
 use coracle_pki::tls::{self, Identity};
 use coracle_pki::{CertRequest, Credential, Pki, Usage};
 use coracle_server::Progress;
@@ -110,9 +109,8 @@ fn cluster_config(flags: &Flags, unsupported: Unsupported) -> Result<ClusterConf
     config.gateway.is_disabled = true;
     if nodes > 0 {
         ensure!(
-            config.overrides.service_ranges.primary().network() == SERVICE_CIDR.network(),
-            "with CORACLE_NODES, --service-cluster-ip-range must begin at {}",
-            SERVICE_CIDR.network()
+            config.overrides.service_ranges.is_some_and(|ranges| ranges.primary().addr().is_ipv4()),
+            "with CORACLE_NODES, --service-cluster-ip-range must begin with an IPv4 range"
         );
     }
     Ok(config)

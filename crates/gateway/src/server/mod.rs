@@ -255,6 +255,7 @@ fn bind(address: SocketAddr) -> io::Result<TcpListener> {
     socket.set_reuseaddr(true)?;
     // Accepted connections inherit it.
     socket.set_nodelay(true)?;
+    coracle_util::listen::prepare(&socket, address);
     socket.bind(address).map_err(|error| io::Error::new(error.kind(), format!("{address}: {error}")))?;
     socket.listen(BACKLOG)
 }

@@ -9,6 +9,7 @@ mod adopted;
 mod capacity;
 mod lease;
 mod object;
+mod taints;
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -158,7 +159,9 @@ impl NodeReporter {
             Err(kube::Error::Api(status)) if status.is_already_exists() => {
                 let patch = object::metadata_patch(&node);
                 let params = PatchParams::default();
-                self.api().patch(&config.node_name, &params, &Patch::Strategic(patch)).await
+                let stored = self.api().patch(&config.node_name, &params, &Patch::Strategic(patch)).await?;
+                taints::register(&self.api(), config, &stored).await?;
+                Ok(stored)
             }
             Ok(created) if health.ready() => {
                 state.report = Some(Report::new(fingerprint, created.clone()));

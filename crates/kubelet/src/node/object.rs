@@ -110,7 +110,7 @@ impl Images {
 
 /// The Node without its status.
 pub(super) fn node(config: &Config) -> Node {
-    let mut labels = config.labels.clone();
+    let mut labels = config.settings.labels.clone();
     for (key, value) in [
         ("kubernetes.io/os", super::OS),
         ("kubernetes.io/arch", architecture()),
@@ -131,6 +131,7 @@ pub(super) fn node(config: &Config) -> Node {
         spec.pod_cidr = Some(fake.pod_cidr.clone());
         spec.pod_cidrs = Some(vec![fake.pod_cidr.clone()]);
     }
+    coracle_objects::node_registration::add_taints(&mut spec.taints, &config.settings.taints);
     let volumes = local_path_dir(config).to_string_lossy().into_owned();
     annotations.insert(local_path::DIRECTORY.to_owned(), volumes);
     if config.uplink.is_some() {

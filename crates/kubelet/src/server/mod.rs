@@ -96,12 +96,14 @@ pub(crate) struct Server {
 
 impl Server {
     /// Binds the port, if one is configured.
-    pub(crate) async fn bind(config: &Config) -> Result<Self, Error> {
+    pub(crate) fn bind(config: &Config) -> Result<Self, Error> {
         let incoming = config.uplink.as_ref().map(|uplink| uplink.listen(Port::Kubelet));
         let Some(port) = config.node_api_port else { return Ok(Self { listener: None, port: 0, incoming }) };
         let address = SocketAddr::new(config.node_ip, port);
         let failed = |source| Error::Listen { address, source };
-        let listener = TcpListener::bind(address).await.map_err(failed)?;
+        let listener = coracle_util::listen::tcp(address).map_err(failed)?;
+        listener.set_nonblocking(true).map_err(failed)?;
+        let listener = TcpListener::from_std(listener).map_err(failed)?;
         let port = listener.local_addr().map_err(failed)?.port();
         Ok(Self { listener: Some(listener), port, incoming })
     }

@@ -302,7 +302,7 @@ impl HostSocket {
 
 /// Binds a UDP socket on the host network.
 pub(crate) fn bind_host_socket(fabric: &Fabric, address: SocketAddr) -> io::Result<Arc<UdpSocket>> {
-    let socket = std::net::UdpSocket::bind(address)?;
+    let socket = coracle_util::listen::udp(address)?;
     socket.set_nonblocking(true)?;
     let _runtime = fabric.runtime().enter();
     Ok(Arc::new(UdpSocket::from_std(socket)?))

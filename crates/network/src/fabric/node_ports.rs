@@ -6,7 +6,7 @@
 use std::collections::hash_map::Entry;
 use std::collections::{BTreeMap, HashMap};
 use std::io;
-use std::net::{IpAddr, SocketAddr, TcpListener as StdTcpListener};
+use std::net::{IpAddr, SocketAddr};
 use std::sync::{Arc, Weak};
 
 use coracle_cri::network::v1::{PortProblem, Protocol};
@@ -224,7 +224,7 @@ impl NodePorts {
         namespace: &str,
         target: ForwardTarget,
     ) -> io::Result<DropGuard> {
-        let socket = StdTcpListener::bind(address)?;
+        let socket = coracle_util::listen::tcp(address)?;
         socket.set_nonblocking(true)?;
         let _runtime = fabric.runtime().enter();
         let socket = TcpListener::from_std(socket)?;

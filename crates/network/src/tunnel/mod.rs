@@ -100,7 +100,7 @@ impl Tunnels {
     /// Binds the listener. The port chosen for port 0 is reported by [`Tunnels::address`].
     pub(crate) fn bind(address: SocketAddr) -> Result<(StdTcpListener, SocketAddr), Error> {
         let open = || {
-            let listener = StdTcpListener::bind(address)?;
+            let listener = coracle_util::listen::tcp(address)?;
             listener.set_nonblocking(true)?;
             let bound = listener.local_addr()?;
             Ok((listener, bound))

@@ -1,19 +1,18 @@
 //! Allocates each server's address on the cluster network.
 //!
-//! Until it is removed, each server claims an address from [`NETWORK`] in the store, under an owner name that is
+//! Until it is removed, each server claims an address from [`SERVER_CIDR`] in the store, under an owner name that is
 //! stable across restarts. A cluster's first server gets the first address.
 
 use std::net::Ipv4Addr;
 
 use anyhow::{Context as _, Result, anyhow, bail};
 use coracle_hint::WithHint as _;
+use coracle_objects::cluster_defaults::SERVER_CIDR;
 use coracle_store::{
     Compare, CompareResult, CompareTarget, DeleteRequest, KeyRange, Kv, Op, PutRequest, RangeRequest,
     TxnRequest,
 };
 
-/// The servers' address range, disjoint from the pod and Service ranges.
-const NETWORK: Ipv4Addr = Ipv4Addr::new(10, 127, 255, 0);
 /// Maximum number of servers, limited by the last octet.
 const SERVERS_MAX: u8 = 254;
 const PREFIX: &str = "/coracle/fabric/";
@@ -30,7 +29,7 @@ pub(crate) async fn claim_address(kv: &dyn Kv, owner: &str) -> Result<Ipv4Addr> 
         return Ok(ip);
     }
     let taken: Vec<Ipv4Addr> = found.kvs.iter().filter_map(|claim| ip_of(&claim.key)).collect();
-    let [a, b, c, _] = NETWORK.octets();
+    let [a, b, c, _] = SERVER_CIDR.network().octets();
     for ip in (1..=SERVERS_MAX).map(|n| Ipv4Addr::new(a, b, c, n)).filter(|ip| !taken.contains(ip)) {
         let key = format!("{PREFIX}{ip}");
         let free = Compare {

@@ -32,7 +32,8 @@ impl ServiceRanges {
     }
 
     /// The address of `default/kubernetes`.
-    pub(crate) fn first_address(self) -> IpAddr {
+    #[must_use]
+    pub fn first_address(self) -> IpAddr {
         address_at(self.primary, 1)
     }
 

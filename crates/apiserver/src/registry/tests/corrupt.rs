@@ -191,9 +191,9 @@ async fn corrupt_admission_objects_fail_closed_until_deleted() {
 async fn corrupt_service_keeps_its_allocations_until_deleted() {
     let (first, shutdown) = registry().await;
     let (services, address) =
-        ("/api/v1/namespaces/ns/services", "/apis/networking.k8s.io/v1/ipaddresses/10.0.0.77");
+        ("/api/v1/namespaces/ns/services", "/apis/networking.k8s.io/v1/ipaddresses/10.47.0.77");
     let spec =
-        json!({"type": "NodePort", "clusterIP": "10.0.0.77", "ports": [{"port": 80, "nodePort": 30077}]});
+        json!({"type": "NodePort", "clusterIP": "10.47.0.77", "ports": [{"port": 80, "nodePort": 30077}]});
     let service = |name: &str| json!({"metadata": {"name": name}, "spec": spec});
     send(&first, Method::POST, services, service("a")).await.unwrap();
     corrupt(&first, "core/services/ns/a").await;

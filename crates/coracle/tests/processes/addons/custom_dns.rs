@@ -34,9 +34,9 @@ async fn custom_names_take_effect_without_a_restart() {
     let Some(cluster) = start(&["--agents=2"], &[]) else { return };
     cluster.apply(MANIFEST);
     for (command, expected) in [
-        ("nslookup sso.default.svc.cluster.local.", "10.0.0.1\n"),
+        ("nslookup sso.default.svc.cluster.local.", "10.47.0.1\n"),
         ("nslookup db.static.test", "192.0.2.7"),
-        ("dig +short kube-dns.apps.test", "10.0.0.10"),
+        ("dig +short kube-dns.apps.test", "10.47.0.10"),
         ("dig +short SRV _dns._udp.kube-dns.apps.test", "53 kube-dns.kube-system.svc.cluster.local."),
         ("sh -c 'nc -z sso 443 && echo connected'", "connected"),
     ] {

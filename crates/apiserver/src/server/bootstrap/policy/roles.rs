@@ -85,7 +85,11 @@ pub(super) const CLUSTER_ROLES: &[Role] = &[
     ("system:coracle:node-returner", None, "get post | /coracle/v1/node-certificates"),
     ("system:coracle:controllers", None, CORACLE_CONTROLLERS),
     // Extends `system:node` for a node's own objects: volumes here are directories on nodes.
-    ("system:coracle:node", None, "get list patch watch | core | persistentvolumes"),
+    (
+        "system:coracle:node",
+        None,
+        "get list patch watch | core | persistentvolumes\nget | /coracle/v1/address-ranges",
+    ),
     // Extends `system:node-proxier` with what a proxy needs to enforce NetworkPolicies.
     (
         "system:coracle:network-policies",
@@ -262,6 +266,7 @@ const CONTROLLER_MANAGER: &str = "\
 /// Coracle's controllers run as one user. Garbage collection and namespace deletion need nearly every verb
 /// except `create`.
 const CORACLE_CONTROLLERS: &str = "\
+    get | /coracle/v1/address-ranges
     delete deletecollection get list patch update watch | * | *
     create | core | configmaps endpoints persistentvolumeclaims persistentvolumes pods serviceaccounts
     create | core | namespaces nodes secrets services

@@ -1,0 +1,101 @@
+//! Stores the cluster's address ranges at its first start, and serves them to nodes. Because they are in the store,
+//! joining servers, backups and snapshots have them too.
+
+use anyhow::{Context as _, Result, anyhow, ensure};
+use coracle_api::status::Status;
+use coracle_api::user::UserInfo;
+use coracle_apiserver::Extension;
+use coracle_hint::WithHint as _;
+use coracle_objects::address_ranges::AddressRanges;
+use coracle_store::{
+    Compare, CompareResult, CompareTarget, KeyRange, Kv, Op, PutRequest, RangeRequest, TxnRequest,
+};
+use futures::future::BoxFuture;
+use http::{Method, StatusCode};
+use ipnet::IpNet;
+use serde_json::{Value, json};
+
+use crate::membership::claim_owners;
+use crate::overrides::Overrides;
+
+const KEY: &str = "/coracle/address-ranges";
+
+/// Returns the cluster's ranges, after storing the requested ones if it has none. Call this before the server claims
+/// its address.
+///
+/// # Errors
+/// If the store fails, or the requested ranges are invalid or differ from the stored ones.
+pub(crate) async fn load_or_store(kv: &dyn Kv, overrides: &Overrides) -> Result<AddressRanges> {
+    let defaults = AddressRanges::default();
+    match overrides.service_ranges.map(|ranges| ranges.primary()) {
+        Some(IpNet::V4(services)) if overrides.has_nodes => return Ok(defaults.with(None, Some(services))?),
+        Some(_) => return Ok(defaults),
+        None => {}
+    }
+    let what = "failed to determine the cluster's address ranges";
+    let requested = |base: AddressRanges| base.with(overrides.cluster_cidr, overrides.service_cidr);
+    let key = || KeyRange::Key(KEY.into());
+    loop {
+        if let Some(entry) = kv.range(RangeRequest::new(key())).await.context(what)?.kvs.first() {
+            let stored: AddressRanges = serde_json::from_slice(&entry.value).context(what)?;
+            ensure!(
+                requested(stored)? == stored,
+                anyhow!("failed to change the address ranges: the cluster was created with {stored}")
+                    .hint("omit these flags, or create a new cluster")
+            );
+            return Ok(stored);
+        }
+        let ranges = if claim_owners(kv).await.context(what)?.is_empty() {
+            requested(defaults)?
+        } else {
+            // The cluster has allocated addresses from the ranges that were fixed before the flags existed.
+            AddressRanges { pods: "10.128.0.0/9".parse()?, services: "10.0.0.0/16".parse()? }
+        };
+        let absent =
+            Compare { range: key(), result: CompareResult::Equal, target: CompareTarget::CreateRevision(0) };
+        let put = Op::Put(PutRequest::new(KEY.to_owned(), serde_json::to_string(&ranges)?));
+        kv.txn(TxnRequest { compare: vec![absent], success: vec![put], failure: Vec::new() })
+            .await
+            .context(what)?;
+    }
+}
+
+/// The endpoint from which nodes and standalone controller managers read the ranges.
+pub(crate) struct AddressRangesApi(pub(crate) AddressRanges);
+
+impl Extension for AddressRangesApi {
+    fn path(&self) -> &str {
+        coracle_bootstrap::address_ranges::PATH
+    }
+
+    fn handle(
+        &self,
+        method: Method,
+        _: UserInfo,
+        _: Value,
+    ) -> BoxFuture<'_, Result<(StatusCode, Value), Status>> {
+        let response = (method == Method::GET).then(|| (StatusCode::OK, json!(self.0)));
+        Box::pin(std::future::ready(response.ok_or_else(Status::method_unknown)))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use coracle_store::{Embedded, EmbeddedConfig};
+
+    use super::*;
+
+    #[tokio::test]
+    async fn first_start_fixes_address_ranges() {
+        let store = Embedded::open(EmbeddedConfig::default()).await.unwrap();
+        let first = "172.20.0.0/16";
+        for (flag, expected) in
+            [("127.0.0.0/8", ""), (first, first), ("", first), ("172.21.0.0/16", ""), (first, first)]
+        {
+            let overrides = Overrides { cluster_cidr: flag.parse().ok(), ..Overrides::default() };
+            let pods = load_or_store(&*store, &overrides).await.map(|ranges| ranges.pods.to_string());
+            assert_eq!(pods.unwrap_or_default(), expected, "{flag}");
+        }
+        store.shutdown().await;
+    }
+}
