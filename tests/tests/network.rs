@@ -181,7 +181,7 @@ async fn guest_sends_raw_dns_queries() -> Result<()> {
     let log = eventually("the responses", || async {
         let log = pods.logs("asker", &LogParams::default()).await?;
         for transport in ["udp", "tcp"] {
-            ensure!(log.contains(&format!("{transport}\n00000000  0a 00 00 0a ")), "{log}");
+            ensure!(log.contains(&format!("{transport}\n00000000  0a 2f 00 0a ")), "{log}");
         }
         Ok(log)
     })

@@ -64,9 +64,9 @@ async fn wait_for_event(testbed: &Testbed, reason: &str, text: &str) -> Result<(
 }
 
 #[tokio::test]
-async fn device_that_is_hours_off_stays_connected_and_is_reported() -> Result<()> {
+async fn device_that_is_years_behind_stays_connected_and_is_reported() -> Result<()> {
     let testbed = Testbed::new();
-    let Some(clock) = FakeClock::new(&testbed, "edge", -5 * HOUR_S - 1800) else { return Ok(()) };
+    let Some(clock) = FakeClock::new(&testbed, "edge", -3 * YEAR_S) else { return Ok(()) };
     let server = testbed.start_server();
     let join = ["--server", &testbed.url(), "--token", &testbed.token()];
     let _agent = Process::try_start(clock.apply(testbed.agent_command("edge", 1)).args(join))?;

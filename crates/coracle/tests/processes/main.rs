@@ -30,6 +30,8 @@ mod fair_shares;
 mod harness;
 #[cfg(target_os = "linux")]
 mod host_commands;
+#[cfg(target_os = "linux")]
+mod identity;
 mod image_rules;
 // These read the memory and CPU time of a process from /proc.
 #[cfg(target_os = "linux")]
