@@ -14,13 +14,15 @@ use std::sync::Arc;
 use coracle_client::driver::{Controller, Driver, Queue, SnapshotError};
 use coracle_client::{Delta, Informer, Informers, Object, ObjectKey};
 use coracle_objects::action::{Plan, ResourceType, TargetObject};
+use coracle_objects::autonomy::is_autonomous;
 use coracle_objects::object;
+use coracle_objects::pod::node_name;
 use coracle_objects::scale_to_zero::{ACTIVATION, REPORT_NAMESPACE, decode_load};
 use jiff::Timestamp;
 use k8s_openapi::api::apps::v1::ReplicaSet;
 use k8s_openapi::api::autoscaling::v2::HorizontalPodAutoscaler;
 use k8s_openapi::api::coordination::v1::Lease;
-use k8s_openapi::api::core::v1::{Pod, Service};
+use k8s_openapi::api::core::v1::{Node, Pod, Service};
 use parking_lot::Mutex;
 
 use self::custom::CustomKinds;
@@ -35,12 +37,16 @@ pub(crate) const NAME: &str = "scale-to-zero-controller";
 
 /// The index of autoscalers by what they scale.
 const BY_TARGET: &str = "target";
+/// The indexes, each with one bucket of the same name, of autonomous nodes and of Services that scale to zero.
+const AUTONOMOUS: &str = "scale-to-zero-autonomous";
+const ACTIVATED: &str = "scale-to-zero-activated";
 
 pub(crate) struct ScaleToZero {
     workloads: Workloads,
     custom: Arc<CustomKinds>,
     sets: Informer<ReplicaSet>,
     pods: Informer<Pod>,
+    nodes: Informer<Node>,
     autoscalers: Informer<HorizontalPodAutoscaler>,
     reports: Informer<Lease>,
     histories: Mutex<HashMap<TargetObject, History>>,
@@ -58,6 +64,9 @@ pub(crate) fn driver(client: &kube::Client, informers: &Informers) -> Driver<Sca
     let (services, sets, pods) = (informers.get::<Service>(), informers.get(), informers.get());
     let autoscalers = informers.get::<HorizontalPodAutoscaler>();
     let reports = load_reports::informer(informers);
+    let nodes = informers.get::<Node>();
+    nodes.add_index(AUTONOMOUS, |node| Vec::from_iter(is_autonomous(node).then(|| AUTONOMOUS.to_owned())));
+    services.add_index(ACTIVATED, |it| Vec::from_iter(has_activation(it).then(|| ACTIVATED.to_owned())));
     selectors::index_by_selector(&services);
     selectors::index_by_label(&pods);
     owners::index_by_controller(&sets);
@@ -75,6 +84,7 @@ pub(crate) fn driver(client: &kube::Client, informers: &Informers) -> Driver<Sca
         custom: Arc::clone(&custom),
         sets,
         pods: pods.clone(),
+        nodes: nodes.clone(),
         autoscalers: autoscalers.clone(),
         reports: reports.clone(),
         histories: Mutex::default(),
@@ -85,10 +95,13 @@ pub(crate) fn driver(client: &kube::Client, informers: &Informers) -> Driver<Sca
     driver = watch_kind(driver, informers, &workloads, Workload::from_stateful_set);
     driver = watch_kind(driver, informers, &workloads, Workload::from_replica_set);
     driver = watch_kind(driver, informers, &workloads, Workload::from_replication_controller);
-    let [of_services, of_pods, of_reports, of_autoscalers] = std::array::from_fn(|_| workloads.clone());
+    let [of_services, of_pods, of_reports, of_autoscalers, of_nodes] =
+        std::array::from_fn(|_| workloads.clone());
+    let (all_nodes, pod_nodes) = (nodes.clone(), nodes.clone());
     driver
         .watch(&services, move |change, queue| on_service(&of_services, change, queue))
-        .watch(&pods, move |change, queue| on_pod(&of_pods, change, queue))
+        .watch(&pods, move |change, queue| on_pod(&of_pods, &pod_nodes, change, queue))
+        .watch(&nodes, move |change, queue| on_node(&of_nodes, &all_nodes, change, queue))
         .watch(&reports, move |change, queue| on_report(&of_reports, change, queue))
         .watch(&autoscalers, move |change, queue| on_autoscaler(&of_autoscalers, change, queue))
         .watch(&definitions, move |change, queue| custom.on_definition(change, queue))
@@ -126,8 +139,9 @@ fn on_service(workloads: &Workloads, change: &Delta<Service>, queue: &Queue<Key>
     }
 }
 
-/// A pod's state affects the reason in its Services' activation annotations.
-fn on_pod(workloads: &Workloads, change: &Delta<Pod>, queue: &Queue<Key>) {
+/// A pod's state affects the reason in its Services' activation annotations. On an autonomous node, it also keeps
+/// its workload from scaling to zero.
+fn on_pod(workloads: &Workloads, nodes: &Informer<Node>, change: &Delta<Pod>, queue: &Queue<Key>) {
     let state = |pod: &Pod| (object::is_active(pod), object::is_ready(pod), blocked_reason(pod));
     if matches!(change, Delta::Updated { old, new } if state(old) == state(new)) {
         return;
@@ -137,8 +151,32 @@ fn on_pod(workloads: &Workloads, change: &Delta<Pod>, queue: &Queue<Key>) {
     for service in selectors::services_selecting(workloads.services(), namespace, labels) {
         if has_activation(&service) {
             queue.add(Key::Service(ObjectKey::of(&*service)));
+            if has_autonomous_node(nodes, change.object()) {
+                enqueue_selected(workloads, &service, queue);
+            }
         }
     }
+}
+
+/// Labels and taints determine which workloads depend on autonomous nodes.
+fn on_node(workloads: &Workloads, nodes: &Informer<Node>, change: &Delta<Node>, queue: &Queue<Key>) {
+    let is_unchanged = matches!(change, Delta::Updated { old, new } if old.metadata.labels == new.metadata.labels && old.spec == new.spec);
+    let was_autonomous = change.old().is_some_and(|old| is_autonomous(old));
+    if !is_unchanged && (was_autonomous || nodes.bucket_len(AUTONOMOUS, AUTONOMOUS) > 0) {
+        for service in workloads.services().by_index(ACTIVATED, ACTIVATED) {
+            enqueue_selected(workloads, &service, queue);
+        }
+    }
+}
+
+fn enqueue_selected(workloads: &Workloads, service: &Service, queue: &Queue<Key>) {
+    for workload in workloads.selected_by(service) {
+        queue.add(Key::Workload(workload.target));
+    }
+}
+
+fn has_autonomous_node(nodes: &Informer<Node>, pod: &Pod) -> bool {
+    node_name(pod).and_then(|name| nodes.get(None, name)).is_some_and(|node| is_autonomous(&node))
 }
 
 fn on_report(workloads: &Workloads, change: &Delta<Lease>, queue: &Queue<Key>) {
@@ -152,9 +190,7 @@ fn on_report(workloads: &Workloads, change: &Delta<Lease>, queue: &Queue<Key>) {
     }
     for (namespace, name) in changed.keys().filter_map(|service| service.split_once('/')) {
         let Some(service) = workloads.services().get(Some(namespace), name) else { continue };
-        for workload in workloads.selected_by(&service) {
-            queue.add(Key::Workload(workload.target));
-        }
+        enqueue_selected(workloads, &service, queue);
     }
     queue.add(Key::Report(object::name(&change.object().metadata).to_owned()));
 }
@@ -181,11 +217,22 @@ impl ScaleToZero {
         let bucket = target_bucket(target.namespace.as_deref(), &target.resource.kind, &target.name);
         let autoscalers = self.autoscalers.by_index(BY_TARGET, &bucket);
         Some(WorkloadSnapshot {
+            is_on_autonomous_node: self.is_on_autonomous_node(&workload),
             workload,
             concurrency: loads.reduce(u64::saturating_add),
             autoscaler_min: autoscalers.first().map(|autoscaler| autoscaler.spec.min_replicas.unwrap_or(1)),
             history: self.histories.lock().get(target).cloned(),
         })
+    }
+
+    fn is_on_autonomous_node(&self, workload: &Workload) -> bool {
+        if self.nodes.bucket_len(AUTONOMOUS, AUTONOMOUS) == 0 {
+            return false;
+        }
+        self.pods_of(workload)
+            .iter()
+            .any(|pod| object::is_active(pod) && has_autonomous_node(&self.nodes, pod))
+            || plan::fits_only_autonomous_nodes(workload.constraints.as_deref(), &self.nodes.list())
     }
 
     /// The sum of all reports about a Service.

@@ -5,6 +5,7 @@
 //! of a report that is not renewed ([`plan_report_expiry`]). Times are kept in memory only. Without them, as after a change of
 //! leader, every period starts again, so nothing is scaled down early.
 
+mod placement;
 mod replicas;
 mod service;
 mod settings;
@@ -17,6 +18,7 @@ use coracle_objects::scale_to_zero::REPORT_TTL;
 use jiff::Timestamp;
 use k8s_openapi::api::coordination::v1::Lease;
 
+pub use self::placement::fits_only_autonomous_nodes;
 pub use self::replicas::{History, WorkloadPlan, WorkloadSnapshot, plan_workload};
 pub use self::service::{ServiceSnapshot, blocked_reason, can_activate, plan_service};
 pub use self::workload::{ScalePaths, Workload};

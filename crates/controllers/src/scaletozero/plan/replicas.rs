@@ -1,6 +1,6 @@
 //! A workload's replica count. It scales up immediately, down to the peak demand within the stabilization
 //! window, and to zero after the idle time. With a HorizontalPodAutoscaler, this only scales to zero and back
-//! to `minReplicas`.
+//! to `minReplicas`. A workload on autonomous nodes never scales to zero.
 
 use std::time::Duration;
 
@@ -23,6 +23,8 @@ pub struct WorkloadSnapshot {
     pub concurrency: Option<u64>,
     /// `minReplicas` of the HorizontalPodAutoscaler that scales it, if one does.
     pub autoscaler_min: Option<i32>,
+    /// Whether it has a pod on an autonomous node, or can run only on such nodes.
+    pub is_on_autonomous_node: bool,
     /// State from the previous reconcile.
     pub history: Option<History>,
 }
@@ -33,7 +35,7 @@ pub struct History {
     replicas: i32,
     /// Pods that the load needed.
     needed: i32,
-    /// Whether it had load, or was being rolled out.
+    /// Whether it had load, was being rolled out, or was on an autonomous node.
     is_active: bool,
     active_at: Timestamp,
     /// When all of its pods were last needed, or their number changed.
@@ -84,7 +86,8 @@ impl History {
         let needed =
             snapshot.concurrency.unwrap_or(0).div_ceil(settings.target_concurrency.unsigned_abs().into());
         let needed = i32::try_from(needed).unwrap_or(i32::MAX).min(settings.max_replicas);
-        let is_active = needed > 0 || is_rolling_out;
+        // The idle time starts when it leaves autonomous nodes, so that replacing a pod does not scale it to zero.
+        let is_active = needed > 0 || is_rolling_out || snapshot.is_on_autonomous_node;
         let mut next = Self {
             replicas,
             needed,
@@ -118,10 +121,8 @@ fn desired_replicas(snapshot: &WorkloadSnapshot, history: &History, now: Timesta
         now >= end
     };
     if replicas == 0 {
-        return snapshot
-            .autoscaler_min
-            .filter(|_| history.needed > 0)
-            .map_or(history.needed, |min| min.max(1));
+        let needed = history.needed.max(i32::from(snapshot.is_on_autonomous_node));
+        return snapshot.autoscaler_min.filter(|_| needed > 0).map_or(needed, |min| min.max(1));
     }
     if !history.is_active && settings.idle_time.is_some_and(|time| has_passed(history.active_at, time)) {
         return 0;
@@ -154,6 +155,7 @@ fn rescale(plan: &mut Plan, workload: &Workload, replicas: i32, concurrency: u64
     });
     let (reason, cause) = match (workload.replicas, replicas) {
         (_, 0) => ("ScaledToZero", "idle timeout elapsed".to_owned()),
+        (0, _) if concurrency == 0 => ("Activated", "autonomous nodes cannot activate it offline".to_owned()),
         (0, _) => ("Activated", format!("concurrency is {concurrency}")),
         _ => ("SuccessfulRescale", format!("concurrency is {concurrency}")),
     };

@@ -6,7 +6,7 @@ use std::time::Duration;
 use coracle_objects::action::{Action, Patch, ResourceType, Severity};
 use coracle_objects::scale_to_zero::{ACTIVATION, Activation};
 use k8s_openapi::api::apps::v1::{Deployment, ReplicaSet};
-use k8s_openapi::api::core::v1::Service;
+use k8s_openapi::api::core::v1::{Node, PodSpec, Service};
 use serde_json::{Value, json};
 
 use super::*;
@@ -33,7 +33,13 @@ fn workload(replicas: i32, settings: &[(&str, &str)], conditions: Value) -> Work
 }
 
 fn snapshot(workload: Workload) -> WorkloadSnapshot {
-    WorkloadSnapshot { workload, concurrency: Some(0), autoscaler_min: None, history: None }
+    WorkloadSnapshot {
+        workload,
+        concurrency: Some(0),
+        autoscaler_min: None,
+        is_on_autonomous_node: false,
+        history: None,
+    }
 }
 
 fn patch(plan: &Plan) -> Option<&Value> {
@@ -95,6 +101,37 @@ fn replicas_follow_load() {
         assert_eq!(run(&mut snapshot, &loads), expected, "{name}");
         assert_eq!(snapshot.history.is_none(), snapshot.workload.replicas == 0, "{name}");
     }
+}
+
+#[test]
+fn workloads_on_autonomous_nodes_keep_a_replica() {
+    for (replicas, autoscaler_min, expected) in [(0, None, (0, 1)), (3, None, (60, 1)), (0, Some(2), (0, 2))]
+    {
+        let idle = snapshot(workload(replicas, &[], json!([])));
+        let mut snapshot = WorkloadSnapshot { autoscaler_min, is_on_autonomous_node: true, ..idle };
+        assert_eq!(run(&mut snapshot, &[(0, 0)]), [expected]);
+    }
+}
+
+#[test]
+fn detects_workloads_that_fit_only_autonomous_nodes() {
+    let labels = json!({"coracle.dev/autonomous": "true"});
+    let offline = json!({"taints": [{"key": "node.kubernetes.io/unreachable", "effect": "NoSchedule"}]});
+    let nodes = [
+        json!({"metadata": {"name": "device", "labels": labels}, "spec": offline}),
+        json!({"metadata": {"name": "cloud"}}),
+    ];
+    let nodes = nodes.map(|node| Arc::new(serde_json::from_value::<Node>(node).unwrap()));
+    for (spec, expected) in [
+        (json!({}), false),
+        (json!({"nodeSelector": labels}), true),
+        (json!({"nodeName": "device"}), true),
+        (json!({"nodeName": "absent"}), false),
+    ] {
+        let spec: PodSpec = serde_json::from_value(spec).unwrap();
+        assert_eq!(fits_only_autonomous_nodes(Some(&spec), &nodes), expected, "{spec:?}");
+    }
+    assert!(fits_only_autonomous_nodes(None, &nodes[..1]));
 }
 
 #[test]

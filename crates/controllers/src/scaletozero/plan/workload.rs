@@ -4,11 +4,12 @@ use coracle_objects::action::{ResourceType, TargetObject};
 use coracle_objects::object;
 use coracle_objects::object::Labels;
 use k8s_openapi::api::apps::v1::{Deployment, ReplicaSet, StatefulSet};
-use k8s_openapi::api::core::v1::{ObjectReference, PodTemplateSpec, ReplicationController};
+use k8s_openapi::api::core::v1::{ObjectReference, PodSpec, PodTemplateSpec, ReplicationController};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use serde::Deserialize;
 use serde_json::Value;
 
+use super::placement;
 use super::settings::Settings;
 
 /// The pod annotation that limits an HTTP component's concurrent requests.
@@ -25,6 +26,8 @@ pub struct Workload {
     pub uid: String,
     /// The labels of its pods, by which Services select them.
     pub pod_labels: Labels,
+    /// The fields of its pod template that select nodes.
+    pub constraints: Option<Box<PodSpec>>,
     /// Its `spec.replicas`.
     pub replicas: i32,
     pub(super) resource_version: Option<String>,
@@ -146,6 +149,7 @@ impl Workload {
             },
             uid: object::uid(meta).to_owned(),
             pod_labels: template.and_then(|it| it.metadata.as_ref()?.labels.clone()).unwrap_or_default(),
+            constraints: template.and_then(|it| placement::constraints(it.spec.as_ref()?)),
             replicas: replicas.unwrap_or(1),
             resource_version: meta.resource_version.clone(),
             settings,

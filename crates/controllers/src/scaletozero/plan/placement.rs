@@ -1,0 +1,44 @@
+//! Whether a workload depends on autonomous nodes, which cannot activate it while they are offline.
+
+use std::sync::Arc;
+
+use coracle_objects::autonomy::is_autonomous;
+use coracle_objects::node_selector::matches_required;
+use coracle_objects::object;
+use coracle_objects::taint::tolerates;
+use k8s_openapi::api::core::v1::{Node, PodSpec};
+
+/// The prefix of the taints for temporary node conditions.
+const CONDITION_TAINTS: &str = "node.kubernetes.io/";
+
+/// The fields of a pod template that select nodes; `None` if it has none.
+pub(super) fn constraints(spec: &PodSpec) -> Option<Box<PodSpec>> {
+    let constraints = PodSpec {
+        node_name: spec.node_name.clone(),
+        node_selector: spec.node_selector.clone(),
+        affinity: spec.affinity.clone(),
+        tolerations: spec.tolerations.clone(),
+        ..PodSpec::default()
+    };
+    (constraints != PodSpec::default()).then(|| Box::new(constraints))
+}
+
+/// Whether a pod with these constraints fits at least one node, and only autonomous ones.
+#[must_use]
+pub fn fits_only_autonomous_nodes(constraints: Option<&PodSpec>, nodes: &[Arc<Node>]) -> bool {
+    let unconstrained = PodSpec::default();
+    let spec = constraints.unwrap_or(&unconstrained);
+    let mut candidates = nodes.iter().filter(|node| fits(spec, node)).peekable();
+    candidates.peek().is_some() && candidates.all(|node| is_autonomous(node))
+}
+
+fn fits(spec: &PodSpec, node: &Node) -> bool {
+    if let Some(name) = spec.node_name.as_deref().filter(|name| !name.is_empty()) {
+        return name == object::name(&node.metadata);
+    }
+    let taints = node.spec.iter().flat_map(|spec| spec.taints.iter().flatten());
+    let mut lasting =
+        taints.filter(|it| it.effect != "PreferNoSchedule" && !it.key.starts_with(CONDITION_TAINTS));
+    matches_required(spec, node)
+        && lasting.all(|taint| spec.tolerations.iter().flatten().any(|it| tolerates(it, taint)))
+}
