@@ -14,6 +14,7 @@ mod node_routes;
 mod remote_compile;
 mod runtime;
 pub mod standalone;
+mod tunnel_port;
 
 pub use agent::{Agent, AgentClients, AgentConfig, open_image_pulls};
 pub use connectivity::Connectivity;

@@ -76,7 +76,7 @@ impl RuntimeConfig<'_> {
                 client: Arc::new(to.identity.client_tls()?),
             })
         };
-        let fabric = Fabric::new(coracle_network::Config {
+        let network = coracle_network::Config {
             tunnel: self.joined.map(tunnel).transpose()?,
             egress: Egress::Allow,
             cluster_ranges: self.ranges.all().map(ipnet::IpNet::V4).to_vec(),
@@ -85,7 +85,13 @@ impl RuntimeConfig<'_> {
             gateway_ports: self.gateway_ports.clone(),
             port_owners_file: Some(self.dir.join("port-owners")),
             ..coracle_network::Config::new(self.node_name, self.node_ip)
-        })
+        };
+        // A node in a server's process can always report a new port.
+        let fabric = if self.joined.and_then(|to| to.uplink).is_some_and(Uplink::is_local) {
+            Fabric::new(network)
+        } else {
+            crate::tunnel_port::create_fabric(network, &self.dir.join("tunnel-port"))
+        }
         .with_context(|| format!("failed to start the pod network on node {}", self.node_name))?;
         tasks.spawn("network", fabric.clone().run(stop.clone()));
 
