@@ -16,6 +16,8 @@ use coracle_metrics::{Component, Registration, Registry};
 use coracle_network::{Fabric, NodePortStates};
 use coracle_objects::address_ranges::AddressRanges;
 use coracle_objects::cluster_defaults::{CLUSTER_DOMAIN, SMALL_NODE_PODS, name_server_ip};
+use coracle_objects::cluster_defaults::{CLUSTER_DOMAIN, SERVICE_CIDR, SMALL_NODE_PODS, name_server_ip};
+use coracle_routing::local::LocalPods;
 use coracle_runtime::Isolation;
 use coracle_telemetry::Telemetry;
 use coracle_uplink::Uplink;
@@ -155,13 +157,15 @@ impl Agent {
             fabric.as_ref().map(|own| own.tunnel_address().map(|at| at.to_string()).unwrap_or_default());
         let network = fabric.clone().map_or_else(|| Network::at_socket(&socket), Network::in_process);
         let dialer = network.telemetry_dialer(config.node_ip);
-        let gateway = gateway(&config, &clients, network, telemetry.handle())?;
+        let (pod_updates, local_pods) = watch::channel(LocalPods::new());
+        let gateway = gateway(&config, &clients, network, telemetry.handle(), local_pods.clone())?;
         telemetry_tasks.spawn("telemetry", telemetry.run(dialer, telemetry_stop.clone()));
         tasks.spawn("gateway", gateway.run(stop.clone()));
         // A node that shares a server's informers stops with that server.
         let outlives_servers = clients.kubelet_informers.is_none();
         let mut kubelet = coracle_kubelet::Config {
             outlives_servers,
+            local_pods: Some(pod_updates),
             runtime,
             informers: clients.kubelet_informers,
             clock,
@@ -177,7 +181,8 @@ impl Agent {
         let proxy = coracle_kube_proxy::Config {
             node_name: config.node_name.clone(),
             network_endpoint: socket,
-            checkpoint: outlives_servers.then(|| config.dir.join("routing.pb")),
+            checkpoint: outlives_servers.then(|| config.dir.join("routing.json")),
+            local_pods: Some(local_pods),
             cluster_domain: CLUSTER_DOMAIN.into(),
             metrics: config.metrics.clone(),
         };
@@ -304,6 +309,7 @@ fn gateway(
     clients: &AgentClients,
     network: Network,
     telemetry: Telemetry,
+    local_pods: watch::Receiver<LocalPods>,
 ) -> Result<coracle_gateway::Service> {
     let (node_name, node_ip, settings) = (config.node_name.clone(), config.node_ip, config.gateway.clone());
     let checkpoint = clients.kubelet_informers.is_none().then(|| config.dir.join("gateway.json"));
@@ -318,6 +324,7 @@ fn gateway(
             node_ip,
             network,
             checkpoint,
+            local_pods: Some(local_pods),
             settings,
             telemetry,
             metrics: config.metrics.clone(),

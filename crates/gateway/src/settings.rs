@@ -3,7 +3,9 @@
 use std::net::{IpAddr, SocketAddr};
 use std::path::PathBuf;
 
+use coracle_routing::local::LocalPods;
 use ipnet::IpNet;
+use tokio::sync::watch;
 
 use crate::network::Network;
 
@@ -18,6 +20,8 @@ pub struct Config {
     pub network: Network,
     /// Path of the route checkpoint, for a start without an API server.
     pub checkpoint: Option<PathBuf>,
+    /// The pods of the node's kubelet, if it runs in this process.
+    pub local_pods: Option<watch::Receiver<LocalPods>>,
     /// The node's registry, which gets the request metrics.
     pub metrics: coracle_metrics::Registry,
     /// Takes the spans of requests.

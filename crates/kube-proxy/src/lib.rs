@@ -9,17 +9,17 @@
 //! Services that scale to zero cannot wait for that: their endpoints are sent one Service at a time, without a pause and
 //! at a cost that does not grow with the cluster. Their load goes the other way, from the network to the controller.
 //!
-//! State owned: what was sent last, on a worker also in a file. It never decides where a connection goes: the rules are
-//! in `coracle_routing`, the choice per connection is the network's.
+//! State owned: what was sent last, and a view of the cluster, on an agent also in a file. It never decides where a
+//! connection goes: the rules are in `coracle_routing`, the choice per connection is the network's.
 #![cfg_attr(test, allow(clippy::unwrap_used))]
 
-mod checkpoint;
 mod health;
 mod load;
 mod metrics;
 mod policies;
 mod problems;
 mod restart_detector;
+mod view;
 mod wire;
 
 use std::net::IpAddr;
@@ -35,7 +35,7 @@ use coracle_metrics::{Component, Definition, MetricSet as _, Registry};
 use coracle_objects::autonomy::is_autonomous;
 use coracle_objects::object;
 use coracle_objects::scale_to_zero::ACTIVATION;
-use coracle_routing::networkpolicy::Rules;
+use coracle_routing::local::{LocalPods, Selector};
 use coracle_routing::services;
 use coracle_routing::services::{Routing, SERVICE_NAME, affects_routing, routing};
 use coracle_util::backoff::Backoff;
@@ -58,6 +58,7 @@ use crate::metrics::{Observer, ProxyMetrics};
 use crate::policies::Policies;
 use crate::problems::PortProblems;
 use crate::restart_detector::RestartDetector;
+use crate::view::{LocalInputs, View};
 
 /// The metrics that this crate defines.
 pub const METRICS: &[&[Definition]] = &[ProxyMetrics::DEFINITIONS];
@@ -78,6 +79,8 @@ const RETRY_MAX: Duration = Duration::from_secs(5);
 const PROBLEM_RETRY: Duration = Duration::from_secs(10);
 /// Timeout of one sync, after which it is retried.
 const SYNC_TIMEOUT: Duration = Duration::from_secs(30);
+/// The generation of a checkpoint: lower than any other, so that it never replaces a network's live state.
+const RESTORED_GENERATION: u64 = 1;
 /// Reported as the source of events.
 const COMPONENT: &str = "kube-proxy";
 
@@ -92,6 +95,8 @@ pub struct Config {
     pub cluster_domain: String,
     /// Path of the routing checkpoint, for a start without an API server.
     pub checkpoint: Option<PathBuf>,
+    /// The pods of the node's kubelet, if it runs in this process.
+    pub local_pods: Option<watch::Receiver<LocalPods>>,
     /// The registry that has its metrics while it runs.
     pub metrics: Registry,
 }
@@ -145,11 +150,6 @@ impl Service {
         // Boxed to keep this large future off the stack.
         let work = Box::pin(async {
             let proxy = Proxy::new(self.config, cluster, policies, self.client, checkpoint.clone());
-            tokio::select! {
-                biased;
-                () = proxy.cluster.synced() => {}
-                () = proxy.restore() => {}
-            }
             proxy.run(observer).await;
         });
         let saving = async {
@@ -158,20 +158,17 @@ impl Service {
                 None => std::future::pending().await,
             }
         };
-        let both = async {
-            tokio::select! {
-                () = work => {}
-                () = saving => {}
-            }
-        };
-        let ended = shutdown.run_until_cancelled(both).await;
+        tokio::select! {
+            // Check shutdown first: stopped informers report themselves as synced, and would empty the view.
+            biased;
+            () = shutdown.cancelled() => {}
+            () = work => {}
+            () = saving => {}
+        }
         if let Some(checkpoint) = &checkpoint {
             checkpoint.save().await;
         }
-        match ended {
-            Some(()) if !shutdown.is_cancelled() => Err(Error::InformersEnded),
-            _ => Ok(()),
-        }
+        if shutdown.is_cancelled() { Ok(()) } else { Err(Error::InformersEnded) }
     }
 }
 
@@ -194,6 +191,32 @@ impl Cluster {
             // Fails only when the process stops.
             let _ = directory.wait_for(Option::is_some).await;
         }
+    }
+
+    fn has_synced(&self) -> bool {
+        self.services.has_synced()
+            && self.slices.has_synced()
+            && self.nodes.has_synced()
+            && self.directory.as_ref().is_none_or(|directory| directory.borrow().is_some())
+    }
+
+    /// The current view. Without a kubelet in this process, local endpoints come from the API server too.
+    fn view(&self, policies: &Policies, node: &str, has_kubelet: bool) -> View {
+        let (mut routing, is_autonomous) = (self.routing(), self.is_autonomous(node));
+        let (rules, inputs) =
+            policies.rules(node, routing.name_server(), is_autonomous && has_kubelet).unzip();
+        let local = (is_autonomous && has_kubelet).then(|| {
+            let selectors = routing.services.iter_mut().map(|routed| {
+                let object = self.services.get(Some(&routed.namespace), &routed.name)?;
+                Selector::extract(&object, routed, node)
+            });
+            LocalInputs { selectors: selectors.collect(), policies: inputs.flatten() }
+        });
+        if is_autonomous && !has_kubelet {
+            routing.prefer_local(node);
+        }
+        let health_checks = health_checks(&self.services.list(), &self.slices.list(), node);
+        View { routing, rules, address: self.address(node), health_checks, local }
     }
 
     fn routing(&self) -> Routing {
@@ -305,7 +328,10 @@ struct Proxy {
     checkpoint: Option<Arc<Checkpoint>>,
     generation: u64,
     /// The state last synced to the network; `None` if unknown.
-    sent: Option<(Routing, Option<Rules>)>,
+    sent: Option<Arc<View>>,
+    view: Arc<View>,
+    /// Whether the view comes from the informers rather than from the checkpoint.
+    is_live: bool,
 }
 
 impl Proxy {
@@ -329,38 +355,29 @@ impl Proxy {
             checkpoint,
             generation: 0,
             sent: None,
+            view: Arc::default(),
+            is_live: false,
             config,
             cluster,
             policies,
         }
     }
 
-    /// Sends the checkpoint to the network, then pends forever.
-    fn restore(&self) -> impl Future<Output = ()> + use<> {
-        let (checkpoint, mut network) = (self.checkpoint.clone(), self.network.clone());
-        async move {
-            if let Some(request) = checkpoint.and_then(|file| checkpoint::load(&file)) {
-                let mut backoff = Backoff::new(RETRY_MIN, RETRY_MAX);
-                // Any other error means that the network has newer state.
-                while network
-                    .sync(request.clone())
-                    .await
-                    .is_err_and(|status| status.code() == Code::Unavailable)
-                {
-                    backoff.sleep().await;
-                }
-            }
-            std::future::pending().await
-        }
-    }
-
     async fn run(mut self, observer: Observer) {
+        match self.checkpoint.as_ref().and_then(|file| file.load(View::decode)) {
+            Some(view) => self.view = Arc::new(view),
+            None => self.cluster.synced().await,
+        }
         let mut changes = self.cluster.changes(observer);
         let (mut failures, mut backoff) = (0_u32, Backoff::new(RETRY_MIN, RETRY_MAX));
         loop {
             let started = Instant::now();
-            self.update_health_checks().await;
-            let interval = match self.sync().await {
+            self.update_view().await;
+            let state = self.desired_state();
+            if let Some(address) = state.address {
+                self.health.update(address, state.health_checks.clone(), &self.cluster.services).await;
+            }
+            let interval = match self.sync(state).await {
                 Ok(()) => {
                     failures = 0;
                     backoff.reset();
@@ -381,12 +398,36 @@ impl Proxy {
         }
     }
 
-    /// Updates the health check servers from the current endpoints.
-    async fn update_health_checks(&mut self) {
-        let Some(address) = self.cluster.address(&self.config.node_name) else { return };
-        let (services, slices) = (self.cluster.services.list(), self.cluster.slices.list());
-        let checks = health_checks(&services, &slices, &self.config.node_name);
-        self.health.update(address, checks, &self.cluster.services).await;
+    /// Replaces and checkpoints the view, once the informers have synced.
+    async fn update_view(&mut self) {
+        self.is_live = self.cluster.has_synced();
+        if !self.is_live {
+            return;
+        }
+        self.policies.ready().await;
+        let mut view =
+            self.cluster.view(&self.policies, &self.config.node_name, self.config.local_pods.is_some());
+        if let (None, Some(new), Some(old)) = (&view.rules, &mut view.local, &self.view.local) {
+            // The last policies stay in force until the current ones have synced.
+            new.policies.clone_from(&old.policies);
+        }
+        if view != *self.view {
+            if let Some(file) = &self.checkpoint
+                && let Some(bytes) = view.encode()
+            {
+                file.update(bytes);
+            }
+            self.view = Arc::new(view);
+        }
+    }
+
+    /// The view, on an autonomous node combined with the kubelet's pods.
+    fn desired_state(&mut self) -> Arc<View> {
+        let pods = self.config.local_pods.as_mut().filter(|_| self.view.local.is_some());
+        // A copy, so that pod workers do not wait for the computation.
+        let pods = pods.map(|pods| pods.borrow_and_update().clone());
+        let combined = pods.and_then(|pods| self.view.with_local_pods(&pods, &self.config.node_name));
+        combined.map_or_else(|| Arc::clone(&self.view), Arc::new)
     }
 
     /// Waits until another sync is needed, and at least for `interval`. Meanwhile sends the endpoints of
@@ -397,7 +438,10 @@ impl Proxy {
             (self.problems.needs_retry() || self.health.any_failed()).then_some(earliest + PROBLEM_RETRY);
         let mut due = retry;
         while due.is_none_or(|due| Instant::now() < due) {
+            let local_pods = self.config.local_pods.as_mut().filter(|_| self.view.local.is_some());
             let sync_at = tokio::select! {
+                () = self.cluster.synced(), if !self.is_live && due != Some(earliest) => earliest,
+                Some(Ok(())) = OptionFuture::from(local_pods.map(watch::Receiver::changed)) => earliest,
                 change = changes.next() => match change? {
                     Some(slice) if self.sync_endpoints(&slice, &mut changes.observer).await => {
                         Instant::now() + interval * FOLLOW_UP_INTERVALS
@@ -431,12 +475,13 @@ impl Proxy {
     /// Sends the endpoints of a slice's Service if it scales to zero. Returns whether they were synced.
     async fn sync_endpoints(&mut self, slice: &EndpointSlice, observer: &mut Observer) -> bool {
         let started = Instant::now();
-        let Some(mut service) = self.load.as_ref().and_then(|_| self.cluster.activated_service(slice)) else {
+        // An autonomous node keeps its workloads running, and combines these endpoints with its own.
+        if !self.is_live || self.cluster.is_autonomous(&self.config.node_name) {
+            return false;
+        }
+        let Some(service) = self.load.as_ref().and_then(|_| self.cluster.activated_service(slice)) else {
             return false;
         };
-        if self.cluster.is_autonomous(&self.config.node_name) {
-            service.prefer_local(&self.config.node_name);
-        }
         self.sent = None;
         let result = tokio::time::timeout(SYNC_TIMEOUT, self.network.sync_endpoints(wire::service(&service)));
         let is_synced = matches!(result.await, Ok(Ok(_)));
@@ -447,37 +492,32 @@ impl Proxy {
     }
 
     /// Sends the routing and policy rules, unless they are unchanged.
-    async fn sync(&mut self) -> Result<(), tonic::Status> {
+    async fn sync(&mut self, state: Arc<View>) -> Result<(), tonic::Status> {
         // Before the routing is sent, so that a restart in between is not missed.
         self.restart_detector
             .connect()
             .await
             .map_err(|error| tonic::Status::unavailable(error.to_string()))?;
-        self.policies.ready().await;
-        let mut routing = self.cluster.routing();
-        if self.cluster.is_autonomous(&self.config.node_name) {
-            routing.prefer_local(&self.config.node_name);
-        }
+        let View { routing, rules, .. } = &*state;
         if self.load.is_none() && routing.services.iter().any(|service| service.activation_timeout.is_some())
         {
             self.start_activations();
         }
-        let rules = self.policies.rules(&self.config.node_name, routing.name_server());
-        let state = (routing, rules);
-        if self.sent.as_ref() == Some(&state) {
+        if self.sent.as_ref().is_some_and(|sent| Arc::ptr_eq(sent, &state) || *sent == state) {
             return Ok(());
         }
-        self.generation = next_generation(self.generation);
-        let (routing, rules) = &state;
+        let is_restored = !self.is_live && self.view.local.is_none();
+        self.generation = if is_restored { RESTORED_GENERATION } else { next_generation(self.generation) };
         let request = wire::request(routing, rules.as_ref(), self.generation, &self.config.cluster_domain);
         self.problems.report_unrouted(&self.cluster.services, &routing.unrouted);
         self.policies.report_truncated(rules.as_ref(), &self.recorder);
-        if let Some(file) = &self.checkpoint {
-            checkpoint::update(file, &request);
-        }
         let result = tokio::time::timeout(SYNC_TIMEOUT, self.network.sync(request))
             .await
             .map_err(|_| tonic::Status::deadline_exceeded("Service route sync timed out"))?;
+        if is_restored && result.as_ref().is_err_and(|status| status.code() != Code::Unavailable) {
+            // The network has newer state.
+            return Ok(());
+        }
         let response = result.inspect_err(log_rejection)?.into_inner();
         self.problems.update(&self.cluster.services, response.problems);
         self.sent = Some(state);

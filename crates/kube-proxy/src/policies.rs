@@ -10,6 +10,7 @@ use std::time::Duration;
 use coracle_client::events::{Recorder, Type};
 use coracle_client::{Delta, Informer, Informers, Subscription};
 use coracle_objects::json::{self, FromJson};
+use coracle_routing::local::PolicyInputs;
 use coracle_routing::networkpolicy;
 use coracle_routing::networkpolicy::{Rules, rules};
 use k8s_openapi::api::core::v1::{Namespace, Pod};
@@ -70,14 +71,19 @@ impl Policies {
     }
 
     /// The rules for a node's pods; `None` until the informers have synced. If `name_server` is given,
-    /// selectors match the cluster's DNS server at that address.
-    pub(crate) fn rules(&self, node: &str, name_server: Option<IpAddr>) -> Option<Rules> {
+    /// selectors match the cluster's DNS server at that address. Also returns the rules' inputs on request.
+    pub(crate) fn rules(
+        &self,
+        node: &str,
+        name_server: Option<IpAddr>,
+        with_inputs: bool,
+    ) -> Option<(Rules, Option<PolicyInputs>)> {
         if !self.policies.has_synced() {
             return None;
         }
         let policies = self.policies.list();
         if policies.is_empty() {
-            return Some(Rules::default());
+            return Some((Rules::default(), None));
         }
         // The first policy may have just arrived; its change event is still pending.
         let members = self.members.as_ref().filter(|members| members.has_synced())?;
@@ -85,7 +91,10 @@ impl Policies {
         let name_server = name_server.map(networkpolicy::Pod::name_server);
         let pods: Vec<&networkpolicy::Pod> =
             pods.iter().map(|member| &member.pod).chain(&name_server).collect();
-        Some(rules(&policies, &members.namespaces.list(), &pods, node))
+        let namespaces = members.namespaces.list();
+        let rules = rules(&policies, &namespaces, &pods, node);
+        let inputs = with_inputs.then(|| PolicyInputs::new(&policies, &namespaces, &pods, node, &rules));
+        Some((rules, inputs))
     }
 
     /// Records an event on each policy that `rules` enforce only in part. The recorder limits repetitions.

@@ -12,7 +12,7 @@ use std::io::Write as _;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use coracle_objects::json::FromJson as _;
+use coracle_objects::json::{FromJson as _, ToJson as _};
 use coracle_util::{durable, sealed};
 use k8s_openapi::api::core::v1::Pod;
 use serde::de::DeserializeOwned;
@@ -36,6 +36,16 @@ struct Wrapped<T> {
 pub(crate) fn save_pod(config: &Config, uid: &str, json: &str) {
     if config.is_real_node() && is_local_path(uid) {
         save(config, config.pod_dir(uid).join(POD), json.as_bytes());
+    }
+}
+
+/// Replaces a pod's checkpoint, if it has one.
+pub(crate) fn update_pod(config: &Config, pod: &Pod) {
+    let uid = pod.metadata.uid.as_deref().unwrap_or_default();
+    if config.pod_dir(uid).join(POD).exists()
+        && let Ok(json) = pod.to_json()
+    {
+        save_pod(config, uid, &json);
     }
 }
 

@@ -12,10 +12,12 @@ use std::time::Duration;
 use coracle_api::quantity::Quantity;
 use coracle_cri::Services;
 use coracle_metrics::Registry;
+use coracle_routing::local::LocalPods;
 use coracle_util::clock::Clock;
 use rustls::ServerConfig;
 use rustls::server::ResolvesServerCertUsingSni;
 use serde_json::{Value, json};
+use tokio::sync::watch;
 
 use crate::devices::Device;
 use crate::fake_spec::NodeGroup;
@@ -50,6 +52,8 @@ pub struct Config {
     /// Whether the node may run without any server. It then persists undelivered events and the environments
     /// of all containers.
     pub outlives_servers: bool,
+    /// Receives the addresses and readiness of pods, for the proxy and the gateway in this process.
+    pub local_pods: Option<watch::Sender<LocalPods>>,
     /// Where volumes live. Made private to this user.
     pub state_dir: PathBuf,
     /// Where the runtime writes container logs, as `<ns>_<pod>_<uid>/<container>/<n>.log`.
@@ -198,6 +202,7 @@ impl Default for Config {
             runtime: None,
             informers: None,
             outlives_servers: false,
+            local_pods: None,
             state_dir: PathBuf::from("kubelet"),
             log_dir: PathBuf::from("logs"),
             local_socket: None,

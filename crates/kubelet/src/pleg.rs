@@ -11,6 +11,7 @@ use coracle_cri::runtime::v1 as cri;
 use coracle_util::backoff::Backoff;
 use futures::StreamExt as _;
 use parking_lot::Mutex;
+use tokio_util::sync::CancellationToken;
 use tonic::Status;
 
 use crate::convert::uid_of;
@@ -34,6 +35,8 @@ pub(crate) struct Pleg {
     /// False for a fake runtime, which reports every exit.
     may_miss_events: bool,
     last_relist: Mutex<Option<Instant>>,
+    /// Fires once all pods of the node are known.
+    sources_ready: CancellationToken,
 }
 
 impl Pleg {
@@ -43,7 +46,19 @@ impl Pleg {
         pods: Arc<PodManager>,
         may_miss_events: bool,
     ) -> Self {
-        Self { runtime, node, pods, may_miss_events, last_relist: Mutex::default() }
+        Self {
+            runtime,
+            node,
+            pods,
+            may_miss_events,
+            last_relist: Mutex::default(),
+            sources_ready: CancellationToken::new(),
+        }
+    }
+
+    /// Starts removing the sandboxes of unknown pods.
+    pub(crate) fn enable_orphan_removal(&self) {
+        self.sources_ready.cancel();
     }
 
     /// Lists all sandboxes and containers by pod UID, retrying until the runtime responds.
@@ -84,6 +99,7 @@ impl Pleg {
             Err(error) if error.is_unimplemented() => return Box::pin(self.poll()).await,
             events => events?,
         };
+        let mut removes_orphans = self.sources_ready.is_cancelled();
         // List after opening the stream, so that no change is missed.
         Box::pin(self.relist()).await?;
         let mut timer = tokio::time::interval(RELIST_PERIOD);
@@ -94,6 +110,10 @@ impl Pleg {
                     Some(event) => self.handle(&event?),
                     None => return Err(Status::unavailable("container runtime event stream closed").into()),
                 },
+                () = self.sources_ready.cancelled(), if !removes_orphans => {
+                    removes_orphans = true;
+                    Box::pin(self.relist()).await?;
+                }
                 _ = timer.tick(), if self.may_miss_events => Box::pin(self.relist()).await?,
             }
         }
@@ -153,7 +173,7 @@ impl Pleg {
         let sandboxes: HashMap<String, Vec<(String, bool)>> =
             found.iter().map(|(uid, found)| (uid.clone(), found.sandboxes.clone())).collect();
         let orphans = self.pods.handle_relist(found);
-        if self.node.is_standalone() {
+        if !self.sources_ready.is_cancelled() {
             // A pod without a checkpoint may still exist. Only the API server can confirm its deletion.
             return Ok(());
         }

@@ -1,5 +1,5 @@
-//! The sync loop: dispatches pod and container changes to the pod workers. Pods come from the API server, or
-//! from checkpoints if it is unreachable; container changes come from the PLEG.
+//! The sync loop: dispatches pod and container changes to the pod workers. It starts with the newest pods
+//! available, from the API server or from checkpoints, and then applies updates from the API server and the PLEG.
 //!
 //! It also removes the directories of pods that were deleted while no kubelet ran.
 
@@ -40,86 +40,86 @@ pub(crate) struct SyncLoop {
 impl SyncLoop {
     /// Dispatches changes to the pod workers until shutdown.
     pub(crate) async fn run(self, pods: Informer<Pod>, shutdown: CancellationToken) {
-        let mut changes = pods.subscribe();
-        let mut initial_list = tokio::select! {
-            () = shutdown.cancelled() => return,
-            found = Box::pin(self.pleg.first_list()) => found,
-        };
-        let restored = tokio::select! {
-            // Check shutdown first: stopped informers report themselves as synced.
-            biased;
-            () = shutdown.cancelled() => return,
-            restored = Box::pin(self.wait_for_pods(&pods, &mut initial_list)) => restored,
-        };
-        // Add every pod before the first relist, which would otherwise see their sandboxes as orphans.
-        for pod in pods.list() {
-            self.handle_change(&Delta::Added(pod), &mut initial_list);
-        }
-        for pod in restored {
-            let meta = &pod.metadata;
-            let known = pods.get(meta.namespace.as_deref(), meta.name.as_deref().unwrap_or_default());
-            if known.is_none_or(|known| known.metadata.uid != meta.uid) {
-                self.handle_change(&Delta::Deleted(pod), &mut initial_list);
+        let work = async {
+            let mut initial_list = Box::pin(self.pleg.first_list()).await;
+            let known = Box::pin(self.initial_pods(&pods)).await;
+            for pod in &known {
+                self.handle_change(&Delta::Added(Arc::clone(pod)), &mut initial_list);
             }
+            tokio::select! {
+                biased;
+                () = self.follow_server(&pods, known, initial_list) => {}
+                () = self.pleg.run() => {}
+            }
+        };
+        tokio::select! {
+            // Check shutdown first: pods that stopped informers never listed would count as deleted.
+            biased;
+            () = shutdown.cancelled() => {}
+            () = Box::pin(work) => tracing::error!("informers stopped; the kubelet no longer receives pod updates"),
+        }
+    }
+
+    /// Reconciles the `known` pods with the API server, and then applies its changes until the informer stops.
+    async fn follow_server(
+        &self,
+        pods: &Informer<Pod>,
+        known: Vec<Arc<Pod>>,
+        mut initial_list: HashMap<String, RuntimePod>,
+    ) {
+        pods.synced().await;
+        self.node.standalone.store(false, Ordering::Relaxed);
+        let mut changes = pods.subscribe();
+        let listed: Vec<_> = std::iter::from_fn(|| changes.try_next()).collect();
+        // Deletions come first, so that their resources and host ports are free when new pods are admitted.
+        for change in deletions(known, &listed).into_iter().chain(listed) {
+            self.handle_change(&change, &mut initial_list);
         }
         let feed = async {
             while let Some(change) = changes.next().await {
                 self.handle_change(&change, &mut initial_list);
             }
         };
-        let follow = async {
-            // Remove orphaned directories as soon as all pods are known.
+        let clean_up = async {
             if self.config.is_real_node() {
                 self.mirrors.wait_for_static_pods().await;
                 self.remove_orphaned_dirs().await;
             }
-            self.pleg.run().await;
+            self.pleg.enable_orphan_removal();
         };
-        tokio::select! {
-            // Check shutdown first: pods that stopped informers never listed would count as deleted.
-            biased;
-            () = shutdown.cancelled() => {}
-            () = feed => tracing::error!("informers stopped; the kubelet no longer receives pod updates"),
-            () = follow => {}
-        }
+        tokio::join!(feed, clean_up);
     }
 
     /// Dispatches a change to the mirror pods or the pod manager.
     fn handle_change(&self, change: &Delta<Pod>, initial_list: &mut HashMap<String, RuntimePod>) {
         if !self.mirrors.handle_change(change) {
+            // Offline, Services and NetworkPolicies select pods by their checkpointed labels.
+            if let Delta::Updated { old, new } = change
+                && self.config.outlives_servers
+                && old.metadata.labels != new.metadata.labels
+            {
+                checkpoint::update_pod(&self.config, new);
+            }
             self.pods.handle_change(change, initial_list);
         }
     }
 
-    /// Waits for the pod informer to sync. On a timeout, runs the checkpointed pods meanwhile and returns
-    /// them.
-    async fn wait_for_pods(
-        &self,
-        pods: &Informer<Pod>,
-        initial_list: &mut HashMap<String, RuntimePod>,
-    ) -> Vec<Arc<Pod>> {
+    /// The pods to start with. A reachable API server takes precedence over the checkpoints, so that pods that were
+    /// deleted meanwhile do not restart.
+    async fn initial_pods(&self, pods: &Informer<Pod>) -> Vec<Arc<Pod>> {
         let timeout =
             if self.config.settings.autonomous { AUTONOMOUS_SYNC_TIMEOUT } else { API_SYNC_TIMEOUT };
         if tokio::time::timeout(timeout, pods.synced()).await.is_ok() {
             // Hundreds of restarting pods would delay the node's Ready report.
             let mut reported = self.node.reported_ready.subscribe();
             let _ = tokio::time::timeout(NODE_READY_TIMEOUT, reported.wait_for(|ready| *ready)).await;
-            return Vec::new();
+            return pods.list();
         }
         let config = Arc::clone(&self.config);
         let last =
             tokio::task::spawn_blocking(move || checkpoint::load_pods(&config)).await.unwrap_or_default();
         tracing::warn!(pods = last.len(), "API server is unavailable; resuming pods from checkpoint");
         self.node.standalone.store(true, Ordering::Relaxed);
-        for pod in &last {
-            self.pods.handle_change(&Delta::Added(Arc::clone(pod)), initial_list);
-        }
-        // Workers learn of container exits only from the PLEG. Its next run starts with a relist, so no exit is lost.
-        tokio::select! {
-            () = pods.synced() => {}
-            () = self.pleg.run() => {}
-        }
-        self.node.standalone.store(false, Ordering::Relaxed);
         last
     }
 
@@ -143,4 +143,10 @@ impl SyncLoop {
         // Fails only on a panic or at shutdown.
         let _ = task.await;
     }
+}
+
+/// The deletions of the `known` pods that the API server has not `listed`.
+fn deletions(known: Vec<Arc<Pod>>, listed: &[Delta<Pod>]) -> Vec<Delta<Pod>> {
+    let uids: HashSet<_> = listed.iter().map(|change| &change.object().metadata.uid).collect();
+    known.into_iter().filter(|pod| !uids.contains(&pod.metadata.uid)).map(Delta::Deleted).collect()
 }

@@ -5,7 +5,9 @@
 
 #![cfg_attr(test, allow(clippy::unwrap_used))]
 
+mod cidr;
 pub mod custom_dns;
 pub mod gateway;
+pub mod local;
 pub mod networkpolicy;
 pub mod services;

@@ -23,6 +23,7 @@ pub(super) async fn run_proxy(arguments: StandaloneProxy) -> Result<()> {
         network_endpoint: unix_path(&arguments.network_endpoint)?,
         cluster_domain: CLUSTER_DOMAIN.into(),
         checkpoint: None,
+        local_pods: None,
         metrics: metrics.registry.clone(),
     };
     let informers = Informers::new(client.clone(), stop.clone());
@@ -43,6 +44,7 @@ pub(super) async fn run_gateway(arguments: StandaloneGateway) -> Result<()> {
         node_ip: arguments.node_ip,
         network: coracle_gateway::Network::at_socket(&unix_path(&arguments.network_endpoint)?),
         checkpoint: None,
+        local_pods: None,
         settings: arguments.gateway.settings(),
         metrics: metrics.registry.clone(),
     };

@@ -96,7 +96,7 @@ impl Appliance {
         }
         eventually("the routes to be checkpointed", || async {
             let saved = fs::read_to_string(testbed.data("edge").join("edge/gateway.json"))?;
-            ensure!(saved.contains("tls.key") && saved.contains(r#",8080,"edge""#), "{saved}");
+            ensure!(saved.contains("tls.key") && saved.contains(r#""app":"web""#), "{saved}");
             Ok(())
         })
         .await?;

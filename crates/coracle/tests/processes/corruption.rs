@@ -185,7 +185,7 @@ async fn offline_agent_recovers_or_names_the_corrupt_file() -> Result<()> {
     let image = DiskImage::take(appliance.testbed.data("edge"))?;
     sweep(&image, async |path, damage| {
         let name = path.file_name().unwrap_or_default().to_string_lossy();
-        let checkpoints = ["pod.json", "environment-", "routing.pb", "gateway.json"];
+        let checkpoints = ["pod.json", "environment-", "routing.json", "gateway.json"];
         if damage == Damage::Remove && checkpoints.iter().any(|it| name.starts_with(it)) {
             // It looks like one that was never written. The other sweep checks that a server rebuilds it.
             return Ok("not applicable");

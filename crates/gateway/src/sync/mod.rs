@@ -1,12 +1,16 @@
 //! Keeps the gateway in sync with the cluster. Endpoint and certificate changes apply immediately and
 //! incrementally. Route changes rebuild the whole table; rebuilds are rate-limited and batch their changes,
 //! so churn in a large cluster costs a bounded share of a core.
+//!
+//! The loop starts with the checkpointed routes, if there are any, and replaces them once the informers have synced.
 
 mod announce;
+mod backend;
 mod checkpoint;
+mod initial;
 mod services;
 
-use std::convert::Infallible;
+use std::collections::HashSet;
 use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
@@ -16,7 +20,7 @@ use coracle_client::events::{Recorder, Type};
 use coracle_client::gateway_api::{self, GatewayApi, changes_routes};
 use coracle_client::load::Reporter;
 use coracle_client::{Delta, Informer, Informers, Object, Subscription};
-use coracle_objects::autonomy::{gets_gateway_certificates, is_autonomous};
+use coracle_objects::autonomy::is_autonomous;
 use coracle_routing::gateway::api::objects::Objects;
 use coracle_routing::gateway::api::{Purpose, Translation};
 use coracle_routing::gateway::nodes::OpenPorts;
@@ -34,6 +38,7 @@ use tokio_util::sync::CancellationToken;
 use tracing::warn;
 
 use self::checkpoint::SavedRoutes;
+use self::initial::InitialState;
 use self::services::Services;
 use crate::Clients;
 use crate::access::{PasswordChecker, RateLimiter};
@@ -51,8 +56,6 @@ const REBUILD_DELAY_MAX: Duration = Duration::from_secs(1);
 /// Exponential backoff for ports that failed to open. A port that was just closed is free again shortly.
 const PORT_RETRY_MIN: Duration = Duration::from_millis(50);
 const PORT_RETRY_MAX: Duration = Duration::from_secs(10);
-/// How long opening ports waits for certificates at startup.
-const SECRETS_TIMEOUT: Duration = Duration::from_secs(2);
 /// Minimum interval between updates of the checkpoint, each of which encodes all routes.
 const CHECKPOINT_INTERVAL: Duration = Duration::from_millis(500);
 /// Reported as the source of events.
@@ -86,24 +89,15 @@ pub(crate) async fn run(
     let checkpoint = config.checkpoint.clone().map(|path| Arc::new(Checkpoint::new(path)));
     let saved = checkpoint.as_ref().and_then(|file| file.load(SavedRoutes::decode));
     let follow = async {
-        let connect = Sync::new(&config, &clients, Arc::clone(&gateway), ports, checkpoint.clone());
-        let sync = match saved.filter(SavedRoutes::has_routes) {
-            Some(saved) => {
-                saved.restore(&gateway.certificates, &mut server);
-                tokio::select! {
-                    sync = async { connect.await.catch_up(&clients).await } => sync,
-                    never = keep_opening_ports(&mut server) => match never {},
-                }
-            }
-            None => {
-                wait_for_first_route(&clients).await?;
-                let mut sync = connect.await;
-                sync.load_gateway_api(&clients).await;
-                sync.load_secrets(SECRETS_TIMEOUT).await;
-                sync
-            }
-        };
-        sync.run(&mut server).await
+        let saved = saved.filter(SavedRoutes::has_routes);
+        if saved.is_none() {
+            wait_for_first_route(&clients).await?;
+        }
+        let mut sync = Sync::new(&config, &clients, Arc::clone(&gateway), ports, checkpoint.clone());
+        if let Some(saved) = saved {
+            sync.restore(saved, &mut server);
+        }
+        sync.run(&clients, &mut server).await
     };
     tokio::select! {
         // Check shutdown first: stopped informers report themselves as synced, and would empty the checkpoint.
@@ -114,17 +108,6 @@ pub(crate) async fn run(
         _ = follow => {}
     }
     tokio::join!(server.drain(), OptionFuture::from(checkpoint.as_deref().map(Checkpoint::save)));
-}
-
-/// Opens the ports of restored routes, retrying those that are in use or whose address is not assigned yet.
-async fn keep_opening_ports(server: &mut Server) -> Infallible {
-    server.open_ports().iter().for_each(|problem| warn!("{}", problem.message));
-    let mut backoff = Backoff::new(PORT_RETRY_MIN, PORT_RETRY_MAX);
-    while server.has_closed_ports() {
-        backoff.sleep().await;
-        server.open_ports();
-    }
-    std::future::pending().await
 }
 
 /// Waits until there is anything to serve; nothing else is watched before.
@@ -161,7 +144,7 @@ struct Sync {
 }
 
 impl Sync {
-    async fn new(
+    fn new(
         config: &Config,
         clients: &Clients,
         gateway: Arc<GatewayState>,
@@ -170,13 +153,7 @@ impl Sync {
     ) -> Self {
         let informers = clients.informers.clone();
         let (ingresses, classes) = (informers.get::<Ingress>(), informers.get::<IngressClass>());
-        let nodes = informers.get::<Node>();
-        let (services, ..) = tokio::join!(
-            Services::synced(&informers, &config.node_name),
-            ingresses.synced(),
-            classes.synced(),
-            nodes.synced()
-        );
+        let services = Services::new(&informers, &config.node_name, config.local_pods.clone());
         Self {
             node_name: config.node_name.clone(),
             node_ip: config.node_ip,
@@ -197,38 +174,21 @@ impl Sync {
         }
     }
 
-    /// Loads everything that restored routes may depend on, so that the first table has no gaps.
-    async fn catch_up(mut self, clients: &Clients) -> Self {
-        self.load_gateway_api(clients).await;
-        let has_certificates = !self.gateway.certificates.secrets().is_empty();
-        let name = Some(self.node_name.clone());
-        let is_revoked = move |node: &Node| {
-            node.metadata.name == name
-                && !gets_gateway_certificates(|key| {
-                    node.metadata.labels.as_ref()?.get(key).map(String::as_str)
-                })
-        };
-        let mut revoked = self.informers.get::<Node>().filtered(is_revoked).subscribe();
-        // The restored routes are served meanwhile, and a timeout must not discard their certificates.
-        let live = tokio::select! {
-            live = self.load_secrets(if has_certificates { Duration::MAX } else { SECRETS_TIMEOUT }) => live,
-            Some(_) = revoked.next() => Vec::new(),
-        };
-        self.gateway
-            .certificates
-            .retain(|secret| live.iter().any(|it| it.metadata.name == secret.metadata.name));
-        self
-    }
-
-    /// Runs before the first build, in which Ingresses would otherwise get the hosts of Gateways.
-    async fn load_gateway_api(&mut self, clients: &Clients) {
-        if gateway_api::is_used(&clients.client, &self.informers).await {
-            self.gateway_api = Some(GatewayApi::start(&clients.client, &self.informers).await);
-        }
+    fn restore(&mut self, saved: SavedRoutes, server: &mut Server) {
+        saved.certificates.into_iter().for_each(|secret| self.gateway.certificates.insert(Arc::new(secret)));
+        self.services.restore(saved.backends);
+        server.set_routers(routing::compile(&saved.table, &mut self.regexes, &mut |port| {
+            self.services.upstream(port)
+        }));
+        self.open_ports(server);
     }
 
     /// Returns when an informer has ended.
-    async fn run(mut self, server: &mut Server) -> Option<()> {
+    async fn run(mut self, clients: &Clients, server: &mut Server) -> Option<()> {
+        let has_certificates = !self.gateway.certificates.secrets().is_empty();
+        let initial =
+            initial::load(&clients.client, &clients.informers, self.node_name.clone(), has_certificates);
+        let (mut initial, mut has_synced) = (Box::pin(initial), false);
         let (mut ingresses, mut classes) = (self.ingresses.subscribe(), self.classes.subscribe());
         let mut namespace =
             self.informers.get::<Namespace>().filtered(copies::is_readable_by_gateways).subscribe();
@@ -241,16 +201,20 @@ impl Sync {
             (Instant::now(), Backoff::new(PORT_RETRY_MIN, PORT_RETRY_MAX));
         loop {
             tokio::select! {
+                state = &mut initial, if !has_synced => {
+                    self.apply_initial_state(state);
+                    has_synced = true;
+                }
                 change = ingresses.next() => is_stale |= changes_routes(&change?),
                 change = autonomy.next() => is_stale |= !matches!(change?, Delta::Updated { .. }),
                 change = classes.next() => is_stale |= change.map(|_| true)?,
                 changes_table = self.services.apply_next_change() => is_stale |= changes_table?,
-                api = self.gateway_api_changes.next() => (self.gateway_api, is_stale) = (Some(api?), true),
-                change = namespace.next(), if self.secrets.is_none() => {
+                api = self.gateway_api_changes.next(), if has_synced => (self.gateway_api, is_stale) = (Some(api?), true),
+                change = namespace.next(), if has_synced && self.secrets.is_none() => {
                     self.secrets = Some(change.map(|_| self.informers.get_in(NAMESPACE).subscribe())?);
                 }
                 change = next_change(&mut self.secrets) => is_stale |= self.apply_secret(change?),
-                () = sleep_until(next_build), if is_stale => {
+                () = sleep_until(next_build), if has_synced && is_stale => {
                     // The table is built from the informer caches, which already include these changes.
                     while ingresses.try_next().is_some() {}
                     let started_at = Instant::now();
@@ -273,25 +237,16 @@ impl Sync {
         }
     }
 
-    /// Runs before ports open; otherwise the first clients after a restart would get a self-signed
-    /// certificate. Returns the Secrets that it loaded.
-    async fn load_secrets(&mut self, timeout: Duration) -> Vec<Arc<Secret>> {
-        let namespaces = self.informers.get::<Namespace>().filtered(copies::is_readable_by_gateways);
-        let load = async {
-            namespaces.synced().await;
-            let secrets =
-                namespaces.get(None, NAMESPACE).map(|_| self.informers.get_in::<Secret>(NAMESPACE))?;
-            secrets.synced().await;
-            Some(secrets.subscribe())
-        };
-        let Ok(Some(mut secrets)) = tokio::time::timeout(timeout, load).await else { return Vec::new() };
-        let mut loaded = Vec::new();
-        while let Some(change) = secrets.try_next() {
-            loaded.push(Arc::clone(change.object()));
+    /// Also drops the restored certificates that were deleted or revoked.
+    fn apply_initial_state(&mut self, state: InitialState) {
+        self.gateway_api = state.gateway_api;
+        self.secrets = state.secrets.map(|secrets| secrets.subscribe());
+        let mut names = HashSet::new();
+        while let Some(change) = self.secrets.as_mut().and_then(Subscription::try_next) {
+            names.insert(change.object().metadata.name.clone());
             self.apply_secret(change);
         }
-        self.secrets = Some(secrets);
-        loaded
+        self.gateway.certificates.retain(|secret| names.contains(&secret.metadata.name));
     }
 
     /// Applies a Secret change and returns whether the table may need a rebuild: listeners need their
@@ -322,6 +277,9 @@ impl Sync {
     }
 
     fn build(&mut self, server: &mut Server) {
+        let node = self.informers.get::<Node>().get(None, &self.node_name);
+        let autonomous = node.is_some_and(|it| is_autonomous(&it));
+        self.services.use_informers(autonomous);
         let (ingresses, classes) = (self.ingresses.list(), self.classes.list());
         let (listeners, owners) = match &self.gateway_api {
             Some(api) => {
@@ -355,14 +313,12 @@ impl Sync {
             .retain_routes(&mut listener_routes.chain(&table.ingress_routes).map(|route| &route.rule.source));
         metrics.retain_services(|namespace, name| self.services.get(namespace, name).is_some());
         self.open_ports(server);
-        let node = self.informers.get::<Node>().get(None, &self.node_name);
-        self.table_to_save =
-            node.is_some_and(|it| self.checkpoint.is_some() && is_autonomous(&it)).then_some(table);
+        self.table_to_save = (autonomous && self.checkpoint.is_some()).then_some(table);
     }
 
     fn update_checkpoint(&self) {
         let saved = self.table_to_save.clone().map_or_else(SavedRoutes::empty, |table| {
-            SavedRoutes::new(table, self.services.upstreams(), &self.gateway.certificates)
+            SavedRoutes::new(table, self.services.backends(), self.gateway.certificates.secrets())
         });
         match (&self.checkpoint, saved.encode()) {
             (Some(checkpoint), Ok(bytes)) => checkpoint.update(bytes),

@@ -1,4 +1,5 @@
-//! Keeps each upstream's endpoints in sync with its Service, incrementally.
+//! Keeps each upstream's endpoints in sync with its Service, incrementally, and on an autonomous node with the
+//! kubelet's pods.
 
 use std::sync::Arc;
 
@@ -6,11 +7,15 @@ use coracle_client::{Delta, Informer, Informers, ObjectKey, Subscription};
 use coracle_objects::scale_to_zero::Activation;
 use coracle_routing::gateway::ingress::service_protection;
 use coracle_routing::gateway::table::ServicePort;
+use coracle_routing::local::{LocalPods, Selector};
 use coracle_routing::services::{SERVICE_NAME, port_routing, service_of_slice, slice_index_keys};
+use futures::future::OptionFuture;
 use k8s_openapi::api::core::v1::Service;
 use k8s_openapi::api::discovery::v1::EndpointSlice;
 use k8s_openapi::api::networking::v1::NetworkPolicy;
+use tokio::sync::watch;
 
+use super::backend::{self, Backend, Backends};
 use crate::upstream::{Endpoints, Upstream, Upstreams};
 
 /// The upstreams and the watches that update them.
@@ -20,6 +25,7 @@ pub(super) struct Services {
     services: Subscription<Service>,
     slices: Subscription<EndpointSlice>,
     policies: Subscription<NetworkPolicy>,
+    local_changes: Option<watch::Receiver<LocalPods>>,
 }
 
 struct Stores {
@@ -27,25 +33,49 @@ struct Stores {
     services: Informer<Service>,
     slices: Informer<EndpointSlice>,
     policies: Informer<NetworkPolicy>,
+    local_pods: Option<watch::Receiver<LocalPods>>,
+    is_autonomous: bool,
+    /// The checkpointed backends, until the informers replace them.
+    saved: Option<Backends>,
 }
 
 impl Services {
-    pub(super) async fn synced(informers: &Informers, node_name: &str) -> Self {
+    pub(super) fn new(
+        informers: &Informers,
+        node_name: &str,
+        local_pods: Option<watch::Receiver<LocalPods>>,
+    ) -> Self {
         let node_name = node_name.to_owned();
         let stores = Stores {
             node_name,
             services: informers.get(),
             slices: informers.get(),
             policies: informers.get(),
+            local_pods,
+            is_autonomous: false,
+            saved: None,
         };
         stores.slices.add_index(SERVICE_NAME, slice_index_keys);
-        tokio::join!(stores.services.synced(), stores.slices.synced(), stores.policies.synced());
         Self {
             upstreams: Upstreams::default(),
             services: stores.services.subscribe(),
             slices: stores.slices.subscribe(),
             policies: stores.policies.subscribe(),
+            local_changes: stores.local_pods.clone(),
             stores,
+        }
+    }
+
+    /// Starts from a checkpoint, which only autonomous nodes have.
+    pub(super) fn restore(&mut self, backends: Backends) {
+        (self.stores.saved, self.stores.is_autonomous) = (Some(backends), true);
+    }
+
+    /// Takes backends from the informers, which must have synced.
+    pub(super) fn use_informers(&mut self, is_autonomous: bool) {
+        if self.stores.saved.take().is_some() || self.stores.is_autonomous != is_autonomous {
+            self.stores.is_autonomous = is_autonomous;
+            self.upstreams.all().for_each(|it| it.set_endpoints(self.stores.endpoints(&it.port)));
         }
     }
 
@@ -57,8 +87,8 @@ impl Services {
         self.upstreams.get(port, || self.stores.endpoints(port))
     }
 
-    pub(super) fn upstreams(&self) -> &Upstreams {
-        &self.upstreams
+    pub(super) fn backends(&self) -> Backends {
+        self.upstreams.all().map(|it| (backend::key(&it.port), self.stores.backend(&it.port))).collect()
     }
 
     pub(super) fn prune(&mut self) {
@@ -69,7 +99,11 @@ impl Services {
     /// ended. Cancel-safe.
     pub(super) async fn apply_next_change(&mut self) -> Option<bool> {
         let refresh = |upstream: Arc<Upstream>| upstream.set_endpoints(self.stores.endpoints(&upstream.port));
+        let local_changes = self.local_changes.as_mut().filter(|_| self.stores.is_autonomous);
         tokio::select! {
+            Some(Ok(())) = OptionFuture::from(local_changes.map(watch::Receiver::changed)) => {
+                self.upstreams.all().for_each(refresh);
+            }
             change = self.services.next() => {
                 let change = change?;
                 self.upstreams.for_service(&ObjectKey::of(&**change.object())).for_each(refresh);
@@ -101,14 +135,23 @@ fn has_same_routes(old: &Service, new: &Service) -> bool {
 
 impl Stores {
     fn endpoints(&self, port: &ServicePort) -> Endpoints {
+        let backend = self.backend(port);
+        let pods = self.local_pods.as_ref().filter(|_| self.is_autonomous).map(|pods| pods.borrow());
+        backend.into_endpoints(port, pods.as_deref(), &self.node_name)
+    }
+
+    fn backend(&self, port: &ServicePort) -> Backend {
+        if let Some(saved) = &self.saved {
+            return saved.get(&backend::key(port)).cloned().unwrap_or_default();
+        }
         if port.namespace.is_empty() {
             // The host may be a pod in any namespace.
-            return Endpoints::from_host(&port.name, port.port, !self.policies.is_empty());
+            return Backend { is_isolated: !self.policies.is_empty(), ..Backend::default() };
         }
         let key = ObjectKey::new(&*port.namespace, &*port.name);
-        let Some(service) = self.services.get_key(&key) else { return Endpoints::default() };
+        let Some(service) = self.services.get_key(&key) else { return Backend::default() };
         let slices = self.slices.by_index(SERVICE_NAME, &key.to_string());
-        let Some(routed) = port_routing(&service, &slices, port.port) else { return Endpoints::default() };
+        let Some(mut routed) = port_routing(&service, &slices, port.port) else { return Backend::default() };
         // Without a selector, its endpoints may be pods in any namespace.
         let has_selector = routed.external_name.is_empty()
             && service.spec.as_ref().is_some_and(|spec| spec.selector.is_some());
@@ -117,8 +160,15 @@ impl Stores {
         } else {
             !self.policies.is_empty()
         };
-        let mut endpoints = Endpoints::from_service(&routed, port.port, &self.node_name, is_isolated);
-        endpoints.activation = Activation::of(&service);
-        endpoints
+        let uses_kubelet = self.is_autonomous && self.local_pods.is_some();
+        Backend {
+            selector: uses_kubelet
+                .then(|| Selector::extract(&service, &mut routed, &self.node_name))
+                .flatten(),
+            service: Some(routed),
+            prefers_local: self.is_autonomous,
+            is_isolated,
+            activation: Activation::of(&service),
+        }
     }
 }

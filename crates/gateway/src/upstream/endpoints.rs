@@ -12,7 +12,6 @@ use coracle_objects::scale_to_zero::Activation;
 use coracle_routing::services;
 use coracle_routing::services::Protocol;
 use parking_lot::Mutex;
-use serde::{Deserialize, Serialize};
 use tokio::sync::Notify;
 
 use super::AffinityKey;
@@ -34,35 +33,6 @@ pub(crate) struct Endpoints {
     pub(crate) is_isolated: bool,
     /// Set if the Service scales to zero.
     pub(crate) activation: Option<Activation>,
-}
-
-/// [`Endpoints`] in a checkpoint. Scale-to-zero is left out, since it needs an API server.
-#[derive(Debug, Serialize, Deserialize)]
-#[serde(rename_all = "camelCase")]
-pub(crate) struct SavedEndpoints {
-    /// Host, port and node.
-    usable: Vec<(String, u16, String)>,
-    has_client_affinity: bool,
-    is_isolated: bool,
-}
-
-impl From<&Endpoints> for SavedEndpoints {
-    fn from(endpoints: &Endpoints) -> Self {
-        let usable = endpoints.usable.iter().map(|it| (it.host.clone(), it.port, it.node.clone())).collect();
-        Self {
-            usable,
-            has_client_affinity: endpoints.has_client_affinity,
-            is_isolated: endpoints.is_isolated,
-        }
-    }
-}
-
-impl From<&SavedEndpoints> for Endpoints {
-    fn from(saved: &SavedEndpoints) -> Self {
-        let usable = saved.usable.iter().map(|(host, port, node)| Endpoint::new(host.clone(), *port, node));
-        let SavedEndpoints { has_client_affinity, is_isolated, .. } = *saved;
-        Self { usable: usable.collect(), has_client_affinity, is_isolated, activation: None }
-    }
 }
 
 /// An address and a port.

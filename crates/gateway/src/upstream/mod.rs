@@ -18,7 +18,7 @@ use coracle_client::load::{Gauge, InFlight, Reporter};
 use coracle_routing::gateway::table::ServicePort;
 use tokio::sync::{Notify, Semaphore};
 
-pub(crate) use self::endpoints::{Endpoint, Endpoints, Failures, InUse, SavedEndpoints};
+pub(crate) use self::endpoints::{Endpoint, Endpoints, Failures, InUse};
 pub(crate) use self::pool::{Pool, PoolKey, Sender};
 use crate::certificates::Certificates;
 use crate::io::BoxIo;

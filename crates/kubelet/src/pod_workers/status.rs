@@ -24,6 +24,9 @@ use crate::plan::static_pod::is_static;
 use crate::pods::PodEntry;
 
 const WRITE_TIMEOUT: Duration = Duration::from_secs(10);
+/// How long a write may delay a pod's next update on an autonomous node, whose restarts and endpoints must not wait
+/// for a dead link. The write is then retried.
+const UPDATE_DELAY_MAX: Duration = Duration::from_secs(2);
 
 /// Maximum concurrent status writes across all pods; further ones queue.
 const WRITES_MAX: usize = 32;
@@ -116,7 +119,11 @@ impl ReportedStatus {
         };
         let _permit = workers.status_writes.0.acquire().await;
         let response = send_patch(&workers.client, &entry.id, patch);
-        let error = match with_timeout(WRITE_TIMEOUT, response).await {
+        let result = tokio::select! {
+            result = with_timeout(WRITE_TIMEOUT, response) => result,
+            error = delays_update(entry), if workers.node.is_autonomous(&workers.config) => Err(error),
+        };
+        let error = match result {
             Ok((stored, json)) => {
                 let should_checkpoint = workers.config.is_real_node()
                     && !is_static(pod)
@@ -167,6 +174,18 @@ impl ReportedStatus {
             self.mirror.clone_from(&mirror.metadata.uid);
         }
         mirror.metadata.uid.clone().unwrap_or_default()
+    }
+}
+
+/// Completes once an update that arrived during a write has to wait for it.
+async fn delays_update(entry: &PodEntry) -> ApiError {
+    // An update that was already pending waits for the pod's actions, so abandoning the write would not help.
+    let was_pending = entry.has_update();
+    loop {
+        tokio::time::sleep(UPDATE_DELAY_MAX).await;
+        if !was_pending && entry.has_update() {
+            return ApiError::Timeout { limit_s: UPDATE_DELAY_MAX.as_secs() };
+        }
     }
 }
 

@@ -9,6 +9,7 @@ use coracle_client::events::Type;
 use coracle_objects::object::is_finished;
 use coracle_objects::pod::reason;
 use coracle_objects::pod::resources::Resources;
+use coracle_routing::local::LocalPod;
 use coracle_util::clock::Clock;
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{Container, Pod};
@@ -178,6 +179,7 @@ async fn sync(workers: &PodWorkers, entry: &PodEntry, worker: &mut Worker) -> Sy
         state.init_probes();
         let next = next_plan(&workers.node, &workers.pods, state, written);
         record_events(&workers.events, entry, state, &next);
+        publish_endpoint(&workers.config, entry, state, &next);
         timing.record_status(&workers.node, entry, next.status.as_ref());
         publish(entry, state);
         if next.finished {
@@ -317,7 +319,9 @@ async fn report_readiness(
         }
         seen += probes.len();
         state.apply(PodUpdate { probes, ..PodUpdate::default() });
-        if let Some(status) = next_plan(&workers.node, &workers.pods, &mut state, written).status {
+        let next = next_plan(&workers.node, &workers.pods, &mut state, written);
+        publish_endpoint(&workers.config, entry, &state, &next);
+        if let Some(status) = next.status {
             // A failed write is retried with the next result.
             let _ = written.write(workers, entry, &state.pod, status).await;
         }
@@ -370,6 +374,19 @@ fn publish(entry: &PodEntry, state: &PodState) {
         is_evicted: state.memory.eviction.is_some(),
     };
     entry.publish(observed);
+}
+
+/// Reports the pod's address and readiness to the node's proxy and gateway, which do not wait for the API server.
+fn publish_endpoint(config: &Config, entry: &PodEntry, state: &PodState, next: &Plan) {
+    let Some(sender) = &config.local_pods else { return };
+    let status = next.status.as_ref().filter(|_| !next.finished && !state.deleted && !is_static(&state.pod));
+    let has_sandbox = state.sandboxes.iter().any(|sandbox| sandbox.ready);
+    sender.send_if_modified(|pods| match status.and_then(|it| LocalPod::new(&state.pod, it, has_sandbox)) {
+        Some(pod) => {
+            pods.insert(entry.id.uid.clone(), pod.clone()).is_none_or(|old| !old.has_same_routes(&pod))
+        }
+        None => pods.remove(&entry.id.uid).is_some(),
+    });
 }
 
 /// Ensures that every active probe has its next run scheduled.

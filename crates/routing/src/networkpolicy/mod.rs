@@ -27,6 +27,7 @@ use k8s_openapi::api::networking::v1::{
 };
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
+use serde::{Deserialize, Serialize};
 use serde_json::value::RawValue;
 
 use crate::services::{Protocol, port_number, protocol};
@@ -43,7 +44,7 @@ const RESULT_STEPS: usize = 8;
 const SELECTOR_BYTES_PER_STEP: usize = 1024;
 
 /// The rules that a node enforces for its pods.
-#[derive(Debug, Clone, Default, PartialEq, Eq)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Rules {
     /// The namespaces that have a policy, sorted. A pod there that is missing from `pods` has not been
     /// observed yet.
@@ -57,7 +58,7 @@ pub struct Rules {
 }
 
 /// The rules for one pod.
-#[derive(Debug, Clone, Default, PartialEq, Eq)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PodRules {
     /// The pod's namespace.
     pub namespace: String,
@@ -72,7 +73,7 @@ pub struct PodRules {
 }
 
 /// Allows traffic with a set of peers on some ports.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Allowance {
     /// An index into [`Rules::peers`].
     pub peers: u32,
@@ -81,7 +82,7 @@ pub struct Allowance {
 }
 
 /// An inclusive port range.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PortRange {
     /// Transport protocol.
     pub protocol: Protocol,
@@ -92,7 +93,7 @@ pub struct PortRange {
 }
 
 /// A set of addresses.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Hash)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Peers {
     /// Whether it matches every address, regardless of the other fields.
     pub everybody: bool,
@@ -103,16 +104,18 @@ pub struct Peers {
 }
 
 /// An `ipBlock`: a CIDR with exceptions.
-#[derive(Debug, Clone, PartialEq, Eq, Hash)]
+#[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Block {
     /// The range.
+    #[serde(with = "crate::cidr")]
     pub range: IpNet,
     /// The excluded CIDRs.
+    #[serde(with = "crate::cidr::list")]
     pub except: Vec<IpNet>,
 }
 
 /// The pod fields that policies depend on.
-#[derive(Debug, Clone, Default, PartialEq, Eq)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Pod {
     /// Its namespace.
     pub namespace: String,
@@ -414,7 +417,7 @@ impl From<&core::Pod> for Pod {
             labels: meta.labels.clone().unwrap_or_default(),
             node: spec.and_then(|spec| spec.node_name.clone()).unwrap_or_default(),
             addresses: status.filter(|_| !has_ended).map(addresses).unwrap_or_default(),
-            ports: spec.map(ports).unwrap_or_default(),
+            ports: spec.map(named_ports).unwrap_or_default(),
             host_network: spec.and_then(|spec| spec.host_network).unwrap_or(false),
         }
     }
@@ -473,7 +476,7 @@ fn addresses(status: &core::PodStatus) -> Vec<IpAddr> {
     all.into_iter().collect()
 }
 
-fn ports(spec: &core::PodSpec) -> Vec<(String, Protocol, u16)> {
+pub(crate) fn named_ports(spec: &core::PodSpec) -> Vec<(String, Protocol, u16)> {
     // Sidecars are init containers that keep running, and may be the ones that listen.
     let sidecars = spec.init_containers.iter().flatten();
     let sidecars = sidecars.filter(|container| container.restart_policy.as_deref() == Some("Always"));

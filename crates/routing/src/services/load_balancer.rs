@@ -8,6 +8,7 @@ use std::net::IpAddr;
 use coracle_objects::object;
 use ipnet::IpNet;
 use k8s_openapi::api::core::v1::{LoadBalancerIngress, Service};
+use serde::{Deserialize, Serialize};
 
 use crate::services::{Protocol, port_number, protocol};
 
@@ -21,7 +22,7 @@ pub const VIRTUAL_ADDRESS: &str = "VIP";
 const SOURCE_RANGES: &str = "service.beta.kubernetes.io/load-balancer-source-ranges";
 
 /// Where nodes listen for one Service.
-#[derive(Debug, Clone, Default, PartialEq, Eq)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LoadBalancer {
     /// Each node listens at its own, if that is among them.
     pub node_addresses: Vec<IpAddr>,
@@ -30,6 +31,7 @@ pub struct LoadBalancer {
     /// The ports assigned to the Service.
     pub ports: Vec<(Protocol, u16)>,
     /// The allowed client CIDRs; empty allows all.
+    #[serde(with = "crate::cidr::list")]
     pub source_ranges: Vec<IpNet>,
 }
 

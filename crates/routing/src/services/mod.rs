@@ -21,6 +21,7 @@ use coracle_objects::scale_to_zero::Activation;
 use ipnet::IpNet;
 use k8s_openapi::api::core::v1 as core;
 use k8s_openapi::api::discovery::v1 as discovery;
+use serde::{Deserialize, Serialize};
 
 use self::load_balancer::LoadBalancer;
 use crate::custom_dns::{self, CustomNames};
@@ -44,7 +45,7 @@ const NAME_SERVER: (&str, &str) = (custom_dns::NAMESPACE, custom_dns::SERVICE);
 const AFFINITY_TIMEOUT_DEFAULT_S: u32 = 10_800;
 
 /// A node's complete routing state.
-#[derive(Debug, Clone, Default, PartialEq, Eq)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Routing {
     /// Sorted by namespace and name.
     pub services: Vec<Service>,
@@ -59,7 +60,7 @@ pub struct Routing {
 }
 
 /// One Service.
-#[derive(Debug, Clone, Default, PartialEq, Eq)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Service {
     /// Namespace of the Service.
     pub namespace: String,
@@ -92,7 +93,7 @@ pub struct Service {
 }
 
 /// One port of a Service.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Port {
     /// May be empty.
     pub name: String,
@@ -107,7 +108,7 @@ pub struct Port {
 }
 
 /// A transport protocol.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub enum Protocol {
     /// TCP, the default.
     Tcp,
@@ -118,7 +119,7 @@ pub enum Protocol {
 }
 
 /// One endpoint of a port.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Endpoint {
     /// The address.
     pub address: IpAddr,
@@ -142,11 +143,12 @@ const UID_PREFIX_CHARS: usize = 8;
 const REVOKED: &str = "-";
 
 /// A node that has pod addresses.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct NodeRouting {
     /// Name of the Node.
     pub name: String,
     /// Ranges of its pods' addresses.
+    #[serde(with = "crate::cidr::list")]
     pub pod_cidrs: Vec<IpNet>,
     /// `host:port` of its tunnel; empty when it has none.
     pub tunnel_address: String,
@@ -157,7 +159,7 @@ pub struct NodeRouting {
 }
 
 /// Maps a fabric address to a socket of the host network.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct HostRoute {
     /// The address in the cluster.
     pub from: SocketAddr,
@@ -169,6 +171,11 @@ impl Routing {
     /// Adapts the routing for an autonomous node; see [`Service::prefer_local`].
     pub fn prefer_local(&mut self, node: &str) {
         self.services.iter_mut().for_each(|service| service.prefer_local(node));
+    }
+
+    /// Removes the ports of the largest Services in each namespace that exceeds its share of a routing update.
+    pub fn enforce_namespace_shares(&mut self) {
+        self.unrouted.extend(shares::enforce_namespace_shares(&mut self.services));
     }
 
     /// The cluster DNS address, if the node's network serves it.
@@ -211,7 +218,7 @@ where
         custom_names: services.iter().find_map(|one| custom_names(one.borrow())).unwrap_or_default(),
     };
     routing.services.sort_by(|a, b| (&a.namespace, &a.name).cmp(&(&b.namespace, &b.name)));
-    routing.unrouted = shares::enforce_namespace_shares(&mut routing.services);
+    routing.enforce_namespace_shares();
     routing.nodes.sort_by(|a, b| a.name.cmp(&b.name));
     routing.host_routes.sort_unstable();
     routing.host_routes.dedup();

@@ -106,6 +106,7 @@ impl Gateway {
             node_ip,
             network: Network::in_process(fabric),
             checkpoint: None,
+            local_pods: None,
             telemetry,
             metrics: Default::default(),
             settings,

@@ -1,0 +1,62 @@
+//! Waits for everything that routes depend on, so that the first table built from the cluster has no gaps.
+
+use std::time::Duration;
+
+use coracle_client::gateway_api::{self, GatewayApi};
+use coracle_client::{Informer, Informers};
+use coracle_objects::autonomy::gets_gateway_certificates;
+use coracle_objects::object;
+use coracle_routing::gateway::{NAMESPACE, copies};
+use k8s_openapi::api::core::v1::{Namespace, Node, Secret, Service};
+use k8s_openapi::api::discovery::v1::EndpointSlice;
+use k8s_openapi::api::networking::v1::{Ingress, IngressClass, NetworkPolicy};
+
+/// How long the first table waits for certificates. Without them, clients get a self-signed one.
+const SECRETS_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// The optional informers, synced.
+pub(super) struct InitialState {
+    pub(super) gateway_api: Option<GatewayApi>,
+    pub(super) secrets: Option<Informer<Secret>>,
+}
+
+/// Waits for the informers. If the gateway `has_certificates`, a timeout must not discard them.
+pub(super) async fn load(
+    client: &kube::Client,
+    informers: &Informers,
+    node_name: String,
+    has_certificates: bool,
+) -> InitialState {
+    let nodes = informers.get::<Node>();
+    nodes.synced().await;
+    informers.get::<Service>().synced().await;
+    informers.get::<EndpointSlice>().synced().await;
+    informers.get::<NetworkPolicy>().synced().await;
+    informers.get::<Ingress>().synced().await;
+    informers.get::<IngressClass>().synced().await;
+    // Without these objects, Ingresses would get the hosts of Gateways.
+    let gateway_api = if gateway_api::is_used(client, informers).await {
+        Some(GatewayApi::start(client, informers).await)
+    } else {
+        None
+    };
+    let is_revoked = move |node: &Node| {
+        object::name(&node.metadata) == node_name
+            && !gets_gateway_certificates(|key| object::label(&node.metadata, key))
+    };
+    let mut revoked = nodes.filtered(is_revoked).subscribe();
+    let secrets = tokio::select! {
+        secrets = load_secrets(informers) => secrets,
+        Some(_) = revoked.next() => None,
+        () = tokio::time::sleep(SECRETS_TIMEOUT), if !has_certificates => None,
+    };
+    InitialState { gateway_api, secrets }
+}
+
+async fn load_secrets(informers: &Informers) -> Option<Informer<Secret>> {
+    let namespaces = informers.get::<Namespace>().filtered(copies::is_readable_by_gateways);
+    namespaces.synced().await;
+    let secrets = namespaces.get(None, NAMESPACE).map(|_| informers.get_in::<Secret>(NAMESPACE))?;
+    secrets.synced().await;
+    Some(secrets)
+}
