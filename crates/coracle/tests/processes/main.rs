@@ -42,6 +42,7 @@ mod install;
 mod k3s;
 mod languages;
 mod libraries;
+mod local_routing;
 mod lost_servers;
 #[cfg(target_os = "linux")]
 mod monitoring;
