@@ -41,6 +41,7 @@ mod persistentvolume;
 mod pod_creation;
 mod podcertificaterequest;
 mod podgc;
+mod prefetch;
 mod registry;
 mod replicaset;
 mod replicationcontroller;

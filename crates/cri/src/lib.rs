@@ -24,6 +24,9 @@ mod socket;
 /// `ImageSpec` annotation that marks a pull for an image volume rather than to run. CRI has no field for
 /// this.
 pub const IMAGE_VOLUME: &str = "runtime.coracle.dev/image-volume";
+/// `ImageSpec` annotation that makes ImageStatus compile the image before it responds. The value is the namespace
+/// whose turns in the compiler's queue are used.
+pub const COMPILE_FOR: &str = "runtime.coracle.dev/compile-for";
 /// Container annotation: its in-memory volumes, by mount path. CRI has no fields for this or the following.
 pub const MEMORY_VOLUMES: &str = "runtime.coracle.dev/memory-volumes";
 /// Container annotation: how many bytes it may write outside its volumes.

@@ -31,6 +31,8 @@ const QUERY_TIMEOUT: Duration = Duration::from_secs(10);
 /// Timeout of calls that create, start or remove something. Creating a container includes compiling its
 /// module, which may be large.
 const LIFECYCLE_TIMEOUT: Duration = Duration::from_secs(120);
+/// Timeout of compiling an image ahead of its use, including the wait for other compilations.
+const COMPILE_TIMEOUT: Duration = Duration::from_secs(3600);
 /// Timeout of database jobs, including the wait for other jobs.
 const DATABASE_TIMEOUT: Duration = Duration::from_secs(300);
 /// Timeout of image pulls.
@@ -411,6 +413,16 @@ impl Runtime {
         let mut image = image_spec(image);
         image.annotations.insert(POD_NAMESPACE.to_owned(), namespace.to_owned());
         self.inspect_image(image).await
+    }
+
+    /// Waits until an image is compiled. Other runtimes ignore the request.
+    pub(crate) async fn compile_image(&self, image: &str, namespace: &str) -> Result<()> {
+        let mut image = image_spec(image);
+        image.annotations.insert(coracle_cri::COMPILE_FOR.to_owned(), namespace.to_owned());
+        let request = cri::ImageStatusRequest { image: Some(image), ..Default::default() };
+        self.call("ImageStatus", COMPILE_TIMEOUT, self.images.image_status(Request::new(request)))
+            .await
+            .map(drop)
     }
 
     async fn inspect_image(&self, image: cri::ImageSpec) -> Result<Option<cri::Image>> {

@@ -73,8 +73,8 @@ impl ImageGc {
             in_use.extend([container.image_id, container.image_ref]);
             in_use.extend(container.image.map(|image| image.image));
         }
-        // Images being compiled are in use, although they have no container yet.
-        for image in self.pods.all().iter().flat_map(|pod| pod.observed().compiling.clone()) {
+        // Images that are being compiled or that an update needs are in use, even without a container.
+        for image in self.pods.all().iter().flat_map(|pod| pod.observed().reserved_images.clone()) {
             in_use.extend(runtime.image_status(&image).await?.map(|found| found.id));
         }
         // Containers may refer to an image by tag or digest instead of its ID.

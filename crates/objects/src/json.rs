@@ -122,6 +122,7 @@ impl_json! {
     core::v1::PersistentVolume,
     core::v1::PersistentVolumeClaim,
     core::v1::Pod,
+    core::v1::PodSpec,
     core::v1::PodTemplateSpec,
     core::v1::ReplicationController,
     core::v1::ResourceQuota,

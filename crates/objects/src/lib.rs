@@ -16,6 +16,7 @@ pub mod pod;
 pub mod pod_limits;
 pub mod reason;
 pub mod rollout_status;
+pub mod rollout;
 pub mod scale_to_zero;
 pub mod storage;
 pub mod taint;

@@ -51,6 +51,7 @@ pub enum Reason {
     CreatesReplicaSet(String),
     WaitsForNewPods,
     WaitsForOldPods,
+    WaitsForPrefetch(String),
     TooManyPendingPods(usize),
     TemplateTooLarge { pods_max: usize },
 }
@@ -114,6 +115,9 @@ impl fmt::Display for Reason {
             Self::NameCollision(name) => write!(f, "name {name} is in use, generating another"),
             Self::CreatesReplicaSet(name) => write!(f, "creating {name}"),
             Self::WaitsForNewPods => f.write_str("waiting for new pods to become available"),
+            Self::WaitsForPrefetch(pod) => {
+                write!(f, "waiting for the node of {pod} to download the new version")
+            }
             Self::WaitsForOldPods => f.write_str("waiting for old pods to terminate"),
             Self::TooManyPendingPods(pods) => {
                 write!(

@@ -1,4 +1,4 @@
-//! Deployment: watches Deployments, ReplicaSets and, for `Recreate`, pod terminations.
+//! Deployment: watches Deployments, ReplicaSets and, if old pods stop first, their terminations and prefetches.
 
 pub(crate) mod plan;
 
@@ -7,12 +7,13 @@ use coracle_client::{Delta, Informer, Informers, ObjectKey};
 use coracle_objects::action::Plan;
 use coracle_objects::autonomy::is_pod_away;
 use coracle_objects::object;
+use coracle_objects::rollout::PREFETCH;
 use jiff::Timestamp;
 use k8s_openapi::api::apps::v1::{Deployment, ReplicaSet};
-use k8s_openapi::api::core::v1::Pod;
+use k8s_openapi::api::core::v1::{Node, Pod};
 
 use self::plan::Snapshot;
-use crate::owners;
+use crate::{owners, prefetch};
 
 pub(crate) const NAME: &str = "deployment-controller";
 
@@ -20,17 +21,25 @@ pub(crate) struct Deployments {
     deployments: Informer<Deployment>,
     sets: Informer<ReplicaSet>,
     pods: Informer<Pod>,
+    nodes: Informer<Node>,
 }
 
 pub(crate) fn driver(client: &kube::Client, informers: &Informers) -> Driver<Deployments> {
     let deployments = informers.get::<Deployment>();
     let sets = informers.get::<ReplicaSet>();
     let pods = informers.get::<Pod>();
+    let nodes = informers.get::<Node>();
     owners::index_by_controller(&sets);
     owners::index_by_controller(&pods);
-    let controller = Deployments { deployments: deployments.clone(), sets: sets.clone(), pods: pods.clone() };
+    let controller = Deployments {
+        deployments: deployments.clone(),
+        sets: sets.clone(),
+        pods: pods.clone(),
+        nodes: nodes.clone(),
+    };
     let (known, known_sets, recreated) = (deployments.clone(), sets.clone(), deployments.clone());
     Driver::new(client.clone(), controller)
+        .depends_on(&nodes)
         .watch(&deployments, |change, queue| queue.add(ObjectKey::of(&**change.object())))
         .watch(&sets, move |change, queue| {
             owners::enqueue_controllers(change, "Deployment", queue);
@@ -45,13 +54,13 @@ pub(crate) fn driver(client: &kube::Client, informers: &Informers) -> Driver<Dep
                 }
                 Delta::Added(_) => false,
             };
-            if ended {
+            if ended || object::annotation(&change.object().metadata, PREFETCH).is_some() {
                 enqueue_recreating(&known_sets, &recreated, change.object(), queue);
             }
         })
 }
 
-/// Enqueues the pod's Deployment if it uses the `Recreate` strategy.
+/// Enqueues the pod's Deployment if it stops old pods first.
 fn enqueue_recreating(
     sets: &Informer<ReplicaSet>,
     deployments: &Informer<Deployment>,
@@ -63,8 +72,7 @@ fn enqueue_recreating(
     let Some(set) = owner.and_then(|owner| sets.get(namespace, &owner.name)) else { return };
     let Some(owner) = object::controller_of(&set.metadata) else { return };
     let Some(deployment) = deployments.get(namespace, &owner.name) else { return };
-    let strategy = deployment.spec.strategy.as_ref();
-    if strategy.and_then(|strategy| strategy.type_.as_deref()) == Some("Recreate") {
+    if plan::stops_first(&deployment.spec) {
         queue.add(ObjectKey::of(&*deployment));
     }
 }
@@ -87,15 +95,14 @@ impl Controller for Deployments {
         let replica_sets = owners::controlled_or_orphaned(&self.sets, uid, &key.namespace);
         let similar = self.sets.list_prefixed(&key.namespace, &format!("{}-", key.name));
         let taken_names = similar.iter().map(|set| object::name(&set.metadata).to_owned()).collect();
-        let strategy = deployment.spec.strategy.as_ref();
-        let recreates = strategy.and_then(|one| one.type_.as_deref()) == Some("Recreate");
         let mut pods = Vec::new();
-        if recreates {
+        if plan::stops_first(&deployment.spec) {
             for set in owners::controlled_by(&self.sets, uid) {
                 pods.extend(owners::controlled_by(&self.pods, object::uid(&set.metadata)));
             }
         }
-        Ok(Some(Snapshot { deployment, replica_sets, taken_names, pods }))
+        let devices = prefetch::devices(&self.nodes, &pods);
+        Ok(Some(Snapshot { deployment, replica_sets, taken_names, pods, devices }))
     }
 
     fn plan(&self, snapshot: &Snapshot, now: Timestamp) -> Plan {

@@ -10,16 +10,17 @@ use coracle_objects::action::Plan;
 use coracle_objects::object;
 use jiff::Timestamp;
 use k8s_openapi::api::apps::v1::{ControllerRevision, StatefulSet};
-use k8s_openapi::api::core::v1::{PersistentVolumeClaim, Pod};
+use k8s_openapi::api::core::v1::{Node, PersistentVolumeClaim, Pod};
 
 use self::plan::Snapshot;
-use crate::{namespace_pods, owners};
+use crate::{namespace_pods, owners, prefetch};
 
 pub(crate) const NAME: &str = "statefulset-controller";
 
 pub(crate) struct StatefulSets {
     sets: Informer<StatefulSet>,
     pods: Informer<Pod>,
+    nodes: Informer<Node>,
     revisions: Informer<ControllerRevision>,
     claims: Informer<PersistentVolumeClaim>,
 }
@@ -29,16 +30,19 @@ pub(crate) fn driver(client: &kube::Client, informers: &Informers) -> Driver<Sta
     let pods = informers.get::<Pod>();
     let revisions = informers.get::<ControllerRevision>();
     let claims = informers.get::<PersistentVolumeClaim>();
+    let nodes = informers.get::<Node>();
     owners::index_by_controller(&pods);
     namespace_pods::index(&pods);
     let controller = StatefulSets {
         sets: sets.clone(),
         pods: pods.clone(),
+        nodes: nodes.clone(),
         revisions: revisions.clone(),
         claims: claims.clone(),
     };
     let known = sets.clone();
     Driver::new(client.clone(), controller)
+        .depends_on(&nodes)
         .watch(&sets, |change, queue| queue.add(ObjectKey::of(&**change.object())))
         .watch(&revisions, |change, queue| owners::enqueue_controllers(change, "StatefulSet", queue))
         .watch(&pods, move |change, queue| {
@@ -82,7 +86,8 @@ impl Controller for StatefulSets {
         let named = |claim: Arc<PersistentVolumeClaim>| (object::name(&claim.metadata).to_owned(), claim);
         let claims = claims.into_iter().map(named).collect();
         let namespace_pods = namespace_pods::count(&self.pods, &key.namespace);
-        Ok(Some(Snapshot { set, pods, namespace_pods, revisions, claims }))
+        let devices = prefetch::devices(&self.nodes, &pods);
+        Ok(Some(Snapshot { set, pods, devices, namespace_pods, revisions, claims }))
     }
 
     fn plan(&self, snapshot: &Snapshot, now: Timestamp) -> Plan {

@@ -20,6 +20,11 @@ pub enum Action {
         /// The container's name.
         container: String,
     },
+    /// Compile the container's image and checkpoint its configuration, so that it can start without a server.
+    PrepareContainer {
+        /// Its name.
+        container: String,
+    },
     /// Create the container in the newest sandbox.
     CreateContainer {
         /// Its name.
@@ -115,6 +120,7 @@ impl fmt::Display for Action {
             Self::MountVolumes => f.write_str("mount volumes"),
             Self::CreateSandbox { attempt } => write!(f, "create sandbox #{attempt}"),
             Self::EnsureImage { container } => write!(f, "ensure image of {container}"),
+            Self::PrepareContainer { container } => write!(f, "prepare {container}"),
             Self::CreateContainer { container, attempt } => {
                 write!(f, "create {container} #{attempt}")
             }

@@ -1,6 +1,7 @@
 //! The pod conditions that a kubelet owns: PodReadyToStartContainers, Initialized, ContainersReady and Ready,
 //! and PodScheduled once the pod has come to its node. Conditions of others are left as they are.
 
+use coracle_objects::rollout::PREFETCHED;
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{ContainerStatus, PodCondition, PodStatus};
 
@@ -16,7 +17,7 @@ pub(super) const OWNED: [&str; 4] = ["PodReadyToStartContainers", "Initialized",
 const SCHEDULED: &str = "PodScheduled";
 
 /// The conditions that are removed when they no longer apply.
-pub(super) const TRANSIENT: [&str; 3] = [RESIZE_PENDING, RESIZE_IN_PROGRESS, RESTARTING];
+pub(super) const TRANSIENT: [&str; 4] = [RESIZE_PENDING, RESIZE_IN_PROGRESS, RESTARTING, PREFETCHED];
 
 /// Marks a pod that is terminated by a disruption, such as an eviction.
 pub(super) const DISRUPTION_TARGET: &str = "DisruptionTarget";
@@ -78,8 +79,16 @@ pub(super) fn conditions(cx: &Cx<'_>, phase: &str, statuses: &Statuses) -> Vec<P
     if may_restart_all(cx.spec) {
         out.push(build_condition(RESTARTING, restarting(cx, phase), stored, generation, cx.view.now));
     }
+    let extra = &cx.view.state.conditions;
+    for (kind, one) in extra {
+        let verdict =
+            Verdict { is_true: one.is_true, reason: Some(one.reason), message: Some(one.message.clone()) };
+        out.push(build_condition(kind, verdict, stored, generation, cx.view.now));
+    }
     let others = stored.conditions.iter().flatten();
-    let is_own = |kind: &str| OWNED.contains(&kind) || TRANSIENT.contains(&kind) || kind == SCHEDULED;
+    let is_own = |kind: &str| {
+        OWNED.contains(&kind) || TRANSIENT.contains(&kind) || kind == SCHEDULED || extra.contains_key(kind)
+    };
     out.extend(others.filter(|c| !is_own(&c.type_)).cloned());
     out.push(build_condition(SCHEDULED, Verdict::YES, stored, generation, cx.view.now));
     out

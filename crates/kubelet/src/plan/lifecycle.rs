@@ -20,7 +20,7 @@ use super::resize::{self, Resize};
 use super::sources::has_dynamic_volumes;
 use super::status::{self, Statuses};
 use super::view::{
-    ApiDelete, ContainerKind, ContainerPhase, ContainerRecord, PodView, Volumes, containers, full_name,
+    ApiDelete, ContainerKind, ContainerPhase, ContainerRecord, Hold, PodView, Volumes, containers, full_name,
 };
 
 /// The default of `terminationGracePeriodSeconds`.
@@ -46,7 +46,10 @@ pub fn plan(view: &PodView<'_>) -> Plan {
     let statuses = status::container_statuses(&cx, &decisions);
     match status::phase(&cx, &statuses) {
         "Succeeded" | "Failed" => cx.plan_termination(TerminationCause::Finished),
-        phase => cx.plan_run(&decisions, phase, statuses),
+        phase => match view.state.hold {
+            Some(hold) => cx.plan_hold(hold, phase, statuses),
+            None => cx.plan_run(&decisions, phase, statuses),
+        },
     }
 }
 
@@ -81,6 +84,38 @@ impl<'a> Cx<'a> {
         self.collect_garbage(&mut plan.actions);
         plan.hold_until = self.hold_until(decisions);
         plan
+    }
+
+    fn plan_hold(&self, hold: Hold, phase: &str, mut statuses: Statuses) -> Plan {
+        let (mut plan, state) = (Plan::default(), self.view.state);
+        match (hold, &state.volumes) {
+            (Hold::Waiting, _) => {}
+            (Hold::Suspended, _) => {
+                statuses.regular.iter_mut().for_each(|status| status.ready = false);
+                let stops = self.termination_stops(TerminationCause::Finished);
+                plan.actions.extend((!stops.is_empty()).then_some(Action::StopContainers(stops)));
+                let ready = self.view.sandboxes.iter().filter(|sandbox| sandbox.ready);
+                plan.actions.extend(ready.map(|sandbox| Action::StopSandbox { id: sandbox.id.clone() }));
+            }
+            (Hold::Preparing, Volumes::Failed(failure)) if failure.is_backing_off(self.view.now) => {
+                plan.requeue_at = Some(failure.retry_at);
+            }
+            (Hold::Preparing, Volumes::Unmounted | Volumes::Failed(_)) => {
+                plan.actions.push(Action::MountVolumes)
+            }
+            (Hold::Preparing, Volumes::Mounted) => {
+                for (_, one) in containers(self.spec).filter(|(_, one)| !state.prepared.contains(&one.name)) {
+                    match state.failures.get(&one.name).filter(|last| last.is_backing_off(self.view.now)) {
+                        Some(failure) => self.wait_for_failure(one, failure, &mut plan),
+                        None => plan.actions.extend([
+                            Action::EnsureImage { container: one.name.clone() },
+                            Action::PrepareContainer { container: one.name.clone() },
+                        ]),
+                    }
+                }
+            }
+        }
+        Plan { status: Some(status::running(self, phase, statuses, &Resize::Settled)), ..plan }
     }
 
     fn resize(&self, resize: &Resize<'_>, stops: &mut Vec<Stop>, plan: &mut Plan) {

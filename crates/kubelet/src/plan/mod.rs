@@ -22,6 +22,7 @@
 //! | [`stage`] | what does a container on a fake node simulate? |
 //! | [`static_pod`] | which pod does a static manifest define? |
 //! | [`unsupported`] | which unsupported features does a pod request? |
+//! | [`update`] | does the new version of a DaemonSet's pod work? |
 //! | [`patch`] | which patch brings the stored status up to date? |
 //!
 //! Invariant: nothing here reads a clock, a file or a socket. Times are arguments, and a
@@ -58,12 +59,14 @@ mod status;
 #[cfg(test)]
 mod tests;
 pub mod unsupported;
+pub mod update;
 mod view;
 pub mod volume;
 
 pub use action::{Action, Plan, PlannedEvent, Stop};
 pub use lifecycle::{GRACE_DEFAULT_S, plan};
 pub use view::{
-    ApiDelete, ContainerKind, ContainerPhase, ContainerRecord, Eviction, NodeFacts, PodSyncState, PodView,
-    RestartAll, Sandbox, Volumes, containers, ephemeral_containers, field_path, full_name, spec_hash,
+    ApiDelete, ContainerKind, ContainerPhase, ContainerRecord, Eviction, ExtraCondition, Hold, NodeFacts,
+    PodSyncState, PodView, RestartAll, Sandbox, Volumes, containers, ephemeral_containers, field_path,
+    full_name, spec_hash,
 };

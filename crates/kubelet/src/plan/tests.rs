@@ -234,6 +234,10 @@ impl World {
                 Ok(())
             }
             Action::EnsureImage { container } => self.step("pull", container, reason::ERR_IMAGE_PULL),
+            Action::PrepareContainer { container } => {
+                self.memory.prepared.insert(container.clone());
+                Ok(())
+            }
             Action::CreateContainer { container, attempt } => {
                 self.step("compile", container, reason::COMPILING)?;
                 self.step("create", container, reason::CREATE_CONTAINER_ERROR)?;
@@ -635,4 +639,19 @@ fn preserves_transition_times_and_foreign_conditions() {
     );
     assert_eq!(before.pod_ip.as_deref(), Some("10.1.0.1"));
     assert_eq!(before.observed_generation, Some(1));
+}
+
+#[test]
+fn held_pod_prepares_or_stops_but_retains_its_volumes() {
+    let mut world = World::new(json!({"containers": [{"name": "web", "image": "web:1"}]}));
+    world.memory.hold = Some(Hold::Preparing);
+    world.run();
+    assert!(world.memory.prepared.contains("web") && world.sandboxes.is_empty());
+    for (hold, running) in [(Some(Hold::Waiting), 0), (None, 1), (Some(Hold::Suspended), 0), (None, 1)] {
+        world.memory.hold = hold;
+        world.run();
+        assert_eq!(world.running().count(), running, "{hold:?}");
+        assert_eq!(world.sandboxes.iter().filter(|sandbox| sandbox.ready).count(), running, "{hold:?}");
+        assert_eq!(world.memory.volumes, Volumes::Mounted);
+    }
 }

@@ -1,7 +1,7 @@
 //! The state machine's input: the pod from the API server, its sandboxes and containers from the runtime, and
 //! the kubelet's state between syncs.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use coracle_objects::json::{FromJson as _, ToJson as _};
@@ -158,6 +158,34 @@ pub struct PodSyncState {
     pub resize_failure: Option<Failure>,
     /// The last restart of all containers.
     pub restart_all: Option<RestartAll>,
+    /// Set while an update keeps the pod's containers from running.
+    pub hold: Option<Hold>,
+    /// The containers that can start without a server, while the pod is [`Hold::Preparing`].
+    pub prepared: BTreeSet<String>,
+    /// Further conditions to report, by type.
+    pub conditions: BTreeMap<&'static str, ExtraCondition>,
+}
+
+/// Why a pod that is not terminating starts no containers.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Hold {
+    /// It fetches what it needs while its predecessor runs.
+    Preparing,
+    /// It waits for its predecessor to stop.
+    Waiting,
+    /// It stops for its replacement, but retains its volumes and checkpoints.
+    Suspended,
+}
+
+/// A pod condition that does not follow from the containers' states.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct ExtraCondition {
+    /// Its status.
+    pub is_true: bool,
+    /// Its reason.
+    pub reason: &'static str,
+    /// Its message.
+    pub message: String,
 }
 
 /// A restart of all containers of a pod, after the exit of one.

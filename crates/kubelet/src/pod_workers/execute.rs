@@ -57,6 +57,7 @@ pub(super) async fn execute(
         let started = match action {
             Action::MountVolumes | Action::CreateSandbox { .. } => continue,
             Action::EnsureImage { container }
+            | Action::PrepareContainer { container }
             | Action::CreateContainer { container, .. }
             | Action::StartContainer { container }
                 if failed.contains(container.as_str()) =>
@@ -65,6 +66,9 @@ pub(super) async fn execute(
             }
             Action::EnsureImage { container } => {
                 (container, image::ensure(workers, entry, state, container, &mut sync_context).await)
+            }
+            Action::PrepareContainer { container } => {
+                (container, Box::pin(start::prepare(workers, entry, state, container, &sync_context)).await)
             }
             Action::CreateContainer { container, attempt } => (
                 container,

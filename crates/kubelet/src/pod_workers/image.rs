@@ -25,7 +25,7 @@ use crate::plan::credentials::Login;
 use crate::plan::image::{ImageStep, PullPolicy};
 use crate::plan::image_pulls::HashedCredential;
 use crate::plan::sources::SourceRef;
-use crate::plan::{credentials, image};
+use crate::plan::{credentials, image, spec_hash};
 use crate::pods::PodEntry;
 
 /// The name that Coracle's WebAssembly runtime reports.
@@ -78,6 +78,18 @@ pub(super) async fn ensure(
     Ok(())
 }
 
+/// Compiles the image that [`ensure`] found for a container, if it has one.
+pub(super) async fn compile(
+    workers: &PodWorkers,
+    entry: &PodEntry,
+    name: &str,
+    sync_context: &SyncContext,
+) -> Result<(), StartError> {
+    let Some(image) = sync_context.images.get(name) else { return Ok(()) };
+    let compiled = workers.runtime.compile_image(image, &entry.id.namespace).await;
+    compiled.map_err(|error| StartError::new(reason::CREATE_CONTAINER_ERROR, error.to_string()))
+}
+
 /// Ensures that one image is present and returns the runtime's reference to it.
 async fn ensure_one(
     workers: &PodWorkers,
@@ -97,6 +109,17 @@ async fn ensure_one(
         event(Type::Warning, "InspectFailed", message.clone());
         return Err(StartError::new(reason::INVALID_IMAGE_NAME, message));
     }
+    // The update may have moved the tag to the new version.
+    if state.update.is_fallback
+        && !requested.annotations.contains_key(IMAGE_VOLUME)
+        && let Some(last) = previous_image(state, name)
+        && let Ok(Some(found)) = workers.runtime.image_status(last).await
+    {
+        return Ok(found.id);
+    }
+    let is_updating = state.update.is_prepared || state.update.is_fallback;
+    let policy =
+        if is_updating && matches!(policy, PullPolicy::Always) { PullPolicy::IfNotPresent } else { policy };
     // Creation is retried while the runtime compiles the module; the image has already been pulled, unless
     // the pod was changed to name another.
     if is_compiling(state, name)
@@ -139,6 +162,14 @@ async fn ensure_one(
             Err(StartError::new(reason::ERR_IMAGE_NEVER_PULL, message))
         }
         _ => pull_with_events(workers, entry, state, name, &requested).await,
+    }
+}
+
+/// The ID of the image that a container last ran, unless the pod has been changed to name another.
+pub(super) fn previous_image<'a>(state: &'a PodState, name: &str) -> Option<&'a str> {
+    match state.containers.iter().filter(|record| record.name == name).max_by_key(|record| record.attempt) {
+        Some(last) => (last.hash == spec_hash(state.container(name)?)).then_some(last.image_id.as_str()),
+        None => last_image_id(state, name),
     }
 }
 

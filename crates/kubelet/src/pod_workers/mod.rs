@@ -7,12 +7,14 @@ mod execute;
 mod image;
 mod image_rules;
 mod mount;
+mod prefetch;
 mod refresh;
 mod sandbox;
 mod start;
 mod status;
 mod stop;
 mod timing;
+mod update;
 mod worker;
 
 use std::collections::HashMap;

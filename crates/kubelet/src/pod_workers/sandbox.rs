@@ -101,7 +101,11 @@ async fn retain_logs(pod_dir: std::path::PathBuf, group: String) -> std::io::Res
 
 /// The handler of a pod's RuntimeClass; empty for the default. Uses the pod's checkpoint if the API server is
 /// unavailable.
-async fn runtime_handler(workers: &PodWorkers, uid: &str, class: Option<&str>) -> Result<String, FetchError> {
+pub(super) async fn runtime_handler(
+    workers: &PodWorkers,
+    uid: &str,
+    class: Option<&str>,
+) -> Result<String, FetchError> {
     let Some(class) = class.filter(|name| !name.is_empty()) else { return Ok(String::new()) };
     let saved = || checkpoint::load_runtime_handler(&workers.config, uid);
     if let Some(handler) = workers.node.is_standalone().then(saved).flatten() {

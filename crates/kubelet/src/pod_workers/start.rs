@@ -13,7 +13,7 @@ use super::execute::SyncContext;
 use super::refresh::refresh_container;
 use super::stop::stop_containers;
 use super::worker::PodState;
-use super::{PodWorkers, image_rules};
+use super::{PodWorkers, image, image_rules, sandbox};
 use crate::convert::{self, ContainerInput};
 use crate::cri::{CallError, Runtime};
 use crate::plan::env::{EnvInput, environment, expand_all, visible_services};
@@ -31,6 +31,9 @@ const POST_START_TIMEOUT: Duration = Duration::from_secs(24 * 3600);
 /// environment variables.
 const SERVICE_SYNC_TIMEOUT: Duration = Duration::from_secs(10);
 
+/// Stands for the pod's IP in an environment that is checkpointed before the pod has a sandbox.
+const POD_IP_PLACEHOLDER: &str = "<coracle.dev/pod-ip>";
+
 /// A failure to start a container, with the reason and message for its waiting state.
 #[derive(Debug)]
 pub(super) struct StartError {
@@ -44,6 +47,35 @@ impl StartError {
     pub(super) fn new(reason: &'static str, message: impl Into<String>) -> Self {
         Self { reason, message: message.into(), volume_image: None }
     }
+}
+
+/// Compiles a container's image and checkpoints its configuration.
+pub(super) async fn prepare(
+    workers: &PodWorkers,
+    entry: &PodEntry,
+    state: &mut PodState,
+    name: &str,
+    sync_context: &SyncContext,
+) -> Result<(), StartError> {
+    let (spec, container) = find_specs(state, name)?;
+    let class = spec.runtime_class_name.as_deref();
+    sandbox::runtime_handler(workers, &entry.id.uid, class).await.map_err(config_error)?;
+    // Init containers have yet to write the files that variables are read from.
+    let reads_files = container
+        .env
+        .iter()
+        .flatten()
+        .any(|one| one.value_from.as_ref().is_some_and(|from| from.file_key_ref.is_some()));
+    if !reads_files && state.rules.simulation(name).is_none() {
+        let ips = vec![POD_IP_PLACEHOLDER.to_owned()];
+        let planned =
+            Sandbox { id: String::new(), attempt: 0, ready: false, created_at: state.clock.now(), ips };
+        make_environment(workers, entry, state, &planned, container, 0).await?;
+    }
+    image::compile(workers, entry, name, sync_context).await?;
+    state.memory.failures.remove(name);
+    state.memory.prepared.insert(name.to_owned());
+    Ok(())
 }
 
 /// Creates the container in the pod's sandbox.
@@ -61,10 +93,17 @@ pub(super) async fn create(
     }
     let sandbox = ready_sandbox(state)?;
     let simulation = state.rules.simulation(name);
-    let environment = match simulation {
+    let mut environment = match simulation {
         Some(options) if !options.check_references => Vec::new(),
-        _ => make_environment(workers, entry, state, sandbox, container, attempt).await?,
+        _ => make_environment(workers, entry, state, sandbox, container, attempt).await.or_else(|error| {
+            // The update may have deleted the previous version's ConfigMaps and Secrets.
+            let saved = || checkpoint::load_environment(&workers.config, &entry.id.uid, name);
+            state.update.is_fallback.then(saved).flatten().ok_or(error)
+        })?,
     };
+    for (_, value) in environment.iter_mut().filter(|(_, value)| value.contains(POD_IP_PLACEHOLDER)) {
+        *value = value.replace(POD_IP_PLACEHOLDER, sandbox.ips.first().map_or("", String::as_str));
+    }
     let (mut mounts, mut managed_files) = (Mounts::default(), Vec::new());
     if workers.config.is_real_node() && simulation.is_none() {
         let input = MountInput {

@@ -17,9 +17,11 @@ use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
 use super::image_rules::PodRules;
+use super::prefetch::{self, Prefetch};
 use super::status::ReportedStatus;
 use super::timing::SyncTiming;
-use super::{PodWorkers, execute, refresh};
+use super::update::{self, UpdateState};
+use super::{PodWorkers, execute, image, refresh};
 use crate::config::Config;
 use crate::events::EventRecorder;
 use crate::logs::files;
@@ -29,8 +31,8 @@ use crate::plan::probe::{ContainerProbes, ProbeKind, Timing};
 use crate::plan::sources::{has_dynamic_volumes, refresh_after_s};
 use crate::plan::static_pod::is_static;
 use crate::plan::{
-    Action, ApiDelete, ContainerKind, ContainerPhase, ContainerRecord, GRACE_DEFAULT_S, Plan, PodSyncState,
-    PodView, Sandbox, Volumes, containers, ephemeral_containers, field_path, plan, resize,
+    Action, ApiDelete, ContainerKind, ContainerPhase, ContainerRecord, GRACE_DEFAULT_S, Hold, Plan,
+    PodSyncState, PodView, Sandbox, Volumes, containers, ephemeral_containers, field_path, plan, resize,
 };
 use crate::pods::{ObservedPod, PodEntry, PodManager, PodUpdate, RuntimePod};
 use crate::probes::{ProbeKey, Prober};
@@ -48,6 +50,7 @@ pub(crate) struct Worker {
     pub(super) state: PodState,
     pub(super) written: ReportedStatus,
     timing: SyncTiming,
+    prefetch: Option<Prefetch>,
 }
 
 /// A worker's view of its pod.
@@ -58,6 +61,7 @@ pub(super) struct PodState {
     pub(super) ephemeral: Vec<Container>,
     /// The image rules that apply to its containers.
     pub(super) rules: PodRules,
+    pub(super) update: UpdateState,
     pub(super) deleted: bool,
     /// When this kubelet first saw the pod.
     pub(super) since: Instant,
@@ -74,7 +78,7 @@ pub(super) struct PodState {
     pub(super) stopping: BTreeSet<String>,
     /// When the volumes' contents are next refreshed.
     pub(super) refresh_at: Option<Timestamp>,
-    /// Whether the pod was evicted, but its files were kept so that it can resume.
+    /// Whether the pod was evicted or suspended, but its files were kept so that it can resume.
     pub(super) has_retained_files: bool,
 }
 
@@ -94,6 +98,7 @@ impl Worker {
             ephemeral: pod.spec.as_ref().map(ephemeral_containers).unwrap_or_default(),
             rules: PodRules::default(),
             clock: config.clock.clone(),
+            update: UpdateState::default(),
             deleted: false,
             since: entry.since,
             sandboxes: Vec::new(),
@@ -110,7 +115,12 @@ impl Worker {
             pod,
         };
         state.match_rules(config);
-        Self { timing: SyncTiming::new(&state.pod), state, written: ReportedStatus::default() }
+        Self {
+            timing: SyncTiming::new(&state.pod),
+            state,
+            written: ReportedStatus::default(),
+            prefetch: None,
+        }
     }
 }
 
@@ -130,6 +140,8 @@ pub(super) async fn run(workers: Arc<PodWorkers>, entry: Arc<PodEntry>) {
             let message = "Restarting the evicted pod, because the node is no longer under pressure";
             workers.events.pod_event(&entry.id, None, Type::Normal, "Resumed", message);
         }
+        let Worker { state, prefetch, .. } = &mut *worker;
+        prefetch::sync(&workers, &entry, state, prefetch);
         let result = Box::pin(sync(&workers, &entry, &mut worker)).await;
         publish(&entry, &worker.state);
         let operation = match result {
@@ -169,7 +181,7 @@ async fn remove_logs(config: &Config, entry: &PodEntry) {
 }
 
 async fn sync(workers: &PodWorkers, entry: &PodEntry, worker: &mut Worker) -> SyncResult {
-    let Worker { state, written, timing } = worker;
+    let Worker { state, written, timing, .. } = worker;
     written.release_if_observed(&state.pod);
     for _ in 0..ROUNDS_MAX {
         if let Err(error) = refresh::refresh(&workers.config, &workers.runtime, entry, state).await {
@@ -177,11 +189,15 @@ async fn sync(workers: &PodWorkers, entry: &PodEntry, worker: &mut Worker) -> Sy
             return SyncResult::Idle(Some(add_seconds(state.clock.now(), RETRY_DELAY_S)));
         }
         state.init_probes();
-        let next = next_plan(&workers.node, &workers.pods, state, written);
+        update::apply(&workers.pods, entry, state);
+        let mut next = next_plan(&workers.node, &workers.pods, state, written);
         record_events(&workers.events, entry, state, &next);
         publish_endpoint(&workers.config, entry, state, &next);
         timing.record_status(&workers.node, entry, next.status.as_ref());
         publish(entry, state);
+        if update::advance(workers, entry, state, &mut next).await {
+            continue;
+        }
         if next.finished {
             return SyncResult::Finished;
         }
@@ -266,6 +282,7 @@ async fn execute_plan(
     let stops = next.actions.iter().any(|action| matches!(action, Action::StopContainers(_)));
     let probed =
         (stops && state.is_terminating() && !state.memory.probes.is_empty()).then(|| Box::new(state.clone()));
+    let deadline = state.update.deadline();
     let outcome = {
         let mut task = Box::pin(execute::execute(workers, entry, state, &next.actions));
         tokio::select! {
@@ -290,6 +307,7 @@ async fn execute_plan(
                 };
                 tokio::select! {
                     done = async { tokio::join!(task, report).0 } => Some(done),
+                    () = deadline => None,
                     _ = urgent.changed(), if interruptible => None,
                 }
             }
@@ -362,13 +380,22 @@ fn record_events(events: &EventRecorder, entry: &PodEntry, state: &mut PodState,
 fn publish(entry: &PodEntry, state: &PodState) {
     let failures = state.memory.failures.iter();
     let compiling = failures.filter(|(_, failure)| failure.reason == reason::COMPILING);
-    let compiling = compiling.filter_map(|(name, _)| state.container(name)?.image.clone()).collect();
+    let mut reserved_images: Vec<String> =
+        compiling.filter_map(|(name, _)| state.container(name)?.image.clone()).collect();
+    if state.memory.hold.is_some() || state.update.is_prepared {
+        for (_, one) in state.pod.spec.iter().flat_map(containers) {
+            let image = image::previous_image(state, &one.name).or(one.image.as_deref());
+            reserved_images.extend(image.map(str::to_owned));
+        }
+    }
     let observed = ObservedPod {
         pod: Arc::clone(&state.pod),
         sandboxes: state.sandboxes.clone(),
         containers: state.containers.clone(),
         probes: state.memory.probes.clone(),
-        compiling,
+        reserved_images,
+        is_ending: state.is_terminating() || is_finished(&state.pod),
+        is_suspended: state.memory.hold == Some(Hold::Suspended),
         // A refresh marks the volumes as unmounted, but leaves them in place.
         has_volumes: state.memory.volumes == Volumes::Mounted || state.refresh_at.is_some(),
         is_evicted: state.memory.eviction.is_some(),
@@ -508,7 +535,7 @@ impl PodState {
             && workers.node.is_autonomous(&workers.config)
     }
 
-    fn is_terminating(&self) -> bool {
+    pub(super) fn is_terminating(&self) -> bool {
         self.deleted || self.pod.metadata.deletion_timestamp.is_some()
     }
 

@@ -42,6 +42,17 @@ impl Allocations {
         self.ports.iter().filter(move |(one, _)| *one != uid).flat_map(|(_, ports)| ports)
     }
 
+    /// Calls `check` as if the pod with this UID used no resources and no host ports.
+    pub(super) fn without<T>(&mut self, uid: Option<&str>, check: impl FnOnce(&Self) -> T) -> T {
+        let Some(uid) = uid else { return check(self) };
+        let (requests, ports) = (self.by_pod.get(uid).cloned(), self.ports.remove(uid));
+        self.set(uid, None);
+        let result = check(self);
+        self.set(uid, requests);
+        self.set_ports(uid, ports.unwrap_or_default());
+        result
+    }
+
     /// Marks a pod as rejected, so that its requests never count.
     pub(super) fn reject(&mut self, uid: &str) {
         self.rejected.insert(uid.to_owned());

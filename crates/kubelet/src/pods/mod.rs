@@ -5,6 +5,7 @@
 //! memory.
 
 mod allocations;
+mod updates;
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::Arc;
@@ -16,6 +17,7 @@ use coracle_cri::runtime::v1 as cri;
 use coracle_objects::object::is_finished;
 use coracle_objects::pod::host_ports;
 use coracle_objects::pod::resources::{Resources, pod_requests};
+use coracle_objects::rollout;
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::Pod;
 use parking_lot::Mutex;
@@ -23,6 +25,7 @@ use tokio::sync::{mpsc, watch};
 use tokio::time::Instant;
 
 use self::allocations::Allocations;
+use self::updates::Updates;
 use crate::config::Config;
 use crate::convert;
 use crate::events::EventRecorder;
@@ -40,6 +43,7 @@ pub(crate) struct PodManager {
     node: Arc<NodeState>,
     entries: Mutex<HashMap<String, Arc<PodEntry>>>,
     allocations: Mutex<Allocations>,
+    pub(crate) updates: Updates,
     timers: Timers<String>,
     /// Pods that have updates and no worker.
     queue: mpsc::UnboundedSender<Arc<PodEntry>>,
@@ -66,14 +70,24 @@ pub(crate) struct ObservedPod {
     pub(crate) sandboxes: Vec<Sandbox>,
     pub(crate) containers: Vec<ContainerRecord>,
     pub(crate) probes: BTreeMap<String, ContainerProbes>,
-    /// Images that the runtime is compiling for containers not yet created.
-    pub(crate) compiling: Vec<String>,
+    /// Images that the runtime is compiling for containers not yet created, or that an update needs.
+    pub(crate) reserved_images: Vec<String>,
+    /// Whether the pod is terminating or terminal.
+    pub(crate) is_ending: bool,
+    /// Whether the pod is stopping or has stopped for its replacement.
+    pub(crate) is_suspended: bool,
     /// Whether the pod's volumes are set up.
     pub(crate) has_volumes: bool,
     pub(crate) is_evicted: bool,
 }
 
 impl ObservedPod {
+    /// Whether the pod has a running container, or a sandbox that holds its host ports.
+    pub(crate) fn is_running(&self) -> bool {
+        self.sandboxes.iter().any(|s| s.ready)
+            || self.containers.iter().any(|c| c.state == ContainerPhase::Running)
+    }
+
     /// The current result of a container's probe, if it has one.
     pub(crate) fn probe_result(&self, container_id: &str, kind: ProbeKind) -> Option<bool> {
         self.probes.get(container_id)?.verdict(kind)
@@ -129,7 +143,8 @@ impl PodManager {
     ) -> (Self, mpsc::UnboundedReceiver<Arc<PodEntry>>) {
         let (queue, queued) = mpsc::unbounded_channel();
         let (entries, allocations) = (Mutex::default(), Mutex::default());
-        (Self { config, events, node, entries, allocations, timers: Timers::new(), queue }, queued)
+        let updates = Updates::load(&config);
+        (Self { config, events, node, entries, allocations, updates, timers: Timers::new(), queue }, queued)
     }
 
     /// Applies a change of the pods bound to this node. `start` is the runtime's listing at start-up.
@@ -183,26 +198,31 @@ impl PodManager {
         let ports = spec.map(host_ports).unwrap_or_default();
         let has_started = pod.status.as_ref().is_some_and(|status| status.start_time.is_some());
         let priority = pod.spec.as_ref().and_then(|spec| spec.priority).unwrap_or(0);
+        // A replacement and its predecessor never run at the same time.
+        let predecessor = self.predecessor(pod);
         let mut allocations = self.allocations.lock();
-        let rejection = requests.as_ref().filter(|_| is_new && !has_started).and_then(|requested| {
-            let facts = self.node.facts();
-            let (others, pods) = allocations.usage_of_others(&id.uid);
-            let pods_max = usize::try_from(self.config.pods_max).unwrap_or(usize::MAX);
-            let insufficient = if priority < CRITICAL_PRIORITY {
-                admission::resource_rejection(requested, &others, pods, pods_max, &facts)
-            } else {
-                None
-            };
-            let failed_predicate =
-                || admission::failed_predicate(pod, &ports, allocations.ports_of_others(&id.uid), &facts);
-            let no_device = || crate::devices::rejection(&self.config.settings.devices, requested, &others);
-            admission::os_rejection(pod, &facts)
-                .or(insufficient)
-                .or_else(|| admission::size_rejection(spec?))
-                .or_else(no_device)
-                .or_else(failed_predicate)
-                .or_else(|| admission::sysctl_rejection(spec?))
-        });
+        let rejection =
+            allocations.without(predecessor.as_ref().map(|old| old.id.uid.as_str()), |allocations| {
+                let requested = requests.as_ref().filter(|_| is_new && !has_started)?;
+                let facts = self.node.facts();
+                let (others, pods) = allocations.usage_of_others(&id.uid);
+                let pods_max = usize::try_from(self.config.pods_max).unwrap_or(usize::MAX);
+                let insufficient = if priority < CRITICAL_PRIORITY {
+                    admission::resource_rejection(requested, &others, pods, pods_max, &facts)
+                } else {
+                    None
+                };
+                let failed_predicate =
+                    || admission::failed_predicate(pod, &ports, allocations.ports_of_others(&id.uid), &facts);
+                let no_device =
+                    || crate::devices::rejection(&self.config.settings.devices, requested, &others);
+                admission::os_rejection(pod, &facts)
+                    .or(insufficient)
+                    .or_else(|| admission::size_rejection(spec?))
+                    .or_else(no_device)
+                    .or_else(failed_predicate)
+                    .or_else(|| admission::sysctl_rejection(spec?))
+            });
         allocations.set(&id.uid, requests);
         allocations.set_ports(&id.uid, ports);
         if let Some(Eviction { reason, message, .. }) = &rejection {
@@ -283,6 +303,18 @@ impl PodManager {
     pub(crate) fn wake(&self, uid: &str) {
         if let Some(entry) = self.get(uid) {
             self.update(&entry, false, |_| {});
+        }
+    }
+
+    /// The pod that `pod` replaces.
+    pub(crate) fn predecessor(&self, pod: &Pod) -> Option<Arc<PodEntry>> {
+        self.get(rollout::predecessor_uid(pod)?).filter(|old| rollout::replaces(pod, &old.observed().pod))
+    }
+
+    /// Triggers a sync of the pod that `pod` replaces, even if its worker is busy.
+    pub(crate) fn interrupt_predecessor(&self, pod: &Pod) {
+        if let Some(entry) = self.predecessor(pod) {
+            self.update(&entry, true, |_| {});
         }
     }
 

@@ -4,9 +4,9 @@ use std::collections::HashMap;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
-use coracle_cri::IMAGE_VOLUME;
 use coracle_cri::runtime::v1 as cri;
 use coracle_cri::runtime::v1::image_service_server::ImageService;
+use coracle_cri::{COMPILE_FOR, IMAGE_VOLUME};
 use coracle_images::{Credentials, ImageInfo, PullError, Purpose, Reference, RegistryError, RemoveError};
 use tonic::{Request, Response, Status};
 
@@ -68,10 +68,15 @@ impl ImageService for Cri {
         let request = request.into_inner();
         let namespace =
             request.image.as_ref().and_then(|image| image.annotations.get(POD_NAMESPACE)).cloned();
+        let compile_for =
+            request.image.as_ref().and_then(|image| image.annotations.get(COMPILE_FOR)).cloned();
         let name = image_name(request.image)?;
         let mut found = self.resolve_intact(&name).await;
         if let Some(namespace) = namespace {
             found = self.node.images.resolve_for(&name, &namespace);
+        }
+        if let (Some(image), Some(namespace)) = (&found, &compile_for) {
+            Box::pin(self.compile(image, namespace)).await?;
         }
         let info = found.as_ref().filter(|_| request.verbose).map(|image| self.verbose_info(image));
         Ok(Response::new(cri::ImageStatusResponse {
@@ -163,6 +168,26 @@ impl Cri {
             // Errors are reported when a container is created.
             None => drop(tokio::spawn(program)),
         }
+    }
+
+    /// Compiles an image's modules into the code cache.
+    async fn compile(&self, info: &ImageInfo, namespace: &str) -> Result<(), Status> {
+        let image = self.node.images.image(info).map_err(|error| Status::internal(error.to_string()))?;
+        let code = self.node.compilations.loader(&self.node.images, namespace);
+        // Other images can contain modules that never run.
+        let needs_all = image.spin.is_some() || image.modules.len() == 1;
+        for module in &image.modules {
+            // Join the compilation that the pull has started.
+            let source = ProgramSource::new(module.digest, "");
+            let Some(compilation) = self.node.backend.precompile(code.clone(), source) else { continue };
+            compilation.await;
+            if needs_all {
+                code.load(module.digest)
+                    .await
+                    .map_err(|error| Status::failed_precondition(error.to_string()))?;
+            }
+        }
+        Ok(())
     }
 
     /// Converts an image to its CRI message. A `USER` name is not resolved: that needs the image's files.

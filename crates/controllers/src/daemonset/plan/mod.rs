@@ -3,8 +3,10 @@
 //! Eligibility depends on node name, selector, required affinity and taints; daemon pods tolerate the node
 //! condition taints. Each pod is pinned by node affinity and bound by the scheduler. Of untolerated taints,
 //! only `NoExecute` removes an existing pod. A rolling update deletes before it creates within
-//! `maxUnavailable`, or creates first within `maxSurge`. `OnDelete` leaves updates to the user.
+//! `maxUnavailable`, or creates first within `maxSurge`. `OnDelete` leaves updates to the user. Autonomous
+//! nodes are updated differently; see `devices`.
 
+mod devices;
 mod node;
 mod rollout;
 mod status;
@@ -16,18 +18,18 @@ use std::sync::Arc;
 
 use coracle_objects::action::{Action, OutcomeEvents, Plan, Severity, Write};
 use coracle_objects::object;
+use coracle_objects::rollout::REVISION_LABEL;
 use coracle_objects::work::decoded_size;
 use jiff::Timestamp;
 use k8s_openapi::api::apps::v1::{ControllerRevision, DaemonSet, DaemonSetSpec};
 use k8s_openapi::api::core::v1::{Node, Pod, PodSpec};
 
+use self::devices::Fallback;
 use self::node::Eligibility;
 use crate::history::{History, RevisionOwner};
 use crate::replicaset::plan;
 use crate::{history, pod_creation};
 
-/// Pod label that holds the hash of the pod's revision.
-pub const REVISION_LABEL: &str = "controller-revision-hash";
 /// The annotation in which the API server counts template changes, and the pod label that copies it.
 const GENERATION_ANNOTATION: &str = "deprecated.daemonset.template.generation";
 const GENERATION_LABEL: &str = "pod-template-generation";
@@ -61,9 +63,20 @@ struct NodePods<'a> {
 #[derive(Default)]
 struct PodChanges<'a> {
     /// Nodes that get a pod.
-    create: Vec<&'a Node>,
+    create: Vec<(&'a Node, NewPod<'a>)>,
     /// Pods to delete.
     delete: Vec<&'a Pod>,
+}
+
+/// Which pod a node gets.
+#[derive(Clone, Copy)]
+enum NewPod<'a> {
+    /// One of the current revision.
+    Current,
+    /// One of the current revision, which the kubelet exchanges for this pod.
+    Replacement(&'a Pod),
+    /// One of the [`Fallback`] revision.
+    Fallback,
 }
 
 /// The context of one reconcile.
@@ -72,6 +85,7 @@ struct Cx<'a> {
     spec: &'a DaemonSetSpec,
     /// Hash of the current template's revision.
     hash: &'a str,
+    fallback: Option<Fallback>,
     now: Timestamp,
 }
 
@@ -100,9 +114,10 @@ pub fn plan(snapshot: &Snapshot, now: Timestamp) -> Plan {
         collisions: status.collision_count.unwrap_or(0),
     };
     let history = History::ensure_revision(&subject, &snapshot.revisions, &mut plan);
-    let cx = Cx { set, spec, hash: history::hash_of(&history.update), now };
-    let pod_spec = cx.pod_spec();
+    let mut cx = Cx { set, spec, fallback: None, hash: history::hash_of(&history.update), now };
+    let pod_spec = node::daemon_spec(&spec.template);
     let (node_pods, stranded) = group_by_node(&snapshot.nodes, &pods, &pod_spec);
+    cx.fallback = cx.find_fallback(&node_pods, &history, &mut plan);
 
     let mut changes = cx.manage(&node_pods, &mut plan);
     if changes.is_empty() {
@@ -124,10 +139,11 @@ pub fn plan(snapshot: &Snapshot, now: Timestamp) -> Plan {
         plan.write(Write::update_status(&changed));
     }
     if changes.is_empty() {
-        let in_use: BTreeSet<&str> = pods.iter().filter_map(|pod| hash_of(pod)).collect();
+        let in_use: BTreeSet<&str> =
+            pods.iter().flat_map(|pod| [hash_of(pod), devices::fallback_hash(pod)]).flatten().collect();
         history.prune(&in_use, spec.revision_history_limit, &mut plan);
     }
-    let mut writes = cx.writes(&changes, &pod_spec);
+    let mut writes = cx.writes(&changes);
     // Force-delete pods whose node was deleted: no kubelet is left to confirm their termination.
     writes.extend(stranded.into_iter().map(|pod| {
         let mut delete = Write::delete(pod);
@@ -163,13 +179,6 @@ fn group_by_node<'a>(
 }
 
 impl<'a> Cx<'a> {
-    /// The template's pod spec with the daemon tolerations, not yet pinned to a node.
-    fn pod_spec(&self) -> PodSpec {
-        let mut spec = self.spec.template.spec.clone().unwrap_or_default();
-        node::add_daemon_tolerations(&mut spec);
-        spec
-    }
-
     /// Plans one pod per eligible node and deletes those that may not keep running.
     fn manage(&self, node_pods: &[NodePods<'a>], plan: &mut Plan) -> PodChanges<'a> {
         let mut changes = PodChanges::default();
@@ -178,8 +187,10 @@ impl<'a> Cx<'a> {
                 changes.delete.extend(entry.pods.iter().filter(|pod| !object::is_deleting(&pod.metadata)));
                 continue;
             }
-            if entry.pods.is_empty() {
-                changes.create.extend(entry.fit.should_run.then_some(entry.node));
+            if entry.pods.iter().all(|pod| self.is_failure_record(pod)) {
+                if entry.fit.should_run {
+                    changes.create.extend(self.first_pod(entry).map(|new| (entry.node, new)));
+                }
                 continue;
             }
             for pod in entry.pods.iter().copied().filter(|pod| object::is_finished(pod)) {
@@ -192,7 +203,7 @@ impl<'a> Cx<'a> {
     }
 
     fn replace_finished(&self, pod: &'a Pod, changes: &mut PodChanges<'a>, plan: &mut Plan) {
-        if object::is_deleting(&pod.metadata) {
+        if object::is_deleting(&pod.metadata) || self.is_failure_record(pod) {
             return;
         }
         let created_at = pod.metadata.creation_timestamp.as_ref().map_or(Timestamp::MIN, |time| time.0);
@@ -211,7 +222,7 @@ impl<'a> Cx<'a> {
         changes.delete.push(pod);
     }
 
-    fn writes(&self, changes: &PodChanges<'a>, pod_spec: &PodSpec) -> Vec<Write> {
+    fn writes(&self, changes: &PodChanges<'a>) -> Vec<Write> {
         let events = |succeeded: (&'static str, &'static str), failed: (&'static str, &'static str)| {
             OutcomeEvents { regarding: object::reference(self.set), succeeded, failed }
         };
@@ -221,22 +232,28 @@ impl<'a> Cx<'a> {
         let creations = changes
             .create
             .iter()
-            .map(|node| Write::create(&self.pod(pod_spec, node)).with_events(created.clone()));
+            .map(|(node, new)| Write::create(&self.pod(node, *new)).with_events(created.clone()));
         deletions.chain(creations).take(BURST_PODS_MAX).collect()
     }
 
-    fn pod(&self, pod_spec: &PodSpec, node: &Node) -> Pod {
+    fn pod(&self, node: &Node, new: NewPod<'a>) -> Pod {
+        let fallback = self.fallback.as_ref().filter(|_| matches!(new, NewPod::Fallback));
+        let (template, hash) =
+            fallback.map_or((&self.spec.template, self.hash), |it| (&it.template, it.hash.as_str()));
         let owner = object::controller_reference(self.set);
-        let mut pod = plan::pod_from(&self.spec.template, &self.set.metadata, owner);
+        let mut pod = plan::pod_from(template, &self.set.metadata, owner);
         let labels = pod.metadata.labels.get_or_insert_default();
-        labels.insert(REVISION_LABEL.to_owned(), self.hash.to_owned());
-        let annotations = self.set.metadata.annotations.as_ref();
+        labels.insert(REVISION_LABEL.to_owned(), hash.to_owned());
+        let annotations = self.set.metadata.annotations.as_ref().filter(|_| fallback.is_none());
         if let Some(generation) = annotations.and_then(|all| all.get(GENERATION_ANNOTATION)) {
             labels.insert(GENERATION_LABEL.to_owned(), generation.clone());
         }
-        let mut spec = pod_spec.clone();
+        let mut spec = node::daemon_spec(template);
         node::pin_to_node(&mut spec, object::name(&node.metadata));
         pod.spec = Some(spec);
+        if let NewPod::Replacement(old) = new {
+            self.mark_replacement(&mut pod, old, node);
+        }
         pod
     }
 

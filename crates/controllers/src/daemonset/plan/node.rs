@@ -1,10 +1,11 @@
 //! Which nodes should run a daemon pod, and how a pod is pinned to one.
 
-use coracle_objects::autonomy::is_node_away;
+use coracle_objects::autonomy::{is_autonomous, is_node_away};
 use coracle_objects::node_selector::{matches_required, named_nodes};
 use coracle_objects::taint::tolerates;
 use k8s_openapi::api::core::v1::{
-    Affinity, Node, NodeSelector, NodeSelectorRequirement, NodeSelectorTerm, Pod, PodSpec, Toleration,
+    Affinity, Node, NodeSelector, NodeSelectorRequirement, NodeSelectorTerm, Pod, PodSpec, PodTemplateSpec,
+    Toleration,
 };
 
 /// Tolerations added to every daemon pod: key and effect.
@@ -18,18 +19,23 @@ const DAEMON_TOLERATIONS: [(&str, &str); 6] = [
 ];
 /// Also tolerated by pods with `hostNetwork`.
 const NO_NETWORK: (&str, &str) = ("node.kubernetes.io/network-unavailable", "NoSchedule");
+/// The taints of a node that is offline or reconnecting.
+const OFFLINE_TAINTS: [&str; 2] = ["node.kubernetes.io/unreachable", "node.kubernetes.io/not-ready"];
 
 /// A node's eligibility for a daemon pod.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Eligibility {
     /// A new pod should be created there.
     pub(super) should_run: bool,
+    /// The node counts in the status. An autonomous node also does while it is offline.
+    pub(super) is_desired: bool,
     /// An existing pod may keep running.
     pub(super) may_keep_running: bool,
 }
 
-/// Adds the default DaemonSet tolerations.
-pub(super) fn add_daemon_tolerations(spec: &mut PodSpec) {
+/// A template's pod spec with the default DaemonSet tolerations, not yet pinned to a node.
+pub(super) fn daemon_spec(template: &PodTemplateSpec) -> PodSpec {
+    let mut spec = template.spec.clone().unwrap_or_default();
     let host = spec.host_network == Some(true);
     let tolerations = spec.tolerations.get_or_insert_default();
     for (key, effect) in DAEMON_TOLERATIONS.into_iter().chain(host.then_some(NO_NETWORK)) {
@@ -43,6 +49,7 @@ pub(super) fn add_daemon_tolerations(spec: &mut PodSpec) {
             tolerations.push(toleration);
         }
     }
+    spec
 }
 
 /// Checks `node`'s eligibility for `spec`, which must include the daemon tolerations.
@@ -50,18 +57,21 @@ pub(super) fn check_eligibility(spec: &PodSpec, node: &Node) -> Eligibility {
     let named = spec.node_name.as_deref().filter(|name| !name.is_empty());
     if named.is_some_and(|name| Some(name) != node.metadata.name.as_deref()) || !matches_required(spec, node)
     {
-        return Eligibility { should_run: false, may_keep_running: false };
+        return Eligibility { should_run: false, is_desired: false, may_keep_running: false };
     }
     let taints = node.spec.as_ref().and_then(|spec| spec.taints.as_deref()).unwrap_or_default();
-    let has_untolerated = |effects: &[&str]| {
+    let has_untolerated = |effects: &[&str], ignored: &[&str]| {
         taints.iter().filter(|taint| effects.contains(&taint.effect.as_str())).any(|taint| {
             let tolerations = spec.tolerations.iter().flatten();
-            !tolerations.into_iter().any(|one| tolerates(one, taint))
+            !ignored.contains(&taint.key.as_str())
+                && !tolerations.into_iter().any(|one| tolerates(one, taint))
         })
     };
     // Skip offline autonomous nodes even if all taints are tolerated: a rollout would wait for them.
-    let should_run = !has_untolerated(&["NoSchedule", "NoExecute"]) && !is_node_away(node);
-    Eligibility { should_run, may_keep_running: !has_untolerated(&["NoExecute"]) }
+    let should_run = !has_untolerated(&["NoSchedule", "NoExecute"], &[]) && !is_node_away(node);
+    let is_desired = should_run
+        || (is_autonomous(node) && !has_untolerated(&["NoSchedule", "NoExecute"], &OFFLINE_TAINTS));
+    Eligibility { should_run, is_desired, may_keep_running: !has_untolerated(&["NoExecute"], &[]) }
 }
 
 /// Pins a pod to `node`. Replaces the template's required node affinity, which was already checked.

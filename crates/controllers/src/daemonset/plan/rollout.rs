@@ -1,17 +1,18 @@
 //! Rolling updates of a DaemonSet.
 
 use coracle_objects::action::Plan;
+use coracle_objects::autonomy::is_autonomous;
 use coracle_objects::object;
 use coracle_objects::reason::Reason;
 use k8s_openapi::api::core::v1::{Node, Pod};
 use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
 
-use super::{Cx, NodePods, PodChanges};
+use super::{Cx, NewPod, NodePods, PodChanges};
 
 impl<'a> Cx<'a> {
     /// Resolves `maxSurge` and `maxUnavailable` to node counts.
     fn limits(&self, node_pods: &[NodePods<'a>]) -> (usize, usize) {
-        let desired = node_pods.iter().filter(|entry| entry.fit.should_run).count();
+        let desired = node_pods.iter().filter(|entry| entry.fit.is_desired).count();
         let desired = i32::try_from(desired).unwrap_or(i32::MAX);
         let strategy = self.spec.update_strategy.as_ref();
         let rolling = strategy.and_then(|strategy| strategy.rolling_update.clone()).unwrap_or_default();
@@ -26,7 +27,7 @@ impl<'a> Cx<'a> {
         (surge, if surge == 0 { unavailable.max(1) } else { unavailable })
     }
 
-    fn is_rolling(&self) -> bool {
+    pub(super) fn is_rolling(&self) -> bool {
         let strategy = self.spec.update_strategy.as_ref();
         strategy.and_then(|strategy| strategy.type_.as_deref()) != Some("OnDelete")
     }
@@ -46,6 +47,9 @@ impl<'a> Cx<'a> {
     pub(super) fn excess_pods(&self, running: &[&'a Pod], plan: &mut Plan) -> Vec<&'a Pod> {
         if running.len() <= 1 {
             return Vec::new();
+        }
+        if let Some(excess) = self.settle_replacement(running) {
+            return excess;
         }
         if !self.surges() {
             return running[1..].to_vec();
@@ -67,16 +71,31 @@ impl<'a> Cx<'a> {
             return PodChanges::default();
         }
         let (surge, unavailable) = self.limits(node_pods);
+        let limit = if surge > 0 { surge } else { unavailable };
+        let budget = limit.saturating_sub(self.exposed_devices(node_pods, plan));
+        let mut changes = PodChanges::default();
         if surge > 0 {
-            return PodChanges { create: self.surge(node_pods, surge, plan), delete: Vec::new() };
+            changes
+                .create
+                .extend(self.surge(node_pods, budget, plan).into_iter().map(|node| (node, NewPod::Current)));
+        } else {
+            changes.delete = self.replace(node_pods, budget, plan);
         }
-        PodChanges { create: Vec::new(), delete: self.replace(node_pods, unavailable, plan) }
+        if !changes.is_empty() {
+            return changes;
+        }
+        let updating = node_pods.iter().filter(|entry| entry.is_ordinary()).filter(|entry| {
+            entry.active().next().is_none()
+                || entry.active().any(|pod| self.is_updated(pod) && !self.is_available(pod, plan))
+        });
+        let budget = budget.saturating_sub(updating.count());
+        self.replace_on_devices(node_pods, budget, plan)
     }
 
     /// Old pods to delete: all unavailable ones, and others within `maxUnavailable`.
     fn replace(&self, node_pods: &[NodePods<'a>], unavailable: usize, plan: &mut Plan) -> Vec<&'a Pod> {
         let (mut down, mut broken, mut healthy) = (0, Vec::new(), Vec::new());
-        for entry in node_pods.iter().filter(|entry| entry.fit.should_run) {
+        for entry in node_pods.iter().filter(|entry| entry.is_ordinary()) {
             match entry.active().next() {
                 None => down += 1,
                 Some(pod) if self.is_updated(pod) => down += usize::from(!self.is_available(pod, plan)),
@@ -98,7 +117,7 @@ impl<'a> Cx<'a> {
     /// Nodes that get a surge pod: all whose old pod is unavailable, and others within `maxSurge`.
     fn surge(&self, node_pods: &[NodePods<'a>], surge: usize, plan: &mut Plan) -> Vec<&'a Node> {
         let (mut surging, mut broken, mut healthy) = (0, Vec::new(), Vec::new());
-        for entry in node_pods.iter().filter(|entry| entry.fit.should_run) {
+        for entry in node_pods.iter().filter(|entry| entry.is_ordinary()) {
             let updated = entry.pods.iter().any(|pod| self.is_updated(pod));
             let Some(old) = entry.active().find(|pod| !self.is_updated(pod)) else { continue };
             match (updated, self.is_available(old, plan)) {
@@ -110,5 +129,12 @@ impl<'a> Cx<'a> {
         let budget = surge.saturating_sub(surging + broken.len());
         broken.extend(healthy.into_iter().take(budget));
         broken
+    }
+}
+
+impl NodePods<'_> {
+    /// Whether the node is eligible and is updated as in Kubernetes.
+    fn is_ordinary(&self) -> bool {
+        self.fit.should_run && !is_autonomous(self.node)
     }
 }

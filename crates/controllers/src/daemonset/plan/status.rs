@@ -1,8 +1,8 @@
 //! A DaemonSet's status: the desired, scheduled, ready, available and updated node counts.
 
 use coracle_objects::action::Plan;
-use coracle_objects::autonomy::is_node_away;
 use coracle_objects::object;
+use coracle_objects::rollout::is_unconfirmed;
 use k8s_openapi::api::apps::v1::DaemonSetStatus;
 
 use super::{Cx, NodePods};
@@ -18,15 +18,15 @@ pub(super) fn compute(
     let (mut available, mut updated) = (0, 0);
     for entry in node_pods {
         let active: Vec<_> = entry.active().collect();
-        if !entry.fit.should_run {
-            status.number_misscheduled += i32::from(!active.is_empty() && !is_node_away(entry.node));
+        if !entry.fit.is_desired {
+            status.number_misscheduled += i32::from(!active.is_empty());
             continue;
         }
         status.desired_number_scheduled += 1;
         status.current_number_scheduled += i32::from(!active.is_empty());
         status.number_ready += i32::from(active.iter().any(|pod| object::is_ready(pod)));
         available += i32::from(active.iter().any(|pod| cx.is_available(pod, plan)));
-        updated += i32::from(active.iter().any(|pod| cx.is_updated(pod)));
+        updated += i32::from(active.iter().any(|pod| cx.is_updated(pod) && !is_unconfirmed(pod)));
     }
     let some = |count: i32| (count > 0).then_some(count);
     status.number_available = some(available);

@@ -6,7 +6,7 @@
 //! history beyond the limit is deleted once a rollout is complete. Conditions report progress, availability
 //! and rejected pods as in kube-controller-manager.
 //!
-//! It must never touch pods: those are the ReplicaSets'.
+//! It must never create or delete pods: those are the ReplicaSets'.
 
 mod history;
 mod revision;
@@ -40,8 +40,16 @@ pub struct Snapshot {
     pub replica_sets: Vec<Arc<ReplicaSet>>,
     /// The names of all ReplicaSets in the namespace that begin with the Deployment's.
     pub taken_names: BTreeSet<String>,
-    /// The pods of its ReplicaSets; only `Recreate` uses them.
+    /// The pods of its ReplicaSets, if it [`stops_first`].
     pub pods: Vec<Arc<Pod>>,
+    /// The autonomous nodes of those pods.
+    pub devices: BTreeSet<String>,
+}
+
+/// Whether a Deployment stops old pods before it creates new ones.
+#[must_use]
+pub fn stops_first(spec: &DeploymentSpec) -> bool {
+    Limits::of(spec).surge == 0
 }
 
 /// Plans one reconcile of a Deployment.
@@ -62,7 +70,7 @@ pub fn plan(snapshot: &Snapshot, now: Timestamp) -> Plan {
     }
     let mut rollout = rollout::Rollout::new(snapshot, spec, sets, now);
     if !object::is_deleting(&deployment.metadata) {
-        rollout.plan_next_step();
+        rollout.plan_next_step(&mut plan);
     }
     rollout.into_plan(plan)
 }

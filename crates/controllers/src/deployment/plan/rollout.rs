@@ -11,6 +11,7 @@ use jiff::Timestamp;
 use k8s_openapi::api::apps::v1::{DeploymentSpec, ReplicaSet};
 
 use super::{DESIRED_REPLICAS, Limits, MAX_REPLICAS, PlannedSet, Snapshot, history, revision, status};
+use crate::prefetch;
 
 /// A Deployment's ReplicaSets while a plan is being computed.
 pub(super) struct Rollout<'a> {
@@ -54,18 +55,39 @@ impl<'a> Rollout<'a> {
     }
 
     /// Plans the next scaling or rollout step.
-    pub(super) fn plan_next_step(&mut self) {
+    pub(super) fn plan_next_step(&mut self, plan: &mut Plan) {
         let paused = self.spec.paused == Some(true);
         self.refresh_new();
         if paused || self.is_scaling() {
             self.scale();
             return;
         }
-        if self.limits.rolling {
+        if let Some(pod) = self.prefetch(plan) {
+            // An empty ReplicaSet records the revision for an undo, and starts the progress deadline.
+            self.ensure_new();
+            if let Some(new) = self.new.as_mut().filter(|new| new.old_size.is_none()) {
+                new.set_size(0);
+            }
+            self.wait = Some(Reason::WaitsForPrefetch(pod));
+        } else if self.limits.rolling {
             self.rolling_update();
         } else {
             self.recreate();
         }
+    }
+
+    /// Has the autonomous nodes of old pods download the new images. Returns a pod whose node has not finished.
+    fn prefetch(&self, plan: &mut Plan) -> Option<String> {
+        let mut waiting = None;
+        for pod in &self.snapshot.pods {
+            let owns =
+                |set: &PlannedSet| object::is_controlled_by(&pod.metadata, object::uid(&set.set.metadata));
+            let next = self.spec.template.spec.as_ref().filter(|_| !self.new.as_ref().is_some_and(owns));
+            if prefetch::sync(pod, next, &self.snapshot.devices, plan) {
+                waiting.clone_from(&pod.metadata.name);
+            }
+        }
+        waiting
     }
 
     /// Whether the Deployment was resized since its ReplicaSets were last scaled.

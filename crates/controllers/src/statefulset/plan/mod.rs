@@ -48,6 +48,8 @@ pub struct Snapshot {
     pub set: Arc<StatefulSet>,
     /// The pods in its namespace that it controls or that are orphans; others are ignored.
     pub pods: Vec<Arc<Pod>>,
+    /// The autonomous nodes of those pods.
+    pub devices: BTreeSet<String>,
     /// Counts of all pods in its namespace.
     pub namespace_pods: NamespacePods,
     /// The ControllerRevisions of the namespace.
@@ -96,6 +98,7 @@ pub fn plan(snapshot: &Snapshot, now: Timestamp) -> Plan {
         current: current.unwrap_or(&history.update),
         update: &history.update,
         claims: &snapshot.claims,
+        devices: &snapshot.devices,
         namespace_pods: snapshot.namespace_pods,
         now,
     };

@@ -14,7 +14,7 @@ use k8s_openapi::api::core::v1::Pod;
 use super::{Claims, identity, retention, revision_of};
 use crate::pod_creation::NamespacePods;
 use crate::replicaset::plan::BURST_PODS_MAX;
-use crate::{history, pod_creation};
+use crate::{history, pod_creation, prefetch};
 
 /// A StatefulSet with its current and update revisions, which may be the same.
 pub(super) struct Rollout<'a> {
@@ -25,6 +25,7 @@ pub(super) struct Rollout<'a> {
     /// The revision of all other pods.
     pub(super) update: &'a ControllerRevision,
     pub(super) claims: &'a Claims,
+    pub(super) devices: &'a BTreeSet<String>,
     pub(super) namespace_pods: NamespacePods,
     pub(super) now: Timestamp,
 }
@@ -179,7 +180,10 @@ impl Rollout<'_> {
         let max_unavailable = rolling.and_then(|rolling| rolling.max_unavailable.as_ref());
         let all = self.by_position(pods).into_iter().rev();
         let all: Vec<(i32, &Pod)> = all.filter(|(_, pod)| !is_pod_away(pod)).collect();
-        let Some(max_unavailable) = max_unavailable else { return self.replace_next(&all, writes, plan) };
+        let downloading = self.prefetch(&all, plan);
+        let Some(max_unavailable) = max_unavailable else {
+            return self.replace_next(&all, &downloading, writes, plan);
+        };
         let max_unavailable =
             object::resolve_int_or_percent(max_unavailable, self.desired_replicas(), false).max(1);
         let unavailable = all.iter().filter(|(_, pod)| !self.is_available(pod, plan)).count();
@@ -190,7 +194,7 @@ impl Rollout<'_> {
             }
             // Deleting an unavailable pod uses none of the budget.
             if self.is_available(pod, plan) {
-                if budget <= 0 {
+                if budget <= 0 || downloading.contains(&at) {
                     continue;
                 }
                 budget -= 1;
@@ -200,9 +204,37 @@ impl Rollout<'_> {
         }
     }
 
+    /// Has the autonomous nodes of outdated pods download the new images. Returns the positions that must wait.
+    fn prefetch(&self, all: &[(i32, &Pod)], plan: &mut Plan) -> BTreeSet<i32> {
+        let mut downloading = BTreeSet::new();
+        for &(at, pod) in all {
+            let next = self
+                .spec
+                .template
+                .spec
+                .as_ref()
+                .filter(|_| self.is_updatable(at) && self.is_outdated(at, pod));
+            if prefetch::sync(pod, next, self.devices, plan) {
+                let name = object::name(&pod.metadata).to_owned();
+                plan.add_wait(object::reference(self.set), Reason::WaitsForPrefetch(name));
+                downloading.insert(at);
+            }
+        }
+        downloading
+    }
+
     /// Deletes the highest outdated pod, whatever its state, once all higher ones are available.
-    fn replace_next(&self, all: &[(i32, &Pod)], writes: &mut Vec<Write>, plan: &mut Plan) {
+    fn replace_next(
+        &self,
+        all: &[(i32, &Pod)],
+        downloading: &BTreeSet<i32>,
+        writes: &mut Vec<Write>,
+        plan: &mut Plan,
+    ) {
         for (at, pod) in all.iter().filter(|(at, _)| self.is_updatable(*at)) {
+            if downloading.contains(at) {
+                return;
+            }
             let name = object::name(&pod.metadata);
             if self.is_outdated(*at, pod) && !object::is_deleting(&pod.metadata) {
                 plan.add_reason(Reason::UpdatesPod(name.to_string()));

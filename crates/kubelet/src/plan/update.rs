@@ -1,0 +1,196 @@
+//! Decides whether the new version of a DaemonSet's pod works. See [`coracle_objects::rollout`].
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use coracle_objects::{object, rollout};
+use k8s_openapi::api::core::v1::{Container, Pod};
+use serde::{Deserialize, Serialize};
+
+use super::probe::Timing;
+use super::view::{ContainerKind, ContainerPhase, ContainerRecord, containers};
+
+/// The default time to become ready, in addition to the delays that the pod's probes declare.
+const DEADLINE_DEFAULT: Duration = Duration::from_secs(60);
+/// How long a container without a readiness probe must run. It is ready even if it is about to crash.
+const UNPROBED_READY_MIN: Duration = Duration::from_secs(5);
+/// The number of container exits that fails an update before its deadline.
+const CRASHES_MAX: u32 = 3;
+/// How often a trial can start. A version that takes the whole device down never reaches its deadline.
+const STARTS_MAX: u32 = 5;
+
+/// The durable progress of a replacement.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Phase {
+    /// The predecessor runs while the replacement is downloaded.
+    Preparing,
+    /// The predecessor is suspended, and the replacement has been started this many times.
+    Trial(u32),
+    /// The replacement has been available.
+    Confirmed,
+    /// The replacement never runs again, for this reason.
+    Failed(String),
+}
+
+impl Phase {
+    /// The phase in which a trial starts after `starts` interrupted ones.
+    #[must_use]
+    pub fn next_trial(starts: u32, can_roll_back: bool) -> Self {
+        if starts >= STARTS_MAX && can_roll_back {
+            return Self::Failed(format!(
+                "the node restarted {starts} times before the new version was available"
+            ));
+        }
+        Self::Trial(starts.saturating_add(1))
+    }
+
+    /// Whether the predecessor must not run.
+    #[must_use]
+    pub fn suspends_predecessor(&self) -> bool {
+        matches!(self, Self::Trial(_) | Self::Confirmed)
+    }
+}
+
+/// One attempt to make a replacement available. Times are monotonic, from the start of the attempt.
+#[derive(Debug, Clone)]
+pub struct Trial {
+    /// When the pod must be ready.
+    pub deadline: Duration,
+    min_ready: Duration,
+    ready_since: Option<Duration>,
+    /// The exited containers at the last observation.
+    exited: BTreeSet<String>,
+    crashes: u32,
+}
+
+impl Trial {
+    /// Starts a trial. Containers that have already exited, as in a power cut, do not count as crashes.
+    #[must_use]
+    pub fn new(pod: &Pod, records: &[ContainerRecord]) -> Self {
+        let seconds = |key: &str| {
+            let seconds: u32 = object::annotation(&pod.metadata, key)?.parse().ok()?;
+            Some(Duration::from_secs(seconds.into()))
+        };
+        let all = || pod.spec.iter().flat_map(containers);
+        let declared: Duration = all().map(|(_, container)| startup_time(container)).sum();
+        let is_unprobed =
+            all().any(|(kind, one)| kind != ContainerKind::Init && one.readiness_probe.is_none());
+        let floor = if is_unprobed { UNPROBED_READY_MIN } else { Duration::ZERO };
+        Self {
+            deadline: seconds(rollout::DEADLINE).unwrap_or(DEADLINE_DEFAULT + declared),
+            min_ready: seconds(rollout::MIN_READY).unwrap_or_default().max(floor),
+            ready_since: None,
+            exited: exited(records).map(|record| record.id.clone()).collect(),
+            crashes: 0,
+        }
+    }
+
+    /// Records the pod's state. Returns the next phase once the outcome is known.
+    pub fn observe(
+        &mut self,
+        pod: &Pod,
+        records: &[ContainerRecord],
+        is_ready: bool,
+        now: Duration,
+    ) -> Option<Phase> {
+        let is_init = |name: &str| {
+            pod.spec
+                .iter()
+                .flat_map(containers)
+                .any(|(kind, one)| kind == ContainerKind::Init && one.name == name)
+        };
+        let mut last_crash = None;
+        for record in exited(records) {
+            let has_completed = record.exit_code == 0 && is_init(&record.name);
+            if !has_completed && !self.exited.contains(&record.id) {
+                self.crashes = self.crashes.saturating_add(1);
+                (self.ready_since, last_crash) = (None, Some(record));
+            }
+        }
+        self.exited = exited(records).map(|record| record.id.clone()).collect();
+        self.ready_since = is_ready.then_some(self.ready_since.unwrap_or(now));
+        if let Some(ContainerRecord { name, exit_code, .. }) =
+            last_crash.filter(|_| self.crashes >= CRASHES_MAX)
+        {
+            return Some(Phase::Failed(format!(
+                "container {name} exited repeatedly, last with code {exit_code}"
+            )));
+        }
+        match self.ready_since {
+            Some(since) => (now.saturating_sub(since) >= self.min_ready).then_some(Phase::Confirmed),
+            None => (now >= self.deadline).then(|| {
+                Phase::Failed(format!("the new version was not ready within {}s", self.deadline.as_secs()))
+            }),
+        }
+    }
+}
+
+fn exited(records: &[ContainerRecord]) -> impl Iterator<Item = &ContainerRecord> {
+    records.iter().filter(|record| record.state == ContainerPhase::Exited)
+}
+
+/// How long a healthy container can take to become ready, according to its probes.
+fn startup_time(container: &Container) -> Duration {
+    let time = |timing: Timing, runs: u32| timing.initial_delay_s + timing.period_s * i64::from(runs);
+    let startup =
+        container.startup_probe.as_ref().map(Timing::of).map_or(0, |it| time(it, it.failure_threshold));
+    let readiness =
+        container.readiness_probe.as_ref().map(Timing::of).map_or(0, |it| time(it, it.success_threshold));
+    Duration::from_secs(u32::try_from(startup.saturating_add(readiness)).unwrap_or(u32::MAX).into())
+}
+
+#[cfg(test)]
+mod tests {
+    use jiff::Timestamp;
+    use serde_json::json;
+
+    use super::*;
+
+    fn crash(attempt: u32) -> ContainerRecord {
+        ContainerRecord {
+            id: attempt.to_string(),
+            sandbox_id: String::new(),
+            name: "c".to_owned(),
+            attempt,
+            state: ContainerPhase::Exited,
+            created_at: Timestamp::UNIX_EPOCH,
+            started_at: None,
+            finished_at: None,
+            exit_code: 1,
+            reason: String::new(),
+            message: String::new(),
+            image: String::new(),
+            image_id: String::new(),
+            hash: String::new(),
+        }
+    }
+
+    #[test]
+    fn trial_ends_on_stable_readiness_crashes_or_the_deadline() {
+        let pod: Pod =
+            serde_json::from_value(json!({"metadata": {}, "spec": {"containers": [{"name": "c"}]}})).unwrap();
+        // Each step has the time, the number of crashes, and the readiness. Only the last one decides.
+        for (steps, is_confirmed) in [
+            (vec![(0, 0, true), (4, 0, true), (5, 0, true)], true),
+            (vec![(0, 0, true), (5, 1, true), (10, 1, true)], true),
+            (vec![(59, 0, true), (61, 0, true), (64, 0, true)], true),
+            (vec![(0, 0, true), (3, 0, false), (60, 0, false)], false),
+            (vec![(0, 1, true), (1, 2, false), (11, 3, false)], false),
+        ] {
+            let (mut trial, mut outcome) = (Trial::new(&pod, &[crash(0)]), None);
+            for &(second, crashes, is_ready) in &steps {
+                assert_eq!(outcome, None, "{steps:?}");
+                let records: Vec<_> = (0..=crashes).map(crash).collect();
+                outcome = trial.observe(&pod, &records, is_ready, Duration::from_secs(second));
+            }
+            assert_eq!(outcome.unwrap() == Phase::Confirmed, is_confirmed, "{steps:?}");
+        }
+    }
+
+    #[test]
+    fn reboot_loop_fails_the_update() {
+        assert_eq!(Phase::next_trial(1, true), Phase::Trial(2));
+        assert!(!Phase::next_trial(STARTS_MAX, true).suspends_predecessor());
+        assert!(Phase::next_trial(STARTS_MAX, false).suspends_predecessor());
+    }
+}

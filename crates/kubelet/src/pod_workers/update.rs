@@ -1,0 +1,243 @@
+//! Switches a node from a DaemonSet's old pod to its replacement, and back if that fails, without an API server.
+//!
+//! Only the replacement's worker changes the [`Phase`]. Each pod starts only after the other has stopped.
+
+use std::io;
+use std::sync::Arc;
+use std::time::Duration;
+
+use coracle_client::events::Type;
+use coracle_objects::json::ToJson as _;
+use coracle_objects::object::{self, is_finished};
+use coracle_objects::rollout;
+use coracle_util::durable;
+use tokio::time::Instant;
+
+use super::PodWorkers;
+use super::worker::PodState;
+use crate::checkpoint;
+use crate::plan::backoff::add_millis;
+use crate::plan::update::{Phase, Trial};
+use crate::plan::{Eviction, ExtraCondition, Hold, Plan, Volumes, containers};
+use crate::pods::{PodEntry, PodManager};
+
+/// The interval between syncs while a pod is on trial or waits for the other one, in milliseconds.
+const POLL_MS: i64 = 200;
+/// The delay after a failure to store an update, in milliseconds.
+const RETRY_MS: i64 = 10_000;
+/// How long a suspended pod waits at startup for its replacement to be restored too.
+const RESTORE_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// A worker's state of the updates that its pod takes part in.
+#[derive(Clone, Default)]
+pub(super) struct UpdateState {
+    /// The pod is the version to return to, so it must restart with the images and the environment that it had.
+    pub(super) is_fallback: bool,
+    /// The pod is a replacement whose images have been pulled.
+    pub(super) is_prepared: bool,
+    awaits_restore: bool,
+    has_woken_predecessor: bool,
+    trial: Option<Box<(Instant, Trial)>>,
+}
+
+impl UpdateState {
+    /// Completes when the deadline of a trial passes, to interrupt an action that hangs.
+    pub(super) fn deadline(&self) -> impl Future<Output = ()> + use<> {
+        let at = self.trial.as_deref().map(|(started_at, trial)| *started_at + trial.deadline);
+        async move {
+            match at.filter(|at| *at > Instant::now()) {
+                Some(at) => tokio::time::sleep_until(at).await,
+                None => std::future::pending().await,
+            }
+        }
+    }
+}
+
+/// Applies the phases of the pod's updates to the state from which it is planned.
+pub(super) fn apply(pods: &PodManager, entry: &PodEntry, state: &mut PodState) {
+    state.memory.hold = None;
+    if state.is_terminating() || is_finished(&state.pod) {
+        state.update.trial = None;
+        return;
+    }
+    if rollout::predecessor_uid(&state.pod).is_some() {
+        apply_own_phase(pods, entry, state);
+    }
+    state.update.awaits_restore = false;
+    for (uid, phase) in pods.updates.replacements(&entry.id.uid) {
+        let is_suspended = match pods.get(&uid).map(|new| new.observed()) {
+            Some(new) if !rollout::replaces(&new.pod, &state.pod) => continue,
+            Some(new) => new.is_running() || (phase.suspends_predecessor() && !new.is_ending),
+            None => {
+                state.update.awaits_restore |=
+                    phase.suspends_predecessor() && state.since.elapsed() < RESTORE_TIMEOUT;
+                state.update.awaits_restore
+            }
+        };
+        state.update.is_fallback = true;
+        if is_suspended {
+            state.memory.hold = Some(Hold::Suspended);
+            // A rollback does not wait for a backoff.
+            state.memory.crashes.clear();
+            state.memory.failures.clear();
+            state.has_retained_files = true;
+        }
+    }
+}
+
+fn apply_own_phase(pods: &PodManager, entry: &PodEntry, state: &mut PodState) {
+    let is_reported = !rollout::is_unconfirmed(&state.pod);
+    let phase = if is_reported { Some(Phase::Confirmed) } else { pods.updates.phase(&entry.id.uid) };
+    state.update.is_prepared = matches!(phase, Some(Phase::Trial(_)));
+    // After a restart, the pod can have files although this kubelet has not mounted its volumes.
+    state.has_retained_files |= !is_reported;
+    let (reason, message) = match &phase {
+        None | Some(Phase::Preparing) => {
+            state.memory.hold = Some(Hold::Preparing);
+            ("Preparing", "Downloading and compiling the new version".to_owned())
+        }
+        Some(Phase::Trial(_)) => {
+            state.memory.hold = state.update.trial.is_none().then_some(Hold::Waiting);
+            ("Starting", "Waiting for the new version to become available".to_owned())
+        }
+        Some(Phase::Confirmed) => ("Available", "The new version became available".to_owned()),
+        Some(Phase::Failed(cause)) => {
+            let (reason, message) = (rollout::UPDATE_FAILED, failure_message(cause));
+            let grace_s = state.grace_s();
+            state.memory.eviction =
+                Some(Eviction { reason, message: message.clone(), grace_s, is_rejection: true });
+            (reason, message)
+        }
+    };
+    let is_true = phase == Some(Phase::Confirmed);
+    state.memory.conditions.insert(rollout::CONFIRMED, ExtraCondition { is_true, reason, message });
+}
+
+/// Advances the update of a pod whose state has just been published. Returns whether `plan` is now outdated.
+pub(super) async fn advance(
+    workers: &PodWorkers,
+    entry: &PodEntry,
+    state: &mut PodState,
+    plan: &mut Plan,
+) -> bool {
+    if state.update.awaits_restore && state.memory.hold.is_some() {
+        requeue(state, plan, POLL_MS);
+    }
+    let pod = Arc::clone(&state.pod);
+    let Some(old_uid) = rollout::predecessor_uid(&pod) else { return false };
+    let pods = &workers.pods;
+    let has_ended =
+        entry.observed().is_ending || matches!(pods.updates.phase(&entry.id.uid), Some(Phase::Failed(_)));
+    if has_ended && !entry.observed().is_running() && !state.update.has_woken_predecessor {
+        state.update.has_woken_predecessor = true;
+        pods.interrupt_predecessor(&pod);
+    }
+    if state.is_terminating() || is_finished(&pod) || *workers.node.shutting_down.borrow() {
+        return false;
+    }
+    let Some(phase) = next_phase(pods, entry, state, plan) else { return false };
+    let is_switch = phase == Phase::Trial(0);
+    if let Err(error) = Box::pin(store(workers, entry, state, old_uid, phase.clone())).await {
+        let message = format!("Failed to store the state of the update: {error}");
+        workers.events.pod_event(&entry.id, None, Type::Warning, "FailedUpdateCheckpoint", &message);
+        if is_switch {
+            requeue(state, plan, RETRY_MS);
+            return false;
+        }
+    }
+    state.update.trial = None;
+    match phase {
+        Phase::Preparing => {}
+        Phase::Trial(0) | Phase::Confirmed => pods.interrupt_predecessor(&pod),
+        Phase::Trial(_) => {
+            state.update.trial = Some(Box::new((Instant::now(), Trial::new(&pod, &state.containers))))
+        }
+        Phase::Failed(cause) => {
+            workers.events.pod_event(
+                &entry.id,
+                None,
+                Type::Warning,
+                rollout::UPDATE_FAILED,
+                &failure_message(&cause),
+            );
+        }
+    }
+    true
+}
+
+fn next_phase(pods: &PodManager, entry: &PodEntry, state: &mut PodState, plan: &mut Plan) -> Option<Phase> {
+    let phase = pods.updates.phase(&entry.id.uid);
+    if !rollout::is_unconfirmed(&state.pod) {
+        return (phase != Some(Phase::Confirmed)).then_some(Phase::Confirmed);
+    }
+    let starts = match phase {
+        None => return Some(Phase::Preparing),
+        Some(Phase::Preparing) => {
+            let memory = &state.memory;
+            let is_prepared = memory.eviction.is_none()
+                && memory.volumes == Volumes::Mounted
+                && state
+                    .pod
+                    .spec
+                    .iter()
+                    .flat_map(containers)
+                    .all(|(_, one)| memory.prepared.contains(&one.name));
+            return is_prepared.then_some(Phase::Trial(0));
+        }
+        Some(Phase::Trial(starts)) => starts,
+        Some(Phase::Confirmed | Phase::Failed(_)) => return None,
+    };
+    if state.memory.hold == Some(Hold::Suspended) {
+        state.update.trial = None;
+        return None;
+    }
+    requeue(state, plan, POLL_MS);
+    let old = pods.predecessor(&state.pod).map(|old| old.observed());
+    let can_roll_back = old.as_ref().is_some_and(|old| !old.is_ending);
+    if let Some(eviction) = &state.memory.eviction {
+        return can_roll_back.then(|| Phase::Failed(eviction.message.clone()));
+    }
+    // Unlike `Ready`, this condition does not depend on readiness gates, which need a server.
+    let mut conditions = plan.status.iter().flat_map(|status| status.conditions.iter().flatten());
+    let is_ready = conditions.any(|one| one.type_ == "ContainersReady" && one.status == "True");
+    if can_roll_back && !is_ready && !object::is_ready(&state.pod) {
+        // On a dead link, a status write would use up the time that the pod has to start.
+        plan.status = None;
+    }
+    let Some((started_at, trial)) = state.update.trial.as_deref_mut() else {
+        let has_stopped = old.is_none_or(|old| (old.is_suspended || old.is_ending) && !old.is_running());
+        return has_stopped.then(|| Phase::next_trial(starts, can_roll_back));
+    };
+    let outcome = trial.observe(&state.pod, &state.containers, is_ready, started_at.elapsed());
+    outcome.filter(|phase| can_roll_back || *phase == Phase::Confirmed)
+}
+
+/// Stores a phase. Before the predecessor stops, everything that the replacement needs is made durable too.
+async fn store(
+    workers: &PodWorkers,
+    entry: &PodEntry,
+    state: &PodState,
+    old_uid: &str,
+    phase: Phase,
+) -> io::Result<()> {
+    if phase == Phase::Trial(0) && workers.config.is_real_node() {
+        let (config, uid, json) = (Arc::clone(&workers.config), entry.id.uid.clone(), state.pod.to_json()?);
+        let sync = move || {
+            checkpoint::save_pod(&config, &uid, &json);
+            durable::flush();
+            durable::sync_file_system(&config.state_dir)
+        };
+        tokio::task::spawn_blocking(sync).await??;
+    }
+    let pods = &workers.pods;
+    pods.updates.set((entry.id.uid.as_str(), old_uid), phase, |uid| pods.get(uid).is_some()).await
+}
+
+fn requeue(state: &PodState, plan: &mut Plan, delay_ms: i64) {
+    let at = add_millis(state.clock.now(), delay_ms);
+    plan.requeue_at = Some(plan.requeue_at.map_or(at, |known| known.min(at)));
+}
+
+fn failure_message(cause: &str) -> String {
+    format!("Returned to the previous version: {cause}")
+}

@@ -1,0 +1,120 @@
+//! Application updates on autonomous nodes: what controllers request in pod annotations, and what kubelets report in
+//! pod statuses.
+//!
+//! A DaemonSet's new pod is a *replacement* for its *predecessor*. Both exist until the kubelet confirms the update.
+//! Other workloads ask the old pod's kubelet to prefetch the new images.
+
+use k8s_openapi::api::core::v1::{Node, Pod, PodSpec};
+
+use crate::autonomy::{is_node_away, is_serving_offline};
+use crate::object;
+use crate::pod::reason;
+
+/// Label of a DaemonSet's pods and ControllerRevisions: the hash of the revision.
+pub const REVISION_LABEL: &str = "controller-revision-hash";
+/// Annotation of a replacement: the UID of its predecessor.
+pub const REPLACES: &str = "coracle.dev/replaces";
+/// Annotation of a replacement: the revision hash of its predecessor.
+pub const REPLACES_REVISION: &str = "coracle.dev/replaces-revision";
+/// Annotation of a DaemonSet, copied to replacements: the seconds in which a new version must become ready.
+pub const DEADLINE: &str = "coracle.dev/update-deadline-seconds";
+/// Annotation of a replacement: its DaemonSet's `minReadySeconds`.
+pub const MIN_READY: &str = "coracle.dev/update-min-ready-seconds";
+/// Condition of a replacement: whether it has been available, so that its predecessor is no longer needed.
+pub const CONFIRMED: &str = "coracle.dev/UpdateConfirmed";
+/// Status reason of a replacement that the kubelet rolled back.
+pub const UPDATE_FAILED: &str = "UpdateFailed";
+/// Pod annotation: a partial pod spec in JSON, whose images the kubelet pulls and compiles.
+pub const PREFETCH: &str = "coracle.dev/prefetch";
+/// Pod condition: whether the node has the images in [`PREFETCH`]. If so, its message is [`prefetched_message`].
+pub const PREFETCHED: &str = "coracle.dev/Prefetched";
+
+/// The progress of a DaemonSet's rollout on one node.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum NodeUpdate {
+    /// The current revision is ready, or was when the node went offline.
+    Updated,
+    /// The node is waiting for its turn, or is downloading or starting the current revision.
+    Pending,
+    /// The node is offline and is not known to run the current revision.
+    Offline,
+    /// The current revision failed, with this message.
+    Failed(String),
+}
+
+/// Classifies a node by a DaemonSet's `pods` on it. `hash` is the [`REVISION_LABEL`] of the newest revision.
+#[must_use]
+pub fn classify(node: &Node, pods: &[&Pod], hash: &str) -> NodeUpdate {
+    let mut current = pods.iter().copied().filter(|pod| {
+        object::label(&pod.metadata, REVISION_LABEL) == Some(hash) && !object::is_deleting(&pod.metadata)
+    });
+    // After an undo, an offline node may still be running the withdrawn replacement.
+    let is_settled = !pods.iter().any(|pod| is_unconfirmed(pod) && !object::is_finished(pod));
+    if is_settled && current.clone().any(|pod| object::is_ready(pod) || is_serving_offline(pod)) {
+        return NodeUpdate::Updated;
+    }
+    match current.find_map(failure) {
+        Some(message) => NodeUpdate::Failed(message),
+        None if is_node_away(node) => NodeUpdate::Offline,
+        None => NodeUpdate::Pending,
+    }
+}
+
+/// The UID that a pod claims to replace.
+#[must_use]
+pub fn predecessor_uid(pod: &Pod) -> Option<&str> {
+    object::annotation(&pod.metadata, REPLACES).filter(|uid| *uid != object::uid(&pod.metadata))
+}
+
+/// Whether `new` is a replacement for `old`. Both must belong to the same DaemonSet.
+#[must_use]
+pub fn replaces(new: &Pod, old: &Pod) -> bool {
+    predecessor_uid(new) == Some(object::uid(&old.metadata))
+        && new.metadata.namespace == old.metadata.namespace
+        && object::controller_of(&old.metadata).is_some_and(|owner| {
+            owner.kind == "DaemonSet" && object::is_controlled_by(&new.metadata, &owner.uid)
+        })
+}
+
+/// Whether a pod is a replacement that its kubelet has not confirmed.
+#[must_use]
+pub fn is_unconfirmed(pod: &Pod) -> bool {
+    predecessor_uid(pod).is_some()
+        && object::pod_condition(pod, CONFIRMED).is_none_or(|one| one.status != "True")
+}
+
+/// Whether a pod is a replacement that was rolled back or rejected. A graceful node shutdown does not count.
+#[must_use]
+pub fn has_failed(pod: &Pod) -> bool {
+    let reason = pod.status.as_ref().and_then(|status| status.reason.as_deref());
+    is_unconfirmed(pod) && object::is_finished(pod) && reason != Some("Terminated")
+}
+
+/// The message of a true [`PREFETCHED`] condition, which identifies the request.
+#[must_use]
+pub fn prefetched_message(request: &PodSpec) -> String {
+    let images: Vec<&str> = request.containers.iter().filter_map(|one| one.image.as_deref()).collect();
+    format!("Pulled and compiled {}", images.join(", "))
+}
+
+/// Why a pod is not expected to become ready. Most pull errors are excluded, because a lost link causes them too.
+fn failure(pod: &Pod) -> Option<String> {
+    let status = pod.status.as_ref()?;
+    if has_failed(pod) {
+        return Some(status.message.clone().unwrap_or_else(|| "The pod has terminated".to_owned()));
+    }
+    status.init_container_statuses.iter().chain(&status.container_statuses).flatten().find_map(|container| {
+        let waiting = container.state.as_ref()?.waiting.as_ref()?;
+        let (cause, message) = (waiting.reason.as_deref()?, waiting.message.as_deref().unwrap_or_default());
+        let is_lasting = match cause {
+            reason::INVALID_IMAGE_NAME | reason::ERR_IMAGE_NEVER_PULL | reason::CREATE_CONTAINER_ERROR => {
+                true
+            }
+            reason::ERR_IMAGE_PULL | reason::IMAGE_PULL_BACK_OFF => message.contains("not found"),
+            // The kubelet decides about a replacement.
+            reason::CRASH_LOOP_BACK_OFF => !is_unconfirmed(pod),
+            _ => false,
+        };
+        is_lasting.then(|| format!("{cause}: {message}"))
+    })
+}
