@@ -92,7 +92,11 @@ async fn offline_node_retains_pods_without_blocking_rollouts() -> Result<()> {
 
     cluster.apply(&workloads("new")).await?;
     wait_for_pods(&cluster, other, "new", 6).await?;
-    let done = [("/status/observedGeneration", json!(2)), ("/status/desiredNumberScheduled", json!(1))];
+    let done = [
+        ("/status/observedGeneration", json!(2)),
+        ("/status/desiredNumberScheduled", json!(2)),
+        ("/status/updatedNumberScheduled", json!(1)),
+    ];
     wait_for_fields(&cluster, "/apis/apps/v1/namespaces/default/daemonsets/daemon", &done).await?;
     let kept =
         wait_for_pod_fields(&cluster, "db-1", &[("/metadata/uid", last["metadata"]["uid"].clone())]).await?;

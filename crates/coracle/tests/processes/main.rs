@@ -4,6 +4,7 @@
 mod addons;
 mod agents;
 mod app_restore;
+mod app_updates;
 mod appliance;
 mod autonomy;
 mod background;

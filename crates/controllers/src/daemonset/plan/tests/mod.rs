@@ -1,5 +1,7 @@
 //! Simulated DaemonSet reconciles and the writes of each round.
 
+mod devices;
+
 use k8s_openapi::api::apps::v1::{DaemonSetStatus, DaemonSetUpdateStrategy, RollingUpdateDaemonSet};
 use k8s_openapi::api::core::v1::{NodeSpec, Taint, Toleration};
 use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;

@@ -1,0 +1,72 @@
+//! Simulated rollouts on autonomous nodes.
+
+use coracle_objects::autonomy;
+use coracle_objects::rollout::{CONFIRMED, NodeUpdate, classify};
+use serde_json::{Value, json};
+
+use super::*;
+
+fn device(name: &str, ready: &str) -> Node {
+    let metadata = json!({"name": name, "labels": {(autonomy::LABEL): "true"}});
+    let status = json!({"conditions": [{"type": "Ready", "status": ready}]});
+    serde_json::from_value(json!({"metadata": metadata, "status": status})).unwrap()
+}
+
+/// Three devices, of which `a` has been given a replacement.
+fn updating() -> Fixture {
+    let mut fixture = Fixture::new(&[], |_| {});
+    fixture.nodes = ["a", "b", "c"].map(|name| device(name, "True")).into();
+    fixture.settle();
+    fixture.image("v2");
+    assert_eq!(fixture.step(), ["create a"]);
+    fixture
+}
+
+/// Sets the status of the replacement, and classifies its node.
+fn report(fixture: &mut Fixture, status: Value) -> NodeUpdate {
+    let pods = &mut fixture.world.pods;
+    pods[3].status = serde_json::from_value(status).unwrap();
+    classify(&fixture.nodes[0], &[&pods[0], &pods[3]], hash_of(&pods[3]).unwrap())
+}
+
+#[test]
+fn old_pod_is_deleted_only_after_confirmation() {
+    let mut fixture = updating();
+    assert!(fixture.settle().is_empty(), "readiness is not enough");
+    let conditions = ["Ready", CONFIRMED].map(|kind| json!({"type": kind, "status": "True"}));
+    assert_eq!(report(&mut fixture, json!({"conditions": conditions})), NodeUpdate::Updated);
+    assert_eq!(fixture.settle(), ["delete a", "create b"]);
+}
+
+#[test]
+fn stalled_rollout_does_not_spread() {
+    let mut fixture = updating();
+    fixture.nodes[0] = device("a", "Unknown");
+    fixture.taint(0, "node.kubernetes.io/unreachable", "NoSchedule");
+    assert_eq!(report(&mut fixture, json!({})), NodeUpdate::Offline);
+    assert!(fixture.step().is_empty(), "an offline device still uses the budget");
+    assert_eq!(fixture.status().desired_number_scheduled, 3);
+
+    fixture.nodes[0] = device("a", "True");
+    let failed = json!({"phase": "Failed", "message": "crashed"});
+    assert_eq!(report(&mut fixture, failed), NodeUpdate::Failed("crashed".to_owned()));
+    fixture.world.pods[1].status = None;
+    assert!(fixture.step().is_empty(), "an unready device is not updated");
+    fixture.nodes.push(device("d", "True"));
+    assert_eq!(fixture.step(), ["create d"]);
+    assert_eq!(hash_of(&fixture.world.pods[4]), hash_of(&fixture.world.pods[0]));
+    assert!(fixture.step().is_empty());
+
+    fixture.image("v3");
+    assert_eq!(fixture.step(), ["delete a"]);
+    assert_eq!(fixture.step(), ["create b"]);
+}
+
+#[test]
+fn undo_deletes_only_the_replacement() {
+    let mut fixture = updating();
+    let old = fixture.world.pods[..3].to_vec();
+    fixture.image("v1");
+    assert_eq!(fixture.settle(), ["delete a"]);
+    assert_eq!(fixture.world.pods, old);
+}
