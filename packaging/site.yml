@@ -60,6 +60,7 @@ nav:
       - Run the agent as a systemd service: guides/edge/systemd.md
       - Offline operation: guides/edge/offline-operation.md
       - Troubleshoot a device: guides/edge/troubleshoot-a-device.md
+      - Application updates: guides/edge/application-updates.md
       - Access hardware and host services: guides/edge/host-access.md
       - MQTT: guides/edge/mqtt.md
       - Resource-constrained devices: guides/edge/small-devices.md
