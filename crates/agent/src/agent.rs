@@ -16,7 +16,6 @@ use coracle_metrics::{Component, Registration, Registry};
 use coracle_network::{Fabric, NodePortStates};
 use coracle_objects::address_ranges::AddressRanges;
 use coracle_objects::cluster_defaults::{CLUSTER_DOMAIN, SMALL_NODE_PODS, name_server_ip};
-use coracle_objects::cluster_defaults::{CLUSTER_DOMAIN, SERVICE_CIDR, SMALL_NODE_PODS, name_server_ip};
 use coracle_routing::local::LocalPods;
 use coracle_runtime::Isolation;
 use coracle_telemetry::Telemetry;
@@ -214,6 +213,10 @@ impl Agent {
     /// Waits until the kubelet has reported the node Ready.
     pub fn ready(&self) -> impl Future<Output = ()> + use<> {
         self.kubelet.clone().ready()
+    }
+
+    pub(crate) fn kubelet(&self) -> coracle_kubelet::Handle {
+        self.kubelet.clone()
     }
 
     /// Subscribes to the state of this node's node ports. `None` with an external runtime.

@@ -8,6 +8,7 @@ use std::sync::Arc;
 
 use coracle_client::Informers;
 use futures::future::BoxFuture;
+use k8s_openapi::api::core::v1::Pod;
 use kube::Client;
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
@@ -19,21 +20,32 @@ use crate::informers::NodeInformers;
 use crate::kubelet::Kubelet;
 use crate::server::Server;
 use crate::shutdown;
+use crate::sync_loop::LoadedPods;
 
 /// A kubelet, ready to run.
 pub struct Service {
     config: Config,
     client: Client,
     reported_ready: watch::Sender<bool>,
+    loaded: Arc<LoadedPods>,
 }
 
 /// A handle to a running kubelet. Cheap to clone.
 #[derive(Debug, Clone)]
 pub struct Handle {
     reported_ready: watch::Receiver<bool>,
+    loaded: Arc<LoadedPods>,
 }
 
 impl Handle {
+    /// Lists the pods that should be running, and whether their containers are ready. Needs no API server. Returns
+    /// `None` until the kubelet has loaded its pods.
+    #[must_use]
+    pub fn pods(&self) -> Option<Vec<(Arc<Pod>, bool)>> {
+        let observed = self.loaded.get()?.upgrade()?.all().into_iter().map(|entry| entry.observed());
+        Some(observed.filter(|one| !one.is_ending).map(|one| (Arc::clone(&one.pod), one.is_ready)).collect())
+    }
+
     /// Waits until this kubelet, not an earlier one, has reported its node as Ready. Never returns if the
     /// kubelet stops first.
     pub async fn ready(mut self) {
@@ -62,13 +74,13 @@ impl Service {
 
     /// Creates a kubelet whose directories exist or are not needed.
     pub(crate) fn without_files(config: Config, client: Client) -> Self {
-        Self { config, client, reported_ready: watch::Sender::new(false) }
+        Self { config, client, reported_ready: watch::Sender::new(false), loaded: Arc::default() }
     }
 
     /// A handle that stays valid while the kubelet runs.
     #[must_use]
     pub fn handle(&self) -> Handle {
-        Handle { reported_ready: self.reported_ready.subscribe() }
+        Handle { reported_ready: self.reported_ready.subscribe(), loaded: Arc::clone(&self.loaded) }
     }
 
     /// Runs until `shutdown`. Without a shutdown grace period, pods keep running for the next kubelet to
@@ -93,8 +105,9 @@ async fn serve(service: Box<Service>, shutdown: CancellationToken) -> Result<(),
     let stop = CancellationToken::new();
     let _stop = stop.clone().drop_guard();
     let informers = Informers::new(service.client.clone(), stop.clone());
+    let loaded = Arc::clone(&service.loaded);
     let (kubelet, queue, node, pods) = {
-        let Service { mut config, client, reported_ready } = *service;
+        let Service { mut config, client, reported_ready, .. } = *service;
         let given = config.informers.take();
         let NodeInformers { node, pods, services } =
             given.unwrap_or_else(|| NodeInformers::node_scoped(&informers, &config.node_name));
@@ -118,7 +131,7 @@ async fn serve(service: Box<Service>, shutdown: CancellationToken) -> Result<(),
     tokio::join!(
         end,
         kubelet.node_reporter(address).run(node, stop.clone()),
-        kubelet.sync_loop().run(pods, stop.clone()),
+        kubelet.sync_loop().run(pods, &loaded, stop.clone()),
         kubelet.run_timers(&stop),
         machine,
     );

@@ -4,8 +4,8 @@
 //! It also removes the directories of pods that were deleted while no kubelet ran.
 
 use std::collections::{HashMap, HashSet};
-use std::sync::Arc;
 use std::sync::atomic::Ordering;
+use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 
 use coracle_client::{Delta, Informer};
@@ -28,6 +28,9 @@ const AUTONOMOUS_SYNC_TIMEOUT: Duration = Duration::from_secs(2);
 /// Maximum time that existing pods are held back until the node has reported Ready.
 const NODE_READY_TIMEOUT: Duration = Duration::from_secs(1);
 
+/// The pod manager, once it has the pods that existed at startup.
+pub(crate) type LoadedPods = OnceLock<Weak<PodManager>>;
+
 /// Feeds the pod workers.
 pub(crate) struct SyncLoop {
     pub(crate) config: Arc<Config>,
@@ -39,13 +42,14 @@ pub(crate) struct SyncLoop {
 
 impl SyncLoop {
     /// Dispatches changes to the pod workers until shutdown.
-    pub(crate) async fn run(self, pods: Informer<Pod>, shutdown: CancellationToken) {
+    pub(crate) async fn run(self, pods: Informer<Pod>, loaded: &LoadedPods, shutdown: CancellationToken) {
         let work = async {
             let mut initial_list = Box::pin(self.pleg.first_list()).await;
             let known = Box::pin(self.initial_pods(&pods)).await;
             for pod in &known {
                 self.handle_change(&Delta::Added(Arc::clone(pod)), &mut initial_list);
             }
+            loaded.get_or_init(|| Arc::downgrade(&self.pods));
             tokio::select! {
                 biased;
                 () = self.follow_server(&pods, known, initial_list) => {}

@@ -4,9 +4,9 @@
 //! A DaemonSet's new pod is a *replacement* for its *predecessor*. Both exist until the kubelet confirms the update.
 //! Other workloads ask the old pod's kubelet to prefetch the new images.
 
-use k8s_openapi::api::core::v1::{Node, Pod, PodSpec};
+use k8s_openapi::api::core::v1::{Pod, PodSpec};
 
-use crate::autonomy::{is_node_away, is_serving_offline};
+use crate::autonomy::{is_pod_away, is_serving_offline};
 use crate::object;
 use crate::pod::reason;
 
@@ -44,7 +44,7 @@ pub enum NodeUpdate {
 
 /// Classifies a node by a DaemonSet's `pods` on it. `hash` is the [`REVISION_LABEL`] of the newest revision.
 #[must_use]
-pub fn classify(node: &Node, pods: &[&Pod], hash: &str) -> NodeUpdate {
+pub fn classify(pods: &[&Pod], hash: &str) -> NodeUpdate {
     let mut current = pods.iter().copied().filter(|pod| {
         object::label(&pod.metadata, REVISION_LABEL) == Some(hash) && !object::is_deleting(&pod.metadata)
     });
@@ -55,7 +55,7 @@ pub fn classify(node: &Node, pods: &[&Pod], hash: &str) -> NodeUpdate {
     }
     match current.find_map(failure) {
         Some(message) => NodeUpdate::Failed(message),
-        None if is_node_away(node) => NodeUpdate::Offline,
+        None if pods.iter().any(|pod| is_pod_away(pod)) => NodeUpdate::Offline,
         None => NodeUpdate::Pending,
     }
 }

@@ -14,19 +14,19 @@ use serde::{Deserialize, Serialize};
 pub(crate) struct ReadyPods(BTreeMap<String, usize>);
 
 impl ReadyPods {
-    pub(crate) fn of(pods: &[Arc<Pod>]) -> Self {
+    pub(crate) fn of(pods: &[(Arc<Pod>, bool)]) -> Self {
         let mut counts = BTreeMap::new();
-        for pod in pods.iter().filter(|pod| object::is_active(pod) && object::is_ready(pod)) {
+        for (pod, _) in pods.iter().filter(|(_, is_ready)| *is_ready) {
             *counts.entry(workload(pod).to_owned()).or_default() += 1;
         }
         Self(counts)
     }
 
     /// Returns the namespace and name of a pod that should be ready again, but is not.
-    pub(crate) fn find_regression(&self, pods: &[Arc<Pod>]) -> Option<String> {
+    pub(crate) fn find_regression(&self, pods: &[(Arc<Pod>, bool)]) -> Option<String> {
         let now = Self::of(pods);
         pods.iter()
-            .filter(|pod| object::is_active(pod) && !object::is_ready(pod))
+            .filter_map(|(pod, is_ready)| (!is_ready).then_some(pod))
             .filter(|pod| now.0.get(workload(pod)) < self.0.get(workload(pod)))
             .map(|pod| {
                 format!(
@@ -50,15 +50,13 @@ mod tests {
     use super::*;
 
     /// The first letter of a pod's name is its controller. A ready pod ends in `+`.
-    fn pods(names: &str) -> Vec<Arc<Pod>> {
+    fn pods(names: &str) -> Vec<(Arc<Pod>, bool)> {
         let pod = |name: &str| {
-            let ready = if name.ends_with('+') { "True" } else { "False" };
             let owner = json!({"uid": name[..1], "controller": true});
             let pod = json!({
                 "metadata": {"namespace": "n", "name": name, "ownerReferences": [owner]},
-                "status": {"phase": "Running", "conditions": [{"type": "Ready", "status": ready}]},
             });
-            Arc::new(serde_json::from_value(pod).unwrap())
+            (Arc::new(serde_json::from_value(pod).unwrap()), name.ends_with('+'))
         };
         names.split_whitespace().map(pod).collect()
     }

@@ -35,11 +35,11 @@ const WITHDRAWN: &str = "the release was withdrawn";
 pub struct NodeHealth {
     /// Completes once the node has reported Ready.
     pub ready: BoxFuture<'static, ()>,
-    /// Lists the node's pods with the status that this process has observed. Returns `None` until all are known.
+    /// Lists the node's active pods, and whether each is ready. Returns `None` until all are known.
     pub pods: PodLister,
 }
 
-type PodLister = Box<dyn Fn() -> Option<Vec<Arc<Pod>>> + Send + Sync>;
+type PodLister = Box<dyn Fn() -> Option<Vec<(Arc<Pod>, bool)>> + Send + Sync>;
 
 /// Fails if the store would lose its quorum without this server.
 pub type QuorumCheck = Box<dyn Fn() -> BoxFuture<'static, Result<()>> + Send + Sync>;
@@ -255,7 +255,7 @@ impl Upgrader<'_> {
         }
     }
 
-    fn pods(&self) -> Option<Vec<Arc<Pod>>> {
+    fn pods(&self) -> Option<Vec<(Arc<Pod>, bool)>> {
         match &self.role {
             Role::Agent(list) => list(),
             Role::Server(_) => Some(Vec::new()),

@@ -18,8 +18,7 @@
 //! | `external-keys/` | `coracle-backup`: links to the key files that flags refer to, or restored copies |
 //! | `RESTORING`, `restore.tmp/`, `before-restore/` | `coracle-backup`: a restore in progress, and the files it replaced |
 //! | `certs.d/`, `policy.json` | the user: see `docs/guides/applications/images.md` |
-//! | `<node>/` | a node's runtime, kubelet and container logs; `runtime.sock`, `node.sock`, `port-owners` |
-//! | `<node>/` | a node's runtime, kubelet and container logs; `runtime.sock`, `port-owners`, `tunnel-port` |
+//! | `<node>/` | a node's runtime, kubelet and container logs; `runtime.sock`, `node.sock`, `port-owners`, `tunnel-port` |
 //! | `releases/` | `upgrade`: binaries installed by `coracle upgrade`, and which one is active |
 //! | `release.pub` | the user: keys that releases may be signed with |
 //! | `kubeconfig` | the administrator's |

@@ -177,9 +177,10 @@ impl StandaloneAgent {
         self.nodes.clone()
     }
 
-    /// Waits until the kubelet has reported the node Ready.
-    pub fn ready(&self) -> impl Future<Output = ()> + use<> {
-        self.agent.ready()
+    /// The node's kubelet.
+    #[must_use]
+    pub fn kubelet(&self) -> coracle_kubelet::Handle {
+        self.agent.kubelet()
     }
 
     /// Waits until a component exits unexpectedly, or a server rejects this agent as a clone.

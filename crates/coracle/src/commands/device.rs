@@ -16,8 +16,8 @@ use hyper::client::conn::http2;
 use hyper_util::rt::{TokioExecutor, TokioIo};
 use tokio::net::UnixStream;
 
-use super::output;
 use super::install::SYSTEM_DATA_DIR;
+use super::output;
 use crate::cli::{self, DataDirArg, DeviceArgs, DeviceCommand, DeviceContainer};
 
 /// Maximum size of a response other than a log, in bytes.

@@ -9,7 +9,7 @@ use coracle_bootstrap::credentials::{NodeCredentials, node_credential};
 use coracle_bootstrap::kubeconfig::{CurrentContext, kubeconfig_text};
 use coracle_hint::WithHint as _;
 use coracle_pki::Pki;
-use coracle_upgrade::{Launch, watch_node_upgrades};
+use coracle_upgrade::{Launch, NodeHealth, watch_node_upgrades};
 use coracle_util::datadir::DataDir;
 
 use super::lifecycle::Foreground;
@@ -83,10 +83,14 @@ async fn run(
     Foreground::until(shutdown_signal())
         .run(start, |agent| {
             println!("node {name} is running");
-            let (node, ready) = ((agent.client(), agent.nodes()), agent.ready());
+            let (node, kubelet) = ((agent.client(), agent.nodes()), agent.kubelet());
+            let health = NodeHealth {
+                ready: Box::pin(kubelet.clone().ready()),
+                pods: Box::new(move || kubelet.pods()),
+            };
             Ok(async move {
                 match launch {
-                    Some(launch) => watch_node_upgrades(&launch, node, name, Box::pin(ready)).await,
+                    Some(launch) => watch_node_upgrades(&launch, node, name, health).await,
                     None => std::future::pending().await,
                 }
             })

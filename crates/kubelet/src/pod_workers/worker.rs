@@ -194,7 +194,7 @@ async fn sync(workers: &PodWorkers, entry: &PodEntry, worker: &mut Worker) -> Sy
         record_events(&workers.events, entry, state, &next);
         publish_endpoint(&workers.config, entry, state, &next);
         timing.record_status(&workers.node, entry, next.status.as_ref());
-        publish(entry, state);
+        publish(entry, state, &next);
         if update::advance(workers, entry, state, &mut next).await {
             continue;
         }
@@ -377,7 +377,8 @@ fn record_events(events: &EventRecorder, entry: &PodEntry, state: &mut PodState,
     }
 }
 
-fn publish(entry: &PodEntry, state: &PodState) {
+fn publish(entry: &PodEntry, state: &PodState, next: &Plan) {
+    let mut conditions = next.status.iter().flat_map(|status| status.conditions.iter().flatten());
     let failures = state.memory.failures.iter();
     let compiling = failures.filter(|(_, failure)| failure.reason == reason::COMPILING);
     let mut reserved_images: Vec<String> =
@@ -394,6 +395,7 @@ fn publish(entry: &PodEntry, state: &PodState) {
         containers: state.containers.clone(),
         probes: state.memory.probes.clone(),
         reserved_images,
+        is_ready: conditions.any(|one| one.type_ == "ContainersReady" && one.status == "True"),
         is_ending: state.is_terminating() || is_finished(&state.pod),
         is_suspended: state.memory.hold == Some(Hold::Suspended),
         // A refresh marks the volumes as unmounted, but leaves them in place.

@@ -79,6 +79,8 @@ pub(crate) struct ObservedPod {
     /// Whether the pod's volumes are set up.
     pub(crate) has_volumes: bool,
     pub(crate) is_evicted: bool,
+    /// Whether this kubelet considers all containers ready. The pod's status can be from an earlier one.
+    pub(crate) is_ready: bool,
 }
 
 impl ObservedPod {

@@ -26,7 +26,7 @@ fn updating() -> Fixture {
 fn report(fixture: &mut Fixture, status: Value) -> NodeUpdate {
     let pods = &mut fixture.world.pods;
     pods[3].status = serde_json::from_value(status).unwrap();
-    classify(&fixture.nodes[0], &[&pods[0], &pods[3]], hash_of(&pods[3]).unwrap())
+    classify(&[&pods[0], &pods[3]], hash_of(&pods[3]).unwrap())
 }
 
 #[test]
