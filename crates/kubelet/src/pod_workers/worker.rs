@@ -143,7 +143,7 @@ pub(super) async fn run(workers: Arc<PodWorkers>, entry: Arc<PodEntry>) {
         let Worker { state, prefetch, .. } = &mut *worker;
         prefetch::sync(&workers, &entry, state, prefetch);
         let result = Box::pin(sync(&workers, &entry, &mut worker)).await;
-        publish(&entry, &worker.state);
+        publish(&entry, &worker.state, entry.observed().is_ready);
         let operation = match result {
             SyncResult::Finished => "terminated",
             SyncResult::Idle(_) if worker.state.is_terminating() => "kill",
@@ -194,7 +194,8 @@ async fn sync(workers: &PodWorkers, entry: &PodEntry, worker: &mut Worker) -> Sy
         record_events(&workers.events, entry, state, &next);
         publish_endpoint(&workers.config, entry, state, &next);
         timing.record_status(&workers.node, entry, next.status.as_ref());
-        publish(entry, state, &next);
+        let mut conditions = next.status.iter().flat_map(|status| status.conditions.iter().flatten());
+        publish(entry, state, conditions.any(|one| one.type_ == "ContainersReady" && one.status == "True"));
         if update::advance(workers, entry, state, &mut next).await {
             continue;
         }
@@ -377,8 +378,7 @@ fn record_events(events: &EventRecorder, entry: &PodEntry, state: &mut PodState,
     }
 }
 
-fn publish(entry: &PodEntry, state: &PodState, next: &Plan) {
-    let mut conditions = next.status.iter().flat_map(|status| status.conditions.iter().flatten());
+fn publish(entry: &PodEntry, state: &PodState, is_ready: bool) {
     let failures = state.memory.failures.iter();
     let compiling = failures.filter(|(_, failure)| failure.reason == reason::COMPILING);
     let mut reserved_images: Vec<String> =
@@ -395,7 +395,7 @@ fn publish(entry: &PodEntry, state: &PodState, next: &Plan) {
         containers: state.containers.clone(),
         probes: state.memory.probes.clone(),
         reserved_images,
-        is_ready: conditions.any(|one| one.type_ == "ContainersReady" && one.status == "True"),
+        is_ready,
         is_ending: state.is_terminating() || is_finished(&state.pod),
         is_suspended: state.memory.hold == Some(Hold::Suspended),
         // A refresh marks the volumes as unmounted, but leaves them in place.

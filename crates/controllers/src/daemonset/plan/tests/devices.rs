@@ -43,7 +43,8 @@ fn stalled_rollout_does_not_spread() {
     let mut fixture = updating();
     fixture.nodes[0] = device("a", "Unknown");
     fixture.taint(0, "node.kubernetes.io/unreachable", "NoSchedule");
-    assert_eq!(report(&mut fixture, json!({})), NodeUpdate::Offline);
+    let away = json!({"conditions": [{"type": "Ready", "status": "False", "reason": "NodeAway"}]});
+    assert_eq!(report(&mut fixture, away), NodeUpdate::Offline);
     assert!(fixture.step().is_empty(), "an offline device still uses the budget");
     assert_eq!(fixture.status().desired_number_scheduled, 3);
 
