@@ -63,6 +63,7 @@ nav:
       - Application updates: guides/edge/application-updates.md
       - Access hardware and host services: guides/edge/host-access.md
       - MQTT: guides/edge/mqtt.md
+      - Metered links: guides/edge/metered-links.md
       - Resource-constrained devices: guides/edge/small-devices.md
   - CI guides:
       - CI pipelines: guides/ci/pipelines.md

@@ -80,6 +80,8 @@ pub struct AgentClients {
     pub node_routes: Option<coracle_kube_proxy::NodeDirectory>,
     /// Shared informers for the kubelet. With `None` it opens its own watches.
     pub kubelet_informers: Option<NodeInformers>,
+    /// The kubelet's informers on a node that watches only what its pods use. They do not belong to a server.
+    pub device_informers: Option<NodeInformers>,
 }
 
 /// A running agent.
@@ -166,7 +168,7 @@ impl Agent {
             outlives_servers,
             local_pods: Some(pod_updates),
             runtime,
-            informers: clients.kubelet_informers,
+            informers: clients.kubelet_informers.or(clients.device_informers),
             clock,
             ..kubelet_config(&config, &socket, tunnel_address)?
         };
@@ -186,6 +188,7 @@ impl Agent {
             metrics: config.metrics.clone(),
         };
         let proxy = coracle_kube_proxy::Service::new(proxy, clients.proxy, clients.proxy_informers)
+            .metered(outlives_servers && config.settings.autonomous)
             .with_directory(clients.node_routes);
         tasks.spawn("proxy", proxy.run(stop.clone()));
         let certificates = config.identity.certificates();

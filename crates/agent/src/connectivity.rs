@@ -10,8 +10,9 @@ use tokio_util::sync::CancellationToken;
 
 /// Heartbeat interval for a node with an address. It fails over to another server within five seconds.
 const HEARTBEAT: Duration = Duration::from_secs(2);
-/// Heartbeat interval for a dial-out node, whose link may be metered: about 300 bit/s.
-const DEVICE_HEARTBEAT: Duration = Duration::from_secs(8);
+/// The longest interval for a node whose pods can be evicted. When all nodes lose contact together, servers must
+/// notice that before they evict the pods of the first node, which takes five minutes.
+const EVICTABLE_HEARTBEAT_MAX: Duration = Duration::from_secs(120);
 
 /// How an agent is reached.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -46,10 +47,11 @@ impl Connectivity {
         servers: &ApiServers,
         tls: &rustls::ClientConfig,
         ports: &[Port],
+        heartbeat: Option<Duration>,
         stop: &CancellationToken,
     ) -> Option<Uplink> {
-        let heartbeat = match self {
-            Self::Uplink => DEVICE_HEARTBEAT,
+        let default_heartbeat = match self {
+            Self::Uplink => coracle_uplink::HEARTBEAT_DEFAULT,
             Self::UplinkAndPort(_) => HEARTBEAT,
             Self::Port(_) => return None,
         };
@@ -59,8 +61,21 @@ impl Connectivity {
             servers: Arc::new(move || servers.urls()),
             tls: tls.clone(),
             ports: ports.to_vec(),
-            heartbeat,
+            heartbeat: heartbeat.unwrap_or(default_heartbeat),
         };
         Some(Uplink::start(config, stop.clone()))
     }
+}
+
+/// Validates `--heartbeat-interval`.
+///
+/// # Errors
+/// If the interval is out of range for this kind of node.
+pub fn check_heartbeat(interval: Option<Duration>, is_autonomous: bool) -> anyhow::Result<()> {
+    let max = if is_autonomous { coracle_uplink::HEARTBEAT_MAX } else { EVICTABLE_HEARTBEAT_MAX };
+    anyhow::ensure!(
+        interval.is_none_or(|interval| (coracle_uplink::HEARTBEAT_MIN..=max).contains(&interval)),
+        "invalid --heartbeat-interval: expected 1s to 2m, or up to 10m with --autonomous"
+    );
+    Ok(())
 }

@@ -15,6 +15,7 @@ mod remote_compile;
 mod runtime;
 pub mod standalone;
 mod tunnel_port;
+mod used_services;
 
 pub use agent::{Agent, AgentClients, AgentConfig, open_image_pulls};
-pub use connectivity::Connectivity;
+pub use connectivity::{Connectivity, check_heartbeat};

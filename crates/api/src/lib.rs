@@ -37,3 +37,6 @@ pub const VERSION: &str = "v1.37.0+coracle";
 
 /// The endpoint that resets a namespace, on a server with [`faults`] enabled.
 pub const RESET_PATH: &str = "/coracle/v1/reset";
+
+/// A watch with at least this `timeoutSeconds` gets few bookmarks, to save traffic on metered links.
+pub const QUIET_WATCH_TIMEOUT_S: u32 = 6 * 3600;

@@ -41,7 +41,8 @@ pub use connect::{
     ClientOptions, in_process, read_kubeconfig, remote, remote_impersonating, remote_with_tls, user_agent,
 };
 pub use informer::{
-    Delta, Informer, Informers, Object, ObjectKey, Subscription, await_condition, watch_objects,
+    Delta, Informer, Informers, Object, ObjectKey, Selection, Selections, Subscription, await_condition,
+    watch_objects,
 };
 pub use metrics::{ClientMetrics, register_build_info};
 

@@ -442,6 +442,7 @@ impl Cluster {
         let node = UserInfo::new(format!("system:node:{}", config.node_name), ["system:nodes"]);
         let informers = self.server().informers();
         AgentClients {
+            device_informers: None,
             node: client(node, Component::Kubelet),
             proxy: client(UserInfo::new("system:kube-proxy", no_groups), Component::Proxy),
             proxy_informers: informers.clone(),

@@ -50,6 +50,13 @@ impl Network {
         }
     }
 
+    /// See [`Fabric::use_service`]. With a network in another process, the node has all endpoints.
+    pub(crate) async fn use_service(&self, namespace: &str, name: &str, has_endpoints: impl Fn() -> bool) {
+        if let Transport::InProcess(fabric) = &self.0 {
+            fabric.use_service(namespace, name, has_endpoints).await;
+        }
+    }
+
     /// See [`Fabric::set_gateway_ports`].
     pub(crate) fn set_ports(&self, addresses: &[SocketAddr]) {
         if let Transport::InProcess(fabric) = &self.0 {

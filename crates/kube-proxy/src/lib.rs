@@ -114,6 +114,7 @@ pub struct Service {
     config: Config,
     client: kube::Client,
     informers: Informers,
+    is_metered: bool,
     directory: Option<NodeDirectory>,
 }
 
@@ -123,7 +124,13 @@ pub type NodeDirectory = watch::Receiver<Option<Vec<services::NodeRouting>>>;
 impl Service {
     /// A proxy that has not started. The informers may be shared with other components.
     pub fn new(config: Config, client: kube::Client, informers: Informers) -> Self {
-        Self { config, client, informers, directory: None }
+        Self { config, client, informers, is_metered: false, directory: None }
+    }
+
+    /// Sets whether to watch only the pods that this node's NetworkPolicy rules depend on.
+    #[must_use]
+    pub fn metered(self, is_metered: bool) -> Self {
+        Self { is_metered, ..self }
     }
 
     /// Takes the nodes from `directory`, if there is one. The informer of Nodes needs only this node then.
@@ -142,7 +149,8 @@ impl Service {
 
     async fn run_inner(self, shutdown: CancellationToken) -> Result<(), Error> {
         let cluster = Cluster::new(&self.informers, self.directory);
-        let policies = Policies::new(&self.informers);
+        let device = self.is_metered.then(|| self.config.node_name.clone());
+        let policies = Policies::new(&self.informers).for_device(device);
         let checkpoint = self.config.checkpoint.clone().map(|path| Arc::new(Checkpoint::new(path)));
         let metrics = ProxyMetrics::default();
         let _registration = self.config.metrics.register(Component::Proxy, metrics.clone());

@@ -1,18 +1,22 @@
 //! Watches NetworkPolicies and, only once a policy exists, all the pods and namespaces that they may select.
 //!
+//! An autonomous node watches only its own pods and the peers that their policies can select.
+//!
 //! Only the pod fields that policies need are cached, since there may be very many pods. The rules are
 //! computed in `coracle_routing::networkpolicy`.
 
 use std::borrow::Cow;
+use std::collections::HashSet;
 use std::net::IpAddr;
 use std::time::Duration;
 
 use coracle_client::events::{Recorder, Type};
-use coracle_client::{Delta, Informer, Informers, Subscription};
+use coracle_client::{Delta, Informer, Informers, Selection, Selections, Subscription};
 use coracle_objects::json::{self, FromJson};
 use coracle_routing::local::PolicyInputs;
+use coracle_objects::object;
 use coracle_routing::networkpolicy;
-use coracle_routing::networkpolicy::{Rules, rules};
+use coracle_routing::networkpolicy::{PeerScope, Rules, peer_scopes, rules};
 use k8s_openapi::api::core::v1::{Namespace, Pod};
 use k8s_openapi::api::networking::v1::NetworkPolicy;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
@@ -33,11 +37,15 @@ pub(crate) struct Policies {
     members: Option<Members>,
     /// Whether the last wait for the informers timed out.
     timed_out: bool,
+    /// The node's name, if it watches only the pods that it needs.
+    device: Option<String>,
 }
 
 /// The pods and namespaces that selectors may match.
 struct Members {
     pods: Informer<PolicyPod>,
+    /// On a device, decides what `pods` holds.
+    selections: Option<Selections>,
     pod_changes: Subscription<PolicyPod>,
     namespaces: Informer<Namespace>,
     namespace_changes: Subscription<Namespace>,
@@ -47,7 +55,19 @@ impl Policies {
     pub(crate) fn new(informers: &Informers) -> Self {
         let policies: Informer<NetworkPolicy> = informers.get();
         let changes = policies.subscribe();
-        Self { informers: informers.clone(), policies, changes, members: None, timed_out: false }
+        Self {
+            informers: informers.clone(),
+            policies,
+            changes,
+            members: None,
+            timed_out: false,
+            device: None,
+        }
+    }
+
+    /// With a node name, watches only the pods that the rules of that node depend on.
+    pub(crate) fn for_device(self, device: Option<String>) -> Self {
+        Self { device, ..self }
     }
 
     /// Waits for the informers to sync, with a timeout.
@@ -63,10 +83,19 @@ impl Policies {
     async fn synced(&mut self) {
         self.policies.synced().await;
         if self.members.is_none() && !self.policies.is_empty() {
-            self.members = Some(Members::new(&self.informers));
+            self.members = Some(Members::new(&self.informers, self.device.as_deref()));
         }
         if let Some(members) = &self.members {
             tokio::join!(members.pods.synced(), members.namespaces.synced());
+            if let Some((selections, node)) = members.selections.as_ref().zip(self.device.as_deref()) {
+                let wanted = members.needed_by(node, &self.policies);
+                // Waits only once for each change, since the device may be offline. Missing peers are denied meanwhile.
+                if selections.set(wanted.clone()) {
+                    while !wanted.iter().all(|selection| selections.has_synced(selection)) {
+                        selections.listed().await;
+                    }
+                }
+            }
         }
     }
 
@@ -143,11 +172,32 @@ impl Policies {
 }
 
 impl Members {
-    fn new(informers: &Informers) -> Self {
-        let (pods, namespaces): (Informer<PolicyPod>, Informer<Namespace>) =
-            (informers.get(), informers.get());
+    fn new(informers: &Informers, device: Option<&str>) -> Self {
+        let (pods, selections) = match device {
+            Some(node) => {
+                let (pods, selections) = informers.get_union::<PolicyPod>();
+                selections.set(HashSet::from([pods_of(node)]));
+                (pods, Some(selections))
+            }
+            None => (informers.get::<PolicyPod>(), None),
+        };
+        let namespaces = informers.get::<Namespace>();
         let (pod_changes, namespace_changes) = (pods.subscribe(), namespaces.subscribe());
-        Self { pods, pod_changes, namespaces, namespace_changes }
+        Self { pods, selections, pod_changes, namespaces, namespace_changes }
+    }
+
+    /// The pods of a node, and their possible peers.
+    fn needed_by(&self, node: &str, policies: &Informer<NetworkPolicy>) -> HashSet<Selection> {
+        let all = self.namespaces.list();
+        let namespaces: Vec<_> =
+            all.iter().map(|it| (object::name(&it.metadata), it.metadata.labels.as_ref())).collect();
+        let mut wanted = HashSet::from([pods_of(node)]);
+        for member in self.pods.list().iter().filter(|member| member.pod.node == node) {
+            for policy in policies.list_in(&member.pod.namespace) {
+                wanted.extend(peer_scopes(&policy, &member.pod.labels, &namespaces).into_iter().map(pods_in));
+            }
+        }
+        wanted
     }
 
     fn has_synced(&self) -> bool {
@@ -168,6 +218,15 @@ impl Members {
             () = read, if !is_synced => Some(true),
         }
     }
+}
+
+fn pods_of(node: &str) -> Selection {
+    Selection { fields: Some(format!("spec.nodeName={node}")), ..Selection::default() }
+}
+
+fn pods_in(PeerScope { namespace, labels }: PeerScope) -> Selection {
+    let labels: Vec<String> = labels.iter().map(|(key, value)| format!("{key}={value}")).collect();
+    Selection { namespace, labels: (!labels.is_empty()).then(|| labels.join(",")), fields: None }
 }
 
 /// Most pod updates change only container statuses, which policies ignore.

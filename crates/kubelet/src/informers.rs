@@ -26,10 +26,22 @@ impl NodeInformers {
 
     /// Dedicated informers, filtered to what a node is authorized to read.
     pub(crate) fn node_scoped(informers: &Informers, name: &str) -> Self {
+        Self::with_services(informers, name, informers.get())
+    }
+
+    /// Dedicated informers for the Node and its pods, and a shared one for Services.
+    #[must_use]
+    pub fn with_services(informers: &Informers, name: &str, services: Informer<Service>) -> Self {
         Self {
             node: informers.get_filtered(None, Some(&format!("metadata.name={name}"))),
             pods: informers.get_filtered(None, Some(&format!("spec.nodeName={name}"))),
-            services: informers.get(),
+            services,
         }
+    }
+
+    /// The pods that are bound to the node.
+    #[must_use]
+    pub fn pods(&self) -> Informer<Pod> {
+        self.pods.clone()
     }
 }

@@ -65,6 +65,7 @@ mod logs;
 mod metrics;
 mod node;
 mod node_state;
+mod object_watches;
 mod objects;
 pub mod plan;
 mod pleg;

@@ -9,7 +9,7 @@ use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
 
-use coracle_client::{Api, api_message};
+use coracle_client::{Api, Object, api_message};
 use coracle_objects::storage::claim::{is_bound, volume_of};
 use coracle_objects::storage::matching::is_prebound;
 use coracle_pki::pod_certificate::certificate_blocks;
@@ -26,6 +26,7 @@ use parking_lot::Mutex;
 use tokio::time::Instant;
 
 use crate::identity::PodId;
+use crate::object_watches::ObjectWatches;
 use crate::plan::certificates::{BundleRef, TrustBundle};
 use crate::plan::sources::{SourceRef, Sources, TokenRef};
 
@@ -60,6 +61,8 @@ pub(crate) struct ObjectFetcher {
     client: Client,
     config_maps: Cache<ConfigMap>,
     secrets: Cache<Secret>,
+    config_map_watches: ObjectWatches<ConfigMap>,
+    secret_watches: ObjectWatches<Secret>,
     /// By field selector.
     trust_bundles: Cache<Vec<TrustBundle>>,
     tokens: Mutex<HashMap<(String, TokenRef), Token>>,
@@ -74,6 +77,8 @@ struct Token {
 impl ObjectFetcher {
     pub(crate) fn new(client: Client) -> Self {
         Self {
+            config_map_watches: ObjectWatches::new(client.clone()),
+            secret_watches: ObjectWatches::new(client.clone()),
             client,
             config_maps: Cache::new(),
             secrets: Cache::new(),
@@ -105,6 +110,28 @@ impl ObjectFetcher {
                 SourceRef::Secret(name) => {
                     let found = self.secret(pod, name, since).await?;
                     sources.secrets.insert(name.clone(), found);
+                }
+            }
+        }
+        Ok(sources)
+    }
+
+    /// Like [`Self::fetch`], but watches the objects, and fetches only those that may have changed.
+    pub(crate) async fn fetch_changed(
+        &self,
+        pod: &PodId,
+        objects: &BTreeSet<SourceRef>,
+    ) -> Result<Sources, FetchError> {
+        let mut sources = Sources::default();
+        for object in objects {
+            match object {
+                SourceRef::ConfigMap(name) => {
+                    let since = self.config_maps.current_since(&self.config_map_watches, pod, name);
+                    sources.config_maps.insert(name.clone(), self.config_map(pod, name, since).await?);
+                }
+                SourceRef::Secret(name) => {
+                    let since = self.secrets.current_since(&self.secret_watches, pod, name);
+                    sources.secrets.insert(name.clone(), self.secret(pod, name, since).await?);
                 }
             }
         }
@@ -214,8 +241,10 @@ impl ObjectFetcher {
         Ok(text)
     }
 
-    /// Forgets a pod's tokens.
+    /// Forgets a pod's tokens and watches.
     pub(crate) fn forget(&self, uid: &str) {
+        self.config_map_watches.forget(uid);
+        self.secret_watches.forget(uid);
         self.tokens.lock().retain(|(owner, _), _| owner != uid);
     }
 }
@@ -292,6 +321,15 @@ impl<K> Cache<K> {
         let found = found.map(Arc::new);
         self.entries.lock().insert(key, (requested_at, found.clone()));
         found
+    }
+}
+
+impl<K: Object<DynamicType = ()>> Cache<K> {
+    /// The time of the cached copy if a watch confirms its version, or else the current time.
+    fn current_since(&self, watches: &ObjectWatches<K>, pod: &PodId, name: &str) -> Instant {
+        let cached = self.entries.lock().peek(&(pod.namespace.clone(), name.to_owned())).cloned();
+        let current = cached.filter(|(_, found)| watches.is_current(pod, name, found.as_ref()));
+        current.map_or_else(Instant::now, |(requested_at, _)| requested_at)
     }
 }
 

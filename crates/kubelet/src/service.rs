@@ -106,6 +106,8 @@ async fn serve(service: Box<Service>, shutdown: CancellationToken) -> Result<(),
     let _stop = stop.clone().drop_guard();
     let informers = Informers::new(service.client.clone(), stop.clone());
     let loaded = Arc::clone(&service.loaded);
+    let new_informers = if service.config.uplink.is_some() { Informers::quiet } else { Informers::new };
+    let informers = new_informers(service.client.clone(), stop.clone());
     let (kubelet, queue, node, pods) = {
         let Service { mut config, client, reported_ready, .. } = *service;
         let given = config.informers.take();

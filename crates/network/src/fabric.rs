@@ -8,6 +8,7 @@ mod api_server;
 mod connect;
 mod datagram_ports;
 mod datagram_socket;
+mod first_use;
 mod incoming;
 mod lookup;
 mod name_server;
@@ -19,7 +20,7 @@ use std::io;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::path::PathBuf;
 use std::sync::atomic::{AtomicU16, Ordering};
-use std::sync::{Arc, Weak};
+use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 
 use arc_swap::ArcSwap;
@@ -46,6 +47,7 @@ use crate::port_owners::{self, HostListener};
 use crate::routes::{LocalNode, Routes};
 use crate::stream::{Io, Stream};
 use crate::tunnel::{TunnelConfig, Tunnels};
+use crate::usage::ServiceUsage;
 use admission::Originator;
 pub(crate) use datagram_socket::LocalDatagramSocket;
 pub use node_ports::NodePortStates;
@@ -116,6 +118,8 @@ struct Inner {
     /// Limits the connections that wait for an endpoint.
     held_connections: Semaphore,
     loads: Arc<Loads>,
+    /// Set if the node loads endpoints on first use.
+    usage: OnceLock<Arc<ServiceUsage>>,
     /// Limits in-flight upstream DNS queries.
     upstream_queries: Quota,
     /// Limits the connections to the API server through the uplink.
@@ -195,6 +199,7 @@ impl Fabric {
                 held_datagrams: Arc::new(Semaphore::new(admission::HELD_MAX)),
                 held_connections: Semaphore::new(activation::HELD_MAX),
                 loads: Arc::default(),
+                usage: OnceLock::new(),
                 next_source_port: AtomicU16::new(0),
             }
         });

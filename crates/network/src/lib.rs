@@ -70,6 +70,7 @@ mod socket_table;
 mod stream;
 mod traffic;
 mod tunnel;
+mod usage;
 
 pub use coracle_uplink::BoxIo;
 pub use coracle_uplink::connect_untrusted;
@@ -89,3 +90,4 @@ pub use socket_table::SocketTable;
 pub use stream::Stream;
 pub use traffic::Traffic;
 pub use tunnel::TunnelConfig;
+pub use usage::{ServiceKey, ServiceUsage};

@@ -190,6 +190,20 @@ impl Names {
         names
     }
 
+    /// The namespace and name of the Service whose endpoints a fully qualified name leads to.
+    pub(crate) fn service_of(&self, name: &str) -> Option<(String, String)> {
+        let target = self.resolve(name).aliases.pop().unwrap_or_else(|| name.to_owned());
+        let target = self.custom.rewrite(&target).unwrap_or(target);
+        let mut labels = target.strip_suffix(&self.domain)?.strip_suffix(".svc.")?.rsplit('.');
+        let (namespace, service) = (labels.next()?, labels.next()?);
+        self.service(namespace, service).map(|_| (namespace.to_owned(), service.to_owned()))
+    }
+
+    pub(crate) fn has_endpoints(&self, namespace: &str, service: &str) -> bool {
+        self.service(namespace, service)
+            .is_some_and(|it| it.ports.iter().any(|port| !port.endpoints.is_empty()))
+    }
+
     fn service(&self, namespace: &str, service: &str) -> Option<&ServiceNames> {
         self.namespaces.get(namespace)?.get(service)
     }

@@ -101,7 +101,7 @@ async fn watch_server_upgrades_inner(
     let stop = CancellationToken::new();
     let _stop = stop.clone().drop_guard();
     let fields = format!("metadata.namespace={},metadata.name={name}", wire::SERVERS_NAMESPACE);
-    let informer = Informers::new(client.clone(), stop).get_filtered::<ConfigMap>(None, Some(&fields));
+    let informer = Informers::quiet(client.clone(), stop).get_filtered::<ConfigMap>(None, Some(&fields));
     let api = Api::<ConfigMap>::namespaced(client.clone(), wire::SERVERS_NAMESPACE);
     let write: ReportWriter = Box::new(move |report| {
         let (api, name) = (api.clone(), name.clone());

@@ -31,10 +31,14 @@
 //! writes. It sends `time {seconds}` at first and whenever its clock is set, and `duplicate` before it closes the
 //! connection of a cloned node. Unknown lines and ports are ignored for forward compatibility.
 //!
+//! The agent announces its heartbeat interval in a header. Both ends count any received data as a heartbeat. If a
+//! heartbeat is overdue while other data arrives, the server sends its empty line anyway.
+//!
 //! Architecture invariant: nothing here knows Kubernetes objects, or what a stream carries.
 
 #![cfg_attr(test, allow(clippy::unwrap_used))]
 
+mod activity;
 mod agent;
 mod dialer;
 mod directory;
@@ -58,4 +62,4 @@ pub use hub::{Caller, Hub};
 pub use read_ahead::ReadAhead;
 pub use tcp::{API_DEAD_PEER_TIMEOUT, DEAD_PEER_TIMEOUT, connect};
 pub use untrusted::{connect_untrusted, forbidden_reason};
-pub use wire::{ALPN, Port};
+pub use wire::{ALPN, HEARTBEAT_DEFAULT, HEARTBEAT_MAX, HEARTBEAT_MIN, Port};

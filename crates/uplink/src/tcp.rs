@@ -18,8 +18,7 @@ use tower::Service as _;
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(30);
 /// Unanswered keepalive probes after which a connection fails.
 const KEEPALIVE_PROBES: u32 = 2;
-/// How long a peer on a possibly poor link may go without acknowledging anything. The keepalive interval
-/// exceeds any heartbeat interval, so an uplink never sends probes.
+/// How long a peer on a possibly poor link may go without acknowledging anything.
 pub const DEAD_PEER_TIMEOUT: Duration = Duration::from_secs(60);
 /// The same for an API server that is dialed directly; shorter, since another one can take over.
 pub const API_DEAD_PEER_TIMEOUT: Duration = Duration::from_secs(6);
@@ -34,16 +33,21 @@ static PROXIES: LazyLock<Matcher> = LazyLock::new(Matcher::from_env);
 /// # Errors
 /// If connecting fails. The message names the proxy if one was used.
 pub fn connect(url: Uri, dead_peer_timeout: Duration) -> BoxFuture<'static, io::Result<TcpStream>> {
-    Box::pin(connect_inner(url, dead_peer_timeout))
+    Box::pin(connect_with_heartbeat(url, dead_peer_timeout, Duration::ZERO))
 }
 
-async fn connect_inner(url: Uri, dead_peer_timeout: Duration) -> io::Result<TcpStream> {
+/// Like [`connect`], but sends no keepalive probes between heartbeats.
+pub(crate) async fn connect_with_heartbeat(
+    url: Uri,
+    dead_peer_timeout: Duration,
+    heartbeat: Duration,
+) -> io::Result<TcpStream> {
     let keepalive = dead_peer_timeout / (KEEPALIVE_PROBES + 1);
     let mut tcp = HttpConnector::new();
     tcp.enforce_http(false);
     tcp.set_nodelay(true);
     tcp.set_connect_timeout(Some(CONNECT_TIMEOUT));
-    tcp.set_keepalive(Some(keepalive));
+    tcp.set_keepalive(Some(heartbeat + keepalive));
     tcp.set_keepalive_interval(Some(keepalive));
     tcp.set_keepalive_retries(Some(KEEPALIVE_PROBES));
     #[cfg(target_os = "linux")]

@@ -1,13 +1,21 @@
 //! The uplink's wire protocol, which the crate documentation describes.
 
 use std::fmt;
+use std::time::Duration;
 
-use http::{HeaderValue, Response, StatusCode};
+use http::{HeaderMap, HeaderValue, Response, StatusCode};
 
 use crate::error::Error;
 
 /// The protocol's name in the TLS handshake (RFC 7301).
 pub const ALPN: &[u8] = b"coracle-uplink/1";
+
+/// The heartbeat interval that the timeouts of servers assume. A longer one extends them by the difference.
+pub const HEARTBEAT_DEFAULT: Duration = Duration::from_secs(8);
+/// The shortest heartbeat interval.
+pub const HEARTBEAT_MIN: Duration = Duration::from_secs(1);
+/// The longest heartbeat interval, which bounds how long a server keeps a dead node's connection and Lease.
+pub const HEARTBEAT_MAX: Duration = Duration::from_secs(600);
 
 /// The flow control window of one stream. It bounds a server's memory per relay direction, and a stream's
 /// throughput per round trip.
@@ -27,6 +35,8 @@ pub(crate) const UPLINKS: &str = "coracle-uplinks";
 pub(crate) const INSTANCE: &str = "coracle-instance";
 /// Control stream request header: present if the agent is replacing a connection that a server accepted.
 pub(crate) const RECONNECT: &str = "coracle-reconnect";
+/// Control stream request header: the heartbeat interval in milliseconds.
+pub(crate) const HEARTBEAT: &str = "coracle-heartbeat";
 /// Error response header: the reason.
 const REASON: &str = "coracle-reason";
 
@@ -108,6 +118,12 @@ impl fmt::Display for StreamTarget {
             Self::Claim(node, port, instance) => write!(f, "/claims/{node}/{}/{instance}", port.name()),
         }
     }
+}
+
+/// The heartbeat interval that a control stream announces, within the allowed range.
+pub(crate) fn heartbeat_interval(headers: &HeaderMap) -> Duration {
+    let millis: Option<u64> = headers.get(HEARTBEAT).and_then(|value| value.to_str().ok()?.parse().ok());
+    millis.map_or(HEARTBEAT_DEFAULT, Duration::from_millis).clamp(HEARTBEAT_MIN, HEARTBEAT_MAX)
 }
 
 /// Builds the error response that [`StreamTarget::error`] parses.
@@ -194,6 +210,15 @@ mod tests {
             ("unready\n", Notice::Ready(false)),
         ] {
             assert_eq!((notice.to_line().as_str(), Notice::parse(line)), (line, notice));
+        }
+    }
+
+    #[test]
+    fn announced_heartbeat_interval_is_bounded() {
+        for (text, seconds) in [("60000", 60), ("0", 1), ("18446744073709551615", 600), ("soon", 8)] {
+            let mut headers = HeaderMap::new();
+            headers.insert(HEARTBEAT, HeaderValue::from_static(text));
+            assert_eq!(heartbeat_interval(&headers).as_secs(), seconds);
         }
     }
 

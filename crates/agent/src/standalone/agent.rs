@@ -23,6 +23,7 @@ use tokio_util::sync::CancellationToken;
 use super::machine;
 use crate::agent::{Agent, AgentClients, AgentConfig, open_image_pulls};
 use crate::connectivity::Connectivity;
+use crate::used_services::UsedServices;
 
 /// Shorter disconnections are not logged: they occur at startup and when switching servers.
 const OUTAGE_MIN: Duration = Duration::from_secs(2);
@@ -36,6 +37,8 @@ pub struct StandaloneAgentConfig {
     pub runtime_endpoint: Option<PathBuf>,
     /// Whether to send modules to a server for compilation.
     pub compiles_on_server: bool,
+    /// Overrides the interval between heartbeats on the uplink.
+    pub heartbeat: Option<Duration>,
     /// Where the built-in runtime runs guests.
     pub isolation: coracle_runtime::Isolation,
     /// Kubelet settings.
@@ -83,6 +86,7 @@ impl StandaloneAgent {
             connectivity,
             runtime_endpoint,
             compiles_on_server,
+            heartbeat,
             isolation,
             settings,
             gateway,
@@ -106,7 +110,8 @@ impl StandaloneAgent {
         let ranges = address_ranges::load(credentials).await;
         let ports =
             if runtime_endpoint.is_some() { &[Port::Kubelet][..] } else { &[Port::Kubelet, Port::Network] };
-        let uplink = connectivity.start_uplink(&node_name, &credentials.servers, &tls, ports, &stop);
+        let uplink =
+            connectivity.start_uplink(&node_name, &credentials.servers, &tls, ports, heartbeat, &stop);
         if let Some(uplink) = &uplink {
             machine::follow_server_clock(&identity, uplink.clone());
             tokio::spawn(stop.clone().run_until_cancelled_owned(log_reconnects(uplink.clone())));
@@ -119,7 +124,15 @@ impl StandaloneAgent {
             use_server_compiler(&node, &identity);
         }
         let proxy = kube_proxy_client(&servers, &identity, &metrics)?;
-        let proxy_informers = Informers::new(proxy.clone(), stop.clone());
+        let informers = if uplink.is_some() { Informers::quiet } else { Informers::new };
+        let proxy_informers = informers(proxy.clone(), stop.clone());
+        // An external runtime does not report which Services its pods use.
+        let tracks_usage = settings.autonomous && runtime_endpoint.is_none();
+        let used_services = uplink.clone().filter(|_| tracks_usage).map(|uplink| {
+            let own = informers(node.clone(), stop.clone());
+            UsedServices::new(&node_name, &data_dir.join(&node_name), &own, &proxy_informers, uplink)
+        });
+        let device_informers = used_services.as_ref().map(|used| used.kubelet_informers.clone());
         let node_routes = uplink.clone().map(|uplink| {
             proxy_informers.restrict::<Node>(&format!("metadata.name={node_name}"));
             crate::node_routes::subscribe(uplink, proxy.clone(), stop.clone())
@@ -131,7 +144,14 @@ impl StandaloneAgent {
             stop.clone(),
         );
         let (client, nodes) = (node.clone(), proxy_informers.get());
-        let clients = AgentClients { node, proxy, proxy_informers, node_routes, kubelet_informers: None };
+        let clients = AgentClients {
+            node,
+            proxy,
+            proxy_informers,
+            node_routes,
+            kubelet_informers: None,
+            device_informers,
+        };
         let images = puller(open_images(Some(&data_dir.join("images")))?, data_dir);
         let dir = data_dir.join(&node_name);
         let config = AgentConfig {
@@ -153,6 +173,9 @@ impl StandaloneAgent {
             metrics,
         };
         let agent = Agent::start(config, clients, images).await?;
+        if let Some((used_services, fabric)) = used_services.zip(agent.fabric()) {
+            used_services.start(fabric, stop.clone());
+        }
         tokio::spawn(renewals.run(stop.clone()));
         tokio::spawn(watch_servers);
         // A kubeconfig determines the CA, so its user has to replace it.

@@ -86,8 +86,14 @@ async fn start_runtime_inner(
             let identity = LiveCredentials::new(&credentials, &mut renewals)?.identity().clone();
             let tls = identity.client_tls()?;
             let connectivity = Connectivity::UplinkAndPort(config.node_ip);
-            let uplink =
-                connectivity.start_uplink(&node_name, &credentials.servers, &tls, &[Port::Network], stop);
+            let uplink = connectivity.start_uplink(
+                &node_name,
+                &credentials.servers,
+                &tls,
+                &[Port::Network],
+                None,
+                stop,
+            );
             let requests = ClientMetrics::register(&config.metrics, Component::Kubelet);
             let options = ClientOptions::instrumented("runtime", &requests);
             let client = coracle_client::remote_with_tls(&credentials.servers, tls, None, options)?;

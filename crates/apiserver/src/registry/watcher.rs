@@ -9,6 +9,7 @@ use std::pin::Pin;
 use std::sync::Arc;
 
 use bytes::{Bytes, BytesMut};
+use coracle_api::QUIET_WATCH_TIMEOUT_S;
 use coracle_api::status::Status;
 use coracle_metrics::Counter;
 use futures::future::OptionFuture;
@@ -28,8 +29,10 @@ use crate::storage::{
 /// The minimum default timeout. The actual one is up to twice this, so that clients do not all reconnect at
 /// once.
 const TIMEOUT_S: u64 = 1_800;
-/// Time between bookmarks of a quiet watch, in seconds.
+/// Time between bookmarks of an idle watch, in seconds.
 const BOOKMARK_S: u64 = 60;
+/// The same for a watch that lasts at least [`QUIET_WATCH_TIMEOUT_S`].
+const QUIET_BOOKMARK_S: u64 = 3_600;
 /// How long before its end a watch gets a last bookmark, in seconds.
 const LAST_BOOKMARK_S: u64 = 2;
 /// The delay before retrying a bookmark that was held back by queued events.
@@ -67,6 +70,7 @@ pub(crate) struct Watch {
     row: Arc<ResourceRow>,
     pub(super) selection: Selection,
     bookmarks: bool,
+    bookmark_interval_s: u64,
     initial: VecDeque<Arc<Object>>,
     /// Whether the initial-events-end bookmark is still to be sent.
     pub(super) initial_end: bool,
@@ -108,12 +112,14 @@ impl Watch {
             _ => rand::random_range(TIMEOUT_S..TIMEOUT_S * 2),
         };
         let deadline = now + Duration::from_secs(seconds.min(MAX_TIMEOUT_S));
+        let is_quiet = seconds >= u64::from(QUIET_WATCH_TIMEOUT_S);
         let mut watch = Self {
             caches,
             cache,
             row,
             selection,
             bookmarks: options.allow_watch_bookmarks,
+            bookmark_interval_s: if is_quiet { QUIET_BOOKMARK_S } else { BOOKMARK_S },
             initial: VecDeque::new(),
             initial_end: false,
             backlog: VecDeque::new(),
@@ -162,7 +168,7 @@ impl Watch {
 
     /// Schedules the next bookmark after the usual interval, or just before the deadline if that is sooner.
     fn schedule_bookmark(&mut self, now: Instant) {
-        let usual = now + Duration::from_secs(BOOKMARK_S);
+        let usual = now + Duration::from_secs(self.bookmark_interval_s);
         let last = self.deadline.checked_sub(Duration::from_secs(LAST_BOOKMARK_S)).unwrap_or(now);
         self.next_bookmark = if last > now && last < usual { last } else { usual };
     }

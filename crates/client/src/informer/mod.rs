@@ -8,41 +8,33 @@
 //! An informer must never write to the API, and a slow subscriber must never delay another.
 
 mod raw;
+mod reflector;
 mod store;
 mod subscription;
 #[cfg(test)]
 mod tests;
+mod union;
 mod wait;
 
 use std::any::{Any, TypeId};
 use std::collections::HashMap;
 use std::fmt;
 use std::sync::Arc;
-use std::time::Duration;
 
+use coracle_api::QUIET_WATCH_TIMEOUT_S;
 use coracle_objects::json::FromJson;
-use coracle_util::backoff::Backoff;
-use futures::StreamExt as _;
 use futures::future::BoxFuture;
+use kube::Resource;
 use kube::api::ApiResource;
-use kube::runtime::watcher;
-use kube::{Api, Resource};
 use parking_lot::Mutex;
 use tokio_util::sync::CancellationToken;
 
 pub use self::raw::OwnershipMetadata;
-use self::raw::RawObject;
+use self::reflector::{Source, spawn_reflector};
 use self::store::{Filter, Store, decode, downcast_filtered};
 pub use self::subscription::{Delta, Subscription};
+pub use self::union::Selections;
 pub use self::wait::{await_condition, watch_objects};
-
-/// Back-off after a watch's first failure; doubles with each consecutive one.
-const WATCH_RETRY_MIN: Duration = Duration::from_millis(50);
-/// Maximum back-off of a failing watch, as in client-go.
-const WATCH_RETRY_MAX: Duration = Duration::from_secs(30);
-/// Maximum back-off while watches are rejected with 503, as by a server without a quorum. A rejection is cheap, and
-/// components act on outdated caches until their watches resume.
-const UNAVAILABLE_RETRY_MAX: Duration = Duration::from_secs(2);
 
 /// What an informer can hold: any object that kube knows how to watch.
 pub trait Object: Resource + Clone + fmt::Debug + FromJson + Send + Sync + 'static {}
@@ -91,15 +83,17 @@ impl fmt::Display for ObjectKey {
 
 /// Which objects of a kind an informer holds: its namespace and its selectors.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
-struct Selection {
-    namespace: Option<String>,
-    labels: Option<String>,
-    fields: Option<String>,
+pub struct Selection {
+    /// `None` for all namespaces.
+    pub namespace: Option<String>,
+    /// A label selector.
+    pub labels: Option<String>,
+    /// A field selector.
+    pub fields: Option<String>,
 }
 
 struct Shared {
-    client: kube::Client,
-    shutdown: CancellationToken,
+    source: Source,
     started: Mutex<HashMap<(TypeId, Selection), Box<dyn Any + Send + Sync>>>,
 }
 
@@ -113,8 +107,18 @@ impl Informers {
     /// Creates an empty factory. The informers that it starts stop on `shutdown`.
     #[must_use]
     pub fn new(client: kube::Client, shutdown: CancellationToken) -> Self {
-        let shared = Shared { client, shutdown, started: Mutex::default() };
-        Informers { shared: Arc::new(shared) }
+        Self::from_source(Source { client, shutdown, timeout_s: None })
+    }
+
+    /// Like [`Self::new`], for a link that may be metered: watches last for hours and get few bookmarks. The
+    /// client's transport must detect dead connections.
+    #[must_use]
+    pub fn quiet(client: kube::Client, shutdown: CancellationToken) -> Self {
+        Self::from_source(Source { client, shutdown, timeout_s: Some(QUIET_WATCH_TIMEOUT_S) })
+    }
+
+    fn from_source(source: Source) -> Self {
+        Informers { shared: Arc::new(Shared { source, started: Mutex::default() }) }
     }
 
     /// The informer of every `K` in all namespaces, started if this is its first use. Must be
@@ -156,11 +160,29 @@ impl Informers {
     where
         K::DynamicType: Default,
     {
-        let informer = self.get_filtered::<K>(None, Some(fields));
+        self.replace(self.get_filtered::<K>(None, Some(fields)));
+    }
+
+    /// A dedicated informer of the `K`s in any of a changing set of selections. It has synced once the first
+    /// [`Selections::set`] has taken effect.
+    #[must_use]
+    pub fn get_union<K: Object>(&self) -> (Informer<K>, Selections)
+    where
+        K::DynamicType: Default,
+    {
+        let informer = Informer::<K>::empty(ApiResource::erase::<K>(&K::DynamicType::default()));
+        let (resource, store) = (Arc::clone(&informer.resource), Arc::clone(&informer.store));
+        (informer, Selections::new(self.shared.source.clone(), resource, store))
+    }
+
+    /// Makes later [`Informers::get`] calls for `K` return `informer`.
+    pub fn replace<K: Object>(&self, informer: Informer<K>) {
         self.shared.started.lock().insert((TypeId::of::<K>(), Selection::default()), Box::new(informer));
     }
 
-    fn select<K: Object>(&self, selection: Selection) -> Informer<K>
+    /// The informer of the `K`s in a selection.
+    #[must_use]
+    pub fn select<K: Object>(&self, selection: Selection) -> Informer<K>
     where
         K::DynamicType: Default,
     {
@@ -170,8 +192,7 @@ impl Informers {
             return Informer::clone(found);
         }
         let resource = ApiResource::erase::<K>(&K::DynamicType::default());
-        let informer =
-            Informer::<K>::start(&self.shared.client, resource, key.1.clone(), self.shared.shutdown.clone());
+        let informer = Informer::<K>::start(self.shared.source.clone(), resource, key.1.clone());
         started.insert(key, Box::new(informer.clone()));
         informer
     }
@@ -202,18 +223,21 @@ impl<K: Object> Informer<K> {
     /// be called inside a tokio runtime.
     #[must_use]
     pub fn for_resource(client: &kube::Client, resource: ApiResource, shutdown: CancellationToken) -> Self {
-        Self::start(client, resource, Selection::default(), shutdown)
+        Self::start(
+            Source { client: client.clone(), shutdown, timeout_s: None },
+            resource,
+            Selection::default(),
+        )
     }
 
-    fn start(
-        client: &kube::Client,
-        resource: ApiResource,
-        selection: Selection,
-        shutdown: CancellationToken,
-    ) -> Self {
-        let resource = Arc::new(resource);
-        let store = Arc::new(Store::new(decode::<K>));
-        spawn_reflector(client, selection, Arc::clone(&store), Arc::clone(&resource), shutdown);
+    fn start(source: Source, resource: ApiResource, selection: Selection) -> Self {
+        let informer = Self::empty(resource);
+        spawn_reflector(source, selection, Arc::clone(&informer.store), Arc::clone(&informer.resource));
+        informer
+    }
+
+    fn empty(resource: ApiResource) -> Self {
+        let (store, resource) = (Arc::new(Store::new(decode::<K>)), Arc::new(resource));
         Informer { store, resource, filter: Arc::new(|_: &K| true), partition: None }
     }
 
@@ -349,88 +373,4 @@ impl<K: Object> Informer<K> {
 
 fn store_synced(store: Arc<Store>) -> BoxFuture<'static, ()> {
     Box::pin(async move { store.synced().await })
-}
-
-/// Starts the watch that keeps `store` up to date until `shutdown`.
-fn spawn_reflector(
-    client: &kube::Client,
-    selection: Selection,
-    store: Arc<Store>,
-    resource: Arc<ApiResource>,
-    shutdown: CancellationToken,
-) {
-    let mut config = watcher::Config::default().streaming_lists();
-    config.label_selector = selection.labels;
-    config.field_selector = selection.fields;
-    let api = match &selection.namespace {
-        Some(namespace) => Api::namespaced_with(client.clone(), namespace, &*resource),
-        None => Api::all_with(client.clone(), &*resource),
-    };
-    tokio::spawn(run_reflector(api, config, store, resource, shutdown));
-}
-
-/// Feeds `store` from the API until shutdown.
-async fn run_reflector(
-    api: Api<RawObject>,
-    config: watcher::Config,
-    store: Arc<Store>,
-    resource: Arc<ApiResource>,
-    shutdown: CancellationToken,
-) {
-    let plural = &resource.plural;
-    let mut events = std::pin::pin!(watcher(api.clone(), config.clone()));
-    let mut backoff = Backoff::new(WATCH_RETRY_MIN, WATCH_RETRY_MAX);
-    loop {
-        let event = tokio::select! {
-            () = shutdown.cancelled() => break,
-            event = events.next() => event,
-        };
-        match event {
-            Some(Ok(event)) => {
-                // A partial list does not reset the back-off: if it keeps failing, each retry costs the
-                // server a full list.
-                if !matches!(event, watcher::Event::Init | watcher::Event::InitApply(_)) {
-                    backoff.reset();
-                }
-                if let Err(error) = store.handle_event(event) {
-                    tracing::warn!(%plural, %error, "failed to decode object, skipping it");
-                }
-            }
-            Some(Err(error)) => {
-                let status = api_status(&error);
-                let mut pause = backoff.next_delay();
-                if status.is_some_and(|status| status.code == 503) {
-                    pause = pause.min(UNAVAILABLE_RETRY_MAX);
-                }
-                tracing::debug!(%plural, %error, ?pause, "watch failed, retrying");
-                if status.is_some_and(is_ahead_of_server) {
-                    events.set(watcher(api.clone(), config.clone()));
-                }
-                tokio::select! {
-                    () = shutdown.cancelled() => break,
-                    () = tokio::time::sleep(pause) => {}
-                }
-            }
-            None => break,
-        }
-    }
-    store.close();
-}
-
-/// Whether the watch resumed from a version that the server has not reached, as after a restore. Like client-go,
-/// the informer then lists again.
-fn is_ahead_of_server(status: &kube::core::Status) -> bool {
-    status.code == 504 && status.message.contains("Too large resource version")
-}
-
-/// The server's response, unless the watch failed for another reason.
-fn api_status(error: &watcher::Error) -> Option<&kube::core::Status> {
-    use watcher::Error::{WatchError, WatchFailed, WatchStartFailed};
-    let (WatchError(status)
-    | WatchFailed(kube::Error::Api(status))
-    | WatchStartFailed(kube::Error::Api(status))) = error
-    else {
-        return None;
-    };
-    Some(status.as_ref())
 }

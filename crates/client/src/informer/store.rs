@@ -216,6 +216,19 @@ impl Store {
         })
     }
 
+    /// Whether a later version of the object is cached.
+    pub(super) fn has_newer(&self, key: &ObjectKey, meta: &ObjectMeta) -> bool {
+        self.get(&key.namespace, &key.name).is_some_and(|it| revision_of(it.metadata()) > revision_of(meta))
+    }
+
+    pub(super) fn remove(&self, key: &ObjectKey) {
+        self.state.write().remove(key);
+    }
+
+    pub(super) fn mark_synced(&self) {
+        self.synced.send_replace(true);
+    }
+
     fn finish_list(&self) {
         let mut state = self.state.write();
         let listed = std::mem::take(&mut state.listed);

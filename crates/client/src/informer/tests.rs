@@ -1,10 +1,13 @@
 //! Tests informers against a fake API.
 
+use std::time::Duration;
+
 use k8s_openapi::api::core::v1::{ConfigMap, Service};
 use serde_json::json;
 
 use coracle_test_support::fake_api::FakeApi;
 
+use super::reflector::UNAVAILABLE_RETRY_MAX;
 use super::*;
 
 fn map(name: &str, data: serde_json::Value) -> serde_json::Value {

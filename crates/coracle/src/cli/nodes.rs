@@ -46,6 +46,11 @@ pub struct Agent {
     /// Node ports then listen on 127.0.0.1, and the node runs at most 250 pods.
     #[arg(long, value_name = "ADDRESS", help_heading = "Node")]
     pub node_ip: Option<IpAddr>,
+    /// Interval between heartbeats to the server, from 1s to 10m [default: 8s, or 2s with `--node-ip`].
+    ///
+    /// A longer interval saves traffic, but outages are detected later. More than 2m requires `--autonomous`.
+    #[arg(long, value_name = "DURATION", value_parser = parse_duration, help_heading = "Cluster")]
+    pub heartbeat_interval: Option<Duration>,
     /// Compile WebAssembly modules on a server, falling back to local compilation.
     ///
     /// Warning: with this flag, a compromised server can execute native code on this machine.

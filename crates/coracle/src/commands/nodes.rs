@@ -18,6 +18,7 @@ use super::token::TokenKind;
 use crate::cli;
 
 pub(super) async fn run_agent(arguments: cli::Agent, launch: Launch) -> Result<()> {
+    coracle_agent::check_heartbeat(arguments.heartbeat_interval, arguments.node.autonomous)?;
     let endpoint = arguments.container_runtime_endpoint.as_deref().map(unix_path).transpose()?;
     let isolation = arguments.runtime.isolation(false)?;
     let dir = DataDir::open(&arguments.dir.data_dir)?;
@@ -44,6 +45,7 @@ pub(super) async fn run_agent(arguments: cli::Agent, launch: Launch) -> Result<(
         connectivity: Connectivity::for_agent(arguments.node_ip),
         runtime_endpoint: endpoint,
         compiles_on_server: arguments.compile_on_server,
+        heartbeat: arguments.heartbeat_interval,
         isolation,
         settings: arguments.node.settings(&coracle_kubelet::Settings::default()),
         gateway: arguments.node.gateway.settings(),
@@ -63,6 +65,7 @@ pub(super) async fn run_kubelet(arguments: cli::StandaloneKubelet) -> Result<()>
         connectivity: Connectivity::Port(arguments.node_ip),
         runtime_endpoint: Some(endpoint),
         compiles_on_server: false,
+        heartbeat: None,
         isolation: coracle_runtime::Isolation::default(),
         settings: arguments.node.settings(&coracle_kubelet::Settings::default()),
         gateway: arguments.node.gateway.settings(),

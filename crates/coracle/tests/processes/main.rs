@@ -45,6 +45,7 @@ mod languages;
 mod libraries;
 mod local_routing;
 mod lost_servers;
+mod metered;
 #[cfg(target_os = "linux")]
 mod monitoring;
 #[cfg(target_os = "linux")]

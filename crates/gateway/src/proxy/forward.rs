@@ -163,6 +163,7 @@ impl<'a> Forwarder<'a> {
     /// Takes a connection from the pool, or opens a new one.
     async fn lease(&self, attempts: &mut Attempts) -> Result<(Sender, Lease), Refusal> {
         let Connection { gateway, pool, .. } = self.connection;
+        self.upstream.load_endpoints(&gateway.network).await;
         loop {
             let (endpoint, endpoints) = self.next_endpoint(attempts).await?;
             let address = self.activates.then(|| endpoint.host.parse().ok()).flatten();
@@ -376,6 +377,7 @@ pub(crate) async fn connect_stream(
     upstream: &Upstream,
 ) -> Result<(BoxIo, Option<InFlight>), Refusal> {
     let load = upstream.track_request(&connection.gateway.reporter, "", "");
+    upstream.load_endpoints(&connection.gateway.network).await;
     let forwarder = Forwarder::with_defaults(connection, upstream, load.is_some());
     let mut attempts = Attempts::default();
     loop {

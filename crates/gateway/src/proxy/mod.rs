@@ -89,6 +89,9 @@ async fn serve(
         // Boxed, so that it does not enlarge the future of other requests.
         Box::pin(guard.admit(&mut head, exchange.admission.insert(Box::default()))).await?;
     }
+    if let Some(canary) = rule.canary_upstream() {
+        canary.load_endpoints(&connection.gateway.network).await;
+    }
     let session = rule.affinity.as_ref().and_then(|cookie| headers::affinity_endpoint(&head.headers, cookie));
     let backend = exchange.set_backend(&rule, rule.backend_for(&head.headers, session)?);
     if let Some(reply) = filters.apply(&backend.filters, &mut head)? {
@@ -99,6 +102,7 @@ async fn serve(
     drop(router);
     if head.method == http::Method::OPTIONS && head.headers.get(MAX_FORWARDS).is_some_and(|hops| hops == "0")
     {
+        upstream.load_endpoints(&connection.gateway.network).await;
         return respond_as_last_hop(upstream);
     }
 

@@ -77,6 +77,12 @@ impl Rule {
         }
     }
 
+    /// The canary's upstream, which is picked only if it has endpoints.
+    pub(crate) fn canary_upstream(&self) -> Option<&Arc<Upstream>> {
+        self.canary.as_ref()?;
+        self.backends.get(1)?.target.as_ref().ok()
+    }
+
     /// Picks the backend's index for an HTTP request. `session` is the endpoint in its affinity cookie.
     pub(crate) fn backend_for(&self, headers: &HeaderMap, session: Option<u64>) -> Result<usize, Refusal> {
         let Some(canary) = &self.canary else { return self.pick_backend() };

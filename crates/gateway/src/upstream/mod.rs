@@ -108,6 +108,15 @@ impl Upstream {
         self.endpoints.load_full()
     }
 
+    /// Records a use of the Service, and waits if the node has yet to load its endpoints.
+    pub(crate) async fn load_endpoints(&self, network: &Network) {
+        // Without a namespace, the name is a host.
+        if !self.port.namespace.is_empty() {
+            let has_endpoints = || !self.endpoints.load().usable.is_empty();
+            network.use_service(&self.port.namespace, &self.port.name, has_endpoints).await;
+        }
+    }
+
     /// Counts a request as load, which wakes the Service and keeps it awake; `None` where it does not scale to zero, or
     /// ignores such requests.
     pub(crate) fn track_request(

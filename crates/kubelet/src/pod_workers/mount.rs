@@ -91,7 +91,11 @@ async fn volume_sources(
     let (references, tokens) = volume_references(spec);
     let bypass_cache = state.refresh_at.is_some() || matches!(state.memory.volumes, Volumes::Failed(_));
     let since = if bypass_cache { tokio::time::Instant::now() } else { state.since };
-    let mut sources = objects.fetch(&entry.id, &references, since).await?;
+    let mut sources = if state.refresh_at.is_some() && config.settings.autonomous {
+        Box::pin(objects.fetch_changed(&entry.id, &references)).await?
+    } else {
+        objects.fetch(&entry.id, &references, since).await?
+    };
     for bundle in bundle_references(spec) {
         let found = objects.trust_bundles(&bundle, since).await?;
         sources.trust_bundles.insert(bundle, found);

@@ -36,6 +36,12 @@ pub(crate) enum Reply {
     Ignore,
 }
 
+/// The name in a valid query, in lower case and without its trailing dot.
+pub(crate) fn queried_name(message: &[u8]) -> Option<String> {
+    let query = Query::parse(message, Transport::Udp).ok()?;
+    Some(query.name.to_lowercase().to_ascii().trim_end_matches('.').to_owned())
+}
+
 /// Answers a query from the cluster's names.
 pub(crate) fn respond(names: &Names, message: &[u8], transport: Transport) -> Reply {
     let Query { name, record_type, mut response } = match Query::parse(message, transport) {

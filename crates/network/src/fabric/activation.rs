@@ -14,7 +14,7 @@ use super::Fabric;
 use crate::error::Error;
 use crate::load::{ConnectionGuard, WaiterGuard};
 use crate::routes::Routes;
-use crate::service::{Origin, PortRoute};
+use crate::service::{Origin, PortId, PortRoute};
 
 /// Maximum held connections per node: half the node ports' connection limit, so that other Services stay
 /// reachable.
@@ -46,6 +46,8 @@ pub(super) struct EndpointPicker<'a, F> {
     activation: Option<(ConnectionGuard, Instant)>,
     /// When endpoints became available; starts the retry window.
     trying_since: Option<Instant>,
+    /// Set if the node is still loading the endpoints of this port.
+    loading: Option<Box<PortId>>,
 }
 
 impl<'a, F: Fn(&Routes) -> Option<&Arc<PortRoute>>> EndpointPicker<'a, F> {
@@ -53,7 +55,10 @@ impl<'a, F: Fn(&Routes) -> Option<&Arc<PortRoute>>> EndpointPicker<'a, F> {
     pub(super) fn new(fabric: &'a Fabric, route: &PortRoute, call: ServiceConnection, find: F) -> Self {
         let activation = route.activation.as_ref().filter(|_| route.admits(call.client));
         let activation = activation.map(|it| (it.load.track_connection(), Instant::now() + it.timeout));
-        Self { fabric, call, find, activation, trying_since: None }
+        let is_loading =
+            route.admits(call.client) && fabric.record_use(&route.id.namespace, &route.id.service);
+        let loading = is_loading.then(|| Box::new(route.id.clone()));
+        Self { fabric, call, find, activation, trying_since: None, loading }
     }
 
     /// The endpoint to try next.
@@ -61,6 +66,9 @@ impl<'a, F: Fn(&Routes) -> Option<&Arc<PortRoute>>> EndpointPicker<'a, F> {
     /// # Errors
     /// [`Error::ConnectionRefused`] if there is no endpoint, or none appears in time.
     pub(super) async fn pick(&mut self) -> Result<SocketAddr, Error> {
+        if let Some(id) = self.loading.take() {
+            self.fabric.use_service(&id.namespace, &id.service, || self.pick_now().is_some()).await;
+        }
         let refused = Error::ConnectionRefused(self.call.to);
         let endpoint = match self.pick_now() {
             Some(endpoint) => endpoint,

@@ -141,6 +141,7 @@ impl UdpSession {
         };
         let routes = self.fabric.routes();
         let route = routes.service_at_host(Protocol::Udp, self.fabric.inner.config.node_ip, at)?;
+        self.fabric.record_use(&route.id.namespace, &route.id.service);
         let known = previous.filter(|pod| route.is_endpoint_usable(Origin::External, self.client.ip(), *pod));
         known.or_else(|| route.pick(Origin::External, self.client.ip(), Instant::now()))
     }

@@ -118,13 +118,19 @@ impl LocalDatagramSocket {
             Some(route) if route.is_name_server => return self.query_dns(&bytes, to),
             Some(route) => {
                 let (now, client) = (Instant::now(), self.source_ip());
+                let is_loading = self.fabric.record_use(&route.id.namespace, &route.id.service);
                 let known = self.services.peek(&to).filter(|(endpoint, last_used)| {
                     now.duration_since(*last_used) < UDP_FLOW_TIMEOUT
                         && route.is_endpoint_usable(Origin::Internal, client, *endpoint)
                 });
                 let endpoint = match known {
                     Some((endpoint, _)) => *endpoint,
-                    None => route.pick(Origin::Internal, client, now).ok_or(Error::ConnectionRefused(to))?,
+                    None => match route.pick(Origin::Internal, client, now) {
+                        Some(endpoint) => endpoint,
+                        // Clients repeat a lost datagram, but not a refused one.
+                        None if is_loading => return Ok(()),
+                        None => return Err(Error::ConnectionRefused(to)),
+                    },
                 };
                 self.services.insert(to, (endpoint, now));
                 endpoint

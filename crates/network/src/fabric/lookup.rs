@@ -16,7 +16,6 @@ use crate::error::Error;
 use crate::names::{Answer, Resolution};
 use crate::pod::Pod;
 use crate::resolver::Resolver;
-use crate::routes::Routes;
 
 /// How long a name outside of the cluster may take to resolve.
 const LOOKUP_TIMEOUT: Duration = Duration::from_secs(10);
@@ -66,7 +65,7 @@ impl Fabric {
         };
         let mut failure = None;
         for candidate in candidates {
-            match self.resolve(Some(pod), &routes, candidate).await {
+            match self.resolve(Some(pod), candidate).await {
                 Ok(Some(addresses)) => return Ok(addresses),
                 Ok(None) => {}
                 Err(error) => failure = Some(error),
@@ -82,7 +81,7 @@ impl Fabric {
         }
         let (routes, bare) = (self.routes(), name.trim_end_matches('.').to_ascii_lowercase());
         let full = if bare.ends_with(".svc") { format!("{bare}.{}", routes.names.domain()) } else { bare };
-        let found = self.resolve(None, &routes, full).await?.unwrap_or_default();
+        let found = self.resolve(None, full).await?.unwrap_or_default();
         let chosen = found.into_iter().min_by_key(|address| (address.is_ipv6(), rand::random::<u32>()));
         chosen.ok_or_else(|| Error::NameNotFound(name.to_owned()))
     }
@@ -94,7 +93,7 @@ impl Fabric {
         }
         let routes = self.routes();
         for candidate in Resolver::for_namespace("default", routes.names.domain()).candidates(name) {
-            if let Some(mut addresses) = self.resolve(None, &routes, candidate).await? {
+            if let Some(mut addresses) = self.resolve(None, candidate).await? {
                 addresses.sort_by_key(IpAddr::is_ipv6);
                 return Ok(addresses);
             }
@@ -103,7 +102,11 @@ impl Fabric {
     }
 
     /// Resolves a fully qualified name, following aliases and looking up external names.
-    async fn resolve(&self, pod: Option<&Pod>, routes: &Routes, name: String) -> Found {
+    async fn resolve(&self, pod: Option<&Pod>, name: String) -> Found {
+        if let Some(service) = self.record_lookup(&name) {
+            self.hold_lookup(service).await;
+        }
+        let routes = self.routes();
         let Resolution { mut aliases, answer } = routes.names.resolve(&name);
         match answer {
             Answer::Hosts(hosts) => {

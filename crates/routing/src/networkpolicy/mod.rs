@@ -8,6 +8,7 @@
 //! Traffic that is always allowed has no rules: replies, a pod's traffic to itself, and traffic from its own
 //! node. SCTP rules are passed on, although no node's network carries SCTP.
 
+mod scope;
 #[cfg(test)]
 mod tests;
 
@@ -30,6 +31,7 @@ use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
 use serde::{Deserialize, Serialize};
 use serde_json::value::RawValue;
 
+pub use self::scope::{PeerScope, peer_scopes};
 use crate::services::{Protocol, port_number, protocol};
 
 /// The work for one policy on one node, in steps such as matching a pod against a small selector. Rules

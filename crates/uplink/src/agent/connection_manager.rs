@@ -197,7 +197,8 @@ impl ConnectionManager<'_> {
     async fn dial(&self, servers: &[String]) -> Result<Session, Error> {
         let timed_out = |server: &str| Error::Offline { reason: format!("{server}: connection timed out") };
         let attempt = async |server: &String| {
-            let socket = timeout(HANDSHAKE_TIMEOUT, handshake(server, &self.tls)).await;
+            let socket =
+                timeout(HANDSHAKE_TIMEOUT, handshake(server, &self.tls, self.config.heartbeat)).await;
             (server.clone(), socket.unwrap_or_else(|_| Err(timed_out(server))))
         };
         let (mut waiting, mut attempts) = (servers.iter(), FuturesUnordered::new());
@@ -209,7 +210,7 @@ impl ConnectionManager<'_> {
                 None => return Err(failure),
                 Some((_, Err(error))) => error,
                 Some((server, Ok(socket))) => {
-                    let started = Session::start(&server, socket, &self.config.ports, self.identity());
+                    let started = Session::start(&server, socket, &self.config.ports, self.headers());
                     self.is_committed.store(true, Ordering::Relaxed);
                     let started = timeout(HANDSHAKE_TIMEOUT, started).await;
                     self.is_committed.store(false, Ordering::Relaxed);
@@ -228,10 +229,12 @@ impl ConnectionManager<'_> {
         }
     }
 
-    /// The headers with which a server tells a reconnect from a restart or a clone.
-    fn identity(&self) -> HeaderMap {
+    /// The heartbeat interval, and the headers with which a server tells a reconnect from a restart or a clone.
+    fn headers(&self) -> HeaderMap {
         let mut headers = HeaderMap::new();
         headers.insert(wire::INSTANCE, self.instance.into());
+        let heartbeat_ms = u64::try_from(self.config.heartbeat.as_millis()).unwrap_or(u64::MAX);
+        headers.insert(wire::HEARTBEAT, heartbeat_ms.into());
         if self.is_accepted.load(Ordering::Relaxed) {
             headers.insert(wire::RECONNECT, HeaderValue::from_static("true"));
         }

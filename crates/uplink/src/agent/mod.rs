@@ -45,8 +45,8 @@ pub struct Config {
     pub tls: rustls::ClientConfig,
     /// The ports on which this process accepts streams.
     pub ports: Vec<Port>,
-    /// Interval between heartbeats (about 280 bytes each); at most 10 s. A silent link failure is detected
-    /// after this plus a few seconds.
+    /// Interval between heartbeats (about 220 bytes each), up to [`HEARTBEAT_MAX`](crate::HEARTBEAT_MAX).
+    /// A silent link failure is detected after this plus a few seconds.
     pub heartbeat: Duration,
 }
 

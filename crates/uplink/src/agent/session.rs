@@ -15,11 +15,12 @@ use tokio_util::task::AbortOnDropHandle;
 
 use super::{Listeners, NodeEndpoint};
 use crate::BoxIo;
+use crate::activity::Activity;
 use crate::error::Error;
 use crate::read_ahead::ReadAhead;
 use crate::server_clock::Reading;
 use crate::stream::Stream;
-use crate::tcp::{self, bare_host, connect};
+use crate::tcp::{self, bare_host, connect_with_heartbeat};
 use crate::wire::{self, Notice, Port, StreamTarget};
 
 /// A heartbeat that is unanswered for this long makes the server suspect...
@@ -37,7 +38,7 @@ pub(super) enum Health {
     Good,
     /// The server responds, but its store does not accept writes. It still relays.
     Unready,
-    /// A heartbeat is overdue.
+    /// A heartbeat is overdue, and no other data arrives.
     Silent,
 }
 
@@ -84,21 +85,28 @@ pub(super) struct Session {
     /// The server's number of uplinks when this one connected.
     pub(super) uplinks: u32,
     heartbeat_grace: Duration,
+    activity: Activity,
     control: Stream,
     _connection: AbortOnDropHandle<()>,
 }
 
 /// Establishes TCP and TLS to a server, without registering as the node's uplink yet.
-pub(super) async fn handshake(server: &str, tls: &TlsConnector) -> Result<BoxIo, Error> {
+pub(super) async fn handshake(
+    server: &str,
+    tls: &TlsConnector,
+    heartbeat: Duration,
+) -> Result<(BoxIo, Activity), Error> {
     let offline = |reason: &dyn std::fmt::Display| Error::Offline { reason: format!("{server}: {reason}") };
     let url: Uri = server.parse().map_err(|error| offline(&error))?;
     let name = ServerName::try_from(bare_host(&url).to_owned()).map_err(|error| offline(&error))?;
-    let socket = connect(url, tcp::DEAD_PEER_TIMEOUT).await.map_err(|error| offline(&error))?;
+    let socket = connect_with_heartbeat(url, tcp::DEAD_PEER_TIMEOUT, heartbeat).await;
+    // Below TLS, because even a single record can take longer than a heartbeat interval.
+    let (socket, activity) = Activity::track(socket.map_err(|error| offline(&error))?);
     let socket = tls.connect(name, ReadAhead::new(socket)).await.map_err(|error| offline(&error))?;
     if socket.get_ref().1.alpn_protocol() != Some(wire::ALPN) {
         return Err(Error::Unsupported);
     }
-    Ok(Box::new(socket))
+    Ok((Box::new(socket) as BoxIo, activity))
 }
 
 impl Session {
@@ -106,7 +114,7 @@ impl Session {
     /// identify this process.
     pub(super) async fn start(
         server: &str,
-        socket: BoxIo,
+        (socket, activity): (BoxIo, Activity),
         ports: &[Port],
         headers: HeaderMap,
     ) -> Result<Self, Error> {
@@ -136,6 +144,7 @@ impl Session {
             uplinks: uplinks.unwrap_or(0),
             heartbeat_grace: (sent_at.elapsed() * HEARTBEAT_GRACE_ROUND_TRIPS)
                 .clamp(HEARTBEAT_GRACE_MIN, READ_TIMEOUT / 6),
+            activity,
             control,
             _connection,
         })
@@ -149,7 +158,7 @@ impl Session {
         health: &watch::Sender<Health>,
     ) -> Error {
         let lost = |reason: &dyn ToString| Error::Offline { reason: reason.to_string() };
-        let Self { opener, mut is_ready, heartbeat_grace, control, _connection, .. } = self;
+        let Self { opener, mut is_ready, heartbeat_grace, activity, control, _connection, .. } = self;
         let (notices, mut beats) = tokio::io::split(control);
         let mut notices = BufReader::with_capacity(LINE_BYTES_MAX as usize, notices);
         let beating = async {
@@ -165,11 +174,18 @@ impl Session {
         let report = |now: Health| health.send_if_modified(|known| std::mem::replace(known, now) != now);
         let listening = async {
             loop {
-                report(if is_ready { Health::Good } else { Health::Unready });
+                let responsive = if is_ready { Health::Good } else { Health::Unready };
+                report(responsive);
                 let silence = async {
-                    tokio::time::sleep(heartbeat + heartbeat_grace).await;
-                    report(Health::Silent);
-                    tokio::time::sleep(READ_TIMEOUT).await;
+                    loop {
+                        activity.silent_for(heartbeat + heartbeat_grace).await;
+                        let resumed = activity.read_after(activity.last_read());
+                        report(Health::Silent);
+                        if tokio::time::timeout(READ_TIMEOUT, resumed).await.is_err() {
+                            break;
+                        }
+                        report(responsive);
+                    }
                 };
                 let (mut line, mut bounded) = (String::new(), (&mut notices).take(LINE_BYTES_MAX));
                 tokio::select! {

@@ -21,6 +21,7 @@ use tokio_util::sync::CancellationToken;
 
 use super::{Caller, Hub};
 use crate::BoxIo;
+use crate::activity::Activity;
 use crate::directory;
 use crate::error::Error;
 use crate::server_clock::Reading;
@@ -42,6 +43,8 @@ const OFFERS_QUEUED_MAX: usize = 16;
 const OFFER_TIMEOUT: Duration = Duration::from_secs(20);
 /// A connection without a heartbeat for this long is closed, along with the relays that others wait on.
 const HEARTBEAT_TIMEOUT: Duration = Duration::from_secs(30);
+/// A heartbeat that is this late may be queued behind an upload. Shorter than the agent's grace period.
+const HEARTBEAT_OVERDUE: Duration = Duration::from_secs(1);
 /// How long a starting agent waits while the other servers check for a duplicate. A later answer still closes
 /// its connection.
 const PEERS_WAIT: Duration = Duration::from_secs(1);
@@ -54,10 +57,11 @@ const HEADER_LIST_BYTES_MAX: u32 = 2048;
 pub(super) struct Attachment {
     notices: mpsc::Sender<Notice>,
     offers: Mutex<HashMap<u64, oneshot::Sender<Stream>>>,
-    last_heartbeat: Mutex<Instant>,
+    activity: Activity,
     closed: CancellationToken,
     /// Set by the control stream.
     instance: OnceLock<u64>,
+    heartbeat: OnceLock<Duration>,
 }
 
 impl Attachment {
@@ -82,9 +86,21 @@ impl Attachment {
         self.instance.get().copied().unwrap_or_default()
     }
 
-    /// The time since the last heartbeat.
+    /// The time since any data arrived, not counting the part of the heartbeat interval that exceeds the default.
     pub(super) fn since_heartbeat(&self) -> Duration {
-        self.last_heartbeat.lock().elapsed()
+        let allowance = self.heartbeat_interval().saturating_sub(wire::HEARTBEAT_DEFAULT);
+        self.activity.last_read().elapsed().saturating_sub(allowance)
+    }
+
+    fn heartbeat_interval(&self) -> Duration {
+        self.heartbeat.get().copied().unwrap_or(wire::HEARTBEAT_DEFAULT)
+    }
+
+    /// Waits until a heartbeat is overdue although other data arrives.
+    async fn heartbeat_delayed(&self) {
+        let since = Instant::now() + HEARTBEAT_OVERDUE;
+        tokio::time::sleep_until(since + self.heartbeat_interval()).await;
+        self.activity.read_after(since).await;
     }
 
     pub(super) fn close(&self) {
@@ -109,12 +125,14 @@ struct Connection {
 /// Serves a connection until it breaks, falls silent or is closed.
 pub(super) async fn serve(hub: Hub, socket: BoxIo, caller: Caller, api: Box<dyn Fn(BoxIo) + Send + Sync>) {
     let (sender, notices) = mpsc::channel(OFFERS_QUEUED_MAX);
+    let (socket, activity) = Activity::track(socket);
     let attachment = Arc::new(Attachment {
         notices: sender,
         offers: Mutex::default(),
-        last_heartbeat: Mutex::new(Instant::now()),
+        activity,
         closed: CancellationToken::new(),
         instance: OnceLock::new(),
+        heartbeat: OnceLock::new(),
     });
     let relays = if caller == Caller::Server { super::RELAYS_MAX } else { RELAYS_PER_NODE_MAX };
     let connection = Arc::new(Connection {
@@ -134,7 +152,7 @@ pub(super) async fn serve(hub: Hub, socket: BoxIo, caller: Caller, api: Box<dyn 
         }
     };
     tokio::select! {
-        ended = Arc::clone(&connection).accept(socket) => if let Err(error) = ended {
+        ended = Arc::clone(&connection).accept(Box::new(socket)) => if let Err(error) = ended {
             tracing::debug!(caller = ?connection.caller, %error, "uplink connection failed");
         },
         () = silent => tracing::debug!(caller = ?connection.caller, "uplink heartbeat timed out"),
@@ -216,6 +234,7 @@ impl Connection {
     ) -> Result<(), Error> {
         let notices =
             self.notices.lock().take().ok_or_else(|| refused("a control stream is already open"))?;
+        self.attachment.heartbeat.get_or_init(|| wire::heartbeat_interval(headers));
         let (Caller::Node(node), Some(&port)) = (&self.caller, ports.first()) else {
             return self.send_notices(notices, pending, std::future::pending()).await;
         };
@@ -272,7 +291,6 @@ impl Connection {
                     if !read.is_ok_and(|count| count > 0) {
                         break;
                     }
-                    *self.attachment.last_heartbeat.lock() = Instant::now();
                     if clock.is_outdated() {
                         clock = Reading::take();
                         Notice::Time(clock.unix_seconds)
@@ -280,6 +298,7 @@ impl Connection {
                         Notice::Heartbeat
                     }
                 }
+                () = self.attachment.heartbeat_delayed() => Notice::Heartbeat,
                 Some(notice) = notices.recv() => notice,
                 Ok(()) = ready.changed() => Notice::Ready(*ready.borrow_and_update()),
                 () = &mut is_duplicate => Notice::Duplicate,

@@ -208,7 +208,8 @@ impl Hub {
         let _ = nodes.wait_for(|nodes| nodes.values().any(|it| matches!(it, Attached::Remote(_)))).await;
     }
 
-    /// The nodes whose kubelet is connected to this server, with a heartbeat no older than `within`.
+    /// The nodes whose kubelet is connected to this server, with a heartbeat no older than `within`. A
+    /// heartbeat interval above [`HEARTBEAT_DEFAULT`](crate::HEARTBEAT_DEFAULT) extends that by the difference.
     #[must_use]
     pub fn connected_kubelets(&self, within: Duration) -> Vec<String> {
         let nodes = self.0.nodes.borrow();
