@@ -17,6 +17,8 @@ use crate::pods::PodManager;
 
 /// Collection interval, as upstream.
 const PERIOD: Duration = Duration::from_secs(300);
+/// How often an autonomous node reports that it cannot free enough space. Each event costs about 4 kB of traffic.
+const AUTONOMOUS_REPORT_PERIOD: Duration = Duration::from_secs(6 * 3600);
 
 /// Collects the node's unused images.
 pub(crate) struct ImageGc {
@@ -26,6 +28,8 @@ pub(crate) struct ImageGc {
     pods: Arc<PodManager>,
     /// Usage records of the node's images.
     records: Mutex<ImageRecords>,
+    /// When a shortfall was last reported.
+    reported_at: Mutex<Option<tokio::time::Instant>>,
 }
 
 impl ImageGc {
@@ -35,7 +39,7 @@ impl ImageGc {
         events: EventRecorder,
         pods: Arc<PodManager>,
     ) -> Self {
-        Self { config, runtime, events, pods, records: Mutex::default() }
+        Self { config, runtime, events, pods, records: Mutex::default(), reported_at: Mutex::default() }
     }
 
     /// Collects periodically; never returns.
@@ -110,6 +114,13 @@ impl ImageGc {
             }
         }
         if let Some((wanted, found)) = shortfall.filter(|_| policy == self.config.settings.image_gc) {
+            let mut reported_at = self.reported_at.lock().await;
+            if self.config.settings.autonomous
+                && reported_at.is_some_and(|at| at.elapsed() < AUTONOMOUS_REPORT_PERIOD)
+            {
+                return Ok(removed);
+            }
+            *reported_at = Some(tokio::time::Instant::now());
             let message = format!(
                 "Failed to garbage collect required amount of images. Attempted to free {wanted} bytes, \
              but only found {found} bytes eligible to free."

@@ -46,8 +46,10 @@ pub(super) async fn load(
     };
     let mut revoked = nodes.filtered(is_revoked).subscribe();
     let secrets = tokio::select! {
-        secrets = load_secrets(informers) => secrets,
+        // A node without access must not start the watch.
+        biased;
         Some(_) = revoked.next() => None,
+        secrets = load_secrets(informers) => secrets,
         () = tokio::time::sleep(SECRETS_TIMEOUT), if !has_certificates => None,
     };
     InitialState { gateway_api, secrets }

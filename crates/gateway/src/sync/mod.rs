@@ -20,7 +20,7 @@ use coracle_client::events::{Recorder, Type};
 use coracle_client::gateway_api::{self, GatewayApi, changes_routes};
 use coracle_client::load::Reporter;
 use coracle_client::{Delta, Informer, Informers, Object, Subscription};
-use coracle_objects::autonomy::is_autonomous;
+use coracle_objects::autonomy::{gets_gateway_certificates, is_autonomous};
 use coracle_routing::gateway::api::objects::Objects;
 use coracle_routing::gateway::api::{Purpose, Translation};
 use coracle_routing::gateway::nodes::OpenPorts;
@@ -183,6 +183,16 @@ impl Sync {
         self.open_ports(server);
     }
 
+    /// Whether this is a device that may not read certificates. Retrying its watch would waste metered traffic.
+    fn is_denied_secrets(&self) -> bool {
+        // A node without a checkpoint shares the informers of a server.
+        self.checkpoint.is_some()
+            && self.informers.get::<Node>().get(None, &self.node_name).is_some_and(|node| {
+                is_autonomous(&node)
+                    && !gets_gateway_certificates(|key| coracle_objects::object::label(&node.metadata, key))
+            })
+    }
+
     /// Returns when an informer has ended.
     async fn run(mut self, clients: &Clients, server: &mut Server) -> Option<()> {
         let has_certificates = !self.gateway.certificates.secrets().is_empty();
@@ -210,7 +220,7 @@ impl Sync {
                 change = classes.next() => is_stale |= change.map(|_| true)?,
                 changes_table = self.services.apply_next_change() => is_stale |= changes_table?,
                 api = self.gateway_api_changes.next(), if has_synced => (self.gateway_api, is_stale) = (Some(api?), true),
-                change = namespace.next(), if has_synced && self.secrets.is_none() => {
+                change = namespace.next(), if has_synced && self.secrets.is_none() && !self.is_denied_secrets() => {
                     self.secrets = Some(change.map(|_| self.informers.get_in(NAMESPACE).subscribe())?);
                 }
                 change = next_change(&mut self.secrets) => is_stale |= self.apply_secret(change?),
