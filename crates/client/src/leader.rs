@@ -20,6 +20,9 @@ use tokio_util::sync::CancellationToken;
 
 use crate::Api;
 
+/// How much longer the only server of a cluster holds a lease, and waits between renewals.
+const SOLE_EXTENSION: Duration = Duration::from_secs(60);
+
 /// How long leadership lasts and how often it is renewed; the defaults are client-go's.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Durations {
@@ -75,6 +78,7 @@ pub struct Elector {
     name: String,
     identity: String,
     durations: Durations,
+    is_sole_server: Option<Box<dyn Fn() -> bool + Send + Sync>>,
     observed: Option<Observed>,
     is_leader: Gauge,
     _registration: Option<Registration>,
@@ -84,6 +88,7 @@ pub struct Elector {
 struct Observed {
     lease: Lease,
     since: Instant,
+    is_own_write: bool,
 }
 
 /// The result of one attempt to acquire or renew.
@@ -109,6 +114,7 @@ impl Elector {
             name: name.to_owned(),
             identity: identity.to_owned(),
             durations,
+            is_sole_server: None,
             observed: None,
             is_leader: Gauge::default(),
             _registration: None,
@@ -121,6 +127,15 @@ impl Elector {
         let metrics = ElectionMetrics::default();
         let is_leader = metrics.is_leader.with([&self.name]);
         Self { is_leader, _registration: Some(registry.register(component, metrics)), ..self }
+    }
+
+    /// Extends the lease and renews it less often while `is_sole_server` holds, because each renewal is a disk write.
+    ///
+    /// The function must return `false` before another server can campaign. Servers can therefore ignore each other's
+    /// extensions, so that failovers and restores are not delayed. Other candidates honor them.
+    #[must_use]
+    pub fn with_sole_server_check(self, is_sole_server: impl Fn() -> bool + Send + Sync + 'static) -> Self {
+        Self { is_sole_server: Some(Box::new(is_sole_server)), ..self }
     }
 
     /// Acquires the lease, runs `work` while leading, and releases the lease after `shutdown`. The token
@@ -265,13 +280,16 @@ impl Elector {
                 if !holder.is_empty() && holder != self.identity && !self.expired() {
                     return Attempt::HeldBy(holder);
                 }
+                if holder == self.identity && self.can_skip_renewal(&current) {
+                    return Attempt::Leading;
+                }
                 let record = self.record(Some(&current));
                 self.api.replace(&self.name, &PostParams::default(), &record).await
             }
         };
         match result {
             Ok(lease) => {
-                self.observed = Some(Observed { lease, since: Instant::now() });
+                self.observed = Some(Observed { lease, since: Instant::now(), is_own_write: true });
                 Attempt::Leading
             }
             Err(error) => Attempt::Failed(error.to_string()),
@@ -282,8 +300,29 @@ impl Elector {
     fn observe(&mut self, current: &Lease) {
         let same = self.observed.as_ref().is_some_and(|seen| seen.lease.spec == current.spec);
         if !same {
-            self.observed = Some(Observed { lease: current.clone(), since: Instant::now() });
+            self.observed =
+                Some(Observed { lease: current.clone(), since: Instant::now(), is_own_write: false });
         }
+    }
+
+    fn can_skip_renewal(&self, current: &Lease) -> bool {
+        self.is_extended(current)
+            && self
+                .observed
+                .as_ref()
+                .is_some_and(|seen| seen.is_own_write && seen.since.elapsed() < self.extension())
+    }
+
+    fn extension(&self) -> Duration {
+        if self.is_sole_server.as_ref().is_some_and(|is_sole| is_sole()) {
+            SOLE_EXTENSION
+        } else {
+            Duration::ZERO
+        }
+    }
+
+    fn is_extended(&self, lease: &Lease) -> bool {
+        self.is_sole_server.is_some() && duration(lease) == self.durations.lease + SOLE_EXTENSION
     }
 
     fn expired(&self) -> bool {
@@ -292,9 +331,7 @@ impl Elector {
 
     fn time_to_expiry(&self) -> Duration {
         let Some(seen) = &self.observed else { return Duration::ZERO };
-        let spec = seen.lease.spec.as_ref();
-        let seconds = spec.and_then(|spec| spec.lease_duration_seconds).unwrap_or(0);
-        let lasts = Duration::from_secs(u64::try_from(seconds).unwrap_or(0));
+        let lasts = if self.is_extended(&seen.lease) { self.durations.lease } else { duration(&seen.lease) };
         (seen.since + lasts).saturating_duration_since(Instant::now())
     }
 
@@ -307,7 +344,7 @@ impl Elector {
         let first = current.is_none();
         let spec = LeaseSpec {
             holder_identity: Some(self.identity.clone()),
-            lease_duration_seconds: Some(seconds(self.durations.lease)),
+            lease_duration_seconds: Some(seconds(self.durations.lease + self.extension())),
             acquire_time: if ours { old.acquire_time.clone() } else { Some(now.clone()) },
             renew_time: Some(now),
             lease_transitions: Some(if ours || first { transitions } else { transitions + 1 }),
@@ -366,6 +403,11 @@ impl Elector {
 
 fn holder(lease: &Lease) -> &str {
     lease.spec.as_ref().and_then(|spec| spec.holder_identity.as_deref()).unwrap_or_default()
+}
+
+fn duration(lease: &Lease) -> Duration {
+    let seconds = lease.spec.as_ref().and_then(|spec| spec.lease_duration_seconds).unwrap_or(0);
+    Duration::from_secs(u64::try_from(seconds).unwrap_or(0))
 }
 
 fn seconds(duration: Duration) -> i32 {

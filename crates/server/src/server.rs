@@ -391,8 +391,11 @@ impl Server {
     fn start_controllers(&mut self, identity: &str, token_signer: TokenSigner, config: &ServerConfig) {
         let (informers, overrides) = (self.informers.clone(), &config.overrides);
         let metrics = &config.metrics;
+        let store = self.store.embedded().map(Arc::downgrade).unwrap_or_default();
+        let is_sole_server = move || store.upgrade().is_some_and(|store| store.members().len() == 1);
         let elector = |client: &kube::Client, lease, component| {
             Elector::new(client.clone(), "kube-system", lease, identity, Durations::default())
+                .with_sole_server_check(is_sole_server.clone())
                 .with_metrics(metrics, component)
         };
         let options =

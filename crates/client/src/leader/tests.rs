@@ -112,3 +112,23 @@ async fn failed_work_stops_candidate_with_its_error() {
     let ended = elector.run_every_term(CancellationToken::new(), failing).await;
     assert!(matches!(ended, Err(Error::Durations)));
 }
+
+#[tokio::test(start_paused = true)]
+async fn sole_server_renews_rarely_until_another_joins() {
+    let (api, is_sole) = (FakeApi::default(), Arc::new(Mutex::new(true)));
+    let elector = |name| Elector::new(api.client(name), "default", "lease", name, Durations::default());
+    let check = Arc::clone(&is_sole);
+    let mut sole = elector("a").with_sole_server_check(move || *check.lock());
+    let mut is_written_after = async |seconds| {
+        tokio::time::advance(Duration::from_secs(seconds)).await;
+        assert!(matches!(sole.try_acquire_or_renew().await, Attempt::Leading));
+        sole.observed.as_ref().unwrap().since.elapsed() < Duration::from_secs(1)
+    };
+    assert!(is_written_after(0).await && !is_written_after(58).await && is_written_after(2).await);
+    for (mut other, seconds) in [(elector("b"), 75), (elector("c").with_sole_server_check(|| false), 15)] {
+        other.try_acquire_or_renew().await;
+        assert_eq!(other.time_to_expiry(), Duration::from_secs(seconds));
+    }
+    *is_sole.lock() = false;
+    assert!(is_written_after(2).await && is_written_after(2).await);
+}

@@ -190,7 +190,7 @@ impl Embedded {
         self.discard_foreign_history().await?;
         if is_bootstrap && !self.settings.inline {
             // Once the state file refers to the log, a missing log cannot be mistaken for a new store.
-            self.store.mark_dirty(true).map_err(|e| failed(&e))?;
+            self.store.flush_within(std::time::Duration::ZERO).map_err(|e| failed(&e))?;
         }
         Ok(())
     }

@@ -45,6 +45,11 @@ const FLUSH_BYTES: usize = 8 * 1024 * 1024;
 const FLUSH_BYTES_EPHEMERAL: usize = 1024 * 1024;
 /// Maximum time before a change triggers a flush.
 const FLUSH_AFTER: Duration = Duration::from_secs(5);
+/// The same for a few updates of existing keys, such as the heartbeats of an idle cluster. They are durable in the log,
+/// and even the smallest flush writes about 60 KiB.
+const FLUSH_AFTER_IDLE: Duration = Duration::from_secs(600);
+/// The memtable size up to which updates count as few.
+const IDLE_BYTES_MAX: usize = 256 * 1024;
 /// Maximum attempts at a flush that fails with read errors.
 const WRITE_ATTEMPTS: usize = 5;
 /// The size of the active memtable at which apply waits for a running flush.
@@ -97,8 +102,7 @@ pub(crate) struct FlushMode {
 /// The flush thread's control state.
 #[derive(Default)]
 struct FlushState {
-    dirty_since: Option<Instant>,
-    urgent: bool,
+    due: Option<Instant>,
     close: bool,
     failed: Option<String>,
     thread: Option<thread::JoinHandle<()>>,
@@ -261,9 +265,7 @@ impl Store {
     /// schedules a reopen.
     fn read_failed(&self, fault: Fault) -> Error {
         if fault.is_io() && !self.needs_reopen.swap(true, Ordering::AcqRel) && !self.flush_mode.inline {
-            let mut flush = self.flush.lock();
-            flush.dirty_since.get_or_insert_with(Instant::now);
-            flush.urgent = true;
+            self.flush.lock().due = Some(Instant::now());
             self.wake.notify_one();
         }
         io_error(fault)
@@ -292,7 +294,7 @@ impl Store {
         }
         let mut done: Vec<(Option<ApplyResponder<TypeConfig>>, Reply, Effects)> =
             Vec::with_capacity(requests.len());
-        let urgent = {
+        let delay = {
             let mut state = self.state.write();
             state.check_poisoned()?;
             for (entry, responder) in requests {
@@ -302,9 +304,19 @@ impl Store {
                 done.push((responder, reply, effects));
             }
             let full = if self.flush_mode.ephemeral { FLUSH_BYTES_EPHEMERAL } else { FLUSH_BYTES };
-            state.active.log().len() >= FLUSH_RECORDS || state.active.bytes() >= full
+            let is_update =
+                |effects: &Effects| matches!(&effects.changes[..], [only] if only.head.version > 1);
+            if state.active.log().len() >= FLUSH_RECORDS || state.active.bytes() >= full {
+                Duration::ZERO
+            } else if state.active.bytes() < IDLE_BYTES_MAX
+                && done.iter().all(|(.., effects)| is_update(effects))
+            {
+                FLUSH_AFTER_IDLE
+            } else {
+                FLUSH_AFTER
+            }
         };
-        self.mark_dirty(urgent)?;
+        self.flush_within(delay)?;
         for (responder, reply, effects) in done {
             self.lessor.apply(&effects.leases);
             self.hub.publish(&effects.changes, |record| self.prev_kv(record));
@@ -396,20 +408,20 @@ impl Store {
         Ok(())
     }
 
-    /// Schedules a flush, immediately if `urgent`.
-    pub(crate) fn mark_dirty(&self, urgent: bool) -> Result<(), Fault> {
+    /// Schedules a flush after at most `delay`.
+    pub(crate) fn flush_within(&self, delay: Duration) -> Result<(), Fault> {
         let mut flush = self.flush.lock();
         if self.flush_mode.inline {
             drop(flush);
-            return match self.flush_all_if(urgent) {
+            return match self.flush_all_if(delay.is_zero()) {
                 // `leader_tasks::flush_loop` retries until it succeeds.
                 Err(_) if self.disk_health.has_error(DiskFile::State) => Ok(()),
                 flushed => flushed,
             };
         }
-        if flush.dirty_since.is_none() || (urgent && !flush.urgent) {
-            flush.dirty_since.get_or_insert_with(Instant::now);
-            flush.urgent |= urgent;
+        let due = Instant::now() + delay;
+        if flush.due.is_none_or(|scheduled| due < scheduled) {
+            flush.due = Some(due);
             self.wake.notify_one();
         }
         Ok(())
@@ -433,13 +445,11 @@ impl Store {
             if flush.close {
                 return false;
             }
-            match flush.dirty_since {
+            match flush.due {
                 None => self.wake.wait(&mut flush),
-                Some(since) => {
-                    let due = since + FLUSH_AFTER;
-                    if flush.urgent || Instant::now() >= due {
-                        flush.dirty_since = None;
-                        flush.urgent = false;
+                Some(due) => {
+                    if Instant::now() >= due {
+                        flush.due = None;
                         return true;
                     }
                     self.wake.wait_until(&mut flush, due);
