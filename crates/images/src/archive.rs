@@ -162,6 +162,7 @@ impl Puller {
             purpose: Purpose::Run,
             reusable: Default::default(),
             scope: None,
+            earlier: None,
         };
         let top_digest = digest_of(entry)?;
         let (mut id, mut body) = (top_digest, Self::read_document(&fetcher, &top_digest)?);

@@ -20,6 +20,7 @@ use std::time::SystemTime;
 use ring::hmac;
 
 use crate::Digest;
+use crate::delta::Content;
 use crate::disk::{self, DiskError};
 
 const MAGIC: &[u8; 8] = b"CRCLAOT1";
@@ -79,6 +80,15 @@ impl CodeCache {
         let _ = fs::File::open(&path).and_then(|f| f.set_modified(SystemTime::now()));
         file.drain(..HEADER_BYTES);
         Some(file)
+    }
+
+    /// Opens cached code for a transfer. It is not authenticated, so the receiver must verify the result.
+    ///
+    /// # Errors
+    /// If it is missing or cannot be opened.
+    pub fn content(&self, module: &Digest, target: &CompilationTarget) -> std::io::Result<Content> {
+        let disk = self.disk.as_ref().ok_or(std::io::ErrorKind::NotFound)?;
+        Content::open(*module, &disk.path(module, target), HEADER_BYTES as u64)
     }
 
     /// Stores compiled code.

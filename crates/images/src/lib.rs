@@ -9,6 +9,7 @@
 //!   policy.
 //! - [`AppImage`] packs a module with its files, a static site or a Spin application for a push.
 //! - [`embedded`] separates a module from the layers of files inside it.
+//! - [`delta`] is the compressed format in which servers send content to agents.
 //! - [`ModuleReport`] is a module's metadata.
 //! - [`CodeCache`] keeps compiled code by module and engine, and hands it out only when
 //!   its authentication code proves that this node wrote it.
@@ -27,7 +28,7 @@
 //! <dir>/blobs/sha256/<hex>  modules, manifests, configurations and layers, exactly as they came
 //! <dir>/roots/<hex>/        an image's files; modules among them are links to blobs, and unchanged files are
 //!                           links to those of the repository's previous image
-//! <dir>/ingest/             what is being fetched; removed after a day
+//! <dir>/ingest/             what is being fetched; removed after a day, or two weeks if partial
 //! <dir>/code/key            32 random bytes, mode 0600
 //! <dir>/code/<hex>-<hex>    compiled code: see [`CodeCache`] for its byte table
 //! ```
@@ -40,6 +41,7 @@
 
 mod archive;
 mod code_cache;
+pub mod delta;
 mod digest;
 mod disk;
 pub mod embedded;
@@ -74,6 +76,8 @@ pub use oci_spec::image::{Config as RunConfig, Platform};
 pub use pack::{AppImage, AppKind, Bundle, PackError, Selector};
 pub use program::{NoProgram, PATH_DEFAULT, find_module, resolve_command};
 pub use pull::assemble::verify;
+pub use pull::blobs::download_code;
+pub use pull::download::{Blob, Source, SourceResponse};
 pub use pull::{
     CLUSTER_REGISTRY, ClusterRegistry, Progress, Pull, PullConfig, PullError, Puller, SignatureError,
 };

@@ -5,6 +5,7 @@
 //! user may replace a sample. Images from registries are in `store/content.rs`.
 
 mod access;
+mod bases;
 mod builtin;
 mod content;
 mod integrity;

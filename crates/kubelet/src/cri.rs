@@ -37,6 +37,9 @@ const COMPILE_TIMEOUT: Duration = Duration::from_secs(3600);
 const DATABASE_TIMEOUT: Duration = Duration::from_secs(300);
 /// Timeout of image pulls.
 const PULL_TIMEOUT: Duration = Duration::from_secs(15 * 60);
+/// Timeout of pulls from the cluster's registry, which is trusted not to trickle data. A slow link may need hours, and
+/// the runtime detects stalls.
+const CLUSTER_PULL_TIMEOUT: Duration = Duration::from_secs(7 * 24 * 3600);
 /// Added to the grace period to give the timeout of `StopContainer`.
 /// It covers the time that the runtime needs to kill a worker that hangs.
 const STOP_MARGIN: Duration = Duration::from_secs(20);
@@ -440,11 +443,12 @@ impl Runtime {
         sandbox_config: cri::PodSandboxConfig,
     ) -> Result<(String, Duration)> {
         let _turn = self.pulls.wait(sandbox_config.metadata.as_ref().map_or("", |pod| &pod.namespace)).await;
+        let timeout =
+            if image.image.starts_with("coracle.local/") { CLUSTER_PULL_TIMEOUT } else { PULL_TIMEOUT };
         let request =
             cri::PullImageRequest { image: Some(image), auth, sandbox_config: Some(sandbox_config) };
         let started_at = Instant::now();
-        let reply =
-            self.call("PullImage", PULL_TIMEOUT, self.images.pull_image(Request::new(request))).await?;
+        let reply = self.call("PullImage", timeout, self.images.pull_image(Request::new(request))).await?;
         Ok((reply.image_ref, started_at.elapsed()))
     }
 

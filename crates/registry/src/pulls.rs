@@ -1,9 +1,10 @@
-//! Pulls: blobs with range support, tag lists and the catalog.
+//! Pulls: blobs with ranges and deltas, tag lists and the catalog.
 
 use std::io::SeekFrom;
 
 use axum::body::Body;
 use coracle_images::Digest;
+use coracle_images::delta::{self, Content};
 use http::header::RANGE;
 use http::request::Parts;
 use http::{Method, StatusCode};
@@ -57,6 +58,19 @@ impl Service {
         }
         let path = self.0.blobs.find(digest, size).ok_or_else(unknown)?;
         let disk = |error: std::io::Error| RegistryError::internal("read blob")(error.into());
+        if let Some((offset, bases)) =
+            delta::parse_request(&parts.headers).filter(|(offset, _)| *offset < size)
+        {
+            let content = Content::open(*digest, &path, 0).map_err(disk)?;
+            let base = self.find_base(repository, &bases).await?;
+            let chosen = delta::header_value(base.as_slice());
+            let frame = self.0.deltas.segment(repository.as_str(), content, offset, base).await;
+            // A busy server sends the plain range.
+            if let Some(frame) = frame.map_err(disk)? {
+                let headers = [(delta::HEADER, chosen), ("cache-control", "no-store".to_owned())];
+                return Ok(with_body(StatusCode::OK, &headers, frame.into()));
+            }
+        }
         let mut file = tokio::fs::File::open(path).await.map_err(disk)?;
         let size = file.metadata().await.map_err(disk)?.len();
         let range = parts.headers.get(RANGE).and_then(|value| value.to_str().ok());
@@ -76,6 +90,23 @@ impl Service {
         headers.push(("content-length", (to - from).to_string()));
         let chunks = ReaderStream::with_capacity(file.take(to - from), CHUNK_BYTES);
         Ok(with_body(status, &headers, Body::from_stream(chunks)))
+    }
+
+    /// Opens the first usable base. It must be in the same repository, because a delta reveals parts of its base.
+    async fn find_base(
+        &self,
+        repository: &Repository,
+        bases: &[Digest],
+    ) -> Result<Option<Content>, RegistryError> {
+        for base in bases {
+            if let Some(Link { size, .. }) = self.0.metadata.get_link(repository, base).await?
+                && let Some(path) = self.0.blobs.find(base, size)
+                && let Ok(content) = Content::open(*base, &path, 0)
+            {
+                return Ok(Some(content));
+            }
+        }
+        Ok(None)
     }
 
     pub(crate) async fn delete_blob(&self, repository: &Repository, digest: &Digest) -> HandlerResult {

@@ -8,7 +8,7 @@ use std::sync::{Arc, OnceLock, Weak};
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use axum::body::Body;
-use coracle_images::{ClusterRegistry, Reference};
+use coracle_images::{ClusterRegistry, Reference, delta};
 use coracle_store::Kv;
 use futures::future::BoxFuture;
 use http::{HeaderValue, Method, Request, Response, StatusCode};
@@ -87,6 +87,7 @@ pub struct Service(pub(crate) Arc<Inner>);
 pub(crate) struct Inner {
     pub(crate) metadata: MetadataStore,
     pub(crate) blobs: Blobs,
+    pub(crate) deltas: delta::Encoder,
     pub(crate) peers: Arc<dyn Peers>,
     /// Serializes peer fetches, so that each blob is fetched only once.
     pub(crate) fetch_lock: tokio::sync::Mutex<()>,
@@ -115,6 +116,7 @@ impl Service {
         Self(Arc::new(Inner {
             metadata: MetadataStore(kv),
             blobs: Blobs::new(dir, durable, quota_bytes),
+            deltas: delta::Encoder::default(),
             peers,
             fetch_lock: tokio::sync::Mutex::default(),
             commit_lock: tokio::sync::RwLock::default(),

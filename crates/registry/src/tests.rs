@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
 use axum::body::Body;
-use coracle_images::{ClusterRegistry, Digest, Reference};
+use coracle_images::{ClusterRegistry, Digest, Reference, delta};
 use coracle_store::{Embedded, EmbeddedConfig, Op, PutRequest, TxnRequest};
 use futures::FutureExt;
 use futures::future::BoxFuture;
@@ -359,5 +359,21 @@ async fn a_retained_image_outlives_its_tag() {
         assert_eq!(registry.service.remove_unreferenced(0).await.is_ok(), retained.is_some());
         assert_eq!(registry.send("GET", &format!("/v2/a/x/manifests/{old}"), "").await.0, code);
         assert_eq!(registry.send("GET", "/v2/a/x/manifests/v1", "").await.0, 200);
+    }
+}
+
+#[tokio::test]
+async fn deltas_use_only_bases_of_the_same_repository() {
+    let registry = Registry::new(1 << 20).await;
+    let foreign = registry.push_blob("b", b"password").await;
+    let (old, new) = (registry.push_blob("a", b"old").await, registry.push_blob("a", b"new").await);
+    for (bases, chosen) in
+        [(foreign.to_string(), String::new()), (format!("{foreign},{old}"), old.to_string())]
+    {
+        let request = Request::get(format!("/v2/a/blobs/{new}"))
+            .header("range", "bytes=0-2")
+            .header(delta::HEADER, bases);
+        let response = registry.service.handle(&User, request.body(Body::empty()).unwrap()).await;
+        assert_eq!(response.headers()[delta::HEADER], chosen);
     }
 }

@@ -146,7 +146,7 @@ impl CodeLoader {
         module: Digest,
     ) -> Result<Vec<u8>, ProgramError> {
         let code = compiler
-            .compile(&self.images, module, &remote::target_name(&self.shared.target))
+            .compile(&self.images, module, &self.shared.target)
             .await
             .map_err(|error| ProgramError::Compile(error.reason))?;
         let loader = self.clone();

@@ -14,12 +14,14 @@ use crate::{compiler, engine};
 pub const PATH_PREFIX: &str = "/coracle/v1/code/";
 /// The response header that carries the signature of compiled code, in hexadecimal.
 pub const SIGNATURE_HEADER: &str = "coracle-signature";
+/// The request header that names a repository of the cluster registry with the module, in place of an upload.
+pub const REPOSITORY_HEADER: &str = "coracle-repository";
 
 static COMPILER: OnceLock<Box<dyn RemoteCompiler>> = OnceLock::new();
 
 /// Compiles modules on another machine.
 pub trait RemoteCompiler: Send + Sync {
-    /// Compiles a module of `images` for `target`, a name that [`ForeignTarget::parse`] accepts.
+    /// Compiles a module of `images` for `target`.
     ///
     /// The returned native code is trusted completely. An implementation must verify that it is the output of
     /// [`ForeignTarget::compile`] for exactly this module.
@@ -27,7 +29,7 @@ pub trait RemoteCompiler: Send + Sync {
         &'a self,
         images: &'a Store,
         module: Digest,
-        target: &'a str,
+        target: &'a CompilationTarget,
     ) -> BoxFuture<'a, Result<Vec<u8>, RemoteCompileError>>;
 }
 
@@ -51,7 +53,8 @@ pub(crate) fn compiler() -> Option<&'static dyn RemoteCompiler> {
 
 /// The name of a target in requests, such as `coracle-code-6+aarch64.lse.fp16`. wasmtime checks its own
 /// version when loading the code.
-pub(crate) fn target_name(target: &CompilationTarget) -> String {
+#[must_use]
+pub fn target_name(target: &CompilationTarget) -> String {
     format!("{}+{}", engine::FORMAT, target.processor)
 }
 
@@ -90,7 +93,7 @@ pub enum CrossCompileError {
 pub struct ForeignTarget(CompilationTarget);
 
 impl ForeignTarget {
-    /// Parses the target name passed to a [`RemoteCompiler`].
+    /// Parses a [`target_name`].
     ///
     /// # Errors
     /// If this build cannot compile for that CPU type, or has a different code format.

@@ -177,7 +177,11 @@ fn api_config(
         faults: None,
         mounts: vec![
             crate::registry::mount(registry.clone()),
-            Arc::new(Compiler::new(pki.clone(), config.dir.join("compiled"))),
+            Arc::new(Compiler::new(
+                pki.clone(),
+                config.dir.join("compiled"),
+                crate::registry::mount(registry.clone()),
+            )),
         ],
         mount_listen: config.registry.port.map(|port| SocketAddr::new(config.listen.ip(), port)),
         frontend: None,

@@ -4,11 +4,13 @@
 //!
 //! | request | response |
 //! |---|---|
-//! | `GET` | 200 with the code, and the signature in a header; 202 while compiling; 404 if the module is missing |
+//! | `GET` | 200 with the code's digest and size, and the signature in a header; 202 while compiling; 404 if the module is missing |
+//! | `GET` of a [`delta`] segment | 200 with that part of the code |
 //! | `PUT` of the module | 202 |
+//! | `PUT` with a repository in a header | 202; 404 if the module is not a blob there |
 //!
 //! 429 means that the server is busy; 422 explains why the module cannot be compiled. The first device
-//! uploads the module, whichever registry it came from, and the others only download.
+//! uploads the module, unless the cluster registry has it, and the others only download.
 
 use std::collections::HashMap;
 use std::path::PathBuf;
@@ -18,11 +20,11 @@ use std::time::Duration;
 use axum::body::{Body, Bytes, to_bytes};
 use axum::response::IntoResponse as _;
 use coracle_apiserver::config::{Access, Mount};
-use coracle_images::{CodeCache, Digest};
+use coracle_images::delta;
+use coracle_images::{Blob, CodeCache, Digest};
 use coracle_pki::Pki;
 use coracle_pki::code::CompiledCode;
-use coracle_runtime::remote::{ForeignTarget, PATH_PREFIX, SIGNATURE_HEADER};
-use coracle_util::io::guarded;
+use coracle_runtime::remote::{ForeignTarget, PATH_PREFIX, REPOSITORY_HEADER, SIGNATURE_HEADER};
 use futures::FutureExt as _;
 use futures::future::{BoxFuture, Shared};
 use http::{Method, Request, Response, StatusCode};
@@ -33,7 +35,7 @@ use tokio::time::timeout;
 /// Maximum number of modules being uploaded, queued or compiled, each held in memory. Further uploads
 /// get 429.
 const MODULES_MAX: usize = 4;
-/// Maximum number of concurrent downloads, each held in memory. Further ones get 429.
+/// Maximum number of concurrent requests for a signature, which hold the code in memory. Further ones get 429.
 const DOWNLOADS_MAX: usize = 16;
 /// Maximum module size, which also bounds the compiler's memory. Devices compile larger modules locally.
 const MODULE_BYTES_MAX: usize = 64 << 20;
@@ -51,6 +53,8 @@ pub(crate) struct Compiler(Arc<Inner>);
 struct Inner {
     pki: Arc<Pki>,
     dir: PathBuf,
+    registry: Arc<dyn Mount>,
+    deltas: delta::Encoder,
     modules: NodePermits,
     downloads: NodePermits,
     compile_slot: Semaphore,
@@ -92,11 +96,13 @@ impl NodePermits {
 
 impl Compiler {
     /// Creates a compiler that signs with the CA of `pki` and caches code in `dir`.
-    pub(crate) fn new(pki: Arc<Pki>, dir: PathBuf) -> Self {
+    pub(crate) fn new(pki: Arc<Pki>, dir: PathBuf, registry: Arc<dyn Mount>) -> Self {
         let modules = NodePermits::new(MODULES_MAX);
         Self(Arc::new(Inner {
             pki,
             dir,
+            registry,
+            deltas: delta::Encoder::default(),
             modules,
             downloads: NodePermits::new(DOWNLOADS_MAX),
             compile_slot: Semaphore::new(1),
@@ -111,8 +117,14 @@ impl Compiler {
         let compilation =
             CompileRequest::parse(&access.user().name, request.uri().path()).map_err(unprocessable)?;
         match *request.method() {
-            Method::GET => Arc::clone(&self.0).get(compilation).await,
-            Method::PUT => Arc::clone(&self.0).put(compilation, request.into_body()).await,
+            Method::GET => match delta::parse_request(request.headers()) {
+                Some((offset, bases)) => self.0.segment(&compilation, offset, &bases).await,
+                None => Arc::clone(&self.0).get(compilation).await,
+            },
+            Method::PUT => {
+                let wasm = self.0.module_body(access, compilation.module, request).await?;
+                Arc::clone(&self.0).put(compilation, wasm).await
+            }
             _ => Ok(StatusCode::METHOD_NOT_ALLOWED.into_response()),
         }
     }
@@ -163,6 +175,7 @@ impl Inner {
             return Ok(StatusCode::TOO_MANY_REQUESTS.into_response());
         };
         let signed = move || {
+            let _permit = permit;
             let Some(code) = self.cache()?.get(&compilation.module, compilation.target.key()) else {
                 return Ok(StatusCode::NOT_FOUND.into_response());
             };
@@ -172,9 +185,43 @@ impl Inner {
                 code: &code,
             };
             let signature = compiled.sign(&self.pki).map_err(|error| error.to_string())?;
-            Ok(([(SIGNATURE_HEADER, hex::encode(signature))], guarded(code, permit)).into_response())
+            let blob = Blob { digest: Digest::of(&code), size: code.len() as u64 };
+            let body = serde_json::to_vec(&blob).map_err(|error| error.to_string())?;
+            Ok(([(SIGNATURE_HEADER, hex::encode(signature))], body).into_response())
         };
-        blocking(signed).await.map_err(|why| (StatusCode::INTERNAL_SERVER_ERROR, why))
+        blocking(signed).await.map_err(internal)
+    }
+
+    /// Any cached code may be a base, because a node may download all of it.
+    async fn segment(&self, compilation: &CompileRequest, offset: u64, bases: &[Digest]) -> HandlerResult {
+        let (cache, target) = (self.cache().map_err(internal)?, compilation.target.key());
+        let code = cache.content(&compilation.module, target).map_err(internal)?;
+        let base = bases.iter().find_map(|base| cache.content(base, target).ok());
+        let chosen = delta::header_value(base.as_slice());
+        Ok(
+            match self.deltas.segment(&compilation.target_name, code, offset, base).await.map_err(internal)? {
+                Some(frame) => ([(delta::HEADER, chosen)], frame).into_response(),
+                None => StatusCode::TOO_MANY_REQUESTS.into_response(),
+            },
+        )
+    }
+
+    /// Returns the uploaded module, or reads it from the registry with the node's permissions.
+    async fn module_body(
+        &self,
+        access: &dyn Access,
+        module: Digest,
+        request: Request<Body>,
+    ) -> Result<Body, (StatusCode, String)> {
+        let (parts, body) = request.into_parts();
+        let Some(repository) = parts.headers.get(REPOSITORY_HEADER) else { return Ok(body) };
+        let path = format!("/v2/{}/blobs/{module}", repository.to_str().map_err(unprocessable)?);
+        let request = Request::get(path).body(Body::empty()).map_err(unprocessable)?;
+        let response = self.registry.handle(access, request).await;
+        match response.status() {
+            StatusCode::OK => Ok(response.into_body()),
+            status => Err((status, "failed to read the module from the registry".to_owned())),
+        }
     }
 
     async fn put(self: Arc<Self>, compilation: CompileRequest, body: Body) -> HandlerResult {
@@ -234,4 +281,8 @@ async fn blocking<T: Send + 'static>(
 
 fn unprocessable(error: impl ToString) -> (StatusCode, String) {
     (StatusCode::UNPROCESSABLE_ENTITY, error.to_string())
+}
+
+fn internal(error: impl ToString) -> (StatusCode, String) {
+    (StatusCode::INTERNAL_SERVER_ERROR, error.to_string())
 }

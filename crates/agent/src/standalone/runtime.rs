@@ -127,7 +127,7 @@ async fn start_runtime_inner(
             client,
         }),
     };
-    let images = puller(open_images(Some(&data_dir.join("images")))?, data_dir);
+    let images = puller(open_images(Some(&data_dir.join("images")))?, data_dir).with_deltas();
     let (fabric, services, _) = runtime.start(images, tasks, stop)?;
     let dialer = coracle_gateway::Network::in_process(fabric.clone()).telemetry_dialer(config.node_ip);
     tasks.spawn("telemetry", telemetry.run(dialer, stop.clone()));

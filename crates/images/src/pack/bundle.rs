@@ -3,13 +3,11 @@
 //! Archives are untrusted. They are never extracted to disk, and only the names and contents of regular files are used.
 
 use std::collections::BTreeMap;
-use std::io::{self, Read, Write};
+use std::io::{self, Read};
 use std::path::{Path, PathBuf};
 
 use bytes::Bytes;
-use flate2::Compression;
 use flate2::bufread::GzDecoder;
-use flate2::write::GzEncoder;
 use tar::EntryType;
 
 use super::PackError;
@@ -263,8 +261,7 @@ pub(super) fn to_tar(files: BTreeMap<String, Bytes>) -> Result<Vec<u8>, PackErro
 }
 
 pub(super) fn gzip(bytes: &[u8]) -> Result<Vec<u8>, PackError> {
-    let mut encoder = GzEncoder::new(Vec::new(), Compression::fast());
-    encoder.write_all(bytes).and_then(|()| encoder.finish()).map_err(corrupt)
+    super::gzip::compress(bytes).map_err(corrupt)
 }
 
 /// The top-level directory that contains all files, with its slash. The tar of macOS adds `._NAME` next to it.

@@ -8,6 +8,7 @@ mod bundle;
 mod componentize;
 mod error;
 mod files;
+mod gzip;
 mod layers;
 mod select;
 mod spin;

@@ -56,6 +56,7 @@ async fn import(store: &Store, manifest: Bytes, blobs: &[(Digest, Bytes)]) -> Re
         purpose: Purpose::Run,
         reusable: HashSet::new(),
         scope: None,
+        earlier: None,
     };
     let id = Digest::of(&manifest);
     assemble(&fetcher, manifest, id, vec!["app".parse().unwrap()]).await

@@ -37,16 +37,17 @@ pub(crate) async fn assemble(
     let Document::Image(manifest) = document else {
         return Err(FormatError::EmptyIndex.into());
     };
-    blobs::remove_stale_downloads(&inner.store.ingest_dir()?);
+    blobs::remove_stale_downloads(&inner.store.ingest_dir()?, &manifest);
     let size = check_sizes(&manifest)? + body.len() as u64;
     fetcher.progress.add_total(oci::blobs(&manifest).map(Descriptor::size).sum());
-    fetcher.fetch(manifest.config()).await?;
+    fetcher.fetch(&manifest, manifest.config()).await?;
     let config = read_blob(fetcher, &digest_of(manifest.config())?)?;
     let purpose = fetcher.purpose;
     if oci::spin_application(&manifest).is_none() {
         ImageFormat::of(&manifest, &config, purpose)?;
     }
-    let fetches: Vec<_> = manifest.layers().iter().map(|layer| fetcher.fetch(layer).boxed()).collect();
+    let fetches: Vec<_> =
+        manifest.layers().iter().map(|layer| fetcher.fetch(&manifest, layer).boxed()).collect();
     stream::iter(fetches).buffer_unordered(FETCHES_MAX).try_collect::<()>().await?;
 
     let scratch = inner.store.ingest_dir()?.join(format!("unpack-{:016x}", rand::random::<u64>()));

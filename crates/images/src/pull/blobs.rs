@@ -3,44 +3,31 @@
 
 use std::collections::{HashMap, HashSet};
 use std::fs::{self, File, OpenOptions};
-use std::io::{Read, SeekFrom};
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
-use coracle_util::backoff::Backoff;
-use http::StatusCode;
-use http::header::CONTENT_RANGE;
-use http_body_util::BodyExt;
-use oci_spec::image::Descriptor;
+use futures::future::BoxFuture;
+use futures::{StreamExt as _, TryStreamExt as _};
+use http::HeaderMap;
+use http_body_util::BodyDataStream;
+use oci_spec::image::{Descriptor, ImageManifest};
 use parking_lot::Mutex;
 use rustix::fs::{FlockOperation, flock};
-use tokio::io::{AsyncSeekExt, AsyncWriteExt};
 
+use super::download::{Blob, Download, Source, SourceResponse};
 use super::{Inner, Progress, PullError};
-use crate::digest::Hasher;
+use crate::delta::Content;
 use crate::form::Purpose;
-use crate::oci::digest_of;
+use crate::oci::{self, digest_of};
 use crate::registry::{RegistryError, Session};
-use crate::{Digest, DiskError};
+use crate::{CompilationTarget, Digest, DiskError, Store};
 
-/// How long a download may stall before it is resumed with a new request.
-const STALL_TIMEOUT: Duration = Duration::from_secs(30);
-/// Consecutive attempts without progress before a download fails.
-const ATTEMPTS_MAX: u32 = 5;
-/// The retry delay doubles with each such attempt.
-const RETRY_DELAY_MIN: Duration = Duration::from_millis(250);
-const RETRY_DELAY_MAX: Duration = Duration::from_secs(2);
-/// Partial downloads older than this are deleted.
+/// Partial downloads older than this are deleted. A device may be offline for a long time.
+const PARTIAL_AGE_MAX: Duration = Duration::from_secs(14 * 24 * 3600);
+/// The same for other leftovers of pulls.
 const LEFTOVER_AGE_MAX: Duration = Duration::from_secs(24 * 3600);
-
-/// The expected digest and size in bytes of a download.
-#[derive(Clone, Copy)]
-pub(crate) struct Blob {
-    pub(crate) digest: Digest,
-    pub(crate) size: u64,
-}
 
 /// Per-digest download locks.
 #[derive(Default)]
@@ -70,11 +57,17 @@ pub(crate) struct Fetcher<'a> {
     pub(crate) reusable: HashSet<Digest>,
     /// The repository, if it is private. Pulls from other repositories do not see its unfinished downloads.
     pub(crate) scope: Option<String>,
+    /// The images that deltas may be based on. `None` requests plain blobs.
+    pub(crate) earlier: Option<Vec<ImageManifest>>,
 }
 
 impl Fetcher<'_> {
     /// Downloads a blob unless it is already present; [`Self::open`] then finds it.
-    pub(crate) async fn fetch(&self, descriptor: &Descriptor) -> Result<(), PullError> {
+    pub(crate) async fn fetch(
+        &self,
+        manifest: &ImageManifest,
+        descriptor: &Descriptor,
+    ) -> Result<(), PullError> {
         let blob = Blob { digest: digest_of(descriptor)?, size: descriptor.size() };
         let lock = self.inner.blob_locks.for_digest(blob.digest);
         let _guard = lock.lock().await;
@@ -98,13 +91,13 @@ impl Fetcher<'_> {
                 found: "nothing".to_owned(),
             });
         };
-        let (part, file) = open_partial(&complete)?;
-        let fetched = self.download(session, blob, &part, file).await;
-        if matches!(fetched, Ok(()) | Err(PullError::Corrupt { .. } | PullError::TooLarge { .. })) {
-            let done = if fetched.is_ok() { fs::rename(&part, &complete) } else { fs::remove_file(&part) };
-            done.map_err(DiskError::new("write", &part))?;
-        }
-        fetched
+        let bases =
+            self.earlier.as_ref().map(|earlier| self.inner.store.blob_bases(earlier, manifest, descriptor));
+        let source = RegistryBlob(session, blob.digest);
+        download(&source, blob, bases.as_deref(), &complete, self.progress, |part| {
+            fs::rename(part, &complete)
+        })
+        .await
     }
 
     /// Opens a fetched blob in the ingest directory or the store, where a concurrent pull may have moved it.
@@ -124,54 +117,63 @@ impl Fetcher<'_> {
         };
         Ok(self.inner.store.ingest_dir()?.join(name))
     }
+}
 
-    /// Downloads the rest of a possibly partial file, with retries, and verifies it.
-    async fn download(
-        &self,
-        session: &Session,
-        blob: Blob,
-        path: &Path,
-        file: File,
-    ) -> Result<(), PullError> {
-        let (file, mut hasher, mut received) = tokio::task::spawn_blocking(move || hash_partial(file))
-            .await
-            .map_err(|error| PullError::Aborted(error.to_string()))?
-            .map_err(DiskError::new("read", path))?;
-        let mut file = tokio::fs::File::from_std(file);
-        self.progress.add_done(received);
-        let (mut attempts, mut backoff) = (0, Backoff::new(RETRY_DELAY_MIN, RETRY_DELAY_MAX));
-        while received < blob.size {
-            let before = received;
-            let failed =
-                match receive(session, blob, (&mut file, path), (&mut hasher, &mut received), self.progress)
-                    .await
-                {
-                    Ok(()) => continue,
-                    Err(PullError::Registry(error)) if error.is_transient() => error,
-                    Err(error) => return Err(error),
-                };
-            if received > before {
-                attempts = 0;
-                backoff.reset();
-            }
-            attempts += 1;
-            if attempts >= ATTEMPTS_MAX {
-                return Err(failed.into());
-            }
-            tracing::debug!(digest = %blob.digest, have = received, error = %failed, "resuming blob download");
-            backoff.sleep().await;
-        }
-        file.flush().await.map_err(DiskError::new("write", path))?;
-        let found = hasher.finish();
-        if received > blob.size || found != blob.digest {
-            return Err(PullError::Corrupt {
-                from: session.host(),
-                expected: blob.digest.to_string(),
-                found: found.to_string(),
-            });
-        }
-        Ok(())
+struct RegistryBlob<'a>(&'a Session, Digest);
+
+impl Source for RegistryBlob<'_> {
+    fn host(&self) -> String {
+        self.0.host()
     }
+
+    fn get(&self, headers: HeaderMap) -> BoxFuture<'_, Result<SourceResponse, RegistryError>> {
+        Box::pin(async move {
+            let response = self.0.blob(&self.1, headers).await?;
+            Ok(response.map(|body| BodyDataStream::new(body).map_err(std::io::Error::other).boxed()))
+        })
+    }
+}
+
+/// Downloads the `code` that a server has compiled from `module`, as a delta from that of an earlier version.
+///
+/// # Errors
+/// If the transfer fails. Another call resumes it.
+pub fn download_code<'a>(
+    store: &'a Store,
+    module: Digest,
+    target: &'a CompilationTarget,
+    source: &'a dyn Source,
+    code: Blob,
+) -> BoxFuture<'a, Result<Vec<u8>, PullError>> {
+    Box::pin(async move {
+        let path = store.ingest_dir()?.join(format!("code-{}", code.digest.to_hex()));
+        let (bases, progress) = (store.code_bases(&module, target), Progress::default());
+        let take = |part: &Path| File::open(part).and_then(|file| fs::remove_file(part).map(|()| file));
+        let mut file =
+            tokio::fs::File::from(download(source, code, Some(&bases), &path, &progress, take).await?);
+        let mut bytes = Vec::with_capacity(code.size as usize);
+        tokio::io::copy(&mut file, &mut bytes).await.map_err(DiskError::new("read", &path))?;
+        Ok(bytes)
+    })
+}
+
+/// Completes the partial file of `path`, and passes it to `take` while it is still locked.
+async fn download<T>(
+    source: &dyn Source,
+    blob: Blob,
+    bases: Option<&[Content]>,
+    path: &Path,
+    progress: &Progress,
+    take: impl FnOnce(&Path) -> std::io::Result<T>,
+) -> Result<T, PullError> {
+    let (part, file) = open_partial(path)?;
+    let mut download = Download::resume(source, blob, (&part, file), progress).await?;
+    let outcome = download.run(bases).await;
+    if matches!(outcome, Err(PullError::Corrupt { .. } | PullError::TooLarge { .. })) {
+        crate::disk::remove(&part)?;
+    }
+    outcome?;
+    Ok(take(&part).map_err(DiskError::new("write", &part))?)
 }
 
 /// Removes those of a blob's files that do not match its digest, as after a power loss. Returns whether an
@@ -179,8 +181,8 @@ impl Fetcher<'_> {
 fn remove_corrupt(paths: &[PathBuf], digest: &Digest) -> Result<bool, DiskError> {
     let mut is_present = false;
     for path in paths {
-        match File::open(path).and_then(hash_partial).map(|(_, hasher, _)| hasher.finish()) {
-            Ok(found) if found == *digest => is_present = true,
+        match File::open(path).and_then(Digest::of_reader) {
+            Ok((found, _)) if found == *digest => is_present = true,
             Ok(_) => crate::disk::remove(path)?,
             Err(error) if error.kind() == std::io::ErrorKind::NotFound => {}
             Err(error) => return Err(DiskError::new("read", path)(error)),
@@ -189,59 +191,12 @@ fn remove_corrupt(paths: &[PathBuf], digest: &Digest) -> Result<bool, DiskError>
     Ok(is_present)
 }
 
-/// Makes one request for the remaining bytes.
-async fn receive(
-    session: &Session,
-    blob: Blob,
-    (file, path): (&mut tokio::fs::File, &Path),
-    (hasher, received): (&mut Hasher, &mut u64),
-    progress: &Progress,
-) -> Result<(), PullError> {
-    let response = session.blob(&blob.digest, *received).await?;
-    let is_resumed = response.status() == StatusCode::PARTIAL_CONTENT
-        && response
-            .headers()
-            .get(CONTENT_RANGE)
-            .and_then(|range| range.to_str().ok())
-            .is_none_or(|range| range.trim_start_matches("bytes ").starts_with(&format!("{received}-")));
-    if *received > 0 && !is_resumed {
-        // The server did not honor the range: start over.
-        progress.subtract_done(*received);
-        (*received, *hasher) = (0, Hasher::default());
-        file.set_len(0).await.map_err(DiskError::new("write", path))?;
-        file.seek(SeekFrom::Start(0)).await.map_err(DiskError::new("write", path))?;
-    }
-    let broken = |reason: String| RegistryError::Unreachable { host: session.host(), reason };
-    let mut body = response.into_body();
-    loop {
-        let frame = match tokio::time::timeout(STALL_TIMEOUT, body.frame()).await {
-            Ok(Some(Ok(frame))) => frame,
-            Ok(None) if *received < blob.size => {
-                return Err(broken("unexpected end of blob: the download is incomplete".to_owned()).into());
-            }
-            Ok(None) => return Ok(()),
-            Ok(Some(Err(error))) => return Err(broken(error.to_string()).into()),
-            Err(_) => return Err(broken("download stalled".to_owned()).into()),
-        };
-        let Ok(data) = frame.into_data() else { continue };
-        *received += data.len() as u64;
-        if *received > blob.size {
-            return Err(PullError::TooLarge { what: "blobs", bytes: *received, max: blob.size });
-        }
-        hasher.update(&data);
-        file.write_all(&data).await.map_err(DiskError::new("write", path))?;
-        progress.add_done(data.len() as u64);
-    }
-}
-
 /// Downloads a blob into an existing file, without retries or digest verification.
 pub(crate) async fn download_to(session: &Session, blob: Blob, to: &Path) -> Result<(), PullError> {
-    let opened = OpenOptions::new().write(true).truncate(true).open(to);
-    let mut file = tokio::fs::File::from_std(opened.map_err(DiskError::new("write", to))?);
-    let (mut hasher, mut received) = (Hasher::default(), 0);
-    receive(session, blob, (&mut file, to), (&mut hasher, &mut received), &Progress::default()).await?;
-    file.flush().await.map_err(DiskError::new("write", to))?;
-    Ok(())
+    let opened = OpenOptions::new().read(true).write(true).truncate(true).open(to);
+    let file = opened.map_err(DiskError::new("write", to))?;
+    let (source, progress) = (RegistryBlob(session, blob.digest), Progress::default());
+    Download::resume(&source, blob, (to, file), &progress).await?.request(None).await
 }
 
 /// Opens and locks a blob's `.part` file, or a private one if another process holds the lock.
@@ -261,25 +216,15 @@ fn open_partial(complete: &Path) -> Result<(PathBuf, File), DiskError> {
     opened.ok_or_else(|| DiskError::new("write", complete)(std::io::ErrorKind::Other.into()))
 }
 
-/// Hashes a partial file to resume from; also returns its length.
-fn hash_partial(mut file: File) -> std::io::Result<(File, Hasher, u64)> {
-    let (mut hasher, mut length, mut chunk) = (Hasher::default(), 0, vec![0; 64 << 10]);
-    loop {
-        match file.read(&mut chunk)? {
-            0 => return Ok((file, hasher, length)),
-            read => {
-                hasher.update(&chunk[..read]);
-                length += read as u64;
-            }
-        }
-    }
-}
-
-/// Deletes old leftovers of interrupted pulls.
-pub(crate) fn remove_stale_downloads(ingest: &Path) {
+/// Deletes old leftovers of interrupted pulls, except those that a pull of `manifest` can use.
+pub(crate) fn remove_stale_downloads(ingest: &Path, manifest: &ImageManifest) {
     for entry in fs::read_dir(ingest).into_iter().flatten().flatten() {
         let age = entry.metadata().and_then(|meta| meta.modified()).ok().and_then(|at| at.elapsed().ok());
-        if age.is_none_or(|age| age < LEFTOVER_AGE_MAX) {
+        let name = entry.file_name().to_string_lossy().into_owned();
+        let age_max = if name.ends_with(".part") { PARTIAL_AGE_MAX } else { LEFTOVER_AGE_MAX };
+        if age.is_none_or(|age| age < age_max)
+            || oci::blobs(manifest).any(|blob| name.starts_with(blob.digest().digest()))
+        {
             continue;
         }
         let path = entry.path();

@@ -1,16 +1,17 @@
 //! Pulling: from a name to an image in the store.
 //!
-//! [`blobs`] downloads, resumes and verifies; [`assemble`] builds the image. Concurrent requests for the same
+//! [`blobs`] fetches what the store lacks; [`assemble`] builds the image. Concurrent requests for the same
 //! image with the same credentials share one pull, which is canceled when all of them are dropped.
 
 pub(crate) mod assemble;
 pub(crate) mod blobs;
+pub(crate) mod download;
 mod error;
 mod signatures;
 
 use std::collections::HashMap;
 use std::path::{Path, PathBuf};
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 
 use coracle_util::lru::{self, LruCache};
@@ -74,7 +75,7 @@ impl ClusterRegistry {
             endpoint.headers.insert(header, HeaderValue::from_static("1"));
             let http = HttpClient::with_tls(self.tls.clone());
             let session = Session::new(endpoint, http, Credentials::default(), repository, false);
-            blobs::download_to(&session, blobs::Blob { digest: *digest, size }, to).await
+            blobs::download_to(&session, download::Blob { digest: *digest, size }, to).await
         })
     }
 }
@@ -146,6 +147,7 @@ pub(crate) struct Inner {
     pub(crate) store: Store,
     pub(crate) config: PullConfig,
     cluster: OnceLock<(ServerUrls, HttpClient)>,
+    uses_deltas: AtomicBool,
     /// The shared client for servers with default TLS settings.
     default_http: OnceLock<HttpClient>,
     pulls: Mutex<HashMap<Key, SharedPull>>,
@@ -170,9 +172,9 @@ impl Puller {
     /// Pulls into `store`.
     #[must_use]
     pub fn new(store: Store, config: PullConfig) -> Self {
-        let (cluster, default_http, pulls, blob_locks) = Default::default();
+        let (cluster, uses_deltas, default_http, pulls, blob_locks) = Default::default();
         let rejected = Mutex::new(lru::new(REJECTED_MAX));
-        let inner = Inner { store, config, cluster, default_http, pulls, rejected, blob_locks };
+        let inner = Inner { store, config, cluster, uses_deltas, default_http, pulls, rejected, blob_locks };
         Self { inner: Arc::new(inner) }
     }
 
@@ -185,6 +187,13 @@ impl Puller {
         servers: impl Fn() -> Vec<String> + Send + Sync + 'static,
     ) {
         let _ = self.inner.cluster.set((Box::new(servers), HttpClient::with_dialer(dialer, tls)));
+    }
+
+    /// Requests [deltas](crate::delta) from [`CLUSTER_REGISTRY`], which saves bytes and costs the server CPU time.
+    #[must_use]
+    pub fn with_deltas(self) -> Self {
+        self.inner.uses_deltas.store(true, Ordering::Relaxed);
+        self
     }
 
     /// The store that images are pulled into.
@@ -358,7 +367,9 @@ async fn pull_from(
         return Err(PullError::Rejected(reason.clone()));
     }
     let scope = (name.owner().is_some() || session.has_credentials()).then(|| name.repository());
-    let fetcher = Fetcher { inner, session: Some(session), progress, purpose, reusable, scope };
+    let uses_deltas = name.domain() == CLUSTER_REGISTRY && inner.uses_deltas.load(Ordering::Relaxed);
+    let earlier = uses_deltas.then(|| store.recent_manifests(name));
+    let fetcher = Fetcher { inner, session: Some(session), progress, purpose, reusable, scope, earlier };
     let assembled = assemble::assemble(&fetcher, body, id, names).await;
     if let Some(error) = assembled.as_ref().err().filter(|error| error.is_caused_by_layers()) {
         inner.rejected.lock().insert((id, purpose), error.to_string());

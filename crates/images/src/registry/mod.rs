@@ -13,7 +13,7 @@ mod referral;
 
 use std::time::Duration;
 
-use ::http::header::{ACCEPT, AUTHORIZATION, CONTENT_TYPE, LOCATION, RANGE};
+use ::http::header::{ACCEPT, AUTHORIZATION, CONTENT_TYPE, LOCATION};
 use ::http::{HeaderMap, HeaderValue, Method, Response, StatusCode, Uri};
 use bytes::Bytes;
 use coracle_http_client::Incoming;
@@ -169,18 +169,13 @@ impl Session {
         self.expect_status(response, &[StatusCode::OK], &format!("{}:{reference}", self.repository)).await
     }
 
-    /// Requests a blob from `offset` on. A server that ignores the range returns 200 and the whole blob.
+    /// Requests a blob. A server that ignores a range in `headers` returns 200 and the whole blob.
     pub(crate) async fn blob(
         &self,
         digest: &Digest,
-        offset: u64,
+        headers: HeaderMap,
     ) -> Result<Response<Incoming>, RegistryError> {
         let uri = self.uri(&format!("blobs/{digest}"))?;
-        let mut headers = HeaderMap::new();
-        if offset > 0 {
-            let range = HeaderValue::try_from(format!("bytes={offset}-"));
-            headers.insert(RANGE, range.map_err(|error| self.invalid(error.to_string()))?);
-        }
         let response = self.send(&Method::GET, &uri, headers, &Payload::Empty).await?;
         let accepted = [StatusCode::OK, StatusCode::PARTIAL_CONTENT];
         self.expect_status(response, &accepted, &format!("blob {digest} of {}", self.repository)).await
@@ -188,7 +183,7 @@ impl Session {
 
     /// Fetches a small blob into memory and verifies its digest.
     pub(crate) async fn small_blob(&self, digest: &Digest) -> Result<Bytes, RegistryError> {
-        let response = self.blob(digest, 0).await?;
+        let response = self.blob(digest, HeaderMap::new()).await?;
         let body = self.read_body(response, RESPONSE_BYTES_MAX).await?;
         let found = Digest::of(&body);
         if found == *digest {
