@@ -438,6 +438,11 @@ impl Store {
         }
     }
 
+    #[cfg(test)]
+    pub(super) fn take_flush_delay(&self) -> Option<Duration> {
+        self.flush.lock().due.take().map(|due| due.saturating_duration_since(Instant::now()))
+    }
+
     /// Waits until a flush is due. Returns `false` when the store is closing.
     fn wait_for_work(&self) -> bool {
         let mut flush = self.flush.lock();

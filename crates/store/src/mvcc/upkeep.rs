@@ -197,3 +197,25 @@ fn defragmentation_frees_space_during_reads_and_writes() {
     assert_eq!(again.range(&RangeRequest::new(KeyRange::Key("/00099".into()))).unwrap().count, 1);
     again.close().unwrap();
 }
+
+#[test]
+fn heartbeats_do_not_cause_frequent_flushes() {
+    let dir = tempfile::tempdir().unwrap();
+    let store = open(Some(dir.path()));
+    let write = |bytes| put("/lease".into(), vec![0; bytes]);
+    let steps = [
+        (write(1), false),
+        (write(1), true),
+        (Command::Compact { revision: 2 }, false),
+        (write(300_000), false),
+    ];
+    for (index, (command, is_deferred)) in (1..).zip(steps) {
+        store.apply(vec![(entry(index, command), None)]).unwrap();
+        assert_eq!(
+            store.take_flush_delay().is_some_and(|delay| delay.as_secs() > 60),
+            is_deferred,
+            "{index}"
+        );
+    }
+    store.close().unwrap();
+}

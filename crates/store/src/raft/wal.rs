@@ -417,7 +417,11 @@ impl Wal {
         } else if from - self.head < PREALLOCATE_BYTES / 4 {
             let bytes = PREALLOCATE_BYTES.min(ring.bytes - from);
             // Best effort: a failure only makes commits slower.
-            let written = self.backend().try_write(ring.start + from, &vec![0; bytes as usize]);
+            // Linux caches a large write as one folio, and would count all of it as written by every commit.
+            let page = [0; RING_ALIGN as usize];
+            let written = (0..bytes).step_by(page.len()).all(|at| {
+                self.backend().try_write(ring.start + from + at, &page[..RING_ALIGN.min(bytes - at) as usize])
+            });
             self.preallocated = written.then_some(from + bytes);
         }
     }
