@@ -65,6 +65,7 @@ nav:
       - MQTT: guides/edge/mqtt.md
       - Metered links: guides/edge/metered-links.md
       - Resource-constrained devices: guides/edge/small-devices.md
+      - Image transfers: guides/edge/image-transfers.md
   - CI guides:
       - CI pipelines: guides/ci/pipelines.md
       - Migrate from kind: guides/ci/migrate-from-kind.md

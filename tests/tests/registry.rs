@@ -1,5 +1,6 @@
 //! Image pulls from a password-protected `docker-registry` and from the built-in registry.
 
+mod deltas;
 mod docker;
 mod namespaces;
 

@@ -17,7 +17,7 @@ use std::path::Path;
 use std::sync::Arc;
 
 use http::HeaderMap;
-use zstd::stream::raw::{DParameter, Decoder};
+use zstd::stream::raw::{CParameter, DParameter, Decoder};
 
 use crate::Digest;
 pub use encoder::Encoder;
@@ -31,7 +31,9 @@ const SEGMENT_BYTES: u64 = 4 << 20;
 const MARGIN_BYTES: u64 = 6 << 20;
 /// Covers a window and a segment.
 const WINDOW_LOG: u32 = 25;
-const LEVEL: i32 = 9;
+const LEVEL: i32 = 6;
+/// Large enough to find short matches in the whole window.
+const HASH_LOG: u32 = 22;
 
 /// A blob or compiled code. It stays readable if its file is deleted.
 #[derive(Clone, Debug)]
@@ -101,6 +103,7 @@ fn encode(content: &Content, offset: u64, base: Option<&Content>) -> io::Result<
     let window = base.map(|base| base.window(offset)).transpose()?.unwrap_or_default();
     let mut encoder = zstd::Encoder::with_ref_prefix(Vec::new(), LEVEL, &window)?;
     encoder.window_log(WINDOW_LOG)?;
+    encoder.set_parameter(CParameter::HashLog(HASH_LOG))?;
     encoder.long_distance_matching(true)?;
     // Detects a corrupt base after one segment, and not only after the whole download.
     encoder.include_checksum(true)?;
