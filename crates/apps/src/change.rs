@@ -13,7 +13,7 @@ use crate::query::invalid;
 use crate::release::{Record, SourceKind, Spec};
 use crate::snapshot::Snapshot;
 use crate::sources::{self, SecretChanges};
-use crate::upload::{self, Package};
+use crate::upload::{self, Declared, Package};
 use crate::{images, manage, objects, staged, urls};
 
 /// A requested change of an application.
@@ -125,6 +125,9 @@ impl Update {
         }
         // Scaling must work even if a Secret has since been deleted or given a bad value.
         if only_scales && current.is_some_and(|it| it.history.base().is_some_and(Record::has_served)) {
+            if options.scale_to_zero.is_some() {
+                check_scaling(&options, upload::declared(&client.privileged(), &base.image).await?)?;
+            }
             let record = Record {
                 spec: Spec { options, ..base },
                 description: "Scale".to_owned(),
@@ -133,20 +136,20 @@ impl Update {
             return Ok(Draft { record, ..Draft::default() });
         }
         let requested = self.image.as_ref().unwrap_or(&base.image);
-        let (pinned, declares_sqlite) = match &self.package {
+        let (pinned, declared) = match &self.package {
             Some(package) => {
                 check_migrations(package, &options)?;
-                (Some(package.image.clone()), package.declares_sqlite)
+                (Some(package.image.clone()), package.declared)
             }
             None => {
                 let system = client.privileged();
                 let pinned = images::resolve(&system, &id.namespace, requested).await?;
-                let declares_sqlite =
-                    upload::declares_sqlite(&system, pinned.as_ref().unwrap_or(requested)).await?;
-                (pinned, declares_sqlite)
+                let declared = upload::declared(&system, pinned.as_ref().unwrap_or(requested)).await?;
+                (pinned, declared)
             }
         };
-        if declares_sqlite {
+        check_scaling(&options, declared)?;
+        if declared.sqlite {
             options.volume.get_or_insert_with(|| VOLUME_DEFAULT.to_owned());
         }
         let mut spec = Spec::new(pinned.as_ref().unwrap_or(requested), options);
@@ -180,6 +183,17 @@ fn check_migrations(package: &Package, options: &Options) -> Result<(), Status> 
     match options.migrations.as_deref().filter(|path| !package.has_directory(&objects::image_path(path))) {
         Some(path) => Err(invalid("migrations", path, "a directory in the uploaded files")),
         None => Ok(()),
+    }
+}
+
+/// Only HTTP requests start an application that has scaled to zero.
+fn check_scaling(options: &Options, declared: Declared) -> Result<(), Status> {
+    match &options.scale_to_zero {
+        Some(idle_time) if declared.event_triggers => {
+            let expected = "a fixed number of replicas, because MQTT and cron triggers need a running pod";
+            Err(invalid("scaleToZero", idle_time, expected))
+        }
+        _ => Ok(()),
     }
 }
 

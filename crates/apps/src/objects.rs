@@ -30,6 +30,8 @@ const MIGRATIONS: &str = "sqlite.coracle.dev/migrations";
 const DATABASE: &str = "sqlite.coracle.dev/database";
 /// The pod annotation that controls the reuse of instances.
 const REQUESTS_PER_INSTANCE: &str = "http.coracle.dev/requests-per-instance";
+/// The pod annotation that turns off MQTT and cron triggers.
+const TRIGGERS: &str = "runtime.coracle.dev/triggers";
 /// A readiness gate that nothing sets, so that no Service sends requests to a trial or command pod.
 const TRIAL_GATE: &str = "apps.coracle.dev/serving";
 /// When a command pod is stopped, in case its client was killed before it could delete the pod.
@@ -210,13 +212,14 @@ pub(crate) fn trial_pod(id: &AppId, record: &Record, desired: &Deployment, needs
     pod
 }
 
-/// A pod from the Deployment's template that never becomes ready.
+/// A pod from the Deployment's template that never becomes ready, and handles no events.
 fn unrouted_pod(id: &AppId, name: &str, deployment: &Deployment) -> Value {
     let mut template = json!(deployment.spec.template);
     let mut pod = id.object::<Pod>(name, deployment.metadata.uid.as_deref());
     for field in ["labels", "annotations"] {
         pod["metadata"][field] = template["metadata"][field].take();
     }
+    pod["metadata"]["annotations"][TRIGGERS] = "disabled".into();
     pod["spec"] = template["spec"].take();
     pod["spec"]["readinessGates"] = json!([{"conditionType": TRIAL_GATE}]);
     pod

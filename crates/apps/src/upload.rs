@@ -160,7 +160,7 @@ impl Uploads {
         let memory = is_archive
             .then(|| self.memory.try_take(&id.namespace, app.size()).ok_or_else(busy))
             .transpose()?;
-        let mut declares_sqlite = false;
+        let mut declared = Declared::default();
         match &app.kind {
             AppKind::Module(digest, module) => {
                 if self.valid.lock().get(digest).is_none() {
@@ -169,11 +169,12 @@ impl Uploads {
                 }
             }
             AppKind::Spin(spin) => {
-                declares_sqlite = spin.components.iter().any(|it| !it.databases.is_empty())
+                declared.sqlite = spin.components.iter().any(|it| !it.databases.is_empty());
+                declared.event_triggers = !spin.events.is_empty();
             }
             AppKind::Site => {}
         }
-        Ok(Package { image: id.image(&app.digest()), declares_sqlite, app, _memory: memory })
+        Ok(Package { image: id.image(&app.digest()), declared, app, _memory: memory })
     }
 }
 
@@ -194,8 +195,7 @@ fn check_size(bytes: usize) -> Result<(), Status> {
 pub(crate) struct Package {
     /// The reference that it will have.
     pub(crate) image: String,
-    /// Whether it is a Spin application that lists a SQLite database.
-    pub(crate) declares_sqlite: bool,
+    pub(crate) declared: Declared,
     app: AppImage,
     _memory: Option<Share>,
 }
@@ -224,38 +224,56 @@ impl Package {
     }
 }
 
-/// Whether `image` is a Spin application in the cluster registry that lists a SQLite database.
-pub(crate) async fn declares_sqlite(client: &Client, image: &str) -> Result<bool, Status> {
-    let Ok(image) = image.parse::<Reference>() else { return Ok(false) };
+/// The parts of a Spin manifest that affect an application's settings.
+#[derive(Default, Clone, Copy)]
+pub(crate) struct Declared {
+    pub(crate) sqlite: bool,
+    /// Whether it has triggers other than HTTP.
+    pub(crate) event_triggers: bool,
+}
+
+/// What `image` declares, if it is a Spin application in the cluster registry.
+pub(crate) async fn declared(client: &Client, image: &str) -> Result<Declared, Status> {
+    let Ok(image) = image.parse::<Reference>() else { return Ok(Declared::default()) };
     let is_builtin = image.repository().starts_with(&format!("{}/", samples::REPOSITORY));
     if image.domain() != CLUSTER_REGISTRY || !image.path().contains('/') || is_builtin {
-        return Ok(false);
+        return Ok(Declared::default());
     }
     let version =
         image.digest().map_or_else(|| image.tag().unwrap_or("latest").to_owned(), |it| it.to_string());
     let request = Request::get(format!("/v2/{}/manifests/{version}", image.path()));
     let document = match client.send(request, Body::empty()).await {
         // The image may have been loaded on the nodes.
-        Err(status) if status.code == 404 => return Ok(false),
+        Err(status) if status.code == 404 => return Ok(Declared::default()),
         response => Document::parse(&response?).map_err(invalid_image)?,
     };
-    let Document::Image(manifest) = document else { return Ok(false) };
-    let Some(locked) = spin_application(&manifest) else { return Ok(false) };
+    let Document::Image(manifest) = document else { return Ok(Declared::default()) };
+    let Some(locked) = spin_application(&manifest) else { return Ok(Declared::default()) };
     let request = Request::get(format!("/v2/{}/blobs/{}", image.path(), locked.digest()));
     let body = Limited::new(client.open(request, Body::empty()).await?, LOCKED_APP_BYTES_MAX);
     let json = body.collect().await.map_err(Status::internal)?.to_bytes();
     let app: LockedApp = serde_json::from_slice(&json).map_err(invalid_image)?;
-    Ok(app.components.iter().any(|component| !component.metadata.databases.is_empty()))
+    Ok(Declared {
+        sqlite: app.components.iter().any(|component| !component.metadata.databases.is_empty()),
+        event_triggers: app.triggers.iter().any(|trigger| trigger.trigger_type != "http"),
+    })
 }
 
 fn invalid_image(problem: impl std::fmt::Display) -> Status {
     Status::failure(422, INVALID_MODULE, format!("invalid image: {problem}"))
 }
 
-/// The databases of a locked Spin application. Its other fields could take far more memory than their text.
+/// Parts of a locked Spin application. Its other fields could take far more memory than their text.
 #[derive(Deserialize)]
 struct LockedApp {
     components: Vec<LockedComponent>,
+    #[serde(default)]
+    triggers: Vec<LockedTrigger>,
+}
+
+#[derive(Deserialize)]
+struct LockedTrigger {
+    trigger_type: String,
 }
 
 #[derive(Deserialize)]

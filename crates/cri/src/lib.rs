@@ -52,6 +52,8 @@ pub const HOST_ALIASES: &str = "network.coracle.dev/host-aliases";
 pub const HOSTNAMES: &str = "network.coracle.dev/hostnames";
 /// Sandbox annotation: the address that the pod had before, which it gets again if it is free.
 pub const PREVIOUS_ADDRESS: &str = "network.coracle.dev/previous-address";
+/// Sandbox annotation that names the broker sessions of MQTT triggers, so that a replacement pod resumes them.
+pub const MQTT_SESSION: &str = "runtime.coracle.dev/mqtt-session";
 /// Prefix of the UNAVAILABLE message that CreateContainer returns while the program is compiling. This is not
 /// a failure; the caller should retry.
 pub const COMPILING: &str = "compiling ";

@@ -71,6 +71,7 @@ pub(crate) fn sandbox_config(
     if let Some(full) = fqdn(config, id, pod) {
         annotations.insert(HOSTNAMES.to_owned(), format!("{full} {}", hostname(pod)));
     }
+    annotations.entry(coracle_cri::MQTT_SESSION.to_owned()).or_insert_with(|| mqtt_session(id, pod, spec));
     let sysctls = spec.security_context.as_ref().and_then(|security| security.sysctls.as_ref());
     cri::PodSandboxConfig {
         metadata: Some(cri::PodSandboxMetadata {
@@ -104,6 +105,14 @@ pub(crate) fn sandbox_config(
         }),
         ..Default::default()
     }
+}
+
+/// A name that is the same for all revisions of a workload on one node.
+fn mqtt_session(id: &PodId, pod: &Pod, spec: &PodSpec) -> String {
+    let owner = coracle_objects::object::controller_of(&pod.metadata).map_or(&id.name, |owner| &owner.name);
+    let hash = pod.metadata.labels.as_ref().and_then(|labels| labels.get("pod-template-hash"));
+    let workload = hash.and_then(|hash| owner.strip_suffix(hash.as_str())).unwrap_or(owner);
+    format!("{workload}@{}", spec.node_name.as_deref().unwrap_or_default())
 }
 
 /// Resolved inputs for creating a container, besides its spec.

@@ -1,7 +1,9 @@
-//! The exports through which a component can handle HTTP requests.
+//! The exports through which a component can handle HTTP requests, and the events of Spin's triggers.
 
 use wasmtime::Store;
-use wasmtime::component::{ComponentExportIndex, Instance, InstancePre, Resource, TypedFunc};
+use wasmtime::component::{
+    ComponentExportIndex, ComponentType, Instance, InstancePre, Lift, Lower, Resource, TypedFunc,
+};
 use wasmtime_wasi_http::handler::Proxy;
 use wasmtime_wasi_http::p2::bindings::http::types::{IncomingRequest, ResponseOutparam};
 use wasmtime_wasi_http::p3::bindings::{Service, ServicePre};
@@ -18,6 +20,32 @@ const SPIN1_FUNCTION: &str = "handle-http-request";
 /// A component exports this interface to have its instances reused. See `docs/concepts/runtime.md`.
 const REUSABLE: &str = "coracle:http/reusable@0.1.0";
 
+/// The functions that Spin's MQTT and cron triggers call.
+pub(crate) const MQTT_FUNCTION: &str = "handle-message";
+pub(crate) const CRON_FUNCTION: &str = "handle-cron-event";
+
+#[derive(ComponentType, Lower)]
+#[component(record)]
+pub(crate) struct MqttMetadata {
+    pub(crate) topic: String,
+}
+
+#[derive(ComponentType, Lower)]
+#[component(record)]
+pub(crate) struct CronMetadata {
+    /// Unix time in seconds.
+    pub(crate) timestamp: u64,
+}
+
+#[derive(ComponentType, Lift)]
+#[component(variant)]
+pub(crate) enum EventError {
+    #[component(name = "other")]
+    Other(String),
+}
+
+type EventFunction<Params> = TypedFunc<Params, (Result<(), EventError>,)>;
+
 /// The function that prepares an instance for its first request.
 pub(crate) type Initializer = TypedFunc<(), (Result<(), String>,)>;
 
@@ -28,6 +56,8 @@ pub(crate) enum HandlerExport {
     /// WASI 0.2 or its release candidate.
     P2(InstancePre<Guest>, ComponentExportIndex),
     Spin1(InstancePre<Guest>, ComponentExportIndex),
+    Mqtt(InstancePre<Guest>, ComponentExportIndex),
+    Cron(InstancePre<Guest>, ComponentExportIndex),
 }
 
 /// The handler of an instance.
@@ -35,6 +65,8 @@ pub(crate) enum HandlerFunction {
     P3(Proxy),
     P2(TypedFunc<(Resource<IncomingRequest>, Resource<ResponseOutparam>), ()>),
     Spin1(spin1::Function),
+    Mqtt(EventFunction<(Vec<u8>, MqttMetadata)>),
+    Cron(EventFunction<(CronMetadata,)>),
 }
 
 impl HandlerExport {
@@ -56,7 +88,9 @@ impl HandlerExport {
     pub(crate) fn linked(&self) -> &InstancePre<Guest> {
         match self {
             Self::P3(service) => service.instance_pre(),
-            Self::P2(linked, _) | Self::Spin1(linked, _) => linked,
+            Self::P2(linked, _) | Self::Spin1(linked, _) | Self::Mqtt(linked, _) | Self::Cron(linked, _) => {
+                linked
+            }
         }
     }
 
@@ -80,6 +114,8 @@ impl HandlerExport {
             Self::P3(_) => HandlerFunction::P3(Proxy::P3(Service::new(store, &instance)?)),
             Self::P2(_, index) => HandlerFunction::P2(instance.get_typed_func(store, index)?),
             Self::Spin1(_, index) => HandlerFunction::Spin1(instance.get_typed_func(store, index)?),
+            Self::Mqtt(_, index) => HandlerFunction::Mqtt(instance.get_typed_func(store, index)?),
+            Self::Cron(_, index) => HandlerFunction::Cron(instance.get_typed_func(store, index)?),
         };
         Ok((instance, function))
     }

@@ -64,6 +64,10 @@ const OPTIONAL_PREFIXES: [&str; 3] = ["fermyon:spin/", "spin:", "wasi:otel/"];
 const NEEDS_MANIFEST: &str =
     "only components can handle requests; deploy the module with a spin.toml, which converts it";
 
+/// Why a guest that only handles events cannot run on its own.
+pub(crate) const NEEDS_TRIGGER: &str =
+    "MQTT and cron handlers need a trigger; deploy the module with a spin.toml";
+
 /// A guest has an import that this runtime does not provide.
 #[derive(Debug, thiserror::Error, PartialEq, Eq)]
 #[error("unsupported import {import}: {advice}")]
@@ -113,7 +117,9 @@ pub(crate) fn check_component(engine: &Engine, component: &Component) -> Result<
 pub fn is_unimplemented(import: &str) -> bool {
     let is_candidate =
         import.starts_with("wasi:") && RELEASE_CANDIDATES.iter().any(|date| import.ends_with(date));
-    let is_optional = OPTIONAL_PREFIXES.iter().any(|prefix| import.starts_with(prefix));
+    // The package of the MQTT trigger has only types.
+    let is_optional = OPTIONAL_PREFIXES.iter().any(|prefix| import.starts_with(prefix))
+        && !import.starts_with("spin:mqtt-trigger/");
     is_candidate || (is_optional && !coracle_host_interfaces::implements(import))
 }
 
@@ -160,6 +166,7 @@ pub(crate) fn unsupported_entry_point(export: &str) -> Option<&'static str> {
     match name {
         "handle-http-request" | "fermyon:spin/inbound-http#handle-request" => Some(NEEDS_MANIFEST),
         "wasi:http/incoming-handler" if export.contains('#') => Some(NEEDS_MANIFEST),
+        "handle-message" | "handle-cron-event" => Some(NEEDS_TRIGGER),
         "handle-redis-message" | "fermyon:spin/inbound-redis" | "spin:redis/inbound-redis" => {
             Some("Spin's Redis trigger is not supported")
         }

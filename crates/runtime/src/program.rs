@@ -16,7 +16,7 @@ use wasmtime_wasi::{p2, p3};
 use crate::cost::CostError;
 use crate::engine::Engines;
 use crate::guest::{Guest, Linkers};
-use crate::handler::HandlerExport;
+use crate::handler::{CRON_FUNCTION, HandlerExport, MQTT_FUNCTION};
 use crate::imports::{self, UnsupportedImport};
 use crate::preview1;
 use crate::process::Overhead;
@@ -28,12 +28,15 @@ const INITIALIZE: &str = "_initialize";
 /// The name of an entry function is truncated to this many bytes, since guests choose it and it is cached.
 const FUNCTION_BYTES_MAX: usize = 256;
 
-/// A module that can be started, in at least one of two ways.
+/// A module that can be started, in at least one way.
 pub(crate) struct Program {
     /// The entry point that runs to completion, if any.
     pub(crate) command: Option<Command>,
     /// The HTTP handler, if any.
     pub(crate) http: Option<HandlerExport>,
+    /// The handlers for Spin's other triggers, if any.
+    pub(crate) mqtt: Option<HandlerExport>,
+    pub(crate) cron: Option<HandlerExport>,
     pub(crate) origin: Origin,
     /// The engine that has loaded it.
     pub(crate) engine: Engine,
@@ -236,12 +239,15 @@ impl Program {
         } else {
             HandlerExport::find_synchronous(&linked).map(Ok)
         };
+        let function = |name: &str| component.get_export_index(None, name);
+        let mqtt = function(MQTT_FUNCTION).map(|index| HandlerExport::Mqtt(linked.clone(), index));
+        let cron = function(CRON_FUNCTION).map(|index| HandlerExport::Cron(linked.clone(), index));
         let command = if exports_p3("wasi:cli/run@0.3.") {
             Some(p3::bindings::CommandPre::new(linked).map(Command::P3))
         } else {
             exports("wasi:cli/run@0.2.").then(|| p2::bindings::CommandPre::new(linked).map(Command::P2))
         };
-        if http.is_none() && command.is_none() {
+        if http.is_none() && command.is_none() && mqtt.is_none() && cron.is_none() {
             return Err(check_exports(names()).err().unwrap_or(ProgramError::NoEntryPoint));
         }
         let is_concurrent =
@@ -249,6 +255,8 @@ impl Program {
         Ok(Self {
             command: command.transpose().map_err(link_error)?,
             http: http.transpose().map_err(link_error)?,
+            mqtt,
+            cron,
             origin,
             engine: engine.clone(),
             overhead: Overhead { is_concurrent, ..Overhead::default() },
@@ -288,6 +296,8 @@ impl Program {
         Ok(Self {
             command,
             http: None,
+            mqtt: None,
+            cron: None,
             origin,
             engine: module.engine().clone(),
             overhead: Overhead::default(),

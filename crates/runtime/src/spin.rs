@@ -13,9 +13,10 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 
 use coracle_host_interfaces::{Grants, Variables};
-use coracle_spin::{App, AppError, Component, Settings};
+use coracle_spin::{App, AppError, Component, EventSource, EventTrigger, Settings};
 
 use crate::files::ContainerFs;
+use crate::handler::{CRON_FUNCTION, HandlerExport, MQTT_FUNCTION};
 use crate::image::GuestImage;
 use crate::program::{Program, ProgramSource};
 use crate::spec::GuestSpec;
@@ -29,6 +30,16 @@ pub(crate) struct SpinApp {
     pub(crate) components: Vec<Arc<SpinComponent>>,
     /// The body of the well-known info path.
     pub(crate) info: String,
+    pub(crate) triggers: Vec<SpinTrigger>,
+    /// Whether it serves HTTP. Without routes, it needs a port only for health checks.
+    pub(crate) listens: bool,
+}
+
+/// An MQTT or cron trigger, and its handler.
+pub(crate) struct SpinTrigger {
+    pub(crate) config: EventTrigger,
+    pub(crate) component: Arc<SpinComponent>,
+    pub(crate) export: HandlerExport,
 }
 
 pub(crate) struct SpinComponent {
@@ -48,8 +59,8 @@ pub(crate) enum SpinError {
     ListenAddress(String),
     #[error("component {0:?} is missing from the image")]
     Missing(String),
-    #[error("component {0:?} is not a WebAssembly component that exports a wasi:http handler")]
-    NoHandler(String),
+    #[error("component {0:?} is not a WebAssembly component that exports {1}")]
+    NoHandler(String, &'static str),
     #[error("failed to open the files of component {0:?}: {1}")]
     Files(String, String),
 }
@@ -91,12 +102,29 @@ impl SpinApp {
     ) -> Result<Self, SpinError> {
         let mut settings = app.settings(|name| variable(spec, name).map(str::to_owned))?;
         let prepare = |(component, program): (&Component, Arc<Program>)| {
+            if program.http.is_none() && app.has_route_to(&component.id) {
+                return Err(SpinError::NoHandler(component.id.clone(), "a wasi:http handler"));
+            }
             let settings =
                 settings.remove(&component.id).ok_or_else(|| SpinError::Missing(component.id.clone()))?;
             SpinComponent::new(component, program, settings, files).map(Arc::new)
         };
-        let components = app.components.iter().zip(programs).map(prepare).collect::<Result<_, _>>()?;
-        Ok(Self { components, info: app.info(&image.id.to_string()), app })
+        let components = app.components.iter().zip(programs).map(prepare).collect::<Result<Vec<_>, _>>()?;
+        let mut triggers = Vec::new();
+        for config in app.event_triggers(|name| variable(spec, name).map(str::to_owned))? {
+            let found = app.components.iter().zip(&components).find(|(it, _)| it.id == config.component);
+            let (_, component) = found.ok_or_else(|| SpinError::Missing(config.component.clone()))?;
+            let (export, name) = match config.source {
+                EventSource::Mqtt(_) => (&component.program.mqtt, MQTT_FUNCTION),
+                EventSource::Cron(_) => (&component.program.cron, CRON_FUNCTION),
+            };
+            let export =
+                export.clone().ok_or_else(|| SpinError::NoHandler(config.component.clone(), name))?;
+            triggers.push(SpinTrigger { config, component: Arc::clone(component), export });
+        }
+        let has_port = !spec.ports.is_empty() || variable(spec, "SPIN_HTTP_LISTEN_ADDR").is_some();
+        let listens = has_port || !app.router.routes().is_empty();
+        Ok(Self { components, triggers, listens, info: app.info(&image.id.to_string()), app })
     }
 }
 
@@ -107,9 +135,6 @@ impl SpinComponent {
         settings: Settings,
         files: &ContainerFs,
     ) -> Result<Self, SpinError> {
-        if program.http.is_none() {
-            return Err(SpinError::NoHandler(component.id.clone()));
-        }
         let files = (!component.files.is_empty()).then(|| files.read_only_subtree(&component.files_dir()));
         let grants = Grants {
             key_value_stores: Some(component.key_value_stores.clone()),

@@ -1,7 +1,8 @@
 //! Finds out whether a module can run, without compiling it: validates it, and checks its imports and its entry
 //! point. Memory is not bounded for hostile input, so this runs in the compiler process where there is one.
 //!
-//! It never rejects what a node would run. Imports of the wrong type are found only when the module is linked.
+//! It never rejects what a node would run without a Spin manifest. Imports of the wrong type are found only when the
+//! module is linked.
 
 use coracle_images::{ModuleReport, embedded};
 use wasmparser::component_types::ComponentEntityType;

@@ -5,6 +5,7 @@
 //! - [`App`] is a validated locked application that Coracle can run.
 //! - [`ComponentLayout`] is the part of it that is needed to unpack an image.
 //! - [`routes`] selects the component for a request and computes Spin's request headers.
+//! - [`cron`] decides when cron triggers run.
 //! - [`variables`] expands templates.
 //! - [`outbound`] evaluates `allowed_outbound_hosts`.
 //!
@@ -13,13 +14,16 @@
 #![cfg_attr(test, allow(clippy::unwrap_used))]
 
 mod app;
+pub mod cron;
 pub mod locked;
 pub mod manifest;
 pub mod outbound;
 pub mod routes;
 pub mod variables;
 
-pub use app::{App, AppError, Component, ComponentLayout, Content, Settings};
+pub use app::{
+    App, AppError, Component, ComponentLayout, Content, EventSource, EventTrigger, Settings, Subscription,
+};
 pub use manifest::Manifest;
 pub use outbound::AllowedHosts;
 pub use routes::{Match, Router, StaticResponse, Target};

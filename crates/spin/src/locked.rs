@@ -3,6 +3,7 @@
 
 use std::collections::BTreeMap;
 
+use serde::de::{Error, Unexpected, Visitor};
 use serde::{Deserialize, Deserializer, Serialize};
 use serde_json::{Map, Value, json};
 
@@ -125,18 +126,71 @@ pub struct LockedFile {
     pub inline: Option<String>,
 }
 
+/// The broker of an application's MQTT triggers.
+#[derive(Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(crate) struct MqttMetadata {
+    pub(crate) address: String,
+    #[serde(default)]
+    pub(crate) username: String,
+    #[serde(default)]
+    pub(crate) password: String,
+    pub(crate) keep_alive_interval: Option<Number>,
+}
+
+/// A number that may be quoted, as Spin's MQTT trigger requires. An untagged enum would buffer any value first.
+#[derive(Clone, Copy, Serialize)]
+pub(crate) struct Number(pub(crate) u16);
+
+impl<'de> Deserialize<'de> for Number {
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
+        deserializer.deserialize_any(NumberVisitor).map(Self)
+    }
+}
+
+struct NumberVisitor;
+
+impl Visitor<'_> for NumberVisitor {
+    type Value = u16;
+
+    fn expecting(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str("a number from 0 to 65535")
+    }
+
+    fn visit_u64<E: Error>(self, number: u64) -> Result<u16, E> {
+        number.try_into().map_err(|_| E::invalid_value(Unexpected::Unsigned(number), &self))
+    }
+
+    fn visit_str<E: Error>(self, text: &str) -> Result<u16, E> {
+        text.parse().map_err(|_| E::invalid_value(Unexpected::Str(text), &self))
+    }
+}
+
 /// Reads the metadata that Coracle uses. The rest is free-form, and could take a hundred times its size as a [`Value`].
 fn used_metadata<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Map<String, Value>, D::Error> {
     #[derive(Serialize, Deserialize)]
     struct Metadata {
         name: Option<String>,
         version: Option<String>,
-        trigger: Option<Http>,
+        trigger: Option<OnlyTrigger>,
         triggers: Option<Triggers>,
     }
     #[derive(Serialize, Deserialize)]
     struct Triggers {
         http: Option<Http>,
+        #[serde(skip_serializing_if = "Option::is_none")]
+        mqtt: Option<MqttMetadata>,
+    }
+    /// Where Spin puts the settings if all triggers have the same type.
+    #[derive(Default, Serialize, Deserialize)]
+    #[serde(default)]
+    struct OnlyTrigger {
+        #[serde(skip_serializing_if = "Option::is_none")]
+        base: Option<String>,
+        address: Option<String>,
+        username: String,
+        password: String,
+        keep_alive_interval: Option<Number>,
     }
     #[derive(Serialize, Deserialize)]
     struct Http {

@@ -8,13 +8,19 @@ use wasmparser::{Parser, Payload};
 use wit_component::{ComponentEncoder, StringEncoding, embed_component_metadata};
 use wit_parser::Resolve;
 
-/// The prefixes of the names under which modules export an HTTP handler.
-const HANDLER_PREFIXES: [&str; 3] =
-    ["wasi:http/incoming-handler@", "fermyon:spin/inbound-http#", UNTYPED_HANDLER];
+/// The prefixes of the names under which modules export a handler.
+const HANDLER_PREFIXES: [&str; 6] = [
+    "wasi:http/incoming-handler@",
+    "fermyon:spin/inbound-http#",
+    UNTYPED_HANDLER,
+    "handle-cron-event",
+    "handle-message",
+    "[async-lift]handle-message",
+];
 /// The handler of a module that does not describe its own types.
 const UNTYPED_HANDLER: &str = "handle-http-request";
 
-/// Wraps a core module that exports an HTTP handler. Any other source is returned unchanged, so that the runtime
+/// Wraps a core module that exports a handler. Any other source is returned unchanged, so that the runtime
 /// explains why it cannot serve.
 pub(super) fn componentize(source: Bytes) -> Result<Bytes, String> {
     let is_exported = |prefix: &&str| Parser::is_core_wasm(&source) && exports(&source, prefix);

@@ -136,7 +136,7 @@ async fn rejects_applications_that_reach_outside_their_artifact() {
     for (trigger_type, files, message) in [
         ("http", json!([{"path": "../../x", "inline": ""}]), "invalid file path"),
         ("http", json!([{"path": "x", "digest": Digest::of(other)}]), "no layer contains"),
-        ("redis", json!([]), "only HTTP triggers"),
+        ("redis", json!([]), "expected http, mqtt or cron"),
     ] {
         let layers = vec![(media::SPIN_MODULE, Bytes::from_static(COMPONENT))];
         let (manifest, blobs) = describe((media::SPIN_APPLICATION, locked(trigger_type, &files)), layers);

@@ -2,12 +2,14 @@
 //! inherited from the host.
 
 mod http;
+mod triggers;
 
 use coracle_cri::runtime::v1::{ContainerConfig, PodSandboxConfig};
 use serde::Deserialize;
 use std::collections::HashMap;
 
 pub(crate) use http::HttpSettings;
+use triggers::TriggerSettings;
 
 /// Annotation in which kubelets pass a container's ports.
 const PORTS_ANNOTATION: &str = "io.kubernetes.container.ports";
@@ -71,6 +73,7 @@ pub(crate) struct GuestSpec {
     /// The requested entry point, for a component that has both.
     pub(crate) entry: Option<EntryPoint>,
     pub(crate) http: HttpSettings,
+    pub(crate) triggers: TriggerSettings,
     pub(crate) migrations: Option<Box<Migrations>>,
 }
 
@@ -108,6 +111,7 @@ impl GuestSpec {
             ports,
             entry: entry(sandbox)?.or(implied_entry),
             http: HttpSettings::new(&sandbox.annotations)?,
+            triggers: TriggerSettings::new(config, sandbox)?,
             migrations: migrations(sandbox)?,
         };
         let args = spec.args.iter().map(String::len);

@@ -1,5 +1,5 @@
 //! A running container: the state shared by its instances, and the task that runs them until there is an
-//! [`Exit`]. HTTP components are run by [`server`].
+//! [`Exit`]. HTTP components and Spin applications are run by [`server`].
 
 mod server;
 
@@ -27,6 +27,7 @@ use crate::files::ContainerFs;
 use crate::guest::{Capabilities, Guest};
 use crate::host::Host;
 use crate::http::{HttpClient, LocalService, OutgoingHttp, SpinEgress, TrustStore};
+use crate::imports::NEEDS_TRIGGER;
 use crate::log::LogStream;
 use crate::process::{MAIN_PID, Process, ProcessTable, Signals};
 use crate::program::{Command, Program};
@@ -316,7 +317,10 @@ impl Workload {
 
     /// Whether the container's entry point is an HTTP handler.
     fn serves_http(&self) -> bool {
-        let Main::Program(program) = &self.main else { return true };
+        let program = match &self.main {
+            Main::Program(program) => program,
+            Main::Spin(app) => return app.listens,
+        };
         let runs_command = self.spec.entry == Some(EntryPoint::Command) && program.command.is_some();
         program.http.is_some() && !runs_command
     }
@@ -361,17 +365,18 @@ impl Workload {
         }
         let signals = self.process.signals.clone();
         match (&self.main, sockets) {
-            (_, Sockets::Http(listener)) => {
+            (_, sockets @ Sockets::Http(_)) | (Main::Spin(_), sockets) => {
+                let listener = if let Sockets::Http(listener) = sockets { Some(listener) } else { None };
                 // A server starts tasks, which end only if it is polled.
                 let serving = async { Server::new(Arc::clone(self)).run(listener).await };
                 match signals.kill.run_until_cancelled(Box::pin(serving)).await {
                     Some(ServerExit::Drained) => Exit::signalled(TERMINATED),
                     Some(ServerExit::OutOfMemory) => Exit::out_of_memory(self.account().memory_limit()),
                     Some(ServerExit::Detached) => Exit::detached(),
+                    Some(ServerExit::InvalidTrigger(message)) => Exit::not_started(message),
                     None => Exit::signalled(KILLED),
                 }
             }
-            (Main::Spin(_), _) => unreachable!("a Spin application serves HTTP"),
             (Main::Program(program), sockets) => {
                 let sockets = if let Sockets::Module(sockets) = sockets { sockets } else { Vec::new() };
                 let stdio = self.stdio();
@@ -429,7 +434,9 @@ impl Workload {
 
     async fn invoke(self: &Arc<Self>, call: &Invocation<'_>, sockets: Vec<BoundSocket>) -> Exit {
         let Some(command) = &call.program.command else {
-            return Exit::from_result(Err(wasmtime::Error::msg("the module is not a WASI command")));
+            let reason =
+                if call.program.http.is_some() { "the module is not a WASI command" } else { NEEDS_TRIGGER };
+            return Exit::from_result(Err(wasmtime::Error::msg(reason)));
         };
         let (exit, was_denied) = match self.store_for(call) {
             Ok(mut store) => {

@@ -15,7 +15,7 @@ const ID_BYTES_MAX: usize = 255;
 /// Maximum outbound hosts per component, which are searched for every connection. More are rejected.
 const HOSTS_MAX: usize = 1024;
 
-/// A component that handles HTTP requests.
+/// A component that handles HTTP requests or events.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Component {
     /// Its name: ASCII letters, digits, `-` and `_`.

@@ -13,8 +13,8 @@ pub enum AppError {
     /// The application needs a feature that Coracle lacks.
     #[error("the Spin application requires an unsupported feature: {0}")]
     Unsupported(String),
-    /// A trigger is not an HTTP trigger.
-    #[error("unsupported Spin trigger type {0:?}: only HTTP triggers are supported")]
+    /// A trigger has an unknown type.
+    #[error("unsupported Spin trigger type {0:?}: expected http, mqtt or cron")]
     Trigger(String),
     /// A trigger uses the CGI-style executor.
     #[error("trigger {0:?} uses the unsupported Wagi executor; rebuild its component for wasi:http")]

@@ -28,7 +28,7 @@ impl ComponentLayout {
     /// Lists the components of a locked application that a trigger names.
     ///
     /// # Errors
-    /// If a component id or file is invalid, or a trigger is not an HTTP trigger.
+    /// If a component id or file is invalid, or a trigger has an unknown type.
     pub fn list(json: &[u8]) -> Result<Vec<Self>, AppError> {
         let Outline { triggers, components } =
             serde_json::from_slice(json).map_err(|error| AppError::Malformed(error.to_string()))?;
@@ -36,7 +36,7 @@ impl ComponentLayout {
         check_count("triggers", triggers.len(), TRIGGERS_MAX)?;
         let mut used: BTreeSet<String> = BTreeSet::new();
         for Trigger { trigger_type, trigger_config } in triggers {
-            if trigger_type != "http" {
+            if trigger_type != "http" && !super::events::TYPES.contains(&trigger_type.as_str()) {
                 return Err(AppError::Trigger(trigger_type));
             }
             used.extend(trigger_config.component);

@@ -2,6 +2,7 @@
 
 mod component;
 mod error;
+mod events;
 mod layout;
 mod trigger;
 
@@ -11,15 +12,18 @@ use serde_json::{Map, Value, json};
 
 use crate::locked::{LockedApp, Variable};
 use crate::routes::{Route, Router, Target};
-use crate::variables::{self, Resolver};
+use crate::variables::{self, Resolver, Template};
 pub use component::{Component, Content, Settings};
 pub use error::AppError;
+pub use events::{EventSource, EventTrigger, Subscription};
 pub use layout::ComponentLayout;
 
 /// Maximum components per application, each of which is compiled and kept in memory. More are rejected.
 const COMPONENTS_MAX: usize = 256;
 /// Maximum triggers per application, which are searched for every request. More are rejected.
 const TRIGGERS_MAX: usize = 1024;
+/// Maximum MQTT and cron triggers per application, each of which has a task. More are rejected.
+const EVENT_TRIGGERS_MAX: usize = 32;
 /// The newest known `spin_lock_version`.
 const LOCK_VERSION_MAX: u32 = 1;
 /// The known values of `must_understand`.
@@ -27,7 +31,7 @@ const UNDERSTOOD: [&str; 2] = ["host_requirements", "component_host_requirements
 /// The supported `host_requirements`. Middleware needs nothing from the host once it is composed.
 const HOST_FEATURES: [&str; 2] = ["local_service_chaining", "middleware"];
 
-/// A Spin application with HTTP triggers.
+/// A Spin application.
 #[derive(Debug)]
 pub struct App {
     /// Its name, which may be empty.
@@ -40,6 +44,8 @@ pub struct App {
     pub variables: BTreeMap<String, Variable>,
     /// Its routes. Every component that they name is in `components`.
     pub router: Router,
+    /// Its MQTT and cron triggers. Every component that they name is in `components`.
+    pub events: Vec<EventTrigger<Template>>,
 }
 
 impl App {
@@ -61,8 +67,18 @@ impl App {
         check_requirements(&locked)?;
         let LockedApp { metadata, variables, triggers, components: all, .. } = locked;
         variables.keys().try_for_each(|name| variables::validate_name(name))?;
+        let metadata = Value::Object(metadata);
+        let (events, triggers): (Vec<_>, Vec<_>) =
+            triggers.into_iter().partition(|trigger| events::TYPES.contains(&trigger.trigger_type.as_str()));
+        check_count("MQTT and cron triggers", events.len(), EVENT_TRIGGERS_MAX)?;
+        let only_trigger = &metadata["trigger"];
+        let broker =
+            if only_trigger["address"].is_null() { &metadata["triggers"]["mqtt"] } else { only_trigger };
+        let events = events.into_iter().map(|trigger| EventTrigger::from_locked(trigger, broker, &variables));
+        let events = events.collect::<Result<Vec<_>, _>>()?;
         let routes = triggers.into_iter().map(trigger::to_route).collect::<Result<Vec<Route>, _>>()?;
         let mut missing: BTreeSet<&str> = routes.iter().filter_map(component_of).collect();
+        missing.extend(events.iter().map(|trigger| trigger.component.as_str()));
         let mut components: Vec<Component> = Vec::new();
         for component in all {
             if missing.remove(component.id.as_str()) {
@@ -74,7 +90,6 @@ impl App {
         if let Some(id) = missing.into_iter().next() {
             return Err(AppError::NoComponent(id.to_owned()));
         }
-        let metadata = Value::Object(metadata);
         let base = metadata["triggers"]["http"]["base"].as_str().or(metadata["trigger"]["base"].as_str());
         Ok(Self {
             name: metadata["name"].as_str().unwrap_or_default().to_owned(),
@@ -82,6 +97,7 @@ impl App {
             components,
             variables,
             router: Router::new(base.unwrap_or("/"), routes)?,
+            events,
         })
     }
 
@@ -108,7 +124,25 @@ impl App {
         Ok(settings)
     }
 
-    /// Returns the application with only these components and their routes, as `spin up --component-id` does.
+    /// Returns the MQTT and cron triggers with the values of variables. `env` is as for [`Self::settings`].
+    ///
+    /// # Errors
+    /// If a required variable is not set.
+    pub fn event_triggers(
+        &self,
+        env: impl Fn(&str) -> Option<String>,
+    ) -> Result<Vec<EventTrigger>, AppError> {
+        let resolver = Resolver::new(&self.variables, env)?;
+        self.events.iter().map(|trigger| trigger.expand(&resolver)).collect()
+    }
+
+    /// Whether an HTTP trigger names this component.
+    #[must_use]
+    pub fn has_route_to(&self, id: &str) -> bool {
+        self.router.routes().iter().any(|route| component_of(route) == Some(id))
+    }
+
+    /// Returns the application with only these components and their triggers, as `spin up --component-id` does.
     ///
     /// # Errors
     /// If a component does not exist, or is allowed to call one that is not selected.
@@ -131,6 +165,7 @@ impl App {
             components: self.components.iter().filter(|it| ids.contains(&it.id.as_str())).cloned().collect(),
             variables: self.variables.clone(),
             router: Router::new(self.router.base(), routes.cloned().collect())?,
+            events: self.events.iter().filter(|it| ids.contains(&it.component.as_str())).cloned().collect(),
         })
     }
 

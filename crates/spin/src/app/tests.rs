@@ -81,7 +81,7 @@ fn rejects_what_cannot_be_honored() {
         ("", "triggers", json!([]), "at least one trigger"),
         ("/host_requirements", "teleport", json!("required"), "teleport"),
         ("/variables", "Bad", json!({}), "invalid variable name"),
-        ("/triggers/0", "trigger_type", json!("redis"), "only HTTP triggers"),
+        ("/triggers/0", "trigger_type", json!("redis"), "expected http, mqtt or cron"),
         ("/triggers/0", "trigger_dependencies", json!({"middleware": [{}]}), "not composed"),
         ("/triggers/0/trigger_config", "executor", json!({"type": "wagi", "argv": ""}), "Wagi"),
         ("/triggers/0/trigger_config", "component", json!("nope"), "not found"),

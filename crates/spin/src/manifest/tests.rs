@@ -75,7 +75,7 @@ fn locks_to_an_application() {
 fn rejects_invalid_and_unsupported_manifests() {
     for (from, to, message) in [
         ("spin_manifest_version = 2", "spin_manifest_version = \"1\"", "expected spin_manifest_version = 2"),
-        ("[[trigger.http]]", "[[trigger.redis]]", "only HTTP triggers"),
+        ("[[trigger.http]]", "[[trigger.redis]]", "expected http, mqtt or cron"),
         ("required = true", "required = false", "either required = true or a default"),
         ("exclude_files", "exclude", "unknown field"),
         ("\"api.wasm\"", "{ package = \"a:b\", version = \"1.0.0\" }", "packages are not supported"),

@@ -35,7 +35,7 @@ const LOCAL_REQUESTS_MAX: usize = 1024;
 /// Admits the requests of one container.
 pub(super) struct Dispatcher {
     factory: Arc<Factory>,
-    /// One for each component.
+    /// One for each component that exports an HTTP handler, which all routed components do.
     handlers: Vec<Instances>,
     /// Permits for admitted requests, both running and queued.
     admitted: Arc<Semaphore>,
@@ -142,7 +142,7 @@ impl Dispatcher {
                     if let (Some(span), Some(component)) = (span, app.app.components.get(index)) {
                         span.set_text("coracle.spin.component", &component.id);
                     }
-                    index
+                    app.components.iter().take(index).filter(|it| it.program.http.is_some()).count()
                 }
                 Routed::Response(response) => return Ok(response),
             },
@@ -263,10 +263,8 @@ impl LocalService for Dispatcher {
 fn start_instances(factory: &Arc<Factory>, handler: Handler) -> Instances {
     let handler = Arc::new(handler);
     match handler.component {
-        HandlerExport::P2(..) | HandlerExport::Spin1(..) => {
-            Instances::Exclusive(ExclusiveInstances::start(factory, &handler))
-        }
         HandlerExport::P3(_) => Instances::Shared(SharedInstances::default(), handler),
+        _ => Instances::Exclusive(ExclusiveInstances::start(factory, &handler)),
     }
 }
 

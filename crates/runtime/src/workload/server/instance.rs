@@ -92,7 +92,7 @@ impl Drop for Instance {
     }
 }
 
-/// A component that handles requests.
+/// A component that handles requests or events.
 pub(super) struct Handler {
     pub(super) component: HandlerExport,
     initializer: Option<ComponentExportIndex>,
@@ -104,14 +104,17 @@ pub(super) struct Handler {
 }
 
 impl Handler {
-    /// Returns `None` if the program exports no handler.
+    /// Returns `None` if the program exports no HTTP handler.
     pub(super) fn new(program: &Arc<Program>) -> Option<Self> {
-        let component = program.http.clone()?;
+        Some(Self::for_export(program, program.http.clone()?))
+    }
+
+    pub(super) fn for_export(program: &Arc<Program>, component: HandlerExport) -> Self {
         let required = component.linked().component().resources_required();
         let pages = required.and_then(|required| required.max_initial_memory_size).unwrap_or(0);
         let image = (PageMeter::IS_SUPPORTED && pages >= SHARED_PAGES_MIN).then(SharedImage::default);
         let initializer = component.initializer();
-        Some(Self { component, initializer, program: Arc::clone(program), spin: None, image })
+        Self { component, initializer, program: Arc::clone(program), spin: None, image }
     }
 
     /// Whether new instances run an initializer, which can take seconds.

@@ -3,7 +3,7 @@
 //!
 //! This module handles connections. [`dispatch`] admits, supervises and cancels requests. WASI 0.2 runs each in an
 //! [`exclusive`] instance, and WASI 0.3 in a [`shared`] one. [`spin`] routes the requests of a Spin
-//! application. Decision 30 describes the design.
+//! application, and [`triggers`] runs its MQTT and cron triggers. Decision 30 describes the design.
 
 mod bodies;
 mod dispatch;
@@ -13,6 +13,7 @@ mod instance;
 mod memory_gate;
 mod shared;
 mod spin;
+mod triggers;
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, LazyLock};
@@ -28,7 +29,7 @@ use tokio_util::sync::CancellationToken;
 use self::dispatch::{Dispatcher, Source};
 use self::instance::Factory;
 use super::Workload;
-use crate::http::holding;
+use crate::http::{LocalService, holding};
 
 /// The least number of connections that a container accepts. It accepts one for each request that it can admit,
 /// and [`SPARE_CONNECTIONS`] more. Later ones wait in the listener's queue.
@@ -46,7 +47,7 @@ const DRAIN_IDLE_TIMEOUT: Duration = Duration::from_secs(5);
 static MEMORY: LazyLock<MemoryPool> = LazyLock::new(|| MemoryPool::new(MemoryLimits::COMPONENTS));
 
 /// Why a server ended.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) enum ServerExit {
     /// A stop was requested, and all in-flight requests completed.
     Drained,
@@ -54,6 +55,8 @@ pub(super) enum ServerExit {
     OutOfMemory,
     /// The pod left the network.
     Detached,
+    /// A trigger could not start, for this reason.
+    InvalidTrigger(String),
 }
 
 /// A component behind a listener.
@@ -79,9 +82,15 @@ impl Server {
     }
 
     /// Serves until the container is asked to stop, and then drains. Dropping the future aborts all requests.
-    pub(super) async fn run(self: Arc<Self>, mut listener: Listener) -> ServerExit {
+    pub(super) async fn run(self: Arc<Self>, mut listener: Option<Listener>) -> ServerExit {
         let Factory { workload, tasks, background, kill, out_of_memory, .. } = &*self.factory;
         let _kill = kill.clone().drop_guard();
+        let service = Arc::clone(&self.dispatcher) as Arc<dyn LocalService>;
+        if let Err(error) = triggers::start(&self.factory, &service) {
+            let message = format!("failed to start the MQTT trigger: {error}");
+            workload.log_error(&message);
+            return ServerExit::InvalidTrigger(message);
+        }
         let drained = async {
             workload.signals().terminate.cancelled().await;
             workload.net.drain().await;
@@ -89,7 +98,7 @@ impl Server {
         let outcome = tokio::select! {
             biased;
             () = out_of_memory.cancelled() => ServerExit::OutOfMemory,
-            () = self.accept_all(&mut listener) => ServerExit::Detached,
+            () = self.accept_all(listener.as_mut()) => ServerExit::Detached,
             () = drained => ServerExit::Drained,
         };
         drop(listener);
@@ -108,7 +117,8 @@ impl Server {
     }
 
     /// Returns if the pod leaves the network.
-    async fn accept_all(self: &Arc<Self>, listener: &mut Listener) {
+    async fn accept_all(self: &Arc<Self>, listener: Option<&mut Listener>) {
+        let Some(listener) = listener else { return std::future::pending().await };
         let mut last_crowded = Instant::now();
         while let Some((stream, permit)) = self.accept(listener, &mut last_crowded).await {
             let server = Arc::clone(self);

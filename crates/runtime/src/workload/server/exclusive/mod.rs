@@ -146,6 +146,7 @@ async fn call_handler(
                 return Ok(());
             }
             HandlerFunction::P3(_) => unreachable!("WASI 0.3 uses shared instances"),
+            HandlerFunction::Mqtt(_) | HandlerFunction::Cron(_) => unreachable!("not an HTTP handler"),
         };
         let request = store.data_mut().http().new_incoming_request(scheme, request)?;
         let outparam = store.data_mut().http().table.push(outparam)?;

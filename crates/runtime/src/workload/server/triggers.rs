@@ -1,0 +1,138 @@
+//! Runs the MQTT and cron triggers of a Spin application. They do not use the API server, so they also run offline.
+//!
+//! Each trigger handles one event at a time, in a new instance. After a stop request, it finishes the current one.
+
+use std::collections::BTreeMap;
+use std::sync::{Arc, Weak};
+use std::time::Duration;
+
+use coracle_host_interfaces::mqtt::{self, Broker, Message, Subscriber};
+use coracle_spin::cron::{Schedule, Step, Timer};
+use coracle_spin::{EventSource, Subscription};
+use coracle_util::backoff::Backoff;
+use futures::FutureExt as _;
+use jiff::Timestamp;
+use parking_lot::Mutex;
+use tokio::time::{sleep, timeout};
+
+use super::failure::{Failure, Kind, truncate};
+use super::instance::{Factory, Handler, Instance, classify, metered};
+use crate::handler::{CronMetadata, EventError, HandlerFunction, MqttMetadata};
+use crate::http::LocalService;
+use crate::spin::SpinTrigger;
+use crate::workload::Main;
+
+/// The range of the delay before a failed handler gets its message again.
+const RETRY_DELAY_MIN: Duration = Duration::from_millis(100);
+const RETRY_DELAY_MAX: Duration = Duration::from_secs(30);
+
+/// A broker allows one connection per session, so pods that share one, as during an update, take turns.
+type SessionLock = tokio::sync::Mutex<()>;
+/// The locks by session name, broker and topic. A namespace's pods on one node all run in the same process.
+static SESSIONS: Mutex<BTreeMap<[String; 3], Weak<SessionLock>>> = Mutex::new(BTreeMap::new());
+
+/// Starts the container's triggers. Their settings are checked even if the pod has disabled them.
+pub(super) fn start(factory: &Arc<Factory>, service: &Arc<dyn LocalService>) -> Result<(), mqtt::Error> {
+    let (workload, settings) = (&factory.workload, &factory.workload.spec().triggers);
+    let Main::Spin(app) = &workload.main else { return Ok(()) };
+    for SpinTrigger { config, component, export } in &app.triggers {
+        let mut handler = Handler::for_export(&component.program, export.clone());
+        handler.spin = Some((Arc::clone(component), Arc::downgrade(service)));
+        let trigger = Trigger { factory: Arc::clone(factory), handler, component: config.component.clone() };
+        let task = match config.source.clone() {
+            EventSource::Cron(schedule) => trigger.run_cron(schedule).boxed(),
+            EventSource::Mqtt(Subscription { address, username, password, keep_alive, topic, qos }) => {
+                let session = format!("{}/{}", settings.mqtt_session, config.component);
+                let broker = Broker::new(address.clone(), username, password, keep_alive.as_secs())?;
+                let subscriber = Subscriber::new(&workload.context, broker, &session, &topic, qos)?;
+                trigger.run_mqtt(subscriber, session_lock([session, address, topic])).boxed()
+            }
+        };
+        if settings.is_enabled {
+            factory.spawn(task);
+        }
+    }
+    Ok(())
+}
+
+fn session_lock(key: [String; 3]) -> Arc<SessionLock> {
+    let mut sessions = SESSIONS.lock();
+    sessions.retain(|_, lock| lock.strong_count() > 0);
+    let lock = sessions.get(&key).and_then(Weak::upgrade).unwrap_or_default();
+    sessions.insert(key, Arc::downgrade(&lock));
+    lock
+}
+
+struct Trigger {
+    factory: Arc<Factory>,
+    handler: Handler,
+    component: String,
+}
+
+impl Trigger {
+    async fn run_cron(self, schedule: Schedule) {
+        let stop = &self.factory.workload.signals().terminate;
+        let mut timer = Timer::new(&schedule, Timestamp::now());
+        while !stop.is_cancelled() {
+            match timer.poll(Timestamp::now()) {
+                Step::Run => _ = self.handle(None).await,
+                Step::Wait(time) => _ = stop.run_until_cancelled(sleep(time)).await,
+            }
+        }
+    }
+
+    async fn run_mqtt(self, mut subscriber: Subscriber, session: Arc<SessionLock>) {
+        let stop = &self.factory.workload.signals().terminate;
+        if session.try_lock().is_err() {
+            self.factory
+                .workload
+                .log_error("waiting for another pod on this node to release the MQTT session");
+        }
+        let Some(_turn) = stop.run_until_cancelled(session.lock()).await else { return };
+        while let Some(message) = stop.run_until_cancelled(subscriber.receive()).await {
+            let mut backoff = Backoff::new(RETRY_DELAY_MIN, RETRY_DELAY_MAX);
+            while !self.handle(Some(&message)).await && message.needs_acknowledgment() {
+                if stop.run_until_cancelled(backoff.sleep()).await.is_none() {
+                    return;
+                }
+            }
+            message.acknowledge().await;
+        }
+    }
+
+    /// Handles a message, or else a cron event. Returns whether that succeeded, and logs the reason if not.
+    async fn handle(&self, message: Option<&Message>) -> bool {
+        let limit = self.factory.settings.timeout.unwrap_or(Duration::MAX);
+        let reason = match timeout(limit, self.factory.run(self.call(message).boxed())).await {
+            Ok(Ok(())) => return true,
+            Ok(Err(failure)) => failure.reason,
+            Err(_) => format!("timed out after {}s", limit.as_secs()),
+        };
+        let event = if message.is_some() { "an MQTT message" } else { "a cron event" };
+        self.factory
+            .workload
+            .log_error(&format!("component {} failed to handle {event}: {reason}", self.component));
+        false
+    }
+
+    async fn call(&self, message: Option<&Message>) -> Result<(), Failure> {
+        let mut instance = self.factory.acquire(&self.handler, false, None, |_| None, |new| new).await?;
+        let Instance { store, function, meter, .. } = &mut instance;
+        let call = async {
+            match (function, message) {
+                (HandlerFunction::Mqtt(function), Some(message)) => {
+                    let metadata = MqttMetadata { topic: message.topic.clone() };
+                    function.call_async(&mut *store, (message.payload.clone(), metadata)).await
+                }
+                (HandlerFunction::Cron(function), None) => {
+                    let timestamp = u64::try_from(Timestamp::now().as_second()).unwrap_or(0);
+                    function.call_async(&mut *store, (CronMetadata { timestamp },)).await
+                }
+                _ => unreachable!("a trigger has the handler for its events"),
+            }
+        };
+        let (result,) = metered(meter.as_ref(), call).await.map_err(|error| classify(store, &error))?;
+        store.data_mut().mark_call_returned();
+        result.map_err(|EventError::Other(reason)| Kind::Error.because(truncate(&reason)))
+    }
+}
