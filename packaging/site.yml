@@ -37,6 +37,7 @@ nav:
       - Releases and health checks: guides/applications/releases.md
       - Deploy with the REST API: guides/applications/rest-api.md
       - Spin and wasmCloud applications: guides/applications/spin.md
+      - MQTT and cron triggers: guides/applications/triggers.md
       - Run SpinKube manifests: guides/applications/spinkube.md
       - Web console: guides/applications/console.md
       - Images and registries: guides/applications/images.md
@@ -56,6 +57,7 @@ nav:
       - Profile an application: guides/applications/profiling.md
   - Edge guides:
       - Join edge devices: guides/edge/join-devices.md
+      - "Tutorial: publish sensor readings": guides/edge/sensor-tutorial.md
       - NAT, firewalls, and proxies: guides/edge/networking.md
       - Run the agent as a systemd service: guides/edge/systemd.md
       - Offline operation: guides/edge/offline-operation.md

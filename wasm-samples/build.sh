@@ -71,11 +71,12 @@ smallest build wasm32-wasip2 toolbox toolbox.wasm
 } > prebuilt/SOURCES
 
 # The tutorials' applications are not embedded either.
-for application in guestbook shortener; do
+for application in guestbook sensor shortener; do
     cargo build --quiet --locked --release --target wasm32-wasip2 --manifest-path "tutorial/$application/Cargo.toml" \
         --target-dir "${CARGO_TARGET_DIR:-target}"
 done
 install_module wasm32-wasip2/release/guestbook.wasm tutorial/guestbook/guestbook.wasm
+install_module wasm32-wasip2/release/sensor.wasm tutorial/sensor.wasm
 install_module wasm32-wasip2/release/shortener.wasm tutorial/shortener.wasm
 
 # agnhost is used only by the conformance tests and is not embedded.

@@ -62,6 +62,8 @@ mod rolling_upgrade;
 mod run;
 mod runtimes;
 mod safe_mode;
+#[cfg(target_os = "linux")]
+mod sensor_tutorial;
 mod servers;
 mod serving;
 mod signals;
@@ -71,6 +73,7 @@ mod stolen_credentials;
 mod supervised;
 mod tracing;
 mod troubleshooting;
+mod triggers;
 mod tutorial;
 mod up;
 mod upgrades;

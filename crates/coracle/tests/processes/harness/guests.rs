@@ -13,3 +13,18 @@ pub(crate) fn exponential_component() -> Vec<u8> {
     let levels: String = (1..=28).map(level).collect();
     wat::parse_str(format!("(component $top {base} {levels} (instance (instantiate $c28)))")).unwrap()
 }
+
+/// A core module that describes its types with the only world in `wit`.
+pub(crate) fn typed_module(wat: &str, wit: &str) -> Vec<u8> {
+    let (mut module, mut resolve) = (wat::parse_str(wat).unwrap(), wit_parser::Resolve::default());
+    let package = resolve.push_str("module.wit", wit).unwrap();
+    let world = resolve.select_world(&[package], None).unwrap();
+    wit_component::embed_component_metadata(
+        &mut module,
+        &resolve,
+        world,
+        wit_component::StringEncoding::UTF8,
+    )
+    .unwrap();
+    module
+}

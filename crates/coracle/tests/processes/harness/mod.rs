@@ -28,7 +28,7 @@ pub(crate) use self::command::{
     IGNORE_DISK_USAGE, cold, coracle, expect_exit, failure, output, run_to_exit, stdout, try_stdout,
 };
 pub(crate) use self::components::{agent_token, spawn_agent, start_runtime, start_server, url_of};
-pub(crate) use self::guests::{GUEST_P2, GUEST_P3, exponential_component};
+pub(crate) use self::guests::{GUEST_P2, GUEST_P3, exponential_component, typed_module};
 pub(crate) use self::guides::{Steps, guide};
 pub(crate) use self::machines::{AGENTS, Machines, SERVERS};
 pub(crate) use self::network::{in_own_network, unique_ip};

@@ -2,7 +2,7 @@
 
 use std::fs;
 
-use crate::harness::{Cluster, GUEST_P2, GUEST_P3, failure, guide, output};
+use crate::harness::{Cluster, GUEST_P2, GUEST_P3, failure, guide, output, typed_module};
 
 const CORE_MODULE: &[u8] = include_bytes!("../../../../host-interfaces/tests/guest/guest-p1.wasm");
 const MANIFEST: &str = r#"
@@ -142,15 +142,5 @@ fn components_get_what_the_manifest_grants() {
 fn candidate() -> Vec<u8> {
     let [wat, wit] = [include_str!("candidate.wat"), include_str!("candidate.wit")]
         .map(|text| text.replace("@RC", "@0.2.0-rc-2023-10-18"));
-    let (mut module, mut resolve) = (wat::parse_str(wat).unwrap(), wit_parser::Resolve::default());
-    let package = resolve.push_str("candidate.wit", &wit).unwrap();
-    let world = resolve.select_world(&[package], None).unwrap();
-    wit_component::embed_component_metadata(
-        &mut module,
-        &resolve,
-        world,
-        wit_component::StringEncoding::UTF8,
-    )
-    .unwrap();
-    module
+    typed_module(&wat, &wit)
 }
