@@ -104,7 +104,6 @@ async fn serve(service: Box<Service>, shutdown: CancellationToken) -> Result<(),
     // Components keep running while pods drain, but stop when this future is dropped.
     let stop = CancellationToken::new();
     let _stop = stop.clone().drop_guard();
-    let informers = Informers::new(service.client.clone(), stop.clone());
     let loaded = Arc::clone(&service.loaded);
     let new_informers = if service.config.uplink.is_some() { Informers::quiet } else { Informers::new };
     let informers = new_informers(service.client.clone(), stop.clone());

@@ -152,8 +152,6 @@ impl StandaloneAgent {
             kubelet_informers: None,
             device_informers,
         };
-        let images = puller(open_images(Some(&data_dir.join("images")))?, data_dir);
-        let clients = AgentClients { node, proxy, proxy_informers, node_routes, kubelet_informers: None };
         let images = puller(open_images(Some(&data_dir.join("images")))?, data_dir).with_deltas();
         let dir = data_dir.join(&node_name);
         let config = AgentConfig {
