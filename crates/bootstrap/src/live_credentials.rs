@@ -74,6 +74,7 @@ impl LiveCredentials {
             serving: Identity::new(&serving)?,
             trust: saved.trust.clone(),
         };
+        saved.trust.clock().set_own_certificate(identity.client.clone());
         renewals.clock = Arc::clone(saved.trust.clock());
         let current = watch::Sender::new(Certificates { client, serving });
         let live = Arc::new(Self {

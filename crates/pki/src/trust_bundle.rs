@@ -11,7 +11,6 @@ use rustls::{ClientConfig, DigitallySignedStruct, DistinguishedName, ServerConfi
 use crate::Error;
 use crate::node_clock::NodeClock;
 use crate::tls::{self, Identity, TlsPolicy};
-use crate::validity::verify_from;
 
 /// The cluster CAs that a node trusts. A replacement applies to new TLS sessions.
 #[derive(Debug)]
@@ -120,7 +119,7 @@ impl ServerCertVerifier for Verifier {
         ocsp_response: &[u8],
         now: UnixTime,
     ) -> Result<ServerCertVerified, rustls::Error> {
-        verify_from(self.bundle.clock.earliest(now), |at| {
+        self.bundle.clock.verify(now, |at| {
             self.bundle.current().servers.verify_server_cert(
                 end_entity,
                 intermediates,
@@ -175,7 +174,7 @@ impl ClientCertVerifier for Verifier {
         match clock.server_time() {
             Some(time) => verify(time),
             // Only tunnels require a certificate. Users of the kubelet API get no allowance.
-            None if self.is_mandatory => verify_from(clock.earliest(now), verify),
+            None if self.is_mandatory => clock.verify(now, verify),
             None => verify(now),
         }
     }
@@ -265,12 +264,18 @@ mod tests {
         let (behind, ahead) = (Duration::ZERO, SystemTime::UNIX_EPOCH.elapsed().unwrap() * 2);
         assert_eq!(accepted(&credential, behind), [true, true, false]);
         assert_eq!(accepted(&credential, ahead), [false; 3]);
-        bundle.clock().distrust_local_clock(Identity::new(&credential).unwrap());
+        bundle.clock().set_own_certificate(Identity::new(&credential).unwrap());
+        assert_eq!(accepted(&credential, ahead), [false; 3]);
+        bundle.clock().distrust_local_clock();
         assert_eq!(accepted(&credential, ahead), [true, true, false]);
         assert_eq!([accepted(&forged, behind), accepted(&forged, ahead)], [[false; 3]; 2]);
+        // The link is lost after a server has reported a time at which the certificate has expired.
+        bundle.clock().follow(Box::new(move || Some((SystemTime::UNIX_EPOCH + ahead, false))));
+        assert_eq!([accepted(&credential, behind), accepted(&credential, ahead)], [[false; 3]; 2]);
+        assert_eq!(accepted(&credential, ahead / 2), [true; 3], "the server's clock was wrong");
         bundle.clock().observe(SystemTime::now());
         assert_eq!([accepted(&credential, behind), accepted(&credential, ahead)], [[true; 3]; 2]);
         bundle.clock().observe(SystemTime::UNIX_EPOCH + ahead);
-        assert_eq!(accepted(&credential, ahead), [false; 3]);
+        assert_eq!([accepted(&credential, behind), accepted(&credential, ahead)], [[false; 3]; 2]);
     }
 }

@@ -105,7 +105,7 @@ impl StandaloneAgent {
             machine::tolerate_missing_address(address, &stop);
         }
         if settings.autonomous {
-            identity.trust.clock().distrust_local_clock(identity.client.clone());
+            identity.trust.clock().distrust_local_clock();
         }
         let ranges = address_ranges::load(credentials).await;
         let ports =

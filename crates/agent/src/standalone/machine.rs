@@ -80,7 +80,7 @@ async fn log_address_changes(address: IpAddr) {
 
 /// Checks and renews certificates by the server's clock while `uplink` is connected.
 pub(super) fn follow_server_clock(identity: &NodeIdentity, uplink: Uplink) {
-    identity.trust.clock().follow(Box::new(move || uplink.server().and(uplink.server_time())));
+    identity.trust.clock().follow(Box::new(move || Some((uplink.server_time()?, uplink.server().is_some()))));
 }
 
 #[cfg(test)]
