@@ -76,7 +76,7 @@ pub async fn fetch(client: &kube::Client) -> Result<AddressRanges> {
 
 /// Logs the networks of this machine that `ranges` hide from pods. Only Linux is checked.
 pub fn warn_about_overlaps(ranges: AddressRanges) {
-    let table = std::fs::read_to_string("/proc/net/route").unwrap_or_default();
+    let table = route_table();
     for range in ranges.all() {
         let mut routes = table.lines().filter_map(parse_route);
         if let Some((interface, network)) = routes.find(|(_, network)| overlap(range, *network)) {
@@ -86,6 +86,22 @@ pub fn warn_about_overlaps(ranges: AddressRanges) {
             );
         }
     }
+}
+
+/// Whether a network to which this machine is directly attached contains both addresses. Only Linux is checked.
+#[must_use]
+pub fn share_local_network(addresses: [Ipv4Addr; 2]) -> bool {
+    route_table().lines().any(|line| is_direct_route(line, addresses))
+}
+
+fn route_table() -> String {
+    std::fs::read_to_string("/proc/net/route").unwrap_or_default()
+}
+
+fn is_direct_route(line: &str, addresses: [Ipv4Addr; 2]) -> bool {
+    let has_gateway = line.split_whitespace().nth(2) != Some("00000000");
+    !has_gateway
+        && parse_route(line).is_some_and(|(_, network)| addresses.iter().all(|ip| network.contains(ip)))
 }
 
 /// Parses a line of `/proc/net/route`. Skips default routes, including the halves that VPN clients install.
@@ -122,6 +138,15 @@ fn save(dir: &Path, ranges: AddressRanges) {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn only_a_route_without_a_gateway_is_a_local_network() {
+        let route = |gateway: &str| format!("eth0 0001300A {gateway} 0001 0 0 0 00FFFFFF 0 0 0");
+        let addresses = |subnet| [Ipv4Addr::new(10, 48, 1, 7), Ipv4Addr::new(10, 48, subnet, 8)];
+        assert!(is_direct_route(&route("00000000"), addresses(1)));
+        assert!(!is_direct_route(&route("00000000"), addresses(2)));
+        assert!(!is_direct_route(&route("0101300A"), addresses(1)));
+    }
 
     #[test]
     fn parses_routes_other_than_the_default() {

@@ -70,6 +70,16 @@ impl Launch {
         self.wants_restart.store(true, Ordering::Relaxed);
     }
 
+    /// Requests a restart that is unrelated to upgrades. Returns `false` during a trial, which a restart would fail.
+    #[must_use]
+    pub fn request_restart_unless_on_trial(&self) -> bool {
+        let is_allowed = self.releases.load().is_ok_and(|state| state.trial.is_none());
+        if is_allowed {
+            self.request_restart();
+        }
+        is_allowed
+    }
+
     /// Call after shutdown. Does not return if a restart was requested.
     pub fn restart_if_requested(self) -> Result<()> {
         if !self.wants_restart.load(Ordering::Relaxed) {

@@ -1,10 +1,11 @@
 //! Makes a node independent of its machine's host name, address and clock.
 
-use std::net::IpAddr;
+use std::net::{IpAddr, UdpSocket};
 use std::path::Path;
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, anyhow, bail};
+use coracle_bootstrap::address_ranges::share_local_network;
 use coracle_bootstrap::credentials::NodeCredentials;
 use coracle_bootstrap::live_credentials::NodeIdentity;
 use coracle_hint::WithHint as _;
@@ -14,7 +15,7 @@ use coracle_util::listen;
 use tokio_util::sync::CancellationToken;
 
 /// Interval between checks of an address, which cause no traffic.
-const ADDRESS_CHECK_PERIOD: Duration = Duration::from_secs(30);
+const ADDRESS_CHECK_PERIOD: Duration = Duration::from_secs(10);
 
 /// Returns the `requested` name, or else the name of the node that has run in `data_dir`, or else the host name.
 ///
@@ -51,6 +52,53 @@ fn choose_name(mut saved: Vec<String>, host: String) -> Result<String> {
         );
     }
     Ok(saved.pop().unwrap_or(host))
+}
+
+/// A node IP that follows the machine to another address in the same network, as after a new DHCP lease.
+#[derive(Debug, Clone, Copy)]
+pub struct LanAddress {
+    configured: IpAddr,
+    /// The address to start the node with.
+    pub in_use: IpAddr,
+}
+
+impl LanAddress {
+    /// Selects `configured`, unless the machine has another address in that network instead.
+    #[must_use]
+    pub fn select(configured: IpAddr) -> Self {
+        let in_use = assigned_address(configured).unwrap_or(configured);
+        if in_use != configured {
+            tracing::warn!(
+                "no network interface has --node-ip {configured}; using {in_use} in the same network"
+            );
+        }
+        Self { configured, in_use }
+    }
+
+    /// Waits until the node should move to another address, and returns it. Never completes immediately.
+    pub async fn changed(self) -> IpAddr {
+        loop {
+            tokio::time::sleep(ADDRESS_CHECK_PERIOD).await;
+            if let Some(address) = assigned_address(self.configured).filter(|address| *address != self.in_use)
+            {
+                return address;
+            }
+        }
+    }
+}
+
+/// `configured` if this machine has it, or else the machine's address in the same IPv4 network.
+fn assigned_address(configured: IpAddr) -> Option<IpAddr> {
+    if UdpSocket::bind((configured, 0)).is_ok() {
+        return Some(configured);
+    }
+    // Connecting a UDP socket selects a source address without sending anything.
+    let socket = UdpSocket::bind("0.0.0.0:0").ok()?;
+    socket.connect((configured, 9)).ok()?;
+    let (IpAddr::V4(old), IpAddr::V4(new)) = (configured, socket.local_addr().ok()?.ip()) else {
+        return None;
+    };
+    share_local_network([old, new]).then_some(new.into())
 }
 
 /// Lets the node listen on `address` whether or not the machine has it, and logs when it is missing, until `stop`.

@@ -5,5 +5,5 @@ mod machine;
 mod runtime;
 
 pub use agent::{StandaloneAgent, StandaloneAgentConfig};
-pub use machine::node_name;
+pub use machine::{LanAddress, node_name};
 pub use runtime::{StandaloneRuntimeConfig, start_runtime};

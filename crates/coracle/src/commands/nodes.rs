@@ -4,7 +4,7 @@ use std::path::PathBuf;
 
 use anyhow::{Context as _, Result, anyhow, bail};
 use coracle_agent::Connectivity;
-use coracle_agent::standalone::{StandaloneAgent, StandaloneAgentConfig, node_name};
+use coracle_agent::standalone::{LanAddress, StandaloneAgent, StandaloneAgentConfig, node_name};
 use coracle_bootstrap::credentials::{NodeCredentials, node_credential};
 use coracle_bootstrap::kubeconfig::{CurrentContext, kubeconfig_text};
 use coracle_hint::WithHint as _;
@@ -41,8 +41,11 @@ pub(super) async fn run_agent(arguments: cli::Agent, launch: Launch) -> Result<(
             credentials
         }
     };
+    // An external runtime would keep its ports on the old address.
+    let can_move = arguments.node.autonomous && endpoint.is_none();
+    let address = arguments.node_ip.filter(|_| can_move).map(LanAddress::select);
     let config = StandaloneAgentConfig {
-        connectivity: Connectivity::for_agent(arguments.node_ip),
+        connectivity: Connectivity::for_agent(address.map(|address| address.in_use).or(arguments.node_ip)),
         runtime_endpoint: endpoint,
         compiles_on_server: arguments.compile_on_server,
         heartbeat: arguments.heartbeat_interval,
@@ -51,7 +54,29 @@ pub(super) async fn run_agent(arguments: cli::Agent, launch: Launch) -> Result<(
         gateway: arguments.node.gateway.settings(),
         telemetry: coracle_telemetry::Config::from_env()?,
     };
-    run(&dir, &credentials, config, Some(launch)).await
+    let shutdown = shutdown_or_move(shutdown_signal(), address, launch.clone());
+    run(&dir, &credentials, config, Some(launch), shutdown).await
+}
+
+/// Waits for `signal`, or requests a restart when the node has to move to another address.
+async fn shutdown_or_move(
+    signal: impl Future<Output = Result<()>>,
+    address: Option<LanAddress>,
+    launch: Launch,
+) -> Result<()> {
+    let Some(address) = address else { return signal.await };
+    let mut signal = std::pin::pin!(signal);
+    loop {
+        let new = tokio::select! {
+            biased;
+            requested = &mut signal => return requested,
+            new = address.changed() => new,
+        };
+        if launch.request_restart_unless_on_trial() {
+            tracing::warn!("the node's address changed from {} to {new}; restarting", address.in_use);
+            return Ok(());
+        }
+    }
 }
 
 pub(super) async fn run_kubelet(arguments: cli::StandaloneKubelet) -> Result<()> {
@@ -71,7 +96,7 @@ pub(super) async fn run_kubelet(arguments: cli::StandaloneKubelet) -> Result<()>
         gateway: arguments.node.gateway.settings(),
         telemetry: coracle_telemetry::Config::from_env()?,
     };
-    run(&dir, &credentials, config, None).await
+    run(&dir, &credentials, config, None, shutdown_signal()).await
 }
 
 /// Runs a node in the foreground. With `launch`, also returns when an upgrade is staged.
@@ -80,10 +105,11 @@ async fn run(
     credentials: &NodeCredentials,
     config: StandaloneAgentConfig,
     launch: Option<Launch>,
+    shutdown: impl Future<Output = Result<()>>,
 ) -> Result<()> {
     let name = credentials.node_name();
     let start = StandaloneAgent::start(dir.path(), credentials, config);
-    Foreground::until(shutdown_signal())
+    Foreground::until(shutdown)
         .run(start, |agent| {
             println!("node {name} is running");
             let (node, kubelet) = ((agent.client(), agent.nodes()), agent.kubelet());
