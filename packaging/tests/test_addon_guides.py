@@ -38,7 +38,7 @@ def test_dns_guide():
     manifest, lookup, events = examples("applications/dns.md")
     Path("dns.yaml").write_text(manifest)
     output = in_cluster(lookup + events)
-    assert re.search(r"10\.0\.0\.1\b", output)
+    assert re.search(r"10\.47\.0\.1\b", output)
     assert "UnsupportedDNSConfig" not in output
 
 

@@ -4,7 +4,7 @@
 use anyhow::{Context as _, Result, anyhow, ensure};
 use coracle_api::status::Status;
 use coracle_api::user::UserInfo;
-use coracle_apiserver::Extension;
+use coracle_apiserver::{Extension, key_prefix};
 use coracle_hint::WithHint as _;
 use coracle_objects::address_ranges::AddressRanges;
 use coracle_store::{
@@ -15,16 +15,14 @@ use http::{Method, StatusCode};
 use ipnet::IpNet;
 use serde_json::{Value, json};
 
-use crate::membership::claim_owners;
 use crate::overrides::Overrides;
 
 const KEY: &str = "/coracle/address-ranges";
 
-/// Returns the cluster's ranges, after storing the requested ones if it has none. Call this before the server claims
-/// its address.
+/// Returns the cluster's ranges, after storing the requested ones if it has none.
 ///
 /// # Errors
-/// If the store fails, or the requested ranges are invalid or differ from the stored ones.
+/// If the store fails or has Services but no ranges, or the requested ranges are invalid or differ from the stored ones.
 pub(crate) async fn load_or_store(kv: &dyn Kv, overrides: &Overrides) -> Result<AddressRanges> {
     let defaults = AddressRanges::default();
     match overrides.service_ranges.map(|ranges| ranges.primary()) {
@@ -35,6 +33,9 @@ pub(crate) async fn load_or_store(kv: &dyn Kv, overrides: &Overrides) -> Result<
     let what = "failed to determine the cluster's address ranges";
     let requested = |base: AddressRanges| base.with(overrides.cluster_cidr, overrides.service_cidr);
     let key = || KeyRange::Key(KEY.into());
+    let service = KeyRange::Key(api_service_key().into());
+    // Read this first, because another server may be storing the ranges and then creating the Service.
+    let is_new = kv.range(RangeRequest::new(service)).await.context(what)?.kvs.is_empty();
     loop {
         if let Some(entry) = kv.range(RangeRequest::new(key())).await.context(what)?.kvs.first() {
             let stored: AddressRanges = serde_json::from_slice(&entry.value).context(what)?;
@@ -45,12 +46,12 @@ pub(crate) async fn load_or_store(kv: &dyn Kv, overrides: &Overrides) -> Result<
             );
             return Ok(stored);
         }
-        let ranges = if claim_owners(kv).await.context(what)?.is_empty() {
-            requested(defaults)?
-        } else {
-            // The cluster has allocated addresses from the ranges that were fixed before the flags existed.
-            AddressRanges { pods: "10.128.0.0/9".parse()?, services: "10.0.0.0/16".parse()? }
-        };
+        ensure!(
+            is_new,
+            anyhow!("{what}: the store has Services but no record of their range")
+                .hint("use the coracle binary that created the cluster, or create a new cluster")
+        );
+        let ranges = requested(defaults)?;
         let absent =
             Compare { range: key(), result: CompareResult::Equal, target: CompareTarget::CreateRevision(0) };
         let put = Op::Put(PutRequest::new(KEY.to_owned(), serde_json::to_string(&ranges)?));
@@ -58,6 +59,11 @@ pub(crate) async fn load_or_store(kv: &dyn Kv, overrides: &Overrides) -> Result<
             .await
             .context(what)?;
     }
+}
+
+/// The key of the Service that every cluster has after its first start.
+fn api_service_key() -> String {
+    format!("{}default/kubernetes", key_prefix("", "services"))
 }
 
 /// The endpoint from which nodes and standalone controller managers read the ranges.
@@ -84,6 +90,15 @@ mod tests {
     use coracle_store::{Embedded, EmbeddedConfig};
 
     use super::*;
+
+    #[tokio::test]
+    async fn existing_cluster_never_gets_new_address_ranges() {
+        let store = Embedded::open(EmbeddedConfig::default()).await.unwrap();
+        let success = vec![Op::Put(PutRequest::new(api_service_key(), "{}"))];
+        store.txn(TxnRequest { success, ..TxnRequest::default() }).await.unwrap();
+        load_or_store(&*store, &Overrides::default()).await.unwrap_err();
+        store.shutdown().await;
+    }
 
     #[tokio::test]
     async fn first_start_fixes_address_ranges() {
