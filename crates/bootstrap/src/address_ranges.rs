@@ -35,6 +35,8 @@ pub async fn load(credentials: &NodeCredentials) -> AddressRanges {
     }
     if let Some(ranges) = known {
         save(dir, ranges);
+    } else {
+        tracing::warn!("failed to fetch the cluster's address ranges; assuming {}", AddressRanges::default());
     }
     let ranges = known.unwrap_or_default();
     warn_about_overlaps(ranges);
@@ -65,7 +67,12 @@ pub async fn wait_for_mismatch(client: kube::Client, dir: PathBuf, in_use: Addre
 /// If a request fails.
 pub async fn fetch(client: &kube::Client) -> Result<AddressRanges> {
     match client.request::<AddressRanges>(http::Request::get(PATH).body(Vec::new())?).await {
-        Err(kube::Error::Api(status)) if matches!(status.code, 403 | 404) => {}
+        Err(kube::Error::Api(status)) if matches!(status.code, 403 | 404) => {
+            // A guess must never replace the ranges of a Coracle cluster.
+            if client.apiserver_version().await?.git_version.ends_with("+coracle") {
+                return Err(kube::Error::Api(status).into());
+            }
+        }
         response => return Ok(response?),
     }
     let service = Api::<Service>::namespaced(client.clone(), "default").get("kubernetes").await?;

@@ -243,6 +243,7 @@ impl Cluster {
     }
 
     async fn bring_up(&mut self, config: &ClusterConfig, progress: Progress) -> Result<()> {
+        config.check_pod_range(self.server().address_ranges())?;
         let (rules, table) = (&self.settings.image_rules, &config.overrides.simulated_services);
         if let Some(tracker) = SimulatedServiceTracker::new(rules, table, self.server().informers()) {
             tokio::spawn(self.renewals_stop.clone().run_until_cancelled_owned(tracker.run()));

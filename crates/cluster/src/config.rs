@@ -5,8 +5,10 @@ use std::path::PathBuf;
 
 use anyhow::{anyhow, bail, ensure};
 use coracle_hint::WithHint as _;
+use coracle_hint::WithHint as _;
 use coracle_kubelet::plan::eviction;
 use coracle_kubelet::{FakeSpec, Settings};
+use coracle_objects::address_ranges::AddressRanges;
 use coracle_runtime::{Isolation, WorkerConfig};
 use coracle_server::{BackupSchedule, ConsoleConfig, Datastore, Overrides, RegistryConfig, SecurityConfig};
 use ipnet::Ipv4Net;
@@ -125,6 +127,21 @@ impl Default for ClusterConfig {
 }
 
 impl ClusterConfig {
+    /// Fails if an agent would wait forever for a pod CIDR.
+    pub(crate) fn check_pod_range(&self, ranges: AddressRanges) -> anyhow::Result<()> {
+        let node_mask = if self.node.autonomous { 24 } else { ranges.node_mask() };
+        let agents_max = 1_u32 << node_mask.saturating_sub(ranges.pods.prefix_len());
+        anyhow::ensure!(
+            u32::from(self.agents) <= agents_max,
+            anyhow::anyhow!(
+                "too many agents for the cluster CIDR {}: expected at most {agents_max}",
+                ranges.pods
+            )
+            .hint("create a cluster with a larger --cluster-cidr, or use --fake-nodes")
+        );
+        Ok(())
+    }
+
     /// Host commands give API users access to this machine, so they require a disposable cluster that no other
     /// machine can reach.
     pub(crate) fn check_host_commands(&self) -> anyhow::Result<()> {
@@ -164,5 +181,18 @@ impl ClusterConfig {
         node.image_gc.high_percent = 100;
         node.eviction.thresholds.retain(|threshold| threshold.signal == eviction::Signal::MemoryAvailable);
         Self { ephemeral: true, node, isolation: Isolation::InProcess, ..Self::default() }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn rejects_more_agents_than_pod_cidrs() {
+        let check = |agents| {
+            ClusterConfig { agents, ..ClusterConfig::default() }.check_pod_range(AddressRanges::default())
+        };
+        assert!(check(128).is_ok() && check(129).is_err());
     }
 }
