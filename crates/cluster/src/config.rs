@@ -5,7 +5,6 @@ use std::path::PathBuf;
 
 use anyhow::{anyhow, bail, ensure};
 use coracle_hint::WithHint as _;
-use coracle_hint::WithHint as _;
 use coracle_kubelet::plan::eviction;
 use coracle_kubelet::{FakeSpec, Settings};
 use coracle_objects::address_ranges::AddressRanges;
@@ -131,13 +130,10 @@ impl ClusterConfig {
     pub(crate) fn check_pod_range(&self, ranges: AddressRanges) -> anyhow::Result<()> {
         let node_mask = if self.node.autonomous { 24 } else { ranges.node_mask() };
         let agents_max = 1_u32 << node_mask.saturating_sub(ranges.pods.prefix_len());
-        anyhow::ensure!(
+        ensure!(
             u32::from(self.agents) <= agents_max,
-            anyhow::anyhow!(
-                "too many agents for the cluster CIDR {}: expected at most {agents_max}",
-                ranges.pods
-            )
-            .hint("create a cluster with a larger --cluster-cidr, or use --fake-nodes")
+            anyhow!("too many agents for the cluster CIDR {}: expected at most {agents_max}", ranges.pods)
+                .hint("create a cluster with a larger --cluster-cidr, or use --fake-nodes")
         );
         Ok(())
     }
