@@ -79,7 +79,7 @@ impl RolloutStatus {
 /// A label selector that matches at least the pods and revisions of `set`.
 #[must_use]
 pub fn label_selector(set: &DaemonSet) -> String {
-    let labels = set.spec.iter().flat_map(|spec| spec.selector.match_labels.iter().flatten());
+    let labels = set.spec.selector.match_labels.iter().flatten();
     let terms: Vec<String> =
         labels.map(|(key, value)| format!("{key}={value}")).chain([REVISION_LABEL.to_owned()]).collect();
     terms.join(",")
