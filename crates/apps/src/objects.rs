@@ -110,6 +110,9 @@ fn template(id: &AppId, Record { spec, created_at, .. }: &Record, live: Option<&
         annotations[MIGRATIONS] = image_path(directory).into();
         annotations[DATABASE] = options.sqlite.as_deref().unwrap_or("default").into();
     }
+    if let Some(location) = &options.key_value_store {
+        annotations[coracle_objects::keyvalue::STORE] = location.as_str().into();
+    }
     if let Some(count) = options.requests_per_instance {
         annotations[REQUESTS_PER_INSTANCE] = count.to_string().into();
     }
@@ -138,6 +141,7 @@ fn tolerations(options: &Options, live: Option<&Deployment>) -> Vec<Value> {
     let others: Vec<_> = existing.filter(|it| !own.contains(it)).collect();
     let mut volumes = pod.into_iter().flat_map(|it| it.volumes.iter().flatten());
     let is_stateless = options.volume_size().is_none()
+        && options.key_value_store.as_deref() != Some("node")
         && !volumes.any(|it| it.name != VOLUME && it.persistent_volume_claim.is_some());
     let own = own.iter().filter(|own| is_stateless && !others.iter().any(|it| it["key"] == own["key"]));
     own.chain(&others).cloned().collect()

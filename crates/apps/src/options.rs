@@ -33,7 +33,7 @@ const COUNT: &str = "a number from 1 to 65535";
 const REQUEST_COUNTS: RangeInclusive<u32> = 1..=1_000_000;
 const REQUEST_COUNT: &str = "a number from 1 to 1000000";
 /// The names of all options.
-pub(crate) const NAMES: [&str; 19] = [
+pub(crate) const NAMES: [&str; 20] = [
     "host",
     "port",
     "env",
@@ -51,6 +51,7 @@ pub(crate) const NAMES: [&str; 19] = [
     "volume",
     "sqlite",
     "migrations",
+    "keyValueStore",
     "spa",
     "schedule",
 ];
@@ -113,6 +114,9 @@ pub struct Options {
     /// The directory in the image that contains SQL migration files. Implies a volume.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub migrations: Option<String>,
+    /// Where the default key-value stores are: `cluster` (the default) or `node`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub key_value_store: Option<String>,
     /// Whether a static site serves `index.html` for paths without a file.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub spa: Option<bool>,
@@ -187,6 +191,7 @@ impl Options {
             volume: query.text("volume")?,
             sqlite: query.text("sqlite")?,
             migrations: query.text("migrations")?,
+            key_value_store: query.text("keyValueStore")?,
             spa: query.one("spa", "true or false", |text| text.parse().ok())?,
             schedules: query.all("schedule"),
         };
@@ -257,6 +262,9 @@ impl Options {
         })?;
         check("migrations", self.migrations.as_slice(), "a directory within the project", |text| {
             !text.is_empty() && text.split('/').all(|it| it != "..")
+        })?;
+        check("keyValueStore", self.key_value_store.as_slice(), "cluster or node", |text| {
+            text == "cluster" || text == "node"
         })?;
         self.schedules.iter().try_for_each(|it| schedules::validate(it))?;
         self.validate_lists()
@@ -408,6 +416,7 @@ mod tests {
             ("secret=../a", "invalid secret"),
             ("healthPath=up", "invalid healthPath"),
             ("migrations=../a", "invalid migrations"),
+            ("keyValueStore=local", "invalid keyValueStore"),
             ("schedule=often+/a", "invalid schedule"),
             ("host=", "invalid host"),
             ("env=A", "expected NAME=VALUE"),

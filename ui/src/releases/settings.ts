@@ -25,6 +25,7 @@ export const FIELDS = {
   volume: ["Volume size", "e.g. 1Gi"],
   sqlite: ["SQLite database", "e.g. default"],
   migrations: ["Migrations directory", "e.g. /migrations"],
+  keyValueStore: ["Key-value store", "cluster (default) or node"],
   spa: ["Single-page fallback", ""],
   arg: ["Arguments", "One per line"],
   schedule: ["Scheduled requests", "e.g. 0 3 * * * /cleanup, one per line"],

@@ -27,6 +27,7 @@ pub const SETTINGS: &[(&str, &str, &str)] = &[
     ("volume", "volume", "volume"),
     ("sqlite", "sqlite", "sqlite"),
     ("migrations", "migrations", "migrations"),
+    ("keyValueStore", "key-value-store", "key-value-store"),
     ("spa", "spa", "spa"),
     ("schedule", "schedule", "schedules"),
 ];
@@ -118,6 +119,9 @@ pub struct SettingArgs {
     /// Directory in the project whose SQL files run once, before a release receives traffic. Implies `--sqlite`.
     #[arg(long, value_name = "DIR")]
     pub migrations: Option<String>,
+    /// Location of the key-value stores: `cluster`, or `node` to use them offline [default: cluster].
+    #[arg(long, value_name = "LOCATION")]
+    pub key_value_store: Option<String>,
     /// Serve `/index.html` for paths that match no file of a static site.
     #[arg(long)]
     pub spa: bool,
@@ -154,6 +158,7 @@ impl SettingArgs {
             volume: self.volume.clone(),
             sqlite: self.sqlite.clone(),
             migrations: self.migrations.clone(),
+            key_value_store: self.key_value_store.clone(),
             spa: self.spa.then_some(true),
             schedules: self.schedules.clone(),
             ..self.scale.options()

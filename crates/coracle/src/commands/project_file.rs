@@ -47,6 +47,7 @@ pub(super) struct ProjectFile {
     volume: Option<String>,
     sqlite: Option<String>,
     pub(super) migrations: Option<String>,
+    key_value_store: Option<String>,
     spa: Option<bool>,
     schedules: Option<Vec<Schedule>>,
 }
@@ -152,6 +153,7 @@ impl ProjectFile {
             ("volume", json!(self.volume)),
             ("sqlite", json!(self.sqlite)),
             ("migrations", json!(self.migrations)),
+            ("keyValueStore", json!(self.key_value_store)),
             ("spa", json!(self.spa)),
             ("schedule", json!(schedules)),
         ];
