@@ -60,6 +60,7 @@ pub const COMPILING: &str = "compiling ";
 /// The directories of a volume in which the runtime stores SQLite databases, and which no guest can access.
 pub const DATABASE_DIRECTORY: &str = ".coracle-db";
 /// A container with a mount at this path has its default key-value stores there, instead of in the cluster.
+/// The guest cannot access that mount as files.
 pub const NODE_STORES_PATH: &str = "/.key-value";
 /// The name that Coracle's runtime reports in its Version response.
 pub const RUNTIME_NAME: &str = "coracle";

@@ -65,9 +65,12 @@ pub trait Container: Send + Sync {
         path: &'a str,
     ) -> BoxFuture<'a, Result<Arc<dyn keyvalue::Store>, keyvalue::Error>>;
 
-    /// The directory in the container that holds its node-local key-value stores, if it has any.
-    fn node_stores(&self) -> Option<&'static str> {
-        None
+    /// Opens a key-value store with a valid name: on the node if the pod selects that, and otherwise in the cluster.
+    fn open_default_store<'a>(
+        &'a self,
+        name: &'a str,
+    ) -> BoxFuture<'a, Result<Arc<dyn keyvalue::Store>, keyvalue::Error>> {
+        Box::pin(async move { self.open_cluster_store(name) })
     }
 
     /// Opens one of the application's key-value stores in the cluster.

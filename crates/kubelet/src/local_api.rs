@@ -5,6 +5,8 @@
 //! | `GET /status` | [`NodeStatus`] |
 //! | `GET /containerLogs/{namespace}/{pod}/{container}` | as in the node API |
 //! | `POST /restart/{namespace}/{pod}/{container}` | empty, once the container has started again |
+//! | `GET /stores` | a list of [`StoreUsage`] |
+//! | `DELETE /stores/{namespace}/{application}` | empty |
 
 use serde::{Deserialize, Serialize};
 
@@ -47,4 +49,15 @@ pub struct ContainerStatus {
     pub ready: bool,
     /// How often it was restarted.
     pub restarts: u32,
+}
+
+/// The node-local key-value stores of one application.
+#[derive(Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub struct StoreUsage {
+    /// The application's namespace.
+    pub namespace: String,
+    /// The application's name.
+    pub application: String,
+    /// The size on disk.
+    pub bytes: u64,
 }

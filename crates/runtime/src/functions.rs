@@ -167,7 +167,6 @@ pub(crate) fn capabilities(host: &Host, net: PodNet, memory_bytes: u64) -> Capab
         console: None,
         logger: None,
         cluster: None,
-        has_node_stores: false,
     };
     Capabilities {
         files: None,

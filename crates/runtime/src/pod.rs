@@ -204,15 +204,12 @@ impl LocalContainer {
         pod.account.update_sum(limits.pod_memory_sum);
         let log =
             ContainerLog::open_with(pod.node.logs, launch.log_path.as_deref()).map_err(NodeError::Log)?;
-        let has_node_stores =
-            launch.config.mounts.iter().any(|mount| mount.container_path == coracle_cri::NODE_STORES_PATH);
         let workload = Arc::new(Workload::new(InstanceTemplate {
             host: Arc::clone(&pod.host),
             code: Arc::clone(&pod.node.code),
             modules: launch.image.modules,
             main,
             cluster: pod.cluster_client(),
-            has_node_stores,
             spec,
             files,
             net,

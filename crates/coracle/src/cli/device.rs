@@ -10,7 +10,7 @@ pub struct DeviceArgs {
     /// The agent's data directory.
     #[command(flatten)]
     pub dir: DataDirArg,
-    /// Namespace of the pods [default: all namespaces].
+    /// Namespace of the pods or stores [default: all namespaces].
     #[arg(short, long, global = true)]
     pub namespace: Option<String>,
     /// The subcommand.
@@ -49,6 +49,17 @@ pub enum DeviceCommand {
     ///
     /// Honors the preStop hook and the grace period, and skips a crash loop backoff.
     Restart(DeviceContainer),
+    /// List the applications that have node-local key-value stores on this machine.
+    Stores {
+        /// Output format.
+        #[arg(short, long, value_enum, default_value = "text", value_name = "FORMAT")]
+        output: AppOutput,
+    },
+    /// Permanently delete the node-local key-value stores of an application that has no pods on this machine.
+    DeleteStores {
+        /// Name of the application.
+        application: String,
+    },
 }
 
 /// Selects a container on this machine.

@@ -8,7 +8,7 @@ use anyhow::{Context as _, Result, anyhow, bail};
 use clap::ArgMatches;
 use coracle_hint::WithHint as _;
 use coracle_http_client::{full, read_body};
-use coracle_kubelet::local_api::{ContainerStatus, NodeStatus, SOCKET};
+use coracle_kubelet::local_api::{ContainerStatus, NodeStatus, SOCKET, StoreUsage};
 use http::{Method, Request};
 use http_body_util::BodyExt as _;
 use hyper::body::Incoming;
@@ -56,6 +56,18 @@ pub(super) async fn run(DeviceArgs { dir, namespace, command }: DeviceArgs) -> R
                 format!("follow={follow}&previous={previous}&timestamps={timestamps}&tailLines={tail}");
             let log = send(socket, Method::GET, &format!("/containerLogs/{name}?{query}")).await;
             print_log(log.with_context(|| format!("failed to read the log of {name}"))?).await
+        }
+        DeviceCommand::Stores { output: format } => {
+            let items: Vec<_> =
+                stores(&nodes, namespace.as_deref()).await?.into_iter().map(|(_, it)| it).collect();
+            let rows = items
+                .iter()
+                .map(|it| vec![it.namespace.clone(), it.application.clone(), it.bytes.to_string()]);
+            let table = output::table(&["NAMESPACE", "APPLICATION", "BYTES"], rows);
+            output::print(format, &serde_json::json!({"items": items}), &table)
+        }
+        DeviceCommand::DeleteStores { application } => {
+            delete_stores(stores(&nodes, namespace.as_deref()).await?, &application).await
         }
         DeviceCommand::Restart(target) => {
             let (socket, name) = select(&all, &target)?;
@@ -108,6 +120,40 @@ pub(super) async fn running_nodes(data_dir: &Path) -> Result<Vec<(PathBuf, NodeS
 async fn status(socket: &Path) -> Result<NodeStatus> {
     let body = send(socket, Method::GET, "/status").await?;
     Ok(serde_json::from_slice(&read_body(body, RESPONSE_BYTES_MAX).await?)?)
+}
+
+/// Lists the node-local stores, each with the socket of its node.
+async fn stores<'a>(
+    nodes: &'a [(PathBuf, NodeStatus)],
+    namespace: Option<&str>,
+) -> Result<Vec<(&'a Path, StoreUsage)>> {
+    let mut all = Vec::new();
+    for (socket, _) in nodes {
+        let body = send(socket, Method::GET, "/stores").await.context("failed to list key-value stores")?;
+        let listed: Vec<StoreUsage> = serde_json::from_slice(&read_body(body, RESPONSE_BYTES_MAX).await?)?;
+        all.extend(listed.into_iter().map(|it| (socket.as_path(), it)));
+    }
+    all.retain(|(_, it)| namespace.is_none_or(|namespace| namespace == it.namespace));
+    Ok(all)
+}
+
+async fn delete_stores(mut all: Vec<(&Path, StoreUsage)>, application: &str) -> Result<()> {
+    all.retain(|(_, it)| it.application == application);
+    let Some((_, StoreUsage { namespace, .. })) = all.first() else {
+        let error = anyhow!("application {application:?} has no stores on this machine");
+        bail!(error.hint("list the applications with `coracle device stores`"))
+    };
+    if all.iter().any(|(_, it)| it.namespace != *namespace) {
+        bail!("application {application:?} has stores in several namespaces; specify --namespace");
+    }
+    let encoded = percent_encoding::utf8_percent_encode(application, percent_encoding::NON_ALPHANUMERIC);
+    let path = format!("/stores/{namespace}/{encoded}");
+    for (socket, _) in &all {
+        let sent = send(socket, Method::DELETE, &path).await;
+        sent.map(drop)
+            .with_context(|| format!("failed to delete the stores of {namespace}/{application}"))?;
+    }
+    output::write(format!("deleted the stores of {namespace}/{application}\n").as_bytes())
 }
 
 /// Returns the socket of a container's node, and `NAMESPACE/POD/CONTAINER`.

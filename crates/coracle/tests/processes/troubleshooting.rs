@@ -59,6 +59,7 @@ async fn offline_device_is_operated_locally_and_exports_its_logs_later() -> Resu
         eventually(block, || async { try_stdout(&mut coracle(&data, &arguments)) }).await?;
     }
     assert!(failure(&data, &["device", "restart", "sensor"]).contains("--container"));
+    assert!(failure(&data, &["device", "delete-stores", "sensor"]).contains("still uses"));
     output(&data, &["device", "restart", "shared"]);
     prints("device logs shared", "the node is offline").await?;
     // The kubelet deletes the log of the first run.

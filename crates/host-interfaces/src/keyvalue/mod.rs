@@ -74,11 +74,7 @@ async fn open_store(context: &Context, name: &str) -> Result<Arc<dyn Store>, Err
         None if name.starts_with('/') => container.open_directory_store(name).await,
         None if !cluster::is_valid_name(name) => Err(Error::NoSuchStore),
         // Spin's store without a path is temporary. The cluster's is a superset that also works with replicas.
-        None | Some(StoreConfig::Spin { path: None }) => match container.node_stores() {
-            // The suffix makes `.` and `..` ordinary names.
-            Some(dir) => container.open_directory_store(&format!("{dir}/{name}.store")).await,
-            None => container.open_cluster_store(name),
-        },
+        None | Some(StoreConfig::Spin { path: None }) => container.open_default_store(name).await,
         Some(StoreConfig::Cluster {}) => container.open_cluster_store(name),
         Some(StoreConfig::Volume { path } | StoreConfig::Spin { path: Some(path) }) => {
             if !path.starts_with('/') {

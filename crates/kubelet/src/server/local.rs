@@ -11,7 +11,7 @@ use coracle_objects::object::is_finished;
 use coracle_uplink::Uplink;
 use jiff::Timestamp;
 
-use super::{Host, container_logs};
+use super::{Host, container_logs, stores};
 use crate::local_api::{ContainerStatus, NodeStatus};
 use crate::plan::{ContainerKind, ContainerPhase, ContainerRecord, GRACE_DEFAULT_S, containers};
 use crate::pods::{ObservedPod, PodEntry};
@@ -27,6 +27,8 @@ pub(super) async fn serve(host: Arc<Host>) {
         .route("/status", get(status))
         .route("/containerLogs/{namespace}/{pod}/{container}", get(container_logs::serve))
         .route("/restart/{namespace}/{pod}/{container}", post(restart))
+        .route("/stores", get(stores::list))
+        .route("/stores/{*name}", axum::routing::delete(stores::delete))
         .with_state(host);
     match coracle_cri::bind(path).await {
         Ok(incoming) => incoming.serve(router.into(), std::future::pending()).await,

@@ -10,6 +10,7 @@ mod local;
 mod log_files;
 mod modules;
 mod monitoring;
+mod stores;
 mod streams;
 mod volumes;
 
@@ -129,6 +130,9 @@ impl Server {
     /// Serves until shutdown.
     pub(crate) async fn run(mut self, host: Arc<Host>, shutdown: CancellationToken) {
         crate::volumes::databases::remove_leftovers(&host.config.state_dir);
+        if let Err(error) = crate::volumes::node_stores::finish_deletion(&host.config.state_dir) {
+            tracing::warn!(%error, "failed to remove deleted key-value stores");
+        }
         let acceptor = TlsAcceptor::from(Arc::clone(&host.config.tls));
         let _local = AbortOnDropHandle::new(tokio::spawn(local::serve(Arc::clone(&host))));
         let router = router(host);
@@ -184,6 +188,8 @@ fn router(host: Arc<Host>) -> Router {
         .route("/volumes/{name}", get(volumes::save).put(volumes::restore))
         .route("/volumes/{name}/sql", post(volumes::sql))
         .route("/configz", get(monitoring::configz))
+        .route("/stores", get(stores::list))
+        .route("/stores/{*name}", axum::routing::delete(stores::delete))
         .route("/containerLogs/{namespace}/{pod}/{container}", get(container_logs::serve))
         .route("/retainedLogs/{namespace}/{group}/{container}", get(container_logs::serve_retained))
         .route("/logs", get(log_files::serve))

@@ -18,10 +18,15 @@ pub(super) struct DirectoryStore {
 }
 
 impl DirectoryStore {
-    pub(super) async fn open(files: ContainerFs, budget: Budget, path: &str) -> Result<Self, Error> {
+    pub(super) async fn open(
+        files: ContainerFs,
+        budget: Budget,
+        name: &str,
+        find: fn(&ContainerFs, &str) -> FileResult<Bucket>,
+    ) -> Result<Self, Error> {
         let _permit = files.open_file_permit().ok_or_else(|| Error::other("too many open files"))?;
-        let path = path.to_owned();
-        let bucket = spawn_blocking(move || files.bucket(&path)).await;
+        let name = name.to_owned();
+        let bucket = spawn_blocking(move || find(&files, &name)).await;
         Ok(Self { bucket: bucket.map_err(to_error)?, budget, _permit })
     }
 
@@ -100,6 +105,7 @@ impl Store for DirectoryStore {
 fn to_error(code: ErrorCode) -> Error {
     match code {
         ErrorCode::ReadOnly | ErrorCode::Access | ErrorCode::NotPermitted => Error::AccessDenied,
+        ErrorCode::Quota => Error::other("failed to write to the key-value store: quota exceeded"),
         other => Error::other(other),
     }
 }

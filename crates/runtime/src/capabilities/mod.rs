@@ -35,7 +35,6 @@ pub(crate) struct ContainerAccess {
     pub(crate) logger: Option<Logger>,
     /// `None` if the node belongs to no cluster.
     pub(crate) cluster: Option<cluster::Client>,
-    pub(crate) has_node_stores: bool,
 }
 
 impl Container for ContainerAccess {
@@ -111,12 +110,23 @@ impl Container for ContainerAccess {
     ) -> BoxFuture<'a, Result<Arc<dyn keyvalue::Store>, keyvalue::Error>> {
         Box::pin(async move {
             let files = self.files.clone().ok_or(keyvalue::Error::NoSuchStore)?;
-            Ok(Arc::new(DirectoryStore::open(files, self.budget().clone(), path).await?) as _)
+            Ok(Arc::new(DirectoryStore::open(files, self.budget().clone(), path, ContainerFs::bucket).await?)
+                as _)
         })
     }
 
-    fn node_stores(&self) -> Option<&'static str> {
-        self.has_node_stores.then_some(coracle_cri::NODE_STORES_PATH)
+    fn open_default_store<'a>(
+        &'a self,
+        name: &'a str,
+    ) -> BoxFuture<'a, Result<Arc<dyn keyvalue::Store>, keyvalue::Error>> {
+        Box::pin(async move {
+            let Some(files) = self.files.clone().filter(ContainerFs::has_node_stores) else {
+                return self.open_cluster_store(name);
+            };
+            Ok(Arc::new(
+                DirectoryStore::open(files, self.budget().clone(), name, ContainerFs::node_bucket).await?,
+            ) as _)
+        })
     }
 
     fn open_cluster_store(&self, name: &str) -> Result<Arc<dyn keyvalue::Store>, keyvalue::Error> {

@@ -40,6 +40,7 @@ pub(crate) mod proc;
 mod quota;
 mod restrictions;
 mod sqlite_locks;
+mod store_quota;
 mod stream;
 mod system;
 #[cfg(test)]
@@ -82,6 +83,7 @@ pub(crate) use private::is_private;
 use proc::MountTable;
 pub(crate) use restrictions::Restrictions;
 pub(crate) use sqlite_locks::SqliteLocks;
+use store_quota::StoreQuota;
 pub(crate) use system::path_of_open;
 use tree::{Backing, Tree};
 
@@ -111,6 +113,8 @@ struct Inner {
     masks: Vec<String>,
     has_node_ca_bundle: bool,
     open_permits: Arc<Semaphore>,
+    /// The node-local key-value stores. No path leads there, since file operations would bypass their quota.
+    node_stores: Option<(Arc<Mount>, Arc<StoreQuota>)>,
     credentials: Arc<Credentials>,
     /// The pod's in-memory volumes.
     volumes: Arc<Volumes>,
@@ -221,7 +225,15 @@ impl ContainerFs {
             table.add(proc::PATH.to_owned(), "proc", false, None);
         }
         let has_node_ca_bundle = ca_bundle::mount_node_bundle(&root, layout.ca_bundle, &mounts, budget);
+        let mut node_stores = None;
         for MountPoint { target, source, writable, ownership } in mounts {
+            if target == coracle_cri::NODE_STORES_PATH
+                && let MountSource::Directory(dir) = &source
+            {
+                let stores = Mount::new(MountBacking::Directory(dir.clone()), writable, ownership);
+                node_stores = Some((stores, StoreQuota::of(dir)));
+                continue;
+            }
             let file_system = proc::fs_type(&source);
             let size = match &source {
                 MountSource::Memory(volume, _) => Some(volume.bytes_max),
@@ -246,6 +258,7 @@ impl ContainerFs {
                 masks: layout.restrictions.masked_paths_matching(|mask| !is_within(mask, proc::PATH)),
                 has_node_ca_bundle,
                 open_permits,
+                node_stores,
                 credentials,
                 volumes,
             }),

@@ -483,3 +483,27 @@ fn capabilities_share_the_guests_mounts_and_quota() {
     let too_large = files.create("/tmp/object").unwrap().write_at(b"content", 0);
     assert_eq!(too_large.unwrap_err().kind(), io::ErrorKind::StorageFull);
 }
+
+#[test]
+fn node_stores_are_hidden_and_share_a_quota() {
+    let host = Host::new();
+    let store = host.path("stores/old.store");
+    fs::create_dir_all(&store).unwrap();
+    let interrupted = store.join(".0123456789abcdef");
+    fs::write(&interrupted, "x").unwrap();
+    // Leaves space for one more store with one value.
+    let bytes = store_quota::BYTES_MAX - 3 * store_quota::BLOCK_BYTES;
+    fs::File::create(store.join("large")).unwrap().set_len(bytes).unwrap();
+    let [first, second] = [(); 2].map(|()| {
+        let source = MountSource::Directory(host.path("stores").canonicalize().unwrap());
+        let guest = host.container(0, true, vec![mounted(coracle_cri::NODE_STORES_PATH, source, true)]);
+        assert!(guest.open(".key-value/old.store/large", true).is_err());
+        guest.1.unwrap().node_bucket("..").unwrap()
+    });
+    assert!(!interrupted.exists());
+    first.set("a", b"1").unwrap();
+    assert_eq!(second.set("b", b"1"), Err(ErrorCode::Quota));
+    second.set("a", b"2").unwrap();
+    first.delete("a").unwrap();
+    second.set("b", b"1").unwrap();
+}

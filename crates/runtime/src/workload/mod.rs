@@ -92,7 +92,6 @@ pub(crate) struct InstanceTemplate {
     pub(crate) modules: Vec<Module>,
     pub(crate) main: Main,
     pub(crate) cluster: Option<cluster::Client>,
-    pub(crate) has_node_stores: bool,
     pub(crate) spec: GuestSpec,
     pub(crate) files: ContainerFs,
     pub(crate) net: PodNet,
@@ -129,7 +128,6 @@ impl Workload {
             modules,
             main,
             cluster,
-            has_node_stores,
             spec,
             files,
             net,
@@ -152,7 +150,6 @@ impl Workload {
             console: Some(Arc::clone(&console)),
             logger,
             cluster,
-            has_node_stores,
         };
         let variables = Variables::Environment(spec.env.as_slice().into());
         let process = Process::new(MAIN_PID, 0, spec.args.clone(), signals, account);
