@@ -45,6 +45,8 @@ pub struct ContainerStatus {
     pub image: String,
     /// `Waiting`, `Running`, `Evicted`, `Unknown`, or `Exited (CODE)`.
     pub state: String,
+    /// Why it is not running; empty if it is.
+    pub reason: String,
     /// Whether it runs and passes its probes.
     pub ready: bool,
     /// How often it was restarted.

@@ -42,11 +42,20 @@ pub(super) async fn run(DeviceArgs { dir, namespace, command }: DeviceArgs) -> R
             let rows = items.iter().map(|it| {
                 let (ready, restarts) = (it.ready.to_string(), it.restarts.to_string());
                 Vec::from(
-                    [&it.namespace, &it.pod, &it.container, &ready, &it.state, &restarts, &it.image]
-                        .map(String::clone),
+                    [
+                        &it.namespace,
+                        &it.pod,
+                        &it.container,
+                        &ready,
+                        &it.state,
+                        &restarts,
+                        &it.image,
+                        &it.reason,
+                    ]
+                    .map(String::clone),
                 )
             });
-            let header = ["NAMESPACE", "POD", "CONTAINER", "READY", "STATE", "RESTARTS", "IMAGE"];
+            let header = ["NAMESPACE", "POD", "CONTAINER", "READY", "STATE", "RESTARTS", "IMAGE", "REASON"];
             output::print(format, &serde_json::json!({"items": items}), &output::table(&header, rows))
         }
         DeviceCommand::Logs { target, follow, previous, tail, timestamps } => {

@@ -235,6 +235,19 @@ pub enum ApiDelete {
 }
 
 impl PodSyncState {
+    /// The recorded reason why a container is not running, as `REASON: MESSAGE`.
+    #[must_use]
+    pub fn obstacle(&self, container: &str) -> Option<String> {
+        if let Some(Eviction { reason, message, .. }) = &self.eviction {
+            return Some(format!("{reason}: {message}"));
+        }
+        let failure = match &self.volumes {
+            Volumes::Failed(failure) => failure,
+            _ => self.sandbox_failure.as_ref().or_else(|| self.failures.get(container))?,
+        };
+        Some(format!("{}: {}", failure.reason, failure.message))
+    }
+
     /// Records that `container` failed to start.
     pub fn record_start_failure(
         &mut self,

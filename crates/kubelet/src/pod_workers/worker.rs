@@ -401,6 +401,13 @@ fn publish(entry: &PodEntry, state: &PodState, is_ready: bool) {
         // A refresh marks the volumes as unmounted, but leaves them in place.
         has_volumes: state.memory.volumes == Volumes::Mounted || state.refresh_at.is_some(),
         is_evicted: state.memory.eviction.is_some(),
+        obstacles: state
+            .pod
+            .spec
+            .iter()
+            .flat_map(containers)
+            .filter_map(|(_, it)| state.memory.obstacle(&it.name).map(|reason| (it.name.clone(), reason)))
+            .collect(),
     };
     entry.publish(observed);
 }

@@ -81,6 +81,8 @@ pub(crate) struct ObservedPod {
     pub(crate) is_evicted: bool,
     /// Whether this kubelet considers all containers ready. The pod's status can be from an earlier one.
     pub(crate) is_ready: bool,
+    /// Why containers cannot start, by name.
+    pub(crate) obstacles: BTreeMap<String, String>,
 }
 
 impl ObservedPod {

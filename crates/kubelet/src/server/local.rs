@@ -67,12 +67,39 @@ fn container_statuses(entry: &PodEntry) -> Vec<ContainerStatus> {
             init: kind != ContainerKind::Regular,
             image: container.image.clone().unwrap_or_default(),
             state,
+            reason: if running.is_some() { String::new() } else { reason(&observed, &container.name) },
             ready: running
                 .is_some_and(|record| observed.probes.get(&record.id).is_none_or(|probes| probes.ready())),
             restarts: record.map_or(0, |record| record.attempt),
         });
     }
     statuses
+}
+
+/// Why a container is not running.
+fn reason(observed: &ObservedPod, name: &str) -> String {
+    if let Some(obstacle) = observed.obstacles.get(name) {
+        return obstacle.clone();
+    }
+    if let Some(record) = latest(observed, name).filter(|it| it.state == ContainerPhase::Exited) {
+        return if record.message.is_empty() {
+            record.reason.clone()
+        } else {
+            format!("{}: {}", record.reason, record.message)
+        };
+    }
+    let all = observed.pod.spec.iter().flat_map(containers);
+    let unfinished =
+        all.take_while(|(kind, it)| *kind != ContainerKind::Regular && it.name != name).find(|(_, it)| {
+            let is_sidecar = it.restart_policy.as_deref() == Some("Always");
+            let expected = if is_sidecar { ContainerPhase::Running } else { ContainerPhase::Exited };
+            latest(observed, &it.name).is_none_or(|record| record.state != expected || record.exit_code != 0)
+        });
+    match unfinished {
+        Some((_, init)) => format!("PodInitializing: waiting for container {}", init.name),
+        None if observed.has_volumes => "ContainerCreating".to_owned(),
+        None => "ContainerCreating: waiting for volumes".to_owned(),
+    }
 }
 
 async fn restart(
@@ -118,4 +145,21 @@ fn restartable<'a>(observed: &'a ObservedPod, name: &str) -> Result<&'a Containe
 
 fn latest<'a>(observed: &'a ObservedPod, name: &str) -> Option<&'a ContainerRecord> {
     observed.containers.iter().filter(|record| record.name == name).max_by_key(|record| record.attempt)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn waiting_containers_have_a_reason() {
+        let pod = serde_json::json!({"metadata": {}, "spec": {"initContainers": [{"name": "setup"}], "containers": [{"name": "web"}]}});
+        let observed = ObservedPod {
+            pod: Arc::new(serde_json::from_value(pod).unwrap()),
+            obstacles: [("setup".to_owned(), "ErrImagePull: offline".to_owned())].into(),
+            ..ObservedPod::default()
+        };
+        assert_eq!(reason(&observed, "setup"), "ErrImagePull: offline");
+        assert_eq!(reason(&observed, "web"), "PodInitializing: waiting for container setup");
+    }
 }
