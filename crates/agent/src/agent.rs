@@ -304,6 +304,7 @@ fn runtime_config<'a>(
             identity: &config.identity,
             servers: &config.servers,
             listens: config.listens,
+            is_autonomous: config.settings.autonomous,
             uplink: config.uplink.as_ref(),
             client,
         }),

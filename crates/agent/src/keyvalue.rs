@@ -17,9 +17,13 @@ use tokio_util::task::AbortOnDropHandle;
 const REQUESTS_MAX: usize = 128;
 /// How often a waiting request checks whether the node has gone offline.
 const OUTAGE_POLL: Duration = Duration::from_millis(250);
+/// The slowest expected upload, in bytes per millisecond. A link check would queue behind the request's body.
+const UPLOAD_BYTES_PER_MS: u64 = 4;
 
 /// Returns a transport that runs requests on the current Tokio runtime, and not on the guests' threads, where the
 /// connection that the kubelet shares could be starved.
+///
+/// With an `uplink`, requests fail as soon as it is offline. Otherwise, they wait for a server.
 pub(crate) fn transport(client: kube::Client, uplink: Option<Uplink>) -> Arc<dyn Transport> {
     Arc::new(NodeTransport {
         client,
@@ -39,9 +43,10 @@ struct NodeTransport {
 #[async_trait]
 impl Transport for NodeTransport {
     async fn post(&self, path: &str, body: Bytes) -> io::Result<(StatusCode, Bytes)> {
+        let upload_time = Duration::from_millis(body.len() as u64 / UPLOAD_BYTES_PER_MS);
         tokio::select! {
             biased;
-            () = self.wait_until_offline() => {
+            () = self.wait_until_offline(upload_time) => {
                 let text = b"failed to reach the key-value store: the node is offline";
                 Ok((StatusCode::BAD_GATEWAY, Bytes::from_static(text)))
             }
@@ -51,12 +56,16 @@ impl Transport for NodeTransport {
 }
 
 impl NodeTransport {
-    async fn wait_until_offline(&self) {
+    async fn wait_until_offline(&self, upload_time: Duration) {
         let Some(uplink) = self.uplink.as_ref().filter(|uplink| !uplink.is_local()) else {
             return std::future::pending().await;
         };
+        let sent_at = tokio::time::Instant::now();
         while uplink.outage().is_none() {
             tokio::time::sleep(OUTAGE_POLL).await;
+            if sent_at.elapsed() > upload_time {
+                uplink.check_link().await;
+            }
         }
     }
 

@@ -47,6 +47,8 @@ pub(crate) struct JoinedCluster<'a> {
     pub(crate) servers: &'a ApiServers,
     /// Whether other nodes can dial this one.
     pub(crate) listens: bool,
+    /// Whether the node expects long outages, so that key-value requests do not wait for a server.
+    pub(crate) is_autonomous: bool,
     pub(crate) uplink: Option<&'a Uplink>,
     /// Authenticates as the node.
     pub(crate) client: &'a kube::Client,
@@ -107,7 +109,9 @@ impl RuntimeConfig<'_> {
             isolation: self.isolation.clone(),
             metrics: self.metrics.clone(),
             telemetry: self.telemetry.clone(),
-            cluster: self.joined.map(|to| crate::keyvalue::transport(to.client.clone(), to.uplink.cloned())),
+            cluster: self.joined.map(|to| {
+                crate::keyvalue::transport(to.client.clone(), to.uplink.filter(|_| to.is_autonomous).cloned())
+            }),
         };
         let runtime = coracle_runtime::Service::new(runtime, images, fabric.clone())?;
         let (services, capacity) = (runtime.services(), runtime.capacity());

@@ -123,6 +123,7 @@ async fn start_runtime_inner(
             identity,
             servers: &credentials.servers,
             listens: true,
+            is_autonomous: false,
             uplink: uplink.as_ref(),
             client,
         }),

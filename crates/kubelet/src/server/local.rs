@@ -38,6 +38,9 @@ pub(super) async fn serve(host: Arc<Host>) {
 
 async fn status(State(host): State<Arc<Host>>) -> Json<NodeStatus> {
     let uplink = host.config.uplink.as_ref();
+    if let Some(uplink) = uplink {
+        uplink.check_link().await;
+    }
     let server_time = uplink.and_then(Uplink::server_time).and_then(|time| Timestamp::try_from(time).ok());
     Json(NodeStatus {
         name: host.config.node_name.clone(),

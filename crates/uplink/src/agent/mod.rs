@@ -12,7 +12,7 @@ use std::time::{Duration, SystemTime};
 
 use futures::future::BoxFuture;
 use parking_lot::Mutex;
-use tokio::sync::{mpsc, watch};
+use tokio::sync::{Notify, mpsc, watch};
 use tokio_util::sync::CancellationToken;
 
 use self::session::Opener;
@@ -33,6 +33,8 @@ const FALLBACK_TIMEOUT: Duration = Duration::from_secs(5);
 const DIRECTORY_RETRY: Duration = Duration::from_secs(5);
 /// How long a node can be without a responsive server, as during a failover, before it counts as offline.
 const OUTAGE_GRACE: Duration = Duration::from_secs(3);
+/// How long [`Uplink::check_link`] waits for a result.
+const CHECK_WAIT_MAX: Duration = Duration::from_secs(5);
 
 /// How an uplink is dialed.
 #[derive(Clone)]
@@ -73,6 +75,9 @@ struct NodeEndpoint {
     rejected: CancellationToken,
     /// Since when no server has been responsive.
     unreachable_since: Mutex<Option<tokio::time::Instant>>,
+    /// Requests a link check from the current session.
+    check_requested: Notify,
+    check_finished: Notify,
 }
 
 impl NodeEndpoint {
@@ -142,6 +147,8 @@ impl Uplink {
             server_clock,
             rejected,
             unreachable_since,
+            check_requested: Notify::new(),
+            check_finished: Notify::new(),
         }))
     }
 
@@ -168,10 +175,24 @@ impl Uplink {
         }
     }
 
+    /// Brings [`Self::outage`] up to date without waiting for the next heartbeat, which can be minutes away.
+    pub async fn check_link(&self) {
+        let mut state = self.0.state.subscribe();
+        let is_dialed = matches!(*state.borrow(), State::Connected(_) | State::Connecting);
+        if is_dialed && self.outage().is_none() {
+            let finished = self.0.check_finished.notified();
+            self.0.check_requested.notify_one();
+            tokio::select! {
+                _ = tokio::time::timeout(CHECK_WAIT_MAX, finished) => {}
+                _ = state.changed() => {}
+            }
+        }
+    }
+
     /// Why the node is offline; `None` if it is connected, or may only be switching servers.
     #[must_use]
     pub fn outage(&self) -> Option<String> {
-        let is_overdue = self.0.unreachable_since.lock().is_some_and(|since| since.elapsed() > OUTAGE_GRACE);
+        let is_overdue = self.0.unreachable_since.lock().is_some_and(|since| since.elapsed() >= OUTAGE_GRACE);
         match &*self.0.state.borrow() {
             State::Offline(reason) => Some(reason.clone()),
             State::Connected(opener) if is_overdue => Some(format!("{} is not responding", opener.server)),

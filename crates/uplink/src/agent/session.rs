@@ -8,7 +8,7 @@ use h2::client::SendRequest;
 use http::{HeaderMap, Request, Uri};
 use rustls::pki_types::ServerName;
 use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader};
-use tokio::sync::watch;
+use tokio::sync::{Notify, watch};
 use tokio::time::{Instant, MissedTickBehavior};
 use tokio_rustls::TlsConnector;
 use tokio_util::task::AbortOnDropHandle;
@@ -29,6 +29,8 @@ const HEARTBEAT_GRACE_MIN: Duration = Duration::from_millis(2500);
 const HEARTBEAT_GRACE_ROUND_TRIPS: u32 = 16;
 /// A connection that stays silent this much longer is closed, even without a replacement.
 const READ_TIMEOUT: Duration = Duration::from_secs(60);
+/// A link check sends nothing if data has arrived this recently.
+const CHECK_INTERVAL_MIN: Duration = Duration::from_secs(1);
 /// Maximum length of a control stream line; a longer one is read as several.
 const LINE_BYTES_MAX: u64 = 256;
 
@@ -161,11 +163,15 @@ impl Session {
         let Self { opener, mut is_ready, heartbeat_grace, activity, control, _connection, .. } = self;
         let (notices, mut beats) = tokio::io::split(control);
         let mut notices = BufReader::with_capacity(LINE_BYTES_MAX as usize, notices);
+        let extra_beat = Notify::new();
         let beating = async {
             let mut ticks = tokio::time::interval_at(Instant::now() + heartbeat, heartbeat);
             ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
             loop {
-                ticks.tick().await;
+                tokio::select! {
+                    _ = ticks.tick() => {}
+                    () = extra_beat.notified() => {}
+                }
                 if let Err(error) = beats.write_all(b"\n").await {
                     return lost(&error);
                 }
@@ -210,7 +216,35 @@ impl Session {
         tokio::select! {
             reason = beating => reason,
             reason = listening => reason,
+            never = check_on_request(endpoint, &activity, &extra_beat, heartbeat_grace) => match never {},
         }
+    }
+}
+
+/// Serves link checks with an extra heartbeat. A failed check reports an outage until data arrives. It does not
+/// replace the connection, because the heartbeat may only be queued behind an upload.
+async fn check_on_request(
+    endpoint: &NodeEndpoint,
+    activity: &Activity,
+    beat: &Notify,
+    grace: Duration,
+) -> std::convert::Infallible {
+    loop {
+        endpoint.check_requested.notified().await;
+        let (last_read, sent_at) = (activity.last_read(), Instant::now());
+        if last_read.elapsed() >= CHECK_INTERVAL_MIN {
+            beat.notify_one();
+            if tokio::time::timeout(grace.max(super::OUTAGE_GRACE), activity.read_after(last_read))
+                .await
+                .is_err()
+            {
+                *endpoint.unreachable_since.lock() = Some(sent_at);
+                endpoint.check_finished.notify_waiters();
+                activity.read_after(last_read).await;
+                endpoint.set_reachable(true);
+            }
+        }
+        endpoint.check_finished.notify_waiters();
     }
 }
 
@@ -222,5 +256,31 @@ async fn accept(opener: Opener, id: u64, port: Port, listeners: Listeners) {
             }
         }
         Err(error) => tracing::debug!(%error, "failed to accept offered uplink stream"),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::agent::{OUTAGE_GRACE, State, Uplink};
+
+    #[tokio::test(start_paused = true)]
+    async fn link_check_reports_silence_until_data_arrives() {
+        let (uplink, beat) = (Uplink::from_state(State::Connecting, Listeners::default()), Notify::new());
+        uplink.0.set_reachable(true);
+        let (mut socket, activity) = Activity::track(tokio::io::repeat(0));
+        let scenario = async {
+            tokio::time::advance(Duration::from_secs(60)).await;
+            let start = Instant::now();
+            tokio::join!(uplink.check_link(), beat.notified());
+            assert!(uplink.outage().is_some() && start.elapsed() < OUTAGE_GRACE + CHECK_INTERVAL_MIN);
+            socket.read_u8().await.unwrap();
+            uplink.0.check_finished.notified().await;
+            assert_eq!(uplink.outage(), None);
+        };
+        tokio::select! {
+            () = scenario => {}
+            never = check_on_request(&uplink.0, &activity, &beat, HEARTBEAT_GRACE_MIN) => match never {},
+        }
     }
 }
