@@ -81,6 +81,9 @@ fn container_statuses(entry: &PodEntry) -> Vec<ContainerStatus> {
 
 /// Why a container is not running.
 fn reason(observed: &ObservedPod, name: &str) -> String {
+    if observed.is_suspended {
+        return "Suspended: a newer pod is replacing this one".to_owned();
+    }
     if let Some(obstacle) = observed.obstacles.get(name) {
         return obstacle.clone();
     }
@@ -133,6 +136,9 @@ fn restartable<'a>(observed: &'a ObservedPod, name: &str) -> Result<&'a Containe
     let pod = &observed.pod;
     if observed.is_evicted || is_finished(pod) || pod.metadata.deletion_timestamp.is_some() {
         return Err("the pod is terminating or has terminated");
+    }
+    if observed.is_suspended {
+        return Err("a newer pod is replacing this one");
     }
     let spec = pod.spec.as_ref().ok_or("container not found")?;
     let (_, container) = containers(spec).find(|(_, it)| it.name == name).ok_or("container not found")?;
