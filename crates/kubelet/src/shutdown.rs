@@ -1,7 +1,7 @@
 //! Graceful node shutdown: terminates all pods, critical ones last.
 //!
 //! Enabled only if a shutdown grace period is configured. Otherwise a stopping kubelet leaves its pods
-//! running, since it may be restarted at once.
+//! running, since it may be restarted at once. An autonomous node stops restartable pods without failing them.
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -5,7 +5,9 @@ use k8s_openapi::api::core::v1::{Container, PodSpec};
 
 use super::backoff::{Failure, add_seconds, is_waiting};
 use super::status;
-use super::view::{ContainerKind, ContainerPhase, ContainerRecord, PodView, Sandbox, containers, spec_hash};
+use super::view::{
+    ContainerKind, ContainerPhase, ContainerRecord, Hold, PodView, Sandbox, containers, spec_hash,
+};
 
 /// Why a pod is being terminated.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -275,7 +277,7 @@ impl<'a> Cx<'a> {
         if matches!(view.status.phase.as_deref(), Some("Succeeded" | "Failed")) {
             return Some(TerminationCause::Finished);
         }
-        if view.state.eviction.is_some() {
+        if view.state.eviction.is_some() && view.state.hold != Some(Hold::Shutdown) {
             return Some(TerminationCause::Evicted);
         }
         self.active_deadline().is_some_and(|at| at <= view.now).then_some(TerminationCause::Deadline)

@@ -90,9 +90,14 @@ impl<'a> Cx<'a> {
         let (mut plan, state) = (Plan::default(), self.view.state);
         match (hold, &state.volumes) {
             (Hold::Waiting, _) => {}
-            (Hold::Suspended, _) => {
+            (Hold::Suspended | Hold::Shutdown, _) => {
                 statuses.regular.iter_mut().for_each(|status| status.ready = false);
-                let stops = self.termination_stops(TerminationCause::Finished);
+                let cause = if hold == Hold::Shutdown {
+                    TerminationCause::Evicted
+                } else {
+                    TerminationCause::Finished
+                };
+                let stops = self.termination_stops(cause);
                 plan.actions.extend((!stops.is_empty()).then_some(Action::StopContainers(stops)));
                 let ready = self.view.sandboxes.iter().filter(|sandbox| sandbox.ready);
                 plan.actions.extend(ready.map(|sandbox| Action::StopSandbox { id: sandbox.id.clone() }));
@@ -115,7 +120,22 @@ impl<'a> Cx<'a> {
                 }
             }
         }
-        Plan { status: Some(status::running(self, phase, statuses, &Resize::Settled)), ..plan }
+        let status = match hold {
+            Hold::Shutdown => self.shutdown_status(),
+            _ => status::running(self, phase, statuses, &Resize::Settled),
+        };
+        Plan { status: Some(status), ..plan }
+    }
+
+    /// Marks the pod as not ready, as after a power cut. Rollouts still need to know whether its containers were ready.
+    fn shutdown_status(&self) -> PodStatus {
+        let mut status = self.view.status.clone();
+        let mut conditions = status.conditions.iter_mut().flatten();
+        if let Some(ready) = conditions.find(|one| one.type_ == "Ready" && one.status == "True") {
+            ready.last_transition_time = Some(status::to_api_time(self.view.now));
+            (ready.status, ready.reason) = ("False".to_owned(), Some("NodeNotReady".to_owned()));
+        }
+        status
     }
 
     fn resize(&self, resize: &Resize<'_>, stops: &mut Vec<Stop>, plan: &mut Plan) {

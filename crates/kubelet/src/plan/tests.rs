@@ -655,3 +655,17 @@ fn held_pod_prepares_or_stops_but_retains_its_volumes() {
         assert_eq!(world.memory.volumes, Volumes::Mounted);
     }
 }
+
+#[test]
+fn autonomous_shutdown_stops_a_pod_without_failing_it() {
+    let mut world = World::new(one_container("Always"));
+    world.run();
+    world.memory.eviction =
+        Some(Eviction { reason: "Terminated", message: String::new(), grace_s: 1, is_rejection: false });
+    world.memory.hold = Some(Hold::Shutdown);
+    world.run();
+    assert_eq!((world.running().count(), world.status.phase.as_deref()), (0, Some("Running")));
+    assert_eq!(world.memory.volumes, Volumes::Mounted);
+    let unmet = world.status.conditions.iter().flatten().filter(|one| one.status != "True");
+    assert_eq!(unmet.map(|one| one.type_.as_str()).collect::<Vec<_>>(), ["Ready"]);
+}

@@ -35,13 +35,19 @@ pub enum Phase {
 impl Phase {
     /// The phase in which a trial starts after `starts` interrupted ones.
     #[must_use]
-    pub fn next_trial(starts: u32, can_roll_back: bool) -> Self {
-        if starts >= STARTS_MAX && can_roll_back {
+    pub fn next_trial(starts: u32) -> Self {
+        if starts >= STARTS_MAX {
             return Self::Failed(format!(
                 "the node restarted {starts} times before the new version was available"
             ));
         }
         Self::Trial(starts.saturating_add(1))
+    }
+
+    /// The phase, given the `stored` one and whether the pod's status shows a confirmation.
+    #[must_use]
+    pub fn effective(stored: Option<Self>, is_reported: bool) -> Option<Self> {
+        if is_reported && !matches!(stored, Some(Self::Failed(_))) { Some(Self::Confirmed) } else { stored }
     }
 
     /// Whether the predecessor must not run.
@@ -188,9 +194,15 @@ mod tests {
     }
 
     #[test]
+    fn withdrawal_overrides_a_checkpointed_confirmation() {
+        let failed = Some(Phase::Failed(String::new()));
+        assert_eq!(Phase::effective(failed.clone(), true), failed);
+        assert_eq!(Phase::effective(None, true), Some(Phase::Confirmed));
+    }
+
+    #[test]
     fn reboot_loop_fails_the_update() {
-        assert_eq!(Phase::next_trial(1, true), Phase::Trial(2));
-        assert!(!Phase::next_trial(STARTS_MAX, true).suspends_predecessor());
-        assert!(Phase::next_trial(STARTS_MAX, false).suspends_predecessor());
+        assert_eq!(Phase::next_trial(1), Phase::Trial(2));
+        assert!(!Phase::next_trial(STARTS_MAX).suspends_predecessor());
     }
 }

@@ -158,7 +158,7 @@ pub struct PodSyncState {
     pub resize_failure: Option<Failure>,
     /// The last restart of all containers.
     pub restart_all: Option<RestartAll>,
-    /// Set while an update keeps the pod's containers from running.
+    /// Set while an update or a shutdown keeps the pod's containers from running.
     pub hold: Option<Hold>,
     /// The containers that can start without a server, while the pod is [`Hold::Preparing`].
     pub prepared: BTreeSet<String>,
@@ -175,6 +175,8 @@ pub enum Hold {
     Waiting,
     /// It stops for its replacement, but retains its volumes and checkpoints.
     Suspended,
+    /// Its autonomous node is shutting down. Unlike an evicted pod, it restarts with the node, even without a server.
+    Shutdown,
 }
 
 /// A pod condition that does not follow from the containers' states.

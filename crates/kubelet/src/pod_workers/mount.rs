@@ -74,8 +74,17 @@ pub(super) async fn set_up(
     }
     let (config, facts) = (workers.config.clone(), workers.node.facts());
     let (uid, metrics) = (entry.id.uid.clone(), workers.node.metrics.clone());
+    // An update may have deleted the previous version's ConfigMaps and Secrets.
+    let may_reuse = state.update.is_fallback && state.refresh_at.is_none();
     let task = tokio::task::spawn_blocking(move || {
-        volumes::set_up(&config, &uid, &pod, &facts, sources.as_ref(), metrics.as_deref())
+        match volumes::set_up(&config, &uid, &pod, &facts, sources.as_ref(), metrics.as_deref()) {
+            Err(MountError::Content { .. })
+                if may_reuse && volumes::set_up(&config, &uid, &pod, &facts, None, None).is_ok() =>
+            {
+                Ok(())
+            }
+            result => result,
+        }
     });
     Ok(task.await??)
 }

@@ -87,7 +87,7 @@ pub(super) fn apply(pods: &PodManager, entry: &PodEntry, state: &mut PodState) {
 
 fn apply_own_phase(pods: &PodManager, entry: &PodEntry, state: &mut PodState) {
     let is_reported = !rollout::is_unconfirmed(&state.pod);
-    let phase = if is_reported { Some(Phase::Confirmed) } else { pods.updates.phase(&entry.id.uid) };
+    let phase = Phase::effective(pods.updates.phase(&entry.id.uid), is_reported);
     state.update.is_prepared = matches!(phase, Some(Phase::Trial(_)));
     // After a restart, the pod can have files although this kubelet has not mounted its volumes.
     state.has_retained_files |= !is_reported;
@@ -132,7 +132,7 @@ pub(super) async fn advance(
         state.update.has_woken_predecessor = true;
         pods.interrupt_predecessor(&pod);
     }
-    if state.is_terminating() || is_finished(&pod) || *workers.node.shutting_down.borrow() {
+    if *workers.node.shutting_down.borrow() {
         return false;
     }
     let Some(phase) = next_phase(pods, entry, state, plan) else { return false };
@@ -152,6 +152,7 @@ pub(super) async fn advance(
         Phase::Trial(_) => {
             state.update.trial = Some(Box::new((Instant::now(), Trial::new(&pod, &state.containers))))
         }
+        Phase::Failed(_) if has_ended => {}
         Phase::Failed(cause) => {
             workers.events.pod_event(
                 &entry.id,
@@ -167,13 +168,30 @@ pub(super) async fn advance(
 
 fn next_phase(pods: &PodManager, entry: &PodEntry, state: &mut PodState, plan: &mut Plan) -> Option<Phase> {
     let phase = pods.updates.phase(&entry.id.uid);
-    if !rollout::is_unconfirmed(&state.pod) {
-        return (phase != Some(Phase::Confirmed)).then_some(Phase::Confirmed);
+    let old = pods.predecessor(&state.pod).map(|old| old.observed()).filter(|old| !old.is_ending);
+    if state.is_terminating() || is_finished(&state.pod) {
+        // Its checkpoint can survive a power cut, and must not displace the predecessor again.
+        let is_withdrawn = old.is_some() && !matches!(phase, Some(Phase::Failed(_)));
+        return is_withdrawn.then(|| Phase::Failed("the update was withdrawn".to_owned()));
+    }
+    let effective = Phase::effective(phase.clone(), !rollout::is_unconfirmed(&state.pod));
+    if effective != phase {
+        return effective;
     }
     let starts = match phase {
         None => return Some(Phase::Preparing),
         Some(Phase::Preparing) => {
             let memory = &state.memory;
+            let failure = match &memory.volumes {
+                Volumes::Failed(failure) => Some(failure),
+                _ => memory.failures.values().next(),
+            };
+            if let Some(failure) =
+                failure.filter(|_| old.is_none() && state.since.elapsed() > RESTORE_TIMEOUT)
+            {
+                // Neither version runs. After a failure, the controller recreates the previous one.
+                return Some(Phase::Failed(failure.message.clone()));
+            }
             let is_prepared = memory.eviction.is_none()
                 && memory.volumes == Volumes::Mounted
                 && state
@@ -192,24 +210,22 @@ fn next_phase(pods: &PodManager, entry: &PodEntry, state: &mut PodState, plan: &
         return None;
     }
     requeue(state, plan, POLL_MS);
-    let old = pods.predecessor(&state.pod).map(|old| old.observed());
-    let can_roll_back = old.as_ref().is_some_and(|old| !old.is_ending);
     if let Some(eviction) = &state.memory.eviction {
-        return can_roll_back.then(|| Phase::Failed(eviction.message.clone()));
+        return Some(Phase::Failed(eviction.message.clone()));
     }
     // Unlike `Ready`, this condition does not depend on readiness gates, which need a server.
     let mut conditions = plan.status.iter().flat_map(|status| status.conditions.iter().flatten());
     let is_ready = conditions.any(|one| one.type_ == "ContainersReady" && one.status == "True");
-    if can_roll_back && !is_ready && !object::is_ready(&state.pod) {
+    if !is_ready && !object::is_ready(&state.pod) {
         // On a dead link, a status write would use up the time that the pod has to start.
         plan.status = None;
     }
     let Some((started_at, trial)) = state.update.trial.as_deref_mut() else {
-        let has_stopped = old.is_none_or(|old| (old.is_suspended || old.is_ending) && !old.is_running());
-        return has_stopped.then(|| Phase::next_trial(starts, can_roll_back));
+        let has_stopped = old.is_none_or(|old| old.is_suspended)
+            && pods.other_versions(&state.pod).iter().all(|other| !other.observed().is_running());
+        return has_stopped.then(|| Phase::next_trial(starts));
     };
-    let outcome = trial.observe(&state.pod, &state.containers, is_ready, started_at.elapsed());
-    outcome.filter(|phase| can_roll_back || *phase == Phase::Confirmed)
+    trial.observe(&state.pod, &state.containers, is_ready, started_at.elapsed())
 }
 
 /// Stores a phase. Before the predecessor stops, everything that the replacement needs is made durable too.

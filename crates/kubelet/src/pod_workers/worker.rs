@@ -190,6 +190,9 @@ async fn sync(workers: &PodWorkers, entry: &PodEntry, worker: &mut Worker) -> Sy
         }
         state.init_probes();
         update::apply(&workers.pods, entry, state);
+        if state.may_resume(workers) && *workers.node.shutting_down.borrow() {
+            state.memory.hold = Some(Hold::Shutdown);
+        }
         let mut next = next_plan(&workers.node, &workers.pods, state, written);
         record_events(&workers.events, entry, state, &next);
         publish_endpoint(&workers.config, entry, state, &next);

@@ -42,12 +42,16 @@ impl Allocations {
         self.ports.iter().filter(move |(one, _)| *one != uid).flat_map(|(_, ports)| ports)
     }
 
-    /// Calls `check` as if the pod with this UID used no resources and no host ports.
-    pub(super) fn without<T>(&mut self, uid: Option<&str>, check: impl FnOnce(&Self) -> T) -> T {
-        let Some(uid) = uid else { return check(self) };
+    /// Calls `check` as if the pods with these UIDs used no resources and no host ports.
+    pub(super) fn without<'a, T>(
+        &mut self,
+        mut uids: impl Iterator<Item = &'a str>,
+        check: impl FnOnce(&Self) -> T,
+    ) -> T {
+        let Some(uid) = uids.next() else { return check(self) };
         let (requests, ports) = (self.by_pod.get(uid).cloned(), self.ports.remove(uid));
         self.set(uid, None);
-        let result = check(self);
+        let result = self.without(uids, check);
         self.set(uid, requests);
         self.set_ports(uid, ports.unwrap_or_default());
         result
@@ -87,6 +91,7 @@ mod tests {
         ledger.set("b", Some(cpu(30)));
         assert_eq!(ledger.usage_of_others("a"), (cpu(30), 1));
         assert_eq!(ledger.usage_of_others("new"), (cpu(130), 2));
+        assert_eq!(ledger.without(["a", "b"].into_iter(), |rest| rest.usage_of_others("new")), (cpu(0), 0));
         ledger.reject("b");
         ledger.set("b", Some(cpu(30)));
         assert_eq!(ledger.usage_of_others("new"), (cpu(100), 1));

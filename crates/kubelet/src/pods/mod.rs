@@ -14,7 +14,7 @@ use std::time::Duration;
 use coracle_client::Delta;
 use coracle_client::events::Type;
 use coracle_cri::runtime::v1 as cri;
-use coracle_objects::object::is_finished;
+use coracle_objects::object::{self, is_finished};
 use coracle_objects::pod::host_ports;
 use coracle_objects::pod::resources::{Resources, pod_requests};
 use coracle_objects::rollout;
@@ -202,11 +202,10 @@ impl PodManager {
         let ports = spec.map(host_ports).unwrap_or_default();
         let has_started = pod.status.as_ref().is_some_and(|status| status.start_time.is_some());
         let priority = pod.spec.as_ref().and_then(|spec| spec.priority).unwrap_or(0);
-        // A replacement and its predecessor never run at the same time.
-        let predecessor = self.predecessor(pod);
+        let versions = if is_new { self.other_versions(pod) } else { Vec::new() };
         let mut allocations = self.allocations.lock();
         let rejection =
-            allocations.without(predecessor.as_ref().map(|old| old.id.uid.as_str()), |allocations| {
+            allocations.without(versions.iter().map(|other| other.id.uid.as_str()), |allocations| {
                 let requested = requests.as_ref().filter(|_| is_new && !has_started)?;
                 let facts = self.node.facts();
                 let (others, pods) = allocations.usage_of_others(&id.uid);
@@ -313,6 +312,20 @@ impl PodManager {
     /// The pod that `pod` replaces.
     pub(crate) fn predecessor(&self, pod: &Pod) -> Option<Arc<PodEntry>> {
         self.get(rollout::predecessor_uid(pod)?).filter(|old| rollout::replaces(pod, &old.observed().pod))
+    }
+
+    /// The pods of the same DaemonSet that never run at the same time as `pod`, because either is a replacement.
+    /// There can be several, since changes that the node missed arrive in any order.
+    pub(crate) fn other_versions(&self, pod: &Pod) -> Vec<Arc<PodEntry>> {
+        let owner = object::controller_of(&pod.metadata).filter(|owner| owner.kind == "DaemonSet");
+        let Some(owner) = owner else { return Vec::new() };
+        let is_version = |other: &Pod| {
+            other.metadata.uid != pod.metadata.uid
+                && other.metadata.namespace == pod.metadata.namespace
+                && object::is_controlled_by(&other.metadata, &owner.uid)
+                && (rollout::predecessor_uid(pod).is_some() || rollout::replaces(other, pod))
+        };
+        self.all().into_iter().filter(|entry| is_version(&entry.observed().pod)).collect()
     }
 
     /// Triggers a sync of the pod that `pod` replaces, even if its worker is busy.

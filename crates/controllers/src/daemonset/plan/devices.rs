@@ -141,7 +141,7 @@ impl<'a> Cx<'a> {
         let annotations = pod.metadata.annotations.get_or_insert_default();
         for (key, value) in [
             (rollout::REPLACES, old.metadata.uid.as_deref()),
-            (rollout::REPLACES_REVISION, hash_of(old)),
+            (rollout::REPLACES_REVISION, fallback_hash(old).or_else(|| hash_of(old))),
             (rollout::DEADLINE, object::annotation(&self.set.metadata, rollout::DEADLINE)),
             (rollout::MIN_READY, min_ready.as_deref()),
         ] {

@@ -71,3 +71,12 @@ fn undo_deletes_only_the_replacement() {
     assert_eq!(fixture.settle(), ["delete a"]);
     assert_eq!(fixture.world.pods, old);
 }
+
+#[test]
+fn unconfirmed_version_never_becomes_the_fallback() {
+    let mut fixture = updating();
+    let good = fixture.world.pods.remove(0);
+    fixture.image("v3");
+    assert_eq!(fixture.step(), ["create a"]);
+    assert_eq!(super::super::devices::fallback_hash(&fixture.world.pods[3]), hash_of(&good));
+}
