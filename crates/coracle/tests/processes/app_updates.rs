@@ -1,4 +1,4 @@
-//! Tests of application updates on an autonomous device.
+//! Tests of application updates on an autonomous device, with the commands of `docs/guides/edge/application-updates.md`.
 
 use anyhow::{Result, ensure};
 use coracle_testkit::eventually;
@@ -6,7 +6,7 @@ use serde_json::Value;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
 
-use crate::harness::Testbed;
+use crate::harness::{Shell, Testbed, expect_exit, guide, ready_condition};
 
 const PODS: &str = "/api/v1/namespaces/default/pods";
 const DAEMON_SET: &str = "
@@ -52,7 +52,7 @@ async fn device_rolls_back_offline_and_reports_it_later() -> Result<()> {
     let testbed = Testbed::new();
     let server = testbed.start_server();
     let token = testbed.token();
-    let start = || testbed.start_agent("edge", 1, &token, &["--autonomous"]);
+    let start = || testbed.start_agent("edge", 1, &token, &["--autonomous", "--shutdown-grace-period=5s"]);
     let agent = start();
     testbed.apply(&version("web-first", "8080", "60")).await?;
     wait_for_version(&testbed, "web-first").await?;
@@ -60,14 +60,38 @@ async fn device_rolls_back_offline_and_reports_it_later() -> Result<()> {
     wait_for_version(&testbed, "web-unready").await?;
 
     drop((agent, server));
-    let _agent = start();
+    let agent = start();
     wait_for_version(&testbed, "web-first").await?;
 
-    let _server = testbed.start_server();
+    let server = testbed.start_server();
     let list =
         testbed.until(PODS, |list| pods(list).any(|pod| pod["status"]["reason"] == "UpdateFailed")).await?;
     ensure!(pods(&list).count() == 2, "{list}");
     testbed.apply(&version("web-fixed", "8080", "60")).await?;
     testbed.until(PODS, |list| pods(list).all(|pod| pod["spec"]["hostname"] == "web-fixed")).await?;
+    if coracle_test_support::tool("kubectl").is_some() {
+        follow_guide(&testbed);
+    }
+
+    // A graceful shutdown must leave the device something to run offline.
+    ensure!(agent.stop().success());
+    testbed.until(PODS, |list| pods(list).any(|pod| ready_condition(pod)["status"] == "False")).await?;
+    drop(server);
+    let _agent = start();
     wait_for_version(&testbed, "web-fixed").await
+}
+
+/// Releases a version that crashes, and withdraws it.
+fn follow_guide(testbed: &Testbed) {
+    let data = testbed.data("server");
+    let shell = Shell::new(&data, &data.join("kubeconfig"));
+    let blocks: [String; 4] = guide("guides/edge/application-updates.md").try_into().unwrap();
+    let [update, status, undo, set_deadline] = blocks.map(|block| block.replace("NAME", "web"));
+    let status = format!("{status} --timeout=1m");
+    shell.run(&set_deadline.replace("300", "1"));
+    shell.run(&update.replace("CONTAINER=IMAGE", "c=coracle.local/samples/crash"));
+    let (table, _) = expect_exit(1, &mut shell.script(&status));
+    assert!(table.contains("Returned to the previous version"), "{table}");
+    shell.run(&undo);
+    assert!(shell.run(&status).contains("1 updated"));
 }
