@@ -22,7 +22,7 @@ use jiff::Timestamp;
 use k8s_openapi::api::apps::v1::ReplicaSet;
 use k8s_openapi::api::autoscaling::v2::HorizontalPodAutoscaler;
 use k8s_openapi::api::coordination::v1::Lease;
-use k8s_openapi::api::core::v1::{Node, Pod, Service};
+use k8s_openapi::api::core::v1::{Node, PersistentVolume, PersistentVolumeClaim, Pod, Service};
 use parking_lot::Mutex;
 
 use self::custom::CustomKinds;
@@ -47,6 +47,8 @@ pub(crate) struct ScaleToZero {
     sets: Informer<ReplicaSet>,
     pods: Informer<Pod>,
     nodes: Informer<Node>,
+    claims: Informer<PersistentVolumeClaim>,
+    volumes: Informer<PersistentVolume>,
     autoscalers: Informer<HorizontalPodAutoscaler>,
     reports: Informer<Lease>,
     histories: Mutex<HashMap<TargetObject, History>>,
@@ -65,6 +67,7 @@ pub(crate) fn driver(client: &kube::Client, informers: &Informers) -> Driver<Sca
     let autoscalers = informers.get::<HorizontalPodAutoscaler>();
     let reports = load_reports::informer(informers);
     let nodes = informers.get::<Node>();
+    let (claims, volumes) = (informers.get::<PersistentVolumeClaim>(), informers.get::<PersistentVolume>());
     nodes.add_index(AUTONOMOUS, |node| Vec::from_iter(is_autonomous(node).then(|| AUTONOMOUS.to_owned())));
     services.add_index(ACTIVATED, |it| Vec::from_iter(has_activation(it).then(|| ACTIVATED.to_owned())));
     selectors::index_by_selector(&services);
@@ -85,6 +88,8 @@ pub(crate) fn driver(client: &kube::Client, informers: &Informers) -> Driver<Sca
         sets,
         pods: pods.clone(),
         nodes: nodes.clone(),
+        claims: claims.clone(),
+        volumes: volumes.clone(),
         autoscalers: autoscalers.clone(),
         reports: reports.clone(),
         histories: Mutex::default(),
@@ -95,13 +100,15 @@ pub(crate) fn driver(client: &kube::Client, informers: &Informers) -> Driver<Sca
     driver = watch_kind(driver, informers, &workloads, Workload::from_stateful_set);
     driver = watch_kind(driver, informers, &workloads, Workload::from_replica_set);
     driver = watch_kind(driver, informers, &workloads, Workload::from_replication_controller);
-    let [of_services, of_pods, of_reports, of_autoscalers, of_nodes] =
+    let [of_services, of_pods, of_reports, of_autoscalers, of_nodes, of_claims] =
         std::array::from_fn(|_| workloads.clone());
-    let (all_nodes, pod_nodes) = (nodes.clone(), nodes.clone());
+    let [all_nodes, pod_nodes, claim_nodes] = std::array::from_fn(|_| nodes.clone());
     driver
         .watch(&services, move |change, queue| on_service(&of_services, change, queue))
         .watch(&pods, move |change, queue| on_pod(&of_pods, &pod_nodes, change, queue))
         .watch(&nodes, move |change, queue| on_node(&of_nodes, &all_nodes, change, queue))
+        .watch(&claims, move |change, queue| on_claim(&of_claims, &claim_nodes, change, queue))
+        .depends_on(&volumes)
         .watch(&reports, move |change, queue| on_report(&of_reports, change, queue))
         .watch(&autoscalers, move |change, queue| on_autoscaler(&of_autoscalers, change, queue))
         .watch(&definitions, move |change, queue| custom.on_definition(change, queue))
@@ -169,6 +176,21 @@ fn on_node(workloads: &Workloads, nodes: &Informer<Node>, change: &Delta<Node>, 
     }
 }
 
+/// A bound claim can tie a workload to an autonomous node.
+fn on_claim(
+    workloads: &Workloads,
+    nodes: &Informer<Node>,
+    change: &Delta<PersistentVolumeClaim>,
+    queue: &Queue<Key>,
+) {
+    if nodes.bucket_len(AUTONOMOUS, AUTONOMOUS) > 0 {
+        let namespace = change.object().metadata.namespace.as_deref().unwrap_or_default();
+        for service in workloads.services().list_in(namespace).iter().filter(|it| has_activation(it)) {
+            enqueue_selected(workloads, service, queue);
+        }
+    }
+}
+
 fn enqueue_selected(workloads: &Workloads, service: &Service, queue: &Queue<Key>) {
     for workload in workloads.selected_by(service) {
         queue.add(Key::Workload(workload.target));
@@ -232,7 +254,19 @@ impl ScaleToZero {
         self.pods_of(workload)
             .iter()
             .any(|pod| object::is_active(pod) && has_autonomous_node(&self.nodes, pod))
-            || plan::fits_only_autonomous_nodes(workload.constraints.as_deref(), &self.nodes.list())
+            || plan::fits_only_autonomous_nodes(
+                workload.constraints.as_deref(),
+                &self.volumes_of(workload),
+                &self.nodes.list(),
+            )
+    }
+
+    fn volumes_of(&self, workload: &Workload) -> Vec<Arc<PersistentVolume>> {
+        let bound = workload.claims.iter().filter_map(|name| {
+            let claim = self.claims.get(workload.target.namespace.as_deref(), name)?;
+            self.volumes.get(None, claim.spec.as_ref()?.volume_name.as_deref()?)
+        });
+        bound.collect()
     }
 
     /// The sum of all reports about a Service.

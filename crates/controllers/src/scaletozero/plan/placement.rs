@@ -5,8 +5,10 @@ use std::sync::Arc;
 use coracle_objects::autonomy::is_autonomous;
 use coracle_objects::node_selector::matches_required;
 use coracle_objects::object;
+use coracle_objects::storage::matching::is_reachable;
 use coracle_objects::taint::tolerates;
-use k8s_openapi::api::core::v1::{Node, PodSpec};
+use k8s_openapi::api::apps::v1::StatefulSet;
+use k8s_openapi::api::core::v1::{Node, PersistentVolume, PodSpec};
 
 /// The prefix of the taints for temporary node conditions.
 const CONDITION_TAINTS: &str = "node.kubernetes.io/";
@@ -23,12 +25,34 @@ pub(super) fn constraints(spec: &PodSpec) -> Option<Box<PodSpec>> {
     (constraints != PodSpec::default()).then(|| Box::new(constraints))
 }
 
-/// Whether a pod with these constraints fits at least one node, and only autonomous ones.
+/// The names of the claims that a pod template mounts.
+pub(super) fn claims(spec: &PodSpec) -> Vec<String> {
+    let sources = spec.volumes.iter().flatten().filter_map(|it| it.persistent_volume_claim.as_ref());
+    sources.map(|source| source.claim_name.clone()).collect()
+}
+
+/// The names of the claims that a StatefulSet creates for its first pod.
+pub(super) fn first_claims(set: &StatefulSet) -> Vec<String> {
+    let ordinal = set.spec.ordinals.as_ref().and_then(|ordinals| ordinals.start).unwrap_or(0);
+    let templates = set.spec.volume_claim_templates.iter().flatten();
+    templates
+        .map(|it| format!("{}-{}-{ordinal}", object::name(&it.metadata), object::name(&set.metadata)))
+        .collect()
+}
+
+/// Whether a pod with these constraints and volumes fits at least one node, and only autonomous ones.
 #[must_use]
-pub fn fits_only_autonomous_nodes(constraints: Option<&PodSpec>, nodes: &[Arc<Node>]) -> bool {
+pub fn fits_only_autonomous_nodes(
+    constraints: Option<&PodSpec>,
+    volumes: &[Arc<PersistentVolume>],
+    nodes: &[Arc<Node>],
+) -> bool {
     let unconstrained = PodSpec::default();
     let spec = constraints.unwrap_or(&unconstrained);
-    let mut candidates = nodes.iter().filter(|node| fits(spec, node)).peekable();
+    let mut candidates = nodes
+        .iter()
+        .filter(|node| fits(spec, node) && volumes.iter().all(|it| is_reachable(it, node)))
+        .peekable();
     candidates.peek().is_some() && candidates.all(|node| is_autonomous(node))
 }
 

@@ -28,6 +28,8 @@ pub struct Workload {
     pub pod_labels: Labels,
     /// The fields of its pod template that select nodes.
     pub constraints: Option<Box<PodSpec>>,
+    /// The names of the claims that its first pod mounts.
+    pub claims: Vec<String>,
     /// Its `spec.replicas`.
     pub replicas: i32,
     pub(super) resource_version: Option<String>,
@@ -75,7 +77,10 @@ impl Workload {
     #[must_use]
     pub fn from_stateful_set(set: &StatefulSet) -> Option<Self> {
         let spec = &set.spec;
-        Self::new(ResourceType::of::<StatefulSet>(), &set.metadata, spec.replicas, Some(&spec.template))
+        let mut workload =
+            Self::new(ResourceType::of::<StatefulSet>(), &set.metadata, spec.replicas, Some(&spec.template))?;
+        workload.claims.extend(placement::first_claims(set));
+        Some(workload)
     }
 
     /// Converts a ReplicaSet, unless it has a controller: Deployments copy their annotations to theirs.
@@ -150,6 +155,7 @@ impl Workload {
             uid: object::uid(meta).to_owned(),
             pod_labels: template.and_then(|it| it.metadata.as_ref()?.labels.clone()).unwrap_or_default(),
             constraints: template.and_then(|it| placement::constraints(it.spec.as_ref()?)),
+            claims: template.and_then(|it| it.spec.as_ref()).map(placement::claims).unwrap_or_default(),
             replicas: replicas.unwrap_or(1),
             resource_version: meta.resource_version.clone(),
             settings,
