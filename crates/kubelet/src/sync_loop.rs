@@ -9,6 +9,7 @@ use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 
 use coracle_client::{Delta, Informer};
+use coracle_objects::rollout;
 use k8s_openapi::api::core::v1::Pod;
 use tokio_util::sync::CancellationToken;
 
@@ -45,7 +46,9 @@ impl SyncLoop {
     pub(crate) async fn run(self, pods: Informer<Pod>, loaded: &LoadedPods, shutdown: CancellationToken) {
         let work = async {
             let mut initial_list = Box::pin(self.pleg.first_list()).await;
-            let known = Box::pin(self.initial_pods(&pods)).await;
+            let mut known = Box::pin(self.initial_pods(&pods)).await;
+            // A replacement that does not find its predecessor would assume that it cannot roll back.
+            known.sort_by_key(|pod| rollout::is_unconfirmed(pod));
             for pod in &known {
                 self.handle_change(&Delta::Added(Arc::clone(pod)), &mut initial_list);
             }
