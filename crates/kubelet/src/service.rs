@@ -43,7 +43,9 @@ impl Handle {
     #[must_use]
     pub fn pods(&self) -> Option<Vec<(Arc<Pod>, bool)>> {
         let observed = self.loaded.get()?.upgrade()?.all().into_iter().map(|entry| entry.observed());
-        Some(observed.filter(|one| !one.is_ending).map(|one| (Arc::clone(&one.pod), one.is_ready)).collect())
+        // A pod that this kubelet has evicted or rejected should be running too.
+        let wanted = observed.filter(|one| !one.is_ending || one.is_evicted);
+        Some(wanted.map(|one| (Arc::clone(&one.pod), one.is_ready && !one.is_ending)).collect())
     }
 
     /// Waits until this kubelet, not an earlier one, has reported its node as Ready. Never returns if the

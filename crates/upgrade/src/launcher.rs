@@ -24,6 +24,8 @@ use crate::state::{OrderOutcome, Program, Releases, State, Trial};
 const LAUNCHER: &str = "CORACLE_LAUNCHER";
 /// Set if the launcher is the parent process.
 const SUPERVISED: &str = "CORACLE_SUPERVISED";
+/// Set if the launcher replaces a binary that has staged a trial.
+const RESTARTED: &str = "CORACLE_RESTARTED";
 /// The exit code with which a child asks the launcher to select a binary again (`EX_TEMPFAIL`).
 const RESTART_CODE: i32 = 75;
 
@@ -88,7 +90,7 @@ impl Launch {
         if self.is_supervised {
             std::process::exit(RESTART_CODE);
         }
-        let error = self.command(&self.installed).env_remove(LAUNCHER).exec();
+        let error = self.command(&self.installed).env_remove(LAUNCHER).env(RESTARTED, "1").exec();
         Err(error).with_context(|| format!("failed to start {}", self.installed.display()))
     }
 
@@ -102,6 +104,9 @@ impl Launch {
                 }
                 Ok(())
             })?;
+        }
+        if std::env::var_os(RESTARTED).is_none() {
+            self.releases.discard_ordered_trial()?;
         }
         while let Some(trial) = self.releases.load()?.trial {
             let verdict = match trial.has_started {

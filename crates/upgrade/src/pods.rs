@@ -4,10 +4,13 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::time::Duration;
 
 use coracle_objects::object;
 use k8s_openapi::api::core::v1::Pod;
 use serde::{Deserialize, Serialize};
+
+use crate::wire::TrialCriteria;
 
 /// The number of ready pods, by the UID of their controller or, without one, of the pod.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
@@ -39,6 +42,17 @@ impl ReadyPods {
     }
 }
 
+/// Whether the pods have had time to become ready since the agent started. A device that finds an order when it boots
+/// would otherwise have no previously ready pods, and accept any release.
+pub(crate) fn have_settled(
+    pods: Option<&[(Arc<Pod>, bool)]>,
+    uptime: Duration,
+    terms: TrialCriteria,
+) -> bool {
+    uptime >= Duration::from_secs(terms.timeout_seconds) / 2
+        || pods.is_some_and(|pods| pods.iter().all(|(_, is_ready)| *is_ready))
+}
+
 fn workload(pod: &Pod) -> &str {
     object::controller_of(&pod.metadata).map_or(object::uid(&pod.metadata), |owner| &owner.uid)
 }
@@ -59,6 +73,17 @@ mod tests {
             (Arc::new(serde_json::from_value(pod).unwrap()), name.ends_with('+'))
         };
         names.split_whitespace().map(pod).collect()
+    }
+
+    #[test]
+    fn an_upgrade_waits_a_limited_time_for_starting_pods() {
+        let terms = TrialCriteria { min_ready_seconds: 5, timeout_seconds: 120 };
+        for (names, uptime_s, expected) in
+            [(None, 1, false), (Some("a1+ b1"), 1, false), (Some("a1+ b1"), 60, true), (Some("a1+"), 1, true)]
+        {
+            let uptime = Duration::from_secs(uptime_s);
+            assert_eq!(have_settled(names.map(pods).as_deref(), uptime, terms), expected, "{names:?}");
+        }
     }
 
     #[test]

@@ -18,7 +18,7 @@ use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
 use crate::launcher::Launch;
-use crate::pods::ReadyPods;
+use crate::pods::{ReadyPods, have_settled};
 use crate::staging::{self, TrialRequest};
 use crate::state::{OrderOutcome, State, Trial};
 use crate::wire::{self, Action, Annotations, Order, Phase, Report};
@@ -129,6 +129,7 @@ async fn watch_upgrades<K: Object>(
         client,
         write,
         role,
+        started_at: Instant::now(),
         observed: watch::Sender::default(),
         report: watch::Sender::default(),
     };
@@ -162,6 +163,7 @@ struct Upgrader<'a> {
     client: kube::Client,
     write: ReportWriter,
     role: Role,
+    started_at: Instant,
     observed: watch::Sender<Annotations>,
     /// The desired report.
     report: watch::Sender<Option<Report>>,
@@ -231,7 +233,7 @@ impl Upgrader<'_> {
         let (mut healthy_since, mut recorded) = (Instant::now(), None);
         loop {
             let is_ordered =
-                matches!(self.observed.borrow().order, Some(Order { action: Action::Install { .. }, .. }));
+                self.observed.borrow().order.as_ref().is_some_and(|it| it.installs(&trial.program.version));
             if !trial.is_local && !is_ordered {
                 self.update_trial(|trial| trial.problem = Some(WITHDRAWN.to_owned()))?;
                 bail!(WITHDRAWN);
@@ -332,6 +334,9 @@ impl Upgrader<'_> {
         create_private_dir(&dir)?;
         let file = dir.join("download");
         transfer::fetch(&self.client, tarball.digest, &file).await?;
+        while !have_settled(self.pods().as_deref(), self.started_at.elapsed(), order.terms) {
+            tokio::time::sleep(HEALTH_INTERVAL).await;
+        }
         self.announce_restart(version, order).await?;
         let installed = staging::install(releases, &tarball, &file, request).await;
         std::fs::remove_file(file)?;

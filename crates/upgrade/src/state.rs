@@ -161,6 +161,16 @@ impl Releases {
         Ok(outcome)
     }
 
+    /// Discards a release that was staged for an order, but not started before the machine stopped. It may have been
+    /// withdrawn since. Otherwise, the order is executed again.
+    pub(crate) fn discard_ordered_trial(&self) -> Result<()> {
+        let is_ordered = |trial: &Trial| !trial.is_local && !trial.is_rollback && !trial.has_started;
+        if self.load()?.trial.as_ref().is_some_and(is_ordered) {
+            self.update(|state| Ok(state.trial.take_if(|trial| is_ordered(trial))))?;
+        }
+        Ok(())
+    }
+
     /// Removes releases that `state` does not reference, including partial downloads.
     pub(crate) fn prune(&self, state: &State) {
         let programs =
@@ -172,6 +182,33 @@ impl Releases {
                 // A failure only wastes space, and the next upgrade retries.
                 let _ = fs::remove_dir_all(entry.path());
             }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_local_upgrade_stays_staged_across_a_power_cut() {
+        let dir = tempfile::tempdir().unwrap();
+        let releases = Releases::new(dir.path());
+        for is_local in [false, true] {
+            let trial = Trial {
+                order: "a".into(),
+                program: Program::default(),
+                terms: TrialCriteria { min_ready_seconds: 0, timeout_seconds: 0 },
+                is_local,
+                is_rollback: false,
+                has_started: false,
+                ready_pods: ReadyPods::default(),
+                problem: None,
+            };
+            releases.update(|state| Ok(state.trial.replace(trial))).unwrap();
+            releases.discard_ordered_trial().unwrap();
+            let state = releases.load().unwrap();
+            assert_eq!((state.trial.is_some(), state.outcome("a")), (is_local, None));
         }
     }
 }

@@ -46,6 +46,17 @@ pub(crate) struct Order {
     pub(crate) terms: TrialCriteria,
 }
 
+impl Order {
+    pub(crate) fn installs(&self, version: &str) -> bool {
+        matches!(&self.action, Action::Install { version: ordered, .. } if ordered == version)
+    }
+
+    /// Whether this order rolls back the release that `other` installs.
+    pub(crate) fn withdraws(&self, other: &Self) -> bool {
+        matches!(&self.action, Action::RollBack { from } if other.installs(from))
+    }
+}
+
 /// Which binary to switch to.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
@@ -114,6 +125,18 @@ pub(crate) fn new_order_id() -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn orders_apply_to_one_version() {
+        let terms = TrialCriteria { min_ready_seconds: 0, timeout_seconds: 0 };
+        let order = |action| Order { id: String::new(), action, terms };
+        let checksums = coracle_images::Digest::of(b"");
+        let install = order(Action::Install { checksums, signature: String::new(), version: "1".into() });
+        for (version, expected) in [("1", true), ("2", false)] {
+            assert_eq!(install.installs(version), expected);
+            assert_eq!(order(Action::RollBack { from: version.into() }).withdraws(&install), expected);
+        }
+    }
 
     /// The current formats, each with an extra field from a later version.
     #[test]

@@ -18,6 +18,8 @@ use crate::admission::{Attributes, Handles, Operation, Plugin, items};
 
 /// The annotation that marks a mirror pod.
 pub(super) const MIRROR_ANNOTATION: &str = "kubernetes.io/config.mirror";
+/// The annotation that `coracle upgrade` writes. By forging a rollback in it, a node could stop every rollout.
+const UPGRADE_ORDER: &str = "upgrade.coracle.dev/order";
 
 /// Core resources on which nodes are restricted beyond their role.
 const RESTRICTED_RESOURCES: [&str; 4] = ["pods", "nodes", "persistentvolumes", "serviceaccounts"];
@@ -310,6 +312,11 @@ fn node_denial(node: &str, attributes: &Attributes<'_>, object: &Value) -> Optio
     }
     if attributes.old.is_some_and(is_autonomous) && !is_autonomous(object) {
         return Some(format!("node {node:?} is not allowed to remove the label {}", autonomy::LABEL));
+    }
+    if attributes.old.and_then(|old| meta::annotation(old, UPGRADE_ORDER))
+        != meta::annotation(object, UPGRADE_ORDER)
+    {
+        return Some(format!("node {node:?} is not allowed to modify the annotation {UPGRADE_ORDER}"));
     }
     let finalizers = |object: &Value| items(&object["metadata"], "finalizers").to_vec();
     if attributes.old.map(finalizers).unwrap_or_default() != finalizers(object) {

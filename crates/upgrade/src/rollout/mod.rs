@@ -11,18 +11,17 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, bail, ensure};
 use coracle_client::Api;
-use coracle_hint::Message;
 use coracle_images::Digest;
 use coracle_objects::{autonomy, object};
 use futures::future::LocalBoxFuture;
 use futures::stream::FuturesUnordered;
-use futures::{StreamExt as _, TryStreamExt as _, stream};
+use futures::{StreamExt as _, stream};
 use k8s_openapi::api::core::v1::{ConfigMap, Node, Pod};
 use kube::api::{ListParams, Patch, PatchParams};
 use serde_json::json;
 
 pub use self::plan::Machine;
-use self::plan::{Outcome, Tally};
+use self::plan::{Outcome, Tally, check_outcomes};
 use crate::release::{self, read_release};
 use crate::staging::Target;
 use crate::transfer;
@@ -34,8 +33,10 @@ const REQUESTS_MAX: usize = 16;
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
 /// How long a machine may take to acknowledge an order, or to report back after the timeout of its trial.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(60);
-/// How many nodes are searched for a canary that has pods.
+/// How many nodes are searched for a canary that has ready pods.
 const CANARY_CANDIDATES_MAX: usize = 100;
+/// How many canaries are chosen. The next one takes over if one is unreachable or rejects the release.
+const CANARIES_MAX: usize = 10;
 
 /// Selects the machines to upgrade.
 #[derive(Debug, Clone, Default)]
@@ -121,7 +122,7 @@ impl Rollout {
 
         let (offline, mut online): (Vec<&Machine>, Vec<&Machine>) =
             nodes.into_iter().partition(|one| one.is_offline);
-        self.choose_canary(&mut online, &order.action).await?;
+        self.choose_canaries(&mut online, &order.action).await?;
         let (mut waiting, mut running) = (online.into_iter(), FuturesUnordered::new());
         let (mut tally, mut outcomes) = (Tally::default(), Vec::new());
         loop {
@@ -142,13 +143,19 @@ impl Rollout {
         let has_no_canary =
             !tally.has_canary_passed && outcomes.iter().any(|(_, outcome)| *outcome != Outcome::Deferred);
         if tally.must_stop(options.failures_max) || has_no_canary {
-            let pending =
-                outcomes.iter().filter(|(_, outcome)| matches!(outcome, Outcome::Deferred | Outcome::Lost));
-            self.send_order(None, &pending.map(|(node, _)| *node).collect::<Vec<_>>()).await?;
+            // A rollback has replaced the pending orders with its own.
+            if !tally.is_withdrawn {
+                let pending = outcomes
+                    .iter()
+                    .filter(|(_, outcome)| matches!(outcome, Outcome::Deferred | Outcome::Lost));
+                let from_earlier_runs =
+                    waiting.chain(offline).filter(|node| node.is_waiting_for(&order.action));
+                let pending: Vec<_> = pending.map(|(node, _)| *node).chain(from_earlier_runs).collect();
+                outcomes.extend(self.send_orders(None, pending).await);
+            }
             return check_outcomes("upgrade failed; the remaining nodes were not upgraded", &outcomes);
         }
-        self.send_order(Some(&order), &offline).await?;
-        outcomes.extend(offline.into_iter().map(|node| (node, Outcome::Deferred)));
+        outcomes.extend(self.send_orders(Some(&order), offline).await);
         self.finish("failed to upgrade some nodes", &outcomes)
     }
 
@@ -162,18 +169,15 @@ impl Rollout {
             })
             .partition(|one| one.report.version == version && !one.is_offline);
         ensure!(!running.is_empty() || !pending.is_empty(), "no matching servers or nodes to roll back");
-        self.send_order(Some(&order), &pending).await?;
+        let mut outcomes = self.send_orders(Some(&order), pending).await;
+        outcomes.retain(|(one, outcome)| one.report.version == version || *outcome != Outcome::Deferred);
 
-        let (servers, nodes): (Vec<&Machine>, Vec<&Machine>) =
+        let (servers, mut nodes): (Vec<&Machine>, Vec<&Machine>) =
             running.into_iter().partition(|one| one.is_server);
+        // Nodes on trial come first, which also stops an upgrade that is still running.
+        nodes.sort_by_key(|node| node.report.phase != Phase::Trying);
         let switches = stream::iter(nodes).map(|node| self.switch(node, &order, options));
-        let mut outcomes: Vec<_> = switches.buffer_unordered(options.wave_size.get()).collect().await;
-        outcomes.extend(
-            pending
-                .into_iter()
-                .filter(|one| one.report.version == version)
-                .map(|node| (node, Outcome::Deferred)),
-        );
+        outcomes.extend(switches.buffer_unordered(options.wave_size.get()).collect::<Vec<_>>().await);
         self.switch_servers(&servers, &order, options).await?;
         self.finish("failed to roll back some nodes", &outcomes)
     }
@@ -202,14 +206,18 @@ impl Rollout {
         ))
     }
 
-    /// Moves a node that runs pods to the front, and nodes on which this release has failed to the back.
-    async fn choose_canary(&self, nodes: &mut [&Machine], action: &Action) -> Result<()> {
+    /// Moves nodes that have ready pods to the front, and nodes on which this release has failed to the back.
+    async fn choose_canaries(&self, nodes: &mut [&Machine], action: &Action) -> Result<()> {
         let pods = Api::<Pod>::all(self.client.clone());
         nodes.sort_by_key(|node| node.has_failed(action));
+        let mut chosen = 0;
         for index in 0..nodes.partition_point(|node| !node.has_failed(action)).min(CANARY_CANDIDATES_MAX) {
             let fields = format!("spec.nodeName={},status.phase=Running", nodes[index].name);
-            if !pods.list_metadata(&ListParams::default().fields(&fields)).await?.items.is_empty() {
-                nodes[..=index].rotate_right(1);
+            if pods.list(&ListParams::default().fields(&fields)).await?.items.iter().any(object::is_ready) {
+                nodes[chosen..=index].rotate_right(1);
+                chosen += 1;
+            }
+            if chosen == CANARIES_MAX {
                 break;
             }
         }
@@ -221,7 +229,7 @@ impl Rollout {
         for server in servers {
             let (_, outcome) = self.switch(server, order, options).await;
             if outcome == Outcome::Deferred {
-                self.send_order(None, &[server]).await?;
+                self.send_order(None, server).await?;
                 bail!("timed out waiting for {server}; the remaining machines were not changed");
             }
             check_outcomes(
@@ -239,7 +247,7 @@ impl Rollout {
         order: &Order,
         options: Options,
     ) -> (&'a Machine, Outcome) {
-        let outcome = match self.send_order(Some(order), &[machine]).await {
+        let outcome = match self.send_order(Some(order), machine).await {
             Ok(()) => self.wait_for_outcome(machine, order, options.wait).await,
             Err(error) => Outcome::Rejected(format!("{error:#}")),
         };
@@ -311,22 +319,34 @@ impl Rollout {
         Ok(all)
     }
 
-    /// Replaces the machines' orders. `None` withdraws them.
-    async fn send_order(&self, order: Option<&Order>, machines: &[&Machine]) -> Result<()> {
-        let order = order.map(serde_json::to_string).transpose()?;
-        let patch = Patch::Merge(json!({"metadata": {"annotations": {wire::ORDER: order}}}));
-        let (params, patch) = (&PatchParams::default(), &patch);
-        let writes = machines.iter().map(|machine| async move {
-            let written = match machine.is_server {
-                true => self.servers.patch_metadata(&machine.name, params, patch).await.map(drop),
-                false => self.nodes.patch_metadata(&machine.name, params, patch).await.map(drop),
-            };
-            match written {
-                Err(kube::Error::Api(status)) if status.code == 404 => Ok(()),
-                written => written.with_context(|| format!("failed to annotate {machine}")),
+    /// Replaces the machines' orders without waiting for them. One failure does not affect the others.
+    async fn send_orders<'a>(
+        &self,
+        order: Option<&Order>,
+        machines: Vec<&'a Machine>,
+    ) -> Vec<(&'a Machine, Outcome)> {
+        let writes = machines.into_iter().map(|machine| async move {
+            match self.send_order(order, machine).await {
+                Ok(()) => (machine, Outcome::Deferred),
+                Err(error) => (machine, Outcome::Rejected(format!("{error:#}"))),
             }
         });
-        stream::iter(writes).buffer_unordered(REQUESTS_MAX).try_collect().await
+        stream::iter(writes).buffered(REQUESTS_MAX).collect().await
+    }
+
+    /// Replaces a machine's order. `None` withdraws it.
+    async fn send_order(&self, order: Option<&Order>, machine: &Machine) -> Result<()> {
+        let order = order.map(serde_json::to_string).transpose()?;
+        let patch = Patch::Merge(json!({"metadata": {"annotations": {wire::ORDER: order}}}));
+        let params = PatchParams::default();
+        let written = match machine.is_server {
+            true => self.servers.patch_metadata(&machine.name, &params, &patch).await.map(drop),
+            false => self.nodes.patch_metadata(&machine.name, &params, &patch).await.map(drop),
+        };
+        match written {
+            Err(kube::Error::Api(status)) if status.code == 404 => Ok(()),
+            written => written.with_context(|| format!("failed to annotate {machine}")),
+        }
     }
 
     async fn wait_for_outcome(&self, machine: &Machine, order: &Order, wait: Duration) -> Outcome {
@@ -334,7 +354,7 @@ impl Rollout {
         let (sent_at, mut trying_since) = (Instant::now(), None::<Instant>);
         while sent_at.elapsed() < wait && trying_since.is_none_or(|since| since.elapsed() < trial_timeout) {
             tokio::time::sleep(POLL_INTERVAL).await;
-            let (report, is_offline) = match self.fetch_report(machine).await {
+            let (stored, is_offline) = match self.fetch_status(machine).await {
                 Ok(status) => status,
                 Err(kube::Error::Api(status)) if status.code == 404 => {
                     return Outcome::Rejected(status.message);
@@ -342,7 +362,10 @@ impl Rollout {
                 // Requests fail while a server restarts.
                 Err(_) => continue,
             };
-            match report.filter(|report| report.order == order.id) {
+            if stored.order.is_some_and(|stored| stored.withdraws(order)) {
+                return Outcome::Withdrawn;
+            }
+            match stored.report.filter(|report| report.order == order.id) {
                 Some(Report { phase: Phase::Done, version, .. }) => return Outcome::Done(version),
                 Some(Report { is_rejected: true, message, .. }) => return Outcome::Rejected(message),
                 Some(Report { phase: Phase::Failed, message, .. }) => return Outcome::Failed(message),
@@ -357,38 +380,17 @@ impl Rollout {
         if trying_since.is_some() { Outcome::Lost } else { Outcome::Deferred }
     }
 
-    /// Fetches a machine's report, and whether the machine is offline.
-    async fn fetch_report(&self, machine: &Machine) -> Result<(Option<Report>, bool), kube::Error> {
+    /// Fetches a machine's annotations, and whether the machine is offline.
+    async fn fetch_status(&self, machine: &Machine) -> Result<(Annotations, bool), kube::Error> {
         if machine.is_server {
             return Ok((
-                Annotations::parse(&self.servers.get_metadata(&machine.name).await?.metadata).report,
+                Annotations::parse(&self.servers.get_metadata(&machine.name).await?.metadata),
                 false,
             ));
         }
         let node = self.nodes.get(&machine.name).await?;
-        Ok((Annotations::parse(&node.metadata).report, is_offline(&node)))
+        Ok((Annotations::parse(&node.metadata), is_offline(&node)))
     }
-}
-
-/// Returns an error that lists the failed machines below `summary`, if there are any.
-fn check_outcomes(summary: &str, outcomes: &[(&Machine, Outcome)]) -> Result<()> {
-    let (mut failures, mut hints) = (Vec::new(), Vec::new());
-    for (machine, outcome) in outcomes {
-        let failure = match outcome {
-            Outcome::Done(_) | Outcome::Deferred => continue,
-            Outcome::Rejected(error) | Outcome::Failed(error) => Message::parse(error),
-            Outcome::Lost => Message::new("timed out waiting for the result of the trial run")
-                .hint("run `coracle upgrade` later to see the result"),
-        };
-        failures.push(format!("{machine}: {}", failure.text));
-        hints.extend(failure.hints);
-    }
-    hints.dedup();
-    ensure!(
-        failures.is_empty(),
-        Message { text: format!("{summary}\n{}", failures.join("\n")), hints }.into_error()
-    );
-    Ok(())
 }
 
 fn is_offline(node: &Node) -> bool {

@@ -1,7 +1,7 @@
 //! The decisions of a rolling upgrade: which machines can take a release, and when failures stop the rollout.
 
 use anyhow::{Context as _, Result, anyhow, ensure};
-use coracle_hint::WithHint as _;
+use coracle_hint::{Message, WithHint as _};
 
 use crate::release::{self, Version};
 use crate::wire::{self, Action, Order, Phase, Report};
@@ -38,7 +38,14 @@ impl std::fmt::Display for Machine {
 impl Machine {
     /// Whether it has been ordered to install `version`.
     pub(super) fn is_ordered_to_install(&self, version: &str) -> bool {
-        matches!(&self.order, Some(Order { action: Action::Install { version: ordered, .. }, .. }) if ordered == version)
+        self.order.as_ref().is_some_and(|order| order.installs(version))
+    }
+
+    /// Whether it has an order for `action` that it has not begun to try.
+    pub(super) fn is_waiting_for(&self, action: &Action) -> bool {
+        self.order.as_ref().is_some_and(|order| {
+            order.action == *action && (self.report.order != order.id || self.report.phase == Phase::Fetching)
+        })
     }
 
     /// Whether an earlier attempt at `action` failed on it.
@@ -60,12 +67,15 @@ pub(super) enum Outcome {
     Failed(String),
     /// The machine began the trial, but reported no result.
     Lost,
+    /// A concurrent rollback replaced the order.
+    Withdrawn,
 }
 
 /// Counts the outcomes on nodes.
 #[derive(Debug, Default)]
 pub(super) struct Tally {
     pub(super) has_canary_passed: bool,
+    pub(super) is_withdrawn: bool,
     has_canary_failed: bool,
     rejections: usize,
     failures: usize,
@@ -76,6 +86,7 @@ impl Tally {
         match outcome {
             Outcome::Done(_) => self.has_canary_passed = true,
             Outcome::Deferred => {}
+            Outcome::Withdrawn => self.is_withdrawn = true,
             Outcome::Rejected(_) => self.rejections += 1,
             Outcome::Failed(_) if !self.has_canary_passed => self.has_canary_failed = true,
             Outcome::Failed(_) | Outcome::Lost => self.failures += 1,
@@ -85,9 +96,32 @@ impl Tally {
     /// Whether the release must not reach more nodes.
     pub(super) fn must_stop(&self, failures_max: usize) -> bool {
         self.has_canary_failed
+            || self.is_withdrawn
             || self.failures > failures_max
             || (!self.has_canary_passed && self.rejections >= CANARY_REJECTIONS_MAX)
     }
+}
+
+/// Returns an error that lists the failed machines below `summary`, if there are any.
+pub(super) fn check_outcomes(summary: &str, outcomes: &[(&Machine, Outcome)]) -> Result<()> {
+    let (mut failures, mut hints) = (Vec::new(), Vec::new());
+    for (machine, outcome) in outcomes {
+        let failure = match outcome {
+            Outcome::Done(_) | Outcome::Deferred => continue,
+            Outcome::Rejected(error) | Outcome::Failed(error) => Message::parse(error),
+            Outcome::Withdrawn => Message::new("the release was withdrawn by a rollback"),
+            Outcome::Lost => Message::new("timed out waiting for the result of the trial run")
+                .hint("run `coracle upgrade` later to see the result"),
+        };
+        failures.push(format!("{machine}: {}", failure.text));
+        hints.extend(failure.hints);
+    }
+    hints.dedup();
+    ensure!(
+        failures.is_empty(),
+        Message { text: format!("{summary}\n{}", failures.join("\n")), hints }.into_error()
+    );
+    Ok(())
 }
 
 /// Rejects an upgrade after which a node would be ahead of a server, or more than one minor version behind. Offline and
@@ -140,7 +174,7 @@ mod tests {
 
     #[test]
     fn a_bad_release_stops_the_rollout_but_one_bad_device_does_not() {
-        use Outcome::{Deferred, Lost};
+        use Outcome::{Deferred, Lost, Withdrawn};
         let [done, rejected, failed] =
             [Outcome::Done, Outcome::Rejected, Outcome::Failed].map(|new| new(String::new()));
         for (outcomes, must_stop) in [
@@ -148,6 +182,7 @@ mod tests {
             (vec![&Deferred, &rejected, &failed], true),
             (vec![&rejected, &rejected, &rejected], true),
             (vec![&Lost, &Lost], true),
+            (vec![&done, &Withdrawn], true),
             (vec![&done, &failed, &failed], true),
             (vec![&Deferred, &Lost, &done], false),
             (vec![&done, &failed, &rejected, &rejected, &rejected], false),
