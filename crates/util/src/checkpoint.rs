@@ -18,6 +18,8 @@ const WRITE_BYTES_PER_S: u64 = 1024;
 const BURST: Duration = Duration::from_secs(60);
 /// Changes within this time are written together.
 const DEBOUNCE: Duration = Duration::from_millis(200);
+/// The delay after a failed write, for example to a full disk. The next update may be weeks away.
+const RETRY_DELAY: Duration = Duration::from_secs(60);
 
 /// A checkpoint file and its latest desired content.
 #[derive(Debug)]
@@ -60,7 +62,11 @@ impl Checkpoint {
         while changes.changed().await.is_ok() {
             tokio::time::sleep(DEBOUNCE).await;
             changes.mark_unchanged();
-            let written_bytes = self.save().await;
+            let Some(written_bytes) = self.try_save().await else {
+                tokio::time::sleep(RETRY_DELAY).await;
+                changes.mark_changed();
+                continue;
+            };
             let now = Instant::now();
             due = due.max(now) + Duration::from_millis(written_bytes * 1000 / WRITE_BYTES_PER_S);
             tokio::time::sleep((due - now).saturating_sub(BURST)).await;
@@ -69,16 +75,21 @@ impl Checkpoint {
 
     /// Saves the latest content if it changed. Returns the size of the write in bytes. A failure is logged.
     pub async fn save(&self) -> u64 {
+        self.try_save().await.unwrap_or(0)
+    }
+
+    async fn try_save(&self) -> Option<u64> {
         let (path, bytes) = (self.path.clone(), self.latest.borrow().clone());
         let task = tokio::task::spawn_blocking(move || {
             if bytes.is_empty() || std::fs::read(&path).is_ok_and(|saved| saved == bytes) {
-                return 0;
+                return Some(0);
             }
             if let Err(error) = durable::write(&path, &bytes) {
                 tracing::warn!(path = %path.display(), %error, "failed to save checkpoint");
+                return None;
             }
-            bytes.len() as u64
+            Some(bytes.len() as u64)
         });
-        task.await.unwrap_or(0)
+        task.await.ok()?
     }
 }
