@@ -126,7 +126,28 @@ async fn a_stolen_key_reaches_only_what_its_pods_need() -> Result<()> {
 
     sees_only_labels_of_others(&proxy).await?;
     ensure!(send_json(&admin, "PATCH", NODE, &grant).await?.0 == 200);
-    until_code(&proxy, GATEWAY_SECRETS, 200).await
+    until_code(&proxy, GATEWAY_SECRETS, 200).await?;
+
+    // Open watches deliver nothing that changes after the node has lost access.
+    let secrets = "/api/v1/namespaces/default/secrets";
+    let watch = |query: String| {
+        Request::get(format!("{query}watch=true&timeoutSeconds=21600")).body(kube::client::Body::empty())
+    };
+    let own = node.send(watch(format!("{secrets}?fieldSelector=metadata.name%3Down&"))?).await?;
+    let keys = proxy.send(watch(format!("{GATEWAY_SECRETS}?"))?).await?;
+    let revoke = labels(json!({"node-restriction.kubernetes.io/gateway-certificates": null}));
+    send_json(&admin, "PATCH", NODE, &revoke).await?;
+    send_json(&admin, "DELETE", &format!("{PODS}/own"), &json!({"gracePeriodSeconds": 0})).await?;
+    until_code(&node, &format!("{secrets}/own"), 403).await?;
+    until_code(&proxy, GATEWAY_SECRETS, 403).await?;
+    for (name, response) in [("own", own), ("other", keys)] {
+        ensure!(response.status() == 200);
+        let rotated = json!({"data": {"tls.key": "rotated0"}});
+        ensure!(send_json(&admin, "PATCH", &format!("{secrets}/{name}"), &rotated).await?.0 == 200);
+        let events = tokio::time::timeout(TIMEOUT, response.into_body().collect_bytes()).await??;
+        ensure!(!String::from_utf8_lossy(&events).contains("rotated0"), "{name}");
+    }
+    Ok(())
 }
 
 /// NetworkPolicies need other pods' labels; no response format may reveal more.

@@ -3,9 +3,11 @@
 //!
 //! - pods are redacted to what NetworkPolicies need: no environment, commands or annotations;
 //! - gateway certificates go only to nodes whose labels allow it;
-//! - a node's watches end once its Node is deleted or it loses access to those certificates.
+//! - a node's watches end once its Node is deleted or it loses access to those certificates;
+//! - its watch of a Secret or ConfigMap ends once none of its pods uses the object.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
 use axum::body::Body;
 use bytes::Bytes;
@@ -56,26 +58,51 @@ impl HandlerChain {
                 return Err(Status::forbidden("", "secrets", "", message));
             }
         }
+        let watcher = node.filter(|_| info.verb == Verb::Watch);
+        let is_confidential = info.group.is_empty() && matches!(&*info.plural, "secrets" | "configmaps");
+        let request = (watcher.is_some() && is_confidential).then(|| Arc::new((user.clone(), info.clone())));
         let plain = reads_pods.then(|| for_plain_json(parts));
         let mut response = self.dispatch(plain.as_ref().unwrap_or(parts), info, user, body).await?;
         if reads_pods && response.status() == StatusCode::OK {
             response = Box::pin(redact(response, info.verb == Verb::Watch)).await?;
         }
-        Ok(match BoundNode::of(parts).filter(|_| info.verb == Verb::Watch) {
-            Some(node) => response.map(|body| self.until_revoked(body, node, reads_secrets)),
+        if let Some(request) = request {
+            response = response.map(|body| self.while_authorized(body, request));
+        }
+        let bound = BoundNode::of(parts);
+        Ok(match watcher.filter(|_| bound.is_some() || reads_secrets) {
+            Some(name) => {
+                response.map(|body| self.until_revoked(body, name.to_owned(), bound, reads_secrets))
+            }
             None => response,
         })
     }
 
+    /// Authorizes a watch again before each chunk, because the client chooses how long it lasts.
+    fn while_authorized(&self, body: Body, request: Arc<(UserInfo, RequestInfo)>) -> Body {
+        let authorizer = self.authorizer.clone();
+        Body::from_stream(body.into_data_stream().take_while(move |_| {
+            let (authorizer, request) = (authorizer.clone(), Arc::clone(&request));
+            async move { authorizer.authorize(&request.0, &request.1).await.is_ok() }
+        }))
+    }
+
     /// Ends a stream when the node loses access. Checked before each chunk, so idle streams cost nothing.
-    fn until_revoked(&self, body: Body, node: BoundNode, needs_certificates: bool) -> Body {
+    fn until_revoked(
+        &self,
+        body: Body,
+        name: String,
+        bound: Option<BoundNode>,
+        needs_certificates: bool,
+    ) -> Body {
         let relations = self.authorizer.relations().cloned();
         let mut checked_revision = None;
         let mut is_allowed = move || {
-            let own = relations.as_ref().and_then(|relations| relations.node(node.name()));
+            let own = relations.as_ref().and_then(|relations| relations.node(&name));
             own.is_some_and(|own| {
                 checked_revision.replace(own.revision) == Some(own.revision)
-                    || (node.matches(&own) && (!needs_certificates || has_certificates(&own)))
+                    || (bound.as_ref().is_none_or(|it| it.matches(&own))
+                        && (!needs_certificates || has_certificates(&own)))
             })
         };
         Body::from_stream(body.into_data_stream().take_while(move |_| future::ready(is_allowed())))
