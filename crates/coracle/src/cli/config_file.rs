@@ -156,6 +156,7 @@ mod tests {
             ("server", "{verbose: 2, log-format: json}", "--log-format=json --verbose --verbose"),
             ("server --join https://a", "token: t", "--token=t"),
             ("agent", "node-name: 'no'", "--node-name=no"),
+            ("agent", "heartbeat-interval: 1m", "--heartbeat-interval=1m"),
             ("agent install", "gateway-access-log: '-'", "--gateway-access-log=-"),
         ] {
             assert_eq!(flags_for(line, yaml).unwrap(), expected, "{yaml}");

@@ -33,6 +33,8 @@ fn system_service_is_hardened_and_protects_token() {
     let token = agent_token(data.path());
     let nowhere = ["agent", "install", "--system", "--root", root.to_str().unwrap()];
     assert!(failure(&root.join("empty"), &nowhere).contains("--token"));
+    let too_long = [&nowhere[..], &["--heartbeat-interval=5m"]].concat();
+    assert!(failure(&root.join("empty"), &too_long).contains("invalid --heartbeat-interval"));
 
     let joins = ["--system", "--server", &url, "--token", &token];
     let plain = install(root, &joins);
@@ -46,7 +48,7 @@ fn system_service_is_hardened_and_protects_token() {
     assert!(root.join("etc/systemd/system/multi-user.target.wants/coracle-agent.service").is_symlink());
 
     let more = "--data-dir=/srv/my data 100%|--pod-manifest-path=pods|--device=zeros=/dev/zero,readonly|--allow-host-path\
-        |--writable=/srv/out|--kubeconfig=node.yaml|--expose-host-ports=1,2";
+        |--writable=/srv/out|--kubeconfig=node.yaml|--expose-host-ports=1,2|--heartbeat-interval=1m";
     let unit = install(root, &[&joins[..], &more.split('|').collect::<Vec<_>>()].concat());
     analyze(root, &["verify"], &unit);
     let text = std::fs::read_to_string(unit).unwrap();
@@ -56,6 +58,7 @@ fn system_service_is_hardened_and_protects_token() {
     {
         assert!(text.contains(part), "{part} is not in {text}");
     }
+    assert!(text.contains("--heartbeat-interval=1m"), "{text}");
     assert!(!text.contains(&token) && !text.contains("secret") && !text.contains("PrivateDevices"), "{text}");
 }
 

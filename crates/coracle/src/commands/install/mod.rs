@@ -34,6 +34,7 @@ pub(super) fn run(arguments: &InstallArgs, matches: &ArgMatches) -> Result<()> {
     // The service inherits the variables and flags, and would fail to start with invalid ones.
     coracle_telemetry::Config::from_env()?;
     arguments.agent.runtime.isolation(false)?;
+    coracle_agent::check_heartbeat(arguments.agent.heartbeat_interval, arguments.agent.node.autonomous)?;
     let is_root = rustix::process::geteuid().is_root();
     let is_system = arguments.system || (is_root && !arguments.user);
     if arguments.root.is_none() {
