@@ -116,6 +116,18 @@ pub fn changes_routes(change: &Delta<Ingress>) -> bool {
 impl GatewayApi {
     /// Starts the informers and waits for them to sync.
     pub fn start<'a>(client: &'a kube::Client, informers: &'a Informers) -> BoxFuture<'a, Self> {
+        Box::pin(async move {
+            let api = Self::start_without_services(client, informers).await;
+            api.services.synced().await;
+            api
+        })
+    }
+
+    /// Like [`Self::start`], but does not wait for Services, for a caller that selects them by the routes.
+    pub fn start_without_services<'a>(
+        client: &'a kube::Client,
+        informers: &'a Informers,
+    ) -> BoxFuture<'a, Self> {
         Box::pin(Self::start_inner(client, informers))
     }
 
@@ -142,7 +154,6 @@ impl GatewayApi {
             synced_or_absent(client, &api.tls_routes),
             synced_or_absent(client, &api.grants),
             synced_or_absent(client, &api.policies),
-            api.services.synced(),
             api.namespaces.synced(),
             api.nodes.synced(),
             api.ingresses.synced(),

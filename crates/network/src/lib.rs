@@ -90,4 +90,4 @@ pub use socket_table::SocketTable;
 pub use stream::Stream;
 pub use traffic::Traffic;
 pub use tunnel::TunnelConfig;
-pub use usage::{ServiceKey, ServiceUsage};
+pub use usage::{ServiceKey, ServiceRef, ServiceUsage};

@@ -190,13 +190,21 @@ impl Names {
         names
     }
 
-    /// The namespace and name of the Service whose endpoints a fully qualified name leads to.
+    /// The namespace and name of the Service that a fully qualified name would belong to.
     pub(crate) fn service_of(&self, name: &str) -> Option<(String, String)> {
-        let target = self.resolve(name).aliases.pop().unwrap_or_else(|| name.to_owned());
-        let target = self.custom.rewrite(&target).unwrap_or(target);
-        let mut labels = target.strip_suffix(&self.domain)?.strip_suffix(".svc.")?.rsplit('.');
+        let rewritten = self.custom.rewrite(name);
+        let name = rewritten.as_deref().unwrap_or(name);
+        let mut labels = name.strip_suffix(&self.domain)?.strip_suffix(".svc.")?.rsplit('.');
         let (namespace, service) = (labels.next()?, labels.next()?);
-        self.service(namespace, service).map(|_| (namespace.to_owned(), service.to_owned()))
+        // They become part of an API request.
+        let is_valid = |label: &str| {
+            !label.is_empty() && label.bytes().all(|byte| byte.is_ascii_alphanumeric() || byte == b'-')
+        };
+        (is_valid(namespace) && is_valid(service)).then(|| (namespace.to_owned(), service.to_owned()))
+    }
+
+    pub(crate) fn has_service(&self, namespace: &str, service: &str) -> bool {
+        self.service(namespace, service).is_some()
     }
 
     pub(crate) fn has_endpoints(&self, namespace: &str, service: &str) -> bool {

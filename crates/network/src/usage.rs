@@ -1,10 +1,13 @@
-//! Records which Services a node uses, for a node that receives only the endpoints of those.
+//! Records which Services a node uses, for a node that receives only those.
 //!
-//! The fabric records each use. The agent starts watching the endpoints, and reports when they have arrived.
+//! The fabric records each use. The agent starts watching the endpoints, and reports when they have arrived. A
+//! name or cluster IP that is not in the routes is requested first, and counts as used only if its Service exists.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::net::IpAddr;
 use std::time::{Duration, Instant};
 
+use ipnet::IpNet;
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 
@@ -12,12 +15,25 @@ use tokio::sync::Notify;
 const LOAD_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long endpoints that have arrived may take to reach the routes of the fabric and the gateway.
 const PROPAGATION_MAX: Duration = Duration::from_secs(1);
+/// Maximum unknown names and addresses. Beyond that, the least recently requested one is forgotten.
+const REQUESTS_MAX: usize = 1024;
 
 /// The namespace and name of a Service.
 pub type ServiceKey = (String, String);
 
+/// How a client refers to a Service that may not exist.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
+pub enum ServiceRef {
+    /// By namespace and name.
+    Name(ServiceKey),
+    /// By cluster IP.
+    Address(IpAddr),
+}
+
 /// The Services in use. Only those that have routes are recorded, which bounds its size.
 pub struct ServiceUsage {
+    /// The range of cluster IPs.
+    pub(crate) range: IpNet,
     is_online: Box<dyn Fn() -> bool + Send + Sync>,
     state: Mutex<State>,
     added: Notify,
@@ -29,19 +45,25 @@ struct State {
     used: BTreeMap<ServiceKey, (Instant, Instant)>,
     /// When the endpoints arrived.
     loaded: BTreeMap<ServiceKey, Instant>,
+    /// Until when clients wait, and the last request.
+    requested: BTreeMap<ServiceRef, (Instant, Instant)>,
 }
 
 impl ServiceUsage {
     /// Starts with Services that were used before a restart. Clients wait for endpoints only while `is_online`.
     #[must_use]
-    pub fn new(used: BTreeSet<ServiceKey>, is_online: Box<dyn Fn() -> bool + Send + Sync>) -> Self {
+    pub fn new(
+        used: BTreeSet<ServiceKey>,
+        range: IpNet,
+        is_online: Box<dyn Fn() -> bool + Send + Sync>,
+    ) -> Self {
         let now = Instant::now();
         let state =
             State { used: used.into_iter().map(|key| (key, (now, now))).collect(), ..State::default() };
-        Self { is_online, state: Mutex::new(state), added: Notify::new() }
+        Self { range, is_online, state: Mutex::new(state), added: Notify::new() }
     }
 
-    /// Waits until another Service has been used since the last call. Cancel safe.
+    /// Waits until another Service has been used or requested since the last call. Cancel safe.
     pub async fn added(&self) {
         self.added.notified().await;
     }
@@ -64,6 +86,36 @@ impl ServiceUsage {
         }
     }
 
+    /// Returns the unknown Services that clients have requested within `age_max`, and forgets the others.
+    pub fn requested(&self, age_max: Duration) -> Vec<ServiceRef> {
+        let mut state = self.state.lock();
+        state.requested.retain(|_, (_, last)| last.elapsed() < age_max);
+        state.requested.keys().cloned().collect()
+    }
+
+    /// Reports whether a requested Service exists, which releases its clients.
+    pub fn resolve(&self, service: &ServiceRef, exists: bool) {
+        let end = Instant::now() + if exists { PROPAGATION_MAX } else { Duration::ZERO };
+        if let Some((until, _)) = self.state.lock().requested.get_mut(service) {
+            *until = end.min(*until);
+        }
+    }
+
+    /// Requests a Service that is not in the routes, and returns whether it may be about to arrive.
+    pub(crate) fn request(&self, service: ServiceRef, now: Instant) -> bool {
+        let mut state = self.state.lock();
+        if state.requested.len() >= REQUESTS_MAX && !state.requested.contains_key(&service) {
+            let oldest = state.requested.values().map(|(_, last)| *last).min();
+            state.requested.retain(|_, (_, last)| Some(*last) != oldest);
+        }
+        let (until, last) = state.requested.entry(service).or_insert_with(|| {
+            self.added.notify_one();
+            (now + LOAD_TIMEOUT, now)
+        });
+        *last = now;
+        now < *until && (self.is_online)()
+    }
+
     /// Records a use, and returns whether the Service's endpoints may be about to arrive.
     pub(crate) fn record(&self, namespace: &str, name: &str, now: Instant) -> bool {
         let key = (namespace.to_owned(), name.to_owned());
@@ -83,15 +135,27 @@ mod tests {
     use super::*;
 
     #[test]
+    fn missing_services_delay_clients_once_and_are_bounded() {
+        let usage = ServiceUsage::new(BTreeSet::new(), IpNet::default(), Box::new(|| true));
+        let name = |index: usize| ServiceRef::Name(("a".into(), index.to_string()));
+        assert!(usage.request(name(0), Instant::now()));
+        usage.resolve(&name(0), false);
+        assert!(!usage.request(name(0), Instant::now()));
+        assert!((1..=REQUESTS_MAX).all(|index| usage.request(name(index), Instant::now())));
+        assert!(usage.requested(Duration::MAX).len() <= REQUESTS_MAX);
+    }
+
+    #[test]
     fn clients_wait_only_while_endpoints_can_arrive() {
-        let (usage, now) = (ServiceUsage::new(BTreeSet::new(), Box::new(|| true)), Instant::now());
+        let (usage, now) =
+            (ServiceUsage::new(BTreeSet::new(), IpNet::default(), Box::new(|| true)), Instant::now());
         assert!(usage.record("a", "web", now));
         assert!(!usage.record("a", "web", now + LOAD_TIMEOUT));
         usage.set_loaded(usage.retain(&|_, _| true));
         assert!(!usage.record("a", "web", Instant::now() + PROPAGATION_MAX));
         assert!(usage.retain(&|_, _| false).is_empty());
 
-        let offline = ServiceUsage::new(BTreeSet::new(), Box::new(|| false));
+        let offline = ServiceUsage::new(BTreeSet::new(), IpNet::default(), Box::new(|| false));
         assert!(!offline.record("a", "web", now));
         assert_eq!(offline.retain(&|_, _| false).len(), 1);
     }

@@ -130,8 +130,10 @@ impl StandaloneAgent {
         let tracks_usage = settings.autonomous && runtime_endpoint.is_none();
         let used_services = uplink.clone().filter(|_| tracks_usage).map(|uplink| {
             let own = informers(node.clone(), stop.clone());
-            UsedServices::new(&node_name, &data_dir.join(&node_name), &own, &proxy_informers, uplink)
+            let dir = data_dir.join(&node_name);
+            UsedServices::new(&node_name, &dir, ranges.services.into(), &own, &proxy_informers, uplink)
         });
+        let (proxy_client, has_gateway) = (proxy.clone(), !gateway.is_disabled);
         let device_informers = used_services.as_ref().map(|used| used.kubelet_informers.clone());
         let node_routes = uplink.clone().map(|uplink| {
             proxy_informers.restrict::<Node>(&format!("metadata.name={node_name}"));
@@ -174,7 +176,7 @@ impl StandaloneAgent {
         };
         let agent = Agent::start(config, clients, images).await?;
         if let Some((used_services, fabric)) = used_services.zip(agent.fabric()) {
-            used_services.start(fabric, stop.clone());
+            used_services.start(fabric, proxy_client, has_gateway, stop.clone());
         }
         tokio::spawn(renewals.run(stop.clone()));
         tokio::spawn(watch_servers);

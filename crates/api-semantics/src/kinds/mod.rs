@@ -167,7 +167,12 @@ pub trait Kind: Sync {
         &[]
     }
 
-    /// The values of those fields, in order.
+    /// The paths that must be parsed to compute those fields.
+    fn field_sources(&self) -> &'static [&'static str] {
+        self.field_names()
+    }
+
+    /// The values of the selectable fields, in order.
     fn selectable_fields(&self, _object: &Value) -> Vec<(&'static str, String)> {
         Vec::new()
     }

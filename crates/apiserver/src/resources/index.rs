@@ -54,7 +54,7 @@ pub(crate) struct StoredKind {
     /// The selectable fields of a custom resource in the version that is stored.
     custom_fields: SelectableFields,
     /// Those of a built-in kind.
-    field_names: &'static [&'static str],
+    field_sources: &'static [&'static str],
     keys: Option<Arc<Keyring>>,
     recent: RecentAttributes,
     /// The kind's index in the registry's settings table, if any; set on first lookup.
@@ -78,7 +78,7 @@ impl StoredKind {
             schema_version: BUILTIN_SCHEMA_VERSION,
             rules,
             custom_fields: SelectableFields::default(),
-            field_names: rules.field_names(),
+            field_sources: rules.field_sources(),
             keys: None,
             recent: RecentAttributes::default(),
             settings_index: OnceLock::new(),
@@ -109,7 +109,7 @@ impl StoredKind {
             schema_version: u32::from_be_bytes([a, b, c, d]),
             rules: kinds::rules(&row.group, &row.kind),
             custom_fields: fields,
-            field_names: &[],
+            field_sources: &[],
             keys: None,
             recent: RecentAttributes::default(),
             settings_index: OnceLock::new(),
@@ -193,7 +193,7 @@ impl StoredKind {
             if let Some(attributes) = self.recent.take(&stored.json) {
                 return Ok((stored, attributes));
             }
-            let partial = outline::parse_selectable(&stored.json, self.field_names, &self.custom_fields);
+            let partial = outline::parse_selectable(&stored.json, self.field_sources, &self.custom_fields);
             let partial = partial.map_err(|e| EnvelopeError::Json(e.to_string()))?;
             let attributes = self.attributes(&check_name(partial, kv)?);
             return Ok((stored, attributes));

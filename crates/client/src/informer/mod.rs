@@ -172,7 +172,8 @@ impl Informers {
     {
         let informer = Informer::<K>::empty(ApiResource::erase::<K>(&K::DynamicType::default()));
         let (resource, store) = (Arc::clone(&informer.resource), Arc::clone(&informer.store));
-        (informer, Selections::new(self.shared.source.clone(), resource, store))
+        let selections = Selections::new(self.shared.source.clone(), resource, store);
+        (Informer { coverage: Some(selections.coverage()), ..informer }, selections)
     }
 
     /// Makes later [`Informers::get`] calls for `K` return `informer`.
@@ -205,6 +206,8 @@ pub struct Informer<K: Object> {
     filter: Filter<K>,
     /// The index and the bucket to which this view is restricted.
     partition: Option<(&'static str, Arc<str>)>,
+    /// Set if the selections can change.
+    coverage: Option<union::Coverage>,
 }
 
 impl<K: Object> Clone for Informer<K> {
@@ -214,6 +217,7 @@ impl<K: Object> Clone for Informer<K> {
             resource: Arc::clone(&self.resource),
             filter: Arc::clone(&self.filter),
             partition: self.partition.clone(),
+            coverage: self.coverage.clone(),
         }
     }
 }
@@ -238,7 +242,7 @@ impl<K: Object> Informer<K> {
 
     fn empty(resource: ApiResource) -> Self {
         let (store, resource) = (Arc::new(Store::new(decode::<K>)), Arc::new(resource));
-        Informer { store, resource, filter: Arc::new(|_: &K| true), partition: None }
+        Informer { store, resource, filter: Arc::new(|_: &K| true), partition: None, coverage: None }
     }
 
     /// A view of this informer with only the objects that match `predicate`. An object that starts matching
@@ -264,6 +268,16 @@ impl<K: Object> Informer<K> {
     /// the informer was shut down).
     pub async fn synced(&self) {
         self.store.synced().await;
+    }
+
+    /// Like [`Self::synced`]. An informer from [`Informers::get_union`] also waits until it has all of `namespace`.
+    pub async fn synced_with(&self, namespace: Option<&str>) {
+        self.store.synced().await;
+        if let Some((mut coverage, namespace)) = self.coverage.clone().zip(namespace) {
+            let selection = Selection { namespace: Some(namespace.to_owned()), ..Selection::default() };
+            // Fails only at shutdown.
+            let _ = coverage.wait_for(|synced| union::covers(synced, &selection)).await;
+        }
     }
 
     /// Like [`Self::synced`], without borrowing the informer.

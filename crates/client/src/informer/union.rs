@@ -20,6 +20,9 @@ use super::{ObjectKey, Selection};
 /// Maximum watches of one informer. With more selections, a single watch covers all objects.
 const WATCHES_MAX: usize = 64;
 
+/// The selections whose watches have synced.
+pub(super) type Coverage = tokio::sync::watch::Receiver<HashSet<Selection>>;
+
 /// Decides which objects an informer holds; see [`Informers::get_union`](super::Informers::get_union).
 pub struct Selections {
     source: Source,
@@ -32,6 +35,7 @@ struct State {
     store: Arc<Store>,
     wanted: HashSet<Selection>,
     watches: HashMap<Selection, Watch>,
+    synced: tokio::sync::watch::Sender<HashSet<Selection>>,
 }
 
 #[derive(Default)]
@@ -51,7 +55,12 @@ impl Selections {
             shutdown.cancelled().await;
             closing.close();
         });
-        let state = State { store, wanted: HashSet::new(), watches: HashMap::new() };
+        let state = State {
+            store,
+            wanted: HashSet::new(),
+            watches: HashMap::new(),
+            synced: tokio::sync::watch::Sender::default(),
+        };
         Self { source, resource, state: Arc::new(Mutex::new(state)), listed: Arc::default() }
     }
 
@@ -74,8 +83,11 @@ impl Selections {
     /// Whether the informer has the objects of `selection`.
     #[must_use]
     pub fn has_synced(&self, selection: &Selection) -> bool {
-        let state = self.state.lock();
-        state.has_synced(selection) || state.has_synced(&Selection::default())
+        covers(&self.state.lock().synced.borrow(), selection)
+    }
+
+    pub(super) fn coverage(&self) -> Coverage {
+        self.state.lock().synced.subscribe()
     }
 
     /// Waits until a watch has completed a list since the last call. Cancel safe.
@@ -102,6 +114,12 @@ impl Selections {
         tokio::spawn(source.reflect(selection, Arc::clone(&self.resource), Box::new(handle_event)));
         watch
     }
+}
+
+/// Whether `synced` has the selection itself, its whole namespace, or everything.
+pub(super) fn covers(synced: &HashSet<Selection>, selection: &Selection) -> bool {
+    let namespace = Selection { namespace: selection.namespace.clone(), ..Selection::default() };
+    [selection, &namespace, &Selection::default()].into_iter().any(|it| synced.contains(it))
 }
 
 impl State {
@@ -141,6 +159,7 @@ impl State {
             stopped.iter().flat_map(|(_, watch)| &watch.keys).for_each(|key| self.release(key));
             self.store.mark_synced();
         }
+        self.synced.send_replace(self.watches.keys().filter(|it| self.has_synced(it)).cloned().collect());
     }
 
     fn has_synced(&self, selection: &Selection) -> bool {
@@ -185,6 +204,7 @@ mod tests {
         let both = ["x", "y"].map(|label| Selection { labels: Some(label.into()), ..Selection::default() });
         let mut state = State {
             store: Arc::new(Store::new(decode::<ConfigMap>)),
+            synced: tokio::sync::watch::Sender::default(),
             wanted: both.iter().cloned().collect(),
             watches: both.iter().map(|it| (it.clone(), Watch::default())).collect(),
         };

@@ -4,16 +4,15 @@ use std::fs;
 
 use anyhow::{Result, ensure};
 use coracle_testkit::eventually;
-use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
 
-use crate::harness::Testbed;
+use crate::harness::{Testbed, get_web};
 
 const POD: &str = r"
 apiVersion: v1
 kind: Pod
-metadata: {name: web}
-spec: {containers: [{name: c, image: coracle.local/samples/hello, readinessProbe: {tcpSocket: {port: 8080}, periodSeconds: 1}}]}
+metadata: {name: web, labels: {app: web}}
+spec: {enableServiceLinks: false, containers: [{name: c, image: coracle.local/samples/hello, readinessProbe: {tcpSocket: {port: 8080}, periodSeconds: 1}}]}
 ";
 
 /// A Service without a selector, so that the device has no reason to watch it in advance.
@@ -25,36 +24,75 @@ addressType: IPv4
 ports: [{port: 8080}]
 endpoints: [{addresses: [ADDRESS], hostname: NAME-host}]
 ---
-{apiVersion: v1, kind: Service, metadata: {name: NAME}, spec: {type: NodePort, ports: [{port: 80, nodePort: PORT}]}}
+{apiVersion: v1, kind: Service, metadata: {name: NAME}, spec: {SPEC}}
+";
+
+const ROUTES: &str = r"
+{apiVersion: v1, kind: Service, metadata: {name: selecting}, spec: {selector: {app: web}, ports: [{port: 80}]}}
+---
+{apiVersion: networking.k8s.io/v1, kind: Ingress, metadata: {name: web}, spec: {defaultBackend: {service: {name: routed, port: {number: 80}}}}}
+";
+
+const CLIENT: &str = r"
+apiVersion: v1
+kind: Pod
+metadata: {name: client}
+spec:
+  enableServiceLinks: false
+  restartPolicy: Never
+  containers:
+  - name: c
+    image: busybox
+    command: [sh, -c, 'wget -q -O - http://named/ && wget -q -O - http://10.47.0.77/ && nslookup headless.default.svc.cluster.local.']
 ";
 
 #[tokio::test]
-async fn device_loads_endpoints_on_first_use() -> Result<()> {
+async fn device_loads_services_on_first_use() -> Result<()> {
     let testbed = Testbed::new();
     let _server = testbed.start_server();
-    let _agent =
-        testbed.start_agent("edge", 1, &testbed.token(), &["--autonomous", "--heartbeat-interval=5m"]);
+    let flags =
+        ["--autonomous", "--heartbeat-interval=5m", "--gateway-http-port=18080", "--gateway-https-port=0"];
+    let _agent = testbed.start_agent("edge", 1, &testbed.token(), &flags);
     testbed.apply(POD).await?;
     let pod = testbed.ready("/api/v1/namespaces/default/pods/web").await?;
     let service = SERVICE.replace("ADDRESS", pod["status"]["podIP"].as_str().unwrap_or_default());
-    for (name, port) in [("idle", "30071"), ("busy", "30072")] {
-        testbed.apply(&service.replace("NAME", name).replace("PORT", port)).await?;
+    for (name, spec) in [
+        ("numbered", "clusterIP: 10.47.0.77, ports: [{port: 80}]"),
+        ("unrelated", "ports: [{port: 80}]"),
+        ("named", "ports: [{port: 80}]"),
+        ("routed", "ports: [{port: 80}]"),
+        ("headless", "clusterIP: None, ports: [{port: 80}]"),
+        ("idle", "type: NodePort, ports: [{port: 80, nodePort: 30071}]"),
+        ("busy", "type: NodePort, ports: [{port: 80, nodePort: 30072}]"),
+    ] {
+        testbed.apply(&service.replace("NAME", name).replace("SPEC", spec)).await?;
+    }
+    testbed.apply(&format!("{ROUTES}---{CLIENT}")).await?;
+
+    // Each first use succeeds without a retry.
+    let client = testbed
+        .until("/api/v1/namespaces/default/pods/client", |pod| {
+            matches!(pod["status"]["phase"].as_str(), Some("Succeeded" | "Failed"))
+        })
+        .await?;
+    ensure!(client["status"]["phase"] == "Succeeded", "{client}");
+    let dir = testbed.data("edge").join("edge");
+    eventually("the gateway's route", || async {
+        ensure!(fs::read_to_string(dir.join("gateway.json"))?.contains("routed"));
+        Ok(())
+    })
+    .await?;
+    for port in [30072, 18080] {
+        let stream =
+            eventually("the port", || async { Ok(TcpStream::connect((testbed.ip(1), port)).await?) }).await?;
+        get_web(stream, "web.test").await?;
     }
 
-    // The very first connection succeeds.
-    let mut stream =
-        eventually("the node port", || async { Ok(TcpStream::connect((testbed.ip(1), 30072)).await?) })
-            .await?;
-    stream.write_all(b"GET / HTTP/1.1\r\nHost: a\r\nConnection: close\r\n\r\n").await?;
-    let mut response = String::new();
-    stream.read_to_string(&mut response).await?;
-    ensure!(response.starts_with("HTTP/1.1 200"), "{response}");
-
-    let dir = testbed.data("edge").join("edge");
-    eventually("only the used Service to be saved", || async {
+    eventually("only the used Services to be saved", || async {
         ensure!(fs::read_to_string(dir.join("used-services.json"))?.contains("busy"));
-        let routes = String::from_utf8_lossy(&fs::read(dir.join("routing.json"))?).into_owned();
-        ensure!(routes.contains("busy-host") && !routes.contains("idle-host"), "{routes}");
+        let routes = fs::read_to_string(dir.join("routing.json"))?;
+        ensure!(["busy-host", "headless-host", "selecting"].iter().all(|it| routes.contains(it)), "{routes}");
+        ensure!(!routes.contains("idle-host") && !routes.contains("unrelated"), "{routes}");
         Ok(())
     })
     .await

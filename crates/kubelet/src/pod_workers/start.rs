@@ -299,11 +299,12 @@ async fn make_environment(
         }
     };
     sources.env_files = volumes::env_files(config, uid, &state.pod, container);
-    if tokio::time::timeout(SERVICE_SYNC_TIMEOUT, workers.services.synced()).await.is_err() {
-        tracing::warn!(pod = %entry.id.name, container = %name, "Services have not synced; starting container without Service environment variables");
-    }
     let namespace = entry.id.namespace.as_str();
     let links = state.pod.spec.as_ref().and_then(|s| s.enable_service_links).unwrap_or(true);
+    let synced = workers.services.synced_with(links.then_some(namespace));
+    if tokio::time::timeout(SERVICE_SYNC_TIMEOUT, synced).await.is_err() {
+        tracing::warn!(pod = %entry.id.name, container = %name, "Services have not synced; starting container without Service environment variables");
+    }
     let mut services = if links { workers.services.list_in(namespace) } else { Vec::new() };
     if !links || namespace != "default" {
         services.extend(workers.services.get(Some("default"), "kubernetes"));

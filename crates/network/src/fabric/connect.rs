@@ -217,6 +217,7 @@ impl Fabric {
         from: SocketAddr,
         to: SocketAddr,
     ) -> Result<(Io, Option<ConnectionGuard>), Error> {
+        self.hold_while(|| self.request_address(to.ip())).await;
         let routes = self.routes();
         let picker = match routes.service(&to) {
             Some(route) if route.is_name_server => {

@@ -135,6 +135,7 @@ impl LocalDatagramSocket {
                 self.services.insert(to, (endpoint, now));
                 endpoint
             }
+            None if self.fabric.request_address(to.ip()) => return Ok(()),
             None => {
                 if let Some(endpoint) = host_port {
                     self.services.insert(to, (endpoint, Instant::now()));

@@ -1,11 +1,12 @@
-//! Holds the first clients of a Service while the node loads its endpoints; see [`ServiceUsage`].
+//! Holds the first clients of a Service while the node loads it; see [`ServiceUsage`].
 
+use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use super::Fabric;
 use crate::dns;
-use crate::usage::{ServiceKey, ServiceUsage};
+use crate::usage::{ServiceRef, ServiceUsage};
 
 /// How often a held client checks for endpoints. Clients are held only once per Service.
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
@@ -19,7 +20,12 @@ impl Fabric {
     /// Records a use of a Service. While its endpoints are loading, waits until `has_endpoints`, unless too many
     /// clients are held already.
     pub async fn use_service(&self, namespace: &str, name: &str, has_endpoints: impl Fn() -> bool) {
-        while self.record_use(namespace, name) && !has_endpoints() {
+        self.hold_while(move || self.record_use(namespace, name) && !has_endpoints()).await;
+    }
+
+    /// Waits while `is_loading`, unless too many clients are held already.
+    pub(super) async fn hold_while(&self, is_loading: impl Fn() -> bool) {
+        while is_loading() {
             let Ok(_permit) = self.inner.held_connections.try_acquire() else { return };
             // The caller may not be on a Tokio runtime. Boxed, since few clients get here.
             let _ = Box::pin(self.timeout(POLL_INTERVAL, std::future::pending::<()>())).await;
@@ -31,20 +37,37 @@ impl Fabric {
         self.inner.usage.get().is_some_and(|usage| usage.record(namespace, name, Instant::now()))
     }
 
-    /// Records a use of the Service that has a DNS name, and returns it if its endpoints are loading.
-    pub(super) fn record_lookup(&self, name: &str) -> Option<ServiceKey> {
-        self.inner.usage.get()?;
-        self.routes().names.service_of(name).filter(|(namespace, name)| self.record_use(namespace, name))
+    /// Requests the Service of an unknown cluster IP, and returns whether it is loading.
+    pub(super) fn request_address(&self, address: IpAddr) -> bool {
+        self.inner.usage.get().is_some_and(|usage| {
+            usage.range.contains(&address)
+                && !self.routes().is_service_ip(&address)
+                && usage.request(ServiceRef::Address(address), Instant::now())
+        })
+    }
+
+    /// Records a use of the Services that a DNS name leads to, and returns whether the last is loading. Even the
+    /// lookup of a cluster IP waits for endpoints, because a datagram that follows it cannot.
+    pub(super) fn record_lookup(&self, name: &str) -> bool {
+        let Some(usage) = self.inner.usage.get() else { return false };
+        let routes = self.routes();
+        let (names, mut is_loading) = (&routes.names, false);
+        let aliases = names.resolve(name).aliases;
+        for name in std::iter::once(name).chain(aliases.iter().map(String::as_str)) {
+            is_loading = match names.service_of(name) {
+                Some((namespace, service)) if names.has_service(&namespace, &service) => {
+                    self.record_use(&namespace, &service) && !names.has_endpoints(&namespace, &service)
+                }
+                Some(key) => usage.request(ServiceRef::Name(key), Instant::now()),
+                None => false,
+            };
+        }
+        is_loading
     }
 
     /// Like [`Self::record_lookup`], for a DNS message.
-    pub(super) fn record_query(&self, message: &[u8]) -> Option<ServiceKey> {
-        self.inner.usage.get()?;
-        self.record_lookup(&dns::queried_name(message)?)
-    }
-
-    /// Holds a lookup. Even that of a cluster IP waits, because a datagram that follows it cannot.
-    pub(super) async fn hold_lookup(&self, (namespace, name): ServiceKey) {
-        self.use_service(&namespace, &name, || self.routes().names.has_endpoints(&namespace, &name)).await;
+    pub(super) fn record_query(&self, message: &[u8]) -> bool {
+        self.inner.usage.get().is_some()
+            && dns::queried_name(message).is_some_and(|it| self.record_lookup(&it))
     }
 }

@@ -103,9 +103,7 @@ impl Fabric {
 
     /// Resolves a fully qualified name, following aliases and looking up external names.
     async fn resolve(&self, pod: Option<&Pod>, name: String) -> Found {
-        if let Some(service) = self.record_lookup(&name) {
-            self.hold_lookup(service).await;
-        }
+        self.hold_while(|| self.record_lookup(&name)).await;
         let routes = self.routes();
         let Resolution { mut aliases, answer } = routes.names.resolve(&name);
         match answer {

@@ -41,18 +41,21 @@ impl Fabric {
         let send = move |response: Vec<u8>| {
             enqueue(&client, &budget, Datagram { from: server, bytes: response.into() })
         };
-        if let Some(service) = self.record_query(message) {
+        if self.record_query(message) {
             // Beyond the limit, the query is dropped and the client repeats it.
             let Ok(permit) = Arc::clone(&pod.dns_permits).try_acquire_owned() else { return };
             let (fabric, message) = (self.clone(), message.to_vec());
+            let (namespace, permits) = (pod.spec.namespace.clone(), Arc::clone(&pod.dns_permits));
             self.inner.runtime.spawn(async move {
-                let _permit = permit;
-                fabric.hold_lookup(service).await;
-                if let Reply::Message(response) =
-                    dns::respond(&fabric.routes().names, &message, Transport::Udp)
-                {
-                    send(response);
-                }
+                fabric.hold_while(|| fabric.record_query(&message)).await;
+                drop(permit);
+                let reply = dns::respond(&fabric.routes().names, &message, Transport::Udp);
+                let response = match reply {
+                    Reply::Message(response) => response,
+                    Reply::Forward(query) => fabric.query_upstream(query, &namespace, &permits).await,
+                    Reply::Ignore => return,
+                };
+                send(response);
             });
             return;
         }
@@ -133,9 +136,7 @@ impl Client {
             tokio::task::coop::consume_budget().await;
             let Some(inner) = fabric.upgrade() else { return };
             let fabric = Fabric { inner };
-            if let Some(service) = fabric.record_query(&message) {
-                fabric.hold_lookup(service).await;
-            }
+            fabric.hold_while(|| fabric.record_query(&message)).await;
             let response = match dns::respond(&fabric.routes().names, &message, Transport::Tcp) {
                 Reply::Message(response) => response,
                 Reply::Forward(query) => fabric.query_upstream(query, &self.namespace, &self.permits).await,

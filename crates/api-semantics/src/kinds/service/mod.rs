@@ -11,6 +11,7 @@ use super::{Kind, ValidationStep};
 use crate::view::{at, list, list_mut, map, object_mut, set_default, text};
 
 mod addresses;
+mod audience;
 mod changes;
 mod rules;
 mod status;
@@ -88,12 +89,16 @@ impl Kind for Service {
     }
 
     fn field_names(&self) -> &'static [&'static str] {
-        &["spec.clusterIP", "spec.type"]
+        &["spec.clusterIP", "spec.type", audience::FIELD]
+    }
+
+    fn field_sources(&self) -> &'static [&'static str] {
+        &["spec.clusterIP", "spec.type", "spec.externalIPs", "spec.selector", "metadata.annotations"]
     }
 
     fn selectable_fields(&self, object: &Value) -> Vec<(&'static str, String)> {
         let field = |path: &'static str| (path, text(object, path).to_owned());
-        vec![field("spec.clusterIP"), field("spec.type")]
+        vec![field("spec.clusterIP"), field("spec.type"), (audience::FIELD, audience::of(object))]
     }
 
     fn warnings(&self, object: &Value) -> Vec<String> {
