@@ -25,6 +25,7 @@ use tonic::{Code, Request, Response, Status};
 use crate::convert::{POD_NAMESPACE, image_spec};
 use crate::fake_runtime::FakeRuntime;
 use crate::metrics::KubeletMetrics;
+use crate::pull_queue::PullQueue;
 
 /// Timeout of queries and other quick calls.
 const QUERY_TIMEOUT: Duration = Duration::from_secs(10);
@@ -37,18 +38,11 @@ const COMPILE_TIMEOUT: Duration = Duration::from_secs(3600);
 const DATABASE_TIMEOUT: Duration = Duration::from_secs(300);
 /// Timeout of image pulls.
 const PULL_TIMEOUT: Duration = Duration::from_secs(15 * 60);
-/// Timeout of pulls from the cluster's registry, which is trusted not to trickle data. A slow link may need hours, and
-/// the runtime detects stalls.
-const CLUSTER_PULL_TIMEOUT: Duration = Duration::from_secs(7 * 24 * 3600);
 /// Added to the grace period to give the timeout of `StopContainer`.
 /// It covers the time that the runtime needs to kill a worker that hangs.
 const STOP_MARGIN: Duration = Duration::from_secs(20);
 /// Maximum concurrent create and start calls; further ones queue.
 const CONCURRENT_CREATES_MAX: usize = 16;
-/// Maximum concurrent image pulls; further ones queue.
-const CONCURRENT_PULLS_MAX: usize = 5;
-/// How many of those one namespace can have, so that its slow registry does not block the others.
-const NAMESPACE_PULLS_MAX: usize = 3;
 
 /// A failed CRI call.
 #[derive(Debug, Clone, thiserror::Error)]
@@ -102,7 +96,7 @@ pub(crate) struct Runtime {
     network: Arc<NodeNetworkClient<Channel>>,
     databases: Arc<DatabasesClient<Channel>>,
     creations: Arc<Turns>,
-    pulls: Arc<Turns>,
+    pulls: Arc<PullQueue>,
     has_machine: bool,
     /// Holds the containers that image rules simulate.
     simulator: Option<FakeRuntime>,
@@ -118,7 +112,7 @@ impl Runtime {
             network: Arc::new(NodeNetworkClient::new(services.network)),
             // A namespace whose worker hangs must leave turns for the others.
             creations: Arc::new(Turns::new(CONCURRENT_CREATES_MAX, CONCURRENT_CREATES_MAX / 2)),
-            pulls: Arc::new(Turns::new(CONCURRENT_PULLS_MAX, NAMESPACE_PULLS_MAX)),
+            pulls: Arc::default(),
             has_machine,
             simulator: None,
             metrics,
@@ -442,14 +436,14 @@ impl Runtime {
         auth: Option<cri::AuthConfig>,
         sandbox_config: cri::PodSandboxConfig,
     ) -> Result<(String, Duration)> {
-        let _turn = self.pulls.wait(sandbox_config.metadata.as_ref().map_or("", |pod| &pod.namespace)).await;
-        let timeout =
-            if image.image.starts_with("coracle.local/") { CLUSTER_PULL_TIMEOUT } else { PULL_TIMEOUT };
+        let (namespace, name) = (namespace_of(&sandbox_config).to_owned(), image.image.clone());
         let request =
             cri::PullImageRequest { image: Some(image), auth, sandbox_config: Some(sandbox_config) };
-        let started_at = Instant::now();
-        let reply = self.call("PullImage", timeout, self.images.pull_image(Request::new(request))).await?;
-        Ok((reply.image_ref, started_at.elapsed()))
+        let pull =
+            || self.call("PullImage", PULL_TIMEOUT, self.images.pull_image(Request::new(request.clone())));
+        let is_unfinished = |error: &CallError| matches!(error, CallError::Timeout { .. });
+        let (reply, took) = self.pulls.run(&namespace, &name, pull, is_unfinished).await?;
+        Ok((reply.image_ref, took))
     }
 
     pub(crate) async fn remove_image(&self, image: &str) -> Result<()> {

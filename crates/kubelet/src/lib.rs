@@ -73,6 +73,7 @@ mod pod_certificates;
 mod pod_workers;
 mod pods;
 mod probes;
+mod pull_queue;
 mod requests;
 mod resolver;
 mod security;

@@ -27,11 +27,10 @@ use crate::plan::image_pulls::HashedCredential;
 use crate::plan::sources::SourceRef;
 use crate::plan::{credentials, image, spec_hash};
 use crate::pods::PodEntry;
+use crate::pull_queue::CLUSTER_REGISTRY_PREFIX;
 
 /// The name that Coracle's WebAssembly runtime reports.
 const BUILTIN_RUNTIME: &str = "coracle";
-/// The prefix of the images in the cluster registry.
-const CLUSTER_REGISTRY_PREFIX: &str = "coracle.local/";
 
 /// Ensures that a container's image and its image volumes are present.
 pub(super) async fn ensure(
