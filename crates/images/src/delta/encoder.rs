@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use coracle_util::fair::Turns;
 use coracle_util::io::guarded;
 use parking_lot::Mutex;
 use tokio::sync::Semaphore;
@@ -19,6 +20,9 @@ use crate::Digest;
 const MEMORY_BYTES_MAX: usize = 128 << 20;
 /// The least that a segment is charged, which bounds their number.
 const CHARGE_BYTES_MIN: usize = 32 << 10;
+/// A segment needs this many times its size in free memory. Large segments on slow links thus leave room for small
+/// deltas, which save the most.
+const HEADROOM_FACTOR: usize = 8;
 /// How long a request waits for its turn before the encoder counts as busy. Agents wait longer for a response.
 const WAIT_MAX: Duration = Duration::from_secs(40);
 /// The cache is emptied this long after the last addition.
@@ -29,7 +33,7 @@ type Key = (String, Digest, u64, Option<Digest>);
 
 /// Encodes segments with bounded memory and CPU.
 pub struct Encoder {
-    turn: Arc<tokio::sync::Mutex<()>>,
+    turns: Turns,
     memory: Arc<Semaphore>,
     cache: Arc<Mutex<VecDeque<(Key, Bytes)>>>,
     expiry: Mutex<Option<AbortOnDropHandle<()>>>,
@@ -37,8 +41,8 @@ pub struct Encoder {
 
 impl Default for Encoder {
     fn default() -> Self {
-        let (turn, cache, expiry) = Default::default();
-        Self { turn, memory: Arc::new(Semaphore::new(MEMORY_BYTES_MAX)), cache, expiry }
+        let (cache, expiry) = Default::default();
+        Self { turns: Turns::new(1, 1), memory: Arc::new(Semaphore::new(MEMORY_BYTES_MAX)), cache, expiry }
     }
 }
 
@@ -59,7 +63,9 @@ impl Encoder {
         if let Some(frame) = self.cached(&key) {
             return Ok(Some(frame));
         }
-        let turn = tokio::time::timeout(WAIT_MAX, Arc::clone(&self.turn).lock_owned()).await;
+        // Namespaces take turns, so that the requests of one cannot make the others time out.
+        let namespace = scope.split_once('/').map_or(scope, |(namespace, _)| namespace);
+        let turn = tokio::time::timeout(WAIT_MAX, self.turns.wait(namespace)).await;
         match (self.cached(&key), turn) {
             (None, Ok(turn)) => {
                 // The thread keeps the turn if the request is canceled.
@@ -76,14 +82,12 @@ impl Encoder {
     }
 
     fn insert(&self, key: Key, frame: Box<[u8]>) -> Option<Bytes> {
-        let charge = u32::try_from(frame.len().max(CHARGE_BYTES_MIN)).ok()?;
+        let charge = frame.len().max(CHARGE_BYTES_MIN);
         let mut cache = self.cache.lock();
-        let permit = loop {
-            match Arc::clone(&self.memory).try_acquire_many_owned(charge) {
-                Ok(permit) => break permit,
-                Err(_) => drop(cache.pop_front()?),
-            }
-        };
+        while self.memory.available_permits() < charge * HEADROOM_FACTOR {
+            cache.pop_front()?;
+        }
+        let permit = Arc::clone(&self.memory).try_acquire_many_owned(u32::try_from(charge).ok()?).ok()?;
         let frame = guarded(frame, permit);
         cache.push_back((key, frame.clone()));
         let shared = Arc::clone(&self.cache);
@@ -100,11 +104,22 @@ mod tests {
     use super::*;
 
     #[tokio::test]
+    async fn large_unsent_responses_leave_room_for_deltas() {
+        let encoder = Encoder { memory: Arc::new(Semaphore::new(4 << 20)), ..Encoder::default() };
+        let insert = |bytes| encoder.insert((String::new(), Digest::of(b""), 0, None), vec![0; bytes].into());
+        let unsent: Vec<_> = std::iter::from_fn(|| insert(256 << 10)).collect();
+        assert!(!unsent.is_empty() && insert(1000).is_some());
+    }
+
+    #[tokio::test]
     async fn unsent_responses_count_against_the_memory_limit() {
         let file = tempfile::NamedTempFile::new().unwrap();
         std::fs::write(&file, "content").unwrap();
         let content = Content::open(Digest::of(b""), file.path(), 0).unwrap();
-        let encoder = Encoder { memory: Arc::new(Semaphore::new(CHARGE_BYTES_MIN)), ..Encoder::default() };
+        let encoder = Encoder {
+            memory: Arc::new(Semaphore::new(CHARGE_BYTES_MIN * HEADROOM_FACTOR)),
+            ..Encoder::default()
+        };
         let segment = async |offset| encoder.segment("", content.clone(), offset, None).await.unwrap();
         let unsent = segment(0).await.unwrap();
         assert_eq!(segment(0).await.unwrap().as_ptr(), unsent.as_ptr());
