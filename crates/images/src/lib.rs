@@ -28,7 +28,7 @@
 //! <dir>/blobs/sha256/<hex>  modules, manifests, configurations and layers, exactly as they came
 //! <dir>/roots/<hex>/        an image's files; modules among them are links to blobs, and unchanged files are
 //!                           links to those of the repository's previous image
-//! <dir>/ingest/             what is being fetched; removed after a day, or two weeks if partial
+//! <dir>/ingest/             what is being fetched; removed after one day to two weeks
 //! <dir>/code/key            32 random bytes, mode 0600
 //! <dir>/code/<hex>-<hex>    compiled code: see [`CodeCache`] for its byte table
 //! ```

@@ -1,7 +1,7 @@
 //! Blob downloads: serialized per digest, resumable even across processes, and verified against the
 //! manifest's size and digest.
 
-use std::collections::{HashMap, HashSet};
+use std::collections::{BTreeSet, HashMap, HashSet};
 use std::fs::{self, File, OpenOptions};
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
@@ -24,10 +24,12 @@ use crate::oci::{self, digest_of};
 use crate::registry::{RegistryError, Session};
 use crate::{CompilationTarget, Digest, DiskError, Store};
 
-/// Partial downloads older than this are deleted. A device may be offline for a long time.
-const PARTIAL_AGE_MAX: Duration = Duration::from_secs(14 * 24 * 3600);
-/// The same for other leftovers of pulls.
-const LEFTOVER_AGE_MAX: Duration = Duration::from_secs(24 * 3600);
+/// Leftovers of pulls are never deleted before this age, since the pull may be in progress.
+const LEFTOVER_AGE_MIN: Duration = Duration::from_secs(24 * 3600);
+/// Partial and complete downloads are kept until this age, because a device may be offline for a long time.
+const LEFTOVER_AGE_MAX: Duration = Duration::from_secs(14 * 24 * 3600);
+/// Maximum total size of the downloads between those ages. The newest that fit are kept.
+const LEFTOVER_BYTES_MAX: u64 = 512 << 20;
 
 /// Per-digest download locks.
 #[derive(Default)]
@@ -218,19 +220,50 @@ fn open_partial(complete: &Path) -> Result<(PathBuf, File), DiskError> {
 
 /// Deletes old leftovers of interrupted pulls, except those that a pull of `manifest` can use.
 pub(crate) fn remove_stale_downloads(ingest: &Path, manifest: &ImageManifest) {
-    for entry in fs::read_dir(ingest).into_iter().flatten().flatten() {
-        let age = entry.metadata().and_then(|meta| meta.modified()).ok().and_then(|at| at.elapsed().ok());
-        let name = entry.file_name().to_string_lossy().into_owned();
-        let age_max = if name.ends_with(".part") { PARTIAL_AGE_MAX } else { LEFTOVER_AGE_MAX };
-        if age.is_none_or(|age| age < age_max)
-            || oci::blobs(manifest).any(|blob| name.starts_with(blob.digest().digest()))
-        {
+    let old = fs::read_dir(ingest).into_iter().flatten().flatten().filter_map(|entry| {
+        let (meta, name) = (entry.metadata().ok()?, entry.file_name().to_string_lossy().into_owned());
+        let age = meta.modified().ok()?.elapsed().ok()?;
+        let is_needed = oci::blobs(manifest).any(|blob| name.starts_with(blob.digest().digest()));
+        (age >= LEFTOVER_AGE_MIN && !is_needed).then(|| (age, entry.path(), meta.len()))
+    });
+    let mut room = LEFTOVER_BYTES_MAX;
+    for (age, path, bytes) in old.collect::<BTreeSet<_>>() {
+        if age < LEFTOVER_AGE_MAX && bytes <= room && path.is_file() {
+            room -= bytes;
             continue;
         }
-        let path = entry.path();
         let removed = if path.is_dir() { fs::remove_dir_all(&path) } else { fs::remove_file(&path) };
         if let Err(error) = removed {
             tracing::debug!(path = %path.display(), %error, "failed to remove stale download");
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn old_downloads_are_kept_within_limits() {
+        let (dir, needed) = (tempfile::tempdir().unwrap(), Digest::of(b""));
+        let cases = [
+            ("active.part".to_owned(), 0, LEFTOVER_BYTES_MAX, true),
+            ("complete".to_owned(), 2, 1, true),
+            ("large.part".to_owned(), 3, LEFTOVER_BYTES_MAX, false),
+            ("small.part".to_owned(), 4, 1, true),
+            ("expired.part".to_owned(), 15, 1, false),
+            (needed.to_hex(), 15, 1, true),
+        ];
+        for (name, days, bytes, _) in &cases {
+            let file = File::create(dir.path().join(name)).unwrap();
+            file.set_len(*bytes).unwrap();
+            file.set_modified(std::time::SystemTime::now() - Duration::from_secs(*days * 24 * 3600)).unwrap();
+        }
+        let config = serde_json::json!({"digest": needed, "size": 1, "mediaType": "x"});
+        let manifest = serde_json::json!({"schemaVersion": 2, "config": config, "layers": []});
+        remove_stale_downloads(dir.path(), &serde_json::from_str(&manifest.to_string()).unwrap());
+        for (name, _, _, is_kept) in cases {
+            assert_eq!(dir.path().join(&name).exists(), is_kept, "{name}");
         }
     }
 }
