@@ -22,6 +22,8 @@ use crate::Api;
 
 /// How much longer the only server of a cluster holds a lease, and waits between renewals.
 const SOLE_EXTENSION: Duration = Duration::from_secs(60);
+/// The annotation that names the holder of an extension. Other candidates may use the same duration without one.
+const EXTENDED_BY: &str = "coracle.dev/extended-by";
 
 /// How long leadership lasts and how often it is renewed; the defaults are client-go's.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -322,7 +324,10 @@ impl Elector {
     }
 
     fn is_extended(&self, lease: &Lease) -> bool {
-        self.is_sole_server.is_some() && duration(lease) == self.durations.lease + SOLE_EXTENSION
+        let extender = lease.metadata.annotations.as_ref().and_then(|all| all.get(EXTENDED_BY));
+        self.is_sole_server.is_some()
+            && extender.is_some_and(|name| name == holder(lease))
+            && duration(lease) == self.durations.lease + SOLE_EXTENSION
     }
 
     fn expired(&self) -> bool {
@@ -341,16 +346,21 @@ impl Elector {
         let old = current.and_then(|lease| lease.spec.clone()).unwrap_or_default();
         let ours = old.holder_identity.as_deref() == Some(self.identity.as_str());
         let transitions = old.lease_transitions.unwrap_or(0);
-        let first = current.is_none();
+        let (first, extension) = (current.is_none(), self.extension());
         let spec = LeaseSpec {
             holder_identity: Some(self.identity.clone()),
-            lease_duration_seconds: Some(seconds(self.durations.lease + self.extension())),
+            lease_duration_seconds: Some(seconds(self.durations.lease + extension)),
             acquire_time: if ours { old.acquire_time.clone() } else { Some(now.clone()) },
             renew_time: Some(now),
             lease_transitions: Some(if ours || first { transitions } else { transitions + 1 }),
             ..old
         };
-        self.lease(current, spec)
+        let mut lease = self.lease(current, spec);
+        if !extension.is_zero() {
+            let annotations = lease.metadata.annotations.get_or_insert_default();
+            annotations.insert(EXTENDED_BY.to_owned(), self.identity.clone());
+        }
+        lease
     }
 
     fn lease(&self, current: Option<&Lease>, spec: LeaseSpec) -> Lease {

@@ -132,3 +132,14 @@ async fn sole_server_renews_rarely_until_another_joins() {
     *is_sole.lock() = false;
     assert!(is_written_after(2).await && is_written_after(2).await);
 }
+
+#[tokio::test(start_paused = true)]
+async fn server_honors_the_long_lease_of_another_candidate() {
+    let (api, usual) = (FakeApi::default(), Durations::default());
+    let elector = |name, durations| Elector::new(api.client(name), "default", "lease", name, durations);
+    let lease = usual.lease + SOLE_EXTENSION;
+    elector("a", Durations { lease, ..usual }).try_acquire_or_renew().await;
+    let mut server = elector("b", usual).with_sole_server_check(|| true);
+    server.try_acquire_or_renew().await;
+    assert_eq!(server.time_to_expiry(), lease);
+}
