@@ -159,8 +159,15 @@ fn parse_ports(text: &str, scheme: &str) -> Result<Option<Range<u32>>, &'static 
 }
 
 fn default_port(scheme: &str) -> Option<u16> {
-    const PORTS: [(&str, u16); 6] =
-        [("http", 80), ("https", 443), ("mqtt", 1883), ("mysql", 3306), ("postgres", 5432), ("redis", 6379)];
+    const PORTS: [(&str, u16); 7] = [
+        ("http", 80),
+        ("https", 443),
+        ("mqtt", 1883),
+        ("mqtts", 8883),
+        ("mysql", 3306),
+        ("postgres", 5432),
+        ("redis", 6379),
+    ];
     PORTS.into_iter().find(|(name, _)| name.eq_ignore_ascii_case(scheme)).map(|(_, port)| port)
 }
 
@@ -240,6 +247,7 @@ mod tests {
             ("https://*.a.io", "https", "a.io", None, false),
             ("https://*.a.io", "https", "ba.io", None, false),
             ("https://*.a.io", "https", "evil.io/.a.io", None, false),
+            ("mqtts://broker", "mqtts", "broker", Some(8883), true),
             ("redis://db", "redis", "db", Some(6379), true),
             ("*://db:5432/", "postgres", "db", None, true),
             ("*://db:5432", "other", "db", None, false),

@@ -12,6 +12,7 @@ pub(super) const BROKER_BYTES_MAX: usize = 16 << 10;
 /// A broker, and how to log in to it. It does not implement `Debug`, since it includes the password.
 #[derive(Clone, PartialEq, Eq)]
 pub struct Broker {
+    pub(super) url: String,
     pub(super) scheme: String,
     pub(super) uses_tls: bool,
     /// A lowercase name, or an IP address without brackets.
@@ -65,6 +66,7 @@ impl Broker {
             _ => return None,
         };
         Some(Self {
+            url: text.to_owned(),
             scheme: scheme.to_owned(),
             uses_tls,
             host: host.trim_matches(['[', ']']).to_ascii_lowercase(),

@@ -64,7 +64,7 @@ pub fn is_imported_by(component: &Component) -> bool {
 /// An MQTT operation failed.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Error {
-    /// The URL is malformed, or the component may not connect to it.
+    /// The URL is malformed.
     #[error("invalid MQTT address: expected mqtt[s]://HOST[:PORT][?client_id=ID]")]
     InvalidAddress,
     /// The container has reached its limit.
@@ -101,7 +101,8 @@ enum Destination {
 impl Session {
     async fn open(context: Arc<Context>, grants: &Grants, broker: Broker) -> Result<Self, Error> {
         if !grants.allows_host(&broker.scheme, &broker.host, broker.port) {
-            return Err(Error::InvalidAddress);
+            // Spin's conformance tests compare this message.
+            return Err(Error::ConnectionFailed(format!("address {} is not permitted", broker.url)));
         }
         let _memory = Arc::new(context.reserve(HANDLE_BYTES)?);
         let destination = match Outbox::of(&context).await? {

@@ -196,7 +196,7 @@ async fn rejects_unlisted_brokers_and_invalid_topics() {
     let broker = Broker::new("mqtt://broker".to_owned(), String::new(), String::new(), 0).unwrap();
     let grants = Grants { outbound_hosts: Some(coracle_spin::AllowedHosts::default()), ..Grants::default() };
     let denied = Session::open(Arc::clone(&context), &grants, broker.clone()).await;
-    assert_eq!(denied.err(), Some(Error::InvalidAddress));
+    assert_eq!(denied.err(), Some(Error::ConnectionFailed("address mqtt://broker is not permitted".into())));
     let session = Session::open(context, &Grants::default(), broker).await.unwrap();
     for topic in ["", "a/#", "a\n", "\u{ffff}", &"a".repeat(65536)] {
         let error = session.publish(topic.to_owned(), Vec::new(), QoS::AtMostOnce).await.unwrap_err();
