@@ -10,16 +10,15 @@ use bytes::BytesMut;
 use coracle_util::budget::{Budget, Reservation, Resource};
 use coracle_util::io::BoxIo;
 use rumqttc::{
-    Connect, ConnectReturnCode, MqttState, Packet, PubAck, PubComp, PubRec, Publish, QoS, Request,
-    SubscribeReasonCode,
+    Connect, ConnectReturnCode, MqttState, Packet, PubComp, Publish, QoS, Request, SubscribeReasonCode,
 };
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep_until, timeout};
 use tokio_util::task::AbortOnDropHandle;
 
-use super::Broker;
-use super::decoder::{Decoder, Frame, PACKET_BYTES_MAX};
+use super::decoder::{Decoder, Frame, READ_BYTES};
+use super::{Broker, MESSAGE_BYTES_MAX};
 use crate::{Container, spawn};
 
 /// Maximum messages that are published before waiting for their acknowledgments.
@@ -28,7 +27,6 @@ pub(super) const IN_FLIGHT_MAX: u16 = 16;
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(20);
 /// The memory of a connection's TLS buffers and protocol state, in bytes.
 const CONNECTION_BYTES: u64 = 128 << 10;
-const READ_BYTES: usize = 4096;
 
 /// The timeout for sending `bytes`, which allows for links as slow as 8 kbit/s.
 pub(super) fn transfer_timeout(bytes: usize) -> Duration {
@@ -38,15 +36,11 @@ pub(super) fn transfer_timeout(bytes: usize) -> Duration {
 pub(super) enum Event {
     /// A request is complete: the broker has acknowledged it, or it needs no response and has been written.
     Completed,
-    Received(Received),
-}
-
-pub(super) struct Received {
-    pub(super) topic: String,
-    /// `None` if the message is too large.
-    pub(super) payload: Option<Vec<u8>>,
-    pub(super) acknowledgment: Option<Request>,
-    pub(super) memory: Reservation,
+    Received(Publish, Reservation),
+    /// See [`Frame::Discarded`].
+    Discarded(usize),
+    /// See [`Frame::Deferred`]. This repeats as fast as it is consumed.
+    Deferred(usize),
 }
 
 /// An authenticated connection. Dropping it closes it.
@@ -121,7 +115,7 @@ impl Driver {
         loop {
             match driver.decoder.pop()? {
                 None => driver.read().await?,
-                Some(Frame::Packet(Packet::ConnAck(response))) => {
+                Some(Frame::Response(Packet::ConnAck(response))) => {
                     return match response.code {
                         ConnectReturnCode::Success => Ok(driver),
                         code => Err(io::Error::other(format!("the broker rejected the client: {code:?}"))),
@@ -185,12 +179,13 @@ impl Driver {
 
     async fn receive(&mut self, frame: Frame) -> io::Result<Option<Event>> {
         let packet = match frame {
-            Frame::Oversized(message) => return self.received(message, false).map(Some),
-            Frame::Packet(packet) => packet,
+            Frame::Message(message, memory) => return Ok(Some(Event::Received(message, memory))),
+            Frame::Discarded(bytes) => return Ok(Some(Event::Discarded(bytes))),
+            Frame::Deferred(bytes) => return Ok(Some(Event::Deferred(bytes))),
+            Frame::Response(packet) => packet,
         };
         let is_complete = matches!(packet, Packet::PubAck(_) | Packet::PubComp(_) | Packet::SubAck(_));
         let response = match packet {
-            Packet::Publish(message) => return self.received(message, true).map(Some),
             // The state machine would reject this for a message from an earlier connection.
             Packet::PubRel(release) => Some(Packet::PubComp(PubComp::new(release.pkid))),
             Packet::SubAck(response) if response.return_codes.contains(&SubscribeReasonCode::Failure) => {
@@ -204,38 +199,26 @@ impl Driver {
         Ok(is_complete.then_some(Event::Completed))
     }
 
-    fn received(&self, message: Publish, has_payload: bool) -> io::Result<Event> {
-        Ok(Event::Received(Received {
-            memory: reserve(self.memory.budget(), message.size() as u64)?,
-            topic: message.topic,
-            payload: has_payload.then(|| message.payload.to_vec()),
-            acknowledgment: match message.qos {
-                QoS::AtMostOnce => None,
-                QoS::AtLeastOnce => Some(Request::PubAck(PubAck::new(message.pkid))),
-                QoS::ExactlyOnce => Some(Request::PubRec(PubRec::new(message.pkid))),
-            },
-        }))
-    }
-
     /// Cancel safe.
     async fn read(&mut self) -> io::Result<()> {
         let mut bytes = [0; READ_BYTES];
         match self.io.read(&mut bytes).await? {
-            0 => Err(io::Error::other("closed by the broker")),
+            0 => return Err(io::Error::new(io::ErrorKind::UnexpectedEof, "closed by the broker")),
             count => self.decoder.push(&bytes[..count]),
         }
+        Ok(())
     }
 
     async fn write(&mut self, packet: Packet) -> io::Result<()> {
         let _memory = reserve(self.memory.budget(), packet.size() as u64)?;
         let mut bytes = BytesMut::with_capacity(packet.size());
-        packet.write(&mut bytes, PACKET_BYTES_MAX).map_err(io::Error::other)?;
+        packet.write(&mut bytes, usize::MAX).map_err(io::Error::other)?;
         let writing = async {
             self.io.write_all(&bytes).await?;
             self.io.flush().await
         };
         // Earlier packets may still fill the socket's buffer.
-        timeout(transfer_timeout(PACKET_BYTES_MAX), writing).await?
+        timeout(transfer_timeout(MESSAGE_BYTES_MAX), writing).await?
     }
 }
 

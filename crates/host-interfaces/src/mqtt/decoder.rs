@@ -1,29 +1,36 @@
-//! Splits a broker's stream into packets, in bounded memory.
+//! Splits a broker's stream into packets, within the container's memory limit.
 //!
-//! An oversized message is skipped. If it failed the connection, the broker would send it again forever.
+//! A message is read only once its memory is reserved. If a large message failed the connection instead, the broker
+//! would send it again forever.
 
 use std::io;
 
 use bytes::{Buf as _, BytesMut};
 use coracle_util::budget::{Budget, Reservation, Resource};
-use rumqttc::{FixedHeader, Packet, Publish};
+use rumqttc::{Packet, Publish};
 
-use super::MESSAGE_BYTES_MAX;
-
-/// Maximum size of the fields of a PUBLISH packet besides the topic and the payload.
-const HEADER_BYTES_MAX: usize = 9;
-pub(super) const PACKET_BYTES_MAX: usize = MESSAGE_BYTES_MAX + HEADER_BYTES_MAX;
+/// Maximum size of one [`Decoder::push`].
+pub(super) const READ_BYTES: usize = 4096;
+/// Maximum size of a packet's type and length.
+const HEADER_BYTES_MAX: usize = 5;
+/// The bits of a message's first byte that hold its QoS.
+const QOS_MASK: u8 = 0b110;
 
 pub(super) enum Frame {
-    Packet(Packet),
-    /// A message without its payload.
-    Oversized(Publish),
+    Response(Packet),
+    /// The reservation also covers one copy of the payload.
+    Message(Publish, Reservation),
+    /// A QoS 0 message of this size does not fit in memory, and is skipped.
+    Discarded(usize),
+    /// A QoS 1 or 2 message of this size does not fit in memory. The next [`Decoder::pop`] tries again.
+    Deferred(usize),
 }
 
 pub(super) struct Decoder {
     buffer: BytesMut,
-    /// The remainder of an oversized message.
+    /// The remainder of a discarded message.
     skipped_bytes: usize,
+    /// The memory of the message that is being read.
     memory: Reservation,
 }
 
@@ -32,12 +39,9 @@ impl Decoder {
         Self { buffer: BytesMut::new(), skipped_bytes: 0, memory: budget.empty(Resource::Memory) }
     }
 
-    pub(super) fn push(&mut self, bytes: &[u8]) -> io::Result<()> {
-        // The buffer grows by doubling, and does not shrink.
-        let capacity = 2 * (self.buffer.len() + bytes.len()) as u64;
-        self.memory.resize(capacity.max(self.memory.amount())).map_err(io::Error::other)?;
+    /// Must be called only after [`Self::pop`] has returned `None`.
+    pub(super) fn push(&mut self, bytes: &[u8]) {
         self.buffer.extend_from_slice(bytes);
-        Ok(())
     }
 
     /// Returns `None` if more bytes are needed.
@@ -45,28 +49,40 @@ impl Decoder {
         let skipped = self.skipped_bytes.min(self.buffer.len());
         self.buffer.advance(skipped);
         self.skipped_bytes -= skipped;
+        let length = match rumqttc::check(self.buffer.iter(), usize::MAX) {
+            Ok(header) => header.frame_length(),
+            Err(rumqttc::Error::InsufficientBytes(_)) if self.buffer.len() < HEADER_BYTES_MAX => {
+                return Ok(None);
+            }
+            Err(rumqttc::Error::InsufficientBytes(missing)) => self.buffer.len() + missing,
+            Err(error) => return Err(io::Error::other(error)),
+        };
         // Packets that only clients send can take far more memory when parsed.
-        let kind = self.buffer.first().map(|byte| byte >> 4);
-        let (is_publish, is_response) = (kind == Some(3), matches!(kind, Some(2 | 4..=7 | 9 | 13)));
-        if kind.is_some() && !is_publish && !is_response {
+        let kind = self.buffer[0] >> 4;
+        let (is_message, is_response) =
+            (kind == 3, matches!(kind, 2 | 4..=7 | 9 | 13) && length <= READ_BYTES);
+        if !is_message && !is_response {
             return Err(io::Error::other("unexpected packet"));
         }
-        match Packet::read(&mut self.buffer, PACKET_BYTES_MAX) {
-            Ok(packet) => Ok(Some(Frame::Packet(packet))),
-            Err(rumqttc::Error::InsufficientBytes(_)) => Ok(None),
-            Err(rumqttc::Error::PayloadSizeLimitExceeded(length)) if is_publish => self.skip(length),
-            Err(error) => Err(io::Error::other(error)),
+        if is_message && self.memory.resize(2 * length as u64).is_err() {
+            if self.buffer[0] & QOS_MASK != 0 {
+                return Ok(Some(Frame::Deferred(length)));
+            }
+            self.skipped_bytes = length;
+            return Ok(Some(Frame::Discarded(length)));
         }
-    }
-
-    fn skip(&mut self, length: usize) -> io::Result<Option<Frame>> {
-        let Some(start) = self.buffer.get(..HEADER_BYTES_MAX + usize::from(u16::MAX)) else {
+        if self.buffer.len() < length {
+            self.buffer.reserve(length - self.buffer.len() + READ_BYTES);
             return Ok(None);
-        };
-        let length_bytes = 1 + start[1..].iter().take_while(|byte| **byte >= 0x80).count();
-        let header = FixedHeader::new(start[0], length_bytes, length);
-        let message = Publish::read(header, start.to_vec().into()).map_err(io::Error::other)?;
-        self.skipped_bytes = header.frame_length();
-        Ok(Some(Frame::Oversized(Publish { payload: bytes::Bytes::new(), ..message })))
+        }
+        match Packet::read(&mut self.buffer, length).map_err(io::Error::other)? {
+            Packet::Publish(message) => {
+                // The buffer would otherwise retain the message's allocation.
+                self.buffer = BytesMut::from(&self.buffer[..]);
+                let empty = self.memory.budget().empty(Resource::Memory);
+                Ok(Some(Frame::Message(message, std::mem::replace(&mut self.memory, empty))))
+            }
+            packet => Ok(Some(Frame::Response(packet))),
+        }
     }
 }

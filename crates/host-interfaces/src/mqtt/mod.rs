@@ -38,7 +38,7 @@ pub use outbox::OutboxDelivery;
 use publisher::{Publisher, Publishers};
 pub use subscriber::{Message, Subscriber};
 
-/// Maximum size of a topic and payload together. Publishing a larger message fails, and a received one is discarded.
+/// Maximum size of a topic and payload together. Publishing a larger message fails.
 const MESSAGE_BYTES_MAX: usize = 1 << 20;
 /// The memory of a handle, in bytes.
 const HANDLE_BYTES: usize = 128;

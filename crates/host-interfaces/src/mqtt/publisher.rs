@@ -68,7 +68,11 @@ impl Publisher {
             connection.send(Request::Publish(message)).await;
         }
         while remaining > 0 {
-            remaining -= usize::from(matches!(connection.next_event().await?, Event::Completed));
+            match connection.next_event().await? {
+                Event::Completed => remaining -= 1,
+                Event::Deferred(_) => return Err(io::ErrorKind::OutOfMemory.into()),
+                Event::Received(..) | Event::Discarded(_) => {}
+            }
         }
         *idle = Some(connection);
         Ok(())

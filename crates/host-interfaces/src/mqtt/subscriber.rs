@@ -4,13 +4,13 @@ use std::io;
 use std::sync::Arc;
 
 use coracle_util::budget::Reservation;
-use rumqttc::{QoS, Request, Subscribe};
+use rumqttc::{PubAck, PubRec, Publish, QoS, Request, Subscribe};
 use sha2::{Digest as _, Sha256};
 use tokio::sync::mpsc;
 use tokio::time::Instant;
 
-use super::connection::{Connection, Event, Received};
-use super::{Broker, Error, MESSAGE_BYTES_MAX, RETRY_DELAY_MAX, Retry, is_valid_name};
+use super::connection::{Connection, Event};
+use super::{Broker, Error, RETRY_DELAY_MAX, Retry, is_valid_name};
 use crate::{Container, Context};
 
 /// Receives the messages that match a topic filter. The connection stays alive while a message is being handled.
@@ -109,21 +109,31 @@ impl Subscriber {
                 closed.insert((connection, Instant::now()))
             }
         };
+        let mut memory_retry = Retry::new();
         loop {
             match connection.next_event().await? {
                 Event::Completed => self.container.log(format!("subscribed to MQTT topic {}\n", self.filter)),
-                Event::Received(Received { topic, payload: Some(payload), acknowledgment, memory }) => {
-                    let connection = connection.requests.clone();
+                Event::Received(Publish { topic, payload, qos, pkid, .. }, memory) => {
+                    let acknowledgment = match qos {
+                        QoS::AtMostOnce => None,
+                        QoS::AtLeastOnce => Some(Request::PubAck(PubAck::new(pkid))),
+                        QoS::ExactlyOnce => Some(Request::PubRec(PubRec::new(pkid))),
+                    };
+                    let (payload, connection) = (payload.to_vec(), connection.requests.clone());
                     return Ok(Message { topic, payload, acknowledgment, connection, _memory: memory });
                 }
-                Event::Received(Received { topic, acknowledgment, .. }) => {
-                    let cause = format!("larger than {MESSAGE_BYTES_MAX} bytes");
-                    self.container.log(format!("discarded an MQTT message on topic {topic:?}: {cause}\n"));
-                    if let Some(request) = acknowledgment {
-                        connection.send(request).await;
-                    }
+                Event::Discarded(bytes) => {
+                    self.container
+                        .log(format!("discarded an MQTT message with QoS 0: {}\n", too_large(bytes)));
+                }
+                Event::Deferred(bytes) => {
+                    memory_retry.wait(&*self.container, "receive an MQTT message", too_large(bytes)).await
                 }
             }
         }
     }
+}
+
+fn too_large(bytes: usize) -> Error {
+    Error::Other(format!("{bytes} bytes do not fit within the container's memory limit"))
 }

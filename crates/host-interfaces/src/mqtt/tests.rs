@@ -2,9 +2,9 @@
 
 use coracle_pki::{CertRequest, Usage};
 use coracle_test_support::Mosquitto;
+use coracle_util::budget::Resource;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 
-use super::decoder::{Decoder, Frame};
 use super::*;
 use crate::testing::FakeContainer;
 
@@ -171,23 +171,25 @@ async fn a_silent_broker_is_pinged_and_then_disconnected() {
     assert!(sent.ends_with(&[0xc0, 0]));
 }
 
-#[test]
-fn oversized_mqtt_messages_are_skipped_in_bounded_memory() {
-    let mut stream = bytes::BytesMut::new();
-    for (pkid, bytes) in [(1, MESSAGE_BYTES_MAX + 10), (2, 3 * MESSAGE_BYTES_MAX), (3, 1)] {
-        Publish { pkid, ..Publish::new("t", QoS::AtLeastOnce, vec![0; bytes]) }.write(&mut stream).unwrap();
+#[tokio::test]
+async fn large_mqtt_messages_wait_for_memory_unacknowledged() {
+    let Some(mut test) = Fixture::new() else { return };
+    let mut subscriber = test.start_subscribed().await;
+    let budget = test.container.budget();
+    budget.set_limit(Resource::Memory, Some(1 << 20));
+    let sender = Publisher::new(&Context::new(FakeContainer::new("")), test.broker()).unwrap();
+    for qos in [QoS::AtMostOnce, QoS::AtLeastOnce] {
+        sender.publish(vec![Publish::new("t", qos, vec![qos as u8; 2 << 20])]).await.unwrap();
     }
-    let budget = coracle_util::budget::Budget::default();
-    budget.set_limit(coracle_util::budget::Resource::Memory, Some(256 << 10));
-    let (mut decoder, mut frames) = (Decoder::new(&budget), Vec::new());
-    for chunk in stream.chunks(4096) {
-        decoder.push(chunk).unwrap();
-        frames.extend(std::iter::from_fn(|| decoder.pop().unwrap()));
+    let mut log = test.container.last_line.subscribe();
+    tokio::select! {
+        _ = subscriber.receive() => panic!("unexpected message"),
+        _ = log.wait_for(|line| line.starts_with("failed to receive an MQTT message")) => {}
     }
-    let [Frame::Oversized(first), Frame::Oversized(second), Frame::Packet(_)] = &frames[..] else {
-        panic!("unexpected frames");
-    };
-    assert_eq!([first.pkid, second.pkid], [1, 2]);
+    budget.set_limit(Resource::Memory, None);
+    assert_eq!(subscriber.receive().await.payload.len(), 2 << 20);
+    drop(subscriber);
+    assert_eq!(consume(&mut test.subscriber()).await, 1);
 }
 
 #[tokio::test]
