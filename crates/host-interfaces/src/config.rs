@@ -20,6 +20,7 @@ pub(crate) struct RuntimeConfig {
     pub(crate) key_value_store: Table,
     pub(crate) sqlite_database: Table,
     pub(crate) blob_store: Option<Value>,
+    pub(crate) mqtt_client_tls: Table,
     pub(crate) mqtt_outbox: Option<Value>,
 }
 

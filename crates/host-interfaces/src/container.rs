@@ -100,9 +100,13 @@ pub(crate) async fn connect(
     if !uses_tls {
         return Ok(io);
     }
+    start_tls(io, host, container.tls_config().await?).await
+}
+
+/// Performs a TLS handshake with `host`.
+pub(crate) async fn start_tls(io: BoxIo, host: &str, config: Arc<ClientConfig>) -> io::Result<BoxIo> {
     let name = ServerName::try_from(host.to_owned()).map_err(io::Error::other)?;
-    let connector = TlsConnector::from(container.tls_config().await?);
-    Ok(Box::new(connector.connect(name, io).await?))
+    Ok(Box::new(TlsConnector::from(config).connect(name, io).await?))
 }
 
 /// Spawns `task` with [`Container::run_task`].

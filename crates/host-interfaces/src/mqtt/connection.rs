@@ -101,7 +101,7 @@ impl Driver {
     ) -> io::Result<Self> {
         let mut driver = Self {
             memory: reserve(container.budget(), CONNECTION_BYTES)?,
-            io: crate::container::connect(container, &broker.host, broker.port, broker.uses_tls).await?,
+            io: super::tls::connect(container, broker).await?,
             decoder: Decoder::new(container.budget()),
             state: MqttState::new(IN_FLIGHT_MAX, true),
             keep_alive: Duration::from_secs(broker.keep_alive_seconds.into()),

@@ -22,6 +22,7 @@ mod spin_v3;
 mod subscriber;
 #[cfg(test)]
 mod tests;
+mod tls;
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -125,7 +125,7 @@ async fn outbox_delivers_in_order_after_an_outage_and_a_restart() {
 async fn verifies_the_broker_certificate_and_logs_in() {
     let Some(mut test) = Fixture::new() else { return };
     let sans = vec![test.server.address.ip().to_string()];
-    let request = CertRequest { cn: "broker".into(), org: None, sans, usage: Usage::Server };
+    let request = CertRequest { cn: "broker".into(), org: None, sans, usage: Usage::Both };
     let credential = test.container.ca.issue(&request).unwrap();
     let (cert, key) =
         (test.write("tls.crt", &credential.cert_pem), test.write("tls.key", &credential.key_pem));
@@ -140,9 +140,9 @@ async fn verifies_the_broker_certificate_and_logs_in() {
     );
     test.server.start(&format!("certfile {cert}\nkeyfile {key}\npassword_file {users}")).await;
 
+    let address = test.server.address;
     let attempt = async |context, password: &str| {
-        let broker =
-            Broker::new(format!("mqtts://{}", test.server.address), "app".into(), password.into(), 0)?;
+        let broker = Broker::new(format!("mqtts://{address}"), "app".into(), password.into(), 0)?;
         publish(&context, broker, 0, QoS::AtLeastOnce).await
     };
     let context = test.context();
@@ -150,6 +150,16 @@ async fn verifies_the_broker_certificate_and_logs_in() {
     assert!(attempt(context, "wrong").await.is_err());
     let error = attempt(Context::new(FakeContainer::new("")), "s3cret").await.unwrap_err().to_string();
     assert!(error.contains("invalid peer certificate"), "{error}");
+
+    let ca = test.write("ca.crt", test.container.ca.ca_pem());
+    let settings = format!("certfile {cert}\nkeyfile {key}\ncafile {ca}\nrequire_certificate true");
+    test.server.start(&format!("{settings}\n{ANONYMOUS}")).await;
+    for (host, is_accepted) in [("other".to_owned(), false), (address.ip().to_string(), true)] {
+        let config = format!("[mqtt_client_tls.'{host}']\ncert_file = '/tls.crt'\nkey_file = '/tls.key'");
+        test.write("runtime-config.toml", config);
+        let result = attempt(test.context(), "").await;
+        assert_eq!(result.is_ok(), is_accepted, "{result:?}");
+    }
 }
 
 #[tokio::test]
