@@ -17,6 +17,7 @@ mod connection;
 mod decoder;
 mod outbox;
 mod publisher;
+mod rejections;
 mod spin_v2;
 mod spin_v3;
 mod subscriber;
@@ -74,6 +75,9 @@ pub enum Error {
     /// The broker may have received the message.
     #[error("{0}")]
     ConnectionFailed(String),
+    /// The broker accepted the client, but closed the connection instead of acknowledging a message.
+    #[error("{0}")]
+    Disconnected(String),
     /// An argument is invalid, a limit was exceeded, or the outbox failed.
     #[error("{0}")]
     Other(String),

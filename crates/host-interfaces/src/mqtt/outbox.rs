@@ -16,9 +16,11 @@ use rumqttc::{Publish, QoS};
 use rusqlite::types::Value;
 use serde::Deserialize;
 use tokio::sync::{Notify, OnceCell};
+use tokio::time::Instant;
 use tokio_util::task::AbortOnDropHandle;
 
 use super::connection::IN_FLIGHT_MAX;
+use super::rejections::{Filter, Rejections};
 use super::{Broker, Error, Publisher, Retry};
 use crate::rows::Rows;
 use crate::{Context, config, spawn, sqlite};
@@ -33,18 +35,28 @@ const BATCH_BYTES_MAX: i64 = 64 << 10;
 const KEEP_ALIVE_SECONDS_DEFAULT: u64 = 300;
 /// How often an empty outbox is checked for messages that another pod left behind.
 const POLL_INTERVAL: Duration = Duration::from_secs(10);
+/// How often rejected messages are sent again. Each attempt costs several connections on what may be a metered link.
+const REJECTED_RETRY_INTERVAL: Duration = Duration::from_secs(24 * 60 * 60);
 
-/// The table's name includes the version of the format.
-const CREATE: &str = "CREATE TABLE IF NOT EXISTS messages_v1
-    (position INTEGER PRIMARY KEY AUTOINCREMENT, size INTEGER, topic TEXT, payload BLOB)";
+/// The tables' names include the version of the format.
+const CREATE: [&str; 4] = [
+    "CREATE TABLE IF NOT EXISTS messages_v1
+        (position INTEGER PRIMARY KEY AUTOINCREMENT, size INTEGER, topic TEXT, payload BLOB)",
+    "CREATE TABLE IF NOT EXISTS usage_v1 AS SELECT 0 AS bytes",
+    "CREATE TRIGGER IF NOT EXISTS added_v1 AFTER INSERT ON messages_v1
+        BEGIN UPDATE usage_v1 SET bytes = bytes + new.size; END",
+    "CREATE TRIGGER IF NOT EXISTS deleted_v1 AFTER DELETE ON messages_v1
+        BEGIN UPDATE usage_v1 SET bytes = bytes - old.size; END",
+];
 const INSERT: &str = "INSERT INTO messages_v1 SELECT tail + ?1, ?1, ?2, ?3
     FROM (SELECT coalesce(max(seq), 0) AS tail FROM sqlite_sequence WHERE name = 'messages_v1')
-    WHERE tail + ?1 - coalesce((SELECT position - size FROM messages_v1 ORDER BY position LIMIT 1), tail) <= ?4
+    WHERE ?1 + (SELECT bytes FROM usage_v1) <= ?4
     RETURNING position";
-const SELECT: &str = "SELECT position, topic, payload FROM messages_v1
-    WHERE position > ?1 AND position <= (SELECT min(position) FROM messages_v1 WHERE position > ?1) + ?2
+/// In these, [`Outbox::execute_except`] replaces `$FILTER`.
+const SELECT: &str = "SELECT position, topic, payload FROM messages_v1 WHERE position > ?1 $FILTER
+    AND position <= (SELECT min(position) FROM messages_v1 WHERE position > ?1 $FILTER) + ?2
     ORDER BY position LIMIT ?3";
-const DELETE: &str = "DELETE FROM messages_v1 WHERE position <= ?1";
+const DELETE: &str = "DELETE FROM messages_v1 WHERE position > ?1 AND position <= ?2 $FILTER";
 
 /// The `[mqtt_outbox]` table.
 #[derive(Deserialize)]
@@ -92,10 +104,10 @@ pub(super) fn start_delivery(context: &Arc<Context>) {
 fn spawn_delivery(context: &Arc<Context>) -> AbortOnDropHandle<()> {
     let (container, context) = (&*context.container, Arc::clone(context));
     let task = async move {
-        let (mut retry, mut delivered) = (Retry::new(), 0);
+        let (mut retry, mut progress) = (Retry::new(), Progress::default());
         loop {
             let Err(error) = match Outbox::of(&context).await {
-                Ok(Some(outbox)) => outbox.deliver(&mut delivered, &mut retry).await,
+                Ok(Some(outbox)) => outbox.deliver(&mut progress, &mut retry).await,
                 Ok(None) => return,
                 Err(error) => Err(error),
             };
@@ -103,6 +115,17 @@ fn spawn_delivery(context: &Arc<Context>) -> AbortOnDropHandle<()> {
         }
     };
     spawn(container, Box::pin(task))
+}
+
+/// How far delivery has come. Skipped messages remain in the database behind both positions.
+#[derive(Default)]
+struct Progress {
+    /// This advances even if a full disk prevents deletion.
+    delivered: i64,
+    deleted: i64,
+    rejections: Rejections,
+    /// When to start over, if messages have been skipped.
+    restart_at: Option<Instant>,
 }
 
 pub(super) struct Outbox {
@@ -161,7 +184,7 @@ impl Outbox {
 
     /// Stores a message durably.
     pub(super) async fn push(&self, topic: String, payload: Vec<u8>) -> Result<(), Error> {
-        let size = (topic.len() + payload.len() + ROW_BYTES) as i64;
+        let size = row_size(&topic, &payload);
         let parameters = vec![size.into(), topic.into(), payload.into(), self.capacity_bytes.into()];
         if self.execute(INSERT, parameters).await?.rows.is_empty() {
             return Err(Error::Other("the MQTT outbox is full".to_owned()));
@@ -170,40 +193,100 @@ impl Outbox {
         Ok(())
     }
 
-    /// Delivers the messages after the position `delivered`, which advances even if a full disk prevents deletion.
-    async fn deliver(&self, delivered: &mut i64, retry: &mut Retry) -> Result<Infallible, Error> {
+    async fn deliver(&self, progress: &mut Progress, retry: &mut Retry) -> Result<Infallible, Error> {
         // A failed batch is repeated entirely. Starting with one message ensures progress on an unstable link.
         let mut count = 1;
         loop {
-            let batch =
-                self.execute(SELECT, vec![(*delivered).into(), BATCH_BYTES_MAX.into(), count.into()]).await?;
-            let (mut messages, mut last) = (Vec::new(), *delivered);
-            for row in batch.rows {
-                let Ok([Value::Integer(position), Value::Text(topic), Value::Blob(payload)]) =
-                    <[_; 3]>::try_from(row)
-                else {
-                    return Err(self.error("a message is corrupt"));
-                };
-                messages.push(Publish::new(topic, QoS::AtLeastOnce, payload));
-                last = position;
+            if progress.restart_at.is_some_and(|time| time <= Instant::now()) {
+                (*progress, count) = (Progress::default(), 1);
             }
-            let is_empty = messages.is_empty();
-            if !is_empty {
-                self.publisher.publish(messages).await?;
-                (*delivered, *retry, count) = (last, Retry::new(), IN_FLIGHT_MAX);
+            let (messages, last) = self.read(progress.delivered, count, &progress.rejections.skipped).await?;
+            if !messages.is_empty() {
+                let result = self.publisher.publish(messages.clone()).await;
+                if let (Err(Error::Disconnected(_)), [message]) = (&result, &messages[..]) {
+                    if !self.try_to_skip(message, progress).await? {
+                        result?;
+                    }
+                } else {
+                    progress.rejections.clear_suspicion();
+                    result?;
+                }
+                (progress.delivered, *retry, count) = (last, Retry::new(), IN_FLIGHT_MAX);
             }
-            self.execute(DELETE, vec![last.into()]).await?;
-            if is_empty {
+            if progress.deleted < last {
+                self.execute_except(DELETE, &[progress.deleted, last], &progress.rejections.skipped).await?;
+                progress.deleted = last;
+            }
+            if messages.is_empty() {
                 let _ = tokio::time::timeout(POLL_INTERVAL, self.added.notified()).await;
             }
         }
+    }
+
+    /// Handles a message on which the broker disconnected. Returns whether it is skipped from now on.
+    async fn try_to_skip(&self, message: &Publish, progress: &mut Progress) -> Result<bool, Error> {
+        let Progress { delivered, rejections, restart_at, .. } = progress;
+        let (topic, size) = (&message.topic, row_size(&message.topic, &message.payload));
+        if !rejections.record(topic, size) {
+            return Ok(false);
+        }
+        let (mut messages, position) = self.read(*delivered, 1, &rejections.suspected).await?;
+        let Some(probe) = messages.pop() else { return Ok(false) };
+        let result = self.publisher.publish(vec![probe.clone()]).await;
+        if matches!(result, Err(Error::Disconnected(_))) {
+            rejections.record(&probe.topic, row_size(&probe.topic, &probe.payload));
+        }
+        result?;
+        rejections.confirm(topic, size);
+        restart_at.get_or_insert(Instant::now() + REJECTED_RETRY_INTERVAL);
+        let rejected = format!("a message of {} bytes on topic {topic:?}", message.payload.len());
+        self.context
+            .container
+            .log(format!("the MQTT broker rejected {rejected}, which stays in the outbox\n"));
+        self.execute_except(DELETE, &[position - 1, position], &Filter::default()).await?;
+        Ok(true)
+    }
+
+    /// Returns up to `count` messages, and the position of the last one, or else `after`.
+    async fn read(&self, after: i64, count: u16, except: &Filter) -> Result<(Vec<Publish>, i64), Error> {
+        let batch = self.execute_except(SELECT, &[after, BATCH_BYTES_MAX, count.into()], except).await?;
+        let (mut messages, mut last) = (Vec::new(), after);
+        for row in batch.rows {
+            let Ok([Value::Integer(position), Value::Text(topic), Value::Blob(payload)]) =
+                <[_; 3]>::try_from(row)
+            else {
+                return Err(self.error("a message is corrupt"));
+            };
+            messages.push(Publish::new(topic, QoS::AtLeastOnce, payload));
+            last = position;
+        }
+        Ok((messages, last))
+    }
+
+    /// Executes a statement on the messages that do not match `except`.
+    async fn execute_except(
+        &self,
+        sql: &str,
+        numbers: &[i64],
+        except: &Filter,
+    ) -> Result<Rows<String, Value>, Error> {
+        let mut parameters: Vec<_> = numbers.iter().copied().map(Value::Integer).collect();
+        let mut conditions = Vec::new();
+        for (topic, size) in &except.0 {
+            parameters.push(Value::Text(topic.clone()));
+            conditions.push(format!("AND (topic != ?{} OR size < {size})", parameters.len()));
+        }
+        self.execute(&sql.replace("$FILTER", &conditions.join(" ")), parameters).await
     }
 
     async fn execute(&self, sql: &str, parameters: Vec<Value>) -> Result<Rows<String, Value>, Error> {
         let open = || async {
             let database =
                 sqlite::Connection::open_path(Arc::clone(&self.context), self.path.clone()).await?;
-            database.execute(CREATE.to_owned(), Vec::new()).await.map(|_| database)
+            for statement in CREATE {
+                database.execute(statement.to_owned(), Vec::new()).await?;
+            }
+            Ok::<_, sqlite::Error>(database)
         };
         let database = self.database.get_or_try_init(open).await.map_err(|error| self.error(error))?;
         database.execute(sql.to_owned(), parameters).await.map_err(|error| self.error(error))
@@ -212,6 +295,10 @@ impl Outbox {
     fn error(&self, cause: impl Display) -> Error {
         Error::Other(format!("failed to access the MQTT outbox at {}: {cause}", self.path))
     }
+}
+
+fn row_size(topic: &str, payload: &[u8]) -> i64 {
+    (topic.len() + payload.len() + ROW_BYTES) as i64
 }
 
 fn invalid(cause: impl Display) -> Error {

@@ -1,6 +1,6 @@
 //! Publishes messages over a connection that is opened on demand. Messages are never repeated here.
 
-use std::io;
+use std::io::ErrorKind::{BrokenPipe, ConnectionReset, OutOfMemory, UnexpectedEof};
 use std::sync::Arc;
 
 use coracle_util::budget::Reservation;
@@ -51,27 +51,31 @@ impl Publisher {
     /// Sends up to `IN_FLIGHT_MAX` messages in order, and waits for the acknowledgments that their QoS requires.
     pub(super) async fn publish(&self, messages: Vec<Publish>) -> Result<(), Error> {
         let time_limit = transfer_timeout(messages.iter().map(Publish::size).sum());
-        let result =
-            timeout(time_limit, self.exchange(messages)).await.unwrap_or_else(|late| Err(late.into()));
-        result.map_err(|error| self.broker.error(error))
+        timeout(time_limit, self.exchange(messages)).await.map_err(|_| self.broker.error("timed out"))?
     }
 
-    async fn exchange(&self, messages: Vec<Publish>) -> io::Result<()> {
+    async fn exchange(&self, messages: Vec<Publish>) -> Result<(), Error> {
         let mut idle = self.connection.lock().await;
         // A failure or cancellation closes the connection, so no caller gets another's acknowledgment.
         let mut connection = match idle.take().filter(Connection::is_open) {
             Some(connection) => connection,
-            None => Connection::open(&*self.container, &self.broker, None).await?,
+            None => Connection::open(&*self.container, &self.broker, None)
+                .await
+                .map_err(|error| self.broker.error(error))?,
         };
         let mut remaining = messages.len();
         for message in messages {
             connection.send(Request::Publish(message)).await;
         }
         while remaining > 0 {
-            match connection.next_event().await? {
-                Event::Completed => remaining -= 1,
-                Event::Deferred(_) => return Err(io::ErrorKind::OutOfMemory.into()),
-                Event::Received(..) | Event::Discarded(_) => {}
+            match connection.next_event().await {
+                Ok(Event::Completed) => remaining -= 1,
+                Ok(Event::Deferred(_)) => return Err(self.broker.error(OutOfMemory)),
+                Ok(Event::Received(..) | Event::Discarded(_)) => {}
+                Err(error) if matches!(error.kind(), BrokenPipe | ConnectionReset | UnexpectedEof) => {
+                    return Err(Error::Disconnected(self.broker.error("closed by the broker").to_string()));
+                }
+                Err(error) => return Err(self.broker.error(error)),
             }
         }
         *idle = Some(connection);

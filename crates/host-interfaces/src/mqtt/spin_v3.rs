@@ -73,7 +73,9 @@ fn to_error(error: Error) -> wit::Error {
     match error {
         Error::InvalidAddress => wit::Error::InvalidAddress,
         Error::TooManyConnections => wit::Error::TooManyConnections,
-        Error::ConnectionFailed(message) => wit::Error::ConnectionFailed(message),
+        Error::ConnectionFailed(message) | Error::Disconnected(message) => {
+            wit::Error::ConnectionFailed(message)
+        }
         Error::Other(message) => wit::Error::Other(message),
     }
 }

@@ -41,8 +41,9 @@ impl Fixture {
     }
 
     /// Starts the broker, and waits until it has confirmed a subscription.
-    async fn start_subscribed(&mut self) -> Subscriber {
-        self.server.start(ANONYMOUS).await;
+    async fn start_subscribed(&mut self, settings: &str) -> Subscriber {
+        self.server.start(&format!("{ANONYMOUS}\n{settings}")).await;
+        self.container.last_line.send_replace(String::new());
         let mut subscriber = self.subscriber();
         let mut log = self.container.last_line.subscribe();
         tokio::select! {
@@ -68,7 +69,7 @@ async fn consume(subscriber: &mut Subscriber) -> u8 {
 #[tokio::test]
 async fn only_unacknowledged_messages_are_delivered_again() {
     let Some(mut test) = Fixture::new() else { return };
-    let (mut subscriber, context) = (test.start_subscribed().await, test.context());
+    let (mut subscriber, context) = (test.start_subscribed("").await, test.context());
     for qos in [QoS::AtMostOnce, QoS::ExactlyOnce, QoS::AtLeastOnce] {
         publish(&context, test.broker(), qos as u8, qos).await.unwrap();
         assert_eq!(consume(&mut subscriber).await, qos as u8);
@@ -112,13 +113,32 @@ async fn outbox_delivers_in_order_after_an_outage_and_a_restart() {
     test.container.last_line.subscribe().wait_for(|line| line.contains("retrying")).await.unwrap();
     drop((task, pods));
 
-    let (mut subscriber, context) = (test.start_subscribed().await, test.context());
+    let (mut subscriber, context) = (test.start_subscribed("").await, test.context());
     let _task = OutboxDelivery::new(&context, true);
     for byte in 0..40 {
         assert_eq!(consume(&mut subscriber).await, byte);
     }
     publish(&context, test.broker(), 40, QoS::AtLeastOnce).await.unwrap();
     assert_eq!(consume(&mut subscriber).await, 40);
+}
+
+#[tokio::test]
+async fn outbox_skips_and_retains_rejected_messages() {
+    let Some(mut test) = Fixture::new() else { return };
+    let address = test.server.address;
+    test.write(
+        "runtime-config.toml",
+        format!("[mqtt_outbox]\npath = '/outbox'\naddress = 'mqtt://{address}'"),
+    );
+    let outbox = Outbox::of(&test.context()).await.unwrap().unwrap();
+    for (byte, size) in [(0, 500), (1, 1), (2, 600), (3, 1)] {
+        outbox.push("t".to_owned(), vec![byte; size]).await.unwrap();
+    }
+    for (settings, expected) in [("max_packet_size 200", [1, 3]), ("", [0, 2])] {
+        let mut subscriber = test.start_subscribed(settings).await;
+        let _task = OutboxDelivery::new(&test.context(), true);
+        assert_eq!([consume(&mut subscriber).await, consume(&mut subscriber).await], expected);
+    }
 }
 
 #[tokio::test]
@@ -184,7 +204,7 @@ async fn a_silent_broker_is_pinged_and_then_disconnected() {
 #[tokio::test]
 async fn large_mqtt_messages_wait_for_memory_unacknowledged() {
     let Some(mut test) = Fixture::new() else { return };
-    let mut subscriber = test.start_subscribed().await;
+    let mut subscriber = test.start_subscribed("").await;
     let budget = test.container.budget();
     budget.set_limit(Resource::Memory, Some(1 << 20));
     let sender = Publisher::new(&Context::new(FakeContainer::new("")), test.broker()).unwrap();
