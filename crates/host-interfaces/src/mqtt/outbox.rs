@@ -36,7 +36,7 @@ const KEEP_ALIVE_SECONDS_DEFAULT: u64 = 300;
 /// How often an empty outbox is checked for messages that another pod left behind.
 const POLL_INTERVAL: Duration = Duration::from_secs(10);
 /// How often rejected messages are sent again. Each attempt costs several connections on what may be a metered link.
-const REJECTED_RETRY_INTERVAL: Duration = Duration::from_secs(24 * 60 * 60);
+const REJECTED_RETRY_INTERVAL: Duration = Duration::from_hours(24);
 
 /// The tables' names include the version of the format.
 const CREATE: [&str; 4] = [
