@@ -2,6 +2,7 @@
 //! what they refer to. A stolen one reaches no further.
 
 use coracle_api::meta::text;
+use coracle_objects::rollout::PREFETCH;
 use coracle_objects::storage::local_path;
 use serde_json::Value;
 
@@ -213,17 +214,25 @@ pub fn references(pod: &Value) -> Vec<(&'static str, String)> {
     found
 }
 
-/// The images of a pod's containers and volumes. Empty for a mirror pod, which the node itself wrote.
-pub fn scheduled_images(pod: &Value) -> impl Iterator<Item = &str> {
+/// Whether a pod uses or prefetches an image accepted by `is_match`. `false` for a mirror pod, which the node itself
+/// wrote. NodeRestriction prevents nodes from changing either annotation.
+pub fn needs_image(pod: &Value, is_match: &dyn Fn(&str) -> bool) -> bool {
+    let annotation = |key: &str| coracle_api::meta::annotation(pod, key);
+    let next = annotation(PREFETCH).and_then(|spec| serde_json::from_str::<Value>(spec).ok());
+    annotation("kubernetes.io/config.mirror").is_none()
+        && pod.get("spec").into_iter().chain(&next).flat_map(images).any(is_match)
+}
+
+/// The images of a pod spec's containers and volumes.
+fn images(spec: &Value) -> impl Iterator<Item = &str> {
     const IMAGE_POINTERS: [(&str, &str); 4] = [
-        ("/spec/containers", "/image"),
-        ("/spec/initContainers", "/image"),
-        ("/spec/ephemeralContainers", "/image"),
-        ("/spec/volumes", "/image/reference"),
+        ("/containers", "/image"),
+        ("/initContainers", "/image"),
+        ("/ephemeralContainers", "/image"),
+        ("/volumes", "/image/reference"),
     ];
-    let is_mirror = coracle_api::meta::annotation(pod, "kubernetes.io/config.mirror").is_some();
-    IMAGE_POINTERS.into_iter().filter(move |_| !is_mirror).flat_map(|(list, image)| {
-        let items = pod.pointer(list).and_then(Value::as_array).into_iter().flatten();
+    IMAGE_POINTERS.into_iter().flat_map(|(list, image)| {
+        let items = spec.pointer(list).and_then(Value::as_array).into_iter().flatten();
         items.filter_map(move |item| item.pointer(image)?.as_str())
     })
 }
@@ -367,5 +376,16 @@ mod tests {
             assert!(pod_refers_to(&pod, plural, name), "{plural} {name}");
             assert!(!pod_refers_to(&pod, plural, "other"), "{plural}");
         }
+    }
+
+    #[test]
+    fn only_scheduled_pods_need_their_current_and_next_images() {
+        let spec = |image: &str| json!({"containers": [{"image": image}]});
+        let mut pod =
+            json!({"metadata": {"annotations": {PREFETCH: spec("b").to_string()}}, "spec": spec("a")});
+        let needed = |pod: &Value| ["a", "b", "c"].map(|name| needs_image(pod, &|image| image == name));
+        assert_eq!(needed(&pod), [true, true, false]);
+        pod["metadata"]["annotations"]["kubernetes.io/config.mirror"] = "x".into();
+        assert_eq!(needed(&pod), [false; 3]);
     }
 }

@@ -1,6 +1,7 @@
 //! NodeRestriction: a node may modify only itself and its own pods, and nothing that would attract pods to
 //! it.
 
+mod annotations;
 mod pod_certificates;
 
 use coracle_api::meta::{self, text};
@@ -18,8 +19,6 @@ use crate::admission::{Attributes, Handles, Operation, Plugin, items};
 
 /// The annotation that marks a mirror pod.
 pub(super) const MIRROR_ANNOTATION: &str = "kubernetes.io/config.mirror";
-/// The annotation that `coracle upgrade` writes. By forging a rollback in it, a node could stop every rollout.
-const UPGRADE_ORDER: &str = "upgrade.coracle.dev/order";
 
 /// Core resources on which nodes are restricted beyond their role.
 const RESTRICTED_RESOURCES: [&str; 4] = ["pods", "nodes", "persistentvolumes", "serviceaccounts"];
@@ -244,6 +243,7 @@ fn pod_denial(node: &str, attributes: &Attributes<'_>, pod: &Value) -> Option<St
         (Operation::Update, "status") if meta::labels(pod) != attributes.old.and_then(meta::labels) => {
             Some(format!("node {node:?} cannot update labels through pod status"))
         }
+        (Operation::Update, "status") => annotations::denial(node, annotations::POD, attributes.old, pod),
         (Operation::Update, "") => {
             let may = format!("node {node:?} can only create and delete mirror pods");
             Some(format!("unexpected operation \"UPDATE\", {may}"))
@@ -313,10 +313,8 @@ fn node_denial(node: &str, attributes: &Attributes<'_>, object: &Value) -> Optio
     if attributes.old.is_some_and(is_autonomous) && !is_autonomous(object) {
         return Some(format!("node {node:?} is not allowed to remove the label {}", autonomy::LABEL));
     }
-    if attributes.old.and_then(|old| meta::annotation(old, UPGRADE_ORDER))
-        != meta::annotation(object, UPGRADE_ORDER)
-    {
-        return Some(format!("node {node:?} is not allowed to modify the annotation {UPGRADE_ORDER}"));
+    if let Some(denial) = annotations::denial(node, annotations::NODE, attributes.old, object) {
+        return Some(denial);
     }
     let finalizers = |object: &Value| items(&object["metadata"], "finalizers").to_vec();
     if attributes.old.map(finalizers).unwrap_or_default() != finalizers(object) {

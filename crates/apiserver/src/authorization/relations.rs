@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use coracle_api::meta;
 use coracle_api_semantics::managed;
-use coracle_authorization::node_access::{pod_refers_to, scheduled_images, volume_uses_secret};
+use coracle_authorization::node_access::{needs_image, pod_refers_to, volume_uses_secret};
 use coracle_objects::storage::local_path;
 use memchr::memmem;
 use serde_json::Value;
@@ -45,7 +45,7 @@ impl NodeRelations {
         self.0.get_if_ready(&key::kind_path("", "nodes"))?.get(name).ok()?
     }
 
-    /// Whether a pod on `node` uses an image accepted by `is_match`. Mirror pods do not count, since nodes
+    /// Whether a pod on `node` needs an image accepted by `is_match`. Mirror pods do not count, since nodes
     /// write them. With a `namespace`, only its pods count.
     pub(crate) fn has_image(
         &self,
@@ -55,7 +55,7 @@ impl NodeRelations {
     ) -> bool {
         let scope = namespace.map_or(KeyScope::All, |namespace| KeyScope::Namespace(namespace.to_owned()));
         let pods = self.readable("", "pods", &scope, Some(node));
-        pods.iter().filter_map(|pod| pod.value()).any(|pod| scheduled_images(&pod).any(is_match))
+        pods.iter().filter_map(|pod| pod.value()).any(|pod| needs_image(&pod, is_match))
     }
 
     /// Whether an object's `spec.nodeName` is `node`. `name` starts with `<namespace>/` if it has one.
