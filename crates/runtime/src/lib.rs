@@ -115,6 +115,7 @@ mod stdio;
 mod streaming;
 mod telemetry;
 mod thread_usage;
+mod trigger_status;
 mod usage;
 mod validate;
 mod worker;

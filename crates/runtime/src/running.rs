@@ -11,11 +11,11 @@ use crate::error::NodeError;
 use crate::exec::{ExecError, Output, PendingExec};
 use crate::host_container::HostContainer;
 use crate::process::Signals;
-use crate::profile;
 use crate::stdio::Console;
 use crate::streaming::{CommandSession, RequestedStreams, SessionTarget, serve_command};
 use crate::usage::Usage;
 use crate::workload::Workload;
+use crate::{profile, trigger_status};
 
 /// What runs in a container.
 pub(crate) enum Running {
@@ -45,7 +45,14 @@ impl RunningContainer for Running {
         args: Vec<String>,
         timeout: Option<Duration>,
     ) -> BoxFuture<'_, Result<Output, NodeError>> {
-        Box::pin(async move { Ok(self.prepare_exec(args, false, false)?.await?.output(timeout).await?) })
+        Box::pin(async move {
+            if args == [trigger_status::COMMAND] {
+                let triggers = self.workload().map(|workload| workload.triggers()).unwrap_or_default();
+                let (code, reason) = trigger_status::report(triggers.iter().map(|trigger| &*trigger.status));
+                return Ok(Output { stdout: reason.into_bytes(), stderr: Vec::new(), code });
+            }
+            Ok(self.prepare_exec(args, false, false)?.await?.output(timeout).await?)
+        })
     }
 
     fn open_session(

@@ -20,6 +20,7 @@ use crate::handler::{CRON_FUNCTION, HandlerExport, MQTT_FUNCTION};
 use crate::image::GuestImage;
 use crate::program::{Program, ProgramSource};
 use crate::spec::GuestSpec;
+use crate::trigger_status::TriggerStatus;
 
 const PORT_DEFAULT: u16 = 80;
 
@@ -37,6 +38,7 @@ pub(crate) struct SpinApp {
 
 /// An MQTT or cron trigger, and its handler.
 pub(crate) struct SpinTrigger {
+    pub(crate) status: Arc<TriggerStatus>,
     pub(crate) config: EventTrigger,
     pub(crate) component: Arc<SpinComponent>,
     pub(crate) export: HandlerExport,
@@ -120,7 +122,12 @@ impl SpinApp {
             };
             let export =
                 export.clone().ok_or_else(|| SpinError::NoHandler(config.component.clone(), name))?;
-            triggers.push(SpinTrigger { config, component: Arc::clone(component), export });
+            triggers.push(SpinTrigger {
+                status: Arc::default(),
+                config,
+                component: Arc::clone(component),
+                export,
+            });
         }
         let has_port = !spec.ports.is_empty() || variable(spec, "SPIN_HTTP_LISTEN_ADDR").is_some();
         let listens = has_port || !app.router.routes().is_empty();

@@ -57,6 +57,29 @@ impl Phase {
     }
 }
 
+/// The state of a container's MQTT and cron triggers, from best to worst.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Triggers {
+    /// Each has handled an event, or there are none.
+    Working,
+    /// One has had no event, perhaps because its broker is unreachable.
+    Untested,
+    /// One has only failed, most recently with this message.
+    Failing(String),
+}
+
+impl Triggers {
+    /// The next phase of an otherwise available replacement. Its handlers have until the deadline to succeed.
+    #[must_use]
+    pub fn next_phase(self, is_past_deadline: bool) -> Option<Phase> {
+        match self {
+            Self::Working => Some(Phase::Confirmed),
+            Self::Untested => is_past_deadline.then_some(Phase::Confirmed),
+            Self::Failing(message) => is_past_deadline.then_some(Phase::Failed(message)),
+        }
+    }
+}
+
 /// One attempt to make a replacement available. Times are monotonic, from the start of the attempt.
 #[derive(Debug, Clone)]
 pub struct Trial {
@@ -204,5 +227,17 @@ mod tests {
     fn reboot_loop_fails_the_update() {
         assert_eq!(Phase::next_trial(1), Phase::Trial(2));
         assert!(!Phase::next_trial(STARTS_MAX).suspends_predecessor());
+    }
+
+    #[test]
+    fn handlers_have_until_the_deadline_to_succeed() {
+        let failing = Triggers::Untested.max(Triggers::Failing("trap".into()));
+        for (triggers, expected) in [
+            (Triggers::Working, [Some(Phase::Confirmed), Some(Phase::Confirmed)]),
+            (Triggers::Untested, [None, Some(Phase::Confirmed)]),
+            (failing, [None, Some(Phase::Failed("trap".into()))]),
+        ] {
+            assert_eq!([false, true].map(|is_late| triggers.clone().next_phase(is_late)), expected);
+        }
     }
 }

@@ -17,8 +17,8 @@ use super::PodWorkers;
 use super::worker::PodState;
 use crate::checkpoint;
 use crate::plan::backoff::add_millis;
-use crate::plan::update::{Phase, Trial};
-use crate::plan::{Eviction, ExtraCondition, Hold, Plan, Volumes, containers};
+use crate::plan::update::{Phase, Trial, Triggers};
+use crate::plan::{ContainerPhase, Eviction, ExtraCondition, Hold, Plan, Volumes, containers};
 use crate::pods::{PodEntry, PodManager};
 
 /// The interval between syncs while a pod is on trial or waits for the other one, in milliseconds.
@@ -27,6 +27,11 @@ const POLL_MS: i64 = 200;
 const RETRY_MS: i64 = 10_000;
 /// How long a suspended pod waits at startup for its replacement to be restored too.
 const RESTORE_TIMEOUT: Duration = Duration::from_secs(2);
+/// The exec command with which Coracle's runtime reports the state of a container's triggers.
+const TRIGGER_STATUS_COMMAND: &str = "coracle:trigger-status";
+const TRIGGER_STATUS_TIMEOUT: Duration = Duration::from_secs(2);
+/// How much of a handler's error is reported, in characters.
+const TRIGGER_ERROR_CHARS_MAX: usize = 512;
 
 /// A worker's state of the updates that its pod takes part in.
 #[derive(Clone, Default)]
@@ -135,7 +140,14 @@ pub(super) async fn advance(
     if *workers.node.shutting_down.borrow() {
         return false;
     }
-    let Some(phase) = next_phase(pods, entry, state, plan) else { return false };
+    let mut phase = next_phase(pods, entry, state, plan);
+    if phase == Some(Phase::Confirmed)
+        && rollout::is_unconfirmed(&pod)
+        && let Some((started_at, trial)) = state.update.trial.as_deref()
+    {
+        phase = Box::pin(triggers(workers, state)).await.next_phase(started_at.elapsed() >= trial.deadline);
+    }
+    let Some(phase) = phase else { return false };
     let is_switch = phase == Phase::Trial(0);
     if let Err(error) = Box::pin(store(workers, entry, state, old_uid, phase.clone())).await {
         let message = format!("Failed to store the state of the update: {error}");
@@ -226,6 +238,30 @@ fn next_phase(pods: &PodManager, entry: &PodEntry, state: &mut PodState, plan: &
         return has_stopped.then(|| Phase::next_trial(starts));
     };
     trial.observe(&state.pod, &state.containers, is_ready, started_at.elapsed())
+}
+
+/// The worst state of the pod's triggers. Readiness does not reflect it, so that a bad message cannot stop HTTP traffic.
+async fn triggers(workers: &PodWorkers, state: &PodState) -> Triggers {
+    let mut worst = Triggers::Working;
+    if workers.node.facts().runtime_name != coracle_cri::RUNTIME_NAME {
+        return worst;
+    }
+    for record in &state.containers {
+        if record.state != ContainerPhase::Running || state.rules.simulation(&record.name).is_some() {
+            continue;
+        }
+        let command = vec![TRIGGER_STATUS_COMMAND.to_owned()];
+        let found = match workers.runtime.exec(&record.id, command, TRIGGER_STATUS_TIMEOUT).await {
+            Ok(output) if output.exit_code == 0 => Triggers::Working,
+            Ok(output) if output.exit_code == 1 => Triggers::Failing(
+                String::from_utf8_lossy(&output.stdout).chars().take(TRIGGER_ERROR_CHARS_MAX).collect(),
+            ),
+            Ok(_) => Triggers::Untested,
+            Err(error) => Triggers::Failing(format!("failed to check container {}: {error}", record.name)),
+        };
+        worst = worst.max(found);
+    }
+    worst
 }
 
 /// Stores a phase. Before the predecessor stops, everything that the replacement needs is made durable too.

@@ -33,7 +33,7 @@ use crate::process::{MAIN_PID, Process, ProcessTable, Signals};
 use crate::program::{Command, Program};
 use crate::spawn::Spawner;
 use crate::spec::{EntryPoint, GuestSpec, Migrations};
-use crate::spin::{SpinApp, SpinComponent};
+use crate::spin::{SpinApp, SpinComponent, SpinTrigger};
 use crate::stdio::{Console, LineBuffer, Sink, Stdin, Stdio};
 use server::{Server, ServerExit};
 
@@ -310,6 +310,14 @@ impl Workload {
             spawner: Some(spawner),
         };
         Guest::new_store(&call.program.engine, call.program.overhead, wasi_context(call), capabilities)
+    }
+
+    /// The enabled MQTT and cron triggers.
+    pub(crate) fn triggers(&self) -> &[SpinTrigger] {
+        match &self.main {
+            Main::Spin(app) if self.spec.triggers.is_enabled => &app.triggers,
+            Main::Spin(_) | Main::Program(_) => &[],
+        }
     }
 
     /// Whether the container's entry point is an HTTP handler.

@@ -20,6 +20,7 @@ use super::instance::{Factory, Handler, Instance, classify, metered};
 use crate::handler::{CronMetadata, EventError, HandlerFunction, MqttMetadata};
 use crate::http::LocalService;
 use crate::spin::SpinTrigger;
+use crate::trigger_status::TriggerStatus;
 use crate::workload::Main;
 
 /// The range of the delay before a failed handler gets its message again.
@@ -35,10 +36,15 @@ static SESSIONS: Mutex<BTreeMap<[String; 3], Weak<SessionLock>>> = Mutex::new(BT
 pub(super) fn start(factory: &Arc<Factory>, service: &Arc<dyn LocalService>) -> Result<(), mqtt::Error> {
     let (workload, settings) = (&factory.workload, &factory.workload.spec().triggers);
     let Main::Spin(app) = &workload.main else { return Ok(()) };
-    for SpinTrigger { config, component, export } in &app.triggers {
+    for SpinTrigger { config, component, export, status } in &app.triggers {
         let mut handler = Handler::for_export(&component.program, export.clone());
         handler.spin = Some((Arc::clone(component), Arc::downgrade(service)));
-        let trigger = Trigger { factory: Arc::clone(factory), handler, component: config.component.clone() };
+        let trigger = Trigger {
+            factory: Arc::clone(factory),
+            handler,
+            component: config.component.clone(),
+            status: Arc::clone(status),
+        };
         let task = match config.source.clone() {
             EventSource::Cron(schedule) => trigger.run_cron(schedule).boxed(),
             EventSource::Mqtt(Subscription { address, username, password, keep_alive, topic, qos }) => {
@@ -67,6 +73,7 @@ struct Trigger {
     factory: Arc<Factory>,
     handler: Handler,
     component: String,
+    status: Arc<TriggerStatus>,
 }
 
 impl Trigger {
@@ -104,14 +111,17 @@ impl Trigger {
     async fn handle(&self, message: Option<&Message>) -> bool {
         let limit = self.factory.settings.timeout.unwrap_or(Duration::MAX);
         let reason = match timeout(limit, self.factory.run(self.call(message).boxed())).await {
-            Ok(Ok(())) => return true,
+            Ok(Ok(())) => {
+                self.status.record(Ok(()));
+                return true;
+            }
             Ok(Err(failure)) => failure.reason,
             Err(_) => format!("timed out after {}s", limit.as_secs()),
         };
         let event = if message.is_some() { "an MQTT message" } else { "a cron event" };
-        self.factory
-            .workload
-            .log_error(&format!("component {} failed to handle {event}: {reason}", self.component));
+        let error = format!("component {} failed to handle {event}: {reason}", self.component);
+        self.factory.workload.log_error(&error);
+        self.status.record(Err(error));
         false
     }
 
