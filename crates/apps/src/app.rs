@@ -27,7 +27,7 @@ pub struct App {
     /// The URL of its first host: HTTPS if an issuer is set, otherwise HTTP.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub url: Option<String>,
-    /// The HTTPS and HTTP URLs of each host, once a gateway has opened its ports.
+    /// The HTTPS and HTTP URLs of each host, once a gateway has opened its ports. Empty if it has only event triggers.
     pub urls: Vec<String>,
     /// The hosts of `options`, with the default applied.
     pub hosts: Vec<String>,
@@ -92,8 +92,9 @@ impl App {
     fn with_spec(snapshot: &Snapshot, spec: Spec) -> Self {
         let metadata = &snapshot.deployment.metadata;
         let hosts = spec.hosts(object::name(metadata));
-        let Spec { image, options, secret_names, .. } = spec;
-        let urls = snapshot.ingress.as_ref().map(|ingress| urls(&hosts, ingress)).unwrap_or_default();
+        let Spec { image, options, secret_names, is_event_only, .. } = spec;
+        let ingress = snapshot.ingress.as_ref().filter(|_| !is_event_only);
+        let urls = ingress.map(|ingress| urls(&hosts, ingress)).unwrap_or_default();
         Self {
             name: object::name(metadata).to_owned(),
             namespace: metadata.namespace.clone().unwrap_or_default(),

@@ -153,6 +153,7 @@ impl Update {
             options.volume.get_or_insert_with(|| VOLUME_DEFAULT.to_owned());
         }
         let mut spec = Spec::new(pinned.as_ref().unwrap_or(requested), options);
+        spec.is_event_only = declared.event_triggers && !declared.http_triggers;
         if spec.options.hosts.is_empty() {
             spec.default_hosts = match current.is_some() && base.options.hosts.is_empty() {
                 true => base.hosts(&id.name),

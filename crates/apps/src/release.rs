@@ -76,6 +76,8 @@ pub(crate) struct Spec {
     pub(crate) options: Options,
     /// The hosts to serve if `options` has none. They depend on the client that first deployed without any.
     pub(crate) default_hosts: Vec<String>,
+    /// Whether the image has only MQTT and cron triggers, and therefore no URL to show.
+    pub(crate) is_event_only: bool,
     /// Later ones take precedence.
     pub(crate) sources: Vec<EnvSource>,
     pub(crate) secret_names: Vec<String>,

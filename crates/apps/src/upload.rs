@@ -171,6 +171,7 @@ impl Uploads {
             AppKind::Spin(spin) => {
                 declared.sqlite = spin.components.iter().any(|it| !it.databases.is_empty());
                 declared.event_triggers = !spin.events.is_empty();
+                declared.http_triggers = !spin.router.routes().is_empty();
             }
             AppKind::Site => {}
         }
@@ -230,6 +231,7 @@ pub(crate) struct Declared {
     pub(crate) sqlite: bool,
     /// Whether it has triggers other than HTTP.
     pub(crate) event_triggers: bool,
+    pub(crate) http_triggers: bool,
 }
 
 /// What `image` declares, if it is a Spin application in the cluster registry.
@@ -256,6 +258,7 @@ pub(crate) async fn declared(client: &Client, image: &str) -> Result<Declared, S
     Ok(Declared {
         sqlite: app.components.iter().any(|component| !component.metadata.databases.is_empty()),
         event_triggers: app.triggers.iter().any(|trigger| trigger.trigger_type != "http"),
+        http_triggers: app.triggers.iter().any(|trigger| trigger.trigger_type == "http"),
     })
 }
 

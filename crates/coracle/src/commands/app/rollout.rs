@@ -42,7 +42,11 @@ pub(in crate::commands) async fn finish(
     };
     app.warnings.iter().filter(|it| !accepted.warnings.contains(it)).for_each(terminal::warning);
     terminal::note(format_args!("release {release} is serving"));
-    output::print(format, &app, &format!("{} is available at {}", app.name, app.urls.join(" ")))
+    let text = match app.urls.is_empty() {
+        true => format!("{} is deployed", app.name),
+        false => format!("{} is available at {}", app.name, app.urls.join(" ")),
+    };
+    output::print(format, &app, &text)
 }
 
 /// `get` requests the application with a query string.
