@@ -2,7 +2,7 @@
 //!
 //! A binary on trial runs as a supervised child instead, and gets one attempt. If it exits, fails to confirm
 //! in time, or the machine stops meanwhile, the previous binary runs again. Rollback does not depend on the
-//! new binary.
+//! new binary. A requested rollback is a trial too, but is retried if the machine stops.
 
 use std::os::unix::process::CommandExt as _;
 use std::path::{Path, PathBuf};
@@ -109,11 +109,11 @@ impl Launch {
             self.releases.discard_ordered_trial()?;
         }
         while let Some(trial) = self.releases.load()?.trial {
-            let verdict = match trial.has_started {
-                true => Err(anyhow::anyhow!(
+            let verdict = match trial.next_attempt() {
+                None => Err(anyhow::anyhow!(
                     "the machine or the service stopped during the trial run of the new binary"
                 )),
-                false => self.prepare(&trial).and_then(|()| self.supervise(&trial)),
+                Some(attempt) => self.prepare(&attempt).and_then(|()| self.supervise(&attempt)),
             };
             if let Err(cause) = verdict {
                 self.fail_trial(&trial, &cause)?;
@@ -132,7 +132,7 @@ impl Launch {
         command
     }
 
-    /// Backs up or restores the data as the trial requires, and marks the trial as started.
+    /// Backs up or restores the data as the trial requires, and stores the attempt.
     fn prepare(&self, trial: &Trial) -> Result<()> {
         let data_dir = self.releases.data_dir();
         let _lock = datadir::lock(data_dir)?;
@@ -144,7 +144,7 @@ impl Launch {
             } else if trial.program.oldest_reader > state.current.data_format {
                 backup::save(&self.releases).context("failed to back up the data directory")?;
             }
-            state.trial = Some(Trial { has_started: true, ..trial.clone() });
+            state.trial = Some(trial.clone());
             Ok(())
         })
     }

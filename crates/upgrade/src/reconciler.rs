@@ -203,7 +203,8 @@ impl Upgrader<'_> {
     /// time.
     async fn confirm_trial(&self, trial: &Trial, ready: impl Future<Output = ()>) -> Result<()> {
         let report = self.set_report(&trial.program.version, &trial.order, Phase::Trying);
-        if !trial.is_local {
+        // After a power cut, the link may be down. That must not return the machine to a withdrawn release.
+        if !trial.is_local && trial.retries == 0 {
             ready.await;
             self.observed.subscribe().wait_for(|observed| observed.report.as_ref() == Some(&report)).await?;
         }

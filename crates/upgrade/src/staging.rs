@@ -94,6 +94,7 @@ fn stage_trial(state: &mut State, program: Program, request: TrialRequest, is_ro
         is_local,
         is_rollback,
         has_started: false,
+        retries: 0,
         ready_pods: ReadyPods::default(),
         problem: None,
     });

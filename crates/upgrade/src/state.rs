@@ -19,6 +19,8 @@ use crate::wire::TrialCriteria;
 
 /// Number of recent outcomes kept, so that no order is executed twice.
 const OUTCOMES_MAX: usize = 16;
+/// How often an interrupted rollback is retried. The previous binary might be what stops the machine.
+const ROLLBACK_RETRIES_MAX: u32 = 5;
 
 /// A binary, as `coracle version --json` describes it.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
@@ -67,14 +69,30 @@ pub(crate) struct Trial {
     /// Whether it was requested with `--local`, in which case it need not reach the cluster.
     pub(crate) is_local: bool,
     pub(crate) is_rollback: bool,
-    /// Whether its single attempt has started.
+    /// Whether its current attempt has started.
     pub(crate) has_started: bool,
+    /// The number of earlier attempts, which were interrupted.
+    #[serde(default)]
+    pub(crate) retries: u32,
     /// The pods that were ready under the previous binary.
     #[serde(default)]
     pub(crate) ready_pods: ReadyPods,
     /// Why the new binary has not confirmed the trial, for the launcher's error message.
     #[serde(default)]
     pub(crate) problem: Option<String>,
+}
+
+impl Trial {
+    /// The trial as it is stored for its next attempt, if it gets one. Only rollbacks are retried, because giving up
+    /// leaves the machine on a withdrawn release.
+    pub(crate) fn next_attempt(&self) -> Option<Self> {
+        let may_start = !self.has_started || (self.is_rollback && self.retries < ROLLBACK_RETRIES_MAX);
+        may_start.then(|| Self {
+            has_started: true,
+            retries: self.retries + u32::from(self.has_started),
+            ..self.clone()
+        })
+    }
 }
 
 /// The result of an order.
@@ -190,25 +208,39 @@ impl Releases {
 mod tests {
     use super::*;
 
+    fn staged(is_local: bool, is_rollback: bool) -> Trial {
+        Trial {
+            order: "a".into(),
+            program: Program::default(),
+            terms: TrialCriteria { min_ready_seconds: 0, timeout_seconds: 0 },
+            is_local,
+            is_rollback,
+            has_started: false,
+            retries: 0,
+            ready_pods: ReadyPods::default(),
+            problem: None,
+        }
+    }
+
     #[test]
     fn only_a_local_upgrade_stays_staged_across_a_power_cut() {
         let dir = tempfile::tempdir().unwrap();
         let releases = Releases::new(dir.path());
         for is_local in [false, true] {
-            let trial = Trial {
-                order: "a".into(),
-                program: Program::default(),
-                terms: TrialCriteria { min_ready_seconds: 0, timeout_seconds: 0 },
-                is_local,
-                is_rollback: false,
-                has_started: false,
-                ready_pods: ReadyPods::default(),
-                problem: None,
-            };
+            let trial = staged(is_local, false);
             releases.update(|state| Ok(state.trial.replace(trial))).unwrap();
             releases.discard_ordered_trial().unwrap();
             let state = releases.load().unwrap();
             assert_eq!((state.trial.is_some(), state.outcome("a")), (is_local, None));
+        }
+    }
+
+    #[test]
+    fn only_rollbacks_are_retried_and_not_forever() {
+        for (is_rollback, expected) in [(false, 1), (true, 6)] {
+            let attempts =
+                std::iter::successors(staged(false, is_rollback).next_attempt(), Trial::next_attempt);
+            assert_eq!(attempts.take(10).count(), expected);
         }
     }
 }
