@@ -1,7 +1,8 @@
 //! NamespaceLifecycle: rejects creates in a missing or terminating namespace, and protects the system
-//! namespaces from deletion.
+//! namespaces from deletion. It also ties node-local key-value stores to the namespace's UID.
 
 use coracle_api::status::Status;
+use coracleobjects::keyvalue;
 use futures::future::BoxFuture;
 use serde_json::Value;
 
@@ -9,6 +10,8 @@ use crate::admission::{Attributes, Handles, Operation, Plugin};
 
 /// Namespaces that may not be deleted.
 const IMMORTAL: &[&str] = &["default", "kube-system", "kube-public"];
+/// The pod annotation with which kubelets separate a namespace's stores from those of a deleted one with the same name.
+const NAMESPACE_UID: &str = "keyvalue.coracle.dev/namespace-uid";
 
 /// The plugin.
 pub(super) struct NamespaceLifecycle;
@@ -16,6 +19,7 @@ pub(super) struct NamespaceLifecycle;
 impl Plugin for NamespaceLifecycle {
     fn handles(&self, attributes: &Attributes<'_>) -> bool {
         attributes.is(Operation::Delete, "", "namespaces")
+            || attributes.is(Operation::Update, "", "pods")
             // Access reviews are not stored, so they may refer to a missing namespace.
             || (attributes.operation == Operation::Create
                 && !attributes.namespace.is_empty()
@@ -35,16 +39,25 @@ impl Plugin for NamespaceLifecycle {
                 }
                 return Ok(());
             }
+            let is_update = attributes.operation == Operation::Update;
+            let has_node_stores = attributes.is(attributes.operation, "", "pods")
+                && coracle_api::meta::annotation(object, keyvalue::STORE) == Some("node");
+            if is_update && !has_node_stores {
+                return Ok(());
+            }
             let name = attributes.namespace;
             let Some(namespace) = handles.lister.get_cached_or_latest("", "namespaces", "", name).await?
             else {
-                return Err(Status::not_found("", "namespaces", name));
+                return if is_update { Ok(()) } else { Err(Status::not_found("", "namespaces", name)) };
             };
+            if has_node_stores {
+                object["metadata"]["annotations"][NAMESPACE_UID] = namespace.uid().into();
+            }
             let terminating = match namespace.attributes.field("status.phase") {
                 Some(phase) => phase == "Terminating",
                 None => namespace.value().is_some_and(|value| coracle_api::meta::is_deleting(&value)),
             };
-            if terminating {
+            if terminating && !is_update {
                 let message = format!(
                     "unable to create new content in namespace {name} because it is being terminated"
                 );

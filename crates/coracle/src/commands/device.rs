@@ -155,9 +155,12 @@ async fn delete_stores(mut all: Vec<(&Path, StoreUsage)>, application: &str) -> 
     if all.iter().any(|(_, it)| it.namespace != *namespace) {
         bail!("application {application:?} has stores in several namespaces; specify --namespace");
     }
+    let mut sockets: Vec<&Path> = all.iter().map(|(socket, _)| *socket).collect();
+    // A node also lists the stores of deleted namespaces with the same name.
+    sockets.dedup();
     let encoded = percent_encoding::utf8_percent_encode(application, percent_encoding::NON_ALPHANUMERIC);
     let path = format!("/stores/{namespace}/{encoded}");
-    for (socket, _) in &all {
+    for socket in sockets {
         let sent = send(socket, Method::DELETE, &path).await;
         sent.map(drop)
             .with_context(|| format!("failed to delete the stores of {namespace}/{application}"))?;

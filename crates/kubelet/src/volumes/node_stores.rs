@@ -1,4 +1,4 @@
-//! The directories of node-local key-value stores: `key-value/<namespace>/_<application>`.
+//! The directories of node-local key-value stores: `key-value/<namespace>_<namespace UID>/_<application>`.
 //!
 //! They belong to an application and not to a pod, so the kubelet deletes them only on request.
 
@@ -8,6 +8,7 @@ use std::{fs, io};
 use coracle_cri::NODE_STORES_PATH;
 use coracle_cri::runtime::v1::Mount;
 use coracle_objects::keyvalue::{application_name, is_node_local};
+use coracle_objects::object;
 use coracle_util::durable;
 use coracle_util::fs::remove_tree;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
@@ -20,6 +21,12 @@ use crate::local_api::StoreUsage;
 const ROOT: &str = "key-value";
 /// Stores move here first, so that an interrupted deletion does not leave part of their keys.
 const DELETED: &str = "key-value.deleted";
+/// A pod annotation that the API server sets. Static pods have none.
+const NAMESPACE_UID: &str = "keyvalue.coracle.dev/namespace-uid";
+/// Twice the runtime's quota for an application, so that all stores together fill at most half of the disk.
+const DISK_BYTES_PER_APPLICATION: u64 = 512 << 20;
+/// How many applications can have stores on even the smallest disk.
+const APPLICATIONS_MIN: u64 = 2;
 
 /// Prevents a pod from mounting stores that a deletion has just found to be unused.
 static MOUNTING: Mutex<()> = Mutex::new(());
@@ -29,51 +36,90 @@ pub(crate) fn mount(state_dir: &Path, pod: &ObjectMeta) -> io::Result<Option<Mou
     if !is_node_local(pod).map_err(io::Error::other)? {
         return Ok(None);
     }
-    let dir = directory(state_dir, pod.namespace.as_deref().unwrap_or_default(), &application_name(pod))?;
-    let _mounting = MOUNTING.lock();
-    create_directory(&dir).map_err(|error| {
+    let dir = directory(state_dir, pod)?;
+    let disk = rustix::fs::statvfs(state_dir)?;
+    create(state_dir, &dir, disk.f_blocks.saturating_mul(disk.f_frsize)).map_err(|error| {
         io::Error::other(format!("failed to create the node-local key-value store: {error}"))
     })?;
     let host_path = dir.to_string_lossy().into_owned();
     Ok(Some(Mount { container_path: NODE_STORES_PATH.to_owned(), host_path, ..Default::default() }))
 }
 
-/// Measures the stores of every application.
-pub(crate) fn list(state_dir: &Path) -> io::Result<Vec<StoreUsage>> {
+/// Creates an application's directory, unless the node or the namespace has its maximum number. Workers cannot share a
+/// counter, so each directory counts as full.
+fn create(state_dir: &Path, dir: &Path, disk_bytes: u64) -> io::Result<()> {
+    let _mounting = MOUNTING.lock();
+    if !dir.try_exists()? {
+        let node_max = APPLICATIONS_MIN.max(disk_bytes / DISK_BYTES_PER_APPLICATION);
+        for (scope, count, max) in [
+            ("node", find_all(state_dir)?.len(), node_max),
+            ("namespace", names(durable::parent(dir))?.len(), node_max / 2),
+        ] {
+            if count as u64 >= max {
+                return Err(io::Error::other(format!(
+                    "the {scope} has reached its limit of {max} applications with stores; \
+                     delete unused ones with `coracle device delete-stores`"
+                )));
+            }
+        }
+    }
+    create_directory(dir)
+}
+
+/// The namespace, name and directory of every application.
+fn find_all(state_dir: &Path) -> io::Result<Vec<(String, String, PathBuf)>> {
     let (root, mut all) = (state_dir.join(ROOT), Vec::new());
-    for namespace in names(&root)? {
-        for application in names(&root.join(&namespace))?.iter().filter_map(|name| name.strip_prefix('_')) {
-            let bytes = tree_usage(&directory(state_dir, &namespace, application)?).bytes;
-            all.push(StoreUsage { namespace: namespace.clone(), application: application.to_owned(), bytes });
+    for parent in names(&root)? {
+        let Some((namespace, _uid)) = parent.split_once('_') else { continue };
+        for name in names(&root.join(&parent))? {
+            let Some(application) = name.strip_prefix('_') else { continue };
+            all.push((namespace.to_owned(), application.to_owned(), root.join(&parent).join(&name)));
         }
     }
     all.sort();
     Ok(all)
 }
 
-/// Deletes an application's stores, unless one of the node's `pods` uses them.
+/// Measures the stores of every application.
+pub(crate) fn list(state_dir: &Path) -> io::Result<Vec<StoreUsage>> {
+    let all = find_all(state_dir)?.into_iter();
+    Ok(all
+        .map(|(namespace, application, dir)| StoreUsage {
+            namespace,
+            application,
+            bytes: tree_usage(&dir).bytes,
+        })
+        .collect())
+}
+
+/// Deletes an application's stores in every namespace that has had this name, except those that the node's `pods` use.
+/// Fails if that deletes nothing.
 pub(crate) fn delete(
     state_dir: &Path,
     namespace: &str,
     application: &str,
-    pods: impl FnOnce() -> Vec<ObjectMeta>,
+    pods: impl Fn() -> Vec<ObjectMeta>,
 ) -> io::Result<()> {
-    let dir = directory(state_dir, namespace, application)?;
     finish_deletion(state_dir)?;
-    let mounting = MOUNTING.lock();
-    let user = pods().into_iter().find(|pod| {
-        pod.namespace.as_deref() == Some(namespace)
-            && is_node_local(pod) == Ok(true)
-            && application_name(pod) == application
-    });
-    if let Some(pod) = user {
-        let message = format!("pod {} still uses the stores", pod.name.unwrap_or_default());
-        return Err(io::Error::new(io::ErrorKind::ResourceBusy, message));
+    let mut result =
+        Err(io::Error::new(io::ErrorKind::NotFound, "the application has no stores on this node"));
+    for (.., dir) in find_all(state_dir)?.into_iter().filter(|it| it.0 == namespace && it.1 == application) {
+        let mounting = MOUNTING.lock();
+        let user = pods().into_iter().find(|pod| {
+            is_node_local(pod) == Ok(true) && directory(state_dir, pod).is_ok_and(|used| used == dir)
+        });
+        if let Some(pod) = user {
+            let message = format!("pod {} still uses the stores", pod.name.unwrap_or_default());
+            result = result.map_err(|_| io::Error::new(io::ErrorKind::ResourceBusy, message));
+            continue;
+        }
+        durable::rename(&dir, &state_dir.join(DELETED))?;
+        drop(mounting);
+        durable::sync_path(durable::parent(&dir))?;
+        finish_deletion(state_dir)?;
+        result = Ok(());
     }
-    durable::rename(&dir, &state_dir.join(DELETED))?;
-    drop(mounting);
-    durable::sync_path(durable::parent(&dir))?;
-    finish_deletion(state_dir)
+    result
 }
 
 /// Frees the space of deleted stores.
@@ -84,8 +130,11 @@ pub(crate) fn finish_deletion(state_dir: &Path) -> io::Result<()> {
     }
 }
 
-fn directory(state_dir: &Path, namespace: &str, application: &str) -> io::Result<PathBuf> {
-    if namespace.is_empty() || namespace.contains(['/', '.']) || application.contains('/') {
+fn directory(state_dir: &Path, pod: &ObjectMeta) -> io::Result<PathBuf> {
+    let uid = object::annotation(pod, NAMESPACE_UID).unwrap_or_default();
+    let namespace = format!("{}_{uid}", pod.namespace.as_deref().unwrap_or_default());
+    let application = application_name(pod);
+    if namespace.contains('/') || application.contains('/') {
         return Err(io::Error::new(io::ErrorKind::InvalidInput, "invalid namespace or application name"));
     }
     // The prefix makes `..` an ordinary name.
@@ -114,7 +163,7 @@ mod tests {
         let pod = json!({"namespace": "site", "name": name, "annotations": {STORE: "node"}});
         let pod: ObjectMeta = serde_json::from_value(pod).unwrap();
         mount(dir.path(), &pod).unwrap();
-        delete(dir.path(), "site", &name, || vec![pod]).unwrap_err();
+        delete(dir.path(), "site", &name, || vec![pod.clone()]).unwrap_err();
         delete(dir.path(), "site/../site", &name, Vec::new).unwrap_err();
         assert_eq!(list(dir.path()).unwrap()[0].application, name);
         delete(dir.path(), "site", &name, Vec::new).unwrap();
@@ -132,5 +181,32 @@ mod tests {
         assert_ne!(of("a", "old", "node").unwrap(), of("b", "old", "node").unwrap());
         assert_eq!(of("a", "old", "cluster").unwrap(), None);
         of("a", "old", "local").unwrap_err();
+    }
+
+    #[test]
+    fn recreated_namespace_gets_new_stores() {
+        let dir = tempfile::tempdir().unwrap();
+        let pods = ["1", "2"].map(|uid| {
+            let pod =
+                json!({"namespace": "a", "name": "web", "annotations": {STORE: "node", NAMESPACE_UID: uid}});
+            serde_json::from_value::<ObjectMeta>(pod).unwrap()
+        });
+        let paths = pods.each_ref().map(|pod| mount(dir.path(), pod).unwrap().unwrap().host_path);
+        delete(dir.path(), "a", "web", || vec![pods[1].clone()]).unwrap();
+        assert_eq!(paths.map(|path| Path::new(&path).exists()), [false, true]);
+    }
+
+    #[test]
+    fn new_applications_are_limited_per_namespace_and_node() {
+        let dir = tempfile::tempdir().unwrap();
+        for (name, fits) in
+            [("a_/_1", true), ("a_/_2", false), ("b_/_1", true), ("c_/_1", false), ("a_/_1", true)]
+        {
+            assert_eq!(
+                create(dir.path(), &dir.path().join(ROOT).join(name), 1 << 30).is_ok(),
+                fits,
+                "{name}"
+            );
+        }
     }
 }
