@@ -45,3 +45,28 @@ impl SavedRoutes {
         self.table != Table::default()
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use std::time::Duration;
+
+    use coracle_util::checkpoint::Checkpoint;
+    use tokio::time::timeout;
+
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn failed_save_is_retried_without_another_update() {
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("routes");
+        // A file cannot replace a directory.
+        std::fs::create_dir(&path).unwrap();
+        let checkpoint = Checkpoint::new(path.clone());
+        checkpoint.update(SavedRoutes::empty().encode().unwrap());
+        let mut saving = std::pin::pin!(checkpoint.save_loop());
+        timeout(Duration::from_secs(1), &mut saving).await.unwrap_err();
+        std::fs::remove_dir(&path).unwrap();
+        timeout(Duration::from_secs(90), &mut saving).await.unwrap_err();
+        assert!(checkpoint.load(SavedRoutes::decode).is_some());
+    }
+}
