@@ -117,17 +117,26 @@ async fn agent_recovers(appliance: &Appliance) -> Result<()> {
 }
 
 #[tokio::test]
-async fn device_drops_saved_certificates_that_were_revoked_while_it_was_off() -> Result<()> {
+async fn device_drops_revoked_certificates_whether_running_or_off() -> Result<()> {
     let (appliance, _server, agent) = Appliance::set_up().await?;
+    let grant = |value: Option<&str>| {
+        let labels = serde_json::json!({"node-restriction.kubernetes.io/gateway-certificates": value});
+        serde_json::json!({"metadata": {"labels": labels}})
+    };
+    for value in [None, Some("true")] {
+        appliance.patch("/api/v1/nodes/edge", &grant(value)).await?;
+        until_key_is_saved(&appliance, value.is_some()).await?;
+    }
     agent.stop();
-    let labels = serde_json::json!({"node-restriction.kubernetes.io/gateway-certificates": null});
-    appliance.patch("/api/v1/nodes/edge", &serde_json::json!({"metadata": {"labels": labels}})).await?;
+    appliance.patch("/api/v1/nodes/edge", &grant(None)).await?;
     let _agent = Process::try_start(&mut appliance.agent_command())?;
-    coracle_testkit::eventually("the private key to be removed", || async {
-        ensure!(
-            !std::fs::read_to_string(appliance.testbed.data("edge").join("edge/gateway.json"))?
-                .contains("tls.key")
-        );
+    until_key_is_saved(&appliance, false).await
+}
+
+async fn until_key_is_saved(appliance: &Appliance, expected: bool) -> Result<()> {
+    eventually("the saved private key to follow the label", || async {
+        let saved = std::fs::read_to_string(appliance.testbed.data("edge").join("edge/gateway.json"))?;
+        ensure!(saved.contains("tls.key") == expected);
         Ok(())
     })
     .await

@@ -4,12 +4,12 @@ use std::time::Duration;
 
 use coracle_client::gateway_api::{self, GatewayApi};
 use coracle_client::{Informer, Informers};
-use coracle_objects::autonomy::gets_gateway_certificates;
-use coracle_objects::object;
 use coracle_routing::gateway::{NAMESPACE, copies};
 use k8s_openapi::api::core::v1::{Namespace, Node, Secret, Service};
 use k8s_openapi::api::discovery::v1::EndpointSlice;
 use k8s_openapi::api::networking::v1::{Ingress, IngressClass, NetworkPolicy};
+
+use super::secrets::SecretWatch;
 
 /// How long the first table waits for certificates. Without them, clients get a self-signed one.
 const SECRETS_TIMEOUT: Duration = Duration::from_secs(2);
@@ -24,11 +24,10 @@ pub(super) struct InitialState {
 pub(super) async fn load(
     client: &kube::Client,
     informers: &Informers,
-    node_name: String,
+    secret_watch: &SecretWatch,
     has_certificates: bool,
 ) -> InitialState {
-    let nodes = informers.get::<Node>();
-    nodes.synced().await;
+    informers.get::<Node>().synced().await;
     informers.get::<Service>().synced().await;
     informers.get::<EndpointSlice>().synced().await;
     informers.get::<NetworkPolicy>().synced().await;
@@ -40,25 +39,21 @@ pub(super) async fn load(
     } else {
         None
     };
-    let is_revoked = move |node: &Node| {
-        object::name(&node.metadata) == node_name
-            && !gets_gateway_certificates(|key| object::label(&node.metadata, key))
-    };
-    let mut revoked = nodes.filtered(is_revoked).subscribe();
+    let mut revoked = secret_watch.revocations();
     let secrets = tokio::select! {
         // A node without access must not start the watch.
         biased;
         Some(_) = revoked.next() => None,
-        secrets = load_secrets(informers) => secrets,
+        secrets = load_secrets(informers, secret_watch) => secrets,
         () = tokio::time::sleep(SECRETS_TIMEOUT), if !has_certificates => None,
     };
     InitialState { gateway_api, secrets }
 }
 
-async fn load_secrets(informers: &Informers) -> Option<Informer<Secret>> {
+async fn load_secrets(informers: &Informers, secret_watch: &SecretWatch) -> Option<Informer<Secret>> {
     let namespaces = informers.get::<Namespace>().filtered(copies::is_readable_by_gateways);
     namespaces.synced().await;
-    let secrets = namespaces.get(None, NAMESPACE).map(|_| informers.get_in::<Secret>(NAMESPACE))?;
+    let secrets = namespaces.get(None, NAMESPACE).map(|_| secret_watch.start())?;
     secrets.synced().await;
     Some(secrets)
 }

@@ -8,6 +8,7 @@ mod announce;
 mod backend;
 mod checkpoint;
 mod initial;
+mod secrets;
 mod services;
 
 use std::collections::HashSet;
@@ -20,12 +21,12 @@ use coracle_client::events::{Recorder, Type};
 use coracle_client::gateway_api::{self, GatewayApi, changes_routes};
 use coracle_client::load::Reporter;
 use coracle_client::{Delta, Informer, Informers, Object, Subscription};
-use coracle_objects::autonomy::{gets_gateway_certificates, is_autonomous};
+use coracle_objects::autonomy::is_autonomous;
 use coracle_routing::gateway::api::objects::Objects;
 use coracle_routing::gateway::api::{Purpose, Translation};
 use coracle_routing::gateway::nodes::OpenPorts;
 use coracle_routing::gateway::table::{Listener, Protocol, Table};
-use coracle_routing::gateway::{INGRESS_PORTS, NAMESPACE, claims, copies, ingress};
+use coracle_routing::gateway::{INGRESS_PORTS, claims, copies, ingress};
 use coracle_util::backoff::Backoff;
 use coracle_util::checkpoint::Checkpoint;
 use futures::future::OptionFuture;
@@ -39,6 +40,7 @@ use tracing::warn;
 
 use self::checkpoint::SavedRoutes;
 use self::initial::InitialState;
+use self::secrets::SecretWatch;
 use self::services::Services;
 use crate::Clients;
 use crate::access::{PasswordChecker, RateLimiter};
@@ -183,21 +185,13 @@ impl Sync {
         self.open_ports(server);
     }
 
-    /// Whether this is a device that may not read certificates. Retrying its watch would waste metered traffic.
-    fn is_denied_secrets(&self) -> bool {
-        // A node without a checkpoint shares the informers of a server.
-        self.checkpoint.is_some()
-            && self.informers.get::<Node>().get(None, &self.node_name).is_some_and(|node| {
-                is_autonomous(&node)
-                    && !gets_gateway_certificates(|key| coracle_objects::object::label(&node.metadata, key))
-            })
-    }
-
     /// Returns when an informer has ended.
     async fn run(mut self, clients: &Clients, server: &mut Server) -> Option<()> {
         let has_certificates = !self.gateway.certificates.secrets().is_empty();
-        let initial =
-            initial::load(&clients.client, &clients.informers, self.node_name.clone(), has_certificates);
+        // Only an agent in a separate process has a checkpoint.
+        let secret_watch = SecretWatch::new(&self.informers, &self.node_name, self.checkpoint.is_some());
+        let mut revocations = secret_watch.revocations();
+        let initial = initial::load(&clients.client, &clients.informers, &secret_watch, has_certificates);
         let (mut initial, mut has_synced) = (Box::pin(initial), false);
         let (mut ingresses, mut classes) = (self.ingresses.subscribe(), self.classes.subscribe());
         let mut namespace =
@@ -220,8 +214,12 @@ impl Sync {
                 change = classes.next() => is_stale |= change.map(|_| true)?,
                 changes_table = self.services.apply_next_change() => is_stale |= changes_table?,
                 api = self.gateway_api_changes.next(), if has_synced => (self.gateway_api, is_stale) = (Some(api?), true),
-                change = namespace.next(), if has_synced && self.secrets.is_none() && !self.is_denied_secrets() => {
-                    self.secrets = Some(change.map(|_| self.informers.get_in(NAMESPACE).subscribe())?);
+                change = namespace.next(), if has_synced && self.secrets.is_none() && !secret_watch.is_denied() => {
+                    self.secrets = Some(change.map(|_| secret_watch.start().subscribe())?);
+                }
+                change = revocations.next(), if has_synced => {
+                    change?;
+                    secret_watch.apply_access(self.secrets.is_some());
                 }
                 change = next_change(&mut self.secrets) => is_stale |= self.apply_secret(change?),
                 () = sleep_until(next_build), if has_synced && is_stale => {
