@@ -4,6 +4,7 @@
 //! routes that the node needs during the next outage.
 
 mod plan;
+mod references;
 mod routes;
 
 use std::collections::BTreeSet;
@@ -14,6 +15,7 @@ use std::time::Duration;
 use coracle_client::{Api, Informer, Informers, ObjectKey, Selection, Selections};
 use coracle_kubelet::NodeInformers;
 use coracle_network::{Fabric, ServiceKey, ServiceRef, ServiceUsage};
+use coracle_objects::object;
 use coracle_routing::services::SERVICE_NAME;
 use coracle_uplink::Uplink;
 use coracle_util::backoff::Backoff;
@@ -25,9 +27,8 @@ use k8s_openapi::api::discovery::v1::EndpointSlice;
 use kube::api::ListParams;
 use tokio_util::sync::CancellationToken;
 
-/// A Service is forgotten after this long without a new client. Weekly jobs keep theirs.
-const UNUSED_MAX: Duration = Duration::from_secs(8 * 24 * 3600);
-/// The same for one that does not exist. Until then, its clients fail without a request to the server.
+/// A Service that does not exist is forgotten after this long without a client. Until then, its clients fail without
+/// a request to the server. One that exists is never forgotten, because a single connection can last for months.
 const MISSING_MAX: Duration = Duration::from_secs(3600);
 /// How often that is checked while nothing changes.
 const EXPIRY_INTERVAL: Duration = Duration::from_secs(3600);
@@ -45,6 +46,7 @@ pub(crate) struct UsedServices {
     namespaces: Informer<Namespace>,
     definitions: Selections,
     slices: Selections,
+    range: IpNet,
     usage: Arc<ServiceUsage>,
     checkpoint: Checkpoint,
 }
@@ -77,6 +79,7 @@ impl UsedServices {
             namespaces: proxy.get(),
             definitions,
             slices: selections,
+            range,
             usage: Arc::new(usage),
             checkpoint,
         }
@@ -136,12 +139,14 @@ impl UsedServices {
     fn update(&self, backends: &[Selection]) {
         let mut wanted = self.usage.retain(&|(namespace, name), unused| {
             let exists = self.services.get(Some(namespace.as_str()), name).is_some();
-            !self.services.has_synced() || unused < if exists { UNUSED_MAX } else { MISSING_MAX }
+            !self.services.has_synced() || exists || unused < MISSING_MAX
         });
         // Strings always serialize.
         self.checkpoint.update(serde_json::to_vec(&wanted).unwrap_or_default());
         let pods = self.pods.list();
         let mut more = self.resolve_requests();
+        let referenced = self.referenced_by(&pods);
+        more.extend(referenced.iter().map(plan::requested));
         more.extend_from_slice(backends);
         more.extend(wanted.iter().map(|(namespace, name)| plan::named(namespace, name)));
         self.definitions.set(plan::definitions(&pods, more));
@@ -149,7 +154,7 @@ impl UsedServices {
             return;
         }
         for service in self.services.list() {
-            if plan::is_always_watched(&service, &pods) {
+            if plan::is_always_watched(&service, &pods) || plan::is_among(&service, &referenced) {
                 let ObjectKey { namespace, name } = ObjectKey::of(&*service);
                 wanted.insert((namespace, name));
             }
@@ -157,6 +162,12 @@ impl UsedServices {
         self.slices.set(wanted.iter().map(slices_of).collect());
         wanted.retain(|service| self.slices.has_synced(&slices_of(service)));
         self.usage.set_loaded(wanted);
+    }
+
+    fn referenced_by(&self, pods: &[Arc<Pod>]) -> BTreeSet<ServiceRef> {
+        let is_namespace = |name: &str| self.namespaces.get(None, name).is_some();
+        let active = pods.iter().filter(|pod| !object::is_finished(pod));
+        active.flat_map(|pod| references::of(pod, self.range, &is_namespace)).collect()
     }
 
     /// Reports which of the unknown Services that clients have requested exist, and returns their selections.

@@ -1,9 +1,9 @@
 //! Decides which Services a device needs before their first use.
 
-use std::collections::{HashMap, HashSet};
+use std::collections::{BTreeSet, HashMap, HashSet};
 use std::sync::Arc;
 
-use coracle_client::Selection;
+use coracle_client::{ObjectKey, Selection};
 use coracle_network::ServiceRef;
 use coracle_objects::object;
 use coracle_routing::custom_dns;
@@ -94,6 +94,14 @@ pub(super) fn is_always_watched(service: &Service, pods: &[Arc<Pod>]) -> bool {
     SYSTEM.contains(&(meta.namespace.as_deref().unwrap_or_default(), object::name(meta)))
         || object::annotation(meta, PREFETCH_ENDPOINTS) == Some("true")
         || pods.iter().any(selects)
+}
+
+/// Whether `references` has the name or the cluster IP of `service`.
+pub(super) fn is_among(service: &Service, references: &BTreeSet<ServiceRef>) -> bool {
+    let ObjectKey { namespace, name } = ObjectKey::of(service);
+    let address = service.spec.as_ref().and_then(|spec| spec.cluster_ip.as_ref()?.parse().ok());
+    references.contains(&ServiceRef::Name((namespace, name)))
+        || address.is_some_and(|it| references.contains(&ServiceRef::Address(it)))
 }
 
 #[cfg(test)]

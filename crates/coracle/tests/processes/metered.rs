@@ -12,7 +12,7 @@ const POD: &str = r"
 apiVersion: v1
 kind: Pod
 metadata: {name: web, labels: {app: web}}
-spec: {enableServiceLinks: false, containers: [{name: c, image: coracle.local/samples/hello, readinessProbe: {tcpSocket: {port: 8080}, periodSeconds: 1}}]}
+spec: {enableServiceLinks: false, containers: [{name: c, image: coracle.local/samples/hello, env: [{name: URL, value: 'http://standby/'}], readinessProbe: {tcpSocket: {port: 8080}, periodSeconds: 1}}]}
 ";
 
 /// A Service without a selector, so that the device has no reason to watch it in advance.
@@ -33,6 +33,7 @@ const ROUTES: &str = r"
 {apiVersion: networking.k8s.io/v1, kind: Ingress, metadata: {name: web}, spec: {defaultBackend: {service: {name: routed, port: {number: 80}}}}}
 ";
 
+/// The shell variables keep the device from loading these Services in advance.
 const CLIENT: &str = r"
 apiVersion: v1
 kind: Pod
@@ -43,7 +44,7 @@ spec:
   containers:
   - name: c
     image: busybox
-    command: [sh, -c, 'wget -q -O - http://named/ && wget -q -O - http://10.47.0.77/ && nslookup headless.default.svc.cluster.local.']
+    command: [sh, -c, 'a=named; b=77; c=headless; wget -q -O - http://$a/ && wget -q -O - http://10.47.0.$b/ && nslookup $c.default.svc.cluster.local.']
 ";
 
 #[tokio::test]
@@ -60,6 +61,7 @@ async fn device_loads_services_on_first_use() -> Result<()> {
         ("numbered", "clusterIP: 10.47.0.77, ports: [{port: 80}]"),
         ("unrelated", "ports: [{port: 80}]"),
         ("named", "ports: [{port: 80}]"),
+        ("standby", "ports: [{port: 80}]"),
         ("routed", "ports: [{port: 80}]"),
         ("headless", "clusterIP: None, ports: [{port: 80}]"),
         ("idle", "type: NodePort, ports: [{port: 80, nodePort: 30071}]"),
@@ -92,6 +94,7 @@ async fn device_loads_services_on_first_use() -> Result<()> {
         ensure!(fs::read_to_string(dir.join("used-services.json"))?.contains("busy"));
         let routes = fs::read_to_string(dir.join("routing.json"))?;
         ensure!(["busy-host", "headless-host", "selecting"].iter().all(|it| routes.contains(it)), "{routes}");
+        ensure!(routes.contains("standby-host"), "a Service in a variable is missing: {routes}");
         ensure!(!routes.contains("idle-host") && !routes.contains("unrelated"), "{routes}");
         Ok(())
     })
