@@ -54,6 +54,8 @@ pub const HOSTNAMES: &str = "network.coracle.dev/hostnames";
 pub const PREVIOUS_ADDRESS: &str = "network.coracle.dev/previous-address";
 /// Sandbox annotation that names the broker sessions of MQTT triggers, so that a replacement pod resumes them.
 pub const MQTT_SESSION: &str = "runtime.coracle.dev/mqtt-session";
+/// The exec command with which the runtime reports the state of a container's triggers.
+pub const TRIGGER_STATUS_COMMAND: &str = "coracle:trigger-status";
 /// Prefix of the UNAVAILABLE message that CreateContainer returns while the program is compiling. This is not
 /// a failure; the caller should retry.
 pub const COMPILING: &str = "compiling ";

@@ -46,7 +46,7 @@ impl RunningContainer for Running {
         timeout: Option<Duration>,
     ) -> BoxFuture<'_, Result<Output, NodeError>> {
         Box::pin(async move {
-            if args == [trigger_status::COMMAND] {
+            if args == [coracle_cri::TRIGGER_STATUS_COMMAND] {
                 let triggers = self.workload().map(|workload| workload.triggers()).unwrap_or_default();
                 let (code, reason) = trigger_status::report(triggers.iter().map(|trigger| &*trigger.status));
                 return Ok(Output { stdout: reason.into_bytes(), stderr: Vec::new(), code });

@@ -1,11 +1,10 @@
 //! Reports whether MQTT and cron handlers work, which the kubelet checks before it confirms an update.
 //!
-//! The `ExecSync` command [`COMMAND`] exits with 1 and a reason if a trigger has only failed, with 2 if one has not
+//! The `ExecSync` command [`coracle_cri::TRIGGER_STATUS_COMMAND`] exits with 1 and a reason if a trigger has only failed,
+//! with 2 if one has not
 //! handled an event yet, and otherwise with 0.
 
 use parking_lot::Mutex;
-
-pub(crate) const COMMAND: &str = "coracle:trigger-status";
 
 /// A trigger's first success, or else its latest failure.
 #[derive(Debug, Default)]
@@ -20,7 +19,7 @@ impl TriggerStatus {
     }
 }
 
-/// The exit code and output of [`COMMAND`].
+/// The exit code and output of the command.
 pub(crate) fn report<'a>(triggers: impl IntoIterator<Item = &'a TriggerStatus>) -> (i32, String) {
     let mut code = 0;
     for trigger in triggers {

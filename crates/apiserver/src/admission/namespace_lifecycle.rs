@@ -2,7 +2,7 @@
 //! namespaces from deletion. It also ties node-local key-value stores to the namespace's UID.
 
 use coracle_api::status::Status;
-use coracleobjects::keyvalue;
+use coracle_objects::keyvalue::{self, NAMESPACE_UID};
 use futures::future::BoxFuture;
 use serde_json::Value;
 
@@ -10,8 +10,6 @@ use crate::admission::{Attributes, Handles, Operation, Plugin};
 
 /// Namespaces that may not be deleted.
 const IMMORTAL: &[&str] = &["default", "kube-system", "kube-public"];
-/// The pod annotation with which kubelets separate a namespace's stores from those of a deleted one with the same name.
-const NAMESPACE_UID: &str = "keyvalue.coracle.dev/namespace-uid";
 
 /// The plugin.
 pub(super) struct NamespaceLifecycle;
@@ -29,7 +27,7 @@ impl Plugin for NamespaceLifecycle {
     fn admit<'a>(
         &'a self,
         attributes: &'a Attributes<'_>,
-        _object: &'a mut Value,
+        object: &'a mut Value,
         handles: &'a Handles,
     ) -> BoxFuture<'a, Result<(), Status>> {
         Box::pin(async move {

@@ -106,7 +106,7 @@ async fn a_cluster_is_upgraded_in_waves_and_rolled_back() -> Result<()> {
     reports(&testbed, "/api/v1/namespaces/kube-system/configmaps/coracle-server-m", "Idle").await?;
     let pod = "{apiVersion: v1, kind: Pod, metadata: {name: web},
         spec: {nodeName: a, containers: [{name: c, image: coracle.local/samples/hello,
-            ports: [{containerPort: 8080, hostPort: 18080}]}]}}";
+            ports: [{containerPort: 8080, hostPort: 18080}], readinessProbe: {httpGet: {port: 8080}, periodSeconds: 1}}]}}";
     testbed.apply(pod).await?;
     let pod = testbed.ready(POD).await?;
     let (old, new) = (version(0), version(1));
@@ -132,8 +132,7 @@ async fn a_cluster_is_upgraded_in_waves_and_rolled_back() -> Result<()> {
     let address = format!("{}:18080", testbed.ip(1));
     eventually("the pod to respond", || get_ok(&address)).await?;
     let broken = signer.release(&new, FORMAT, &format!("ulimit -v 3000000; {RUN}"))?;
-    let printed =
-        failure(&data, &upgrade(&["--from", &broken, "--nodes-only", "--timeout=20s", "--min-ready=15s"]));
+    let printed = failure(&data, &upgrade(&["--from", &broken, "--nodes-only", "--timeout=15s"]));
     ensure!(printed.contains("pod default/web is no longer ready"), "{printed}");
     ensure!(!testbed.data("b").join("releases").exists());
 

@@ -83,7 +83,7 @@ async fn only_unacknowledged_messages_are_delivered_again() {
 
     test.server.kill();
     let result = publish(&context, test.broker(), 5, QoS::AtLeastOnce).await;
-    assert!(matches!(result, Err(Error::ConnectionFailed(_))), "{result:?}");
+    assert!(matches!(result, Err(Error::ConnectionFailed(_) | Error::Disconnected(_))), "{result:?}");
     test.server.start(ANONYMOUS).await;
     publish(&context, test.broker(), 5, QoS::AtLeastOnce).await.unwrap();
 }

@@ -27,8 +27,6 @@ const POLL_MS: i64 = 200;
 const RETRY_MS: i64 = 10_000;
 /// How long a suspended pod waits at startup for its replacement to be restored too.
 const RESTORE_TIMEOUT: Duration = Duration::from_secs(2);
-/// The exec command with which Coracle's runtime reports the state of a container's triggers.
-const TRIGGER_STATUS_COMMAND: &str = "coracle:trigger-status";
 const TRIGGER_STATUS_TIMEOUT: Duration = Duration::from_secs(2);
 /// How much of a handler's error is reported, in characters.
 const TRIGGER_ERROR_CHARS_MAX: usize = 512;
@@ -250,7 +248,7 @@ async fn triggers(workers: &PodWorkers, state: &PodState) -> Triggers {
         if record.state != ContainerPhase::Running || state.rules.simulation(&record.name).is_some() {
             continue;
         }
-        let command = vec![TRIGGER_STATUS_COMMAND.to_owned()];
+        let command = vec![coracle_cri::TRIGGER_STATUS_COMMAND.to_owned()];
         let found = match workers.runtime.exec(&record.id, command, TRIGGER_STATUS_TIMEOUT).await {
             Ok(output) if output.exit_code == 0 => Triggers::Working,
             Ok(output) if output.exit_code == 1 => Triggers::Failing(

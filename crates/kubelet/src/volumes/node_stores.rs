@@ -7,7 +7,7 @@ use std::{fs, io};
 
 use coracle_cri::NODE_STORES_PATH;
 use coracle_cri::runtime::v1::Mount;
-use coracle_objects::keyvalue::{application_name, is_node_local};
+use coracle_objects::keyvalue::{NAMESPACE_UID, application_name, is_node_local};
 use coracle_objects::object;
 use coracle_util::durable;
 use coracle_util::fs::remove_tree;
@@ -21,8 +21,6 @@ use crate::local_api::StoreUsage;
 const ROOT: &str = "key-value";
 /// Stores move here first, so that an interrupted deletion does not leave part of their keys.
 const DELETED: &str = "key-value.deleted";
-/// A pod annotation that the API server sets. Static pods have none.
-const NAMESPACE_UID: &str = "keyvalue.coracle.dev/namespace-uid";
 /// Twice the runtime's quota for an application, so that all stores together fill at most half of the disk.
 const DISK_BYTES_PER_APPLICATION: u64 = 512 << 20;
 /// How many applications can have stores on even the smallest disk.

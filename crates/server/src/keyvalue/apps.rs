@@ -129,7 +129,7 @@ mod tests {
     #[test]
     fn rejects_stores_with_other_back_ends() {
         let config = b"[key_value_store]\na = {type = 'redis', url = 'redis://a'}\nb = {type = 'spin'}";
-        let code = |store| check(store, "key", config).err().map(|failure| failure.0.as_u16());
+        let code = |store| check(store, "key", config, false).err().map(|failure| failure.0.as_u16());
         assert_eq!(["a", "b", "c", "a/b"].map(code), [Some(409), None, None, Some(400)]);
     }
 }
