@@ -126,6 +126,10 @@ fn summarize(object: &Value) -> Summary {
         (summary.restarts, summary.last_restart) = sidecars;
         main_containers(object, &mut summary);
     }
+    // On an autonomous node, a rollback matters more than how the containers exited.
+    if reported == "UpdateFailed" {
+        reported.clone_into(&mut summary.reason);
+    }
     if meta::is_deleting(object) {
         if reported == "NodeLost" {
             summary.reason = "Unknown".to_owned();

@@ -65,6 +65,9 @@ fn pods() {
     for (status, expected) in rows {
         assert_eq!(pod(one.clone(), status), expected);
     }
+    let rolled_back = json!({"phase": "Failed", "reason": "UpdateFailed",
+        "containerStatuses": [{"state": {"terminated": {"reason": "Error", "exitCode": 1}}}]});
+    assert_eq!(pod(one.clone(), rolled_back)[2], "UpdateFailed");
     let init = json!({"initContainers": [{"name": "i"}, {"name": "j"}], "containers": [{"name": "a"}]});
     let mut status = json!({"phase": "Pending", "initContainerStatuses": [
         {"name": "i", "restartCount": 3, "state": {"terminated": {"exitCode": 0}}}, {"name": "j", "state": {"running": {}}}],
