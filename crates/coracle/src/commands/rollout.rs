@@ -16,6 +16,8 @@ use crate::cli::RolloutStatusArgs;
 use crate::terminal;
 
 const POLL_INTERVAL: Duration = Duration::from_secs(2);
+/// How long `--wait` tolerates an unavailable server, such as one that is restarting.
+const OUTAGE_MAX: Duration = Duration::from_secs(120);
 
 pub(super) async fn status(arguments: RolloutStatusArgs) -> Result<()> {
     let RolloutStatusArgs { name, namespace, wait, timeout, output, cluster } = arguments;
@@ -31,10 +33,16 @@ pub(super) async fn status(arguments: RolloutStatusArgs) -> Result<()> {
 
     let (mut status, started_at) = (fetch().await?, Instant::now());
     let spinner = terminal::spinner(String::new());
-    while must_wait(&status) && timeout.is_none_or(|timeout| started_at.elapsed() < timeout) {
+    let has_time = || timeout.is_none_or(|timeout| started_at.elapsed() < timeout);
+    let mut fetched_at = started_at;
+    while must_wait(&status) && has_time() {
         spinner.set_message(summary(&status));
         tokio::time::sleep(POLL_INTERVAL).await;
-        status = fetch().await?;
+        match fetch().await {
+            Ok(latest) => (status, fetched_at) = (latest, Instant::now()),
+            Err(error) if has_time() && should_retry(&error, fetched_at.elapsed()) => {}
+            Err(error) => return Err(error),
+        }
     }
     drop(spinner);
 
@@ -60,6 +68,27 @@ async fn fetch(client: &kube::Client, namespace: &str, name: &str) -> Result<Rol
     Ok(RolloutStatus::new(&set, &revisions.items, &pods.items))
 }
 
+fn should_retry(error: &anyhow::Error, outage: Duration) -> bool {
+    let is_rejected = matches!(error.downcast_ref::<kube::Error>(), Some(kube::Error::Api(status)) if status.code < 500 && status.code != 429);
+    !is_rejected && outage < OUTAGE_MAX
+}
+
 fn summary(RolloutStatus { updated, pending, offline, failed, .. }: &RolloutStatus) -> String {
     format!("{updated} updated, {pending} pending, {offline} offline, {failed} failed")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn waits_through_a_short_outage_but_not_a_rejection() {
+        let refused = anyhow::Error::new(kube::Error::Service("connection refused".into()));
+        assert!(should_retry(&refused, POLL_INTERVAL));
+        assert!(!should_retry(&refused, OUTAGE_MAX));
+        for (code, expected) in [(503, true), (429, true), (404, false)] {
+            let error = kube::Error::Api(Box::new(kube::core::Status { code, ..Default::default() }));
+            assert_eq!(should_retry(&anyhow::Error::new(error).context("failed"), POLL_INTERVAL), expected);
+        }
+    }
 }
