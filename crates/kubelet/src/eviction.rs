@@ -165,13 +165,19 @@ impl EvictionManager {
             if !observed.containers.iter().any(|c| c.state == ContainerPhase::Running) {
                 continue;
             }
-            let memory =
+            let containers =
                 usage.iter().flat_map(|usage| &usage.containers).filter(|one| one.uid == entry.id.uid);
             let usage: u64 = match signal {
-                Signal::MemoryAvailable => memory.map(|one| one.memory_bytes).sum(),
-                _ if signal.is_disk() => disk_bytes(&observed.pod, &self.empty_dir_usage(entry).await),
+                Signal::MemoryAvailable => containers.map(|one| one.memory_bytes).sum(),
+                _ if signal.is_disk() => {
+                    let layers: u64 = containers.map(|one| one.layer_bytes).sum();
+                    layers.saturating_add(disk_bytes(&observed.pod, &self.empty_dir_usage(entry).await))
+                }
                 _ => 0,
             };
+            if signal.is_futile_to_evict(usage) && self.node.is_autonomous(&self.config) {
+                continue;
+            }
             candidates.push(candidate(entry, &observed.pod, signal, usage));
         }
         let Some(victim) = select_victim(&candidates) else {

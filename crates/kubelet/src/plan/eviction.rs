@@ -63,6 +63,12 @@ impl Signal {
     pub fn is_disk(self) -> bool {
         !matches!(self, Self::MemoryAvailable | Self::PidAvailable)
     }
+
+    /// Whether evicting a pod with this `usage` would free no disk space, apart from its logs and image.
+    #[must_use]
+    pub fn is_futile_to_evict(self, usage: u64) -> bool {
+        matches!(self, Self::NodeFsAvailable | Self::ImageFsAvailable) && usage == 0
+    }
 }
 
 /// An amount of a resource.
@@ -307,6 +313,13 @@ mod tests {
         let mut thresholds = text.parse::<Thresholds>().unwrap().0;
         thresholds.iter_mut().for_each(|one| one.grace_s = grace_s);
         Policy { thresholds, transition_s: 60, pod_grace_s: 5 }
+    }
+
+    #[test]
+    fn evicting_a_pod_without_files_frees_no_disk_space() {
+        assert!(Signal::NodeFsAvailable.is_futile_to_evict(0));
+        assert!(!Signal::NodeFsAvailable.is_futile_to_evict(1));
+        assert!(!Signal::NodeFsInodesFree.is_futile_to_evict(0), "inodes are not measured per pod");
     }
 
     #[test]

@@ -96,6 +96,8 @@ pub(crate) struct ContainerUsage {
     pub(crate) cpu: Cpu,
     /// Bytes of memory.
     pub(crate) memory_bytes: u64,
+    /// Bytes in its writable layer.
+    pub(crate) layer_bytes: u64,
 }
 
 impl Stats {
@@ -158,6 +160,10 @@ fn usage_between(first: &Sample, second: &Sample, stats: Vec<cri::ContainerStats
             id: attributes.id,
             cpu: Cpu { total_ns, nano_cores: rate(before, total_ns) },
             memory_bytes: bytes,
+            layer_bytes: stats
+                .writable_layer
+                .and_then(|layer| layer.used_bytes)
+                .map_or(0, |bytes| bytes.value),
         })
     };
     let node_cpu =

@@ -94,6 +94,7 @@ mod tests {
             uid: "u".into(),
             cpu: Cpu { total_ns: 1_500_000_000, nano_cores: 1 },
             memory_bytes: 100,
+            layer_bytes: 0,
         };
         let usage = Usage {
             time: jiff::Timestamp::from_second(5).unwrap(),
