@@ -4,12 +4,39 @@
 
 use std::collections::BTreeMap;
 
-use k8s_openapi::api::apps::v1::{ControllerRevision, DaemonSet};
+use k8s_openapi::api::apps::v1::{ControllerRevision, DaemonSet, DaemonSetCondition};
 use k8s_openapi::api::core::v1::Pod;
 use serde::Serialize;
 
 use crate::object;
 use crate::rollout::{NodeUpdate, REVISION_LABEL, classify};
+
+/// Condition of a DaemonSet: some offline nodes have no pod. Its message ends with their number.
+pub const NODES_OFFLINE: &str = "coracle.dev/OfflineNodesWithoutPod";
+
+/// The [`NODES_OFFLINE`] condition for `count` nodes, if there are any.
+#[must_use]
+pub fn offline_condition(count: usize) -> Option<DaemonSetCondition> {
+    (count > 0).then(|| DaemonSetCondition {
+        type_: NODES_OFFLINE.to_owned(),
+        status: "True".to_owned(),
+        message: Some(format!("Offline nodes without a pod: {count}")),
+        ..DaemonSetCondition::default()
+    })
+}
+
+fn offline_count(conditions: &[DaemonSetCondition]) -> Option<usize> {
+    let condition = conditions.iter().find(|one| one.type_ == NODES_OFFLINE)?;
+    condition.message.as_deref()?.rsplit_once(' ')?.1.parse().ok()
+}
+
+/// Why a node's containers are waiting, such as a missing Secret.
+fn waiting_message(pods: &[&Pod]) -> Option<String> {
+    let statuses = pods.iter().filter_map(|pod| pod.status.as_ref());
+    statuses
+        .flat_map(|status| status.init_container_statuses.iter().chain(&status.container_statuses).flatten())
+        .find_map(|container| container.state.as_ref()?.waiting.as_ref()?.message.clone())
+}
 
 /// The number of nodes in each state, and the nodes themselves.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize)]
@@ -20,7 +47,7 @@ pub struct RolloutStatus {
     pub updated: usize,
     /// Nodes that are waiting or updating. Includes those without a pod, which `nodes` does not list.
     pub pending: usize,
-    /// Offline nodes that are not known to run the current revision.
+    /// Offline nodes that are not known to run the current revision. Also includes those without a pod.
     pub offline: usize,
     /// Nodes on which the current revision failed.
     pub failed: usize,
@@ -35,7 +62,7 @@ pub struct NodeStatus {
     pub name: String,
     /// `Failed`, `Offline`, `Pending` or `Updated`.
     pub state: &'static str,
-    /// The cause of a failure; otherwise empty.
+    /// The cause of a failure or delay; otherwise empty.
     pub message: String,
 }
 
@@ -58,13 +85,16 @@ impl RolloutStatus {
             }
         }
 
-        let pending =
+        let without_pod =
             usize::try_from(reported.desired_number_scheduled).unwrap_or(0).saturating_sub(by_node.len());
-        let mut status = Self { observed, pending, ..Self::default() };
+        let offline = reported.conditions.as_deref().and_then(offline_count).unwrap_or(0).min(without_pod);
+        let mut status = Self { observed, pending: without_pod - offline, offline, ..Self::default() };
         for (name, pods) in by_node {
             let (count, state, message) = match classify(&pods, hash.unwrap_or_default()) {
                 NodeUpdate::Updated => (&mut status.updated, "Updated", String::new()),
-                NodeUpdate::Pending => (&mut status.pending, "Pending", String::new()),
+                NodeUpdate::Pending => {
+                    (&mut status.pending, "Pending", waiting_message(&pods).unwrap_or_default())
+                }
                 NodeUpdate::Offline => (&mut status.offline, "Offline", String::new()),
                 NodeUpdate::Failed(message) => (&mut status.failed, "Failed", message),
             };
@@ -90,6 +120,15 @@ mod tests {
     use serde_json::{from_value, json};
 
     use super::*;
+
+    #[test]
+    fn explains_why_a_node_is_pending() {
+        let set = from_value(json!({"metadata": {"uid": "s"}})).unwrap();
+        let pod = json!({"metadata": {"ownerReferences": [{"uid": "s", "controller": true}]}, "spec": {"nodeName": "a"},
+            "status": {"containerStatuses": [{"state": {"waiting": {"message": "no Secret"}}}]}});
+        let status = RolloutStatus::new(&set, &[], &[from_value(pod).unwrap()]);
+        assert_eq!((status.pending, status.nodes[0].message.as_str()), (1, "no Secret"));
+    }
 
     #[test]
     fn counts_offline_nodes_and_nodes_without_a_pod() {

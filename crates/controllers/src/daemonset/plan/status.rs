@@ -1,8 +1,11 @@
 //! A DaemonSet's status: the desired, scheduled, ready, available and updated node counts.
 
 use coracle_objects::action::Plan;
+use coracle_objects::autonomy::is_node_away;
 use coracle_objects::object;
+use coracle_objects::pod::node_name;
 use coracle_objects::rollout::is_unconfirmed;
+use coracle_objects::rollout_status::{NODES_OFFLINE, offline_condition};
 use k8s_openapi::api::apps::v1::DaemonSetStatus;
 
 use super::{Cx, NodePods};
@@ -15,7 +18,7 @@ pub(super) fn compute(
     plan: &mut Plan,
 ) -> DaemonSetStatus {
     let mut status = DaemonSetStatus::default();
-    let (mut available, mut updated) = (0, 0);
+    let (mut available, mut updated, mut offline) = (0, 0, 0);
     for entry in node_pods {
         let active: Vec<_> = entry.active().collect();
         if !entry.fit.is_desired {
@@ -24,6 +27,8 @@ pub(super) fn compute(
         }
         status.desired_number_scheduled += 1;
         status.current_number_scheduled += i32::from(!active.is_empty());
+        offline +=
+            usize::from(is_node_away(entry.node) && entry.pods.iter().all(|pod| node_name(pod).is_none()));
         status.number_ready += i32::from(active.iter().any(|pod| object::is_ready(pod)));
         available += i32::from(active.iter().any(|pod| cx.is_available(pod, plan)));
         updated += i32::from(active.iter().any(|pod| cx.is_updated(pod) && !is_unconfirmed(pod)));
@@ -34,6 +39,10 @@ pub(super) fn compute(
     status.updated_number_scheduled = some(updated);
     status.observed_generation = cx.set.metadata.generation;
     status.collision_count = some(collisions);
-    status.conditions = cx.set.status.as_ref().and_then(|status| status.conditions.clone());
+    let mut conditions =
+        cx.set.status.as_ref().and_then(|status| status.conditions.clone()).unwrap_or_default();
+    conditions.retain(|one| one.type_ != NODES_OFFLINE);
+    conditions.extend(offline_condition(offline));
+    status.conditions = (!conditions.is_empty()).then_some(conditions);
     status
 }

@@ -2,6 +2,7 @@
 
 use coracle_objects::autonomy;
 use coracle_objects::rollout::{CONFIRMED, NodeUpdate, classify};
+use coracle_objects::rollout_status::RolloutStatus;
 use serde_json::{Value, json};
 
 use super::*;
@@ -79,4 +80,18 @@ fn unconfirmed_version_never_becomes_the_fallback() {
     fixture.image("v3");
     assert_eq!(fixture.step(), ["create a"]);
     assert_eq!(super::super::devices::fallback_hash(&fixture.world.pods[3]), hash_of(&good));
+}
+
+#[test]
+fn offline_device_without_a_pod_is_not_pending() {
+    let mut fixture = Fixture::new(&[], |_| {});
+    fixture.nodes = vec![device("a", "Unknown")];
+    fixture.settle();
+    let set = serde_json::from_value(json!({"metadata": {}, "status": fixture.status()})).unwrap();
+    let status = RolloutStatus::new(&set, &[], &[]);
+    assert_eq!((status.pending, status.offline), (0, 1));
+
+    fixture.nodes[0] = device("a", "True");
+    assert_eq!(fixture.settle(), ["create a"]);
+    assert_eq!(fixture.status().conditions, None);
 }
