@@ -48,6 +48,12 @@ const CREATE: [&str; 4] = [
     "CREATE TRIGGER IF NOT EXISTS deleted_v1 AFTER DELETE ON messages_v1
         BEGIN UPDATE usage_v1 SET bytes = bytes - old.size; END",
 ];
+/// Grows the journal to more than the deletion of a batch needs. Otherwise an outbox that has filled its disk could never
+/// delete a message, and so never accept one again.
+const RESERVE_JOURNAL: [&str; 2] = [
+    "CREATE TABLE IF NOT EXISTS reserve_v1 AS SELECT zeroblob(131072) AS padding",
+    "UPDATE reserve_v1 SET padding = randomblob(131072)",
+];
 const INSERT: &str = "INSERT INTO messages_v1 SELECT tail + ?1, ?1, ?2, ?3
     FROM (SELECT coalesce(max(seq), 0) AS tail FROM sqlite_sequence WHERE name = 'messages_v1')
     WHERE ?1 + (SELECT bytes FROM usage_v1) <= ?4
@@ -285,6 +291,14 @@ impl Outbox {
                 sqlite::Connection::open_path(Arc::clone(&self.context), self.path.clone()).await?;
             for statement in CREATE {
                 database.execute(statement.to_owned(), Vec::new()).await?;
+            }
+            for statement in RESERVE_JOURNAL {
+                match database.execute(statement.to_owned(), Vec::new()).await {
+                    Ok(_) => {}
+                    // Stored messages can still be delivered.
+                    Err(sqlite::Error::Full) => break,
+                    Err(error) => return Err(error),
+                }
             }
             Ok::<_, sqlite::Error>(database)
         };

@@ -123,6 +123,27 @@ async fn outbox_delivers_in_order_after_an_outage_and_a_restart() {
 }
 
 #[tokio::test]
+async fn outbox_needs_no_new_disk_space_to_delete_messages() {
+    let Some(mut test) = Fixture::new() else { return };
+    let config = format!("[mqtt_outbox]\npath = '/outbox'\naddress = 'mqtt://{}'", test.server.address);
+    test.write("runtime-config.toml", config);
+    let outbox = Outbox::of(&test.context()).await.unwrap().unwrap();
+    for byte in 0..20 {
+        outbox.push("t".to_owned(), vec![byte; 3000]).await.unwrap();
+    }
+    let journal = test.container.root().join("outbox.sqlite-journal");
+    let reserved = journal.metadata().unwrap().len();
+    assert!(reserved >= 128 << 10, "{reserved}");
+
+    let mut subscriber = test.start_subscribed("").await;
+    let _task = OutboxDelivery::new(&test.context(), true);
+    for byte in 0..20 {
+        assert_eq!(consume(&mut subscriber).await, byte);
+    }
+    assert_eq!(journal.metadata().unwrap().len(), reserved);
+}
+
+#[tokio::test]
 async fn outbox_skips_and_retains_rejected_messages() {
     let Some(mut test) = Fixture::new() else { return };
     let address = test.server.address;

@@ -22,6 +22,8 @@ pub(super) struct Database {
     pub(super) connection: Connection,
     /// Whether [`policy::restrict_file`] has succeeded. It needs a lock, so it is retried with the first statement.
     is_restricted: bool,
+    /// Applied with the first statement.
+    pub(super) journal: policy::Journal,
     pub(super) heap: Heap,
     /// Keeps the connection's path valid, so it must be dropped after the connection.
     _directory: File,
@@ -53,7 +55,8 @@ impl Database {
             Ok(connection)
         })?;
         let files = Descriptors::new(path, &directory, files)?;
-        Ok(Self { connection, is_restricted: false, heap, _directory: directory, files })
+        let journal = policy::Journal::Truncate;
+        Ok(Self { connection, is_restricted: false, journal, heap, _directory: directory, files })
     }
 
     /// Runs one statement until it is complete or stopped.
@@ -64,10 +67,10 @@ impl Database {
         memory: ResultMemory,
         control: Arc<Control>,
     ) -> Result<Rows<String, Value>, Error> {
-        let Self { connection, is_restricted, heap, files, .. } = self;
+        let Self { connection, is_restricted, journal, heap, files, .. } = self;
         heap.run(control, || {
             if !*is_restricted {
-                policy::restrict_file(connection)?;
+                policy::restrict_file(connection, *journal)?;
                 *is_restricted = true;
             }
             let result = query(connection, sql, parameters, memory);

@@ -35,6 +35,7 @@ use wasmtime::component::Linker;
 
 use self::control::StopOnDrop;
 use self::database::{Counters, Database};
+use self::policy::Journal;
 use crate::config::{self, RuntimeConfig};
 use crate::rows::{ITEM_BYTES, ResultMemory, ResultTooLarge, Rows};
 use crate::trace::TracedCall;
@@ -110,12 +111,13 @@ impl Connection {
         }
         let path = configured_path(&context, name).await?;
         let name = name.to_owned();
-        Self::open_file(context, move |container| private_file(container, &name, &path)).await
+        Self::open_file(context, Journal::Truncate, move |container| private_file(container, &name, &path))
+            .await
     }
 
-    /// Opens a database for the host's use, at `path` in the container.
+    /// Opens a database for the host's use, at `path` in the container. Its journal never shrinks.
     pub(crate) async fn open_path(context: Arc<Context>, path: String) -> Result<Self, Error> {
-        Self::open_file(context, move |container| {
+        Self::open_file(context, Journal::Persist, move |container| {
             let (mut file, directory) = container.private_file(&path)?;
             file.as_mut_os_string().push(database::SUFFIX);
             Ok((file, directory))
@@ -125,6 +127,7 @@ impl Connection {
 
     async fn open_file(
         context: Arc<Context>,
+        journal: Journal,
         locate: impl FnOnce(&dyn Container) -> Result<(PathBuf, File), Error> + Send + 'static,
     ) -> Result<Self, Error> {
         let files = context.budget().reserve(Resource::Descriptors, CONNECTION_FILES)?;
@@ -133,7 +136,8 @@ impl Connection {
             let (file, directory) = locate(&*container)?;
             Database::open(&file, directory, files)
         };
-        let database = context.container.blocking(open).await??;
+        let mut database = context.container.blocking(open).await??;
+        database.journal = journal;
         let database = Arc::new(tokio::sync::Mutex::new(Some(database)));
         Ok(Self(Arc::new(Shared { context, database, counters: parking_lot::Mutex::default() })))
     }
