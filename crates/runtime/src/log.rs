@@ -74,6 +74,8 @@ struct LogFile {
     bytes: u64,
     /// The file was renamed, and there is no new one yet.
     is_rotated: bool,
+    /// The last write failed. Only the first failure in a row is logged.
+    is_failing: bool,
 }
 
 impl ContainerLog {
@@ -176,8 +178,13 @@ impl Inner {
             tracing::warn!(path = %open.path.display(), %error, "failed to rotate container log");
         }
         match open.file.write_all(records) {
-            Ok(()) => open.bytes += records.len() as u64,
+            Ok(()) => {
+                open.bytes += records.len() as u64;
+                open.is_failing = false;
+            }
+            Err(_) if open.is_failing => {}
             Err(error) => {
+                open.is_failing = true;
                 tracing::warn!(path = %open.path.display(), %error, "failed to write container log");
             }
         }
@@ -188,7 +195,7 @@ impl LogFile {
     fn open(files: &'static dyn LogFiles, path: &Path) -> io::Result<Self> {
         let file = files.open(path)?;
         let bytes = file.metadata()?.len();
-        Ok(Self { files, path: path.to_path_buf(), file, bytes, is_rotated: false })
+        Ok(Self { files, path: path.to_path_buf(), file, bytes, is_rotated: false, is_failing: false })
     }
 
     /// Opens a new file if the current one was rotated.
@@ -257,6 +264,19 @@ mod tests {
             records(&path),
             ["stdout F one", "stderr F oops", "stdout F two", "stdout F ", "stdout P last"]
         );
+    }
+
+    #[test]
+    fn remembers_a_failed_write_until_one_succeeds() {
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("0.log");
+        let log = ContainerLog::open(Some(&path)).unwrap();
+        for (file, is_failing) in [(File::open(&path), true), (File::create(&path), false)] {
+            log.inner.lock().file.as_mut().unwrap().file = file.unwrap();
+            log.write(LogStream::Stdout, b"line\n");
+            assert_eq!(log.inner.lock().file.as_ref().unwrap().is_failing, is_failing);
+        }
+        assert_eq!(records(&path), ["stdout F line"]);
     }
 
     #[test]

@@ -165,12 +165,7 @@ impl Records {
             replace(&dir.join("VERSION"), VERSION.as_bytes())?;
         }
         let path = dir.join(JOURNAL);
-        let recovered = match fs::read(&path) {
-            Ok(bytes) => replay(&bytes),
-            Err(error) if error.kind() == io::ErrorKind::NotFound => ById::new(),
-            Err(error) => return Err(io_error(&path)(error)),
-        };
-        let journal = Journal::write(&path, &recovered).map_err(io_error(&path))?;
+        let (journal, recovered) = Journal::open(&path).map_err(io_error(&path))?;
         Ok(Self {
             // Workers are granted access by canonical path.
             dir: dir.canonicalize().map_err(io_error(dir))?,
@@ -283,6 +278,25 @@ pub(crate) fn mount_link_path(dir: &Path, index: usize) -> PathBuf {
 }
 
 impl Journal {
+    /// Opens or creates the journal, and returns its live records.
+    fn open(path: &Path) -> io::Result<(Self, ById)> {
+        let (records, bytes) = match fs::read(path) {
+            Ok(content) => replay(&content),
+            Err(error) if error.kind() == io::ErrorKind::NotFound => {
+                return Ok((Self::write(path, &ById::new())?, ById::new()));
+            }
+            Err(error) => return Err(error),
+        };
+        // A node must start on a full disk, since only a running node frees space.
+        let journal = Self::write(path, &records).or_else(|error| {
+            tracing::warn!(%error, "failed to compact runtime journal");
+            let file = OpenOptions::new().write(true).open(path)?;
+            file.set_len(bytes)?;
+            Ok::<_, io::Error>(Self { file, bytes, bytes_max: JOURNAL_BYTES_MAX.max(2 * bytes) })
+        })?;
+        Ok((journal, records))
+    }
+
     /// Replaces the journal with one that holds only `records`.
     fn write(path: &Path, records: &ById) -> io::Result<Self> {
         let mut all = Vec::new();
@@ -310,7 +324,7 @@ impl Journal {
         self.bytes += entry.len() as u64;
         durable::sync_later([path.to_owned()]);
         if self.bytes > self.bytes_max {
-            let written = fs::read(path).and_then(|bytes| Self::write(path, &replay(&bytes)));
+            let written = fs::read(path).and_then(|bytes| Self::write(path, &replay(&bytes).0));
             match written {
                 Ok(journal) => *self = journal,
                 Err(error) => {
@@ -334,8 +348,9 @@ fn encode_entry(kind: u8, content: impl FnOnce(&mut Vec<u8>)) -> Vec<u8> {
     out
 }
 
-/// Replays a journal and returns the live records. Stops at the first torn or corrupt entry.
-fn replay(mut journal: &[u8]) -> ById {
+/// Replays a journal up to the first torn or corrupt entry. Returns the live records and the length of that part.
+fn replay(mut journal: &[u8]) -> (ById, u64) {
+    let length = journal.len();
     let mut all = BTreeMap::new();
     while let Some((head, rest)) = journal.split_first_chunk::<HEADER_BYTES>() {
         let [a, b, c, d, checksum @ ..] = *head;
@@ -364,7 +379,7 @@ fn replay(mut journal: &[u8]) -> ById {
         }
         journal = rest;
     }
-    all
+    (all, (length - journal.len()) as u64)
 }
 
 /// The id of a record, which is the first field of both kinds.
@@ -493,6 +508,21 @@ mod tests {
     }
 
     #[test]
+    fn opens_a_journal_that_cannot_be_compacted() {
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join(JOURNAL);
+        let records = Records::open(dir.path()).unwrap();
+        records.put_sandbox(&sandbox("a", true)).unwrap();
+        drop(records);
+        fs::write(&path, [fs::read(&path).unwrap(), b"torn".to_vec()].concat()).unwrap();
+        // Like a full disk, this prevents writing a replacement.
+        fs::create_dir(path.with_extension("tmp")).unwrap();
+        Records::open(dir.path()).unwrap().put_sandbox(&sandbox("b", true)).unwrap();
+        let found = Records::open(dir.path()).unwrap().take_sandboxes();
+        assert_eq!(found, [sandbox("a", true), sandbox("b", true)]);
+    }
+
+    #[test]
     fn compaction_bounds_journal_size() {
         let dir = tempfile::tempdir().unwrap();
         let records = Records::open(dir.path()).unwrap();
@@ -522,7 +552,7 @@ mod tests {
     fn reads_format_3_journal() {
         let journal =
             b"\x04\0\0\0\xce\xf2\x74\xa5\x02\x0a\x01a\x06\0\0\0\x14\x33\x87\xa3\x05\x0a\x01a\x38\x02";
-        let found: Vec<_> = replay(journal).into_values().collect();
+        let found: Vec<_> = replay(journal).0.into_values().collect();
         let record = ContainerRecord::decode(&found[0][..]).unwrap();
         assert_eq!((found.len(), record.id.as_str(), record.started_at), (1, "a", 2));
     }
