@@ -3,7 +3,7 @@
 //! Owns `used-services.json`. Without that file, the first sync after a restart would remove endpoints from the saved
 //! routes that the node needs during the next outage.
 
-mod plan;
+mod preload;
 mod references;
 mod routes;
 
@@ -146,15 +146,15 @@ impl UsedServices {
         let pods = self.pods.list();
         let mut more = self.resolve_requests();
         let referenced = self.referenced_by(&pods);
-        more.extend(referenced.iter().map(plan::requested));
+        more.extend(referenced.iter().map(preload::requested));
         more.extend_from_slice(backends);
-        more.extend(wanted.iter().map(|(namespace, name)| plan::named(namespace, name)));
-        self.definitions.set(plan::definitions(&pods, more));
+        more.extend(wanted.iter().map(|(namespace, name)| preload::named(namespace, name)));
+        self.definitions.set(preload::definitions(&pods, more));
         if !self.services.has_synced() {
             return;
         }
         for service in self.services.list() {
-            if plan::is_always_watched(&service, &pods) || plan::is_among(&service, &referenced) {
+            if preload::is_always_watched(&service, &pods) || preload::is_among(&service, &referenced) {
                 let ObjectKey { namespace, name } = ObjectKey::of(&*service);
                 wanted.insert((namespace, name));
             }
@@ -174,7 +174,7 @@ impl UsedServices {
     fn resolve_requests(&self) -> Vec<Selection> {
         let mut selections = Vec::new();
         for service in self.usage.requested(MISSING_MAX) {
-            let selection = plan::requested(&service);
+            let selection = preload::requested(&service);
             // Search domains turn `example.com` into a Service in the namespace `com`.
             if selection.namespace.as_ref().is_some_and(|it| self.namespaces.get(None, it).is_none()) {
                 self.usage.resolve(&service, false);
@@ -207,7 +207,7 @@ impl UsedServices {
 /// Whether the API server has the audience field. That of another distribution rejects it.
 async fn supports_audience(client: kube::Client) -> bool {
     let api = Api::<Service>::namespaced(client, "default");
-    let params = ListParams::default().fields(&format!("{}=none", plan::AUDIENCE));
+    let params = ListParams::default().fields(&format!("{}=none", preload::AUDIENCE));
     let mut backoff = Backoff::new(RETRY_MIN, RETRY_MAX);
     loop {
         match api.list(&params).await {
