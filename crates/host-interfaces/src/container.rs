@@ -9,9 +9,7 @@ use coracle_util::io::BoxIo;
 use futures::FutureExt as _;
 use futures::future::BoxFuture;
 use rustls::ClientConfig;
-use rustls::pki_types::ServerName;
 use tokio::sync::oneshot;
-use tokio_rustls::TlsConnector;
 use tokio_util::task::AbortOnDropHandle;
 
 use crate::keyvalue;
@@ -87,26 +85,6 @@ impl dyn Container {
         self.run_blocking(Box::new(move || drop(sender.send(operation())))).await;
         receiver.await.map_err(|_| io::Error::other("the operation was canceled"))
     }
-}
-
-/// Opens a connection from the pod. With TLS, the server is verified with the CAs that the container trusts.
-pub(crate) async fn connect(
-    container: &dyn Container,
-    host: &str,
-    port: u16,
-    uses_tls: bool,
-) -> io::Result<BoxIo> {
-    let io = container.connect(host, port).await?;
-    if !uses_tls {
-        return Ok(io);
-    }
-    start_tls(io, host, container.tls_config().await?).await
-}
-
-/// Performs a TLS handshake with `host`.
-pub(crate) async fn start_tls(io: BoxIo, host: &str, config: Arc<ClientConfig>) -> io::Result<BoxIo> {
-    let name = ServerName::try_from(host.to_owned()).map_err(io::Error::other)?;
-    Ok(Box::new(TlsConnector::from(config).connect(name, io).await?))
 }
 
 /// Spawns `task` with [`Container::run_task`].

@@ -5,7 +5,7 @@ use coracle_client::{Informer, Informers, ObjectKey, Selection};
 use futures::stream::{self, BoxStream, StreamExt as _};
 use k8s_openapi::api::networking::v1::Ingress;
 
-use super::plan;
+use super::preload;
 
 /// Yields the Services that routes refer to, once all routes are known and after each change.
 pub(super) fn backends(client: kube::Client, informers: Informers) -> BoxStream<'static, Vec<Selection>> {

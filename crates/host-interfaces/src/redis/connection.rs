@@ -7,15 +7,17 @@ use std::fmt::Display;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use coracle_util::io::BoxIo;
 use parking_lot::Mutex;
 use redis::aio::MultiplexedConnection;
 use redis::{Arg, AsyncConnectionConfig, Cmd, Value};
+use rustls::pki_types::ServerName;
 use tokio::time::timeout;
+use tokio_rustls::TlsConnector;
 use tokio_util::task::AbortOnDropHandle;
 
 use super::meter::{Meter, Metered};
 use super::{Address, Error};
-use crate::container::connect;
 use crate::{Container, spawn};
 
 /// Timeout for connecting, the TLS handshake and authentication together.
@@ -84,8 +86,7 @@ pub(crate) struct Connection {
 impl Connection {
     async fn open(container: &dyn Container, address: &Address) -> Result<Self, Error> {
         let meter = Arc::new(Mutex::new(Meter::new(container.budget())?));
-        let io = connect(container, &address.host, address.port, address.uses_tls).await;
-        let io = io.map_err(|error| connect_error(address, error))?;
+        let io = connect(container, address).await.map_err(|error| connect_error(address, error))?;
         let io = Metered::new(io, Arc::clone(&meter));
         let (login, config) = (address.login(), AsyncConnectionConfig::new().set_response_timeout(None));
         // The full error can include the server's reply to AUTH, which can quote the password.
@@ -140,6 +141,16 @@ impl Connection {
 pub(crate) fn command_bytes(command: &Cmd) -> usize {
     let content = |argument: Arg<&[u8]>| if let Arg::Simple(bytes) = argument { bytes.len() } else { 0 };
     command.args_iter().map(|argument| content(argument) + ARGUMENT_BYTES).sum()
+}
+
+async fn connect(container: &dyn Container, address: &Address) -> std::io::Result<BoxIo> {
+    let io = container.connect(&address.host, address.port).await?;
+    if !address.uses_tls {
+        return Ok(io);
+    }
+    let name = ServerName::try_from(address.host.clone()).map_err(std::io::Error::other)?;
+    let connector = TlsConnector::from(container.tls_config().await?);
+    Ok(Box::new(connector.connect(name, io).await?))
 }
 
 fn connect_error(address: &Address, cause: impl Display) -> Error {
