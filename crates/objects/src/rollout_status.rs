@@ -18,15 +18,15 @@ pub const NODES_OFFLINE: &str = "coracle.dev/OfflineNodesWithoutPod";
 #[must_use]
 pub fn offline_condition(count: usize) -> Option<DaemonSetCondition> {
     (count > 0).then(|| DaemonSetCondition {
-        type_: NODES_OFFLINE.to_owned(),
-        status: "True".to_owned(),
+        type_: Some(NODES_OFFLINE.to_owned()),
+        status: Some("True".to_owned()),
         message: Some(format!("Offline nodes without a pod: {count}")),
         ..DaemonSetCondition::default()
     })
 }
 
 fn offline_count(conditions: &[DaemonSetCondition]) -> Option<usize> {
-    let condition = conditions.iter().find(|one| one.type_ == NODES_OFFLINE)?;
+    let condition = conditions.iter().find(|one| one.type_.as_deref() == Some(NODES_OFFLINE))?;
     condition.message.as_deref()?.rsplit_once(' ')?.1.parse().ok()
 }
 

@@ -41,7 +41,7 @@ pub(super) fn compute(
     status.collision_count = some(collisions);
     let mut conditions =
         cx.set.status.as_ref().and_then(|status| status.conditions.clone()).unwrap_or_default();
-    conditions.retain(|one| one.type_ != NODES_OFFLINE);
+    conditions.retain(|one| one.type_.as_deref() != Some(NODES_OFFLINE));
     conditions.extend(offline_condition(offline));
     status.conditions = (!conditions.is_empty()).then_some(conditions);
     status
