@@ -31,6 +31,7 @@ mod sqlite;
 mod stream;
 #[cfg(test)]
 mod testing;
+mod tls;
 mod trace;
 mod variables;
 

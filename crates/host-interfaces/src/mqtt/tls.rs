@@ -14,9 +14,7 @@ use std::sync::Arc;
 use coracle_pki::Credential;
 use coracle_pki::tls::Identity;
 use coracle_util::io::BoxIo;
-use rustls::pki_types::ServerName;
 use serde::Deserialize;
-use tokio_rustls::TlsConnector;
 
 use super::Broker;
 use crate::Container;
@@ -44,8 +42,7 @@ pub(super) async fn connect(container: &dyn Container, broker: &Broker) -> io::R
         Arc::make_mut(&mut tls).client_auth_cert_resolver = identity;
     }
     let io = container.connect(&broker.host, broker.port).await?;
-    let name = ServerName::try_from(broker.host.clone()).map_err(io::Error::other)?;
-    Ok(Box::new(TlsConnector::from(tls).connect(name, io).await?))
+    crate::tls::handshake(io, &broker.host, tls).await
 }
 
 async fn find(container: &dyn Container, host: &str) -> io::Result<Option<Config>> {

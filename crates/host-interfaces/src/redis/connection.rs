@@ -11,9 +11,7 @@ use coracle_util::io::BoxIo;
 use parking_lot::Mutex;
 use redis::aio::MultiplexedConnection;
 use redis::{Arg, AsyncConnectionConfig, Cmd, Value};
-use rustls::pki_types::ServerName;
 use tokio::time::timeout;
-use tokio_rustls::TlsConnector;
 use tokio_util::task::AbortOnDropHandle;
 
 use super::meter::{Meter, Metered};
@@ -148,9 +146,7 @@ async fn connect(container: &dyn Container, address: &Address) -> std::io::Resul
     if !address.uses_tls {
         return Ok(io);
     }
-    let name = ServerName::try_from(address.host.clone()).map_err(std::io::Error::other)?;
-    let connector = TlsConnector::from(container.tls_config().await?);
-    Ok(Box::new(connector.connect(name, io).await?))
+    crate::tls::handshake(io, &address.host, container.tls_config().await?).await
 }
 
 fn connect_error(address: &Address, cause: impl Display) -> Error {
