@@ -22,11 +22,17 @@ pub fn is_autonomous(node: &Node) -> bool {
     object::label(&node.metadata, LABEL) == Some("true")
 }
 
-/// Whether a node is autonomous and its `Ready` condition is `Unknown`.
+/// Whether a node is autonomous and offline.
 #[must_use]
 pub fn is_node_away(node: &Node) -> bool {
+    is_autonomous(node) && is_offline(node)
+}
+
+/// Whether a node's `Ready` condition is `Unknown`.
+#[must_use]
+pub fn is_offline(node: &Node) -> bool {
     let mut conditions = node.status.iter().flat_map(|status| status.conditions.iter().flatten());
-    is_autonomous(node) && conditions.any(|one| one.type_ == "Ready" && one.status == "Unknown")
+    conditions.any(|one| one.type_ == "Ready" && one.status == "Unknown")
 }
 
 /// Whether a pod is marked as being on a node that is offline.

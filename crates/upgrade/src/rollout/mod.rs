@@ -12,6 +12,7 @@ use std::time::{Duration, Instant};
 use anyhow::{Context as _, Result, bail, ensure};
 use coracle_client::Api;
 use coracle_images::Digest;
+use coracle_objects::autonomy::is_offline;
 use coracle_objects::{autonomy, object};
 use futures::future::LocalBoxFuture;
 use futures::stream::FuturesUnordered;
@@ -391,9 +392,4 @@ impl Rollout {
         let node = self.nodes.get(&machine.name).await?;
         Ok((Annotations::parse(&node.metadata), is_offline(&node)))
     }
-}
-
-fn is_offline(node: &Node) -> bool {
-    let mut conditions = node.status.iter().flat_map(|status| status.conditions.iter().flatten());
-    conditions.any(|one| one.type_ == "Ready" && one.status == "Unknown")
 }
