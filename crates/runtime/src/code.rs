@@ -5,11 +5,12 @@ use std::sync::{Arc, Weak};
 use std::time::Instant;
 use std::{fmt, thread};
 
+use bytes::Bytes;
 use coracle_images::{CompilationTarget, Digest, ModuleReport, Store, embedded};
 use futures::future::BoxFuture;
 use parking_lot::Mutex;
 use tokio::sync::{Semaphore, oneshot};
-use wasmtime::Engine;
+use wasmtime::{Engine, Strategy};
 
 use crate::compile_queue::{CompileQueue, SMALL_BYTES_MAX};
 use crate::compiler::CompilerError;
@@ -18,7 +19,7 @@ use crate::engine::HostError;
 use crate::metrics::ModuleMetrics;
 use crate::program::{Code, NativeCode, ProgramError};
 use crate::remote::{self, RemoteCompiler};
-use crate::{compiler, cost, engine, instance_size};
+use crate::{compiler, cost, engine, instance_size, settings};
 
 /// Modules and cached code that are read at a time, which bounds the memory of those that wait.
 const READING_MAX: usize = 2;
@@ -36,11 +37,40 @@ pub(crate) trait CodeSource: Send + Sync {
     fn count_reuse(&self) {}
 }
 
-/// The queues and metrics that all nodes in a process share.
-pub(crate) struct Compilations {
+/// One of wasmtime's compilers. Each has its own entries in the code cache.
+#[derive(Clone)]
+struct Backend {
     /// Never runs a guest.
     engine: Engine,
     target: CompilationTarget,
+    strategy: Strategy,
+}
+
+impl Backend {
+    fn new(engine: Engine, strategy: Strategy) -> Self {
+        Self { target: engine::target(&engine), engine, strategy }
+    }
+
+    async fn compile(&self, wasm: Bytes) -> Result<Vec<u8>, ProgramError> {
+        if !compiler::is_available() {
+            let engine = self.engine.clone();
+            return in_thread(move || Code::compile(&engine, &wasm)).await;
+        }
+        let compiled = match self.strategy {
+            Strategy::Winch => compiler::compile_with_winch(&wasm).await,
+            _ => compiler::compile(&wasm, None).await,
+        };
+        compiled.map_err(|error| match error {
+            CompilerError::Rejected(reason) => ProgramError::Compile(reason),
+            CompilerError::Interrupted(reason) => ProgramError::Interrupted(reason),
+        })
+    }
+}
+
+/// The queues and metrics that all nodes in a process share.
+pub(crate) struct Compilations {
+    cranelift: Backend,
+    winch: Option<Backend>,
     read_permits: Arc<Semaphore>,
     queue: CompileQueue,
     pub(crate) metrics: ModuleMetrics,
@@ -65,8 +95,8 @@ impl Compilations {
         }
         let engine = Engine::new(&engine::compile_config())?;
         let created = Arc::new(Self {
-            target: engine::target(&engine),
-            engine,
+            cranelift: Backend::new(engine, Strategy::Cranelift),
+            winch: engine::new_winch()?.map(|engine| Backend::new(engine, Strategy::Winch)),
             read_permits: Arc::new(Semaphore::new(READING_MAX)),
             queue: CompileQueue::default(),
             metrics: ModuleMetrics::default(),
@@ -77,6 +107,24 @@ impl Compilations {
 
     pub(crate) fn loader(self: &Arc<Self>, images: &Store, namespace: &str) -> CodeLoader {
         CodeLoader { shared: Arc::clone(self), images: images.clone(), namespace: namespace.to_owned() }
+    }
+
+    /// Returns the code of a module, and the backend that generated it.
+    async fn compile(&self, wasm: Bytes) -> Result<(Vec<u8>, Backend), ProgramError> {
+        // Components are often instantiated for each request, so they need the pool.
+        if let Some((winch, threshold)) = self.winch.as_ref().zip(settings::winch_threshold())
+            && wasm.len() >= threshold
+            && wasmparser::Parser::is_core_wasm(&wasm)
+        {
+            match winch.compile(wasm.clone()).await {
+                // Winch lacks some proposals, such as tail calls and exceptions.
+                Err(ProgramError::Compile(error)) => {
+                    tracing::info!(%error, "failed to compile module with Winch; using Cranelift");
+                }
+                compiled => return Ok((compiled?, winch.clone())),
+            }
+        }
+        Ok((self.cranelift.compile(wasm).await?, self.cranelift.clone()))
     }
 }
 
@@ -146,15 +194,15 @@ impl CodeLoader {
         module: Digest,
     ) -> Result<Vec<u8>, ProgramError> {
         let code = compiler
-            .compile(&self.images, module, &self.shared.target)
+            .compile(&self.images, module, &self.shared.cranelift.target)
             .await
             .map_err(|error| ProgramError::Compile(error.reason))?;
         let loader = self.clone();
         in_thread(move || {
             // The server may have another version of wasmtime.
-            Code::from_bytes(&loader.shared.engine, &code)
+            Code::from_bytes(&loader.shared.cranelift.engine, &code)
                 .map_err(|error| compile_error(&format!("{error:#}")))?;
-            Ok(loader.cache(module, code))
+            Ok(loader.cache(module, &loader.shared.cranelift, code))
         })
         .await
     }
@@ -165,35 +213,33 @@ impl CodeLoader {
         let images = self.images.clone();
         let wasm = in_thread(move || Ok(images.module(&module)?)).await?;
         let started_at = Instant::now();
-        let compiled = if compiler::is_available() {
-            compiler::compile(&wasm, None).await.map_err(|error| match error {
-                CompilerError::Rejected(reason) => ProgramError::Compile(reason),
-                CompilerError::Interrupted(reason) => ProgramError::Interrupted(reason),
-            })
-        } else {
-            let engine = self.shared.engine.clone();
-            in_thread(move || Code::compile(&engine, &wasm)).await
-        };
+        let compiled = self.shared.compile(wasm).await;
         let result = if compiled.is_ok() { "success" } else { "error" };
         self.shared.metrics.compilation.with([result]).observe(started_at.elapsed());
-        let (code, loader) = (compiled?, self.clone());
-        in_thread(move || Ok(loader.cache(module, code))).await
+        let ((code, backend), loader) = (compiled?, self.clone());
+        in_thread(move || Ok(loader.cache(module, &backend, code))).await
     }
 
     /// Returns cached code if it loads. The node checks that itself, since a worker's report of a failure could force
     /// any number of compilations. Blocking.
     pub(crate) fn cached(&self, module: Digest) -> Option<Vec<u8>> {
-        let code = self.images.code_cache().get(&module, &self.shared.target)?;
-        if let Err(error) = Code::from_bytes(&self.shared.engine, &code) {
+        // Cranelift's code is faster, so it is preferred.
+        self.cached_for(module, &self.shared.cranelift)
+            .or_else(|| self.cached_for(module, self.shared.winch.as_ref()?))
+    }
+
+    fn cached_for(&self, module: Digest, backend: &Backend) -> Option<Vec<u8>> {
+        let code = self.images.code_cache().get(&module, &backend.target)?;
+        if let Err(error) = Code::from_bytes(&backend.engine, &code) {
             tracing::warn!(%module, %error, "failed to load cached code; recompiling");
             return None;
         }
         Some(code)
     }
 
-    fn cache(&self, module: Digest, code: Vec<u8>) -> Vec<u8> {
+    fn cache(&self, module: Digest, backend: &Backend, code: Vec<u8>) -> Vec<u8> {
         // A failed cache write only costs a recompilation later.
-        if let Err(error) = self.images.code_cache().put(&module, &self.shared.target, &code) {
+        if let Err(error) = self.images.code_cache().put(&module, &backend.target, &code) {
             tracing::warn!(%module, %error, "failed to cache compiled code");
         }
         code
@@ -245,7 +291,7 @@ mod tests {
         let (store, module) = (Store::ephemeral(None, Some(dir.path())).unwrap(), Digest::of(&wasm));
         store.load(&wasm, "coracle.local/app:latest").unwrap();
         let loader = Compilations::shared().unwrap().loader(&store, "a");
-        loader.cache(module, b"authentic, but not code".to_vec());
+        loader.cache(module, &loader.shared.cranelift, b"authentic, but not code".to_vec());
         for is_cached in [false, true] {
             assert_eq!(loader.load(module).await.unwrap().1, is_cached);
         }

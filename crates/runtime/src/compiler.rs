@@ -3,7 +3,7 @@
 //!
 //! The child is this executable with a different `argv[0]`. It reads the module from stdin, which stays open
 //! while the parent waits, and writes the compiled code to stdout. Its optional argument is the CPU type to
-//! cross-compile for, or [`CHECK`].
+//! cross-compile for, [`WINCH`] or [`CHECK`].
 
 use std::fs;
 use std::io::{self, Read, Write};
@@ -22,6 +22,8 @@ use crate::{engine, reexec, static_check};
 pub(crate) const ARG0: &str = "coracle-compiler";
 /// The argument that makes the child check the module instead of compiling it.
 const CHECK: &str = "--check";
+/// The argument that makes the child compile with Winch.
+const WINCH: &str = "--winch";
 /// The child's nice increment: running containers take priority over compilation.
 const NICENESS: i32 = 10;
 /// CPU time allowed for any module, and in addition for each MiB of it, in seconds. Real programs take about one
@@ -86,13 +88,15 @@ pub(crate) fn compile_input() -> wasmtime::Result<()> {
         let _ = io::copy(&mut io::stdin(), &mut io::sink());
         std::process::exit(1);
     });
-    let argument = std::env::args().nth(1);
-    if argument.as_deref() == Some(CHECK) {
-        return static_check::check(&wasm).map_err(|error| wasmtime::Error::msg(error.to_string()));
-    }
-    let cross_config = argument.map(|processor| engine::cross_compile_config(&processor)).transpose()?;
-    let engine = Engine::new(&cross_config.unwrap_or_else(engine::compile_config))?;
-    let code = engine::compile(&engine, &wasm)?;
+    let config = match std::env::args().nth(1).as_deref() {
+        None => engine::compile_config(),
+        Some(CHECK) => {
+            return static_check::check(&wasm).map_err(|error| wasmtime::Error::msg(error.to_string()));
+        }
+        Some(WINCH) => engine::winch_config(),
+        Some(processor) => engine::cross_compile_config(processor)?,
+    };
+    let code = engine::compile(&Engine::new(&config)?, &wasm)?;
     let mut output = io::stdout().lock();
     output.write_all(&code)?;
     output.flush()?;
@@ -105,6 +109,14 @@ pub(crate) fn compile_input() -> wasmtime::Result<()> {
 /// See [`CompilerError`].
 pub(crate) async fn compile(wasm: &[u8], processor: Option<&str>) -> Result<Vec<u8>, CompilerError> {
     run_child(wasm, processor).await
+}
+
+/// Like [`compile`] for this machine, but with Winch.
+///
+/// # Errors
+/// See [`CompilerError`].
+pub(crate) async fn compile_with_winch(wasm: &[u8]) -> Result<Vec<u8>, CompilerError> {
+    run_child(wasm, Some(WINCH)).await
 }
 
 /// Runs [`static_check::check`] within the compiler's limits.

@@ -5,6 +5,7 @@
 //! bounds check on every access. Memory limits are enforced elsewhere, when a memory grows.
 //!
 //! A module that exceeds the pool's limits runs on a second engine, which allocates each instance on demand.
+//! Code from Winch has its own calling convention, so it needs a third engine, which also allocates on demand.
 
 use std::borrow::Cow;
 use std::hash::{Hash, Hasher};
@@ -13,11 +14,11 @@ use std::num::NonZeroUsize;
 use coracle_images::{CompilationTarget, Digest};
 use wasmparser::{ElementItems, ElementKind, KnownCustom, Name, Payload};
 use wasmtime::{
-    Config, Enabled, Engine, InstanceAllocationStrategy, OptLevel, PoolingAllocationConfig,
+    Config, Enabled, Engine, InstanceAllocationStrategy, OptLevel, PoolingAllocationConfig, Strategy,
     WasmBacktraceDetails,
 };
 
-use crate::settings::{WASI_P3_DISABLED, has_wasi_p3};
+use crate::settings::{WASI_P3_DISABLED, has_wasi_p3, winch_threshold};
 
 /// Maximum concurrent instances, if the system allows enough address space (about 4 GiB each, of 128 TiB) and
 /// mappings. Further instances fail to start with an error. Each slot costs 330 bytes of bookkeeping up
@@ -80,11 +81,13 @@ impl From<wasmtime::Error> for HostError {
     }
 }
 
-/// The engines of a process. They run the same code.
+/// The engines of a process.
 pub(crate) struct Engines {
     pub(crate) pooled: Engine,
     /// For modules that exceed the limits of the pool.
     pub(crate) on_demand: Engine,
+    /// For code from Winch, if that is enabled.
+    pub(crate) winch: Option<Engine>,
 }
 
 impl Engines {
@@ -94,8 +97,13 @@ impl Engines {
     /// When wasmtime cannot run on this machine at all.
     pub(crate) fn new(slots: u32) -> wasmtime::Result<(Self, u32)> {
         let (pooled, instances) = new_pooled(slots)?;
-        Ok((Self { pooled, on_demand: Engine::new(&config(None))? }, instances))
+        Ok((Self { pooled, on_demand: Engine::new(&config(None))?, winch: new_winch()? }, instances))
     }
+}
+
+/// Creates an engine that compiles with Winch, if that is enabled.
+pub(crate) fn new_winch() -> wasmtime::Result<Option<Engine>> {
+    winch_threshold().map(|_| Engine::new(&winch_config())).transpose()
 }
 
 /// Creates an engine with as large a pool as the system allows. Also returns how many instances can exist.
@@ -237,6 +245,13 @@ pub(crate) fn compile_config() -> Config {
     config(None)
 }
 
+/// Like [`compile_config`], but for Winch.
+pub(crate) fn winch_config() -> Config {
+    let mut config = compile_config();
+    config.strategy(Strategy::Winch);
+    config
+}
+
 /// Like [`compile_config`], but targets Linux on a CPU type named as in [`CompilationTarget::processor`].
 ///
 /// # Errors
@@ -331,6 +346,7 @@ mod tests {
         let second = Engine::new(&config(Some(2 * SLOTS_MIN))).unwrap();
         assert_eq!(target(&first), target(&second));
         assert!(target(&first).processor.starts_with(std::env::consts::ARCH));
+        assert_ne!(target(&first), target(&Engine::new(&winch_config()).unwrap()));
     }
 
     #[test]

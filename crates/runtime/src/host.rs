@@ -29,6 +29,7 @@ pub(crate) struct Host {
     linkers: Linkers,
     /// Created when a module first needs them.
     on_demand_linkers: OnceLock<Result<Linkers, String>>,
+    winch_linkers: OnceLock<Result<Linkers, String>>,
     scheduler: CpuScheduler,
     guest_runtime: Option<Runtime>,
     account: NodeAccount,
@@ -76,10 +77,12 @@ impl Host {
             .event_interval(EVENT_INTERVAL)
             .enable_all()
             .build()?;
+        let all: Vec<_> = [&engines.pooled, &engines.on_demand].into_iter().chain(&engines.winch).collect();
         Ok(Self {
-            scheduler: CpuScheduler::new(&[&engines.pooled, &engines.on_demand], threads)?,
+            scheduler: CpuScheduler::new(&all, threads)?,
             engines,
             on_demand_linkers: OnceLock::new(),
+            winch_linkers: OnceLock::new(),
             linkers,
             guest_runtime: Some(guest_runtime),
             account: NodeAccount::new(capacity),
@@ -136,8 +139,10 @@ impl Host {
             return Program::new(&self.linkers, code, &source, origin);
         }
         let bytes = code_source.instance_bytes(module).await?;
-        let create = || Linkers::new(&self.engines.on_demand).map_err(|error| format!("{error:#}"));
-        let linkers = self.on_demand_linkers.get_or_init(create).as_ref();
+        let create = || Linkers::new(code.engine()).map_err(|error| format!("{error:#}"));
+        let is_on_demand = Engine::same(code.engine(), &self.engines.on_demand);
+        let linkers = if is_on_demand { &self.on_demand_linkers } else { &self.winch_linkers };
+        let linkers = linkers.get_or_init(create).as_ref();
         let mut program =
             Program::new(linkers.map_err(|error| ProgramError::Link(error.clone()))?, code, &source, origin)?;
         program.overhead.unpooled_bytes = Some(bytes);

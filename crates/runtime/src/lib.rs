@@ -139,7 +139,7 @@ pub use isolation::{ConfinementError, Isolation, WorkerConfig};
 pub use precompile::{CompileError, compile};
 pub use record::StateError;
 pub use server::{Config, Error, Service};
-pub use settings::disable_wasi_p3;
+pub use settings::{disable_wasi_p3, set_winch_threshold, winch_threshold};
 pub use validate::{ValidationError, validate};
 
 /// The metrics that this crate defines.

@@ -335,7 +335,7 @@ impl Code {
         crate::engine::compile(engine, wasm).map_err(|error| ProgramError::Compile(format!("{error:#}")))
     }
 
-    /// Loads code into the pooled engine if it fits. Blocking.
+    /// Loads code into the first engine that accepts it, starting with the pooled one. Blocking.
     ///
     /// # Errors
     /// If the code cannot be mapped.
@@ -344,7 +344,9 @@ impl Code {
             NativeCode::Bytes(bytes) => Self::from_bytes(engine, bytes),
             NativeCode::Shared { file, is_component } => Self::from_file(engine, file, *is_component),
         };
-        let loaded = load(&engines.pooled).or_else(|_| load(&engines.on_demand));
+        let loaded = load(&engines.pooled)
+            .or_else(|error| engines.winch.as_ref().map_or(Err(error), load))
+            .or_else(|_| load(&engines.on_demand));
         loaded.map_err(|error| ProgramError::Interrupted(format!("{error:#}")))
     }
 

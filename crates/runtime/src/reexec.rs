@@ -7,8 +7,9 @@ use tokio::process::Command;
 
 use crate::settings;
 
-/// The environment variable that passes the parent's setting to the child.
+/// The environment variables that pass the parent's settings to the child.
 const WASI_P3_VARIABLE: &str = "CORACLE_CHILD_WASI_P3";
+const WINCH_VARIABLE: &str = "CORACLE_CHILD_WINCH_THRESHOLD";
 
 /// The only variables that a child inherits. Others may hold credentials.
 const INHERITED: [&str; 3] = ["LD_LIBRARY_PATH", "RUST_BACKTRACE", "CORACLE_TEST_FAULTS"];
@@ -26,6 +27,7 @@ pub(crate) fn command(executable: Option<&Path>, role: &str) -> io::Result<Comma
         .env_clear()
         .envs(INHERITED.iter().filter_map(|name| Some((name, std::env::var_os(name)?))))
         .env(WASI_P3_VARIABLE, if settings::has_wasi_p3() { "1" } else { "0" })
+        .envs(settings::winch_threshold().map(|bytes| (WINCH_VARIABLE, bytes.to_string())))
         .kill_on_drop(true);
     Ok(command)
 }
@@ -34,5 +36,8 @@ pub(crate) fn command(executable: Option<&Path>, role: &str) -> io::Result<Comma
 pub(crate) fn inherit_settings() {
     if std::env::var_os(WASI_P3_VARIABLE).is_some_and(|value| value == "0") {
         settings::disable_wasi_p3();
+    }
+    if let Some(bytes) = std::env::var(WINCH_VARIABLE).ok().and_then(|value| value.parse().ok()) {
+        settings::set_winch_threshold(bytes);
     }
 }

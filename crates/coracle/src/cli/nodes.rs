@@ -209,6 +209,14 @@ pub struct RuntimeArgs {
     /// Maximum size of a WebAssembly module. Images with larger modules fail to pull.
     #[arg(long, value_name = "QUANTITY", default_value = "256Mi", value_parser = bytes)]
     pub max_module_size: u64,
+    /// Compiler for core WebAssembly modules. Components always use Cranelift.
+    ///
+    /// Winch compiles several times faster than Cranelift, but generates slower code. `auto` uses Winch for modules of
+    /// 32 MiB or more. Modules that Winch does not support use Cranelift.
+    ///
+    /// Defaults to `cranelift`, or to `auto` in ephemeral clusters.
+    #[arg(long, value_name = "NAME")]
+    compiler: Option<Compiler>,
     /// Run pods in a confined worker process per namespace, or in the node's process.
     ///
     /// Defaults to `process` on Linux, except in ephemeral clusters.
@@ -228,6 +236,16 @@ enum WorkloadIsolation {
     Process,
     None,
 }
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
+enum Compiler {
+    Auto,
+    Cranelift,
+    Winch,
+}
+
+/// The module size from which [`Compiler::Auto`] uses Winch. Cranelift needs about a minute of CPU time for it.
+const AUTO_WINCH_BYTES_MIN: usize = 32 << 20;
 
 impl RuntimeArgs {
     /// Where the node runs guests.
@@ -255,7 +273,12 @@ impl RuntimeArgs {
     }
 
     /// Applies the settings to this process.
-    pub fn apply(self) {
+    pub fn apply(self, is_ephemeral: bool) {
+        match self.compiler.unwrap_or(if is_ephemeral { Compiler::Auto } else { Compiler::Cranelift }) {
+            Compiler::Auto => coracle_runtime::set_winch_threshold(AUTO_WINCH_BYTES_MIN),
+            Compiler::Winch => coracle_runtime::set_winch_threshold(0),
+            Compiler::Cranelift => {}
+        }
         coracle_images::set_module_bytes_max(usize::try_from(self.max_module_size).unwrap_or(usize::MAX));
         if self.disable_wasi_p3 {
             coracle_runtime::disable_wasi_p3();

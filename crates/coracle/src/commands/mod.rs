@@ -96,7 +96,7 @@ pub fn run(command: Command, matches: &ArgMatches) -> Result<()> {
         #[cfg(feature = "server")]
         Command::Up(arguments) => {
             note_debug_build();
-            arguments.runtime.apply();
+            arguments.runtime.apply(arguments.ephemeral);
             block_on(up::run(arguments))
         }
         #[cfg(feature = "server")]
@@ -118,7 +118,7 @@ pub fn run(command: Command, matches: &ArgMatches) -> Result<()> {
             install::run(&arguments, matches)
         }
         Command::Agent(AgentCommand { agent: arguments, .. }) => {
-            arguments.runtime.apply();
+            arguments.runtime.apply(false);
             run_upgradable(&arguments.dir.data_dir.clone(), |launch| nodes::run_agent(arguments, launch))
         }
         Command::Kubelet(arguments) => block_on(nodes::run_kubelet(arguments)),
@@ -129,7 +129,7 @@ pub fn run(command: Command, matches: &ArgMatches) -> Result<()> {
         Command::Proxy(arguments) => block_on(standalone::run_proxy(arguments)),
         Command::Gateway(arguments) => block_on(standalone::run_gateway(arguments)),
         Command::Runtime(arguments) => {
-            arguments.runtime.apply();
+            arguments.runtime.apply(false);
             block_on(runtime::run(arguments))
         }
         Command::Kubeconfig(arguments) => nodes::run_kubeconfig(&arguments),

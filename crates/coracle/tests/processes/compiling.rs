@@ -4,6 +4,7 @@ use std::path::Path;
 use std::process::Command;
 use std::time::Duration;
 
+use coracle_testkit::eventually;
 use k8s_openapi::api::core::v1::Pod;
 use kube::Api;
 use kube::api::DeleteParams;
@@ -11,7 +12,7 @@ use serde_json::json;
 
 use crate::harness::{
     IGNORE_DISK_USAGE, Process, TIMEOUT, agent_token, children_of, client_of, cold, create_pod,
-    exponential_component, output, url_of, wait_for_pod,
+    exponential_component, output, stdout, url_of, wait_for_pod,
 };
 
 /// These tests must not find their modules in the shared code cache.
@@ -122,6 +123,49 @@ fn node_flags_disable_wasi_p3_and_limit_the_module_size() {
             wait_for(&pods, name, |pod| json!(pod.status).to_string().contains(expected)).await;
         }
     });
+}
+
+#[tokio::test]
+async fn code_from_winch_is_throttled_and_is_not_used_by_default() {
+    let dir = tempfile::tempdir().unwrap();
+    let (data, file) = (dir.path().join("data"), dir.path().join("module.wasm"));
+    // Winch does not support the tail call.
+    let programs = [("loop", "(loop (br 0))"), ("tail-call", "(return_call 0)")];
+    let up = ["up", "--port", "0", "--node-ip", "auto"];
+    let node = Process::start(coracle(&data, &up).arg("--compiler=winch"));
+    for (name, body) in programs {
+        let module = format!(r#"(module (memory (export "memory") 1) (func (export "_start") {body}))"#);
+        std::fs::write(&file, wat::parse_str(module).unwrap()).unwrap();
+        let image = format!("{name}:v1");
+        output(&data, &["image", "load", file.to_str().unwrap(), &image]);
+        let container = json!({"name": name, "image": image, "resources": {"limits": {"cpu": "50m"}}});
+        let spec = json!({"containers": [container], "terminationGracePeriodSeconds": 0});
+        create_pod(&data, json!({"metadata": {"name": name}, "spec": spec})).await;
+        wait_for_pod(&data, name).await;
+    }
+    let client = client_of(&data).await;
+    let pod = Api::<Pod>::default_namespaced(client.clone()).get("loop").await.unwrap();
+    let path = format!("/api/v1/nodes/{}/proxy/metrics/cadvisor", pod.spec.unwrap().node_name.unwrap());
+    let is_throttled = |line: &str| {
+        line.starts_with("container_cpu_cfs_throttled_periods_total")
+            && line.contains(r#"pod="loop""#)
+            && line.split(' ').nth(1) != Some("0")
+    };
+    eventually("the container to be throttled", || async {
+        let metrics = client.request_text(http::Request::get(&path).body(Vec::new())?).await?;
+        anyhow::ensure!(metrics.lines().any(is_throttled), "{metrics}");
+        Ok(())
+    })
+    .await
+    .unwrap();
+    assert!(node.stop().success());
+
+    let cached = || std::fs::read_dir(data.join("images/code")).unwrap().count();
+    let before = cached();
+    for (image, added) in [("tail-call:v1", 0), ("loop:v1", 1)] {
+        stdout(&mut coracle(&data, &["image", "compile", image]));
+        assert_eq!(cached(), before + added, "{image}");
+    }
 }
 
 #[tokio::test]
