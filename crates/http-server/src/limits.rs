@@ -76,7 +76,7 @@ impl Limits {
     /// The kubelet API. The timeout is generous enough for a poor link.
     pub const KUBELET: Self = Self { head_timeout: Duration::from_secs(30), ..Self::BASE };
 
-    /// Clients that may not use the kubelet API. Each of their requests is rejected at once.
+    /// Clients of the kubelet API without an authorized certificate. They can only read, with a bearer token.
     pub const KUBELET_UNAUTHORIZED: Self = Self {
         buffer_bytes: 16 << 10,
         streams: 8,

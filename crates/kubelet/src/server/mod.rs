@@ -1,7 +1,7 @@
 //! The node API: container logs, commands in containers, streams into the pods' network, pods and health, over mutual TLS.
 //!
-//! Clients must present a certificate from the cluster CA that names the API server or an administrator. All
-//! other requests are rejected before they reach a handler.
+//! Clients must present a certificate from the cluster CA that names the API server or an administrator, or
+//! a bearer token that [`tokens`] accepts. All other requests are rejected before they reach a handler.
 
 mod connect;
 mod container_logs;
@@ -12,6 +12,7 @@ mod modules;
 mod monitoring;
 mod stores;
 mod streams;
+mod tokens;
 mod volumes;
 
 use std::net::{IpAddr, SocketAddr};
@@ -36,6 +37,7 @@ use tokio_rustls::TlsAcceptor;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::AbortOnDropHandle;
 
+use self::tokens::Reviewer;
 use crate::config::Config;
 use crate::cri::Runtime;
 use crate::error::Error;
@@ -176,6 +178,7 @@ async fn serve((stream, direct): Accepted, acceptor: TlsAcceptor, router: Router
 }
 
 fn router(host: Arc<Host>) -> Router {
+    let reviewer = Arc::new(Reviewer::new(host.client.clone(), host.config.node_name.clone()));
     Router::new()
         .route("/healthz", get(|| async { "ok" }))
         .route("/pods", get(pods))
@@ -199,16 +202,24 @@ fn router(host: Arc<Host>) -> Router {
         .route("/exec/{*container}", get(streams::exec).post(streams::exec))
         .route("/attach/{*container}", get(streams::attach).post(streams::attach))
         .route("/portForward/{*pod}", get(streams::port_forward).post(streams::port_forward))
-        .layer(middleware::from_fn(authorize))
+        .layer(middleware::from_fn_with_state(reviewer, authorize))
         .with_state(host)
 }
 
-/// Allows only the API server and administrators.
-async fn authorize(Extension(peer): Extension<Peer>, request: Request, next: Next) -> Response {
+/// Allows only the API server, administrators and authorized tokens.
+async fn authorize(
+    State(reviewer): State<Arc<Reviewer>>,
+    Extension(peer): Extension<Peer>,
+    request: Request,
+    next: Next,
+) -> Response {
     match &peer {
         Peer::Anonymous => {
-            (StatusCode::UNAUTHORIZED, "a client certificate signed by the cluster CA is required\n")
-                .into_response()
+            let (head, body) = request.into_parts();
+            if let Err(rejection) = reviewer.authorize(&head).await {
+                return rejection.into_response();
+            }
+            next.run(Request::from_parts(head, body)).await
         }
         Peer::Authenticated { .. } if peer.is_authorized() => next.run(request).await,
         Peer::Authenticated { name, .. } => {

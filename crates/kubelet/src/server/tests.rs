@@ -2,12 +2,14 @@
 
 use super::*;
 use axum::body::Body;
+use coracle_test_support::fake_api::FakeApi;
 use hyper_util::service::TowerToHyperService;
 
 async fn status_for(peer: Peer) -> StatusCode {
+    let reviewer = Arc::new(Reviewer::new(FakeApi::default().client("kubelet"), "n1".to_owned()));
     let router: Router = Router::new()
         .route("/healthz", get(|| async { "ok" }))
-        .layer(middleware::from_fn(authorize))
+        .layer(middleware::from_fn_with_state(reviewer, authorize))
         .layer(Extension(peer));
     let service = TowerToHyperService::new(router);
     let request = axum::http::Request::get("/healthz").body(Body::empty()).unwrap();
