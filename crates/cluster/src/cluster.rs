@@ -44,7 +44,7 @@ use crate::host_proxy;
 use crate::kwok::KwokNodes;
 use crate::nodes::{RealNode, run_fake, run_real};
 use crate::simulated_services::SimulatedServiceTracker;
-use crate::standard_class;
+use crate::{simulated_ingress, standard_class};
 
 /// Maximum number of fake nodes starting concurrently. More would only queue in the API server and use
 /// memory.
@@ -248,6 +248,11 @@ impl Cluster {
         if let Some(tracker) = SimulatedServiceTracker::new(rules, table, self.server().informers()) {
             tokio::spawn(self.renewals_stop.clone().run_until_cancelled_owned(tracker.run()));
         }
+        if rules.iter().any(|rule| rule.simulation().is_some()) {
+            let driver =
+                simulated_ingress::driver(self.admin_client(), self.server().informers(), rules.clone());
+            self.nodes.spawn("simulated ingress", driver.run(self.nodes_stop.clone()).map(anyhow::Ok));
+        }
         if let Some(port) = config.proxy_port {
             self.start_host_proxy(port).await?;
         }
@@ -314,7 +319,8 @@ impl Cluster {
         let client = server.client(user, &user_agent("components"));
         let nodes: Vec<_> = (0..config.agents).map(|index| config.node_name(index.into())).collect();
         let serves_metrics = config.overrides.controllers.has("metrics-api-controller");
-        let pods = ComponentPods::new(client, server.informers(), &nodes, serves_metrics);
+        let has_kindnet = config.kind_compat == KindCompat::Awaited;
+        let pods = ComponentPods::new(client, server.informers(), &nodes, serves_metrics, has_kindnet);
         self.nodes.spawn("component pods", pods.clone().run(self.nodes_stop.clone()).map(anyhow::Ok));
         if config.kind_compat == KindCompat::Awaited
             && tokio::time::timeout(COMPONENT_PODS_TIMEOUT, pods.ready()).await.is_err()

@@ -14,6 +14,7 @@ mod loopback;
 mod node_spec;
 mod nodes;
 mod port_mapping;
+mod simulated_ingress;
 mod simulated_services;
 mod standard_class;
 

@@ -11,6 +11,7 @@ use coracle_client::events::Recorder;
 use coracle_client::gateway_api::{self, GatewayApi, changes};
 use coracle_client::{Api, Delta, Informer, Informers, ObjectKey, api_message};
 use coracle_objects::action::{Action, Plan};
+use coracle_objects::object::annotation;
 use coracle_pki::{Credential, tls};
 use coracle_routing::gateway::api::objects::{GatewayClass, Objects};
 use coracle_routing::gateway::api::status::StatusPatch;
@@ -18,7 +19,7 @@ use coracle_routing::gateway::api::{Purpose, Translation, definitions, status};
 use coracle_routing::gateway::copies::{AUTHORITIES, CERTIFICATE, PRIVATE_KEY};
 use coracle_routing::gateway::nodes::GatewayNode;
 use coracle_routing::gateway::table::Reference;
-use coracle_routing::gateway::{CLASS, NAMESPACE, copies};
+use coracle_routing::gateway::{CLASS, NAMESPACE, SKIP_CRDS, copies};
 use coracle_util::backoff::Backoff;
 use futures::future::BoxFuture;
 use futures::stream::{StreamExt as _, select_all};
@@ -43,8 +44,8 @@ pub(crate) struct Stages {
     pub(crate) informers: Informers,
     /// The certificates that the objects need; `None` while that is not known.
     pub(crate) desired: watch::Sender<Option<BTreeSet<Reference>>>,
-    /// Canceled once a gateway exists and installation has been attempted. Watching the kinds earlier would
-    /// fail.
+    /// Canceled once a gateway exists and installation has been attempted or skipped. Watching the kinds
+    /// earlier would fail.
     pub(crate) installed: CancellationToken,
     pub(crate) metrics: coracle_metrics::Registry,
     pub(crate) stop: CancellationToken,
@@ -67,6 +68,11 @@ impl Stages {
         if gateways.is_empty() {
             self.desired.send_replace(Some(BTreeSet::new()));
             gateways.subscribe().next().await;
+        }
+        let installing = gateways.filtered(|node| annotation(&node.metadata, SKIP_CRDS).is_none());
+        if installing.is_empty() {
+            self.installed.cancel();
+            installing.subscribe().next().await;
         }
         let mut backoff = Backoff::new(INSTALL_RETRY_MIN, BACKOFF_MAX);
         loop {

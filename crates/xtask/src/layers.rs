@@ -257,6 +257,7 @@ const ALLOWED: &[(&str, &[&str])] = &[
             "coracle-objects",
             "coracle-pki",
             "coracle-image-rules",
+            "coracle-routing",
             "coracle-runtime",
             "coracle-server",
             "coracle-util",

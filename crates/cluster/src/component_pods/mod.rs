@@ -22,8 +22,8 @@ use parking_lot::Mutex;
 use tokio_util::sync::CancellationToken;
 
 use self::pod::{
-    API_SERVER, COMPONENTS, CONTROLLER_MANAGER, Component, ETCD, METRICS, NAMESPACE, SCHEDULER, Snapshot,
-    pod_name,
+    API_SERVER, COMPONENTS, CONTROLLER_MANAGER, Component, ETCD, METRICS, NAMESPACE, NETWORK, SCHEDULER,
+    Snapshot, pod_name,
 };
 
 /// Interval between health checks while all components are healthy.
@@ -56,8 +56,10 @@ impl ComponentPods {
         informers: &Informers,
         node_names: &[String],
         serves_metrics: bool,
+        has_kindnet: bool,
     ) -> Self {
         let components = COMPONENTS.into_iter().filter(|it| serves_metrics || *it != METRICS);
+        let components = components.filter(|it| has_kindnet || *it != NETWORK);
         let is_named = |node: &String| node.contains("control-plane");
         let has_named = node_names.iter().any(is_named);
         let mut desired = HashMap::new();

@@ -30,8 +30,10 @@ pub(super) const SCHEDULER: Component = Component { name: "kube-scheduler", node
 pub(super) const METRICS: Component = Component { name: "metrics-server", node_app: None };
 const PROXY: Component = Component { name: "kube-proxy", node_app: Some("kube-proxy") };
 const DNS: Component = Component { name: "coredns", node_app: Some("kube-dns") };
-pub(super) const COMPONENTS: [Component; 7] =
-    [ETCD, API_SERVER, CONTROLLER_MANAGER, SCHEDULER, METRICS, PROXY, DNS];
+/// The pod network. e2e-framework waits for this pod.
+pub(super) const NETWORK: Component = Component { name: "kindnet", node_app: Some("kindnet") };
+pub(super) const COMPONENTS: [Component; 8] =
+    [ETCD, API_SERVER, CONTROLLER_MANAGER, SCHEDULER, METRICS, PROXY, DNS, NETWORK];
 
 /// What the decision about one pod depends on.
 pub(crate) struct Snapshot {

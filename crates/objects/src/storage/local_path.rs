@@ -26,6 +26,8 @@ pub const PROVISIONER: &str = "coracle.dev/local-path";
 pub const CLASS: &str = "local-path";
 /// On a Node: the directory that its volumes are in.
 pub const DIRECTORY: &str = "storage.coracle.dev/local-path";
+/// On a Node: `"true"` lets the capacities of its volumes exceed its disk, as in kind.
+pub const OVERCOMMIT: &str = "storage.coracle.dev/overcommit";
 /// On a volume: the node that has its directory.
 pub const NODE: &str = "storage.coracle.dev/node";
 /// On a volume: `"true"` requests that its node create the directory if it is missing. The provisioner sets it on
@@ -107,9 +109,12 @@ pub fn free_bytes<'a>(node: &Node, volumes: impl IntoIterator<Item = &'a Persist
     disk_bytes(node) - reserved
 }
 
-/// Bytes of a node's disk.
+/// Bytes of a node's disk; unlimited with [`OVERCOMMIT`].
 #[must_use]
 pub fn disk_bytes(node: &Node) -> i128 {
+    if annotation(&node.metadata, OVERCOMMIT) == Some("true") {
+        return i128::MAX;
+    }
     let capacity = node.status.as_ref().and_then(|status| status.capacity.as_ref());
     let disk = capacity.and_then(|list| list.get("ephemeral-storage")?.0.parse::<Quantity>().ok());
     disk.map_or(0, |quantity| quantity.units())
@@ -267,6 +272,9 @@ mod tests {
             full.to_string(),
             "insufficient volume capacity on node \"n\": 1024Mi available, 2048Mi requested"
         );
+        let mut node = node;
+        node.metadata.annotations.as_mut().unwrap().insert(OVERCOMMIT.to_owned(), "true".to_owned());
+        assert!(provision(&two("b"), &class, &node, [&first]).is_ok());
     }
 
     #[test]

@@ -19,8 +19,8 @@ use std::sync::Arc;
 use coracle_objects::object::annotation;
 use k8s_openapi::api::networking::v1::IngressClass;
 
-use super::CONTROLLER;
 use super::table::{Host, PathMatch, Table};
+use super::{CONTROLLER, SIMULATED};
 
 /// On an IngressClass of ours: the namespaces that may use each domain, such as `example.com=a,b; *=c`. The most
 /// specific domain counts, and `*` matches everything else.
@@ -83,14 +83,17 @@ pub struct HostOwners {
     children: BTreeMap<String, Vec<String>>,
 }
 
+/// Whether gateways serve the Ingresses of a class.
+pub(super) fn is_our_class(class: &IngressClass) -> bool {
+    class.spec.as_ref().and_then(|spec| spec.controller.as_deref()) == Some(CONTROLLER)
+        || annotation(&class.metadata, SIMULATED).is_some()
+}
+
 impl HostOwners {
     /// Grants claims in the order in which they were made.
     pub(super) fn new(classes: &[Arc<IngressClass>], mut claims: Vec<Claim<'_>>) -> Self {
         let mut all = Self::default();
-        let is_ours = |class: &&Arc<IngressClass>| {
-            class.spec.as_ref().and_then(|spec| spec.controller.as_deref()) == Some(CONTROLLER)
-        };
-        for class in classes.iter().filter(is_ours) {
+        for class in classes.iter().filter(|class| is_our_class(class)) {
             let value = |key| annotation(&class.metadata, key).unwrap_or_default();
             all.shared.extend(words(value(SHARED_DOMAINS)));
             for rule in value(DOMAIN_NAMESPACES).split([';', '\n']) {

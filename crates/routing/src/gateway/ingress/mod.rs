@@ -28,8 +28,7 @@ use self::hosts::Hosts;
 use self::paths::Path;
 pub use self::paths::Precedence;
 pub use self::reader::Problem;
-use super::CONTROLLER;
-use super::owners::HostOwners;
+use super::owners::{HostOwners, is_our_class};
 use super::pattern::Patterns;
 use super::table::{
     Backend, BackendTls, Canary, Filter, Host, Matcher, PathChange, PathMatch, Redirect, Reference,
@@ -79,11 +78,8 @@ pub fn class_name(ingress: &Ingress) -> Option<&str> {
 
 /// Whether gateways serve an Ingress: its class is one of ours, or it names none and one of ours is the default.
 pub fn is_served(ingress: &Ingress, classes: &[Arc<IngressClass>]) -> bool {
-    let is_ours = |class: &&Arc<IngressClass>| {
-        class.spec.as_ref().and_then(|it| it.controller.as_deref()) == Some(CONTROLLER)
-    };
     let named = class_name(ingress);
-    classes.iter().filter(is_ours).any(|class| match named {
+    classes.iter().filter(|class| is_our_class(class)).any(|class| match named {
         Some(name) => object::name(&class.metadata) == name,
         None => object::annotation(&class.metadata, IS_DEFAULT_CLASS) == Some("true"),
     })

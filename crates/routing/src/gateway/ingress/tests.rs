@@ -5,6 +5,7 @@ use std::time::Duration;
 use serde_json::{Value, json};
 
 use super::*;
+use crate::gateway::CONTROLLER;
 
 fn services(_: &str, name: &str) -> Option<Arc<Service>> {
     let ports = json!([{"name": "http", "port": 80}, {"name": "rpc", "port": 90, "appProtocol": "kubernetes.io/h2c"}]);
