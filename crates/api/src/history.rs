@@ -1,13 +1,14 @@
 //! Which kinds and fields an older Kubernetes release lacks.
 //!
 //! The table is `data/versions.txt`, which also documents its columns. It is read only if an older release is
-//! emulated.
+//! emulated or a feature gate is set.
 
 use std::collections::HashMap;
 
 use crate::Version;
 
 static TEXT: &str = include_str!("../data/versions.txt");
+static GATES: &str = include_str!("../overlay/gates.txt");
 
 /// Why a release does not store a field.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -20,7 +21,7 @@ pub enum Absence {
 
 /// The kinds and fields that are missing from one release. Definitions are named in full, such as
 /// `io.k8s.api.core.v1.Pod`.
-#[derive(Debug, Default)]
+#[derive(Clone, Debug, Default)]
 pub struct Missing {
     kinds: Vec<&'static str>,
     fields: HashMap<&'static str, Vec<(&'static str, Absence)>>,
@@ -47,6 +48,27 @@ impl Missing {
             }
         }
         missing
+    }
+
+    /// See [`crate::ServedApis::set_gate`].
+    pub(crate) fn set_gate(&mut self, gate: &str, is_enabled: bool) -> Option<bool> {
+        let (mut outcome, mut definition) = (None, "");
+        for line in GATES.lines().filter(|line| !line.starts_with('#')) {
+            match line.split_whitespace().collect::<Vec<_>>()[..] {
+                [name] => definition = name,
+                [field, since, name] if name == gate => {
+                    let fields = self.fields.entry(definition).or_default();
+                    let exists = since != "never" && !fields.contains(&(field, Absence::Unknown));
+                    if exists {
+                        fields.retain(|other| other.0 != field);
+                        fields.extend((!is_enabled).then_some((field, Absence::Disabled)));
+                    }
+                    outcome = outcome.max(Some(exists));
+                }
+                _ => {}
+            }
+        }
+        outcome
     }
 
     /// Whether the release lacks the kind with this definition.
@@ -77,6 +99,15 @@ mod tests {
             fields.iter().find(|field| field.0 == "hostnameOverride").map(|field| field.1)
         };
         assert_eq!([33, 34, 35].map(absence), [Some(Absence::Unknown), Some(Absence::Disabled), None]);
+    }
+
+    #[test]
+    fn gates_switch_their_fields() {
+        let mut missing = Missing::new(Version::v1(34));
+        for is_enabled in [true, false] {
+            assert_eq!(missing.set_gate("ImageVolume", is_enabled), Some(true));
+            assert_eq!(missing.fields("io.k8s.api.core.v1.Volume").is_empty(), is_enabled);
+        }
     }
 
     #[test]

@@ -11,7 +11,7 @@ use crate::resource::{self, Resource};
 #[derive(Clone, Debug, Default)]
 pub struct ServedApis {
     version: Version,
-    /// `None` for the current release.
+    /// `None` for the current release with its default feature gates.
     missing: Option<Arc<Missing>>,
     /// The definition names of the resources that were turned off.
     disabled: Vec<String>,
@@ -29,7 +29,7 @@ impl ServedApis {
         self.version
     }
 
-    /// What the release lacks; `None` unless an older one is emulated.
+    /// What the release lacks; `None` unless an older one is emulated or a feature gate is set.
     pub fn missing(&self) -> Option<&Arc<Missing>> {
         self.missing.as_ref()
     }
@@ -47,6 +47,17 @@ impl ServedApis {
             self.disabled.push(resource.schema.to_string());
         }
         !is_enabled || self.exists(resource)
+    }
+
+    /// Stores or drops the fields behind a feature gate. Returns `None` if the gate has no fields, and otherwise
+    /// whether both the release and Coracle have them.
+    pub fn set_gate(&mut self, gate: &str, is_enabled: bool) -> Option<bool> {
+        let mut missing = self.missing.as_deref().cloned().unwrap_or_default();
+        let outcome = missing.set_gate(gate, is_enabled);
+        if outcome == Some(true) {
+            self.missing = Some(Arc::new(missing));
+        }
+        outcome
     }
 
     /// The served resources in discovery's order, without the subresources that the release lacks.

@@ -9,7 +9,6 @@ use std::net::IpAddr;
 use std::path::Path;
 
 use anyhow::{Context as _, Result, bail, ensure};
-use coracle_api::Version;
 use coracle_cluster::ClusterConfig;
 use coracle_hint::Message;
 use ipnet::Ipv4Net;
@@ -17,7 +16,8 @@ use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
 use super::nodes::{self, Node, Role, nullable};
-use crate::kube_apiserver;
+use super::{patches, version};
+use crate::kube_apiserver::extra_args;
 
 pub(super) const DEFAULT_NAME: &str = "kind";
 const API_VERSION: &str = "kind.x-k8s.io/v1alpha4";
@@ -112,19 +112,21 @@ impl Config {
             "invalid nodes: expected 1 to {CONTROL_PLANES_MAX} control-plane nodes, and at most {NODES_MAX} in total"
         );
         (cluster.servers, cluster.agents) = (control_planes.try_into()?, self.nodes.len().try_into()?);
-        cluster.nodes = nodes::specs(self.name(), &self.nodes, &self.kubeadm_config_patches, &mut warnings)?;
+        let mut args = self.api_server_args();
+        cluster.nodes =
+            nodes::specs(self.name(), &self.nodes, &self.kubeadm_config_patches, &mut args, &mut warnings)?;
         self.networking.apply(cluster, &mut warnings)?;
         // kind has no metrics-server, and suites rely on discovery listing `pods` only once.
         cluster.overrides.controllers = "*,-metrics-api-controller".parse()?;
 
-        let version = self.version(&mut warnings).unwrap_or(cluster.overrides.served_apis.version());
-        let gates: Vec<_> =
-            self.feature_gates.iter().map(|(name, value)| format!("{name}={value}")).collect();
-        let text = |value: &Value| value.as_str().map_or_else(|| value.to_string(), str::to_owned);
-        let apis: Vec<_> =
-            self.runtime_config.iter().map(|(key, value)| format!("{key}={}", text(value))).collect();
-        let (served_apis, unsupported) = kube_apiserver::served_apis(version, &apis, &gates)?;
-        cluster.overrides.served_apis = served_apis;
+        let images: Vec<_> = self.nodes.iter().map(|node| node.image.as_str()).collect();
+        let explicit = version::explicit(cluster.overrides.served_apis.version())?;
+        let version = version::select(&images, explicit, &mut warnings)?;
+        let unsupported =
+            extra_args::apply(&args, version, cluster).context("invalid API server settings")?;
+        for (spec, node) in cluster.nodes.iter_mut().zip(&self.nodes) {
+            spec.port_mappings = node.port_mappings(&cluster.overrides.node_ports, &mut warnings)?;
+        }
         warnings.extend(
             unsupported
                 .iter()
@@ -143,37 +145,12 @@ impl Config {
         Ok(warnings)
     }
 
-    /// The supported version that is closest to the tag of the node image.
-    fn version(&self, warnings: &mut Vec<Message>) -> Option<Version> {
-        let mut images = self.nodes.iter().map(|node| &node.image).filter(|image| !image.is_empty());
-        let image = images.next()?;
-        if images.any(|other| other != image) {
-            warnings.push(Message::new(format!(
-                "ignoring the images of other nodes: all nodes have the version of {image}"
-            )));
-        }
-        let name = image.split('@').next().unwrap_or_default();
-        let (repository, tag) = name.rsplit_once(':').unwrap_or((name, ""));
-        let minor =
-            tag.trim_start_matches('v').strip_prefix("1.").and_then(|it| it.split('.').next()?.parse().ok());
-        let Some(requested) = minor.map(Version::v1) else {
-            warnings.push(Message::new(format!(
-                "ignoring node image {image}: its tag is not a Kubernetes version"
-            )));
-            return None;
-        };
-        if !repository.ends_with("kindest/node") {
-            warnings.push(Message::new(format!(
-                "ignoring the contents of node image {image}: only its tag is used"
-            )));
-        }
-        let version = requested.clamp(Version::OLDEST, Version::CURRENT);
-        if version != requested {
-            warnings.push(Message::new(format!(
-                "Kubernetes {requested} cannot be emulated; using {version} instead"
-            )));
-        }
-        Some(version)
+    /// The flags that kind derives from `featureGates` and `runtimeConfig`.
+    fn api_server_args(&self) -> Vec<(String, String)> {
+        let gates = self.feature_gates.iter().map(|(key, value)| ("feature-gates", key, value.to_string()));
+        let apis =
+            self.runtime_config.iter().map(|(key, value)| ("runtime-config", key, patches::scalar(value)));
+        gates.chain(apis).map(|(flag, key, value)| (flag.to_owned(), format!("{key}={value}"))).collect()
     }
 }
 
@@ -247,19 +224,42 @@ mod tests {
     }
 
     #[test]
-    fn selects_the_closest_version() {
-        for (image, minor, warnings) in [
-            ("kindest/node:v1.34.3@sha256:00", 34, 0),
-            ("kindest/node:v1.29.0", 33, 1),
-            ("localhost:5000/node:v1.35.0", 35, 1),
-            ("kindest/node:latest", Version::CURRENT.minor(), 1),
+    fn applies_api_server_flags_and_taints() {
+        let (cluster, warnings) = apply(
+            "kubeadmConfigPatches:
+- |
+  kind: ClusterConfiguration
+  apiServer:
+    extraArgs: {service-node-port-range: 1-2, token-auth-file: /in/tokens, allow-privileged: true}
+    extraVolumes: [{hostPath: /node, mountPath: /in}]
+- '{kind: JoinConfiguration, nodeRegistration: {kubeletExtraArgs: {register-with-taints: \"a=b:NoExecute\"}}}'
+nodes:
+- role: worker
+- extraMounts: [{hostPath: /dev/null, containerPath: /node/tokens}]
+  kubeadmConfigPatches:
+  - '{kind: ClusterConfiguration, apiServer: {extraArgs: [{name: service-node-port-range, value: 80-90}]}}'",
+        )
+        .unwrap();
+        assert!(warnings.is_empty(), "{warnings:?}");
+        assert_eq!((&*cluster.nodes[0].taints[0].key, cluster.nodes[1].taints.len()), ("a", 1));
+        assert_eq!(cluster.security.token_auth_file.unwrap().to_str(), Some("/dev/null"));
+        let (found, default) = (cluster.overrides, ClusterConfig::ephemeral().overrides);
+        assert_eq!((found.node_ports, found.always_allow), (80..=90, false));
+        assert_eq!(found.disabled_admission_plugins, default.disabled_admission_plugins);
+    }
+
+    #[test]
+    fn reports_api_server_flags_that_it_cannot_honor() {
+        for (args, expected) in [
+            ("secure-port: 1", "ignoring --secure-port=1"),
+            ("enable-admission-plugins: AlwaysDeny", "ignoring --enable-admission-plugins=AlwaysDeny"),
+            ("audit-log-path: /log, audit-policy-file: /policy", "ignoring --audit-log-path=/log"),
+            ("event-ttl: soon", "invalid value 'soon'"),
         ] {
-            let (cluster, found) = apply(&format!("nodes: [{{image: '{image}'}}]")).unwrap();
-            assert_eq!(
-                (cluster.overrides.served_apis.version().minor(), found.len()),
-                (minor, warnings),
-                "{image}"
-            );
+            let patch = format!("{{kind: ClusterConfiguration, apiServer: {{extraArgs: {{{args}}}}}}}");
+            let found = apply(&format!("kubeadmConfigPatches: ['{patch}']"));
+            let found = found.map_or_else(|error| format!("{error:#}"), |(_, warnings)| warnings.concat());
+            assert!(found.contains(expected), "{args}: {found}");
         }
     }
 

@@ -1,12 +1,43 @@
 //! kind's command line. As in kind, an empty value is the same as none.
 
+use std::ffi::OsString;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use clap::{Args, Parser, Subcommand};
 
+use crate::kube_apiserver::parse_bool;
+
 /// The release of kind whose command line this is.
 pub(super) const VERSION: &str = "0.32.0";
+/// The flags without a value.
+const SWITCHES: [&str; 9] =
+    ["-A", "-q", "--all", "--all-clusters", "--help", "--internal", "--quiet", "--retain", "--version"];
+
+/// Builds the command line for clap. kind also accepts flags before their subcommand, and `=BOOL` after any switch.
+pub(super) fn normalize(arguments: &[OsString]) -> Vec<OsString> {
+    let (mut words, mut flags) = (vec![OsString::from("kind")], Vec::<OsString>::new());
+    let mut arguments = arguments.iter();
+    while let Some(argument) = arguments.next() {
+        let text = argument.to_string_lossy();
+        let switch = text.split_once('=').filter(|(name, _)| SWITCHES.contains(name));
+        if let Some((name, Some(is_set))) = switch.map(|(name, value)| (name, parse_bool(value))) {
+            flags.retain(|flag| flag.to_str() != Some(name));
+            flags.extend(is_set.then(|| OsString::from(name)));
+        } else if let Some(name) = text.strip_prefix('-').filter(|name| !name.is_empty()) {
+            let values = match name.trim_start_matches(['A', 'q']) {
+                "-" => usize::MAX,
+                "n" | "v" => 1,
+                _ => usize::from(name.starts_with('-') && !name.contains('=') && !SWITCHES.contains(&&*text)),
+            };
+            flags.push(argument.clone());
+            flags.extend(arguments.by_ref().take(values).cloned());
+        } else {
+            words.push(argument.clone());
+        }
+    }
+    [words, flags].concat()
+}
 
 /// Coracle's drop-in replacement for kind.
 ///
@@ -62,8 +93,8 @@ pub(super) struct CreateFlags {
     #[arg(long)]
     pub image: Option<String>,
     /// If the cluster fails to start, keep its log for `kind export logs`.
-    #[arg(long, num_args = 0..=1, require_equals = true, default_missing_value = "true", value_name = "BOOL")]
-    pub retain: Option<bool>,
+    #[arg(long)]
+    pub retain: bool,
     /// Time to wait for the control plane. The command always waits until all nodes are Ready.
     #[arg(long = "wait", value_name = "DURATION", value_parser = coracle_api::time::parse_duration)]
     _wait: Option<Duration>,
@@ -204,8 +235,13 @@ mod tests {
             "kind get nodes --all-clusters",
             "kind export logs --name a dir",
             "kind load docker-image a:v1 b:v1 --name a --nodes a-worker,a-worker2",
+            "kind --name create --wait 1m create --config - --retain=true cluster --quiet=false",
+            "kind -qn a load --nodes=b docker-image a:v1 -v3 -- b:v1",
+            "kind delete --all=true --kubeconfig a clusters",
+            "kind -na get kubeconfig --internal=false",
         ] {
-            Kind::try_parse_from(line.split(' ')).unwrap_or_else(|error| panic!("{line}: {error}"));
+            let arguments: Vec<_> = line.split(' ').skip(1).map(OsString::from).collect();
+            Kind::try_parse_from(normalize(&arguments)).unwrap_or_else(|error| panic!("{line}: {error}"));
         }
     }
 }

@@ -6,6 +6,7 @@ mod flags;
 mod load;
 mod nodes;
 mod patches;
+mod version;
 
 use std::ffi::OsString;
 use std::io::Write as _;
@@ -28,7 +29,7 @@ pub(super) fn matches_name(name: &str) -> bool {
 }
 
 pub(super) fn run(arguments: &[OsString], cli: &dyn Cli) -> Result<()> {
-    let kind = Kind::parse_from([OsString::from("kind")].iter().chain(arguments));
+    let kind = Kind::parse_from(flags::normalize(arguments));
     logs::init(0, logs::Format::Text);
     let status = |text: String| {
         if !kind.quiet {
@@ -99,7 +100,7 @@ fn create(flags: &CreateFlags, verbosity: u32, status: impl Fn(String)) -> Resul
         flags: up_flags,
         is_persistent: false,
         kubeconfig: flags.kubeconfig.path(),
-        retain: flags.retain == Some(true),
+        retain: flags.retain,
         duplicate_error: format!("node(s) already exist for a cluster with the name {:?}", cluster.name()),
     };
     let context = cluster.create(&new).context("failed to create cluster")?.context;

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
+use std::ops::RangeInclusive;
 use std::path::PathBuf;
 
 use anyhow::{Context as _, Result, bail, ensure};
@@ -9,7 +10,6 @@ use coracle_cluster::{NodeSpec, PortMapping};
 use coracle_gateway::FALLBACK_PORTS;
 use coracle_hint::Message;
 use coracle_kubelet::NodeMount;
-use coracle_objects::cluster_defaults::NODE_PORTS;
 use k8s_openapi::api::core::v1::Taint;
 use serde::{Deserialize, Deserializer, Serialize};
 use serde_json::Value;
@@ -64,11 +64,13 @@ struct Port {
     protocol: String,
 }
 
-/// Converts the nodes of the cluster `name`. `shared_patches` are the kubeadm patches for all nodes.
+/// Converts the nodes of the cluster `name`. `shared_patches` are the kubeadm patches for all nodes. Appends the
+/// API server's flags to `args`. The port mappings depend on those, so [`Node::port_mappings`] converts them later.
 pub(super) fn specs(
     name: &str,
     nodes: &[Node],
     shared_patches: &[String],
+    args: &mut Vec<(String, String)>,
     warnings: &mut Vec<Message>,
 ) -> Result<Vec<NodeSpec>> {
     let mut specs = Vec::new();
@@ -90,15 +92,12 @@ pub(super) fn specs(
             });
         }
         spec.labels.extend(node.labels.clone());
-        for patch in shared_patches.iter().chain(&node.kubeadm_config_patches) {
-            patches::apply(patch, is_control_plane && earlier == 0, &mut spec, warnings)?;
-        }
         for mount in &node.extra_mounts {
             spec.mounts.push(mount.convert(warnings).context("invalid extraMounts")?);
         }
-        for port in &node.extra_port_mappings {
-            spec.port_mappings.push(port.convert(warnings).context("invalid extraPortMappings")?);
-        }
+        let all = shared_patches.iter().chain(&node.kubeadm_config_patches);
+        let applied = patches::apply(all, is_control_plane && earlier == 0, &mut spec, warnings);
+        args.extend(applied.context("invalid kubeadmConfigPatches")?);
         specs.push(spec);
     }
     Ok(specs)
@@ -109,6 +108,17 @@ pub(super) fn nullable<'de, D: Deserializer<'de>, T: Deserialize<'de> + Default>
     input: D,
 ) -> Result<T, D::Error> {
     Option::deserialize(input).map(Option::unwrap_or_default)
+}
+
+impl Node {
+    pub(super) fn port_mappings(
+        &self,
+        node_ports: &RangeInclusive<u16>,
+        warnings: &mut Vec<Message>,
+    ) -> Result<Vec<PortMapping>> {
+        let ports = self.extra_port_mappings.iter();
+        ports.map(|port| port.convert(node_ports, warnings).context("invalid extraPortMappings")).collect()
+    }
 }
 
 impl Mount {
@@ -132,7 +142,7 @@ impl Mount {
 }
 
 impl Port {
-    fn convert(&self, warnings: &mut Vec<Message>) -> Result<PortMapping> {
+    fn convert(&self, node_ports: &RangeInclusive<u16>, warnings: &mut Vec<Message>) -> Result<PortMapping> {
         let node_port = self.container_port;
         ensure!(node_port != 0, "containerPort is required");
         let is_udp = match &*self.protocol.to_uppercase() {
@@ -153,7 +163,7 @@ impl Port {
         };
         // Nodes are addresses of this machine, so they could no longer open this port.
         let is_used_by_nodes = port == node_port
-            || NODE_PORTS.contains(&port)
+            || node_ports.contains(&port)
             || FALLBACK_PORTS.iter().any(|(_, fallback)| *fallback == port);
         if address.is_unspecified() && is_used_by_nodes {
             warnings.push(

@@ -1,8 +1,9 @@
-//! Checks `--feature-gates`. Coracle has no gates, so a gate is accepted if it does not concern the API, or is set
-//! to its default in the emulated release.
+//! Applies `--feature-gates`. A gate can switch the fields that Coracle implements. Other behavior is always that of
+//! the current release, so other gates are accepted only if they ask for it, have their default in the emulated
+//! release, or do not concern the API.
 
 use anyhow::{Context as _, Result};
-use coracle_api::Version;
+use coracle_api::{ServedApis, Version};
 
 use super::unsupported::{Unsupported, parse_bool};
 
@@ -99,9 +100,17 @@ const DISABLED: &str = "APIServerWebhookAuthenticationToken AllAlpha AllBeta All
     ShardedListAndWatch StatefulSetRecreateStrategy StorageVersionAPI TaintTolerationComparisonOperators
     TopologyAwareWorkloadScheduling UserNamespacesHostNetworkSupport UserNamespacesPodSecurityStandards
     VolumeBindMountOptions VolumeLimitScaling WorkloadAwarePreemption WorkloadWithJob";
+/// Gates of whole resources. Older releases have those only in alpha or beta versions, which Coracle does not serve.
+const OF_RESOURCES: &str = "ClusterTrustBundle ClusterTrustBundleProjection DRADeviceTaintRules
+    DynamicResourceAllocation MutatingAdmissionPolicy PodCertificateRequest StorageVersionMigrator
+    VolumeAttributesClass";
 
-/// Records the settings, of the form `[kube:]Name=BOOL`, that would change the API. The last one for a gate counts.
-pub(super) fn check(settings: &[String], version: Version, unsupported: &mut Unsupported) -> Result<()> {
+/// Applies settings of the form `[kube:]Name=BOOL`, and records the unsupported ones. The last one for a gate counts.
+pub(super) fn apply(
+    settings: &[String],
+    served: &mut ServedApis,
+    unsupported: &mut Unsupported,
+) -> Result<()> {
     let mut gates = std::collections::BTreeMap::new();
     for setting in settings.iter().map(|setting| setting.trim()).filter(|setting| !setting.is_empty()) {
         let parts = setting.strip_prefix("kube:").unwrap_or(setting).split_once('=');
@@ -112,7 +121,11 @@ pub(super) fn check(settings: &[String], version: Version, unsupported: &mut Uns
         gates.insert(name, is_enabled);
     }
     for (name, is_enabled) in gates {
-        if affects_api(name) && default_of(name, version) != Some(is_enabled) {
+        if !affects_api(name) || default_of(name, served.version()) == Some(is_enabled) {
+            continue;
+        }
+        let is_current = default_of(name, Version::CURRENT) == Some(is_enabled);
+        if is_in(OF_RESOURCES, name) || !served.set_gate(name, is_enabled).unwrap_or(is_current) {
             unsupported.add("feature-gates", &format!("{name}={is_enabled}"));
         }
     }
@@ -139,7 +152,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn accepts_only_gates_that_leave_the_api_unchanged() {
+    fn accepts_only_gates_that_can_be_honored() {
         let rows = [
             ("WatchList=true,kube:CBORServingAndStorage=false,AllAlpha=false", 37, true),
             ("KubeletInUserNamespace=true,BtreeWatchCache=false", 33, true),
@@ -148,6 +161,10 @@ mod tests {
             ("MutatingAdmissionPolicy=true", 35, false),
             ("WatchList=false", 37, false),
             ("CBORServingAndStorage=true", 37, false),
+            ("ImageVolume=true,WatchList=true", 33, true),
+            ("ImageVolume=false", 37, true),
+            ("HostnameOverride=true", 33, false),
+            ("EmptyDirVolumeMode=true", 37, false),
             ("AllBeta=true", 37, false),
             ("Unknown=false", 37, false),
             ("WatchList", 37, false),
@@ -155,7 +172,7 @@ mod tests {
         for (line, minor, is_accepted) in rows {
             let settings: Vec<String> = line.split(',').map(str::to_owned).collect();
             let mut unsupported = Unsupported::default();
-            let outcome = check(&settings, Version::v1(minor), &mut unsupported);
+            let outcome = apply(&settings, &mut ServedApis::new(Version::v1(minor)), &mut unsupported);
             assert_eq!(
                 outcome.and_then(|()| unsupported.check(false)).is_ok(),
                 is_accepted,

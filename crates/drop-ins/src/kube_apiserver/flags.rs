@@ -78,7 +78,7 @@ pub(super) struct Flags {
     /// Built-in APIs to enable or disable, e.g. `autoscaling/v2=false` or `batch/v1/cronjobs=false`.
     #[arg(long, value_name = "KEY=BOOL,...", value_delimiter = ',')]
     runtime_config: Vec<String>,
-    /// Feature gates. Those that affect the API can only be set to their default values.
+    /// Feature gates. Only features that Coracle implements can be enabled.
     #[arg(long, value_name = "NAME=BOOL,...", value_delimiter = ',')]
     feature_gates: Vec<String>,
     /// Admission plugins to enable in addition to the defaults, e.g. NodeRestriction.
@@ -163,6 +163,13 @@ impl Flags {
     /// Converts the remaining flags to overrides for a server without controllers or nodes. Fails on
     /// unsupported settings, including those already in `unsupported`.
     pub(super) fn overrides(&self, mut unsupported: Unsupported) -> Result<Overrides> {
+        let overrides = self.supported_overrides(&mut unsupported)?;
+        unsupported.check(self.allow_unsupported == Some(true))?;
+        Ok(overrides)
+    }
+
+    /// Like [`Self::overrides`], but only records the unsupported settings.
+    pub(super) fn supported_overrides(&self, unsupported: &mut Unsupported) -> Result<Overrides> {
         if self.authorization_config.is_some() {
             bail!(
                 anyhow!("--authorization-config is not supported").hint("use --authorization-mode instead")
@@ -178,11 +185,10 @@ impl Flags {
         let configured = self.security.authentication_config.as_deref().map(read).transpose()?;
         let merged = authentication::configuration(configured.as_deref(), &self.oidc, allows_anonymous)?;
         let mut served_apis = ServedApis::new(self.emulated_version()?);
-        runtime_config::apply(&self.runtime_config, &mut served_apis, &mut unsupported)?;
-        feature_gates::check(&self.feature_gates, served_apis.version(), &mut unsupported)?;
+        runtime_config::apply(&self.runtime_config, &mut served_apis, unsupported)?;
+        feature_gates::apply(&self.feature_gates, &mut served_apis, unsupported)?;
         let (enable, disable) = (&self.enable_admission_plugins, &self.disable_admission_plugins);
-        let disabled_admission_plugins = admission::disabled_plugins(enable, disable, &mut unsupported)?;
-        unsupported.check(self.allow_unsupported == Some(true))?;
+        let disabled_admission_plugins = admission::disabled_plugins(enable, disable, unsupported)?;
         Ok(Overrides {
             controllers: coracle_controllers::Selection::default(),
             has_nodes: false,

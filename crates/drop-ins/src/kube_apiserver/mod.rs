@@ -7,6 +7,7 @@
 
 mod admission;
 mod authentication;
+pub(crate) mod extra_args;
 mod feature_gates;
 mod flags;
 mod ignored;
@@ -18,7 +19,6 @@ use std::path::Path;
 use std::sync::Arc;
 
 use anyhow::{Context as _, Result, ensure};
-use coracle_api::{ServedApis, Version};
 use coracle_cli_support::lifecycle::Foreground;
 use coracle_cluster::{Cluster, ClusterConfig, LoopbackBlock};
 use coracle_pki::tls::{self, Identity};
@@ -30,6 +30,7 @@ use tokio::net::TcpListener;
 
 use self::flags::Flags;
 use self::unsupported::Unsupported;
+pub(crate) use self::unsupported::parse_bool;
 use super::shutdown_signal_or_orphaned;
 use crate::Cli;
 
@@ -45,18 +46,6 @@ pub(super) fn run(arguments: &[OsString], cli: &dyn Cli) -> Result<()> {
     flags.start_logging();
     ignored.log();
     cli.block_on(Box::pin(serve(flags, Unsupported::from_flags(&unsupported), stop)))
-}
-
-/// Applies the values of `--runtime-config` and `--feature-gates`. Also returns those that are not supported.
-pub(super) fn served_apis(
-    version: Version,
-    apis: &[String],
-    gates: &[String],
-) -> Result<(ServedApis, Vec<String>)> {
-    let (mut served, mut unsupported) = (ServedApis::new(version), Unsupported::default());
-    runtime_config::apply(apis, &mut served, &mut unsupported)?;
-    feature_gates::check(gates, version, &mut unsupported)?;
-    Ok((served, unsupported.0))
 }
 
 async fn serve(flags: Flags, unsupported: Unsupported, stop: impl Future<Output = Result<()>>) -> Result<()> {

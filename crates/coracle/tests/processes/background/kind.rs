@@ -120,6 +120,40 @@ async fn honors_nodes_port_mappings_and_mounts() {
 }
 
 #[test]
+fn behaves_as_kind_does() {
+    let (Some(_), Some(_)) = (tool("kubectl"), tool("curl")) else { return };
+    let user = User::new();
+    let create = "CORACLE_IMAGE_RULES=rules.yaml kind --image kindest/node:v1.25.0 create cluster";
+    user.write("rules.yaml", "rules: [{images: ['*'], simulate: {}}]");
+    assert!(user.expect(1, create).1.contains("CORACLE_EMULATED_VERSION"));
+    user.run(&format!("CORACLE_EMULATED_VERSION=1.33 {create}"));
+    user.write(
+        "objects.yaml",
+        "---
+{apiVersion: networking.k8s.io/v1, kind: IngressClass, metadata: {name: nginx}, spec: {controller: k8s.io/ingress-nginx}}
+---
+{apiVersion: v1, kind: PersistentVolumeClaim, metadata: {name: a},
+  spec: {accessModes: [ReadWriteOnce], resources: {requests: {storage: 1Pi}}}}
+---
+{apiVersion: v1, kind: Pod, metadata: {name: a}, spec: {containers: [{name: c, image: ingress-nginx/controller}],
+  volumes: [{name: v, persistentVolumeClaim: {claimName: a}}]}}",
+    );
+    user.run(
+        "kubectl create clusterrolebinding a --clusterrole system:monitoring --serviceaccount default:default
+        kubectl apply -f objects.yaml; kubectl create ingress a --class nginx --rule a.test/=a:80
+        kubectl wait ingress/a --for=jsonpath={.status.loadBalancer.ingress[0].ip} --timeout 60s",
+    );
+    assert!(!user.run("kubectl get crds -o name").contains("gateway"));
+    assert!(user.run("kubectl get pods -A -l k8s-app=kindnet -o name").contains("kindnet"));
+    let codes = user.run(
+        r#"at=$(kubectl get nodes -o 'jsonpath={..addresses[0].address}:{..kubeletEndpoint.Port}')
+        get() { curl -sk --noproxy '*' -o /dev/null -w '%{http_code} ' -H "Authorization: Bearer $1" https://$at/$2; }
+        token=$(kubectl create token default); get $token metrics; get $token pods; get invalid metrics"#,
+    );
+    assert_eq!(codes, "200 403 401 ");
+}
+
+#[test]
 fn rejects_public_port_mappings_with_host_commands() {
     let user = User::new();
     user.write(
