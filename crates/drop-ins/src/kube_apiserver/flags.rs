@@ -3,7 +3,7 @@
 
 use std::net::{IpAddr, Ipv4Addr};
 use std::ops::RangeInclusive;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, Result, anyhow, bail, ensure};
 use clap::builder::BoolishValueParser;
@@ -207,11 +207,13 @@ impl Flags {
         })
     }
 
-    /// The environment variable lets a test matrix select the version without changing the test's code.
+    /// The environment variable lets a test matrix select the version without changing the test's code. It also
+    /// overrides the version that the assets were installed as.
     fn emulated_version(&self) -> Result<Version> {
         match (self.emulated_version, std::env::var("CORACLE_EMULATED_VERSION")) {
             (None, Ok(text)) if !text.is_empty() => text.parse().context("invalid CORACLE_EMULATED_VERSION"),
-            (flag, _) => Ok(flag.unwrap_or_default()),
+            (Some(version), _) => Ok(version),
+            (None, _) => installed_version(Path::new(&std::env::args_os().next().unwrap_or_default())),
         }
     }
 
@@ -228,6 +230,18 @@ impl Flags {
             limits.streams_per_connection = self.http2_max_streams_per_connection;
         }
         Ok(limits)
+    }
+}
+
+/// The version that a suite asked for, if `program` is in a directory of setup-envtest, such as `1.34.0-linux-amd64`.
+fn installed_version(program: &Path) -> Result<Version> {
+    let dir = program.parent().and_then(|dir| dir.file_name()?.to_str()).unwrap_or_default();
+    match dir.split('-').collect::<Vec<_>>()[..] {
+        [release, .., "linux" | "darwin", _] if release.starts_with("1.") => release
+            .parse::<Version>()
+            .with_context(|| format!("unsupported version of the envtest assets in {dir}"))
+            .hint("to test another version instead, set CORACLE_EMULATED_VERSION"),
+        _ => Ok(Version::default()),
     }
 }
 
@@ -274,6 +288,14 @@ mod tests {
         assert_eq!((parsed.node_ports, parsed.event_ttl_s), (20_000..=20_010, 5400));
         assert_eq!((parsed.limits.request_timeout.as_millis(), parsed.limits.requests_in_flight), (500, 205));
         assert_eq!(parsed.disabled_admission_plugins[..3], ["ServiceAccount", "Priority", "PodSecurity"]);
+    }
+
+    #[test]
+    fn assets_directory_selects_the_version() {
+        let version = |dir: &str| installed_version(&Path::new(dir).join("kube-apiserver")).ok();
+        assert_eq!(version("bin/k8s/1.34.1-linux-amd64"), Some(Version::v1(34)));
+        assert_eq!(version("bin/k8s/1.25.0-darwin-arm64"), None);
+        assert_eq!(version("assets"), Some(Version::CURRENT));
     }
 
     #[test]
