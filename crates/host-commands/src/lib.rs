@@ -4,6 +4,7 @@
 //! [`HostCommands`] plugs into the runtime as its [`HostCommandRunner`].
 //!
 //! - `invocation` computes its arguments and environment, and `root` creates the directory with its mounts.
+//! - `copy` adapts the command that `kubectl cp` runs.
 //! - `process` starts it below a `supervisor`, which terminates all of its descendants.
 //! - `relay` connects it to the pod network; `procfs` finds the ports that it listens on.
 //! - `service_account` makes the ServiceAccount's files readable at their usual path.
@@ -16,6 +17,7 @@
 
 #![cfg_attr(test, allow(clippy::unwrap_used))]
 
+mod copy;
 mod invocation;
 mod process;
 mod procfs;
@@ -37,6 +39,7 @@ use coracle_runtime::{
     Exit, HostCommandError, HostCommandRequest, HostCommandRunner, PreparedCommand, ProcessIo,
 };
 
+use copy::Layout;
 use invocation::{Invocation, Placement};
 use process::{Launch, Process};
 use relay::ApiRelay;
@@ -92,6 +95,7 @@ impl HostCommandRunner for HostCommands {
 struct Container {
     invocation: Invocation,
     root: Root,
+    layout: Layout,
     working_dir: PathBuf,
     allows_exec: bool,
     has_in_cluster_config: bool,
@@ -113,6 +117,12 @@ impl Container {
         for path in action.paths.iter().map(String::as_str).chain(["/tmp"]) {
             root.create_dir(path)?;
         }
+        let mut layout =
+            Layout { root: text(root.path()), directories: action.paths.clone(), files: Vec::new() };
+        for mount in &mounts {
+            let paths = if mount.source.is_dir() { &mut layout.directories } else { &mut layout.files };
+            paths.push(mount.target.clone());
+        }
         let temp_dir = config.envs.iter().rfind(|variable| variable.key == "TMPDIR");
         let placement = Placement {
             root: text(root.path()),
@@ -128,6 +138,7 @@ impl Container {
             invocation: Invocation::new(action, default_env, config, placement),
             working_dir: root.create_dir(&config.working_dir)?,
             root,
+            layout,
             allows_exec: action.allow_exec,
             has_in_cluster_config: action.in_cluster_config,
             net,
@@ -174,7 +185,8 @@ impl PreparedCommand for Container {
     }
 
     async fn exec(&self, args: &[String], io: &ProcessIo) -> Exit {
-        match self.start(self.invocation.exec_argv(args), io).await {
+        let argv = self.layout.archive_argv(args).unwrap_or_else(|| self.invocation.exec_argv(args));
+        match self.start(argv, io).await {
             Ok(process) => process.run(io).await,
             Err(exit) => exit,
         }

@@ -145,10 +145,14 @@ async fn exec_probes_hooks_and_input_require_an_opt_in() {
         container["readinessProbe"] = touch(&format!("{image}-probe"));
         container["readinessProbe"]["timeoutSeconds"] = json!(60);
         container["lifecycle"] = json!({"preStop": touch(&format!("{image}-hook"))});
+        container["volumeMounts"] = json!([{"name": "data", "mountPath": "/example"}]);
+        object["spec"]["volumes"] = json!([{"name": "data", "emptyDir": {}}]);
         apply(&cluster, &object).await;
     }
     container_status(&cluster, "debug", "ready", "true").await;
     assert_eq!(cluster.run("echo piped | kubectl exec -i debug -- cat"), "piped");
+    let copy = "echo copied >in; kubectl cp in debug:/example; kubectl cp debug:/example out; cat out/in";
+    assert_eq!(cluster.run(copy), "copied");
     assert_eq!(cluster.run("kubectl exec debug -- /entrypoint -c 'exit 7' || echo $?"), "7");
     let error = cluster.try_run("kubectl exec debug -- coracle:profile").unwrap_err().to_string();
     assert!(error.contains("the container is a host command"), "{error}");
