@@ -2,8 +2,9 @@
 //! that directory, so the command sees updates of a ConfigMap, a Secret or a token as a container would.
 
 use std::collections::BTreeMap;
+use std::io::Read as _;
 use std::net::SocketAddr;
-use std::os::unix::fs::symlink;
+use std::os::unix::fs::{OpenOptionsExt as _, symlink};
 use std::path::{Component, Path, PathBuf};
 use std::{fs, io};
 
@@ -13,6 +14,8 @@ use serde_json::json;
 
 /// Where the ServiceAccount's token and the cluster's CA certificate are mounted.
 pub(super) const SERVICE_ACCOUNT_DIR: &str = "/var/run/secrets/kubernetes.io/serviceaccount";
+/// Maximum size of the token in a kubeconfig. The pod can mount any file in its place; a longer one is truncated.
+const TOKEN_BYTES_MAX: u64 = 64 << 10;
 
 /// A container's directory. Dropping this removes it, but not the volumes that it links to.
 pub(super) struct Root {
@@ -55,6 +58,12 @@ impl Root {
             let file = |name| json!(self.below(SERVICE_ACCOUNT_DIR).join(name).to_string_lossy());
             cluster["certificate-authority"] = file("ca.crt");
             user["tokenFile"] = file("token");
+            // Many clients ignore `tokenFile`. The kubelet requests a token that outlives the command.
+            let path = self.below(SERVICE_ACCOUNT_DIR).join("token");
+            match read_token(&path) {
+                Err(error) if error.kind() == io::ErrorKind::NotFound => {}
+                token => user["token"] = json!(token.map_err(failed(&path))?.trim()),
+            }
         }
         let kubeconfig = json!({
             "apiVersion": "v1",
@@ -66,7 +75,7 @@ impl Root {
         });
         let path = self.path.join(".kubeconfig");
         // Exclusively, so that a mount at this path is not overwritten.
-        let file = fs::File::create_new(&path);
+        let file = fs::File::options().write(true).create_new(true).mode(0o600).open(&path);
         file.and_then(|mut file| io::Write::write_all(&mut file, kubeconfig.to_string().as_bytes()))
             .map_err(failed(&path))?;
         Ok(path)
@@ -124,6 +133,12 @@ impl Drop for Root {
     }
 }
 
+/// Does not block if the file is a FIFO.
+fn read_token(path: &Path) -> io::Result<String> {
+    let file = fs::File::options().read(true).custom_flags(libc::O_NONBLOCK).open(path)?;
+    io::read_to_string(file.take(TOKEN_BYTES_MAX))
+}
+
 fn failed(path: &Path) -> impl FnOnce(io::Error) -> HostCommandError {
     move |source| HostCommandError::Create { path: path.display().to_string(), source }
 }
@@ -148,6 +163,18 @@ mod tests {
             assert_eq!(fs::read_to_string(root.path().join("tmp/server/certs/key")).unwrap(), "secret");
         }
         assert!(!path.exists() && certs.join("key").exists());
+    }
+
+    #[test]
+    fn the_kubeconfig_contains_the_token_and_its_path() {
+        let dir = tempfile::tempdir().unwrap();
+        let volume = dir.path().join("volume");
+        let root = Root::create(&dir.path().join("root"), &[mount(SERVICE_ACCOUNT_DIR, &volume)]).unwrap();
+        fs::write(volume.join("token"), "secret\n").unwrap();
+        let path = root.write_kubeconfig(([127, 0, 0, 1], 1).into(), "ci").unwrap();
+        let kubeconfig: serde_json::Value = serde_json::from_slice(&fs::read(path).unwrap()).unwrap();
+        let file = root.below(SERVICE_ACCOUNT_DIR).join("token");
+        assert_eq!(kubeconfig["users"][0]["user"], json!({"token": "secret", "tokenFile": file}));
     }
 
     #[test]

@@ -29,6 +29,18 @@ pub struct TokenRef {
     pub expiration_s: i64,
 }
 
+impl TokenRef {
+    /// Extends the default API token to a year, for clients that never reload it. Like kube-apiserver's
+    /// `--service-account-extend-token-expiration`, this recognizes the token by its lifetime.
+    #[must_use]
+    pub fn extended(&self) -> Self {
+        match (self.audience.as_str(), self.expiration_s) {
+            ("", 3607) => Self { audience: String::new(), expiration_s: 365 * 24 * 3600 },
+            _ => self.clone(),
+        }
+    }
+}
+
 /// The default token lifetime, in seconds.
 pub const TOKEN_EXPIRATION_DEFAULT_S: i64 = 3600;
 
@@ -163,6 +175,16 @@ fn add_references(volume: &Volume, objects: &mut BTreeSet<SourceRef>, tokens: &m
 mod tests {
     use super::*;
     use serde_json::{Value, json};
+
+    #[test]
+    fn extends_only_the_default_api_token() {
+        for (audience, expiration_s, expected) in
+            [("", 3607, 31_536_000), ("", 600, 600), ("vault", 3607, 3607)]
+        {
+            let token = TokenRef { audience: audience.to_owned(), expiration_s };
+            assert_eq!(token.extended().expiration_s, expected);
+        }
+    }
 
     #[test]
     fn refreshes_volatile_sources_sooner() {

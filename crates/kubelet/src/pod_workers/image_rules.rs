@@ -61,6 +61,14 @@ impl PodRules {
         was_simulating && is_changed
     }
 
+    /// Whether any container is a host command.
+    pub(super) fn has_host_command(&self) -> bool {
+        self.0
+            .iter()
+            .filter_map(|it| it.rule.as_deref())
+            .any(|rule| matches!(rule.action, Action::HostCommand(_)))
+    }
+
     /// The rule that applies to a container.
     pub(super) fn of(&self, container: &str) -> Option<&Rule> {
         self.0.iter().find(|it| it.container == container)?.rule.as_deref()

@@ -112,7 +112,9 @@ async fn volume_sources(
     let account = spec.service_account_name.as_deref().filter(|n| !n.is_empty());
     for token in tokens {
         let now = config.server_time().unwrap_or_else(jiff::Timestamp::now);
-        let text = objects.token(&entry.id, account.unwrap_or("default"), &token, now).await?;
+        // A host command's kubeconfig contains a copy of the token.
+        let requested = if state.rules.has_host_command() { token.extended() } else { token.clone() };
+        let text = objects.token(&entry.id, account.unwrap_or("default"), &requested, now).await?;
         sources.tokens.insert(token, text);
     }
     for volume in spec.volumes.iter().flatten() {
