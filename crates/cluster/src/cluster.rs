@@ -463,8 +463,7 @@ impl Cluster {
         if !self.settings.image_rules.has_host_commands() {
             return None;
         }
-        let variables = self.proxy_url().into_iter().flat_map(|url| url.environment(None));
-        let env = variables.map(|(name, value)| (name.to_owned(), value)).collect();
+        let env = self.host_proxy.as_ref().map(host_proxy::Handle::host_command_env).unwrap_or_default();
         Some(Arc::new(HostCommands { rules: self.settings.image_rules.clone(), env }))
     }
 

@@ -2,6 +2,7 @@
 //! Basic credentials, which are not forwarded.
 
 use std::convert::Infallible;
+use std::hash::{BuildHasher as _, BuildHasherDefault, DefaultHasher};
 use std::io;
 
 use base64::Engine as _;
@@ -32,6 +33,11 @@ const HOP_BY_HOP: [&str; 7] = [
     "te",
     "upgrade",
 ];
+/// The request header that lists a hash of each URL for which the proxy has forwarded the request. `Via` would
+/// change how some servers respond.
+const HOPS: &str = "coracle-proxy-hops";
+/// Maximum times that one request is forwarded, for loops that change its URL. It then gets status 508.
+const HOPS_MAX: usize = 8;
 
 type Body = Either<Incoming, Full<Bytes>>;
 /// The two sides of an accepted `CONNECT` request.
@@ -70,6 +76,13 @@ async fn respond(mut request: Request<Incoming>, proxy: &Handle, tunnel: &Tunnel
             "invalid target: expected CONNECT HOST:PORT or an absolute http URL",
         );
     };
+    if !record_hop(&mut request) {
+        let message = format!(
+            "failed to reach {host}:{port} through the cluster proxy: the request is in a loop\n\
+             hint: a reverse proxy that preserves the Host header must use the cluster proxy over SOCKS5"
+        );
+        return text(StatusCode::LOOP_DETECTED, &message);
+    }
     let failed = |error: io::Error| {
         let status = match error.kind() {
             io::ErrorKind::PermissionDenied => StatusCode::FORBIDDEN,
@@ -113,6 +126,16 @@ fn destination(method: &Method, uri: &Uri) -> Option<(String, u16)> {
     Some((uri.host()?.trim_matches(['[', ']']).to_owned(), port))
 }
 
+/// Adds this hop to the request's headers. Returns `false` if the request is in a loop.
+fn record_hop<B>(request: &mut Request<B>) -> bool {
+    let hop = HeaderValue::from(BuildHasherDefault::<DefaultHasher>::default().hash_one(request.uri()));
+    let lists = request.headers().get_all(HOPS).iter().filter_map(|value| value.to_str().ok());
+    let earlier: Vec<&str> = lists.flat_map(|list| list.split(',')).take(HOPS_MAX).collect();
+    let is_new = earlier.len() < HOPS_MAX && earlier.iter().all(|it| hop != it.trim());
+    request.headers_mut().append(HOPS, hop);
+    is_new
+}
+
 /// Sends a request on a dedicated connection, which closes with the response. The client's `Host` header is
 /// preserved, so that tests can address virtual hosts.
 async fn forward(mut request: Request<Incoming>, server: Stream) -> hyper::Result<Response<Body>> {
@@ -145,4 +168,21 @@ fn text(status: StatusCode, message: &str) -> Response<Body> {
     let mut response = Response::new(Either::Right(Full::from(format!("{message}\n"))));
     *response.status_mut() = status;
     response
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn forwards_chains_but_not_loops() {
+        for (paths, expected) in [("aaa", 1), ("abab", 2), ("abc", 3), ("abcdefghijk", HOPS_MAX)] {
+            let mut request = Request::new(());
+            let forwarded = paths.chars().take_while(|path| {
+                *request.uri_mut() = format!("http://web/{path}").parse().unwrap();
+                record_hop(&mut request)
+            });
+            assert_eq!(forwarded.count(), expected, "{paths}");
+        }
+    }
 }

@@ -76,6 +76,19 @@ impl Handle {
         &self.url
     }
 
+    /// The proxy variables of host commands.
+    ///
+    /// Go sends an HTTP proxy a request's `Host` header in place of its destination, so a reverse proxy's requests
+    /// would return to it. SOCKS5 preserves both. Go prefers `HTTP_PROXY`, whereas curl and Python prefer
+    /// `http_proxy`.
+    pub(crate) fn host_command_env(&self) -> Vec<(String, String)> {
+        let variables = self.url.environment(None).into_iter().map(|(name, value)| match name {
+            "HTTP_PROXY" => (name.to_owned(), value.replacen("http", "socks5", 1)),
+            _ => (name.to_owned(), value),
+        });
+        variables.collect()
+    }
+
     /// Records the network of a node that has started or restarted.
     pub(crate) fn set_network(&self, node_index: u32, network: Fabric) {
         self.networks.lock().insert(node_index, network);

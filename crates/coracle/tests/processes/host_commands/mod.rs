@@ -84,7 +84,9 @@ async fn commands_get_the_pods_environment_and_volumes_but_not_the_runners() {
     container_status(&cluster, "app", "state.terminated.exitCode", "42").await;
     container_status(&cluster, "app", "state.terminated.message", "last words").await;
     let log = cluster.run("kubectl logs app");
-    for expected in ["WORD=of-the-pod", &"of-the-map".repeat(3), "bye", "HTTPS_PROXY=http://"] {
+    for expected in
+        ["WORD=of-the-pod", &"of-the-map".repeat(3), "bye", "HTTPS_PROXY=http://", "HTTP_PROXY=socks5://"]
+    {
         assert!(log.contains(expected), "{expected} is not in {log}");
     }
     assert!(!log.contains("evil") && !log.contains("of-the-runner"), "{log}");
