@@ -385,7 +385,7 @@ impl Cluster {
         if let Some(spec) = cluster.nodes.get(index as usize) {
             spec.register(self.admin_client()).await?;
             for mapping in &spec.port_mappings {
-                mapping.start(node_ip, self.nodes_stop.clone()).await?;
+                mapping.start(node_ip, &self.gateway, self.nodes_stop.clone()).await?;
             }
             (settings.allow_host_path, settings.node_mounts) = (true, Some(spec.mounts.clone()));
         }

@@ -6,7 +6,7 @@ use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 
 use anyhow::Context as _;
-use coracle_gateway::FALLBACK_PORTS;
+use coracle_gateway::{FALLBACK_PORTS, Settings};
 use coracle_util::fair::accept;
 use futures::FutureExt as _;
 use futures::future::BoxFuture;
@@ -36,13 +36,19 @@ pub struct PortMapping {
 impl PortMapping {
     /// Listens, and forwards to `node_ip` until `stop`. A privileged port only causes a warning, because many config
     /// files map ports 80 and 443 for tests that do not use them.
-    pub(crate) async fn start(self, node_ip: IpAddr, stop: CancellationToken) -> anyhow::Result<()> {
+    pub(crate) async fn start(
+        self,
+        node_ip: IpAddr,
+        gateway: &Settings,
+        stop: CancellationToken,
+    ) -> anyhow::Result<()> {
         let target = SocketAddr::new(node_ip, self.node_port);
         // Where loopback has a single address, the node itself listens there.
         if target == self.listen {
             return Ok(());
         }
-        match self.bind(target).await {
+        let fallback = gateway_port(gateway, self.node_port).map(|port| SocketAddr::new(node_ip, port));
+        match self.bind(target, fallback).await {
             Ok((address, forward)) => {
                 if self.listen.port() == 0 {
                     tracing::warn!("no host port is set; mapping {address} to node port {}", self.node_port);
@@ -62,32 +68,40 @@ impl PortMapping {
         Ok(())
     }
 
-    async fn bind(self, target: SocketAddr) -> io::Result<(SocketAddr, BoxFuture<'static, ()>)> {
+    async fn bind(
+        self,
+        target: SocketAddr,
+        fallback: Option<SocketAddr>,
+    ) -> io::Result<(SocketAddr, BoxFuture<'static, ()>)> {
         if self.is_udp {
             let socket = UdpSocket::bind(self.listen).await?;
             return Ok((socket.local_addr()?, forward_udp(Arc::new(socket), target).boxed()));
         }
         let listener = TcpListener::bind(self.listen).await?;
-        Ok((listener.local_addr()?, forward_tcp(listener, target).boxed()))
+        Ok((listener.local_addr()?, forward_tcp(listener, target, fallback).boxed()))
     }
 }
 
-async fn forward_tcp(listener: TcpListener, target: SocketAddr) {
+/// Where the gateway serves `port` if it does not listen on that port itself.
+fn gateway_port(gateway: &Settings, port: u16) -> Option<u16> {
+    let (_, fallback) = FALLBACK_PORTS.into_iter().find(|(privileged, _)| *privileged == port)?;
+    let configured = if port == 80 { gateway.http_port } else { gateway.https_port };
+    Some(configured.filter(|port| *port != 0).unwrap_or(fallback))
+}
+
+async fn forward_tcp(listener: TcpListener, target: SocketAddr, fallback: Option<SocketAddr>) {
     let mut connections = JoinSet::new();
     loop {
         tokio::select! {
             Some(_) = connections.join_next() => {}
             (client, _) = accept(&listener), if connections.len() < CONNECTIONS_MAX => {
-                connections.spawn(relay(client, target));
+                connections.spawn(relay(client, target, fallback));
             }
         }
     }
 }
 
-async fn relay(mut client: TcpStream, target: SocketAddr) -> io::Result<()> {
-    // Without privileges, the gateway listens on its fallback ports.
-    let fallback = FALLBACK_PORTS.iter().find(|(port, _)| *port == target.port());
-    let fallback = fallback.map(|(_, port)| SocketAddr::new(target.ip(), *port));
+async fn relay(mut client: TcpStream, target: SocketAddr, fallback: Option<SocketAddr>) -> io::Result<()> {
     let mut node = match (TcpStream::connect(target).await, fallback) {
         (Err(_), Some(fallback)) if client.local_addr()? != fallback => TcpStream::connect(fallback).await?,
         (connected, _) => connected?,
@@ -148,6 +162,12 @@ impl Session {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn follows_the_gateway_to_its_configured_ports() {
+        let gateway = Settings { http_port: Some(65_080), ..Settings::default() };
+        assert_eq!([80, 443, 81].map(|port| gateway_port(&gateway, port)), [Some(65_080), Some(8443), None]);
+    }
 
     #[tokio::test]
     async fn returns_udp_replies_to_their_clients() {

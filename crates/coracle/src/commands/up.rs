@@ -101,6 +101,9 @@ pub(super) async fn run(arguments: Up) -> Result<()> {
     if config.node.image_rules.has_host_commands() && config.agents > 0 && !config.safe_mode {
         // Host commands reach Services through the proxy.
         config.proxy_port.get_or_insert(0);
+        // They also need the usual ports, such as 8443. These are above the ephemeral ports of Linux.
+        config.gateway.http_port.get_or_insert(65_080);
+        config.gateway.https_port.get_or_insert(65_443);
     }
     let nodes: Vec<_> = (0..config.agents).map(|index| config.node_name(index.into())).collect();
     let shutdown = async {

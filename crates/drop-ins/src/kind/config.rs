@@ -117,7 +117,9 @@ impl Config {
             nodes::specs(self.name(), &self.nodes, &self.kubeadm_config_patches, &mut args, &mut warnings)?;
         self.networking.apply(cluster, &mut warnings)?;
         // kind has no metrics-server, and suites rely on discovery listing `pods` only once.
-        cluster.overrides.controllers = "*,-metrics-api-controller".parse()?;
+        // Nor does it have load balancers, whose ports host commands could not listen on.
+        let balancers = if cluster.node.image_rules.has_host_commands() { "-service-lb" } else { "" };
+        cluster.overrides.controllers = format!("*,-metrics-api-controller,{balancers}").parse()?;
 
         let images: Vec<_> = self.nodes.iter().map(|node| node.image.as_str()).collect();
         let explicit = version::explicit(cluster.overrides.served_apis.version())?;

@@ -213,7 +213,7 @@ async fn no_descendant_outlives_its_container_or_a_killed_cluster() {
 
 #[tokio::test]
 async fn the_pod_network_reaches_only_the_commands_own_ports() {
-    let Some(python) = python_client() else { return };
+    let (Some(python), Some(_)) = (python_client(), tool("curl")) else { return };
     let rules = json!({"rules": [
         {"images": ["python"], "namespaces": ["default"], "hostCommand": {"command": [python]}},
     ]});
@@ -232,6 +232,10 @@ print(server.server_port, 'is open', flush=True); server.serve_forever()";
     cluster
         .until("kubectl get --raw /api/v1/namespaces/default/services/server:80/proxy/", "served by the host")
         .await;
+
+    // The gateway leaves ports 8080 and 8443 to host commands.
+    cluster.run("kubectl create ingress server --rule '/*=server:80'");
+    cluster.until("curl -sS --noproxy '*' http://$CORACLE_NODE_IP:65080/", "served by the host").await;
 
     let request = format!("kubectl get --raw /api/v1/namespaces/default/pods/server:{unrelated_port}/proxy/");
     let error = cluster.try_run(&format!("{request} --request-timeout 1m")).unwrap_err().to_string();
