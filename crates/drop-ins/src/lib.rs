@@ -69,6 +69,7 @@ pub fn run(arguments: &[OsString], cli: &dyn Cli) -> Option<Result<()>> {
     match Path::new(program).file_name()?.to_str()? {
         "etcd" => Some(etcd::run(rest, cli)),
         "kube-apiserver" => Some(kube_apiserver::run(rest, cli)),
+        "kubectl" => Some(envtest::missing_kubectl()),
         "k3s" => Some(k3s::run(rest, cli)),
         "ctr" => Some(k3s::ctr::run(rest, cli)),
         "cat" => Some(k3s::cat(rest)),

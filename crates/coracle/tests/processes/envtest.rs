@@ -21,7 +21,8 @@ mod emulated_version;
 mod flags;
 
 use crate::harness::{
-    Process, TIMEOUT, assert_sheds_idle_connections, client_of, coracle, failure, output, spawn_until_line,
+    Process, TIMEOUT, assert_sheds_idle_connections, client_of, coracle, expect_exit, failure, output,
+    spawn_until_line,
 };
 
 const ETCD: &str = "--advertise-client-urls=http://127.0.0.1:0 --data-dir=DIR/etcd \
@@ -346,6 +347,20 @@ fn assets_replace_links_and_never_files() {
     fs::write(bin.join("etcd"), "the real one").unwrap();
     assert!(failure(dir.path(), &arguments).contains("is not a symlink"));
     assert_eq!(fs::read_to_string(bin.join("etcd")).unwrap(), "the real one");
+}
+
+/// setup-envtest ignores a directory that lacks one of the three files.
+#[test]
+fn assets_are_complete_without_kubectl() {
+    let dir = tempfile::tempdir().unwrap();
+    let kubectl = dir.path().join("kubectl");
+    let mut assets = coracle(dir.path(), &["envtest", "assets", dir.path().to_str().unwrap()]);
+    expect_exit(0, assets.env("PATH", dir.path()));
+    assert!(expect_exit(1, &mut isolated(&kubectl)).1.contains("install kubectl"));
+    fs::remove_file(&kubectl).unwrap();
+    fs::write(&kubectl, "mine").unwrap();
+    expect_exit(0, &mut assets);
+    assert_eq!(fs::read_to_string(kubectl).unwrap(), "mine");
 }
 
 #[test]

@@ -35,10 +35,19 @@ pub fn run(arguments: EnvtestArgs, cli: &dyn Cli) -> Result<()> {
     }
 }
 
-/// The servers, and kubectl if there is one outside `dir`.
+/// The error of the `kubectl` placeholder. setup-envtest silently prefers the real servers to an assets directory
+/// without `kubectl`, so this binary stands in for a missing one.
+pub(crate) fn missing_kubectl() -> Result<()> {
+    bail!(
+        anyhow!("kubectl was not found when the envtest assets were created")
+            .hint("install kubectl, and run `coracle envtest assets` again")
+    )
+}
+
+/// The servers and kubectl. A kubectl in `dir` is kept unless there is another one.
 fn assets(kubectl: Option<PathBuf>, dir: Option<&Path>) -> Result<Vec<Asset>> {
     let exe = std::env::current_exe().context("failed to locate the coracle binary")?;
-    let mut assets = vec![("etcd", exe.clone()), ("kube-apiserver", exe)];
+    let mut assets = vec![("etcd", exe.clone()), ("kube-apiserver", exe.clone())];
     let path = std::env::var_os("PATH").unwrap_or_default();
     let on_path = std::env::split_paths(&path)
         .filter(|directory| dir.is_none() || directory.canonicalize().ok().as_deref() != dir);
@@ -48,7 +57,11 @@ fn assets(kubectl: Option<PathBuf>, dir: Option<&Path>) -> Result<Vec<Asset>> {
             // Do not resolve symlinks: version managers dispatch on the program name.
             assets.push(("kubectl", std::path::absolute(kubectl)?));
         }
-        None => tracing::warn!("kubectl not found on PATH; tests that run kubectl will fail"),
+        None if dir.is_some_and(|dir| dir.join("kubectl").is_file()) => {}
+        None => {
+            tracing::warn!("kubectl not found on PATH; tests that run kubectl will fail");
+            assets.push(("kubectl", exe));
+        }
     }
     Ok(assets)
 }
