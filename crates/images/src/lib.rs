@@ -8,6 +8,7 @@
 //!   image formats, `registry::hosts` for registry configuration, and `pull::signatures` for the signature
 //!   policy.
 //! - [`AppImage`] packs a module with its files, a static site or a Spin application for a push.
+//! - [`BuiltImages`] holds a user's images from `coracle build --tag`.
 //! - [`embedded`] separates a module from the layers of files inside it.
 //! - [`delta`] is the compressed format in which servers send content to agents.
 //! - [`ModuleReport`] is a module's metadata.
@@ -40,6 +41,7 @@
 #![cfg_attr(test, allow(clippy::unwrap_used))]
 
 mod archive;
+mod built;
 mod code_cache;
 pub mod delta;
 mod digest;
@@ -64,6 +66,7 @@ mod store;
 mod unpack;
 
 pub use archive::{ArchiveError, save};
+pub use built::BuiltImages;
 pub use code_cache::{CODE_BYTES_MAX, CodeCache, CompilationTarget};
 pub use digest::{Digest, Hasher, InvalidDigest};
 pub use disk::DiskError;

@@ -41,6 +41,8 @@ pub struct Bundle {
     pub(super) files: BTreeMap<String, Bytes>,
     /// What to tell the user about files that were left out.
     pub warnings: Vec<String>,
+    /// The entry point of a module's image, unless empty. Archives do not include it.
+    pub entrypoint: Vec<String>,
     /// The sizes of all contents and names that were inserted.
     bytes: u64,
     name_bytes: usize,
@@ -78,6 +80,12 @@ impl Bundle {
     pub fn is_archive(body: &[u8]) -> bool {
         let is_tar = body.get(257..).is_some_and(|magic| magic.starts_with(b"ustar"));
         body.starts_with(GZIP_MAGIC) || (is_tar && !body.starts_with(b"\0asm"))
+    }
+
+    /// Whether there is a file with this normalized relative path.
+    #[must_use]
+    pub fn contains(&self, name: &str) -> bool {
+        self.files.contains_key(name)
     }
 
     /// Reads files from disk, except for the names that the bundle already has.

@@ -68,7 +68,7 @@ impl AppImage {
     /// See [`PackError`].
     pub fn from_body(body: Bytes) -> Result<Self, PackError> {
         if !Bundle::is_archive(&body) {
-            return Self::of_module(body, BTreeMap::new());
+            return Self::of_module(body, BTreeMap::new(), Vec::new());
         }
         let bundle = Bundle::from_archive(&body, module_bytes_max() as u64)?;
         drop(body);
@@ -100,7 +100,7 @@ impl AppImage {
         }
         let name = if let [only] = modules[..] { only } else { MODULE };
         let module = files.remove(name).ok_or(PackError::NoApplication)?;
-        Self::of_module(module, files)
+        Self::of_module(module, files, bundle.entrypoint)
     }
 
     /// The digest of the manifest.
@@ -124,15 +124,22 @@ impl AppImage {
     }
 
     /// Puts the files in the root, because wasi-libc resolves relative paths there, whatever the working directory.
-    fn of_module(module: Bytes, files: BTreeMap<String, Bytes>) -> Result<Self, PackError> {
+    fn of_module(
+        module: Bytes,
+        files: BTreeMap<String, Bytes>,
+        mut entrypoint: Vec<String>,
+    ) -> Result<Self, PackError> {
         let (module, embedded) = embedded::split(module)?;
-        if files.is_empty() && embedded.is_empty() {
+        if files.is_empty() && embedded.is_empty() && entrypoint.is_empty() {
             let ModuleArtifact { manifest, blobs } = ModuleArtifact::of(module.clone());
             let kind = AppKind::Module(blobs[1].0, module);
             return Ok(Self { kind, manifest, blobs: blobs.into(), names: Vec::new() });
         }
         // The entry point names no file, so it selects the module's layer even if some files are modules too.
-        let run = json!({"Entrypoint": [format!("/{MODULE}")], "WorkingDir": "/"});
+        if entrypoint.is_empty() {
+            entrypoint.push(format!("/{MODULE}"));
+        }
+        let run = json!({"Entrypoint": entrypoint, "WorkingDir": "/"});
         let digest = Digest::of(&module);
         Self::new(
             AppKind::Module(digest, module.clone()),
@@ -196,8 +203,8 @@ impl Puller {
             return self.store().load(&module, reference);
         }
         let name = check_load(&module, reference)?;
-        let app =
-            AppImage::of_module(wasm, BTreeMap::new()).map_err(|error| LoadError::Layers(error.into()))?;
+        let app = AppImage::of_module(wasm, BTreeMap::new(), Vec::new())
+            .map_err(|error| LoadError::Layers(error.into()))?;
         let names = references_to_store(&name, app.digest(), app.digest());
         assemble::load(self.store(), &app.manifest, &app.blobs, names)
             .map_err(|error| LoadError::Layers(error.into()))

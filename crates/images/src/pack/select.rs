@@ -89,7 +89,10 @@ impl Selector {
     }
 
     /// Returns the files below `path` regardless of Git's rules, or the file itself with an empty name.
-    pub(super) fn all(&self, path: &Path) -> Result<Files, PackError> {
+    ///
+    /// # Errors
+    /// If `path` cannot be read, or has too many files.
+    pub fn all(&self, path: &Path) -> Result<Files, PackError> {
         let path = canonical(path)?;
         // Naming the whole project does not say that its ignored files are safe.
         if path == self.base {

@@ -168,6 +168,11 @@ impl Store {
         read_record(&self.inner.existing_dir()?, id).ok()
     }
 
+    /// When an image with a manifest was last committed, if that is known.
+    pub(crate) fn committed_at(&self, id: &Digest) -> Option<std::time::SystemTime> {
+        record_path(&self.inner.existing_dir()?, id).metadata().ok()?.modified().ok()
+    }
+
     /// The newest root in the repository of `name`. Files are not shared between repositories, because a
     /// modification time would reveal that another tenant has the same file.
     pub(crate) fn newest_root(&self, name: &Reference) -> Option<Root> {
