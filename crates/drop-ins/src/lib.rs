@@ -49,6 +49,12 @@ pub trait Cli {
     /// Imports an archive into the cluster that uses `data_dir`. Returns the names of the images.
     fn load_images(&self, data_dir: &Path, archive: &Path) -> Result<Vec<String>>;
 
+    /// Returns an archive of the image that `coracle build` stored under this name, if there is one.
+    fn export_built_image(&self, name: &str) -> Result<Option<tempfile::NamedTempFile>>;
+
+    /// Compiles a loaded image into the cluster's code cache.
+    fn compile_image(&self, cluster: &Named, name: &str) -> Result<()>;
+
     /// Saves the diagnostics of a cluster, and returns their directory.
     fn dump(&self, cluster: &Named, output: &Path) -> Result<PathBuf>;
 }

@@ -6,6 +6,7 @@ use clap::Command;
 pub(super) const GROUPS: &[(&str, &[&str])] = &[
     ("Cluster commands", &["up", "cluster", "server", "agent"]),
     ("Application commands", &["new", "build", "run", "app", "ui", "image", "volume", "rollout"]),
+    ("Docker-compatible commands", &["images", "push", "save", "tag", "rmi"]),
     ("Administration commands", &["kubeconfig", "token", "backup", "certs", "secrets", "store", "upgrade"]),
     ("Troubleshooting commands", &["doctor", "device", "profile", "debug"]),
     ("Testing commands", &["fault", "clock", "reset", "snapshot", "envtest"]),
@@ -53,6 +54,7 @@ const EXAMPLES: &[(&str, &str, &str)] = &[
     ),
     ("coracle new", "Create a Go project in the directory hello", "hello --language go"),
     ("coracle build", "Build the project in the current directory", "--output app.wasm"),
+    ("coracle build", "Build the image of a Go operator", "-t example.com/operator:v1 --package ./cmd ."),
     ("coracle run", "Build and deploy a project, and repeat after every change", "--watch"),
     ("coracle run", "Deploy a module and redeploy it after every build", "app.wasm --watch"),
     ("coracle run", "Deploy an image that scales to zero", "registry.example/app:v1 --scale-to-zero 5m"),

@@ -50,7 +50,7 @@ pub enum ImageCommand {
     ///
     /// To make an image available to nodes on other machines, use `coracle image push`.
     Load {
-        /// Path to a .wasm file or an image archive.
+        /// Path to a .wasm file or an image archive, or the name of an image from `coracle build --tag`.
         file: PathBuf,
         /// Image name, e.g. `app:v1`; required for a .wasm file.
         reference: Option<String>,

@@ -13,6 +13,7 @@ mod console;
 mod controls;
 mod device;
 mod diagnosis;
+mod docker;
 mod gateway;
 mod help;
 mod image;
@@ -61,13 +62,15 @@ pub use coracle_cli_support::security::SecurityArgs;
 pub use coracle_drop_ins::envtest::EnvtestArgs;
 pub use device::{DeviceArgs, DeviceCommand, DeviceContainer};
 pub use diagnosis::{ClusterArgs, DebugCommand, DoctorArgs};
+pub(crate) use docker::ignored_build_flags;
+pub use docker::{BuildImageArgs, BuiltCommand};
 pub use gateway::{GatewayArgs, StandaloneGateway};
 pub use image::{ImageArgs, ImageCommand, LoginArgs};
 pub use install::{AgentAction, AgentCommand, InstallArgs};
 pub use kubeconfig::KubeconfigFlag;
 pub use nodes::{Agent, ImageGcArgs, KubeconfigArgs, NodeArgs, RuntimeArgs, StandaloneKubelet};
 pub use profile::{ProfileArgs, ProfileFormat};
-pub use project::{BuildArgs, Language, NewArgs};
+pub use project::{BuildArgs, GoArgs, Language, NewArgs};
 pub use rollout::{RolloutCommand, RolloutStatusArgs};
 pub use run::{DryRun, Issuer, Output, RunArgs, SETTINGS, ScaleArgs, SettingArgs, WaitArgs};
 pub use secrets::{SecretsArgs, SecretsCommand};
@@ -106,7 +109,9 @@ const USAGE_EXIT_CODE: i32 = 2;
 pub fn parse() -> (Cli, ArgMatches) {
     let command = command();
     let mut arguments: Vec<_> = std::env::args_os().collect();
-    let file_flags = config_file::flags(&command, &arguments).unwrap_or_else(|error| {
+    let file_flags =
+        docker::normalize(&mut arguments).and_then(|()| config_file::flags(&command, &arguments));
+    let file_flags = file_flags.unwrap_or_else(|error| {
         terminal::error(&error);
         std::process::exit(USAGE_EXIT_CODE)
     });
@@ -138,7 +143,9 @@ fn from_matches(matches: &ArgMatches) -> Result<Cli, clap::Error> {
             (kubeconfig, true)
         }
         // These also work with an agent's data directory, which has no kubeconfig.
-        Command::Image(ImageArgs { cluster, .. }) | Command::Doctor(DoctorArgs { cluster, .. }) => {
+        Command::Image(ImageArgs { cluster, .. })
+        | Command::Built(BuiltCommand::Push { cluster, .. })
+        | Command::Doctor(DoctorArgs { cluster, .. }) => {
             if !cluster.dir.data_dir.join("kubeconfig").exists() {
                 return Ok(cli);
             }
@@ -218,7 +225,12 @@ pub enum Command {
     /// Compile a Rust, Go, JavaScript or Python project to WebAssembly.
     ///
     /// Detects the language, runs its toolchain, and prints the path of the module.
+    ///
+    /// With `--tag`, builds an image in place of `docker build`, and prints its ID. The Dockerfile is not run.
     Build(BuildArgs),
+    /// Manage built images.
+    #[command(flatten)]
+    Built(BuiltCommand),
     /// Deploy a project, a static site, a .wasm file or an image.
     ///
     /// Creates a release, waits until it is serving, and prints its URLs. Flags override the project's coracle.toml.

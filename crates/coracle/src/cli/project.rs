@@ -4,6 +4,8 @@ use std::path::PathBuf;
 
 use clap::{Args, ValueEnum};
 
+use super::BuildImageArgs;
+
 /// `coracle new`.
 #[derive(Debug, Args)]
 pub struct NewArgs {
@@ -23,6 +25,26 @@ pub struct BuildArgs {
     /// File to write the module to. A .tar or .tar.gz file also gets the project's files [default: DIR/app.wasm].
     #[arg(long, short, value_name = "FILE")]
     pub output: Option<PathBuf>,
+    /// Options of the Go toolchain.
+    #[command(flatten)]
+    pub go: GoArgs,
+    /// The image to build.
+    #[command(flatten)]
+    pub image: BuildImageArgs,
+}
+
+/// The flags of `coracle build` for Go projects.
+#[derive(Debug, Args)]
+pub struct GoArgs {
+    /// Go package to build, e.g. `./cmd/manager` [default: the module's only main package].
+    #[arg(long, env = "CORACLE_BUILD_PACKAGE")]
+    pub package: Option<String>,
+    /// Go linker flags, e.g. `-X main.version=v1`.
+    #[arg(long, env = "CORACLE_BUILD_LDFLAGS", value_name = "FLAGS", allow_hyphen_values = true)]
+    pub ldflags: Option<String>,
+    /// Go build tags.
+    #[arg(long, env = "CORACLE_BUILD_TAGS", value_name = "TAG,...")]
+    pub tags: Option<String>,
 }
 
 /// A language that has a template and a supported toolchain.

@@ -52,6 +52,15 @@ impl Cli for Commands {
         cluster::block_on(image::load_into(data_dir, archive, None))
     }
 
+    fn export_built_image(&self, name: &str) -> Result<Option<tempfile::NamedTempFile>> {
+        image::built::export(name)
+    }
+
+    fn compile_image(&self, cluster: &Named, name: &str) -> Result<()> {
+        let data_dir = cluster.running()?.ready.data_dir;
+        cluster::block_on(image::compile_for(&data_dir, !cluster.is_persistent(), name))
+    }
+
     fn dump(&self, cluster: &Named, output: &Path) -> Result<PathBuf> {
         cluster::dump_named(cluster, output)
     }

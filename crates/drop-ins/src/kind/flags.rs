@@ -169,7 +169,7 @@ pub(super) enum Export {
 
 #[derive(Debug, Subcommand)]
 pub(super) enum Load {
-    /// Load WebAssembly images from Docker. Other images are skipped if an image rule matches them.
+    /// Load WebAssembly images from `coracle build` or Docker. Other images are skipped if an image rule matches them.
     DockerImage {
         #[command(flatten)]
         target: LoadTarget,

@@ -1,5 +1,5 @@
 //! `kind load`. Linux images cannot be loaded, but a workflow that builds one need not change if an image rule
-//! replaces it.
+//! replaces it. Loaded images are compiled, so that compilation does not count toward a test's timeouts for pods.
 
 use std::fs::File;
 use std::path::Path;
@@ -16,21 +16,26 @@ use tempfile::NamedTempFile;
 use super::flags::{Load, LoadTarget};
 use crate::Cli;
 
+const BUILD_HINT: &str = "to build the image from source, run `coracle build --tag IMAGE`";
 const RULES_HINT: &str = "for a Linux image, add an image rule and create the cluster with CORACLE_IMAGE_RULES; \
                           see docs/guides/ci/image-rules.md";
 
 pub(super) fn run(load: &Load, status: impl Fn(String), cli: &dyn Cli) -> Result<()> {
     let (Load::DockerImage { target, .. } | Load::ImageArchive { target, .. }) = load;
     let record = running(target)?;
-    let import = |archive: &Path| {
-        let names = cli.load_images(&record.ready.data_dir, archive)?;
-        names.iter().for_each(|name| status(format!("Image: {name:?} loaded on all nodes.")));
+    let mut loaded = Vec::new();
+    let mut import = |archive: &Path| {
+        loaded.extend(cli.load_images(&record.ready.data_dir, archive)?);
         anyhow::Ok(())
     };
     match load {
         Load::DockerImage { images, .. } => {
             let rules = image_rules(&record)?;
             for image in images {
+                if let Some(archive) = cli.export_built_image(image)? {
+                    import(archive.path()).with_context(|| format!("failed to load image {image}"))?;
+                    continue;
+                }
                 match save(image).and_then(|archive| import(archive.path())) {
                     Err(error) if rules.iter().any(|rule| rule.matches_image(image)) => {
                         terminal::warning(format!(
@@ -38,9 +43,9 @@ pub(super) fn run(load: &Load, status: impl Fn(String), cli: &dyn Cli) -> Result
                             terminal::describe(&error).0
                         ))
                     }
-                    other => {
-                        other.with_context(|| format!("failed to load image {image}")).hint(RULES_HINT)?
-                    }
+                    other => other
+                        .with_context(|| format!("failed to load image {image}"))
+                        .hint([BUILD_HINT, RULES_HINT])?,
                 }
             }
         }
@@ -58,6 +63,10 @@ pub(super) fn run(load: &Load, status: impl Fn(String), cli: &dyn Cli) -> Result
                 }
             }
         }
+    }
+    for name in loaded {
+        cli.compile_image(&target.name.cluster()?, &name)?;
+        status(format!("Image: {name:?} loaded on all nodes."));
     }
     Ok(())
 }

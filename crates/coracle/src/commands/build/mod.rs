@@ -11,6 +11,7 @@ mod python;
 mod rust;
 pub(super) mod sources;
 pub(super) mod spin;
+mod tagged;
 mod tool;
 
 use std::path::Path;
@@ -21,13 +22,18 @@ use coracle_images::Bundle;
 use self::files::Selection;
 use self::project::Project;
 use super::project_file::ProjectFile;
-use crate::cli::BuildArgs;
+use crate::cli::{BuildArgs, GoArgs, Language};
 
-pub(super) async fn run(BuildArgs { dir, output }: BuildArgs) -> Result<()> {
+pub(super) async fn run(
+    BuildArgs { dir, output, go, image }: BuildArgs,
+    ignored_flags: &[String],
+) -> Result<()> {
+    let is_image = !image.tag.is_empty();
     let extension = output.as_deref().and_then(Path::extension).and_then(|it| it.to_str());
     let is_compressed = matches!(extension, Some("gz" | "tgz"));
     let is_archive = is_compressed || extension == Some("tar");
-    if let Some(manifest) = spin::manifest_in(&dir).filter(|_| !is_archive) {
+    if let Some(manifest) = spin::manifest_in(&dir).filter(|_| !is_archive && !is_image) {
+        go_options(go, None)?;
         ensure!(output.is_none(), "invalid --output for a Spin application: expected a .tar or .tar.gz file");
         return spin::build(&manifest).await;
     }
@@ -45,13 +51,18 @@ pub(super) async fn run(BuildArgs { dir, output }: BuildArgs) -> Result<()> {
         };
         selection.files.extend(file.migrations.map(|path| path.trim_start_matches('/').to_owned()));
     }
+    if is_image {
+        tagged::announce(ignored_flags);
+        let copied = tagged::copied(&absolute, &image.copy)?;
+        return tagged::store(bundle(&source, &selection, go, true).await?, copied, image);
+    }
     // An earlier output is not one of the project's files.
     selection.exclude.extend(output.as_deref().and_then(|output| pattern_for(output, &selection.base)));
     let output = output.unwrap_or_else(|| dir.join("app.wasm"));
     let content = if is_archive {
-        bundle(&source, &selection).await?.into_archive(is_compressed)?
+        bundle(&source, &selection, go, false).await?.into_archive(is_compressed)?
     } else {
-        Project::open(&dir)?.module(&selection).await?
+        open(&dir, go)?.module(&selection).await?
     };
     std::fs::write(&output, content).with_context(|| format!("failed to write {}", output.display()))?;
     println!("{}", output.display());
@@ -59,16 +70,40 @@ pub(super) async fn run(BuildArgs { dir, output }: BuildArgs) -> Result<()> {
 }
 
 /// Builds the application in `dir`, and collects its files.
-async fn bundle(dir: &Path, selection: &Selection) -> Result<Bundle> {
+async fn bundle(dir: &Path, selection: &Selection, go: GoArgs, is_image: bool) -> Result<Bundle> {
     let dir = dir.canonicalize().with_context(|| format!("failed to open {}", dir.display()))?;
     if project::is_site(&dir)? {
+        go_options(go, None)?;
         return files::of_site(&dir, selection);
     }
     if let Some(manifest) = spin::manifest_in(&dir) {
+        go_options(go, None)?;
         spin::build(&manifest).await?;
         return files::of_spin(&manifest, selection).await;
     }
-    Project::open(&dir)?.bundle(selection).await
+    let project = open(&dir, go)?;
+    if is_image && project.language == Language::Go {
+        // The image of a Go program usually has only the binary, and the repository may hold test keys and manifests.
+        return files::of_module(project.module(selection).await?, selection);
+    }
+    project.bundle(selection).await
+}
+
+fn open(dir: &Path, go: GoArgs) -> Result<Project> {
+    let mut project = Project::open(dir)?;
+    project.go = go_options(go, Some(project.language))?;
+    Ok(project)
+}
+
+/// Rejects the options for other languages. An empty variable counts as unset.
+fn go_options(go: GoArgs, language: Option<Language>) -> Result<go::Options> {
+    let values = [go.package, go.ldflags, go.tags].map(|value| value.filter(|it| !it.is_empty()));
+    ensure!(
+        language == Some(Language::Go) || values.iter().all(Option::is_none),
+        "--package, --ldflags and --tags apply only to Go projects"
+    );
+    let [package, ldflags, tags] = values;
+    Ok(go::Options { package, ldflags, tags })
 }
 
 /// Returns a `.gitignore` pattern for exactly this file, if it exists in `base`.

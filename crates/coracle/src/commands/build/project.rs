@@ -16,7 +16,8 @@ const WORK_DIR: &str = ".coracle";
 pub(in crate::commands) struct Project {
     /// An absolute path.
     dir: PathBuf,
-    language: Language,
+    pub(super) language: Language,
+    pub(super) go: go::Options,
 }
 
 impl Project {
@@ -29,7 +30,7 @@ impl Project {
             .hint(
                 "create a project with `coracle new`; a static site needs an index.html and no source code",
             )?;
-        Ok(Self { dir, language })
+        Ok(Self { dir, language, go: go::Options::default() })
     }
 
     pub(in crate::commands) fn dir(&self) -> &Path {
@@ -102,7 +103,7 @@ impl Project {
         let (dir, work) = (&self.dir, &self.work_dir()?);
         let module = match self.language {
             Language::Rust => rust::build(dir).await?,
-            Language::Go => artifact::read(&go::build(dir, work).await?)?,
+            Language::Go => go::build(dir, &self.go).await?,
             Language::JavaScript => javascript::build(dir, work).await?.read()?,
             Language::Python => python::build(dir, work, selection).await?.read()?,
         };

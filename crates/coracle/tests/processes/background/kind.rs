@@ -58,6 +58,23 @@ fn loads_webassembly_images_and_skips_those_with_rules() {
     assert!(images.contains("/a:v1") && images.contains("/b:v1"), "{images}");
     assert!(user.expect(1, "kind load docker-image other").1.contains("hint: for a Linux image"));
     assert!(user.expect(1, "kind load docker-image a:v1 --nodes x").1.contains("unknown node"));
+
+    // A static site needs no toolchain.
+    let guide = include_str!("../../../../../docs/guides/ci/go-operators.md");
+    let commands = guide.split("```").find(|block| block.starts_with("sh\ncoracle build")).unwrap();
+    let (_, notes) = user.expect(0, &format!("mkdir site; cd site; touch index.html{}", &commands[2..]));
+    assert!(notes.contains("does not run the Dockerfile") && notes.contains("app:v1\" loaded"), "{notes}");
+    let built = user.run(
+        "(coracle tag example.com/app:v1 coracle.local/default/c; coracle rmi example.com/app:v1
+        coracle push coracle.local/default/c; coracle image load coracle.local/default/c
+        coracle save coracle.local/default/c | kind load image-archive /dev/stdin) >&2; coracle images",
+    );
+    assert!(built.contains("default/c:latest") && !built.contains("app:v1"), "{built}");
+    user.write("empty.wasm", "\0asm\x01\0\0\0");
+    user.run(
+        "coracle image load --data-dir docker empty.wasm empty
+        CORACLE_CODE_CACHE_DIR=$PWD/code kind load docker-image empty; ls code/*-*",
+    );
 }
 
 #[tokio::test]

@@ -1,6 +1,8 @@
 //! `coracle image`: manages the local image store and pushes to registries. The store's index is shared
 //! between processes, so these commands work while a cluster is running.
 
+pub(super) mod built;
+
 use std::io::{Read as _, Write as _};
 use std::path::{Path, PathBuf};
 
@@ -10,7 +12,7 @@ use coracle_hint::WithHint as _;
 use coracle_images::local::{open_images, puller};
 use coracle_images::{
     AppImage, AppKind, Bundle, CLUSTER_REGISTRY, Credentials, ImageInfo, ModuleReport, Progress, Puller,
-    Reference,
+    Reference, Store,
 };
 use coracle_kubelet::plan::credentials;
 use k8s_openapi::ByteString;
@@ -33,7 +35,7 @@ pub(super) async fn run(arguments: ImageArgs) -> Result<()> {
     }
     let puller = puller(open_images((!is_file_push).then_some(images.as_path()))?, data_dir);
     match arguments.command {
-        ImageCommand::Ls => list(&puller),
+        ImageCommand::Ls => list(puller.store()),
         ImageCommand::Pull { reference, login } => {
             let image = pull(&puller, &reference, &login, cluster).await?;
             println!("{reference} {}", image.id);
@@ -54,21 +56,13 @@ pub(super) async fn run(arguments: ImageArgs) -> Result<()> {
             coracle_images::save(puller.store(), &references, &output)?;
             Ok(())
         }
-        ImageCommand::Rm { references } => {
-            for reference in references {
-                if !puller.store().untag(&reference)? && !puller.store().remove(&reference)? {
-                    bail!("image {reference} not found");
-                }
-                println!("removed {reference}");
-            }
-            Ok(())
-        }
+        ImageCommand::Rm { references } => remove(puller.store(), &references),
         ImageCommand::Compile { references } => {
             for reference in references {
                 if puller.store().resolve(&reference).is_none() {
                     pull(&puller, &reference, &LoginArgs::default(), cluster).await?;
                 }
-                compile(&puller, &reference).await?;
+                compile(puller.store(), &reference).await?;
                 println!("compiled {reference}");
             }
             Ok(())
@@ -85,10 +79,20 @@ fn print_line(text: &str) -> Result<()> {
     }
 }
 
-fn list(puller: &Puller) -> Result<()> {
+fn remove(store: &Store, references: &[String]) -> Result<()> {
+    for reference in references {
+        if !store.untag(reference)? && !store.remove(reference)? {
+            bail!("image {reference} not found");
+        }
+        println!("removed {reference}");
+    }
+    Ok(())
+}
+
+fn list(store: &Store) -> Result<()> {
     print_line(&format!("{:<48} {:<14} {:>10}", "IMAGE", "ID", "SIZE"))?;
     let mut rows = Vec::new();
-    for image in puller.store().list() {
+    for image in store.list() {
         let id: String = image.id.to_hex().chars().take(12).collect();
         // List an untagged image by its digest.
         let names = if image.repo_tags.is_empty() { &image.repo_digests } else { &image.repo_tags };
@@ -122,10 +126,30 @@ async fn pull(
     image.map_err(|error| anyhow::anyhow!("failed to pull {reference}: {}", error.with_causes()))
 }
 
-async fn compile(puller: &Puller, reference: &str) -> Result<()> {
+async fn compile(store: &Store, reference: &str) -> Result<()> {
     let _spinner = terminal::spinner(format!("Compiling {reference}"));
-    let compiled = coracle_runtime::compile(puller.store(), reference).await;
+    let compiled = coracle_runtime::compile(store, reference).await;
     compiled.with_context(|| format!("failed to compile {reference}"))
+}
+
+/// Compiles a loaded image into the code cache of the cluster that uses `data_dir`.
+#[cfg(feature = "server")]
+pub(super) async fn compile_for(data_dir: &Path, is_ephemeral: bool, reference: &str) -> Result<()> {
+    let dir = data_dir.join("images");
+    let store = if is_ephemeral {
+        coracle_images::local::open_ephemeral_images(&dir)?
+    } else {
+        open_images(Some(&dir))?
+    };
+    let found = store.resolve(reference).with_context(|| format!("image {reference} not found"))?;
+    match compile(&store, reference).await {
+        // The module that failed may be one that never runs.
+        Err(error) if store.image(&found)?.modules.len() > 1 => {
+            terminal::warning(terminal::describe(&error).0)
+        }
+        other => other?,
+    }
+    Ok(())
 }
 
 /// Imports a module or an archive into the cluster that uses `data_dir`. Returns the names of the images.
@@ -142,9 +166,11 @@ pub(super) async fn load_into(
     Ok(load(&puller, file, reference).await?.into_iter().map(|(name, _)| name).collect())
 }
 
-/// Imports a module or an archive. Returns the imported images and their names.
+/// Imports a module, an archive or a built image. Returns the imported images and their names.
 async fn load(puller: &Puller, file: &Path, reference: Option<String>) -> Result<Vec<(String, ImageInfo)>> {
     let _spinner = terminal::spinner(format!("Loading {}", file.display()));
+    let exported = if file.is_file() { None } else { built::export(&file.to_string_lossy())? };
+    let file = exported.as_ref().map_or(file, |archive| archive.path());
     let mut magic = [0; 4];
     let opened = std::fs::File::open(file).and_then(|mut file| file.read(&mut magic));
     opened.with_context(|| format!("failed to read {}", file.display()))?;

@@ -1,0 +1,166 @@
+//! The parts of Docker's command line that Makefiles use to build and publish an image.
+
+use std::ffi::OsString;
+use std::path::{Path, PathBuf};
+
+use anyhow::{Result, ensure};
+use clap::{Arg, ArgAction, ArgMatches, Args, Subcommand};
+use coracle_images::Reference;
+
+use super::{ClusterArgs, LoginArgs};
+
+/// The commands that mean the same as Docker's.
+const COMMANDS: [&str; 6] = ["build", "images", "push", "rmi", "save", "tag"];
+
+/// The flags of `docker build` that have no effect: the long name, the short name, and whether there is a value.
+const IGNORED_FLAGS: [(&str, Option<char>, bool); 16] = [
+    ("file", Some('f'), true),
+    ("build-arg", None, true),
+    ("target", None, true),
+    ("platform", None, true),
+    ("label", None, true),
+    ("progress", None, true),
+    ("network", None, true),
+    ("builder", None, true),
+    ("cache-from", None, true),
+    ("cache-to", None, true),
+    ("quiet", Some('q'), false),
+    ("load", None, false),
+    ("pull", None, false),
+    ("no-cache", None, false),
+    ("rm", None, false),
+    ("force-rm", None, false),
+];
+
+/// The flags of `coracle build` that produce an image.
+#[derive(Debug, Args)]
+#[command(args(ignored_flags()))]
+pub struct BuildImageArgs {
+    /// Build an image with this name, for `kind load docker-image` or `coracle push`. Repeatable.
+    #[arg(long, short, value_name = "IMAGE", value_parser = tagged, conflicts_with = "output")]
+    pub tag: Vec<Reference>,
+    /// Add a file or directory to the image. SOURCE is relative to the project, and PATH defaults to /SOURCE.
+    #[arg(long, env = "CORACLE_BUILD_COPY", value_name = "SOURCE[:PATH],...", value_delimiter = ',')]
+    #[arg(requires = "tag", conflicts_with = "output")]
+    pub copy: Vec<String>,
+    /// Program path and first arguments, separated by spaces, for containers without a `command` [default: /app.wasm].
+    #[arg(long, env = "CORACLE_BUILD_ENTRYPOINT", value_name = "COMMAND")]
+    #[arg(requires = "tag", conflicts_with = "output")]
+    pub entrypoint: Option<String>,
+}
+
+/// The commands for the images from `coracle build --tag`.
+#[derive(Debug, Subcommand)]
+pub enum BuiltCommand {
+    /// List the images from `coracle build --tag`.
+    Images,
+    /// Push a built image to the registry in its name.
+    ///
+    /// As in Docker, the default registry is Docker Hub. Names in the cluster registry start with `coracle.local/`.
+    Push {
+        /// Image to push.
+        image: String,
+        /// Registry credentials.
+        #[command(flatten)]
+        login: LoginArgs,
+        /// The cluster whose registry is `coracle.local`.
+        #[command(flatten)]
+        cluster: ClusterArgs,
+    },
+    /// Export built images to a tar archive.
+    Save {
+        /// Path of the archive to write [default: standard output].
+        #[arg(short, long, value_name = "FILE")]
+        output: Option<PathBuf>,
+        /// Images to export.
+        #[arg(required = true)]
+        images: Vec<String>,
+    },
+    /// Add a name to a built image.
+    Tag {
+        /// Existing image name.
+        source: String,
+        /// New image name.
+        #[arg(value_parser = tagged)]
+        target: Reference,
+    },
+    /// Remove built images.
+    Rmi {
+        /// Succeed even if an image does not exist.
+        #[arg(short, long)]
+        force: bool,
+        /// Images to remove.
+        #[arg(required = true)]
+        images: Vec<String>,
+    },
+}
+
+/// Returns the flags without an effect that `coracle build` was given.
+pub(crate) fn ignored_build_flags(matches: &ArgMatches) -> Vec<String> {
+    let given = IGNORED_FLAGS.iter().filter(|(name, ..)| super::is_explicit(matches, name));
+    given.map(|(name, ..)| format!("--{name}")).collect()
+}
+
+/// Shortens `buildx build`, and Docker's `image COMMAND`. If the binary is linked as `docker`, rejects other commands,
+/// since `docker run` must not deploy an application.
+pub(super) fn normalize(arguments: &mut Vec<OsString>) -> Result<()> {
+    let is_docker = arguments.first().is_some_and(|program| Path::new(program).ends_with("docker"));
+    if let [_, group, command, ..] = &arguments[..]
+        && ((group == "buildx" && command == "build") || (is_docker && group == "image"))
+    {
+        arguments.remove(1);
+    }
+    let command = arguments.get(1).and_then(|it| it.to_str()).unwrap_or_default();
+    ensure!(
+        !is_docker || COMMANDS.contains(&command) || matches!(command, "version" | "--version"),
+        "unsupported command {command:?}: docker is a link to Coracle, which supports only {}",
+        COMMANDS.join(", ")
+    );
+    Ok(())
+}
+
+fn ignored_flags() -> impl Iterator<Item = Arg> {
+    IGNORED_FLAGS.into_iter().map(|(name, short, has_value)| {
+        let flag = Arg::new(name).long(name).short(short).action(ArgAction::Append);
+        let flag = flag.requires("tag").conflicts_with("output");
+        let flag = flag.help("Accepted as in `docker build`, but ignored").help_heading("Docker options");
+        if has_value {
+            flag.value_name("VALUE")
+        } else {
+            flag.value_name("BOOL").num_args(0..=1).require_equals(true).default_missing_value("true")
+        }
+    })
+}
+
+fn tagged(text: &str) -> Result<Reference> {
+    let name: Reference = text.parse()?;
+    ensure!(name.digest().is_none(), "expected a name without a digest");
+    Ok(name)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn accepts_only_harmless_docker_command_lines() {
+        for (line, is_valid) in [
+            ("coracle build --build-arg A=b --build-arg C -t a -t b:v1 -f Dockerfile .", true),
+            ("coracle buildx build --platform=linux/amd64 --pull=false -t a --load .", true),
+            ("coracle build --ldflags -s --tags a,b --package ./cmd", true),
+            ("bin/docker image save a -o a.tar", true),
+            ("docker push a", true),
+            ("docker run a", false),
+            ("coracle build -t a --push .", false),
+            ("coracle build -t a -o a.wasm", false),
+            ("coracle build -f Dockerfile", false),
+            ("coracle build --copy a -o a.tar", false),
+            ("coracle build -t A", false),
+        ] {
+            let mut arguments: Vec<_> = line.split(' ').map(OsString::from).collect();
+            let is_accepted = normalize(&mut arguments).is_ok()
+                && crate::cli::command().try_get_matches_from(arguments).is_ok();
+            assert_eq!(is_accepted, is_valid, "{line}");
+        }
+    }
+}

@@ -1,0 +1,99 @@
+//! `coracle build --tag`: stores an application as an image, in place of `docker build`.
+
+use std::path::Path;
+
+use anyhow::{Result, ensure};
+use coracle_hint::Message;
+use coracle_images::{AppImage, AppKind, Bundle, Selector};
+
+use super::files::Files;
+use crate::cli::BuildImageArgs;
+use crate::commands::image::built;
+use crate::terminal;
+
+/// The program path in a container's arguments. Any path selects the image's module.
+const ENTRYPOINT_DEFAULT: &str = "/app.wasm";
+
+/// Reports how the build differs from Docker's.
+pub(super) fn announce(ignored_flags: &[String]) {
+    terminal::note("Coracle compiles the source code to WebAssembly, and does not run the Dockerfile");
+    if !ignored_flags.is_empty() {
+        let message = Message::new(format!("ignoring {}", ignored_flags.join(", ")));
+        terminal::warning(
+            message.hint("see `coracle build --help` for the options that configure the build"),
+        );
+    }
+}
+
+/// Lists the files that `--copy` selects. As with Docker's `COPY`, a directory stands for its contents.
+pub(super) fn copied(dir: &Path, copies: &[String]) -> Result<Files> {
+    let (selector, mut files) = (Selector::new(dir, &[])?, Files::new());
+    for copy in copies.iter().map(String::as_str).filter(|copy| !copy.is_empty()) {
+        let (source, target) = copy.split_once(':').unwrap_or((copy, copy));
+        ensure!(!source.is_empty() && !target.is_empty(), "invalid --copy {copy}: expected SOURCE[:PATH]");
+        for (name, file) in selector.all(&dir.join(source))? {
+            let is_file_into_dir = name.is_empty() && matches!(target.rsplit('/').next(), Some("" | "."));
+            let name =
+                if is_file_into_dir { source.rsplit('/').next().unwrap_or(source) } else { name.as_str() };
+            let parts: Vec<_> =
+                target.split('/').chain([name]).filter(|it| !matches!(*it, "" | ".")).collect();
+            files.insert(parts.join("/"), file);
+        }
+    }
+    selector.into_warnings().into_iter().for_each(terminal::warning);
+    Ok(files)
+}
+
+/// Stores the image, and prints its ID.
+pub(super) fn store(mut bundle: Bundle, copied: Files, arguments: BuildImageArgs) -> Result<()> {
+    let entrypoint = arguments.entrypoint.as_deref().filter(|it| !it.trim().is_empty());
+    let needs_module = entrypoint.is_some() || !copied.is_empty();
+    bundle.entrypoint =
+        entrypoint.unwrap_or(ENTRYPOINT_DEFAULT).split_whitespace().map(str::to_owned).collect();
+    for name in copied.keys() {
+        ensure!(!bundle.contains(name), "invalid --copy: the image already contains /{name}");
+    }
+    bundle.add_files(copied)?;
+    let app = AppImage::from_bundle(bundle)?;
+    match &app.kind {
+        AppKind::Module(_, module) if module.len() > coracle_images::module_bytes_max() => {
+            let mebibytes = module.len().div_ceil(1 << 20);
+            terminal::warning(format!(
+                "nodes need --max-module-size={mebibytes}Mi or more to pull this image"
+            ));
+        }
+        AppKind::Module(..) => {}
+        _ => ensure!(
+            !needs_module,
+            "--copy and --entrypoint do not apply to static sites or Spin applications"
+        ),
+    }
+    // Each node enforces its own limit when it pulls an image.
+    coracle_images::set_module_bytes_max(usize::MAX);
+    println!("{}", built::add(&app, arguments.tag)?.id);
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn copies_files_and_the_contents_of_directories() {
+        let dir = tempfile::tempdir().unwrap();
+        std::fs::create_dir(dir.path().join("d")).unwrap();
+        std::fs::write(dir.path().join("d/f"), "").unwrap();
+        for (copy, expected) in [
+            ("./d", Some("d/f")),
+            ("d:/etc", Some("etc/f")),
+            ("d/f:/etc/g", Some("etc/g")),
+            ("d/f:/etc/", Some("etc/f")),
+            ("d/f:.", Some("f")),
+            (":/a", None),
+            ("missing", None),
+        ] {
+            let names = copied(dir.path(), &[copy.to_owned()]).map(|it| it.into_keys().collect::<String>());
+            assert_eq!(names.ok().as_deref(), expected, "{copy}");
+        }
+    }
+}
