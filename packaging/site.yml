@@ -76,6 +76,7 @@ nav:
       - Test against several Kubernetes versions: guides/ci/kubernetes-versions.md
       - Testcontainers: guides/ci/testcontainers.md
       - Image rules: guides/ci/image-rules.md
+      - Test Go operators: guides/ci/go-operators.md
       - Host commands: guides/ci/host-commands.md
       - Reach Services and pods from the host: guides/ci/proxy.md
       - cert-manager certificates: guides/ci/cert-manager.md
