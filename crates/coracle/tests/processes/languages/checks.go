@@ -42,6 +42,7 @@ func network() {
 	tcp()
 	fairness()
 	udp()
+	controller()
 	fmt.Println("passed")
 }
 

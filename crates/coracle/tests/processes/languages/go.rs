@@ -1,4 +1,4 @@
-//! Runs the Go template and `checks.go`, which exercise the standard library overlay and the host functions behind it.
+//! Runs the Go template, `checks.go` and `controller.go`, which exercise the overlay and the host functions behind it.
 
 use std::path::Path;
 
@@ -13,14 +13,29 @@ use serde_json::json;
 use super::{Project, check_template};
 use crate::harness::try_client_of;
 
+const FSNOTIFY: &str = "github.com/fsnotify/fsnotify";
+
 #[tokio::test]
 async fn standard_library_has_sockets_and_sigterm() -> Result<()> {
     let (Some(go), Some(_)) = (Go::find(), tool("curl")) else { return Ok(()) };
     let project = Project::new("go", Path::new("/"));
     std::fs::write(project.file("checks.go"), include_str!("checks.go"))?;
+    std::fs::write(project.file("controller.go"), include_str!("controller.go"))?;
+    // Go rejects an overlay for any directory in its module cache, so this stands in for a downloaded module.
+    let modules = project.root.path().join("modules").display().to_string();
+    let dependency = format!("{modules}/fsnotify@v1.9.0");
+    std::fs::create_dir_all(&dependency)?;
+    std::fs::write(format!("{dependency}/go.mod"), format!("module {FSNOTIFY}\n"))?;
+    std::fs::write(format!("{dependency}/other.go"), "package fsnotify\nvar _ = unsupported\n")?;
+    project.append("go.mod", &format!("require {FSNOTIFY} v1.9.0\nreplace {FSNOTIFY} => {dependency}\n"));
+    let manifest = std::fs::read(project.file("go.mod"))?;
     let _cluster = project.up();
-    let environment: Vec<_> = go.environment.iter().map(|(name, value)| (*name, value.as_str())).collect();
+    let mut environment: Vec<_> =
+        go.environment.iter().map(|(name, value)| (*name, value.as_str())).collect();
+    let cache = project.root.path().join("cache").display().to_string();
+    environment.extend([("GOMODCACHE", modules.as_str()), ("XDG_CACHE_HOME", cache.as_str())]);
     let url = project.run(&environment);
+    assert_eq!(std::fs::read(project.file("go.mod"))?, manifest);
     check_template(&url, "Go");
     super::load::check(&project, &url);
 

@@ -1,0 +1,55 @@
+//! Writes the overlay that applies the replacements to one build.
+
+use std::collections::BTreeMap;
+use std::os::unix::ffi::OsStrExt as _;
+use std::path::{Path, PathBuf};
+
+use anyhow::{Context as _, Result};
+
+use super::packages::Package;
+use super::replacements::{PACKAGES, STANDARD_LIBRARY};
+use super::toolchain::Toolchain;
+use crate::commands::build::cache;
+use crate::commands::build::tool::generate;
+
+/// Returns the argument for `-overlay`.
+pub(super) async fn write(go: &Toolchain, packages: &[Package], temporary: &Path) -> Result<PathBuf> {
+    let store = |name: &str, content: &str| generate(temporary, &name.replace('/', "-"), content);
+    // Go reads each value in place of its key. An empty value hides the file.
+    let mut files = BTreeMap::new();
+    for &(path, content) in STANDARD_LIBRARY {
+        files.insert(go.goroot.join("src").join(path), store(path, content)?);
+    }
+    let mut edits = Vec::new();
+    for &(path, change, content) in PACKAGES {
+        let found = packages.iter().find(|it| it.import_path == path && it.dir.is_absolute());
+        let Some(package) = found.filter(|it| change.applies_to(&it.go_files)) else { continue };
+        let (mut dir, module) = (package.dir.clone(), &package.module);
+        // Go rejects overlays for its module cache, so the module is replaced with itself, under another path.
+        if let Ok(module_dir) = module.dir.strip_prefix(&go.gomodcache)
+            && !module.version.is_empty()
+        {
+            let alias = link(&go.gomodcache).await?.join(module_dir);
+            dir = alias.components().chain(package.dir.strip_prefix(&module.dir)?.components()).collect();
+            // Old modules have no go.mod in their directory.
+            files.insert(alias.join("go.mod"), module.go_mod.clone());
+            edits.push(format!("-replace={}@{}={}", module.path, module.version, alias.display()));
+        }
+        let hidden = package.go_files.iter().filter(|name| change.hides(name));
+        files.extend(hidden.map(|name| (dir.join(name), PathBuf::new())));
+        files.insert(dir.join("coracle.go"), store(path, content)?);
+    }
+    if !edits.is_empty() {
+        let (path, content) = go.edited_manifest(&edits).await?;
+        files.insert(path, store("manifest", &content)?);
+    }
+    store("overlay.json", &serde_json::to_string(&BTreeMap::from([("Replace", files)]))?)
+}
+
+/// Returns a link to the module cache. Go records its path in the module, so all builds use the same one.
+async fn link(modules: &Path) -> Result<PathBuf> {
+    let create = async |dir: &Path| {
+        std::os::unix::fs::symlink(modules, dir.join("modules")).context("failed to link Go's module cache")
+    };
+    Ok(cache::directory("go", &[modules.as_os_str().as_bytes()], create).await?.join("modules"))
+}
