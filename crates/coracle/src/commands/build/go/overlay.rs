@@ -20,7 +20,7 @@ pub(super) async fn write(go: &Toolchain, packages: &[Package], temporary: &Path
     for &(path, content) in STANDARD_LIBRARY {
         files.insert(go.goroot.join("src").join(path), store(path, content)?);
     }
-    let mut edits = Vec::new();
+    let (mut edits, mut directives) = (Vec::new(), Vec::new());
     for &(path, change, content) in PACKAGES {
         let found = packages.iter().find(|it| it.import_path == path && it.dir.is_absolute());
         let Some(package) = found.filter(|it| change.applies_to(&it.go_files)) else { continue };
@@ -33,15 +33,20 @@ pub(super) async fn write(go: &Toolchain, packages: &[Package], temporary: &Path
             dir = alias.components().chain(package.dir.strip_prefix(&module.dir)?.components()).collect();
             // Old modules have no go.mod in their directory.
             files.insert(alias.join("go.mod"), module.go_mod.clone());
-            edits.push(format!("-replace={}@{}={}", module.path, module.version, alias.display()));
+            // `go work edit -replace` would mistake the `@` in the directory's name for a version.
+            let (name, version, quoted) = (&module.path, &module.version, serde_json::to_string(&alias)?);
+            edits.push(format!("-dropreplace={name}@{version}"));
+            directives.push(format!("replace {name} {version} => {quoted}\n"));
         }
         let hidden = package.go_files.iter().filter(|name| change.hides(name));
         files.extend(hidden.map(|name| (dir.join(name), PathBuf::new())));
         files.insert(dir.join("coracle.go"), store(path, content)?);
     }
+    // The table is sorted, so packages of one module are adjacent.
+    directives.dedup();
     if !edits.is_empty() {
         let (path, content) = go.edited_manifest(&edits).await?;
-        files.insert(path, store("manifest", &content)?);
+        files.insert(path, store("manifest", &[content, directives.concat()].concat())?);
     }
     store("overlay.json", &serde_json::to_string(&BTreeMap::from([("Replace", files)]))?)
 }
