@@ -198,6 +198,8 @@ impl ContainerFs {
             create_builtin(&top, path, text.as_deref())
                 .map_err(|code| MountFailed { target: path.clone(), code })?;
         }
+        // A mount below `/tmp` would otherwise create it as a directory that only root can write to.
+        create_tmp(&root).map_err(|code| MountFailed { target: TMP_DIR.to_owned(), code })?;
         // Mount parents before their children.
         mounts.sort_by_cached_key(|mount| mount.target.matches('/').count());
         for (target, device) in device::ALL {
@@ -247,7 +249,6 @@ impl ContainerFs {
             let failed = |code| MountFailed { target: (*target).to_owned(), code };
             create_dir_all(&root, target).map_err(failed)?;
         }
-        create_tmp(&root).map_err(|code| MountFailed { target: TMP_DIR.to_owned(), code })?;
         layout.restrictions.apply(&root, (!has_own_proc).then_some(proc::PATH))?;
         let (open_permits, credentials) = (Arc::new(Semaphore::new(OPEN_MAX)), Arc::new(layout.credentials));
         Ok(Self(
@@ -445,7 +446,7 @@ fn mount(
 /// Creates a world-writable `/tmp`.
 fn create_tmp(root: &Directory) -> node::Result<()> {
     let base = BaseDirectory::root(root.clone());
-    // A `/tmp` from the image or a volume keeps its mode.
+    // A `/tmp` from the image keeps its mode.
     if resolve(&base, TMP_DIR, true)?.node.is_none()
         && let Directory::Tree(directory, _) = create_dir_all(root, TMP_DIR)?
     {

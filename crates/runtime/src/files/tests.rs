@@ -214,6 +214,14 @@ fn directory_operations_follow_posix_semantics() {
 }
 
 #[test]
+fn tmp_is_writable_for_all_users_despite_a_mount_below_it() {
+    let host = Host::new();
+    let certificate = mounted("/tmp/certs/tls.crt", MountSource::Text("a".to_owned()), false);
+    let guest = host.container(1000, true, vec![certificate]);
+    assert_eq!(guest.at("tmp").0.directory.permissions(&Credentials::default()).unwrap().mode, 0o1777);
+}
+
+#[test]
 fn links_cannot_escape_the_container() {
     let host = Host::new();
     let guest = host.container(1000, true, Vec::new());
