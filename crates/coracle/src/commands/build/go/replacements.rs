@@ -32,6 +32,11 @@ pub(super) const PACKAGES: &[(&str, Change, &str)] = &[
         asset!("packages/azblob.go"),
     ),
     (
+        "github.com/KimMachineGun/automemlimit/memlimit",
+        Change::Hide(&["cgroups_unsupported.go"]),
+        asset!("packages/memlimit.go"),
+    ),
+    (
         "github.com/coreos/go-systemd/v22/journal",
         Change::Hide(&["journal_unix.go"]),
         asset!("packages/journal.go"),
@@ -43,6 +48,11 @@ pub(super) const PACKAGES: &[(&str, Change, &str)] = &[
         "github.com/hashicorp/go-sockaddr",
         Change::Hide(&["route_info_default.go"]),
         asset!("packages/sockaddr.go"),
+    ),
+    (
+        "github.com/in-toto/in-toto-golang/in_toto",
+        Change::Hide(&["util_unix.go"]),
+        asset!("packages/in_toto.go"),
     ),
     (
         "github.com/moby/term",
@@ -57,6 +67,7 @@ pub(super) const PACKAGES: &[(&str, Change, &str)] = &[
         ]),
         asset!("packages/moby_term.go"),
     ),
+    ("github.com/syndtr/goleveldb/leveldb/storage", Change::Hide(&[]), asset!("packages/leveldb.go")),
     (
         "go.etcd.io/etcd/client/pkg/v3/fileutil",
         Change::Hide(&["lock_flock.go", "lock_unix.go"]),
