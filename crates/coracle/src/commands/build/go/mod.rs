@@ -9,11 +9,12 @@ mod replacements;
 mod toolchain;
 
 use std::fs::File;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 
 use anyhow::{Context as _, Result, ensure};
 
 use self::toolchain::Toolchain;
+use super::artifact;
 
 /// What to build. As with `go build`, `ldflags` and `tags` override the same flags in `GOFLAGS`.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -25,8 +26,8 @@ pub(in crate::commands) struct Options {
     pub(in crate::commands) tags: Option<String>,
 }
 
-/// Returns the path of the module, which is in `work`.
-pub(super) async fn build(dir: &Path, work: &Path, options: &Options) -> Result<PathBuf> {
+/// Returns the module. Builds of the same project can run concurrently.
+pub(super) async fn build(dir: &Path, options: &Options) -> Result<Vec<u8>> {
     let (dir, package) = match options.package.as_deref() {
         // The directory can belong to a nested module.
         Some(path) if dir.join(path).is_dir() => (dir.join(path), Some(".")),
@@ -42,7 +43,7 @@ pub(super) async fn build(dir: &Path, work: &Path, options: &Options) -> Result<
     ensure!(!packages.last().is_some_and(|it| it.is_library()), "invalid --package: expected a main package");
     let overlay = overlay::write(&go, &packages, temporary.path()).await?;
 
-    let (module, log) = (work.join("module"), temporary.path().join("log"));
+    let (module, log) = (temporary.path().join("module"), temporary.path().join("log"));
     // `-trimpath` also keeps the temporary paths out of the keys of Go's build cache.
     let build = go.command("build").args(["-trimpath"]).option("-overlay", &overlay).option("-o", &module);
     let ldflags = options.ldflags.as_ref().map(|flags| format!("-ldflags={flags}"));
@@ -53,5 +54,5 @@ pub(super) async fn build(dir: &Path, work: &Path, options: &Options) -> Result<
     let log = String::from_utf8_lossy(&log);
     eprint!("{log}");
     result.map_err(|error| packages::explain_failure(&packages, &log).unwrap_or(error))?;
-    Ok(module)
+    artifact::read(&module)
 }
