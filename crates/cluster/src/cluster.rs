@@ -221,6 +221,12 @@ impl Cluster {
         Ok(())
     }
 
+    /// The absolute path of the directory with compiled code, if the cluster caches any.
+    #[must_use]
+    pub fn code_cache_dir(&self) -> Option<PathBuf> {
+        std::path::absolute(self.images.store().code_cache().dir()?).ok()
+    }
+
     /// Waits until a component exits unexpectedly.
     async fn wait_for_failure(&mut self) -> anyhow::Error {
         let servers = self.servers.iter_mut().map(Server::wait_for_failure);

@@ -67,6 +67,12 @@ impl CodeCache {
         Ok(Self { disk })
     }
 
+    /// The directory that the cache was opened in.
+    #[must_use]
+    pub fn dir(&self) -> Option<&Path> {
+        Some(&self.disk.as_ref()?.dir)
+    }
+
     /// The code compiled from `module` for `target`, if it is there and authentic.
     pub fn get(&self, module: &Digest, target: &CompilationTarget) -> Option<Vec<u8>> {
         let disk = self.disk.as_ref()?;

@@ -43,6 +43,10 @@ pub struct Ready {
     #[serde(rename = "nodeIPs")]
     node_ips: Vec<Ipv4Addr>,
     proxy: Option<String>,
+    /// The directory of the cluster's compiled code, if it has one.
+    pub code_cache_dir: Option<PathBuf>,
+    /// The size in bytes from which the cluster compiles modules with Winch, if it does.
+    pub winch_threshold: Option<usize>,
 }
 
 impl Ready {

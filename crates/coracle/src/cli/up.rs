@@ -148,8 +148,8 @@ pub enum NodeIp {
 pub enum ReadyOutput {
     /// Human-readable text.
     Text,
-    /// One line of JSON with `kubeconfig`, `server`, `console`, `proxy`, `dataDir`, `nodes`, `nodeIPs` and `pid`, printed after
-    /// the manifests are applied.
+    /// One line of JSON with `kubeconfig`, `server`, `console`, `proxy`, `dataDir`, `nodes`, `nodeIPs`, `codeCacheDir`,
+    /// `winchThreshold` and `pid`, printed after the manifests are applied.
     Json,
 }
 

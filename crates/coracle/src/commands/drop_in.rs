@@ -57,8 +57,7 @@ impl Cli for Commands {
     }
 
     fn compile_image(&self, cluster: &Named, name: &str) -> Result<()> {
-        let data_dir = cluster.running()?.ready.data_dir;
-        cluster::block_on(image::compile_for(&data_dir, !cluster.is_persistent(), name))
+        cluster::block_on(image::compile_for(&cluster.running()?.ready, name))
     }
 
     fn dump(&self, cluster: &Named, output: &Path) -> Result<PathBuf> {

@@ -147,6 +147,8 @@ fn ready_json(cluster: &Cluster, nodes: &[String], has_console: bool) -> String 
         "dataDir": cluster.data_dir().to_string_lossy(),
         "nodes": nodes,
         "nodeIPs": (0..).take(nodes.len()).map(|index| cluster.node_ip(index)).collect::<Vec<_>>(),
+        "codeCacheDir": cluster.code_cache_dir().map(|dir| dir.display().to_string()),
+        "winchThreshold": coracle_runtime::winch_threshold(),
         "pid": std::process::id(),
     });
     ready.to_string()

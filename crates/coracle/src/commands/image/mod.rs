@@ -132,15 +132,23 @@ async fn compile(store: &Store, reference: &str) -> Result<()> {
     compiled.with_context(|| format!("failed to compile {reference}"))
 }
 
-/// Compiles a loaded image into the code cache of the cluster that uses `data_dir`.
+/// Compiles a loaded image into the code cache of a cluster, with the compiler that the cluster would use.
 #[cfg(feature = "server")]
-pub(super) async fn compile_for(data_dir: &Path, is_ephemeral: bool, reference: &str) -> Result<()> {
-    let dir = data_dir.join("images");
-    let store = if is_ephemeral {
-        coracle_images::local::open_ephemeral_images(&dir)?
-    } else {
-        open_images(Some(&dir))?
+pub(super) async fn compile_for(
+    cluster: &coracle_named_clusters::launch::Ready,
+    reference: &str,
+) -> Result<()> {
+    let Some(code) = &cluster.code_cache_dir else {
+        terminal::warning(format!(
+            "the cluster has no code cache, so the first pod will compile {reference}"
+        ));
+        return Ok(());
     };
+    if let Some(bytes) = cluster.winch_threshold {
+        coracle_runtime::set_winch_threshold(bytes);
+    }
+    coracle_images::local::set_code_cache_dir(code);
+    let store = open_images(Some(&cluster.data_dir.join("images")))?;
     let found = store.resolve(reference).with_context(|| format!("image {reference} not found"))?;
     match compile(&store, reference).await {
         // The module that failed may be one that never runs.

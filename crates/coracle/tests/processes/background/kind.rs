@@ -70,11 +70,21 @@ fn loads_webassembly_images_and_skips_those_with_rules() {
         coracle save coracle.local/default/c | kind load image-archive /dev/stdin) >&2; coracle images",
     );
     assert!(built.contains("default/c:latest") && !built.contains("app:v1"), "{built}");
-    user.write("empty.wasm", "\0asm\x01\0\0\0");
+}
+
+#[test]
+fn load_compiles_with_the_compiler_and_code_cache_of_the_cluster() {
+    let user = User::new();
     user.run(
-        "coracle image load --data-dir docker empty.wasm empty
-        CORACLE_CODE_CACHE_DIR=$PWD/code kind load docker-image empty; ls code/*-*",
+        "CORACLE_CODE_CACHE_DIR=code CORACLE_UP_FLAGS=--compiler=winch kind create cluster
+        printf '\\0asm\\1\\0\\0\\0' >empty.wasm; coracle image load --data-dir other empty.wasm empty
+        coracle image save --data-dir other -o empty.tar empty; kind load image-archive empty.tar",
     );
+    let count = || user.run("ls code/*-*").lines().count();
+    assert_eq!(count(), 1);
+    // This command uses Cranelift, whose code has another entry.
+    user.run("CORACLE_CODE_CACHE_DIR=code coracle image compile --data-dir other empty");
+    assert_eq!(count(), 2);
 }
 
 #[tokio::test]
