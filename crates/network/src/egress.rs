@@ -1,6 +1,7 @@
 //! Egress policy: which addresses outside the cluster a guest may reach over the host network. The host's
 //! loopback and link-local addresses are always denied, because services there trust local clients. Ports
-//! that the administrator exposes are reachable at [`HOST_ADDRESS`].
+//! that the administrator exposes are reachable at [`HOST_ADDRESS`], and [kubelets](coracle_uplink::LocalKubelet) at
+//! their own addresses.
 
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 
@@ -72,6 +73,19 @@ mod tests {
             let to = SocketAddr::new(address.parse().unwrap(), 80);
             assert!(matches!(Egress::Allow.check(to, &[]), Err(Error::AccessDenied { .. })), "{address}");
         }
+    }
+
+    #[tokio::test]
+    async fn only_pods_reach_kubelets_on_loopback() {
+        let (fabric, pod) = crate::fixtures::node_and_pod();
+        fabric.sync(&coracle_cri::network::v1::SyncRequest { generation: 1, ..Default::default() }).unwrap();
+        let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+        let to = listener.local_addr().unwrap();
+        let kubelet = coracle_uplink::LocalKubelet::register(to);
+        pod.connect(to).await.unwrap();
+        assert!(fabric.dial_for_client(to.ip(), "127.0.0.1", to.port()).await.is_err());
+        drop(kubelet);
+        assert!(pod.connect(to).await.is_err());
     }
 
     #[test]

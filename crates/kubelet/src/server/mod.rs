@@ -27,7 +27,7 @@ use axum::response::{IntoResponse, Response};
 use axum::routing::{get, post};
 use axum::{Extension, Json};
 use coracle_http_server::{Limits as HttpLimits, router_handler};
-use coracle_uplink::{BoxIo, Incoming, Port};
+use coracle_uplink::{BoxIo, Incoming, LocalKubelet, Port};
 use coracle_util::fair::{Gate, Limits, Ticket};
 use k8s_openapi::api::core::v1::Pod;
 use serde::Serialize;
@@ -92,6 +92,7 @@ pub(crate) struct Host {
 
 /// Where connections to the node API come from: a port, the uplink, or both.
 pub(crate) struct Server {
+    _pod_access: Option<LocalKubelet>,
     listener: Option<TcpListener>,
     port: u16,
     incoming: Option<Incoming>,
@@ -101,14 +102,17 @@ impl Server {
     /// Binds the port, if one is configured.
     pub(crate) fn bind(config: &Config) -> Result<Self, Error> {
         let incoming = config.uplink.as_ref().map(|uplink| uplink.listen(Port::Kubelet));
-        let Some(port) = config.node_api_port else { return Ok(Self { listener: None, port: 0, incoming }) };
+        let Some(port) = config.node_api_port else {
+            return Ok(Self { _pod_access: None, listener: None, port: 0, incoming });
+        };
         let address = SocketAddr::new(config.node_ip, port);
         let failed = |source| Error::Listen { address, source };
         let listener = coracle_util::listen::tcp(address).map_err(failed)?;
         listener.set_nonblocking(true).map_err(failed)?;
         let listener = TcpListener::from_std(listener).map_err(failed)?;
         let port = listener.local_addr().map_err(failed)?.port();
-        Ok(Self { listener: Some(listener), port, incoming })
+        let _pod_access = LocalKubelet::register(SocketAddr::new(config.node_ip, port));
+        Ok(Self { _pod_access, listener: Some(listener), port, incoming })
     }
 
     /// The bound port; 0 if there is none.

@@ -6,6 +6,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use coracle_cri::network::v1::Protocol;
+use coracle_uplink::LocalKubelet;
 use futures::future::BoxFuture;
 use tokio::net::TcpStream;
 use tokio::sync::oneshot;
@@ -35,6 +36,8 @@ pub(crate) enum InboundTarget {
 enum NodeTarget {
     NodePort(Arc<PortRoute>),
     HostPort(SocketAddr),
+    /// The kubelet of any node in this process.
+    Kubelet,
 }
 
 impl Fabric {
@@ -66,6 +69,10 @@ impl Fabric {
             }
             Some(NodeTarget::HostPort(target)) => {
                 (self.connect_address(&self.routes(), originator, from, target).await?, None)
+            }
+            Some(NodeTarget::Kubelet) => {
+                self.authorize_egress(originator, to).await?;
+                (self.connect_host(to, to).await?, None)
             }
             None if !own => self.open_connection(originator, from, to).await?,
             None if pod.spec.host_network && !pod.is_listening_at(to, false) => {
@@ -114,10 +121,13 @@ impl Fabric {
         if self.is_node_address(pod, to, true) { self.resolve_host_port(to, true) } else { None }
     }
 
-    /// Resolves a pod's connection to a node port or host port.
+    /// Resolves a pod's connection to a kubelet, node port or host port.
     fn resolve_node_target(&self, pod: &Pod, to: SocketAddr) -> Option<NodeTarget> {
         if !self.is_node_address(pod, to, false) {
             return None;
+        }
+        if LocalKubelet::listens_at(to) {
+            return Some(NodeTarget::Kubelet);
         }
         if let Some(route) = self.routes().node_ports.get(&to.port()) {
             return Some(NodeTarget::NodePort(Arc::clone(route)));
