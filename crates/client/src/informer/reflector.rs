@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use coracle_routing::gateway::api::objects::GROUP as GATEWAY_API;
 use coracle_util::backoff::Backoff;
 use futures::StreamExt as _;
 use kube::Api;
@@ -52,6 +53,8 @@ impl Source {
             None => Api::all_with(client, &*resource),
         };
         let plural = &resource.plural;
+        // Users may install these CRDs at any time. Quiet watches save traffic instead.
+        let awaits_crd = resource.group == GATEWAY_API && timeout_s.is_none();
         let mut events = std::pin::pin!(watcher(api.clone(), config.clone()));
         let mut backoff = Backoff::new(WATCH_RETRY_MIN, WATCH_RETRY_MAX);
         loop {
@@ -73,7 +76,7 @@ impl Source {
                 Some(Err(error)) => {
                     let status = api_status(&error);
                     let mut pause = backoff.next_delay();
-                    if status.is_some_and(|status| status.code == 503) {
+                    if status.is_some_and(|status| status.code == 503 || (awaits_crd && status.code == 404)) {
                         pause = pause.min(UNAVAILABLE_RETRY_MAX);
                     }
                     tracing::debug!(%plural, %error, ?pause, "watch failed, retrying");
