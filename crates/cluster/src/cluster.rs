@@ -425,13 +425,20 @@ impl Cluster {
         let (power, images, clock) =
             (self.power_states.add(config.node_name.clone()), self.images.clone(), self.clock.clone());
         let host_proxy = self.host_proxy.clone();
+        let rules = &self.settings.image_rules;
+        let simulates = rules.iter().any(|rule| rule.simulation().is_some());
+        let simulation = simulates.then(|| (self.server().informers().clone(), rules.clone()));
         let node = RealNode {
             start: Box::new(move || {
                 let (starting, host_proxy) = (
                     Agent::start_with_clock(config.clone(), clients.clone(), images.clone(), clock.clone()),
                     host_proxy.clone(),
                 );
+                let simulation = simulation.clone();
                 Box::pin(starting.inspect_ok(move |agent| {
+                    if let Some(((informers, rules), network)) = simulation.zip(agent.fabric()) {
+                        tokio::spawn(simulated_ingress::forward_ports(network.clone(), informers, rules));
+                    }
                     if let Some((proxy, network)) = host_proxy.zip(agent.fabric()) {
                         proxy.set_network(index, network.clone());
                     }

@@ -6,7 +6,7 @@ use anyhow::{Context as _, Result};
 use coracle_client::Api;
 use coracle_kubelet::NodeMount;
 use coracle_objects::storage::local_path::OVERCOMMIT;
-use coracle_routing::gateway::SKIP_CRDS;
+use coracle_routing::gateway::SKIP_DEFAULTS;
 use k8s_openapi::api::core::v1::{self as core, Node, Taint};
 use kube::api::{ObjectMeta, PostParams};
 
@@ -32,8 +32,9 @@ impl NodeSpec {
     /// before the taints are in place.
     pub(crate) async fn register(&self, client: kube::Client) -> Result<()> {
         let (name, labels) = (Some(self.name.clone()), Some(self.labels.clone()));
-        // kind binds claims of any size, and leaves it to the user to install the Gateway API.
-        let annotations = Some([OVERCOMMIT, SKIP_CRDS].map(|key| (key.to_owned(), "true".to_owned())).into());
+        // kind binds claims of any size, and has neither the Gateway API nor a default IngressClass.
+        let annotations =
+            Some([OVERCOMMIT, SKIP_DEFAULTS].map(|key| (key.to_owned(), "true".to_owned())).into());
         let node = Node {
             metadata: ObjectMeta { name, labels, annotations, ..ObjectMeta::default() },
             spec: Some(core::NodeSpec { taints: Some(self.taints.clone()), ..Default::default() }),

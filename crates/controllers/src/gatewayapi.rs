@@ -19,7 +19,7 @@ use coracle_routing::gateway::api::{Purpose, Translation, definitions, status};
 use coracle_routing::gateway::copies::{AUTHORITIES, CERTIFICATE, PRIVATE_KEY};
 use coracle_routing::gateway::nodes::GatewayNode;
 use coracle_routing::gateway::table::Reference;
-use coracle_routing::gateway::{CLASS, NAMESPACE, SKIP_CRDS, copies};
+use coracle_routing::gateway::{CLASS, NAMESPACE, SKIP_DEFAULTS, copies};
 use coracle_util::backoff::Backoff;
 use futures::future::BoxFuture;
 use futures::stream::{StreamExt as _, select_all};
@@ -69,7 +69,7 @@ impl Stages {
             self.desired.send_replace(Some(BTreeSet::new()));
             gateways.subscribe().next().await;
         }
-        let installing = gateways.filtered(|node| annotation(&node.metadata, SKIP_CRDS).is_none());
+        let installing = gateways.filtered(|node| annotation(&node.metadata, SKIP_DEFAULTS).is_none());
         if installing.is_empty() {
             self.installed.cancel();
             installing.subscribe().next().await;

@@ -455,6 +455,11 @@ impl Fabric {
         pods.by_address.get(&address).or_else(node).cloned()
     }
 
+    /// The sandboxes of the pod with this UID.
+    pub(crate) fn sandboxes(&self, uid: &str) -> Vec<Arc<Pod>> {
+        self.inner.pods.read().by_sandbox.values().filter(|pod| pod.spec.pod_uid == uid).cloned().collect()
+    }
+
     /// Binds a UDP socket at the node's own address, for sending to pods.
     pub(crate) fn bind_node_socket(&self) -> Result<LocalDatagramSocket, Error> {
         let node = self.inner.pods.read().node.clone().ok_or(Error::NoPodCidr)?;

@@ -50,6 +50,11 @@ impl Fabric {
     pub fn attach(&self, spec: AttachSpec) -> Result<PodNet, Error> {
         Ok(PodNet::new(self.clone(), self.add_pod(spec)?))
     }
+
+    /// Handles to the attached sandboxes of the pod with this UID.
+    pub fn pod_networks(&self, uid: &str) -> Vec<PodNet> {
+        self.sandboxes(uid).into_iter().map(|pod| PodNet::new(self.clone(), pod)).collect()
+    }
 }
 
 impl PodNet {

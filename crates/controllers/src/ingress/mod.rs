@@ -11,11 +11,11 @@ use coracle_client::{Delta, Informer, Informers, ObjectKey};
 use coracle_objects::action::Plan;
 use coracle_objects::object;
 use coracle_pki::Credential;
-use coracle_routing::gateway::CLASS;
 use coracle_routing::gateway::copies::{CERTIFICATE, PRIVATE_KEY};
 use coracle_routing::gateway::ingress::{is_canary, password_secret, service_names, tls_secrets};
 use coracle_routing::gateway::nodes::{GatewayNode, PORTS};
 use coracle_routing::gateway::table::Reference;
+use coracle_routing::gateway::{CLASS, SKIP_DEFAULTS};
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{Node, Secret, Service};
 use k8s_openapi::api::networking::v1::{Ingress, IngressClass};
@@ -181,17 +181,22 @@ impl Controller for Ingresses {
 
 impl Controller for DefaultClass {
     type Key = &'static str;
-    type Snapshot = (Vec<Arc<IngressClass>>, bool);
+    type Snapshot = (Vec<Arc<IngressClass>>, Vec<Arc<Node>>);
 
     fn name(&self) -> &'static str {
         CLASS_CONTROLLER_NAME
     }
 
     async fn snapshot(&self, _: &Self::Key) -> Result<Option<Self::Snapshot>, SnapshotError> {
-        Ok(Some((self.classes.list(), self.nodes.list().iter().any(|node| has_gateway(node)))))
+        Ok(Some((
+            self.classes.list(),
+            self.nodes.list().into_iter().filter(|node| has_gateway(node)).collect(),
+        )))
     }
 
-    fn plan(&self, (classes, has_gateway): &Self::Snapshot, _: Timestamp) -> Plan {
-        plan::plan_class(classes, *has_gateway)
+    fn plan(&self, (classes, gateways): &Self::Snapshot, _: Timestamp) -> Plan {
+        let wants_default =
+            gateways.iter().any(|node| object::annotation(&node.metadata, SKIP_DEFAULTS).is_none());
+        plan::plan_class(classes, !gateways.is_empty(), wants_default)
     }
 }

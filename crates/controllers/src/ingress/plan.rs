@@ -73,13 +73,14 @@ pub fn plan(snapshot: &Snapshot) -> Plan {
     plan
 }
 
-/// Creates the IngressClass if a gateway runs and the name is free. It is the default unless another is.
+/// Creates the IngressClass if a gateway runs and the name is free. With `wants_default`, it is the default unless
+/// another is.
 #[must_use]
-pub fn plan_class(classes: &[Arc<IngressClass>], has_gateway: bool) -> Plan {
+pub fn plan_class(classes: &[Arc<IngressClass>], has_gateway: bool, wants_default: bool) -> Plan {
     let mut plan = Plan::default();
     if has_gateway && !classes.iter().any(|class| object::name(&class.metadata) == CLASS) {
-        let is_default =
-            !classes.iter().any(|it| object::annotation(&it.metadata, IS_DEFAULT_CLASS) == Some("true"));
+        let is_default = wants_default
+            && !classes.iter().any(|it| object::annotation(&it.metadata, IS_DEFAULT_CLASS) == Some("true"));
         let annotations = Some([(IS_DEFAULT_CLASS.to_owned(), is_default.to_string())].into());
         plan.write(Write::create(&IngressClass {
             metadata: ObjectMeta { name: Some(CLASS.to_owned()), annotations, ..ObjectMeta::default() },
@@ -235,7 +236,7 @@ mod tests {
         };
         Snapshot {
             ingress: Arc::new(ingress),
-            classes: vec![Arc::new(serde_json::from_value(created(&plan_class(&[], true))).unwrap())],
+            classes: vec![Arc::new(serde_json::from_value(created(&plan_class(&[], true, true))).unwrap())],
             nodes: vec![node("192.0.2.1", "80=8080,443="), node("192.0.2.2", "")],
             ..Snapshot::default()
         }
@@ -276,9 +277,9 @@ mod tests {
 
     #[test]
     fn creates_class_with_gateway_and_preserves_existing_default() {
-        assert_eq!(created(&plan_class(&[], false)), Value::Null);
+        assert_eq!(created(&plan_class(&[], false, true)), Value::Null);
         let other = json!({"metadata": {"name": "other", "annotations": {IS_DEFAULT_CLASS: "true"}}});
-        let combined = created(&plan_class(&[Arc::new(serde_json::from_value(other).unwrap())], true));
+        let combined = created(&plan_class(&[Arc::new(serde_json::from_value(other).unwrap())], true, true));
         assert_eq!(combined["metadata"]["annotations"][IS_DEFAULT_CLASS], "false");
     }
 

@@ -25,9 +25,11 @@ pub const SERVER: &str = "coracle-gateway";
 /// The ports at which Ingresses are served: without TLS, and with it.
 pub const INGRESS_PORTS: [u16; 2] = [80, 443];
 
-/// On a Node: its gateway does not cause the Gateway API to be installed.
-pub const SKIP_CRDS: &str = "gateway.coracle.dev/skip-crds";
+/// On a Node: its gateway does not cause the Gateway API to be installed, or our IngressClass to be the default.
+pub const SKIP_DEFAULTS: &str = "gateway.coracle.dev/skip-defaults";
 /// On an IngressClass: its own controller is simulated, so gateways serve the class.
 pub const SIMULATED: &str = "gateway.coracle.dev/simulated-controller";
+/// The value of [`SIMULATED`] if that controller would also serve Ingresses without a class.
+pub const WATCH_WITHOUT_CLASS: &str = "watch-ingress-without-class";
 /// On an Ingress or a Gateway: `acme` or `cluster`.
 pub const ISSUER: &str = "gateway.coracle.dev/issuer";

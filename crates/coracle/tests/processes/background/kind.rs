@@ -162,14 +162,19 @@ fn behaves_as_kind_does() {
 {apiVersion: v1, kind: PersistentVolumeClaim, metadata: {name: a},
   spec: {accessModes: [ReadWriteOnce], resources: {requests: {storage: 1Pi}}}}
 ---
-{apiVersion: v1, kind: Pod, metadata: {name: a}, spec: {containers: [{name: c, image: ingress-nginx/controller}],
+{apiVersion: v1, kind: Pod, metadata: {name: a}, spec: {
+  containers: [{name: c, image: ingress-nginx/controller, args: [--watch-ingress-without-class=true]}],
   volumes: [{name: v, persistentVolumeClaim: {claimName: a}}]}}",
     );
     user.run(
         "kubectl create clusterrolebinding a --clusterrole system:monitoring --serviceaccount default:default
-        kubectl apply -f objects.yaml; kubectl create ingress a --class nginx --rule a.test/=a:80
+        kubectl apply -f objects.yaml; kubectl create ingress a --rule /a=a:80
         kubectl wait ingress/a --for=jsonpath={.status.loadBalancer.ingress[0].ip} --timeout 60s",
     );
+    assert_eq!(user.run("kubectl get ingress/a -o jsonpath={.spec.ingressClassName}"), "");
+    // The pod's port leads to the gateway, which has no route for this path.
+    let (_, error) = user.expect(1, "kubectl get --raw /api/v1/namespaces/default/pods/a:80/proxy/b");
+    assert!(error.contains("NotFound"), "{error}");
     assert!(!user.run("kubectl get crds -o name").contains("gateway"));
     assert!(user.run("kubectl get pods -A -l k8s-app=kindnet -o name").contains("kindnet"));
     let codes = user.run(

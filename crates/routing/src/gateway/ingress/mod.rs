@@ -34,6 +34,7 @@ use super::table::{
     Backend, BackendTls, Canary, Filter, Host, Matcher, PathChange, PathMatch, Redirect, Reference,
     ReferenceKind, Route, Rule, RuleSource, ServicePort, Table, Trust,
 };
+use super::{SIMULATED, WATCH_WITHOUT_CLASS};
 
 /// Annotation that marks the default IngressClass.
 pub const IS_DEFAULT_CLASS: &str = "ingressclass.kubernetes.io/is-default-class";
@@ -81,7 +82,10 @@ pub fn is_served(ingress: &Ingress, classes: &[Arc<IngressClass>]) -> bool {
     let named = class_name(ingress);
     classes.iter().filter(|class| is_our_class(class)).any(|class| match named {
         Some(name) => object::name(&class.metadata) == name,
-        None => object::annotation(&class.metadata, IS_DEFAULT_CLASS) == Some("true"),
+        None => {
+            object::annotation(&class.metadata, IS_DEFAULT_CLASS) == Some("true")
+                || object::annotation(&class.metadata, SIMULATED) == Some(WATCH_WITHOUT_CLASS)
+        }
     })
 }
 
