@@ -49,6 +49,7 @@ build wasm32-wasip1 cli cli.wasm
 smallest build wasm32-wasip2 coreutils coreutils.wasm
 build wasm32-wasip2 counter counter.wasm
 build wasm32-wasip1 crash crash.wasm
+smallest build wasm32-wasip2 curl curl.wasm
 build wasm32-wasip2 either either.wasm
 build wasm32-wasip2 graceful graceful.wasm
 build wasm32-wasip2 hello hello.wasm
@@ -62,7 +63,7 @@ smallest build wasm32-wasip2 toolbox toolbox.wasm
 
 {
     echo "# <sample> <sha256 of its sources> <sha256 of its module>; written by build.sh"
-    for sample in caller cli coreutils counter crash either graceful hello memhog nginx pause policy spin tcp-echo toolbox; do
+    for sample in caller cli coreutils counter crash curl either graceful hello memhog nginx pause policy spin tcp-echo toolbox; do
         for group in examples images test-guests; do
             [ -d "$group/$sample" ] && break
         done

@@ -1,4 +1,4 @@
-//! The built-in replacements for busybox, nginx and pause.
+//! The built-in replacements for busybox, curl, nginx and pause.
 
 use anyhow::{Context as _, Result, ensure};
 use k8s_openapi::api::core::v1::Pod;
@@ -20,6 +20,7 @@ async fn behave_like_the_images_that_they_replace() -> Result<()> {
     container_name_does_not_select_the_program(&cluster).await?;
     bin_is_a_directory(&cluster).await?;
     has_the_tools_that_client_suites_run(&cluster).await?;
+    curl_reports_real_responses(&cluster).await?;
     nginx_serves_files(&cluster).await?;
     nginx_uses_mounted_ports_and_pages(&cluster).await?;
     nginx_and_pause_stop_with_code_zero(&cluster).await?;
@@ -66,6 +67,28 @@ async fn has_the_tools_that_client_suites_run(cluster: &Cluster) -> Result<()> {
         wait; grep -c '^Host: a.test' /tmp/request";
     create(cluster, "host-header", json!({}), shell(script)).await?;
     assert_eq!(output(cluster, "host-header").await?, "body\n1\n");
+    Ok(())
+}
+
+async fn curl_reports_real_responses(cluster: &Cluster) -> Result<()> {
+    let script = r#"cd /var/run/secrets/kubernetes.io/serviceaccount; api=https://kubernetes.default.svc
+        for path in version metrics; do
+            curl -v -k -H "Authorization: Bearer $(cat token)" $api/$path 2>&1 | grep '^< HTTP'
+        done
+        check() { curl -so/dev/null -w '%{http_code} ' --oauth2-bearer $(cat token) "$@"; echo $?; }
+        check -f --cacert ca.crt $api/metrics
+        check --cacert ca.crt --resolve other:443:$KUBERNETES_SERVICE_HOST https://other
+        curl -s $api || echo untrusted
+        check localhost:1"#;
+    let image = "coracle.local/samples/curl:latest";
+    let security = json!({"readOnlyRootFilesystem": true, "runAsNonRoot": true, "runAsUser": 1000});
+    let container = json!({"image": image, "args": ["sh", "-c", script], "securityContext": security});
+    create(cluster, "curl", json!({}), container).await?;
+    let args = ["https://kubernetes.default.svc", "-ko", "/dev/null", "-w", "%{exitcode}\n"];
+    create(cluster, "curl-args", json!({}), json!({"image": image, "args": args})).await?;
+    let expected = "< HTTP/1.1 200 OK\n< HTTP/1.1 403 Forbidden\n403 22\n000 60\nuntrusted\n000 7\n";
+    assert_eq!(output(cluster, "curl").await?, expected);
+    assert_eq!(output(cluster, "curl-args").await?, "0\n");
     Ok(())
 }
 

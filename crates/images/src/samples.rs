@@ -23,6 +23,12 @@ const NGINX_INDEX: BuiltinEntry = BuiltinEntry {
     path: "/usr/share/nginx/html/index.html",
     text: Some(include_str!("../../../wasm-samples/images/nginx/index.html")),
 };
+const CURL_ENTRYPOINT: BuiltinEntry = BuiltinEntry {
+    path: "/entrypoint.sh",
+    text: Some(include_str!("../../../wasm-samples/images/curl/entrypoint.sh")),
+};
+/// Lets `which` find the module. The magic number tells the shell that this is not a script.
+const CURL: BuiltinEntry = BuiltinEntry { path: "/usr/bin/curl", text: Some("\0asm") };
 
 /// A guest program.
 #[derive(Debug, Clone, Copy)]
@@ -49,6 +55,7 @@ samples![
     "coreutils",
     "counter",
     "crash",
+    "curl",
     "either",
     "graceful",
     "hello",
@@ -72,6 +79,13 @@ impl Sample {
             Builtin::with_digest(self.module, digest(self.name).unwrap_or_else(|| Digest::of(self.module)));
         // Entry points and commands are those of the images that these replace.
         match self.name {
+            "curl" => Builtin {
+                entrypoint: &[CURL_ENTRYPOINT.path],
+                cmd: &["curl"],
+                modules: with_tools(&[("curl", CURL.path)]),
+                entries: &[BIN, CURL, CURL_ENTRYPOINT],
+                ..alone
+            },
             "nginx" => Builtin {
                 cmd: &["nginx", "-g", "daemon off;"],
                 modules: with_tools(&[("nginx", "/usr/sbin/nginx")]),
@@ -134,8 +148,8 @@ mod tests {
 
     /// Largest module of a sample, in bytes.
     const SAMPLE_BYTES_MAX: usize = 400 << 10;
-    /// Size limit of the toolbox, including third-party tools.
-    const TOOLBOX_BYTES_MAX: usize = 4 << 20;
+    /// Size limit of the toolbox and curl, including third-party tools.
+    const TOOLBOX_BYTES_MAX: usize = 5 << 20;
     /// A stand-in for a Kubernetes conformance test image. Its module is in `wasm-samples/conformance` and is
     /// not embedded.
     const NOT_EMBEDDED: &str = "agnhost";
@@ -206,7 +220,7 @@ mod tests {
             assert_eq!(Digest::of(sample.module).to_hex(), module, "{name}.wasm");
             assert_eq!(digest(name), Some(Digest::of(sample.module)));
         }
-        let is_tool = |sample: &&Sample| ["coreutils", "toolbox"].contains(&sample.name);
+        let is_tool = |sample: &&Sample| ["coreutils", "curl", "toolbox"].contains(&sample.name);
         let (tools, others): (Vec<&Sample>, Vec<&Sample>) = ALL.iter().partition(is_tool);
         assert!(tools.iter().map(|sample| sample.module.len()).sum::<usize>() <= TOOLBOX_BYTES_MAX);
         assert!(others.iter().all(|sample| sample.module.len() <= SAMPLE_BYTES_MAX));
