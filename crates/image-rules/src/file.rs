@@ -92,6 +92,7 @@ enum Builtin {
     Busybox,
     Pause,
     Nginx,
+    Curl,
 }
 
 impl Builtin {
@@ -102,6 +103,7 @@ impl Builtin {
             Self::Pause => (&["*/pause"], "pause"),
             // Other images named nginx, such as Bitnami's, have other ports and paths.
             Self::Nginx => (&["nginx", "*/library/nginx", "*/e2e-test-images/nginx"], "nginx"),
+            Self::Curl => (&["curlimages/curl", "*/curlimages/curl", "quay.io/curl/curl"], "curl"),
         };
         let image = format!("coracle.local/samples/{sample}:latest");
         (images.iter().map(|&pattern| pattern.to_owned()).collect(), Action::Substitute(Substitute { image }))
@@ -116,7 +118,7 @@ impl ImageRules {
     pub fn load(path: &Path) -> Result<Self, LoadError> {
         let load = || {
             if path.as_os_str() == BUILTIN {
-                return Self::parse("rules: [{builtin: [busybox, pause, nginx]}]", Path::new(""));
+                return Self::parse("rules: [{builtin: [busybox, pause, nginx, curl]}]", Path::new(""));
             }
             let absolute = std::path::absolute(path)?;
             Self::parse(&std::fs::read_to_string(path)?, absolute.parent().unwrap_or(&absolute))
@@ -200,6 +202,15 @@ rules:
     except: [example.com/*]
     simulate:
 ";
+
+    #[test]
+    fn builtin_rules_substitute_curl() {
+        let rules = ImageRules::load(Path::new(BUILTIN)).unwrap();
+        for image in ["curlimages/curl:latest", "mirror.gcr.io/curlimages/curl:8.5.0", "quay.io/curl/curl"] {
+            assert!(rules.find("team", image).unwrap().describe(image).contains("samples/curl"), "{image}");
+        }
+        assert!(rules.find("team", "example.com/curl").is_none());
+    }
 
     #[test]
     fn first_matching_rule_wins() {

@@ -41,7 +41,7 @@ pub struct Up {
     pub fake_nodes_config: Option<PathBuf>,
     /// YAML file with rules that substitute, simulate or run a host command in place of Linux images.
     ///
-    /// `builtin` selects only the built-in substitutes for busybox, pause and nginx.
+    /// `builtin` selects only the built-in substitutes for busybox, pause, nginx and curl.
     #[arg(long, env = "CORACLE_IMAGE_RULES", value_name = "FILE", help_heading = "Testing")]
     pub image_rules: Option<PathBuf>,
     /// kind config file that defines the nodes, with their names, labels, port mappings and mounts.
