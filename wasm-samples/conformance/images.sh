@@ -71,7 +71,7 @@ for name in "$@"; do
     case ${name##*/} in
     agnhost:*)
         image "$name" '"Entrypoint":["/agnhost"],"Cmd":["pause"]' \
-            "$tools,$server,$(module agnhost.wasm /agnhost-2),$(module agnhost.wasm /usr/bin/curl),$(files "$work/agnhost")" ;;
+            "$tools,$server,$(module agnhost.wasm /agnhost-2),$(module ../prebuilt/curl.wasm /usr/bin/curl),$(files "$work/agnhost")" ;;
     busybox:* | glibc-dns-testing:* | jessie-dnsutils:*) image "$name" '"Cmd":["sh"]' "$tools" ;;
     etcd:*) image "$name" '"Cmd":["/usr/local/bin/etcd"]' "$(module agnhost.wasm /usr/local/bin/etcd)" ;;
     httpd:*) web "$name" /usr/local/apache2/bin/httpd /usr/local/apache2/htdocs ;;

@@ -332,70 +332,35 @@ impl<'a> Reader<'a> {
     }
 }
 
-/// An outgoing request.
-pub struct ClientRequest {
-    /// The host and optional port from the URL.
-    pub authority: String,
-    pub method: String,
-    pub target: String,
-    pub headers: Headers,
-    pub body: Vec<u8>,
-}
-
-pub struct ClientResponse {
-    pub status: u16,
-    pub headers: Headers,
-    pub body: Vec<u8>,
-}
-
 /// Sends a GET request and returns the status and body. Times out after [`CLIENT_TIMEOUT`].
 pub async fn get(address: SocketAddr, target: &str) -> Result<(u16, String), String> {
-    let outgoing = ClientRequest {
-        authority: address.to_string(),
-        method: "GET".to_owned(),
-        target: target.to_owned(),
-        headers: vec![("User-Agent".to_owned(), "agnhost".to_owned())],
-        body: Vec::new(),
-    };
+    let request = format!("GET {target} HTTP/1.1\r\nHost: {address}\r\nUser-Agent: agnhost\r\n\r\n");
     let exchange = async {
         let connection = Connection::to(address).await;
         send_request(
             connection.map_err(|code| format!("dial tcp {address}: connect: {}", describe_error(code)))?,
-            &outgoing,
+            &request,
         )
         .await
     };
     let result = exchange.timeout(Timer::after(CLIENT_TIMEOUT.into()).wait()).await;
     result
         .unwrap_or_else(|_| Err("timed out waiting for the response".to_owned()))
-        .map(|response| (response.status, String::from_utf8_lossy(&response.body).into_owned()))
+        .map(|(status, body)| (status, String::from_utf8_lossy(&body).into_owned()))
         .map_err(|reason| format!("Get \"http://{address}{target}\": {reason}"))
 }
 
-/// Sends a request and reads the response.
-pub async fn send_request(
-    connection: Connection,
-    outgoing: &ClientRequest,
-) -> Result<ClientResponse, String> {
+/// Sends a request and returns the response's status and body.
+async fn send_request(connection: Connection, request: &str) -> Result<(u16, Vec<u8>), String> {
     let failed = |error: io::Error| error.to_string().lines().next().unwrap_or_default().to_owned();
-    let ClientRequest { method, target, authority, .. } = outgoing;
-    let mut request = format!("{method} {target} HTTP/1.1\r\nHost: {authority}\r\n");
-    for (name, value) in &outgoing.headers {
-        request.push_str(&format!("{name}: {value}\r\n"));
-    }
-    if !outgoing.body.is_empty() {
-        request.push_str(&format!("Content-Length: {}\r\n", outgoing.body.len()));
-    }
-    request.push_str("\r\n");
     connection.write(request.as_bytes()).await.map_err(failed)?;
-    connection.write(&outgoing.body).await.map_err(failed)?;
     let mut reader = Reader::new(&connection);
     let head = reader.head().await.map_err(failed)?.ok_or("EOF")?;
     let mut headers = [httparse::EMPTY_HEADER; HEADERS_MAX];
     let mut parsed = httparse::Response::new(&mut headers);
     parsed.parse(&head).map_err(|error| error.to_string())?;
     let (status, headers) = (parsed.code.unwrap_or_default(), owned(parsed.headers));
-    let has_body = method != "HEAD" && ![204, 304].contains(&status);
+    let has_body = ![204, 304].contains(&status);
     let body = if has_body { reader.body(&headers, true).await.map_err(failed)? } else { Vec::new() };
-    Ok(ClientResponse { status, headers, body })
+    Ok((status, body))
 }

@@ -9,12 +9,11 @@
 //! | [`webhook`] | Admission and conversion webhooks |
 //! | [`sample_apiserver`] | An extension API server |
 //! | [`mounttest`] | File mode, owner and content checks |
-//! | [`clients`], [`curl`], [`oidc`] | Network and API clients |
+//! | [`clients`], [`oidc`] | Network and API clients |
 //! | [`print`] | Commands that print information |
 //! | [`http`], [`net`], [`host`], [`flags`], [`log`], [`tls`] | Shared helpers |
 
 mod clients;
-mod curl;
 mod files;
 mod flags;
 mod grpc;
@@ -40,10 +39,9 @@ use wstd::runtime::block_on;
 type CommandResult = Result<u8, String>;
 
 /// The commands listed by `help`.
-const COMMANDS: [&str; 25] = [
+const COMMANDS: [&str; 24] = [
     "connect",
     "crd-conversion-webhook",
-    "curl",
     "dns-server-list",
     "dns-suffix",
     "entrypoint-tester",
@@ -72,7 +70,6 @@ async fn run(command: &str, args: &[String]) -> CommandResult {
     match command {
         "connect" => clients::connect(args).await,
         "crd-conversion-webhook" => webhook::conversion(args).await,
-        "curl" => curl::main(args).await,
         "dns-server-list" => print::resolver("nameserver"),
         "dns-suffix" => print::resolver("search"),
         "entrypoint-tester" => print::arguments(),
@@ -109,11 +106,11 @@ async fn run(command: &str, args: &[String]) -> CommandResult {
 
 fn main() {
     let words: Vec<String> = std::env::args().collect();
-    // Images also install this module as `curl`, `etcd` and `pause`.
+    // Images also install this module as `etcd` and `pause`.
     let alias = words
         .first()
         .and_then(|word| word.rsplit('/').next())
-        .filter(|name| ["curl", "etcd", "pause"].contains(name));
+        .filter(|name| ["etcd", "pause"].contains(name));
     let (command, args) = match (alias, words.as_slice()) {
         (Some(alias), [_, args @ ..]) => (alias, args),
         (_, [_, command, args @ ..]) => (command.as_str(), args),

@@ -141,17 +141,7 @@ pub struct Connection {
 
 impl Connection {
     pub async fn to(address: SocketAddr) -> Result<Self, ErrorCode> {
-        Self::connect_from(None, address).await
-    }
-
-    /// Connects to `address`, binding to `source` first if it is set.
-    pub async fn connect_from(source: Option<IpAddr>, address: SocketAddr) -> Result<Self, ErrorCode> {
         let socket = create_tcp_socket(family(&address))?;
-        if let Some(source) = source {
-            socket.start_bind(&instance_network(), to_wasi(SocketAddr::new(source, 0)))?;
-            AsyncPollable::new(socket.subscribe()).wait_for().await;
-            socket.finish_bind()?;
-        }
         socket.start_connect(&instance_network(), to_wasi(address))?;
         let connected = AsyncPollable::new(socket.subscribe());
         connected.wait_for().await;
