@@ -1,7 +1,7 @@
 //! Builds a container's environment: `envFrom`, then `env` in order with `$(NAME)` expanded, then the Service
 //! variables whose names are not set yet.
 
-use std::cell::LazyCell;
+use std::cell::{Cell, LazyCell};
 use std::collections::HashMap;
 use std::collections::hash_map::Entry;
 
@@ -74,6 +74,9 @@ pub enum EnvError {
     /// An expanded path exceeds the size limit.
     #[error("the path exceeds 4096 bytes after variable expansion")]
     PathTooLong,
+    /// A path refers to a variable that is unset or empty.
+    #[error("missing value for {0}")]
+    PathVariable(String),
     /// The `valueFrom` source is not supported.
     #[error("environment variable {0} has a source that this kubelet does not support")]
     Source(String),
@@ -128,10 +131,22 @@ pub fn expand_all(texts: &[String], environment: &[(String, String)]) -> Result<
 /// Expands `$(NAME)` in a path.
 ///
 /// # Errors
-/// When it becomes too long.
+/// When it becomes too long, or a variable is unset or empty.
 pub fn expand_path(path: &str, environment: &[(String, String)]) -> Result<String, EnvError> {
     let known = LazyCell::new(|| by_name(environment));
-    expand(path, |name| known.get(name).copied(), PATH_BYTES_MAX).ok_or(EnvError::PathTooLong)
+    let unset = Cell::new(None);
+    let find = |name: &str| {
+        let value = known.get(name).copied().filter(|value| !value.is_empty());
+        if value.is_none() {
+            unset.set(Some(name.to_owned()));
+        }
+        value
+    };
+    let expanded = expand(path, find, PATH_BYTES_MAX).ok_or(EnvError::PathTooLong)?;
+    match unset.take() {
+        Some(name) => Err(EnvError::PathVariable(name)),
+        None => Ok(expanded),
+    }
 }
 
 /// Indexes variables by name; the last one wins. Callers build this lazily: few texts reference any variable,
@@ -444,6 +459,7 @@ mod tests {
         assert_eq!(expand_all(&words[1..], &given).unwrap().len(), words.len() - 1);
         assert_eq!(expand_path("$(A)", &given).as_ref(), Ok(&given[0].1));
         assert_eq!(expand_path("/$(A)", &given), Err(EnvError::PathTooLong));
+        assert_eq!(expand_path("$(UNSET)", &given), Err(EnvError::PathVariable("UNSET".to_owned())));
     }
 
     #[test]
