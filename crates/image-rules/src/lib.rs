@@ -75,7 +75,7 @@ pub struct Substitute {
 }
 
 /// Reports the container as running, or as completed if it runs once, without executing anything.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Deserialize)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Deserialize)]
 #[serde(default, deny_unknown_fields, rename_all = "camelCase")]
 pub struct Simulate {
     /// Skips admission and conversion webhooks that only such containers serve.
@@ -85,6 +85,26 @@ pub struct Simulate {
     pub skip_api_services: bool,
     /// Keeps the container from starting while a ConfigMap or Secret that it requires is missing.
     pub check_references: bool,
+    /// Keeps the container from starting if any other volume cannot be mounted.
+    pub check_volumes: bool,
+    /// Keeps the container from starting if a probe or hook needs a port name that it does not declare.
+    pub check_ports: bool,
+    /// Keeps the container from starting if its memory limit is too low for any Linux container.
+    pub check_limits: bool,
+}
+
+impl Default for Simulate {
+    /// Checks everything and skips nothing.
+    fn default() -> Self {
+        Self {
+            skip_webhooks: false,
+            skip_api_services: false,
+            check_references: true,
+            check_volumes: true,
+            check_ports: true,
+            check_limits: true,
+        }
+    }
 }
 
 impl ImageRules {

@@ -1,7 +1,7 @@
 //! Applies image rules to a pod's containers, and makes that visible in an event and a pod condition.
 //!
 //! A container keeps its rule until its image changes. A simulated container gets nothing from the machine: no
-//! volumes, environment, host ports or host namespaces.
+//! mounts, host ports or host namespaces.
 
 use std::io::{self, Write as _};
 use std::sync::Arc;
@@ -14,12 +14,13 @@ use k8s_openapi::api::core::v1::{Container, Pod, PodCondition, PodStatus, Volume
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 
 use super::PodWorkers;
+use super::simulation::{Check, checks_volume};
 use super::worker::PodState;
 use crate::config::Config;
 use crate::convert;
 use crate::identity::PodId;
 use crate::plan::containers;
-use crate::plan::volume::{VolumeKind, kind};
+use crate::volumes::MountError;
 
 /// The reason of the event.
 const APPLIED: &str = "ImageRuleApplied";
@@ -88,15 +89,19 @@ impl PodRules {
         self.0.iter().any(Match::is_simulated)
     }
 
-    /// The pod without the volumes that only simulated containers mount. Those are often host paths, or Secrets that
-    /// another simulated container would have created.
-    pub(super) fn with_needed_volumes(&self, pod: &Arc<Pod>, ephemeral: &[Container]) -> Arc<Pod> {
+    /// The pod without the volumes that only simulated containers mount and do not check.
+    pub(super) fn with_needed_volumes(
+        &self,
+        config: &Config,
+        pod: &Arc<Pod>,
+        ephemeral: &[Container],
+    ) -> Arc<Pod> {
         let Some(spec) = pod.spec.as_ref().filter(|_| self.simulates_any()) else { return Arc::clone(pod) };
         let needs = |container: &Container, volume: &Volume| {
-            let is_checked =
-                |options: Simulate| options.check_references && matches!(kind(volume), VolumeKind::Files);
-            container.volume_mounts.iter().flatten().any(|mount| mount.name == volume.name)
-                && self.simulation(&container.name).is_none_or(is_checked)
+            mounts(container, &volume.name)
+                && self
+                    .simulation(&container.name)
+                    .is_none_or(|options| checks_volume(config, options, volume))
         };
         let is_needed = |volume: &Volume| {
             containers(spec).map(|(_, it)| it).chain(ephemeral).any(|container| needs(container, volume))
@@ -106,6 +111,21 @@ impl PodRules {
             volumes.retain(is_needed);
         }
         Arc::new(reduced)
+    }
+
+    /// The check that caused a volume's setup to fail, if only simulated containers mount the volume.
+    pub(super) fn failed_check(&self, pod: &Pod, error: &MountError) -> Option<Check> {
+        let spec = pod.spec.as_ref().filter(|_| self.simulates_any())?;
+        let (MountError::Content { volume, .. }
+        | MountError::Io { volume, .. }
+        | MountError::Unsupported { volume, .. }) = error
+        else {
+            return None;
+        };
+        if containers(spec).any(|(_, it)| mounts(it, volume) && self.simulation(&it.name).is_none()) {
+            return None;
+        }
+        spec.volumes.iter().flatten().find(|it| it.name == *volume).map(Check::of)
     }
 
     /// Adds the condition that names the applied rules to `status`. `stored` is the pod's last status.
@@ -147,6 +167,10 @@ impl Match {
     fn is_simulated(&self) -> bool {
         self.rule.as_ref().is_some_and(|rule| rule.simulation().is_some())
     }
+}
+
+fn mounts(container: &Container, volume: &str) -> bool {
+    container.volume_mounts.iter().flatten().any(|mount| mount.name == volume)
 }
 
 /// Records the event that a rule applies to a container that is about to start.

@@ -10,6 +10,7 @@ mod mount;
 mod prefetch;
 mod refresh;
 mod sandbox;
+mod simulation;
 mod start;
 mod status;
 mod stop;

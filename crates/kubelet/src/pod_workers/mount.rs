@@ -31,6 +31,9 @@ pub(super) enum VolumesError {
     Mount(#[from] MountError),
     #[error(transparent)]
     Initialize(#[from] InitializeError),
+    /// A volume of simulated containers failed. The message names the option that skips it.
+    #[error("{0}")]
+    Simulated(String),
     #[error("volume setup aborted: {0}")]
     Join(#[from] JoinError),
 }
@@ -51,7 +54,7 @@ pub(super) async fn set_up(
     entry: &PodEntry,
     state: &PodState,
 ) -> Result<(), VolumesError> {
-    let pod = state.rules.with_needed_volumes(&state.pod, &state.ephemeral);
+    let pod = state.rules.with_needed_volumes(&workers.config, &state.pod, &state.ephemeral);
     let Some(spec) = pod.spec.as_ref() else { return Ok(()) };
     if spec.volumes.as_ref().is_none_or(Vec::is_empty) || !workers.config.is_real_node() {
         return Ok(());
@@ -86,7 +89,10 @@ pub(super) async fn set_up(
             result => result,
         }
     });
-    Ok(task.await??)
+    task.await?.map_err(|error| match state.rules.failed_check(&state.pod, &error) {
+        Some(check) => VolumesError::Simulated(check.explain(error)),
+        None => VolumesError::Mount(error),
+    })
 }
 
 /// Fetches the ConfigMaps, Secrets, trust bundles, tokens and PersistentVolumes that the pod's volumes need.

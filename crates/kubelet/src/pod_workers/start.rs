@@ -11,6 +11,7 @@ use k8s_openapi::api::core::v1::{Container, PodSpec};
 
 use super::execute::SyncContext;
 use super::refresh::refresh_container;
+use super::simulation::{self, Check};
 use super::stop::stop_containers;
 use super::worker::PodState;
 use super::{PodWorkers, image, image_rules, sandbox};
@@ -95,23 +96,33 @@ pub(super) async fn create(
     let simulation = state.rules.simulation(name);
     let mut environment = match simulation {
         Some(options) if !options.check_references => Vec::new(),
-        _ => make_environment(workers, entry, state, sandbox, container, attempt).await.or_else(|error| {
-            // The update may have deleted the previous version's ConfigMaps and Secrets.
-            let saved = || checkpoint::load_environment(&workers.config, &entry.id.uid, name);
-            state.update.is_fallback.then(saved).flatten().ok_or(error)
-        })?,
+        Some(_) => {
+            let made = make_environment(workers, entry, state, sandbox, container, attempt).await;
+            made.map_err(|error| config_error(Check::References.explain(error.message)))?
+        }
+        None => {
+            make_environment(workers, entry, state, sandbox, container, attempt).await.or_else(|error| {
+                // The update may have deleted the previous version's ConfigMaps and Secrets.
+                let saved = || checkpoint::load_environment(&workers.config, &entry.id.uid, name);
+                state.update.is_fallback.then(saved).flatten().ok_or(error)
+            })?
+        }
     };
     for (_, value) in environment.iter_mut().filter(|(_, value)| value.contains(POD_IP_PLACEHOLDER)) {
         *value = value.replace(POD_IP_PLACEHOLDER, sandbox.ips.first().map_or("", String::as_str));
     }
     let (mut mounts, mut managed_files) = (Mounts::default(), Vec::new());
-    if workers.config.is_real_node() && simulation.is_none() {
-        let input = MountInput {
-            uid: &entry.id.uid,
-            pod: &state.pod,
-            environment: &environment,
-            images: &sync_context.volumes,
-        };
+    let input = MountInput {
+        uid: &entry.id.uid,
+        pod: &state.pod,
+        environment: &environment,
+        images: &sync_context.volumes,
+    };
+    if let Some(options) = simulation {
+        if let Some(message) = simulation::failure(&workers.config, options, spec, container, &input) {
+            return Err(config_error(message));
+        }
+    } else if workers.config.is_real_node() {
         mounts = volumes::mounts(&workers.config, spec, container, &input).map_err(mount_error)?;
         let stores = volumes::node_stores::mount(&workers.config.state_dir, &state.pod.metadata);
         mounts.list.extend(stores.map_err(config_error)?);

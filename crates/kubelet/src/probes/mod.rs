@@ -382,6 +382,13 @@ pub(crate) fn resolve_address(
     host: Option<&str>,
     port: &IntOrString,
 ) -> Result<(String, u16), AddressError> {
+    let port = resolve_port(container, port).ok_or(AddressError::Port)?;
+    let host = host.filter(|h| !h.is_empty()).or(ip);
+    Ok((host.ok_or(AddressError::Host)?.to_owned(), port))
+}
+
+/// Resolves a port number, or the name of one of the container's ports.
+pub(crate) fn resolve_port(container: &Container, port: &IntOrString) -> Option<u16> {
     let number = match port {
         IntOrString::Int(number) => Some(*number),
         IntOrString::String(name) => {
@@ -390,10 +397,7 @@ pub(crate) fn resolve_address(
             named.map(|p| p.container_port).or_else(|| name.parse().ok())
         }
     };
-    let port = number.and_then(|n| u16::try_from(n).ok()).filter(|n| *n > 0);
-    let port = port.ok_or(AddressError::Port)?;
-    let host = host.filter(|h| !h.is_empty()).or(ip);
-    Ok((host.ok_or(AddressError::Host)?.to_owned(), port))
+    number.and_then(|n| u16::try_from(n).ok()).filter(|n| *n > 0)
 }
 
 #[cfg(test)]

@@ -63,7 +63,11 @@ fn guide_blocks(language: &str) -> Vec<String> {
 
 #[tokio::test]
 async fn helm_installs_upgrades_and_rolls_back_a_simulated_chart() {
-    let (Some(_), Some(cluster)) = (tool("helm"), start(&guide_blocks("yaml")[0])) else {
+    let rules = "rules:
+        - images: ['*/operator']
+          simulate: {checkReferences: false, skipWebhooks: true, skipAPIServices: true}
+        - {images: ['*'], simulate: {}}";
+    let (Some(_), Some(cluster)) = (tool("helm"), start(rules)) else {
         return;
     };
     let helm = |arguments: &[&str]| {
@@ -92,6 +96,18 @@ async fn helm_installs_upgrades_and_rolls_back_a_simulated_chart() {
         "delete -n widgets deployment/operator service/operator --cascade=foreground --timeout=2m",
     );
     kubectl(&cluster, "delete namespace widgets --timeout=2m");
+}
+
+/// Runs the Helm commands of `ct install`.
+#[test]
+fn helm_scaffold_passes_with_the_rules_of_the_guide() {
+    let section = GUIDE.split_once("## Test a chart with chart-testing").unwrap().1;
+    let rules = section.split_once("```yaml\n").unwrap().1.split_once("```").unwrap().0;
+    let (Some(_), Some(cluster)) = (tool("helm"), start(rules)) else { return };
+    let script = "helm create demo &&
+        helm install demo ./demo --wait --timeout=2m --set=image.repository=registry.invalid/app &&
+        helm test demo --timeout=2m";
+    stdout(&mut cluster.script(script));
 }
 
 #[test]
@@ -139,12 +155,22 @@ async fn rules_apply_per_container() {
 
 #[tokio::test]
 async fn simulation_hides_only_what_the_rule_allows() {
-    let rules = "rules: [{images: ['*'], simulate: {checkReferences: true}}]";
+    let rules = "rules: [{images: ['*'], simulate: {}}]";
     let Some(cluster) = start(rules) else { return };
     let container =
         json!({"name": "c", "image": "registry.invalid/a", "envFrom": [{"secretRef": {"name": "word"}}]});
     create_pod(&cluster, "strict", &json!({"containers": [container]}));
     wait_for(&cluster, "get pod strict", "CreateContainerConfigError").await;
+    wait_for(&cluster, "describe pod strict", "checkReferences: false").await;
+    for (name, volume, expected) in [
+        ("secret", json!({"name": "v", "secret": {"secretName": "word"}}), "checkReferences: false"),
+        ("csi", json!({"name": "v", "csi": {"driver": "example.com"}}), "checkVolumes: false"),
+    ] {
+        let mounts = json!([{"name": "v", "mountPath": "/v"}]);
+        let container = json!({"name": "c", "image": "registry.invalid/a", "volumeMounts": mounts});
+        create_pod(&cluster, name, &json!({"containers": [container], "volumes": [volume]}));
+        wait_for(&cluster, &format!("describe pod {name}"), expected).await;
+    }
 
     // A stage makes a simulated container fail.
     let stages = json!({"fake.coracle.dev/stages": "[{exitCode: 3}]"});
