@@ -90,7 +90,7 @@ impl FakeRuntime {
     /// Creates the runtime for the containers that image rules simulate on a real node. Their sandboxes belong to the
     /// node's real runtime.
     pub(crate) fn without_sandboxes(pods: Informer<Pod>, clock: &Clock) -> Self {
-        Self::new(pods, Arc::default(), Ipv4Addr::UNSPECIFIED, clock)
+        Self::new(pods, Arc::from([Stage::for_simulated_jobs()]), Ipv4Addr::UNSPECIFIED, clock)
     }
 
     pub(crate) fn has_container(&self, id: &str) -> bool {

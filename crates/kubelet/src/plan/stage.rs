@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use coracle_objects::object::selects;
 use k8s_openapi::api::core::v1::Pod;
-use k8s_openapi::apimachinery::pkg::apis::meta::v1::LabelSelector;
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::{LabelSelector, LabelSelectorRequirement};
 use serde::{Deserialize, Deserializer};
 
 use super::probe::ProbeKind;
@@ -19,6 +19,9 @@ use super::{ContainerKind, containers};
 pub const STAGES: &str = "fake.coracle.dev/stages";
 /// The maximum start duration: the kubelet's call times out after two minutes.
 const START_MAX: Duration = Duration::from_secs(100);
+/// The start duration of a Job's container under an image rule. Helm fails if a hook with
+/// `ttlSecondsAfterFinished: 0` is deleted before Helm has begun to watch it.
+const JOB_START: Duration = Duration::from_secs(2);
 
 /// The simulated lifecycle of matching containers. Times are Go durations, such as `1m30s`.
 #[derive(Debug, Clone, Default, PartialEq, Deserialize)]
@@ -100,6 +103,17 @@ fn runs_once(pod: &Pod, name: &str) -> bool {
 pub struct StartTooSlow;
 
 impl Stage {
+    /// The default stage of Jobs that an image rule simulates.
+    pub(crate) fn for_simulated_jobs() -> Self {
+        let is_job = LabelSelectorRequirement {
+            key: "batch.kubernetes.io/job-name".to_owned(),
+            operator: "Exists".to_owned(),
+            values: None,
+        };
+        let selector = LabelSelector { match_expressions: Some(vec![is_job]), match_labels: None };
+        Self { selector: Some(selector), start_after: Some(JOB_START), ..Self::default() }
+    }
+
     /// Validates the start duration.
     ///
     /// # Errors
@@ -166,6 +180,14 @@ mod tests {
             (&others, "Always", "main", 0, Some(7)),
         ] {
             assert_eq!(exit_s(stages, policy, name, attempt), expected, "{stages} {policy} {name} {attempt}");
+        }
+    }
+
+    #[test]
+    fn delays_only_simulated_jobs() {
+        for (label, expected) in [("batch.kubernetes.io/job-name", Some(JOB_START)), ("app", None)] {
+            let pod: Pod = serde_json::from_value(json!({"metadata": {"labels": {label: "a"}}})).unwrap();
+            assert_eq!(select([&Stage::for_simulated_jobs()], &pod, "main", 0).start_after, expected);
         }
     }
 
