@@ -67,6 +67,7 @@ pub(super) const PACKAGES: &[(&str, Change, &str)] = &[
         ]),
         asset!("packages/moby_term.go"),
     ),
+    ("github.com/sirupsen/logrus", Change::Hide(&[]), asset!("packages/logrus.go")),
     ("github.com/syndtr/goleveldb/leveldb/storage", Change::Hide(&[]), asset!("packages/leveldb.go")),
     (
         "go.etcd.io/etcd/client/pkg/v3/fileutil",
