@@ -13,7 +13,7 @@ use super::{ClusterArgs, LoginArgs};
 const COMMANDS: [&str; 6] = ["build", "images", "push", "rmi", "save", "tag"];
 
 /// The flags of `docker build` that have no effect: the long name, the short name, and whether there is a value.
-const IGNORED_FLAGS: [(&str, Option<char>, bool); 16] = [
+const IGNORED_FLAGS: [(&str, Option<char>, bool); 20] = [
     ("file", Some('f'), true),
     ("build-arg", None, true),
     ("target", None, true),
@@ -24,6 +24,10 @@ const IGNORED_FLAGS: [(&str, Option<char>, bool); 16] = [
     ("builder", None, true),
     ("cache-from", None, true),
     ("cache-to", None, true),
+    ("provenance", None, true),
+    ("sbom", None, true),
+    ("secret", None, true),
+    ("ssh", None, true),
     ("quiet", Some('q'), false),
     ("load", None, false),
     ("pull", None, false),
@@ -149,6 +153,7 @@ mod tests {
             ("coracle buildx build --platform=linux/amd64 --pull=false -t a --load .", true),
             ("coracle build --ldflags -s --tags a,b --package ./cmd", true),
             ("bin/docker image save a -o a.tar", true),
+            ("docker buildx build --provenance=false --sbom false --ssh default -t a .", true),
             ("docker push a", true),
             ("docker run a", false),
             ("coracle build -t a --push .", false),
