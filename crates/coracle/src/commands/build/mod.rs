@@ -90,7 +90,7 @@ async fn bundle(dir: &Path, selection: &Selection, go: GoArgs, is_image: bool) -
 }
 
 fn open(dir: &Path, go: GoArgs) -> Result<Project> {
-    let mut project = Project::open(dir)?;
+    let mut project = Project::open_for(dir, go.package.as_deref())?;
     project.go = go_options(go, Some(project.language))?;
     Ok(project)
 }

@@ -22,10 +22,18 @@ pub(in crate::commands) struct Project {
 
 impl Project {
     pub(in crate::commands) fn open(dir: &Path) -> Result<Self> {
+        Self::open_for(dir, None)
+    }
+
+    /// The directory of a Go `package` selects Go, even in a repository whose root has another language or none.
+    pub(super) fn open_for(dir: &Path, package: Option<&str>) -> Result<Self> {
         let dir = dir.canonicalize().with_context(|| format!("failed to open {}", dir.display()))?;
         let expected =
             "expected Cargo.toml, go.mod, package.json, pyproject.toml, requirements.txt or app.py";
-        let language = detect(&dir)
+        let language = package
+            .and_then(|path| detect(&dir.join(path)))
+            .filter(|language| *language == Language::Go)
+            .or_else(|| detect(&dir))
             .with_context(|| format!("failed to detect the language of {}: {expected}", dir.display()))
             .hint(
                 "create a project with `coracle new`; a static site needs an index.html and no source code",
@@ -100,12 +108,12 @@ impl Project {
             selection.entry_point.is_none() || self.language == Language::Python,
             "invalid coracle.toml: entry-point applies only to Python projects"
         );
-        let (dir, work) = (&self.dir, &self.work_dir()?);
+        let dir = &self.dir;
         let module = match self.language {
             Language::Rust => rust::build(dir).await?,
             Language::Go => go::build(dir, &self.go).await?,
-            Language::JavaScript => javascript::build(dir, work).await?.read()?,
-            Language::Python => python::build(dir, work, selection).await?.read()?,
+            Language::JavaScript => javascript::build(dir, &self.work_dir()?).await?.read()?,
+            Language::Python => python::build(dir, &self.work_dir()?, selection).await?.read()?,
         };
         ensure!(
             module.starts_with(b"\0asm"),
@@ -132,6 +140,7 @@ fn detect(dir: &Path) -> Option<Language> {
     let markers = [
         ("Cargo.toml", Language::Rust),
         ("go.mod", Language::Go),
+        ("go.work", Language::Go),
         ("main.go", Language::Go),
         ("app.py", Language::Python),
         ("app/__init__.py", Language::Python),
@@ -143,7 +152,12 @@ fn detect(dir: &Path) -> Option<Language> {
         ("pyproject.toml", Language::Python),
         ("requirements.txt", Language::Python),
     ];
-    markers.into_iter().find(|(file, _)| dir.join(file).is_file()).map(|(_, language)| language)
+    let marked = markers.into_iter().find(|(file, _)| dir.join(file).is_file());
+    marked.map(|(_, language)| language).or_else(|| {
+        // The files of a Go command can have any name.
+        let mut entries = dir.read_dir().ok()?.flatten();
+        entries.any(|entry| entry.path().extension().is_some_and(|it| it == "go")).then_some(Language::Go)
+    })
 }
 
 #[cfg(test)]
@@ -158,6 +172,9 @@ mod tests {
             ("main.py index.html", Some(Language::Python)),
             ("requirements.txt main.py package.json", Some(Language::JavaScript)),
             ("pyproject.toml Cargo.toml", Some(Language::Rust)),
+            ("go.work package.json", Some(Language::Go)),
+            ("server.go", Some(Language::Go)),
+            ("embed.go package.json", Some(Language::JavaScript)),
             ("index.html", None),
         ] {
             let dir = tempfile::tempdir().unwrap();

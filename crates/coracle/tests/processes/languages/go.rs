@@ -11,7 +11,7 @@ use kube::api::{ListParams, LogParams, Patch, PatchParams, PostParams};
 use serde_json::json;
 
 use super::{Project, check_template};
-use crate::harness::try_client_of;
+use crate::harness::{stdout, try_client_of};
 
 const FSNOTIFY: &str = "github.com/fsnotify/fsnotify";
 
@@ -66,6 +66,51 @@ async fn standard_library_has_sockets_and_sigterm() -> Result<()> {
     };
     assert_eq!(tokio::try_join!(request, stop_in_flight)?.0, "terminated signal received");
     assert_eq!(exit_code(&pods, "handled").await?, 0);
+    Ok(())
+}
+
+#[test]
+fn builds_an_image_from_vendored_modules_without_a_cluster() -> Result<()> {
+    let Some(go) = Go::find() else { return Ok(()) };
+    let project = Project::new("go", Path::new("/"));
+    let root = project.root.path();
+    let dependency = format!("vendor/{FSNOTIFY}/other.go");
+    // The program compiles only with the build tag and the replacement for fsnotify.
+    let main = format!(
+        "//go:build e2e\npackage main\nimport {FSNOTIFY:?}\nvar v string\nfunc main() {{ println(v, fsnotify.Create) }}\n"
+    );
+    let files = [
+        ("go.mod", format!("module app\ngo 1.26\nrequire {FSNOTIFY} v1.9.0\n")),
+        ("cmd/manager.go", main),
+        ("vendor/modules.txt", format!("# {FSNOTIFY} v1.9.0\n## explicit; go 1.17\n{FSNOTIFY}\n")),
+        (dependency.as_str(), "package fsnotify\nvar _ = unsupported\n".to_owned()),
+    ];
+    let app = root.join("app");
+    for (name, content) in &files {
+        std::fs::create_dir_all(app.join(name).parent().unwrap())?;
+        std::fs::write(app.join(name), content)?;
+    }
+    let run = |line: &str| {
+        let mut command = project.coracle(&line.split(' ').collect::<Vec<_>>());
+        command.envs(go.environment.iter().map(|(name, value)| (*name, value.as_str())));
+        command.env("XDG_CACHE_HOME", root.join("cache")).env_remove("GOWORK");
+        stdout(command.env("CORACLE_BUILD_TAGS", "e2e").current_dir(root))
+    };
+    let id = run("build -t app:v1 -f Dockerfile app");
+    assert_eq!(run("build -t app:v2 --package app/cmd ."), id);
+    assert_ne!(run("build -t app:v3 --ldflags=-X=main.v=3 app"), id);
+    assert_eq!(run("images").matches("/app:v").count(), 3);
+
+    assert_eq!(app.read_dir()?.count(), 3);
+    for (name, content) in files {
+        assert_eq!(std::fs::read_to_string(app.join(name))?, content);
+    }
+
+    std::fs::write(root.join("go.work"), "go 1.26\nuse ./app\n")?;
+    std::fs::rename(app.join("vendor"), root.join("vendor"))?;
+    let modules = root.join("vendor/modules.txt");
+    std::fs::write(&modules, format!("## workspace\n{}", std::fs::read_to_string(&modules)?))?;
+    assert_eq!(run("build -t app:v4 ."), id);
     Ok(())
 }
 

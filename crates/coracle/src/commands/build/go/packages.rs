@@ -10,7 +10,7 @@ use serde::Deserialize;
 use super::toolchain::Toolchain;
 
 /// Directories whose commands support development, and are built only on request.
-const AUXILIARY: [&str; 12] = [
+const AUXILIARY: [&str; 13] = [
     "docs",
     "e2e",
     "example",
@@ -23,6 +23,7 @@ const AUXILIARY: [&str; 12] = [
     "testing",
     "tests",
     "tools",
+    "vendor",
 ];
 
 #[derive(Default, Deserialize)]
@@ -65,7 +66,9 @@ pub(super) async fn list(go: &Toolchain, mode: &str, pattern: &str) -> Result<Ve
 
 /// Returns the main package in `dir`, or else the only one below it. `dir` must be canonical.
 pub(super) async fn find_main(go: &Toolchain, dir: &Path) -> Result<String> {
-    let packages = list(go, "-find", "./...").await?;
+    // `./...` matches nothing outside a module.
+    let is_workspace = dir.join("go.work").is_file() && !dir.join("go.mod").is_file();
+    let packages = list(go, "-find", if is_workspace { "work" } else { "./..." }).await?;
     let commands = packages.iter().filter(|it| it.name == "main" && !it.go_files.is_empty());
     let paths = commands.filter_map(|it| it.dir.strip_prefix(dir).ok());
     choose_main(&paths.map(|path| format!("./{}", path.display())).collect::<Vec<_>>())
@@ -119,7 +122,7 @@ mod tests {
     fn chooses_the_only_main_package_or_lists_the_candidates() {
         for (commands, expected) in [
             ("./cmd/a ./", "."),
-            ("./cmd ./hack/gen ./internal/tools/x ./test/e2e", "./cmd"),
+            ("./cmd ./hack/gen ./internal/tools/x ./test/e2e ./vendor/a/gen", "./cmd"),
             ("./cmd/a ./cmd/b ./tools", "found several main packages: ./cmd/a, ./cmd/b"),
             ("./tools", "found no main package except for tools and tests: ./tools"),
             ("", "found no main package"),
