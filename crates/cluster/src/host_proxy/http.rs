@@ -78,8 +78,8 @@ async fn respond(mut request: Request<Incoming>, proxy: &Handle, tunnel: &Tunnel
     };
     if !record_hop(&mut request) {
         let message = format!(
-            "failed to reach {host}:{port} through the cluster proxy: the request is in a loop\n\
-             hint: a reverse proxy that preserves the Host header must use the cluster proxy over SOCKS5"
+            "failed to reach {host}:{port} through the cluster proxy: the request is in a loop; \
+             a reverse proxy that preserves the Host header must use the cluster proxy over SOCKS5"
         );
         return text(StatusCode::LOOP_DETECTED, &message);
     }
