@@ -1,5 +1,6 @@
 //! The kubelet ports that this process has open on loopback. Pods may connect to them, because kubelets authenticate
-//! every request. Node objects cannot provide this list: whoever writes one could then expose any loopback port.
+//! every request. This list does not come from Node objects, because a user who can update a Node could then expose
+//! any loopback port.
 
 use std::net::SocketAddr;
 
