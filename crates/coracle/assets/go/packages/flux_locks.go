@@ -1,56 +1,35 @@
-// Locks files against other goroutines, which is how Flux's elected leader guards its artifacts. WASI cannot lock
-// files against other processes.
+// Uses the locks that Coracle provides for SQLite: while NAME is open with O_NOFOLLOW, creating and removing the
+// directory NAME.lock takes and releases a lock that ends with the process. Read locks are exclusive too.
 
 package filelock
 
 import (
 	"os"
-	"sync"
+	"syscall"
+	"time"
 )
 
 type lockType int
 
 const readLock, writeLock lockType = 0, 1
 
-type heldLock struct {
-	file os.FileInfo
-	kind lockType
-}
+const retryInterval = 100 * time.Millisecond
 
-var (
-	changed = sync.NewCond(new(sync.Mutex))
-	held    = map[File]heldLock{}
-)
-
-func lock(owner File, kind lockType) error {
-	file, err := owner.Stat()
+func lock(owner File, _ lockType) error {
+	file, err := os.OpenFile(owner.Name(), os.O_RDWR|syscall.O_NOFOLLOW, 0)
 	if err != nil {
 		return err
 	}
-	changed.L.Lock()
-	defer changed.L.Unlock()
-	for conflicts(file, kind) {
-		changed.Wait()
-	}
-	held[owner] = heldLock{file, kind}
-	return nil
-}
-
-func conflicts(file os.FileInfo, kind lockType) bool {
-	for _, other := range held {
-		if os.SameFile(file, other.file) && (kind == writeLock || other.kind == writeLock) {
-			return true
+	// Closing the file does not release the lock.
+	defer file.Close()
+	for {
+		if err := os.Mkdir(owner.Name()+".lock", 0o700); !os.IsExist(err) {
+			return err
 		}
+		time.Sleep(retryInterval)
 	}
-	return false
 }
 
-func unlock(owner File) error {
-	changed.L.Lock()
-	defer changed.L.Unlock()
-	delete(held, owner)
-	changed.Broadcast()
-	return nil
-}
+func unlock(owner File) error { return syscall.Rmdir(owner.Name() + ".lock") }
 
 func isNotSupported(err error) bool { return err == ErrNotSupported }
