@@ -79,6 +79,7 @@ fn core_capability(import: &str) -> Option<&'static str> {
         preview1::MODULE_SOCKETS => "sockets",
         preview1::MODULE_PROCESS => "processes",
         preview1::MODULE_PERMISSIONS => "files",
+        preview1::MODULE_MATH => "basics",
         preview1::MODULE | preview1::MODULE_PREVIEW0 => match function.split_once('_')? {
             ("path", _) | ("fd", "readdir") => "files",
             ("sock", "accept" | "recv" | "send" | "shutdown") => "accept",

@@ -83,7 +83,8 @@ pub(crate) fn check_core(module: &str, name: &str) -> Result<(), UnsupportedImpo
         | preview1::MODULE_PREVIEW0
         | preview1::MODULE_SOCKETS
         | preview1::MODULE_PROCESS
-        | preview1::MODULE_PERMISSIONS => return Ok(()),
+        | preview1::MODULE_PERMISSIONS
+        | preview1::MODULE_MATH => return Ok(()),
         _ if module.contains(':') || module == "$root" || module == "[export]$root" => {
             "only components can use this import; convert the module with `wasm-tools component new`, \
              or build it for wasm32-wasip2"

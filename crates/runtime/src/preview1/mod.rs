@@ -15,6 +15,7 @@ mod datagrams;
 mod descriptors;
 mod directory;
 mod io;
+mod math;
 mod memory;
 mod paths;
 mod permissions;
@@ -48,6 +49,8 @@ pub(crate) const MODULE_SOCKETS: &str = "coracle_sockets";
 pub(crate) const MODULE_PROCESS: &str = "coracle_process";
 /// The module of Coracle's own functions for modes, owners and users.
 pub(crate) const MODULE_PERMISSIONS: &str = "coracle_permissions";
+/// The module of Coracle's own functions for arithmetic.
+pub(crate) const MODULE_MATH: &str = "coracle_math";
 /// The import that marks a module as able to serve on preopened sockets.
 pub(crate) const ACCEPT: &str = "sock_accept";
 
@@ -200,6 +203,10 @@ pub(crate) fn add_to_linker<T: View + 'static>(linker: &mut Linker<T>) -> wasmti
         later path_permissions_get: permissions::path_permissions_get,
             (path: u32, length: u32, lookup: u32, permissions: u32);
         later path_mode_set: permissions::path_mode_set, (path: u32, length: u32, mode: u32);
+    }
+    define! { linker, MODULE_MATH, Version::Preview1;
+        now montgomery_multiply: math::montgomery_multiply,
+            (product: u32, a: u32, b: u32, modulus: u32, words: u32, inverse: u64, carry: u32);
     }
     add(linker, MODULE_PREVIEW0, Version::Preview0)
 }

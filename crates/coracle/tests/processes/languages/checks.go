@@ -43,6 +43,8 @@ func network() {
 	fairness()
 	udp()
 	controller()
+	signatures()
+	fileLocks()
 	fmt.Println("passed")
 }
 

@@ -2,8 +2,15 @@
 package main
 
 import (
+	"bytes"
+	"crypto/rand"
+	"crypto/rsa"
+	"errors"
+	"math/big"
 	"os"
 	"os/user"
+	"runtime"
+	"slices"
 	"time"
 
 	"github.com/fsnotify/fsnotify"
@@ -45,4 +52,41 @@ func controller() {
 	must(0, watcher.Close())
 	_, isOpen := <-watcher.Events
 	expect(!isOpen && watcher.Add(dir) == fsnotify.ErrClosed)
+}
+
+// Compares the host's multiplication with math/big. The last size, in bytes, exceeds the host's limit.
+func signatures() {
+	message, one := []byte{42}, big.NewInt(1)
+	for _, size := range []int{129, 256, 384, 512, 513} {
+		// Derives a public key from the signature, because generating one is slow.
+		padded := slices.Concat([]byte{1}, bytes.Repeat([]byte{0xff}, size-4), []byte{0}, message)
+		signature := new(big.Int).Sub(new(big.Int).Lsh(one, uint(size*8/3)), one)
+		cube := new(big.Int).Exp(signature, big.NewInt(3), nil)
+		key := &rsa.PublicKey{N: cube.Sub(cube, new(big.Int).SetBytes(padded)), E: 3}
+		must(0, rsa.VerifyPKCS1v15(key, 0, message, signature.FillBytes(make([]byte, size))))
+	}
+	key := must(rsa.GenerateKey(rand.Reader, 1024))
+	must(0, rsa.VerifyPKCS1v15(&key.PublicKey, 0, message, must(rsa.SignPKCS1v15(nil, key, 0, message))))
+}
+
+// What flux_locks.go needs from its package.
+type File = *os.File
+
+var ErrNotSupported = errors.ErrUnsupported
+
+func fileLocks() {
+	first := must(os.CreateTemp("", ""))
+	second := must(os.Open(first.Name()))
+	must(0, lock(first, writeLock))
+	// The host holds the lock, so it cannot outlive the process.
+	expect(os.IsExist(os.Mkdir(first.Name()+".lock", 0o700)))
+	_, err := os.Stat(first.Name() + ".lock")
+	expect(os.IsNotExist(err), err)
+
+	locked := make(chan error, 1)
+	go func() { locked <- lock(second, writeLock) }()
+	runtime.Gosched()
+	expect(len(locked) == 0, "locked twice")
+	must(0, unlock(first))
+	must(0, <-locked)
 }

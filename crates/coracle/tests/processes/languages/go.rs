@@ -21,6 +21,8 @@ async fn standard_library_has_sockets_and_sigterm() -> Result<()> {
     let project = Project::new("go", Path::new("/"));
     std::fs::write(project.file("checks.go"), include_str!("checks.go"))?;
     std::fs::write(project.file("controller.go"), include_str!("controller.go"))?;
+    let locks = include_str!("../../../assets/go/packages/flux_locks.go");
+    std::fs::write(project.file("locks.go"), locks.replace("package filelock", "package main"))?;
     // Go rejects an overlay for any directory in its module cache, so this stands in for a downloaded module.
     let modules = project.root.path().join("modules").display().to_string();
     let dependency = format!("{modules}/fsnotify@v1.9.0");
@@ -36,6 +38,9 @@ async fn standard_library_has_sockets_and_sigterm() -> Result<()> {
     environment.extend([("GOMODCACHE", modules.as_str()), ("XDG_CACHE_HOME", cache.as_str())]);
     let url = project.run(&environment);
     assert_eq!(std::fs::read(project.file("go.mod"))?, manifest);
+    let mut build = project.coracle(&["build", "-o", "app.wasm"]);
+    stdout(build.envs(environment).current_dir(project.file(".")));
+    assert!(String::from_utf8_lossy(&std::fs::read(project.file("app.wasm"))?).contains("coracle_math"));
     check_template(&url, "Go");
     super::load::check(&project, &url);
 

@@ -1,13 +1,14 @@
 //! Writes the overlay that applies the replacements to one build.
 
 use std::collections::BTreeMap;
+use std::io::ErrorKind;
 use std::os::unix::ffi::OsStrExt as _;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, Result};
 
 use super::packages::Package;
-use super::replacements::{PACKAGES, STANDARD_LIBRARY};
+use super::replacements::{HOST_METHODS, PACKAGES, STANDARD_LIBRARY};
 use super::toolchain::Toolchain;
 use crate::commands::build::cache;
 use crate::commands::build::tool::generate;
@@ -19,6 +20,12 @@ pub(super) async fn write(go: &Toolchain, packages: &[Package], temporary: &Path
     let mut files = BTreeMap::new();
     for &(path, content) in STANDARD_LIBRARY {
         files.insert(go.goroot.join("src").join(path), store(path, content)?);
+    }
+    for &(name, declaration, content) in HOST_METHODS {
+        let path = go.goroot.join("src").join(name);
+        let Some(renamed) = rename_method(&path, declaration)? else { continue };
+        files.insert(path.with_file_name("coracle.go"), store(&format!("{name}.host"), content)?);
+        files.insert(path, store(name, &renamed)?);
     }
     let (mut edits, mut directives) = (Vec::new(), Vec::new());
     for &(path, change, content) in PACKAGES {
@@ -49,6 +56,16 @@ pub(super) async fn write(go: &Toolchain, packages: &[Package], temporary: &Path
         files.insert(path, store("manifest", &[content, directives.concat()].concat())?);
     }
     store("overlay.json", &serde_json::to_string(&BTreeMap::from([("Replace", files)]))?)
+}
+
+/// Returns a file's content with `InGuest` appended to a method's name, or `None` if this release of Go lacks the method.
+fn rename_method(path: &Path, declaration: &str) -> Result<Option<String>> {
+    let source = match std::fs::read_to_string(path) {
+        Err(error) if error.kind() == ErrorKind::NotFound => return Ok(None),
+        source => source.with_context(|| format!("failed to read {}", path.display()))?,
+    };
+    let parts = source.split_once(&format!("{declaration}("));
+    Ok(parts.map(|(before, after)| format!("{before}{declaration}InGuest({after}")))
 }
 
 /// Returns a link to the module cache. Go records its path in the module, so all builds use the same one.
