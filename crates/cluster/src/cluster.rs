@@ -254,7 +254,7 @@ impl Cluster {
         if let Some(tracker) = SimulatedServiceTracker::new(rules, table, self.server().informers()) {
             tokio::spawn(self.renewals_stop.clone().run_until_cancelled_owned(tracker.run()));
         }
-        if rules.iter().any(|rule| rule.simulation().is_some()) {
+        if rules.has_simulations() {
             let driver =
                 simulated_ingress::driver(self.admin_client(), self.server().informers(), rules.clone());
             self.nodes.spawn("simulated ingress", driver.run(self.nodes_stop.clone()).map(anyhow::Ok));
@@ -426,8 +426,7 @@ impl Cluster {
             (self.power_states.add(config.node_name.clone()), self.images.clone(), self.clock.clone());
         let host_proxy = self.host_proxy.clone();
         let rules = &self.settings.image_rules;
-        let simulates = rules.iter().any(|rule| rule.simulation().is_some());
-        let simulation = simulates.then(|| (self.server().informers().clone(), rules.clone()));
+        let simulation = rules.has_simulations().then(|| (self.server().informers().clone(), rules.clone()));
         let node = RealNode {
             start: Box::new(move || {
                 let (starting, host_proxy) = (

@@ -148,6 +148,12 @@ impl ImageRules {
         self.rules.is_empty()
     }
 
+    /// Whether any rule simulates containers.
+    #[must_use]
+    pub fn has_simulations(&self) -> bool {
+        self.iter().any(|rule| rule.simulation().is_some())
+    }
+
     /// Whether any rule runs a host command.
     #[must_use]
     pub fn has_host_commands(&self) -> bool {

@@ -60,7 +60,7 @@ impl Kubelet {
         let socket = || Services::remote(coracle_cri::connect_lazy(&config.runtime_endpoint));
         let cri = config.runtime.clone().unwrap_or_else(socket);
         let runtime = Runtime::new(cri, config.is_real_node(), node.metrics.clone());
-        let simulates = config.settings.image_rules.iter().any(|rule| rule.simulation().is_some());
+        let simulates = config.settings.image_rules.has_simulations();
         let runtime = runtime
             .with_simulator(simulates.then(|| FakeRuntime::without_sandboxes(pods.clone(), &config.clock)));
         let spool = config.outlives_servers.then(|| config.state_dir.join("events.jsonl"));
