@@ -7,8 +7,8 @@ use bytes::Bytes;
 use coracle_api::status::Status;
 use coracle_hint::Message;
 use coracle_images::{
-    AppImage, AppKind, CLUSTER_REGISTRY, Digest, Document, ModuleInfo, PackError, Reference, embedded, media,
-    module_bytes_max, samples, spin_application,
+    AppImage, AppKind, CLUSTER_REGISTRY, Digest, Document, ModuleInfo, PackError, Reference,
+    describe_module_limit, embedded, media, module_bytes_max, samples, spin_application,
 };
 use coracle_util::fair::{Quota, Share, Turns};
 use coracle_util::lru::{self, LruCache};
@@ -184,9 +184,8 @@ fn busy() -> Status {
 }
 
 fn check_size(bytes: usize) -> Result<(), Status> {
-    let max = module_bytes_max();
-    if bytes > max {
-        let message = format!("the upload is larger than the limit of {max} bytes");
+    if bytes > module_bytes_max() {
+        let message = format!("the upload exceeds {}", describe_module_limit());
         return Err(Status::failure(413, "RequestEntityTooLarge", message));
     }
     Ok(())

@@ -73,7 +73,7 @@ pub use disk::DiskError;
 pub use form::{FormatError, Purpose};
 pub use index::OpenError;
 pub use inspect::{InspectError, ModuleInfo, ModuleReport};
-pub use module_size::{module_bytes_max, set_module_bytes_max};
+pub use module_size::{describe_module_limit, module_bytes_max, set_module_bytes_max};
 pub use oci::{Document, ManifestError, media, spin_application};
 pub use oci_spec::image::{Config as RunConfig, Platform};
 pub use pack::{AppImage, AppKind, Bundle, PackError, Selector};

@@ -21,7 +21,7 @@ use parking_lot::{Mutex, RwLock};
 
 use crate::disk::{self, DiskError};
 use crate::index::{self, Images, IndexedImage, OpenError, Stamp};
-use crate::module_size::module_bytes_max;
+use crate::module_size::{describe_module_limit, mebibytes, module_bytes_max};
 use crate::{CodeCache, Digest, InvalidReference, Reference};
 
 pub use access::PrivateImage;
@@ -99,7 +99,7 @@ pub enum LoadError {
         problem: String,
     },
     /// It is too large.
-    #[error("{name} is too large: {size} bytes exceeds the module size limit of {}", module_bytes_max())]
+    #[error("{name} is too large: {} exceeds {}", mebibytes(*.size as u64), describe_module_limit())]
     TooLarge {
         /// The requested image name.
         name: String,

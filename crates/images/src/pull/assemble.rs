@@ -252,9 +252,8 @@ impl Assembly<'_> {
 
 /// Parses a layer that is a module.
 fn inspect_layer(layer: &Descriptor, path: &Path) -> Result<ModuleReport, PullError> {
-    let max = module_bytes_max() as u64;
-    if layer.size() > max {
-        return Err(PullError::TooLarge { what: "modules", bytes: layer.size(), max });
+    if layer.size() > module_bytes_max() as u64 {
+        return Err(PullError::ModuleTooLarge { bytes: layer.size() });
     }
     let bytes = std::fs::read(path).map_err(DiskError::new("read", path))?;
     if !bytes.starts_with(b"\0asm") {

@@ -1,6 +1,7 @@
 //! Pull errors, worded for pod events.
 
 use crate::form::FormatError;
+use crate::module_size::{describe_module_limit, mebibytes};
 use crate::oci::ManifestError;
 use crate::pull::signatures::SignatureError;
 use crate::registry::RegistryError;
@@ -45,7 +46,13 @@ pub enum PullError {
     /// An earlier pull found the image's layers to be invalid or too large.
     #[error("{0}")]
     Rejected(String),
-    /// The image exceeds a size limit.
+    /// A module exceeds the node's size limit.
+    #[error("the module is too large: {} exceeds {}", mebibytes(*.bytes), describe_module_limit())]
+    ModuleTooLarge {
+        /// Its size in bytes.
+        bytes: u64,
+    },
+    /// The image exceeds another size limit.
     #[error("image {what} too large: {bytes} bytes exceeds the limit of {max}")]
     TooLarge {
         /// The part that is too large.
