@@ -3,7 +3,6 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use coracle_routing::gateway::api::objects::GROUP as GATEWAY_API;
 use coracle_util::backoff::Backoff;
 use futures::StreamExt as _;
 use kube::Api;
@@ -19,8 +18,8 @@ use super::store::Store;
 const WATCH_RETRY_MIN: Duration = Duration::from_millis(50);
 /// Maximum back-off of a failing watch, as in client-go.
 const WATCH_RETRY_MAX: Duration = Duration::from_secs(30);
-/// Maximum back-off while watches are rejected with 503, as by a server without a quorum. A rejection is cheap, and
-/// components act on outdated caches until their watches resume.
+/// Maximum back-off while watches are rejected with 503, as by a server without a quorum, or with 404. A
+/// rejection is cheap, and components act on outdated caches until their watches resume.
 pub(super) const UNAVAILABLE_RETRY_MAX: Duration = Duration::from_secs(2);
 
 /// Applies an event. Fails if the object cannot be decoded.
@@ -53,8 +52,8 @@ impl Source {
             None => Api::all_with(client, &*resource),
         };
         let plural = &resource.plural;
-        // Users may install these CRDs at any time. Quiet watches save traffic instead.
-        let awaits_crd = resource.group == GATEWAY_API && timeout_s.is_none();
+        // A missing CRD can be installed at any time. Quiet watches save traffic instead.
+        let awaits_crd = timeout_s.is_none();
         let mut events = std::pin::pin!(watcher(api.clone(), config.clone()));
         let mut backoff = Backoff::new(WATCH_RETRY_MIN, WATCH_RETRY_MAX);
         loop {

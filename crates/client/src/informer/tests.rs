@@ -1,8 +1,11 @@
 //! Tests informers against a fake API.
 
+use std::convert::Infallible;
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
 use k8s_openapi::api::core::v1::{ConfigMap, Service};
+use kube::client::Body;
 use serde_json::json;
 
 use coracle_test_support::fake_api::FakeApi;
@@ -46,6 +49,26 @@ async fn reconnects_promptly_after_a_long_quorum_loss() {
     api.set_unavailable("informers", false);
     tokio::time::timeout(UNAVAILABLE_RETRY_MAX * 2, maps.synced()).await.unwrap();
     stop.cancel();
+}
+
+#[tokio::test(start_paused = true)]
+async fn retries_a_missing_resource_promptly_unless_quiet() {
+    for (code, is_quiet, expected) in [(404_u16, false, 140..170), (404, true, 5..40), (403, false, 5..40)] {
+        let requests = Arc::new(AtomicUsize::new(0));
+        let counter = Arc::clone(&requests);
+        let service = tower::service_fn(move |_: http::Request<Body>| {
+            counter.fetch_add(1, Ordering::Relaxed);
+            let response = http::Response::builder().status(code).body(Body::empty()).unwrap();
+            std::future::ready(Ok::<_, Infallible>(response))
+        });
+        let stop = CancellationToken::new();
+        let informers = if is_quiet { Informers::quiet } else { Informers::new };
+        let _maps = informers(kube::Client::new(service, "default"), stop.clone()).get::<ConfigMap>();
+        tokio::time::sleep(Duration::from_secs(300)).await;
+        let count = requests.load(Ordering::Relaxed);
+        assert!(expected.contains(&count), "{code}, quiet: {is_quiet}: {count} requests in five minutes");
+        stop.cancel();
+    }
 }
 
 #[tokio::test(start_paused = true)]
