@@ -1,19 +1,26 @@
 //! Bearer tokens on the node API, which the API server checks with a TokenReview and a SubjectAccessReview.
 //!
 //! Tokens reach only endpoints that read. In Kubernetes, `get` on `nodes/proxy` also runs commands in any container.
-//! Nothing is cached, so revocation is immediate.
+//! Every request is reviewed, so revocation is immediate. Tokens that were authorized before wait in their user's queue,
+//! and all others share one queue, so a flood of invalid tokens does not delay established clients.
 
 use std::time::Duration;
 
+use coracle_util::fair::Turns;
+use coracle_util::lru::{self, LruCache};
 use http::header::{AUTHORIZATION, CONTENT_TYPE};
 use http::request::Parts;
 use http::{Method, StatusCode};
+use parking_lot::Mutex;
 use serde_json::{Value, json};
-use tokio::sync::Semaphore;
+use sha2::{Digest as _, Sha256};
 
-/// Maximum concurrent reviews, which bounds the load that unauthenticated clients put on the API server. Further
-/// requests wait; the connection limits bound their number.
-const REVIEWS_MAX: usize = 2;
+/// Maximum concurrent reviews. Further requests wait; the connection limits bound their number.
+const REVIEWS_MAX: usize = 6;
+/// The same for one queue, which bounds the load that unauthenticated clients put on the API server.
+const REVIEWS_PER_QUEUE_MAX: usize = 2;
+/// Maximum number of remembered tokens. The least recently used one returns to the shared queue.
+const KNOWN_TOKENS_MAX: usize = 256;
 /// Requests that are not reviewed within this time get a 503.
 const REVIEW_TIMEOUT: Duration = Duration::from_secs(10);
 
@@ -24,12 +31,15 @@ type Rejection = (StatusCode, String);
 pub(super) struct Reviewer {
     client: kube::Client,
     node_name: String,
-    permits: Semaphore,
+    turns: Turns,
+    /// The user names of previously authorized tokens, by SHA-256 digest. An entry grants no access.
+    known: Mutex<LruCache<[u8; 32], String>>,
 }
 
 impl Reviewer {
     pub(super) fn new(client: kube::Client, node_name: String) -> Self {
-        Self { client, node_name, permits: Semaphore::new(REVIEWS_MAX) }
+        let turns = Turns::new(REVIEWS_MAX, REVIEWS_PER_QUEUE_MAX);
+        Self { client, node_name, turns, known: Mutex::new(lru::new(KNOWN_TOKENS_MAX)) }
     }
 
     /// Succeeds if the request has a valid token whose user may make it.
@@ -41,12 +51,16 @@ impl Reviewer {
     }
 
     async fn check(&self, token: &str, subresources: &[&str]) -> Result<(), Rejection> {
-        let _permit = self.permits.acquire().await.map_err(unavailable)?;
+        let digest: [u8; 32] = Sha256::digest(token.as_bytes()).into();
+        let queue = self.known.lock().get(&digest).cloned().unwrap_or_default();
+        let _turn = self.turns.wait(&queue).await;
         let status = self.review("authentication", "TokenReview", json!({ "token": token })).await?;
         if status["authenticated"].as_bool() != Some(true) {
+            self.known.lock().remove(&digest);
             return Err(unauthorized());
         }
         let user = &status["user"];
+        let name = user["username"].as_str().unwrap_or_default();
         for subresource in subresources {
             let spec = json!({
                 "user": user["username"], "uid": user["uid"], "groups": user["groups"], "extra": user["extra"],
@@ -58,10 +72,10 @@ impl Reviewer {
             if self.review("authorization", "SubjectAccessReview", spec).await?["allowed"].as_bool()
                 == Some(true)
             {
+                self.known.lock().insert(digest, name.to_owned());
                 return Ok(());
             }
         }
-        let name = user["username"].as_str().unwrap_or_default();
         let text = match subresources.first() {
             Some(first) => {
                 format!("Forbidden (user={name}, verb=get, resource=nodes, subresource={first})\n")
@@ -109,7 +123,32 @@ fn unavailable(error: impl std::fmt::Display) -> Rejection {
 
 #[cfg(test)]
 mod tests {
+    use axum::{Json, Router};
+
     use super::*;
+
+    /// Approves every review, except that those of the token `bad` never complete.
+    async fn respond(Json(review): Json<Value>) -> Json<Value> {
+        if review["spec"]["token"] == "bad" {
+            std::future::pending::<()>().await;
+        }
+        Json(json!({"status": {"authenticated": true, "allowed": true, "user": {"username": "scraper"}}}))
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn invalid_tokens_do_not_delay_a_known_token() {
+        let api: Router = Router::new().fallback(respond);
+        let reviewer = Reviewer::new(kube::Client::new(api, "default"), "n1".to_owned());
+        reviewer.check("good", &["metrics"]).await.unwrap();
+        let mut flood = Vec::new();
+        for _ in 0..REVIEWS_MAX * 2 {
+            flood.push(Box::pin(reviewer.check("bad", &["metrics"])));
+        }
+        for request in &mut flood {
+            assert!(futures::poll!(request).is_pending());
+        }
+        tokio::time::timeout(REVIEW_TIMEOUT, reviewer.check("good", &["metrics"])).await.unwrap().unwrap();
+    }
 
     #[test]
     fn tokens_reach_only_endpoints_that_read() {
