@@ -91,6 +91,10 @@ pub struct Simulate {
     pub check_ports: bool,
     /// Keeps the container from starting if its memory limit is too low for any Linux container.
     pub check_limits: bool,
+    /// Keeps the container from starting if its image name is invalid.
+    pub check_image_name: bool,
+    /// Keeps the container from starting if it has both `runAsUser: 0` and `runAsNonRoot`.
+    pub check_user: bool,
 }
 
 impl Default for Simulate {
@@ -103,6 +107,8 @@ impl Default for Simulate {
             check_volumes: true,
             check_ports: true,
             check_limits: true,
+            check_image_name: true,
+            check_user: true,
         }
     }
 }

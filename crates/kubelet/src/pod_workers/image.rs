@@ -12,6 +12,7 @@ use coracle_objects::pod::reason;
 use k8s_openapi::api::core::v1::{PodSpec, Secret};
 
 use super::execute::SyncContext;
+use super::simulation::Check;
 use super::start::{StartError, find_specs};
 use super::worker::PodState;
 use super::{PodWorkers, image_rules};
@@ -42,8 +43,9 @@ pub(super) async fn ensure(
 ) -> Result<(), StartError> {
     let (spec, container) = find_specs(state, name)?;
     let image = container.image.as_deref().unwrap_or_default();
-    // A malformed name fails as it would without rules.
-    let rule = state.rules.of(name).filter(|_| image::is_valid(image));
+    // A malformed name fails as it would without rules, unless the rule disables that check.
+    let accepts_any_name = state.rules.simulation(name).is_some_and(|options| !options.check_image_name);
+    let rule = state.rules.of(name).filter(|_| accepts_any_name || image::is_valid(image));
     if let Some(rule) = rule.filter(|_| !is_compiling(state, name)) {
         image_rules::announce(workers, &entry.id, state, container, rule);
     }
@@ -105,6 +107,8 @@ async fn ensure_one(
         let message = format!(
             "Failed to apply default image tag \"{image}\": couldn't parse image name \"{image}\": invalid reference format"
         );
+        let is_simulated = state.rules.simulation(name).is_some();
+        let message = if is_simulated { Check::ImageName.explain(message) } else { message };
         event(Type::Warning, "InspectFailed", message.clone());
         return Err(StartError::new(reason::INVALID_IMAGE_NAME, message));
     }

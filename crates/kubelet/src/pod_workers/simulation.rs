@@ -31,6 +31,8 @@ pub(super) enum Check {
     Volumes,
     Ports,
     Limits,
+    ImageName,
+    User,
 }
 
 impl Check {
@@ -46,6 +48,8 @@ impl Check {
             Self::Volumes => "checkVolumes",
             Self::Ports => "checkPorts",
             Self::Limits => "checkLimits",
+            Self::ImageName => "checkImageName",
+            Self::User => "checkUser",
         };
         format!(
             "{error}; to simulate the container anyway, set `{option}: false` under `simulate` in its image rule"

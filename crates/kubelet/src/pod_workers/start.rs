@@ -89,11 +89,15 @@ pub(super) async fn create(
     sync_context: &mut SyncContext,
 ) -> Result<(), StartError> {
     let (spec, container) = find_specs(state, name)?;
+    let simulation = state.rules.simulation(name);
     if let Some(reason) = admission::non_root_violation(&state.pod, container) {
-        return Err(config_error(reason));
+        match simulation {
+            None => return Err(config_error(reason)),
+            Some(options) if options.check_user => return Err(config_error(Check::User.explain(reason))),
+            Some(_) => {}
+        }
     }
     let sandbox = ready_sandbox(state)?;
-    let simulation = state.rules.simulation(name);
     let mut environment = match simulation {
         Some(options) if !options.check_references => Vec::new(),
         Some(_) => {

@@ -199,6 +199,24 @@ async fn simulation_hides_only_what_the_rule_allows() {
 }
 
 #[tokio::test]
+async fn image_name_and_user_checks_can_be_disabled() {
+    let rules = "rules:
+        - {images: ['*/relaxed'], simulate: {checkImageName: false, checkUser: false}}
+        - {images: ['*'], simulate: {}}";
+    let Some(cluster) = start(rules) else { return };
+    let context = json!({"runAsUser": 0, "runAsNonRoot": true});
+    for (name, image, expected) in [
+        ("name", "registry.invalid/UPPER/a", "checkImageName: false"),
+        ("user", "registry.invalid/a", "checkUser: false"),
+        ("relaxed", "registry.invalid/UPPER/relaxed", "Running"),
+    ] {
+        let container = json!({"name": "c", "image": image, "securityContext": context});
+        create_pod(&cluster, name, &json!({"containers": [container]}));
+        wait_for(&cluster, &format!("describe pod {name}"), expected).await;
+    }
+}
+
+#[tokio::test]
 async fn simulated_pods_give_no_access_to_the_host() {
     let Some(cluster) = start("rules: [{images: ['*'], simulate: {}}]") else { return };
     let mounts = json!([{"name": "root", "mountPath": "/host"}]);
