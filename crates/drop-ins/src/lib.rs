@@ -6,6 +6,7 @@
 
 #![cfg_attr(test, allow(clippy::unwrap_used))]
 
+mod emulated_version;
 pub mod envtest;
 mod etcd;
 mod flags;

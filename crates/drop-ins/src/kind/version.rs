@@ -5,15 +5,14 @@ use anyhow::{Context as _, Result, ensure};
 use coracle_api::Version;
 use coracle_hint::{Message, WithHint as _};
 
-const OVERRIDE: &str = "CORACLE_EMULATED_VERSION";
+use crate::emulated_version::{self, OVERRIDE};
 
 /// The version that overrides the images, if any. `flag` is the value of `--emulated-version`.
 pub(super) fn explicit(flag: Version) -> Result<Option<Version>> {
     if flag != Version::default() {
         return Ok(Some(flag));
     }
-    let text = std::env::var(OVERRIDE).ok().filter(|text| !text.is_empty());
-    text.map(|text| text.parse::<Version>().with_context(|| format!("invalid {OVERRIDE}"))).transpose()
+    emulated_version::from_env()
 }
 
 /// The version for nodes with these images, which are empty where the config has none.

@@ -19,6 +19,7 @@ use jiff::SignedDuration;
 use super::authentication::{self, OidcFlags};
 use super::unsupported::Unsupported;
 use super::{admission, feature_gates, read, runtime_config};
+use crate::emulated_version::{self, OVERRIDE};
 
 /// The in-flight limit used for "unlimited"; the connection limit is reached first.
 const IN_FLIGHT_UNLIMITED: usize = 1_000_000;
@@ -210,10 +211,12 @@ impl Flags {
     /// The environment variable lets a test matrix select the version without changing the test's code. It also
     /// overrides the version that the assets were installed as.
     fn emulated_version(&self) -> Result<Version> {
-        match (self.emulated_version, std::env::var("CORACLE_EMULATED_VERSION")) {
-            (None, Ok(text)) if !text.is_empty() => text.parse().context("invalid CORACLE_EMULATED_VERSION"),
-            (Some(version), _) => Ok(version),
-            (None, _) => installed_version(Path::new(&std::env::args_os().next().unwrap_or_default())),
+        if let Some(version) = self.emulated_version {
+            return Ok(version);
+        }
+        match emulated_version::from_env()? {
+            Some(version) => Ok(version),
+            None => installed_version(Path::new(&std::env::args_os().next().unwrap_or_default())),
         }
     }
 
@@ -240,7 +243,7 @@ fn installed_version(program: &Path) -> Result<Version> {
         [release, .., "linux" | "darwin", _] if release.starts_with("1.") => release
             .parse::<Version>()
             .with_context(|| format!("unsupported version of the envtest assets in {dir}"))
-            .hint("to test another version instead, set CORACLE_EMULATED_VERSION"),
+            .hint(format!("to test another version instead, set {OVERRIDE}")),
         _ => Ok(Version::default()),
     }
 }
