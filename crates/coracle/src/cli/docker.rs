@@ -4,6 +4,7 @@ use std::ffi::OsString;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Result, ensure};
+use clap::parser::ValueSource;
 use clap::{Arg, ArgAction, ArgMatches, Args, Subcommand};
 use coracle_images::Reference;
 
@@ -45,12 +46,22 @@ pub struct BuildImageArgs {
     pub tag: Vec<Reference>,
     /// Add a file or directory to the image. SOURCE is relative to the project, and PATH defaults to /SOURCE.
     #[arg(long, env = "CORACLE_BUILD_COPY", value_name = "SOURCE[:PATH],...", value_delimiter = ',')]
-    #[arg(requires = "tag", conflicts_with = "output")]
     pub copy: Vec<String>,
     /// Program path and first arguments, separated by spaces, for containers without a `command` [default: /app.wasm].
     #[arg(long, env = "CORACLE_BUILD_ENTRYPOINT", value_name = "COMMAND")]
-    #[arg(requires = "tag", conflicts_with = "output")]
     pub entrypoint: Option<String>,
+}
+
+impl BuildImageArgs {
+    /// Rejects image flags without `--tag`. clap's `requires` would also reject their environment variables, which may
+    /// be exported for other builds.
+    pub(crate) fn check(&self, matches: &ArgMatches) -> Result<()> {
+        for name in ["copy", "entrypoint"] {
+            let is_given = matches.value_source(name) == Some(ValueSource::CommandLine);
+            ensure!(!is_given || !self.tag.is_empty(), "--{name} requires --tag");
+        }
+        Ok(())
+    }
 }
 
 /// The commands for the images from `coracle build --tag`.
@@ -159,7 +170,6 @@ mod tests {
             ("coracle build -t a --push .", false),
             ("coracle build -t a -o a.wasm", false),
             ("coracle build -f Dockerfile", false),
-            ("coracle build --copy a -o a.tar", false),
             ("coracle build -t A", false),
         ] {
             let mut arguments: Vec<_> = line.split(' ').map(OsString::from).collect();

@@ -103,7 +103,10 @@ pub fn run(command: Command, matches: &ArgMatches) -> Result<()> {
         Command::Cluster(command) => cluster::run(command),
         Command::App { arguments, command } => block_on(app::run(arguments, command)),
         Command::New(arguments) => new::run(&arguments),
-        Command::Build(arguments) => block_on(build::run(arguments, &cli::ignored_build_flags(matches))),
+        Command::Build(arguments) => {
+            arguments.image.check(matches)?;
+            block_on(build::run(arguments, &cli::ignored_build_flags(matches)))
+        }
         Command::Built(command) => block_on(image::built::run(command)),
         Command::Run(arguments) => block_on(run::run(arguments)),
         Command::Ui(arguments) => block_on(ui::run(arguments)),

@@ -174,6 +174,17 @@ fn build_writes_the_module_and_keeps_it_after_a_failure() {
 }
 
 #[test]
+fn build_without_a_tag_ignores_image_variables_but_rejects_their_flags() {
+    let project = Project::new("rust", Path::new(FAKE_RUST));
+    fs::write(project.file("src/module"), HELLO).unwrap();
+    for (variable, flag) in [("CORACLE_BUILD_COPY", "--copy"), ("CORACLE_BUILD_ENTRYPOINT", "--entrypoint")] {
+        stdout(project.coracle(&["build", "-o", "a.wasm"]).env(variable, "a"));
+        let printed = expect_exit(1, &mut project.coracle(&["build", "-o", "a.wasm", flag, "a"])).1;
+        assert!(printed.contains("requires --tag"), "{printed}");
+    }
+}
+
+#[test]
 fn build_names_the_missing_tool() {
     for (language, missing) in [("rust", "rustc"), ("go", "go"), ("js", "npm"), ("python", "componentize-py")]
     {
