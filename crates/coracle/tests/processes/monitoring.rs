@@ -1,5 +1,6 @@
 //! Follows `docs/operations/monitoring.md` with a real Prometheus, and checks the files in `packaging/monitoring`.
 
+use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::process::Command;
 use std::time::Duration;
@@ -9,12 +10,14 @@ use coracle_test_support::{skip, tool};
 use coracle_testkit::eventually;
 use serde_json::Value;
 
-use crate::harness::{AGENTS, Machines, Process, SERVERS, Steps, try_stdout};
+use crate::harness::{AGENTS, Machines, Process, SERVERS, Shell, Steps, try_stdout};
 
 /// The machine that runs kubectl and Prometheus. Its server is never stopped.
 const HOME: &str = SERVERS[0];
 /// The pause between queries, each of which starts a process.
 const QUERY_INTERVAL: Duration = Duration::from_millis(500);
+/// Prints the status of all pods on one line.
+const POD_SUMMARY: &str = "kubectl get pods --no-headers --request-timeout 5s 2>&1 | tr -s ' \\n' ' ,'";
 
 /// A pod that serves a metric, and a fake node with a pod that asks to be scraped.
 const MANIFEST: &str = r#"
@@ -56,7 +59,7 @@ async fn alerts_fire_and_clear_in_a_real_prometheus() {
 
     // Prometheus prefers server-3, so from here on, discovery and scrapes of nodes and pods need to fail over.
     let on_device = r#"--overrides '{"spec": {"nodeName": "agent-1"}}'"#;
-    machines.run(HOME, &format!("kubectl run crash --image coracle.local/samples/crash {on_device}"));
+    machines.run(HOME, &format!("kubectl run crash --image crash:v1 {on_device}"));
     machines.retry(HOME, "rm -rf backups && touch backups && test -f backups").await;
     machines.kill("server-3");
     machines.kill("agent-2");
@@ -75,6 +78,7 @@ async fn alerts_fire_and_clear_in_a_real_prometheus() {
     for (name, labels) in &alerts {
         prometheus.expect(&format!(r#"ALERTS{{alertstate="firing", alertname="{name}", {labels}}}"#)).await;
     }
+    prometheus.expect(r#"coracle_runtime_compilation_duration_seconds_count{node="agent-1"} > 0"#).await;
     check_endpoints(&machines).await;
     prometheus.check_dashboard();
     machines.retry(HOME, "kubectl delete pod crash --ignore-not-found --wait=false").await;
@@ -103,8 +107,6 @@ async fn start_cluster() -> Option<Machines> {
         return None;
     }
     let mut machines = Machines::new()?;
-    // The compiler's metrics exist only after a compilation.
-    machines.environment.insert(coracle_test_support::CODE_CACHE_VARIABLE, String::new());
     machines.start_servers("--backup-interval 10s --backup-retention 1 --backup-destination $PWD/backups");
     let join = machines.agent_join_flags();
     for agent in AGENTS {
@@ -115,7 +117,20 @@ async fn start_cluster() -> Option<Machines> {
     machines.retry(HOME, "kubectl apply --validate=false -f manifest.yaml").await;
     machines
         .run(HOME, r#"kubectl patch pod fake --subresource status -p '{"status": {"phase": "Running"}}'"#);
+    load_crash_image(&machines);
+    let is_ready = "kubectl wait --for condition=Ready pod/web";
+    machines.retry(HOME, &format!("{is_ready} 2>/dev/null || {{ {POD_SUMMARY} >&2; false; }}")).await;
     Some(machines)
+}
+
+/// Loads a module that traps. It is unique, because the compiler's metrics exist only after a cache miss. It is
+/// tiny, because the compiler has a low priority and gets little CPU time while other tests run.
+fn load_crash_image(machines: &Machines) {
+    let nonce: i64 = rand::random();
+    let start = format!(r#"(func (export "_start") (drop (i64.const {nonce})) unreachable)"#);
+    let module = wat::parse_str(format!(r#"(module (memory (export "memory") 1) {start})"#)).unwrap();
+    std::fs::write(machines.home("agent-1").join("crash.wasm"), module).unwrap();
+    machines.run("agent-1", "coracle image load crash.wasm crash:v1");
 }
 
 /// Lints the output of every endpoint, and checks that the reference lists its metrics.
@@ -150,6 +165,7 @@ fn shipped(file: &str) -> PathBuf {
 /// A running Prometheus.
 struct Prometheus {
     url: String,
+    shell: Shell,
     _process: Process,
 }
 
@@ -177,7 +193,8 @@ impl Prometheus {
             "exec unshare -Urm sh -c 'mount --bind hosts /etc/hosts && exec {start} --log.level warn'"
         );
         let process = Process::spawn(&mut machines.shell(HOME, &script));
-        let prometheus = Self { url: format!("http://{address}"), _process: process };
+        let shell = Shell::new(&machines.home(HOME), &machines.data(HOME).join("kubeconfig"));
+        let prometheus = Self { url: format!("http://{address}"), shell, _process: process };
         // Four jobs for each server, five for each node, and the object metrics.
         prometheus.expect("sum(max_over_time(up[1h])) == 4 * 3 + 5 * 2 + 1").await;
         let jobs = machines.run(HOME, &steps.next().replace("127.0.0.1:9090", &address));
@@ -209,8 +226,31 @@ impl Prometheus {
             }
         });
         if let Err(error) = outcome.await {
-            panic!("{error}\n{}", self.query("up or ALERTS").unwrap_or_default());
+            // CI can truncate the message, so the likely causes come first.
+            let [pods, targets, series] =
+                [self.shell.try_run(POD_SUMMARY), self.target_summary(), self.query("ALERTS or up")]
+                    .map(|result| result.unwrap_or_else(|error| format!("{error:#}")));
+            panic!("{error}; pods: {pods}\ntargets: {targets}\n{series}");
         }
+    }
+
+    /// Describes the pod targets and then the other unhealthy ones on one line, with one error per instance.
+    fn target_summary(&self) -> Result<String> {
+        let flags = format!("--kubeconfig /dev/null --server {} --request-timeout 5s", self.url);
+        let response = self.shell.try_run(&format!("kubectl {flags} get --raw /api/v1/targets"))?;
+        let response: Value = serde_json::from_str(&response)?;
+        let (mut pods, mut unhealthy) = (BTreeMap::new(), BTreeMap::new());
+        for target in response["data"]["activeTargets"].as_array().context("no list of targets")? {
+            let [instance, health, error] =
+                [&target["labels"]["instance"], &target["health"], &target["lastError"]]
+                    .map(|value| value.as_str().unwrap_or_default());
+            if target["scrapePool"] == "kubernetes-pods" {
+                pods.insert(instance, (health, error));
+            } else if health != "up" {
+                unhealthy.insert(instance, error);
+            }
+        }
+        Ok(format!("pods {pods:?}, unhealthy {unhealthy:?}"))
     }
 
     fn query(&self, query: &str) -> Result<String> {
