@@ -7,7 +7,7 @@
 use std::fs;
 use std::path::Path;
 use std::process::Command;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, ensure};
 use coracle_testkit::eventually;
@@ -25,6 +25,9 @@ use crate::harness::{GUEST_P2, Process, Testbed, coracle, is_full_sweep, send_js
 const CUTS_PER_CLUSTER: u64 = 126;
 /// The longest time under load before a cut, in milliseconds. It spans the delay of background syncs.
 const LOAD_MS_MAX: u64 = 2000;
+/// How long the agent may take to compile the toolbox. Its code cache is cold, and the compiler has a lower priority
+/// than the tests that run alongside.
+const COMPILE_TIMEOUT: Duration = Duration::from_secs(600);
 /// More syncs than the first start of a server or an agent makes.
 const FIRST_START_SYNCS: u64 = 48;
 /// For agents whose guests sync files: a confined worker cannot record its syncs in the simulated disk's journal.
@@ -125,7 +128,12 @@ impl Sweep {
     async fn run(seed: u64, cuts: u64) -> Result<()> {
         let (appliance, server, agent) = Appliance::set_up().await?;
         appliance.testbed.apply(WRITERS).await?;
-        appliance.testbed.ready(&format!("{NAMESPACE}/pods/syncer")).await?;
+        let started_at = Instant::now();
+        while let Err(error) = appliance.testbed.ready(&format!("{NAMESPACE}/pods/syncer")).await {
+            // The error contains the pod's last state.
+            let is_compiling = error.to_string().contains(r#""reason":"Compiling""#);
+            ensure!(is_compiling && started_at.elapsed() < COMPILE_TIMEOUT, "{error:#}");
+        }
         let mut sweep = Self {
             appliance,
             sent_version: 0,
