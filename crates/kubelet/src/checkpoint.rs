@@ -67,6 +67,18 @@ pub(crate) fn save_environment(
     }
 }
 
+/// Checkpoints an environment that lacks the Service variables, unless that would replace an earlier one.
+pub(crate) fn save_partial_environment(
+    config: &Config,
+    uid: &str,
+    container: &str,
+    environment: &[(String, String)],
+) {
+    if load_environment(config, uid, container).is_none() {
+        save_environment(config, uid, container, environment);
+    }
+}
+
 /// Loads a container's last checkpointed environment.
 pub(crate) fn load_environment(config: &Config, uid: &str, container: &str) -> Option<Vec<(String, String)>> {
     let is_plain = is_local_path(uid) && is_local_path(container);
@@ -173,6 +185,19 @@ mod tests {
         assert_eq!(load_pod_cidr(&config), None);
         save_pod_cidr(&config, "10.0.0.0/24");
         assert_eq!(load_pod_cidr(&config).as_deref(), Some("10.0.0.0/24"));
+    }
+
+    #[test]
+    fn partial_environment_does_not_replace_a_checkpoint() {
+        let temp = tempfile::tempdir().unwrap();
+        let config = Config { state_dir: temp.path().to_owned(), ..Config::default() };
+        let complete = vec![("KUBERNETES_SERVICE_HOST".to_owned(), "10.0.0.1".to_owned())];
+        save_environment(&config, "a", "old", &complete);
+        for (container, expected) in [("old", complete), ("new", Vec::new())] {
+            save_partial_environment(&config, "a", container, &[]);
+            durable::flush();
+            assert_eq!(load_environment(&config, "a", container), Some(expected));
+        }
     }
 
     #[test]

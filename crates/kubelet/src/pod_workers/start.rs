@@ -317,7 +317,8 @@ async fn make_environment(
     let namespace = entry.id.namespace.as_str();
     let links = state.pod.spec.as_ref().and_then(|s| s.enable_service_links).unwrap_or(true);
     let synced = workers.services.synced_with(links.then_some(namespace));
-    if tokio::time::timeout(SERVICE_SYNC_TIMEOUT, synced).await.is_err() {
+    let has_services = tokio::time::timeout(SERVICE_SYNC_TIMEOUT, synced).await.is_ok();
+    if !has_services {
         tracing::warn!(pod = %entry.id.name, container = %name, "Services have not synced; starting container without Service environment variables");
     }
     let mut services = if links { workers.services.list_in(namespace) } else { Vec::new() };
@@ -339,7 +340,11 @@ async fn make_environment(
     .map_err(config_error)?;
     // A node that starts standalone cannot rebuild the Service variables either.
     if !objects.is_empty() || config.outlives_servers {
-        checkpoint::save_environment(config, uid, name, &resolved);
+        if has_services {
+            checkpoint::save_environment(config, uid, name, &resolved);
+        } else {
+            checkpoint::save_partial_environment(config, uid, name, &resolved);
+        }
     }
     Ok(resolved)
 }
