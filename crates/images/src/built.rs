@@ -39,6 +39,7 @@ impl BuiltImages {
         // Anything in there is from an interrupted build.
         let ingest = built.store.ingest_dir()?;
         fs::remove_dir_all(&ingest).map_err(DiskError::new("remove", &ingest))?;
+        built.store.remove_orphans()?;
         Ok(built)
     }
 
@@ -106,6 +107,23 @@ mod tests {
 
     use super::*;
     use crate::{Bundle, PATH_DEFAULT};
+
+    #[test]
+    fn next_change_removes_what_an_interrupted_one_left() {
+        let dir = tempfile::tempdir().unwrap();
+        let app = AppImage::from_body(Bytes::from_static(b"\0asm\x01\0\0\0")).unwrap();
+        let image = BuiltImages::write(dir.path()).unwrap().add(&app, vec!["a".parse().unwrap()]).unwrap();
+        let [blob, record, root] =
+            ["blobs/sha256/0", "images/0.json", "roots/0"].map(|name| dir.path().join(name));
+        fs::write(&blob, "").unwrap();
+        fs::write(&record, "").unwrap();
+        fs::create_dir(&root).unwrap();
+
+        let built = BuiltImages::write(dir.path()).unwrap();
+        assert!(!blob.exists() && !record.exists() && !root.exists());
+        // Tagging requires the record and every blob.
+        built.tag(&image, "b".parse().unwrap()).unwrap();
+    }
 
     #[test]
     fn rebuilds_replace_images_and_the_oldest_is_evicted() {

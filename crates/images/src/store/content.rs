@@ -7,6 +7,7 @@
 
 use std::collections::HashSet;
 use std::fs::{self, File};
+use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
@@ -17,7 +18,6 @@ use serde::{Deserialize, Serialize};
 use super::{ImageInfo, Inner, Loaded, OpenError, ReadError, Store};
 use crate::disk::{self, DiskError};
 use crate::index::IndexedImage;
-use crate::unpack::link_or_copy;
 use crate::{Digest, Platform, Reference, RunConfig};
 
 /// A module of an image.
@@ -211,7 +211,7 @@ impl Store {
         for (digest, path) in &staged {
             let target = blob_path(&dir, digest);
             if !target.exists() {
-                link_or_copy(path, &target).map_err(DiskError::new("write", &target))?;
+                install_blob(path, &target).map_err(DiskError::new("write", &target))?;
             }
         }
         let needed = record.blobs.iter().chain(record.modules.iter().map(|module| &module.digest));
@@ -246,6 +246,35 @@ impl Store {
         }
         self.by_digest(&loaded.images, id).ok_or(CommitError::MissingBlob(id))
     }
+
+    /// Deletes content that no image refers to, which an interrupted commit or removal leaves behind. No other
+    /// thread or process may be using the store.
+    pub(crate) fn remove_orphans(&self) -> Result<(), DiskError> {
+        let dir = self.inner.content_dir()?;
+        let mut needed = HashSet::new();
+        for image in self.list() {
+            needed.extend([blob_path(&dir, &image.id), record_path(&dir, &image.id)]);
+            // Without its record, any blob may belong to the image.
+            let Ok(record) = read_record(&dir, &image.id) else { return Ok(()) };
+            let parts = record.blobs.iter().chain(record.modules.iter().map(|module| &module.digest));
+            needed.extend(parts.map(|digest| blob_path(&dir, digest)));
+        }
+        for sub in ["blobs/sha256", "images"] {
+            let paths = fs::read_dir(dir.join(sub)).into_iter().flatten().flatten().map(|entry| entry.path());
+            paths
+                .filter(|path| path.is_file() && !needed.contains(path))
+                .try_for_each(|path| disk::remove(&path))?;
+        }
+        sweep_roots(&dir);
+        Ok(())
+    }
+}
+
+/// Links a synced file into the store, or copies it atomically: later commits trust any blob that exists.
+pub(super) fn install_blob(from: &Path, to: &Path) -> io::Result<()> {
+    fs::hard_link(from, to).or_else(|_| {
+        durable::write_with(to, durable::PRIVATE, |file| io::copy(&mut File::open(from)?, file).map(drop))
+    })
 }
 
 /// Opens an image's root with a shared lock, which prevents its deletion.

@@ -127,3 +127,15 @@ fn rejects_older_format_without_modifying_the_directory() {
     assert_eq!(fs::read_to_string(dir.path().join("VERSION")).unwrap(), text);
     assert_eq!(fs::read_dir(dir.path()).unwrap().count(), 1);
 }
+
+#[test]
+#[cfg(target_os = "linux")]
+fn a_blob_that_cannot_be_linked_is_copied_atomically() {
+    let dir = tempfile::tempdir().unwrap();
+    let blob = dir.path().join("blob");
+    // This file can be opened, but reading it fails.
+    assert!(content::install_blob(Path::new("/proc/self/mem"), &blob).is_err());
+    assert!(!blob.exists());
+    content::install_blob(Path::new("/proc/self/cmdline"), &blob).unwrap();
+    assert_eq!(fs::read(blob).unwrap(), fs::read("/proc/self/cmdline").unwrap());
+}

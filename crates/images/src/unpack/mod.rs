@@ -298,7 +298,7 @@ impl Drop for Unpacker {
 }
 
 /// Hard-links a file, falling back to a copy.
-pub(crate) fn link_or_copy(from: &Path, to: &Path) -> io::Result<()> {
+fn link_or_copy(from: &Path, to: &Path) -> io::Result<()> {
     match fs::hard_link(from, to) {
         Err(error) if matches!(error.kind(), io::ErrorKind::NotFound | io::ErrorKind::AlreadyExists) => {
             Err(error)
