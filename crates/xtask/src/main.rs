@@ -5,6 +5,7 @@ mod bench;
 mod compiler;
 mod conformance;
 mod dist;
+mod failures;
 mod features;
 mod kubernetes;
 mod layers;
@@ -17,9 +18,9 @@ mod ui;
 
 use std::ffi::OsString;
 use std::path::{Path, PathBuf};
-use std::process::Command;
+use std::process::{Command, ExitCode};
 
-use anyhow::{Context as _, Result, anyhow, bail};
+use anyhow::{Context as _, Result, bail};
 use clap::{Parser, Subcommand};
 use coracle_hint::Message;
 
@@ -73,8 +74,10 @@ enum Task {
     Map,
 }
 
-fn main() -> Result<()> {
-    run_task().map_err(|error| anyhow!(Message::from_error(&*error).lines()))
+fn main() -> ExitCode {
+    let Err(error) = run_task() else { return ExitCode::SUCCESS };
+    eprintln!("Error: {}", Message::from_error(&*error).lines());
+    ExitCode::FAILURE
 }
 
 fn run_task() -> Result<()> {

@@ -12,7 +12,7 @@ use anyhow::{Result, ensure};
 use coracle_hint::Message;
 
 use crate::compiler::Compiler;
-use crate::{cargo_command, run};
+use crate::{cargo_command, failures};
 
 /// Name filters for tests that take minutes on two cores. They run only with `--slow`.
 const SLOW_TESTS: [&str; 11] = [
@@ -44,8 +44,8 @@ pub struct Options {
     deny_skips: bool,
 }
 
-/// Runs the tests and prints the skipped ones. `CORACLE_TEST_RUNNER` sets a runner for the test binaries, which
-/// CI uses to run them as an unprivileged user.
+/// Runs the tests and prints the skipped and failed ones. `CORACLE_TEST_RUNNER` sets a runner for the test binaries,
+/// which CI uses to run them as an unprivileged user.
 ///
 /// # Errors
 /// If a test fails, or if a test is skipped and `deny_skips` is set.
@@ -66,13 +66,15 @@ pub fn run_all(root: &Path, &Options { slow, deny_skips }: &Options) -> Result<(
         command.env(format!("CARGO_TARGET_{host}_RUNNER"), runner);
         log.as_file().set_permissions(fs::Permissions::from_mode(0o666))?;
     }
-    let result = run(command.env("CORACLE_SKIP_LOG", log.path()), &arguments);
+    println!("$ cargo {}", arguments.join(" "));
+    let (status, failed) = failures::run(command.env("CORACLE_SKIP_LOG", log.path()))?;
     let skipped = fs::read_to_string(log.path())?;
     print!("\n{}", skip_report(&skipped));
     if !slow {
         println!("Add --slow to also run the slow tests.");
     }
-    result?;
+    print!("{failed}");
+    ensure!(status.success(), "cargo test failed");
     ensure!(!deny_skips || skipped.is_empty(), "tests were skipped, which --deny-skips does not allow");
     Ok(())
 }
