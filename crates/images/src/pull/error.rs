@@ -34,8 +34,8 @@ pub enum PullError {
     /// The image is a Spin application that cannot run here.
     #[error(transparent)]
     Spin(#[from] coracle_spin::AppError),
-    /// It has files, and no module among them.
-    #[error("the image contains no WebAssembly module")]
+    /// It has files, and no module among them. A module that is too large counts as an ordinary file.
+    #[error("the image contains no WebAssembly module within {}", describe_module_limit())]
     NoModule,
     /// A module layer is not valid WebAssembly.
     #[error("invalid WebAssembly layer: {0}")]
