@@ -15,7 +15,7 @@ func (x *Nat) montgomeryMul(a, b *Nat, m *Modulus) *Nat {
 	// The host cannot resize the receiver, and rejects very long numbers.
 	if len(x.limbs) != words ||
 		montgomeryMultiply(address(x), address(a), address(b), address(m.nat), uint32(words), uint64(m.m0inv), &carry) != 0 {
-		return x.montgomeryMulInGuest(a, b, m)
+		return x.montgomeryMulOriginal(a, b, m)
 	}
 	x.maybeSubtractModulus(choice(carry), m)
 	return x

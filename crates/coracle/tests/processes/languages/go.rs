@@ -49,8 +49,8 @@ async fn standard_library_has_sockets_and_sigterm() -> Result<()> {
     let template = pods.list(&ListParams::default()).await?.items.remove(0);
     let image = template.spec.unwrap().containers.remove(0).image;
     for check in ["network", "handled", "unhandled"] {
-        let container =
-            json!({"name": "c", "image": image, "args": [check], "ports": [{"containerPort": 80}]});
+        let env = json!([{"name": "GOMAXPROCS", "value": "4"}]);
+        let container = json!({"name": "c", "image": image, "args": [check], "env": env, "ports": [{"containerPort": 80}]});
         let pod = json!({"metadata": {"name": check}, "spec": {"restartPolicy": "Never", "containers": [container]}});
         pods.create(&PostParams::default(), &serde_json::from_value(pod)?).await?;
     }

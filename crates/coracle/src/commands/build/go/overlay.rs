@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 use anyhow::{Context as _, Result};
 
 use super::packages::Package;
-use super::replacements::{HOST_METHODS, PACKAGES, STANDARD_LIBRARY};
+use super::replacements::{PACKAGES, STANDARD_LIBRARY, WRAPPERS};
 use super::toolchain::Toolchain;
 use crate::commands::build::cache;
 use crate::commands::build::tool::generate;
@@ -21,10 +21,10 @@ pub(super) async fn write(go: &Toolchain, packages: &[Package], temporary: &Path
     for &(path, content) in STANDARD_LIBRARY {
         files.insert(go.goroot.join("src").join(path), store(path, content)?);
     }
-    for &(name, declaration, content) in HOST_METHODS {
+    for &(name, declaration, content) in WRAPPERS {
         let path = go.goroot.join("src").join(name);
-        let Some(renamed) = rename_method(&path, declaration)? else { continue };
-        files.insert(path.with_file_name("coracle.go"), store(&format!("{name}.host"), content)?);
+        let Some(renamed) = rename_function(&path, declaration)? else { continue };
+        files.insert(path.with_file_name("coracle.go"), store(&format!("{name}.wrapper"), content)?);
         files.insert(path, store(name, &renamed)?);
     }
     let (mut edits, mut directives) = (Vec::new(), Vec::new());
@@ -58,14 +58,14 @@ pub(super) async fn write(go: &Toolchain, packages: &[Package], temporary: &Path
     store("overlay.json", &serde_json::to_string(&BTreeMap::from([("Replace", files)]))?)
 }
 
-/// Returns a file's content with `InGuest` appended to a method's name, or `None` if this release of Go lacks the method.
-fn rename_method(path: &Path, declaration: &str) -> Result<Option<String>> {
+/// Returns a file's content with `Original` appended to a function's name, or `None` if this Go release lacks it.
+fn rename_function(path: &Path, declaration: &str) -> Result<Option<String>> {
     let source = match std::fs::read_to_string(path) {
         Err(error) if error.kind() == ErrorKind::NotFound => return Ok(None),
         source => source.with_context(|| format!("failed to read {}", path.display()))?,
     };
     let parts = source.split_once(&format!("{declaration}("));
-    Ok(parts.map(|(before, after)| format!("{before}{declaration}InGuest({after}")))
+    Ok(parts.map(|(before, after)| format!("{before}{declaration}Original({after}")))
 }
 
 /// Returns a link to the module cache. Go records its path in the module, so all builds use the same one.

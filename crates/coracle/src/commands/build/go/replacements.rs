@@ -24,10 +24,12 @@ pub(super) const STANDARD_LIBRARY: &[(&str, &str)] = &[
     ("time/zoneinfo_wasip1.go", asset!("time/zones.go")),
 ];
 
-/// Methods of the standard library that run on the host: the file, the declaration up to the method's name, and the file
-/// to add. The original method remains available with the suffix `InGuest`.
-pub(super) const HOST_METHODS: &[(&str, &str, &str)] =
-    &[("crypto/internal/fips140/bigmod/nat.go", "func (x *Nat) montgomeryMul", asset!("bigmod/multiply.go"))];
+/// Functions of the standard library to wrap: the file, the declaration up to the function's name, and the file to add.
+/// The wrapped function gets the suffix `Original`.
+pub(super) const WRAPPERS: &[(&str, &str, &str)] = &[
+    ("crypto/internal/fips140/bigmod/nat.go", "func (x *Nat) montgomeryMul", asset!("bigmod/multiply.go")),
+    ("runtime/proc.go", "func procresize", asset!("runtime/procs.go")),
+];
 
 /// Import paths, what happens to their files, and the file to add.
 pub(super) const PACKAGES: &[(&str, Change, &str)] = &[
