@@ -35,7 +35,7 @@ pub enum PullError {
     #[error(transparent)]
     Spin(#[from] coracle_spin::AppError),
     /// It has files, and no module among them. A module that is too large counts as an ordinary file.
-    #[error("the image contains no WebAssembly module within {}", describe_module_limit())]
+    #[error("the image contains no WebAssembly module, or only modules that exceed --max-module-size")]
     NoModule,
     /// A module layer is not valid WebAssembly.
     #[error("invalid WebAssembly layer: {0}")]
