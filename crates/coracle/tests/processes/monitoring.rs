@@ -107,6 +107,11 @@ async fn start_cluster() -> Option<Machines> {
         return None;
     }
     let mut machines = Machines::new()?;
+    // The nginx image needs the toolbox. With a cold cache, compiling both can take longer than any wait below.
+    for sample in ["toolbox", "nginx"] {
+        machines
+            .run(HOME, &format!("coracle image compile --data-dir images coracle.local/samples/{sample}"));
+    }
     machines.start_servers("--backup-interval 10s --backup-retention 1 --backup-destination $PWD/backups");
     let join = machines.agent_join_flags();
     for agent in AGENTS {
