@@ -112,7 +112,7 @@ pub struct Driver<C: Controller> {
     workers: usize,
     clock: Clock,
     synced: Vec<BoxFuture<'static, ()>>,
-    sources: Vec<BoxFuture<'static, ()>>,
+    sources: Vec<Source>,
     registrations: Vec<Registration>,
 }
 
@@ -197,7 +197,7 @@ impl<C: Controller> Driver<C> {
     /// Dropping the returned tasks stops them.
     pub async fn run_handlers(self) -> (Queue<C::Key>, JoinSet<()>) {
         join_all(self.synced).await;
-        (self.queue, self.sources.into_iter().collect())
+        (self.queue, self.sources.into_iter().map(|subscribe| subscribe()).collect())
     }
 
     /// Runs until shutdown; reconciles in progress finish first.
@@ -217,29 +217,37 @@ impl<C: Controller> Driver<C> {
 // Nothing below is generic over the controller, except `Planner`'s implementation: most controllers have
 // the same key type, and so share one compiled copy.
 
+/// Subscribes to changes and returns the task that handles them. All sources subscribe before the first worker
+/// starts, so that they see every change to what a worker reads.
+type Source = Box<dyn FnOnce() -> BoxFuture<'static, ()> + Send>;
+
 type EventHandler<K, Key> = Box<dyn Fn(&Delta<K>, &Queue<Key>) + Send>;
 
 fn handle_changes<K: Object, Key: QueueKey>(
     informer: &Informer<K>,
     queue: &Queue<Key>,
     handler: EventHandler<K, Key>,
-) -> BoxFuture<'static, ()> {
+) -> Source {
     let (informer, queue) = (informer.clone(), queue.clone());
-    Box::pin(async move {
+    Box::new(move || {
         let mut changes = informer.subscribe();
-        while let Some(change) = changes.next().await {
-            handler(&change, &queue);
-        }
+        Box::pin(async move {
+            while let Some(change) = changes.next().await {
+                handler(&change, &queue);
+            }
+        })
     })
 }
 
-fn flush_on_jumps<Key: QueueKey>(clock: &Clock, queue: Queue<Key>) -> BoxFuture<'static, ()> {
+fn flush_on_jumps<Key: QueueKey>(clock: &Clock, queue: Queue<Key>) -> Source {
     let mut jumps = clock.jumps();
-    Box::pin(async move {
-        loop {
-            jumps.next().await;
-            queue.flush_delayed();
-        }
+    Box::new(move || {
+        Box::pin(async move {
+            loop {
+                jumps.next().await;
+                queue.flush_delayed();
+            }
+        })
     })
 }
 
@@ -247,7 +255,7 @@ fn flush_on_jumps<Key: QueueKey>(clock: &Clock, queue: Queue<Key>) -> BoxFuture<
 struct DriverTasks {
     name: &'static str,
     synced: Vec<BoxFuture<'static, ()>>,
-    handlers: Vec<BoxFuture<'static, ()>>,
+    handlers: Vec<Source>,
     workers: Vec<BoxFuture<'static, ()>>,
     close_queue: Box<dyn FnOnce() + Send>,
 }
@@ -258,7 +266,7 @@ impl DriverTasks {
             () = shutdown.cancelled() => return,
             _ = join_all(self.synced) => {}
         }
-        let mut handlers: JoinSet<()> = self.handlers.into_iter().collect();
+        let mut handlers: JoinSet<()> = self.handlers.into_iter().map(|subscribe| subscribe()).collect();
         let mut workers: JoinSet<()> = self.workers.into_iter().collect();
         let died = tokio::select! {
             () = shutdown.cancelled() => None,
@@ -348,7 +356,7 @@ impl<Key: QueueKey> Worker<Key> {
         self,
         size: usize,
         synced: Vec<BoxFuture<'static, ()>>,
-        handlers: Vec<BoxFuture<'static, ()>>,
+        handlers: Vec<Source>,
     ) -> BoxFuture<'static, ()> {
         let workers = (0..size).map(|_| self.clone().run().boxed()).collect();
         let Worker { name, queue, shutdown, .. } = self;

@@ -506,9 +506,16 @@ mod tests {
         assert_eq!(reported(&mut subscription), ["+a"]);
         take(&store, Event::Apply(object("a", 3)));
         take(&store, Event::Delete(object("a", 4)));
-        take(&store, Event::Apply(object("b", 5)));
-        take(&store, Event::Delete(object("b", 6)));
         assert_eq!(reported(&mut subscription), ["-a"]);
+    }
+
+    #[test]
+    fn reports_an_object_that_is_deleted_before_its_first_delivery() {
+        let store = store();
+        let mut subscription = follow(&store);
+        take(&store, Event::Apply(object("a", 1)));
+        take(&store, Event::Delete(object("a", 2)));
+        assert_eq!(reported(&mut subscription), ["+a", "-a"]);
     }
 
     #[test]

@@ -1,6 +1,8 @@
 //! A subscriber's queue of undelivered changes, coalesced per object.
 //!
-//! A slow subscriber costs at most one entry per object, and always receives the latest state.
+//! A slow subscriber costs at most one entry per object, and always receives the latest state. An object that
+//! is created and deleted between two deliveries is still reported, because a controller may have created it or
+//! read it from the cache in the meantime.
 
 use std::collections::hash_map::Entry;
 use std::collections::{HashMap, VecDeque};
@@ -53,6 +55,14 @@ struct PendingDelta {
     old: Option<ErasedObject>,
     /// The current state.
     new: Option<ErasedObject>,
+    /// The final state of an object that was deleted before it was first delivered.
+    undelivered: Option<ErasedObject>,
+}
+
+impl PendingDelta {
+    fn new(old: Option<ErasedObject>, new: Option<ErasedObject>) -> Self {
+        Self { old, new, undelivered: None }
+    }
 }
 
 struct State {
@@ -79,12 +89,14 @@ impl DeltaQueue {
         match state.deltas.entry(key) {
             Entry::Occupied(mut known) => {
                 // The subscriber was notified when this entry was added.
-                known.get_mut().new = new;
+                let known = known.get_mut();
+                known.undelivered = old.filter(|_| known.old.is_none() && new.is_none());
+                known.new = new;
                 return;
             }
             Entry::Vacant(free) => {
                 state.order.push_back(Arc::clone(free.key()));
-                free.insert(PendingDelta { old, new });
+                free.insert(PendingDelta::new(old, new));
             }
         }
         drop(guard);
@@ -103,11 +115,16 @@ impl DeltaQueue {
         while let Some(key) = state.order.pop_front() {
             let Some(delta) = state.deltas.remove(&key) else { continue };
             match (delta.old, delta.new) {
-                (None, None) => {}
+                (None, None) => {
+                    let Some(object) = delta.undelivered else { continue };
+                    state.order.push_front(key.clone());
+                    state.deltas.insert(key, PendingDelta::new(Some(Arc::clone(&object)), None));
+                    return Ok((None, Some(object)));
+                }
                 // Recreated under the same name: deliver the deletion first.
                 (Some(old), Some(new)) if old.metadata().uid != new.metadata().uid => {
                     state.order.push_front(key.clone());
-                    state.deltas.insert(key, PendingDelta { old: None, new: Some(new) });
+                    state.deltas.insert(key, PendingDelta::new(None, Some(new)));
                     return Ok((Some(old), None));
                 }
                 change => return Ok(change),
