@@ -75,6 +75,18 @@ jobs:
         env:
           CORACLE_SIM_SEEDS: 0..1000
 
+  doc:
+    runs-on: ubuntu-24.04
+    timeout-minutes: 45
+    steps:
+      - uses: actions/checkout@v5
+        with:
+          persist-credentials: false
+      - run: rustup default 1.95
+      - run: cargo doc --workspace --locked --no-deps
+        env:
+          RUSTDOCFLAGS: -D warnings
+
   deny:
     runs-on: ubuntu-24.04
     timeout-minutes: 15
