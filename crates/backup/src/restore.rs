@@ -24,14 +24,12 @@ const REPLACED_DIR: &str = "before-restore";
 const MARKER_FILE: &str = "RESTORING";
 /// What identifies a server as a member of its old cluster.
 const MEMBER_PATHS: [&str; 3] = ["store", MEMBER_FILE, "kubeconfig"];
-/// The smallest default revision bump, which covers a wrong clock.
+/// The smallest revision bump, which covers a wrong clock.
 const BUMP_MIN: i64 = 1_000_000_000;
 
 /// How an archive is restored.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct RestoreOptions {
-    /// The amount to add to the snapshot's revision. `None` chooses one that no client can have seen.
-    pub bump_revision: Option<i64>,
     /// Whether to move an existing server's data aside instead of failing.
     pub force: bool,
 }
@@ -70,35 +68,31 @@ impl Archive<'_> {
                 "pass --force to move that data aside, or restore into a new directory with --data-dir";
             return Err(Error::NotEmpty(data_dir.to_owned(), hint.into()));
         }
-        let mut staging = Staging::create(data_dir.join(STAGING_DIR), options.bump_revision)?;
+        let mut staging = Staging::create(data_dir.join(STAGING_DIR))?;
         let summary = self.visit(&mut staging)?;
         let replaced = staging.install(data_dir).map_err(Error::io("restore into", data_dir.display()))?;
         Ok(Restored { summary, replaced })
     }
 }
 
-/// By default, the revision becomes the current time in microseconds. A cluster makes fewer than one write per
+/// The revision becomes the current time in microseconds. A cluster makes fewer than one write per
 /// microsecond, so this also exceeds every revision after an earlier restore, whichever archive that used.
-fn revision_options(bump: Option<i64>, now: Timestamp) -> snapshot::RestoreOptions {
-    match bump {
-        Some(bump_revision) => snapshot::RestoreOptions { bump_revision, revision_min: 0 },
-        None => snapshot::RestoreOptions { bump_revision: BUMP_MIN, revision_min: now.as_microsecond() },
-    }
+fn revision_options(now: Timestamp) -> snapshot::RestoreOptions {
+    snapshot::RestoreOptions { bump_revision: BUMP_MIN, revision_min: now.as_microsecond() }
 }
 
 /// The directory that an archive is unpacked into. Removed on drop.
 struct Staging {
     dir: PathBuf,
-    bump_revision: Option<i64>,
 }
 
 impl Staging {
-    fn create(dir: PathBuf, bump_revision: Option<i64>) -> Result<Self, Error> {
+    fn create(dir: PathBuf) -> Result<Self, Error> {
         if dir.exists() {
             fs::remove_dir_all(&dir).map_err(Error::io("remove", dir.display()))?;
         }
         durable::create_dir_all(&dir).map_err(Error::io("create", dir.display()))?;
-        Ok(Self { dir, bump_revision })
+        Ok(Self { dir })
     }
 
     /// Moves the unpacked files into `data_dir`. Returns the directory that holds the files they replaced.
@@ -127,7 +121,7 @@ impl Staging {
 
 impl Visitor for Staging {
     fn snapshot(&mut self, entry: Entry<'_>) -> Result<SnapshotInfo, Error> {
-        let options = revision_options(self.bump_revision, Timestamp::now());
+        let options = revision_options(Timestamp::now());
         Ok(snapshot::restore(entry.path, entry.contents, entry.size, &self.dir.join("store"), options)?)
     }
 

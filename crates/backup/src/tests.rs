@@ -46,7 +46,7 @@ fn verify(bytes: &[u8], identities: &Identities) -> Result<Summary, Error> {
 }
 
 fn restore(bytes: &[u8], dir: &Path, force: bool) -> Result<Restored, Error> {
-    let options = RestoreOptions { force, ..RestoreOptions::default() };
+    let options = RestoreOptions { force };
     Archive::new(bytes, bytes.len() as u64, &Identities::default())?.restore(dir, options)
 }
 

@@ -72,11 +72,6 @@ pub struct RestoreArgs {
     /// Move existing server data to `before-restore` in the data directory, instead of failing.
     #[arg(long)]
     pub force: bool,
-    /// Amount to add to the datastore revision [default: more than any client can have seen].
-    ///
-    /// This prevents the reuse of resource versions, and makes clients refresh their caches.
-    #[arg(long, value_name = "N", value_parser = clap::value_parser!(i64).range(0..1 << 52))]
-    pub bump_revision: Option<i64>,
 }
 
 /// Flags for scheduled backups.

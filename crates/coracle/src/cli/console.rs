@@ -12,7 +12,7 @@ pub struct ConsoleArgs {
     #[arg(long)]
     pub no_console: bool,
     /// Serve the web console from this directory instead of the embedded files.
-    #[arg(long, value_name = "DIR", conflicts_with = "no_console")]
+    #[arg(long, value_name = "DIR", conflicts_with = "no_console", hide = true)]
     pub console_dir: Option<PathBuf>,
     /// OIDC client ID for console sign-in [default: the first configured audience].
     ///

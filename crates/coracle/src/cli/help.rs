@@ -176,6 +176,18 @@ mod tests {
     }
 
     #[test]
+    fn help_omits_flags_that_a_command_always_rejects() {
+        for (flag, accepting, rejecting) in [
+            ("--acme-directory", "coracle server", "coracle apiserver"),
+            ("--load-balancer-range", "coracle server", "coracle apiserver"),
+            ("--expose-host-ports", "coracle agent", "coracle kubelet"),
+        ] {
+            assert!(help(accepting, "--help").contains(flag), "{accepting} {flag}");
+            assert!(!help(rejecting, "--help").contains(flag), "{rejecting} {flag}");
+        }
+    }
+
+    #[test]
     fn examples_are_shown_and_parse() {
         for (path, _, arguments) in EXAMPLES {
             let line = format!("{path} {arguments}");

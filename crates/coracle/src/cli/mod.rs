@@ -265,12 +265,14 @@ pub enum Command {
     /// Without a subcommand, runs a standalone datastore that serves the etcd v3 API.
     Store(StoreArgs),
     /// Run only the API server and its datastore.
+    #[command(mut_args(hide_controller_flag))]
     Apiserver(Server),
     /// Run only the controllers, against any Kubernetes API server.
     ControllerManager(StandaloneControllerManager),
     /// Run only the scheduler, against any Kubernetes API server.
     Scheduler(StandaloneScheduler),
-    /// Run only the kubelet, against any CRI runtime.
+    /// Run the kubelet, service proxy and gateway, against a separate CRI runtime.
+    #[command(mut_args(hide_runtime_flag))]
     Kubelet(StandaloneKubelet),
     /// Run only the service proxy, against `coracle runtime`.
     Proxy(StandaloneProxy),
@@ -343,6 +345,17 @@ pub enum Command {
     },
 }
 
+/// Hides the flags that `coracle apiserver` parses only to refer the user to `coracle controller-manager`.
+fn hide_controller_flag(arg: clap::Arg) -> clap::Arg {
+    let name = arg.get_long().unwrap_or_default();
+    if name.starts_with("acme-") || name == "load-balancer-range" { arg.hide(true) } else { arg }
+}
+
+/// Hides the flag that `coracle kubelet` parses only to refer the user to `coracle runtime`.
+fn hide_runtime_flag(arg: clap::Arg) -> clap::Arg {
+    if arg.get_long() == Some("expose-host-ports") { arg.hide(true) } else { arg }
+}
+
 /// The `--data-dir` flag.
 #[derive(Debug, Clone, Args)]
 pub struct DataDirArg {
@@ -395,7 +408,7 @@ mod tests {
             "coracle kubeconfig",
             "coracle token",
             "coracle store --etcd-listen 127.0.0.1:0 --auto-compaction-mode revision --auto-compaction-retention 1000",
-            "coracle backup restore s.db --bump-revision 1000",
+            "coracle backup restore s.db",
             "coracle store member ls",
             "coracle backup create --destination s3://bucket/path --recipient age1a --recipient age1b",
             "coracle backup restore a.tar.age --identity key --force --data-dir /x",

@@ -48,7 +48,7 @@ pub struct RunArgs {
     ///
     /// The path is relative to the project directory. For a .wasm file without a coracle.toml, it is relative to the
     /// working directory.
-    #[arg(long = "file", visible_alias = "include", value_name = "PATH")]
+    #[arg(long = "file", value_name = "PATH")]
     pub files: Vec<String>,
     /// Do not package files that match a .gitignore pattern (repeatable).
     #[arg(long, value_name = "PATTERN")]

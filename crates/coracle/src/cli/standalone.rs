@@ -92,7 +92,7 @@ pub struct StandaloneRuntime {
     #[arg(long, value_name = "FILE")]
     pub kubeconfig: Option<PathBuf>,
     /// Pod IP range, for use without a kubelet (e.g. with crictl).
-    #[arg(long, value_name = "CIDR")]
+    #[arg(long, value_name = "CIDR", hide = true)]
     pub pod_cidr: Option<IpNet>,
     /// Accept privileged containers; set this if the kubelet runs with `--allow-host-path`.
     #[arg(long)]

@@ -46,7 +46,7 @@ pub struct Up {
     pub image_rules: Option<PathBuf>,
     /// kind config file that defines the nodes, with their names, labels, port mappings and mounts.
     #[arg(long, value_name = "FILE", requires = "ephemeral", conflicts_with_all = ["agents", "servers"])]
-    #[arg(help_heading = "Testing")]
+    #[arg(help_heading = "Testing", hide = true)]
     pub kind_config: Option<PathBuf>,
     /// Add kind's `standard` StorageClass, and pods in `kube-system` for the built-in components.
     ///

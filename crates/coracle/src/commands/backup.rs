@@ -171,7 +171,7 @@ fn verify(arguments: &ReadArchiveArgs) -> Result<()> {
 
 fn restore(data_dir: &Path, arguments: &RestoreArgs) -> Result<()> {
     let dir = DataDir::open(data_dir)?;
-    let options = RestoreOptions { bump_revision: arguments.bump_revision, force: arguments.force };
+    let options = RestoreOptions { force: arguments.force };
     let restored = read(&arguments.archive, "Restoring", |archive| archive.restore(dir.path(), options))
         .with_context(|| format!("failed to restore {}", arguments.archive.archive))?;
     warn_if_incomplete(&restored.summary);

@@ -149,7 +149,7 @@ fn backup_of_a_stopped_server_is_complete() {
     eventually(&old, &["backup", "create", "--output", file]);
     assert!(eventually(&old, &["backup", "verify", file]).contains("is intact"));
     assert!(failure(&old, &["backup", "restore", file]).contains("new directory"));
-    eventually(&new, &["backup", "restore", file, "--bump-revision", "1000"]);
+    eventually(&new, &["backup", "restore", file]);
     // Tokens are Secrets, encrypted with the old cluster's keys.
     let restored = start_server(&new, &[]);
     assert_eq!(eventually(&new, &["token", "ls"]).lines().count(), 2);
