@@ -9,13 +9,13 @@ use coracle_bootstrap::live_credentials::{LiveCredentials, NodeIdentity};
 use coracle_bootstrap::renewal::CertRenewer;
 use coracle_bootstrap::{address_ranges, ca_rotation, server_list};
 use coracle_client::{ApiServers, ClientMetrics, ClientOptions, Informer, Informers};
-use coracle_hint::WithHint as _;
+use coracle_hint::Message;
 use coracle_images::local::{open_images, puller};
 use coracle_metrics::{Component, Registration, Registry};
 use coracle_uplink::{Port, Uplink};
 use coracle_util::supervised::Supervised;
 use coracle_util::tasks::stop_deadline;
-use futures::future::{BoxFuture, LocalBoxFuture, OptionFuture};
+use futures::future::{BoxFuture, LocalBoxFuture};
 use k8s_openapi::api::core::v1::Node;
 use tokio::task::JoinHandle;
 use tokio_util::sync::CancellationToken;
@@ -54,9 +54,6 @@ pub struct StandaloneAgent {
     agent: Agent,
     client: kube::Client,
     nodes: Informer<Node>,
-    uplink: Option<Uplink>,
-    /// The node's state directory.
-    dir: PathBuf,
     shutdown_grace: Duration,
     /// Completes if the node runs with the wrong address ranges.
     range_check: JoinHandle<Option<anyhow::Error>>,
@@ -115,6 +112,8 @@ impl StandaloneAgent {
         if let Some(uplink) = &uplink {
             machine::follow_server_clock(&identity, uplink.clone());
             tokio::spawn(stop.clone().run_until_cancelled_owned(log_reconnects(uplink.clone())));
+            let rejection = log_rejection(uplink.clone(), data_dir.join(&node_name));
+            tokio::spawn(stop.clone().run_until_cancelled_owned(rejection));
         }
         let servers = uplink.clone().map_or_else(|| credentials.servers.clone(), ApiServers::via_uplink);
         let options =
@@ -160,7 +159,7 @@ impl StandaloneAgent {
             host_commands: None,
             ranges,
             isolation,
-            dir: dir.clone(),
+            dir,
             node_name,
             node_ip: connectivity.node_ip(),
             listens: connectivity != Connectivity::Uplink,
@@ -181,13 +180,13 @@ impl StandaloneAgent {
         tokio::spawn(renewals.run(stop.clone()));
         tokio::spawn(watch_servers);
         // A kubeconfig determines the CA, so its user has to replace it.
-        let rotation_uplink = uplink.clone().filter(|_| credentials.is_joined);
+        let rotation_uplink = uplink.filter(|_| credentials.is_joined);
         let rotation = ca_rotation::run(live, rotation_uplink, Informer::clone(&nodes), client.clone());
         tokio::spawn(stop.clone().run_until_cancelled_owned(rotation));
         let range_check =
             address_ranges::wait_for_mismatch(client.clone(), credentials.dir().to_owned(), ranges);
         let range_check = tokio::spawn(stop.clone().run_until_cancelled_owned(range_check));
-        Ok(Self { agent, client, range_check, nodes, uplink, dir, shutdown_grace, stop, _renewal_metrics })
+        Ok(Self { agent, client, range_check, nodes, shutdown_grace, stop, _renewal_metrics })
     }
 
     /// A client that authenticates as the node.
@@ -208,20 +207,11 @@ impl StandaloneAgent {
         self.agent.kubelet()
     }
 
-    /// Waits until a component exits unexpectedly, or a server rejects this agent as a clone.
+    /// Waits until a component exits unexpectedly, or the address ranges turn out to be wrong.
     async fn wait_for_failure(&mut self) -> anyhow::Error {
-        let rejected = OptionFuture::from(self.uplink.as_ref().map(Uplink::wait_until_rejected));
         tokio::select! {
             error = self.agent.wait_for_failure() => error,
             Ok(Some(error)) = &mut self.range_check => error,
-            Some(()) = rejected => {
-                let if_copy = format!(
-                    "if this machine is a copy, delete {} and start the agent with a unique --node-name and a token",
-                    self.dir.display()
-                );
-                anyhow::anyhow!("failed to connect: {}", coracle_uplink::Error::Duplicate)
-                    .hint([if_copy.as_str(), "if this machine is the original, stop the copy first"])
-            }
         }
     }
 
@@ -262,6 +252,19 @@ async fn log_reconnects(uplink: Uplink) {
             tracing::warn!(server = uplink.server(), seconds, "reconnected to server");
         }
     }
+}
+
+/// Logs the remedy if another agent is connected as this node. Either one may be the original, so this agent
+/// continues to run its pods.
+async fn log_rejection(uplink: Uplink, node_dir: PathBuf) {
+    uplink.wait_until_rejected().await;
+    let if_copy = format!(
+        "if this machine is a copy, delete {} and start the agent with a unique --node-name and a token",
+        node_dir.display()
+    );
+    let remedy = Message::new("running offline until the other agent for this node disconnects")
+        .hint([if_copy.as_str(), "if this machine is the original, stop the copy"]);
+    tracing::error!("{remedy}");
 }
 
 /// Returns a client that impersonates `system:kube-proxy`, for cluster-wide reads that a node may not make.

@@ -10,7 +10,7 @@ use crate::harness::{Process, Testbed, try_stdout};
 const POD: &str = "{apiVersion: v1, kind: Pod, metadata: {name: new}, spec: {containers: [{name: c, image: coracle.local/samples/hello}]}}";
 
 #[tokio::test]
-async fn cloned_device_is_rejected_until_the_original_is_gone() -> Result<()> {
+async fn rejected_agent_keeps_running_and_connects_when_the_other_stops() -> Result<()> {
     let testbed = Testbed::new();
     let _server = testbed.start_server();
     let original = testbed.start_agent("edge", 1, &testbed.token(), &[]);
@@ -20,11 +20,10 @@ async fn cloned_device_is_rejected_until_the_original_is_gone() -> Result<()> {
         Command::new("cp").arg("-a").args([testbed.data("edge/edge/pki"), testbed.data("copy/edge")]),
     )?;
     let clone =
-        || Process::spawn(testbed.agent_command("edge", 2).env("CORACLE_DATA_DIR", testbed.data("copy")));
+        Process::spawn(testbed.agent_command("edge", 2).env("CORACLE_DATA_DIR", testbed.data("copy")));
 
-    let output = clone().final_output()?;
-    ensure!(output.contains("error: failed to connect: another agent is already connected"), "{output}");
-    ensure!(output.contains("hint: if this machine is a copy, delete"), "{output}");
+    clone.wait_for_output("another agent is already connected")?;
+    clone.wait_for_output("hint: if this machine is a copy, delete")?;
     let events = "/api/v1/events?fieldSelector=reason=DuplicateNode,involvedObject.name=edge";
     testbed
         .until(events, |list| {
@@ -35,9 +34,8 @@ async fn cloned_device_is_rejected_until_the_original_is_gone() -> Result<()> {
     testbed.ready("/api/v1/namespaces/default/pods/new").await?;
     ensure!(testbed.ready("/api/v1/nodes/edge").await?["status"]["addresses"] == node["status"]["addresses"]);
 
-    // A machine that lost power leaves its connection open. Its successor is not a clone.
+    // A machine that lost power leaves its connection open. That must not keep the waiting agent out.
     original.signal(Signal::STOP);
-    let _successor = clone();
     testbed
         .until("/api/v1/nodes/edge", |node| node["status"]["addresses"][0]["address"] == testbed.ip(2))
         .await?;

@@ -73,8 +73,7 @@ pub(super) async fn maintain_connection(config: Config, endpoint: &NodeEndpoint)
         instance: rand::random_range(1..=u64::MAX),
         is_accepted: AtomicBool::new(false),
     };
-    let mut session = manager.connect(|| endpoint.rejected.cancel()).await;
-    let mut is_first_session = true;
+    let mut session = manager.connect().await;
     loop {
         manager.is_accepted.store(true, Ordering::Relaxed);
         let (opener, uplinks) = (session.opener.clone(), session.uplinks);
@@ -94,10 +93,6 @@ pub(super) async fn maintain_connection(config: Config, endpoint: &NodeEndpoint)
             other => other,
         };
         drop(replacement);
-        // A server may learn of the other agent only after it has accepted this one.
-        if std::mem::take(&mut is_first_session) && matches!(next, Err(Error::Duplicate)) {
-            endpoint.rejected.cancel();
-        }
         let reason = match next {
             Ok(next) => {
                 session = next;
@@ -106,7 +101,9 @@ pub(super) async fn maintain_connection(config: Config, endpoint: &NodeEndpoint)
             Err(reason) => reason,
         };
         tracing::info!(server = %opener.server, why = %reason, "lost connection to server");
+        // A server may learn of the other agent only after it has accepted this one.
         if reason == Error::Duplicate {
+            endpoint.rejected.cancel();
             manager.is_accepted.store(false, Ordering::Relaxed);
             endpoint.state.send_replace(State::Offline(reason.to_string()));
             tracing::warn!(error = %reason, "disconnected by server");
@@ -115,13 +112,13 @@ pub(super) async fn maintain_connection(config: Config, endpoint: &NodeEndpoint)
         endpoint.set_reachable(false);
         endpoint.state.send_replace(State::Connecting);
         sleep((SPREAD_PER_UPLINK * uplinks).min(SPREAD_MAX).mul_f32(rand::random())).await;
-        session = manager.connect(|| ()).await;
+        session = manager.connect().await;
     }
 }
 
 impl ConnectionManager<'_> {
     /// Retries until some server is connected. Consecutive identical errors are logged once.
-    async fn connect(&self, on_duplicate: impl Fn()) -> Session {
+    async fn connect(&self) -> Session {
         let (mut backoff, mut logged) = (Backoff::new(RETRY_MIN, RETRY_MAX), None);
         loop {
             let servers = self.ranked();
@@ -134,7 +131,7 @@ impl ConnectionManager<'_> {
                 Error::Unsupported => (State::Unsupported(servers), UNSUPPORTED_RETRY),
                 Error::Offline { reason } => (State::Offline(reason.clone()), delay),
                 Error::Duplicate => {
-                    on_duplicate();
+                    self.endpoint.rejected.cancel();
                     self.is_accepted.store(false, Ordering::Relaxed);
                     (State::Offline(error.to_string()), DUPLICATE_RETRY)
                 }

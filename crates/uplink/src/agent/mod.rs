@@ -71,7 +71,7 @@ struct NodeEndpoint {
     listeners: Listeners,
     /// The last reading that a server sent.
     server_clock: Mutex<Option<Reading>>,
-    /// Canceled if a server rejects this process as a duplicate before any has accepted it.
+    /// Canceled when a server first rejects this process as a duplicate.
     rejected: CancellationToken,
     /// Since when no server has been responsive.
     unreachable_since: Mutex<Option<tokio::time::Instant>>,
@@ -207,8 +207,8 @@ impl Uplink {
         self.0.server_clock.lock().and_then(Reading::extrapolate)
     }
 
-    /// Completes if this process has never been connected, and a server reports that another agent is
-    /// running as this node. A process that has been connected may be the original, and only keeps retrying.
+    /// Completes once a server has reported that another agent is running as this node. The uplink continues
+    /// to retry.
     pub async fn wait_until_rejected(&self) {
         self.0.rejected.cancelled().await;
     }
