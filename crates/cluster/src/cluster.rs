@@ -16,7 +16,7 @@ use coracle_bootstrap::renewal::CertRenewer;
 use coracle_client::{ApiServers, ClientMetrics, ClientOptions, ObjectKey, await_condition, user_agent};
 use coracle_hint::{Message, WithHint as _};
 use coracle_host_commands::HostCommands;
-use coracle_images::local::{open_ephemeral_images, open_images, puller};
+use coracle_images::local::{open_ephemeral_images, open_node_images, puller};
 use coracle_kubelet::{FAKE_NODES_MAX, FakeNodes, ImagePulls, NodeInformers, Settings};
 use coracle_metrics::{Component, Registry};
 use coracle_network::NodePortStates;
@@ -115,7 +115,7 @@ impl Cluster {
         let images = if config.ephemeral {
             open_ephemeral_images(&images_dir)?
         } else {
-            open_images(Some(&images_dir))?
+            open_node_images(&images_dir)?
         };
         let files = ClusterFiles { dir: dir.path().to_owned(), images: images.clone() };
         let controls =

@@ -35,6 +35,18 @@ pub fn open_images(dir: Option<&Path>) -> Result<Store, Error> {
     })
 }
 
+/// Opens the image store of a node that is starting, and deletes the content that a crash left unreferenced.
+///
+/// # Errors
+/// When the directory cannot be used.
+pub fn open_node_images(dir: &Path) -> Result<Store, Error> {
+    let store = open_images(Some(dir))?;
+    if let Err(error) = store.remove_orphans() {
+        tracing::warn!(%error, "failed to delete unreferenced image content");
+    }
+    Ok(store)
+}
+
 /// Opens the image store of an ephemeral cluster in its temporary `dir`, where `coracle image load` reaches it.
 ///
 /// # Errors

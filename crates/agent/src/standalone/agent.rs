@@ -10,7 +10,7 @@ use coracle_bootstrap::renewal::CertRenewer;
 use coracle_bootstrap::{address_ranges, ca_rotation, server_list};
 use coracle_client::{ApiServers, ClientMetrics, ClientOptions, Informer, Informers};
 use coracle_hint::Message;
-use coracle_images::local::{open_images, puller};
+use coracle_images::local::{open_node_images, puller};
 use coracle_metrics::{Component, Registration, Registry};
 use coracle_uplink::{Port, Uplink};
 use coracle_util::supervised::Supervised;
@@ -153,7 +153,7 @@ impl StandaloneAgent {
             kubelet_informers: None,
             device_informers,
         };
-        let images = puller(open_images(Some(&data_dir.join("images")))?, data_dir).with_deltas();
+        let images = puller(open_node_images(&data_dir.join("images"))?, data_dir).with_deltas();
         let dir = data_dir.join(&node_name);
         let config = AgentConfig {
             host_commands: None,

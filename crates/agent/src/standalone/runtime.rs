@@ -11,7 +11,7 @@ use coracle_bootstrap::renewal::CertRenewer;
 use coracle_bootstrap::{address_ranges, server_list};
 use coracle_client::{Api, ClientMetrics, ClientOptions, Delta, Informers, api_message};
 use coracle_cri::runtime::v1 as cri;
-use coracle_images::local::{open_images, puller};
+use coracle_images::local::{open_node_images, puller};
 use coracle_metrics::{Component, Registry};
 use coracle_objects::address_ranges::AddressRanges;
 use coracle_routing::services::TUNNEL_ADDRESS;
@@ -128,7 +128,7 @@ async fn start_runtime_inner(
             client,
         }),
     };
-    let images = puller(open_images(Some(&data_dir.join("images")))?, data_dir).with_deltas();
+    let images = puller(open_node_images(&data_dir.join("images"))?, data_dir).with_deltas();
     let (fabric, services, _) = runtime.start(images, tasks, stop)?;
     let dialer = coracle_gateway::Network::in_process(fabric.clone()).telemetry_dialer(config.node_ip);
     tasks.spawn("telemetry", telemetry.run(dialer, stop.clone()));

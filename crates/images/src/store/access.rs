@@ -79,8 +79,7 @@ impl Store {
                 && (!record.is_private || in_repository.contains(&id))
             {
                 reusable.images.insert(id);
-                reusable.blobs.extend(record.blobs);
-                reusable.blobs.extend(record.modules.iter().map(|module| module.digest));
+                reusable.blobs.extend(record.parts());
             }
         }
         reusable

@@ -95,6 +95,13 @@ pub(crate) struct Record {
     pub(crate) spin: Option<Digest>,
 }
 
+impl Record {
+    /// The blobs that the image needs in addition to its manifest. A digest may occur more than once.
+    pub(super) fn parts(&self) -> impl Iterator<Item = Digest> {
+        self.blobs.iter().copied().chain(self.modules.iter().map(|module| module.digest))
+    }
+}
+
 /// A fully fetched image, ready to commit.
 pub(crate) struct NewImage {
     pub(crate) id: Digest,
@@ -214,9 +221,8 @@ impl Store {
                 install_blob(path, &target).map_err(DiskError::new("write", &target))?;
             }
         }
-        let needed = record.blobs.iter().chain(record.modules.iter().map(|module| &module.digest));
-        if let Some(missing) = needed.chain([&id]).find(|digest| !blob_path(&dir, digest).exists()) {
-            return Err(CommitError::MissingBlob(*missing));
+        if let Some(missing) = record.parts().chain([id]).find(|digest| !blob_path(&dir, digest).exists()) {
+            return Err(CommitError::MissingBlob(missing));
         }
         if let Some(root) = root {
             let target = root_path(&dir, &id);
@@ -247,17 +253,21 @@ impl Store {
         self.by_digest(&loaded.images, id).ok_or(CommitError::MissingBlob(id))
     }
 
-    /// Deletes content that no image refers to, which an interrupted commit or removal leaves behind. No other
-    /// thread or process may be using the store.
-    pub(crate) fn remove_orphans(&self) -> Result<(), DiskError> {
-        let dir = self.inner.content_dir()?;
+    /// Deletes content that no image refers to, which an interrupted commit or removal leaves behind.
+    pub(crate) fn remove_orphans(&self) -> Result<(), OpenError> {
+        let Some(dir) = self.inner.existing_dir() else { return Ok(()) };
+        // Writers hold both locks from installing content until the index refers to it.
+        let mut loaded = self.inner.loaded.lock();
+        let _lock = self.inner.write_lock()?;
+        self.inner.refresh(&mut loaded)?;
         let mut needed = HashSet::new();
-        for image in self.list() {
-            needed.extend([blob_path(&dir, &image.id), record_path(&dir, &image.id)]);
-            // Without its record, any blob may belong to the image.
-            let Ok(record) = read_record(&dir, &image.id) else { return Ok(()) };
-            let parts = record.blobs.iter().chain(record.modules.iter().map(|module| &module.digest));
-            needed.extend(parts.map(|digest| blob_path(&dir, digest)));
+        for image in loaded.images.values() {
+            needed.insert(blob_path(&dir, &image.digest));
+            if image.has_record && needed.insert(record_path(&dir, &image.digest)) {
+                // Without its record, any blob may belong to the image.
+                let Ok(record) = read_record(&dir, &image.digest) else { return Ok(()) };
+                needed.extend(record.parts().map(|digest| blob_path(&dir, &digest)));
+            }
         }
         for sub in ["blobs/sha256", "images"] {
             let paths = fs::read_dir(dir.join(sub)).into_iter().flatten().flatten().map(|entry| entry.path());
@@ -333,10 +343,7 @@ impl Inner {
         };
         let parts = |entry: &IndexedImage| {
             let record = entry.has_record.then(|| read_record(&dir, &entry.digest).ok()).flatten();
-            let record = record.into_iter();
-            let parts =
-                record.flat_map(|r| r.blobs.into_iter().chain(r.modules.into_iter().map(|m| m.digest)));
-            parts.chain([entry.digest]).collect::<Vec<_>>()
+            record.iter().flat_map(Record::parts).chain([entry.digest]).collect::<Vec<_>>()
         };
         let gone = parts(image);
         let needed: HashSet<Digest> = loaded.images.values().flat_map(parts).collect();

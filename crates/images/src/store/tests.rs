@@ -98,6 +98,17 @@ fn removing_the_last_tag_removes_the_image() {
 }
 
 #[test]
+fn starting_node_removes_only_unreferenced_blobs() {
+    let dir = tempfile::tempdir().unwrap();
+    let image = Store::open(Some(dir.path())).unwrap().load(EMPTY, "app").unwrap();
+    let orphan = content::blob_path(dir.path(), &Digest::of(CUSTOM));
+    fs::write(&orphan, CUSTOM).unwrap();
+    crate::local::open_node_images(dir.path()).unwrap();
+    assert!(!orphan.exists());
+    assert!(content::blob_path(dir.path(), &image.id).exists());
+}
+
+#[test]
 fn detects_corruption() {
     let dir = tempfile::tempdir().unwrap();
     let store = Store::open(Some(dir.path())).unwrap();
