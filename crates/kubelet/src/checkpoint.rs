@@ -32,6 +32,14 @@ struct Wrapped<T> {
     value: T,
 }
 
+/// A container's resolved variables, and the Service variables that they were built with.
+#[derive(Serialize, Deserialize)]
+struct Environment<T> {
+    value: T,
+    #[serde(default)]
+    services: T,
+}
+
 /// Checkpoints a pod's JSON as the API server has it.
 pub(crate) fn save_pod(config: &Config, uid: &str, json: &str) {
     if config.is_real_node() && is_local_path(uid) {
@@ -55,34 +63,32 @@ pub(crate) fn load_pods(config: &Config) -> Vec<Arc<Pod>> {
     dirs.filter_map(|dir| load(&dir.path().join(POD), Pod::from_slice)).map(Arc::new).collect()
 }
 
-/// Checkpoints a container's resolved environment, whose sources may be unavailable later.
+/// Checkpoints a container's resolved environment and Service variables, whose sources may be unavailable later.
 pub(crate) fn save_environment(
     config: &Config,
     uid: &str,
     container: &str,
     environment: &[(String, String)],
+    services: &[(String, String)],
 ) {
     if config.is_real_node() && is_local_path(uid) && is_local_path(container) {
-        save_value(config, &config.pod_dir(uid).join(environment_file(container)), environment);
-    }
-}
-
-/// Checkpoints an environment that lacks the Service variables, unless that would replace an earlier one.
-pub(crate) fn save_partial_environment(
-    config: &Config,
-    uid: &str,
-    container: &str,
-    environment: &[(String, String)],
-) {
-    if load_environment(config, uid, container).is_none() {
-        save_environment(config, uid, container, environment);
+        let path = config.pod_dir(uid).join(environment_file(container));
+        save_object(config, &path, &Environment { value: environment, services });
     }
 }
 
 /// Loads a container's last checkpointed environment.
 pub(crate) fn load_environment(config: &Config, uid: &str, container: &str) -> Option<Vec<(String, String)>> {
-    let is_plain = is_local_path(uid) && is_local_path(container);
-    is_plain.then(|| load_value(&config.pod_dir(uid).join(environment_file(container))))?
+    read_environment(config, uid, container).map(|saved| saved.value)
+}
+
+/// Loads the Service variables of that environment, if it has any.
+pub(crate) fn load_service_variables(
+    config: &Config,
+    uid: &str,
+    container: &str,
+) -> Option<Vec<(String, String)>> {
+    read_environment(config, uid, container).map(|saved| saved.services).filter(|it| !it.is_empty())
 }
 
 /// Checkpoints the handler of a pod's RuntimeClass.
@@ -118,8 +124,23 @@ pub(crate) fn sync_later(config: &Config, path: &Path) {
     }
 }
 
+fn read_environment(
+    config: &Config,
+    uid: &str,
+    container: &str,
+) -> Option<Environment<Vec<(String, String)>>> {
+    if !is_local_path(uid) || !is_local_path(container) {
+        return None;
+    }
+    load(&config.pod_dir(uid).join(environment_file(container)), |json| serde_json::from_slice(json))
+}
+
 fn save_value(config: &Config, path: &Path, value: impl Serialize) {
-    match serde_json::to_vec(&Wrapped { value }) {
+    save_object(config, path, &Wrapped { value });
+}
+
+fn save_object(config: &Config, path: &Path, object: &impl Serialize) {
+    match serde_json::to_vec(object) {
         Ok(json) => save(config, path.to_owned(), &json),
         Err(error) => tracing::debug!(path = %path.display(), %error, "failed to encode kubelet checkpoint"),
     }
@@ -177,7 +198,7 @@ mod tests {
         assert_eq!(saved.len(), 1);
         assert_eq!(saved[0].metadata.name.as_deref(), Some("web"));
         let given = vec![("A".to_owned(), "b".to_owned())];
-        save_environment(&config, "a", "web", &given);
+        save_environment(&config, "a", "web", &given, &[]);
         assert_eq!(load_environment(&config, "a", "web"), Some(given));
         assert_eq!(load_environment(&config, "a", "other"), None);
         fs::write(config.pod_dir("a").join(POD), "{").unwrap();
@@ -188,16 +209,17 @@ mod tests {
     }
 
     #[test]
-    fn partial_environment_does_not_replace_a_checkpoint() {
+    fn service_variables_are_reused_without_the_old_secret() {
         let temp = tempfile::tempdir().unwrap();
         let config = Config { state_dir: temp.path().to_owned(), ..Config::default() };
-        let complete = vec![("KUBERNETES_SERVICE_HOST".to_owned(), "10.0.0.1".to_owned())];
-        save_environment(&config, "a", "old", &complete);
-        for (container, expected) in [("old", complete), ("new", Vec::new())] {
-            save_partial_environment(&config, "a", container, &[]);
-            durable::flush();
-            assert_eq!(load_environment(&config, "a", container), Some(expected));
-        }
+        let service = || ("KUBERNETES_SERVICE_HOST".to_owned(), "10.0.0.1".to_owned());
+        let environment = |secret: &str| vec![("PASSWORD".to_owned(), secret.to_owned()), service()];
+        save_environment(&config, "a", "c", &environment("old"), &[service()]);
+        let services = load_service_variables(&config, "a", "c").unwrap();
+        assert_eq!(services, [service()]);
+        save_environment(&config, "a", "c", &environment("new"), &services);
+        durable::flush();
+        assert_eq!(load_environment(&config, "a", "c"), Some(environment("new")));
     }
 
     #[test]
@@ -205,7 +227,7 @@ mod tests {
         let temp = tempfile::tempdir().unwrap();
         let config = Config { state_dir: temp.path().to_owned(), ..Config::default() };
         let (path, given) = (config.pod_dir("a").join(environment_file("c")), [("A".into(), "b".into())]);
-        save_environment(&config, "a", "c", &given);
+        save_environment(&config, "a", "c", &given, &[]);
         assert_eq!(load_environment(&config, "a", "c").unwrap(), given);
         fs::write(&path, fs::read_to_string(&path).unwrap().replace(r#""b""#, r#""c""#)).unwrap();
         assert_eq!(load_environment(&config, "a", "c"), None);

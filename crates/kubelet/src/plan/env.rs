@@ -11,7 +11,6 @@ use k8s_openapi::api::core::v1::{
 
 use super::expand::expand;
 use super::field::{self, Addresses, FieldError};
-use super::service_env;
 use super::sources::Sources;
 use super::view::NodeFacts;
 
@@ -97,16 +96,15 @@ pub struct EnvInput<'a> {
     pub hostname: &'a str,
     /// The objects it refers to.
     pub sources: &'a Sources,
-    /// The Services to set variables for.
-    pub services: &'a [&'a Service],
+    /// The Service variables.
+    pub services: &'a [(String, String)],
 }
 
 /// The variables, in the order that they are set.
 pub fn environment(input: EnvInput<'_>) -> Result<Vec<(String, String)>, EnvError> {
-    let services = service_env::variables(input.services.iter().copied());
-    let mut out = own_variables(input, &services)?;
-    for (name, value) in services {
-        out.set_if_absent(name, value);
+    let mut out = own_variables(input)?;
+    for (name, value) in input.services {
+        out.set_if_absent(name.clone(), value.clone());
     }
     out.set_if_absent("HOSTNAME".to_owned(), input.hostname.to_owned());
     Ok(out.list)
@@ -155,10 +153,10 @@ fn by_name<'a>(variables: impl IntoIterator<Item = &'a (String, String)>) -> Has
     variables.into_iter().map(|(name, value)| (name.as_str(), value.as_str())).collect()
 }
 
-/// Evaluates a container's `envFrom` and `env`, which may reference the variables of `services`.
-fn own_variables(input: EnvInput<'_>, services: &[(String, String)]) -> Result<Variables, EnvError> {
+/// Evaluates a container's `envFrom` and `env`, which may reference the Service variables.
+fn own_variables(input: EnvInput<'_>) -> Result<Variables, EnvError> {
     // Of two Services' variables with one name the first counts.
-    let services = LazyCell::new(|| by_name(services.iter().rev()));
+    let services = LazyCell::new(|| by_name(input.services.iter().rev()));
     let mut out = Variables::default();
     for from in input.container.env_from.iter().flatten() {
         add_from(&mut out, from, input.sources)?;
@@ -383,7 +381,7 @@ mod tests {
             addresses: Addresses::default(),
             hostname: "p",
             sources: &sources,
-            services: &[&service],
+            services: &crate::plan::service_env::variables([&service]),
         })?;
         Ok(all.into_iter().filter(|(name, _)| !name.starts_with("KUBERNETES_PORT")).collect())
     }

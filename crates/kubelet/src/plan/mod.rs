@@ -51,7 +51,7 @@ pub mod probe;
 pub mod quantity;
 pub mod resize;
 mod restart;
-mod service_env;
+pub(crate) mod service_env;
 pub mod sources;
 pub mod stage;
 pub mod static_pod;

@@ -19,6 +19,7 @@ use crate::convert::{self, ContainerInput};
 use crate::cri::{CallError, Runtime};
 use crate::plan::env::{EnvInput, environment, expand_all, visible_services};
 use crate::plan::field::Addresses;
+use crate::plan::service_env;
 use crate::plan::sources::env_references;
 use crate::plan::{ContainerPhase, Sandbox, Stop, admission};
 use crate::pods::PodEntry;
@@ -28,8 +29,8 @@ use crate::{checkpoint, hooks, hosts_file, identity, security, termination_messa
 /// Timeout of a `postStart` hook. Kubernetes has none; deleting the pod interrupts the hook.
 const POST_START_TIMEOUT: Duration = Duration::from_secs(24 * 3600);
 
-/// How long to wait for the Service informer to sync. After that the container starts without Service
-/// environment variables.
+/// How long to wait for the Service informer to sync. After that the container starts with its checkpointed Service
+/// environment variables, if any.
 const SERVICE_SYNC_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Stands for the pod's IP in an environment that is checkpointed before the pod has a sandbox.
@@ -319,13 +320,15 @@ async fn make_environment(
     let synced = workers.services.synced_with(links.then_some(namespace));
     let has_services = tokio::time::timeout(SERVICE_SYNC_TIMEOUT, synced).await.is_ok();
     if !has_services {
-        tracing::warn!(pod = %entry.id.name, container = %name, "Services have not synced; starting container without Service environment variables");
+        tracing::warn!(pod = %entry.id.name, container = %name, "Services have not synced; Service environment variables may be missing or outdated");
     }
     let mut services = if links { workers.services.list_in(namespace) } else { Vec::new() };
     if !links || namespace != "default" {
         services.extend(workers.services.get(Some("default"), "kubernetes"));
     }
     let visible = visible_services(services.iter().map(|s| &**s), namespace, links);
+    let saved = if has_services { None } else { checkpoint::load_service_variables(config, uid, name) };
+    let service_variables = saved.unwrap_or_else(|| service_env::variables(visible));
     let facts = workers.node.facts();
     let hostname = identity::kernel_hostname(config, &entry.id, &state.pod);
     let resolved = environment(EnvInput {
@@ -335,16 +338,12 @@ async fn make_environment(
         addresses: Addresses { pod: sandbox.pod_ips(state.pod.spec.as_ref(), &facts) },
         hostname: &hostname,
         sources: &sources,
-        services: &visible,
+        services: &service_variables,
     })
     .map_err(config_error)?;
     // A node that starts standalone cannot rebuild the Service variables either.
     if !objects.is_empty() || config.outlives_servers {
-        if has_services {
-            checkpoint::save_environment(config, uid, name, &resolved);
-        } else {
-            checkpoint::save_partial_environment(config, uid, name, &resolved);
-        }
+        checkpoint::save_environment(config, uid, name, &resolved, &service_variables);
     }
     Ok(resolved)
 }
