@@ -32,7 +32,7 @@ pub(super) struct Reviewer {
     client: kube::Client,
     node_name: String,
     turns: Turns,
-    /// The user names of previously authorized tokens, by SHA-256 digest. An entry grants no access.
+    /// The user names of tokens whose last request was authorized, by SHA-256 digest. An entry grants no access.
     known: Mutex<LruCache<[u8; 32], String>>,
 }
 
@@ -76,6 +76,7 @@ impl Reviewer {
                 return Ok(());
             }
         }
+        self.known.lock().remove(&digest);
         let text = match subresources.first() {
             Some(first) => {
                 format!("Forbidden (user={name}, verb=get, resource=nodes, subresource={first})\n")
@@ -127,12 +128,13 @@ mod tests {
 
     use super::*;
 
-    /// Approves every review, except that those of the token `bad` never complete.
+    /// Allows only `metrics`. Reviews of the token `bad` never complete.
     async fn respond(Json(review): Json<Value>) -> Json<Value> {
         if review["spec"]["token"] == "bad" {
             std::future::pending::<()>().await;
         }
-        Json(json!({"status": {"authenticated": true, "allowed": true, "user": {"username": "scraper"}}}))
+        let allowed = review["spec"]["resourceAttributes"]["subresource"] == "metrics";
+        Json(json!({"status": {"authenticated": true, "allowed": allowed, "user": {"username": "scraper"}}}))
     }
 
     #[tokio::test(start_paused = true)]
@@ -148,6 +150,16 @@ mod tests {
             assert!(futures::poll!(request).is_pending());
         }
         tokio::time::timeout(REVIEW_TIMEOUT, reviewer.check("good", &["metrics"])).await.unwrap().unwrap();
+    }
+
+    #[tokio::test]
+    async fn forbidden_token_returns_to_the_shared_queue() {
+        let api: Router = Router::new().fallback(respond);
+        let reviewer = Reviewer::new(kube::Client::new(api, "default"), "n1".to_owned());
+        reviewer.check("good", &["metrics"]).await.unwrap();
+        assert_eq!(reviewer.known.lock().len(), 1);
+        assert_eq!(reviewer.check("good", &["stats"]).await.unwrap_err().0, StatusCode::FORBIDDEN);
+        assert!(reviewer.known.lock().is_empty());
     }
 
     #[test]
