@@ -2,7 +2,8 @@
 
 use std::path::PathBuf;
 
-use clap::{Args, ValueEnum};
+use clap::parser::ValueSource;
+use clap::{ArgMatches, Args, ValueEnum};
 
 use super::BuildImageArgs;
 
@@ -45,6 +46,17 @@ pub struct GoArgs {
     /// Go build tags.
     #[arg(long, env = "CORACLE_BUILD_TAGS", value_name = "TAG,...")]
     pub tags: Option<String>,
+    /// Whether any of these is from the command line, rather than from an environment variable.
+    #[arg(skip)]
+    pub has_flags: bool,
+}
+
+impl GoArgs {
+    /// Sets `has_flags`.
+    pub(crate) fn detect_flags(&mut self, matches: &ArgMatches) {
+        let is_flag = |name: &str| matches.value_source(name) == Some(ValueSource::CommandLine);
+        self.has_flags = ["package", "ldflags", "tags"].into_iter().any(is_flag);
+    }
 }
 
 /// A language that has a template and a supported toolchain.

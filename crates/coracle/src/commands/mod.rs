@@ -103,7 +103,8 @@ pub fn run(command: Command, matches: &ArgMatches) -> Result<()> {
         Command::Cluster(command) => cluster::run(command),
         Command::App { arguments, command } => block_on(app::run(arguments, command)),
         Command::New(arguments) => new::run(&arguments),
-        Command::Build(arguments) => {
+        Command::Build(mut arguments) => {
+            arguments.go.detect_flags(matches);
             arguments.image.check(matches)?;
             block_on(build::run(arguments, &cli::ignored_build_flags(matches)))
         }

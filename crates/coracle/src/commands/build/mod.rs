@@ -95,11 +95,12 @@ fn open(dir: &Path, go: GoArgs) -> Result<Project> {
     Ok(project)
 }
 
-/// Rejects the options for other languages. An empty variable counts as unset.
+/// Other languages reject the flags, but ignore the variables, which may be exported for another build. An empty
+/// value counts as unset.
 fn go_options(go: GoArgs, language: Option<Language>) -> Result<go::Options> {
     let values = [go.package, go.ldflags, go.tags].map(|value| value.filter(|it| !it.is_empty()));
     ensure!(
-        language == Some(Language::Go) || values.iter().all(Option::is_none),
+        language == Some(Language::Go) || !go.has_flags || values.iter().all(Option::is_none),
         "--package, --ldflags and --tags apply only to Go projects"
     );
     let [package, ldflags, tags] = values;

@@ -185,6 +185,18 @@ fn build_without_a_tag_ignores_image_variables_but_rejects_their_flags() {
 }
 
 #[test]
+fn other_languages_ignore_go_variables_but_reject_their_flags() {
+    let project = Project::new("rust", Path::new(FAKE_RUST));
+    fs::write(project.file("src/module"), HELLO).unwrap();
+    for name in ["package", "ldflags", "tags"] {
+        let (variable, flag) = (format!("CORACLE_BUILD_{}", name.to_uppercase()), format!("--{name}=a"));
+        stdout(project.coracle(&["build"]).env(variable, "a"));
+        let printed = expect_exit(1, &mut project.coracle(&["build", &flag])).1;
+        assert!(printed.contains("apply only to Go projects"), "{printed}");
+    }
+}
+
+#[test]
 fn build_names_the_missing_tool() {
     for (language, missing) in [("rust", "rustc"), ("go", "go"), ("js", "npm"), ("python", "componentize-py")]
     {
