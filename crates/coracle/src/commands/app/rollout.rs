@@ -42,11 +42,19 @@ pub(in crate::commands) async fn finish(
     };
     app.warnings.iter().filter(|it| !accepted.warnings.contains(it)).for_each(terminal::warning);
     terminal::note(format_args!("release {release} is serving"));
-    let text = match app.urls.is_empty() {
-        true => format!("{} is deployed", app.name),
-        false => format!("{} is available at {}", app.name, app.urls.join(" ")),
-    };
-    output::print(format, &app, &text)
+    output::print(format, &app, &summary(&app))
+}
+
+/// Describes the response to a wait. Its only possible warning is that the server could not check the URLs.
+fn summary(app: &App) -> String {
+    let (name, urls) = (&app.name, app.urls.join(" "));
+    if urls.is_empty() {
+        format!("{name} is deployed")
+    } else if app.warnings.is_empty() {
+        format!("{name} is available at {urls}")
+    } else {
+        format!("{name} is deployed, but may not be reachable at {urls}")
+    }
 }
 
 /// `get` requests the application with a query string.
@@ -112,6 +120,14 @@ mod tests {
     use coracle_api::status::Status;
 
     use super::*;
+
+    #[test]
+    fn unverified_urls_are_not_reported_as_available() {
+        let mut app = App { name: "a".to_owned(), urls: vec!["http://a/".to_owned()], ..App::default() };
+        assert_eq!(summary(&app), "a is available at http://a/");
+        app.warnings.push("the server cannot reach the gateway".to_owned());
+        assert_eq!(summary(&app), "a is deployed, but may not be reachable at http://a/");
+    }
 
     #[tokio::test(start_paused = true)]
     async fn waits_across_a_server_restart_until_the_timeout() {
