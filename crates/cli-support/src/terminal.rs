@@ -18,6 +18,9 @@ use crate::logs;
 const REDRAW_INTERVAL: Duration = Duration::from_millis(100);
 const SPINNER: &str = "{spinner:.cyan} {msg} ({elapsed})";
 const TRANSFER: &str = "{spinner:.cyan} {msg} {wide_bar} {bytes}/{total_bytes} ({elapsed})";
+/// What rustls reports when the peer's process exits. It has no error type, and often arrives here as text.
+const TLS_EOF: &str = "peer closed connection without sending TLS close_notify: \
+    https://docs.rs/rustls/latest/rustls/manual/_03_howto/index.html#unexpected-eof";
 
 /// The visible indicators, which are suspended while a message is printed.
 static INDICATORS: LazyLock<MultiProgress> = LazyLock::new(MultiProgress::new);
@@ -32,7 +35,7 @@ pub fn error(error: &anyhow::Error) {
 /// Prints a warning, followed by its hints.
 pub fn warning(message: impl Into<Message>) {
     let Message { text, hints } = message.into();
-    labeled("warning", AnsiColor::Yellow, text);
+    labeled("warning", AnsiColor::Yellow, reword(&text));
     hints.into_iter().for_each(hint);
 }
 
@@ -79,7 +82,11 @@ pub async fn with_progress<T>(message: String, progress: &Progress, transfer: im
 
 /// Returns the message of an error chain without its hints, and the distinct hints, outermost first.
 pub fn describe(error: &anyhow::Error) -> (String, Vec<String>) {
-    (coracle_client::error_chain(&**error), coracle_hint::hints(&**error))
+    (reword(&coracle_client::error_chain(&**error)), coracle_hint::hints(&**error))
+}
+
+fn reword(message: &str) -> String {
+    message.replace(TLS_EOF, "the server closed the connection unexpectedly")
 }
 
 fn labeled(label: &str, color: AnsiColor, text: impl Display) {
@@ -116,6 +123,13 @@ mod tests {
         let (message, hints) = describe(&error);
         assert_eq!(message, "failed to start: failed to open a: denied");
         assert_eq!(hints, ["retry", "see: docs"]);
+    }
+
+    #[test]
+    fn explains_a_truncated_tls_connection() {
+        let error = std::io::Error::new(std::io::ErrorKind::UnexpectedEof, TLS_EOF);
+        let error = anyhow::Error::new(error).context("failed to read logs");
+        assert_eq!(describe(&error).0, "failed to read logs: the server closed the connection unexpectedly");
     }
 
     #[test]

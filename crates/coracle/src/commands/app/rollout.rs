@@ -77,7 +77,7 @@ async fn until_serving(
                 (status.message.trim_start_matches("timed out ").to_owned(), Duration::ZERO)
             }
             Some(status) if status.code < 500 && status.code != 429 => return Err(error),
-            _ => (format!("{error:#}; retrying"), RETRY_PAUSE),
+            _ => (format!("{}; retrying", terminal::describe(&error).0), RETRY_PAUSE),
         };
         if started_at.elapsed() >= timeout {
             return Err(error);
