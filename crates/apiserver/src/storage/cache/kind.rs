@@ -4,21 +4,21 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Instant;
 
-use coracle_store::{EventKind, KeyRange, KeyValue, Kv, RangeRequest};
+use coracle_store::{EventKind, KeyRange, KeyValue, Kv};
 use parking_lot::RwLock;
 use tokio::sync::{OnceCell, mpsc};
 
 use crate::storage::cache::event::{Event, EventType};
 use crate::storage::cache::object::Object;
+use crate::storage::cache::pager::Pager;
 use crate::storage::cache::ring::{Resume, Ring};
 use crate::storage::cache::table::{Table, values_in};
 use crate::storage::cache::watchers::{WatcherScope, Watchers};
 use crate::storage::codec::Codec;
 use crate::storage::envelope::EnvelopeError;
 use crate::storage::error::{CORRUPT_OBJECTS_MAX, CorruptObject, StorageError};
-use crate::storage::key;
 
-/// Keys per range request during a load, which bounds the response size.
+/// Objects per range request during a load, which bounds the response size.
 const LOAD_PAGE_KEYS: usize = 2_000;
 /// Maximum revisions buffered during a load. Beyond it the load fails, and the next reader retries.
 const PENDING_EVENTS_MAX: usize = 100_000;
@@ -331,27 +331,13 @@ impl KindCache {
         self.begin_load()?;
         let guard = LoadGuard(self);
         let mut entries = Vec::new();
-        let mut range = KeyRange::prefix(self.kind.prefix().to_owned());
-        let mut revision = 0;
-        loop {
-            let mut request = RangeRequest::new(range.clone());
-            request.limit = LOAD_PAGE_KEYS;
-            request.revision = revision;
-            let page = kv.range(request).await?;
-            if revision == 0 {
-                revision = page.revision;
-            }
-            let next = page.kvs.last().map(|kv| key::successor(&kv.key));
-            entries.extend(page.kvs.into_iter().filter_map(|kv| self.decode_put(kv)));
-            let rest = match &range {
-                KeyRange::Range(_, end) if page.more => next.map(|next| KeyRange::Range(next, end.clone())),
-                _ => None,
-            };
-            let Some(rest) = rest else { break };
-            range = rest;
+        let mut pager = Pager::new(KeyRange::prefix(self.kind.prefix().to_owned()), LOAD_PAGE_KEYS);
+        while let Some(request) = pager.request() {
+            let page = pager.advance(kv.range(request).await?);
+            entries.extend(page.into_iter().filter_map(|kv| self.decode_put(kv)));
         }
         std::mem::forget(guard);
-        self.finish_load(entries, revision)
+        self.finish_load(entries, pager.revision())
     }
 
     fn begin_load(&self) -> Result<(), coracle_store::Error> {

@@ -9,6 +9,7 @@
 //! | event history, bounded in bytes | [`ring`] |
 //! | the index of watchers | [`watchers`] |
 //! | the cache of one kind | [`kind`] |
+//! | the range requests that load it | [`pager`] |
 //! | all caches, and the single store watch that feeds them | [`feed`] |
 //! | detecting that the feed is cut off from the quorum | [`quorum`] |
 //!
@@ -23,6 +24,7 @@ pub(crate) mod event;
 pub(crate) mod feed;
 pub(crate) mod kind;
 pub(crate) mod object;
+mod pager;
 mod quorum;
 pub(crate) mod ring;
 mod table;
