@@ -11,6 +11,7 @@ use std::sync::{Arc, Weak};
 
 use coracle_api::time;
 use jiff::Timestamp;
+use k8s_openapi::api::core::v1::Pod;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use kube::runtime::watcher::Event;
 use parking_lot::RwLock;
@@ -49,7 +50,18 @@ pub(super) type Decode = fn(&str) -> Result<ErasedObject, serde_json::Error>;
 
 /// The [`Decode`] of `K`.
 pub(super) fn decode<K: Object>(json: &str) -> Result<ErasedObject, serde_json::Error> {
-    Ok(Arc::new(K::from_json(json)?))
+    let mut object = K::from_json(json)?;
+    release_spare_capacity(&mut object);
+    Ok(Arc::new(object))
+}
+
+/// Decoding allocates at least four elements for most lists, which wastes a quarter of a typical pod's memory. The
+/// lists of a clone have no spare capacity. Other kinds save too little to justify the copy.
+fn release_spare_capacity(object: &mut dyn Any) {
+    if let Some(pod) = object.downcast_mut::<Pod>() {
+        let compact = Pod::clone(pod);
+        *pod = compact;
+    }
 }
 
 /// Replaces times that the API accepts and k8s-openapi does not: a missing `lastTransitionTime`, as in a Service's
@@ -460,6 +472,15 @@ mod tests {
                 Delta::Deleted(old) => format!("-{}", name(&old)),
             })
             .collect()
+    }
+
+    #[test]
+    fn cached_pods_have_no_spare_capacity() {
+        let json = r#"{"metadata": {}, "spec": {"containers": [{"name": "a", "args": ["b"]}]}}"#;
+        let everything: Filter<Pod> = Arc::new(|_: &Pod| true);
+        let pod = downcast_filtered::<Pod>(decode::<Pod>(json).unwrap(), &everything).unwrap();
+        let args = pod.spec.as_ref().unwrap().containers[0].args.as_ref().unwrap();
+        assert_eq!((args.len(), args.capacity()), (1, 1));
     }
 
     #[test]
