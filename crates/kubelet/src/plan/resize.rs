@@ -93,7 +93,7 @@ pub(super) fn applied_resources<'a>(
 ) -> Option<&'a ResourceRequirements> {
     let own = container.resources.as_ref();
     if let Some(applied) = cx.view.state.applied.get(&record.id) {
-        return Some(applied);
+        return Some(applied.as_ref());
     }
     let stored = [ContainerKind::Regular, ContainerKind::Sidecar]
         .into_iter()

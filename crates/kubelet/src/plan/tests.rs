@@ -251,7 +251,7 @@ impl World {
             }
             Action::ResizeContainer { id, container } => {
                 let resources = self.container(container).resources.unwrap();
-                self.memory.applied.insert(id.clone(), resources);
+                self.memory.applied.insert(id.clone(), Box::new(resources));
                 Ok(())
             }
             Action::StopContainers(stops) => {
@@ -328,7 +328,7 @@ impl World {
         let probes = ContainerProbes::new(&self.container(name), false, false);
         let resources = self.container(name).resources.unwrap_or_default();
         let record = self.containers.last_mut().unwrap();
-        self.memory.applied.insert(record.id.clone(), resources);
+        self.memory.applied.insert(record.id.clone(), Box::new(resources));
         record.state = ContainerPhase::Running;
         record.started_at = Some(self.now);
         if !probes.is_empty() {

@@ -150,8 +150,8 @@ pub struct PodSyncState {
     pub prune: bool,
     /// The ids of containers that an operator has asked to restart.
     pub restart_requests: std::collections::BTreeSet<String>,
-    /// The resources that containers were given, by their ids.
-    pub applied: BTreeMap<String, ResourceRequirements>,
+    /// The resources that containers were given, by their ids. Boxed, because a map allocates 11 entries at once.
+    pub applied: BTreeMap<String, Box<ResourceRequirements>>,
     /// The pod-level resources that were last applied.
     pub pod_applied: Option<ResourceRequirements>,
     /// The last resize attempt, if it failed.

@@ -139,6 +139,7 @@ async fn prepare(workers: &PodWorkers, entry: &PodEntry, state: &mut PodState, a
         None => {}
         Some(Ok(sandbox)) => {
             state.memory.sandbox_failure = None;
+            state.sandboxes.reserve_exact(1);
             state.sandboxes.push(sandbox);
         }
         Some(Err(error)) => {
@@ -234,7 +235,7 @@ async fn resize(
     let (kind, reason, message) =
         match runtime.update_resources(id, convert::resources(spec, container)).await {
             Ok(()) => {
-                state.memory.applied.insert(id.to_owned(), desired);
+                state.memory.applied.insert(id.to_owned(), Box::new(desired));
                 state.memory.pod_applied = pod_resources;
                 state.memory.resize_failure = None;
                 (Type::Normal, "ResizeCompleted", format!("Container {name} was resized"))

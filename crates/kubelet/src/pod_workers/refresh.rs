@@ -78,7 +78,11 @@ pub(super) async fn refresh_container(
     };
     match (at, record) {
         (Some(at), Some(record)) => state.containers[at] = record,
-        (None, Some(record)) => state.containers.push(record),
+        (None, Some(record)) => {
+            // Most pods have one container, and `push` would allocate four records.
+            state.containers.reserve_exact(1);
+            state.containers.push(record);
+        }
         (Some(at), None) => drop(state.containers.remove(at)),
         (None, None) => {}
     }

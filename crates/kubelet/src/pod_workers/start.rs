@@ -237,7 +237,7 @@ pub(super) async fn start(
     let previous_end = exited.filter_map(|c| c.finished_at).max();
     state.memory.record_start(name, previous_end, state.clock.now());
     let resources = state.container(name).and_then(|container| container.resources.clone());
-    state.memory.applied.insert(id.clone(), resources.unwrap_or_default());
+    state.memory.applied.insert(id.clone(), Box::new(resources.unwrap_or_default()));
     state.memory.pod_applied = state.pod.spec.as_ref().and_then(|spec| spec.resources.clone());
     run_post_start(workers, entry, state, name, &id).await
 }

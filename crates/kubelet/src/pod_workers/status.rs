@@ -56,7 +56,8 @@ pub(super) enum StatusError {
 #[derive(Debug, Default)]
 pub(super) struct ReportedStatus {
     version: u64,
-    status: PodStatus,
+    /// Boxed, because most pods need it only until the watch delivers it.
+    status: Option<Box<PodStatus>>,
     failure: Option<Failure>,
     /// The uid of the mirror pod that it was written to.
     mirror: Option<String>,
@@ -67,10 +68,8 @@ pub(super) struct ReportedStatus {
 impl ReportedStatus {
     /// The newest status known to be stored: ours, or the one that `pod` came with.
     pub(super) fn newest<'a>(&'a self, pod: &'a Pod) -> Cow<'a, PodStatus> {
-        if self.version > version(pod) {
-            return Cow::Borrowed(&self.status);
-        }
-        match &pod.status {
+        let newest = if self.version > version(pod) { self.status.as_deref() } else { pod.status.as_ref() };
+        match newest {
             Some(status) => Cow::Borrowed(status),
             None => Cow::Owned(PodStatus::default()),
         }
@@ -80,7 +79,7 @@ impl ReportedStatus {
     pub(super) fn release_if_observed(&mut self, pod: &Pod) {
         if self.mirror.is_none() && self.version <= version(pod) {
             self.version = 0;
-            self.status = PodStatus::default();
+            self.status = None;
         }
     }
 
@@ -131,7 +130,7 @@ impl ReportedStatus {
                 let is_first = self.newest(pod).start_time.is_none();
                 self.version = parse_version(stored.resource_version.as_deref());
                 // Changes by other writers arrive through the watch.
-                self.status = desired;
+                self.status = Some(Box::new(desired));
                 self.failure = None;
                 self.is_checkpointed |= should_checkpoint;
                 if should_checkpoint && is_first {
@@ -170,7 +169,7 @@ impl ReportedStatus {
         // Also at the version that this kubelet wrote, which may include others' changes.
         if self.version <= version(mirror) || self.mirror != mirror.metadata.uid {
             self.version = version(mirror);
-            self.status = mirror.status.clone().unwrap_or_default();
+            self.status = mirror.status.clone().map(Box::new);
             self.mirror.clone_from(&mirror.metadata.uid);
         }
         mirror.metadata.uid.clone().unwrap_or_default()
@@ -256,7 +255,7 @@ mod tests {
             let metadata = json!({"uid": "m", "resourceVersion": version});
             let mirror = json!({"metadata": metadata, "status": {"message": "another's"}});
             written.adopt_mirror(&serde_json::from_value(mirror).unwrap());
-            assert_eq!(written.status.message.as_deref(), message, "{version}");
+            assert_eq!(written.status.as_ref().and_then(|it| it.message.as_deref()), message, "{version}");
         }
     }
 
@@ -264,13 +263,13 @@ mod tests {
     fn releases_status_once_the_watch_delivers_it() {
         for (mirror, version, is_kept) in [(None, "4", true), (None, "5", false), (Some("m"), "5", true)] {
             let status = PodStatus { message: Some("ours".to_owned()), ..PodStatus::default() };
-            let mirror = mirror.map(str::to_owned);
+            let (status, mirror) = (Some(Box::new(status)), mirror.map(str::to_owned));
             let mut written = ReportedStatus { version: 5, status, mirror, ..ReportedStatus::default() };
             let pod = json!({"metadata": {"resourceVersion": version}, "status": {"message": "watched"}});
             let pod: Pod = serde_json::from_value(pod).unwrap();
             let newest = written.newest(&pod).into_owned();
             written.release_if_observed(&pod);
-            assert_eq!(written.status.message.is_some(), is_kept, "{written:?}");
+            assert_eq!(written.status.is_some(), is_kept, "{written:?}");
             assert_eq!(*written.newest(&pod), newest);
         }
     }
