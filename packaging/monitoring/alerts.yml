@@ -119,7 +119,7 @@ groups:
     for: 15m
     labels: {severity: warning}
     annotations:
-      summary: A CA needs to be rotated.
+      summary: A CA needs to be renewed or rotated.
       description: The {{ $labels.certificate }} certificate expires in {{ $value | humanizeDuration }}.
       runbook_url: https://docs.example.com/operations/alerts.html#coraclecaexpiring
 

@@ -1,6 +1,6 @@
 //! Join tokens: `c1.<CA hash>.<id>.<secret>`.
 //!
-//! The CA hash is the SHA-256 of the cluster's CA certificate (base64url, no padding), so that the client can
+//! The CA hash is the SHA-256 of the cluster CA's public key (base64url, no padding), so that the client can
 //! authenticate the server before sending the secret. The rest is a Kubernetes bootstrap token, backed by a
 //! Secret in `kube-system`.
 
@@ -29,7 +29,7 @@ const SECRET_CHARS: usize = 16;
 /// A token; shown in full by `Display`, never by `Debug`.
 #[derive(Clone, PartialEq, Eq)]
 pub struct JoinToken {
-    /// SHA-256 of the cluster's CA certificate.
+    /// SHA-256 of the cluster CA's public key.
     pub ca_fingerprint: [u8; 32],
     /// The public token ID.
     pub id: String,

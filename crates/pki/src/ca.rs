@@ -18,7 +18,7 @@ use crate::validity::{set_ca_validity, set_validity};
 use crate::{nodes, subject, tls};
 
 /// Validity of a CA certificate: ten years, as with kubeadm.
-const CA_DAYS: i64 = 3653;
+pub(crate) const CA_DAYS: i64 = 3653;
 /// Validity of a component's certificate. Certificates are reissued at every start, so this bounds the
 /// longest uninterrupted run.
 const LEAF_DAYS: i64 = 365;
@@ -403,7 +403,7 @@ impl Authority {
         Self::new(cert.pem(), key.serialize_pem())
     }
 
-    fn params(name: &str) -> CertificateParams {
+    pub(crate) fn params(name: &str) -> CertificateParams {
         let mut params = CertificateParams::default();
         set_ca_validity(&mut params, Duration::days(CA_DAYS));
         params.serial_number = Some(random_serial());

@@ -10,6 +10,7 @@
 #![cfg_attr(test, allow(clippy::unwrap_used))]
 
 mod ca;
+mod ca_renewal;
 pub mod code;
 mod encryption;
 mod error;
@@ -28,6 +29,7 @@ mod validity;
 mod version1;
 
 pub use ca::{CertRequest, Credential, Keys, Pki, Usage};
+pub use ca_renewal::RenewedCas;
 pub use error::Error;
 pub use kubeconfig::{Kubeconfig, kubeconfig};
 pub use node_clock::NodeClock;

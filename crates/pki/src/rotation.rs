@@ -14,7 +14,7 @@ use ring::hkdf::{HKDF_SHA256, Salt};
 use serde::{Deserialize, Serialize};
 
 use crate::ca::{Authority, CA_NAME, FRONT_PROXY_CA_NAME, PEER_CA_NAME};
-use crate::{Error, Keys, Pki};
+use crate::{Error, Keys, Pki, tls};
 
 /// The number of earlier CAs that are remembered. A device that missed more rotations needs a new token. webpki
 /// accepts at most six intermediate certificates.
@@ -123,7 +123,10 @@ impl Rotation {
     #[must_use]
     pub fn without_retired(&self, bundle: &str) -> String {
         let retired = self.successors.iter().filter(|_| !self.is_overlapping());
-        retired.fold(bundle.to_owned(), |bundle, successor| bundle.replace(successor.old.trim(), ""))
+        let retired: Vec<_> = retired.flat_map(|successor| fingerprints(&successor.old)).collect();
+        tls::split_bundle(bundle)
+            .filter(|ca| !tls::fingerprint(ca).is_ok_and(|it| retired.contains(&it)))
+            .collect()
     }
 
     /// Returns the keys that a server with `pki` must switch to, or `None` if it has them. They omit the
@@ -139,10 +142,11 @@ impl Rotation {
                 true => format!("{new}{cross}{old}"),
                 false => new.clone(),
             });
-        if current.iter().map(|(cert, _)| cert).eq(&files) {
+        if current.iter().zip(&files).all(|((cert, _), file)| fingerprints(cert) == fingerprints(file)) {
             return Ok(None);
         }
-        let [ca_key, peer_key, proxy_key] = match keys.ca.0.starts_with(&self.successors[0].new) {
+        let has_new_keys = tls::fingerprint(&keys.ca.0)? == tls::fingerprint(&self.successors[0].new)?;
+        let [ca_key, peer_key, proxy_key] = match has_new_keys {
             true => current.map(|(_, key)| key.clone()),
             false => unseal(pki, &self.sealed_keys)
                 .ok_or_else(|| Error::MissedRotation("copy the pki directory from another server".into()))?,
@@ -164,6 +168,11 @@ impl Rotation {
     fn retired(&self) -> impl Iterator<Item = &Successor> {
         self.history().skip(self.is_overlapping().into())
     }
+}
+
+/// Identifies the CAs in a PEM bundle by their keys, since their certificates may have been renewed.
+fn fingerprints(bundle: &str) -> Vec<[u8; 32]> {
+    tls::split_bundle(bundle).filter_map(|ca| tls::fingerprint(ca).ok()).collect()
 }
 
 /// Encrypts `text` so that read access to the store, such as an external etcd, does not reveal it.
@@ -197,7 +206,7 @@ mod tests {
     use rustls::server::WebPkiClientVerifier;
 
     use super::*;
-    use crate::{CertRequest, tls};
+    use crate::CertRequest;
 
     fn applied(rotation: &Rotation, pki: &Pki) -> Pki {
         let pki = Pki::from_keys(&rotation.apply(pki).unwrap().unwrap()).unwrap();

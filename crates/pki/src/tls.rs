@@ -310,7 +310,7 @@ pub fn insecure_client(identity: Option<&Arc<Identity>>) -> Result<ClientConfig,
     Ok(with_client_auth(builder, identity))
 }
 
-/// A client configuration that pins the cluster CA by its fingerprint, the SHA-256 of its DER certificate.
+/// A client configuration that pins the cluster CA by its [`fingerprint`].
 /// The server's chain must contain that CA and a leaf issued by it. Used for joining, before the CA is known.
 ///
 /// # Errors
@@ -326,14 +326,19 @@ pub fn pinned_client(fingerprint: [u8; 32]) -> Result<ClientConfig, Error> {
     Ok(config)
 }
 
-/// The fingerprint of a CA certificate, for [`pinned_client`].
+/// The fingerprint of a CA, for [`pinned_client`]: the SHA-256 of its `SubjectPublicKeyInfo`, which stays the same
+/// when its certificate is renewed.
 ///
 /// # Errors
 /// When the text holds no certificate.
 pub fn fingerprint(ca_pem: &str) -> Result<[u8; 32], Error> {
     let certificate = CertificateDer::from_pem_slice(ca_pem.as_bytes());
-    let certificate = certificate.map_err(|_| Error::Pem { what: "CA certificate" })?;
-    Ok(Sha256::digest(certificate.as_ref()).into())
+    certificate.ok().and_then(|der| fingerprint_der(&der)).ok_or(Error::Pem { what: "CA certificate" })
+}
+
+fn fingerprint_der(der: &CertificateDer<'_>) -> Option<[u8; 32]> {
+    let (_, certificate) = X509Certificate::from_der(der.as_ref()).ok()?;
+    Some(Sha256::digest(certificate.public_key().raw).into())
 }
 
 /// The trust policies other than standard CA verification.
@@ -377,12 +382,9 @@ impl ServerCertVerifier for PolicyVerifier {
             }
             TrustPolicy::Fingerprint(fingerprint) => *fingerprint,
         };
-        let pinned = |certificate: &&CertificateDer<'_>| {
-            Sha256::digest(certificate.as_ref()).as_slice() == fingerprint
-        };
         let authority = intermediates
             .iter()
-            .find(pinned)
+            .rfind(|one| fingerprint_der(one) == Some(fingerprint))
             .ok_or(rustls::Error::InvalidCertificate(rustls::CertificateError::UnknownIssuer))?;
         let mut roots = RootCertStore::empty();
         roots.add(authority.clone().into_owned())?;
@@ -527,8 +529,13 @@ pub fn key_sha256(cert_pem: &str) -> Result<String, Error> {
     inspect(cert_pem, |cert| hex::encode(Sha256::digest(cert.public_key().raw)))
 }
 
+/// Splits a PEM bundle after each certificate. The last part holds any trailing text.
+pub(crate) fn split_bundle(bundle: &str) -> impl Iterator<Item = &str> {
+    bundle.split_inclusive("-----END CERTIFICATE-----")
+}
+
 /// Parses the first certificate in `cert_pem` and passes it to `read`.
-fn inspect<T>(cert_pem: &str, read: impl FnOnce(&X509Certificate<'_>) -> T) -> Result<T, Error> {
+pub(crate) fn inspect<T>(cert_pem: &str, read: impl FnOnce(&X509Certificate<'_>) -> T) -> Result<T, Error> {
     let unreadable = || Error::Pem { what: "certificate" };
     let der = CertificateDer::from_pem_slice(cert_pem.as_bytes()).map_err(|_| unreadable())?;
     Ok(read(&X509Certificate::from_der(der.as_ref()).map_err(|_| unreadable())?.1))
@@ -538,7 +545,8 @@ fn inspect<T>(cert_pem: &str, read: impl FnOnce(&X509Certificate<'_>) -> T) -> R
 /// it as PEM.
 #[must_use]
 pub fn find_pinned_ca(chain: &[CertificateDer<'_>], fingerprint: [u8; 32]) -> Option<String> {
-    let found = chain.iter().find(|one| Sha256::digest(one.as_ref()).as_slice() == fingerprint)?;
+    // A cross-certificate has the same key, and precedes the CA.
+    let found = chain.iter().rfind(|one| fingerprint_der(one) == Some(fingerprint))?;
     Some(pem::encode(&pem::Pem::new("CERTIFICATE", found.as_ref().to_vec())))
 }
 

@@ -156,6 +156,12 @@ impl Signer {
         &self.issuer
     }
 
+    /// The ID of its key (the `kid` header).
+    #[must_use]
+    pub fn key_id(&self) -> &str {
+        &self.key.public.id
+    }
+
     /// Signs a token that is valid from `now_s` (Unix seconds) on.
     ///
     /// # Errors
@@ -214,6 +220,12 @@ impl Verifier {
     pub fn new<'a>(keys_pem: impl IntoIterator<Item = &'a str>, issuer: &str) -> Result<Self, Error> {
         let keys = keys_pem.into_iter().map(PublicKey::all_from_pem).collect::<Result<Vec<_>, _>>()?;
         Ok(Self { keys: keys.concat().into(), issuer: issuer.to_owned() })
+    }
+
+    /// Whether the key with this [ID](Signer::key_id) is trusted.
+    #[must_use]
+    pub fn has_key(&self, id: &str) -> bool {
+        self.keys.iter().any(|key| key.id == id)
     }
 
     /// The keys as a JSON Web Key Set (RFC 7517).
@@ -458,6 +470,7 @@ mod tests {
         let (token, claims) = new.issue(spec(), NOW).unwrap();
         assert_eq!(verifier.verify(&token, &["api"], NOW).unwrap(), claims);
         assert_eq!(verifier.algorithms(), ["RS256"]);
+        assert!(verifier.has_key(new.key_id()) && !verifier.has_key(old.key_id()));
         let (before, _) = old.issue(spec(), NOW).unwrap();
         assert!(verifier.verify(&before, &["api"], NOW).is_err());
         assert!(Signer::new("-----BEGIN PRIVATE KEY-----\nAAAA\n-----END PRIVATE KEY-----", "i").is_err());

@@ -75,6 +75,8 @@ pub(crate) async fn build_api_server(
     api.extensions.push(Arc::new(AddressRangesApi(ranges)));
     api.extensions.push(expired_certs.clone());
     if !config.ephemeral {
+        let (signer, verifier) = (&api.token_signer, &api.token_verifier);
+        crate::token_key::check_retirement(&*store.kv(), &pki, &config.security, signer, verifier).await?;
         api.extensions.push(rotation_api);
     }
     let key_values = Arc::new(KeyValueApi::new(store.kv(), config.key_value_quota_bytes));

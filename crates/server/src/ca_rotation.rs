@@ -16,9 +16,9 @@ use anyhow::{Context as _, Result};
 use coracle_api::status::Status;
 use coracle_api::user::UserInfo;
 use coracle_apiserver::Extension;
-use coracle_bootstrap::ca_rotation::{PATH, RotationRequest, RotationStatus};
+use coracle_bootstrap::ca_rotation::{NodeTrust, PATH, RotationRequest, RotationStatus};
 use coracle_client::Api;
-use coracle_pki::{Pki, Rotation};
+use coracle_pki::{Pki, Rotation, tls};
 use coracle_store::{
     Compare, CompareResult, CompareTarget, KeyRange, Kv, Op, PutRequest, RangeRequest, TxnRequest,
 };
@@ -28,6 +28,7 @@ use k8s_openapi::api::core::v1::ConfigMap;
 use kube::api::PostParams;
 use serde_json::Value;
 
+use crate::ca_renewal;
 use crate::membership::claim_owners;
 use crate::store::Store;
 
@@ -102,8 +103,23 @@ impl CaRotationApi {
         Self { store, pki, stage: applied.map_or(0, Rotation::stage) }
     }
 
+    /// Returns the CAs that agents should trust; `None` if the cluster CA was never rotated or renewed.
+    pub(crate) async fn node_trust(&self) -> Result<Option<NodeTrust>> {
+        let (renewed, _) = ca_renewal::read(&*self.store.kv()).await?;
+        let ca_pem = self.pki.ca_pem();
+        let mut trust = match self.status().await? {
+            Some(status) => NodeTrust::from(status),
+            None if renewed.includes(ca_pem) => {
+                NodeTrust { ca_bundle: ca_pem.to_owned(), issuer: Some(tls::issuer_name(ca_pem)?) }
+            }
+            None => return Ok(None),
+        };
+        trust.ca_bundle = renewed.update_bundle(&trust.ca_bundle);
+        Ok(Some(trust))
+    }
+
     /// Returns the status of the latest rotation, if there was one.
-    pub(crate) async fn status(&self) -> Result<Option<RotationStatus>> {
+    async fn status(&self) -> Result<Option<RotationStatus>> {
         let (Some(rotation), _) = read(&*self.store.kv()).await? else { return Ok(None) };
         Ok(Some(RotationStatus {
             issuer: rotation.issuer().to_owned(),

@@ -13,7 +13,6 @@ use coracle_api::status::Status;
 use coracle_api::user::UserInfo;
 use coracle_apiserver::Extension;
 use coracle_authorization::node_access::node_of;
-use coracle_bootstrap::ca_rotation::NodeTrust;
 use coracle_bootstrap::expired_certs::{PATH, RenewalRequest};
 use coracle_client::Api;
 use coracle_objects::cluster_defaults::CERTIFICATE_LIFETIME_S;
@@ -92,9 +91,12 @@ impl Extension for ExpiredCertApi {
     ) -> BoxFuture<'_, Result<(StatusCode, Value), Status>> {
         Box::pin(async move {
             if method == Method::GET {
-                let status =
-                    self.rotation.status().await.map_err(|error| Status::internal(format!("{error:#}")))?;
-                return Ok((StatusCode::OK, json!(status.map(NodeTrust::from))));
+                let trust = self
+                    .rotation
+                    .node_trust()
+                    .await
+                    .map_err(|error| Status::internal(format!("{error:#}")))?;
+                return Ok((StatusCode::OK, json!(trust)));
             }
             if method != Method::POST {
                 return Err(Status::method_unknown());

@@ -12,6 +12,7 @@ mod apiserver;
 mod apps;
 mod apps_journal;
 pub mod backup;
+mod ca_renewal;
 mod ca_rotation;
 mod client_metrics;
 mod config;
@@ -37,6 +38,7 @@ mod server;
 mod status;
 mod store;
 pub mod test_controls;
+mod token_key;
 
 pub use config::{BackupSchedule, RegistryConfig, ServerConfig};
 pub use console::ConsoleConfig;

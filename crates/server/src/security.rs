@@ -63,12 +63,9 @@ fn apply_tokens(flags: &SecurityConfig, config: &mut Config, keys: &Keys) -> Res
     let signing = text(flags.service_account_signing_key_file.as_ref())?;
     let extra = flags.service_account_key_files.iter().map(|path| read(path)).collect::<Result<Vec<_>>>()?;
     let signing = signing.as_ref().unwrap_or(&keys.token_key);
-    // Tokens signed before a key change stay valid until they expire.
+    // A generated key that has been replaced is trusted only if a flag names it, so that it can be retired.
     let mut trusted = vec![signing.as_str()];
     trusted.extend(extra.iter().map(String::as_str));
-    if signing != &keys.token_key {
-        trusted.push(&keys.token_key);
-    }
     config.token_signer = Signer::new(signing, issuer).context("invalid ServiceAccount signing key")?;
     config.token_verifier =
         Verifier::new(trusted, issuer).context("invalid ServiceAccount verification key")?;

@@ -460,7 +460,7 @@ impl Supervised for Server {
     }
 }
 
-/// Opens the store. Starts over if it holds a CA rotation that this server has yet to apply, since connections to
+/// Opens the store. Starts over if a rotation or renewal changes this server's CA certificates, since connections to
 /// peers use the CAs too. Also returns whether the server listens for peers.
 async fn open_with_current_cas(
     config: &ServerConfig,
@@ -468,8 +468,8 @@ async fn open_with_current_cas(
 ) -> Result<(MemberIdentity, bool, Store)> {
     loop {
         let (mut membership, has_peers, store) = open_or_repair(config, progress).await?;
-        let (pki_dir, member) = (config.dir.join("pki"), membership.claim_owner());
-        match ca_rotation::apply(&*store.kv(), &membership.pki, &pki_dir, &member).await {
+        let member = membership.claim_owner();
+        match update_cas(config, &store, &membership.pki, &member).await {
             Ok(CaState::Current(rotation)) => {
                 membership.rotation = rotation.map(|rotation| *rotation);
                 return Ok((membership, has_peers, store));
@@ -480,6 +480,16 @@ async fn open_with_current_cas(
             }
         }
     }
+}
+
+/// Applies any CA renewal or rotation to the files of the server `member`.
+async fn update_cas(config: &ServerConfig, store: &Store, pki: &Pki, member: &str) -> Result<CaState> {
+    let (kv, pki_dir) = (store.kv(), config.dir.join("pki"));
+    let loads_files = !config.ephemeral && config.origin().is_none();
+    if loads_files && crate::ca_renewal::apply(&*kv, pki, &pki_dir).await? {
+        return Ok(CaState::Updated);
+    }
+    ca_rotation::apply(&*kv, pki, &pki_dir, member).await
 }
 
 /// Opens the store, after rejoining the cluster if it is lost. Also returns whether the server listens for peers.

@@ -147,7 +147,7 @@ function diagnoseExpiry({ name, status }: Server, now: number): Problem | undefi
     tone: time <= now ? "error" : "warn",
     title: `Certificate ${certificate} of server ${name} ${time <= now ? "has expired" : "expires soon"}`,
     advice: /(^|-)ca$/.test(certificate)
-      ? "Rotate the CAs with coracle certs rotate-ca."
+      ? "Restart each server. If the CA is not renewed, rotate it with coracle certs rotate-ca."
       : "Automatic renewal has failed. Check that server's log and clock, and restart it.",
   };
 }

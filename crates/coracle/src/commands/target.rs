@@ -10,6 +10,7 @@ use anyhow::{Context as _, Result, anyhow, bail, ensure};
 use coracle_bootstrap::kubeconfig::CurrentContext;
 use coracle_client::{api_message, connect, read_kubeconfig, user_agent};
 use coracle_hint::WithHint as _;
+use coracle_pki::tls;
 use kube::config::{KubeConfigOptions, Kubeconfig};
 use serde_json::Value;
 
@@ -151,7 +152,9 @@ impl Target {
     /// Whether `dir` is the data directory of one of the cluster's servers. A cluster is recognized by its CA.
     pub(super) fn uses_data_dir(&self, dir: &Path) -> bool {
         let ca = CurrentContext::read(&dir.join("kubeconfig")).and_then(|local| local.ca_pem());
-        ca.is_ok_and(|ca| self.context.ca_pem().is_ok_and(|own| own == ca))
+        let (Ok(ca), Ok(own)) = (ca, self.context.ca_pem()) else { return false };
+        // A copy of the kubeconfig may predate a renewal of the CA certificate.
+        own == ca || tls::fingerprint(&own).is_ok_and(|own| tls::fingerprint(&ca).is_ok_and(|ca| ca == own))
     }
 
     /// Returns the cluster's data directory, if it contains one of the kubeconfig files.

@@ -41,6 +41,7 @@ mod host_functions;
 mod inflation;
 mod install;
 mod k3s;
+mod key_rotation;
 mod languages;
 mod libraries;
 mod local_routing;

@@ -221,8 +221,8 @@ pub(super) fn check_confinement(support: Support) -> Finding {
 pub(super) fn check_certificates(certificates: &[Certificate], now: Timestamp) -> Vec<Finding> {
     let check = |Certificate { path, not_before, not_after }: &Certificate| {
         let is_ca = path.to_string_lossy().ends_with("ca.crt");
-        let remedy =
-            |for_node| if is_ca { "On a server, run `coracle certs rotate-ca start`." } else { for_node };
+        let for_ca = "Restart each server. If the CA is not renewed, run `coracle certs rotate-ca start`.";
+        let remedy = |for_node| if is_ca { for_ca } else { for_node };
         let (path, date) = (path.display(), |time: &Timestamp| time.strftime("%F %T UTC"));
         let (level, text, hint) = if now < *not_before {
             (Level::Problem, format!("{path} is not valid until {}", date(not_before)), SET_CLOCK)
