@@ -10,8 +10,10 @@ use coracle_routing::gateway::SERVER;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
 
-/// Time for a gateway to respond; it counts as unreachable after that.
-const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
+/// Time to connect. It is short, because every deployment waits this long if a firewall drops the packets.
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
+/// Time for the whole probe, which allows for a busy gateway. The gateway counts as unreachable after either timeout.
+const PROBE_TIMEOUT: Duration = Duration::from_secs(10);
 /// How much of the response is read, in bytes.
 const RESPONSE_BYTES_MAX: u64 = 4096;
 
@@ -30,7 +32,8 @@ pub(crate) async fn probe(gateway: SocketAddr, host: &str) -> Route {
     let request =
         format!("OPTIONS / HTTP/1.1\r\nhost: {host}\r\nmax-forwards: 0\r\nconnection: close\r\n\r\n");
     let exchange = async {
-        let (mut stream, mut response) = (TcpStream::connect(gateway).await?, Vec::new());
+        let mut stream = tokio::time::timeout(CONNECT_TIMEOUT, TcpStream::connect(gateway)).await??;
+        let mut response = Vec::new();
         stream.write_all(request.as_bytes()).await?;
         stream.take(RESPONSE_BYTES_MAX).read_to_end(&mut response).await.map(|_| response)
     };
