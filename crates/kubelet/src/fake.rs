@@ -108,8 +108,8 @@ impl FakeNodes {
         self.build(config, node_name, index, group, None)
     }
 
-    /// Builds a kubelet for a Node that was created through the API, with the addresses of node `index`. The
-    /// kubelet keeps the Node's labels, taints and resources, and never creates the Node again.
+    /// Builds a kubelet for a Node that was created through the API. `index` determines the node IP and pod
+    /// CIDR. The kubelet keeps the Node's labels, taints and resources, and never creates the Node again.
     #[must_use]
     pub fn adopt(&self, node: Arc<Node>, index: u16) -> Service {
         let node_name = object::name(&node.metadata).to_owned();

@@ -25,7 +25,7 @@ use serde::{Deserialize, Serialize};
 pub const STOP_TIMEOUT: Duration = Duration::from_secs(60);
 /// Maximum size of the log that is printed or saved. Older output is omitted.
 const LOG_BYTES_MAX: u64 = 64 << 20;
-/// The start of the line in which a command prints the error that it exits with.
+/// Prefix of the error message that a command prints when it fails.
 const ERROR_PREFIX: &str = "error: ";
 /// Flags that keep the clusters of one machine apart, unless the user sets them.
 const DEFAULT_FLAGS: [[&str; 2]; 2] = [["--port", "0"], ["--node-ip", "auto"]];

@@ -15,8 +15,9 @@ const SERVICE_LABELS: [&str; 2] = ["app.kubernetes.io/name", "app"];
 /// How many calls between composed components are followed back to their request.
 pub(crate) const CALL_DEPTH_MAX: usize = 64;
 
-/// Starts to export a container's log, and returns its tracer and logger. Its service name is its
-/// `OTEL_SERVICE_NAME`, one of the [`SERVICE_LABELS`], or its own name.
+/// Starts to export a container's log, and returns its tracer and logger. The service name is the first of
+/// these that is set: the container's `OTEL_SERVICE_NAME` variable, a pod label in [`SERVICE_LABELS`], or the
+/// container's name.
 pub(crate) fn start(
     telemetry: &Telemetry,
     container: &ContainerConfig,

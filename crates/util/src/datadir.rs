@@ -39,8 +39,8 @@ use crate::temporary::TemporaryDir;
 
 /// Format that this binary writes. Directories of an older format are rejected.
 pub const FORMAT: u32 = 2;
-/// The oldest format whose binaries can read what this one writes. Raise it whenever that of a subdirectory
-/// rises, since upgrades rely on it.
+/// The lowest [`FORMAT`] that another binary must have to read a data directory written by this binary. Raise
+/// it whenever the same minimum rises for a subdirectory, since upgrades rely on it.
 pub const OLDEST_READER: u32 = 2;
 
 /// The file that holds a server's identity as a store member.

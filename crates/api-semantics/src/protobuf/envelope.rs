@@ -140,7 +140,8 @@ impl<'a> ListEncoder<'a> {
         Ok(())
     }
 
-    /// Returns the bytes that precede `items_bytes` bytes of items.
+    /// Encodes the envelope header and list metadata, which precede the items. `items_bytes` is the total
+    /// size of the encoded items.
     ///
     /// # Errors
     /// If the list's metadata cannot be encoded.

@@ -134,7 +134,8 @@ impl Registry {
     }
 
     /// Removes an object at mod revision `expected`. For graceful kinds, first stores `last` if it differs
-    /// from `before`. The inner `Err` is a conflict, with the stored value if any.
+    /// from `before`. On a conflict, returns `Ok(Err(current))`, where `current` is the stored value, or
+    /// `None` if the object no longer exists.
     async fn finish_delete(
         &self,
         row: &ResourceRow,

@@ -164,7 +164,8 @@ pub(crate) trait Strategy: Any + Send + Sync {
     }
 }
 
-/// What a strategy holds for one attempt of a write. Dropping it without a commit rolls it back.
+/// Resources that a strategy reserves for one write attempt, such as a Service's cluster IPs and node ports.
+/// Dropping the reservation without a commit rolls it back.
 pub(crate) trait Reservation: Send + Sync {
     /// Adds the claims to the write of the object at `owner`.
     fn add_to(&self, transaction: &mut Transaction, owner: &Bytes);

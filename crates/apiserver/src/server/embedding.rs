@@ -43,8 +43,8 @@ pub trait Access: Send + Sync {
         name: Option<&'a str>,
     ) -> BoxFuture<'a, Result<(), Status>>;
 
-    /// The API, for requests that are authenticated by their [`UserInfo`] extension. It keeps the server alive,
-    /// so a mount must not store it.
+    /// Returns a handler that serves the API. A request with a [`UserInfo`] extension is treated as
+    /// authenticated as that user. The handler keeps the server alive, so a mount must not store it.
     fn handler(&self) -> Handler;
 
     /// Canceled when the server stops.

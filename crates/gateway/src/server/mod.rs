@@ -36,8 +36,9 @@ use self::workers::Workers;
 use crate::proxy::{GatewayState, Port};
 use crate::routing::{Bind, Router};
 
-/// The limits on client connections, within the process's share of file descriptors. There is none per client,
-/// which may be a load balancer, except on connections with full buffers. Each of those holds about 250 KiB.
+/// The limits on client connections, within the process's share of file descriptors. A client may be a load
+/// balancer, so the only per-client limit is on connections with full buffers. Each of those holds about 250
+/// KiB.
 const LIMITS: Limits =
     Limits { buffering: Some(1024), buffering_per_client: 1024, ..Limits::connections(100_000) };
 const BACKLOG: u32 = 4096;

@@ -76,7 +76,7 @@ pub enum Operation {
     /// Adds this number, and returns [`Response::sum`].
     #[prost(sint64, tag = "8")]
     Increment(i64),
-    /// Returns [`Response::is_true`] if the value was replaced.
+    /// Performs a compare-and-swap. [`Response::is_true`] reports whether the value was replaced.
     #[prost(message, tag = "9")]
     Swap(Swap),
 }

@@ -130,7 +130,7 @@ impl Meter {
 
     fn begin_message(&mut self) -> io::Result<()> {
         let [tag, length @ ..] = self.header;
-        // The length includes itself. tokio-postgres rejects a smaller one.
+        // The length field counts its own 4 bytes. tokio-postgres rejects lengths below 4.
         let bytes = u32::from_be_bytes(length).saturating_sub(4);
         self.body_bytes = bytes as usize;
         let cost = u64::from(bytes) + MESSAGE_OVERHEAD_BYTES;

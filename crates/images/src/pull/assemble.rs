@@ -156,7 +156,7 @@ fn rebuild(store: &Store, image: &ImageInfo, purpose: Purpose) -> Result<(), Pul
         config: &read(&digest_of(manifest.config())?)?,
         paths: &paths.collect::<Result<Vec<_>, _>>()?,
         scratch: &scratch.path().join("unpack"),
-        // Only used for new names.
+        // `is_local` applies only to newly added image names, and this rebuild adds none.
         is_local: false,
         is_private: store.record(&image.id).is_none_or(|record| record.is_private),
         purpose,

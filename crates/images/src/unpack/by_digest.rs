@@ -15,7 +15,7 @@ use crate::digest::Hasher;
 /// The mode of every file.
 const FILE_MODE: u32 = 0o644;
 
-/// Collects contents and places them at paths.
+/// Collects file contents by digest, and then creates files from them at the requested paths.
 pub(crate) struct DigestUnpacker {
     unpacker: Unpacker,
     /// The index and size in bytes of each content.

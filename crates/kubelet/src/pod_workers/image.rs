@@ -188,7 +188,7 @@ fn effective_policy(
     name: &str,
     policy: PullPolicy,
 ) -> PullPolicy {
-    // After a power loss, only the pod's checkpoint may remember the container.
+    // After a power loss, the pod's checkpointed status may be the only record that the container ran.
     let is_restart = state.containers.iter().any(|known| known.name == name)
         || (node.is_standalone() && last_image_id(state, name).is_some());
     let may_be_offline = config.settings.autonomous || node.is_standalone();

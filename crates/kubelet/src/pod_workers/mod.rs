@@ -84,7 +84,7 @@ impl PodWorkers {
     fn forget(&self, uid: &str) {
         self.objects.forget(uid);
         self.certificates.forget(uid);
-        // Remove this before the entry, so that a re-added pod starts with fresh state.
+        // Remove the worker before the entry in `self.pods`, so that a re-added pod starts with fresh state.
         self.workers.lock().remove(uid);
         self.pods.forget(uid);
     }

@@ -31,7 +31,7 @@ pub(crate) type FunctionId = u16;
 #[derive(Debug)]
 pub(crate) struct CallStacks {
     names: Vec<String>,
-    /// By the keyed hash of a [`Symbol`], which can be too long to retain.
+    /// Maps the keyed hash of a [`Symbol`] to its function ID. The symbol itself can be too long to store.
     functions: HashMap<u64, FunctionId>,
     /// The innermost function is first.
     stacks: HashMap<Box<[FunctionId]>, Tally>,

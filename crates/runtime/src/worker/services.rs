@@ -35,7 +35,7 @@ struct Services {
     log_calls: Semaphore,
 }
 
-/// Serves until the worker closes `channel`, or fails with its violation.
+/// Serves the worker's calls until it closes `channel`. Returns an error if the worker violates the protocol.
 pub(super) async fn serve(
     supervisor: Arc<Supervisor>,
     process: Arc<WorkerProcess>,

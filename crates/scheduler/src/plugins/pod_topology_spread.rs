@@ -49,7 +49,8 @@ struct Preference {
     counts: Arc<DomainCounts>,
     /// The cost of each matching pod in a node's domain. It grows with the number of domains.
     pod_cost: f64,
-    /// The cost of every node, which makes differences matter less when `maxSkew` is large.
+    /// A constant (`maxSkew - 1`) added to each node's cost, so that differences in pod counts matter less
+    /// when `maxSkew` is large.
     base_cost: f64,
 }
 

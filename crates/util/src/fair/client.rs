@@ -1,4 +1,4 @@
-//! Whom a connection is counted against.
+//! The client identity that is used to enforce connection limits.
 
 use std::net::{IpAddr, Ipv6Addr};
 use std::sync::Arc;

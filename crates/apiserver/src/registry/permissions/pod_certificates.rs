@@ -22,7 +22,8 @@ impl Strategy for PodCertificateRequestStrategy {
         write: &'a WriteRequest<'a>,
         is_valid: bool,
     ) -> Option<FieldAuthorization<'a>> {
-        // In a valid status, the other fields change only together with the conditions.
+        // Checking for a changed condition is enough: validation rejects changes to the other status fields
+        // unless the conditions change too.
         if !is_valid || write.part != ObjectPart::Status || !write.changes("/status/conditions/0") {
             return None;
         }

@@ -75,7 +75,8 @@ fn select(selector: &Selector, dirs: &[&Path], selection: &Selection, omitted: &
     for dir in dirs {
         files.extend(selector.unignored(dir, &omitted)?);
     }
-    // Even if it is named, the result of an earlier build must not replace the module.
+    // An `app.wasm` from an earlier build must not replace the new module, even if `selection.files` lists
+    // it.
     files.remove("app.wasm");
     Ok(files)
 }
