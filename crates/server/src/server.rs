@@ -322,15 +322,15 @@ impl Server {
         self.store.embedded()
     }
 
-    /// Returns the check that precedes a restart for an upgrade. It always passes with an external etcd.
+    /// Returns the check that precedes an upgrade of this server, `name`. It always passes with an external etcd.
     #[must_use]
-    pub fn quorum_check(&self) -> coracle_upgrade::QuorumCheck {
-        let store = self.store().cloned();
+    pub fn quorum_check(&self, name: &str) -> coracle_upgrade::QuorumCheck {
+        let (store, name) = (self.store().cloned(), name.to_owned());
         Box::new(move || {
-            let store = store.clone();
+            let (store, name) = (store.clone(), name.clone());
             Box::pin(async move {
                 let Some(store) = store else { return Ok(()) };
-                crate::membership::quorum::check_restart(&store).await
+                crate::membership::quorum::check_restart(&store, &name).await
             })
         })
     }

@@ -74,7 +74,7 @@ pub(super) async fn run(arguments: cli::Server, controllers: bool, launch: Launc
         if let Some(line) = server.console_banner().filter(|_| has_console) {
             println!("{line}");
         }
-        Ok(watch_server_upgrades(&launch, server.admin_client(), &name, server.quorum_check()))
+        Ok(watch_server_upgrades(&launch, server.admin_client(), &name, server.quorum_check(&name)))
     };
     loop {
         match Foreground::until(shutdown_signal())

@@ -5,13 +5,17 @@ use std::time::Duration;
 use anyhow::{Result, anyhow};
 use coracle_hint::WithHint as _;
 use coracle_store::Embedded;
+use coracle_upgrade::server_config_map;
 
 /// How often the check is repeated, since the previous server might still be reconnecting.
 const RETRIES: usize = 3;
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Fails unless the other healthy voters are a majority.
-pub(crate) async fn check_restart(store: &Embedded) -> Result<()> {
+/// Fails unless the other healthy voters are a majority, and no other server has this server's `name`.
+pub(crate) async fn check_restart(store: &Embedded, name: &str) -> Result<()> {
+    let peers = store.members().into_iter().filter(|member| member.id != store.member_id());
+    let peer_names: Vec<String> = peers.map(|member| member.name).collect();
+    check_unique_name(name, &peer_names)?;
     let mut retries = 0..RETRIES;
     loop {
         let mut others = store.member_health().await;
@@ -23,6 +27,14 @@ pub(crate) async fn check_restart(store: &Embedded) -> Result<()> {
             result => return result,
         }
     }
+}
+
+/// Servers that share a ConfigMap receive the same order. Each would find the others healthy, and all would restart.
+fn check_unique_name(name: &str, peer_names: &[String]) -> Result<()> {
+    let own = server_config_map(name);
+    let Some(other) = peer_names.iter().find(|other| server_config_map(other) == own) else { return Ok(()) };
+    Err(anyhow!("another server is also named {other}, so both would restart at the same time")
+        .hint("restart each of these servers with a new, unique --name"))
 }
 
 fn check_majority(other_voters: usize, unhealthy: &[&str]) -> Result<()> {
@@ -41,6 +53,14 @@ fn check_majority(other_voters: usize, unhealthy: &[&str]) -> Result<()> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn servers_that_share_an_upgrade_order_do_not_restart() {
+        let peer_names = ["server-1".to_owned(), "server-2".to_owned()];
+        for (name, is_allowed) in [("server-3", true), ("server-2", false), ("Server.1", false)] {
+            assert_eq!(check_unique_name(name, &peer_names).is_ok(), is_allowed, "{name}");
+        }
+    }
 
     #[test]
     fn a_restart_needs_a_majority_of_other_voters() {
