@@ -122,6 +122,7 @@ nav:
       - Ports: reference/ports.md
       - JavaScript APIs: reference/javascript.md
       - Limits: reference/limits.md
+      - Known issues: reference/known-issues.md
       - Metrics: reference/metrics.md
       - Console API: reference/console-api.md
   - Contributing:
