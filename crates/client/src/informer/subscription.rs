@@ -135,6 +135,8 @@ impl DeltaQueue {
 }
 
 /// The changes of an informer, each object's coalesced until taken. Dropping it unsubscribes.
+///
+/// Keep reading it, or drop it: it retains deleted objects until then, even those that its filter rejects.
 pub struct Subscription<K: Object> {
     pending: Arc<DeltaQueue>,
     filter: Filter<K>,

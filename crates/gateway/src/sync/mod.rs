@@ -192,7 +192,7 @@ impl Sync {
         let secret_watch = SecretWatch::new(&self.informers, &self.node_name, self.checkpoint.is_some());
         let mut revocations = secret_watch.revocations();
         let initial = initial::load(&clients.client, &clients.informers, &secret_watch, has_certificates);
-        let (mut initial, mut has_synced) = (Box::pin(initial), false);
+        let (mut initial, mut has_synced, mut has_namespace) = (Box::pin(initial), false, false);
         let (mut ingresses, mut classes) = (self.ingresses.subscribe(), self.classes.subscribe());
         let mut namespace =
             self.informers.get::<Namespace>().filtered(copies::is_readable_by_gateways).subscribe();
@@ -204,6 +204,9 @@ impl Sync {
         let (mut next_open, mut open_backoff) =
             (Instant::now(), Backoff::new(PORT_RETRY_MIN, PORT_RETRY_MAX));
         loop {
+            if has_synced && has_namespace && self.secrets.is_none() && !secret_watch.is_denied() {
+                self.secrets = Some(secret_watch.start().subscribe());
+            }
             tokio::select! {
                 state = &mut initial, if !has_synced => {
                     self.apply_initial_state(state);
@@ -214,9 +217,7 @@ impl Sync {
                 change = classes.next() => is_stale |= change.map(|_| true)?,
                 changes_table = self.services.apply_next_change() => is_stale |= changes_table?,
                 api = self.gateway_api_changes.next(), if has_synced => (self.gateway_api, is_stale) = (Some(api?), true),
-                change = namespace.next(), if has_synced && self.secrets.is_none() && !secret_watch.is_denied() => {
-                    self.secrets = Some(change.map(|_| secret_watch.start().subscribe())?);
-                }
+                change = namespace.next() => has_namespace = !matches!(change?, Delta::Deleted(_)),
                 change = revocations.next(), if has_synced => {
                     change?;
                     secret_watch.apply_access(self.secrets.is_some());
