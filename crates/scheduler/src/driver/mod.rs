@@ -54,6 +54,7 @@ struct InformersStopped;
 enum Wakeup {
     Pod(Delta<Pod>),
     Node(Delta<Node>),
+    Namespace(Delta<Namespace>),
     Claim(Delta<PersistentVolumeClaim>),
     Volume(Delta<PersistentVolume>),
     Class(Delta<StorageClass>),
@@ -75,7 +76,6 @@ pub(crate) struct Sources {
 struct Changes {
     pods: Subscription<Pod>,
     nodes: Subscription<Node>,
-    /// Namespace changes do not wake the loop: their labels matter only while scheduling a pod.
     namespaces: Subscription<Namespace>,
     claims: Subscription<PersistentVolumeClaim>,
     volumes: Subscription<PersistentVolume>,
@@ -198,6 +198,7 @@ impl Scheduler {
         let wakeup = tokio::select! {
             change = changes.pods.next() => Wakeup::Pod(change.ok_or(InformersStopped)?),
             change = changes.nodes.next() => Wakeup::Node(change.ok_or(InformersStopped)?),
+            change = changes.namespaces.next() => Wakeup::Namespace(change.ok_or(InformersStopped)?),
             change = changes.claims.next() => Wakeup::Claim(change.ok_or(InformersStopped)?),
             change = changes.volumes.next() => Wakeup::Volume(change.ok_or(InformersStopped)?),
             change = changes.classes.next() => Wakeup::Class(change.ok_or(InformersStopped)?),
@@ -207,6 +208,7 @@ impl Scheduler {
         match wakeup {
             Wakeup::Pod(change) => self.pod_changed(&change),
             Wakeup::Node(change) => self.node_changed(&change),
+            Wakeup::Namespace(change) => self.namespace_changed(&change),
             Wakeup::Claim(change) => self.claim_changed(&change),
             Wakeup::Volume(change) => self.volume_changed(&change),
             Wakeup::Class(change) => self.class_changed(&change),

@@ -6,6 +6,7 @@ use std::convert::Infallible;
 use bytes::Bytes;
 use coracle_client::events::Recorder;
 use coracle_metrics::Exposition;
+use coracle_test_support::fake_api::FakeApi;
 use http::{Method, Request, Response};
 use http_body_util::{BodyExt, Full};
 use k8s_openapi::api::core::v1::{Container, NodeStatus, PodSpec, ResourceRequirements};
@@ -278,4 +279,15 @@ async fn higher_priority_pod_preempts_another() {
         r#"preemption_victims_bucket{le="1"} 1"#,
     ];
     assert_metrics(&metrics, &expected);
+}
+
+#[tokio::test]
+async fn idle_scheduler_does_not_accumulate_namespace_changes() {
+    let api = FakeApi::default();
+    api.put("namespaces", json!({"apiVersion": "v1", "kind": "Namespace", "metadata": {"name": "a"}}));
+    let informers = Informers::new(api.client("scheduler"), tokio_util::sync::CancellationToken::new());
+    let sources = Sources::new(&informers);
+    let (mut idle, mut changes) = (scheduler(201, &Written::default()), sources.subscribe());
+    assert!(tokio::time::timeout(Duration::from_secs(60), idle.sleep(&mut changes)).await.unwrap().is_ok());
+    assert!(changes.namespaces.try_next().is_none());
 }
