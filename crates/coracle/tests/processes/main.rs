@@ -53,8 +53,6 @@ mod monitoring;
 mod noisy_neighbor;
 mod offline;
 mod operate;
-// Only debug builds can simulate a disk.
-#[cfg(debug_assertions)]
 mod power_cuts;
 mod profiling;
 mod pytest;

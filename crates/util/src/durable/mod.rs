@@ -6,12 +6,11 @@
 //! | [`write_later`] | the old or the new content | none |
 //! | [`sync_later`] | anything for about a second, so readers must verify the file | none |
 //!
-//! Nothing is synced inside a directory that is marked as [`Ephemeral`]. In debug builds, `simulation` lets
+//! Nothing is synced inside a directory that is marked as [`Ephemeral`]. [`simulation`] lets
 //! tests discard whatever was not synced.
 
 mod deferred;
 mod ephemeral;
-#[cfg(debug_assertions)]
 pub mod simulation;
 
 use std::fs::{self, DirBuilder, File, OpenOptions, Permissions};
@@ -142,7 +141,6 @@ fn sync(file: &File, scope: Scope) -> io::Result<()> {
     if ephemeral::contains_file(file) {
         return Ok(());
     }
-    #[cfg(debug_assertions)]
     if let Some(recorded) = simulation::record(file, scope) {
         return recorded;
     }

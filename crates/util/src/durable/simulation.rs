@@ -1,4 +1,5 @@
-//! Simulated power loss for tests, without root. Only debug builds contain it.
+//! Simulated power loss for tests, without root. Release builds contain it too, so that the power-cut sweep
+//! can test the published binary.
 //!
 //! A process that runs with [`SimulatedDisk::environment`] does not sync. Instead it copies what each sync
 //! covers into a journal directory, under the inode number: a file's content, or a directory's entries. After

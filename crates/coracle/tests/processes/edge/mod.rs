@@ -1,7 +1,6 @@
 //! Tests of devices without inbound connectivity: behind NAT, on lossy links, behind a proxy. They are driven
 //! with kubectl.
 
-#[cfg(debug_assertions)]
 mod fleet;
 mod network;
 
