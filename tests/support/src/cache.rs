@@ -36,11 +36,33 @@ pub(crate) fn cache_dir() -> &'static Path {
     DIR.as_path()
 }
 
+/// Returns `CORACLE_TEST_BINARY`, the binary that multi-process tests run instead of the one that Cargo built.
+///
+/// # Panics
+/// Unless it is an absolute path to a file named `coracle`. Tests change directories and look it up on `PATH`.
+#[must_use]
+pub fn external_binary() -> Option<&'static str> {
+    static BINARY: LazyLock<Option<String>> = LazyLock::new(|| {
+        let path = std::env::var_os("CORACLE_TEST_BINARY")?.to_string_lossy().into_owned();
+        assert!(
+            path.starts_with('/') && path.ends_with("/coracle") && Path::new(&path).is_file(),
+            "invalid CORACLE_TEST_BINARY: expected the absolute path of a file named coracle"
+        );
+        Some(path)
+    });
+    BINARY.as_deref()
+}
+
 /// Returns the shared cache of compiled WebAssembly modules. The first call deletes those of other compilers.
 #[must_use]
 pub fn code_cache_dir() -> &'static Path {
     static DIR: LazyLock<PathBuf> = LazyLock::new(|| {
         let mut hasher = DefaultHasher::new();
+        // An external binary must run the output of its own compiler.
+        if let Some(binary) = external_binary() {
+            hasher.write(binary.as_bytes());
+            return cache_dir().join(format!("external-code-{:016x}", hasher.finish()));
+        }
         for file in COMPILER_FILES {
             let content = fs::read(Path::new(env!("CORACLE_ROOT")).join(file));
             hasher.write(&content.unwrap_or_else(|error| panic!("failed to read {file}: {error}")));

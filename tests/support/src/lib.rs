@@ -12,7 +12,7 @@ mod mosquitto;
 mod output;
 mod skip;
 
-pub use cache::{CODE_CACHE_VARIABLE, cache_variables, code_cache_dir, home_variables};
+pub use cache::{CODE_CACHE_VARIABLE, cache_variables, code_cache_dir, external_binary, home_variables};
 pub use go::Go;
 pub use mosquitto::Mosquitto;
 pub use output::{Logs, captured, isolated};

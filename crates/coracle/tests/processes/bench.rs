@@ -2,11 +2,13 @@
 
 use clap::Parser as _;
 
+use crate::harness::coracle_binary;
+
 /// Runs the benchmarks with tiny sizes and returns the generated page.
 fn quick(arguments: &[&str]) -> String {
     let dir = tempfile::tempdir().unwrap();
     let output = dir.path().to_str().unwrap();
-    let common = ["bench", "--quick", "--binary", env!("CARGO_BIN_EXE_coracle"), "--output", output];
+    let common = ["bench", "--quick", "--binary", coracle_binary(), "--output", output];
     coracle_bench::run(&coracle_bench::Options::parse_from(common.iter().chain(arguments))).unwrap();
     let page = std::fs::read_to_string(dir.path().join("concepts/benchmarks.md")).unwrap();
     assert!(!page.contains('{') && !page.contains("NaN"), "{page}");
@@ -30,8 +32,14 @@ fn growth_reaches_its_target_on_both_stores() {
     assert_eq!(page.matches("reached 12 pods").count(), 2, "{page}");
 }
 
+/// With `CORACLE_FULL_SOAK_DIR`, this is the full soak test, which saves its results in that directory.
 #[test]
 fn soak_completes_every_activity() {
+    if let Ok(output) = std::env::var("CORACLE_FULL_SOAK_DIR") {
+        let arguments = ["bench", "soak", "--binary", coracle_binary(), "--output", output.as_str()];
+        coracle_bench::run(&coracle_bench::Options::parse_from(arguments)).unwrap();
+        return;
+    }
     let page = quick(&["soak"]);
     assert!(page.contains("| Kill and restart a server |"), "{page}");
 }

@@ -11,8 +11,8 @@ use kube::api::DeleteParams;
 use serde_json::json;
 
 use crate::harness::{
-    IGNORE_DISK_USAGE, Process, TIMEOUT, agent_token, children_of, client_of, cold, create_pod,
-    exponential_component, output, stdout, url_of, wait_for_pod,
+    IGNORE_DISK_USAGE, Process, TIMEOUT, agent_token, children_of, client_of, cold, coracle_binary,
+    create_pod, exponential_component, output, stdout, url_of, wait_for_pod,
 };
 
 /// These tests must not find their modules in the shared code cache.
@@ -212,7 +212,7 @@ async fn a_server_compiles_for_a_device() {
     let setting = |name: &str, default: &str| std::env::var(name).unwrap_or_else(|_| default.to_owned());
     let mut agent = cold(Command::new("env"));
     agent.args(setting("CORACLE_DEVICE_RUNNER", "").split_whitespace());
-    agent.arg(setting("CORACLE_DEVICE_PROGRAM", env!("CARGO_BIN_EXE_coracle")));
+    agent.arg(setting("CORACLE_DEVICE_PROGRAM", coracle_binary()));
     agent.args([
         "agent",
         "-v",

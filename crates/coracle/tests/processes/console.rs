@@ -7,7 +7,8 @@ use std::path::Path;
 use coracle_test_support::{home_variables, isolated, skip, tool};
 
 use crate::harness::{
-    assert_sheds_idle_connections, coracle, failure, output, spawn_until_line, start_server, url_of,
+    assert_sheds_idle_connections, coracle, coracle_binary, failure, output, spawn_until_line, start_server,
+    url_of,
 };
 
 /// Sends a plain HTTP request to the server in a URL printed by `coracle ui`. Returns the raw response.
@@ -99,7 +100,7 @@ fn browser_tests() {
         .arg(playwright)
         .arg("test")
         .current_dir(ui)
-        .env("CORACLE_BIN", env!("CARGO_BIN_EXE_coracle"))
+        .env("CORACLE_BIN", coracle_binary())
         .envs(home_variables(scratch.path()))
         .env("TMPDIR", scratch.path())
         .output()

@@ -21,8 +21,8 @@ mod emulated_version;
 mod flags;
 
 use crate::harness::{
-    Process, TIMEOUT, assert_sheds_idle_connections, client_of, coracle, expect_exit, failure, output,
-    spawn_until_line,
+    Process, TIMEOUT, assert_sheds_idle_connections, client_of, coracle, coracle_binary, expect_exit,
+    failure, output, spawn_until_line,
 };
 
 const ETCD: &str = "--advertise-client-urls=http://127.0.0.1:0 --data-dir=DIR/etcd \
@@ -383,7 +383,7 @@ fn index_references_valid_archive_and_hash() {
     let archive = fetch(entry["selfLink"].as_str().unwrap());
     assert_eq!(entry["hash"], hex::encode(Sha512::digest(&archive)));
     let mut archive = tar::Archive::new(flate2::read::GzDecoder::new(&archive[..]));
-    let own = fs::metadata(env!("CARGO_BIN_EXE_coracle")).unwrap().len();
+    let own = fs::metadata(coracle_binary()).unwrap().len();
     let files = archive.entries().unwrap().map(|file| {
         let file = file.unwrap();
         assert!(file.header().entry_type().is_file() && file.header().mode().unwrap() == 0o755);

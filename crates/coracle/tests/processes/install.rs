@@ -6,14 +6,12 @@ use std::process::Command;
 
 use coracle_test_support::{isolated, tool};
 
-use crate::harness::{agent_token, coracle, failure, spawn_until_line, start_server, stdout};
-
-const PROGRAM: &str = env!("CARGO_BIN_EXE_coracle");
+use crate::harness::{agent_token, coracle, coracle_binary, failure, spawn_until_line, start_server, stdout};
 
 /// Installs below `root` and returns the unit's path.
 fn install(root: &Path, flags: &[&str]) -> String {
     let mut command =
-        coracle(root, &["agent", "install", "--program", PROGRAM, "--root", root.to_str().unwrap()]);
+        coracle(root, &["agent", "install", "--program", coracle_binary(), "--root", root.to_str().unwrap()]);
     command.args(flags).current_dir(root).env_remove("CORACLE_DATA_DIR").env("XDG_CONFIG_HOME", "/config");
     let printed = stdout(command.env("HTTPS_PROXY", "http://me:secret@proxy.example:3128"));
     printed.trim().strip_prefix("wrote ").unwrap().to_owned()

@@ -14,7 +14,7 @@ use k8s_openapi::api::core::v1::{ConfigMap, Pod};
 use kube::Api;
 use kube::config::Kubeconfig;
 
-use crate::harness::{client_of, output, spawn_until_line, stdout};
+use crate::harness::{client_of, coracle_binary, output, spawn_until_line, stdout};
 
 const HELLO: &str = concat!(env!("CORACLE_ROOT"), "/wasm-samples/prebuilt/hello.wasm");
 const POD: &str = "{apiVersion: v1, kind: Pod, metadata: {name: app},
@@ -22,7 +22,7 @@ const POD: &str = "{apiVersion: v1, kind: Pod, metadata: {name: app},
 
 /// Invokes the binary as `name`, with `root` standing in for the container's `/`.
 fn named(name: &str, root: &Path, line: &str) -> Command {
-    let mut command = isolated(env!("CARGO_BIN_EXE_coracle"));
+    let mut command = isolated(coracle_binary());
     command.arg0(name).args(line.split(' ')).env("CORACLE_K3S_ROOT", root);
     command
 }

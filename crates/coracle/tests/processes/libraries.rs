@@ -5,9 +5,8 @@ use coracle_testkit::{Cluster, eventually};
 use k8s_openapi::api::core::v1::Pod;
 use serde_json::json;
 
-use crate::harness::{get_ok, testkit_cluster};
+use crate::harness::{coracle_binary, get_ok, testkit_cluster};
 
-const PROGRAM: &str = env!("CARGO_BIN_EXE_coracle");
 const ROOT: &str = env!("CORACLE_ROOT");
 
 /// Starts a cluster and waits until a loaded image responds on a node port that all such clusters use.
@@ -49,7 +48,7 @@ fn the_go_module_passes_its_tests() {
     let Some(mut go) = Go::find().and_then(|go| go.in_module("sdk/go")) else { return };
     let output = go
         .args(["test", "-count=1", "-vet=off", "."])
-        .env("CORACLE_BIN", PROGRAM)
+        .env("CORACLE_BIN", coracle_binary())
         .envs(cache_variables())
         .output()
         .unwrap();

@@ -8,7 +8,7 @@ use coracle_test_support::{skip, tool};
 use coracle_testkit::eventually;
 use tokio::net::TcpStream;
 
-use crate::harness::{Process, Testbed, get_web};
+use crate::harness::{Process, Testbed, coracle_binary, get_web};
 
 const DISK_BYTES: usize = 64 << 20;
 /// The pod needs its volume, its init container and its old address to answer at the node port.
@@ -47,7 +47,7 @@ async fn offline_device_restarts_evicted_pod_when_the_disk_has_space_again() -> 
     let mut command = Command::new(unshare);
     let mount =
         format!(r#"mount -t tmpfs -o size={DISK_BYTES},mode=700 none "$CORACLE_DATA_DIR" && exec "$@""#);
-    command.args(["-Urm", "sh", "-c", &mount, "sh", env!("CARGO_BIN_EXE_coracle"), "agent", "--autonomous"]);
+    command.args(["-Urm", "sh", "-c", &mount, "sh", coracle_binary(), "agent", "--autonomous"]);
     command.args(["--node-name", "edge", "--node-ip", &testbed.ip(1), "--server", &testbed.url()]);
     command.args(["--token", &testbed.token(), "--eviction-hard=nodefs.available<50%"]);
     command.arg("--eviction-pressure-transition-period=1s").env("CORACLE_DATA_DIR", &data);

@@ -2,7 +2,7 @@
 //! `coracle_util::durable::simulation`.
 //!
 //! A normal run makes a few cuts. `CORACLE_FULL_SWEEP=1` makes 500, and `CORACLE_POWER_CUTS` any number. The
-//! choices are seeded, but where a cut lands also depends on timing.
+//! choices are seeded by `CORACLE_SIM_SEED`, but where a cut lands also depends on timing.
 
 use std::fs;
 use std::path::Path;
@@ -115,11 +115,12 @@ struct Sweep {
 async fn server_and_agent_survive_power_cuts_under_load() -> Result<()> {
     let default = if is_full_sweep() { 500 } else { 4 };
     let cuts: u64 = std::env::var("CORACLE_POWER_CUTS").map_or(Ok(default), |count| count.parse())?;
-    let clusters = (0..cuts.div_ceil(CUTS_PER_CLUSTER)).map(|seed| {
-        let own = CUTS_PER_CLUSTER.min(cuts - seed * CUTS_PER_CLUSTER);
+    let first_seed: u64 = std::env::var("CORACLE_SIM_SEED").map_or(Ok(0), |seed| seed.parse())?;
+    let clusters = (0..cuts.div_ceil(CUTS_PER_CLUSTER)).map(|index| {
+        let own = CUTS_PER_CLUSTER.min(cuts - index * CUTS_PER_CLUSTER);
         // Each has a thread, because cutting the power blocks.
         let runtime = tokio::runtime::Handle::current();
-        tokio::task::spawn_blocking(move || runtime.block_on(Sweep::run(seed, own)))
+        tokio::task::spawn_blocking(move || runtime.block_on(Sweep::run(first_seed + index, own)))
     });
     futures::future::try_join_all(clusters).await?.into_iter().collect()
 }

@@ -4,6 +4,8 @@ use std::process::Command;
 
 use coracle_test_support::{isolated, python_client, skip};
 
+use crate::harness::coracle_binary;
+
 /// Runs pytest on a path in the checkout, without writing to it.
 fn pytest(path: &str) {
     let Some(python) = python_client() else { return };
@@ -17,7 +19,7 @@ fn pytest(path: &str) {
         .args(["-m", "pytest", "-q", path, "--basetemp"])
         .arg(scratch.path().join("tests"))
         .current_dir(env!("CORACLE_ROOT"))
-        .env("CORACLE_BIN", env!("CARGO_BIN_EXE_coracle"))
+        .env("CORACLE_BIN", coracle_binary())
         .env("PYTHONDONTWRITEBYTECODE", "1")
         .output()
         .unwrap();

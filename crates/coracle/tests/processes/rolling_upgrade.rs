@@ -5,7 +5,7 @@
 
 use std::fs;
 
-use crate::harness::{AGENTS, Machines, SERVERS};
+use crate::harness::{AGENTS, Machines, SERVERS, coracle_binary};
 
 const HELLO: &str = concat!(env!("CORACLE_ROOT"), "wasm-samples/prebuilt/hello.wasm");
 
@@ -32,8 +32,7 @@ async fn assert_works(machines: &Machines, step: &str) {
 #[tokio::test]
 async fn cluster_keeps_working_while_its_binaries_are_replaced() {
     let Some(machines) = Machines::new() else { return };
-    let previous =
-        std::env::var("CORACLE_PREVIOUS_BINARY").unwrap_or(env!("CARGO_BIN_EXE_coracle").to_owned());
+    let previous = std::env::var("CORACLE_PREVIOUS_BINARY").unwrap_or(coracle_binary().to_owned());
     for machine in SERVERS.iter().chain(&AGENTS) {
         fs::create_dir(machines.bin_dir(machine)).unwrap();
         std::os::unix::fs::symlink(&previous, machines.bin_dir(machine).join("coracle")).unwrap();

@@ -12,9 +12,8 @@ use coracle_testkit::eventually;
 use coracle_util::datadir::FORMAT;
 use serde_json::Value;
 
-use crate::harness::{Testbed, failure, get_ok, output};
+use crate::harness::{Testbed, coracle_binary, failure, get_ok, output};
 
-const RUN: &str = concat!("exec '", env!("CARGO_BIN_EXE_coracle"), "' \"$@\"");
 const POD: &str = "/api/v1/namespaces/default/pods/web";
 
 /// A minisign key pair.
@@ -60,6 +59,11 @@ impl Signer {
         ensure!(sign.output()?.status.success());
         Ok(directory.display().to_string())
     }
+}
+
+/// A shell command that runs the binary under test.
+fn exec_coracle() -> String {
+    format!("exec '{}' \"$@\"", coracle_binary())
 }
 
 /// The version `ahead` minor versions after this one.
@@ -111,13 +115,13 @@ async fn a_cluster_is_upgraded_in_waves_and_rolled_back() -> Result<()> {
     let pod = testbed.ready(POD).await?;
     let (old, new) = (version(0), version(1));
 
-    let forged = Signer::new(testbed.data("forger"))?.release(&new, FORMAT, RUN)?;
+    let forged = Signer::new(testbed.data("forger"))?.release(&new, FORMAT, &exec_coracle())?;
     let printed = failure(&data, &upgrade(&["--from", &forged]));
     ensure!(printed.contains("server/m: SHA256SUMS is not signed by a key"), "{printed}");
     let good = signer.release(
         &new,
         FORMAT,
-        &format!("echo $1 >> {}/started; {RUN}", testbed.dir.path().display()),
+        &format!("echo $1 >> {}/started; {}", testbed.dir.path().display(), exec_coracle()),
     )?;
     ensure!(failure(&data, &upgrade(&["--from", &good, "--nodes-only"])).contains("servers first"));
     ensure!(output(&data, &upgrade(&["--from", &good, "--servers-only"])) == format!("server/m runs {new}"));
@@ -131,7 +135,7 @@ async fn a_cluster_is_upgraded_in_waves_and_rolled_back() -> Result<()> {
     // Under this release, the agent works but the pod is never ready.
     let address = format!("{}:18080", testbed.ip(1));
     eventually("the pod to respond", || get_ok(&address)).await?;
-    let broken = signer.release(&new, FORMAT, &format!("ulimit -v 3000000; {RUN}"))?;
+    let broken = signer.release(&new, FORMAT, &format!("ulimit -v 3000000; {}", exec_coracle()))?;
     let printed = failure(&data, &upgrade(&["--from", &broken, "--nodes-only", "--timeout=15s"]));
     ensure!(printed.contains("pod default/web is no longer ready"), "{printed}");
     ensure!(!testbed.data("b").join("releases").exists());
@@ -179,11 +183,17 @@ async fn standalone_machine_upgrades_from_file_and_restores_data() -> Result<()>
         failure(&data, &upgrade(&[&["--local", "--from", release], more].concat()))
     };
 
-    let good = signer.release(&new, FORMAT + 1, RUN)?;
-    ensure!(rejection(&good, &[]).contains("no trusted release keys"));
+    let good = signer.release(&new, FORMAT + 1, &exec_coracle())?;
+    // A published binary has a built-in key, which did not sign this release.
+    let printed = rejection(&good, &[]);
+    ensure!(
+        printed.contains("no trusted release keys") || printed.contains("not signed by a key"),
+        "{printed}"
+    );
     signer.install_public_key(&data)?;
     ensure!(
-        rejection(&signer.release(&version(2), FORMAT, RUN)?, &[]).contains("more than one minor version")
+        rejection(&signer.release(&version(2), FORMAT, &exec_coracle())?, &[])
+            .contains("more than one minor version")
     );
     let changed = signer.release(&new, FORMAT, "exit 1")?;
     let name = format!("coracle-{new}-{}-unknown-linux-musl.tar.gz", std::env::consts::ARCH);

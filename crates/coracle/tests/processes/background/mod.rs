@@ -13,7 +13,7 @@ use anyhow::ensure;
 use coracle_testkit::eventually;
 use rustix::process::{Pid, Signal, kill_process};
 
-use crate::harness::{Shell, client_of, expect_exit};
+use crate::harness::{Shell, client_of, coracle_binary, expect_exit};
 
 const HELLO: &str = concat!(env!("CORACLE_ROOT"), "/wasm-samples/prebuilt/hello.wasm");
 
@@ -27,7 +27,7 @@ impl User {
             fs::create_dir(user.path(dir)).unwrap();
         }
         for name in ["bin/coracle", "bin/kind"] {
-            symlink(env!("CARGO_BIN_EXE_coracle"), user.path(name)).unwrap();
+            symlink(coracle_binary(), user.path(name)).unwrap();
         }
         user
     }

@@ -16,8 +16,8 @@ use serde_json::{Value, json};
 
 use self::network::{Home, sh};
 use crate::harness::{
-    Cluster, IGNORE_DISK_USAGE, Process, Shell, agent_token, coracle, in_own_network, output, retry_within,
-    spawn_until_line, try_stdout,
+    Cluster, IGNORE_DISK_USAGE, Process, Shell, agent_token, coracle, coracle_binary, in_own_network, output,
+    retry_within, spawn_until_line, try_stdout,
 };
 
 /// TCP doubles its retransmission timeout with each loss, so on the worst link here a request can take a
@@ -112,7 +112,7 @@ impl Kubectl {
 
 /// Builds the command for an agent on a home's device that joins through `url`.
 fn device(home: &Home, dir: &Path, name: &str, (url, token): (&str, &str)) -> Command {
-    let mut agent = home.device.command(env!("CARGO_BIN_EXE_coracle"));
+    let mut agent = home.device.command(coracle_binary());
     agent.args(["agent", "--compile-on-server", "--node-name", name, "--server", url, "--token", token]);
     agent.args(IGNORE_DISK_USAGE).env("CORACLE_DATA_DIR", dir.join(name));
     agent

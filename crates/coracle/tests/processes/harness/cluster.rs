@@ -8,7 +8,7 @@ use coracle_test_support::{cache_variables, tool};
 use serde_json::Value;
 use tempfile::TempDir;
 
-use super::{Process, Shell, coracle};
+use super::{Process, Shell, coracle, coracle_binary};
 
 /// The flag that gives an ephemeral cluster worker processes, on systems that support them.
 pub(crate) const WITH_WORKERS: &str =
@@ -76,6 +76,6 @@ pub(crate) fn ephemeral_cluster(dir: &Path, flags: &[&str]) -> Command {
 
 /// Returns a builder of the public test library for the built binary.
 pub(crate) fn testkit_cluster() -> coracle_testkit::Builder {
-    let builder = coracle_testkit::Cluster::start().program(env!("CARGO_BIN_EXE_coracle"));
+    let builder = coracle_testkit::Cluster::start().program(coracle_binary());
     cache_variables().into_iter().fold(builder, |builder, (name, value)| builder.env(name, value))
 }

@@ -4,14 +4,19 @@ use std::path::Path;
 use std::process::Command;
 
 use anyhow::{Result, bail};
-use coracle_test_support::{CODE_CACHE_VARIABLE, isolated};
+use coracle_test_support::{CODE_CACHE_VARIABLE, external_binary, isolated};
 
 /// Node flags with which a test does not depend on how full the machine's disk is.
 pub(crate) const IGNORE_DISK_USAGE: [&str; 2] = ["--eviction-hard=", "--image-gc-high-threshold=100"];
 
+/// The path of the binary under test. Tests must not locate it in any other way, or qualification would miss them.
+pub(crate) fn coracle_binary() -> &'static str {
+    external_binary().unwrap_or(env!("CARGO_BIN_EXE_coracle"))
+}
+
 /// Returns a `coracle` command for the data directory `data`. See [`isolated`] for its stderr.
 pub(crate) fn coracle(data: &Path, arguments: &[&str]) -> Command {
-    let mut command = isolated(env!("CARGO_BIN_EXE_coracle"));
+    let mut command = isolated(coracle_binary());
     match arguments {
         [name @ ("up" | "agent"), flags @ ..] if flags.first().is_some_and(|flag| flag.starts_with('-')) => {
             command.arg(name).args(IGNORE_DISK_USAGE).args(flags)

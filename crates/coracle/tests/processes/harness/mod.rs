@@ -25,7 +25,8 @@ pub(crate) use self::api::{
 };
 pub(crate) use self::cluster::{Cluster, WITH_WORKERS, ephemeral_cluster, local_cluster, testkit_cluster};
 pub(crate) use self::command::{
-    IGNORE_DISK_USAGE, cold, coracle, expect_exit, failure, output, run_to_exit, stdout, try_stdout,
+    IGNORE_DISK_USAGE, cold, coracle, coracle_binary, expect_exit, failure, output, run_to_exit, stdout,
+    try_stdout,
 };
 pub(crate) use self::components::{agent_token, spawn_agent, start_runtime, start_server, url_of};
 pub(crate) use self::guests::{GUEST_P2, GUEST_P3, exponential_component, typed_module};

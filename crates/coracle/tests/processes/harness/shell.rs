@@ -8,7 +8,7 @@ use anyhow::{Result, anyhow, ensure};
 use coracle_test_support::{home_variables, isolated};
 use coracle_testkit::eventually;
 
-use super::try_stdout;
+use super::{coracle_binary, try_stdout};
 
 pub(crate) struct Shell {
     /// Also the working directory. Its subdirectory `bin` takes precedence in `PATH`.
@@ -22,7 +22,7 @@ pub(crate) struct Shell {
 
 impl Shell {
     pub(crate) fn new(home: &Path, kubeconfig: &Path) -> Self {
-        let binaries = Path::new(env!("CARGO_BIN_EXE_coracle")).parent().unwrap();
+        let binaries = Path::new(coracle_binary()).parent().unwrap();
         let path =
             format!("{}/bin:{}:{}", home.display(), binaries.display(), std::env::var("PATH").unwrap());
         let variables = vec![("PATH", path.into()), ("KUBECONFIG", kubeconfig.into())];

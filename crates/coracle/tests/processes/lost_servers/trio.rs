@@ -8,7 +8,7 @@ use coracle_test_support::isolated;
 use coracle_testkit::eventually;
 use serde_json::{Value, json};
 
-use crate::harness::{Process, Testbed, coracle, output, send_json, try_client_of};
+use crate::harness::{Process, Testbed, coracle, coracle_binary, output, send_json, try_client_of};
 
 /// Timeout for one API request, after which it is repeated.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(15);
@@ -59,9 +59,7 @@ impl Trio {
         self.kill(n);
         // With SIGXFSZ ignored, a file size limit acts like a full disk.
         let mut command = isolated("sh");
-        command
-            .args(["-c", "trap '' XFSZ; exec \"$@\"", "sh", env!("CARGO_BIN_EXE_coracle")])
-            .args(arguments);
+        command.args(["-c", "trap '' XFSZ; exec \"$@\"", "sh", coracle_binary()]).args(arguments);
         command.env_remove("KUBECONFIG").env("CORACLE_DATA_DIR", self.data(n));
         self.servers[n] = Some(Process::spawn(&mut command));
     }
