@@ -112,6 +112,7 @@ nav:
       - Differences from Kubernetes: concepts/differences-from-kubernetes.md
       - Conformance: concepts/conformance.md
       - Upstream end-to-end tests: concepts/upstream-tests.md
+      - Qualification report: concepts/qualification.md
       - Benchmarks: concepts/benchmarks.md
       - Threat model: concepts/threat-model.md
   - Reference:

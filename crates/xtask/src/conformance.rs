@@ -32,6 +32,9 @@ pub struct Conformance {
     /// Regular expression that selects the tests to run
     #[arg(long, value_name = "REGEX", default_value = r"\[Conformance\]")]
     focus: String,
+    /// Regular expression that excludes tests
+    #[arg(long, value_name = "REGEX")]
+    skip: Option<String>,
     /// Number of tests to run in parallel. Without `ginkgo` on PATH, tests run one at a time
     #[arg(long, value_name = "N", default_value_t = 16)]
     procs: u16,
@@ -85,10 +88,12 @@ impl Conformance {
             eprintln!("warning: ginkgo is not on PATH, so tests run one at a time");
             let mut command = Command::new(suite);
             command.args(["--ginkgo.timeout=6h", "--ginkgo.fail-on-empty", "--ginkgo.focus", &self.focus]);
+            command.args(self.skip.iter().map(|skip| format!("--ginkgo.skip={skip}")));
             return command;
         };
         let mut command = Command::new(ginkgo);
         command.args(["--timeout=6h", "--fail-on-empty", "--silence-skips", "--focus", &self.focus]);
+        command.args(self.skip.iter().map(|skip| format!("--skip={skip}")));
         command.arg(format!("--procs={}", self.procs)).arg(suite).arg("--");
         command
     }
@@ -149,7 +154,11 @@ fn start_cluster(binary: &Path, version: &str, data_dir: &Path, reports: &Path) 
     Daemon::start(command, &log, || fs::read_to_string(&log).is_ok_and(|text| text.contains("kubeconfig: ")))
 }
 
-fn stdout(command: &mut Command) -> Result<String> {
+/// Runs a command and returns its output.
+///
+/// # Errors
+/// If the command fails.
+pub fn stdout(command: &mut Command) -> Result<String> {
     let output =
         command.stderr(Stdio::inherit()).output().with_context(|| format!("failed to run {command:?}"))?;
     ensure!(output.status.success(), "{command:?} failed");

@@ -11,6 +11,7 @@ mod kubernetes;
 mod layers;
 mod modules;
 mod purity;
+mod qualify;
 mod release;
 mod test;
 mod tidy;
@@ -47,6 +48,8 @@ enum Task {
     Fix,
     /// Run the Kubernetes conformance suite with the `e2e.test` binary on PATH
     Conformance(conformance::Conformance),
+    /// Run the long test suites against a release binary, and write the qualification report
+    Qualify(qualify::Qualify),
     /// Compare a release build with the peers on PATH, or run the soak test
     #[command(disable_help_flag = true)]
     Bench {
@@ -88,6 +91,7 @@ fn run_task() -> Result<()> {
         Task::Verify { tests, .. } => lint(&root).and_then(|()| test::run_all(&root, &tests)),
         Task::Fix => fix(&root),
         Task::Conformance(conformance) => conformance.run(&root),
+        Task::Qualify(qualify) => qualify.run(&root),
         Task::Bench { arguments } => bench::run(&root, &arguments),
         Task::Dist { target } => dist::build(&root, target.as_deref()),
         Task::Release(release) => release.run(&root),

@@ -6,6 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::Path;
+use std::process::Command;
 use std::{env, fs};
 
 use anyhow::{Result, ensure};
@@ -14,19 +15,19 @@ use coracle_hint::Message;
 use crate::compiler::Compiler;
 use crate::{cargo_command, failures};
 
-/// Name filters for tests that take minutes on two cores. They run only with `--slow`.
-const SLOW_TESTS: [&str; 11] = [
-    "a_large_store_stays_small_in_memory_and_on_disk",
-    "bench::soak_",
-    "host_functions::component_calls_",
-    "inflation::pairs_of_fields_",
-    "inflation::schema_fields_",
-    "kubectl::a_long_session_",
-    "languages::go::",
-    "languages::javascript::",
-    "languages::load::",
-    "languages::python::",
-    "toolchains::go_",
+/// Test targets and name filters for tests that take minutes on two cores. They run only with `--slow`.
+pub const SLOW_TESTS: [(&str, &str); 11] = [
+    ("store", "a_large_store_stays_small_in_memory_and_on_disk"),
+    ("processes", "bench::soak_"),
+    ("processes", "host_functions::component_calls_"),
+    ("processes", "inflation::pairs_of_fields_"),
+    ("processes", "inflation::schema_fields_"),
+    ("e2e", "kubectl::a_long_session_"),
+    ("processes", "languages::go::"),
+    ("processes", "languages::javascript::"),
+    ("processes", "languages::load::"),
+    ("processes", "languages::python::"),
+    ("cri", "toolchains::go_"),
 ];
 
 /// How many tests run at once for each CPU. Most end-to-end tests spend more time waiting than computing.
@@ -54,16 +55,14 @@ pub fn run_all(root: &Path, &Options { slow, deny_skips }: &Options) -> Result<(
     let mut arguments = vec!["test", "--workspace", "--locked", "--no-fail-fast"];
     if !slow {
         arguments.push("--");
-        arguments.extend(SLOW_TESTS.iter().flat_map(|filter| ["--skip", filter]));
+        arguments.extend(SLOW_TESTS.iter().flat_map(|(_, filter)| ["--skip", filter]));
     }
     let mut command = cargo_command(root, &arguments);
     if env::var_os("RUST_TEST_THREADS").is_none() {
         let threads = std::thread::available_parallelism()?.get() * TESTS_PER_CPU;
         command.env("RUST_TEST_THREADS", threads.to_string());
     }
-    if let Some(runner) = env::var_os("CORACLE_TEST_RUNNER") {
-        let host = Compiler::detect()?.host.to_ascii_uppercase().replace('-', "_");
-        command.env(format!("CARGO_TARGET_{host}_RUNNER"), runner);
+    if use_runner(&mut command)? {
         log.as_file().set_permissions(fs::Permissions::from_mode(0o666))?;
     }
     println!("$ cargo {}", arguments.join(" "));
@@ -77,6 +76,17 @@ pub fn run_all(root: &Path, &Options { slow, deny_skips }: &Options) -> Result<(
     ensure!(status.success(), "cargo test failed");
     ensure!(!deny_skips || skipped.is_empty(), "tests were skipped, which --deny-skips does not allow");
     Ok(())
+}
+
+/// Makes Cargo start test binaries with `CORACLE_TEST_RUNNER`. Returns whether that variable is set.
+///
+/// # Errors
+/// If the compiler's host target cannot be determined.
+pub fn use_runner(cargo: &mut Command) -> Result<bool> {
+    let Some(runner) = env::var_os("CORACLE_TEST_RUNNER") else { return Ok(false) };
+    let host = Compiler::detect()?.host.to_ascii_uppercase().replace('-', "_");
+    cargo.env(format!("CARGO_TARGET_{host}_RUNNER"), runner);
+    Ok(true)
 }
 
 /// Groups the lines of the skip log by missing tool.

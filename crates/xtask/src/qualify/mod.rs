@@ -1,0 +1,244 @@
+//! Runs the long test suites against a release binary, and writes the report that the documentation publishes.
+//!
+//! A result is saved only if the checkout was clean and at the same commit before and after the step.
+
+mod plan;
+mod state;
+
+use std::fs::{self, File, Permissions};
+use std::num::NonZeroUsize;
+use std::os::unix::fs::PermissionsExt as _;
+use std::path::{Path, PathBuf};
+use std::process::{Command, Stdio};
+use std::sync::Mutex;
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::time::Instant;
+use std::{env, thread};
+
+use anyhow::{Context as _, Result, anyhow, ensure};
+use coracle_hint::WithHint as _;
+
+use self::plan::outcome::{Counts, Record, Status};
+use self::plan::report;
+use self::plan::steps::{self, Step, Suite};
+use self::state::State;
+use crate::conformance::stdout;
+use crate::layers::metadata;
+use crate::test::{SLOW_TESTS, use_runner};
+use crate::{cargo_command, dist};
+
+const REPORT: &str = "docs/concepts/qualification.md";
+const LOG: &str = "output.log";
+/// The only `CORACLE_` variables that steps inherit. Others could narrow a sweep or select another binary.
+const INHERITED: [&str; 2] = ["CORACLE_PYTHON", "CORACLE_WHEELS"];
+
+/// Arguments of `cargo xtask qualify`.
+#[derive(clap::Args)]
+pub struct Qualify {
+    /// Run only the steps whose names start with one of these prefixes
+    #[arg(value_name = "STEP")]
+    prefixes: Vec<String>,
+    /// Release binary to test
+    #[arg(long, value_name = "PATH")]
+    binary: PathBuf,
+    /// Print the steps and their saved results without running them
+    #[arg(long)]
+    list: bool,
+    /// Number of steps to run at once. Conformance steps always run one at a time
+    #[arg(long, value_name = "N", default_value = "1")]
+    jobs: NonZeroUsize,
+    /// Accept a binary that was not built from the checked-out commit, and state that in the report
+    #[arg(long)]
+    allow_other_commit: bool,
+}
+
+impl Qualify {
+    /// Runs the selected steps that have not passed yet.
+    ///
+    /// # Errors
+    /// If the checkout has changes, the binary is from another commit, or a selected step fails.
+    pub fn run(self, root: &Path) -> Result<()> {
+        ensure!(cfg!(target_os = "linux"), "qualification requires Linux");
+        let steps = steps::all(&SLOW_TESTS);
+        let selected = steps::select(&steps, &self.prefixes)?;
+        let target = metadata(root)?.target_directory;
+        let state = State::open(&target.join("qualify"), clean_commit(root)?, &self.binary)?;
+        if self.list {
+            for step in selected {
+                println!("{:10} {}", state.load(step)?.status.label(), step.name);
+            }
+            return Ok(());
+        }
+        ensure!(
+            state.candidate.has_commit || self.allow_other_commit,
+            anyhow!("the binary does not contain the commit hash {}", state.candidate.commit)
+                .hint("build it with that hash in CORACLE_GIT_COMMIT, or pass --allow-other-commit")
+        );
+        let run =
+            Run { root, target, steps: &steps, state, machine: machine()?, report_lock: Mutex::new(()) };
+        let (exclusive, shared): (Vec<&Step>, Vec<&Step>) =
+            selected.iter().partition(|step| step.is_exclusive());
+        run.run_steps(&shared, self.jobs.get())?;
+        run.run_steps(&exclusive, 1)?;
+        println!("{}\nWrote {REPORT}", run.write_report()?);
+        let mut failed = Vec::new();
+        for step in selected {
+            failed.extend((run.state.load(step)?.status != Status::Passed).then_some(step.name.as_str()));
+        }
+        ensure!(failed.is_empty(), "these steps failed: {}", failed.join(" "));
+        Ok(())
+    }
+}
+
+struct Run<'a> {
+    root: &'a Path,
+    target: PathBuf,
+    steps: &'a [Step],
+    state: State,
+    machine: String,
+    report_lock: Mutex<()>,
+}
+
+impl Run<'_> {
+    fn run_steps(&self, steps: &[&Step], jobs: usize) -> Result<()> {
+        let next = AtomicUsize::new(0);
+        let work = || {
+            std::iter::from_fn(|| steps.get(next.fetch_add(1, Ordering::Relaxed))).try_for_each(|step| {
+                self.run_step(step).with_context(|| format!("failed to run step {}", step.name))
+            })
+        };
+        thread::scope(|scope| {
+            let workers: Vec<_> = (0..jobs.min(steps.len())).map(|_| scope.spawn(work)).collect();
+            workers
+                .into_iter()
+                .try_for_each(|worker| worker.join().map_err(|_| anyhow!("a step panicked"))?)
+        })
+    }
+
+    fn run_step(&self, step: &Step) -> Result<()> {
+        let previous = self.state.load(step)?;
+        if previous.status == Status::Passed {
+            println!("{}: Already passed", step.name);
+            return Ok(());
+        }
+        self.check_checkout()?;
+        if let Suite::Cargo { target, .. } = step.suite {
+            // Building is not part of the step's duration or result.
+            stdout(self.cargo_test(target).args(["--no-run", "--quiet"]))?;
+        }
+        let record = previous.next_attempt(&self.machine);
+        self.state.save(step, &record)?;
+        let dir = self.state.attempt_dir(step, &record);
+        dist::remove_dir(&dir)?;
+        fs::create_dir(&dir)?;
+        println!("{}: Running, see {}", step.name, dir.join(LOG).display());
+
+        let started_at = Instant::now();
+        let (is_success, counts) = self.run_suite(step, &dir)?;
+        let record = record.finish(is_success, counts, started_at.elapsed().as_secs());
+        self.check_checkout()?;
+        self.state.save(step, &record)?;
+        let (Counts { passed, failed, skipped }, status) = (counts, record.status.label());
+        println!(
+            "{}: {status} in {} s ({passed} passed, {failed} failed, {skipped} skipped)",
+            step.name, record.seconds
+        );
+        self.write_report().map(drop)
+    }
+
+    /// Returns whether the suite exited successfully, and its test counts. Its files are saved in `dir`.
+    fn run_suite(&self, step: &Step, dir: &Path) -> Result<(bool, Counts)> {
+        match &step.suite {
+            Suite::Cargo { target, filter, variables } => {
+                let (skip_log, soak_dir) = (dir.join("skipped.log"), dir.join("results"));
+                File::create(&skip_log)?;
+                fs::create_dir(&soak_dir)?;
+                let mut command = self.cargo_test(target);
+                if use_runner(&mut command)? {
+                    fs::set_permissions(&skip_log, Permissions::from_mode(0o666))?;
+                    fs::set_permissions(&soak_dir, Permissions::from_mode(0o1777))?;
+                }
+                command.args(["--", filter, "--nocapture"]);
+                command.env("CORACLE_SKIP_LOG", &skip_log).env("CORACLE_FULL_SOAK_DIR", soak_dir);
+                command.envs(variables.iter().map(|(name, value)| (name, value.to_string())));
+                command.envs(step.uses_binary().then(|| ("CORACLE_TEST_BINARY", self.state.binary())));
+                let (is_success, output) = run_logged(&mut command, dir)?;
+                Ok((is_success, Counts::of_cargo(&output, &fs::read_to_string(skip_log)?)))
+            }
+            Suite::Conformance(selection) => {
+                let reports = self.target.join("conformance");
+                dist::remove_dir(&reports)?;
+                let mut command = self.cargo(&["xtask", "conformance", selection, "--binary"]);
+                let (is_success, output) = run_logged(command.arg(self.state.binary()), dir)?;
+                if reports.exists() {
+                    fs::rename(reports, dir.join("results"))?;
+                }
+                Ok((is_success, Counts::of_ginkgo(&output)))
+            }
+        }
+    }
+
+    /// `--workspace` selects the same features as `cargo xtask test`, so its build is reused.
+    fn cargo_test(&self, target: &str) -> Command {
+        self.cargo(&["test", "--workspace", "--locked", "--test", target])
+    }
+
+    fn cargo(&self, arguments: &[&str]) -> Command {
+        let mut command = cargo_command(self.root, arguments);
+        for name in env::vars_os().filter_map(|(name, _)| name.into_string().ok()) {
+            if name.starts_with("CORACLE_") && !INHERITED.contains(&name.as_str()) {
+                command.env_remove(name);
+            }
+        }
+        command
+    }
+
+    fn check_checkout(&self) -> Result<()> {
+        ensure!(
+            clean_commit(self.root)? == self.state.candidate.commit,
+            "the checked-out commit has changed"
+        );
+        Ok(())
+    }
+
+    /// Writes the report from the saved results, and returns its verdict.
+    fn write_report(&self) -> Result<String> {
+        let _guard = self.report_lock.lock();
+        let results = self.steps.iter().map(|step| Ok((step, self.state.load(step)?)));
+        let results: Vec<(&Step, Record)> = results.collect::<Result<_>>()?;
+        fs::write(self.root.join(REPORT), report::render(&self.state.candidate, &results))
+            .with_context(|| format!("failed to write {REPORT}"))?;
+        Ok(report::verdict(&results))
+    }
+}
+
+/// Runs a command with a log file in `dir`. Returns whether it succeeded, and its output.
+fn run_logged(command: &mut Command, dir: &Path) -> Result<(bool, String)> {
+    let log = File::create(dir.join(LOG))?;
+    command.stdin(Stdio::null()).stdout(log.try_clone()?).stderr(log);
+    let status = command.status().context("failed to run cargo")?;
+    Ok((status.success(), String::from_utf8_lossy(&fs::read(dir.join(LOG))?).into_owned()))
+}
+
+/// Returns the checked-out commit, or an error if any file but the report differs from it.
+fn clean_commit(root: &Path) -> Result<String> {
+    let git = |arguments: &[&str]| stdout(Command::new("git").current_dir(root).args(arguments));
+    let changes = git(&["status", "--porcelain", "--untracked-files=normal", "--", &format!(":!{REPORT}")])?;
+    ensure!(changes.is_empty(), "the checkout has uncommitted changes:\n{}", changes.trim_end());
+    Ok(git(&["rev-parse", "HEAD"])?.trim().to_owned())
+}
+
+/// Describes the hardware and the kernel, without the host name.
+fn machine() -> Result<String> {
+    let facts = fs::read_to_string("/proc/cpuinfo")? + &fs::read_to_string("/proc/meminfo")?;
+    let fact = |name| facts.lines().find_map(|line| Some(line.strip_prefix(name)?.split_once(':')?.1.trim()));
+    let memory_kib: f64 =
+        fact("MemTotal").context("invalid /proc/meminfo")?.trim_end_matches(" kB").parse()?;
+    Ok(format!(
+        "{} CPUs ({}), {:.0} GiB of memory, {}",
+        thread::available_parallelism()?,
+        fact("model name").unwrap_or("unknown model"),
+        memory_kib / 1024.0 / 1024.0,
+        stdout(Command::new("uname").arg("-srm"))?.trim()
+    ))
+}

@@ -1,0 +1,82 @@
+//! Renders the qualification report. It always lists every step, so a partial run cannot look complete.
+
+use std::collections::BTreeSet;
+
+use super::outcome::{Counts, Record, Status};
+use super::steps::Step;
+
+/// What is being qualified.
+pub struct Candidate {
+    /// The commit of the checkout, and therefore of the tests.
+    pub commit: String,
+    pub sha256: String,
+    /// Whether the binary was built with `commit` in `CORACLE_GIT_COMMIT`.
+    pub has_commit: bool,
+}
+
+/// Returns the report as Markdown.
+pub fn render(candidate: &Candidate, results: &[(&Step, Record)]) -> String {
+    let Candidate { commit, sha256, has_commit } = candidate;
+    let warning = if *has_commit {
+        ""
+    } else {
+        "\n**Warning:** The tests come from this commit, but the binary was built from another or an unknown commit.\n"
+    };
+    let started = results.iter().filter(|(_, record)| record.status != Status::NotRun);
+    let machines: BTreeSet<_> =
+        started.map(|(_, record)| format!("- Machine: {}\n", record.machine)).collect();
+    let machines = String::from_iter(machines);
+    let total = duration(results.iter().map(|(_, record)| record.seconds).sum());
+    let rows: String = results.iter().map(|(step, record)| row(step, record)).collect();
+    let verdict = verdict(results);
+    format!(
+        "# Qualification report
+
+[`cargo xtask qualify`](../contributing/testing.md#qualify-a-release) generates this page.
+
+**{verdict}**
+
+- Commit: `{commit}`
+- Binary SHA-256: `{sha256}`
+{machines}- Sum of step durations: {total}
+{warning}
+Steps marked \"In-process\" cannot use the binary, and test a debug build of the commit's libraries instead. Conformance
+steps use [replacement images and the suite's Kubernetes version](conformance.md).
+
+The counts are numbers of tests in a step's latest attempt, and a sweep counts as one test. A step fails if it skips a
+test or runs none.
+
+| Step | Subject | Result | Passed | Failed | Skipped | Duration | Earlier failed attempts |
+|---|---|---|--:|--:|--:|--:|--:|
+{rows}"
+    )
+}
+
+/// Summarizes the results in one sentence.
+pub fn verdict(results: &[(&Step, Record)]) -> String {
+    let count = |status| results.iter().filter(|(_, record)| record.status == status).count();
+    let (passed, failed, total) = (count(Status::Passed), count(Status::Failed), results.len());
+    if passed == total {
+        return format!("All {total} steps passed.");
+    }
+    let open = total - passed - failed;
+    format!(
+        "Not qualified: {passed} of {total} steps passed, {failed} failed, and {open} did not run or finish."
+    )
+}
+
+fn row(step: &Step, record: &Record) -> String {
+    let subject = if step.uses_binary() { "Binary" } else { "In-process" };
+    let Counts { passed, failed, skipped } = record.counts;
+    format!(
+        "| `{}` | {subject} | {} | {passed} | {failed} | {skipped} | {} | {} |\n",
+        step.name,
+        record.status.label(),
+        duration(record.seconds),
+        record.earlier_failures
+    )
+}
+
+fn duration(seconds: u64) -> String {
+    format!("{} min {} s", seconds / 60, seconds % 60)
+}
