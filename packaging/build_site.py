@@ -1,7 +1,7 @@
 #!/usr/bin/env python3
 """Builds the documentation site from README.md and docs/. Fails on broken links.
 
-Links to source files point to $CORACLE_SOURCE_URL/PATH. If it is unset, the files are copied into the site.
+Links to source files point to the repository in Cargo.toml. If it is not set, the files are copied into the site.
 To preview the site: python3 -m http.server --bind 127.0.0.1 --directory OUT
 """
 
@@ -16,6 +16,7 @@ import sys
 import tempfile
 from pathlib import Path
 
+import project
 import toolenv
 from toolenv import ROOT
 
@@ -28,8 +29,6 @@ EXTRA_PAGES = {
     "SECURITY.md": "security.md",
     "sdk/python/README.md": "python.md",
 }
-#: Matches code (left unchanged) or the target of a repository-relative link.
-CODE_OR_LINK = re.compile(r"```.*?```|`[^`]*`|(?<=\]\()(?P<path>[^):#\s]+)(?P<anchor>#[^)\s]*)?(?=\))", re.DOTALL)
 #: Marks a directory that this script may replace.
 MARKER_FILE = ".coracle-site"
 
@@ -59,6 +58,8 @@ def settings() -> str:
     pages = [page for page in sorted(DOCS.rglob("*.md")) if not page.with_name("README.md").exists()]
     names = [page.relative_to(DOCS).as_posix() for page in pages]
     others = [name for name in names if f" {name}\n" not in text]
+    if project.REPOSITORY:
+        text += f"  - Releases: {project.REPOSITORY}/releases\n"
     return text + (f"  - More: [{', '.join(others)}]\n" if others else "")
 
 
@@ -84,13 +85,13 @@ def relink(source: Path, pages: dict[Path, str], directory: Path) -> str:
             name = pages[target] + anchor
         elif target.is_file() and target.is_relative_to(DOCS):
             name = target.relative_to(DOCS).as_posix()
-        elif base := os.environ.get("CORACLE_SOURCE_URL"):
-            return f"{base.rstrip('/')}/{target.relative_to(ROOT).as_posix()}{anchor}"
+        elif project.REPOSITORY:
+            return project.file_url(target.relative_to(ROOT).as_posix()) + anchor
         else:
             name = copy_source(target, directory)
         return posixpath.relpath(name, posixpath.dirname(pages[source]) or ".")
 
-    return CODE_OR_LINK.sub(replace, source.read_text(encoding="utf-8"))
+    return project.CODE_OR_LINK.sub(replace, project.name_actions(source.read_text(encoding="utf-8")))
 
 
 def copy_source(source: Path, directory: Path) -> str:

@@ -59,10 +59,7 @@ targets() {
         aarch64 | arm64) arch=aarch64 ;;
         *) return ;;
     esac
-    case $(uname -s) in
-        Linux) echo "$arch-unknown-linux-gnu $arch-unknown-linux-musl" ;;
-        Darwin) echo "$arch-apple-darwin" ;;
-    esac
+    [ "$(uname -s)" != Linux ] || echo "$arch-unknown-linux-gnu $arch-unknown-linux-musl"
 }
 
 # Unpacks the first tarball whose binary runs on this machine and sets $unpacked to its directory.

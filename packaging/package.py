@@ -1,5 +1,5 @@
 #!/usr/bin/env python3
-"""Packages prebuilt binaries as release artifacts.
+"""Packages prebuilt binaries as release artifacts, with the version and the address in Cargo.toml.
 
 Output is reproducible. Timestamps come from $SOURCE_DATE_EPOCH, or from the last commit if it is unset.
 To sign, set $CORACLE_SIGNING_KEY to an unencrypted minisign secret key. See docs/contributing/releasing.md.
@@ -19,7 +19,6 @@ FORMATS = ("tarball", "deb", "image", "wheel", "npm")
 def parse_arguments() -> argparse.Namespace:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     add = parser.add_argument
-    add("--version", required=True, help="release version, such as 1.2.3 or 1.2.3-rc.1")
     add(
         "--binary",
         required=True,
@@ -33,21 +32,11 @@ def parse_arguments() -> argparse.Namespace:
         required=True,
         type=Path,
         metavar="DIR",
-        help="directory containing completions/, man/ and console-licenses.txt",
+        help="directory containing completions/, man/, console.html and console-licenses.txt",
     )
     add("--out", required=True, type=Path, metavar="DIR", help="output directory; must be new or empty")
     add("--format", action="append", choices=FORMATS, help="formats to build; default: all")
-    add(
-        "--download-url",
-        default=os.environ.get("CORACLE_DOWNLOAD_URL", ""),
-        metavar="URL",
-        help="base URL that install.sh downloads the release from; default: $CORACLE_DOWNLOAD_URL",
-    )
-    add(
-        "--maintainer",
-        default=os.environ.get("CORACLE_MAINTAINER") or "The Coracle maintainers <maintainers@coracle.invalid>",
-        help="'Name <address>' for the .deb; default: $CORACLE_MAINTAINER, or a placeholder",
-    )
+    add("--strict", action="store_true", help="fail unless the release is fit for publishing")
     add(
         "--cargo-metadata",
         action="append",

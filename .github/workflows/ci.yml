@@ -98,14 +98,3 @@ jobs:
         with:
           rust-version: "1.95.0"
           arguments: --workspace
-
-  macos:
-    runs-on: macos-15
-    timeout-minutes: 60
-    steps:
-      - uses: actions/checkout@v5
-        with:
-          persist-credentials: false
-      - run: rustup default 1.95
-      - run: cargo build --locked
-      - run: target/debug/coracle --version

@@ -1,11 +1,5 @@
-# Builds release artifacts and tests their installation on every platform. Does not publish them.
-#
-# Untested:
-# - This workflow has never run; it has only passed actionlint.
-# - For macOS, Coracle has passed `cargo check`; it has never been linked or run there. Those jobs may fail without failing
-#   the workflow, in which case the release has no macOS artifacts.
-#
-# The glibc binaries use profile-guided optimization (see docs/contributing/releasing.md).
+# Builds, tests and publishes a release when a tag is pushed. A manual run does everything except publish.
+# See docs/contributing/releasing.md.
 name: Release
 
 on:
@@ -24,7 +18,68 @@ env:
   RUSTUP_TOOLCHAIN: "1.95"
 
 jobs:
+  preflight:
+    runs-on: ubuntu-24.04
+    timeout-minutes: 10
+    outputs:
+      key: ${{ steps.check.outputs.key }}
+    steps:
+      - uses: actions/checkout@v5
+        with:
+          persist-credentials: false
+
+      - name: Install tools
+        run: |
+          sudo apt-get update
+          sudo apt-get install -y minisign
+          python3 -m venv target/packaging-venv
+          target/packaging-venv/bin/pip install -r packaging/requirements.txt
+
+      - name: Check the address, the tag, the changelog and the signing key
+        id: check
+        env:
+          CORACLE_SIGNING_KEY: ${{ secrets.CORACLE_SIGNING_KEY }}
+          TAG: ${{ github.ref_type == 'tag' && github.ref_name || '' }}
+        run: |
+          key=$(packaging/preflight.py --tag "$TAG" --repository "$GITHUB_SERVER_URL/$GITHUB_REPOSITORY" --notes notes.md)
+          echo "key=$key" >> "$GITHUB_OUTPUT"
+
+      - uses: actions/upload-artifact@v5
+        with:
+          name: notes
+          path: notes.md
+
+  # Cargo only warns if the console fails to build, so it is built here, once for all targets.
+  web:
+    runs-on: ubuntu-24.04
+    timeout-minutes: 15
+    steps:
+      - uses: actions/checkout@v5
+        with:
+          persist-credentials: false
+
+      - uses: actions/setup-node@v5
+        with:
+          node-version: 22
+
+      - name: Build the console and the documentation site
+        run: |
+          npm --prefix ui ci --ignore-scripts
+          npm --prefix ui run build
+          packaging/build_site.py
+
+      - uses: actions/upload-artifact@v5
+        with:
+          name: console
+          path: ui/dist
+
+      - uses: actions/upload-artifact@v5
+        with:
+          name: site
+          path: target/site
+
   build:
+    needs: [preflight, web]
     strategy:
       fail-fast: false
       matrix:
@@ -33,21 +88,24 @@ jobs:
           - { target: x86_64-unknown-linux-musl, runner: ubuntu-24.04 }
           - { target: aarch64-unknown-linux-gnu, glibc: .2.17, runner: ubuntu-24.04-arm }
           - { target: aarch64-unknown-linux-musl, runner: ubuntu-24.04-arm }
-          - { target: x86_64-apple-darwin, runner: macos-15-intel }
-          - { target: aarch64-apple-darwin, runner: macos-15 }
     runs-on: ${{ matrix.runner }}
-    continue-on-error: ${{ startsWith(matrix.runner, 'macos') }}
     timeout-minutes: 180
     env:
       TARGET: ${{ matrix.target }}
       GLIBC: ${{ matrix.glibc }}
+      CORACLE_RELEASE_KEY: ${{ needs.preflight.outputs.key }}
+      CORACLE_CONSOLE_DIST: ${{ github.workspace }}/ui/dist
     steps:
       - uses: actions/checkout@v5
         with:
           persist-credentials: false
 
+      - uses: actions/download-artifact@v5
+        with:
+          name: console
+          path: ui/dist
+
       - name: Install the linker and profiling tools
-        if: runner.os == 'Linux'
         run: |
           python3 -m venv "$RUNNER_TEMP/zig"
           "$RUNNER_TEMP/zig/bin/pip" install cargo-zigbuild ziglang
@@ -72,14 +130,12 @@ jobs:
           path: target/${{ matrix.target }}/dist/coracle
 
       - name: Build the agent-only binary
-        if: runner.os == 'Linux'
         run: |
           CORACLE_BUILD_DATE=$(TZ=UTC git log -1 --date=format-local:%FT%TZ --format=%cd)
           export CORACLE_GIT_COMMIT=$GITHUB_SHA CORACLE_BUILD_DATE
           cargo zigbuild --locked -p coracle --no-default-features --profile agent --target "$TARGET$GLIBC"
 
       - uses: actions/upload-artifact@v5
-        if: runner.os == 'Linux'
         with:
           name: binary-${{ matrix.target }}-agent
           path: target/${{ matrix.target }}/agent/coracle
@@ -98,58 +154,47 @@ jobs:
           pattern: binary-*
           path: target/binaries
 
+      - uses: actions/download-artifact@v5
+        with:
+          name: console
+          path: ui/dist
+
       - name: Install tools and generate completions and man pages
         run: |
           sudo apt-get update
           sudo apt-get install -y minisign umoci
+          python3 -m venv target/packaging-venv
+          target/packaging-venv/bin/pip install -r packaging/requirements.txt
           rustup toolchain install "$RUSTUP_TOOLCHAIN" --profile minimal
           coracle=target/binaries/binary-x86_64-unknown-linux-gnu/coracle
           chmod +x "$coracle"
           mkdir -p target/share/completions target/share/man
           for shell in bash zsh fish; do "$coracle" completion $shell > target/share/completions/coracle.$shell; done
           "$coracle" man target/share/man
-          npm --prefix ui ci --ignore-scripts
-          npm --prefix ui run build
           cp ui/dist/licenses.txt target/share/console-licenses.txt
-          version=$("$coracle" version | cut -d' ' -f2)
-          if [ "$GITHUB_REF_TYPE" = tag ] && [ "$GITHUB_REF_NAME" != "v$version" ]; then
-            echo "error: tag $GITHUB_REF_NAME does not match binary version $version"
-            exit 1
-          fi
-          echo "VERSION=$version" >> "$GITHUB_ENV"
+          cp ui/dist/index.html target/share/console.html
 
       - name: Package
         env:
           CORACLE_SIGNING_KEY: ${{ secrets.CORACLE_SIGNING_KEY }}
-          CORACLE_MAINTAINER: ${{ vars.CORACLE_MAINTAINER }}
         run: |
           binaries=()
           for dir in target/binaries/binary-*; do binaries+=("${dir##*/binary-}=$dir/coracle"); done
-          packaging/package.py --version "$VERSION" --share target/share --out target/files --binary "${binaries[@]}" \
-            --download-url "$GITHUB_SERVER_URL/$GITHUB_REPOSITORY/releases/download/v$VERSION"
-
-      - name: Build the site
-        run: CORACLE_SOURCE_URL=$GITHUB_SERVER_URL/$GITHUB_REPOSITORY/blob/$GITHUB_SHA packaging/build_site.py
+          packaging/package.py --strict --share target/share --out target/files --binary "${binaries[@]}"
 
       - uses: actions/upload-artifact@v5
         with:
           name: release
           path: target/files
 
-      - uses: actions/upload-artifact@v5
-        with:
-          name: site
-          path: target/site
-
   install:
     needs: package
     strategy:
       fail-fast: false
       matrix:
-        runner: [ubuntu-24.04, ubuntu-24.04-arm, macos-15-intel, macos-15]
+        runner: [ubuntu-24.04, ubuntu-24.04-arm]
     runs-on: ${{ matrix.runner }}
-    continue-on-error: ${{ startsWith(matrix.runner, 'macos') }}
-    timeout-minutes: 20
+    timeout-minutes: 40
     steps:
       - uses: actions/checkout@v5
         with:
@@ -160,30 +205,87 @@ jobs:
           name: release
           path: target/files
 
-      - name: Install each package and run the README example
+      - name: Run the quick start, a device join and a signed upgrade from each package
         run: |
+          sudo apt-get update
+          sudo apt-get install -y bubblewrap minisign skopeo umoci
+          sudo sysctl kernel.apparmor_restrict_unprivileged_userns=0
           python3 -m venv target/venv
           target/venv/bin/pip install -r packaging/requirements.txt
-          CORACLE_RELEASE=target/files target/venv/bin/python -m pytest -rP packaging/tests/test_install.py
+          CORACLE_RELEASE=target/files target/venv/bin/python -m pytest packaging/tests/test_{install,release}.py
+
+      - name: Install and remove the Debian package
+        run: |
+          sudo apt-get install -y ./target/files/coracle_*_"$(dpkg --print-architecture)".deb
+          /usr/bin/coracle cluster run -- true
+          sudo apt-get remove -y coracle
 
       - name: Run the image as a non-root user with a read-only root filesystem
-        if: runner.os == 'Linux'
         run: |
           image=$(docker load -q -i target/files/coracle-*-"$(dpkg --print-architecture)".oci.tar | sed 's/.*: //')
           docker run -d --name coracle --read-only --cap-drop ALL --user 4711 "$image"
           timeout 60 sh -c 'until docker exec coracle coracle run coracle.local/samples/hello; do sleep 1; done'
 
       - uses: ./sdk/ci/start
-        if: runner.os == 'Linux'
         with:
           download-url: target/files
           manifests: wasm-samples/hello.yaml
 
       - name: Send a request to the sample application
-        if: runner.os == 'Linux'
         run: curl -fsS --retry 10 --retry-all-errors "http://$CORACLE_NODE_IP:30080/"
 
       - uses: ./sdk/ci/dump
         if: failure()
         with:
           name: dump-${{ matrix.runner }}
+
+  publish:
+    if: github.event_name == 'push'
+    needs: install
+    runs-on: ubuntu-24.04
+    timeout-minutes: 30
+    permissions:
+      contents: write
+    steps:
+      - uses: actions/download-artifact@v5
+        with:
+          name: release
+          path: files
+
+      - uses: actions/download-artifact@v5
+        with:
+          name: notes
+          path: .
+
+      - name: Create the release
+        env:
+          GH_TOKEN: ${{ github.token }}
+          PRERELEASE: ${{ contains(github.ref_name, '-') }}
+        run: |
+          gh release create "$GITHUB_REF_NAME" files/* --repo "$GITHUB_REPOSITORY" --verify-tag \
+            --title "Coracle ${GITHUB_REF_NAME#v}" --notes-file notes.md --prerelease="$PRERELEASE"
+
+  # Unlike actions/deploy-pages, pushing to a branch works from a tag with a repository's default settings.
+  publish-site:
+    needs: publish
+    runs-on: ubuntu-24.04
+    timeout-minutes: 10
+    permissions:
+      contents: write
+    steps:
+      - uses: actions/download-artifact@v5
+        with:
+          name: site
+          path: .
+
+      - name: Replace the gh-pages branch
+        env:
+          GH_TOKEN: ${{ github.token }}
+        run: |
+          touch .nojekyll
+          git init --quiet --initial-branch gh-pages
+          git add --all
+          git -c user.name="$GITHUB_ACTOR" -c user.email="$GITHUB_ACTOR@users.noreply.github.com" \
+            commit --quiet --message "docs: publish $GITHUB_REF_NAME"
+          gh auth setup-git
+          git push --force "$GITHUB_SERVER_URL/$GITHUB_REPOSITORY" gh-pages

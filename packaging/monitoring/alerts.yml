@@ -1,7 +1,6 @@
 # Alerts for a Coracle cluster that is scraped with prometheus.yml. See docs/operations/alerts.md.
 #
-# Replace docs.example.com with the address of your copy of the documentation. Every selector names a job, so that
-# a pod cannot trigger or hide an alert with metrics of the same name.
+# Every selector names a job, so that a pod cannot trigger or hide an alert with metrics of the same name.
 
 groups:
 - name: coracle-servers
@@ -13,7 +12,7 @@ groups:
     annotations:
       summary: A server is down.
       description: Prometheus cannot scrape the server {{ $labels.instance }}.
-      runbook_url: https://docs.example.com/operations/alerts.html#coracleserverdown
+      runbook_url: docs/operations/alerts.md#coracleserverdown
 
   - alert: CoracleAllServersDown
     expr: max without (instance) (up{job="kube-apiserver"}) == 0
@@ -22,7 +21,7 @@ groups:
     annotations:
       summary: All servers are down.
       description: Prometheus cannot scrape any server.
-      runbook_url: https://docs.example.com/operations/alerts.html#coracleallserversdown
+      runbook_url: docs/operations/alerts.md#coracleallserversdown
 
   - alert: CoracleQuorumAtRisk
     expr: |
@@ -34,7 +33,7 @@ groups:
     annotations:
       summary: One more server failure will cause quorum loss.
       description: Only {{ $value }} servers are healthy, which is the minimum for a quorum.
-      runbook_url: https://docs.example.com/operations/alerts.html#coraclequorumatrisk
+      runbook_url: docs/operations/alerts.md#coraclequorumatrisk
 
   - alert: CoracleQuorumLost
     expr: max without (instance) (coracle_store_quorum_available{job="etcd"}) == 0
@@ -43,7 +42,7 @@ groups:
     annotations:
       summary: The cluster has lost its quorum.
       description: No server can reach a majority of servers, so API requests fail.
-      runbook_url: https://docs.example.com/operations/alerts.html#coraclequorumlost
+      runbook_url: docs/operations/alerts.md#coraclequorumlost
 
   - alert: CoracleObjectMetricsDown
     expr: up{job="kube-state-metrics"} == 0
@@ -52,7 +51,7 @@ groups:
     annotations:
       summary: Object metrics are unavailable.
       description: Prometheus cannot scrape {{ $labels.instance }}, so alerts about nodes and pods cannot fire.
-      runbook_url: https://docs.example.com/operations/alerts.html#coracleobjectmetricsdown
+      runbook_url: docs/operations/alerts.md#coracleobjectmetricsdown
 
 - name: coracle-backups
   rules:
@@ -67,7 +66,7 @@ groups:
     annotations:
       summary: A scheduled backup failed.
       description: The latest backup of the server {{ $labels.instance }} failed.
-      runbook_url: https://docs.example.com/operations/alerts.html#coraclebackupfailed
+      runbook_url: docs/operations/alerts.md#coraclebackupfailed
 
   - alert: CoracleBackupTooOld
     expr: |
@@ -81,7 +80,7 @@ groups:
     annotations:
       summary: The cluster has no recent backup.
       description: No server has completed a backup for {{ $value | humanizeDuration }}.
-      runbook_url: https://docs.example.com/operations/alerts.html#coraclebackuptooold
+      runbook_url: docs/operations/alerts.md#coraclebackuptooold
 
   - alert: CoracleVolumeBackupTooOld
     expr: |
@@ -95,7 +94,7 @@ groups:
       description: >-
         The claim {{ $labels.namespace }}/{{ $labels.persistentvolumeclaim }} has
         {{ if $value }}not been backed up since {{ $value | humanizeTimestamp }}{{ else }}never been backed up{{ end }}.
-      runbook_url: https://docs.example.com/operations/alerts.html#coraclevolumebackuptooold
+      runbook_url: docs/operations/alerts.md#coraclevolumebackuptooold
 
 - name: coracle-certificates
   rules:
@@ -109,7 +108,7 @@ groups:
       summary: A certificate was not renewed.
       description: >-
         The {{ $labels.certificate }} certificate of {{ $labels.instance }} expires in {{ $value | humanizeDuration }}.
-      runbook_url: https://docs.example.com/operations/alerts.html#coraclecertificateexpiring
+      runbook_url: docs/operations/alerts.md#coraclecertificateexpiring
 
   - alert: CoracleCAExpiring
     expr: |
@@ -121,7 +120,7 @@ groups:
     annotations:
       summary: A CA needs to be renewed or rotated.
       description: The {{ $labels.certificate }} certificate expires in {{ $value | humanizeDuration }}.
-      runbook_url: https://docs.example.com/operations/alerts.html#coraclecaexpiring
+      runbook_url: docs/operations/alerts.md#coraclecaexpiring
 
 - name: coracle-nodes
   rules:
@@ -135,7 +134,7 @@ groups:
     annotations:
       summary: A node is offline.
       description: The node {{ $labels.node }} has stopped sending heartbeats.
-      runbook_url: https://docs.example.com/operations/alerts.html#coraclenodeoffline
+      runbook_url: docs/operations/alerts.md#coraclenodeoffline
 
   - alert: CoracleResourceBudgetHigh
     expr: >-
@@ -148,7 +147,7 @@ groups:
       description: >-
         Pods on {{ $labels.node }} use {{ $value | humanizePercentage }} of the {{ $labels.resource }} budget of the node
         or of a worker process.
-      runbook_url: https://docs.example.com/operations/alerts.html#coracleresourcebudgethigh
+      runbook_url: docs/operations/alerts.md#coracleresourcebudgethigh
 
   - alert: CoracleResourceBudgetExhausted
     expr: increase(coracle_runtime_budget_rejections_total{job="kubelet", reason="node_limit"}[10m]) > 0
@@ -158,7 +157,7 @@ groups:
       summary: A node has run out of a resource.
       description: >-
         The node {{ $labels.node }} denied requests from pods because its {{ $labels.resource }} budget is used up.
-      runbook_url: https://docs.example.com/operations/alerts.html#coracleresourcebudgetexhausted
+      runbook_url: docs/operations/alerts.md#coracleresourcebudgetexhausted
 
   - alert: CoracleTelemetryDropped
     expr: rate(coracle_telemetry_dropped_total{job="kubelet"}[5m]) > 0
@@ -167,7 +166,7 @@ groups:
     annotations:
       summary: A node is dropping telemetry.
       description: The node {{ $labels.node }} cannot deliver all {{ $labels.signal }} to the OTLP collector.
-      runbook_url: https://docs.example.com/operations/alerts.html#coracletelemetrydropped
+      runbook_url: docs/operations/alerts.md#coracletelemetrydropped
 
 - name: coracle-applications
   rules:
@@ -183,7 +182,7 @@ groups:
       description: >-
         One in ten cold starts of {{ $labels.namespace }}/{{ $labels.service }}
         takes over {{ $value | humanizeDuration }}.
-      runbook_url: https://docs.example.com/operations/alerts.html#coraclecoldstartsslow
+      runbook_url: docs/operations/alerts.md#coraclecoldstartsslow
 
   - alert: CoracleColdStartsFailing
     expr: |
@@ -195,7 +194,7 @@ groups:
     annotations:
       summary: Cold starts are failing.
       description: Requests to {{ $labels.namespace }}/{{ $labels.service }} failed while they waited for a pod.
-      runbook_url: https://docs.example.com/operations/alerts.html#coraclecoldstartsfailing
+      runbook_url: docs/operations/alerts.md#coraclecoldstartsfailing
 
   - alert: CoraclePodCrashLooping
     expr: |
@@ -210,4 +209,4 @@ groups:
       summary: A container keeps crashing.
       description: >-
         The container {{ $labels.container }} of {{ $labels.namespace }}/{{ $labels.pod }} is in CrashLoopBackOff.
-      runbook_url: https://docs.example.com/operations/alerts.html#coraclepodcrashlooping
+      runbook_url: docs/operations/alerts.md#coraclepodcrashlooping

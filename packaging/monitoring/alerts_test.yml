@@ -92,12 +92,12 @@ tests:
       exp_annotations:
         summary: A volume has no recent backup.
         description: The claim n/never has never been backed up.
-        runbook_url: https://docs.example.com/operations/alerts.html#coraclevolumebackuptooold
+        runbook_url: docs/operations/alerts.md#coraclevolumebackuptooold
     - exp_labels: {job: kube-apiserver, severity: warning, namespace: "n", persistentvolumeclaim: old}
       exp_annotations:
         summary: A volume has no recent backup.
         description: The claim n/old has not been backed up since 1970-01-01 00:01:00 +0000 UTC.
-        runbook_url: https://docs.example.com/operations/alerts.html#coraclevolumebackuptooold
+        runbook_url: docs/operations/alerts.md#coraclevolumebackuptooold
 
 # 1e6 seconds are 12 days, 1e7 are 116 days, and 1e8 are 3 years.
 - name: certificates

@@ -5,9 +5,9 @@ import shutil
 from collections.abc import Sequence
 from pathlib import Path
 
-from . import checksums, deb, image, installer, inventory, npm, tarball, wheel
+from . import checksums, deb, image, installer, inventory, npm, publishing, tarball, wheel
 from .inputs import Release
-from .support import ReleaseError
+from .support import ReleaseError, note
 
 __all__ = ["ReleaseError", "build"]
 
@@ -19,7 +19,12 @@ def build(arguments: argparse.Namespace, formats: Sequence[str], work: Path) -> 
     if arguments.out.exists() and any(arguments.out.iterdir()):
         raise ReleaseError(f"output directory {arguments.out} is not empty")
     release = Release.from_arguments(arguments, work)
-    key = checksums.signing_key(release)
+    key = checksums.signing_key(work)
+    problems = [*publishing.project_problems(key), *publishing.binary_problems(release, key)]
+    if arguments.strict:
+        publishing.reject(problems)
+    for problem in problems:
+        note(problem)
     inventory.build(release, arguments.cargo_metadata)
     for name in dict.fromkeys(formats):
         BUILDERS[name].build(release)

@@ -4,7 +4,7 @@ import gzip
 import math
 import os
 
-from toolenv import ROOT
+import project
 
 from .binaries import Binary
 from .inputs import SUMMARY, Release
@@ -21,16 +21,18 @@ def build(release: Release) -> None:
     # A tilde sorts a release candidate before its release.
     version = release.version.replace("-", "~")
     for binary in release.one_per_platform(prefer_static=False):
-        if binary.os != "linux":
-            continue
         share = release.share(zsh_directory="vendor-completions")
         documents = {name: file for name, file in release.notices(binary).items() if name != "LICENSE"}
-        documents |= {"copyright": COPYRIGHT, "changelog.gz": _compress(ROOT / "CHANGELOG.md")}
+        documents |= {"copyright": COPYRIGHT, "changelog.gz": _compress(project.published("CHANGELOG.md"))}
         files = {
             **prefixed("usr/bin", release.executables(binary)),
             **prefixed("usr/share/doc/coracle", documents),
             **{f"usr/share/{name}": file for name, file in share.items() if not name.startswith("man/")},
-            **{f"usr/share/{name}.gz": _compress(file) for name, file in share.items() if name.startswith("man/")},
+            **{
+                f"usr/share/{name}.gz": _compress(file.read_bytes())
+                for name, file in share.items()
+                if name.startswith("man/")
+            },
         }
         directory = stage(release.work / f"deb-{binary.triple}", files)
         size_kib = sum(math.ceil(file.stat().st_size / 1024) for file in files_of(directory).values())
@@ -44,8 +46,8 @@ def build(release: Release) -> None:
         run("dpkg-deb", "--root-owner-group", "-Zgzip", "-z6", "--build", directory, package, env=env)
 
 
-def _compress(file) -> bytes:
-    return gzip.compress(file.read_bytes(), mtime=0)
+def _compress(content: bytes) -> bytes:
+    return gzip.compress(content, mtime=0)
 
 
 def _control(release: Release, binary: Binary, version: str, size_kib: int) -> str:
@@ -56,7 +58,8 @@ def _control(release: Release, binary: Binary, version: str, size_kib: int) -> s
         "Package": "coracle",
         "Version": version,
         "Architecture": binary.go_arch,
-        "Maintainer": release.maintainer,
+        "Maintainer": "The Coracle maintainers",
+        "Homepage": project.REPOSITORY,
         "Installed-Size": size_kib,
         "Depends": ", ".join(depends),
         "Recommends": "ca-certificates",

@@ -5,6 +5,7 @@ from importlib import metadata
 from pathlib import Path
 
 import certifi
+import project
 
 from .binaries import Binary
 from .inputs import SUMMARY, Release
@@ -32,7 +33,7 @@ def build(release: Release) -> None:
     for binary in release.one_per_platform(prefer_static=True):
         if binary.static:
             _build_one(release, binary)
-        elif binary.os == "linux":
+        else:
             note(f"skipping the {binary.go_arch} image: requires a static binary for {binary.arch}-unknown-linux-musl")
 
 
@@ -41,6 +42,8 @@ def _build_one(release: Release, binary: Binary) -> None:
     write_tar(layer, _root(release, binary), release.epoch)
     image, date = f"--image={layout}:{release.version}", release.date.strftime("%Y-%m-%dT%H:%M:%SZ")
     labels = {"title": "Coracle", "description": SUMMARY, "version": release.version, "licenses": "Apache-2.0"}
+    if project.REPOSITORY:
+        labels["source"] = project.REPOSITORY
     config = {**CONFIG, "label": [f"org.opencontainers.image.{name}={value}" for name, value in labels.items()]}
     flags = [f"--config.{name}={value}" for name, values in config.items() for value in values]
     run("umoci", "init", f"--layout={layout}")

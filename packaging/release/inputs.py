@@ -7,6 +7,7 @@ from dataclasses import dataclass
 from datetime import UTC, datetime
 from pathlib import Path
 
+import project
 from toolenv import ROOT
 
 from .binaries import Binary, inspect
@@ -27,17 +28,14 @@ class Release:
     completions: dict[str, Path]
     man_pages: Files
     console_licenses: str
-    download_url: str
-    maintainer: str
+    console_page: bytes
     epoch: int
     work: Path
 
     @classmethod
     def from_arguments(cls, arguments: argparse.Namespace, work: Path) -> "Release":
-        if not VERSION.fullmatch(arguments.version):
-            raise ReleaseError(f"invalid --version {arguments.version}: expected X.Y.Z or X.Y.Z-(alpha|beta|rc).N")
-        if not re.fullmatch(r"((https?|file)://[\w./:%@+~-]+)?", arguments.download_url):
-            raise ReleaseError(f"invalid --download-url {arguments.download_url}: expected a URL without a query")
+        if not VERSION.fullmatch(project.VERSION):
+            raise ReleaseError(f"invalid version {project.VERSION}: expected X.Y.Z or X.Y.Z-(alpha|beta|rc).N")
         binaries = tuple(map(inspect, sorted(arguments.binary)))
         if len({binary.target for binary in binaries}) < len(binaries):
             raise ReleaseError("invalid --binary: duplicate target")
@@ -47,9 +45,9 @@ class Release:
         epoch = os.environ.get("SOURCE_DATE_EPOCH") or run("git", "log", "-1", "--format=%ct", cwd=ROOT)
         completions = {shell: _completion(arguments.share / "completions", shell) for shell in ("bash", "zsh", "fish")}
         console = (arguments.share / "console-licenses.txt").read_text("utf-8")
+        page = (arguments.share / "console.html").read_bytes()
         (work / "out").mkdir()
-        url, maintainer = arguments.download_url.rstrip("/"), arguments.maintainer
-        return cls(arguments.version, binaries, completions, man_pages, console, url, maintainer, int(epoch), work)
+        return cls(project.VERSION, binaries, completions, man_pages, console, page, int(epoch), work)
 
     @property
     def binaries(self) -> list[Binary]:
@@ -65,13 +63,13 @@ class Release:
         return datetime.fromtimestamp(self.epoch, UTC)
 
     def stem(self, binary: Binary) -> str:
-        """The name of a target's tarball and its root directory. Used by `install.sh` and `cargo binstall`."""
+        """The name of a target's tarball and its root directory. Used by `install.sh` and `coracle upgrade`."""
         return f"coracle-{self.version}-{binary.target}"
 
     def one_per_platform(self, *, prefer_static: bool) -> list[Binary]:
         """Selects one binary per platform, for formats that do not distinguish glibc from musl."""
         ordered = sorted(self.binaries, key=lambda binary: binary.static == prefer_static)
-        return list({(binary.os, binary.arch): binary for binary in ordered}.values())
+        return list({binary.arch: binary for binary in ordered}.values())
 
     def executables(self, binary: Binary) -> Files:
         return {"coracle": binary.path}

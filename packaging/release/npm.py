@@ -2,6 +2,7 @@
 
 import json
 
+import project
 from toolenv import ROOT
 
 from .inputs import Release
@@ -16,23 +17,27 @@ def build(release: Release) -> None:
     main = json.loads((SDK / "package.json").read_text())
     # The package is publishable only once its version and binaries are set.
     del main["private"]
-    main |= {"version": release.version, "optionalDependencies": {}}
+    main |= {"version": release.version, "peerDependencies": {}, "peerDependenciesMeta": {}}
+    if project.REPOSITORY:
+        main["homepage"] = project.REPOSITORY
     for binary in release.one_per_platform(prefer_static=True):
         cpu = {"x86_64": "x64", "aarch64": "arm64"}[binary.arch]
         manifest = {
-            "name": f"{main['name']}-{binary.os}-{cpu}",
+            "name": f"{main['name']}-linux-{cpu}",
             "version": release.version,
             "description": f"The {main['name']} binary for {binary.triple}.",
             "license": main["license"],
-            "os": [binary.os],
+            "os": ["linux"],
             "cpu": [cpu],
-            **({"libc": ["glibc"]} if binary.os == "linux" and not binary.static else {}),
+            **({"libc": ["glibc"]} if not binary.static else {}),
             # Yarn must extract the package, because binaries cannot run from its zip archives.
             "preferUnplugged": True,
         }
         _pack(release, manifest, {"bin/coracle": binary.path, **release.notices(binary)})
-        main["optionalDependencies"][manifest["name"]] = release.version
-    files = {name: SDK / name for name in ("README.md", "cli.js", "index.js", "index.d.ts")}
+        # npm does not fetch an optional peer from the registry, where a third party could claim its name.
+        main["peerDependencies"][manifest["name"]] = release.version
+        main["peerDependenciesMeta"][manifest["name"]] = {"optional": True}
+    files = {name: project.published(f"sdk/npm/{name}") for name in ("README.md", "cli.js", "index.js", "index.d.ts")}
     _pack(release, main, {**files, "LICENSE": ROOT / "LICENSE"})
 
 

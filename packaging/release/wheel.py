@@ -4,6 +4,7 @@ import sys
 import tomllib
 
 import tomli_w
+from project import REPOSITORY, published
 from toolenv import ROOT
 
 from .binaries import GLIBC_MIN, Binary
@@ -27,6 +28,8 @@ def build(release: Release) -> None:
         project = tomllib.loads((SDK / "pyproject.toml").read_text())
         del project["project"]["dynamic"]
         project["project"] |= {"version": release.version, "license-files": ["LICENSE", "THIRD-PARTY-LICENSES.txt"]}
+        if REPOSITORY:
+            project["project"]["urls"] = {"Homepage": REPOSITORY}
         target = {
             "shared-scripts": {f"scripts/{name}": name for name in release.executables(binary)},
             "shared-data": {"share": "share"},
@@ -37,7 +40,7 @@ def build(release: Release) -> None:
         files = {
             "pyproject.toml": tomli_w.dumps(project).encode(),
             "hatch_build.py": HOOK.encode(),
-            "README.md": SDK / "README.md",
+            "README.md": published("sdk/python/README.md"),
             **release.notices(binary),
             **prefixed("src", files_of(SDK / "src")),
             **prefixed("scripts", release.executables(binary)),
@@ -50,17 +53,10 @@ def build(release: Release) -> None:
 
 def platform_tag(release: Release, binary: Binary) -> str:
     """Returns the platform tags that this binary supports (PEP 600, PEP 656)."""
-    if binary.os == "darwin":
-        major, minor = binary.min_version
-        # For macOS 11 and later, pip recognizes only major versions.
-        version = f"10_{minor}" if major == 10 else f"{major + (minor > 0)}_0"
-        return f"macosx_{version}_{'arm64' if binary.arch == 'aarch64' else binary.arch}"
     if not binary.static:
         return "manylinux_{}_{}_{}".format(*binary.min_version, binary.arch)
     musl = f"musllinux_1_1_{binary.arch}"
     # A static binary also runs on glibc systems. Tag it manylinux unless another wheel covers every version.
-    if any(
-        (other.os, other.arch, other.min_version) == ("linux", binary.arch, GLIBC_MIN) for other in release.binaries
-    ):
+    if any((other.arch, other.min_version) == (binary.arch, GLIBC_MIN) for other in release.binaries):
         return musl
     return "manylinux_{}_{}_{}.{}".format(*GLIBC_MIN, binary.arch, musl)

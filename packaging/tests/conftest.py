@@ -1,7 +1,7 @@
 """Builds a release and gives each test an empty home directory. `CORACLE_BIN` selects the binary.
 
 Compressing the real binary takes minutes, so by default the packages contain small system binaries as stubs.
-`CORACLE_PACKAGE_REAL=1` packages the real binary, and `CORACLE_RELEASE=DIR` tests an existing release.
+`CORACLE_RELEASE=DIR` tests an existing release instead, and adds the tests in `test_release.py`.
 """
 
 import json
@@ -15,11 +15,15 @@ from pathlib import Path
 import pytest
 from support import ROOT, require_tools, run
 
-ARCH = platform.machine().replace("arm64", "aarch64")
+ARCH = platform.machine()
 #: Stub binaries available on every glibc system: one dynamically linked and one static.
 SHELL, STATIC = "/bin/sh", "/sbin/ldconfig"
 CORACLE = Path(os.environ.get("CORACLE_BIN") or ROOT / "target/debug/coracle").absolute()
-IS_REAL = bool(os.environ.get("CORACLE_RELEASE") or os.environ.get("CORACLE_PACKAGE_REAL"))
+IS_REAL = bool(os.environ.get("CORACLE_RELEASE"))
+VERSION, REPOSITORY = "1.2.3-rc.1", "https://localhost/acme/boat"
+CONSOLE = "<title>Console</title>"
+
+collect_ignore = [] if IS_REAL else ["test_release.py"]
 
 
 @pytest.fixture(autouse=True)
@@ -44,6 +48,7 @@ def inputs(tmp_path_factory):
     for shell in ("bash", "zsh", "fish"):
         (directory / f"share/completions/coracle.{shell}").write_text(run(CORACLE, "completion", shell))
     (directory / "share/console-licenses.txt").write_text("## @ui/list - 2.0.0 (MIT)\n\nCopyright list\n")
+    (directory / "share/console.html").write_text(CONSOLE)
     (directory / "share/man").mkdir()
     run(CORACLE, "man", directory / "share/man")
     run("minisign", "-G", "-W", "-p", "key.pub", "-s", "key", cwd=directory)
@@ -72,14 +77,27 @@ def write_metadata(directory):
     )
 
 
+def write_checkout(directory, repository=REPOSITORY, version=VERSION):
+    """Copies the files that packaging reads, with another address and version."""
+    for name in ("packaging", "sdk/npm", "sdk/python", "docs"):
+        shutil.copytree(ROOT / name, directory / name, ignore=shutil.ignore_patterns("__pycache__", "*.png"))
+    for name in ("README.md", "LICENSE"):
+        shutil.copy(ROOT / name, directory)
+    (directory / "Cargo.toml").write_text(f'[workspace.package]\nversion = "{version}"\nrepository = "{repository}"\n')
+    entry = f"## [{VERSION}] - 2027-01-15\n\n### Added\n\n- A [guide](docs/README.md#top).\n\n"
+    (directory / "CHANGELOG.md").write_text(f"## [Unreleased]\n\n- Later.\n\n{entry}## [1.0.0]\n\n- Earlier.\n")
+    return directory
+
+
 @pytest.fixture(scope="session")
 def package(inputs):
     """Runs `package.py` and returns its output."""
+    checkout = write_checkout(inputs / "checkout")
 
-    def package(out, *flags, signed=True, **options):
-        common = ["--version=1.2.3-rc.1", "--share", inputs / "share", "--cargo-metadata", inputs / "metadata.json"]
+    def package(out, *flags, signed=True, root=checkout, **options):
+        common = ["--share", inputs / "share", "--cargo-metadata", inputs / "metadata.json"]
         env = {"SOURCE_DATE_EPOCH": 1_800_000_000, "CORACLE_SIGNING_KEY": (inputs / "key").read_text() * signed}
-        return run(sys.executable, ROOT / "packaging/package.py", *common, "--out", out, *flags, env=env, **options)
+        return run(sys.executable, root / "packaging/package.py", *common, "--out", out, *flags, env=env, **options)
 
     return package
 
@@ -91,7 +109,7 @@ def release(request, tmp_path_factory):
         return request.config.invocation_params.dir / existing
     require_tools("dpkg-deb", "npm")
     out = tmp_path_factory.mktemp("release")
-    request.getfixturevalue("package")(out, f"--binary={ARCH}-unknown-linux-gnu={CORACLE if IS_REAL else SHELL}")
+    request.getfixturevalue("package")(out, f"--binary={ARCH}-unknown-linux-gnu={SHELL}")
     return out
 
 

@@ -13,6 +13,7 @@ import pytest
 ROOT = Path(__file__).resolve().parents[2]
 #: Timeout for each command.
 TIMEOUT_SECONDS = 900
+FREE_PORTS = "--port 0 --gateway-http-port 0 --gateway-https-port 0"
 
 
 def require_tools(*tools):

@@ -8,7 +8,7 @@ import sys
 from pathlib import Path
 
 import pytest
-from conftest import CORACLE
+from conftest import CORACLE, REPOSITORY
 from support import ROOT, background, commands, example, read_until, require_tools, run, sh
 
 
@@ -26,16 +26,27 @@ def test_search_index_includes_every_page():
     assert [page for page in pages if f'"{page.with_suffix(".html")}' not in index] == []
 
 
+def build_small_site(page, **options):
+    sh("mkdir -p packaging docs sdk/python")
+    sh("touch README.md CHANGELOG.md CONTRIBUTING.md SECURITY.md sdk/python/README.md")
+    for name in ("build_site.py", "project.py", "toolenv.py", "requirements.txt"):
+        shutil.copy(ROOT / "packaging" / name, "packaging")
+    Path("Cargo.toml").write_text(f'[workspace.package]\nversion = "1.0.0"\nrepository = "{REPOSITORY}"\n')
+    Path("packaging/site.yml").write_text("site_name: Test\nnav:\n  - index.md\n")
+    Path("docs/install.md").write_text("# Install\n")
+    Path("docs/page.md").write_text(page)
+    return run(sys.executable, "packaging/build_site.py", "--out", "site", **options)
+
+
 @pytest.mark.parametrize(("target", "message"), [("no.rs", "no.rs, which"), ("install.md#no", "anchor does not")])
 def test_broken_link_fails_site_build(target, message):
-    for name in ("packaging/build_site.py", "packaging/toolenv.py", "packaging/requirements.txt"):
-        Path(name).parent.mkdir(exist_ok=True)
-        shutil.copy(ROOT / name, name)
-    Path("packaging/site.yml").write_text("site_name: Test\nnav:\n  - index.md\n")
-    sh("mkdir -p docs sdk/python; touch README.md CHANGELOG.md CONTRIBUTING.md SECURITY.md sdk/python/README.md")
-    Path("docs/install.md").write_text("# Install\n")
-    Path("docs/broken.md").write_text(f"[a link]({target})\n")
-    assert message in run(sys.executable, "packaging/build_site.py", "--out", "site", status=1)
+    assert message in build_small_site(f"[a link]({target})\n", status=1)
+
+
+def test_site_uses_the_address():
+    build_small_site("[a link](../Cargo.toml) `OWNER/coracle/sdk/ci/start@main`\n")
+    page = Path("site/page/index.html").read_text()
+    assert f"{REPOSITORY}/blob/v1.0.0/Cargo.toml" in page and "acme/boat/sdk/ci/start@v1.0.0" in page
 
 
 def test_documented_commands_and_flags_exist():
@@ -97,6 +108,11 @@ def test_kind_migration_guide(installed, home, monkeypatch):
 def test_python_is_formatted_and_has_no_lints():
     for check in (["format", "--check"], ["check"]):
         run(sys.executable, "-m", "ruff", *check, "--no-cache", "packaging", "sdk", cwd=ROOT)
+
+
+def test_workflows_have_no_lints():
+    require_tools("actionlint", "shellcheck")
+    run("actionlint", *ROOT.glob(".github/workflows/*.yml"), cwd=ROOT)
 
 
 def test_shell_scripts_have_no_lints():

@@ -1,33 +1,27 @@
 """Tests the output of `package.py` and input validation in `package.py` and `install.sh`."""
 
+import gzip
 import json
 import os
 import shutil
-import struct
 import tarfile
-import tomllib
 from pathlib import Path
 
 import pytest
-from conftest import ARCH, SHELL, STATIC
+from conftest import ARCH, REPOSITORY, SHELL, STATIC, VERSION, write_checkout
 from cyclonedx.schema import SchemaVersion
 from cyclonedx.validation.json import JsonStrictValidator
-from support import ROOT, require_tools, run, sh
+from project import DOCS_PATH, PLACEHOLDER
+from support import require_tools, run, sh
 
-VERSION = "1.2.3-rc.1"
 GNU, MUSL = f"{ARCH}-unknown-linux-gnu", f"{ARCH}-unknown-linux-musl"
 GO_ARCH = {"x86_64": "amd64", "aarch64": "arm64"}[ARCH]
 
 
 @pytest.fixture(scope="module")
-def flags(tmp_path_factory):
-    """Three targets. The macOS binary is only a Mach-O header for arm64 and macOS 11."""
+def flags():
     require_tools("dpkg-deb", "npm", "umoci")
-    mach_o = tmp_path_factory.mktemp("macos") / "coracle"
-    header = struct.pack("<8I", 0xFEEDFACF, 0x0100000C, 0, 2, 1, 24, 0, 0)
-    mach_o.write_bytes(header + struct.pack("<6I", 0x32, 24, 1, 11 << 16, 14 << 16, 0))
-    binaries = [f"{GNU}={SHELL}", f"{MUSL}={STATIC}", f"aarch64-apple-darwin={mach_o}"]
-    return ["--download-url=file:///srv/coracle/", "--binary", *binaries]
+    return ["--binary", f"{GNU}={SHELL}", f"{MUSL}={STATIC}"]
 
 
 @pytest.fixture(scope="module")
@@ -49,23 +43,31 @@ def test_metadata_matches_binary_requirements(out):
     glibc = run("dpkg-deb", "--field", out / f"coracle_{VERSION}_{GO_ARCH}.deb", "Depends").strip()
     minor = int(glibc.removeprefix("libc6 (>= 2.").removesuffix(")"))
     assert minor > 17 and f"GLIBC_2.{minor}\0".encode() in Path(SHELL).read_bytes()
-    tags = ["macosx_11_0_arm64", f"manylinux_2_17_{ARCH}.musllinux_1_1_{ARCH}", f"manylinux_2_{minor}_{ARCH}"]
+    tags = [f"manylinux_2_17_{ARCH}.musllinux_1_1_{ARCH}", f"manylinux_2_{minor}_{ARCH}"]
     assert {file.name for file in out.glob("*.whl")} == {f"coracle_cluster-1.2.3rc1-py3-none-{t}.whl" for t in tags}
+
+
+def test_npm_package_fetches_nothing_from_the_registry(out):
     with tarfile.open(out / f"coracle-cluster-{VERSION}.tgz") as tar:
-        optional = json.load(tar.extractfile("package/package.json"))["optionalDependencies"]
-    assert len(optional) == 2 and all((out / f"{name}-{v}.tgz").exists() for name, v in optional.items())
+        manifest = json.load(tar.extractfile("package/package.json"))
+    assert not manifest.keys() & {"dependencies", "optionalDependencies"}
+    [(name, version)] = manifest["peerDependencies"].items()
+    assert (out / f"{name}-{version}.tgz").exists() and manifest["peerDependenciesMeta"][name]["optional"]
 
 
-def test_cargo_binstall_finds_signed_binary(out):
-    binstall = tomllib.loads((ROOT / "crates/coracle/Cargo.toml").read_text())["package"]["metadata"]["binstall"]
-
-    def fill(template):
-        return template.replace("{ version }", VERSION).replace("{ target }", GNU).replace("{ bin }", "coracle")
-
-    tarball = out / fill(binstall["pkg-url"]).rpartition("/")[2]
-    with tarfile.open(tarball) as tar:
-        assert tar.getmember(fill(binstall["bin-dir"])).mode == 0o755
-    run("minisign", "-V", "-H", "-p", out / "minisign.pub", "-m", tarball, "-x", f"{tarball}.sig")
+def test_packages_have_no_placeholders_or_docs_paths(out, home):
+    shutil.copy(out / "install.sh", home)
+    for file in out.iterdir():
+        if file.suffix == ".deb":
+            run("dpkg-deb", "--raw-extract", file, file.name)
+        elif file.suffix in (".gz", ".tgz", ".whl"):
+            shutil.unpack_archive(file, file.name, "zip" if file.suffix == ".whl" else "gztar")
+    for file in filter(Path.is_file, home.rglob("*")):
+        text = (gzip.decompress(file.read_bytes()) if file.suffix == ".gz" else file.read_bytes()).decode("latin-1")
+        assert DOCS_PATH.findall(text) + PLACEHOLDER.findall(text) == [], file
+    [alerts] = home.rglob("alerts.yml")
+    assert f"runbook_url: {REPOSITORY}/blob/v{VERSION}/docs/operations/alerts.md#" in alerts.read_text()
+    assert f"release_url='{REPOSITORY}/releases/download/v{VERSION}'" in Path("install.sh").read_text()
 
 
 def test_inventory_lists_runtime_dependencies(out):
@@ -103,8 +105,10 @@ def test_agent_binary_ships_only_as_tarball(package):
     assert f"{GNU}-agent does not run" in sh("sh out/install.sh --agent --prefix prefix", status=1)
 
 
-def test_reports_omissions(package):
-    printed = package("out", f"--binary={GNU}={SHELL}", "--format=image", signed=False)
+def test_reports_omissions(package, home):
+    root = write_checkout(home / "checkout", repository="")
+    printed = package("out", f"--binary={GNU}={SHELL}", "--format=image", signed=False, root=root)
+    assert "the project has no address" in printed
     assert "requires a static binary" in printed and "the release is unsigned" in printed
 
 
@@ -112,12 +116,11 @@ def test_reports_omissions(package):
     ("flags", "message"),
     [
         ([f"--binary={MUSL}={SHELL}"], "is not static"),
-        ([f"--binary=aarch64-apple-darwin={SHELL}"], "is not a valid binary for"),
+        ([f"--binary=aarch64-apple-darwin={SHELL}"], "invalid --binary"),
         (
             [f"--binary={'aarch64' if ARCH == 'x86_64' else 'x86_64'}-unknown-linux-gnu={SHELL}"],
             "unexpected architecture EM_",
         ),
-        ([f"--binary={GNU}={SHELL}", "--version=1.0"], "expected X.Y.Z"),
     ],
 )
 def test_rejects_invalid_inputs(package, flags, message):
@@ -129,7 +132,9 @@ def test_installer_rejects_tampered_files(out):
     require_tools("curl")
     copy = Path(shutil.copytree(out, "copy")).absolute()
     piped = f"sh -s -- --prefix prefix < {out}/install.sh"
-    assert "failed to fetch file:///srv/coracle/SHA256SUMS" in sh(piped, status=1)
+    assert "failed to fetch file:///none/SHA256SUMS" in sh(
+        f"sh {out}/install.sh --from file:///none --prefix prefix", status=1
+    )
     served = {"CORACLE_DOWNLOAD_URL": copy.as_uri()}
     with (copy / f"coracle-{VERSION}-{GNU}.tar.gz").open("ab") as tarball:
         tarball.write(b"\0")

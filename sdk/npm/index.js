@@ -1,4 +1,4 @@
-// Locates the `coracle` binary, which npm installs as a platform-specific optional dependency.
+// Locates the `coracle` binary, which is in a separate package for each platform.
 "use strict";
 
 /** Returns `$CORACLE_BIN` if set, otherwise the path to the bundled binary. */
@@ -8,7 +8,7 @@ function binaryPath() {
   try {
     return require.resolve(`${name}/bin/coracle`);
   } catch (cause) {
-    const hint = "install with optional dependencies, or set CORACLE_BIN";
+    const hint = "install that package from the same release, or set CORACLE_BIN";
     throw new Error(`package ${name} is not installed, or this platform is unsupported\nhint: ${hint}`, { cause });
   }
 }

@@ -128,7 +128,7 @@ fn every_alert_links_to_its_runbook() {
     assert_eq!(page.lines().filter_map(|line| line.strip_prefix("### ")).collect::<Vec<_>>(), alerts);
     for (rule, alert) in rules.iter().zip(alerts) {
         let url = rule["annotations"]["runbook_url"].as_str().unwrap();
-        assert!(url.ends_with(&format!("/operations/alerts.html#{}", alert.to_lowercase())), "{url}");
+        assert_eq!(url, format!("docs/operations/alerts.md#{}", alert.to_lowercase()));
     }
 }
 

@@ -6,18 +6,21 @@
 //! - A `thiserror` type holds [`Hints`] in a `#[source]` field.
 //! - An `anyhow` error gets them from [`WithHint::hint`].
 //! - A warning, or an error that is sent as text, is a [`Message`].
+//! - A reference to the documentation is a [`DocPage`].
 //!
 //! [`causes`] and [`hints`] separate a chain into its two parts. anyhow's `{:#}` prints both on one line, with the
 //! hints at the end.
 
 #![cfg_attr(test, allow(clippy::unwrap_used))]
 
+mod doc_page;
 mod message;
 
 use std::error::Error;
 use std::fmt;
 use std::iter::successors;
 
+pub use doc_page::DocPage;
 pub use message::Message;
 
 /// One or more remedies, such as `pass --force`. As the source of an error, it ends the chain.

@@ -28,7 +28,7 @@ pub use pattern::InvalidPattern;
 use pattern::{ImageName, Pattern};
 
 /// The guide that error messages refer to.
-pub const GUIDE: &str = "docs/guides/ci/image-rules.md";
+pub const GUIDE: coracle_hint::DocPage = coracle_hint::DocPage("guides/ci/image-rules");
 
 /// An ordered list of rules; empty by default. Cheap to clone.
 #[derive(Clone, Default)]

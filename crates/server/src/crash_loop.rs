@@ -31,7 +31,8 @@ impl StartRecord {
             tracing::warn!(
                 crashes,
                 "the server crashed repeatedly soon after starting; if a workload is the cause, start with \
-                 --safe-mode and delete it (see docs/operations/safe-mode.md)"
+                 --safe-mode and delete it (see {})",
+                coracle_hint::DocPage("operations/safe-mode")
             );
         }
         if let Err(error) = durable::write(&path, crashes.saturating_add(1).to_string()) {

@@ -104,9 +104,7 @@ pub fn build_agent(root: &Path, target: &str) -> Result<PathBuf> {
 
 /// Returns the Cargo subcommand for a portable build.
 fn portable_build(target: &str) -> Result<&'static str> {
-    if !target.contains("-linux-") {
-        return Ok("build");
-    }
+    ensure!(target.contains("-linux-"), "invalid target {target}: expected a Linux target");
     ensure!(
         crate::installed("cargo-zigbuild"),
         anyhow!("portable Linux builds require cargo-zigbuild")

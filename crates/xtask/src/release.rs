@@ -5,9 +5,8 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use anyhow::{Context as _, Result, anyhow, ensure};
+use anyhow::{Context as _, Result, ensure};
 use clap::Args;
-use coracle_hint::WithHint as _;
 
 use crate::compiler::Compiler;
 use crate::layers::metadata;
@@ -19,10 +18,10 @@ const AGENT_SUFFIX: &str = "-agent";
 /// Arguments of `cargo xtask release`.
 #[derive(Args)]
 pub struct Release {
-    /// Target to build. Linux targets require cargo-zigbuild [default: the host, unless --binary is set]
+    /// Linux target to build with cargo-zigbuild [default: the host, unless --binary is set]
     #[arg(long = "target", value_name = "TRIPLE")]
     targets: Vec<String>,
-    /// Build only the agent-only binaries (Linux targets)
+    /// Build only the agent-only binaries
     #[arg(long)]
     agents_only: bool,
     /// Package an existing binary. Use TRIPLE-agent=PATH for an agent-only binary
@@ -31,6 +30,9 @@ pub struct Release {
     /// Output directory [default: `release-VERSION` in the target directory]
     #[arg(long, value_name = "DIR")]
     out: Option<PathBuf>,
+    /// Fail unless the release is fit for publishing, instead of printing notes
+    #[arg(long)]
+    strict: bool,
 }
 
 impl Release {
@@ -39,7 +41,7 @@ impl Release {
     /// # Errors
     /// If a tool is missing or fails, or none of the binaries runs on this machine.
     pub fn run(self, root: &Path) -> Result<()> {
-        let Self { mut targets, agents_only, mut binaries, out } = self;
+        let Self { mut targets, agents_only, mut binaries, out, strict } = self;
         let (compiler, version) = (Compiler::detect()?, env!("CARGO_PKG_VERSION"));
         if targets.is_empty() && binaries.is_empty() {
             targets.push(compiler.host.clone());
@@ -50,23 +52,25 @@ impl Release {
             all.any(|target| runs_here(target)),
             "generating completions and man pages requires a binary for the host platform"
         );
+        if strict {
+            preflight(root)?;
+        }
         ui::build(root)?;
         if !agents_only {
             binaries.extend(dist::build_portable(root, &compiler, &targets)?);
         }
-        for target in targets.iter().filter(|target| target.contains("-linux-")) {
+        for target in &targets {
             binaries.push((format!("{target}{AGENT_SUFFIX}"), dist::build_agent(root, target)?));
         }
-        let mut full = binaries.iter().filter(|(target, _)| !target.ends_with(AGENT_SUFFIX));
-        full.try_for_each(|(_, program)| check_console(root, program))?;
 
         let target_dir = metadata(root)?.target_directory;
         let share = target_dir.join("release-share");
         let native = binaries.iter().find(|(target, _)| runs_here(target));
         write_share(&native.context("no binary matches the host platform")?.1, &share)?;
         fs::copy(root.join(ui::DIST).join("licenses.txt"), share.join("console-licenses.txt"))?;
+        fs::copy(root.join(ui::DIST).join("index.html"), share.join("console.html"))?;
         let mut package = Command::new(root.join("packaging/package.py"));
-        package.args(["--version", version, "--share"]).arg(share);
+        package.args(strict.then_some("--strict")).arg("--share").arg(share);
         package.arg("--out").arg(out.unwrap_or_else(|| target_dir.join(format!("release-{version}"))));
         for (triple, program) in &binaries {
             package.arg("--binary").arg(format!("{triple}={}", program.display()));
@@ -79,21 +83,20 @@ impl Release {
     }
 }
 
+/// Checks the address, the changelog and the keys before the slow builds.
+fn preflight(root: &Path) -> Result<()> {
+    ensure!(
+        std::env::var_os("CORACLE_RELEASE_KEY").is_some_and(|key| !key.is_empty()),
+        "--strict requires the public key in CORACLE_RELEASE_KEY"
+    );
+    let status = Command::new(root.join("packaging/preflight.py")).status();
+    ensure!(status.context("failed to run packaging/preflight.py")?.success(), "the release checks failed");
+    Ok(())
+}
+
 /// The architecture and OS of a target.
 fn platform(target: &str) -> &str {
     target.trim_end_matches(AGENT_SUFFIX).trim_end_matches("-gnu").trim_end_matches("-musl")
-}
-
-/// Checks that a binary embeds the console whose licenses ship with it. Comparing `index.html` suffices,
-/// since it names the other files by hash.
-fn check_console(root: &Path, program: &Path) -> Result<()> {
-    let page = fs::read_to_string(root.join(ui::DIST).join("index.html"))?;
-    ensure!(
-        String::from_utf8_lossy(&fs::read(program)?).contains(&page),
-        anyhow!("{} does not embed this checkout's console", program.display())
-            .hint("rebuild it with Node.js installed")
-    );
-    Ok(())
 }
 
 fn write_share(program: &Path, share: &Path) -> Result<()> {

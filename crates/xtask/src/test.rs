@@ -110,6 +110,7 @@ fn skip_report(log: &str) -> String {
 fn install_hint(tool: &str) -> String {
     let apt = |package| format!("on Debian or Ubuntu, run `apt install {package}`");
     match tool {
+        "actionlint" => "install actionlint from https://github.com/rhysd/actionlint/releases".into(),
         "client-go" => "run `go mod download` in sdk/go and crates/api-semantics/tests/go".into(),
         "componentize-py" => "run `pip install componentize-py==0.25.1`".into(),
         "console" | "node" | "npm" => "install Node.js 20.19 or later with npm".into(),

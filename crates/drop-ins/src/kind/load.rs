@@ -8,7 +8,7 @@ use std::process::Command;
 use anyhow::{Context as _, Result, bail, ensure};
 use coracle_cli_support::terminal;
 use coracle_hint::WithHint as _;
-use coracle_image_rules::ImageRules;
+use coracle_image_rules::{GUIDE, ImageRules};
 use coracle_images::{ArchiveError, FormatError, PullError};
 use coracle_named_clusters::named::Record;
 use tempfile::NamedTempFile;
@@ -17,8 +17,6 @@ use super::flags::{Load, LoadTarget};
 use crate::Cli;
 
 const BUILD_HINT: &str = "to build the image from source, run `coracle build --tag IMAGE`";
-const RULES_HINT: &str = "for a Linux image, add an image rule and create the cluster with CORACLE_IMAGE_RULES; \
-                          see docs/guides/ci/image-rules.md";
 
 pub(super) fn run(load: &Load, status: impl Fn(String), cli: &dyn Cli) -> Result<()> {
     let (Load::DockerImage { target, .. } | Load::ImageArchive { target, .. }) = load;
@@ -45,7 +43,7 @@ pub(super) fn run(load: &Load, status: impl Fn(String), cli: &dyn Cli) -> Result
                     }
                     other => other
                         .with_context(|| format!("failed to load image {image}"))
-                        .hint([BUILD_HINT, RULES_HINT])?,
+                        .hint([BUILD_HINT.to_owned(), rules_hint()])?,
                 }
             }
         }
@@ -58,7 +56,7 @@ pub(super) fn run(load: &Load, status: impl Fn(String), cli: &dyn Cli) -> Result
                             archive.display()
                         ))
                     }
-                    Err(error) if is_linux_image(&error) => return Err(error.hint(RULES_HINT)),
+                    Err(error) if is_linux_image(&error) => return Err(error.hint(rules_hint())),
                     other => other?,
                 }
             }
@@ -69,6 +67,12 @@ pub(super) fn run(load: &Load, status: impl Fn(String), cli: &dyn Cli) -> Result
         status(format!("Image: {name:?} loaded on all nodes."));
     }
     Ok(())
+}
+
+fn rules_hint() -> String {
+    format!(
+        "for a Linux image, add an image rule and create the cluster with CORACLE_IMAGE_RULES; see {GUIDE}"
+    )
 }
 
 fn running(target: &LoadTarget) -> Result<Record> {

@@ -1,4 +1,4 @@
-// Runs Rolldown with the modules and globals in docs/reference/javascript.md. Each is bundled only if the application
+// Runs Rolldown with the modules and globals in the JavaScript reference. Each is bundled only if the application
 // refers to it. Most come from jco, which does not export its plugins, so this file depends on the version of jco.
 import { readFileSync, realpathSync } from 'node:fs';
 import { createRequire, isBuiltin } from 'node:module';

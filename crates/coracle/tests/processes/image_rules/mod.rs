@@ -150,7 +150,7 @@ async fn rules_apply_per_container() {
 
     // Nothing listens on this port, so the pull fails at once.
     kubectl(&cluster, "run unmatched --image=127.0.0.1:1/real");
-    wait_for(&cluster, "describe pod unmatched", coracle_image_rules::GUIDE).await;
+    wait_for(&cluster, "describe pod unmatched", &coracle_image_rules::GUIDE.to_string()).await;
 }
 
 #[tokio::test]
