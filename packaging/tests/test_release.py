@@ -3,9 +3,11 @@
 The machines upgrade to the release under test. Its version is the same, but they still verify, download and start it.
 """
 
+import contextlib
 import os
 import re
 import shutil
+import socket
 import tarfile
 from pathlib import Path
 
@@ -55,7 +57,7 @@ def quick_start():
     Path("hello.yaml").write_text((ROOT / "wasm-samples/hello.yaml").read_text().replace("30080", "0"))
     with background(f"exec coracle up -f hello.yaml {FREE_PORTS}") as cluster:
         env = {"KUBECONFIG": read_until(cluster, "kubeconfig: ")}
-        assert 'type="module"' in sh(f"{CURL} '{read_until(cluster, 'console: ')}'")
+        assert 'type="module"' in sh(f"{CURL} {read_until(cluster, 'console: ').split()[0]}")
         assert "Hello from hello-" in sh(f"{CURL} {read_until(cluster, 'service default/hello: ')}")
         [url] = re.findall(r"http://demo.localhost\S+", sh("coracle run hello.wasm --name demo", env=env))
         assert "Hello from demo-" in sh(f"{CURL} {url}")
@@ -64,24 +66,32 @@ def quick_start():
 def join_and_upgrade(device_binary):
     lines = commands("README.md", "### Join an edge device")
     server, token, agent = (line.replace("SERVER_IP", "127.0.0.1") for line in lines)
-    with background(f"exec {server} --data-dir server --port 0 --peer-port 0") as server_process:
-        env = {"KUBECONFIG": Path(read_until(server_process, "kubeconfig: "))}
-        [port] = re.findall(r"server: https://127.0.0.1:(\d+)", env["KUBECONFIG"].read_text())
+    # The upgrade restarts both machines with the same flags, so port 0 would change their addresses.
+    port, peer, http, https = free_ports(4)
+    gateway = f"--gateway-http-port {http} --gateway-https-port {https}"
+    with background(f"exec {server} --data-dir server --port {port} --peer-port {peer}") as server_process:
+        read_until(server_process, "kubeconfig: ")
         agent = agent.replace("coracle", device_binary, 1).replace("6443", port)
-        agent = agent.replace("TOKEN", sh(token, env=env, stderr=None).strip())
-        with background(f"exec {agent} --data-dir device --gateway-http-port 0 --gateway-https-port 0") as device:
-            deploy_and_request("before", env)
+        agent = agent.replace("TOKEN", sh(f"{token} --data-dir server", stderr=None).strip())
+        with background(f"exec {agent} --data-dir device {gateway}") as device:
+            deploy_and_request("before")
             write_forged_release()
-            assert "is not signed by a key" in sh("coracle upgrade --from forged", env=env, status=1)
-            print(sh('coracle upgrade --from "$RELEASE" --min-ready 1s', env=env))
+            assert "is not signed by a key" in sh("coracle upgrade --from forged --data-dir server", status=1)
+            print(sh('coracle upgrade --from "$RELEASE" --min-ready 1s --data-dir server'))
             for name, process in {"server": server_process, "device": device}.items():
                 children = psutil.Process(process.pid).children(recursive=True)
                 assert any(f"/{name}/releases/" in (child.as_dict(["exe"])["exe"] or "") for child in children)
-            deploy_and_request("after", env)
+            deploy_and_request("after")
 
 
-def deploy_and_request(name, env):
-    printed = sh(f"coracle run coracle.local/samples/hello --name {name}", env=env)
+def free_ports(count):
+    with contextlib.ExitStack() as stack:
+        listeners = [stack.enter_context(socket.create_server(("127.0.0.1", 0))) for _ in range(count)]
+        return [str(listener.getsockname()[1]) for listener in listeners]
+
+
+def deploy_and_request(name):
+    printed = sh(f"coracle run coracle.local/samples/hello --name {name} --data-dir server")
     [url] = re.findall(rf"http://{name}\.\S+", printed)
     assert f"Hello from {name}-" in sh(f"{CURL} {url}")
 
