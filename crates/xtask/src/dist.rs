@@ -25,6 +25,8 @@ const MANGLED_PATH: &str = "7coracle8commands3run";
 /// Restores a Cargo default that `cargo zigbuild` turns off. Without it every symbol changes and the profile
 /// matches nothing.
 const SAME_SYMBOLS: [&str; 2] = ["--config", "target-applies-to-host=true"];
+/// Continuous profiles lack value counts, and cannot be read unless both builds expect none.
+const NO_VALUE_PROFILES: &str = "-Cllvm-args=-disable-vp";
 
 /// A build profile from `Cargo.toml`.
 #[derive(Clone, Copy)]
@@ -69,7 +71,7 @@ fn optimize(root: &Path, compiler: &Compiler, subcommand: &str, target: &str) ->
         return compile(root, subcommand, target, Profile::Dist, OsStr::new(""));
     }
     let profile_data = train(root, compiler)?;
-    let program = compile(root, subcommand, target, Profile::Dist, &flag("-Cprofile-use=", &profile_data))?;
+    let program = compile(root, subcommand, target, Profile::Dist, &use_flags(&profile_data))?;
     check_profile_applied(compiler, &profile_data, &program.with_file_name("libcoracle.rlib"))?;
     Ok(program)
 }
@@ -120,8 +122,7 @@ fn train(root: &Path, compiler: &Compiler) -> Result<PathBuf> {
     let profile_data = target.join("dist-profiles");
     remove_dir(&profile_data)?;
 
-    let program =
-        compile(root, "build", &compiler.host, Profile::Dist, &flag("-Cprofile-generate=", &profile_data))?;
+    let program = compile(root, "build", &compiler.host, Profile::Dist, &generate_flags(&profile_data))?;
     let output = format!("--output={}", target.join("dist-bench").display());
     crate::bench::measure(root, &program, &[&BENCHMARKS[..], &[&output]].concat())?;
     let (gateway, tools) = GATEWAY_BENCHMARK;
@@ -141,25 +142,39 @@ fn train(root: &Path, compiler: &Compiler) -> Result<PathBuf> {
     Ok(merged)
 }
 
-/// Builds with an extra rustc flag and returns the binary's path. Passing `--target` keeps the flag away from
+/// Builds with extra rustc flags and returns the binary's path. Passing `--target` keeps the flags away from
 /// build scripts and proc macros.
-fn compile(root: &Path, subcommand: &str, target: &str, profile: Profile, flag: &OsStr) -> Result<PathBuf> {
+fn compile(root: &Path, subcommand: &str, target: &str, profile: Profile, flags: &OsStr) -> Result<PathBuf> {
     let is_versioned = subcommand == "zigbuild" && target.ends_with("-gnu");
     let named = if is_versioned { format!("{target}.{GLIBC}") } else { target.to_owned() };
     let (profile, features): (_, &[&str]) = match profile {
         Profile::Dist => ("dist", &[]),
         Profile::Agent => ("agent", &["--no-default-features"]),
     };
-    let settings: &[&str] = if flag.is_empty() { &[] } else { &SAME_SYMBOLS };
+    let settings: &[&str] = if flags.is_empty() { &[] } else { &SAME_SYMBOLS };
     let arguments =
         [&[subcommand, "-p", "coracle", "--profile", profile, "--target", &named], features, settings]
             .concat();
-    run(cargo_command(root, &arguments).env("CARGO_ENCODED_RUSTFLAGS", flag), &arguments)?;
+    run(cargo_command(root, &arguments).env("CARGO_ENCODED_RUSTFLAGS", flags), &arguments)?;
     Ok(metadata(root)?.target_directory.join(target).join(profile).join("coracle"))
 }
 
-fn flag(name: &str, path: &Path) -> OsString {
-    [name.as_ref(), path.as_os_str()].into_iter().collect()
+/// Workers and compilers cannot write a profile when they exit, because they are confined or killed. `%c` selects
+/// LLVM's continuous mode, in which each process maps the file before `main` and counts in it directly.
+fn generate_flags(dir: &Path) -> OsString {
+    let flags = [NO_VALUE_PROFILES, "-Cllvm-args=-runtime-counter-relocation", "-Cprofile-generate="];
+    encode_flags(&flags, &dir.join("%c"))
+}
+
+fn use_flags(profile_data: &Path) -> OsString {
+    encode_flags(&[NO_VALUE_PROFILES, "-Cprofile-use="], profile_data)
+}
+
+/// Returns a value for `CARGO_ENCODED_RUSTFLAGS`, with `path` appended to the last flag.
+fn encode_flags(flags: &[&str], path: &Path) -> OsString {
+    let mut encoded = OsString::from(flags.join("\x1f"));
+    encoded.push(path);
+    encoded
 }
 
 fn compile_modules(root: &Path, program: &Path, data_dir: &Path) -> Result<()> {
@@ -194,6 +209,12 @@ pub fn remove_dir(dir: &Path) -> Result<()> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn training_uses_continuous_profiles() {
+        let flags = generate_flags(Path::new("/a b")).into_string().unwrap();
+        assert_eq!(flags.rsplit('\x1f').next(), Some("-Cprofile-generate=/a b/%c"));
+    }
 
     #[test]
     fn profile_matches_only_identical_symbol_hashes() {
