@@ -27,6 +27,8 @@ const MANGLED_PATH: &str = "7coracle8commands3run";
 const SAME_SYMBOLS: [&str; 2] = ["--config", "target-applies-to-host=true"];
 /// Continuous profiles lack value counts, and cannot be read unless both builds expect none.
 const NO_VALUE_PROFILES: &str = "-Cllvm-args=-disable-vp";
+/// The commit that the binary reports, and that `cargo xtask qualify` looks for.
+const COMMIT_VARIABLE: &str = "CORACLE_GIT_COMMIT";
 
 /// A build profile from `Cargo.toml`.
 #[derive(Clone, Copy)]
@@ -155,8 +157,33 @@ fn compile(root: &Path, subcommand: &str, target: &str, profile: Profile, flags:
     let arguments =
         [&[subcommand, "-p", "coracle", "--profile", profile, "--target", &named], features, settings]
             .concat();
-    run(cargo_command(root, &arguments).env("CARGO_ENCODED_RUSTFLAGS", flags), &arguments)?;
+    let mut command = cargo_command(root, &arguments);
+    if std::env::var_os(COMMIT_VARIABLE).is_none() {
+        match commit_variables(|arguments| git(root, arguments)) {
+            Ok(variables) => {
+                command.envs(variables);
+            }
+            Err(error) => println!("warning: building without a commit hash: {error:#}"),
+        }
+    }
+    run(command.env("CARGO_ENCODED_RUSTFLAGS", flags), &arguments)?;
     Ok(metadata(root)?.target_directory.join(target).join(profile).join("coracle"))
+}
+
+/// Returns the variables that embed the commit and its date, unless the sources differ from that commit.
+fn commit_variables(git: impl Fn(&[&str]) -> Result<String>) -> Result<[(&'static str, String); 2]> {
+    // Qualification leaves an uncommitted report in `docs`.
+    let changes = git(&["status", "--porcelain", "--untracked-files=normal", "--", ":!docs"])?;
+    ensure!(changes.is_empty(), "the checkout has uncommitted changes");
+    let date = git(&["log", "-1", "--no-show-signature", "--date=format-local:%FT%TZ", "--format=%cd"])?;
+    Ok([(COMMIT_VARIABLE, git(&["rev-parse", "HEAD"])?), ("CORACLE_BUILD_DATE", date)])
+}
+
+fn git(root: &Path, arguments: &[&str]) -> Result<String> {
+    let output = Command::new("git").current_dir(root).env("TZ", "UTC").args(arguments).output();
+    let output = output.context("failed to run git")?;
+    ensure!(output.status.success(), "git failed: {}", String::from_utf8_lossy(&output.stderr).trim());
+    Ok(String::from_utf8_lossy(&output.stdout).trim().to_owned())
 }
 
 /// Workers and compilers cannot write a profile when they exit, because they are confined or killed. `%c` selects
@@ -209,6 +236,17 @@ pub fn remove_dir(dir: &Path) -> Result<()> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn embeds_the_commit_only_if_the_checkout_is_clean() {
+        let variables = |changes: &str| {
+            commit_variables(|arguments| {
+                Ok(String::from(if arguments[0] == "status" { changes } else { "abc" }))
+            })
+        };
+        assert_eq!(variables("").unwrap()[0], (COMMIT_VARIABLE, "abc".to_owned()));
+        assert!(variables("M Cargo.toml").is_err());
+    }
 
     #[test]
     fn training_uses_continuous_profiles() {
