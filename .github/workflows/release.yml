@@ -89,7 +89,8 @@ jobs:
           - { target: aarch64-unknown-linux-gnu, glibc: .2.17, runner: ubuntu-24.04-arm }
           - { target: aarch64-unknown-linux-musl, runner: ubuntu-24.04-arm }
     runs-on: ${{ matrix.runner }}
-    timeout-minutes: 180
+    # A glibc job has four optimized builds: instrumented, benchmark, final and agent-only.
+    timeout-minutes: 360
     env:
       TARGET: ${{ matrix.target }}
       GLIBC: ${{ matrix.glibc }}
@@ -108,7 +109,7 @@ jobs:
       - name: Install the linker and profiling tools
         run: |
           python3 -m venv "$RUNNER_TEMP/zig"
-          "$RUNNER_TEMP/zig/bin/pip" install cargo-zigbuild ziglang
+          "$RUNNER_TEMP/zig/bin/pip" install cargo-zigbuild==0.24.1 ziglang==0.17.1
           echo "$RUNNER_TEMP/zig/bin" >> "$GITHUB_PATH"
           sudo apt-get update
           sudo apt-get install -y nginx wrk
