@@ -91,7 +91,7 @@ def relink(source: Path, pages: dict[Path, str], directory: Path) -> str:
             name = copy_source(target, directory)
         return posixpath.relpath(name, posixpath.dirname(pages[source]) or ".")
 
-    return project.CODE_OR_LINK.sub(replace, project.name_actions(source.read_text(encoding="utf-8")))
+    return project.CODE_OR_LINK.sub(replace, source.read_text(encoding="utf-8"))
 
 
 def copy_source(source: Path, directory: Path) -> str:

@@ -47,11 +47,3 @@ def published(path: str) -> bytes:
         text = CODE_OR_LINK.sub(link, text) if path.endswith(".md") else text
         text = DOCS_PATH.sub(lambda match: file_url(match[1]), text)
     return text.encode()
-
-
-def name_actions(text: str) -> str:
-    """Fills in the repository and the tag of Coracle's GitHub Actions in a page, if the address is known."""
-    if not REPOSITORY:
-        return text
-    text = re.sub(r"(OWNER/coracle/\S+)@main", rf"\1@v{VERSION}", text)
-    return text.replace("OWNER/coracle", REPOSITORY.split("/", 3)[-1])

@@ -9,6 +9,7 @@ from pathlib import Path
 import pytest
 import yaml
 from conftest import CORACLE
+from release.notes import ACTION_STEPS
 from support import ROOT, example, require_tools, run, sh
 
 E2E = """#!/bin/sh -e
@@ -43,9 +44,11 @@ def assert_is_dump(directory):
     assert (directory / "coracle.log").exists() and any("app:v1" in text for text in texts)
 
 
-def test_gitlab_and_jenkins_examples_dump_on_failure(checkout, scratch):
+def test_pipeline_examples_dump_on_failure(checkout, scratch):
     job = yaml.safe_load(example("docs/guides/ci/pipelines.md", "## GitLab CI"))["e2e"]
     assert re.findall(r"sh '(.*)'", example("docs/guides/ci/pipelines.md", "## Jenkins")) == job["script"]
+    workflow = yaml.safe_load(example("docs/guides/ci/pipelines.md", "## GitHub Actions"))
+    assert [step["run"] for step in workflow["jobs"]["e2e"]["steps"] if "run" in step] == job["script"]
     assert job["script"][1].endswith(example("docs/guides/ci/pipelines.md", "## Any CI system").strip())
     [artifact] = map(Path, job["artifacts"]["paths"])
     assert "Hello from hello-" in sh("\n".join(job["script"]))
@@ -75,12 +78,11 @@ class Runner:
             env = {name: self.expand(value, context) for name, value in step.get("env", {}).items()}
             env |= {**self.env(), "GITHUB_ACTION_PATH": directory}
             run("bash", "-eo", "pipefail", "-c", step["run"], env=env)
-        elif step["uses"].startswith("OWNER/coracle/"):
-            directory = ROOT / step["uses"].removeprefix("OWNER/coracle/").partition("@")[0]
+        elif step["uses"].startswith("acme/boat/"):
+            directory = ROOT / step["uses"].removeprefix("acme/boat/").partition("@")[0]
             action = yaml.safe_load((directory / "action.yml").read_text())
             defaults = {name: spec.get("default", "") for name, spec in action["inputs"].items()}
-            variables = {"vars.CORACLE_DOWNLOAD_URL": os.environ["CORACLE_DOWNLOAD_URL"]}
-            given = {name: self.expand(value, variables) for name, value in step.get("with", {}).items()}
+            given = step.get("with", {})
             assert given.keys() <= defaults.keys()
             for inner in action["runs"]["steps"]:
                 self.step(inner, defaults | given, directory)
@@ -92,8 +94,10 @@ class Runner:
 
 def test_github_actions_start_and_dump_cluster(checkout, scratch):
     runner = Runner(scratch)
+    steps = yaml.safe_load(ACTION_STEPS.format(repository="acme/boat", version="1.2.3"))
+    steps[0]["with"]["download-url"] = os.environ["CORACLE_DOWNLOAD_URL"]
     try:
-        for step in yaml.safe_load(example("docs/guides/ci/pipelines.md", "## GitHub Actions"))["jobs"]["e2e"]["steps"]:
+        for step in steps:
             runner.step(step)
         assert_is_dump(scratch / "coracle-dump")
     finally:

@@ -44,9 +44,9 @@ def test_broken_link_fails_site_build(target, message):
 
 
 def test_site_uses_the_address():
-    build_small_site("[a link](../Cargo.toml) `OWNER/coracle/sdk/ci/start@main`\n")
+    build_small_site("[a link](../Cargo.toml)\n")
     page = Path("site/page/index.html").read_text()
-    assert f"{REPOSITORY}/blob/v1.0.0/Cargo.toml" in page and "acme/boat/sdk/ci/start@v1.0.0" in page
+    assert f"{REPOSITORY}/blob/v1.0.0/Cargo.toml" in page
 
 
 def test_documented_commands_and_flags_exist():

@@ -32,6 +32,7 @@ def test_preflight_prints_the_key_and_writes_the_notes(preflight, key):
     assert preflight(f"--tag=v{VERSION}", f"--repository={REPOSITORY}", "--notes=notes", status=0) == f"{key}\n"
     notes = Path("notes").read_text()
     assert f"{REPOSITORY}/releases/download/v{VERSION}/install.sh" in notes and key in notes
+    assert f"uses: acme/boat/sdk/ci/start@v{VERSION}\n" in notes
     assert notes.endswith(f"## Changes\n\n### Added\n\n- A [guide]({REPOSITORY}/blob/v{VERSION}/docs/README.md#top).\n")
 
 
@@ -86,8 +87,6 @@ def test_sources_have_no_placeholders():
     patterns = ("*.md", "docs/**/*.md", "crates/*/src/**/*.rs", "crates/*/assets/**/*", "ui/src/**/*", "sdk/**/*")
     found = {(path, word) for path, text in sources(*patterns).items() for word in PLACEHOLDER.findall(text)}
     assert found <= {
-        # Filled in by `project.name_actions`.
-        ("docs/guides/ci/pipelines.md", "OWNER/"),
         # Matched against the proxy settings, and never printed.
         ("crates/coracle/src/commands/doctor/findings.rs", "://registry.invalid"),
     }
