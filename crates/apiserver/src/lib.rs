@@ -4,21 +4,21 @@
 //!
 //! | module | contents |
 //! |---|---|
-//! | [`server`] | the listener, request filters, health, default objects |
-//! | [`endpoints`] | negotiation, Tables, watch frames, HTTP responses; discovery, OpenAPI, reviews, logs |
-//! | [`aggregator`] | API groups proxied to extension servers |
-//! | [`loopback`] | the server's requests to itself |
-//! | [`registry`] | create, get, list, watch, update, patch and delete |
-//! | [`admission`] | mutating and validating plugins |
-//! | [`authentication`] | client certificates, bearer tokens, impersonation |
-//! | [`audit`] | audit policy and log |
-//! | [`authorization`] | RBAC, the Node authorizer, a webhook |
-//! | [`outbound`] | calls to webhooks, extension servers and kubelets |
-//! | [`resources`] | the resource index and version conversion |
-//! | [`storage`] | objects as bytes, in the store and in the watch cache |
+//! | `server` | the listener, request filters, health, default objects |
+//! | `endpoints` | negotiation, Tables, watch frames, HTTP responses; discovery, OpenAPI, reviews, logs |
+//! | `aggregator` | API groups proxied to extension servers |
+//! | `loopback` | the server's requests to itself |
+//! | `registry` | create, get, list, watch, update, patch and delete |
+//! | `admission` | mutating and validating plugins |
+//! | `authentication` | client certificates, bearer tokens, impersonation |
+//! | `audit` | audit policy and log |
+//! | `authorization` | RBAC, the Node authorizer, a webhook |
+//! | `outbound` | calls to webhooks, extension servers and kubelets |
+//! | `resources` | the resource index and version conversion |
+//! | `storage` | objects as bytes, in the store and in the watch cache |
 //! | [`faults`], `clock` | fault injection and an adjustable clock for tests |
 //! | [`simulated`] | Services whose webhooks and APIServices are skipped, because their pods are simulated |
-//! | [`metrics`] | request metrics |
+//! | `metrics` | request metrics |
 //! | [`request`] | request parsing |
 //!
 //! In-process callers enter at [`Handle::router`] with a `UserInfo` request extension and

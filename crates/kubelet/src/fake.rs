@@ -29,7 +29,7 @@ use crate::node::REPORT_PERIOD;
 use crate::plan::stage::Stage;
 use crate::service::Service;
 
-/// Maximum number of fake nodes: the number of /24 subnets in [`POD_ADDRESSES`].
+/// Maximum number of fake nodes: the number of /24 subnets in `POD_ADDRESSES`.
 pub const FAKE_NODES_MAX: u16 = 1 << 14;
 /// The directory of every fake node: a path below a file, so that any attempt to create something there fails.
 const NOWHERE: &str = "/dev/null/fake";

@@ -1,11 +1,11 @@
 //! CEL, the language of validation rules and admission policies.
 //!
 //! The crates `cel` and `kube-cel` provide the parser, the evaluator and Kubernetes' functions. This module
-//! adds stack overflow protection ([`tokens`]), newer [`macros`] and [`standard`] functions, type checking so
-//! that a bad rule is rejected on write ([`check`](self::check) over the overloads in [`functions`]), error
-//! positions ([`position`]) and schema-typed values ([`value`]). Evaluation cannot be interrupted, so the
-//! worst-case cost is computed beforehand: from the actual values ([`cost`]), and from the schema alone
-//! ([`estimate`](self::estimate)).
+//! adds stack overflow protection (`tokens`), newer `macros` and `standard` functions, type checking so
+//! that a bad rule is rejected on write (`check` over the overloads in `functions`), error
+//! positions (`position`) and schema-typed values (`value`). Evaluation cannot be interrupted, so the
+//! worst-case cost is computed beforehand: from the actual values (`cost`), and from the schema alone
+//! (`estimate`).
 
 mod authorizer;
 mod check;

@@ -1,7 +1,7 @@
 //! Validation of custom resources against their CRD's schema.
 //!
-//! The order is: OpenAPI value validations ([`values`]), embedded resources, uniqueness in set and map lists,
-//! and last the CEL rules ([`rules`]), which can rely on the rest. Errors match kube-apiserver's. An update
+//! The order is: OpenAPI value validations (`values`), embedded resources, uniqueness in set and map lists,
+//! and last the CEL rules (`rules`), which can rely on the rest. Errors match kube-apiserver's. An update
 //! validates only what changed (ratcheting, KEP-4008), so an object stored before a rule was added can still
 //! be changed elsewhere.
 

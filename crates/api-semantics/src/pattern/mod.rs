@@ -1,7 +1,7 @@
 //! Regular expressions with the syntax and semantics of Go's `regexp` package, for CRD patterns and CEL.
 //!
 //! The dialects of Go and of the `regex` crate differ in too many details to translate one into the other.
-//! So [`syntax`] parses Go's, [`alphabet`] shrinks its Unicode classes, and `regex-automata` does the matching.
+//! So `syntax` parses Go's, `alphabet` shrinks its Unicode classes, and `regex-automata` does the matching.
 
 mod alphabet;
 mod cache;

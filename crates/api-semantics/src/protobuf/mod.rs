@@ -10,12 +10,12 @@
 //!
 //! | concern | module |
 //! |---|---|
-//! | varints, tags, lengths | [`wire`] |
-//! | envelopes, lists and watch events | [`envelope`] |
-//! | message to value | [`decode`] |
-//! | value to message | [`encode`] |
+//! | varints, tags, lengths | `wire` |
+//! | envelopes, lists and watch events | `envelope` |
+//! | message to value | `decode` |
+//! | value to message | `encode` |
 //! | OpenAPI documents | [`gnostic`] |
-//! | types that are text or a number in JSON and a message here | [`scalar`] |
+//! | types that are text or a number in JSON and a message here | `scalar` |
 
 mod decode;
 mod encode;

@@ -14,7 +14,7 @@
 //! | [`eviction`] | which pods are evicted under node pressure? |
 //! | [`limits`] | does a pod exceed its limits? |
 //! | [`image_gc`] | which images are removed when the disk fills up? |
-//! | [`env`] | what is a container's environment? |
+//! | [`mod@env`] | what is a container's environment? |
 //! | [`env_file`] | which variables does an env file in a volume define? |
 //! | [`volume`] | which files does a projected volume hold? |
 //! | [`probe`] | when does a probe run, and what do its results mean? |

@@ -7,7 +7,7 @@ use coracle_objects::object::annotation;
 use jiff::Timestamp;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 
-/// A JSON object of Unix times in microseconds. The key [`CREATED`] has the object's creation, and the others
+/// A JSON object of Unix times in microseconds. The key `CREATED` has the object's creation, and the others
 /// are the names, classes and parents that were added later.
 pub const CLAIMED_AT: &str = "gateway.coracle.dev/claimed-at";
 const CREATED: &str = "";

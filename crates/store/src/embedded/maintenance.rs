@@ -152,7 +152,7 @@ impl Embedded {
     /// Starts streaming a snapshot of the currently applied state.
     ///
     /// # Errors
-    /// [`Error::TooManyRequests`] if [`SNAPSHOTS_MAX`] are in progress, or [`Error::Io`].
+    /// [`Error::TooManyRequests`] if `SNAPSHOTS_MAX` are in progress, or [`Error::Io`].
     pub fn snapshot(&self) -> BoxFuture<'_, Result<Snapshot, Error>> {
         Box::pin(async move {
             self.check_open()?;

@@ -1,4 +1,4 @@
-//! Conversions between etcd's protobuf messages and the types of [`crate::kv`], in both directions: for the
+//! Conversions between etcd's protobuf messages and the types of `crate::kv`, in both directions: for the
 //! server, and for the client of an external etcd. Pure functions that reject only what the store's types
 //! cannot represent.
 

@@ -18,7 +18,7 @@ use crate::{
     kv::{Error, KeyRange},
 };
 
-/// The result of [`Store::hash_kv`].
+/// The result of `Store::hash_kv`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct HashKv {
     /// The first four bytes of a sha256.

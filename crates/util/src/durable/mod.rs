@@ -2,7 +2,7 @@
 //!
 //! | function | after a power loss | cost for the caller |
 //! |---|---|---|
-//! | [`write`], [`write_with`], [`create_new`] | the new content; the old one if the call had not returned | two fsyncs |
+//! | [`write()`], [`write_with`], [`create_new`] | the new content; the old one if the call had not returned | two fsyncs |
 //! | [`write_later`] | the old or the new content | none |
 //! | [`sync_later`] | anything for about a second, so readers must verify the file | none |
 //!
@@ -46,7 +46,7 @@ pub fn write_with<T>(path: &Path, mode: u32, fill: impl FnOnce(&mut File) -> io:
     Ok(filled)
 }
 
-/// Like [`write`], but leaves an existing file unchanged and then returns `false`.
+/// Like [`write()`], but leaves an existing file unchanged and then returns `false`.
 ///
 /// # Errors
 /// As [`write_with`].
