@@ -49,3 +49,25 @@ fn classify(response: &str) -> Route {
     let code = response.split(' ').nth(1).unwrap_or_default();
     if is_own && (code == "404" || code.starts_with('5')) { Route::Missing } else { Route::Ready }
 }
+
+#[cfg(test)]
+mod tests {
+    use tokio::net::TcpListener;
+
+    use super::*;
+
+    #[tokio::test]
+    async fn slow_gateway_is_reachable() {
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let gateway = async {
+            let (mut stream, _) = listener.accept().await.unwrap();
+            tokio::time::sleep(CONNECT_TIMEOUT + Duration::from_millis(100)).await;
+            stream.write_all(b"HTTP/1.1 200 OK\r\n\r\n").await.unwrap();
+            stream.shutdown().await.unwrap();
+            // Closing the socket with an unread request would reset the connection.
+            stream
+        };
+        let (route, _stream) = tokio::join!(probe(listener.local_addr().unwrap(), "a"), gateway);
+        assert_eq!(route, Route::Ready);
+    }
+}
