@@ -244,13 +244,13 @@ mod tests {
                 Ok(String::from(if arguments[0] == "status" { changes } else { "abc" }))
             })
         };
-        assert_eq!(variables("").unwrap()[0], (COMMIT_VARIABLE, "abc".to_owned()));
+        assert!(variables("").is_ok_and(|[commit, _]| commit == (COMMIT_VARIABLE, "abc".to_owned())));
         assert!(variables("M Cargo.toml").is_err());
     }
 
     #[test]
     fn training_uses_continuous_profiles() {
-        let flags = generate_flags(Path::new("/a b")).into_string().unwrap();
+        let flags = generate_flags(Path::new("/a b")).to_string_lossy().into_owned();
         assert_eq!(flags.rsplit('\x1f').next(), Some("-Cprofile-generate=/a b/%c"));
     }
 
