@@ -8,6 +8,7 @@ use anyhow::{Context as _, Result, anyhow, bail, ensure};
 use coracle_hint::WithHint as _;
 
 use crate::compiler::Compiler;
+use crate::conformance::stdout;
 use crate::layers::metadata;
 use crate::{cargo_command, run};
 
@@ -180,10 +181,7 @@ fn commit_variables(git: impl Fn(&[&str]) -> Result<String>) -> Result<[(&'stati
 }
 
 fn git(root: &Path, arguments: &[&str]) -> Result<String> {
-    let output = Command::new("git").current_dir(root).env("TZ", "UTC").args(arguments).output();
-    let output = output.context("failed to run git")?;
-    ensure!(output.status.success(), "git failed: {}", String::from_utf8_lossy(&output.stderr).trim());
-    Ok(String::from_utf8_lossy(&output.stdout).trim().to_owned())
+    Ok(stdout(Command::new("git").current_dir(root).env("TZ", "UTC").args(arguments))?.trim().to_owned())
 }
 
 /// Workers and compilers cannot write a profile when they exit, because they are confined or killed. `%c` selects
