@@ -267,6 +267,10 @@ async fn write_loop(mut writer: FrameWriter, mut queue: mpsc::Receiver<Message>,
             tracing::debug!(error = %e, "outbound peer connection failed");
         }
     }
+    // A write fails once the peer has closed the connection, but its last responses and its `GOODBYE` may still
+    // be unread. Reject new requests, and let the reader finish.
+    drop(queue);
+    let _ = tokio::time::timeout(SILENCE_MAX, closed.cancelled()).await;
     closed.cancel();
 }
 
@@ -305,4 +309,35 @@ async fn read_loop(mut reader: FrameReader, out: mpsc::Sender<Message>, shared: 
         }
     };
     shared.close(unprocessed);
+}
+
+#[cfg(test)]
+mod tests {
+    use tokio::io::{duplex, join};
+
+    use super::*;
+    use crate::peer::frame::framed;
+
+    #[tokio::test(start_paused = true)]
+    async fn reads_remaining_responses_after_a_write_fails() {
+        let ((read, peer_write), (write, peer_read)) = (duplex(1024), duplex(1024));
+        let (reader, writer) = framed(Box::new(join(read, write)));
+        let link = Link::start(reader, writer, &CancellationToken::new());
+        let request = || link.request(wire::CALL, Bytes::new(), 2 * SILENCE_MAX);
+
+        let (answered, unprocessed) = tokio::join!(request(), async {
+            // Dropping the reader makes the next write fail.
+            let first = framed(Box::new(peer_read)).0.next().await.unwrap().unwrap();
+            let respond = async {
+                link.out.closed().await;
+                let (_, mut writer) = framed(Box::new(peer_write));
+                writer.send(&Message::new(wire::RESPONSE, first.id, "done")).await.unwrap();
+                writer.send(&Message::new(wire::GOODBYE, 0, Bytes::new())).await.unwrap();
+            };
+            tokio::join!(request(), respond).0
+        });
+
+        assert_eq!(answered, Ok(Bytes::from("done")));
+        assert!(matches!(unprocessed, Err(CallError::NotSent(_))), "{unprocessed:?}");
+    }
 }

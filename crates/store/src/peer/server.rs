@@ -28,6 +28,8 @@ use crate::{mvcc::store::Store, state_machine::RaftHandle};
 
 /// Delay after a failed `accept`.
 const ACCEPT_RETRY: Duration = Duration::from_secs(1);
+/// How long to wait for the peer to close a connection after the last response.
+const LINGER: Duration = Duration::from_millis(500);
 
 type Append = openraft::raft::AppendEntriesRequest<crate::raft::TypeConfig>;
 
@@ -122,10 +124,13 @@ async fn serve_connection(
     tokio::select! {
         biased;
         () = writer_done.cancelled() => return Ok(()),
-        result = session.run(reader, peers.draining().clone()) => result?,
+        result = session.run(&mut reader, peers.draining().clone()) => result?,
     }
     // The writer exits once all response senders are dropped.
-    writer.await.map_err(std::io::Error::other)
+    writer.await.map_err(std::io::Error::other)?;
+    // Closing a socket that has unread data resets the connection, which discards undelivered responses.
+    let _ = timeout(LINGER, async { while let Ok(Some(_)) = reader.next().await {} }).await;
+    Ok(())
 }
 
 struct AbortOnDrop(tokio::task::AbortHandle);
@@ -168,7 +173,7 @@ struct Session<N> {
 }
 
 impl<N: RaftNode> Session<N> {
-    async fn run(mut self, mut reader: FrameReader, draining: CancellationToken) -> std::io::Result<()> {
+    async fn run(mut self, reader: &mut FrameReader, draining: CancellationToken) -> std::io::Result<()> {
         loop {
             let message = tokio::select! {
                 biased;
